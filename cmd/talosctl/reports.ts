@@ -9,7 +9,7 @@ import {
 import type { Answer, Client } from "./client/client.ts";
 import { isUnproven } from "./client/control_plane.ts";
 import { endpointName, parseEndpoint } from "./client/endpoints.ts";
-import { failureOf, NodesError } from "./client/errors.ts";
+import { failureOf, NodesError, type StatusName } from "./client/errors.ts";
 import { asWorkerAnswer, withoutForeignAddresses } from "./nodes/claims.ts";
 import {
   isUntrusted,
@@ -76,7 +76,7 @@ export async function withProbes(client: Client, asked: Reports): Promise<Report
         .unary(InspectService.method.probe, { target }, { timeoutMs: ANSWER_MS });
       return { ...report, probe: { from, steps: reply?.message.steps ?? [] } };
     } catch {
-      // Readers may not probe, and v0.2.0 cannot.
+      // The role os:reader may not probe.
       client.signal.throwIfAborted();
       return report;
     }
@@ -84,8 +84,8 @@ export async function withProbes(client: Client, asked: Reports): Promise<Report
   return { ...asked, reports: await Promise.all(reports.map(probe)) };
 }
 
-function isSilent({ error, isOld }: NodeReport): boolean {
-  return error !== undefined && !isOld && !isUntrusted(error);
+function isSilent({ error }: NodeReport): boolean {
+  return error !== undefined && !isUntrusted(error);
 }
 
 function askEach(client: Client, nodes: readonly string[], request = {}) {
@@ -190,7 +190,7 @@ async function askRemoved(
 }
 
 /** Errors that are about this client, not about the node. */
-const REFUSALS = ["Unauthenticated", "PermissionDenied"];
+const REFUSALS: readonly StatusName[] = ["Unauthenticated", "PermissionDenied"];
 
 /** Asks one node. `hasNoEndpoint`: the call has not even reached an endpoint. */
 export async function ask(
@@ -207,14 +207,13 @@ export async function ask(
     return { node: name, answer: asWorkerAnswer(reply.message), hasFalseRole };
   } catch (error) {
     client.signal.throwIfAborted();
-    const { reason, status = "" } = failureOf(node, error);
-    if (status === "Unimplemented") return { node, error: reason, isOld: true };
+    const { reason, status } = failureOf(node, error);
     const hasNoEndpoint = !(error instanceof NodesError);
     // The endpoint checks the client first. A refusal by another node must not hide the rest.
-    if (hasNoEndpoint && REFUSALS.includes(status)) throw error;
+    if (hasNoEndpoint && status && REFUSALS.includes(status)) throw error;
     // With the talosconfig of another cluster, nothing can be said about the node.
     if (hasNoEndpoint && isUntrusted(reason)) throw error;
-    return { node, error: reason, hasNoEndpoint };
+    return { node, error: reason, status, hasNoEndpoint };
   }
 }
 

@@ -22,7 +22,7 @@ export interface Stop {
 export interface BootState {
   /** Undefined for the role os:operator, which may reboot a node but not read its files. */
   readonly bootId: string | undefined;
-  /** Undefined for a node of v0.2.0. */
+  /** Undefined if the node does not have the resource. */
   readonly machine: MachineStatusSpec | undefined;
 }
 

@@ -38,26 +38,17 @@ const TALOS_KUBELET_VERSIONS: Readonly<Record<string, string>> = {
   "1.37": "1.37.3",
 };
 
-/** The default prefix of v0.2.0. The project does not own it, so anybody may publish there. */
-const FORMER_PREFIX = /^(?!.*@)ghcr\.io(?::443)?\/talos-deno(?=\/)/i;
-
-/** Returns whether the node replaces the prefix of an image, because it is that of v0.2.0. */
-export function hasFormerPrefix(image: string | undefined): boolean {
-  return FORMER_PREFIX.test(image ?? "");
-}
-
 /** Returns the installer to use. The name of an installer of Talos 0 means this release's. */
 export function effectiveInstaller(image: string | undefined): string {
-  if (!image || FORMER_IMAGES.test(image)) return IMAGES.installer;
-  return image.replace(FORMER_PREFIX, imagePrefix());
+  return !image || FORMER_IMAGES.test(image) ? IMAGES.installer : image;
 }
 
-/** Returns this release's kubelet for that of Talos 1.x, v0.2.0 or another build, else `image`. */
+/** Returns this release's kubelet for that of Talos 1.x or of another build, else `image`. */
 export function effectiveKubelet(image: string): string {
   const version = TALOS_KUBELET_VERSIONS[TALOS_KUBELET.exec(image)?.[1] ?? ""];
   if (version !== undefined) return kubernetesImages(version).kubelet;
   const isUnreleased = image.startsWith(`${IMAGE_PREFIX}/kubelet:`) && !image.includes("@");
-  return image.replace(isUnreleased ? IMAGE_PREFIX : FORMER_PREFIX, imagePrefix());
+  return isUnreleased ? image.replace(IMAGE_PREFIX, imagePrefix()) : image;
 }
 
 /** Returns the tag if `image` is a kubelet of this release without a digest. */
@@ -74,7 +65,6 @@ export function pinnedKubelet(image: string): string {
 
 /** Replaces the images that cannot or must not run here, with a note for each. */
 export function replaceImages(config: Mutable<MachineConfig>, note: Note): void {
-  keepFormerMirror(config, note);
   replaceFormerImages(config, note);
   const { install, kubelet } = config.machine;
   if (install?.image && TALOS_INSTALLER.test(install.image)) {
@@ -82,16 +72,10 @@ export function replaceImages(config: Mutable<MachineConfig>, note: Note): void 
     const lacks = "it has no system extensions; add them with 'deno task image --extension NAME'";
     note(["machine", "install", "image"], `replaced by "${install.image}"; ${lacks}`);
   }
-  for (
-    const [section, holder, effective] of [
-      ["install", install, effectiveInstaller],
-      ["kubelet", kubelet, effectiveKubelet],
-    ] as const
-  ) {
-    const image = holder?.image;
-    if (!holder || !image || effective(image) === image) continue;
-    holder.image = effective(image);
-    note(["machine", section, "image"], replacement(image, holder.image));
+  if (kubelet?.image && effectiveKubelet(kubelet.image) !== kubelet.image) {
+    const named = kubelet.image;
+    kubelet.image = effectiveKubelet(named);
+    note(["machine", "kubelet", "image"], replacement(named, kubelet.image));
   }
   noteUnknownDigest(configuredImages(config as MachineConfig).kubelet, note);
 }
@@ -136,29 +120,5 @@ function noteUnknownDigest(image: string, note: Note): void {
     ["machine", "kubelet", "image"],
     `this release knows no digest of ${JSON.stringify(image)}, so the node runs what the ` +
       `registry serves; add "@sha256:..."${known}`,
-  );
-}
-
-/**
- * A node of v0.2.0 has its images from a mirror of ghcr.io, below `talos-deno`. Other files must
- * not use that path: their mirror is usually a cache, which would fetch a stranger's image.
- */
-function keepFormerMirror({ machine }: Mutable<MachineConfig>, note: Note): void {
-  const { install, kubelet, registries: { mirrors = {} } = {} } = machine;
-  const host = ["ghcr.io", "*"].find((name) => mirrors[name]);
-  if (host === undefined || imagePrefix() !== IMAGE_PREFIX || mirrors[IMAGE_PREFIX]) return;
-  if (!hasFormerPrefix(kubelet?.image) && !hasFormerPrefix(install?.image)) return;
-  const endpoints = mirrors[host]!.endpoints.flatMap((text) => {
-    const endpoint = text.includes("://") ? text : `https://${text}`;
-    const url = URL.parse(endpoint);
-    if (!url || url.hostname === "ghcr.io") return [];
-    const root = endpoint.replace(/\/+$/, "") + (url.pathname === "/" ? "/v2" : "");
-    return [endpoint, `${root}/talos-deno`];
-  });
-  mirrors[IMAGE_PREFIX] = { endpoints };
-  note(
-    ["machine", "registries", "mirrors", host],
-    `also used for ${IMAGE_PREFIX}; if it is a cache of ghcr.io, give ${IMAGE_PREFIX} a mirror ` +
-      "that has only your own images",
   );
 }

@@ -1,11 +1,10 @@
 // @isolated It changes the global BUILD.
 import assert from "node:assert/strict";
 import { stringify } from "yaml";
-import { configuredImages, currentConfig, effectiveInstaller, parseConfig } from "./mod.ts";
+import { configuredImages, currentConfig, parseConfig } from "./mod.ts";
 import { validateConfig } from "./validate/validate.ts";
 
 const DIGEST = `sha256:${"ab".repeat(32)}`;
-const FORMER = "ghcr.io/talos-deno";
 const SIDERO = "ghcr.io/siderolabs/kubelet";
 
 function read(machine: object) {
@@ -36,8 +35,6 @@ function release(kubelets?: Record<string, string>): Disposable {
 // These versions must never change: an upgrade of a node would change its kubelet.
 for (
   const [image, tag] of [
-    [`${FORMER}/kubelet:v1.36.2`, "v1.36.2"],
-    ["GHCR.io:443/talos-deno/kubelet:v1.36.2", "v1.36.2"],
     [`${SIDERO}:v1.35.0`, "v1.35.4"],
     [`${SIDERO}:v1.36.0`, "v1.36.8"],
     [`${SIDERO}:v1.37.0`, "v1.37.3"],
@@ -69,9 +66,9 @@ Deno.test("currentConfig() keeps a kubelet that has a digest, or is a variant", 
   using _ = release({ "v1.35.4": `sha256:${"cd".repeat(32)}` });
   for (
     const image of [
-      ...[`${SIDERO}:v1.35.0`, `${FORMER}/kubelet:v1.35.4`, "a.io/b/kubelet:v1.35.4"]
+      ...[`${SIDERO}:v1.35.0`, "talos.invalid/kubelet:v1.35.4", "a.io/b/kubelet:v1.35.4"]
         .map((name) => `${name}@${DIGEST}`),
-      `${FORMER}/kubelet@${DIGEST}`,
+      `talos.invalid/kubelet@${DIGEST}`,
       `${SIDERO}:v1.35.2-fat`,
     ]
   ) {
@@ -101,34 +98,7 @@ Deno.test("validateConfig() warns about a kubelet whose digest the release does 
   }
 });
 
-Deno.test("effectiveInstaller() keeps the tag of an installer with the prefix of v0.2.0", () => {
-  assert.equal(effectiveInstaller(`${FORMER}/installer:v0.4.0`), "talos.invalid/installer:v0.4.0");
-  assert.match(
-    read({ install: { image: `${FORMER}/installer:v0.2.0` } }).warnings.join(),
-    /is replaced by "talos\.invalid\/installer:v0\.2\.0"/,
-  );
-  const pinned = `${FORMER}/installer:v0.4.0@${DIGEST}`;
-  assert.equal(effectiveInstaller(pinned), pinned);
-});
-
-Deno.test("currentConfig() keeps the mirror of a file with the prefix of v0.2.0", () => {
-  const kubelet = { image: `${FORMER}/kubelet:v1.37.3` };
-  const endpoints = ["http://m:5000", "n/v2/copies/", "https://ghcr.io"];
-  for (const host of ["ghcr.io", "*"]) {
-    const { mirrors } = read({ kubelet, registries: { mirrors: { [host]: { endpoints } } } });
-    assert.deepEqual(mirrors["talos.invalid"]?.endpoints, [
-      ...["http://m:5000", "http://m:5000/v2/talos-deno"],
-      ...["https://n/v2/copies/", "https://n/v2/copies/talos-deno"],
-    ]);
-  }
-  const own = {
-    "ghcr.io": { endpoints: ["https://m"] },
-    "talos.invalid": { endpoints: ["https://own"] },
-  };
-  assert.deepEqual(read({ kubelet, registries: { mirrors: own } }).mirrors, own);
-});
-
-Deno.test("currentConfig() asks no cache of ghcr.io for the kubelet of other files", () => {
+Deno.test("currentConfig() asks no cache of ghcr.io for the kubelet", () => {
   const mirrors = { "ghcr.io": { endpoints: ["https://cache"] } };
   for (const kubelet of [{}, { image: `${SIDERO}:v1.35.0` }]) {
     assert.deepEqual(read({ kubelet, registries: { mirrors } }).mirrors, mirrors);

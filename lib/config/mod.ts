@@ -103,12 +103,7 @@ export {
 export { parseConfig, type ParsedConfig, type ParseOptions } from "./parse.ts";
 export { type Effect, parseByteSize } from "./schema/builder.ts";
 export { type CurrentConfig, currentConfig, isBindMount } from "./compatibility.ts";
-export {
-  effectiveInstaller,
-  effectiveKubelet,
-  hasFormerPrefix,
-  pinnedKubelet,
-} from "./image_names.ts";
+export { effectiveInstaller, effectiveKubelet, pinnedKubelet } from "./image_names.ts";
 export {
   validateConfig,
   type ValidateOptions,

@@ -101,7 +101,7 @@ export interface Cluster {
   readonly members: Members;
   readonly machine: MachineReader;
   readonly kube: KubeReader;
-  /** Returns the add-ons that the configuration enables. Releases up to v0.2.0 name none. */
+  /** Returns the add-ons that the configuration enables. */
   addons(): Promise<readonly string[]>;
 }
 

@@ -47,11 +47,6 @@ export const NETWORK_PROBLEMS = {
     remedy: 'if it was reset, "talosctl why --insecure" answers, and it needs its configuration; ' +
       "otherwise it belongs to another cluster, or a clock is wrong",
   },
-  "node.oldRelease": {
-    summary: "The release of the node does not report problems",
-    remedy: 'see "talosctl services", or upgrade it',
-    isMinor: true,
-  },
   "network.noAdapter": {
     summary: "The machine has no network adapter",
     remedy: "check that the image has its driver, and that the configuration does not ignore it",

@@ -10,7 +10,7 @@ const OF_CONTROL_PLANES = [
 /** The codes that talosctl derives from the answers of other nodes. */
 const OF_TALOSCTL = [
   /^node\.(removed|cordoned|allCordoned|allTainted|addressTaken)$/,
-  /^node\.(unreachable|apiUnreachable|untrusted|smallMtu|oldRelease)$/,
+  /^node\.(unreachable|apiUnreachable|untrusted|smallMtu)$/,
 ];
 
 /** The problems on other nodes that the network or the kubelet of a worker can cause. */

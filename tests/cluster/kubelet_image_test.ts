@@ -2,7 +2,7 @@
 // @size ci, long
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { IMAGES, KUBERNETES_VERSION, parseConfig } from "$lib/config/mod.ts";
+import { IMAGES, KUBERNETES_VERSION } from "$lib/config/mod.ts";
 import { NODE_FILES } from "$lib/role/mod.ts";
 import { IMAGE_PREFIX } from "$lib/version/mod.ts";
 import { UNPACKED } from "../../cmd/talosctl/cluster/containers/root_filesystem.ts";
@@ -82,13 +82,8 @@ containerTest("a node refuses other bytes for its kubelet, and obeys skipFallbac
   }, 90_000).catch((error) => explain(cluster, NODE, error));
 }, { kubernetes: false });
 
-containerTest("a node runs the kubelet of its digest, and that of a file of v0.2.0", async () => {
-  // Only the path of v0.2.0 has this tag.
-  const former = `ghcr.io/talos-deno/kubelet:${TAG}-former`;
-  await using cluster = await ContainerCluster.create({
-    name: "digest",
-    alias: (name) => name === IMAGES.kubelet ? former : name,
-  });
+containerTest("a node runs the kubelet of its digest", async () => {
+  await using cluster = await ContainerCluster.create({ name: "digest" });
   const record = join(cluster.path(NODE, "var"), "lib/kubelet/last-image");
   const runs = (image: string) =>
     eventually(async () => {
@@ -108,12 +103,4 @@ containerTest("a node runs the kubelet of its digest, and that of a file of v0.2
   await stampDigest(cluster, digest);
   await bootWith(cluster, NODE, []);
   await runs(`${IMAGES.kubelet}@${digest}`);
-
-  const { config } = parseConfig(await Deno.readTextFile(cluster.configFile(NODE)));
-  const { [IMAGE_PREFIX]: _, ...mirrors } = config!.machine.registries!.mirrors!;
-  await bootWith(cluster, NODE, [
-    set("/machine/registries/mirrors", mirrors),
-    set("/machine/kubelet/image", former),
-  ]);
-  await runs(`${IMAGES.kubelet}-former`);
 }, { size: "long" });

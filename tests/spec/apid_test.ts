@@ -71,7 +71,7 @@ Deno.test("talosctl works with apid: unary calls, streams, several nodes, a dead
     assert.equal(code, 1);
     assert.match(stderr, /^service "nosuch" is not registered/);
   });
-  await test.step("why tells a release without problems from a node of another cluster", async () => {
+  await test.step("why tells a failed call from a node of another cluster", async () => {
     const { crt, key } = await selfSignedServer({ subject: {}, now, lifetimeMs: hoursMs(1) });
     const { port } = node;
     await using _stranger = Deno.serve(
@@ -82,8 +82,8 @@ Deno.test("talosctl works with apid: unary calls, streams, several nodes, a dead
       const { code, stdout } = await run("-n", target, "why", "-o", "json");
       return [code, JSON.parse(stdout).causes[0].code];
     };
-    // The fake machined lacks the method, as v0.2.0 does.
-    assert.deepEqual(await why("127.0.0.1"), [0, "node.oldRelease"]);
+    // The fake machined lacks the method.
+    assert.deepEqual(await why("127.0.0.1"), [2, "node.unreachable"]);
     assert.deepEqual(await why("127.0.0.78"), [2, "node.untrusted"]);
   });
   await test.step("a client of another cluster is rejected with a reason", async () => {

@@ -27,8 +27,7 @@ export async function backUp(
       failures.push(failureOf(node, error));
     }
   }
-  // v0.2.0 does not have the method.
-  const real = failures.filter(({ status }) => status !== "NotFound" && status !== "Unimplemented");
+  const real = failures.filter(({ status }) => status !== "NotFound");
   const isUnset = real.length < failures.length &&
     real.every((one) => one.status === "Unavailable");
   if (real.length === 0 || isUnset) return undefined;

@@ -39,7 +39,7 @@ export async function awaitOwnRestore(client: Client, wait: WaitOptions): Promis
   const [node = client.balancer.first] = client.nodes;
   await waitUntil("that Kubernetes works", async () => {
     const report = await ask(client.withSignal(wait.signal), node);
-    if (report.isOld) {
+    if (report.status === "Unimplemented") {
       wait.say("warning: the node does not report its state, so Kubernetes was not checked");
       return undefined;
     }

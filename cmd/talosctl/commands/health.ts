@@ -138,9 +138,9 @@ export async function* clientHealth(health: ClientHealth): AsyncGenerator<string
     : yield* findMembers({ kube: kube.reader, services }, options());
   const addons = async () => {
     const [controlPlane] = members.controlPlane;
-    const { answer, error, isOld } = await ask(controlPlane ? of(controlPlane) : client, "");
-    if (!answer && !isOld) throw new Error(error);
-    return answer?.state?.addons ?? [];
+    const { answer, error } = await ask(controlPlane ? of(controlPlane) : client, "");
+    if (!answer) throw new Error(error);
+    return answer.state?.addons ?? [];
   };
   const machine = remoteMachineReader(of);
   yield* checkHealth({ members, machine, kube: kube.reader, addons }, options());

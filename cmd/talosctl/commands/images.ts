@@ -4,7 +4,6 @@ import {
   configuredImages,
   currentConfig,
   effectiveKubelet,
-  hasFormerPrefix,
   imageList,
   isControlPlane,
   KUBERNETES_VERSION,
@@ -129,13 +128,11 @@ function readImages(text: string) {
     throw new Error(`Cannot read the machine configuration: ${errors[0]?.message ?? ""}`);
   }
   const images = configuredImages(currentConfig(config).config);
-  const kubelet = config.machine.kubelet?.image;
   return {
     config,
     components: isControlPlane(config) ? [...CONTROL_PLANE, PROXY, KUBELET] : [KUBELET],
     named: ({ section: [top, name] }: Component) => (raw[top] as Sections | undefined)?.[name],
-    // The prefix of v0.2.0 stays in the file, because it selects the mirror.
-    images: kubelet && hasFormerPrefix(kubelet) ? { ...images, kubelet } : images,
+    images,
   };
 }
 
@@ -143,7 +140,7 @@ function upgradedImage(image: string, to: KubernetesRelease): string {
   const tag = `v${releaseText(to)}`;
   const changed = retagged(image, tag);
   // Without its digest, the node would replace a kubelet of Talos by another patch release.
-  return hasFormerPrefix(changed) ? changed : retagged(effectiveKubelet(changed), tag);
+  return retagged(effectiveKubelet(changed), tag);
 }
 
 function withImage(config: string, component: Component, image: string): string {

@@ -86,7 +86,6 @@ for (
     ["ghcr.io/siderolabs/kubelet:v1.35.2-fat", "ghcr.io/siderolabs/kubelet:v1.35.9-fat"],
     ["ghcr.io/siderolabs/kubelet:v1.35.2", "talos.invalid/kubelet:v1.35.9"],
     ["ghcr.io/siderolabs/kubelet:v1.35.2@sha256:00", "talos.invalid/kubelet:v1.35.9"],
-    ["ghcr.io/talos-deno/kubelet:v1.35.2", "ghcr.io/talos-deno/kubelet:v1.35.9"],
   ]
 ) {
   Deno.test(`changeImage() converts the kubelet ${image} to ${want}`, () => {

@@ -16,6 +16,7 @@ import {
   type NodeProblems,
   type ProbeStep,
 } from "$proto/inspect/inspect_pb.ts";
+import type { StatusName } from "../client/errors.ts";
 import { clusterOf, clusterProblem, hasLostQuorum, RECOVER_ADVICE } from "./etcd_clusters.ts";
 import { ownWords } from "./own_words.ts";
 
@@ -28,8 +29,8 @@ export interface NodeReport {
   readonly target?: string | undefined;
   readonly answer?: NodeProblems;
   readonly error?: string;
-  /** Its release does not report problems. */
-  readonly isOld?: boolean;
+  /** The status of the call that has failed with `error`. */
+  readonly status?: StatusName | undefined;
   /**
    * Whether the node has answered and proved to be a control plane. The answers of other nodes
    * contain only what a worker knows.
@@ -188,8 +189,8 @@ const RULES: Partial<Record<ProblemCode, Rule>> = {
 
 /** Whether the answers of other nodes can change what `why` says about this one. */
 export function needsEvidence(report: NodeReport): boolean {
-  const { answer, isOld } = report;
-  if (!answer) return !isOld;
+  const { answer } = report;
+  if (!answer) return true;
   // Only the other control planes can show that there are two etcd clusters.
   const hasPeers = clusterOf(report) !== undefined && answer.members?.controlPlanes.length !== 1;
   return hasPeers || answer.problems.some(({ code }) => Object.hasOwn(RULES, code));
@@ -272,13 +273,13 @@ function splitProblems(report: NodeReport, cluster: readonly NodeReport[]) {
 
 /** Returns the problems of a node. `cluster` has all nodes that were asked. */
 export function observations(report: NodeReport, cluster: readonly NodeReport[]): Observed[] {
-  const { node, answer, error = "", absence, isOld, isControlPlane } = report;
+  const { node, answer, error = "", absence, isControlPlane } = report;
   const own =
     answer?.problems.map((one) => ({ ...one, ...ownWords(one), isConfirmed: one.confirmed })) ?? [{
-      ...asType(absence?.code ?? (isOld ? "node.oldRelease" : "node.unreachable")),
+      ...asType(absence?.code ?? "node.unreachable"),
       subject: "",
       detail: absence?.detail ?? withoutCommands(error),
-      explains: isControlPlane && !isOld ? OF_CONTROL_PLANE : [],
+      explains: isControlPlane ? OF_CONTROL_PLANE : [],
       isConfirmed: true,
     }];
   // The same machine can have been asked by two names.

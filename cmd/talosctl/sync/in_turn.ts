@@ -69,7 +69,7 @@ async function findMembers(client: Client, nodes: readonly string[]): Promise<Me
     ...nodes.map(async (node) => ({ ...await ask(client.only(node), node), node })),
   ]);
   const others = reports.filter((report) =>
-    !report.absence && !report.isOld && !named.some((one) => isSame(one, report))
+    !report.absence && !named.some((one) => isSame(one, report))
   );
   return [...named, ...others].map(({ node, target = node, answer, isProven }: NodeReport) => ({
     name: node,

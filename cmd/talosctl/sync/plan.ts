@@ -207,7 +207,7 @@ function checkNode(node: NodeFacts, facts: Facts, request: Request, plan: Plan):
     return request.fresh.has(name) ? refuse(error) : void plan.skipped.push(`${name}: ${error}`);
   }
   const isDown = !answers(node) ||
-    node.isControlPlane && !node.isOld && !hasQuorum(node) && facts.runsEtcd && !node.change;
+    node.isControlPlane && !hasQuorum(node) && facts.runsEtcd && !node.change;
   // Without a quorum, a change of any member can be the repair for all.
   const mayRepair = answers(node) && !facts.nodes.some(hasQuorum) &&
     facts.nodes.some((one) => one.isControlPlane && one.change);
@@ -307,7 +307,7 @@ function removalSteps(node: NodeFacts, staying: readonly NodeFacts[], plan: Plan
       "its API does not answer, but its kubelet still runs; switch the machine off";
   if (fault) plan.refusals.push(`${name}: Cannot remove the node: ${fault}`);
   const erase = "erase STATE and EPHEMERAL, and shut it down";
-  if (answers(node) && (!node.isControlPlane || node.isOld || hasQuorum(node))) {
+  if (answers(node) && (!node.isControlPlane || hasQuorum(node))) {
     return [step("remove", node, `drain the node, remove it from the cluster, ${erase}`)];
   }
   const rest = answers(node) ? `, ${erase}` : "; its disk is not erased";

@@ -30,22 +30,21 @@ export interface NodeState extends NodeReport {
 }
 
 export async function readStates(members: readonly Member[]): Promise<NodeState[]> {
-  const failed = (error: unknown) => ({ error: failureOf("", error).reason, isOld: false });
+  const failed = (error: unknown) => ({ error: failureOf("", error).reason });
   const states = await Promise.all(members.map(async ({ client, address: node, ...member }) => {
-    const [report, status] = await Promise.all([
+    const [report, machine] = await Promise.all([
       ask(client(), node, { members: true }).catch(failed),
-      readMachineStatus(client()).then((machine) => ({ machine }), failed),
+      readMachineStatus(client()).catch(() => undefined),
     ]);
     client().signal.throwIfAborted();
-    // An endpoint of v0.2.0 refuses the first call for all nodes, also for those that are down.
-    return { ...member, ...report, ...("machine" in status || report.isOld) && status, node };
+    return { ...member, ...report, machine, node };
   }));
   return withoutForeignAddresses<NodeState>(states)
     .map((state) => ({ ...state, listed: kubernetesNodeOf(state, states) }));
 }
 
-export function answers({ answer, isOld = false }: NodeReport): boolean {
-  return answer !== undefined || isOld;
+export function answers({ answer }: NodeReport): boolean {
+  return answer !== undefined;
 }
 
 /**
@@ -79,7 +78,7 @@ export function turnFault(
 ): string | undefined {
   if (!states.some((one) => one.name === name && hasQuorum(one))) return undefined;
   for (const other of states.filter((one) => one.isControlPlane && one.name !== name)) {
-    const fault = activity(other) ?? (stops && !other.isOld && !hasQuorum(other) && "is down");
+    const fault = activity(other) ?? (stops && !hasQuorum(other) && "is down");
     if (fault) return `the control plane ${other.name} ${fault}`;
   }
   return undefined;
@@ -109,10 +108,7 @@ export function newProblems(before: readonly NodeState[], now: readonly NodeStat
   const wasSilent = (node: string) => !before.some((one) => one.node === node && one.answer);
   const { nodes, causes } = diagnose(
     // Skip nodes that were already silent, because their problem code changes with the evidence.
-    // Also skip nodes of v0.2.0, which did not report their problems.
-    now.filter(({ node, answer }) =>
-      answer ? !before.some((one) => one.node === node && one.isOld) : !wasSilent(node)
-    ),
+    now.filter(({ node, answer }) => answer || !wasSilent(node)),
     Date.now(),
   );
   const added = causes.filter(({ minor }) => !minor).map((cause) => {

@@ -58,9 +58,7 @@ export async function survey(nodes: Nodes, request: Request, isQuick = false): P
   nodes.strays = findStrays(states, listed, members);
   const strays = (await readStates(nodes.members().slice(states.length)))
     .map((state) => withoutOtherMachine(state, listed));
-  const runsEtcd = states.some(({ answer, isOld, isControlPlane }) =>
-    answer?.state?.etcd || isOld && isControlPlane
-  );
+  const runsEtcd = states.some(({ answer }) => answer?.state?.etcd);
   // No kubelet may be newer than an API server, so new machines start with the running version.
   const [kubernetesVersion = folder.kubernetesVersion] = compared
     .flatMap(({ apiServer }) => apiServer ?? []).sort(compareVersions);
