@@ -19,11 +19,6 @@ const DIAL_MS = 5_000;
 /** Interval of checking the machines' processes and of retrying the bootstrap. */
 const WATCH_MS = 2_000;
 
-/** The kubeconfig of the cluster cannot be merged into that of the user. The cluster keeps running. */
-export class MergeError extends Error {
-  override name = "MergeError";
-}
-
 export interface BringUp extends
   Pick<
     CreateOptions,
@@ -126,7 +121,7 @@ async function mergeOnceServed(
   const { renames, context } = await mergeIntoFile(kubeconfig, text, {
     onConflict: () => Promise.resolve("rename"),
   }).catch((cause) => {
-    throw new MergeError(
+    throw new Error(
       `Cannot merge the kubeconfig into "${kubeconfig}": ${messageOf(cause)}\n` +
         `The cluster keeps running. Fix this, then run "${
           progress.command("start")

@@ -43,7 +43,6 @@ import {
 } from "./plan.ts";
 import { EmptyConsole, inStages, StartProgress, WaitError } from "./wait.ts";
 import { type ClusterState, findState, lockCluster, type NodeState, StateRecord } from "./state.ts";
-import { SavedStart } from "./saved_start.ts";
 import { SOCKETS, SWITCH } from "./switch.ts";
 
 export interface CreatedCluster {
@@ -112,9 +111,6 @@ async function createWith(
     const warning = overloadWarning(options.masters, navigator.hardwareConcurrency);
     if (warning !== undefined) say(warning);
   }
-  const start = await SavedStart.of(host, options, accelerator);
-  const continued = await start?.restore();
-  if (continued) return continued;
   const kernelArguments = emulated ? EMULATED_ARGUMENTS : [];
   using addresses = await LoopbackAddresses.for(options.directory);
   const planned = planNodes(options, network, () => addresses.reserve());
@@ -164,7 +160,6 @@ async function createWith(
     signal.throwIfAborted();
     const tag = await startInStages(machines, options, nodes, where);
     await record.add({ unfinished: undefined });
-    await start?.save(record, generated.credentials);
     return { state: record.state, context, tag };
   } catch (error) {
     // Without a machine there is nothing to continue, and the next attempt may have other flags.

@@ -48,8 +48,6 @@ export interface CreateOptions {
   /** Whether to print diagnostics of the nodes if Kubernetes does not start. */
   readonly crashdump: boolean;
   readonly until: Milestone;
-  /** Whether to restore a saved cluster with the same settings or, if there is none, to save this one. */
-  readonly saved: boolean;
   /** Maximum time to reach the state. If undefined, waits as long as there is progress. */
   readonly limitMs: number | undefined;
   /** How long the console of the first machine may stay empty before emulation is used. Default: 30,000. */

@@ -23,26 +23,17 @@ import { SWITCH } from "./switch.ts";
 /** Subdirectory of a machine's directory with its memory while it is suspended. */
 export const MEMORY = "suspended";
 
-/** Directory for a saved machine, and the disks to copy to it. */
-export interface SavePlace {
-  readonly directory: string;
-  readonly disks: readonly string[];
-}
-
 /**
  * Pauses all machines, and then saves them.
  *
  * @throws {Error} if one cannot be saved; all machines are then resumed
  */
-export async function saveMachines(
-  directory: string,
-  nodes: readonly NodeState[],
-  placeOf: (node: NodeState) => SavePlace,
-): Promise<void> {
+async function saveMachines(directory: string, nodes: readonly NodeState[]): Promise<void> {
   try {
     for (const node of nodes) await monitorCommand(monitorOf(directory, node), "stop");
     for (const node of nodes) {
-      await saveMachine({ monitor: monitorOf(directory, node), ...placeOf(node) });
+      const memory = join(directory, node.name, MEMORY);
+      await saveMachine({ monitor: monitorOf(directory, node), directory: memory, disks: [] });
     }
   } catch (error) {
     await continueMachines(directory, nodes).catch(() => {});
@@ -50,7 +41,7 @@ export async function saveMachines(
   }
 }
 
-export async function continueMachines(
+async function continueMachines(
   directory: string,
   nodes: readonly NodeState[],
 ): Promise<void> {
@@ -94,10 +85,7 @@ export async function suspendCluster(
   const processes = await runningProcesses(state);
   const nodes = [...(await runningMachines(record, processes)).keys()];
   if (nodes.length === 0) return nodes;
-  await saveMachines(directory, nodes, ({ name }) => ({
-    directory: join(directory, name, MEMORY),
-    disks: [],
-  }));
+  await saveMachines(directory, nodes);
   // From now on a start resumes the machines, even if this process is killed before it ends their processes.
   await record.add({ suspended: nodes.map(({ name }) => name) });
   for (const process of processes) await endProcess(process);
@@ -108,17 +96,12 @@ export async function suspendCluster(
 export interface StartOptions extends Pick<CreateOptions, "say"> {
   /** The machines to start. Default: all. */
   readonly nodes?: readonly NodeState[];
-  /**
-   * Returns the directory where `saveMachines` saved a machine, which is kept. Default: the one of
-   * `suspendCluster`, which is removed, because the memory does not match the disks once the machine runs.
-   */
-  readonly savedIn?: (node: NodeState) => string;
 }
 
 /** Starts those machines of a cluster that are not running. Returns the processes of `nodes`, in order. */
 export async function startMachines(
   record: StateRecord,
-  { nodes = record.state.nodes, savedIn, say }: StartOptions,
+  { nodes = record.state.nodes, say }: StartOptions,
 ): Promise<ProcessRef[]> {
   const { directory, state: { suspended = [] } } = record;
   const before = await runningProcesses(record.state);
@@ -139,7 +122,7 @@ export async function startMachines(
     try {
       await step();
     } catch (error) {
-      if (savedIn || memoryOf(node) === undefined) throw error;
+      if (memoryOf(node) === undefined) throw error;
       say(`${node.name} boots, because it cannot continue: ${messageOf(error)}`);
       const process = machines.get(node);
       if (process) await endProcess(process);
@@ -149,7 +132,7 @@ export async function startMachines(
   try {
     await startNetwork(record, missing);
     for (const node of missing) {
-      const memory = savedIn?.(node) ?? memoryOf(node);
+      const memory = memoryOf(node);
       await orBoot(node, () => launch(node, memory === undefined ? [] : incoming(memory)));
     }
     for (const node of missing) {
@@ -166,6 +149,7 @@ export async function startMachines(
     await record.add({ processes: before });
     throw error;
   }
+  // The saved memory does not match the disks once a machine runs.
   for (const { name } of nodes) await removeTree(join(directory, name, MEMORY));
   return nodes.map((node) => machines.get(node)!);
 }
@@ -215,7 +199,7 @@ export interface ReadyOptions
 }
 
 /** Waits until a restarted cluster is healthy. Returns its release. */
-export async function untilReady(record: StateRecord, options: ReadyOptions): Promise<string> {
+async function untilReady(record: StateRecord, options: ReadyOptions): Promise<string> {
   const { credentials, hasKubernetes, limitMs, machines, say, signal } = options;
   const { nodes = record.state.nodes } = options;
   const { endpoint } = record.state;

@@ -4,14 +4,12 @@ import { join } from "node:path";
 import { isRunning } from "$lib/process/mod.ts";
 import { lacksProgram } from "$ffi/testing.ts";
 import { denoHost } from "../host.ts";
-import { testCreateOptions } from "../testing/cluster.ts";
-import { type CreateOptions, planNodes } from "./plan.ts";
+import { planNodes } from "./plan.ts";
 import { DEFAULT_NETWORK, planNetwork } from "./network.ts";
 import { launchHostProcess, launchQemu, launchUplink } from "./launch.ts";
 import { NODE_FILES } from "./qemu.ts";
 import { findState, type NodeState, StateRecord } from "./state.ts";
 import { startMachines, suspendCluster } from "./suspend.ts";
-import { limitSize, removeSavedStart, SavedStart } from "./saved_start.ts";
 import { monitorCommand } from "./saved_machine.ts";
 import { destroyCluster } from "./destroy.ts";
 import { SOCKETS, SWITCH } from "./switch.ts";
@@ -197,64 +195,4 @@ Deno.test({
     await cluster.count(paused);
     assert.equal((await cluster.record()).state.processes.length, 1);
   },
-});
-
-Deno.test({
-  name: "SavedStart restores a destroyed cluster, but only for the same settings",
-  ignore,
-  async fn() {
-    await using cluster = await CountingCluster.create();
-    const { directory, home, host, node, lines } = cluster;
-    const image = join(home, "vmlinuz");
-    await Deno.writeTextFile(image, "kernel");
-    const user = new AbortController();
-    const options = testCreateOptions(home, image, {
-      directory,
-      saved: true,
-      signal: user.signal,
-      say: (line) => lines.push(line),
-    });
-    const startOf = async (more: Partial<CreateOptions> = {}) =>
-      (await SavedStart.of(host, { ...options, ...more }, "tcg"))!;
-    const before = await cluster.count();
-    const credentials = { ca: "-----BEGIN A", crt: "-----BEGIN B", key: "-----BEGIN C" };
-    await (await startOf()).save(await cluster.record(), credentials);
-    assert.deepEqual(lines, ["saving the cluster, so that the next start takes seconds"]);
-    await cluster.count(before);
-    await destroyCluster(directory, () => {});
-
-    assert.equal(await SavedStart.of(host, { ...options, saved: false }, "tcg"), undefined);
-    assert.equal(await (await startOf({ memoryMib: 32 })).restore(), undefined);
-    await Deno.writeTextFile(image, "another kernel");
-    assert.equal(await (await startOf()).restore(), undefined);
-    await Deno.writeTextFile(image, "kernel");
-
-    // This machine has no API, so the test ends the wait for it.
-    const restoring = (await startOf()).restore();
-    restoring.catch(() => {});
-    await cluster.count(before);
-    const talosconfig = async () => await Deno.readTextFile(options.talosconfig).catch(() => "");
-    while (!(await talosconfig()).includes(node.address)) {
-      await new Promise((resolve) => setTimeout(resolve, 20));
-    }
-    user.abort(new Error("enough"));
-    await assert.rejects(restoring, /enough/);
-
-    assert.equal(await removeSavedStart(host, directory), true);
-    assert.equal(await removeSavedStart(host, directory), false);
-  },
-});
-
-Deno.test("limitSize() keeps the most recently used clusters", async () => {
-  const root = await Deno.makeTempDir();
-  for (const [index, name] of ["old", "new", "newest"].entries()) {
-    await Deno.mkdir(join(root, name));
-    await Deno.writeFile(join(root, name, "memory.zst"), new Uint8Array(1 << 20).fill(1));
-    await Deno.writeTextFile(join(root, name, "start.json"), "{}");
-    await Deno.utime(join(root, name, "start.json"), index + 1, index + 1);
-  }
-  await limitSize(root, 2.5 * 2 ** 20);
-  const left = await Array.fromAsync(Deno.readDir(root), ({ name }) => name);
-  assert.deepEqual(left.toSorted(), ["new", "newest"]);
-  await Deno.remove(root, { recursive: true });
 });

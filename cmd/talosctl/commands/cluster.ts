@@ -22,17 +22,10 @@ const showCommand = tableCommand({
 
 const destroyCommand = command({
   summary: "Destroys a local QEMU or container based kubernetes cluster",
-  flags: {
-    purge: flag.boolean("also remove the copy that makes the next start of this cluster faster"),
-  },
-  async run({ purge }, session: Session) {
+  async run(_flags, session: Session) {
     const { name, directory } = selectedCluster(session);
-    const { out, host } = session;
+    const { out } = session;
     await whenUnused(session, "destroy", async () => {
-      if (purge) {
-        const { removeSavedStart } = await import("../cluster/saved_start.ts");
-        if (await removeSavedStart(host, directory)) out.note("removed the saved copy");
-      }
       const { destroyCluster } = await import("../cluster/destroy.ts");
       const found = await destroyCluster(directory, (line) => out.note(line));
       if (!found) out.note(`cluster "${name}" does not exist: nothing to destroy`);

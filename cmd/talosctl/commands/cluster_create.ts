@@ -134,10 +134,6 @@ const FLAGS = {
   registryMirror: flag.list(
     "list of registry mirrors to use in format: <registry host>=<mirror URL>",
   ),
-  saved: flag.boolean(
-    "restore a saved cluster with the same settings, or save this one once it is healthy",
-    { fallback: true },
-  ),
   skipInjectingConfig: flag.boolean(
     "leave machines without a configuration, and print how to apply it",
   ),
@@ -243,7 +239,6 @@ export const clusterCreateCommand = command({
       kubeconfig: skipKubeconfig ? undefined : defaultKubeconfigPath(host),
       crashdump: flags.crashdump,
       until: milestone(flags),
-      saved: flags.saved,
       limitMs: flags.waitTimeout || undefined,
       signal,
       say: (line) => out.note(line),

@@ -200,7 +200,6 @@ export function testCreateOptions(
     kubeconfig: undefined,
     crashdump: false,
     until: "healthy",
-    saved: false,
     limitMs: undefined,
     signal: new AbortController().signal,
     say: () => {},
