@@ -1,6 +1,11 @@
 /** Asks for the configuration of a machine in a form in the terminal. */
 import { urlHost } from "$lib/codec/ip.ts";
-import { checkEndpoint, IMAGES, KUBERNETES_VERSION } from "$lib/config/mod.ts";
+import {
+  checkEndpoint,
+  IMAGES,
+  KUBERNETES_VERSION,
+  kubernetesVersionFault,
+} from "$lib/config/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import {
   MachineConfig_MachineType as MachineType,
@@ -9,7 +14,6 @@ import {
 import { type Interface, NetworkService } from "$proto/network/network_pb.ts";
 import { type Disk, StorageService } from "$proto/storage/storage_pb.ts";
 import type { Client } from "./client/client.ts";
-import { versionFault } from "./commands/images.ts";
 import type { Screen } from "./host.ts";
 import { refusalText } from "./machine_configs.ts";
 
@@ -50,7 +54,7 @@ export function installerForm({ node, disks, interfaces }: FormFacts): Form {
     choice("type", "Machine type", Object.keys(TYPES)),
     text("cluster", "Cluster name", "", required),
     text("endpoint", "Control plane endpoint", `https://${hostOf(node)}:6443`, endpointFault),
-    text("kubernetes", "Kubernetes version", KUBERNETES_VERSION, versionFault),
+    text("kubernetes", "Kubernetes version", KUBERNETES_VERSION, kubernetesVersionFault),
     choice("schedule", "Pods on control planes", ["no", "yes"]),
     disks.length > 0
       ? choice("disk", "Install disk", disks.map(diskText))

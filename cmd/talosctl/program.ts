@@ -42,7 +42,7 @@ export function talosctl(
     async completeFlag(session, name) {
       // Other commands also have a flag with this name.
       if (name === "name" && "state" in session.globals) {
-        return await (await import("./commands/cluster.ts")).clusterNames(session);
+        return await (await import("./cluster/selection.ts")).clusterNames(session);
       }
       if (name === "new" || name === "remove") {
         const { readClusterFile } = await import("./folder/mod.ts");
@@ -387,6 +387,9 @@ const COMMANDS: readonly Entry<Session>[] = [
     ["container-launch"],
     async () => (await import("./commands/container_launch.ts")).containerLaunchCommand,
   ),
-  hidden(["docs"], async () => (await import("./commands/docs.ts")).docsCommand),
-  hidden(["__complete"], async () => (await import("./commands/completion.ts")).completeCommand),
+  hidden(["docs"], async () => (await import("./commands/docs.ts")).docsCommand(talosctl)),
+  hidden(
+    ["__complete"],
+    async () => (await import("./commands/completion.ts")).completeCommand(talosctl),
+  ),
 ];

@@ -7,6 +7,7 @@ import {
   InterruptError,
   type Output,
   type Parsed,
+  type Program,
   UsageError,
   type Values,
 } from "$lib/cli/mod.ts";
@@ -207,3 +208,6 @@ export function tableCommand<F extends Flags>(spec: CommandSpec<F, Session>): Co
     },
   });
 }
+
+/** Returns the whole program, for the commands that describe it. */
+export type MakeProgram = (output: Output, host: Host) => Program<Session>;

@@ -72,6 +72,7 @@ export {
   KUBERNETES_VERSION,
   type KubernetesImages,
   kubernetesImages,
+  kubernetesVersionFault,
   PAUSE_VERSION,
   SUPPORTED_KUBERNETES,
 } from "./generate/images.ts";

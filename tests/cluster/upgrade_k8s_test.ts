@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import { createInterface } from "node:readline";
 import { Readable } from "node:stream";
 import { IMAGES, KUBERNETES_RELEASES, KUBERNETES_VERSION, parsePatch } from "$lib/config/mod.ts";
-import { CONTROL_PLANE, KUBELET, PROXY } from "../../cmd/talosctl/commands/images.ts";
+import { CONTROL_PLANE, KUBELET, PROXY } from "../../cmd/talosctl/kubernetes/images.ts";
 import { say } from "../support/served_images.ts";
 import { WORKLOAD } from "../support/workload.ts";
 import { set } from "./_why.ts";

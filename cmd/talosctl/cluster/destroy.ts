@@ -3,7 +3,7 @@ import { statIfPresent } from "$lib/files/mod.ts";
 import { withoutContext as withoutKubeContext } from "$lib/kube/kubeconfig.ts";
 import { changeTalosconfig, openTalosconfig, withoutContext } from "$lib/talosconfig/mod.ts";
 import { endProcess, readPs, startedAt } from "$lib/process/mod.ts";
-import { changeKubeconfig } from "../commands/kubeconfig.ts";
+import { changeKubeconfig } from "../kubernetes/kubeconfig.ts";
 import { removeGroup } from "./containers/cgroup.ts";
 import { readPid } from "./host_process.ts";
 import { NODE_FILES } from "./qemu.ts";

@@ -7,7 +7,7 @@ import {
   saveTalosconfig,
   Talosconfig,
 } from "$lib/talosconfig/mod.ts";
-import { mergeIntoFile } from "../commands/kubeconfig.ts";
+import { mergeIntoFile } from "../kubernetes/kubeconfig.ts";
 import { KUBECONFIG } from "../testing/kubernetes.ts";
 import { destroyCluster } from "./destroy.ts";
 import { getProcessRef } from "./process.ts";

@@ -19,7 +19,7 @@ import {
   credentials,
   Talosconfig,
 } from "$lib/talosconfig/mod.ts";
-import { mergeContexts } from "../commands/config.ts";
+import { mergeContexts } from "../client/contexts.ts";
 import { readText } from "../files.ts";
 import {
   additionalSans,

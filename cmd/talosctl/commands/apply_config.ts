@@ -143,7 +143,7 @@ const REFUSALS: readonly StatusName[] = ["FailedPrecondition", "InvalidArgument"
 async function addToTalosconfig(session: Session, text: string, node: string) {
   const { changeTalosconfig, setEndpoints, setNodes, Talosconfig, useContext, withoutContext } =
     await import("$lib/talosconfig/mod.ts");
-  const { mergeContexts } = await import("./config.ts");
+  const { mergeContexts } = await import("../client/contexts.ts");
   const path = await session.talosconfigPath();
   const added = setNodes(setEndpoints(Talosconfig.parse(text), [node]), [node]);
   const before = (await session.talosconfig()).current;

@@ -1,17 +1,15 @@
-import { type Candidate, flag, group, Steps } from "$lib/cli/mod.ts";
+import { flag, group, Steps } from "$lib/cli/mod.ts";
 import { printableLines } from "$lib/text/mod.ts";
 import { command, type Session, tableCommand } from "../session.ts";
 import {
-  clusterDirectory,
   type ClusterState,
   DEFAULT_NAME,
   findState,
   lockCluster,
   StateRecord,
-  stateRoot,
 } from "../cluster/state.ts";
-import { humanBytes } from "../output/format.ts";
-import { haveSwitch } from "../cluster/plan.ts";
+import { show } from "../cluster/show.ts";
+import { selectedCluster } from "../cluster/selection.ts";
 
 const showCommand = tableCommand({
   summary: "Shows info about a local provisioned kubernetes cluster",
@@ -129,24 +127,6 @@ async function whenUnused(session: Session, verb: string, work: () => Promise<vo
   }, session.signal);
 }
 
-/** Returns the name and the directory of the cluster that the flags select. */
-export function selectedCluster(session: Session): { name: string; directory: string } {
-  const name = String(session.globals.name);
-  return { name, directory: clusterDirectory(rootOf(session), name) };
-}
-
-function rootOf({ globals, host }: Pick<Session, "globals" | "host">): string {
-  return String(globals.state) || stateRoot(host);
-}
-
-export async function clusterNames(
-  session: Pick<Session, "globals" | "host">,
-): Promise<Candidate[]> {
-  const entries = await Array.fromAsync(Deno.readDir(rootOf(session)));
-  return entries.map(({ name }) => ({ value: name }))
-    .sort((a, b) => a.value < b.value ? -1 : 1);
-}
-
 /** Returns the selected cluster with its state. @throws {Error} if there is none */
 async function existing(
   session: Session,
@@ -156,44 +136,4 @@ async function existing(
   const state = await findState(directory);
   if (state) return { name, directory, state };
   throw new Error(`Cannot ${verb} cluster "${name}": there is none at "${directory}"`);
-}
-
-/** Prints a cluster as `cluster show` does. */
-export function show({ out }: Session, state: ClusterState): void {
-  out.record(clusterRows(state));
-  if (!out.encode) out.write("\nNODES:\n\n");
-  out.table(clusterNodeRows(state));
-}
-
-/** Returns the first part of `cluster show`. */
-export function clusterRows(state: ClusterState): string[][] {
-  const { provisioner, name, network, endpoint } = state;
-  return [
-    ["PROVISIONER", provisioner],
-    ["NAME", name],
-    ["NETWORK NAME", network.name],
-    ["NETWORK CIDR", network.cidr],
-    ["NETWORK GATEWAY", network.gateway],
-    ["NETWORK MTU", String(network.mtu)],
-    ...endpoint === undefined ? [] : [["KUBERNETES ENDPOINT", endpoint]],
-  ];
-}
-
-/**
- * Returns the node table of `cluster show`, sorted by name. With several machines, each has an address in
- * their network and one for this host. The latter is the last column, because Talos 0.9 does not have it.
- */
-export function clusterNodeRows({ nodes }: ClusterState): string[][] {
-  const switched = haveSwitch(nodes);
-  const rows = nodes.toSorted((a, b) => a.name < b.name ? -1 : 1).map((node) => [
-    node.name,
-    node.type,
-    switched ? node.ip : node.address,
-    node.cpus > 0 ? node.cpus.toFixed(2) : "-",
-    node.memoryBytes > 0 ? humanBytes(node.memoryBytes) : "-",
-    node.diskBytes > 0 ? humanBytes(node.diskBytes) : "-",
-    ...switched ? [node.address] : [],
-  ]);
-  const header = ["NAME", "TYPE", "IP", "CPU", "RAM", "DISK"];
-  return [switched ? [...header, "ENDPOINT"] : header, ...rows];
 }

@@ -10,12 +10,13 @@ import { type ClusterNetwork, DEFAULT_NETWORK, planNetwork } from "../cluster/ne
 import { parseUserDisk, userDisksConfig } from "../cluster/disks.ts";
 import { findState } from "../cluster/state.ts";
 import { registryMirrors } from "./gen_config.ts";
-import { supportedVersion } from "./images.ts";
-import { defaultKubeconfigPath } from "./kubeconfig.ts";
+import { supportedVersion } from "../kubernetes/images.ts";
+import { defaultKubeconfigPath } from "../kubernetes/kubeconfig.ts";
 import type { Host } from "../host.ts";
 import { readPatches } from "../patches.ts";
 import { command, type Session } from "../session.ts";
-import { selectedCluster, show } from "./cluster.ts";
+import { selectedCluster } from "../cluster/selection.ts";
+import { show } from "../cluster/show.ts";
 
 const ACCELERATORS = ["kvm", "hvf", "tcg"] as const;
 

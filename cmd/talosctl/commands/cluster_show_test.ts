@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { complete, tabulate } from "$lib/cli/mod.ts";
-import { clusterNodeRows, clusterRows } from "./cluster.ts";
+import { clusterNodeRows, clusterRows } from "../cluster/show.ts";
 import { clusterDirectory, type ClusterState } from "../cluster/state.ts";
 import { denoHost } from "../host.ts";
 import { talosctl } from "../program.ts";

@@ -1,4 +1,5 @@
 import {
+  type Command,
   complete,
   completionLines,
   completionScript,
@@ -7,7 +8,7 @@ import {
   SHELLS,
 } from "$lib/cli/mod.ts";
 import { unlessAborted } from "$lib/clock/mod.ts";
-import { command, type Session } from "../session.ts";
+import { command, type MakeProgram, type Session } from "../session.ts";
 
 export const completionCommand = command({
   description: `Output shell completion code for the specified shell (${SHELLS.join(", ")}).
@@ -27,15 +28,16 @@ The code must be evaluated to provide interactive completion of talosctl command
 const COMPLETION_MS = 3_000;
 
 /** Called by the completion scripts with the words typed so far. */
-export const completeCommand = command({
-  summary: "Print candidates for the last of the given words",
-  args: { usage: "-- <word>...", min: 0, max: Infinity },
-  async run(_flags, session: Session, words) {
-    const { talosctl } = await import("../program.ts");
-    const program = talosctl({ out: () => {}, err: () => {} }, session.host);
-    const completion = complete(program, words.length === 0 ? [""] : words);
-    const found = await unlessAborted(completion, AbortSignal.timeout(COMPLETION_MS))
-      .catch(() => ({ candidates: [], files: false }));
-    session.out.write(completionLines(found));
-  },
-});
+export function completeCommand(talosctl: MakeProgram): Command<Session> {
+  return command({
+    summary: "Print candidates for the last of the given words",
+    args: { usage: "-- <word>...", min: 0, max: Infinity },
+    async run(_flags, session: Session, words) {
+      const program = talosctl({ out: () => {}, err: () => {} }, session.host);
+      const completion = complete(program, words.length === 0 ? [""] : words);
+      const found = await unlessAborted(completion, AbortSignal.timeout(COMPLETION_MS))
+        .catch(() => ({ candidates: [], files: false }));
+      session.out.write(completionLines(found));
+    },
+  });
+}

@@ -4,7 +4,6 @@ import {
   addContext,
   changeTalosconfig,
   contextOf,
-  mergeTalosconfig,
   parseTalosconfig,
   saveTalosconfig,
   setEndpoints,
@@ -20,6 +19,7 @@ import { readText } from "../files.ts";
 import { chosenContext, requireContext, resolveTarget } from "../target.ts";
 import { command, type Session, tableCommand } from "../session.ts";
 import { contextNames, knownNodes } from "./_completion.ts";
+import { mergeContexts } from "../client/contexts.ts";
 
 const addCommand = command({
   summary: "Add a new context",
@@ -134,20 +134,6 @@ const mergeCommand = command({
     await mergeContexts(await session.talosconfigPath(), added, { overwrite, say });
   },
 });
-
-/** Merges contexts into the talosconfig at `path`. Returns the name of the context that is then current. */
-export async function mergeContexts(path: string, added: Talosconfig, { overwrite = false, say }: {
-  readonly overwrite?: boolean;
-  /** Called with a line for each renamed context. */
-  readonly say: (line: string) => void;
-}): Promise<string> {
-  const { current } = await changeTalosconfig(Deno, path, (base) => {
-    const { config, renames } = mergeTalosconfig(base, added, { overwrite });
-    for (const { from, to } of renames) say(`renamed talosconfig context "${from}" -> "${to}"`);
-    return config;
-  });
-  return current;
-}
 
 export const configCommand = group<Session>({
   children: [

@@ -1,24 +1,15 @@
 import { type Candidate, exactly, flag } from "$lib/cli/mod.ts";
-import { ContainerDriver } from "$proto/common/common_pb.ts";
 import { type ContainerInfo, MachineService, type Stat } from "$proto/machine/machine_pb.ts";
 import { COMPLETION_MS } from "./_completion.ts";
 import { nodeRows } from "../output/format.ts";
 import { command, type Session, tableCommand } from "../session.ts";
+import { containerScope } from "../nodes/containers.ts";
 
 /** Flags of commands that work on containers. */
 export const SCOPE_FLAGS = {
   kubernetes: flag.boolean("use the k8s.io containerd namespace", { short: "k" }),
   useCri: flag.boolean("use the CRI driver", { short: "c", hidden: true }),
 };
-
-/** Returns the containerd namespace and driver selected by the flags. */
-export function containerScope(
-  kubernetes: boolean,
-): { readonly namespace: string; readonly driver: ContainerDriver } {
-  return kubernetes
-    ? { namespace: "k8s.io", driver: ContainerDriver.CRI }
-    : { namespace: "system", driver: ContainerDriver.CONTAINERD };
-}
 
 export const containersCommand = tableCommand({
   flags: SCOPE_FLAGS,

@@ -20,7 +20,7 @@ import { FILTER_FLAGS, FOLDER_FLAGS, RENDER_FLAGS } from "../folder/flags.ts";
 import { openFolder, selectNodes } from "../folder/mod.ts";
 import { readPlain } from "../folder/sops.ts";
 import { command, type Session } from "../session.ts";
-import { mergeContexts } from "./config.ts";
+import { mergeContexts } from "../client/contexts.ts";
 
 export const renderCommand = command({
   description: `Write and validate the configuration of each node of a folder, offline

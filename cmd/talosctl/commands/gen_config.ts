@@ -23,7 +23,7 @@ import { addContext, contextOf, Talosconfig } from "$lib/talosconfig/mod.ts";
 import { isStdout, readText, refuseToOverwrite, writeOutput } from "../files.ts";
 import { readPatches } from "../patches.ts";
 import { command, type Session } from "../session.ts";
-import { supportedVersion } from "./images.ts";
+import { supportedVersion } from "../kubernetes/images.ts";
 
 /**
  * The values of `--output-types`. `join` is the name of Talos 0.9 for `worker`, and scripts expect

@@ -2,7 +2,8 @@ import assert from "node:assert/strict";
 import { gzipSync } from "node:zlib";
 import type { Client } from "../client/client.ts";
 import { denoHost } from "../host.ts";
-import { defaultKubeconfigPath, fetchKubeconfig, mergeIntoFile, targetPath } from "./kubeconfig.ts";
+import { targetPath } from "./kubeconfig.ts";
+import { defaultKubeconfigPath, fetchKubeconfig, mergeIntoFile } from "../kubernetes/kubeconfig.ts";
 import { KUBECONFIG } from "../testing/kubernetes.ts";
 
 const rename = { onConflict: () => Promise.resolve("rename" as const) };

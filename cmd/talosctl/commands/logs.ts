@@ -4,7 +4,8 @@ import { ContainerDriver } from "$proto/common/common_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { command, type Session } from "../session.ts";
 import { serviceIds } from "./_completion.ts";
-import { containerIds, containerScope, SCOPE_FLAGS } from "./containers.ts";
+import { containerIds, SCOPE_FLAGS } from "./containers.ts";
+import { containerScope } from "../nodes/containers.ts";
 
 /** The flag `--boot`. */
 export const BOOT_FLAG = flag.int("show an earlier boot: -1 is the last one, -2 the one before");

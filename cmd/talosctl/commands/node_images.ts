@@ -3,6 +3,7 @@ import { exactly, flag, group } from "$lib/cli/mod.ts";
 import { ImageNamespace, MachineService } from "$proto/machine/machine_pb.ts";
 import { goTime, humanBytes } from "../output/format.ts";
 import { command, type Session, tableCommand } from "../session.ts";
+import { PULL_MS } from "../nodes/containers.ts";
 
 const NAMESPACE = {
   namespace: flag.string("cri for the images of pods, system for the kubelet and etcd", {
@@ -10,8 +11,6 @@ const NAMESPACE = {
     choices: ["cri", "system"],
   }),
 };
-/** Time limit for a pull. The node gives up after the same time. */
-export const PULL_MS = 30 * 60_000;
 
 function namespaceOf(name: string): ImageNamespace {
   return name === "system" ? ImageNamespace.NS_SYSTEM : ImageNamespace.NS_CRI;

@@ -23,7 +23,7 @@ import type { Client } from "../client/client.ts";
 import { NodesError } from "../client/errors.ts";
 import { getSpec } from "../client/resources.ts";
 import { readText, SECRET, writeWhole } from "../files.ts";
-import { KubeAccess } from "./health.ts";
+import { KubeAccess } from "../kubernetes/access.ts";
 import { provenMembers } from "../nodes/control_planes.ts";
 import { awaitVerdict, readChanges } from "../config_verdict.ts";
 import { machineConfigOf, refusalText } from "../machine_configs.ts";

@@ -4,6 +4,7 @@ import type { Answer, Client } from "../client/client.ts";
 import { agoMs, nodeRows } from "../output/format.ts";
 import { type Session, tableCommand } from "../session.ts";
 import { serviceIds } from "./_completion.ts";
+import { healthWord, serviceRow } from "../output/services.ts";
 
 const ACTIONS = ["start", "stop", "restart", "status"] as const;
 
@@ -65,13 +66,6 @@ async function act(
   session.out.table([["NODE", "RESPONSE"], ...nodeRows(answers, ({ resp }) => [[resp]])]);
 }
 
-/** Returns a row for the list of services, without the node. */
-export function serviceRow(service: ServiceInfo, now: number): string[] {
-  const last = service.events?.events.at(-1);
-  const change = last ? `${formatDuration(agoMs(last.ts, now))} ago` : "";
-  return [service.id, service.state, healthWord(service), change, last?.msg ?? "<none>"];
-}
-
 /** Returns the rows of `service <id>`, without the node. */
 function statusRows(service: ServiceInfo, now: number): string[][] {
   const rows = [["ID", service.id], ["STATE", service.state], ["HEALTH", healthWord(service)]];
@@ -82,9 +76,4 @@ function statusRows(service: ServiceInfo, now: number): string[][] {
     rows.push([index === 0 ? "EVENTS" : "", text]);
   }
   return rows;
-}
-
-function healthWord({ health }: ServiceInfo): "OK" | "Fail" | "?" {
-  if (!health || health.unknown) return "?";
-  return health.healthy ? "OK" : "Fail";
 }

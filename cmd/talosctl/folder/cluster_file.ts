@@ -3,12 +3,11 @@ import { isIP } from "node:net";
 import { dirname, isAbsolute, join } from "node:path";
 import { parseDocument } from "yaml";
 import { didYouMean, UsageError } from "$lib/cli/mod.ts";
-import { checkEndpoint, isMapping } from "$lib/config/mod.ts";
+import { checkEndpoint, isMapping, kubernetesVersionFault } from "$lib/config/mod.ts";
 import { statIfPresent } from "$lib/files/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { imagePrefix, parseRelease, VERSION } from "$lib/version/mod.ts";
 import { yamlValue } from "$lib/yaml_faults/mod.ts";
-import { versionFault } from "../commands/images.ts";
 import type { Host } from "../host.ts";
 import { type PlainFile, readPlain, redactor } from "./sops.ts";
 
@@ -85,7 +84,7 @@ function readCluster(value: unknown, directory: string): Omit<ClusterFile, keyof
   }
   checkEndpoint(cluster.text("clusterEndpoint"));
   const version = cluster.text("kubernetesVersion");
-  cluster.refuse("kubernetesVersion", versionFault(version));
+  cluster.refuse("kubernetesVersion", kubernetesVersionFault(version));
   const listed = cluster.fields.nodes;
   const nodes: FolderNode[] = [];
   for (const [index, one] of Array.isArray(listed) ? listed.entries() : []) {

@@ -7,7 +7,6 @@ import { basename, join } from "node:path";
 import { createClientIdentity, decodeSecrets, type SecretsBundle } from "$lib/config/mod.ts";
 import { statIfPresent } from "$lib/files/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { findState } from "../cluster/state.ts";
 import type { Host } from "../host.ts";
 import type { Target } from "../target.ts";
 import { type ClusterFile, type FolderNode, readClusterFile } from "./cluster_file.ts";
@@ -20,8 +19,6 @@ export { type ClusterFile, type FolderNode, readClusterFile, type Rendered, type
 
 export interface Folder extends ClusterFile {
   readonly secrets: SecretsBundle;
-  /** The URL at which this host reaches Kubernetes in a local cluster. Empty for other clusters. */
-  readonly kubernetesEndpoint: string;
   /**
    * Returns the configuration of a node.
    *
@@ -47,11 +44,6 @@ export interface Folder extends ClusterFile {
    * address.
    */
   endpoint(node: FolderNode): string;
-  /**
-   * Lets the containers of a local cluster reach the ports of this host that their configurations
-   * name.
-   */
-  openLocalPorts(): Promise<void>;
 }
 
 /**
@@ -83,14 +75,12 @@ export async function openFolder(
     secrets: new TemplateSecrets(hidden),
   };
   const redact = growingRedactor(templates.secrets.hidden, keys);
-  const local = localCluster ? await findState(String(localCluster)) : undefined;
   const folder: Folder = {
     ...file,
     hidden,
     secrets,
     warnings,
     redact,
-    kubernetesEndpoint: local?.endpoint ?? "",
     redactDiff: (diff) =>
       (templates.secrets.hidden.size > 0 ? hideOldValues(redact(diff)) : redact(diff)).replace(
         /^( .{90}).{4,}/gm,
@@ -114,12 +104,6 @@ export async function openFolder(
     async target() {
       const endpoints = nodes.filter(({ role }) => role !== "worker").map(folder.endpoint);
       return { ...await folder.credentials(), endpoints, nodes: [] };
-    },
-    async openLocalPorts() {
-      if (!local?.containers) return;
-      const { Containers } = await import("../cluster/containers/processes.ts");
-      const configs = nodes.map((node) => folder.render(node).text);
-      await new Containers(String(localCluster), local).updateNetwork(configs);
     },
   };
   return folder;

@@ -5,7 +5,7 @@ import { imageList, IMAGES } from "$lib/config/mod.ts";
 import { statIfPresent } from "$lib/files/mod.ts";
 import { IPXE_FILES, openRelease, releaseRegistry, trustedKey } from "$lib/release/mod.ts";
 import { logChanges, messageOf, printable } from "$lib/text/mod.ts";
-import type { SERVE_FLAGS } from "../commands/serve.ts";
+import type { SERVE_FLAGS } from "./flags.ts";
 import { CLUSTER_FILE, type ClusterFile, readClusterFile } from "../folder/cluster_file.ts";
 import type { Session } from "../session.ts";
 import { askNode } from "./ask.ts";

@@ -6,7 +6,7 @@ import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
 import type { Client } from "../client/client.ts";
 import { isNotFound, NodesError, reasonOf } from "../client/errors.ts";
-import { containerScope } from "../commands/containers.ts";
+import { containerScope } from "../nodes/containers.ts";
 import type { Session } from "../session.ts";
 import { hidePaths, type Secrets } from "./secrets.ts";
 

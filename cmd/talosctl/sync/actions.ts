@@ -7,8 +7,8 @@ import {
   ApplyConfigurationRequest_Mode as Mode,
   MachineService,
 } from "$proto/machine/machine_pb.ts";
-import { KubeAccess } from "../commands/health.ts";
-import { upgradeDeps, upgradeKubernetes } from "../commands/upgrade_k8s.ts";
+import { KubeAccess } from "../kubernetes/access.ts";
+import { upgradeDeps, upgradeKubernetes } from "../kubernetes/upgrade.ts";
 import { awaitVerdict, followNode } from "../config_verdict.ts";
 import { ownAddresses } from "../machine_configs.ts";
 import { diagnose, isSerious } from "../output/diagnosis.ts";
@@ -22,8 +22,10 @@ import {
 import type { Nodes } from "./nodes.ts";
 import type { NodeFacts, Step } from "./plan.ts";
 import { POLL_MS, RETURN_MS } from "./rollout.ts";
-import { answers, hasQuorum, readStates } from "./state.ts";
+import { answers, readStates } from "./state.ts";
 import { readConfig } from "./survey.ts";
+import { localEndpoint } from "../cluster/of_folder.ts";
+import { hasQuorum } from "../output/etcd_clusters.ts";
 
 /** `note` prints a permanent line, and `say` updates the progress. */
 type Options = WaitOptions & { readonly note: (line: string) => void };
@@ -109,7 +111,7 @@ export const ACTIONS: Readonly<Record<Step["action"], Action>> = {
 
   async "upgrade-k8s"(nodes, _, { say, note, ...wait }) {
     const to = parseKubernetesRelease(nodes.folder.kubernetesVersion);
-    using access = new KubeAccess(nodes.controlPlanes(), nodes.folder.kubernetesEndpoint);
+    using access = new KubeAccess(nodes.controlPlanes(), await localEndpoint(nodes.folder));
     const deps = upgradeDeps(nodes.controlPlanes(), await access.client(), to, (line) => {
       (line.includes("warning:") ? note : say)(line.replace(/^ [<>] /, ""));
     });
@@ -151,7 +153,7 @@ async function reset(nodes: Nodes, { name }: NodeFacts, graceful: boolean, optio
  */
 async function deleteNode(nodes: Nodes, { listed }: NodeFacts, { signal }: WaitOptions) {
   if (!listed) return;
-  using access = new KubeAccess(nodes.controlPlanes(), nodes.folder.kubernetesEndpoint);
+  using access = new KubeAccess(nodes.controlPlanes(), await localEndpoint(nodes.folder));
   await retry(
     async () =>
       await (await access.client()).delete(TYPES.nodes, { name: listed.name }, { signal }),

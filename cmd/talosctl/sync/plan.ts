@@ -6,7 +6,7 @@ import { problemText } from "$lib/problems/mod.ts";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import type { ReleaseSnapshot } from "$lib/upgrade/mod.ts";
 import { compareVersions, parseKubernetesRelease } from "$lib/version/kubernetes.ts";
-import { pathFault } from "../commands/images.ts";
+import { pathFault } from "../kubernetes/images.ts";
 import type { FolderNode, Rendered } from "../folder/mod.ts";
 import {
   clusterProblem,
@@ -15,7 +15,7 @@ import {
   RECOVER_ADVICE,
 } from "../output/etcd_clusters.ts";
 import { isUntrusted } from "../output/evidence.ts";
-import { activity, answers, hasQuorum, heartbeatMs, type NodeState } from "./state.ts";
+import { activity, answers, heartbeatMs, type NodeState } from "./state.ts";
 
 export interface Request {
   /** The hosts that `--nodes-filter` selects. */

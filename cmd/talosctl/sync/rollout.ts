@@ -4,15 +4,8 @@ import { formatDuration, logChanges } from "$lib/text/mod.ts";
 import { diagnosisLines } from "../output/diagnosis.ts";
 import { type WaitOptions, waitUntil } from "../upgrade_wait.ts";
 import { ClusterLock } from "./lock.ts";
-import {
-  hasQuorum,
-  type Member,
-  newProblems,
-  type NodeState,
-  readStates,
-  turnFault,
-  unmet,
-} from "./state.ts";
+import { type Member, newProblems, type NodeState, readStates, turnFault, unmet } from "./state.ts";
+import { hasQuorum } from "../output/etcd_clusters.ts";
 
 /** How long to wait for a node that an earlier, interrupted run may have rebooted. */
 export const RETURN_MS = 3 * 60_000;

@@ -13,8 +13,10 @@ import type { Nodes } from "./nodes.ts";
 import { type Facts, isLeaving, makePlan, planLines, type Request, type Step } from "./plan.ts";
 import { Progress } from "./progress.ts";
 import { POLL_MS, RETURN_MS, Rollout, stopLine } from "./rollout.ts";
-import { activity, answers, hasQuorum, heartbeatMs, newProblems, readStates } from "./state.ts";
+import { activity, answers, heartbeatMs, newProblems, readStates } from "./state.ts";
 import { survey } from "./survey.ts";
+import { openLocalPorts } from "../cluster/of_folder.ts";
+import { hasQuorum } from "../output/etcd_clusters.ts";
 
 export interface SyncOptions {
   readonly yes: boolean;
@@ -51,7 +53,7 @@ export async function sync(nodes: Nodes, request: Request, options: SyncOptions)
     out.note("Run this plan? [y/N]");
     if (!/^y(es)?$/i.test(await session.answer())) throw new Error("Nothing was changed.");
   }
-  if (steps.length > 0) await folder.openLocalPorts();
+  if (steps.length > 0) await openLocalPorts(folder);
   if (steps.length > 0 && !options.skipBackup) await backUp(nodes, facts, progress);
   rollout.before = facts.nodes;
   const run = { nodes, facts, rollout, progress };

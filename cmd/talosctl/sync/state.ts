@@ -12,8 +12,6 @@ import { kubernetesNodeOf, type NodeReport, observations } from "../output/evide
 import { ask } from "../reports.ts";
 import { readMachineStatus } from "../stop_wait.ts";
 
-export { hasQuorum };
-
 export interface Member {
   /** The name by which the user knows the node. */
   readonly name: string;

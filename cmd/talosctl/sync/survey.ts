@@ -16,7 +16,7 @@ import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { isUnproven } from "../client/control_plane.ts";
 import { failureOf, isNotFound } from "../client/errors.ts";
-import { CONTROL_PLANE, KUBELET, PROXY } from "../commands/images.ts";
+import { CONTROL_PLANE, KUBELET, PROXY } from "../kubernetes/images.ts";
 import type { Folder, FolderNode, Rendered } from "../folder/mod.ts";
 import { type NodeConfig, nodeConfigs, refusalText } from "../machine_configs.ts";
 import { isUntrusted, kubernetesNodeOf, listedMembers } from "../output/evidence.ts";
@@ -24,8 +24,9 @@ import { ask } from "../reports.ts";
 import { readReleaseSnapshot } from "../upgrade_wait.ts";
 import type { Nodes } from "./nodes.ts";
 import type { Facts, NodeFacts, Request } from "./plan.ts";
-import { answers, hasQuorum, readStates } from "./state.ts";
+import { answers, readStates } from "./state.ts";
 import { findStrays, memberOf, withoutOtherMachine } from "./strays.ts";
+import { hasQuorum } from "../output/etcd_clusters.ts";
 
 /** The effects on a worker that gets the configuration of a control plane. */
 const PROMOTION = {

@@ -72,3 +72,12 @@ export function imageList(kubernetesVersion: string = KUBERNETES_VERSION): strin
     ...[IMAGES.installer, IMAGES.pause],
   ];
 }
+
+/** Returns why a new configuration cannot have this version of Kubernetes, or undefined if it can. */
+export function kubernetesVersionFault(text: string): string | undefined {
+  // Not parseKubernetesRelease(), since there are also images of versions such as 1.35.0-rc.1.
+  const minor = /^v?(\d+\.\d+)\.\d+(?:-[\w.-]+)?$/.exec(text)?.[1];
+  if (minor === undefined) return `expected a version such as ${KUBERNETES_VERSION}`;
+  if (SUPPORTED_KUBERNETES.includes(minor)) return undefined;
+  return `this release runs Kubernetes ${SUPPORTED_KUBERNETES.join(", ")}`;
+}

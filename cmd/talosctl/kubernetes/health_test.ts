@@ -10,7 +10,8 @@ import {
   type KubeHandler,
   TestKube,
 } from "../testing/kubernetes.ts";
-import { clientHealth, runE2eTests } from "./health.ts";
+import { clientHealth } from "./health.ts";
+import { runE2eTests } from "./e2e.ts";
 
 async function withClient(
   cluster: HealthyCluster,

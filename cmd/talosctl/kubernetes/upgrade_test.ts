@@ -10,12 +10,7 @@ import { denoHost } from "../host.ts";
 import { talosctl } from "../program.ts";
 import { targetNodes, TestNode, testPki, testTalosconfig } from "../testing/cluster.ts";
 import { kubeconfigArchive, TestKube } from "../testing/kubernetes.ts";
-import {
-  type DaemonSet,
-  rolloutFault,
-  type UpgradeDeps,
-  upgradeKubernetes,
-} from "./upgrade_k8s.ts";
+import { type DaemonSet, rolloutFault, type UpgradeDeps, upgradeKubernetes } from "./upgrade.ts";
 
 const APPS = [
   ["kube-apiserver", "apiServer"],

@@ -1,0 +1,281 @@
+/** Upgrades the Kubernetes components of a cluster, node by node. */
+import {
+  condition,
+  isControlPlaneNode,
+  isNode,
+  type KubeNode,
+  kubeReader,
+  type Members,
+  podReady,
+} from "$lib/health/mod.ts";
+import { type KubeClient, TYPES } from "$lib/kube/mod.ts";
+import { type KubernetesRelease, releaseText } from "$lib/version/kubernetes.ts";
+import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
+import { ImageNamespace, MachineService } from "$proto/machine/machine_pb.ts";
+import type { Client } from "../client/client.ts";
+import { isNotFound, type NodeFailure, NodesError } from "../client/errors.ts";
+import { readChanges } from "../config_verdict.ts";
+import { machineConfigOf, refusalText, sendOptions } from "../machine_configs.ts";
+import {
+  changeImage,
+  type Component,
+  CONTROL_PLANE,
+  type ImageChange,
+  KUBELET,
+  PROXY,
+} from "./images.ts";
+import { PULL_MS } from "../nodes/containers.ts";
+import { removedApis } from "./removed_apis.ts";
+import { type CheckDeps, prepareUpgrade, quoted, type UpgradeOptions } from "./upgrade_checks.ts";
+import { provenMembers } from "../nodes/control_planes.ts";
+import { waitUntil } from "../upgrade_wait.ts";
+
+const PROXY_DAEMON_SET = { namespace: "kube-system", name: "kube-proxy" };
+
+export function upgradeDeps(
+  client: Client,
+  kube: KubeClient,
+  to: KubernetesRelease,
+  say: UpgradeDeps["say"],
+): UpgradeDeps {
+  const { signal } = client;
+  const reader = kubeReader(kube, signal);
+  return {
+    prove: (members) => provenMembers(client, members),
+    config: (node) => machineConfigOf(client, node),
+    async isOnTrial(node) {
+      const changes = await readChanges(client.only(node)).catch((error) => {
+        if (!isNotFound(error)) throw error;
+      });
+      return changes?.some(({ state }) => state === "trial") ?? false;
+    },
+    async validate(node, text) {
+      const request = { data: new TextEncoder().encode(text), immediate: true };
+      const [answer] = await client.only(node)
+        .unary(ConfigurationService.method.check, request, await sendOptions(text));
+      return answer?.message.warnings ?? [];
+    },
+    pull: (node, image, store) => pull(client.only(node), image, store),
+    removedApis: (from) => removedApis(kube, { from, to }, { signal }),
+    nodes: () => reader.nodes(),
+    pods: () => reader.pods("tier=control-plane"),
+    proxy: () => kube.find<DaemonSet>(TYPES.daemonSets, PROXY_DAEMON_SET, { signal }),
+    async setProxyImage(name, image) {
+      const patch = { spec: { template: { spec: { containers: [{ name, image }] } } } };
+      await kube.patch(TYPES.daemonSets, PROXY_DAEMON_SET, patch, { kind: "strategic", signal });
+    },
+    say,
+  };
+}
+
+/** Pulls an image, unless the node has it and only the registry is missing. */
+async function pull(client: Client, reference: string, store: "pods" | "system"): Promise<void> {
+  const { imageList, imagePull } = MachineService.method;
+  const namespace = store === "pods" ? ImageNamespace.NS_CRI : ImageNamespace.NS_SYSTEM;
+  try {
+    await client.unary(imagePull, { namespace, reference }, { timeoutMs: PULL_MS });
+  } catch (error) {
+    const images = await Array.fromAsync(client.stream(imageList, { namespace })).catch(() => []);
+    if (!images.some(({ message }) => message.name === reference)) throw error;
+  }
+}
+
+/** The calls that an upgrade makes to a cluster. */
+export interface UpgradeDeps extends CheckDeps {
+  /** Returns the DaemonSet of kube-proxy, or undefined if it is disabled. */
+  proxy(): Promise<DaemonSet | undefined>;
+  setProxyImage(container: string, image: string): Promise<void>;
+  backUp?(controlPlanes: readonly string[]): Promise<void>;
+}
+
+/**
+ * Upgrades Kubernetes by component and node: changes the image in the configuration and waits for
+ * the new version. Skips finished steps, so that an interrupted upgrade can continue. No component
+ * may be newer than any API server, so these are first.
+ *
+ * @throws {Error} with the last status of a component that is not updated in time
+ */
+export async function upgradeKubernetes(deps: UpgradeDeps, options: UpgradeOptions): Promise<void> {
+  const members = await prepareUpgrade(deps, options);
+  await deps.backUp?.(members.controlPlane);
+  for (const component of CONTROL_PLANE) {
+    deps.say(`updating "${component.name}" to version "${releaseText(options.to)}"`);
+    for (const node of members.controlPlane) await upgradePod(deps, options, component, node);
+  }
+  await upgradeProxy(deps, options, members);
+  await upgradeKubelets(deps, options, members);
+}
+
+async function upgradePod(
+  deps: UpgradeDeps,
+  options: UpgradeOptions,
+  component: Component,
+  node: string,
+): Promise<void> {
+  const { after } = await patch(deps, options, component, node);
+  if (options.dryRun) return;
+  const say = (line: string): void => deps.say(` > "${node}": ${line}`);
+  say(`waiting for ${component.name} pod update`);
+  await waitUntil(`the new ${component.name} on ${node}`, async () => {
+    const name = nodeAt(await deps.nodes(), node)?.metadata.name ?? node;
+    const found = (await deps.pods()).filter(({ metadata, spec }) =>
+      spec?.nodeName === name && metadata.labels?.["k8s-app"] === component.name
+    );
+    const pod = found.find(({ spec }) => spec?.containers?.[0]?.image === after);
+    if (!pod) return `${component.name}: waiting, pod does not run "${after}" yet`;
+    return podReady(pod) ? undefined : `${component.name}: waiting, pod is not ready`;
+  }, { ...options, say });
+  deps.say(` < "${node}": successfully updated`);
+}
+
+/** Returns the Node with an address. A worker can give its Node that of a control plane. */
+function nodeAt(nodes: readonly KubeNode[], address: string): KubeNode | undefined {
+  const found = nodes.filter((one) => isNode(one, address));
+  return found.find(isControlPlaneNode) ?? found[0];
+}
+
+/** Changes the image of a component in the configuration of a node. */
+async function patch(
+  deps: UpgradeDeps,
+  { to, dryRun, ...wait }: UpgradeOptions,
+  component: Component,
+  node: string,
+): Promise<ImageChange> {
+  deps.say(` > "${node}": starting update`);
+  const config = await deps.config(node);
+  const change = changeImage(config.text, component, to);
+  const where = `${component.section.join(".")}.image`;
+  if (change.before === change.after) {
+    deps.say(` > "${node}": ${where} is "${change.after}" already`);
+  } else if (dryRun) {
+    const before = change.before === "" ? "the default" : `"${change.before}"`;
+    deps.say(` > "${node}": would change ${where} from ${before} to "${change.after}"`);
+  } else {
+    const say = (line: string) => deps.say(` > "${node}": ${line}`);
+    await config.apply(change.text, { immediate: true, onReboot: false }, { ...wait, say });
+    deps.say(` > "${node}": machine configuration patched`);
+  }
+  return change;
+}
+
+async function upgradeProxy(
+  deps: UpgradeDeps,
+  options: UpgradeOptions,
+  members: Members,
+): Promise<void> {
+  const found = await deps.proxy();
+  if (!found) return deps.say("kube-proxy skipped: it is disabled");
+  deps.say(`updating daemonset "kube-proxy" to version "${releaseText(options.to)}"`);
+  let image = "";
+  // The configuration also determines the manifest that is applied after a reboot.
+  for (const node of members.controlPlane) {
+    image = (await patch(deps, options, PROXY, node)).after;
+  }
+  if (options.dryRun) return;
+  const [container] = found.spec?.template?.spec?.containers ?? [];
+  if (container && container.image !== image) await deps.setProxyImage(container.name, image);
+  let down: string[] = [];
+  await waitUntil("the new kube-proxy", async () => {
+    const fault = rolloutFault(await deps.proxy(), image);
+    if (fault === undefined) return undefined;
+    // While a node is down, its pod is not ready, and Kubernetes does not replace the other pods.
+    down = (await deps.nodes()).filter(({ status }) => !condition(status?.conditions, "Ready"))
+      .map(({ metadata }) => metadata.name);
+    return down.length > 0 ? undefined : fault;
+  }, { ...options, say: (line) => deps.say(` > kube-proxy: ${line}`) });
+  if (down.length > 0) {
+    return deps.say(` < kube-proxy: Kubernetes updates it once ${quoted(down)} are ready`);
+  }
+  deps.say(" < kube-proxy: successfully updated");
+}
+
+async function upgradeKubelets(
+  deps: UpgradeDeps,
+  options: UpgradeOptions,
+  members: Members,
+): Promise<void> {
+  const version = `v${releaseText(options.to)}`;
+  deps.say(`updating kubelet to version "${releaseText(options.to)}"`);
+  const skipped: NodeFailure[] = [];
+  for (const node of [...members.controlPlane, ...members.workers]) {
+    const say = (line: string): void => deps.say(` > "${node}": ${line}`);
+    try {
+      await deps.config(node);
+    } catch (error) {
+      options.signal.throwIfAborted();
+      // The other nodes do not depend on it.
+      say("skipped, run the command again when the node is up");
+      skipped.push({ node, reason: `Cannot upgrade Kubernetes: ${refusalText(error)}` });
+      continue;
+    }
+    if (!await patchKubelet(deps, options, node)) {
+      say(`the kubelet is replaced with the next reboot: talosctl -n ${node} reboot`);
+      continue;
+    }
+    if (options.dryRun) continue;
+    say("waiting for node update");
+    await waitUntil(`the new kubelet on ${node}`, async () => {
+      const found = nodeAt(await deps.nodes(), node);
+      const running = found?.status?.nodeInfo?.kubeletVersion ?? "nothing";
+      if (running !== version) return `kubelet: waiting, node runs ${running}`;
+      const ready = condition(found?.status?.conditions, "Ready");
+      if (!ready) return "kubelet: waiting, node is not ready";
+      // The kubelet of another minor version restarts all static pods.
+      const pods = (await deps.pods()).filter(({ spec }) =>
+        spec?.nodeName === found?.metadata.name
+      );
+      const expected = members.controlPlane.includes(node) ? CONTROL_PLANE.length : 0;
+      if (pods.filter(podReady).length >= expected) return undefined;
+      return "kubelet: waiting, control plane pods are not ready";
+    }, { ...options, say });
+    deps.say(` < "${node}": successfully updated`);
+  }
+  if (skipped.length > 0) throw new NodesError(skipped);
+}
+
+/** Changes the image of the kubelet. Returns false if the node must reboot for it. */
+async function patchKubelet(
+  deps: UpgradeDeps,
+  options: UpgradeOptions,
+  node: string,
+): Promise<boolean> {
+  try {
+    await patch(deps, options, KUBELET, node);
+    return true;
+  } catch (error) {
+    if (!/immediate mode/.test(String(error))) throw error;
+    const config = await deps.config(node);
+    const { text } = changeImage(await config.textOfNextBoot(), KUBELET, options.to);
+    await config.apply(text, { immediate: false, onReboot: true });
+    return false;
+  }
+}
+
+/** The parts of the kube-proxy DaemonSet that are used here. */
+export interface DaemonSet {
+  readonly metadata: { readonly generation?: number };
+  readonly spec?: {
+    readonly template?: {
+      readonly spec?: { readonly containers?: readonly { name: string; image?: string }[] };
+    };
+  };
+  readonly status?: {
+    readonly observedGeneration?: number;
+    readonly desiredNumberScheduled?: number;
+    readonly updatedNumberScheduled?: number;
+    readonly numberReady?: number;
+  };
+}
+
+/** Returns why a DaemonSet is not rolled out, or undefined if it is. */
+export function rolloutFault(set: DaemonSet | undefined, image: string): string | undefined {
+  const container = set?.spec?.template?.spec?.containers?.[0];
+  if (container?.image !== image) return `waiting, its template does not have "${image}" yet`;
+  const { observedGeneration = 0, desiredNumberScheduled: wanted = 0 } = set?.status ?? {};
+  if (observedGeneration < (set?.metadata.generation ?? 0)) {
+    return "waiting, its controller has not processed the change yet";
+  }
+  const { updatedNumberScheduled: updated = 0, numberReady: ready = 0 } = set?.status ?? {};
+  if (updated < wanted) return `waiting, ${updated} of ${wanted} pods are updated`;
+  return ready < wanted ? `waiting, ${ready} of ${wanted} pods are ready` : undefined;
+}
