@@ -17,7 +17,7 @@ import type { Client } from "./client/client.ts";
 import type { Host } from "./host.ts";
 import { NodesError } from "./client/errors.ts";
 import { encoding, Printer } from "./output/printer.ts";
-import type { Target, TargetFlags } from "./target.ts";
+import type { Target, TargetFlags } from "./client/target.ts";
 
 /** Timeout for connecting to an endpoint before the next one is tried. */
 const DIAL_MS = 5_000;
@@ -119,7 +119,7 @@ export class Session {
   /** Returns `chosen`, for commands that support only one node. @throws {UsageError} for several nodes */
   async oneNodeClient(command: string, chosen: Promise<Client> = this.client()): Promise<Client> {
     const client = await chosen;
-    const { requireOneNode } = await import("./target.ts");
+    const { requireOneNode } = await import("./client/target.ts");
     requireOneNode(command, client.nodes);
     return client;
   }
@@ -165,7 +165,7 @@ export class Session {
     fingerprints?: readonly string[],
   ): Promise<Client> {
     const [{ resolveTarget }, config, path, { makeClient }] = await Promise.all([
-      import("./target.ts"),
+      import("./client/target.ts"),
       this.talosconfig(),
       this.talosconfigPath(),
       import("./client/client.ts"),

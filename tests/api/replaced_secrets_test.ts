@@ -3,10 +3,10 @@ import assert from "node:assert/strict";
 import { testUnless } from "$ffi/testing/skip.ts";
 import { acceptedKeys, secretsOf } from "$lib/config/mod.ts";
 import { testConfig } from "../../cmd/machined/testing.ts";
-import { rotateCa, type RotationDeps } from "../../cmd/talosctl/ca_rotation.ts";
-import { withNewSecrets } from "../../cmd/talosctl/rotation_secrets.ts";
-import { newKey } from "../../cmd/talosctl/rotation_steps.ts";
-import { replaceTokens } from "../../cmd/talosctl/rotation_tokens.ts";
+import { rotateCa, type RotationDeps } from "../../cmd/talosctl/rotation/ca.ts";
+import { withNewSecrets } from "../../cmd/talosctl/rotation/secrets.ts";
+import { newKey } from "../../cmd/talosctl/rotation/steps.ts";
+import { replaceTokens } from "../../cmd/talosctl/rotation/tokens.ts";
 import { lacksNodes, startNodes } from "./talos_client.ts";
 
 const NODE = "127.0.0.2";

@@ -19,7 +19,7 @@ import { CA_STATUS_IDS } from "$lib/resources/mod.ts";
 import { addContext, credentials, Talosconfig, useContext } from "$lib/talosconfig/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
-import { withNewSecrets } from "../../cmd/talosctl/rotation_secrets.ts";
+import { withNewSecrets } from "../../cmd/talosctl/rotation/secrets.ts";
 import {
   responsesPerNode,
   streamPerNode,

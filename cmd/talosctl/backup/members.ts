@@ -10,7 +10,7 @@ import type { Client } from "../client/client.ts";
 import { failureOf, NodesError } from "../client/errors.ts";
 import type { NodeReport } from "../output/evidence.ts";
 import type { Session } from "../session.ts";
-import type { WaitOptions } from "../upgrade_wait.ts";
+import type { WaitOptions } from "../nodes/upgrade_wait.ts";
 import { saveSnapshot, snapshotOf } from "./snapshot_file.ts";
 
 const { etcdErase, etcdStatus, read } = MachineService.method;

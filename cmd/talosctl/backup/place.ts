@@ -7,7 +7,7 @@ import { messageOf } from "$lib/text/mod.ts";
 import { type Client, makeClient } from "../client/client.ts";
 import { readText } from "../files.ts";
 import { type Folder, openFolder } from "../folder/mod.ts";
-import { nodeConfigs } from "../machine_configs.ts";
+import { nodeConfigs } from "../nodes/machine_configs.ts";
 import type { Session } from "../session.ts";
 
 type Environment = Readonly<Record<string, string | undefined>>;

@@ -3,9 +3,9 @@ import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { clusterOf, hasQuorum, isReplaced } from "../output/etcd_clusters.ts";
 import type { NodeReport } from "../output/evidence.ts";
-import { ask, askCluster } from "../reports.ts";
+import { ask, askCluster } from "../nodes/reports.ts";
 import type { Session } from "../session.ts";
-import { waitUntil } from "../upgrade_wait.ts";
+import { waitUntil } from "../nodes/upgrade_wait.ts";
 import {
   addressOf,
   confirm,

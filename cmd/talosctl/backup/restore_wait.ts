@@ -5,8 +5,8 @@ import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { hasQuorum } from "../output/etcd_clusters.ts";
 import { listedMembers, type NodeReport } from "../output/evidence.ts";
-import { ask, askCluster } from "../reports.ts";
-import { type WaitOptions, waitUntil } from "../upgrade_wait.ts";
+import { ask, askCluster } from "../nodes/reports.ts";
+import { type WaitOptions, waitUntil } from "../nodes/upgrade_wait.ts";
 import { addressOf, followsRestores } from "./members.ts";
 
 /**

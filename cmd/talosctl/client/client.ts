@@ -34,7 +34,7 @@ import {
 } from "./errors.ts";
 import type { ProxyEnvironment } from "./proxy.ts";
 import { type Route, routeTo } from "./route.ts";
-import type { Target } from "../target.ts";
+import type { Target } from "./target.ts";
 
 /** Default deadline of a unary call in milliseconds. */
 const UNARY_MS = 60_000;

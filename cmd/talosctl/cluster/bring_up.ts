@@ -10,7 +10,7 @@ import { crashDump } from "../support/crashdump.ts";
 import { clientHealth } from "../kubernetes/health.ts";
 import { KubeAccess } from "../kubernetes/access.ts";
 import { fetchKubeconfig, mergeIntoFile, renameLine } from "../kubernetes/kubeconfig.ts";
-import type { Target } from "../target.ts";
+import type { Target } from "../client/target.ts";
 import type { CreateOptions } from "./plan.ts";
 import type { ProcessRef } from "./process.ts";
 import { type StartProgress, WaitError } from "./wait.ts";

@@ -1,7 +1,7 @@
 import { join } from "node:path";
 import type { Credentials } from "$lib/talosconfig/mod.ts";
 import type { Host } from "../host.ts";
-import type { Target } from "../target.ts";
+import type { Target } from "../client/target.ts";
 import { type Boot, hasStateDisk } from "./boot.ts";
 import type { Generated } from "./generate.ts";
 import { launchQemu, planMachine } from "./launch.ts";

@@ -6,8 +6,8 @@ import { MachineService } from "$proto/machine/machine_pb.ts";
 import { StorageService } from "$proto/storage/storage_pb.ts";
 import { type ClientOptions, maintenanceClient, makeClient } from "../client/client.ts";
 import { reasonOf, RpcError } from "../client/errors.ts";
-import type { Target } from "../target.ts";
-import { readReleaseSnapshot } from "../upgrade_wait.ts";
+import type { Target } from "../client/target.ts";
+import { readReleaseSnapshot } from "../nodes/upgrade_wait.ts";
 import { outOfMemoryKills, type ProcessRef } from "./process.ts";
 
 /** Interval of reading the consoles. */

@@ -11,7 +11,7 @@ import {
   PARALLEL,
   refuseSharedIdentity,
   stopsEtcd,
-} from "../machine_configs.ts";
+} from "../nodes/machine_configs.ts";
 import { RpcError, type StatusName } from "../client/errors.ts";
 import { readText } from "../files.ts";
 import { command, type Session } from "../session.ts";
@@ -91,7 +91,7 @@ works again. If not, it returns to the previous configuration, and this command 
     const change = async (some: typeof client) =>
       noteResults(session.out, await applyConfig(session, some, text, mode));
     if (!goesInTurn(client, flags.parallel, mode)) return await change(client);
-    const { changeInTurn } = await import("../sync/in_turn.ts");
+    const { changeInTurn } = await import("../rollout/in_turn.ts");
     const stops = (node: string) =>
       machineConfigOf(client, node).then((now) => stopsEtcd(now.text, text, mode), () => true);
     await changeInTurn(session, client, { change, stops });
@@ -111,7 +111,9 @@ async function applyInteractively(
   session: Session,
   fingerprints: readonly string[],
 ): Promise<void> {
-  const { ask, generate, installerForm, nodeFacts } = await import("../interactive_config.ts");
+  const { ask, generate, installerForm, nodeFacts } = await import(
+    "../nodes/interactive_config.ts"
+  );
   const client = await session.maintenanceClient(fingerprints);
   const [node = ""] = session.target.nodes;
   const facts = await nodeFacts(client, node);

@@ -16,7 +16,7 @@ import { CLIENT_CERT_MS, CLIENT_ROLES } from "$lib/access/mod.ts";
 import { statIfPresent } from "$lib/files/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { readText } from "../files.ts";
-import { chosenContext, requireContext, resolveTarget } from "../target.ts";
+import { chosenContext, requireContext, resolveTarget } from "../client/target.ts";
 import { command, type Session, tableCommand } from "../session.ts";
 import { contextNames, knownNodes } from "./_completion.ts";
 import { mergeContexts } from "../client/contexts.ts";

@@ -4,14 +4,14 @@ import { configDiff, type MachineConfig, parseConfig } from "$lib/config/mod.ts"
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import type { Client } from "../client/client.ts";
 import { reasonOf } from "../client/errors.ts";
-import { readChanges } from "../config_verdict.ts";
+import { readChanges } from "../nodes/config_verdict.ts";
 import {
   applyConfig,
   chosenMode,
   MODE_FLAGS,
   nodeConfigs,
   noteResults,
-} from "../machine_configs.ts";
+} from "../nodes/machine_configs.ts";
 import { command, type Session, tableCommand } from "../session.ts";
 
 const listCommand = tableCommand({

@@ -4,7 +4,7 @@ import { flag } from "$lib/cli/mod.ts";
 import { inspectCertificate } from "$lib/pki/mod.ts";
 import { encoding } from "../output/printer.ts";
 import { command, type Session } from "../session.ts";
-import { chosenContext } from "../target.ts";
+import { chosenContext } from "../client/target.ts";
 
 const DAY_MS = 24 * 3_600_000;
 

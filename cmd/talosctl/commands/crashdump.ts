@@ -1,5 +1,5 @@
 import { command, type Session } from "../session.ts";
-import { MEMBER_FLAGS, membersByFlags } from "../target.ts";
+import { MEMBER_FLAGS, membersByFlags } from "../client/target.ts";
 import { crashDump } from "../support/crashdump.ts";
 
 export const crashdumpCommand = command({

@@ -18,7 +18,7 @@ import { command, type Session } from "../session.ts";
 import { statusLines } from "../dashboard/status.ts";
 import { diagnose } from "../output/diagnosis.ts";
 import { type NodeStatus, nodeStatuses } from "../output/status.ts";
-import { askNodes, type Reports } from "../reports.ts";
+import { askNodes, type Reports } from "../nodes/reports.ts";
 
 /** Minimum time between two updates. */
 const MIN_INTERVAL_MS = 200;

@@ -1,6 +1,6 @@
 import { join } from "node:path";
 import { type Candidate, flag, UsageError } from "$lib/cli/mod.ts";
-import { TrialError } from "../config_verdict.ts";
+import { TrialError } from "../nodes/config_verdict.ts";
 import { readText, SECRET, writeWhole } from "../files.ts";
 import {
   type ApplyMode,
@@ -14,7 +14,7 @@ import {
   refuseSharedIdentity,
   stopsEtcd,
   textToChange,
-} from "../machine_configs.ts";
+} from "../nodes/machine_configs.ts";
 import { command, type Session } from "../session.ts";
 import { resourceIds } from "./_completion.ts";
 
@@ -186,7 +186,7 @@ Lines that the patch does not change stay as they are, comments included.
       if (!mode.dryRun) session.out.line(`patched ${type} at the node ${config.node}`);
     };
     if (goesInTurn(client, parallel, mode)) {
-      const { changeInTurn } = await import("../sync/in_turn.ts");
+      const { changeInTurn } = await import("../rollout/in_turn.ts");
       return await changeInTurn(session, client, {
         change: async (one) => void await Array.fromAsync(await read(one), patchOne),
         async stops(node) {

@@ -6,11 +6,11 @@ import { printable } from "$lib/text/mod.ts";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";
 import { command, type Session } from "../session.ts";
 import { localKubernetes } from "../cluster/state.ts";
-import { MEMBER_FLAGS, membersByFlags } from "../target.ts";
+import { MEMBER_FLAGS, membersByFlags } from "../client/target.ts";
 import type { Client } from "../client/client.ts";
 import { NodesError } from "../client/errors.ts";
 import { diagnose, isSerious } from "../output/diagnosis.ts";
-import { askCluster } from "../reports.ts";
+import { askCluster } from "../nodes/reports.ts";
 import { runE2eTests } from "../kubernetes/e2e.ts";
 import { clientHealth } from "../kubernetes/health.ts";
 

@@ -9,11 +9,11 @@ import {
 } from "$proto/machine/machine_pb.ts";
 import type { Answer, Client } from "../client/client.ts";
 import { isNotFound, NodesError } from "../client/errors.ts";
-import { goesInTurn, PARALLEL, refusalText } from "../machine_configs.ts";
+import { goesInTurn, PARALLEL, refusalText } from "../nodes/machine_configs.ts";
 import { nodeRows } from "../output/format.ts";
 import { command, type Session, tableCommand } from "../session.ts";
-import type { Stop } from "../stop_wait.ts";
-import type { WaitOptions } from "../upgrade_wait.ts";
+import type { Stop } from "../nodes/stop_wait.ts";
+import type { WaitOptions } from "../nodes/upgrade_wait.ts";
 
 /** Timeout of the call. The node pulls the image before it responds. */
 const UPGRADE_MS = 30 * 60_000;
@@ -81,7 +81,7 @@ The node returns to its previous release if the new one does not become healthy.
       const rows = nodeRows(answers, ({ ack }) => [[ack, started]]);
       session.out.table([["NODE", "ACK", "STARTED"], ...rows]);
       if (!wait) return;
-      const { followUpgrade } = await import("../upgrade_wait.ts");
+      const { followUpgrade } = await import("../nodes/upgrade_wait.ts");
       await followNodes(
         { session, client, action: "upgrade", timeout },
         waiting,
@@ -90,7 +90,7 @@ The node returns to its previous release if the new one does not become healthy.
       );
     };
     if (!inTurn) return await change(client);
-    const { changeInTurn } = await import("../sync/in_turn.ts");
+    const { changeInTurn } = await import("../rollout/in_turn.ts");
     await changeInTurn(session, client, { change, stops: () => !flags.force, timeoutMs: timeout });
   },
 });
@@ -170,7 +170,7 @@ async function stopNodes(
   const start = async () =>
     session.out.result(await request(client), `the ${action} has started${remark}`);
   if (!(wait ?? waitsByDefault(session))) return await start();
-  const { followStop, readBootState, resetFailure } = await import("../stop_wait.ts");
+  const { followStop, readBootState, resetFailure } = await import("../nodes/stop_wait.ts");
   const nodes = await watchNodes(client, readBootState);
   await start();
   await followNodes({ session, client, action, timeout }, nodes, async (node, options) => {
@@ -192,7 +192,7 @@ const NOT_INSTALLED: ReleaseSnapshot = {
 };
 
 async function beforeUpgrade(client: Client, force: boolean) {
-  const { readReleaseSnapshot } = await import("../upgrade_wait.ts");
+  const { readReleaseSnapshot } = await import("../nodes/upgrade_wait.ts");
   return await watchNodes(client, (newClient) =>
     readReleaseSnapshot(newClient()).catch((error) => {
       if (force && isNotFound(error)) return NOT_INSTALLED;
@@ -291,7 +291,7 @@ export const rebootCommand = command({
     const client = await session.changingClient();
     const stop = { ...wait, action: "reboot", end: "ready" } as const;
     if (!goesInTurn(client, parallel, wait)) return await stopNodes(session, stop, request);
-    const { changeInTurn } = await import("../sync/in_turn.ts");
+    const { changeInTurn } = await import("../rollout/in_turn.ts");
     await changeInTurn(session, client, {
       timeoutMs: wait.timeout,
       stops: () => true,

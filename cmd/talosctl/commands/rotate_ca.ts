@@ -18,27 +18,27 @@ import {
   useContext,
 } from "$lib/talosconfig/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
-import { configOf, rotateCa, secretsIn } from "../ca_rotation.ts";
+import { configOf, rotateCa, secretsIn } from "../rotation/ca.ts";
 import type { Client } from "../client/client.ts";
 import { NodesError } from "../client/errors.ts";
 import { getSpec } from "../client/resources.ts";
 import { readText, SECRET, writeWhole } from "../files.ts";
 import { KubeAccess } from "../kubernetes/access.ts";
 import { provenMembers } from "../nodes/control_planes.ts";
-import { awaitVerdict, readChanges } from "../config_verdict.ts";
-import { machineConfigOf, refusalText } from "../machine_configs.ts";
-import { Login, withRemedy } from "../rotation_login.ts";
-import { type SecretName, secretsFile } from "../rotation_secrets.ts";
-import { newKey, replacedSection } from "../rotation_steps.ts";
+import { awaitVerdict, readChanges } from "../nodes/config_verdict.ts";
+import { machineConfigOf, refusalText } from "../nodes/machine_configs.ts";
+import { Login, withRemedy } from "../rotation/login.ts";
+import { type SecretName, secretsFile } from "../rotation/secrets.ts";
+import { newKey, replacedSection } from "../rotation/steps.ts";
 import {
   forgetFormerCas,
   oldestPod,
   renewPodTokens,
   replaceTokens,
   type TokenDeps,
-} from "../rotation_tokens.ts";
+} from "../rotation/tokens.ts";
 import { command, type Session } from "../session.ts";
-import { resolveTarget } from "../target.ts";
+import { resolveTarget } from "../client/target.ts";
 import { localKubernetes } from "../cluster/state.ts";
 
 export const rotateCaCommand = command({

@@ -7,7 +7,7 @@ import { refuseToOverwrite, SECRET, writeWhole } from "../files.ts";
 import { command, type Session } from "../session.ts";
 import { fileName, NodeReport } from "../support/collect.ts";
 import { Secrets } from "../support/secrets.ts";
-import { askCluster } from "../reports.ts";
+import { askCluster } from "../nodes/reports.ts";
 
 /** Returns `talosctl support`, which saves the output of some of the other `commands`. */
 export function supportCommand(commands: readonly Entry<Session>[]): Command<Session> {

@@ -2,7 +2,7 @@ import { ExitStatus, flag } from "$lib/cli/mod.ts";
 import { diagnose, diagnosisLines, isSerious } from "../output/diagnosis.ts";
 import { encoding } from "../output/printer.ts";
 import { command, type Session } from "../session.ts";
-import { ask, askNodes, type Reports, withProbes } from "../reports.ts";
+import { ask, askNodes, type Reports, withProbes } from "../nodes/reports.ts";
 import type { NodeReport } from "../output/evidence.ts";
 
 /** The exit status if there is a problem. 1 means that talosctl could not find out. */

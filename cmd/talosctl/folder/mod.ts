@@ -8,7 +8,7 @@ import { createClientIdentity, decodeSecrets, type SecretsBundle } from "$lib/co
 import { statIfPresent } from "$lib/files/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { Host } from "../host.ts";
-import type { Target } from "../target.ts";
+import type { Target } from "../client/target.ts";
 import { type ClusterFile, type FolderNode, readClusterFile } from "./cluster_file.ts";
 import { type Rendered, renderNode, type RenderOptions } from "./render.ts";
 import { hideOldValues, type PlainFile, readPlain, redactor, valuesIn } from "./sops.ts";

@@ -13,7 +13,7 @@ import {
 import { type Event, MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { NodesError } from "../client/errors.ts";
-import { ask } from "../reports.ts";
+import { ask } from "../nodes/reports.ts";
 import { KubeAccess } from "./access.ts";
 
 export interface ClientHealth {

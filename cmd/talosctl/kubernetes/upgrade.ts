@@ -14,8 +14,8 @@ import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { ImageNamespace, MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { isNotFound, type NodeFailure, NodesError } from "../client/errors.ts";
-import { readChanges } from "../config_verdict.ts";
-import { machineConfigOf, refusalText, sendOptions } from "../machine_configs.ts";
+import { readChanges } from "../nodes/config_verdict.ts";
+import { machineConfigOf, refusalText, sendOptions } from "../nodes/machine_configs.ts";
 import {
   changeImage,
   type Component,
@@ -28,7 +28,7 @@ import { PULL_MS } from "../nodes/containers.ts";
 import { removedApis } from "./removed_apis.ts";
 import { type CheckDeps, prepareUpgrade, quoted, type UpgradeOptions } from "./upgrade_checks.ts";
 import { provenMembers } from "../nodes/control_planes.ts";
-import { waitUntil } from "../upgrade_wait.ts";
+import { waitUntil } from "../nodes/upgrade_wait.ts";
 
 const PROXY_DAEMON_SET = { namespace: "kube-system", name: "kube-proxy" };
 

@@ -13,8 +13,8 @@ import {
   releaseText,
 } from "$lib/version/kubernetes.ts";
 import { type NodeFailure, NodesError } from "../client/errors.ts";
-import { type NodeConfig, refusalText } from "../machine_configs.ts";
-import { waitUntil } from "../upgrade_wait.ts";
+import { type NodeConfig, refusalText } from "../nodes/machine_configs.ts";
+import { waitUntil } from "../nodes/upgrade_wait.ts";
 import { KUBELET, type NodeUpgrade, nodeUpgrade, pathFault, PROXY } from "./images.ts";
 
 /** The calls to a cluster that change neither its configuration nor its programs. */

@@ -5,7 +5,7 @@ import type { Client } from "../client/client.ts";
 import { isUnproven } from "../client/control_plane.ts";
 import { failureOf } from "../client/errors.ts";
 import type { NodeReport } from "../output/evidence.ts";
-import { askCluster } from "../reports.ts";
+import { askCluster } from "./reports.ts";
 
 const PROOF_MS = 10_000;
 

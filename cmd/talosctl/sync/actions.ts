@@ -9,20 +9,20 @@ import {
 } from "$proto/machine/machine_pb.ts";
 import { KubeAccess } from "../kubernetes/access.ts";
 import { upgradeDeps, upgradeKubernetes } from "../kubernetes/upgrade.ts";
-import { awaitVerdict, followNode } from "../config_verdict.ts";
-import { ownAddresses } from "../machine_configs.ts";
+import { awaitVerdict, followNode } from "../nodes/config_verdict.ts";
+import { ownAddresses } from "../nodes/machine_configs.ts";
 import { diagnose, isSerious } from "../output/diagnosis.ts";
-import { followStop, readBootState, resetFailure } from "../stop_wait.ts";
+import { followStop, readBootState, resetFailure } from "../nodes/stop_wait.ts";
 import {
   followUpgrade,
   readReleaseSnapshot,
   type WaitOptions,
   waitUntil,
-} from "../upgrade_wait.ts";
+} from "../nodes/upgrade_wait.ts";
 import type { Nodes } from "./nodes.ts";
 import type { NodeFacts, Step } from "./plan.ts";
-import { POLL_MS, RETURN_MS } from "./rollout.ts";
-import { answers, readStates } from "./state.ts";
+import { POLL_MS, RETURN_MS } from "../rollout/rollout.ts";
+import { answers, readStates } from "../rollout/state.ts";
 import { readConfig } from "./survey.ts";
 import { localEndpoint } from "../cluster/of_folder.ts";
 import { hasQuorum } from "../output/etcd_clusters.ts";

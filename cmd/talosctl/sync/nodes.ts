@@ -6,7 +6,7 @@ import { Client } from "../client/client.ts";
 import { type Identity, parseEndpoint } from "../client/endpoints.ts";
 import type { Folder, FolderNode } from "../folder/mod.ts";
 import type { Session } from "../session.ts";
-import type { Member } from "./state.ts";
+import type { Member } from "../rollout/state.ts";
 
 /**
  * How often to renew the client certificate. It is valid for an hour, and a run can take longer.

@@ -11,11 +11,12 @@ import type { FolderNode, Rendered } from "../folder/mod.ts";
 import {
   clusterProblem,
   hasLostQuorum,
+  hasQuorum,
   isReplaced,
   RECOVER_ADVICE,
 } from "../output/etcd_clusters.ts";
 import { isUntrusted } from "../output/evidence.ts";
-import { activity, answers, heartbeatMs, type NodeState } from "./state.ts";
+import { activity, answers, heartbeatMs, type NodeState } from "../rollout/state.ts";
 
 export interface Request {
   /** The hosts that `--nodes-filter` selects. */

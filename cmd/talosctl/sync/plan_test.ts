@@ -4,7 +4,7 @@ import { EtcdState, KubernetesNodeSchema, NodeProblemsSchema } from "$proto/insp
 import type { FolderNode, Rendered } from "../folder/mod.ts";
 import { type Facts, makePlan, type NodeFacts, planLines } from "./plan.ts";
 import { batches } from "./run.ts";
-import { newProblems, turnFault } from "./state.ts";
+import { newProblems, turnFault } from "../rollout/state.ts";
 
 function answer(etcd: EtcdState, trial = "", ...codes: string[]) {
   const problems = codes.map((code) => ({ code, confirmed: true }));

@@ -4,7 +4,7 @@
  * proves that it is an etcd member.
  */
 import type { KubernetesNode, Members } from "$proto/inspect/inspect_pb.ts";
-import type { Member, NodeState } from "./state.ts";
+import type { Member, NodeState } from "../rollout/state.ts";
 
 export interface EtcdMember {
   readonly id: bigint;

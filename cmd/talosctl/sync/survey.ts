@@ -18,13 +18,13 @@ import { isUnproven } from "../client/control_plane.ts";
 import { failureOf, isNotFound } from "../client/errors.ts";
 import { CONTROL_PLANE, KUBELET, PROXY } from "../kubernetes/images.ts";
 import type { Folder, FolderNode, Rendered } from "../folder/mod.ts";
-import { type NodeConfig, nodeConfigs, refusalText } from "../machine_configs.ts";
+import { type NodeConfig, nodeConfigs, refusalText } from "../nodes/machine_configs.ts";
 import { isUntrusted, kubernetesNodeOf, listedMembers } from "../output/evidence.ts";
-import { ask } from "../reports.ts";
-import { readReleaseSnapshot } from "../upgrade_wait.ts";
+import { ask } from "../nodes/reports.ts";
+import { readReleaseSnapshot } from "../nodes/upgrade_wait.ts";
 import type { Nodes } from "./nodes.ts";
 import type { Facts, NodeFacts, Request } from "./plan.ts";
-import { answers, readStates } from "./state.ts";
+import { answers, readStates } from "../rollout/state.ts";
 import { findStrays, memberOf, withoutOtherMachine } from "./strays.ts";
 import { hasQuorum } from "../output/etcd_clusters.ts";
 

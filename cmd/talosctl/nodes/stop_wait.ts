@@ -2,9 +2,9 @@
 import { fromBinary } from "@bufbuild/protobuf";
 import { MACHINE_STATUS, MachineStatus, type MachineStatusSpec } from "$lib/resources/mod.ts";
 import { MachineService, SequenceEventSchema } from "$proto/machine/machine_pb.ts";
-import type { Client } from "./client/client.ts";
-import { failureOf, isNotFound } from "./client/errors.ts";
-import { getSpec } from "./client/resources.ts";
+import type { Client } from "../client/client.ts";
+import { failureOf, isNotFound } from "../client/errors.ts";
+import { getSpec } from "../client/resources.ts";
 import { ANSWER_MS, readBootId, type WaitOptions, waitUntil } from "./upgrade_wait.ts";
 
 /** The states in which a wait can end, with their messages. */

@@ -1,12 +1,12 @@
 /** Connects to the nodes while `rotate-ca` replaces the CA that the connection depends on. */
 import { retry } from "$lib/clock/mod.ts";
 import { createAdminIdentity, type SecretsBundle } from "$lib/config/mod.ts";
-import { type Client, makeClient } from "./client/client.ts";
-import { DialError } from "./client/endpoints.ts";
-import { NodesError, RpcError } from "./client/errors.ts";
-import { refusalText } from "./machine_configs.ts";
-import type { Session } from "./session.ts";
-import type { Target } from "./target.ts";
+import { type Client, makeClient } from "../client/client.ts";
+import { DialError } from "../client/endpoints.ts";
+import { NodesError, RpcError } from "../client/errors.ts";
+import { refusalText } from "../nodes/machine_configs.ts";
+import type { Session } from "../session.ts";
+import type { Target } from "../client/target.ts";
 
 /** How long to repeat a call to a node that does not respond, and the pause between the calls. */
 const BUSY_MS = 120_000;

@@ -5,10 +5,10 @@ import { checkHealth, EtcdClient } from "$lib/etcd/mod.ts";
 import { freePort, type RunningMember, TestEtcd, testsWith } from "$lib/etcd/testing.ts";
 import { hoursMs, issueServerLeaf, keyFingerprints, type PemPair, sans } from "$lib/pki/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { configOf } from "./ca_rotation.ts";
-import { withNewSecrets } from "./rotation_secrets.ts";
-import { casOf, newKey, nextStep, patchFor } from "./rotation_steps.ts";
-import { waitUntil } from "./upgrade_wait.ts";
+import { configOf } from "./ca.ts";
+import { withNewSecrets } from "./secrets.ts";
+import { casOf, newKey, nextStep, patchFor } from "./steps.ts";
+import { waitUntil } from "../nodes/upgrade_wait.ts";
 
 const now = new Date();
 const leafOf = (ca: PemPair) =>

@@ -9,8 +9,8 @@ import { withoutForeignAddresses } from "../nodes/claims.ts";
 import { diagnose, type Diagnosis } from "../output/diagnosis.ts";
 import { hasQuorum } from "../output/etcd_clusters.ts";
 import { kubernetesNodeOf, type NodeReport, observations } from "../output/evidence.ts";
-import { ask } from "../reports.ts";
-import { readMachineStatus } from "../stop_wait.ts";
+import { ask } from "../nodes/reports.ts";
+import { readMachineStatus } from "../nodes/stop_wait.ts";
 
 export interface Member {
   /** The name by which the user knows the node. */

@@ -4,7 +4,7 @@
 import type { Client } from "../client/client.ts";
 import { failureOf, NodesError } from "../client/errors.ts";
 import type { NodeReport } from "../output/evidence.ts";
-import { ask, askCluster } from "../reports.ts";
+import { ask, askCluster } from "../nodes/reports.ts";
 import type { Session } from "../session.ts";
 import { Rollout, stopLine } from "./rollout.ts";
 import { answers, type Member, readStates } from "./state.ts";

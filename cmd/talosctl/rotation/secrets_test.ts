@@ -10,7 +10,7 @@ import {
   splitCertificates,
 } from "$lib/pki/mod.ts";
 import { acceptedByGo, acceptedByOpenssl, installed } from "$lib/pki/testing.ts";
-import { secretsFile, withNewSecrets } from "./rotation_secrets.ts";
+import { secretsFile, withNewSecrets } from "./secrets.ts";
 
 const now = new Date();
 

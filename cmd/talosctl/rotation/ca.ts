@@ -11,7 +11,7 @@ import {
 } from "$lib/config/mod.ts";
 import { keyMatches, splitCertificates } from "$lib/pki/mod.ts";
 import { type CaStatusSpec, ETCD_RESTART } from "$lib/resources/mod.ts";
-import type { NodeConfig } from "./machine_configs.ts";
+import type { NodeConfig } from "../nodes/machine_configs.ts";
 import {
   casOf,
   fingerprintOf,
@@ -22,8 +22,8 @@ import {
   patchFor,
   type RotationStep,
   STEP_KINDS,
-} from "./rotation_steps.ts";
-import { waitUntil } from "./upgrade_wait.ts";
+} from "./steps.ts";
+import { waitUntil } from "../nodes/upgrade_wait.ts";
 
 export interface RotationDeps {
   /** Reads the configurations of all nodes. */

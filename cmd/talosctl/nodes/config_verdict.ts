@@ -1,10 +1,10 @@
 /** Waits for a node's verdict on a change of its configuration. */
 import { isIP } from "node:net";
 import { ConfigChange, type ConfigChangeSpec } from "$lib/resources/mod.ts";
-import type { Answer, Client } from "./client/client.ts";
-import { NodesError } from "./client/errors.ts";
-import { listSpecs } from "./client/resources.ts";
-import type { Session } from "./session.ts";
+import type { Answer, Client } from "../client/client.ts";
+import { NodesError } from "../client/errors.ts";
+import { listSpecs } from "../client/resources.ts";
+import type { Session } from "../session.ts";
 import { type WaitOptions, waitUntil } from "./upgrade_wait.ts";
 
 /** Names a change in the response of a node. Nodes of older releases have no trials, and send 0. */

@@ -4,8 +4,8 @@ import { applyPatch, isControlPlane, type SecretsBundle } from "$lib/config/mod.
 import { type KubeClient, TYPES } from "$lib/kube/mod.ts";
 import { keyFingerprints, tokenSigner } from "$lib/pki/mod.ts";
 import { formatDuration } from "$lib/text/mod.ts";
-import { configOf, type RotationDeps } from "./ca_rotation.ts";
-import { type WaitOptions, waitUntil } from "./upgrade_wait.ts";
+import { configOf, type RotationDeps } from "./ca.ts";
+import { type WaitOptions, waitUntil } from "../nodes/upgrade_wait.ts";
 
 /** Dependencies of these parts. */
 export interface TokenDeps extends Pick<RotationDeps, "configs" | "change" | "status"> {

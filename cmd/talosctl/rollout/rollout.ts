@@ -2,7 +2,7 @@
 import { pollUntil } from "$lib/clock/mod.ts";
 import { formatDuration, logChanges } from "$lib/text/mod.ts";
 import { diagnosisLines } from "../output/diagnosis.ts";
-import { type WaitOptions, waitUntil } from "../upgrade_wait.ts";
+import { type WaitOptions, waitUntil } from "../nodes/upgrade_wait.ts";
 import { ClusterLock } from "./lock.ts";
 import { type Member, newProblems, type NodeState, readStates, turnFault, unmet } from "./state.ts";
 import { hasQuorum } from "../output/etcd_clusters.ts";

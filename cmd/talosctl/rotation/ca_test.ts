@@ -17,9 +17,9 @@ import {
 } from "$lib/config/mod.ts";
 import { hoursMs, inspectCertificate } from "$lib/pki/mod.ts";
 import { ETCD_RESTART } from "$lib/resources/mod.ts";
-import { rotateCa, type RotationDeps, secretsIn } from "./ca_rotation.ts";
-import { withNewSecrets } from "./rotation_secrets.ts";
-import { casOf, newKey, nextStep, patchFor, replacedSection } from "./rotation_steps.ts";
+import { rotateCa, type RotationDeps, secretsIn } from "./ca.ts";
+import { withNewSecrets } from "./secrets.ts";
+import { casOf, newKey, nextStep, patchFor, replacedSection } from "./steps.ts";
 
 type Section = "machine" | "cluster";
 

@@ -7,11 +7,11 @@ import {
   MachineService,
 } from "$proto/machine/machine_pb.ts";
 import { type Resource, ResourceService } from "$proto/resource/resource_pb.ts";
-import type { CallOptions, Client } from "./client/client.ts";
-import { failureOf, isNotFound, type NodeFailure, NodesError, reasonOf } from "./client/errors.ts";
+import type { CallOptions, Client } from "../client/client.ts";
+import { failureOf, isNotFound, type NodeFailure, NodesError, reasonOf } from "../client/errors.ts";
 import { awaitVerdict, type ChangeReference, followNode, readChanges } from "./config_verdict.ts";
-import type { Printer } from "./output/printer.ts";
-import { LIST_OPTIONS, type Session } from "./session.ts";
+import type { Printer } from "../output/printer.ts";
+import { LIST_OPTIONS, type Session } from "../session.ts";
 import type { WaitOptions } from "./upgrade_wait.ts";
 
 /** The only resource type that users can change. */

@@ -10,8 +10,8 @@ import {
 } from "$lib/upgrade/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
-import type { Client } from "./client/client.ts";
-import { NodesError } from "./client/errors.ts";
+import type { Client } from "../client/client.ts";
+import { NodesError } from "../client/errors.ts";
 
 export interface WaitOptions {
   readonly timeoutMs: number;

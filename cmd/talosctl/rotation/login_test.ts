@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
-import { NodesError, type StatusName } from "./client/errors.ts";
-import { withRemedy } from "./rotation_login.ts";
+import { NodesError, type StatusName } from "../client/errors.ts";
+import { withRemedy } from "./login.ts";
 
 Deno.test("withRemedy() explains how to rotate without a lost node", () => {
   const failure = (status: StatusName) =>

@@ -13,8 +13,8 @@ import {
 } from "$proto/machine/machine_pb.ts";
 import { type Interface, NetworkService } from "$proto/network/network_pb.ts";
 import { type Disk, StorageService } from "$proto/storage/storage_pb.ts";
-import type { Client } from "./client/client.ts";
-import type { Screen } from "./host.ts";
+import type { Client } from "../client/client.ts";
+import type { Screen } from "../host.ts";
 import { refusalText } from "./machine_configs.ts";
 
 /** Data of the node for the form. */

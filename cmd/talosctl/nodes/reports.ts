@@ -6,11 +6,11 @@ import {
   type NodeProblems,
   type RemovedNode,
 } from "$proto/inspect/inspect_pb.ts";
-import type { Answer, Client } from "./client/client.ts";
-import { isUnproven } from "./client/control_plane.ts";
-import { endpointName, parseEndpoint } from "./client/endpoints.ts";
-import { failureOf, NodesError, type StatusName } from "./client/errors.ts";
-import { asWorkerAnswer, withoutForeignAddresses } from "./nodes/claims.ts";
+import type { Answer, Client } from "../client/client.ts";
+import { isUnproven } from "../client/control_plane.ts";
+import { endpointName, parseEndpoint } from "../client/endpoints.ts";
+import { failureOf, NodesError, type StatusName } from "../client/errors.ts";
+import { asWorkerAnswer, withoutForeignAddresses } from "./claims.ts";
 import {
   isUntrusted,
   kubernetesNodeOf,
@@ -18,7 +18,7 @@ import {
   needsEvidence,
   type NodeReport,
   withoutMixups,
-} from "./output/evidence.ts";
+} from "../output/evidence.ts";
 
 const ANSWER_MS = 20_000;
 /** A node runs so many probes at once. Each can take 10 s. */
