@@ -1,8 +1,9 @@
 /**
  * Lint plugin for imports. `ffi` imports no other folder, `lib` only `$proto`, and a program under `cmd/` no
- * other program. Nothing imports `tests`. Imports between these folders use an alias. The folders of machined
- * have an order, and import cycles between files are not allowed. A second rule checks how paths are read
- * from URLs.
+ * other program. Nothing imports `tests`. Imports between these folders use an alias.
+ * The folders of machined and of talosctl have an order, and import cycles between files are not
+ * allowed. In talosctl, this includes dynamic imports. A second rule checks how paths are read from
+ * URLs.
  *
  * @module
  */
@@ -21,8 +22,10 @@ const ALLOWED: Record<string, readonly string[]> = {
 /** Order of the modules in lib. Each may import only earlier ones. */
 const LIB_ORDER = ["cosi", "resources", "config", "service"];
 
+type Order = readonly (readonly string[])[];
+
 /** The parts of machined. Each may import only from its own group and from earlier groups. */
-const MACHINED_ORDER: readonly (readonly string[])[] = [
+const MACHINED_ORDER: Order = [
   ["process", "init"],
   ["config"],
   ["settings"],
@@ -34,6 +37,18 @@ const MACHINED_ORDER: readonly (readonly string[])[] = [
   ["machine.ts"],
   ["sequences"],
   ["api"],
+];
+
+/** The parts of talosctl, with the same rule. */
+const TALOSCTL_ORDER: Order = [
+  ["files.ts", "host.ts", "patches.ts"],
+  ["client", "output"],
+  ["session.ts"],
+  ["folder"],
+  ["nodes", "kubernetes"],
+  ["rollout"],
+  ["rotation", "backup", "sync", "serve", "support", "cluster", "dashboard"],
+  ["commands"],
 ];
 
 /** Returns why `file` may not import `source`, or undefined if it may. Both paths use forward slashes. */
@@ -48,8 +63,8 @@ export function importFault(file: string, source: string): string | undefined {
   if (folder === "cmd" && parts[1] !== "node" && target[1] !== parts[1]) {
     return `Cannot import "${source}": a program does not import another program`;
   }
-  if (folder === "cmd" && parts[1] === "machined" && !isForTests(file)) {
-    return machinedFault(parts[2] ?? "", target[2] ?? "", source);
+  if (folder === "cmd" && !isForTests(file)) {
+    return programFault(parts[1] ?? "", parts[2] ?? "", target[2] ?? "", source);
   }
   if (folder === "lib" && target[1] !== parts[1]) {
     return `Cannot import "${source}": use $lib/ for another folder of lib`;
@@ -61,19 +76,42 @@ function isForTests(file: string): boolean {
   return /_test\.ts$|\/testing(\/|\.ts$)/.test(file);
 }
 
-function machinedFault(from: string, to: string, source: string): string | undefined {
-  const rank = machinedRank(from);
-  const targetRank = machinedRank(to);
-  if (rank === undefined) return `Cannot place cmd/machined/${from}: add it to MACHINED_ORDER`;
-  if (targetRank === undefined || targetRank <= rank) return undefined;
-  return `Cannot import "${source}": in machined, ${to} builds on ${from}, not the other way`;
+/** Checks an import within a program. `from` and `to` are its folders, or files directly in it. */
+function programFault(
+  program: string,
+  from: string,
+  to: string,
+  source: string,
+): string | undefined {
+  if (program === "machined") return orderFault(program, MACHINED_ORDER, from, to, source);
+  if (program !== "talosctl") return undefined;
+  if (to === "commands" && from !== "commands" && from !== "program.ts") {
+    return `Cannot import "${source}": only program.ts imports commands; move the logic out of it`;
+  }
+  return orderFault(program, TALOSCTL_ORDER, from, to, source);
 }
 
-/** Other files directly in the folder of machined may import everything. */
-function machinedRank(part: string): number | undefined {
-  const rank = MACHINED_ORDER.findIndex((group) => group.includes(part));
+function orderFault(
+  program: string,
+  order: Order,
+  from: string,
+  to: string,
+  source: string,
+): string | undefined {
+  const rank = rankIn(order, from);
+  const targetRank = rankIn(order, to);
+  if (rank === undefined) {
+    return `Cannot place cmd/${program}/${from}: add it to ${program.toUpperCase()}_ORDER`;
+  }
+  if (targetRank === undefined || targetRank <= rank) return undefined;
+  return `Cannot import "${source}": in ${program}, ${to} builds on ${from}, not the other way`;
+}
+
+/** Other files directly in the folder of a program come last. */
+function rankIn(order: Order, part: string): number | undefined {
+  const rank = order.findIndex((group) => group.includes(part));
   if (rank >= 0) return rank;
-  return part.endsWith(".ts") ? MACHINED_ORDER.length : undefined;
+  return part.endsWith(".ts") ? order.length : undefined;
 }
 
 function aliasFault(folder: string, parts: string[], source: string): string | undefined {
@@ -124,16 +162,26 @@ export function importCycle(
 const ROOT = fileURLToPath(new URL("../../", import.meta.url));
 /** Matches static imports and exports, of values and of types. */
 const IMPORT = /^(?:import|export)\b(?:[^;"=()]*?\bfrom)?\s*"([^"]+\.ts)"/gm;
+const DYNAMIC_IMPORT = /\bimport\(\s*"([^"]+\.ts)"/g;
 const imports = new Map<string, readonly string[]>();
+
+/** talosctl loads much of its code on demand, so the rules also hold for its dynamic imports. */
+function checksDynamicImports(file: string): boolean {
+  return file.startsWith("cmd/talosctl/") && !isForTests(file);
+}
+
+/** Returns the files of the repository that `file` imports, if it has this text. */
+export function importsIn(file: string, text: string): string[] {
+  const patterns = checksDynamicImports(file) ? [IMPORT, DYNAMIC_IMPORT] : [IMPORT];
+  const matches = patterns.flatMap((pattern) => [...text.matchAll(pattern)]);
+  return matches.flatMap(([, source = ""]) => targetOf(file, source) ?? []);
+}
 
 /** Returns the files of the repository that `file` imports. Generated ones import no others. */
 function importsOf(file: string): readonly string[] {
   const known = imports.get(file);
   if (known) return known;
-  const text = textOf(file);
-  const found = [...text.matchAll(IMPORT)].flatMap(([, source = ""]) =>
-    targetOf(file, source) ?? []
-  );
+  const found = importsIn(file, textOf(file));
   imports.set(file, found);
   return found;
 }
@@ -180,6 +228,10 @@ const plugin: Deno.lint.Plugin = {
           },
           ExportNamedDeclaration(node) {
             if (node.source) check(node, node.source.value);
+          },
+          ImportExpression(node) {
+            if (node.source.type !== "Literal" || !checksDynamicImports(file)) return;
+            check(node, node.source.value);
           },
           ExportAllDeclaration(node) {
             check(node, node.source.value);

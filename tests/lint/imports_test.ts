@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import plugin, { importCycle, importFault } from "./imports.ts";
+import plugin, { importCycle, importFault, importsIn } from "./imports.ts";
 
 const FINE: readonly [string, string][] = [
   ["cmd/apid/main.ts", "$lib/grpc/mod.ts"],
@@ -15,6 +15,11 @@ const FINE: readonly [string, string][] = [
   ["cmd/machined/sequences/boot.ts", "../machine.ts"],
   ["cmd/machined/services.ts", "./api/logs.ts"],
   ["cmd/machined/config/load_test.ts", "../identity/names.ts"],
+  ["cmd/talosctl/sync/run.ts", "../rollout/state.ts"],
+  ["cmd/talosctl/sync/run.ts", "../backup/hooks.ts"],
+  ["cmd/talosctl/program.ts", "./commands/why.ts"],
+  ["cmd/talosctl/commands/status.ts", "./why.ts"],
+  ["cmd/talosctl/cluster/flags_test.ts", "../commands/cluster.ts"],
   ["tests/boot/node_test.ts", "../../cmd/talosctl/main.ts"],
 ];
 for (const [file, source] of FINE) {
@@ -36,6 +41,12 @@ const FAULTY: readonly [string, string][] = [
   ["cmd/machined/config/load.ts", "../identity/names.ts"],
   ["cmd/machined/disk/state.ts", "../machine.ts"],
   ["cmd/machined/sequences/boot.ts", "../services.ts"],
+  ["cmd/talosctl/rollout/state.ts", "../sync/plan.ts"],
+  ["cmd/talosctl/folder/mod.ts", "../cluster/state.ts"],
+  ["cmd/talosctl/client/client.ts", "../session.ts"],
+  ["cmd/talosctl/sync/actions.ts", "../commands/health.ts"],
+  ["cmd/talosctl/main.ts", "./commands/health.ts"],
+  ["cmd/talosctl/commands/docs.ts", "../program.ts"],
 ];
 for (const [file, source] of FAULTY) {
   Deno.test(`importFault() forbids ${file} to import ${source}`, () => {
@@ -46,6 +57,23 @@ for (const [file, source] of FAULTY) {
 Deno.test("importFault() rejects a folder of machined that is not in MACHINED_ORDER", () => {
   const fault = importFault("cmd/machined/new/a.ts", "../config/load.ts") ?? "";
   assert.match(fault, /add it to MACHINED_ORDER/);
+});
+
+Deno.test("importFault() rejects a folder of talosctl that is not in TALOSCTL_ORDER", () => {
+  const fault = importFault("cmd/talosctl/new/a.ts", "../session.ts") ?? "";
+  assert.match(fault, /add it to TALOSCTL_ORDER/);
+});
+
+Deno.test("the lint rule imports checks the dynamic imports of talosctl", () => {
+  const source = 'await import("../commands/why.ts");';
+  const [found] = Deno.lint.runPlugin(plugin, "cmd/talosctl/sync/new.ts", source);
+  assert.match(found?.message ?? "", /only program\.ts imports commands/);
+});
+
+Deno.test("importsIn() includes the dynamic imports of talosctl, so that they hide no cycle", () => {
+  const text = 'import { a } from "./a.ts";\nconst { b } = await import("./b.ts");';
+  const found = importsIn("cmd/talosctl/new.ts", text);
+  assert.deepEqual(found, ["cmd/talosctl/a.ts", "cmd/talosctl/b.ts"]);
 });
 
 Deno.test("importCycle() returns the shortest cycle of a file, or undefined outside of cycles", () => {
