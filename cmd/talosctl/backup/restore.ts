@@ -162,7 +162,7 @@ async function surveyCluster(
 ): Promise<Survey> {
   const client = await place.client();
   const { nodes, reports } = await findControlPlanes(client).catch((error) => {
-    if (!isUntrusted(messageOf(error))) throw error;
+    if (!isUntrusted({ error: messageOf(error) })) throw error;
     throw new Error(`Cannot log in to the control planes. ${IF_ERASED}.\n${messageOf(error)}`);
   });
   const members = nodes.flatMap((node) => reports.find((one) => addressOf(one) === node) ?? []);
@@ -185,7 +185,7 @@ async function surveyCluster(
 function refuseSilent(silent: readonly NodeReport[]): void {
   if (silent.length === 0) return;
   const names = silent.map(({ node, error = "it is no control plane" }) => `${node} (${error})`);
-  const remedy = isUntrusted(names.join()) ? IF_ERASED : "Start them";
+  const remedy = silent.some(isUntrusted) ? IF_ERASED : "Start them";
   throw new Error(
     `Cannot restore: these control planes may have newer data: ${names.join(", ")}. ${remedy}. ` +
       "If they are lost, add --skip-unreachable",

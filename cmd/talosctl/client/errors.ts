@@ -1,6 +1,7 @@
 /** Errors of calls to one or several nodes. */
 import type { ConnectError } from "@connectrpc/connect";
 import { messageOf } from "$lib/text/mod.ts";
+import { splitRefusal } from "./node_texts.ts";
 
 /** Failure of one node in a request to several. */
 export interface NodeFailure {
@@ -36,9 +37,9 @@ export class NodesError extends Error {
 
 /** Counts several errors. The diff that a refusal can have comes first, so that it hides nothing. */
 function errorText(errors: readonly string[]): string {
-  const parts = errors.map((error) => error.split(/\n(?=diff: )/));
-  const diffs = new Set(parts.flatMap(([, ...diff]) => diff.map((text) => text.trimEnd())));
-  const lines = parts.map(([line]) => line);
+  const parts = errors.map(splitRefusal);
+  const diffs = new Set(parts.flatMap(({ diffs }) => diffs.map((text) => text.trimEnd())));
+  const lines = parts.map(({ reason }) => reason);
   const counted = [`${lines.length} errors occurred:`, ...lines.map((line) => `\t* ${line}`)];
   return [...diffs, ...lines.length === 1 ? lines : counted].join("\n");
 }

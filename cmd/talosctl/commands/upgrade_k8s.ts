@@ -43,7 +43,8 @@ Run the command again to continue an interrupted upgrade.`,
     const client = (await session.client()).withoutNodes();
     using access = new KubeAccess(client, endpoint || await localKubernetes(session));
     const kube = await access.client();
-    const deps = upgradeDeps(client, kube, options.to, (line) => session.out.line(line));
+    const say = (line: string) => session.out.line(line);
+    const deps = upgradeDeps(client, kube, options.to, { say, warn: say });
     const backUp = (nodes: readonly string[]) => backUpFirst(client, nodes, deps.say);
     await upgradeKubernetes(dryRun || skipBackup ? deps : { ...deps, backUp }, options);
   },

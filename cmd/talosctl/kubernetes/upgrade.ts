@@ -29,6 +29,7 @@ import { removedApis } from "./removed_apis.ts";
 import { type CheckDeps, prepareUpgrade, quoted, type UpgradeOptions } from "./upgrade_checks.ts";
 import { provenMembers } from "../nodes/control_planes.ts";
 import { waitUntil } from "../nodes/upgrade_wait.ts";
+import { needsReboot } from "../client/node_texts.ts";
 
 const PROXY_DAEMON_SET = { namespace: "kube-system", name: "kube-proxy" };
 
@@ -36,7 +37,7 @@ export function upgradeDeps(
   client: Client,
   kube: KubeClient,
   to: KubernetesRelease,
-  say: UpgradeDeps["say"],
+  { say, warn }: Pick<UpgradeDeps, "say" | "warn">,
 ): UpgradeDeps {
   const { signal } = client;
   const reader = kubeReader(kube, signal);
@@ -65,6 +66,7 @@ export function upgradeDeps(
       await kube.patch(TYPES.daemonSets, PROXY_DAEMON_SET, patch, { kind: "strategic", signal });
     },
     say,
+    warn,
   };
 }
 
@@ -243,7 +245,7 @@ async function patchKubelet(
     await patch(deps, options, KUBELET, node);
     return true;
   } catch (error) {
-    if (!/immediate mode/.test(String(error))) throw error;
+    if (!needsReboot(String(error))) throw error;
     const config = await deps.config(node);
     const { text } = changeImage(await config.textOfNextBoot(), KUBELET, options.to);
     await config.apply(text, { immediate: false, onReboot: true });

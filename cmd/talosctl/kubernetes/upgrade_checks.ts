@@ -34,6 +34,8 @@ export interface CheckDeps {
   /** Returns a line for each API that the cluster uses, and that only `from` has. */
   removedApis(from: KubernetesRelease): Promise<readonly string[]>;
   say(line: string): void;
+  /** Prints a line that later progress must not replace. */
+  warn(line: string): void;
 }
 
 export interface UpgradeOptions {
@@ -85,7 +87,7 @@ export async function prepareUpgrade(deps: CheckDeps, options: UpgradeOptions): 
     const warnings = await deps.validate(node, upgrades.get(node)!.text).catch(refuse);
     // Only the node knows for which kubelets its release has a digest.
     for (const line of warnings.filter((one) => one.includes("machine.kubelet.image"))) {
-      deps.say(` > "${node}": warning: ${line}`);
+      deps.warn(` > "${node}": warning: ${line}`);
     }
   });
   await pullImages(deps, options, upgrades);
@@ -209,7 +211,7 @@ function checkDigests(deps: CheckDeps, { to, force }: UpgradeOptions, upgrades: 
         "without digests with --force\n" + pinned.map((line) => `\t* ${line}`).join("\n"),
     );
   }
-  for (const line of pinned) deps.say(` > warning: ${line} loses its digest`);
+  for (const line of pinned) deps.warn(` > warning: ${line} loses its digest`);
 }
 
 /** Refuses an upgrade after which settings or APIs that are in use would be gone. */
@@ -236,7 +238,7 @@ async function checkLosses(
         losses.map((line) => `\t* ${line}`).join("\n"),
     );
   }
-  for (const line of losses) deps.say(` > warning: ${line}`);
+  for (const line of losses) deps.warn(` > warning: ${line}`);
 }
 
 async function pullImages(

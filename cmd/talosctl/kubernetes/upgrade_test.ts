@@ -137,6 +137,10 @@ class Cluster implements UpgradeDeps {
   say(line: string): void {
     this.lines.push(line);
   }
+
+  warn(line: string): void {
+    this.lines.push(line);
+  }
 }
 
 const OPTIONS = {

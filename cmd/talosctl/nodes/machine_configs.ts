@@ -13,6 +13,7 @@ import { awaitVerdict, type ChangeReference, followNode, readChanges } from "./c
 import type { Printer } from "../output/printer.ts";
 import { LIST_OPTIONS, type Session } from "../session.ts";
 import type { WaitOptions } from "./upgrade_wait.ts";
+import { isValueWarning, splitRefusal } from "../client/node_texts.ts";
 
 /** The only resource type that users can change. */
 const MACHINE_CONFIG = "machineconfigs.config.talos.dev";
@@ -372,8 +373,8 @@ export async function applyConfig(
     const end = (state: string) =>
       void results.push({ node, result: `the configuration is ${state}` });
     const say = (line: string) => out.note(`${node}: ${line}`);
-    // Warnings about values start with this word. They do not depend on the change.
-    for (const line of message.warnings) if (!line.startsWith("configuration:")) say(line);
+    // Warnings about values do not depend on the change.
+    for (const line of message.warnings) if (!isValueWarning(line)) say(line);
     if (onReboot || message.mode === Mode.STAGED) return end("saved for the next boot");
     if (message.change === 0) return end("accepted");
     if (message.mode === Mode.REBOOT) say("the node reboots to apply the change");
@@ -423,7 +424,7 @@ async function check(
     for (const line of effects) out.line(line);
     if (reboots && !refusal) out.line("the node would reboot");
     // The diff has been printed already.
-    const [reason] = refusal.split("\ndiff: ", 1);
+    const { reason } = splitRefusal(refusal);
     if (reason) refusals.push({ node, reason: `would be refused: ${reason}` });
   }
   if (refusals.length > 0) throw new NodesError(refusals);

@@ -84,8 +84,8 @@ export async function withProbes(client: Client, asked: Reports): Promise<Report
   return { ...asked, reports: await Promise.all(reports.map(probe)) };
 }
 
-function isSilent({ error }: NodeReport): boolean {
-  return error !== undefined && !isUntrusted(error);
+function isSilent(report: NodeReport): boolean {
+  return report.error !== undefined && !isUntrusted(report);
 }
 
 function askEach(client: Client, nodes: readonly string[], request = {}) {
@@ -212,7 +212,7 @@ export async function ask(
     // The endpoint checks the client first. A refusal by another node must not hide the rest.
     if (hasNoEndpoint && status && REFUSALS.includes(status)) throw error;
     // With the talosconfig of another cluster, nothing can be said about the node.
-    if (hasNoEndpoint && isUntrusted(reason)) throw error;
+    if (hasNoEndpoint && isUntrusted({ error: reason, status })) throw error;
     return { node, error: reason, status, hasNoEndpoint };
   }
 }

@@ -101,9 +101,15 @@ type Rule = (
   evidence: Evidence,
 ) => (Partial<Observed> & { code?: ProblemCode }) | undefined;
 
-/** Whether a call has failed in the TLS handshake. Errors of other nodes arrive only as text. */
-export function isUntrusted(error: string): boolean {
-  return /certificate/i.test(error);
+/** The statuses of a call that has not got through TLS. Without a connection, there is none. */
+const HANDSHAKE_STATUSES = [undefined, "Unavailable", "Unauthenticated"];
+
+/**
+ * Returns whether a call has failed because one side does not trust the certificate of the other.
+ * Only the text tells that from a network error, because an endpoint forwards no more than that.
+ */
+export function isUntrusted({ error = "", status }: Pick<NodeReport, "error" | "status">): boolean {
+  return HANDSHAKE_STATUSES.includes(status) && /certificate/i.test(error);
 }
 
 function asType(code: ProblemCode) {
@@ -144,7 +150,7 @@ const probed: Rule = ({ detail, report: { probe } }) => {
 
 const RULES: Partial<Record<ProblemCode, Rule>> = {
   "node.unreachable"(problem, evidence) {
-    if (isUntrusted(problem.detail)) return asType("node.untrusted");
+    if (isUntrusted(problem.report)) return asType("node.untrusted");
     const found = probed(problem, evidence);
     const age = evidence.kubernetesNode?.heartbeatAge;
     if (!age || durationMs(age) > HEARTBEAT_MS) return found;

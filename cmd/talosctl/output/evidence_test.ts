@@ -76,6 +76,11 @@ Deno.test("diagnose() tells a node that is off from a blocked API and a foreign 
   assert.equal(code("self-signed certificate in certificate chain", 4_000), "node.untrusted");
 });
 
+Deno.test("diagnose() does not take an error of a trusted node for a foreign certificate", () => {
+  const error = "Cannot read the certificate of etcd";
+  assert.equal(firstCause({ node: "w", error, status: "Internal" }).code, "node.unreachable");
+});
+
 Deno.test("diagnose() blames the way to the endpoint while Kubernetes answers elsewhere", () => {
   const own = plane("a", QUORUM, "endpoint.unreachable");
   assert.match(

@@ -26,6 +26,7 @@ import { answers, readStates } from "../rollout/state.ts";
 import { readConfig } from "./survey.ts";
 import { localEndpoint } from "../cluster/of_folder.ts";
 import { hasQuorum } from "../output/etcd_clusters.ts";
+import { isValueWarning } from "../client/node_texts.ts";
 
 /** `note` prints a permanent line, and `say` updates the progress. */
 type Options = WaitOptions & { readonly note: (line: string) => void };
@@ -33,6 +34,8 @@ type Action = (nodes: Nodes, node: NodeFacts, options: Options) => Promise<void>
 
 const { applyConfiguration, bootstrap, etcdRemoveMemberByID, upgrade } = MachineService.method;
 const encode = (text: string) => new TextEncoder().encode(text);
+/** Removes the indentation with which `upgrade-k8s` prints the steps of a node. */
+const withoutMarker = (line: string) => line.replace(/^ [<>] /, "");
 
 export const ACTIONS: Readonly<Record<Step["action"], Action>> = {
   async unstage(nodes, { name }) {
@@ -87,7 +90,7 @@ export const ACTIONS: Readonly<Record<Step["action"], Action>> = {
       timeoutMs: 6 * 60_000,
     });
     // Skip the warnings about values, which the plan has already shown. They start with this word.
-    answer?.message.warnings.filter((line) => !line.startsWith("configuration:")).forEach(note);
+    answer?.message.warnings.filter((line) => !isValueWarning(line)).forEach(note);
     nodes.absent.delete(name);
   },
 
@@ -112,8 +115,9 @@ export const ACTIONS: Readonly<Record<Step["action"], Action>> = {
   async "upgrade-k8s"(nodes, _, { say, note, ...wait }) {
     const to = parseKubernetesRelease(nodes.folder.kubernetesVersion);
     using access = new KubeAccess(nodes.controlPlanes(), await localEndpoint(nodes.folder));
-    const deps = upgradeDeps(nodes.controlPlanes(), await access.client(), to, (line) => {
-      (line.includes("warning:") ? note : say)(line.replace(/^ [<>] /, ""));
+    const deps = upgradeDeps(nodes.controlPlanes(), await access.client(), to, {
+      say: (line) => say(withoutMarker(line)),
+      warn: (line) => note(withoutMarker(line)),
     });
     await upgradeKubernetes(deps, { ...wait, from: to, to, dryRun: false, force: false });
   },

@@ -198,7 +198,7 @@ function checkNode(node: NodeFacts, facts: Facts, request: Request, plan: Plan):
     if (!isInCluster(node) || isLeaving(node, request)) return;
     return refuse(`the cluster still has this node; if that machine is gone, add --remove ${name}`);
   }
-  if (node.entry && isUntrusted(error)) {
+  if (node.entry && isUntrusted(node)) {
     return refuse(
       `${node.node} has no valid certificate of this cluster; if it is a new machine, add --new ` +
         `${name}=FINGERPRINT, as its console shows it; ${NEW_SECRETS}`,

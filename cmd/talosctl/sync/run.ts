@@ -106,7 +106,7 @@ async function surveyAtRest(nodes: Nodes, request: Request, rollout: Rollout): P
       if (node.isWrongMachine || node.isPromoted) return false;
       if (node.fingerprint || heartbeatMs(node) > GONE_MS) return false;
       if (node.memberId === undefined && !request.selected.includes(node.name)) return false;
-      if (node.error) return !isUntrusted(node.fault ?? node.error);
+      if (node.error) return !isUntrusted(node.fault ? { error: node.fault } : node);
       // A node with a confirmed problem is not merely starting. Do not wait for it if the plan
       // changes it, because that change can be the repair.
       const isBroken = node.answer?.problems.some(({ confirmed }) => confirmed);

@@ -74,7 +74,7 @@ export async function survey(nodes: Nodes, request: Request, isQuick = false): P
       const wasInCluster = !runsEtcd && await hasClusterData(() => nodes.client(state.name));
       return { ...known, ...compared[at], wasInCluster };
     }
-    if (!entry || !request.fresh.has(entry.host) || !isUntrusted(state.error ?? "")) return known;
+    if (!entry || !request.fresh.has(entry.host) || !isUntrusted(state)) return known;
     const given = request.fresh.get(entry.host);
     if (given) nodes.fingerprints.set(entry.host, given);
     using client = nodes.maintenance(entry);
