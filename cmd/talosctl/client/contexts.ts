@@ -1,5 +1,5 @@
 /** Adds contexts to the user's talosconfig. */
-import { changeTalosconfig, mergeTalosconfig, Talosconfig } from "$lib/talosconfig/mod.ts";
+import { changeTalosconfig, mergeTalosconfig, type Talosconfig } from "$lib/talosconfig/mod.ts";
 
 /** Merges contexts into the talosconfig at `path`. Returns the name of the context that is then current. */
 export async function mergeContexts(path: string, added: Talosconfig, { overwrite = false, say }: {

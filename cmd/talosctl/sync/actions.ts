@@ -89,7 +89,7 @@ export const ACTIONS: Readonly<Record<Step["action"], Action>> = {
       // The limit is long, because the node may encrypt STATE first.
       timeoutMs: 6 * 60_000,
     });
-    // Skip the warnings about values, which the plan has already shown. They start with this word.
+    // Skip the warnings about values, which the plan has already shown.
     answer?.message.warnings.filter((line) => !isValueWarning(line)).forEach(note);
     nodes.absent.delete(name);
   },
