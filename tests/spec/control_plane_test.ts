@@ -6,6 +6,7 @@
  */
 // @size ci
 import assert from "node:assert/strict";
+import { Code, ConnectError } from "@connectrpc/connect";
 import { parse } from "yaml";
 import { eventually } from "$lib/clock/testing.ts";
 import { snapshot } from "$lib/etcd/mod.ts";
@@ -13,6 +14,7 @@ import { testsWith } from "$lib/etcd/testing.ts";
 import { HealthyCluster, readyNode } from "$lib/health/testing.ts";
 import { type KubeClient, TYPES } from "$lib/kube/mod.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
+import { InspectService } from "$proto/inspect/inspect_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
 import { encodeKubeconfig } from "../../cmd/machined/kubernetes/secrets/pki.ts";
@@ -23,7 +25,7 @@ import {
   testPki,
   testTalosconfig,
 } from "../../cmd/talosctl/testing/cluster.ts";
-import { fakeMachineService } from "../../cmd/talosctl/testing/kubernetes.ts";
+import { fakeMachineService, noProblems } from "../../cmd/talosctl/testing/kubernetes.ts";
 import { Home } from "./spec.ts";
 
 const ADDRESS = "10.0.0.1";
@@ -148,8 +150,12 @@ testsWith(...CONTROL_PLANE)(
       router.service(ConfigurationService, {
         check: (_, { requestHeader }) => ({ messages: responsesPerNode(requestHeader, {}) }),
       });
+      router.service(InspectService, noProblems);
       router.service(MachineService, {
         ...fakeMachineService(cluster, kubeconfig),
+        etcdBackup() {
+          throw new ConnectError("cluster.backup is not set", Code.NotFound);
+        },
         imagePull: (_, { requestHeader }) => ({ messages: responsesPerNode(requestHeader, {}) }),
         async *etcdSnapshot() {
           using etcd = plane.etcdClient();

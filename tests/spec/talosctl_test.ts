@@ -7,7 +7,9 @@
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { InspectService } from "$proto/inspect/inspect_pb.ts";
 import { TestNode, testPki, testTalosconfig } from "../../cmd/talosctl/testing/cluster.ts";
+import { noProblems } from "../../cmd/talosctl/testing/kubernetes.ts";
 import { testRoutes } from "../../cmd/talosctl/testing/machine.ts";
 import { assertGolden, fits, readGolden, writeGolden } from "./golden.ts";
 import { Home } from "./spec.ts";
@@ -18,7 +20,10 @@ for (const name of ["node", "kubernetes", "offline", "usage"]) {
   const file = join(HERE, `${name}.golden`);
   Deno.test(`talosctl prints the output in ${name}.golden`, async (test) => {
     const pki = await testPki();
-    await using node = await TestNode.start(pki, testRoutes);
+    await using node = await TestNode.start(pki, (router) => {
+      testRoutes(router);
+      router.service(InspectService, noProblems);
+    });
     await using home = await Home.make();
     const talosconfig = testTalosconfig(pki, { endpoints: [node.endpoint] });
     await Deno.writeTextFile(home.at("cluster"), talosconfig);

@@ -4,9 +4,15 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import { systemClock } from "$lib/clock/mod.ts";
 import { shortenSleeps } from "$lib/clock/testing.ts";
 import { HealthyCluster } from "$lib/health/testing.ts";
+import { InspectService } from "$proto/inspect/inspect_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { TestNode, testPki } from "../testing/cluster.ts";
-import { fakeKubeHandler, fakeMachineService, TestKube } from "../testing/kubernetes.ts";
+import {
+  fakeKubeHandler,
+  fakeMachineService,
+  noProblems,
+  TestKube,
+} from "../testing/kubernetes.ts";
 import { type BringUp, bringUp } from "./bring_up.ts";
 import { getProcessRef } from "./process.ts";
 import { StartProgress } from "./wait.ts";
@@ -44,7 +50,8 @@ async function withBringUp(
   const calls: string[] = [];
   await using kube = await TestKube.start(fakeKubeHandler(cluster));
   const pki = await testPki();
-  await using node = await TestNode.start(pki, (router) =>
+  await using node = await TestNode.start(pki, (router) => {
+    router.service(InspectService, noProblems);
     router.service(MachineService, {
       ...fakeMachineService(cluster, kube.kubeconfig),
       bootstrap: () => {
@@ -52,7 +59,8 @@ async function withBringUp(
         if (calls.length > 1) throw new ConnectError("it is in progress", Code.AlreadyExists);
         throw new ConnectError("the node is starting", Code.FailedPrecondition);
       },
-    }));
+    });
+  });
   const folder = await Deno.makeTempDir();
   const machine = new Deno.Command("sleep", { args: ["600"] }).spawn();
   const signal = new AbortController().signal;

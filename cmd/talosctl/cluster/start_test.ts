@@ -8,10 +8,16 @@ import type { ServiceRouter } from "$lib/grpc/mod.ts";
 import { HealthyCluster } from "$lib/health/testing.ts";
 import { endProcess, isRunning } from "$lib/process/mod.ts";
 import { APID_PORT } from "$lib/role/paths.ts";
+import { InspectService } from "$proto/inspect/inspect_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { denoHost } from "../host.ts";
 import { testCreateOptions, TestNode, testPki, testTalosconfig } from "../testing/cluster.ts";
-import { fakeKubeHandler, fakeMachineService, TestKube } from "../testing/kubernetes.ts";
+import {
+  fakeKubeHandler,
+  fakeMachineService,
+  noProblems,
+  TestKube,
+} from "../testing/kubernetes.ts";
 import { createCluster } from "./create.ts";
 import { planMachine, plannedMachine } from "./launch.ts";
 import { DEFAULT_NETWORK, planNetwork } from "./network.ts";
@@ -124,8 +130,10 @@ Deno.test({
       const cluster = new HealthyCluster();
       cluster.nodes.pop();
       await using kube = await TestKube.start(fakeKubeHandler(cluster));
-      const routes = (router: ServiceRouter) =>
-        void router.service(MachineService, fakeMachineService(cluster, kube.kubeconfig));
+      const routes = (router: ServiceRouter) => {
+        router.service(MachineService, fakeMachineService(cluster, kube.kubeconfig));
+        router.service(InspectService, noProblems);
+      };
       const pki = await testPki();
       await using _node = await TestNode.start(pki, routes, ADDRESS, APID_PORT);
       const network = planNetwork(DEFAULT_NETWORK);

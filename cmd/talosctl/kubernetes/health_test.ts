@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { CHECKS } from "$lib/health/mod.ts";
 import { HealthyCluster } from "$lib/health/testing.ts";
+import { InspectService } from "$proto/inspect/inspect_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { clientOf, TestNode, testPki } from "../testing/cluster.ts";
@@ -8,6 +9,7 @@ import {
   fakeKubeHandler,
   fakeMachineService,
   type KubeHandler,
+  noProblems,
   TestKube,
 } from "../testing/kubernetes.ts";
 import { clientHealth } from "./health.ts";
@@ -21,7 +23,10 @@ async function withClient(
   await using kube = await TestKube.start(handler);
   const pki = await testPki();
   const impl = fakeMachineService(cluster, kube.kubeconfig);
-  await using node = await TestNode.start(pki, (router) => router.service(MachineService, impl));
+  await using node = await TestNode.start(pki, (router) => {
+    router.service(MachineService, impl);
+    router.service(InspectService, noProblems);
+  });
   using client = clientOf(pki, [node.endpoint], { nodes: ["a"] });
   await test(client);
 }

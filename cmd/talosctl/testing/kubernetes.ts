@@ -18,6 +18,7 @@ import {
   type ServiceInfoSchema,
 } from "$proto/machine/machine_pb.ts";
 import { payload, responsesPerNode, streamPerNode } from "./cluster.ts";
+import type { InspectService } from "$proto/inspect/inspect_pb.ts";
 
 /** The kubeconfig of the cluster `test`. */
 export const KUBECONFIG = `apiVersion: v1
@@ -122,6 +123,11 @@ export const cluster: Partial<ServiceImpl<typeof ClusterService>> = {
       { message: `${waitTimeout?.seconds}s|${controlPlaneNodes}|${workerNodes}|${forceEndpoint}` },
     ]);
   },
+};
+
+/** Reports that each node has no problems. */
+export const noProblems: Partial<ServiceImpl<typeof InspectService>> = {
+  problems: (_request, { requestHeader }) => ({ messages: responsesPerNode(requestHeader, {}) }),
 };
 
 /** A request to the Kubernetes API. */
