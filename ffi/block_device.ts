@@ -162,7 +162,11 @@ export class LoopDevice implements Disposable {
   }
 }
 
-/** Attaches the file at `path` to a free loop device. @throws {SyscallError} ENOENT without /dev/loop-control */
+/**
+ * Attaches the file at `path` to a free loop device.
+ *
+ * @throws {SyscallError} ENOENT without /dev/loop-control
+ */
 export function attachLoop(path: string, options: LoopOptions = {}): LoopDevice {
   const flags = options.readOnly ? O.RDONLY : O.RDWR;
   using file = Fd.open(path, flags);

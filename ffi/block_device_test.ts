@@ -97,8 +97,8 @@ function sysfs(device: string, name: string): string {
 }
 
 /**
- * Waits until a loop device no longer uses `file`. Another process may have it open for a moment, and may
- * attach another file to it afterwards.
+ * Waits until a loop device no longer uses `file`. Another process may have it open for a moment,
+ * and may attach another file to it afterwards.
  */
 async function detached(device: string, file: string): Promise<void> {
   const attached = () => {

@@ -55,7 +55,9 @@ Deno.test("clockState() returns plausible values", () => {
   assert.ok(state.maxErrorUs >= 0);
 });
 
-/** Returns REALTIME minus BOOTTIME. A pause between the two readings only makes the result smaller. */
+/**
+ * Returns REALTIME minus BOOTTIME. A pause between the two readings only makes the result smaller.
+ */
 function clockDifference(): bigint {
   let largest = clockTime("REALTIME") - clockTime("BOOTTIME");
   for (let i = 0; i < 1000; i++) {

@@ -86,7 +86,8 @@ export class DmDevice {
   /** Returns the path of the device, such as `/dev/dm-0`. */
   path(): string {
     const dev = this.#call("DM_DEV_STATUS", dmRequest(this.name)).getBigUint64(DM.dev, true);
-    // As huge_encode_dev() in the kernel: 8 bits of the minor, 12 of the major, the rest of the minor.
+    // As huge_encode_dev() in the kernel: 8 bits of the minor, 12 of the major, the rest of the
+    // minor.
     return `/dev/dm-${(dev & 0xffn) | ((dev >> 12n) & 0xfff00n)}`;
   }
 

@@ -23,7 +23,10 @@ export interface InputEvent {
   value: number;
 }
 
-/** Yields events until end-of-file. Throws when `signal` is aborted or a read fails. Does not close `fd`. */
+/**
+ * Yields events until end-of-file. Throws when `signal` is aborted or a read fails. Does not close
+ * `fd`.
+ */
 async function* inputEvents(
   fd: Fd,
   poller: FdPoller,

@@ -147,7 +147,8 @@ export class Fd implements Disposable {
   /** Closes the descriptor. Further calls do nothing. */
   close(): void {
     if (this.#number < 0) return;
-    // close(2) releases the descriptor even if it fails, so a caller could do nothing about the error.
+    // close(2) releases the descriptor even if it fails, so a caller could do nothing about the
+    // error.
     c.symbols.close(this.release());
   }
 
@@ -174,8 +175,8 @@ export interface DirectoryPart {
 const ENTRIES_BYTES = 32 * 1024;
 
 /**
- * Reads up to `limit` names of the directory `fd` on another thread. Deno's own functions, including
- * opendir() of node:fs, read whole directories into memory.
+ * Reads up to `limit` names of the directory `fd` on another thread. Deno's own functions,
+ * including opendir() of node:fs, read whole directories into memory.
  *
  * @param position `next` of the previous part, whose descriptor may be closed already
  * @throws {SyscallError} as lseek(2) and getdents(2)

@@ -8,7 +8,8 @@ import { check, cString, isSyscallError, keepAlive, libc, SYS } from "./libc.ts"
 
 /**
  * Returns the path of a kernel parameter. As in sysctl(8), the first dot or slash decides which of
- * them separates the parts: "net.ipv4.conf.eth0/1.rp_filter" equals "net/ipv4/conf/eth0.1/rp_filter".
+ * them separates the parts: "net.ipv4.conf.eth0/1.rp_filter" equals
+ * "net/ipv4/conf/eth0.1/rp_filter".
  */
 export function sysctlPath(name: string, root = "/proc/sys"): string {
   const isDotted = /[./]/.exec(name)?.[0] === ".";
@@ -27,8 +28,8 @@ export function readSysctl(name: string): string | undefined {
 }
 
 /**
- * Returns the content of a short file in /proc or /sys, or undefined if it does not exist. Deno itself refuses to read
- * these files in a process that has revoked any of its permissions.
+ * Returns the content of a short file in /proc or /sys, or undefined if it does not exist. Deno
+ * itself refuses to read these files in a process that has revoked any of its permissions.
  *
  * @throws {SyscallError}
  */

@@ -38,7 +38,8 @@ export const LANDLOCK = {
 const ACCESS_BITS_BY_ABI = [0, 13, 14, 15, 15, 16];
 
 /**
- * Files and directories that stay accessible. `execute` and `write` include `read`, but not each other.
+ * Files and directories that stay accessible. `execute` and `write` include `read`, but not each
+ * other.
  */
 export interface LandlockRules {
   read: readonly string[];

@@ -3,7 +3,8 @@
  *
  * A short-lived Worker drops the privileges of its own thread with raw system calls and calls
  * posix_spawn(3), so the program inherits only the remaining ones. The Worker ends once the program
- * runs. The calling thread owns the program's pipes and pidfd, and one poll thread serves all programs.
+ * runs. The calling thread owns the program's pipes and pidfd, and one poll thread serves all
+ * programs.
  *
  * @module
  */
@@ -69,8 +70,8 @@ export interface LaunchedProcess {
 }
 
 /**
- * Starts a program with `spec.privileges` and resolves when it runs. Limits, cgroup and OOM score are
- * applied right after the start, so the program runs without them for a few milliseconds.
+ * Starts a program with `spec.privileges` and resolves when it runs. Limits, cgroup and OOM score
+ * are applied right after the start, so the program runs without them for a few milliseconds.
  *
  * @throws {SyscallError} when a privilege cannot be dropped or the program cannot be started
  */

@@ -263,7 +263,8 @@ rootTest("launch() sets limits and the OOM score", async () => {
   const args = ["-c", "read go; ulimit -n; cat /proc/self/oom_score_adj"];
   await withLaunched({
     args,
-    // Setting the limits of a process of the same user needs no CAP_SYS_RESOURCE, which root lacks on some hosts.
+    // Setting the limits of a process of the same user needs no CAP_SYS_RESOURCE, which root lacks
+    // on some hosts.
     privileges: { uid: 0, gid: 0 },
     rlimits: { NOFILE: { soft: 77, hard: 77 } },
     oomScoreAdj: 500,

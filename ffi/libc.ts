@@ -228,7 +228,8 @@ const MAP = { PRIVATE: 0x02, ANONYMOUS: 0x20 } as const;
 const MAP_FAILED = 0xffff_ffff_ffff_ffffn;
 
 /**
- * Looks up the functions and creates their thunks. Their memory is never both writable and executable.
+ * Looks up the functions and creates their thunks. Their memory is never both writable and
+ * executable.
  */
 function open(interface_: Interface): Record<string, (...args: never[]) => unknown> {
   const { symbols: c } = Deno.dlopen("libc.so.6", {

@@ -106,8 +106,8 @@ export function unmount(target: string, flags = 0): void {
 }
 
 /**
- * Like unmount(), but waits on another thread, because it blocks indefinitely when data is left to write
- * and the disk or the server does not answer. @throws {SyscallError} as unmount()
+ * Like unmount(), but waits on another thread, because it blocks indefinitely when data is left to
+ * write and the disk or the server does not answer. @throws {SyscallError} as unmount()
  */
 export async function unmountAsync(target: string, flags = 0): Promise<void> {
   const path = cString(target);

@@ -14,9 +14,9 @@ const c = libc({
 const CLONE_NEWNET = 0x40000000;
 
 /**
- * Calls `open` with this thread in the network namespace at `path`, such as /proc/7/ns/net. A socket
- * stays in the namespace in which it was opened. `open` must be synchronous and start no thread or
- * process, so that nothing else of this program sees the namespace.
+ * Calls `open` with this thread in the network namespace at `path`, such as /proc/7/ns/net. A
+ * socket stays in the namespace in which it was opened. `open` must be synchronous and start no
+ * thread or process, so that nothing else of this program sees the namespace.
  *
  * @throws {SyscallError} ENOENT, EPERM, or EINVAL if `path` is not a network namespace
  */

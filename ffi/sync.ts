@@ -26,7 +26,8 @@ export async function sync(): Promise<void> {
  * Replaces the file at `path`. After a crash it has either the old or the new content, and after
  * this function returns always the new one. A temporary file is created in the same directory.
  *
- * @throws {Error} when a step fails; the old file is unchanged, unless only syncing the directory failed
+ * @throws {Error} when a step fails; the old file is unchanged, unless only syncing the directory
+ * failed
  */
 export async function writeFileDurable(
   path: string,

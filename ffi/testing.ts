@@ -129,7 +129,11 @@ export function unshareThread(...kinds: (keyof typeof CLONE)[]): void {
   check("unshare", c.symbols.unshare(flags), kinds.join(" "));
 }
 
-/** Moves this thread into the namespace at `path`, such as /proc/1/ns/net. @throws {SyscallError} EINVAL. */
+/**
+ * Moves this thread into the namespace at `path`, such as /proc/1/ns/net.
+ *
+ * @throws {SyscallError} EINVAL.
+ */
 export function enterNamespace(path: string): void {
   using namespace = Fd.open(path);
   check("setns", c.symbols.setns(namespace.number, 0), path);

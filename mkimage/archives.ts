@@ -23,8 +23,8 @@ export interface Archive {
   /** Name of the archive and of its directory in the cache. */
   readonly name: string;
   /**
-   * Downloads a package into `directory` and returns the file name. @throws {VersionNotFoundError} when this
-   * version does not exist.
+   * Downloads a package into `directory` and returns the file name. @throws {VersionNotFoundError}
+   * when this version does not exist.
    */
   download(name: string, version: string, directory: string): Promise<string>;
 }
@@ -234,14 +234,16 @@ export interface DownloadTimes {
 /** An error that another attempt cannot solve. */
 export class PermanentError extends Error {}
 
-/** Returns the error for an HTTP status. Only server errors and 429 (too many requests) are retried. */
+/**
+ * Returns the error for an HTTP status. Only server errors and 429 (too many requests) are retried.
+ */
 export function statusError(status: number, text: string): Error {
   return status < 500 && status !== 429 ? new PermanentError(text) : new Error(text);
 }
 
 /**
- * Repeats `attempt` after network errors. A download may take long, but must make progress: a connection that
- * broke while the computer slept stays silent forever.
+ * Repeats `attempt` after network errors. A download may take long, but must make progress: a
+ * connection that broke while the computer slept stays silent forever.
  *
  * @param server name of the server in the timeout error
  */

@@ -84,7 +84,8 @@ const require = (name) => new Proxy({}, {
 
 /**
  * Bundles talosctl. As CommonJS, it loads a module of Node.js only for the commands that need it,
- * while `import` would load all of them at the start. Without a stamp, it has the version of the sources.
+ * while `import` would load all of them at the start. Without a stamp, it has the version of the
+ * sources.
  */
 export async function bundleTalosctl(output: string, stamp?: BuildStamp): Promise<void> {
   const { main } = await bundled(
@@ -198,7 +199,8 @@ function renameChunks(
  */
 async function minify(text: string): Promise<string> {
   const { code } = await transform(text, { minify: true, format: "esm", target: "esnext" });
-  // esbuild leaves such letters in regular expressions. One makes V8 copy the whole source as UTF-16.
+  // esbuild leaves such letters in regular expressions. One makes V8 copy the whole source as
+  // UTF-16.
   const hex = (letter: string) => letter.charCodeAt(0).toString(16).padStart(4, "0");
   return code.replace(/[\x80-\uffff]/g, (letter) => `\\u${hex(letter)}`);
 }
@@ -224,7 +226,9 @@ export async function warmInit(tree: Tree, arch: Arch): Promise<void> {
   await warm(tree, arch, "/.cache/deno", [command]);
 }
 
-/** Runs the commands in a tree, and keeps the code that the runtime compiles for them in `cache`. */
+/**
+ * Runs the commands in a tree, and keeps the code that the runtime compiles for them in `cache`.
+ */
 async function warm(
   tree: Tree,
   arch: Arch,

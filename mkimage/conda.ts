@@ -14,7 +14,9 @@ export function condaProgram(name: "sops" | "age" | "age-keygen" | "minio"): str
   return join(CONDA_BIN, name);
 }
 
-/** Installs packages to `prefix` in `directory` if it is missing. Returns why that is not possible. */
+/**
+ * Installs packages to `prefix` in `directory` if it is missing. Returns why that is not possible.
+ */
 export async function installCondaTools(
   packages = PACKAGES,
   directory = DIRECTORY,

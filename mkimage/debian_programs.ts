@@ -120,7 +120,9 @@ const NFS_LIBRARIES = [
   ["libc6", "libresolv.so.2"],
 ] as const;
 
-/** Programs that the kubelet runs to detect, format, check, enlarge and mount the volumes of pods. */
+/**
+ * Programs that the kubelet runs to detect, format, check, enlarge and mount the volumes of pods.
+ */
 export const VOLUME_PROGRAMS: readonly DebianProgram[] = [
   MOUNT,
   UMOUNT,
@@ -226,7 +228,10 @@ export async function layOutLoader(tree: Tree, find: Find): Promise<void> {
   await tree.copy(from, `/usr${arch.loader}`, 0o755);
 }
 
-/** Returns the path of a file in an unpacked package. This Debian release has some files outside /usr. */
+/**
+ * Returns the path of a file in an unpacked package. This Debian release has some files outside
+ * /usr.
+ */
 async function fileOf(directory: string, path: string): Promise<string> {
   const inUsr = join(directory, path);
   const found = await exists(inUsr);

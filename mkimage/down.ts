@@ -1,6 +1,6 @@
 /**
- * Removes the cluster of `up`: ends its processes, and deletes its state and contexts. Stops the registry
- * if no cluster is left in ~/.talos/clusters, but keeps its images.
+ * Removes the cluster of `up`: ends its processes, and deletes its state and contexts. Stops the
+ * registry if no cluster is left in ~/.talos/clusters, but keeps its images.
  *
  *     deno task down [flags of `talosctl cluster destroy`]
  *

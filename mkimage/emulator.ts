@@ -30,7 +30,9 @@ const QEMU_PACKAGES: Readonly<Record<string, Locked & { readonly file: string }>
   },
 };
 
-/** Backports, which apt does not use by default. Replaced versions come from snapshot.debian.org. */
+/**
+ * Backports, which apt does not use by default. Replaced versions come from snapshot.debian.org.
+ */
 const BACKPORTS: Archive = {
   name: "debian",
   async download(name, version, directory) {
@@ -47,7 +49,9 @@ const BACKPORTS: Archive = {
   },
 };
 
-/** Returns whether the output of `qemu-system-x86_64 --version` is new enough to be used as it is. */
+/**
+ * Returns whether the output of `qemu-system-x86_64 --version` is new enough to be used as it is.
+ */
 export function isFastQemu(text: string): boolean {
   const [, major = "0", minor = "0"] = /version (\d+)\.(\d+)/.exec(text) ?? [];
   return Number(major) > FAST_QEMU[0] ||
@@ -55,8 +59,8 @@ export function isFastQemu(text: string): boolean {
 }
 
 /**
- * Unpacks the newer QEMU into the cache if the host's is old. `hostPath` returns a PATH with it. Continues with
- * the host's QEMU when this fails, because that only takes longer.
+ * Unpacks the newer QEMU into the cache if the host's is old. `hostPath` returns a PATH with it.
+ * Continues with the host's QEMU when this fails, because that only takes longer.
  */
 export async function installEmulator(say: (line: string) => void): Promise<void> {
   if (Deno.build.os !== "linux" || Deno.build.arch !== "x86_64") return;

@@ -98,8 +98,9 @@ export async function partOf(name: string, path: string): Promise<Part> {
 }
 
 /**
- * Calls `work` with a new directory for the temporary files of this process and its children. Removes it at the
- * end, also when the user interrupts the process, because the files of an image need almost 1 GB.
+ * Calls `work` with a new directory for the temporary files of this process and its children.
+ * Removes it at the end, also when the user interrupts the process, because the files of an image
+ * need almost 1 GB.
  */
 export async function withTemporaryFiles(work: () => Promise<unknown>): Promise<void> {
   const directory = await Deno.makeTempDir({ prefix: "mkimage-" });
@@ -118,8 +119,8 @@ export async function withTemporaryFiles(work: () => Promise<unknown>): Promise<
 }
 
 /**
- * Creates a temporary directory in `parent`, and removes those that killed processes left. The caller must hold
- * a lock for the name.
+ * Creates a temporary directory in `parent`, and removes those that killed processes left. The
+ * caller must hold a lock for the name.
  */
 export async function makeWorkDirectory(parent: string, name: string): Promise<string> {
   const prefix = `.${name}-`;

@@ -71,7 +71,8 @@ export function kubernetesVersion({ values }: CreateFlags): string {
 }
 
 /**
- * Returns the operations in each `--config-patch` of `talosctl cluster create`. Its value is a patch or `@file`.
+ * Returns the operations in each `--config-patch` of `talosctl cluster create`. Its value is a
+ * patch or `@file`.
  *
  * @throws {Error} if it is invalid
  */
@@ -83,7 +84,8 @@ export async function userPatch({ values }: CreateFlags): Promise<PatchOperation
 }
 
 /**
- * Returns the registries in the flags of `talosctl cluster create`, and the address of this host for the machines.
+ * Returns the registries in the flags of `talosctl cluster create`, and the address of this host
+ * for the machines.
  *
  * @throws {TypeError} if a mirror or the network is invalid
  */
@@ -108,8 +110,9 @@ function gatewayOf(cidr: string): string {
 const TALOSCTL = ["run", "-A", "--quiet", "--no-prompt", join(ROOT, "cmd", "talosctl", "main.ts")];
 
 /**
- * Returns the provisioner in these flags of `talosctl cluster create`, or else the one that talosctl
- * recommends. It prints its reason. `needsMachine` is a reason for QEMU that talosctl cannot see.
+ * Returns the provisioner in these flags of `talosctl cluster create`, or else the one that
+ * talosctl recommends. It prints its reason. `needsMachine` is a reason for QEMU that talosctl
+ * cannot see.
  */
 export async function findProvisioner(
   { args, values }: CreateFlags,
@@ -167,8 +170,8 @@ const GRACE_MS = 1_000;
 const TERMINATED = 143;
 
 /**
- * Waits for talosctl and returns its exit code. If this process is terminated, it also terminates talosctl. Otherwise,
- * `down` would wait until `cluster create` has finished.
+ * Waits for talosctl and returns its exit code. If this process is terminated, it also terminates
+ * talosctl. Otherwise, `down` would wait until `cluster create` has finished.
  */
 export async function waitForTalosctl(child: Deno.ChildProcess): Promise<number> {
   let timer: ReturnType<typeof setTimeout> | undefined;
@@ -184,8 +187,9 @@ export async function waitForTalosctl(child: Deno.ChildProcess): Promise<number>
 }
 
 /**
- * Checks the flags of `up` before the image is built, which takes minutes. Returns undefined if they are valid.
- * Otherwise, and for `--help`, prints the error or the help and returns the exit code.
+ * Checks the flags of `up` before the image is built, which takes minutes. Returns undefined if
+ * they are valid. Otherwise, and for `--help`, prints the error or the help and returns the exit
+ * code.
  *
  * @throws {Error} if they ask for another architecture than that of this host
  */
@@ -214,8 +218,9 @@ interface ClusterContext {
 }
 
 /**
- * Returns the flags with which `talosctl` and `kubectl` call the cluster that these flags select, because the
- * user may have switched to another context. Those for `kubectl` are empty if the cluster has no context there.
+ * Returns the flags with which `talosctl` and `kubectl` call the cluster that these flags select,
+ * because the user may have switched to another context. Those for `kubectl` are empty if the
+ * cluster has no context there.
  */
 export async function contextFlags(
   { values }: CreateFlags,
@@ -233,8 +238,8 @@ export async function contextFlags(
 }
 
 /**
- * Starts the existing cluster that these flags select, even if it is suspended or its creation was interrupted.
- * Returns false if there is none. `remove` is the command that removes it.
+ * Starts the existing cluster that these flags select, even if it is suspended or its creation was
+ * interrupted. Returns false if there is none. `remove` is the command that removes it.
  *
  * @throws {Error} if it does not start. It may contain data, so only the user removes it.
  */
@@ -252,8 +257,9 @@ export async function startExistingCluster(
 }
 
 /**
- * Returns a note for a user who may expect that `up` has changed an existing cluster: with flags, or with
- * a new image. Otherwise returns undefined. `remove` is the command that removes the cluster.
+ * Returns a note for a user who may expect that `up` has changed an existing cluster: with flags,
+ * or with a new image. Otherwise returns undefined. `remove` is the command that removes the
+ * cluster.
  */
 export function unchangedNote(
   { values }: CreateFlags,

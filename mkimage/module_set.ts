@@ -202,9 +202,9 @@ const OPTIONS: Readonly<Record<string, string>> = {
 };
 
 /**
- * Returns the index for `components/modprobe`, which loads the modules that the kernel requests. Each
- * line has a pattern for names and the files to load, separated by tabs. A built-in module has no
- * files, so that modprobe succeeds for add-ons that run it.
+ * Returns the index for `components/modprobe`, which loads the modules that the kernel requests.
+ * Each line has a pattern for names and the files to load, separated by tabs. A built-in module has
+ * no files, so that modprobe succeeds for add-ons that run it.
  */
 export async function requestIndex(kernel: KernelModules, index: ModuleIndex): Promise<string> {
   const lines = [...kernel.builtin];

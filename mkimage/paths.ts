@@ -5,7 +5,9 @@ import { cacheDirectory } from "$lib/files/host_cache.ts";
 export const ROOT = dirname(import.meta.dirname ?? ".");
 /** Directory for build results. */
 export const DIST = join(ROOT, "dist");
-/** Directory for downloads, compiled components and keys. All working copies of this user share it. */
+/**
+ * Directory for downloads, compiled components and keys. All working copies of this user share it.
+ */
 export const CACHE = cacheDirectory(Deno.env.toObject());
 /** Lock file with all packages of an image. */
 export const LOCK_FILE = join(ROOT, "mkimage", "packages.lock.json");

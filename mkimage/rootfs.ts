@@ -240,10 +240,11 @@ ${disabled([...UNUSED, ...KUBERNETES])}
  * Returns the configuration of the containerd that runs Kubernetes pods. Users can extend it in
  * /var/cri/conf.d. `root` is the directory with the paths of a node, to run it on another host.
  *
- * containerd writes each unpacked layer to the disk before it records the layer. Otherwise, a power failure
- * could leave empty programs in an image that containerd considers complete. Only the diff service has an
- * option for that, but the transfer service pulls all images. Therefore, the transfer service unpacks them
- * with `synced`, which calls the diff service through containerd's own socket.
+ * containerd writes each unpacked layer to the disk before it records the layer. Otherwise, a power
+ * failure could leave empty programs in an image that containerd considers complete. Only the diff
+ * service has an option for that, but the transfer service pulls all images. Therefore, the
+ * transfer service unpacks them with `synced`, which calls the diff service through containerd's
+ * own socket.
  */
 export function criContainerdConfig(root = ""): string {
   return `version = 4

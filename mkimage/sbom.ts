@@ -151,7 +151,9 @@ function relationship(from: string, type: string, to: string) {
   return { spdxElementId: from, relationshipType: type, relatedSpdxElement: to };
 }
 
-/** Copies the licences of a component's Go modules and statically linked C libraries into a tree. */
+/**
+ * Copies the licences of a component's Go modules and statically linked C libraries into a tree.
+ */
 export async function layOutGoLicences(tree: Tree, { directory }: BuiltComponent): Promise<void> {
   const licences = join(directory, "licences");
   for (const { path, info } of await walkTree(licences)) {

@@ -1,6 +1,6 @@
 /**
- * Installs missing programs: Debian packages, which requires root, and pinned versions of Go and QEMU if
- * those of the host are unsuitable. Without root it prints the command to run.
+ * Installs missing programs: Debian packages, which requires root, and pinned versions of Go and
+ * QEMU if those of the host are unsuitable. Without root it prints the command to run.
  *
  *     deno task setup [machine] [registry] [image] [media] [uefi] [compile] [tests] [cross]
  *       [arm64-tests]
@@ -254,7 +254,10 @@ async function isPresent(probe: string): Promise<boolean> {
   return await exists(probe);
 }
 
-/** Returns whether dpkg has the package. This also works on releases that install its files elsewhere. */
+/**
+ * Returns whether dpkg has the package. This also works on releases that install its files
+ * elsewhere.
+ */
 async function isInstalled(name: string): Promise<boolean> {
   const format = "-f=${db:Status-Status}";
   return await run("dpkg-query", ["-W", format, name])
@@ -320,8 +323,8 @@ const REMINDER_MS = 30_000;
 const QUIET = { DEBIAN_FRONTEND: "noninteractive", NEEDRESTART_SUSPEND: "1" };
 
 /**
- * Runs `apt-get`. While another process holds a lock of the package manager, it logs that and waits. This is
- * common on a new machine, which installs updates in its first minutes.
+ * Runs `apt-get`. While another process holds a lock of the package manager, it logs that and
+ * waits. This is common on a new machine, which installs updates in its first minutes.
  *
  * @throws {ProgramError} if `apt-get` fails for another reason
  */
@@ -358,7 +361,8 @@ export async function aptGet(
 }
 
 /**
- * Returns the process that holds apt's lock according to this error message, or undefined for other errors.
+ * Returns the process that holds apt's lock according to this error message, or undefined for other
+ * errors.
  */
 export function lockHolder(stderr: string): string | undefined {
   if (!/Could not get lock|Unable to (acquire|lock)/.test(stderr)) return undefined;

@@ -1,6 +1,6 @@
 /**
- * Creates squashfs images. mksquashfs arranges the files without compression. Then the blocks are compressed
- * here with a cache, because most of them do not change between builds.
+ * Creates squashfs images. mksquashfs arranges the files without compression. Then the blocks are
+ * compressed here with a cache, because most of them do not change between builds.
  */
 import { concatBytes } from "$lib/codec/bytes.ts";
 import { removeTree } from "$lib/files/mod.ts";
@@ -31,8 +31,8 @@ const STORED = { data: 1 << 24, metadata: 1 << 15 } as const;
 const ABSENT = 0xffff_ffff_ffff_ffffn;
 
 /**
- * Packs a directory. All files belong to root and have the time `epochSeconds` and no extended attributes.
- * Compressed blocks are stored in `cache`. Without a cache the image is not compressed.
+ * Packs a directory. All files belong to root and have the time `epochSeconds` and no extended
+ * attributes. Compressed blocks are stored in `cache`. Without a cache the image is not compressed.
  */
 export async function makeSquashfs(
   directory: string,
@@ -127,7 +127,10 @@ async function compressImage(
   return padToBlock(concatBytes([...packed, image.subarray(tables)]));
 }
 
-/** Returns the content of the metadata blocks from `start` to `end`, and a function that writes it back. */
+/**
+ * Returns the content of the metadata blocks from `start` to `end`, and a function that writes it
+ * back.
+ */
 function readMetadata(
   image: Uint8Array<ArrayBuffer>,
   start: number,
@@ -225,7 +228,10 @@ function listedBlocks(
   }).filter(({ bytes }) => bytes > 0);
 }
 
-/** Returns the size of a directory or symlink inode, without the 16 bytes that all inodes have in common. */
+/**
+ * Returns the size of a directory or symlink inode, without the 16 bytes that all inodes have in
+ * common.
+ */
 function otherInodeBytes(table: DataView, type: number, at: number): number {
   if (type === 1) return 16;
   if (type === 3) return 8 + table.getUint32(at + 4, true);

@@ -8,7 +8,10 @@ import { CACHE, ROOT } from "./paths.ts";
 export const SOURCES = ["cmd", "lib", "ffi", "proto/gen", "mkimage", "deno.json"]
   .map((name) => join(ROOT, name));
 
-/** Matches sources that do not affect the image: tests, talosctl, container images and build scripts. */
+/**
+ * Matches sources that do not affect the image: tests, talosctl, container images and build
+ * scripts.
+ */
 const NOT_IN_IMAGE = new RegExp(
   [
     /_test\.ts$|\/testing(\/|\.ts$)|\/cmd\/talosctl\/|\/mkimage\/(up|down|emulator|launcher|local_cluster|stale|setup)\.ts$/,
@@ -18,9 +21,9 @@ const NOT_IN_IMAGE = new RegExp(
 );
 
 /**
- * Returns the latest modification time of the image's sources below `paths`, in milliseconds. `above` is the
- * path of their directory in the working copy. `NOT_IN_IMAGE` is compared only with that path, because the
- * working copy itself can be in a directory such as `~/testing`.
+ * Returns the latest modification time of the image's sources below `paths`, in milliseconds.
+ * `above` is the path of their directory in the working copy. `NOT_IN_IMAGE` is compared only with
+ * that path, because the working copy itself can be in a directory such as `~/testing`.
  */
 export async function newestSource(paths: readonly string[], above = ""): Promise<number> {
   let newest = 0;
@@ -60,7 +63,10 @@ export interface BuildOnce {
   readonly say: (line: string) => void;
 }
 
-/** Builds files if necessary. Waits for other builds of them, because concurrent builds corrupt the files. */
+/**
+ * Builds files if necessary. Waits for other builds of them, because concurrent builds corrupt the
+ * files.
+ */
 export async function buildOnce({ lock, reason, build, say }: BuildOnce): Promise<void> {
   await exclusively(lock, async () => {
     const why = await reason();
@@ -79,7 +85,10 @@ export async function withOutputLock<T>(
   return await exclusively(lock, build, () => say(`waiting for another build in ${output}`));
 }
 
-/** Returns the earliest modification time of `files` in milliseconds, or undefined if one is missing. */
+/**
+ * Returns the earliest modification time of `files` in milliseconds, or undefined if one is
+ * missing.
+ */
 export async function oldestOf(files: readonly string[]): Promise<number | undefined> {
   try {
     const times = await Promise.all(files.map(async (file) => (await Deno.stat(file)).mtime));

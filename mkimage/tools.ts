@@ -154,7 +154,8 @@ export async function requireCrossTools(arch: Arch): Promise<void> {
 }
 
 /**
- * Checks that this user can build images. Without root, the build starts programs in a user namespace.
+ * Checks that this user can build images. Without root, the build starts programs in a user
+ * namespace.
  *
  * @throws {Error} with the command that allows it
  */
@@ -190,8 +191,8 @@ export async function isOnPath(program: string): Promise<boolean> {
 }
 
 /**
- * Returns the PATH for programs that builds and tests start. It begins with the current Deno, followed by the
- * Go and the QEMU that `setup` unpacked if the host's were missing or unsuitable.
+ * Returns the PATH for programs that builds and tests start. It begins with the current Deno,
+ * followed by the Go and the QEMU that `setup` unpacked if the host's were missing or unsuitable.
  */
 export async function hostPath(cache = CACHE): Promise<string> {
   const ours = [dirname(Deno.execPath())];

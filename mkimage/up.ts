@@ -1,7 +1,8 @@
 /**
- * Creates a local cluster with one node from the sources. Installs missing programs on this host, builds the
- * image if it is missing or outdated, gets and serves the images of Kubernetes, creates the cluster, and
- * prints its nodes and the next steps. Details go to dist/up.log; `--verbose` shows them.
+ * Creates a local cluster with one node from the sources. Installs missing programs on this host,
+ * builds the image if it is missing or outdated, gets and serves the images of Kubernetes, creates
+ * the cluster, and prints its nodes and the next steps. Details go to dist/up.log; `--verbose`
+ * shows them.
  *
  *     deno task up [--verbose] [--extension NAME]… [flags of `talosctl cluster create`]
  *
@@ -122,7 +123,8 @@ async function up(): Promise<void> {
   });
   // Run the download in parallel with the build. They do not slow each other down.
   const finding = machineOnly ? undefined : findImages(others);
-  // Avoids an unhandled rejection while the image is built. The error is handled at the await below.
+  // Avoids an unhandled rejection while the image is built. The error is handled at the await
+  // below.
   finding?.catch(() => {});
   if (why) {
     const lock = join(CACHE, "locks", `image-${sha256(DIST).slice(0, 16)}`);
@@ -211,7 +213,10 @@ async function isKubectlBuilt(): Promise<boolean> {
   return KUBECTL_COMPONENT.length > 0 && await areBuilt(KUBECTL_COMPONENT, CACHE);
 }
 
-/** Builds the missing images and serves all of them. Returns the flags that tell the node where they are. */
+/**
+ * Builds the missing images and serves all of them. Returns the flags that tell the node where they
+ * are.
+ */
 async function kubernetesFlags(
   { images, kubectl }: Found,
   others: OtherRegistries,

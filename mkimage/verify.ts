@@ -20,7 +20,8 @@ import { unzstd } from "./zstd.ts";
  * Verifies an image without a network: its signature, the size and hash of each file, the dm-verity
  * hash tree, and the files in the initramfs. Calls `say` with each check that passes.
  *
- * @param key the trusted public key as PEM. Default: the key in `directory`, which proves only integrity
+ * @param key the trusted public key as PEM. Default: the key in `directory`, which proves only
+ * integrity
  * @throws {ManifestError} when a file differs from the manifest
  */
 export async function verifyImage(

@@ -1,7 +1,7 @@
 /**
- * Tests wire compatibility with the Talos 0.9 API. `wire.txt` lists every service, message, enum and field of
- * 0.9, and `more.txt` lists the additions of this release. The descriptors in `gen/` must match both lists.
- * Additions use new names and numbers, so they do not affect 0.9 clients.
+ * Tests wire compatibility with the Talos 0.9 API. `wire.txt` lists every service, message, enum
+ * and field of 0.9, and `more.txt` lists the additions of this release. The descriptors in `gen/`
+ * must match both lists. Additions use new names and numbers, so they do not affect 0.9 clients.
  */
 import type { DescEnum, DescFile, DescMessage, DescService } from "@bufbuild/protobuf";
 import assert from "node:assert/strict";
@@ -33,7 +33,10 @@ const FILES: readonly DescFile[] = [
   file_time_time,
 ];
 
-/** Returns the declarations in a list by proto file, such as `Service Method: In -> Out` or `Message 1 name: type`. */
+/**
+ * Returns the declarations in a list by proto file, such as `Service Method: In -> Out` or
+ * `Message 1 name: type`.
+ */
 async function expected(list: string): Promise<Map<string, string[]>> {
   const files = new Map<string, string[]>();
   let facts: string[] = [];

@@ -16,8 +16,8 @@ const PARTS = [IMAGE_NAMES.vmlinuz, IMAGE_NAMES.initramfs, "rootfs.sqsh", "manif
   .map((name) => join(DIST, name));
 
 /**
- * `ready`: there is an image. `absent`: this host cannot build one, so its tests are skipped. `broken`: the
- * build failed.
+ * `ready`: there is an image. `absent`: this host cannot build one, so its tests are skipped.
+ * `broken`: the build failed.
  */
 export type BuiltImage = "ready" | "absent" | "broken";
 

@@ -1,7 +1,7 @@
 /**
- * Checks that every commit must pass: format, lint, types, .proto files, and generated files that match their
- * sources. On a developer's machine it also runs the unit tests. With CI=true it does not, because the next
- * command runs them.
+ * Checks that every commit must pass: format, lint, types, .proto files, and generated files that
+ * match their sources. On a developer's machine it also runs the unit tests. With CI=true it does
+ * not, because the next command runs them.
  *
  *     deno task ok
  *

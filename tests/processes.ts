@@ -41,8 +41,8 @@ export function joinResults(results: readonly SuiteResult[]): SuiteResult {
 }
 
 /**
- * Runs files in one process. Repeats the run if the process crashed before it printed its totals, which
- * Deno's HTTP/2 can cause.
+ * Runs files in one process. Repeats the run if the process crashed before it printed its totals,
+ * which Deno's HTTP/2 can cause.
  */
 export async function runFiles(
   suite: Suite,

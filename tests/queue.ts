@@ -1,7 +1,10 @@
 /** Distributes test files over processes, and runs several processes at the same time. */
 import type { Suite } from "./suites.ts";
 
-/** Calls `run` for each item, with up to `jobs` concurrent calls. Until `other` resolves, the limit is one. */
+/**
+ * Calls `run` for each item, with up to `jobs` concurrent calls. Until `other` resolves, the limit
+ * is one.
+ */
 export async function runQueue<T>(
   items: readonly T[],
   { jobs, other }: { readonly jobs: number; readonly other?: Promise<unknown> | undefined },

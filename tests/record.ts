@@ -1,4 +1,6 @@
-/** The last result of each test file that CI does not run. Only `deno task test --record` writes it. */
+/**
+ * The last result of each test file that CI does not run. Only `deno task test --record` writes it.
+ */
 import type { Outcome } from "./results.ts";
 import type { CaseSize } from "./sizes.ts";
 
@@ -17,7 +19,9 @@ export interface RecordedRun extends Outcome {
   readonly seconds: number;
 }
 
-/** Returns the newest run of each file and size, sorted. A merge can leave older ones in the text. */
+/**
+ * Returns the newest run of each file and size, sorted. A merge can leave older ones in the text.
+ */
 export function parseRecord(text: string): RecordedRun[] {
   const runs: RecordedRun[] = text.split("\n").filter(Boolean).map((line) => JSON.parse(line));
   const oldestFirst = runs.toSorted((a, b) => Date.parse(a.date) - Date.parse(b.date));

@@ -49,7 +49,9 @@ export function readSummary(output: string): Outcome | undefined {
   return { passed: Number(match[1]), failed: Number(match[2]), skipped: Number(match[3] ?? 0) };
 }
 
-/** Returns the output of `deno test` without the lines that only announce a file or a passed test. */
+/**
+ * Returns the output of `deno test` without the lines that only announce a file or a passed test.
+ */
 export function withoutPassed(lines: readonly string[]): string {
   const plainLines = lines.map(plain);
   const errors = plainLines.indexOf(" ERRORS ");
@@ -72,8 +74,8 @@ const ERROR_LINES = 40;
 const CONSEQUENCE = /^error: Error: Cannot test: /;
 
 /**
- * Returns the errors that `deno test` prints after the tests, each with its test and file. Leaves out tests
- * that failed only because an earlier one did.
+ * Returns the errors that `deno test` prints after the tests, each with its test and file. Leaves
+ * out tests that failed only because an earlier one did.
  */
 export function readErrors(lines: readonly string[]): string {
   const plainLines = lines.map(plain);
@@ -109,8 +111,8 @@ const OUTCOMES = {
 } as const;
 
 /**
- * Splits the output of `deno test` by file. The time of a file starts at the end of the previous one, so it
- * includes loading the file.
+ * Splits the output of `deno test` by file. The time of a file starts at the end of the previous
+ * one, so it includes loading the file.
  */
 export class FileResults {
   #file: { path: string; passed: number; failed: number; skipped: number } | undefined;
@@ -123,7 +125,10 @@ export class FileResults {
     this.#began = this.#last = startMs;
   }
 
-  /** Parses a line that was printed at `atMs`. Returns the result of the previous file if it has ended. */
+  /**
+   * Parses a line that was printed at `atMs`. Returns the result of the previous file if it has
+   * ended.
+   */
   read(line: string, atMs: number): FileResult | undefined {
     const text = plain(line);
     const path = /^running \d+ tests? from (?:\.\/)?(.+)$/.exec(text)?.[1];
@@ -132,8 +137,8 @@ export class FileResults {
       this.#file = { path, passed: 0, failed: 0, skipped: 0 };
       return ended;
     }
-    // Steps of a test are indented by two spaces. After a minute Deno ends the line with the name, and the
-    // result is on its own line.
+    // Steps of a test are indented by two spaces. After a minute Deno ends the line with the name,
+    // and the result is on its own line.
     const result = /^(?:\S.* \.\.\.)? (ok|FAILED|ignored|cancelled) \(/.exec(text)
       ?.[1] as keyof typeof OUTCOMES;
     if (text.includes(" ...")) this.#isInStep = text.startsWith("  ");

@@ -1,6 +1,7 @@
 /**
- * Runs the test suites. Prints a line for each file, and failures in full. At the end it prints the result of
- * each suite, the ten slowest files, the start of each error again, and the totals in the last line.
+ * Runs the test suites. Prints a line for each file, and failures in full. At the end it prints the
+ * result of each suite, the ten slowest files, the start of each error again, and the totals in the
+ * last line.
  *
  *     deno run -A tests/run.ts [--all | --ci | --long] [--record] [--shard=I/N] [--verbose] [suite … | file …]
  *
@@ -10,12 +11,14 @@
  * default for selected suites and files. `--long` runs the tests that take many minutes. `--ci`
  * selects the files of CI, also of selected suites. Each file names its size; see sizes.ts.
  *
- * `--record` saves the result of each file that CI does not run in this size. It runs only these files, unless
- * `--all` or files are given. `--shard` runs one of N parts of the files. `--verbose` prints each test.
+ * `--record` saves the result of each file that CI does not run in this size. It runs only these
+ * files, unless `--all` or files are given. `--shard` runs one of N parts of the files. `--verbose`
+ * prints each test.
  *
- * The image is built first if it is missing or older than its sources. Tests that this host cannot run are
- * skipped with the reason in their title. With CI=true a skipped image or boot test counts as a failure, and
- * a file with failed tests is repeated once. The output names such files and the first errors.
+ * The image is built first if it is missing or older than its sources. Tests that this host cannot
+ * run are skipped with the reason in their title. With CI=true a skipped image or boot test counts
+ * as a failure, and a file with failed tests is repeated once. The output names such files and the
+ * first errors.
  *
  * @module
  */
@@ -130,12 +133,14 @@ function save(run: RecordedRun): void {
   Deno.writeTextFileSync(RECORD, withRun(Deno.readTextFileSync(RECORD), run));
 }
 
-/** Time after the start of the run at which repetitions stop, so that CI ends within its 90 minutes. */
+/**
+ * Time after the start of the run at which repetitions stop, so that CI ends within its 90 minutes.
+ */
 const REPEAT_MS = 70 * 60_000;
 
 /**
- * Repeats the files with failed tests once, each alone, so that an overloaded host or a crash of the emulator
- * does not fail the whole run.
+ * Repeats the files with failed tests once, each alone, so that an overloaded host or a crash of
+ * the emulator does not fail the whole run.
  */
 async function repeatFailed(
   suite: Suite,

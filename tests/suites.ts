@@ -16,8 +16,8 @@ export interface Suite {
   /** The size of a file that does not name its own. */
   readonly size: Size;
   /**
-   * Whether to run each file in its own process. Required for HTTP/2 clients and servers, because an error in
-   * one session can crash the process (denoland/deno#36788).
+   * Whether to run each file in its own process. Required for HTTP/2 clients and servers, because
+   * an error in one session can crash the process (denoland/deno#36788).
    */
   readonly isolated?: boolean;
   /** Whether files without the mark `@isolated` share their modules, which saves loading them. */
@@ -26,7 +26,10 @@ export interface Suite {
   readonly jobs?: number;
   /** Isolated files that must not run concurrently with others. They run first. */
   readonly alone?: readonly string[];
-  /** Isolated files that must run in this order, because the later ones resume machines of the first. */
+  /**
+   * Isolated files that must run in this order, because the later ones resume machines of the
+   * first.
+   */
   readonly chains?: readonly (readonly string[])[];
   /** Whether a skipped test counts as a failure with CI=true. */
   readonly required: boolean;
@@ -101,7 +104,8 @@ export const SUITES: readonly Suite[] = [
     subject: "The image in QEMU",
     paths: ["tests/boot"],
     size: "all",
-    // A machine with one CPU uses only half of a small host, but two CPUs often wait for each other.
+    // A machine with one CPU uses only half of a small host, but two CPUs often wait for each
+    // other.
     jobs: 2,
     alone: ["tests/boot/kubernetes_test.ts"],
     chains: [

@@ -39,7 +39,10 @@ interface Client {
   ended?: boolean;
 }
 
-/** The clients that are connected over TLS. Ends their calls when their certificate is no longer valid. */
+/**
+ * The clients that are connected over TLS. Ends their calls when their certificate is no longer
+ * valid.
+ */
 export class Clients {
   readonly #clients = new Map<Duplex, Client>();
   readonly #registry: CallRegistry;
@@ -75,14 +78,17 @@ export class Clients {
     return undefined;
   }
 
-  /** Returns whether an accepted client is a control plane, which forwards the calls of its clients. */
+  /**
+   * Returns whether an accepted client is a control plane, which forwards the calls of its clients.
+   */
   isControlPlane(socket: TLSSocket): boolean {
     return this.#clients.get(socket)?.origin.roles.includes("os:impersonator") ?? false;
   }
 
   /**
-   * Checks whether a client may make a call. Returns the status that refuses it, or the client on whose behalf it
-   * is made. Also writes that client to `headers`, for the component or node that gets the call.
+   * Checks whether a client may make a call. Returns the status that refuses it, or the client on
+   * whose behalf it is made. Also writes that client to `headers`, for the component or node that
+   * gets the call.
    */
   authorize(
     { session: { socket } }: Http2Stream,
@@ -90,7 +96,8 @@ export class Clients {
     { service, method }: GrpcRequest,
   ): Status | CallOrigin {
     const client = this.#clients.get(socket);
-    // Connections to the unix socket never have a client. TLS connections lose theirs when they end.
+    // Connections to the unix socket never have a client. TLS connections lose theirs when they
+    // end.
     const hasEnded = !client && socket instanceof TLSSocket;
     const fault = hasEnded ? "the connection has ended" : client && faultOf(client);
     if (fault !== undefined) return refusalOf(fault);
@@ -118,7 +125,10 @@ export class Clients {
     clearInterval(this.#check);
   }
 
-  /** Ends the calls of a client first, so that it learns the reason, and its connection at the next check. */
+  /**
+   * Ends the calls of a client first, so that it learns the reason, and its connection at the next
+   * check.
+   */
   #endInvalid(): void {
     if (this.#clients.size === 0) {
       clearInterval(this.#check);
@@ -144,8 +154,8 @@ function refusalOf(fault: string): Status {
 }
 
 /**
- * Returns the client on whose behalf `sender` makes a call. Control planes and processes of this node name it in
- * headers. From all others these headers are ignored.
+ * Returns the client on whose behalf `sender` makes a call. Control planes and processes of this
+ * node name it in headers. From all others these headers are ignored.
  */
 function originOf(sender: CallOrigin, headers: HeaderFields): CallOrigin {
   if (sender === LOCAL_ORIGIN) return readOrigin(headers, sender);

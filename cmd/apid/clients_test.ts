@@ -16,8 +16,8 @@ const REBOOT = "/machine.MachineService/Reboot";
 const DMESG = "/machine.MachineService/Dmesg";
 
 /**
- * Returns a machine service that sends a kernel log until the client cancels, and records the headers of
- * calls.
+ * Returns a machine service that sends a kernel log until the client cancels, and records the
+ * headers of calls.
  */
 function machineOf(seen: Headers[] = []): MachineOf {
   return () => ({

@@ -22,7 +22,10 @@ import {
 import { bodyOf, drained, type HeaderFields, type Http2Stream } from "$lib/http2/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 
-/** One node of a call: its name as the client wrote it, and its channel, or the status if it cannot be called. */
+/**
+ * One node of a call: its name as the client wrote it, and its channel, or the status if it cannot
+ * be called.
+ */
 export interface Node {
   readonly name: string;
   readonly channel: Channel | Status;
@@ -42,7 +45,10 @@ export interface FanOutCall {
   readonly budget: ByteBudget;
 }
 
-/** Number of nodes that a unary call asks at the same time. A streaming call asks all of them at once. */
+/**
+ * Number of nodes that a unary call asks at the same time. A streaming call asks all of them at
+ * once.
+ */
 const UNARY_AT_ONCE = 64;
 
 /** Maximum size of a message of a node. The largest one contains a configuration. */
@@ -117,7 +123,9 @@ class FanOut implements OpenCall {
     throw new ConnectError("Cannot read request: it ends inside a message", Code.InvalidArgument);
   }
 
-  /** Yields the messages of the request as they arrive, so that it can be larger than the memory. */
+  /**
+   * Yields the messages of the request as they arrive, so that it can be larger than the memory.
+   */
   async *#requestParts(): AsyncGenerator<Uint8Array> {
     for await (const frame of requestFrames(this, this.request.messageBytes)) yield rawFrame(frame);
   }
@@ -194,7 +202,10 @@ class FanOut implements OpenCall {
     });
   }
 
-  /** Counts bytes in memory, a negative number when they are freed. Ends the whole call when there are too many. */
+  /**
+   * Counts bytes in memory, a negative number when they are freed. Ends the whole call when there
+   * are too many.
+   */
   #hold(bytes: number): void {
     const { budget } = this.request;
     if (this.#ended.signal.aborted) return;
@@ -244,8 +255,8 @@ export class ByteBudget {
   }
 
   /**
-   * Reserves `bytes` for a call, or frees a negative number of them. Above the limit, ends larger calls first.
-   * Returns false if this call is the largest.
+   * Reserves `bytes` for a call, or frees a negative number of them. Above the limit, ends larger
+   * calls first. Returns false if this call is the largest.
    */
   take(holder: Holder, bytes: number): boolean {
     while (bytes > this.#left) {
@@ -265,16 +276,17 @@ export class ByteBudget {
 }
 
 /**
- * Returns the message for a node that failed: only `Metadata{hostname, error, status}`. Clients of 0.9 print
- * the error as it is, with the prefix of gRPC.
+ * Returns the message for a node that failed: only `Metadata{hostname, error, status}`. Clients of
+ * 0.9 print the error as it is, with the prefix of gRPC.
  */
 function nodeFailure(name: string, { code, message }: Status): Uint8Array {
   const label = Code[code] ?? `Code(${code})`;
   return failureMessage(name, { code, message }, `rpc error: code = ${label} desc = ${message}`);
 }
 
-// `common.Metadata` is field 1 of every reply element and every stream message. protobuf merges fields that
-// occur twice, so appended bytes are enough to set it. They have priority over what the node wrote itself.
+// `common.Metadata` is field 1 of every reply element and every stream message. protobuf merges
+// fields that occur twice, so appended bytes are enough to set it. They have priority over what the
+// node wrote itself.
 
 const LENGTH_DELIMITED = 2;
 const TAG_1 = (1 << 3) | LENGTH_DELIMITED;
@@ -317,8 +329,8 @@ export function replyOf(element: Uint8Array): Uint8Array {
 const MAX_FIELDS = 1_000;
 
 /**
- * Adds `field`, from hostnameField(), to each element of a unary reply. A reply without elements gets one,
- * so that every node is listed.
+ * Adds `field`, from hostnameField(), to each element of a unary reply. A reply without elements
+ * gets one, so that every node is listed.
  * @throws {SyntaxError} when the reply is not protobuf of that shape, or has more than `MAX_FIELDS`
  */
 export function withHostname(reply: Uint8Array, field: Uint8Array): Uint8Array {
@@ -352,8 +364,8 @@ export function withHostname(reply: Uint8Array, field: Uint8Array): Uint8Array {
 }
 
 /**
- * Checks that no field of `message` extends beyond its end. Otherwise that field would contain the appended
- * host name, and a node could pose as another.
+ * Checks that no field of `message` extends beyond its end. Otherwise that field would contain the
+ * appended host name, and a node could pose as another.
  * @throws {SyntaxError}
  */
 function checkComplete(message: Uint8Array): void {

@@ -83,7 +83,10 @@ export class ApiListener {
 
   constructor(readonly start: StartApi) {}
 
-  /** Replaces the open API by that of `settings.mode`. If it is open already, only renews its identity. */
+  /**
+   * Replaces the open API by that of `settings.mode`. If it is open already, only renews its
+   * identity.
+   */
   async set(settings: ApidSettings): Promise<"opened" | "renewed" | "closed"> {
     if (settings.mode !== "closed" && settings.mode === this.#open?.mode) {
       this.#open.api.renew(settings.identity);

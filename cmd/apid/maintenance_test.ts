@@ -166,7 +166,9 @@ Deno.test("ApiListener switches from maintenance mode to the node's API after th
   await backend.close();
 });
 
-/** Connects without a certificate. In TLS 1.3 the rejection follows the handshake, so wait for it. */
+/**
+ * Connects without a certificate. In TLS 1.3 the rejection follows the handshake, so wait for it.
+ */
 function dialWithoutCertificate(to: { host: string; port: number }): Promise<void> {
   return new Promise((resolve, reject) => {
     const socket = tls.connect({ ...to, rejectUnauthorized: false, ALPNProtocols: ["h2"] });

@@ -1,4 +1,6 @@
-/** Forwards each call of the API to a component of this node, or to the nodes that the call names. */
+/**
+ * Forwards each call of the API to a component of this node, or to the nodes that the call names.
+ */
 import { Code } from "@connectrpc/connect";
 import * as net from "node:net";
 import { type CallOrigin, hasRole } from "$lib/access/mod.ts";
@@ -28,7 +30,9 @@ import { ByteBudget, fanOut } from "./fan_out.ts";
 import { memberAddress } from "./member_address.ts";
 import type { Router } from "./router.ts";
 
-/** Whether this node forwards calls. Workers do not: their certificates are not valid for clients. */
+/**
+ * Whether this node forwards calls. Workers do not: their certificates are not valid for clients.
+ */
 export interface ForwardingPolicy {
   readonly forwards: boolean;
   /** True when `host` is the name or an address of this machine. */
@@ -122,7 +126,9 @@ function toNodes(call: NodesCall, names: readonly string[], options: ProxyOption
   });
 }
 
-/** Returns the channel to the node `name`, or why it cannot be called. A worker calls only itself. */
+/**
+ * Returns the channel to the node `name`, or why it cannot be called. A worker calls only itself.
+ */
 function channelTo(
   name: string,
   call: NodesCall,
@@ -154,7 +160,10 @@ function channelTo(
   }
 }
 
-/** Returns the headers for the calls to nodes: those of the client, without those that only concern this node. */
+/**
+ * Returns the headers for the calls to nodes: those of the client, without those that only concern
+ * this node.
+ */
 export function onwardHeaders(
   headers: HeaderFields,
   peer: string,
@@ -201,7 +210,10 @@ export function nodeAddress(name: string, defaultPort: number): NodeAddress {
   return { name, host, port };
 }
 
-/** Returns whether `name` is the address that the client has dialed, or at which its call has arrived. */
+/**
+ * Returns whether `name` is the address that the client has dialed, or at which its call has
+ * arrived.
+ */
 export function isEndpoint(
   name: string,
   { stream, headers }: Pick<NodesCall, "stream" | "headers">,
@@ -240,7 +252,9 @@ export class Peers {
     this.#options = { maxPeers: 512, dialMs: 4_000, ...options };
   }
 
-  /** Returns the channel to a node. Above the limit, the least recently used idle one is retired. */
+  /**
+   * Returns the channel to a node. Above the limit, the least recently used idle one is retired.
+   */
   channelTo({ name, host, port }: NodeAddress): Channel {
     const key = `${host} ${port}`;
     const known = this.#channels.get(key);
@@ -274,9 +288,9 @@ export class Peers {
   }
 
   /**
-   * Limits the number of connections that are being opened: clients can name many addresses that do not
-   * respond, and each attempt needs a file descriptor. The limit does not apply to nodes that responded
-   * before, so one client cannot block the calls of others to them.
+   * Limits the number of connections that are being opened: clients can name many addresses that do
+   * not respond, and each attempt needs a file descriptor. The limit does not apply to nodes that
+   * responded before, so one client cannot block the calls of others to them.
    */
   #limited(dial: Dial, key: string): Dial {
     const { maxPeers } = this.#options;

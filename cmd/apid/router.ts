@@ -71,8 +71,8 @@ export interface RouterOptions {
 }
 
 /**
- * Serves all components on one socket without authentication, like routerd in Talos 0.9. The permissions of
- * the socket's directory decide which processes can connect.
+ * Serves all components on one socket without authentication, like routerd in Talos 0.9. The
+ * permissions of the socket's directory decide which processes can connect.
  */
 export async function startRouter(options: RouterOptions): Promise<GrpcServer> {
   const registry = new CallRegistry();

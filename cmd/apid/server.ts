@@ -44,8 +44,8 @@ export interface ApidOptions {
 export interface Apid {
   readonly port: number;
   /**
-   * Uses another identity for new connections in both directions. Open streams continue, except those of
-   * clients whose certificate was signed by another CA.
+   * Uses another identity for new connections in both directions. Open streams continue, except
+   * those of clients whose certificate was signed by another CA.
    */
   renew(identity: ApidIdentity): void;
   close(): Promise<void>;
@@ -66,7 +66,8 @@ export async function startApid(options: ApidOptions): Promise<Apid> {
   const registry = new CallRegistry({ maxCalls: MAX_CALLS });
   const router = new Router(options.backends);
   const peers = new Peers({ identity: () => identity });
-  // Each has its own rate limit, so that clients without a certificate cannot suppress lines about denied calls.
+  // Each has its own rate limit, so that clients without a certificate cannot suppress lines about
+  // denied calls.
   const log = limitedLog(options.log);
   const clients = new Clients(registry, limitedLog(options.log));
   const onStream = proxy({
@@ -142,7 +143,10 @@ export interface MaintenanceOptions {
   readonly log: (line: string) => void;
 }
 
-/** Clients are not authenticated, and PID 1 keeps each message in memory, so allow few concurrent calls. */
+/**
+ * Clients are not authenticated, and PID 1 keeps each message in memory, so allow few concurrent
+ * calls.
+ */
 const MAINTENANCE_LIMITS = {
   maxConnections: 64,
   maxStreams: 16,

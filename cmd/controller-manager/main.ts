@@ -102,8 +102,8 @@ function log(line: string): void {
 }
 
 /**
- * Time without a heartbeat after which this instance is unhealthy. A reconciliation is shorter, because every
- * call in it has a deadline.
+ * Time without a heartbeat after which this instance is unhealthy. A reconciliation is shorter,
+ * because every call in it has a deadline.
  */
 const LATE_MS = 10 * 60_000;
 

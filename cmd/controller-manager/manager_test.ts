@@ -16,8 +16,9 @@ function nodeAt(name: string, address: string, pool: string, bootID = `boot of $
 }
 
 /**
- * Runs the manager with these nodes until it has written the status of the pool `a`. `machines` are the boot IDs by
- * address. Returns the status, and the addresses of the machines that were asked to upgrade.
+ * Runs the manager with these nodes until it has written the status of the pool `a`. `machines` are
+ * the boot IDs by address. Returns the status, and the addresses of the machines that were asked to
+ * upgrade.
  */
 async function upgraded(
   nodes: readonly FleetNode[],

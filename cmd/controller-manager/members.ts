@@ -57,8 +57,9 @@ export function nodeFacts(node: FleetNode): MemberFacts {
 }
 
 /**
- * Returns why the machine that responded with `bootId` at the node's address may be another machine, or undefined. A
- * compromised node can report the address of any machine, which would then be upgraded in its place.
+ * Returns why the machine that responded with `bootId` at the node's address may be another
+ * machine, or undefined. A compromised node can report the address of any machine, which would then
+ * be upgraded in its place.
  */
 export function machineFault(
   { name, address, bootId: reported }: MemberFacts,

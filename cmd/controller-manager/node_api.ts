@@ -15,7 +15,10 @@ import type { Answer } from "./progress.ts";
 /** Timeout for a response in milliseconds. */
 const ANSWER_MS = 10_000;
 const DIAL_MS = 5_000;
-/** Maximum size of a message. A compromised node could otherwise exhaust the memory and stop all upgrades. */
+/**
+ * Maximum size of a message. A compromised node could otherwise exhaust the memory and stop all
+ * upgrades.
+ */
 const ANSWER_BYTES = 1 << 20;
 /** The boot ID is a UUID and a newline. */
 const BOOT_ID_BYTES = 37;
@@ -172,8 +175,8 @@ export class UpgradeCalls {
   }
 
   /**
-   * Returns the response to a request. Undefined while it is pending, or unclear and too recent to retry.
-   * Requests from before a restart count as unclear.
+   * Returns the response to a request. Undefined while it is pending, or unclear and too recent to
+   * retry. Requests from before a restart count as unclear.
    */
   answerTo(record: NodeRecord): Answer | undefined {
     const call = this.#calls.get(keyOf(record));
@@ -251,7 +254,8 @@ export class LogFollower {
     let followedBoot: string | undefined;
     for (let first = true; !signal.aborted; first = false) {
       try {
-        // Read the whole log only after a reboot: not before the upgrade, nor after a network failure.
+        // Read the whole log only after a reboot: not before the upgrade, nor after a network
+        // failure.
         const boot = await node.bootId(signal);
         if (first) followedBoot = boot;
         for await (const line of node.logs(boot !== followedBoot, signal)) {

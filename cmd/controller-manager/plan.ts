@@ -123,8 +123,9 @@ export function plan(situation: PlanInput): Plan {
 }
 
 /**
- * Starts as many of the `due` nodes as the pool's concurrency allows. Nodes that are not ready count as if they were
- * being upgraded. Only one control plane node of all pools is upgraded at a time.
+ * Starts as many of the `due` nodes as the pool's concurrency allows. Nodes that are not ready
+ * count as if they were being upgraded. Only one control plane node of all pools is upgraded at a
+ * time.
  */
 function choose(
   due: readonly MemberFacts[],
@@ -170,7 +171,10 @@ export function failureMessage({ name, version, reason, message }: NodeRecord): 
   return `${name} was not upgraded to ${version} (${reason}): ${message}`;
 }
 
-/** Returns the value of the retry annotation to save in the status, so that it causes only one retry. */
+/**
+ * Returns the value of the retry annotation to save in the status, so that it causes only one
+ * retry.
+ */
 export function handledRetry({ metadata, status }: Pool): string | undefined {
   return metadata.annotations?.[RETRY_ANNOTATION] ?? status?.retry;
 }

@@ -18,7 +18,10 @@ export type Tags = (
   signal: AbortSignal,
 ) => Promise<readonly string[]>;
 
-/** Resolves releases. Queries a registry once per `spec.checkInterval`, after a failure once per minute. */
+/**
+ * Resolves releases. Queries a registry once per `spec.checkInterval`, after a failure once per
+ * minute.
+ */
 export class Targets {
   readonly #failures = new Map<string, { readonly fault: string; readonly untilMs: number }>();
 
@@ -91,7 +94,8 @@ export interface TagOptions {
 }
 
 /**
- * Returns the tags of `repository` (`host/path`), with an anonymous token if the registry requires one.
+ * Returns the tags of `repository` (`host/path`), with an anonymous token if the registry requires
+ * one.
  * @throws {Error} with the repository and the reason
  */
 export async function listTags(

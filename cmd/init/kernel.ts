@@ -24,8 +24,8 @@ export function openConsole(): void {
 }
 
 /**
- * Writes a line to the kernel log, or to the console if /dev could not be mounted. The newline is needed:
- * without it the record shows only after the next one.
+ * Writes a line to the kernel log, or to the console if /dev could not be mounted. The newline is
+ * needed: without it the record shows only after the next one.
  */
 export function log(line: string, path = "/dev/kmsg"): void {
   try {

@@ -82,7 +82,10 @@ export interface Assembly {
   readonly parts: Parts;
 }
 
-/** Lease of a shared address. It moves to another node if its holder does not renew the lease in this time. */
+/**
+ * Lease of a shared address. It moves to another node if its holder does not renew the lease in
+ * this time.
+ */
 const ELECTION_SECONDS = 10;
 
 /**
@@ -300,8 +303,8 @@ function apiIdentity(
 }
 
 /**
- * `talos.api.certlife=<seconds>` shortens the lifetime of API certificates, to test renewals. It cannot
- * extend it.
+ * `talos.api.certlife=<seconds>` shortens the lifetime of API certificates, to test renewals. It
+ * cannot extend it.
  */
 function certificateLifetimeMs(cmdline: KernelCmdline): number {
   const seconds = Number(cmdline.last("talos.api.certlife"));

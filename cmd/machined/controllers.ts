@@ -184,7 +184,9 @@ export interface ResourceControllerDeps {
   readonly kubernetes: KubernetesDeps;
 }
 
-/** Returns the controllers that lead from the configuration to the static pods, and their inputs. */
+/**
+ * Returns the controllers that lead from the configuration to the static pods, and their inputs.
+ */
 export function resourceControllers(deps: ResourceControllerDeps): Controller[] {
   return [
     new ServiceController(deps),

@@ -38,7 +38,8 @@ export async function saveStartFailure(
 
 /**
  * Time limit for the reboot and shutdown sequences, without the time that pods take. Unmounting
- * hanging volumes takes up to 15 minutes. An unresponsive system disk can block all file I/O threads, and with them these sequences.
+ * hanging volumes takes up to 15 minutes. An unresponsive system disk can block all file I/O
+ * threads, and with them these sequences.
  */
 const FINISH_MS = 20 * 60_000;
 
@@ -154,8 +155,9 @@ export interface LifeDeps {
 }
 
 /**
- * Starts the machine, then waits for the first request, which can interrupt the start. The requested
- * action follows even when the sequence before it fails or hangs, since users cannot log in to repair it.
+ * Starts the machine, then waits for the first request, which can interrupt the start. The
+ * requested action follows even when the sequence before it fails or hangs, since users cannot log
+ * in to repair it.
  */
 export async function runUntilRequest(deps: LifeDeps): Promise<Ending> {
   const ending = await untilEnding(deps);
@@ -172,8 +174,8 @@ async function untilEnding(deps: LifeDeps): Promise<Ending> {
   const request = deps.power.next();
   const outcome = await Promise.race([request, startUp(deps)]);
   if (outcome instanceof Error) {
-    // A reset can make the start fail, because it stops services. Wait for it: unless it is refused, it ends with its
-    // own reboot or shutdown request.
+    // A reset can make the start fail, because it stops services. Wait for it: unless it is
+    // refused, it ends with its own reboot or shutdown request.
     while (!deps.power.requested && deps.power.work !== undefined) {
       const { work, workLeftMs } = deps.power;
       const ended = Promise.race([request, deps.power.workEnded()]);
@@ -188,7 +190,8 @@ async function untilEnding(deps: LifeDeps): Promise<Ending> {
     }
     return await finish(deps, await request);
   }
-  // Clear the failure that an earlier start has saved, even if a request has interrupted this start.
+  // Clear the failure that an earlier start has saved, even if a request has interrupted this
+  // start.
   await deps.saveFailure();
   return await finish(deps, outcome ?? await request);
 }

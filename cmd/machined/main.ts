@@ -1,6 +1,6 @@
 /**
- * machined, PID 1 of a node. This file starts the first processes, then loads the rest of machined while
- * they start, and keeps PID 1 alive.
+ * machined, PID 1 of a node. This file starts the first processes, then loads the rest of machined
+ * while they start, and keeps PID 1 alive.
  *
  * @module
  */

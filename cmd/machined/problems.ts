@@ -193,8 +193,8 @@ export function readerController(
 const OF_KUBELET = /^(disk\.(full|failed)$|(pod|endpoint|kubelet|image)\.)/;
 
 /**
- * Returns the warning of a service in `talosctl services`, which `talosctl health` and clients of 0.9
- * read. machined has the root causes that no other service shows.
+ * Returns the warning of a service in `talosctl services`, which `talosctl health` and clients of
+ * 0.9 read. machined has the root causes that no other service shows.
  */
 export async function serviceWarning(
   id: "kubelet" | "machined",

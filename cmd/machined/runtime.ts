@@ -172,7 +172,9 @@ function stoppedService({ typeUrl, value }: RingEvent): string | undefined {
 }
 
 const TIMED = "timed";
-/** Interval between checks. The kernel reports a clock without recent corrections as unsynchronized. */
+/**
+ * Interval between checks. The kernel reports a clock without recent corrections as unsynchronized.
+ */
 const CLOCK_CHECK_MS = 5_000;
 
 /** Updates the TimeStatus of the node. */

@@ -85,7 +85,10 @@ export function nodeServices(machine: Machine): Service[] {
   ];
 }
 
-/** Creates the store for the last time at which the clock was right. timed never sets the clock back before it. */
+/**
+ * Creates the store for the last time at which the clock was right. timed never sets the clock back
+ * before it.
+ */
 function savedTime({ host, config, log }: Machine): SavedTime {
   return new SavedTime({
     volume: config.saved,

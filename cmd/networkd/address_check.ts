@@ -97,8 +97,8 @@ export interface StaticAddressChecksDeps {
 }
 
 /**
- * Reports which other hosts use the static IPv4 addresses of this machine. The addresses stay, since the mistake may be on
- * the other host. The kernel itself checks only IPv6 addresses.
+ * Reports which other hosts use the static IPv4 addresses of this machine. The addresses stay,
+ * since the mistake may be on the other host. The kernel itself checks only IPv6 addresses.
  */
 export class StaticAddressChecks {
   /**

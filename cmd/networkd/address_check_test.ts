@@ -10,7 +10,10 @@ import { eth, ETH0, ETH1, LO, planned, someSettings, testNetworkd } from "./test
 
 const OTHER_MAC = "52:54:00:00:00:99";
 
-/** Returns what is reported if the hosts with these hardware addresses respond to probes, in this order. */
+/**
+ * Returns what is reported if the hosts with these hardware addresses respond to probes, in this
+ * order.
+ */
 async function conflictsWith(macs: readonly string[], entry: object) {
   const log: string[] = [];
   const probed: string[] = [];

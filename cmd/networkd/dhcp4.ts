@@ -41,8 +41,8 @@ const BROADCAST = "255.255.255.255";
 const REPEATED_PROBES_MS = [80, 160];
 
 /**
- * A host that claims this many addresses counts as an ARP proxy, not as a conflict. Some routers answer ARP
- * requests for every address, in order to forward the traffic between neighbors.
+ * A host that claims this many addresses counts as an ARP proxy, not as a conflict. Some routers
+ * answer ARP requests for every address, in order to forward the traffic between neighbors.
  */
 const PROXY_ADDRESSES = 3;
 
@@ -238,7 +238,8 @@ export function leaseOf(
   const { leaseSeconds = DEFAULT_LEASE_SECONDS, serverId, renewSeconds, rebindSeconds } = options;
   if (!isHostAddress(yourIp) || serverId === undefined || !leaseSeconds) return undefined;
   const { hostname, domain = "", mtu, routers = [], dns = [], ntp = [], search = [] } = options;
-  // Some servers send 0.0.0.0 if no router is configured. It becomes a default route without a gateway.
+  // Some servers send 0.0.0.0 if no router is configured. It becomes a default route without a
+  // gateway.
   const isLocal = routers.length > 0 && routers.every((address) => address === ANY);
   const unusable = [...isLocal ? [] : routers, ...dns, ...ntp].filter((one) => !isHostAddress(one));
   const faults = [

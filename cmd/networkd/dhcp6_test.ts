@@ -26,8 +26,8 @@ function settings(dhcpOptions: object, rest: object = {}) {
 
 rootTest("networkd leases IPv4 and IPv6 addresses, and uses the DNS servers of both", async () => {
   await using cable = await Cable.withIpv6();
-  // By default, a kernel that forwards packets ignores router advertisements. Kubernetes nodes forward
-  // packets.
+  // By default, a kernel that forwards packets ignores router advertisements. Kubernetes nodes
+  // forward packets.
   await cable.atNode("sysctl", "-qw", "net.ipv6.conf.eth0.forwarding=1");
   const router = "--dhcp-option=option:router,10.5.0.1";
   const dns = "--dhcp-option=option:dns-server,10.5.0.1";

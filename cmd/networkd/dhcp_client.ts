@@ -195,8 +195,8 @@ function requestedAddress(state: DhcpState): string | undefined {
 }
 
 /**
- * Maximum size of a packet. DHCPv4 clients tell the server that they accept 1,472 bytes. A message of 64 KiB can have
- * so many routes that networkd would compare them for minutes.
+ * Maximum size of a packet. DHCPv4 clients tell the server that they accept 1,472 bytes. A message
+ * of 64 KiB can have so many routes that networkd would compare them for minutes.
  */
 const MAX_PACKET_BYTES = 4_096;
 

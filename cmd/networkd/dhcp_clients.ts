@@ -11,7 +11,10 @@ export interface DhcpClientsDeps extends Dhcp4Deps, Dhcp6Deps {
   readonly log: (line: string) => void;
   /** Returns when networkd added an address, by addressKey(), or undefined if it did not. */
   readonly addedMs: (key: string) => number | undefined;
-  /** Called before the first DHCPv6 message on a link, as its routes come from router advertisements. */
+  /**
+   * Called before the first DHCPv6 message on a link, as its routes come from router
+   * advertisements.
+   */
   readonly onDhcp6: (link: Link) => void;
   /** Called when a lease is new, changed or lost, possibly during `sync`. */
   readonly onLease: () => void;
@@ -43,8 +46,8 @@ export class DhcpClients {
   sync(interfaces: readonly InterfacePlan[], now: KernelNetwork): void {
     for (const [key, { client, family, lease }] of this.#clients) {
       const plan = interfaces.find(({ link }) => link.index === client.link.index);
-      // With `failOverMac`, a bond changes its hardware address when a member fails. The node must keep its
-      // lease then: for the new hardware address, the server would assign another address.
+      // With `failOverMac`, a bond changes its hardware address when a member fails. The node must
+      // keep its lease then: for the new hardware address, the server would assign another address.
       const isSame = plan?.link.mac === client.link.mac ||
         (plan?.link.kind === "bond" && lease !== undefined);
       // The sockets of a client are bound to the name of its link.

@@ -44,8 +44,8 @@ export interface InterfacePlans {
   /** The desired settings of each managed interface. */
   readonly interfaces: readonly InterfacePlan[];
   /**
-   * `interfaces` plus those that a network plugin has put into a bridge. Their static addresses are now on the
-   * bridge, but still determine the name and address of the node.
+   * `interfaces` plus those that a network plugin has put into a bridge. Their static addresses are
+   * now on the bridge, but still determine the name and address of the node.
    */
   readonly connected: readonly InterfacePlan[];
   /** Errors in the configuration. */
@@ -112,7 +112,8 @@ export function bondMembers(settings: Settings): ReadonlyMap<string, string> {
   return new Map(
     settings.network.interfaces.flatMap(({ interface: bond, virtual }) =>
       !ignored.has(bond)
-        // The kernel cannot create a bond with the name of a member. That interface keeps its own addresses.
+        // The kernel cannot create a bond with the name of a member. That interface keeps its own
+        // addresses.
         ? membersOf(virtual).filter((member) => !ignored.has(member) && member !== bond)
           .map((member) => [member, bond] as const)
         : []
@@ -121,8 +122,8 @@ export function bondMembers(settings: Settings): ReadonlyMap<string, string> {
 }
 
 /**
- * Returns the names of links that networkd must not change. In the entry of a bond's member, `ignore: true`
- * only means that the member has no addresses of its own, as in 0.9.
+ * Returns the names of links that networkd must not change. In the entry of a bond's member,
+ * `ignore: true` only means that the member has no addresses of its own, as in 0.9.
  */
 export function ignoredLinks({ cmdline, network }: Settings): ReadonlySet<string> {
   const byArgument = new Set(ignoredInterfaces(cmdline));
@@ -137,9 +138,10 @@ export function ignoredLinks({ cmdline, network }: Settings): ReadonlySet<string
 }
 
 /**
- * Returns whether any interface has a carrier. The kernel then has to ignore the routes of the others. Otherwise, a
- * static address on an interface without a cable would make the node unreachable. A machine without any carrier needs
- * these routes for the addresses of Kubernetes services.
+ * Returns whether any interface has a carrier. The kernel then has to ignore the routes of the
+ * others. Otherwise, a static address on an interface without a cable would make the node
+ * unreachable. A machine without any carrier needs these routes for the addresses of Kubernetes
+ * services.
  */
 export function isConnected(interfaces: readonly InterfacePlan[]): boolean {
   return interfaces.some(({ link: { type, kind, flags } }) =>
@@ -149,7 +151,10 @@ export function isConnected(interfaces: readonly InterfacePlan[]): boolean {
 
 const NOTHING = { addresses: [], routes: [], shared: [] } as const;
 
-/** Returns an empty plan for each ignored link, which removes networkd's addresses and routes from it. */
+/**
+ * Returns an empty plan for each ignored link, which removes networkd's addresses and routes from
+ * it.
+ */
 export function unusedPlans(settings: Settings, links: readonly Link[]): InterfacePlan[] {
   const ignored = ignoredLinks(settings);
   return links.filter(({ name }) => ignored.has(name)).map((link) => ({ link, ...NOTHING }));

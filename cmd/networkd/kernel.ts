@@ -136,8 +136,8 @@ export class RouteKernel {
 }
 
 /**
- * Describes a change for logs, such as `put address 10.5.0.2/24 on eth0`, and changes of links with the words of
- * ip-link(8). A link without a known name is shown by its index.
+ * Describes a change for logs, such as `put address 10.5.0.2/24 on eth0`, and changes of links with
+ * the words of ip-link(8). A link without a known name is shown by its index.
  */
 export function describe(change: Change, names: ReadonlyMap<number, string> = new Map()): string {
   const nameOf = (index: number | undefined) => names.get(index ?? 0) ?? `link ${index}`;

@@ -23,8 +23,8 @@ export interface Names {
   /** Content of /etc/resolv.conf. */
   readonly resolvConf: string;
   /**
-   * Whether `hostname` must not be used yet: DHCP may still provide a name, or there is no suitable address
-   * to derive one from.
+   * Whether `hostname` must not be used yet: DHCP may still provide a name, or there is no suitable
+   * address to derive one from.
    */
   readonly isProvisional: boolean;
   readonly faults: readonly string[];
@@ -39,7 +39,10 @@ export type FormerName = Partial<Pick<Names, "hostname" | "namedBy" | "domain">>
 export interface NetworkProgress {
   /** Whether links may still get a carrier. */
   readonly awaitsCarrier?: boolean;
-  /** The machine's own line in /etc/hosts before this start, if DHCP may still provide that name or address. */
+  /**
+   * The machine's own line in /etc/hosts before this start, if DHCP may still provide that name or
+   * address.
+   */
   readonly formerEntry?: string | undefined;
   /**
    * All addresses in the kernel. Undefined while networkd still waits for DHCP to provide a name.
@@ -188,8 +191,8 @@ function hasDefaultName(entry: string, { network }: Settings): boolean {
 }
 
 /**
- * Returns the machine's own line in /etc/hosts, as if the machine had just started and waited for DHCP. Empty if it
- * would have no name.
+ * Returns the machine's own line in /etc/hosts, as if the machine had just started and waited for
+ * DHCP. Empty if it would have no name.
  */
 export function nextHostEntry(
   settings: Settings,
@@ -205,7 +208,9 @@ export function nextHostEntry(
 interface LeasedHostName {
   readonly hostname: string;
   readonly index: number;
-  /** Whether an earlier interface may still get another name, which would be used at the next boot. */
+  /**
+   * Whether an earlier interface may still get another name, which would be used at the next boot.
+   */
   readonly isProvisional: boolean;
 }
 
@@ -249,9 +254,10 @@ function addressesOf({ addresses, link }: InterfacePlan, leases: Leases): string
 }
 
 /**
- * Returns the main address of the node, and whether DHCP may still provide a better one. The main address is the
- * first one that is neither loopback nor link-local, in the order of the interfaces. The family of the service
- * network comes first, because the kubelet uses this address. Internal interfaces come last.
+ * Returns the main address of the node, and whether DHCP may still provide a better one. The main
+ * address is the first one that is neither loopback nor link-local, in the order of the interfaces.
+ * The family of the service network comes first, because the kubelet uses this address. Internal
+ * interfaces come last.
  */
 function mainAddress(
   interfaces: readonly InterfacePlan[],
@@ -277,15 +283,17 @@ function mainAddress(
   return {
     address: announced ?? (source && uniqueAddressOf(source)) ??
       ordered.flatMap((plan) => addressesOf(plan, leases))[0] ?? DEFAULT_ADDRESS,
-    // The name may still come from an earlier interface that waits for its DHCP server. But after the wait, the
-    // node may have joined the cluster through the other one, and its name must not change.
+    // The name may still come from an earlier interface that waits for its DHCP server. But after
+    // the wait, the node may have joined the cluster through the other one, and its name must not
+    // change.
     awaitsLease: earlierWaits && announced === undefined && (present === undefined || lacksLease),
   };
 }
 
 /**
- * Returns an address from router advertisements, or one that another program has set. Prefers unique local IPv6
- * addresses (`fd00::/8`), which sort last, because a provider can change the others.
+ * Returns an address from router advertisements, or one that another program has set. Prefers
+ * unique local IPv6 addresses (`fd00::/8`), which sort last, because a provider can change the
+ * others.
  */
 function announcedAddress(
   present: readonly Address[],
@@ -302,8 +310,8 @@ function announcedAddress(
 }
 
 /**
- * Whether an interface is loopback, dummy or WireGuard. Other machines reach its addresses only through another
- * interface, or not at all.
+ * Whether an interface is loopback, dummy or WireGuard. Other machines reach its addresses only
+ * through another interface, or not at all.
  */
 function isInternal({ link }: InterfacePlan): boolean {
   return link.type === ARPHRD.LOOPBACK || ["dummy", "wireguard"].includes(link.kind ?? "");

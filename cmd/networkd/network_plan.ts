@@ -26,7 +26,8 @@ export interface NetworkPlan {
   readonly routes: readonly Route[];
   /**
    * Links and address families that are fully configured, as keys from settledKey(). On all others
-   * DHCP is in progress, and addresses from an earlier run stay, so that the node remains reachable.
+   * DHCP is in progress, and addresses from an earlier run stay, so that the node remains
+   * reachable.
    */
   readonly settled: ReadonlySet<string>;
   readonly faults: readonly string[];
@@ -195,8 +196,8 @@ function sharedAddresses({ link, shared }: InterfacePlan, faults: string[]): Add
 }
 
 /**
- * Leaves out IPv6 addresses that the same link already has with another prefix length. The kernel would keep
- * the first one, and networkd would try to add the other one in each pass.
+ * Leaves out IPv6 addresses that the same link already has with another prefix length. The kernel
+ * would keep the first one, and networkd would try to add the other one in each pass.
  */
 function withoutRepeated(addresses: readonly Address[]): Address[] {
   return addresses.filter((one, at) =>
@@ -240,7 +241,8 @@ function staticRoutes(
 ): Route[] {
   const { link, routes, addresses } = plan;
   const own = [...addresses, ...leases];
-  // A gateway is unreachable until there is a lease, so its route would divert traffic from working interfaces.
+  // A gateway is unreachable until there is a lease, so its route would divert traffic from working
+  // interfaces.
   const awaitsLease = dhcpFamilies(plan).includes(4) &&
     !own.some(({ address }) => familyOf(address) === AF.INET);
   return routes.flatMap((config) => {
@@ -279,8 +281,8 @@ function staticRoute(index: number, route: RouteConfig, own: readonly IpPrefix[]
 const LOCAL_METRIC = 1_000_000_000;
 
 /**
- * Returns the routes of a lease. The router 0.0.0.0 results in an on-link default route: connections to Kubernetes
- * services need a default route, even in a network without a router.
+ * Returns the routes of a lease. The router 0.0.0.0 results in an on-link default route:
+ * connections to Kubernetes services need a default route, even in a network without a router.
  */
 function dhcpRoutes({ link, dhcp }: InterfacePlan, lease: Lease): Route[] {
   if (!dhcp) return [];
@@ -299,7 +301,9 @@ function isOnLink(gateway: string): boolean {
   return gateway === "" || gateway === "0.0.0.0" || gateway === "::";
 }
 
-/** Creates a route through a gateway, or an on-link route. `own` are the addresses of the interface. */
+/**
+ * Creates a route through a gateway, or an on-link route. `own` are the addresses of the interface.
+ */
 function routeTo(
   index: number,
   to: IpPrefix,
@@ -311,7 +315,8 @@ function routeTo(
   const direct = isOnLink(gateway);
   // Some clouds assign /32 addresses, so the router is outside of the network.
   const known = own.filter(({ address }) => familyOf(address) === family);
-  // If the interface has no address, the kernel checks the gateway, also against router advertisements.
+  // If the interface has no address, the kernel checks the gateway, also against router
+  // advertisements.
   const isReachable = known.length === 0 || direct || /^fe80:/i.test(gateway) ||
     known.some((one) => isInside(gateway, one));
   return {

@@ -42,7 +42,9 @@ import { NodeNames } from "./node_names.ts";
 
 const COALESCE_MS = 50;
 const RETRY_MS = 5_000;
-/** Retry interval until networkd is ready, as the modules for virtual links may still be loading. */
+/**
+ * Retry interval until networkd is ready, as the modules for virtual links may still be loading.
+ */
 const EARLY_RETRY_MS = 1_000;
 const DUPLICATE_RETRY_MS = 60_000;
 /** When to announce a virtual IP after adding it, in milliseconds. */
@@ -150,8 +152,8 @@ export class Networkd {
   }
 
   /**
-   * Requests all leases again if the wall clock has jumped ahead since the last call. Then the machine was
-   * probably suspended, and the server may have given its address to another one.
+   * Requests all leases again if the wall clock has jumped ahead since the last call. Then the
+   * machine was probably suspended, and the server may have given its address to another one.
    */
   checkClock(): void {
     const beforeMs = this.#clockOffsetMs;
@@ -172,7 +174,9 @@ export class Networkd {
     await this.#names.written;
   }
 
-  /** Compares the current with the desired state and changes the kernel. Logs errors and retries. */
+  /**
+   * Compares the current with the desired state and changes the kernel. Logs errors and retries.
+   */
   pass(): void {
     if (!this.#settings || this.#closed) return;
     try {
@@ -245,8 +249,8 @@ export class Networkd {
   }
 
   /**
-   * Returns static IPv6 addresses that another host uses, and adds them again later. The kernel checks an address only
-   * once, and never uses it if that fails.
+   * Returns static IPv6 addresses that another host uses, and adds them again later. The kernel
+   * checks an address only once, and never uses it if that fails.
    */
   #recheckDuplicates({ addresses, links }: KernelNetwork): Problem[] {
     const duplicates = addresses.filter((address) =>
@@ -346,7 +350,10 @@ export class Networkd {
     return isTemporary ? "temporary" : this.#settings?.configured ? "configured" : "boot";
   }
 
-  /** Announces a virtual IP several times, as neighbors still have the previous node in their ARP cache. */
+  /**
+   * Announces a virtual IP several times, as neighbors still have the previous node in their ARP
+   * cache.
+   */
   #announce({ index, address }: Address): void {
     if (!this.#settings?.shared.includes(address)) return;
     for (const [times, ms] of ANNOUNCE_MS.entries()) {
@@ -358,7 +365,10 @@ export class Networkd {
     }
   }
 
-  /** Keeps accepting router advertisements, or the node loses its default route when IPv6 forwarding is turned on. */
+  /**
+   * Keeps accepting router advertisements, or the node loses its default route when IPv6 forwarding
+   * is turned on.
+   */
   #keepAdvertisements(interfaces: readonly InterfacePlan[]): void {
     for (const { link } of interfaces) {
       if (this.#seen.has(link.index)) continue;

@@ -13,8 +13,8 @@ import type { NetworkdDeps } from "./system.ts";
 
 const WRITE_RETRY_MS = 1_000;
 /**
- * How long DHCP may provide the host name before it is derived from another address. A switch port with
- * spanning tree forwards nothing for the first 30 seconds.
+ * How long DHCP may provide the host name before it is derived from another address. A switch port
+ * with spanning tree forwards nothing for the first 30 seconds.
  */
 const NAME_WAIT_MS = 50_000;
 /** The host name of the kernel before one is set. The kubelet and etcd do not start with it. */
@@ -93,14 +93,17 @@ export class NodeNames {
     const hostEntry = nextHostEntry(settings, connected, leases, addresses);
     const { previousHostEntry } = settings;
     const isKnown = hostEntry !== "" && hostEntry === previousHostEntry;
-    // After a power failure, the switch or the DHCP server can start later than the node. The node may then be named
-    // after another address than its first one, so the wait for the name restarts with the first address.
+    // After a power failure, the switch or the DHCP server can start later than the node. The node
+    // may then be named after another address than its first one, so the wait for the name restarts
+    // with the first address.
     const isFirst = hostEntry !== "" && !this.#hadEntry && this.#former.hostname === undefined;
     this.#hadEntry = hostEntry !== "";
     if (isFirst) this.#awaitName();
-    // The entry is the same as at the last start, so DHCP servers that have not responded would not change the name.
+    // The entry is the same as at the last start, so DHCP servers that have not responded would not
+    // change the name.
     if (isKnown && hasTriedDhcp) this.#awaitsName = false;
-    // A changed entry is unexpected only until the node has a name. Later changes come from new settings.
+    // A changed entry is unexpected only until the node has a name. Later changes come from new
+    // settings.
     const isUnexpected = !this.#wasNamed && this.#awaitsName && previousHostEntry !== "" &&
       !isKnown;
     const names = decideNames(settings, connected, leases, this.#former, {
@@ -142,7 +145,10 @@ export class NodeNames {
     this.#wasNamed ||= configured && !names.isProvisional;
   }
 
-  /** Serializes writes, so that the last content wins. Retries a failed write unless the content has changed. */
+  /**
+   * Serializes writes, so that the last content wins. Retries a failed write unless the content has
+   * changed.
+   */
   #write(name: "hosts" | "resolv.conf", text: string): void {
     this.#writing = this.#writing.then(() => this.deps.writeFile(name, text))
       .catch((error: unknown) => {

@@ -151,9 +151,9 @@ export function dhcpProblems(
 }
 
 /**
- * Returns a problem if the machine has an address but no route to the first service network. Services need one
- * even without a router: the kernel looks up a route before it translates a connection. Without a configuration,
- * any route out of the machine's own networks is enough.
+ * Returns a problem if the machine has an address but no route to the first service network.
+ * Services need one even without a router: the kernel looks up a route before it translates a
+ * connection. Without a configuration, any route out of the machine's own networks is enough.
  */
 export function routeProblems(now: Omit<KernelNetwork, "tunnels">, services?: string): Problem[] {
   const routes = usableRoutes(now);

@@ -40,8 +40,9 @@ export type Change =
   | { readonly type: "putRoute" | "removeRoute"; readonly route: Route };
 
 /**
- * Origin of an address added by this process. `temporary` ones are leased or virtual IPs, which this node can lose at
- * any time. `boot` ones are from the kernel arguments, before the machine had its configuration.
+ * Origin of an address added by this process. `temporary` ones are leased or virtual IPs, which
+ * this node can lose at any time. `boot` ones are from the kernel arguments, before the machine had
+ * its configuration.
  */
 export type AddressOrigin = "temporary" | "configured" | "boot";
 
@@ -103,15 +104,16 @@ function addressChanges(
   });
   const gone = addresses.filter((address) => {
     const key = addressKey(address);
-    // The kernel checks an IPv6 address only once. If the previous holder of a virtual IP still had it then,
-    // it stays unusable. The next round adds it again.
+    // The kernel checks an IPv6 address only once. If the previous holder of a virtual IP still had
+    // it then, it stays unusable. The next round adds it again.
     if (wanted.has(key)) return address.duplicate === true && owned.get(key) === "temporary";
     // Remove leased, virtual and configured addresses at once, even while DHCP is in progress.
     // Another machine may already use a leased or virtual one. An old static address would hide
     // that DHCP fails, until the next boot.
     const isOurs = plan.links.some(({ index }) => index === address.index);
     if (isOurs && (owned.get(key) ?? "boot") !== "boot") return true;
-    // Remove an address that moved to another link, for example after `ip=`, or the kernel keeps using this link.
+    // Remove an address that moved to another link, for example after `ip=`, or the kernel keeps
+    // using this link.
     const hasMoved = isOurs &&
       plan.addresses.some((one) =>
         one.address === address.address && one.index !== address.index && connected.has(one.index)

@@ -1,4 +1,7 @@
-/** Converts the settings from machined, and combines them with the interfaces of the kernel arguments. */
+/**
+ * Converts the settings from machined, and combines them with the interfaces of the kernel
+ * arguments.
+ */
 import { ignoredInterfaces, ipArguments, KernelCmdline } from "$lib/cmdline/mod.ts";
 import {
   BOND_OPTIONS,
@@ -337,7 +340,8 @@ function wireguardOf(
   { privateKey, listenPort, firewallMark, peers = [] }: NonNullable<Device["wireguard"]>,
   faults: string[],
 ): WireguardConfig {
-  // The configuration allows any integer. Values out of range would be truncated on the way to the kernel.
+  // The configuration allows any integer. Values out of range would be truncated on the way to the
+  // kernel.
   const upTo = (max: number, field: string, value = 0) => {
     if (value >= 0 && value <= max) return value;
     faults.push(`${name}: Cannot use ${field} ${value}: expected a number from 0 to ${max}`);
@@ -363,7 +367,10 @@ function wireguardOf(
   };
 }
 
-/** Returns the result of `read` in a list. If it throws, adds a fault for `name` and returns an empty list. */
+/**
+ * Returns the result of `read` in a list. If it throws, adds a fault for `name` and returns an
+ * empty list.
+ */
 function parsed<T>(name: string, read: () => T, faults: string[]): T[] {
   try {
     return [read()];

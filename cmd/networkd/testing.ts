@@ -26,8 +26,8 @@ export function nic(index: number, name: string, rest: Partial<Link> = {}): Link
 }
 
 /**
- * Returns a networkd with the given dependencies. The other dependencies do nothing, or fail the test if they need
- * a network.
+ * Returns a networkd with the given dependencies. The other dependencies do nothing, or fail the
+ * test if they need a network.
  */
 export function testNetworkd(
   deps: Pick<NetworkdDeps, "kernel"> & Partial<NetworkdDeps>,
@@ -87,7 +87,9 @@ export interface Planned {
   readonly faults: readonly string[];
 }
 
-/** Parts of the settings. `network` is written as in a configuration, without the optional fields. */
+/**
+ * Parts of the settings. `network` is written as in a configuration, without the optional fields.
+ */
 export interface SomeSettings {
   readonly cmdline?: string;
   readonly configured?: boolean;

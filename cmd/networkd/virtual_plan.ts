@@ -52,8 +52,9 @@ export function virtualChanges(
 }
 
 /**
- * Returns the indexes of the links that the kernel removes or sets down because of these changes: the removed
- * ones with their VLANs, and members that leave a bond. They can be configured afterwards.
+ * Returns the indexes of the links that the kernel removes or sets down because of these changes:
+ * the removed ones with their VLANs, and members that leave a bond. They can be configured
+ * afterwards.
  */
 export function interruptedLinks(changes: readonly Change[], links: readonly Link[]): Set<number> {
   const removed = new Set(
@@ -69,8 +70,9 @@ export function interruptedLinks(changes: readonly Change[], links: readonly Lin
 }
 
 /**
- * Returns the change to try if the kernel refuses to create a bond: the same bond with its mode only. The members have
- * no addresses of their own, so the machine could not be reached without the bond.
+ * Returns the change to try if the kernel refuses to create a bond: the same bond with its mode
+ * only. The members have no addresses of their own, so the machine could not be reached without the
+ * bond.
  */
 export function fallbackOf(change: Change): Change & { type: "addLink" } | undefined {
   if (change.type !== "addLink" || change.link.kind !== "bond") return undefined;
@@ -189,8 +191,8 @@ function hasSameOptions(held: Link, link: NewLink): boolean {
 const DELAYS = ["updelay", "downdelay", "peerNotifyDelay"];
 
 /**
- * Returns how the kernel reports an option of a bond: delays as multiples of `miimon`, rounded down, and
- * hardware addresses in lower case.
+ * Returns how the kernel reports an option of a bond: delays as multiples of `miimon`, rounded
+ * down, and hardware addresses in lower case.
  */
 function reported(
   option: string,

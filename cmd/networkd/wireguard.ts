@@ -141,7 +141,8 @@ function wireguardChange(
     const current = held.peers.find(({ publicKey }) => publicKey === peer.publicKey);
     if (!earlier || !current?.endpoint) return peer;
     if (!isDeepStrictEqual(earlier.endpoint, peer.endpoint)) return peer;
-    // The peer may have another address by now. Without an endpoint, the kernel keeps the current one.
+    // The peer may have another address by now. Without an endpoint, the kernel keeps the current
+    // one.
     const { endpoint: _, ...rest } = peer;
     return rest;
   });

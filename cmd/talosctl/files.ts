@@ -26,7 +26,9 @@ export async function writeWhole(
   }
 }
 
-/** Returns whether a value of `--output` means stdout. `writeWhole` would replace the link in /dev. */
+/**
+ * Returns whether a value of `--output` means stdout. `writeWhole` would replace the link in /dev.
+ */
 export function isStdout(path: string): boolean {
   return path === "-" || path === "/dev/stdout";
 }

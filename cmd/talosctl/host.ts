@@ -66,8 +66,8 @@ async function stdinLine(): Promise<string> {
 }
 
 /**
- * Returns the command that opens a file in an editor. Uses a shell, since the editor may be a command line such as
- * `code --wait`.
+ * Returns the command that opens a file in an editor. Uses a shell, since the editor may be a
+ * command line such as `code --wait`.
  */
 export function editorCommand(
   os: typeof Deno.build.os,

@@ -22,7 +22,10 @@ import type { Target, TargetFlags } from "./client/target.ts";
 /** Timeout for connecting to an endpoint before the next one is tried. */
 const DIAL_MS = 5_000;
 
-/** Options for listing resources. The lists are short, so a timeout means that the node is unresponsive. */
+/**
+ * Options for listing resources. The lists are short, so a timeout means that the node is
+ * unresponsive.
+ */
 export const LIST_OPTIONS = { timeoutMs: 60_000 };
 
 /** The context of a command: output, client and host. */
@@ -97,8 +100,9 @@ export class Session {
   }
 
   /**
-   * Like client(), for commands that change a node. If no nodes are selected, calls only the first endpoint.
-   * Otherwise, a command that is repeated while that node reboots would change another node.
+   * Like client(), for commands that change a node. If no nodes are selected, calls only the first
+   * endpoint. Otherwise, a command that is repeated while that node reboots would change another
+   * node.
    */
   async changingClient(): Promise<Client> {
     return this.#client ??= await this.#makeClient(1);
@@ -116,7 +120,11 @@ export class Session {
     return this.#client ??= await this.#makeClient(1, direct, fingerprints);
   }
 
-  /** Returns `chosen`, for commands that support only one node. @throws {UsageError} for several nodes */
+  /**
+   * Returns `chosen`, for commands that support only one node.
+   *
+   * @throws {UsageError} for several nodes
+   */
   async oneNodeClient(command: string, chosen: Promise<Client> = this.client()): Promise<Client> {
     const client = await chosen;
     const { requireOneNode } = await import("./client/target.ts");
@@ -158,7 +166,10 @@ export class Session {
     if (failures.length > 0) throw new NodesError(failures);
   }
 
-  /** Uses at most `maxEndpoints` endpoints. If nodes are selected, uses all, since each forwards calls to them. */
+  /**
+   * Uses at most `maxEndpoints` endpoints. If nodes are selected, uses all, since each forwards
+   * calls to them.
+   */
   async #makeClient(
     maxEndpoints = Infinity,
     other: Partial<Target> = {},

@@ -1,4 +1,7 @@
-/** Flags that a command accepts but would not use, as in scripts for Talos 0.9 or with an unset variable. */
+/**
+ * Flags that a command accepts but would not use, as in scripts for Talos 0.9 or with an unset
+ * variable.
+ */
 import { kebab, type Parsed, UsageError } from "$lib/cli/mod.ts";
 
 type Flags = Parsed["flags"];

@@ -59,12 +59,16 @@ export interface Readings extends ClockTimes {
 export const SUSPENSION_CHECK_MS = 5_000;
 /** The hardware clock counts whole seconds. */
 const HARDWARE_TOLERANCE_NS = 3_000_000_000n;
-/** A larger difference means that the hardware or system clock is wrong. They drift apart by about a second a day. */
+/**
+ * A larger difference means that the hardware or system clock is wrong. They drift apart by about a
+ * second a day.
+ */
 const HARDWARE_DRIFT_NS = 60_000_000_000n;
 
 /**
- * Returns how far the system clock is behind if the machine was suspended between two readings, otherwise 0. Only
- * the hardware clock runs during a suspension. Also returns 0 if the two clocks already differed in `before`.
+ * Returns how far the system clock is behind if the machine was suspended between two readings,
+ * otherwise 0. Only the hardware clock runs during a suspension. Also returns 0 if the two clocks
+ * already differed in `before`.
  */
 export function missedNs(before: Readings, now: Readings): bigint {
   const behindNs = now.hardwareNs - now.localNs;

@@ -51,9 +51,9 @@ function vote(measurements: readonly Measurement[]): Agreement | undefined {
 }
 
 /**
- * Returns the time that more than half of the measurements agree on, or undefined (RFC 5905, 11.2.1).
- * Each measurement is an interval that contains the true offset. The interval shared by most of
- * them wins. Unlike in the RFC, midpoints may lie outside of it, as a distant server would
+ * Returns the time that more than half of the measurements agree on, or undefined (RFC 5905,
+ * 11.2.1). Each measurement is an interval that contains the true offset. The interval shared by
+ * most of them wins. Unlike in the RFC, midpoints may lie outside of it, as a distant server would
  * otherwise contradict a near one.
  */
 function majority(measurements: readonly Measurement[]): Agreement | undefined {

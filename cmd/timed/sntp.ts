@@ -207,8 +207,8 @@ export interface QueryResults {
 const MAX_ADDRESSES = 4;
 const MAX_SERVERS = 8;
 /**
- * How long to use the addresses of a name. Servers of pool.ntp.org disappear or become wrong over the months, and the
- * remaining ones of a name may have no majority.
+ * How long to use the addresses of a name. Servers of pool.ntp.org disappear or become wrong over
+ * the months, and the remaining ones of a name may have no majority.
  */
 const ADDRESSES_NS = 86_400_000_000_000n;
 /** How long to wait after RATE. Doubled each time, up to a day. */
@@ -220,8 +220,8 @@ const RATE_WAIT_NS = 1_024_000_000_000n;
 const DENIED_WAIT_NS = 86_400_000_000_000n;
 
 /**
- * Alternates between IPv6 and IPv4 addresses. Many networks assign IPv6 addresses without a connection to
- * the Internet, and names such as time.google.com have four of each.
+ * Alternates between IPv6 and IPv4 addresses. Many networks assign IPv6 addresses without a
+ * connection to the Internet, and names such as time.google.com have four of each.
  */
 function alternating(addresses: readonly string[]): string[] {
   const counts = { ipv6: 0, ipv4: 0 };
@@ -243,7 +243,10 @@ export class Sources {
     string,
     { readonly found: readonly string[]; readonly sinceNs: bigint }
   >();
-  /** Whether to resolve POOL_WITH_IPV6 instead of POOL, which needs IPv4. Toggled after each failure. */
+  /**
+   * Whether to resolve POOL_WITH_IPV6 instead of POOL, which needs IPv4. Toggled after each
+   * failure.
+   */
   #usesIpv6Pool = false;
   readonly #refusals = new Map<string, { readonly untilNs: bigint; readonly waitNs: bigint }>();
 
@@ -291,8 +294,8 @@ export class Sources {
   }
 
   /**
-   * Addresses are kept for a day while one responds, since only samples of the same server can be compared. They are
-   * kept longer if no name server responds.
+   * Addresses are kept for a day while one responds, since only samples of the same server can be
+   * compared. They are kept longer if no name server responds.
    */
   async #addressesOf(server: string, signal: AbortSignal): Promise<readonly string[]> {
     const known = this.#addresses.get(server);

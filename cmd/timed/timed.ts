@@ -28,7 +28,10 @@ export interface Clock {
   slew(offsetNs: bigint): void;
   /** Returns the remaining offset of the last slew. */
   slewLeftNs(): bigint;
-  /** Whether the kernel considers the clock synchronized. After the last correction, it does so for some hours. */
+  /**
+   * Whether the kernel considers the clock synchronized. After the last correction, it does so for
+   * some hours.
+   */
   isSynchronized(): boolean;
   /** Tells the kernel that the clock is synchronized, and its maximum error. */
   markSynchronized(maxErrorUs: number): void;
@@ -113,9 +116,10 @@ export class Timed {
   }
 
   /**
-   * Steps the clock forward to `notBeforeMs` if it is earlier. An unsynchronized clock is also stepped to the time
-   * at which the CAs of the configuration became valid, because the API needs them. A time server may undo that
-   * step, as the CAs can be from a computer whose clock was ahead.
+   * Steps the clock forward to `notBeforeMs` if it is earlier. An unsynchronized clock is also
+   * stepped to the time at which the CAs of the configuration became valid, because the API needs
+   * them. A time server may undo that step, as the CAs can be from a computer whose clock was
+   * ahead.
    */
   #advance(): void {
     const casValidFromNs = BigInt(this.#settings?.casValidFromMs ?? 0) * 1_000_000n;
@@ -132,7 +136,8 @@ export class Timed {
             ? "when the CAs of the configuration became valid"
             : "the earliest possible time"),
       );
-      // Otherwise, the clock would go back to this time with each reboot until a time server responds.
+      // Otherwise, the clock would go back to this time with each reboot until a time server
+      // responds.
       this.deps.clock.writeHardwareClock();
     } catch (error) {
       this.deps.log(messageOf(error));
@@ -140,8 +145,8 @@ export class Timed {
   }
 
   /**
-   * Returns why the time of the servers cannot be used. Responses of NTP are not authenticated, and a
-   * clock that goes back would make expired certificates valid.
+   * Returns why the time of the servers cannot be used. Responses of NTP are not authenticated, and
+   * a clock that goes back would make expired certificates valid.
    */
   #refusal({ offsetNs, survivors }: Agreement): Error | undefined {
     const claimNs = this.deps.nowNs() + offsetNs;
@@ -169,8 +174,8 @@ export class Timed {
   }
 
   /**
-   * Queries the start server once, in addition to the configured ones, since TLS needs a roughly right
-   * clock. Its response is ignored once a configured server has answered.
+   * Queries the start server once, in addition to the configured ones, since TLS needs a roughly
+   * right clock. Its response is ignored once a configured server has answered.
    */
   async #queryStartServer(signal: AbortSignal): Promise<void> {
     const { startServer } = this.deps;
@@ -185,10 +190,10 @@ export class Timed {
   }
 
   /**
-   * Corrects the clock after a virtual machine was suspended. Only the hardware clock shows the duration, but
-   * it also jumps when the clock of the host is corrected. Therefore, also queries the time servers at once:
-   * the next regular query can be 17 minutes away, and with a wrong clock all certificates can count as
-   * expired.
+   * Corrects the clock after a virtual machine was suspended. Only the hardware clock shows the
+   * duration, but it also jumps when the clock of the host is corrected. Therefore, also queries
+   * the time servers at once: the next regular query can be 17 minutes away, and with a wrong clock
+   * all certificates can count as expired.
    */
   async #watchSuspension(signal: AbortSignal): Promise<void> {
     let before = this.#readings();
@@ -290,8 +295,8 @@ export class Timed {
   }
 
   /**
-   * Returns whether the clock was corrected. Without `always`, small corrections are neither logged nor written to the
-   * hardware clock.
+   * Returns whether the clock was corrected. Without `always`, small corrections are neither logged
+   * nor written to the hardware clock.
    */
   #correct({ offsetNs, errorNs, survivors }: Agreement, always = true): boolean {
     const { clock, log } = this.deps;

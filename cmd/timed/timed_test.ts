@@ -14,7 +14,10 @@ import {
 } from "./correction.ts";
 import type { Measurement } from "./sntp.ts";
 
-/** A Timed with a fake clock that records its changes, and with servers whose responses the test controls. */
+/**
+ * A Timed with a fake clock that records its changes, and with servers whose responses the test
+ * controls.
+ */
 class Fixture {
   readonly done: string[] = [];
   readonly asked: string[] = [];

@@ -9,13 +9,13 @@ import { networkOf, type Status } from "$lib/grpc/mod.ts";
  */
 const CALLS = { burst: 20, perSecond: 0.5, maxKnown: 1_024 } as const;
 /**
- * Limits for wrong tokens from one IPv4 address or IPv6 /64. Tokens are too long to guess; the limit
- * only saves CPU time and log space.
+ * Limits for wrong tokens from one IPv4 address or IPv6 /64. Tokens are too long to guess; the
+ * limit only saves CPU time and log space.
  */
 const GUESSES = { burst: 5, perSecond: 0.1, maxKnown: 1_024 } as const;
 /**
- * Limits for all addresses of one network. A worker can call from any address of its IPv6 network, and could otherwise
- * use up the limit for all clients.
+ * Limits for all addresses of one network. A worker can call from any address of its IPv6 network,
+ * and could otherwise use up the limit for all clients.
  */
 const NETWORK = { burst: 100, perSecond: 10, maxKnown: 1_024 } as const;
 /** The rate limit for all addresses together, because signing takes CPU time. */

@@ -79,8 +79,8 @@ const LOOPBACK: ReadonlySet<string> = new Set(["127.0.0.1", "::1", "localhost"])
 
 /**
  * Decides what to sign. A certificate may not name an organization, as that grants rights, and may
- * not contain names of control planes or services, as the node could impersonate them. Checks exactly
- * the text that is then signed.
+ * not contain names of control planes or services, as the node could impersonate them. Checks
+ * exactly the text that is then signed.
  *
  * @throws {ConnectError} if the request is refused
  */
@@ -131,7 +131,10 @@ function wellFormed(requested: Sans): Sans {
 /** A DNS name that clients may read as an IPv4 address: its last label is a number. */
 const NUMERIC = /(?:^|\.)(?:\d+|0x[\da-f]*)$/;
 
-/** Returns a function that checks whether a canonical name is reserved. No node gets a certificate for it. */
+/**
+ * Returns a function that checks whether a canonical name is reserved. No node gets a certificate
+ * for it.
+ */
 function reservedCheck(
   { names, domains, networks }: ReservedNames,
 ): (name: string) => boolean {

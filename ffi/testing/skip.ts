@@ -1,4 +1,7 @@
-/** Skips tests that the host cannot run. Unlike testing.ts, it loads without libc, so also on macOS and Windows. */
+/**
+ * Skips tests that the host cannot run. Unlike testing.ts, it loads without libc, so also on macOS
+ * and Windows.
+ */
 
 /** The function of a test. */
 export type Body = (t: Deno.TestContext) => void | Promise<void>;

@@ -1,8 +1,8 @@
 /**
  * Roles of API clients, and the methods that each may call.
  *
- * The roles are in the organization field of a client certificate, with the names of current Talos. The
- * endpoint that receives a call checks them, and so does the node that answers it.
+ * The roles are in the organization field of a client certificate, with the names of current Talos.
+ * The endpoint that receives a call checks them, and so does the node that answers it.
  *
  * @module
  */
@@ -27,8 +27,8 @@ const INCLUDED: Readonly<Record<AccessRole, readonly AccessRole[]>> = {
 };
 
 /**
- * Returns the roles of a client certificate with these organizations. Certificates without organization
- * are those of administrators: clients of 0.9 create them.
+ * Returns the roles of a client certificate with these organizations. Certificates without
+ * organization are those of administrators: clients of 0.9 create them.
  */
 export function rolesOfOrganizations(organizations: readonly string[]): AccessRole[] {
   // Some programs in Go write an empty organization into certificates without one.
@@ -93,7 +93,9 @@ export function readOrigin(
   };
 }
 
-/** Returns the original client of a call. For use in the handlers of the node's internal services. */
+/**
+ * Returns the original client of a call. For use in the handlers of the node's internal services.
+ */
 export function callOrigin({ requestHeader }: { readonly requestHeader: Headers }): CallOrigin {
   return readOrigin(Object.fromEntries(requestHeader), LOCAL_ORIGIN);
 }

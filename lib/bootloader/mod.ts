@@ -2,8 +2,8 @@
  * Boot entries for the two slots of a disk (UAPI.1 Boot Loader Specification), and the decision
  * which of them is booted. systemd-boot and GRUB read the same entries; `loader.ts` has the rest.
  *
- * A plan is a list of steps, each written to disk before the next. After a power failure at any step,
- * one of the two releases is bootable.
+ * A plan is a list of steps, each written to disk before the next. After a power failure at any
+ * step, one of the two releases is bootable.
  *
  * ```ts
  * import assert from "node:assert/strict";
@@ -266,7 +266,8 @@ const FAILURE_BYTES = 600;
  * Returns a failure as one line of limited size. Removes everything but the host from URLs,
  * because they can contain passwords and tokens.
  *
- * @param slot the slot of the release that did not start. Undefined for the failure of a running release
+ * @param slot the slot of the release that did not start. Undefined for the failure of a running
+ * release
  */
 export function encodeFailure(failure: string, slot?: Slot): Uint8Array<ArrayBuffer> {
   const text = hideLogins(failure)
@@ -363,7 +364,10 @@ export async function writeDurable(path: string, text: string): Promise<void> {
   await renameDurable(temporary, path);
 }
 
-/** Copies a file to the EFI system partition. Removes a partial copy, since the partition may be full. */
+/**
+ * Copies a file to the EFI system partition. Removes a partial copy, since the partition may be
+ * full.
+ */
 export async function copyDurable(from: string, to: string): Promise<void> {
   const { copyFile, mkdir, open, rm } = await nodeFs();
   try {

@@ -180,7 +180,9 @@ export interface Entry<S> {
   /** The name, followed by aliases. */
   readonly names: readonly [string, ...string[]];
   readonly hidden?: boolean;
-  /** The heading under which the help lists it. Headings are in the order of their first commands. */
+  /**
+   * The heading under which the help lists it. Headings are in the order of their first commands.
+   */
   readonly section?: string;
   /** Default: that of the command. If set, lists of commands need not load its file. */
   readonly summary?: string;

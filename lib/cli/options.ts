@@ -24,7 +24,9 @@ export function parseOptions<T extends ParseArgsConfig>(
   return parseArgs(config);
 }
 
-/** Returns `args` after those of the `defaults`, by name without dashes, that `args` does not set. */
+/**
+ * Returns `args` after those of the `defaults`, by name without dashes, that `args` does not set.
+ */
 export function withDefaults(
   defaults: Readonly<Record<string, string>>,
   args: readonly string[],

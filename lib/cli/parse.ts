@@ -100,8 +100,8 @@ function parseValue(flag: Flag<unknown>, raw: string, previous: unknown): unknow
 }
 
 /**
- * Rewrites tokens that commander does not support. Moves booleans to `assigned`, because its own have no
- * values. Replaces `-n=x` by `--nodes=x`, because it would read `=x` as the value.
+ * Rewrites tokens that commander does not support. Moves booleans to `assigned`, because its own
+ * have no values. Replaces `-n=x` by `--nodes=x`, because it would read `=x` as the value.
  */
 function rewriteForCommander(
   tokens: readonly string[],
@@ -177,7 +177,9 @@ function checkCount(
   );
 }
 
-/** Returns a question for the end of a message if tokens contain `--wait false` for `--wait=false`. */
+/**
+ * Returns a question for the end of a message if tokens contain `--wait false` for `--wait=false`.
+ */
 function detachedValue(tokens: readonly string[]): string {
   const at = tokens.findIndex((token, i) =>
     (token === "true" || token === "false") && tokens[i - 1]?.startsWith("--")

@@ -178,8 +178,9 @@ function rootOf<S>(program: Program<S>): Command<S> {
 }
 
 /**
- * Returns the index of the first token that is neither a flag nor its value, or -1. The flags of a command may
- * precede its name. They are not known yet, so a word after one is its value unless it is in `names`.
+ * Returns the index of the first token that is neither a flag nor its value, or -1. The flags of a
+ * command may precede its name. They are not known yet, so a word after one is its value unless it
+ * is in `names`.
  */
 function firstWord(tokens: readonly string[], flags: Flags, names: readonly string[]): number {
   const takesValue = new Set<string>();

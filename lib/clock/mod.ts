@@ -52,9 +52,10 @@ export function pollPause(
 const PARTS = { least: 5, longestMs: 10_000 } as const;
 
 /**
- * Sleeps like `clock.sleep`, but mostly excludes the time in which this process does not run: a suspended
- * laptop, a paused virtual machine, a busy host. Use it for time limits. After a pause, a single long timer would
- * fire before the process can read results that are ready. With several short sleeps, a pause ends only one of them.
+ * Sleeps like `clock.sleep`, but mostly excludes the time in which this process does not run: a
+ * suspended laptop, a paused virtual machine, a busy host. Use it for time limits. After a pause, a
+ * single long timer would fire before the process can read results that are ready. With several
+ * short sleeps, a pause ends only one of them.
  */
 export async function sleepRunning(
   clock: Pick<Clock, "sleep">,
@@ -68,8 +69,8 @@ export async function sleepRunning(
 }
 
 /**
- * Calls `action` after `ms`, counted as by `sleepRunning`. Returns a function that cancels the call.
- * It needs no signal, which costs more than a short operation does.
+ * Calls `action` after `ms`, counted as by `sleepRunning`. Returns a function that cancels the
+ * call. It needs no signal, which costs more than a short operation does.
  */
 export function afterRunning(ms: number, action: () => void): () => void {
   let left = partsOf(ms);
@@ -110,8 +111,8 @@ export async function unlessAborted<T>(promise: Promise<T>, signal: AbortSignal)
 }
 
 /**
- * Settles with `work`, or rejects if that takes longer than `limitMs`. The message is `fault` with the limit, such as
- * `not finished after 60 s`.
+ * Settles with `work`, or rejects if that takes longer than `limitMs`. The message is `fault` with
+ * the limit, such as `not finished after 60 s`.
  */
 export function withTimeLimit<T>(
   work: T | Promise<T>,

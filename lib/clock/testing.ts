@@ -2,9 +2,9 @@
 import { retry, systemClock } from "./mod.ts";
 
 /**
- * Divides the duration of each `systemClock.sleep` by `factor`, for all tests of the calling file. Timeouts
- * stay as long as they are.
- * The file needs the mark `@isolated`, because unit files share this clock.
+ * Divides the duration of each `systemClock.sleep` by `factor`, for all tests of the calling file.
+ * Timeouts stay as long as they are. The file needs the mark `@isolated`, because unit files share
+ * this clock.
  */
 export function shortenSleeps(factor: number): void {
   const { sleep } = systemClock;

@@ -302,8 +302,8 @@ function optional<K extends string, V>(key: K, value: V | undefined): { [P in K]
 }
 
 /**
- * Returns the method of `ip=`. With an address it has no effect, so an unknown one is left out: users write "static",
- * which the kernel does not know.
+ * Returns the method of `ip=`. With an address it has no effect, so an unknown one is left out:
+ * users write "static", which the kernel does not know.
  */
 function autoconf(text: string, client?: string): string | undefined {
   if (text === "" || (client !== undefined && !AUTOCONF.includes(text))) return undefined;

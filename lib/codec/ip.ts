@@ -105,8 +105,8 @@ export interface IpPrefix {
 }
 
 /**
- * Parses an address with prefix length, such as `10.0.0.2/24` or `fd00::2/64`. Returns the canonical
- * text of the address, so that it can be compared with that of the kernel.
+ * Parses an address with prefix length, such as `10.0.0.2/24` or `fd00::2/64`. Returns the
+ * canonical text of the address, so that it can be compared with that of the kernel.
  * @throws {SyntaxError} when it is invalid
  */
 export function parseCidr(text: string): IpPrefix {

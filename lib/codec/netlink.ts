@@ -286,7 +286,10 @@ export interface Uevent {
   readonly devpath: string;
   /** Subsystem such as `block`, `net` or `pci`. */
   readonly subsystem: string;
-  /** Alias by which modprobe finds the drivers of the device. Only devices that need a driver have one. */
+  /**
+   * Alias by which modprobe finds the drivers of the device. Only devices that need a driver have
+   * one.
+   */
   readonly modalias?: string;
 }
 

@@ -25,7 +25,9 @@ export interface Address {
   readonly metric?: number;
   /** Seconds until the kernel removes the address. Absent when it never does. */
   readonly validSeconds?: number;
-  /** Only for encodeAddress(): the kernel does not use the address as the source of new connections. */
+  /**
+   * Only for encodeAddress(): the kernel does not use the address as the source of new connections.
+   */
   readonly deprecated?: boolean;
   /** Not usable yet: the kernel is still checking whether another host uses it. */
   readonly tentative?: boolean;

@@ -47,7 +47,10 @@ export interface NetlinkRequest {
 const ANSWER_LIMIT = 10_000;
 const DUMP_TRIES = 5;
 
-/** Sends requests to the kernel. Netlink handles them synchronously, so the client never has to wait for a response. */
+/**
+ * Sends requests to the kernel. Netlink handles them synchronously, so the client never has to wait
+ * for a response.
+ */
 export class NetlinkClient {
   #sequence = 0;
   constructor(readonly socket: RequestSocket) {}

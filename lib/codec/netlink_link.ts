@@ -275,8 +275,8 @@ export type BondOption = keyof typeof OPTIONS;
 
 /**
  * Options of a bond: names for enumerated values, a hardware address for `adActorSystem`, IPv4
- * addresses separated by commas for `arpIPTarget`, an interface index for `primary`, and numbers for
- * the others.
+ * addresses separated by commas for `arpIPTarget`, an interface index for `primary`, and numbers
+ * for the others.
  */
 export type BondOptions = { readonly [option in BondOption]?: string | number };
 
@@ -284,8 +284,9 @@ export type BondOptions = { readonly [option in BondOption]?: string | number };
 export const BOND_OPTIONS = Object.keys(OPTIONS) as BondOption[];
 
 /**
- * Returns the options that the driver does not accept in combination with the others, each with the reason. With
- * them, creating the bond would fail. Returns none if the mode is unknown, since encodeNewLink() rejects that.
+ * Returns the options that the driver does not accept in combination with the others, each with the
+ * reason. With them, creating the bond would fail. Returns none if the mode is unknown, since
+ * encodeNewLink() rejects that.
  */
 export function rejectedBondOptions(
   options: { readonly [option in BondOption]?: unknown },

@@ -128,9 +128,9 @@ export function obsoleteKubeletGates({ machine }: MachineConfig, version: string
 }
 
 /**
- * Removes the sizes of node subnets that kube-controller-manager refuses: those of an address family without a pod
- * network, and per-family sizes next to `node-cidr-mask-size` in a single-stack cluster. Dual-stack templates
- * often have them.
+ * Removes the sizes of node subnets that kube-controller-manager refuses: those of an address
+ * family without a pod network, and per-family sizes next to `node-cidr-mask-size` in a
+ * single-stack cluster. Dual-stack templates often have them.
  */
 function dropMaskSizes({ cluster }: Mutable<MachineConfig>, note: Note): void {
   const args = cluster.controllerManager?.extraArgs;
@@ -162,8 +162,9 @@ function keyPairOf(flag: string): string {
 }
 
 /**
- * Removes flags with files that a program of the control plane cannot read, because it would not start. Keeps
- * those that protect the cluster. Certificates and their keys are only removed together.
+ * Removes flags with files that a program of the control plane cannot read, because it would not
+ * start. Keeps those that protect the cluster. Certificates and their keys are only removed
+ * together.
  */
 function dropMissingFiles(config: Mutable<MachineConfig>, note: Note): void {
   const { apiServer, controllerManager, scheduler } = config.cluster;
@@ -191,7 +192,10 @@ type Mount = NonNullable<
   NonNullable<MachineConfig["machine"]["kubelet"]>["extraMounts"]
 >[number];
 
-/** Returns whether a mount is a bind mount. Also accepts the form of fstab: type `none` or option `bind`. */
+/**
+ * Returns whether a mount is a bind mount. Also accepts the form of fstab: type `none` or option
+ * `bind`.
+ */
 export function isBindMount({ type, options }: Pick<Mount, "type" | "options">): boolean {
   return /^(r?bind|none)?$/i.test(type) ||
     options.some((text) => text.split(",").some((option) => /^r?bind$/.test(option)));
@@ -289,8 +293,8 @@ function renameLoopback({ machine: { network } }: Mutable<MachineConfig>, note: 
 }
 
 /**
- * Removes invalid certificates for registries. containerd would pull nothing from a registry if one of its mirrors
- * has one. The warning about values that are not in PEM is in another rule.
+ * Removes invalid certificates for registries. containerd would pull nothing from a registry if one
+ * of its mirrors has one. The warning about values that are not in PEM is in another rule.
  */
 function dropCertificates({ machine }: Mutable<MachineConfig>, note: Note): void {
   for (const [host, { tls }] of Object.entries(machine.registries?.config ?? {})) {
@@ -309,7 +313,10 @@ function dropCertificates({ machine }: Mutable<MachineConfig>, note: Note): void
   }
 }
 
-/** Returns the valid certificates in a text, without indentation. Go programs do not find them otherwise. */
+/**
+ * Returns the valid certificates in a text, without indentation. Go programs do not find them
+ * otherwise.
+ */
 function certificatesIn(pem: string): string {
   const certificates = resultOf(() => splitCertificates(pem)) ?? [];
   return certificates.filter((one) => resultOf(() => new X509Certificate(one))).join("");

@@ -1,4 +1,6 @@
-/** The CAs, keys, tokens and passphrases of a configuration, which must not return once replaced. */
+/**
+ * The CAs, keys, tokens and passphrases of a configuration, which must not return once replaced.
+ */
 import { keyFingerprints } from "$lib/pki/mod.ts";
 import { replaceSecrets } from "./edit/changes.ts";
 import { formatPath, isUnder } from "./finding.ts";

@@ -20,7 +20,9 @@ export interface LinkFacts {
   readonly altNames?: readonly string[];
 }
 
-/** Returns whether an interface is hardware, or the end of a veth pair that a container has for it. */
+/**
+ * Returns whether an interface is hardware, or the end of a veth pair that a container has for it.
+ */
 export function isPhysical({ name, kind }: Pick<LinkFacts, "name" | "kind">): boolean {
   return kind ? kind === "veth" && /^(en|eth)/.test(name) : name !== "lo";
 }
@@ -139,8 +141,8 @@ export function isEmptySelector(selector: Selector): boolean {
 }
 
 function matches(selector: Selector, link: LinkFacts): boolean {
-  // Bonds, VLANs and bridges have the hardware address of an adapter, too. A VLAN is never selected,
-  // because it could get a VLAN of its own in each pass.
+  // Bonds, VLANs and bridges have the hardware address of an adapter, too. A VLAN is never
+  // selected, because it could get a VLAN of its own in each pass.
   if (isPhysical(link) !== (selector.physical ?? true) || link.kind === "vlan") return false;
   return link.name !== "lo" && !isEmptySelector(selector) &&
     TEXT_FIELDS.every((field) => {

@@ -147,7 +147,9 @@ function effectText({ effect, lasting }: FieldEffect): string {
   return WHEN[effect.when] + restarts + (lasting ? `; cannot be undone: ${lasting}` : "");
 }
 
-/** Describes the effect of a change of the fields at `paths`, or of the fields that they contain. */
+/**
+ * Describes the effect of a change of the fields at `paths`, or of the fields that they contain.
+ */
 function changeText(paths: readonly string[]): string {
   const isWithin = (path: string, above: string) =>
     path.startsWith(above) && /^($|[.[])/.test(path.slice(above.length));

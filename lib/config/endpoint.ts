@@ -110,8 +110,8 @@ export function isCidr(text: string): boolean {
 }
 
 /**
- * Whether `text` is a valid DNS name. Rejects a label that ends with a hyphen (often an empty template variable)
- * and a name with only numbers (often a mistyped address).
+ * Whether `text` is a valid DNS name. Rejects a label that ends with a hyphen (often an empty
+ * template variable) and a name with only numbers (often a mistyped address).
  */
 export function isDnsName(text: string): boolean {
   return text.length <= 254 && !/-(\.|$)|^\d+(\.\d+)+\.?$/.test(text) &&

@@ -59,8 +59,8 @@ export function shorten(value: string): string {
 }
 
 /**
- * Removes secrets from a message: values can be in the wrong field. Clients that may not read the configuration can
- * read these messages.
+ * Removes secrets from a message: values can be in the wrong field. Clients that may not read the
+ * configuration can read these messages.
  */
 export function withoutSecrets<T extends Violation>(found: T): T {
   return { ...found, message: hideKeys(hideLogins(found.message)) };
@@ -83,7 +83,9 @@ export interface RuleContext {
   readonly mode: Mode;
   /** Whether a tool of Talos 1.x has generated the file. */
   readonly isTalos1?: boolean;
-  /** The kernel modules that exist. A node does not set it: it reports those that it cannot load. */
+  /**
+   * The kernel modules that exist. A node does not set it: it reports those that it cannot load.
+   */
   readonly modules?: ReadonlySet<string>;
 }
 

@@ -13,7 +13,10 @@ export type Mutable<T> = T extends object ? { -readonly [K in keyof T]: Mutable<
 /** Records a warning about a field. */
 export type Note = (path: Path, what: string) => void;
 
-/** Images that Talos 0.6 to 0.14 wrote into generated configurations. Their versions do not run here. */
+/**
+ * Images that Talos 0.6 to 0.14 wrote into generated configurations. Their versions do not run
+ * here.
+ */
 const FORMER_IMAGES = new RegExp(
   "^(?!.*@)(" +
     "ghcr\\.io/talos-systems/installer|(docker\\.io/)?autonomy/(installer|kubelet:v1\\.(1\\d|20))|" +

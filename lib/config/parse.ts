@@ -173,7 +173,10 @@ class Reader {
     this.#lines = source.lines;
   }
 
-  /** Returns the value of `yaml`, or undefined if there is none. Adds an error if it does not match `schema`. */
+  /**
+   * Returns the value of `yaml`, or undefined if there is none. Adds an error if it does not match
+   * `schema`.
+   */
   read(schema: SchemaNode, yaml: unknown, path: Path): unknown {
     if (isAlias(yaml)) {
       this.#insideAlias++;
@@ -279,7 +282,8 @@ class Reader {
     const result: [string, unknown][] = [];
     for (const [key, field] of Object.entries(schema.fields)) {
       const entry = entries.get(key);
-      // Leave out an invalid value so that the default applies. Its zero, such as `false`, may differ from the default.
+      // Leave out an invalid value so that the default applies. Its zero, such as `false`, may
+      // differ from the default.
       const value = (entry && this.#field(field, entry.value, [...path, key])) ??
         (field.always ? zeroOf(field.node) : undefined);
       if (value !== undefined) result.push([key, value]);
@@ -373,7 +377,10 @@ class Reader {
     }
   }
 
-  /** Counts values that are read through aliases. Returns false, and reports it once, if there are too many. */
+  /**
+   * Counts values that are read through aliases. Returns false, and reports it once, if there are
+   * too many.
+   */
   #mayRead(count: number, yaml: unknown, path: Path): boolean {
     const before = this.#aliased;
     this.#aliased += count;
@@ -404,8 +411,9 @@ class Reader {
 }
 
 /**
- * Returns the path to report for an unknown key that is meant to encrypt a disk, such as `systemDisksEncryption` in the
- * guide of 0.9. Ignoring it would install the machine without encryption, which cannot be added later.
+ * Returns the path to report for an unknown key that is meant to encrypt a disk, such as
+ * `systemDisksEncryption` in the guide of 0.9. Ignoring it would install the machine without
+ * encryption, which cannot be added later.
  */
 function encryptionPath({ name }: ObjectNode, path: Path, key: string): Path | undefined {
   if (name === "SystemDiskEncryptionConfig") return path;

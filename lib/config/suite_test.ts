@@ -39,7 +39,9 @@ Deno.test("the suite has at least thirty valid and thirty invalid files", () => 
   assert.ok(invalid.length >= 30, `${invalid.length} invalid`);
 });
 
-/** The fields of Talos 0.9, listed independently of the schema so that the test finds missing ones. */
+/**
+ * The fields of Talos 0.9, listed independently of the schema so that the test finds missing ones.
+ */
 const FIELDS = (await Deno.readTextFile(new URL("./testdata/fields_of_0_9.txt", import.meta.url)))
   .trimEnd().split("\n");
 

@@ -28,8 +28,8 @@ const MAX_TOKENS = 30_000;
  */
 const MAX_OWN_TOKENS = 400_000;
 /**
- * Maximum number of lines in a file. A text of 4 MiB with nothing but line breaks takes 700 MB to parse,
- * although it is a single token.
+ * Maximum number of lines in a file. A text of 4 MiB with nothing but line breaks takes 700 MB to
+ * parse, although it is a single token.
  */
 const MAX_LINES = 100_000;
 /** Maximum number of documents in one file. Each costs the parser far more than its text. */
@@ -236,7 +236,10 @@ export function configText(source: string | Uint8Array): string {
   return text;
 }
 
-/** Returns the size in UTF-8, or only the length when that suffices to compare it with `MAX_CONFIG_BYTES`. */
+/**
+ * Returns the size in UTF-8, or only the length when that suffices to compare it with
+ * `MAX_CONFIG_BYTES`.
+ */
 function utf8Bytes(text: string): number {
   if (text.length > MAX_CONFIG_BYTES) return text.length;
   return text.length * 3 <= MAX_CONFIG_BYTES ? text.length : new TextEncoder().encode(text).length;

@@ -33,7 +33,8 @@ export interface ImageSource {
 }
 
 /**
- * Returns the image. Pulls it first when it is missing, and before that calls `onPull` with a line for the log.
+ * Returns the image. Pulls it first when it is missing, and before that calls `onPull` with a line
+ * for the log.
  */
 export async function ensureImage(
   containerd: Containerd,
@@ -97,7 +98,8 @@ const PULL_CAUSES: readonly (readonly [RegExp, ProblemCode])[] = [
   [/unexpected commit|past expected size|@sha256:\w+: not found$/, "image.wrongDigest"],
   [/"https:\/\/talos\.invalid\//, "image.noMirror"],
   [/proxyconnect|proxy authentication/i, "image.proxyFailed"],
-  // Go reports a refused CONNECT by its status text alone. Its own errors are in lower case, or EOF.
+  // Go reports a refused CONNECT by its status text alone. Its own errors are in lower case, or
+  // EOF.
   [/"https:[^"]+": [A-Z][a-z][A-Za-z ]*$/, "image.proxyFailed"],
   [/no match for platform/i, "image.wrongPlatform"],
   // The name of the image may contain any of the words below.
@@ -303,12 +305,15 @@ export function parseReference(text: string): ImageReference {
   return { registry, name, tag: version.slice(1), digest: digest.slice(1) };
 }
 
-/** Number of images to keep of each repository. A rollback can need the previous one while the registry is down. */
+/**
+ * Number of images to keep of each repository. A rollback can need the previous one while the
+ * registry is down.
+ */
 const KEPT_IMAGES = 2;
 
 /**
- * Removes old images of the namespace. Keeps those in `needed`, those that a container uses, and the newest ones of
- * each repository. Returns the names of the removed images.
+ * Removes old images of the namespace. Keeps those in `needed`, those that a container uses, and
+ * the newest ones of each repository. Returns the names of the removed images.
  */
 export async function removeOldImages(
   { images, containers }: {

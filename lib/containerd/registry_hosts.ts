@@ -47,7 +47,9 @@ const NO_FALLBACK = ['server = "https://no-fallback.invalid"', 'capabilities = [
 /** A registry on the same machine, such as one in a pod with a node port. */
 const LOCALHOST = /^(localhost|127\.[\d.]+)(:\d+)?$/;
 
-/** Names of Docker Hub in credentials. Images are named after the first, the second is its server. */
+/**
+ * Names of Docker Hub in credentials. Images are named after the first, the second is its server.
+ */
 const DOCKER_HUB = [
   ...["docker.io", "registry-1.docker.io", "index.docker.io"],
   ...["registry.hub.docker.com", "hub.docker.com"],
@@ -106,7 +108,10 @@ function byHost<T>(entries: Readonly<Record<string, T>> = {}): Readonly<Record<s
   );
 }
 
-/** Returns the URL of an endpoint without login and trailing slashes, since containerd may append `/v2`. */
+/**
+ * Returns the URL of an endpoint without login and trailing slashes, since containerd may append
+ * `/v2`.
+ */
 function addressOf({ protocol, host, pathname }: URL): string {
   return `${protocol}//${host}${pathname.replace(/\/+$/, "")}`;
 }

@@ -117,7 +117,10 @@ export class Run implements ControllerRuntime {
     }
   }
 
-  /** Resolves when the controller has ignored its aborted signal for too long, or after the run `ended`. */
+  /**
+   * Resolves when the controller has ignored its aborted signal for too long, or after the run
+   * `ended`.
+   */
   async #stopped(signal: AbortSignal, ended: AbortSignal): Promise<void> {
     await aborted(AbortSignal.any([signal, ended]));
     this.#end();

@@ -10,7 +10,10 @@ import {
 /** A kind or a single resource that a controller reads. Changes of it wake the controller. */
 export interface Input {
   readonly kind: Kind;
-  /** The controller may add finalizers to a strong input, which must be an output of a registered controller. */
+  /**
+   * The controller may add finalizers to a strong input, which must be an output of a registered
+   * controller.
+   */
   readonly strength: "weak" | "strong";
   readonly id?: string;
 }
@@ -52,7 +55,10 @@ export interface Controller {
   readonly name: string;
   readonly inputs: readonly Input[];
   readonly outputs: readonly Output[];
-  /** Reconciles until `rt` yields no more passes. If it throws, the engine logs the error and calls it again. */
+  /**
+   * Reconciles until `rt` yields no more passes. If it throws, the engine logs the error and calls
+   * it again.
+   */
   run(rt: ControllerRuntime): Promise<void>;
 }
 

@@ -118,8 +118,8 @@ export interface RunnerDeps {
 }
 
 /**
- * Maximum number of abandoned runs of a controller that still hang. If they wait for a dead disk, each blocks one of
- * the few threads for file I/O, which the whole process needs.
+ * Maximum number of abandoned runs of a controller that still hang. If they wait for a dead disk,
+ * each blocks one of the few threads for file I/O, which the whole process needs.
  */
 const MAX_HANGING = 2;
 

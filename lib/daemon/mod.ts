@@ -1,8 +1,9 @@
 /**
  * Shared parts of the daemons: settings on stdin, health, gRPC on a unix socket, and feeds.
  *
- * Health is served twice: as the gRPC service health.Health, and as one JSON line on a unix socket. A feed
- * sends a value to its clients as a JSON line, then every new one. PID 1 reads the health lines and feeds.
+ * Health is served twice: as the gRPC service health.Health, and as one JSON line on a unix socket.
+ * A feed sends a value to its clients as a JSON line, then every new one. PID 1 reads the health
+ * lines and feeds.
  *
  * ```ts
  * import assert from "node:assert/strict";
@@ -233,8 +234,8 @@ export class Feed<T> {
 }
 
 /**
- * Yields the values of the feed at `path` until `signal`. Reconnects when the feed is missing or ends.
- * Values for which `read` throws are reported to `onFault` and skipped.
+ * Yields the values of the feed at `path` until `signal`. Reconnects when the feed is missing or
+ * ends. Values for which `read` throws are reported to `onFault` and skipped.
  */
 export async function* followFeed<T>(
   path: string,

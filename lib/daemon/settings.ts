@@ -1,6 +1,7 @@
 /**
- * The settings of the daemons. machined writes them to the stdin of each daemon, one JSON object per line.
- * Both sides use these types, so a daemon does not check the fields that machined has validated.
+ * The settings of the daemons. machined writes them to the stdin of each daemon, one JSON object
+ * per line. Both sides use these types, so a daemon does not check the fields that machined has
+ * validated.
  */
 import type { MachineConfig } from "$lib/config/mod.ts";
 import type { Identity } from "$lib/grpc/mod.ts";
@@ -116,8 +117,9 @@ export interface ReservedNames {
 }
 
 /**
- * Yields the settings that machined writes to `stdin`, until it ends. Skips a damaged line: machined writes
- * all settings again with the next change. The log never quotes a line, because it may contain keys.
+ * Yields the settings that machined writes to `stdin`, until it ends. Skips a damaged line:
+ * machined writes all settings again with the next change. The log never quotes a line, because it
+ * may contain keys.
  */
 export async function* readSettings<T extends DaemonSettings[keyof DaemonSettings]>(
   stdin: ReadableStream<Uint8Array>,

@@ -43,8 +43,8 @@ export function deviceLinks(facts: DeviceFacts): string[] {
 const NAME_BYTES = 255 - ".new".length;
 
 /**
- * Whether a link can be created. Pods can give a filesystem any label, and an error for one link would
- * prevent all later ones.
+ * Whether a link can be created. Pods can give a filesystem any label, and an error for one link
+ * would prevent all later ones.
  */
 function isValidLink(link: string): boolean {
   const name = link.slice(link.indexOf("/") + 1);

@@ -1,6 +1,6 @@
 /**
- * LVM2: reads the metadata of volume groups from their disks, and decides how the kernel maps the logical
- * volumes. Supports linear and striped volumes.
+ * LVM2: reads the metadata of volume groups from their disks, and decides how the kernel maps the
+ * logical volumes. Supports linear and striped volumes.
  */
 import { crc32 } from "node:zlib";
 import type { BlockFile } from "./block_file.ts";
@@ -39,7 +39,10 @@ const AREA = {
   magicAt: 4,
   locationAt: 40,
   headerBytes: 512,
-  /** About the size of LVM's default area. Parsing blocks PID 1, and pods can write anything to a disk. */
+  /**
+   * About the size of LVM's default area. Parsing blocks PID 1, and pods can write anything to a
+   * disk.
+   */
   maxBytes: 1 << 20,
 } as const;
 /** LVM's checksum is a CRC-32 with another start value and without the final inversion. */
@@ -190,10 +193,16 @@ export interface LvmPlan {
   readonly faults: readonly string[];
 }
 
-/** Maximum number of volumes in a group. The metadata area that LVM creates by default has space for fewer. */
+/**
+ * Maximum number of volumes in a group. The metadata area that LVM creates by default has space for
+ * fewer.
+ */
 const MAX_VOLUMES = 2_000;
 
-/** Decides which logical volumes to activate. Activates none of a group when one of its disks is missing. */
+/**
+ * Decides which logical volumes to activate. Activates none of a group when one of its disks is
+ * missing.
+ */
 export function planLvm(disks: readonly PhysicalVolume[]): LvmPlan {
   const volumes: LogicalVolume[] = [];
   const faults: string[] = [];
@@ -229,7 +238,11 @@ export function planLvm(disks: readonly PhysicalVolume[]): LvmPlan {
   return { volumes, faults };
 }
 
-/** The paths of a group's disks by their names in the metadata. @throws {Error} when it cannot be used */
+/**
+ * The paths of a group's disks by their names in the metadata.
+ *
+ * @throws {Error} when it cannot be used
+ */
 function pathsOf(
   group: Section,
   disks: readonly PhysicalVolume[],
@@ -299,8 +312,8 @@ function planVolume(
 }
 
 /**
- * Returns the names of the volumes with snapshots, which must not be written to without copying the old blocks
- * first.
+ * Returns the names of the volumes with snapshots, which must not be written to without copying the
+ * old blocks first.
  */
 function originsOf(volumes: readonly [string, Section][]): ReadonlySet<unknown> {
   const segments = volumes.flatMap(([, volume]) => Object.values(volume).filter(isSection));
@@ -309,7 +322,10 @@ function originsOf(volumes: readonly [string, Section][]): ReadonlySet<unknown> 
   );
 }
 
-/** Returns the number of the last change. Metadata without one is the oldest: pods can write anything to a disk. */
+/**
+ * Returns the number of the last change. Metadata without one is the oldest: pods can write
+ * anything to a disk.
+ */
 function sequenceOf(group: Section): number {
   const value = group["seqno"];
   return typeof value === "number" ? value : -1;

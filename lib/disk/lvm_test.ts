@@ -121,7 +121,10 @@ Deno.test("planLvm() prefers metadata that has a sequence number", async () => {
   assert.deepEqual(planLvm(disks).volumes.map(({ name }) => name), ["big"]);
 });
 
-/** Returns a group of volumes without segments. Calls `onRead` whenever the keys of a volume are enumerated. */
+/**
+ * Returns a group of volumes without segments. Calls `onRead` whenever the keys of a volume are
+ * enumerated.
+ */
 function groupOf(count: number, onRead = () => {}): PhysicalVolume {
   const volumes = Array.from({ length: count }, (_, i) => {
     const volume = new Proxy({ status: ["VISIBLE"] }, {

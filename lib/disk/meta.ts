@@ -12,7 +12,9 @@ export const META = {
   upgrade: 1,
   staged: 2,
   stateEncryption: 9,
-  /** Where the machine fetches its configuration from. Pods can read kernel arguments, but not META. */
+  /**
+   * Where the machine fetches its configuration from. Pods can read kernel arguments, but not META.
+   */
   configUrl: 10,
   /** The oldest release that may be installed. */
   oldestSafe: 11,
@@ -80,8 +82,8 @@ export async function writeMeta(device: BlockFile, values: MetaValues): Promise<
 }
 
 /**
- * Erases META, except for the marker of the installation at its start, and stores the first values. They
- * go into the second copy, because the marker occupies the first until the disk can be booted.
+ * Erases META, except for the marker of the installation at its start, and stores the first values.
+ * They go into the second copy, because the marker occupies the first until the disk can be booted.
  */
 export async function initializeMeta(
   device: BlockFile,

@@ -1,11 +1,12 @@
 /**
- * The disks of a node: their partition tables, which disks belong to the node, and interrupted installations.
+ * The disks of a node: their partition tables, which disks belong to the node, and interrupted
+ * installations.
  *
- * Firmware and the hypervisor decide which disks belong to the node, never the content of a disk: labels and
- * partition names can be written by any program that formats a disk, even in a pod.
+ * Firmware and the hypervisor decide which disks belong to the node, never the content of a disk:
+ * labels and partition names can be written by any program that formats a disk, even in a pod.
  *
- * Until a disk is bootable, a marker in META says so. Its partitions are not used, and the next installation
- * may overwrite it.
+ * Until a disk is bootable, a marker in META says so. Its partitions are not used, and the next
+ * installation may overwrite it.
  */
 import { pollUntil } from "$lib/clock/mod.ts";
 import { exists } from "$lib/files/mod.ts";
@@ -169,9 +170,9 @@ const VOLUMES: readonly string[] = ["STATE", "EPHEMERAL"];
 const VIRTUAL_DISK = /^vd[a-z]+$/;
 
 /**
- * Returns the devices with `volumeName` only where they belong to the node: on the partitions of the system
- * disk, or, on a machine without one, on virtual disks chosen by their serial number. Any other device that
- * claims to be a volume of the node gets `foreignVolume` instead.
+ * Returns the devices with `volumeName` only where they belong to the node: on the partitions of
+ * the system disk, or, on a machine without one, on virtual disks chosen by their serial number.
+ * Any other device that claims to be a volume of the node gets `foreignVolume` instead.
  */
 export function assignVolumes(
   devices: readonly BlockDevice[],
@@ -195,9 +196,9 @@ export function assignVolumes(
 }
 
 /**
- * Returns the name of the system disk: the one with the EFI partition that the machine was started from, or
- * else with the recorded one. Copies of a disk have the same partition GUIDs, so the recorded hardware decides
- * between them. Ignores disks that lack a partition of a node.
+ * Returns the name of the system disk: the one with the EFI partition that the machine was started
+ * from, or else with the recorded one. Copies of a disk have the same partition GUIDs, so the
+ * recorded hardware decides between them. Ignores disks that lack a partition of a node.
  */
 function systemDiskName(
   devices: readonly BlockDevice[],
@@ -242,8 +243,8 @@ function isHalfWiped(
 }
 
 /**
- * Names of virtual disks with the volume that each is for. Without a disk for EPHEMERAL, the first one that
- * has no serial number is used, provided that it is blank or holds that volume.
+ * Names of virtual disks with the volume that each is for. Without a disk for EPHEMERAL, the first
+ * one that has no serial number is used, provided that it is blank or holds that volume.
  */
 function virtualVolumes(devices: readonly BlockDevice[]): Map<string, string> {
   const disks = byName(devices).filter(({ name }) => VIRTUAL_DISK.test(name));
@@ -278,9 +279,9 @@ type Disk = Pick<BlockFile, "sizeBytes" | "read">;
 const FILLED_LATER: readonly NodePartition[] = ["STATE", "EPHEMERAL"];
 
 /**
- * Marks a disk that is about to get this table as being installed, and writes `values` to META. Clears the
- * start and the end of STATE and EPHEMERAL: remains of earlier data would be taken for a damaged volume, or for
- * the volume of an earlier installation.
+ * Marks a disk that is about to get this table as being installed, and writes `values` to META.
+ * Clears the start and the end of STATE and EPHEMERAL: remains of earlier data would be taken for a
+ * damaged volume, or for the volume of an earlier installation.
  */
 export async function markInstallation(
   disk: BlockFile,
@@ -298,7 +299,10 @@ export async function finishInstallation(disk: BlockFile, gpt: Gpt): Promise<voi
   await removeMarker(partitionOf(disk, gpt, "META"));
 }
 
-/** Whether the disk contains only an interrupted installation, or what a reset of all its partitions left. */
+/**
+ * Whether the disk contains only an interrupted installation, or what a reset of all its partitions
+ * left.
+ */
 export async function isInstallationInterrupted(disk: BlockFile): Promise<boolean> {
   const gpt = await readGpt(disk).then((reading) => reading?.gpt, (error) => {
     if (error instanceof GptError) return undefined;
@@ -316,8 +320,9 @@ export async function isInstallationInterrupted(disk: BlockFile): Promise<boolea
 }
 
 /**
- * Returns the devices. Those on interrupted installations lose their volume names, and so do those that a reset has
- * erased together with the boot loader. The machine would not install itself again if it found its STATE there.
+ * Returns the devices. Those on interrupted installations lose their volume names, and so do those
+ * that a reset has erased together with the boot loader. The machine would not install itself again
+ * if it found its STATE there.
  */
 export function ignoreInterruptedInstallations(devices: readonly BlockDevice[]): BlockDevice[] {
   const interrupted = new Set(

@@ -7,7 +7,9 @@ export interface BlockDevice extends Probe {
   readonly name: string;
   /** The node's volume that belongs here; see `assignVolumes()`. */
   readonly volumeName?: string;
-  /** The node's volume that the content claims to be, on a device that does not belong to the node. */
+  /**
+   * The node's volume that the content claims to be, on a device that does not belong to the node.
+   */
   readonly foreignVolume?: string;
   /** Set on the whole disk that the node is installed on. */
   readonly isSystemDisk?: boolean;
@@ -33,8 +35,9 @@ export interface Volume {
 export const MIN_XFS_BYTES = 64 << 20;
 
 /**
- * Returns the node's volume `label`, or undefined when there is none that can be used. Only `volumeName`
- * selects a device. Its content decides whether it is formatted, and data is never formatted.
+ * Returns the node's volume `label`, or undefined when there is none that can be used. Only
+ * `volumeName` selects a device. Its content decides whether it is formatted, and data is never
+ * formatted.
  */
 export function chooseVolume(label: string, devices: readonly BlockDevice[]): Volume | undefined {
   const device = devices.find(({ volumeName, readOnly }) => volumeName === label && !readOnly);
@@ -102,7 +105,8 @@ export async function probe(
 }
 
 /**
- * Reads the headers at the start of a device part by part, since one copy of a LUKS2 header is enough.
+ * Reads the headers at the start of a device part by part, since one copy of a LUKS2 header is
+ * enough.
  * @throws {Error} when a part is unreadable and the others have no label
  */
 async function readHeaders(into: Uint8Array, read: BlockFile["read"]): Promise<void> {

@@ -292,14 +292,16 @@ export async function withMutex<T>(
   }
 }
 
-/** Errors of requests that were lost in a change of the leader (etcd, api/v3rpc/rpctypes/error.go). */
+/**
+ * Errors of requests that were lost in a change of the leader (etcd, api/v3rpc/rpctypes/error.go).
+ */
 const LEADER_CHANGED =
   /etcdserver: (leader changed|request timed out, possibly due to previous leader failure)/;
 const LOCK_TRIES = 3;
 
 /**
- * Waits for a lock. Repeats the request after a change of the leader, which the holder causes when it stops its
- * member for an upgrade. A request with the same lease has no further effect.
+ * Waits for a lock. Repeats the request after a change of the leader, which the holder causes when
+ * it stops its member for an upgrade. A request with the same lease has no further effect.
  */
 async function lock(
   etcd: EtcdClient,

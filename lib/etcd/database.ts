@@ -198,7 +198,9 @@ class Database {
     return end === id + 1 ? page : this.#read(id * this.#pageSize, (end - id) * this.#pageSize);
   }
 
-  /** Returns a valid description of a transaction. Like bbolt, the caller ignores an invalid one. */
+  /**
+   * Returns a valid description of a transaction. Like bbolt, the caller ignores an invalid one.
+   */
   #meta(offset: number): Buffer | undefined {
     if (offset + META.end > this.size) return undefined;
     const meta = this.#read(offset, META.end);

@@ -47,7 +47,10 @@ function builtComponents(): string[] {
   }
 }
 
-/** The cache also has programs for other architectures. Byte 18 of an ELF file names the architecture. */
+/**
+ * The cache also has programs for other architectures. Byte 18 of an ELF file names the
+ * architecture.
+ */
 function isForHost(path: string): boolean {
   if (!isFile(path)) return false;
   using file = Deno.openSync(path);
@@ -202,7 +205,8 @@ export class TestEtcd implements AsyncDisposable {
   async join(name: string, members: readonly RunningMember[]): Promise<RunningMember> {
     using etcd = this.client(...members);
     const peerPort = freePort();
-    // etcd rejects another member for some seconds, until the previously added one counts as healthy.
+    // etcd rejects another member for some seconds, until the previously added one counts as
+    // healthy.
     const { member } = await retryUntilAccepted(() =>
       addMember(etcd, `https://127.0.0.1:${peerPort}`, { learner: true })
     );

@@ -1,6 +1,6 @@
 /**
- * The cache on a developer's machine: downloads, compiled components and the development signing key.
- * All checkouts of a user share it, and builds may run at the same time.
+ * The cache on a developer's machine: downloads, compiled components and the development signing
+ * key. All checkouts of a user share it, and builds may run at the same time.
  *
  * ```ts
  * import assert from "node:assert/strict";
@@ -24,7 +24,8 @@ export function cacheDirectory(env: Readonly<Record<string, string | undefined>>
 
 /**
  * Runs `work` while no other process, and nothing else in this one, holds the lock file at `path`.
- * Calls `onWait` if it has to wait for the lock. The kernel releases the lock of a process that dies.
+ * Calls `onWait` if it has to wait for the lock. The kernel releases the lock of a process that
+ * dies.
  */
 export async function exclusively<T>(
   path: string,

@@ -42,7 +42,9 @@ export interface CallRequest {
   readonly messageBytes?: number;
   /** Returns why the server may not get the call. Nothing is sent then. */
   readonly peerFault?: ((peer: Peer) => Status | undefined) | undefined;
-  /** Called with the number of received bytes of an incomplete message, which are kept in memory. */
+  /**
+   * Called with the number of received bytes of an incomplete message, which are kept in memory.
+   */
   readonly onHeld?: (bytes: number) => void;
   /** Called with the headers of the response. */
   readonly onHeaders?: (headers: HeaderFields) => void;
@@ -126,7 +128,9 @@ function opened(channel: Channel, session: Http2Session, request: CallRequest): 
   }
 }
 
-/** Follows the headers and trailers of a response. `check` throws unless the call was successful. */
+/**
+ * Follows the headers and trailers of a response. `check` throws unless the call was successful.
+ */
 function outcomeOf(stream: Http2Stream, server: string, request: CallRequest) {
   let status: Status | undefined;
   let trailers: HeaderFields = {};
@@ -342,7 +346,8 @@ async function* decoded<T extends DescMessage>(
   type: T,
   messages: AsyncIterable<Uint8Array>,
 ): AsyncGenerator<MessageShape<T>> {
-  // A compromised server may send any bytes. Unknown fields take a hundred times their size when decoded.
+  // A compromised server may send any bytes. Unknown fields take a hundred times their size when
+  // decoded.
   for await (const message of messages) {
     yield fromBinary(type, message, { readUnknownFields: false });
   }

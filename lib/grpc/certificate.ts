@@ -15,8 +15,8 @@ const VERSION = 0xa0;
 const EXTENSIONS = 0xa3;
 
 /**
- * Returns why a client certificate (DER) is refused, if it is. The TLS layer checks the signature and the dates
- * too, but reports no reason, and it does not check the key usage.
+ * Returns why a client certificate (DER) is refused, if it is. The TLS layer checks the signature
+ * and the dates too, but reports no reason, and it does not check the key usage.
  */
 export function clientCertificateFault(
   der: Uint8Array,
@@ -45,7 +45,8 @@ export function isForClients(der: Uint8Array): boolean {
   try {
     const [certificate] = elements(der);
     const [content] = elements(certificate?.body ?? der);
-    // Not in the public key: its owner chooses the parameters, which could look like this extension.
+    // Not in the public key: its owner chooses the parameters, which could look like this
+    // extension.
     return [...elements(content?.body ?? der)].some(({ tag, body }) =>
       tag === EXTENSIONS && namesClientAuth(body, false)
     );
@@ -55,13 +56,19 @@ export function isForClients(der: Uint8Array): boolean {
   }
 }
 
-/** Returns the SHA-256 of a certificate's public key in base64, as the console of a node prints it. */
+/**
+ * Returns the SHA-256 of a certificate's public key in base64, as the console of a node prints it.
+ */
 export function keyFingerprint(der: Uint8Array): string {
   const spki = new X509Certificate(der).publicKey.export({ type: "spki", format: "der" });
   return createHash("sha256").update(spki).digest("base64");
 }
 
-/** Returns the organizations in the subject of a certificate (DER). @throws {RangeError} when it is cut short */
+/**
+ * Returns the organizations in the subject of a certificate (DER).
+ *
+ * @throws {RangeError} when it is cut short
+ */
 export function organizationsOf(der: Uint8Array): string[] {
   const [certificate] = elements(der);
   const [content] = elements(certificate?.body ?? der);

@@ -16,9 +16,14 @@ export interface ChannelOptions {
   readonly dialMs?: number;
   /** Time without calls after which the connection is closed. Default: 60,000. */
   readonly idleMs?: number;
-  /** Time from the reply to a ping until the next ping, while calls are open. Default: 0, no pings. */
+  /**
+   * Time from the reply to a ping until the next ping, while calls are open. Default: 0, no pings.
+   */
   readonly pingAfterMs?: number;
-  /** Time after a ping in which any data must arrive. Otherwise, the connection is closed. Default: 4,000. */
+  /**
+   * Time after a ping in which any data must arrive. Otherwise, the connection is closed. Default:
+   * 4,000.
+   */
   readonly pongMs?: number;
 }
 
@@ -29,7 +34,10 @@ const DEFAULTS: Required<ChannelOptions> = {
   pongMs: 4_000,
 };
 
-/** One connection to a server for all calls to it. It is opened on first use, and again after a failure. */
+/**
+ * One connection to a server for all calls to it. It is opened on first use, and again after a
+ * failure.
+ */
 export class Channel {
   readonly #options: Required<ChannelOptions>;
   #session: Http2Session | undefined;
@@ -150,7 +158,9 @@ export class Channel {
   }
 }
 
-/** Our certificate and key, and the CA that we trust, as PEM. `tlsKey` of lib/pki converts the key. */
+/**
+ * Our certificate and key, and the CA that we trust, as PEM. `tlsKey` of lib/pki converts the key.
+ */
 export interface Identity {
   readonly ca: string;
   readonly cert: string;
@@ -174,8 +184,8 @@ export function dialUnix(path: string): Dial {
 }
 
 /**
- * Connects over TLS 1.3. The server needs a certificate for `host` from the identity's CA, or the pinned
- * key. Without CA and pin, any server is accepted (maintenance mode).
+ * Connects over TLS 1.3. The server needs a certificate for `host` from the identity's CA, or the
+ * pinned key. Without CA and pin, any server is accepted (maintenance mode).
  */
 export function dialTls({ host, port, address, identity, pin }: TlsTarget): Dial {
   const where = hostAndPort(host, port);
@@ -220,8 +230,8 @@ function pinFault(socket: tls.TLSSocket, pin: string): string | undefined {
 }
 
 /**
- * Resolves when `socket` emits `event`. Rejects when it fails or closes, and after `leftMs`, the rest of the
- * limit of `ms` for the whole connection.
+ * Resolves when `socket` emits `event`. Rejects when it fails or closes, and after `leftMs`, the
+ * rest of the limit of `ms` for the whole connection.
  */
 function whenReady<T extends Duplex>(
   socket: T,
@@ -233,7 +243,8 @@ function whenReady<T extends Duplex>(
   return new Promise((resolve, reject) => {
     const settle = (): void => {
       clearTimeout(timer);
-      // In TLS 1.3 a refusal can follow before the caller listens, and an uncaught error ends the process.
+      // In TLS 1.3 a refusal can follow before the caller listens, and an uncaught error ends the
+      // process.
       socket.on("error", () => {});
       socket.off("error", failed);
       socket.off("close", closed);

@@ -28,13 +28,13 @@ export interface ServerLimits {
   /** Maximum burst of reset calls on one connection. The allowance refills by 50 per second. */
   readonly maxResets: number;
   /**
-   * Maximum number of bytes that wait to be read, here or by clients, for all connections together. Above it,
-   * a connection of the network with the most waiting bytes is dropped.
+   * Maximum number of bytes that wait to be read, here or by clients, for all connections together.
+   * Above it, a connection of the network with the most waiting bytes is dropped.
    */
   readonly waitingBytes: number;
   /**
-   * Maximum number of such bytes for one connection. Applies only if `waitingBytes` is Infinity. Above it, the call
-   * with the most waiting bytes is reset.
+   * Maximum number of such bytes for one connection. Applies only if `waitingBytes` is Infinity.
+   * Above it, the call with the most waiting bytes is reset.
    */
   readonly connectionBytes: number;
 }
@@ -55,8 +55,9 @@ const SERVER_LIMITS: ServerLimits = {
 };
 
 /**
- * Limits between components of a node, and between nodes. One connection carries the calls of many clients.
- * The component that accepted these clients limits their connections, but does not see which responses wait here.
+ * Limits between components of a node, and between nodes. One connection carries the calls of many
+ * clients. The component that accepted these clients limits their connections, but does not see
+ * which responses wait here.
  */
 export const INTERNAL_LIMITS = {
   maxStreams: 4_096,
@@ -67,7 +68,9 @@ export const INTERNAL_LIMITS = {
 
 const authenticated = new WeakSet<Http2Stream["session"]>();
 
-/** Records that the client of `stream` is known: connections of unknown clients are dropped first. */
+/**
+ * Records that the client of `stream` is known: connections of unknown clients are dropped first.
+ */
 export function markAuthenticated({ session }: Http2Stream): void {
   authenticated.add(session);
 }
@@ -87,7 +90,10 @@ const RESETS_PER_SECOND = 50;
 interface Connection {
   readonly socket: net.Socket;
   readonly peer: string;
-  /** The client's network; see networkOf(). At a limit, the network that uses the most loses a connection. */
+  /**
+   * The client's network; see networkOf(). At a limit, the network that uses the most loses a
+   * connection.
+   */
   readonly network: string;
   readonly since: number;
   session: Http2Session | undefined;
@@ -128,7 +134,10 @@ export class Connections {
   #draining = false;
   #drained = (): void => {};
 
-  /** @param clientsAreKnown false if anyone can connect: then a client is unknown until markAuthenticated() */
+  /**
+   * @param clientsAreKnown false if anyone can connect: then a client is unknown until
+   * markAuthenticated()
+   */
   constructor(readonly options: ConnectionOptions, readonly clientsAreKnown: boolean) {
     this.limits = { ...SERVER_LIMITS, ...options.limits };
     const { handshakeMs, firstCallMs, idleMs } = this.limits;
@@ -367,7 +376,10 @@ export class Connections {
   }
 }
 
-/** Counts the waiting bytes of the calls on a connection. Above `limitBytes`, resets the call with the most. */
+/**
+ * Counts the waiting bytes of the calls on a connection. Above `limitBytes`, resets the call with
+ * the most.
+ */
 function callLimiter(limitBytes: number): (bytes: number, stream: Http2Stream) => void {
   const calls = new Map<Http2Stream, number>();
   let sum = 0;
@@ -398,7 +410,10 @@ function largestGroup(
   return connections.filter((one) => groups.get(key(one))?.length === size);
 }
 
-/** Returns an IPv4 address, or the /64 network of an IPv6 address, since one client can use all of it. */
+/**
+ * Returns an IPv4 address, or the /64 network of an IPv6 address, since one client can use all of
+ * it.
+ */
 export function networkOf(address = ""): string {
   if (!net.isIPv6(address)) return address;
   const mapped = /^::ffff:([\d.]+)$/i.exec(address)?.[1];

@@ -258,7 +258,8 @@ Deno.test("serveStreams() tells each refused client the reason in a TLS alert", 
     tls: { identity, clientFault: () => undefined },
     onStream: ok,
   });
-  // Use another process: a client in the server's process would always get the alert, so the test could not fail.
+  // Use another process: a client in the server's process would always get the alert, so the test
+  // could not fail.
   const client = new Deno.Command(Deno.execPath(), {
     args: ["eval", REFUSED_CLIENT, String(server.port)],
   });

@@ -10,7 +10,9 @@ export const FRAME_HEADER_BYTES = 5;
 /** Default maximum size of a message: 32 MiB. */
 export const MESSAGE_LIMIT_BYTES = 32 * 1024 * 1024;
 
-/** Checks a stream of gRPC frames without keeping them: their flags, and the size of each message. */
+/**
+ * Checks a stream of gRPC frames without keeping them: their flags, and the size of each message.
+ */
 export class FrameWatch {
   #header = 0;
   #length = 0;
@@ -55,8 +57,8 @@ export interface Frame {
 }
 
 /**
- * Splits a byte stream into gRPC messages. It keeps at most one incomplete message, in a buffer that grows
- * with the received bytes and not with the declared length.
+ * Splits a byte stream into gRPC messages. It keeps at most one incomplete message, in a buffer
+ * that grows with the received bytes and not with the declared length.
  */
 export class FrameSplitter {
   #held = new Uint8Array(0);
@@ -118,7 +120,8 @@ export class FrameSplitter {
 /** Returns the gRPC frame of a message that consists of `parts`. */
 export function frameOf(...parts: readonly Uint8Array[]): Uint8Array {
   const framed = concatBytes([new Uint8Array(FRAME_HEADER_BYTES), ...parts]);
-  // Not with a DataView: reading `buffer` of a small array moves it out of V8's heap, which is slow.
+  // Not with a DataView: reading `buffer` of a small array moves it out of V8's heap, which is
+  // slow.
   const length = framed.length - FRAME_HEADER_BYTES;
   framed[1] = length >>> 24;
   framed[2] = length >>> 16;

@@ -1,6 +1,6 @@
 /**
- * gRPC for the components of a node, between nodes, and for talosctl: a client, a server, and a relay that
- * forwards calls without decoding them.
+ * gRPC for the components of a node, between nodes, and for talosctl: a client, a server, and a
+ * relay that forwards calls without decoding them.
  *
  * @module
  */

@@ -23,8 +23,8 @@ export interface RelayOptions {
 }
 
 /**
- * Forwards a call to a channel. Nothing is decoded, each side is read only as fast as the other accepts
- * the data, and a cancellation, a reset or the deadline ends both sides.
+ * Forwards a call to a channel. Nothing is decoded, each side is read only as fast as the other
+ * accepts the data, and a cancellation, a reset or the deadline ends both sides.
  */
 export function relay(from: Http2Stream, headers: HeaderFields, options: RelayOptions): void {
   const deadlineMs = callDeadline(headers, options.deadlines);
@@ -134,13 +134,19 @@ class Relay implements OpenCall {
     return frames;
   }
 
-  /** Ends the response when its trailers have arrived and all of its data was forwarded, in either order. */
+  /**
+   * Ends the response when its trailers have arrived and all of its data was forwarded, in either
+   * order.
+   */
   #endReply(): void {
     const trailers = this.#trailers;
     if (trailers && this.#replied && this.#finish()) answerTrailers(this.stream, trailers);
   }
 
-  /** Ends the call, and resets the stream to the server if it is open. Returns false if the call was over. */
+  /**
+   * Ends the call, and resets the stream to the server if it is open. Returns false if the call was
+   * over.
+   */
   #finish(): boolean {
     if (this.#done) return false;
     this.#done = true;

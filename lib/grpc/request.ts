@@ -1,4 +1,7 @@
-/** Requests that a server receives: checks of their headers, deadlines, and the registry of open calls. */
+/**
+ * Requests that a server receives: checks of their headers, deadlines, and the registry of open
+ * calls.
+ */
 import { Code } from "@connectrpc/connect";
 import type { Socket } from "node:net";
 import { METHODS } from "$lib/access/mod.ts";
@@ -17,7 +20,10 @@ export interface GrpcRequest {
   readonly method: string;
 }
 
-/** Returns the method that a request calls. Answers a request that is not gRPC and returns undefined. */
+/**
+ * Returns the method that a request calls. Answers a request that is not gRPC and returns
+ * undefined.
+ */
 export function acceptRequest(stream: Http2Stream, headers: HeaderFields): GrpcRequest | undefined {
   const httpStatus = httpFault(headers);
   if (httpStatus !== undefined) {
@@ -59,8 +65,8 @@ export const ETCD_RECOVER = "/machine.MachineService/EtcdRecover";
 const REQUEST_LIMIT_BYTES = 16 * 1024;
 
 /**
- * Returns the maximum size of a request to `path`: `uploadBytes` if it contains a file. Others must be small,
- * because clients with few permissions could otherwise use up the memory of the node.
+ * Returns the maximum size of a request to `path`: `uploadBytes` if it contains a file. Others must
+ * be small, because clients with few permissions could otherwise use up the memory of the node.
  */
 export function requestLimit(path: string, uploadBytes: number): number {
   return METHODS.get(path)?.upload ? uploadBytes : Math.min(uploadBytes, REQUEST_LIMIT_BYTES);
@@ -108,8 +114,8 @@ export function formatTimeout(ms: number): string {
 }
 
 /**
- * Returns the deadline of a call to `path` in milliseconds: its `timeout` up to the maximum, or the default
- * for unary calls. Streams and uploads of snapshots have no default.
+ * Returns the deadline of a call to `path` in milliseconds: its `timeout` up to the maximum, or the
+ * default for unary calls. Streams and uploads of snapshots have no default.
  */
 export function deadlineMs(
   timeout: string | undefined,
@@ -121,13 +127,18 @@ export function deadlineMs(
   return METHODS.get(path)?.slow ? rules.imagePullMs : rules.unaryMs;
 }
 
-/** Returns whether the method at `path` answers with a stream. Also true for any method named `…Stream`. */
+/**
+ * Returns whether the method at `path` answers with a stream. Also true for any method named
+ * `…Stream`.
+ */
 export function isStreaming(path: string): boolean {
   if (METHODS.get(path)?.stream || path === "/health.Health/Watch") return true;
   return (path.endsWith("Stream") && !path.endsWith("/Stream"));
 }
 
-/** Returns the deadline of a call in milliseconds, if it has one, or the status for an invalid one. */
+/**
+ * Returns the deadline of a call in milliseconds, if it has one, or the status for an invalid one.
+ */
 export function callDeadline(
   headers: HeaderFields,
   rules: DeadlineRules,
@@ -188,7 +199,10 @@ export class CallRegistry {
     return this.#check === undefined ? performance.now() : this.#now;
   }
 
-  /** Adds a call, or returns the status that refuses it. At the limit, it may end another call to make room. */
+  /**
+   * Adds a call, or returns the status that refuses it. At the limit, it may end another call to
+   * make room.
+   */
   add(call: OpenCall): Status | undefined {
     if (this.#calls.size >= this.#limits.maxCalls && !this.#makeRoom(call)) {
       return {
@@ -226,11 +240,11 @@ export class CallRegistry {
   }
 
   /**
-   * Ends an open call in favor of a new one on `stream`. Returns false if there is none to end. Takes the
-   * call from the network with the most calls. If that is the client's own network, takes it from the
-   * connection with the most calls there, because many clients can connect through one load balancer. If that
-   * is the client itself, only a call with an incomplete request can end: a client that sends slowly could
-   * keep it open indefinitely.
+   * Ends an open call in favor of a new one on `stream`. Returns false if there is none to end.
+   * Takes the call from the network with the most calls. If that is the client's own network, takes
+   * it from the connection with the most calls there, because many clients can connect through one
+   * load balancer. If that is the client itself, only a call with an incomplete request can end: a
+   * client that sends slowly could keep it open indefinitely.
    */
   #makeRoom({ stream }: OpenCall): boolean {
     const connections = Map.groupBy(this.#calls.keys(), socketOf);
@@ -278,7 +292,8 @@ export class CallRegistry {
       this.#check = undefined;
     }
     this.#now = performance.now();
-    // The time in `waitingSince` comes from `now`, which can be behind by the time between two checks.
+    // The time in `waitingSince` comes from `now`, which can be behind by the time between two
+    // checks.
     const before = this.#now - this.#limits.stallMs - this.#checkMs;
     for (const call of [...this.#calls.keys()]) {
       if (call.waitingSince === undefined || call.waitingSince > before) continue;
@@ -290,7 +305,10 @@ export class CallRegistry {
   }
 }
 
-/** Returns the largest group, unless `own` would be larger after one call moved from that group to it. */
+/**
+ * Returns the largest group, unless `own` would be larger after one call moved from that group to
+ * it.
+ */
 function largerThan(
   own: readonly OpenCall[],
   groups: readonly OpenCall[][],

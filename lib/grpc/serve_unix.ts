@@ -7,7 +7,10 @@ import { type GrpcServer, serveStreams } from "./server.ts";
 import { dispatch, type DispatchOptions, type Routes, ServedMethods } from "./service.ts";
 
 export interface ServiceOptions {
-  /** Maximum size of a request message, or a function that returns it for a method's path. Default: 32 MiB. */
+  /**
+   * Maximum size of a request message, or a function that returns it for a method's path. Default:
+   * 32 MiB.
+   */
   readonly messageBytes?: DispatchOptions["messageBytes"];
   readonly deadlines?: Partial<DeadlineRules>;
   readonly calls?: Partial<CallLimits>;

@@ -18,8 +18,8 @@ export interface ServeOptions extends ConnectionOptions {
   readonly tls?: {
     readonly identity: Identity;
     /**
-     * Returns why a client is refused, or undefined. Its certificate is signed by the identity's CA. Without this
-     * function, clients need no certificate.
+     * Returns why a client is refused, or undefined. Its certificate is signed by the identity's
+     * CA. Without this function, clients need no certificate.
      */
     readonly clientFault?: (socket: tls.TLSSocket) => string | undefined;
     /**
@@ -109,7 +109,8 @@ function secureServer(
   });
   server.on("connection", (socket: net.Socket) => connections.beginHandshake(socket));
   server.on("secureConnection", (socket: tls.TLSSocket) => {
-    // Clients may omit ALPN, as with Talos 0.9. If they offer only other protocols, the handshake fails.
+    // Clients may omit ALPN, as with Talos 0.9. If they offer only other protocols, the handshake
+    // fails.
     const fault = clientFault?.(socket);
     if (fault !== undefined) connections.refuse(socket, fault);
     else connections.serve(socket, forwards?.(socket) ? INTERNAL_LIMITS : connections.limits);
@@ -121,8 +122,9 @@ function secureServer(
 }
 
 /**
- * Lets `socket.destroy()` wait for the next turn of the event loop. Otherwise the runtime often closes the
- * connection of a refused client before it sends the TLS alert, which tells the client the reason.
+ * Lets `socket.destroy()` wait for the next turn of the event loop. Otherwise the runtime often
+ * closes the connection of a refused client before it sends the TLS alert, which tells the client
+ * the reason.
  */
 function destroyLater(socket: net.Socket): void {
   const { destroy } = socket;
@@ -138,7 +140,10 @@ function secureContext({ ca, cert, key }: Identity): tls.SecureContextOptions {
   return { ca, cert, key, minVersion: "TLSv1.3" };
 }
 
-/** Returns why a handshake failed. The TLS layer reports the same code for every fault of a certificate. */
+/**
+ * Returns why a handshake failed. The TLS layer reports the same code for every fault of a
+ * certificate.
+ */
 function refusal(error: Error, socket: tls.TLSSocket): string {
   const code: unknown = socket.authorizationError;
   if (!code) return error.message;
@@ -146,7 +151,10 @@ function refusal(error: Error, socket: tls.TLSSocket): string {
     `authentication (${String(code)})`;
 }
 
-/** Returns the address to listen on for all interfaces: `::`, or `0.0.0.0` if the kernel has no IPv6. */
+/**
+ * Returns the address to listen on for all interfaces: `::`, or `0.0.0.0` if the kernel has no
+ * IPv6.
+ */
 export function allInterfaces(): "::" | "0.0.0.0" {
   try {
     Deno.listen({ hostname: "::", port: 0 }).close();

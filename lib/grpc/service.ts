@@ -242,7 +242,10 @@ class ServedCall implements OpenCall {
     answerHeaders(stream, this.#context.addHeaders(headers));
   }
 
-  /** Ends the call. Aborts the signal of its handler if there is a reason. Returns false if it has ended before. */
+  /**
+   * Ends the call. Aborts the signal of its handler if there is a reason. Returns false if it has
+   * ended before.
+   */
   #stop(reason: unknown): boolean {
     if (this.#done) return false;
     this.#done = true;
@@ -260,7 +263,9 @@ const notOneMessage: Status = {
   message: "Cannot read request: it is not exactly one message",
 };
 
-/** The context of a call. Its parts are created on first use, since most handlers need few of them. */
+/**
+ * The context of a call. Its parts are created on first use, since most handlers need few of them.
+ */
 class CallContext implements HandlerContext {
   readonly protocolName = "grpc";
   readonly requestMethod = "POST";
@@ -352,7 +357,9 @@ export type Routes = (router: ServiceRouter) => void;
 
 export interface ServedMethod {
   readonly method: DescMethod;
-  /** The implementation. Its request and result are messages, or async iterables where it streams. */
+  /**
+   * The implementation. Its request and result are messages, or async iterables where it streams.
+   */
   readonly call: (request: unknown, context: CallContext) => unknown;
 }
 
@@ -392,8 +399,8 @@ export class ServedMethods {
 }
 
 /**
- * Yields the messages of a request one by one. Reads the next one only when the caller asks for it, and sets
- * `waitingSince` of the call while it waits for the client.
+ * Yields the messages of a request one by one. Reads the next one only when the caller asks for it,
+ * and sets `waitingSince` of the call while it waits for the client.
  * @throws {ConnectError} when a message is too large or the request ends inside one
  */
 export async function* requestFrames(

@@ -21,12 +21,15 @@ export interface Status {
 const UNSAFE = /[^\x20-\x24\x26-\x7e]/;
 
 /**
- * Maximum size of an encoded `grpc-message`. Clients in Java, C++ and Python drop a status whose headers are
- * over 8 KiB, and report an error of their own instead.
+ * Maximum size of an encoded `grpc-message`. Clients in Java, C++ and Python drop a status whose
+ * headers are over 8 KiB, and report an error of their own instead.
  */
 const MAX_MESSAGE_BYTES = 7_500;
 
-/** Percent-encodes a `grpc-message`: everything except printable ASCII, and "%". Truncates a long one. */
+/**
+ * Percent-encodes a `grpc-message`: everything except printable ASCII, and "%". Truncates a long
+ * one.
+ */
 export function encodeMessage(message: string): string {
   if (message.length <= MAX_MESSAGE_BYTES && !UNSAFE.test(message)) return message;
   let encoded = "";
@@ -73,7 +76,10 @@ export function readStatus(trailers: Readonly<Record<string, unknown>>): Status 
   return { code: Number(code), message: decodeMessage(String(trailers["grpc-message"] ?? "")) };
 }
 
-/** Returns the gRPC status of a stream that the server has reset, by the table in gRPC's specification. */
+/**
+ * Returns the gRPC status of a stream that the server has reset, by the table in gRPC's
+ * specification.
+ */
 export function statusOfReset(rstCode: number, server: string): Status {
   switch (rstCode) {
     case ERROR_CODE.REFUSED_STREAM:
@@ -210,8 +216,8 @@ function base64(bytes: Uint8Array): string {
 }
 
 /**
- * After a response, the server checks whether the client still sends the request: the interval in milliseconds,
- * and the maximum number of checks.
+ * After a response, the server checks whether the client still sends the request: the interval in
+ * milliseconds, and the maximum number of checks.
  */
 const CHECK_MS = 200;
 const MAX_CHECKS = 50;
@@ -244,7 +250,10 @@ export function answerTrailers(stream: Http2Stream, trailers: OutgoingFields): v
   dropRequest(stream);
 }
 
-/** Discards the rest of an answered request. Resets the stream when the client goes silent or sends for too long. */
+/**
+ * Discards the rest of an answered request. Resets the stream when the client goes silent or sends
+ * for too long.
+ */
 function dropRequest(stream: Http2Stream): void {
   stream.resume();
   if (stream.remoteEnded) return;

@@ -1,5 +1,6 @@
 /**
- * Helpers for tests of gRPC servers: temporary folders, certificates, and a client that sends raw bytes.
+ * Helpers for tests of gRPC servers: temporary folders, certificates, and a client that sends raw
+ * bytes.
  *
  * @module
  */
@@ -30,7 +31,9 @@ export class TestPki {
     return new TestPki(await createCa({ kind: "ed25519", subject, now }));
   }
 
-  /** Returns a server certificate for loopback addresses that is valid for clients too, like apid's. */
+  /**
+   * Returns a server certificate for loopback addresses that is valid for clients too, like apid's.
+   */
   async server(): Promise<Identity> {
     const names = sans(["127.0.0.1", "127.0.0.2", "127.0.0.3", "localhost"]);
     return this.#identity(
@@ -44,7 +47,9 @@ export class TestPki {
     );
   }
 
-  /** Returns a client certificate that is valid from `fromMs` to `toMs` after now. Default: one day. */
+  /**
+   * Returns a client certificate that is valid from `fromMs` to `toMs` after now. Default: one day.
+   */
   async client(
     fromMs = 0,
     toMs = hoursMs(24),

@@ -4,7 +4,9 @@ import { HealthyCluster, readyNode, readyPod } from "./testing.ts";
 
 const quick = { timeoutMs: 0, pollMs: 1, signal: new AbortController().signal };
 
-/** Returns the last line that checkHealth() yields before it fails, or "well" if all checks pass. */
+/**
+ * Returns the last line that checkHealth() yields before it fails, or "well" if all checks pass.
+ */
 async function verdict(change: (cluster: HealthyCluster) => void): Promise<string> {
   const cluster = new HealthyCluster();
   change(cluster);

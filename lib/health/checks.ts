@@ -180,7 +180,10 @@ function serviceProblem(service: ServiceState | undefined): string | undefined {
   return message === "" ? undefined : `reports a problem: ${message}`;
 }
 
-/** Returns the problems of these services. Ignores those that have finished, were skipped, or have no health check. */
+/**
+ * Returns the problems of these services. Ignores those that have finished, were skipped, or have
+ * no health check.
+ */
 function problemsOf(services: readonly ServiceState[], ids: readonly string[]): string[] {
   return services.flatMap((service) => {
     const { id, state, healthy } = service;

@@ -38,8 +38,8 @@ export interface CallOptions {
 const TIMEOUT_MS = 15_000;
 
 /**
- * A client for one server. Reuses connections until it is disposed. After a timeout, the next call connects
- * again, because nothing else shows that the server behind an HTTP/2 connection is gone.
+ * A client for one server. Reuses connections until it is disposed. After a timeout, the next call
+ * connects again, because nothing else shows that the server behind an HTTP/2 connection is gone.
  */
 export class SecureHttp implements Disposable {
   readonly url: string;
@@ -231,8 +231,8 @@ const OUTSIDE_VALIDITY =
   /: verification time (\d+) \(UNIX\), but certificate is not valid (after|before) (\d+) \([^)]*\)/;
 
 /**
- * Replaces the Unix times in a certificate validity error with dates. Omits the current time of day, because callers
- * log the message again whenever it changes.
+ * Replaces the Unix times in a certificate validity error with dates. Omits the current time of
+ * day, because callers log the message again whenever it changes.
  */
 function withDates(message: string): string {
   const date = (seconds: string) => new Date(Number(seconds) * 1_000).toISOString();
@@ -254,8 +254,9 @@ function shorten(text: string): string {
 const MAX_ANSWER_BYTES = 32 * 1024 * 1024;
 
 /**
- * Maximum number of objects and lists in a response. Each takes three bytes of JSON but up to 70 bytes of memory.
- * Without a limit, users who create pods could exhaust the memory of PID 1, which lists the pods.
+ * Maximum number of objects and lists in a response. Each takes three bytes of JSON but up to 70
+ * bytes of memory. Without a limit, users who create pods could exhaust the memory of PID 1, which
+ * lists the pods.
  */
 const MAX_OBJECTS = 1_000_000;
 const BRACE = 0x7b;

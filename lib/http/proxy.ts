@@ -1,5 +1,6 @@
 /**
- * Chooses the proxy for a server by the variables `https_proxy`, `http_proxy`, `all_proxy` and `no_proxy`.
+ * Chooses the proxy for a server by the variables `https_proxy`, `http_proxy`, `all_proxy` and
+ * `no_proxy`.
  *
  * ```ts
  * import assert from "node:assert/strict";
@@ -19,8 +20,8 @@ import { canonicalIp, isInNetwork, parseCidr } from "$lib/codec/mod.ts";
 export const LOOPBACK = ["localhost", "127.0.0.0/8", "::1"];
 
 /**
- * Returns the URL of a proxy with percent-encoded credentials. Go programs reject some characters of passwords,
- * and the backslash after a Windows domain.
+ * Returns the URL of a proxy with percent-encoded credentials. Go programs reject some characters
+ * of passwords, and the backslash after a Windows domain.
  */
 export function proxyUrl(given: string): string {
   // Go programs also reject the line break at the end of a block of text in YAML.
@@ -32,8 +33,8 @@ export function proxyUrl(given: string): string {
 }
 
 /**
- * Splits `no_proxy` into entries that Go programs understand. Also accepts spaces and semicolons as separators,
- * addresses in brackets, and networks such as `10.8.*` from Windows settings.
+ * Splits `no_proxy` into entries that Go programs understand. Also accepts spaces and semicolons as
+ * separators, addresses in brackets, and networks such as `10.8.*` from Windows settings.
  */
 export function exceptionsIn(text: string = ""): string[] {
   return text.split(/[\s,;]+/).map((name) => {
@@ -44,7 +45,10 @@ export function exceptionsIn(text: string = ""): string[] {
   });
 }
 
-/** Returns the URL of the proxy for `url`. Entries of `no_proxy` have the same meaning as in Go programs. */
+/**
+ * Returns the URL of the proxy for `url`. Entries of `no_proxy` have the same meaning as in Go
+ * programs.
+ */
 export function proxyFor(
   url: URL,
   env: Readonly<Record<string, string | undefined>>,

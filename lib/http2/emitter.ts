@@ -5,7 +5,10 @@ interface Listener {
   call: unknown;
 }
 
-/** Listeners by event. Replaces the slower class of node:events, since each gRPC call adds about twenty listeners. */
+/**
+ * Listeners by event. Replaces the slower class of node:events, since each gRPC call adds about
+ * twenty listeners.
+ */
 export class Emitter<
   Events extends { [Name in keyof Events]: [first?: unknown, second?: unknown] },
 > {

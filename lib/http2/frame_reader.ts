@@ -15,10 +15,11 @@ import {
 } from "./wire.ts";
 
 /**
- * Passes all data of `socket` to `receive`, except while it is paused. Other listeners for "data" may miss some.
+ * Passes all data of `socket` to `receive`, except while it is paused. Other listeners for "data"
+ * may miss some.
  *
- * The runtime calls `push()` of a network socket with each chunk. Taking the chunk there, if no earlier one
- * waits, saves a tenth of the CPU time of a gRPC call.
+ * The runtime calls `push()` of a network socket with each chunk. Taking the chunk there, if no
+ * earlier one waits, saves a tenth of the CPU time of a gRPC call.
  */
 export function readSocket(socket: Duplex, receive: (chunk: Uint8Array) => void): void {
   // Not as a Buffer, whose slice() does not copy.
@@ -86,7 +87,9 @@ export class FrameReader {
     this.#preface = options.preface;
   }
 
-  /** When the incomplete header block or frame began, by `performance.now()`. Ignores DATA frames. */
+  /**
+   * When the incomplete header block or frame began, by `performance.now()`. Ignores DATA frames.
+   */
   get blockSince(): number | undefined {
     return this.#block?.since ?? this.#frameSince;
   }
@@ -241,7 +244,9 @@ function checkSetting(name: number, value: number): void {
   }
 }
 
-/** Returns the payload without its padding and without the `skip` bytes after the padding's length. */
+/**
+ * Returns the payload without its padding and without the `skip` bytes after the padding's length.
+ */
 function unpadded(flags: number, payload: Uint8Array, skip: number): Uint8Array {
   const padded = (flags & FLAG.PADDED) !== 0;
   const from = (padded ? 1 : 0) + skip;

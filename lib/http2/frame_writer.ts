@@ -20,7 +20,10 @@ export interface SendSocket {
 
 /** Buffered bytes at which frames are written to the socket immediately. */
 const FLUSH_BYTES = 64 * 1024;
-/** How long the acknowledgement of a ping waits for another frame, in milliseconds. TCP in Linux waits as long. */
+/**
+ * How long the acknowledgement of a ping waits for another frame, in milliseconds. TCP in Linux
+ * waits as long.
+ */
 const PING_ACK_DELAY_MS = 40;
 
 /**
@@ -102,7 +105,10 @@ export class FrameWriter {
     }
   }
 
-  /** Sends one DATA frame, and ends the stream if it is done. Returns whether the stream stays ready. */
+  /**
+   * Sends one DATA frame, and ends the stream if it is done. Returns whether the stream stays
+   * ready.
+   */
   #send(stream: Http2Stream): boolean {
     const bytes = stream.unsentBytes;
     // A window can be negative: RFC 9113, section 6.9.2.
@@ -182,8 +188,9 @@ export class FrameWriter {
   }
 
   /**
-   * Acknowledges the peer's ping together with the next frame, or after `PING_ACK_DELAY_MS`. grpc-go sends a ping
-   * after each response to estimate the bandwidth, so an immediate answer would add a packet to each call.
+   * Acknowledges the peer's ping together with the next frame, or after `PING_ACK_DELAY_MS`.
+   * grpc-go sends a ping after each response to estimate the bandwidth, so an immediate answer
+   * would add a packet to each call.
    */
   acknowledgePing(payload: Uint8Array): void {
     this.#header(8, FRAME.PING, FLAG.ACK, 0);

@@ -39,8 +39,8 @@ const NAME = /^:?[!#$%&'*+\-.^_`|~0-9a-z]+$/;
 const BAD_VALUE = /[\0\r\n]/;
 const COLON = 0x3a;
 /**
- * The prototype of received fields. It is empty, so `__proto__` and `constructor` are ordinary names. Objects without
- * any prototype would be hash tables in V8, which are slower.
+ * The prototype of received fields. It is empty, so `__proto__` and `constructor` are ordinary
+ * names. Objects without any prototype would be hash tables in V8, which are slower.
  */
 const NO_FIELDS: object = Object.freeze(Object.create(null));
 
@@ -167,8 +167,8 @@ export class HeaderEncoder {
   }
 
   /**
-   * Encodes `fields`, pseudo-fields first. The block must be sent, or the peer's table gets out of sync. It
-   * is valid until the next call.
+   * Encodes `fields`, pseudo-fields first. The block must be sent, or the peer's table gets out of
+   * sync. It is valid until the next call.
    * @throws {TypeError} for a value with a line end
    */
   block(fields: OutgoingFields): Uint8Array {

@@ -141,8 +141,8 @@ export const STATIC_TABLE: readonly Field[] = ([
 ] as const).map(([name, value]) => ({ name, value, valid: true }));
 
 /**
- * Length in bits of the Huffman code of each octet: RFC 7541, appendix B. The code is canonical: codes of
- * one length are consecutive, in the order of their octets.
+ * Length in bits of the Huffman code of each octet: RFC 7541, appendix B. The code is canonical:
+ * codes of one length are consecutive, in the order of their octets.
  */
 // deno-fmt-ignore
 const LENGTHS: readonly number[] = [
@@ -165,7 +165,9 @@ const LENGTHS: readonly number[] = [
 ];
 const LONGEST = 30;
 
-/** The first code of each length in bits, and the octets of that length in the order of their codes. */
+/**
+ * The first code of each length in bits, and the octets of that length in the order of their codes.
+ */
 const FIRST = new Uint32Array(LONGEST + 2);
 const OCTETS: readonly number[][] = Array.from({ length: LONGEST + 1 }, () => []);
 LENGTHS.forEach((length, octet) => OCTETS[length]?.push(octet));
@@ -176,8 +178,8 @@ for (let length = 1; length <= LONGEST; length++) {
 const CHARACTERS = Array.from({ length: 256 }, (_, octet) => String.fromCharCode(octet));
 
 /**
- * Decodes codes of up to 8 bits. The index is the next 8 bits of the input, and the value is `length << 8 | octet` of
- * the code at their start, or 0 if that code is longer.
+ * Decodes codes of up to 8 bits. The index is the next 8 bits of the input, and the value is
+ * `length << 8 | octet` of the code at their start, or 0 if that code is longer.
  */
 const SHORT = new Uint16Array(256);
 for (let length = 1; length <= 8; length++) {

@@ -5,15 +5,20 @@ import { DEFAULT_WINDOW } from "./wire.ts";
 export interface SessionLimits {
   /** Streams that the peer may have open. */
   readonly maxStreams: number;
-  /** Maximum size of a decoded header block in bytes. An encoded block of twice that ends the connection. */
+  /**
+   * Maximum size of a decoded header block in bytes. An encoded block of twice that ends the
+   * connection.
+   */
   readonly headerBytes: number;
   /** Unread bytes of one stream. */
   readonly windowBytes: number;
-  /** Rate limit for streams that are reset or refused: the burst size, and the refill per second. */
+  /**
+   * Rate limit for streams that are reset or refused: the burst size, and the refill per second.
+   */
   readonly resets: { readonly burst: number; readonly perSecond: number };
   /**
-   * Called when `bytes` more (or fewer, if negative) of `stream` wait to be read, here or by the peer. It can reset
-   * the stream or destroy the session, which drops these bytes.
+   * Called when `bytes` more (or fewer, if negative) of `stream` wait to be read, here or by the
+   * peer. It can reset the stream or destroy the session, which drops these bytes.
    */
   readonly onWaiting: (bytes: number, stream: Http2Stream) => void;
 }
@@ -36,9 +41,13 @@ export const BYTES_PER_FRAME = 1_024;
 export const MAX_WAITING_BYTES = 1 << 20;
 /** Time for the peer to read the reason before the connection is closed, in milliseconds. */
 export const GOAWAY_LIMIT_MS = 1_000;
-/** Window of the whole connection. It is refilled on receipt: the windows of streams limit memory. */
+/**
+ * Window of the whole connection. It is refilled on receipt: the windows of streams limit memory.
+ */
 export const CONNECTION_WINDOW = 1 << 20;
-/** Number of locally reset streams that are remembered, so that late frames for them are ignored. */
+/**
+ * Number of locally reset streams that are remembered, so that late frames for them are ignored.
+ */
 export const MAX_ABANDONED = 10_000;
 
 /** A rate limit: allows `burst` events, and refills by `perSecond` each second. */

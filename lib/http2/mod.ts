@@ -1,9 +1,9 @@
 /**
- * HTTP/2 (RFC 9113) with header compression (RFC 7541) over any socket, for gRPC clients and servers. Without
- * server push and priorities.
+ * HTTP/2 (RFC 9113) with header compression (RFC 7541) over any socket, for gRPC clients and
+ * servers. Without server push and priorities.
  *
- * The runtime's implementation can crash the whole process (denoland/deno#36788), which could be PID 1. With
- * this one, a malicious peer can at most lose its own connection.
+ * The runtime's implementation can crash the whole process (denoland/deno#36788), which could be
+ * PID 1. With this one, a malicious peer can at most lose its own connection.
  *
  * ```ts
  * import { Http2Session } from "$lib/http2/mod.ts";

@@ -35,8 +35,8 @@ export interface SessionEvents {
 }
 
 /**
- * One HTTP/2 connection over `socket`, without push and priorities. Whatever the peer sends, the worst
- * result is the end of this connection.
+ * One HTTP/2 connection over `socket`, without push and priorities. Whatever the peer sends, the
+ * worst result is the end of this connection.
  */
 export class Http2Session extends Emitter<SessionEvents> implements FrameHandler, StreamSession {
   /** @internal */
@@ -57,7 +57,10 @@ export class Http2Session extends Emitter<SessionEvents> implements FrameHandler
   #received = 0;
   #peerWindow = DEFAULT_WINDOW;
   #peerMaxStreams = Infinity;
-  /** Whether the peer's settings are known. No stream is opened before, since the peer limits their number. */
+  /**
+   * Whether the peer's settings are known. No stream is opened before, since the peer limits their
+   * number.
+   */
   #hasSettings = false;
   #lastId = 0;
   #lastPeerId = 0;
@@ -77,7 +80,8 @@ export class Http2Session extends Emitter<SessionEvents> implements FrameHandler
     this.onWaiting = limits.onWaiting ?? (() => {});
     const { resets } = this.#limits;
     this.#resets = new Allowance(resets.burst, resets.perSecond);
-    // A peer without a limit on resets is a component of a node, so its idle frames are not limited either.
+    // A peer without a limit on resets is a component of a node, so its idle frames are not limited
+    // either.
     const trusted = role === "client" || resets.burst === Infinity;
     const idleBurst = trusted ? Infinity : IDLE_FRAMES.burst;
     this.#idleFrames = new Allowance(idleBurst, IDLE_FRAMES.perSecond);
@@ -112,7 +116,9 @@ export class Http2Session extends Emitter<SessionEvents> implements FrameHandler
     return this.#opened;
   }
 
-  /** When the incomplete header block or frame began, by `performance.now()`. Ignores DATA frames. */
+  /**
+   * When the incomplete header block or frame began, by `performance.now()`. Ignores DATA frames.
+   */
   get blockSince(): number | undefined {
     return this.#reader.blockSince;
   }
@@ -189,8 +195,9 @@ export class Http2Session extends Emitter<SessionEvents> implements FrameHandler
   }
 
   /**
-   * A server stops reading requests while its responses are not read. A client must keep reading, or both
-   * sides would wait for each other. Meanwhile it queues only responses to pings, settings and data.
+   * A server stops reading requests while its responses are not read. A client must keep reading,
+   * or both sides would wait for each other. Meanwhile it queues only responses to pings, settings
+   * and data.
    */
   #holdBack(): void {
     if (this.role === "server") this.socket.pause();
@@ -376,7 +383,9 @@ export class Http2Session extends Emitter<SessionEvents> implements FrameHandler
     this.#continue(stream);
   }
 
-  /** Sends more after a change of the window. Without data to send, such a change is an idle frame. */
+  /**
+   * Sends more after a change of the window. Without data to send, such a change is an idle frame.
+   */
   #continue(stream: Http2Stream): void {
     if (stream.id === 0) return;
     const before = stream.unsentBytes;
@@ -448,7 +457,9 @@ export class Http2Session extends Emitter<SessionEvents> implements FrameHandler
     if (this.role === "server" && !this.#resets.use()) this.#overused();
   }
 
-  /** Ends the connection asynchronously, because the caller may be any code that resets a stream. */
+  /**
+   * Ends the connection asynchronously, because the caller may be any code that resets a stream.
+   */
   #overused(): void {
     queueMicrotask(() => {
       if (this.#destroyed) return;

@@ -117,7 +117,8 @@ Deno.test("Http2Session decodes every printable character that a node:http2 clie
   for (const session of server.sessions) {
     session.on("stream", (_stream, fields) => void seen.push(fields["x-text"] ?? ""));
   }
-  // The client uses Huffman coding only if it shortens the text, so add characters with short codes.
+  // The client uses Huffman coding only if it shortens the text, so add characters with short
+  // codes.
   const texts = Array.from({ length: 94 }, (_, i) => "a".repeat(40) + String.fromCharCode(33 + i));
   for (const text of texts) {
     const stream = client.request({ ...REQUEST, "x-text": text });

@@ -30,7 +30,10 @@ export interface StreamEvents {
   end: [];
   /** Everything written so far was sent: there is room for more. */
   drain: [];
-  /** Both sides have ended, or the stream was reset: see `errorCode`. Follows "end", if there is one. */
+  /**
+   * Both sides have ended, or the stream was reset: see `errorCode`. Follows "end", if there is
+   * one.
+   */
   close: [];
 }
 
@@ -135,7 +138,9 @@ export class Http2Stream extends Emitter<StreamEvents> {
     if (ended) this.sentEnd();
   }
 
-  /** Sends `chunk`, which must not change afterwards. Returns false when "drain" should be awaited. */
+  /**
+   * Sends `chunk`, which must not change afterwards. Returns false when "drain" should be awaited.
+   */
   write(chunk: Uint8Array): boolean {
     if (this.#closed || this.#ending) return true;
     if (chunk.length > 0) {
@@ -218,7 +223,8 @@ export class Http2Stream extends Emitter<StreamEvents> {
         left = 0;
       }
     }
-    // New bytes are counted by write(): exceeding the limit here would end the session while it sends.
+    // New bytes are counted by write(): exceeding the limit here would end the session while it
+    // sends.
     if (this.#countedBytes > this.#waitingBytes) this.#count();
   }
 

@@ -120,7 +120,9 @@ export class ByteWriter {
     this.#length = at;
   }
 
-  /** Removes and returns all bytes, without a copy. They are valid until the next byte is written. */
+  /**
+   * Removes and returns all bytes, without a copy. They are valid until the next byte is written.
+   */
   view(): Uint8Array<ArrayBuffer> {
     const view = this.#bytes.subarray(0, this.#length);
     this.#length = 0;

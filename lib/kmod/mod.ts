@@ -64,8 +64,9 @@ const MAKEFILE_ORDER = [
 ];
 
 /**
- * Sorts drivers for loading. Network drivers are first, in the order in which a kernel starts built-in
- * drivers. The kernel numbers network interfaces in this order, so eth0 is the same adapter as in Talos 0.9.
+ * Sorts drivers for loading. Network drivers are first, in the order in which a kernel starts
+ * built-in drivers. The kernel numbers network interfaces in this order, so eth0 is the same
+ * adapter as in Talos 0.9.
  */
 export function driverOrder({ modules }: ModuleIndex, names: Iterable<string>): string[] {
   const key = (name: string): string => {

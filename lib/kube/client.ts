@@ -42,7 +42,9 @@ export async function* pages<L extends Pick<KubeList<unknown>, "metadata">>(
   } while (rest !== "");
 }
 
-/** See https://kubernetes.io/docs/reference/using-api/api-concepts/#receiving-resources-as-tables. */
+/**
+ * See https://kubernetes.io/docs/reference/using-api/api-concepts/#receiving-resources-as-tables.
+ */
 interface KubeTable extends Pick<KubeList<unknown>, "metadata"> {
   readonly columnDefinitions: readonly { readonly name: string }[];
   readonly rows: readonly { readonly cells: readonly unknown[] }[] | null;
@@ -142,7 +144,8 @@ export class KubeClient implements Disposable {
   }
 
   /**
-   * Returns the columns that `kubectl get` shows, by their names. They are small even if the objects are large.
+   * Returns the columns that `kubectl get` shows, by their names. They are small even if the
+   * objects are large.
    */
   async table(
     type: ResourceType,
@@ -261,8 +264,8 @@ export class KubeClient implements Disposable {
 }
 
 /**
- * Keeps a client and its connection for repeated calls, because each TLS handshake is work for a slow API
- * server. Replaces the client when the target changes.
+ * Keeps a client and its connection for repeated calls, because each TLS handshake is work for a
+ * slow API server. Replaces the client when the target changes.
  */
 export class KubeConnection<C extends Disposable> implements Disposable {
   #last: { readonly key: string; readonly client: C } | undefined;

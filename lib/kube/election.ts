@@ -80,7 +80,8 @@ export class Election {
       await clock.sleep(Math.min(periodMs, Math.max(0, leftMs())), signal);
       if (signal.aborted) return;
       const askedMs = clock.monotonic();
-      // An attempt makes up to two calls. Each gets half of the remaining time, so both end before the expiry.
+      // An attempt makes up to two calls. Each gets half of the remaining time, so both end before
+      // the expiry.
       if (await this.#attempt(signal, Math.max(1, leftMs() / 2))) renewedMs = askedMs;
       else if (leftMs() <= 0) {
         log(`lost lease "${name}": it was not renewed in time`);

@@ -38,7 +38,9 @@ export interface MergeOptions {
   readonly contextName?: string;
 }
 
-/** The lists of a kubeconfig. An entry has its values under `key`, and a node may set only `fields`. */
+/**
+ * The lists of a kubeconfig. An entry has its values under `key`, and a node may set only `fields`.
+ */
 const LISTS = {
   clusters: { key: "cluster", fields: ["server", "certificate-authority-data"] },
   users: { key: "user", fields: ["client-certificate-data", "client-key-data"] },
@@ -161,7 +163,9 @@ export async function mergeKubeconfig(
   return { text: into.toString({ lineWidth: 0 }), renames: merge.renames, context };
 }
 
-/** Adds the entries of a node's kubeconfig to a document: clusters first, then users, then contexts. */
+/**
+ * Adds the entries of a node's kubeconfig to a document: clusters first, then users, then contexts.
+ */
 class Merge {
   readonly renames: Rename[] = [];
   readonly #clusterItems: YAMLMap[];
@@ -234,7 +238,10 @@ class Merge {
     return current;
   }
 
-  /** Returns the existing contexts of a cluster, or none if the document did not contain the cluster. */
+  /**
+   * Returns the existing contexts of a cluster, or none if the document did not contain the
+   * cluster.
+   */
   #contextsOf(cluster: string): YAMLMap[] {
     if (!this.#knownClusters.has(cluster)) return [];
     return this.#contextItems.filter((item) => valueIn(item, "context", "cluster") === cluster);

@@ -118,7 +118,10 @@ export function groupPath(apiVersion: string): string {
   return apiVersion.includes("/") ? `/apis/${apiVersion}` : `/api/${apiVersion}`;
 }
 
-/** Returns the API path of objects. Without a namespace, an object is in `default` and a list covers all. */
+/**
+ * Returns the API path of objects. Without a namespace, an object is in `default` and a list covers
+ * all.
+ */
 export function objectPath(
   type: ResourceType,
   { namespace, name, subresource }: ObjectLocation,
@@ -245,7 +248,10 @@ export function conflictingFields(error: unknown): string[] {
   }
 }
 
-/** Returns a copy of `value` without the field at a path of `conflictingFields`. Undefined if it is absent. */
+/**
+ * Returns a copy of `value` without the field at a path of `conflictingFields`. Undefined if it is
+ * absent.
+ */
 export function withoutField(value: unknown, path: string): unknown {
   if (typeof value !== "object" || value === null) return undefined;
   if (Array.isArray(value)) {
@@ -270,7 +276,10 @@ export function withoutField(value: unknown, path: string): unknown {
   return undefined;
 }
 
-/** Whether an item of a list has a key such as `port=53,protocol="UDP"`, or `="a"` for a plain value. */
+/**
+ * Whether an item of a list has a key such as `port=53,protocol="UDP"`, or `="a"` for a plain
+ * value.
+ */
 function hasKey(item: unknown, key: string): boolean {
   return [...key.matchAll(/([^=,"]*)=("(?:[^"\\]|\\.)*"|[^,]*)/g)].every(([, name = "", text]) => {
     const part = name === "" ? item : (item as Readonly<Record<string, unknown>>)[name];

@@ -45,7 +45,8 @@ function tweaksOf(sectors: number, key: Uint8Array): Uint8Array {
   const numbers = new Uint8Array(sectors * BLOCK);
   const view = new DataView(numbers.buffer);
   for (let i = 0; i < sectors; i++) view.setBigUint64(i * BLOCK, BigInt(i), true);
-  // The first tweak of a sector is its encrypted number. Each further one is the previous one times 2.
+  // The first tweak of a sector is its encrypted number. Each further one is the previous one times
+  // 2.
   const firsts = ecb("encrypt", key)(numbers);
   const tweaks = new Uint8Array(sectors * SECTOR);
   for (let i = 0; i < sectors; i++) {
@@ -72,8 +73,8 @@ function xor(a: Uint8Array, b: Uint8Array): Uint8Array<ArrayBuffer> {
 const DIGEST_BYTES = 32;
 
 /**
- * Expands a key to `stripes` times its length with the anti-forensic splitter of LUKS. All bytes are
- * needed to restore it, so wiping any part on the disk destroys the key (LUKS1 On-Disk Format
+ * Expands a key to `stripes` times its length with the anti-forensic splitter of LUKS. All bytes
+ * are needed to restore it, so wiping any part on the disk destroys the key (LUKS1 On-Disk Format
  * Specification, section 2.4).
  */
 export function splitKey(key: Uint8Array, stripes: number): Uint8Array<ArrayBuffer> {

@@ -44,8 +44,8 @@ const STRIPES = 4000;
 const AREA_BYTES = 258048;
 const SALT_BYTES = 32;
 /**
- * Default number of iterations, which makes guessing a passphrase expensive. OWASP recommends it for
- * PBKDF2 with SHA-256.
+ * Default number of iterations, which makes guessing a passphrase expensive. OWASP recommends it
+ * for PBKDF2 with SHA-256.
  */
 const ITERATIONS = 600_000;
 /** Few iterations are enough, because the volume key is random and cannot be guessed. */
@@ -56,8 +56,8 @@ const MAX_SLOTS = 32;
 const UNFORMATTED = { type: "node-unmade", keyslots: [] } as const;
 
 /**
- * Derives a key with PBKDF2 and SHA-256. Web Crypto needs half the time of `node:crypto`, which matters for
- * each boot with an encrypted disk.
+ * Derives a key with PBKDF2 and SHA-256. Web Crypto needs half the time of `node:crypto`, which
+ * matters for each boot with an encrypted disk.
  */
 async function pbkdf2(
   secret: Uint8Array,
@@ -73,8 +73,8 @@ async function pbkdf2(
 }
 
 /**
- * Creates a volume on a device without data. Its filesystem must be created afterwards. Tests use fewer
- * `iterations`, because each key takes a second.
+ * Creates a volume on a device without data. Its filesystem must be created afterwards. Tests use
+ * fewer `iterations`, because each key takes a second.
  */
 export async function formatLuks(
   device: Device,
@@ -180,7 +180,8 @@ export async function syncKeys(
   const gone = Object.keys(header.metadata.keyslots).filter((slot) => !kept.has(slot));
   const missing = keys.filter(({ slot }) => !kept.has(String(slot)));
   if (gone.length === 0 && missing.length === 0) return header;
-  // Write new keys to unused areas before wiping old ones, so that a key works after a power failure.
+  // Write new keys to unused areas before wiping old ones, so that a key works after a power
+  // failure.
   let next: Header = { ...header, sequence: header.sequence + 1n };
   const oldSlots = header.metadata.keyslots;
   for (const key of missing) {

@@ -31,8 +31,8 @@ const USAGES: Record<string, Usage> = {
 };
 
 /**
- * Keeps the results for the certificates that were read last. Controllers read the same ones every few
- * seconds, and parsing them took half of PID 1's time on an emulated processor.
+ * Keeps the results for the certificates that were read last. Controllers read the same ones every
+ * few seconds, and parsing them took half of PID 1's time on an emulated processor.
  */
 class CertificateCache<T> {
   static readonly #limit = 32;
@@ -115,7 +115,11 @@ export function crossCertificates(pem: string): string {
   return decodePem(pem).map(({ der }) => encodePem(CROSS_LABEL, der)).join("");
 }
 
-/** Separates CAs from their cross-signed certificates. @throws {SyntaxError} when one is unreadable */
+/**
+ * Separates CAs from their cross-signed certificates.
+ *
+ * @throws {SyntaxError} when one is unreadable
+ */
 export function sortCas(pem: string): CaCertificates {
   const keys = new Set<string>();
   const cas: string[] = [];
@@ -189,7 +193,9 @@ export async function verifyCertificate(requirements: CertificateRequirements): 
   }
 }
 
-/** Returns the fingerprint of the CA in `cas` that signed a certificate, or undefined if none did. */
+/**
+ * Returns the fingerprint of the CA in `cas` that signed a certificate, or undefined if none did.
+ */
 export async function signerOf(crt: string, cas: string): Promise<string | undefined> {
   const signer = await findSigner({ crt, ca: cas });
   return signer && spkiFingerprint(new Uint8Array(signer.publicKey.rawData));
@@ -269,7 +275,9 @@ export function parseCertificate(pem: string, what = "certificate"): x509.X509Ce
   });
 }
 
-/** Returns a random positive number with 127 bits in hexadecimal, so that all have the same length. */
+/**
+ * Returns a random positive number with 127 bits in hexadecimal, so that all have the same length.
+ */
 export function serialNumber(): string {
   const bytes = crypto.getRandomValues(new Uint8Array(16));
   bytes[0] = (bytes[0]! & 0x7f) | 0x40;

@@ -87,7 +87,10 @@ export async function selfSignedServer(
   ]);
 }
 
-/** Creates a key and a self-signed certificate. Adds the key identifier and `sans` to the extensions. */
+/**
+ * Creates a key and a self-signed certificate. Adds the key identifier and `sans` to the
+ * extensions.
+ */
 async function selfSign(
   { kind, subject = {}, sans = NO_SANS, ...period }: Omit<LeafRequest, "ca" | "usages">,
   extensions: readonly x509.Extension[],
@@ -216,8 +219,8 @@ export interface IntermediateRequest extends Omit<Issuance, "usages"> {
 }
 
 /**
- * Issues the certificate of an intermediate CA that can sign server certificates only. Several CAs may
- * sign the same key; a server certificate below it is then valid under each of them.
+ * Issues the certificate of an intermediate CA that can sign server certificates only. Several CAs
+ * may sign the same key; a server certificate below it is then valid under each of them.
  */
 export async function issueIntermediate(request: IntermediateRequest): Promise<string> {
   const publicKey = new x509.PublicKey(new Uint8Array(keySpki(request.key)));

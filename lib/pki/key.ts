@@ -61,7 +61,10 @@ const CURVE_NAME = Buffer.from([0xa0, 0x0a, 0x06, 0x08]);
 /** PKCS #8 header for a SEC 1 body: version 0, id-ecPublicKey with prime256v1. */
 const P256_ALGORITHM = Buffer.from("020100301306072a8648ce3d020106082a8648ce3d030107", "hex");
 
-/** Whether a SEC 1 body names its curve, which is optional (RFC 5915). A key without one is read as P-256. */
+/**
+ * Whether a SEC 1 body names its curve, which is optional (RFC 5915). A key without one is read as
+ * P-256.
+ */
 function namesCurve(sec1: Uint8Array): boolean {
   return sec1.length > 115 || Buffer.from(sec1).includes(CURVE_NAME);
 }
@@ -130,7 +133,8 @@ export function encodePem(label: string, der: Uint8Array): string {
 }
 
 /**
- * Decodes all PEM blocks in `text`. Runs in linear time, because the text may come from untrusted clients.
+ * Decodes all PEM blocks in `text`. Runs in linear time, because the text may come from untrusted
+ * clients.
  * @throws {SyntaxError} on invalid base64 or a wrong END line
  */
 export function decodePem(text: string): PemBlock[] {

@@ -153,7 +153,9 @@ export async function acceptedByGo(checks: readonly ServerCheck[]): Promise<stri
   return JSON.parse(ran.stdout);
 }
 
-/** Returns, for each check, the hosts for which a client that uses OpenSSL accepts the certificate. */
+/**
+ * Returns, for each check, the hosts for which a client that uses OpenSSL accepts the certificate.
+ */
 export async function acceptedByOpenssl(checks: readonly ServerCheck[]): Promise<string[][]> {
   await using dir = await Folder.make();
   const files = await Promise.all(checks.map(({ crt }, i) => dir.put(`${i}.pem`, crt)));

@@ -9,8 +9,8 @@ export interface Validity {
 const SECOND_MS = 1_000;
 const HOUR_MS = 3_600_000;
 /**
- * Maximum time by which certificates are backdated. A machine without time servers whose hardware clock has
- * local time is up to 14 hours ahead or 12 hours behind.
+ * Maximum time by which certificates are backdated. A machine without time servers whose hardware
+ * clock has local time is up to 14 hours ahead or 12 hours behind.
  */
 const MAX_BACKDATE_MS = 24 * HOUR_MS;
 
@@ -20,8 +20,9 @@ export function hoursMs(hours: number): number {
 }
 
 /**
- * Returns a validity that ends `lifetimeMs` after `now`. It starts up to a day before `now`, at most two thirds of the
- * lifetime, for machines whose clocks are behind. Certificates store whole seconds.
+ * Returns a validity that ends `lifetimeMs` after `now`. It starts up to a day before `now`, at
+ * most two thirds of the lifetime, for machines whose clocks are behind. Certificates store whole
+ * seconds.
  */
 export function validity(now: Date, lifetimeMs: number): Validity {
   if (!(lifetimeMs >= SECOND_MS)) {
@@ -46,7 +47,8 @@ export class OutsideValidityError extends ProblemError {
 }
 
 /**
- * Returns a validity within that of the CA, because a certificate is invalid once its CA has expired.
+ * Returns a validity within that of the CA, because a certificate is invalid once its CA has
+ * expired.
  *
  * @throws {OutsideValidityError} if the CA is not valid now
  */
@@ -58,9 +60,9 @@ export function validityWithin(ca: Validity, now: Date, lifetimeMs: number): Val
 }
 
 /**
- * Returns the time to renew a certificate: after 70 % of its validity. With `validity` and a lifetime under 36 hours,
- * that is half of the lifetime after `now`. Returns `now` if that time has passed, or if the certificate is not valid
- * yet because the clock of its issuer was ahead.
+ * Returns the time to renew a certificate: after 70 % of its validity. With `validity` and a
+ * lifetime under 36 hours, that is half of the lifetime after `now`. Returns `now` if that time has
+ * passed, or if the certificate is not valid yet because the clock of its issuer was ahead.
  */
 export function renewAt(notBefore: Date, notAfter: Date, now: Date): Date {
   if (now < notBefore) return now;

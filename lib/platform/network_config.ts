@@ -27,7 +27,8 @@ function readVersion1(entries: readonly Fields[]): PlatformNetwork {
   const ofType = (type: string) => entries.filter((entry) => entry.type === type);
   const links = entries.filter(({ type }) => !/^(nameserver|route|loopback)$/.test(text(type)))
     .map(linkOfVersion1);
-  // A route outside of a link belongs to the one with its gateway, or else to the first one with an address.
+  // A route outside of a link belongs to the one with its gateway, or else to the first one with an
+  // address.
   const routes = ofType("route").map(routeOfVersion1);
   const ownerOf = ({ gateway }: { readonly gateway: string }) =>
     links.find(({ addressing }) =>
@@ -153,7 +154,9 @@ function routeOfVersion1({ destination, network, netmask, prefix, gateway, metri
 
 function readVersion2(config: Fields): PlatformNetwork {
   const notes: string[] = [];
-  /** `keys` are those that `more` reads, and `others` returns what it leaves out of their values. */
+  /**
+   * `keys` are those that `more` reads, and `others` returns what it leaves out of their values.
+   */
   const read = (
     section: string,
     keys: string,

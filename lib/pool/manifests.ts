@@ -114,7 +114,8 @@ function deployment({ image }: DeploymentOptions): KubeObject {
           serviceAccountName: name,
           automountServiceAccountToken: true,
           priorityClassName: "system-cluster-critical",
-          // Its Secret gives access to all nodes. A worker could read the Secret if the pod ran there.
+          // Its Secret gives access to all nodes. A worker could read the Secret if the pod ran
+          // there.
           affinity: {
             nodeAffinity: {
               requiredDuringSchedulingIgnoredDuringExecution: {

@@ -52,7 +52,9 @@ const CAUSES_ONLY: Readonly<Record<string, readonly string[]>> = {
   "cluster.adminKubeconfig": ["config"],
 };
 
-/** Whether a change of `field`, such as `machine.network.hostname`, can have to do with a problem. */
+/**
+ * Whether a change of `field`, such as `machine.network.hostname`, can have to do with a problem.
+ */
 export function canCause(field: string, code: string): boolean {
   const [area = ""] = code.split(".");
   const section = /^(machine|cluster)\.\w+/.exec(field)?.[0];

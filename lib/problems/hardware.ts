@@ -1,6 +1,8 @@
 import type { ProblemTable } from "./type.ts";
 
-/** Problems of devices and of capacity. They are minor, because a node may work in spite of them. */
+/**
+ * Problems of devices and of capacity. They are minor, because a node may work in spite of them.
+ */
 export const HARDWARE_PROBLEMS = {
   "hardware.noDriver": {
     summary: "A disk controller or network card has no driver",

@@ -14,7 +14,9 @@ async function* testFiles(folder: string): AsyncGenerator<string> {
   }
 }
 
-/** Returns the code of all tests, and of the modules below `tests` that they import, such as tables. */
+/**
+ * Returns the code of all tests, and of the modules below `tests` that they import, such as tables.
+ */
 async function testCode(): Promise<string> {
   const paths = new Set<string>();
   for (const folder of ["cmd", "lib", "tests"]) {

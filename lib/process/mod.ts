@@ -32,8 +32,9 @@ export async function startedAt(pid: number): Promise<string | undefined> {
 }
 
 /**
- * Returns field 22 of /proc/PID/stat, the start time in clock ticks since boot; undefined for a zombie. A zombie
- * with other threads left (field 20) counts as running, because they keep its disks and ports in use.
+ * Returns field 22 of /proc/PID/stat, the start time in clock ticks since boot; undefined for a
+ * zombie. A zombie with other threads left (field 20) counts as running, because they keep its
+ * disks and ports in use.
  */
 export function startTime(stat: string): string | undefined {
   // The second field is the name in parentheses, which may itself contain spaces and parentheses.
@@ -55,7 +56,9 @@ export async function isRunning({ pid, started }: Omit<KnownProcess, "role">): P
   return await startedAt(pid) === started;
 }
 
-/** Ends the process with SIGTERM, and after `graceMs` with SIGKILL. Does nothing if it has exited. */
+/**
+ * Ends the process with SIGTERM, and after `graceMs` with SIGKILL. Does nothing if it has exited.
+ */
 export async function endProcess(process: KnownProcess, graceMs = GRACE_MS): Promise<void> {
   for (const signal of ["SIGTERM", "SIGKILL"] as const) {
     if (!await signalProcess(process, signal)) return;

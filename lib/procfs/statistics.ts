@@ -331,7 +331,10 @@ export interface StallAverages {
   readonly avg300: number;
 }
 
-/** Parses a file in `/proc/pressure`: when some tasks have waited, and when all. Missing values are 0. */
+/**
+ * Parses a file in `/proc/pressure`: when some tasks have waited, and when all. Missing values are
+ * 0.
+ */
 export function parsePressure(text: string): Record<"some" | "full", StallAverages> {
   const averages = (kind: string) => {
     const line = new RegExp(`^${kind} \\S+ avg60=(\\S+) avg300=(\\S+)`, "m").exec(text);
@@ -366,7 +369,8 @@ export function parseProcessStat(text: string): ProcessStat | undefined {
   const close = text.lastIndexOf(")");
   const pid = Number(text.slice(0, Math.max(open, 0)).trim());
   if (open < 1 || close < open || !Number.isSafeInteger(pid)) return undefined;
-  // Field 3 of proc(5) is the first one after the command, so each index is the field's number minus 3.
+  // Field 3 of proc(5) is the first one after the command, so each index is the field's number
+  // minus 3.
   const fields = words(text.slice(close + 1));
   if (fields.length < 22) return undefined;
   return {
@@ -385,7 +389,8 @@ export function parseProcessStat(text: string): ProcessStat | undefined {
 /** Parses `/proc/<pid>/cmdline`. Kernel threads and zombies have no arguments. */
 export function parseCmdline(text: string): string[] {
   const args = text.split("\0");
-  // Any process can have a million empty arguments: /\0+$/ would take hours, as its time is quadratic.
+  // Any process can have a million empty arguments: /\0+$/ would take hours, as its time is
+  // quadratic.
   while (args.at(-1) === "") args.pop();
   return args;
 }

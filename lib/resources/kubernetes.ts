@@ -180,8 +180,8 @@ export interface CaStatusSpec {
   /** The CA that signed the machine's certificate. Empty if there is none yet. */
   readonly signedBy: string;
   /**
-   * The accepted CAs: first the one that signs new certificates. Each CA is the SHA-256 of its public key
-   * in base64.
+   * The accepted CAs: first the one that signs new certificates. Each CA is the SHA-256 of its
+   * public key in base64.
    */
   readonly accepted: readonly string[];
   /** Components that do not use these CAs yet. Empty if all do. */

@@ -9,8 +9,8 @@ export interface NetworkStatus {
   readonly hostnames: Readonly<Record<string, HostnameStatusSpec>>;
   readonly nodeAddresses: Readonly<Record<string, NodeAddressSpec>>;
   /**
-   * The line in /etc/hosts that the machine would give itself after a reboot, once DHCP has responded. Empty while
-   * networkd waits for the configuration or for a name.
+   * The line in /etc/hosts that the machine would give itself after a reboot, once DHCP has
+   * responded. Empty while networkd waits for the configuration or for a name.
    */
   readonly hostEntry: string;
   /** The time servers that DHCP provides. */

@@ -49,7 +49,9 @@ export const TimeStatus = define<TimeStatusSpec>({
 
 /** The running release and the result of the last upgrade. */
 export interface UpgradeStatusSpec {
-  /** The running release and its slot: `A`, `B`, or empty if the machine did not boot from its disk. */
+  /**
+   * The running release and its slot: `A`, `B`, or empty if the machine did not boot from its disk.
+   */
   readonly version: string;
   readonly slot: string;
   /**

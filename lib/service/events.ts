@@ -71,7 +71,10 @@ export class EventRing {
     options: {
       /** Number of events to keep. Default: 1000. */
       capacity?: number;
-      /** Number of oldest events that a new watch skips, because they are overwritten next. Default: 10. */
+      /**
+       * Number of oldest events that a new watch skips, because they are overwritten next. Default:
+       * 10.
+       */
       gap?: number;
       clock?: Clock;
     } = {},

@@ -253,8 +253,8 @@ export class LogStore {
   }
 
   /**
-   * Yields the last `lines` lines of the log `id`, or all when negative. Unlike tail(), it copies one
-   * chunk at a time, so slow readers use little memory.
+   * Yields the last `lines` lines of the log `id`, or all when negative. Unlike tail(), it copies
+   * one chunk at a time, so slow readers use little memory.
    */
   async *read(
     id: string,

@@ -20,8 +20,8 @@ export interface ServiceManagerOptions {
    */
   readonly backoffMs?: number;
   /**
-   * Time in milliseconds that a stop waits for the dependents, and then again for the service itself.
-   * Default: 30,000.
+   * Time in milliseconds that a stop waits for the dependents, and then again for the service
+   * itself. Default: 30,000.
    */
   readonly stopLimitMs?: number;
   /** Default: a process that hangs is never killed. */

@@ -107,7 +107,10 @@ export function lastReason(earlier: string, later: string): string {
 /** Maximum length of the last output in an error. */
 const OUTPUT_CHARACTERS = 500;
 
-/** Formats the last output line of a program, which often has the reason, as the suffix of an error message. */
+/**
+ * Formats the last output line of a program, which often has the reason, as the suffix of an error
+ * message.
+ */
 export function lastOutput(line: string): string {
   const text = messageIn(line.trim());
   return text === "" ? "" : `: ${text.slice(0, OUTPUT_CHARACTERS)}`;

@@ -39,8 +39,8 @@ export interface ServiceStatus {
   readonly state: ServiceState;
   readonly health: ServiceHealth;
   /**
-   * Whether dependents may start: the service is skipped, finished, or running. If it has a health check,
-   * the last result must be healthy.
+   * Whether dependents may start: the service is skipped, finished, or running. If it has a health
+   * check, the last result must be healthy.
    */
   readonly up: boolean;
   /** The last 64 events, oldest first. */
@@ -158,8 +158,9 @@ export class ServiceRecord {
   }
 
   /**
-   * Records what the service waits for before it starts. Ignores a message already recorded since the service
-   * entered `Preparing`: a service that waits for other machines can alternate between errors for hours.
+   * Records what the service waits for before it starts. Ignores a message already recorded since
+   * the service entered `Preparing`: a service that waits for other machines can alternate between
+   * errors for hours.
    */
   prepare(text: string, cause?: Problem): void {
     const message = hideLogins(text);
@@ -170,7 +171,9 @@ export class ServiceRecord {
     this.#report(cause ? [cause] : []);
   }
 
-  /** Records the result of a health check. Only a change of the health or its problems is an event. */
+  /**
+   * Records the result of a health check. Only a change of the health or its problems is an event.
+   */
   setHealth({ healthy, message: text, problems, isUnanswered = false }: HealthResult): void {
     if (this.#state !== "Running") return;
     this.#isUnanswered = isUnanswered;

@@ -67,7 +67,9 @@ export interface Service {
   run(signal: AbortSignal, report: RunReport): Promise<void>;
   /** Returns whether a start would now use other settings than the last one. Default: never. */
   isOutdated?(): boolean;
-  /** Whether to restart the service after an unexpected exit or a failed start. Default: `always`. */
+  /**
+   * Whether to restart the service after an unexpected exit or a failed start. Default: `always`.
+   */
   readonly restart?: "always" | "never";
   readonly health?: ServiceHealthCheck;
   /** Whether the API may start it. */

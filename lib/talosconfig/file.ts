@@ -8,7 +8,9 @@ export type ConfigFiles = Pick<
   "chmod" | "chown" | "mkdir" | "open" | "readTextFile" | "realPath" | "remove" | "rename" | "stat"
 >;
 
-/** Reads the file at `path`. Creates a missing one without contexts and with mode 0600, if possible. */
+/**
+ * Reads the file at `path`. Creates a missing one without contexts and with mode 0600, if possible.
+ */
 export async function openTalosconfig(files: ConfigFiles, path: string): Promise<Talosconfig> {
   let text: string;
   try {
@@ -18,7 +20,8 @@ export async function openTalosconfig(files: ConfigFiles, path: string): Promise
       throw new Error(`Cannot read talosconfig "${path}": ${reasonOf(cause)}`, { cause });
     }
     text = Talosconfig.empty().toString();
-    // In a read-only directory, the message about missing contexts is more helpful than one about writing.
+    // In a read-only directory, the message about missing contexts is more helpful than one about
+    // writing.
     const isNew = await create(files, path, text).catch(() => true);
     // Another process may have created it meanwhile.
     if (!isNew) return await openTalosconfig(files, path);
@@ -36,8 +39,8 @@ async function create(files: ConfigFiles, path: string, text: string): Promise<b
 }
 
 /**
- * Replaces the configuration in the file at `path` by the result of `change`. Locks the file, so that changes
- * of other processes are not lost.
+ * Replaces the configuration in the file at `path` by the result of `change`. Locks the file, so
+ * that changes of other processes are not lost.
  */
 export async function changeTalosconfig(
   files: ConfigFiles,
@@ -54,14 +57,18 @@ export async function changeTalosconfig(
   return changed;
 }
 
-/** Locks the file at `path` until the result is disposed, or the process ends. Creates a missing file. */
+/**
+ * Locks the file at `path` until the result is disposed, or the process ends. Creates a missing
+ * file.
+ */
 export async function lockFile(files: ConfigFiles, path: string): Promise<Disposable> {
   await files.mkdir(dirname(path), { recursive: true, mode: 0o700 });
   for (;;) {
     // NFS only locks files that are open for writing. A read-only file can still be replaced.
     const file = await files.open(path, { read: true, write: true, create: true, mode: 0o600 })
       .catch((error) => files.open(path).catch(() => Promise.reject(error)));
-    // Windows would not let this process read a locked file. Some network file systems have no locks.
+    // Windows would not let this process read a locked file. Some network file systems have no
+    // locks.
     const isLocked = Deno.build.os !== "windows" &&
       await file.lock(true).then(() => true, () => false);
     // If another process has replaced the file while this one waited, lock the new file.
@@ -96,9 +103,9 @@ export async function saveTalosconfig(
 const IRREPLACEABLE: readonly unknown[] = ["EACCES", "EBUSY", "EROFS"];
 
 /**
- * Replaces a file with credentials atomically, with mode 0600. Keeps its owner, for calls with sudo. Keeps a
- * symbolic link and replaces its target. Overwrites a file that cannot be replaced, for example because it is
- * mounted into a container.
+ * Replaces a file with credentials atomically, with mode 0600. Keeps its owner, for calls with
+ * sudo. Keeps a symbolic link and replaces its target. Overwrites a file that cannot be replaced,
+ * for example because it is mounted into a container.
  */
 export async function replaceFile(files: ConfigFiles, path: string, text: string): Promise<void> {
   const target = await files.realPath(path).catch(() => path);

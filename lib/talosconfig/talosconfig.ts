@@ -243,7 +243,9 @@ export function useContext(config: Talosconfig, name: string): Talosconfig {
   return config.edit((root, document) => put(root, "context", document.createNode(name)));
 }
 
-/** Removes a context. If that leaves no current context, the first of the others becomes current. */
+/**
+ * Removes a context. If that leaves no current context, the first of the others becomes current.
+ */
 export function withoutContext(config: Talosconfig, name: string): Talosconfig {
   const left = config.edit((root, document) => {
     drop(contextsOf(root, document), name);

@@ -1,5 +1,6 @@
 /**
- * Error messages, logs, spelling suggestions, durations, base64, and text that is safe to show in a terminal.
+ * Error messages, logs, spelling suggestions, durations, base64, and text that is safe to show in a
+ * terminal.
  *
  * @module
  */
@@ -32,12 +33,15 @@ export function printableLines(text: string): string {
 /** A text in double quotes, or a word. Without a closing quote, the text continues to the end. */
 const PARTS = /"(?:[^"\\]|\\.)*"?|[^\s"]+/gs;
 
-/** Messages are cut after this number of characters. Regular expressions fail for texts of several MB. */
+/**
+ * Messages are cut after this number of characters. Regular expressions fail for texts of several
+ * MB.
+ */
 const MAX_MESSAGE = 1 << 20;
 
 /**
- * Removes logins and queries of URLs from a message, and logins in image names. Clients that may not read the
- * configuration can read messages that contain parts of it.
+ * Removes logins and queries of URLs from a message, and logins in image names. Clients that may
+ * not read the configuration can read messages that contain parts of it.
  */
 export function hideLogins(message: string): string {
   return message.slice(0, MAX_MESSAGE).replace(PARTS, hideLogin);
@@ -58,7 +62,8 @@ function withoutLogin(text: string, isUrl: boolean): string {
   const end = text.replace(/@sha256:.*$/s, "").lastIndexOf("@");
   if (end < 0) return text;
   const [authority = ""] = /^[^/?#]*/.exec(text) ?? [];
-  // The password of an invalid URL can contain a slash. Then it follows the colon instead of a port.
+  // The password of an invalid URL can contain a slash. Then it follows the colon instead of a
+  // port.
   const isLogin = (isUrl && authority.includes("@")) || /^[^:[]+:(?!\d{1,5}$)/.test(authority);
   return isLogin ? text.slice(end + 1) : text;
 }
@@ -129,8 +134,9 @@ function decimal(value: number): string {
 }
 
 /**
- * Returns a function that logs a line only if it differs from the previous one. For errors of work that is
- * repeated until it succeeds. An empty line is not logged: after it, the same error is logged again.
+ * Returns a function that logs a line only if it differs from the previous one. For errors of work
+ * that is repeated until it succeeds. An empty line is not logged: after it, the same error is
+ * logged again.
  */
 export function logChanges(log: (line: string) => void): (line: string) => void {
   let previous = "";

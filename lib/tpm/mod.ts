@@ -35,7 +35,10 @@ const NIST_P256 = 3;
 const SESSION = { policy: 1, trial: 3, stays: 1 } as const;
 /** fixedTPM, fixedParent and noDA. Without userWithAuth, only the policy gives access. */
 const SEALED_ATTRIBUTES = 0x412;
-/** The attributes of a sealed object, plus sensitiveDataOrigin, userWithAuth, restricted and decrypt. */
+/**
+ * The attributes of a sealed object, plus sensitiveDataOrigin, userWithAuth, restricted and
+ * decrypt.
+ */
 const PARENT_ATTRIBUTES = 0x30472;
 const HEADER_BYTES = 10;
 

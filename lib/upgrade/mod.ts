@@ -68,8 +68,8 @@ export function upgradeProgress(
   if (now.bootId === before.bootId && now.message !== "" && now.message !== before.message) {
     return { kind: "failed", text: now.message };
   }
-  // After the first reboot of a staged upgrade, the message still reports the failure of the previous
-  // upgrade.
+  // After the first reboot of a staged upgrade, the message still reports the failure of the
+  // previous upgrade.
   const old = staged && causeOf(now.message) === causeOf(before.message);
   if (now.bootId !== before.bootId && now.message !== "" && !old) {
     return { kind: "failed", text: now.message };

@@ -9,8 +9,9 @@ import { HOST_ARCH } from "$lib/arch/mod.ts";
 export const VERSION = "v0.4.0";
 
 /**
- * The oldest release without known vulnerabilities. Raise it when a release fixes one that a downgrade must not
- * reintroduce. Once this build is permanent on a node, the node refuses releases older than this one.
+ * The oldest release without known vulnerabilities. Raise it when a release fixes one that a
+ * downgrade must not reintroduce. Once this build is permanent on a node, the node refuses releases
+ * older than this one.
  */
 export const OLDEST_SAFE = "v0.3.0";
 

@@ -17,7 +17,10 @@ import {
 } from "./release.ts";
 
 const MIB = 2 ** 20;
-/** Must differ from the partition labels of a node, so that the medium is not mistaken for the system disk. */
+/**
+ * Must differ from the partition labels of a node, so that the medium is not mistaken for the
+ * system disk.
+ */
 const LABEL = "TALOS";
 /** Paths on the CD. `esp` is the file system that UEFI starts, and has the release. */
 const FILES = { esp: "/efi.img", grub: "/loader/grub.img" } as const;

@@ -44,7 +44,8 @@ export interface Release {
   /** Absent for an architecture without boards. */
   readonly boardFiles?: BoardFiles | undefined;
   /**
-   * Returns an EFI program with the kernel, the arguments and an initramfs. Default: the release's initramfs.
+   * Returns an EFI program with the kernel, the arguments and an initramfs. Default: the release's
+   * initramfs.
    */
   program(
     kernelArguments: readonly string[],

@@ -36,7 +36,9 @@ const PARALLEL_BUILDS = 2;
 /** Interval of the lines with the progress. */
 const REPORT_MS = 5_000;
 
-/** Builds the components that are missing in the cache. Returns all in the order of `components`. */
+/**
+ * Builds the components that are missing in the cache. Returns all in the order of `components`.
+ */
 export async function buildComponents(
   components: readonly Component[],
   cache: string,
@@ -45,8 +47,8 @@ export async function buildComponents(
 ): Promise<BuiltComponent[]> {
   const built = new Map<Component, BuiltComponent>();
   const events = await planProgress(components, cache, say, arch);
-  // Programs in the same folder share most packages. Built one after the other, each package is compiled
-  // once.
+  // Programs in the same folder share most packages. Built one after the other, each package is
+  // compiled once.
   const folders = [...Map.groupBy(components, ({ folder }) => folder).values()];
   const worker = async () => {
     for (let group = folders.shift(); group; group = folders.shift()) {

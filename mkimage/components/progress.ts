@@ -86,7 +86,9 @@ export class CompileProgress {
 
   constructor(readonly cores: number) {}
 
-  /** Adds a build of the packages `patterns`, which `all` contains. Add all before the first starts. */
+  /**
+   * Adds a build of the packages `patterns`, which `all` contains. Add all before the first starts.
+   */
   add(patterns: readonly string[], all: ReadonlyMap<string, WeighedPackage>): BuildEvents {
     const mains = [...all.values()].filter(({ Match }) => Match?.some((p) => patterns.includes(p)));
     const paths = new Set(mains.flatMap(({ ImportPath, Deps = [] }) => [ImportPath, ...Deps]));
@@ -114,7 +116,9 @@ export class CompileProgress {
     };
   }
 
-  /** Returns the progress after `spentMs` of compiling, such as `9 of 30 packages, 25 %, 3m0s left`. */
+  /**
+   * Returns the progress after `spentMs` of compiling, such as `9 of 30 packages, 25 %, 3m0s left`.
+   */
   text(spentMs: number): string {
     const share = this.#done / this.#total;
     const counts = `${this.#packages - this.#pending.size} of ${this.#packages} packages, ` +

@@ -23,8 +23,8 @@ import { run } from "../tools.ts";
 /** Part of the cache key. Increase it when the code below changes the content of images. */
 const FORMAT = 2;
 /**
- * Compression level of layers. It reduces them to a quarter, which speeds up emulated nodes: they need 0.12 s
- * per MB to decrypt and hash a download, but only 0.03 s per MB to decompress it.
+ * Compression level of layers. It reduces them to a quarter, which speeds up emulated nodes: they
+ * need 0.12 s per MB to decrypt and hash a download, but only 0.03 s per MB to decompress it.
  */
 export const ZSTD_LEVEL = 10;
 
@@ -142,7 +142,10 @@ function slug(name: string): string {
   return name.replace(/[^A-Za-z0-9.]+/g, "-");
 }
 
-/** Writes images to one tar file in the OCI image layout, which container runtimes and skopeo can read. */
+/**
+ * Writes images to one tar file in the OCI image layout, which container runtimes and skopeo can
+ * read.
+ */
 export async function writeArchive(images: readonly BuiltImage[], output: string): Promise<void> {
   const work = await Deno.makeTempDir({ dir: dirname(output), prefix: ".images-" });
   try {

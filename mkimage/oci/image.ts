@@ -92,8 +92,8 @@ export function json(value: unknown): Uint8Array<ArrayBuffer> {
 }
 
 /**
- * Creates an uncompressed tar file of a tree. All files belong to root and have no times, so equal trees give
- * equal bytes.
+ * Creates an uncompressed tar file of a tree. All files belong to root and have no times, so equal
+ * trees give equal bytes.
  */
 export async function tarLayer(tree: Tree): Promise<Uint8Array<ArrayBuffer>> {
   const entries: TarEntry[] = [];
@@ -122,7 +122,10 @@ interface Entry extends Descriptor {
   readonly annotations?: Readonly<Record<string, string>>;
 }
 
-/** A directory in the OCI image layout. Images share equal parts. Other processes may read it at any time. */
+/**
+ * A directory in the OCI image layout. Images share equal parts. Other processes may read it at any
+ * time.
+ */
 export class OciLayout {
   constructor(readonly directory: string) {}
 

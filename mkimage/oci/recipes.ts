@@ -36,8 +36,8 @@ const NETCONFIG = [
 ].join("\n");
 
 /**
- * Returns the images of a Kubernetes release. Each contains one program at the same path as in the public
- * image.
+ * Returns the images of a Kubernetes release. Each contains one program at the same path as in the
+ * public image.
  */
 function kubernetesRecipes(version: string): ImageRecipe[] {
   const images = kubernetesImages(version);
@@ -129,7 +129,8 @@ const MORE_RECIPES: readonly ImageRecipe[] = [
 ];
 
 /**
- * Returns the recipes with one of `parts` in their name. Default: all images of this release's clusters.
+ * Returns the recipes with one of `parts` in their name. Default: all images of this release's
+ * clusters.
  *
  * @throws {TypeError} if no name matches
  */

@@ -178,8 +178,8 @@ export class RegistryClient implements Disposable {
 }
 
 /**
- * Pushes images that are missing in a registry or differ there. Repositories have the same names as in the
- * public registries, so that nodes can use this registry as a mirror.
+ * Pushes images that are missing in a registry or differ there. Repositories have the same names as
+ * in the public registries, so that nodes can use this registry as a mirror.
  */
 export async function fillRegistry(
   client: RegistryClient,

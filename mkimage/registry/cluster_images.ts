@@ -1,6 +1,7 @@
 /**
- * The images of a local cluster, and the commands `mkimage images`, `registry` and `mirror`, which build and
- * serve them. Images are pulled from public registries, or compiled if these do not respond.
+ * The images of a local cluster, and the commands `mkimage images`, `registry` and `mirror`, which
+ * build and serve them. Images are pulled from public registries, or compiled if these do not
+ * respond.
  */
 import { join, resolve } from "node:path";
 import { type Arch, ARCHS, findArch, HOST_ARCH } from "$lib/arch/mod.ts";
@@ -27,7 +28,10 @@ export interface ClusterImages {
   readonly pulled: readonly BuiltImage[];
   /** Images to build on this host. */
   readonly rest: readonly ImageRecipe[];
-  /** The part of `rest` whose programs must be compiled first, with the reason why each was not pulled. */
+  /**
+   * The part of `rest` whose programs must be compiled first, with the reason why each was not
+   * pulled.
+   */
   readonly toCompile: ReadonlyMap<string, string>;
 }
 
@@ -35,8 +39,8 @@ export interface ClusterImages {
 const CORE_MINUTES = 22;
 
 /**
- * Pulls images, by default those of a cluster. Pulls nothing if all of their programs are already compiled on
- * this host.
+ * Pulls images, by default those of a cluster. Pulls nothing if all of their programs are already
+ * compiled on this host.
  */
 export async function findClusterImages(
   options: PullOptions,
@@ -93,7 +97,9 @@ export function compilingNote(
   ].join("\n");
 }
 
-/** Builds the images that were not pulled, after printing the expected duration. Returns all images. */
+/**
+ * Builds the images that were not pulled, after printing the expected duration. Returns all images.
+ */
 export async function completeClusterImages(
   found: ClusterImages,
   options: {
@@ -173,8 +179,8 @@ export async function installProgram(from: string, to: string): Promise<void> {
 export const REGISTRY = join(CACHE, "registry");
 
 /**
- * Returns the images with one of `parts` in their names. Default: all images of this release's clusters. They
- * are pulled from public registries if possible, otherwise built.
+ * Returns the images with one of `parts` in their names. Default: all images of this release's
+ * clusters. They are pulled from public registries if possible, otherwise built.
  *
  * @throws {TypeError} if no name matches
  */

@@ -1,8 +1,10 @@
 /**
- * Creates a disk with the unpacked images of a cluster. A machine that starts with a copy of it does not have
- * to download and unpack them, which takes a minute in emulation. On this host it takes seconds.
+ * Creates a disk with the unpacked images of a cluster. A machine that starts with a copy of it
+ * does not have to download and unpack them, which takes a minute in emulation. On this host it
+ * takes seconds.
  *
- * The node's containerd runs on this host and unpacks them into a filesystem like the one a node creates.
+ * The node's containerd runs on this host and unpacks them into a filesystem like the one a node
+ * creates.
  */
 import { dirname, join } from "node:path";
 import { HOST_ARCH } from "$lib/arch/mod.ts";
@@ -71,8 +73,9 @@ export interface DiskTemplateOptions {
 }
 
 /**
- * Returns the path of a disk with those of the images that every cluster needs. Creates it if it is not in the
- * cache. Returns undefined if this host cannot create it: machines also start without it.
+ * Returns the path of a disk with those of the images that every cluster needs. Creates it if it is
+ * not in the cache. Returns undefined if this host cannot create it: machines also start without
+ * it.
  */
 export async function diskTemplate(options: DiskTemplateOptions): Promise<string | undefined> {
   const { cache, say } = options;
@@ -132,7 +135,9 @@ async function create(
   }
 }
 
-/** Creates the filesystem with the node's mkfs.xfs. The host's may be too new for the node's kernel. */
+/**
+ * Creates the filesystem with the node's mkfs.xfs. The host's may be too new for the node's kernel.
+ */
 async function format(disk: string, { lock, cache }: DiskTemplateOptions): Promise<void> {
   await using work = await tempDir("mkfs-");
   const packages = ["libc6", ...packagesOf([MKFS_XFS])];
@@ -175,8 +180,9 @@ function hostsDirectory(root: string): string {
 }
 
 /**
- * Mounts the disk and runs containerd on it until the standard input ends, which also happens if this process
- * is killed. The mount is in a separate namespace, so it disappears with the last process there.
+ * Mounts the disk and runs containerd on it until the standard input ends, which also happens if
+ * this process is killed. The mount is in a separate namespace, so it disappears with the last
+ * process there.
  */
 const SCRIPT = `
 umask 022
@@ -191,8 +197,8 @@ umount "$3/var"
 `;
 
 /**
- * Calls `work` while containerd runs on a disk, configured as on a node. `root` is the directory with the
- * paths of a node.
+ * Calls `work` while containerd runs on a disk, configured as on a node. `root` is the directory
+ * with the paths of a node.
  */
 export async function withContainerd(
   { containerd, disk, registry, images }: Pick<DiskTemplateOptions, "registry" | "images"> & {

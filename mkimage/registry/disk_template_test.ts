@@ -139,7 +139,8 @@ umount /mnt
 containerdTest(
   "criContainerdConfig() makes containerd flush an image to the disk before the pull returns",
   async (scratch) => {
-    // machined pulls the first image with containerd's API, and the kubelet the second one with the CRI.
+    // machined pulls the first image with containerd's API, and the kubelet the second one with the
+    // CRI.
     const names = [IMAGES.etcd, IMAGES.pause];
     const { options, logged, stop } = await serveImages(scratch, names);
     const copies: string[] = [];

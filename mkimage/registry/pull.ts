@@ -21,8 +21,8 @@ import { authorize, DOCKER_HUB } from "./login.ts";
 import { checkDigests, type ImageDigests } from "./pins.ts";
 
 /**
- * Timeout for the first response of a registry. If the first DNS server of this host is down, the resolver
- * waits for it for five seconds before it calls the next one.
+ * Timeout for the first response of a registry. If the first DNS server of this host is down, the
+ * resolver waits for it for five seconds before it calls the next one.
  */
 const ANSWER_MS = 20_000;
 
@@ -57,7 +57,10 @@ export interface PullOptions {
   readonly say: (line: string) => void;
   /** Timeout for the first response of a registry. Default: 20,000. */
   readonly answerMs?: number;
-  /** Time before a failed request is repeated. Registries limit the number of requests. Default: 5000. */
+  /**
+   * Time before a failed request is repeated. Registries limit the number of requests. Default:
+   * 5000.
+   */
   readonly retryMs?: number;
   /** Interval of progress messages. Default: 30,000. */
   readonly reportMs?: number;
@@ -102,7 +105,8 @@ export async function pullImages(
 }
 
 /**
- * Returns the CAs that this host trusts. By default, Deno trusts only public ones, not those of a company.
+ * Returns the CAs that this host trusts. By default, Deno trusts only public ones, not those of a
+ * company.
  */
 async function hostAuthorities(): Promise<string[]> {
   const files = [

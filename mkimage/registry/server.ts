@@ -1,4 +1,7 @@
-/** The registry on this host: its process, its certificate, and the settings with which nodes use it. */
+/**
+ * The registry on this host: its process, its certificate, and the settings with which nodes use
+ * it.
+ */
 import { join } from "node:path";
 import { pollUntil } from "$lib/clock/mod.ts";
 import { exclusively } from "$lib/files/host_cache.ts";
@@ -26,7 +29,9 @@ const COMMAND = [
 const START_MS = 60_000;
 const POLL_MS = 100;
 
-/** Returns the read-only registry whose files are in `directory`. Starts it if it is not running. */
+/**
+ * Returns the read-only registry whose files are in `directory`. Starts it if it is not running.
+ */
 export async function localRegistry(directory: string): Promise<LocalRegistry> {
   return await exclusively(join(directory, "lock"), () => startOnce(directory));
 }
@@ -90,7 +95,8 @@ export async function stopRegistry(directory: string): Promise<boolean> {
 }
 
 /**
- * Returns the port of the registry. It stays the same, because running nodes have it in their configuration.
+ * Returns the port of the registry. It stays the same, because running nodes have it in their
+ * configuration.
  */
 async function portOf(directory: string): Promise<number> {
   const file = join(directory, "port");
@@ -117,8 +123,9 @@ async function answers({ endpoint, ca }: LocalRegistry): Promise<boolean> {
 }
 
 /**
- * Returns the PID of the registry, or undefined if it is not running. Searches for its command line instead of
- * a file with the PID, which is missing if the start was interrupted or the disk was full.
+ * Returns the PID of the registry, or undefined if it is not running. Searches for its command line
+ * instead of a file with the PID, which is missing if the start was interrupted or the disk was
+ * full.
  */
 async function runningPid(directory: string): Promise<number | undefined> {
   // This also finds the process of another working copy, and the docker-registry of v0.3.0.
@@ -133,7 +140,10 @@ async function runningPid(directory: string): Promise<number | undefined> {
   return undefined;
 }
 
-/** Starts a program that keeps running after this one exits, with its output in a file. Returns its PID. */
+/**
+ * Starts a program that keeps running after this one exits, with its output in a file. Returns its
+ * PID.
+ */
 async function startDetached(command: readonly string[], log: string): Promise<number> {
   // The directory in TMPDIR is removed when this process exits.
   const script = 'unset TMPDIR; log=$1; shift; setsid "$@" >"$log" 2>&1 </dev/null & echo $!';
@@ -158,7 +168,8 @@ const LIFETIME_MS = hoursMs(24 * 365);
 const TLS = { ca: "ca.crt", crt: "tls.crt", key: "tls.key" } as const;
 
 /**
- * Returns the CA that signed the certificate of the registry in `directory`. Creates both if necessary.
+ * Returns the CA that signed the certificate of the registry in `directory`. Creates both if
+ * necessary.
  */
 async function registryAuthority(directory: string, now: Date): Promise<string> {
   const file = (name: string) => join(directory, name);
@@ -196,8 +207,8 @@ export interface OtherRegistries {
 }
 
 /**
- * Returns a JSON Patch for a generated configuration. With it, a node in QEMU's user-mode network pulls
- * `images` from a registry on this host, and all others as the user's settings say.
+ * Returns a JSON Patch for a generated configuration. With it, a node in QEMU's user-mode network
+ * pulls `images` from a registry on this host, and all others as the user's settings say.
  */
 export function registryPatch(
   { port, ca }: Pick<LocalRegistry, "port" | "ca">,
@@ -222,7 +233,8 @@ export function registryPatch(
     ...Object.fromEntries(
       unverified.map((name) => [name, { tls: { insecureSkipVerify: true } }]),
     ),
-    // The certificate has only the address of the default network. QEMU connects the others to this host, too.
+    // The certificate has only the address of the default network. QEMU connects the others to this
+    // host, too.
     [host]: { tls: gateway === GUEST_NAME ? { ca: base64(ca) } : { insecureSkipVerify: true } },
   };
   return JSON.stringify([
@@ -232,7 +244,9 @@ export function registryPatch(
 
 const LOOPBACK = /^(https?:\/\/)(127\.0\.0\.1|localhost)(?=[:/]|$)/;
 
-/** Converts a URL for guests to one for this host. `gateway` is the address of this host for them. */
+/**
+ * Converts a URL for guests to one for this host. `gateway` is the address of this host for them.
+ */
 export function asHostSees(url: string, gateway = GUEST_NAME): string {
   const { protocol, hostname } = new URL(url);
   return hostname === gateway

@@ -21,8 +21,8 @@ export interface TestRegistry extends AsyncDisposable {
 }
 
 /**
- * Starts a registry that behaves like public ones: tags refer to an index, and anonymous clients need a
- * token.
+ * Starts a registry that behaves like public ones: tags refer to an index, and anonymous clients
+ * need a token.
  */
 export function publicRegistry(
   images: Readonly<Record<string, string | Uint8Array<ArrayBuffer>>>,

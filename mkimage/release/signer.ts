@@ -2,8 +2,8 @@
  * Signs for a build that must not read the private key: `signer.ts SOCKET < KEY`. The build gets
  * the socket as its `--key`. This file imports only the runtime, so no dependency sees the key.
  *
- * A client sends bytes and closes its side. The answer is their Ed25519 signature, or the public key
- * in PEM for no bytes.
+ * A client sends bytes and closes its side. The answer is their Ed25519 signature, or the public
+ * key in PEM for no bytes.
  *
  * @module
  */

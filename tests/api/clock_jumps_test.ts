@@ -1,4 +1,7 @@
-/** Tests the node's programs while the system clock jumps. libfaketime changes the clock of each process. */
+/**
+ * Tests the node's programs while the system clock jumps. libfaketime changes the clock of each
+ * process.
+ */
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
 import { fromBinary } from "@bufbuild/protobuf";
@@ -127,7 +130,10 @@ clockTest(
   },
 );
 
-/** Script that renews an API certificate like machined. It logs errors, and whether each new certificate is valid. */
+/**
+ * Script that renews an API certificate like machined. It logs errors, and whether each new
+ * certificate is valid.
+ */
 const KEEPER = `
 import { ApiIdentity } from "${ROOT}cmd/machined/identity/certificate.ts";
 import { systemClock } from "$lib/clock/mod.ts";
@@ -175,7 +181,8 @@ clockTest(
     assert.equal(issued(), 0);
     clock.jump("+0");
     await until("issued", () => issued() === 1, 120_000);
-    // After the step back, the certificate is not valid yet. After the step forward, it has expired.
+    // After the step back, the certificate is not valid yet. After the step forward, it has
+    // expired.
     clock.jump("-1h");
     await until("issued an hour back", () => issued() === 2, 120_000);
     clock.jump("+1h");

@@ -20,7 +20,8 @@ export async function badCredentials(ca: PemPair): Promise<BadCredentials[]> {
   const lifetimeMs = hoursMs(1);
   // This CA has the same name as the node's, so only the signature differs.
   const other = await createCa({ kind: "ed25519", subject: { organization: ["talos"] }, now });
-  // The expired certificate ended a minute ago: long enough to cover clock skew, and within the validity of the CA.
+  // The expired certificate ended a minute ago: long enough to cover clock skew, and within the
+  // validity of the CA.
   return [
     { label: "no certificate" },
     { label: "another CA", pair: await adminOf(other) },

@@ -1,6 +1,6 @@
 /**
- * Tests that apid does not leak memory or file descriptors after hundreds of thousands of valid and invalid
- * calls.
+ * Tests that apid does not leak memory or file descriptors after hundreds of thousands of valid and
+ * invalid calls.
  */
 // @size long
 import assert from "node:assert/strict";
@@ -22,8 +22,8 @@ const COUNT = 100_000;
 /** Calls before the measurement. Memory usage is stable after that. */
 const WARM_UP = 20_000;
 /**
- * Allowed difference, as the memory depends on the last garbage collection. A leak of 1 KiB per call would be
- * 100 MiB.
+ * Allowed difference, as the memory depends on the last garbage collection. A leak of 1 KiB per
+ * call would be 100 MiB.
  */
 const SLACK_MIB = 24;
 

@@ -1,6 +1,6 @@
 /**
- * Fuzzer for gRPC servers: sends invalid calls and reports how each one ended. Each case depends only on the
- * seed and its number, so a failed case can be repeated alone.
+ * Fuzzer for gRPC servers: sends invalid calls and reports how each one ended. Each case depends
+ * only on the seed and its number, so a failed case can be repeated alone.
  *
  * From the command line, with credentials in PEM files: `deno run -A tests/api/fuzz.ts --host
  * 127.0.0.1 --ca ca.crt --crt me.crt --key me.key`
@@ -65,7 +65,10 @@ export const HARMLESS_PATHS: readonly string[] = [MachineService, NetworkService
 
 const VERSION = "/machine.MachineService/Version";
 const MAX_FAULTS = 100;
-/** Every n-th case is an invalid connection instead of a call. A TLS handshake costs as much as many calls. */
+/**
+ * Every n-th case is an invalid connection instead of a call. A TLS handshake costs as much as many
+ * calls.
+ */
 const CONNECTION_EACH = 20;
 /** Default number of invalid calls between two valid ones. */
 const GOOD_EACH = 25;

@@ -24,7 +24,10 @@ export function joined(...parts: readonly Uint8Array[]): Uint8Array<ArrayBuffer>
   return bytes;
 }
 
-/** Returns valid protobuf with random fields: varints, fixed-size values, strings and nested messages. */
+/**
+ * Returns valid protobuf with random fields: varints, fixed-size values, strings and nested
+ * messages.
+ */
 export function protobufLike(random: Random, depth = 0): Uint8Array<ArrayBuffer> {
   const fields = Array.from({ length: random.int(0, 6) }, () => {
     const number = random.int(1, 16);
@@ -50,7 +53,8 @@ export function broken(random: Random): Uint8Array<ArrayBuffer> {
     () => Uint8Array.of(0, 1),
     () => tag(6),
     () => tag(7),
-    // Lengths beyond the end of the message, an end group without a start, and a group without an end.
+    // Lengths beyond the end of the message, an end group without a start, and a group without an
+    // end.
     () => joined(tag(2), varint(random.int(100, 1 << 27)), random.bytes(0, 50)),
     () => tag(4),
     () => tag(3),

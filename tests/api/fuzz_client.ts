@@ -6,7 +6,8 @@ import type { BadCall } from "./fuzz_calls.ts";
 import type { BadConnection } from "./fuzz_connections.ts";
 
 /**
- * The server to call and the client's credentials in PEM format. The key needs a PEM label that OpenSSL supports.
+ * The server to call and the client's credentials in PEM format. The key needs a PEM label that
+ * OpenSSL supports.
  */
 export interface FuzzTarget {
   readonly host: string;
@@ -34,7 +35,10 @@ export class FuzzClient {
   #session: http2.ClientHttp2Session | undefined;
   constructor(readonly target: FuzzTarget, readonly deadlineMs: number) {}
 
-  /** Makes one call and waits for its end. Cancels it at the deadline, or later if it got no response. */
+  /**
+   * Makes one call and waits for its end. Cancels it at the deadline, or later if it got no
+   * response.
+   */
   async call({ headers, body, reset }: Omit<BadCall, "kind">): Promise<Ending> {
     let session: http2.ClientHttp2Session;
     try {
@@ -78,7 +82,10 @@ export class FuzzClient {
     });
   }
 
-  /** Sends bytes on a new connection. Waits until the server closes it, or closes it after the deadline. */
+  /**
+   * Sends bytes on a new connection. Waits until the server closes it, or closes it after the
+   * deadline.
+   */
   async connection({ tls: secure, bytes }: BadConnection): Promise<Ending> {
     const socket = secure ? this.#connect() : net.connect(this.target.port, this.target.host);
     return await new Promise((resolve) => {

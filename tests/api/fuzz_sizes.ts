@@ -7,8 +7,8 @@ export interface SizeEnding extends Ending {
 }
 
 /**
- * Sends messages with sizes around the limit: one byte less, the limit, one byte more, and one with a
- * declared length of 1 GiB. The first two are valid, and the others must fail with status 8
+ * Sends messages with sizes around the limit: one byte less, the limit, one byte more, and one with
+ * a declared length of 1 GiB. The first two are valid, and the others must fail with status 8
  * (ResourceExhausted).
  */
 export async function fuzzSizes(

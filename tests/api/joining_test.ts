@@ -1,4 +1,6 @@
-/** Tests how a worker gets its certificate from a control plane, and what the certificate allows. */
+/**
+ * Tests how a worker gets its certificate from a control plane, and what the certificate allows.
+ */
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
 import { fromBinary } from "@bufbuild/protobuf";
@@ -210,7 +212,10 @@ Deno.test("a worker joins, serves its API through the control plane and cannot c
   assert.notEqual(status?.code, 0);
 });
 
-/** Returns the configuration of a worker as `gen config` of Talos 0.9 writes it, without the machine CA. */
+/**
+ * Returns the configuration of a worker as `gen config` of Talos 0.9 writes it, without the machine
+ * CA.
+ */
 function asTalos09(worker: MachineConfig): MachineConfig {
   const { ca: _, ...machine } = worker.machine;
   return { ...worker, machine };

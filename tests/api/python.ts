@@ -58,7 +58,10 @@ export function pythonMissing(): string | undefined {
   }
 }
 
-/** Installs the client: pinned packages in a virtual environment, and descriptors of the .proto files. */
+/**
+ * Installs the client: pinned packages in a virtual environment, and descriptors of the .proto
+ * files.
+ */
 export async function pythonClient(): Promise<PythonClient> {
   const python = await environment();
   const descriptors = await compileProtos(python);
@@ -76,7 +79,10 @@ export async function pythonClient(): Promise<PythonClient> {
   };
 }
 
-/** Returns the interpreter of the virtual environment. It is created once for each set of pinned packages. */
+/**
+ * Returns the interpreter of the virtual environment. It is created once for each set of pinned
+ * packages.
+ */
 async function environment(): Promise<string> {
   // Other working copies use the same cache.
   return await exclusively(join(CACHE, "lock"), makeEnvironment);

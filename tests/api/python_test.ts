@@ -9,7 +9,9 @@ const ignore = missing !== undefined;
 const why = missing ? ` (skipped: ${missing})` : "";
 const DEAD = "127.0.0.2";
 
-/** Starts a node and runs `test` with the Python client and the options for an admin certificate. */
+/**
+ * Starts a node and runs `test` with the Python client and the options for an admin certificate.
+ */
 async function withNode(
   test: (fixture: {
     client: PythonClient;

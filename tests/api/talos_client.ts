@@ -98,7 +98,8 @@ async function machine(stack: AsyncDisposableStack, text?: string) {
   await savedConfig.open("/dev/test");
   if (text !== undefined) await savedConfig.save(config.accept(text, log).text);
   const events = new EventRing();
-  // The client waits for this event after a reset or a shutdown, and may subscribe after its request.
+  // The client waits for this event after a reset or a shutdown, and may subscribe after its
+  // request.
   const timer = setInterval(() => {
     if (done.length === 0) return;
     events.publish(TaskEventSchema, { task: "stopAllServices", action: TaskEvent_Action.STOP });
@@ -195,8 +196,8 @@ async function machine(stack: AsyncDisposableStack, text?: string) {
 }
 
 /**
- * Starts two nodes with the configuration `text`: `endpoint` at 127.0.0.1, and `other` at 127.0.0.2.
- * A third one, `blank`, is in maintenance mode.
+ * Starts two nodes with the configuration `text`: `endpoint` at 127.0.0.1, and `other` at
+ * 127.0.0.2. A third one, `blank`, is in maintenance mode.
  */
 // deno-lint-ignore explicit-module-boundary-types
 export async function startNodes(text: string) {

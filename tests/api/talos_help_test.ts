@@ -1,4 +1,6 @@
-/** Compares our talosctl with the help of that of Talos 1.12, which makes no connections for this. */
+/**
+ * Compares our talosctl with the help of that of Talos 1.12, which makes no connections for this.
+ */
 import assert from "node:assert/strict";
 import { output, rootTest } from "$ffi/testing.ts";
 import { kebab } from "$lib/cli/mod.ts";

@@ -21,7 +21,10 @@ function frame(type: number, flags: number, id: number, payload: Uint8Array): nu
   return [length >>> 16, length >>> 8 & 0xff, length & 0xff, type, flags, 0, 0, 0, id, ...payload];
 }
 
-/** Returns 48 kB with one byte of body. The rest are frames of an unknown type, which the server ignores. */
+/**
+ * Returns 48 kB with one byte of body. The rest are frames of an unknown type, which the server
+ * ignores.
+ */
 function chunkOf(id: number): Uint8Array {
   const filler = frame(99, 0, 0, new Uint8Array(16_000));
   return Uint8Array.of(...frame(0, 0, id, Uint8Array.of(0)), ...filler, ...filler, ...filler);

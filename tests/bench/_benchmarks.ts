@@ -10,12 +10,15 @@ interface LimitedRun {
   readonly onLine: (line: string) => void;
 }
 
-/** Time between SIGTERM and SIGKILL, in which the program can remove its files and stop its machines. */
+/**
+ * Time between SIGTERM and SIGKILL, in which the program can remove its files and stop its
+ * machines.
+ */
 const GRACE_MS = 5_000;
 
 /**
- * Runs a program until it exits. After the time limit, ends it and all processes that it started. Returns the
- * reason for a failure.
+ * Runs a program until it exits. After the time limit, ends it and all processes that it started.
+ * Returns the reason for a failure.
  */
 export async function runLimited(
   { args, env = {}, limitMs, onLine }: LimitedRun,
@@ -70,7 +73,10 @@ const IMAGE_BENCHMARKS: readonly string[] = [
   "waits",
 ];
 
-/** Returns why these benchmarks cannot run, or undefined. `dist` is the directory of the built image. */
+/**
+ * Returns why these benchmarks cannot run, or undefined. `dist` is the directory of the built
+ * image.
+ */
 export async function missingImage(
   names: readonly string[],
   dist: string,
@@ -81,7 +87,9 @@ export async function missingImage(
   return `Cannot run ${affected.join(", ")}: there is no image; build it with "deno task image"`;
 }
 
-/** Returns the names of the benchmarks in a folder. Excludes private files, tests and the runner. */
+/**
+ * Returns the names of the benchmarks in a folder. Excludes private files, tests and the runner.
+ */
 export function benchmarkNames(files: readonly string[]): string[] {
   return files
     .filter((name) => name.endsWith(".ts") && !name.startsWith("_") && !name.endsWith("_test.ts"))
@@ -90,7 +98,9 @@ export function benchmarkNames(files: readonly string[]): string[] {
     .sort();
 }
 
-/** Adds the benchmark's name to its JSON line. Returns undefined if the line is not a JSON object. */
+/**
+ * Adds the benchmark's name to its JSON line. Returns undefined if the line is not a JSON object.
+ */
 export function labelled(name: string, line: string): string | undefined {
   try {
     const value: unknown = JSON.parse(line);

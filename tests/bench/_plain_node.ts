@@ -1,6 +1,7 @@
 /**
- * Baseline for a node in a cluster: a shell script that starts the same programs with the same arguments,
- * certificates, settings and disk, on the same root filesystem, kernel and virtual machine.
+ * Baseline for a node in a cluster: a shell script that starts the same programs with the same
+ * arguments, certificates, settings and disk, on the same root filesystem, kernel and virtual
+ * machine.
  *
  * @module
  */

@@ -8,7 +8,10 @@ const ENDS = [
   ["certificate", /\[talos\] API certificate issued/],
 ] as const;
 
-/** Returns the duration of each boot stage in seconds of guest time, based on the console's timestamps. */
+/**
+ * Returns the duration of each boot stage in seconds of guest time, based on the console's
+ * timestamps.
+ */
 export function stageDurations(console: string): Record<string, number> {
   const taken: Record<string, number> = {};
   let from = 0;

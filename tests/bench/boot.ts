@@ -1,7 +1,7 @@
 /**
- * Measures the time from the start of a machine to the first response of its API. The baseline is a minimal
- * busybox init on the same kernel and machine in the same run. On a busy host, compare the CPU time of the
- * emulator instead of the elapsed time.
+ * Measures the time from the start of a machine to the first response of its API. The baseline is a
+ * minimal busybox init on the same kernel and machine in the same run. On a busy host, compare the
+ * CPU time of the emulator instead of the elapsed time.
  *
  * ```sh
  * deno run -A tests/bench/boot.ts

@@ -1,12 +1,12 @@
 /**
  * Measures the start and the restart of a cluster with one node.
  *
- * First it bootstraps a cluster on a machine that pulls all images. It prints the seconds from the start of
- * the machine to each milestone, and the memory of this project's processes. The baseline is the time to the
- * first response of the machine's API.
+ * First it bootstraps a cluster on a machine that pulls all images. It prints the seconds from the
+ * start of the machine to each milestone, and the memory of this project's processes. The baseline
+ * is the time to the first response of the machine's API.
  *
- * Then it reboots the machine. The baseline is a shell script that starts the same programs from a copy of
- * the same disk. These times start at the first line of the kernel.
+ * Then it reboots the machine. The baseline is a shell script that starts the same programs from a
+ * copy of the same disk. These times start at the first line of the kernel.
  *
  * ```sh
  * deno run -A tests/bench/cluster.ts
@@ -34,8 +34,8 @@ const POLL_MS = 500;
 const KERNEL = /Linux version/;
 
 /**
- * Returns whether a milestone was reached. Ignores heartbeats and containers from before `since` (Unix time
- * in milliseconds).
+ * Returns whether a milestone was reached. Ignores heartbeats and containers from before `since`
+ * (Unix time in milliseconds).
  */
 type Reached = (cluster: Cluster, since: number) => Promise<boolean>;
 

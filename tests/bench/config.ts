@@ -1,6 +1,6 @@
 /**
- * Measures how long it takes to parse and validate a complete machine configuration. The baselines are the
- * YAML library alone and a copy of its result, in the same run. Prints JSON lines.
+ * Measures how long it takes to parse and validate a complete machine configuration. The baselines
+ * are the YAML library alone and a copy of its result, in the same run. Prints JSON lines.
  *
  *     deno run -A tests/bench/config.ts [rounds]
  *

@@ -1,7 +1,7 @@
 /**
- * Measures the seconds from link-up until the link has its address, with networkd and dnsmasq in network
- * namespaces. The baseline is busybox's udhcpc with the same server and the same time for address conflict
- * detection.
+ * Measures the seconds from link-up until the link has its address, with networkd and dnsmasq in
+ * network namespaces. The baseline is busybox's udhcpc with the same server and the same time for
+ * address conflict detection.
  *
  * ```sh
  * deno run -A tests/bench/dhcp.ts [rounds]
@@ -25,8 +25,8 @@ const SCRIPT = `#!/bin/sh
 `;
 
 /**
- * Connects the link and returns the seconds until the node has an address. Awaits `ready` before and calls
- * `connected` after.
+ * Connects the link and returns the seconds until the node has an address. Awaits `ready` before
+ * and calls `connected` after.
  */
 async function secondsToAddress(
   { ready, connected }: {

@@ -1,7 +1,7 @@
 /**
- * Measures installations and upgrades: the seconds from the request to the first response of the API after
- * the reboot, and the bytes written to disk. A machine with a CD is installed, rebooted, and upgraded to the
- * same image under another tag. The baseline is the reboot.
+ * Measures installations and upgrades: the seconds from the request to the first response of the
+ * API after the reboot, and the bytes written to disk. A machine with a CD is installed, rebooted,
+ * and upgraded to the same image under another tag. The baseline is the reboot.
  *
  * ```sh
  * deno run -A tests/bench/disk.ts

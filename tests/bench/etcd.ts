@@ -1,7 +1,7 @@
 /**
- * Measures how soon an etcd cluster of three members accepts writes again after its leader was paused, as in
- * a power failure. The client calls the other members like machined does. The baseline is etcd's election
- * timeout.
+ * Measures how soon an etcd cluster of three members accepts writes again after its leader was
+ * paused, as in a power failure. The client calls the other members like machined does. The
+ * baseline is etcd's election timeout.
  *
  * ```sh
  * deno run -A tests/bench/etcd.ts [rounds]

@@ -1,7 +1,8 @@
 /**
- * Runs the benchmarks in this folder one after another and prints their JSON lines, each with the benchmark's
- * name. Arguments select benchmarks by name. Each one has a time limit of 30 minutes, or as many as `--limit`
- * sets. After that it is ended together with its machines and counts as failed.
+ * Runs the benchmarks in this folder one after another and prints their JSON lines, each with the
+ * benchmark's name. Arguments select benchmarks by name. Each one has a time limit of 30 minutes,
+ * or as many as `--limit` sets. After that it is ended together with its machines and counts as
+ * failed.
  *
  *     deno task bench [--limit=MINUTES] [name …]
  *

@@ -1,6 +1,7 @@
 /**
- * Measures the memory of the node's processes in a virtual machine, as reported by its API: idle, and after
- * many concurrent calls. The baseline is an idle runtime on this host with the same flags.
+ * Measures the memory of the node's processes in a virtual machine, as reported by its API: idle,
+ * and after many concurrent calls. The baseline is an idle runtime on this host with the same
+ * flags.
  *
  * ```sh
  * deno run -A tests/bench/memory.ts [calls]
@@ -18,8 +19,8 @@ const IN_FLIGHT = 50;
 /** Time for garbage collection and pending timers. */
 const REST_MS = 10_000;
 /**
- * Services that are processes of this project. The other ones need a registry, which this machine does not
- * have.
+ * Services that are processes of this project. The other ones need a registry, which this machine
+ * does not have.
  */
 const OURS = ROLES.filter((role) => !["init", "metricsd", "backup"].includes(role));
 

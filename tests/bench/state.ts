@@ -1,6 +1,6 @@
 /**
- * Measures the resource state and the controller runtime. Each result has a baseline from the same run.
- * Prints JSON lines.
+ * Measures the resource state and the controller runtime. Each result has a baseline from the same
+ * run. Prints JSON lines.
  *
  *     deno run -A tests/bench/state.ts [resources] [watchers]
  *
@@ -77,7 +77,10 @@ async function fill(count: number): Promise<MemoryState> {
   return state;
 }
 
-/** Measures updates that all watchers receive. The baseline is an EventTarget with as many listeners. */
+/**
+ * Measures updates that all watchers receive. The baseline is an EventTarget with as many
+ * listeners.
+ */
 async function watchers(state: MemoryState, resources: number, count: number): Promise<void> {
   const stop = new AbortController();
   let seen = 0;

@@ -1,7 +1,8 @@
 /**
- * Tests a node with a configuration from `gen config` on a CD, a blank disk and a registry: the disk is used
- * for /var, both containerd instances run, the kubelet's image is pulled through a mirror, and everything is
- * restored after a reboot. The image contains a small test program instead of the kubelet.
+ * Tests a node with a configuration from `gen config` on a CD, a blank disk and a registry: the
+ * disk is used for /var, both containerd instances run, the kubelet's image is pulled through a
+ * mirror, and everything is restored after a reboot. The image contains a small test program
+ * instead of the kubelet.
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
@@ -76,8 +77,8 @@ async function kubelet(): Promise<{ pid: number; status: string; image: string }
 }
 
 /**
- * Returns the output of `talosctl gen config` for a control plane that pulls the kubelet from the test's
- * registry.
+ * Returns the output of `talosctl gen config` for a control plane that pulls the kubelet from the
+ * test's registry.
  */
 async function generatedIdentity(): Promise<Identity> {
   const address = freeAddress();

@@ -1,6 +1,6 @@
 /**
- * Tests `talosctl cluster create` with machines that boot from a disk image, from a CD and over the network,
- * each until it runs from its own disk, and with a machine whose kernel is loaded by QEMU.
+ * Tests `talosctl cluster create` with machines that boot from a disk image, from a CD and over the
+ * network, each until it runs from its own disk, and with a machine whose kernel is loaded by QEMU.
  */
 // @size all, long
 import assert from "node:assert/strict";

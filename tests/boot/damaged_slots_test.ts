@@ -1,7 +1,7 @@
 /**
- * Tests a disk with a damaged release: the machine boots from the other slot, reports the damage and accepts
- * an upgrade that replaces the release. If both releases are damaged, the machine waits before it tries
- * again.
+ * Tests a disk with a damaged release: the machine boots from the other slot, reports the damage
+ * and accepts an upgrade that replaces the release. If both releases are damaged, the machine waits
+ * before it tries again.
  */
 // @size long
 import assert from "node:assert/strict";
@@ -32,8 +32,8 @@ Deno.test.afterAll(async () => {
 });
 
 /**
- * Returns the offsets of the root filesystems on the EFI system partition. On a new disk they are in the
- * order of the slots.
+ * Returns the offsets of the root filesystems on the EFI system partition. On a new disk they are
+ * in the order of the slots.
  */
 async function rootFilesystems(): Promise<number[]> {
   await using partition = await openPartition(machine.disk, "EFI");
@@ -43,7 +43,8 @@ async function rootFilesystems(): Promise<number[]> {
       await partition.read(at, Math.min(CHUNK_BYTES, partition.sizeBytes - at)),
     );
     for (let i = bytes.indexOf("hsqs"); i >= 0; i = bytes.indexOf("hsqs", i + 1)) {
-      // Check for version 4.0 of the format, because the magic number also occurs in the kernel's code.
+      // Check for version 4.0 of the format, because the magic number also occurs in the kernel's
+      // code.
       if (i + 32 <= bytes.length && bytes.readUInt32LE(i + 28) === 4) found.push(at + i);
     }
   }

@@ -1,6 +1,6 @@
 /**
- * Tests an installation from a CD with STATE and EPHEMERAL encrypted: secrets from before the installation
- * are on the disk only in encrypted form, and survive upgrade and rollback.
+ * Tests an installation from a CD with STATE and EPHEMERAL encrypted: secrets from before the
+ * installation are on the disk only in encrypted form, and survive upgrade and rollback.
  */
 // @size long
 import assert from "node:assert/strict";
@@ -35,7 +35,8 @@ Deno.test.afterAll(async () => {
 /** Enables encryption in the machine's configuration. */
 function encrypt(document: Document): void {
   document.setIn(["machine", "systemDiskEncryption"], {
-    // The machine derives this key itself, because it cannot read the configuration until STATE is open.
+    // The machine derives this key itself, because it cannot read the configuration until STATE is
+    // open.
     state: { provider: "luks2", keys: [{ slot: 0, nodeID: {} }] },
     ephemeral: { provider: "luks2", keys: [{ slot: 0, static: { passphrase: PASSPHRASE } }] },
   });

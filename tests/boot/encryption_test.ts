@@ -1,6 +1,6 @@
 /**
- * Tests a disk with STATE and EPHEMERAL encrypted: cryptsetup recognizes LUKS2, and later boots open both
- * volumes.
+ * Tests a disk with STATE and EPHEMERAL encrypted: cryptsetup recognizes LUKS2, and later boots
+ * open both volumes.
  */
 // @size long
 import assert from "node:assert/strict";

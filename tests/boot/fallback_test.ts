@@ -1,6 +1,7 @@
 /**
- * Tests signed and complete releases that do not boot. Each time the machine rolls back automatically,
- * reports the reason and stays on the previous release. All tests use the same machine.
+ * Tests signed and complete releases that do not boot. Each time the machine rolls back
+ * automatically, reports the reason and stays on the previous release. All tests use the same
+ * machine.
  */
 // @size ci, long
 import assert from "node:assert/strict";
@@ -32,8 +33,9 @@ bootTest("a node runs from a disk with the image", async () => {
 }, { unless, startsMachine: true, size: "every" });
 
 /**
- * Upgrades to a broken release and waits until the previous one runs again. `console` must appear in the
- * console output meanwhile. The reported upgrade error must start with `cause` and contain `detail`.
+ * Upgrades to a broken release and waits until the previous one runs again. `console` must appear
+ * in the console output meanwhile. The reported upgrade error must start with `cause` and contain
+ * `detail`.
  */
 async function assertRollsBack(
   broken: Broken,

@@ -1,6 +1,6 @@
 /**
- * Tests the robustness of PID 1: orphans, signals, exceptions, killed services and an exhausted heap. The
- * node runs the fault image, which causes these faults on command.
+ * Tests the robustness of PID 1: orphans, signals, exceptions, killed services and an exhausted
+ * heap. The node runs the fault image, which causes these faults on command.
  */
 // @size all, long
 import assert from "node:assert/strict";
@@ -124,8 +124,8 @@ faultTest(
     const before = await line.ask("bootId");
     const from = await consoleEnd();
     line.send("oom");
-    // Usually V8 aborts, which panics the kernel and reboots. If the abort itself hangs, the hardware
-    // watchdog resets the machine.
+    // Usually V8 aborts, which panics the kernel and reboots. If the abort itself hangs, the
+    // hardware watchdog resets the machine.
     await booted(from);
     assert.notEqual(await line.ask("bootId"), before);
   },

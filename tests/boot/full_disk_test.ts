@@ -1,7 +1,7 @@
 /**
- * Tests disks without free blocks or inodes: the node responds, keeps its configuration, boots and reports
- * the problem. Once there is free space, it recovers. Each test continues with the machine of the previous
- * one.
+ * Tests disks without free blocks or inodes: the node responds, keeps its configuration, boots and
+ * reports the problem. Once there is free space, it recovers. Each test continues with the machine
+ * of the previous one.
  */
 // @size all, long
 import assert from "node:assert/strict";

@@ -1,4 +1,7 @@
-/** Tests a node that already has a configuration with invalid values, such as one saved by an older release. */
+/**
+ * Tests a node that already has a configuration with invalid values, such as one saved by an older
+ * release.
+ */
 // @size ci
 import assert from "node:assert/strict";
 import { applyPatch } from "$lib/config/mod.ts";
@@ -25,8 +28,8 @@ const SETTINGS: Readonly<Record<string, unknown>> = {
 };
 
 /**
- * The paths that the node reports for these settings. The sysctl and the second file pass validation, and fail
- * when the node applies them.
+ * The paths that the node reports for these settings. The sysctl and the second file pass
+ * validation, and fail when the node applies them.
  */
 const REPORTED_PATHS = [
   "machine.certSANs[1]",

@@ -1,7 +1,7 @@
 /**
- * Tests that a node stores its configuration on the STATE volume: the node boots with the stored copy when
- * the URL fails, applies changes at the next boot, keeps them after a power failure, and rolls back unconfirmed
- * `--try` changes that need a reboot.
+ * Tests that a node stores its configuration on the STATE volume: the node boots with the stored
+ * copy when the URL fails, applies changes at the next boot, keeps them after a power failure, and
+ * rolls back unconfirmed `--try` changes that need a reboot.
  */
 // @size all, long
 import assert from "node:assert/strict";
@@ -82,7 +82,10 @@ function rebooting(name: string): string {
   return applyPatch(machine.named(name), [{ op: "add", path: "/cluster/etcd/extraArgs", value }]);
 }
 
-/** Applies this host name with `--try`, which reboots the node. Returns the console offset before the change. */
+/**
+ * Applies this host name with `--try`, which reboots the node. Returns the console offset before
+ * the change.
+ */
 async function tryName(name: string, timeout: string): Promise<number> {
   const { node, user } = machine;
   const from = (await node.vm.console()).length;

@@ -1,7 +1,7 @@
 /**
- * Tests which data is kept and which is erased by a staged upgrade, by an upgrade without `preserve`, and by
- * resets of one partition and of the whole disk. All tests use one machine with a CD, from which it boots
- * once its disk is empty.
+ * Tests which data is kept and which is erased by a staged upgrade, by an upgrade without
+ * `preserve`, and by resets of one partition and of the whole disk. All tests use one machine with
+ * a CD, from which it boots once its disk is empty.
  */
 // @size long
 import assert from "node:assert/strict";

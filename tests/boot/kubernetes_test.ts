@@ -73,7 +73,9 @@ async function ids(kind: string): Promise<string[]> {
   return rows(await cluster.talosctl.print(["get", kind])).map((row) => row[3] ?? "");
 }
 
-/** Returns the time of a service's first event that matches `pattern`, as Unix time in milliseconds. */
+/**
+ * Returns the time of a service's first event that matches `pattern`, as Unix time in milliseconds.
+ */
 async function eventTime(id: string, pattern: RegExp): Promise<number> {
   const { messages } = await cluster.node.machine.serviceList({});
   const events = messages[0]?.services.find((service) => service.id === id)?.events?.events ?? [];
@@ -140,7 +142,8 @@ releaseTest("the boot steps run in the documented order", async () => {
         scheduled,
         ["DNS answers", condition(dns, "Ready").at],
       ],
-      // The kubelet has a client certificate from the start, so the node does not need the bootstrap token.
+      // The kubelet has a client certificate from the start, so the node does not need the
+      // bootstrap token.
       [
         apiServer,
         ["the node is registered", Date.parse(registered.metadata.creationTimestamp)],

@@ -61,7 +61,8 @@ Deno.test.afterAll(async () => {
 });
 
 /**
- * A namespace without Pod Security restrictions, since the baseline policy forbids a host in lifecycle hooks.
+ * A namespace without Pod Security restrictions, since the baseline policy forbids a host in
+ * lifecycle hooks.
  */
 const PRIVILEGED_NAMESPACE = {
   apiVersion: "v1",

@@ -1,4 +1,7 @@
-/** Tests the changes without a reboot that need a clock and a kernel of their own. All share one boot. */
+/**
+ * Tests the changes without a reboot that need a clock and a kernel of their own. All share one
+ * boot.
+ */
 // @size long
 import assert from "node:assert/strict";
 import { createSecrets, parseConfig } from "$lib/config/mod.ts";

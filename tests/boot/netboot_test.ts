@@ -1,6 +1,7 @@
 /**
- * Tests a machine without a disk that boots the files of `mkimage pxe`: iPXE in its network card downloads
- * the script, the kernel and the initramfs, and the URL of the configuration contains the machine's UUID.
+ * Tests a machine without a disk that boots the files of `mkimage pxe`: iPXE in its network card
+ * downloads the script, the kernel and the initramfs, and the URL of the configuration contains the
+ * machine's UUID.
  */
 // @size all, long
 import assert from "node:assert/strict";

@@ -34,7 +34,9 @@ const OWN_SERVICES = [
 const decoder = new TextDecoder();
 let node: Node;
 let directory: string;
-/** State of a `dmesg` stream that stays open during the tests. `over` is set when the stream ends. */
+/**
+ * State of a `dmesg` stream that stays open during the tests. `over` is set when the stream ends.
+ */
 const follow = { text: "", over: undefined as unknown, stop: new AbortController() };
 
 Deno.test.beforeAll(async () => {

@@ -1,6 +1,6 @@
 /**
- * Tests that a disk boots after simulated power failures, sampled from the formatting of its volumes at the
- * first boot to the end of an upgrade. `deno task powercut` takes more samples.
+ * Tests that a disk boots after simulated power failures, sampled from the formatting of its
+ * volumes at the first boot to the end of an upgrade. `deno task powercut` takes more samples.
  */
 // @size long
 import assert from "node:assert/strict";

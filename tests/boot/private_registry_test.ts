@@ -1,6 +1,7 @@
 /**
- * Tests a machine that reaches other machines only through a proxy. It pulls all images from a private
- * registry, which is the mirror of all others, requires a login, and has a certificate from the company's CA.
+ * Tests a machine that reaches other machines only through a proxy. It pulls all images from a
+ * private registry, which is the mirror of all others, requires a login, and has a certificate from
+ * the company's CA.
  */
 // @size long
 import assert from "node:assert/strict";
@@ -62,7 +63,9 @@ async function answer(request: Request): Promise<Response> {
   return new Response(method === "HEAD" ? null : body, { status, headers: found });
 }
 
-/** Changes the configuration so that the machine needs the proxy, the CA, the mirror and the login. */
+/**
+ * Changes the configuration so that the machine needs the proxy, the CA, the mirror and the login.
+ */
 function behindProxy(document: Document): void {
   const endpoint = document.getIn(["machine", "registries", "mirrors", REGISTRY, "endpoints", 0]);
   installers = asHostSees(String(endpoint));

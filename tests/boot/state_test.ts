@@ -1,6 +1,6 @@
 /**
- * Tests the state of a node from the users' perspective: maintenance mode, all examples in "Controllers and
- * Resources" of the documentation, and configuration changes.
+ * Tests the state of a node from the users' perspective: maintenance mode, all examples in
+ * "Controllers and Resources" of the documentation, and configuration changes.
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";

@@ -1,7 +1,7 @@
 /**
- * Tests modified images: either the boot stops with the reason on the console, or the kernel panics. Cases
- * with the same code path as another one have the size `long`. Unit tests of `verifyManifest()` cover every
- * bit.
+ * Tests modified images: either the boot stops with the reason on the console, or the kernel
+ * panics. Cases with the same code path as another one have the size `long`. Unit tests of
+ * `verifyManifest()` cover every bit.
  */
 // @size all, long
 import assert from "node:assert/strict";
@@ -16,7 +16,10 @@ import {
   withFlippedRootfs,
 } from "../support/tampering.ts";
 
-/** Boots the initramfs that `make` creates. Waits for `pattern` on the console, then for the reboot (`panic=2`). */
+/**
+ * Boots the initramfs that `make` creates. Waits for `pattern` on the console, then for the reboot
+ * (`panic=2`).
+ */
 async function assertBootStops(
   make: (directory: string) => Promise<string>,
   pattern: RegExp,

@@ -1,6 +1,7 @@
 /**
- * Tests an installation that needs no API calls: the machine boots from a CD, downloads its configuration from a URL,
- * installs itself, restarts the installation after a power failure, and keeps the data on its disk.
+ * Tests an installation that needs no API calls: the machine boots from a CD, downloads its
+ * configuration from a URL, installs itself, restarts the installation after a power failure, and
+ * keeps the data on its disk.
  */
 // @size long
 import assert from "node:assert/strict";

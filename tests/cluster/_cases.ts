@@ -47,8 +47,8 @@ export async function createCluster(): Promise<ContainerCluster> {
 }
 
 /**
- * Returns a function that runs a row on a cluster of `createCluster()`. The rows of a file share it,
- * unless a failed row leaves it broken. So `deno test --filter` can select any of them.
+ * Returns a function that runs a row on a cluster of `createCluster()`. The rows of a file share
+ * it, unless a failed row leaves it broken. So `deno test --filter` can select any of them.
  */
 export function sharedCluster(): (
   row: (cluster: ContainerCluster) => Promise<void>,

@@ -1,6 +1,6 @@
 /**
- * Tests roles, the audit log and the renewal of certificates on one node. `deno task test` runs this
- * file before each commit, so it has no Kubernetes.
+ * Tests roles, the audit log and the renewal of certificates on one node. `deno task test` runs
+ * this file before each commit, so it has no Kubernetes.
  */
 // @size quick
 import assert from "node:assert/strict";
@@ -62,8 +62,8 @@ function fingerprint(): Promise<string> {
 }
 
 /**
- * Calls every method with this client certificate. Returns the status codes, undefined without a response.
- * The requests are malformed, so that no method has an effect.
+ * Calls every method with this client certificate. Returns the status codes, undefined without a
+ * response. The requests are malformed, so that no method has an effect.
  */
 async function callAll(pair?: PemPair): Promise<Map<string, number | undefined>> {
   const identity = {

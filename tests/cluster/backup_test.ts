@@ -1,4 +1,6 @@
-/** Backups of three control planes and a worker: outages, refusals, and restores after a total loss. */
+/**
+ * Backups of three control planes and a worker: outages, refusals, and restores after a total loss.
+ */
 // @size long
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";

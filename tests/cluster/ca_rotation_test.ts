@@ -67,7 +67,9 @@ async function noteConfigsDuring(work: Promise<unknown>): Promise<void> {
   }
 }
 
-/** Sends each earlier configuration to its node, in turn in each mode. `apply` returns the error. */
+/**
+ * Sends each earlier configuration to its node, in turn in each mode. `apply` returns the error.
+ */
 async function assertRefused(
   apply: (node: string, flags: readonly string[]) => Promise<string>,
 ): Promise<void> {

@@ -1,6 +1,6 @@
 /**
- * Tests the Talos Controller Manager in a cluster with one node, deployed from its manifests. Its upgrades
- * are tested in pool_upgrade_test.ts.
+ * Tests the Talos Controller Manager in a cluster with one node, deployed from its manifests. Its
+ * upgrades are tested in pool_upgrade_test.ts.
  *
  * @module
  */
@@ -27,7 +27,9 @@ containerTest("the controller manager runs from its manifests and reconciles poo
   });
   say(await kubectl.print(listPods));
 
-  /** Recreates the pool with `spec` and waits until its Ready condition has this reason and message. */
+  /**
+   * Recreates the pool with `spec` and waits until its Ready condition has this reason and message.
+   */
   const assertPoolCondition = async (
     spec: Partial<Pool["spec"]>,
     reason: string,
@@ -49,7 +51,8 @@ containerTest("the controller manager runs from its manifests and reconciles poo
     "UpToDate",
     new RegExp(`^all nodes run ${VERSION}$`),
   );
-  // The manager lists the tags over TLS. Its own repository serves as the channel, because it has release tags.
+  // The manager lists the tags over TLS. Its own repository serves as the channel, because it has
+  // release tags.
   const repository = image.name.slice(0, image.name.lastIndexOf(":"));
   const mirror = `https://10.0.2.2:${registry.port}`;
   await assertPoolCondition(

@@ -1,4 +1,6 @@
-/** Tries what the holder of a cluster's secrets can do, with credentials that are made from them. */
+/**
+ * Tries what the holder of a cluster's secrets can do, with credentials that are made from them.
+ */
 import { join } from "node:path";
 import { createAdminIdentity, type SecretsBundle } from "$lib/config/mod.ts";
 import { EtcdClient, writeKey } from "$lib/etcd/mod.ts";

@@ -1,4 +1,6 @@
-/** All control planes start with new addresses, and `etcd recover` makes a cluster of them again. */
+/**
+ * All control planes start with new addresses, and `etcd recover` makes a cluster of them again.
+ */
 // @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";

@@ -117,7 +117,8 @@ containerTest("a pool reports a release that does not boot, and its node returns
 }, NEEDS);
 
 containerTest("a pool upgrades a control plane, which keeps its etcd member", async () => {
-  // The kubelet reports the release from the root filesystem, so the image must contain the new tag.
+  // The kubelet reports the release from the root filesystem, so the image must contain the new
+  // tag.
   installers[NEXT_TAG] = await installerOf(await nextImage(), join(vm.directory, NEXT_TAG));
   const { size, upToDate, failed } = await upgradePool(
     NEXT_TAG,

@@ -1,4 +1,6 @@
-/** Restores of three control planes and a worker: twice in a row, from a survivor, and rejoining. */
+/**
+ * Restores of three control planes and a worker: twice in a row, from a survivor, and rejoining.
+ */
 // @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";

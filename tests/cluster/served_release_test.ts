@@ -17,7 +17,10 @@ const MASTER = "10.0.2.15";
 const WORKER = "10.0.2.16";
 /** The kubelet removes all unused images every five minutes. */
 const FULL_DISK = { imageGCHighThresholdPercent: 1, imageGCLowThresholdPercent: 0 };
-/** Its first attempt after a boot can fail. The second then finds the images, the third removes them. */
+/**
+ * Its first attempt after a boot can fail. The second then finds the images, the third removes
+ * them.
+ */
 const REMOVAL_MS = 12 * 60_000;
 
 const all = new AsyncDisposableStack();

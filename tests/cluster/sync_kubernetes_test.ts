@@ -1,6 +1,6 @@
 /**
- * Tests that a killed `sync` continues a bootstrap and an upgrade of Kubernetes. Each test continues
- * with the cluster of the previous one.
+ * Tests that a killed `sync` continues a bootstrap and an upgrade of Kubernetes. Each test
+ * continues with the cluster of the previous one.
  */
 // @size long
 import assert from "node:assert/strict";

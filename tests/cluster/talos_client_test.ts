@@ -1,4 +1,6 @@
-/** The `talosctl` of Talos 1.12 against running nodes. It runs inside the network of the cluster. */
+/**
+ * The `talosctl` of Talos 1.12 against running nodes. It runs inside the network of the cluster.
+ */
 // @size ci, long
 import assert from "node:assert/strict";
 import { join } from "node:path";

@@ -1,4 +1,6 @@
-/** `talosctl why` in a cluster with Kubernetes, whose nodes are broken in one way after the other. */
+/**
+ * `talosctl why` in a cluster with Kubernetes, whose nodes are broken in one way after the other.
+ */
 // @size long
 import assert from "node:assert/strict";
 import { KUBERNETES_VERSION, parseConfig, type PatchOperation } from "$lib/config/mod.ts";

@@ -1,7 +1,9 @@
 /** Finds errors in the console output of a machine that booted nevertheless. */
 import { join } from "node:path";
 
-/** Messages of the kernel, of filesystems and of PID 1 that must not appear after a clean shutdown. */
+/**
+ * Messages of the kernel, of filesystems and of PID 1 that must not appear after a clean shutdown.
+ */
 const ERROR_PATTERNS = [
   /Kernel panic|Oops:|BUG:|WARNING: CPU|Call Trace:|lockup|blocked for more than/,
   /segfault|general protection|Out of memory|oom-kill/,

@@ -23,9 +23,9 @@ export interface RebootResult {
 }
 
 /**
- * Installs a node to a disk and reboots it through its API. After each boot the node must have the same
- * identity and configuration, healthy services and no errors on its console. Problems are printed and
- * counted. Only a machine that does not boot ends the run.
+ * Installs a node to a disk and reboots it through its API. After each boot the node must have the
+ * same identity and configuration, healthy services and no errors on its console. Problems are
+ * printed and counted. Only a machine that does not boot ends the run.
  */
 export async function rebootRepeatedly(
   { reboots, say }: RebootOptions,

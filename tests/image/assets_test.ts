@@ -49,7 +49,8 @@ assetTest(
     const publicKey = await Deno.readTextFile(join(DIST, "signing.pub"));
     const manifest = await verifyManifest(signed, signature, publicKey);
     assert.equal(one.name, installerName(manifest.version));
-    // These files are outside the architecture's directory. Talos 0.9 expects vmlinuz and initramfs.xz there.
+    // These files are outside the architecture's directory. Talos 0.9 expects vmlinuz and
+    // initramfs.xz there.
     for (const name of ["installer.js", "vmlinuz", "initramfs.xz"]) {
       await Deno.rename(join(directory, "usr/install", name), join(installed, name));
     }

@@ -1,7 +1,7 @@
 /**
- * Lint plugin for imports. `ffi` imports no other folder, `lib` only `$proto`, and a program under `cmd/` no
- * other program. Nothing imports `tests`. Imports between these folders use an alias.
- * The folders of machined and of talosctl have an order, and import cycles between files are not
+ * Lint plugin for imports. `ffi` imports no other folder, `lib` only `$proto`, and a program under
+ * `cmd/` no other program. Nothing imports `tests`. Imports between these folders use an alias. The
+ * folders of machined and of talosctl have an order, and import cycles between files are not
  * allowed. In talosctl, this includes dynamic imports. A second rule checks how paths are read from
  * URLs.
  *
@@ -51,7 +51,10 @@ const TALOSCTL_ORDER: Order = [
   ["commands"],
 ];
 
-/** Returns why `file` may not import `source`, or undefined if it may. Both paths use forward slashes. */
+/**
+ * Returns why `file` may not import `source`, or undefined if it may. Both paths use forward
+ * slashes.
+ */
 export function importFault(file: string, source: string): string | undefined {
   const parts = file.split("/");
   const folder = parts[0] ?? "";

@@ -2,7 +2,9 @@
 import { attachLoop } from "$ffi/block_device.ts";
 import { isOnPath, run } from "../../mkimage/tools.ts";
 
-/** Returns why this host cannot create such a device, as a suffix for test titles. Empty if it can. */
+/**
+ * Returns why this host cannot create such a device, as a suffix for test titles. Empty if it can.
+ */
 export async function loggingSkipReason(
   filesystem: string,
   ...programs: readonly string[]

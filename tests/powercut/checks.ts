@@ -42,8 +42,8 @@ const READERS: Readonly<Record<string, (file: string) => Promise<Content>>> = {
 export type Contents = ReadonlyMap<string, Content>;
 
 /**
- * Reads the partitions that the writes in `changed` affect, or all partitions without `changed`. Copies the
- * content of the others from `before`.
+ * Reads the partitions that the writes in `changed` affect, or all partitions without `changed`.
+ * Copies the content of the others from `before`.
  */
 export async function readContents(
   disk: string,
@@ -71,7 +71,10 @@ export async function readContents(
   return contents;
 }
 
-/** Returns the problems of a disk. Each partition must have its content from before or after the change. */
+/**
+ * Returns the problems of a disk. Each partition must have its content from before or after the
+ * change.
+ */
 export function faultsOf(contents: Contents, allowed: readonly Contents[]): string[] {
   return [...contents].flatMap(([name, { hash, faults }]) => {
     const fine = allowed.some((one) => one.get(name)?.hash === hash);
@@ -90,7 +93,9 @@ function fault(error: unknown): Content {
   return { faults: [messageOf(error)] };
 }
 
-/** One valid copy of the partition table is enough, because the next boot restores the other one. */
+/**
+ * One valid copy of the partition table is enough, because the next boot restores the other one.
+ */
 async function readTable(
   disk: string,
 ): Promise<{ readonly gpt?: Gpt; readonly faults: readonly string[] }> {
@@ -104,8 +109,8 @@ async function readTable(
 }
 
 /**
- * Returns the partitions after the next boot, which extends EPHEMERAL to the end of the disk unless its
- * formatting was interrupted.
+ * Returns the partitions after the next boot, which extends EPHEMERAL to the end of the disk unless
+ * its formatting was interrupted.
  */
 async function nextPartitions(disk: string, gpt: Gpt): Promise<readonly GptPartition[]> {
   const ephemeral = gpt.partitions.find(({ name }) => name === "EPHEMERAL");

@@ -1,6 +1,6 @@
 /**
- * Computes the possible states of a disk after a power failure: all writes before the last flush, and any
- * part of the later ones.
+ * Computes the possible states of a disk after a power failure: all writes before the last flush,
+ * and any part of the later ones.
  */
 import { Random } from "../api/fuzz_random.ts";
 import type { LogEntry } from "./log.ts";
@@ -48,8 +48,8 @@ export function cutsAtFlushes(epochs: readonly Epoch[]): Cut[] {
 }
 
 /**
- * Returns `times` random states between two flushes. Each write in the epochs `among` is equally likely to be
- * the last one.
+ * Returns `times` random states between two flushes. Each write in the epochs `among` is equally
+ * likely to be the last one.
  */
 export function cutsBetween(
   epochs: readonly Epoch[],
@@ -71,7 +71,9 @@ export function cutsBetween(
   return cuts.toSorted((a, b) => a.epochs - b.epochs);
 }
 
-/** Returns random parts of these writes. The share of lost and torn writes varies between states. */
+/**
+ * Returns random parts of these writes. The share of lost and torn writes varies between states.
+ */
 function keptOf(writes: readonly LogEntry[], random: Random): Kept[] {
   const share = random.next();
   return writes.flatMap((entry) => {

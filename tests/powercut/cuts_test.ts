@@ -37,7 +37,8 @@ Deno.test("cutsBetween() keeps any part of the unflushed writes in order, and al
     }
     seen.add(`${epochs}:${places}`);
   }
-  // Each of the two epochs ends after its first or its last write. D is durable, so it is never lost.
+  // Each of the two epochs ends after its first or its last write. D is durable, so it is never
+  // lost.
   assert.deepEqual([...seen].sort(), ["0:", "0:0", "0:0,1", "0:1", "1:", "1:0", "1:0,1", "1:1"]);
   assert.ok(cuts.some(({ kept }) => kept.some(({ length }) => length < 4096)), "some are torn");
 });

@@ -1,6 +1,6 @@
 /**
- * Selects the boot entry like systemd-boot. Implemented separately, so that the test does not rely on the
- * code under test.
+ * Selects the boot entry like systemd-boot. Implemented separately, so that the test does not rely
+ * on the code under test.
  */
 
 /** An entry of the boot menu. */
@@ -26,7 +26,10 @@ export function readEntry(file: string, text: string): MenuEntry | undefined {
   };
 }
 
-/** Returns the entry that boots: the highest version with an existing program and remaining attempts. */
+/**
+ * Returns the entry that boots: the highest version with an existing program and remaining
+ * attempts.
+ */
 export function startedEntry(
   entries: readonly MenuEntry[],
   exists: (program: string) => boolean,

@@ -1,4 +1,7 @@
-/** Tests that a volume can be used at the next boot after a power failure while it was formatted or wiped. */
+/**
+ * Tests that a volume can be used at the next boot after a power failure while it was formatted or
+ * wiped.
+ */
 // @size ci
 import assert from "node:assert/strict";
 import { join } from "node:path";
@@ -35,7 +38,8 @@ async function wipe(path: string): Promise<void> {
 }
 
 /**
- * Runs `work` on a volume and simulates power failures. Returns those after which the volume cannot be used.
+ * Runs `work` on a volume and simulates power failures. Returns those after which the volume cannot
+ * be used.
  */
 async function faultsOf(
   prepare: (path: string) => Promise<void>,

@@ -1,6 +1,6 @@
 /**
- * Reads the log that QEMU's `blklogwrites` driver records of a disk (version 1 of Linux's dm-log-writes
- * format).
+ * Reads the log that QEMU's `blklogwrites` driver records of a disk (version 1 of Linux's
+ * dm-log-writes format).
  */
 import type { BlockFile } from "$lib/disk/mod.ts";
 

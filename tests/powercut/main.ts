@@ -1,12 +1,12 @@
 /**
- * Simulates power failures of a node. Records all writes to its disk once. Then checks the disk as it is
- * after every flush, and with random parts of the unflushed writes missing: `--times` states from the whole
- * recording, and as many while a volume is being formatted.
+ * Simulates power failures of a node. Records all writes to its disk once. Then checks the disk as
+ * it is after every flush, and with random parts of the unflushed writes missing: `--times` states
+ * from the whole recording, and as many while a volume is being formatted.
  *
  *     deno task powercut [-- --times N --seed N --boot N --recording DIR]
  *
- * With `--recording`, the recording is stored in this directory and reused by later runs. Requires root,
- * because it mounts the STATE volume to read it.
+ * With `--recording`, the recording is stored in this directory and reused by later runs. Requires
+ * root, because it mounts the STATE volume to read it.
  *
  * @module
  */

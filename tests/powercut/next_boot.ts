@@ -4,7 +4,8 @@ import { mkfsArguments } from "../../cmd/machined/disk/partitions.ts";
 import { run } from "../../mkimage/tools.ts";
 
 /**
- * Makes the same decisions as a node for the partition `label` in a file, and formats it if a node would.
+ * Makes the same decisions as a node for the partition `label` in a file, and formats it if a node
+ * would.
  *
  * @throws {Error} if a node could neither mount nor format the volume
  */

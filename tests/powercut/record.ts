@@ -18,9 +18,9 @@ export function recordingIn(directory: string): Recording {
 }
 
 /**
- * Records the disk of a node. At the first boot the node creates and formats its partitions and waits for a
- * configuration. It saves the configuration, is upgraded, boots from the other slot and makes the upgrade
- * permanent.
+ * Records the disk of a node. At the first boot the node creates and formats its partitions and
+ * waits for a configuration. It saves the configuration, is upgraded, boots from the other slot and
+ * makes the upgrade permanent.
  */
 export async function recordInstallAndUpgrade(directory: string): Promise<Recording> {
   const recording = recordingIn(directory);
@@ -69,7 +69,8 @@ export async function recordInstallAndUpgrade(directory: string): Promise<Record
 }
 
 /**
- * Returns QEMU's block node for a file of the host. It ignores flushes, because only those in the log matter.
+ * Returns QEMU's block node for a file of the host. It ignores flushes, because only those in the
+ * log matter.
  */
 function fileNode(name: string, file: string): string[] {
   return ["-blockdev", `driver=file,node-name=${name},filename=${file},cache.no-flush=on`];

@@ -1,4 +1,6 @@
-/** A complete run: records a node, simulates power failures, and boots some of the resulting disks. */
+/**
+ * A complete run: records a node, simulates power failures, and boots some of the resulting disks.
+ */
 import { tempDir } from "$lib/files/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { bootCopy } from "./boot.ts";

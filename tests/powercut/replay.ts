@@ -16,8 +16,8 @@ export class Replay {
   ) {}
 
   /**
-   * Puts the disk in the state after a power failure while `inspect` runs, and then back in that of the last
-   * flush. The states must be in the order of their epochs.
+   * Puts the disk in the state after a power failure while `inspect` runs, and then back in that of
+   * the last flush. The states must be in the order of their epochs.
    */
   async at<T>(cut: Cut, inspect: (changed: readonly LogEntry[]) => Promise<T>): Promise<T> {
     if (cut.epochs < this.#epochs) throw new RangeError("Cannot go back to an earlier power cut");

@@ -22,7 +22,9 @@ export interface Place {
 }
 
 export interface CutOptions {
-  /** Number of random states from the whole recording, and again while a volume is being formatted. */
+  /**
+   * Number of random states from the whole recording, and again while a volume is being formatted.
+   */
   readonly times: number;
   readonly seed: number;
   /** Directory for the disk while it is modified. */
@@ -30,7 +32,8 @@ export interface CutOptions {
   /** Called for each problem. */
   readonly say: (line: string) => void;
   /**
-   * An additional check of a disk between two flushes, such as booting a copy of it. Returns the problems.
+   * An additional check of a disk between two flushes, such as booting a copy of it. Returns the
+   * problems.
    */
   readonly visit?: (disk: string, place: Place) => Promise<readonly string[]>;
 }
@@ -44,8 +47,8 @@ export interface CutResult {
 }
 
 /**
- * Simulates a power failure at every flush and at random points in between, with more of them while volumes
- * are formatted.
+ * Simulates a power failure at every flush and at random points in between, with more of them while
+ * volumes are formatted.
  */
 export async function cutPower(recording: Recording, options: CutOptions): Promise<CutResult> {
   const { times, seed, work, say, visit } = options;

@@ -1,6 +1,6 @@
 /**
- * Tests the simulation with recordings of qemu-io: it must find the effects of a missing flush and report
- * nothing else.
+ * Tests the simulation with recordings of qemu-io: it must find the effects of a missing flush and
+ * report nothing else.
  */
 // @size ci
 import assert from "node:assert/strict";
@@ -56,8 +56,8 @@ async function makeDisks(directory: string): Promise<[string, string]> {
 }
 
 /**
- * Returns the commands that write the differences: first the programs with their metadata, then the boot
- * entries.
+ * Returns the commands that write the differences: first the programs with their metadata, then the
+ * boot entries.
  */
 async function commandsFrom(old: string, next: string): Promise<[string[], string[]]> {
   const before = await Deno.readFile(old);

@@ -1,4 +1,7 @@
-/** Copies disks that were not shut down cleanly, and reads files from their partitions with third-party tools. */
+/**
+ * Copies disks that were not shut down cleanly, and reads files from their partitions with
+ * third-party tools.
+ */
 import { dirname, join } from "node:path";
 import { type GptPartition, openBlockFile } from "$lib/disk/mod.ts";
 import { run } from "../../mkimage/tools.ts";
@@ -24,7 +27,10 @@ export async function extract(
   await Deno.truncate(output, (lastSector - firstSector + 1) * 512);
 }
 
-/** Messages of fsck.vfat about a filesystem that was not unmounted: the dirty flag and lost clusters. */
+/**
+ * Messages of fsck.vfat about a filesystem that was not unmounted: the dirty flag and lost
+ * clusters.
+ */
 const HARMLESS = [
   /^fsck\.fat /,
   /^Dirty bit is set\. Fs was not properly unmounted/,
@@ -48,8 +54,8 @@ const HARMLESS = [
 ];
 
 /**
- * Returns the problems of a FAT filesystem, except those that are normal after a power failure. A file that
- * was being written may be damaged, but not those in `needed` or their directories.
+ * Returns the problems of a FAT filesystem, except those that are normal after a power failure. A
+ * file that was being written may be damaged, but not those in `needed` or their directories.
  */
 export function vfatFaults(report: string, needed: readonly string[]): string[] {
   const paths = needed.map((path) => `${path.toUpperCase()}/`);
@@ -94,8 +100,9 @@ export async function vfatFile(file: string, path: string): Promise<Uint8Array<A
 }
 
 /**
- * Returns the content of a file on the XFS filesystem in a file. The kernel replays the journal first, as at
- * the next boot. Returns undefined if there is no such file or no filesystem. Requires root.
+ * Returns the content of a file on the XFS filesystem in a file. The kernel replays the journal
+ * first, as at the next boot. Returns undefined if there is no such file or no filesystem. Requires
+ * root.
  */
 export async function xfsFile(file: string, name: string): Promise<Uint8Array | undefined> {
   await using blockFile = await openBlockFile(file);

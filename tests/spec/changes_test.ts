@@ -1,4 +1,6 @@
-/** Tests talosctl against the code with which a node applies changes. The tests give the verdicts. */
+/**
+ * Tests talosctl against the code with which a node applies changes. The tests give the verdicts.
+ */
 import assert from "node:assert/strict";
 import { stringify } from "yaml";
 import { systemClock } from "$lib/clock/mod.ts";

@@ -1,6 +1,6 @@
 /**
- * The command line of Talos 0.9, independent of the code: commands, aliases, flags, their short forms and
- * defaults.
+ * The command line of Talos 0.9, independent of the code: commands, aliases, flags, their short
+ * forms and defaults.
  *
  * @module
  */
@@ -11,8 +11,8 @@ import { talosctl } from "../../cmd/talosctl/program.ts";
 import type { Session } from "../../cmd/talosctl/session.ts";
 
 /**
- * Each line has a command with its aliases and its flags, such as `-f/--force` and `--tail=-1`. `(hidden)`
- * follows hidden flags. `=*` accepts any default.
+ * Each line has a command with its aliases and its flags, such as `-f/--force` and `--tail=-1`.
+ * `(hidden)` follows hidden flags. `=*` accepts any default.
  */
 const CONTRACT = `
 apply-config|apply -f/--file -i/--insecure --cert-fingerprint --immediate --on-reboot --interactive --no-reboot(hidden)

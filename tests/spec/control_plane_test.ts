@@ -1,6 +1,6 @@
 /**
- * Tests talosctl's Kubernetes commands with a real API server, etcd and controllers. The node and its kubelet
- * are simulated.
+ * Tests talosctl's Kubernetes commands with a real API server, etcd and controllers. The node and
+ * its kubelet are simulated.
  *
  * @module
  */
@@ -59,7 +59,9 @@ function podOf(app: string, tier: string, image: string): object {
   };
 }
 
-/** Reports the only node of the cluster like a kubelet, and sets all pods to running immediately. */
+/**
+ * Reports the only node of the cluster like a kubelet, and sets all pods to running immediately.
+ */
 class FakeKubelet implements AsyncDisposable {
   kubeletVersion = "v1.35.3";
   readonly #stop = new AbortController();

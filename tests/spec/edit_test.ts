@@ -1,6 +1,6 @@
 /**
- * Tests `talosctl edit` and `patch` with a fake node that stores a configuration, and with scripts as
- * editors.
+ * Tests `talosctl edit` and `patch` with a fake node that stores a configuration, and with scripts
+ * as editors.
  *
  * @module
  */
@@ -132,8 +132,8 @@ async function setUp(nodes: readonly string[] = [], pending?: string, onApply = 
     tried,
     home,
     /**
-     * Runs talosctl. For each start of the editor, the next of `edits` runs with the path of the file as
-     * `$1`.
+     * Runs talosctl. For each start of the editor, the next of `edits` runs with the path of the
+     * file as `$1`.
      */
     async run(args: readonly string[], ...edits: string[]) {
       const steps = edits.map((edit, i) => `${i + 1}) ${edit} ;;`).join("\n");

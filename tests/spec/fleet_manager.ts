@@ -19,7 +19,8 @@ export async function until<T>(
 }
 
 /**
- * Applies the manifests. Retries, because new resource types and namespaces are not available immediately.
+ * Applies the manifests. Retries, because new resource types and namespaces are not available
+ * immediately.
  */
 export async function deploy(kube: KubeClient): Promise<void> {
   for (const object of managerManifests({ image: "registry.test/controller-manager:v1" })) {

@@ -1,6 +1,6 @@
 /**
- * A fake node for the controller manager. Its API uses mutual TLS, is down during a reboot and reports the
- * upgrade. It also updates its Node object in Kubernetes like a kubelet.
+ * A fake node for the controller manager. Its API uses mutual TLS, is down during a reboot and
+ * reports the upgrade. It also updates its Node object in Kubernetes like a kubelet.
  *
  * @module
  */

@@ -1,6 +1,6 @@
 /**
- * Tests pools with a real etcd and API server. The controller manager uses the service account and the
- * permissions of its manifests. The nodes are fakes with a real API.
+ * Tests pools with a real etcd and API server. The controller manager uses the service account and
+ * the permissions of its manifests. The nodes are fakes with a real API.
  *
  * @module
  */

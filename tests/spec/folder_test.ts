@@ -1,4 +1,6 @@
-/** Tests the folder of a cluster: `gen cluster`, `render` and `gen talosconfig`, with the real SOPS. */
+/**
+ * Tests the folder of a cluster: `gen cluster`, `render` and `gen talosconfig`, with the real SOPS.
+ */
 import assert from "node:assert/strict";
 import { dirname } from "node:path";
 import { output } from "$ffi/testing.ts";

@@ -10,8 +10,8 @@ export interface Golden {
 }
 
 /**
- * Parses a golden file. It consists of blocks with `$ talosctl <args>`, the lines of stdout, those of stderr
- * with the prefix `! `, and `=> <code>`. `[WILDCARD]` matches any text within a line.
+ * Parses a golden file. It consists of blocks with `$ talosctl <args>`, the lines of stdout, those
+ * of stderr with the prefix `! `, and `=> <code>`. `[WILDCARD]` matches any text within a line.
  */
 export function readGolden(text: string): Golden[] {
   return text.split(/^(?=\$ talosctl)/m).filter((block) => block.startsWith("$ ")).map((block) => {

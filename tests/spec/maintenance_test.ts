@@ -1,5 +1,6 @@
 /**
- * Tests talosctl with a node in maintenance mode: the real API of apid and the handlers of machined.
+ * Tests talosctl with a node in maintenance mode: the real API of apid and the handlers of
+ * machined.
  *
  * @module
  */

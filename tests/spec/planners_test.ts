@@ -127,7 +127,10 @@ function replaced(source: Json, path: readonly (string | number)[], value: unkno
   return copy;
 }
 
-/** Expected errors: secrets and the endpoint have no default, so Kubernetes waits and logs the missing field. */
+/**
+ * Expected errors: secrets and the endpoint have no default, so Kubernetes waits and logs the
+ * missing field.
+ */
 const REQUIRED = /^missing cluster\.\w+ secret$|^Cannot start (the kubelet|Kubernetes): cluster\./;
 
 /** Configurations that together have every field. */

@@ -29,7 +29,9 @@ async function* endless(
   }
 }
 
-/** Starts a node with this kernel log, by default an endless one, and creates a talosconfig for it. */
+/**
+ * Starts a node with this kernel log, by default an endless one, and creates a talosconfig for it.
+ */
 async function setUp(dmesg = endless): Promise<{ home: Home; stop: () => Promise<void> }> {
   const pki = await testPki();
   const node = await TestNode.start(pki, (router) => testRoutes(router, { dmesg }));

@@ -68,7 +68,9 @@ export class Home implements AsyncDisposable {
   }
 }
 
-/** Returns whether `actual` matches `wanted`, in which `[WILDCARD]` matches any text within a line. */
+/**
+ * Returns whether `actual` matches `wanted`, in which `[WILDCARD]` matches any text within a line.
+ */
 export function matches(actual: string, wanted: string): boolean {
   const pattern = wanted.split("[WILDCARD]")
     .map((part) => part.replace(/[.*+?^${}()|[\]\\]/g, "\\$&")).join("[^\\n]*");

@@ -1,7 +1,7 @@
 /**
- * Compares the output of talosctl with golden files, with and without a fake server that uses gRPC over
- * mutual TLS like apid. `UPDATE_GOLDEN=1` writes the current output to the files. Review the changes before
- * you commit them.
+ * Compares the output of talosctl with golden files, with and without a fake server that uses gRPC
+ * over mutual TLS like apid. `UPDATE_GOLDEN=1` writes the current output to the files. Review the
+ * changes before you commit them.
  *
  * @module
  */

@@ -16,7 +16,10 @@ import {
 import { Home, type Run } from "./spec.ts";
 
 const NODE = "10.0.0.1";
-/** The upgrade call to this node fails with Unavailable, as if the endpoint rebooted during the image pull. */
+/**
+ * The upgrade call to this node fails with Unavailable, as if the endpoint rebooted during the
+ * image pull.
+ */
 const LOST_NODE = "10.0.0.3";
 /** Refuses upgrades. */
 const BUSY_NODE = "10.0.0.2";

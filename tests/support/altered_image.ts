@@ -1,6 +1,6 @@
 /**
- * Images for tests: the built image with other files in its root filesystem, signed with the same key.
- * Nothing is downloaded or compiled. Unchanged blocks come from the build cache.
+ * Images for tests: the built image with other files in its root filesystem, signed with the same
+ * key. Nothing is downloaded or compiled. Unchanged blocks come from the build cache.
  */
 import { basename, dirname, join } from "node:path";
 import { concatBytes } from "$lib/codec/bytes.ts";
@@ -90,7 +90,10 @@ async function replacePrograms(tree: Tree, program: string): Promise<void> {
   await warmRoles(tree, ROLES.filter((role) => role !== "init"));
 }
 
-/** Returns the built image's initramfs with another root filesystem. `files` replace those at the same paths. */
+/**
+ * Returns the built image's initramfs with another root filesystem. `files` replace those at the
+ * same paths.
+ */
 async function initramfs(
   rootfs: string,
   files: Readonly<Record<string, Uint8Array<ArrayBuffer>>>,

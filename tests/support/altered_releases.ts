@@ -1,6 +1,6 @@
 /**
- * Creates installers of releases that are signed and complete. Most of them do not boot. Each is the built
- * image under another tag; the broken ones have a modified initramfs.
+ * Creates installers of releases that are signed and complete. Most of them do not boot. Each is
+ * the built image under another tag; the broken ones have a modified initramfs.
  */
 import { join } from "node:path";
 import { EMULATED_ARGUMENTS } from "$lib/cmdline/mod.ts";
@@ -38,8 +38,8 @@ export async function brokenInstaller(
 }
 
 /**
- * Creates the installer of the built image under another tag in the directory `output`. Signs it for Secure
- * Boot if a key is given.
+ * Creates the installer of the built image under another tag in the directory `output`. Signs it
+ * for Secure Boot if a key is given.
  */
 export async function renamedInstaller(
   tag: string,
@@ -63,8 +63,8 @@ async function renamed(
 async function pack(release: Release, initramfs: Bytes, output: string): Promise<BuiltImage> {
   return await packInstaller({
     ...release,
-    // The machine boots the unified kernel image. The files for network boots would only enlarge the
-    // installer.
+    // The machine boots the unified kernel image. The files for network boots would only enlarge
+    // the installer.
     initramfs: new Uint8Array(512),
     program: (kernelArguments) => release.program(kernelArguments, initramfs),
   }, { output, privateKey: await privateKey(), extraArguments: EMULATED_ARGUMENTS, say: () => {} });
@@ -95,8 +95,8 @@ export function withoutRootfs(initramfs: Bytes): Bytes {
 }
 
 /**
- * Appends an archive with files. The kernel unpacks all archives in order, so later files replace earlier
- * ones.
+ * Appends an archive with files. The kernel unpacks all archives in order, so later files replace
+ * earlier ones.
  */
 export function withFiles(initramfs: Bytes, files: Readonly<Record<string, Bytes>>): Bytes {
   const entries = Object.entries(files).map(([path, content]): CpioEntry => ({

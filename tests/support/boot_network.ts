@@ -1,4 +1,6 @@
-/** A network in namespaces: a router with dnsmasq, and a computer with talosctl and blank machines. */
+/**
+ * A network in namespaces: a router with dnsmasq, and a computer with talosctl and blank machines.
+ */
 import { join } from "node:path";
 import { eventually } from "$lib/clock/testing.ts";
 import { Background, Cable } from "../../cmd/networkd/testing/namespaces.ts";

@@ -43,13 +43,15 @@ const long = Deno.env.get("TEST_SIZE") === "long";
 /** Requirements and size of a boot test. */
 export interface Needs {
   /**
-   * `all` (default) runs unless `TEST_SIZE` is `long`, and `long` runs only then. `every` runs in both cases,
-   * for a test that others depend on.
+   * `all` (default) runs unless `TEST_SIZE` is `long`, and `long` runs only then. `every` runs in
+   * both cases, for a test that others depend on.
    */
   readonly size?: "all" | "long" | "every";
   /** Another reason to skip the test, such as a missing program. */
   readonly unless?: string | undefined;
-  /** Whether the later tests in the file depend on this one, usually because it boots their machine. */
+  /**
+   * Whether the later tests in the file depend on this one, usually because it boots their machine.
+   */
   readonly startsMachine?: boolean;
 }
 
@@ -71,8 +73,9 @@ export function bootTest(name: string, fn: () => Promise<void>, needs: Needs = {
 }
 
 /**
- * Declares a test of nodes. The tests of a file share machines, so Deno's leak checks are off. If the machine
- * of a file does not start, its later tests fail at once instead of each waiting for it.
+ * Declares a test of nodes. The tests of a file share machines, so Deno's leak checks are off. If
+ * the machine of a file does not start, its later tests fail at once instead of each waiting for
+ * it.
  */
 export function declareTest(name: string, fn: () => Promise<void>, needs: Needs = {}): void {
   const { size = "all" } = needs;

@@ -1,6 +1,6 @@
 /**
- * A company's network: a server with basic authentication and a certificate from the company's own CA.
- * Machines can reach it only through an HTTP proxy.
+ * A company's network: a server with basic authentication and a certificate from the company's own
+ * CA. Machines can reach it only through an HTTP proxy.
  *
  * @module
  */
@@ -66,7 +66,9 @@ export async function companyNetwork(
   };
 }
 
-/** Starts a proxy that tunnels only to the server on `port`, and adds other requests to `refused`. */
+/**
+ * Starts a proxy that tunnels only to the server on `port`, and adds other requests to `refused`.
+ */
 async function startProxy(
   port: number,
   refused: Set<string>,

@@ -19,7 +19,9 @@ const VOLUMES = [
 ];
 const ORDER = { name: "order", path: "/var/lib/stop-order", subPath: undefined };
 
-/** Returns a container that runs `onStart`, and `onStop` after SIGTERM. Flannel's image has a shell. */
+/**
+ * Returns a container that runs `onStart`, and `onStop` after SIGTERM. Flannel's image has a shell.
+ */
 function container(name: string, onStart: string, onStop: string, volumes = VOLUMES.slice(0, 0)) {
   const script = `trap '${onStop}; exit' TERM; ${onStart}; sleep 86400 & wait`;
   return {

@@ -21,12 +21,15 @@ export async function diskSkipReason(arch = HOST_ARCH): Promise<string | undefin
   return found ? undefined : `UEFI for ${arch.name} is not installed`;
 }
 
-/** Size of the disk image. `makeDisk` extends the file, as if the image were written to a larger disk. */
+/**
+ * Size of the disk image. `makeDisk` extends the file, as if the image were written to a larger
+ * disk.
+ */
 const IMAGE_BYTES = 640 * 2 ** 20;
 
 /**
- * Creates a disk of `sizeBytes`, at least 640 MiB, with the image in the directory `image`. Signs it
- * for Secure Boot if a key is given.
+ * Creates a disk of `sizeBytes`, at least 640 MiB, with the image in the directory `image`. Signs
+ * it for Secure Boot if a key is given.
  */
 export async function makeDisk(
   directory: string,
@@ -53,8 +56,8 @@ export async function makeDisk(
 }
 
 /**
- * Creates a CD of the built image as `node.iso` in `directory`. The kernel arguments are added to the default
- * ones.
+ * Creates a CD of the built image as `node.iso` in `directory`. The kernel arguments are added to
+ * the default ones.
  */
 export async function makeCd(
   directory: string,

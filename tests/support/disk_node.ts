@@ -54,8 +54,8 @@ export interface DiskNodeOptions
   /** Called while the machine is in maintenance mode. */
   readonly inMaintenance?: (node: Node, user: Talosctl) => Promise<void>;
   /**
-   * Whether to save the node after its start, or resume the one that another test file saved with the same
-   * options. With `inMaintenance`, the machine always boots.
+   * Whether to save the node after its start, or resume the one that another test file saved with
+   * the same options. With `inMaintenance`, the machine always boots.
    */
   readonly shared?: boolean;
 }
@@ -147,9 +147,9 @@ export async function startDiskNode(
 }
 
 /**
- * Starts a node whose configuration partitions the second disk and limits upgrade trials to 40 seconds.
- * Several test files use it, and only the first one boots it. It has a BIOS, since the other
- * tests of upgrades have UEFI.
+ * Starts a node whose configuration partitions the second disk and limits upgrade trials to 40
+ * seconds. Several test files use it, and only the first one boots it. It has a BIOS, since the
+ * other tests of upgrades have UEFI.
  */
 export async function sharedDiskNode(
   directory: string,

@@ -8,7 +8,9 @@ export async function blankDisk(path: string, sizeBytes: number): Promise<void> 
   await Deno.truncate(path, sizeBytes);
 }
 
-/** Creates a disk with a STATE volume, on which a node stores its configuration. Needs `mkfs.xfs`. */
+/**
+ * Creates a disk with a STATE volume, on which a node stores its configuration. Needs `mkfs.xfs`.
+ */
 export async function makeStateDisk(path: string): Promise<void> {
   await blankDisk(path, 512 << 20);
   await run("/sbin/mkfs.xfs", ["-q", "-L", "STATE", path]);

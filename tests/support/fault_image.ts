@@ -7,7 +7,10 @@ import { run } from "../../mkimage/tools.ts";
 import { alteredImage } from "./altered_image.ts";
 import { DIST } from "./node.ts";
 
-/** Returns the options to start a machine from the fault image. `path` is the socket for `FaultSerialPort`. */
+/**
+ * Returns the options to start a machine from the fault image. `path` is the socket for
+ * `FaultSerialPort`.
+ */
 export async function faultMachine(path: string): Promise<{ image: string; args: string[] }> {
   const chardev = ["-chardev", `socket,id=fault,path=${path},server=on,wait=off`];
   const image = await alteredImage(join(DIST, "faults"), { program: await faultProgram() });

@@ -6,7 +6,8 @@ import { EVENT_MS, until } from "./node.ts";
 const ANSWER_MS = 180_000;
 
 /**
- * A connected serial line. Commands have numbers, so that a late response is not mistaken for the next one.
+ * A connected serial line. Commands have numbers, so that a late response is not mistaken for the
+ * next one.
  */
 export class FaultSerialPort implements Disposable {
   readonly #socket: Socket;

@@ -1,6 +1,6 @@
 /**
- * A node of the fault image that stores its configuration on a STATE volume. Several test files use it. Only
- * the first one boots it; the others resume a copy.
+ * A node of the fault image that stores its configuration on a STATE volume. Several test files use
+ * it. Only the first one boots it; the others resume a copy.
  */
 import { join } from "node:path";
 import { lacksProgram } from "$ffi/testing.ts";

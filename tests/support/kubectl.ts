@@ -7,7 +7,9 @@ export interface KubectlRun {
   readonly stderr: string;
 }
 
-/** The first `apply` waits about a minute while an emulated API server builds its OpenAPI document. */
+/**
+ * The first `apply` waits about a minute while an emulated API server builds its OpenAPI document.
+ */
 const REQUEST_TIMEOUT = "300s";
 
 /** kubectl with a kubeconfig. */

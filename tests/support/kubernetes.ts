@@ -1,6 +1,6 @@
 /**
- * A cluster of one node for tests: a registry with the images of Kubernetes, a machine that pulls from it and
- * has a disk for /var, and talosctl and kubectl.
+ * A cluster of one node for tests: a registry with the images of Kubernetes, a machine that pulls
+ * from it and has a disk for /var, and talosctl and kubectl.
  *
  * @module
  */
@@ -29,7 +29,9 @@ export const NODE_NAME = "boot-test-1";
 /** Time for a cluster to become healthy. It takes five minutes on two idle cores. */
 export const CLUSTER_MS = 45 * 60_000;
 
-/** Kernel argument that gives a new release `CLUSTER_MS` instead of ten minutes to start Kubernetes. */
+/**
+ * Kernel argument that gives a new release `CLUSTER_MS` instead of ten minutes to start Kubernetes.
+ */
 export const LONG_TRIAL = `talos.upgrade.trial=${CLUSTER_MS / 1000}`;
 
 const DISK_BYTES = 10 * 2 ** 30;
@@ -42,7 +44,10 @@ export function clusterTest(name: string, fn: () => Promise<void>, needs: Needs 
 }
 
 export interface ClusterOptions {
-  /** Substrings of additional image names to serve. Default: only the images that every cluster needs. */
+  /**
+   * Substrings of additional image names to serve. Default: only the images that every cluster
+   * needs.
+   */
   readonly images?: readonly string[];
   /** Images of this project to serve. */
   readonly built?: readonly BuiltImage[];
@@ -52,7 +57,10 @@ export interface ClusterOptions {
   readonly keepsConfig?: boolean;
   /** Whether the machine has a blank disk for pods, with the serial number `volume`. */
   readonly hasVolumeDisk?: boolean;
-  /** Whether the machine pulls all images. Default: false, they are preloaded on its disk if possible. */
+  /**
+   * Whether the machine pulls all images. Default: false, they are preloaded on its disk if
+   * possible.
+   */
   readonly pullsAll?: boolean;
   /** Replaces the default image or adds arguments for QEMU or the kernel. */
   readonly machine?: Pick<NodeOptions, "image" | "args" | "arguments">;

@@ -15,7 +15,10 @@ export function openPorts(...tables: readonly string[]): number[] {
 
 const LISTEN = "0A";
 
-/** Each 32-bit word of an address is in the machine's byte order, so the first byte of IPv4 comes last. */
+/**
+ * Each 32-bit word of an address is in the machine's byte order, so the first byte of IPv4 comes
+ * last.
+ */
 function isLoopback(address: string): boolean {
   if (address.length === 8) return address.endsWith("7F");
   const mapped = /^0{16}FFFF0000(.{8})$/.exec(address)?.[1];

@@ -216,7 +216,8 @@ export class NfsServer implements AsyncDisposable {
           512,
           MAX_TRANSFER,
         ];
-        // Times have a resolution of one nanosecond. The flags are FSF3_HOMOGENEOUS and FSF3_CANSETTIME.
+        // Times have a resolution of one nanosecond. The flags are FSF3_HOMOGENEOUS and
+        // FSF3_CANSETTIME.
         return Buffer.concat([
           numbers(OK),
           after(),
@@ -238,7 +239,10 @@ export class NfsServer implements AsyncDisposable {
     return Buffer.concat([opaque(numbers(file.id)), numbers(1), this.#attributes(file)]);
   }
 
-  /** Returns the directory entries from the requested position, which is the number of entries to skip. */
+  /**
+   * Returns the directory entries from the requested position, which is the number of entries to
+   * skip.
+   */
   #entries(call: Reader, procedure: number): Buffer {
     const from = call.long();
     const entries = [...this.#files].slice(from).map(([name, file], i) =>

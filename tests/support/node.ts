@@ -1,6 +1,6 @@
 /**
- * A node for tests: a generated configuration served on loopback, a machine that boots the built image with
- * it, and a client with the cluster's admin certificate.
+ * A node for tests: a generated configuration served on loopback, a machine that boots the built
+ * image with it, and a client with the cluster's admin certificate.
  *
  * @module
  */
@@ -37,14 +37,18 @@ export interface NodeOptions extends Partial<Omit<VmOptions, "directory" | "cmdl
   readonly image?: string;
   /** Changes the generated configuration. */
   readonly config?: (yaml: string) => string;
-  /** Additional ports of the guest to forward on the node's address. The port of apid is always forwarded. */
+  /**
+   * Additional ports of the guest to forward on the node's address. The port of apid is always
+   * forwarded.
+   */
   readonly ports?: readonly number[];
   /** Response to a request for the configuration. Default: the configuration. */
   readonly serve?: (request: Request) => Response;
   /** Existing certificates and configuration. Default: new ones. */
   readonly identity?: Identity;
   /**
-   * A saved node to resume instead of booting one. The other options must be the same as for its first start.
+   * A saved node to resume instead of booting one. The other options must be the same as for its
+   * first start.
    */
   readonly saved?: SavedNode | undefined;
 }
@@ -66,7 +70,10 @@ export interface Node extends AsyncDisposable {
 /** Services that need a registry, which only some tests have. */
 export const CLUSTER_SERVICES: readonly string[] = ["etcd", "kubelet"];
 
-/** Timeout of a boot. It takes 30 seconds on two idle cores, and has taken five minutes on a busy host. */
+/**
+ * Timeout of a boot. It takes 30 seconds on two idle cores, and has taken five minutes on a busy
+ * host.
+ */
 export const BOOT_MS = 900_000;
 
 /** Timeout of an installation, an upgrade or several failed boots in a row. */
@@ -76,8 +83,8 @@ export const UPGRADE_MS = 3 * BOOT_MS;
 export const EVENT_MS = 240_000;
 
 /**
- * Returns a loopback address on which port 50000 is free. It is random because test files run in parallel in
- * one process, without shared variables.
+ * Returns a loopback address on which port 50000 is free. It is random because test files run in
+ * parallel in one process, without shared variables.
  */
 export function freeAddress(): string {
   for (;;) {
@@ -93,7 +100,8 @@ export function freeAddress(): string {
 }
 
 /**
- * Boots a node or resumes a saved one. The test must call `ready` itself, because some nodes never serve their API.
+ * Boots a node or resumes a saved one. The test must call `ready` itself, because some nodes never
+ * serve their API.
  */
 export async function startNode(options: NodeOptions = {}): Promise<Node> {
   const { saved } = options;
@@ -184,8 +192,8 @@ function cmdline(arch: Arch, configServer: string, extra: readonly string[]): st
 }
 
 /**
- * Retries until `attempt` succeeds or the machine exits. An error shows the end of the console. The pause
- * grows in a long wait, because attempts take CPU time from the machine.
+ * Retries until `attempt` succeeds or the machine exits. An error shows the end of the console. The
+ * pause grows in a long wait, because attempts take CPU time from the machine.
  */
 export async function until(
   attempt: () => Promise<void>,

@@ -13,7 +13,9 @@ import { imagesFor } from "../../mkimage/registry/cluster_images.ts";
 import { writeChecksums } from "../../mkimage/release/checksums.ts";
 import { writeNetworkBoot } from "../../mkimage/release/network_boot.ts";
 
-/** Writes what `talosctl serve` needs to a new folder in `parent`. `key` is the path for `--key`. */
+/**
+ * Writes what `talosctl serve` needs to a new folder in `parent`. `key` is the path for `--key`.
+ */
 export async function releaseFolder(
   parent: string,
   { kubernetes = true }: { readonly kubernetes?: boolean } = {},

@@ -1,9 +1,9 @@
 /**
  * Nodes that one test file boots and others resume: a copy of a saved node runs within seconds.
  *
- * They are saved in `dist/saved` under a hash of the image's manifest, QEMU's version and the caller's options.
- * `tests/run.ts` removes them at the end. A copy has the address, certificates and host ports of the
- * original, so only one can run at a time.
+ * They are saved in `dist/saved` under a hash of the image's manifest, QEMU's version and the
+ * caller's options. `tests/run.ts` removes them at the end. A copy has the address, certificates
+ * and host ports of the original, so only one can run at a time.
  */
 import { join } from "node:path";
 import type { PemPair } from "$lib/pki/mod.ts";
@@ -14,7 +14,9 @@ import { DIST } from "../../mkimage/paths.ts";
 import type { Vm } from "./vm.ts";
 
 const SAVED = join(DIST, "saved");
-/** The clock of a copy continues from the time of the save, and certificates are valid for a day. */
+/**
+ * The clock of a copy continues from the time of the save, and certificates are valid for a day.
+ */
 const MAX_AGE_MS = 8 * 3_600_000;
 
 /** How clients identify a node, and what the node expects on the host. */
@@ -43,7 +45,10 @@ async function directoryOf(key: unknown): Promise<string> {
   return join(SAVED, sha256(JSON.stringify([image, qemu, key])).slice(0, 16));
 }
 
-/** Returns the node that was saved under this key, or undefined if it is missing, too old or its ports are in use. */
+/**
+ * Returns the node that was saved under this key, or undefined if it is missing, too old or its
+ * ports are in use.
+ */
 export async function findSaved(key: unknown): Promise<SavedNode | undefined> {
   const directory = await directoryOf(key);
   const text = await Deno.readTextFile(join(directory, "node.json")).catch(() => undefined);

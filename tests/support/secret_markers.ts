@@ -81,7 +81,9 @@ export function withMarkers(text: string): string {
   );
 }
 
-/** Adds markers in the fields that need disks, extensions or a bucket, and in an unsupported one. */
+/**
+ * Adds markers in the fields that need disks, extensions or a bucket, and in an unsupported one.
+ */
 export function withRefusedMarkers(text: string): string {
   const encryption = (name: string) => (
     { provider: "luks2", keys: [{ slot: 0, static: { passphrase: `${MARKER}${name}` } }] }

@@ -26,7 +26,10 @@ export interface ServedImages extends AsyncDisposable {
   readonly images: readonly BuiltImage[];
   /** Path of kubectl. */
   readonly kubectl: string;
-  /** Returns a disk with the unpacked images of a cluster, or undefined if this host cannot create it. */
+  /**
+   * Returns a disk with the unpacked images of a cluster, or undefined if this host cannot create
+   * it.
+   */
   diskTemplate(): Promise<string | undefined>;
 }
 
@@ -41,11 +44,13 @@ export async function imagesSkipReason(): Promise<string | undefined> {
 }
 
 /**
- * Serves images until it is disposed: those that every cluster needs, those with one of the `more` strings in
- * their names, and the `built` images of this project. `alias` gives an image a second name.
+ * Serves images until it is disposed: those that every cluster needs, those with one of the `more`
+ * strings in their names, and the `built` images of this project. `alias` gives an image a second
+ * name.
  *
- * Official images are pulled, and images that no registry has are compiled. The registry is a separate
- * process that shares the data directory of the local development registry, so images are stored only once.
+ * Official images are pulled, and images that no registry has are compiled. The registry is a
+ * separate process that shares the data directory of the local development registry, so images are
+ * stored only once.
  */
 export async function serveClusterImages(
   directory: string,

@@ -1,6 +1,6 @@
 /**
- * A network that a machine can reach only through a tagged VLAN. It connects two adapters of the machine with
- * QEMU's user-mode network, which does not support VLANs.
+ * A network that a machine can reach only through a tagged VLAN. It connects two adapters of the
+ * machine with QEMU's user-mode network, which does not support VLANs.
  *
  * @module
  */
@@ -83,7 +83,10 @@ export async function taggedNetwork(directory: string, id: number): Promise<Tagg
   };
 }
 
-/** Listens on the socket `path`. Passes each received packet through `change` and sends the result to `others`. */
+/**
+ * Listens on the socket `path`. Passes each received packet through `change` and sends the result
+ * to `others`.
+ */
 async function listen(
   path: string,
   own: Set<net.Socket>,

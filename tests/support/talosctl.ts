@@ -89,7 +89,9 @@ export class Talosctl implements AsyncDisposable {
     };
   }
 
-  /** Runs a command when the result is disposed, or when this process ends, even if it is killed. */
+  /**
+   * Runs a command when the result is disposed, or when this process ends, even if it is killed.
+   */
   runAtEnd(args: readonly string[]): AsyncDisposable {
     const child = new Deno.Command("sh", {
       args: ["-c", 'read _; exec "$@"', "sh", Deno.execPath(), ...RUN, ...args],

@@ -10,7 +10,10 @@ import { DIST } from "./node.ts";
 
 const INITRAMFS = `${DIST}initramfs-amd64.xz`;
 
-/** Replaces one file of the initramfs by appending an archive: the kernel uses the last copy of a file. */
+/**
+ * Replaces one file of the initramfs by appending an archive: the kernel uses the last copy of a
+ * file.
+ */
 export async function withFile(
   directory: string,
   path: string,
@@ -61,7 +64,9 @@ export async function flipEveryBlock(path: string, { verity }: Manifest): Promis
   }
 }
 
-/** Returns one byte offset for each block in the middle third of the image, which contains programs. */
+/**
+ * Returns one byte offset for each block in the middle third of the image, which contains programs.
+ */
 export function middleBlocks({ verity }: Manifest): number[] {
   const third = Math.floor(verity.dataBlocks / 3);
   return Array.from({ length: third }, (_, i) => (third + i) * verity.blockSizeBytes + 100);

@@ -54,7 +54,9 @@ export interface VmOptions {
 /** UEFI with the file for its variables, a BIOS, or a program such as U-Boot. */
 export type VmFirmware = Firmware | "bios" | { readonly rom: string };
 
-/** CPUs of a machine. The test runner sets this to 1 if it runs several machines at the same time. */
+/**
+ * CPUs of a machine. The test runner sets this to 1 if it runs several machines at the same time.
+ */
 const CPUS = Number(Deno.env.get("TEST_MACHINE_CPUS") ?? 2);
 /** The test runner sets this for the machine of a quick run. All other machines are emulated. */
 const ACCELERATOR = Deno.env.get("TEST_ACCELERATOR") === "kvm" ? "kvm" : "tcg";
@@ -103,8 +105,8 @@ export class Vm implements AsyncDisposable {
         const number = serial === undefined ? "" : `,serial=${serial}`;
         return [
           "-drive",
-          // Data that the guest has written is in the host's page cache. Only a crash of the host would lose
-          // it.
+          // Data that the guest has written is in the host's page cache. Only a crash of the host
+          // would lose it.
           `file=${path},format=raw,if=none,id=disk${i},cache=unsafe`,
           "-device",
           `virtio-blk-pci,drive=disk${i},bootindex=${1 + i}${number}`,

@@ -115,7 +115,9 @@ export function testMounts(
   return kubectl.print(["exec", "-n", SYSTEM, "volumes", ...program]);
 }
 
-/** Sends ten requests to `host` from the pod `client`. Returns the names of the pods that responded. */
+/**
+ * Sends ten requests to `host` from the pod `client`. Returns the names of the pods that responded.
+ */
 export async function respondingPods(
   { kubectl }: Pick<ClusterUsers, "kubectl">,
   host: string,

@@ -114,8 +114,8 @@ export async function spawnMachineService(folder: string, env?: Environment): Pr
 }
 
 /**
- * Starts apid on a free port. The sockets of the components are in `folder`. `mode` is the API that it
- * serves: the node's own, or that of maintenance mode.
+ * Starts apid on a free port. The sockets of the components are in `folder`. `mode` is the API that
+ * it serves: the node's own, or that of maintenance mode.
  */
 export function spawnApid(
   folder: string,

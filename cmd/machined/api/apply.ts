@@ -1,4 +1,6 @@
-/** Translates `ApplyConfiguration` of Talos 0.9 and of Talos 1.x into changes of the configuration. */
+/**
+ * Translates `ApplyConfiguration` of Talos 0.9 and of Talos 1.x into changes of the configuration.
+ */
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import { type Duration, durationMs } from "@bufbuild/protobuf/wkt";
 import type { HandlerContext } from "@connectrpc/connect";
@@ -79,7 +81,9 @@ export async function applyFirstRequest(
   return responseOf(applied, dryRun, " if the system has to be installed");
 }
 
-/** Returns the mode for the flags of Talos 0.9. If both are set, `immediate` wins, as it does there. */
+/**
+ * Returns the mode for the flags of Talos 0.9. If both are set, `immediate` wins, as it does there.
+ */
 export function modeOf(
   flags: { readonly immediate: boolean; readonly onReboot: boolean },
 ): ApplyMode {

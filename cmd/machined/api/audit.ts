@@ -16,7 +16,10 @@ export const AUDIT_LOG = "audit";
 
 /** Size at which the log file is rotated. Both files together fit into the log in memory. */
 const FILE_BYTES = 512 * 1024;
-/** Maximum number of records that wait for a slow or unmounted disk. The excess is only kept in memory. */
+/**
+ * Maximum number of records that wait for a slow or unmounted disk. The excess is only kept in
+ * memory.
+ */
 const MAX_WAITING = 1_000;
 /** Time limit for a disk that does not respond. After that, the log is shown as it is. */
 const LOAD_MS = 5_000;
@@ -45,7 +48,10 @@ export class AuditLog {
 
   constructor(readonly deps: AuditDeps) {}
 
-  /** Adds a record. Does not wait for the disk: a full or broken one must not lock administrators out. */
+  /**
+   * Adds a record. Does not wait for the disk: a full or broken one must not lock administrators
+   * out.
+   */
   record(line: string): void {
     // If the disk never answers, the queue must not grow until this process has no memory left.
     const isQueueFull = this.#waiting >= MAX_WAITING;
@@ -59,7 +65,10 @@ export class AuditLog {
     void this.#flush().then(() => this.#waiting--);
   }
 
-  /** Reads the records of earlier boots into the log, once, and waits until all records so far are saved. */
+  /**
+   * Reads the records of earlier boots into the log, once, and waits until all records so far are
+   * saved.
+   */
   async load(): Promise<void> {
     const { loadMs = LOAD_MS } = this.deps;
     const fault = "Cannot read the audit log: the disk did not respond within";
@@ -122,8 +131,9 @@ export class AuditLog {
 }
 
 /**
- * Returns the audit log on the STATE volume. An installation creates the volume after the first calls, and may format
- * it again to encrypt it. So their records are saved right after the configuration.
+ * Returns the audit log on the STATE volume. An installation creates the volume after the first
+ * calls, and may format it again to encrypt it. So their records are saved right after the
+ * configuration.
  */
 export function stateAuditLog(
   saved: SavedConfig,
@@ -139,7 +149,9 @@ const LOGS = "/machine.MachineService/Logs";
 /** Whether the type of resources with this name or alias has secrets. */
 type HasSecrets = (type: string) => boolean;
 
-/** Returns `routes` with handlers that record their calls, if these change the node or read secrets. */
+/**
+ * Returns `routes` with handlers that record their calls, if these change the node or read secrets.
+ */
 export function auditedRoutes(routes: Routes, audit: AuditLog, hasSecrets?: HasSecrets): Routes {
   return wrapHandlers(routes, (handler, method, path) => {
     if (path === LOGS) return afterLoading(handler, audit);
@@ -210,7 +222,10 @@ function audited(
   };
 }
 
-/** Returns whether a call of the resource service reads a sensitive kind. Only administrators can do that. */
+/**
+ * Returns whether a call of the resource service reads a sensitive kind. Only administrators can do
+ * that.
+ */
 function readsSecret(
   request: unknown,
   { roles }: CallOrigin,

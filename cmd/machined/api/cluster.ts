@@ -131,8 +131,9 @@ async function* healthLines(
 }
 
 /**
- * Returns the URL of the requested API server, if there is one. Only administrators may choose it: the errors show
- * what runs in the network of this node, and a large response blocks PID 1 for a minute.
+ * Returns the URL of the requested API server, if there is one. Only administrators may choose it:
+ * the errors show what runs in the network of this node, and a large response blocks PID 1 for a
+ * minute.
  */
 function endpointOf(info: ClusterInfo | undefined, { roles }: CallOrigin): string | undefined {
   if (!info?.forceEndpoint) return undefined;
@@ -146,7 +147,9 @@ function endpointOf(info: ClusterInfo | undefined, { roles }: CallOrigin): strin
   }
 }
 
-/** Returns the nodes that the client has named. Without a control plane, the check asks Kubernetes. */
+/**
+ * Returns the nodes that the client has named. Without a control plane, the check asks Kubernetes.
+ */
 function requestedMembers(info: ClusterInfo | undefined): Members {
   return { controlPlane: info?.controlPlaneNodes ?? [], workers: info?.workerNodes ?? [] };
 }
@@ -226,8 +229,9 @@ function diskSnapshotDeps(machine: Machine): DiskSnapshotDeps {
 }
 
 /**
- * Maximum size of a response of another node. That of ServiceList usually has less than 100 KB. Decoded, a
- * response can need a hundred times its size, and a compromised node could use up the memory of PID 1.
+ * Maximum size of a response of another node. That of ServiceList usually has less than 100 KB.
+ * Decoded, a response can need a hundred times its size, and a compromised node could use up the
+ * memory of PID 1.
  */
 const ANSWER_BYTES = 512 * 1024;
 

@@ -39,7 +39,10 @@ export function configurationApi(
   return { applyConfiguration: (request, context) => applyRequest(changes, request, context) };
 }
 
-/** Checks a configuration without applying it, or tries one and rolls it back unless it is confirmed. */
+/**
+ * Checks a configuration without applying it, or tries one and rolls it back unless it is
+ * confirmed.
+ */
 export function configurationService(
   { changes }: { readonly changes: Pick<ConfigChanges, "check" | "try" | "confirm" | "textOf"> },
 ): ServiceImpl<typeof ConfigurationService> {
@@ -106,9 +109,9 @@ export function generateApi(
 }
 
 /**
- * The calls that configure a node in maintenance mode. Clients have no certificate there, so they only
- * get the secrets of a new cluster, never those of this node. Once the node has a configuration, all
- * these calls fail.
+ * The calls that configure a node in maintenance mode. Clients have no certificate there, so they
+ * only get the secrets of a new cluster, never those of this node. Once the node has a
+ * configuration, all these calls fail.
  */
 export function maintenanceApi(
   { changes, config }: {

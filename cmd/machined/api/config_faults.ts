@@ -1,4 +1,7 @@
-/** Reasons to refuse a configuration that depend on the etcd member and the addresses of this machine. */
+/**
+ * Reasons to refuse a configuration that depend on the etcd member and the addresses of this
+ * machine.
+ */
 import { isIP } from "node:net";
 import { canonicalIp } from "$lib/codec/mod.ts";
 import { acceptedKeys, isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
@@ -87,8 +90,9 @@ function etcdMounts({ machine: { disks = [] } }: MachineConfig): string[] {
 }
 
 /**
- * Returns why `next`, the first configuration of a control plane, cannot start a cluster, or undefined: the endpoint is
- * this machine, but with a port where nothing listens. Without a port, a URL means 443.
+ * Returns why `next`, the first configuration of a control plane, cannot start a cluster, or
+ * undefined: the endpoint is this machine, but with a port where nothing listens. Without a port, a
+ * URL means 443.
  */
 export function endpointPortFault(
   next: MachineConfig,
@@ -109,8 +113,9 @@ export function endpointPortFault(
 }
 
 /**
- * Returns why this machine cannot be the worker that `next` describes, or undefined. Control planes sign the
- * certificate of a worker's API. A worker that knows no control plane but itself would be unreachable.
+ * Returns why this machine cannot be the worker that `next` describes, or undefined. Control planes
+ * sign the certificate of a worker's API. A worker that knows no control plane but itself would be
+ * unreachable.
  */
 export async function workerFault(
   next: MachineConfig,

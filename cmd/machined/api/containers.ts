@@ -11,7 +11,10 @@ interface Scope {
   readonly driver: ContainerDriver;
 }
 
-/** Lists containers with their resource usage, and kills a container so that its manager restarts it. */
+/**
+ * Lists containers with their resource usage, and kills a container so that its manager restarts
+ * it.
+ */
 export function containersApi(deps: ContainersDeps): MachineApi<
   "containers" | "stats" | "restart"
 > {
@@ -36,7 +39,11 @@ export function containersApi(deps: ContainersDeps): MachineApi<
   };
 }
 
-/** Lists the containers in `scope`. @throws {ConnectError} InvalidArgument for an unknown namespace */
+/**
+ * Lists the containers in `scope`.
+ *
+ * @throws {ConnectError} InvalidArgument for an unknown namespace
+ */
 export async function listContainers(
   { inventory }: Pick<ContainersDeps, "inventory">,
   { namespace, driver }: Scope,
@@ -56,7 +63,11 @@ export async function listContainers(
   );
 }
 
-/** Finds the container with the displayed id `id`. @throws {ConnectError} NotFound if there is none */
+/**
+ * Finds the container with the displayed id `id`.
+ *
+ * @throws {ConnectError} NotFound if there is none
+ */
 export async function findContainer(
   deps: Pick<ContainersDeps, "inventory">,
   scope: Scope,

@@ -88,7 +88,9 @@ export function readApi({ calls }: FilesDeps): MachineApi<"read"> {
   };
 }
 
-/** Streams sizes, that of a directory after its content. A missing path does not affect the others. */
+/**
+ * Streams sizes, that of a directory after its content. A missing path does not affect the others.
+ */
 export function diskUsageApi({ calls }: FilesDeps): MachineApi<"diskUsage"> {
   return {
     async *diskUsage(request, { signal }) {
@@ -141,12 +143,16 @@ function isShown(
 
 /** Maximum number of concurrent archives. Each can buffer some megabytes for a slow client. */
 export const MAX_COPIES = 4;
-/** Maximum size of files from procfs and similar filesystems, which must be read to get their size. */
+/**
+ * Maximum size of files from procfs and similar filesystems, which must be read to get their size.
+ */
 const MAX_UNSIZED_BYTES = 1024 * 1024;
 /** Maximum number of reported errors. */
 const MAX_FAULTS = 100;
 
-/** Streams a file or directory as tar.gz. The last message lists the files that could not be read. */
+/**
+ * Streams a file or directory as tar.gz. The last message lists the files that could not be read.
+ */
 export function copyApi({ calls }: FilesDeps): MachineApi<"copy"> {
   let copies = 0;
   return {
@@ -265,8 +271,8 @@ async function readWhole(path: string, chunks: AsyncIterable<Uint8Array>): Promi
 }
 
 /**
- * Writes exactly `size` bytes, because the tar header already contains the size. Truncates a file that
- * grew; pads a file that shrank or failed with zeros. Returns the error, if any.
+ * Writes exactly `size` bytes, because the tar header already contains the size. Truncates a file
+ * that grew; pads a file that shrank or failed with zeros. Returns the error, if any.
  */
 async function fill(
   writer: WritableStreamDefaultWriter<Uint8Array>,

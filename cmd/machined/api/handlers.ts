@@ -31,7 +31,9 @@ export function wrapHandlers(
     });
 }
 
-/** Returns whether the client is one of Talos 1.2 or later, which send this header with each call. */
+/**
+ * Returns whether the client is one of Talos 1.2 or later, which send this header with each call.
+ */
 export function isTalos1Client({ requestHeader }: Pick<HandlerContext, "requestHeader">): boolean {
   return requestHeader.has("runtime");
 }

@@ -57,7 +57,10 @@ export function powerApi(
 
 export interface LifecycleDeps extends UpgradeDeps {
   readonly config: Pick<ConfigStore, "rebootsUnlessConfirmed">;
-  /** Returns the path of the disk with this installation. Undefined if there is none, or without UEFI. */
+  /**
+   * Returns the path of the disk with this installation. Undefined if there is none, or without
+   * UEFI.
+   */
   readonly systemDisk: () => Promise<string | undefined>;
   /** Why the machine would not return from a release that fails. */
   readonly fallbackFault?: string | undefined;
@@ -72,7 +75,10 @@ export function lifecycleApi(
   deps: LifecycleDeps,
 ): MachineApi<"upgrade" | "rollback" | "reset"> {
   const { power } = deps;
-  /** Runs one call at a time. Reboots are refused until the call, or the sequence that it has started, fails. */
+  /**
+   * Runs one call at a time. Reboots are refused until the call, or the sequence that it has
+   * started, fails.
+   */
   const exclusively = async <T>(name: string, work: () => Promise<T>): Promise<T> => {
     power.startWork(name);
     try {
@@ -125,7 +131,8 @@ export function lifecycleApi(
     },
     async rollback() {
       const { running } = deps.sequencer;
-      // Allowed during a boot, which can hang on a broken release, unless a staged upgrade is writing the other slot.
+      // Allowed during a boot, which can hang on a broken release, unless a staged upgrade is
+      // writing the other slot.
       refuseWhileBusy("roll back", running === INSTALL ? running : undefined);
       return await exclusively("rollback", async () => {
         const slots = slotsOf(deps, "roll back");
@@ -235,7 +242,8 @@ export function lifecycleDeps(machine: Machine): LifecycleDeps {
 async function checkLeave(machine: Machine, signal: AbortSignal): Promise<void> {
   const { config, sequencer, services } = machine;
   const running = config.running.value?.config;
-  // The etcd service is loaded once the disks are mounted. Until then, the member's data appears to be missing.
+  // The etcd service is loaded once the disks are mounted. Until then, the member's data appears to
+  // be missing.
   const isStarting = sequencer.running !== undefined && services.find("etcd") === undefined;
   if (running && isControlPlane(running) && isStarting) {
     throw new Error(

@@ -49,8 +49,8 @@ export function logsApi({ logs, bootLogs, isService, inventory }: LogsDeps): Mac
 }
 
 /**
- * Streams the kernel log from its oldest message, or only new messages (`tail`). Each response has one
- * message, because clients of 0.9 print the name of the node once per response.
+ * Streams the kernel log from its oldest message, or only new messages (`tail`). Each response has
+ * one message, because clients of 0.9 print the name of the node once per response.
  */
 export function dmesgApi(
   { kmsg, readProc }: Pick<ProcReader, "readProc"> & { readonly kmsg: KmsgSource },

@@ -164,15 +164,15 @@ function closeQuietly(handle: FileHandle): void {
 /** Deadline for a file operation. */
 const FILE_DEADLINE_MS = 5_000;
 /**
- * Maximum number of concurrent file operations, including hanging ones. The API has three queues with this
- * limit, and all of machined shares the 32 threads of the runtime.
+ * Maximum number of concurrent file operations, including hanging ones. The API has three queues
+ * with this limit, and all of machined shares the 32 threads of the runtime.
  */
 const MAX_FILE_OPERATIONS = 6;
 
 /**
- * Runs file operations on the threads of the runtime, with a deadline. A system call that hangs cannot
- * be cancelled, so its operation counts against the limit until it returns. A hanging filesystem can
- * therefore block other file operations of the API, but not the rest of the process.
+ * Runs file operations on the threads of the runtime, with a deadline. A system call that hangs
+ * cannot be cancelled, so its operation counts against the limit until it returns. A hanging
+ * filesystem can therefore block other file operations of the API, but not the rest of the process.
  */
 export class BlockingCalls {
   readonly #waiting: (() => void)[] = [];
@@ -192,8 +192,10 @@ export class BlockingCalls {
   }
 
   /**
-   * Returns the result of `start`. `onLate` gets a result that arrives after the deadline, to close it.
-   * @throws {ConnectError} DeadlineExceeded with `what` after the deadline, which includes the time in the queue
+   * Returns the result of `start`. `onLate` gets a result that arrives after the deadline, to close
+   * it.
+   * @throws {ConnectError} DeadlineExceeded with `what` after the deadline, which includes the time
+   * in the queue
    */
   run<T>(what: string, start: () => Promise<T>, onLate?: (value: T) => void): Promise<T> {
     const { deadlineMs = FILE_DEADLINE_MS } = this.options;
@@ -270,8 +272,9 @@ export function errorText(operation: string, path: string, error: unknown): stri
 }
 
 /**
- * Returns why the regular file at `path` (absolute, without links) must not be opened, or undefined.
- * Checks the type of the mounted filesystem, so it also works for a second mount of procfs.
+ * Returns why the regular file at `path` (absolute, without links) must not be opened, or
+ * undefined. Checks the type of the mounted filesystem, so it also works for a second mount of
+ * procfs.
  */
 export function refusal(path: string, mounts: readonly MountInfo[]): string | undefined {
   const mount = mountOf(path, mounts);

@@ -198,7 +198,10 @@ async function clusterMembers(
 /** Number of fields that the description of a change names. */
 const MAX_FIELDS = 3;
 
-/** Returns the start of the node, with an upgrade that it was part of, and the configuration changes. */
+/**
+ * Returns the start of the node, with an upgrade that it was part of, and the configuration
+ * changes.
+ */
 async function recentChanges(
   state: StateReader,
   lastFailure: string | undefined,

@@ -42,7 +42,10 @@ export function servicesApi({ services }: { readonly services: ServiceManager })
   };
 }
 
-/** Returns whether a service has one of `states`. Then there is nothing to do, which Talos 0.9 always allows. */
+/**
+ * Returns whether a service has one of `states`. Then there is nothing to do, which Talos 0.9
+ * always allows.
+ */
 function hasState(services: ServiceManager, id: string, states: readonly ServiceState[]): boolean {
   return states.some((state) => state === services.status(id)?.state);
 }
@@ -63,7 +66,10 @@ function checkAllowed(
   );
 }
 
-/** Waits for a service to stop. Throws DeadlineExceeded, not an internal error, if that takes too long. */
+/**
+ * Waits for a service to stop. Throws DeadlineExceeded, not an internal error, if that takes too
+ * long.
+ */
 async function untilStopped(stopped: Promise<void>): Promise<void> {
   try {
     await stopped;

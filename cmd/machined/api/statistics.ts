@@ -111,9 +111,9 @@ export function processesApi(deps: ProcReader): MachineApi<"processes"> {
 /** Maximum size of a command line. */
 const ARGUMENTS_BYTES = 32 * 1024;
 /**
- * Total size of command lines. When it is used up, each further process gets at most this size divided by the number of
- * processes. Otherwise, a pod with thousands of processes could use up the memory of PID 1. By default, gRPC clients
- * also refuse responses over 4 MiB.
+ * Total size of command lines. When it is used up, each further process gets at most this size
+ * divided by the number of processes. Otherwise, a pod with thousands of processes could use up the
+ * memory of PID 1. By default, gRPC clients also refuse responses over 4 MiB.
  */
 const TOTAL_ARGUMENTS_BYTES = 1024 * 1024;
 
@@ -136,7 +136,8 @@ async function processInfo(
     virtualMemory: stat.virtualBytes,
     residentMemory: stat.residentPages * PAGE_BYTES,
     command: short?.[0] ?? stat.command,
-    // Kernel threads have no executable and no arguments. Other processes may have exited meanwhile.
+    // Kernel threads have no executable and no arguments. Other processes may have exited
+    // meanwhile.
     executable: (await readProcLink(`${pid}/exe`).catch(() => "")).slice(0, maxBytes),
     args: (short ?? words).join(" "),
   };
@@ -194,7 +195,9 @@ export function hostProc(calls: BlockingCalls, root = "/proc"): ProcReader {
   };
 }
 
-/** Runs statfs(2) outside the main thread, because it hangs if the disk or server does not respond. */
+/**
+ * Runs statfs(2) outside the main thread, because it hangs if the disk or server does not respond.
+ */
 export function hostStatfs(calls: BlockingCalls): Statfs {
   return async (path) => {
     const space = await calls.run(`measure "${path}"`, () => statfs(path));

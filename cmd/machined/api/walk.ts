@@ -46,9 +46,9 @@ interface Level extends DirectoryPart {
 }
 
 /**
- * Visits `root` and everything in it, sorted by name, without following links. Visits each directory a
- * second time after its content. Directories with too many names for the memory of PID 1 are read in parts,
- * and only each part is sorted.
+ * Visits `root` and everything in it, sorted by name, without following links. Visits each
+ * directory a second time after its content. Directories with too many names for the memory of PID
+ * 1 are read in parts, and only each part is sorted.
  * @throws {ConnectError} if the root cannot be read
  */
 export async function* walk(root: string, options: WalkOptions): AsyncGenerator<WalkEntry, void> {

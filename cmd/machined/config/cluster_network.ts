@@ -22,7 +22,9 @@ export function apiServerIps({ serviceSubnets }: ClusterNetwork): string[] {
   return serviceSubnets.map((subnet) => nthAddress(subnet, 1));
 }
 
-/** Returns the local port of the API server. Its flag `secure-port` overrides `localAPIServerPort`. */
+/**
+ * Returns the local port of the API server. Its flag `secure-port` overrides `localAPIServerPort`.
+ */
 export function localApiPort({ cluster: { controlPlane, apiServer } }: MachineConfig): number {
   const flag = Number(apiServer?.extraArgs?.["secure-port"]);
   return flag || (controlPlane.localAPIServerPort ?? 6443);
@@ -33,7 +35,11 @@ export function dnsServiceIps({ serviceSubnets }: ClusterNetwork): string[] {
   return serviceSubnets.map((subnet) => nthAddress(subnet, 10));
 }
 
-/** Returns the network address of a subnet plus `n`. @throws {RangeError} if the subnet is too small */
+/**
+ * Returns the network address of a subnet plus `n`.
+ *
+ * @throws {RangeError} if the subnet is too small
+ */
 export function nthAddress(subnet: string, n: number): string {
   const { address, prefix } = networkOf(parseCidr(subnet));
   const bytes = parseIp(address);

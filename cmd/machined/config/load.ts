@@ -15,7 +15,9 @@ import {
 import { maintenanceHint } from "../init/console.ts";
 import type { Task } from "../init/sequencer.ts";
 
-/** Uses the valid part of an invalid configuration, because users need the API to correct the rest. */
+/**
+ * Uses the valid part of an invalid configuration, because users need the API to correct the rest.
+ */
 const REPAIR = { repair: true };
 
 /** The running and the saved configuration. */
@@ -173,7 +175,8 @@ async function readSource(
     ? await machine.readConfigVolume(signal, hasRun)
     : await machine.fetchConfig(from, signal);
   const fetched = await machine.config.readInBackground(source, machine.log, REPAIR);
-  // As a worker, the first control plane would have no API: no other node could sign its certificate.
+  // As a worker, the first control plane would have no API: no other node could sign its
+  // certificate.
   const fault = invalidValue(fetched, "machine.type") ??
     // Without these parts, a new machine could erase the wrong disk, or run without its firewall.
     fetched.invalid?.find(({ isUnsupported }) => isUnsupported)?.message;
@@ -194,7 +197,10 @@ export async function otherSource(
   return url === "none" ? undefined : url;
 }
 
-/** The saved configuration is unreadable, or invalid for this release. Each boot fails until the user repairs it. */
+/**
+ * The saved configuration is unreadable, or invalid for this release. Each boot fails until the
+ * user repairs it.
+ */
 export class SavedConfigError extends Error {
   override readonly name = "SavedConfigError";
 }
@@ -264,8 +270,8 @@ function trialTerms({ confirmMs }: Trial): string {
 }
 
 /**
- * Saves the fetched configuration. Errors are only logged, because the machine can run without saving it.
- * Keeps a configuration that a client has meanwhile saved for the next boot.
+ * Saves the fetched configuration. Errors are only logged, because the machine can run without
+ * saving it. Keeps a configuration that a client has meanwhile saved for the next boot.
  */
 export function saveConfig({ config, savedConfig, log }: Configs): Task {
   return {

@@ -10,7 +10,10 @@ import {
 import { hoursMs, issueServerLeaf, OutsideValidityError, sans } from "$lib/pki/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 
-/** Returns the result of `work`. Its errors become FailedPrecondition, so that the client gets the message. */
+/**
+ * Returns the result of `work`. Its errors become FailedPrecondition, so that the client gets the
+ * message.
+ */
 export async function refusing<T>(work: () => Promise<T>): Promise<T> {
   try {
     return await work();
@@ -65,9 +68,9 @@ const CONTROL_PLANE_SECRETS: readonly Secret[] = [
 ];
 
 /**
- * Returns why the node could not join or start the cluster with `next`, or undefined. The usual causes are a file from
- * which the secrets were removed, and one of Talos 0.8, which has fewer. A node that already runs without a secret
- * accepts other changes.
+ * Returns why the node could not join or start the cluster with `next`, or undefined. The usual
+ * causes are a file from which the secrets were removed, and one of Talos 0.8, which has fewer. A
+ * node that already runs without a secret accepts other changes.
  */
 export function secretsFault(
   running: MachineConfig | undefined,
@@ -107,7 +110,9 @@ export function invalid(text: string): ConnectError {
   return new ConnectError(boundedText(text), Code.InvalidArgument);
 }
 
-/** Returns the error for clients without a certificate when the node already has a configuration. */
+/**
+ * Returns the error for clients without a certificate when the node already has a configuration.
+ */
 export function alreadyConfigured(): ConnectError {
   return precondition(
     "Cannot configure the node without a client certificate: this node has a configuration",
@@ -120,15 +125,18 @@ export function precondition(text: string): ConnectError {
 }
 
 /**
- * Maximum size of an encoded error message. gRPC sends it as a percent-encoded header, and many clients
- * accept only 8 KiB of headers.
+ * Maximum size of an encoded error message. gRPC sends it as a percent-encoded header, and many
+ * clients accept only 8 KiB of headers.
  */
 const LIMIT_BYTES = 7_000;
 
 /** Maximum length of a line. Longer lines are truncated. */
 const LINE_CHARACTERS = 500;
 
-/** Returns as many of the first lines of `text` as fit into an error, and the number of omitted lines. */
+/**
+ * Returns as many of the first lines of `text` as fit into an error, and the number of omitted
+ * lines.
+ */
 export function boundedText(text: string): string {
   const lines = text.split("\n");
   const kept: string[] = [];
@@ -144,7 +152,9 @@ export function boundedText(text: string): string {
   return kept.join("\n");
 }
 
-/** Returns the percent-encoded size of `text`: 1 byte for printable ASCII, 3 for each other byte. */
+/**
+ * Returns the percent-encoded size of `text`: 1 byte for printable ASCII, 3 for each other byte.
+ */
 function wireBytes(text: string): number {
   let bytes = 0;
   for (const byte of new TextEncoder().encode(text)) bytes += byte >= 0x20 && byte < 0x7f ? 1 : 3;

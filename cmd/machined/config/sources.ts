@@ -170,7 +170,8 @@ export interface ConfigVolumeDeps {
 }
 
 /**
- * Reads the configuration from the volume with the label `metal-iso`. Waits for the volume to appear.
+ * Reads the configuration from the volume with the label `metal-iso`. Waits for the volume to
+ * appear.
  *
  * @throws {Error} if the volume or its configuration file is missing
  */
@@ -209,8 +210,8 @@ export async function readConfigVolume(
 interface Found extends VolumeLabel, VolumeDevice {}
 
 /**
- * Returns the volume with the label. A pod of an earlier boot could have written the label to a disk.
- * Therefore CDs are preferred, and several volumes with the label are an error.
+ * Returns the volume with the label. A pod of an earlier boot could have written the label to a
+ * disk. Therefore CDs are preferred, and several volumes with the label are an error.
  */
 export async function findVolume(volumes: Volumes, label: string): Promise<Found | undefined> {
   const found: Found[] = [];
@@ -251,7 +252,9 @@ const MOUNT_POINT = "/run/metal-iso";
 /** Virtual devices, which are not searched. */
 const NO_VOLUME = /^(ram|zram|loop|dm-|md|nbd)/;
 
-/** The volumes of this machine. `partitions` is the file in which the kernel lists block devices. */
+/**
+ * The volumes of this machine. `partitions` is the file in which the kernel lists block devices.
+ */
 export function hostVolumes(
   { mount, unmount }: VolumeMounter,
   partitions = "/proc/partitions",

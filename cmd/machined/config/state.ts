@@ -64,7 +64,9 @@ export interface NeededConnection {
   readonly sources: readonly string[];
   readonly protocol: "tcp" | "udp";
   readonly port: number;
-  /** The public key of a WireGuard peer. It needs the port that its interface has after a change. */
+  /**
+   * The public key of a WireGuard peer. It needs the port that its interface has after a change.
+   */
   readonly peer?: string;
 }
 

@@ -43,7 +43,10 @@ export interface RunningConfig {
   readonly positions?: ListPositions;
 }
 
-/** Returns the message for an invalid value at `field` or below it, which the running configuration lacks. */
+/**
+ * Returns the message for an invalid value at `field` or below it, which the running configuration
+ * lacks.
+ */
 export function invalidValue(
   running: Pick<RunningConfig, "invalid"> | undefined,
   field: string,
@@ -115,7 +118,8 @@ export class ConfigStore {
   }
 
   /**
-   * Like `read`, but parses a large text on another thread, so that it does not block the event loop.
+   * Like `read`, but parses a large text on another thread, so that it does not block the event
+   * loop.
    *
    * @throws {ConfigError} with all errors
    */

@@ -15,7 +15,9 @@ function isoHead(label: string): Uint8Array {
 
 const volume = (name: string, disk = name) => ({ path: `/dev/${name}`, disk });
 
-/** A machine with an empty drive and a disk. The ISO with this file appears at the third attempt. */
+/**
+ * A machine with an empty drive and a disk. The ISO with this file appears at the third attempt.
+ */
 function setUp(file: string | undefined, label = "metal-iso") {
   let scans = 0;
   let nowMs = 0;

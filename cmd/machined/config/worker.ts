@@ -1,4 +1,7 @@
-/** Parses and merges large configurations on a worker thread, so that they do not block the event loop. */
+/**
+ * Parses and merges large configurations on a worker thread, so that they do not block the event
+ * loop.
+ */
 import { Worker } from "node:worker_threads";
 import type { ConfigEvent, ConfigState, Refusal } from "./state.ts";
 import type { Reading, ReadRequest } from "./store.ts";
@@ -17,8 +20,9 @@ export type WorkerRequest = ReadRequest | AdvanceRequest;
 const LIMIT_MS = 45_000;
 
 /**
- * Parses a configuration in a worker with the program at `workerUrl`. Reports a text that takes too much time
- * like any other invalid text. The limits on bytes, lines and tokens keep the memory below 170 MB.
+ * Parses a configuration in a worker with the program at `workerUrl`. Reports a text that takes too
+ * much time like any other invalid text. The limits on bytes, lines and tokens keep the memory
+ * below 170 MB.
  */
 export async function readInWorker(
   request: ReadRequest,

@@ -124,7 +124,10 @@ async function logPath(cri: Cri, containerId: string): Promise<string> {
   return path;
 }
 
-/** Returns the function that lists the containers of each namespace: services in `system`, pods in `k8s.io`. */
+/**
+ * Returns the function that lists the containers of each namespace: services in `system`, pods in
+ * `k8s.io`.
+ */
 export function nodeInventory(
   { containers, version }: { readonly containers: Containers; readonly version: string },
 ): ContainersDeps["inventory"] {
@@ -240,8 +243,8 @@ export interface LogRange {
 }
 
 /**
- * Yields the bytes of the log at `path`. With `follow` it continues with new data until `signal` is aborted,
- * also after the file was rotated.
+ * Yields the bytes of the log at `path`. With `follow` it continues with new data until `signal` is
+ * aborted, also after the file was rotated.
  */
 export async function* readLogFile(
   path: string,
@@ -276,8 +279,8 @@ export async function* readLogFile(
 const OPEN_FLAGS = constants.O_RDONLY | constants.O_NONBLOCK | constants.O_NOFOLLOW;
 
 /**
- * Opens a log. Refuses symbolic links, also in the directories above: pods with access to /var/log can
- * replace a log by a link to a secret of this node.
+ * Opens a log. Refuses symbolic links, also in the directories above: pods with access to /var/log
+ * can replace a log by a link to a secret of this node.
  */
 async function openLog(path: string): Promise<FileHandle> {
   const file = await open(path, OPEN_FLAGS);

@@ -16,7 +16,10 @@ import { containerdSkipReason, programImage, serveImage, TestContainerd } from "
 
 const fault = containerdSkipReason();
 
-/** Defines a test with a real containerd. It is skipped, with the reason, if this host cannot run one. */
+/**
+ * Defines a test with a real containerd. It is skipped, with the reason, if this host cannot run
+ * one.
+ */
 function testWithContainerd(name: string, fn: (fixture: Fixture) => Promise<void>): void {
   Deno.test({
     name: fault === undefined ? name : `${name} (${fault})`,

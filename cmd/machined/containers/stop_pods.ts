@@ -105,7 +105,9 @@ function uidOf({ sandbox }: Pod): string {
   return sandbox.metadata?.uid ?? "";
 }
 
-/** Returns a pod with its network settings. If they cannot be read, the pod must still be stopped. */
+/**
+ * Returns a pod with its network settings. If they cannot be read, the pod must still be stopped.
+ */
 async function podOf(
   cri: Cri,
   sandbox: PodSandbox,
@@ -219,7 +221,8 @@ interface HttpGet {
 }
 
 /**
- * Parses the hook in the annotations of a container, for a pod with this address. Undefined if there is none.
+ * Parses the hook in the annotations of a container, for a pod with this address. Undefined if
+ * there is none.
  * @throws {Error} if the container does not have the port of the hook
  */
 export function preStopOf(
@@ -279,8 +282,8 @@ async function runPreStop(
 const MAX_REDIRECTS = 10;
 
 /**
- * Sends a request and ignores the body. Like the kubelet, follows redirects only to the same host and does not
- * verify certificates.
+ * Sends a request and ignores the body. Like the kubelet, follows redirects only to the same host
+ * and does not verify certificates.
  */
 async function get(
   url: string,

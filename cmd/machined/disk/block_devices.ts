@@ -26,16 +26,17 @@ import { firmwareFacts, isNamedByFirmware } from "./system_disk.ts";
 
 const CLASS = "/sys/class/block";
 /**
- * Block devices that are not disks of this machine: virtual devices, removable drives, and network volumes of
- * pods (rbd, nbd). A read from a network volume hangs while its server is down, and would block upgrades.
+ * Block devices that are not disks of this machine: virtual devices, removable drives, and network
+ * volumes of pods (rbd, nbd). A read from a network volume hangs while its server is down, and
+ * would block upgrades.
  */
 export const NO_DISK = /^(loop|dm-|ram|zram|sr|fd|md|rbd|nbd)/;
 /** The unit of sizes in /sys, independent of the sector size of the disk. */
 const SECTOR_BYTES = 512;
 
 /**
- * Returns every disk and partition; `volumeName` is set on those that belong to the node. Partitions of a disk
- * whose installation was interrupted belong to no volume.
+ * Returns every disk and partition; `volumeName` is set on those that belong to the node.
+ * Partitions of a disk whose installation was interrupted belong to no volume.
  */
 export async function blockDevices(log: (line: string) => void): Promise<BlockDevice[]> {
   const devices = await readByDisk(await deviceNames(), (name) => {
@@ -73,8 +74,8 @@ export async function deviceNames(): Promise<string[]> {
 }
 
 /**
- * Reads several disks in parallel, so that those that never answer share one time limit. Reads the partitions of
- * a disk one after the other, because each hanging read occupies a thread.
+ * Reads several disks in parallel, so that those that never answer share one time limit. Reads the
+ * partitions of a disk one after the other, because each hanging read occupies a thread.
  */
 export async function readByDisk<T>(
   names: readonly string[],
@@ -96,7 +97,8 @@ export async function readByDisk<T>(
 /**
  * Returns one disk or partition by its name in /dev. Undefined if it has no size.
  *
- * @param onUnreadable is called if the content cannot be read, which then counts as data. Default: throw
+ * @param onUnreadable is called if the content cannot be read, which then counts as data. Default:
+ * throw
  */
 export async function blockDevice(
   name: string,
@@ -149,7 +151,8 @@ export async function hasSystemDisk(firmware: FirmwareFacts): Promise<boolean> {
     if (!isDisk && !/^PARTNAME=EFI$/m.test(uevent)) return false;
     const facts = isDisk ? await diskFacts(name) : await partitionFacts(name, uevent);
     if (!isNamedByFirmware(facts, firmware)) return false;
-    // The kernel lists a new disk immediately, but opens it only after it has read the partition table.
+    // The kernel lists a new disk immediately, but opens it only after it has read the partition
+    // table.
     const path = `/dev/${name}`;
     if (isDisk) await openAndRead(path, () => openWholeDisk(path), () => Promise.resolve());
     return true;
@@ -157,8 +160,8 @@ export async function hasSystemDisk(firmware: FirmwareFacts): Promise<boolean> {
 }
 
 /**
- * Returns true as soon as `check` is true for one device, without waiting for the others. A check that throws counts
- * as false: that device is not ready yet.
+ * Returns true as soon as `check` is true for one device, without waiting for the others. A check
+ * that throws counts as false: that device is not ready yet.
  */
 export async function isAny(
   names: readonly string[],
@@ -189,15 +192,24 @@ export async function openDisk(name: string): Promise<BlockFile & AsyncDisposabl
   return await openWholeDisk(`/dev/${name}`, { writable: true });
 }
 
-/** The devices with persistent links in udev's rules. Device mapper and RAID devices have other rules. */
+/**
+ * The devices with persistent links in udev's rules. Device mapper and RAID devices have other
+ * rules.
+ */
 const STORAGE = /^(loop|mmcblk|nvme|sd|sr|vd|xvd|nbd|pmem)/;
 /** Time limit for reading a disk, so that a hanging disk does not delay the links of others. */
 const READ_LIMIT_MS = 30_000;
 
-/** Disks with a read that still hangs, and the longest time limit that it has exceeded, in milliseconds. */
+/**
+ * Disks with a read that still hangs, and the longest time limit that it has exceeded, in
+ * milliseconds.
+ */
 const hanging = new Map<string, number>();
 
-/** Maximum number of concurrent reads, including hanging ones. Leaves 8 of the runtime's 32 threads free. */
+/**
+ * Maximum number of concurrent reads, including hanging ones. Leaves 8 of the runtime's 32 threads
+ * free.
+ */
 const MAX_READS = 24;
 let runningReads = 0;
 /** Functions that start the reads in the queue. */
@@ -216,8 +228,9 @@ async function limitReads<T>(read: () => Promise<T>): Promise<T> {
 }
 
 /**
- * Reads a disk with a time limit. Fails immediately if an earlier read with at least this limit still hangs: each
- * hanging read occupies one of the 32 threads of the runtime, and each device event starts another scan.
+ * Reads a disk with a time limit. Fails immediately if an earlier read with at least this limit
+ * still hangs: each hanging read occupies one of the 32 threads of the runtime, and each device
+ * event starts another scan.
  */
 export async function readDisk<T>(
   path: string,
@@ -237,12 +250,15 @@ export async function readDisk<T>(
   }
 }
 
-/** Time limit for disks that can belong to the node. The kernel gives up most reads after three minutes. */
+/**
+ * Time limit for disks that can belong to the node. The kernel gives up most reads after three
+ * minutes.
+ */
 const NODE_DISK_LIMIT_MS = 5 * 60_000;
 
 /**
- * Opens and reads a disk or a partition of `disk`. The boot and upgrades read all disks, and must continue even if
- * one of them never answers.
+ * Opens and reads a disk or a partition of `disk`. The boot and upgrades read all disks, and must
+ * continue even if one of them never answers.
  */
 export function openAndRead<T>(
   disk: string,
@@ -257,8 +273,8 @@ export function openAndRead<T>(
 }
 
 /**
- * Returns the properties from which the links in /dev/disk are made. Omits devices that cannot be read, and logs
- * errors. Unlike `blockDevices`, includes removable drives and network volumes.
+ * Returns the properties from which the links in /dev/disk are made. Omits devices that cannot be
+ * read, and logs errors. Unlike `blockDevices`, includes removable drives and network volumes.
  */
 export async function blockFacts(log: (line: string) => void): Promise<DeviceFacts[]> {
   const facts: DeviceFacts[] = [];

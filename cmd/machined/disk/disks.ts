@@ -15,8 +15,8 @@ import { userDiskNames } from "./user_disks.ts";
 import { disksWithLinks, sizeLimit } from "./volume_disks.ts";
 
 /**
- * Returns the devices without the user disks and their partitions. The system disk always stays, because the
- * kernel can give it the name that a user disk had at the last boot.
+ * Returns the devices without the user disks and their partitions. The system disk always stays,
+ * because the kernel can give it the name that a user disk had at the last boot.
  */
 export function withoutUserDisks(
   devices: readonly BlockDevice[],
@@ -45,7 +45,9 @@ export interface Disks extends DiskParts, VarDeps, EphemeralPlaceDeps {
   readonly disks: DiskGrower;
 }
 
-/** Returns the dependencies for a real machine. `blockDevices` omits the disks in `machine.disks`. */
+/**
+ * Returns the dependencies for a real machine. `blockDevices` omits the disks in `machine.disks`.
+ */
 export function nodeDisks(
   { host, config, releases, log }: DiskParts & {
     readonly host: Pick<Host, "mounter" | "modules" | "programs">;

@@ -28,7 +28,10 @@ export interface EncryptionDeps extends Pick<VolumeDeps, "format" | "log">, KeyS
   readonly map: (name: string, table: { sectors: bigint; parameters: string }) => string;
   /** Removes the dm-crypt device of the volume with this label. */
   readonly unmap?: (label: string) => void;
-  /** Iterations to derive a new key from its passphrase. Only tests set it. Default: that of `lib/luks`. */
+  /**
+   * Iterations to derive a new key from its passphrase. Only tests set it. Default: that of
+   * `lib/luks`.
+   */
   readonly iterations?: number;
 }
 
@@ -52,8 +55,9 @@ export function hostEncryption(
 }
 
 /**
- * Opens the encrypted volume `label` and returns its dm-crypt device, which has a filesystem. With `format`
- * it creates the volume first. Changes the keys to those of the configuration, unless `keepKeys` is set.
+ * Opens the encrypted volume `label` and returns its dm-crypt device, which has a filesystem. With
+ * `format` it creates the volume first. Changes the keys to those of the configuration, unless
+ * `keepKeys` is set.
  *
  * @throws {Error} with the field and the device, but without keys
  */

@@ -26,7 +26,9 @@ export interface VarDeps extends VolumeDeps {
   readonly encryption: () => Encryption | undefined;
   /** Returns why there are no settings although the user has configured some. */
   readonly encryptionFault?: () => string | undefined;
-  /** Opens the volume and returns its dm-crypt device. With `format` it creates the volume first. */
+  /**
+   * Opens the volume and returns its dm-crypt device. With `format` it creates the volume first.
+   */
   readonly openEncrypted: (
     device: BlockDevice,
     volume: { readonly label: string; readonly format: boolean; readonly encryption: Encryption },
@@ -35,8 +37,8 @@ export interface VarDeps extends VolumeDeps {
 }
 
 /**
- * Mounts the EPHEMERAL volume at /var. Formats it if it is empty or if formatting was interrupted. Without
- * such a volume, /var remains the tmpfs of the initramfs.
+ * Mounts the EPHEMERAL volume at /var. Formats it if it is empty or if formatting was interrupted.
+ * Without such a volume, /var remains the tmpfs of the initramfs.
  */
 export function mountEphemeralPartition(deps: VarDeps): Task {
   return {
@@ -46,7 +48,8 @@ export function mountEphemeralPartition(deps: VarDeps): Task {
       const devices = await deps.blockDevices();
       const volume = chooseVolume(EPHEMERAL, devices);
       if (!volume) {
-        // A whole virtual disk can contain an interrupted installation, which does not need a repair.
+        // A whole virtual disk can contain an interrupted installation, which does not need a
+        // repair.
         refuseUnusable(EPHEMERAL, devices.filter(({ disk }) => disk !== undefined));
         log("/var: no disk found, using memory; its data is lost on reboot");
         return;
@@ -110,7 +113,10 @@ async function prepareVolume(
   return device;
 }
 
-/** Additional settings of containerd. They can make it run programs as root, so each boot deletes them. */
+/**
+ * Additional settings of containerd. They can make it run programs as root, so each boot deletes
+ * them.
+ */
 const RUNTIME_CONFIG = "/var/cri/conf.d";
 
 /** Directories to create, with their modes. */
@@ -124,8 +130,8 @@ const DIRECTORIES: readonly [path: string, mode: number][] = [
 ];
 
 /**
- * Creates the directories in /var that Kubernetes expects. /var/run is a link to /run. `root` is prepended
- * to all paths.
+ * Creates the directories in /var that Kubernetes expects. /var/run is a link to /run. `root` is
+ * prepended to all paths.
  */
 export function setupVarDirectory(root = ""): Task {
   return {
@@ -145,8 +151,8 @@ export function setupVarDirectory(root = ""): Task {
 }
 
 /**
- * Removes the content of a directory, or anything else at its path. Keeps the directory, because a full disk has no
- * space to create it again.
+ * Removes the content of a directory, or anything else at its path. Keeps the directory, because a
+ * full disk has no space to create it again.
  */
 async function clear(path: string): Promise<void> {
   const isDirectory = await Deno.lstat(path).then((info) => info.isDirectory, () => false);
@@ -156,7 +162,10 @@ async function clear(path: string): Promise<void> {
   for (const name of names) await Deno.remove(name, { recursive: true }).catch(() => {});
 }
 
-/** Removes a file or a broken link. A pod with a host path can leave one, which would fail every boot. */
+/**
+ * Removes a file or a broken link. A pod with a host path can leave one, which would fail every
+ * boot.
+ */
 async function removeUnlessDirectory(path: string): Promise<void> {
   const isDirectory = await Deno.stat(path).then((info) => info.isDirectory, () => false);
   if (!isDirectory) await Deno.remove(path).catch(() => {});

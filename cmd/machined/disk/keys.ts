@@ -171,7 +171,8 @@ export async function keysOf(
         if (!await existing?.opens(plain)) throw error;
       });
     }
-    // `syncKeys()` does not test the key that has opened the volume again, if it is the same object.
+    // `syncKeys()` does not test the key that has opened the volume again, if it is the same
+    // object.
     wanted.push(known.find((one) => isDeepStrictEqual(one, plain)) ?? plain);
   }
   return wanted;
@@ -220,7 +221,9 @@ export async function keyFault(
   return undefined;
 }
 
-/** @throws {Error} if this machine cannot make one of the `keys` that a volume did not have `before` */
+/**
+ * @throws {Error} if this machine cannot make one of the `keys` that a volume did not have `before`
+ */
 export async function checkNewKeys(
   keys: readonly EncryptionKey[],
   before: readonly EncryptionKey[],

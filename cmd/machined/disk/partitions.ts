@@ -28,8 +28,9 @@ export interface VolumeDeps {
 }
 
 /**
- * Refuses to start without a volume whose device exists but cannot be used. Without STATE, any client could
- * configure the machine. Without /var, etcd would join as a new member, or start a new, empty cluster.
+ * Refuses to start without a volume whose device exists but cannot be used. Without STATE, any
+ * client could configure the machine. Without /var, etcd would join as a new member, or start a
+ * new, empty cluster.
  *
  * @throws {Error} with a remedy if the device for `label` has other content, or cannot be read
  */
@@ -154,8 +155,8 @@ export interface XfsPlan {
 /** Returns the arguments of mkfs.xfs. Without `force` it refuses a device that is not empty. */
 export function mkfsArguments(device: string, { label, bytes, force }: XfsPlan): string[] {
   return [
-    // --unsupported allows less than 300 MB, which STATE has. -K does not discard blocks, because that would
-    // remove the marker of the running format.
+    // --unsupported allows less than 300 MB, which STATE has. -K does not discard blocks, because
+    // that would remove the marker of the running format.
     ...["-q", "--unsupported", "-K", ...(force ? ["-f"] : [])],
     ...["-L", label, "-d", `size=${bytes - bytes % XFS_BLOCK_BYTES}`, device],
   ];
@@ -163,9 +164,13 @@ export function mkfsArguments(device: string, { label, bytes, force }: XfsPlan):
 
 type Device = Pick<BlockDevice, "name" | "sizeBytes" | "disk">;
 
-/** Time limit for overwriting the data of a partition. On a hard disk, all of it would take hours. */
+/**
+ * Time limit for overwriting the data of a partition. On a hard disk, all of it would take hours.
+ */
 const PARTITION_MS = 60_000;
-/** Always overwritten at the start of a partition. Covers STATE, and the keys of encrypted volumes. */
+/**
+ * Always overwritten at the start of a partition. Covers STATE, and the keys of encrypted volumes.
+ */
 const START_BYTES = 128 << 20;
 
 export interface WipeOptions {
@@ -176,8 +181,8 @@ export interface WipeOptions {
 }
 
 /**
- * Overwrites devices with zeros: all of a disk, but only as much of a partition as the time limit allows.
- * Marks all devices first, so that the next boot finishes an interrupted reset.
+ * Overwrites devices with zeros: all of a disk, but only as much of a partition as the time limit
+ * allows. Marks all devices first, so that the next boot finishes an interrupted reset.
  */
 export async function wipeDevices(
   devices: readonly Device[],
@@ -206,8 +211,8 @@ export async function wipeDevices(
 }
 
 /**
- * Overwrites both ends of a partition with zeros, so that it counts as blank. Then overwrites the data
- * between them for at most `limitMs`. Returns whether all of it was overwritten.
+ * Overwrites both ends of a partition with zeros, so that it counts as blank. Then overwrites the
+ * data between them for at most `limitMs`. Returns whether all of it was overwritten.
  */
 async function zeroPartition(
   path: string,

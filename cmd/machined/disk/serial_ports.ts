@@ -9,7 +9,9 @@ const USB_PORT = /^tty(ACM|USB)\d+$/;
 const INTERFACE = /^(.*\/\d+-([\d.]+:\d+\.\d+))\//;
 /** Matches the PCI address of a USB controller. */
 const CONTROLLER = /\/([0-9a-f]{4,}:[0-9a-f]{2}:[0-9a-f]{2}\.[0-9a-f])\/usb\d+\//;
-/** Maximum length of each property in the name of a link. File names have at most 255 characters. */
+/**
+ * Maximum length of each property in the name of a link. File names have at most 255 characters.
+ */
 const TEXT_LENGTH = 63;
 
 /** Returns the properties of all USB serial ports. Their links have the same names as with udev. */

@@ -33,7 +33,11 @@ export interface StateDeps extends VolumeDeps {
   readonly mounter: Mounter;
   readonly modules: Pick<KernelModules, "load">;
   readonly savedConfig: Pick<SavedConfig, "open">;
-  /** Opens an encrypted volume and returns its dm-crypt device. @throws {Error} if no key opens it */
+  /**
+   * Opens an encrypted volume and returns its dm-crypt device.
+   *
+   * @throws {Error} if no key opens it
+   */
   readonly openState: (device: BlockDevice, signal: AbortSignal) => Promise<BlockDevice>;
 }
 
@@ -41,8 +45,9 @@ export interface StateDeps extends VolumeDeps {
 const CRYPTO_MODULES = ["dm_crypt", "aesni_intel", "xts", "ecb"] as const;
 
 /**
- * Mounts the STATE volume, if there is one. Formats it if it is empty or if formatting was interrupted. The
- * boot fails if the volume is damaged: in maintenance mode, any client could configure the machine.
+ * Mounts the STATE volume, if there is one. Formats it if it is empty or if formatting was
+ * interrupted. The boot fails if the volume is damaged: in maintenance mode, any client could
+ * configure the machine.
  */
 export function mountStatePartition(deps: StateDeps): Task {
   return {
@@ -201,8 +206,9 @@ export function encryptState(disks: Disks): Task {
 }
 
 /**
- * Wraps `encryptState`: reports an error as an invalid setting and continues the boot, because a reboot would
- * fail in the same way. The configuration contains secrets, so it is not saved on an unencrypted volume.
+ * Wraps `encryptState`: reports an error as an invalid setting and continues the boot, because a
+ * reboot would fail in the same way. The configuration contains secrets, so it is not saved on an
+ * unencrypted volume.
  */
 export function reportStateFault(
   task: Task,
@@ -262,7 +268,8 @@ export async function prepareState(
     await makeEncrypted(disks, { device, wanted, encryption }, signal);
     return;
   }
-  // During the change META contains the old and the new keys, so a power failure cannot lock the volume.
+  // During the change META contains the old and the new keys, so a power failure cannot lock the
+  // volume.
   const current = known.filter((settings) => !isDeepStrictEqual(settings, wanted));
   const both = [...current, wanted];
   await meta?.write("stateEncryption", both);

@@ -1,4 +1,7 @@
-/** The disk that the node is installed on, the record of it in firmware, and checks before an installation. */
+/**
+ * The disk that the node is installed on, the record of it in firmware, and checks before an
+ * installation.
+ */
 import { basename } from "node:path/posix";
 import { isBusy } from "$ffi/block_device.ts";
 import { BIOS_SECTOR_BYTES } from "$lib/bootloader/boot_area.ts";
@@ -24,7 +27,9 @@ export interface SystemDisk {
   readonly partitions: Readonly<Record<NodePartition, BlockDevice>>;
 }
 
-/** Returns the system disk among the devices of `blockDevices()`; undefined when the node has none. */
+/**
+ * Returns the system disk among the devices of `blockDevices()`; undefined when the node has none.
+ */
 export function systemDisk(devices: readonly BlockDevice[]): SystemDisk | undefined {
   const named = (label: NodePartition) =>
     devices.find(({ disk, volumeName }) => disk !== undefined && volumeName === label);
@@ -37,8 +42,8 @@ export function systemDisk(devices: readonly BlockDevice[]): SystemDisk | undefi
 }
 
 /**
- * Refuses an installation to a machine that has a system disk. The disk appeared too late for the boot to read
- * its configuration, and `machine.install.wipe` would erase the node.
+ * Refuses an installation to a machine that has a system disk. The disk appeared too late for the
+ * boot to read its configuration, and `machine.install.wipe` would erase the node.
  *
  * @throws {Error} if there is a system disk
  */
@@ -106,11 +111,15 @@ export function firmwareFacts(
 /** Returns `firmwareFacts()`, with `startedFrom` only if the machine was started from a slot. */
 function bootFacts(log: (line: string) => void, bootloader = ownBootloader()): FirmwareFacts {
   const facts = firmwareFacts(log, bootloader);
-  // A CD also has a partition that the machine was started from, but no boot loader that selects a slot.
+  // A CD also has a partition that the machine was started from, but no boot loader that selects a
+  // slot.
   return facts.startedFrom && bootloader?.start() ? facts : { ...facts, startedFrom: undefined };
 }
 
-/** How long to wait for the system disk. Hard disks and RAID controllers can take half a minute to start. */
+/**
+ * How long to wait for the system disk. Hard disks and RAID controllers can take half a minute to
+ * start.
+ */
 const APPEAR_MS = 60_000;
 /** Interval between checks for the system disk. */
 const POLL_MS = 500;
@@ -127,9 +136,9 @@ interface SystemDiskWait {
 
 /**
  * Waits until the kernel has found the system disk. Without the disk, the machine would have no
- * configuration, and any client could send it one. Or the machine would fetch one, and install itself again
- * when the disk appears. The task fails if the boot loader has started from the recorded disk, but the kernel
- * does not find it.
+ * configuration, and any client could send it one. Or the machine would fetch one, and install
+ * itself again when the disk appears. The task fails if the boot loader has started from the
+ * recorded disk, but the kernel does not find it.
  */
 export function awaitSystemDisk(
   { modules, hasSystemDisk, clock, log, bootloader }: SystemDiskWait,
@@ -162,9 +171,9 @@ export function awaitSystemDisk(
 }
 
 /**
- * Returns whether a device is the EFI partition that the machine was started from, or else the recorded one.
- * The recorded disk also counts without its partitions: an interrupted reset continues, and the machine can
- * be installed again without a delay.
+ * Returns whether a device is the EFI partition that the machine was started from, or else the
+ * recorded one. The recorded disk also counts without its partitions: an interrupted reset
+ * continues, and the machine can be installed again without a delay.
  */
 export function isNamedByFirmware(
   { partitionId, hardware }: Pick<BlockDevice, "partitionId" | "hardware">,
@@ -195,10 +204,11 @@ function readRecord(text: string): SystemDiskRecord | null | undefined {
 }
 
 /**
- * Records the system disk in firmware, where no disk that is attached later can change it. Machines started
- * from a CD or the network find it by this record.
+ * Records the system disk in firmware, where no disk that is attached later can change it. Machines
+ * started from a CD or the network find it by this record.
  *
- * @param installed path of the disk that was just installed to; the record may still name an earlier one
+ * @param installed path of the disk that was just installed to; the record may still name an
+ * earlier one
  */
 export function recordSystemDisk(
   { log, blockDevices }: {

@@ -8,7 +8,10 @@ import { writeUdevDatabase } from "./udev_database.ts";
 
 const missing = lacksProgram("udevadm", "losetup", "sgdisk", "addpart", "unshare");
 
-/** Returns the links of a device according to udev's rules, without changing /dev or /run of the host. */
+/**
+ * Returns the links of a device according to udev's rules, without changing /dev or /run of the
+ * host.
+ */
 async function udevLinks(name: string): Promise<string[]> {
   await using dir = await tempDir();
   // For a partition, udev imports the properties of its disk first.

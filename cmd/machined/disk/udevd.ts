@@ -36,8 +36,9 @@ const FAULT_PAUSE_MS = 1_000;
 
 /**
  * Loads the drivers of devices that are attached to a running machine, and maintains the links in
- * /dev/disk/by-* and /dev/serial/by-*. The kernel creates the device nodes (devtmpfs). The service runs
- * inside machined to save memory and space in the image. It is healthy when all events have been processed.
+ * /dev/disk/by-* and /dev/serial/by-*. The kernel creates the device nodes (devtmpfs). The service
+ * runs inside machined to save memory and space in the image. It is healthy when all events have
+ * been processed.
  */
 export function udevdService({ open, links, modules, log, onChange }: {
   /** Called when files in /dev may have appeared or disappeared. */
@@ -51,7 +52,8 @@ export function udevdService({ open, links, modules, log, onChange }: {
     id: "udevd",
     run: inProcess(async (signal) => {
       using socket = open();
-      // Also finds devices that were attached before the socket was open, or while events were lost.
+      // Also finds devices that were attached before the socket was open, or while events were
+      // lost.
       const scan = async () => {
         links.wake();
         onChange?.();
@@ -178,8 +180,8 @@ export function wantedLinks(devices: readonly DeviceFacts[]): ReadonlyMap<string
 }
 
 /**
- * Returns the device of a link in /dev/disk, also when there are no links because the service does not run.
- * Returns other paths unchanged.
+ * Returns the device of a link in /dev/disk, also when there are no links because the service does
+ * not run. Returns other paths unchanged.
  */
 export async function devicePath(path: string, facts: DeviceLinksDeps["facts"]): Promise<string> {
   const link = /^\/dev\/(disk\/.+)$/.exec(path)?.[1];
@@ -187,7 +189,9 @@ export async function devicePath(path: string, facts: DeviceLinksDeps["facts"]):
   return name ? `/dev/${name}` : path;
 }
 
-/** Creates, replaces and removes links in `dev` to match `wanted`. Returns the number of changes. */
+/**
+ * Creates, replaces and removes links in `dev` to match `wanted`. Returns the number of changes.
+ */
 export async function updateLinks(
   dev: string,
   wanted: ReadonlyMap<string, string>,

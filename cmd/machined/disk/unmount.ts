@@ -104,19 +104,19 @@ export function unmountEphemeralPartition(deps: UnmountDeps): Task {
 }
 
 /**
- * How long to wait for one filesystem. It writes its data first, which never ends if its disk or server, such
- * as that of a pod's volume, does not answer.
+ * How long to wait for one filesystem. It writes its data first, which never ends if its disk or
+ * server, such as that of a pod's volume, does not answer.
  */
 const UNMOUNT_MS = 60_000;
 /**
- * Maximum number of unmounts that hang. Each one occupies one of the 32 threads of the runtime, and the
- * machine needs free threads to reboot.
+ * Maximum number of unmounts that hang. Each one occupies one of the 32 threads of the runtime, and
+ * the machine needs free threads to reboot.
  */
 export const MAX_HANGING = 10;
 
 /**
- * Unmounts in reverse order, because later mounts can be inside earlier ones. Logs mounts that are busy or
- * take longer than `limitMs`. Stops when `MAX_HANGING` unmounts hang.
+ * Unmounts in reverse order, because later mounts can be inside earlier ones. Logs mounts that are
+ * busy or take longer than `limitMs`. Stops when `MAX_HANGING` unmounts hang.
  */
 export async function unmountAll(
   { mounter, log, mounts = ownMounts }: UnmountDeps,
@@ -141,8 +141,9 @@ export async function unmountAll(
 }
 
 /**
- * Kills what is left of pods, and unmounts all that depends on the system disk. A container that the
- * kubelet was starting when it stopped outlives containerd, and its root filesystem keeps /var busy.
+ * Kills what is left of pods, and unmounts all that depends on the system disk. A container that
+ * the kubelet was starting when it stopped outlives containerd, and its root filesystem keeps /var
+ * busy.
  */
 export async function removeLeftovers(
   deps: UnmountDeps,

@@ -1,6 +1,6 @@
 /**
- * Finds the disks in `machine.disks` again after the kernel has named them differently. With the names alone, etcd or a
- * pod would get the data of another disk, or an empty one.
+ * Finds the disks in `machine.disks` again after the kernel has named them differently. With the
+ * names alone, etcd or a pod would get the data of another disk, or an empty one.
  */
 import type { Clock } from "$lib/clock/mod.ts";
 import type { MachineConfig } from "$lib/config/mod.ts";
@@ -13,8 +13,8 @@ import { deviceNames, diskFacts, openAndRead, readByDisk } from "./block_devices
 export type UserDisk = NonNullable<MachineConfig["machine"]["disks"]>[number];
 
 /**
- * The disks that each entry has used, the newest last. Older ones are kept, because a replaced disk can return. Each
- * is stored as `<GUID> <hardware>`, because copies of a disk have the same GUID.
+ * The disks that each entry has used, the newest last. Older ones are kept, because a replaced disk
+ * can return. Each is stored as `<GUID> <hardware>`, because copies of a disk have the same GUID.
  */
 export type KnownDisks = Readonly<Record<string, readonly string[]>>;
 
@@ -37,7 +37,10 @@ const LINKS = "/dev/disk/";
 /** The key in `KnownDisks` of disks whose entries were removed from the configuration. */
 const REMOVED = "removed";
 
-/** Returns the key of an entry. With other mount points it counts as new, and uses the disk that has its name now. */
+/**
+ * Returns the key of an entry. With other mount points it counts as new, and uses the disk that has
+ * its name now.
+ */
 function keyOf({ device = "", partitions = [] }: UserDisk): string {
   return [device, ...partitions.map(({ mountpoint = "" }) => mountpoint)].join(" ");
 }
@@ -75,9 +78,9 @@ function findKnown(
 }
 
 /**
- * Returns the current path of each disk. Undefined: the disk is missing, and its name belongs to another one. An empty
- * disk replaces a missing one, and so does an unknown one that a node has partitioned: power may have failed before it
- * was recorded.
+ * Returns the current path of each disk. Undefined: the disk is missing, and its name belongs to
+ * another one. An empty disk replaces a missing one, and so does an unknown one that a node has
+ * partitioned: power may have failed before it was recorded.
  */
 export function placeDisks(
   disks: readonly UserDisk[],
@@ -117,7 +120,10 @@ export class UserDiskPlaces {
     this.#readTables = deps.readTables ?? readTables;
   }
 
-  /** Returns the entries with the current paths of their disks, and the fields of those whose disk is missing. */
+  /**
+   * Returns the entries with the current paths of their disks, and the fields of those whose disk
+   * is missing.
+   */
   async find(
     disks: readonly UserDisk[],
     signal: AbortSignal,

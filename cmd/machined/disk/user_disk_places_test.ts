@@ -20,8 +20,9 @@ const ETCD = entry("/dev/nvme1n1", "/var/lib/etcd");
 const DATA = entry("/dev/nvme2n1", "/var/data");
 const BOTH = [ETCD, DATA];
 /**
- * Builds disk tables from a map of device paths to `<GUID>[@<hardware>]`. The GUID begins with USER if a node has
- * partitioned the disk. `USER-etcd@copy` is a clone on other hardware; `@lvm` has data but no GUID.
+ * Builds disk tables from a map of device paths to `<GUID>[@<hardware>]`. The GUID begins with USER
+ * if a node has partitioned the disk. `USER-etcd@copy` is a clone on other hardware; `@lvm` has
+ * data but no GUID.
  */
 const tablesOf = (disks: Record<string, string>): DiskTables =>
   new Map(

@@ -43,8 +43,8 @@ export interface UserDiskDeps extends Pick<VolumeDeps, "format" | "log"> {
   /** How long to wait for a disk to appear. */
   readonly appearMs: number;
   /**
-   * Entries with invalid values, such as `machine.disks[0]`. Their disks are not partitioned yet, because the
-   * partitions could not be corrected later. Default: none.
+   * Entries with invalid values, such as `machine.disks[0]`. Their disks are not partitioned yet,
+   * because the partitions could not be corrected later. Default: none.
    */
   readonly incomplete?: ReadonlySet<string>;
   /** Entries whose disk is missing, while another disk has its name. Default: none. */
@@ -81,8 +81,8 @@ const POLL_MS = 100;
 const DIRECTORY_MODE = 0o755;
 
 /**
- * Prepares and mounts `machine.disks`. Logs disks that cannot be used, and continues. Makes their mount
- * points read-only, so that pods do not write the data to /var instead.
+ * Prepares and mounts `machine.disks`. Logs disks that cannot be used, and continues. Makes their
+ * mount points read-only, so that pods do not write the data to /var instead.
  */
 export function mountUserDisks(
   { config, savedConfig, ...deps }: Pick<UserDiskDeps, "mounter" | "format" | "log"> & {
@@ -120,7 +120,10 @@ export function mountUserDisks(
   };
 }
 
-/** Returns the entries of `machine.disks` with invalid values, which the running configuration does not contain. */
+/**
+ * Returns the entries of `machine.disks` with invalid values, which the running configuration does
+ * not contain.
+ */
 export function incompleteDisks(running: RunningConfig | undefined): Set<string> {
   const { config, invalid = [], positions = new Map() } = running ?? {};
   const fields = (config?.machine.disks ?? []).map((_, i) => ["machine", "disks", i]);
@@ -154,8 +157,8 @@ export function unmountUserDisks(
 }
 
 /**
- * Returns why `machine.disks` is refused: two entries name the same disk, for example by its name and by a
- * link in /dev/disk. The links need not exist yet.
+ * Returns why `machine.disks` is refused: two entries name the same disk, for example by its name
+ * and by a link in /dev/disk. The links need not exist yet.
  */
 export async function sameDiskFault(
   disks: readonly UserDisk[],
@@ -199,7 +202,10 @@ function sameDiskReason(entry: string): string {
   return `it is the same disk as in ${entry}; list all partitions there`;
 }
 
-/** Prepares and mounts disks, parent directories first. Returns the disks of which it has mounted a partition. */
+/**
+ * Prepares and mounts disks, parent directories first. Returns the disks of which it has mounted a
+ * partition.
+ */
 export async function mountDisks(
   disks: readonly UserDisk[],
   deps: UserDiskDeps,
@@ -232,7 +238,10 @@ export async function mountDisks(
   return new Map([...used].filter(([, entry]) => mounted.has(entry)));
 }
 
-/** Returns the current names in /dev of the configured disks that exist. The kernel may have renamed them. */
+/**
+ * Returns the current names in /dev of the configured disks that exist. The kernel may have renamed
+ * them.
+ */
 export async function userDiskNames(
   disks: readonly UserDisk[],
   deps: Pick<PlacesDeps, "volume" | "readTables">,
@@ -273,7 +282,10 @@ async function mountPointsOf(
   });
 }
 
-/** Links that depend on the content of a disk. On a partitioned disk they point to a partition, not the disk. */
+/**
+ * Links that depend on the content of a disk. On a partitioned disk they point to a partition, not
+ * the disk.
+ */
 const CONTENT_LINKS = /^\/dev\/disk\/by-(label|uuid|partlabel|partuuid)\//;
 
 /** Returns the partitions of a disk. Partitions an empty disk first. */
@@ -336,8 +348,8 @@ async function readPartitionTable(
 }
 
 /**
- * Partitions an empty disk. After an interruption, the next boot finds either the new partition table, or the
- * marker of `markWiping`, and starts again.
+ * Partitions an empty disk. After an interruption, the next boot finds either the new partition
+ * table, or the marker of `markWiping`, and starts again.
  */
 async function createPartitions(
   disk: BlockFile,
@@ -403,7 +415,10 @@ async function findFile(directory: string): Promise<string | undefined> {
   return undefined;
 }
 
-/** Creates a mount point. Throws if its path contains a symbolic link, which a pod could have created on /var. */
+/**
+ * Creates a mount point. Throws if its path contains a symbolic link, which a pod could have
+ * created on /var.
+ */
 export async function makeDirectory(target: string): Promise<void> {
   if (!target.startsWith("/")) throw new Error("mountpoint is not an absolute path");
   let path = "";

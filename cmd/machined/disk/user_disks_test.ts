@@ -85,8 +85,8 @@ class Bench implements AsyncDisposable {
   }
 
   /**
-   * Unmounts everything and waits until the partitions are unused. A concurrent test may have copied the
-   * mounts into its own namespace, which keeps the filesystems mounted until it ends.
+   * Unmounts everything and waits until the partitions are unused. A concurrent test may have
+   * copied the mounts into its own namespace, which keeps the filesystems mounted until it ends.
    */
   async unmount(): Promise<void> {
     for (const target of this.#mounted.splice(0).reverse()) unmount(target);

@@ -6,7 +6,9 @@ import type { Disks } from "./disks.ts";
 import type { Volumes } from "./volumes.ts";
 import { volumesSetting } from "./volumes_setting.ts";
 
-/** Returns the problems of a machine whose disk `vdb` is EPHEMERAL, with the `/var` of this host. */
+/**
+ * Returns the problems of a machine whose disk `vdb` is EPHEMERAL, with the `/var` of this host.
+ */
 async function problemsOf(ephemeral: Provisioning) {
   const volumes = { apply: async () => [] } as unknown as Volumes;
   const disks = {

@@ -57,7 +57,11 @@ export class EtcdAccess {
     },
   ) {}
 
-  /** Returns a client for the member on this machine. @throws {StateError} while there are no certificates */
+  /**
+   * Returns a client for the member on this machine.
+   *
+   * @throws {StateError} while there are no certificates
+   */
   async local(): Promise<EtcdClient> {
     return await this.at([this.#localUrl]);
   }
@@ -75,14 +79,20 @@ export class EtcdAccess {
     return etcdTarget(root, secrets, endpoints);
   }
 
-  /** Returns a client for the member on this machine. It calls another member if that one does not respond. */
+  /**
+   * Returns a client for the member on this machine. It calls another member if that one does not
+   * respond.
+   */
   async any(signal: AbortSignal): Promise<EtcdClient> {
     const limited = AbortSignal.any([signal, AbortSignal.timeout(ENDPOINT_TIMEOUT_MS)]);
     const others = await this.others(limited).catch(() => []);
     return await this.at([this.#localUrl, ...others]);
   }
 
-  /** Returns a Kubernetes client with administrator rights. Default: for the endpoint of the control plane. */
+  /**
+   * Returns a Kubernetes client with administrator rights. Default: for the endpoint of the control
+   * plane.
+   */
   async kube(endpoint?: string): Promise<KubeClient> {
     const root = await get(this.deps.state, RootSecrets, ROOT_K8S) as RootKubernetesSpec;
     const certificates = await get(this.deps.state, KubernetesSecrets, K8S_CERTS);
@@ -95,10 +105,11 @@ export class EtcdAccess {
   }
 
   /**
-   * Returns the URLs of the other members. Each runs next to an API server, and Kubernetes lists those as the endpoints
-   * of its own service.
+   * Returns the URLs of the other members. Each runs next to an API server, and Kubernetes lists
+   * those as the endpoints of its own service.
    *
-   * @throws {KubeError | UnreachableError} if no API server responds at the control plane's endpoint
+   * @throws {KubeError | UnreachableError} if no API server responds at the control plane's
+   * endpoint
    */
   async others(signal: AbortSignal): Promise<string[]> {
     const own = new Set(this.deps.addresses());
@@ -130,8 +141,8 @@ export class EtcdAccess {
   }
 
   /**
-   * Returns the client URL of another etcd member at one of these hosts, or undefined. By default, ignores
-   * members without a majority, because they can be left over from a lost cluster.
+   * Returns the client URL of another etcd member at one of these hosts, or undefined. By default,
+   * ignores members without a majority, because they can be left over from a lost cluster.
    */
   async findRunning(
     hosts: readonly string[],
@@ -178,8 +189,9 @@ interface FindOptions {
 const SEARCH_MS = 5_000;
 
 /**
- * Returns the client URL of an etcd member on another machine, or undefined if none is found. Looks for members that
- * Kubernetes lists, and at these hosts, because Kubernetes starts minutes after etcd.
+ * Returns the client URL of an etcd member on another machine, or undefined if none is found. Looks
+ * for members that Kubernetes lists, and at these hosts, because Kubernetes starts minutes after
+ * etcd.
  */
 export async function findCluster(
   access: Pick<EtcdAccess, "others" | "findRunning">,
@@ -196,9 +208,10 @@ export async function findCluster(
 }
 
 /**
- * Returns how many machines have priority if several control planes are bootstrapped at the same time: those at earlier
- * addresses in `hosts`. Control planes usually have the same hosts in their configurations. Omits addresses without
- * trustd, which runs on all control planes: a load balancer may forward the machine API to this machine.
+ * Returns how many machines have priority if several control planes are bootstrapped at the same
+ * time: those at earlier addresses in `hosts`. Control planes usually have the same hosts in their
+ * configurations. Omits addresses without trustd, which runs on all control planes: a load balancer
+ * may forward the machine API to this machine.
  *
  * @param own this machine's addresses
  * @param dial connects to a port. Rejects if that fails
@@ -223,8 +236,8 @@ export async function countPreceding(
 }
 
 /**
- * Returns client URLs of other members. Looks at the control planes that this machine knows before it asks Kubernetes:
- * the endpoint can be this machine, whose API server waits for etcd.
+ * Returns client URLs of other members. Looks at the control planes that this machine knows before
+ * it asks Kubernetes: the endpoint can be this machine, whose API server waits for etcd.
  *
  * @throws {KubeError | UnreachableError} if neither a known control plane nor Kubernetes responds
  */
@@ -286,7 +299,11 @@ export function etcdTarget(
   return { endpoints, ca: etcdCA.crt, client: etcdPeer };
 }
 
-/** Returns the connection data of an administrator for an API server. @throws {Error} without a certificate */
+/**
+ * Returns the connection data of an administrator for an API server.
+ *
+ * @throws {Error} without a certificate
+ */
 export function kubeTarget(
   url: string,
   { acceptedCAs }: RootKubernetesSpec,
@@ -345,12 +362,15 @@ export async function apiServersOf(kube: KubeClient, call: KubeCall): Promise<Ap
   );
 }
 
-/** The kubeconfig of the kubelet that was parsed last. It is read every few seconds and rarely changes. */
+/**
+ * The kubeconfig of the kubelet that was parsed last. It is read every few seconds and rarely
+ * changes.
+ */
 let kubeletConfig = { text: "", parts: partsOf(undefined) };
 
 /**
- * Returns the address and credentials with which this node's kubelet connects to the API server. Undefined before it
- * has a certificate.
+ * Returns the address and credentials with which this node's kubelet connects to the API server.
+ * Undefined before it has a certificate.
  */
 export async function kubeletTarget(
   read: (path: string) => Promise<string> = Deno.readTextFile,
@@ -395,7 +415,10 @@ export const administrator = oncePerSpec(({ adminKubeconfig }: KubernetesSecrets
   adminOf(adminKubeconfig)
 );
 
-/** Returns the administrator certificate in a kubeconfig of `encodeKubeconfig`. Undefined if there is none. */
+/**
+ * Returns the administrator certificate in a kubeconfig of `encodeKubeconfig`. Undefined if there
+ * is none.
+ */
 export function adminOf(kubeconfig: string): PemPair | undefined {
   const file: unknown = parse(kubeconfig);
   const user = (file as { users?: { user?: Record<string, unknown> }[] })?.users?.[0]?.user;

@@ -16,7 +16,8 @@ testWithEtcd(
     const signal = AbortSignal.timeout(60_000);
     await reportAddress(etcd, ["10.5.0.7"], signal);
     assert.deepEqual(await urls(), ["https://10.5.0.7:2380"]);
-    // The peer URL stays while the machine has its address, even if that is no longer the first one.
+    // The peer URL stays while the machine has its address, even if that is no longer the first
+    // one.
     await reportAddress(etcd, ["10.5.0.8", "10.5.0.7"], signal);
     assert.deepEqual(await urls(), ["https://10.5.0.7:2380"]);
   },

@@ -26,7 +26,9 @@ import type { EtcdAccess } from "./access.ts";
 
 type Settings = BackupJob["settings"];
 
-/** How often a node asks etcd for its leader, and looks at the bucket with and without a problem. */
+/**
+ * How often a node asks etcd for its leader, and looks at the bucket with and without a problem.
+ */
 const PERIOD_MS = { etcd: 10_000, failing: 20_000, healthy: 5 * 60_000 } as const;
 /** Time limits of a job that may save a backup, and of any other. */
 const LIMIT_MS = { save: 60 * 60_000, look: 60_000 } as const;

@@ -103,7 +103,10 @@ rootTest(
   cannotRun(),
 );
 
-/** Returns whether at least a third of the rounds had a new leader within twice the election timeout. */
+/**
+ * Returns whether at least a third of the rounds had a new leader within twice the election
+ * timeout.
+ */
 function inTime(elected: readonly number[]): boolean {
   return elected.filter((ms) => ms <= 2 * ELECTION_MS).length * 3 >= elected.length;
 }

@@ -19,7 +19,10 @@ import {
 import { messageOf } from "$lib/text/mod.ts";
 import { etcdTarget } from "./access.ts";
 
-/** The etcd key that bootkube sets to "true". The control plane is self-hosted then, as before Talos 0.9. */
+/**
+ * The etcd key that bootkube sets to "true". The control plane is self-hosted then, as before Talos
+ * 0.9.
+ */
 export const BOOTKUBE_KEY = "initialized";
 
 /** Reads a key from etcd and waits for its next change. */

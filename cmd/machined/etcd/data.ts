@@ -14,7 +14,10 @@ export class DataDirectory {
 
   constructor(readonly path: string, readonly uid?: number) {}
 
-  /** Creates the directory if necessary, readable only for its owner. Finishes an interrupted `wipe`. */
+  /**
+   * Creates the directory if necessary, readable only for its owner. Finishes an interrupted
+   * `wipe`.
+   */
   async make(): Promise<void> {
     await Deno.mkdir(this.path, { recursive: true });
     await Deno.chmod(this.path, 0o700);
@@ -28,8 +31,8 @@ export class DataDirectory {
   }
 
   /**
-   * Uses the data that `restoreContainer` has written. Until then it is in another directory, so that etcd does not
-   * start with a part of it after a power failure.
+   * Uses the data that `restoreContainer` has written. Until then it is in another directory, so
+   * that etcd does not start with a part of it after a power failure.
    */
   async useRestored(): Promise<void> {
     const restored = join(this.path, RESTORED);
@@ -38,25 +41,34 @@ export class DataDirectory {
   }
 
   /**
-   * Records the ID of the member before the cluster removes it. An empty ID means that it stays. The record is a part
-   * of the data, so that no later member is mistaken for this one.
+   * Records the ID of the member before the cluster removes it. An empty ID means that it stays.
+   * The record is a part of the data, so that no later member is mistaken for this one.
    */
   async recordLeaving(id: string): Promise<void> {
     this.#isLeaving = id !== "";
     await writeFileDurable(this.#leaving, id);
   }
 
-  /** Marks the attempt to leave as finished. If the data still exists, the next start of etcd checks the member. */
+  /**
+   * Marks the attempt to leave as finished. If the data still exists, the next start of etcd checks
+   * the member.
+   */
   endLeaving(): void {
     this.#isLeaving = false;
   }
 
-  /** Returns the ID that `recordLeaving` has recorded, or undefined. Also undefined while this process is leaving. */
+  /**
+   * Returns the ID that `recordLeaving` has recorded, or undefined. Also undefined while this
+   * process is leaving.
+   */
   async leavingMember(): Promise<string | undefined> {
     return this.#isLeaving ? undefined : (await linesOf(this.#leaving))[0];
   }
 
-  /** Removes everything in the directory. A power failure cannot leave a member with only a part of its data. */
+  /**
+   * Removes everything in the directory. A power failure cannot leave a member with only a part of
+   * its data.
+   */
   async wipe(): Promise<void> {
     const member = join(this.path, "member");
     await Deno.rename(member, join(this.path, `${WIPED}${crypto.randomUUID()}`)).catch(

@@ -80,7 +80,8 @@ function replayContainer(copy: string): ContainerSpec {
       `--listen-client-urls=unix://${copy}/client.sock`,
       "--advertise-client-urls=http://unused.invalid:2379",
       `--listen-peer-urls=unix://${copy}/peer.sock`,
-      // A negative value turns the limit off. The member may have had a higher one than the default.
+      // A negative value turns the limit off. The member may have had a higher one than the
+      // default.
       "--quota-backend-bytes=-1",
     ],
     user: { uid: ETCD_UID, gid: ETCD_UID },

@@ -82,7 +82,10 @@ export function restoreProblem(error: unknown): Problem {
 /** The leader ID that etcd reports when there is no leader. */
 export const NO_LEADER = "0";
 
-/** Adds the likely cause to the error of a read. `leader` is the leader's ID according to the local member. */
+/**
+ * Adds the likely cause to the error of a read. `leader` is the leader's ID according to the local
+ * member.
+ */
 export function readFault(error: unknown, leader: string): Error {
   const code = leader === NO_LEADER ? "etcd.noQuorum" : "etcd.slow";
   return new ProblemError({ code, subject: "", detail: messageOf(error) }, { cause: error });

@@ -10,7 +10,9 @@ import { checkMember } from "./service.ts";
 
 const REPORT = { preparing() {}, running() {}, stopping() {} };
 
-/** Runs an etcd that prints these lines and exits. Returns the code and the error of the service. */
+/**
+ * Runs an etcd that prints these lines and exits. Returns the code and the error of the service.
+ */
 async function errorAfter(...lines: string[]): Promise<string> {
   const logs = new LogStore();
   const run = runMember({} as ContainerHost, logs, {} as NodeContainer, (_host, watched) => () => {
@@ -66,7 +68,8 @@ testsWith("etcd")(
       if ((await memberStatus(etcd)).leader === NO_LEADER) break;
       await systemClock.sleep(200);
     }
-    // A read waits for the one before it, such as that of an API server, and each for seven seconds.
+    // A read waits for the one before it, such as that of an API server, and each for seven
+    // seconds.
     using other = await local();
     const earlier = checkHealth(other).catch(() => {});
     await systemClock.sleep(200);

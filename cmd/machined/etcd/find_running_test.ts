@@ -113,7 +113,8 @@ Deno.test("findOthers() finds a known member if the endpoint is this machine, wh
 
 Deno.test("countPreceding() counts the control planes that precede this machine in the list of hosts", async () => {
   const hosts = ["127.0.0.1", "10.5.0.9", "10.5.0.2", "10.5.0.3", "10.5.0.2"];
-  // 10.5.0.9 is a load balancer: it forwards the machine API to a control plane, and does not count.
+  // 10.5.0.9 is a load balancer: it forwards the machine API to a control plane, and does not
+  // count.
   const dial = async ({ host, port }: { host: string; port: number }) =>
     assert.ok(host !== "10.5.0.9" || port === APID_PORT);
   const count = (own: string) => countPreceding(hosts, [own], dial);

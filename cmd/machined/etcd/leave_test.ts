@@ -23,8 +23,8 @@ const LEARNER: RawMember = { ID: "3", name: "c", isLearner: true };
 const NOT_STARTED: RawMember = { ID: "4" };
 
 /**
- * Leaves a cluster with these members; this machine is the leader. The API client aborts during the removal.
- * Returns all steps in order.
+ * Leaves a cluster with these members; this machine is the leader. The API client aborts during the
+ * removal. Returns all steps in order.
  */
 async function leave(
   members: readonly RawMember[],

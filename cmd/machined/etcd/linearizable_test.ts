@@ -96,7 +96,10 @@ function randomHistory(): Operation[] {
   return [...writes, ...reads];
 }
 
-/** Returns whether the remaining operations have a valid order. A write of unknown outcome may be omitted. */
+/**
+ * Returns whether the remaining operations have a valid order. A write of unknown outcome may be
+ * omitted.
+ */
 function tryAll(left: readonly Operation[], value: string): boolean {
   if (left.every(({ kind, toMs }) => kind === "write" && toMs === Infinity)) return true;
   const firstEnd = Math.min(...left.map(({ toMs }) => toMs));

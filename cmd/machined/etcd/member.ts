@@ -1,6 +1,6 @@
 /**
- * Decides how etcd starts on this machine: with its existing data, as a new cluster, or as a new member of an
- * existing cluster. Builds the arguments of etcd.
+ * Decides how etcd starts on this machine: with its existing data, as a new cluster, or as a new
+ * member of an existing cluster. Builds the arguments of etcd.
  */
 import { isIP } from "node:net";
 import type { Clock } from "$lib/clock/mod.ts";
@@ -48,7 +48,10 @@ export interface PrepareInput {
   readonly bootstrapFault?: Problem | undefined;
   /** Returns the URL of an etcd member on another machine, or undefined if none is found. */
   readonly findCluster: (signal: AbortSignal) => Promise<string | undefined>;
-  /** Returns how many other control planes have priority if several are bootstrapped at the same time. */
+  /**
+   * Returns how many other control planes have priority if several are bootstrapped at the same
+   * time.
+   */
   readonly countPreceding: (signal: AbortSignal) => Promise<number>;
   /** Whether this machine has been part of a cluster, which a new one would split or replace. */
   readonly wasMember: boolean;
@@ -60,13 +63,21 @@ export interface PrepareInput {
 /** How long one start of the service tries to join. */
 const JOIN_LIMIT_MS = 10 * 60_000;
 const RETRY_MS = 3_000;
-/** Maximum time between the bootstrap of a control plane and the first response of its etcd, on usual hardware. */
+/**
+ * Maximum time between the bootstrap of a control plane and the first response of its etcd, on
+ * usual hardware.
+ */
 const START_MS = 15_000;
 const SEARCH_PERIOD_MS = 1_000;
-/** How many times a machine of type init looks for an existing cluster before it starts a new one. */
+/**
+ * How many times a machine of type init looks for an existing cluster before it starts a new one.
+ */
 const ATTEMPTS = 3;
 
-/** Decides how this machine becomes a member of its cluster. Adds it to an existing cluster if necessary. */
+/**
+ * Decides how this machine becomes a member of its cluster. Adds it to an existing cluster if
+ * necessary.
+ */
 export async function prepareMember(input: PrepareInput, signal: AbortSignal): Promise<MemberPlan> {
   const { identity, data, wasMember, log } = input;
   const newCluster = wasMember && input.newCluster !== "forced" ? "never" : input.newCluster;
@@ -89,8 +100,9 @@ export async function prepareMember(input: PrepareInput, signal: AbortSignal): P
 }
 
 /**
- * Returns the URL of a member on another machine, which the user may have bootstrapped as well. Waits for the control
- * planes that have priority: until their etcd responds, nothing shows that they are starting a cluster.
+ * Returns the URL of a member on another machine, which the user may have bootstrapped as well.
+ * Waits for the control planes that have priority: until their etcd responds, nothing shows that
+ * they are starting a cluster.
  */
 async function findOther(
   { findCluster, countPreceding, clock, log }: PrepareInput,
@@ -111,8 +123,8 @@ async function findOther(
 }
 
 /**
- * Erases the data of this machine's member if the cluster has removed it. A power failure can prevent `leaveEtcd`
- * from doing that, and etcd does not start with the data of a removed member.
+ * Erases the data of this machine's member if the cluster has removed it. A power failure can
+ * prevent `leaveEtcd` from doing that, and etcd does not start with the data of a removed member.
  */
 async function finishLeaving(
   { data, access, log }: PrepareInput,
@@ -146,7 +158,8 @@ async function isAlone(
 }
 
 /**
- * Returns the cause of a failed attempt to join. Does not suggest a bootstrap if a cluster was found.
+ * Returns the cause of a failed attempt to join. Does not suggest a bootstrap if a cluster was
+ * found.
  *
  * @param isFound whether Kubernetes or a control plane has reported other members
  */
@@ -198,11 +211,12 @@ const RESPONSE_MS = 5_000;
 
 /**
  * Adds this machine to a running cluster as a learner, which has no vote: if it does not start, the
- * others keep their quorum. Only control planes can do this, because only their configuration has the CA
- * that signs the certificates of etcd. Removes the old member of this machine, because its data is lost. `access`
- * is used to check that this old member is not another running machine.
+ * others keep their quorum. Only control planes can do this, because only their configuration has
+ * the CA that signs the certificates of etcd. Removes the old member of this machine, because its
+ * data is lost. `access` is used to check that this old member is not another running machine.
  *
- * @throws {Error} if a running machine is a member with the same name, or another member has the same address
+ * @throws {Error} if a running machine is a member with the same name, or another member has the
+ * same address
  */
 export async function joinCluster(
   etcd: EtcdClient,
@@ -279,12 +293,13 @@ function knownMember(
 }
 
 /**
- * Reports the address of this machine's member to the cluster, if the machine no longer has the one that the
- * cluster knows. etcd itself does so only at the first start of a member. Without it, other members cannot
- * connect to this one: two members with new addresses never reach each other, and no machine can join a
- * cluster of one.
+ * Reports the address of this machine's member to the cluster, if the machine no longer has the one
+ * that the cluster knows. etcd itself does so only at the first start of a member. Without it,
+ * other members cannot connect to this one: two members with new addresses never reach each other,
+ * and no machine can join a cluster of one.
  *
- * @param addresses all addresses of the machine, the main one first; without any, nothing is reported
+ * @param addresses all addresses of the machine, the main one first; without any, nothing is
+ * reported
  */
 export async function reportAddress(
   etcd: EtcdClient,
@@ -300,7 +315,10 @@ export async function reportAddress(
   await updateMember(etcd, memberId, peerUrl(address), { signal });
 }
 
-/** Returns all members in the format of `--initial-cluster`. Members that have not started have no name yet. */
+/**
+ * Returns all members in the format of `--initial-cluster`. Members that have not started have no
+ * name yet.
+ */
 export function initialCluster(
   members: readonly Member[],
   own: { readonly name: string; readonly url: string },
@@ -340,8 +358,9 @@ export interface MemberPlan {
 }
 
 /**
- * Returns the command line of etcd. A new cluster has a random token, and therefore its own ID. Otherwise members of a
- * former cluster of this machine would send it their messages, and etcd would fail.
+ * Returns the command line of etcd. A new cluster has a random token, and therefore its own ID.
+ * Otherwise members of a former cluster of this machine would send it their messages, and etcd
+ * would fail.
  *
  * @throws {RangeError} for a flag in the configuration that is not allowed
  */
@@ -387,8 +406,8 @@ function certificateFlags(prefix: "" | "peer-"): Record<string, string> {
 }
 
 /**
- * Returns the name and address of this machine's member. On a machine with several networks, users can choose the
- * address with subnets, or with `initial-advertise-peer-urls` in `extraArgs`.
+ * Returns the name and address of this machine's member. On a machine with several networks, users
+ * can choose the address with subnets, or with `initial-advertise-peer-urls` in `extraArgs`.
  *
  * @throws {Error} while it has no name, or no address that others can reach
  */
@@ -419,7 +438,9 @@ export function hasMoved(used: string | undefined, addresses: readonly string[])
   return used !== undefined && !addresses.includes(used) && primaryAddress(addresses) !== undefined;
 }
 
-/** Returns the address that a member advertises: the first that is not link-local, IPv4 before IPv6. */
+/**
+ * Returns the address that a member advertises: the first that is not link-local, IPv4 before IPv6.
+ */
 export function primaryAddress(addresses: readonly string[]): string | undefined {
   const global = addresses.filter((address) => !/^(fe80:|169\.254\.)/i.test(address));
   return global.find((address) => isIP(address) === 4) ?? global.find((it) => isIP(it) === 6);

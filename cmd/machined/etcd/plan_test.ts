@@ -21,7 +21,10 @@ interface FakeMember {
   readonly clientURLs?: string[];
 }
 
-/** Returns a client for these members, and the calls that reach them. `isSilent`: no member returns its status. */
+/**
+ * Returns a client for these members, and the calls that reach them. `isSilent`: no member returns
+ * its status.
+ */
 function fakeCluster(members: readonly FakeMember[], isSilent = false) {
   const calls: string[] = [];
   const client = {

@@ -23,7 +23,10 @@ import type { HostNames } from "../identity/names.ts";
 import type { EtcdAccess } from "./access.ts";
 import { type DataDirectory, peerUrl } from "./data.ts";
 
-/** Name of the lock that allows one control plane at a time to upgrade. Talos 0.9 uses the same name. */
+/**
+ * Name of the lock that allows one control plane at a time to upgrade. Talos 0.9 uses the same
+ * name.
+ */
 export const UPGRADE_MUTEX = "talos:v1:etcdUpgradeMutex";
 /** Time limit for the health check of a member, which needs a majority to respond. */
 const HEALTH_MS = 15_000;
@@ -49,7 +52,11 @@ export function sizeFault(count: number, preserve: boolean): string | undefined 
     : undefined;
 }
 
-/** Returns the number of members. @throws {Error} if the cluster would lose its quorum or its data */
+/**
+ * Returns the number of members.
+ *
+ * @throws {Error} if the cluster would lose its quorum or its data
+ */
 export async function checkQuorum(
   etcd: EtcdClient,
   { at, preserve, what = "an upgrade" }: QuorumDeps,
@@ -84,9 +91,14 @@ async function checkMember(
   }
 }
 
-/** The upgrade lock of the cluster. It ends with `release`, or a minute after its holder disappeared. */
+/**
+ * The upgrade lock of the cluster. It ends with `release`, or a minute after its holder
+ * disappeared.
+ */
 export interface UpgradeLock {
-  /** Aborted when another machine may have the lock, because this one did not reach etcd in time. */
+  /**
+   * Aborted when another machine may have the lock, because this one did not reach etcd in time.
+   */
   readonly lost: AbortSignal;
   /** Resolves when the lock is released or lost and the etcd client is no longer needed. */
   readonly ended: Promise<void>;
@@ -101,8 +113,8 @@ export interface UpgradeLockOptions {
 }
 
 /**
- * Acquires the upgrade lock of the cluster and runs `check` while holding it, so that no other machine can
- * change the result. Releases the lock if `check` throws.
+ * Acquires the upgrade lock of the cluster and runs `check` while holding it, so that no other
+ * machine can change the result. Releases the lock if `check` throws.
  *
  * @throws {Error} if the lock is not free within `waitMs`, or the error of `check`
  */
@@ -201,11 +213,13 @@ export async function leaveEtcd(deps: LeaveDeps, signal: AbortSignal): Promise<v
     // Without an answer, continue: the others also elect a leader after the removal.
     if (error instanceof EtcdError) throw error;
   });
-  // The next start finishes what a power failure interrupts. Machines with a full disk can leave, too.
+  // The next start finishes what a power failure interrupts. Machines with a full disk can leave,
+  // too.
   await data.recordLeaving(own.id).catch(() => {});
   try {
     using others = await access.at(remaining.flatMap(({ clientUrls }) => clientUrls));
-    // Not cancellable: once the member may have been removed, its data must be erased even if the client is gone.
+    // Not cancellable: once the member may have been removed, its data must be erased even if the
+    // client is gone.
     await removeWhenSettled(others, own.id, new AbortController().signal);
     // If this machine returns, it must join and not start a second cluster.
     bootstrap.requested = false;
@@ -218,8 +232,8 @@ export async function leaveEtcd(deps: LeaveDeps, signal: AbortSignal): Promise<v
 }
 
 /**
- * Returns whether the other members know no member with a name or address of this machine. They have a majority
- * without it then, so its data is not needed.
+ * Returns whether the other members know no member with a name or address of this machine. They
+ * have a majority without it then, so its data is not needed.
  */
 export async function isRemoved(
   access: Pick<EtcdAccess, "at" | "others">,

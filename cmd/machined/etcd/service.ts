@@ -152,7 +152,8 @@ export function etcdService(deps: EtcdServiceDeps): Service {
         env: environment(),
       };
       const newCluster = newClusterPolicy(deps);
-      // Pull before joining: a cluster accepts one new member at a time, and others would have to wait.
+      // Pull before joining: a cluster accepts one new member at a time, and others would have to
+      // wait.
       await ensureImage(containerd, etcdImage(machine), images, signal, preparing);
       const plan = await prepareMember({
         identity,
@@ -208,7 +209,8 @@ export function etcdService(deps: EtcdServiceDeps): Service {
         }
         const leaving = await data.leavingMember();
         await checkMember(members, signal);
-        // This machine is still a member. If a user removes it later, it must not join again by itself.
+        // This machine is still a member. If a user removes it later, it must not join again by
+        // itself.
         if (leaving !== undefined) await data.recordLeaving("").catch(() => {});
         if (prepared) {
           // etcd is healthy even if STATE is full.
@@ -300,7 +302,10 @@ export async function checkMember(
 /** How often to check why there are no certificates yet. */
 const SECRETS_CHECK_MS = 5_000;
 
-/** Reports until `signal` why the certificates are not issued yet. The service waits for them without a time limit. */
+/**
+ * Reports until `signal` why the certificates are not issued yet. The service waits for them
+ * without a time limit.
+ */
 export async function reportMissingSecrets(
   { state, hostNames, preparing, clock = systemClock }: {
     readonly state: StateReader;
@@ -345,9 +350,10 @@ async function writeSecrets(
 }
 
 /**
- * Writes the current certificate of the member, which changes with the addresses of the machine: the other
- * members only accept one that contains its address. etcd reads it for each connection, but the CA only when
- * it starts. So this does nothing if `ca`, with which etcd runs, did not sign the certificate.
+ * Writes the current certificate of the member, which changes with the addresses of the machine:
+ * the other members only accept one that contains its address. etcd reads it for each connection,
+ * but the CA only when it starts. So this does nothing if `ca`, with which etcd runs, did not sign
+ * the certificate.
  */
 export async function renewCertificate(
   state: StateReader,

@@ -8,8 +8,8 @@ import type { Setting } from "../settings/setting.ts";
 
 export interface SharedAddressesDeps {
   /**
-   * Runs `work` while this machine holds the lock `name`. The signal for `work` is aborted when the lock is
-   * lost.
+   * Runs `work` while this machine holds the lock `name`. The signal for `work` is aborted when the
+   * lock is lost.
    */
   readonly lock: (
     name: string,
@@ -87,8 +87,8 @@ export class SharedAddresses {
   }
 
   /**
-   * Releases all addresses for the rest of this boot. Call it before the API server stops, so that its
-   * clients reach another one, and before networkd stops, which removes the address.
+   * Releases all addresses for the rest of this boot. Call it before the API server stops, so that
+   * its clients reach another one, and before networkd stops, which removes the address.
    */
   release(): void {
     this.#released.abort();

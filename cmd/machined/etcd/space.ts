@@ -37,16 +37,21 @@ export interface SpaceFacts {
 /** The next step of this machine, or the reason why it cannot do anything now. */
 export type SpaceStep = "defragment" | "disarm" | { readonly obstacle: string };
 
-/** Share of the quota above which a database is defragmented, because it would soon be full again. */
+/**
+ * Share of the quota above which a database is defragmented, because it would soon be full again.
+ */
 const FULL_SHARE = 0.9;
-/** Share of the quota above which the data itself is too large, so that a defragmentation does not help. */
+/**
+ * Share of the quota above which the data itself is too large, so that a defragmentation does not
+ * help.
+ */
 const DATA_SHARE = 0.8;
 /** Disk space that remains free during a defragmentation. */
 const SPARE_BYTES = 256 * 2 ** 20;
 
 /**
- * Returns the next step after the history was compacted. The members defragment their databases one after the
- * other, because a member does not respond during that time. Then the alarm is cleared.
+ * Returns the next step after the history was compacted. The members defragment their databases one
+ * after the other, because a member does not respond during that time. Then the alarm is cleared.
  */
 export function nextStep({ databases, ownId, availableBytes }: SpaceFacts): SpaceStep {
   const full = databases.find(({ sizeBytes, quotaBytes }) => sizeBytes > quotaBytes * FULL_SHARE);
@@ -77,16 +82,16 @@ const IN_PROGRESS = "compacting and defragmenting it";
 const REPAIR_MS = 10 * 60_000;
 const RESPONSE_MS = 5_000;
 /**
- * Interval between two compactions, as in Kubernetes. A client that lists many objects in several requests
- * needs the history since its first request.
+ * Interval between two compactions, as in Kubernetes. A client that lists many objects in several
+ * requests needs the history since its first request.
  */
 const HISTORY_MS = 5 * 60_000;
 /** Quota of etcd if none is configured. */
 const DEFAULT_QUOTA_BYTES = 2 ** 31;
 
 /**
- * Repairs etcd while it has the alarm `NOSPACE`. Kubernetes cannot do that: its compaction begins with a
- * write, and it never defragments.
+ * Repairs etcd while it has the alarm `NOSPACE`. Kubernetes cannot do that: its compaction begins
+ * with a write, and it never defragments.
  */
 export class SpaceRepair {
   #progress = IN_PROGRESS;
@@ -104,7 +109,9 @@ export class SpaceRepair {
     },
   ) {}
 
-  /** Returns a problem while the alarm is active. Each call continues the repair in the background. */
+  /**
+   * Returns a problem while the alarm is active. Each call continues the repair in the background.
+   */
   async check(signal: AbortSignal): Promise<Problem | undefined> {
     using etcd = await this.deps.access.local();
     const { errors } = await memberStatus(etcd, { signal });
@@ -148,7 +155,9 @@ export class SpaceRepair {
     return IN_PROGRESS;
   }
 
-  /** @throws {Error} if the member does not respond, for example because it is being defragmented */
+  /**
+   * @throws {Error} if the member does not respond, for example because it is being defragmented
+   */
   async #databaseOf(member: Member): Promise<MemberDatabase> {
     const memberName = memberLabel(member);
     const configured = Number(this.deps.extraArgs()["quota-backend-bytes"]);

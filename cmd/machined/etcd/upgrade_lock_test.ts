@@ -1,4 +1,6 @@
-/** The upgrade lock with three real members: simultaneous upgrades, stopped members, power failures. */
+/**
+ * The upgrade lock with three real members: simultaneous upgrades, stopped members, power failures.
+ */
 // @size ci, long
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
@@ -16,7 +18,9 @@ const testWithEtcd = testsWith("etcd");
 const LONG = Deno.env.get("TEST_SIZE") === "long";
 /** Number of rounds in which all three members request an upgrade at once. */
 const ROUNDS = LONG ? 20 : 4;
-/** Long enough for a busy host to renew the lease in time. In production, the lease lasts a minute. */
+/**
+ * Long enough for a busy host to renew the lease in time. In production, the lease lasts a minute.
+ */
 const TTL_SECONDS = 10;
 const HELD_SECONDS = LONG ? 60 : TTL_SECONDS;
 /** How long a machine stays frozen. */
@@ -113,7 +117,8 @@ testWithEtcd(
         lock.release();
         await lock.ended;
       };
-      // A member that has just restarted may still count as unhealthy, and then the lock is refused.
+      // A member that has just restarted may still count as unhealthy, and then the lock is
+      // refused.
       const asked = await Promise.allSettled(NAMES.map((name) => upgrade(name)));
       const refused = asked.filter((one) => one.status === "rejected").map(({ reason }) => reason);
       for (const reason of refused) assert.match(String(reason), /is not healthy|not free|lease/);

@@ -24,7 +24,9 @@ import { askTrustd, TokenError, type TrustRequest } from "./certificate.ts";
 const TOKEN = "t0ken0.s3cr3t";
 const TERM = { now: new Date(), lifetimeMs: hoursMs(1) };
 
-/** A trustd that signs with this CA or answers with a fixed certificate. Records the tokens it gets. */
+/**
+ * A trustd that signs with this CA or answers with a fixed certificate. Records the tokens it gets.
+ */
 async function trustd(pki: TestPki, answer: { readonly ca: PemPair; readonly crt?: string }) {
   const tokens: (string | null)[] = [];
   const registry = new CallRegistry();

@@ -27,7 +27,10 @@ import { messageOf } from "$lib/text/mod.ts";
 import { SecurityService } from "$proto/security/security_pb.ts";
 import type { StateFile, StateVolume } from "../config/state_volume.ts";
 
-/** The issuer of the certificate: this node, if it has the CA key, or else trustd on a control plane. */
+/**
+ * The issuer of the certificate: this node, if it has the CA key, or else trustd on a control
+ * plane.
+ */
 export type Signer =
   | { readonly kind: "self"; readonly key: string }
   | { readonly kind: "trustd"; readonly token: string };
@@ -139,8 +142,8 @@ export class ApiIdentity {
   }
 
   /**
-   * Starts the API of maintenance mode with a self-signed certificate. It contains no names, because the
-   * machine may have no address yet. Clients verify its fingerprint.
+   * Starts the API of maintenance mode with a self-signed certificate. It contains no names,
+   * because the machine may have no address yet. Clients verify its fingerprint.
    */
   async openMaintenance(): Promise<void> {
     const { crt, key } = await selfSignedServer({
@@ -160,8 +163,8 @@ export class ApiIdentity {
   }
 
   /**
-   * Returns an error message if the control planes refuse this new `machine.token` of a worker. Undefined if one
-   * accepts it, or if none responds.
+   * Returns an error message if the control planes refuse this new `machine.token` of a worker.
+   * Undefined if one accepts it, or if none responds.
    */
   async tokenFault(token: string): Promise<string | undefined> {
     const { askTrustd, clock, inputs } = this.#deps;
@@ -205,9 +208,9 @@ export class ApiIdentity {
   }
 
   /**
-   * Issues a certificate if there is none, if its inputs have changed, or after half of its lifetime. Leaves
-   * it to `keep` if a control plane must sign it or if the clock is wrong, because the boot must not wait for
-   * another machine or for timed.
+   * Issues a certificate if there is none, if its inputs have changed, or after half of its
+   * lifetime. Leaves it to `keep` if a control plane must sign it or if the clock is wrong, because
+   * the boot must not wait for another machine or for timed.
    *
    * @throws {Error} if the CA or its key is invalid
    */
@@ -247,7 +250,8 @@ export class ApiIdentity {
     this.#fingerprint = certificate.fingerprint;
     this.#issuedFor = issuedFor;
     const period = usePeriod(certificate, new Date(nowMs));
-    // When the CA of a control plane changes, its trustd signs with the previous one for some seconds.
+    // When the CA of a control plane changes, its trustd signs with the previous one for some
+    // seconds.
     const isOfSigningCa = inputs.ca === "" ||
       await signerOf(crt, splitCertificates(inputs.ca)[0] ?? "") !== undefined;
     this.#usePeriod = isOfSigningCa ? period : { ...period, renewAtMs: nowMs + FORMER_CA_MS };
@@ -291,8 +295,9 @@ export class ApiIdentity {
   }
 
   /**
-   * Uses the certificate from before the reboot until a control plane signs a new one. Otherwise, a worker that the
-   * control planes refuse would have no API through which to correct its configuration.
+   * Uses the certificate from before the reboot until a control plane signs a new one. Otherwise, a
+   * worker that the control planes refuse would have no API through which to correct its
+   * configuration.
    *
    * @throws {Error} if there is none, or if it is no longer valid
    */
@@ -317,16 +322,23 @@ export interface TrustdAddress {
 export interface TrustRequest {
   /** The trustd addresses of the control planes, in the order of the attempts. */
   readonly endpoints: readonly TrustdAddress[];
-  /** The machine CA, which must have signed the certificate of trustd and the new one. Can be empty. */
+  /**
+   * The machine CA, which must have signed the certificate of trustd and the new one. Can be empty.
+   */
   readonly ca: string;
-  /** The Kubernetes CA. Without a machine CA it verifies trustd, which then returns the machine CA. */
+  /**
+   * The Kubernetes CA. Without a machine CA it verifies trustd, which then returns the machine CA.
+   */
   readonly clusterCa: string;
   readonly token: string;
   readonly names: readonly string[];
   readonly now: () => Date;
 }
 
-/** The token is missing, or a control plane has refused it and no other one has signed the certificate. */
+/**
+ * The token is missing, or a control plane has refused it and no other one has signed the
+ * certificate.
+ */
 export class TokenError extends Error {
   override readonly name = "TokenError";
 }
@@ -335,8 +347,8 @@ const DIAL_MS = 4_000;
 const CALL_MS = 10_000;
 
 /**
- * Creates a key, and requests a certificate for it from the first trustd that responds. The token is only
- * sent to servers with a certificate of these CAs.
+ * Creates a key, and requests a certificate for it from the first trustd that responds. The token
+ * is only sent to servers with a certificate of these CAs.
  *
  * @throws {Error} with the error of each trustd; a `TokenError` if the token is wrong
  */
@@ -409,7 +421,9 @@ async function requestSignature(
   }
 }
 
-/** Errors of a connection to a host that does not exist, does not respond or is not a control plane. */
+/**
+ * Errors of a connection to a host that does not exist, does not respond or is not a control plane.
+ */
 const UNREACHABLE =
   /ECONN(REFUSED|RESET)|E(HOST|NET)UNREACH|getaddrinfo|no connection|closed the|connection broke/;
 
@@ -417,8 +431,9 @@ const WRONG_NAME = /altnames/;
 const UNTRUSTED = /self.signed|issuer|unable to (get|verify)|signature/i;
 
 /**
- * Returns the text of an error. Names the settings that cause most errors of the verification. The runtime reports
- * an expired certificate like one of another CA, so the date of this machine is shown, too.
+ * Returns the text of an error. Names the settings that cause most errors of the verification. The
+ * runtime reports an expired certificate like one of another CA, so the date of this machine is
+ * shown, too.
  */
 function reasonOf(error: unknown, now: Date): string {
   const reason = messageOf(error);

@@ -24,9 +24,9 @@ export interface HostNames {
 const NEVER_REACHABLE = ["127.0.0.0/8", "::1/128", "169.254.0.0/16", "fe80::/10"];
 
 /**
- * Returns the addresses that other machines can reach. Omits those in `excluded` networks, such as the pod
- * network: otherwise the first pod would change the addresses, which would renew all certificates and restart
- * the control plane.
+ * Returns the addresses that other machines can reach. Omits those in `excluded` networks, such as
+ * the pod network: otherwise the first pod would change the addresses, which would renew all
+ * certificates and restart the control plane.
  */
 export function reachable(addresses: readonly string[], excluded: readonly string[]): string[] {
   const networks = [...NEVER_REACHABLE, ...excluded].map(parseCidr);
@@ -49,8 +49,8 @@ export function identityInputs(
 }
 
 /**
- * Returns the CAs that the machine API (`machine` of the configuration) or Kubernetes (`cluster`) accepts, in
- * PEM. The one that signs new certificates is first. Empty if that one is not set.
+ * Returns the CAs that the machine API (`machine` of the configuration) or Kubernetes (`cluster`)
+ * accepts, in PEM. The one that signs new certificates is first. Empty if that one is not set.
  */
 export function acceptedCas(
   { ca, acceptedCAs = [] }: Pick<MachineConfig["cluster"], "ca" | "acceptedCAs">,
@@ -85,15 +85,18 @@ export function ownNames(config: MachineConfig, host: HostNames): string[] {
 
 const DOMAIN_NAME = "/proc/sys/kernel/domainname";
 
-/** Returns the host name of the kernel with its domain, if set. The name in Kubernetes is derived from it. */
+/**
+ * Returns the host name of the kernel with its domain, if set. The name in Kubernetes is derived
+ * from it.
+ */
 export function fullHostname(): string {
   const domain = Deno.readTextFileSync(DOMAIN_NAME).trim();
   return domain === "" || domain === UNNAMED ? Deno.hostname() : `${Deno.hostname()}.${domain}`;
 }
 
 /**
- * The result of the last search for addresses. Several controllers and services ask for them every few seconds,
- * and the search took a tenth of the CPU time of an idle machined.
+ * The result of the last search for addresses. Several controllers and services ask for them every
+ * few seconds, and the search took a tenth of the CPU time of an idle machined.
  */
 let lastSearch: {
   readonly config: MachineConfig | undefined;
@@ -101,7 +104,10 @@ let lastSearch: {
   readonly addresses: readonly string[];
 } | undefined;
 
-/** Returns the host name of the kernel, and the reachable addresses outside the pod and service networks. */
+/**
+ * Returns the host name of the kernel, and the reachable addresses outside the pod and service
+ * networks.
+ */
 export function hostNames(config: MachineConfig | undefined): HostNames {
   const present = Deno.networkInterfaces();
   const interfaces = present.map(({ name, address }) => `${name} ${address}`).join();
@@ -126,8 +132,8 @@ export function ownAddresses(
   const entries = addressed(devices);
   const has = (name: string, kind: "dummy" | "wireguard") =>
     devices.some((device) => device.interface === name && device[kind]);
-  // The etcd member uses the first address. A tunnel needs another interface, and several machines may have the
-  // same address on a dummy interface, for anycast, so these come last.
+  // The etcd member uses the first address. A tunnel needs another interface, and several machines
+  // may have the same address on a dummy interface, for anycast, so these come last.
   const distance = (name: string) =>
     /^(lo|dummy\d+)$/.test(name) || has(name, "dummy") ? 2 : has(name, "wireguard") ? 1 : 0;
   const isCard = (name: string) =>
@@ -150,8 +156,9 @@ export function ownAddresses(
 }
 
 /**
- * The kernel lists the addresses of an interface by their arrival, which differs after a reboot. Returns those
- * of the configuration first, then IPv4, then IPv6 with unique local addresses first, which no provider changes.
+ * The kernel lists the addresses of an interface by their arrival, which differs after a reboot.
+ * Returns those of the configuration first, then IPv4, then IPv6 with unique local addresses first,
+ * which no provider changes.
  */
 function inFixedOrder(some: readonly Interface[], written: readonly string[]): Interface[] {
   const [ipv4, ipv6] = [false, true].map((isIpv6) =>

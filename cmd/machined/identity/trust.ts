@@ -27,7 +27,10 @@ const SHARED_AUTHORITIES = {
   etcd: "/etc/kubernetes/pki/etcd/ca.crt",
 } as const;
 
-/** Returns the settings of trustd, or undefined without the key of the machine CA or without a token. */
+/**
+ * Returns the settings of trustd, or undefined without the key of the machine CA or without a
+ * token.
+ */
 export async function trustSettings(
   config: MachineConfig | undefined,
   { host, certificate, controlPlanes, lifetimeMs, now }: {
@@ -58,7 +61,10 @@ export async function trustSettings(
   };
 }
 
-/** Returns the names that clients use for control planes and services. No worker gets a certificate for them. */
+/**
+ * Returns the names that clients use for control planes and services. No worker gets a certificate
+ * for them.
+ */
 function reservedNames(
   config: MachineConfig,
   controlPlanes: readonly string[],
@@ -82,9 +88,9 @@ function reservedNames(
 }
 
 /**
- * Returns the trustd addresses: the control planes that Kubernetes reports, the cluster endpoint, then the saved
- * control planes. With the saved ones, a worker gets its API certificate even if its endpoint or name server is
- * wrong, so that a client can correct the configuration.
+ * Returns the trustd addresses: the control planes that Kubernetes reports, the cluster endpoint,
+ * then the saved control planes. With the saved ones, a worker gets its API certificate even if its
+ * endpoint or name server is wrong, so that a client can correct the configuration.
  */
 export function trustdEndpoints(
   config: MachineConfig | undefined,
@@ -97,7 +103,9 @@ export function trustdEndpoints(
   }));
 }
 
-/** Returns the hosts in the configuration that can be control planes: its endpoint and `certSANs`. */
+/**
+ * Returns the hosts in the configuration that can be control planes: its endpoint and `certSANs`.
+ */
 export function controlPlaneHosts(config: MachineConfig): string[] {
   const { machine, cluster } = config;
   const names = [...machine.certSANs ?? [], ...cluster.apiServer?.certSANs ?? []];
@@ -105,8 +113,8 @@ export function controlPlaneHosts(config: MachineConfig): string[] {
 }
 
 /**
- * Returns the host of the cluster's endpoint, without the brackets of an IPv6 address. Empty if the endpoint is
- * invalid, which is possible in a saved configuration.
+ * Returns the host of the cluster's endpoint, without the brackets of an IPv6 address. Empty if the
+ * endpoint is invalid, which is possible in a saved configuration.
  */
 export function endpointHost({ cluster }: MachineConfig): string[] {
   const url = URL.parse(cluster.controlPlane.endpoint);
@@ -116,9 +124,10 @@ export function endpointHost({ cluster }: MachineConfig): string[] {
 /**
  * Issues the certificate of this node's trustd.
  *
- * Workers of 0.9 know only the CA of Kubernetes, others know the machine CA. Both CAs therefore sign an
- * intermediate CA. Its key signs this one certificate and never leaves this class: the machine CA itself
- * must not be valid under the CA of Kubernetes, since it signs certificates for workers.
+ * Workers of 0.9 know only the CA of Kubernetes, others know the machine CA. Both CAs therefore
+ * sign an intermediate CA. Its key signs this one certificate and never leaves this class: the
+ * machine CA itself must not be valid under the CA of Kubernetes, since it signs certificates for
+ * workers.
  */
 export class TrustdCertificate {
   #issuedFor = "";
@@ -159,8 +168,8 @@ export class TrustdCertificate {
 }
 
 /**
- * The names and addresses of the cluster's control planes, saved on STATE. After a restart, control planes
- * reserve them before Kubernetes answers, and workers request their certificate there.
+ * The names and addresses of the cluster's control planes, saved on STATE. After a restart, control
+ * planes reserve them before Kubernetes answers, and workers request their certificate there.
  */
 export class ControlPlaneNames {
   /** Is set whenever the names change. */

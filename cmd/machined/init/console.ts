@@ -34,18 +34,24 @@ export function writeConsole(text: string): void {
 
 /** The log id for `talosctl logs`. */
 const MACHINED_LOG = "machined";
-/** Shown on the console, too: its lines say why clients cannot reach the machine, and so cannot read this log. */
+/**
+ * Shown on the console, too: its lines say why clients cannot reach the machine, and so cannot read
+ * this log.
+ */
 const NETWORKD_LOG = "networkd";
 /** Maximum size of a record. The kernel truncates records at about 1 KB. */
 const MAX_RECORD = 900;
 
-/** Limit for networkd's lines. Each write waits for the serial console, and other hosts can trigger log lines. */
+/**
+ * Limit for networkd's lines. Each write waits for the serial console, and other hosts can trigger
+ * log lines.
+ */
 const MAX_LINES_PER_MINUTE = 100;
 const MINUTE_MS = 60_000;
 
 /**
- * Returns the logs of the machine. Copies networkd's lines to the kernel log, and so to the console. While
- * `isDebug` returns true, copies the lines of all services, without a rate limit.
+ * Returns the logs of the machine. Copies networkd's lines to the kernel log, and so to the
+ * console. While `isDebug` returns true, copies the lines of all services, without a rate limit.
  */
 export function machineLogs(
   record: (text: string) => void,
@@ -73,7 +79,10 @@ export function machineLogs(
   });
 }
 
-/** Writes lines to the log buffer and the kernel log. `record` writes to the kernel log and may throw. */
+/**
+ * Writes lines to the log buffer and the kernel log. `record` writes to the kernel log and may
+ * throw.
+ */
 export function machineLog(
   logs: LogStore,
   record: (text: string) => void,
@@ -208,7 +217,10 @@ export class ConsolePage {
   }
 }
 
-/** Returns the command that applies a configuration to `address`, with `\` at the end of wrapped lines. */
+/**
+ * Returns the command that applies a configuration to `address`, with `\` at the end of wrapped
+ * lines.
+ */
 export function maintenanceHint(
   addresses: readonly string[],
   fingerprint: string | undefined,

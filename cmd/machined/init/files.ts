@@ -12,8 +12,8 @@ export interface ManagedFiles {
 }
 
 /**
- * Replaces the managed files of a directory by `files`: writes those that differ atomically, and removes those
- * that are not listed. Returns whether anything changed.
+ * Replaces the managed files of a directory by `files`: writes those that differ atomically, and
+ * removes those that are not listed. Returns whether anything changed.
  */
 export async function replaceFiles(
   managed: ManagedFiles,

@@ -5,8 +5,8 @@ import { pollPause, systemClock } from "$lib/clock/mod.ts";
 const KEEPALIVE_MS = 60_000;
 
 /**
- * Prevents the exit of PID 1, which would cause a kernel panic: logs uncaught errors, and sets a timer that
- * keeps the event loop alive, because signal listeners do not.
+ * Prevents the exit of PID 1, which would cause a kernel panic: logs uncaught errors, and sets a
+ * timer that keeps the event loop alive, because signal listeners do not.
  */
 export function guardProcess(log: (line: string) => void): void {
   setInterval(() => {}, KEEPALIVE_MS);
@@ -37,8 +37,8 @@ export interface OrphanReaper {
 }
 
 /**
- * Interval for reaping without a signal. If a child of machined has exited but was not waited for yet,
- * waitid(2) reports only that child, and the SIGCHLD of an orphan has no effect.
+ * Interval for reaping without a signal. If a child of machined has exited but was not waited for
+ * yet, waitid(2) reports only that child, and the SIGCHLD of an orphan has no effect.
  */
 const SWEEP_MS = 1_000;
 
@@ -86,8 +86,9 @@ const TIMEOUT_S = 60;
 const FEED_MS = 10_000;
 
 /**
- * Feeds the watchdog from the event loop, unless a reboot is `overdue`. The watchdog resets the machine if the
- * loop or that reboot hangs. Returns the timer, or undefined if no driver has found a watchdog yet.
+ * Feeds the watchdog from the event loop, unless a reboot is `overdue`. The watchdog resets the
+ * machine if the loop or that reboot hangs. Returns the timer, or undefined if no driver has found
+ * a watchdog yet.
  *
  * @param configuredMs returns `machine.watchdogTimeout`
  */

@@ -17,8 +17,8 @@ import type { ProgramSpec } from "../process/program.ts";
 import type { ServiceRole } from "../process/rights.ts";
 
 /**
- * System calls for mounts. Those that wait for a disk run on other threads, because the watchdog resets the
- * machine if the main thread is blocked for a minute.
+ * System calls for mounts. Those that wait for a disk run on other threads, because the watchdog
+ * resets the machine if the main thread is blocked for a minute.
  */
 const MOUNTER = {
   mount: mountAsync,
@@ -59,8 +59,9 @@ export interface Host extends EarlyHost {
 const EARLY_ROLES: readonly ServiceRole[] = ["networkd", "apid"];
 
 /**
- * Prepares the control groups and directories, and starts the first processes. Starts nothing if required kernel
- * arguments are missing or a preparation fails. The first sequence reports that error.
+ * Prepares the control groups and directories, and starts the first processes. Starts nothing if
+ * required kernel arguments are missing or a preparation fails. The first sequence reports that
+ * error.
  */
 export async function prepareHost(cmdline: KernelCmdline, platform: Platform): Promise<EarlyHost> {
   const poller = new FdPoller();

@@ -81,8 +81,9 @@ export const KSPP_SYSCTLS: Readonly<Record<string, string>> = {
 };
 
 /**
- * Sysctls that Kubernetes requires. `fs.file-max` is unlimited: one pod can reach the default, and apid could then
- * accept no connections. The memory of open files still counts against the pod's limit.
+ * Sysctls that Kubernetes requires. `fs.file-max` is unlimited: one pod can reach the default, and
+ * apid could then accept no connections. The memory of open files still counts against the pod's
+ * limit.
  */
 export const REQUIRED_SYSCTLS: Readonly<Record<string, string>> = {
   "net.ipv4.ip_forward": "1",
@@ -107,9 +108,9 @@ const EARLY_SYSCTLS: Readonly<Record<string, string>> = {
 };
 
 /**
- * Returns the kernel arguments that KSPP requires and `cmdline` lacks. The kernel uses the last value of
- * a repeated argument. `pti=auto` is accepted for processors without Meltdown: the kernel then turns page
- * table isolation off, which makes emulated processors much faster.
+ * Returns the kernel arguments that KSPP requires and `cmdline` lacks. The kernel uses the last
+ * value of a repeated argument. `pti=auto` is accepted for processors without Meltdown: the kernel
+ * then turns page table isolation off, which makes emulated processors much faster.
  */
 export function missingArguments(cmdline: KernelCmdline, meltdown = hasMeltdown()): string[] {
   const pti = cmdline.last("pti");
@@ -134,8 +135,9 @@ export function refuseUnsignedModules(): void {
 }
 
 /**
- * Fails if required kernel arguments are missing. Then sets the sysctls and turns on module signature enforcement,
- * because machines that boot over the network may lack `module.sig_enforce=1`, which Talos 0.9 did not require.
+ * Fails if required kernel arguments are missing. Then sets the sysctls and turns on module
+ * signature enforcement, because machines that boot over the network may lack
+ * `module.sig_enforce=1`, which Talos 0.9 did not require.
  */
 export function enforceKsppRequirements(
   deps: {

@@ -1,6 +1,6 @@
 /**
- * Loads kernel modules: drivers for the found devices, then those that each node needs. For all others,
- * the kernel runs modprobe.
+ * Loads kernel modules: drivers for the found devices, then those that each node needs. For all
+ * others, the kernel runs modprobe.
  */
 import { loadModule, readKernelFile } from "$ffi/kernel.ts";
 import { modaliases } from "$ffi/modalias.ts";
@@ -20,7 +20,9 @@ import { messageOf } from "$lib/text/mod.ts";
 import type { Task } from "./sequencer.ts";
 
 export interface ModuleLoader {
-  /** Loads a module file. Returns false if it is already loaded. Throws if the kernel rejects it. */
+  /**
+   * Loads a module file. Returns false if it is already loaded. Throws if the kernel rejects it.
+   */
   loadModule(path: string, parameters?: string): boolean | Promise<boolean>;
 }
 
@@ -39,7 +41,10 @@ export function kernelLoader(cmdline: KernelCmdline, log: (line: string) => void
   };
 }
 
-/** Drivers that find their devices, such as USB network cards and SD cards, some time after they were loaded. */
+/**
+ * Drivers that find their devices, such as USB network cards and SD cards, some time after they
+ * were loaded.
+ */
 const SLOW_BUS = /^([xeou]hci|sdhci|hv_vmbus)/;
 const SLOW_BUS_MS = 1_000;
 
@@ -73,7 +78,9 @@ export class KernelModules {
     this.#buses = deps.buses ?? "/sys/bus";
   }
 
-  /** Loads the drivers for all devices. Repeats, because a new driver can make more devices appear. */
+  /**
+   * Loads the drivers for all devices. Repeats, because a new driver can make more devices appear.
+   */
   async loadDrivers(signal: AbortSignal): Promise<void> {
     for (;;) {
       const names = await this.#loadFor(modaliases(this.#buses), signal);

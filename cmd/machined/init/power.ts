@@ -106,7 +106,10 @@ export class PowerRequests {
     return this.#requested;
   }
 
-  /** The work that a reboot must not interrupt, such as `reset`. It requests its own reboot at the end. */
+  /**
+   * The work that a reboot must not interrupt, such as `reset`. It requests its own reboot at the
+   * end.
+   */
   get work(): string | undefined {
     return this.#work && this.#nowMs() < this.#work.endMs ? this.#work.name : undefined;
   }

@@ -50,7 +50,10 @@ const CGROUP: Filesystem = {
 
 /** Controllers that are enabled for all control groups. The kubelet requires all of them. */
 const CONTROLLERS = "+cpu +cpuset +memory +pids +io +hugetlb";
-/** Top-level control groups: PID 1, services of the node, and the container runtime with etcd and kubelet. */
+/**
+ * Top-level control groups: PID 1, services of the node, and the container runtime with etcd and
+ * kubelet.
+ */
 const GROUPS = ["init", "system", "podruntime"] as const;
 
 /** Mounts devpts, shm, mqueue, hugepages and securityfs. */
@@ -140,8 +143,8 @@ const SYSTEM_DIRECTORIES = [
 ] as const;
 
 /**
- * Creates the directories in /system. Only root can open them, except /system/run: unprivileged services
- * must traverse it to reach their sockets, but cannot list it.
+ * Creates the directories in /system. Only root can open them, except /system/run: unprivileged
+ * services must traverse it to reach their sockets, but cannot list it.
  */
 export function setupSystemDirectory(): Task {
   return {
@@ -162,7 +165,10 @@ const NETWORK_FILES: Readonly<Record<string, string>> = {
   "resolv.conf": "",
 };
 
-/** Writes initial versions of hosts and resolv.conf, owned by `owner`, and bind-mounts them into /etc. */
+/**
+ * Writes initial versions of hosts and resolv.conf, owned by `owner`, and bind-mounts them into
+ * /etc.
+ */
 export function createEtcNetworkFiles(deps: { mounter: Binder; owner: number }): Task {
   return {
     name: "createEtcNetworkFiles",

@@ -2,7 +2,10 @@
 import { messageOf } from "$lib/text/mod.ts";
 import { type Feature, METAL, type Platform } from "./platform.ts";
 
-/** One step of a phase. If `run` throws, the sequence fails. It must stop when its signal is aborted. */
+/**
+ * One step of a phase. If `run` throws, the sequence fails. It must stop when its signal is
+ * aborted.
+ */
 export interface Task {
   readonly name: string;
   /** Set if the task starts another sequence, which aborts this one. That is not a failure. */
@@ -11,8 +14,8 @@ export interface Task {
 }
 
 /**
- * Returns `task` with a handler for its errors. The sequence continues unless the handler throws. An aborted
- * task has not failed, so its error does not reach the handler.
+ * Returns `task` with a handler for its errors. The sequence continues unless the handler throws.
+ * An aborted task has not failed, so its error does not reach the handler.
  */
 export function handleFailure(
   { name, run }: Task,
@@ -100,7 +103,8 @@ export class Sequencer {
   /**
    * Runs a sequence until it ends.
    *
-   * @throws {LockedError} if another sequence is running and neither `takeover` nor `unlocked` is set
+   * @throws {LockedError} if another sequence is running and neither `takeover` nor `unlocked` is
+   * set
    * @throws {Error} the first error of a task, with the name of the task
    */
   async run(sequence: Sequence, options: RunOptions = {}): Promise<void> {
@@ -201,7 +205,10 @@ async function interrupt(
   clearTimeout(timer);
 }
 
-/** Settles with `work`, or rejects when the signal is aborted, so that a hanging task blocks nothing. */
+/**
+ * Settles with `work`, or rejects when the signal is aborted, so that a hanging task blocks
+ * nothing.
+ */
 async function untilAborted<T>(work: Promise<T>, signal: AbortSignal): Promise<T> {
   const { promise, reject } = Promise.withResolvers<never>();
   const onAbort = () => reject(signal.reason);

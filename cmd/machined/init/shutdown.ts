@@ -25,8 +25,8 @@ const TERM_GRACE_MS = 10_000;
 const SYNC_LIMIT_MS = 5 * 60_000;
 
 /**
- * Reboots or powers off the machine. After a failure it counts down from 10 s first, so that users can
- * read the console.
+ * Reboots or powers off the machine. After a failure it counts down from 10 s first, so that users
+ * can read the console.
  */
 export async function endMachine(ending: Ending, deps: EndingDeps): Promise<void> {
   const { log, clock } = deps;
@@ -56,8 +56,8 @@ async function endProcesses(deps: EndingDeps): Promise<void> {
 }
 
 /**
- * Returns the number of user processes, without PID 1. Does not read their command lines: that can hang forever
- * if a process waits for a dead disk or server, and the machine would not reboot.
+ * Returns the number of user processes, without PID 1. Does not read their command lines: that can
+ * hang forever if a process waits for a dead disk or server, and the machine would not reboot.
  */
 export function otherProcesses(proc = "/proc"): number {
   let count = 0;

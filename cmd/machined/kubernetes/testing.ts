@@ -1,6 +1,6 @@
 /**
- * A real control plane on loopback for tests: etcd, kube-apiserver, controller-manager and scheduler
- * with the flags and files of the static pods.
+ * A real control plane on loopback for tests: etcd, kube-apiserver, controller-manager and
+ * scheduler with the flags and files of the static pods.
  *
  * @module
  */
@@ -136,7 +136,10 @@ export class RealControlPlane implements AsyncDisposable {
     await this.#untilReady();
   }
 
-  /** Stops the API server like the kubelet: SIGTERM, and SIGKILL after `graceMs`. Returns how it ended. */
+  /**
+   * Stops the API server like the kubelet: SIGTERM, and SIGKILL after `graceMs`. Returns how it
+   * ended.
+   */
   async stopApiServer(graceMs: number): Promise<Deno.CommandStatus> {
     const process = this.#processes.get("kube-apiserver")!;
     const timer = setTimeout(() => process.kill("SIGKILL"), graceMs);

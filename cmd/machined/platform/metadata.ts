@@ -100,7 +100,9 @@ export class Metadata implements UserDataSource {
     this.#requestReport();
   }
 
-  /** Call this when the pods have stopped, and before STATE is erased: the next boot is a first one. */
+  /**
+   * Call this when the pods have stopped, and before STATE is erased: the next boot is a first one.
+   */
   async prepareReset(signal: AbortSignal): Promise<void> {
     const { cloud, io, meta } = this.deps;
     await cloud.eraseChanges?.(io({ signal, acceptsDisk: () => false }), this.#known?.facts);

@@ -1,6 +1,6 @@
 /**
- * The daemons of the image: apid, which serves routerd's socket too, networkd, timed and trustd. Each runs as a
- * service, with its settings on stdin and its health on a socket.
+ * The daemons of the image: apid, which serves routerd's socket too, networkd, timed and trustd.
+ * Each runs as a service, with its settings on stdin and its health on a socket.
  */
 import net from "node:net";
 import { ipArguments, type KernelCmdline } from "$lib/cmdline/mod.ts";
@@ -38,8 +38,8 @@ interface Config {
 }
 
 /**
- * The public API of the node. Its process starts in parallel to networkd, because that can take seconds on
- * a slow machine. It listens as soon as it gets its first certificate on stdin.
+ * The public API of the node. Its process starts in parallel to networkd, because that can take
+ * seconds on a slow machine. It listens as soon as it gets its first certificate on stdin.
  */
 export function apidService(
   runner: RoleRunner,
@@ -93,7 +93,10 @@ function splitLog(logs: LogStore): (line: string) => void {
     line.startsWith(ROUTERD_LOG) ? routerd(line.slice(ROUTERD_LOG.length)) : apid(line);
 }
 
-/** The socket that routes API calls to all components. routerd is a process in Talos 0.9; here apid serves it. */
+/**
+ * The socket that routes API calls to all components. routerd is a process in Talos 0.9; here apid
+ * serves it.
+ */
 export function routerdService(): Service {
   return {
     id: "routerd",
@@ -184,7 +187,9 @@ export function networkdService(
 /** The NTP servers to use if no other source names any. */
 const DEFAULT_SERVERS = ["pool.ntp.org"];
 
-/** Returns the configured servers, or those of the kernel argument `ip=`, of DHCP, or of the cloud. */
+/**
+ * Returns the configured servers, or those of the kernel argument `ip=`, of DHCP, or of the cloud.
+ */
 export function timeServers(
   { cmdline, platform }: { readonly cmdline: KernelCmdline; readonly platform: Platform },
   time: TimeInput | undefined,
@@ -254,7 +259,10 @@ async function whileKeeping(
   }
 }
 
-/** Returns when the last of the cluster's CAs became valid, in milliseconds since 1970, or 0 without CAs. */
+/**
+ * Returns when the last of the cluster's CAs became valid, in milliseconds since 1970, or 0 without
+ * CAs.
+ */
 export function casValidFromMs(config: MachineConfig): number {
   return Math.max(0, ...caValidities(config).map(({ notBefore }) => notBefore.getTime()));
 }
@@ -273,7 +281,10 @@ export function caProblem(config: MachineConfig | undefined, nowMs: number): Pro
   return { code: "certificate.caExpiring", subject: field, detail };
 }
 
-/** Returns the validity periods of the CAs in a configuration. Omits unreadable ones, which other code reports. */
+/**
+ * Returns the validity periods of the CAs in a configuration. Omits unreadable ones, which other
+ * code reports.
+ */
 function caValidities(
   config: MachineConfig | undefined,
 ): (Validity & { readonly field: string })[] {
@@ -334,7 +345,8 @@ export interface RoleInput<Role extends keyof DaemonSettings> {
 }
 
 /**
- * Returns a `run` function that starts the daemon `role`, logs its output and writes settings to its stdin.
+ * Returns a `run` function that starts the daemon `role`, logs its output and writes settings to
+ * its stdin.
  */
 export function runRole<Role extends keyof DaemonSettings>(
   { launcher, logs }: RoleRunner,
@@ -353,7 +365,10 @@ export function runRole<Role extends keyof DaemonSettings>(
   };
 }
 
-/** Returns the settings as a line of JSON, and updates it when they change, until `signal` is aborted. */
+/**
+ * Returns the settings as a line of JSON, and updates it when they change, until `signal` is
+ * aborted.
+ */
 function linesOf<Role extends keyof DaemonSettings>(
   { settings, sources }: RoleInput<Role>,
   signal: AbortSignal,
@@ -374,8 +389,8 @@ function linesOf<Role extends keyof DaemonSettings>(
 }
 
 /**
- * Times for the health checks of daemons: frequent until the first success, because other services wait
- * for it, then every 5 s. The first response of a new process takes longer than later ones.
+ * Times for the health checks of daemons: frequent until the first success, because other services
+ * wait for it, then every 5 s. The first response of a new process takes longer than later ones.
  */
 export const HEALTH_TIMES = {
   initialDelayMs: 200,
@@ -384,7 +399,9 @@ export const HEALTH_TIMES = {
   timeoutMs: 10_000,
 } as const;
 
-/** Returns a check that succeeds if the daemon on `socket` is ready and serving, with its problems. */
+/**
+ * Returns a check that succeeds if the daemon on `socket` is ready and serving, with its problems.
+ */
 export function componentHealth(socket: string): ServiceHealthCheck["check"] {
   return async (signal) => {
     const { ready, serving, problems } = await readHealthLine(healthLineSocket(socket), signal);
@@ -395,8 +412,8 @@ export function componentHealth(socket: string): ServiceHealthCheck["check"] {
 }
 
 /**
- * Returns a check that succeeds if the address accepts connections. The kernel also accepts them for
- * a process that hangs, so with `close` the server has to close its side after this one.
+ * Returns a check that succeeds if the address accepts connections. The kernel also accepts them
+ * for a process that hangs, so with `close` the server has to close its side after this one.
  */
 export function dialHealth(
   to: { path: string } | { host: string; port: number },

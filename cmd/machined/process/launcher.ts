@@ -29,14 +29,19 @@ export function serviceLauncher(
   };
 }
 
-/** Creates a control group for the service, to limit its memory and to show its usage in `stats`. */
+/**
+ * Creates a control group for the service, to limit its memory and to show its usage in `stats`.
+ */
 async function prepareGroup(role: ServiceRole, { has }: Platform): Promise<void> {
   const group = `/sys/fs/cgroup/system/${role}`;
   await Deno.mkdir(group, { recursive: true });
   if (has.limits) await Deno.writeTextFile(`${group}/memory.max`, String(memoryLimitBytes(role)));
 }
 
-/** Creates the directories of the service's sockets. Only root and members of the service's group can use them. */
+/**
+ * Creates the directories of the service's sockets. Only root and members of the service's group
+ * can use them.
+ */
 async function prepareSocketDirectories(role: ServiceRole): Promise<void> {
   for (const directory of socketDirectories(role)) {
     await Deno.mkdir(directory, { recursive: true });
@@ -54,7 +59,10 @@ const SIGNAL_NAMES: Readonly<Record<number, string>> = {
   15: "SIGTERM",
 };
 
-/** Converts a process of `$ffi`, which has numbers for signals, for the service runner, which uses names. */
+/**
+ * Converts a process of `$ffi`, which has numbers for signals, for the service runner, which uses
+ * names.
+ */
 export function toLaunchedProcess(child: RawProcess): LaunchedProcess {
   return {
     pid: child.pid,
@@ -70,8 +78,8 @@ export function toLaunchedProcess(child: RawProcess): LaunchedProcess {
 }
 
 /**
- * Launches processes before their services start, because that can take seconds on a slow machine. Such a
- * process waits until its service writes the settings to its stdin.
+ * Launches processes before their services start, because that can take seconds on a slow machine.
+ * Such a process waits until its service writes the settings to its stdin.
  */
 export class EarlyLauncher<Spec> implements ProcessLauncher<Spec> {
   readonly #launcher: ProcessLauncher<Spec>;

@@ -88,8 +88,8 @@ export function isOverloaded(pressure: Pressure): boolean {
 }
 
 /**
- * Returns the check. A minute of starvation counts if it explains a problem that has no other cause.
- * Otherwise it takes several minutes, because a boot or a batch job also uses all there is.
+ * Returns the check. A minute of starvation counts if it explains a problem that has no other
+ * cause. Otherwise it takes several minutes, because a boot or a batch job also uses all there is.
  */
 export function starvationCheck(
   { platform, state, read = pressureReader(platform) }: {

@@ -24,7 +24,8 @@ export interface ProgramSpec {
 /**
  * Starts programs of the image.
  *
- * @param environment returns `machine.env`. Variables that the program needs itself take precedence.
+ * @param environment returns `machine.env`. Variables that the program needs itself take
+ * precedence.
  */
 export function programLauncher(
   context: LaunchContext,

@@ -1,6 +1,7 @@
 /**
- * The privileges of each daemon: user, capabilities, system calls, files, memory. The kernel enforces them. Each
- * daemon also gives up permissions of the runtime, with `revokePermissions()` in its main.ts.
+ * The privileges of each daemon: user, capabilities, system calls, files, memory. The kernel
+ * enforces them. Each daemon also gives up permissions of the runtime, with `revokePermissions()`
+ * in its main.ts.
  */
 import { HOST_ARCH } from "$lib/arch/mod.ts";
 import { ownLayout, type Role, roleCommand } from "$lib/role/mod.ts";

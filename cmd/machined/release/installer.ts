@@ -44,8 +44,8 @@ export interface InstallFaultDeps {
 }
 
 /**
- * Returns why `machine.install.extraKernelArgs` cannot be used, or undefined. With Secure Boot the kernel
- * only gets signed arguments.
+ * Returns why `machine.install.extraKernelArgs` cannot be used, or undefined. With Secure Boot the
+ * kernel only gets signed arguments.
  */
 export async function argumentsFault(
   install: Partial<InstallConfig> | undefined,
@@ -74,8 +74,9 @@ export async function installationFault(
 const DISK_LINKS = "/dev/disk/";
 
 /**
- * Returns why `machine.install` of a configuration is refused, or undefined. `fresh` is set if the machine
- * would be installed with it. Machines that start no disks run from memory and are never installed.
+ * Returns why `machine.install` of a configuration is refused, or undefined. `fresh` is set if the
+ * machine would be installed with it. Machines that start no disks run from memory and are never
+ * installed.
  */
 export async function configurationFault(
   install: Partial<InstallConfig> | undefined,
@@ -109,7 +110,9 @@ export interface InstallerDeps {
   readonly pipes: OutputPipes;
   /** Returns the public key (PEM) for the signatures of releases. */
   readonly signingKey: () => Promise<string>;
-  /** Returns the Secure Boot keys of the firmware. Undefined without Secure Boot, or if unreadable. */
+  /**
+   * Returns the Secure Boot keys of the firmware. Undefined without Secure Boot, or if unreadable.
+   */
   readonly firmware: () => SignatureDatabase | undefined;
   readonly platform?: () => string;
   /** Release tag of the running image. */
@@ -282,7 +285,10 @@ export function nodeInstaller(
   });
 }
 
-/** Converts containerd's mount description for mount(2). Passes `key=value` options as data and drops the others. */
+/**
+ * Converts containerd's mount description for mount(2). Passes `key=value` options as data and
+ * drops the others.
+ */
 export function mountOf(
   { type, source, options }: SnapshotMount,
   target: string,
@@ -293,7 +299,10 @@ export function mountOf(
   return { source, target, type: bind ? "" : type, flags, data };
 }
 
-/** Directories of the node that are mounted into the container: all code except the installer itself. */
+/**
+ * Directories of the node that are mounted into the container: all code except the installer
+ * itself.
+ */
 const CODE_DIRECTORIES: readonly (readonly [inside: string, outside: string])[] = [
   ["/usr/bin", "/usr/bin"],
   ["/usr/sbin", "/usr/sbin"],
@@ -385,9 +394,9 @@ export function installArguments(
 }
 
 /**
- * Returns the arguments of the installer for an upgrade, or for a repair if `running` is absent. Additional kernel
- * arguments come from the configuration or, if it has none, from the running release. The URL of the configuration
- * is not among them, because META contains it.
+ * Returns the arguments of the installer for an upgrade, or for a repair if `running` is absent.
+ * Additional kernel arguments come from the configuration or, if it has none, from the running
+ * release. The URL of the configuration is not among them, because META contains it.
  */
 export function upgradeArguments(
   cmdline: KernelCmdline,

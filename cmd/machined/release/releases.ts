@@ -1,7 +1,7 @@
 /**
- * The releases on the system disk. A new release is on trial: it becomes permanent when `releaseFaults()`
- * returns no faults. If that takes longer than `trialMs()`, the machine reboots, and the boot loader starts
- * the old release again.
+ * The releases on the system disk. A new release is on trial: it becomes permanent when
+ * `releaseFaults()` returns no faults. If that takes longer than `trialMs()`, the machine reboots,
+ * and the boot loader starts the old release again.
  */
 import { entryOf, otherSlot } from "$lib/bootloader/mod.ts";
 import { Backoff, type Clock, sleepRunning, withTimeLimit } from "$lib/clock/mod.ts";
@@ -35,11 +35,17 @@ export interface ReleasesDeps {
     record: UpgradeRecord | undefined,
     signal: AbortSignal,
   ) => Promise<readonly string[]>;
-  /** Time limit for reading or writing META after a failed trial in milliseconds. Default: 15 seconds. */
+  /**
+   * Time limit for reading or writing META after a failed trial in milliseconds. Default: 15
+   * seconds.
+   */
   readonly metaMs?: number;
 }
 
-/** Intervals between checks of a release on trial. Each one connects to the API server, which may be slow. */
+/**
+ * Intervals between checks of a release on trial. Each one connects to the API server, which may be
+ * slow.
+ */
 const CHECK_INTERVAL_MS = { initialMs: 2_000, maximumMs: 15_000 } as const;
 /** Time limit for the last check. */
 const LAST_CHECK_MS = 15_000;
@@ -49,12 +55,14 @@ const REBOOT_MS = 5 * 60_000;
 /** How often, and how many times, to check at the end of a trial whether a reset was refused. */
 const RESET_CHECKS = { pauseMs: 5_000, max: 60 } as const;
 
-/** Time for a new release to become healthy, and the longest time that a kernel argument can set. */
+/**
+ * Time for a new release to become healthy, and the longest time that a kernel argument can set.
+ */
 const TRIAL_MS = { fallback: 10 * 60_000, max: 60 * 60_000 } as const;
 
 /**
- * Returns the duration of the trial of a new release. `talos.upgrade.trial=<seconds>` changes it: an emulated
- * machine may need half an hour to start Kubernetes.
+ * Returns the duration of the trial of a new release. `talos.upgrade.trial=<seconds>` changes it:
+ * an emulated machine may need half an hour to start Kubernetes.
  */
 export function trialMs(cmdline: KernelCmdline): number {
   const seconds = Number(cmdline.last("talos.upgrade.trial"));
@@ -114,9 +122,9 @@ export class Releases {
   }
 
   /**
-   * Reboots at the end of the trial if the release has not found its boot entries by then, for example
-   * because it has no driver for the disk. Such a release cannot become permanent, and the boot loader starts
-   * the other one.
+   * Reboots at the end of the trial if the release has not found its boot entries by then, for
+   * example because it has no driver for the disk. Such a release cannot become permanent, and the
+   * boot loader starts the other one.
    */
   async requireSlots(): Promise<void> {
     const { clock, trialMs, power, log } = this.#deps;
@@ -129,7 +137,10 @@ export class Releases {
     power.request("reboot", "the failed trial of this release", failure);
   }
 
-  /** Determines the state of this boot from the disk, reports it, and starts the trial of a new release. */
+  /**
+   * Determines the state of this boot from the disk, reports it, and starts the trial of a new
+   * release.
+   */
   async open(slots: Slots): Promise<BootState> {
     const { log, events } = this.#deps;
     const bootState = await slots.bootState();
@@ -190,7 +201,10 @@ export class Releases {
     await this.#publish("permanent", "");
   }
 
-  /** Ends the trial when the machine reboots or shuts down. The release has failed then, with this cause. */
+  /**
+   * Ends the trial when the machine reboots or shuts down. The release has failed then, with this
+   * cause.
+   */
   async end(cause: string): Promise<void> {
     // After a timeout, the cause is already recorded.
     if (!this.#trial || this.#trial.signal.aborted) return;
@@ -216,8 +230,8 @@ export class Releases {
   }
 
   /**
-   * Returns whether a reset is running. It also ends this boot, which rolls back the release. Waits up to five
-   * minutes first, because the checks before a reset may refuse it.
+   * Returns whether a reset is running. It also ends this boot, which rolls back the release. Waits
+   * up to five minutes first, because the checks before a reset may refuse it.
    */
   async #isResetting(signal?: AbortSignal): Promise<boolean> {
     const { clock, power } = this.#deps;
@@ -313,8 +327,8 @@ interface FindDeps {
 }
 
 /**
- * Finds the disk and the slot that the machine was started from, and starts the trial of a new release.
- * Errors are logged, and the boot continues.
+ * Finds the disk and the slot that the machine was started from, and starts the trial of a new
+ * release. Errors are logged, and the boot continues.
  */
 export function findReleases(machine: FindDeps): Task {
   const task = {
@@ -345,7 +359,10 @@ async function openReleases({ log, modules, releases }: FindDeps, signal: AbortS
   log(`started from slot ${running.toUpperCase()} of ${disk.path}`);
 }
 
-/** Mounts the EFI system partition only while it is used, so it is usually clean after a power failure. */
+/**
+ * Mounts the EFI system partition only while it is used, so it is usually clean after a power
+ * failure.
+ */
 function espOf({ partitions }: SystemDisk) {
   let last: Promise<unknown> = Promise.resolve();
   return <T>(work: (root: string) => Promise<T>): Promise<T> => {

@@ -85,8 +85,8 @@ export class Slots {
   }
 
   /**
-   * Selects the other release for the next boot, and returns its version. Has no effect if `signal` is aborted before
-   * the end.
+   * Selects the other release for the next boot, and returns its version. Has no effect if `signal`
+   * is aborted before the end.
    *
    * @throws {SlotError} if there is no other bootable release
    */
@@ -146,21 +146,25 @@ export class Slots {
   }
 
   /**
-   * Saves the URL of the configuration in META for later releases, whose kernel arguments do not contain it.
+   * Saves the URL of the configuration in META for later releases, whose kernel arguments do not
+   * contain it.
    */
   async saveConfigUrl(url: string): Promise<void> {
     if (await this.configUrl() !== url) await this.deps.meta.write("configUrl", url);
   }
 
   /**
-   * Returns the oldest release that may be installed, according to this and all earlier permanent releases.
+   * Returns the oldest release that may be installed, according to this and all earlier permanent
+   * releases.
    */
   async oldestSafe(): Promise<string> {
     const known = await this.deps.meta.read("oldestSafe");
     return typeof known === "string" && isOlder(OLDEST_SAFE, known) ? known : OLDEST_SAFE;
   }
 
-  /** Saves the oldest safe release in META, so that later releases refuse to install older ones too. */
+  /**
+   * Saves the oldest safe release in META, so that later releases refuse to install older ones too.
+   */
   async saveOldestSafe(): Promise<void> {
     const oldest = await this.oldestSafe();
     if (await this.deps.meta.read("oldestSafe") === oldest) return;
@@ -185,7 +189,9 @@ export function hasSecureBoot(directory = EFI_VARIABLES): boolean {
   return readEfiVariable(SECURE_BOOT, directory)?.[0] === 1;
 }
 
-/** Returns the Secure Boot keys of the firmware. Undefined without Secure Boot, or if unreadable. */
+/**
+ * Returns the Secure Boot keys of the firmware. Undefined without Secure Boot, or if unreadable.
+ */
 export function firmwareTrust(directory = EFI_VARIABLES): SignatureDatabase | undefined {
   const value = hasSecureBoot(directory)
     ? readEfiVariable(DATABASE_VARIABLE, directory)
@@ -228,10 +234,14 @@ export type BootState =
   | { readonly kind: "trial" }
   /** The running release is the old one, because the upgrade to `version` failed. */
   | { readonly kind: "rolledBack"; readonly version: string; readonly cause: string }
-  /** The running release is the other one, because the permanent release `version` does not start. */
+  /**
+   * The running release is the other one, because the permanent release `version` does not start.
+   */
   | { readonly kind: "fallback"; readonly version: string; readonly cause: string };
 
-/** Whether the new release became permanent. After a power failure, META may not have recorded that. */
+/**
+ * Whether the new release became permanent. After a power failure, META may not have recorded that.
+ */
 function isPermanent({ slot, version }: UpgradeRecord, entries: readonly SlotEntry[]): boolean {
   const [first] = bootOrder(entries);
   return first?.slot === slot && first.version === version && first.triesLeft === undefined;
@@ -262,7 +272,10 @@ function bootStateOf({ record, entries, running, lastFailure }: {
   return { kind: "rolledBack", version, cause: cause ?? rollbackCause(entry, reportedBy(slot)) };
 }
 
-/** Returns why a new release does not run. `entry` is its boot entry, and `report` the failure that it reported. */
+/**
+ * Returns why a new release does not run. `entry` is its boot entry, and `report` the failure that
+ * it reported.
+ */
 function rollbackCause(entry: SlotEntry | undefined, report: string): string {
   // An entry without a boot counter still belongs to the earlier release in this slot.
   if (entry?.triesLeft === undefined) return "it was only partially written";

@@ -42,7 +42,9 @@ export class TestDisk implements AsyncDisposable {
     await applyPlan(this.esp, steps, this.#program);
   }
 
-  /** Decrements the remaining tries of slot B, as the boot loader does before it starts the release. */
+  /**
+   * Decrements the remaining tries of slot B, as the boot loader does before it starts the release.
+   */
   async count(): Promise<void> {
     const entries = join(this.esp, "loader/entries");
     await Deno.rename(join(entries, "slot-b+1.conf"), join(entries, "slot-b+0-1.conf"));

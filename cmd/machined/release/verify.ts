@@ -200,7 +200,9 @@ async function checkPlatform(directory: string, platform: string): Promise<void>
   );
 }
 
-/** Throws if Secure Boot would refuse the program. It is unspecified what the firmware does then. */
+/**
+ * Throws if Secure Boot would refuse the program. It is unspecified what the firmware does then.
+ */
 async function checkSigners(
   directory: string,
   name: string,

@@ -96,8 +96,8 @@ export function bootSequence(machine: Machine, controlPlaneServices: () => Servi
 const REACHABLE_MS = 5 * 60_000;
 
 /**
- * Delays the failure of a task that needs /var. A reboot repairs neither a damaged filesystem nor a wrong
- * key, but a client can erase the volume.
+ * Delays the failure of a task that needs /var. A reboot repairs neither a damaged filesystem nor a
+ * wrong key, but a client can erase the volume.
  */
 export function delayVarFailure(
   task: Task,
@@ -116,8 +116,8 @@ export function delayVarFailure(
 }
 
 /**
- * Creates the directories of /var on the user's disks. Only logs errors, because the mount point of a missing disk
- * is read-only, and that must not stop the boot.
+ * Creates the directories of /var on the user's disks. Only logs errors, because the mount point of
+ * a missing disk is read-only, and that must not stop the boot.
  */
 export function setupUserDisks(log: (line: string) => void, root?: string): Task {
   return handleFailure(setupVarDirectory(root), (error) => {
@@ -168,14 +168,14 @@ function startContainerd({ services }: Machine): Task {
 }
 
 /**
- * How long to wait for the links in /dev/disk. `mountUserDisks` needs them. A disk that does not answer delays them by
- * half a minute for itself and for each of its partitions.
+ * How long to wait for the links in /dev/disk. `mountUserDisks` needs them. A disk that does not
+ * answer delays them by half a minute for itself and for each of its partitions.
  */
 const LINKS_MS = 3 * 60_000;
 
 /**
- * Starts udevd, and waits for it if the configuration can contain paths in /dev/disk. A disk that does not answer
- * delays the links of all others, but must not stop the boot.
+ * Starts udevd, and waits for it if the configuration can contain paths in /dev/disk. A disk that
+ * does not answer delays the links of all others, but must not stop the boot.
  */
 function startUdevd(machine: Machine): Task {
   const { services, config } = machine;
@@ -204,14 +204,17 @@ async function waitForOptionalService(
   }
 }
 
-/** trustd only serves workers. With an invalid token or CA it never starts, and a reboot would not help. */
+/**
+ * trustd only serves workers. With an invalid token or CA it never starts, and a reboot would not
+ * help.
+ */
 const TRUSTD = "trustd";
 /** How long to wait for trustd. */
 const TRUSTD_MS = 60_000;
 
 /**
- * Services that the boot does not wait for if the machine cannot sign its API certificate: on a worker, or
- * with a clock outside the validity period of the CA.
+ * Services that the boot does not wait for if the machine cannot sign its API certificate: on a
+ * worker, or with a clock outside the validity period of the CA.
  */
 const WITHOUT_CERTIFICATE: ReadonlySet<string> = new Set([...CLUSTER_SERVICES, "apid", TRUSTD]);
 

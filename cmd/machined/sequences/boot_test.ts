@@ -30,7 +30,10 @@ Deno.test("delayVarFailure() logs how to erase /var, and waits five minutes befo
   assert.equal(pauses.length, 1);
 });
 
-/** Runs a phase of the boot on a control plane where the service `broken` never starts. Returns the log. */
+/**
+ * Runs a phase of the boot on a control plane where the service `broken` never starts. Returns the
+ * log.
+ */
 async function logOf(phase: string, broken: string): Promise<string[]> {
   const lines: string[] = [];
   const clock = {

@@ -10,7 +10,9 @@ import type { Machine } from "../machine.ts";
 import { hasEtcdMember } from "./leave_cluster.ts";
 
 const DELETE_MS = 10_000;
-/** How long to start new attempts. The API server may be on a control plane that is leaving, too. */
+/**
+ * How long to start new attempts. The API server may be on a control plane that is leaving, too.
+ */
 const RETRY_MS = { reset: 50_000, shutdown: 5_000 } as const;
 /** TMPFS_MAGIC in linux/magic.h. */
 const TMPFS = 0x01021994;

@@ -61,7 +61,9 @@ export function cordonAndDrainNode(machine: Machine, order: DrainOrder = {}): Ta
   };
 }
 
-/** Returns the step with which `PowerRequests` drains the node before a reboot, shutdown or reset. */
+/**
+ * Returns the step with which `PowerRequests` drains the node before a reboot, shutdown or reset.
+ */
 export function drainStep(machine: Machine): DrainStep {
   return async (work, onAllowed) => {
     if (!runsContainers(machine)) return;

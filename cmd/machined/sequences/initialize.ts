@@ -128,7 +128,9 @@ export function initializeSequence(machine: Machine): Sequence {
   };
 }
 
-/** How long the API is available before the machine reboots because it cannot use its STATE volume. */
+/**
+ * How long the API is available before the machine reboots because it cannot use its STATE volume.
+ */
 const EXPLAIN_MS = 2 * 60_000;
 
 export interface StateFaultDeps {
@@ -139,10 +141,10 @@ export interface StateFaultDeps {
 }
 
 /**
- * Wraps a task that must succeed before STATE can be used. If it fails, opens the API in maintenance mode for
- * two minutes before it throws the error. In this mode the API refuses every configuration, with the error as
- * the reason. The machine cannot check certificates of clients, because its CA is in the configuration on
- * STATE.
+ * Wraps a task that must succeed before STATE can be used. If it fails, opens the API in
+ * maintenance mode for two minutes before it throws the error. In this mode the API refuses every
+ * configuration, with the error as the reason. The machine cannot check certificates of clients,
+ * because its CA is in the configuration on STATE.
  *
  * @param isFault returns whether an error is about STATE; default: all are
  */
@@ -177,7 +179,10 @@ function setupLogger({ host, log }: Machine): Task {
   };
 }
 
-/** Starts the daemons for the API. The boot does not wait, because this takes seconds on a slow machine. */
+/**
+ * Starts the daemons for the API. The boot does not wait, because this takes seconds on a slow
+ * machine.
+ */
 function startEarlyServices({ services }: Machine): Task {
   return {
     name: "startEarlyServices",
@@ -194,8 +199,8 @@ function extensionPhases({ host, services }: Machine): Phase[] {
 }
 
 /**
- * Waits for the first network setup, and continues without a network after a timeout. Then starts timed,
- * because fetching the configuration over HTTPS requires a roughly correct clock.
+ * Waits for the first network setup, and continues without a network after a timeout. Then starts
+ * timed, because fetching the configuration over HTTPS requires a roughly correct clock.
  */
 function setupDiscoveryNetwork({ services, log }: Machine): Task {
   return {
@@ -232,7 +237,10 @@ function loadConfiguration(machine: Machine): Task {
   });
 }
 
-/** Issues the API certificate, if this node can sign it. networkd applies the configuration by itself. */
+/**
+ * Issues the API certificate, if this node can sign it. networkd applies the configuration by
+ * itself.
+ */
 function setupNetwork(machine: Machine): Task {
   return { name: "setupNetwork", run: () => machine.identity.refresh() };
 }

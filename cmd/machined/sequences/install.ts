@@ -33,13 +33,15 @@ export const INSTALL = "install";
 const DISK_SELECTOR = ["machine", "install", "diskSelector"];
 
 /**
- * Returns the sequence that installs the machine or runs a staged upgrade. Undefined if there is nothing to
- * install: the machine already has a STATE volume, or the configuration contains no disk. Also undefined if the
- * machine cannot be installed as configured, for example because the settings for the encryption are invalid.
+ * Returns the sequence that installs the machine or runs a staged upgrade. Undefined if there is
+ * nothing to install: the machine already has a STATE volume, or the configuration contains no
+ * disk. Also undefined if the machine cannot be installed as configured, for example because the
+ * settings for the encryption are invalid.
  */
 export async function installSequence(machine: Machine): Promise<Sequence | undefined> {
   const { host, config, log, releases } = machine;
-  // An upgrade that cannot be removed from META would run at each boot, so boot the current release.
+  // An upgrade that cannot be removed from META would run at each boot, so boot the current
+  // release.
   const staged = await releases.slots?.takeStaged().catch((error: unknown) => {
     log(`Cannot start the staged upgrade: ${messageOf(error)}`);
   });
@@ -82,7 +84,9 @@ export async function installSequence(machine: Machine): Promise<Sequence | unde
   };
 }
 
-/** Returns the sequence of a staged upgrade. /var is not mounted yet, so there is nothing to stop. */
+/**
+ * Returns the sequence of a staged upgrade. /var is not mounted yet, so there is nothing to stop.
+ */
 function stagedSequence(machine: Machine, staged: StagedUpgrade): Sequence {
   return {
     name: INSTALL,
@@ -99,8 +103,8 @@ function stagedSequence(machine: Machine, staged: StagedUpgrade): Sequence {
 }
 
 /**
- * Makes the API refuse reboots, resets and configuration changes that need a reboot, until a task fails.
- * An interrupted staged upgrade would not be retried.
+ * Makes the API refuse reboots, resets and configuration changes that need a reboot, until a task
+ * fails. An interrupted staged upgrade would not be retried.
  */
 function withoutInterruption(
   name: string,
@@ -134,8 +138,8 @@ export function startContainerd(
 }
 
 /**
- * How long to retry an unreachable registry. DHCP and bonds may take a minute, and a reboot would only
- * restart that wait.
+ * How long to retry an unreachable registry. DHCP and bonds may take a minute, and a reboot would
+ * only restart that wait.
  */
 const OFFLINE_MS = 3 * 60_000;
 const OFFLINE_RETRY_MS = 5_000;

@@ -90,7 +90,9 @@ function resetSystemDisk({ log }: Pick<Machine, "log">): Task {
   };
 }
 
-/** Wipes the partitions with these labels, about a minute each. The next boot formats them again. */
+/**
+ * Wipes the partitions with these labels, about a minute each. The next boot formats them again.
+ */
 export function resetSystemDiskSpec(
   { log }: Pick<Machine, "log">,
   labels: readonly string[],
@@ -102,7 +104,10 @@ export function resetSystemDiskSpec(
   };
 }
 
-/** Accepted partition labels. BIOS and BOOT do not exist in this release, so resetting them has no effect. */
+/**
+ * Accepted partition labels. BIOS and BOOT do not exist in this release, so resetting them has no
+ * effect.
+ */
 export const RESET_LABELS = ["EFI", "BIOS", "BOOT", "META", "STATE", "EPHEMERAL"] as const;
 
 /** The partitions of the system disk. */

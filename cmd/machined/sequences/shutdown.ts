@@ -26,7 +26,8 @@ import { cordonAndDrainNode } from "./drain.ts";
 
 /** Returns the sequence that prepares `action`. */
 export function finishSequence(machine: Machine, action: PowerAction): Sequence {
-  // Continue if a service hangs: the action follows in any case, and the other filesystems can be unmounted.
+  // Continue if a service hangs: the action follows in any case, and the other filesystems can be
+  // unmounted.
   const stopServices = handleFailure(
     stopAllServices(machine),
     (error) => machine.log(messageOf(error)),
@@ -126,7 +127,8 @@ export function stopAllPods(machine: Machine): Task {
       try {
         await services.stop("kubelet");
       } catch (error) {
-        // The kubelet was killed, but is blocked on a disk or server. Still stop the pods gracefully.
+        // The kubelet was killed, but is blocked on a disk or server. Still stop the pods
+        // gracefully.
         log(messageOf(error));
       }
       if (!hasPods()) return;
@@ -159,7 +161,9 @@ export function stopAllServices({ services, events }: Pick<Machine, "services" |
 /** Services that use /var. */
 const ON_VAR: readonly string[] = ["kubelet", "etcd", "cri"];
 
-/** Stops the services that use the system disk. The API and the system containerd continue to run. */
+/**
+ * Stops the services that use the system disk. The API and the system containerd continue to run.
+ */
 export function stopServicesForUpgrade({ services }: Pick<Machine, "services">): Task {
   return {
     name: "stopServicesForUpgrade",
@@ -171,8 +175,8 @@ export function stopServicesForUpgrade({ services }: Pick<Machine, "services">):
 }
 
 /**
- * Returns the last task of a sequence that ends with a reboot or shutdown. Requests it, then waits until the
- * reboot or shutdown sequence aborts the task, so that no other sequence can start.
+ * Returns the last task of a sequence that ends with a reboot or shutdown. Requests it, then waits
+ * until the reboot or shutdown sequence aborts the task, so that no other sequence can start.
  */
 export function requestPower(
   action: PowerAction,

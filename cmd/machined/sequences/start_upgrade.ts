@@ -47,7 +47,10 @@ export interface UpgradeDeps {
     reset(order: ResetOrder): Sequence;
   };
   readonly log: (line: string) => void;
-  /** Time limit for a rollback, for META, and for undoing a failed sequence, in milliseconds. Default: a minute. */
+  /**
+   * Time limit for a rollback, for META, and for undoing a failed sequence, in milliseconds.
+   * Default: a minute.
+   */
   readonly undoMs?: number;
 }
 
@@ -117,7 +120,8 @@ export async function startUpgrade(deps: UpgradeDeps, request: UpgradeRequest): 
     };
     if (stage) {
       const staged: StagedUpgrade = { image: pinnedReference(installer), preserve, healthyParts };
-      // The wipe is staged only after leaving etcd, so that a failure before that cannot erase the data.
+      // The wipe is staged only after leaving etcd, so that a failure before that cannot erase the
+      // data.
       await slots.stage({ ...staged, preserve: true });
       const stageWipe = () =>
         withTimeLimit(slots.stage(staged), deps.undoMs ?? UNDO_MS, "META did not respond within");
@@ -147,8 +151,9 @@ export async function startUpgrade(deps: UpgradeDeps, request: UpgradeRequest): 
 }
 
 /**
- * Returns a function that records why an upgrade failed before the installation, which records its own result. The
- * machine reboots then, and its log is lost: clients would wait for the upgrade without learning the reason.
+ * Returns a function that records why an upgrade failed before the installation, which records its
+ * own result. The machine reboots then, and its log is lost: clients would wait for the upgrade
+ * without learning the reason.
  */
 async function failureRecorder(
   slots: Slots,
@@ -165,10 +170,11 @@ async function failureRecorder(
 }
 
 /**
- * Waits for the upgrade lock again after it was lost. Another machine may be upgrading now. This machine
- * still runs all its services, so it can wait for a long time.
+ * Waits for the upgrade lock again after it was lost. Another machine may be upgrading now. This
+ * machine still runs all its services, so it can wait for a long time.
  *
- * @throws {Error} if the lock is not free within half an hour; the machine then reboots without the upgrade
+ * @throws {Error} if the lock is not free within half an hour; the machine then reboots without the
+ * upgrade
  */
 async function acquireLockAgain(
   { acquireUpgradeLock, log }: UpgradeDeps,

@@ -42,7 +42,9 @@ export interface LeaveOrder {
   readonly keepLock: (signal: AbortSignal) => Promise<void>;
 }
 
-/** Returns the sequence that upgrades the machine and reboots. Erases EPHEMERAL without `preserve`. */
+/**
+ * Returns the sequence that upgrades the machine and reboots. Erases EPHEMERAL without `preserve`.
+ */
 export function upgradeSequence(
   machine: Machine,
   { preserve, force, keepLock, ...order }: UpgradeOrder & LeaveOrder,
@@ -52,7 +54,8 @@ export function upgradeSequence(
     phases: [
       { name: "responses", tasks: [waitForResponses()] },
       { name: "drain", tasks: [cordonAndDrainNode(machine, { force })] },
-      // Draining can take minutes, in which the lock may be lost. The next phases stop the etcd member.
+      // Draining can take minutes, in which the lock may be lost. The next phases stop the etcd
+      // member.
       { name: "lock", tasks: [{ name: "keepLock", run: keepLock }] },
       ...(preserve ? [] : [{ name: "leave", tasks: [leaveEtcd(machine)] }]),
       { name: "cleanup", tasks: [stopAllPods(machine)] },
@@ -76,7 +79,10 @@ export interface RepairOrder {
   readonly installer: VerifiedInstaller;
 }
 
-/** Returns the sequence that formats the EFI partition again, installs the release there and reboots. */
+/**
+ * Returns the sequence that formats the EFI partition again, installs the release there and
+ * reboots.
+ */
 export function repairSequence(machine: Machine, order: RepairOrder): Sequence {
   return {
     name: "upgrade",
@@ -163,8 +169,8 @@ export function upgradeDeps(machine: Machine): UpgradeDeps {
 const FETCH_PAUSES_MS = [5_000, 10_000, 20_000, 40_000];
 
 /**
- * Runs the staged upgrade after verifying its image again. Records a failed pull as the result of the
- * upgrade, because there is no API call that could return the error.
+ * Runs the staged upgrade after verifying its image again. Records a failed pull as the result of
+ * the upgrade, because there is no API call that could return the error.
  */
 export function upgradeStaged(
   machine: UpgradeDeps,
@@ -209,8 +215,8 @@ async function fetchWithRetries(
 }
 
 /**
- * Installs the release to the free slot, and selects it for the next boot. Records the upgrade in META
- * before it starts, so that the next boot can report an interrupted one.
+ * Installs the release to the free slot, and selects it for the next boot. Records the upgrade in
+ * META before it starts, so that the next boot can report an interrupted one.
  */
 export function upgrade(machine: UpgradeDeps, order: UpgradeOrder): Task {
   const { version: from, config, cmdline, installer } = machine;

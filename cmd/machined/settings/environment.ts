@@ -56,8 +56,8 @@ function clusterHosts(config: MachineConfig): string[] {
 }
 
 /**
- * Sets `machine.env` for this process, except the proxy: machined mostly calls this machine, and the
- * runtime would send those requests through the proxy as well. See `outsideClient`.
+ * Sets `machine.env` for this process, except the proxy: machined mostly calls this machine, and
+ * the runtime would send those requests through the proxy as well. See `outsideClient`.
  */
 export function environmentSetting(): Setting<Environment> {
   const original = Deno.env.toObject();
@@ -78,8 +78,8 @@ export function environmentSetting(): Setting<Environment> {
 export const TRUSTED_CERTIFICATES = "/etc/ssl/certs/ca-certificates.crt";
 
 /**
- * Returns a client for a request to a server outside of the cluster. It uses the proxy in `env`, and
- * trusts the certificates in the file `trusted`.
+ * Returns a client for a request to a server outside of the cluster. It uses the proxy in `env`,
+ * and trusts the certificates in the file `trusted`.
  */
 export async function outsideClient(
   url: string,
@@ -103,7 +103,10 @@ export async function outsideOptions(
   };
 }
 
-/** Returns the valid certificates of a file. With an invalid one, the client would fail every request. */
+/**
+ * Returns the valid certificates of a file. With an invalid one, the client would fail every
+ * request.
+ */
 function certificates(bundle: string): string[] {
   const blocks = bundle.match(/-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g) ?? [];
   return blocks.filter((pem) => {

@@ -117,8 +117,8 @@ on worker sh -c 'echo 1 > /proc/sys/net/ipv4/conf/cni0/route_localnet'
 on pod sh -c 'echo 1 > /proc/sys/net/ipv4/conf/eth0/route_localnet; ip addr flush lo'`;
 
 /**
- * Prints those of the paths `HOST [as SOURCE] [udp] ADDRESS PORT` that are open. A datagram only has
- * to arrive, because a forged source gets no answer.
+ * Prints those of the paths `HOST [as SOURCE] [udp] ADDRESS PORT` that are open. A datagram only
+ * has to arrive, because a forged source gets no answer.
  */
 const PROBE = `import ctypes, os, select, socket, sys, time
 def enter(host):

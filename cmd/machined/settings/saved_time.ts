@@ -1,4 +1,7 @@
-/** The last time at which the clock was right. It is saved on STATE, and the clock never goes back before it. */
+/**
+ * The last time at which the clock was right. It is saved on STATE, and the clock never goes back
+ * before it.
+ */
 import { type Clock, pollPause } from "$lib/clock/mod.ts";
 import { Latest } from "$lib/service/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
@@ -31,7 +34,10 @@ export class SavedTime {
   readonly #deps: SavedTimeDeps;
   /** Undefined until the file was read. */
   #savedMs: number | undefined;
-  /** Difference between the wall clock and the monotonic clock at the last check with a correct clock. */
+  /**
+   * Difference between the wall clock and the monotonic clock at the last check with a correct
+   * clock.
+   */
   #offsetMs: number | undefined;
 
   constructor(deps: SavedTimeDeps) {
@@ -55,9 +61,9 @@ export class SavedTime {
   }
 
   /**
-   * Reads the saved time once, then saves the present one. If the clock was stepped since the last check, saves
-   * the time with or without that step, whichever is earlier: one wrong response of a time server must not become the
-   * earliest possible time. Returns whether the clock is right.
+   * Reads the saved time once, then saves the present one. If the clock was stepped since the last
+   * check, saves the time with or without that step, whichever is earlier: one wrong response of a
+   * time server must not become the earliest possible time. Returns whether the clock is right.
    */
   async update(): Promise<boolean> {
     const { volume, isClockRight, clock, reset } = this.#deps;

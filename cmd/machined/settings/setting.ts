@@ -23,13 +23,15 @@ export interface Setting<Spec = unknown> {
   readonly inputs?: readonly Input[];
   /** Other values that `plan` reads. */
   readonly changes?: readonly Latest<unknown>[];
-  /** Starts when the boot has prepared the kernel and /var. Default: with the first configuration. */
+  /**
+   * Starts when the boot has prepared the kernel and /var. Default: with the first configuration.
+   */
   readonly needsBoot?: true;
   /** Returns the wanted state as plain data. It has no side effects. */
   plan(config: MachineConfig, pass: Pass): Spec | Promise<Spec>;
   /**
-   * Establishes `spec` and undoes what it lacks. It is called when the plan changes, and again while
-   * it returns problems or throws.
+   * Establishes `spec` and undoes what it lacks. It is called when the plan changes, and again
+   * while it returns problems or throws.
    *
    * @param previous of the last call that did not throw; undefined at first in each boot
    */

@@ -83,8 +83,8 @@ export function nameInImage(path: string): string {
 const DEFAULT_PERMISSIONS = 0o600;
 
 /**
- * Writes one file. A file outside /var is stored below `store` (default: /var) and bind-mounted read-only over
- * the file of the image. `root` is the root directory.
+ * Writes one file. A file outside /var is stored below `store` (default: /var) and bind-mounted
+ * read-only over the file of the image. `root` is the root directory.
  *
  * @throws {Error} with the path and the reason; the old file stays then
  */
@@ -130,8 +130,8 @@ async function readBefore(
   // /opt is kept on /var, too.
   const link = (path.startsWith(`${root}/opt/`) ? await findLink(root, path) : undefined) ??
     await findLink(root, store);
-  // A link at the path of the stored file is replaced, but "append" and "overwrite" on /var would read
-  // through it.
+  // A link at the path of the stored file is replaced, but "append" and "overwrite" on /var would
+  // read through it.
   if (link !== undefined && (link !== store || onVar && file.op !== "create")) {
     const name = JSON.stringify(link.slice(root.length));
     throw new Error(
@@ -160,7 +160,10 @@ function isWritable(directory: string): boolean {
   }
 }
 
-/** Creates an empty file for a bind mount. That fails in directories of the image, which is read-only. */
+/**
+ * Creates an empty file for a bind mount. That fails in directories of the image, which is
+ * read-only.
+ */
 async function createTarget(path: string, name: string): Promise<void> {
   try {
     await Deno.writeFile(path, new Uint8Array(), { createNew: true });
@@ -201,8 +204,8 @@ async function readExisting(root: string, path: string): Promise<FileContent | u
 }
 
 /**
- * Returns the new content of the file. `before` is its current content, if it exists, and `later` are the texts that
- * are appended after this one.
+ * Returns the new content of the file. `before` is its current content, if it exists, and `later`
+ * are the texts that are appended after this one.
  */
 export function bytesOf(
   { op, path, content: given }: Pick<UserFile, "op" | "path" | "content">,
@@ -234,8 +237,8 @@ function appendLines(before: Uint8Array, text: Uint8Array): Uint8Array<ArrayBuff
 }
 
 /**
- * Puts each line of a certificate at the start of a line. Otherwise Go programs ignore it, for example if it was
- * indented by a template, or folded to one line by `content: >` in YAML.
+ * Puts each line of a certificate at the start of a line. Otherwise Go programs ignore it, for
+ * example if it was indented by a template, or folded to one line by `content: >` in YAML.
  */
 function certificateLines(text: string): string {
   return text.replace(/^[ \t]+/gm, "").replace(

@@ -75,7 +75,9 @@ Deno.test("neededConnections() leaves out what was closed, and flannel if it is 
 const KEY = btoa("k".repeat(32));
 const ENDPOINT = "203.0.113.9";
 
-/** Returns why a change of the firewall, the port or the peer of a WireGuard interface is undone. */
+/**
+ * Returns why a change of the firewall, the port or the peer of a WireGuard interface is undone.
+ */
 function tunnelCauses(
   [before, after]: { open?: Record<string, string>; listenPort?: number; peer?: object }[],
   endpoints = new Map([[KEY, ENDPOINT]]),

@@ -14,7 +14,9 @@ type TriedMachine = CheckedMachine & ProbedMachine & { readonly log: (line: stri
  * The probes that depend on the kernel, containerd and the CNI plugins, which a release replaces.
  */
 const PROBES: readonly ProbeName[] = ["podStart", "podNetwork", "service", "dns"];
-/** How long to wait for a pod that neither starts nor fails. An emulated machine can need a minute. */
+/**
+ * How long to wait for a pod that neither starts nor fails. An emulated machine can need a minute.
+ */
 const START_MS = 120_000;
 
 async function probe(machine: TriedMachine, names: readonly ProbeName[], signal: AbortSignal) {

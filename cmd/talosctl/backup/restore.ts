@@ -104,7 +104,9 @@ export async function restoreBackup(
   return await replaceCluster(survey, present, source, options);
 }
 
-/** Restarts the cluster from the data of one of its members, and returns the line with the result. */
+/**
+ * Restarts the cluster from the data of one of its members, and returns the line with the result.
+ */
 export async function recoverFromMember(place: Place, options: RecoverOptions): Promise<string> {
   const survey = await surveyCluster(place);
   const { session, members, silent } = survey;

@@ -14,12 +14,17 @@ import {
 } from "./endpoints.ts";
 import type { ProxyEnvironment } from "./proxy.ts";
 
-/** Time without data after which a connection is checked with a ping, and the limit for the answer. */
+/**
+ * Time without data after which a connection is checked with a ping, and the limit for the answer.
+ */
 const PINGS = { pingAfterMs: 20_000, pongMs: 10_000 } as const;
 
 export class Connection implements Disposable {
   readonly channel: Channel;
-  /** Whether the node has answered a call on this connection, which shows that it accepts this client. */
+  /**
+   * Whether the node has answered a call on this connection, which shows that it accepts this
+   * client.
+   */
   answered = false;
   /** Monotonic time of the last failure to connect, in milliseconds. */
   failedAt = -Infinity;
@@ -177,7 +182,10 @@ export class Balancer implements Disposable {
     );
   }
 
-  /** Returns the connections in the order to try them. Those that failed recently are last, because they cost time. */
+  /**
+   * Returns the connections in the order to try them. Those that failed recently are last, because
+   * they cost time.
+   */
   #candidates(): Connection[] {
     const all = this.#connections;
     const first = this.options.order === "ordered" ? 0 : this.#next++ % all.length;

@@ -54,7 +54,10 @@ export interface Answer<M> {
   readonly message: M;
 }
 
-/** An element of a reply or stream. Its metadata has the name of the node, and the error if it failed. */
+/**
+ * An element of a reply or stream. Its metadata has the name of the node, and the error if it
+ * failed.
+ */
 interface WithMetadata {
   readonly metadata?: { readonly hostname: string; readonly error: string } | undefined;
 }
@@ -92,12 +95,17 @@ export class Client implements Disposable {
     return new Client(this.balancer, [node], this.signal);
   }
 
-  /** Returns a client for the endpoints themselves, which are control planes if they forward calls. */
+  /**
+   * Returns a client for the endpoints themselves, which are control planes if they forward calls.
+   */
   withoutNodes(): Client {
     return new Client(this.balancer, [], this.signal);
   }
 
-  /** Returns a client for the same nodes, with its own failures. Aborting `signal` also ends its calls. */
+  /**
+   * Returns a client for the same nodes, with its own failures. Aborting `signal` also ends its
+   * calls.
+   */
   withSignal(signal: AbortSignal): Client {
     const either = AbortSignal.any([this.signal, signal]);
     return new Client(this.balancer, this.nodes, either, undefined, this.router);
@@ -127,8 +135,9 @@ export class Client implements Disposable {
   }
 
   /**
-   * Like unary(), with a separate call to each node. If the endpoint is one of the nodes and reboots, a single call
-   * to all nodes would fail for all. @throws {DialError} if no endpoint can be reached
+   * Like unary(), with a separate call to each node. If the endpoint is one of the nodes and
+   * reboots, a single call to all nodes would fail for all. @throws {DialError} if no endpoint can
+   * be reached
    */
   async unaryEach<I extends DescMessage, O extends DescMessage>(
     method: DescMethodUnary<I, O>,
@@ -136,7 +145,10 @@ export class Client implements Disposable {
     options: CallOptions & {
       /** Calls a node when the previous one has answered, instead of all at the same time. */
       readonly inTurn?: boolean;
-      /** Calls nodes that are endpoints directly. For long calls, during which the other nodes may reboot. */
+      /**
+       * Calls nodes that are endpoints directly. For long calls, during which the other nodes may
+       * reboot.
+       */
       readonly direct?: boolean;
     } = {},
   ): Promise<Answer<ElementOf<O>>[]> {
@@ -161,8 +173,9 @@ export class Client implements Disposable {
   }
 
   /**
-   * Returns the connection of each node that is an endpoint itself. Compares host names, because an endpoint can be
-   * another address of its node. A wrong match does no harm: that endpoint forwards the call.
+   * Returns the connection of each node that is an endpoint itself. Compares host names, because an
+   * endpoint can be another address of its node. A wrong match does no harm: that endpoint forwards
+   * the call.
    */
   async #directConnections(nodes: readonly string[]): Promise<Map<string, Connection | undefined>> {
     const { connections } = this.balancer;
@@ -221,8 +234,8 @@ export class Client implements Disposable {
   }
 
   /**
-   * Yields the messages of a stream. Continues if some nodes fail, and adds them to `failures`. Nodes that have sent
-   * nothing by the deadline count as failed.
+   * Yields the messages of a stream. Continues if some nodes fail, and adds them to `failures`.
+   * Nodes that have sent nothing by the deadline count as failed.
    */
   async *stream<I extends DescMessage, O extends DescMessage>(
     method: DescMethodServerStreaming<I, O>,
@@ -346,7 +359,8 @@ function frameOfMessage<I extends DescMessage>(type: I, message: MessageInitShap
 
 function decode<O extends DescMessage>(type: O, bytes: Uint8Array): MessageShape<O> {
   try {
-    // A compromised node may send any bytes. Unknown fields take a hundred times their size when decoded.
+    // A compromised node may send any bytes. Unknown fields take a hundred times their size when
+    // decoded.
     return fromBinary(type, bytes, { readUnknownFields: false });
   } catch (error) {
     throw new RpcError("Internal", `Cannot read the answer: it is not a valid ${type.typeName}`, {
@@ -369,8 +383,8 @@ export interface ClientOptions {
 }
 
 /**
- * Returns a client for `target`. With nodes, calls are balanced over the endpoints. Without, the first
- * endpoint that connects answers all calls.
+ * Returns a client for `target`. With nodes, calls are balanced over the endpoints. Without, the
+ * first endpoint that connects answers all calls.
  */
 export function makeClient(
   target: Target,
@@ -394,14 +408,18 @@ export function makeClient(
 }
 
 /**
- * Talos uses a PEM label of its own for PKCS#8 keys. lib/pki converts it too, but loads an X.509 library
- * that would double the start-up time.
+ * Talos uses a PEM label of its own for PKCS#8 keys. lib/pki converts it too, but loads an X.509
+ * library that would double the start-up time.
  */
 function pkcs8(key: string): string {
   return key.replaceAll("ED25519 PRIVATE KEY", "PRIVATE KEY");
 }
 
-/** Returns a client for one node in maintenance mode. @throws {UsageError} unless there is exactly one */
+/**
+ * Returns a client for one node in maintenance mode.
+ *
+ * @throws {UsageError} unless there is exactly one
+ */
 export function maintenanceClient(
   nodes: readonly string[],
   fingerprints: readonly string[],

@@ -1,7 +1,10 @@
 /** Adds contexts to the user's talosconfig. */
 import { changeTalosconfig, mergeTalosconfig, type Talosconfig } from "$lib/talosconfig/mod.ts";
 
-/** Merges contexts into the talosconfig at `path`. Returns the name of the context that is then current. */
+/**
+ * Merges contexts into the talosconfig at `path`. Returns the name of the context that is then
+ * current.
+ */
 export async function mergeContexts(path: string, added: Talosconfig, { overwrite = false, say }: {
   readonly overwrite?: boolean;
   /** Called with a line for each renamed context. */

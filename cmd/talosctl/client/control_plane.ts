@@ -20,7 +20,9 @@ import { DialError } from "./endpoints.ts";
 import { failureOf, type NodeFailure, RpcError } from "./errors.ts";
 import { ENDPOINT_CHANGED, hostOf, isCertified, notForwarded, type Route } from "./route.ts";
 
-/** How long an endpoint of v0.3.0 has to list the members of etcd, and how long the list is used. */
+/**
+ * How long an endpoint of v0.3.0 has to list the members of etcd, and how long the list is used.
+ */
 const MEMBERS_MS = 3_000;
 
 /** The methods that only control planes serve: they carry secrets, or speak for the cluster. */

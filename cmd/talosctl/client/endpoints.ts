@@ -18,8 +18,8 @@ export interface Endpoint {
 }
 
 /**
- * Parses `host`, `host:port`, `::1` or `[::1]:port`. The default port is that of apid. Ignores `https://`,
- * which users copy from the endpoint of Kubernetes.
+ * Parses `host`, `host:port`, `::1` or `[::1]:port`. The default port is that of apid. Ignores
+ * `https://`, which users copy from the endpoint of Kubernetes.
  */
 export function parseEndpoint(text: string): Endpoint {
   const authority = text.replace(/^https:\/\/([^/]*)\/?$/i, "$1");
@@ -51,7 +51,9 @@ export interface Identity {
   readonly ca?: string;
   readonly cert?: string;
   readonly key?: string;
-  /** Replaces the check against `ca`. Returns whether the server's certificate (DER) is accepted. */
+  /**
+   * Replaces the check against `ca`. Returns whether the server's certificate (DER) is accepted.
+   */
   readonly accept?: (certificate: Uint8Array) => boolean;
   /** Checks the server's certificate, in addition to `ca`. */
   readonly isPinned?: (certificate: Uint8Array) => boolean;
@@ -120,7 +122,10 @@ export async function dial(
   });
 }
 
-/** Connects to an address with a zone, such as `fe80::1%eth0`. The runtime's `node:net` does not support them. */
+/**
+ * Connects to an address with a zone, such as `fe80::1%eth0`. The runtime's `node:net` does not
+ * support them.
+ */
 async function dialZoned(endpoint: Endpoint, ms: number): Promise<net.Socket> {
   const { host: hostname, port } = endpoint;
   try {
@@ -161,7 +166,10 @@ async function dialProxy(
   }
 }
 
-/** Returns which credentials of a context are not valid. The runtime reports only an "unsupported protocol". */
+/**
+ * Returns which credentials of a context are not valid. The runtime reports only an "unsupported
+ * protocol".
+ */
 export function credentialFault({ ca, cert, key }: Identity): string | undefined {
   const isValid = (read: () => unknown): boolean => {
     try {
@@ -247,8 +255,9 @@ export function clientRefusal(endpoint: Endpoint, error: unknown): string | unde
 const PROBE_MS = 2_000;
 
 /**
- * Asks `endpoint` why it refuses this client, if it does. In TLS 1.3 the server checks the certificate after
- * the client's handshake. A client that has sent a request by then sees only a broken connection.
+ * Asks `endpoint` why it refuses this client, if it does. In TLS 1.3 the server checks the
+ * certificate after the client's handshake. A client that has sent a request by then sees only a
+ * broken connection.
  */
 export async function refusalOf(
   endpoint: Endpoint,

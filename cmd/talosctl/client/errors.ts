@@ -35,7 +35,9 @@ export class NodesError extends Error {
   }
 }
 
-/** Counts several errors. The diff that a refusal can have comes first, so that it hides nothing. */
+/**
+ * Counts several errors. The diff that a refusal can have comes first, so that it hides nothing.
+ */
 function errorText(errors: readonly string[]): string {
   const parts = errors.map(splitRefusal);
   const diffs = new Set(parts.flatMap(({ diffs }) => diffs.map((text) => text.trimEnd())));

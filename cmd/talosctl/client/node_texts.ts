@@ -1,6 +1,6 @@
 /**
- * The few facts that the API of a node gives only as text. Nodes of v0.3.0 send exactly these words,
- * so a field could not replace them. No other module of talosctl may depend on them.
+ * The few facts that the API of a node gives only as text. Nodes of v0.3.0 send exactly these
+ * words, so a field could not replace them. No other module of talosctl may depend on them.
  */
 
 /** Returns whether a warning is about a value of a configuration, and not about changing to it. */
@@ -8,7 +8,9 @@ export function isValueWarning(warning: string): boolean {
   return warning.startsWith("configuration:");
 }
 
-/** Returns whether a node has refused a change because it needs a reboot, in the words of Talos 0.9. */
+/**
+ * Returns whether a node has refused a change because it needs a reboot, in the words of Talos 0.9.
+ */
 export function needsReboot(refusal: string): boolean {
   return refusal.includes("immediate mode");
 }

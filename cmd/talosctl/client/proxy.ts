@@ -13,8 +13,8 @@ export type ProxyEnvironment = Readonly<Record<string, string | undefined>>;
 const LOOKUP_MS = 2_000;
 
 /**
- * Returns the proxy for a server, given as `host:port`. A name also bypasses the proxy if `NO_PROXY` has
- * its address. @throws {Error} if the proxy's protocol is not HTTP
+ * Returns the proxy for a server, given as `host:port`. A name also bypasses the proxy if
+ * `NO_PROXY` has its address. @throws {Error} if the proxy's protocol is not HTTP
  */
 export async function proxyOf(
   server: string,
@@ -46,7 +46,11 @@ async function addressesOf(name: string): Promise<string[]> {
   return (await lookup(name, { all: true })).map(({ address }) => address);
 }
 
-/** Asks a proxy for a connection to `server`, given as `host:port`. @throws {Error} if it refuses */
+/**
+ * Asks a proxy for a connection to `server`, given as `host:port`.
+ *
+ * @throws {Error} if it refuses
+ */
 export async function connectThrough(
   proxy: URL,
   server: string,

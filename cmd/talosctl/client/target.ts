@@ -29,7 +29,8 @@ export function requireContext({ names }: Talosconfig, name: string): void {
 }
 
 /**
- * Returns the context selected by the flag or the file. `path` is that of the file, for the message.
+ * Returns the context selected by the flag or the file. `path` is that of the file, for the
+ * message.
  * @throws {Error} if the context does not exist
  */
 export function chosenContext(config: Talosconfig, name: string, path: string): Context {
@@ -45,8 +46,8 @@ export function chosenContext(config: Talosconfig, name: string, path: string): 
 }
 
 /**
- * Combines flags and context; flags take precedence. @throws {UsageError} if there is no endpoint, or an
- * empty `--nodes` would select the endpoint itself
+ * Combines flags and context; flags take precedence. @throws {UsageError} if there is no endpoint,
+ * or an empty `--nodes` would select the endpoint itself
  */
 export function resolveTarget(config: Talosconfig, flags: TargetFlags, path: string): Target {
   const context = chosenContext(config, flags.context, path);

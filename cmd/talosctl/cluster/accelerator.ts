@@ -7,7 +7,10 @@ import { runWithLimit } from "./process.ts";
 import { HARDWARE, machineOption, qemuProgram } from "./hardware.ts";
 import type { Accelerator } from "./qemu.ts";
 
-/** How long a kernel may take to its first console line. It needs less than a second where KVM works. */
+/**
+ * How long a kernel may take to its first console line. It needs less than a second where KVM
+ * works.
+ */
 const FIRST_LINE_MS = 8_000;
 /** How long QEMU may take to print its version. */
 const VERSION_MS = 3_000;
@@ -19,9 +22,14 @@ export interface AcceleratorChoice {
 
 export interface AcceleratorCheck {
   readonly arch: ArchName;
-  /** A kernel to boot as a test. If undefined, it is enough that the accelerator's device can be opened. */
+  /**
+   * A kernel to boot as a test. If undefined, it is enough that the accelerator's device can be
+   * opened.
+   */
   readonly kernel: string | undefined;
-  /** Directory where the result is cached: a success until the host reboots, a failure for an hour. */
+  /**
+   * Directory where the result is cached: a success until the host reboots, a failure for an hour.
+   */
   readonly cacheDirectory: string;
   /** Default: QEMU for `arch`. */
   readonly program?: string;
@@ -67,7 +75,9 @@ export async function rejectAccelerator(
   await recordResult(check.cacheDirectory, { key: await checkKey(accelerator, check), fault });
 }
 
-/** Returns the kernel for the test: the one that the machines boot, or the one next to their image. */
+/**
+ * Returns the kernel for the test: the one that the machines boot, or the one next to their image.
+ */
 export async function kernelOf(source: BootSource, arch: ArchName): Promise<string | undefined> {
   const path = source.kind === "kernel"
     ? source.kernel
@@ -88,8 +98,8 @@ async function deviceFault(device: string): Promise<string | undefined> {
 }
 
 /**
- * Returns why a kernel does not boot, or undefined if it prints its first line. An accessible device is not
- * enough: in some nested virtual machines the firmware runs, but the kernel hangs.
+ * Returns why a kernel does not boot, or undefined if it prints its first line. An accessible
+ * device is not enough: in some nested virtual machines the firmware runs, but the kernel hangs.
  */
 async function bootFault(
   accelerator: Accelerator,
@@ -115,7 +125,10 @@ interface CheckResult {
   readonly fault?: string;
 }
 
-/** How long a failure is valid: on a busy host, the check of a working accelerator can take too long. */
+/**
+ * How long a failure is valid: on a busy host, the check of a working accelerator can take too
+ * long.
+ */
 const FAILURE_VALID_MS = 60 * 60_000;
 
 const RESULT_FILE = "accelerator.json";
@@ -143,7 +156,10 @@ async function recordResult(directory: string, result: CheckResult): Promise<voi
   }
 }
 
-/** Cache key: changes with the host, its kernel and QEMU, which decide whether the accelerator works. */
+/**
+ * Cache key: changes with the host, its kernel and QEMU, which decide whether the accelerator
+ * works.
+ */
 async function checkKey(
   accelerator: Accelerator,
   { arch, program = qemuProgram(arch) }: AcceleratorCheck,

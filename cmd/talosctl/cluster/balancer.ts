@@ -22,7 +22,9 @@ export interface BalancerOptions {
   /** Checks the health of a target. Called periodically. */
   readonly probe?: (target: BalancedTarget) => Promise<TargetHealth>;
   readonly periodMs?: number;
-  /** Time until a waiting client is disconnected. Default: 30 s. Clients in Go give up after 10 s. */
+  /**
+   * Time until a waiting client is disconnected. Default: 30 s. Clients in Go give up after 10 s.
+   */
   readonly waitMs?: number;
   /** Time for the first response of a target on a connection. Default: 30 s. */
   readonly answerMs?: number;
@@ -37,10 +39,15 @@ const PERIOD_MS = 2_000;
 /** Consecutive failed probes before a target is considered down. A busy machine can miss one. */
 const FAILURE_THRESHOLD = 2;
 const MAX_CONNECTIONS = 1_024;
-/** Number of TLS handshakes that a target works on at the same time. The second one keeps it from idling. */
+/**
+ * Number of TLS handshakes that a target works on at the same time. The second one keeps it from
+ * idling.
+ */
 const MAX_HANDSHAKES = 2;
 const WAIT_MS = 30_000;
-/** After this time without a response, the target has probably lost the connection, as in a reboot. */
+/**
+ * After this time without a response, the target has probably lost the connection, as in a reboot.
+ */
 const ANSWER_MS = 30_000;
 /** Maximum number of chunks that a client may send before its connection is forwarded. */
 const MAX_HELLO = 16;
@@ -60,16 +67,17 @@ interface Backend {
 /**
  * Listens and distributes connections until `signal` fires.
  *
- * A forwarded port accepts connections even if its machine is down, so the targets are probed. A target that
- * is not ready gets no new connections. Connections to a target that does not respond are closed as soon as
- * another one is ready, because the client would wait forever. If no target is ready, all connections stay
- * open: the targets may only be slow, and reconnecting would slow them down further.
+ * A forwarded port accepts connections even if its machine is down, so the targets are probed. A
+ * target that is not ready gets no new connections. Connections to a target that does not respond
+ * are closed as soon as another one is ready, because the client would wait forever. If no target
+ * is ready, all connections stay open: the targets may only be slow, and reconnecting would slow
+ * them down further.
  *
- * Each target gets only `MAX_HANDSHAKES` new connections at a time. Otherwise a slow API server would spend
- * all its time on handshakes of clients that have given up and connected again. A handshake counts until the
- * server sends its first bytes, because it has finished the expensive signature by then. The other clients
- * wait here, and those that close meanwhile never reach a server. The newest client is next, because it has
- * the most time left before it gives up.
+ * Each target gets only `MAX_HANDSHAKES` new connections at a time. Otherwise a slow API server
+ * would spend all its time on handshakes of clients that have given up and connected again. A
+ * handshake counts until the server sends its first bytes, because it has finished the expensive
+ * signature by then. The other clients wait here, and those that close meanwhile never reach a
+ * server. The newest client is next, because it has the most time left before it gives up.
  */
 export async function balance(options: BalancerOptions): Promise<void> {
   const { targets, signal, probe = readyProbe(options.signal), periodMs = PERIOD_MS } = options;
@@ -195,7 +203,8 @@ function forward(
   backend.handshakes++;
   backend.open.add(close);
   stopWaiting();
-  // If the client gives up, the server still works on its handshake. So it counts until the response.
+  // If the client gives up, the server still works on its handshake. So it counts until the
+  // response.
   socket.on("end", () => isPending ? socket.destroy() : upstream.end());
   socket.on("close", () => isPending || close());
   upstream.on("error", () => {}).on("close", close).on("end", () => isPending && close());
@@ -214,9 +223,9 @@ function forward(
 /**
  * Returns a probe of `/readyz`. A server that requires authentication counts as ready.
  *
- * The probe keeps one connection per target, since each TLS handshake is work for a slow server. For the same
- * reason, it does not repeat a request without a response, but reports the target as silent and continues to
- * wait.
+ * The probe keeps one connection per target, since each TLS handshake is work for a slow server.
+ * For the same reason, it does not repeat a request without a response, but reports the target as
+ * silent and continues to wait.
  */
 export function readyProbe(
   signal: AbortSignal,

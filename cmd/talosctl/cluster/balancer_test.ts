@@ -185,7 +185,10 @@ async function slowServer() {
   };
 }
 
-/** Connects to the balancer and sends a name. Resolves when the balancer has accepted the connection. */
+/**
+ * Connects to the balancer and sends a name. Resolves when the balancer has accepted the
+ * connection.
+ */
 async function client(port: number, name: string) {
   const socket = net.connect({ host: "127.0.0.1", port });
   // Without reading, a socket does not notice that the other side has closed it.
@@ -210,7 +213,8 @@ Deno.test("balance() lets a slow server finish two handshakes at a time, the new
     clients.set(name, await client(port, name));
     await probed(2);
   }
-  // One client closes its connection. Another half-closes it, which is how QEMU's network reports a close.
+  // One client closes its connection. Another half-closes it, which is how QEMU's network reports a
+  // close.
   clients.get("6")?.socket.destroy();
   clients.get("5")?.socket.end();
   await clients.get("5")?.closed;

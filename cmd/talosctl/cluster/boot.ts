@@ -18,8 +18,8 @@ export type BootSource =
   | { readonly kind: "pxe"; readonly directory: string };
 
 /**
- * How machines get their configuration. `url`: from a URL on the kernel command line. `api`: talosctl
- * sends it to the API in maintenance mode. `manual`: the user sends it.
+ * How machines get their configuration. `url`: from a URL on the kernel command line. `api`:
+ * talosctl sends it to the API in maintenance mode. `manual`: the user sends it.
  */
 export type ConfigDelivery = "url" | "api" | "manual";
 
@@ -55,7 +55,10 @@ const SOURCE_FLAG = {
   pxe: "--pxe",
 } as const satisfies Record<BootSource["kind"], string>;
 
-/** Returns whether STATE has a disk of its own. Machines with a boot loader have it on the system disk. */
+/**
+ * Returns whether STATE has a disk of its own. Machines with a boot loader have it on the system
+ * disk.
+ */
 export function hasStateDisk({ bootloader }: Boot): boolean {
   return !bootloader;
 }
@@ -96,7 +99,9 @@ export function chooseBoot(flags: BootFlags): Boot {
   return { source, configDelivery: configDelivery(flags, isImage), uefi, bootloader };
 }
 
-/** Images from `mkimage` name no configuration URL, so the configuration must be sent to the API. */
+/**
+ * Images from `mkimage` name no configuration URL, so the configuration must be sent to the API.
+ */
 function configDelivery(
   { withApplyConfig, skipInjectingConfig }: BootFlags,
   isImage: boolean,
@@ -189,8 +194,9 @@ export async function checkDisk(
 }
 
 /**
- * Returns `diskTemplate` if the machines can use it for /var unchanged: STATE has another disk, talosctl provides
- * the configurations, the template is not larger than the machines' disks, and /var is not encrypted.
+ * Returns `diskTemplate` if the machines can use it for /var unchanged: STATE has another disk,
+ * talosctl provides the configurations, the template is not larger than the machines' disks, and
+ * /var is not encrypted.
  */
 export async function usableTemplate({ boot, diskMib, diskTemplate }: {
   readonly boot: Boot;
@@ -216,7 +222,9 @@ export interface ServedFiles {
   readonly firstPath: (name: string) => string;
 }
 
-/** Returns the files for machines with these boot options: the configurations, or all files for PXE. */
+/**
+ * Returns the files for machines with these boot options: the configurations, or all files for PXE.
+ */
 export async function servedFiles(
   { source, configDelivery }: Pick<Boot, "source" | "configDelivery">,
   nodes: readonly Pick<NodeState, "name">[],
@@ -238,7 +246,10 @@ export async function servedFiles(
   return { files: served, firstPath: () => `/pxe/${PXE_SCRIPT}` };
 }
 
-/** Returns the boot options of QEMU. `url` is the first URL of iPXE, `cmdline` the kernel command line. */
+/**
+ * Returns the boot options of QEMU. `url` is the first URL of iPXE, `cmdline` the kernel command
+ * line.
+ */
 export function qemuBoot(
   source: BootSource,
   { url, cmdline }: { readonly url: string; readonly cmdline: string },

@@ -40,8 +40,8 @@ export interface BringUp extends
 }
 
 /**
- * Bootstraps the target and waits until the cluster is healthy. Merges the kubeconfig as soon as the
- * Kubernetes API responds.
+ * Bootstraps the target and waits until the cluster is healthy. Merges the kubeconfig as soon as
+ * the Kubernetes API responds.
  *
  * @throws {Error} if the cluster does not become healthy
  */
@@ -91,7 +91,8 @@ async function bootstrapAndWait(client: Client, options: BringUp): Promise<void>
   };
   const ended = new AbortController();
   const merged = mergeOnceServed(client.withSignal(ended.signal), options);
-  // Thrown below, when the cluster is healthy. Until then, an error without a handler would end the runtime.
+  // Thrown below, when the cluster is healthy. Until then, an error without a handler would end the
+  // runtime.
   merged.catch(() => {});
   try {
     for await (const line of clientHealth(health)) {
@@ -106,7 +107,9 @@ async function bootstrapAndWait(client: Client, options: BringUp): Promise<void>
   await merged;
 }
 
-/** Merges the kubeconfig once the Kubernetes API responds, even if the cluster is not healthy yet. */
+/**
+ * Merges the kubeconfig once the Kubernetes API responds, even if the cluster is not healthy yet.
+ */
 async function mergeOnceServed(
   client: Client,
   { k8sEndpoint, kubeconfig, onMerged, progress, say }: BringUp,
@@ -135,7 +138,10 @@ async function mergeOnceServed(
   await onMerged({ path: kubeconfig, context });
 }
 
-/** Returns a client for the machine with this address. A single machine is called without naming a node. */
+/**
+ * Returns a client for the machine with this address. A single machine is called without naming a
+ * node.
+ */
 function clientFor(client: Client, nodes: BringUp["nodes"], ip: string): Client {
   return nodes.length > 1 ? client.only(ip) : client.withSignal(client.signal);
 }

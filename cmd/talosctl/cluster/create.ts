@@ -68,7 +68,10 @@ export async function createCluster(
   });
 }
 
-/** Creates a cluster with the fastest accelerator, and again in emulation if no kernel boots with that. */
+/**
+ * Creates a cluster with the fastest accelerator, and again in emulation if no kernel boots with
+ * that.
+ */
 async function create(host: Host, options: CreateOptions): Promise<CreatedCluster> {
   const { arch, boot, directory, say } = options;
   await checkInputs(options);
@@ -237,8 +240,8 @@ async function launchHostServices(
 }
 
 /**
- * Generates the machines' configurations, or reads those of the user, and writes them to the machines'
- * directories.
+ * Generates the machines' configurations, or reads those of the user, and writes them to the
+ * machines' directories.
  */
 export async function configure(
   host: Host,
@@ -261,9 +264,9 @@ export async function configure(
 }
 
 /**
- * Returns whether workers can reach trustd before Kubernetes runs, which is the case if their endpoint is the
- * first machine. The load balancer of a cluster with Kubernetes does not forward trustd. A virtual IP address,
- * or an endpoint of the user, may not exist yet.
+ * Returns whether workers can reach trustd before Kubernetes runs, which is the case if their
+ * endpoint is the first machine. The load balancer of a cluster with Kubernetes does not forward
+ * trustd. A virtual IP address, or an endpoint of the user, may not exist yet.
  */
 export function workersReachTrustd(
   { until, inputDirectory, config, network }: CreateOptions,

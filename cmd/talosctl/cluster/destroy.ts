@@ -10,8 +10,9 @@ import { NODE_FILES } from "./qemu.ts";
 import { type ClusterState, type ContextPlace, DamagedStateError, findState } from "./state.ts";
 
 /**
- * Ends a cluster's processes, removes its context from the talosconfig and deletes its directory. Also cleans
- * up after an interrupted `create`, or with a damaged state. Returns false if there was no such cluster.
+ * Ends a cluster's processes, removes its context from the talosconfig and deletes its directory.
+ * Also cleans up after an interrupted `create`, or with a damaged state. Returns false if there was
+ * no such cluster.
  */
 export async function destroyCluster(
   directory: string,

@@ -121,7 +121,10 @@ export function parseUserDisk(text: string): UserDisk {
   return { partitions };
 }
 
-/** Returns the size of the disk in bytes: its partitions, and 1 MiB for the partition table at each end. */
+/**
+ * Returns the size of the disk in bytes: its partitions, and 1 MiB for the partition table at each
+ * end.
+ */
 export function userDiskBytes({ partitions }: UserDisk): number {
   return partitions.reduce((sum, { size }) => sum + size, 2 * MIB);
 }
@@ -131,7 +134,9 @@ export function userDiskFile(index: number): string {
   return `user-${index + 1}.raw`;
 }
 
-/** Returns `machine.disks` for the user disks. `before` is the number of other disks of the machine. */
+/**
+ * Returns `machine.disks` for the user disks. `before` is the number of other disks of the machine.
+ */
 export function userDisksConfig(
   disks: readonly UserDisk[],
   before: number,

@@ -43,7 +43,9 @@ export interface Generator {
   configOf(node: NodeState, nodes: readonly NodeState[]): MachineConfig;
 }
 
-/** Generates the configurations and applies the user's patch. `endpoint` is the Kubernetes endpoint. */
+/**
+ * Generates the configurations and applies the user's patch. `endpoint` is the Kubernetes endpoint.
+ */
 export async function generate(
   { name, network, config: given, patch, isNative = false }: Pick<
     CreateOptions,
@@ -81,7 +83,8 @@ export async function generate(
 /** Emulated machines are slow, so etcd needs longer timeouts to avoid needless elections. */
 const ETCD_ARGUMENTS = { "heartbeat-interval": "500", "election-timeout": "5000" } as const;
 /**
- * Longer leases for the Kubernetes leader election: a component that cannot renew its lease in time exits.
+ * Longer leases for the Kubernetes leader election: a component that cannot renew its lease in time
+ * exits.
  */
 const LEADER_ELECTION_ARGUMENTS = {
   "leader-elect-lease-duration": "180s",
@@ -94,19 +97,28 @@ const NATIVE_ELECTION_ARGUMENTS = {
   "leader-elect-renew-deadline": "20s",
 } as const;
 
-/** The components of a single control plane need no lease, and do not exit when the API server is slow. */
+/**
+ * The components of a single control plane need no lease, and do not exit when the API server is
+ * slow.
+ */
 export const NO_ELECTION_ARGUMENTS = { "leader-elect": "false" } as const;
 
 /**
- * The first `kubectl apply` reads the OpenAPI document. An emulated API server needs more than a minute to
- * create it, but by default ends requests after a minute.
+ * The first `kubectl apply` reads the OpenAPI document. An emulated API server needs more than a
+ * minute to create it, but by default ends requests after a minute.
  */
 export const API_SERVER_ARGUMENTS = { "request-timeout": "5m0s" } as const;
 
-/** The statistics of containers take a third of an idle kubelet's time if it reads them every ten seconds. */
+/**
+ * The statistics of containers take a third of an idle kubelet's time if it reads them every ten
+ * seconds.
+ */
 const KUBELET_ARGUMENTS = { "housekeeping-interval": "30s" } as const;
 
-/** Reduces the load of the nodes, and lengthens their timeouts so that a busy host causes no leader elections. */
+/**
+ * Reduces the load of the nodes, and lengthens their timeouts so that a busy host causes no leader
+ * elections.
+ */
 function forSlowHosts(
   given: MachineConfig,
   nodes: readonly NodeState[],
@@ -137,9 +149,11 @@ function forSlowHosts(
 }
 
 /**
- * Reads the configurations and credentials that `gen config` wrote to a directory, and applies the patch.
+ * Reads the configurations and credentials that `gen config` wrote to a directory, and applies the
+ * patch.
  *
- * @throws {Error} if a control plane would not start Kubernetes, because its configuration is for Talos 0.8
+ * @throws {Error} if a control plane would not start Kubernetes, because its configuration is for
+ * Talos 0.8
  */
 export async function readGenerated(
   directory: string,
@@ -163,7 +177,9 @@ export async function readGenerated(
   return { configs, credentials: credentials(talosconfig.current, talosconfig.select()) };
 }
 
-/** Checks the patched configuration here, because a node would report errors only on its console. */
+/**
+ * Checks the patched configuration here, because a node would report errors only on its console.
+ */
 function patched(config: string, patch: readonly PatchOperation[]): string {
   if (patch.length === 0) return config;
   const text = applyPatch(config, patch);
@@ -173,9 +189,9 @@ function patched(config: string, patch: readonly PatchOperation[]): string {
 }
 
 /**
- * Adds the cluster's context to the talosconfig. If the name is taken, it gets a numeric suffix. The endpoints
- * are the control planes, by their addresses on this host. The node is the first machine, by the address that
- * the control planes use. Returns the name of the context.
+ * Adds the cluster's context to the talosconfig. If the name is taken, it gets a numeric suffix.
+ * The endpoints are the control planes, by their addresses on this host. The node is the first
+ * machine, by the address that the control planes use. Returns the name of the context.
  */
 export async function writeContext(
   { name, talosconfig, say }: Pick<CreateOptions, "name" | "talosconfig" | "say">,

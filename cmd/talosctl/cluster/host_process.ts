@@ -12,15 +12,17 @@ const CLOSE_MS = 1_000;
 /** Time until the node's process starts. Includes copying images to the node's disk. */
 const START_MS = 600_000;
 const START_POLL_MS = 200;
-/** Time to restart the node, for example with another accelerator. Includes copying its disk again. */
+/**
+ * Time to restart the node, for example with another accelerator. Includes copying its disk again.
+ */
 const RESTART_MS = 300_000;
 
 export interface ServeOptions {
   /** Files by path. They include machine configurations, so the paths are secret. */
   readonly files: Readonly<Record<string, string>>;
   /**
-   * PID file of the node or, with several nodes, of the switch's uplink. The server exits after this process, unless
-   * it is restarted in time.
+   * PID file of the node or, with several nodes, of the switch's uplink. The server exits after
+   * this process, unless it is restarted in time.
    */
   readonly pidFile: string;
   /** Default: any free port. */
@@ -31,7 +33,10 @@ export interface ServeOptions {
   readonly signal: AbortSignal;
 }
 
-/** Serves files on a loopback port until the process in `pidFile` exits. Calls `ready` with the port. */
+/**
+ * Serves files on a loopback port until the process in `pidFile` exits. Calls `ready` with the
+ * port.
+ */
 export async function serveConfig(
   { files, pidFile, port = 0, ready, restartMs = RESTART_MS, signal }: ServeOptions,
 ): Promise<void> {
@@ -134,7 +139,9 @@ export interface HostSettings extends Pick<ServeOptions, "files" | "pidFile"> {
   readonly balanced: readonly BalancedTarget[];
   /** Directory of the switch's sockets; null for a single machine. */
   readonly network: string | null;
-  /** Ports to reuse after a restart, because running machines know them. Default: any free ports. */
+  /**
+   * Ports to reuse after a restart, because running machines know them. Default: any free ports.
+   */
   readonly ports?: HostPorts;
 }
 

@@ -109,7 +109,9 @@ export async function launchUplink(arch: ArchName, uplink: Uplink): Promise<Proc
   });
 }
 
-/** Saves the settings of a machine, so that `cluster start` can start it if `create` is interrupted. */
+/**
+ * Saves the settings of a machine, so that `cluster start` can start it if `create` is interrupted.
+ */
 export async function planMachine(spec: QemuSpec): Promise<void> {
   // The kernel command line has the secret URL of the configuration.
   await writeWhole(join(spec.directory, NODE_FILES.plan), JSON.stringify(spec), SECRET);
@@ -131,7 +133,8 @@ export async function plannedMachine(directory: string): Promise<QemuSpec | unde
 export async function launchQemu(spec: QemuSpec): Promise<ProcessRef> {
   const { boot, directory, firmware, node } = spec;
   const file = (name: keyof typeof NODE_FILES): string => join(directory, NODE_FILES[name]);
-  // The machine counts as never started until its disks are complete, so that an interrupted start is repeated.
+  // The machine counts as never started until its disks are complete, so that an interrupted start
+  // is repeated.
   await planMachine(spec);
   await writeWhole(file("machine"), machineFile(spec), SECRET);
   const disk = { path: file("disk"), bytes: node.diskBytes };

@@ -4,9 +4,13 @@ import { statIfPresent } from "$lib/files/mod.ts";
 import { canListen, NODE_PORTS } from "./network.ts";
 import { findState } from "./state.ts";
 
-/** Number of addresses to try. Each machine of all local clusters needs one, also if it is stopped. */
+/**
+ * Number of addresses to try. Each machine of all local clusters needs one, also if it is stopped.
+ */
 const ADDRESSES = 254;
-/** Listening on this port reserves an address until its node has started, also against other users. */
+/**
+ * Listening on this port reserves an address until its node has started, also against other users.
+ */
 const RESERVATION_PORT = 11443;
 
 /** Reserves addresses. Dispose of it when the nodes listen on their ports. */
@@ -15,7 +19,9 @@ export class LoopbackAddresses implements Disposable {
 
   private constructor(private readonly used: ReadonlySet<string>) {}
 
-  /** Leaves out the addresses of the clusters next to the one in `directory`, which may be stopped. */
+  /**
+   * Leaves out the addresses of the clusters next to the one in `directory`, which may be stopped.
+   */
   static async for(directory: string): Promise<LoopbackAddresses> {
     const used = new Set<string>();
     const root = dirname(resolve(directory));

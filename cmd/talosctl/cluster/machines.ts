@@ -38,8 +38,8 @@ export interface MachinesSpec
 }
 
 /**
- * Starts the machines of a cluster and waits for them. A wait for the first machine throws `EmptyConsole` if no
- * kernel boots with the accelerator.
+ * Starts the machines of a cluster and waits for them. A wait for the first machine throws
+ * `EmptyConsole` if no kernel boots with the accelerator.
  */
 export class Machines {
   readonly #started = new Map<string, ProcessRef>();
@@ -63,18 +63,22 @@ export class Machines {
     }
   }
 
-  /** Starts a machine. Depending on `configDelivery`, sends it the configuration or waits until the user can. */
+  /**
+   * Starts a machine. Depending on `configDelivery`, sends it the configuration or waits until the
+   * user can.
+   */
   async start(node: NodeState, progress: StartProgress): Promise<void> {
     await this.#launch(node);
-    // Wait for it before the next machine starts: addresses are assigned in the order of the requests.
+    // Wait for it before the next machine starts: addresses are assigned in the order of the
+    // requests.
     const { configDelivery } = this.spec.boot;
     if (configDelivery === "api") await this.#apply(node, progress);
     if (configDelivery === "manual") await this.#awaitUser(node, progress);
   }
 
   /**
-   * Waits until a machine's API responds and, if it installs a boot loader, until it has booted from its
-   * disk. Returns its release.
+   * Waits until a machine's API responds and, if it installs a boot loader, until it has booted
+   * from its disk. Returns its release.
    */
   async untilApi(node: NodeState, progress: StartProgress): Promise<string> {
     const wait = this.spec.boot.bootloader ? waitForInstallation : waitForApi;

@@ -138,7 +138,10 @@ export function cardOptions({ mtu }: ClusterNetwork): string {
   return mtu === DEFAULT_NETWORK.mtu ? "" : `,host_mtu=${mtu}`;
 }
 
-/** Returns the MAC address of a machine's network card. By default, QEMU gives all machines the same one. */
+/**
+ * Returns the MAC address of a machine's network card. By default, QEMU gives all machines the same
+ * one.
+ */
 export function cardAddress({ ip }: { readonly ip: string }): string {
   const bytes = ip.split(".").map((byte) => Number(byte).toString(16).padStart(2, "0"));
   return ["52", "54", ...bytes].join(":");
@@ -160,7 +163,8 @@ export function canListen(hostname: string, port: number): boolean {
   } catch (error) {
     if (error instanceof Deno.errors.PermissionDenied) throw error;
     if (!(error instanceof Deno.errors.AddrNotAvailable)) return false;
-    // Linux has all loopback addresses. macOS has only 127.0.0.1, and loses added ones when it reboots.
+    // Linux has all loopback addresses. macOS has only 127.0.0.1, and loses added ones when it
+    // reboots.
     throw new Error(
       `Cannot use ${hostname}: this host does not have the address; ` +
         `on macOS, add it with "sudo ifconfig lo0 alias ${hostname}"`,

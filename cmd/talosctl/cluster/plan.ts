@@ -28,7 +28,9 @@ export interface CreateOptions {
   readonly cpus: number;
   readonly memoryMib: number;
   readonly diskMib: number;
-  /** Disk with unpacked container images. The machines' disks start as copies of it where possible. */
+  /**
+   * Disk with unpacked container images. The machines' disks start as copies of it where possible.
+   */
   readonly diskTemplate?: string;
   readonly userDisks: readonly UserDisk[];
   readonly boot: Boot;
@@ -50,7 +52,10 @@ export interface CreateOptions {
   readonly until: Milestone;
   /** Maximum time to reach the state. If undefined, waits as long as there is progress. */
   readonly limitMs: number | undefined;
-  /** How long the console of the first machine may stay empty before emulation is used. Default: 30,000. */
+  /**
+   * How long the console of the first machine may stay empty before emulation is used. Default:
+   * 30,000.
+   */
   readonly emptyConsoleMs?: number | undefined;
   /** Whether the nodes run at the speed of the host. Their leader elections can be faster then. */
   readonly isNative?: boolean;
@@ -58,7 +63,10 @@ export interface CreateOptions {
   readonly say: (line: string) => void;
 }
 
-/** Maximum number of machines. Their addresses in the cluster's network must stay below the virtual IP address. */
+/**
+ * Maximum number of machines. Their addresses in the cluster's network must stay below the virtual
+ * IP address.
+ */
 export const MAX_NODES = 31;
 
 type Sizes = Pick<
@@ -95,7 +103,10 @@ function numbersUpTo(upTo: number): number[] {
   return Array.from({ length: upTo }, (_, index) => index + 1);
 }
 
-/** Returns the type of control plane number `n`. With type `init`, it bootstraps the cluster by itself. */
+/**
+ * Returns the type of control plane number `n`. With type `init`, it bootstraps the cluster by
+ * itself.
+ */
 function masterType(n: number, initNode: boolean): NodeState["type"] {
   return n === 1 && initNode ? "init" : "controlplane";
 }
@@ -110,11 +121,12 @@ export function mastersOf(nodes: readonly NodeState[]): NodeState[] {
 }
 
 /**
- * Returns the machines to start next, or undefined if none is missing. They must be healthy before the next
- * ones start.
+ * Returns the machines to start next, or undefined if none is missing. They must be healthy before
+ * the next ones start.
  *
- * Emulated machines with more CPUs in total than the host slow each other down until calls time out. Each of
- * their control planes is therefore started alone, so that its services run before others need them.
+ * Emulated machines with more CPUs in total than the host slow each other down until calls time
+ * out. Each of their control planes is therefore started alone, so that its services run before
+ * others need them.
  *
  * @param nodes all machines
  * @param missing those that are not started yet, control planes first
@@ -130,7 +142,10 @@ export function nextStage(
   return emulated && wanted > hostCpus && first ? [first] : [...missing];
 }
 
-/** Returns a warning if this host is too small to emulate the control planes, each of which keeps a CPU busy. */
+/**
+ * Returns a warning if this host is too small to emulate the control planes, each of which keeps a
+ * CPU busy.
+ */
 export function overloadWarning(controlPlanes: number, hostCpus: number): string | undefined {
   if (controlPlanes <= hostCpus) return undefined;
   return `warning: ${controlPlanes} emulated control planes need a CPU each, but this host has ${hostCpus}, ` +
@@ -138,8 +153,8 @@ export function overloadWarning(controlPlanes: number, hostCpus: number): string
 }
 
 /**
- * Returns the steps in which `cluster start` continues an interrupted `create`. Each step lists all machines that
- * run after it.
+ * Returns the steps in which `cluster start` continues an interrupted `create`. Each step lists all
+ * machines that run after it.
  *
  * @param missing machines that were never started, control planes first
  */
@@ -172,9 +187,9 @@ export function networkState(
 /**
  * Returns the Kubernetes endpoints for the machines and for this host.
  *
- * The endpoint is the load balancer on the host, which has different addresses inside and outside, or the
- * first machine if there is none. The virtual IP address of the control planes works only inside, because the
- * host has no route to it.
+ * The endpoint is the load balancer on the host, which has different addresses inside and outside,
+ * or the first machine if there is none. The virtual IP address of the control planes works only
+ * inside, because the host has no route to it.
  */
 export function endpoints(
   nodes: readonly NodeState[],
@@ -201,7 +216,10 @@ export function additionalSans(node: NodeState, nodes: readonly NodeState[]): st
   return [...new Set(haveSwitch(nodes) ? ["127.0.0.1", ...masters] : masters)];
 }
 
-/** Returns the kernel argument with a machine's address. A single machine gets its address from QEMU. */
+/**
+ * Returns the kernel argument with a machine's address. A single machine gets its address from
+ * QEMU.
+ */
 export function addressArgument(
   node: NodeState,
   { gateway, prefix, resolver }: ClusterNetwork,

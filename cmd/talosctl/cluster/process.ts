@@ -16,7 +16,10 @@ export async function getProcessRef(role: ProcessRef["role"], pid: number): Prom
   return { role, pid, started };
 }
 
-/** Returns how many processes Linux has killed since its start because of a lack of memory; 0 elsewhere. */
+/**
+ * Returns how many processes Linux has killed since its start because of a lack of memory; 0
+ * elsewhere.
+ */
 export function outOfMemoryKills(): number {
   try {
     return Number(/^oom_kill (\d+)$/m.exec(Deno.readTextFileSync("/proc/vmstat"))?.[1] ?? 0);
@@ -34,8 +37,8 @@ export interface LimitedOutput {
 }
 
 /**
- * Runs a program until it exits, its output satisfies `enough`, or `ms` have passed. Does not wait for child
- * processes of the program.
+ * Runs a program until it exits, its output satisfies `enough`, or `ms` have passed. Does not wait
+ * for child processes of the program.
  *
  * @throws {Deno.errors.NotFound} if there is no such program
  */

@@ -11,8 +11,9 @@ import { type Firmware, HARDWARE } from "./hardware.ts";
 export type Accelerator = "kvm" | "hvf" | "tcg";
 
 /**
- * Returns QEMU's options for emulation. The code that it translates while Kubernetes starts needs 2 GB. With the
- * default of 1 GB it discards everything in between and translates it again, which takes half a minute.
+ * Returns QEMU's options for emulation. The code that it translates while Kubernetes starts needs 2
+ * GB. With the default of 1 GB it discards everything in between and translates it again, which
+ * takes half a minute.
  *
  * @param hostBytes memory of this host; below 16 GB the default is used
  */
@@ -68,7 +69,10 @@ export const NODE_FILES = {
   plan: "plan.json",
 } as const;
 
-/** Returns the kernel command line of a node. `config` is the URL of its configuration, if there is one. */
+/**
+ * Returns the kernel command line of a node. `config` is the URL of its configuration, if there is
+ * one.
+ */
 export function nodeCmdline(
   arch: ArchName,
   { config, more = [] }: { readonly config?: string; readonly more?: readonly string[] },
@@ -120,8 +124,9 @@ export function qemuArguments(spec: QemuSpec): string[] {
 }
 
 /**
- * Returns the part of the machine's settings that belongs in a file with mode 0600. All users of the host can
- * read the arguments of a process, and the kernel command line has the secret URL of the configuration.
+ * Returns the part of the machine's settings that belongs in a file with mode 0600. All users of
+ * the host can read the arguments of a process, and the kernel command line has the secret URL of
+ * the configuration.
  */
 export function machineFile({ arch, boot }: Pick<QemuSpec, "arch" | "boot">): string {
   const quoted = (text: string): string =>

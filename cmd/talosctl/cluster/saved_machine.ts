@@ -1,13 +1,14 @@
 /**
- * Saves a running QEMU machine and starts copies of it, which takes seconds instead of minutes for a boot.
+ * Saves a running QEMU machine and starts copies of it, which takes seconds instead of minutes for
+ * a boot.
  *
- * To save, call `saveMachine`, then `monitorCommand(monitor, "cont")` to let the machine continue. To
- * restore, call `copyDisks`, start QEMU with the original arguments plus `incoming(directory)`, and call
- * `resumeMachine`. Paths and host ports may differ; devices, their order, memory and CPU must not. The clock
- * of the copy continues from the time of the save.
+ * To save, call `saveMachine`, then `monitorCommand(monitor, "cont")` to let the machine continue.
+ * To restore, call `copyDisks`, start QEMU with the original arguments plus `incoming(directory)`,
+ * and call `resumeMachine`. Paths and host ports may differ; devices, their order, memory and CPU
+ * must not. The clock of the copy continues from the time of the save.
  *
- * A saved machine is valid for one image, one configuration and one version of QEMU. All copies have the same
- * keys, so never start two that can reach each other.
+ * A saved machine is valid for one image, one configuration and one version of QEMU. All copies
+ * have the same keys, so never start two that can reach each other.
  *
  * @module
  */
@@ -23,7 +24,9 @@ const ANSWER_MS = 10_000;
 const TRANSFER_MS = 300_000;
 const POLL_MS = 100;
 
-/** Sends a command to the QEMU monitor at a socket (QEMU Machine Protocol) and returns the result. */
+/**
+ * Sends a command to the QEMU monitor at a socket (QEMU Machine Protocol) and returns the result.
+ */
 export async function monitorCommand(
   monitor: string,
   execute: string,
@@ -44,8 +47,8 @@ export async function monitorCommand(
 }
 
 /**
- * Returns the reason and the remedy if QEMU has paused a machine because the host's disk is full; otherwise undefined.
- * `start` is the command that continues the cluster.
+ * Returns the reason and the remedy if QEMU has paused a machine because the host's disk is full;
+ * otherwise undefined. `start` is the command that continues the cluster.
  */
 export async function pauseReason(
   monitor: string,
@@ -88,7 +91,8 @@ function answer(socket: Socket, field: "QMP" | "return"): Promise<unknown> {
 }
 
 /**
- * Pauses the machine and saves its memory and raw disks. `directory` is created when the copy is complete.
+ * Pauses the machine and saves its memory and raw disks. `directory` is created when the copy is
+ * complete.
  */
 export async function saveMachine(
   { monitor, disks, directory }: {
@@ -145,7 +149,8 @@ export async function copyDisks(directory: string, disks: readonly string[]): Pr
 /** Returns the arguments that make QEMU continue a saved machine. */
 export function incoming(directory: string): string[] {
   const state = quoted(join(directory, STATE));
-  // QEMU daemonizes only if zstd does not share its stderr. It would wait forever on empty input, hence the echo.
+  // QEMU daemonizes only if zstd does not share its stderr. It would wait forever on empty input,
+  // hence the echo.
   return ["-incoming", `exec:zstd -q -dc ${state} 2>/dev/null || echo damaged`];
 }
 

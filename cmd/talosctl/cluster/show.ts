@@ -26,8 +26,9 @@ export function clusterRows(state: ClusterState): string[][] {
 }
 
 /**
- * Returns the node table of `cluster show`, sorted by name. With several machines, each has an address in
- * their network and one for this host. The latter is the last column, because Talos 0.9 does not have it.
+ * Returns the node table of `cluster show`, sorted by name. With several machines, each has an
+ * address in their network and one for this host. The latter is the last column, because Talos 0.9
+ * does not have it.
  */
 export function clusterNodeRows({ nodes }: ClusterState): string[][] {
   const switched = haveSwitch(nodes);

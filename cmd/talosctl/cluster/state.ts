@@ -51,8 +51,8 @@ export interface ClusterState {
   /** Names of the suspended machines, whose memory is on disk. */
   readonly suspended?: readonly string[] | undefined;
   /**
-   * Set until `create` has started Kubernetes. Names the kubeconfig that gets the cluster's context. If `create` was
-   * interrupted, `start` does the rest.
+   * Set until `create` has started Kubernetes. Names the kubeconfig that gets the cluster's
+   * context. If `create` was interrupted, `start` does the rest.
    */
   readonly unfinished?: { readonly kubeconfig?: string | undefined } | undefined;
   /** Names of the machines to which `create` or `start` still has to send their configuration. */
@@ -120,7 +120,10 @@ export async function saveState(directory: string, state: ClusterState): Promise
   await writeWhole(join(directory, "state.json"), JSON.stringify(state, null, 2), SECRET);
 }
 
-/** The state of an existing cluster. Each change is saved at once, so that `destroy` finds everything. */
+/**
+ * The state of an existing cluster. Each change is saved at once, so that `destroy` finds
+ * everything.
+ */
 export class StateRecord {
   constructor(
     readonly host: Host,
@@ -164,8 +167,8 @@ export class StateRecord {
 }
 
 /**
- * Runs `work` while no other process creates, starts, stops or destroys the cluster in `directory`. Calls `onWait`
- * if one does, and then waits until it has ended or `signal` is aborted.
+ * Runs `work` while no other process creates, starts, stops or destroys the cluster in `directory`.
+ * Calls `onWait` if one does, and then waits until it has ended or `signal` is aborted.
  */
 export async function lockCluster<T>(
   { env }: Pick<Host, "env">,
@@ -199,8 +202,8 @@ export function stateRoot({ home }: Session["host"]): string {
 }
 
 /**
- * Returns the Kubernetes URL for this host if the selected context is that of a local cluster, or an
- * empty string. The nodes use an address that exists only in their network.
+ * Returns the Kubernetes URL for this host if the selected context is that of a local cluster, or
+ * an empty string. The nodes use an address that exists only in their network.
  */
 export async function localKubernetes(session: Session): Promise<string> {
   const root = stateRoot(session.host);

@@ -86,7 +86,8 @@ export async function suspendCluster(
   const nodes = [...(await runningMachines(record, processes)).keys()];
   if (nodes.length === 0) return nodes;
   await saveMachines(directory, nodes);
-  // From now on a start resumes the machines, even if this process is killed before it ends their processes.
+  // From now on a start resumes the machines, even if this process is killed before it ends their
+  // processes.
   await record.add({ suspended: nodes.map(({ name }) => name) });
   for (const process of processes) await endProcess(process);
   await record.add({ processes: [] });
@@ -98,7 +99,10 @@ export interface StartOptions extends Pick<CreateOptions, "say"> {
   readonly nodes?: readonly NodeState[];
 }
 
-/** Starts those machines of a cluster that are not running. Returns the processes of `nodes`, in order. */
+/**
+ * Starts those machines of a cluster that are not running. Returns the processes of `nodes`, in
+ * order.
+ */
 export async function startMachines(
   record: StateRecord,
   { nodes = record.state.nodes, say }: StartOptions,
@@ -163,7 +167,8 @@ async function startNetwork(record: StateRecord, missing: readonly NodeState[]):
   const { directory, host, state: { name, nodes, processes } } = record;
   const runs = (role: ProcessRef["role"]) => processes.some((process) => process.role === role);
   const needsSwitch = haveSwitch(nodes) && !runs("switch");
-  // The process of the switch forwards the ports of all machines. A single machine forwards its own.
+  // The process of the switch forwards the ports of all machines. A single machine forwards its
+  // own.
   const withoutPorts = haveSwitch(nodes) ? (needsSwitch ? nodes : []) : missing;
   for (const { address } of withoutPorts) {
     for (const port of NODE_PORTS) {
@@ -251,8 +256,8 @@ async function configure(
 }
 
 /**
- * Starts a cluster that was suspended, or whose host was rebooted, and waits until it is healthy. Finishes an
- * interrupted `create`.
+ * Starts a cluster that was suspended, or whose host was rebooted, and waits until it is healthy.
+ * Finishes an interrupted `create`.
  *
  * @throws {Error} if there is no cluster in `directory`
  */

@@ -1,4 +1,7 @@
-/** The network of a local cluster: a switch between its machines, and QEMU's user-mode network as uplink. */
+/**
+ * The network of a local cluster: a switch between its machines, and QEMU's user-mode network as
+ * uplink.
+ */
 import { Buffer } from "node:buffer";
 import * as net from "node:net";
 import { join } from "node:path";
@@ -24,8 +27,9 @@ const MAX_PACKET = 128 * 1024;
 const MAX_QUEUED = 8 * 2 ** 20;
 
 /**
- * MAC address table of the switch. A port can be any value with an identity. A hub would not work, because
- * QEMU's user-mode network answers every packet that it receives, even those for other machines.
+ * MAC address table of the switch. A port can be any value with an identity. A hub would not work,
+ * because QEMU's user-mode network answers every packet that it receives, even those for other
+ * machines.
  */
 export class SwitchTable<Port> {
   readonly #ports = new Map<Port, { readonly uplink: boolean }>();
@@ -41,7 +45,8 @@ export class SwitchTable<Port> {
   }
 
   /**
-   * Returns the ports that receive a packet from `port`. Unknown unicast packets never go to the uplink.
+   * Returns the ports that receive a packet from `port`. Unknown unicast packets never go to the
+   * uplink.
    */
   route(port: Port, packet: Uint8Array): Port[] {
     this.#portByMac.set(addressAt(packet, 6), port);
@@ -179,7 +184,8 @@ export function bootFile(script: string | undefined): string[] {
 }
 
 /**
- * Returns the arguments that connect a node. `directory` is the switch's, `bootIndex` is an option of the card.
+ * Returns the arguments that connect a node. `directory` is the switch's, `bootIndex` is an option
+ * of the card.
  */
 export function switchArguments(
   directory: string,

@@ -80,7 +80,10 @@ class Cable {
     await this.socket.write(frame);
   }
 
-  /** Returns the next packet of a kind: any packet, a response to an ARP request, or any other packet. */
+  /**
+   * Returns the next packet of a kind: any packet, a response to an ARP request, or any other
+   * packet.
+   */
   async receive(kind: "any" | "response" | "other" = "any"): Promise<number[]> {
     for (;;) {
       const packet = await this.#next();
@@ -137,7 +140,8 @@ Deno.test({
     const ready = Promise.withResolvers<void>();
     const done = runSwitch({ directory, ready: ready.resolve, signal: abort.signal });
     await ready.promise;
-    // Without forwarded ports, which would have to be free on this host: the test only checks packets.
+    // Without forwarded ports, which would have to be free on this host: the test only checks
+    // packets.
     const args = uplinkArguments({ directory, network: NETWORK, nodes: NODES })
       .map((arg) => arg.replace(/,hostfwd=[^,]+/g, ""));
     const { success } = await new Deno.Command(QEMU, { args, stderr: "null" }).output();

@@ -13,8 +13,8 @@ import { outOfMemoryKills, type ProcessRef } from "./process.ts";
 /** Interval of reading the consoles. */
 const CHECK_MS = 5_000;
 /**
- * Emulated machines on a busy host may print nothing for several minutes. Users who set a long limit
- * expect a slow host, so this becomes a third of the limit if that is longer.
+ * Emulated machines on a busy host may print nothing for several minutes. Users who set a long
+ * limit expect a slow host, so this becomes a third of the limit if that is longer.
  */
 const STALL_MS = 600_000;
 
@@ -25,11 +25,15 @@ export interface ProgressOptions {
   readonly limitMs?: number | undefined;
   /** Part of the limit that earlier stages have used. Default: 0. */
   readonly spentMs?: number;
-  /** Maximum time without progress. Default: ten minutes, or a third of the limit if that is longer. */
+  /**
+   * Maximum time without progress. Default: ten minutes, or a third of the limit if that is longer.
+   */
   readonly stallMs?: number;
   readonly checkMs?: number;
   readonly clock?: Clock;
-  /** Returns the talosctl command for this cluster. Default: the command for the default cluster. */
+  /**
+   * Returns the talosctl command for this cluster. Default: the command for the default cluster.
+   */
   readonly command?: ClusterCommand;
   /** Returns how many processes of this host were killed because of a lack of memory. */
   readonly memoryKills?: () => number;
@@ -59,8 +63,8 @@ interface Watched {
 /**
  * Stops waiting when there was no progress for a while.
  *
- * Progress is a new line on a console, or a new reason why something is not ready. Lines that differ only in
- * numbers count once, so a service that restarts again and again makes no progress.
+ * Progress is a new line on a console, or a new reason why something is not ready. Lines that
+ * differ only in numbers count once, so a service that restarts again and again makes no progress.
  */
 export class StartProgress implements Disposable {
   readonly #options: ProgressOptions;
@@ -74,7 +78,10 @@ export class StartProgress implements Disposable {
   readonly #timer: ReturnType<typeof setInterval>;
   #changed: number;
   #last = "";
-  /** Aborted by the user, with a `WaitError` after too long without progress, or with a `PausedError`. */
+  /**
+   * Aborted by the user, with a `WaitError` after too long without progress, or with a
+   * `PausedError`.
+   */
   readonly signal: AbortSignal;
 
   constructor(options: ProgressOptions) {
@@ -97,8 +104,8 @@ export class StartProgress implements Disposable {
   }
 
   /**
-   * Counts new lines on a machine's console as progress. While there are none, calls `paused`, which returns why
-   * QEMU has paused the machine, or undefined.
+   * Counts new lines on a machine's console as progress. While there are none, calls `paused`,
+   * which returns why QEMU has paused the machine, or undefined.
    */
   addConsole(
     machine: string,
@@ -160,8 +167,8 @@ export class StartProgress implements Disposable {
 }
 
 /**
- * Calls `start` for each stage. If a stage is not ready in time, the next one starts anyway, because the
- * earlier one may still become ready.
+ * Calls `start` for each stage. If a stage is not ready in time, the next one starts anyway,
+ * because the earlier one may still become ready.
  *
  * @param next returns the next stage, or undefined after the last one
  * @throws {WaitError} if the last stage is not ready in time
@@ -210,7 +217,10 @@ export interface WaitOptions {
 /** Firmware and boot loader need this many times longer than a kernel that QEMU loads. */
 const FIRMWARE_FACTOR = 6;
 
-/** Returns whether a kernel has printed a line on this console. Firmware prints lines without a time. */
+/**
+ * Returns whether a kernel has printed a line on this console. Firmware prints lines without a
+ * time.
+ */
 function hasKernelOutput(console: string): boolean {
   return /^\[ *\d+\.\d{6}\]/m.test(console);
 }

@@ -141,7 +141,10 @@ async function applyInteractively(
 /** The statuses of a node that did not apply a configuration. */
 const REFUSALS: readonly StatusName[] = ["FailedPrecondition", "InvalidArgument"];
 
-/** Merges a talosconfig into the user's. Returns messages for the user, and a function that removes it again. */
+/**
+ * Merges a talosconfig into the user's. Returns messages for the user, and a function that removes
+ * it again.
+ */
 async function addToTalosconfig(session: Session, text: string, node: string) {
   const { changeTalosconfig, setEndpoints, setNodes, Talosconfig, useContext, withoutContext } =
     await import("$lib/talosconfig/mod.ts");

@@ -28,7 +28,10 @@ const BUILT = { kernel: "dist/vmlinuz-${ARCH}", initramfs: "dist/initramfs-${ARC
 
 const hidden = { hidden: true } as const;
 
-/** Flags of 0.9 for containers and for CNI plugins on the host. They have no effect on QEMU machines. */
+/**
+ * Flags of 0.9 for containers and for CNI plugins on the host. They have no effect on QEMU
+ * machines.
+ */
 const WITHOUT_EFFECT = {
   cniBinPath: flag.list("search path for CNI binaries", hidden),
   cniBundleUrl: flag.string("URL to download the CNI bundle from", hidden),

@@ -51,7 +51,11 @@ const addCommand = command({
   complete: () => Promise.resolve([]),
 });
 
-/** Reads a PEM file. @throws {Error} if it has no block of this type, for example because files were swapped */
+/**
+ * Reads a PEM file.
+ *
+ * @throws {Error} if it has no block of this type, for example because files were swapped
+ */
 async function readPem(path: string, type: "CERTIFICATE" | "PRIVATE KEY"): Promise<string> {
   const text = await readText(path);
   // The type of a key can have a prefix, such as "EC PRIVATE KEY".
@@ -179,7 +183,10 @@ function editContext(
 /** Maximum number of nodes per context in the table. JSON and YAML list all nodes. */
 const SHOWN_NODES = 3;
 
-/** Returns the table of `config contexts`, sorted by name, with at most `maxNodes` nodes for each context. */
+/**
+ * Returns the table of `config contexts`, sorted by name, with at most `maxNodes` nodes for each
+ * context.
+ */
 function contextRows(config: Talosconfig, maxNodes: number): string[][] {
   const rows = config.names.sort().map((name) => {
     const { endpoints = [], nodes = [] } = config.find(name) ?? {};

@@ -35,7 +35,11 @@ captures ownership and permission bits.`,
   },
 });
 
-/** Yields the archive of a path. @throws {NodesError} if the node fails, as the archive is then incomplete */
+/**
+ * Yields the archive of a path.
+ *
+ * @throws {NodesError} if the node fails, as the archive is then incomplete
+ */
 async function* archiveOf(client: Client, path: string): AsyncGenerator<Uint8Array<ArrayBuffer>> {
   const stream = client.stream(MachineService.method.copy, { rootPath: path });
   for await (const { message } of stream) yield new Uint8Array(message.bytes);
@@ -43,8 +47,9 @@ async function* archiveOf(client: Client, path: string): AsyncGenerator<Uint8Arr
 }
 
 /**
- * Extracts a tar.gz stream into `root`: directories, regular files and symbolic links, without owners. The user can
- * read and write all of them. Others get no more access than on the node, since a file may be a private key.
+ * Extracts a tar.gz stream into `root`: directories, regular files and symbolic links, without
+ * owners. The user can read and write all of them. Others get no more access than on the node,
+ * since a file may be a private key.
  *
  * @throws {Error} if an entry is outside of `root`
  */

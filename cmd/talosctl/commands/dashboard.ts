@@ -72,7 +72,9 @@ class Dashboard {
     for (const node of client.nodes) this.#histories.set(node, NO_HISTORY);
   }
 
-  /** Updates the screen until the user quits. The status is that of `named`, or else of all nodes. */
+  /**
+   * Updates the screen until the user quits. The status is that of `named`, or else of all nodes.
+   */
   async run(named: readonly string[]): Promise<void> {
     const quit = new AbortController();
     const signal = AbortSignal.any([this.client.signal, quit.signal]);

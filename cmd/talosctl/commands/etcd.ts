@@ -28,7 +28,8 @@ const leaveCommand = command({
   summary: "Tell nodes to leave etcd cluster",
   async run(_flags, session: Session) {
     const client = await session.changingClient();
-    // The last two members must not leave at the same time, because the cluster could lose its data.
+    // The last two members must not leave at the same time, because the cluster could lose its
+    // data.
     await client.unaryEach(MachineService.method.etcdLeaveCluster, {}, { inTurn: true });
   },
 });

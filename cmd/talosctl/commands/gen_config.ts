@@ -168,7 +168,8 @@ async function outputPaths(
 }
 
 /**
- * Returns the mirrors in the values of `--registry-mirror`. A registry can have several, which nodes try in order.
+ * Returns the mirrors in the values of `--registry-mirror`. A registry can have several, which
+ * nodes try in order.
  *
  * @throws {TypeError} if one is invalid
  */

@@ -59,7 +59,9 @@ async function fromFolder({ host, signal }: Session, path: string): Promise<[str
   return [await fetchKubeconfig(client), await localEndpoint(folder)];
 }
 
-/** Returns the file to write. For a directory, which may not exist yet, that is `kubeconfig` in it. */
+/**
+ * Returns the file to write. For a directory, which may not exist yet, that is `kubeconfig` in it.
+ */
 export async function targetPath(
   { host }: Pick<Session, "host">,
   merge: boolean,

@@ -116,8 +116,8 @@ function watchNodes<State>(
   return Promise.all(nodes.map(async ({ node, newClient }) => {
     const look = () => read(newClient);
     const before = await look().catch((error) => {
-      // A node that is down must not hold up the others. A machine that was not started from its disk
-      // has no releases, and refuses an upgrade with the reason.
+      // A node that is down must not hold up the others. A machine that was not started from its
+      // disk has no releases, and refuses an upgrade with the reason.
       if (error instanceof NodesError || isNotFound(error)) return refusalText(error);
       throw error;
     });
@@ -182,7 +182,10 @@ async function stopNodes(
   });
 }
 
-/** The state of a machine that was not started from its disk. An upgrade with `--force` repairs the disk. */
+/**
+ * The state of a machine that was not started from its disk. An upgrade with `--force` repairs the
+ * disk.
+ */
 const NOT_INSTALLED: ReleaseSnapshot = {
   version: "",
   slot: "",
@@ -240,7 +243,11 @@ configuration) and EPHEMERAL (/var). On a terminal, the command asks first unles
   },
 });
 
-/** Asks on a terminal before `what` is erased on nodes that the user has not named. @throws {Error} if refused */
+/**
+ * Asks on a terminal before `what` is erased on nodes that the user has not named.
+ *
+ * @throws {Error} if refused
+ */
 async function confirmNodes(session: Session, client: Client, what: string): Promise<void> {
   if (!session.host.interactive || session.target.nodes.length > 0) return;
   const nodes = client.nodes.length > 0 ? client.nodes : [client.balancer.first];

@@ -38,7 +38,8 @@ Deno.test("logs --follow names a failed node at once, shows the other nodes and 
     testRoutes(router, {
       async *logs(_request, { requestHeader }) {
         yield* responsesPerNode(requestHeader, { bytes: bytes("one\n") });
-        // With --follow, the streams of the other nodes never end, so the error must appear before that.
+        // With --follow, the streams of the other nodes never end, so the error must appear before
+        // that.
         await reported.promise;
         yield { bytes: bytes("two\n"), metadata: { hostname: "a" } };
       },

@@ -32,7 +32,10 @@ export const routesCommand = tableCommand({
   },
 });
 
-/** Returns the address of the gateway. Nodes add a prefix length, and send `0.0.0.0/32` or `::/32` without a gateway. */
+/**
+ * Returns the address of the gateway. Nodes add a prefix length, and send `0.0.0.0/32` or `::/32`
+ * without a gateway.
+ */
 function gatewayOf({ gateway }: Route): string {
   const [address = ""] = gateway.split("/");
   return address === "0.0.0.0" || address === "::" ? "" : address;

@@ -227,7 +227,10 @@ function notReplaced(names: readonly SecretName[]): string[] {
   ];
 }
 
-/** Returns the contexts that trust one of the CAs in `former` (PEM), but not the one that replaced it. */
+/**
+ * Returns the contexts that trust one of the CAs in `former` (PEM), but not the one that replaced
+ * it.
+ */
 function contextsOfCa(config: Talosconfig, former: string | undefined, next: string): string[] {
   const replaced = splitCertificates(former ?? "").filter((crt) => crt.trim() !== next.trim());
   return config.names.filter((name) => {

@@ -39,7 +39,8 @@ Run the command again to continue an interrupted upgrade.`,
       timeoutMs: waitTimeout,
       signal: session.signal,
     };
-    // The first selected node may be a worker or down, and every endpoint gives access to the whole cluster.
+    // The first selected node may be a worker or down, and every endpoint gives access to the whole
+    // cluster.
     const client = (await session.client()).withoutNodes();
     using access = new KubeAccess(client, endpoint || await localKubernetes(session));
     const kube = await access.client();

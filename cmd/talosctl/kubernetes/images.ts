@@ -142,7 +142,11 @@ export function retagged(image: string, version: string): string {
   return changed === name ? image : changed;
 }
 
-/** Returns the value of `--kubernetes-version` without a leading `v`. @throws {TypeError} if no node could use it */
+/**
+ * Returns the value of `--kubernetes-version` without a leading `v`.
+ *
+ * @throws {TypeError} if no node could use it
+ */
 export function supportedVersion(text: string): string {
   const fault = kubernetesVersionFault(text);
   if (fault === undefined) return text.replace(/^v/, "");

@@ -80,9 +80,9 @@ export async function mergeIntoFile(
 }
 
 /**
- * Replaces the text of a kubeconfig by the result of `change`. A missing file has an empty text. `change` may
- * ask the user, so the file is locked only while it is replaced. If another process has changed it meanwhile,
- * `change` is called again with the new text.
+ * Replaces the text of a kubeconfig by the result of `change`. A missing file has an empty text.
+ * `change` may ask the user, so the file is locked only while it is replaced. If another process
+ * has changed it meanwhile, `change` is called again with the new text.
  */
 export async function changeKubeconfig(
   path: string,

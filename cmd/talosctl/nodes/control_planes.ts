@@ -10,8 +10,9 @@ import { askCluster } from "./reports.ts";
 const PROOF_MS = 10_000;
 
 /**
- * Returns the control planes that have proved their role, and the answers of all nodes. The methods of
- * etcd check the proof again with each call; for others, use `client.only(node).asControlPlane()`.
+ * Returns the control planes that have proved their role, and the answers of all nodes. The methods
+ * of etcd check the proof again with each call; for others, use
+ * `client.only(node).asControlPlane()`.
  *
  * @throws {Error} if there is none
  */

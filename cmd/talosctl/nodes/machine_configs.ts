@@ -135,7 +135,9 @@ export async function machineConfigOf(client: Client, node: string): Promise<Nod
   return config;
 }
 
-/** Returns the configuration that a node saved for its next boot, or undefined if none is pending. */
+/**
+ * Returns the configuration that a node saved for its next boot, or undefined if none is pending.
+ */
 async function pendingText(client: Client): Promise<string | undefined> {
   try {
     const [answer] = await client.unary(ResourceService.method.get, ON_REBOOT);
@@ -181,7 +183,10 @@ export interface ApplyTime {
 export interface ApplyMode extends ApplyTime {
   /** Only report the changes. */
   readonly dryRun: boolean;
-  /** Roll back after `timeout` milliseconds unless confirmed. The node reboots if the change needs it. */
+  /**
+   * Roll back after `timeout` milliseconds unless confirmed. The node reboots if the change needs
+   * it.
+   */
   readonly try: boolean;
   readonly timeout: number;
   /** Reboot even if the change does not need it. */
@@ -242,7 +247,10 @@ export function chosenMode(
   return { ...flags, immediate, onReboot, try: tries, reboot: mode === "reboot" };
 }
 
-/** Returns the text to change: the configuration that the node will have when the change takes effect. */
+/**
+ * Returns the text to change: the configuration that the node will have when the change takes
+ * effect.
+ */
 export async function textToChange(config: NodeConfig, mode: ApplyMode): Promise<string> {
   return mode.immediate || mode.try ? config.text : await config.textOfNextBoot();
 }

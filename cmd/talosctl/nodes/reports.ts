@@ -176,7 +176,10 @@ function roleNotes(reports: readonly NodeReport[]): string[] {
   );
 }
 
-/** Asks a node that Kubernetes no longer has. One that does not answer was probably removed on purpose. */
+/**
+ * Asks a node that Kubernetes no longer has. One that does not answer was probably removed on
+ * purpose.
+ */
 async function askRemoved(
   client: Client,
   { name, address, age, listens }: RemovedNode,

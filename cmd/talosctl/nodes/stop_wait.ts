@@ -46,7 +46,8 @@ export async function readBootState(newClient: () => Client): Promise<BootState>
 const MISSES = 2;
 
 /**
- * Waits for the end of a stop that the node has accepted. `look` throws if the node does not respond.
+ * Waits for the end of a stop that the node has accepted. `look` throws if the node does not
+ * respond.
  *
  * @throws {Error} after the timeout, or if the node gives up, as it does when a drain fails
  */

@@ -66,7 +66,8 @@ export async function followUpgrade(
     const now = await look().catch(() => undefined);
     if (!now) return missing;
     boots.add(now.bootId);
-    // A staged upgrade ends with the second reboot. From then on, a failure counts even if it equals the previous one.
+    // A staged upgrade ends with the second reboot. From then on, a failure counts even if it
+    // equals the previous one.
     end = upgradeProgress(before, now, staged && boots.size < 3);
     return end.kind === "waiting" ? end.text : undefined;
   }, options);

@@ -126,7 +126,10 @@ const missedCluster: Rule = (_, { withQuorum }) =>
       "cluster.controlPlane.endpoint, and open TCP ports 2379 and 2380 between the control planes",
   };
 
-/** Says why a node does not answer, as far as a probe can. Only a host that answers pings has a step "mtu". */
+/**
+ * Says why a node does not answer, as far as a probe can. Only a host that answers pings has a step
+ * "mtu".
+ */
 const probed: Rule = ({ detail, report: { probe } }) => {
   const last = probe?.steps.at(-1);
   if (!probe || !last) return undefined;
@@ -234,7 +237,9 @@ export function kubernetesNodeOf(
   return signs.reduce((left, sign) => left.some(sign) ? left.filter(sign) : left, found)[0];
 }
 
-/** Replaces an answer that has come from the address of a Node, but from the machine of another one. */
+/**
+ * Replaces an answer that has come from the address of a Node, but from the machine of another one.
+ */
 export function withoutMixups(
   reports: readonly NodeReport[],
   nodes: readonly KubernetesNode[] = [],

@@ -8,7 +8,11 @@ type Select = (value: unknown) => unknown[];
 /** An action in braces, which can also be in its quotes, or the text between two actions. */
 const PART = /\{(?:"(?:\\.|[^"\\])*"|'[^']*'|[^}"'])*\}|[^{]+|\{/g;
 
-/** Returns a function that lists the results of a template. @throws {UsageError} if it is invalid */
+/**
+ * Returns a function that lists the results of a template.
+ *
+ * @throws {UsageError} if it is invalid
+ */
 export function compileTemplate(template: string): Select {
   try {
     if (template === "") throw new SyntaxError("it is empty");

@@ -11,8 +11,8 @@ export interface ColorOutput extends Output {
 const COLORS = { red: "\x1b[1;31m", yellow: "\x1b[1;33m" } as const;
 
 /**
- * Returns output functions that replace control characters on those streams that are terminals, since most text
- * comes from nodes and pods.
+ * Returns output functions that replace control characters on those streams that are terminals,
+ * since most text comes from nodes and pods.
  */
 export function safeOutput(
   { out, err }: Output,
@@ -84,7 +84,9 @@ export class Printer {
       this.output.out(this.encode?.(rowObject(header, cells)) ?? table.row(...cells));
   }
 
-  /** Prints what a command has done on these nodes to stderr, where scripts of Talos 0.9 ignore it. */
+  /**
+   * Prints what a command has done on these nodes to stderr, where scripts of Talos 0.9 ignore it.
+   */
   result(answers: readonly { readonly node: string }[], text: string): void {
     this.note(`${answers.map(({ node }) => node).join(", ")}: ${text}`);
   }

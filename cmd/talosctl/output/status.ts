@@ -4,7 +4,10 @@ import { type Diagnosis, isSerious } from "./diagnosis.ts";
 import { clusterProblem, isReplaced } from "./etcd_clusters.ts";
 import { kubernetesNodeOf, type NodeReport } from "./evidence.ts";
 
-/** `talosctl status -o json` prints one for each node. An empty text means unknown, or does not apply. */
+/**
+ * `talosctl status -o json` prints one for each node. An empty text means unknown, or does not
+ * apply.
+ */
 export interface NodeStatus {
   readonly node: string;
   readonly hostname: string;

@@ -32,7 +32,9 @@ export interface RotationDeps {
   readonly change: (node: string, change: (text: string) => string) => Promise<void>;
   /** The control planes that Kubernetes lists. Only they get the keys of the new CAs. */
   readonly controlPlanes: readonly string[];
-  /** The CAs of the machine API that the user trusts, PEM. Control planes must have the key of one. */
+  /**
+   * The CAs of the machine API that the user trusts, PEM. Control planes must have the key of one.
+   */
   readonly trusted: string;
   readonly status: (node: string, section: KeyName) => Promise<CaStatusSpec>;
   /** Restarts a member of etcd. @throws {Error} if the others could lose their quorum */
@@ -40,8 +42,8 @@ export interface RotationDeps {
   /** Replaces the tokens that pods have of these keys, by their fingerprints. */
   readonly renewPodTokens: (former: readonly string[]) => Promise<void>;
   /**
-   * Saves credentials of the new CA in the talosconfig. With `both`, it also trusts the previous CA, because
-   * some nodes still have a certificate of that one.
+   * Saves credentials of the new CA in the talosconfig. With `both`, it also trusts the previous
+   * CA, because some nodes still have a certificate of that one.
    */
   readonly saveCredentials: (trusted: "both" | "new") => Promise<void>;
   readonly say: (line: string) => void;
@@ -123,7 +125,8 @@ export async function rotateCa(deps: RotationDeps, options: RotationOptions): Pr
       const after = { node, text, config: configOf(node, text) };
       const stateOf = (config: MachineConfig) =>
         JSON.stringify(keys.map(({ section }) => casOf(node, config, section)));
-      // Other settings can have changed since all configurations were read, which takes minutes in large clusters.
+      // Other settings can have changed since all configurations were read, which takes minutes in
+      // large clusters.
       await deps.change(node, (now) => {
         const found = stateOf(configOf(node, now));
         // A call that failed without a response may have changed the node.
@@ -166,7 +169,8 @@ function hasKey(config: MachineConfig, { section }: NewKey): boolean {
 
 /**
  * Returns the secrets in the configuration of the first of these control planes.
- * @throws {Error} when one does not have the key of one of the `trusted` CAs (PEM) of the machine API
+ * @throws {Error} when one does not have the key of one of the `trusted` CAs (PEM) of the machine
+ * API
  */
 export function secretsIn(
   controlPlanes: readonly Pick<NodeConfig, "node" | "text">[],
@@ -178,10 +182,10 @@ export function secretsIn(
 }
 
 /**
- * Checks that control planes have the private key of one of the `trusted` CAs (PEM) of the machine API.
- * Workers do not have it, so a compromised worker cannot claim to be a control plane. During a rotation,
- * control planes have one of two CAs, but a new talosconfig contains only one. So the CAs that a control
- * plane with a trusted key accepts are trusted, too.
+ * Checks that control planes have the private key of one of the `trusted` CAs (PEM) of the machine
+ * API. Workers do not have it, so a compromised worker cannot claim to be a control plane. During a
+ * rotation, control planes have one of two CAs, but a new talosconfig contains only one. So the CAs
+ * that a control plane with a trusted key accepts are trusted, too.
  */
 function requireKeys(
   trusted: string,

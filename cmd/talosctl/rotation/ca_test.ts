@@ -149,7 +149,8 @@ Deno.test("rotateCa() continues after a failure, and has nothing to do afterward
   const log: string[] = [];
   await rotateCa(cluster.deps(log, () => void changes++), options);
   assert.equal(changes, ORDER.length);
-  // Users need new credentials before nodes get new certificates, and before nodes refuse the old ones.
+  // Users need new credentials before nodes get new certificates, and before nodes refuse the old
+  // ones.
   const before = (text: string) => log[log.findIndex((line) => line.includes(text)) - 1];
   assert.equal(before("replace the certificates"), "login for both");
   assert.equal(before("remove the previous CA"), "login for new");

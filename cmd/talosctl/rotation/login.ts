@@ -14,7 +14,10 @@ const RETRY_MS = 1_000;
 /** The statuses of calls that got no response. */
 const NO_RESPONSE = ["Unavailable", "DeadlineExceeded"];
 
-/** Clients with credentials of the previous and the new CA. Nodes always accept at least one of them. */
+/**
+ * Clients with credentials of the previous and the new CA. Nodes always accept at least one of
+ * them.
+ */
 export class Login implements Disposable {
   #clients: Client[] = [];
 
@@ -36,7 +39,9 @@ export class Login implements Disposable {
     this.#clients.push(makeClient(target, { dialMs: 5_000, signal, env }));
   }
 
-  /** Calls with the credentials that worked last, and with the others when the nodes refuse them. */
+  /**
+   * Calls with the credentials that worked last, and with the others when the nodes refuse them.
+   */
   async call<T>(work: (client: Client) => Promise<T>): Promise<T> {
     const refusals: unknown[] = [];
     for (const client of [...this.#clients]) {
@@ -67,7 +72,10 @@ export class Login implements Disposable {
   }
 }
 
-/** Returns the error for a node whose configuration cannot be read, with a remedy if it does not respond. */
+/**
+ * Returns the error for a node whose configuration cannot be read, with a remedy if it does not
+ * respond.
+ */
 export function withRemedy(node: string, error: unknown): unknown {
   if (!(error instanceof NodesError) || !isWithoutResponse(error)) return error;
   return new Error(

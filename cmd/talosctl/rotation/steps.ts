@@ -85,8 +85,8 @@ export interface RotationStep {
 }
 
 /**
- * Returns the next step towards the CA `to`, or undefined when the nodes accept no other. It depends only
- * on their configurations, so an interrupted rotation continues where it stopped.
+ * Returns the next step towards the CA `to`, or undefined when the nodes accept no other. It
+ * depends only on their configurations, so an interrupted rotation continues where it stopped.
  *
  * All nodes accept the new CA before one uses it. Control planes use it first, since they sign the
  * certificates of workers.

@@ -1,4 +1,6 @@
-/** What `serve` takes from its flags and the folder of a cluster, and what it adds to the folder. */
+/**
+ * What `serve` takes from its flags and the folder of a cluster, and what it adds to the folder.
+ */
 import { dirname, join } from "node:path";
 import { stringify } from "yaml";
 import { UsageError } from "$lib/cli/mod.ts";

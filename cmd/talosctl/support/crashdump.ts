@@ -59,7 +59,8 @@ async function* section(
   yield `\n> ${title}\n${"-".repeat(title.length + 2)}\n\n`;
   // Collects the failures of this section only.
   const sectionClient = client.withSignal(client.signal);
-  // Collected, since the user may read the output for longer than the timeout, for example with `less`.
+  // Collected, since the user may read the output for longer than the timeout, for example with
+  // `less`.
   let text = "";
   try {
     for await (const part of textsOf(sectionClient)) text += part;

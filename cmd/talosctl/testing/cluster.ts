@@ -67,7 +67,10 @@ export class TestNode implements AsyncDisposable {
     this.#registry = registry;
   }
 
-  /** Starts a server with these routes. Default: a random port. In maintenance mode, clients need no certificate. */
+  /**
+   * Starts a server with these routes. Default: a random port. In maintenance mode, clients need no
+   * certificate.
+   */
   static async start(
     pki: TestPki,
     routes: Routes,
@@ -168,7 +171,10 @@ export function payload<D extends DescMessage>(
   return { typeUrl: `talos/runtime/${type.typeName}`, value: toBinary(type, create(type, init)) };
 }
 
-/** Returns options for a small cluster that boots `kernel`. All its files are in the directory `home`. */
+/**
+ * Returns options for a small cluster that boots `kernel`. All its files are in the directory
+ * `home`.
+ */
 export function testCreateOptions(
   home: string,
   kernel: string,

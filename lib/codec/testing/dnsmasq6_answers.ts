@@ -1,4 +1,7 @@
-/** Answers of dnsmasq 2.90 to Solicit, Request and the Renew of an address it never gave, as UDP payloads in hex. */
+/**
+ * Answers of dnsmasq 2.90 to Solicit, Request and the Renew of an address it never gave, as UDP
+ * payloads in hex.
+ */
 export const DNSMASQ6 = {
   advertise:
     "021234560001000a000300015254001234560002000e00010001329bea2c0a4dbd4d00820003002800123456" +

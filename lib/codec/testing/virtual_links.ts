@@ -1,4 +1,7 @@
-/** Requests that iproute2 6.1 and wireguard-tools 1.0.20210914 sent, and what Linux 6.1 answered, as hex. */
+/**
+ * Requests that iproute2 6.1 and wireguard-tools 1.0.20210914 sent, and what Linux 6.1 answered, as
+ * hex.
+ */
 export const VIRTUAL_REQUESTS = {
   /** ip link add link eth0 name eth0.5 type vlan id 5; eth0 has index 3 */
   vlan: "4c00000010000506b2ac076b000000000000000000000000000000000000000008000500030000000b000300" +
@@ -94,7 +97,9 @@ export const WIREGUARD_REQUESTS = {
     "00000000",
 } as const;
 
-/** RTM_NEWLINK messages of a dump, counters cut out: eth0 is in bond7, bond8.5 a VLAN over bond8. */
+/**
+ * RTM_NEWLINK messages of a dump, counters cut out: eth0 is in bond7, bond8.5 a VLAN over bond8.
+ */
 export const VIRTUAL_LINKS = {
   member:
     "5c010000100002004aad076b8a00000000000100030000000318000000000000090003006574683000000000" +

@@ -13,7 +13,9 @@ import { type Documents, encryptedBy, fileOf114, fileWith, ROLE } from "./testin
 
 const endpoint = "https://10.0.0.1:6443";
 
-/** Returns the model of a control plane. `fields` has values of the main document by their paths. */
+/**
+ * Returns the model of a control plane. `fields` has values of the main document by their paths.
+ */
 function modelOf(fields: object, documents: Documents = []) {
   const main = Object.entries(fields).reduce<unknown>(
     (all, [path, value]) =>

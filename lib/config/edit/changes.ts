@@ -42,7 +42,10 @@ const HARDWARE = /^(e|ib)/;
 /** Names of interfaces that need no hardware. */
 const WITHOUT_HARDWARE = /^(lo|dummy\d+)$/;
 
-/** Returns the names of the interfaces that static addresses need. Empty if all addresses are from DHCP. */
+/**
+ * Returns the names of the interfaces that static addresses need. Empty if all addresses are from
+ * DHCP.
+ */
 function staticInterfaces({ machine: { network, install } }: MachineConfig): string[] {
   const devices = (network?.interfaces ?? []).filter((device) =>
     !device.ignore && !device.wireguard && !device.dummy && !WITHOUT_HARDWARE.test(device.interface)
@@ -59,11 +62,12 @@ function staticInterfaces({ machine: { network, install } }: MachineConfig): str
 }
 
 /**
- * Returns why a machine would lose its address with `next`, or undefined. `present` has the names of its interfaces.
- * Some of the configured ones may be missing, since other machines can have the same configuration. Machines that got
- * their address from DHCP get it again.
+ * Returns why a machine would lose its address with `next`, or undefined. `present` has the names
+ * of its interfaces. Some of the configured ones may be missing, since other machines can have the
+ * same configuration. Machines that got their address from DHCP get it again.
  *
- * @param current the running configuration, or if there is none yet, whether `ip=` gives the machine a static address
+ * @param current the running configuration, or if there is none yet, whether `ip=` gives the
+ * machine a static address
  * @param links the hardware of its interfaces, for selectors
  */
 export function interfaceFault(
@@ -106,7 +110,10 @@ function withNames(config: MachineConfig, links: readonly LinkFacts[]): MachineC
   return { ...config, machine: { ...config.machine, network: { ...network, interfaces } } };
 }
 
-/** Whether an interface is not used. The members of a bond are used even if their own entries have `ignore: true`. */
+/**
+ * Whether an interface is not used. The members of a bond are used even if their own entries have
+ * `ignore: true`.
+ */
 function isIgnored(name: string, { machine: { network } }: MachineConfig): boolean {
   const devices = network?.interfaces ?? [];
   return devices.some((device) => device.ignore && device.interface === name) &&
@@ -187,8 +194,8 @@ function isSameKey(a: EncryptionKey, b: EncryptionKey): boolean {
 }
 
 /**
- * Returns why a node cannot try a configuration that needs a reboot, or undefined when it can. After an
- * unconfirmed trial it reboots with `current`.
+ * Returns why a node cannot try a configuration that needs a reboot, or undefined when it can.
+ * After an unconfirmed trial it reboots with `current`.
  */
 export function trialFault(current: MachineConfig, next: MachineConfig): string | undefined {
   const change = planChange(current, next).find(({ lasting }) => lasting !== undefined);
@@ -215,7 +222,9 @@ export function configDiff(current: RawConfig, next: RawConfig): string {
   return unifiedDiff(encodeRedacted(before), encodeRedacted(after));
 }
 
-/** Encodes a configuration whose secrets are replaced. The marks stay readable in fields of base64. */
+/**
+ * Encodes a configuration whose secrets are replaced. The marks stay readable in fields of base64.
+ */
 export function encodeRedacted(config: RawConfig): string {
   return [CHANGED, REDACTED].reduce(
     (text, mark) => text.replaceAll(base64(mark), `"${mark}"`),

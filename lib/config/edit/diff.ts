@@ -3,14 +3,16 @@ import { structuredPatch, type StructuredPatchHunk } from "diff";
 
 /** Unchanged lines shown around each change. */
 const CONTEXT = 3;
-/** Maximum number of added and removed lines to search for. The time grows with the square of it. */
+/**
+ * Maximum number of added and removed lines to search for. The time grows with the square of it.
+ */
 const MAX_EDITS = 1_000;
 /** Time limit for the search. Long texts with many equal lines can reach it with fewer edits. */
 const SEARCH_MS = 1_000;
 
 /**
- * Returns a unified diff without file names, or an empty string when the texts are equal. If they differ in very
- * many lines, shows everything from the first to the last difference as replaced.
+ * Returns a unified diff without file names, or an empty string when the texts are equal. If they
+ * differ in very many lines, shows everything from the first to the last difference as replaced.
  */
 export function unifiedDiff(before: string, after: string): string {
   const a = linesOf(before);

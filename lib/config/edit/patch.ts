@@ -38,8 +38,8 @@ const OPERATIONS = ["add", "remove", "replace", "move", "copy", "test", "merge"]
 const CONFIG_KEYS = ["machine", "cluster", "debug", "persist"];
 
 /**
- * Parses a patch in JSON or YAML: a list of operations, or a part of a configuration. Several documents are applied
- * one after the other.
+ * Parses a patch in JSON or YAML: a list of operations, or a part of a configuration. Several
+ * documents are applied one after the other.
  * @throws {SyntaxError} naming the invalid part
  */
 export function parsePatch(text: string): PatchOperation[] {
@@ -118,7 +118,10 @@ function applyOperations(value: unknown, patch: readonly PatchOperation[]): unkn
   return result;
 }
 
-/** Rewrites an operation that relies on the extensions of applyOperations() as one that RFC 6902 allows. */
+/**
+ * Rewrites an operation that relies on the extensions of applyOperations() as one that RFC 6902
+ * allows.
+ */
 function adaptedTo(value: unknown, operation: PatchOperation): PatchOperation {
   const { op, path } = operation;
   if (op === "replace" && isMissingKey(value, path)) return { ...operation, op: "add" };
@@ -206,8 +209,9 @@ function patchedMain(text: string, patch: readonly PatchOperation[]): string {
 }
 
 /**
- * Merges three versions: returns `other` with the changes from `base` to `changed`. Keeps the comments and
- * the other changes in `other`. If both have changed a value, that of `changed` is used. A list is one value.
+ * Merges three versions: returns `other` with the changes from `base` to `changed`. Keeps the
+ * comments and the other changes in `other`. If both have changed a value, that of `changed` is
+ * used. A list is one value.
  * @throws {SyntaxError} when a text is not a configuration
  */
 export function mergeChanges(base: string, changed: string, other: string): string {
@@ -316,7 +320,10 @@ function spliced(
   }
 }
 
-/** Changes the parsed document and prints it again. Loses the layout, and also the comments if there are aliases. */
+/**
+ * Changes the parsed document and prints it again. Loses the layout, and also the comments if there
+ * are aliases.
+ */
 function rewritten(text: string, after: unknown): string {
   const { documents, document, value, aliases } = open(text);
   if (aliases.size > 0) document.contents = document.createNode(after) as Node;

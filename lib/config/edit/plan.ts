@@ -35,7 +35,8 @@ function* leaves(node: ObjectNode, above: Partial<PlannedChange> = {}): Generato
 }
 
 /**
- * Returns the effect of each single value, list and map by its path, such as `machine.time.servers`.
+ * Returns the effect of each single value, list and map by its path, such as
+ * `machine.time.servers`.
  *
  * @throws {Error} for a field without an effect
  */

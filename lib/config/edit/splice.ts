@@ -55,7 +55,11 @@ export class Splicer {
     this.#aliases = aliases;
   }
 
-  /** Collects the changes in a block mapping, block sequence or scalar. @throws {SpliceError} for other nodes */
+  /**
+   * Collects the changes in a block mapping, block sequence or scalar.
+   *
+   * @throws {SpliceError} for other nodes
+   */
   change(node: Node, before: unknown, after: unknown): void {
     if (isMap(node) && !node.flow && isMapping(before) && isMapping(after)) {
       this.#changeMap(node, before, after);

@@ -49,7 +49,10 @@ export function kubernetesImages(version: string): KubernetesImages {
 /** The images of a new cluster. `configuredImages()` has those of Kubernetes on a node. */
 export const IMAGES = {
   ...kubernetesImages(KUBERNETES_VERSION),
-  /** The installer of the running release. The tag of a build can differ from the version in the sources. */
+  /**
+   * The installer of the running release. The tag of a build can differ from the version in the
+   * sources.
+   */
   installer: `${imagePrefix()}/installer:${buildInfo().tag}`,
   etcd: `registry.k8s.io/etcd:${ETCD_VERSION}-0`,
   coreDns: `registry.k8s.io/coredns/coredns:v${COREDNS_VERSION}`,
@@ -73,7 +76,9 @@ export function imageList(kubernetesVersion: string = KUBERNETES_VERSION): strin
   ];
 }
 
-/** Returns why a new configuration cannot have this version of Kubernetes, or undefined if it can. */
+/**
+ * Returns why a new configuration cannot have this version of Kubernetes, or undefined if it can.
+ */
 export function kubernetesVersionFault(text: string): string | undefined {
   // Not parseKubernetesRelease(), since there are also images of versions such as 1.35.0-rc.1.
   const minor = /^v?(\d+\.\d+)\.\d+(?:-[\w.-]+)?$/.exec(text)?.[1];

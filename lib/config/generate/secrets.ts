@@ -180,7 +180,11 @@ export function encodeSecrets(secrets: SecretsBundle): string {
   }, { lineWidth: 0 });
 }
 
-/** Decodes the secrets of a cluster. @throws {SyntaxError} that names the wrong field, not its value */
+/**
+ * Decodes the secrets of a cluster.
+ *
+ * @throws {SyntaxError} that names the wrong field, not its value
+ */
 export function decodeSecrets(text: string): SecretsBundle {
   const parsed = parseDocument(text, { logLevel: "error" });
   const document = yamlValue(parsed, text, "Cannot read secrets: ", { maxAliasCount: 0 });

@@ -1,10 +1,10 @@
 /**
- * Functions that describe the configuration schema, and the types of single values. The description of a
- * field determines its TypeScript type, its decoder, its comment in generated YAML, its JSON Schema and its
- * documentation.
+ * Functions that describe the configuration schema, and the types of single values. The description
+ * of a field determines its TypeScript type, its decoder, its comment in generated YAML, its JSON
+ * Schema and its documentation.
  *
- * Values are read as leniently as in 0.9: any unquoted scalar is accepted as a string, `yes` and `on` are
- * booleans, `0666` and `0o666` are octal, durations are Go durations.
+ * Values are read as leniently as in 0.9: any unquoted scalar is accepted as a string, `yes` and
+ * `on` are booleans, `0666` and `0o666` are octal, durations are Go durations.
  *
  * @module
  */
@@ -295,7 +295,9 @@ export interface About {
   readonly secret?: true;
   /** Set for a secret that may get an earlier value again. A node refuses that for all others. */
   readonly restorable?: true;
-  /** Default: that of the enclosing field. A list or map has one effect for all that it contains. */
+  /**
+   * Default: that of the enclosing field. A list or map has one effect for all that it contains.
+   */
   readonly effect?: Effect;
   /**
    * For those of `restarts` that use only a part of this field: returns that part of its value, or

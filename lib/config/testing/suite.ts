@@ -3,7 +3,9 @@ import { formatPath, type Mode } from "../finding.ts";
 import { IMAGES } from "../generate/images.ts";
 import { validateConfig, type ValidationResult } from "../validate/validate.ts";
 
-/** A configuration file of the suite, parsed and validated for the platform in its `# mode:` line. */
+/**
+ * A configuration file of the suite, parsed and validated for the platform in its `# mode:` line.
+ */
 export interface SuiteFile {
   readonly name: string;
   readonly text: string;

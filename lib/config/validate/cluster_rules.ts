@@ -83,7 +83,10 @@ export const subnets: Rule = {
   },
 };
 
-/** The networks of interfaces, pods and services do not overlap. Otherwise an address would be ambiguous. */
+/**
+ * The networks of interfaces, pods and services do not overlap. Otherwise an address would be
+ * ambiguous.
+ */
 export const overlappingSubnets: Rule = {
   level: "warning",
   requirements: {

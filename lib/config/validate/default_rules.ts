@@ -3,7 +3,9 @@ import { valueAt } from "../edit/merge.ts";
 import { type Path, type Rule, violation } from "../finding.ts";
 import { isControlPlane } from "../schema/document.ts";
 
-/** Fields that are on by default. In Talos 1.x they are off, and its generated files turn them on. */
+/**
+ * Fields that are on by default. In Talos 1.x they are off, and its generated files turn them on.
+ */
 const ON_BY_DEFAULT: readonly Path[] = [
   ["machine", "kubelet", "defaultRuntimeSeccompProfileEnabled"],
   ["machine", "features", "kubePrism", "enabled"],

@@ -36,7 +36,9 @@ const ETCD_CHOICES: Readonly<Record<string, readonly string[]>> = {
   "log-level": ["debug", "info", "warn", "error", "panic", "fatal"],
 };
 
-/** Values with which the node still reaches its own programs. It connects to them over 127.0.0.1. */
+/**
+ * Values with which the node still reaches its own programs. It connects to them over 127.0.0.1.
+ */
 const REACHABLE: { readonly [program in Program]?: Readonly<Record<string, readonly string[]>> } = {
   "kubelet": {
     "healthz-bind-address": ["0.0.0.0", "::", "127.0.0.1"],
@@ -295,7 +297,9 @@ function checkApiGroup(
   return { isObsolete: true, problem };
 }
 
-/** Feature gates that cannot be disabled alone, because gates that are on by default depend on them. */
+/**
+ * Feature gates that cannot be disabled alone, because gates that are on by default depend on them.
+ */
 const NEEDED_GATES = words(
   "GracefulNodeShutdown MatchLabelKeysInPodTopologySpread UserNamespacesSupport",
 );

@@ -137,7 +137,9 @@ export const podResources: Rule = {
 
 const API_SERVER: Path = ["cluster", "apiServer"];
 
-/** Admission plugins have unique names, and the audit policy has rules. The API server needs both. */
+/**
+ * Admission plugins have unique names, and the audit policy has rules. The API server needs both.
+ */
 export const policies: Rule = {
   level: "error",
   requirements: {

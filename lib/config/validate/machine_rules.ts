@@ -254,15 +254,17 @@ function pathFault(path: string, op: string): string | undefined {
 }
 
 /**
- * Returns whether an entry of `machine.files` must be a complete TOML file for containerd. Appended text need not
- * be, except for CONTAINERD_CONFIG: that text is written to a separate file.
+ * Returns whether an entry of `machine.files` must be a complete TOML file for containerd. Appended
+ * text need not be, except for CONTAINERD_CONFIG: that text is written to a separate file.
  */
 function isContainerdToml(path: string, op: string): boolean {
   if (CONTAINERD_PARTS.test(path)) return true;
   return op === "append" ? path === CONTAINERD_CONFIG : CONTAINERD_SETTINGS.test(path);
 }
 
-/** File operations are supported, new files are under /var, and containerd can read its settings. */
+/**
+ * File operations are supported, new files are under /var, and containerd can read its settings.
+ */
 export const files: Rule = {
   level: "error",
   requirements: {

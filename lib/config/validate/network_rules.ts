@@ -295,7 +295,8 @@ export const addresses: Rule = {
 function* routeViolations(device: Pick<Device, "routes">, path: Path): Iterable<Violation> {
   for (const [i, { network, gateway, source }] of (device.routes ?? []).entries()) {
     const field = `networking.os.device.route[${i}]`;
-    // Report the whole route, so that a node ignores it: dropping one field would change its meaning.
+    // Report the whole route, so that a node ignores it: dropping one field would change its
+    // meaning.
     const route = [...path, "routes", i];
     if (!isCidr(network) && (network !== "" || gateway === "")) {
       const message = `[${field}.Network] ${JSON.stringify(network)}: invalid network address`;
@@ -411,7 +412,10 @@ export const missingVlans: Rule = {
   },
 };
 
-/** WireGuard keys are well-formed. Only a warning, so that files with redacted secrets still validate. */
+/**
+ * WireGuard keys are well-formed. Only a warning, so that files with redacted secrets still
+ * validate.
+ */
 export const wireguardKeys: Rule = {
   level: "warning",
   requirements: {

@@ -1,4 +1,6 @@
-/** Flags that the configuration adds to Kubernetes and etcd, checked against the versions in use. */
+/**
+ * Flags that the configuration adds to Kubernetes and etcd, checked against the versions in use.
+ */
 import { plainPath } from "$lib/role/paths.ts";
 import { parseDuration } from "$lib/text/mod.ts";
 import { imageVersion } from "$lib/version/kubernetes.ts";
@@ -78,7 +80,8 @@ export function checkArguments(
       report(obsolete, `${program} only accepts ${only}, the setting is ignored`);
       continue;
     }
-    // Templates leave flags empty. The API server does not start if these two are empty, so keep their defaults.
+    // Templates leave flags empty. The API server does not start if these two are empty, so keep
+    // their defaults.
     if (value === "" && ["etcd-servers", "service-account-issuer"].includes(name)) continue;
     const fault = valueFault(options, name, value);
     if (fault !== undefined) {
@@ -148,8 +151,9 @@ function dropPair({ small, large, times }: FlagPair, args: Record<string, string
 }
 
 /**
- * Removes a list of cipher suites that lacks the one that HTTP/2 requires for TLS 1.2, because the program would not
- * start. The API server adds the list to its defaults, and the kubelet uses TLS 1.3 by default.
+ * Removes a list of cipher suites that lacks the one that HTTP/2 requires for TLS 1.2, because the
+ * program would not start. The API server adds the list to its defaults, and the kubelet uses TLS
+ * 1.3 by default.
  */
 function dropCiphers(program: Program, args: Record<string, string>, path: Path): Violation[] {
   const flag = program === "etcd" ? "cipher-suites" : "tls-cipher-suites";
@@ -189,8 +193,9 @@ const NEEDED_FLAGS: Readonly<Record<string, Readonly<Record<string, string>>>> =
 const OIDC_FLAGS = ["oidc-issuer-url", "oidc-client-id"];
 
 /**
- * Removes flags and entries that need another flag that is not set. The programs do not start with them. Templates
- * often have flags for OpenID Connect without values, which Kubernetes 1.20 accepted.
+ * Removes flags and entries that need another flag that is not set. The programs do not start with
+ * them. Templates often have flags for OpenID Connect without values, which Kubernetes 1.20
+ * accepted.
  */
 function dropIncomplete(
   { flags }: ProgramOptions,
@@ -203,7 +208,8 @@ function dropIncomplete(
     if (!args[flag]) continue;
     const kept = args[flag].split(",").filter((entry) => {
       const needed = (Object.hasOwn(needs, entry) ? needs[entry] : needs["*"]) ?? "";
-      // The program may lack the needed flag: for Webhook, the kubelet asks the API server and needs no file.
+      // The program may lack the needed flag: for Webhook, the kubelet asks the API server and
+      // needs no file.
       if (needed === "" || args[needed] || !flags.known.has(needed)) return true;
       note(flag, `${entry} is ignored, because ${needed} is not set`);
       return false;

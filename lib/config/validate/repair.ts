@@ -15,8 +15,8 @@ export interface RepairedConfig {
 }
 
 /**
- * The original position of each list item, as leaving out an item moves the later ones. The key is the path
- * of the list in the repaired configuration, as JSON.
+ * The original position of each list item, as leaving out an item moves the later ones. The key is
+ * the path of the list in the repaired configuration, as JSON.
  */
 export type ListPositions = ReadonlyMap<string, readonly number[]>;
 
@@ -29,7 +29,10 @@ export function originalPath(path: Path, positions: ListPositions): Path {
   );
 }
 
-/** Maximum number of validation rounds. Removing a value can make the configuration violate another rule. */
+/**
+ * Maximum number of validation rounds. Removing a value can make the configuration violate another
+ * rule.
+ */
 const MAX_ROUNDS = 10;
 
 /**
@@ -81,9 +84,9 @@ type Device = NonNullable<NonNullable<MachineSection["network"]>["interfaces"]>[
 const WITHOUT_DHCP = /^(lo|dummy\d+)$/;
 
 /**
- * Changes the interfaces so that the user can still reach the machine and correct the configuration. Interfaces
- * and VLANs whose addresses are all invalid use DHCP. Bonds with an invalid mode use 802.3ad, which also works
- * with a switch that does not support it.
+ * Changes the interfaces so that the user can still reach the machine and correct the
+ * configuration. Interfaces and VLANs whose addresses are all invalid use DHCP. Bonds with an
+ * invalid mode use 802.3ad, which also works with a switch that does not support it.
  */
 function keepReachable(
   { machine: { network } }: MachineConfig,

@@ -53,7 +53,10 @@ const HOST: Format = {
   },
 };
 
-/** Also accepts an empty string, which templates produce for a missing load balancer or second server. */
+/**
+ * Also accepts an empty string, which templates produce for a missing load balancer or second
+ * server.
+ */
 const HOST_OR_EMPTY: Format = {
   ...HOST,
   check: (value, key) => value === "" ? undefined : HOST.check(value, key),
@@ -243,7 +246,10 @@ function oneOf(...values: string[]): Format {
   };
 }
 
-/** Suggests the name for a number, as guides for other systems use numbers. A name's index is its number. */
+/**
+ * Suggests the name for a number, as guides for other systems use numbers. A name's index is its
+ * number.
+ */
 function bondOption(names: readonly string[]): Format {
   const { requirement, check } = oneOf(...names);
   return {

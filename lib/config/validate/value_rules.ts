@@ -37,7 +37,10 @@ export const formats: Rule = {
   check: (config) => violations(config, FORMATS),
 };
 
-/** Certificates and keys must be readable. Only a warning, so that files with redacted secrets still validate. */
+/**
+ * Certificates and keys must be readable. Only a warning, so that files with redacted secrets still
+ * validate.
+ */
 export const pem: Rule = {
   level: "warning",
   requirements: Object.fromEntries(
@@ -115,7 +118,8 @@ export const matchingKeys: Rule = {
     for (const [path, pair] of pairs) {
       if (!pair?.crt || !pair.key || !isCertificate(pair.crt) || !isPrivateKey(pair.key)) continue;
       const key = createPrivateKey(pair.key.replaceAll("ED25519 PRIVATE KEY", "PRIVATE KEY"));
-      // Old versions of Deno lack X509Certificate.checkPrivateKey(). A certificate contains its public key.
+      // Old versions of Deno lack X509Certificate.checkPrivateKey(). A certificate contains its
+      // public key.
       const publicKey = createPublicKey(key).export({ type: "spki", format: "der" });
       const [, , certificate = ""] = pair.crt.split("-----");
       if (Buffer.from(certificate, "base64").includes(publicKey)) continue;
@@ -124,7 +128,10 @@ export const matchingKeys: Rule = {
   },
 };
 
-/** Common file modes written without `0o`. YAML reads them as decimal numbers, which is rarely intended. */
+/**
+ * Common file modes written without `0o`. YAML reads them as decimal numbers, which is rarely
+ * intended.
+ */
 const OCTAL_DIGITS: ReadonlySet<number> = new Set([
   ...[400, 440, 444, 500, 550, 555, 600, 640, 644, 660, 664, 666],
   ...[700, 750, 755, 770, 775, 777],
@@ -218,7 +225,10 @@ export const withoutEffect: Rule = {
   },
 };
 
-/** Finds mirrors with a path that is not that of the registry API. Later versions of Talos append `/v2`. */
+/**
+ * Finds mirrors with a path that is not that of the registry API. Later versions of Talos append
+ * `/v2`.
+ */
 function* pathsWithoutApi(
   { mirrors = {} }: NonNullable<MachineConfig["machine"]["registries"]> = {},
 ): Iterable<Violation> {

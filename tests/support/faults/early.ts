@@ -1,6 +1,6 @@
 /**
- * Early boot stage of a signed and complete release that does not boot. The file /fault in its initramfs
- * selects the fault.
+ * Early boot stage of a signed and complete release that does not boot. The file /fault in its
+ * initramfs selects the fault.
  *
  * @module
  */
@@ -42,7 +42,9 @@ export async function main(): Promise<void> {
   execve(path, [path, ...args.slice(0, 1), ...preload, ...args.slice(1)], env);
 }
 
-/** Loops forever, so that only the watchdog can reset the machine. Sets a short watchdog timeout. */
+/**
+ * Loops forever, so that only the watchdog can reset the machine. Sets a short watchdog timeout.
+ */
 function spin(): never {
   {
     using watchdog = Watchdog.arm();

@@ -1,7 +1,7 @@
 /**
- * The node binary of a fault image: the normal one, plus commands on the second serial port that cause
- * faults. Each line has a number and a command. The response is one line that starts with `= ` and the
- * number.
+ * The node binary of a fault image: the normal one, plus commands on the second serial port that
+ * cause faults. Each line has a number and a command. The response is one line that starts with
+ * `= ` and the number.
  *
  * @module
  */
@@ -16,7 +16,10 @@ const LINE = "/dev/ttyS1";
 const FORKER = "/run/forker";
 /** Directory with the files that fill a filesystem. */
 const FILLING = "filling";
-/** Limit for `fill`: a filesystem without free blocks runs out of inodes before it has this many files. */
+/**
+ * Limit for `fill`: a filesystem without free blocks runs out of inodes before it has this many
+ * files.
+ */
 const MAX_FILES = 100_000;
 
 /** A service whose process fails on command. */

@@ -1,7 +1,7 @@
 /**
- * A network for cluster tests that delays packets, loses them and disconnects machines. Each machine is a
- * network namespace with a TAP device, and this process forwards the packets between them. It replaces the
- * kernel's netem, which many kernels lack.
+ * A network for cluster tests that delays packets, loses them and disconnects machines. Each
+ * machine is a network namespace with a TAP device, and this process forwards the packets between
+ * them. It replaces the kernel's netem, which many kernels lack.
  */
 import { Fd, O } from "$ffi/fd.ts";
 import { FdPoller } from "$ffi/poller.ts";
@@ -24,7 +24,10 @@ export function packetDelay(conditions: Conditions, random: () => number): numbe
   return Math.max(0, conditions.delayMs + (2 * random() - 1) * conditions.jitterMs);
 }
 
-/** Size and offset in struct ifreq, the ioctl that creates a TAP device, and its flags (linux/if_tun.h). */
+/**
+ * Size and offset in struct ifreq, the ioctl that creates a TAP device, and its flags
+ * (linux/if_tun.h).
+ */
 const IFREQ = { size: 40, flags: 16, TUNSETIFF: 0x400454ca, TAP: 0x2, NO_PI: 0x1000 } as const;
 /** Larger than any packet with an MTU of 1500. */
 const PACKET_BYTES = 2048;

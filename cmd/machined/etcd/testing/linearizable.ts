@@ -1,7 +1,7 @@
 /**
- * Checks for tests whether the operations of several clients on one key are linearizable: each could have
- * happened at one moment between its call and its response. Every value is written only once, which makes
- * the check fast (Gibbons and Korach, "Testing shared memories", 1997).
+ * Checks for tests whether the operations of several clients on one key are linearizable: each
+ * could have happened at one moment between its call and its response. Every value is written only
+ * once, which makes the check fast (Gibbons and Korach, "Testing shared memories", 1997).
  */
 
 /** An operation on the key. All times are milliseconds of the same clock. */
@@ -20,8 +20,8 @@ interface Zone {
   readonly low: number;
   readonly high: number;
   /**
-   * Whether the first response came before the last call: the key had this value from `low` to `high`.
-   * Otherwise it had the value at some moment between them.
+   * Whether the first response came before the last call: the key had this value from `low` to
+   * `high`. Otherwise it had the value at some moment between them.
    */
   readonly forward: boolean;
 }

@@ -1,6 +1,7 @@
 /**
- * A process that acquires the upgrade lock and prints `checking`, then holds the lock until it is killed or
- * loses it, which it prints as `lost`. Tests use it as a machine that loses power or stops responding.
+ * A process that acquires the upgrade lock and prints `checking`, then holds the lock until it is
+ * killed or loses it, which it prints as `lost`. Tests use it as a machine that loses power or
+ * stops responding.
  *
  * Arguments: the URL of a member, CA file, certificate file, key file, seconds of the lease.
  */

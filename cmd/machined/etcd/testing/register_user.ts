@@ -1,10 +1,10 @@
 /**
- * A process that reads and writes one key in etcd and acquires the upgrade lock repeatedly, until its stdin
- * ends. Tests use it to check both in a bad network. It prints each result to stdout as a line of JSON. All
- * times are milliseconds of the kernel's monotonic clock.
+ * A process that reads and writes one key in etcd and acquires the upgrade lock repeatedly, until
+ * its stdin ends. Tests use it to check both in a bad network. It prints each result to stdout as a
+ * line of JSON. All times are milliseconds of the kernel's monotonic clock.
  *
- * Arguments: the machine's name, the URL of its member, CA file, certificate file, key file, writes per
- * second, seconds of the lock's lease.
+ * Arguments: the machine's name, the URL of its member, CA file, certificate file, key file, writes
+ * per second, seconds of the lock's lease.
  */
 import { clockTime } from "$ffi/clock.ts";
 import { systemClock } from "$lib/clock/mod.ts";

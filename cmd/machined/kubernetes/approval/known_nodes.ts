@@ -1,4 +1,6 @@
-/** Remembers the nodes of a cluster, because Kubernetes keeps nothing about a Node that was deleted. */
+/**
+ * Remembers the nodes of a cluster, because Kubernetes keeps nothing about a Node that was deleted.
+ */
 import { isIP } from "node:net";
 import { type KubeNode, nodeAddress } from "$lib/health/mod.ts";
 import type { StateFile } from "../../config/state_volume.ts";

@@ -1,6 +1,7 @@
 /**
- * Approves certificate requests of kubelets: the first client certificate, which they request with the bootstrap
- * token, and the certificates of their own APIs. Kubernetes itself approves only later client certificates.
+ * Approves certificate requests of kubelets: the first client certificate, which they request with
+ * the bootstrap token, and the certificates of their own APIs. Kubernetes itself approves only
+ * later client certificates.
  */
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import { type Controller, type ControllerRuntime, weak } from "$lib/cosi/mod.ts";
@@ -59,18 +60,32 @@ export interface KubeletApprovalDeps {
 
 /** How often to review requests that wait. */
 const PERIOD_MS = 5_000;
-/** How often to list the requests and nodes when no request waits. New requests are reviewed immediately. */
+/**
+ * How often to list the requests and nodes when no request waits. New requests are reviewed
+ * immediately.
+ */
 const IDLE_PERIOD_MS = 60_000;
-/** Minimum time between two reviews because of new requests, of which an attacker can create many. */
+/**
+ * Minimum time between two reviews because of new requests, of which an attacker can create many.
+ */
 const PAUSE_MS = 1_000;
-/** Maximum number of requests of one user in a review, so that one user cannot delay the requests of others. */
+/**
+ * Maximum number of requests of one user in a review, so that one user cannot delay the requests of
+ * others.
+ */
 const MAX_REVIEWED = 50;
 /** Maximum length of a request as JSON. Those of kubelets have 3 KB. */
 const MAX_LENGTH = 64 * 1024;
 const TOO_LARGE = `it is larger than ${MAX_LENGTH} bytes`;
-/** Consecutive failures before one is logged. The API server often does not respond while the cluster starts. */
+/**
+ * Consecutive failures before one is logged. The API server often does not respond while the
+ * cluster starts.
+ */
 const LOGGED_FAILURE = 12;
-/** Binding of Talos. It makes kube-controller-manager approve every request with the bootstrap token. */
+/**
+ * Binding of Talos. It makes kube-controller-manager approve every request with the bootstrap
+ * token.
+ */
 const FORMER_BINDING = "system-bootstrap-approve-node-client-csr";
 
 /** Approves kubelets' requests on control planes, and saves the names of the control planes. */
@@ -131,7 +146,10 @@ export class KubeletApprovalController implements Controller {
     }
   }
 
-  /** Reviews requests, and saves the names of the control planes. Returns whether no request has to wait. */
+  /**
+   * Reviews requests, and saves the names of the control planes. Returns whether no request has to
+   * wait.
+   */
   async #review(
     api: Api,
     listed: readonly PendingRequest[],
@@ -201,7 +219,10 @@ export class KubeletApprovalController implements Controller {
     return [...this.#controlPlanes.keys()];
   }
 
-  /** Approves a request. Returns false after an error, which must not prevent the approval of other requests. */
+  /**
+   * Approves a request. Returns false after an error, which must not prevent the approval of other
+   * requests.
+   */
   async #approve(
     api: Api,
     { metadata: { name, resourceVersion } }: SigningRequest,
@@ -214,7 +235,8 @@ export class KubeletApprovalController implements Controller {
       message: "Approved by a Talos control plane",
       lastUpdateTime: new Date(this.deps.clock.now()).toISOString(),
     };
-    // With `resourceVersion`, the patch fails if another request with the same name has replaced this one.
+    // With `resourceVersion`, the patch fails if another request with the same name has replaced
+    // this one.
     const patch = { metadata: { resourceVersion }, status: { conditions: [condition] } };
     try {
       await api.patch(TYPES.signingRequests, { name, subresource: "approval" }, patch, call);
@@ -243,7 +265,10 @@ interface PendingRequest {
   readonly user: string;
 }
 
-/** Lists kubelets' pending requests as a table, without their content: an attacker can create many large ones. */
+/**
+ * Lists kubelets' pending requests as a table, without their content: an attacker can create many
+ * large ones.
+ */
 async function listPending(
   api: Api,
   call: KubeCall,
@@ -262,7 +287,10 @@ async function listPending(
   return { pending, resourceVersion };
 }
 
-/** Returns at most `MAX_REVIEWED` requests, from a random position, so that repeated reviews reach all of them. */
+/**
+ * Returns at most `MAX_REVIEWED` requests, from a random position, so that repeated reviews reach
+ * all of them.
+ */
 function randomPart(requests: readonly PendingRequest[]): readonly PendingRequest[] {
   if (requests.length <= MAX_REVIEWED) return requests;
   const start = Math.floor(Math.random() * requests.length);
@@ -305,7 +333,8 @@ async function findBoundPod(api: Api, node: string, call: KubeCall): Promise<str
 
 function namesOf(nodes: readonly KnownNode[]): string[] {
   return nodes.flatMap((node) => [
-    // With registerWithFQDN the name has a domain; the certificate of the machine API has the host name.
+    // With registerWithFQDN the name has a domain; the certificate of the machine API has the host
+    // name.
     node.metadata.name.replace(/\..*$/, ""),
     ...addressesOf(node),
   ]);

@@ -56,16 +56,17 @@ const NODE_NAME = /^[a-z0-9.-]+$/;
 /** How long a node must have been unreachable before another one may use its addresses. */
 export const GONE_MS = 5 * 60_000;
 /**
- * How long the name of a control plane stays reserved after its Node was deleted. Otherwise a compromised worker
- * could take the name, and share the identity of the replacement. The replacement itself needs no approval.
+ * How long the name of a control plane stays reserved after its Node was deleted. Otherwise a
+ * compromised worker could take the name, and share the identity of the replacement. The
+ * replacement itself needs no approval.
  */
 export const FORMER_MS = 60 * 60_000;
 /** Maximum number of addresses to read from a node. A compromised node can report thousands. */
 const MAX_ADDRESSES = 64;
 
 /**
- * Returns whether this request is neither approved nor denied, and Kubernetes does not approve it by itself.
- * Kubernetes approves a client certificate if the kubelet already has one.
+ * Returns whether this request is neither approved nor denied, and Kubernetes does not approve it
+ * by itself. Kubernetes approves a client certificate if the kubelet already has one.
  */
 export function isPending({ spec, status }: SigningRequest): boolean {
   const isFromKubelet = spec.signerName === SERVING_SIGNER ||
@@ -87,9 +88,9 @@ function isGone({ status }: KnownNode, now: Date): boolean {
 }
 
 /**
- * Returns why a request must wait, or undefined when it may be approved. The bootstrap token is known
- * to every worker, so it does not prove a name: no Node may have the name, and no pod may be bound
- * to it. A kubelet can read the secrets of such pods, also of those that are being deleted.
+ * Returns why a request must wait, or undefined when it may be approved. The bootstrap token is
+ * known to every worker, so it does not prove a name: no Node may have the name, and no pod may be
+ * bound to it. A kubelet can read the secrets of such pods, also of those that are being deleted.
  */
 export async function approvalFault(
   { spec }: Pick<SigningRequest, "spec">,
@@ -132,9 +133,9 @@ export function rejoinRemedy(name: string): string {
 }
 
 /**
- * Returns why the request for the certificate of a kubelet's API must wait, or undefined when it may be approved.
- * The CA of the API server signs it. A compromised node can report any addresses, and must not get a certificate for
- * those of the API server or another node.
+ * Returns why the request for the certificate of a kubelet's API must wait, or undefined when it
+ * may be approved. The CA of the API server signs it. A compromised node can report any addresses,
+ * and must not get a certificate for those of the API server or another node.
  */
 export async function servingFault(
   { spec }: Pick<SigningRequest, "spec">,
@@ -187,7 +188,10 @@ export async function servingFault(
   return undefined;
 }
 
-/** Returns whether a certificate is only for this usage. The other allowed values have no effect with TLS 1.3. */
+/**
+ * Returns whether a certificate is only for this usage. The other allowed values have no effect
+ * with TLS 1.3.
+ */
 function isFor(usage: "client auth" | "server auth", usages: readonly string[] = []): boolean {
   const allowed = [usage, "digital signature", "key encipherment"];
   return usages.includes(usage) && usages.every((one) => allowed.includes(one));
@@ -213,8 +217,8 @@ function canonical(names: readonly string[]): ReadonlySet<string> {
 }
 
 /**
- * Reads a request. Kubernetes signs the first one that its own parser finds, so the text must be exactly one
- * PEM block, as kubelets write it.
+ * Reads a request. Kubernetes signs the first one that its own parser finds, so the text must be
+ * exactly one PEM block, as kubelets write it.
  */
 async function requestIn(base64: string): Promise<CsrInfo> {
   const text = atob(base64);

@@ -121,7 +121,9 @@ function systemManifests(config: MachineConfig): SystemManifestsConfig {
   };
 }
 
-/** Returns the add-ons that a configuration enables, by the name of their DaemonSet or Deployment. */
+/**
+ * Returns the add-ons that a configuration enables, by the name of their DaemonSet or Deployment.
+ */
 export function enabledAddons({ cluster: { network, proxy, coreDNS } }: MachineConfig): string[] {
   return [
     ...hasFlannel(network?.cni) ? ["kube-flannel"] : [],

@@ -101,8 +101,9 @@ const POLL_MS = 2_000;
 const PULL_RETRY_MS = 30_000;
 
 /**
- * Updates the StaticPod resources of the control plane. Creates the API server when etcd is healthy, and the
- * other pods when the API server is ready. Does not remove pods if etcd or the API server fails later.
+ * Updates the StaticPod resources of the control plane. Creates the API server when etcd is
+ * healthy, and the other pods when the API server is ready. Does not remove pods if etcd or the API
+ * server fails later.
  */
 export class ControlPlaneStaticPodController implements Controller {
   readonly name = "k8s.ControlPlaneStaticPodController";
@@ -159,9 +160,10 @@ export class ControlPlaneStaticPodController implements Controller {
   }
 
   /**
-   * Updates the pod of a component, and returns its settings, if there are any. The pod keeps its old image until
-   * the new one is pulled, also across a reboot: the kubelet would stop the pod first and then pull. Meanwhile, new
-   * secrets restart a running pod, but new flags do not, because they may need the new image.
+   * Updates the pod of a component, and returns its settings, if there are any. The pod keeps its
+   * old image until the new one is pulled, also across a reboot: the kubelet would stop the pod
+   * first and then pull. Meanwhile, new secrets restart a running pod, but new flags do not,
+   * because they may need the new image.
    */
   async #put(rt: ControllerRuntime, pass: Pass, component: Component, files: SecretStatusSpec) {
     const config = await pass.resource(KubernetesControlPlaneConfig, component);
@@ -250,9 +252,9 @@ const VERIFIED_KUBELETS_KEY = "talos:v1:verifiedKubelets";
 const DEFAULT_NAMESPACE_KEY = "/registry/namespaces/default";
 
 /**
- * Returns whether the API server has to verify the certificates of kubelets. It does in all clusters that this
- * release has created. Older clusters can have kubelets with self-signed certificates. The first call in a new
- * cluster stores the decision in etcd.
+ * Returns whether the API server has to verify the certificates of kubelets. It does in all
+ * clusters that this release has created. Older clusters can have kubelets with self-signed
+ * certificates. The first call in a new cluster stores the decision in etcd.
  */
 export async function decideKubeletVerification(
   etcd: EtcdClient,

@@ -1,6 +1,6 @@
 /**
- * Finds out why a static pod of the control plane does not run. Without an API server, neither Kubernetes nor the
- * kubelet can report that.
+ * Finds out why a static pod of the control plane does not run. Without an API server, neither
+ * Kubernetes nor the kubelet can report that.
  */
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import { type Cri, type CriImages, pullProblem } from "$lib/containerd/mod.ts";
@@ -88,7 +88,9 @@ export class PodFaults {
    * ready.
    */
   readonly #ready = new Map<string, { readonly sandbox: string; readonly sinceMs: number }>();
-  /** For each pod, the last container that has exited although the program that it needs was ready. */
+  /**
+   * For each pod, the last container that has exited although the program that it needs was ready.
+   */
   readonly #ownFailures = new Map<string, string>();
 
   constructor(readonly deps: PodFaultsDeps) {}
@@ -117,9 +119,10 @@ export class PodFaults {
   }
 
   /**
-   * Returns why a container keeps exiting. Ignores a container that was never restarted, because the kubelet may be
-   * replacing its pod. An exit is the fault of the program only if what it needs was ready during its whole run.
-   * That includes its port: a kubelet that has just started runs a new pod beside the previous one.
+   * Returns why a container keeps exiting. Ignores a container that was never restarted, because
+   * the kubelet may be replacing its pod. An exit is the fault of the program only if what it needs
+   * was ready during its whole run. That includes its port: a kubelet that has just started runs a
+   * new pod beside the previous one.
    */
   async #exitProblem(
     id: string,
@@ -226,7 +229,10 @@ const KLOG_HEADER = /^[IWEF]\d{4} [\d:.]+\s+\d+ [^\]]+\] /;
 const AUDIT_EVENT = / AUDIT: id=|"apiVersion":"audit\.k8s\.io/;
 const ERROR = /error|failed|invalid|unknown|unable|cannot|panic|fatal|denied/i;
 
-/** Returns the last line of a log that looks like an error, or the last line. Empty if there is no log. */
+/**
+ * Returns the last line of a log that looks like an error, or the last line. Empty if there is no
+ * log.
+ */
 export async function lastError(path: string): Promise<string> {
   const decoder = new TextDecoder();
   let text = "";

@@ -24,7 +24,9 @@ async function node(name = "kube-apiserver") {
   const state = new MemoryState();
   const containers: unknown[] = [];
   const sandboxes: { id: string; state: PodSandboxState }[] = [];
-  /** Changes the pod, and adds a sandbox for the next containers. The previous one keeps running. */
+  /**
+   * Changes the pod, and adds a sandbox for the next containers. The previous one keeps running.
+   */
   const replace = async () => {
     const id = `${sandboxes.length + 1}`;
     if (sandboxes.length > 0) await state.destroy(StaticPod, name);

@@ -11,7 +11,9 @@ import type {
 
 export type Component = "kube-apiserver" | "kube-controller-manager" | "kube-scheduler";
 
-/** The user of each component, which also owns its secrets. No other container should use these ids. */
+/**
+ * The user of each component, which also owns its secrets. No other container should use these ids.
+ */
 export const COMPONENT_UIDS: Readonly<Record<Component, number>> = {
   "kube-apiserver": 61,
   "kube-controller-manager": 62,
@@ -85,7 +87,8 @@ function staticPod(parts: PodParts): KubernetesObject {
       labels: { tier: "control-plane", "k8s-app": component },
     },
     spec: {
-      // The kubelet needs the number, because static pods start before the API server knows the class.
+      // The kubelet needs the number, because static pods start before the API server knows the
+      // class.
       priority: 2_000_000_000,
       priorityClassName: "system-cluster-critical",
       hostNetwork: true,
@@ -285,7 +288,9 @@ function withoutConflicts(flags: Flags): Flags {
   };
 }
 
-/** Creates the static pod of kube-apiserver. It has no probes, which could interrupt a slow start. */
+/**
+ * Creates the static pod of kube-apiserver. It has no probes, which could interrupt a slow start.
+ */
 export function apiServerPod(config: ApiServerConfig, versions: PodVersions): KubernetesObject {
   return staticPod({
     component: "kube-apiserver",
@@ -293,8 +298,8 @@ export function apiServerPod(config: ApiServerConfig, versions: PodVersions): Ku
     versions,
     flags: apiServerFlags(config),
     requests: { cpu: "200m", memory: "512Mi" },
-    // The program in the public image has this file capability. Without it, the kernel does not run the
-    // program (kubernetes/kubernetes#100914).
+    // The program in the public image has this file capability. Without it, the kernel does not run
+    // the program (kubernetes/kubernetes#100914).
     capabilities: ["NET_BIND_SERVICE"],
     env: [{ name: "POD_IP", valueFrom: { fieldRef: { fieldPath: "status.podIP" } } }],
   });

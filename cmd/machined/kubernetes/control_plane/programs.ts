@@ -124,7 +124,9 @@ function isStaticPodOf(program: string, sandbox: PodSandbox): boolean {
   return isStatic(sandbox) && sandbox.labels["k8s-app"] === program;
 }
 
-/** Returns the state of this version of the pod. It has none while an earlier one holds the port. */
+/**
+ * Returns the state of this version of the pod. It has none while an earlier one holds the port.
+ */
 async function containerOf(
   cri: ProgramDeps["cri"],
   name: string,

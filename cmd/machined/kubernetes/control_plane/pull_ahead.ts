@@ -1,7 +1,7 @@
 /**
- * Pulls the images of the control plane in advance. The kubelet only pulls an image when it starts a pod, and
- * the pods of the control plane start one after the other. This pulls all images while the node waits for the
- * bootstrap or the pod network, but none while the API server starts.
+ * Pulls the images of the control plane in advance. The kubelet only pulls an image when it starts
+ * a pod, and the pods of the control plane start one after the other. This pulls all images while
+ * the node waits for the bootstrap or the pod network, but none while the API server starts.
  */
 import { Code, ConnectError } from "@connectrpc/connect";
 import { pollUntil } from "$lib/clock/mod.ts";
@@ -93,8 +93,8 @@ export async function pullAhead(
 }
 
 /**
- * Waits until the API server is ready. On a slow machine that unpacks images at the same time, the first checks
- * of the API server can take longer than a minute, and it then exits.
+ * Waits until the API server is ready. On a slow machine that unpacks images at the same time, the
+ * first checks of the API server can take longer than a minute, and it then exits.
  */
 async function waitForApiServer(state: StateReader, signal: AbortSignal): Promise<void> {
   signal.throwIfAborted();

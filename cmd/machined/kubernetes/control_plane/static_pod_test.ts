@@ -30,7 +30,9 @@ const HEALTHY = { running: true, healthy: true };
 
 const decideKubeletVerification = () => Promise.resolve(true);
 
-/** A fake image store that has every image, and a directory that records the last image of each pod. */
+/**
+ * A fake image store that has every image, and a directory that records the last image of each pod.
+ */
 async function testImages() {
   const records = await Deno.makeTempDir();
   return {

@@ -37,11 +37,12 @@ const LIFETIME_MS = hoursMs(24 * 365);
 /**
  * Prepares the certificate with which the kubelet logs in to the API server.
  *
- * A control plane has the key of the cluster's CA. It issues a certificate unless the present one is valid,
- * so its kubelet need not wait until kube-controller-manager runs.
- * On workers, the kubelet requests the certificate with the bootstrap token.
+ * A control plane has the key of the cluster's CA. It issues a certificate unless the present one
+ * is valid, so its kubelet need not wait until kube-controller-manager runs. On workers, the
+ * kubelet requests the certificate with the bootstrap token.
  *
- * @param path the file with certificate and key: a link, since the kubelet replaces it by another link
+ * @param path the file with certificate and key: a link, since the kubelet replaces it by another
+ * link
  */
 export async function issueKubeletCertificate(
   path: string,
@@ -75,7 +76,9 @@ async function linkCertificateOfName(path: string, wanted: Wanted): Promise<void
   else if (present !== undefined) await Deno.remove(path);
 }
 
-/** Issues a certificate of a node. Returns undefined if the clock is outside the validity of the CA. */
+/**
+ * Issues a certificate of a node. Returns undefined if the clock is outside the validity of the CA.
+ */
 async function issueFor(
   nodename: string,
   { ca, sans, usage, now }: {
@@ -104,10 +107,11 @@ async function issueFor(
 const SELF_SIGNED_LIFETIME_MS = hoursMs(24 * 3650);
 
 /**
- * Creates the certificate of the kubelet's API in `directory` unless there is a valid one for these addresses. On a
- * control plane, the cluster's CA signs it. On a worker, it is self-signed and temporary: its common name is not
- * the one that the kubelet needs, so the kubelet requests a certificate from the cluster and saves it as
- * `kubelet-server-current.pem`. Removes that file if the cluster has a new CA.
+ * Creates the certificate of the kubelet's API in `directory` unless there is a valid one for these
+ * addresses. On a control plane, the cluster's CA signs it. On a worker, it is self-signed and
+ * temporary: its common name is not the one that the kubelet needs, so the kubelet requests a
+ * certificate from the cluster and saves it as `kubelet-server-current.pem`. Removes that file if
+ * the cluster has a new CA.
  *
  * @returns whether the kubelet has to restart, because it uses another certificate
  */
@@ -148,9 +152,9 @@ export async function ensureServingCertificate(
 }
 
 /**
- * Returns the addresses that the API server can use for the kubelet of a control plane: those of the family of the
- * first service network. Any machine in the network can add IPv6 addresses with router advertisements, and each one
- * would restart the kubelet.
+ * Returns the addresses that the API server can use for the kubelet of a control plane: those of
+ * the family of the first service network. Any machine in the network can add IPv6 addresses with
+ * router advertisements, and each one would restart the kubelet.
  */
 function addressesForApiServer(
   config: MachineConfig,
@@ -165,8 +169,9 @@ function addressesForApiServer(
 const SERVING_PERIOD_MS = 60_000;
 
 /**
- * Calls `ensure` regularly until it reports a new certificate. Returns false when `signal` is aborted. Continues after
- * errors: the disk may be full for a while, and the certificate would expire months later.
+ * Calls `ensure` regularly until it reports a new certificate. Returns false when `signal` is
+ * aborted. Continues after errors: the disk may be full for a while, and the certificate would
+ * expire months later.
  */
 export async function untilServingCertificateIsNew(
   ensure: () => Promise<boolean>,
@@ -220,7 +225,10 @@ async function hasPairFrom(ca: string, path: string): Promise<boolean> {
 }
 
 export interface RenewalDeps {
-  /** Returns the API server's URL with the kubelet's credentials. Undefined while the kubelet has no certificate. */
+  /**
+   * Returns the API server's URL with the kubelet's credentials. Undefined while the kubelet has no
+   * certificate.
+   */
   readonly target: () => Promise<SecureTarget | undefined>;
   readonly open: (target: SecureTarget) => Pick<KubeClient, "create" | "find"> & Disposable;
   readonly clock: Pick<Clock, "now" | "sleep">;
@@ -237,11 +245,11 @@ const CHECK_PERIOD_MS = 1_000;
 const MAX_CHECKS = 30;
 
 /**
- * Replaces the certificate of a worker's kubelet when the cluster has a new CA. The kubelet itself renews it
- * only towards the end of its lifetime, when the cluster no longer accepts it.
+ * Replaces the certificate of a worker's kubelet when the cluster has a new CA. The kubelet itself
+ * renews it only towards the end of its lifetime, when the cluster no longer accepts it.
  *
- * If the machine was off while the CA was replaced, the API server rejects its certificate. It is then
- * removed, and the kubelet asks with the bootstrap token, which needs the consent of a user.
+ * If the machine was off while the CA was replaced, the API server rejects its certificate. It is
+ * then removed, and the kubelet asks with the bootstrap token, which needs the consent of a user.
  *
  * @returns whether to restart the kubelet, which reads its certificate only at the start
  */
@@ -253,7 +261,8 @@ export async function renewKubeletCertificate(
 ): Promise<boolean> {
   const logFault = logChanges(log);
   let untilRemovalMs = REFUSED_MS;
-  // All workers get the new CA at about the same time. The delays vary, so that they do not all retry at the same time.
+  // All workers get the new CA at about the same time. The delays vary, so that they do not all
+  // retry at the same time.
   const backoff = new Backoff({ initialMs: RETRY_MS, maximumMs: MAX_RETRY_MS });
   while (!signal.aborted) {
     let retryMs = backoff.next();
@@ -290,7 +299,9 @@ async function isSignedByCurrentCa(crt: string, ca: string): Promise<boolean> {
   return await signerOf(crt, splitCertificates(ca)[0] ?? "") !== undefined;
 }
 
-/** Requests a certificate with the subject of the present one. Kubernetes approves that by itself. */
+/**
+ * Requests a certificate with the subject of the present one. Kubernetes approves that by itself.
+ */
 async function requestCertificate(
   api: Pick<KubeClient, "create" | "find">,
   present: string,
@@ -326,7 +337,10 @@ interface Wanted {
   readonly now: Date;
 }
 
-/** Returns the newest file next to `path` with a valid certificate for this name from the current CA. */
+/**
+ * Returns the newest file next to `path` with a valid certificate for this name from the current
+ * CA.
+ */
 async function formerCertificate(path: string, wanted: Wanted): Promise<string | undefined> {
   for (const file of await certificateFiles(dirname(path))) {
     if (!await isValid(file, wanted)) continue;

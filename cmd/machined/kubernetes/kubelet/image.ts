@@ -34,8 +34,8 @@ interface Pull {
 
 const RETRY_MS = 60_000;
 /**
- * Maximum wait for the first attempt to pull before the kubelet starts with its last image. Most pulls end in
- * this time, so that an upgrade restarts the kubelet only once.
+ * Maximum wait for the first attempt to pull before the kubelet starts with its last image. Most
+ * pulls end in this time, so that an upgrade restarts the kubelet only once.
  */
 const FIRST_PULL_MS = 30_000;
 const NEVER = new AbortController().signal;
@@ -51,8 +51,8 @@ export function previousInUse(subject: string, cause: Problem): Problem {
 }
 
 /**
- * Lets the kubelet run with its last image until the configured one is pulled. The registry may be down, or
- * the image may not exist.
+ * Lets the kubelet run with its last image until the configured one is pulled. The registry may be
+ * down, or the image may not exist.
  */
 export class KubeletImages {
   /** Continues when the kubelet exits, because the last image may not support the configuration. */

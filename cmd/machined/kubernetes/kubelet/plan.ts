@@ -120,8 +120,8 @@ function providerFlag({ machine }: MachineConfig, id: string | undefined) {
 }
 
 /**
- * Returns the user's flags. Drops `rotate-server-certificates` on a control plane, which signs its own certificate:
- * its request would never be approved.
+ * Returns the user's flags. Drops `rotate-server-certificates` on a control plane, which signs its
+ * own certificate: its request would never be approved.
  */
 function extraFlags(config: MachineConfig): Readonly<Record<string, string>> {
   const extra = { ...config.machine.kubelet?.extraArgs };
@@ -130,9 +130,9 @@ function extraFlags(config: MachineConfig): Readonly<Record<string, string>> {
 }
 
 /**
- * Returns `--node-ip` for a dual-stack control plane if the kubelet would choose the wrong IP family. By default,
- * the kubelet takes the address of its node name in /etc/hosts. The API server starts only if that address has the
- * family of the first service network.
+ * Returns `--node-ip` for a dual-stack control plane if the kubelet would choose the wrong IP
+ * family. By default, the kubelet takes the address of its node name in /etc/hosts. The API server
+ * starts only if that address has the family of the first service network.
  */
 export function nodeIp(
   config: MachineConfig,
@@ -215,8 +215,8 @@ const POD_VOLUMES = shared("/var/lib/kubelet");
 
 /**
  * Returns all mounts of the kubelet. A mount that contains a later one only receives the mounts of
- * the host. Otherwise each start of the kubelet would copy the later one to the host, where it would
- * hide data and double in number (mount_namespaces(7)).
+ * the host. Otherwise each start of the kubelet would copy the later one to the host, where it
+ * would hide data and double in number (mount_namespaces(7)).
  */
 function containerMounts(extraMounts: readonly ContainerMount[]): ContainerMount[] {
   const extra = extraMounts
@@ -313,8 +313,8 @@ function kubeletConfiguration(config: MachineConfig, platform: Platform): string
     // If the user allows only one pull at a time, the kubelet refuses this field.
     ...(isSerial ? {} : { maxParallelImagePulls: 5 }),
     failSwapOn: false,
-    // The kubelet sets the kernel parameters that it needs. With `true`, it does not start if machine.sysctls
-    // has other values. sysctls.ts restores those.
+    // The kubelet sets the kernel parameters that it needs. With `true`, it does not start if
+    // machine.sysctls has other values. sysctls.ts restores those.
     protectKernelDefaults: false,
     seccompDefault: kubelet.defaultRuntimeSeccompProfileEnabled ?? true,
     cgroupDriver: "cgroupfs",
@@ -347,16 +347,16 @@ function platformSettings({ has, lowestOomScore }: Platform) {
 }
 
 /**
- * Number of process IDs in each of `systemReserved` and `kubeReserved`. Without a reserve, a pod that creates too
- * many processes prevents PID 1, containerd and etcd from starting threads. Linux allows about 8,000 per GiB of
- * memory.
+ * Number of process IDs in each of `systemReserved` and `kubeReserved`. Without a reserve, a pod
+ * that creates too many processes prevents PID 1, containerd and etcd from starting threads. Linux
+ * allows about 8,000 per GiB of memory.
  */
 const RESERVED_PIDS = "1500";
 
 /**
- * Reserves process IDs. Also reserves CPU if the user's flags select the static CPU manager policy but reserve
- * none, because the kubelet would not start. Sets both fields, since the flag `system-reserved` or `kube-reserved`
- * replaces its whole field.
+ * Reserves process IDs. Also reserves CPU if the user's flags select the static CPU manager policy
+ * but reserve none, because the kubelet would not start. Sets both fields, since the flag
+ * `system-reserved` or `kube-reserved` replaces its whole field.
  */
 function reservedResources(extraArgs: Readonly<Record<string, string>>, policy: unknown) {
   const { "system-reserved": system = "", "kube-reserved": kube = "" } = extraArgs;
@@ -367,8 +367,8 @@ function reservedResources(extraArgs: Readonly<Record<string, string>>, policy: 
 }
 
 /**
- * Returns a hint to append to the error of a program that does not start. The hint names the user's flag whose name
- * or file path is in `reason`. Empty if there is none.
+ * Returns a hint to append to the error of a program that does not start. The hint names the user's
+ * flag whose name or file path is in `reason`. Empty if there is none.
  *
  * @param field the path of `extraArgs` in the configuration
  */

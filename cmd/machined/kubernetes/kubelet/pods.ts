@@ -44,8 +44,8 @@ export type ListKubeletPods = (
 ) => Promise<readonly KubeletPod[]>;
 
 /**
- * Trust anchors for the kubelet's API: the cluster's CA, or the kubelet's own certificate if it is self-signed.
- * With the flag `rotate-server-certificates=false`, the kubelet creates `kubelet.crt`.
+ * Trust anchors for the kubelet's API: the cluster's CA, or the kubelet's own certificate if it is
+ * self-signed. With the flag `rotate-server-certificates=false`, the kubelet creates `kubelet.crt`.
  */
 const KUBELET_CAS = [
   "/var/lib/kubelet/pki/kubelet-server.crt",
@@ -97,7 +97,10 @@ export class AdvertisedAddress {
     },
   ) {}
 
-  /** Returns whether `nodeAddress`, which the kubelet reports, has permanently replaced the advertised address. */
+  /**
+   * Returns whether `nodeAddress`, which the kubelet reports, has permanently replaced the
+   * advertised address.
+   */
   async isReplaced(nodeAddress: string): Promise<boolean> {
     const { advertised, own, clock } = this.deps;
     const present = await advertised();
@@ -105,7 +108,8 @@ export class AdvertisedAddress {
       this.#reported = [...this.#reported.slice(-MAX_REPORTED), nodeAddress];
     }
     const addresses = own();
-    // On a machine with several networks, the kubelet may choose another address while the first one still works.
+    // On a machine with several networks, the kubelet may choose another address while the first
+    // one still works.
     const isLost = present !== undefined && this.#reported.includes(present) &&
       !addresses.includes(present) && addresses.includes(nodeAddress);
     if (!isLost) this.#replacement = undefined;
@@ -118,7 +122,10 @@ export class AdvertisedAddress {
   }
 }
 
-/** Returns a function that reads the advertised address from the command line of this node's API server. */
+/**
+ * Returns a function that reads the advertised address from the command line of this node's API
+ * server.
+ */
 export function advertisedAddress(proc = "/proc"): () => Promise<string | undefined> {
   let last = "";
   const addressOf = async (pid: string) => {
@@ -151,7 +158,10 @@ export interface KubeletPodsDeps {
   readonly listPods: ListKubeletPods;
 }
 
-/** Writes the StaticPod resources as manifests for the kubelet, and updates the StaticPodStatus resources. */
+/**
+ * Writes the StaticPod resources as manifests for the kubelet, and updates the StaticPodStatus
+ * resources.
+ */
 export class KubeletStaticPodController implements Controller {
   readonly name = "k8s.KubeletStaticPodController";
   readonly inputs = [
@@ -242,7 +252,8 @@ export class KubeletStaticPodController implements Controller {
       pass.keepOutputs();
       pass.requeueAfter(POLL_MS.starting);
       const fault = messageOf(error);
-      // The kubelet asks the API server to authorize requests, so this fails until the API server runs.
+      // The kubelet asks the API server to authorize requests, so this fails until the API server
+      // runs.
       if (fault !== this.#lastFault) rt.log(`Cannot read the kubelet's pods: ${fault}`);
       this.#lastFault = fault;
     }
@@ -281,8 +292,8 @@ interface PodWithVolumes {
 }
 
 /**
- * Creates missing directories that a pod writes to, such as that of an audit log. containerd would create
- * them as root, and the API server does not start if it cannot write its log.
+ * Creates missing directories that a pod writes to, such as that of an audit log. containerd would
+ * create them as root, and the API server does not start if it cannot write its log.
  */
 async function createVolumes(pod: StaticPodSpec): Promise<void> {
   const { spec } = pod as PodWithVolumes;
@@ -299,8 +310,8 @@ async function createVolumes(pod: StaticPodSpec): Promise<void> {
 const AUDIT_LOG_FLAG = "--audit-log-path=";
 
 /**
- * Makes an existing audit log, and its directory, writable for the pod's group. They may belong to root, for
- * example because `machine.files` has created the directory.
+ * Makes an existing audit log, and its directory, writable for the pod's group. They may belong to
+ * root, for example because `machine.files` has created the directory.
  */
 async function shareAuditLog({ spec }: PodWithVolumes): Promise<void> {
   const [container] = spec?.containers ?? [];
@@ -326,7 +337,9 @@ async function shareAuditLog({ spec }: PodWithVolumes): Promise<void> {
   }
 }
 
-/** Removes the manifests of an earlier boot. The controllers write them again in the correct order. */
+/**
+ * Removes the manifests of an earlier boot. The controllers write them again in the correct order.
+ */
 export async function dropStaticPods(directory: string): Promise<void> {
   await replaceFiles({ directory, fileMode: 0o600, owns: isOurs }, {});
 }
@@ -378,7 +391,10 @@ function staticPodStatuses(pods: readonly KubeletPod[]): Map<string, PodStatus> 
   return statuses;
 }
 
-/** Returns whether a StaticPodStatus with this ID belongs to a component. The ID ends with the node's name. */
+/**
+ * Returns whether a StaticPodStatus with this ID belongs to a component. The ID ends with the
+ * node's name.
+ */
 export function isPodOf(component: string, id: string): boolean {
   return id.startsWith(`kube-system/${component}-`);
 }

@@ -141,7 +141,10 @@ export function kubeletService(deps: KubeletDeps): Service {
   };
 }
 
-/** If the kubelet's exit error mentions a flag from `extraArgs`, appends a hint to correct that flag. */
+/**
+ * If the kubelet's exit error mentions a flag from `extraArgs`, appends a hint to correct that
+ * flag.
+ */
 export function withFlag(error: unknown, { machine }: Pick<MachineConfig, "machine">): unknown {
   const detail = messageOf(error);
   const remedy = flagRemedy(detail, "machine.kubelet.extraArgs", machine.kubelet?.extraArgs);
@@ -219,7 +222,10 @@ export async function waitForHostName(
   }
 }
 
-/** Renews the certificate of the kubelet's API if necessary. Returns whether the kubelet has to restart to use it. */
+/**
+ * Renews the certificate of the kubelet's API if necessary. Returns whether the kubelet has to
+ * restart to use it.
+ */
 function ensureCertificate(config: MachineConfig, nodename: string): Promise<boolean> {
   const { addresses } = hostNames(config);
   return ensureServingCertificate(dirname(KUBELET_CERTIFICATE), {
@@ -231,8 +237,9 @@ function ensureCertificate(config: MachineConfig, nodename: string): Promise<boo
 }
 
 /**
- * Returns a signal that is aborted when the kubelet has to restart to use a new certificate: on a worker when the
- * cluster has a new CA, and on a control plane when its serving certificate is reissued, such as for a new address.
+ * Returns a signal that is aborted when the kubelet has to restart to use a new certificate: on a
+ * worker when the cluster has a new CA, and on a control plane when its serving certificate is
+ * reissued, such as for a new address.
  */
 function renewalOf(
   { logs, savedKey }: KubeletDeps,
@@ -263,8 +270,8 @@ function renewalOf(
 }
 
 /**
- * Removes the kubelet's kubeconfig when it has another API server or other CAs than the configuration. The
- * kubelet writes it only when there is none.
+ * Removes the kubelet's kubeconfig when it has another API server or other CAs than the
+ * configuration. The kubelet writes it only when there is none.
  */
 async function removeStaleKubeconfig({ server, ca }: BootstrapCredentials): Promise<void> {
   try {
@@ -277,8 +284,8 @@ async function removeStaleKubeconfig({ server, ca }: BootstrapCredentials): Prom
 }
 
 /**
- * Creates the source directories of the plan's mounts. Returns the container without the mounts whose
- * directory cannot be created: with them, the kubelet would not start.
+ * Creates the source directories of the plan's mounts. Returns the container without the mounts
+ * whose directory cannot be created: with them, the kubelet would not start.
  */
 export async function createMountSources(
   { directories, spec }: Pick<KubeletPlan, "directories" | "spec">,

@@ -53,7 +53,10 @@ import { allowHostAccess } from "./pod_security.ts";
 
 /** The etcd mutex that allows only one control plane at a time to apply manifests. */
 export const APPLY_MUTEX = "talos:v1:manifestApplyMutex";
-/** This pod is only created once the API server is ready. Until then, the controller sends no requests. */
+/**
+ * This pod is only created once the API server is ready. Until then, the controller sends no
+ * requests.
+ */
 const POD_AFTER_API_SERVER = "kube-scheduler";
 /** How often to check whether the API server is ready. */
 const POLL_MS = 2_000;
@@ -69,7 +72,10 @@ export type CheckReady = (target: SecureTarget, signal: AbortSignal) => Promise<
 
 export interface ManifestApplyDeps {
   readonly checkReady: CheckReady;
-  /** Applies objects in this order, under the mutex. Returns a line for each one that was not fully applied. */
+  /**
+   * Applies objects in this order, under the mutex. Returns a line for each one that was not fully
+   * applied.
+   */
   readonly apply: (
     objects: readonly KubeObject[],
     target: ManifestTarget,
@@ -189,7 +195,8 @@ export async function applyToCluster(
 }
 
 /**
- * Applies an object without the fields that other clients have changed. Returns the paths of these fields.
+ * Applies an object without the fields that other clients have changed. Returns the paths of these
+ * fields.
  *
  * @throws {KubeError}
  */
@@ -207,7 +214,8 @@ async function applyOwnFields(
     if (fields.length === 0) throw error;
     const others = fields.reduce<unknown>((left, path) => withoutField(left, path) ?? left, object);
     await api.apply(others as KubeObject, options).catch((fault: unknown) => {
-      // The other fields can be invalid with the changes, such as `rollingUpdate` with the strategy Recreate.
+      // The other fields can be invalid with the changes, such as `rollingUpdate` with the strategy
+      // Recreate.
       throw hasReason(fault, "Invalid") ? error : fault;
     });
     return fields;
@@ -215,8 +223,8 @@ async function applyOwnFields(
 }
 
 /**
- * Returns the DNS service of an IPv6 cluster under the name that Talos 0.9 gave it, if `error` says that its
- * address is already allocated. Undefined for other objects and errors.
+ * Returns the DNS service of an IPv6 cluster under the name that Talos 0.9 gave it, if `error` says
+ * that its address is already allocated. Undefined for other objects and errors.
  */
 function formerDnsService(object: KubeObject, error: unknown): KubeObject | undefined {
   const { kind, metadata, spec } = object;
@@ -229,8 +237,9 @@ function formerDnsService(object: KubeObject, error: unknown): KubeObject | unde
 }
 
 /**
- * Applies objects in order. Keeps fields that a user has changed, and skips kinds that Kubernetes no longer
- * has. Returns a line for each such object. Continues with the next object after an error.
+ * Applies objects in order. Keeps fields that a user has changed, and skips kinds that Kubernetes
+ * no longer has. Returns a line for each such object. Continues with the next object after an
+ * error.
  *
  * @throws {Error} with all objects that failed
  */
@@ -313,7 +322,10 @@ interface Fetched {
   readonly objects: ManifestSpec;
 }
 
-/** Creates the Manifest resources of the user. Fetches each URL in the configuration until it succeeds. */
+/**
+ * Creates the Manifest resources of the user. Fetches each URL in the configuration until it
+ * succeeds.
+ */
 export class ExtraManifestController implements Controller {
   readonly name = "k8s.ExtraManifestController";
   readonly inputs = [

@@ -42,8 +42,8 @@ function dnsManifests(config: SystemManifestsConfig): Record<string, ManifestSpe
 }
 
 /**
- * Sorts objects for applying them: namespaces, CustomResourceDefinitions, then all others in their original
- * order.
+ * Sorts objects for applying them: namespaces, CustomResourceDefinitions, then all others in their
+ * original order.
  */
 export function applyOrder(objects: readonly KubeObject[]): KubeObject[] {
   const rank = ({ kind }: KubeObject) =>
@@ -52,8 +52,8 @@ export function applyOrder(objects: readonly KubeObject[]): KubeObject[] {
 }
 
 /**
- * Current versions of kinds that Kubernetes 1.20 also had in a beta version with the same fields. Manifests
- * with such a beta version are applied in the current one.
+ * Current versions of kinds that Kubernetes 1.20 also had in a beta version with the same fields.
+ * Manifests with such a beta version are applied in the current one.
  */
 const CURRENT_VERSIONS: Readonly<Record<string, string>> = {
   APIService: "apiregistration.k8s.io/v1",
@@ -70,7 +70,10 @@ const CURRENT_VERSIONS: Readonly<Record<string, string>> = {
   StorageClass: "storage.k8s.io/v1",
 };
 
-/** Beta versions of Kubernetes 1.20 that were removed, and have no current version with the same fields. */
+/**
+ * Beta versions of Kubernetes 1.20 that were removed, and have no current version with the same
+ * fields.
+ */
 const REMOVED =
   /^((policy|extensions)\/v1beta1 PodSecurityPolicy|(networking\.k8s\.io|extensions)\/v1beta1 Ingress|apiextensions\.k8s\.io\/v1beta1 CustomResourceDefinition|admissionregistration\.k8s\.io\/v1beta1 (Mutating|Validating)WebhookConfiguration)$/;
 
@@ -86,7 +89,10 @@ export function currentObject(object: KubeObject): KubeObject | undefined {
 /** The group of kubelets that log in with the bootstrap token. */
 export const BOOTSTRAPPERS = "system:bootstrappers:nodes";
 
-/** The token with which kubelets request their first certificate. KubeletApprovalController approves it. */
+/**
+ * The token with which kubelets request their first certificate. KubeletApprovalController approves
+ * it.
+ */
 export function bootstrapToken(
   { bootstrapTokenID, bootstrapTokenSecret }: RootKubernetesSpec,
 ): ManifestSpec {

@@ -6,8 +6,8 @@ const LABELS = { "k8s-app": "flannel", tier: "node" };
 const NAMESPACE = "kube-system";
 
 /**
- * Installs the CNI configuration when flannel knows the node's subnet, or after five minutes. The configuration
- * makes the node Ready, but pods get no network without the subnet.
+ * Installs the CNI configuration when flannel knows the node's subnet, or after five minutes. The
+ * configuration makes the node Ready, but pods get no network without the subnet.
  */
 const INSTALL_CONFIG = `n=0
 until [ -s /run/flannel/subnet.env ] || [ $n -ge 300 ]; do sleep 1; n=$((n + 1)); done
@@ -71,13 +71,16 @@ export function flannel(config: SystemManifestsConfig): ManifestSpec {
 }
 
 const ADMISSION = "admissionregistration.k8s.io/v1";
-/** The property of a token that names the node of its pod. Tokens of Kubernetes 1.20 do not have it. */
+/**
+ * The property of a token that names the node of its pod. Tokens of Kubernetes 1.20 do not have it.
+ */
 const TOKEN_NODE = "authentication.kubernetes.io/node-name";
 
 /**
- * Limits what the token of flannel can change. Every node has this token, and its role allows patching the
- * status of all nodes, including conditions and labels. Without the limits, a compromised worker could label
- * itself as a control plane, or report another node as unreachable and take its name.
+ * Limits what the token of flannel can change. Every node has this token, and its role allows
+ * patching the status of all nodes, including conditions and labels. Without the limits, a
+ * compromised worker could label itself as a control plane, or report another node as unreachable
+ * and take its name.
  */
 function nodePolicy(): KubernetesObject[] {
   const name = "flannel";

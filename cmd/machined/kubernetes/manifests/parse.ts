@@ -17,12 +17,14 @@ export type ManifestReply = readonly KubeObject[] | { readonly fault: string };
 
 /** Maximum length of a text that is parsed on the main thread, which takes less than a second. */
 const INLINE_LENGTH = 64 * 1024;
-/** Time limit of the worker. Large manifests take seconds, and a minute on an emulated processor. */
+/**
+ * Time limit of the worker. Large manifests take seconds, and a minute on an emulated processor.
+ */
 const LIMIT_MS = 120_000;
 
 /**
- * Like `parseManifest`, but parses a large text in a worker with the program at `workerUrl`, so that it does not
- * block the event loop.
+ * Like `parseManifest`, but parses a large text in a worker with the program at `workerUrl`, so
+ * that it does not block the event loop.
  *
  * @throws {SyntaxError} with `where` and the reason
  */
@@ -39,7 +41,10 @@ export async function readManifest(
   return reply;
 }
 
-/** Maximum number of lexical tokens in a document. The largest CustomResourceDefinitions have about 100,000. */
+/**
+ * Maximum number of lexical tokens in a document. The largest CustomResourceDefinitions have about
+ * 100,000.
+ */
 const MAX_DOCUMENT_TOKENS = 400_000;
 /** Maximum number of lexical tokens in a manifest. A large one of 4 MB has 600,000. */
 const MAX_TOKENS = 2_000_000;
@@ -63,8 +68,8 @@ const YES_OR_NO: ScalarTag = {
 };
 
 /**
- * Parses the objects in a stream of YAML documents. Replaces a `List` by its items. Limits the memory that a text
- * from a web server can take: one of 1 MB could take 600 MB.
+ * Parses the objects in a stream of YAML documents. Replaces a `List` by its items. Limits the
+ * memory that a text from a web server can take: one of 1 MB could take 600 MB.
  *
  * @throws {SyntaxError} with `where` and the reason
  */
@@ -100,7 +105,10 @@ export function parseManifest(text: string, where: string): KubeObject[] {
   return objects;
 }
 
-/** Yields the parser's tokens. Stops at the first error, because each takes more memory than its text. */
+/**
+ * Yields the parser's tokens. Stops at the first error, because each takes more memory than its
+ * text.
+ */
 function* boundedTokens(text: string, where: string): Generator<CST.Token, void> {
   const parser = new Parser();
   let total = 0;
@@ -138,8 +146,8 @@ function objectsOf(value: unknown, where: string): KubeObject[] {
 }
 
 /**
- * Subtracts the approximate length of `value` in JSON from `left`. Stops below 0: with aliases, a small text can
- * describe a value whose JSON does not fit into memory.
+ * Subtracts the approximate length of `value` in JSON from `left`. Stops below 0: with aliases, a
+ * small text can describe a value whose JSON does not fit into memory.
  */
 function lengthLeft(value: unknown, left: number): number {
   if (typeof value === "string") return left - value.length;

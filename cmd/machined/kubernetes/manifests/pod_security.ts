@@ -28,8 +28,8 @@ interface Container {
 }
 
 /**
- * Sets the level `privileged` for namespaces whose pods the API server would refuse otherwise. Manifests from
- * before Kubernetes 1.25 do not set a level. Keeps a level that the manifest sets.
+ * Sets the level `privileged` for namespaces whose pods the API server would refuse otherwise.
+ * Manifests from before Kubernetes 1.25 do not set a level. Keeps a level that the manifest sets.
  */
 export function allowHostAccess(objects: readonly KubeObject[]): KubeObject[] {
   const workloads = objects.filter((object) => usesHost(podSpecOf(object)));
@@ -66,7 +66,9 @@ function violatesBaseline({ ports, securityContext }: Container): boolean {
     listOf(ports).some(({ hostPort }) => Boolean(hostPort));
 }
 
-/** Returns an empty list if the manifest has another type here. The API server reports that error. */
+/**
+ * Returns an empty list if the manifest has another type here. The API server reports that error.
+ */
 function listOf<T>(value: readonly T[] | undefined): readonly T[] {
   return Array.isArray(value) ? value.filter((item) => item !== null) : [];
 }

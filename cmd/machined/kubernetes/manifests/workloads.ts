@@ -1,6 +1,6 @@
 /**
- * Finds out whether flannel, kube-proxy and CoreDNS run as the manifests of this node say. Kubernetes may
- * start their first new pod on any node, so only its API knows.
+ * Finds out whether flannel, kube-proxy and CoreDNS run as the manifests of this node say.
+ * Kubernetes may start their first new pod on any node, so only its API knows.
  */
 import type { PlannedChange } from "$lib/config/mod.ts";
 import { sameValue, type StateReader } from "$lib/cosi/mod.ts";

@@ -26,7 +26,9 @@ export interface DrainOptions {
 const ROUND_PAUSE_MS = 2_000;
 /** After this time without a response from the API server, draining fails. */
 const SILENCE_MS = 60_000;
-/** Time after the grace period of a pod in which the kubelet unmounts its volumes and deletes it. */
+/**
+ * Time after the grace period of a pod in which the kubelet unmounts its volumes and deletes it.
+ */
 const CLEANUP_MS = 2 * 60_000;
 
 type Pods = Pick<KubeClient, "list" | "create">;

@@ -193,7 +193,8 @@ export async function controlPlaneKeys(
  *
  * @param cas the CAs in the configuration (PEM)
  * @param certificate the current certificate, which the first CA should have signed
- * @param waiting whether each program or file still uses other CAs, in the order in which they are replaced
+ * @param waiting whether each program or file still uses other CAs, in the order in which they are
+ * replaced
  */
 async function statusOf(
   cas: string,

@@ -69,12 +69,14 @@ interface CheckedLeaf extends UsePeriod {
   readonly requirements: string;
 }
 
-/** Certificates that were accepted. Verifying one takes milliseconds, and the controllers run often. */
+/**
+ * Certificates that were accepted. Verifying one takes milliseconds, and the controllers run often.
+ */
 const checked = new WeakMap<PemPair, CheckedLeaf>();
 
 /**
- * Returns the `present` certificate if it meets the requirements and need not be renewed yet. Otherwise issues a
- * new one.
+ * Returns the `present` certificate if it meets the requirements and need not be renewed yet.
+ * Otherwise issues a new one.
  */
 export async function ensureLeaf(
   present: PemPair | undefined,
@@ -103,7 +105,10 @@ async function checkCached(
   return period;
 }
 
-/** Returns the period in which to use a certificate, or undefined if it does not meet the requirements now. */
+/**
+ * Returns the period in which to use a certificate, or undefined if it does not meet the
+ * requirements now.
+ */
 async function check(
   leaf: PemPair,
   requirements: LeafRequirements,
@@ -143,8 +148,8 @@ const READINESS_INPUTS: readonly Input[] = [
 ];
 
 /**
- * Returns whether the node has its names and addresses, and whether timed has tried to set the clock. It does
- * not have to succeed, so nodes without time servers get certificates too.
+ * Returns whether the node has its names and addresses, and whether timed has tried to set the
+ * clock. It does not have to succeed, so nodes without time servers get certificates too.
  */
 async function canIssue(pass: Pass): Promise<boolean> {
   const network = await pass.find(Service, NETWORKD);
@@ -210,8 +215,9 @@ export function peerRequirements(
 
 const KUBERNETES_CERT_LIFETIME_MS = hoursMs(24 * 365);
 /**
- * Maximum time by which a machine shortens this lifetime at random. A renewal restarts the API server. Control planes
- * that started together would otherwise restart all API servers at the same time.
+ * Maximum time by which a machine shortens this lifetime at random. A renewal restarts the API
+ * server. Control planes that started together would otherwise restart all API servers at the same
+ * time.
  */
 const LIFETIME_SPREAD_MS = hoursMs(24 * 30);
 /** How often to compare the certificates with the clock. */
@@ -238,8 +244,9 @@ function kubernetesRequirements(
     lifetimeMs,
   } as const;
   const masters = ["system:masters"];
-  // Kubernetes binds its default roles to these names. The programs also serve metrics with the certificate. It
-  // is valid for no host: with its key, a program could otherwise pose as the API server on 127.0.0.1.
+  // Kubernetes binds its default roles to these names. The programs also serve metrics with the
+  // certificate. It is valid for no host: with its key, a program could otherwise pose as the API
+  // server on 127.0.0.1.
   const component = (name: string): LeafRequirements => ({
     ...client,
     usages: ["clientAuth", "serverAuth"],
@@ -292,7 +299,10 @@ export function apiServerNames(
   ];
 }
 
-/** Returns the secrets of a control plane. Keeps valid certificates in `present` and replaces others. */
+/**
+ * Returns the secrets of a control plane. Keeps valid certificates in `present` and replaces
+ * others.
+ */
 export async function kubernetesSecrets(
   root: RootKubernetesSpec,
   present: KubernetesSecretsSpec | undefined,

@@ -97,9 +97,9 @@ export class RenderSecretsStaticPodController implements Controller {
 }
 
 /**
- * kube-apiserver reads these files for each connection to etcd, so a change needs no restart. They change
- * with the addresses of the machine: a pod that moves an address between control planes, such as kube-vip,
- * would restart the API servers again and again.
+ * kube-apiserver reads these files for each connection to etcd, so a change needs no restart. They
+ * change with the addresses of the machine: a pod that moves an address between control planes,
+ * such as kube-vip, would restart the API servers again and again.
  */
 const RELOADED: ReadonlySet<string> = new Set(["etcd-client.crt", "etcd-client.key"]);
 

@@ -151,8 +151,9 @@ export async function runInside(settings: NetworkSettings): Promise<void> {
   const root = `${SCRATCH}/${UNPACKED.root}`;
   const empty = `${SCRATCH}/empty`;
   for (const path of [root, empty]) await Deno.mkdir(path);
-  // An overlay without an upper layer is read-only, like the SquashFS of a machine. The mount has no
-  // flags: a node could not clear them, and runc would refuse pods that mount a path of the image.
+  // An overlay without an upper layer is read-only, like the SquashFS of a machine. The mount has
+  // no flags: a node could not clear them, and runc would refuse pods that mount a path of the
+  // image.
   await run("mount", "-t", "overlay", "-o", `lowerdir=${UNPACKED.root}:${empty}`, "overlay", root);
   // runc then sees cgroup v2 and only the cluster's group, also on a host with version 1.
   await run("mount", "--bind", group, "/sys/fs/cgroup");
