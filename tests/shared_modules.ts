@@ -30,8 +30,8 @@ import {
 } from "./results.ts";
 import type { Suite } from "./suites.ts";
 
-/** A group takes less than a minute on an idle host. After this time, it is taken to hang. */
-const LIMIT_MS = 15 * 60_000;
+/** A group takes about a minute at most on an idle host. After this time, it is taken to hang. */
+const LIMIT_MS = 6 * 60_000;
 
 /** Runs files as one module, and then those by themselves that did not pass there. */
 export async function runShared(

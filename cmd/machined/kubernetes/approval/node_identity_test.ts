@@ -1,4 +1,5 @@
 /** Who gets the name of a node, and what a node does about its Node, with a real API server. */
+// @isolated It runs a real API server, which would hold up a group.
 import assert from "node:assert/strict";
 import { systemClock } from "$lib/clock/mod.ts";
 import { eventually } from "$lib/clock/testing.ts";

@@ -1,3 +1,4 @@
+// @isolated It runs a real API server, which would hold up a group.
 import assert from "node:assert/strict";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { testsWith } from "$lib/etcd/testing.ts";

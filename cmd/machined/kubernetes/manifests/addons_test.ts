@@ -1,3 +1,4 @@
+// @isolated It runs a real API server, which would hold up a group.
 import assert from "node:assert/strict";
 import { systemClock } from "$lib/clock/mod.ts";
 import { eventually } from "$lib/clock/testing.ts";

@@ -1,4 +1,5 @@
 /** Draining with the credentials of a kubelet and a real API server. */
+// @isolated It runs a real API server, which would hold up a group.
 import assert from "node:assert/strict";
 import { testsWith } from "$lib/etcd/testing.ts";
 import { KubeClient, type KubeObject, TYPES } from "$lib/kube/mod.ts";
