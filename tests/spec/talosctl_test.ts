@@ -6,10 +6,15 @@
  * @module
  */
 import assert from "node:assert/strict";
+import { Code, ConnectError } from "@connectrpc/connect";
 import { join } from "node:path";
 import { InspectService } from "$proto/inspect/inspect_pb.ts";
-import { TestNode, testPki, testTalosconfig } from "../../cmd/talosctl/testing/cluster.ts";
-import { noProblems } from "../../cmd/talosctl/testing/kubernetes.ts";
+import {
+  responsesPerNode,
+  TestNode,
+  testPki,
+  testTalosconfig,
+} from "../../cmd/talosctl/testing/cluster.ts";
 import { testRoutes } from "../../cmd/talosctl/testing/machine.ts";
 import { assertGolden, fits, readGolden, writeGolden } from "./golden.ts";
 import { Home } from "./spec.ts";
@@ -22,7 +27,13 @@ for (const name of ["node", "kubernetes", "offline", "usage"]) {
     const pki = await testPki();
     await using node = await TestNode.start(pki, (router) => {
       testRoutes(router);
-      router.service(InspectService, noProblems);
+      router.service(InspectService, {
+        // Only `health` asks for probes. A restore must end even if the node lacks this method.
+        problems({ probes }, { requestHeader }) {
+          if (!probes) throw new ConnectError("unknown method Problems", Code.Unimplemented);
+          return { messages: responsesPerNode(requestHeader, {}) };
+        },
+      });
     });
     await using home = await Home.make();
     const talosconfig = testTalosconfig(pki, { endpoints: [node.endpoint] });

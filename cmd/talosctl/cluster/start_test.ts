@@ -74,7 +74,10 @@ Deno.test({
           return { messages: [{}] };
         },
       };
-      const routes = (router: ServiceRouter) => void router.service(MachineService, service);
+      const routes = (router: ServiceRouter) => {
+        router.service(MachineService, service);
+        router.service(InspectService, noProblems);
+      };
       const pki = await testPki();
       await using _node = await TestNode.start(pki, routes, ADDRESS, APID_PORT);
 
