@@ -4,7 +4,7 @@
 // @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { systemClock } from "$lib/clock/mod.ts";
+import { retry, systemClock } from "$lib/clock/mod.ts";
 import { IMAGES, parseConfig } from "$lib/config/mod.ts";
 import { HttpError, SecureHttp } from "$lib/http/mod.ts";
 import { KubeClient, TYPES } from "$lib/kube/mod.ts";
@@ -61,15 +61,19 @@ async function logsIn(node: string, token: string): Promise<boolean> {
   });
 }
 
-/** Returns the IDs of the containers of the control plane, and the processes of the kubelets. */
+/** Returns the process IDs of the four kubelets and the nine programs of the control planes. */
 async function runningPrograms(): Promise<string[]> {
-  const lists = await Promise.all(cluster.nodes.map(async ({ ip }) => {
-    const table = await cluster.talosctl(ip, "processes");
-    const programs =
-      /^\S+\s+(\d+)\s.*\/(kubelet|kube-(?:apiserver|controller-manager|scheduler)) /gm;
-    return [...table.matchAll(programs)].map(([, pid, name]) => `${ip} ${name} ${pid}`);
-  }));
-  return lists.flat();
+  const pattern = /^\S+\s+(\d+)\s.*\/(kubelet|kube-(?:apiserver|controller-manager|scheduler)) /gm;
+  const programsOf = async (node: string) => {
+    const table = await cluster.talosctl(node, "processes");
+    return [...table.matchAll(pattern)].map(([, pid, name]) => `${node} ${name} ${pid}`);
+  };
+  // On a busy host, a leader can lose its lease and restart.
+  return await retry(async () => {
+    const found = (await Promise.all(cluster.nodes.map(({ ip }) => programsOf(ip)))).flat();
+    assert.equal(found.length, 13, found.join("\n"));
+    return found;
+  }, { pauseMs: 2_000, limitMs: 120_000 });
 }
 
 async function assertNewDeploymentRuns(name: string): Promise<void> {
@@ -118,7 +122,6 @@ containerTest(
       await kubectl.print(["create", ...binding]);
       const { resourceVersion } = (await kubectl.get("configmap", `later-${round}`)).metadata;
       const before = await runningPrograms();
-      assert.equal(before.length, 13, before.join("\n"));
       using watcher = new KubeClient(await apiAccess(SECOND));
       const select = {
         namespace: "default",
@@ -137,7 +140,7 @@ containerTest(
 
       assert.deepEqual(await watch, []);
       const after = await runningPrograms();
-      assert.deepEqual([after.length, after.filter((one) => before.includes(one))], [13, []]);
+      assert.deepEqual(after.filter((one) => before.includes(one)), []);
       for (const node of MASTERS) {
         const access = await apiAccess(node);
         using http = new SecureHttp(access);
