@@ -10,6 +10,7 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import { testUnless } from "$ffi/testing/skip.ts";
 import { execute } from "$lib/cli/mod.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
+import { InspectService } from "$proto/inspect/inspect_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
 import {
@@ -21,6 +22,7 @@ import {
 import { denoHost } from "../../cmd/talosctl/host.ts";
 import { talosctl } from "../../cmd/talosctl/program.ts";
 import type { Session } from "../../cmd/talosctl/session.ts";
+import { noProblems } from "../../cmd/talosctl/testing/kubernetes.ts";
 import { Home } from "./spec.ts";
 
 const CONFIG = "# ours\nversion: v1alpha1 # the first\nmachine:\n    token: abc # secret\n";
@@ -77,6 +79,7 @@ async function setUp(nodes: readonly string[] = [], pending?: string, onApply = 
     if (yaml) resource.spec.yaml = yaml;
   };
   const server = await TestNode.start(pki, (router) => {
+    router.service(InspectService, noProblems);
     router.service(ResourceService, {
       async get({ type }, { requestHeader }) {
         await loadConcurrentChange();

@@ -1,6 +1,7 @@
 /** Tests `upgrade --wait` with a node that upgrades or rolls back. */
 import assert from "node:assert/strict";
 import { Code, ConnectError } from "@connectrpc/connect";
+import { InspectService } from "$proto/inspect/inspect_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
 import {
@@ -13,6 +14,7 @@ import {
   testPki,
   testTalosconfig,
 } from "../../cmd/talosctl/testing/cluster.ts";
+import { noProblems } from "../../cmd/talosctl/testing/kubernetes.ts";
 import { Home, type Run } from "./spec.ts";
 
 const NODE = "10.0.0.1";
@@ -34,6 +36,7 @@ async function upgrade(state: typeof RUNNING, nodes: readonly string[]): Promise
   let polls = 0;
   const hasRebooted = () => requested && polls > 1;
   await using node = await TestNode.start(pki, (router) => {
+    router.service(InspectService, noProblems);
     router.service(MachineService, {
       upgrade(_request, { requestHeader }) {
         requested = true;
