@@ -13,7 +13,8 @@ import { type Manifest, parseManifest } from "$lib/image/mod.ts";
 import { type PemPair, tlsKey } from "$lib/pki/mod.ts";
 import { tlsTransport } from "$lib/grpc/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
-import { incoming, resumeMachine } from "../../cmd/talosctl/cluster/saved_machine.ts";
+import { incoming } from "../../cmd/talosctl/cluster/saved_machine.ts";
+import { resumeMachine } from "../../cmd/talosctl/testing/saved_machine.ts";
 import type { Identity, SavedNode } from "./saved_node.ts";
 import { Vm, type VmOptions } from "./vm.ts";
 

@@ -7,7 +7,8 @@
  */
 import { join } from "node:path";
 import type { PemPair } from "$lib/pki/mod.ts";
-import { copyDisks, saveMachine } from "../../cmd/talosctl/cluster/saved_machine.ts";
+import { saveMachine } from "../../cmd/talosctl/cluster/saved_machine.ts";
+import { copyDisks } from "../../cmd/talosctl/testing/saved_machine.ts";
 import { sha256 } from "../../mkimage/files.ts";
 import { run } from "../../mkimage/tools.ts";
 import { DIST } from "../../mkimage/paths.ts";

@@ -3,9 +3,9 @@
  * a boot.
  *
  * To save, call `saveMachine`, then `monitorCommand(monitor, "cont")` to let the machine continue.
- * To restore, call `copyDisks`, start QEMU with the original arguments plus `incoming(directory)`,
- * and call `resumeMachine`. Paths and host ports may differ; devices, their order, memory and CPU
- * must not. The clock of the copy continues from the time of the save.
+ * To restore, start QEMU with the saved disks and the original arguments plus
+ * `incoming(directory)`, call `waitUntilLoaded`, and send `cont`. Paths and host ports may differ;
+ * devices, their order, memory and CPU must not. The clock continues from the time of the save.
  *
  * A saved machine is valid for one image, one configuration and one version of QEMU. All copies
  * have the same keys, so never start two that can reach each other.
@@ -141,23 +141,12 @@ async function saveMemory(monitor: string, directory: string): Promise<void> {
   }
 }
 
-/** Copies the saved disks to `disks`, in the order in which they were saved. */
-export async function copyDisks(directory: string, disks: readonly string[]): Promise<void> {
-  for (const [index, disk] of disks.entries()) await convertDisk(diskOf(directory, index), disk);
-}
-
 /** Returns the arguments that make QEMU continue a saved machine. */
 export function incoming(directory: string): string[] {
   const state = quoted(join(directory, STATE));
   // QEMU daemonizes only if zstd does not share its stderr. It would wait forever on empty input,
   // hence the echo.
   return ["-incoming", `exec:zstd -q -dc ${state} 2>/dev/null || echo damaged`];
-}
-
-/** Waits until QEMU has loaded a saved machine, and resumes it. */
-export async function resumeMachine(monitor: string): Promise<void> {
-  await waitUntilLoaded(monitor);
-  await monitorCommand(monitor, "cont");
 }
 
 /**
@@ -177,7 +166,7 @@ export async function waitUntilLoaded(
   }, "Cannot restore the machine");
 }
 
-function diskOf(directory: string, index: number): string {
+export function diskOf(directory: string, index: number): string {
   return join(directory, `disk-${index}.raw`);
 }
 

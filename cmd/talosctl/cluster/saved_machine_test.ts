@@ -2,14 +2,8 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { lacksProgram } from "$ffi/testing.ts";
 import { tempDir } from "$lib/files/mod.ts";
-import {
-  copyDisks,
-  incoming,
-  monitorCommand,
-  pauseReason,
-  resumeMachine,
-  saveMachine,
-} from "./saved_machine.ts";
+import { incoming, monitorCommand, pauseReason, saveMachine } from "./saved_machine.ts";
+import { copyDisks, resumeMachine } from "../testing/saved_machine.ts";
 
 /** A boot sector that counts in memory forever: `1: incl 0x500; jmp 1b`. */
 const COUNTER = [0x66, 0xff, 0x06, 0x00, 0x05, 0xeb, 0xf9];
