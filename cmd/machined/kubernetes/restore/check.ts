@@ -2,6 +2,7 @@
  * Restarts the kubelet after a restore of etcd, and checks the result on a control plane. A kubelet
  * registers its Node only when it starts, and remembers which pod states it has already reported.
  */
+import { type Clock, pollUntil, systemClock } from "$lib/clock/mod.ts";
 import { isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
 import { weak } from "$lib/cosi/mod.ts";
 import { HttpError, SecureHttp } from "$lib/http/mod.ts";
@@ -75,13 +76,14 @@ export class RestoreProgress {
     const limit = () => AbortSignal.any([stopped, AbortSignal.timeout(CALL_MS)]);
     const announced = await deps.readNotice(config, limit()).catch(() => undefined);
     if (announced === undefined) return;
+    const own = isControlPlane(config) ? await deps.ownRestore() : 0;
     // If this is the first answer since the boot, the kubelet has no state from before the restore.
-    const known = this.#revision ?? announced;
+    // The notice can still be the one from the backup, but a control plane knows better.
+    const known = this.#revision ?? Math.max(announced, own);
     if (announced > known) {
       deps.log("restarting the kubelet, because etcd was restored");
       await deps.restartKubelet();
     }
-    const own = isControlPlane(config) ? await deps.ownRestore() : 0;
     if (own > this.#verified) {
       const fault = await deps.verify(config, own, limit()).then(() => undefined, messageOf);
       if (fault === undefined) this.#verified = own;
@@ -89,6 +91,27 @@ export class RestoreProgress {
     }
     this.#revision = Math.max(known, announced);
   }
+}
+
+/** How long the hook `postStart` of a new container is given, and how long a busy node waits. */
+const HOOK_MS = 10_000;
+const BUSY_MS = 45_000;
+
+/**
+ * Waits for a moment at which no container has just started. A kubelet that stops ends the hooks
+ * `postStart` and never repeats them. flannel installs the pod network in such a hook.
+ */
+export async function untilNoContainerStarts(
+  cri: Pick<ProgramDeps["cri"], "listContainers">,
+  clock: Clock = systemClock,
+): Promise<void> {
+  const isCalm = async () => {
+    const { containers } = await cri.listContainers({}, { timeoutMs: CALL_MS });
+    const ageMs = (createdAt: bigint) => clock.now() - Number(createdAt / 1_000_000n);
+    return containers.every(({ createdAt }) => ageMs(createdAt) >= HOOK_MS);
+  };
+  // Without containerd, no hook runs.
+  await pollUntil(isCalm, { pauseMs: 1_000, limitMs: BUSY_MS, clock }).catch(() => {});
 }
 
 /** Returns the side effects of the check on a real node. */
@@ -115,7 +138,10 @@ export function hostRestoreCheck(
       return await readRestoreNotice(kube, signal).catch(() => askLikeKubelet(signal));
     },
     ownRestore: async () => (await clusterRecord.current())?.restoreRevision ?? 0,
-    restartKubelet: () => services.restartIfRunning("kubelet"),
+    async restartKubelet() {
+      await untilNoContainerStarts(programs.cri);
+      await services.restartIfRunning("kubelet");
+    },
     async verify(config, revision, signal) {
       for (const name of PODS) {
         const fault = await programFault(programs, { name, config }, signal);

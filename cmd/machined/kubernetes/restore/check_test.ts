@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import type { Pass } from "$lib/cosi/mod.ts";
 import { Service } from "$lib/resources/mod.ts";
-import { RestoreProgress, verifyLeaders } from "./check.ts";
+import { RestoreProgress, untilNoContainerStarts, verifyLeaders } from "./check.ts";
 
 /** Returns a node that looks at the notice of Kubernetes whenever `see()` is called. */
 function nodeOf(type: "join" | "controlplane") {
@@ -69,4 +69,28 @@ Deno.test("verifyLeaders() rejects while a lease is the one from the backup", as
   await assert.rejects(verify(7), /kube-scheduler has no leader yet/);
   await verify(102);
   await verify(7, { extraArgs: { "leader-elect": "false" } });
+});
+
+Deno.test("RestoreProgress does not restart the kubelet of an erased control plane", async () => {
+  const node = nodeOf("controlplane");
+  node.ownRestore = 20;
+  for (const notice of [10, 20]) await node.see(notice);
+  assert.equal(node.restarts, 0);
+  assert.deepEqual(node.progress.message(20), { revision: 20n, pending: "" });
+});
+
+Deno.test("untilNoContainerStarts() waits for new containers, but not forever", async () => {
+  const waitedMs = async (createdMs: (nowMs: number) => number) => {
+    let nowMs = 100_000;
+    const sleep = async (ms: number) => void (nowMs += ms);
+    const clock = { now: () => nowMs, monotonic: () => nowMs, sleep };
+    const listContainers = async () => {
+      return { containers: [{ createdAt: BigInt(createdMs(nowMs)) * 1_000_000n }] };
+    };
+    await untilNoContainerStarts({ listContainers } as never, clock);
+    return nowMs - 100_000;
+  };
+  assert.equal(await waitedMs(() => 0), 0);
+  assert.equal(await waitedMs(() => 97_000), 7_000);
+  assert.equal(await waitedMs((nowMs) => nowMs), 45_000);
 });
