@@ -1,6 +1,6 @@
 /** Compares the etcd clusters of the control planes, which all have to be in the same one. */
 import { type ClusterHistory, hasReplaced } from "$lib/etcd/history.ts";
-import type { Problem } from "$lib/problems/mod.ts";
+import { type Problem, problemId } from "$lib/problems/mod.ts";
 import { EtcdState, type NodeProblems } from "$proto/inspect/inspect_pb.ts";
 
 /** The parts of a `NodeReport` that are compared. */
@@ -64,6 +64,23 @@ export function clusterProblem(member: Member, cluster: readonly Member[]): Prob
 export function hasLostQuorum(cluster: readonly Member[]): boolean {
   const runs = ({ answer }: Member) => answer?.state?.etcd === EtcdState.NO_QUORUM;
   return cluster.some(runs) && !cluster.some(hasQuorum);
+}
+
+/**
+ * Returns the lost quorum for a node that knows only that its etcd does not answer. etcd serves no
+ * client until it has had a quorum since its start, so the node cannot tell that from other faults.
+ */
+export function quorumProblem(member: Member, cluster: readonly Member[]): Problem | undefined {
+  const { problems = [], state, members } = member.answer ?? {};
+  const down = "service.down/etcd";
+  const isDown = problems.some((one) => one.confirmed && problemId(one) === down);
+  const isExplained = problems.some(({ explains }) => explains.includes(down));
+  if (!isDown || isExplained || state?.etcd !== EtcdState.NO_QUORUM) return undefined;
+  const hasPeers = (members?.controlPlanes.length ?? 0) > 1 ||
+    cluster.some((one) => one.answer?.hostname !== member.answer?.hostname && clusterOf(one));
+  if (!hasPeers || !hasLostQuorum(cluster)) return undefined;
+  const detail = "etcd runs but does not answer, and no other member has a quorum";
+  return { code: "etcd.noQuorum", subject: "", detail, explains: [down] };
 }
 
 /** The advice for a lost quorum, after that for the case that the control planes can return. */

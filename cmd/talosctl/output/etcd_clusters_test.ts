@@ -59,3 +59,17 @@ Deno.test("clusterToJoin() accepts only one other cluster that works and is not 
   assert.throws(() => clusterToJoin(old, [restored, plane("c", RESTORED_ELSEWHERE)]), /2 others/);
   assert.throws(() => clusterToJoin({ node: "w" }, [restored]), /not a control plane/);
 });
+
+Deno.test("diagnose() names the lost quorum when members have started without one", () => {
+  const started = (node: string) => {
+    const report = plane(node, ORIGINAL, EtcdState.NO_QUORUM);
+    const problems = [{ code: "service.down", subject: "etcd", confirmed: true }];
+    report.answer!.problems = create(NodeProblemsSchema, { problems }).problems;
+    return report;
+  };
+  const codes = (...cluster: NodeReport[]) => diagnose(cluster, 0).causes.map(({ code }) => code);
+  assert.deepEqual(codes(started("a"), started("b")), ["etcd.noQuorum"]);
+  assert.match(diagnose([started("a"), started("b")], 0).causes[0]!.remedy, /etcd recover"$/);
+  assert.deepEqual(codes(started("a"), plane("b", ORIGINAL)), ["service.down"]);
+  assert.deepEqual(codes(started("a")), ["service.down"]);
+});

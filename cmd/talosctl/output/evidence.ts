@@ -17,7 +17,13 @@ import {
   type ProbeStep,
 } from "$proto/inspect/inspect_pb.ts";
 import type { StatusName } from "../client/errors.ts";
-import { clusterOf, clusterProblem, hasLostQuorum, RECOVER_ADVICE } from "./etcd_clusters.ts";
+import {
+  clusterOf,
+  clusterProblem,
+  hasLostQuorum,
+  quorumProblem,
+  RECOVER_ADVICE,
+} from "./etcd_clusters.ts";
 import { ownWords } from "./own_words.ts";
 
 /** The answer of a node, or why there is none. */
@@ -275,10 +281,10 @@ function cordonProblems(own: KubernetesNode | undefined, members: Members | unde
   return [{ ...asType(code), subject: "", detail, remedy, explains: [], isConfirmed: true }];
 }
 
-function splitProblems(report: NodeReport, cluster: readonly NodeReport[]) {
-  const problem = clusterProblem(report, cluster);
+function etcdProblems(report: NodeReport, cluster: readonly NodeReport[]) {
+  const problem = clusterProblem(report, cluster) ?? quorumProblem(report, cluster);
   if (!problem) return [];
-  const { explains } = PROBLEM_TYPES[problem.code];
+  const explains = [...PROBLEM_TYPES[problem.code].explains, ...problem.explains ?? []];
   return [{ ...asType(problem.code), ...problem, explains, isConfirmed: true }];
 }
 
@@ -309,7 +315,7 @@ export function observations(report: NodeReport, cluster: readonly NodeReport[])
   };
   const cordoned = answer ? cordonProblems(evidence.kubernetesNode, listedMembers(cluster)) : [];
   const isQuorumLost = !answer && isControlPlane && hasLostQuorum(cluster);
-  return [...own, ...cordoned, ...splitProblems(report, cluster)].map((one) => {
+  return [...own, ...cordoned, ...etcdProblems(report, cluster)].map((one) => {
     const problem = { ...one, node, report };
     const rule = Object.hasOwn(RULES, one.code) ? RULES[one.code as ProblemCode] : undefined;
     const found = rule?.(problem, evidence);
