@@ -34,8 +34,6 @@ export interface RestoreDeps {
   readonly run: (spec: ContainerSpec) => Promise<void>;
 }
 
-/** The clock counts only if it is at least so many revisions, one second, above the known ones. */
-const CLOCK_LEAD = 1_000_000;
 /**
  * How far a restore raises the revision above the highest known one. It is more than a cluster can
  * have handed out since then.
@@ -51,7 +49,7 @@ export const MAX_REVISION = Number.MAX_SAFE_INTEGER - 2 * MARGIN;
  */
 export function restoredRevision(nowMs: number, highestKnown: number): number {
   const fromClock = Math.floor(nowMs) * 1_000;
-  return fromClock > highestKnown + CLOCK_LEAD ? fromClock : highestKnown + MARGIN;
+  return fromClock > highestKnown ? fromClock : highestKnown + MARGIN;
 }
 
 /** A restore that etcd does not know yet. It is a part of the data, to survive a power failure. */

@@ -22,8 +22,8 @@ Deno.test("restoredRevision() uses the clock, unless that is not above the known
   const nowMs = Date.parse("2027-01-01T00:00:00Z");
   const now = nowMs * 1_000;
   assert.equal(restoredRevision(nowMs, 2_000_000_017), now);
-  assert.equal(restoredRevision(nowMs, now - 60_000_000), now);
-  for (const known of [now - 5, now, now + 86_400_000_000]) {
+  assert.equal(restoredRevision(nowMs, now - 5), now);
+  for (const known of [now, now + 86_400_000_000]) {
     assert.equal(restoredRevision(nowMs, known), known + 1_000_000_000);
   }
 });
