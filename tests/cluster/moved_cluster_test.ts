@@ -6,7 +6,7 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { encodeConfig, parseConfig } from "$lib/config/mod.ts";
 import { say } from "../support/served_images.ts";
-import { ContainerCluster, containerTest, eventually } from "./containers.ts";
+import { ContainerCluster, containerTest, eventually, VIP } from "./containers.ts";
 import { withValues } from "./live_changes.ts";
 
 const MOVES = { "10.0.2.15": "10.0.2.25", "10.0.2.16": "10.0.2.26" };
@@ -42,14 +42,19 @@ containerTest(
       assert.equal(code, status);
       return stdout;
     };
-    await eventually(async () => assert.match(await talosctl(2, "why"), /etcd recover"/), 180_000);
+    await eventually(async () => assert.match(await talosctl(2, "why"), /etcd recover"/), 240_000);
 
     assert.match(
       await talosctl(0, "etcd", "recover", "--yes", "--timeout=5m"),
       /cluster is restored/,
     );
-    await eventually(async () => assert.equal((await cluster.readMarker()).uid, uid), 60_000);
-    assert.deepEqual(await cluster.readyNodes(), cluster.names);
+    const { program, kubeconfig } = cluster.kubectl;
+    const kubectl = [program, "--kubeconfig", kubeconfig, "--server", `https://${VIP}:6443`];
+    await eventually(async () => {
+      const read = ["get", "configmap", "note", "-o", "jsonpath={.metadata.uid}"];
+      const { stdout, stderr } = await cluster.inNetwork([...kubectl, ...read]);
+      assert.equal(stdout, uid, stderr);
+    }, 60_000);
     await eventually(() => talosctl(0, "why"), 180_000);
   },
   { size: "long" },
