@@ -202,7 +202,7 @@ releaseTest("the Node object has the kernel and the release of the image's manif
   assert.equal(nodeInfo.kernelVersion, kernel);
   assert.equal(nodeInfo.osImage, `Talos (${version})`);
   assert.equal(nodeInfo.kubeletVersion, `v${KUBERNETES_VERSION}`);
-  assert.match(nodeInfo.containerRuntimeVersion, /^containerd:\/\/v?2\.2\./);
+  assert.match(nodeInfo.containerRuntimeVersion, /^containerd:\/\/v?2\.3\./);
 });
 
 /** Skips validation: an emulated API server needs over a minute for its OpenAPI document. */
