@@ -13,6 +13,7 @@ import { udevSetting } from "./settings/udev.ts";
 import { registriesSetting } from "./containers/registries.ts";
 import { nodeDisks } from "./disk/disks.ts";
 import { volumesSetting } from "./disk/volumes_setting.ts";
+import { etcdFlagsSetting } from "./etcd/flags.ts";
 import { sharedAddressesSetting } from "./etcd/shared_addresses.ts";
 import { apiCertificateSetting, trustdSetting } from "./identity/settings.ts";
 import { subnetsSetting } from "./identity/subnets.ts";
@@ -60,6 +61,7 @@ export function nodeSettings(machine: Machine, parts: Parts): Setting[] {
     apiCertificateSetting(machine.identity),
     trustdSetting(daemonInputs.trustd, { ...etcd, lifetimeMs: parts.apiCertificateLifetimeMs }),
     subnetsSetting(),
+    etcdFlagsSetting({ config: machine.config, services, access: etcd.access, log }),
     parts.kubePrism.setting,
     podNetworkSetting(podRestarter(machine)),
     restartsSetting(services, machine.settings),

@@ -195,6 +195,12 @@ export class Session {
   }
 }
 
+/** Returns the flags with which the user has selected the cluster. */
+export function clusterFlags({ given, globals }: Session): string[] {
+  return ["talosconfig", "context", "endpoints"].filter((name) => given.has(name))
+    .flatMap((name) => [`--${name}`, String(globals[name])]);
+}
+
 export function command<F extends Flags>(spec: CommandSpec<F, Session>): Command<Session> {
   return makeCommand(spec);
 }

@@ -56,6 +56,12 @@ export const METHODS: ReadonlyMap<string, MethodPolicy> = new Map([
     HealthCheck: { ...READER, stream: true, concurrent: 8 },
     // It changes no node, and its renewals would displace the changes from the audit log.
     Lock: { ...OPERATOR, audit: "none", concurrent: 4 },
+    Forget: ADMIN,
+    // These two can read all pods.
+    Placement: { ...READER, concurrent: 1 },
+    Workloads: { ...READER, concurrent: 1 },
+    // An expression can find out the values of any object. A run repeats it every few seconds.
+    Condition: { ...ADMIN, audit: "none", concurrent: 1 },
   }),
   ...service("configuration.ConfigurationService", "machined", {
     Check: { ...ADMIN, upload: true },

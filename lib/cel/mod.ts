@@ -1,6 +1,7 @@
 /**
  * Expressions of the Common Expression Language (CEL) that select a disk or a network card, with
- * the variables, units and functions of Talos 1.x. The library is loaded at the first use.
+ * the variables, units and functions of Talos 1.x, or that test an object of Kubernetes. The
+ * library is loaded at the first use.
  *
  * ```ts
  * import assert from "node:assert/strict";
@@ -82,13 +83,15 @@ const TO_CEL: { readonly [T in keyof Types]: (value?: Types[T]) => unknown } = {
   "list<string>": (value = []) => [...value],
 };
 
+const LIMITS = { maxAstNodes: 1_000, maxDepth: 50 };
+
 const environments = new Map<Subject, Cel.Environment>();
 
 function environmentOf(subject: Subject): Cel.Environment {
   const known = environments.get(subject);
   if (known) return known;
   const { Environment, UnsignedInt } = library();
-  const environment = new Environment({ limits: { maxAstNodes: 1_000, maxDepth: 50 } })
+  const environment = new Environment({ limits: LIMITS })
     .registerVariable({ name: subject, schema: FIELDS[subject] })
     .registerFunction("glob(string, string): bool", matchesGlob)
     .registerFunction(
@@ -134,6 +137,47 @@ function evaluate(subject: Subject, expression: string, facts: object, more = {}
   } catch (cause) {
     throw new Error(`Cannot evaluate the selector: ${firstLine(cause)}`, { cause });
   }
+}
+
+let objectEnvironment: Cel.Environment | undefined;
+
+function environmentOfObjects(): Cel.Environment {
+  return objectEnvironment ??= new (library().Environment)({ limits: LIMITS })
+    .registerVariable("object", "dyn");
+}
+
+/** Returns why an expression is not a condition on the variable `object`, or undefined. */
+export function objectExpressionFault(expression: string): string | undefined {
+  const { valid, type, error } = environmentOfObjects().check(expression);
+  if (!valid) return firstLine(error);
+  return type === "bool" || type === "dyn"
+    ? undefined
+    : `expected a condition, got a value of ${type}`;
+}
+
+/**
+ * Returns whether an expression is true for an object of Kubernetes.
+ *
+ * @throws {Error} with only the kind of the failure, because its text can quote the object
+ */
+export function matchesObject(expression: string, object: object): boolean {
+  let result: unknown;
+  try {
+    result = environmentOfObjects().evaluate(expression, { object: withIntegers(object) });
+  } catch (error) {
+    const { code = "unknown_error" } = error as { code?: string };
+    throw new Error(code.replaceAll("_", " "));
+  }
+  if (typeof result !== "boolean") throw new Error("its result is not true or false");
+  return result;
+}
+
+/** Converts whole numbers to the type `int` of CEL, as Kubernetes does. */
+function withIntegers(value: unknown): unknown {
+  if (Number.isSafeInteger(value)) return BigInt(value as number);
+  if (Array.isArray(value)) return value.map(withIntegers);
+  if (typeof value !== "object" || value === null) return value;
+  return Object.fromEntries(Object.entries(value).map(([key, one]) => [key, withIntegers(one)]));
 }
 
 /** Returns the first line of an error of the library. Further lines only repeat the expression. */

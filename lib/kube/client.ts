@@ -42,6 +42,18 @@ export async function* pages<L extends Pick<KubeList<unknown>, "metadata">>(
   } while (rest !== "");
 }
 
+/** Yields the objects of a type. Only one page is in memory at a time. */
+export async function* eachObject<T>(
+  kube: Pick<KubeClient, "list">,
+  type: ResourceType,
+  select: Parameters<KubeClient["list"]>[1] = {},
+  call: KubeCall = {},
+): AsyncGenerator<T, void> {
+  for await (const page of pages((part) => kube.list<T>(type, { ...select, ...part }, call))) {
+    yield* page.items;
+  }
+}
+
 /**
  * See https://kubernetes.io/docs/reference/using-api/api-concepts/#receiving-resources-as-tables.
  */
@@ -101,6 +113,15 @@ export class KubeClient implements Disposable {
   /** Returns the types of an API version, or none if the server does not have it. */
   async types(apiVersion: string, { signal }: KubeCall = {}): Promise<ResourceType[]> {
     return [...(await this.#discovery.load(apiVersion, signal)).values()];
+  }
+
+  /** Returns the type of a kind, or undefined if the server does not have it. */
+  typeOf(
+    apiVersion: string,
+    kind: string,
+    { signal }: KubeCall = {},
+  ): Promise<ResourceType | undefined> {
+    return this.#discovery.find(apiVersion, kind, signal);
   }
 
   async find<T = KubeObject>(

@@ -15,6 +15,7 @@
  * @module
  */
 export {
+  eachObject,
   inCluster,
   type KubeCall,
   KubeClient,

@@ -62,6 +62,7 @@ export const TYPES = {
   secrets: { apiVersion: "v1", plural: "secrets", namespaced: true },
   endpoints: { apiVersion: "v1", plural: "endpoints", namespaced: true },
   daemonSets: { apiVersion: "apps/v1", plural: "daemonsets", namespaced: true },
+  statefulSets: { apiVersion: "apps/v1", plural: "statefulsets", namespaced: true },
   events: { apiVersion: "v1", plural: "events", namespaced: true },
   leases: { apiVersion: "coordination.k8s.io/v1", plural: "leases", namespaced: true },
   deployments: { apiVersion: "apps/v1", plural: "deployments", namespaced: true },

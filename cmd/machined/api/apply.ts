@@ -46,7 +46,7 @@ export async function applyRequest(
   request: ApplyConfigurationRequest,
   context: HandlerContext,
 ): Promise<Response> {
-  const { data, dryRun, skipTrial, allowReplacedSecrets } = request;
+  const { data, dryRun, skipTrial, skipWorkloadCheck, allowReplacedSecrets } = request;
   const mode = requestedMode(request);
   if (mode === "try") {
     if (skipTrial) throw invalid("Cannot try the configuration without a trial; set only one");
@@ -58,7 +58,7 @@ export async function applyRequest(
   // Clients of 1.x have no other way to confirm a trial.
   const endsTrial = request.mode !== Mode.REBOOT || isTalos1Client(context);
   const client = callOrigin(context).address;
-  const options = { dryRun, endsTrial, skipTrial, allowReplacedSecrets, client };
+  const options = { dryRun, endsTrial, skipTrial, skipWorkloadCheck, allowReplacedSecrets, client };
   const applied = await changes.apply(data, mode, options);
   const isJudged = applied.change?.state === "trial" || applied.change?.state === "staged";
   return responseOf(applied, dryRun, isJudged && !skipTrial ? ON_TRIAL : "");
@@ -112,10 +112,12 @@ export function trialMs(timeout: Duration | undefined): number {
 
 function responseOf(applied: Applied, dryRun: boolean, condition = ""): Response {
   const [mode, effect] = EFFECTS[applied.mode];
-  const { change, effects, diff, warnings } = applied;
+  const { change, effects, diff, warnings, isUnchanged } = applied;
   const wouldBe = `Dry run, nothing was changed. The configuration would be ${effect}${condition}.`;
+  // Tools for Talos 1.x look for these words in the last line.
+  const difference = isUnchanged ? "No changes." : diff;
   const modeDetails = dryRun
-    ? [wouldBe, ...effects, diff].join("\n").trimEnd()
+    ? [wouldBe, ...effects, difference].join("\n").trimEnd()
     : `The configuration is ${effect}${condition}.`;
   const reference = { change: change?.number ?? 0, changeTime: change?.time ?? "" };
   return { messages: [{ mode, modeDetails, warnings: [...warnings], ...reference }] };

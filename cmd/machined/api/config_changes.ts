@@ -17,7 +17,7 @@ import { disksWithLinks } from "../disk/volume_disks.ts";
 import { hostNames } from "../identity/names.ts";
 import type { Machine } from "../machine.ts";
 import { configurationFault, hostInstallFaults } from "../release/installer.ts";
-import { configJudge } from "../trial/judge.ts";
+import { ConfigJudge } from "../trial/judge.ts";
 import { trialMs } from "../release/releases.ts";
 import { endpointPortFault, memberFault, workerFault } from "./config_faults.ts";
 import { platformFault } from "./platform.ts";
@@ -39,7 +39,7 @@ export function nodeConfigChanges(machine: Machine): ConfigChanges {
     power,
     log,
     clock: systemClock,
-    judge: configJudge(machine, trialMs(cmdline)),
+    judge: new ConfigJudge(machine, trialMs(cmdline)),
     machineFault: (next, fresh) => machineFault(machine, next, fresh),
     predict: (next) =>
       withTimeLimit(predict(machine, next), PREDICT_MS, "no result after").catch((error) => {

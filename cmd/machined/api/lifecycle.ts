@@ -98,7 +98,7 @@ export function lifecycleApi(
     );
   };
   return {
-    async upgrade({ image, preserve: isRequested, stage, force }, context) {
+    async upgrade({ image, preserve: isRequested, stage, force, skipWorkloadCheck }, context) {
       const { signal, timeoutMs } = context;
       // Talos 1.x always keeps /var, so its clients leave `preserve` false.
       const preserve = isRequested || isTalos1Client(context);
@@ -124,7 +124,7 @@ export function lifecycleApi(
         if (fault !== undefined) throw precondition(fault);
         const effect = preserve ? "keeps" : "wipes";
         deps.log(`upgrade requested by API: image "${image}", ${effect} EPHEMERAL`);
-        const request = { slots, image, preserve, stage, force };
+        const request = { slots, image, preserve, stage, force, skipWorkloadCheck };
         await startUpgrade(deps, { ...request, signal, timeoutMs });
         return { messages: [{ ack: "Upgrade request received" }] };
       });

@@ -3,6 +3,7 @@ import { isIP } from "node:net";
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import { durationFromMs } from "@bufbuild/protobuf/wkt";
 import type { ServiceImpl } from "@connectrpc/connect";
+import { callOrigin, roleFault } from "$lib/access/mod.ts";
 import { systemClock, unlessAborted } from "$lib/clock/mod.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
 import type { StateReader } from "$lib/cosi/mod.ts";
@@ -61,7 +62,11 @@ export function problemsApi(
     etcd: Promise.resolve(EtcdState.UNSPECIFIED),
   };
   return {
-    async problems(request, { signal }) {
+    async problems(request, context) {
+      const { signal } = context;
+      const isOperator =
+        roleFault("Probes", ["os:operator"], callOrigin(context).roles) === undefined;
+      if (!request.probes) probes.repeatFailed();
       const running = config.running.value?.config;
       const controlPlane = running !== undefined && isControlPlane(running);
       const nowMs = systemClock.monotonic();
@@ -74,7 +79,7 @@ export function problemsApi(
         fresh.etcd,
         unlessAborted(fresh.checked, limit).catch(() => {}),
         request.probes &&
-        unlessAborted(probes.request(), AbortSignal.timeout(PROBES_MS)).catch(() => {}),
+        unlessAborted(probes.request(isOperator), AbortSignal.timeout(PROBES_MS)).catch(() => {}),
       ]);
       const { hostname, addresses } = hostNames(running);
       const known = await currentProblems(state, { unconfirmed: true });

@@ -44,6 +44,7 @@ import { nodeSources } from "./sources.ts";
 import { stateService } from "./state.ts";
 import { hostStorage, NO_STORAGE, storageService } from "./storage.ts";
 import { definitionSource, Talos1Resources } from "./talos1/resources.ts";
+import { workloadsApi } from "./workloads.ts";
 import { blockFacts } from "../disk/block_devices.ts";
 import { nodeInventory, usageOf } from "../containers/inventory.ts";
 import { hostNames } from "../identity/names.ts";
@@ -126,6 +127,11 @@ export function nodeApiService(machine: Machine, warning: () => Promise<string>)
       router.service(ClusterService, {
         ...clusterService(clusterDeps(machine, names)),
         ...lockApi(machine.etcd.access),
+        ...workloadsApi(machine),
+        async forget({ name }) {
+          await machine.etcd.knownNodes.forget(name);
+          return { messages: [{}] };
+        },
       });
     },
     maintenance(router) {

@@ -53,7 +53,10 @@ export interface StatusFacts {
   /** The services and the static pods that are not healthy. */
   readonly services: readonly string[];
   readonly pods: readonly string[];
+  /** Whether a release is on trial. */
   readonly isOnTrial: boolean;
+  /** What does not work in the trial of a configuration. */
+  readonly symptom?: string | undefined;
 }
 
 /**
@@ -70,6 +73,7 @@ export function machineStatus(facts: StatusFacts): MachineStatusSpec {
     services: services.length > 0 && `not healthy: ${services.join(", ")}`,
     staticPods: pods.length > 0 && `not ready: ${pods.join(", ")}`,
     release: facts.isOnTrial && "the new release is on trial",
+    configuration: facts.symptom && `the new configuration is on trial: ${facts.symptom}`,
   }).flatMap(([name, reason]) => reason ? [{ name, reason }] : []);
   return { stage, status: { ready: unmetConditions.length === 0, unmetConditions } };
 }
@@ -86,6 +90,7 @@ async function statusFacts(machine: Machine): Promise<StatusFacts> {
       .map(({ id }) => id),
     pods,
     isOnTrial: (await find(state, UpgradeStatus, NODE_UPGRADE))?.state === "trial",
+    symptom: machine.config.pending.value?.symptom,
   };
 }
 

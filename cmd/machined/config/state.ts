@@ -37,6 +37,8 @@ export interface HealthyParts {
   /** The IDs of the problems that the node had already. Absent: problems are not compared. */
   readonly problems?: readonly string[];
   readonly probes?: ProbeBaseline;
+  /** Absent if the trial does not check the user's pods. */
+  readonly userPods?: PodBaseline | undefined;
   /** The changed fields, for the cause of a rollback. */
   readonly fields?: readonly string[];
   /** Set if the change can cut the node off from the endpoint. */
@@ -53,6 +55,25 @@ export interface ProbeBaseline {
   readonly measured?: readonly string[];
   /** The ID of the container in which this node's API server ran at the time. */
   readonly apiServer?: string | undefined;
+}
+
+/** The user's pods that were ready before a change. */
+export interface PodBaseline {
+  readonly pods: readonly RequiredPod[];
+  /** The extended resources that the node has offered, such as `nvidia.com/gpu`. */
+  readonly resources: readonly string[];
+  /** How long the probes of these pods take to notice a failure. */
+  readonly watchMs: number;
+}
+
+export interface RequiredPod {
+  readonly uid: string;
+  /** Rises when the user changes the pod, for example its image. */
+  readonly generation: number;
+  /** The sum of the restart counts of its containers. */
+  readonly restarts: number;
+  /** Its DaemonSet and the revision of the template, if it belongs to one. */
+  readonly daemonSet?: string | undefined;
 }
 
 /** A port of this node to which one of some hosts must be able to connect. */
@@ -96,6 +117,8 @@ export interface PendingConfigs {
   /** The terms of the trial at the next boot. Undefined if there will be no trial. */
   readonly onRebootTerms?: Terms | undefined;
   readonly trial?: Trial | undefined;
+  /** What does not work in the running trial, if anything. */
+  readonly symptom?: string | undefined;
   /** The history of changes, oldest first. */
   readonly changes: readonly ConfigChangeSpec[];
   /** Why the last trial was rolled back. Undefined after the next change. */

@@ -115,7 +115,9 @@ export class Stage {
       this.lastError = undefined;
     }
     if (report.action !== "STOP") return;
-    if (report.error) {
+    // After a drain that a disruption budget has refused, the node runs on as before.
+    if (report.error && report.name === "drain") this.name = "running";
+    else if (report.error) {
       this.#failedSequence = report.name;
       this.name = `${report.name} failed`;
       this.lastError = hideLogins(report.error.message);

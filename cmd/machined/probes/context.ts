@@ -81,8 +81,25 @@ export interface ProbeContext {
   pod(): Promise<PodState | undefined>;
 }
 
+export interface ProbeProblem extends Problem {
+  /**
+   * `error`: a program has answered with an error, which ends a trial once it is repeated. `final`:
+   * harm has been done, which ends a trial at once. Absent for silence, which may end by itself.
+   */
+  readonly certainty?: "error" | "final";
+}
+
 /** The problems that a probe has found. Undefined if it does not apply, or cannot tell. */
-export type ProbeResult = readonly Problem[] | undefined;
+export type ProbeResult = readonly ProbeProblem[] | undefined;
+
+/** Matches the errors that a program reports when another one does not answer, or not yet. */
+const SILENCE =
+  /connection (refused|reset)|no route|unreachable|timed? ?out|deadline|no endpoints|\bEOF\b|canceled/i;
+
+/** Marks a problem that quotes an error as explicit, unless that error only reports silence. */
+export function quotingError(problem: Problem): ProbeProblem {
+  return SILENCE.test(problem.detail) ? problem : { ...problem, certainty: "error" };
+}
 
 /** Checks one thing that workloads need by trying it. If it throws, the result is unknown. */
 export type Probe = (context: ProbeContext) => Promise<ProbeResult>;

@@ -15,6 +15,7 @@ import {
   type ProbeContext,
   type ProbedNode,
   type ProbeResult,
+  quotingError,
 } from "./context.ts";
 import { isOn } from "./peers.ts";
 import { pauseImage, pauseSpec } from "./pod.ts";
@@ -100,7 +101,7 @@ export function refusalResult(message: string, isTrial: boolean, kind = "pod"): 
   const detail = `a new ${kind} is refused: ${message.replace(/^Cannot create in \S+ /, "")}`;
   if (/failed calling webhook/.test(message)) return failure("pods.notAdmitted", detail);
   if (!isTrial || /\bquota\b/.test(message)) return undefined;
-  return failure("pods.notAdmitted", detail, ADMISSION_REMEDY);
+  return failure("pods.notAdmitted", detail, ADMISSION_REMEDY).map(quotingError);
 }
 
 /** Creates a pod in a dry run, in the namespace that webhooks are least likely to exempt. */

@@ -14,6 +14,8 @@ const ALLOWANCE = { rounds: 6, periodMs: 20_000 } as const;
 const START_MS = 60_000;
 /** The time until a failed probe is repeated doubles between these limits. */
 const REPEAT_MS = { first: 10_000, longest: 120_000 } as const;
+/** While a client looks, a failed probe is repeated after this time. */
+const MIN_REPEAT_MS = 3_000;
 
 /**
  * A rate limiter for rounds of probes, so that read-only clients cannot flood the node with pods.
@@ -41,6 +43,8 @@ export class RequestedProbes {
   readonly #outcomes = new Map<ProbeName, Outcome>();
   #round: PromiseWithResolvers<void> | undefined;
   #wake: (() => void) | undefined;
+  /** The monotonic time at which the last probes have ended. Infinity while some run. */
+  #endedMs = -Infinity;
 
   constructor(readonly machine: ProbedMachine) {}
 
@@ -52,13 +56,22 @@ export class RequestedProbes {
   /**
    * Requests a round of probes and resolves when it has ended. Above the rate limit it resolves at
    * once, and the results of the last round remain.
+   *
+   * @param isTrusted whether the rate limit does not apply. A rollout needs current results.
    */
-  request(): Promise<void> {
-    if (!this.#round && this.#wake && this.#allowance.take()) {
+  request(isTrusted = false): Promise<void> {
+    if (!this.#round && this.#wake && (isTrusted || this.#allowance.take())) {
       this.#round = Promise.withResolvers();
       this.#wake();
     }
     return this.#round?.promise ?? Promise.resolve();
+  }
+
+  /** Repeats the probes that have failed, unless they have just run, so that no old news stay. */
+  repeatFailed(): void {
+    const hasFailed = [...this.#outcomes.values()].some(({ problems }) => problems.length > 0);
+    const isDue = systemClock.monotonic() - this.#endedMs >= MIN_REPEAT_MS;
+    if (hasFailed && isDue) this.#wake?.();
   }
 
   controller(): Controller {
@@ -75,6 +88,7 @@ export class RequestedProbes {
           if (!this.#round && problems().length === 0) continue;
           const round = this.#round;
           const names = ALL_PROBES.filter((name) => round || this.#outcomes.get(name)?.problems[0]);
+          this.#endedMs = Infinity;
           try {
             // Publish each problem at once, so that a client that does not wait for the slowest
             // probe still gets the results of the others.
@@ -83,6 +97,7 @@ export class RequestedProbes {
             await this.#run(names, () => void publish().catch(() => {}), logFault, rt.signal);
             await publish();
           } finally {
+            this.#endedMs = systemClock.monotonic();
             if (round) this.#round = undefined;
             // Resolve only after this pass has ended, because that is when the controller engine
             // removes the problems that were not published again.

@@ -12,7 +12,10 @@ import {
   failure,
   PROBE_NAMESPACE,
   type ProbeContext,
+  type ProbedNode,
+  type ProbeProblem,
   type ProbeResult,
+  quotingError,
 } from "./context.ts";
 import { hangingPlugin } from "./hanging_plugin.ts";
 import { hasRoom } from "./pod.ts";
@@ -27,8 +30,11 @@ export async function podStartProbe({ pod, isTrial }: ProbeContext): Promise<Pro
   if (!state) return undefined;
   if (state.isRunning) return [];
   if (state.error) {
-    const remedy = CNI_ERROR.test(state.error) ? CNI_REMEDY : undefined;
-    return failure("pods.notStarting", `a new pod does not start: ${state.error}`, remedy);
+    const detail = `a new pod does not start: ${state.error}`;
+    // A CNI plugin also fails while its agent restarts, so its errors count as silence.
+    return CNI_ERROR.test(state.error)
+      ? failure("pods.notStarting", detail, CNI_REMEDY)
+      : failure("pods.notStarting", detail).map(quotingError);
   }
   const plugin = await hangingPlugin().catch(() => undefined);
   if (plugin) {
@@ -50,12 +56,19 @@ export async function roomProbe({ node, pods, isTrial }: ProbeContext): Promise<
   const pressure = node.status?.conditions?.find(({ type, status }) =>
     type.endsWith("Pressure") && status === "True"
   );
-  if (pressure) return failure("pods.noRoom", `the kubelet evicts pods: ${pressure.message}`);
-  const refused = assigned.find(({ status }) => status?.reason?.startsWith("OutOf"));
-  if (refused) {
-    const { metadata: { name }, status } = refused;
-    return failure("pods.noRoom", `the kubelet refuses the pod ${name}: ${status?.message}`);
-  }
+  // Each refused pod is a problem of its own, because those of an earlier change stay in the list.
+  const refused = assigned.filter(({ status }) => status?.reason?.startsWith("OutOf"))
+    .map(({ metadata: { name }, status }): ProbeProblem => {
+      const detail = `the kubelet refuses the pod ${name}: ${status?.message}`;
+      return { code: "pods.noRoom", subject: name, detail, certainty: "final" };
+    });
+  if (!pressure) return [...refused, ...limitProblems(node, assigned)];
+  const detail = `the kubelet evicts pods: ${pressure.message}`;
+  return [{ code: "pods.noRoom", subject: "", detail, certainty: "final" }, ...refused];
+}
+
+/** Returns a problem if the limits of the node leave no room for its pods and for new ones. */
+function limitProblems(node: ProbedNode, assigned: readonly AssignedPod[]): Problem[] {
   for (const resource of ["cpu", "memory"] as const) {
     const left = node.status?.allocatable?.[resource] ?? "";
     if (parseQuantity(left) < Math.max(Number.MIN_VALUE, requested(assigned, resource))) {
@@ -110,28 +123,29 @@ export async function registriesProbe(
   const { images } = await containers.pods.images.list({}, { signal });
   const samples = [...samplesOf(images.map(({ name }) => name))]
     .filter(([registry]) => awaited?.has(registry) ?? true).slice(0, MAX_REGISTRIES);
-  const found = await Promise.all(samples.map(async ([registry, image]): Promise<Problem[]> => {
-    try {
-      await containers.podImages.pullImage({ image: { image } }, {
-        signal,
-        timeoutMs: REGISTRY_MS,
-      });
-      return [];
-    } catch (error) {
-      const problem = pullProblem(registry, `no image can be pulled from ${registry}`, error);
-      const detail = problem.detail.replace(
-        /failed to pull and unpack .*?(request|image): (?=Head|\S+@)/,
-        "",
-      )
-        .replace(/\/v2\/[^"]*|@sha256:\w+/g, "");
-      // These errors do not prove that the registry is down: the image may need a pod's pull
-      // secret, or may have been deleted. Another check reports a dead containerd.
-      const hasOtherCause = /\.(denied|notFound|wrongDigest|pullFailed|noRuntime)$/.test(
-        problem.code,
-      );
-      return !isTrial && hasOtherCause ? [] : [{ ...problem, detail }];
-    }
-  }));
+  const found = await Promise.all(
+    samples.map(async ([registry, image]): Promise<ProbeProblem[]> => {
+      try {
+        await containers.podImages.pullImage({ image: { image } }, {
+          signal,
+          timeoutMs: REGISTRY_MS,
+        });
+        return [];
+      } catch (error) {
+        const problem = pullProblem(registry, `no image can be pulled from ${registry}`, error);
+        // Only repetitions and digests are removed. The URL and the status show what is wrong.
+        const detail = problem.detail
+          .replace(/failed to pull and unpack .*?(request|image): (?=Head|\S+@)/, "")
+          .replace(/@?sha256:\w+/g, "");
+        // These errors do not prove that the registry is down: the image may need a pod's pull
+        // secret, or may have been deleted. Another check reports a dead containerd.
+        const hasOtherCause = /\.(denied|notFound|wrongDigest|pullFailed|noRuntime)$/.test(
+          problem.code,
+        );
+        return !isTrial && hasOtherCause ? [] : [quotingError({ ...problem, detail })];
+      }
+    }),
+  );
   return found.flat();
 }
 

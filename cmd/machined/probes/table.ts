@@ -3,7 +3,6 @@ import { unlessAborted } from "$lib/clock/mod.ts";
 import { isControlPlane, type ProbeName } from "$lib/config/mod.ts";
 import { condition } from "$lib/health/mod.ts";
 import { TYPES } from "$lib/kube/mod.ts";
-import type { Problem } from "$lib/problems/mod.ts";
 import { ownKube } from "../kubernetes/node/node.ts";
 import { listPods } from "../kubernetes/node/pod_specs.ts";
 import { addressProbe } from "./address.ts";
@@ -13,6 +12,7 @@ import {
   type Probe,
   type ProbedMachine,
   type ProbedNode,
+  type ProbeProblem,
   type ProbeResult,
   READ_MS,
 } from "./context.ts";
@@ -28,8 +28,8 @@ import { hasRoom, type ProbePod, readsStaticPods } from "./pod.ts";
 import { podStartProbe, registriesProbe, roomProbe, staticPodsProbe } from "./runtime.ts";
 import { dnsProbe, egressProbe, podNetworkProbe, serviceProbe } from "./traffic.ts";
 
-/** The probe `endpoint` is missing here, because the node checks the endpoint all the time. */
-const TABLE: Readonly<Record<Exclude<ProbeName, "endpoint">, Probe>> = {
+/** `endpoint` and `userPods` are missing here, because a trial only has to read their state. */
+const TABLE: Readonly<Record<Exclude<ProbeName, "endpoint" | "userPods">, Probe>> = {
   address: addressProbe,
   room: roomProbe,
   podStart: podStartProbe,
@@ -52,7 +52,7 @@ export const ALL_PROBES = Object.keys(TABLE) as readonly ProbeName[];
 /** What one probe has found, and how long it took in milliseconds. */
 export interface Outcome {
   readonly name: ProbeName;
-  readonly problems: readonly Problem[];
+  readonly problems: readonly ProbeProblem[];
   readonly tookMs: number;
 }
 

@@ -70,6 +70,8 @@ interface UpgradeRequest {
   readonly preserve: boolean;
   readonly stage: boolean;
   readonly force: boolean;
+  /** Whether the pods of DaemonSets need not become ready again. */
+  readonly skipWorkloadCheck?: boolean;
   readonly signal: AbortSignal;
   /** Time until the deadline of the call. */
   readonly timeoutMs: () => number | undefined;
@@ -106,7 +108,10 @@ export async function startUpgrade(deps: UpgradeDeps, request: UpgradeRequest): 
     const waitMs = Math.max(MIN_LOCK_WAIT_MS, (timeoutMs() ?? LOCK_WAIT_MS) - RESPONSE_MS);
     if (force) deps.log("upgrade is forced: no check of etcd's health, no upgrade lock");
     else lock = await refusing(() => deps.acquireUpgradeLock({ preserve, signal, waitMs }));
-    const healthyParts = await deps.healthyParts(signal);
+    const measured = await deps.healthyParts(signal);
+    const healthyParts = request.skipWorkloadCheck
+      ? { ...measured, userPods: undefined }
+      : measured;
     const record = await failureRecorder(slots, installer.version, healthyParts);
     const recordFailure = async (error: unknown) => {
       if (!isCancelled(error)) return await record(error);

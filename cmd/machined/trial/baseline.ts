@@ -1,6 +1,6 @@
 /** Combines baselines. A baseline records what worked on the node before a change. */
 import type { PlannedChange } from "$lib/config/mod.ts";
-import type { HealthyParts, ProbeBaseline } from "../config/state.ts";
+import type { HealthyParts, PodBaseline, ProbeBaseline } from "../config/state.ts";
 import { changedWorkloads } from "../kubernetes/manifests/workloads.ts";
 import { unmeasured } from "./probing.ts";
 
@@ -24,7 +24,8 @@ export function limited(undone: HealthyParts, names: readonly string[]): Healthy
     failing: Object.fromEntries(kept),
     measured: measured.filter((name) => names.includes(name)),
   };
-  return { ...undone, probes, fields: [], risksEndpoint: false };
+  const userPods = names.includes("userPods") ? undone.userPods : undefined;
+  return { ...undone, probes, userPods, fields: [], risksEndpoint: false };
 }
 
 /**
@@ -54,6 +55,8 @@ export function joined(now: HealthyParts, earlier: HealthyParts | undefined): He
     fields: either("fields"),
     risksEndpoint: !!now.risksEndpoint || !!earlier.risksEndpoint,
     probes: joinedProbes(now.probes, earlier.probes),
+    ...(now.userPods ?? earlier.userPods) &&
+      { userPods: joinedPods(now.userPods, earlier.userPods) },
     down: now.down?.filter((id) => earlier.down?.includes(id)) ?? [],
     hosts: { ...now.hosts, ...earlier.hosts },
   };
@@ -68,5 +71,18 @@ function joinedProbes(now = NO_PROBES, earlier = NO_PROBES): ProbeBaseline {
     slowestMs: Math.max(now.slowestMs, earlier.slowestMs),
     measured: [...new Set([...now.measured ?? [], ...earlier.measured ?? []])],
     apiServer: (hasRecovered ? now : earlier).apiServer,
+  };
+}
+
+/** Returns the pods of both baselines. For a pod that is in both, the restarts of `now` count. */
+export function joinedPods(
+  now: PodBaseline | undefined,
+  earlier: PodBaseline | undefined,
+): PodBaseline | undefined {
+  if (!now || !earlier) return now ?? earlier;
+  return {
+    pods: [...new Map([...earlier.pods, ...now.pods].map((one) => [one.uid, one])).values()],
+    resources: [...new Set([...now.resources, ...earlier.resources])],
+    watchMs: Math.max(now.watchMs, earlier.watchMs),
   };
 }

@@ -48,6 +48,7 @@ import {
 } from "../config/refusals.ts";
 import { ConfigError, type ConfigStore, type RunningConfig } from "../config/store.ts";
 import { TrialWatch, type TrialWatchDeps } from "./watch.ts";
+import type { TrialWait } from "./verdict.ts";
 import type { AdvanceRequest } from "../config/worker.ts";
 import { SecretGuard } from "./secrets.ts";
 import { probeWarnings } from "./probing.ts";
@@ -81,6 +82,8 @@ export interface ConfigChangesDeps extends TrialWatchDeps, AdmissionDeps {
 export interface Applied {
   readonly mode: ApplyMode | "try";
   readonly diff: string;
+  /** Whether the node already runs a configuration with the same values. */
+  readonly isUnchanged?: boolean;
   /** One line for each effect: when a field is applied, or which program restarts. */
   readonly effects: readonly string[];
   readonly warnings: readonly string[];
@@ -95,6 +98,8 @@ export interface ApplyOptions extends Pick<ApplyEvent, "endsTrial"> {
   readonly dryRun?: boolean;
   /** Keep the change even if something stops working. */
   readonly skipTrial?: boolean;
+  /** Keep the change even if the user's pods do not stay ready. */
+  readonly skipWorkloadCheck?: boolean;
   /** Accept keys, tokens and passphrases that the node has replaced or removed. */
   readonly allowReplacedSecrets?: boolean;
   /** The address of the caller. */
@@ -126,7 +131,7 @@ export class ConfigChanges {
   constructor(readonly deps: ConfigChangesDeps) {
     this.#secrets = new SecretGuard(deps, (text) => this.#parsed(text));
     this.#watch = new TrialWatch(deps, {
-      onWait: (reason) => this.#reportWait(boundedCause(reason)),
+      onWait: (wait) => this.#reportWait(wait),
       onEnd: (cause, outdated) =>
         void this.#enqueue(async () => outdated.aborted || await this.#end(cause))
           .catch((error) => deps.log(`Cannot end the trial: ${messageOf(error)}`)),
@@ -276,7 +281,9 @@ export class ConfigChanges {
     if (changes.find(({ state }) => state === "staged")?.mode !== "onReboot") return undefined;
     const before = await this.#parsed(this.#state.running);
     const after = await this.#parsed(onReboot);
-    return await this.deps.judge?.baseline(planChange(before.config, after.config), {});
+    const skipWorkloadCheck = this.#state.onRebootTerms?.baseline.userPods === undefined;
+    const plan = planChange(before.config, after.config);
+    return await this.deps.judge?.baseline(plan, { skipWorkloadCheck });
   }
 
   get #state(): ConfigState {
@@ -310,7 +317,8 @@ export class ConfigChanges {
     const expected = await this.deps.predict?.(next.config) ?? [];
     warnings.push(...expected.map(problemText));
     const diff = running && options.dryRun ? configDiff(running.config, next.config) : "";
-    const applied = { mode, diff, effects: effectLines(plan, mode), warnings };
+    const isUnchanged = running !== undefined && plan.length === 0 && diff === "";
+    const applied = { mode, diff, isUnchanged, effects: effectLines(plan, mode), warnings };
     return { ...options, running, next, mode, plan, expected, applied };
   }
 
@@ -370,14 +378,14 @@ export class ConfigChanges {
 
   /** Returns the event for a request. If the change gets a trial, this measures its baseline. */
   async #eventOf(request: Request, kind: ApplyEvent["kind"], confirmMs?: number) {
-    const { next, plan, client, dryRun, skipTrial, endsTrial } = request;
+    const { next, plan, client, dryRun, skipTrial, skipWorkloadCheck, endsTrial } = request;
     const { judge, clock } = this.deps;
     const now = this.#state;
     const fallback = await this.#parsed(fallbackOf(now));
     const total = planChange(fallback.config, next.config);
     const isJudged = confirmMs !== undefined || judge && !skipTrial && total.length > 0;
-    const earlier = now.trial?.baseline;
-    const measured = isJudged && !dryRun && await judge?.baseline(plan, { client, earlier });
+    const options = { client, earlier: now.trial?.baseline, skipWorkloadCheck };
+    const measured = isJudged && !dryRun && await judge?.baseline(plan, options);
     const lastingPart = await lastingPartOf(fallback, next, (text) => this.#parsed(text));
     const isLasting = !lastingPart && total.some(({ lasting }) => lasting !== undefined);
     const terms = { baseline: measured || { services: [] }, confirmMs, isLasting, lastingPart };
@@ -455,17 +463,19 @@ export class ConfigChanges {
 
   #use({ running, ...pending }: ConfigState, parsed?: RunningConfig): void {
     const { config } = this.deps;
-    config.pending.set(pending);
+    config.pending.set(pending.trial ? pending : { ...pending, symptom: undefined });
     if (parsed?.text === running && parsed !== config.running.value) config.running.set(parsed);
     this.#watch.follow(this.#state);
   }
 
-  #reportWait(reason: string): void {
+  #reportWait({ reason, isSymptom }: TrialWait): void {
     const { config: { pending }, log } = this.deps;
-    log(`configuration on trial, waiting: ${reason}`);
+    const detail = boundedCause(reason);
+    if (detail !== "") log(`configuration on trial, waiting: ${detail}`);
     pending.set({
       ...pending.value,
-      changes: restated(this.#state.changes, "trial", "trial", reason),
+      changes: restated(this.#state.changes, "trial", "trial", detail),
+      symptom: isSymptom ? detail : undefined,
     });
   }
 

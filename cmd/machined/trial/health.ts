@@ -56,6 +56,7 @@ export const LAYERS = [
   "node",
   "workload",
   "probe",
+  "userPod",
 ] as const;
 
 /** Something that does not work as before. */
@@ -66,8 +67,15 @@ export interface Regression {
   readonly text: string;
   /** A calmer text to show while the trial waits, if this state is normal after a good change. */
   readonly progress?: string | undefined;
-  /** Identifies the last time that a program has exited with an error. */
-  readonly exit?: string | undefined;
+  /**
+   * Identifies one occurrence of an explicit error, such as one exit of a program. It is absent for
+   * silence.
+   */
+  readonly attempt?: string | undefined;
+  /** Tells the explicit errors of one regression apart. Exits of a program are all the same. */
+  readonly error?: string | undefined;
+  /** Whether the harm is certain, so that the trial need not wait. */
+  readonly isFinal?: boolean;
   /** Whether recovery needs a program that watches the API server. Those reconnect slowly. */
   readonly needsWatch?: boolean;
   /** The API server has restarted since this worked, even if no check has seen it down. */
@@ -187,8 +195,9 @@ function serviceFinding({ id, state, health, events }: ServiceStatus): Regressio
     event.state === "Waiting" && events[i - 1]?.state === "Running"
   );
   const text = `service ${id} is ${state}${reason === "" ? "" : ` (${reason})`}`;
-  const progress = state === "Running" ? `service ${id} is starting` : text;
-  return { layer: "service", id, text, progress, exit: exit && `${exit.atMs}` };
+  const calm = { Running: `service ${id} is starting`, Stopping: `service ${id} restarts` };
+  const progress = calm[state as keyof typeof calm] ?? text;
+  return { layer: "service", id, text, progress, attempt: exit && `${exit.atMs}` };
 }
 
 async function programFindings(
@@ -202,7 +211,7 @@ async function programFindings(
     if (!fault) return [];
     const { text, exit, isPulling } = fault;
     if (!isPulling) {
-      return [{ layer: id === "kube-apiserver" ? "apiServer" : "pod", id, text, exit }];
+      return [{ layer: id === "kube-apiserver" ? "apiServer" : "pod", id, text, attempt: exit }];
     }
     const failed = found.find((one) => one.code === "image.previousInUse" && one.subject === id);
     return [{ layer: "image", id: failed ? PULL_FAILED : id, text: failed?.detail ?? text }];
@@ -219,7 +228,7 @@ async function workloadFindings(
     const fault = faults[i];
     if (!fault) return [];
     const { text, exit, isPulling } = fault;
-    return [{ layer: "workload", id: isPulling ? PULL_FAILED : name, text, exit }];
+    return [{ layer: "workload", id: isPulling ? PULL_FAILED : name, text, attempt: exit }];
   });
 }
 

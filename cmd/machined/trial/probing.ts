@@ -76,8 +76,11 @@ export function probeRegressions(
     // The ID omits the problem code, which can change from one attempt to the next.
     id: `${root.name}/${root.subject}`,
     text: `${root.detail} (${problemId(root)})`,
-    progress: WAITING[root.name] ?? root.detail,
+    progress: root.certainty ? root.detail : WAITING[root.name] ?? root.detail,
     needsWatch: WATCHING.includes(root.name),
+    ...root.certainty === "final" && { isFinal: true },
+    // Each round of probes is a new attempt.
+    ...root.certainty === "error" && { attempt: crypto.randomUUID(), error: root.detail },
   }));
 }
 
@@ -184,12 +187,21 @@ export class Probing {
     return { ...probeBaseline(outcomes), measured, apiServer };
   }
 
-  /** Starts the probes after a change. */
-  begin(baseline: ProbeBaseline | undefined): TrialProbes {
+  /**
+   * Starts the probes after a change.
+   *
+   * @param afterBoot whether all errors count as silence, as they end when other pods have started
+   */
+  begin(baseline: ProbeBaseline | undefined, afterBoot = false): TrialProbes {
     const names = Object.keys(baseline?.failing ?? {}) as ProbeName[];
     let old = this.#claim();
     let pod = new ProbePod(this.machine);
     let passed: readonly ProbeName[] = [];
+    const replacePod = () => {
+      if (!pod.isStarted) return;
+      void this.#remove(pod);
+      pod = new ProbePod(this.machine);
+    };
     return {
       regressions: async (signal) => {
         if (!baseline) return [];
@@ -208,7 +220,8 @@ export class Probing {
           passed = [...passed, ...good.map(({ name }) => name).filter((n) => COSTLY.includes(n))];
           const hasApiRestarted = regressions.length > 0 &&
             await this.#apiServer() !== baseline.apiServer;
-          return regressions.map((one) => ({ ...one, hasApiRestarted }));
+          const silence = afterBoot ? { attempt: undefined, isFinal: false } : {};
+          return regressions.map((one) => ({ ...one, hasApiRestarted, ...silence }));
         };
         if (old?.isStarted) {
           const found = await compare(names.filter((name) => OF_RUNNING_PODS.includes(name)), old);
@@ -216,13 +229,14 @@ export class Probing {
           await this.#remove(old);
           old = undefined;
         }
-        return await compare(names.filter((name) => !passed.includes(name)), pod);
+        const found = await compare(names.filter((name) => !passed.includes(name)), pod);
+        // The kubelet tries the same pod again only after a long pause.
+        if (found.some(({ id, attempt }) => id === "podStart/" && attempt)) replacePod();
+        return found;
       },
       reset: () => {
         passed = [];
-        if (!pod.isStarted) return;
-        void this.#remove(pod);
-        pod = new ProbePod(this.machine);
+        replacePod();
       },
       [Symbol.asyncDispose]: async () => void await Promise.all([old, pod].map(this.#remove)),
     };

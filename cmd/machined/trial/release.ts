@@ -1,12 +1,13 @@
-/** The trial of a new release: the checks of the node, and the probes of its pods. */
+/** The trial of a new release: the checks of the node, its probes, and the pods of DaemonSets. */
 import type { ProbeName } from "$lib/config/mod.ts";
-import type { HealthyParts } from "../config/state.ts";
+import type { HealthyParts, ProbeBaseline } from "../config/state.ts";
 import type { ProbedMachine } from "../probes/context.ts";
 import { ProbePod } from "../probes/pod.ts";
 import { type Outcome, runProbes } from "../probes/table.ts";
 import { healthyParts, missingFrom, type Regression } from "./health.ts";
-import { type CheckedMachine, nodeHealth } from "./judge.ts";
+import { type CheckedMachine, nodeHealth } from "./measure.ts";
 import { failedProbe, probeBaseline, probeRegressions } from "./probing.ts";
+import { afterReboot, podBaseline, podRegressions, readNodePods } from "./user_pods.ts";
 
 type TriedMachine = CheckedMachine & ProbedMachine & { readonly log: (line: string) => void };
 
@@ -43,7 +44,10 @@ export async function releaseBaseline(
     machine.log(`fails before the upgrade, so the new release need not repair it: ${text}`);
   }
   machine.log(`the new release has to pass these probes: ${listNames(passed) || "none"}`);
-  return passed.length === 0 ? parts : { ...parts, probes: probeBaseline(passed) };
+  const userPods = await readNodePods(machine, signal)
+    .then((now) => afterReboot(podBaseline(now)), () => undefined);
+  signal.throwIfAborted();
+  return { ...parts, userPods, ...passed.length > 0 && { probes: probeBaseline(passed) } };
 }
 
 /** Returns why a new release is not healthy yet. */
@@ -53,10 +57,16 @@ export async function releaseFaults(
   signal: AbortSignal,
 ): Promise<string[]> {
   const faults = await missingFrom(nodeHealth(machine), before, signal);
-  if (faults.length > 0 || !before?.probes) return faults;
-  const { failing } = before.probes;
+  if (faults.length > 0) return faults;
+  const failed = before?.probes ? await probeFaults(machine, before.probes, signal) : [];
+  if (failed.length > 0) return failed;
+  return (await podRegressions(machine, before?.userPods, signal)).map(({ text }) => text);
+}
+
+async function probeFaults(machine: TriedMachine, before: ProbeBaseline, signal: AbortSignal) {
+  const { failing } = before;
   const { outcomes, errors } = await probe(machine, PROBES.filter((one) => one in failing), signal);
-  const found = [...probeRegressions(before.probes, outcomes), ...errors];
+  const found = [...probeRegressions(before, outcomes), ...errors];
   if (found.length === 0) {
     machine.log(`the release has passed these probes: ${listNames(outcomes) || "none applies"}`);
   }

@@ -1,4 +1,10 @@
-/** Decides when the trial of a configuration has passed, and when it is clear that it will not. */
+/**
+ * Decides when the trial of a configuration has passed, and when it is clear that it will not.
+ *
+ * There are three kinds of regressions. An explicit error fails the trial as soon as it has been
+ * repeated. Silence, such as a packet without an answer, fails it after a time limit. A program
+ * that is still starting has the whole time of the trial.
+ */
 import type { Clock } from "$lib/clock/mod.ts";
 import { formatDuration } from "$lib/text/mod.ts";
 import { PULL_FAILED, type Regression, UNREADABLE } from "./health.ts";
@@ -21,25 +27,30 @@ export interface TrialLimits {
   readonly watchMs?: number;
 }
 
+/** The occurrences of one explicit error. */
+interface RepeatedError {
+  readonly firstMs: number;
+  readonly attempts: readonly string[];
+}
+
 /** What a trial has seen so far. Times count from its start. */
 export interface TrialProgress {
+  /** The time of the last check. */
+  readonly atMs?: number;
   /** The time since which all checks have passed. Undefined if the last check has failed. */
   readonly cleanMs?: number;
   /** Whether the trial has had to wait for anything other than a setting. */
   readonly hasWaited?: boolean;
   readonly hasApiRestarted?: boolean;
-  /** The time at which each regression began to count against its limit, by its ID. */
-  readonly sinceMs?: Readonly<Record<string, number>>;
+  /** The IDs of the regressions that the last check has blamed. */
+  readonly blamed?: readonly string[];
+  /** For how long each regression has been blamed in total, by its ID. */
+  readonly blamedMs?: Readonly<Record<string, number>>;
   /**
-   * The regressions of the last check that are in the earliest layer, and so are not mere effects.
+   * The explicit errors. They are kept for the whole trial, because a crashing program can seem to
+   * work between two exits.
    */
-  readonly last?: readonly Regression[];
-  readonly probed?: readonly Regression[];
-  /**
-   * The exits seen for each program. They are kept for the whole trial, because a crashing program
-   * can seem to work between two exits.
-   */
-  readonly exits?: Readonly<Record<string, readonly string[]>>;
+  readonly errors?: Readonly<Record<string, RepeatedError>>;
 }
 
 /** The result of a trial. It has passed if `cause` is undefined. */
@@ -54,77 +65,60 @@ export interface Verdict {
  * to wait for a restart, or if the change affects the network.
  */
 const CLEAN_MS = { untouched: 500, restarted: 2_000 } as const;
-/**
- * How long the network may be down. A switch port with spanning tree forwards nothing for the first
- * 30 seconds.
- */
-const NETWORK_MS = 40_000;
+/** An explicit error fails the trial when it has come this often, in at least this time. */
+const REPEATED = { times: 3, ms: 10_000 } as const;
 /** How long a setting may fail. The node retries it after one and after three seconds. */
 const SETTING_MS = 5_000;
-/** How long a problem may last after its grace period. */
-const PROBLEM_MS = 30_000;
-/** How long the Node may be unreadable or not Ready while no program of this machine starts. */
-const NODE_MS = 40_000;
 /**
- * How long a probe may fail: `ms`, or `factor` times the duration of the slowest probe before the
- * change, whichever is longer.
+ * How long anything else may be silent: `ms`, or `factor` times the duration of the slowest probe
+ * before the change. A switch port with spanning tree forwards nothing for the first 30 seconds.
  */
-const PROBE = { ms: 30_000, factor: 15 } as const;
+const SILENCE = { ms: 40_000, factor: 15 } as const;
 /**
  * How long a probe may fail after the API server has restarted. Clients of Kubernetes wait up to a
  * minute before they watch again, and as long again before they list.
  */
 const WATCH_MS = 150_000;
-/** How long an image pull may fail. The pull is retried within this time. */
-const PULL_MS = 45_000;
-/**
- * A program fails the trial with this many exits. The first may have happened before the change.
- */
-const MAX_EXITS = 3;
-/**
- * One failure can appear in these layers, one after the other. Its time limit does not start again
- * when it moves on.
- */
-const SPREAD: readonly (Regression["layer"] | undefined)[] = ["probe", "node", "problem"];
-const AFTER_BOOT = { factor: 3, ms: 60_000, exits: 5, podsMs: 100_000 } as const;
+/** The limits after a boot. Pods work only when the pod network and the proxy have started. */
+const AFTER_BOOT = { machineMs: 120_000, podsMs: 300_000, times: 5 } as const;
 
-/**
- * Returns how long a regression may last before it fails the trial. The result is Infinity for what
- * may be a slow start, which only the total time limits.
- */
-function patienceMs(finding: Regression, limits: TrialLimits, progress: TrialProgress): number {
-  const { layer, id, needsWatch } = finding;
-  if (layer === "setting") return id.startsWith("config.") ? SETTING_MS : Infinity;
-  if (layer === "network") return NETWORK_MS;
-  if (layer === "problem") return PROBLEM_MS;
-  if (id === PULL_FAILED) return PULL_MS;
-  const { probeMs = 0, afterBoot, risksEndpoint } = limits;
-  const slowMs = Math.max(probeMs * PROBE.factor, afterBoot ? AFTER_BOOT.podsMs : 0);
-  if (needsWatch && progress.hasApiRestarted) return Math.max(WATCH_MS, slowMs);
-  if (layer === "probe") return Math.max(PROBE.ms, slowMs);
-  // If the change cannot have caused this, another node has, and the trial waits for that node.
-  const isOfChange = id === UNREADABLE ? risksEndpoint : probeMs > 0;
-  return layer === "node" && isOfChange ? Math.max(NODE_MS, slowMs) : Infinity;
+/** Returns how long a regression may last. Infinity stands for what may be a slow start. */
+function patienceMs(finding: Regression, limits: TrialLimits, hasApiRestarted: boolean): number {
+  const { afterBoot, probeMs = 0 } = limits;
+  if (!hasTimeLimit(finding, limits)) return Infinity;
+  const isOfPods = ["node", "probe", "userPod"].includes(finding.layer);
+  if (!isOfPods) {
+    if (afterBoot) return AFTER_BOOT.machineMs;
+    return finding.layer === "setting" ? SETTING_MS : SILENCE.ms;
+  }
+  return Math.max(
+    afterBoot ? AFTER_BOOT.podsMs : SILENCE.ms,
+    probeMs * SILENCE.factor,
+    finding.needsWatch && hasApiRestarted ? WATCH_MS : 0,
+  );
 }
 
-/**
- * Returns the start time of each regression, and the failed probes that preceded it. A failure that
- * moves to a later layer keeps its start time. That does not apply after a boot or a restart of the
- * API server, when regressions follow each other without a common cause.
- */
-function carriedOver(
-  progress: TrialProgress,
-  first: readonly Regression[],
-  atMs: number,
-  { afterBoot }: TrialLimits,
-) {
-  const { last = [], sinceMs: known = {}, probed = [], hasApiRestarted } = progress;
-  const [from = -1, to = -1] = [last, first].map(([one]) => SPREAD.indexOf(one?.layer));
-  const isOneFailure = from >= 0 && to >= 0 && !afterBoot && !hasApiRestarted;
-  const startMs = isOneFailure && to > from ? Math.min(...Object.values(known)) : atMs;
-  const own = Object.fromEntries(first.map(({ id }) => [id, known[id] ?? startMs]));
-  if (!isOneFailure) return { sinceMs: own, probed: [] };
-  return { sinceMs: { ...known, ...own }, probed: to === 0 ? [] : from === 0 ? last : probed };
+function hasTimeLimit({ layer, id }: Regression, limits: TrialLimits): boolean {
+  if (layer === "setting") return id.startsWith("config.");
+  // If the change cannot have caused this, another node has, and the trial waits for that node.
+  if (layer === "node") return id === UNREADABLE ? limits.risksEndpoint : !!limits.probeMs;
+  return ["network", "problem", "probe", "userPod"].includes(layer) || id === PULL_FAILED;
+}
+
+/** Identifies an explicit error. Numbers and IDs in its text change with each attempt. */
+function errorKey({ id, error = "" }: Regression): string {
+  return `${id} ${error.replace(/[0-9a-f]*\d[0-9a-f]*/g, "")}`;
+}
+
+/** Returns the explicit errors after a check that has blamed these regressions. */
+function withErrors(known: TrialProgress["errors"], blamed: readonly Regression[], atMs: number) {
+  const errors = { ...known };
+  for (const finding of blamed) {
+    if (finding.attempt === undefined) continue;
+    const { firstMs = atMs, attempts = [] } = errors[errorKey(finding)] ?? {};
+    errors[errorKey(finding)] = { firstMs, attempts: [...new Set([...attempts, finding.attempt])] };
+  }
+  return errors;
 }
 
 /**
@@ -141,35 +135,76 @@ export function assess(
     const neededMs = CLEAN_MS[hasWaited || limits.changesNetwork ? "restarted" : "untouched"];
     return atMs - cleanMs >= Math.max(neededMs, limits.watchMs ?? 0)
       ? { cause: undefined }
-      : { ...progress, cleanMs, sinceMs: {}, last: [] };
+      : { ...progress, atMs, cleanMs, blamed: [] };
   }
+  // Only the earliest layer is blamed, because the others can be its effects.
   const confirmed = findings.filter(({ isUnconfirmed }) => !isUnconfirmed);
-  const first = confirmed.filter(({ layer }) => layer === confirmed[0]?.layer);
-  const { sinceMs, probed } = carriedOver(progress, first, atMs, limits);
-  const exits = { ...progress.exits };
-  for (const { id, exit } of first) {
-    if (exit !== undefined) exits[id] = [...new Set([...exits[id] ?? [], exit])];
+  const blamed = confirmed.filter(({ layer }) => layer === confirmed[0]?.layer);
+  const hasApiRestarted = !!progress.hasApiRestarted ||
+    blamed.some((one) => one.layer === "apiServer" || one.hasApiRestarted);
+  const errors = withErrors(progress.errors, blamed, atMs);
+  const blamedMs = { ...progress.blamedMs };
+  for (const id of new Set(blamed.map(({ id }) => id))) {
+    const stepMs = progress.blamed?.includes(id) ? atMs - (progress.atMs ?? atMs) : 0;
+    blamedMs[id] = (blamedMs[id] ?? 0) + stepMs;
   }
-  const isClear = first.some((finding) => {
-    const liveMs = patienceMs(finding, limits, progress);
-    const limitMs = limits.afterBoot ? Math.max(liveMs * AFTER_BOOT.factor, AFTER_BOOT.ms) : liveMs;
-    const maxExits = limits.afterBoot ? AFTER_BOOT.exits : MAX_EXITS;
-    return (exits[finding.id]?.length ?? 0) >= maxExits || atMs - sinceMs[finding.id]! >= limitMs;
-  });
-  const causes = [...probed.slice(0, 1), ...first];
-  if (isClear) return { cause: textOf(causes), findings: causes };
+  const isRepeated = (finding: Regression) => {
+    const error = finding.attempt === undefined ? undefined : errors[errorKey(finding)];
+    const times = limits.afterBoot ? AFTER_BOOT.times : REPEATED.times;
+    return !!error && error.attempts.length >= times && atMs - error.firstMs >= REPEATED.ms;
+  };
+  const isOverdue = (finding: Regression) =>
+    blamedMs[finding.id]! >= patienceMs(finding, limits, hasApiRestarted);
+  const final = findings.filter(({ isFinal }) => isFinal);
+  if (final.length > 0) return failed(final);
+  if (blamed.some((one) => isRepeated(one) || isOverdue(one))) return failed(blamed);
   if (atMs >= limits.totalMs) {
     return { cause: `not healthy within ${formatDuration(limits.totalMs)}: ${textOf(findings)}` };
   }
   const hasWaited = progress.hasWaited || findings.some(({ layer }) => layer !== "setting");
-  const hasApiRestarted = !!progress.hasApiRestarted ||
-    first.some((one) => one.layer === "apiServer" || one.hasApiRestarted);
-  return { hasWaited, hasApiRestarted, sinceMs, exits, last: first, probed };
+  return { atMs, hasWaited, hasApiRestarted, blamed: blamed.map(({ id }) => id), blamedMs, errors };
+}
+
+function failed(findings: readonly Regression[]): Verdict {
+  return { cause: textOf(findings), findings };
 }
 
 function textOf(findings: readonly Regression[]): string {
   return findings.map(({ text }) => text).join("; ");
 }
+
+/** Why a trial has no verdict yet. */
+export interface TrialWait {
+  readonly reason: string;
+  /** Whether something does not work. Otherwise the node only applies settings, or watches pods. */
+  readonly isSymptom: boolean;
+}
+
+/** Returns what to tell the user after a check that has not given a verdict. */
+export function describeWait(
+  findings: readonly Regression[],
+  { errors }: TrialProgress,
+  { watchMs = 0 }: TrialLimits,
+): TrialWait {
+  if (findings.length === 0) {
+    const reason = `the pods have to stay ready for ${formatDuration(watchMs)}`;
+    return { reason: watchMs > CLEAN_MS.restarted ? reason : "", isSymptom: false };
+  }
+  const calmText = (finding: Regression) => {
+    // One exit of a program is normal while its dependencies restart, so it is shown as a start.
+    const isFirstExit = finding.error === undefined &&
+      errors?.[errorKey(finding)]?.attempts.length === 1;
+    return isFirstExit ? `${finding.id} is starting` : finding.progress ?? finding.text;
+  };
+  const first = findings.filter(({ layer }) => layer === findings[0]?.layer);
+  return {
+    reason: [...new Set(first.map(calmText))].join("; "),
+    isSymptom: first.some(({ id }) => id !== PENDING),
+  };
+}
+
+/** The ID of the regression in which settings have not been applied yet. */
+export const PENDING = "pending";
 
 /** The pause between two checks grows, because each asks the API server, which may be starting. */
 const PAUSE_MS = { first: 500, longest: 3_000, growth: 1 / 20 } as const;
@@ -181,7 +216,7 @@ export async function untilVerdict(
   { check, onWait, clock }: {
     readonly check: () => Promise<readonly Regression[]>;
     /** Called whenever the reason for which the trial waits changes. */
-    readonly onWait: (reason: string) => void;
+    readonly onWait: (wait: TrialWait) => void;
     readonly clock: Clock;
   },
   limits: TrialLimits,
@@ -199,15 +234,11 @@ export async function untilVerdict(
     const next = assess(progress, { findings, atMs }, limits);
     if ("cause" in next) return next;
     progress = next;
-    // One exit of a program is normal while its dependencies restart, so it is shown as a start.
-    const calm = ({ id, text, progress, exit }: Regression) =>
-      exit === undefined || (next.exits?.[id]?.length ?? 0) > 1
-        ? progress ?? text
-        : `${id} is starting`;
-    const first = findings.filter(({ layer }) => layer === findings[0]?.layer);
-    const reason = [...new Set(first.map(calm))].join("; ");
-    if (reason !== "" && reason !== reported) onWait(reported = reason);
-    const pauseMs = Math.min(PAUSE_MS.first + atMs * PAUSE_MS.growth, PAUSE_MS.longest);
-    await clock.sleep(findings.length > 0 ? pauseMs : PAUSE_MS.first, signal);
+    const wait = describeWait(findings, progress, limits);
+    if (wait.reason !== reported) onWait(wait);
+    reported = wait.reason;
+    // A trial that has only just become clean is about to pass, so it checks again soon.
+    const pauseMs = PAUSE_MS.first + (atMs - (progress.cleanMs ?? 0)) * PAUSE_MS.growth;
+    await clock.sleep(Math.min(pauseMs, PAUSE_MS.longest), signal);
   }
 }

@@ -12,21 +12,25 @@ import {
   runningChange,
   type Trial,
 } from "../config/state.ts";
+import type { TrialWait } from "./verdict.ts";
+
+export interface BaselineOptions {
+  /** The address of the host that has sent the change. */
+  readonly client?: string | undefined;
+  /** The baseline of a trial that the change joins. All of it stays required. */
+  readonly earlier?: HealthyParts | undefined;
+  /** Whether the user's pods need not stay ready. */
+  readonly skipWorkloadCheck?: boolean | undefined;
+}
 
 /** Finds out whether the node works as well as before a change. */
 export interface Judge {
-  /**
-   * Returns a baseline with what works now and is at risk from `plan`, and everything in
-   * `more.earlier`. `more.client` is the address of the host that has sent the change.
-   */
-  baseline(
-    plan: readonly PlannedChange[],
-    more: { readonly client?: string | undefined; readonly earlier?: HealthyParts | undefined },
-  ): Promise<HealthyParts>;
+  /** Returns a baseline with what works now and is at risk from `plan`. */
+  baseline(plan: readonly PlannedChange[], options: BaselineOptions): Promise<HealthyParts>;
   /** Resolves with why the trial has failed, or with undefined if it has passed. */
   verdict(
     trial: Trial,
-    onWait: (reason: string) => void,
+    onWait: (wait: TrialWait) => void,
     signal: AbortSignal,
   ): Promise<string | undefined>;
   /** Resolves when a client can confirm a configuration after a boot. */
@@ -40,7 +44,7 @@ export interface TrialWatchDeps extends PowerDeps {
 }
 
 export interface TrialListener {
-  onWait(reason: string): void;
+  onWait(wait: TrialWait): void;
   /**
    * Called when the trial ends. It has passed if `cause` is undefined. `outdated` is aborted when
    * another trial replaces this one.
@@ -73,7 +77,7 @@ export class TrialWatch {
 
   async #verdict(trial: Trial, signal: AbortSignal): Promise<string | undefined> {
     const { judge, clock, power } = this.deps;
-    const onWait = (reason: string) => signal.aborted || this.listener.onWait(reason);
+    const onWait = (wait: TrialWait) => signal.aborted || this.listener.onWait(wait);
     let cause: string | undefined = "it was not confirmed in time";
     if (needsConfirmation(trial)) {
       if (trial.afterBoot) await judge?.untilApiIsUp();

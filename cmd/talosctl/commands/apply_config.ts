@@ -5,15 +5,14 @@ import {
   applyConfig,
   chosenMode,
   goesInTurn,
-  machineConfigOf,
   MODE_FLAGS,
   noteResults,
   PARALLEL,
   refuseSharedIdentity,
-  stopsEtcd,
 } from "../nodes/machine_configs.ts";
 import { RpcError, type StatusName } from "../client/errors.ts";
 import { readText } from "../files.ts";
+import { CONFIG_RUN_FLAGS, refuseRolloutFlags } from "../rollout/flags.ts";
 import { command, type Session } from "../session.ts";
 
 export const applyConfigCommand = command({
@@ -40,6 +39,7 @@ works again. If not, it returns to the previous configuration, and this command 
       "list of server certificate fingerprints to accept (defaults to no check)",
     ),
     ...MODE_FLAGS,
+    ...CONFIG_RUN_FLAGS,
     parallel: PARALLEL,
     confirm: flag.boolean("keep the configuration that is on trial"),
     interactive: flag.boolean("apply the config using text based interactive mode"),
@@ -90,11 +90,12 @@ works again. If not, it returns to the previous configuration, and this command 
     refuseSharedIdentity(client.nodes, parsed);
     const change = async (some: typeof client) =>
       noteResults(session.out, await applyConfig(session, some, text, mode));
-    if (!goesInTurn(client, flags.parallel, mode)) return await change(client);
-    const { changeInTurn } = await import("../rollout/in_turn.ts");
-    const stops = (node: string) =>
-      machineConfigOf(client, node).then((now) => stopsEtcd(now.text, text, mode), () => true);
-    await changeInTurn(session, client, { change, stops });
+    if (goesInTurn(client, flags.parallel, mode)) {
+      const { configureInTurn } = await import("../rollout/in_turn.ts");
+      return await configureInTurn(session, client, { mode, flags }, () => text, change);
+    }
+    refuseRolloutFlags(session, Object.keys(CONFIG_RUN_FLAGS));
+    await change(client);
   },
   complete: (_session, args) =>
     Promise.resolve(args.length > 0 ? [] : [{ value: "machineconfig" }]),

@@ -8,13 +8,14 @@ import {
   chosenMode,
   goesInTurn,
   MODE_FLAGS,
+  type NodeConfig,
   nodeConfigs,
   PARALLEL,
   refusalText,
   refuseSharedIdentity,
-  stopsEtcd,
   textToChange,
 } from "../nodes/machine_configs.ts";
+import { CONFIG_RUN_FLAGS, refuseRolloutFlags } from "../rollout/flags.ts";
 import { command, type Session } from "../session.ts";
 import { resourceIds } from "./_completion.ts";
 
@@ -157,6 +158,7 @@ Lines that the patch does not change stay as they are, comments included.
     }),
     patchFile: flag.repeated("a file containing a patch to be applied to the resource"),
     ...MODE_FLAGS,
+    ...CONFIG_RUN_FLAGS,
     parallel: PARALLEL,
   },
   async run(
@@ -180,22 +182,25 @@ Lines that the patch does not change stay as they are, comments included.
         session.out.note(`${config.node}: patching the configuration saved for the next boot`);
       }
       const text = applyPatch(before, steps);
-      if (text === before) return session.out.line("Apply was skipped: no changes detected.");
+      if (text === before) return session.out.text("Apply was skipped: no changes detected.");
       refuseSharedIdentity(client.nodes, parseConfig(text), parseConfig(before));
       await config.change(text, mode, session);
-      if (!mode.dryRun) session.out.line(`patched ${type} at the node ${config.node}`);
+      if (!mode.dryRun) session.out.text(`patched ${type} at the node ${config.node}`);
     };
     if (goesInTurn(client, parallel, mode)) {
-      const { changeInTurn } = await import("../rollout/in_turn.ts");
-      return await changeInTurn(session, client, {
-        change: async (one) => void await Array.fromAsync(await read(one), patchOne),
-        async stops(node) {
-          const [config] = await read(client.only(node));
-          return !config ||
-            stopsEtcd(config.text, applyPatch(await textToChange(config, mode), steps), mode);
-        },
-      });
+      const { configureInTurn } = await import("../rollout/in_turn.ts");
+      const textOf = async (config: NodeConfig) => {
+        const before = await textToChange(config, mode);
+        const text = applyPatch(before, steps);
+        refuseSharedIdentity(client.nodes, parseConfig(text), parseConfig(before));
+        return text;
+      };
+      const change = async (one: typeof client) => {
+        for (const config of await read(one)) await patchOne(config);
+      };
+      return await configureInTurn(session, client, { mode, flags }, textOf, change);
     }
+    refuseRolloutFlags(session, Object.keys(CONFIG_RUN_FLAGS));
     const attempt = (config: ChangeableConfig) =>
       patchOne(config).catch((error) => {
         session.signal.throwIfAborted();

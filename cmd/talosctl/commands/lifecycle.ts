@@ -8,8 +8,16 @@ import {
   RecoverRequest_Source,
 } from "$proto/machine/machine_pb.ts";
 import type { Answer, Client } from "../client/client.ts";
-import { isNotFound, NodesError } from "../client/errors.ts";
-import { goesInTurn, PARALLEL, refusalText } from "../nodes/machine_configs.ts";
+import { failureOf, isNotFound, NodesError } from "../client/errors.ts";
+import {
+  goesInTurn,
+  PARALLEL,
+  refusalText,
+  SKIP_WORKLOAD_CHECK,
+  workloadFlag,
+} from "../nodes/machine_configs.ts";
+import { encoding } from "../output/printer.ts";
+import { PACE_FLAGS, readPace, refuseRolloutFlags, RESULT_OUTPUT } from "../rollout/flags.ts";
 import { nodeRows } from "../output/format.ts";
 import { command, type Session, tableCommand } from "../session.ts";
 import type { Stop } from "../nodes/stop_wait.ts";
@@ -57,11 +65,15 @@ The node returns to its previous release if the new one does not become healthy.
       choices: ["default", "powercycle"],
     }),
     ...waitFlags("the new release is permanent"),
+    ...PACE_FLAGS,
+    skipWorkloadCheck: SKIP_WORKLOAD_CHECK,
     parallel: PARALLEL,
   },
-  async run({ wait: waitFlag, timeout, parallel, rebootMode: _, ...flags }, session: Session) {
+  async run(flags, session: Session) {
+    const { wait: waitFlag, timeout, parallel, image, preserve, stage, force } = flags;
     const client = await session.changingClient();
     const inTurn = goesInTurn(client, parallel, { wait: waitFlag });
+    if (!inTurn) refuseRolloutFlags(session, Object.keys(PACE_FLAGS));
     const wait = inTurn || (waitFlag ?? waitsByDefault(session));
     if (!flags.preserve) await confirmNodes(session, client, "EPHEMERAL");
     const change = async (client: Client) => {
@@ -72,7 +84,9 @@ The node returns to its previous release if the new one does not become healthy.
           : "wiping EPHEMERAL of the nodes; control planes leave etcd",
       );
       if (wait) session.out.note("waiting until the nodes have pulled and checked the image");
-      const answers = await client.unaryEach(MachineService.method.upgrade, flags, {
+      const skip = await workloadFlag(client, flags.skipWorkloadCheck);
+      const request = { image, preserve, stage, force, ...skip };
+      const answers = await client.unaryEach(MachineService.method.upgrade, request, {
         timeoutMs: UPGRADE_MS,
         // Control planes wait for the upgrade lock while its holder reboots.
         direct: true,
@@ -91,7 +105,16 @@ The node returns to its previous release if the new one does not become healthy.
     };
     if (!inTurn) return await change(client);
     const { changeInTurn } = await import("../rollout/in_turn.ts");
-    await changeInTurn(session, client, { change, stops: () => !flags.force, timeoutMs: timeout });
+    await changeInTurn(session, client, {
+      ...await readPace(flags),
+      action: "upgrade",
+      drains: true,
+      stopsEtcd: !force,
+      undoArguments: "rollback",
+      skipWorkloadCheck: flags.skipWorkloadCheck,
+      timeoutMs: timeout,
+      change,
+    });
   },
 });
 
@@ -290,18 +313,33 @@ export const rebootCommand = command({
       choices: ["default", "powercycle", "force"],
     }),
     ...waitFlags("the node is ready again"),
+    ...PACE_FLAGS,
+    skipWorkloadCheck: SKIP_WORKLOAD_CHECK,
+    output: RESULT_OUTPUT,
     parallel: PARALLEL,
   },
-  async run({ force, mode: name, parallel, ...wait }, session: Session) {
+  async run(flags, session: Session) {
+    const { force, mode: name, parallel, skipWorkloadCheck } = flags;
+    const wait = { wait: flags.wait, timeout: flags.timeout };
     const mode = force || name === "force" ? RebootRequest_Mode.FORCE : RebootRequest_Mode.DEFAULT;
     const request = (client: Client) => client.unaryEach(MachineService.method.reboot, { mode });
     const client = await session.changingClient();
     const stop = { ...wait, action: "reboot", end: "ready" } as const;
-    if (!goesInTurn(client, parallel, wait)) return await stopNodes(session, stop, request);
+    if (!goesInTurn(client, parallel, wait)) {
+      refuseRolloutFlags(session, [...Object.keys(PACE_FLAGS), "output"]);
+      return await stopNodes(session, stop, request);
+    }
+    session.out.encode = await encoding(flags.output);
     const { changeInTurn } = await import("../rollout/in_turn.ts");
     await changeInTurn(session, client, {
+      ...await readPace(flags),
+      action: "reboot",
+      drains: true,
+      stopsEtcd: true,
+      neverUndoes: true,
+      skipWorkloadCheck,
       timeoutMs: wait.timeout,
-      stops: () => true,
+      isDrainRefused: (error) => failureOf("", error).status === "FailedPrecondition",
       // A node has to become ready only if it was before.
       change: (one) => stopNodes(session, { ...stop, wait: true, end: "booted" }, request, one),
     });

@@ -26,7 +26,11 @@ import { readText, SECRET, writeWhole } from "../files.ts";
 import { KubeAccess } from "../kubernetes/access.ts";
 import { provenMembers } from "../nodes/control_planes.ts";
 import { awaitVerdict, readChanges } from "../nodes/config_verdict.ts";
-import { machineConfigOf, refusalText } from "../nodes/machine_configs.ts";
+import { machineConfigOf, refusalText, SKIP_WORKLOAD_CHECK } from "../nodes/machine_configs.ts";
+import { encoding } from "../output/printer.ts";
+import { PACE_FLAGS, RESULT_OUTPUT } from "../rollout/flags.ts";
+import { openRollout } from "../rollout/in_turn.ts";
+import { printResult } from "../rollout/result.ts";
 import { Login, withRemedy } from "../rotation/login.ts";
 import { type SecretName, secretsFile } from "../rotation/secrets.ts";
 import { newKey, replacedSection } from "../rotation/steps.ts";
@@ -53,6 +57,9 @@ A rotation that was interrupted continues when the command is started again with
     kubernetes: flag.boolean("replace the CAs of Kubernetes, etcd and the aggregator", {
       fallback: true,
     }),
+    output: RESULT_OUTPUT,
+    pause: PACE_FLAGS.pause,
+    skipWorkloadCheck: SKIP_WORKLOAD_CHECK,
     serviceAccount: flag.boolean("with --kubernetes, replace the key of service accounts", {
       fallback: true,
     }),
@@ -74,6 +81,7 @@ A rotation that was interrupted continues when the command is started again with
   async run(flags, session: Session) {
     const { dryRun, waitTimeout: timeoutMs, withSecrets: path } = flags;
     const { out, signal } = session;
+    out.encode = await encoding(flags.output);
     const names = SECRET_NAMES.filter((name) => SECRETS[name].flags.every((one) => flags[one]));
     const config = await session.talosconfig();
     const target = resolveTarget(config, session.target, await session.talosconfigPath());
@@ -91,6 +99,16 @@ A rotation that was interrupted continues when the command is started again with
     if (controlPlane.length === 0) {
       throw new Error("Cannot replace the CAs: Kubernetes has no control plane nodes");
     }
+    const nodes = [...controlPlane, ...workers];
+    const { pause: pauseMs, skipWorkloadCheck } = flags;
+    await using rollout = dryRun
+      ? undefined
+      : await openRollout(session, () => login.client, nodes, {
+        timeoutMs,
+        pauseMs,
+        skipWorkloadCheck,
+        neverUndoes: true,
+      });
     // The secrets in a configuration count only with the key of a trusted CA.
     const accepted = [target.ca ?? "", known?.ca.crt ?? ""].join("\n");
     const configs = await depsOf(login, controlPlane, { endpoint, timeoutMs }).configs();
@@ -101,8 +119,11 @@ A rotation that was interrupted continues when the command is started again with
     if (known && keyOf(known) !== keyOf(present)) {
       throw new Error(`Cannot use "${path}": it has the secrets of another cluster`);
     }
-    const nodes = [...controlPlane, ...workers];
-    const deps = depsOf(login, nodes, { endpoint, timeoutMs });
+    const deps: TokenDeps = {
+      ...depsOf(login, nodes, { endpoint, timeoutMs }),
+      step: rollout &&
+        ((host, run) => rollout.step({ host, action: "rotate", isDisruptive: true, run })),
+    };
     const now = new Date();
     if (flags.kubernetes) await requireQuorum(login, controlPlane);
     const next = await secretsFile(file, present, names, {
@@ -130,13 +151,13 @@ A rotation that was interrupted continues when the command is started again with
       // Keeps a symbolic link, for example to an encrypted disk.
       const target = file === undefined ? path : await Deno.realPath(path);
       await writeWhole(target, next, SECRET);
-      out.line(`${file === undefined ? "created" : "updated"} ${path}`);
+      out.text(`${file === undefined ? "created" : "updated"} ${path}`);
     }
     if (secrets.ca.crt !== known?.ca.crt) await login.add(secrets);
-    const say = (line: string) => out.line(line);
+    const say = (line: string) => out.text(line);
     const options = { dryRun, timeoutMs, signal, say };
     let isUnchanged = false;
-    try {
+    const rotate = async () => {
       for (const [label, keys] of Object.entries(groups)) {
         if (keys.length === 0) continue;
         say(`replacing ${label}`);
@@ -148,6 +169,7 @@ A rotation that was interrupted continues when the command is started again with
           async saveCredentials(trusted) {
             const former = trusted === "both" && target.ca ? [target.ca] : [];
             if (keys[0]?.section === "machine") {
+              login.preferNew();
               await saveContext(session, context, secrets, former);
             }
           },
@@ -169,12 +191,15 @@ A rotation that was interrupted continues when the command is started again with
         say("replacing the tokens");
         await replaceTokens(deps, tokens, options);
       }
-    } catch (error) {
-      if (dryRun) throw error;
-      out.note(
-        `the rotation is not complete: run the command again with the file "${path}" to continue`,
-      );
-      throw error;
+      return "the nodes have the new secrets, and all that worked before works";
+    };
+    const result = await rollout?.run({ steps: [], edits: new Map(), isBroad: true }, rotate);
+    if (!result) await rotate();
+    else if (result.end !== "done") {
+      const summary =
+        `the rotation is not complete: run the command again with the file "${path}" ` +
+        "to continue";
+      return printResult(out, { ...result, summary });
     }
     if (isUnchanged) {
       say(
@@ -195,6 +220,7 @@ A rotation that was interrupted continues when the command is started again with
     } else if (flags.kubernetes) {
       say("replace your kubeconfig: talosctl kubeconfig --force");
     }
+    if (result) printResult(out, result);
   },
 });
 
@@ -261,7 +287,7 @@ function depsOf(
       // The change may make the node refuse the credentials that have sent it.
       const read = () => login.call((client) => readChanges(client.only(node)));
       const { out, signal } = login.session;
-      const say = (line: string) => out.line(` > "${node}": ${line}`);
+      const say = (line: string) => out.text(` > "${node}": ${line}`);
       if (reference) await awaitVerdict(reference, read, { timeoutMs, signal, say });
     },
     status: (node, section) => login.call((client) => statusOf(client.only(node), section)),
@@ -335,5 +361,5 @@ async function saveContext(
     const next = addContext(config, name, context);
     return config.find(config.current) ? useContext(next, config.current) : next;
   });
-  out.line(`updated context "${name}" in ${path}`);
+  out.text(`updated context "${name}" in ${path}`);
 }

@@ -1,6 +1,8 @@
 import { didYouMean, ExitStatus, flag, UsageError, type Values } from "$lib/cli/mod.ts";
 import { FILTER_FLAGS, RENDER_FLAGS } from "../folder/flags.ts";
+import { SKIP_WORKLOAD_CHECK } from "../nodes/machine_configs.ts";
 import { encoding } from "../output/printer.ts";
+import { FORCE_RUN, PACE_FLAGS, readPace, RESULT_OUTPUT } from "../rollout/flags.ts";
 import { command, type Session } from "../session.ts";
 import type { Nodes } from "../sync/nodes.ts";
 import type { Request } from "../sync/plan.ts";
@@ -11,6 +13,8 @@ const FLAGS = {
   new: flag.list("hosts in maintenance mode that get their configuration, as HOST[=FINGERPRINT]"),
   promote: flag.list("workers that become control planes, and get all keys of the cluster"),
   remove: flag.list("nodes to remove from the cluster and to erase, by host, name or address"),
+  force: FORCE_RUN,
+  skipWorkloadCheck: SKIP_WORKLOAD_CHECK,
 };
 
 export const planCommand = command({
@@ -31,8 +35,11 @@ The exit status is 0 if nothing differs, 2 if something does, and 1 after an err
   run: (flags, session: Session) =>
     withFolder(session, flags, async (nodes, request) => {
       const { survey } = await import("../sync/survey.ts");
-      const { makePlan, planLines } = await import("../sync/plan.ts");
-      const plan = makePlan(await survey(nodes, request, true), request);
+      const { planLines } = await import("../sync/plan.ts");
+      const { planWithForecast } = await import("../sync/run.ts");
+      const { ClusterCalls } = await import("../rollout/cluster.ts");
+      const facts = await survey(nodes, request, true);
+      const plan = await planWithForecast(new ClusterCalls(nodes.members), facts, request, flags);
       const { out } = session;
       const encode = await encoding(flags.output);
       const hide = (_: string, one: unknown) =>
@@ -49,8 +56,9 @@ The exit status is 0 if nothing differs, 2 if something does, and 1 after an err
 export const syncCommand = command({
   description: `Make the cluster match its folder
 
-Shows the plan, asks, and changes one node at a time, a worker first. It stops at the first new
-problem on any node. After an interruption, run the same command again.
+Shows the plan, asks, and changes one node at a time, a worker first. If a node or a workload then
+no longer works, it puts back the configurations that it has changed. Its last line says Done,
+Undone or Stopped. After an interruption, run the same command again.
 
   talosctl sync                            # settings, releases and Kubernetes
   talosctl sync --new cp-1,cp-2,cp-3       # configure blank machines, and bootstrap
@@ -61,13 +69,21 @@ problem on any node. After an interruption, run the same command again.
     maxParallel: flag.int("how many workers to change at once, after the first one", {
       fallback: 1,
     }),
+    ...PACE_FLAGS,
+    output: RESULT_OUTPUT,
     skipBackup: flag.boolean("take no backup first, although cluster.backup is set"),
     timeout: flag.duration("how long to wait for each node", { fallback: 30 * 60_000 }),
   },
   async run(flags, session: Session) {
     if (flags.maxParallel < 1) throw new UsageError("--max-parallel must be at least 1");
     const { sync } = await import("../sync/run.ts");
-    await withFolder(session, flags, (nodes, request) => sync(nodes, request, flags));
+    const given = await readPace(flags);
+    session.out.encode = await encoding(flags.output);
+    await withFolder(session, flags, (nodes, request) => {
+      const waitFor = [...nodes.folder.waitFor, ...given.waitFor];
+      const pauseMs = session.given.has("pause") ? given.pauseMs : nodes.folder.pauseMs;
+      return sync(nodes, request, { ...flags, waitFor, pauseMs });
+    });
   },
 });
 

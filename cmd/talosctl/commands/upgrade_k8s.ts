@@ -6,6 +6,12 @@ import { KubeAccess } from "../kubernetes/access.ts";
 import { command, type Session } from "../session.ts";
 import { localKubernetes } from "../cluster/state.ts";
 import { upgradeDeps, upgradeKubernetes } from "../kubernetes/upgrade.ts";
+import { SKIP_WORKLOAD_CHECK } from "../nodes/machine_configs.ts";
+import { encoding } from "../output/printer.ts";
+import { PACE_FLAGS, RESULT_OUTPUT } from "../rollout/flags.ts";
+import { openRollout } from "../rollout/in_turn.ts";
+import { kubernetesSteps, stopAtSkippedNodes } from "../rollout/kubernetes.ts";
+import { printResult } from "../rollout/result.ts";
 
 export const upgradeK8sCommand = command({
   description:
@@ -21,6 +27,9 @@ Run the command again to continue an interrupted upgrade.`,
     from: flag.string("the Kubernetes control plane version to upgrade from", {
       shownFallback: "the running one",
     }),
+    output: RESULT_OUTPUT,
+    pause: PACE_FLAGS.pause,
+    skipWorkloadCheck: SKIP_WORKLOAD_CHECK,
     skipBackup: flag.boolean("take no backup first, although cluster.backup is set"),
     to: flag.string("the Kubernetes control plane version to upgrade to", {
       fallback: KUBERNETES_VERSION,
@@ -29,13 +38,16 @@ Run the command again to continue an interrupted upgrade.`,
       fallback: parseDurationMs("15m"),
     }),
   },
-  async run({ from, to, dryRun, force, endpoint, skipBackup, waitTimeout }, session: Session) {
+  async run(flags, session: Session) {
+    const { from, to, dryRun, force, endpoint, skipBackup, skipWorkloadCheck, waitTimeout } = flags;
+    session.out.encode = await encoding(flags.output);
     const options = {
       // The checks read the version of each component from the cluster.
       from: parseKubernetesRelease(from || to),
       to: parseKubernetesRelease(to),
       dryRun,
       force,
+      skipWorkloadCheck,
       timeoutMs: waitTimeout,
       signal: session.signal,
     };
@@ -44,9 +56,20 @@ Run the command again to continue an interrupted upgrade.`,
     const client = (await session.client()).withoutNodes();
     using access = new KubeAccess(client, endpoint || await localKubernetes(session));
     const kube = await access.client();
-    const say = (line: string) => session.out.line(line);
+    const say = (line: string) => session.out.text(line);
     const deps = upgradeDeps(client, kube, options.to, { say, warn: say });
     const backUp = (nodes: readonly string[]) => backUpFirst(client, nodes, deps.say);
-    await upgradeKubernetes(dryRun || skipBackup ? deps : { ...deps, backUp }, options);
+    if (dryRun) return await upgradeKubernetes(deps, options);
+    await using rollout = await openRollout(session, () => client, [], {
+      timeoutMs: waitTimeout,
+      pauseMs: flags.pause,
+      skipWorkloadCheck,
+    });
+    const changing = { ...deps, ...!skipBackup && { backUp }, step: kubernetesSteps(rollout) };
+    const result = await rollout.run({ steps: [], edits: new Map(), isBroad: true }, async () => {
+      await upgradeKubernetes(changing, options).catch(stopAtSkippedNodes);
+      return `Kubernetes has version ${to}, and all that worked before works`;
+    });
+    printResult(session.out, result);
   },
 });

@@ -1,7 +1,7 @@
 import { ExitStatus, flag } from "$lib/cli/mod.ts";
 import { diagnose, diagnosisLines, isSerious } from "../output/diagnosis.ts";
 import { encoding } from "../output/printer.ts";
-import { command, type Session } from "../session.ts";
+import { clusterFlags, command, type Session } from "../session.ts";
 import { ask, askNodes, type Reports, withProbes } from "../nodes/reports.ts";
 import type { NodeReport } from "../output/evidence.ts";
 
@@ -91,10 +91,4 @@ export async function askAndProbe(
 ): Promise<Reports> {
   const client = await session.client();
   return await withProbes(client, await askNodes(client, session.target.nodes, options));
-}
-
-/** Returns the flags with which the user has selected the cluster. */
-function clusterFlags({ given, globals }: Session): string[] {
-  return ["talosconfig", "context", "endpoints"].filter((name) => given.has(name))
-    .flatMap((name) => [`--${name}`, String(globals[name])]);
 }

@@ -5,7 +5,8 @@ import { parseDocument } from "yaml";
 import { didYouMean, UsageError } from "$lib/cli/mod.ts";
 import { checkEndpoint, isMapping, kubernetesVersionFault } from "$lib/config/mod.ts";
 import { statIfPresent } from "$lib/files/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
+import { readConditions, type WaitCondition } from "$lib/rollout/mod.ts";
+import { messageOf, parseDuration } from "$lib/text/mod.ts";
 import { imagePrefix, parseRelease, VERSION } from "$lib/version/mod.ts";
 import { yamlValue } from "$lib/yaml_faults/mod.ts";
 import type { Host } from "../host.ts";
@@ -42,6 +43,10 @@ export interface ClusterFile extends Omit<PlainFile, "text"> {
   readonly patchesDir: string;
   readonly data: Data;
   readonly nodes: readonly FolderNode[];
+  /** The conditions that have to hold before `sync` drains or reboots a node. */
+  readonly waitFor: readonly WaitCondition[];
+  /** How long `sync` waits between two nodes. */
+  readonly pauseMs: number;
   readonly warnings: readonly string[];
 }
 
@@ -78,13 +83,20 @@ export function parseClusterFile({ path, text, hidden }: PlainFile): ClusterFile
 function readCluster(value: unknown, directory: string): Omit<ClusterFile, keyof PlainFile> {
   const warnings = new Set<string>();
   const keys = ["clusterName", "clusterEndpoint", "kubernetesVersion", "secretsPath", "patchesDir"];
-  const cluster = new Section(value, "", [...keys, "nodes", ...PROVIDERS], warnings);
+  const cluster = new Section(
+    value,
+    "",
+    [...keys, "nodes", "waitFor", "pause", ...PROVIDERS],
+    warnings,
+  );
   for (const key of PROVIDERS.filter((key) => cluster.fields[key])) {
     throw new Error(`${key} is not supported; write its output to the folder`);
   }
   checkEndpoint(cluster.text("clusterEndpoint"));
   const version = cluster.text("kubernetesVersion");
   cluster.refuse("kubernetesVersion", kubernetesVersionFault(version));
+  const pauseMs = parseDuration(cluster.text("pause", "0s")) ?? -1;
+  cluster.refuse("pause", pauseMs < 0 && "expected a duration such as 30s");
   const listed = cluster.fields.nodes;
   const nodes: FolderNode[] = [];
   for (const [index, one] of Array.isArray(listed) ? listed.entries() : []) {
@@ -109,6 +121,8 @@ function readCluster(value: unknown, directory: string): Omit<ClusterFile, keyof
     patchesDir: placed(cluster.text("patchesDir", ".")),
     data: cluster.data,
     nodes,
+    waitFor: readConditions(cluster.fields.waitFor),
+    pauseMs,
     warnings: [...warnings],
   };
 }

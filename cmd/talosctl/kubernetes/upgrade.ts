@@ -88,6 +88,30 @@ export interface UpgradeDeps extends CheckDeps {
   proxy(): Promise<DaemonSet | undefined>;
   setProxyImage(container: string, image: string): Promise<void>;
   backUp?(controlPlanes: readonly string[]): Promise<void>;
+  /** Runs the change of one component on one node, with the checks of a rollout around it. */
+  step?(
+    change: { node: string; component: string; before: string; after: string },
+    run: () => Promise<void>,
+  ): Promise<void>;
+}
+
+/** The upgrade has left out nodes that were down. */
+export class SkippedNodesError extends NodesError {}
+
+/** Runs `work`, which changes the image of a component on a node. */
+async function asStep(
+  deps: UpgradeDeps,
+  { to, dryRun }: UpgradeOptions,
+  { node, component }: { readonly node: string; readonly component: Component },
+  work: () => Promise<unknown>,
+): Promise<void> {
+  if (dryRun || !deps.step) return void await work();
+  const { text: before } = await deps.config(node);
+  const change = changeImage(before, component, to);
+  const after = change.before === change.after ? before : change.text;
+  await deps.step({ node, component: component.name, before, after }, async () => {
+    await work();
+  });
 }
 
 /**
@@ -102,7 +126,10 @@ export async function upgradeKubernetes(deps: UpgradeDeps, options: UpgradeOptio
   await deps.backUp?.(members.controlPlane);
   for (const component of CONTROL_PLANE) {
     deps.say(`updating "${component.name}" to version "${releaseText(options.to)}"`);
-    for (const node of members.controlPlane) await upgradePod(deps, options, component, node);
+    for (const node of members.controlPlane) {
+      const work = () => upgradePod(deps, options, component, node);
+      await asStep(deps, options, { node, component }, work);
+    }
   }
   await upgradeProxy(deps, options, members);
   await upgradeKubelets(deps, options, members);
@@ -139,7 +166,7 @@ function nodeAt(nodes: readonly KubeNode[], address: string): KubeNode | undefin
 /** Changes the image of a component in the configuration of a node. */
 async function patch(
   deps: UpgradeDeps,
-  { to, dryRun, ...wait }: UpgradeOptions,
+  { to, dryRun, skipWorkloadCheck, ...wait }: UpgradeOptions,
   component: Component,
   node: string,
 ): Promise<ImageChange> {
@@ -154,7 +181,8 @@ async function patch(
     deps.say(` > "${node}": would change ${where} from ${before} to "${change.after}"`);
   } else {
     const say = (line: string) => deps.say(` > "${node}": ${line}`);
-    await config.apply(change.text, { immediate: true, onReboot: false }, { ...wait, say });
+    const how = { immediate: true, onReboot: false, ...skipWorkloadCheck && { skipWorkloadCheck } };
+    await config.apply(change.text, how, { ...wait, say });
     deps.say(` > "${node}": machine configuration patched`);
   }
   return change;
@@ -171,7 +199,9 @@ async function upgradeProxy(
   let image = "";
   // The configuration also determines the manifest that is applied after a reboot.
   for (const node of members.controlPlane) {
-    image = (await patch(deps, options, PROXY, node)).after;
+    await asStep(deps, options, { node, component: PROXY }, async () => {
+      image = (await patch(deps, options, PROXY, node)).after;
+    });
   }
   if (options.dryRun) return;
   const [container] = found.spec?.template?.spec?.containers ?? [];
@@ -196,7 +226,6 @@ async function upgradeKubelets(
   options: UpgradeOptions,
   members: Members,
 ): Promise<void> {
-  const version = `v${releaseText(options.to)}`;
   deps.say(`updating kubelet to version "${releaseText(options.to)}"`);
   const skipped: NodeFailure[] = [];
   for (const node of [...members.controlPlane, ...members.workers]) {
@@ -210,29 +239,39 @@ async function upgradeKubelets(
       skipped.push({ node, reason: `Cannot upgrade Kubernetes: ${refusalText(error)}` });
       continue;
     }
-    if (!await patchKubelet(deps, options, node)) {
-      say(`the kubelet is replaced with the next reboot: talosctl -n ${node} reboot`);
-      continue;
-    }
-    if (options.dryRun) continue;
-    say("waiting for node update");
-    await waitUntil(`the new kubelet on ${node}`, async () => {
-      const found = nodeAt(await deps.nodes(), node);
-      const running = found?.status?.nodeInfo?.kubeletVersion ?? "nothing";
-      if (running !== version) return `kubelet: waiting, node runs ${running}`;
-      const ready = condition(found?.status?.conditions, "Ready");
-      if (!ready) return "kubelet: waiting, node is not ready";
-      // The kubelet of another minor version restarts all static pods.
-      const pods = (await deps.pods()).filter(({ spec }) =>
-        spec?.nodeName === found?.metadata.name
-      );
-      const expected = members.controlPlane.includes(node) ? CONTROL_PLANE.length : 0;
-      if (pods.filter(podReady).length >= expected) return undefined;
-      return "kubelet: waiting, control plane pods are not ready";
-    }, { ...options, say });
-    deps.say(` < "${node}": successfully updated`);
+    const work = () => upgradeKubelet(deps, options, members, node);
+    await asStep(deps, options, { node, component: KUBELET }, work);
   }
-  if (skipped.length > 0) throw new NodesError(skipped);
+  if (skipped.length > 0) throw new SkippedNodesError(skipped);
+}
+
+async function upgradeKubelet(
+  deps: UpgradeDeps,
+  options: UpgradeOptions,
+  members: Members,
+  node: string,
+): Promise<void> {
+  const version = `v${releaseText(options.to)}`;
+  const say = (line: string): void => deps.say(` > "${node}": ${line}`);
+  if (!await patchKubelet(deps, options, node)) {
+    say(`the kubelet is replaced with the next reboot: talosctl -n ${node} reboot`);
+    return;
+  }
+  if (options.dryRun) return;
+  say("waiting for node update");
+  await waitUntil(`the new kubelet on ${node}`, async () => {
+    const found = nodeAt(await deps.nodes(), node);
+    const running = found?.status?.nodeInfo?.kubeletVersion ?? "nothing";
+    if (running !== version) return `kubelet: waiting, node runs ${running}`;
+    const ready = condition(found?.status?.conditions, "Ready");
+    if (!ready) return "kubelet: waiting, node is not ready";
+    // The kubelet of another minor version restarts all static pods.
+    const pods = (await deps.pods()).filter(({ spec }) => spec?.nodeName === found?.metadata.name);
+    const expected = members.controlPlane.includes(node) ? CONTROL_PLANE.length : 0;
+    if (pods.filter(podReady).length >= expected) return undefined;
+    return "kubelet: waiting, control plane pods are not ready";
+  }, { ...options, say });
+  deps.say(` < "${node}": successfully updated`);
 }
 
 /** Changes the image of the kubelet. Returns false if the node must reboot for it. */

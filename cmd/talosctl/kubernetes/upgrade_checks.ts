@@ -44,6 +44,8 @@ export interface UpgradeOptions {
   readonly dryRun: boolean;
   /** Upgrade even if the cluster uses APIs or settings that `to` no longer has, or digests. */
   readonly force: boolean;
+  /** Whether the trials of the nodes ignore the user's pods. */
+  readonly skipWorkloadCheck?: boolean | undefined;
   /** Timeout for one component on one node. */
   readonly timeoutMs: number;
   readonly signal: AbortSignal;

@@ -72,8 +72,9 @@ export async function nodeConfigs(
       async textOfNextBoot() {
         return await pendingText(target()) ?? running;
       },
-      async apply(text, { immediate, onReboot }, wait) {
-        const request = { data: encoder.encode(text), immediate, onReboot };
+      async apply(text, { immediate, onReboot, skipWorkloadCheck }, wait) {
+        const flag = await workloadFlag(target(), skipWorkloadCheck);
+        const request = { data: encoder.encode(text), immediate, onReboot, ...flag };
         const [answer] = await target()
           .unary(MachineService.method.applyConfiguration, request, await sendOptions(text));
         if (answer && wait) await awaitVerdict(answer.message, () => readChanges(target()), wait);
@@ -127,6 +128,13 @@ async function noteNewWarnings(out: Printer, before: string, after: string): Pro
   }
 }
 
+/** Reads the running configuration of the client's only node. @throws {Error} if it has none */
+export async function readConfig(client: Client): Promise<NodeConfig> {
+  const [config] = await nodeConfigs(client, { namespace: "", type: "mc", id: "v1alpha1" });
+  if (!config) throw new Error("Cannot read the machine configuration: the node has none");
+  return config;
+}
+
 /** Returns the configuration of a node. @throws {Error} if it has none */
 export async function machineConfigOf(client: Client, node: string): Promise<NodeConfig> {
   const request = { namespace: "", type: "machineconfig", id: "v1alpha1" };
@@ -177,6 +185,8 @@ export function refusalText(error: unknown): string {
 export interface ApplyTime {
   readonly immediate: boolean;
   readonly onReboot: boolean;
+  /** Whether the trial ignores the user's pods. */
+  readonly skipWorkloadCheck?: boolean | undefined;
 }
 
 /** When and how to apply a configuration. */
@@ -199,6 +209,10 @@ export interface ApplyMode extends ApplyTime {
   readonly wait?: boolean | undefined;
 }
 
+export const SKIP_WORKLOAD_CHECK = flag.boolean(
+  "do not require that pods which were ready before are ready again",
+);
+
 /** Flags of all commands that change a configuration. */
 export const MODE_FLAGS = {
   immediate: flag.boolean("apply the change immediately, and fail if it needs a reboot"),
@@ -207,6 +221,7 @@ export const MODE_FLAGS = {
     "only show the changes, their effects and whether the node would accept them",
   ),
   skipTrial: flag.boolean("keep the change even if something stops working"),
+  skipWorkloadCheck: SKIP_WORKLOAD_CHECK,
   allowReplacedSecrets: flag.boolean("accept keys, tokens and passphrases that were replaced"),
   promote: flag.boolean("give a worker the configuration of a control plane, with all keys"),
   wait: flag.undecided(
@@ -284,13 +299,13 @@ function identityOf(parsed: ParsedConfig): string[] {
   const hostname = parsed.raw?.machine?.network?.hostname;
   return [
     ...hostname ? [`host name "${hostname}"`] : [],
-    ...staticAddresses(parsed).map((address) => `address ${address}`),
+    ...staticAddresses(parsed.raw).map((address) => `address ${address}`),
   ];
 }
 
 /** Returns the addresses of one machine in a configuration, with their prefix lengths. */
-function staticAddresses({ raw }: ParsedConfig): string[] {
-  return (raw?.machine?.network?.interfaces ?? [])
+export function staticAddresses(config: ParsedConfig["raw"]): string[] {
+  return (config?.machine?.network?.interfaces ?? [])
     .filter((device) => !device.ignore && !device.dummy && !LOCAL.test(device.interface))
     .flatMap((device) => [device, ...device.vlans ?? []])
     .flatMap(({ cidr, addresses = [] }) => cidr ? [cidr, ...addresses] : addresses);
@@ -299,7 +314,7 @@ function staticAddresses({ raw }: ParsedConfig): string[] {
 /** Returns the addresses at which a node can be found with this configuration. */
 export async function ownAddresses(text: string): Promise<string[]> {
   const { parseConfig } = await import("$lib/config/mod.ts");
-  return staticAddresses(parseConfig(text)).map((cidr) => cidr.replace(/\/.*/, ""));
+  return staticAddresses(parseConfig(text).raw).map((cidr) => cidr.replace(/\/.*/, ""));
 }
 
 export const PARALLEL = flag.boolean(
@@ -314,20 +329,18 @@ export function goesInTurn(client: Client, parallel: boolean, mode: Partial<Appl
   throw new UsageError(`${given} would change all nodes at once: add --parallel, or name one node`);
 }
 
-/** Whether a change reboots a control plane, or can restart its etcd. */
-export async function stopsEtcd(
-  before: string,
-  after: string,
-  mode: Partial<ApplyMode> = {},
-): Promise<boolean> {
-  const { parseConfig, planChange } = await import("$lib/config/mod.ts");
-  const [from, to] = [before, after].map((text) => parseConfig(text, { own: true }).config);
-  return mode.reboot || !from || !to ||
-    planChange(from, to).some(({ effect }) =>
-      effect.when === "now"
-        ? effect.restarts?.includes("etcd")
-        : effect.when === "reboot" && !mode.immediate
-    );
+/**
+ * Returns the field of a request that turns off the check of the user's pods. It leaves it out for
+ * nodes of v0.3.0, which have no such check and would refuse the request.
+ */
+export async function workloadFlag(
+  client: Client,
+  isSkipped: boolean | undefined,
+): Promise<{ skipWorkloadCheck?: true }> {
+  if (!isSkipped) return {};
+  const answers = await client.withSignal(client.signal).unary(MachineService.method.version, {});
+  const isOld = answers.every(({ message }) => message.version?.tag.startsWith("v0.3."));
+  return isOld ? {} : { skipWorkloadCheck: true };
 }
 
 interface NodeResult {
@@ -368,7 +381,14 @@ export async function applyConfig(
   else if (mode.try) await tryConfig(client, out, sent, mode.timeout, options).then(onAccepted);
   if (mode.dryRun || mode.try) return [];
   // Nodes of older releases do not know the mode, and reboot.
-  const request = { ...sent, immediate, onReboot, skipTrial, mode: auto ? Mode.AUTO : Mode.REBOOT };
+  const request = {
+    ...sent,
+    ...await workloadFlag(client, mode.skipWorkloadCheck && !isInsecure),
+    immediate,
+    onReboot,
+    skipTrial,
+    mode: auto ? Mode.AUTO : Mode.REBOOT,
+  };
   const answers = await client.unaryEach(
     MachineService.method.applyConfiguration,
     request,

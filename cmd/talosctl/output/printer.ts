@@ -55,6 +55,12 @@ export class Printer {
     else this.output.out(`${text}\n`);
   }
 
+  /** Prints a line for people: to stdout, unless that is reserved for objects. */
+  text(line: string): void {
+    if (this.encode) this.note(line);
+    else this.line(line);
+  }
+
   /** Writes to stdout without changes. */
   write(data: string | Uint8Array): void {
     this.output.out(data);

@@ -1,54 +1,121 @@
-/**
- * Lets `apply-config`, `patch`, `upgrade` and `reboot` change one node at a time, as `sync` does.
- */
+/** Runs a rollout for the commands that take their nodes from the talosconfig or from `--nodes`. */
+import type { Values } from "$lib/cli/mod.ts";
 import type { Client } from "../client/client.ts";
-import { failureOf, NodesError } from "../client/errors.ts";
-import type { NodeReport } from "../output/evidence.ts";
+import { NodesError } from "../client/errors.ts";
+import { type ApplyMode, machineConfigOf, type NodeConfig } from "../nodes/machine_configs.ts";
 import { ask, askCluster } from "../nodes/reports.ts";
-import type { Session } from "../session.ts";
-import { Rollout, stopLine } from "./rollout.ts";
+import { encoding } from "../output/printer.ts";
+import type { NodeReport } from "../output/evidence.ts";
+import { clusterFlags, type Session } from "../session.ts";
+import { type ConfigEdit, describeEdit } from "./change.ts";
+import { type CONFIG_RUN_FLAGS, readPace } from "./flags.ts";
+import { forecast } from "./forecast.ts";
+import { printResult, refusedRun } from "./result.ts";
+import { Rollout, type RolloutOptions, type Step, StopError } from "./rollout.ts";
 import { answers, type Member, readStates } from "./state.ts";
 
-export interface Turns {
-  readonly timeoutMs?: number;
-  /** Whether the change stops the etcd member of this control plane. */
-  stops(node: string): boolean | Promise<boolean>;
+export type RunOptions = Partial<Omit<RolloutOptions, "signal" | "note" | "progress" | "flags">>;
+
+/**
+ * Returns a rollout for these nodes and the rest of their cluster, once it has the lock.
+ *
+ * @param client returns the client to use. Its credentials can change during the run.
+ */
+export async function openRollout(
+  session: Session,
+  client: () => Client,
+  nodes: readonly string[],
+  options: RunOptions,
+): Promise<Rollout> {
+  const members = await findMembers(client, nodes);
+  const rollout = new Rollout(() => members, {
+    timeoutMs: 30 * 60_000,
+    ...options,
+    signal: session.signal,
+    note: (line) => session.out.note(line),
+    progress: (host, line) => session.out.note(`${host}: ${line}`),
+    flags: clusterFlags(session),
+  });
+  await rollout.lock();
+  return rollout;
+}
+
+export interface Turns
+  extends RunOptions, Pick<Step, "action" | "drains" | "stopsEtcd" | "undoArguments"> {
+  /** Returns the configuration that a node gets. */
+  readonly edit?: (node: string) => Promise<ConfigEdit>;
+  readonly isDrainRefused?: (error: unknown) => boolean;
   /** Changes one node, and waits for its verdict. */
   change(client: Client): Promise<void>;
 }
 
-/** Changes the nodes of `client` one after the other. Errors are added to `client.failures`. */
-export async function changeInTurn(
-  { out, signal }: Session,
-  client: Client,
-  { timeoutMs = 30 * 60_000, stops, change }: Turns,
-): Promise<void> {
-  const left = [...new Set(client.nodes)];
-  const members = await findMembers(client, left);
-  await using rollout = new Rollout(() => members, { timeoutMs, signal, say: (l) => out.note(l) });
-  await rollout.lock();
-  rollout.before = await readStates(members);
-  const done: string[] = [];
-  for (const state of rollout.before.slice(0, left.length)) {
-    const node = left.shift()!;
-    const one = client.only(node);
-    const say = (line: string) => out.note(`${node}: ${line}`);
-    if (!answers(state)) {
-      client.failures.push({ node, reason: `skipped: ${state.error}` });
-      continue;
-    }
-    try {
-      await rollout.awaitTurn(node, !!state.isControlPlane && await stops(node), say);
-      await change(one);
-      if (one.failures.length > 0) throw new NodesError(one.failures);
-      done.push(node);
-      await rollout.verify(node, say);
-    } catch (error) {
-      if (done.length > 0 || !signal.aborted) out.note(stopLine(done, left));
-      signal.throwIfAborted();
-      return void client.failures.push(failureOf(node, error));
-    }
+/**
+ * Changes the nodes of `client` one after the other, and prints the result.
+ *
+ * @throws {Error} unless the run is done
+ */
+export async function changeInTurn(session: Session, client: Client, turns: Turns): Promise<void> {
+  const hosts = [...new Set(client.nodes)];
+  await using rollout = await openRollout(session, () => client, hosts, turns);
+  const states = await readStates(rollout.members());
+  const selected = states.filter(({ name }) => hosts.includes(name));
+  const edits = new Map<string, ConfigEdit>();
+  for (const { name } of turns.edit ? selected.filter(answers) : []) {
+    edits.set(name, await turns.edit!(name));
   }
+  const planned = states.map((state) => ({ state, ...edits.get(state.name)?.parsed }));
+  const { warnings, refusals } = await forecast(rollout.cluster, planned, turns);
+  for (const line of warnings) session.out.note(`warning: ${line}`);
+  if (refusals.length > 0) return printResult(session.out, refusedRun(refusals.join("\n")));
+  const steps = selected.filter(answers).map(({ name }): Step => {
+    const edit = edits.get(name);
+    return {
+      ...turns,
+      host: name,
+      edit,
+      isHarmless: edit !== undefined && edit.before === edit.after,
+      async run() {
+        const one = client.only(name);
+        await turns.change(one);
+        if (one.failures.length > 0) throw new NodesError(one.failures);
+      },
+    };
+  });
+  const skipped = selected.filter((state) => !answers(state))
+    .map(({ name, error }) => `${name}: skipped: ${error}`);
+  const result = await rollout.run({ steps, edits, states, isBroad: !turns.edit }, async () => {
+    for (const step of steps) await rollout.step(step);
+    if (skipped.length > 0) throw new StopError(skipped.join("\n"));
+    return `${steps.length} nodes, and all that worked before works`;
+  });
+  printResult(session.out, result);
+}
+
+/**
+ * Like `changeInTurn()`, for `apply-config` and `patch`.
+ *
+ * @param textOf returns the new text for a node with this configuration
+ */
+export async function configureInTurn(
+  session: Session,
+  client: Client,
+  { mode, flags }: { readonly mode: ApplyMode; readonly flags: Values<typeof CONFIG_RUN_FLAGS> },
+  textOf: (config: NodeConfig) => string | Promise<string>,
+  change: Turns["change"],
+): Promise<void> {
+  session.out.encode = await encoding(flags.output);
+  await changeInTurn(session, client, {
+    ...await readPace(flags),
+    action: "configure",
+    force: flags.force || mode.skipTrial,
+    skipWorkloadCheck: mode.skipWorkloadCheck || mode.skipTrial,
+    neverUndoes: mode.skipTrial,
+    async edit(node) {
+      const config = await machineConfigOf(client, node);
+      return describeEdit(config.text, await textOf(config), mode);
+    },
+    change,
+  });
 }
 
 /**
@@ -62,11 +129,11 @@ function isSame(a: NodeReport, b: NodeReport): boolean {
 }
 
 /** Returns the given nodes, followed by the other nodes of their cluster. */
-async function findMembers(client: Client, nodes: readonly string[]): Promise<Member[]> {
-  await client.balancer.connection();
+async function findMembers(client: () => Client, nodes: readonly string[]): Promise<Member[]> {
+  await client().balancer.connection();
   const [{ reports }, ...named] = await Promise.all([
-    askCluster(client.withoutNodes()),
-    ...nodes.map(async (node) => ({ ...await ask(client.only(node), node), node })),
+    askCluster(client().withoutNodes()),
+    ...nodes.map(async (node) => ({ ...await ask(client().only(node), node), node })),
   ]);
   const others = reports.filter((report) =>
     !report.absence && !named.some((one) => isSame(one, report))
@@ -77,6 +144,6 @@ async function findMembers(client: Client, nodes: readonly string[]): Promise<Me
     isControlPlane: answer
       ? !!isProven
       : reports.some((one) => one.node === node && one.isControlPlane),
-    client: () => client.only(target),
+    client: () => client().only(target),
   }));
 }

@@ -1,35 +1,101 @@
-/** Changes nodes one at a time, and stops at the first new problem on any node. */
-import { pollUntil } from "$lib/clock/mod.ts";
-import { formatDuration, logChanges } from "$lib/text/mod.ts";
-import { diagnosisLines } from "../output/diagnosis.ts";
-import { type WaitOptions, waitUntil } from "../nodes/upgrade_wait.ts";
-import { ClusterLock } from "./lock.ts";
-import { type Member, newProblems, type NodeState, readStates, turnFault, unmet } from "./state.ts";
-import { hasQuorum } from "../output/etcd_clusters.ts";
-
-/** How long to wait for a node that an earlier, interrupted run may have rebooted. */
-export const RETURN_MS = 3 * 60_000;
 /**
- * How long a new problem may last before it stops the run. Some are brief: pods of other nodes exit
- * once when etcd elects a leader.
+ * A run of a command that changes several nodes. The whole run is one trial:
+ *
+ * 1. `lock()` waits for other runs.
+ * 2. `run()` measures the cluster, and calls `step()` for one node after the other.
+ * 3. After each step and at the end, the cluster has to work as it did at the start.
+ * 4. If it does not, the run puts back the configurations that it has changed, the newest first.
  */
-const PATIENCE_MS = 90_000;
-export const POLL_MS = 2_000;
-const MAX_PAUSE_MS = 20_000;
+import { retry, systemClock } from "$lib/clock/mod.ts";
+import type { ClusterLock } from "$lib/rollout/mod.ts";
+import { formatDuration, logChanges } from "$lib/text/mod.ts";
+import { failureOf, NodesError } from "../client/errors.ts";
+import { readChanges } from "../nodes/config_verdict.ts";
+import { refusalText } from "../nodes/machine_configs.ts";
+import { type WaitOptions, waitUntil } from "../nodes/upgrade_wait.ts";
+import { hasQuorum } from "../output/etcd_clusters.ts";
+import { shellWord } from "../output/format.ts";
+import { type ConfigEdit, isPlacement } from "./change.ts";
+import { callFault, ClusterCalls } from "./cluster.ts";
+import type { Pace } from "./flags.ts";
+import { Gate, type RunIntent } from "./gate.ts";
+import type { RunResult, StepState } from "./result.ts";
+import { type Intent, type KeptChange, lastKept } from "./spread.ts";
+import { type Member, type NodeState, readStates, RETURN_MS, turnFault } from "./state.ts";
+import { foreignProblem, REPORT_MS } from "./symptoms.ts";
+import { findEdit, putBack, unstage } from "./undo.ts";
 
 type Say = WaitOptions["say"];
 
+export interface RolloutOptions extends Partial<Pace> {
+  /** The time limit for each wait. */
+  readonly timeoutMs: number;
+  readonly signal: AbortSignal;
+  /** Prints a permanent line. */
+  readonly note: Say;
+  /** Shows what is happening on a host. */
+  readonly progress: (host: string, line: string, hasEnded?: boolean) => void;
+  readonly skipWorkloadCheck?: boolean | undefined;
+  /** Whether to continue although an earlier run may have done harm. */
+  readonly force?: boolean | undefined;
+  /** Whether the user keeps the change whatever it does. The run then only stops. */
+  readonly neverUndoes?: boolean | undefined;
+  /** The flags that select the cluster, for the commands that the run prints. */
+  readonly flags?: readonly string[];
+}
+
+/** The change of one node. */
+export interface Step {
+  readonly host: string;
+  /** A verb for the result, such as `configure`. */
+  readonly action: string;
+  /** Makes the change, and waits for the node's own verdict. */
+  run(say: Say): Promise<void>;
+  /** The new configuration. Only such a step can be undone. */
+  readonly edit?: ConfigEdit | undefined;
+  /** Whether the node is drained or rebooted. Default: as `edit` says. */
+  readonly drains?: boolean;
+  /** Whether its etcd member stops, if it has one. Default: as `edit` says. */
+  readonly stopsEtcd?: boolean;
+  /** Whether pods of all nodes may fail for minutes, as they do while they get new tokens. */
+  readonly isDisruptive?: boolean;
+  /** Whether no check follows, because the cluster may not work before a later step. */
+  readonly skipsCheck?: boolean;
+  /** Whether the step changes nothing that runs, so that there is nothing to take back. */
+  readonly isHarmless?: boolean;
+  /** The arguments of talosctl with which the user can take back a step without an `edit`. */
+  readonly undoArguments?: string;
+  /** Whether an error of `run` means that pods do not allow the drain yet. */
+  readonly isDrainRefused?: (error: unknown) => boolean;
+  /** Called when the node has been sent its previous configuration. */
+  readonly onUndo?: () => void;
+}
+
+/** A failure that says nothing about the change, so that the run stops and undoes nothing. */
+export class StopError extends Error {
+  override readonly name = "StopError";
+}
+
+/** The pause before a drain that a disruption budget has refused is tried again. */
+const DRAIN_RETRY_MS = 15_000;
+
 export class Rollout implements AsyncDisposable {
-  /** The states of the nodes before the run. The problems that they already had do not stop it. */
-  before: readonly NodeState[] = [];
+  readonly cluster: ClusterCalls;
+  readonly wait: WaitOptions;
+  readonly #gate: Gate;
   readonly #lock: ClusterLock;
   readonly #warn: Say;
+  /** The steps in their order. Those that were announced but not started come last. */
+  readonly #steps = new Map<Step, StepState>();
+  #lastStepMs = 0;
 
-  constructor(readonly members: () => readonly Member[], readonly wait: WaitOptions) {
-    this.#lock = new ClusterLock(() =>
-      members().filter(({ isControlPlane }) => isControlPlane).map((one) => one.client())
-    );
-    this.#warn = logChanges(wait.say);
+  constructor(readonly members: () => readonly Member[], readonly options: RolloutOptions) {
+    const { timeoutMs, signal, note, skipWorkloadCheck } = options;
+    this.wait = { timeoutMs, signal, say: note };
+    this.cluster = new ClusterCalls(members);
+    this.#gate = new Gate(members, this.cluster, this.wait, !skipWorkloadCheck);
+    this.#lock = this.cluster.lock();
+    this.#warn = logChanges(note);
   }
 
   /**
@@ -39,81 +105,301 @@ export class Rollout implements AsyncDisposable {
   async lock(): Promise<void> {
     await waitUntil("the end of the other run", async () => {
       const holder = await this.#lock.take() ?? this.#lock.name;
-      if (holder !== this.#lock.name) {
-        return `waiting for the lock of the cluster: ${holder} has it`;
-      }
+      const isOwn = holder === this.#lock.name;
+      return isOwn ? undefined : `waiting for the lock of the cluster: ${holder} has it`;
     }, this.wait);
   }
 
   /**
-   * Waits until a node may be changed.
+   * Runs `work`, which calls `step()`, and returns how the run has ended. It does not throw.
    *
-   * @param stops whether the change stops the node's etcd member, if it has one
+   * @param plan.steps the steps that are known in advance
+   * @param plan.states the states of the nodes, if they have just been read
+   * @param work returns the summary for a run that is done
    */
-  async awaitTurn(name: string, stops: boolean, say: Say): Promise<void> {
-    if (this.members().some((one) => one.name === name && one.isControlPlane)) {
-      await waitUntil(
-        "that the other control planes work",
-        async () => turnFault(name, stops, await readStates(this.members())),
-        { ...this.wait, timeoutMs: Math.min(this.wait.timeoutMs, RETURN_MS), say },
-      );
-    }
-    const holder = await this.#lock.take();
-    this.wait.signal.throwIfAborted();
-    if (holder === this.#lock.name) return;
-    if (holder) throw new Error(`Cannot continue: ${holder} has taken the lock of the cluster`);
-    if (this.before.some(hasQuorum)) {
-      this.#warn("warning: no control plane grants the lock of the cluster; start no second run");
+  async run(
+    plan: RunIntent & { readonly steps: readonly Step[]; readonly states?: readonly NodeState[] },
+    work: () => Promise<string>,
+  ): Promise<RunResult> {
+    const intent: Intent = new Map([...plan.edits].map(([host, { fields }]) => [host, fields]));
+    for (const step of plan.steps) this.#steps.set(step, "notStarted");
+    try {
+      await this.#gate.measure(plan, plan.states);
+      const refusal = await this.#refuseToSpread(intent, plan.isBroad);
+      if (refusal) return refusal;
+      const summary = await work();
+      if (this.#started().length > 0) await this.#verifyAll(this.#lastStepMs);
+      return this.#result("done", summary, "");
+    } catch (error) {
+      const cause = error instanceof NodesError ? error.message : refusalText(error);
+      try {
+        return await this.#recover(error, cause, intent);
+      } catch (failure) {
+        if (!this.wait.signal.aborted) {
+          return await this.#stopped("the undo has failed", `${cause}\n${refusalText(failure)}`);
+        }
+        return this.#result("stopped", "interrupted; run the command again to continue", cause);
+      }
     }
   }
 
   /**
-   * Waits until a node works as before, and no node has a new problem.
+   * Changes one node when it is its turn, and waits until the cluster works as before.
    *
-   * @param isNew whether the node is new. It must then meet all conditions, and gets the whole
-   * timeout for that.
-   * @throws {Error} with the causes
+   * @throws {Error} that names the host
    */
-  async verify(name: string, say: Say, isNew = false): Promise<void> {
+  async step(step: Step): Promise<void> {
+    const { host, edit, drains = edit?.reboots ?? false } = step;
+    const say = (line: string) => this.options.progress(host, line);
+    if (!this.#steps.has(step)) this.#steps.set(step, "notStarted");
+    await this.#awaitTurn(step, drains, say).catch((error) => {
+      throw new StopError(`${host}: ${refusalText(error)}`);
+    });
+    try {
+      this.#steps.set(step, "failed");
+      await this.#runPatiently(step, say);
+      this.#steps.set(step, "done");
+      this.#lastStepMs = performance.now();
+      if (step.skipsCheck) return;
+      // Kubernetes needs a moment to notice the pods that a reboot or a taint has ended.
+      const endsPods = drains || !!edit?.fields.some((one) => one.startsWith("machine.nodeTaints"));
+      const hasWorkloads = this.#gate.baseline.workloads.length > 0;
+      const notBeforeMs = endsPods && hasWorkloads ? this.#lastStepMs + REPORT_MS : 0;
+      const scope = { hosts: [host], isDisruptive: this.#isDisruptive() };
+      await this.#gate.verify(scope, say, { notBeforeMs });
+    } catch (error) {
+      throw new Error(`${host}: ${refusalText(error)}`, { cause: error });
+    }
+  }
+
+  /** Returns the name by which the user knows the node with an address in Kubernetes. */
+  hostAt(address: string): string {
+    const { states } = this.#gate.baseline;
+    const found = states.find(({ node }) => node === address) ??
+      states.find(({ listed }) => listed?.address === address);
+    return found?.name ?? address;
+  }
+
+  /** Waits until a node that has joined the cluster works. */
+  verifyNew(host: string, say: Say): Promise<void> {
+    return this.#gate.verify({ hosts: [host], isNew: true, isDisruptive: true }, say);
+  }
+
+  async #awaitTurn(step: Step, drains: boolean, say: Say): Promise<void> {
+    const { pauseMs = 0, waitFor = [], signal } = this.options;
+    if (pauseMs > 0 && this.#started().length > 0) {
+      say(`pausing for ${formatDuration(pauseMs)}`);
+      await systemClock.sleep(pauseMs, signal);
+    }
+    if (drains && waitFor.length > 0) {
+      await waitUntil("waitFor", () => this.#conditionFault(), { ...this.wait, say });
+    }
+    await this.#awaitQuorum(step, say);
+    const holder = await this.#lock.take();
+    signal.throwIfAborted();
+    if (holder === this.#lock.name) return;
+    if (holder) throw new Error(`Cannot continue: ${holder} has taken the lock of the cluster`);
+    if (this.#gate.baseline.states.some(hasQuorum)) {
+      this.#warn("warning: no control plane grants the lock of the cluster; start no second run");
+    }
+  }
+
+  async #conditionFault(): Promise<string | undefined> {
+    for (const condition of this.options.waitFor ?? []) {
+      const fault = await this.cluster.conditionFault(condition).catch(callFault);
+      if (fault !== undefined) return `waiting for waitFor: ${fault}`;
+    }
+    return undefined;
+  }
+
+  /** Waits until the change of a control plane cannot cost etcd its quorum. */
+  async #awaitQuorum({ host, edit, stopsEtcd = !!edit?.stopsEtcd }: Step, say: Say): Promise<void> {
+    if (!this.#member(host)?.isControlPlane) return;
+    const controlPlanes = () => this.members().filter(({ isControlPlane }) => isControlPlane);
+    await waitUntil(
+      "that the other control planes work",
+      async () => turnFault(host, stopsEtcd, await readStates(controlPlanes())),
+      { ...this.wait, timeoutMs: Math.min(this.wait.timeoutMs, RETURN_MS), say },
+    );
+  }
+
+  /** Runs a step. A node gives a disruption budget only 40 seconds, so this asks it again. */
+  async #runPatiently(step: Step, say: Say): Promise<void> {
     const { timeoutMs, signal } = this.wait;
-    const report = logChanges(say);
-    let reason = "";
-    let details: string[] = [];
-    let cleanAtMs = performance.now();
-    let pauseMs = POLL_MS;
-    const isWell = await pollUntil(async () => {
-      const askedMs = performance.now();
-      const now = await readStates(this.members());
-      // Poll slow nodes less often. Each request makes a node repeat its checks, and it needs time
-      // to recover from that.
-      pauseMs = Math.min(Math.max(POLL_MS, 2 * (performance.now() - askedMs)), MAX_PAUSE_MS);
-      const [own, was] = [now, this.before].map((all) => all.find((one) => one.name === name));
-      const awaited = own && unmet(own, isNew ? undefined : was);
-      const diagnosis = newProblems(this.before, now);
-      const [cause] = diagnosis.causes;
-      details = diagnosisLines(diagnosis);
-      if (!cause?.confirmed) cleanAtMs = performance.now();
-      const lasts = performance.now() - cleanAtMs > PATIENCE_MS;
-      if (lasts && !isNew) {
-        throw new Error(["the cluster has a new problem after this change", ...details].join("\n"));
+    let isRefused = false;
+    await retry(async () => {
+      try {
+        await step.run(say);
+      } catch (error) {
+        isRefused = step.isDrainRefused?.(error) ?? await this.#isStagedOnly(step, error);
+        throw error;
       }
-      if (!cause && !awaited) return true;
-      reason = cause && (lasts || !awaited)
-        ? `waiting for ${cause.nodes.join(", ")}: ${cause.summary} [${cause.code}]`
-        : `waiting for ${awaited}`;
-      report(reason);
+    }, {
+      isRetriable: () => isRefused,
+      onRetry: (error) => say(`trying again: ${refusalText(error)}`),
+      pauseMs: DRAIN_RETRY_MS,
+      limitMs: timeoutMs,
+      signal,
+    });
+  }
+
+  /** Whether a node has saved a configuration, and has then refused the reboot for it. */
+  async #isStagedOnly({ host, edit }: Step, error: unknown): Promise<boolean> {
+    const member = this.#member(host);
+    if (!member || !edit?.reboots || failureOf(host, error).status !== "FailedPrecondition") {
       return false;
-    }, { pauseMs: () => pauseMs, limitMs: timeoutMs, signal });
-    if (isWell) return reason ? say("ready, and no node has a new problem") : undefined;
-    throw new Error([`after ${formatDuration(timeoutMs)}, still ${reason}`, ...details].join("\n"));
+    }
+    return await findEdit(member, edit).catch(() => undefined) === "staged";
+  }
+
+  /** The check at the end of a run or of its undo. Only now do all nodes have the same settings. */
+  async #verifyAll(changedMs: number): Promise<void> {
+    const started = this.#started();
+    const movesPods = started.some(({ edit }) => edit?.fields.some(isPlacement));
+    // The pods of DaemonSets follow a label within a second or two.
+    const delayMs = Math.max(this.#gate.probeDelayMs, movesPods ? 1_000 : 0);
+    const hosts = started.filter(({ skipsCheck }) => !skipsCheck).map(({ host }) => host);
+    if (hosts.length === 0) return;
+    const scope = { hosts, isDisruptive: this.#isDisruptive() };
+    if (this.#gate.probeDelayMs > 0) this.options.note("checking the cluster");
+    await this.#gate.verify(scope, this.options.note, {
+      isFinal: true,
+      notBeforeMs: changedMs + delayMs,
+    });
+  }
+
+  /** Returns the result of a run that must not start, because an earlier one has done harm. */
+  async #refuseToSpread(intent: Intent, isBroad: boolean): Promise<RunResult | undefined> {
+    const hasEdits = [...intent.values()].some((fields) => fields.length > 0);
+    if (this.options.force || isBroad && !hasEdits) return undefined;
+    const harm = await this.#gate.earlierHarm(intent);
+    if (!harm) return undefined;
+    const hosts = harm.suspects.map(({ host }) => host).join(", ");
+    const fields = [...new Set(harm.suspects.flatMap((one) => one.fields))].slice(0, 3).join(", ");
+    const cause = `${harm.text}\nThis has begun after ${hosts} got a change of ${fields}. If ` +
+      "that change is not the cause, add --force.";
+    const summary = "an earlier run may have broken the cluster, so nothing was changed";
+    const commands = harm.suspects.flatMap((change) => this.#restoreCommand(change));
+    return this.#result("stopped", summary, cause, commands);
+  }
+
+  /** Decides after a failure whether to undo the run, and does so. */
+  async #recover(error: unknown, cause: string, intent: Intent): Promise<RunResult> {
+    this.wait.signal.throwIfAborted();
+    const started = this.#started();
+    if (started.length === 0) return this.#result("stopped", "nothing was changed", cause);
+    if (error instanceof StopError || this.options.neverUndoes) {
+      return await this.#stopped("the nodes that are done keep the change", cause);
+    }
+    const states = await readStates(this.members());
+    const touched = started.map(({ host }) => host);
+    const foreign = foreignProblem(this.#gate.baseline.states, states, touched);
+    if (foreign) {
+      const summary = `nothing was undone, because ${foreign.nodes.join(", ")} has a problem of ` +
+        `its own [${foreign.code}]; repair that, and run the command again`;
+      return await this.#stopped(summary, cause);
+    }
+    for (const step of started.toReversed()) {
+      const obstacle = await this.#undo(step, cause);
+      if (obstacle !== undefined) return await this.#stopped(`not undone: ${obstacle}`, cause);
+    }
+    try {
+      await this.#verifyAll(0);
+    } catch (failure) {
+      this.wait.signal.throwIfAborted();
+      const earlier = await this.#gate.earlierChanges(intent);
+      const commands = earlier.flatMap((change) => this.#restoreCommand(change));
+      const summary = "the nodes have their configurations from before the run, but the cluster " +
+        'does not work as before; see "talosctl why"';
+      return this.#result("stopped", summary, `${cause}\n${refusalText(failure)}`, commands);
+    }
+    return this.#result("undone", "the nodes are as before the run, and the cluster works", cause);
+  }
+
+  /** Takes back one step. Returns why that is not possible, or undefined. */
+  async #undo(step: Step, cause: string): Promise<string | undefined> {
+    const { host, action, edit, onUndo } = step;
+    const member = this.#member(host);
+    const hasFailed = this.#steps.get(step) === "failed";
+    if (step.isHarmless) return undefined;
+    // A node takes back by itself a release that has failed its trial.
+    if (hasFailed && step.undoArguments !== undefined) return undefined;
+    if (!edit || !member) return `a run does not take back "${action}"`;
+    const holding = await findEdit(member, edit);
+    if (holding === "replaced") return `another client has changed ${host} meanwhile`;
+    if (holding === "staged") await unstage(member);
+    if (holding === "running") {
+      if (edit.permanent !== undefined) return edit.permanent;
+      const say = (line: string) => this.options.progress(host, line);
+      this.#warn(`undoing the run: ${cause.split("\n", 1)[0]}`);
+      await this.#awaitQuorum(step, say);
+      say("putting back the previous configuration");
+      const wait = { ...this.wait, say, onSent: onUndo };
+      await putBack(() => this.#member(host)!, this.members, edit, wait);
+      this.options.progress(host, "has its previous configuration", true);
+    }
+    if (holding === "running" || !hasFailed) this.#steps.set(step, "undone");
+    return undefined;
+  }
+
+  /** Returns the result of a run that leaves changes, with the commands that take them back. */
+  async #stopped(summary: string, cause: string): Promise<RunResult> {
+    const done = this.#started().filter((step) => this.#steps.get(step) === "done").toReversed();
+    const commands: string[] = [];
+    for (const [host, steps] of Map.groupBy(done, ({ host }) => host)) {
+      const member = this.#member(host);
+      if (!member) continue;
+      const edits = steps.flatMap(({ edit }) => edit ?? []);
+      // With several changes of one node, as in an upgrade of Kubernetes, the order matters.
+      if (edits.length === 1) {
+        const history = await readChanges(member.client()).catch(() => []);
+        const change = lastKept(host, history, Date.now());
+        if (change?.fields[0] === edits[0]!.fields[0]) {
+          commands.push(...this.#restoreCommand(change));
+        }
+      }
+      commands.push(...steps.flatMap((one) => this.#command(host, one.undoArguments)));
+    }
+    return this.#result("stopped", summary, cause, commands);
+  }
+
+  #restoreCommand(change: KeptChange | undefined): string[] {
+    if (change?.previous === undefined) return [];
+    return this.#command(change.host, `config-history restore ${change.previous}`);
+  }
+
+  #command(host: string, args: string | undefined): string[] {
+    const address = this.#member(host)?.address;
+    if (args === undefined || address === undefined) return [];
+    const words = ["talosctl", ...this.options.flags ?? [], "-n", address].map(shellWord);
+    return [`${words.join(" ")} ${args}`];
+  }
+
+  #result(
+    end: RunResult["end"],
+    summary: string,
+    cause: string,
+    commands: readonly string[] = [],
+  ): RunResult {
+    const steps = [...this.#steps].map(([{ host, action }, state]) => ({ host, action, state }));
+    return { end, summary, cause, steps, commands };
+  }
+
+  #member(host: string): Member | undefined {
+    return this.members().find(({ name }) => name === host);
+  }
+
+  #started(): Step[] {
+    return [...this.#steps].filter(([, state]) => state !== "notStarted").map(([step]) => step);
+  }
+
+  #isDisruptive(): boolean {
+    return this.#started().some(({ drains, edit, isDisruptive }) =>
+      isDisruptive || (drains ?? edit?.reboots)
+    );
   }
 
   [Symbol.asyncDispose](): Promise<void> {
-    return this.#lock[Symbol.asyncDispose]();
+    return this.#lock.release();
   }
-}
-
-/** Says how far a run has come before it stopped. */
-export function stopLine(done: readonly string[], left: readonly string[]): string {
-  return `Stopped. Done: ${done.join(", ") || "none"}. Not started: ${left.join(", ") || "none"}.`;
 }

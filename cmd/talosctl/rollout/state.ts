@@ -27,11 +27,18 @@ export interface NodeState extends NodeReport {
   readonly listed?: KubernetesNode | undefined;
 }
 
-export async function readStates(members: readonly Member[]): Promise<NodeState[]> {
+/** How long to wait for a node that may be rebooting. */
+export const RETURN_MS = 3 * 60_000;
+
+/** @param probed the names of the members that first run their probes */
+export async function readStates(
+  members: readonly Member[],
+  probed: readonly string[] = [],
+): Promise<NodeState[]> {
   const failed = (error: unknown) => ({ error: failureOf("", error).reason });
   const states = await Promise.all(members.map(async ({ client, address: node, ...member }) => {
     const [report, machine] = await Promise.all([
-      ask(client(), node, { members: true }).catch(failed),
+      ask(client(), node, { members: true, probes: probed.includes(member.name) }).catch(failed),
       readMachineStatus(client()).catch(() => undefined),
     ]);
     client().signal.throwIfAborted();
@@ -39,6 +46,11 @@ export async function readStates(members: readonly Member[]): Promise<NodeState[
   }));
   return withoutForeignAddresses<NodeState>(states)
     .map((state) => ({ ...state, listed: kubernetesNodeOf(state, states) }));
+}
+
+/** Returns the name by which the user knows the machine of a Node. */
+export function hostOfNode(node: string, states: readonly NodeState[]): string {
+  return states.find(({ listed }) => listed?.name === node)?.name ?? node;
 }
 
 export function answers({ answer }: NodeReport): boolean {
@@ -82,13 +94,14 @@ export function turnFault(
   return undefined;
 }
 
+/** What has to hold for a node, by the words for the case that it does not. */
 const CONDITIONS: Readonly<Record<string, (state: NodeState) => unknown>> = {
-  "the node to answer": answers,
-  "its etcd member": (state) => !state.isControlPlane || hasQuorum(state),
-  "its services and static pods": ({ machine }) => machine?.status?.ready,
-  "the Node to register": ({ listed }) => listed,
-  "the Node to be Ready": ({ listed }) => listed?.ready,
-  "the Node to be uncordoned": ({ listed }) => listed?.cordoned === false,
+  "the node does not answer": answers,
+  "its etcd member does not work yet": (state) => !state.isControlPlane || hasQuorum(state),
+  "its services and static pods are not ready": ({ machine }) => machine?.status?.ready,
+  "the Node has not registered": ({ listed }) => listed,
+  "the Node is not Ready": ({ listed }) => listed?.ready,
+  "the Node is cordoned": ({ listed }) => listed?.cordoned === false,
 };
 
 /**
@@ -100,7 +113,10 @@ export function unmet(now: NodeState, before?: NodeState): string | undefined {
     .find(([, holds]) => (!before || holds(before)) && !holds(now))?.[0];
 }
 
-/** Returns the root causes that are not minor, and that their nodes did not have `before`. */
+/**
+ * Returns the root causes that are not minor, and that their nodes did not have `before`. They name
+ * the nodes as the user does.
+ */
 export function newProblems(before: readonly NodeState[], now: readonly NodeState[]): Diagnosis {
   const known = before.flatMap((state) => observations(state, before));
   const wasSilent = (node: string) => !before.some((one) => one.node === node && one.answer);
@@ -115,5 +131,13 @@ export function newProblems(before: readonly NodeState[], now: readonly NodeStat
     const isNew = (node: string) => !same.some((one) => one.node === node || wasSilent(node));
     return { ...cause, nodes: cause.nodes.filter(isNew) };
   });
-  return { nodes, causes: added.filter(({ nodes }) => nodes.length > 0) };
+  const hostOf = (address: string) => now.find(({ node }) => node === address)?.name ?? address;
+  const named = <T extends { readonly nodes: readonly string[] }>(one: T): T => (
+    { ...one, nodes: one.nodes.map(hostOf) }
+  );
+  return {
+    nodes: nodes.map((one) => ({ ...one, node: hostOf(one.node) })),
+    causes: added.filter(({ nodes }) => nodes.length > 0)
+      .map((cause) => ({ ...named(cause), consequences: cause.consequences.map(named) })),
+  };
 }

@@ -46,6 +46,8 @@ export interface RotationDeps {
    * CA, because some nodes still have a certificate of that one.
    */
   readonly saveCredentials: (trusted: "both" | "new") => Promise<void>;
+  /** Runs the change of one node, with the checks of a rollout around it. */
+  readonly step?: ((node: string, run: () => Promise<void>) => Promise<void>) | undefined;
   readonly say: (line: string) => void;
 }
 
@@ -123,23 +125,35 @@ export async function rotateCa(deps: RotationDeps, options: RotationOptions): Pr
         continue;
       }
       const after = { node, text, config: configOf(node, text) };
-      const stateOf = (config: MachineConfig) =>
-        JSON.stringify(keys.map(({ section }) => casOf(node, config, section)));
-      // Other settings can have changed since all configurations were read, which takes minutes in
-      // large clusters.
-      await deps.change(node, (now) => {
-        const found = stateOf(configOf(node, now));
-        // A call that failed without a response may have changed the node.
-        if (found === stateOf(after.config)) return now;
-        if (found === stateOf(before.config)) return patchSettings(now, patch);
-        throw new Error(
-          `Cannot replace the CA: another client has changed the CAs of ${node}. ` +
-            "If that is another rotation, wait until it ends; then run the command again",
-        );
-      });
-      await waitUntilCasUsed(deps, after, options);
+      const run = () => changeNode(deps, options, { before, after, patch });
+      await (deps.step?.(node, run) ?? run());
     }
   }
+}
+
+/** Applies one step of a rotation to a node, and waits until the node uses its CAs. */
+async function changeNode(
+  deps: RotationDeps,
+  options: RotationOptions,
+  { before, after, patch }: { before: ParsedNode; after: ParsedNode; patch: PatchOperation[] },
+): Promise<void> {
+  const { node } = before;
+  const { keys } = options;
+  const stateOf = (config: MachineConfig) =>
+    JSON.stringify(keys.map(({ section }) => casOf(node, config, section)));
+  // Other settings can have changed since all configurations were read, which takes minutes in
+  // large clusters.
+  await deps.change(node, (now) => {
+    const found = stateOf(configOf(node, now));
+    // A call that failed without a response may have changed the node.
+    if (found === stateOf(after.config)) return now;
+    if (found === stateOf(before.config)) return patchSettings(now, patch);
+    throw new Error(
+      `Cannot replace the CA: another client has changed the CAs of ${node}. ` +
+        "If that is another rotation, wait until it ends; then run the command again",
+    );
+  });
+  await waitUntilCasUsed(deps, after, options);
 }
 
 /** Returns the earliest step that one of the keys needs, with the changes of each node in order. */

@@ -20,6 +20,7 @@ const NO_RESPONSE = ["Unavailable", "DeadlineExceeded"];
  */
 export class Login implements Disposable {
   #clients: Client[] = [];
+  #newest: Client | undefined;
 
   constructor(readonly session: Session, readonly target: Target) {
     this.#connect(target);
@@ -34,9 +35,20 @@ export class Login implements Disposable {
     this.#connect({ ...both, cert: crt, key });
   }
 
+  /** The client whose credentials have worked last. */
+  get client(): Client {
+    return this.#clients[0]!;
+  }
+
+  /** Tries the credentials of the new CA first, once all nodes accept them. */
+  preferNew(): void {
+    this.#clients.sort((a, b) => Number(b === this.#newest) - Number(a === this.#newest));
+  }
+
   #connect(target: Target): void {
     const { signal, host: { env } } = this.session;
-    this.#clients.push(makeClient(target, { dialMs: 5_000, signal, env }));
+    this.#newest = makeClient(target, { dialMs: 5_000, signal, env });
+    this.#clients.push(this.#newest);
   }
 
   /**

@@ -1,14 +1,14 @@
 /** The parts of a rotation that replace tokens, and what Kubernetes remembers of previous keys. */
 import { systemClock } from "$lib/clock/mod.ts";
 import { applyPatch, isControlPlane, type SecretsBundle } from "$lib/config/mod.ts";
-import { type KubeClient, TYPES } from "$lib/kube/mod.ts";
+import { eachObject, type KubeClient, TYPES } from "$lib/kube/mod.ts";
 import { keyFingerprints, tokenSigner } from "$lib/pki/mod.ts";
 import { formatDuration } from "$lib/text/mod.ts";
 import { configOf, type RotationDeps } from "./ca.ts";
 import { type WaitOptions, waitUntil } from "../nodes/upgrade_wait.ts";
 
 /** Dependencies of these parts. */
-export interface TokenDeps extends Pick<RotationDeps, "configs" | "change" | "status"> {
+export interface TokenDeps extends Pick<RotationDeps, "configs" | "change" | "status" | "step"> {
   readonly restartKubelet: (node: string) => Promise<void>;
   /** Calls Kubernetes with the credentials that it accepts now. */
   readonly withKube: <T>(work: (kube: KubeClient) => Promise<T>) => Promise<T>;
@@ -23,24 +23,10 @@ interface Stored {
   readonly data?: Readonly<Record<string, string>>;
 }
 
-/** Yields all objects of a type, which it reads in pages. */
-async function* objectsOf(
-  kube: KubeClient,
-  ...[type, select]: Parameters<KubeClient["list"]>
-): AsyncGenerator<Stored> {
-  let next: string | undefined;
-  do {
-    const page = { ...select, limit: "500", ...next ? { continue: next } : {} };
-    const { items, metadata } = await kube.list<Stored>(type, page);
-    yield* items;
-    next = metadata.continue;
-  } while (next);
-}
-
 /** Returns when the oldest pod was created, or `now` if there is none. */
 export async function oldestPod(kube: KubeClient, now: Date): Promise<Date> {
   let oldestMs = now.getTime();
-  for await (const { metadata } of objectsOf(kube, TYPES.pods)) {
+  for await (const { metadata } of eachObject<Stored>(kube, TYPES.pods)) {
     oldestMs = Math.min(oldestMs, Date.parse(metadata.creationTimestamp));
   }
   return new Date(oldestMs);
@@ -94,7 +80,7 @@ async function clearSecretTokens(
 ): Promise<string | undefined> {
   const fieldSelector = "type=kubernetes.io/service-account-token";
   let cleared: string | undefined;
-  for await (const { metadata, data } of objectsOf(kube, SECRETS, { fieldSelector })) {
+  for await (const { metadata, data } of eachObject<Stored>(kube, SECRETS, { fieldSelector })) {
     const token = data?.["token"];
     if (token && !former.includes(tokenSigner(atob(token)) ?? "")) continue;
     const { namespace, name } = metadata;
@@ -136,7 +122,7 @@ export type NewTokens = Readonly<Partial<Record<"machine" | "cluster", string>>>
  * that they do not accept. Returns whether there was anything to do.
  */
 export async function replaceTokens(
-  { configs, change, withKube }: TokenDeps,
+  { configs, change, withKube, step }: TokenDeps,
   tokens: NewTokens,
   options: WaitOptions & { readonly dryRun: boolean },
 ): Promise<boolean> {
@@ -155,14 +141,16 @@ export async function replaceTokens(
     const id = idOf(config.cluster.token);
     const place = { namespace: "kube-system", name: `bootstrap-token-${id}` };
     const isRevoked = tokens.cluster && isControlPlane(config) && id !== idOf(tokens.cluster);
-    await waitUntil(`the new tokens of ${node}`, async () => {
-      // First, because a command that is started again finds the name only in the configuration.
-      if (isRevoked) await withKube((kube) => kube.delete(SECRETS, place));
-      await change(node, (text) => applyPatch(text, patch));
-      // The control plane creates the Secret as long as it has the token.
-      if (isRevoked) await withKube((kube) => kube.delete(SECRETS, place));
-      return undefined;
-    }, { ...options, say: (line) => say(` > "${node}": ${line}`) });
+    const run = () =>
+      waitUntil(`the new tokens of ${node}`, async () => {
+        // First, because a command that is started again finds the name only in the configuration.
+        if (isRevoked) await withKube((kube) => kube.delete(SECRETS, place));
+        await change(node, (text) => applyPatch(text, patch));
+        // The control plane creates the Secret as long as it has the token.
+        if (isRevoked) await withKube((kube) => kube.delete(SECRETS, place));
+        return undefined;
+      }, { ...options, say: (line) => say(` > "${node}": ${line}`) });
+    await (step?.(node, run) ?? run());
   }
   say(nodes.length > 0 ? " < done" : " < nothing to do: all nodes have these tokens");
   return nodes.length > 0;

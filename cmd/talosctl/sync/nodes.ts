@@ -6,7 +6,29 @@ import { Client } from "../client/client.ts";
 import { type Identity, parseEndpoint } from "../client/endpoints.ts";
 import type { Folder, FolderNode } from "../folder/mod.ts";
 import type { Session } from "../session.ts";
+import type { WaitOptions } from "../nodes/upgrade_wait.ts";
+import type { Rollout } from "../rollout/rollout.ts";
 import type { Member } from "../rollout/state.ts";
+import type { Facts, NodeFacts } from "./plan.ts";
+import type { Progress } from "./progress.ts";
+
+/** What all steps of one run share. */
+export interface Run {
+  readonly nodes: Nodes;
+  readonly facts: Facts;
+  readonly rollout: Rollout;
+  readonly progress: Progress;
+}
+
+/** What the step of one node needs. `wait.say` updates its progress. */
+export interface NodeWork {
+  readonly nodes: Nodes;
+  readonly node: NodeFacts;
+  readonly wait: WaitOptions;
+  /** Prints a permanent line about the node. */
+  readonly note: (line: string) => void;
+  readonly skipWorkloadCheck: boolean;
+}
 
 /**
  * How often to renew the client certificate. It is valid for an hour, and a run can take longer.

@@ -1,128 +1,134 @@
 /** The sequence of `talosctl sync`: lock, plan, ask, back up, and run the steps. */
 import { isDeepStrictEqual } from "node:util";
 import { UsageError } from "$lib/cli/mod.ts";
-import { pollUntil, retry } from "$lib/clock/mod.ts";
-import { logChanges } from "$lib/text/mod.ts";
-import { DialError } from "../client/endpoints.ts";
-import { RpcError } from "../client/errors.ts";
-import { refusalText, stopsEtcd } from "../nodes/machine_configs.ts";
-import { isUntrusted } from "../output/evidence.ts";
+import { messageOf } from "$lib/text/mod.ts";
+import { parseKubernetesRelease } from "$lib/version/kubernetes.ts";
+import { localEndpoint, openLocalPorts } from "../cluster/of_folder.ts";
+import { KubeAccess } from "../kubernetes/access.ts";
+import { upgradeDeps, upgradeKubernetes } from "../kubernetes/upgrade.ts";
+import { readConfig, refusalText } from "../nodes/machine_configs.ts";
 import { waitUntil } from "../nodes/upgrade_wait.ts";
-import { ACTIONS } from "./actions.ts";
-import type { Nodes } from "./nodes.ts";
-import { type Facts, isLeaving, makePlan, planLines, type Request, type Step } from "./plan.ts";
-import { Progress } from "./progress.ts";
-import { POLL_MS, RETURN_MS, Rollout, stopLine } from "../rollout/rollout.ts";
-import { activity, answers, heartbeatMs, newProblems, readStates } from "../rollout/state.ts";
-import { survey } from "./survey.ts";
-import { openLocalPorts } from "../cluster/of_folder.ts";
 import { hasQuorum } from "../output/etcd_clusters.ts";
+import type { ClusterCalls } from "../rollout/cluster.ts";
+import type { Pace } from "../rollout/flags.ts";
+import { forecast, type Overrides } from "../rollout/forecast.ts";
+import { kubernetesSteps, stopAtSkippedNodes } from "../rollout/kubernetes.ts";
+import { printResult, refusedRun, type RunResult } from "../rollout/result.ts";
+import { Rollout, type Step as RolloutStep, StopError } from "../rollout/rollout.ts";
+import { answers, newProblems, readStates } from "../rollout/state.ts";
+import type { Nodes, Run } from "./nodes.ts";
+import {
+  type Facts,
+  isLeaving,
+  makePlan,
+  type Plan,
+  planLines,
+  type Request,
+  type Step,
+} from "./plan.ts";
+import { Progress } from "./progress.ts";
+import { surveyAtRest } from "./rest.ts";
+import { rolloutStep } from "./steps.ts";
+import { survey } from "./survey.ts";
 
-export interface SyncOptions {
+export interface SyncOptions extends Pace, Overrides {
   readonly yes: boolean;
   readonly skipBackup: boolean;
   readonly maxParallel: number;
   readonly timeout: number;
 }
 
-interface Run {
-  readonly nodes: Nodes;
-  readonly facts: Facts;
-  readonly rollout: Rollout;
-  readonly progress: Progress;
+/** Returns the plan, with what its configurations do to pods and to the identity of nodes. */
+export async function planWithForecast(
+  cluster: ClusterCalls,
+  facts: Facts,
+  request: Request,
+  overrides: Overrides,
+): Promise<Plan> {
+  const plan = makePlan(facts, request);
+  const staying = facts.nodes.filter((node) => node.fingerprint || !isLeaving(node, request));
+  const planned = staying.map((node) => ({
+    state: node,
+    before: node.running?.config,
+    after: node.change || node.fingerprint ? node.wanted?.config : undefined,
+  }));
+  const { warnings, refusals } = await forecast(cluster, planned, overrides);
+  plan.notes.push(...warnings.map((line) => `warning: ${line}`));
+  plan.refusals.push(...refusals);
+  return plan;
 }
 
-/** A node whose kubelet has been silent for ten minutes is not just rebooting. */
-const GONE_MS = 10 * 60_000;
-
+/** @throws {Error} unless the run is done */
 export async function sync(nodes: Nodes, request: Request, options: SyncOptions): Promise<void> {
-  const { session, folder, session: { out, host, signal } } = nodes;
-  using progress = new Progress(host.stepsOutput, (text) => folder.redact(text));
-  const wait = { timeoutMs: options.timeout, signal, say: progress.note };
-  await using rollout = new Rollout(nodes.members, wait);
+  const { folder, session: { out, host, signal } } = nodes;
+  const redact = (text: string) => folder.redact(text);
+  using progress = new Progress(host.stepsOutput, redact);
+  await using rollout = new Rollout(nodes.members, {
+    ...options,
+    timeoutMs: options.timeout,
+    signal,
+    note: progress.note,
+    progress: (host, line, hasEnded) => progress.set(host, line, hasEnded),
+  });
+  const result = await planAndRun({ nodes, rollout, progress }, request, options).catch((error) => {
+    if (error instanceof UsageError || signal.aborted) throw error;
+    return refusedRun(messageOf(error));
+  });
+  progress[Symbol.dispose]();
+  printResult(out, result, redact);
+}
+
+/** @throws {Error} only before the first change */
+async function planAndRun(
+  { nodes, rollout, progress }: Omit<Run, "facts">,
+  request: Request,
+  options: SyncOptions,
+): Promise<RunResult> {
+  const { folder, session: { out } } = nodes;
   const facts = await surveyAtRest(nodes, request, rollout);
-  const plan = makePlan(facts, request);
-  const { steps, refusals, skipped, pending } = plan;
-  for (const line of planLines(plan)) out.line(folder.redact(line));
-  if (refusals.length > 0) throw new Error([...refusals, "Nothing was changed."].join("\n"));
+  const plan = await planWithForecast(rollout.cluster, facts, request, options);
+  for (const line of planLines(plan)) out.text(folder.redact(line));
+  if (plan.refusals.length > 0) return refusedRun(plan.refusals.join("\n"));
   for (const { nodes, summary, code, confirmed } of newProblems([], facts.nodes).causes) {
     if (confirmed) progress.note(`warning: ${nodes.join(", ")}: ${summary} [${code}]`);
   }
-  if (steps.length > 0 && !options.yes) {
-    if (!host.interactive) throw new UsageError("Cannot ask without a terminal: add --yes");
-    out.note("Run this plan? [y/N]");
-    if (!/^y(es)?$/i.test(await session.answer())) throw new Error("Nothing was changed.");
+  if (plan.steps.length > 0) {
+    if (!options.yes) await confirm(nodes);
+    await openLocalPorts(folder);
+    if (!options.skipBackup) await backUp(nodes, facts, progress);
   }
-  if (steps.length > 0) await openLocalPorts(folder);
-  if (steps.length > 0 && !options.skipBackup) await backUp(nodes, facts, progress);
-  rollout.before = facts.nodes;
   const run = { nodes, facts, rollout, progress };
-  await runSteps(run, steps, options.maxParallel);
-  // Wait for all new hosts, including those that an interrupted run has already configured.
-  const hasCluster = facts.runsEtcd || steps.some(({ action }) => action === "bootstrap");
-  for (const name of request.fresh.keys()) {
-    await awaitNew(run, name, hasCluster).catch((error) => {
-      throw signal.aborted ? error : new Error(`${name}: ${refusalText(error)}`);
-    });
-    progress.set(name, hasCluster ? "is in the cluster" : "is configured", true);
-  }
-  if (skipped.length > 0) throw new Error([...skipped, "These nodes were skipped."].join("\n"));
-  // An upgrade of Kubernetes changes only the tags of images. Differences remain if the folder also
-  // names other registries.
-  const hasRest = steps.some(({ action }) => action === "upgrade-k8s") &&
-    (await survey(nodes, { ...request, fresh: new Map() })).nodes.some(({ change }) => change);
-  if (hasRest) throw new Error("Kubernetes is upgraded. Run the command again for other changes.");
-  progress[Symbol.dispose]();
-  if (hasCluster && !facts.runsEtcd) {
-    out.note(
-      'For access, run "talosctl gen talosconfig" in the folder, then "talosctl kubeconfig".',
-    );
-  }
-  const result = steps.length === 0 ? "Nothing to do" : "Done";
-  const scope = request.selected.length < folder.nodes.length ? "selected nodes" : "nodes";
-  if (pending.length === 0) out.note(`${result}: the ${scope} match the folder.`);
-  else out.note(steps.length === 0 ? "No step to run." : `Done, but ${pending.join("; and ")}`);
+  const steps = new Map(
+    plan.steps.filter(({ action }) => action !== "upgrade-k8s")
+      .map((step) => [step, rolloutStep(run, step)]),
+  );
+  const edits = [...steps.values()].flatMap(({ host, edit }) =>
+    edit ? [[host, edit] as const] : []
+  );
+  const intent = {
+    steps: [...steps.values()],
+    edits: new Map(edits),
+    isBroad: plan.steps.some(({ action }) => action !== "configure" && action !== "unstage"),
+    // The answer to the question can have taken long.
+    ...options.yes && { states: facts.nodes.filter(({ name }) => !nodes.absent.has(name)) },
+  };
+  return await rollout.run(intent, async () => {
+    await runSteps(run, plan.steps, steps, options.maxParallel);
+    await finish(run, plan, request);
+    return summarize(plan, request.selected.length < folder.nodes.length);
+  });
 }
 
-/** Returns the facts once the nodes have finished what an earlier run has started. */
-async function surveyAtRest(nodes: Nodes, request: Request, rollout: Rollout): Promise<Facts> {
-  const { timeoutMs, signal, say } = rollout.wait;
-  const report = logChanges(say);
-  let facts: Facts | undefined;
-  let busyAtMs: number | undefined;
-  await pollUntil(async () => {
-    await rollout.lock();
-    const { runsEtcd, nodes: all } = facts = await retry(() => survey(nodes, request), {
-      // Retry, because a node can stop between two calls.
-      isRetriable: (error) => error instanceof RpcError || error instanceof DialError,
-      times: 4,
-      pauseMs: POLL_MS,
-      signal,
-    });
-    const busy = all.find(activity);
-    if (busy || !busyAtMs) busyAtMs = performance.now();
-    const away = all.find((node) => {
-      if (isLeaving(node, request)) return !answers(node) && heartbeatMs(node) < 30_000;
-      if (node.isWrongMachine || node.isPromoted) return false;
-      if (node.fingerprint || heartbeatMs(node) > GONE_MS) return false;
-      if (node.memberId === undefined && !request.selected.includes(node.name)) return false;
-      if (node.error) return !isUntrusted(node.fault ? { error: node.fault } : node);
-      // A node with a confirmed problem is not merely starting. Do not wait for it if the plan
-      // changes it, because that change can be the repair.
-      const isBroken = node.answer?.problems.some(({ confirmed }) => confirmed);
-      if (!runsEtcd || isBroken && node.change) return false;
-      return node.isControlPlane && !hasQuorum(node) || !isBroken && !node.machine?.status.ready;
-    });
-    const reason = busy
-      ? `${busy.name}, which ${activity(busy)}`
-      : away && performance.now() - busyAtMs < RETURN_MS &&
-        `${away.name}, at most 3 minutes: ${away.fault ?? away.error ?? "it is not ready"}`;
-    if (reason) report(`waiting for ${reason}`);
-    return !reason;
-  }, { pauseMs: POLL_MS, limitMs: timeoutMs, signal });
-  const busy = facts!.nodes.find(activity);
-  if (busy) throw new Error(`${busy.name} still ${activity(busy)}. Nothing was changed.`);
-  return facts!;
+async function confirm({ session }: Nodes): Promise<void> {
+  if (!session.host.interactive) throw new UsageError("Cannot ask without a terminal: add --yes");
+  session.out.note("Run this plan? [y/N]");
+  if (!/^y(es)?$/i.test(await session.answer())) throw new Error("The plan was not accepted.");
+}
+
+function summarize({ steps, pending }: Plan, isPartial: boolean): string {
+  if (pending.length > 0) return `no step is left, but ${pending.join("; and ")}`;
+  const scope = isPartial ? "selected nodes" : "nodes";
+  return `${steps.length === 0 ? "nothing to do, " : ""}the ${scope} match the folder`;
 }
 
 async function backUp(nodes: Nodes, facts: Facts, { note }: Progress): Promise<void> {
@@ -155,59 +161,122 @@ export function batches(steps: readonly Step[], workers: readonly string[], max:
   return found;
 }
 
-async function runSteps(run: Run, steps: readonly Step[], maxParallel: number): Promise<void> {
-  const { nodes, facts, rollout, progress } = run;
-  const done: Step[] = [];
-  const left = new Set(steps);
-  const failures: string[] = [];
+/** Runs the steps of a plan. Those that run together all end before the first error is thrown. */
+async function runSteps(
+  run: Run,
+  planned: readonly Step[],
+  steps: ReadonlyMap<Step, RolloutStep>,
+  maxParallel: number,
+): Promise<void> {
+  const { facts, rollout, progress } = run;
   const runStep = async (step: Step) => {
-    const { host, action, summary, reboots = false } = step;
-    const say = (line: string) => progress.set(host, line);
-    const note = (line: string) => progress.note(`${host}: ${line}`);
-    const node = facts.nodes.find(({ name }) => name === host)!;
-    const stops = reboots || action === "remove" ||
-      action === "configure" && await stopsEtcd(node.running!.text, node.wanted!.text);
-    await rollout.awaitTurn(host, stops, say);
-    left.delete(step);
-    say(summary);
-    await ACTIONS[action](nodes, node, { ...rollout.wait, say, note });
-    done.push(step);
-    // A new node is verified here only if etcd runs. The nodes of a new cluster have problems until
-    // all steps are done.
-    if (action === "add") facts.runsEtcd && await awaitNew(run, host, true);
-    else if (action !== "bootstrap" && action !== "evict") await rollout.verify(host, say);
-    progress.set(host, `${action}: done`, true);
+    const { host, action } = step;
+    try {
+      if (action === "upgrade-k8s") await upgradeCluster(run, host);
+      else await rollout.step(steps.get(step)!);
+      // The nodes of a new cluster have problems until all steps are done.
+      if (action === "add" && facts.runsEtcd) await awaitNew(run, host, true);
+      progress.set(host, `${action}: done`, true);
+    } catch (error) {
+      const end = rollout.wait.signal.aborted ? "the node continues on its own" : "failed";
+      progress.set(host, `${action}: ${end}`, true);
+      throw error;
+    }
   };
-  progress.queue(steps.map(({ host }) => host));
+  progress.queue(planned.map(({ host }) => host));
   const workers = facts.nodes.filter((node) => !node.isControlPlane).map(({ name }) => name);
-  for (const batch of batches(steps, workers, maxParallel)) {
-    await Promise.all(batch.map((step) =>
-      runStep(step).catch((error) => {
-        const end = nodes.session.signal.aborted ? "the node continues on its own" : "failed";
-        progress.set(step.host, `${step.action}: ${left.has(step) ? "not started" : end}`, true);
-        failures.push(`${step.host}: ${refusalText(error)}`);
-      })
-    ));
-    if (failures.length === 0) continue;
-    const names = (some: Step[]) => some.map(({ action, host }) => `${action} ${host}`);
-    throw new Error([...failures, stopLine(names(done), names([...left]))].join("\n"));
+  for (const batch of batches(planned, workers, maxParallel)) {
+    const ends = await Promise.allSettled(batch.map(runStep));
+    const errors = ends.flatMap((end) => end.status === "rejected" ? [end.reason] : []);
+    if (errors.length > 0) throw errors.find((one) => !(one instanceof StopError)) ?? errors[0];
   }
 }
 
-/** Waits until a new node works, as far as the state of the cluster allows. */
+async function upgradeCluster({ nodes, rollout, progress }: Run, title: string): Promise<void> {
+  const to = parseKubernetesRelease(nodes.folder.kubernetesVersion);
+  // `upgrade-k8s` indents the steps of a node with a marker.
+  const plain = (line: string) => line.replace(/^ [<>] /, "");
+  using access = new KubeAccess(nodes.controlPlanes(), await localEndpoint(nodes.folder));
+  const deps = upgradeDeps(nodes.controlPlanes(), await access.client(), to, {
+    say: (line) => progress.set(title, plain(line)),
+    warn: (line) => progress.note(`${title}: ${plain(line)}`),
+  });
+  const { timeoutMs, signal, skipWorkloadCheck } = rollout.options;
+  const options = {
+    timeoutMs,
+    signal,
+    skipWorkloadCheck,
+    from: to,
+    to,
+    dryRun: false,
+    force: false,
+  };
+  await upgradeKubernetes({ ...deps, step: kubernetesSteps(rollout) }, options)
+    .catch(stopAtSkippedNodes);
+}
+
+/** Does what is left after the steps. @throws {StopError} if the cluster still differs */
+async function finish(run: Run, { steps, skipped }: Plan, request: Request): Promise<void> {
+  const { nodes, facts, progress } = run;
+  const hasCluster = facts.runsEtcd || steps.some(({ action }) => action === "bootstrap");
+  // Wait for all new hosts, including those that an interrupted run has already configured.
+  for (const name of request.fresh.keys()) {
+    await awaitNew(run, name, hasCluster);
+    progress.set(name, hasCluster ? "is in the cluster" : "is configured", true);
+  }
+  await dismissRollbacks(run, request);
+  if (skipped.length > 0) throw new StopError([...skipped, "These nodes were skipped."].join("\n"));
+  // An upgrade of Kubernetes changes only the tags of images. Differences remain if the folder also
+  // names other registries.
+  const hasRest = steps.some(({ action }) => action === "upgrade-k8s") &&
+    (await survey(nodes, { ...request, fresh: new Map() })).nodes.some(({ change }) => change);
+  if (hasRest) {
+    throw new StopError("Kubernetes is upgraded. Run the command again for other changes.");
+  }
+  if (hasCluster && !facts.runsEtcd) {
+    progress.note(
+      'For access, run "talosctl gen talosconfig" in the folder, then "talosctl kubeconfig".',
+    );
+  }
+}
+
+/**
+ * Ends the report of a rollback on the nodes that match the folder, because the folder no longer
+ * has the failed change. A node does so when it gets any configuration, also the one that it runs.
+ */
+async function dismissRollbacks({ nodes, facts }: Run, { selected }: Request): Promise<void> {
+  const reporting = facts.nodes.filter(({ name, answer, running, change }) =>
+    selected.includes(name) && running && !change &&
+    answer?.problems.some(({ code }) => code === "config.rolledBack")
+  );
+  await Promise.allSettled(reporting.map(async ({ name }) => {
+    const config = await readConfig(nodes.client(name));
+    await config.apply(config.text, { immediate: true, onReboot: false });
+  }));
+}
+
+/**
+ * Waits until a new node works, as far as the state of the cluster allows.
+ *
+ * @throws {StopError} if it does not
+ */
 async function awaitNew(run: Run, name: string, hasCluster: boolean): Promise<void> {
-  const { nodes, facts, rollout, progress } = run;
+  const { nodes, facts: { nodes: all }, rollout, progress } = run;
   const say = (line: string) => progress.set(name, line);
-  const { nodes: all } = facts;
   // No Node is Ready until the user has installed the pod network.
   const lacksNetwork = !all.some(({ listed }) => listed?.ready) &&
     all.some(({ wanted }) => wanted?.config.cluster.network?.cni?.name === "none");
-  if (hasCluster && !lacksNetwork) return await rollout.verify(name, say, true);
-  await waitUntil("the start of the node", async () => {
+  const startFault = async () => {
     const state = (await readStates(nodes.members())).find((one) => one.name === name)!;
     // Only control planes must answer. A worker may need Kubernetes to find the control planes,
     // which sign its certificate.
     if (state.isControlPlane && !answers(state)) return "waiting for the node to answer";
-    if (hasCluster && !state.listed) return "waiting for the Node to register";
-  }, { ...rollout.wait, say });
+    return hasCluster && !state.listed ? "waiting for the Node to register" : undefined;
+  };
+  try {
+    if (hasCluster && !lacksNetwork) await rollout.verifyNew(name, say);
+    else await waitUntil("the start of the node", startFault, { ...rollout.wait, say });
+  } catch (error) {
+    throw new StopError(`${name}: ${refusalText(error)}`);
+  }
 }

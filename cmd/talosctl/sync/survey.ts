@@ -18,7 +18,7 @@ import { isUnproven } from "../client/control_plane.ts";
 import { failureOf, isNotFound } from "../client/errors.ts";
 import { CONTROL_PLANE, KUBELET, PROXY } from "../kubernetes/images.ts";
 import type { Folder, FolderNode, Rendered } from "../folder/mod.ts";
-import { type NodeConfig, nodeConfigs, refusalText } from "../nodes/machine_configs.ts";
+import { readConfig, refusalText } from "../nodes/machine_configs.ts";
 import { isUntrusted, kubernetesNodeOf, listedMembers } from "../output/evidence.ts";
 import { ask } from "../nodes/reports.ts";
 import { readReleaseSnapshot } from "../nodes/upgrade_wait.ts";
@@ -121,17 +121,6 @@ async function hasClusterData(client: () => Client): Promise<boolean> {
   return await has("/var/lib/etcd/member") || await has("/system/state/control-planes");
 }
 
-/**
- * Reads the running configuration of a node.
- *
- * @throws {Error} if the node does not answer
- */
-export async function readConfig(client: Client): Promise<NodeConfig> {
-  const [config] = await nodeConfigs(client, { namespace: "", type: "mc", id: "v1alpha1" });
-  if (!config) throw new Error("Cannot read the machine configuration: the node has none");
-  return config;
-}
-
 /** Reads the configuration of a node, and whether it has proved to be a control plane. */
 async function readWithProof(client: () => Client) {
   try {
@@ -164,6 +153,11 @@ function identityFault(
     `that machine with all keys of the cluster, add --promote ${host}`;
 }
 
+function demotionFault({ host }: FolderNode): string {
+  return "the folder makes it a worker, but it is a control plane with the keys of the cluster; " +
+    `erase it with "sync --remove ${host}", switch it on, and add it with "sync --new ${host}"`;
+}
+
 async function compare(
   nodes: Nodes,
   entry: FolderNode,
@@ -184,6 +178,7 @@ async function compare(
     const differs = planChange(config, wanted.config).length > 0;
     const fault = identityFault(entry, request, { isProven, differs });
     if (fault !== undefined) return { fault, isWrongMachine: true };
+    if (runsControlPlane && !isControlPlane(wanted.config)) return { fault: demotionFault(entry) };
     const isPromoted = isControlPlane(wanted.config) && !isProven;
     const otherSecrets = runsControlPlane && isControlPlane(wanted.config)
       ? Object.entries(secretsOf(config)).filter(([key, value]) =>

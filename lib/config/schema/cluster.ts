@@ -196,6 +196,7 @@ const etcd = object("EtcdConfig", "etcd.", {
   extraArgs: optional(map("flag", scalar(text)), {
     doc: "Additional command line flags for etcd, without leading dashes.",
     examples: [{ value: { "election-timeout": "5000" } }],
+    effect: now("etcd"),
   }),
   advertisedSubnets: subnets("The networks in which the members reach each other.", {
     default: "`listenSubnets`, or the first address",

@@ -279,6 +279,11 @@ const features = object("FeaturesConfig", "Features of the node.", {
     default: "false",
     effect: now(),
   }),
+  workloadCheck: optional(scalar(bool), {
+    doc: "Rolls back a configuration or a release if pods that were ready on this node are not.",
+    default: "true",
+    effect: now(),
+  }),
 });
 
 /** Directories of the trusted certificates, also under their names on other systems. */

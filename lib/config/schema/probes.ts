@@ -19,6 +19,7 @@ export const PROBES = {
   endpointSlices: "A new Service gets its EndpointSlice",
   apiBackends: "The API server answers at the address that it advertises",
   staticPods: "No static pod of the configuration keeps exiting",
+  userPods: "Your pods that were ready on this node stay ready",
 } as const;
 
 export type ProbeName = keyof typeof PROBES;
@@ -30,8 +31,10 @@ const NETWORK = ["endpoint", ...TRAFFIC, "registries", "kubelet"] as const;
 const RESOLVER = ["endpoint", "registries"] as const;
 const CONTROL_PLANE = ["endpoint", "kubelet", "admission", "scheduling"] as const;
 
+const PODS = ["userPods"] as const;
+
 /** The probes of a field and of those below it. The longest path counts. */
-const COVERAGE: Readonly<Record<string, readonly ProbeName[]>> = {
+const OWN_PROBES: Readonly<Record<string, readonly ProbeName[]>> = {
   "version": NONE,
   "debug": NONE,
   "persist": NONE,
@@ -54,19 +57,20 @@ const COVERAGE: Readonly<Record<string, readonly ProbeName[]>> = {
   "machine.sysctls": NETWORK,
   "machine.registries": ["registries"],
   "machine.watchdogTimeout": NONE,
-  "machine.extensionServices": NONE,
+  "machine.extensionServices": PODS,
   "machine.nodeLabels": NONE,
   "machine.nodeAnnotations": NONE,
   "machine.nodeTaints": NONE,
   "machine.features.kubePrism": ["endpoint", ...KUBELET],
   "machine.features.hostDNS": RESOLVER,
   "machine.features.stableHostname": KUBELET,
-  "machine.features.kubernetesTalosAPIAccess": NONE,
-  "machine.features.podMetadataAccess": NONE,
+  "machine.features.kubernetesTalosAPIAccess": PODS,
+  "machine.features.podMetadataAccess": PODS,
+  "machine.features.workloadCheck": NONE,
   "machine.logging": NONE,
   "machine.metrics": NONE,
   "machine.systemDiskEncryption": NONE,
-  "machine.volumes": NONE,
+  "machine.volumes": PODS,
   "machine.kernel": TRAFFIC,
   "cluster.controlPlane": [...CONTROL_PLANE, ...TRAFFIC],
   "cluster.clusterName": NONE,
@@ -87,6 +91,7 @@ const COVERAGE: Readonly<Record<string, readonly ProbeName[]>> = {
   "cluster.proxy.disabled": TRAFFIC,
   "cluster.scheduler": ["scheduling"],
   "cluster.etcd": NONE,
+  "cluster.etcd.extraArgs": ["admission", "scheduling"],
   "cluster.backup": NONE,
   "cluster.podCheckpointer": NONE,
   "cluster.coreDNS": ["podStart", "dns"],
@@ -98,6 +103,14 @@ const COVERAGE: Readonly<Record<string, readonly ProbeName[]>> = {
   "cluster.allowSchedulingOnControlPlanes": NONE,
   "cluster.allowSchedulingOnMasters": NONE,
 };
+
+/** A field that can make any probe fail can also harm the user's pods. */
+const COVERAGE = Object.fromEntries(
+  Object.entries(OWN_PROBES).map(([field, probes]): [string, readonly ProbeName[]] => [
+    field,
+    probes.length === 0 ? probes : [...new Set([...probes, ...PODS])],
+  ]),
+);
 
 /** Returns the probes that cover the value at `path`. Undefined if the table lacks the field. */
 export function probesOf(path: Path): readonly ProbeName[] | undefined {

@@ -6,7 +6,7 @@ import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegen
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { Duration } from "@bufbuild/protobuf/wkt";
 import { file_google_protobuf_duration } from "@bufbuild/protobuf/wkt";
-import type { Metadata } from "../common/common_pb.ts";
+import type { EmptyResponseSchema, Metadata } from "../common/common_pb.ts";
 import { file_common_common } from "../common/common_pb.ts";
 import type { Message } from "@bufbuild/protobuf";
 
@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file cluster/cluster.proto.
  */
 export const file_cluster_cluster: GenFile = /*@__PURE__*/
-  fileDesc("ChVjbHVzdGVyL2NsdXN0ZXIucHJvdG8SB2NsdXN0ZXIicQoSSGVhbHRoQ2hlY2tSZXF1ZXN0Ei8KDHdhaXRfdGltZW91dBgBIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIqCgxjbHVzdGVyX2luZm8YAiABKAsyFC5jbHVzdGVyLkNsdXN0ZXJJbmZvIlgKC0NsdXN0ZXJJbmZvEhsKE2NvbnRyb2xfcGxhbmVfbm9kZXMYASADKAkSFAoMd29ya2VyX25vZGVzGAIgAygJEhYKDmZvcmNlX2VuZHBvaW50GAMgASgJIkoKE0hlYWx0aENoZWNrUHJvZ3Jlc3MSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESDwoHbWVzc2FnZRgCIAEoCSIuCgtMb2NrUmVxdWVzdBIOCgZob2xkZXIYASABKAkSDwoHcmVsZWFzZRgCIAEoCCI6CgRMb2NrEiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEg4KBmhvbGRlchgCIAEoCSIvCgxMb2NrUmVzcG9uc2USHwoIbWVzc2FnZXMYASADKAsyDS5jbHVzdGVyLkxvY2sykQEKDkNsdXN0ZXJTZXJ2aWNlEkoKC0hlYWx0aENoZWNrEhsuY2x1c3Rlci5IZWFsdGhDaGVja1JlcXVlc3QaHC5jbHVzdGVyLkhlYWx0aENoZWNrUHJvZ3Jlc3MwARIzCgRMb2NrEhQuY2x1c3Rlci5Mb2NrUmVxdWVzdBoVLmNsdXN0ZXIuTG9ja1Jlc3BvbnNlYgZwcm90bzM", [file_google_protobuf_duration, file_common_common]);
+  fileDesc("ChVjbHVzdGVyL2NsdXN0ZXIucHJvdG8SB2NsdXN0ZXIicQoSSGVhbHRoQ2hlY2tSZXF1ZXN0Ei8KDHdhaXRfdGltZW91dBgBIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIqCgxjbHVzdGVyX2luZm8YAiABKAsyFC5jbHVzdGVyLkNsdXN0ZXJJbmZvIlgKC0NsdXN0ZXJJbmZvEhsKE2NvbnRyb2xfcGxhbmVfbm9kZXMYASADKAkSFAoMd29ya2VyX25vZGVzGAIgAygJEhYKDmZvcmNlX2VuZHBvaW50GAMgASgJIkoKE0hlYWx0aENoZWNrUHJvZ3Jlc3MSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESDwoHbWVzc2FnZRgCIAEoCSIuCgtMb2NrUmVxdWVzdBIOCgZob2xkZXIYASABKAkSDwoHcmVsZWFzZRgCIAEoCCI6CgRMb2NrEiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEg4KBmhvbGRlchgCIAEoCSIvCgxMb2NrUmVzcG9uc2USHwoIbWVzc2FnZXMYASADKAsyDS5jbHVzdGVyLkxvY2siSAoQV29ya2xvYWRzUmVxdWVzdBIQCghyZXN0YXJ0cxgBIAEoCBIPCgdyZWFzb25zGAIgASgIEhEKCWFkbWlzc2lvbhgDIAEoCCLAAgoIV29ya2xvYWQSDAoEa2luZBgBIAEoCRIRCgluYW1lc3BhY2UYAiABKAkSDAoEbmFtZRgDIAEoCRIQCghyZXZpc2lvbhgEIAEoCRIOCgZ3YW50ZWQYBSABKA0SDQoFcmVhZHkYBiABKA0SEAoIdXBkYXRpbmcYByABKAgSEwoLYWdlX3NlY29uZHMYCCABKA0SFQoNcHJvYmVfc2Vjb25kcxgJIAEoDRIgChNyZXN0YXJ0X2FnZV9zZWNvbmRzGAogASgNSACIAQESJAoHZmFpbGluZxgLIAMoCzITLmNsdXN0ZXIuRmFpbGluZ1BvZBITCgtyZWFkeV9ub2RlcxgMIAMoCRIQCghhZG1pdHRlZBgNIAEoCBIPCgdyZWZ1c2FsGA4gASgJQhYKFF9yZXN0YXJ0X2FnZV9zZWNvbmRzInEKCkZhaWxpbmdQb2QSDAoEbmFtZRgBIAEoCRIMCgRub2RlGAIgASgJEg4KBnJlYXNvbhgDIAEoCRITCgthZ2Vfc2Vjb25kcxgEIAEoDRIQCghzdGFydGluZxgFIAEoCBIQCghyZXN0YXJ0cxgGIAEoDSJVCglXb3JrbG9hZHMSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESJAoJd29ya2xvYWRzGAIgAygLMhEuY2x1c3Rlci5Xb3JrbG9hZCI5ChFXb3JrbG9hZHNSZXNwb25zZRIkCghtZXNzYWdlcxgBIAMoCzISLmNsdXN0ZXIuV29ya2xvYWRzIjQKEFBsYWNlbWVudFJlcXVlc3QSIAoFZWRpdHMYASADKAsyES5jbHVzdGVyLk5vZGVFZGl0IjgKCE5vZGVFZGl0EgwKBG5vZGUYASABKAkSDgoGbGFiZWxzGAIgAygJEg4KBnRhaW50cxgDIAMoCSJLCg9QbGFjZW1lbnRFZmZlY3QSEAoId29ya2xvYWQYASABKAkSFAoMZXZpY3RlZF9mcm9tGAIgAygJEhAKCHN0cmFuZGVkGAMgASgIIloKCVBsYWNlbWVudBIiCghtZXRhZGF0YRgBIAEoCzIQLmNvbW1vbi5NZXRhZGF0YRIpCgdlZmZlY3RzGAIgAygLMhguY2x1c3Rlci5QbGFjZW1lbnRFZmZlY3QiOQoRUGxhY2VtZW50UmVzcG9uc2USJAoIbWVzc2FnZXMYASADKAsyEi5jbHVzdGVyLlBsYWNlbWVudCJqChBDb25kaXRpb25SZXF1ZXN0EhMKC2FwaV92ZXJzaW9uGAEgASgJEgwKBGtpbmQYAiABKAkSEQoJbmFtZXNwYWNlGAMgASgJEgwKBG5hbWUYBCABKAkSEgoKZXhwcmVzc2lvbhgFIAEoCSI+CglDb25kaXRpb24SIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESDQoFZmF1bHQYAiABKAkiOQoRQ29uZGl0aW9uUmVzcG9uc2USJAoIbWVzc2FnZXMYASADKAsyEi5jbHVzdGVyLkNvbmRpdGlvbiIdCg1Gb3JnZXRSZXF1ZXN0EgwKBG5hbWUYASABKAkylgMKDkNsdXN0ZXJTZXJ2aWNlEkoKC0hlYWx0aENoZWNrEhsuY2x1c3Rlci5IZWFsdGhDaGVja1JlcXVlc3QaHC5jbHVzdGVyLkhlYWx0aENoZWNrUHJvZ3Jlc3MwARIzCgRMb2NrEhQuY2x1c3Rlci5Mb2NrUmVxdWVzdBoVLmNsdXN0ZXIuTG9ja1Jlc3BvbnNlEkIKCVdvcmtsb2FkcxIZLmNsdXN0ZXIuV29ya2xvYWRzUmVxdWVzdBoaLmNsdXN0ZXIuV29ya2xvYWRzUmVzcG9uc2USQgoJUGxhY2VtZW50EhkuY2x1c3Rlci5QbGFjZW1lbnRSZXF1ZXN0GhouY2x1c3Rlci5QbGFjZW1lbnRSZXNwb25zZRJCCglDb25kaXRpb24SGS5jbHVzdGVyLkNvbmRpdGlvblJlcXVlc3QaGi5jbHVzdGVyLkNvbmRpdGlvblJlc3BvbnNlEjcKBkZvcmdldBIWLmNsdXN0ZXIuRm9yZ2V0UmVxdWVzdBoVLmNvbW1vbi5FbXB0eVJlc3BvbnNlYgZwcm90bzM", [file_google_protobuf_duration, file_common_common]);
 
 /**
  * @generated from message cluster.HealthCheckRequest
@@ -153,6 +153,453 @@ export const LockResponseSchema: GenMessage<LockResponse> = /*@__PURE__*/
   messageDesc(file_cluster_cluster, 5);
 
 /**
+ * @generated from message cluster.WorkloadsRequest
+ */
+export type WorkloadsRequest = Message<"cluster.WorkloadsRequest"> & {
+  /**
+   * Reads all pods to fill restart_age_seconds.
+   *
+   * @generated from field: bool restarts = 1;
+   */
+  restarts: boolean;
+
+  /**
+   * Fills failing and ready_nodes of the workloads that lack ready pods.
+   *
+   * @generated from field: bool reasons = 2;
+   */
+  reasons: boolean;
+
+  /**
+   * Creates a pod of each workload in a dry run, to fill admitted and refusal.
+   *
+   * @generated from field: bool admission = 3;
+   */
+  admission: boolean;
+};
+
+/**
+ * Describes the message cluster.WorkloadsRequest.
+ * Use `create(WorkloadsRequestSchema)` to create a new message.
+ */
+export const WorkloadsRequestSchema: GenMessage<WorkloadsRequest> = /*@__PURE__*/
+  messageDesc(file_cluster_cluster, 6);
+
+/**
+ * Times are ages, because the clock of a client may differ from that of the cluster.
+ *
+ * @generated from message cluster.Workload
+ */
+export type Workload = Message<"cluster.Workload"> & {
+  /**
+   * "Deployment", "StatefulSet" or "DaemonSet".
+   *
+   * @generated from field: string kind = 1;
+   */
+  kind: string;
+
+  /**
+   * @generated from field: string namespace = 2;
+   */
+  namespace: string;
+
+  /**
+   * @generated from field: string name = 3;
+   */
+  name: string;
+
+  /**
+   * Changes with the pod template, and if the workload is created again.
+   *
+   * @generated from field: string revision = 4;
+   */
+  revision: string;
+
+  /**
+   * @generated from field: uint32 wanted = 5;
+   */
+  wanted: number;
+
+  /**
+   * @generated from field: uint32 ready = 6;
+   */
+  ready: number;
+
+  /**
+   * Whether Kubernetes has not finished replacing its pods after a change of the template.
+   *
+   * @generated from field: bool updating = 7;
+   */
+  updating: boolean;
+
+  /**
+   * @generated from field: uint32 age_seconds = 8;
+   */
+  ageSeconds: number;
+
+  /**
+   * How long the probes of its pods take to notice a failure.
+   *
+   * @generated from field: uint32 probe_seconds = 9;
+   */
+  probeSeconds: number;
+
+  /**
+   * Time since a container has last exited. Restarts by a reboot do not count.
+   *
+   * @generated from field: optional uint32 restart_age_seconds = 10;
+   */
+  restartAgeSeconds?: number | undefined;
+
+  /**
+   * Some of the pods that are not ready.
+   *
+   * @generated from field: repeated cluster.FailingPod failing = 11;
+   */
+  failing: FailingPod[];
+
+  /**
+   * Some of the nodes on which a pod is ready.
+   *
+   * @generated from field: repeated string ready_nodes = 12;
+   */
+  readyNodes: string[];
+
+  /**
+   * Whether the API server would accept a new pod. False if that was not tried.
+   *
+   * @generated from field: bool admitted = 13;
+   */
+  admitted: boolean;
+
+  /**
+   * Why it would refuse one.
+   *
+   * @generated from field: string refusal = 14;
+   */
+  refusal: string;
+};
+
+/**
+ * Describes the message cluster.Workload.
+ * Use `create(WorkloadSchema)` to create a new message.
+ */
+export const WorkloadSchema: GenMessage<Workload> = /*@__PURE__*/
+  messageDesc(file_cluster_cluster, 7);
+
+/**
+ * @generated from message cluster.FailingPod
+ */
+export type FailingPod = Message<"cluster.FailingPod"> & {
+  /**
+   * Empty if the pod could not be created.
+   *
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * Empty if the pod is not scheduled.
+   *
+   * @generated from field: string node = 2;
+   */
+  node: string;
+
+  /**
+   * The words of Kubernetes or of the container. Whoever can create pods chooses them.
+   *
+   * @generated from field: string reason = 3;
+   */
+  reason: string;
+
+  /**
+   * @generated from field: uint32 age_seconds = 4;
+   */
+  ageSeconds: number;
+
+  /**
+   * Whether the pod may only need more time, because nothing has failed so far.
+   *
+   * @generated from field: bool starting = 5;
+   */
+  starting: boolean;
+
+  /**
+   * @generated from field: uint32 restarts = 6;
+   */
+  restarts: number;
+};
+
+/**
+ * Describes the message cluster.FailingPod.
+ * Use `create(FailingPodSchema)` to create a new message.
+ */
+export const FailingPodSchema: GenMessage<FailingPod> = /*@__PURE__*/
+  messageDesc(file_cluster_cluster, 8);
+
+/**
+ * @generated from message cluster.Workloads
+ */
+export type Workloads = Message<"cluster.Workloads"> & {
+  /**
+   * @generated from field: common.Metadata metadata = 1;
+   */
+  metadata?: Metadata | undefined;
+
+  /**
+   * @generated from field: repeated cluster.Workload workloads = 2;
+   */
+  workloads: Workload[];
+};
+
+/**
+ * Describes the message cluster.Workloads.
+ * Use `create(WorkloadsSchema)` to create a new message.
+ */
+export const WorkloadsSchema: GenMessage<Workloads> = /*@__PURE__*/
+  messageDesc(file_cluster_cluster, 9);
+
+/**
+ * @generated from message cluster.WorkloadsResponse
+ */
+export type WorkloadsResponse = Message<"cluster.WorkloadsResponse"> & {
+  /**
+   * @generated from field: repeated cluster.Workloads messages = 1;
+   */
+  messages: Workloads[];
+};
+
+/**
+ * Describes the message cluster.WorkloadsResponse.
+ * Use `create(WorkloadsResponseSchema)` to create a new message.
+ */
+export const WorkloadsResponseSchema: GenMessage<WorkloadsResponse> = /*@__PURE__*/
+  messageDesc(file_cluster_cluster, 10);
+
+/**
+ * @generated from message cluster.PlacementRequest
+ */
+export type PlacementRequest = Message<"cluster.PlacementRequest"> & {
+  /**
+   * @generated from field: repeated cluster.NodeEdit edits = 1;
+   */
+  edits: NodeEdit[];
+};
+
+/**
+ * Describes the message cluster.PlacementRequest.
+ * Use `create(PlacementRequestSchema)` to create a new message.
+ */
+export const PlacementRequestSchema: GenMessage<PlacementRequest> = /*@__PURE__*/
+  messageDesc(file_cluster_cluster, 11);
+
+/**
+ * The labels and taints that a Node gets or loses.
+ *
+ * @generated from message cluster.NodeEdit
+ */
+export type NodeEdit = Message<"cluster.NodeEdit"> & {
+  /**
+   * @generated from field: string node = 1;
+   */
+  node: string;
+
+  /**
+   * Each is "key=value", or "key" to remove it.
+   *
+   * @generated from field: repeated string labels = 2;
+   */
+  labels: string[];
+
+  /**
+   * Each is "key=value:Effect", or "key" to remove it.
+   *
+   * @generated from field: repeated string taints = 3;
+   */
+  taints: string[];
+};
+
+/**
+ * Describes the message cluster.NodeEdit.
+ * Use `create(NodeEditSchema)` to create a new message.
+ */
+export const NodeEditSchema: GenMessage<NodeEdit> = /*@__PURE__*/
+  messageDesc(file_cluster_cluster, 12);
+
+/**
+ * @generated from message cluster.PlacementEffect
+ */
+export type PlacementEffect = Message<"cluster.PlacementEffect"> & {
+  /**
+   * Such as "Deployment shop/web" or "Pod shop/debug".
+   *
+   * @generated from field: string workload = 1;
+   */
+  workload: string;
+
+  /**
+   * The node of each pod that has to leave.
+   *
+   * @generated from field: repeated string evicted_from = 2;
+   */
+  evictedFrom: string[];
+
+  /**
+   * Whether no node is left for its pods.
+   *
+   * @generated from field: bool stranded = 3;
+   */
+  stranded: boolean;
+};
+
+/**
+ * Describes the message cluster.PlacementEffect.
+ * Use `create(PlacementEffectSchema)` to create a new message.
+ */
+export const PlacementEffectSchema: GenMessage<PlacementEffect> = /*@__PURE__*/
+  messageDesc(file_cluster_cluster, 13);
+
+/**
+ * @generated from message cluster.Placement
+ */
+export type Placement = Message<"cluster.Placement"> & {
+  /**
+   * @generated from field: common.Metadata metadata = 1;
+   */
+  metadata?: Metadata | undefined;
+
+  /**
+   * @generated from field: repeated cluster.PlacementEffect effects = 2;
+   */
+  effects: PlacementEffect[];
+};
+
+/**
+ * Describes the message cluster.Placement.
+ * Use `create(PlacementSchema)` to create a new message.
+ */
+export const PlacementSchema: GenMessage<Placement> = /*@__PURE__*/
+  messageDesc(file_cluster_cluster, 14);
+
+/**
+ * @generated from message cluster.PlacementResponse
+ */
+export type PlacementResponse = Message<"cluster.PlacementResponse"> & {
+  /**
+   * @generated from field: repeated cluster.Placement messages = 1;
+   */
+  messages: Placement[];
+};
+
+/**
+ * Describes the message cluster.PlacementResponse.
+ * Use `create(PlacementResponseSchema)` to create a new message.
+ */
+export const PlacementResponseSchema: GenMessage<PlacementResponse> = /*@__PURE__*/
+  messageDesc(file_cluster_cluster, 15);
+
+/**
+ * @generated from message cluster.ConditionRequest
+ */
+export type ConditionRequest = Message<"cluster.ConditionRequest"> & {
+  /**
+   * @generated from field: string api_version = 1;
+   */
+  apiVersion: string;
+
+  /**
+   * @generated from field: string kind = 2;
+   */
+  kind: string;
+
+  /**
+   * Empty for all namespaces.
+   *
+   * @generated from field: string namespace = 3;
+   */
+  namespace: string;
+
+  /**
+   * Empty for all objects.
+   *
+   * @generated from field: string name = 4;
+   */
+  name: string;
+
+  /**
+   * Has the variable "object".
+   *
+   * @generated from field: string expression = 5;
+   */
+  expression: string;
+};
+
+/**
+ * Describes the message cluster.ConditionRequest.
+ * Use `create(ConditionRequestSchema)` to create a new message.
+ */
+export const ConditionRequestSchema: GenMessage<ConditionRequest> = /*@__PURE__*/
+  messageDesc(file_cluster_cluster, 16);
+
+/**
+ * @generated from message cluster.Condition
+ */
+export type Condition = Message<"cluster.Condition"> & {
+  /**
+   * @generated from field: common.Metadata metadata = 1;
+   */
+  metadata?: Metadata | undefined;
+
+  /**
+   * Why the condition does not hold. Empty if it does. It quotes no value of an object.
+   *
+   * @generated from field: string fault = 2;
+   */
+  fault: string;
+};
+
+/**
+ * Describes the message cluster.Condition.
+ * Use `create(ConditionSchema)` to create a new message.
+ */
+export const ConditionSchema: GenMessage<Condition> = /*@__PURE__*/
+  messageDesc(file_cluster_cluster, 17);
+
+/**
+ * @generated from message cluster.ConditionResponse
+ */
+export type ConditionResponse = Message<"cluster.ConditionResponse"> & {
+  /**
+   * @generated from field: repeated cluster.Condition messages = 1;
+   */
+  messages: Condition[];
+};
+
+/**
+ * Describes the message cluster.ConditionResponse.
+ * Use `create(ConditionResponseSchema)` to create a new message.
+ */
+export const ConditionResponseSchema: GenMessage<ConditionResponse> = /*@__PURE__*/
+  messageDesc(file_cluster_cluster, 18);
+
+/**
+ * @generated from message cluster.ForgetRequest
+ */
+export type ForgetRequest = Message<"cluster.ForgetRequest"> & {
+  /**
+   * @generated from field: string name = 1;
+   */
+  name: string;
+};
+
+/**
+ * Describes the message cluster.ForgetRequest.
+ * Use `create(ForgetRequestSchema)` to create a new message.
+ */
+export const ForgetRequestSchema: GenMessage<ForgetRequest> = /*@__PURE__*/
+  messageDesc(file_cluster_cluster, 19);
+
+/**
  * @generated from service cluster.ClusterService
  */
 export const ClusterService: GenService<{
@@ -174,6 +621,46 @@ export const ClusterService: GenService<{
     methodKind: "unary";
     input: typeof LockRequestSchema;
     output: typeof LockResponseSchema;
+  },
+  /**
+   * Lists the Deployments, StatefulSets and DaemonSets. Only control planes serve this.
+   *
+   * @generated from rpc cluster.ClusterService.Workloads
+   */
+  workloads: {
+    methodKind: "unary";
+    input: typeof WorkloadsRequestSchema;
+    output: typeof WorkloadsResponseSchema;
+  },
+  /**
+   * Says what other labels and taints would do to pods. Only control planes serve this.
+   *
+   * @generated from rpc cluster.ClusterService.Placement
+   */
+  placement: {
+    methodKind: "unary";
+    input: typeof PlacementRequestSchema;
+    output: typeof PlacementResponseSchema;
+  },
+  /**
+   * Evaluates a CEL expression on objects of Kubernetes. Only control planes serve this.
+   *
+   * @generated from rpc cluster.ClusterService.Condition
+   */
+  condition: {
+    methodKind: "unary";
+    input: typeof ConditionRequestSchema;
+    output: typeof ConditionResponseSchema;
+  },
+  /**
+   * Tells a control plane that a Node was deleted on purpose, so that it does not report it as lost.
+   *
+   * @generated from rpc cluster.ClusterService.Forget
+   */
+  forget: {
+    methodKind: "unary";
+    input: typeof ForgetRequestSchema;
+    output: typeof EmptyResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_cluster_cluster, 0);

@@ -38,6 +38,13 @@ export class KnownNodes {
     return removed;
   }
 
+  /** Forgets a node that was removed on purpose. */
+  async forget(name: string): Promise<void> {
+    const known = this.#entries ?? await this.#read();
+    this.#entries = known.filter((entry) => entry.name !== name);
+    await this.file.write(JSON.stringify(this.#entries));
+  }
+
   async #read(): Promise<Entry[]> {
     try {
       const entries: Entry[] = JSON.parse(await this.file.read() ?? "[]");

@@ -1,0 +1,218 @@
+/** The rule for the user's pods in a trial: those that were ready before have to be ready again. */
+import type { MachineConfig } from "$lib/config/mod.ts";
+import type { Cri } from "$lib/containerd/mod.ts";
+import { TYPES } from "$lib/kube/mod.ts";
+import { STABLE_SECONDS } from "$lib/rollout/mod.ts";
+import { lastOutput } from "$lib/service/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
+import {
+  containersOf,
+  lastCrashMs,
+  ownerOf,
+  type Pod,
+  podFailure,
+  probeSeconds,
+  quotable,
+  readySinceMs,
+  restartCount,
+} from "$lib/workloads/mod.ts";
+import { ContainerState } from "$proto/runtime/runtime_pb.ts";
+import type { PodBaseline, RequiredPod } from "../config/state.ts";
+import { lastError } from "../kubernetes/control_plane/pod_faults.ts";
+import { type KubeMachine, ownKube } from "../kubernetes/node/node.ts";
+import { listPods } from "../kubernetes/node/pod_specs.ts";
+import type { Regression } from "./health.ts";
+
+type PodMachine = KubeMachine & {
+  readonly containers: { readonly cri: Pick<Cri, "listContainers"> };
+};
+
+/** What Kubernetes and containerd say about this node at one moment. */
+export interface NodePods {
+  readonly pods: readonly Pod[];
+  /** The IDs of the running containers. Kubernetes shows old ones until the kubelet has reported. */
+  readonly running: ReadonlySet<string>;
+  /** The extended resources of which the node has at least one, such as `nvidia.com/gpu`. */
+  readonly resources: readonly string[];
+  readonly nowMs: number;
+}
+
+/** A pod is required only if it has been ready for this long. */
+const READY_MS = 120_000;
+/** A container that has restarted during the trial has to run this long. */
+const RUNNING_MS = 15_000;
+/** The longest time for which a trial waits until the probes of pods could have failed. */
+const MAX_WATCH_MS = 35_000;
+/** The kubelet needs about this long to report the result of a probe. */
+const REPORT_MS = 2_000;
+/** The baseline is saved on STATE or in META, so it has a limit. */
+const MAX_PODS = 250;
+/** The values of the label `k8s-app` of our add-ons, which have checks of their own. */
+const ADD_ONS = ["flannel", "kube-dns", "kube-proxy"];
+
+const SKIP_HINT = "if that is intended, add --skip-workload-check";
+
+export function checksWorkloads(config: MachineConfig | undefined): boolean {
+  return config?.machine.features?.workloadCheck !== false;
+}
+
+/** @throws {Error} if Kubernetes or containerd does not answer */
+export async function readNodePods(machine: PodMachine, signal: AbortSignal): Promise<NodePods> {
+  using own = await ownKube(machine);
+  const [pods, node, { containers }] = await Promise.all([
+    listPods(own.kube, own.node, signal),
+    own.kube.find<{ status?: { allocatable?: object } }>(TYPES.nodes, { name: own.node }, {
+      signal,
+    }),
+    machine.containers.cri.listContainers({}, { signal }),
+  ]);
+  const running = containers.filter(({ state }) => state === ContainerState.CONTAINER_RUNNING);
+  const resources = Object.entries(node?.status?.allocatable ?? {})
+    .filter(([name, amount]) => name.includes("/") && amount !== "0").map(([name]) => name);
+  return {
+    pods: pods as readonly Pod[],
+    running: new Set(running.map(({ id }) => id)),
+    resources,
+    nowMs: Date.now(),
+  };
+}
+
+/**
+ * Returns what a trial requires. It leaves out Jobs, static pods, our add-ons, and pods that have
+ * not been ready for two minutes or have restarted in the last ten.
+ */
+export function podBaseline({ pods, resources, nowMs }: NodePods): PodBaseline {
+  const required = pods.filter((pod) => {
+    const isSteady = nowMs - (readySinceMs(pod) ?? nowMs) >= READY_MS &&
+      nowMs - (lastCrashMs(pod) ?? -Infinity) >= STABLE_SECONDS * 1_000;
+    return isSteady && isOfUser(pod);
+  }).slice(0, MAX_PODS);
+  const slowest = Math.max(0, ...required.map(({ spec }) => probeSeconds(spec)));
+  return {
+    pods: required.map((pod) => ({
+      uid: pod.metadata.uid ?? "",
+      generation: pod.metadata.generation ?? 0,
+      restarts: restartCount(pod),
+      daemonSet: daemonSetOf(pod),
+    })),
+    resources,
+    watchMs: slowest === 0 ? 0 : Math.min(slowest * 1_000 + REPORT_MS, MAX_WATCH_MS),
+  };
+}
+
+function isOfUser(pod: Pod): boolean {
+  const { namespace, labels } = pod.metadata;
+  const isAddOn = namespace === "kube-system" && ADD_ONS.includes(labels?.["k8s-app"] ?? "");
+  const runsForever = (pod.spec?.restartPolicy ?? "Always") === "Always";
+  return runsForever && !isAddOn && !ownerOf(pod).startsWith("Node ");
+}
+
+/** Returns the DaemonSet of a pod with the revision of its template, or undefined for other pods. */
+function daemonSetOf(pod: Pod): string | undefined {
+  const owner = ownerOf(pod);
+  const revision = pod.metadata.labels?.["controller-revision-hash"];
+  return owner.startsWith("DaemonSet ") ? `${owner} ${revision}` : undefined;
+}
+
+/** Returns the part of a baseline that survives a drain and a reboot. */
+export function afterReboot(baseline: PodBaseline): PodBaseline {
+  return { ...baseline, pods: baseline.pods.filter(({ daemonSet }) => daemonSet !== undefined) };
+}
+
+/** A pod that does not work as before. */
+export interface PodLoss {
+  readonly pod: Pod;
+  readonly reason: string;
+  /** Whether the kubelet has ended the pod for good. */
+  readonly isFinal: boolean;
+  /** The number of the run that has ended with an exit, if the container has exited. */
+  readonly restarts?: number;
+}
+
+/**
+ * Returns the required pods that are not ready. A pod counts for nothing once it is being deleted,
+ * as by a drain or a taint, or if the user has changed it.
+ */
+export function lostPods(baseline: PodBaseline, now: NodePods): PodLoss[] {
+  return now.pods.flatMap((pod): PodLoss[] => {
+    const was = baseline.pods.find((one) => isSamePod(one, pod));
+    if (!was) return [];
+    if (pod.status?.phase === "Failed" && pod.status.reason !== undefined) {
+      return [{ pod, reason: podFailure(pod).reason, isFinal: true }];
+    }
+    if (pod.metadata.deletionTimestamp !== undefined) return [];
+    const restarts = restartCount(pod);
+    const crashMs = restarts > was.restarts ? lastCrashMs(pod) : undefined;
+    const exit = crashMs === undefined ? {} : { restarts };
+    if (readySinceMs(pod) === undefined) {
+      return [{ pod, reason: podFailure(pod).reason, isFinal: false, ...exit }];
+    }
+    if (crashMs !== undefined && now.nowMs - crashMs < RUNNING_MS) {
+      return [{ pod, reason: "a container has restarted", isFinal: false, ...exit }];
+    }
+    const isStale = containersOf(pod).some(({ state, containerID = "" }) =>
+      state?.running && !now.running.has(containerID.replace(/^.*\/\//, ""))
+    );
+    return isStale ? [{ pod, reason: "its containers do not run yet", isFinal: false }] : [];
+  });
+}
+
+/** A DaemonSet replaces a pod that has failed, so its next pod with the same template counts, too. */
+function isSamePod({ uid, generation, daemonSet }: RequiredPod, pod: Pod): boolean {
+  if (uid === pod.metadata.uid) return generation === (pod.metadata.generation ?? 0);
+  return daemonSet !== undefined && daemonSet === daemonSetOf(pod);
+}
+
+/**
+ * Returns the regressions of the user's pods, and of the devices that they can request.
+ *
+ * @param baseline undefined if the trial does not check them
+ */
+export async function podRegressions(
+  machine: PodMachine,
+  baseline: PodBaseline | undefined,
+  signal: AbortSignal,
+): Promise<Regression[]> {
+  if (!baseline || !checksWorkloads(machine.config.running.value?.config)) return [];
+  if (baseline.pods.length + baseline.resources.length === 0) return [];
+  let now: NodePods;
+  try {
+    now = await readNodePods(machine, signal);
+  } catch (error) {
+    const text = `the pods of this node cannot be read: ${messageOf(error)}`;
+    return [{ layer: "node", id: "pods", text, progress: "Kubernetes has to answer" }];
+  }
+  const missing = baseline.resources.filter((name) => !now.resources.includes(name))
+    .map((name): Regression => {
+      const progress = `the node no longer offers ${name}`;
+      return { layer: "userPod", id: name, text: `${progress}; ${SKIP_HINT}`, progress };
+    });
+  const lost = lostPods(baseline, now).toSorted((a, b) => Number(b.isFinal) - Number(a.isFinal));
+  // One pod is enough for a verdict, and more would make its cause hard to read.
+  return lost[0] ? [await podRegression(lost[0], lost.length - 1)] : missing;
+}
+
+async function podRegression(loss: PodLoss, others: number): Promise<Regression> {
+  const { pod, reason, isFinal, restarts } = loss;
+  const name = `${pod.metadata.namespace}/${pod.metadata.name}`;
+  const more = others > 0 ? ` (and ${others} more)` : "";
+  const progress = `pod ${name}${more} is no longer ready: ${reason}${await outputOf(pod)}`;
+  return {
+    layer: "userPod",
+    id: "userPods",
+    text: `${progress}; ${SKIP_HINT}`,
+    progress,
+    isFinal,
+    ...restarts !== undefined && { attempt: `${restarts}`, error: ownerOf(pod) },
+  };
+}
+
+/** Returns the last error that an exited container has printed, as the end of a message. */
+async function outputOf(pod: Pod): Promise<string> {
+  const { log, isVague } = podFailure(pod);
+  if (!log || isVague) return "";
+  const { namespace, name, uid } = pod.metadata;
+  const run = containersOf(pod).find((one) => one.name === log.container)?.restartCount ?? 0;
+  const path = `/var/log/pods/${namespace}_${name}_${uid}/${log.container}/${run}.log`;
+  return lastOutput(quotable(await lastError(path)));
+}

@@ -1,0 +1,86 @@
+/** What a rollout has to know about the change of one node's configuration. */
+import {
+  configuredImages,
+  formatPath,
+  type MachineConfig,
+  parseConfig,
+  planChange,
+  type PlannedChange,
+  probesOf,
+} from "$lib/config/mod.ts";
+import { imageRelease } from "$lib/version/kubernetes.ts";
+
+export interface ConfigEdit {
+  /** The texts of the configuration. */
+  readonly before: string;
+  readonly after: string;
+  /** Undefined if one of the texts is not valid for this talosctl. */
+  readonly parsed?: { readonly before: MachineConfig; readonly after: MachineConfig };
+  /** The paths of the changed values, as the history of a node has them. */
+  readonly fields: readonly string[];
+  readonly reboots: boolean;
+  readonly stopsEtcd: boolean;
+  /** Why a run must not put `before` back by itself, or undefined if it may. */
+  readonly permanent?: string | undefined;
+}
+
+/** @param mode whether the user forbids a reboot, or asks for one */
+export function describeEdit(
+  before: string,
+  after: string,
+  mode: { readonly immediate?: boolean; readonly reboot?: boolean } = {},
+): ConfigEdit {
+  const [from, to] = [before, after].map((text) => parseConfig(text, { own: true }).config);
+  if (!from || !to) {
+    const permanent = "this talosctl cannot read the configuration";
+    return { before, after, fields: [], reboots: !mode.immediate, stopsEtcd: true, permanent };
+  }
+  const plan = planChange(from, to);
+  const needsReboot = plan.some(({ effect }) => effect.when === "reboot");
+  const reboots = !!mode.reboot || needsReboot && !mode.immediate;
+  const restartsEtcd = plan.some(({ effect }) =>
+    effect.when === "now" && effect.restarts?.includes("etcd")
+  );
+  return {
+    before,
+    after,
+    parsed: { before: from, after: to },
+    fields: plan.map(({ path }) => formatPath(path)),
+    reboots,
+    stopsEtcd: reboots || restartsEtcd,
+    permanent: permanentPart(plan) ?? minorUpgrade(from, to),
+  };
+}
+
+const SECRET =
+  /^(machine|cluster)\.(ca|acceptedCAs|token|aggregatorCA|serviceAccount|etcd\.ca|\w+EncryptionSecret)\b/;
+const MANIFESTS = /^cluster\.(extraManifests|inlineManifests|network\.cni\.urls)\b/;
+
+function permanentPart(plan: readonly PlannedChange[]): string | undefined {
+  for (const { path, lasting } of plan) {
+    const field = formatPath(path);
+    if (lasting !== undefined) return `${field} cannot be undone`;
+    if (SECRET.test(field)) return `${field} is a key or a token`;
+    if (MANIFESTS.test(field)) return `the objects of ${field} stay until you delete them`;
+  }
+  return undefined;
+}
+
+function minorUpgrade(before: MachineConfig, after: MachineConfig): string | undefined {
+  const minors = (config: MachineConfig) =>
+    Object.values(configuredImages(config))
+      .map((image) => imageRelease(image)?.replace(/^(\d+\.\d+).*/, "$1")).join();
+  return minors(before) === minors(after)
+    ? undefined
+    : "Kubernetes cannot return to an earlier minor version";
+}
+
+/** Returns the probes that cover any of these fields. */
+export function probesOfFields(fields: readonly string[]): string[] {
+  return [...new Set(fields.flatMap((field) => probesOf(field.split(/[.[]/)) ?? []))];
+}
+
+/** Whether a field decides where pods may run. */
+export function isPlacement(field: string): boolean {
+  return /^(machine\.node(Labels|Taints)|cluster\.allowSchedulingOn)/.test(field);
+}

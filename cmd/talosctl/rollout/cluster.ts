@@ -1,0 +1,91 @@
+/** The calls of a rollout that any control plane can answer. */
+import { hostname } from "node:os";
+import type { MessageInitShape } from "@bufbuild/protobuf";
+import { ClusterLock, type WaitCondition } from "$lib/rollout/mod.ts";
+import {
+  ClusterService,
+  type NodeEditSchema,
+  type PlacementEffect,
+  type Workload,
+  type WorkloadsRequestSchema,
+} from "$proto/cluster/cluster_pb.ts";
+import type { Client } from "../client/client.ts";
+import { failureOf } from "../client/errors.ts";
+import type { Member } from "./state.ts";
+
+/** Reading all pods of a large cluster takes this long at most. */
+const READ_MS = 60_000;
+
+export class ClusterCalls {
+  /** The control plane that has answered last. It is asked first the next time. */
+  #preferred = "";
+
+  constructor(readonly members: () => readonly Member[]) {}
+
+  /** Returns the lock of the cluster, with a name that shows others who has it. */
+  lock(): ClusterLock {
+    const name = `process ${Deno.pid} on ${hostname()} (${crypto.randomUUID().slice(0, 8)})`;
+    return new ClusterLock(
+      name,
+      () =>
+        this.#controlPlanes().map((member) => async (request, timeoutMs) => {
+          const [answer] = await member.client()
+            .unary(ClusterService.method.lock, request, { timeoutMs });
+          return answer!.message.holder;
+        }),
+    );
+  }
+
+  workloads(request: MessageInitShape<typeof WorkloadsRequestSchema>): Promise<Workload[]> {
+    return this.#ask(async (client) => {
+      const [answer] = await client
+        .unary(ClusterService.method.workloads, request, { timeoutMs: READ_MS });
+      return answer!.message.workloads;
+    });
+  }
+
+  placement(edits: MessageInitShape<typeof NodeEditSchema>[]): Promise<PlacementEffect[]> {
+    return this.#ask(async (client) => {
+      const [answer] = await client
+        .unary(ClusterService.method.placement, { edits }, { timeoutMs: READ_MS });
+      return answer!.message.effects;
+    });
+  }
+
+  /** Returns why a condition does not hold, or undefined if it does. */
+  conditionFault(condition: WaitCondition): Promise<string | undefined> {
+    const { namespace = "", name = "" } = condition;
+    return this.#ask(async (client) => {
+      const [answer] = await client
+        .unary(ClusterService.method.condition, { ...condition, namespace, name });
+      return answer!.message.fault || undefined;
+    });
+  }
+
+  #controlPlanes(): Member[] {
+    return this.members().filter(({ isControlPlane }) => isControlPlane);
+  }
+
+  /** @throws the error of the first control plane, if none answers */
+  async #ask<T>(call: (client: Client) => Promise<T>): Promise<T> {
+    const isPreferred = ({ name }: Member) => Number(name === this.#preferred);
+    const errors: unknown[] = [];
+    for (const member of this.#controlPlanes().sort((a, b) => isPreferred(b) - isPreferred(a))) {
+      try {
+        const result = await call(member.client().asControlPlane());
+        this.#preferred = member.name;
+        return result;
+      } catch (error) {
+        member.client().signal.throwIfAborted();
+        errors.push(error);
+      }
+    }
+    throw errors[0] ?? new Error("no control plane is known");
+  }
+}
+
+/** Returns why a call of `ClusterCalls` has failed, in the user's words. */
+export function callFault(error: unknown): string {
+  const { status, reason } = failureOf("", error);
+  return status === "Unimplemented" ? "the control planes have a release before v0.4.0" : reason;
+}

@@ -1,0 +1,150 @@
+/** Computes before a run what its configurations do to pods and to the identity of nodes. */
+import { isControlPlane, type MachineConfig, taintOf } from "$lib/config/mod.ts";
+import type { PlacementEffect } from "$proto/cluster/cluster_pb.ts";
+import { staticAddresses } from "../nodes/machine_configs.ts";
+import { callFault, type ClusterCalls } from "./cluster.ts";
+import { hostOfNode, type NodeState } from "./state.ts";
+
+/** A node with its configurations. `after` is undefined if the run leaves it alone. */
+export interface PlannedNode {
+  readonly state: NodeState;
+  readonly before?: MachineConfig | undefined;
+  readonly after?: MachineConfig | undefined;
+}
+
+export interface Forecast {
+  readonly warnings: readonly string[];
+  /** Each names the flag that overrides it. */
+  readonly refusals: readonly string[];
+}
+
+export interface Overrides {
+  readonly force?: boolean | undefined;
+  readonly skipWorkloadCheck?: boolean | undefined;
+}
+
+export async function forecast(
+  cluster: Pick<ClusterCalls, "placement">,
+  nodes: readonly PlannedNode[],
+  overrides: Overrides,
+): Promise<Forecast> {
+  const identity = identityForecast(nodes, overrides);
+  const edits = nodes.flatMap(nodeEdit);
+  if (edits.length === 0) return identity;
+  const states = nodes.map(({ state }) => state);
+  const pods = await cluster.placement(edits).then(
+    (effects) => placementForecast(effects, states, overrides),
+    (error): Forecast => {
+      const warning = `cannot tell what the labels and taints do to pods: ${callFault(error)}`;
+      return { warnings: [warning], refusals: [] };
+    },
+  );
+  return {
+    warnings: [...identity.warnings, ...pods.warnings],
+    refusals: [...identity.refusals, ...pods.refusals],
+  };
+}
+
+const ROLE_TAINT = "node-role.kubernetes.io/control-plane";
+
+/** Returns the taints of a configuration as `value:Effect`, by their keys. */
+function taintsOf(config: MachineConfig): Record<string, string> {
+  const taints = Object.entries(config.machine.nodeTaints ?? {}).map(taintOf)
+    .map(({ key, value = "", effect }) => [key, `${value}:${effect}`]);
+  const isReserved = isControlPlane(config) && !config.cluster.allowSchedulingOnMasters;
+  return Object.fromEntries([...isReserved ? [[ROLE_TAINT, ":NoSchedule"]] : [], ...taints]);
+}
+
+/** Returns `key=value` for each new value, and `key` for each that is removed. */
+function differences(
+  before: Readonly<Record<string, string>> = {},
+  after: Readonly<Record<string, string>> = {},
+): string[] {
+  return Object.keys({ ...before, ...after }).filter((key) => before[key] !== after[key])
+    .map((key) => after[key] === undefined ? key : `${key}=${after[key]}`);
+}
+
+/** Returns how the Node of a machine changes, if it does. */
+export function nodeEdit(
+  { state: { listed }, before, after }: PlannedNode,
+): { node: string; labels: string[]; taints: string[] }[] {
+  if (!listed || !before || !after) return [];
+  const labels = differences(before.machine.nodeLabels, after.machine.nodeLabels);
+  const taints = differences(taintsOf(before), taintsOf(after));
+  return labels.length + taints.length > 0 ? [{ node: listed.name, labels, taints }] : [];
+}
+
+/** How many workloads a message names. */
+const MAX_NAMED = 5;
+
+function listWorkloads(effects: readonly PlacementEffect[]): string {
+  const names = effects.slice(0, MAX_NAMED).map(({ workload }) => workload).join(", ");
+  return effects.length > MAX_NAMED ? `${names} and ${effects.length - MAX_NAMED} more` : names;
+}
+
+export function placementForecast(
+  effects: readonly PlacementEffect[],
+  states: readonly NodeState[],
+  { skipWorkloadCheck }: Overrides,
+): Forecast {
+  const evicted = effects.filter(({ evictedFrom }) => evictedFrom.length > 0);
+  const places = evicted.flatMap(({ evictedFrom }) => evictedFrom);
+  const hosts = [...new Set(places)].map((node) => hostOfNode(node, states)).sort().join(", ");
+  const count = places.length === 1 ? "1 pod" : `${places.length} pods`;
+  const warnings = places.length === 0 ? [] : [
+    `this evicts ${count} from ${hosts}, in spite of disruption budgets: ${listWorkloads(evicted)}`,
+  ];
+  const stranded = effects.filter(({ stranded }) => stranded);
+  if (stranded.length === 0) return { warnings, refusals: [] };
+  const harm = `with the new labels and taints, no node is left for ${listWorkloads(stranded)}`;
+  return skipWorkloadCheck
+    ? { warnings: [...warnings, harm], refusals: [] }
+    : { warnings, refusals: [`${harm}; if that is intended, add --skip-workload-check`] };
+}
+
+/** Returns the name that a configuration gives to its Node, or undefined if DHCP decides. */
+function configuredName({ machine }: MachineConfig): string | undefined {
+  const name = machine.network?.hostname?.toLowerCase();
+  return (machine.kubelet?.registerWithFQDN ? name : name?.split(".")[0]) || undefined;
+}
+
+/** Returns the name and the addresses that a configuration sets, in words. */
+function identityOf(config: MachineConfig | undefined): string[] {
+  if (!config) return [];
+  const name = configuredName(config);
+  const addresses = staticAddresses(config).map((cidr) => `address ${cidr.replace(/\/.*/, "")}`);
+  return [...name ? [`name ${name}`] : [], ...addresses];
+}
+
+/**
+ * Refuses a new name or address that another node has now or gets in this run. Nodes change one
+ * after the other, so even two nodes that swap their names would have the same one for a while.
+ */
+export function identityForecast(nodes: readonly PlannedNode[], { force }: Overrides): Forecast {
+  const claims = nodes.map(({ state: { node, listed }, before, after }) => [
+    `address ${node}`,
+    ...listed ? [`name ${listed.name}`] : [],
+    ...identityOf(before),
+    ...identityOf(after),
+  ]);
+  const conflicts: string[] = [];
+  const warnings: string[] = [];
+  for (const [at, { state: { name: host, listed }, before, after }] of nodes.entries()) {
+    for (const value of identityOf(after).filter((one) => !identityOf(before).includes(one))) {
+      const other = nodes.find((_, index) => index !== at && claims[index]!.includes(value));
+      if (other) conflicts.push(`${host} would get the ${value} of ${other.state.name}`);
+    }
+    const name = after && configuredName(after);
+    const isRenamed = before && listed && name && name !== listed.name &&
+      name !== configuredName(before);
+    if (!isRenamed) continue;
+    warnings.push(
+      `${host} becomes the new Node ${name}, and its pods stop without a drain; first run ` +
+        `"kubectl drain ${listed.name} --ignore-daemonsets", and afterwards ` +
+        `"kubectl delete node ${listed.name}"`,
+    );
+  }
+  return force
+    ? { warnings: [...warnings, ...conflicts], refusals: [] }
+    : { warnings, refusals: conflicts.map((text) => `${text}; if that is intended, add --force`) };
+}

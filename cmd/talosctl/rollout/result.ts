@@ -1,0 +1,75 @@
+/** How a run has ended, as text and for `--output json`. */
+import type { Printer } from "../output/printer.ts";
+
+/** What has become of one step. A step that has `failed` may have changed its node. */
+export type StepState = "done" | "undone" | "failed" | "notStarted";
+
+export interface StepResult {
+  readonly host: string;
+  readonly action: string;
+  readonly state: StepState;
+}
+
+/** The format of `--output json` of all commands that change several nodes. */
+export interface RunResult {
+  /**
+   * `done`: all nodes have the change, and all that worked before works. `undone`: the nodes have
+   * their configurations from before the run, and work as before. `stopped`: a person has to decide.
+   */
+  readonly end: "done" | "undone" | "stopped";
+  /** The end in one sentence. */
+  readonly summary: string;
+  /** Why the run has failed. Empty if it is done. */
+  readonly cause: string;
+  readonly steps: readonly StepResult[];
+  /** The commands that take back what the run has left. */
+  readonly commands: readonly string[];
+}
+
+const LABELS: Readonly<Record<StepState, string>> = {
+  done: "Done",
+  undone: "Put back",
+  failed: "Failed",
+  notStarted: "Not started",
+};
+
+const ENDS = { done: "Done", undone: "Undone", stopped: "Stopped" } as const;
+
+/** Returns the last lines of a run. The very last one names its end. */
+export function resultLines({ end, summary, cause, steps, commands }: RunResult): string[] {
+  const lastLine = `${ENDS[end]}: ${summary}.`;
+  if (end === "done") return [lastLine];
+  const hasOneAction = steps.every(({ action }) => action === steps[0]?.action);
+  const states = Object.entries(LABELS).flatMap(([state, label]) => {
+    const names = steps.filter((one) => one.state === state)
+      .map(({ action, host }) => hasOneAction ? host : `${action} ${host}`);
+    return names.length > 0 ? [`  ${label}: ${[...new Set(names)].join(", ")}`] : [];
+  });
+  const advice = commands.length === 0
+    ? []
+    : ["To take the change back, run:", ...commands.map((command) => `  ${command}`)];
+  return [cause, ...states, ...advice, lastLine];
+}
+
+/** Returns the result of a run that has changed nothing. */
+export function refusedRun(cause: string): RunResult {
+  return { end: "stopped", summary: "nothing was changed", cause, steps: [], commands: [] };
+}
+
+/**
+ * Prints the result of a run.
+ *
+ * @param redact hides secrets in a text
+ * @throws {Error} with the last lines, unless the run is done
+ */
+export function printResult(
+  out: Printer,
+  result: RunResult,
+  redact: (text: string) => string = (text) => text,
+): void {
+  const shown = { ...result, summary: redact(result.summary), cause: redact(result.cause) };
+  if (out.encode) out.write(out.encode(shown));
+  const text = resultLines(shown).join("\n");
+  if (result.end !== "done") throw new Error(text);
+  out.note(text);
+}

@@ -1,0 +1,122 @@
+/**
+ * Keeps a run from spreading the harm of an earlier one that was killed before it could undo it. A
+ * run has no memory, so this reads the history of the nodes. It has no side effects.
+ */
+import { canCause, PROBLEM_TYPES, type ProblemCode } from "$lib/problems/mod.ts";
+import type { ConfigChangeSpec } from "$lib/resources/mod.ts";
+import { lossText } from "$lib/rollout/mod.ts";
+import { lacksPods } from "$lib/workloads/mod.ts";
+import type { Workload } from "$proto/cluster/cluster_pb.ts";
+import { type Explanation, isSerious } from "../output/diagnosis.ts";
+import { isPlacement, probesOfFields } from "./change.ts";
+
+/** The last change that a node has kept. */
+export interface KeptChange {
+  readonly host: string;
+  readonly fields: readonly string[];
+  readonly ageSeconds: number;
+  /** The number of the configuration before it in the history, if the node still has that. */
+  readonly previous: number | undefined;
+}
+
+/** The fields that a run is going to change, by host. */
+export type Intent = ReadonlyMap<string, readonly string[]>;
+
+/** @param history the oldest change first */
+export function lastKept(
+  host: string,
+  history: readonly ConfigChangeSpec[],
+  nowMs: number,
+): KeptChange | undefined {
+  const [last, previous] = history.filter(({ state }) => state === "kept").toReversed();
+  if (last?.time === undefined) return undefined;
+  const ageSeconds = (nowMs - Date.parse(last.time)) / 1_000;
+  return { host, fields: last.fields, ageSeconds, previous: previous?.number };
+}
+
+/** A run that has nothing to do still answers for a change of this age. */
+export const RECENT_SECONDS = 15 * 60;
+
+/**
+ * Returns the changes that an earlier run of the same command may have made: those that this run is
+ * going to give to other nodes. A node that gets other values for these fields is being repaired.
+ * If the run has nothing left to do, all recent changes count.
+ */
+export function earlierChanges(kept: readonly KeptChange[], intent: Intent): KeptChange[] {
+  const planned = new Set([...intent.values()].flat());
+  if (planned.size === 0) return kept.filter(({ ageSeconds }) => ageSeconds < RECENT_SECONDS);
+  return kept.filter(({ host, fields }) =>
+    fields.some((field) => planned.has(field)) &&
+    !fields.some((field) => intent.get(host)?.includes(field))
+  );
+}
+
+/** The probes that find each problem. The other problems of probes have the name `podStart`. */
+const FOUND_BY: Readonly<Record<string, readonly string[]>> = {
+  "pods.notScheduled": ["scheduling"],
+  "pods.notCreated": ["scheduling"],
+  "pods.notAdmitted": ["admission"],
+  "pods.noEndpoints": ["endpointSlices"],
+  "pods.staleServices": ["newService"],
+  "kubelet.unreachable": ["kubelet"],
+};
+
+/** Clocks differ, and the age of a problem has whole seconds. */
+const SLACK_SECONDS = 10;
+
+/** Returns the changes that can have caused a problem, which must have begun after them. */
+export function suspectsOf(problem: Explanation, changes: readonly KeptChange[]): KeptChange[] {
+  const { code, ageSeconds = Infinity } = problem;
+  const probes = FOUND_BY[code] ?? ["podStart"];
+  const isProbed = PROBLEM_TYPES[code as ProblemCode]?.isProbed;
+  const suspects = changes.filter(({ host, fields }) => {
+    if (isProbed) return probesOfFields(fields).some((name) => probes.includes(name));
+    return problem.nodes.includes(host) && fields.some((field) => canCause(field, code));
+  });
+  const isLater = suspects.some((one) => ageSeconds <= one.ageSeconds + SLACK_SECONDS);
+  return isLater ? suspects : [];
+}
+
+/** Returns the changes after which a workload has lost pods, unless it fails by itself. */
+function suspectsOfLoss(workload: Workload, changes: readonly KeptChange[]): KeptChange[] {
+  if (!lacksPods(workload) || workload.updating) return [];
+  const suspects = changes.filter(({ fields }) =>
+    fields.some(isPlacement) || probesOfFields(fields).length > 0
+  );
+  const firstSeconds = Math.max(0, ...suspects.map(({ ageSeconds }) => ageSeconds));
+  // A pod that keeps exiting always seems to have failed only just now. It counts only if another
+  // pod shows that the workload can work.
+  const isLater = workload.ageSeconds > firstSeconds &&
+    workload.failing.some(({ ageSeconds, restarts, starting }) =>
+      !starting && ageSeconds <= firstSeconds && (restarts === 0 || workload.ready > 0)
+    );
+  return isLater ? suspects : [];
+}
+
+export interface EarlierHarm {
+  readonly text: string;
+  /** False while the problem may end by itself. */
+  readonly isConfirmed: boolean;
+  readonly suspects: readonly KeptChange[];
+}
+
+/** Returns the first problem or failing workload that `changes` can have caused. */
+export function earlierHarm(
+  changes: readonly KeptChange[],
+  problems: readonly Explanation[],
+  workloads: readonly Workload[],
+): EarlierHarm | undefined {
+  const found = [
+    ...problems.map((problem) => ({
+      text: `${problem.nodes.join(", ")}: ${problem.summary} [${problem.code}]`,
+      isConfirmed: isSerious(problem),
+      suspects: suspectsOf(problem, changes),
+    })),
+    ...workloads.map((workload) => ({
+      text: lossText({ workload, needed: workload.wanted }),
+      isConfirmed: true,
+      suspects: suspectsOfLoss(workload, changes),
+    })),
+  ];
+  return found.find(({ suspects }) => suspects.length > 0);
+}

@@ -1,0 +1,110 @@
+/** The steps of `sync` that add nodes to a cluster, or remove them. */
+import { retry } from "$lib/clock/mod.ts";
+import { TYPES } from "$lib/kube/mod.ts";
+import { ClusterService } from "$proto/cluster/cluster_pb.ts";
+import { MachineService } from "$proto/machine/machine_pb.ts";
+import { isValueWarning } from "../client/node_texts.ts";
+import { localEndpoint } from "../cluster/of_folder.ts";
+import { KubeAccess } from "../kubernetes/access.ts";
+import { followStop, readBootState, resetFailure } from "../nodes/stop_wait.ts";
+import { waitUntil } from "../nodes/upgrade_wait.ts";
+import { diagnose, isSerious } from "../output/diagnosis.ts";
+import { hasQuorum } from "../output/etcd_clusters.ts";
+import { POLL_MS } from "../rollout/gate.ts";
+import { answers, type NodeState, readStates, RETURN_MS } from "../rollout/state.ts";
+import type { NodeWork } from "./nodes.ts";
+
+/** The limit is long, because the node may encrypt STATE first. */
+const FIRST_CONFIG_MS = 6 * 60_000;
+
+/** Sends a machine in maintenance mode its first configuration. */
+export async function add({ nodes, node: { name, entry, wanted }, note }: NodeWork): Promise<void> {
+  using client = nodes.maintenance(entry!);
+  const request = { data: new TextEncoder().encode(wanted!.text) };
+  const [answer] = await client
+    .unary(MachineService.method.applyConfiguration, request, { timeoutMs: FIRST_CONFIG_MS });
+  // The plan has already shown the warnings about values.
+  const warnings = answer?.message.warnings.filter((line) => !isValueWarning(line)) ?? [];
+  for (const line of warnings) note(line);
+  nodes.absent.delete(name);
+}
+
+/** Starts etcd on one control plane, once it is certain that no other one has a cluster. */
+export async function bootstrap({ nodes, node, wait }: NodeWork): Promise<void> {
+  await waitUntil("the bootstrap", async () => {
+    const states = await readStates(nodes.members().filter((one) => one.isControlPlane));
+    if (states.some(hasQuorum)) return undefined;
+    if (states.some(({ answer }) => answer?.state?.etcd)) return "waiting for etcd";
+    const late = states.find((state) => !awaitsBootstrap(state));
+    if (late) return lateReason(late);
+    await nodes.client(node.name).unary(MachineService.method.bootstrap, {});
+    return "waiting for etcd";
+  }, wait);
+}
+
+/** A control plane reports this only if it has no data, finds no cluster, and was never in one. */
+function awaitsBootstrap({ answer }: NodeState): boolean {
+  return answer?.problems.some(({ code }) => code === "etcd.notBootstrapped") ?? false;
+}
+
+function lateReason(state: NodeState): string {
+  if (!answers(state)) return `waiting for ${state.name} to answer`;
+  const problem = diagnose([state], Date.now()).causes.find(isSerious);
+  const cause = problem ? `: ${problem.summary}: ${problem.detail}` : "";
+  return `waiting for ${state.name} to start${cause}`;
+}
+
+/** Drains a working node, lets it leave the cluster, and erases it. */
+export async function remove(work: NodeWork): Promise<void> {
+  await reset(work, { graceful: true });
+  await deleteNode(work);
+}
+
+/** Removes a node that cannot leave by itself, and erases it if it answers. */
+export async function evict(work: NodeWork): Promise<void> {
+  const { nodes, node, node: { memberId } } = work;
+  nodes.absent.add(node.name);
+  if (memberId) {
+    await nodes.controlPlanes().unary(MachineService.method.etcdRemoveMemberByID, { memberId });
+  }
+  if (answers(node)) await reset(work, { graceful: false });
+  await deleteNode(work);
+}
+
+async function reset({ nodes, node: { name }, wait }: NodeWork, how: { graceful: boolean }) {
+  const look = () => readBootState(() => nodes.client(name));
+  const before = await look();
+  // Wipe only these partitions, because overwriting the whole disk can take hours.
+  const systemPartitionsToWipe = ["STATE", "EPHEMERAL"].map((label) => ({ label, wipe: true }));
+  await nodes.client(name).unary(MachineService.method.reset, { ...how, systemPartitionsToWipe });
+  nodes.absent.add(name);
+  // A failed reset also ends with a silent node, so its events end the wait with their error.
+  const over = new AbortController();
+  const watcher = nodes.client(name).withSignal(over.signal);
+  resetFailure(watcher).then((error) => error && over.abort(error));
+  try {
+    const stop = { action: "reset", end: "stopped" } as const;
+    await followStop(stop, before, look, { ...wait, signal: watcher.signal });
+  } finally {
+    over.abort();
+  }
+}
+
+/**
+ * Deletes the Node from Kubernetes. A node tries that itself in a graceful reset, but continues if
+ * it fails.
+ */
+async function deleteNode({ nodes, node: { listed }, wait: { signal } }: NodeWork): Promise<void> {
+  if (!listed) return;
+  const { name } = listed;
+  using access = new KubeAccess(nodes.controlPlanes(), await localEndpoint(nodes.folder));
+  await retry(async () => {
+    const kube = await access.client();
+    await kube.delete(TYPES.nodes, { name }, { signal });
+  }, { pauseMs: POLL_MS, limitMs: RETURN_MS, signal });
+  // A control plane that misses this reports the Node as lost for an hour, which is only minor.
+  const controlPlanes = nodes.members().filter(({ isControlPlane }) => isControlPlane);
+  await Promise.allSettled(
+    controlPlanes.map(({ client }) => client().unary(ClusterService.method.forget, { name })),
+  );
+}

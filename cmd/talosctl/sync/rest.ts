@@ -1,0 +1,81 @@
+/** Waits until the nodes have finished what an earlier, interrupted run has started. */
+import { retry, systemClock } from "$lib/clock/mod.ts";
+import { logChanges } from "$lib/text/mod.ts";
+import { DialError } from "../client/endpoints.ts";
+import { RpcError } from "../client/errors.ts";
+import { hasQuorum } from "../output/etcd_clusters.ts";
+import { isUntrusted } from "../output/evidence.ts";
+import { POLL_MS } from "../rollout/gate.ts";
+import type { Rollout } from "../rollout/rollout.ts";
+import { activity, answers, heartbeatMs, RETURN_MS } from "../rollout/state.ts";
+import type { Nodes } from "./nodes.ts";
+import { type Facts, isLeaving, type NodeFacts, type Request } from "./plan.ts";
+import { survey } from "./survey.ts";
+
+/** A node whose kubelet has been silent for ten minutes is not just rebooting. */
+const GONE_MS = 10 * 60_000;
+/** A node that is being removed counts as off once its kubelet has been silent for this long. */
+const OFF_MS = 30_000;
+
+/** Whether a node seems to be in a reboot or a shutdown, so that a plan for it would be wrong. */
+export function isInTransit(node: NodeFacts, request: Request, runsEtcd: boolean): boolean {
+  if (isLeaving(node, request)) return !answers(node) && heartbeatMs(node) < OFF_MS;
+  const isMember = node.memberId !== undefined;
+  const matters = isMember || request.selected.includes(node.name);
+  const isOtherMachine = node.isWrongMachine || node.isPromoted || node.fingerprint;
+  if (!matters || isOtherMachine || heartbeatMs(node) > GONE_MS) return false;
+  if (node.error) return !isUntrusted(node.fault ? { error: node.fault } : node);
+  // Without etcd, no node becomes ready.
+  if (!runsEtcd) return false;
+  // A node with a confirmed problem is not merely starting, and its change can be the repair.
+  const isBroken = node.answer?.problems.some(({ confirmed }) => confirmed);
+  if (isBroken && node.change) return false;
+  if (node.isControlPlane && !hasQuorum(node)) return true;
+  return !isBroken && !node.machine?.status.ready;
+}
+
+/**
+ * Returns the facts once no node is busy, and has the lock then. It waits for a trial or an upgrade
+ * as long as for a step, and then three minutes for nodes that are in transit.
+ *
+ * @throws {Error} if a node stays busy
+ */
+export async function surveyAtRest(
+  nodes: Nodes,
+  request: Request,
+  rollout: Rollout,
+): Promise<Facts> {
+  const { timeoutMs, signal, say } = rollout.wait;
+  const report = logChanges(say);
+  const endMs = performance.now() + timeoutMs;
+  let idleSinceMs: number | undefined;
+  for (;;) {
+    await rollout.lock();
+    const facts = await surveyPatiently(nodes, request);
+    const isLate = performance.now() >= endMs;
+    const busy = facts.nodes.find(activity);
+    if (busy) {
+      if (isLate) throw new Error(`${busy.name} still ${activity(busy)}`);
+      report(`waiting for ${busy.name}, which ${activity(busy)}`);
+      idleSinceMs = undefined;
+    } else {
+      idleSinceMs ??= performance.now();
+      const away = facts.nodes.find((node) => isInTransit(node, request, facts.runsEtcd));
+      if (!away || isLate || performance.now() - idleSinceMs >= RETURN_MS) return facts;
+      const reason = away.fault ?? away.error ?? "it is not ready";
+      report(`waiting for ${away.name}, at most 3 minutes: ${reason}`);
+    }
+    await systemClock.sleep(POLL_MS, signal);
+    signal.throwIfAborted();
+  }
+}
+
+/** Repeats a survey that has failed, because a node can stop between two calls. */
+function surveyPatiently(nodes: Nodes, request: Request): Promise<Facts> {
+  return retry(() => survey(nodes, request), {
+    isRetriable: (error) => error instanceof RpcError || error instanceof DialError,
+    times: 4,
+    pauseMs: POLL_MS,
+    signal: nodes.session.signal,
+  });
+}

@@ -1,0 +1,66 @@
+/** Turns the steps of a plan into those of a rollout. Each can be interrupted at any point. */
+import { MachineService } from "$proto/machine/machine_pb.ts";
+import { workloadFlag } from "../nodes/machine_configs.ts";
+import { followUpgrade, readReleaseSnapshot } from "../nodes/upgrade_wait.ts";
+import { describeEdit } from "../rollout/change.ts";
+import type { Step as RolloutStep } from "../rollout/rollout.ts";
+import { unstage } from "../rollout/undo.ts";
+import { configure } from "./configure.ts";
+import { add, bootstrap, evict, remove } from "./membership.ts";
+import type { NodeWork, Run } from "./nodes.ts";
+import type { Step } from "./plan.ts";
+
+/** The upgrade of Kubernetes is missing here, because it has steps of its own for each node. */
+type NodeAction = Exclude<Step["action"], "upgrade-k8s">;
+
+const WORK: Readonly<Record<NodeAction, (work: NodeWork) => Promise<void>>> = {
+  unstage: ({ nodes, node }) => unstage({ client: () => nodes.client(node.name) }),
+  upgrade,
+  configure,
+  add,
+  bootstrap,
+  remove,
+  evict,
+};
+
+/** Returns a step of the plan with what the rollout has to know about it. */
+export function rolloutStep(run: Run, { host, action, summary }: Step): RolloutStep {
+  const { nodes, facts, rollout, progress } = run;
+  const node = facts.nodes.find(({ name }) => name === host)!;
+  const step: RolloutStep = {
+    host,
+    action,
+    run(say) {
+      say(summary);
+      const note = (line: string) => progress.note(`${host}: ${line}`);
+      const { skipWorkloadCheck = false } = rollout.options;
+      const wait = { ...rollout.wait, say };
+      return WORK[action as NodeAction]({ nodes, node, wait, note, skipWorkloadCheck });
+    },
+  };
+  switch (action) {
+    case "configure": {
+      const edit = describeEdit(node.running!.text, node.wanted!.text);
+      return { ...step, edit, onUndo: () => void nodes.moved.delete(host) };
+    }
+    case "upgrade":
+      return { ...step, drains: true, stopsEtcd: true, undoArguments: "rollback" };
+    case "remove":
+      return { ...step, drains: true, stopsEtcd: true };
+    case "unstage":
+      return { ...step, isHarmless: true };
+    default:
+      // New nodes are checked by the run itself, as far as the state of the cluster allows.
+      return { ...step, skipsCheck: true };
+  }
+}
+
+async function upgrade({ nodes, node, wait, skipWorkloadCheck }: NodeWork): Promise<void> {
+  const client = () => nodes.client(node.name);
+  const look = () => readReleaseSnapshot(client());
+  const before = await look();
+  const flag = await workloadFlag(client(), skipWorkloadCheck);
+  const request = { image: node.wanted!.installer!, preserve: true, ...flag };
+  await client().unary(MachineService.method.upgrade, request, { timeoutMs: wait.timeoutMs });
+  await followUpgrade(before, { ...wait, look, staged: false });
+}

@@ -1,0 +1,52 @@
+/** The lock in etcd that lets one run at a time change the nodes of a cluster. */
+
+/**
+ * How often to renew the lock. It expires 20 seconds after the last renewal, so that a killed run
+ * blocks nobody.
+ */
+const RENEW_MS = 5_000;
+
+/** Calls the method `Lock` of one control plane, and returns the holder in its answer. */
+export type LockCall = (
+  request: { readonly holder: string; readonly release: boolean },
+  timeoutMs: number,
+) => Promise<string>;
+
+export class ClusterLock implements AsyncDisposable {
+  #timer: ReturnType<typeof setInterval> | undefined;
+  /** The index of the control plane that has answered last. It is asked first the next time. */
+  #first = 0;
+
+  /** @param name is unique, and is shown to others while they wait */
+  constructor(readonly name: string, readonly controlPlanes: () => readonly LockCall[]) {}
+
+  /** Takes the lock if it is free. Returns its holder, or undefined if no control plane answers. */
+  async take(): Promise<string | undefined> {
+    const holder = await this.#call(false);
+    if (holder === this.name) this.#timer ??= setInterval(() => this.#call(false), RENEW_MS);
+    return holder;
+  }
+
+  /** Frees the lock, if this has taken it. */
+  async release(): Promise<void> {
+    if (this.#timer === undefined) return;
+    clearInterval(this.#timer);
+    this.#timer = undefined;
+    await this.#call(true);
+  }
+
+  async #call(release: boolean): Promise<string | undefined> {
+    const calls = [...this.controlPlanes().entries()];
+    for (const [at, call] of [...calls.slice(this.#first), ...calls.slice(0, this.#first)]) {
+      const holder = await call({ holder: this.name, release }, RENEW_MS).catch(() => undefined);
+      if (holder === undefined) continue;
+      this.#first = at;
+      return holder;
+    }
+    return undefined;
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.release();
+  }
+}

@@ -1,0 +1,25 @@
+/**
+ * What talosctl and the controller manager share when they change one node after the other: the
+ * lock of the cluster, the rule for workloads, and the user's conditions.
+ *
+ * ```ts
+ * import assert from "node:assert/strict";
+ * import { readConditions } from "$lib/rollout/mod.ts";
+ *
+ * const given = [{ apiVersion: "v1", kind: "Secret", expression: "true" }];
+ * assert.throws(() => readConditions(given), /Secrets/);
+ * ```
+ *
+ * @module
+ */
+export { conditionFault, readConditions, type WaitCondition } from "./conditions.ts";
+export {
+  lossText,
+  lostWorkloads,
+  type RequiredWorkload,
+  requiredWorkloads,
+  RUNNING_SECONDS,
+  STABLE_SECONDS,
+  type WorkloadLoss,
+} from "./gate.ts";
+export { ClusterLock, type LockCall } from "./lock.ts";

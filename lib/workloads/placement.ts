@@ -1,0 +1,135 @@
+/**
+ * Computes what other labels and taints of nodes would do to pods. It follows the rules in
+ * https://kubernetes.io/docs/concepts/scheduling-eviction/, and ignores resources and pod affinity.
+ */
+import { create } from "@bufbuild/protobuf";
+import { eachObject, type KubeCall, type KubeClient, TYPES } from "$lib/kube/mod.ts";
+import {
+  type NodeEdit,
+  type PlacementEffect,
+  PlacementEffectSchema,
+} from "$proto/cluster/cluster_pb.ts";
+import { isOver, ownerOf, type Pod, type PodSpec, type Requirement } from "./pods.ts";
+import { eachWorkload, summarize, workloadId } from "./workload.ts";
+
+interface Taint {
+  readonly key: string;
+  readonly value?: string | undefined;
+  readonly effect: string;
+}
+
+/** What decides whether a pod may run on a node. */
+export interface Place {
+  readonly name: string;
+  readonly labels: Readonly<Record<string, string>>;
+  readonly taints: readonly Taint[];
+}
+
+interface KubeNode {
+  readonly metadata: { readonly name: string; readonly labels?: Place["labels"] };
+  readonly spec?: { readonly taints?: readonly Taint[] };
+}
+
+/** Kubernetes sets these taints while a node is cordoned, down or short of a resource. */
+const TEMPORARY = "node.kubernetes.io/";
+
+/** Returns the workloads whose pods the edits would evict, or would leave without any node. */
+export async function predictPlacement(
+  kube: Pick<KubeClient, "list">,
+  edits: readonly NodeEdit[],
+  call: KubeCall,
+): Promise<PlacementEffect[]> {
+  const before: Place[] = [];
+  for await (const { metadata, spec } of eachObject<KubeNode>(kube, TYPES.nodes, {}, call)) {
+    const taints = (spec?.taints ?? []).filter(({ key }) => !key.startsWith(TEMPORARY));
+    before.push({ name: metadata.name, labels: metadata.labels ?? {}, taints });
+  }
+  const after = before.map((place) => edited(place, edits.find(({ node }) => node === place.name)));
+  const effects = new Map<string, PlacementEffect>();
+  const effectOn = (workload: string) => {
+    const effect = effects.get(workload) ?? create(PlacementEffectSchema, { workload });
+    effects.set(workload, effect);
+    return effect;
+  };
+  const daemonSets = new Map<string, PodSpec>();
+  for await (const object of eachWorkload(kube, call)) {
+    const workload = summarize(object, 0);
+    const spec = object.spec.template.spec ?? {};
+    if (workload.kind === "DaemonSet") daemonSets.set(workloadId(workload), spec);
+    const hasNode = (places: readonly Place[]) => places.some((place) => admits(place, spec));
+    const isStranded = workload.wanted > 0 && hasNode(before) && !hasNode(after);
+    if (isStranded) effectOn(workloadId(workload)).stranded = true;
+  }
+  for await (const pod of eachObject<Pod>(kube, TYPES.pods, {}, call)) {
+    const owner = ownerOf(pod);
+    const at = before.findIndex(({ name }) => name === pod.spec?.nodeName);
+    if (at < 0 || isOver(pod) || owner.startsWith("Node ")) continue;
+    // The controller of a DaemonSet also deletes a pod whose node no longer has the right labels.
+    const template = daemonSets.get(owner);
+    const keeps = (place: Place) =>
+      tolerates(pod.spec!, place, ["NoExecute"]) && (!template || matches(place, template));
+    if (keeps(before[at]!) && !keeps(after[at]!)) {
+      effectOn(owner).evictedFrom.push(before[at]!.name);
+    }
+  }
+  return [...effects.values()];
+}
+
+/** Returns a node after an edit. */
+export function edited(place: Place, edit: Pick<NodeEdit, "labels" | "taints"> | undefined): Place {
+  const labels = { ...place.labels };
+  let { taints } = place;
+  for (const text of edit?.labels ?? []) {
+    const [key = "", value] = text.split(/=(.*)/);
+    if (value === undefined) delete labels[key];
+    else labels[key] = value;
+  }
+  for (const text of edit?.taints ?? []) {
+    const [key = "", rest] = text.split(/=(.*)/);
+    const [value, effect = ""] = rest?.split(":") ?? [];
+    taints = taints.filter((one) => one.key !== key);
+    if (rest !== undefined) taints = [...taints, { key, value, effect }];
+  }
+  return { name: place.name, labels, taints };
+}
+
+/** Whether a new pod may run on a node. */
+export function admits(place: Place, spec: PodSpec): boolean {
+  // A pod that names its node does not pass the scheduler, which alone respects NoSchedule.
+  if (spec.nodeName) {
+    return spec.nodeName === place.name && matches(place, spec) &&
+      tolerates(spec, place, ["NoExecute"]);
+  }
+  return matches(place, spec) && tolerates(spec, place, ["NoSchedule", "NoExecute"]);
+}
+
+function tolerates({ tolerations = [] }: PodSpec, place: Place, effects: string[]): boolean {
+  return place.taints.filter(({ effect }) => effects.includes(effect)).every((taint) =>
+    tolerations.some(({ key, operator, value = "", effect }) => {
+      const hasValue = operator === "Exists" || value === (taint.value ?? "");
+      return (!effect || effect === taint.effect) && (!key || key === taint.key) && hasValue;
+    })
+  );
+}
+
+/** Whether a node meets the node selector and the required node affinity of a pod. */
+function matches({ name, labels }: Place, { nodeSelector = {}, affinity }: PodSpec): boolean {
+  if (Object.entries(nodeSelector).some(([key, value]) => labels[key] !== value)) return false;
+  const required = affinity?.nodeAffinity?.requiredDuringSchedulingIgnoredDuringExecution;
+  return required?.nodeSelectorTerms.some(({ matchExpressions = [], matchFields = [] }) =>
+    matchExpressions.every((one) => meets(labels[one.key], one)) &&
+    matchFields.every((one) => meets(name, one))
+  ) ?? true;
+}
+
+function meets(value: string | undefined, { operator, values = [] }: Requirement): boolean {
+  if (value === undefined) return operator === "NotIn" || operator === "DoesNotExist";
+  const results: Readonly<Record<string, boolean>> = {
+    In: values.includes(value),
+    NotIn: !values.includes(value),
+    Exists: true,
+    Gt: Number(value) > Number(values[0]),
+    Lt: Number(value) < Number(values[0]),
+  };
+  return results[operator] ?? false;
+}

@@ -1,0 +1,114 @@
+/** Reduces a Deployment, StatefulSet or DaemonSet to what they have in common. */
+import { createHash } from "node:crypto";
+import { create } from "@bufbuild/protobuf";
+import {
+  eachObject,
+  type KubeCall,
+  type KubeClient,
+  type LabelSelector,
+  TYPES,
+} from "$lib/kube/mod.ts";
+import { type Workload, WorkloadSchema } from "$proto/cluster/cluster_pb.ts";
+import { type Condition, type PodSpec, probeSeconds } from "./pods.ts";
+
+const KINDS = {
+  Deployment: TYPES.deployments,
+  StatefulSet: TYPES.statefulSets,
+  DaemonSet: TYPES.daemonSets,
+} as const;
+
+/** The parts of the three kinds that are read here. */
+export interface WorkloadObject {
+  readonly kind: keyof typeof KINDS;
+  readonly metadata: {
+    readonly name: string;
+    readonly namespace: string;
+    readonly uid?: string;
+    readonly creationTimestamp?: string;
+    readonly deletionTimestamp?: string;
+  };
+  readonly spec: {
+    readonly replicas?: number;
+    readonly selector?: LabelSelector;
+    readonly template: { readonly metadata?: object; readonly spec?: PodSpec };
+    readonly volumeClaimTemplates?: readonly { readonly metadata: { readonly name: string } }[];
+    readonly updateStrategy?: {
+      readonly type?: string;
+      readonly rollingUpdate?: { readonly partition?: number };
+    };
+  };
+  readonly status?: {
+    readonly replicas?: number;
+    readonly readyReplicas?: number;
+    readonly updatedReplicas?: number;
+    readonly desiredNumberScheduled?: number;
+    readonly currentNumberScheduled?: number;
+    readonly updatedNumberScheduled?: number;
+    readonly numberReady?: number;
+    readonly conditions?: readonly Condition[];
+  };
+}
+
+/** Yields the workloads of all namespaces, except those that are being deleted. */
+export async function* eachWorkload(
+  kube: Pick<KubeClient, "list">,
+  call: KubeCall,
+): AsyncGenerator<WorkloadObject, void> {
+  for (const [kind, type] of Object.entries(KINDS)) {
+    for await (const object of eachObject<WorkloadObject>(kube, type, {}, call)) {
+      // The items of a list have no kind.
+      if (!object.metadata.deletionTimestamp) yield { ...object, kind: kind as keyof typeof KINDS };
+    }
+  }
+}
+
+/** Returns a name such as `Deployment shop/web`. */
+export function workloadId(
+  { kind, namespace, name }: Pick<Workload, "kind" | "namespace" | "name">,
+): string {
+  return `${kind} ${namespace}/${name}`;
+}
+
+export function lacksPods({ ready, wanted }: Workload): boolean {
+  return ready < wanted;
+}
+
+/** Returns the whole seconds from a time in milliseconds until now. An invalid time gives 0. */
+export function secondsSince(timeMs: number, nowMs: number): number {
+  return Math.max(0, Math.floor((nowMs - timeMs) / 1_000)) || 0;
+}
+
+/** Returns what the object alone says about a workload. */
+export function summarize(object: WorkloadObject, nowMs: number): Workload {
+  const { kind, metadata, spec, status = {} } = object;
+  const isDaemonSet = kind === "DaemonSet";
+  const identity = JSON.stringify([metadata.uid, spec.template]);
+  return create(WorkloadSchema, {
+    kind,
+    namespace: metadata.namespace,
+    name: metadata.name,
+    revision: createHash("sha256").update(identity).digest("hex").slice(0, 10),
+    wanted: (isDaemonSet ? status.desiredNumberScheduled : spec.replicas) ?? 0,
+    ready: (isDaemonSet ? status.numberReady : status.readyReplicas) ?? 0,
+    updating: isUpdating(object),
+    ageSeconds: secondsSince(Date.parse(metadata.creationTimestamp ?? ""), nowMs),
+    // The field has 32 bits, and Kubernetes accepts larger products.
+    probeSeconds: Math.min(probeSeconds(spec.template.spec), 86_400),
+  });
+}
+
+/** The reasons of the condition `Progressing` of a Deployment that is not being rolled out. */
+const AT_REST = ["NewReplicaSetAvailable", "DeploymentPaused"];
+
+function isUpdating({ kind, spec, status = {} }: WorkloadObject): boolean {
+  if (kind === "Deployment") {
+    const reason = status.conditions?.find(({ type }) => type === "Progressing")?.reason;
+    return reason !== undefined && !AT_REST.includes(reason);
+  }
+  if (spec.updateStrategy?.type === "OnDelete") return false;
+  if (kind === "DaemonSet") {
+    return (status.updatedNumberScheduled ?? 0) < (status.currentNumberScheduled ?? 0);
+  }
+  const partition = spec.updateStrategy?.rollingUpdate?.partition ?? 0;
+  return (status.updatedReplicas ?? 0) < (status.replicas ?? 0) - partition;
+}
