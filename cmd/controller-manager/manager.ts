@@ -9,12 +9,14 @@ import {
   imageOf,
   type NodeRecord,
   type Pool,
+  type PoolBaseline,
   POOLS,
   type PoolSpec,
   poolSpec,
   type PoolStatus,
 } from "$lib/pool/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
+import { Gates } from "./gates.ts";
 import { LogFollower, type NodeApi, UpgradeCalls } from "./node_api.ts";
 import { eventsBetween, poolStatus, recordEvent } from "./status.ts";
 import {
@@ -27,7 +29,7 @@ import {
   trimNode,
 } from "./members.ts";
 import { carriedRecords, plan, type PoolState } from "./plan.ts";
-import { inProgress, type Observation, startRecord, step } from "./progress.ts";
+import { inProgress, isChanging, type Observation, startRecord, step } from "./progress.ts";
 import { type Tags, Targets } from "./targets.ts";
 
 export interface ManagerDeps {
@@ -56,8 +58,9 @@ interface PoolView {
   readonly pool: Pool;
   readonly spec: PoolSpec;
   readonly membership: Membership;
-  /** The records are updated during the pass. */
+  /** The records and the baseline are updated during the pass. */
   records: readonly NodeRecord[];
+  baseline: PoolBaseline | undefined;
 }
 
 /**
@@ -70,6 +73,7 @@ export class Manager {
   readonly #calls: UpgradeCalls;
   readonly #logs: LogFollower;
   readonly #targets: Targets;
+  readonly #gates: Gates;
   readonly #apis = new Map<string, NodeApi>();
   readonly #logged = new Map<string, string>();
   #wake = new AbortController();
@@ -82,6 +86,11 @@ export class Manager {
     this.#calls = new UpgradeCalls(clock, changed);
     this.#logs = new LogFollower(clock, log);
     this.#targets = new Targets(clock, tags);
+    this.#gates = new Gates({
+      kube,
+      controlPlanes: () => this.#controlPlanes(),
+      api: (address) => this.#api(address),
+    });
   }
 
   /** Runs until `signal` aborts. */
@@ -106,6 +115,7 @@ export class Manager {
       }
     } finally {
       this.#logs.watch(new Map(), signal);
+      await this.#gates.lock.release();
       for (const api of this.#apis.values()) api.close();
       await Promise.all(mirrors);
     }
@@ -123,6 +133,7 @@ export class Manager {
       spec: poolSpec(pool.spec),
       membership: members.get(pool.metadata.name) ?? { members: [], contested: [] },
       records: carriedRecords(pool),
+      baseline: pool.status?.baseline,
     }));
     await this.#observeAll(views, facts, signal);
     for (const view of views) {
@@ -136,6 +147,8 @@ export class Manager {
     }
     const records = views.flatMap(({ records }) => records);
     this.#calls.keepOnly(records);
+    const { lock } = this.#gates;
+    await (records.some(isChanging) ? lock.take() : lock.release());
     this.#follow(records, signal);
     return records.some(inProgress);
   }
@@ -157,12 +170,12 @@ export class Manager {
       view.records.filter(inProgress).map((record) => ({ view, record }))
     );
     const next = new Map<NodeRecord, NodeRecord>();
-    await forEachLimited(work, async ({ view: { spec }, record }) => {
+    await forEachLimited(work, async ({ view, record }) => {
       const known = facts.get(record.name);
       // The node may have a new address after the reboot.
       const current = { ...record, address: known?.address || record.address };
-      const observation = await this.#observe(current, spec, known, signal);
-      const settleMs = parseDurationMs(spec.healthChecks.settle);
+      const observation = await this.#observe(current, view, known, signal);
+      const settleMs = parseDurationMs(view.spec.healthChecks.settle);
       next.set(record, step(current, observation, { now: clock.now(), settleMs }));
     });
     signal.throwIfAborted();
@@ -171,10 +184,11 @@ export class Manager {
 
   async #observe(
     record: NodeRecord,
-    { healthChecks }: PoolSpec,
+    { spec, baseline }: PoolView,
     facts: MemberFacts | undefined,
     signal: AbortSignal,
   ): Promise<Observation> {
+    const { healthChecks } = spec;
     const isRequested = record.phase === "Requested";
     // The node pulls the image first, so there is nothing to observe yet.
     if (isRequested && this.#calls.isPending(record)) return {};
@@ -185,7 +199,8 @@ export class Manager {
       const snapshot = await api.snapshot(signal);
       if (snapshot.version !== record.version) return { ...answered, snapshot };
       const unhealthy = (healthChecks.node ? kubeFault(record, facts) : undefined) ??
-        (healthChecks.services ? await api.unhealthyService(signal) : undefined);
+        (healthChecks.services ? await api.unhealthyService(signal) : undefined) ??
+        await this.#gates.regression(record, spec, baseline, signal);
       return { ...answered, snapshot, ...(unhealthy === undefined ? {} : { unhealthy }) };
     } catch (error) {
       return { ...answered, fault: messageOf(error) };
@@ -214,7 +229,7 @@ export class Manager {
       now: clock.now(),
     });
     const { start, state } = plan(situation());
-    const begun = await this.#begin(start, facts, spec, target.version ?? "", signal);
+    const begun = await this.#begin(start, facts, view, target.version ?? "", signal);
     const names = new Set(begun.records.map(({ name }) => name));
     view.records = [...view.records.filter(({ name }) => !names.has(name)), ...begun.records];
     const poolState = begun.fault ??
@@ -225,24 +240,38 @@ export class Manager {
       target,
       members: membership.members,
       records: view.records,
+      baseline: view.baseline,
       state: poolState,
       now: clock.now(),
     });
     await this.#write(view, status, signal);
     for (const record of view.records.filter(({ phase }) => phase === "Requested")) {
-      this.#calls.request(record, spec.preserve, await this.#api(record.address), signal);
+      this.#calls.request(record, spec, await this.#api(record.address), signal);
     }
   }
 
-  /** Creates records for nodes whose upgrade starts now. Skips nodes that do not respond. */
+  /**
+   * Creates records for nodes whose upgrade starts now, if the gates allow that. Skips nodes that
+   * do not respond.
+   */
   async #begin(
     nodes: readonly MemberFacts[],
     fleet: ReadonlyMap<string, MemberFacts>,
-    spec: PoolSpec,
+    view: PoolView,
     version: string,
     signal: AbortSignal,
   ): Promise<{ readonly records: NodeRecord[]; readonly fault?: PoolState }> {
+    const { spec } = view;
     const records: NodeRecord[] = [];
+    if (nodes.length === 0) return { records };
+    const obstacle = await this.#gates.obstacle(spec, signal);
+    if (obstacle) return { records, fault: obstacle };
+    try {
+      const earlier = view.records.some(inProgress) ? view.baseline : undefined;
+      view.baseline = await this.#gates.measure(nodes, spec, earlier, signal);
+    } catch (error) {
+      return { records, fault: { reason: "Unreachable", message: messageOf(error) } };
+    }
     const faults: string[] = [];
     await forEachLimited(nodes, async (node) => {
       try {
@@ -285,10 +314,11 @@ export class Manager {
     }
   }
 
-  /** Follows the logs of nodes that are being upgraded and closes the connections to others. */
+  /** Follows the logs of nodes that are being upgraded, and closes unused connections. */
   #follow(records: readonly NodeRecord[], signal: AbortSignal): void {
     const running = records.filter(inProgress);
-    const addresses = new Set(running.map(({ address }) => address));
+    const used = running.length > 0 ? [...running, ...this.#controlPlanes()] : [];
+    const addresses = new Set(used.map(({ address }) => address));
     for (const [address, api] of this.#apis) {
       if (addresses.has(address)) continue;
       api.close();
@@ -300,6 +330,10 @@ export class Manager {
       if (api) watched.set(name, api);
     }
     this.#logs.watch(watched, signal);
+  }
+
+  #controlPlanes(): MemberFacts[] {
+    return this.#nodes.objects.map(nodeFacts).filter(({ controlPlane }) => controlPlane);
   }
 
   async #api(address: string): Promise<NodeApi> {

@@ -48,6 +48,9 @@ async function upgraded(
       snapshot: () => Promise.resolve({ ...BEFORE, bootId: machines[address]! }),
       bootId: () => Promise.resolve(machines[address]!),
       unhealthyService: () => Promise.resolve(undefined),
+      problems: () => Promise.resolve([]),
+      workloads: () => Promise.resolve([]),
+      lock: ({ holder }) => Promise.resolve(holder),
       upgrade: () => {
         asked.push(address);
         return Promise.resolve({ kind: "accepted", message: "" });

@@ -2,18 +2,24 @@
 import { Code, ConnectError, createClient } from "@connectrpc/connect";
 import type { Clock } from "$lib/clock/mod.ts";
 import { serviceState } from "$lib/health/mod.ts";
-import type { NodeRecord } from "$lib/pool/mod.ts";
+import type { NodeRecord, PoolSpec } from "$lib/pool/mod.ts";
+import { PROBLEM_TYPES, type ProblemCode } from "$lib/problems/mod.ts";
 import { NODE_UPGRADE, UpgradeStatus } from "$lib/resources/mod.ts";
+import type { LockCall } from "$lib/rollout/mod.ts";
 import { type Identity, type SessionTransport, tlsTransport } from "$lib/grpc/mod.ts";
 import { textLines } from "$lib/service/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 import { BOOT_ID_FILE, parseReleaseSnapshot, type ReleaseSnapshot } from "$lib/upgrade/mod.ts";
+import { ClusterService, type Workload } from "$proto/cluster/cluster_pb.ts";
+import { InspectService, type Problem } from "$proto/inspect/inspect_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
 import type { Answer } from "./progress.ts";
 
 /** Timeout for a response in milliseconds. */
 const ANSWER_MS = 10_000;
+/** A control plane reads all pods of the cluster for this answer. */
+const WORKLOADS_MS = 60_000;
 const DIAL_MS = 5_000;
 /**
  * Maximum size of a message. A compromised node could otherwise exhaust the memory and stop all
@@ -22,6 +28,14 @@ const DIAL_MS = 5_000;
 const ANSWER_BYTES = 1 << 20;
 /** The boot ID is a UUID and a newline. */
 const BOOT_ID_BYTES = 37;
+
+interface UpgradeRequest {
+  readonly image: string;
+  readonly preserve: boolean;
+  readonly skipWorkloadCheck?: boolean;
+}
+
+type NodeProblem = Pick<Problem, "code" | "subject" | "summary">;
 
 /** The calls that an upgrade needs. */
 export interface NodeApi {
@@ -33,9 +47,15 @@ export interface NodeApi {
   bootId(signal: AbortSignal): Promise<string>;
   /** Returns which service is unhealthy, or undefined. @throws {Error} */
   unhealthyService(signal: AbortSignal): Promise<string | undefined>;
+  /** Returns the confirmed problems that are not minor. @throws {Error} */
+  problems(signal: AbortSignal): Promise<readonly NodeProblem[]>;
+  /** Asks a control plane for the workloads. One of v0.3.0 returns none. @throws {Error} */
+  workloads(signal: AbortSignal): Promise<readonly Workload[]>;
+  /** Takes or frees the lock of the cluster through a control plane. */
+  lock: LockCall;
   /** Requests an upgrade. The node pulls the image before it responds. */
   upgrade(
-    request: { readonly image: string; readonly preserve: boolean },
+    request: UpgradeRequest,
     options: { readonly timeoutMs: number; readonly signal: AbortSignal },
   ): Promise<Answer>;
   /**
@@ -86,8 +106,30 @@ export class TalosNode implements NodeApi {
     return unhealthy && `service "${unhealthy.id}" is not healthy: ${unhealthy.message}`;
   }
 
+  async problems(signal: AbortSignal): Promise<NodeProblem[]> {
+    const inspect = createClient(InspectService, this.#transport);
+    const { messages } = await withApiErrors(() => inspect.problems({}, { signal }));
+    return messages.flatMap(({ problems }) => problems)
+      .filter(({ code, confirmed }) => confirmed && !PROBLEM_TYPES[code as ProblemCode]?.isMinor);
+  }
+
+  async workloads(signal: AbortSignal): Promise<Workload[]> {
+    const request = { restarts: true, reasons: true };
+    try {
+      const options = { signal, timeoutMs: WORKLOADS_MS };
+      return (await this.#cluster.workloads(request, options)).messages[0]?.workloads ?? [];
+    } catch (error) {
+      if (ConnectError.from(error).code === Code.Unimplemented) return [];
+      throw apiError(error);
+    }
+  }
+
+  async lock(...[request, timeoutMs]: Parameters<LockCall>): Promise<string> {
+    return (await this.#cluster.lock(request, { timeoutMs })).messages[0]!.holder;
+  }
+
   async upgrade(
-    request: { readonly image: string; readonly preserve: boolean },
+    request: UpgradeRequest,
     options: { readonly timeoutMs: number; readonly signal: AbortSignal },
   ): Promise<Answer> {
     try {
@@ -118,6 +160,10 @@ export class TalosNode implements NodeApi {
 
   close(): void {
     this.#transport.close();
+  }
+
+  get #cluster() {
+    return createClient(ClusterService, this.#transport);
   }
 
   get #machine() {
@@ -189,15 +235,21 @@ export class UpgradeCalls {
   }
 
   /** Sends the upgrade request of a record, unless it was sent before. */
-  request(record: NodeRecord, preserve: boolean, node: NodeApi, signal: AbortSignal): void {
+  request(record: NodeRecord, spec: PoolSpec, node: NodeApi, signal: AbortSignal): void {
     const key = keyOf(record);
     if (this.#calls.has(key)) return;
     const call: Call = { answeredMs: 0 };
     this.#calls.set(key, call);
     const leftMs = Date.parse(record.deadline) - this.clock.now();
     const timeoutMs = Math.max(1_000, Math.min(UPGRADE_MS, leftMs));
-    const { image } = record;
-    void node.upgrade({ image, preserve }, { timeoutMs, signal }).then((answer) => {
+    // Nodes of v0.3.0 check no pods, and would refuse the field.
+    const skips = !spec.healthChecks.workloads && !record.before?.version.startsWith("v0.3.");
+    const request = {
+      image: record.image,
+      preserve: spec.preserve,
+      ...skips && { skipWorkloadCheck: true },
+    };
+    void node.upgrade(request, { timeoutMs, signal }).then((answer) => {
       call.answer = answer;
       call.answeredMs = this.clock.monotonic();
       this.answered();

@@ -37,6 +37,8 @@ export interface PoolState {
     | "Upgrading"
     | "NodesNotReady"
     | "WaitingForControlPlane"
+    | "WaitingForCondition"
+    | "WaitingForLock"
     | "NotTalos"
     | "Unreachable";
   readonly message: string;

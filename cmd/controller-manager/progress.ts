@@ -16,7 +16,7 @@ export interface Observation {
   readonly snapshot?: ReleaseSnapshot;
   /** Why the node does not respond. */
   readonly fault?: string;
-  /** The service or the node condition that is unhealthy, if any. */
+  /** What keeps the upgrade from being a success, such as a service or a workload. */
   readonly unhealthy?: string;
   /** Response to the upgrade request, if there is one. */
   readonly answer?: Answer;
@@ -29,6 +29,11 @@ export interface StepOptions {
 
 export function inProgress({ phase }: Pick<NodeRecord, "phase">): boolean {
   return phase !== "Upgraded" && phase !== "Failed";
+}
+
+/** Whether the node is being changed. After that, the manager only waits for it. */
+export function isChanging({ phase }: Pick<NodeRecord, "phase">): boolean {
+  return phase === "Requested" || phase === "Upgrading";
 }
 
 /** Creates the record of an upgrade that starts now. */

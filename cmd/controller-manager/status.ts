@@ -5,6 +5,7 @@ import {
   CONTROLLER_MANAGER,
   type NodeRecord,
   type Pool,
+  type PoolBaseline,
   type PoolSpec,
   type PoolStatus,
   RETRY_ANNOTATION,
@@ -21,6 +22,7 @@ export interface StatusParts {
   readonly target: PoolTarget;
   readonly members: readonly MemberFacts[];
   readonly records: readonly NodeRecord[];
+  readonly baseline?: PoolBaseline | undefined;
   readonly state: PoolState;
   readonly now: number;
 }
@@ -36,7 +38,7 @@ export interface PoolTarget {
 
 /** Returns the whole status. Conditions that do not change keep their transition time. */
 export function poolStatus(parts: StatusParts): PoolStatus {
-  const { pool, spec, target, members, records, state } = parts;
+  const { pool, spec, target, members, records, baseline, state } = parts;
   const retry = handledRetry(pool);
   const names = new Set(members.map(({ name }) => name));
   const kept = records.filter((record) => record.phase !== "Upgraded" || names.has(record.name));
@@ -51,6 +53,7 @@ export function poolStatus(parts: StatusParts): PoolStatus {
     inProgress: kept.filter(inProgress).length,
     failed: kept.filter(({ phase }) => phase === "Failed").length,
     nodes: kept,
+    ...baseline && kept.some(inProgress) && { baseline },
     conditions: conditions(parts, state),
   };
 }

@@ -48,7 +48,7 @@ export class DhcpClient {
   #state: DhcpState = IDLE;
   #timer: ReturnType<typeof setTimeout> | undefined;
   #check: Disposable | undefined;
-  /** The last logged reason for a failed attempt. Cleared with each lease. */
+  /** Why the last attempt has failed, as it was logged. Each new lease clears it. */
   #failure: string | undefined;
   readonly #exchange: Exchange;
 

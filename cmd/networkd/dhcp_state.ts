@@ -20,7 +20,7 @@ interface Trying {
   readonly xid: number;
   readonly attempt: number;
   readonly sinceMs: number;
-  /** The server that has lost the binding, if any. The address is then requested like a new one. */
+  /** The server that has no record of the lease. The client asks it for the same address again. */
   readonly forgottenBy?: string;
 }
 
@@ -54,7 +54,7 @@ export type DhcpResponse =
     /** The server's explanation. Untrusted text. */
     readonly reason?: string;
   }
-  /** The server does not know the address (DHCPv6 only). */
+  /** A DHCPv6 server has no record of the lease that the client wants to extend. */
   | { readonly type: "forgotten"; readonly xid: number; readonly server: string };
 
 /** Output of the state machine, to be executed in order. */
@@ -73,7 +73,7 @@ export type DhcpRequest = DhcpMessage & { readonly xid: number; readonly secs: n
 export type DhcpMessage =
   | { readonly kind: "discover" }
   | Offer & { readonly kind: "request" | "renew" | "release" | "decline" }
-  /** These go to any server. "reboot" asks for the address from before the link went down. */
+  /** These messages go to all servers. "reboot" asks for the address from before a link failure. */
   | { readonly kind: "reboot" | "rebind"; readonly address: string };
 
 /** Time and randomness for a step. `random` returns numbers from 0 to 1. */
@@ -256,7 +256,7 @@ function renew(lease: Lease, clock: DhcpClock, former?: Trying): DhcpTransition 
   return { state, effects: [send(state, clock)] };
 }
 
-/** Adds the loss of the lease to the effects of a step. */
+/** Returns a step that also reports the loss of the lease, so that its address is removed. */
 function withoutLease({ state, effects }: DhcpTransition): DhcpTransition {
   return { state, effects: [{ type: "lease", lease: undefined }, ...effects] };
 }
@@ -275,7 +275,7 @@ function receive(state: DhcpState, response: DhcpResponse, clock: DhcpClock): Dh
     case "forgotten":
       return forgotten(state, response.server, clock);
     case "grant":
-      // Only new addresses are checked. A previous one was in use by this machine.
+      // Check only a new address for conflicts. This machine has already used a previous one.
       return state.name === "requesting" ? check(response.lease, clock) : useLease(response.lease);
   }
 }
@@ -304,8 +304,8 @@ function request(
 }
 
 /**
- * Handles a server that has lost the binding (RFC 8415, 18.2.10.1). The client requests the address
- * again while still using it, and gives it up if that fails.
+ * Handles a server that has no record of the lease (RFC 8415, 18.2.10.1). The client requests
+ * the address again while still using it, and gives it up if that fails.
  */
 function forgotten(state: PendingState, server: string, clock: DhcpClock): DhcpTransition {
   const { name, forgottenBy } = state;
@@ -334,7 +334,7 @@ function release(state: DhcpState, clock: DhcpClock): DhcpTransition {
     xid: newExchange(clock).xid,
     secs: 0,
   };
-  // Send first, as losing the lease removes the address.
+  // Send the release before the lease is dropped, because that removes the source address.
   return { state: IDLE, effects: [{ type: "send", message }, { type: "lease", lease: undefined }] };
 }
 
@@ -372,7 +372,7 @@ function messageFor(state: PendingState): DhcpMessage {
   }
 }
 
-/** Returns the message, or a request for the same address if the server has lost the binding. */
+/** Returns the message to send. A server that has no record of the lease gets a new request. */
 function unlessForgotten(
   { forgottenBy }: Trying,
   message: DhcpMessage & { readonly address: string },

@@ -24,6 +24,7 @@ export {
   type Phase,
   type Pool,
   POOL_LABEL,
+  type PoolBaseline,
   poolDefinition,
   POOLS,
   type PoolSpec,

@@ -1,5 +1,6 @@
 /** The TypeScript types of pools and their CustomResourceDefinition. Add new fields to both. */
 import type { KubeObject, LabelSelector, ObjectMeta, ResourceType } from "$lib/kube/mod.ts";
+import type { RequiredWorkload, WaitCondition } from "$lib/rollout/mod.ts";
 import type { ReleaseSnapshot } from "$lib/upgrade/mod.ts";
 import { imagePrefix } from "$lib/version/mod.ts";
 
@@ -54,11 +55,15 @@ export interface PoolSpec {
   readonly checkInterval: string;
   /** Maximum time until an upgraded node is healthy again. */
   readonly timeout: string;
+  /** Conditions that have to hold before each upgrade starts. */
+  readonly waitFor?: readonly WaitCondition[];
   readonly healthChecks: {
     /** The node is Ready and schedulable, and its kubelet reports the new release. */
     readonly node: boolean;
     /** No service of the node is unhealthy. */
     readonly services: boolean;
+    /** The workloads that were ready before are ready again. The node's trial checks its pods. */
+    readonly workloads: boolean;
     /** How long all health checks must pass before the upgrade counts as successful. */
     readonly settle: string;
   };
@@ -71,7 +76,7 @@ const DEFAULTS: PoolSpec = {
   preserve: true,
   checkInterval: "1h",
   timeout: "45m",
-  healthChecks: { node: true, services: true, settle: "30s" },
+  healthChecks: { node: true, services: true, workloads: true, settle: "30s" },
 };
 
 /** Returns a spec with defaults for missing properties. */
@@ -134,6 +139,13 @@ export interface Condition {
   readonly observedGeneration: number;
 }
 
+/** The cluster before the upgrades that are in progress. */
+export interface PoolBaseline {
+  readonly workloads: readonly RequiredWorkload[];
+  /** The problems that it already had, each as `<node> <code> <subject>`. */
+  readonly problems: readonly string[];
+}
+
 export interface PoolStatus {
   readonly observedGeneration: number;
   /** Last handled value of the retry annotation. */
@@ -147,6 +159,7 @@ export interface PoolStatus {
   readonly inProgress: number;
   readonly failed: number;
   readonly nodes: readonly NodeRecord[];
+  readonly baseline?: PoolBaseline;
   readonly conditions: readonly Condition[];
 }
 
@@ -171,6 +184,7 @@ const DURATION = "^([0-9]+(\\.[0-9]+)?(ms|s|m|h))+$";
 const VERSION = "^v?[0-9]+\\.[0-9]+\\.[0-9]+(-[0-9A-Za-z.-]+)?$";
 const REPOSITORY = "^[a-z0-9.-]+(:[0-9]+)?(/[a-z0-9]+([._-]+[a-z0-9]+)*)+$";
 const MAX_NODES = 5_000;
+const MAX_CONDITIONS = 32;
 
 /** Returns the CustomResourceDefinition of pools. `repository` is the default of that field. */
 export function poolDefinition(repository: string = DEFAULT.repository): KubeObject {
@@ -286,6 +300,25 @@ const specSchema = (repository: string): Schema => ({
     },
     checkInterval: duration("Interval for checking the channel.", DEFAULT.checkInterval),
     timeout: duration("Maximum time until a node is healthy again.", DEFAULT.timeout),
+    waitFor: {
+      description: "Conditions that have to hold before each upgrade starts. The service account " +
+        "of the controller manager needs the right to list these objects.",
+      ...list(
+        object({
+          apiVersion: text(""),
+          kind: text("Any kind except Secret.", { maxLength: 63 }),
+          namespace: text("Default: all namespaces."),
+          name: text("Default: all objects."),
+          expression: text("CEL. It has to be true for each object, in the variable object."),
+        }, ["apiVersion", "kind", "expression"]),
+        {
+          maxItems: MAX_CONDITIONS,
+          "x-kubernetes-validations": [
+            { rule: "self.all(one, one.kind != 'Secret')", message: "Secrets cannot be used" },
+          ],
+        },
+      ),
+    },
     healthChecks: {
       description: "Conditions for a successful upgrade.",
       default: {},
@@ -300,6 +333,11 @@ const specSchema = (repository: string): Schema => ({
           description: "No service of the node is unhealthy.",
           type: "boolean",
           default: DEFAULT.healthChecks.services,
+        },
+        workloads: {
+          description: "The workloads that were ready before the upgrade are ready again.",
+          type: "boolean",
+          default: DEFAULT.healthChecks.workloads,
         },
         settle: duration("Time for which all conditions must hold.", DEFAULT.healthChecks.settle),
       }),
@@ -348,6 +386,10 @@ const STATUS: Schema = object({
       maxItems: MAX_NODES,
     },
   ),
+  baseline: object({
+    workloads: list(object({ id: text(""), revision: text(""), ready: { type: "integer" } })),
+    problems: list(text("")),
+  }),
   conditions: list(
     object({
       type: text(""),

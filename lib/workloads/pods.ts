@@ -157,7 +157,7 @@ export function lastCrashMs(pod: Pod): number | undefined {
   return times.length > 0 ? Math.max(...times) : undefined;
 }
 
-/** Returns how long the slowest probe of a pod takes to notice a failure. It is 0 without probes. */
+/** Returns how long the slowest probe of a pod takes to notice a failure, or 0 without one. */
 export function probeSeconds({ containers = [] }: PodSpec = {}): number {
   const times = containers.flatMap(({ readinessProbe, livenessProbe }) =>
     [readinessProbe, livenessProbe].filter((probe) => probe !== undefined)

@@ -147,10 +147,10 @@ async function explainPod(pod: Pod, evidence: Evidence, nowMs: number): Promise<
   });
 }
 
-/** A probe fails several times before its pod is not ready, so its warning can be this much older. */
+/** A probe fails several times before its pod is not ready, so its warning can be this old. */
 const EARLIER_MS = 60_000;
 
-/** Returns why a workload has fewer pods than it wants, or nothing if `hasFailing` can explain it. */
+/** Returns why a workload has fewer pods than it wants, unless its failing pods explain that. */
 async function explainMissingPod(
   { metadata, status }: WorkloadObject,
   evidence: Evidence,
@@ -230,7 +230,7 @@ class Evidence {
     return newest;
   }
 
-  /** Returns the last error in the output of a container, or its last line. One pod speaks for all. */
+  /** Returns the last error or line in the output of a container. It reads one pod per workload. */
   output(pod: Pod, log: { container: string; isPrevious: boolean }): Promise<string> {
     const key = `${ownerOf(pod)} ${log.container}`;
     const known = this.#outputs.get(key);

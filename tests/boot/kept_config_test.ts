@@ -76,10 +76,10 @@ faultTest("apply-config --mode reboot reboots the node and applies the change", 
   await booted("by-default", from + index);
 }, { startsMachine: true, size: "long" });
 
-/** Returns the configuration with this host name, and a flag of etcd that needs a reboot. */
+/** Returns the configuration with this host name, and an image of etcd, which needs a reboot. */
 function rebooting(name: string): string {
-  const value = { "snapshot-count": `${10_000 + name.length}` };
-  return applyPatch(machine.named(name), [{ op: "add", path: "/cluster/etcd/extraArgs", value }]);
+  const value = `registry.invalid/${name}/etcd:v3.6.0`;
+  return applyPatch(machine.named(name), [{ op: "add", path: "/cluster/etcd/image", value }]);
 }
 
 /**

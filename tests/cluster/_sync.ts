@@ -24,8 +24,12 @@ export class Operator {
     return { [Symbol.dispose]: () => Deno.removeSync(path) };
   }
 
-  /** @param killMs kills the command so long after it has printed its plan */
-  async run(words: readonly string[], killMs?: number): Promise<{ code: number; text: string }> {
+  /** @param killMs kills the command so long after it has printed `killAt`, by default its plan */
+  async run(
+    words: readonly string[],
+    killMs?: number,
+    killAt = /^1\. /m,
+  ): Promise<{ code: number; text: string; stdout: string }> {
     const [[program = "", ...args], env] = this.cluster.user.commandLine(words);
     const child = new Deno.Command(program, {
       args,
@@ -41,12 +45,14 @@ export class Operator {
     };
     record(`$ talosctl ${words.join(" ")}`);
     let text = "";
+    let stdout = "";
     let timer: ReturnType<typeof setTimeout> | undefined;
     await Promise.all([child.stdout, child.stderr].map(async (stream) => {
       for await (const part of stream.pipeThrough(new TextDecoderStream())) {
         text += part;
+        if (stream === child.stdout) stdout += part;
         record(part);
-        if (killMs === undefined || !/^1\. /m.test(text)) continue;
+        if (killMs === undefined || !killAt.test(text)) continue;
         timer ??= setTimeout(() => child.kill("SIGKILL"), killMs);
       }
     }));
@@ -54,7 +60,7 @@ export class Operator {
     const { code, signal } = await child.status;
     if (signal) this.kills++;
     record(signal ? `kill ${this.kills}` : `exit status ${code}`);
-    return { code, text };
+    return { code, text, stdout };
   }
 
   /** Returns the output of a command that has to end with this status. */

@@ -93,7 +93,8 @@ async function clientOptions(pair: PemPair | undefined): Promise<string[]> {
 }
 
 containerTest("a node responds over mutual TLS", async () => {
-  cluster = await ContainerCluster.create(BARE);
+  // The node starts in seconds. If machined cannot start, the quick tests must not wait for long.
+  cluster = await ContainerCluster.create({ ...BARE, flags: ["--wait-timeout", "2m"] });
   const { address } = cluster.node(MASTER);
   const ca = parseConfig(await Deno.readTextFile(cluster.configFile(MASTER))).config!.machine.ca!;
   const admin = await createAdminIdentity({ ca, now: new Date() });

@@ -18,16 +18,19 @@ import {
 } from "./_cases.ts";
 import { HOST } from "./_why.ts";
 import type { ContainerCluster } from "./containers.ts";
+import { row } from "./valid_changes.ts";
 
 export interface HarmfulChange extends Change {
   /** The code that the reason has to have. */
   readonly code?: ProblemCode;
+  /** What else the reason has to say. */
+  readonly cause?: RegExp;
   readonly prepare?: (cluster: ContainerCluster) => Promise<void>;
 }
 
-export const RUNTIME = 'plugins."io.containerd.cri.v1.runtime"';
+const RUNTIME = 'plugins."io.containerd.cri.v1.runtime"';
 
-export const HARMFUL_CHANGES: readonly HarmfulChange[] = [
+const REPORTED: readonly HarmfulChange[] = [
   // https://github.com/ContainerSolutions/runbooks/issues/19
   {
     title: "a limit of pods that flannel and kube-proxy use up",
@@ -178,7 +181,7 @@ export const HARMFUL_CHANGES: readonly HarmfulChange[] = [
 ];
 
 /** Changes that a trial has once kept, or has rolled back only after minutes. */
-export const KNOWN_HARMFUL_CHANGES: readonly HarmfulChange[] = [
+const ONCE_MISSED: readonly HarmfulChange[] = [
   {
     title: "a default runtime that is not installed",
     node: WORKER,
@@ -200,6 +203,7 @@ export const KNOWN_HARMFUL_CHANGES: readonly HarmfulChange[] = [
   },
   {
     title: "an interface for flannel that does not exist",
+    cause: /kube-flannel.*exits/,
     node: MASTER,
     field: "cluster.network.cni",
     value: { name: "flannel", flannel: { extraArgs: ["--iface=eth1"] } },
@@ -271,6 +275,113 @@ async function installBusybox(cluster: ContainerCluster): Promise<void> {
   await Deno.copyFile(busybox, `${directory}/busybox`);
 }
 
+const KUBELET = "machine.kubelet.extraConfig";
+const API_SERVER = "cluster.apiServer.extraArgs";
+const CONTROLLERS = "cluster.controllerManager.extraArgs";
+
+/** Mostly settings that are right on other distributions. */
+const FOREIGN_SETTINGS: readonly HarmfulChange[] = [
+  // https://github.com/kubernetes/kubernetes/issues/103110
+  row(WORKER, KUBELET, "the resolv.conf of systemd", {
+    resolvConf: "/run/systemd/resolve/resolv.conf",
+  }),
+  // https://github.com/kubernetes/kubernetes/issues/112801
+  row(WORKER, KUBELET, "a kubelet that serves no logs", { enableDebuggingHandlers: false }),
+  row(WORKER, "machine.sysctls", "two local ports", {
+    "net.ipv4.ip_local_port_range": "60000 60001",
+  }),
+  row(WORKER, KUBELET, "a reservation of all processors", {
+    systemReserved: { cpu: `${navigator.hardwareConcurrency}` },
+  }),
+  row(
+    WORKER,
+    "machine.files",
+    "the snapshotter for ZFS",
+    containerdSettings('[plugins."io.containerd.cri.v1.images"]', 'snapshotter = "zfs"'),
+  ),
+  row(
+    WORKER,
+    "machine.files",
+    "Debian's directory of CNI plugins",
+    containerdSettings(`[${RUNTIME}.cni]`, 'bin_dirs = ["/usr/lib/cni"]'),
+  ),
+  row(WORKER, "machine.network.interfaces", "an MTU below that of the pods", [{
+    interface: "eth0",
+    mtu: 1300,
+  }]),
+  row(WORKER, "machine.network.firewall", "a firewall without the port of the kubelet", {
+    ingress: "block",
+    rules: [allow("tcp", ["50000"]), allow("udp", ["4789"])],
+  }),
+  row(WORKER, "machine.kubelet.extraMounts", "a mount that hides the logs of pods", [{
+    source: "/var/lib/logs",
+    destination: "/var/log/pods",
+    type: "bind",
+    options: ["bind", "ro"],
+  }]),
+  // https://github.com/siderolabs/talos/issues/9609
+  row(MASTER, API_SERVER, "an issuer that the tokens of running pods do not have", {
+    "service-account-issuer": "https://oidc.corp.example",
+    "api-audiences": "vault",
+  }),
+  row(MASTER, API_SERVER, "host names for kubelets that no name server knows", {
+    "kubelet-preferred-address-types": "Hostname",
+  }),
+  row(MASTER, API_SERVER, "an advertised address that no node has", {
+    "advertise-address": "10.0.2.99",
+  }),
+  row(MASTER, API_SERVER, "an API server without Deployments", {
+    "runtime-config": "apps/v1=false",
+  }),
+  row(MASTER, CONTROLLERS, "a controller manager that gives Services no endpoints", {
+    controllers: "*,tokencleaner,-endpointslice-controller",
+  }),
+  row(MASTER, CONTROLLERS, "a grace period below the heartbeat of nodes", {
+    "node-monitor-grace-period": "2s",
+  }),
+  row(MASTER, API_SERVER, "an API server that gives pods no tokens", {
+    "disable-admission-plugins": "ServiceAccount",
+  }),
+  row(MASTER, "cluster.network.dnsDomain", "another domain for a running cluster", "corp.example"),
+  row(MASTER, "cluster.proxy.extraArgs", "a kubeconfig of kubeadm for kube-proxy", {
+    kubeconfig: "/var/lib/kube-proxy/kubeconfig.conf",
+  }),
+  row(MASTER, "cluster.etcd.extraArgs", "a quota for etcd that is meant in gigabytes", {
+    "quota-backend-bytes": "8",
+  }),
+];
+
+/** Flags with which a program exits. The reason has to quote its error. */
+const WRONG_FLAGS: readonly HarmfulChange[] = [
+  {
+    ...row(MASTER, "machine.kubelet.extraArgs", "a missing certificate of the kubelet", {
+      "tls-cert-file": "/missing",
+      "tls-private-key-file": "/missing",
+    }),
+    cause: /kubelet.*\/missing/,
+  },
+  {
+    ...row(MASTER, API_SERVER, "a missing file of the API server", {
+      "authentication-token-webhook-config-file": "/missing",
+    }),
+    cause: /kube-apiserver.*\/missing/,
+  },
+  {
+    ...row(MASTER, "cluster.proxy.extraArgs", "a foreign address for the metrics of kube-proxy", {
+      "metrics-bind-address": "192.0.2.1:10249",
+      "bind-address-hard-fail": "true",
+    }),
+    cause: /kube-proxy.*192\.0\.2\.1/,
+  },
+];
+
+export const HARMFUL_CHANGES: readonly HarmfulChange[] = [
+  ...ONCE_MISSED,
+  ...REPORTED,
+  ...FOREIGN_SETTINGS,
+  ...WRONG_FLAGS,
+];
+
 /**
  * Sends a change, prints the result, and puts the cluster back.
  *
@@ -286,7 +397,8 @@ export async function runHarmfulChange(
   const { result, seconds, reason } = await tryChange(cluster, change);
   const isUndone = (result === "refused" || result === "rolled back") &&
     await savedConfig(cluster, node) === before;
-  const isRight = isUndone && reason.includes(field) && reason.includes(change.code ?? "");
+  const isRight = isUndone && reason.includes(field) && reason.includes(change.code ?? "") &&
+    (change.cause?.test(reason) ?? true);
   const note = isUndone && !isRight ? `, without naming ${field}` : "";
   const line = report(isRight, title, `${result} after ${seconds} s${note}`, reason);
   if (!isUndone) await forceConfig(cluster, node, before);

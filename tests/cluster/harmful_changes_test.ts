@@ -2,11 +2,11 @@
 // @size long
 import { sharedCluster } from "./_cases.ts";
 import { containerTest } from "./containers.ts";
-import { HARMFUL_CHANGES, KNOWN_HARMFUL_CHANGES, runHarmfulChange } from "./harmful_changes.ts";
+import { HARMFUL_CHANGES, runHarmfulChange } from "./harmful_changes.ts";
 
 const onCluster = sharedCluster();
 
-for (const change of [...KNOWN_HARMFUL_CHANGES, ...HARMFUL_CHANGES]) {
+for (const change of HARMFUL_CHANGES) {
   containerTest(
     `the node refuses or undoes ${change.title}`,
     () => onCluster((cluster) => runHarmfulChange(cluster, change)),

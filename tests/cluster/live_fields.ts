@@ -27,6 +27,7 @@ export const WITHOUT_EFFECT = {
   "cluster.podCheckpointer.image": "it is accepted for old files",
   "machine.features.podMetadataAccess": "it needs a cloud; see pod_access_test.ts",
   "machine.features.hostDNS": "it needs a second Node; see scripts_test.ts",
+  "machine.features.workloadCheck": "it only changes trials; see user_pods_test.ts",
   "cluster.backup": "it needs a bucket; see backup_test.ts",
   "machine.udev": "it needs devices; see settings/udev_test.ts",
   "machine.kubelet.nodeIP": "it needs a second network",
@@ -388,6 +389,11 @@ function kubernetesRows(row: MakeRow, base: MachineConfig): Row[] {
       "live-mount",
     ),
     row({ "machine.env": { LIVE: "set" } }, ofProcess(/\/etcd /, "environ"), "LIVE=set"),
+    row(
+      { "cluster.etcd.extraArgs": { "snapshot-count": "20000" } },
+      ofProcess(/\/etcd /, "cmdline"),
+      "--snapshot-count=20000",
+    ),
     ...Object.entries(components).flatMap(([name, command]) => [
       image(`cluster.${name}.image`, configured[name as keyof typeof components]),
       row({ [`cluster.${name}.extraArgs`]: { v: "1" } }, ofProcess(command, "cmdline"), "--v=1"),

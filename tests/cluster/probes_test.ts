@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { createCluster, MASTER, tryChange, untilRecovered, WORKER } from "./_cases.ts";
 import { at, dropPackets, expectCause } from "./_why.ts";
 import { type ContainerCluster, containerTest, eventually } from "./containers.ts";
-import { KNOWN_HARMFUL_CHANGES, runHarmfulChange } from "./harmful_changes.ts";
+import { HARMFUL_CHANGES, runHarmfulChange } from "./harmful_changes.ts";
 
 const NAMESPACE = ["-n", "kube-node-lease"];
 
@@ -100,7 +100,7 @@ containerTest("a control plane refuses to move the cluster to other subnets", as
   assert.match(reason, /podSubnets no longer has 10\.244\.[^]*serviceSubnets no longer has 10\.96/);
 });
 
-for (const change of KNOWN_HARMFUL_CHANGES) {
+for (const change of HARMFUL_CHANGES) {
   if (!/name server|virtual IP|load balancer/.test(change.title)) continue;
   containerTest(`the node refuses or undoes ${change.title}`, async () => {
     await untilRecovered(cluster);

@@ -78,7 +78,7 @@ for (const [name, machine] of Object.entries(WRONG)) {
     const touched = await touchedBy(async () => {
       using _ = operator.write("all/wrong.yaml.tpl", `machine: ${machine}`);
       const text = await operator.expect(1, "sync", "--yes");
-      assert.match(text, /test-worker-1: the change was rolled back: .*\nStopped\. Done: none\./);
+      assert.match(text, /test-worker-1: the change was rolled back: [^]*\nUndone: /);
     });
     assert.deepEqual(touched, [WORKER]);
     await operator.expect(0, "plan");
@@ -104,7 +104,7 @@ containerTest(
     assert.equal(mostDown, 1);
     assert.deepEqual(await Promise.all(cluster.names.map((one) => cluster.boots(one))), [
       1,
-      2,
+      1,
       2,
       2,
     ]);

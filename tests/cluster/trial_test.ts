@@ -84,6 +84,24 @@ containerTest("nodes keep a valid address and gateway, and talosctl follows", as
   await assertKept(first, eth0(staticAddress(`${first}/24`)), "10.0.2.115");
 }, NEEDS);
 
+containerTest("a run is undone when its second node rolls back", async () => {
+  // The first node is the endpoint. The calls to the others come from it, and not from the user.
+  const rule = {
+    portSelector: { protocol: "tcp", ports: ["50000"] },
+    ingress: [{ subnet: `${GATEWAY}/32` }],
+  };
+  const change = JSON.stringify({ machine: { network: { firewall: { rules: [rule] } } } });
+  const [first, , third] = NODES;
+  const before = await Promise.all([first, third].map(saved));
+  const args = ["-e", first, "-n", `${first},${third}`, "patch", "mc", "-p", change, "-o", "json"];
+  const { code, stdout, stderr } = await cluster.inNetwork(...cluster.user.commandLine(args));
+  assert.equal(code, 1, stderr);
+  assert.match(stderr, /\nUndone: .*\n$/);
+  const states = JSON.parse(stdout).steps.map(({ state }: { state: string }) => state);
+  assert.deepEqual(states, ["undone", "failed"]);
+  assert.deepEqual(await Promise.all([first, third].map(saved)), before);
+}, NEEDS);
+
 containerTest("config-history lists, compares and restores configurations", async () => {
   const node = NODES[1];
   const history = (...args: string[]) => cluster.talosctl(node, "config-history", ...args);

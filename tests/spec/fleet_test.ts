@@ -134,6 +134,13 @@ testsWith("etcd", "kube-apiserver")(
             /spec\.window\.start/,
           ],
           [{ version: "v1.0.0", window: { start: "23:00" } }, /spec\.window\.duration: Required/],
+          [
+            {
+              version: "v1.0.0",
+              waitFor: [{ apiVersion: "v1", kind: "Secret", expression: "true" }],
+            },
+            /spec\.waitFor.*Secrets cannot be used/,
+          ],
           [{ version: "v1.0.0", repository: "a/b:c" }, /spec\.repository.*should match/],
         ] as [object, RegExp][]
       ) {
@@ -332,10 +339,30 @@ testsWith("etcd", "kube-apiserver")(
       assert.match(record?.message ?? "", /^error validating installer image/);
     });
 
-    await test.step("the bundled manager upgrades a pool with its image's Deno permissions, and releases the lease on exit", async () => {
+    await test.step("a pool holds while a waitFor is false or cannot be read", async () => {
+      await using _manager = new RunningManager(kube, identity, port);
+      const holds = async (condition: object, pattern: RegExp) => {
+        const spec = { version: "v2.1.0", channel: null, waitFor: [condition] };
+        await admin.patch(POOLS, { name: "workers" }, { spec });
+        await until(`${pattern}`, async () => {
+          const { reason, message = "" } = ready(await statusOf("workers")) ?? {};
+          return reason === "WaitingForCondition" && pattern.test(message);
+        });
+      };
       nodes[0]!.refuses = false;
+      await holds({ apiVersion: "v1", kind: "Pod", expression: "true" }, /cannot list .*pods/);
+      const expression = "'storage' in object.metadata.labels";
+      await holds({ apiVersion: "v1", kind: "Node", name: "node-2", expression }, /does not meet/);
+      assert.equal(versions(), "v2.0.0 v2.1.0 v2.0.0 v2.0.0");
+      const metadata = { labels: { storage: "healthy" } };
+      await admin.patch(TYPES.nodes, { name: "node-2" }, { metadata });
+      await until("the end", async () => ready(await statusOf("workers"))?.status === "True");
+      assert.equal(versions(), "v2.1.0 v2.1.0 v2.1.0 v2.1.0");
+    });
+
+    await test.step("the bundled manager upgrades a pool with its image's Deno permissions, and releases the lease on exit", async () => {
       const metadata = { annotations: { [RETRY_ANNOTATION]: "2" } };
-      const spec = { version: "v2.2.0", channel: null, concurrency: 4 };
+      const spec = { version: "v2.2.0", concurrency: 4 };
       await admin.patch(POOLS, { name: "workers" }, { metadata, spec });
       await using program = await Program.start(plane, pki, port);
       const status = await until("the end", async () => {

@@ -76,6 +76,12 @@ for (
   });
 }
 
+Deno.test('applyRequest() ends a dry run without a difference with "No changes."', async () => {
+  await using it = await node();
+  const { modeDetails } = await it.apply(UNCHANGED.running, { mode: Mode.AUTO, dryRun: true });
+  assert.match(modeDetails, /\nNo changes\.$/);
+});
+
 Deno.test("applyRequest() refuses what it cannot do as requested, also in a dry run", async () => {
   await using it = await node();
   for (const dryRun of [false, true]) {

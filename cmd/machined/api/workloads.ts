@@ -1,4 +1,4 @@
-/** The methods that read the user's workloads, so that a client needs no kubeconfig for a rollout. */
+/** The methods that read the user's workloads, so that a rollout needs no kubeconfig. */
 import { Code, ConnectError, type ServiceImpl } from "@connectrpc/connect";
 import { isControlPlane } from "$lib/config/mod.ts";
 import type { KubeClient } from "$lib/kube/mod.ts";

@@ -30,7 +30,7 @@ type PodMachine = KubeMachine & {
 /** What Kubernetes and containerd say about this node at one moment. */
 export interface NodePods {
   readonly pods: readonly Pod[];
-  /** The IDs of the running containers. Kubernetes shows old ones until the kubelet has reported. */
+  /** The IDs of the running containers. Kubernetes shows old ones until the kubelet reports. */
   readonly running: ReadonlySet<string>;
   /** The extended resources of which the node has at least one, such as `nvidia.com/gpu`. */
   readonly resources: readonly string[];
@@ -107,7 +107,7 @@ function isOfUser(pod: Pod): boolean {
   return runsForever && !isAddOn && !ownerOf(pod).startsWith("Node ");
 }
 
-/** Returns the DaemonSet of a pod with the revision of its template, or undefined for other pods. */
+/** Returns the DaemonSet of a pod with the revision of its template, if it belongs to one. */
 function daemonSetOf(pod: Pod): string | undefined {
   const owner = ownerOf(pod);
   const revision = pod.metadata.labels?.["controller-revision-hash"];
@@ -157,7 +157,7 @@ export function lostPods(baseline: PodBaseline, now: NodePods): PodLoss[] {
   });
 }
 
-/** A DaemonSet replaces a pod that has failed, so its next pod with the same template counts, too. */
+/** A DaemonSet replaces a failed pod, so its next pod with the same template counts, too. */
 function isSamePod({ uid, generation, daemonSet }: RequiredPod, pod: Pod): boolean {
   if (uid === pod.metadata.uid) return generation === (pod.metadata.generation ?? 0);
   return daemonSet !== undefined && daemonSet === daemonSetOf(pod);

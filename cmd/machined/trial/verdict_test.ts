@@ -22,7 +22,7 @@ const DNS = finding("probe", "dns/");
  * work in between.
  */
 const crashing = (one: Regression, s: number) =>
-  s % 10 === 5 ? [] : [{ ...one, exit: `${s / 10 | 0}` }];
+  s % 10 === 5 ? [] : [{ ...one, attempt: `${s / 10 | 0}` }];
 
 const CASES: readonly (readonly [
   title: string,
@@ -53,7 +53,7 @@ const CASES: readonly (readonly [
   [
     "neither passes nor fails during the grace period of a problem",
     (s) => [finding("problem", "a", { isUnconfirmed: s < 60 })],
-    [90, "a"],
+    [100, "a"],
   ],
   [
     "gives a new endpoint its time after the API server has started",
@@ -61,10 +61,10 @@ const CASES: readonly (readonly [
     [140, UNREADABLE],
     { risksEndpoint: true },
   ],
-  ["fails when a probe has failed for 30 s", () => [DNS], [30, "dns/"], { probeMs: 900 }],
+  ["fails when a probe has failed for 40 s", () => [DNS], [40, "dns/"], { probeMs: 900 }],
   ["gives the probes of a slow machine more time", () => [DNS], [150, "dns/"], { probeMs: 10_000 }],
   ["gives the probes five minutes after a boot", () => [DNS], [300, "dns/"], { afterBoot: true }],
-  ["counts a probe only after the programs run", (s) => s < 99 ? [KUBELET] : [DNS], [129, "dns/"]],
+  ["counts a probe only after the programs run", (s) => s < 99 ? [KUBELET] : [DNS], [139, "dns/"]],
   [
     "waits until the scheduler has noticed a new API server",
     (s) => s < 10 ? [API_SERVER] : [finding("probe", "scheduling/", { needsWatch: true })],
@@ -76,11 +76,21 @@ const CASES: readonly (readonly [
     [150, "scheduling/"],
   ],
   [
-    "keeps counting when a failure spreads from the pods to the Node and becomes a problem",
-    (s) => [s < 15 ? DNS : s < 25 ? ENDPOINT : finding("problem", "a")],
-    [30, "dns/; a"],
-    { risksEndpoint: true },
+    "fails ten seconds after an explicit error that repeats",
+    (s) => [{ ...DNS, attempt: `${s / 2 | 0}`, error: `no such file, attempt ${s}` }],
+    [10, "dns/"],
   ],
+  [
+    "does not add up different errors",
+    (s) => s < 30 ? [{ ...DNS, attempt: `${s / 5 | 0}`, error: "xyz"[s / 10 | 0] }] : [],
+    [32],
+  ],
+  [
+    "fails at once when a pod is evicted, also while a program starts",
+    () => [KUBELET, finding("userPod", "evicted", { isFinal: true })],
+    [0, "evicted"],
+  ],
+  ["fails when a pod of the user stays unready", () => [finding("userPod", "web")], [40, "web"]],
   [
     "restarts the count when a node recovers step by step",
     (s) => s < 35 ? [ENDPOINT] : s < 60 ? [DNS] : [],
@@ -88,7 +98,7 @@ const CASES: readonly (readonly [
     { risksEndpoint: true },
   ],
   ["keeps counting while two findings alternate", (s) => [s % 14 < 7 ? DNS : ENDPOINT], [
-    30,
+    88,
     "dns/",
   ], { risksEndpoint: true }],
   [
@@ -103,7 +113,7 @@ const CASES: readonly (readonly [
     probeMs: 900,
   }],
   ["waits for a slow pull", (s) => s < 300 ? [finding("image", "kubelet")] : [], [302]],
-  ["fails when a pull fails again", () => [finding("image", PULL_FAILED)], [45, PULL_FAILED]],
+  ["fails when a pull fails again", () => [finding("image", PULL_FAILED)], [40, PULL_FAILED]],
   ["waits for an unchanged endpoint, which may restart", (s) => s < 300 ? [ENDPOINT] : [], [302]],
 ];
 

@@ -14,7 +14,7 @@ export interface StepResult {
 export interface RunResult {
   /**
    * `done`: all nodes have the change, and all that worked before works. `undone`: the nodes have
-   * their configurations from before the run, and work as before. `stopped`: a person has to decide.
+   * their configurations from before the run, and work as before. `stopped`: the user must decide.
    */
   readonly end: "done" | "undone" | "stopped";
   /** The end in one sentence. */

@@ -1,4 +1,4 @@
-/** Tests that a control plane undoes changes that stop Kubernetes, and keeps valid ones. */
+/** Tests changes of a control plane that depend on each other, and so are no rows of a table. */
 // @size long
 import assert from "node:assert/strict";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
@@ -51,62 +51,21 @@ containerTest(
   LONG,
 );
 
-for (
-  const { what, path, wrong, cause, valid, argument } of [
-    {
-      what: "a flag of the kubelet",
-      path: "/machine/kubelet/extraArgs",
-      wrong: { "tls-cert-file": "/missing", "tls-private-key-file": "/missing" },
-      cause: /kubelet.*\/missing/,
-      valid: { "max-pods": "77" },
-      argument: "--max-pods=77",
-    },
-    {
-      what: "a flag of the API server",
-      path: "/cluster/apiServer/extraArgs",
-      wrong: WRONG_API_SERVER,
-      cause: /kube-apiserver.*\/missing/,
-      valid: { "event-ttl": "47m" },
-      argument: "--event-ttl=47m",
-    },
-    {
-      what: "a flag of kube-proxy",
-      path: "/cluster/proxy",
-      wrong: WRONG_PROXY,
-      cause: /kube-proxy.*192\.0\.2\.1/,
-      valid: { extraArgs: { "iptables-sync-period": "47s" } },
-      argument: "--iptables-sync-period=47s",
-    },
-    {
-      what: "a flag of flannel",
-      path: "/cluster/network/cni",
-      wrong: { name: "flannel", flannel: { extraArgs: ["--iface=eth1"] } },
-      cause: /kube-flannel.*exits/,
-      valid: { name: "flannel", flannel: { extraArgs: ["--iface=eth0"] } },
-      argument: "--iface=eth0",
-    },
-    {
-      what: "an endpoint",
-      path: "/cluster/controlPlane/endpoint",
-      wrong: "https://10.0.2.2:6444",
-      cause: /10\.0\.2\.2:6444/,
-      valid: "https://localhost:6443",
-      argument: "=https://localhost:6443",
-    },
-  ]
-) {
-  containerTest(`the node undoes ${what} that is wrong, and keeps a valid one`, async () => {
-    if (path.endsWith("/endpoint")) await keepTokensValid(path, valid);
-    const failed = await set(path, wrong);
-    assert.match(/the change was rolled back: .*/.exec(failed.stderr)?.[0] ?? failed.stderr, cause);
-    const passed = await set(path, valid);
-    assert.ok(passed.isKept, passed.stderr);
-    // Without waiting: the verdict has to come after the start of the program.
-    assert.ok((await cluster.talosctl(NODE, "processes")).includes(argument));
-    assert.deepEqual(await cluster.readyNodes(), cluster.names);
-    assert.equal(await cluster.boots(NODE), 1);
-  }, LONG);
-}
+containerTest("the node undoes a wrong endpoint, and keeps a valid one", async () => {
+  const path = "/cluster/controlPlane/endpoint";
+  const valid = "https://localhost:6443";
+  await keepTokensValid(path, valid);
+  assert.match(
+    (await set(path, "https://10.0.2.2:6444")).stderr,
+    /rolled back: .*10\.0\.2\.2:6444/,
+  );
+  const { isKept, stderr } = await set(path, valid);
+  assert.ok(isKept, stderr);
+  // Without waiting: the verdict has to come after the start of the program.
+  assert.ok((await cluster.talosctl(NODE, "processes")).includes(`=${valid}`));
+  assert.deepEqual(await cluster.readyNodes(), cluster.names);
+  assert.equal(await cluster.boots(NODE), 1);
+}, LONG);
 
 containerTest("a token from before the new endpoint is still accepted", async () => {
   const review = { apiVersion: "authentication.k8s.io/v1", kind: "TokenReview", spec: { token } };

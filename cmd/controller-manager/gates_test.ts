@@ -1,0 +1,67 @@
+import assert from "node:assert/strict";
+import type { KubeClient } from "$lib/kube/mod.ts";
+import { poolSpec } from "$lib/pool/mod.ts";
+import { testWorkload } from "$lib/workloads/testing.ts";
+import { Gates } from "./gates.ts";
+import type { NodeApi } from "./node_api.ts";
+import { facts } from "./testing.ts";
+
+const { signal } = new AbortController();
+const WORKER = facts("worker");
+const SPEC = poolSpec();
+
+/** Returns the gates of a cluster with one control plane, and the state that its nodes report. */
+function cluster() {
+  const state = { ready: 2, codes: ["disk.full"], holder: "" };
+  const api: Partial<NodeApi> = {
+    workloads: () => Promise.resolve([testWorkload({ ready: state.ready })]),
+    problems: () =>
+      Promise.resolve(state.codes.map((code) => ({ code, subject: "", summary: "" }))),
+    lock({ holder, release }) {
+      state.holder = release ? "" : state.holder || holder;
+      return Promise.resolve(state.holder);
+    },
+  };
+  const gates = new Gates({
+    kube: {} as KubeClient,
+    controlPlanes: () => [facts("plane")],
+    api: () => Promise.resolve(api as NodeApi),
+  });
+  return { state, gates };
+}
+
+Deno.test("Gates report a lost pod and a new problem, but no problem from before", async () => {
+  const { state, gates } = cluster();
+  const baseline = await gates.measure([WORKER], SPEC, undefined, signal);
+  const regression = (spec = SPEC) => gates.regression(WORKER, spec, baseline, signal);
+  assert.equal(await regression(), undefined);
+  state.ready = 1;
+  assert.match(`${await regression()}`, /shop\/web has 1 of 2 .*healthChecks\.workloads/);
+  assert.equal(await regression(poolSpec({ healthChecks: { workloads: false } })), undefined);
+  state.codes.push("pods.noNetwork");
+  assert.match(`${await regression()}`, /^plane: .*pods\.noNetwork/);
+});
+
+Deno.test("Gates keep the workloads of the upgrades that are in progress", async () => {
+  const { state, gates } = cluster();
+  const first = await gates.measure([WORKER], SPEC, undefined, signal);
+  state.ready = 1;
+  assert.deepEqual(
+    (await gates.measure([facts("next")], SPEC, first, signal)).workloads,
+    first.workloads,
+  );
+});
+
+Deno.test("Gates wait for the lock of another run, and then take it", async () => {
+  const { state, gates } = cluster();
+  state.holder = "process 7";
+  assert.equal(
+    (await gates.obstacle(SPEC, signal))?.message,
+    "process 7 has the lock of the cluster",
+  );
+  state.holder = "";
+  assert.equal(await gates.obstacle(SPEC, signal), undefined);
+  assert.equal(state.holder, "talos-controller-manager");
+  await gates.lock.release();
+  assert.equal(state.holder, "");
+});

@@ -1,0 +1,45 @@
+import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
+import type { MachineConfig } from "$lib/config/mod.ts";
+import { PlacementEffectSchema } from "$proto/cluster/cluster_pb.ts";
+import { testState } from "../testing/states.ts";
+import { identityForecast, nodeEdit, placementForecast } from "./forecast.ts";
+
+function config(machine: object = {}): MachineConfig {
+  return { machine: { type: "worker", ...machine }, cluster: {} } as MachineConfig;
+}
+
+/** Returns the forecast for two workers, of which the first gets these settings. */
+function identity(network: object, force = false) {
+  const changed = { state: testState("w1"), before: config(), after: config({ network }) };
+  return identityForecast([changed, { state: testState("w2") }], { force });
+}
+
+Deno.test("identityForecast() refuses the name and the address of another node without --force", () => {
+  assert.match(identity({ hostname: "W2.corp" }).refusals.join(), /name w2 of w2; .*--force/);
+  const interfaces = [{ interface: "eth0", cidr: "10.0.0.2/24" }];
+  assert.match(identity({ interfaces }).refusals.join(), /address 10\.0\.0\.2 of w2/);
+  assert.deepEqual(identity({ hostname: "w2" }, true).refusals, []);
+});
+
+Deno.test("identityForecast() warns about a new name, but not about the present one", () => {
+  assert.match(identity({ hostname: "new" }).warnings.join(), /kubectl delete node w1/);
+  assert.deepEqual(identity({ hostname: "w1" }), { warnings: [], refusals: [] });
+});
+
+Deno.test("nodeEdit() lists the labels and taints that a node gets and loses", () => {
+  const before = config({ nodeLabels: { a: "1", b: "1" } });
+  const after = config({ nodeLabels: { a: "2" }, nodeTaints: { gpu: "x:NoExecute" } });
+  assert.deepEqual(nodeEdit({ state: testState("w1"), before, after }), [
+    { node: "w1", labels: ["a=2", "b"], taints: ["gpu=x:NoExecute"] },
+  ]);
+});
+
+Deno.test("placementForecast() refuses a workload without a node, unless the flag is given", () => {
+  const fields = { workload: "Deployment shop/web", evictedFrom: ["w1", "w1"], stranded: true };
+  const effects = [create(PlacementEffectSchema, fields)];
+  const { warnings, refusals } = placementForecast(effects, [], {});
+  assert.match(warnings.join(), /evicts 2 pods from w1/);
+  assert.match(refusals.join(), /no node is left for Deployment shop\/web.*--skip-workload-check/);
+  assert.deepEqual(placementForecast(effects, [], { skipWorkloadCheck: true }).refusals, []);
+});

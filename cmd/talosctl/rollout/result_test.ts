@@ -1,0 +1,23 @@
+import assert from "node:assert/strict";
+import { resultLines } from "./result.ts";
+
+Deno.test("resultLines() says which node has what and what to run, and ends with the result", () => {
+  const steps = [
+    { host: "a", action: "upgrade", state: "done" },
+    { host: "b", action: "upgrade", state: "failed" },
+    { host: "c", action: "upgrade", state: "notStarted" },
+  ] as const;
+  const commands = ["talosctl -n a rollback"];
+  assert.deepEqual(
+    resultLines({ end: "stopped", summary: "see above", cause: "b: no disk", steps, commands }),
+    [
+      "b: no disk",
+      "  Done: a",
+      "  Failed: b",
+      "  Not started: c",
+      "To take the change back, run:",
+      "  talosctl -n a rollback",
+      "Stopped: see above.",
+    ],
+  );
+});

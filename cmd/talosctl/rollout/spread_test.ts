@@ -1,0 +1,44 @@
+import assert from "node:assert/strict";
+import { testWorkload } from "$lib/workloads/testing.ts";
+import { testState } from "../testing/states.ts";
+import { earlierChanges, earlierHarm, type KeptChange } from "./spread.ts";
+import { newProblems } from "./state.ts";
+
+const PROFILE = "cluster.scheduler.config";
+const TAINT = "machine.nodeTaints.gpu";
+
+function kept(field: string, ageSeconds = 120): KeptChange {
+  return { host: "c1", fields: [field], ageSeconds, previous: 1 };
+}
+
+for (
+  const [title, intent, ageSeconds, counts] of [
+    ["gives it to another node", { c2: [PROFILE] }, 86_400, true],
+    ["repairs its node", { c1: [PROFILE], c2: [PROFILE] }, 120, false],
+    ["changes another field", { c2: [TAINT] }, 120, false],
+    ["has nothing to do soon after it", {}, 120, true],
+    ["has nothing to do a day later", {}, 86_400, false],
+  ] as const
+) {
+  Deno.test(`earlierChanges() ${counts ? "counts" : "ignores"} a change if the run ${title}`, () => {
+    const found = earlierChanges([kept(PROFILE, ageSeconds)], new Map(Object.entries(intent)));
+    assert.equal(found.length, Number(counts));
+  });
+}
+
+Deno.test("earlierHarm() blames only a change that can cause a problem, and came before it", () => {
+  const { causes } = newProblems([], [testState("c2", "pods.notScheduled")]);
+  const isBlamed = (change: KeptChange) => earlierHarm([change], causes, []) !== undefined;
+  assert.deepEqual([kept(PROFILE), kept(PROFILE, 5), kept("machine.time")].map(isBlamed), [
+    true,
+    false,
+    false,
+  ]);
+});
+
+Deno.test("earlierHarm() blames a taint for later losses of pods, but not for one that crashes", () => {
+  const isBlamed = (pod: object) =>
+    earlierHarm([kept(TAINT)], [], [testWorkload({ ready: 0, failing: [pod] })]) !== undefined;
+  const pods = [{ ageSeconds: 100 }, { ageSeconds: 900 }, { ageSeconds: 5, restarts: 9 }];
+  assert.deepEqual(pods.map(isBlamed), [true, false, false]);
+});

@@ -1,0 +1,75 @@
+import assert from "node:assert/strict";
+import { requiredWorkloads } from "$lib/rollout/mod.ts";
+import { testWorkload } from "$lib/workloads/testing.ts";
+import { switchedOff, testState } from "../testing/states.ts";
+import { findSymptoms, foreignProblem, type Observation, probeDelayMs, track } from "./symptoms.ts";
+
+const HEALTHY = [testState("w1"), testState("w2")];
+const BEFORE = { states: HEALTHY, workloads: requiredWorkloads([testWorkload()]) };
+
+function lacksPod(starting: boolean): Partial<Observation> {
+  return {
+    workloads: [testWorkload({ ready: 1, failing: [{ name: "web-1", node: "w2", starting }] })],
+  };
+}
+
+const CASES: readonly [
+  string,
+  Partial<Observation>,
+  isDisruptive: boolean,
+  RegExp,
+  seconds: number,
+][] = [
+  ["a failing pod on another node", lacksPod(false), false, /web-1 on w2/, 60],
+  ["a starting pod", lacksPod(true), false, /web-1/, 600],
+  ["a failing pod after a drain", lacksPod(false), true, /web-1/, 600],
+  ["unreadable workloads", { workloadsFault: "timeout" }, false, /does not list/, 90],
+  [
+    "a new problem",
+    { states: [testState("w1"), testState("w2", "pods.noRoom")] },
+    false,
+    /^w2: /,
+    90,
+  ],
+];
+
+for (const [title, changed, isDisruptive, text, seconds] of CASES) {
+  Deno.test(`findSymptoms() gives ${title} ${seconds} seconds`, () => {
+    const now = { states: HEALTHY, workloads: [testWorkload()], ...changed };
+    const [symptom, ...more] = findSymptoms(BEFORE, now, { hosts: ["w1"], isDisruptive });
+    assert.match(symptom!.text, text);
+    assert.deepEqual([symptom!.patienceMs, more], [seconds * 1_000, []]);
+  });
+}
+
+Deno.test("findSymptoms() ignores a problem from before the run", () => {
+  const states = [testState("w1", "pods.noRoom")];
+  const cluster = { states, workloads: [] };
+  assert.deepEqual(findSymptoms(cluster, cluster, { hosts: ["w1"], isDisruptive: false }), []);
+});
+
+Deno.test("track() counts the time of a symptom again after a break", () => {
+  const symptom = { key: "a", text: "", details: [], patienceMs: 10 };
+  const { times } = track(new Map(), [symptom], 0);
+  assert.equal(track(times, [symptom], 10).overdue, symptom);
+  assert.equal(track(track(times, [], 5).times, [symptom], 10).overdue, undefined);
+});
+
+for (
+  const [title, state, touched, isForeign] of [
+    ["an untouched node that is off", switchedOff("w2"), ["w1"], true],
+    ["a service that is down on an untouched node", testState("w2", "service.down"), ["w1"], true],
+    ["a service that is down on a changed node", testState("w2", "service.down"), ["w2"], false],
+    ["a problem of pods on an untouched node", testState("w2", "pods.noRoom"), ["w1"], false],
+  ] as const
+) {
+  Deno.test(`foreignProblem() ${isForeign ? "excuses" : "blames"} the run for ${title}`, () => {
+    assert.equal(foreignProblem(HEALTHY, [HEALTHY[0]!, state], touched) !== undefined, isForeign);
+  });
+}
+
+Deno.test("probeDelayMs() waits for the probes of the user, and not for those of add-ons", () => {
+  const dns = testWorkload({ namespace: "kube-system", name: "coredns", probeSeconds: 60 });
+  assert.equal(probeDelayMs([dns, testWorkload({ probeSeconds: 7 })], ["coredns"]), 12_000);
+  assert.equal(probeDelayMs([dns], []), 35_000);
+});

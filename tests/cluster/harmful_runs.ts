@@ -1,0 +1,241 @@
+/** Changes that are harmless on one node and harmful on all, or that harm only the user's pods. */
+import assert from "node:assert/strict";
+import { report, secondsSince } from "./_cases.ts";
+import { CALLS_WEB, type Shop, type ShopObject, shopObject, webServer, workload } from "./_shop.ts";
+
+export interface HarmfulRun {
+  readonly title: string;
+  readonly folder: "all" | "control-plane" | "worker";
+  /** The harmful patch, and the one that it replaces. */
+  readonly patch: object;
+  readonly before?: object;
+  /** They are ready before the run. */
+  readonly existing?: readonly ShopObject[];
+  /** They have to start after it. */
+  readonly fresh?: readonly ShopObject[];
+  /** What the cause has to name. */
+  readonly cause?: RegExp;
+  /** The arguments of kubectl that remove what a run cannot take back. */
+  readonly cleanUp?: readonly string[];
+  /** How often to run it in a row. Default: 1. */
+  readonly times?: number;
+}
+
+const kubeletFlags = (extraArgs: object) => ({ machine: { kubelet: { extraArgs } } });
+
+export const SCHEDULER_PROFILE = {
+  cluster: { scheduler: { config: { profiles: [{ schedulerName: "bin-packing" }] } } },
+};
+
+const QUOTA = shopObject("v1", "ResourceQuota", "compute", {
+  spec: { hard: { "requests.cpu": "100", "requests.memory": "100Gi" } },
+});
+
+export const HARMFUL_RUNS: readonly HarmfulRun[] = [
+  {
+    title: "a taint that evicts all pods",
+    folder: "all",
+    patch: { machine: { nodeTaints: { dedicated: "storage:NoExecute" } } },
+    cause: /no node is left for .*shop\/web.*--skip-workload-check/,
+    times: 3,
+  },
+  {
+    title: "a scheduler without the default profile",
+    folder: "control-plane",
+    patch: SCHEDULER_PROFILE,
+    cause: /pods\.notScheduled/,
+    times: 3,
+  },
+  {
+    title: "the removal of a file that a DaemonSet reads",
+    folder: "worker",
+    before: {
+      machine: {
+        files: [{ path: "/var/agent/key", op: "create", permissions: 0o644, content: "1" }],
+      },
+    },
+    patch: {},
+    existing: [workload("agent", {
+      kind: "DaemonSet",
+      probe: "test -s /host/agent/key",
+      pod: { volumes: [{ name: "host", hostPath: { path: "/var" } }] },
+      container: { volumeMounts: [{ name: "host", mountPath: "/host" }] },
+    })],
+    cause: /^test-worker-1: .*agent-\w+[^]*--skip-workload-check/,
+  },
+  {
+    title: "a list of controllers without *",
+    folder: "control-plane",
+    patch: {
+      cluster: {
+        controllerManager: { extraArgs: { controllers: "bootstrapsigner,tokencleaner" } },
+      },
+    },
+  },
+  {
+    title: "a limit of pods that leaves too little room in total",
+    folder: "worker",
+    patch: kubeletFlags({ "max-pods": "10" }),
+    existing: [workload("shards", { replicas: 18 })],
+  },
+  {
+    title: "the same zone for all workers",
+    folder: "worker",
+    patch: { machine: { nodeLabels: { "topology.kubernetes.io/zone": "zone-a" } } },
+    existing: [spreadOverZones("quorum")],
+    fresh: [spreadOverZones("next-quorum")],
+  },
+  {
+    title: "a firewall that closes each replica of a service on the hosts",
+    folder: "worker",
+    patch: {
+      machine: {
+        network: {
+          firewall: {
+            rules: [{
+              name: "cache-for-pods-only",
+              portSelector: { ports: ["8081"], protocol: "tcp" },
+              ingress: [{ subnet: "10.244.0.0/16" }],
+            }],
+          },
+        },
+      },
+    },
+    existing: [
+      workload("cache", {
+        kind: "DaemonSet",
+        script: webServer("8081"),
+        pod: { hostNetwork: true },
+      }),
+      workload("reader", {
+        probe: ["10.0.2.18", "10.0.2.19"].map((ip) => `timeout 1 wget -qO- http://${ip}:8081/`)
+          .join(" || "),
+        pod: {
+          hostNetwork: true,
+          nodeSelector: { "kubernetes.io/hostname": "test-master-1" },
+          tolerations: [{ operator: "Exists" }],
+        },
+      }),
+    ],
+  },
+  // https://github.com/kubernetes/kubernetes/issues/27973
+  {
+    title: "an API server that gives pods no tokens",
+    folder: "control-plane",
+    patch: {
+      cluster: {
+        apiServer: {
+          extraArgs: {
+            "enable-admission-plugins": "NodeRestriction",
+            "disable-admission-plugins": "ServiceAccount",
+          },
+        },
+      },
+    },
+    fresh: [
+      workload("operator", {
+        probe: "test -s /var/run/secrets/kubernetes.io/serviceaccount/token",
+      }),
+    ],
+  },
+  {
+    title: "a list of allowed sysctls that is replaced instead of extended",
+    folder: "worker",
+    before: kubeletFlags({ "allowed-unsafe-sysctls": "net.ipv4.tcp_tw_reuse" }),
+    patch: kubeletFlags({ "allowed-unsafe-sysctls": "net.ipv4.tcp_max_syn_backlog" }),
+    existing: [workload("edge", {
+      kind: "DaemonSet",
+      pod: { securityContext: { sysctls: [{ name: "net.ipv4.tcp_tw_reuse", value: "1" }] } },
+    })],
+  },
+  {
+    title: "node ports only in a network without nodes",
+    folder: "control-plane",
+    patch: { cluster: { proxy: { extraArgs: { "nodeport-addresses": "192.168.0.0/16" } } } },
+    existing: [
+      shopObject("v1", "Service", "web-public", {
+        spec: {
+          type: "NodePort",
+          selector: { app: "web" },
+          ports: [{ port: 80, targetPort: 8080, nodePort: 30080 }],
+        },
+      }),
+      workload("balancer", {
+        probe: "timeout 2 wget -qO /dev/null http://$HOST_IP:30080/",
+        container: {
+          env: [{ name: "HOST_IP", valueFrom: { fieldRef: { fieldPath: "status.hostIP" } } }],
+        },
+      }),
+    ],
+  },
+  {
+    title: "no IPv6 for an agent that listens on ::1",
+    folder: "all",
+    patch: {
+      machine: {
+        sysctls: {
+          "net.ipv6.conf.all.disable_ipv6": "1",
+          "net.ipv6.conf.default.disable_ipv6": "1",
+        },
+      },
+    },
+    existing: [workload("loopback", {
+      kind: "DaemonSet",
+      script: webServer("[::1]:8082"),
+      probe: 'timeout 2 wget -qO- "http://[::1]:8082/"',
+      pod: { hostNetwork: true },
+    })],
+  },
+  {
+    title: "a DNS cache for pods that is not installed",
+    folder: "all",
+    patch: { machine: { kubelet: { clusterDNS: ["169.254.20.10"] } } },
+    fresh: [workload("second-client", { probe: CALLS_WEB })],
+  },
+  {
+    title: "a manifest with a quota that demands requests",
+    folder: "control-plane",
+    patch: { cluster: { inlineManifests: [{ name: "quota", contents: JSON.stringify(QUOTA) }] } },
+    cleanUp: ["delete", "resourcequota", "compute", "--ignore-not-found"],
+  },
+];
+
+/** Returns two replicas that need two zones. */
+function spreadOverZones(name: string): ShopObject {
+  const rule = {
+    topologyKey: "topology.kubernetes.io/zone",
+    labelSelector: { matchLabels: { app: name } },
+  };
+  const podAntiAffinity = { requiredDuringSchedulingIgnoredDuringExecution: [rule] };
+  return workload(name, { replicas: 2, pod: { affinity: { podAntiAffinity } } });
+}
+
+/**
+ * Runs `sync` with a harmful patch, and prints the result.
+ *
+ * @throws {Error} if the run is done, or the application does not work after the printed commands
+ */
+export async function runHarmful(shop: Shop, row: HarmfulRun): Promise<void> {
+  const { title, folder, existing = [], times = 1 } = row;
+  const name = `${folder}/row.yaml`;
+  {
+    using _file = shop.operator.write(name, row.before ?? {});
+    if (row.before) await shop.operator.sync();
+    await using _objects = await shop.apply(existing);
+    await shop.untilReady(existing);
+    shop.operator.write(name, row.patch);
+    for (let round = 1; round <= times; round++) {
+      const startMs = performance.now();
+      const { end, summary, cause, commands } = await shop.sync();
+      const isRight = end !== "done" && (row.cause?.test(cause) ?? true);
+      const line = report(isRight, title, `${end} after ${secondsSince(startMs)} s`, cause);
+      if (end === "stopped") await shop.follow(commands);
+      if (row.cleanUp) await shop.kubectl(...row.cleanUp);
+      else assert.ok(end !== "stopped" || summary === "nothing was changed", summary);
+      assert.ok(isRight, line);
+      await shop.works(existing, row.fresh);
+    }
+  }
+  // The folder is as before the row, and the nodes must get back to that without a flag.
+  await shop.operator.sync();
+}

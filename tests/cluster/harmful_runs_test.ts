@@ -1,0 +1,33 @@
+/** Tests that `sync` never ends as done after a change that breaks the user's application. */
+// @size long
+import assert from "node:assert/strict";
+import { sharedShop } from "./_shop.ts";
+import { containerTest } from "./containers.ts";
+import { HARMFUL_RUNS, runHarmful, SCHEDULER_PROFILE } from "./harmful_runs.ts";
+
+const LONG = { size: "long" } as const;
+const onShop = sharedShop();
+
+for (const row of HARMFUL_RUNS) {
+  containerTest(`sync does not keep ${row.title}`, onShop((shop) => runHarmful(shop, row)), LONG);
+}
+
+containerTest(
+  "a run after a killed one spreads no harm, and prints the commands that repair it",
+  onShop(async (shop) => {
+    using _file = shop.operator.write("control-plane/row.yaml", SCHEDULER_PROFILE);
+    // If the first control plane keeps the lease, it rolls back by itself, and no harm is left.
+    const { operator } = shop;
+    const kills = operator.kills;
+    for (let attempt = 0; attempt < 3 && operator.kills === kills; attempt++) {
+      await operator.run(["sync", "--yes"], 0, /undoing the run/);
+    }
+    assert.equal(operator.kills, kills + 1);
+    const { end, steps, commands, text } = await shop.sync();
+    assert.equal(end, "stopped", text);
+    assert.deepEqual(steps.filter(({ state }) => state !== "notStarted"), []);
+    await shop.follow(commands);
+    await shop.works();
+  }),
+  LONG,
+);
