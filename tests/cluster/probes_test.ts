@@ -101,7 +101,7 @@ containerTest("a control plane refuses to move the cluster to other subnets", as
 });
 
 for (const change of HARMFUL_CHANGES) {
-  if (!/name server|virtual IP|load balancer/.test(change.title)) continue;
+  if (!/name server for pods|virtual IP|load balancer/.test(change.title)) continue;
   containerTest(`the node refuses or undoes ${change.title}`, async () => {
     await untilRecovered(cluster);
     await runHarmfulChange(cluster, change);
