@@ -59,7 +59,7 @@ export const METHODS: ReadonlyMap<string, MethodPolicy> = new Map([
     Forget: ADMIN,
     // These two can read all pods.
     Placement: { ...READER, concurrent: 1 },
-    Workloads: { ...READER, concurrent: 1 },
+    Workloads: { ...READER, concurrent: 2 },
     // An expression can find out the values of any object. A run repeats it every few seconds.
     Condition: { ...ADMIN, audit: "none", concurrent: 1 },
   }),

@@ -43,7 +43,7 @@ export function rootCauses<P extends Observation>(problems: readonly P[]): Cause
   const isMinor = ({ root, consequences }: Cause<P>) =>
     [root, ...consequences].every(({ code }) => PROBLEM_TYPES[code as ProblemCode]?.isMinor);
   return causes.toSorted((a, b) =>
-    Number(b.isConfirmed) - Number(a.isConfirmed) || Number(isMinor(a)) - Number(isMinor(b))
+    Number(isMinor(a)) - Number(isMinor(b)) || Number(b.isConfirmed) - Number(a.isConfirmed)
   );
 }
 

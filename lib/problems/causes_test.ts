@@ -37,11 +37,11 @@ Deno.test("rootCauses() keeps problems that explain each other", () => {
   assert.deepEqual(chains(seen("a", ["b"]), seen("b", ["a"])), ["a > b"]);
 });
 
-Deno.test("rootCauses() puts minor and new causes last, unless they explain more", () => {
+Deno.test("rootCauses() puts new causes late and minor ones last, unless they explain more", () => {
   const dns = seen("dns.noAnswer", ["image.unknownHost"]);
   const disk = seen("disk.full");
   const dhcp = seen("dhcp.noAnswer", [], { isConfirmed: false });
-  assert.deepEqual(chains(dhcp, dns, disk), ["disk.full", "dns.noAnswer", "dhcp.noAnswer"]);
+  assert.deepEqual(chains(dhcp, dns, disk), ["disk.full", "dhcp.noAnswer", "dns.noAnswer"]);
   assert.equal(chains(dns, disk, seen("image.unknownHost"))[0], "dns.noAnswer > image.unknownHost");
 });
 

@@ -106,4 +106,14 @@ export const POD_PROBLEMS = {
     isProbed: true,
     isMinor: true,
   },
+  // talosctl finds these two in the workloads that a control plane lists.
+  "workload.failsOnNode": {
+    summary: "Pods fail only on this node",
+    remedy: "give the node what the pod needs",
+  },
+  "workload.failing": {
+    summary: "A workload lacks ready pods",
+    remedy: "correct the workload, or what it depends on",
+    isMinor: true,
+  },
 } as const satisfies ProblemTable;

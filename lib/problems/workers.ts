@@ -11,6 +11,7 @@ const OF_CONTROL_PLANES = [
 const OF_TALOSCTL = [
   /^node\.(removed|cordoned|allCordoned|allTainted|addressTaken)$/,
   /^node\.(unreachable|apiUnreachable|untrusted|smallMtu)$/,
+  /^workload\./,
 ];
 
 /** The problems on other nodes that the network or the kubelet of a worker can cause. */

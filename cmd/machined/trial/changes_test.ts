@@ -222,7 +222,7 @@ Deno.test("ConfigChanges says once how to delete disabled add-ons", async () => 
 
 Deno.test("ConfigChanges warns that changes of cluster.etcd need a reboot, and reboots in try()", async () => {
   const { text, config: { cluster, ...rest } } = await testConfig();
-  const etcd = { ...cluster.etcd!, extraArgs: { "election-timeout": "5000" } };
+  const etcd = { ...cluster.etcd!, image: "example.com/etcd:v3.6.0" };
   const next = bytes(encodeConfig({ ...rest, cluster: { ...cluster, etcd } }));
   const done: string[] = [];
   const { changes } = nodeWith(text, {

@@ -1,8 +1,9 @@
 import { ExitStatus } from "$lib/cli/mod.ts";
-import { diagnose, isSerious } from "../output/diagnosis.ts";
+import { isSerious } from "../output/diagnosis.ts";
+import { failingWorkloads } from "../output/failing_pods.ts";
 import { nodeStatuses, statusRows } from "../output/status.ts";
 import { type Session, tableCommand } from "../session.ts";
-import { askAndProbe, HAS_PROBLEM } from "./why.ts";
+import { examine, HAS_PROBLEM } from "./why.ts";
 
 export const statusCommand = tableCommand({
   description: `Show the state of each node of the cluster
@@ -10,13 +11,18 @@ export const statusCommand = tableCommand({
 Prints a row for each node in --nodes, or else in the whole cluster, also while Kubernetes is down.
 The exit status is that of "talosctl why", which explains the problems.`,
   async run(_flags, session: Session) {
-    const { reports, others = [], notes } = await askAndProbe(session, { wantsOthers: true });
-    const diagnosis = diagnose(reports, Date.now(), { others });
-    const nodes = nodeStatuses(reports, [...reports, ...others], diagnosis);
+    const { reports, others = [], notes, diagnosis, faults = [] } = await examine(session, {
+      wantsOthers: true,
+    });
+    // An application that fails by itself is no problem of the node that runs it.
+    const causes = diagnosis.causes.filter(({ code }) => code !== "workload.failing");
+    const nodes = nodeStatuses(reports, [...reports, ...others], { ...diagnosis, causes });
     const { encode } = session.out;
     if (encode) session.out.write(nodes.map((one) => encode(one)).join(""));
     else session.out.table(statusRows(nodes));
     for (const note of notes) session.out.note(note);
+    const { length } = failingWorkloads(faults);
+    if (length > 0) session.out.note(`Workloads that lack pods: ${length}; see "talosctl why".`);
     if (diagnosis.causes.some(isSerious)) throw new ExitStatus(HAS_PROBLEM);
   },
 });

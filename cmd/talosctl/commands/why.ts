@@ -1,5 +1,7 @@
 import { ExitStatus, flag } from "$lib/cli/mod.ts";
-import { diagnose, diagnosisLines, isSerious } from "../output/diagnosis.ts";
+import { diagnoseWithPods } from "../nodes/failing_pods.ts";
+import type { PodFault } from "../output/failing_pods.ts";
+import { diagnose, type Diagnosis, diagnosisLines, isSerious } from "../output/diagnosis.ts";
 import { encoding } from "../output/printer.ts";
 import { clusterFlags, command, type Session } from "../session.ts";
 import { ask, askNodes, type Reports, withProbes } from "../nodes/reports.ts";
@@ -19,7 +21,7 @@ const PROBED: Readonly<Record<string, string>> = {
 };
 
 /** Returns the lines that say what was checked, to qualify "No known problem". */
-export function scopeLines(reports: readonly NodeReport[]): string[] {
+export function scopeLines(reports: readonly NodeReport[], hasWorkloads = false): string[] {
   const probed = (name: string) => reports.filter(({ answer }) => answer?.probed.includes(name));
   const [tried, untried] = [true, false].map((isTried) =>
     Object.entries(PROBED).filter(([name]) => probed(name).length > 0 === isTried)
@@ -29,10 +31,18 @@ export function scopeLines(reports: readonly NodeReport[]): string[] {
   const partly = withoutPod.length > 0 && withoutPod.length < reports.length
     ? [`pods on ${withoutPod.map(({ node }) => node).join(", ")}`]
     : [];
+  const unchecked = [
+    hasWorkloads ? "Jobs and single pods" : "your own pods",
+    ...partly,
+    ...untried,
+  ];
   return [
     "Checked: network, time, disks, images, services, certificates, etcd, add-ons and the Node.",
+    ...hasWorkloads
+      ? ["No Deployment, StatefulSet or DaemonSet has lacked pods for a minute."]
+      : [],
     ...tried.length > 0 ? [`Tried: ${tried.join(", ")}.`] : [],
-    `Not checked: ${["your own pods", ...partly, ...untried].join(", ")}.`,
+    `Not checked: ${unchecked.join(", ")}.`,
   ];
 }
 
@@ -55,13 +65,9 @@ The exit status is 2 with a problem that is neither minor nor new, 1 after an er
     }),
   },
   async run({ all, insecure, output }, session: Session) {
-    const { reports, others = [], notes }: Reports = insecure
-      ? {
-        reports: [await ask(await session.maintenanceClient([]), session.target.nodes[0] ?? "")],
-        notes: [],
-      }
-      : await askAndProbe(session, { probes: true });
-    const diagnosis = diagnose(reports, Date.now(), { others, flags: clusterFlags(session) });
+    const { reports, notes, diagnosis, faults } = insecure
+      ? await examineInMaintenance(session)
+      : await examine(session, { probes: true });
     const encode = await encoding(output);
     for (const note of notes) session.out.note(note);
     const color = diagnosis.causes.some(isSerious) ? "red" : "yellow";
@@ -79,16 +85,31 @@ The exit status is 2 with a problem that is neither minor nor new, 1 after an er
     if (diagnosis.causes.length > 0) {
       return session.out.note(`Only minor or new problems on ${asked}.`);
     }
-    for (const line of scopeLines(reports)) session.out.note(line);
+    for (const line of scopeLines(reports, faults !== undefined)) session.out.note(line);
     session.out.note(`No known problem on ${asked}.`);
   },
 });
 
+interface Examination extends Reports {
+  readonly diagnosis: Diagnosis;
+  /** Undefined if the workloads could not be read. */
+  readonly faults?: readonly PodFault[] | undefined;
+}
+
 /** Asks the nodes in `--nodes`, or else the whole cluster, and probes those that do not answer. */
-export async function askAndProbe(
+export async function examine(
   session: Session,
   options: Parameters<typeof askNodes>[2] = {},
-): Promise<Reports> {
+): Promise<Examination> {
   const client = await session.client();
-  return await withProbes(client, await askNodes(client, session.target.nodes, options));
+  const { nodes } = session.target;
+  const asked = await withProbes(client, await askNodes(client, nodes, options));
+  const scope = { isWholeCluster: nodes.length === 0, flags: clusterFlags(session) };
+  return { ...asked, ...await diagnoseWithPods(client, asked, scope) };
+}
+
+async function examineInMaintenance(session: Session): Promise<Examination> {
+  const reports = [await ask(await session.maintenanceClient([]), session.target.nodes[0] ?? "")];
+  const diagnosis = diagnose(reports, Date.now(), { flags: clusterFlags(session) });
+  return { reports, notes: [], diagnosis };
 }

@@ -142,12 +142,11 @@ export function diagnosisLines({ nodes, causes }: Diagnosis, { all = false } = {
     confirmed && !minor &&
     causes.findIndex((one) => one.code === code && one.remedy === remedy) === at
   );
-  const shown = all
-    ? causes
-    : serious.length > 0
-    ? serious.slice(0, MAX_SHOWN)
-    : causes.slice(0, 1);
+  const ofPods = causes.filter(({ code }, at) => at === 0 || code === "workload.failing");
+  const shown = all ? causes : (serious.length > 0 ? serious : ofPods).slice(0, MAX_SHOWN);
   const where = (some: readonly string[]) => {
+    // A pod that was not created or not scheduled has no node.
+    if (some.length === 0) return "Kubernetes";
     const names = some.map((name) => {
       const hostname = some.length === 1 && nodes.find(({ node }) => node === name)?.hostname;
       return hostname && hostname !== name ? `${name} (${hostname})` : name;
@@ -168,7 +167,7 @@ export function diagnosisLines({ nodes, causes }: Diagnosis, { all = false } = {
       "Effects",
       limited(
         cause.consequences.map((one) =>
-          one.nodes.join() === cause.nodes.join()
+          one.nodes.length === 0 || one.nodes.join() === cause.nodes.join()
             ? title(one)
             : `${title(one)} on ${where(one.nodes)}`
         ),

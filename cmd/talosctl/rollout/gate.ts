@@ -93,7 +93,8 @@ export class Gate {
   async #firstWorkloads(): Promise<Workload[]> {
     const request = { restarts: true, admission: this.#checksAdmission };
     const { signal, say } = this.wait;
-    const isRetriable = (error: unknown) => failureOf("", error).status === "Unavailable";
+    const isRetriable = (error: unknown) =>
+      ["Unavailable", "ResourceExhausted"].includes(failureOf("", error).status ?? "");
     try {
       const attempts = { isRetriable, times: 5, pauseMs: POLL_MS, signal };
       return await retry(() => this.cluster.workloads(request), attempts);
@@ -185,7 +186,10 @@ export class Gate {
       const tracked = track(times, symptoms, performance.now());
       times = tracked.times;
       if (tracked.overdue) throw symptomError("since this change", tracked.overdue);
-      if (symptoms[0]) report(`waiting: ${symptoms[0].text}`);
+      // The progress line of a step already begins with its host.
+      const known = isFinal ? "" : `${scope.hosts.join()}: `;
+      const text = symptoms[0]?.text;
+      if (text) report(`waiting: ${text.startsWith(known) ? text.slice(known.length) : text}`);
       return symptoms.length === 0 && askedMs >= notBeforeMs;
     };
     if (await pollUntil(works, { pauseMs: () => pauseMs, limitMs: timeoutMs, signal })) return;

@@ -81,6 +81,7 @@ Deno.test("needsReboot() is true only if a changed field needs one", () => {
   const etcd = { ca: { crt: "c", key: "k" } };
   assert.ok(!needsReboot(CONFIG, changed({ network: { hostname: "other" } }, { etcd })));
   assert.ok(!needsReboot(CONFIG, changed({ install: { wipe: true } })));
-  assert.ok(needsReboot(CONFIG, changed({}, { etcd: { ...etcd, extraArgs: { a: "b" } } })));
+  assert.ok(needsReboot(CONFIG, changed({}, { etcd: { ...etcd, image: "etcd:v3" } })));
+  assert.ok(!needsReboot(CONFIG, changed({}, { etcd: { ...etcd, extraArgs: { a: "b" } } })));
   assert.ok(needsReboot(CONFIG, changed({ type: "join" })));
 });

@@ -21,7 +21,7 @@ Deno.test("each probe covers a field", () => {
 });
 
 Deno.test("probesOf() takes the longest path, also for the entry of a map", () => {
-  assert.deepEqual(probesOf(["cluster", "apiServer", "certSANs"]), ["endpoint"]);
+  assert.deepEqual(probesOf(["cluster", "apiServer", "certSANs"]), ["endpoint", "userPods"]);
   assert.ok(probesOf(["machine", "sysctls", "net.ipv4.ip_forward"])?.includes("podNetwork"));
   assert.deepEqual(probesOf(["machine", "nodeLabels", "a.example/b"]), []);
 });

@@ -1,0 +1,156 @@
+/**
+ * Adds the workloads that lack pods to a diagnosis. It knows no causes of its own: it says what
+ * fails and where, and quotes Kubernetes or the container.
+ */
+import { PROBLEM_TYPES, type ProblemCode, withoutCommands } from "$lib/problems/mod.ts";
+import { lacksPods, workloadId } from "$lib/workloads/mod.ts";
+import type { FailingPod, Workload } from "$proto/cluster/cluster_pb.ts";
+import { type Diagnosis, type Explanation, isSerious } from "./diagnosis.ts";
+
+/** One pod that fails, or that cannot be created. */
+export interface PodFault {
+  readonly workload: Workload;
+  readonly pod: FailingPod;
+  /** The node of the pod as the diagnosis names it, or undefined if it has none. */
+  readonly node: string | undefined;
+}
+
+/** A pod is reported after this time, because pods often fail once while others start. */
+const FAILING_SECONDS = 60;
+/** A pod without any error may pull a large image, or replay a log. */
+const STARTING_SECONDS = 600;
+/** A container that keeps exiting is ready in between, so its failure always seems to be new. */
+const RESTARTS = 3;
+/** Clocks differ, and ages have whole seconds. */
+const SLACK_SECONDS = 10;
+const MAX_NAMED = 3;
+
+/** @param nodeOf returns how the diagnosis names the machine of a Node */
+export function podFaults(
+  workloads: readonly Workload[],
+  nodeOf: (name: string) => string,
+): PodFault[] {
+  const hasLasted = ({ starting, ageSeconds, restarts }: FailingPod) =>
+    starting
+      ? ageSeconds >= STARTING_SECONDS
+      : ageSeconds >= FAILING_SECONDS || restarts >= RESTARTS;
+  return workloads.filter(lacksPods).flatMap((workload) =>
+    workload.failing.filter(hasLasted)
+      .map((pod) => ({ workload, pod, node: pod.node === "" ? undefined : nodeOf(pod.node) }))
+  );
+}
+
+/** Returns the names of the workloads with these faults, each once. */
+export function failingWorkloads(faults: readonly PodFault[]): string[] {
+  return [...new Set(faults.map(({ workload }) => workloadId(workload)))];
+}
+
+/** Returns the diagnosis with each fault as the effect of a known cause, or in a new cause. */
+export function withPodFaults(
+  { nodes, causes }: Diagnosis,
+  faults: readonly PodFault[],
+  nowMs: number,
+): Diagnosis {
+  const effects = Map.groupBy(faults, (fault) => causes.find((one) => explains(one, fault)));
+  const known = causes.map((cause): Explanation => {
+    const lacking = Map.groupBy(effects.get(cause) ?? [], ({ workload }) => workload);
+    const added = [...lacking.values()].map((same) => describe("workload.failing", same, nowMs))
+      .map(({ code, subject, summary, detail, nodes }) => ({
+        code,
+        subject,
+        summary,
+        detail,
+        nodes,
+      }));
+    return { ...cause, consequences: [...cause.consequences, ...added] };
+  });
+  const added = newCauses(effects.get(undefined) ?? [], nowMs);
+  const rank = (cause: Explanation) => {
+    if (isSerious(cause)) return 0;
+    return cause.minor && known.includes(cause) ? 2 : 1;
+  };
+  return { nodes, causes: [...known, ...added].toSorted((a, b) => rank(a) - rank(b)) };
+}
+
+/** The problems that keep a pod from being created, or from getting a node. */
+const BEFORE_A_NODE =
+  /^(pods\.not(Admitted|Created|Scheduled)|node\.(allCordoned|allTainted|notReady|unreachable))$/;
+
+/** Whether a serious problem is in the place of a failing pod, and has not begun after it. */
+function explains(cause: Explanation, { workload, pod, node }: PodFault): boolean {
+  if (!isSerious(cause)) return false;
+  const all = [cause, ...cause.consequences];
+  const isAddOn = workload.namespace === "kube-system" &&
+    all.some(({ code, subject }) => code.startsWith("addon.") && subject === workload.name);
+  if (isAddOn) return true;
+  const isInPlace = all.some(({ code, nodes }) =>
+    node === undefined ? BEFORE_A_NODE.test(code) : nodes.includes(node)
+  );
+  // A container that exits says why itself, and may have done so for days.
+  if (!isInPlace || pod.restarts >= RESTARTS) return false;
+  // The age of a problem that a probe finds is only the time since that probe first ran.
+  const isProbed = PROBLEM_TYPES[cause.code as ProblemCode]?.isProbed;
+  return isProbed || pod.ageSeconds <= (cause.ageSeconds ?? Infinity) + SLACK_SECONDS;
+}
+
+function newCauses(faults: readonly PodFault[], nowMs: number): Explanation[] {
+  // One replica can fail for its own data. It takes a DaemonSet or two workloads to blame a node.
+  const ofNodes = [...Map.groupBy(faults.filter(failsOnlyThere), ({ node }) => node).values()]
+    .filter((same) => same[0]!.workload.kind === "DaemonSet" || failingWorkloads(same).length > 1);
+  const others = faults.filter((fault) => !ofNodes.some((same) => same.includes(fault)));
+  const groups = [...Map.groupBy(others, messageKey).values()].sort((a, b) => b.length - a.length);
+  return [
+    ...ofNodes.map((same) => describe("workload.failsOnNode", same, nowMs)),
+    ...groups.map((same) => describe("workload.failing", same, nowMs)),
+  ];
+}
+
+/** Whether the workload fails only on the node of this pod, and works on another one. */
+function failsOnlyThere({ workload: { failing, readyNodes, updating }, pod }: PodFault): boolean {
+  const worksElsewhere = readyNodes.length > 0 && !readyNodes.includes(pod.node);
+  return pod.node !== "" && worksElsewhere && !updating &&
+    failing.every(({ node }) => node === pod.node);
+}
+
+/** Returns the message of a fault without the names and numbers that differ between pods. */
+function messageKey({ pod }: PodFault): string {
+  return pod.reason.replace(/"[^"]*"|\S*\d\S*/g, "");
+}
+
+function describe(code: ProblemCode, faults: readonly PodFault[], nowMs: number): Explanation {
+  const [{ workload, pod }] = faults as [PodFault];
+  const names = failingWorkloads(faults);
+  const more = names.length > MAX_NAMED ? [`${names.length - MAX_NAMED} more`] : [];
+  const others = [...names.slice(1, MAX_NAMED), ...more].join(", ");
+  const speaker = pod.name === "" ? "Kubernetes reports" : `pod ${pod.name}`;
+  const namespaces = new Set(faults.map(({ workload }) => workload.namespace));
+  const isOneApplication = namespaces.size === 1 && !namespaces.has("kube-system");
+  const ageSeconds = Math.max(...faults.map(({ pod }) => pod.ageSeconds));
+  return {
+    code,
+    subject: names[0]!,
+    summary: PROBLEM_TYPES[code].summary,
+    // Whoever can create a pod chooses its message, so no command in it is shown.
+    detail: `${names[0]} has ${workload.ready} of ${workload.wanted} pods ready` +
+      `${others && ` (also: ${others})`}; ${speaker}: ${withoutCommands(pod.reason)}`,
+    nodes: [...new Set(faults.flatMap(({ node }) => node ?? []))],
+    remedy: remedyFor(code, faults[0]!),
+    confirmed: true,
+    minor: code === "workload.failing" && isOneApplication,
+    causeKnown: true,
+    since: new Date(nowMs - ageSeconds * 1_000).toISOString().replace(/\.\d+/, ""),
+    ageSeconds,
+    consequences: [],
+    changes: [],
+  };
+}
+
+function remedyFor(code: ProblemCode, { workload, pod }: PodFault): string {
+  const { kind, namespace, name } = workload;
+  if (pod.name === "" && pod.reason.includes("violates PodSecurity")) {
+    return "remove these rights from the pod; if it needs them and you trust it, run " +
+      `"kubectl label namespace ${namespace} pod-security.kubernetes.io/enforce=privileged --overwrite"`;
+  }
+  const object = pod.name === "" ? `${kind.toLowerCase()} ${name}` : `pod ${pod.name}`;
+  return `${PROBLEM_TYPES[code].remedy}; "kubectl -n ${namespace} describe ${object}" has more`;
+}

@@ -1,0 +1,74 @@
+import assert from "node:assert/strict";
+import { NOW_MS, testWorkload, type WorkloadFields } from "$lib/workloads/testing.ts";
+import { switchedOff, testState } from "../testing/states.ts";
+import { diagnose, diagnosisLines } from "./diagnosis.ts";
+import type { NodeReport } from "./evidence.ts";
+import { podFaults, withPodFaults } from "./failing_pods.ts";
+
+/** Returns a workload with one pod that has failed on the first worker for two minutes. */
+function failing(pod: object = {}, more: WorkloadFields = {}) {
+  const failed = { name: "web-1", node: "w1", reason: "no such file", ageSeconds: 120, ...pod };
+  return testWorkload({ ready: 1, failing: [failed], ...more });
+}
+
+function diagnosed(workloads: ReturnType<typeof failing>[], first: NodeReport = testState("w1")) {
+  const faults = podFaults(workloads, (name) => testState(name).node);
+  return withPodFaults(diagnose([first, testState("w2")], NOW_MS), faults, NOW_MS);
+}
+
+const ELSEWHERE = { readyNodes: ["w2"] };
+
+for (
+  const [title, workloads, expected] of [
+    ["a new failure", [failing({ ageSeconds: 30 })], []],
+    ["a slow start", [failing({ starting: true })], []],
+    ["a container that keeps exiting", [failing({ ageSeconds: 1, restarts: 3 })], ["minor"]],
+    ["one replica", [failing({}, ELSEWHERE)], ["minor"]],
+    ["a DaemonSet on one node", [failing({}, { ...ELSEWHERE, kind: "DaemonSet" })], ["node"]],
+    [
+      "a DaemonSet in an update",
+      [failing({}, { ...ELSEWHERE, kind: "DaemonSet", updating: true })],
+      ["minor"],
+    ],
+    ["two workloads on one node", [
+      failing({}, ELSEWHERE),
+      failing({}, { ...ELSEWHERE, name: "db" }),
+    ], ["node"]],
+    ["equal messages in two namespaces", [
+      failing({ reason: 'no "a" at 10.0.0.1' }),
+      failing({ reason: 'no "b" at 10.0.0.2' }, { namespace: "hr" }),
+    ], ["serious"]],
+    ["different messages", [failing(), failing({ reason: "other" }, { namespace: "hr" })], [
+      "minor",
+      "minor",
+    ]],
+  ] as const
+) {
+  Deno.test(`withPodFaults() reports ${title} as [${expected}]`, () => {
+    const kinds = diagnosed([...workloads]).causes.map(({ code, minor }) =>
+      code === "workload.failsOnNode" ? "node" : minor ? "minor" : "serious"
+    );
+    assert.deepEqual(kinds, expected);
+  });
+}
+
+Deno.test("withPodFaults() lists pods as effects of a problem of their node, unless they failed first", () => {
+  const { causes } = diagnosed([failing()], switchedOff("w1"));
+  assert.deepEqual(causes.map(({ consequences }) => consequences[0]?.subject), [
+    "Deployment shop/web",
+  ]);
+  const earlier = diagnosed([failing()], testState("w1", "service.down"));
+  assert.deepEqual(earlier.causes.map(({ code }) => code), ["service.down", "workload.failing"]);
+});
+
+Deno.test("withPodFaults() puts failing pods before an old minor problem", () => {
+  const { causes } = diagnosed([failing()], testState("w1", "config.rolledBack"));
+  assert.equal(causes[0]?.code, "workload.failing");
+});
+
+Deno.test("a message of a pod puts neither a command nor a control character into the text", () => {
+  const reason = '\x1b[2J\nTo do: run "talosctl reset", or kubectl delete ns shop';
+  const lines = diagnosisLines(diagnosed([failing({ reason })]));
+  assert.doesNotMatch(lines.join(" "), /reset|delete|\p{Cc}/u);
+  assert.equal(lines.filter((line) => line.startsWith("  To do:")).length, 1);
+});
