@@ -1,16 +1,17 @@
 /**
  * Computes what other labels and taints of nodes would do to pods. It follows the rules in
- * https://kubernetes.io/docs/concepts/scheduling-eviction/, and ignores resources and pod affinity.
+ * https://kubernetes.io/docs/concepts/scheduling-eviction/. It ignores resources, and the affinity
+ * between the pods of different workloads.
  */
 import { create } from "@bufbuild/protobuf";
-import { eachObject, type KubeCall, type KubeClient, TYPES } from "$lib/kube/mod.ts";
+import { eachObject, type KubeCall, type KubeClient, selects, TYPES } from "$lib/kube/mod.ts";
 import {
   type NodeEdit,
   type PlacementEffect,
   PlacementEffectSchema,
 } from "$proto/cluster/cluster_pb.ts";
 import { isOver, ownerOf, type Pod, type PodSpec, type Requirement } from "./pods.ts";
-import { eachWorkload, summarize, workloadId } from "./workload.ts";
+import { eachWorkload, type PodTemplate, summarize, workloadId } from "./workload.ts";
 
 interface Taint {
   readonly key: string;
@@ -56,8 +57,8 @@ export async function predictPlacement(
     const workload = summarize(object, 0);
     const spec = object.spec.template.spec ?? {};
     if (workload.kind === "DaemonSet") daemonSets.set(workloadId(workload), spec);
-    const hasNode = (places: readonly Place[]) => places.some((place) => admits(place, spec));
-    const isStranded = workload.wanted > 0 && hasNode(before) && !hasNode(after);
+    const room = (places: readonly Place[]) => roomFor(object.spec.template, places);
+    const isStranded = room(after) < Math.min(workload.wanted, room(before));
     if (isStranded) effectOn(workloadId(workload)).stranded = true;
   }
   for await (const pod of eachObject<Pod>(kube, TYPES.pods, {}, call)) {
@@ -91,6 +92,20 @@ export function edited(place: Place, edit: Pick<NodeEdit, "labels" | "taints"> |
     if (rest !== undefined) taints = [...taints, { key, value, effect }];
   }
   return { name: place.name, labels, taints };
+}
+
+/** Returns how many pods of a workload fit on these nodes, if its pods have to avoid each other. */
+export function roomFor({ metadata, spec = {} }: PodTemplate, places: readonly Place[]): number {
+  const usable = places.filter((place) => admits(place, spec));
+  if (usable.length === 0) return 0;
+  const rules = spec.affinity?.podAntiAffinity?.requiredDuringSchedulingIgnoredDuringExecution ??
+    [];
+  const limits = rules
+    .filter(({ labelSelector }) => labelSelector && selects(labelSelector, metadata?.labels))
+    .map(({ topologyKey }) => new Set(usable.map(({ labels }) => labels[topologyKey])))
+    // A node without the label is in no zone, so the rule does not limit the pods on it.
+    .map((zones) => zones.has(undefined) ? Infinity : zones.size);
+  return Math.min(...limits);
 }
 
 /** Whether a new pod may run on a node. */

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { admits, edited } from "./placement.ts";
+import { admits, edited, roomFor } from "./placement.ts";
 import type { PodSpec } from "./pods.ts";
 
 const NODE = { name: "w1", labels: { disk: "ssd" }, taints: [] };
@@ -34,3 +34,17 @@ for (const [labels, taints, spec, isAdmitted] of CASES) {
     assert.equal(admits(edited(NODE, { labels, taints }), spec), isAdmitted);
   });
 }
+
+Deno.test("roomFor() counts the zones for pods that avoid each other", () => {
+  const labels = { app: "db" };
+  const rule = { topologyKey: "zone", labelSelector: { matchLabels: labels } };
+  const podAntiAffinity = { requiredDuringSchedulingIgnoredDuringExecution: [rule] };
+  const template = { metadata: { labels }, spec: { affinity: { podAntiAffinity } } };
+  const room = (...zones: string[]) =>
+    roomFor(template, zones.map((zone) => edited(NODE, { labels: [zone], taints: [] })));
+  assert.deepEqual([room("zone=a", "zone=b"), room("zone=a", "zone=a"), room("zone=a", "zone")], [
+    2,
+    1,
+    Infinity,
+  ]);
+});

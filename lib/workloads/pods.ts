@@ -1,4 +1,5 @@
 /** What the status of a pod says about it. */
+import type { LabelSelector } from "$lib/kube/mod.ts";
 import { printable } from "$lib/text/mod.ts";
 
 interface Probe {
@@ -33,6 +34,12 @@ export interface PodSpec {
   readonly nodeSelector?: Readonly<Record<string, string>>;
   readonly tolerations?: readonly Toleration[];
   readonly affinity?: {
+    readonly podAntiAffinity?: {
+      readonly requiredDuringSchedulingIgnoredDuringExecution?: readonly {
+        readonly topologyKey: string;
+        readonly labelSelector?: LabelSelector;
+      }[];
+    };
     readonly nodeAffinity?: {
       readonly requiredDuringSchedulingIgnoredDuringExecution?: {
         readonly nodeSelectorTerms: readonly {

@@ -159,7 +159,12 @@ async function explainMissingPod(
 ): Promise<FailingPod[]> {
   const refusal = status?.conditions?.find(({ type }) => type === "ReplicaFailure");
   if (!refusal && hasFailing) return [];
-  const warning = refusal ? undefined : await evidence.warning(metadata.namespace, metadata.uid);
+  const { namespace, name, uid } = metadata;
+  let warning = refusal ? undefined : await evidence.warning(namespace, uid);
+  // A DaemonSet deletes a pod that the kubelet has refused. Only the pod's warning has the reason.
+  if (warning?.reason === "FailedDaemonPod") {
+    warning = await evidence.warning(namespace, `${name}-`) ?? warning;
+  }
   const reason = refusal?.message ?? warning?.message;
   const sinceMs = refusal ? Date.parse(refusal.lastTransitionTime ?? "") : warning?.firstMs;
   return [create(FailingPodSchema, {
@@ -180,7 +185,7 @@ function selectorText({ matchLabels = {}, matchExpressions = [] }: LabelSelector
 
 interface KubeEvent {
   readonly metadata: { readonly creationTimestamp: string };
-  readonly involvedObject: { readonly uid?: string };
+  readonly involvedObject: { readonly uid?: string; readonly name?: string };
   readonly reason?: string;
   readonly message?: string;
   readonly lastTimestamp?: string | null;
@@ -207,11 +212,11 @@ class Evidence {
 
   constructor(readonly kube: Kube, readonly call: KubeCall) {}
 
-  /** Returns the newest warning about an object. */
-  async warning(namespace: string, uid = ""): Promise<Warning | undefined> {
+  /** Returns the newest warning for a UID, or for the prefix of generated names such as `web-`. */
+  async warning(namespace: string, key = ""): Promise<Warning | undefined> {
     const warnings = this.#warnings.get(namespace) ?? this.#readWarnings(namespace);
     this.#warnings.set(namespace, warnings);
-    return (await warnings).get(uid);
+    return (await warnings).get(key);
   }
 
   async #readWarnings(namespace: string): Promise<Map<string, Warning>> {
@@ -220,11 +225,14 @@ class Evidence {
     const select = { namespace, fieldSelector: "type=Warning,reason!=BackOff" };
     let count = 0;
     for await (const event of eachObject<KubeEvent>(this.kube, TYPES.events, select, this.call)) {
-      const { metadata, involvedObject: { uid = "" }, reason = "", message = "" } = event;
+      const { metadata, involvedObject: { uid = "", name = "" }, reason = "", message = "" } =
+        event;
       const firstMs = Date.parse(metadata.creationTimestamp);
       const atMs = event.lastTimestamp ? Date.parse(event.lastTimestamp) : firstMs;
-      const isNewer = atMs >= (newest.get(uid)?.atMs ?? 0);
-      if (isNewer) newest.set(uid, { reason, message: quotable(message), firstMs, atMs });
+      for (const key of [uid, name.replace(/[^-]*$/, "")]) {
+        const isNewer = atMs >= (newest.get(key)?.atMs ?? 0);
+        if (isNewer) newest.set(key, { reason, message: quotable(message), firstMs, atMs });
+      }
       if (++count >= MAX_EVENTS) break;
     }
     return newest;

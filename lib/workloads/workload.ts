@@ -17,6 +17,11 @@ const KINDS = {
   DaemonSet: TYPES.daemonSets,
 } as const;
 
+export interface PodTemplate {
+  readonly metadata?: { readonly labels?: Readonly<Record<string, string>> };
+  readonly spec?: PodSpec;
+}
+
 /** The parts of the three kinds that are read here. */
 export interface WorkloadObject {
   readonly kind: keyof typeof KINDS;
@@ -30,7 +35,7 @@ export interface WorkloadObject {
   readonly spec: {
     readonly replicas?: number;
     readonly selector?: LabelSelector;
-    readonly template: { readonly metadata?: object; readonly spec?: PodSpec };
+    readonly template: PodTemplate;
     readonly volumeClaimTemplates?: readonly { readonly metadata: { readonly name: string } }[];
     readonly updateStrategy?: {
       readonly type?: string;

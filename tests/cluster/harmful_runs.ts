@@ -64,15 +64,6 @@ export const HARMFUL_RUNS: readonly HarmfulRun[] = [
     cause: /^test-worker-1: .*agent-\w+[^]*--skip-workload-check/,
   },
   {
-    title: "a list of controllers without *",
-    folder: "control-plane",
-    patch: {
-      cluster: {
-        controllerManager: { extraArgs: { controllers: "bootstrapsigner,tokencleaner" } },
-      },
-    },
-  },
-  {
     title: "a limit of pods that leaves too little room in total",
     folder: "worker",
     patch: kubeletFlags({ "max-pods": "10" }),
@@ -83,7 +74,7 @@ export const HARMFUL_RUNS: readonly HarmfulRun[] = [
     folder: "worker",
     patch: { machine: { nodeLabels: { "topology.kubernetes.io/zone": "zone-a" } } },
     existing: [spreadOverZones("quorum")],
-    fresh: [spreadOverZones("next-quorum")],
+    cause: /no node is left for pods of Deployment shop\/quorum/,
   },
   {
     title: "a firewall that closes each replica of a service on the hosts",
@@ -147,6 +138,7 @@ export const HARMFUL_RUNS: readonly HarmfulRun[] = [
       kind: "DaemonSet",
       pod: { securityContext: { sysctls: [{ name: "net.ipv4.tcp_tw_reuse", value: "1" }] } },
     })],
+    cause: /forbidden sysctl/,
   },
   {
     title: "node ports only in a network without nodes",

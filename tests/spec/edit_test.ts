@@ -205,7 +205,7 @@ Deno.test("talosctl edit sets Session.isEditing only while the editor runs", asy
   assert.deepEqual([...states, session?.isEditing], [true, false]);
 });
 
-Deno.test("talosctl patch skips the remaining nodes and exits silently with code 130 when interrupted", async () => {
+Deno.test("talosctl patch names the remaining nodes and exits with code 130 when interrupted", async () => {
   let session: Session | undefined;
   await using it = await setUp(["10.0.0.2", "10.0.0.3"], undefined, () => session?.interrupt());
   const errors: string[] = [];
@@ -213,7 +213,8 @@ Deno.test("talosctl patch skips the remaining nodes and exits silently with code
   const host = denoHost({ HOME: it.home.path, TALOSCONFIG: it.home.at("cluster") }, output);
   const program = talosctl(output, host, (opened) => session = opened);
   assert.equal(await execute(program, ["patch", "mc", "-p", PATCH], output), 130);
-  assert.deepEqual([it.applied.length, errors], [1, []]);
+  assert.equal(it.applied.length, 1);
+  assert.match(errors.join(""), /Not started: 10\.0\.0\.3\nStopped: .*\n$/);
 });
 
 testUnless(
@@ -306,7 +307,7 @@ testUnless(missing, "talosctl patch changes only the affected line on every node
   assert.deepEqual(run, {
     code: 0,
     stdout: "patched mc at the node 10.0.0.2\npatched mc at the node 10.0.0.3\n",
-    stderr: "10.0.0.2: odd\n10.0.0.3: odd\n",
+    stderr: "10.0.0.2: odd\n10.0.0.3: odd\nDone: 2 nodes, and all that worked before works.\n",
   });
   assert.deepEqual(
     it.applied,

@@ -171,7 +171,7 @@ Deno.test("talosctl plan and sync give a worker the keys only with --promote", a
   const cases: [string, number, RegExp][] = [
     ["plan", 1, /a worker answers at .* --promote w$/m],
     ["plan --new w", 1, /--promote w$/m],
-    ["sync --yes", 1, /--promote w\nNothing was changed/],
+    ["sync --yes", 1, /--promote w\nStopped: nothing was changed/],
     [`plan --new w=${WRONG_KEY}`, 1, /not the one .* with the given fingerprint/],
     [`sync --yes --new w=${WRONG_KEY} --promote w`, 1, /not the one .* with the given fingerprint/],
     ["plan --promote w", 2, /1\. w: make the worker a control plane/],

@@ -35,6 +35,8 @@ const NODE = {
 };
 const OTHER = { ca: "not base64!", endpoints: ["10.6.0.2"], nodes: [] };
 
+const DONE = "Done: the nodes have the new secrets, and all that worked before works.\n";
+
 Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the context", async () => {
   const now = new Date();
   const lifetimeMs = hoursMs(1);
@@ -141,21 +143,21 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
   const interrupted = await withNewSecrets(secrets, ["machine", "cluster"], { now });
   await Deno.writeTextFile("interrupted.yaml", encodeSecrets(interrupted));
   const resumed = await run("--with-secrets", "interrupted.yaml");
-  assert.deepEqual([resumed.code, resumed.stderr], [0, ""]);
+  assert.deepEqual([resumed.code, resumed.stderr], [0, DONE]);
 
   const refusal = await run("--dry-run=false", "--kubernetes=false");
   assert.equal(refusal.code, 1);
   assert.match(
     refusal.stderr,
-    /run the command again with the file "new-secrets\.yaml"[^]*on trial/,
+    /on trial[^]*run the command again with the file "new-secrets\.yaml"/,
   );
   const machineOnly = await run("--dry-run=false", "--kubernetes=false");
-  assert.deepEqual([machineOnly.code, machineOnly.stderr], [0, ""]);
+  assert.deepEqual([machineOnly.code, machineOnly.stderr], [0, DONE]);
   assert.match(machineOnly.stdout, /credentials in other contexts: replace those of vpn\n/);
   assert.match(machineOnly.stdout, /not replaced:\n[^]* - CA of etcd: .* with --kubernetes\n/);
   assert.deepEqual(config().cluster.ca, secrets.kubernetesCa);
   const done = await run("--dry-run=false", "--context", "test");
-  assert.deepEqual([done.code, done.stderr], [0, ""]);
+  assert.deepEqual([done.code, done.stderr], [0, DONE]);
   const next = decodeSecrets(await Deno.readTextFile("new-secrets.yaml"));
   const { machine, cluster } = config();
   assert.deepEqual([machine.ca, cluster.ca], [next.ca, next.kubernetesCa]);
@@ -177,7 +179,7 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
 
   // The node now accepts only the current credentials of the context.
   const again = await run("--dry-run=false");
-  assert.deepEqual([again.code, again.stderr], [0, ""]);
+  assert.deepEqual([again.code, again.stderr], [0, DONE]);
   assert.match(
     again.stdout,
     /nothing to do[^]*nothing to do[^]*set a new file with --with-secrets/,

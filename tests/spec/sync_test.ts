@@ -8,8 +8,10 @@ import { retry, systemClock } from "$lib/clock/mod.ts";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";
 import { EtcdState, InspectService } from "$proto/inspect/inspect_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
+import { ResourceService } from "$proto/resource/resource_pb.ts";
 import { lockApi } from "../../cmd/machined/api/cluster.ts";
 import {
+  bytes,
   responsesPerNode,
   targetNodes,
   TestNode,
@@ -61,7 +63,7 @@ Deno.test("talosctl sync makes no call to a false server in maintenance mode", a
   assert.deepEqual(calls, []);
   const key = /with the key (\S+)/.exec(await fails(/add --yes/, "--new", "cp"))?.[1];
   assert.deepEqual(calls, ["problems"]);
-  await fails(/cp: received\nStopped/, "--yes", "--new", `cp=${key}`);
+  await fails(/cp: received\n[^]*Stopped/, "--yes", "--new", `cp=${key}`);
 });
 
 testsWith("etcd")(
@@ -86,6 +88,13 @@ testsWith("etcd")(
           messages: responsesPerNode(requestHeader, { state }),
         }),
       });
+      const resource = { spec: { yaml: bytes("machine: {}\n") } };
+      router.service(ResourceService, {
+        get({ type }, { requestHeader }) {
+          if (/status/i.test(type)) throw new ConnectError("unknown", Code.NotFound);
+          return { messages: responsesPerNode(requestHeader, { resource }) };
+        },
+      });
       router.service(MachineService, {
         async applyConfiguration(_, { requestHeader, signal }) {
           const [name = ""] = targetNodes(requestHeader);
@@ -108,9 +117,10 @@ testsWith("etcd")(
       "-f",
       "node.yaml",
     ];
-    const second = started.promise.then(() => home.run(words));
-    for (const { stderr } of await Promise.all([home.run(words), second])) {
-      assert.match(stderr, /Stopped\. Done: a\. Not started: c\.\nb: refused\n$/);
+    const first = home.run(words);
+    const second = Promise.race([started.promise, first]).then(() => home.run(words));
+    for (const { stderr } of await Promise.all([first, second])) {
+      assert.match(stderr, /b: refused\n.*: a\n +Failed: b\n +Not started: c\n/);
     }
     assert.deepEqual(changed.splice(0), ["a", "b", "a", "b"]);
     assert.match((await home.run([...words, "--wait=false"])).stderr, /add --parallel/);

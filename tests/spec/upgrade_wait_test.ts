@@ -104,7 +104,7 @@ Deno.test("talosctl upgrade --wait upgrades the other nodes if one is down", asy
   const { code, stderr } = await upgrade(permanent, [DEAD_NODE, NODE]);
   assert.equal(code, 1);
   assert.match(stderr, /10\.0\.0\.1: v2 in slot B is permanent/);
-  assert.match(stderr, /^10\.0\.0\.9: .*no route to host\n$/m);
+  assert.match(stderr, /^10\.0\.0\.9: skipped: no route to host$/m);
 });
 
 Deno.test("talosctl upgrade --wait names the node whose connection broke, and waits for the others", async () => {

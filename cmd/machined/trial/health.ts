@@ -195,7 +195,8 @@ function serviceFinding({ id, state, health, events }: ServiceStatus): Regressio
     event.state === "Waiting" && events[i - 1]?.state === "Running"
   );
   const text = `service ${id} is ${state}${reason === "" ? "" : ` (${reason})`}`;
-  const calm = { Running: `service ${id} is starting`, Stopping: `service ${id} restarts` };
+  const starting = `service ${id} is starting`;
+  const calm = { Preparing: starting, Running: starting, Stopping: `service ${id} restarts` };
   const progress = calm[state as keyof typeof calm] ?? text;
   return { layer: "service", id, text, progress, attempt: exit && `${exit.atMs}` };
 }

@@ -96,7 +96,9 @@ export function placementForecast(
   ];
   const stranded = effects.filter(({ stranded }) => stranded);
   if (stranded.length === 0) return { warnings, refusals: [] };
-  const harm = `with the new labels and taints, no node is left for ${listWorkloads(stranded)}`;
+  const harm = `with the new labels and taints, no node is left for pods of ${
+    listWorkloads(stranded)
+  }`;
   return skipWorkloadCheck
     ? { warnings: [...warnings, harm], refusals: [] }
     : { warnings, refusals: [`${harm}; if that is intended, add --skip-workload-check`] };

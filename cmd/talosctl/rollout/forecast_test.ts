@@ -40,6 +40,9 @@ Deno.test("placementForecast() refuses a workload without a node, unless the fla
   const effects = [create(PlacementEffectSchema, fields)];
   const { warnings, refusals } = placementForecast(effects, [], {});
   assert.match(warnings.join(), /evicts 2 pods from w1/);
-  assert.match(refusals.join(), /no node is left for Deployment shop\/web.*--skip-workload-check/);
+  assert.match(
+    refusals.join(),
+    /no node is left for pods of Deployment shop\/web.*--skip-workload-check/,
+  );
   assert.deepEqual(placementForecast(effects, [], { skipWorkloadCheck: true }).refusals, []);
 });

@@ -19,7 +19,7 @@ import { type ConfigEdit, isPlacement } from "./change.ts";
 import { callFault, ClusterCalls } from "./cluster.ts";
 import type { Pace } from "./flags.ts";
 import { Gate, type RunIntent } from "./gate.ts";
-import type { RunResult, StepState } from "./result.ts";
+import { resultLines, type RunResult, type StepState } from "./result.ts";
 import { type Intent, type KeptChange, lastKept } from "./spread.ts";
 import { type Member, type NodeState, readStates, RETURN_MS, turnFault } from "./state.ts";
 import { foreignProblem, REPORT_MS } from "./symptoms.ts";
@@ -111,11 +111,12 @@ export class Rollout implements AsyncDisposable {
   }
 
   /**
-   * Runs `work`, which calls `step()`, and returns how the run has ended. It does not throw.
+   * Runs `work`, which calls `step()`, and returns how the run has ended.
    *
    * @param plan.steps the steps that are known in advance
    * @param plan.states the states of the nodes, if they have just been read
    * @param work returns the summary for a run that is done
+   * @throws the reason of `signal`, after it has printed which node has what
    */
   async run(
     plan: RunIntent & { readonly steps: readonly Step[]; readonly states?: readonly NodeState[] },
@@ -138,7 +139,9 @@ export class Rollout implements AsyncDisposable {
         if (!this.wait.signal.aborted) {
           return await this.#stopped("the undo has failed", `${cause}\n${refusalText(failure)}`);
         }
-        return this.#result("stopped", "interrupted; run the command again to continue", cause);
+        const result = this.#result("stopped", "run the command again to continue", "Interrupted.");
+        for (const line of resultLines(result)) this.options.note(line);
+        throw this.wait.signal.reason;
       }
     }
   }

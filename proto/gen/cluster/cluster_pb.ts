@@ -445,7 +445,7 @@ export type PlacementEffect = Message<"cluster.PlacementEffect"> & {
   evictedFrom: string[];
 
   /**
-   * Whether no node is left for its pods.
+   * Whether no node is left for some of its pods.
    *
    * @generated from field: bool stranded = 3;
    */
