@@ -143,7 +143,7 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
   const interrupted = await withNewSecrets(secrets, ["machine", "cluster"], { now });
   await Deno.writeTextFile("interrupted.yaml", encodeSecrets(interrupted));
   const resumed = await run("--with-secrets", "interrupted.yaml");
-  assert.deepEqual([resumed.code, resumed.stderr], [0, DONE]);
+  assert.deepEqual([resumed.code, resumed.stderr], [0, ""]);
 
   const refusal = await run("--dry-run=false", "--kubernetes=false");
   assert.equal(refusal.code, 1);
