@@ -68,6 +68,7 @@ const ADDED = [
   ...["", ".enabled", ".resolveMemberNames"].map((end) => `machine.features.hostDNS${end}`),
   ...["machine.udev", "machine.udev.rules"],
   "machine.features.stableHostname",
+  "machine.features.workloadCheck",
   ...["", ".enabled", ".port"].map((end) => `machine.features.kubePrism${end}`),
   ...["", "[].name", "[].contents"].map((end) => `cluster.inlineManifests${end}`),
   ...["machine", "cluster"].flatMap((section) => [
