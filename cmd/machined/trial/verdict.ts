@@ -105,9 +105,13 @@ function hasTimeLimit({ layer, id }: Regression, limits: TrialLimits): boolean {
   return ["network", "problem", "probe", "userPod"].includes(layer) || id === PULL_FAILED;
 }
 
-/** Identifies an explicit error. Numbers and IDs in its text change with each attempt. */
+/** Removes the numbers and IDs from an error, because they change with each attempt. */
+function withoutIds(text: string): string {
+  return text.replace(/[0-9a-f]*\d[0-9a-f]*/g, "");
+}
+
 function errorKey({ id, error = "" }: Regression): string {
-  return `${id} ${error.replace(/[0-9a-f]*\d[0-9a-f]*/g, "")}`;
+  return `${id} ${withoutIds(error)}`;
 }
 
 /** Returns the explicit errors after a check that has blamed these regressions. */
@@ -235,7 +239,7 @@ export async function untilVerdict(
     if ("cause" in next) return next;
     progress = next;
     const wait = describeWait(findings, progress, limits);
-    if (wait.reason !== reported) onWait(wait);
+    if (withoutIds(wait.reason) !== withoutIds(reported)) onWait(wait);
     reported = wait.reason;
     // A trial that has only just become clean is about to pass, so it checks again soon.
     const pauseMs = PAUSE_MS.first + (atMs - (progress.cleanMs ?? 0)) * PAUSE_MS.growth;

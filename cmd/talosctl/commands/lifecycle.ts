@@ -67,13 +67,15 @@ The node returns to its previous release if the new one does not become healthy.
     ...waitFlags("the new release is permanent"),
     ...PACE_FLAGS,
     skipWorkloadCheck: SKIP_WORKLOAD_CHECK,
+    output: RESULT_OUTPUT,
     parallel: PARALLEL,
   },
   async run(flags, session: Session) {
     const { wait: waitFlag, timeout, parallel, image, preserve, stage, force } = flags;
     const client = await session.changingClient();
     const inTurn = goesInTurn(client, parallel, { wait: waitFlag });
-    if (!inTurn) refuseRolloutFlags(session, Object.keys(PACE_FLAGS));
+    if (!inTurn) refuseRolloutFlags(session, [...Object.keys(PACE_FLAGS), "output"]);
+    session.out.encode = await encoding(flags.output);
     const wait = inTurn || (waitFlag ?? waitsByDefault(session));
     if (!flags.preserve) await confirmNodes(session, client, "EPHEMERAL");
     const change = async (client: Client) => {
@@ -93,7 +95,7 @@ The node returns to its previous release if the new one does not become healthy.
       });
       const started = new Date().toString();
       const rows = nodeRows(answers, ({ ack }) => [[ack, started]]);
-      session.out.table([["NODE", "ACK", "STARTED"], ...rows]);
+      if (!session.out.encode) session.out.table([["NODE", "ACK", "STARTED"], ...rows]);
       if (!wait) return;
       const { followUpgrade } = await import("../nodes/upgrade_wait.ts");
       await followNodes(
