@@ -1,5 +1,5 @@
 /**
- * What has to hold before and after the upgrade of a node, as in the rollouts of talosctl: the
+ * The checks before and after the upgrade of a node, as in the rollouts of talosctl: the
  * user's conditions, the lock of the cluster, no new problem, and the workloads ready as before.
  */
 import type { KubeClient } from "$lib/kube/mod.ts";

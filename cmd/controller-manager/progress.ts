@@ -16,7 +16,7 @@ export interface Observation {
   readonly snapshot?: ReleaseSnapshot;
   /** Why the node does not respond. */
   readonly fault?: string;
-  /** What keeps the upgrade from being a success, such as a service or a workload. */
+  /** The service, node condition, problem or workload that is unhealthy, if any. */
   readonly unhealthy?: string;
   /** Response to the upgrade request, if there is one. */
   readonly answer?: Answer;

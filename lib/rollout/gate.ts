@@ -43,7 +43,7 @@ export interface WorkloadLoss {
 export const RUNNING_SECONDS = 20;
 
 /**
- * Returns the required workloads that lack pods. Each needs as many as it had, or as it wants now.
+ * Returns the required workloads with fewer ready pods than both before and specified now.
  * One that the user has deleted or given another pod template is not required any more.
  */
 export function lostWorkloads(

@@ -1,5 +1,5 @@
 /**
- * What talosctl and the controller manager share when they change one node after the other: the
+ * The parts of a rollout that talosctl and the controller manager share: the
  * lock of the cluster, the rule for workloads, and the user's conditions.
  *
  * ```ts

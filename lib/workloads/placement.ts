@@ -19,7 +19,7 @@ interface Taint {
   readonly effect: string;
 }
 
-/** What decides whether a pod may run on a node. */
+/** The properties of a node that decide whether a pod may run on it. */
 export interface Place {
   readonly name: string;
   readonly labels: Readonly<Record<string, string>>;

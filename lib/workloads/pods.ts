@@ -1,4 +1,4 @@
-/** What the status of a pod says about it. */
+/** Interprets the status of a pod. */
 import type { LabelSelector } from "$lib/kube/mod.ts";
 import { printable } from "$lib/text/mod.ts";
 

@@ -150,7 +150,7 @@ async function explainPod(pod: Pod, evidence: Evidence, nowMs: number): Promise<
 /** A probe fails several times before its pod is not ready, so its warning can be this old. */
 const EARLIER_MS = 60_000;
 
-/** Returns why a workload has fewer pods than it wants, unless its failing pods explain that. */
+/** Returns why a workload has fewer pods than specified, unless its failing pods explain that. */
 async function explainMissingPod(
   { metadata, status }: WorkloadObject,
   evidence: Evidence,

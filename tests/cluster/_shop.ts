@@ -183,7 +183,7 @@ export function sharedShop(): (test: (shop: Shop) => Promise<void>) => () => Pro
     try {
       await test(shop);
     } catch (error) {
-      // The test has removed its files, so this takes back what it has left on the nodes.
+      // The test has removed its files, so this reverts what it has left on the nodes.
       const reset = shop.operator.sync(["--force", "--skip-workload-check"]);
       await reset.then(() => shop!.works()).catch(destroy);
       throw error;

@@ -23,7 +23,7 @@ import { row } from "./valid_changes.ts";
 export interface HarmfulChange extends Change {
   /** The code that the reason has to have. */
   readonly code?: ProblemCode;
-  /** What else the reason has to say. */
+  /** A further pattern that the reason has to match. */
   readonly cause?: RegExp;
   readonly prepare?: (cluster: ContainerCluster) => Promise<void>;
 }

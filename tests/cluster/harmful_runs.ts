@@ -13,9 +13,9 @@ export interface HarmfulRun {
   readonly existing?: readonly ShopObject[];
   /** They have to start after it. */
   readonly fresh?: readonly ShopObject[];
-  /** What the cause has to name. */
+  /** A pattern that the cause has to match. */
   readonly cause?: RegExp;
-  /** The arguments of kubectl that remove what a run cannot take back. */
+  /** The arguments of kubectl that remove what a run cannot revert. */
   readonly cleanUp?: readonly string[];
   /** How often to run it in a row. Default: 1. */
   readonly times?: number;

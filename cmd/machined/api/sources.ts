@@ -55,7 +55,7 @@ export interface StatusFacts {
   readonly pods: readonly string[];
   /** Whether a release is on trial. */
   readonly isOnTrial: boolean;
-  /** What does not work in the trial of a configuration. */
+  /** The failing check in the trial of a configuration, if any. */
   readonly symptom?: string | undefined;
 }
 

@@ -117,7 +117,7 @@ export interface PendingConfigs {
   /** The terms of the trial at the next boot. Undefined if there will be no trial. */
   readonly onRebootTerms?: Terms | undefined;
   readonly trial?: Trial | undefined;
-  /** What does not work in the running trial, if anything. */
+  /** The failing check in the running trial, if any. */
   readonly symptom?: string | undefined;
   /** The history of changes, oldest first. */
   readonly changes: readonly ConfigChangeSpec[];

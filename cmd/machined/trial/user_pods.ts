@@ -27,7 +27,7 @@ type PodMachine = KubeMachine & {
   readonly containers: { readonly cri: Pick<Cri, "listContainers"> };
 };
 
-/** What Kubernetes and containerd say about this node at one moment. */
+/** The pods of this node at one moment, from Kubernetes and containerd. */
 export interface NodePods {
   readonly pods: readonly Pod[];
   /** The IDs of the running containers. Kubernetes shows old ones until the kubelet reports. */

@@ -130,7 +130,7 @@ function describe(code: ProblemCode, faults: readonly PodFault[], nowMs: number)
     code,
     subject: names[0]!,
     summary: PROBLEM_TYPES[code].summary,
-    // Whoever can create a pod chooses its message, so no command in it is shown.
+    // Any client that can create a pod controls its message, so commands in it are removed.
     detail: `${names[0]} has ${workload.ready} of ${workload.wanted} pods ready` +
       `${others && ` (also: ${others})`}; ${speaker}: ${withoutCommands(pod.reason)}`,
     nodes: [...new Set(faults.flatMap(({ node }) => node ?? []))],

@@ -1,4 +1,4 @@
-/** What a rollout has to know about the change of one node's configuration. */
+/** Describes the change of one node's configuration for a rollout. */
 import {
   configuredImages,
   formatPath,
@@ -52,8 +52,16 @@ export function describeEdit(
   };
 }
 
-const SECRET =
-  /^(machine|cluster)\.(ca|acceptedCAs|token|aggregatorCA|serviceAccount|etcd\.ca|\w+EncryptionSecret)\b/;
+const SECRET_FIELDS = [
+  "ca",
+  "acceptedCAs",
+  "token",
+  "aggregatorCA",
+  "serviceAccount",
+  String.raw`etcd\.ca`,
+  String.raw`\w+EncryptionSecret`,
+];
+const SECRET = new RegExp(String.raw`^(machine|cluster)\.(${SECRET_FIELDS.join("|")})\b`);
 const MANIFESTS = /^cluster\.(extraManifests|inlineManifests|network\.cni\.urls)\b/;
 
 function permanentPart(plan: readonly PlannedChange[]): string | undefined {

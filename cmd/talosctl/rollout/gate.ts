@@ -41,7 +41,7 @@ const EARLIER_HARM_MS = 30_000;
 /** The fields that can make the API server refuse the pods of a workload. */
 const OF_ADMISSION = /^cluster\.(apiServer|extraManifests|inlineManifests)\b/;
 
-/** What a run is going to do. */
+/** The planned changes of a run. */
 export interface RunIntent {
   /** The new configurations by host, as far as they are known before the run. */
   readonly edits: ReadonlyMap<string, ConfigEdit>;
@@ -71,7 +71,8 @@ export class Gate {
     const states = known ?? await readStates(this.members());
     const fields = [...edits.values()].flatMap((edit) => edit.fields);
     const isIdle = fields.length === 0 && !isBroad;
-    const hasProbes = isBroad || probesOfFields(isIdle ? recentFields(states) : fields).length > 0;
+    const checkedFields = isIdle ? recentFields(states) : fields;
+    const hasProbes = isBroad || probesOfFields(checkedFields).length > 0;
     const hasKubernetes = states.some(({ listed }) => listed !== undefined);
     this.#probed = hasProbes && hasKubernetes ? probedHosts(states, [...edits.keys()]) : [];
     this.#checksAdmission = fields.some((field) => OF_ADMISSION.test(field));

@@ -1,7 +1,7 @@
 /** How a run has ended, as text and for `--output json`. */
 import type { Printer } from "../output/printer.ts";
 
-/** What has become of one step. A step that has `failed` may have changed its node. */
+/** The outcome of one step. A step that has `failed` may have changed its node. */
 export type StepState = "done" | "undone" | "failed" | "notStarted";
 
 export interface StepResult {
@@ -22,7 +22,7 @@ export interface RunResult {
   /** Why the run has failed. Empty if it is done. */
   readonly cause: string;
   readonly steps: readonly StepResult[];
-  /** The commands that take back what the run has left. */
+  /** The commands that revert the changes that the run has left. */
   readonly commands: readonly string[];
 }
 

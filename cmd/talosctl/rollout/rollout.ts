@@ -61,9 +61,9 @@ export interface Step {
   readonly isDisruptive?: boolean;
   /** Whether no check follows, because the cluster may not work before a later step. */
   readonly skipsCheck?: boolean;
-  /** Whether the step changes nothing that runs, so that there is nothing to take back. */
+  /** Whether the step changes nothing that runs, so that there is nothing to revert. */
   readonly isHarmless?: boolean;
-  /** The arguments of talosctl with which the user can take back a step without an `edit`. */
+  /** The arguments of talosctl with which the user can revert a step without an `edit`. */
   readonly undoArguments?: string;
   /** Whether an error of `run` means that pods do not allow the drain yet. */
   readonly isDrainRefused?: (error: unknown) => boolean;
@@ -319,13 +319,13 @@ export class Rollout implements AsyncDisposable {
     return this.#result("undone", "the nodes are as before the run, and the cluster works", cause);
   }
 
-  /** Takes back one step. Returns why that is not possible, or undefined. */
+  /** Reverts one step. Returns why that is not possible, or undefined. */
   async #undo(step: Step, cause: string): Promise<string | undefined> {
     const { host, action, edit, onUndo } = step;
     const member = this.#member(host);
     const hasFailed = this.#steps.get(step) === "failed";
     if (step.isHarmless) return undefined;
-    // A node takes back by itself a release that has failed its trial.
+    // A node itself rolls back a release that has failed its trial.
     if (hasFailed && step.undoArguments !== undefined) return undefined;
     if (!edit || !member) return `a run does not take back "${action}"`;
     const holding = await findEdit(member, edit);

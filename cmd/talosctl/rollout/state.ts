@@ -94,7 +94,7 @@ export function turnFault(
   return undefined;
 }
 
-/** What has to hold for a node, by the words for the case that it does not. */
+/** The conditions of a working node. Each key is the message for an unmet condition. */
 const CONDITIONS: Readonly<Record<string, (state: NodeState) => unknown>> = {
   "the node does not answer": answers,
   "its etcd member does not work yet": (state) => !state.isControlPlane || hasQuorum(state),

@@ -58,7 +58,7 @@ export async function putBack(
   }, wait);
   if (!was.isControlPlane && !edit.reboots) return;
   // The next node waits until this one serves again, as far as it did just now. It does not wait
-  // for ever, because the undo of the next one may be what this one needs.
+  // forever, because the undo of the next one may be what this one needs.
   await systemClock.sleep(RESTART_MS, wait.signal);
   await pollUntil(async () => {
     const state = await readState();

@@ -12,7 +12,7 @@ import type { Member } from "../rollout/state.ts";
 import type { Facts, NodeFacts } from "./plan.ts";
 import type { Progress } from "./progress.ts";
 
-/** What all steps of one run share. */
+/** The state that all steps of one run share. */
 export interface Run {
   readonly nodes: Nodes;
   readonly facts: Facts;
@@ -20,7 +20,7 @@ export interface Run {
   readonly progress: Progress;
 }
 
-/** What the step of one node needs. `wait.say` updates its progress. */
+/** The inputs of the step of one node. `wait.say` updates its progress. */
 export interface NodeWork {
   readonly nodes: Nodes;
   readonly node: NodeFacts;

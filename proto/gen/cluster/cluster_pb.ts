@@ -306,7 +306,7 @@ export type FailingPod = Message<"cluster.FailingPod"> & {
   node: string;
 
   /**
-   * The words of Kubernetes or of the container. Whoever can create pods chooses them.
+   * The message of Kubernetes or of the container. Any client that creates pods can set it.
    *
    * @generated from field: string reason = 3;
    */
