@@ -209,6 +209,26 @@ containerTest(
 );
 
 containerTest(
+  "upgrade-k8s stops at a new problem",
+  onShop(async (shop) => {
+    const run = shop.run("upgrade-k8s", "--pause", "5s");
+    await eventually(async () => {
+      const log = await Deno.readTextFile(shop.operator.log);
+      assert.match(log, /\$ talosctl upgrade-k8s[^]*pausing for/);
+    });
+    await shop.cluster.kill(WORKERS[1]);
+    const { end, steps, text } = await run;
+    await shop.cluster.start(WORKERS[1]);
+    assert.equal(end, "stopped", text);
+    assert.match(text, /node\.unreachable/);
+    assert.ok(!steps.some(({ action }) => action.includes("kubelet")), text);
+    await shop.operator.sync();
+    await eventually(() => shop.works(), 180_000);
+  }),
+  LONG,
+);
+
+containerTest(
   "upgrade-k8s and rotate-ca wait for a sync, and rotate-ca stops at a new problem",
   onShop(async (shop) => {
     const { operator, cluster } = shop;
