@@ -242,7 +242,10 @@ export async function assemble(
     }),
     releases,
     checks: new ProblemChecks(),
-    probes: new RequestedProbes({ config, containers, etcd, logs, services }),
+    probes: new RequestedProbes(
+      { config, containers, etcd, logs, services },
+      config.saved.file("passed-probes"),
+    ),
     get lastFailure() {
       return releases.lastFailure;
     },

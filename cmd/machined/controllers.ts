@@ -30,6 +30,7 @@ import {
   sourcesController,
   stageSource,
 } from "./problems.ts";
+import { nodeRepairs } from "./repairs.ts";
 import { changeStatusController } from "./config/change_status.ts";
 import { replacementController } from "./etcd/replacement.ts";
 import { ApiAccessController } from "./kubernetes/api_access/api_access.ts";
@@ -143,9 +144,12 @@ export function nodeControllers(machine: Machine, parts: Parts): Controller[] {
 
 /** Returns the checks for problems that no event announces. */
 function nodeChecks(
-  { config, containers, etcd, host, runtime }: Machine,
+  machine: Machine,
   { readiness }: Parts,
 ): ProblemCheck[] {
+  const { config, containers, etcd, host, runtime } = machine;
+  // The repairs use the Node that another check reads, which saves a request at rest.
+  const annotations = new Latest<Readonly<Record<string, string>>>();
   return [
     spaceCheck(config.saved),
     driverCheck(host.modules),
@@ -164,7 +168,9 @@ function nodeChecks(
       kubeletTarget,
       checkOwnApiServer: (signal) => readiness.checkOwn(signal),
       nodeName: ownNodeName,
+      onNode: ({ metadata }) => annotations.set(metadata.annotations ?? {}),
     }),
+    nodeRepairs(machine, () => annotations.value),
     addonCheck(systemClock),
     starvationCheck({ platform: host.platform, state: runtime.state }),
   ];

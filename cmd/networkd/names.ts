@@ -408,6 +408,8 @@ const CHECK_MS = 60_000;
 export class NameserverChecks {
   #servers: readonly string[] = [];
   #hasProblems = false;
+  /** Whether one of these servers has answered. A node can be without DNS on purpose. */
+  #hasAnswered = false;
   #timer: ReturnType<typeof setInterval> | undefined;
 
   constructor(readonly deps: NameserverChecksDeps) {}
@@ -416,6 +418,7 @@ export class NameserverChecks {
   update(servers: readonly string[]): void {
     const isNew = servers.join() !== this.#servers.join();
     this.#servers = servers;
+    if (isNew) this.#hasAnswered = false;
     if (isNew && this.#hasProblems) void this.#check();
     this.#timer ??= setInterval(() => void this.#check(), CHECK_MS);
   }
@@ -439,6 +442,8 @@ export class NameserverChecks {
     this.#hasProblems = silent.length > 0;
     const detail = silent.map((one) => one.detail).join("; ");
     const isDown = this.#hasProblems && silent.length === servers.length;
-    this.deps.onProblems(isDown ? [{ code: "dns.noAnswer", subject: "", detail }] : silent);
+    this.#hasAnswered ||= silent.length < servers.length;
+    const code = this.#hasAnswered ? "dns.stoppedAnswering" : "dns.noAnswer";
+    this.deps.onProblems(isDown ? [{ code, subject: "", detail }] : silent);
   }
 }

@@ -288,7 +288,7 @@ Deno.test("NameserverChecks reports when a name server stops and starts respondi
     checks.close();
     globalThis.setInterval = original;
   }
-  assert.deepEqual(log.slice(0, 4), ["", "dns.serverSilent", "dns.noAnswer", ""]);
+  assert.deepEqual(log.slice(0, 4), ["", "dns.serverSilent", "dns.stoppedAnswering", ""]);
 });
 
 Deno.test("decideNames() keeps waiting for DHCP if the node had another name in the previous boot", () => {

@@ -43,6 +43,7 @@ export interface KubeCondition {
 export interface KubeNode {
   readonly metadata: {
     readonly name: string;
+    readonly annotations?: Readonly<Record<string, string>>;
     readonly labels?: Readonly<Record<string, string>>;
   };
   readonly spec?: {

@@ -66,6 +66,16 @@ export const TYPES = {
   events: { apiVersion: "v1", plural: "events", namespaced: true },
   leases: { apiVersion: "coordination.k8s.io/v1", plural: "leases", namespaced: true },
   deployments: { apiVersion: "apps/v1", plural: "deployments", namespaced: true },
+  networkPolicies: {
+    apiVersion: "networking.k8s.io/v1",
+    plural: "networkpolicies",
+    namespaced: true,
+  },
+  accessReviews: {
+    apiVersion: "authorization.k8s.io/v1",
+    plural: "subjectaccessreviews",
+    namespaced: false,
+  },
   clusterRoleBindings: {
     apiVersion: "rbac.authorization.k8s.io/v1",
     plural: "clusterrolebindings",

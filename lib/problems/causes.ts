@@ -1,5 +1,6 @@
 /** Finds the root causes among the problems of one node or of many. */
 import { PROBLEM_TYPES, type ProblemCode, problemId } from "./problem.ts";
+import { TIMEOUTS } from "./type.ts";
 
 /** A problem on a node. Its code can be one of a newer release. */
 export interface Observation {
@@ -7,6 +8,7 @@ export interface Observation {
   readonly node?: string;
   readonly code: string;
   readonly subject: string;
+  readonly detail?: string;
   /** The problems that this one explains: those that its type lists, and those that it adds. */
   readonly explains: readonly string[];
   /** Whether it has outlasted its grace period. */
@@ -53,7 +55,20 @@ function rank({ code }: Observation): number {
 
 function explains(cause: Observation, effect: Observation): boolean {
   if (cause === effect) return false;
-  const names = [`cluster:${effect.code}`];
+  const names = [`cluster:${effect.code}`, `cluster:${problemId(effect)}`];
   if (cause.node === effect.node) names.push(effect.code, problemId(effect));
-  return names.some((name) => cause.explains.includes(name));
+  if (names.some((name) => cause.explains.includes(name))) return true;
+  return cause.node === effect.node && cause.explains.includes(TIMEOUTS) && isTimeout(effect);
+}
+
+/** The problems with calls to hosts outside of the node. */
+const OF_CALLS = /^(image|endpoint|trustd|backup|logging|platform|manifest\.fetchFailed)\b/;
+/** How Go, gRPC and the runtime report that they have waited in vain. */
+const TIMED_OUT = /timed? ?out|deadline/i;
+/** An error that has an address as its target has needed no name server, or has had its answer. */
+const AT_ADDRESS = /(\/\/|dial tcp |from )(\d+\.\d+\.\d+\.\d+|\[[\da-f:]+\])/;
+
+/** A program that gives up before its resolver does reports only a timeout, under any code. */
+function isTimeout({ code, detail = "" }: Observation): boolean {
+  return OF_CALLS.test(code) && TIMED_OUT.test(detail) && !AT_ADDRESS.test(detail);
 }

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { PROBLEM_TYPES, readProblems, rootCauses } from "./mod.ts";
+import { TIMEOUTS } from "./type.ts";
 
 function seen(id: string, explains: string[] = [], more = {}) {
   const [code = "", subject = ""] = id.split("/");
@@ -14,7 +15,7 @@ function chains(...problems: ReturnType<typeof seen>[]): string[] {
 
 Deno.test("PROBLEM_TYPES explains only codes that exist", () => {
   for (const [code, { explains }] of Object.entries(PROBLEM_TYPES)) {
-    for (const name of explains) {
+    for (const name of explains.filter((one) => one !== TIMEOUTS)) {
       assert.ok(name.replace(/^cluster:|\/.*/g, "") in PROBLEM_TYPES, `${code}: ${name}`);
     }
   }
@@ -52,4 +53,17 @@ Deno.test("readProblems() drops what is not a problem with a known code", () => 
     field: [],
   }];
   assert.deepEqual(readProblems(sent), [valid]);
+});
+
+Deno.test("rootCauses() explains a timeout by a silent name server, unless it had an address", () => {
+  const dns = seen("dns.noAnswer", [...PROBLEM_TYPES["dns.noAnswer"].explains]);
+  for (
+    const [code, detail, roots] of [
+      ["image.unreachable", "no image can be pulled from hub.lan: deadline of 8000 ms passed", 1],
+      ["backup.failed", "https://s3.lan/b: timed out", 1],
+      ["image.unreachable", "https://hub.lan/v2/: dial tcp 10.0.0.9:443: i/o timeout", 2],
+      ["endpoint.unreachable", "https://10.0.0.5:6443: timed out", 2],
+      ["backup.failed", "https://s3.lan/b: 403 Forbidden", 2],
+    ] as const
+  ) assert.equal(chains(seen(code, [], { detail }), dns).length, roots, detail);
 });

@@ -25,6 +25,8 @@ const FURTHER_ADVICE = [
   '"talosctl stats -k"',
   '"talosctl dmesg --boot -1"',
   '"talosctl get {subject}"',
+  '"talosctl logs -k {subject}"',
+  '"talosctl restart -k {subject}"',
   '"kubectl -n kube-system get configmap coredns -o yaml"',
   '"kubectl -n kube-system get pods -l k8s-app=kube-dns"',
   '"kubectl delete node {node}"',

@@ -16,23 +16,27 @@ export const CONFIG_PROBLEMS = {
     remedy: "correct or remove it in machine.sysctls",
     failsTrial: true,
     isMinor: true,
+    isConfigurable: true,
   },
   "config.moduleRefused": {
     summary: "A kernel module is not loaded as configured",
     remedy: "correct or remove it in machine.kernel.modules",
     // Files for Talos 1.x name the modules of its extensions, and must not be rolled back for that.
     isMinor: true,
+    isConfigurable: true,
   },
   "config.fileRefused": {
     summary: "A file of the configuration cannot be written",
     remedy: "correct or remove it in machine.files",
     failsTrial: true,
     isMinor: true,
+    isConfigurable: true,
   },
   "config.diskRefused": {
     summary: "A disk of the configuration cannot be used",
     remedy: 'compare the configuration with "talosctl disks", correct it and reboot',
     failsTrial: true,
+    isConfigurable: true,
   },
   // DHCP may still be answering.
   "config.noAddress": {
@@ -41,6 +45,7 @@ export const CONFIG_PROBLEMS = {
     explains: ["service.down/kubelet", "service.down/etcd", "service.startFailed/etcd"],
     graceMs: 20_000,
     failsTrial: true,
+    isConfigurable: true,
   },
   "config.subnetInUse": {
     summary: "A change removes a subnet that the cluster uses",
@@ -61,6 +66,7 @@ export const CONFIG_PROBLEMS = {
     summary: "A setting cannot be applied",
     remedy: "correct the setting; the node keeps trying",
     failsTrial: true,
+    isConfigurable: true,
   },
   "config.rolledBack": {
     summary: "The last change of the configuration was rolled back",

@@ -20,6 +20,7 @@ export const DISK_PROBLEMS = {
     summary: "Anyone can derive the key of an encrypted volume",
     remedy: "add a key tpm or static and reboot, then remove the key nodeID and reboot",
     isMinor: true,
+    isConfigurable: true,
   },
   "disk.failed": {
     summary: "A volume of the node has failed",
@@ -40,11 +41,13 @@ export const DISK_PROBLEMS = {
     summary: "A volume finds no disk",
     remedy: 'compare its selector with "talosctl get disks"; it needs a blank disk, or free space',
     // One file can be for several machines, and a disk can be attached later.
+    isConfigurable: true,
   },
   "volume.failed": {
     summary: "A volume cannot be used",
     remedy: "correct its configuration, or check its disk; its data is unchanged",
     failsTrial: true,
+    isConfigurable: true,
   },
   "volume.inUse": {
     summary: "A volume that was removed is still in use",

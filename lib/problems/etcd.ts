@@ -38,6 +38,7 @@ export const ETCD_PROBLEMS = {
     remedy: "the control planes of a cluster need the same cluster.ca, cluster.etcd.ca and " +
       "cluster.controlPlane.endpoint",
     graceMs: 10_000,
+    isConfigurable: true,
   },
   "etcd.peersUnreachable": {
     summary: "The other etcd members do not answer",
@@ -78,6 +79,7 @@ export const ETCD_PROBLEMS = {
     summary: "Backups cannot be saved",
     remedy: 'see "talosctl logs backup"; the node keeps trying',
     explains: ["cluster:backup.old"],
+    isConfigurable: true,
   },
   "backup.old": {
     summary: "The newest backup is older than two intervals",

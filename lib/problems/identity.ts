@@ -8,6 +8,7 @@ export const IDENTITY_PROBLEMS = {
     explains: ["service.down/apid"],
     graceMs: 30_000,
     failsTrial: true,
+    isConfigurable: true,
   },
   "trustd.untrusted": {
     summary: "The certificate of the control planes is not trusted",
@@ -15,6 +16,7 @@ export const IDENTITY_PROBLEMS = {
     explains: ["service.down/apid"],
     graceMs: 30_000,
     failsTrial: true,
+    isConfigurable: true,
   },
   "trustd.unreachable": {
     summary: "No control plane answers the request for an API certificate",
@@ -29,6 +31,7 @@ export const IDENTITY_PROBLEMS = {
     explains: ["service.down/apid"],
     graceMs: 30_000,
     failsTrial: true,
+    isConfigurable: true,
   },
   "certificate.caExpiring": {
     summary: "A CA expires soon",

@@ -5,6 +5,7 @@ export const IMAGE_PROBLEMS = {
   "image.proxyFailed": {
     summary: "The proxy does not pass a pull on",
     remedy: "check the proxy in machine.env",
+    isConfigurable: true,
   },
   "image.wrongPlatform": {
     summary: "An image does not fit the processor",
@@ -17,6 +18,7 @@ export const IMAGE_PROBLEMS = {
   "image.unknownHost": {
     summary: "The name of a registry cannot be resolved",
     remedy: "check machine.network.nameservers",
+    isConfigurable: true,
   },
   "image.certificateExpired": {
     summary: "The certificate of a registry is not valid today",
@@ -25,19 +27,23 @@ export const IMAGE_PROBLEMS = {
   "image.wrongName": {
     summary: "The certificate of a registry is for another name",
     remedy: "use a name for the registry that its certificate contains",
+    isConfigurable: true,
   },
   "image.untrusted": {
     summary: "The certificate of a registry is not trusted",
     remedy: "set the CA of the registry in machine.registries.config",
+    isConfigurable: true,
   },
   "image.noTls": {
     summary: "A registry does not speak TLS",
     remedy: 'the registry has no TLS: set its URL with "http://" in machine.registries.mirrors',
+    isConfigurable: true,
   },
   "image.rateLimited": {
     summary: "A registry limits pulls",
     remedy: "it limits pulls: set a login in machine.registries.config, or a mirror in " +
       "machine.registries.mirrors",
+    isConfigurable: true,
   },
   "image.registryError": {
     summary: "A registry fails",
@@ -47,14 +53,17 @@ export const IMAGE_PROBLEMS = {
   "image.denied": {
     summary: "A registry denies a pull",
     remedy: "check its name, or set a login in machine.registries.config",
+    isConfigurable: true,
   },
   "image.unreachable": {
     summary: "A registry does not answer",
     remedy: "check the network, the proxy in machine.env, and the mirrors in machine.registries",
+    isConfigurable: true,
   },
   "image.notFound": {
     summary: "A registry does not have an image",
     remedy: "check its name, and the registry's mirrors in machine.registries",
+    isConfigurable: true,
   },
   "image.wrongDigest": {
     summary: "A registry has other content than the digest of an image requires, or none",
@@ -65,6 +74,7 @@ export const IMAGE_PROBLEMS = {
     summary: "An image of this build is in no public registry, and has no mirror",
     remedy: "copy the image to your registry, and name that as the mirror of talos.invalid in " +
       "machine.registries.mirrors",
+    isConfigurable: true,
   },
   "image.noRuntime": {
     summary: "containerd does not run, so no image can be pulled",
@@ -78,5 +88,6 @@ export const IMAGE_PROBLEMS = {
     summary: "A new image cannot be pulled, so the previous one still runs",
     remedy: "correct the name of the image, or the settings of its registry",
     isMinor: true,
+    isConfigurable: true,
   },
 } as const satisfies ProblemTable;

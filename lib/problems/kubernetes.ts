@@ -8,11 +8,13 @@ export const KUBERNETES_PROBLEMS = {
     summary: "A program of the control plane keeps exiting",
     remedy: "correct its settings in the cluster section of the configuration",
     failsTrial: true,
+    isConfigurable: true,
   },
   "pod.outOfMemory": {
     summary: "A program of the control plane runs out of memory",
     remedy: "raise resources.limits.memory if the configuration sets it for this program; " +
       "otherwise give the machine more memory",
+    isConfigurable: true,
   },
   "pod.noContainer": {
     summary: "A program of the control plane does not start",
@@ -43,6 +45,7 @@ export const KUBERNETES_PROBLEMS = {
     explains: [...NO_ENDPOINT],
     graceMs: 45_000,
     failsTrial: true,
+    isConfigurable: true,
   },
   "endpoint.unreachable": {
     summary: "No API server answers at the cluster endpoint",
@@ -51,11 +54,13 @@ export const KUBERNETES_PROBLEMS = {
     explains: [...NO_ENDPOINT],
     graceMs: 45_000,
     failsTrial: true,
+    isConfigurable: true,
   },
   "endpoint.wrongName": {
     summary: "The certificate of the API server lacks the endpoint",
     remedy: "add the host in cluster.controlPlane.endpoint to cluster.apiServer.certSANs of the " +
-      "control planes",
+      "control planes, or correct the endpoint of this node",
+    isConfigurable: true,
     explains: [...NO_ENDPOINT],
     graceMs: 45_000,
     failsTrial: true,
@@ -67,12 +72,14 @@ export const KUBERNETES_PROBLEMS = {
     explains: [...NO_ENDPOINT],
     graceMs: 30_000,
     failsTrial: true,
+    isConfigurable: true,
   },
   // A new cluster creates the token after its API server has started.
   "kubelet.tokenRejected": {
     summary: "The API server rejects cluster.token",
     remedy: "it has to be that of the control plane's configuration",
     graceMs: 60_000,
+    isConfigurable: true,
   },
   "kubelet.notApproved": {
     summary: "No control plane approves the certificate of the kubelet",
@@ -86,7 +93,7 @@ export const KUBERNETES_PROBLEMS = {
   },
   "node.notRegistered": {
     summary: "Kubernetes does not have this node",
-    remedy: 'run "talosctl service kubelet restart", and see "talosctl logs kubelet"',
+    remedy: 'a kubelet registers only when it starts: run "talosctl service kubelet restart"',
     graceMs: 60_000,
   },
   "manifest.fetchFailed": {
@@ -95,6 +102,7 @@ export const KUBERNETES_PROBLEMS = {
       "cluster.inlineManifests, cluster.network.cni or cluster.externalCloudProvider",
     explains: ["cluster:node.noPodNetwork"],
     graceMs: 30_000,
+    isConfigurable: true,
   },
   "manifest.applyFailed": {
     summary: "A manifest cannot be applied",
@@ -102,6 +110,7 @@ export const KUBERNETES_PROBLEMS = {
       'correct it, or what refuses it; "talosctl get manifests --namespace extras" lists yours',
     explains: ["cluster:node.noPodNetwork"],
     graceMs: 120_000,
+    isConfigurable: true,
   },
   "addon.missing": {
     summary: "An add-on was deleted, and cannot be recreated",

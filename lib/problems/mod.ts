@@ -19,6 +19,7 @@ export {
   tableRemedy,
   withoutCommands,
 } from "./commands.ts";
+export { SKIP_REASONS, type SkipReason } from "./pods.ts";
 export { canCause } from "./fields.ts";
 export {
   explaining,

@@ -1,4 +1,4 @@
-import type { ProblemTable } from "./type.ts";
+import { type ProblemTable, TIMEOUTS } from "./type.ts";
 
 /** A switch port with spanning tree forwards nothing for the first 30 seconds. */
 const SWITCH_MS = 35_000;
@@ -7,6 +7,7 @@ const UNRESOLVED = ["time.unknownServer", "image.unknownHost", "endpoint.unknown
 const OFFLINE = [
   ...UNRESOLVED,
   "dns.noAnswer",
+  "dns.stoppedAnswering",
   "dns.serverSilent",
   "time.noAnswer",
   "trustd.unreachable",
@@ -16,6 +17,7 @@ const OFFLINE = [
   "etcd.peersUnreachable",
   "endpoint.unreachable",
   "manifest.fetchFailed",
+  TIMEOUTS,
 ];
 const NO_ADDRESS = ["dhcp.noAnswer", "network.noRoute", "network.noHostname"];
 
@@ -60,6 +62,7 @@ export const NETWORK_PROBLEMS = {
     explains: [...NO_ADDRESS],
     graceMs: 10_000,
     isMinor: true,
+    isConfigurable: true,
   },
   "network.noCarrier": {
     summary: "An interface has no link",
@@ -73,6 +76,7 @@ export const NETWORK_PROBLEMS = {
     remedy: "change it there, or in machine.network.interfaces",
     explains: ["network.gatewaySilent", ...OFFLINE],
     failsTrial: true,
+    isConfigurable: true,
   },
   "network.changeRefused": {
     summary: "The kernel refuses a network setting",
@@ -80,6 +84,7 @@ export const NETWORK_PROBLEMS = {
     explains: ["network.noRoute"],
     graceMs: 10_000,
     failsTrial: true,
+    isConfigurable: true,
   },
   "dhcp.noAnswer": {
     summary: "No DHCP server answers",
@@ -88,6 +93,7 @@ export const NETWORK_PROBLEMS = {
     explains: ["network.noRoute", "network.noHostname", ...OFFLINE],
     graceMs: SWITCH_MS,
     failsTrial: true,
+    isConfigurable: true,
   },
   "network.gatewaySilent": {
     summary: "The gateway does not answer",
@@ -95,6 +101,7 @@ export const NETWORK_PROBLEMS = {
     explains: [...OFFLINE],
     graceMs: SWITCH_MS,
     failsTrial: true,
+    isConfigurable: true,
   },
   "network.routeSilent": {
     summary: "The gateway of a further route does not answer",
@@ -103,6 +110,7 @@ export const NETWORK_PROBLEMS = {
     graceMs: SWITCH_MS,
     failsTrial: false,
     isMinor: true,
+    isConfigurable: true,
   },
   "network.noRoute": {
     summary: "The node has no route to the service network",
@@ -110,6 +118,7 @@ export const NETWORK_PROBLEMS = {
     explains: [...OFFLINE],
     graceMs: SWITCH_MS,
     failsTrial: true,
+    isConfigurable: true,
   },
   "network.noHostname": {
     summary: "The node has no host name",
@@ -117,23 +126,33 @@ export const NETWORK_PROBLEMS = {
       " DHCP server",
     explains: ["service.down/kubelet", "service.down/etcd"],
     failsTrial: true,
+    isConfigurable: true,
   },
   "dns.noAnswer": {
     summary: "No name server answers",
     remedy: "check machine.network.nameservers, and the gateway in machine.network.interfaces or " +
       "from DHCP",
-    explains: [...UNRESOLVED],
+    explains: [...UNRESOLVED, TIMEOUTS],
     isMinor: true,
+    isConfigurable: true,
+  },
+  "dns.stoppedAnswering": {
+    summary: "The name servers have stopped answering",
+    remedy: "start them or open the way to their port 53, or set others in " +
+      "machine.network.nameservers",
+    explains: [...UNRESOLVED, TIMEOUTS],
   },
   "dns.serverSilent": {
     summary: "One of the name servers does not answer",
     remedy: "start it, or remove it from machine.network.nameservers",
     isMinor: true,
+    isConfigurable: true,
   },
   "network.ignoredValue": {
     summary: "The node ignores a network setting",
     remedy: "correct it in machine.network, or on the DHCP server",
     graceMs: 10_000,
     isMinor: true,
+    isConfigurable: true,
   },
 } as const satisfies ProblemTable;

@@ -4,6 +4,15 @@ const CONTROLLERS_REMEDY =
   'see "kubectl -n kube-system logs -l k8s-app=kube-controller-manager", and check ' +
   "cluster.controllerManager; after a restart of the API server, first wait two minutes";
 
+/** Why the failure of a probe does not count, as the end of "Not checked: …". */
+export const SKIP_REASONS = {
+  policy: "it fails, but a NetworkPolicy selects that path",
+  neverWorked: "it fails, but has never worked there",
+  onlyPods: "it fails only for pods, which a policy of the pod network may intend",
+} as const;
+
+export type SkipReason = keyof typeof SKIP_REASONS;
+
 /** What the probes of a node find: something that the pods of users need does not work. */
 export const POD_PROBLEMS = {
   "pods.notStarting": {
@@ -15,6 +24,7 @@ export const POD_PROBLEMS = {
     summary: "The kubelet refuses or evicts pods",
     remedy: "check the limits and the reservations in machine.kubelet",
     isProbed: true,
+    isConfigurable: true,
   },
   "pods.noNetwork": {
     summary: "Pods of this node reach no other node",
@@ -27,17 +37,18 @@ export const POD_PROBLEMS = {
     remedy: "give all links between the nodes the same MTU, or set the smallest one as mtu in " +
       "machine.network.interfaces",
     isProbed: true,
+    isConfigurable: true,
   },
   "pods.noService": {
     summary: "Pods of this node reach no Service",
-    remedy: 'check kube-proxy on this node with "kubectl -n kube-system get pods -o wide"',
+    remedy: 'check kube-proxy, or what replaces it, with "kubectl -n kube-system get pods -o wide"',
     explains: ["pods.noDns", "pods.staleServices"],
     isProbed: true,
   },
   "pods.noEgress": {
     summary: "Pods of this node reach no host outside of the cluster",
-    remedy: "restart the pod of flannel on this node, which restores its NAT rules, and look for " +
-      "a program that removes rules or drops forwarded packets",
+    remedy: "remove the program that drops forwarded packets or changes the NAT rules, and run " +
+      '"talosctl reboot"',
     isProbed: true,
   },
   // kube-proxy reconnects slowly after a restart of the API server.
@@ -50,8 +61,8 @@ export const POD_PROBLEMS = {
   "pods.noDns": {
     summary: "Pods of this node cannot resolve names of the cluster",
     remedy:
-      'see "kubectl -n kube-system logs -l k8s-app=kube-dns", and check that UDP port 53 of ' +
-      "those pods can be reached",
+      "let the firewalls pass UDP port 53 to the pods of the cluster's DNS; if they do, see " +
+      '"kubectl -n kube-system logs -l k8s-app=kube-dns"',
     isProbed: true,
   },
   "pods.notAdmitted": {
@@ -96,7 +107,8 @@ export const POD_PROBLEMS = {
   },
   "apiserver.apiServiceDown": {
     summary: "An aggregated API has no server, so namespaces cannot be deleted",
-    remedy: 'start its server; "kubectl describe apiservice {subject}" names the Service',
+    remedy: 'start its server; if you have removed that for good, run "kubectl delete apiservice ' +
+      '{subject}"',
     isProbed: true,
     isMinor: true,
   },
@@ -105,6 +117,7 @@ export const POD_PROBLEMS = {
     remedy: "correct or remove it in machine.pods",
     isProbed: true,
     isMinor: true,
+    isConfigurable: true,
   },
   // talosctl finds these two in the workloads that a control plane lists.
   "workload.failsOnNode": {

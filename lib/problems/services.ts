@@ -6,6 +6,7 @@ export const SERVICE_PROBLEMS = {
     summary: "A service keeps exiting",
     remedy: 'see "talosctl logs {subject}"',
     failsTrial: true,
+    isConfigurable: true,
   },
   "service.startFailed": {
     summary: "A service cannot be started",
@@ -20,6 +21,17 @@ export const SERVICE_PROBLEMS = {
   "service.restarted": {
     summary: "The node has restarted a service that hung",
     remedy: 'if this happens again, report it with the archive of "talosctl support"',
+    isMinor: true,
+  },
+  "node.damaged": {
+    summary: "The node has lost state that it can rebuild",
+    remedy: "wait: the node repairs this within seconds, and releases addresses after five minutes",
+    graceMs: 30_000,
+    isMinor: true,
+  },
+  "node.repaired": {
+    summary: "The node has repaired itself",
+    remedy: "nothing; if this happens again, look for a privileged pod that changes the node",
     isMinor: true,
   },
   "extension.failed": {
@@ -44,6 +56,7 @@ export const SERVICE_PROBLEMS = {
     graceMs: 10_000,
     // The server often runs in the cluster, and starts after the node.
     isMinor: true,
+    isConfigurable: true,
   },
   "controller.failing": {
     summary: "A controller keeps failing",

@@ -7,6 +7,7 @@ export const TIME_PROBLEMS = {
     explains: ["time.wrongClock"],
     graceMs: 60_000,
     isMinor: true,
+    isConfigurable: true,
   },
   "time.noAnswer": {
     summary: "No time server answers",
@@ -14,6 +15,7 @@ export const TIME_PROBLEMS = {
     explains: ["time.wrongClock"],
     graceMs: 60_000,
     isMinor: true,
+    isConfigurable: true,
   },
   "time.noMajority": {
     summary: "The time servers disagree",
@@ -21,6 +23,7 @@ export const TIME_PROBLEMS = {
     explains: ["time.wrongClock"],
     graceMs: 60_000,
     isMinor: true,
+    isConfigurable: true,
   },
   "time.refused": {
     summary: "The time server wants to set the clock back",

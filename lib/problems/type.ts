@@ -6,13 +6,16 @@ export interface ProblemType {
   readonly remedy: string;
   /**
    * The problems that follow from this one. `code` names all with that code on the same node,
-   * `code/subject` a single one, and `cluster:code` those on any node.
+   * `code/subject` a single one, and `cluster:` before either those on any node. See also
+   * `TIMEOUTS`.
    */
   readonly explains: readonly string[];
   /** A problem is hidden until it has lasted so long, because it also occurs in a normal start. */
   readonly graceMs: number;
   /** Whether a change after which this problem is new is rolled back. */
   readonly failsTrial: boolean;
+  /** Set if a change of this node's configuration can repair it. `why` then adds the command. */
+  readonly isConfigurable?: true;
   /** A probe finds it. A trial fails for it only if that probe covers a changed field. */
   readonly isProbed?: true;
   /**
@@ -26,6 +29,9 @@ export interface ProblemType {
    */
   readonly isSymptom?: true;
 }
+
+/** In `explains`: each timeout of a call from this node to a host name. */
+export const TIMEOUTS = "timeouts";
 
 /** Problem types by their code. Codes never change: tests, alerts and scripts compare them. */
 export type ProblemTable = Readonly<

@@ -17,6 +17,7 @@ const OF_TALOSCTL = [
 /** The problems on other nodes that the network or the kubelet of a worker can cause. */
 const CAUSED_BY_WORKERS = [
   "cluster:pods.noNetwork",
+  "cluster:pods.noDns",
   "cluster:pods.notAdmitted",
   "cluster:kubelet.unreachable",
 ];

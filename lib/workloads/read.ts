@@ -58,7 +58,9 @@ export async function readWorkloads(
     const workload = summarize(object, nowMs);
     workloads.set(workloadId(workload), workload);
     if (admission && workload.ready > 0) Object.assign(workload, await tryPod(kube, object, call));
-    const needsReasons = reasons && lacksPods(workload) && lacking.length < MAX_EXPLAINED;
+    // A Deployment keeps its old pods while the new ones fail.
+    const canFail = lacksPods(workload) || workload.updating;
+    const needsReasons = reasons && canFail && lacking.length < MAX_EXPLAINED;
     if (needsReasons) lacking.push([object, workload]);
   }
   if (restarts) {

@@ -29,6 +29,7 @@ export interface WorkloadObject {
     readonly name: string;
     readonly namespace: string;
     readonly uid?: string;
+    readonly annotations?: Readonly<Record<string, string>>;
     readonly creationTimestamp?: string;
     readonly deletionTimestamp?: string;
   };
@@ -83,6 +84,9 @@ export function secondsSince(timeMs: number, nowMs: number): number {
   return Math.max(0, Math.floor((nowMs - timeMs) / 1_000)) || 0;
 }
 
+/** The annotations that count the templates of a Deployment and of a DaemonSet. */
+const REVISIONS = ["deployment.kubernetes.io/revision", "deprecated.daemonset.template.generation"];
+
 /** Returns what the object alone says about a workload. */
 export function summarize(object: WorkloadObject, nowMs: number): Workload {
   const { kind, metadata, spec, status = {} } = object;
@@ -96,6 +100,7 @@ export function summarize(object: WorkloadObject, nowMs: number): Workload {
     wanted: (isDaemonSet ? status.desiredNumberScheduled : spec.replicas) ?? 0,
     ready: (isDaemonSet ? status.numberReady : status.readyReplicas) ?? 0,
     updating: isUpdating(object),
+    canUndo: REVISIONS.some((name) => Number(metadata.annotations?.[name]) > 1),
     ageSeconds: secondsSince(Date.parse(metadata.creationTimestamp ?? ""), nowMs),
     // The field has 32 bits, and Kubernetes accepts larger products.
     probeSeconds: Math.min(probeSeconds(spec.template.spec), 86_400),

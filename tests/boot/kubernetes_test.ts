@@ -40,6 +40,7 @@ const MANIFESTS = [
   "01-csr-node-bootstrap",
   "01-csr-renewal-role-binding",
   "01-node-deletion",
+  "01-node-probes",
   "05-flannel",
   "10-kube-proxy",
   "11-core-dns",

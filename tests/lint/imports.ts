@@ -33,7 +33,7 @@ const MACHINED_ORDER: Order = [
   ["etcd"],
   ["kubernetes"],
   ["probes"],
-  ["release", "trial", "metrics", "logging"],
+  ["release", "repair", "trial", "metrics", "logging"],
   ["machine.ts"],
   ["sequences"],
   ["api"],

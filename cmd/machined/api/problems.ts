@@ -25,6 +25,7 @@ import {
   type InspectService,
   type NodeProblemsSchema,
 } from "$proto/inspect/inspect_pb.ts";
+import { currentTrial } from "../config/change_status.ts";
 import { hostNames } from "../identity/names.ts";
 import { enabledAddons } from "../kubernetes/control_plane/config.ts";
 import type { Machine } from "../machine.ts";
@@ -114,6 +115,7 @@ export function problemsApi(
           changes,
           state: own,
           probed: request.probes ? probes.checked : [],
+          skipped: request.probes ? probes.skipped : {},
           ...members,
         }],
       };
@@ -146,12 +148,6 @@ function clusterMessage({ id, restoreRevision, replaced }: ClusterHistory) {
   return { id, restoreRevision: BigInt(restoreRevision), replaced: [...replaced] };
 }
 
-async function currentTrial(state: StateReader): Promise<string> {
-  if ((await state.resource(UpgradeStatus, NODE_UPGRADE))?.spec.state === "trial") return "release";
-  const changes = await state.list(ConfigChange);
-  return changes.some(({ spec }) => spec.state === "trial") ? "configuration" : "";
-}
-
 /** Asks Kubernetes for the nodes. Without it, only the control planes are known. */
 async function clusterMembers(
   { access, controlPlaneNames, knownNodes }: Machine["etcd"],
@@ -168,15 +164,17 @@ async function clusterMembers(
     const renewed = new Map(leases.map(({ metadata, spec }) => [metadata.name, spec?.renewTime]));
     const nodes = listed.map((node) => {
       const ageMs = systemClock.now() - Date.parse(renewed.get(node.metadata.name) ?? "");
+      const taints = (node.spec?.taints ?? []).filter(({ key, effect }) =>
+        effect !== "PreferNoSchedule" && !key.startsWith("node.kubernetes.io/")
+      );
       return {
         name: node.metadata.name,
         address: nodeAddress(node),
         controlPlane: isControlPlaneNode(node),
         ready: condition(node.status?.conditions, "Ready"),
         cordoned: node.spec?.unschedulable ?? false,
-        tainted: (node.spec?.taints ?? []).some(({ key, effect }) =>
-          effect !== "PreferNoSchedule" && !key.startsWith("node.kubernetes.io/")
-        ),
+        tainted: taints.length > 0,
+        taints: taints.map(({ key }) => key),
         kubeletVersion: node.status?.nodeInfo?.kubeletVersion ?? "",
         // A time in the future comes from a wrong clock, and says nothing.
         ...ageMs > -1_000 ? { heartbeatAge: durationFromMs(Math.max(0, ageMs)) } : {},
@@ -223,7 +221,10 @@ async function recentChanges(
   const start = isUpgrade
     ? change("upgrade", `upgrade to ${upgrade.spec.version}`, clock.monotonic())
     : change("boot", failure ? `boot after a failure (${failure})` : "boot", clock.monotonic());
-  const configs = (await state.list(ConfigChange)).flatMap(({ spec }) => {
+  const history = (await state.list(ConfigChange)).map(({ spec }) => spec);
+  const [running, previous] = history.filter(({ state }) => state === "kept")
+    .sort((a, b) => b.number - a.number);
+  const configs = history.flatMap((spec) => {
     const { number, time, fields, state } = spec;
     if (time === undefined || state === "staged") return [];
     const more = fields.length > MAX_FIELDS ? [`${fields.length - MAX_FIELDS} more`] : [];
@@ -231,7 +232,12 @@ async function recentChanges(
     const verdict = state === "rolledBack" ? ", rolled back" : "";
     const text = `configuration ${number}${named && ` (${named})`}${verdict}`;
     const ageMs = Math.max(0, clock.now() - Date.parse(time));
-    return [{ ...change("configuration", text, ageMs), fields: [...fields] }];
+    return [{
+      ...change("configuration", text, ageMs),
+      fields: [...fields],
+      rolledBack: state === "rolledBack",
+      previous: spec === running ? previous?.number ?? 0 : 0,
+    }];
   });
   return [start, ...configs];
 }

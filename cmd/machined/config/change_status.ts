@@ -1,13 +1,15 @@
 /** Publishes the pending configurations, the last changes, and a rollback as a problem. */
 import type { Clock } from "$lib/clock/mod.ts";
-import { type Controller, exclusive, shared } from "$lib/cosi/mod.ts";
+import { type Controller, exclusive, shared, type StateReader } from "$lib/cosi/mod.ts";
 import {
   CONFIG_ON_REBOOT,
   CONFIG_ROLLBACK,
   ConfigChange,
+  NODE_UPGRADE,
   PendingConfig,
   ProblemResource,
   putProblems,
+  UpgradeStatus,
 } from "$lib/resources/mod.ts";
 import type { Latest } from "$lib/service/mod.ts";
 import type { PendingConfigs } from "./state.ts";
@@ -47,4 +49,11 @@ export function changeStatusController(
       }
     },
   };
+}
+
+/** Returns what is on trial: `release`, `configuration`, or an empty string. */
+export async function currentTrial(state: StateReader): Promise<string> {
+  if ((await state.resource(UpgradeStatus, NODE_UPGRADE))?.spec.state === "trial") return "release";
+  const changes = await state.list(ConfigChange);
+  return changes.some(({ spec }) => spec.state === "trial") ? "configuration" : "";
 }

@@ -20,6 +20,7 @@ export type StateFileName =
   | "etcd.company"
   | "host-entry"
   | "known-nodes.json"
+  | "passed-probes"
   | "kubelet-client.pem"
   | "link-names"
   | "logs"

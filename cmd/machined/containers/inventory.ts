@@ -32,6 +32,7 @@ export interface ContainerEntry {
 }
 
 const SIGTERM = 15;
+const SIGCONT = 18;
 
 /** Lists the containers in the namespace of a containerd client. */
 export async function containersOf(containerd: Containerd): Promise<ContainerEntry[]> {
@@ -116,6 +117,8 @@ async function terminate({ tasks }: Containerd, id: string): Promise<void> {
     if (ConnectError.from(error).code !== Code.NotFound) throw error;
     throw new ConnectError(`container "${id}" is not running`, Code.FailedPrecondition);
   }
+  // A stopped process handles no signal until it continues. Any other may have ended by now.
+  await tasks.kill({ containerId: id, signal: SIGCONT }).catch(() => {});
 }
 
 async function logPath(cri: Cri, containerId: string): Promise<string> {

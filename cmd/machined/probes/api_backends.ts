@@ -8,10 +8,15 @@ import { TYPES } from "$lib/kube/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
 import { failure, type ProbeContext, type ProbeResult } from "./context.ts";
 import { connects, persistently } from "./packets.ts";
-import { API_SERVICE, type Endpoints } from "./traffic.ts";
+import { API_SERVICE, type Endpoints } from "./targets.ts";
 
 const PAGE = { limit: "250" } as const;
 const WEBHOOK_TYPES = [TYPES.mutatingWebhooks, TYPES.validatingWebhooks];
+
+interface WebhookRule {
+  readonly apiGroups: readonly string[];
+  readonly resources: readonly string[];
+}
 
 interface Webhooks {
   readonly metadata: { readonly name: string };
@@ -19,7 +24,7 @@ interface Webhooks {
     readonly name: string;
     readonly failurePolicy?: string;
     readonly clientConfig: { readonly service?: { namespace: string; name: string } };
-    readonly rules?: readonly { readonly apiGroups: string[]; readonly resources: string[] }[];
+    readonly rules?: readonly WebhookRule[];
   }[];
 }
 
@@ -28,8 +33,27 @@ interface ApiService {
   readonly status?: { readonly conditions?: readonly KubeCondition[] };
 }
 
-/** Matches the resources of the core API group that probes create. */
-const PROBED = /^(\*.*|pods|services)$/;
+/** What follows if a webhook refuses the requests for `group/resource`. */
+const CONSEQUENCES: Readonly<Record<string, readonly string[]>> = {
+  "/pods": ["pods.notAdmitted"],
+  "/services": ["pods.notAdmitted"],
+  "coordination.k8s.io/leases": [
+    "pods.notCreated",
+    "pods.notScheduled",
+    "pods.noEndpoints",
+    "pod.restarting",
+    "pod.exited/kube-scheduler",
+    "pod.exited/kube-controller-manager",
+  ],
+};
+
+function covers(rules: readonly WebhookRule[], name: string): boolean {
+  const [group, resource] = name.split("/");
+  return rules.some(({ apiGroups, resources }) =>
+    apiGroups.some((one) => one === group || one === "*") &&
+    resources.some((one) => one === resource || one.startsWith("*"))
+  );
+}
 
 /**
  * Reports dead servers behind the Kubernetes API. A trial skips webhooks and aggregated APIs,
@@ -72,19 +96,16 @@ async function webhooks({ kube, signal }: ProbeContext): Promise<Problem[]> {
         if (endpoints?.subsets?.some(({ addresses }) => addresses)) continue;
         // A Service without a selector has no Endpoints.
         if (!endpoints && await kube.find(TYPES.services, service, { signal })) continue;
-        const refusesProbes = rules.some(({ apiGroups, resources }) =>
-          apiGroups.some((group) => ["", "*"].includes(group)) &&
-          resources.some((one) => PROBED.test(one))
-        );
+        const patch = `webhooks: [{name: ${name}, failurePolicy: Ignore}]`;
         problems.push({
           code: "apiserver.webhookDown",
           subject: name,
           detail: `the webhook ${name} needs the Service ${service.namespace}/${service.name}, ` +
             `which ${endpoints ? "has no ready pod" : "does not exist"}`,
-          remedy:
-            'start its server, or set "failurePolicy: Ignore" until then with "kubectl edit ' +
-            `${type.plural} ${metadata.name}"`,
-          explains: refusesProbes ? ["pods.notAdmitted"] : [],
+          remedy: "start its server; to admit requests without its checks until then, run " +
+            `"kubectl patch ${type.plural} ${metadata.name} -p '${patch}'"`,
+          explains: Object.entries(CONSEQUENCES)
+            .flatMap(([resource, codes]) => covers(rules, resource) ? codes : []),
         });
       }
     }

@@ -2,7 +2,7 @@
 import type { MachineConfig } from "$lib/config/mod.ts";
 import type { KubeNode, KubePod } from "$lib/health/mod.ts";
 import type { KubeClient } from "$lib/kube/mod.ts";
-import type { Problem, ProblemCode } from "$lib/problems/mod.ts";
+import type { Problem, ProblemCode, SkipReason } from "$lib/problems/mod.ts";
 import type { LogStore, ServiceManager } from "$lib/service/mod.ts";
 import type { Containers } from "../containers/containers.ts";
 import type { KubeMachine } from "../kubernetes/node/node.ts";
@@ -25,7 +25,12 @@ export type ProbedNode = KubeNode & {
 
 /** A pod that is assigned to this node. */
 export type AssignedPod = KubePod & {
-  readonly status?: { readonly reason?: string; readonly message?: string };
+  readonly spec?: { readonly hostNetwork?: boolean };
+  readonly status?: {
+    readonly reason?: string;
+    readonly message?: string;
+    readonly podIP?: string;
+  };
 };
 
 export interface Peer {
@@ -72,9 +77,11 @@ export interface ProbeContext {
    * effect of a quota or a network policy.
    */
   readonly isTrial: boolean;
-  /** Whether this probe has passed since the boot. */
+  /** Whether this probe has passed, in this boot or an earlier one. */
   readonly hasPassed: boolean;
   readonly signal: AbortSignal;
+  /** Records why a failure does not count. Returns the result of such a probe. */
+  skip(reason: SkipReason): undefined;
   pods(): Promise<readonly AssignedPod[]>;
   peers(): Promise<readonly Peer[]>;
   /** Starts the probe pod and returns its state, or undefined if the node cannot run it. */

@@ -21,7 +21,7 @@ import { isOn } from "./peers.ts";
 import { pauseImage, pauseSpec } from "./pod.ts";
 import { ProbeObjects } from "./objects.ts";
 import { connects } from "./packets.ts";
-import { localApiPort } from "../config/cluster_network.ts";
+import { idleProgram } from "./idle_programs.ts";
 
 const KUBELET_MS = 5_000;
 /** Maximum number of Nodes whose kubelet a control plane checks. */
@@ -181,71 +181,21 @@ export async function schedulingProbe(context: ProbeContext): Promise<ProbeResul
   }
   if (refusal !== undefined) return refusalResult(refusal, isTrial);
   const limit = `within ${SCHEDULING_MS / 1_000} s`;
-  if (!pod) return failure("pods.notCreated", `a new Deployment gets no pod ${limit}`);
+  if (!pod) {
+    return await idleProgram(context, "pods.notCreated", `a new Deployment gets no pod ${limit}`);
+  }
   const { status, message = "" } = decision() ?? {};
-  if (!status) return failure("pods.notScheduled", `no scheduler looks at a new pod ${limit}`);
+  if (!status) {
+    return await idleProgram(
+      context,
+      "pods.notScheduled",
+      `no scheduler looks at a new pod ${limit}`,
+    );
+  }
   // The scheduler works. It may have a good reason to leave the pod pending, so only a trial
   // reports that.
   if (status === "True" || !isTrial) return [];
   return failure("pods.notScheduled", `a new pod gets no node: ${message}`);
-}
-
-/** Time limit for kube-proxy to install the rules of a new Service. It writes once a second. */
-const NEW_SERVICE_MS = 8_000;
-
-/**
- * Creates a Service for this node's API server, and connects to it. An existing Service would prove
- * nothing, because its rules stay in the kernel when kube-proxy stops working.
- */
-export async function newServiceProbe(context: ProbeContext): Promise<ProbeResult> {
-  const { config, kube, node, isTrial, hasPassed, signal } = context;
-  const address = nodeAddress(node);
-  const isExpected = isTrial || hasPassed || !config.cluster.proxy?.disabled;
-  if (!isControlPlane(config)) return await proxyHealth(signal);
-  if (!address || !isExpected) return undefined;
-  const port = localApiPort(config);
-  if (!await connects({ signal }, address, port)) return undefined;
-  await using objects = new ProbeObjects(context, [TYPES.services, TYPES.endpointSlices]);
-  const { labels, place } = objects;
-  const inside = { namespace: PROBE_NAMESPACE };
-  const addressType = address.includes(":") ? "IPv6" : "IPv4";
-  let clusterIp: string;
-  try {
-    clusterIp = (await kube.create<{ spec: { clusterIP: string } }>(TYPES.services, inside, {
-      metadata: { ...place, labels },
-      spec: { ipFamilies: [addressType], ports: [{ port }] },
-    }, { signal })).spec.clusterIP;
-    await kube.create(TYPES.endpointSlices, inside, {
-      metadata: { ...place, labels: { ...labels, "kubernetes.io/service-name": place.name } },
-      addressType,
-      endpoints: [{ addresses: [address], nodeName: node.metadata.name }],
-      ports: [{ name: "", port }],
-    }, { signal });
-  } catch (error) {
-    if (!(error instanceof KubeError) || error.status === 503) throw error;
-    return refusalResult(error.message, false, "Service");
-  }
-  const works = () => connects({ signal, limitMs: 300 }, clusterIp, port);
-  if (await pollUntil(works, { pauseMs: 100, limitMs: NEW_SERVICE_MS, signal })) return [];
-  const detail = `a new Service cannot be reached from this node after ${NEW_SERVICE_MS / 1_000} s`;
-  return failure("pods.staleServices", detail);
-}
-
-const PROXY_HEALTH_PORT = 10256;
-
-/**
- * Asks kube-proxy whether its rules are up to date. Workers use this, because they may not create a
- * Service.
- */
-async function proxyHealth(stopped: AbortSignal): Promise<ProbeResult> {
-  if (!await connects({ signal: stopped }, "127.0.0.1", PROXY_HEALTH_PORT)) return undefined;
-  const signal = AbortSignal.any([stopped, AbortSignal.timeout(KUBELET_MS)]);
-  const response = await fetch(`http://127.0.0.1:${PROXY_HEALTH_PORT}/livez`, { signal })
-    .catch(() => undefined);
-  await response?.body?.cancel();
-  if (response && response.status !== 503) return [];
-  const detail = response ? "cannot write its rules" : "does not answer its health check";
-  return failure("pods.staleServices", `kube-proxy on this node ${detail}`);
 }
 
 /**
@@ -268,5 +218,5 @@ export async function endpointsProbe(context: ProbeContext): Promise<ProbeResult
     (await kube.list(TYPES.endpointSlices, select, { signal })).items.length > 0;
   if (await pollUntil(hasSlice, { ...CONTROLLER_POLLS, signal })) return [];
   const detail = `a new Service gets no EndpointSlice within ${SCHEDULING_MS / 1_000} s`;
-  return failure("pods.noEndpoints", detail);
+  return await idleProgram(context, "pods.noEndpoints", detail);
 }

@@ -8,7 +8,8 @@ import { refusalResult } from "./control_plane.ts";
 import { Allowance } from "./on_request.ts";
 import { hasRoom, readsStaticPods, startError } from "./pod.ts";
 import { subnetProblems } from "./predictions.ts";
-import { podStartProbe, samplesOf } from "./runtime.ts";
+import { podStartProbe, pullRoute, samplesOf } from "./runtime.ts";
+import { canLimitTarget, limitsProbePod } from "./targets.ts";
 import { dnsQuestion } from "./traffic.ts";
 
 Deno.test("Allowance admits six rounds at once, and then one every 20 seconds", () => {
@@ -100,4 +101,30 @@ Deno.test("subnetProblems() accepts subnets that grow, and refuses those that mo
     "config.subnetInUse/serviceSubnets",
   ]);
   assert.deepEqual(refused(moved, []), []);
+});
+
+Deno.test("pullRoute() names the mirror of a 404 and a proxy, without their passwords", () => {
+  const machine: object = {
+    registries: { mirrors: { "*": { endpoints: ["https://me:secret@hub.lan/v2/cache"] } } },
+    env: { https_proxy: "http://me:secret@proxy.lan" },
+  };
+  const text = pullRoute({ machine } as MachineConfig, "quay.io", "quay.io/a: not found");
+  assert.match(text, /404.*hub\.lan\/v2\/cache.*https_proxy/);
+  assert.doesNotMatch(text, /secret/);
+});
+
+Deno.test("canLimitTarget() and limitsProbePod() follow the direction and the selector", () => {
+  const policy = (type: string, matchLabels = {}) => (
+    { spec: { policyTypes: [type], podSelector: { matchLabels } } }
+  );
+  const policies = [
+    policy("Ingress"),
+    policy("Ingress", { app: "db" }),
+    policy("Ingress", { tier: "front" }),
+    policy("Egress"),
+    policy("Egress", { app: "web" }),
+  ];
+  const limitsWeb = policies.map((one) => canLimitTarget(one, { app: "web" }));
+  assert.deepEqual(limitsWeb, [true, false, true, false, false]);
+  assert.deepEqual(policies.map(limitsProbePod), [false, false, false, true, false]);
 });

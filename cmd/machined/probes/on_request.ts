@@ -2,8 +2,10 @@
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import type { ProbeName } from "$lib/config/mod.ts";
 import { type Controller, shared } from "$lib/cosi/mod.ts";
+import type { SkipReason } from "$lib/problems/mod.ts";
 import { ProblemResource, putProblems } from "$lib/resources/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
+import type { StateFile } from "../config/state_volume.ts";
 import type { ProbedMachine } from "./context.ts";
 import { ProbePod } from "./pod.ts";
 import { ALL_PROBES, type Outcome, runProbes } from "./table.ts";
@@ -40,13 +42,23 @@ export class Allowance {
 export class RequestedProbes {
   readonly #allowance = new Allowance(systemClock);
   readonly #passed = new Set<ProbeName>();
+  readonly #skipped = new Map<ProbeName, SkipReason>();
   readonly #outcomes = new Map<ProbeName, Outcome>();
   #round: PromiseWithResolvers<void> | undefined;
   #wake: (() => void) | undefined;
   /** The monotonic time at which the last probes have ended. Infinity while some run. */
   #endedMs = -Infinity;
 
-  constructor(readonly machine: ProbedMachine) {}
+  /** @param passedFile lists the probes that have ever passed on this node, one in each line */
+  constructor(
+    readonly machine: ProbedMachine,
+    readonly passedFile: Pick<StateFile, "read" | "write">,
+  ) {}
+
+  /** The probes whose failure does not count, with the reason. */
+  get skipped(): Record<string, SkipReason> {
+    return Object.fromEntries([...this.#skipped].filter(([name]) => !this.#outcomes.has(name)));
+  }
 
   /** The probes that have a result. */
   get checked(): ProbeName[] {
@@ -118,6 +130,10 @@ export class RequestedProbes {
     logFault: (line: string) => void,
     signal: AbortSignal,
   ) {
+    // With a full or missing volume, the list is only in memory.
+    const saved = (await this.passedFile.read().catch(() => ""))?.split("\n") ?? [];
+    for (const name of ALL_PROBES) if (saved.includes(name)) this.#passed.add(name);
+    for (const name of names) this.#skipped.delete(name);
     await using pod = new ProbePod(this.machine);
     const outcomes = await runProbes(this.machine, {
       names,
@@ -130,9 +146,12 @@ export class RequestedProbes {
         if (outcome.problems.length === 0) this.#passed.add(outcome.name);
         else onChange();
       },
+      onSkip: (name, reason) => this.#skipped.set(name, reason),
       onError: (name, error) => logFault(`Cannot probe ${name}: ${messageOf(error)}`),
     }, signal);
     for (const name of names) this.#outcomes.delete(name);
     for (const outcome of outcomes) this.#outcomes.set(outcome.name, outcome);
+    if (this.#passed.isSubsetOf(new Set(saved))) return;
+    await this.passedFile.write([...this.#passed].join("\n")).catch(() => {});
   }
 }

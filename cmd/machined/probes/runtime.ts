@@ -1,8 +1,9 @@
 /** The probes of the kubelet's and containerd's work on this node. */
-import { parseQuantity } from "$lib/config/mod.ts";
+import { type MachineConfig, parseQuantity } from "$lib/config/mod.ts";
 import { parseReference, pullProblem } from "$lib/containerd/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
 import { lastOutput } from "$lib/service/mod.ts";
+import { hideLogins } from "$lib/text/mod.ts";
 import { ContainerState } from "$proto/runtime/runtime_pb.ts";
 import { isStatic, readySandboxes } from "../containers/stop_pods.ts";
 import { lastError } from "../kubernetes/control_plane/pod_faults.ts";
@@ -22,8 +23,9 @@ import { hasRoom } from "./pod.ts";
 
 /** Matches the kubelet's errors for a CNI plugin that has failed or has no configuration yet. */
 const CNI_ERROR = /setup network|NetworkPluginNotReady/;
-const CNI_REMEDY = 'the CNI plugin fails: find its pod on this node with "kubectl get pods -A -o ' +
-  'wide", and see its log and /etc/cni/net.d';
+const CNI_REMEDY = "the CNI plugin fails; unless a pod of the pod network says why, it has lost " +
+  'files or state, or is left from a removed network: run "talosctl reboot", which resets ' +
+  "/etc/cni and /opt/cni/bin";
 
 export async function podStartProbe({ pod, isTrial }: ProbeContext): Promise<ProbeResult> {
   const state = await pod();
@@ -111,12 +113,28 @@ function awaitedRegistries(pods: readonly AssignedPod[]): Set<string> {
 }
 
 /**
+ * Returns what an error of containerd leaves out, as the end of a detail. It reports the status 404
+ * as "not found" without a URL, and never says that it has used a proxy.
+ */
+export function pullRoute({ machine }: MachineConfig, registry: string, error: string): string {
+  const { mirrors = {} } = machine.registries ?? {};
+  const endpoints = (mirrors[registry] ?? mirrors["*"])?.endpoints ?? [];
+  const proxies = Object.keys(machine.env ?? {}).filter((name) => /^https?_proxy$/i.test(name));
+  const notes: string[] = [];
+  if (endpoints.length > 0 && error.endsWith("not found")) {
+    notes.push(`that is the status 404, and its mirror is ${hideLogins(endpoints.join(", "))}`);
+  }
+  if (proxies.length > 0) notes.push(`machine.env sets ${proxies.join(" and ")}`);
+  return notes.map((note) => `; ${note}`).join("");
+}
+
+/**
  * Checks each registry by pulling an image that the node already has, which fetches only the
  * manifest. A node may be offline on purpose, so outside of a trial this checks only the registries
  * from which a pod fails to pull.
  */
 export async function registriesProbe(
-  { machine: { containers }, pods, isTrial, signal }: ProbeContext,
+  { machine: { containers }, config, pods, isTrial, signal }: ProbeContext,
 ): Promise<ProbeResult> {
   const awaited = isTrial ? undefined : awaitedRegistries(await pods());
   if (awaited?.size === 0) return undefined;
@@ -136,7 +154,7 @@ export async function registriesProbe(
         // Only repetitions and digests are removed. The URL and the status show what is wrong.
         const detail = problem.detail
           .replace(/failed to pull and unpack .*?(request|image): (?=Head|\S+@)/, "")
-          .replace(/@?sha256:\w+/g, "");
+          .replace(/@?sha256:\w+/g, "") + pullRoute(config, registry, problem.detail);
         // These errors do not prove that the registry is down: the image may need a pod's pull
         // secret, or may have been deleted. Another check reports a dead containerd.
         const hasOtherCause = /\.(denied|notFound|wrongDigest|pullFailed|noRuntime)$/.test(

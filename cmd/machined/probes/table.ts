@@ -3,6 +3,7 @@ import { unlessAborted } from "$lib/clock/mod.ts";
 import { isControlPlane, type ProbeName } from "$lib/config/mod.ts";
 import { condition } from "$lib/health/mod.ts";
 import { TYPES } from "$lib/kube/mod.ts";
+import type { SkipReason } from "$lib/problems/mod.ts";
 import { ownKube } from "../kubernetes/node/node.ts";
 import { listPods } from "../kubernetes/node/pod_specs.ts";
 import { addressProbe } from "./address.ts";
@@ -16,17 +17,13 @@ import {
   type ProbeResult,
   READ_MS,
 } from "./context.ts";
-import {
-  admissionProbe,
-  endpointsProbe,
-  kubeletProbe,
-  newServiceProbe,
-  schedulingProbe,
-} from "./control_plane.ts";
+import { admissionProbe, endpointsProbe, kubeletProbe, schedulingProbe } from "./control_plane.ts";
 import { flannelPeers, withNodeAddresses } from "./peers.ts";
 import { hasRoom, type ProbePod, readsStaticPods } from "./pod.ts";
+import { podNetworkProbe } from "./pod_network.ts";
+import { newServiceProbe } from "./proxy.ts";
 import { podStartProbe, registriesProbe, roomProbe, staticPodsProbe } from "./runtime.ts";
-import { dnsProbe, egressProbe, podNetworkProbe, serviceProbe } from "./traffic.ts";
+import { dnsProbe, egressProbe, serviceProbe } from "./traffic.ts";
 
 /** `endpoint` and `userPods` are missing here, because a trial only has to read their state. */
 const TABLE: Readonly<Record<Exclude<ProbeName, "endpoint" | "userPods">, Probe>> = {
@@ -63,12 +60,14 @@ export interface Round {
   readonly pod: ProbePod;
   /** How long to wait for the start of the pod, in milliseconds. */
   readonly startMs: number;
-  /** The probes that have passed since the boot. */
+  /** The probes that have passed before. */
   readonly passed?: ReadonlySet<ProbeName>;
   /** Called as soon as a probe has a result. */
   readonly onOutcome?: (outcome: Outcome) => void;
   /** Called for each probe that has a result, or has found that it does not apply. */
   readonly onMeasured?: (name: ProbeName) => void;
+  /** Called when a probe fails in a way that can be intended. */
+  readonly onSkip?: (name: ProbeName, reason: SkipReason) => void;
   /** Called when a probe throws an error instead of returning a result. */
   readonly onError: (name: string, error: unknown) => void;
 }
@@ -113,7 +112,8 @@ export async function runProbes(
     });
     const startMs = performance.now();
     const outcomes = await Promise.all(names.map(async (name): Promise<Outcome[]> => {
-      const context = { ...shared, peers, hasPassed: passed?.has(name) ?? false };
+      const skip = (reason: SkipReason) => void round.onSkip?.(name, reason);
+      const context = { ...shared, peers, skip, hasPassed: passed?.has(name) ?? false };
       let problems: ProbeResult;
       try {
         problems = await unlessAborted(TABLE[name as keyof typeof TABLE](context), signal);

@@ -1,12 +1,11 @@
 /** The probes that send packets from the probe pod. */
 import { isInNetwork, parseCidr } from "$lib/codec/mod.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
-import { exists, readIfPresent } from "$lib/files/mod.ts";
+import { exists } from "$lib/files/mod.ts";
 import { TYPES } from "$lib/kube/mod.ts";
 import { explaining } from "$lib/problems/mod.ts";
 import {
   failure,
-  type Peer,
   type PodNetwork,
   type Probe,
   type ProbeContext,
@@ -15,25 +14,11 @@ import {
 } from "./context.ts";
 import { connects, type Origin, persistently, ping, resolve } from "./packets.ts";
 import { isOn, listGateways, SMALL_PING_BYTES } from "./peers.ts";
-
-/** Maximum number of other nodes that a probe contacts. */
-const MAX_PEERS = 5;
-export const API_SERVICE = { namespace: "default", name: "kubernetes" } as const;
-
-interface Service {
-  readonly spec: { readonly clusterIP: string; readonly ports: readonly { port: number }[] };
-}
-
-export interface Endpoints {
-  readonly subsets?: readonly {
-    readonly ports?: readonly { readonly port: number }[];
-    readonly addresses?: readonly { readonly ip: string }[];
-    readonly notReadyAddresses?: readonly { readonly ip: string }[];
-  }[];
-}
+import { proxyRemedy } from "./proxy.ts";
+import { API_SERVICE, type Endpoints, hasPolicy, MAX_PEERS, type Service } from "./targets.ts";
 
 /** Returns a probe that applies only if the probe pod runs. */
-function fromPod(
+export function fromPod(
   probe: (context: ProbeContext, pod: PodNetwork & Origin) => Promise<ProbeResult>,
 ): Probe {
   return async (context) => {
@@ -47,97 +32,45 @@ function fromPod(
  * Returns whether the pod network is flannel itself. Canal also uses flannel's tunnel, but not the
  * bridge cni0.
  */
-async function hasPlainFlannel(): Promise<boolean> {
+export async function hasPlainFlannel(): Promise<boolean> {
   const has = (name: string) => exists(`/sys/class/net/${name}`);
   return await has("cni0") && (await has("flannel.1") || await has("flannel-v6.1"));
 }
 
 /**
- * Returns whether to report a failure that the probe pod has seen. A pod network other than flannel
- * can have policies that block all pods on purpose. There, outside of a trial, the probe must have
- * passed earlier, and the same request must also fail from the node.
+ * Returns whether to report that the probe pod gets no answer. Outside of a trial, that can be
+ * intended. So the path must not have a NetworkPolicy, and with a pod network other than flannel,
+ * it must have worked before.
+ *
+ * @param target the Service whose pods were called
  */
-async function counts(
-  { isTrial, hasPassed }: ProbeContext,
-  worksOnNode: () => Promise<boolean>,
-): Promise<boolean> {
-  return isTrial || await hasPlainFlannel() || hasPassed && !await worksOnNode();
+export async function counts(context: ProbeContext, target?: Service): Promise<boolean> {
+  if (context.isTrial) return true;
+  if (await hasPolicy(context, target)) {
+    context.skip("policy");
+    return false;
+  }
+  if (context.hasPassed || await hasPlainFlannel()) return true;
+  context.skip("neverWorked");
+  return false;
 }
 
 /**
- * Pings other nodes through the pod network. One answer is enough: if only some nodes are silent,
- * the fault is on their side.
+ * Returns whether to report that only pods get no answer, while the node gets one. Other pod
+ * networks than flannel have their own kinds of policies, which look just like that.
  */
-export const podNetworkProbe: Probe = fromPod(async (context, pod) => {
-  const all = await context.peers();
-  const start = Math.floor(Math.random() * all.length);
-  const peers = [...all.slice(start), ...all.slice(0, start)].slice(0, MAX_PEERS);
-  const reached = async (some: readonly Peer[], bytes: number) => {
-    const results = await persistently(
-      () => Promise.all(some.map(({ address }) => ping(pod, address, bytes))),
-      (found) => found.some((result) => result !== "lost"),
-    );
-    return some.filter((_, i) => results[i] !== "lost");
-  };
-  const hosts = (some: readonly Peer[]) => some.map(({ host }) => host).toSorted().join(", ");
-  if (!context.isTrial && !await hasPlainFlannel()) return undefined;
-  if (peers.length === 0) return await withoutPeers(context);
-  const answering = await reached(peers, SMALL_PING_BYTES);
-  if (answering.length > 0) {
-    if (!pod.mtu || (await reached(answering, pod.mtu)).length > 0) return [];
-    const detail = `small packets of a pod reach ${hosts(answering)}, but not those of its MTU, ` +
-      `${pod.mtu} bytes`;
-    return failure("pods.smallMtu", detail);
-  }
-  const areOn = await Promise.all(peers.map(({ host }) => isOn(host, context.signal)));
-  const running = peers.filter((_, i) => areOn[i]);
-  if (running.length === 0) return undefined;
-  const detail = `a pod gets no answer from the pod network of ${hosts(running)}`;
-  const { address } = running[0]!;
-  if (await ping({ signal: context.signal }, address, SMALL_PING_BYTES) === "answered") {
-    return ownFault(`${detail}, although this node does`, NO_FORWARDING);
-  }
-  if (!address.includes(":") && !await hasTunnelRoutes()) {
-    return ownFault(`${detail}, because the node has no route through flannel.1`, NO_ROUTES);
-  }
-  return failure("pods.noNetwork", `${detail}, although the machine answers outside the tunnel`);
-});
-
-/**
- * Returns a failure of this node's pod network. It is marked as the cause of the same problem on
- * other nodes, which cannot reach this node and do not know why.
- */
-function ownFault(detail: string, remedy: string): ProbeResult {
-  return failure("pods.noNetwork", detail, remedy)
-    .map((one) => explaining(one, "cluster:pods.noNetwork"));
+async function countsForPodsOnly(context: ProbeContext): Promise<boolean> {
+  if (context.isTrial || await hasPlainFlannel()) return true;
+  context.skip("onlyPods");
+  return false;
 }
-
-async function hasTunnelRoutes(): Promise<boolean> {
-  return (await listGateways()).some(({ device }) => device === "flannel.1");
-}
-
-/** Checks a tunnel that knows no other nodes: it may be damaged, or the node may be alone. */
-async function withoutPeers({ config }: ProbeContext): Promise<ProbeResult> {
-  // Another pod network can have replaced flannel, and left its tunnel.
-  if ((config.cluster.network?.cni?.name ?? "flannel") !== "flannel") return undefined;
-  if (await readIfPresent("/sys/class/net/flannel.1/operstate") === "down\n") {
-    return ownFault("the tunnel flannel.1 is down", NO_ROUTES);
-  }
-  if (!await hasTunnelRoutes()) return undefined;
-  return ownFault("the tunnel flannel.1 has routes, but no addresses of other nodes", NO_ROUTES);
-}
-
-const NO_FORWARDING = "the node does not forward the packets of pods: check net.ipv4.ip_forward, " +
-  "the bridge cni0, and the rules of programs that filter packets";
-const NO_ROUTES =
-  'restart the pod of flannel on this node, which "kubectl -n kube-system get pods ' +
-  '-o wide" shows, and look for a program that changes the network';
 
 /**
  * Checks that pods reach hosts outside of the cluster. It pings the default gateway, so it needs no
  * internet access.
  */
-export const egressProbe: Probe = fromPod(async ({ signal }, pod) => {
+export const egressProbe: Probe = fromPod(async (context, pod) => {
+  const { signal } = context;
   const address = (await listGateways()).find(({ isDefault }) => isDefault)?.address;
   // Pods may be blocked from link-local addresses, to protect the metadata service of a cloud.
   if (!address || address.startsWith("169.254.")) return undefined;
@@ -146,6 +79,7 @@ export const egressProbe: Probe = fromPod(async ({ signal }, pod) => {
     await ping(from, address, SMALL_PING_BYTES) === "answered";
   if (!await answers({ signal })) return undefined;
   if (await persistently(() => answers(pod))) return [];
+  if (!await counts(context)) return undefined;
   const detail = `the gateway ${address} answers this node, but not its pods`;
   return failure("pods.noEgress", detail);
 });
@@ -157,16 +91,19 @@ export const serviceProbe: Probe = fromPod(async (context, pod) => {
   if (!spec?.ports[0]) return undefined;
   const address = spec.clusterIP;
   const port = spec.ports[0].port;
-  const works = (origin: Origin) => persistently(() => connects(origin, address, port));
-  if (await works(pod)) return [];
+  if (await persistently(() => connects(pod, address, port))) return [];
   const isOptional = config.cluster.proxy?.disabled && !context.hasPassed && !context.isTrial;
-  if (isOptional || !await counts(context, () => works({ signal }))) return undefined;
+  if (isOptional) return context.skip("neverWorked");
+  if (!await counts(context)) return undefined;
   const detail = `a pod cannot connect to the Service kubernetes at ${address}, port ${port}`;
-  if (!await connects({ signal }, address, port)) return failure("pods.noService", detail);
+  if (!await connects({ signal }, address, port)) {
+    return failure("pods.noService", detail, await proxyRemedy(context));
+  }
+  if (!await countsForPodsOnly(context)) return undefined;
   return failure(
     "pods.noService",
     `${detail}, although this node can`,
-    "check the firewall of the nodes, net.ipv4.ip_forward, and cluster.network.podSubnets",
+    "let the firewalls between the nodes pass the packets of pods",
   );
 });
 
@@ -196,8 +133,7 @@ export const dnsProbe: Probe = fromPod(async (context, pod) => {
   ]);
   const isExpected = service || context.isTrial ||
     isControlPlane(config) && !config.cluster.coreDNS?.disabled;
-  const worksOnNode = async () => isFound(await ask({ signal }, server));
-  if (!isExpected || !await counts(context, worksOnNode)) return undefined;
+  if (!isExpected) return undefined;
   const detail = `a pod cannot resolve ${name}: ${server} ${
     reply ? `answers ${reply.status}` : "does not answer"
   }`;
@@ -220,13 +156,28 @@ export const dnsProbe: Probe = fromPod(async (context, pod) => {
   // A reboot drains the node, so CoreDNS may be unable to start until the node is uncordoned.
   if (context.isTrial && ready.length === 0 && node.spec?.unschedulable) return undefined;
   if (context.isTrial && await areOnDeadNodes(context, all.map(({ ip }) => ip))) return undefined;
-  if (ready.length > 0) return failure("pods.noDns", detail);
+  if (ready.length > 0) {
+    if (!await counts(context, service)) return undefined;
+    const worksOnNode = isFound(await resolve({ signal }, server, name));
+    if (worksOnNode && !await countsForPodsOnly(context)) return undefined;
+    return failure("pods.noDns", detail);
+  }
+  const hasOtherSelector = all.length === 0 && isControlPlane(config) &&
+    !config.cluster.coreDNS?.disabled && selectorOf(service) !== DNS_SELECTOR;
+  const restore = `it selects ${selectorOf(service)}; to select CoreDNS again, run ` +
+    `"kubectl -n kube-system set selector service ${dns.name} ${DNS_SELECTOR}"`;
   return failure(
     "pods.noDns",
     `${detail}, because the Service ${dns.name} has no ready pod`,
-    NO_PODS,
-  );
+    hasOtherSelector ? restore : NO_PODS,
+  ).map((one) => hasOtherSelector ? explaining(one, "cluster:pods.noDns") : one);
 });
+
+const DNS_SELECTOR = "k8s-app=kube-dns";
+
+function selectorOf({ spec: { selector = {} } }: Service): string {
+  return Object.entries(selector).map((pair) => pair.join("=")).join();
+}
 
 const MISSING =
   "a control plane creates it again within a minute, unless cluster.coreDNS is disabled";

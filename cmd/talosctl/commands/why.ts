@@ -1,4 +1,5 @@
 import { ExitStatus, flag } from "$lib/cli/mod.ts";
+import { SKIP_REASONS } from "$lib/problems/mod.ts";
 import { diagnoseWithPods } from "../nodes/failing_pods.ts";
 import type { PodFault } from "../output/failing_pods.ts";
 import { diagnose, type Diagnosis, diagnosisLines, isSerious } from "../output/diagnosis.ts";
@@ -46,6 +47,17 @@ export function scopeLines(reports: readonly NodeReport[], hasWorkloads = false)
   ];
 }
 
+/** Returns a line for each probe that fails in a way that can be intended. */
+export function skippedLines(reports: readonly NodeReport[]): string[] {
+  return Object.entries(PROBED).flatMap(([name, what]) =>
+    Object.entries(SKIP_REASONS).flatMap(([reason, text]) => {
+      const nodes = reports.filter(({ answer }) => answer?.skipped[name] === reason)
+        .map(({ node }) => node);
+      return nodes.length > 0 ? [`Not checked on ${nodes.join(", ")}: ${what}; ${text}.`] : [];
+    })
+  );
+}
+
 export const whyCommand = command({
   description: `Explain the problems of nodes or of the cluster
 
@@ -69,7 +81,7 @@ The exit status is 2 with a problem that is neither minor nor new, 1 after an er
       ? await examineInMaintenance(session)
       : await examine(session, { probes: true });
     const encode = await encoding(output);
-    for (const note of notes) session.out.note(note);
+    for (const note of [...notes, ...skippedLines(reports)]) session.out.note(note);
     const color = diagnosis.causes.some(isSerious) ? "red" : "yellow";
     if (encode) session.out.write(encode(diagnosis));
     else {

@@ -40,6 +40,8 @@ export function asWorkerAnswer(answer: NodeProblems): NodeProblems {
     changes,
     // The other probes are those of control planes.
     probed: answer.probed.filter((name) => !["admission", "scheduling", "kubelet"].includes(name)),
+    // talosctl prints only the names and the reasons that it knows.
+    skipped: answer.skipped,
   });
   if (!answer.state) return own;
   own.state = create(NodeStateSchema, {

@@ -41,6 +41,6 @@ export async function withDifferences(
   const hasOtherRelease = healthy.answer?.state?.version !== failing.answer.state?.version;
   const differences = [...hasOtherRelease ? ["its release"] : [], ...fields.slice(0, MAX_FIELDS)];
   if (differences.length === 0) return cause;
-  const text = `It differs from ${healthy.node}, where the pods work, in ${differences.join(", ")}`;
-  return { ...cause, remedy: `${cause.remedy}. ${withoutCommands(text)}` };
+  const text = `it differs from ${healthy.node}, where the pods work, in ${differences.join(", ")}`;
+  return { ...cause, remedy: `${withoutCommands(text)}: ${cause.remedy}` };
 }

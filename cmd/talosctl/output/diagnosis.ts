@@ -6,10 +6,11 @@ import {
   type ProblemCode,
   problemId,
   rootCauses,
+  withoutCommands,
 } from "$lib/problems/mod.ts";
 import { printable } from "$lib/text/mod.ts";
 import { type NodeReport, observations, type Observed } from "./evidence.ts";
-import { quotation, withCheckedCommands, withTarget } from "./remedy.ts";
+import { configCommand, quotation, withCheckedCommands, withTarget } from "./remedy.ts";
 
 /** A problem that one node or several have. */
 interface Finding {
@@ -46,7 +47,7 @@ export interface Diagnosis {
 }
 
 /** A change counts as just before a problem within this time. */
-const RECENT_MS = 15 * 60_000;
+const RECENT_MS = 5 * 60_000;
 const MAX_CHANGES = 2;
 
 function ageOf({ age }: { readonly age?: Duration | undefined }): number | undefined {
@@ -63,6 +64,22 @@ function findings(problems: readonly Observed[]): Finding[] {
     return { code, subject, summary, detail, ...isQuoted && { quotedFrom: node }, nodes };
   });
 }
+
+/** Returns the changes that the node has kept shortly before a problem, and that can cause it. */
+function changesBefore(problem: Observed) {
+  return (problem.report.answer?.changes ?? [])
+    .filter(({ rolledBack }) => !rolledBack)
+    .filter(({ fields }) =>
+      fields.length === 0 || fields.some((one) => canCause(one, problem.code))
+    )
+    .map((change) => ({ ...change, beforeMs: (ageOf(change) ?? 0) - (ageOf(problem) ?? 0) }))
+    // The time of a change has whole seconds.
+    .filter(({ beforeMs }) => beforeMs > -1_000 && beforeMs <= RECENT_MS)
+    .toSorted((a, b) => a.beforeMs - b.beforeMs).slice(0, MAX_CHANGES);
+}
+
+/** The problems whose detail can quote a pod, or a server that runs in one. */
+const QUOTES_PODS = /^(addon|apiserver|kubelet|manifest|pods)\./;
 
 /**
  * Returns the root causes of the problems of these nodes.
@@ -82,6 +99,9 @@ export function diagnose(
   // The first node with a problem describes it for all, so control planes come first.
   const observed = reports.toSorted((a, b) => Number(!!b.isProven) - Number(!!a.isProven))
     .flatMap((report) => observations(report, cluster))
+    .map((one) =>
+      QUOTES_PODS.test(one.code) ? { ...one, detail: withoutCommands(one.detail) } : one
+    )
     .map((one) => one.report.isProven ? one : { ...one, detail: checked(one.detail, one.report) });
   // The advice of one node is not shown as that for another one.
   const groups = Map.groupBy(
@@ -93,11 +113,13 @@ export function diagnose(
     const all = same.flatMap(({ root, consequences }) => [root, ...consequences]);
     const typeOf = ({ code }: Observed) => PROBLEM_TYPES[code as ProblemCode];
     const ageMs = ageOf(root);
+    const changes = changesBefore(root);
+    const remedy = root.advice === undefined
+      ? withTarget(root.remedy, root.report, cluster, flags)
+      : quotation(root, checked(root.advice, root.report));
     return {
       ...findings(same.map(({ root }) => root))[0]!,
-      remedy: root.advice === undefined
-        ? withTarget(root.remedy, root.report, cluster, flags)
-        : quotation(root, checked(root.advice, root.report)),
+      remedy: remedy + withTarget(configCommand(root, changes), root.report, cluster, flags),
       confirmed: same.some(({ isConfirmed }) => isConfirmed),
       minor: all.every((one) => typeOf(one)?.isMinor),
       causeKnown: !typeOf(root)?.isSymptom,
@@ -106,17 +128,9 @@ export function diagnose(
         ageSeconds: Math.round(ageMs / 1_000),
       },
       consequences: findings(same.flatMap(({ consequences }) => consequences)),
-      changes: (root.report.answer?.changes ?? [])
-        .filter(({ fields }) =>
-          fields.length === 0 || fields.some((one) => canCause(one, root.code))
-        )
-        .map((change) => ({ ...change, beforeMs: (ageOf(change) ?? 0) - (ageMs ?? 0) }))
-        // The time of a change has whole seconds.
-        .filter(({ beforeMs }) => beforeMs > -1_000 && beforeMs <= RECENT_MS)
-        .toSorted((a, b) => a.beforeMs - b.beforeMs).slice(0, MAX_CHANGES)
-        .map(({ kind, description, beforeMs }) => (
-          { kind, description, secondsBefore: Math.max(0, Math.round(beforeMs / 1_000)) }
-        )),
+      changes: changes.map(({ kind, description, beforeMs }) => (
+        { kind, description, secondsBefore: Math.max(0, Math.round(beforeMs / 1_000)) }
+      )),
     };
   });
   const nodes = reports.map(({ node, answer }) => (

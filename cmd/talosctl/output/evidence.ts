@@ -277,7 +277,11 @@ function cordonProblems(own: KubernetesNode | undefined, members: Members | unde
   const detail = `Kubernetes puts no new pods on ${own.name}${
     code !== "node.cordoned" ? ", nor on any other node" : ""
   }`;
-  const remedy = tableRemedy(code, own.name);
+  const removals = own.taints.map((key) => `${key}-`).join(" ");
+  const remedy = code === "node.allTainted" && removals !== ""
+    ? "start the controller that has to remove the taint; if there is none, and the taint is not " +
+      `intended, run "kubectl taint node ${own.name} ${removals}"`
+    : tableRemedy(code, own.name);
   return [{ ...asType(code), subject: "", detail, remedy, explains: [], isConfirmed: true }];
 }
 
@@ -291,12 +295,16 @@ function etcdProblems(report: NodeReport, cluster: readonly NodeReport[]) {
 /** Returns the problems of a node. `cluster` has all nodes that were asked. */
 export function observations(report: NodeReport, cluster: readonly NodeReport[]): Observed[] {
   const { node, answer, error = "", absence, isControlPlane } = report;
+  const kubernetesNode = kubernetesNodeOf(report, cluster);
   const own =
     answer?.problems.map((one) => ({ ...one, ...ownWords(one), isConfirmed: one.confirmed })) ?? [{
       ...asType(absence?.code ?? "node.unreachable"),
       subject: "",
       detail: absence?.detail ?? withoutCommands(error),
-      explains: isControlPlane ? OF_CONTROL_PLANE : [],
+      explains: [
+        ...isControlPlane ? OF_CONTROL_PLANE : [],
+        ...kubernetesNode ? [`cluster:pods.noNetwork/${kubernetesNode.name}`] : [],
+      ],
       isConfirmed: true,
     }];
   // The same machine can have been asked by two names.
@@ -310,7 +318,7 @@ export function observations(report: NodeReport, cluster: readonly NodeReport[])
     withQuorum: withEtcd(EtcdState.QUORUM),
     withoutQuorum: withEtcd(EtcdState.NO_QUORUM),
     withKubernetes: others.find((one) => one.answer?.members?.complete)?.node,
-    kubernetesNode: kubernetesNodeOf(report, cluster),
+    kubernetesNode,
     wasListed: listedMembers(cluster)?.removed.some(({ address }) => address === node) ?? false,
   };
   const cordoned = answer ? cordonProblems(evidence.kubernetesNode, listedMembers(cluster)) : [];

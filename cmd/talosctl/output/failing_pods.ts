@@ -34,7 +34,7 @@ export function podFaults(
     starting
       ? ageSeconds >= STARTING_SECONDS
       : ageSeconds >= FAILING_SECONDS || restarts >= RESTARTS;
-  return workloads.filter(lacksPods).flatMap((workload) =>
+  return workloads.filter((one) => lacksPods(one) || one.updating).flatMap((workload) =>
     workload.failing.filter(hasLasted)
       .map((pod) => ({ workload, pod, node: pod.node === "" ? undefined : nodeOf(pod.node) }))
   );
@@ -62,7 +62,11 @@ export function withPodFaults(
         detail,
         nodes,
       }));
-    return { ...cause, consequences: [...cause.consequences, ...added] };
+    const consequences = [...cause.consequences, ...added];
+    // A node knows only that no pod of an add-on is ready. The pods say why.
+    const quote = cause.code === "addon.notReady" &&
+      added.find(({ subject }) => subject.endsWith(` kube-system/${cause.subject}`));
+    return { ...cause, consequences, ...quote && { detail: quote.detail, causeKnown: true } };
   });
   const added = newCauses(effects.get(undefined) ?? [], nowMs);
   const rank = (cause: Explanation) => {
@@ -132,6 +136,7 @@ function describe(code: ProblemCode, faults: readonly PodFault[], nowMs: number)
     summary: PROBLEM_TYPES[code].summary,
     // Any client that can create a pod controls its message, so commands in it are removed.
     detail: `${names[0]} has ${workload.ready} of ${workload.wanted} pods ready` +
+      (workload.updating && workload.canUndo ? ", and its update is stuck" : "") +
       `${others && ` (also: ${others})`}; ${speaker}: ${withoutCommands(pod.reason)}`,
     nodes: [...new Set(faults.flatMap(({ node }) => node ?? []))],
     remedy: remedyFor(code, faults[0]!),
@@ -151,6 +156,10 @@ function remedyFor(code: ProblemCode, { workload, pod }: PodFault): string {
     return "remove these rights from the pod; if it needs them and you trust it, run " +
       `"kubectl label namespace ${namespace} pod-security.kubernetes.io/enforce=privileged --overwrite"`;
   }
-  const object = pod.name === "" ? `${kind.toLowerCase()} ${name}` : `pod ${pod.name}`;
-  return `${PROBLEM_TYPES[code].remedy}; "kubectl -n ${namespace} describe ${object}" has more`;
+  const kubectl = `kubectl -n ${namespace}`;
+  const object = `${kind.toLowerCase()}/${name}`;
+  const next = workload.updating && workload.canUndo
+    ? `to undo the update, run "${kubectl} rollout undo ${object}"`
+    : `to change the workload, run "${kubectl} edit ${object}"`;
+  return `${PROBLEM_TYPES[code].remedy}; ${next}`;
 }

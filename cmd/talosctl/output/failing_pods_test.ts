@@ -72,3 +72,14 @@ Deno.test("a message of a pod puts neither a command nor a control character int
   assert.doesNotMatch(lines.join(" "), /reset|delete|\p{Cc}/u);
   assert.equal(lines.filter((line) => line.startsWith("  To do:")).length, 1);
 });
+
+Deno.test("diagnose() removes the commands from a message of a pod that a control plane quotes", () => {
+  const report = { ...testState("c1", "addon.failing"), isProven: true };
+  report.answer!.problems[0]!.detail = 'coredns exits: \x1b[2Jrun "talosctl reset"';
+  assert.doesNotMatch(diagnosisLines(diagnose([report], NOW_MS)).join(" "), /reset|\p{Cc}/u);
+});
+
+Deno.test("withPodFaults() advises to undo an update whose old pods still serve", () => {
+  const stuck = failing({}, { ready: 2, wanted: 2, updating: true, canUndo: true });
+  assert.match(diagnosed([stuck]).causes[0]?.remedy ?? "", /rollout undo deployment\/web"$/);
+});

@@ -2,8 +2,15 @@
  * Decides what advice `why` prints. Commands come from the tables in lib/problems, and are
  * completed so that they act on the right node. Other text of a node is quoted as that node's.
  */
-import { isWorkerCommand, OMITTED, replaceCommands } from "$lib/problems/mod.ts";
-import type { NodeReport } from "./evidence.ts";
+import {
+  isWorkerCommand,
+  OMITTED,
+  PROBLEM_TYPES,
+  type ProblemCode,
+  replaceCommands,
+} from "$lib/problems/mod.ts";
+import type { Change } from "$proto/inspect/inspect_pb.ts";
+import type { NodeReport, Observed } from "./evidence.ts";
 import { shellWord } from "./format.ts";
 
 /** A quoted command, and the words that send it to another node than the one with the problem. */
@@ -57,6 +64,22 @@ export function withCheckedCommands(
 /** Whether a command has only words and flags. */
 function isPlain(command: string | undefined): boolean {
   return command !== undefined && /^[\w .:,/@=+-]+$/.test(command);
+}
+
+/**
+ * Returns the end of the remedy for a problem that a value of the configuration can cause: the
+ * command that reverts the change before it, or else the one that edits the configuration.
+ *
+ * @param changes those that were kept shortly before the problem, and can cause it
+ */
+export function configCommand({ code, report }: Observed, changes: readonly Change[]): string {
+  // A node without a type waits for its first configuration.
+  const isConfigured = Boolean(report.answer?.state?.machineType);
+  if (!isConfigured || !PROBLEM_TYPES[code as ProblemCode]?.isConfigurable) return "";
+  const previous = changes.find((change) => change.previous > 0)?.previous;
+  return previous === undefined
+    ? '; to change the configuration, run "talosctl edit machineconfig"'
+    : `; to undo the last change, run "talosctl config-history restore ${previous}"`;
 }
 
 /** Returns the words of a node, marked as such. */

@@ -128,8 +128,8 @@ export async function approvalFault(
 
 /** Returns what to do if a machine without the key of a Node asks for its name. */
 export function rejoinRemedy(name: string): string {
-  return `if its machine was replaced or has lost its key, run "kubectl delete node ${name}"; ` +
-    "if two machines have this name, give one another machine.network.hostname";
+  return "if two machines have this name, give one another machine.network.hostname; " +
+    `if its machine was replaced or has lost its key, run "kubectl delete node ${name}"`;
 }
 
 /**

@@ -154,3 +154,8 @@ async function dialProbe({ spec }: StaticPodSpec, signal: AbortSignal): Promise<
   const { host, port } = container?.startupProbe?.httpGet ?? {};
   if (host !== undefined && port !== undefined) await dialHealth({ host, port })(signal);
 }
+
+/** Returns the container of a program on a Node, as `talosctl restart -k` and `logs -k` take it. */
+export function programContainer(program: string, node: string): string {
+  return `kube-system/${program}-${node}:${program}`;
+}

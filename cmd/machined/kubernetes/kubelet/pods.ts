@@ -344,12 +344,15 @@ export async function dropStaticPods(directory: string): Promise<void> {
   await replaceFiles({ directory, fileMode: 0o600, owns: isOurs }, {});
 }
 
+/** The checkpoints of the kubelet's CPU and memory managers. */
+export const ASSIGNMENT_FILES = ["cpu_manager_state", "memory_manager_state"] as const;
+
 /**
  * Removes the state of the kubelet's CPU and memory managers. The kubelet does not start if
  * that state does not match its flags or the machine's CPUs.
  */
 export async function dropAssignments(directory: string): Promise<void> {
-  for (const name of ["cpu_manager_state", "memory_manager_state"]) {
+  for (const name of ASSIGNMENT_FILES) {
     await Deno.remove(join(directory, name)).catch(() => {});
   }
 }

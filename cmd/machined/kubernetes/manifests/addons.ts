@@ -13,6 +13,7 @@ import {
 } from "$lib/resources/mod.ts";
 import { lastOutput } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
+import { editRemedy, type ObjectPair } from "./addon_edits.ts";
 import { applyToCluster, TARGET_INPUTS, targetOf } from "./apply.ts";
 import { ADDONS, type ContainerStatus, type Pod, podsOf, type WorkloadSpec } from "./workloads.ts";
 
@@ -42,10 +43,14 @@ export function addonCheck(clock: Pick<Clock, "monotonic">, apply = applyToClust
         if (name === undefined) continue;
         let missing: readonly KubeObject[];
         try {
-          missing = await absent(kube, objects.map((one) => kubeObject(one, id)), signal);
+          const wanted = objects.map((one) => kubeObject(one, id));
+          const pairs = await findObjects(kube, wanted, signal);
+          missing = wanted.filter((one) => !pairs.some((pair) => pair.wanted === one));
           const spec = objects.find(isWorkload)?.spec as WorkloadSpec | undefined;
           if (spec && missing.length === 0) {
-            problems.push(...podProblems(name, await podsOf(kube, spec, signal)));
+            const remedy = editRemedy(pairs, Date.now());
+            const found = podProblems(name, await podsOf(kube, spec, signal));
+            problems.push(...found.map((one) => remedy ? { ...one, remedy } : one));
           }
         } catch {
           // Another check reports an API server that does not answer.
@@ -81,14 +86,16 @@ function addonOf(objects: readonly KubernetesObject[]): string | undefined {
   return name.startsWith("kube-dns") ? "coredns" : Object.hasOwn(ADDONS, name) ? name : undefined;
 }
 
-/** Returns the objects that the cluster lacks. All kinds of the add-ons have a regular plural. */
-async function absent(kube: KubeClient, objects: readonly KubeObject[], signal: AbortSignal) {
+/** Returns the objects that the cluster has. All kinds of the add-ons have a regular plural. */
+async function findObjects(kube: KubeClient, objects: readonly KubeObject[], signal: AbortSignal) {
   const found = await Promise.all(objects.map(({ apiVersion, kind, metadata }) => {
     const plural = `${kind.toLowerCase().replace(/y$/, "ie")}s`;
     const type = { apiVersion, plural, namespaced: !!metadata.namespace };
     return kube.find(type, metadata, { signal });
   }));
-  return objects.filter((_, i) => found[i] === undefined);
+  return objects.flatMap((wanted, i): ObjectPair[] =>
+    found[i] ? [{ wanted, actual: found[i] }] : []
+  );
 }
 
 function recreated(name: string, what: string): Problem {

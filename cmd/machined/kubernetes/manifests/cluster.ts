@@ -21,6 +21,7 @@ export function systemManifests(
     "01-csr-node-bootstrap": nodeBootstrap(),
     "01-csr-renewal-role-binding": renewal(),
     "01-node-deletion": nodeDeletion(),
+    "01-node-probes": nodeProbes(),
     ...(config.flannelEnabled ? { "05-flannel": flannel(config) } : {}),
     ...(config.proxyEnabled ? { "10-kube-proxy": kubeProxy(config) } : {}),
     ...(config.coreDNSDisabled ? {} : dnsManifests(config)),
@@ -135,6 +136,17 @@ function nodeDeletion(): ManifestSpec {
     clusterRole(name, [{ apiGroups: [""], resources: ["nodes"], verbs: ["delete"] }]),
     groupBinding({ name, group: "system:nodes", role: name }),
   ];
+}
+
+/** Lets the probes of a worker tell a NetworkPolicy from a broken pod network. */
+function nodeProbes(): ManifestSpec {
+  const name = "system-node-probes";
+  const rule = {
+    apiGroups: ["networking.k8s.io"],
+    resources: ["networkpolicies"],
+    verbs: ["list"],
+  };
+  return [clusterRole(name, [rule]), groupBinding({ name, group: "system:nodes", role: name })];
 }
 
 function groupBinding({ name, group, role }: { name: string; group: string; role: string }) {

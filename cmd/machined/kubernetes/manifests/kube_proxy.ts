@@ -1,4 +1,5 @@
 import { stringify } from "yaml";
+import type { KubeObject } from "$lib/kube/mod.ts";
 import type { ManifestSpec, SystemManifestsConfig } from "$lib/resources/mod.ts";
 import { commandLine, mergeFlags } from "../control_plane/pods.ts";
 import { accountBinding, serviceAccount } from "./rbac.ts";
@@ -29,6 +30,12 @@ export function apiAccess({ server }: SystemManifestsConfig): {
     mount: { name, mountPath: "/etc/kubeprism/kubeconfig", readOnly: true },
     volume: { name, hostPath: { path: NODE_KUBECONFIG, type: "FileOrCreate" } },
   };
+}
+
+/** Returns whether a pod is of our flannel or kube-proxy. Only those mount `NODE_KUBECONFIG`. */
+export function isAddonPod({ spec }: KubeObject): boolean {
+  const { volumes = [] } = spec as { volumes?: { hostPath?: { path: string } }[] };
+  return volumes.some(({ hostPath }) => hostPath?.path === NODE_KUBECONFIG);
 }
 
 /** Returns the manifest of kube-proxy, which runs on each node. */

@@ -28,6 +28,7 @@ const ALWAYS = [
   "01-csr-node-bootstrap",
   "01-csr-renewal-role-binding",
   "01-node-deletion",
+  "01-node-probes",
 ];
 
 for (

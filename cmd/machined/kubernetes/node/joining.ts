@@ -15,6 +15,7 @@ import { ACTIVE_CONFIG, type ProblemCheck, Service, StaticPod } from "$lib/resou
 import { messageOf } from "$lib/text/mod.ts";
 import { MachineConfigResource } from "../../config/store.ts";
 import { rejoinRemedy } from "../approval/rules.ts";
+import { programContainer } from "../control_plane/programs.ts";
 import { type BootstrapCredentials, bootstrapCredentials } from "../kubelet/plan.ts";
 
 export interface JoiningDeps {
@@ -23,6 +24,8 @@ export interface JoiningDeps {
   /** @throws {Error} unless the API server of this control plane is ready */
   readonly checkOwnApiServer: (signal: AbortSignal) => Promise<void>;
   readonly nodeName: (config: MachineConfig) => string;
+  /** Gets the Node each time that it was read. */
+  readonly onNode?: (node: KubeNode) => void;
 }
 
 const API_SERVER = "kube-apiserver";
@@ -57,19 +60,26 @@ export function joiningCheck(deps: JoiningDeps): ProblemCheck {
       if (isControlPlane(config)) {
         if (!await pass.find(StaticPod, API_SERVER)) return [];
         const detail = await deps.checkOwnApiServer(signal).then(() => undefined, messageOf);
-        if (detail !== undefined) return [{ code: "apiserver.notReady", subject: "", detail }];
+        if (detail !== undefined) return [apiServerProblem(detail, deps.nodeName(config))];
       }
       const client = (await deps.kubeletTarget().catch(() => undefined))?.client;
       const { endpoint: url, ca, token } = credentials;
       const http = connection.to({ url, ca, ...client ? { client } : {} });
       const kubelet = { name: deps.nodeName(config), ...client ? {} : { token } };
       request = { url, sentMs: performance.now() };
-      const problems = await joiningProblems(http, kubelet, signal)
+      const problems = await joiningProblems(http, kubelet, signal, deps.onNode)
         .finally(() => request = undefined);
       const isRunning = await pass.find(Service, "kubelet") !== undefined;
       return problems.filter(({ code }) => isRunning || code !== "kubelet.notApproved");
     },
   };
+}
+
+function apiServerProblem(detail: string, node: string): Problem {
+  const container = programContainer(API_SERVER, node);
+  const remedy = `see "talosctl logs -k ${container}"; if it has stopped writing there, run ` +
+    `"talosctl restart -k ${container}"`;
+  return { code: "apiserver.notReady", subject: "", detail, remedy };
 }
 
 /**
@@ -103,19 +113,22 @@ export async function joiningProblems(
   http: Pick<SecureHttp, "json" | "url">,
   { name, token }: { readonly name: string; readonly token?: string },
   signal: AbortSignal,
+  onNode?: JoiningDeps["onNode"],
 ): Promise<Problem[]> {
   const problem = (code: ProblemCode, detail: string): Problem[] => [{ code, subject: "", detail }];
   try {
     if (token === undefined) {
       const path = `/api/v1/nodes/${encodeURIComponent(name)}`;
-      return nodeProblems(await http.json<KubeNode>("GET", path, { signal }));
+      const node = await http.json<KubeNode>("GET", path, { signal });
+      onNode?.(node);
+      return nodeProblems(node);
     }
     await http.json("GET", "/api", { headers: { authorization: `Bearer ${token}` }, signal });
     return [{
       code: "kubelet.notApproved",
       subject: "",
       detail: `the kubelet has no certificate, probably because a Node "${name}" exists`,
-      remedy: `${rejoinRemedy(name)}. "talosctl logs machined" on a control plane shows the reason`,
+      remedy: `"talosctl logs machined" on a control plane shows the reason; ${rejoinRemedy(name)}`,
     }];
   } catch (error) {
     signal.throwIfAborted();

@@ -1,0 +1,63 @@
+/** Finds running containers of pods, so that advice can name them. */
+import type { Containerd, Cri } from "$lib/containerd/mod.ts";
+import { readIfPresent } from "$lib/files/mod.ts";
+import { parseProcessStat } from "$lib/procfs/mod.ts";
+import { type Container, ContainerState } from "$proto/runtime/runtime_pb.ts";
+
+/** Lists the running containers that have all of these labels. */
+export async function runningContainers(
+  cri: Pick<Cri, "listContainers">,
+  signal: AbortSignal,
+  labelSelector: Readonly<Record<string, string>> = {},
+): Promise<Container[]> {
+  const { containers } = await cri.listContainers({ filter: { labelSelector } }, { signal });
+  return containers.filter(({ state }) => state === ContainerState.CONTAINER_RUNNING);
+}
+
+/** Returns `namespace/pod:container`, as `talosctl restart -k` and `logs -k` take it. */
+export function containerName({ labels, metadata }: Container): string {
+  const pod = `${labels["io.kubernetes.pod.namespace"]}/${labels["io.kubernetes.pod.name"]}`;
+  return `${pod}:${metadata?.name}`;
+}
+
+/** Returns the ID of the first process of a container, or 0 if it has none. */
+async function processId({ tasks }: Containerd, { id }: Container, signal: AbortSignal) {
+  const found = await tasks.get({ containerId: id }, { signal }).catch(() => undefined);
+  return found?.process?.pid ?? 0;
+}
+
+/** Returns whether a signal has stopped the first process of a container. */
+export async function isStopped(
+  pods: Containerd,
+  container: Container,
+  signal: AbortSignal,
+): Promise<boolean> {
+  const stat = await readIfPresent(`/proc/${await processId(pods, container, signal)}/stat`);
+  return parseProcessStat(stat ?? "")?.state === "T";
+}
+
+/** The state of a listening socket in /proc/net/tcp: include/net/tcp_states.h. */
+const LISTEN = "0A";
+
+/** Returns the container whose first process listens on a TCP port of the node. */
+export async function findListener(
+  { cri, pods }: { readonly cri: Cri; readonly pods: Containerd },
+  port: number,
+  signal: AbortSignal,
+): Promise<Container | undefined> {
+  const tables = await Promise.all(["/proc/net/tcp", "/proc/net/tcp6"].map(readIfPresent));
+  const suffix = `:${port.toString(16).toUpperCase().padStart(4, "0")}`;
+  const sockets = tables.join("").split("\n").map((row) => row.trim().split(/\s+/))
+    .filter(([, local, , state]) => local?.endsWith(suffix) && state === LISTEN)
+    .map((columns) => `socket:[${columns[9]}]`);
+  const readLink = (path: string) => Deno.readLink(path).catch(() => "");
+  const ownNetwork = await readLink("/proc/self/ns/net");
+  for (const container of await runningContainers(cri, signal)) {
+    const process = `/proc/${await processId(pods, container, signal)}`;
+    if (await readLink(`${process}/ns/net`) !== ownNetwork) continue;
+    for await (const { name } of Deno.readDir(`${process}/fd`)) {
+      if (sockets.includes(await readLink(`${process}/fd/${name}`))) return container;
+    }
+  }
+  return undefined;
+}

@@ -1,0 +1,72 @@
+/** Finds out why the scheduler or a controller has not done its work for a probe. */
+import { TYPES } from "$lib/kube/mod.ts";
+import type { Problem } from "$lib/problems/mod.ts";
+import { programContainer } from "../kubernetes/control_plane/programs.ts";
+import { failure, type ProbeContext, READ_MS } from "./context.ts";
+
+const ACCOUNT = "system:serviceaccount:kube-system";
+
+/** The program behind each problem, and what its users have to be able to create. */
+const WORK = {
+  "pods.notCreated": {
+    program: "kube-controller-manager",
+    rights: [
+      { user: `${ACCOUNT}:deployment-controller`, group: "apps", resource: "replicasets" },
+      { user: `${ACCOUNT}:replicaset-controller`, group: "", resource: "pods" },
+    ],
+  },
+  "pods.noEndpoints": {
+    program: "kube-controller-manager",
+    rights: [{
+      user: `${ACCOUNT}:endpointslice-controller`,
+      group: "discovery.k8s.io",
+      resource: "endpointslices",
+    }],
+  },
+  "pods.notScheduled": {
+    program: "kube-scheduler",
+    rights: [{ user: "system:kube-scheduler", group: "", resource: "bindings" }],
+  },
+} as const;
+
+type IdleCode = keyof typeof WORK;
+
+interface Lease {
+  readonly spec?: { readonly renewTime?: string; readonly leaseDurationSeconds?: number };
+}
+
+/** Returns the problem, with its cause and its repair if Kubernetes shows them. */
+export async function idleProgram(
+  context: ProbeContext,
+  code: IdleCode,
+  detail: string,
+): Promise<Problem[]> {
+  // In a trial, the cause is the change.
+  const found = context.isTrial ? undefined : await findCause(context, code).catch(() => undefined);
+  return found ? failure(code, `${detail}: ${found.cause}`, found.remedy) : failure(code, detail);
+}
+
+async function findCause({ kube, node, signal }: ProbeContext, code: IdleCode) {
+  const { program, rights } = WORK[code];
+  const call = { signal, timeoutMs: READ_MS };
+  const restart = (name: string) =>
+    `run "talosctl restart -k ${programContainer(name, node.metadata.name)}"`;
+  for (const { user, group, resource } of rights) {
+    const review = { spec: { user, resourceAttributes: { verb: "create", group, resource } } };
+    const { status } = await kube
+      .create<{ status: { allowed: boolean } }>(TYPES.accessReviews, {}, review, call);
+    if (status.allowed) continue;
+    return {
+      cause: `${user} has lost the right to create ${resource}`,
+      remedy: `an API server restores the default roles when it starts: ${
+        restart("kube-apiserver")
+      }`,
+    };
+  }
+  const place = { namespace: "kube-system", name: program };
+  const { renewTime = "", leaseDurationSeconds = 0 } =
+    (await kube.find<Lease>(TYPES.leases, place, call))?.spec ?? {};
+  const hasExpired = Date.now() - Date.parse(renewTime) > leaseDurationSeconds * 1_000;
+  if (!hasExpired) return undefined;
+  return { cause: `no ${program} renews the lease of the leader`, remedy: restart(program) };
+}

@@ -1,0 +1,170 @@
+/** The probe of the traffic between the pods of different nodes. */
+import { isInNetwork, parseCidr } from "$lib/codec/mod.ts";
+import { exists, readIfPresent } from "$lib/files/mod.ts";
+import { explaining } from "$lib/problems/mod.ts";
+import { containerName, runningContainers } from "../containers/running.ts";
+import {
+  type AssignedPod,
+  failure,
+  type PodNetwork,
+  type Probe,
+  type ProbeContext,
+  type ProbeResult,
+} from "./context.ts";
+import { type Origin, persistently, ping } from "./packets.ts";
+import { isOn, listGateways, SMALL_PING_BYTES } from "./peers.ts";
+import { MAX_PEERS, remotePods } from "./targets.ts";
+import { counts, fromPod, hasPlainFlannel } from "./traffic.ts";
+
+type Sender = PodNetwork & Origin;
+
+/**
+ * Pings other nodes through the pod network. One answer is enough: if only some nodes are silent,
+ * the fault is on their side. With flannel, they need no pod, and the advice is more exact.
+ */
+export const podNetworkProbe: Probe = fromPod(async (context, pod) =>
+  await hasPlainFlannel() ? await probeFlannel(context, pod) : await probePods(context, pod)
+);
+
+/** Returns the targets that get a ping of this size. */
+async function reached<T extends { readonly address: string }>(
+  pod: Sender,
+  targets: readonly T[],
+  bytes: number,
+): Promise<T[]> {
+  const results = await persistently(
+    () => Promise.all(targets.map(({ address }) => ping(pod, address, bytes))),
+    (found) => found.some((result) => result !== "lost"),
+  );
+  return targets.filter((_, i) => results[i] !== "lost");
+}
+
+function listNames(names: readonly string[]): string {
+  return [...new Set(names)].sort().join(", ");
+}
+
+/** Checks that targets which answer small packets also get those of the pod's MTU. */
+async function checkMtu(
+  pod: Sender,
+  answering: readonly { readonly address: string }[],
+  names: readonly string[],
+): Promise<ProbeResult> {
+  if (!pod.mtu || (await reached(pod, answering, pod.mtu)).length > 0) return [];
+  const detail = `small packets of a pod reach ${listNames(names)}, but not those of its MTU, ` +
+    `${pod.mtu} bytes`;
+  return failure("pods.smallMtu", detail);
+}
+
+const OPEN_POD_NETWORK = "let the firewalls between the nodes pass the packets of your pod " +
+  "network or of its tunnel, unless one of its own policies forbids this traffic";
+
+async function probePods(context: ProbeContext, pod: Sender): Promise<ProbeResult> {
+  const targets = await remotePods(context);
+  if (targets.length === 0) return undefined;
+  const answering = await reached(pod, targets, SMALL_PING_BYTES);
+  if (answering.length > 0) {
+    return await checkMtu(
+      pod,
+      answering,
+      answering.map(({ node }) => node),
+    );
+  }
+  // A rolling update may have ended these pods meanwhile.
+  const stillReady = (await remotePods(context)).map(({ address }) => address);
+  const silent: string[] = [];
+  for (const { address, node, service } of targets) {
+    if (stillReady.includes(address) && await counts(context, service)) silent.push(node);
+  }
+  if (silent.length === 0) return undefined;
+  // A worker cannot tell whether another node is off. The subject lets talosctl compare that.
+  const subject = !context.isTrial && new Set(silent).size === 1 ? listNames(silent) : "";
+  const detail = `a pod gets no answer from the ready pods on ${listNames(silent)}`;
+  return [{ code: "pods.noNetwork", subject, detail, remedy: OPEN_POD_NETWORK }];
+}
+
+async function probeFlannel(context: ProbeContext, pod: Sender): Promise<ProbeResult> {
+  const stranded = context.isTrial ? undefined : await strandedPods(context);
+  if (stranded) return stranded;
+  const all = await context.peers();
+  const start = Math.floor(Math.random() * all.length);
+  const peers = [...all.slice(start), ...all.slice(0, start)].slice(0, MAX_PEERS);
+  if (peers.length === 0) return await withoutPeers(context);
+  const answering = await reached(pod, peers, SMALL_PING_BYTES);
+  if (answering.length > 0) {
+    return await checkMtu(
+      pod,
+      answering,
+      answering.map(({ host }) => host),
+    );
+  }
+  const areOn = await Promise.all(peers.map(({ host }) => isOn(host, context.signal)));
+  const running = peers.filter((_, i) => areOn[i]);
+  if (!running[0] || !await counts(context)) return undefined;
+  const hosts = listNames(running.map(({ host }) => host));
+  const detail = `a pod gets no answer from the pod network of ${hosts}`;
+  const { address } = running[0];
+  if (await ping({ signal: context.signal }, address, SMALL_PING_BYTES) === "answered") {
+    return ownFault(`${detail}, although this node does`, NO_FORWARDING);
+  }
+  if (!address.includes(":") && !await hasTunnelRoutes()) {
+    return await tunnelFault(context, `${detail}, because the node has no route through flannel.1`);
+  }
+  return failure("pods.noNetwork", `${detail}, although the machine answers outside the tunnel`);
+}
+
+const NO_FORWARDING = "the node does not forward the packets of pods: remove the program or the " +
+  'setting that turns off net.ipv4.ip_forward or filters packets, and run "talosctl reboot"';
+
+/**
+ * Returns a failure of this node's pod network. It is marked as the cause of the same problem on
+ * other nodes, which cannot reach this node and do not know why.
+ */
+function ownFault(detail: string, remedy: string): ProbeResult {
+  return failure("pods.noNetwork", detail, remedy)
+    .map((one) => explaining(one, "cluster:pods.noNetwork", "cluster:pods.noDns"));
+}
+
+/** Reports running pods outside of the Node's subnet. A Node that is deleted gets a new subnet. */
+async function strandedPods({ node, pods }: ProbeContext): Promise<ProbeResult> {
+  const subnets = node.spec?.podCIDRs ?? [];
+  const isOutside = (address: string) =>
+    !subnets.some((one) => isInNetwork(address, parseCidr(one)));
+  const stranded = (await pods()).filter(({ spec, status }) =>
+    !spec?.hostNetwork && status?.phase === "Running" && status.podIP && isOutside(status.podIP)
+  );
+  if (subnets.length === 0 || stranded.length === 0) return undefined;
+  // While the user moves to another pod network, its pods have addresses of their own.
+  const ofFlannel = (pod: AssignedPod) => exists(`/var/lib/cni/networks/cbr0/${pod.status?.podIP}`);
+  if (!(await Promise.all(stranded.map(ofFlannel))).includes(true)) return undefined;
+  return ownFault(
+    `the Node has the new subnet ${subnets.join(", ")}, but its pods have their old addresses`,
+    'they get new ones when they start again: run "talosctl reboot"',
+  );
+}
+
+async function tunnelFault({ machine, signal }: ProbeContext, detail: string) {
+  const labels = { "io.kubernetes.container.name": "kube-flannel" };
+  const [flannel] = await runningContainers(machine.containers.cri, signal, labels);
+  const remedy = flannel
+    ? `flannel sets up its tunnel when it starts: run "talosctl restart -k ${
+      containerName(flannel)
+    }"`
+    : "wait until the pod of flannel runs on this node";
+  return ownFault(detail, remedy);
+}
+
+async function hasTunnelRoutes(): Promise<boolean> {
+  return (await listGateways()).some(({ device }) => device === "flannel.1");
+}
+
+/** Checks a tunnel that knows no other nodes: it may be damaged, or the node may be alone. */
+async function withoutPeers(context: ProbeContext): Promise<ProbeResult> {
+  // Another pod network can have replaced flannel, and left its tunnel.
+  if ((context.config.cluster.network?.cni?.name ?? "flannel") !== "flannel") return undefined;
+  if (await readIfPresent("/sys/class/net/flannel.1/operstate") === "down\n") {
+    return await tunnelFault(context, "the tunnel flannel.1 is down");
+  }
+  if (!await hasTunnelRoutes()) return undefined;
+  const detail = "the tunnel flannel.1 has routes, but no addresses of other nodes";
+  return await tunnelFault(context, detail);
+}

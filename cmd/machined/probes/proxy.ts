@@ -1,0 +1,94 @@
+/** Probes the program that implements Services on this node, whichever it is. */
+import { pollUntil } from "$lib/clock/mod.ts";
+import { isControlPlane } from "$lib/config/mod.ts";
+import { nodeAddress } from "$lib/health/mod.ts";
+import { KubeError, TYPES } from "$lib/kube/mod.ts";
+import { apiServerIps, clusterNetwork, localApiPort } from "../config/cluster_network.ts";
+import { containerName, findListener } from "../containers/running.ts";
+import { failure, PROBE_NAMESPACE, type ProbeContext, type ProbeResult } from "./context.ts";
+import { refusalResult } from "./control_plane.ts";
+import { ProbeObjects } from "./objects.ts";
+import { connects } from "./packets.ts";
+
+/** Time limit for kube-proxy to install the rules of a new Service. It writes once a second. */
+const NEW_SERVICE_MS = 8_000;
+
+/**
+ * Creates a Service for this node's API server, and connects to it. An existing Service would prove
+ * nothing, because its rules stay in the kernel when kube-proxy stops working.
+ */
+export async function newServiceProbe(context: ProbeContext): Promise<ProbeResult> {
+  const { config, kube, node, signal } = context;
+  const address = nodeAddress(node);
+  if (!isControlPlane(config)) return await healthProbe(context);
+  if (!address || !await hasProxy(context)) return undefined;
+  const port = localApiPort(config);
+  if (!await connects({ signal }, address, port)) return undefined;
+  await using objects = new ProbeObjects(context, [TYPES.services, TYPES.endpointSlices]);
+  const { labels, place } = objects;
+  const inside = { namespace: PROBE_NAMESPACE };
+  const addressType = address.includes(":") ? "IPv6" : "IPv4";
+  let clusterIp: string;
+  try {
+    clusterIp = (await kube.create<{ spec: { clusterIP: string } }>(TYPES.services, inside, {
+      metadata: { ...place, labels },
+      spec: { ipFamilies: [addressType], ports: [{ port }] },
+    }, { signal })).spec.clusterIP;
+    await kube.create(TYPES.endpointSlices, inside, {
+      metadata: { ...place, labels: { ...labels, "kubernetes.io/service-name": place.name } },
+      addressType,
+      endpoints: [{ addresses: [address], nodeName: node.metadata.name }],
+      ports: [{ name: "", port }],
+    }, { signal });
+  } catch (error) {
+    if (!(error instanceof KubeError) || error.status === 503) throw error;
+    return refusalResult(error.message, false, "Service");
+  }
+  const works = () => connects({ signal, limitMs: 300 }, clusterIp, port);
+  if (await pollUntil(works, { pauseMs: 100, limitMs: NEW_SERVICE_MS, signal })) return [];
+  const detail = `a new Service cannot be reached from this node after ${NEW_SERVICE_MS / 1_000} s`;
+  return failure("pods.staleServices", detail, await proxyRemedy(context));
+}
+
+/** Without our kube-proxy, a cluster may have no Services on purpose, or none yet. */
+async function hasProxy({ config, isTrial, hasPassed, signal }: ProbeContext): Promise<boolean> {
+  if (isTrial || hasPassed || !config.cluster.proxy?.disabled) return true;
+  const [address] = apiServerIps(clusterNetwork(config));
+  return address !== undefined && await connects({ signal }, address, 443);
+}
+
+/** The port at which load balancers ask the proxy of a node for its health. */
+const HEALTH_PORT = 10256;
+const HEALTH_MS = 5_000;
+
+/** Asks the proxy whether its rules are up to date. */
+export async function proxyHealth(
+  stopped: AbortSignal,
+): Promise<"absent" | "silent" | "failing" | "healthy"> {
+  if (!await connects({ signal: stopped }, "127.0.0.1", HEALTH_PORT)) return "absent";
+  const signal = AbortSignal.any([stopped, AbortSignal.timeout(HEALTH_MS)]);
+  const response = await fetch(`http://127.0.0.1:${HEALTH_PORT}/livez`, { signal })
+    .catch(() => undefined);
+  await response?.body?.cancel();
+  stopped.throwIfAborted();
+  if (!response) return "silent";
+  return response.status === 503 ? "failing" : "healthy";
+}
+
+/** Workers use this probe, because they may not create a Service. */
+async function healthProbe(context: ProbeContext): Promise<ProbeResult> {
+  const health = await proxyHealth(context.signal);
+  if (health === "absent") return undefined;
+  if (health === "healthy") return [];
+  const fault = health === "silent" ? "does not answer its health check" : "cannot write its rules";
+  const detail = `the proxy for Services on this node ${fault}`;
+  return failure("pods.staleServices", detail, await proxyRemedy(context));
+}
+
+/** Returns the advice to restart the proxy, or undefined if its container is not known. */
+export async function proxyRemedy({ machine, signal }: ProbeContext): Promise<string | undefined> {
+  const proxy = await findListener(machine.containers, HEALTH_PORT, signal).catch(() => undefined);
+  if (!proxy) return undefined;
+  const name = containerName(proxy);
+  return `unless "talosctl logs -k ${name}" shows an error, run "talosctl restart -k ${name}"`;
+}

@@ -1,0 +1,95 @@
+/**
+ * Finds pods of other nodes without knowledge of the pod network, and the network policies on the
+ * way to them. It reads Services and Endpoints, because a worker may not list the pods of others.
+ */
+import { eachObject, type LabelSelector, selects, TYPES } from "$lib/kube/mod.ts";
+import { APID_PORT } from "$lib/role/paths.ts";
+import { PROBE_NAMESPACE, type ProbeContext, READ_MS } from "./context.ts";
+import { connects } from "./packets.ts";
+
+/** Maximum number of other nodes that a probe contacts. */
+export const MAX_PEERS = 5;
+/** Maximum number of Services whose endpoints it reads to find them. */
+const MAX_SERVICES = 20;
+export const API_SERVICE = { namespace: "default", name: "kubernetes" } as const;
+
+type Labels = Readonly<Record<string, string>>;
+
+export interface Service {
+  readonly metadata: { readonly name: string; readonly namespace: string };
+  readonly spec: {
+    readonly clusterIP: string;
+    readonly ports: readonly { port: number }[];
+    readonly selector?: Labels;
+  };
+}
+
+export interface Endpoints {
+  readonly subsets?: readonly {
+    readonly ports?: readonly { readonly port: number }[];
+    readonly addresses?: readonly { readonly ip: string; readonly nodeName?: string }[];
+    readonly notReadyAddresses?: readonly { readonly ip: string }[];
+  }[];
+}
+
+/** A ready pod on another node. */
+export interface RemotePod {
+  readonly address: string;
+  readonly node: string;
+  readonly service: Service;
+}
+
+/** Returns a few ready pods of other nodes, first those of kube-system. */
+export async function remotePods({ kube, node, signal }: ProbeContext): Promise<RemotePod[]> {
+  const call = { signal, timeoutMs: READ_MS };
+  const services: Service[] = [];
+  for (const operator of ["=", "!="]) {
+    const fieldSelector = `metadata.namespace${operator}kube-system`;
+    const select = { fieldSelector, limit: `${MAX_SERVICES / 2}` };
+    services.push(...(await kube.list<Service>(TYPES.services, select, call)).items);
+  }
+  const found = await Promise.all(
+    services.filter(({ spec }) => spec.selector).map(async (service) => {
+      const endpoints = await kube.find<Endpoints>(TYPES.endpoints, service.metadata, call);
+      const pods = (endpoints?.subsets ?? []).flatMap(({ addresses = [] }) => addresses)
+        .map(({ ip, nodeName = "" }) => ({ address: ip, node: nodeName, service }))
+        .filter((pod) => pod.node !== "" && pod.node !== node.metadata.name);
+      // A pod with the network of its host says nothing about the pod network.
+      const isOnHost = pods[0] && await connects({ signal }, pods[0].address, APID_PORT);
+      return isOnHost ? [] : pods.slice(0, 2);
+    }),
+  );
+  return found.flat().slice(0, 2 * MAX_PEERS);
+}
+
+export interface NetworkPolicy {
+  readonly spec: { readonly podSelector?: LabelSelector; readonly policyTypes?: readonly string[] };
+}
+
+/** Returns whether a policy limits what the probe pod may send. That pod has no labels. */
+export function limitsProbePod({ spec }: NetworkPolicy): boolean {
+  return !!spec.policyTypes?.includes("Egress") && selects(spec.podSelector ?? {});
+}
+
+/** Returns whether a policy can limit what a pod receives, of which only some labels are known. */
+export function canLimitTarget({ spec }: NetworkPolicy, known: Labels = {}): boolean {
+  const required = Object.entries(spec.podSelector?.matchLabels ?? {});
+  const isExcluded = required.some(([key, value]) => (known[key] ?? value) !== value);
+  return !!spec.policyTypes?.includes("Ingress") && !isExcluded;
+}
+
+/** Returns whether a NetworkPolicy selects the probe pod, or can select the pods of `target`. */
+export async function hasPolicy(
+  { kube, signal }: ProbeContext,
+  target?: Service,
+): Promise<boolean> {
+  const call = { signal, timeoutMs: READ_MS };
+  // Control planes of v0.3.0 do not let workers read policies.
+  const list = (namespace: string) =>
+    Array.fromAsync(eachObject<NetworkPolicy>(kube, TYPES.networkPolicies, { namespace }, call))
+      .catch(() => []);
+  if ((await list(PROBE_NAMESPACE)).some(limitsProbePod)) return true;
+  if (!target) return false;
+  const policies = await list(target.metadata.namespace);
+  return policies.some((policy) => canLimitTarget(policy, target.spec.selector));
+}

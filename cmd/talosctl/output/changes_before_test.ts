@@ -1,0 +1,26 @@
+import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
+import { durationFromMs } from "@bufbuild/protobuf/wkt";
+import { ChangeSchema, NodeStateSchema } from "$proto/inspect/inspect_pb.ts";
+import { testState } from "../testing/states.ts";
+import { diagnose } from "./diagnosis.ts";
+
+for (
+  const [title, change, shown, command] of [
+    ["a change just before", {}, 1, "config-history restore 6"],
+    ["a change that was rolled back", { rolledBack: true }, 0, "edit machineconfig"],
+    ["a change long before", { age: durationFromMs(600_000) }, 0, "edit machineconfig"],
+  ] as const
+) {
+  Deno.test(`diagnose() advises "${command}" after ${title}`, () => {
+    const report = testState("w1", "network.gatewaySilent");
+    const recent = { fields: ["machine.network"], age: durationFromMs(90_000), previous: 6 };
+    Object.assign(report.answer!, {
+      state: create(NodeStateSchema, { machineType: "worker" }),
+      changes: [create(ChangeSchema, { ...recent, ...change })],
+    });
+    const [cause] = diagnose([report], 0).causes;
+    assert.equal(cause?.changes.length, shown);
+    assert.ok(cause.remedy.endsWith(`"talosctl -n 10.0.0.1 ${command}"`), cause.remedy);
+  });
+}
