@@ -47,10 +47,10 @@ export async function createCluster(): Promise<ContainerCluster> {
 }
 
 /**
- * Returns a function that runs a row on a cluster of `createCluster()`. The rows of a file share
+ * Returns a function that runs a row on a cluster of `create()`. The rows of a file share
  * it, unless a failed row leaves it broken. So `deno test --filter` can select any of them.
  */
-export function sharedCluster(): (
+export function sharedCluster(create = createCluster): (
   row: (cluster: ContainerCluster) => Promise<void>,
 ) => Promise<void> {
   let cluster: ContainerCluster | undefined;
@@ -60,7 +60,7 @@ export function sharedCluster(): (
   };
   Deno.test.afterAll(destroy);
   return async (row) => {
-    cluster ??= await createCluster();
+    cluster ??= await create();
     try {
       await row(cluster);
     } catch (error) {
@@ -165,8 +165,11 @@ export async function forceConfig(
 }
 
 /** Returns the causes that `why` lists for the cluster. */
-export async function listCauses(cluster: ContainerCluster): Promise<readonly Explanation[]> {
-  const { stdout, stderr } = await talosctl(cluster, ["why", "-o", "json"]);
+export async function listCauses(
+  cluster: ContainerCluster,
+  flags: readonly string[] = [],
+): Promise<readonly Explanation[]> {
+  const { stdout, stderr } = await talosctl(cluster, ["why", "-o", "json", ...flags]);
   assert.ok(stdout.startsWith("{"), `why has no answer: ${stderr}`);
   return (JSON.parse(stdout) as Diagnosis).causes;
 }

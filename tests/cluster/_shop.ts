@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import type { RunResult } from "../../cmd/talosctl/rollout/result.ts";
 import { TOOLS, toolsImage } from "../addons/images.ts";
 import { Operator } from "./_sync.ts";
-import { ContainerCluster, eventually } from "./containers.ts";
+import { ContainerCluster, type ContainerClusterOptions, eventually } from "./containers.ts";
 
 export const WORKERS = ["test-worker-1", "test-worker-2"] as const;
 /** Controllers can need two minutes to notice an API server that has restarted twice. */
@@ -77,15 +77,30 @@ export class Shop implements AsyncDisposable {
   }
 
   /** Creates three control planes and two workers with `sync`, and starts the application. */
-  static async create(): Promise<Shop> {
+  static create(): Promise<Shop> {
+    return Shop.start({ blank: true, masters: 3, workers: 2 });
+  }
+
+  /**
+   * Creates a cluster, and starts the application.
+   *
+   * @param files further files for the folder of blank nodes, by their names
+   */
+  static async start(
+    options: ContainerClusterOptions,
+    files: Readonly<Record<string, object>> = {},
+  ): Promise<Shop> {
     await using stack = new AsyncDisposableStack();
     const directory = await Deno.makeTempDir({ prefix: "shop-" });
     const built = [await toolsImage(directory)];
-    const cluster = await ContainerCluster.create({ blank: true, masters: 3, workers: 2, built })
+    const cluster = await ContainerCluster.create({ ...options, built })
       .finally(() => Deno.remove(directory, { recursive: true }));
     const shop = stack.use(new Shop(cluster));
-    await shop.operator.sync(["--new", cluster.names.join()]);
-    await cluster.fetchKubeconfig();
+    if (options.blank) {
+      for (const [name, content] of Object.entries(files)) shop.operator.write(name, content);
+      await shop.operator.sync(["--new", cluster.names.join()]);
+      await cluster.fetchKubeconfig();
+    }
     await shop.open();
     stack.move();
     return shop;

@@ -9,7 +9,7 @@ import { systemClock } from "$lib/clock/mod.ts";
 import { applyPatch, createSecrets, IMAGES, type PatchOperation } from "$lib/config/mod.ts";
 import { EVENT_MS } from "../support/node.ts";
 import { containersOf, respondingPods, untilWorkloadReady, WORKLOAD } from "../support/workload.ts";
-import { findProcesses } from "./_failure_causes.ts";
+import { findProcesses } from "./failures/causes.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
 const LONG = { size: "long" } as const;

@@ -2,7 +2,7 @@
 // @size long
 import assert from "node:assert/strict";
 import { createCluster, MASTER } from "./_cases.ts";
-import { evaluate } from "./_failure_causes.ts";
+import { evaluate } from "./failures/causes.ts";
 import { set } from "./_why.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 import { keepCoresBusy, runValidChange, VALID_CHANGES } from "./valid_changes.ts";

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { systemClock } from "$lib/clock/mod.ts";
 import { TOOLS } from "../addons/images.ts";
+import { keepBusy, repeat } from "./_busy.ts";
 import { patchText, report, savedConfig, secondsSince, WORKER } from "./_cases.ts";
 import { sharedShop, type Shop, shopObject, WORKERS, workload } from "./_shop.ts";
 import { containerTest, eventually } from "./containers.ts";
@@ -13,39 +14,6 @@ const LONG = { size: "long" } as const;
 /** An address behind the default gateway of the nodes. */
 const OUTSIDE = "203.0.113.7";
 const onShop = sharedShop();
-
-/** Calls `work` again and again until the result is disposed. Failed calls are ignored. */
-function repeat(pauseMs: number, work: () => Promise<unknown>): AsyncDisposable {
-  const stop = new AbortController();
-  const ended = (async () => {
-    while (!stop.signal.aborted) {
-      await work().catch(() => {});
-      await systemClock.sleep(pauseMs, stop.signal);
-    }
-  })();
-  return {
-    [Symbol.asyncDispose]() {
-      stop.abort();
-      return ended;
-    },
-  };
-}
-
-/** Starts Jobs and rolling updates, and a workload that keeps crashing. */
-async function keepBusy(shop: Shop): Promise<AsyncDisposable> {
-  const stack = new AsyncDisposableStack();
-  const crashing = workload("crashing", { script: "sleep 5; exit 1" });
-  stack.use(await shop.apply([crashing, workload("rolling", { replicas: 2 })]));
-  stack.use(repeat(20_000, async () => {
-    await shop.kubectl("delete", "jobs", "--all", "--wait=false");
-    await shop.kubectl("create", "job", `job-${Date.now()}`, "--image", TOOLS, "--", "sleep", "5");
-    await shop.kubectl("rollout", "restart", "deployment/rolling");
-  }));
-  await eventually(async () => {
-    assert.match(await shop.kubectl("get", "pods", "-l", "app=crashing"), /\(\d+s ago\)/);
-  });
-  return stack;
-}
 
 function workerAddresses({ cluster }: Shop): string {
   return WORKERS.map((name) => cluster.node(name).ip).join();

@@ -1,10 +1,11 @@
 /** Ways to break a cluster of containers from outside. Each registers what undoes it. */
 import assert from "node:assert/strict";
 import { IMAGES, parseConfig } from "$lib/config/mod.ts";
-import { run } from "../../cmd/talosctl/cluster/containers/host_tools.ts";
-import { BRIDGE } from "../../cmd/talosctl/cluster/containers/network_process.ts";
-import { MASTER, registryHost, savedConfig, WORKER } from "./_cases.ts";
-import { type ContainerCluster, eventually } from "./containers.ts";
+import { run } from "../../../cmd/talosctl/cluster/containers/host_tools.ts";
+import { BRIDGE } from "../../../cmd/talosctl/cluster/containers/network_process.ts";
+import { MASTER, registryHost, savedConfig, WORKER } from "../_cases.ts";
+import { Shop, type ShopObject } from "../_shop.ts";
+import { type ContainerCluster, eventually } from "../containers.ts";
 
 type Undo = AsyncDisposableStack;
 export type Cause = (cluster: ContainerCluster, undo: Undo) => Promise<void>;
@@ -51,7 +52,7 @@ function words(line: string): string[] {
   return line.trim().split(/\s+/);
 }
 
-function system(cluster: ContainerCluster, ...args: string[]): Promise<string> {
+export function system(cluster: ContainerCluster, ...args: string[]): Promise<string> {
   return cluster.kubectl.print(["-n", "kube-system", ...args]);
 }
 
@@ -78,9 +79,12 @@ export function hang(node: string, program: string, argument = ""): Cause {
     const command = new RegExp(`^(\\S*/)?${program} .*${argument}`);
     for (const pid of await findProcesses(cluster, node, command)) {
       Deno.kill(pid, "SIGSTOP");
-      // The node may have replaced the process.
-      undo.defer(() => Promise.try(() => Deno.kill(pid, "SIGCONT")).catch(ignoreMissing));
     }
+    // The node may have replaced the process, and its ID may have been used again.
+    undo.defer(async () => {
+      const running = await findProcesses(cluster, node, command).catch(() => []);
+      for (const pid of running) Deno.kill(pid, "SIGCONT");
+    });
   };
 }
 
@@ -139,18 +143,21 @@ export async function cordonWorker(cluster: ContainerCluster, undo: Undo): Promi
   undo.defer(async () => void await system(cluster, "uncordon", name));
 }
 
-export async function switchOffWorker(cluster: ContainerCluster, undo: Undo): Promise<void> {
-  await cluster.kill(WORKER);
-  undo.defer(() => cluster.start(WORKER));
+export function switchOff(node: string): Cause {
+  return async (cluster, undo) => {
+    await cluster.kill(node);
+    undo.defer(() => cluster.start(node));
+  };
 }
 
-export async function deleteFlannelRoutes(cluster: ContainerCluster, undo: Undo): Promise<void> {
-  const ip = await ipOn(cluster, WORKER);
-  const routes = (await ip("-4 route show dev flannel.1")).trim().split("\n");
-  await ip("-4 route flush dev flannel.1");
-  for (const route of routes) {
-    undo.defer(async () => void await ip(`route replace ${route} dev flannel.1`));
-  }
+export function inTurn(...causes: Cause[]): Cause {
+  return async (cluster, undo) => {
+    for (const one of causes) await one(cluster, undo);
+  };
+}
+
+export function create(...objects: ShopObject[]): Cause {
+  return async (cluster, undo) => void undo.use(await new Shop(cluster).apply(objects));
 }
 
 export async function renumberBridge(cluster: ContainerCluster, undo: Undo): Promise<void> {
@@ -281,28 +288,19 @@ export async function duplicateAddress(cluster: ContainerCluster, undo: Undo): P
 }
 
 /** Runs kubectl in kube-system, with arguments that have no spaces. */
-export function kubectl(line: string, undoLine: string): Cause {
+export function kubectl(line: string, undoLine?: string): Cause {
   return async (cluster, undo) => {
     await system(cluster, ...words(line));
-    undo.defer(async () => void await system(cluster, ...words(undoLine)));
+    if (undoLine) undo.defer(async () => void await system(cluster, ...words(undoLine)));
   };
 }
 
-/** Runs `ip` on the worker. Without `undoLine`, new pods of flannel undo it. */
+/** Runs `ip` on the worker. */
 export function ip(line: string, undoLine?: string): Cause {
   return async (cluster, undo) => {
-    const onWorker = await ipOn(cluster, WORKER);
-    await onWorker(line);
-    undo.defer(async () => {
-      if (undoLine) await onWorker(undoLine);
-      else await restart(cluster, "daemonset/kube-flannel");
-    });
+    await (await ipOn(cluster, WORKER))(line);
+    if (undoLine) undo.defer(async () => void await (await ipOn(cluster, WORKER))(undoLine));
   };
-}
-
-async function restart(cluster: ContainerCluster, workload: string): Promise<void> {
-  await system(cluster, "rollout", "restart", workload);
-  await system(cluster, "rollout", "status", workload, "--timeout=90s");
 }
 
 /** Writes a file on the worker. Afterwards it gets the text `before`, or is removed. */
@@ -326,11 +324,9 @@ export async function hangCniPlugin(cluster: ContainerCluster, undo: Undo): Prom
   await write("/etc/cni/net.d/05-hangs.conflist", JSON.stringify(network))(cluster, undo);
 }
 
-export async function flushRules(cluster: ContainerCluster, undo: Undo): Promise<void> {
+export async function flushRules(cluster: ContainerCluster): Promise<void> {
   const { code, stderr } = await cluster.onNode(WORKER, ["/usr/sbin/nft", "flush ruleset"]);
   assert.equal(code, 0, stderr);
-  undo.defer(() => restart(cluster, "daemonset/kube-flannel"));
-  undo.defer(() => restart(cluster, "daemonset/kube-proxy"));
 }
 
 export async function addDeadApiService(cluster: ContainerCluster, undo: Undo): Promise<void> {

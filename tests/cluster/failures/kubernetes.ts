@@ -1,0 +1,175 @@
+/** Failures of the control plane and the add-ons, mostly caused with kubectl. */
+import { IMAGES } from "$lib/config/mod.ts";
+import { MASTER, WORKER } from "../_cases.ts";
+import * as cause from "./causes.ts";
+import type { Failure } from "./row.ts";
+
+const TAINT = "node.cloudprovider.kubernetes.io/uninitialized";
+
+export const KUBERNETES_FAILURES: readonly Failure[] = [
+  // https://www.netdata.cloud/guides/kubernetes/kubernetes-webhook-death-spiral/
+  {
+    title: "an admission webhook for pods has no server",
+    cause: cause.deadWebhook("pods", "CREATE"),
+    says: /pods\.policy\.example|failed calling webhook/i,
+    repair: "command",
+    code: "apiserver.webhookDown",
+  },
+  {
+    title: "an admission webhook for Services has no server",
+    code: "apiserver.webhookDown",
+    cause: cause.deadWebhook("services", "CREATE"),
+    says: /services\.policy\.example/,
+    repair: "command",
+  },
+  {
+    title: "the server of an aggregated API is gone",
+    code: "apiserver.apiServiceDown",
+    cause: cause.addDeadApiService,
+    says: /metrics\.k8s\.io/,
+    repair: "command",
+  },
+  {
+    title: "the only worker is cordoned",
+    cause: cause.cordonWorker,
+    says: /cordon|unschedulable/i,
+    node: WORKER,
+    repair: "command",
+  },
+  {
+    title: "all nodes wait for a cloud controller",
+    code: "node.allTainted",
+    cause: cause.kubectl(
+      `taint nodes --all ${TAINT}=true:NoSchedule`,
+      `taint nodes --all ${TAINT}-`,
+    ),
+    says: /taint/i,
+    repair: "command",
+  },
+  {
+    title: "the Corefile has a misspelled plugin",
+    cause: cause.editCorefile(/forward/, "froward"),
+    repair: "command",
+    says: /coredns.*froward/is,
+  },
+  {
+    title: "CoreDNS forwards to itself",
+    cause: cause.editCorefile(/\/etc\/resolv\.conf/, "127.0.0.1"),
+    repair: "command",
+    says: /coredns.*loop/is,
+  },
+  {
+    title: "CoreDNS is scaled to zero",
+    cause: cause.kubectl(
+      "scale deployment/coredns --replicas=0",
+      "scale deployment/coredns --replicas=2",
+    ),
+    repair: "command",
+    says: /scaled to zero/,
+  },
+  {
+    title: "the Service of the cluster's DNS selects no pod",
+    cause: cause.selectNothing("service/kube-dns", "spec.selector"),
+    repair: "command",
+    says: /selects .*tier-of-test/,
+  },
+  {
+    title: "the Service of the cluster's DNS is deleted",
+    cause: cause.remove("service/kube-dns"),
+    says: /kube-dns|coredns/i,
+    repair: "node",
+  },
+  {
+    title: "kube-proxy selects no node",
+    cause: cause.selectNothing("daemonset/kube-proxy", "spec.template.spec.nodeSelector"),
+    repair: "command",
+    says: /kube-proxy was edited/,
+  },
+  {
+    title: "kube-proxy has an image that does not exist",
+    cause: cause.kubectl(
+      `set image daemonset/kube-proxy *=${IMAGES.pause}-none`,
+    ),
+    repair: "command",
+    says: /kube-proxy.*image.*was edited/s,
+  },
+  {
+    title: "kube-proxy, flannel and CoreDNS are deleted",
+    cause: cause.remove("daemonset/kube-proxy", "daemonset/kube-flannel", "deployment/coredns"),
+    says: /kube-proxy|flannel|coredns/i,
+    repair: "node",
+  },
+  {
+    title: "the scheduler has lost its rights",
+    code: "pods.notScheduled",
+    cause: cause.remove("clusterrolebinding/system:kube-scheduler"),
+    says: /scheduler/i,
+    repair: "command",
+  },
+  {
+    title: "the controller manager hangs",
+    cause: cause.hang(MASTER, "kube-controller-manager"),
+    node: MASTER,
+    repair: "command",
+    says: /no kube-controller-manager renews/,
+  },
+  {
+    title: "etcd hangs",
+    cause: cause.hang(MASTER, "etcd"),
+    says: /^(?=.*etcd)(?=.*restart)/is,
+    node: MASTER,
+    repair: "command",
+  },
+  {
+    title: "the controller of ReplicaSets has lost its rights",
+    cause: cause.remove("clusterrolebinding/system:controller:replicaset-controller"),
+    repair: "command",
+    says: /replicaset-controller/,
+  },
+  {
+    title: "the scheduler hangs",
+    cause: cause.hang(MASTER, "kube-scheduler"),
+    repair: "command",
+    says: /no kube-scheduler renews/,
+  },
+  {
+    title: "the controller of endpoints has lost its rights",
+    code: "pods.noEndpoints",
+    cause: cause.remove("clusterrolebinding/system:controller:endpointslice-controller"),
+    says: /controller.?manager|endpointslice-controller/i,
+    repair: "command",
+  },
+  {
+    title: "an admission webhook for leases has no server",
+    cause: cause.deadWebhook("leases", "UPDATE"),
+    says: /webhook/,
+    repair: "command",
+  },
+  {
+    title: "the API server hangs",
+    cause: cause.hang(MASTER, "kube-apiserver"),
+    says: /api.?server/i,
+    node: MASTER,
+    repair: "command",
+  },
+  {
+    title: "CoreDNS may not list EndpointSlices",
+    cause: cause.inTurn(
+      cause.kubectl(
+        'patch clusterrole system:coredns --type=json -p [{"op":"remove","path":"/rules/1"}]',
+      ),
+      cause.kubectl("delete pods -l k8s-app=kube-dns --wait=false"),
+    ),
+    says: /clusterrole\/system:coredns was edited/,
+    repair: "command",
+  },
+  {
+    title: "one of two control planes has lost its power",
+    masters: 2,
+    cause: cause.switchOff("test-master-2"),
+    code: "node.unreachable",
+    says: /power[^]*etcd\.noQuorum/,
+    node: "test-master-2",
+    repair: "outside",
+  },
+];

@@ -1,0 +1,31 @@
+import type { ProblemCode } from "$lib/problems/mod.ts";
+import type { ContainerCluster } from "../containers.ts";
+import type { Cause } from "./causes.ts";
+
+/** A row of the table of failures. */
+export interface Failure {
+  readonly title: string;
+  readonly cause: Cause;
+  /** The first cause that `why` lists has to match all of `says`, `place`, `node` and `code`. */
+  readonly says: RegExp;
+  readonly place?: RegExp;
+  readonly node?: string;
+  readonly code?: ProblemCode;
+  /** Whether to ask only `node`, and directly, because the cluster may not reach it. */
+  readonly asksNode?: true;
+  /**
+   * What repairs it: the node, the last command of the advice, or a person outside of the cluster,
+   * for whom the test undoes the cause.
+   */
+  readonly repair: "node" | "command" | "outside";
+  /** A script of sed for a command that opens an editor. Default: the first configuration. */
+  readonly edit?: string;
+  /** Matches a cause that can appear after the command. The test follows its advice, too. */
+  readonly laterAdvice?: RegExp;
+  /** For a failure that can end before `why` sees it. */
+  readonly isRepaired?: (cluster: ContainerCluster) => Promise<boolean>;
+  /** The time limit for the repair. Default: four minutes. */
+  readonly recoveryMs?: number;
+  /** Default: one control plane and a worker. */
+  readonly masters?: 2;
+}

@@ -1,0 +1,116 @@
+/** Tests `sync`, trials and `why` with a pod network and a proxy of the user. */
+// @size long
+import assert from "node:assert/strict";
+import { systemClock } from "$lib/clock/mod.ts";
+import { keepDeploying } from "./_busy.ts";
+import {
+  allow,
+  describe,
+  listCauses,
+  MASTER,
+  tryChange,
+  untilRecovered,
+  WORKER,
+} from "./_cases.ts";
+import { OWN_NETWORK } from "./_own_network.ts";
+import { Shop } from "./_shop.ts";
+import { containerTest, eventually } from "./containers.ts";
+import * as cause from "./failures/causes.ts";
+import { runFailure } from "./failures/run.ts";
+
+const LONG = { size: "long" } as const;
+const SECOND_WORKER = "10.0.2.17";
+const BETWEEN_PODS = "iifname eth0 ip saddr 10.32.0.0/16 ip daddr 10.32.0.0/16";
+
+let shop: Shop;
+
+Deno.test.afterAll(() => shop?.[Symbol.asyncDispose]());
+
+containerTest("sync creates a cluster with the user's pod network and proxy", async () => {
+  shop = await Shop.start({ blank: true, workers: 2 }, OWN_NETWORK);
+  await shop.works();
+  assert.equal(await cause.system(shop.cluster, "get", "daemonsets", "-o", "name"), "");
+  await eventually(async () => {
+    assert.match(await shop.operator.expect(0, "why"), /^Not checked: Jobs and single pods\.$/m);
+  }, 60_000);
+}, { ...LONG, startsMachine: true });
+
+containerTest("why finds nothing in twenty calls while Jobs and rolling updates run", async () => {
+  await using _load = await keepDeploying(shop, 7_000);
+  for (let call = 0; call < 20; call++) {
+    await systemClock.sleep(2_000);
+    assert.deepEqual((await listCauses(shop.cluster)).map(describe), []);
+  }
+}, LONG);
+
+containerTest(
+  "why says that it has not checked a path that a new NetworkPolicy blocks",
+  async () => {
+    const { cluster, operator } = shop;
+    await using undo = new AsyncDisposableStack();
+    for (const namespace of ["kube-system", "shop"]) {
+      const policy = {
+        apiVersion: "networking.k8s.io/v1",
+        kind: "NetworkPolicy",
+        metadata: { name: "deny-all", namespace },
+        spec: { podSelector: {}, policyTypes: ["Ingress"] },
+      };
+      undo.use(await shop.apply([policy]));
+    }
+    for (const { ip } of cluster.nodes) {
+      await cause.drop(ip, "forward", "ip saddr 10.32.0.0/16 ip daddr 10.32.0.0/16")(cluster, undo);
+    }
+    const text = await operator.expect(0, "why", "--all");
+    assert.match(text, /Not checked on .*10\.0\.2\.16.*: DNS in pods; .*NetworkPolicy/);
+    assert.match(text, /Not checked on .*: traffic between nodes; .*NetworkPolicy/);
+  },
+  LONG,
+);
+
+containerTest(
+  "why finds a proxy that hangs, and its command repairs it",
+  () =>
+    runFailure(shop.cluster, {
+      title: "the proxy hangs",
+      cause: cause.hang(WORKER, "kube-proxy"),
+      code: "pods.staleServices",
+      says: /fabric\/balancer-/,
+      node: WORKER,
+      repair: "command",
+    }),
+  LONG,
+);
+
+containerTest(
+  "why finds blocked traffic on a path that has worked in an earlier boot",
+  () =>
+    runFailure(shop.cluster, {
+      title: "a firewall blocks the packets of pods",
+      async cause(cluster, undo) {
+        await cluster.kill(WORKER);
+        for (const node of [MASTER, SECOND_WORKER]) {
+          await cause.drop(node, "prerouting", BETWEEN_PODS)(cluster, undo);
+        }
+        await cluster.start(WORKER);
+      },
+      code: "pods.noNetwork",
+      says: /firewalls between the nodes/,
+      node: WORKER,
+      asksNode: true,
+      repair: "outside",
+    }),
+  LONG,
+);
+
+containerTest("a node rolls back a firewall rule that keeps pods from other nodes", async () => {
+  await untilRecovered(shop.cluster);
+  const { result, reason } = await tryChange(shop.cluster, {
+    title: "",
+    node: WORKER,
+    field: "machine.network.firewall",
+    value: { ingress: "block", rules: [allow("tcp", ["10250", "50000"])] },
+  });
+  assert.equal(result, "rolled back", reason);
+  assert.match(reason, /pods\.noNetwork/);
+  await eventually(() => shop.works(), 60_000);
+}, LONG);
