@@ -57,6 +57,8 @@ import { podSpecController } from "./kubernetes/node/pod_specs.ts";
 import { hostRestoreCheck } from "./kubernetes/restore/check.ts";
 import { EtcdController, KubernetesController } from "./kubernetes/secrets/pki.ts";
 import { RootController } from "./kubernetes/secrets/root_secrets.ts";
+import { kernelErrorCheck } from "./process/kernel_errors.ts";
+import { kernelLimitCheck } from "./process/kernel_limits.ts";
 import { starvationCheck } from "./process/pressure.ts";
 
 export function nodeControllers(machine: Machine, parts: Parts): Controller[] {
@@ -145,12 +147,14 @@ export function nodeControllers(machine: Machine, parts: Parts): Controller[] {
 /** Returns the checks for problems that no event announces. */
 function nodeChecks(
   machine: Machine,
-  { readiness }: Parts,
+  { kmsg, readiness }: Parts,
 ): ProblemCheck[] {
-  const { config, containers, etcd, host, runtime } = machine;
+  const { config, containers, etcd, host, runtime, services } = machine;
   // The repairs use the Node that another check reads, which saves a request at rest.
   const annotations = new Latest<Readonly<Record<string, string>>>();
+  const hasBooted = () => (services.status("kubelet")?.state ?? "Initialized") !== "Initialized";
   return [
+    ...kmsg ? [kernelErrorCheck({ kmsg, hasBooted }), kernelLimitCheck()] : [],
     spaceCheck(config.saved),
     driverCheck(host.modules),
     sharedKeyCheck(config),

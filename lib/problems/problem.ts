@@ -4,6 +4,7 @@ import { ETCD_PROBLEMS } from "./etcd.ts";
 import { HARDWARE_PROBLEMS } from "./hardware.ts";
 import { IDENTITY_PROBLEMS } from "./identity.ts";
 import { IMAGE_PROBLEMS } from "./images.ts";
+import { KERNEL_PROBLEMS } from "./kernel.ts";
 import { KUBERNETES_PROBLEMS } from "./kubernetes.ts";
 import { NETWORK_PROBLEMS } from "./network.ts";
 import { PLATFORM_PROBLEMS } from "./platform.ts";
@@ -24,6 +25,7 @@ const TABLES = {
   ...SERVICE_PROBLEMS,
   ...PLATFORM_PROBLEMS,
   ...CONFIG_PROBLEMS,
+  ...KERNEL_PROBLEMS,
   ...HARDWARE_PROBLEMS,
 };
 

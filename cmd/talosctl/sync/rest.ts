@@ -28,7 +28,9 @@ export function isInTransit(node: NodeFacts, request: Request, runsEtcd: boolean
   // Without etcd, no node becomes ready.
   if (!runsEtcd) return false;
   // A node with a confirmed problem is not merely starting, and its change can be the repair.
-  const isBroken = node.answer?.problems.some(({ confirmed }) => confirmed);
+  // The kernel also reports errors on nodes that work.
+  const isBroken = node.answer?.problems
+    .some(({ code, confirmed }) => confirmed && !code.startsWith("kernel."));
   if (isBroken && node.change) return false;
   if (node.isControlPlane && !hasQuorum(node)) return true;
   return !isBroken && !node.machine?.status.ready;

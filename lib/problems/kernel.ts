@@ -1,0 +1,18 @@
+import type { ProblemTable } from "./type.ts";
+
+/**
+ * What the kernel of a machine reports. Any pod can cause these problems at any time. So they are
+ * minor and explain no others, which keeps them from failing a trial or a rollout.
+ */
+export const KERNEL_PROBLEMS = {
+  "kernel.error": {
+    summary: "The kernel has reported errors",
+    remedy: '"talosctl dmesg" shows the messages around them',
+    isMinor: true,
+  },
+  "kernel.limit": {
+    summary: "The machine is at a limit of its kernel",
+    remedy: "raise the limit, or move pods to other nodes",
+    isMinor: true,
+  },
+} as const satisfies ProblemTable;
