@@ -1,9 +1,8 @@
 /** How a node computes the resources of Talos 1.x. */
-import { configuredImages, isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
+import { configuredImages, type MachineConfig } from "$lib/config/mod.ts";
 import { find } from "$lib/cosi/mod.ts";
 import { type BlockDevice, isVolumeName } from "$lib/disk/mod.ts";
 import { isExtensionService } from "$lib/image/mod.ts";
-import { type KubeObject, TYPES } from "$lib/kube/mod.ts";
 import { parseMounts } from "$lib/procfs/mod.ts";
 import {
   ClusterInfo,
@@ -15,7 +14,6 @@ import {
   MachineStatus,
   type MachineStatusSpec,
   Member,
-  type MemberSpec,
   NODE_UPGRADE,
   Nodename,
   StaticPod,
@@ -27,11 +25,11 @@ import {
 } from "$lib/resources/mod.ts";
 import { STATE_DIRECTORY } from "../config/state_volume.ts";
 import { prettySize } from "../disk/disk_specs.ts";
-import { hostNames, ownNodeName } from "../identity/names.ts";
+import { ownNodeName } from "../identity/names.ts";
 import { isReady } from "../kubernetes/kubelet/pods.ts";
-import { ownKube } from "../kubernetes/node/node.ts";
 import type { Machine } from "../machine.ts";
 import type { Source } from "./computed.ts";
+import { members } from "./members.ts";
 import type { Storage } from "./storage.ts";
 
 /** The stages by the name of a sequence, or of the work that has started it. */
@@ -111,56 +109,6 @@ export function volumeStatuses(
     const phase = path === undefined || mounted.includes(path) ? "ready" : "located";
     return [[volumeName, { phase, location: `/dev/${name}`, size, prettySize: prettySize(size) }]];
   }));
-}
-
-interface NodeStatus {
-  readonly addresses?: readonly { readonly type: string; readonly address: string }[];
-  readonly nodeInfo?: { readonly osImage?: string };
-}
-
-/** Returns the member that a Node of Kubernetes describes. */
-export function nodeMember({ metadata, status }: KubeObject): MemberSpec {
-  const { addresses = [], nodeInfo } = (status ?? {}) as NodeStatus;
-  const isControl = metadata.labels?.["node-role.kubernetes.io/control-plane"] !== undefined;
-  return {
-    hostname: metadata.name ?? "",
-    machineType: isControl ? "controlplane" : "worker",
-    operatingSystem: nodeInfo?.osImage ?? "",
-    addresses: addresses.filter(({ type }) => type.endsWith("IP")).map(({ address }) => address),
-  };
-}
-
-const KUBERNETES_MS = 10_000;
-/**
- * Number of Nodes in one page of a list. A Node has about 10 KiB, and the page is in the memory of
- * PID 1.
- */
-const PAGE_SIZE = "100";
-
-async function members(machine: Machine, config: MachineConfig) {
-  const hostname = ownNodeName(config);
-  const machineType = isControlPlane(config) ? "controlplane" : "worker";
-  const operatingSystem = `Talos (${machine.host.version})`;
-  const { addresses } = hostNames(config);
-  const own: MemberSpec = { hostname, machineType, operatingSystem, addresses };
-  const found = new Map([[hostname, own]]);
-  // A kubelet may read only its own Node, and there is no Kubernetes before the bootstrap.
-  if (machineType === "worker" || !machine.services.status("etcd")?.up) return { [hostname]: own };
-  using client = await ownKube(machine);
-  const call = { signal: AbortSignal.timeout(KUBERNETES_MS) };
-  let next = "";
-  do {
-    const page = await client.kube.list(TYPES.nodes, { limit: PAGE_SIZE, continue: next }, call);
-    for (const member of page.items.map(nodeMember)) {
-      // A new Node has no labels yet.
-      found.set(
-        member.hostname,
-        member.hostname === hostname ? { ...member, machineType } : member,
-      );
-    }
-    next = page.metadata.continue ?? "";
-  } while (next !== "");
-  return Object.fromEntries(found);
 }
 
 /** Intervals during a watch: for what is in memory, and for what reads disks or Kubernetes. */

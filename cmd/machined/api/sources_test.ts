@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { machineStatus, nodeMember, type StatusFacts, volumeStatuses } from "./sources.ts";
+import { machineStatus, type StatusFacts, volumeStatuses } from "./sources.ts";
 
 const IDLE: StatusFacts = {
   inMaintenance: false,
@@ -37,14 +37,4 @@ Deno.test("volumeStatuses() lists the node's volumes, as ready only when mounted
     STATE: { phase: "located", location: "/dev/sda3", size: 100 << 20, prettySize: "105 MB" },
     EPHEMERAL: { phase: "ready", location: "/dev/sda4", size: 6e9, prettySize: "6.0 GB" },
   });
-});
-
-Deno.test("nodeMember() takes the role and the IP addresses from a Node", () => {
-  const metadata = { name: "a", labels: { "node-role.kubernetes.io/control-plane": "" } };
-  const addresses = [{ type: "InternalIP", address: "10.0.0.2" }, {
-    type: "Hostname",
-    address: "a",
-  }];
-  const member = nodeMember({ apiVersion: "v1", kind: "Node", metadata, status: { addresses } });
-  assert.deepEqual([member.machineType, member.addresses], ["controlplane", ["10.0.0.2"]]);
 });

@@ -2,15 +2,19 @@
  * Remembers the nodes of a cluster, because Kubernetes keeps nothing about a Node that was deleted.
  */
 import { isIP } from "node:net";
-import { type KubeNode, nodeAddress } from "$lib/health/mod.ts";
+import { isControlPlaneNode, type KubeNode, nodeAddress } from "$lib/health/mod.ts";
 import type { StateFile } from "../../config/state_volume.ts";
 
 interface Entry {
   readonly name: string;
   readonly address: string;
+  /** Absent for a removed node, and in the files of v0.3.0. */
+  readonly isControlPlane?: boolean;
   /** When it was first missing, in milliseconds since 1970. */
   readonly removedMs?: number;
 }
+
+type RemovedNode = Entry & { readonly removedMs: number };
 
 /** Maximum number of removed nodes to remember. An autoscaler removes nodes all the time. */
 const MAX_REMOVED = 20;
@@ -22,10 +26,14 @@ export class KnownNodes {
   constructor(readonly file: Pick<StateFile, "read" | "write">) {}
 
   /** Records all Nodes. Returns the latest earlier ones whose name and address no Node has now. */
-  async update(nodes: readonly KubeNode[], nowMs: number): Promise<Required<Entry>[]> {
+  async update(nodes: readonly KubeNode[], nowMs: number): Promise<RemovedNode[]> {
     const saved = this.#entries ?? await this.#read();
     const before = this.#entries ?? saved;
-    const listed = nodes.map((node) => ({ name: node.metadata.name, address: nodeAddress(node) }));
+    const listed = nodes.map((node) => ({
+      name: node.metadata.name,
+      address: nodeAddress(node),
+      isControlPlane: isControlPlaneNode(node),
+    }));
     const used = new Set(listed.flatMap(({ name, address }) => [name, address]));
     const removed = before
       .filter(({ name, address }) => isIP(address) && !used.has(name) && !used.has(address))
@@ -36,6 +44,14 @@ export class KnownNodes {
     // With a full or missing volume, the list is only in memory.
     if (text !== JSON.stringify(before)) await this.file.write(text).catch(() => {});
     return removed;
+  }
+
+  /** Returns the nodes of the last update whose role and address are known. */
+  async lastListed(): Promise<Entry[]> {
+    const known = this.#entries ?? await this.#read();
+    return known.filter(({ address, isControlPlane }) =>
+      isControlPlane !== undefined && isIP(address)
+    );
   }
 
   /** Forgets a node that was removed on purpose. */
