@@ -1,7 +1,10 @@
 import { flag } from "$lib/cli/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
+import type { Client } from "../client/client.ts";
 import { fileChunks } from "../files.ts";
-import { command, type Session } from "../session.ts";
+import { findObstacles, isOfConfiguration } from "../nodes/obstacles.ts";
+import { diagnosisLines } from "../output/diagnosis.ts";
+import { clusterFlags, command, type Session } from "../session.ts";
 
 /** The node answers when it has pulled the image, restored the data and started etcd. */
 const REPAIR = { timeoutMs: 30 * 60_000 };
@@ -29,10 +32,11 @@ Kubernetes on this node. 'talosctl backup restore' restores and checks all contr
   async run({ force, recoverFrom, recoverSkipHashCheck }, session: Session) {
     const client = await session.oneNodeClient("bootstrap", session.changingClient());
     const { bootstrap, etcdRecover } = MachineService.method;
+    const outlook = await checkStart(client, session);
     if (recoverFrom === "") {
       const answers = await client.unary(bootstrap, { force }, force ? REPAIR : {});
       if (force) session.out.line("etcd runs with an empty cluster");
-      else session.out.result(answers, 'the cluster is starting; "talosctl health" waits for it');
+      else session.out.result(answers, `${outlook}; "talosctl health" waits for it`);
       return;
     }
     await client.upload(etcdRecover, chunksOf(recoverFrom));
@@ -43,6 +47,27 @@ Kubernetes on this node. 'talosctl backup restore' restores and checks all contr
     session.out.line(`etcd is restored from "${recoverFrom}"`);
   },
 });
+
+/**
+ * Prints what keeps etcd from starting, and returns what the user can expect after the request.
+ *
+ * @throws {Error} if the configuration has to change. Other causes can end by themselves.
+ */
+async function checkStart(client: Client, session: Session): Promise<string> {
+  const obstacles = await findObstacles(client, {
+    service: "etcd",
+    mayRepair: ({ code }) => code.startsWith("etcd."),
+    flags: clusterFlags(session),
+  });
+  if (obstacles.causes.length === 0) return "the cluster is starting";
+  for (const line of diagnosisLines(obstacles)) session.out.note(line);
+  if (obstacles.causes.some((cause) => cause.confirmed && isOfConfiguration(cause))) {
+    throw new Error(
+      "Cannot bootstrap: etcd cannot start with this configuration; correct it, and try again",
+    );
+  }
+  return "the cluster starts only when this problem has ended";
+}
 
 async function* chunksOf(
   path: string,

@@ -2,7 +2,7 @@ import { formatDuration, oneOf } from "$lib/cli/mod.ts";
 import { MachineService, type ServiceInfo } from "$proto/machine/machine_pb.ts";
 import type { Answer, Client } from "../client/client.ts";
 import { agoMs, nodeRows } from "../output/format.ts";
-import { type Session, tableCommand } from "../session.ts";
+import { clusterFlags, type Session, tableCommand } from "../session.ts";
 import { serviceIds } from "./_completion.ts";
 import { healthWord, serviceRow } from "../output/services.ts";
 
@@ -20,6 +20,8 @@ With actions 'start', 'stop', 'restart', service state is updated respectively.`
     if (id === undefined) return await list(client, session);
     if (action === "status") return await status(client, session, id);
     await act(client, session, action, id);
+    // A node cannot answer while apid restarts.
+    if (action !== "stop" && id !== "apid") await warnOfObstacles(client, session, id);
   },
   async complete(session, args) {
     if (args.length > 0) return ACTIONS.map((value) => ({ value }));
@@ -64,6 +66,20 @@ async function act(
   };
   const answers: Answer<{ readonly resp: string }>[] = await calls[action]();
   session.out.table([["NODE", "RESPONSE"], ...nodeRows(answers, ({ resp }) => [[resp]])]);
+}
+
+async function warnOfObstacles(client: Client, session: Session, service: string): Promise<void> {
+  // Listing the services should not have to load the tables of problems.
+  const { findObstacles } = await import("../nodes/obstacles.ts");
+  const { diagnosisLines } = await import("../output/diagnosis.ts");
+  const obstacles = await findObstacles(client, {
+    service,
+    mayRepair: ({ code, subject }) => subject === service && code !== "service.down",
+    flags: clusterFlags(session),
+  });
+  if (obstacles.causes.length === 0) return;
+  session.out.note(`warning: ${service} cannot run while this problem lasts:`);
+  for (const line of diagnosisLines(obstacles)) session.out.note(line);
 }
 
 /** Returns the rows of `service <id>`, without the node. */
