@@ -15,7 +15,7 @@ import { ImageNamespace, MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { isNotFound, type NodeFailure, NodesError } from "../client/errors.ts";
 import { readChanges } from "../nodes/config_verdict.ts";
-import { machineConfigOf, refusalText, sendOptions } from "../nodes/machine_configs.ts";
+import { machineConfigOf, sendOptions } from "../nodes/machine_configs.ts";
 import {
   changeImage,
   type Component,
@@ -26,7 +26,13 @@ import {
 } from "./images.ts";
 import { PULL_MS } from "../nodes/containers.ts";
 import { removedApis } from "./removed_apis.ts";
-import { type CheckDeps, prepareUpgrade, quoted, type UpgradeOptions } from "./upgrade_checks.ts";
+import {
+  type CheckDeps,
+  prepareUpgrade,
+  quoted,
+  silenceText,
+  type UpgradeOptions,
+} from "./upgrade_checks.ts";
 import { provenMembers } from "../nodes/control_planes.ts";
 import { waitUntil } from "../nodes/upgrade_wait.ts";
 import { needsReboot } from "../client/node_texts.ts";
@@ -236,7 +242,8 @@ async function upgradeKubelets(
       options.signal.throwIfAborted();
       // The other nodes do not depend on it.
       say("skipped, run the command again when the node is up");
-      skipped.push({ node, reason: `Cannot upgrade Kubernetes: ${refusalText(error)}` });
+      const reason = await silenceText(deps, node, error);
+      skipped.push({ node, reason: `Cannot upgrade Kubernetes: ${reason}` });
       continue;
     }
     const work = () => upgradeKubelet(deps, options, members, node);

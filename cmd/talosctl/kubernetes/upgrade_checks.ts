@@ -1,6 +1,8 @@
 /** What `upgrade-k8s` does before it changes anything: checks, and pulls of the new images. */
 import {
+  condition,
   isControlPlaneNode,
+  isNode,
   type KubeNode,
   type KubePod,
   type Members,
@@ -106,6 +108,26 @@ function refuse(error: unknown): never {
   throw new Error(`Cannot upgrade Kubernetes: ${refusalText(error)}`);
 }
 
+/** Returns the error of a node. If Kubernetes has lost it too, adds how to remove its Node. */
+export async function silenceText(
+  deps: Pick<CheckDeps, "nodes">,
+  address: string,
+  error: unknown,
+): Promise<string> {
+  const nodes = await deps.nodes().catch(() => []);
+  const [node, ...others] = nodes.filter((one) => isNode(one, address));
+  // A worker can give its Node the address of another one.
+  if (!node || others.length > 0 || condition(node.status?.conditions, "Ready")) {
+    return refusalText(error);
+  }
+  const { name } = node.metadata;
+  const member = isControlPlaneNode(node)
+    ? `"talosctl etcd remove-member ${name}" on another control plane, and `
+    : "";
+  return `${refusalText(error)}; start the machine of the Node ${name}, or if it is gone for ` +
+    `good, run ${member}"kubectl delete node ${name}"`;
+}
+
 /** Repeats a read until the API server answers. */
 async function fromKubernetes<T>(
   deps: CheckDeps,
@@ -155,9 +177,10 @@ async function readUpgrades(
   await onNodes(all, options, async (node) => {
     const say = (line: string) => deps.say(` > "${node}": ${line}`);
     const read = () =>
-      deps.config(node).catch((error) => {
-        if (controlPlane.includes(node)) refuse(error);
-        say(`not checked: ${refusalText(error)}`);
+      deps.config(node).catch(async (error) => {
+        const reason = await silenceText(deps, node, error);
+        if (controlPlane.includes(node)) refuse(reason);
+        say(`not checked: ${reason}`);
       });
     if (!await read()) return;
     if (!options.dryRun) {

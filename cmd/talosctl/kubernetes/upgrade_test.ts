@@ -215,14 +215,20 @@ Deno.test("upgradeKubernetes() saves the kubelet image for the next boot if the 
 Deno.test("upgradeKubernetes() changes nothing if a control plane is down", async () => {
   const cluster = new Cluster();
   cluster.down = "10.0.0.2";
-  await assert.rejects(upgradeKubernetes(cluster, OPTIONS), /10\.0\.0\.2: .*no route to host/);
+  await assert.rejects(
+    upgradeKubernetes(cluster, OPTIONS),
+    /10\.0\.0\.2: .*no route to host.*remove-member cp-2.*"kubectl delete node cp-2"$/,
+  );
   assert.deepEqual(cluster.applied, []);
 });
 
 Deno.test("upgradeKubernetes() upgrades the other nodes if a worker is down, and names it", async () => {
   const cluster = new Cluster();
   cluster.down = "10.0.0.3";
-  await assert.rejects(upgradeKubernetes(cluster, OPTIONS), /10\.0\.0\.3: .*no route to host/);
+  await assert.rejects(
+    upgradeKubernetes(cluster, OPTIONS),
+    /10\.0\.0\.3: .*no route to host.*run "kubectl delete node worker-1"$/,
+  );
   assert.equal(cluster.lines.at(-1), ' < "10.0.0.4": successfully updated');
   assert.ok(
     cluster.lines.includes(' < kube-proxy: Kubernetes updates it once ["worker-1"] are ready'),
