@@ -269,7 +269,7 @@ Deno.test("Client reports why a node rejects its certificate", async () => {
   for (
     const [client, want] of [
       [other.client, /: this context's client certificate is not signed by the cluster's CA$/],
-      [pki.client, /: this context's client certificate expired at /],
+      [pki.client, /: this context's client certificate expired at .*"talosctl gen talosconfig"$/],
       [{ crt: "", key: "" }, /: it requires a client certificate, and this context has none$/],
     ] as const
   ) {

@@ -232,6 +232,9 @@ export function dialFailure(endpoint: Endpoint, error: unknown): string {
   return `Cannot connect to ${name}: ${message}`;
 }
 
+const RENEWAL = 'follow "Issue a client certificate" in docs/recover.md, or if the cluster has a ' +
+  'folder, run there "talosctl gen talosconfig"';
+
 /** Describes the TLS alert of a node that refused this client's certificate, if `error` is one. */
 export function clientRefusal(endpoint: Endpoint, error: unknown): string | undefined {
   const text = error instanceof Error
@@ -244,7 +247,7 @@ export function clientRefusal(endpoint: Endpoint, error: unknown): string | unde
   const why: Record<string, string> = {
     CertificateRequired: NO_CERTIFICATE,
     UnknownCA: "it does not know the CA that signed this context's certificate",
-    CertificateExpired: "this context's client certificate is expired",
+    CertificateExpired: `this context's client certificate is expired; ${RENEWAL}`,
   };
   return `Cannot log in to ${endpointName(endpoint)}: ${
     why[alert] ?? `it refused this context's client certificate (${alert})`
@@ -295,7 +298,7 @@ function certificateFault({ ca, cert }: Identity, now: Date): string | undefined
   if (!cert) return NO_CERTIFICATE;
   const certificate = new X509Certificate(cert);
   if (now > new Date(certificate.validTo)) {
-    return `this context's client certificate expired at ${certificate.validTo}`;
+    return `this context's client certificate expired at ${certificate.validTo}; ${RENEWAL}`;
   }
   if (now < new Date(certificate.validFrom)) {
     return `this context's client certificate is valid from ${certificate.validFrom} on`;
