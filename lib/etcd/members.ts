@@ -19,11 +19,14 @@ interface RawMember {
   readonly isLearner?: boolean;
 }
 
-/** Returns all members, sorted by name. */
-export async function listMembers(etcd: EtcdClient, call: EtcdCall = {}): Promise<Member[]> {
+/** Returns all members, sorted by name. Only a list that is not `linearizable` needs no quorum. */
+export async function listMembers(
+  etcd: EtcdClient,
+  { linearizable = true, ...call }: EtcdCall & { readonly linearizable?: boolean } = {},
+): Promise<Member[]> {
   const { members } = await etcd.call<{ members?: RawMember[] }>(
     "cluster/member/list",
-    { linearizable: true },
+    { linearizable },
     call,
   );
   return (members ?? []).map(memberOf).sort((a, b) => a.name < b.name ? -1 : 1);

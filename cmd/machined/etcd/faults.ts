@@ -1,9 +1,10 @@
 /** Explains errors of etcd that do not name their cause. */
+import { type EtcdClient, listMembers } from "$lib/etcd/mod.ts";
 import { type Problem, ProblemError } from "$lib/problems/mod.ts";
 import type { LogStore, Service } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { type ContainerHost, type NodeContainer, runContainer } from "../containers/containers.ts";
-import { ETCD_PEER_PORT } from "./data.ts";
+import { ETCD_PEER_PORT, peerUrl } from "./data.ts";
 
 /** Log lines that show why etcd exits. Its last line does not name the cause. */
 const CAUSES: readonly (readonly [RegExp, Problem])[] = [
@@ -86,7 +87,28 @@ export const NO_LEADER = "0";
  * Adds the likely cause to the error of a read. `leader` is the leader's ID according to the local
  * member.
  */
-export function readFault(error: unknown, leader: string): Error {
+export function readFault(error: unknown, leader: string, note?: string): Error {
   const code = leader === NO_LEADER ? "etcd.noQuorum" : "etcd.slow";
-  return new ProblemError({ code, subject: "", detail: messageOf(error) }, { cause: error });
+  const detail = note ? `${note}: ${messageOf(error)}` : messageOf(error);
+  return new ProblemError({ code, subject: "", detail }, { cause: error });
+}
+
+const LIST_MS = 1_000;
+
+/**
+ * Returns a note if etcd knows its local member by an address that the machine no longer has.
+ * Without a quorum, the member cannot report its new one.
+ */
+export async function oldAddressNote(
+  etcd: EtcdClient,
+  memberId: string,
+  addresses: readonly string[],
+): Promise<string | undefined> {
+  if (addresses.length === 0) return undefined;
+  const members = await listMembers(etcd, { linearizable: false, timeoutMs: LIST_MS }).catch(
+    () => [],
+  );
+  const urls = members.find(({ id }) => id === memberId)?.peerUrls;
+  if (!urls || addresses.some((address) => urls.includes(peerUrl(address)))) return undefined;
+  return `this machine has a new address, but etcd still has the old one, ${urls.join(", ")}`;
 }

@@ -74,8 +74,9 @@ testsWith("etcd")(
     const earlier = checkHealth(other).catch(() => {});
     await systemClock.sleep(200);
     const signal = AbortSignal.timeout(12_000);
-    const error = await checkMember(access, signal).catch((error: unknown) => error);
+    const error = await checkMember(access, signal, ["10.5.0.7"]).catch((error: unknown) => error);
     await earlier;
     assert.deepEqual([problemIn(error)?.code, signal.aborted], ["etcd.noQuorum", false]);
+    assert.match(String(error), /etcd still has the old one, https?:.*etcd recover/);
   },
 );

@@ -35,7 +35,7 @@ import {
   findOthers,
 } from "./access.ts";
 import { checkOrigin, ETCD_PKI_DIR, ETCD_UID, type MemberIdentity } from "./data.ts";
-import { NO_LEADER, readFault, runMember } from "./faults.ts";
+import { NO_LEADER, oldAddressNote, readFault, runMember } from "./faults.ts";
 import {
   etcdArguments,
   hasMoved,
@@ -108,14 +108,15 @@ export function etcdService(deps: EtcdServiceDeps): Service {
   const lacksAddress = () =>
     Object.values(etcdAddresses(etcdConfig(machine), deps.hostNames().addresses))
       .some(({ length }) => length === 0);
+  const hasConfiguredUrl = () =>
+    "initial-advertise-peer-urls" in (etcdConfig(machine)?.extraArgs ?? {});
   /** The addresses of this machine at the last successful report to the cluster. */
   let reported = "";
   const report = async (signal: AbortSignal) => {
     const addresses = isChosen && prepared
       ? [prepared.identity.address]
       : deps.hostNames().addresses;
-    const isConfigured = "initial-advertise-peer-urls" in (etcdConfig(machine)?.extraArgs ?? {});
-    if (reported === addresses.join() || isConfigured) return;
+    if (reported === addresses.join() || hasConfiguredUrl()) return;
     try {
       using etcd = await access.local();
       await reportAddress(etcd, addresses, signal);
@@ -208,7 +209,7 @@ export function etcdService(deps: EtcdServiceDeps): Service {
           await renewCertificate(machine.runtime.state, pkiDirectory, prepared.ca, signal);
         }
         const leaving = await data.leavingMember();
-        await checkMember(members, signal);
+        await checkMember(members, signal, hasConfiguredUrl() ? [] : deps.hostNames().addresses);
         // This machine is still a member. If a user removes it later, it must not join again by
         // itself.
         if (leaving !== undefined) await data.recordLeaving("").catch(() => {});
@@ -281,10 +282,13 @@ const READ_MS = 13_000;
 
 /**
  * Checks that a majority responds through this member. Makes a learner a voting member first.
+ *
+ * @param addresses the addresses of the machine, to explain a lost quorum after a move
  */
 export async function checkMember(
   access: Pick<EtcdAccess, "local" | "at" | "others">,
   signal: AbortSignal,
+  addresses: readonly string[] = [],
 ): Promise<void> {
   using etcd = await access.local();
   const { learner, memberId, leader } = await memberStatus(etcd, { signal });
@@ -294,8 +298,9 @@ export async function checkMember(
   }
   // Without a quorum, reads queue up until the limit of the whole check, which hides the cause.
   const timeoutMs = leader === NO_LEADER ? ELECTION_MS : READ_MS;
-  await checkHealth(etcd, { signal, timeoutMs }).catch((error: unknown) => {
-    throw readFault(error, leader);
+  await checkHealth(etcd, { signal, timeoutMs }).catch(async (error: unknown) => {
+    if (leader !== NO_LEADER) throw readFault(error, leader);
+    throw readFault(error, leader, await oldAddressNote(etcd, memberId, addresses));
   });
 }
 
