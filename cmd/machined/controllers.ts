@@ -54,6 +54,7 @@ import { memberNamesController } from "./kubernetes/node/member_names.ts";
 import { nodeMetadataController } from "./kubernetes/node/metadata.ts";
 import { ownKube } from "./kubernetes/node/node.ts";
 import { podSpecController } from "./kubernetes/node/pod_specs.ts";
+import { portRemedy } from "./kubernetes/node/port_owner.ts";
 import { hostRestoreCheck } from "./kubernetes/restore/check.ts";
 import { EtcdController, KubernetesController } from "./kubernetes/secrets/pki.ts";
 import { RootController } from "./kubernetes/secrets/root_secrets.ts";
@@ -162,6 +163,7 @@ function nodeChecks(
       state: runtime.state,
       cri: containers.cri,
       images: containers.podImages,
+      portRemedy: (error) => portRemedy(machine, error),
       async checkEtcd(signal) {
         using member = await etcd.access.local();
         await checkHealth(member, { signal });

@@ -105,6 +105,7 @@ export {
   encodeAddress,
   encodeAddressQuery,
   encodeRoute,
+  encodeRouteLookup,
   encodeRouteQuery,
   type Route,
   RT_SCOPE,

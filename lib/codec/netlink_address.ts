@@ -245,3 +245,13 @@ export function encodeRouteQuery(family = 0): Uint8Array {
   bytes[0] = family;
   return bytes;
 }
+
+/** RTM_F_LOOKUP_TABLE: the answer names the table that has the route, instead of the main one. */
+const LOOKUP_TABLE = 0x1000;
+
+/** Encodes the payload of RTM_GETROUTE for the route that a packet to `destination` would take. */
+export function encodeRouteLookup(destination: string): Uint8Array {
+  const kind = destination.includes(":") ? { family: 10, prefix: 128 } : { family: 2, prefix: 32 };
+  const unset = { metric: 0, table: 0, protocol: 0, scope: 0, type: 0 };
+  return encodeRoute({ ...unset, ...kind, destination, flags: LOOKUP_TABLE });
+}

@@ -30,7 +30,7 @@ export interface PodSpec {
     readonly readinessProbe?: Probe;
     readonly livenessProbe?: Probe;
   }[];
-  readonly volumes?: readonly object[];
+  readonly volumes?: readonly { readonly persistentVolumeClaim?: { readonly claimName: string } }[];
   readonly nodeSelector?: Readonly<Record<string, string>>;
   readonly tolerations?: readonly Toleration[];
   readonly affinity?: {
@@ -208,6 +208,18 @@ export function podFailure(pod: Pod): PodFailure {
     if (!exit) continue;
     const log = { container: name, isPrevious: terminated === undefined };
     return { ...failed(exitReason(name, exit)), ...exit.message ? {} : { log } };
+  }
+  const init = pod.status?.initContainerStatuses?.find(({ ready, state }) =>
+    !ready && state?.running
+  );
+  if (init && pod.status?.phase === "Pending") {
+    const log = { container: init.name, isPrevious: false };
+    return {
+      reason: `init container ${init.name} still runs`,
+      isStarting: true,
+      isVague: true,
+      log,
+    };
   }
   const unready = pod.status?.containerStatuses?.find(({ ready }) => !ready);
   const startedMs = Date.parse(unready?.state?.running?.startedAt ?? "");

@@ -133,11 +133,17 @@ async function explainPod(pod: Pod, evidence: Evidence, nowMs: number): Promise<
   // A container that the kubelet has killed exits with a signal, and only a warning says why.
   const warning = isVague || restarts > 0 ? await evidence.warning(namespace, uid) : undefined;
   const isCurrent = warning !== undefined && warning.atMs >= unreadyMs - EARLIER_MS;
-  // The output of a running container is quoted only for the system. That of users' containers can
-  // be the record of their requests.
-  const needsOutput = log !== undefined && (!isVague || namespace === "kube-system");
-  const output = needsOutput ? await evidence.output(pod, log) : "";
-  const parts = [output ? `${reason}: ${output}` : reason, ...isCurrent ? [warning.message] : []];
+  // The output of a running container is quoted only for the system and for init containers.
+  // That of others can be the record of their requests.
+  const isInitializing = pod.status?.phase === "Pending";
+  const isQuotable = !isVague || isInitializing || namespace === "kube-system";
+  const lines = log && isQuotable ? await evidence.output(pod, log) : [];
+  const output = quoteOutput(lines);
+  const parts = [
+    output ? `${reason}: ${output}` : reason,
+    ...isCurrent ? [warning.message] : [],
+    ...pod.spec?.nodeName ? [] : await claimWarnings(pod, evidence),
+  ];
   return create(FailingPodSchema, {
     name,
     node: pod.spec?.nodeName ?? "",
@@ -145,8 +151,32 @@ async function explainPod(pod: Pod, evidence: Evidence, nowMs: number): Promise<
     ageSeconds: secondsSince(unreadyMs, nowMs),
     // Probes often fail while a program starts.
     starting: isStarting && (!isCurrent || warning.reason === "Unhealthy"),
+    retrying: isInitializing && repeatsItself(lines),
     restarts,
   });
+}
+
+/** The scheduler says only that a claim is not bound. The claim's own warning says why. */
+async function claimWarnings({ metadata, spec }: Pod, evidence: Evidence): Promise<string[]> {
+  const messages: string[] = [];
+  for (const { persistentVolumeClaim: claim } of spec?.volumes ?? []) {
+    if (!claim) continue;
+    const key = `PersistentVolumeClaim/${claim.claimName}`;
+    const warning = await evidence.warning(metadata.namespace ?? "", key);
+    if (warning) messages.push(`claim ${claim.claimName}: ${warning.message}`);
+  }
+  return messages;
+}
+
+/** Returns whether the last lines of a log are those of a loop that makes no progress. */
+function repeatsItself(lines: readonly string[]): boolean {
+  return lines.length >= LOG_LINES && new Set(lines).size <= LOG_LINES / 3;
+}
+
+/** Returns the last error in a log, or else the lines that it repeats, or else its last line. */
+function quoteOutput(lines: readonly string[]): string {
+  const plain = repeatsItself(lines) ? [...new Set(lines)].join("; ") : lines.at(-1);
+  return lines.findLast((line) => ERROR_LINE.test(line)) ?? plain ?? "";
 }
 
 /** A probe fails several times before its pod is not ready, so its warning can be this old. */
@@ -187,7 +217,11 @@ function selectorText({ matchLabels = {}, matchExpressions = [] }: LabelSelector
 
 interface KubeEvent {
   readonly metadata: { readonly creationTimestamp: string };
-  readonly involvedObject: { readonly uid?: string; readonly name?: string };
+  readonly involvedObject: {
+    readonly kind?: string;
+    readonly uid?: string;
+    readonly name?: string;
+  };
   readonly reason?: string;
   readonly message?: string;
   readonly lastTimestamp?: string | null;
@@ -204,17 +238,18 @@ interface Warning {
 const MAX_EVENTS = 5_000;
 /** Each log is a call through the API server to a kubelet, which may be down. */
 const MAX_LOGS = 12;
+const LOG_LINES = 10;
 const LOG_MS = 2_000;
 const ERROR_LINE = /error|fail|fatal|panic|denied|forbidden|cannot|unable|warn/i;
 
 /** The Events and the logs that one request has read. */
 class Evidence {
   readonly #warnings = new Map<string, Promise<Map<string, Warning>>>();
-  readonly #outputs = new Map<string, Promise<string>>();
+  readonly #outputs = new Map<string, Promise<string[]>>();
 
   constructor(readonly kube: Kube, readonly call: KubeCall) {}
 
-  /** Returns the newest warning for a UID, or for the prefix of generated names such as `web-`. */
+  /** Returns the newest warning for a UID, `Kind/name`, or a prefix of names such as `web-`. */
   async warning(namespace: string, key = ""): Promise<Warning | undefined> {
     const warnings = this.#warnings.get(namespace) ?? this.#readWarnings(namespace);
     this.#warnings.set(namespace, warnings);
@@ -227,11 +262,11 @@ class Evidence {
     const select = { namespace, fieldSelector: "type=Warning,reason!=BackOff" };
     let count = 0;
     for await (const event of eachObject<KubeEvent>(this.kube, TYPES.events, select, this.call)) {
-      const { metadata, involvedObject: { uid = "", name = "" }, reason = "", message = "" } =
+      const { metadata, involvedObject: { kind, uid = "", name = "" }, reason = "", message = "" } =
         event;
       const firstMs = Date.parse(metadata.creationTimestamp);
       const atMs = event.lastTimestamp ? Date.parse(event.lastTimestamp) : firstMs;
-      for (const key of [uid, name.replace(/[^-]*$/, "")]) {
+      for (const key of [uid, `${kind}/${name}`, name.replace(/[^-]*$/, "")]) {
         const isNewer = atMs >= (newest.get(key)?.atMs ?? 0);
         if (isNewer) newest.set(key, { reason, message: quotable(message), firstMs, atMs });
       }
@@ -240,24 +275,21 @@ class Evidence {
     return newest;
   }
 
-  /** Returns the last error or line in the output of a container. It reads one pod per workload. */
-  output(pod: Pod, log: { container: string; isPrevious: boolean }): Promise<string> {
+  /** Returns the last lines in the output of a container. It reads one pod per workload. */
+  output(pod: Pod, log: { container: string; isPrevious: boolean }): Promise<string[]> {
     const key = `${ownerOf(pod)} ${log.container}`;
     const known = this.#outputs.get(key);
-    if (known || this.#outputs.size >= MAX_LOGS) return known ?? Promise.resolve("");
+    if (known || this.#outputs.size >= MAX_LOGS) return known ?? Promise.resolve([]);
     const { name, namespace = "" } = pod.metadata;
     const query = new URLSearchParams({
       container: log.container,
       previous: `${log.isPrevious}`,
-      tailLines: "10",
+      tailLines: `${LOG_LINES}`,
       limitBytes: "16384",
     });
     const place = { namespace, name, subresource: `log?${query}` };
     const output = this.kube.text(TYPES.pods, place, { ...this.call, timeoutMs: LOG_MS })
-      .then((text) => {
-        const lines = text.trimEnd().split("\n");
-        return quotable(lines.findLast((line) => ERROR_LINE.test(line)) ?? lines.at(-1) ?? "");
-      }, () => "");
+      .then((text) => text.trimEnd().split("\n").map(quotable), () => []);
     this.#outputs.set(key, output);
     return output;
   }

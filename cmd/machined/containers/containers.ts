@@ -14,6 +14,8 @@ import {
   type ImageSource,
   type OutputPipes,
 } from "$lib/containerd/mod.ts";
+import { exists } from "$lib/files/mod.ts";
+import { ProblemError } from "$lib/problems/mod.ts";
 import { ignoreAbsent } from "$lib/files/mod.ts";
 import {
   CONTAINERD_CONFIG,
@@ -151,7 +153,7 @@ export function containerdService(deps: ContainerdDeps): Service {
       name: PROGRAM,
       log: logs.writer("containerd"),
     }),
-    health: { ...HEALTH_TIMES, check: containerdHealth(address) },
+    health: { ...HEALTH_TIMES, check: containerdHealth("containerd", address) },
   };
 }
 
@@ -178,12 +180,23 @@ export function criService(deps: ContainerdDeps): Service {
     ...readAtStart(deps, ...CRI_DIRECTORIES),
     run: daemon,
     apiRestart: true,
-    health: { ...HEALTH_TIMES, check: containerdHealth(address) },
+    health: { ...HEALTH_TIMES, check: containerdHealth("cri", address) },
   };
 }
 
 /** Returns a check that succeeds if containerd responds. */
-function containerdHealth(socket: string): ServiceHealthCheck["check"] {
+function containerdHealth(id: string, socket: string): ServiceHealthCheck["check"] {
   const containerd = new Containerd(socket, "system");
-  return async (signal) => void await containerd.version.version({}, { signal });
+  return async (signal) => {
+    await containerd.version.version({}, { signal });
+    // This connection stays open without the file, but no other client gets one.
+    if (await exists(socket)) return;
+    throw new ProblemError({
+      code: "service.hung",
+      subject: id,
+      detail: `${id} accepts no new clients, because its socket ${socket} is gone`,
+      remedy: `run "talosctl service ${id} restart"`,
+      explains: id === "cri" ? ["service.exited/kubelet", "service.down/kubelet"] : [],
+    });
+  };
 }

@@ -39,7 +39,7 @@ export async function isStopped(
 /** The state of a listening socket in /proc/net/tcp: include/net/tcp_states.h. */
 const LISTEN = "0A";
 
-/** Returns the container whose first process listens on a TCP port of the node. */
+/** Returns the container that listens on a TCP port of the node. */
 export async function findListener(
   { cri, pods }: { readonly cri: Cri; readonly pods: Containerd },
   port: number,
@@ -50,14 +50,32 @@ export async function findListener(
   const sockets = tables.join("").split("\n").map((row) => row.trim().split(/\s+/))
     .filter(([, local, , state]) => local?.endsWith(suffix) && state === LISTEN)
     .map((columns) => `socket:[${columns[9]}]`);
-  const readLink = (path: string) => Deno.readLink(path).catch(() => "");
   const ownNetwork = await readLink("/proc/self/ns/net");
   for (const container of await runningContainers(cri, signal)) {
-    const process = `/proc/${await processId(pods, container, signal)}`;
-    if (await readLink(`${process}/ns/net`) !== ownNetwork) continue;
-    for await (const { name } of Deno.readDir(`${process}/fd`)) {
-      if (sockets.includes(await readLink(`${process}/fd/${name}`))) return container;
+    const pid = await processId(pods, container, signal);
+    if (await readLink(`/proc/${pid}/ns/net`) !== ownNetwork) continue;
+    for (const one of await processesBeside(pid)) {
+      if (await hasOpen(one, sockets)) return container;
     }
   }
   return undefined;
+}
+
+function readLink(path: string): Promise<string> {
+  return Deno.readLink(path).catch(() => "");
+}
+
+/** Returns the IDs of all processes in the control group of this one. */
+async function processesBeside(pid: number): Promise<string[]> {
+  const group = /^0::(.*)$/m.exec(await readIfPresent(`/proc/${pid}/cgroup`) ?? "")?.[1];
+  const ids = await readIfPresent(`/sys/fs/cgroup${group}/cgroup.procs`);
+  return ids?.trim().split("\n") ?? [`${pid}`];
+}
+
+async function hasOpen(pid: string, files: readonly string[]): Promise<boolean> {
+  const directory = `/proc/${pid}/fd`;
+  for (const { name } of await Array.fromAsync(Deno.readDir(directory)).catch(() => [])) {
+    if (files.includes(await readLink(`${directory}/${name}`))) return true;
+  }
+  return false;
 }

@@ -41,6 +41,8 @@ export interface Peer {
   readonly address: string;
   /** The address of the peer's machine, outside of the tunnel. */
   readonly host: string;
+  /** Only a control plane can read it. */
+  readonly node?: ProbedNode;
 }
 
 /** The network as a running pod sees it. */

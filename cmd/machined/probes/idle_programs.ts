@@ -1,4 +1,4 @@
-/** Finds out why the scheduler or a controller has not done its work for a probe. */
+/** Finds out why the scheduler, a controller or kube-proxy has not done its work for a probe. */
 import { TYPES } from "$lib/kube/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
 import { programContainer } from "../kubernetes/control_plane/programs.ts";
@@ -46,27 +46,63 @@ export async function idleProgram(
   return found ? failure(code, `${detail}: ${found.cause}`, found.remedy) : failure(code, detail);
 }
 
-async function findCause({ kube, node, signal }: ProbeContext, code: IdleCode) {
-  const { program, rights } = WORK[code];
-  const call = { signal, timeoutMs: READ_MS };
-  const restart = (name: string) =>
-    `run "talosctl restart -k ${programContainer(name, node.metadata.name)}"`;
-  for (const { user, group, resource } of rights) {
-    const review = { spec: { user, resourceAttributes: { verb: "create", group, resource } } };
-    const { status } = await kube
+/** What a user of Kubernetes has to be able to do. The default verb is `create`. */
+interface Right {
+  readonly user: string;
+  readonly verb?: string;
+  readonly group: string;
+  readonly resource: string;
+}
+
+export const PROXY_RIGHT = {
+  user: `${ACCOUNT}:kube-proxy`,
+  verb: "list",
+  group: "",
+  resource: "services",
+};
+
+interface Cause {
+  readonly cause: string;
+  readonly remedy: string;
+}
+
+function restartAdvice({ node }: ProbeContext, program: string): string {
+  return `run "talosctl restart -k ${programContainer(program, node.metadata.name)}"`;
+}
+
+/** Returns the first of these rights from Kubernetes' default roles that is missing. */
+export async function findLostRight(
+  context: ProbeContext,
+  rights: readonly Right[],
+): Promise<Cause | undefined> {
+  const call = { signal: context.signal, timeoutMs: READ_MS };
+  for (const { user, verb = "create", group, resource } of rights) {
+    const review = { spec: { user, resourceAttributes: { verb, group, resource } } };
+    const { status } = await context.kube
       .create<{ status: { allowed: boolean } }>(TYPES.accessReviews, {}, review, call);
     if (status.allowed) continue;
     return {
-      cause: `${user} has lost the right to create ${resource}`,
-      remedy: `an API server restores the default roles when it starts: ${
-        restart("kube-apiserver")
-      }`,
+      cause: `RBAC no longer lets ${user} ${verb} ${resource}`,
+      remedy: "an API server restores the default roles when it starts: " +
+        restartAdvice(context, "kube-apiserver"),
     };
   }
+  return undefined;
+}
+
+async function findCause(context: ProbeContext, code: IdleCode): Promise<Cause | undefined> {
+  const { kube, signal } = context;
+  const { program, rights } = WORK[code];
+  const lost = await findLostRight(context, rights);
+  if (lost) return lost;
+  const call = { signal, timeoutMs: READ_MS };
   const place = { namespace: "kube-system", name: program };
   const { renewTime = "", leaseDurationSeconds = 0 } =
     (await kube.find<Lease>(TYPES.leases, place, call))?.spec ?? {};
   const hasExpired = Date.now() - Date.parse(renewTime) > leaseDurationSeconds * 1_000;
   if (!hasExpired) return undefined;
-  return { cause: `no ${program} renews the lease of the leader`, remedy: restart(program) };
+  return {
+    cause: `no ${program} renews the lease of the leader`,
+    remedy: restartAdvice(context, program),
+  };
 }

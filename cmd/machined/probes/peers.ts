@@ -5,9 +5,12 @@
 import { NetlinkSocket } from "$ffi/netlink.ts";
 import {
   decodeNeighbor,
+  decodeRoute,
   encodeNeighborQuery,
+  encodeRouteLookup,
   type NeighborEntry,
   NetlinkClient,
+  type Route,
   RTM,
 } from "$lib/codec/mod.ts";
 import { readIfPresent } from "$lib/files/mod.ts";
@@ -59,7 +62,8 @@ export function withNodeAddresses(peers: readonly Peer[], nodes: readonly Probed
     const node = nodes.find(({ spec }) =>
       spec?.podCIDRs?.some((one) => one.startsWith(`${peer.address}/`))
     );
-    return { ...peer, host: node && nodeAddress(node) || peer.host };
+    if (!node) return peer;
+    return { ...peer, host: nodeAddress(node) || peer.host, node };
   });
 }
 
@@ -73,6 +77,16 @@ export async function isOn(host: string, signal: AbortSignal): Promise<boolean> 
     connects({ signal }, host, APID_PORT),
   ]);
   return echo === "answered" || hasApi;
+}
+
+/** Returns the route that the kernel chooses for an address, or undefined if it has none. */
+export function routeTo(address: string): Route | undefined {
+  using socket = new NetlinkSocket("ROUTE");
+  const [answer] = new NetlinkClient(socket).request(
+    { type: RTM.GETROUTE, payload: encodeRouteLookup(address), what: "find route" },
+    ["ENETUNREACH", "EHOSTUNREACH", "EACCES", "EINVAL"],
+  );
+  return answer && decodeRoute(answer.payload);
 }
 
 /** The next hop of an IPv4 route. */

@@ -1,4 +1,6 @@
 /** The probe of the traffic between the pods of different nodes. */
+import { isIP } from "node:net";
+import { sysctlPath } from "$ffi/kernel.ts";
 import { isInNetwork, parseCidr } from "$lib/codec/mod.ts";
 import { exists, readIfPresent } from "$lib/files/mod.ts";
 import { explaining } from "$lib/problems/mod.ts";
@@ -6,13 +8,14 @@ import { containerName, runningContainers } from "../containers/running.ts";
 import {
   type AssignedPod,
   failure,
+  type Peer,
   type PodNetwork,
   type Probe,
   type ProbeContext,
   type ProbeResult,
 } from "./context.ts";
 import { type Origin, persistently, ping } from "./packets.ts";
-import { isOn, listGateways, SMALL_PING_BYTES } from "./peers.ts";
+import { isOn, listGateways, routeTo, SMALL_PING_BYTES } from "./peers.ts";
 import { MAX_PEERS, remotePods } from "./targets.ts";
 import { counts, fromPod, hasPlainFlannel } from "./traffic.ts";
 
@@ -83,8 +86,11 @@ async function probePods(context: ProbeContext, pod: Sender): Promise<ProbeResul
 }
 
 async function probeFlannel(context: ProbeContext, pod: Sender): Promise<ProbeResult> {
-  const stranded = context.isTrial ? undefined : await strandedPods(context);
-  if (stranded) return stranded;
+  if (!context.isTrial) {
+    // The pings of a new pod would show neither of these.
+    const hidden = await strandedPods(context) ?? await bypassedFilter(context);
+    if (hidden) return hidden;
+  }
   const all = await context.peers();
   const start = Math.floor(Math.random() * all.length);
   const peers = [...all.slice(start), ...all.slice(0, start)].slice(0, MAX_PEERS);
@@ -102,12 +108,39 @@ async function probeFlannel(context: ProbeContext, pod: Sender): Promise<ProbeRe
   if (!running[0] || !await counts(context)) return undefined;
   const hosts = listNames(running.map(({ host }) => host));
   const detail = `a pod gets no answer from the pod network of ${hosts}`;
-  const { address } = running[0];
+  return await explainSilence(context, running[0], detail);
+}
+
+const ADDRESS_OVERRIDE = "flannel.alpha.coreos.com/public-ip-overwrite";
+
+/** Checks each part of the way to a peer. It blames a firewall only if all of them are right. */
+async function explainSilence(
+  context: ProbeContext,
+  { address, node }: Peer,
+  detail: string,
+): Promise<ProbeResult> {
   if (await ping({ signal: context.signal }, address, SMALL_PING_BYTES) === "answered") {
     return ownFault(`${detail}, although this node does`, NO_FORWARDING);
   }
   if (!address.includes(":") && !await hasTunnelRoutes()) {
     return await tunnelFault(context, `${detail}, because the node has no route through flannel.1`);
+  }
+  const route = routeTo(address);
+  if (route && route.gateway !== address) {
+    return ownFault(
+      `${detail}, because a route in table ${route.table} takes its packets past the tunnel`,
+      "exclude the subnets of pods from the routes of the VPN or the router that has added it",
+    );
+  }
+  const override = node?.metadata.annotations?.[ADDRESS_OVERRIDE] ?? "";
+  if (node && isIP(override) && !await isOn(override, context.signal)) {
+    const { name } = node.metadata;
+    return ownFault(
+      `${detail}, because the tunnel to ${name} leads to ${override}, which does not answer`,
+      `an annotation sets that address: run "kubectl annotate node ${name} ${ADDRESS_OVERRIDE}- ` +
+        "&& kubectl -n kube-system delete pod -l k8s-app=flannel " +
+        `--field-selector spec.nodeName=${name}"`,
+    );
   }
   return failure("pods.noNetwork", `${detail}, although the machine answers outside the tunnel`);
 }
@@ -139,6 +172,19 @@ async function strandedPods({ node, pods }: ProbeContext): Promise<ProbeResult> 
   return ownFault(
     `the Node has the new subnet ${subnets.join(", ")}, but its pods have their old addresses`,
     'they get new ones when they start again: run "talosctl reboot"',
+  );
+}
+
+const BRIDGE_FILTER = "net.bridge.bridge-nf-call-iptables";
+
+/** Without this sysctl, the answer of a Service's pod on the same node is not translated back. */
+async function bypassedFilter({ config }: ProbeContext): Promise<ProbeResult> {
+  if (config.cluster.proxy?.disabled || config.machine.sysctls?.[BRIDGE_FILTER]) return undefined;
+  if (await readIfPresent(sysctlPath(BRIDGE_FILTER)) !== "0\n") return undefined;
+  return failure(
+    "pods.noService",
+    `a program has turned off ${BRIDGE_FILTER}, so pods reach no Service's pod on this node`,
+    'remove that program, and run "talosctl reboot"',
   );
 }
 

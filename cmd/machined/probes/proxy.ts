@@ -7,6 +7,7 @@ import { apiServerIps, clusterNetwork, localApiPort } from "../config/cluster_ne
 import { containerName, findListener } from "../containers/running.ts";
 import { failure, PROBE_NAMESPACE, type ProbeContext, type ProbeResult } from "./context.ts";
 import { refusalResult } from "./control_plane.ts";
+import { findLostRight, PROXY_RIGHT } from "./idle_programs.ts";
 import { ProbeObjects } from "./objects.ts";
 import { connects } from "./packets.ts";
 
@@ -47,7 +48,9 @@ export async function newServiceProbe(context: ProbeContext): Promise<ProbeResul
   const works = () => connects({ signal, limitMs: 300 }, clusterIp, port);
   if (await pollUntil(works, { pauseMs: 100, limitMs: NEW_SERVICE_MS, signal })) return [];
   const detail = `a new Service cannot be reached from this node after ${NEW_SERVICE_MS / 1_000} s`;
-  return failure("pods.staleServices", detail, await proxyRemedy(context));
+  const lost = await findLostRight(context, config.cluster.proxy?.disabled ? [] : [PROXY_RIGHT]);
+  if (!lost) return failure("pods.staleServices", detail, await proxyRemedy(context));
+  return failure("pods.staleServices", `${detail}: ${lost.cause}`, lost.remedy);
 }
 
 /** Without our kube-proxy, a cluster may have no Services on purpose, or none yet. */

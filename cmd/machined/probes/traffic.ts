@@ -149,6 +149,9 @@ export const dnsProbe: Probe = fromPod(async (context, pod) => {
       remedy,
     );
   }
+  if (reply && isControlPlane(config) && !config.cluster.coreDNS?.disabled) {
+    return failure("pods.noDns", detail, WRONG_ZONE);
+  }
   if (reply) return failure("pods.noDns", detail, WRONG_ANSWER);
   const subsets = endpoints?.subsets ?? [];
   const ready = subsets.flatMap(({ addresses = [] }) => addresses);
@@ -183,6 +186,9 @@ const MISSING =
   "a control plane creates it again within a minute, unless cluster.coreDNS is disabled";
 const WRONG_ANSWER = "all nodes need the same cluster.network.dnsDomain as CoreDNS: see " +
   '"kubectl -n kube-system get configmap coredns -o yaml", and the log of CoreDNS';
+const WRONG_ZONE =
+  "the plugin kubernetes in the Corefile has to serve cluster.network.dnsDomain: " +
+  'run "kubectl -n kube-system edit configmap coredns", which takes effect within two minutes';
 const NO_PODS = 'compare its selector with "kubectl -n kube-system get pods -l k8s-app=kube-dns"';
 
 /** Returns whether all of these pods are on other machines that are off. */

@@ -30,8 +30,8 @@ export function podFaults(
   workloads: readonly Workload[],
   nodeOf: (name: string) => string,
 ): PodFault[] {
-  const hasLasted = ({ starting, ageSeconds, restarts }: FailingPod) =>
-    starting
+  const hasLasted = ({ starting, retrying, ageSeconds, restarts }: FailingPod) =>
+    starting && !retrying
       ? ageSeconds >= STARTING_SECONDS
       : ageSeconds >= FAILING_SECONDS || restarts >= RESTARTS;
   return workloads.filter((one) => lacksPods(one) || one.updating).flatMap((workload) =>

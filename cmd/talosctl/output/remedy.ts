@@ -72,10 +72,15 @@ function isPlain(command: string | undefined): boolean {
  *
  * @param changes those that were kept shortly before the problem, and can cause it
  */
-export function configCommand({ code, report }: Observed, changes: readonly Change[]): string {
+export function configCommand(
+  { code, report, advice = "" }: Observed,
+  changes: readonly Change[],
+): string {
   // A node without a type waits for its first configuration.
   const isConfigured = Boolean(report.answer?.state?.machineType);
   if (!isConfigured || !PROBLEM_TYPES[code as ProblemCode]?.isConfigurable) return "";
+  // The node has found the cause in Kubernetes instead.
+  if (/"kubectl [^"]*"$/.test(advice)) return "";
   const previous = changes.find((change) => change.previous > 0)?.previous;
   return previous === undefined
     ? '; to change the configuration, run "talosctl edit machineconfig"'

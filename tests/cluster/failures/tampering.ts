@@ -175,6 +175,7 @@ export const TAMPERING_FAILURES: readonly Failure[] = [
     cause: cause.editCorefile(/kubernetes cluster\.local/, "kubernetes"),
     place: /coredns|kube-dns/i,
     says: /Corefile|config.?map|(serve|know|zone|domain).*cluster\.local/i,
+    edit: "s/kubernetes in-addr/kubernetes cluster.local in-addr/",
     repair: "command",
   },
   // https://github.com/kubernetes/kubernetes/issues/18495
@@ -184,6 +185,7 @@ export const TAMPERING_FAILURES: readonly Failure[] = [
     cause: cause.inTurn(awaitSchedulerPort, kill(MASTER, "kube-scheduler")),
     place: /scheduler/,
     says: /already in use/,
+    edit: "s/10259/10260/",
     node: MASTER,
     repair: "command",
   },

@@ -29,6 +29,8 @@ export interface PodFaultsDeps {
   readonly checkEtcd: (signal: AbortSignal) => Promise<void>;
   /** Rejects unless the API server of this machine is ready now. */
   readonly checkApiServer: (signal: AbortSignal) => Promise<void>;
+  /** Returns the advice if an error is about a port that a pod has taken. */
+  readonly portRemedy?: (error: string) => Promise<string | undefined>;
   readonly clock?: Pick<Clock, "now" | "monotonic">;
 }
 
@@ -158,6 +160,7 @@ export class PodFaults {
     const isOwnFailure = this.#ownFailures.get(id) === ended.id;
     if (!hasExited && !isOwnFailure) return undefined;
     const flag = isOwnFailure ? await this.#flagRemedy(id, reason) : undefined;
+    const port = await this.deps.portRemedy?.(reason).catch(() => undefined);
     const log = `see "talosctl logs -k kube-system/${
       ended.labels["io.kubernetes.pod.name"]
     }:${id}"`;
@@ -165,7 +168,7 @@ export class PodFaults {
       code: isOwnFailure ? "pod.exited" : "pod.restarting",
       subject: id,
       detail: `${id} keeps exiting with code ${status.exitCode}${lastOutput(reason)}`,
-      remedy: flag === undefined ? log : `${flag}; ${log}`,
+      remedy: port ?? (flag === undefined ? log : `${flag}; ${log}`),
     };
   }
 

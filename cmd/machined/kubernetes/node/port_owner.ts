@@ -1,0 +1,30 @@
+/** Finds the pod that has taken a port which a program of the node needs. */
+import { TYPES } from "$lib/kube/mod.ts";
+import { ownerOf, type Pod } from "$lib/workloads/mod.ts";
+import type { Containers } from "../../containers/containers.ts";
+import { findListener } from "../../containers/running.ts";
+import { type KubeMachine, ownKube } from "./node.ts";
+
+const CALLS_MS = 3_000;
+
+/** Returns the advice for Go's error about a port in use, if a pod of a workload has that port. */
+export async function portRemedy(
+  machine: KubeMachine & { readonly containers: Pick<Containers, "cri" | "pods"> },
+  error: string,
+): Promise<string | undefined> {
+  const port = /:(\d+): bind: address already in use/.exec(error)?.[1];
+  if (port === undefined) return undefined;
+  const signal = AbortSignal.timeout(CALLS_MS);
+  const { labels } = await findListener(machine.containers, Number(port), signal) ?? {};
+  const namespace = labels?.["io.kubernetes.pod.namespace"];
+  const name = labels?.["io.kubernetes.pod.name"];
+  if (!namespace || !name) return undefined;
+  using own = await ownKube(machine);
+  const pod = await own.kube.find<Pod>(TYPES.pods, { namespace, name }, { signal });
+  const fact = `the pod ${namespace}/${name} has port ${port}, and needs another one`;
+  // The API server does not check the names of owners.
+  const [, kind, workload] = /^(Deployment|DaemonSet|StatefulSet) [\w-]+\/(\w[\w.-]*)$/
+    .exec(pod ? ownerOf(pod) : "") ?? [];
+  if (!kind) return fact;
+  return `${fact}: run "kubectl -n ${namespace} edit ${kind.toLowerCase()}/${workload}"`;
+}
