@@ -39,7 +39,7 @@ const CONFIG_KEYS = ["machine", "cluster", "debug", "persist"];
 
 /**
  * Parses a patch in JSON or YAML: a list of operations, or a part of a configuration. Several
- * documents are applied one after the other.
+ * documents are applied one after the other, and empty ones are skipped.
  * @throws {SyntaxError} naming the invalid part
  */
 export function parsePatch(text: string): PatchOperation[] {
@@ -47,7 +47,6 @@ export function parsePatch(text: string): PatchOperation[] {
   const filled = documents.filter(({ contents, errors }) =>
     errors.length > 0 || !(contents === null || (isScalar(contents) && contents.value === null))
   );
-  if (filled.length === 0) throw new SyntaxError(NO_PATCH);
   return filled.flatMap((document) => operationsOf(document, text));
 }
 
@@ -70,6 +69,7 @@ function operationsOf(document: Document, text: string): PatchOperation[] {
   ) {
     return [{ op: "merge", path: "", value: patch }];
   }
+  if (isMapping(patch) && Object.keys(patch).length === 0) return [];
   if (!Array.isArray(patch)) throw new SyntaxError(NO_PATCH);
   return patch.map(checkOperation);
 }

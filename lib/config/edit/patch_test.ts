@@ -350,7 +350,7 @@ Deno.test("applyPatch() returns the same text when nothing changes", () => {
 
 for (
   const [text, message] of [
-    ["{}", /not a list/],
+    ["{a: 1}", /not a list/],
     ["[1]", /operation 0 is not a mapping/],
     ['[{"op": "nope", "path": "/a"}]', /"op": "nope"/],
     ['[{"op": "add", "value": 1}]', /no "path"/],
@@ -362,7 +362,6 @@ for (
       /a key is there twice, at line 2; merge the two$/,
     ],
     ['[{"op": "add", "path": "/a", "value": 1, "value": 2}]', /a key is there twice/],
-    ["", /not a list/],
     ["- op: [", /neither JSON nor YAML: line 1, column \d+: /],
   ] as const
 ) {
@@ -446,4 +445,8 @@ Deno.test("parsePatch() reads numbers as the configuration does", () => {
   assert.deepEqual(values("{apiVersion: v1alpha1, kind: RegistryAuthConfig, password: 0123}"), [
     login,
   ]);
+});
+
+Deno.test("parsePatch() skips a patch without content", () => {
+  for (const text of ["", "# later\n", "---\n---\n", "{}"]) assert.deepEqual(parsePatch(text), []);
 });
