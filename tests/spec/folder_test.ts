@@ -7,9 +7,11 @@ import { output } from "$ffi/testing.ts";
 import { exists, testUnless } from "$ffi/testing/skip.ts";
 import { configDiff, configuredImages, IMAGES, kubernetesImages } from "$lib/config/mod.ts";
 import { openFolder, type RenderOptions } from "../../cmd/talosctl/folder/mod.ts";
+import { PROVIDED_EXTENSIONS } from "../../cmd/talosctl/folder/schematic.ts";
 import { sops } from "../../cmd/talosctl/folder/sops.ts";
 import { denoHost } from "../../cmd/talosctl/host.ts";
 import { CONDA_BIN, condaProgram, installCondaTools } from "../../mkimage/conda.ts";
+import { providedNames } from "../../mkimage/extensions/definition.ts";
 import { Home } from "./spec.ts";
 
 const GEN = "gen cluster demo https://192.0.2.1:6443 -o . --workers w=192.0.2.2".split(" ");
@@ -192,4 +194,27 @@ testUnless(withoutSops, "render decrypts with SOPS, and hides old and new values
     assert.match(stderr, /a.yaml: .*\*{6}/);
     assert.doesNotMatch(stderr, /hush/);
   }
+});
+
+Deno.test("render and gen config warn about a module that cannot be added", async () => {
+  await using home = await folderWith({
+    "all/a.yaml": "machine: {kernel: {modules: [{name: drbd}]}}",
+  });
+  for (const line of ["render", "gen config a https://a:6443 --config-patch @all/a.yaml"]) {
+    assert.match((await home.run(line.split(" "))).stderr, /"drbd"; it cannot be added/);
+  }
+});
+
+Deno.test("render says which extensions of a schematic are provided", async () => {
+  await using home = await folderWith({
+    "schematic.yaml": "officialExtensions: [siderolabs/i915] # siderolabs/old",
+    "other.yaml.tpl": "overlay: {image: siderolabs/sbc}\n{{ if 1 }}\n- siderolabs/zfs\n{{ end }}",
+  });
+  await Deno.writeTextFile("topf.yaml", 'schematicId: "@other.yaml.tpl"\n', { append: true });
+  const { stderr } = await home.run(["render"]);
+  assert.deepEqual(stderr.match(/(?<=the extension )\S+ is \w+/g), [
+    "i915 is provided",
+    "zfs is missing",
+  ]);
+  assert.deepEqual(PROVIDED_EXTENSIONS, (await providedNames()).toSorted());
 });

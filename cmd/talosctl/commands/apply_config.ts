@@ -75,13 +75,14 @@ works again. If not, it returns to the previous configuration, and this command 
       throw new UsageError("no filename supplied for configuration: set --file flag");
     }
     const { patchedConfig } = await import("../patches.ts");
-    const { parseConfig, validateConfig } = await import("$lib/config/mod.ts");
+    const { parseConfig } = await import("$lib/config/mod.ts");
+    const { validateOnClient } = await import("$lib/config/validate/on_client.ts");
     const file = await readText(flags.file);
     const text = await patchedConfig(file, flags.configPatch);
     const parsed = parseConfig(new TextEncoder().encode(text));
     // The node returns warnings only with --dry-run. Otherwise it logs them.
     if (!flags.dryRun) {
-      const { warnings } = validateConfig(parsed, { mode: "metal" });
+      const { warnings } = validateOnClient(parsed, { mode: "metal" });
       for (const { message } of warnings) session.out.note(`warning: ${message}`);
     }
     const client = flags.insecure

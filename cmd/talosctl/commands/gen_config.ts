@@ -16,8 +16,8 @@ import {
   parseRegistryMirror,
   type PatchOperation,
   secretsOf,
-  validateConfig,
 } from "$lib/config/mod.ts";
+import { validateOnClient } from "$lib/config/validate/on_client.ts";
 import { statIfPresent } from "$lib/files/mod.ts";
 import { addContext, contextOf, Talosconfig } from "$lib/talosconfig/mod.ts";
 import { isStdout, readText, refuseToOverwrite, writeOutput } from "../files.ts";
@@ -195,7 +195,7 @@ function patchAndValidate(
   warnings: Set<string>,
 ): string {
   const text = patch.length === 0 ? config : applyPatch(config, patch);
-  const { errors, warnings: found } = validateConfig(parseConfig(text), { mode: "metal" });
+  const { errors, warnings: found } = validateOnClient(parseConfig(text), { mode: "metal" });
   for (const { message } of found) warnings.add(message);
   if (errors.length === 0) return text;
   throw new Error(`Cannot generate a configuration: ${multierror(errors)}`);

@@ -1,12 +1,6 @@
 import { flag, UsageError } from "$lib/cli/mod.ts";
-import {
-  configOfResource,
-  formatFinding,
-  multierror,
-  parseConfig,
-  validateConfig,
-} from "$lib/config/mod.ts";
-import { IMAGE_MODULES } from "$lib/kmod/image_modules.ts";
+import { configOfResource, formatFinding, multierror, parseConfig } from "$lib/config/mod.ts";
+import { validateOnClient } from "$lib/config/validate/on_client.ts";
 import { readText } from "../files.ts";
 import { command, type Session } from "../session.ts";
 
@@ -31,9 +25,7 @@ export const validateCommand = command({
     }
     const known = MODES.find((name) => name === mode) ?? "metal";
     const parsed = parseConfig(configOfResource(await readText(config)));
-    // A container has the modules of its host.
-    const modules = known === "container" ? {} : { modules: IMAGE_MODULES };
-    const { errors, warnings } = validateConfig(parsed, { mode: known, strict, ...modules });
+    const { errors, warnings } = validateOnClient(parsed, { mode: known, strict });
     for (const warning of warnings) session.out.note(`warning: ${formatFinding(warning, config)}`);
     if (errors.length > 0) {
       const located = errors.map((error) => ({ ...error, message: formatFinding(error, config) }));

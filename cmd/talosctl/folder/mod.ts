@@ -11,6 +11,7 @@ import type { Host } from "../host.ts";
 import type { Target } from "../client/target.ts";
 import { type ClusterFile, type FolderNode, readClusterFile } from "./cluster_file.ts";
 import { type Rendered, renderNode, type RenderOptions } from "./render.ts";
+import { schematicWarnings } from "./schematic.ts";
 import { hideOldValues, type PlainFile, readPlain, redactor, valuesIn } from "./sops.ts";
 import { TemplateSecrets } from "./template_secrets.ts";
 
@@ -65,7 +66,7 @@ export async function openFolder(
   }
   const { text } = await readPlain(host, secretsPath);
   const secrets = decodeSecrets(text);
-  const warnings = [...file.warnings];
+  const warnings = [...file.warnings, ...await schematicWarnings(file)];
   const all = await readPatches(host, file, warnings);
   const hidden = [file, ...[...all.values()].flat()].flatMap((one) => one.hidden);
   const keys = [...valuesIn(text, secretsPath)]

@@ -21,8 +21,8 @@ import {
   patchSettings,
   type Path,
   type SecretsBundle,
-  validateConfig,
 } from "$lib/config/mod.ts";
+import { validateOnClient } from "$lib/config/validate/on_client.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { yamlFault, yamlValue } from "$lib/yaml_faults/mod.ts";
 import type { ClusterFile, FolderNode } from "./cluster_file.ts";
@@ -109,7 +109,7 @@ export function renderNode(folder: Sources, node: FolderNode, options: RenderOpt
   const placed = ({ path, message }: Finding) => (
     { path, message: [fileOf(path) ?? [], message].flat().join(": ") }
   );
-  const { errors, warnings } = validateConfig(parsed, { mode });
+  const { errors, warnings } = validateOnClient(parsed, { mode });
   const { config } = parsed;
   if (!config || errors.length > 0) throw new Error(multierror(errors.map(placed)));
   const image = fileOf(["machine", "install", "image"])

@@ -119,9 +119,10 @@ async function refuseWorkers(client: Client): Promise<void> {
 
 /** Prints the warnings about `after` that `before` does not have. */
 async function noteNewWarnings(out: Printer, before: string, after: string): Promise<void> {
-  const { parseConfig, validateConfig } = await import("$lib/config/mod.ts");
+  const { parseConfig } = await import("$lib/config/mod.ts");
+  const { validateOnClient } = await import("$lib/config/validate/on_client.ts");
   const warningsOf = (text: string) =>
-    validateConfig(parseConfig(text), { mode: "metal" }).warnings.map(({ message }) => message);
+    validateOnClient(parseConfig(text), { mode: "metal" }).warnings.map(({ message }) => message);
   const known = warningsOf(before);
   for (const warning of warningsOf(after)) {
     if (!known.includes(warning)) out.note(`warning: ${warning}`);

@@ -41,15 +41,21 @@ const udevRules: Rule = {
   },
 };
 
+/** Modules from outside of Linux, for which Talos has extensions. Its DRBD is version 9. */
+const OUT_OF_TREE = /^(drbd|zfs|spl|nvidia|gasket|apex|hailo)(_|$)/;
+
 const knownModules: Rule = {
   level: "warning",
   requirements: {},
   *check({ machine }, { modules }) {
     for (const [i, { name }] of (machine.kernel?.modules ?? []).entries()) {
       if (!modules || modules.has(moduleName(name))) continue;
+      const remedy = OUT_OF_TREE.test(moduleName(name))
+        ? "it cannot be added, because only modules that Debian has signed load, so remove it"
+        : "remove it, or add it with an extension if Debian's kernel has it: no others load";
       yield violation(
         ["machine", "kernel", "modules", i, "name"],
-        `no image of this system has the module "${name}"; remove it, or add it with an extension`,
+        `no image of this system has the module "${name}"; ${remedy}`,
       );
     }
   },
