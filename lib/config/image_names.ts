@@ -30,6 +30,13 @@ const FORMER_IMAGES = new RegExp(
 export const TALOS_INSTALLER =
   /^(?!.*@)(factory\.talos\.dev\/|ghcr\.io\/siderolabs\/installer:v1\.)/;
 
+/** Installers of Talos, which companies also copy to registries of their own. */
+export const FOREIGN_INSTALLER =
+  /^factory\.talos\.dev\/|(^|\/)(siderolabs|talos-systems|autonomy)\/installer\b/;
+
+/** An installer from any Image Factory of Talos. Its name ends with the ID of a schematic. */
+export const FACTORY_INSTALLER = /installer[\w-]*\/[0-9a-f]{64}([:@]|$)/;
+
 /** The kubelet of Talos 1.x. This project has no variants of it, such as `-fat`. */
 const TALOS_KUBELET =
   /^ghcr\.io\/siderolabs\/kubelet:v(\d+\.\d+)\.\d+(?:-(?:alpha|beta|rc)\.\d+)?$/;
@@ -74,6 +81,12 @@ export function replaceImages(config: Mutable<MachineConfig>, note: Note): void 
     install.image = IMAGES.installer;
     const lacks = "it has no system extensions; add them with 'deno task image --extension NAME'";
     note(["machine", "install", "image"], `replaced by "${install.image}"; ${lacks}`);
+  } else if (install?.image && resemblesTalosInstaller(install.image)) {
+    note(
+      ["machine", "install", "image"],
+      `${JSON.stringify(install.image)} looks like an installer of Talos, which a node refuses; ` +
+        "remove the field to use this release's installer",
+    );
   }
   if (kubelet?.image && effectiveKubelet(kubelet.image) !== kubelet.image) {
     const named = kubelet.image;
@@ -81,6 +94,12 @@ export function replaceImages(config: Mutable<MachineConfig>, note: Note): void 
     note(["machine", "kubelet", "image"], replacement(named, kubelet.image));
   }
   noteUnknownDigest(configuredImages(config as MachineConfig).kubelet, note);
+}
+
+/** A tag is no proof, because users can give their own builds any tag. */
+function resemblesTalosInstaller(image: string): boolean {
+  if (FOREIGN_INSTALLER.test(image) || image.startsWith(`${imagePrefix()}/`)) return false;
+  return FACTORY_INSTALLER.test(image) || /:v1\.\d+\.\d+/.test(image);
 }
 
 function replacement(from: string, to: string): string {

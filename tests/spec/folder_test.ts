@@ -218,3 +218,14 @@ Deno.test("render says which extensions of a schematic are provided", async () =
   ]);
   assert.deepEqual(PROVIDED_EXTENSIONS, (await providedNames()).toSorted());
 });
+
+Deno.test("render warns about an installer of Talos in the user's own registry", async () => {
+  await using _home = await folderWith({
+    "control-plane/a.yaml": "machine: {install: {image: a.example/os:v1.13.9}}",
+    "worker/a.yaml": `machine: {install: {image: a.example/metal-installer/${"0".repeat(64)}:a}}`,
+  });
+  for (const index of [0, 1]) {
+    assert.match((await render(index)).warnings.join(), /looks like an installer of Talos/);
+  }
+  assert.equal((await render(1)).installer, undefined);
+});

@@ -3,7 +3,7 @@ import { isCollection, parseAllDocuments, stringify } from "yaml";
 import { isDocument } from "$lib/config/documents/patch.ts";
 import { childOf, valueAt } from "$lib/config/edit/merge.ts";
 import { keysOf } from "$lib/config/edit/patch.ts";
-import { TALOS_INSTALLER } from "$lib/config/image_names.ts";
+import { FACTORY_INSTALLER, TALOS_INSTALLER } from "$lib/config/image_names.ts";
 import {
   applyPatch,
   effectiveInstaller,
@@ -119,10 +119,13 @@ export function renderNode(folder: Sources, node: FolderNode, options: RenderOpt
     text: parsed.text,
     config,
     warnings: [...notes, ...warnings.map((warning) => placed(warning).message)],
-    installer: image && !TALOS_INSTALLER.test(image) && effectiveInstaller(image) === image
-      ? image
-      : undefined,
+    installer: image && !isOfTalos(image) ? image : undefined,
   };
+}
+
+function isOfTalos(installer: string): boolean {
+  return TALOS_INSTALLER.test(installer) || FACTORY_INSTALLER.test(installer) ||
+    effectiveInstaller(installer) !== installer;
 }
 
 function inFile<T>(path: string, work: () => T): T {

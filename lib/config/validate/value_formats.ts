@@ -2,7 +2,7 @@
 import { createPrivateKey, createPublicKey, X509Certificate } from "node:crypto";
 import { BOND_VALUES } from "$lib/codec/mod.ts";
 import { PLATFORM_NAMES } from "$lib/platform/mod.ts";
-import { effectiveInstaller, TALOS_INSTALLER } from "../image_names.ts";
+import { effectiveInstaller, FOREIGN_INSTALLER, TALOS_INSTALLER } from "../image_names.ts";
 import { suggest } from "../parse.ts";
 import {
   DOCKER_HUB_URL,
@@ -139,10 +139,6 @@ const SERVICE_SUBNET = format(
     return isCidr(value) && bits >= least && bits <= most;
   },
 );
-
-/** Installers of Talos, which companies also copy to registries of their own. */
-const FOREIGN_INSTALLER =
-  /^factory\.talos\.dev\/|(^|\/)(siderolabs|talos-systems|autonomy)\/installer\b/;
 
 /**
  * The format of the installer image. The public installers of Talos are replaced by ours. Their
