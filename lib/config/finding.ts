@@ -13,6 +13,8 @@ export interface Finding {
   readonly column?: number;
   /** Set in a repaired configuration for an unknown key or document: no known value is missing. */
   readonly isUnsupported?: boolean;
+  /** Set if this only follows from another error. Validation reports that one instead. */
+  readonly isConsequence?: true;
 }
 
 /**

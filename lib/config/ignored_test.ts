@@ -27,6 +27,7 @@ const REFUSED: Readonly<Record<string, Parameters<typeof configWith>[0]>> = {
   HCloudVIPConfig: { end: documentOf("HCloudVIPConfig") },
   SwapVolumeConfig: { end: documentOf("SwapVolumeConfig") },
   ExistingVolumeConfig: { end: documentOf("ExistingVolumeConfig") },
+  "checks no signatures": { end: documentOf("ImageVerificationConfig") },
   FutureConfig: { end: documentOf("FutureConfig") },
   "merge this document": { end: "---\ncluster: {clusterName: a}" },
   seriel: { machine: "install: {disk: /dev/sda, diskSelector: {seriel: a}}" },

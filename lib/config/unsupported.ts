@@ -126,3 +126,9 @@ export const UNSUPPORTED_DOCUMENTS: Readonly<Record<string, string>> = {
   KubeCredentialProviderConfig: "machine.registries.config",
   KubeSpanConfig: "a WireguardConfig",
 };
+
+/** Documents of Talos 1.x that nothing replaces, and what the node lacks for them. */
+export const REFUSAL_REASONS: Readonly<Record<string, string>> = {
+  ImageVerificationConfig:
+    "the node checks no signatures of the images of pods; remove it, and name images by digest",
+};

@@ -2,7 +2,7 @@
 import { type Document, isMap, type LineCounter } from "yaml";
 import { type Finding, formatPath, type Path, shorten } from "../finding.ts";
 import { mayIgnoreDocument } from "../ignored.ts";
-import { UNSUPPORTED_DOCUMENTS } from "../unsupported.ts";
+import { REFUSAL_REASONS, UNSUPPORTED_DOCUMENTS } from "../unsupported.ts";
 import type { ObjectNode } from "../schema/builder.ts";
 import type { RawConfig } from "../schema/document.ts";
 import { isNull, locate } from "../yaml.ts";
@@ -108,6 +108,7 @@ function lostEncryption({ documents, lines }: DocumentFile): Finding[] {
   return documents.filter(encrypts).slice(0, 1).map((document) => ({
     path: ["machine", "systemDiskEncryption"],
     message: "VolumeConfig.encryption: not used, because a document has an error",
+    isConsequence: true,
     ...locate(document, lines, []),
   }));
 }
@@ -152,6 +153,13 @@ function otherDocument(
     return ["unsupported", ["documents", index], message];
   }
   const name = `document ${JSON.stringify(shorten(kind))}`;
+  if (Object.hasOwn(REFUSAL_REASONS, kind)) {
+    return [
+      "unsupported",
+      ["documents", index],
+      `${name} is not supported: ${REFUSAL_REASONS[kind]}`,
+    ];
+  }
   const remedy = Object.hasOwn(UNSUPPORTED_DOCUMENTS, kind)
     ? `; use ${UNSUPPORTED_DOCUMENTS[kind]}`
     : "";

@@ -134,10 +134,12 @@ export function checkRules(
 }
 
 function resultOf(
-  errors: readonly Finding[],
+  found: readonly Finding[],
   warnings: readonly Finding[],
   options: ValidateOptions,
 ): ValidationResult {
+  const causes = found.filter(({ isConsequence }) => !isConsequence);
+  const errors = causes.length > 0 ? causes : found;
   return options.strict ? { errors: [...errors, ...warnings], warnings: [] } : { errors, warnings };
 }
 
