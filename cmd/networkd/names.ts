@@ -100,8 +100,14 @@ export function decideNames(
     inUse.flatMap((lease) => lease[field] ?? []).filter((name) => isName(name, faults));
   const domains = leased("domains");
   const domain = dot < 0 ? domains[0] ?? former.domain : fqdn.slice(dot + 1);
-  const ownDomains = [...domain === undefined ? [] : [domain], ...domains, ...leased("search")];
-  const { searchDomains: listed = [], disableSearchDomain } = settings.network;
+  const { searchDomains: written, platformSearchDomains, disableSearchDomain } = settings.network;
+  const listed = written ?? platformSearchDomains ?? [];
+  const isDomainConfigured = configured !== undefined && dot >= 0;
+  const searchesDomain = domain !== undefined && (isDomainConfigured || !written);
+  const ownDomains = [
+    ...searchesDomain ? [domain] : [],
+    ...written ? [] : [...domains, ...leased("search")],
+  ];
   const notes = interfaces.flatMap((plan) => unusedOptions(plan, leases));
   const limited = (what: string, all: readonly string[], limit: number) => {
     const unique = [...new Set(all)];

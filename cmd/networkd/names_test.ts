@@ -358,3 +358,12 @@ Deno.test("decideNames() waits for DHCPv4 if an IPv6 address is there first", ()
   assert.deepEqual([hostname, isProvisional], ["talos-10-5-0-50", false]);
   assert.equal(names({ dhcpOptions: { ipv4: false, ipv6: true } }, v6).isProvisional, false);
 });
+
+Deno.test("decideNames() replaces the search domains from DHCP, also by an empty list", () => {
+  const leases = new Map([[ETH0.index, [{ ...LEASE, domains: ["lan"], search: ["a.test"] }]]]);
+  const searched = (network: object) =>
+    planned({ network, platform: { searchDomains: [] } }, [LO, ETH0], leases).names.searchDomains;
+  assert.deepEqual(searched({}), ["lan", "a.test"]);
+  assert.deepEqual(searched({ searchDomains: [] }), []);
+  assert.deepEqual(searched({ searchDomains: ["b.test"] }), ["b.test"]);
+});

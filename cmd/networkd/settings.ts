@@ -73,6 +73,8 @@ export interface NetworkConfig {
   readonly platformHostname?: string;
   readonly platformNameservers?: readonly string[];
   readonly nameservers: readonly string[];
+  readonly platformSearchDomains?: readonly string[];
+  /** Replaces the domains from DHCP and from the platform, even if it is empty. */
   readonly searchDomains?: readonly string[];
   readonly disableSearchDomain?: boolean;
   readonly extraHostEntries: NonNullable<NetworkSection["extraHostEntries"]>;
@@ -134,7 +136,8 @@ export function settingsOf(sent: NetworkdSettings, links: readonly Link[] = []):
       ...optional("stableName", sent.stableName),
       ...optional("platformHostname", platform.hostname || undefined),
       ...optional("platformNameservers", platform.nameservers),
-      ...optional("searchDomains", network?.searchDomains ?? platform.searchDomains),
+      ...optional("searchDomains", network?.searchDomains),
+      ...optional("platformSearchDomains", platform.searchDomains),
       ...optional("disableSearchDomain", network?.disableSearchDomain),
       nameservers,
       extraHostEntries,

@@ -369,7 +369,8 @@ export const network = object("NetworkConfig", "The network of the machine.", {
     examples: [{ value: ["8.8.8.8", "1.1.1.1"] }],
   }),
   searchDomains: optional(list(scalar(text)), {
-    doc: "Domains in which short names are looked up, before those of the host name or from DHCP.",
+    doc: "Domains in which short names are looked up, before that of the host name.\n" +
+      "They replace those from DHCP, and an empty list removes those.",
   }),
   disableSearchDomain: optional(scalar(bool), {
     doc: "Does not search the domain of the host name, or those from DHCP.",
