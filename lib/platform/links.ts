@@ -109,6 +109,7 @@ export function networkOf(
       [...addressing.flatMap((one) => one.ignored ?? []), ...otherBondOptions(bond?.options ?? {})]
         .map((what) => `${id}: ${what}`)
     ),
+    ...links.flatMap((link) => unusedVlanMac(link, find)),
     ...more.flatMap((one) => one.ignored ?? []),
   ].slice(0, MAX_IGNORED).map((line) => line.replace(/[^ -~]/g, "?").slice(0, MAX_LINE));
   return {
@@ -117,6 +118,14 @@ export function networkOf(
     nameservers: [...new Set(all.flatMap((one) => one.nameservers ?? []).map(canonicalIp))],
     searchDomains: [...new Set(all.flatMap((one) => one.searchDomains ?? []))],
   };
+}
+
+/** A VLAN always has the hardware address of its parent. Reports one that asks for another. */
+function unusedVlanMac({ id, vlan, mac }: Link, find: (id: string) => Link): string[] {
+  if (!vlan || !mac) return [];
+  const parent = find(vlan.parent);
+  const inherited = parent.mac || parent.selector?.hardwareAddr;
+  return mac.toLowerCase() === inherited?.toLowerCase() ? [] : [`${id}: the MAC address ${mac}`];
 }
 
 function nameOf({ name, id }: Link): string {

@@ -107,7 +107,7 @@ function linkOfVersion1(entry: Fields): Link {
       return { ...link, mac, bridge: { members, stp: isOn(params.bridge_stp) } };
     }
     case "vlan":
-      return { ...link, vlan: { parent: text(entry.vlan_link), id: count(entry.vlan_id) } };
+      return { ...link, mac, vlan: { parent: text(entry.vlan_link), id: count(entry.vlan_id) } };
     default:
       throw unsupported("link", entry.type);
   }

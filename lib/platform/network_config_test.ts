@@ -76,7 +76,13 @@ Deno.test("the platform openstack names a bond itself, and puts its VLAN on it",
   const links = [
     { id: "port-of-the-machine", type: "phy", ethernet_mac_address: "52:54:00:00:00:0a" },
     { id: "both", type: "bond", bond_links: ["port-of-the-machine"], bond_mode: "active-backup" },
-    { id: "tagged", type: "vlan", vlan_link: "both", vlan_id: 101 },
+    {
+      id: "tagged",
+      type: "vlan",
+      vlan_link: "both",
+      vlan_id: 101,
+      vlan_mac_address: "52:54:00:00:00:0b",
+    },
   ];
   const routes = [{ network: "::", netmask: "::", gateway: "fd08::1" }];
   const ipv6 = { type: "ipv6", ip_address: "fd08::7", netmask: "ffff:ffff:ffff:ffff::", routes };
@@ -90,6 +96,7 @@ Deno.test("the platform openstack names a bond itself, and puts its VLAN on it",
   const { interface: name, bond, vlans: [vlan] = [] } = network.interfaces![1]!;
   assert.deepEqual([name, bond?.mode, vlan?.vlanId], ["bond0", "active-backup", 101]);
   assert.deepEqual(vlan?.addresses, ["fd08::7/64"]);
+  assert.deepEqual(network.ignored, ["tagged: the MAC address 52:54:00:00:00:0b"]);
   assert.deepEqual(vlan?.routes, [{ network: "::/0", gateway: "fd08::1" }]);
 });
 

@@ -84,6 +84,6 @@ function linksOf(links: readonly Fields[], subnets: readonly Fields[]): Link[] {
     }
     if (entry.type !== "vlan") return { ...link, selector: byMac(required("a MAC address", mac)) };
     const vlan = { parent: text(entry.vlan_link), id: count(entry.vlan_id) };
-    return { ...link, name: "", vlan };
+    return { ...link, name: "", mac: text(entry.vlan_mac_address) || mac, vlan };
   });
 }
