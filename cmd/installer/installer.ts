@@ -35,6 +35,7 @@ import {
   openBlockFile,
   partitionDevice,
   readGpt,
+  smallDiskWarning,
   targetFault,
   writeGpt,
 } from "$lib/disk/mod.ts";
@@ -212,6 +213,8 @@ async function partition(
   // Checked before anything is written: a disk that is too small keeps its data.
   const fault = await targetFault(disk, request.wipe);
   if (fault !== undefined) throw new Error(`Cannot install to ${name}: ${fault}`);
+  const warning = smallDiskWarning(name, disk.sizeBytes);
+  if (warning) deps.log(`warning: ${warning}`);
   const gpt = nodeGpt(disk);
   if (request.wipe) {
     deps.log(`wiping ${name}`);

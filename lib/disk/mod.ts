@@ -45,6 +45,7 @@ export {
   nodePartitions,
   partitionDevice,
   partitionFile,
+  smallDiskWarning,
   type SystemDiskRecord,
   targetFault,
   userGpt,

@@ -410,6 +410,17 @@ export async function targetFault(disk: BlockFile, wipe: boolean): Promise<strin
     `${copyDevice("DISK")} and set machine.install.wipe to true to erase it`;
 }
 
+/** The size of a system disk that docs/install.md asks for. */
+const RECOMMENDED_GB = 10;
+
+/** Returns a warning if a system disk of this size leaves little space for /var. */
+export function smallDiskWarning(path: string, sizeBytes: number): string | undefined {
+  const gigabytes = Math.floor(sizeBytes / 1e8) / 10;
+  if (gigabytes >= RECOMMENDED_GB) return undefined;
+  return `the install disk ${path} has only ${gigabytes} GB, so images and logs can fill /var; ` +
+    `use a disk of at least ${RECOMMENDED_GB} GB`;
+}
+
 async function isEmpty(disk: BlockFile): Promise<boolean> {
   const length = Math.min(PROBE_BYTES, disk.sizeBytes);
   return isBlank(await disk.read(0, length)) &&

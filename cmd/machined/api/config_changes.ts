@@ -4,6 +4,7 @@ import { ipArguments } from "$lib/cmdline/mod.ts";
 import { closedApiFault, interfaceFault, type MachineConfig } from "$lib/config/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { ConfigChanges } from "../trial/changes.ts";
+import { namedLinks } from "../config/cluster_network.ts";
 import { otherSource } from "../config/load.ts";
 import { advanceInWorker } from "../config/worker.ts";
 import { blockFacts } from "../disk/block_devices.ts";
@@ -20,6 +21,7 @@ import { configurationFault, hostInstallFaults } from "../release/installer.ts";
 import { ConfigJudge } from "../trial/judge.ts";
 import { trialMs } from "../release/releases.ts";
 import { endpointPortFault, memberFault, workerFault } from "./config_faults.ts";
+import { installDiskWarnings, unnamedCardWarnings } from "./config_warnings.ts";
 import { platformFault } from "./platform.ts";
 import { clusterPredictions } from "../probes/predictions.ts";
 
@@ -41,6 +43,10 @@ export function nodeConfigChanges(machine: Machine): ConfigChanges {
     clock: systemClock,
     judge: new ConfigJudge(machine, trialMs(cmdline)),
     machineFault: (next, fresh) => machineFault(machine, next, fresh),
+    machineWarnings: async (next, fresh) => [
+      ...unnamedCardWarnings(next, namedLinks(machine.runtime.network.value)),
+      ...fresh && platform.has.disks ? await installDiskWarnings(next.config) : [],
+    ],
     predict: (next) =>
       withTimeLimit(predict(machine, next), PREDICT_MS, "no result after").catch((error) => {
         log(`Cannot check the configuration in advance: ${messageOf(error)}`);
@@ -112,9 +118,7 @@ async function storageFault({ config, log }: Machine, next: MachineConfig, fresh
 async function addressFault({ host, config, runtime }: Machine, next: MachineConfig) {
   const entries = await Array.fromAsync(Deno.readDir("/sys/class/net"));
   const hasStatic = ipArguments(host.cmdline).valid.some(({ client }) => client !== undefined);
-  const links = Object.entries(runtime.network.value?.links ?? {}).map(([name, link]) => (
-    { ...link, name, hardwareAddr: link.master && link.permanentAddr || link.hardwareAddr }
-  ));
+  const links = namedLinks(runtime.network.value);
   const current = config.running.value?.config ?? hasStatic;
   return interfaceFault(current, next, entries.map(({ name }) => name), links);
 }

@@ -1,5 +1,6 @@
 import { formatIp, networkOf, parseCidr, parseIp } from "$lib/codec/mod.ts";
 import { isControlPlane, type MachineConfig, virtualIps } from "$lib/config/mod.ts";
+import type { LinkStatusSpec, NetworkStatus } from "$lib/resources/mod.ts";
 
 /** The pod and service networks of the cluster, with defaults. */
 export interface ClusterNetwork {
@@ -69,4 +70,13 @@ export function sharedAddressesOf(config: MachineConfig | undefined): string[] {
 export function nodeName(config: MachineConfig, hostname: string): string {
   const name = hostname.toLowerCase();
   return config.machine.kubelet?.registerWithFQDN ? name : name.replace(/\..*$/, "");
+}
+
+/** Returns the links that networkd reports, for `selectDevices()` and `kernelName()`. */
+export function namedLinks(
+  network: NetworkStatus | undefined,
+): (LinkStatusSpec & { readonly name: string })[] {
+  return Object.entries(network?.links ?? {}).map(([name, link]) => (
+    { ...link, name, hardwareAddr: link.master && link.permanentAddr || link.hardwareAddr }
+  ));
 }

@@ -36,6 +36,8 @@ export interface AdmissionDeps {
    * data. `fresh` is set if the machine would be installed now.
    */
   readonly machineFault: (config: MachineConfig, fresh: boolean) => Promise<string | undefined>;
+  /** Like `machineFault`, for what does not prevent the change. */
+  readonly machineWarnings?: (next: RunningConfig, fresh: boolean) => Promise<readonly string[]>;
   /** Returns the problems that a configuration is certain to cause on this machine. */
   readonly predict?: (config: MachineConfig) => Promise<readonly Problem[]>;
   /**

@@ -314,6 +314,8 @@ export class ConfigChanges {
     const mode: ApplyMode = wanted !== "auto" ? wanted : isLive ? "immediate" : "reboot";
     const plan = running ? planChange(running.config, next.config) : [];
     if (running) warnings.push(...await changeWarnings(this.deps, next, { plan, mode }));
+    const fresh = !running && !this.deps.savedConfig.available;
+    warnings.push(...await this.deps.machineWarnings?.(next, fresh) ?? []);
     const expected = await this.deps.predict?.(next.config) ?? [];
     warnings.push(...expected.map(problemText));
     const diff = running && options.dryRun ? configDiff(running.config, next.config) : "";
