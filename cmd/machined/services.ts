@@ -26,6 +26,7 @@ import {
 } from "./process/daemons.ts";
 import { extensionService } from "./process/extensions.ts";
 import { nodeApiService } from "./api/server.ts";
+import { needsDeviceEvent } from "./settings/sysfs.ts";
 
 /** Returns the services that every node has. */
 export function nodeServices(machine: Machine): Service[] {
@@ -103,8 +104,9 @@ function savedTime({ host, config, log }: Machine): SavedTime {
 function udevd({ host: { modules, poller }, config, daemonInputs, logs }: Machine): Service {
   const log = logs.writer("udevd");
   let events = 0;
-  const onChange = () => {
-    if (config.running.value?.config.machine.udev) daemonInputs.deviceEvents.set(++events);
+  const onChange = (subsystem?: string) => {
+    const running = config.running.value?.config;
+    if (running && needsDeviceEvent(running, subsystem)) daemonInputs.deviceEvents.set(++events);
   };
   return udevdService({
     open: () => openUevents(poller),

@@ -8,8 +8,11 @@ import { restartsSetting } from "./settings/restarts.ts";
 import type { Setting } from "./settings/setting.ts";
 import { StableName } from "./settings/stable_name.ts";
 import { sysctlsSetting } from "./settings/sysctls.ts";
+import { sysfsSetting } from "./settings/sysfs.ts";
+import { SysfsValues } from "./settings/sysfs_values.ts";
 import { timeSetting } from "./settings/time.ts";
 import { udevSetting } from "./settings/udev.ts";
+import { namedLinks } from "./config/cluster_network.ts";
 import { registriesSetting } from "./containers/registries.ts";
 import { nodeDisks } from "./disk/disks.ts";
 import { volumesSetting } from "./disk/volumes_setting.ts";
@@ -37,6 +40,12 @@ export function nodeSettings(machine: Machine, parts: Parts): Setting[] {
     uuid: machineUuid(),
     network: runtime.network,
   });
+  const links = () => namedLinks(runtime.network.value);
+  const devices = {
+    values: new SysfsValues(log),
+    events: daemonInputs.deviceEvents,
+    hasKernel: host.platform.has.kernel,
+  };
   return [
     parts.metrics.setting,
     machine.backups.setting,
@@ -48,7 +57,8 @@ export function nodeSettings(machine: Machine, parts: Parts): Setting[] {
     environmentSetting(),
     registriesSetting(machine.logs.writer("cri")),
     modulesSetting({ modules: host.platform.has.kernel ? host.modules : undefined }),
-    udevSetting({ events: daemonInputs.deviceEvents, hasKernel: host.platform.has.kernel }),
+    udevSetting(devices),
+    sysfsSetting({ ...devices, links }),
     volumesSetting(machine.volumes, nodeDisks(machine), host.platform),
     sysctlsSetting({
       sysctls: kernelSysctls,

@@ -26,7 +26,6 @@ const HARMLESS_FIELDS: Readonly<Record<string, Readonly<Record<string, Condition
   MachineSection: {
     controlPlane: always,
     seccompProfiles: always,
-    sysfs: isOff,
   },
   FeaturesConfig: {
     apidCheckExtKeyUsage: always,

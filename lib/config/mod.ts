@@ -17,7 +17,7 @@
  */
 export { configOfResource, INLINE_CONFIG_BYTES, MAX_CONFIG_BYTES } from "./yaml.ts";
 export { encodeConfig, type EncodeOptions } from "./encode.ts";
-export { isPhysical, type LinkFacts, selectDevices } from "./device_selector.ts";
+export { isPhysical, kernelName, type LinkFacts, selectDevices } from "./device_selector.ts";
 export { configurationMarkdown } from "./docs.ts";
 export {
   configDiff,

@@ -66,7 +66,7 @@ const ADDED = [
   "machine.features",
   "machine.features.podMetadataAccess",
   ...["", ".enabled", ".resolveMemberNames"].map((end) => `machine.features.hostDNS${end}`),
-  ...["machine.udev", "machine.udev.rules"],
+  ...["machine.sysfs", "machine.udev", "machine.udev.rules"],
   "machine.features.stableHostname",
   "machine.features.workloadCheck",
   ...["", ".enabled", ".port"].map((end) => `machine.features.kubePrism${end}`),

@@ -20,7 +20,6 @@ export const UNSUPPORTED_FIELDS: Readonly<Record<string, Readonly<Record<string,
     baseRuntimeSpecOverrides: "not supported",
     controlPlane: EVERY_COMPONENT,
     seccompProfiles: "not supported",
-    sysfs: "not supported",
   },
   FeaturesConfig: {
     apidCheckExtKeyUsage: "not needed, the usage of certificates is always checked",

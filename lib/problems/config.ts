@@ -18,6 +18,12 @@ export const CONFIG_PROBLEMS = {
     isMinor: true,
     isConfigurable: true,
   },
+  "config.sysfsRefused": {
+    summary: "The kernel refuses a value in /sys",
+    remedy: "correct or remove it in machine.sysfs or machine.udev.rules",
+    failsTrial: true,
+    isMinor: true,
+  },
   "config.moduleRefused": {
     summary: "A kernel module is not loaded as configured",
     remedy: "correct or remove it in machine.kernel.modules",

@@ -1,6 +1,6 @@
 /** Which fields of the configuration can cause which problems. In doubt, a field can. */
 
-const HOST = ["machine.sysctls", "machine.kernel", "machine.install"];
+const HOST = ["machine.sysctls", "machine.sysfs", "machine.kernel", "machine.install"];
 const NETWORK = [...HOST, "machine.network", "machine.features", "cluster.network"];
 const DISKS = [...HOST, "machine.disks", "machine.volumes", "machine.systemDiskEncryption"];
 /** What can write to /var or to etcd. */

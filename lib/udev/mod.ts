@@ -1,5 +1,5 @@
 /**
- * The rules of udev(7) that set the owner, the group, the mode or a link of a device.
+ * The rules of udev(7) that set the owner, the group, the mode, a link or an attribute of a device.
  *
  * @module
  */
@@ -29,6 +29,10 @@ export interface UdevRule {
   readonly inherited: Test[];
   readonly sets: DeviceAccess;
   replacesLinks: boolean;
+  /** The values to write, by the paths of their files in the directory of the device. */
+  readonly attributes: Map<string, string>;
+  /** The conditions on `SUBSYSTEM` again. With them, a search can skip most of /sys. */
+  readonly subsystemTests: ((subsystem: string) => boolean)[];
 }
 
 /** Returns a variable that the kernel has for a device, such as `DEVNAME`. */
@@ -63,8 +67,20 @@ function parseRule(line: string): UdevRule {
   if (line.replace(PAIR, "") !== "") {
     throw new SyntaxError('expected a rule such as KERNEL=="uinput", MODE="0660"');
   }
-  const rule: UdevRule = { own: [], inherited: [], sets: { links: [] }, replacesLinks: false };
+  const rule: UdevRule = {
+    own: [],
+    inherited: [],
+    sets: { links: [] },
+    replacesLinks: false,
+    attributes: new Map(),
+    subsystemTests: [],
+  };
   for (const [, key = "", name = "", argument = "", operator, value = ""] of line.matchAll(PAIR)) {
+    if (name === "ATTR" && operator === "=") {
+      checkAttribute(argument, value);
+      rule.attributes.set(argument, value);
+      continue;
+    }
     if (operator !== "==" && operator !== "!=") {
       assign(rule, `${key}${operator}`, value);
       continue;
@@ -81,11 +97,21 @@ function parseRule(line: string): UdevRule {
     if (key === "ACTION" && !holds("add")) {
       throw new SyntaxError(`ACTION${operator}"${value}" is not supported; use ACTION=="add"`);
     }
+    if (key === "SUBSYSTEM") rule.subsystemTests.push(holds);
     const tests = name.endsWith("S") ? rule.inherited : rule.own;
     tests.push(async (device) => holds(await read(device, argument)));
   }
   if (rule.own.length + rule.inherited.length > 0) return rule;
   throw new SyntaxError('the rule would change all devices; add a condition such as KERNEL=="sdb"');
+}
+
+function checkAttribute(name: string, value: string): void {
+  if (!/^\w[\w.:-]*(\/\w[\w.:-]*)*$/.test(name)) {
+    throw new SyntaxError(`ATTR{${name}}: expected a file of the device, such as queue/scheduler`);
+  }
+  if (/[%$]/.test(value)) {
+    throw new SyntaxError(`ATTR{${name}}="${value}": expected a fixed value, without % and $`);
+  }
 }
 
 /** A relative path without dot segments, outside of the directories that the node manages. */
@@ -108,7 +134,7 @@ function assign(rule: UdevRule, assignment: string, value: string): void {
     rule.replacesLinks ||= assignment === "SYMLINK=";
   } else {
     throw new SyntaxError(
-      `${assignment} is not supported, only OWNER=, GROUP=, MODE= and SYMLINK+=; ` +
+      `${assignment} is not supported, only OWNER=, GROUP=, MODE=, SYMLINK+= and ATTR{}=; ` +
         "remove it, or do its work in a DaemonSet",
     );
   }
@@ -129,16 +155,24 @@ export async function deviceAccess(
 ): Promise<DeviceAccess> {
   let access: DeviceAccess = { links: [] };
   const number = /\d*$/.exec(device.name)![0];
-  for (const { own, inherited, sets, replacesLinks } of rules) {
-    let at = await passes(own, device) ? device : undefined;
-    while (at && !await passes(inherited, at)) at = at.parent();
-    if (!at) continue;
+  for (const rule of rules) {
+    if (!await matchesDevice(rule, device)) continue;
+    const { sets, replacesLinks } = rule;
     const links = sets.links.map((one) =>
       one.replaceAll("%k", device.name).replaceAll("%n", number)
     );
     access = { ...access, ...sets, links: [...replacesLinks ? [] : access.links, ...links] };
   }
   return access;
+}
+
+export async function matchesDevice(
+  { own, inherited }: UdevRule,
+  device: UdevDevice,
+): Promise<boolean> {
+  let at = await passes(own, device) ? device : undefined;
+  while (at && !await passes(inherited, at)) at = at.parent();
+  return at !== undefined;
 }
 
 async function passes(tests: readonly Test[], device: UdevDevice): Promise<boolean> {

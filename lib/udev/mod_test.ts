@@ -40,7 +40,8 @@ Deno.test("parseUdevRules() refuses what a node would not do", () => {
   for (
     const [part, message] of Object.entries({
       'RUN+="/bin/sh"': /RUN\+= is not supported/,
-      'ATTR{authorized}="1"': /ATTR\{authorized\}= is not supported/,
+      'ATTR{a/../../b}="1"': /expected a file of the device/,
+      'ATTR{a}="%k"': /expected a fixed value/,
       'ENV{ID_SERIAL}=="a"': /ID_SERIAL\}== is not supported/,
       'ACTION=="remove"': /use ACTION=="add"/,
       'GROUP="video"': /expected a number/,

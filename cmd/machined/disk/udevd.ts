@@ -41,8 +41,8 @@ const FAULT_PAUSE_MS = 1_000;
  * been processed.
  */
 export function udevdService({ open, links, modules, log, onChange }: {
-  /** Called when files in /dev may have appeared or disappeared. */
-  readonly onChange?: () => void;
+  /** Called for each event, and without a subsystem when events may have been missed. */
+  readonly onChange?: (subsystem?: string) => void;
   readonly open: () => UeventSocket;
   readonly links: DeviceLinks;
   readonly modules: Pick<KernelModules, "loadDriver" | "loadDrivers">;
@@ -69,7 +69,7 @@ export function udevdService({ open, links, modules, log, onChange }: {
             await modules.loadDriver(event.modalias, signal);
           }
           if (event && LINKED.includes(event.subsystem)) links.wake();
-          if (event && !WITHOUT_FILES.includes(event.subsystem)) onChange?.();
+          if (event) onChange?.(event.subsystem);
         } catch (error) {
           if (signal.aborted) break;
           log(messageOf(error));
@@ -93,8 +93,6 @@ export function udevdService({ open, links, modules, log, onChange }: {
 
 /** Subsystems whose devices have links in /dev. */
 const LINKED = ["block", "tty"];
-/** Subsystems without files in /dev that have events for each pod. */
-const WITHOUT_FILES = ["net", "queues"];
 
 /** Returns the event in a datagram, or undefined if it has another format. */
 function eventIn(bytes: Uint8Array): Uevent | undefined {

@@ -134,7 +134,7 @@ export class DaemonInputs {
   readonly firewall = new Latest<true>();
   /** The names of the cluster's members. Only apid gets them. */
   readonly members = new Latest<readonly MemberName[]>();
-  /** The other direction: udevd counts the events that rules of `machine.udev` may apply to. */
+  /** The other direction: udevd counts the events for `machine.udev` and `machine.sysfs`. */
   readonly deviceEvents = new Latest<number>();
 }
 

@@ -145,6 +145,7 @@ const BEFORE_SERVICES = [
   "environment",
   "registries",
   "sysctls",
+  "sysfs",
   "files",
   "firewall",
   "metadataFilter",

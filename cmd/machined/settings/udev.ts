@@ -1,50 +1,97 @@
 /** The setting `machine.udev.rules`. */
 import { basename, dirname, join, relative } from "node:path/posix";
+import type { Problem } from "$lib/problems/mod.ts";
 import type { Latest } from "$lib/service/mod.ts";
 import {
   type DeviceAccess,
   deviceAccess,
   kernelVariable,
+  matchesDevice,
   parseUdevRules,
   type UdevDevice,
+  type UdevRule,
 } from "$lib/udev/mod.ts";
 import { entriesIn } from "../init/files.ts";
 import type { Setting } from "./setting.ts";
+import { findInode, type SysfsValues } from "./sysfs_values.ts";
 
 /** Ignores the error for a missing file, because a device can be detached at any time. */
 function unlessGone(error: unknown): undefined {
   if (!(error instanceof Deno.errors.NotFound)) throw error;
 }
 
-function sysDevice(path: string): UdevDevice {
+/** Shows the original attributes. Otherwise a rule that changes what it compares undoes itself. */
+function sysDevice(path: string, values: SysfsValues): UdevDevice {
   return {
     name: basename(path),
-    parent: () => /\/devices\/.+\//.test(path) ? sysDevice(dirname(path)) : undefined,
+    parent: () => /\/devices\/.+\//.test(path) ? sysDevice(dirname(path), values) : undefined,
     attribute: (name) =>
       Deno.readLink(join(path, name))
-        .then(basename, () => Deno.readTextFile(join(path, name))).catch(() => undefined),
+        .then(basename, () => values.readOriginal(join(path, name))),
   };
 }
 
 /** Returns what the rules set, by the name of the device in /dev. */
-async function wantedAccess(sys: string, texts: readonly string[]) {
-  const rules = texts.flatMap(parseUdevRules);
+async function wantedAccess(sys: string, rules: readonly UdevRule[], values: SysfsValues) {
   const wanted = new Map<string, DeviceAccess>();
   for (const type of rules.length > 0 ? ["block", "char"] : []) {
     for (const { name } of await entriesIn(join(sys, "dev", type))) {
       const path = await Deno.realPath(join(sys, "dev", type, name)).catch(unlessGone);
       if (!path) continue;
-      const access = await deviceAccess(rules, sysDevice(path));
+      const access = await deviceAccess(rules, sysDevice(path, values));
       if ((access.uid ?? access.gid ?? access.mode ?? access.links[0]) === undefined) continue;
-      const file = await kernelVariable(sysDevice(path), "DEVNAME");
+      const file = await kernelVariable(sysDevice(path, values), "DEVNAME");
       if (file !== "") wanted.set(file, access);
     }
   }
   return wanted;
 }
 
+/** Returns the directories of the devices that a rule matches, also of those without a node. */
+async function findDevices(sys: string, rule: UdevRule, values: SysfsValues): Promise<string[]> {
+  const found: string[] = [];
+  for (const top of ["class", "bus"]) {
+    for (const { name: subsystem } of await entriesIn(join(sys, top))) {
+      if (!rule.subsystemTests.every((holds) => holds(subsystem))) continue;
+      const directory = join(sys, top, subsystem, top === "bus" ? "devices" : "");
+      for (const { name } of (await entriesIn(directory)).filter(({ isSymlink }) => isSymlink)) {
+        const path = await Deno.realPath(join(directory, name)).catch(unlessGone);
+        if (path && await matchesDevice(rule, sysDevice(path, values))) found.push(path);
+      }
+    }
+  }
+  return found;
+}
+
+/** Writes the attributes that the rules set. Later rules win. */
+async function setAttributes(
+  sys: string,
+  rules: readonly UdevRule[],
+  values: SysfsValues,
+): Promise<Problem[]> {
+  const wanted = new Map<string, string>();
+  for (const rule of rules.filter(({ attributes }) => attributes.size > 0)) {
+    const devices = await findDevices(sys, rule, values);
+    for (const [name, value] of rule.attributes) {
+      const paths = devices.map((device) => join(device, name));
+      const inodes = await Promise.all(paths.map(findInode));
+      const present = paths.filter((_, i) => inodes[i] !== undefined);
+      // A rule for disks often matches their partitions, too, which lack the file. So a missing
+      // file is reported only if no device has it.
+      for (const path of present.length > 0 ? present : paths.slice(0, 1)) wanted.set(path, value);
+    }
+  }
+  return [...await values.apply("udev", wanted)].map(([path, cause]) => ({
+    code: "config.sysfsRefused",
+    subject: path,
+    detail: `Cannot set ${path} to "${wanted.get(path)}": ${cause}`,
+    field: ["machine", "udev", "rules"],
+  }));
+}
+
 /** Applies the rules to all devices, and again after each of `events`. */
-export function udevSetting({ events, hasKernel, sys = "/sys", dev = "/dev" }: {
+export function udevSetting({ values, events, hasKernel, sys = "/sys", dev = "/dev" }: {
+  readonly values: SysfsValues;
   readonly events: Latest<number>;
   /** False in a container, whose devices belong to its host. */
   readonly hasKernel: boolean;
@@ -93,7 +140,8 @@ export function udevSetting({ events, hasKernel, sys = "/sys", dev = "/dev" }: {
         const detail = "machine.udev.rules: the devices of a container belong to its host";
         return [{ code: "config.invalidValue", subject: "machine.udev", detail }];
       }
-      const wanted = await wantedAccess(sys, rules);
+      const parsed = rules.flatMap(parseUdevRules);
+      const wanted = await wantedAccess(sys, parsed, values);
       for (const name of new Set([...originals.keys(), ...wanted.keys()])) {
         await setAccess(name, wanted.get(name)).catch(unlessGone);
         if (!wanted.has(name)) originals.delete(name);
@@ -101,6 +149,7 @@ export function udevSetting({ events, hasKernel, sys = "/sys", dev = "/dev" }: {
       await setLinks(
         new Map([...wanted].flatMap(([name, one]) => one.links.map((link) => [link, name]))),
       );
+      return await setAttributes(sys, parsed, values);
     },
   };
 }

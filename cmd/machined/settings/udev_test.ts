@@ -4,6 +4,7 @@ import { eventually } from "$lib/clock/testing.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { ProblemResource } from "$lib/resources/mod.ts";
 import { Latest } from "$lib/service/mod.ts";
+import { SysfsValues } from "./sysfs_values.ts";
 import { settingsWorld } from "./testing.ts";
 import { udevSetting } from "./udev.ts";
 
@@ -23,7 +24,8 @@ rootTest("udevSetting() applies rules to present and new devices, and undoes the
   const access = (name: string) =>
     Deno.stat(`${dev}/${name}`).then(({ gid, mode }) => [gid, mode! & 0o777]);
   const events = new Latest<number>();
-  await using node = settingsWorld(udevSetting({ events, hasKernel: true, sys, dev }));
+  const values = new SysfsValues(assert.fail);
+  await using node = settingsWorld(udevSetting({ values, events, hasKernel: true, sys, dev }));
   for (const name of ["card0", "renderD128"]) await attach(name);
   const rule =
     'SUBSYSTEM=="drm", KERNEL=="renderD*", KERNELS=="gpu", GROUP="44", SYMLINK+="gpu/%n"';

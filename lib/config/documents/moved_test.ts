@@ -124,6 +124,7 @@ const SAME: readonly (readonly [string, object, object])[] = [
   ["CRICustomization", { name: "a", content: "b" }, {
     "machine.files": [{ path: "/etc/cri/conf.d/a.part", op: "create", content: "b" }],
   }],
+  ["Sysfs", { params: { "a.b": 1 } }, { "machine.sysfs": { "a.b": 1 } }],
   ["Sysctl", { params: { "a.b": 1 } }, { "machine.sysctls": { "a.b": 1 } }],
   ["Environment", { variables: { A: "b" } }, { "machine.env.A": "b" }],
   ["WatchdogTimer", { device: "/dev/watchdog0", timeout: "2m" }, {

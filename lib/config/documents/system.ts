@@ -72,6 +72,7 @@ const service = documentKind(
 export const SYSTEM_KINDS: readonly DocumentKind[] = [
   ...[install, kernelModule, etcFile, criCustomization, watchdog, service],
   movedKind("SysctlConfig", { params: "machine.sysctls" }),
+  movedKind("SysfsConfig", { params: "machine.sysfs" }),
   movedKind("EnvironmentConfig", { variables: "machine.env" }),
   // Generated files have it. Its one field is in unsupported.ts.
   movedKind("SecurityProfileConfig", {}),

@@ -255,7 +255,8 @@ export const hostDns = object("HostDNSConfig", "Names that the node resolves its
 
 const udev = object("UdevConfig", "The files of devices.", {
   rules: optional(list(scalar(text)), {
-    doc: "Rules of udev that set `OWNER`, `GROUP`, `MODE` or `SYMLINK`. Others are refused.",
+    doc:
+      "Rules of udev that set `OWNER`, `GROUP`, `MODE`, `SYMLINK` or `ATTR`. Others are refused.",
   }),
 });
 
@@ -420,6 +421,10 @@ export const machine = object("MachineSection", "Settings for this machine.", {
     examples: [{ value: { "kernel.domainname": "example.org", "net.ipv4.ip_forward": "0" } }],
     effect: now(),
   }),
+  sysfs: optional(map("name", scalar(text)), {
+    doc: "Values for files in `/sys`, by names such as `kernel.mm.transparent_hugepage.enabled`.",
+    effect: now(),
+  }),
   registries: optional(registries, {
     doc: "Image registry mirrors and credentials.",
     examples: [{
@@ -437,7 +442,7 @@ export const machine = object("MachineSection", "Settings for this machine.", {
   }),
   ...NODE_FIELDS,
   ...SERVICE_FIELDS,
-  udev: optional(udev, { doc: "Owners, modes and links of devices.", effect: now() }),
+  udev: optional(udev, { doc: "Owners, modes, links and attributes of devices.", effect: now() }),
   features: optional(features, { doc: "Features of the node." }),
   logging: optional(logging, {
     doc: "Sends the logs of services to servers.",

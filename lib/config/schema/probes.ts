@@ -55,6 +55,7 @@ const OWN_PROBES: Readonly<Record<string, readonly ProbeName[]>> = {
   "machine.env": [...KUBELET, "registries"],
   "machine.time": NONE,
   "machine.sysctls": NETWORK,
+  "machine.sysfs": NETWORK,
   "machine.registries": ["registries"],
   "machine.watchdogTimeout": NONE,
   "machine.extensionServices": PODS,

@@ -358,6 +358,10 @@ export const FORMATS: Readonly<Record<string, Format>> = {
     "The name of a kernel parameter, such as `net.ipv4.ip_forward`.",
     (value) => /^[a-z0-9_][\w.:/*@-]*$/i.test(value) && !/(^|[./])\.\.?([./]|$)/.test(value),
   ),
+  "machine.sysfs.<name>!": format(
+    "A path below `/sys` with dots or slashes, such as `kernel.mm.ksm.run`.",
+    (value) => /^[\w:@,+-]+([./][\w:@,+-]+)*$/.test(value),
+  ),
   "machine.time.servers[]": HOST_OR_EMPTY,
   "cluster.adminKubeconfig.certLifetime": format(
     "A duration of 0 or more.",
