@@ -1,5 +1,5 @@
 /**
- * Expressions of the Common Expression Language (CEL) that select a disk or a network card, with
+ * Expressions of the Common Expression Language (CEL) that select a disk, a volume or a card, with
  * the variables, units and functions of Talos 1.x, or that test an object of Kubernetes. The
  * library is loaded at the first use.
  *
@@ -52,6 +52,20 @@ const FIELDS = {
     transport: "string",
     symlinks: "list<string>",
   },
+  volume: {
+    name: "string",
+    uuid: "string",
+    label: "string",
+    size: "uint",
+    pretty_size: "string",
+    type: "string",
+    dev_path: "string",
+    parent: "string",
+    parent_dev_path: "string",
+    partition_uuid: "string",
+    partition_label: "string",
+    partition_index: "uint",
+  },
   link: {
     type: "int",
     kind: "string",
@@ -99,6 +113,7 @@ function environmentOf(subject: Subject): Cel.Environment {
       (bytes: Uint8Array) => bytes.toHex().replace(/..(?!$)/g, "$&:"),
     );
   if (subject === "disk") environment.registerVariable("system_disk", "bool");
+  if (subject === "volume") environment.registerVariable({ name: "disk", schema: FIELDS.disk });
   for (const [i, prefix] of [..."KMGTPE"].entries()) {
     const power = BigInt(i + 1);
     environment.registerConstant(`${prefix}iB`, "uint", new UnsignedInt(1024n ** power));
@@ -128,11 +143,24 @@ export function matchesLink(expression: string, link: Facts<"link">): boolean {
   return evaluate("link", expression, link);
 }
 
-function evaluate(subject: Subject, expression: string, facts: object, more = {}): boolean {
+/** @throws {Error} if the expression is invalid or fails */
+export function matchesVolume(
+  expression: string,
+  volume: Facts<"volume">,
+  disk: Facts<"disk">,
+): boolean {
+  return evaluate("volume", expression, volume, { disk: toVariable("disk", disk) });
+}
+
+function toVariable(subject: Subject, facts: object): object {
   const values = Object.entries<keyof Types>(FIELDS[subject])
     .map(([name, type]) => [name, TO_CEL[type](Reflect.get(facts, name))]);
+  return Object.fromEntries(values);
+}
+
+function evaluate(subject: Subject, expression: string, facts: object, more = {}): boolean {
   try {
-    const variables = { ...more, [subject]: Object.fromEntries(values) };
+    const variables = { ...more, [subject]: toVariable(subject, facts) };
     return environmentOf(subject).evaluate(expression, variables) === true;
   } catch (cause) {
     throw new Error(`Cannot evaluate the selector: ${firstLine(cause)}`, { cause });

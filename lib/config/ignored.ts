@@ -50,6 +50,7 @@ const HARMLESS_FIELDS: Readonly<Record<string, Readonly<Record<string, Condition
   TimeConfig: { bootTimeout: always },
   RegistryMirrorConfig: { overridePath: always },
   EncryptionConfig: { blockSize: always, keySize: always },
+  ExistingVolumeConfigDocument: { scrub: always, trim: always },
   UserVolumeConfigDocument: { mount: always, scrub: always, trim: always },
   VolumeConfigDocument: { mount: always, scrub: always, trim: always },
   APIServerConfig: { disablePodSecurityPolicy: always },

@@ -26,7 +26,6 @@ const REFUSED: Readonly<Record<string, Parameters<typeof configWith>[0]>> = {
   NetworkRuleConfig: { end: "---\nkind: NetworkRuleConfig\nname: without apiVersion" },
   HCloudVIPConfig: { end: documentOf("HCloudVIPConfig") },
   SwapVolumeConfig: { end: documentOf("SwapVolumeConfig") },
-  ExistingVolumeConfig: { end: documentOf("ExistingVolumeConfig") },
   "checks no signatures": { end: documentOf("ImageVerificationConfig") },
   FutureConfig: { end: documentOf("FutureConfig") },
   "merge this document": { end: "---\ncluster: {clusterName: a}" },

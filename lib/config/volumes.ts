@@ -2,32 +2,34 @@
 import type { Path } from "./finding.ts";
 import type { Value } from "./schema/builder.ts";
 import type { MachineSection } from "./schema/document.ts";
-import type { encryption, provisioning, userVolume } from "./schema/storage.ts";
+import type { encryption, existingVolume, provisioning, userVolume } from "./schema/storage.ts";
 
 export type Encryption = Value<typeof encryption>;
 export type EncryptionKey = Encryption["keys"][number];
 /** The disk and the size of a volume. */
 export type Provisioning = Value<typeof provisioning>;
 
-/** A user volume or a raw volume. */
-export interface VolumeConfig extends Value<typeof userVolume> {
-  /** `u-NAME` or `r-NAME`, which is also the name of its partition. */
+/** A user volume, a raw volume or an existing volume. */
+export interface VolumeConfig extends Value<typeof userVolume>, Value<typeof existingVolume> {
+  /** `u-NAME` or `r-NAME`, which is also the name of its partition, or `e-NAME`. */
   readonly id: string;
   readonly name: string;
   readonly path: Path;
   /** Absent for a raw volume. */
   readonly mountPoint?: string;
+  readonly isExisting?: true;
 }
 
-/** Returns the user volumes and the raw volumes. */
+/** Returns all volumes besides those of the system. */
 export function configuredVolumes({ volumes }: MachineSection): VolumeConfig[] {
-  return (["user", "raw"] as const).flatMap((kind) =>
+  return (["user", "raw", "existing"] as const).flatMap((kind) =>
     Object.entries(volumes?.[kind] ?? {}).map(([name, volume]) => ({
       ...volume,
       id: `${kind[0]}-${name}`,
       name,
       path: ["machine", "volumes", kind, name],
-      ...kind === "user" ? { mountPoint: `/var/mnt/${name}` } : {},
+      ...kind === "existing" ? { isExisting: true as const } : {},
+      ...kind !== "raw" ? { mountPoint: `/var/mnt/${name}` } : {},
     }))
   );
 }

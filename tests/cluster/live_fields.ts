@@ -30,6 +30,7 @@ export const WITHOUT_EFFECT = {
   "machine.features.workloadCheck": "it only changes trials; see user_pods_test.ts",
   "cluster.backup": "it needs a bucket; see backup_test.ts",
   "machine.sysfs": "it needs devices; see boot/devices_test.ts",
+  "machine.volumes.existing": "it needs a disk with data; see boot/devices_test.ts",
   "machine.udev": "it needs devices; see settings/udev_test.ts",
   "machine.kubelet.nodeIP": "it needs a second network",
   "machine.watchdogTimeout": "it needs a watchdog; see guard_test.ts",

@@ -1,4 +1,4 @@
-/** Creates, opens and mounts user volumes and raw volumes. Closing one never erases its data. */
+/** Creates, opens and mounts the configured volumes. Closing one never erases its data. */
 import { isDeepStrictEqual } from "node:util";
 import { isBusy } from "$ffi/block_device.ts";
 import { MS } from "$ffi/mount.ts";
@@ -19,6 +19,7 @@ import {
   mapperPath,
   openEncrypted,
 } from "./encryption.ts";
+import { type DiscoveredVolume, existingMountFlags, selectExisting } from "./existing_volumes.ts";
 import {
   type Filesystem,
   filesystemLabel,
@@ -42,6 +43,7 @@ export interface VolumesDeps {
   readonly log: (line: string) => void;
   readonly mounter: Mounter & Unmounter;
   readonly disks: () => Promise<readonly VolumeDisk[]>;
+  readonly discover: () => Promise<readonly DiscoveredVolume[]>;
   readonly run: (...args: [...Parameters<Run>, signal: AbortSignal]) => Promise<unknown>;
   readonly encryption: Omit<EncryptionDeps, "format">;
   /** Remembers the partition of each volume. */
@@ -86,20 +88,23 @@ function staysOpen(before: VolumeConfig, after: VolumeConfig | undefined): boole
   const partsOf = (volume: VolumeConfig) => [
     ...[volume.volumeType || "partition", typeOf(volume)],
     ...[!volume.filesystem?.projectQuotaSupport, !volume.encryption],
+    volume.discovery,
+    existingMountFlags(volume),
   ];
   return after !== undefined && isDeepStrictEqual(partsOf(before), partsOf(after));
 }
 
 /**
  * Returns the order in which a volume is created. Whole disks are first. A volume without a size
- * limit takes all free space, so it is last.
+ * limit takes all free space, so it is later. Existing volumes choose among what is left.
  */
-function rankOf({ volumeType, provisioning }: VolumeConfig): number {
+function rankOf({ isExisting, volumeType, provisioning }: VolumeConfig): number {
+  if (isExisting) return 4;
   if (volumeType === "disk") return 0;
   return !provisioning?.maxSize ? 3 : /[-%]/.test(provisioning.maxSize) ? 2 : 1;
 }
 
-/** The user volumes and raw volumes of a node. */
+/** The user volumes, raw volumes and existing volumes of a node. */
 export class Volumes {
   readonly #open = new Map<string, OpenVolume>();
   /** The mount points that are read-only while their volumes are missing. */
@@ -193,6 +198,7 @@ export class Volumes {
     const before = this.#open.get(id);
     if (volume.fault !== undefined) throw new Error(volume.fault);
     if (before && !staysOpen(before.config, volume)) throw new Error("a pod still uses it");
+    if (volume.isExisting) return void await this.#mountExisting(volume, pass);
     if (volume.volumeType === "directory") return void await makeDirectory(target!);
     if (before?.isReady && isDeepStrictEqual(before.config, volume)) return;
     const { device, mayFormat } = volume.volumeType === "disk"
@@ -215,6 +221,20 @@ export class Volumes {
     if (!target || !provisioning?.grow) return;
     await growFilesystem(typeOf(volume), plain, { target, run: pass.run })
       .catch((error) => pass.deps.log(`Cannot extend ${target}: ${messageOf(error)}`));
+  }
+
+  async #mountExisting(volume: VolumeConfig, { deps, signal }: Pass): Promise<void> {
+    const { id, mountPoint: target } = volume;
+    if (!target || this.#open.has(id)) return;
+    const taken = [...this.#open.values()].map(({ device }) => device.name);
+    const unused = (await deps.discover()).filter(({ device }) => !taken.includes(device.name));
+    const { device, type } = selectExisting(volume, unused);
+    const source = `/dev/${device.name}`;
+    await makeDirectory(target);
+    signal.throwIfAborted();
+    await deps.mounter.mount({ type, source, target, flags: existingMountFlags(volume) });
+    this.#open.set(id, { config: volume, device, plain: device, isReady: true });
+    deps.log(`${target} is on ${source}`);
   }
 
   /**

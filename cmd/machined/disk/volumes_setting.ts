@@ -15,9 +15,11 @@ import type { ConfigStore } from "../config/store.ts";
 import type { Host } from "../init/host.ts";
 import type { Task } from "../init/sequencer.ts";
 import { runProgram } from "../process/program.ts";
+import { blockFacts } from "./block_devices.ts";
 import type { Disks } from "./disks.ts";
 import { hostEncryption } from "./encryption.ts";
 import { ephemeralDifference } from "./ephemeral_place.ts";
+import { discoverVolumes } from "./existing_volumes.ts";
 import { MKFS_MS } from "./partitions.ts";
 import { readVolumeDisks } from "./volume_disks.ts";
 import type { Volumes, VolumesDeps, WantedVolume } from "./volumes.ts";
@@ -33,6 +35,14 @@ export function volumesDeps(
     disks: async () =>
       platform.has.disks
         ? readVolumeDisks(await disks.diskSpecs(true), await disks.blockDevices())
+        : [],
+    discover: async () =>
+      platform.has.disks
+        ? discoverVolumes(
+          await disks.diskSpecs(true),
+          await disks.blockDevices(),
+          await blockFacts(disks.log),
+        )
         : [],
     run: (path, args, signal) =>
       runProgram(programs, { path, args }, AbortSignal.any([signal, AbortSignal.timeout(MKFS_MS)])),

@@ -2,9 +2,12 @@
 import assert from "node:assert/strict";
 import { filesystemSpace, mount, unmount } from "$ffi/mount.ts";
 import { lacksDeviceMapper, lacksPath, lacksProgram, output, rootTest } from "$ffi/testing.ts";
+import { contentProperties } from "$lib/disk/mod.ts";
 import { parseMounts } from "$lib/procfs/mod.ts";
 import { testVolume } from "../config/testing.ts";
+import { blockDevice } from "./block_devices.ts";
 import { type EncryptionDeps, hostEncryption } from "./encryption.ts";
+import { discoverVolumes } from "./existing_volumes.ts";
 import { type LoopDisk, loopDisk, partitionsOf } from "./testing.ts";
 import { readVolumeDisks } from "./volume_disks.ts";
 import { Volumes, type WantedVolume } from "./volumes.ts";
@@ -38,6 +41,17 @@ class Bench implements AsyncDisposable {
       disks: () => {
         const specs = this.#disks.filter((one) => !this.detached.has(one)).map(({ spec }) => spec);
         return readVolumeDisks(specs, specs.map(({ id }) => ({ name: id })));
+      },
+      discover: async () => {
+        const specs = this.#disks.map(({ spec }) => spec);
+        const devices = await Promise.all(specs.map(async ({ id }) => (await blockDevice(id))!));
+        const contents = this.#disks.map(({ spec, file }) => ({
+          name: spec.id,
+          ids: [],
+          paths: [],
+          content: contentProperties(Deno.readFileSync(file)),
+        }));
+        return discoverVolumes(specs, devices, contents);
       },
       run: async (path, args) => {
         await output(path, [...args]);
@@ -259,3 +273,33 @@ rootTest("Volumes reports a removed encrypted volume until its device can be clo
   assert.deepEqual(whileBusy, [`volume.inUse ${raw.id} is still decrypted`]);
   assert.deepEqual(await bench.apply(), []);
 }, missing ?? lacksPath("/dev/mapper"));
+
+rootTest("Volumes mounts exactly one existing filesystem, and never formats", async () => {
+  await using bench = new Bench();
+  const existing = (match: string, mount = {}) =>
+    bench.volume("old", {}, {
+      id: "e-old",
+      isExisting: true,
+      discovery: { volumeSelector: { match } },
+      mount,
+    });
+  const blank = await bench.disk("blank", 16);
+  const before = await checksum(blank);
+  assert.match(
+    (await bench.apply(existing("true"))).join(),
+    /^volume.noDisk .*no known filesystem/,
+  );
+  for (const serial of ["a", "b"]) {
+    await output("mke2fs", ["-qt", "ext4", (await bench.disk(serial, 16)).spec.dev_path]);
+  }
+  assert.match((await bench.apply(existing("true"))).join(), /^volume.failed .* select one/);
+  const volume = existing('volume.name == "extfs" && disk.serial == "a"');
+  assert.deepEqual(await bench.apply(volume), []);
+  await write(volume);
+  assert.deepEqual(await bench.apply(existing('disk.serial == "b"', { readOnly: true })), []);
+  await assert.rejects(write(volume), /Read-only/);
+  assert.deepEqual(await bench.apply(volume), []);
+  assert.equal(await read(volume), "kept");
+  await bench.apply();
+  assert.deepEqual([await mountOf(volume), await checksum(blank)], [undefined, before]);
+}, missing);

@@ -1,6 +1,6 @@
 /** Documents for volumes. */
 import { text } from "../schema/builder.ts";
-import { rawVolume, userVolume } from "../schema/storage.ts";
+import { existingVolume, rawVolume, userVolume } from "../schema/storage.ts";
 import type { Encryption } from "../volumes.ts";
 import { DocumentError, type DocumentKind, documentKind, single } from "./kind.ts";
 
@@ -45,4 +45,12 @@ const raw = documentKind(
   },
 );
 
-export const VOLUME_KINDS: readonly DocumentKind[] = [system, user, raw];
+const existing = documentKind(
+  "ExistingVolumeConfig",
+  { name: single(text), ...existingVolume.fields },
+  (draft, { name = "", discovery, mount }) => {
+    draft.set([...VOLUMES, "existing", name], { discovery, mount });
+  },
+);
+
+export const VOLUME_KINDS: readonly DocumentKind[] = [system, user, raw, existing];

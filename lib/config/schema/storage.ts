@@ -147,6 +147,25 @@ export const userVolume = object("UserVolume", "A volume for pods.", {
   filesystem: optional(filesystem, { doc: "The filesystem." }),
 });
 
+const volumeSelector = object("VolumeSelector", "Selects a disk or a partition.", {
+  match: optional(scalar(text), { doc: "An expression in CEL about `volume` and its `disk`." }),
+});
+
+const discovery = object("VolumeDiscovery", "How to find a filesystem.", {
+  volumeSelector: optional(volumeSelector, { doc: "It must match exactly one filesystem." }),
+});
+
+const existingMount = object("ExistingVolumeMount", "The options of a mount.", {
+  readOnly: optional(scalar(bool), { doc: "Mounts it read-only.", default: "false" }),
+  disableAccessTime: optional(scalar(bool), { doc: "Adds `noatime`.", default: "false" }),
+  secure: optional(scalar(bool), { doc: "Adds `nosuid` and `nodev`.", default: "true" }),
+});
+
+export const existingVolume = object("ExistingVolume", "A filesystem that is never formatted.", {
+  discovery: optional(discovery, { doc: "How to find it." }),
+  mount: optional(existingMount, { doc: "How to mount it." }),
+});
+
 export const volumes = object("VolumesConfig", "The volumes of the machine.", {
   ephemeral: optional(provisioning, {
     doc: "The disk and the size of `/var`, as in a `VolumeConfig`.\n" +
@@ -155,6 +174,10 @@ export const volumes = object("VolumesConfig", "The volumes of the machine.", {
   }),
   user: optional(map("name", userVolume), {
     doc: "Volumes at `/var/mnt/<name>`, as in a `UserVolumeConfig`. Removing one keeps its data.",
+    effect: now(),
+  }),
+  existing: optional(map("name", existingVolume), {
+    doc: "Filesystems to mount at `/var/mnt/<name>`, as in an `ExistingVolumeConfig`.",
     effect: now(),
   }),
   raw: optional(map("name", rawVolume), {

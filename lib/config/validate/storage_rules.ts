@@ -41,6 +41,12 @@ export const volumes: Rule = {
       .map(({ mountpoint = "" }) => mountpoint.replace(/\/?$/, "/"));
     for (const volume of configuredVolumes(machine)) {
       yield* volumeViolations(volume);
+      if (volume.isExisting && Object.hasOwn(machine.volumes?.user ?? {}, volume.name)) {
+        yield violation(
+          volume.path,
+          `a user volume uses ${volume.mountPoint}; choose another name`,
+        );
+      }
       if (taken.some((path) => path.startsWith(`${volume.mountPoint}/`))) {
         yield violation(
           volume.path,
@@ -56,6 +62,7 @@ function* volumeViolations(volume: VolumeConfig): Iterable<Violation> {
   if (!VOLUME_NAME.test(name)) {
     yield violation(path, "expected a name of up to 34 letters, digits and hyphens");
   }
+  if (volume.isExisting) return yield* discoveryViolations(volume);
   yield* oneOf([...path, "volumeType"], volumeType, ["partition", "disk", "directory"]);
   yield* oneOf([...path, "filesystem", "type"], filesystem?.type, ["xfs", "ext4"]);
   const place = [...path, "provisioning"];
@@ -70,6 +77,14 @@ function* volumeViolations(volume: VolumeConfig): Iterable<Violation> {
     yield violation(place, "a volume of the type disk has the size of its disk; remove the size");
   }
   yield* provisioningViolations(provisioning, place);
+}
+
+function* discoveryViolations({ path, discovery }: VolumeConfig): Iterable<Violation> {
+  const match = discovery?.volumeSelector?.match;
+  const fault = match
+    ? expressionFault("volume", match)
+    : `required, such as 'volume.label == "data"'`;
+  if (fault) yield violation([...path, "discovery", "volumeSelector", "match"], fault);
 }
 
 function* provisioningViolations(given: Provisioning | undefined, path: Path): Iterable<Violation> {

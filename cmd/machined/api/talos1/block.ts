@@ -4,6 +4,7 @@ import { configuredVolumes } from "$lib/config/mod.ts";
 import { parseMounts } from "$lib/procfs/mod.ts";
 import { Disk, SystemDisk, VolumeStatus } from "$lib/resources/mod.ts";
 import { prettySize, selectableDisks } from "../../disk/disk_specs.ts";
+import { CONTENT_NAMES } from "../../disk/existing_volumes.ts";
 import { MOUNT_POINTS } from "../sources.ts";
 import { enumeration, numbered } from "./fields.ts";
 import {
@@ -19,15 +20,6 @@ import {
 const CLASS = "/sys/class/block";
 const SECTOR_BYTES = 512;
 const FILESYSTEMS = "none xfs vfat ext4";
-/** The names of contents that differ from those of udev. */
-const CONTENTS: Readonly<Record<string, string>> = {
-  ext2: "extfs",
-  ext3: "extfs",
-  ext4: "extfs",
-  crypto_LUKS: "luks",
-  LVM2_member: "lvm2-pv",
-  ceph_bluestore: "bluestore",
-};
 
 async function device(node: TypeSources, name: string) {
   const uevent = await readFact(node, `${CLASS}/${name}/uevent`);
@@ -65,7 +57,7 @@ async function discoveredVolumes(node: TypeSources): Promise<Specs> {
     specs[name] = {
       ...filesystem,
       ...known,
-      name: CONTENTS[found] ?? found,
+      name: CONTENT_NAMES[found] ?? found,
       size,
       pretty_size: prettySize(size),
       offset: await bytes("start"),

@@ -1,0 +1,93 @@
+/** Finds the filesystem of an `ExistingVolumeConfig`. Nothing here writes to a disk. */
+import { MS } from "$ffi/mount.ts";
+import { type Facts, matchesVolume } from "$lib/cel/mod.ts";
+import type { VolumeConfig } from "$lib/config/mod.ts";
+import type { BlockDevice, DeviceFacts } from "$lib/disk/mod.ts";
+import { ProblemError } from "$lib/problems/mod.ts";
+import { prettySize, type SelectableDisk } from "./disk_specs.ts";
+
+/** The names of contents in Talos that differ from those of udev. */
+export const CONTENT_NAMES: Readonly<Record<string, string>> = {
+  ext2: "extfs",
+  ext3: "extfs",
+  ext4: "extfs",
+  crypto_LUKS: "luks",
+  LVM2_member: "lvm2-pv",
+  ceph_bluestore: "bluestore",
+};
+
+/** The type for mount(2), by the name of a content. */
+const MOUNT_TYPES: Readonly<Record<string, string>> = { xfs: "xfs", extfs: "ext4", vfat: "vfat" };
+
+/** A disk or a partition, with the variables of a selector. */
+export interface DiscoveredVolume {
+  readonly device: BlockDevice;
+  readonly volume: Facts<"volume">;
+  readonly disk: SelectableDisk;
+}
+
+/** Returns the devices on `disks`, without the volumes of the system. */
+export function discoverVolumes(
+  disks: readonly SelectableDisk[],
+  devices: readonly BlockDevice[],
+  contents: readonly DeviceFacts[],
+): DiscoveredVolume[] {
+  return devices.flatMap((device) => {
+    const disk = disks.find(({ id }) => id === (device.disk ?? device.name));
+    const facts = contents.find(({ name }) => name === device.name);
+    if (!disk || !facts || device.volumeName) return [];
+    const content = facts.content?.ID_FS_TYPE ?? "";
+    const volume = {
+      name: CONTENT_NAMES[content] ?? content,
+      uuid: facts.filesystem?.uuid,
+      label: facts.filesystem?.label,
+      size: device.sizeBytes,
+      pretty_size: prettySize(device.sizeBytes),
+      type: device.disk ? "partition" : "disk",
+      dev_path: `/dev/${device.name}`,
+      parent: device.disk,
+      parent_dev_path: device.disk && disk.dev_path,
+      partition_uuid: facts.partitionId,
+      partition_label: facts.partitionName,
+      partition_index: facts.partition,
+    };
+    return [{ device, volume, disk }];
+  });
+}
+
+/**
+ * Returns the one filesystem that the selector of a volume matches.
+ *
+ * @throws {Error} if there are several; a `ProblemError` if there is none
+ */
+export function selectExisting(
+  { id, discovery }: VolumeConfig,
+  discovered: readonly DiscoveredVolume[],
+): { readonly device: BlockDevice; readonly type: string } {
+  const match = discovery?.volumeSelector?.match ?? "false";
+  const selected = discovered.filter(({ volume, disk }) => matchesVolume(match, volume, disk));
+  const usable = selected.flatMap(({ device, volume }) => {
+    const type = MOUNT_TYPES[volume.name ?? ""];
+    return type ? [{ device, type }] : [];
+  });
+  if (usable.length > 1) {
+    const paths = usable.map(({ device }) => `/dev/${device.name}`).join(" and ");
+    throw new Error(`its selector matches ${paths}; select one of them by volume.uuid`);
+  }
+  if (usable[0]) return usable[0];
+  const reasons = selected.map(({ volume }) =>
+    `${volume.dev_path} has ${volume.name || "no known filesystem"}`
+  );
+  throw new ProblemError({
+    code: "volume.noDisk",
+    subject: id,
+    detail: `${id}: ${reasons.join(", ") || "no unused filesystem matches its selector"}`,
+    remedy: 'compare its selector with "talosctl get discoveredvolumes"; it needs XFS, ext4 or FAT',
+  });
+}
+
+export function existingMountFlags({ mount = {} }: VolumeConfig): number {
+  const { readOnly, disableAccessTime, secure = true } = mount;
+  return (readOnly ? MS.RDONLY : 0) | (disableAccessTime ? MS.NOATIME : 0) |
+    (secure ? MS.NOSUID | MS.NODEV : 0);
+}
