@@ -62,6 +62,7 @@ export function nodeSettings(machine: Machine, parts: Parts): Setting[] {
     volumesSetting(machine.volumes, nodeDisks(machine), host.platform),
     sysctlsSetting({
       sysctls: kernelSysctls,
+      links,
       modules: host.modules,
       log,
       inContainer: !host.platform.has.kernel,

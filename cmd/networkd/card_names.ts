@@ -1,6 +1,6 @@
 /**
  * The names that systemd.net-naming-scheme(7) gives a network card, such as `enp1s0`. Talos has
- * used them since 1.5. The kernel's name stays, and a configuration can use any of them.
+ * used them since 1.5. link_names.ts gives them to the kernel.
  */
 import { basename } from "node:path/posix";
 import { listNames, readAttribute, readLink } from "$ffi/sysfs.ts";

@@ -5,6 +5,7 @@ import {
   decodeRoute,
   encodeAddress,
   encodeAddressQuery,
+  encodeAltName,
   encodeLinkChange,
   encodeLinkQuery,
   encodeLinkRemoval,
@@ -31,6 +32,14 @@ const GONE = ["ESRCH", "EADDRNOTAVAIL", "ENODEV"];
 
 type Driver = Pick<Link, "driver" | "busPath" | "pciId" | "altNames">;
 
+/** Adds the facts of a card. `altNames` gets all of its other names, those of systemd first. */
+function withDriver(link: Link, driver: Driver | undefined): Link {
+  if (!driver) return link;
+  const names = new Set([...driver.altNames ?? [], ...link.kernelAltNames ?? []]);
+  names.delete(link.name);
+  return { ...link, ...driver, altNames: [...names] };
+}
+
 /** Reads and changes links, addresses, routes and WireGuard interfaces. */
 export class RouteKernel {
   /** Names of the links by index, for errors. */
@@ -54,7 +63,7 @@ export class RouteKernel {
     this.#names = new Map(links.map(({ index, name }) => [index, name]));
     this.#drivers = new Map(links.filter(isPhysical).flatMap((link) => this.#driverOf(link)));
     return {
-      links: links.map((link) => ({ ...link, ...this.#drivers.get(link.index) })),
+      links: links.map((link) => withDriver(link, this.#drivers.get(link.index))),
       addresses: this.#dump(RTM.GETADDR, encodeAddressQuery(), RTM.NEWADDR, decodeAddress),
       routes: this.#dump(RTM.GETROUTE, encodeRouteQuery(), RTM.NEWROUTE, decodeRoute),
       tunnels: links.filter(({ kind, alias }) => kind === "wireguard" && alias === LINK_ALIAS)
@@ -68,6 +77,10 @@ export class RouteKernel {
     switch (change.type) {
       case "link":
         return this.#request(RTM.NEWLINK, 0, encodeLinkChange(change.link), what);
+      case "addAltName":
+        return this.#request(RTM.NEWLINKPROP, NEW, encodeAltName(change.index, change.name), what);
+      case "removeAltName":
+        return this.#request(RTM.DELLINKPROP, 0, encodeAltName(change.index, change.name), what);
       case "addLink":
         return this.#request(RTM.NEWLINK, NEW, encodeNewLink(change.link), what);
       case "removeLink":
@@ -154,6 +167,10 @@ export function describe(change: Change, names: ReadonlyMap<number, string> = ne
         ...(alias === undefined ? [] : [`alias ${alias}`]),
       ].join(" ");
     }
+    case "addAltName":
+      return `add altname ${change.name} to ${nameOf(change.index)}`;
+    case "removeAltName":
+      return `remove altname ${change.name} from ${nameOf(change.index)}`;
     case "addLink":
       return `add ${change.link.kind} ${change.link.name}`;
     case "removeLink":

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { lacksProgram, rootTest } from "$ffi/testing.ts";
 import { Cable, NODE_MAC, until } from "./testing/namespaces.ts";
+import { describe } from "./kernel.ts";
 import { linkNamesRecord, renames } from "./link_names.ts";
 import { nic, someSettings } from "./testing.ts";
 
@@ -88,4 +89,46 @@ for (
     },
     missing,
   );
+}
+
+Deno.test("renames() gives no card a name that two of them have", () => {
+  const links = [0, 1].map((i) => nic(i + 2, `eth${i}`, { altNames: ["ens1", `enp${i}s0`] }));
+  assert.deepEqual(renames(someSettings({}), links).map((one) => describe(one)), [
+    "add altname enp0s0 to link 2",
+    "add altname enp1s0 to link 3",
+  ]);
+});
+
+Deno.test("renames() keeps eth0 on a renamed card when another is added in front", () => {
+  const links = [0, 1].map((i) =>
+    nic(i + 2, `eno${i}`, { mac: `02:00:00:00:00:0${i}`, kernelAltNames: [`eth${i}`] })
+  );
+  const settings = someSettings({
+    cmdline: "net.ifnames=1",
+    previousLinkNames: "eth0 02:00:00:00:00:01 named",
+  });
+  assert.deepEqual(renames(settings, links).map((one) => describe(one)), [
+    "remove altname eth0 from link 2",
+    "remove altname eth1 from link 3",
+    "add altname eth1 to link 2",
+    "add altname eth0 to link 3",
+  ]);
+});
+
+for (const cmdline of ["net.ifnames=0", "net.ifnames=1"]) {
+  rootTest(`networkd gives the kernel all names of a card with ${cmdline}`, async () => {
+    await using cable = await Cable.create();
+    const network = { interfaces: [{ interface: "eth0", ...ADDRESS }] };
+    // The second process finds a card that has its names already.
+    for (const _start of ["first", "second"]) {
+      const networkd = await cable.networkd({ cmdline, network });
+      const { links, linkNames } = await networkd.status((one) => one.linkNames !== undefined);
+      assert.equal("eth0" in links, cmdline === "net.ifnames=0");
+      assert.equal(linkNames, `eth0 ${NODE_MAC} named`);
+      for (const name of ["eth0", `enx${NODE_MAC.replaceAll(":", "")}`]) {
+        assert.ok((await cable.addresses(name)).includes(ADDRESS.cidr), name);
+      }
+      await networkd.kill();
+    }
+  }, missing);
 }

@@ -1,4 +1,5 @@
 import { type Address, ARPHRD, RTPROT } from "$lib/codec/mod.ts";
+import { isNumberedName } from "$lib/config/device_selector.ts";
 import type { Problem } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { conflictProblem, StaticAddressChecks } from "./address_check.ts";
@@ -187,7 +188,7 @@ export class Networkd {
     }
   }
 
-  /** Restores the names that the adapters had before this boot. Returns the network after that. */
+  /** Gives the adapters their names. Returns the network after that. */
   #rename(settings: Settings): KernelNetwork {
     const now = this.deps.kernel.read();
     const changes = renames(settings, now.links);
@@ -198,7 +199,8 @@ export class Networkd {
     for (const { index, name, mac } of after.links) {
       const former = now.links.find((link) => link.index === index)?.name ?? name;
       if (former !== name) {
-        this.deps.log(`${former} (${mac}) is now ${name}: the cards have changed`);
+        const reason = isNumberedName(name) ? "the cards have changed" : "net.ifnames is 1";
+        this.deps.log(`${former} (${mac}) is now ${name}: ${reason}`);
       }
     }
     return after;

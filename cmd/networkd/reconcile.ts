@@ -25,6 +25,7 @@ export interface KernelNetwork {
 
 export type Change =
   | { readonly type: "link"; readonly link: LinkChange }
+  | { readonly type: "addAltName" | "removeAltName"; readonly index: number; readonly name: string }
   | { readonly type: "addLink"; readonly link: NewLink }
   | {
     readonly type: "removeLink";

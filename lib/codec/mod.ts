@@ -78,6 +78,7 @@ export {
   type BondOptions,
   type BridgeOptions,
   decodeLink,
+  encodeAltName,
   encodeLinkChange,
   encodeLinkQuery,
   encodeLinkRemoval,

@@ -212,6 +212,8 @@ export const RTM = {
   GETROUTE: 26,
   NEWNEIGH: 28,
   GETNEIGH: 30,
+  NEWLINKPROP: 108,
+  DELLINKPROP: 109,
 } as const;
 
 /** Bits of `nl_groups` for the multicast groups that report changes. */

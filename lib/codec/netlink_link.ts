@@ -3,7 +3,9 @@ import { formatIp, formatMac, parseIpv4, parseMac } from "./ip.ts";
 import {
   decodeAttributes,
   encodeAttributes,
+  listAttributes,
   type NetlinkAttribute,
+  NLA_F_NESTED,
   textBytes,
   textOf,
   uint32Bytes,
@@ -43,6 +45,8 @@ export interface Link {
   /** For hardware: the IDs of its vendor and model, and names such as `enp1s0`. */
   readonly pciId?: string;
   readonly altNames?: readonly string[];
+  /** The alternative names that the kernel knows. */
+  readonly kernelAltNames?: readonly string[];
   /** For a VLAN: the index of its parent interface, and its ID. */
   readonly vlan?: { readonly parent: number; readonly id: number };
   readonly bond?: BondOptions;
@@ -80,6 +84,8 @@ const IFLA = {
   LINKINFO: 18,
   IFALIAS: 20,
   CARRIER_DOWN_COUNT: 48,
+  PROP_LIST: 52,
+  ALT_IFNAME: 53,
   PERM_ADDRESS: 54,
 } as const;
 /** IF_OPER_* by number. */
@@ -117,6 +123,7 @@ export function decodeLink(payload: Uint8Array): Link {
   const master = attributes.get(IFLA.MASTER);
   const losses = attributes.get(IFLA.CARRIER_DOWN_COUNT);
   const alias = attributes.get(IFLA.IFALIAS);
+  const properties = attributes.get(IFLA.PROP_LIST);
   const operState = OPER_STATES[attributes.get(IFLA.OPERSTATE)?.[0] ?? -1];
   return {
     index: view.getInt32(4, true),
@@ -131,7 +138,13 @@ export function decodeLink(payload: Uint8Array): Link {
     ...(master ? { master: uint32Of(master, "link master") } : {}),
     ...(operState ? { operState } : {}),
     ...(alias ? { alias: textOf(alias) } : {}),
+    ...(properties ? { kernelAltNames: decodeAltNames(properties) } : {}),
   };
+}
+
+function decodeAltNames(properties: Uint8Array): string[] {
+  return listAttributes(properties, "link properties").filter(([type]) => type === IFLA.ALT_IFNAME)
+    .map(([, name]) => textOf(name));
 }
 
 function decodeKind(
@@ -183,6 +196,15 @@ export function encodeLinkChange(change: LinkChange): Uint8Array {
   if (master !== undefined) attributes.push([IFLA.MASTER, uint32Bytes(master)]);
   if (alias !== undefined) attributes.push([IFLA.IFALIAS, new TextEncoder().encode(alias)]);
   return concatBytes([header, encodeAttributes(attributes)]);
+}
+
+/** Encodes the payload of RTM_NEWLINKPROP or RTM_DELLINKPROP for an alternative name. */
+export function encodeAltName(index: number, name: string): Uint8Array {
+  const names = encodeAttributes([[IFLA.ALT_IFNAME, textBytes(name)]]);
+  return concatBytes([
+    encodeLinkChange({ index }),
+    encodeAttributes([[IFLA.PROP_LIST | NLA_F_NESTED, names]]),
+  ]);
 }
 
 /** Encodes the payload of RTM_DELLINK for the interface with this index. */

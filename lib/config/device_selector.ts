@@ -70,7 +70,8 @@ export function selectDevices(
       interface: name,
       ...bond && { bond: { ...bond, interfaces, ...primary && { primary } } },
       ...bridge && { bridge: { ...bridge, interfaces } },
-      ...vlans && { vlans: vlans.map((vlan) => ({ ...vlan, name: vlanName(vlan, given, name) })) },
+      ...vlans &&
+        { vlans: vlans.map((vlan) => ({ ...vlan, name: vlanName(vlan, given, name, links) })) },
     }));
   });
   return { devices: named, unmatched: [...unmatched] };
@@ -81,11 +82,23 @@ export const MAX_NAME_LENGTH = 15;
 
 /**
  * Returns the name of a VLAN. Other entries refer to a VLAN by the name that the file has for its
- * parent.
+ * parent. If that is too long, another name of the parent is used.
  */
-function vlanName(vlan: { name?: string; vlanId: number }, given: string, parent: string): string {
-  const name = `${given}.${vlan.vlanId}`;
-  return vlan.name || (given && name.length <= MAX_NAME_LENGTH ? name : `${parent}.${vlan.vlanId}`);
+function vlanName(
+  vlan: { name?: string; vlanId: number },
+  given: string,
+  parent: string,
+  links: readonly LinkFacts[],
+): string {
+  const numbered = links.find(({ name }) => name === parent)?.altNames?.find(isNumberedName);
+  const names = [given, parent, numbered].filter(Boolean).map((name) => `${name}.${vlan.vlanId}`);
+  const fitting = names.find(({ length }) => length <= MAX_NAME_LENGTH);
+  return vlan.name || fitting || `${parent}.${vlan.vlanId}`;
+}
+
+/** Returns whether a name is one that the kernel gives a new card, such as `eth0`. */
+export function isNumberedName(name: string): boolean {
+  return /^eth\d+$/.test(name);
 }
 
 /** Returns the name in the kernel for one such as `enp1s0`. Leaves all others unchanged. */
@@ -94,7 +107,9 @@ export function kernelName(name: string, links: readonly LinkFacts[]): string {
   // Whether a name ends with the port depends on the version of the driver.
   const withoutPort = (text: string) => text.replace(/np\d+$/, "");
   for (const form of [String, withoutPort]) {
-    const [card, other] = links.filter(({ altNames }) => altNames?.map(form).includes(form(name)));
+    const [card, other] = links.filter((link) =>
+      [link.name, ...link.altNames ?? []].map(form).includes(form(name))
+    );
     if (card && !other) return card.name;
   }
   return name;

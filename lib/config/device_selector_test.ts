@@ -83,3 +83,14 @@ Deno.test("interfaceFault() refuses to move a static address to a selector that 
   assert.equal(fault("ixgbe"), undefined);
   assert.match(fault("igb") ?? "", /this machine has no interface {driver: igb}/);
 });
+
+Deno.test("selectDevices() names a VLAN after eth0 if the new name of its card is too long", () => {
+  const name = "enx525400000021";
+  const vlans = [{ vlanId: 5, cidr: "", routes: [], dhcp: false }];
+  const { devices } = selectDevices([{ interface: name, mtu: 0, vlans }], [{
+    name,
+    hardwareAddr: "",
+    altNames: ["eth0"],
+  }]);
+  assert.equal(devices[0]?.vlans?.[0]?.name, "eth0.5");
+});

@@ -10,7 +10,7 @@ import type { PacketCaptureRequest } from "$proto/machine/machine_pb.ts";
 import type { MachineApi } from "./handlers.ts";
 import { isAdmin } from "./resources.ts";
 
-type Link = Pick<LinkStatusSpec, "index" | "type">;
+type Link = Pick<LinkStatusSpec, "index" | "type" | "altNames">;
 
 /** Link types of pcap. Tunnels such as WireGuard have no link header. */
 const LINK_TYPE = { ethernet: 1, raw: 101 } as const;
@@ -35,7 +35,8 @@ export function captureApi(
 ): MachineApi<"packetCapture"> {
   return {
     async *packetCapture(request, context) {
-      const link = new Map(Object.entries(links())).get(request.interface);
+      const link = new Map(Object.entries(links())).get(request.interface) ??
+        Object.values(links()).find(({ altNames }) => altNames?.includes(request.interface));
       if (!link) {
         const message = `Cannot capture packets: there is no interface "${request.interface}"; ` +
           'see "talosctl get links"';

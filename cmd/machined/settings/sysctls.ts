@@ -1,7 +1,7 @@
 /** The setting `machine.sysctls`. */
 import { sysctlPath } from "$ffi/kernel.ts";
 import { systemClock } from "$lib/clock/mod.ts";
-import type { MachineConfig } from "$lib/config/mod.ts";
+import { kernelName, type LinkFacts, type MachineConfig } from "$lib/config/mod.ts";
 import { weak } from "$lib/cosi/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
 import { LinkStatus } from "$lib/resources/mod.ts";
@@ -38,6 +38,7 @@ interface Sysctl {
 
 interface SysctlDeps {
   readonly sysctls: ReadableSysctls;
+  readonly links: () => readonly LinkFacts[];
   readonly modules: Pick<KernelModules, "load">;
   readonly log: (line: string) => void;
   /** Whether the kernel belongs to the host of a container. */
@@ -46,7 +47,8 @@ interface SysctlDeps {
 
 /** Sets the sysctls. One that is removed gets the value that it had before. */
 export function sysctlsSetting(deps: SysctlDeps): Setting<readonly Sysctl[]> {
-  const { sysctls, modules, log, inContainer } = deps;
+  const { links, modules, log, inContainer } = deps;
+  const sysctls = withCardNames(deps.sysctls, links);
   /** A container does not even see some of the host's sysctls for the network. */
   const isOfHost = (name: string) => inContainer && !interfaceOf(name) && !sysctls.isWritable(name);
   /** What was written, by path, with the value before the first write. */
@@ -86,7 +88,9 @@ export function sysctlsSetting(deps: SysctlDeps): Setting<readonly Sysctl[]> {
           return {
             name,
             value,
-            link: link ? (await pass.find(LinkStatus, link))?.index : undefined,
+            link: link
+              ? (await pass.find(LinkStatus, kernelName(link, links())))?.index
+              : undefined,
           };
         }),
       ),
@@ -127,6 +131,21 @@ export function sysctlsSetting(deps: SysctlDeps): Setting<readonly Sysctl[]> {
           : nameFault(sysctls, name, next, running);
         return fault ? [refused(name, `Cannot set sysctl "${name}" to "${value}": ${fault}`)] : [];
       }),
+  };
+}
+
+/** Lets sysctls use each name of a card. /proc/sys does not know alternative names. */
+function withCardNames(sysctls: ReadableSysctls, links: SysctlDeps["links"]): ReadableSysctls {
+  const resolve = (name: string) => {
+    const given = interfaceOf(name);
+    const actual = given && kernelName(given, links());
+    return actual === given ? name : keyOf(name).slice(1).replace(`/${given}/`, `/${actual}/`);
+  };
+  return {
+    exists: (name) => sysctls.exists(resolve(name)),
+    read: (name) => sysctls.read(resolve(name)),
+    isWritable: (name) => sysctls.isWritable(resolve(name)),
+    write: (name, value) => sysctls.write(resolve(name), value),
   };
 }
 

@@ -28,6 +28,7 @@ function nodeWith(kernel: Record<string, string>, inContainer = false) {
         kernel[key(name)] = value;
       },
     },
+    links: () => [{ name: "eth0", altNames: ["enp2s0"], hardwareAddr: "" }],
     modules: { load: async (names) => void loaded.push(...names) },
     log: (line) => lines.push(line),
     inContainer,
@@ -139,4 +140,16 @@ Deno.test("sysctlsSetting() predicts what the kernel refuses, and changes nothin
   assert.equal(await predict("net.ipv4.vs.conntrack", "1"), "");
   assert.equal(await predict("vm.swappiness", "10"), "");
   assert.deepEqual([kernel["vm.swappiness"], node.loaded], ["60", []]);
+});
+
+Deno.test("sysctlsSetting() accepts each name of a card", async () => {
+  const kernel = { "net.ipv6.conf.eth0.accept_ra": "2" };
+  await using node = nodeWith(kernel);
+  const sysctls = { "net.ipv6.conf.enp2s0.accept_ra": "0" };
+  await node.apply({});
+  assert.deepEqual(await node.predict({ sysctls }), []);
+  await node.apply({ sysctls });
+  assert.deepEqual(Object.values(kernel), ["0"]);
+  await node.apply({});
+  assert.deepEqual(Object.values(kernel), ["2"]);
 });
