@@ -78,6 +78,7 @@ function valueAt(config: unknown, path: Path): unknown {
 /** Returns the paths below a field at which two of its values differ. */
 function differences(field: Field, before: unknown, after: unknown): Path[] {
   const { node } = field;
+  if (node.kind === "list" && field.keepsZero) return isDeepStrictEqual(before, after) ? [] : [[]];
   if (node.kind !== "map") {
     const zero = node.kind === "scalar" ? field.default === "true" || node.scalar.zero : [];
     const empty = field.keepsZero ? Number(field.default) : zero;

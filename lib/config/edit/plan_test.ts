@@ -85,3 +85,8 @@ Deno.test("needsReboot() is true only if a changed field needs one", () => {
   assert.ok(!needsReboot(CONFIG, changed({}, { etcd: { ...etcd, extraArgs: { a: "b" } } })));
   assert.ok(needsReboot(CONFIG, changed({ type: "join" })));
 });
+
+Deno.test("planChange() tells an empty list of search domains from an absent one", () => {
+  const having = (network: object) => ({ machine: { network }, cluster: {} }) as MachineConfig;
+  assert.equal(planChange(having({}), having({ searchDomains: [] })).length, 1);
+});

@@ -286,7 +286,7 @@ export interface About {
   readonly doc: string;
   /** The behaviour when the field is absent. */
   readonly default?: string;
-  /** Set for a number whose 0 does not mean the default. */
+  /** Set if 0 or an empty list does not mean the default. */
   readonly keepsZero?: true;
   /** Well-known values. Others are accepted unless a rule rejects them. */
   readonly values?: readonly string[];

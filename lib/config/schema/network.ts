@@ -371,6 +371,7 @@ export const network = object("NetworkConfig", "The network of the machine.", {
   searchDomains: optional(list(scalar(text)), {
     doc: "Domains in which short names are looked up, before that of the host name.\n" +
       "They replace those from DHCP, and an empty list removes those.",
+    keepsZero: true,
   }),
   disableSearchDomain: optional(scalar(bool), {
     doc: "Does not search the domain of the host name, or those from DHCP.",
