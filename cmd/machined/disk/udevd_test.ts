@@ -50,7 +50,7 @@ Deno.test("udevdService() scans the disks and loads drivers at the start and aft
   await links.idle();
   assert.equal(await Deno.readLink(`${dev}/disk/by-id/look-2`), "../../vda");
   await manager.stop();
-  assert.deepEqual([looks, changes, isOpen], [2, 3, false]);
+  assert.deepEqual([looks, changes, isOpen], [2, 4, false]);
   assert.deepEqual(drivers, ["all", "usb:v1CF1p0030"]);
   await Deno.remove(dev, { recursive: true });
 });

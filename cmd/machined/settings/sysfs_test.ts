@@ -1,9 +1,10 @@
 import assert from "node:assert/strict";
 import { eventually } from "$lib/clock/testing.ts";
+import type { MachineConfig } from "$lib/config/mod.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { ProblemResource } from "$lib/resources/mod.ts";
 import { Latest } from "$lib/service/mod.ts";
-import { sysfsSetting } from "./sysfs.ts";
+import { needsDeviceEvent, sysfsSetting } from "./sysfs.ts";
 import { SysfsValues } from "./sysfs_values.ts";
 import { settingsWorld } from "./testing.ts";
 import { udevSetting } from "./udev.ts";
@@ -76,4 +77,11 @@ Deno.test("udevSetting() sets attributes of present and new devices, and undoes 
   await eventually(() => assert.deepEqual([node.mode(), node.mode("eth1")], ["fast", "fast"]));
   await node.apply({ udev: { rules: ['SUBSYSTEM=="net", ATTR{mood}="fast"'] } });
   assert.deepEqual([node.mode(), await node.codes()], ["slow", ["config.sysfsRefused"]]);
+});
+
+Deno.test("needsDeviceEvent() ignores the links of pods unless a value is for links", () => {
+  const having = (name: string) => ({ machine: { sysfs: { [name]: "1" } } }) as MachineConfig;
+  assert.ok(needsDeviceEvent(having("block.sda.queue.nomerges"), "block"));
+  assert.ok(!needsDeviceEvent(having("block.sda.queue.nomerges"), "net"));
+  assert.ok(needsDeviceEvent(having("class.net.eth0.threaded"), "net"));
 });
