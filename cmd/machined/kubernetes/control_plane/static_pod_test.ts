@@ -241,11 +241,9 @@ Deno.test("ControlPlaneStaticPodController replaces only the pod whose secret fi
   await world.until(StaticPod, "kube-scheduler");
   const root = await world.find(RootSecrets, ROOT_K8S) as RootKubernetesSpec;
   const present = await world.find(KubernetesSecrets, K8S_CERTS);
-  const { spec } = await kubernetesSecrets(
-    { ...root, certSANs: ["new.test"] },
-    present,
-    new Date(),
-  );
+  const changed = { ...root, certSANs: ["new.test"] };
+  const { spec } = await kubernetesSecrets(changed, present, new Date());
+  await world.put(RootSecrets, ROOT_K8S, changed);
   await world.put(KubernetesSecrets, K8S_CERTS, spec);
   const status = await world.until(SecretStatus, STATIC_POD_SECRETS, (s) => s?.version === "2");
   await world.settled();

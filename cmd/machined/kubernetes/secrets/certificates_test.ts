@@ -40,6 +40,8 @@ import { rootEtcd, rootKubernetes } from "./root_secrets.ts";
 
 const START = Date.UTC(2026, 1, 1);
 
+const hostNames = () => ({ hostname: "node-a", addresses: ["10.5.0.2"] });
+
 /** Adds the resources that report a healthy networkd and a synchronized clock. */
 async function makeReady(world: ControllerHarness): Promise<void> {
   await world.put(Service, "networkd", { running: true, healthy: true });
@@ -131,7 +133,9 @@ Deno.test("EtcdController issues a certificate as soon as the node gets its name
 
 Deno.test("KubernetesController issues the API server, kubelet client, front proxy and admin certificates", async () => {
   const clock = new FakeClock(START);
-  await using world = new ControllerHarness(new KubernetesController({ clock }), { clock });
+  await using world = new ControllerHarness(new KubernetesController({ clock, hostNames }), {
+    clock,
+  });
   const { config } = await testConfig("controlplane", { additionalSans: ["api.example.org"] });
   const root = rootKubernetes(config);
   await world.put(RootSecrets, ROOT_K8S, root);
@@ -200,7 +204,7 @@ Deno.test("kube-controller-manager and kube-scheduler have certificates that are
 Deno.test("KubernetesController renews short-lived certificates at half of their lifetime", async () => {
   const clock = new FakeClock(START);
   // Creating keys takes real time, while the fake clock advances by hours.
-  const controller = new KubernetesController({ clock });
+  const controller = new KubernetesController({ clock, hostNames });
   await using world = new ControllerHarness(controller, { clock, passLimitMs: hoursMs(1_000) });
   // A certificate expires with its CA, so half of the lifetime is five hours here.
   const ca = await createCa({
@@ -233,7 +237,7 @@ Deno.test("KubernetesController renews short-lived certificates at half of their
 
 Deno.test("KubernetesController waits for the time, and replaces certificates that a clock step made invalid", async () => {
   const clock = new FakeClock(START);
-  const controller = new KubernetesController({ clock });
+  const controller = new KubernetesController({ clock, hostNames });
   await using world = new ControllerHarness(controller, { clock, passLimitMs: hoursMs(1_000) });
   await world.put(RootSecrets, ROOT_K8S, rootKubernetes((await testConfig()).config));
   await world.put(Service, "networkd", { running: true, healthy: true });
@@ -258,7 +262,9 @@ Deno.test("KubernetesController waits for the time, and replaces certificates th
 
 Deno.test("KubernetesController replaces only certificates that are affected by a change", async () => {
   const clock = new FakeClock(START);
-  await using world = new ControllerHarness(new KubernetesController({ clock }), { clock });
+  await using world = new ControllerHarness(new KubernetesController({ clock, hostNames }), {
+    clock,
+  });
   const root = rootKubernetes((await testConfig()).config);
   await world.put(RootSecrets, ROOT_K8S, root);
   await makeReady(world);

@@ -28,6 +28,7 @@ import {
   verifyCertificate,
 } from "$lib/pki/mod.ts";
 import {
+  ACTIVE_CONFIG,
   CURRENT_ADDRESSES,
   ETCD_SECRETS,
   EtcdSecrets,
@@ -47,8 +48,10 @@ import {
   TimeStatus,
 } from "$lib/resources/mod.ts";
 import { base64 } from "$lib/text/mod.ts";
+import { MachineConfigResource } from "../../config/store.ts";
 import { administrator } from "../../etcd/access.ts";
 import { type HostNames, UNNAMED } from "../../identity/names.ts";
+import { advertisedApiNames, advertisedEtcdNames } from "./advertised_names.ts";
 
 export interface LeafRequirements {
   readonly ca: PemPair;
@@ -158,6 +161,13 @@ async function canIssue(pass: Pass): Promise<boolean> {
   return (network?.healthy ?? false) && ((time?.synced ?? false) || (timed?.healthy ?? false));
 }
 
+/** The node can get its name and addresses long after networkd is ready. */
+const NAME_INPUTS: readonly Input[] = [
+  weak(HostnameStatus, HOSTNAME),
+  weak(NodeAddress, CURRENT_ADDRESSES),
+  weak(MachineConfigResource, ACTIVE_CONFIG),
+];
+
 /** How often to compare names and addresses with the certificate. */
 const CHECK_PERIOD_MS = 30_000;
 /** Ten years, as in Talos 0.9. */
@@ -166,13 +176,7 @@ const ETCD_CERT_LIFETIME_MS = hoursMs(87_600);
 /** Updates the EtcdSecrets resource when the node has its names and the time. */
 export class EtcdController implements Controller {
   readonly name = "secrets.EtcdController";
-  readonly inputs = [
-    weak(RootSecrets, ROOT_ETCD),
-    ...READINESS_INPUTS,
-    // The node can get its name and addresses long after networkd is ready.
-    weak(HostnameStatus, HOSTNAME),
-    weak(NodeAddress, CURRENT_ADDRESSES),
-  ];
+  readonly inputs = [weak(RootSecrets, ROOT_ETCD), ...READINESS_INPUTS, ...NAME_INPUTS];
   readonly outputs = [exclusive(EtcdSecrets)];
 
   constructor(readonly deps: { hostNames: () => HostNames; clock: Pick<Clock, "now"> }) {}
@@ -188,7 +192,9 @@ export class EtcdController implements Controller {
       const host = this.deps.hostNames();
       if (host.hostname === UNNAMED) continue;
       const present = (await pass.find(EtcdSecrets, ETCD_SECRETS))?.etcdPeer;
-      const requirements = peerRequirements((root as RootEtcdSpec).etcdCA, host);
+      const config = (await pass.find(MachineConfigResource, ACTIVE_CONFIG))?.config;
+      const external = advertisedEtcdNames(config);
+      const requirements = peerRequirements((root as RootEtcdSpec).etcdCA, { ...host, external });
       const now = new Date(this.deps.clock.now());
       const { leaf } = await ensureLeaf(present, requirements, now);
       await pass.put(EtcdSecrets, ETCD_SECRETS, { etcdPeer: leaf });
@@ -199,7 +205,7 @@ export class EtcdController implements Controller {
 /** Returns the requirements for the certificate of etcd on this host. */
 export function peerRequirements(
   ca: PemPair,
-  { hostname, addresses }: HostNames,
+  { hostname, addresses, external = [] }: HostNames,
 ): LeafRequirements {
   const loopback = addresses.some((address) => address.includes(":"))
     ? ["127.0.0.1", "::1"]
@@ -207,7 +213,7 @@ export function peerRequirements(
   return {
     ca,
     subject: { commonName: hostname },
-    sans: sans([...addresses, ...loopback, hostname, "localhost"]),
+    sans: sans([...addresses, ...external, ...loopback, hostname, "localhost"]),
     usages: ["serverAuth", "clientAuth"],
     lifetimeMs: ETCD_CERT_LIFETIME_MS,
   };
@@ -283,7 +289,7 @@ export type ApiServerNames = Pick<
   "endpoint" | "certSANs" | "apiServerIPs" | "dnsDomain"
 >;
 
-/** Returns the names and addresses of the API server. */
+/** Returns the names and addresses that all API servers of the cluster have. */
 export function apiServerNames(
   { endpoint, certSANs, apiServerIPs, dnsDomain }: ApiServerNames,
 ): string[] {
@@ -336,22 +342,25 @@ export async function kubernetesSecrets(
 /** Updates the KubernetesSecrets resource when the node has its names and the time. */
 export class KubernetesController implements Controller {
   readonly name = "secrets.KubernetesController";
-  readonly inputs = [weak(RootSecrets, ROOT_K8S), ...READINESS_INPUTS];
+  readonly inputs = [weak(RootSecrets, ROOT_K8S), ...READINESS_INPUTS, ...NAME_INPUTS];
   readonly outputs = [exclusive(KubernetesSecrets)];
 
-  constructor(readonly deps: { clock: Pick<Clock, "now"> }) {}
+  constructor(readonly deps: { hostNames: () => HostNames; clock: Pick<Clock, "now"> }) {}
 
   async run(rt: ControllerRuntime): Promise<void> {
     for await (const pass of rt.passes()) {
-      const root = await pass.find(RootSecrets, ROOT_K8S);
+      const root = await pass.find(RootSecrets, ROOT_K8S) as RootKubernetesSpec | undefined;
       if (!root) continue;
       // Keep the certificates while networkd restarts, because the control plane uses them.
       pass.keepOutputs();
       if (!await canIssue(pass)) continue;
       const present = await pass.find(KubernetesSecrets, K8S_CERTS);
+      const config = (await pass.find(MachineConfigResource, ACTIVE_CONFIG))?.config;
+      const domain = (await pass.find(HostnameStatus, HOSTNAME))?.domainname;
+      const own = advertisedApiNames(config, this.deps.hostNames(), domain);
       const nowMs = this.deps.clock.now();
       const { spec, renewAtMs } = await kubernetesSecrets(
-        root as RootKubernetesSpec,
+        { ...root, certSANs: [...root.certSANs, ...own] },
         present,
         new Date(nowMs),
       );

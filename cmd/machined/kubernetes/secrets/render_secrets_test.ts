@@ -80,13 +80,24 @@ Deno.test("RenderSecretsStaticPodController restarts no pod when the addresses o
   await using world = new ControllerHarness(controller);
   await putControlPlane(world);
   await world.until(SecretStatus, STATIC_POD_SECRETS, (spec) => spec?.version === "1");
-  // The certificate for etcd contains the addresses.
-  const { etcd } = await testSecrets();
+  // The certificates of etcd and of the API server contain the addresses.
+  const { etcd, certificates: { apiServer } } = await testSecrets();
+  const present = (await world.find(KubernetesSecrets, K8S_CERTS))!;
+  await world.put(KubernetesSecrets, K8S_CERTS, { ...present, apiServer });
   await world.put(EtcdSecrets, ETCD_SECRETS, etcd);
   await world.settled();
   const written = await Deno.readTextFile(`${dir.path}/kube-apiserver/etcd-client.crt`);
   assert.equal(written, etcd.etcdPeer.crt);
   assert.equal((await world.find(SecretStatus, STATIC_POD_SECRETS))?.version, "1");
+  // A name in the configuration does restart the API server.
+  const root = (await world.find(RootSecrets, ROOT_K8S))!;
+  await world.put(RootSecrets, ROOT_K8S, { ...root, certSANs: ["new.example"] });
+  const status = await world.until(
+    SecretStatus,
+    STATIC_POD_SECRETS,
+    (spec) => spec?.version === "2",
+  );
+  assert.deepEqual(Object.values(status!.changedIn), ["2", "1", "1"]);
 });
 
 Deno.test({

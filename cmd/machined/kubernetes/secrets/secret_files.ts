@@ -35,7 +35,7 @@ import {
   authenticationConfig,
   schedulerConfig,
 } from "../control_plane/policies.ts";
-import { encodeKubeconfig } from "./pki.ts";
+import { apiServerNames, encodeKubeconfig } from "./pki.ts";
 
 /** Directory and owners of the files. */
 export interface SecretPlace {
@@ -59,6 +59,8 @@ export class RenderSecretsStaticPodController implements Controller {
   #version = 0;
   /** A new value restarts the pod of that component. */
   readonly #changedIn: Record<string, string> = {};
+  /** The result of `servingSettings` for the files that were written last. */
+  #serving = "";
 
   constructor(readonly deps: { secrets: SecretPlace }) {}
 
@@ -80,6 +82,7 @@ export class RenderSecretsStaticPodController implements Controller {
   async #write(sources: SecretSources): Promise<void> {
     const { directory, uids } = this.deps.secrets;
     const next = this.#version + 1;
+    const serving = servingSettings(sources.root);
     for (const [component, files] of Object.entries(secretFiles(sources))) {
       const replace = (owns: (name: string) => boolean) =>
         replaceFiles({
@@ -89,19 +92,36 @@ export class RenderSecretsStaticPodController implements Controller {
           ...(uids ? { uid: uids[component as Component] } : {}),
         }, Object.fromEntries(Object.entries(files).filter(([name]) => owns(name))));
       await replace((name) => RELOADED.has(name));
-      if (!await replace((name) => !RELOADED.has(name))) continue;
+      const hasNewFiles = await replace((name) => !RELOADED.has(name));
+      const hasNewSettings = component === "kube-apiserver" && serving !== this.#serving;
+      if (!hasNewFiles && !hasNewSettings) continue;
       this.#version = next;
       this.#changedIn[component] = String(next);
     }
+    this.#serving = serving;
   }
 }
 
 /**
- * kube-apiserver reads these files for each connection to etcd, so a change needs no restart. They
+ * Returns what the configuration puts into the API server's certificate. A change restarts the
+ * server, so that clients connect again and a trial notices those that refuse the new certificate.
+ */
+function servingSettings(root: RootKubernetesSpec): string {
+  const names = [...new Set(apiServerNames(root))].sort();
+  return JSON.stringify([names, sortCas(root.ca.crt).cross]);
+}
+
+/**
+ * kube-apiserver reads these files again while it runs, so a change needs no restart. They
  * change with the addresses of the machine: a pod that moves an address between control planes,
  * such as kube-vip, would restart the API servers again and again.
  */
-const RELOADED: ReadonlySet<string> = new Set(["etcd-client.crt", "etcd-client.key"]);
+const RELOADED: ReadonlySet<string> = new Set([
+  "apiserver.crt",
+  "apiserver.key",
+  "etcd-client.crt",
+  "etcd-client.key",
+]);
 
 /** Returns the secrets of the control plane, or undefined if some do not exist yet. */
 export async function sourcesOf(pass: Pass): Promise<SecretSources | undefined> {
