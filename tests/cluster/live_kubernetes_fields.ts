@@ -33,8 +33,8 @@ export function laterRows(row: MakeRow, running: MakeRow, server: string): Row[]
     ),
     running(
       { "cluster.apiServer.authentication": { jwt: [] } },
-      get("staticpods"),
-      "--authentication-config=",
+      secret("authentication.yaml"),
+      "jwt:",
     ),
     ...["Labels", "Annotations", "Taints"].map((kind) =>
       running(

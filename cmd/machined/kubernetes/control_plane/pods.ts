@@ -8,6 +8,7 @@ import type {
   KubernetesObject,
   SchedulerConfig,
 } from "$lib/resources/mod.ts";
+import { authenticationSettings } from "./authentication.ts";
 
 export type Component = "kube-apiserver" | "kube-controller-manager" | "kube-scheduler";
 
@@ -220,8 +221,6 @@ const CIPHER_SUITES = [
   "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384",
   "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305",
   "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
-  "TLS_RSA_WITH_AES_256_GCM_SHA384",
-  "TLS_RSA_WITH_AES_128_GCM_SHA256",
 ];
 
 export function apiServerFlags(config: ApiServerConfig): Flags {
@@ -239,7 +238,7 @@ export function apiServerFlags(config: ApiServerConfig): Flags {
     "audit-log-mode": "batch",
     "audit-log-path": "-",
     "audit-policy-file": file("auditpolicy.yaml"),
-    ...config.authentication && { "authentication-config": file("authentication.yaml") },
+    ...authenticationSettings(config) && { "authentication-config": file("authentication.yaml") },
     "authorization-mode": "Node,RBAC",
     // "::" would need IPv6, which users can disable.
     "bind-address": serviceCIDR.split(",")[0]?.includes(":") ? "::" : "0.0.0.0",
@@ -327,6 +326,7 @@ export function controllerManagerFlags(config: ControllerManagerConfig): Flags {
     "service-account-private-key-file": file("service-account.key"),
     "service-cluster-ip-range": config.serviceCIDR,
     "tls-cert-file": file("server.crt"),
+    "tls-min-version": "VersionTLS13",
     "tls-private-key-file": file("server.key"),
     "use-service-account-credentials": "true",
   }, config.extraArgs);
@@ -360,6 +360,7 @@ export function schedulerFlags({ extraArgs, config }: SchedulerConfig): Flags {
     "profiling": "false",
     "secure-port": "10259",
     "tls-cert-file": file("server.crt"),
+    "tls-min-version": "VersionTLS13",
     "tls-private-key-file": file("server.key"),
   }, extraArgs);
 }

@@ -3,7 +3,14 @@ import type { ControlPlaneConfigs } from "$lib/resources/mod.ts";
 import { testConfig } from "../../testing.ts";
 import { kubeletCas } from "../kubelet/pods.ts";
 import { controlPlaneConfigs } from "./config.ts";
-import { apiServerFlags, apiServerPod, controllerManagerPod, schedulerPod } from "./pods.ts";
+import {
+  apiServerFlags,
+  apiServerPod,
+  controllerManagerFlags,
+  controllerManagerPod,
+  schedulerFlags,
+  schedulerPod,
+} from "./pods.ts";
 
 interface Pod {
   readonly containers: readonly { readonly securityContext: { readonly capabilities: unknown } }[];
@@ -91,4 +98,25 @@ Deno.test("schedulerPod() points the liveness probe at the address and port of t
   assert.equal(place({ "bind-address": "0.0.0.0" }), "127.0.0.1:10259");
   assert.equal(place({ "bind-address": "10.8.0.11", "secure-port": "10359" }), "10.8.0.11:10359");
   assert.equal(place({ "secure-port": "0" }), undefined);
+});
+
+Deno.test("the flags of the control plane are as strict as those of Talos 1.12", async () => {
+  const all = controlPlaneConfigs((await testConfig()).config) as ControlPlaneConfigs;
+  const api = apiServerFlags(all["kube-apiserver"]);
+  assert.partialDeepStrictEqual(api, {
+    "authorization-mode": "Node,RBAC",
+    "profiling": "false",
+    "requestheader-allowed-names": "front-proxy-client",
+    "tls-min-version": "VersionTLS12",
+  });
+  for (const suite of String(api["tls-cipher-suites"]).split(",")) {
+    assert.match(suite, /^TLS_ECDHE_.*_(GCM|POLY1305)/);
+  }
+  const local = {
+    "bind-address": "127.0.0.1",
+    "profiling": "false",
+    "tls-min-version": "VersionTLS13",
+  };
+  assert.partialDeepStrictEqual(controllerManagerFlags(all["kube-controller-manager"]), local);
+  assert.partialDeepStrictEqual(schedulerFlags(all["kube-scheduler"]), local);
 });

@@ -44,6 +44,7 @@ Deno.test("RenderSecretsStaticPodController writes the secret files and incremen
       "apiserver.crt",
       "apiserver.key",
       "auditpolicy.yaml",
+      "authentication.yaml",
       "ca.crt",
       "encryptionconfig.yaml",
       "etcd-client-ca.crt",

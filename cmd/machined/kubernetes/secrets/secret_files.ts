@@ -28,6 +28,7 @@ import {
   STATIC_POD_SECRETS,
 } from "$lib/resources/mod.ts";
 import { replaceFiles } from "../../init/files.ts";
+import { authenticationSettings } from "../control_plane/authentication.ts";
 import type { Component } from "../control_plane/pods.ts";
 import {
   admissionConfig,
@@ -142,7 +143,7 @@ export interface SecretSources {
   readonly certificates: KubernetesSecretsSpec;
   /** Port of the local API server. */
   readonly localPort: number;
-  readonly apiServer?: Pick<ApiServerConfig, "admissionControl" | "auditPolicy" | "authentication">;
+  readonly apiServer?: ApiServerConfig;
   readonly scheduler?: SchedulerConfig["config"];
 }
 
@@ -181,7 +182,7 @@ function serverFiles({ crt, key }: PemPair): SecretFiles {
 function apiServerFiles(sources: SecretSources): SecretFiles {
   const { rootEtcd, root, etcd, certificates } = sources;
   const { apiServer, apiServerKubeletClient, frontProxy } = certificates;
-  const { authentication } = sources.apiServer ?? {};
+  const authentication = authenticationSettings(sources.apiServer);
   return {
     "etcd-client-ca.crt": rootEtcd.etcdCA.crt,
     "etcd-client.crt": etcd.etcdPeer.crt,
