@@ -76,6 +76,9 @@ export function plainPath(path: string): string {
   return path.replaceAll(/\/(\.?\/)+/g, "/");
 }
 
+/** The directory of the API server's audit log, on the machine and in the pod, as in Talos 1.x. */
+export const KUBE_AUDIT_DIR = "/var/log/audit/kube";
+
 /** The kubelet runs the pods in this directory without an API server. */
 export const STATIC_PODS_DIR = "/etc/kubernetes/manifests";
 

@@ -164,6 +164,7 @@ export class RealControlPlane implements AsyncDisposable {
         etcdServers: [this.member.clientUrl],
       }),
       "advertise-address": "10.5.0.2",
+      "audit-log-path": `${this.etcd.directory}/audit.log`,
       "bind-address": "127.0.0.1",
       "secure-port": String(this.sources.localPort),
     });

@@ -1,7 +1,7 @@
 /**
  * Flags that the configuration adds to Kubernetes and etcd, checked against the versions in use.
  */
-import { plainPath } from "$lib/role/paths.ts";
+import { KUBE_AUDIT_DIR, plainPath } from "$lib/role/paths.ts";
 import { parseDuration } from "$lib/text/mod.ts";
 import { imageVersion } from "$lib/version/kubernetes.ts";
 import { type Path, type Rule, type Violation, violation } from "../finding.ts";
@@ -259,6 +259,7 @@ export function fileFault(
     .sort((a, b) => trimmed(b.mountPath).length - trimmed(a.mountPath).length);
   // Only this flag has a file that the program writes.
   const isWritten = flag === "audit-log-path";
+  if (!volume && isWritten && isAuditFile(wanted)) return undefined;
   if (!volume || (isWritten && volume.readonly)) {
     const kind = isWritten && volumes.some((one) => one.readonly)
       ? "writable directory"
@@ -284,6 +285,12 @@ export function fileFault(
   return version === "v1"
     ? undefined
     : `Kubernetes no longer supports the version ${version} of ${value}; use v1`;
+}
+
+/** Returns whether a path names a file in the directory that the node mounts for the audit log. */
+function isAuditFile(path: string): boolean {
+  const isPlain = path.split("/").slice(1).every((name) => !["", ".", ".."].includes(name));
+  return isPlain && path.startsWith(`${KUBE_AUDIT_DIR}/`);
 }
 
 function renamed(known: ReadonlySet<string>, flag: string): string {

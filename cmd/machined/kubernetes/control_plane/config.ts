@@ -27,6 +27,7 @@ import { MachineConfigResource } from "../../config/store.ts";
 import { LOCAL_ETCD } from "../../etcd/data.ts";
 import { hostNames } from "../../identity/names.ts";
 import { nodeAddresses } from "../../identity/subnets.ts";
+import { AUDIT_VOLUME } from "./audit_log.ts";
 
 /** ID prefix that sorts the manifests of the pod network before those of the user. */
 const CNI_PRIORITY = "05";
@@ -167,7 +168,7 @@ interface Volume {
 }
 
 function volumes(component: { readonly extraVolumes?: readonly Volume[] } | undefined) {
-  const names = new Set(["secrets"]);
+  const names = new Set(["secrets", AUDIT_VOLUME.name]);
   return (component?.extraVolumes ?? []).map(
     ({ hostPath, mountPath, readonly }, i): ExtraVolume => {
       let name = volumeName(mountPath);

@@ -1,4 +1,5 @@
 /** The controllers that write the static pods of the control plane. */
+import { filesystemSpace } from "$ffi/mount.ts";
 import { writeFileDurable } from "$ffi/sync.ts";
 import { systemClock } from "$lib/clock/mod.ts";
 import { pullProblem } from "$lib/containerd/mod.ts";
@@ -66,6 +67,7 @@ import { finishRestore } from "../restore/cleanup.ts";
 import { CaStatusController, type CaStatusDeps } from "../secrets/ca_status.ts";
 import { podTokens } from "../secrets/pod_tokens.ts";
 import { RenderSecretsStaticPodController, type SecretPlace } from "../secrets/secret_files.ts";
+import { withAuditLimits } from "./audit_log.ts";
 import {
   apiServerPod,
   type Component,
@@ -123,11 +125,13 @@ export class ControlPlaneStaticPodController implements Controller {
   readonly #recorded = new Map<Component, string>();
   /** Fixed until the next boot, because changing the flag would restart the API server. */
   #verifiesKubelets: boolean | undefined;
+  /** Fixed for the same reason: the size of some filesystems, such as ZFS, varies. */
+  #varBytes: number | undefined;
 
   constructor(
     readonly deps: Pick<
       KubernetesDeps,
-      "checkReady" | "images" | "decideKubeletVerification" | "isOff"
+      "checkReady" | "images" | "decideKubeletVerification" | "isOff" | "varBytes"
     >,
   ) {}
 
@@ -170,8 +174,8 @@ export class ControlPlaneStaticPodController implements Controller {
     if (config?.metadata.phase !== "running") return undefined;
     const secrets = files.changedIn[component] ?? "0";
     const versions = { config: String(config.metadata.version), secrets };
-    const settings = component === "kube-apiserver" && this.#verifiesKubelets
-      ? verifyingKubelets(config.spec as ApiServerConfig)
+    const settings = component === "kube-apiserver"
+      ? this.#withNodeFlags(config.spec as ApiServerConfig)
       : config.spec;
     let pod = podOf(component, settings, versions);
     const present = await pass.find(StaticPod, component);
@@ -195,6 +199,13 @@ export class ControlPlaneStaticPodController implements Controller {
     }
     await pass.put(StaticPod, component, pod);
     return config.spec;
+  }
+
+  /** Adds the flags that depend on the state of this machine and its cluster. */
+  #withNodeFlags(config: ApiServerConfig): ApiServerConfig {
+    this.#varBytes ??= this.deps.varBytes?.() ?? Infinity;
+    const limited = withAuditLimits(config, this.#varBytes);
+    return this.#verifiesKubelets ? verifyingKubelets(limited) : limited;
   }
 
   /** Pulls an image, and then requests another pass. */
@@ -300,6 +311,8 @@ export interface KubernetesDeps {
   readonly fetchText: FetchText;
   readonly apply: ManifestApplyDeps["apply"];
   readonly finishRestore?: NonNullable<ManifestApplyDeps["finishRestore"]>;
+  /** Returns the size of /var. Default: unlimited. */
+  readonly varBytes?: () => number;
   /** While this is true, the control plane has no pods. Default: never. */
   readonly isOff?: Latest<boolean>;
 }
@@ -390,5 +403,6 @@ export function hostKubernetes(
       return await finishRestore({ etcd, kube }, present, signal);
     },
     isOff: host.isOff,
+    varBytes: () => filesystemSpace("/var").sizeBytes,
   };
 }

@@ -8,6 +8,7 @@ import type {
   KubernetesObject,
   SchedulerConfig,
 } from "$lib/resources/mod.ts";
+import { auditLogPath, withAuditVolume } from "./audit_log.ts";
 import { authenticationSettings } from "./authentication.ts";
 
 export type Component = "kube-apiserver" | "kube-controller-manager" | "kube-scheduler";
@@ -232,11 +233,9 @@ export function apiServerFlags(config: ApiServerConfig): Flags {
     "allow-privileged": "true",
     "api-audiences": controlPlaneEndpoint,
     "audit-log-maxage": "30",
-    "audit-log-maxbackup": "3",
-    "audit-log-maxsize": "50",
     // Requests do not wait until their log entry is written.
     "audit-log-mode": "batch",
-    "audit-log-path": "-",
+    "audit-log-path": auditLogPath(config),
     "audit-policy-file": file("auditpolicy.yaml"),
     ...authenticationSettings(config) && { "authentication-config": file("authentication.yaml") },
     "authorization-mode": "Node,RBAC",
@@ -293,7 +292,7 @@ function withoutConflicts(flags: Flags): Flags {
 export function apiServerPod(config: ApiServerConfig, versions: PodVersions): KubernetesObject {
   return staticPod({
     component: "kube-apiserver",
-    config,
+    config: withAuditVolume(config),
     versions,
     flags: apiServerFlags(config),
     requests: { cpu: "200m", memory: "512Mi" },

@@ -63,6 +63,7 @@ Deno.test("ControlPlaneStaticPodController waits for etcd, then for the API serv
     checkReady,
     images,
     decideKubeletVerification,
+    varBytes: () => 2_200 * 2 ** 20,
   });
   await using world = new ControllerHarness(controller, { clock });
   await putControlPlane(world);
@@ -72,7 +73,8 @@ Deno.test("ControlPlaneStaticPodController waits for etcd, then for the API serv
   await world.put(Service, "etcd", { running: true, healthy: false });
   assert.deepEqual(await ids(world), []);
   await world.put(Service, "etcd", HEALTHY);
-  await world.until(StaticPod, "kube-apiserver");
+  const pod = await world.until(StaticPod, "kube-apiserver");
+  assert.match(JSON.stringify(pod), /"--audit-log-maxsize=10"/);
   assert.deepEqual(await ids(world), ["kube-apiserver"]);
   assert.equal(asked[0], "https://127.0.0.1:6443");
   ready = true;
