@@ -168,7 +168,7 @@ export const KUBERNETES_PROBLEMS = {
     isMinor: true,
   },
   "node.changeRefused": {
-    summary: "Kubernetes does not let the node change a label or taint",
+    summary: "The node may not change a label, an annotation or a taint",
     remedy: "make the change with kubectl",
     graceMs: 15_000,
     isMinor: true,

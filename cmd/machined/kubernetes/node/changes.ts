@@ -9,6 +9,9 @@ export const ROLES = {
   "node-role.kubernetes.io/control-plane": "",
 };
 
+/** The taint that prevents workloads on control plane nodes. */
+export const ROLE_TAINT = "node-role.kubernetes.io/control-plane";
+
 export const KINDS = ["labels", "annotations", "taints"] as const;
 type Kind = typeof KINDS[number];
 
@@ -43,24 +46,55 @@ export interface NodeChange {
   readonly value: string | null;
 }
 
-/** Returns what has to change. A value that is right but not listed as owned counts, too. */
-export function nodeChanges(node: KubeObject, wanted: NodeMetadata): NodeChange[] {
+/** Returns the values that the Node has for a key. A taint can have one for each effect. */
+export function presentValues(node: KubeObject, { kind, key }: NodeChange): string[] {
+  if (kind === "taints") return taintsOf(node).filter((one) => one.key === key).map(taintText);
+  const entries = Object.entries(node.metadata[kind] ?? {});
+  return entries.filter(([name]) => name === key).map(([, value]) => value);
+}
+
+/** Decides about one key. A conflict is a key that someone else has set to another value. */
+function decide(
+  { kind, key, value }: NodeChange,
+  present: readonly string[],
+  isOwned: boolean,
+): "keep" | "change" | "conflict" {
+  if (value === null) {
+    // The kubelet registers with this taint before the node can list it as owned.
+    const isRoleTaint = key === ROLE_TAINT && present.includes(":NoSchedule");
+    return isOwned || isRoleTaint ? "change" : "keep";
+  }
+  if (present.length === 0) return "change";
+  // Other tools give the labels of the role a value.
+  if (kind === "labels" && key in ROLES && value === "") return "keep";
+  if (!present.includes(value)) return isOwned ? "change" : "conflict";
+  // Adopting the key of several taints would later remove all of them.
+  return isOwned || present.length > 1 ? "keep" : "change";
+}
+
+function decideAll(node: KubeObject, wanted: NodeMetadata) {
   return KINDS.flatMap((kind) => {
-    const present = kind === "taints"
-      ? taintsOf(node).map((taint) => [taint.key, taintText(taint)])
-      : Object.entries(node.metadata[kind] ?? {});
     const owned = ownedKeys(node, kind);
     const all = { ...Object.fromEntries(owned.map((key) => [key, null])), ...wanted[kind] };
-    return Object.entries(all).map(([key, value]) => ({ kind, key, value })).filter((change) => {
-      const { key, value } = change;
-      const values = present.filter(([name]) => name === key).map(([, text]) => text);
-      // Other tools give the labels of the role a value, or its taint another effect.
-      if (kind === "labels" && key in ROLES && value === "") return values.length === 0;
-      return value === null
-        ? values.includes(":NoSchedule") || owned.includes(key)
-        : !values.includes(value) || !owned.includes(key);
+    return Object.entries(all).map(([key, value]) => {
+      const change = { kind, key, value };
+      return { change, decision: decide(change, presentValues(node, change), owned.includes(key)) };
     });
   });
+}
+
+/** Returns what has to change. A value that is right but not listed as owned counts, too. */
+export function nodeChanges(node: KubeObject, wanted: NodeMetadata): NodeChange[] {
+  return decideAll(node, wanted).filter((one) => one.decision === "change").map((one) =>
+    one.change
+  );
+}
+
+/** Returns the changes that the node must not make, because others have set these keys. */
+export function nodeConflicts(node: KubeObject, wanted: NodeMetadata): NodeChange[] {
+  return decideAll(node, wanted).filter((one) => one.decision === "conflict").map((one) =>
+    one.change
+  );
 }
 
 /** Returns a merge patch. The API server rejects it if the Node has changed meanwhile. */

@@ -20,16 +20,16 @@ import {
   KINDS,
   type NodeChange,
   nodeChanges,
+  nodeConflicts,
   type NodeMetadata,
   nodePatch,
+  presentValues,
+  ROLE_TAINT,
   ROLES,
   taintText,
 } from "./changes.ts";
 import type { OwnKube } from "./node.ts";
 import { grantTaints, requestTaints } from "./taint_requests.ts";
-
-/** The taint that prevents workloads on control plane nodes. */
-const ROLE_TAINT = "node-role.kubernetes.io/control-plane";
 
 /** Returns what the configuration requires on the Node of a machine with these addresses. */
 export function wantedMetadata(config: MachineConfig, addresses: readonly string[]): NodeMetadata {
@@ -56,7 +56,8 @@ export function wantedTaints(config: MachineConfig): Taint[] {
 }
 
 /**
- * Changes a Node as far as Kubernetes allows, and returns a problem for each refused change.
+ * Changes a Node as far as Kubernetes allows, and returns a problem for each refused change, and
+ * for each key that belongs to someone else.
  * @throws {Error} if the Node does not exist, or the API server does not answer
  */
 export async function updateNode(
@@ -82,7 +83,9 @@ export async function updateNode(
   const changes = nodeChanges(node, wanted);
   const isDone = changes.length === 0 || await refusalOf(changes) === undefined;
   const refused: NodeChange[] = [];
-  const problems: Problem[] = [];
+  const problems = nodeConflicts(node, wanted).map((change) =>
+    conflictProblem(name, found, change)
+  );
   for (const change of isDone ? [] : changes) {
     const detail = await refusalOf([change]);
     if (detail === undefined) continue;
@@ -92,6 +95,16 @@ export async function updateNode(
   }
   await requestTaints(kube, node, refused, signal);
   return problems;
+}
+
+function conflictProblem(name: string, node: KubeObject, change: NodeChange): Problem {
+  const present = presentValues(node, change).join(", ");
+  return {
+    code: "node.changeRefused",
+    subject: change.key,
+    detail: `someone else has set ${change.key} to ${JSON.stringify(present)}`,
+    remedy: `remove it from the configuration, or run "${kubectlCommand(name, change)}"`,
+  };
 }
 
 function kubectlCommand(node: string, { kind, key, value }: NodeChange): string {
