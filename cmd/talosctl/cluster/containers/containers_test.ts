@@ -3,7 +3,7 @@ import { parsePatch } from "$lib/config/mod.ts";
 import { DEFAULT_NETWORK, planNetwork } from "../network.ts";
 import { findGroup, parentGroup } from "./cgroup.ts";
 import { chooseProvisioner, patchNeedsMachine } from "./choice.ts";
-import { type HostFacts, hostFault } from "./host_tools.ts";
+import { type HostFacts, hostFault, limitWarnings } from "./host_tools.ts";
 import { namedServers, outwardRoute } from "./network_process.ts";
 
 const FILES: Readonly<Record<string, string>> = {
@@ -41,6 +41,12 @@ Deno.test("hostFault() names what the host lacks, and how to get it", () => {
   }
   assert.equal(hostFault({ kubernetes: true }, { ...HOST, release: "5.14.0" }), undefined);
   assert.equal(hostFault({ kubernetes: false }, { ...HOST, ...file("iptables") }), undefined);
+});
+
+Deno.test("limitWarnings() names a limit of the host that is too low for the nodes", () => {
+  const read = (path: string) => path.endsWith("/max_user_instances") ? "128\n" : undefined;
+  assert.deepEqual(limitWarnings(4, { ...HOST, read }), []);
+  assert.match(limitWarnings(5, { ...HOST, read }).join(), /of 128, .*max_user_instances=640"$/);
 });
 
 Deno.test("hostFault() refuses a directory on an overlay filesystem for Kubernetes", () => {

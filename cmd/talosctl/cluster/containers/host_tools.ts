@@ -91,6 +91,24 @@ export function hostFault(
   return undefined;
 }
 
+/** Limits of the host that all nodes share, with an estimate for a node with a few pods. */
+const SHARED_LIMITS = {
+  "fs.inotify.max_user_instances": 32,
+  // Only the containers of services have a keyring, not those of pods.
+  "kernel.keys.maxkeys": 4,
+} as const;
+
+/** Returns a warning for each limit of the host that so many nodes with Kubernetes may reach. */
+export function limitWarnings(nodes: number, { read }: HostFacts = thisHost()): string[] {
+  return Object.entries(SHARED_LIMITS).flatMap(([name, perNode]) => {
+    const limit = Number(read(`/proc/sys/${name.replaceAll(".", "/")}`) ?? Infinity);
+    const needed = nodes * perNode;
+    if (limit >= needed) return [];
+    return `warning: all nodes share the host's ${name} of ${limit}, so pods may not start; ` +
+      `run "sysctl ${name}=${4 * needed}"`;
+  });
+}
+
 /** Runs a program and returns its output. @throws {Error} with its error output if it fails */
 export async function run(program: string, ...args: readonly string[]): Promise<string> {
   const { success, stdout, stderr } = await runWithLimit(program, args, RUN_MS);

@@ -12,7 +12,7 @@ import { NODE_FILES } from "../qemu.ts";
 import { type ClusterState, type NodeState, StateRecord } from "../state.ts";
 import { StartProgress, waitForApi, waitForMaintenance } from "../wait.ts";
 import { removeGroup } from "./cgroup.ts";
-import { hostFault } from "./host_tools.ts";
+import { hostFault, limitWarnings } from "./host_tools.ts";
 import { Containers } from "./processes.ts";
 
 /** Time for a node to shut down before it is killed. */
@@ -36,6 +36,8 @@ interface StartOptions
 export async function startNodes(record: StateRecord, options: StartOptions): Promise<string> {
   const { credentials, limitMs, say, signal, until } = options;
   const { directory, state: { nodes, endpoint = "", unfinished } } = record;
+  const warnings = record.state.hasKubernetes ? limitWarnings(nodes.length) : [];
+  for (const warning of warnings) say(warning);
   const containers = new Containers(directory, record.state);
   using progress = new StartProgress({ signal, limitMs, command: record.command });
   const started = new Map<NodeState, ProcessRef>();
