@@ -5,11 +5,12 @@ import { unusedFlags } from "./unused_flags.ts";
 
 function globalFlags({ env, home }: Host): Program<Session>["globals"] {
   return {
-    context: flag.string("Context to be used in command"),
+    context: flag.string("Context to be used in command", { lastWins: true }),
     endpoints: flag.list("override default endpoints in Talos configuration", { short: "e" }),
     nodes: flag.list("target the specified nodes", { short: "n" }),
     talosconfig: flag.string("The path to the Talos configuration file", {
       shownFallback: shownPath(env, home),
+      lastWins: true,
     }),
   };
 }

@@ -13,6 +13,8 @@ export interface Flag<T> {
   readonly required: boolean;
   /** Hides the flag in help and completion. */
   readonly hidden: boolean;
+  /** Whether the flag can be repeated, so that a user can override the value of an alias. */
+  readonly lastWins?: boolean;
   /** The accepted values, if limited. */
   readonly choices?: readonly string[];
   /** Values that completion suggests. Others are accepted too. */
@@ -39,6 +41,7 @@ export interface FlagOptions<T> {
   readonly fallback?: T;
   readonly required?: boolean;
   readonly hidden?: boolean;
+  readonly lastWins?: boolean;
   readonly choices?: readonly string[];
   readonly examples?: readonly string[];
   readonly shownFallback?: string;
@@ -57,6 +60,7 @@ function make<T>(
     fallback: options.fallback ?? fallback,
     required: options.required ?? false,
     hidden: options.hidden ?? false,
+    ...(options.lastWins ? { lastWins: true } : {}),
     ...(options.short === undefined ? {} : { short: options.short }),
     ...(options.choices === undefined ? {} : { choices: options.choices }),
     ...(options.examples === undefined ? {} : { examples: options.examples }),

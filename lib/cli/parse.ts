@@ -77,7 +77,8 @@ function optionFor(name: string, flag: Flag<unknown>): Option {
   );
   if (flag.kind !== "bool") {
     option.argParser((raw: string, previous: unknown) => {
-      if (previous !== undefined && !Array.isArray(previous)) throw repeatedFlag(kebab(name));
+      const isRepeated = previous !== undefined && !Array.isArray(previous);
+      if (isRepeated && !flag.lastWins) throw repeatedFlag(kebab(name));
       return parseValue(flag, raw, previous);
     });
   }

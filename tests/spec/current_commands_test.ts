@@ -76,3 +76,23 @@ Deno.test("talosctl wipe disk reports a disk that the node does not have", async
   const routes: Routes = (router) => router.service(StorageService, storageService(NO_STORAGE));
   assert.match(await run(routes, "wipe", "disk", "/dev/sdx"), /^1 .*"sdx": there is no such disk/);
 });
+
+Deno.test("talosctl netstat --pods names the pod of a socket, if the node knows it", async () => {
+  const connectrecord = ["", "net-1", "net-2"].map((netns) => ({ l4proto: "udp", netns }));
+  const netstat = () => ({ messages: [{ connectrecord }] });
+  const pods = [{ podId: "kube-system/proxy" }, { podId: "a/dns", networkNamespace: "net-1" }];
+  const containers = () => ({ messages: [{ containers: pods }] });
+  const runWith = (handlers: object) =>
+    run((router) => router.service(MachineService, handlers), "netstat", "--pods");
+  assert.match(await runWith({ netstat, containers }), /^0 .*\n.* host\n.* a\/dns\n.* net-2\n$/);
+  assert.match(await runWith({ netstat }), /^0 .*\n.* host\n.* net-1\n/);
+});
+
+Deno.test("talosctl takes the last --talosconfig and the last --context", async () => {
+  assert.match(await run(() => {}, "netstat", "--talosconfig", "/absent/last"), /absent\/last/);
+  assert.match(await run(() => {}, "--context=first", "netstat", "--context=last"), /"last"/);
+});
+
+Deno.test("talosctl support refuses the name of a ZIP file", async () => {
+  assert.match(await run(() => {}, "support", "-O", "a.zip"), /no ZIP file; end the name in/);
+});

@@ -5,8 +5,11 @@ import {
   ConnectRecord_State,
   ConnectRecord_Timer,
   MachineService,
+  type Netstat,
   NetstatRequest_Filter as Filter,
 } from "$proto/machine/machine_pb.ts";
+import type { Answer, Client } from "../client/client.ts";
+import { podsByNetwork } from "../nodes/containers.ts";
 import { nodeRows } from "../output/format.ts";
 import { type Session, tableCommand } from "../session.ts";
 
@@ -53,18 +56,33 @@ export const netstatCommand = tableCommand({
       ...flags.extend ? [`${record.uid}`, `${record.inode}`] : [],
       ...flags.timers ? [ConnectRecord_Timer[record.tr] ?? ""] : [],
     ];
-    const answers = await (await session.client()).unary(MachineService.method.netstat, {
+    const client = await session.client();
+    const answers = await client.unary(MachineService.method.netstat, {
       filter: flags.all ? Filter.ALL : flags.listening ? Filter.LISTENING : Filter.CONNECTED,
       feature: { pid: flags.programs },
       l4proto,
       netns: { hostnetwork: true, allnetns: flags.pods },
     });
+    const sockets = await Promise.all(answers.map((answer) => withPodNames(client, answer)));
     session.out.table([
       [...HEADER, ...flags.extend ? ["UID", "INODE"] : [], ...flags.timers ? ["TIMER"] : []],
-      ...nodeRows(answers, ({ connectrecord }) => connectrecord.map(cells)),
+      ...nodeRows(sockets, (records) => records.map(cells)),
     ]);
   },
 });
+
+/** Returns the sockets of a node, with the name of the pod in place of its network namespace. */
+async function withPodNames(
+  client: Client,
+  answer: Answer<Netstat>,
+): Promise<Answer<ConnectRecord[]>> {
+  const records = answer.message.connectrecord;
+  const hasPods = records.some(({ netns }) => netns !== "");
+  const node = client.nodes.length > 0 ? client.only(answer.node) : client;
+  const pods = hasPods ? await podsByNetwork(node) : undefined;
+  const message = records.map((one) => ({ ...one, netns: pods?.get(one.netns) ?? one.netns }));
+  return { ...answer, message };
+}
 
 function row(record: ConnectRecord): string[] {
   const { l4proto, process } = record;

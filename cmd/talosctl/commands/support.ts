@@ -25,6 +25,11 @@ Without --nodes, it has all nodes of the cluster.`,
     },
     async run({ output, force, numWorkers, verbose }, session: Session) {
       if (numWorkers < 1) throw new UsageError(`--num-workers is ${numWorkers}; set at least 1`);
+      if (/\.zip$/i.test(output)) {
+        throw new UsageError(
+          `--output is "${output}", but the archive is no ZIP file; end the name in .tar.gz`,
+        );
+      }
       if (!force) await refuseToOverwrite([output]);
       const client = await session.client();
       const secrets = new Secrets();
