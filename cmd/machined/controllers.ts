@@ -60,6 +60,7 @@ import { EtcdController, KubernetesController } from "./kubernetes/secrets/pki.t
 import { RootController } from "./kubernetes/secrets/root_secrets.ts";
 import { kernelErrorCheck } from "./process/kernel_errors.ts";
 import { kernelLimitCheck } from "./process/kernel_limits.ts";
+import { platformNameController } from "./platform/without_cloud.ts";
 import { starvationCheck } from "./process/pressure.ts";
 
 export function nodeControllers(machine: Machine, parts: Parts): Controller[] {
@@ -129,7 +130,7 @@ export function nodeControllers(machine: Machine, parts: Parts): Controller[] {
       hiding: async () => urlHider(await parts.configUrls()),
     }),
     new ApiAccessController({ nodename }),
-    ...parts.cloud ? [parts.cloud.metadata.controller()] : [],
+    parts.cloud?.metadata.controller() ?? platformNameController(host.platform.name),
     ...nodeChecks(machine, parts).map((check) => machine.checks.controller(check)),
     machine.probes.controller(),
     sourcesController([

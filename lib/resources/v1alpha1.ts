@@ -92,7 +92,7 @@ export interface PlatformMetadataSpec {
 /** ID of the only resource of this kind. */
 export const PLATFORM_METADATA = "platformmetadata";
 
-/** The metadata in use. The platforms `metal` and `container` have none. */
+/** The metadata in use. The platforms `metal` and `container` have only their name. */
 export const PlatformMetadata = define<PlatformMetadataSpec>({
   type: "PlatformMetadatas.runtime.talos.dev",
   namespace: "runtime",
