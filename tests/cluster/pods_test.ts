@@ -3,10 +3,12 @@
  * of the previous one.
  */
 import assert from "node:assert/strict";
+import { statfs } from "node:fs/promises";
 import { IMAGES } from "$lib/config/mod.ts";
 import { problemId } from "$lib/problems/mod.ts";
 import { assertDatabase, databaseObjects } from "../support/database.ts";
 import { at, why } from "./_why.ts";
+import { documentedChecks, INSPECT, unmetChecks } from "./cis.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
 const WORKER = "test-worker-1";
@@ -41,6 +43,31 @@ containerTest("a database writes to /opt, to /var and to a subPath of the node",
   await cluster.kubectl.apply(...databaseObjects(WORKER));
   await untilDatabase(0);
 }, { startsMachine: true });
+
+containerTest("the control plane meets the CIS benchmark, except as documented", async () => {
+  const { code, stdout, stderr } = await cluster.onNode(MASTER, ["/usr/bin/deno", "eval", INSPECT]);
+  assert.equal(code, 0, stderr);
+  const { blocks, bsize } = await statfs(cluster.path(MASTER, "var"));
+  const hasSmallVar = blocks * bsize < 22_000 * 2 ** 20;
+  const expected = (await documentedChecks()).filter((one) => one !== "1.2.19" || hasSmallVar);
+  assert.deepEqual(unmetChecks(JSON.parse(stdout)), expected);
+});
+
+containerTest("the control plane shows strangers only its health, at its own address", async () => {
+  const ca = await cluster.talosctl(MASTER, "read", "/etc/kubernetes/pki/ca.crt");
+  const script = `const client = Deno.createHttpClient({ caCerts: [${JSON.stringify(ca)}] });
+    for (const path of ["livez", "version"]) {
+      const { status } = await fetch("https://${cluster.node(MASTER).ip}:6443/" + path, { client });
+      console.log(String(status));
+    }`;
+  const { stdout, stderr } = await cluster.onNode(WORKER, ["/usr/bin/deno", "eval", script]);
+  assert.equal(stdout, "200\n401\n", stderr);
+});
+
+containerTest("the control plane writes the audit log of Kubernetes to /var", async () => {
+  const path = `${cluster.path(MASTER, "var")}/log/audit/kube/kube-apiserver.log`;
+  assert.ok((await Deno.readTextFile(path)).startsWith('{"kind":"Event"'));
+});
 
 containerTest("a restart of the kubelet adds no mounts to the node", async () => {
   const mounts = () => cluster.talosctl(WORKER, "read", "/proc/1/mounts");
