@@ -30,3 +30,4 @@ export {
 } from "./pods.ts";
 export { readWorkloads } from "./read.ts";
 export { lacksPods, workloadId } from "./workload.ts";
+export { quoteMessage } from "./output.ts";

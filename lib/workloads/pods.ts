@@ -1,6 +1,7 @@
 /** Interprets the status of a pod. */
 import type { LabelSelector } from "$lib/kube/mod.ts";
 import { printable } from "$lib/text/mod.ts";
+import { quoteMessage } from "./output.ts";
 
 interface Probe {
   readonly periodSeconds?: number;
@@ -240,12 +241,12 @@ export function podFailure(pod: Pod): PodFailure {
   };
 }
 
-/** Describes the exit of a container, with the last line of its termination message. */
+/** Describes the exit of a container, with a line of its termination message. */
 export function exitReason(container: string, { exitCode, reason, message }: Exit): string {
   const kind = reason === undefined || ["Error", "Completed"].includes(reason)
     ? ""
     : ` (${reason})`;
-  const line = message?.trimEnd().split("\n").at(-1);
+  const line = quoteMessage(message);
   return `container ${container} exits with code ${exitCode}${kind}${line ? `: ${line}` : ""}`;
 }
 

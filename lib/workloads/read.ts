@@ -14,6 +14,7 @@ import {
   type Workload,
   type WorkloadsRequest,
 } from "$proto/cluster/cluster_pb.ts";
+import { LOG_LINES, quoteOutput, repeatsItself } from "./output.ts";
 import {
   conditionOf,
   isOver,
@@ -168,17 +169,6 @@ async function claimWarnings({ metadata, spec }: Pod, evidence: Evidence): Promi
   return messages;
 }
 
-/** Returns whether the last lines of a log are those of a loop that makes no progress. */
-function repeatsItself(lines: readonly string[]): boolean {
-  return lines.length >= LOG_LINES && new Set(lines).size <= LOG_LINES / 3;
-}
-
-/** Returns the last error in a log, or else the lines that it repeats, or else its last line. */
-function quoteOutput(lines: readonly string[]): string {
-  const plain = repeatsItself(lines) ? [...new Set(lines)].join("; ") : lines.at(-1);
-  return lines.findLast((line) => ERROR_LINE.test(line)) ?? plain ?? "";
-}
-
 /** A probe fails several times before its pod is not ready, so its warning can be this old. */
 const EARLIER_MS = 60_000;
 
@@ -238,9 +228,7 @@ interface Warning {
 const MAX_EVENTS = 5_000;
 /** Each log is a call through the API server to a kubelet, which may be down. */
 const MAX_LOGS = 12;
-const LOG_LINES = 10;
 const LOG_MS = 2_000;
-const ERROR_LINE = /error|fail|fatal|panic|denied|forbidden|cannot|unable|warn/i;
 
 /** The Events and the logs that one request has read. */
 class Evidence {

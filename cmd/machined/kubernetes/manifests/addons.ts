@@ -13,6 +13,7 @@ import {
 } from "$lib/resources/mod.ts";
 import { lastOutput } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
+import { quoteMessage } from "$lib/workloads/mod.ts";
 import { editRemedy, type ObjectPair } from "./addon_edits.ts";
 import { applyToCluster, TARGET_INPUTS, targetOf } from "./apply.ts";
 import { ADDONS, type ContainerStatus, type Pod, podsOf, type WorkloadSpec } from "./workloads.ts";
@@ -154,9 +155,7 @@ function failureOf({ status }: Pod): string | undefined {
     if (state?.waiting?.reason?.includes("Image")) return `gets no image: ${state.waiting.message}`;
     const exit = state?.terminated ?? lastState?.terminated;
     if (!exit?.exitCode || state?.running) continue;
-    return `exits with code ${exit.exitCode}${
-      lastOutput(exit.message?.trimEnd().split("\n").at(-1) ?? "")
-    }`;
+    return `exits with code ${exit.exitCode}${lastOutput(quoteMessage(exit.message))}`;
   }
   return undefined;
 }
