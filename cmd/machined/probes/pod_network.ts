@@ -2,9 +2,12 @@
 import { isIP } from "node:net";
 import { sysctlPath } from "$ffi/kernel.ts";
 import { isInNetwork, parseCidr } from "$lib/codec/mod.ts";
+import { admits, firewallOf } from "$lib/config/mod.ts";
 import { exists, readIfPresent } from "$lib/files/mod.ts";
 import { explaining } from "$lib/problems/mod.ts";
+import { clusterNetwork } from "../config/cluster_network.ts";
 import { containerName, runningContainers } from "../containers/running.ts";
+import { KUBELET_PORT } from "../settings/firewall_ruleset.ts";
 import {
   type AssignedPod,
   failure,
@@ -13,10 +16,11 @@ import {
   type Probe,
   type ProbeContext,
   type ProbeResult,
+  quotingError,
 } from "./context.ts";
 import { type Origin, persistently, ping } from "./packets.ts";
 import { isOn, listGateways, routeTo, SMALL_PING_BYTES } from "./peers.ts";
-import { MAX_PEERS, remotePods } from "./targets.ts";
+import { MAX_PEERS, type RemotePod, remotePods } from "./targets.ts";
 import { counts, fromPod, hasPlainFlannel } from "./traffic.ts";
 
 type Sender = PodNetwork & Origin;
@@ -64,6 +68,8 @@ const OPEN_POD_NETWORK = "let the firewalls between the nodes pass the packets o
 async function probePods(context: ProbeContext, pod: Sender): Promise<ProbeResult> {
   const targets = await remotePods(context);
   if (targets.length === 0) return undefined;
+  const lockedOut = context.isTrial ? await lockedOutPods(context, targets) : undefined;
+  if (lockedOut) return lockedOut;
   const answering = await reached(pod, targets, SMALL_PING_BYTES);
   if (answering.length > 0) {
     return await checkMtu(
@@ -83,6 +89,32 @@ async function probePods(context: ProbeContext, pod: Sender): Promise<ProbeResul
   const subject = !context.isTrial && new Set(silent).size === 1 ? listNames(silent) : "";
   const detail = `a pod gets no answer from the ready pods on ${listNames(silent)}`;
   return [{ code: "pods.noNetwork", subject, detail, remedy: OPEN_POD_NETWORK }];
+}
+
+/**
+ * Reports that this node's firewall drops the new connections of other nodes' pods. Pings from here
+ * cannot show that, because the firewall passes their answers. From a card, it forwards only the
+ * packets of cluster.network.podSubnets, and of the hosts that may call the kubelet.
+ */
+async function lockedOutPods(
+  { config }: ProbeContext,
+  targets: readonly RemotePod[],
+): Promise<ProbeResult> {
+  const firewall = firewallOf(config.machine);
+  const gateway = (await listGateways()).find(({ isDefault }) => isDefault);
+  const card = gateway && routeTo(gateway.address)?.index;
+  if (!firewall?.blocks || card === undefined) return undefined;
+  const subnets = clusterNetwork(config).podSubnets.map((one) => parseCidr(one));
+  const isForwarded = (address: string) =>
+    subnets.some((subnet) => isInNetwork(address, subnet)) ||
+    admits(firewall, address, { protocol: "tcp", port: KUBELET_PORT });
+  const pod = targets.find(({ address }) =>
+    !isForwarded(address) && routeTo(address)?.index === card
+  );
+  if (!pod) return undefined;
+  const detail = `the firewall drops the packets of the pod ${pod.address} on ${pod.node}, whose ` +
+    "address is not in cluster.network.podSubnets";
+  return failure("pods.noNetwork", detail).map(quotingError);
 }
 
 async function probeFlannel(context: ProbeContext, pod: Sender): Promise<ProbeResult> {
