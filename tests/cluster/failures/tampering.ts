@@ -151,7 +151,8 @@ export const TAMPERING_FAILURES: readonly Failure[] = [
     title: "the CNI configuration is newer than the plugins",
     cause: raiseCniVersion,
     place: /10\.0\.2\.16|worker-1/,
-    says: /CNI.?version|1\.9\.0/i,
+    // The error of the plugin does not name the version, so `why` knows only the directory.
+    says: /Network plugin returns error.*\/etc\/cni/,
     node: WORKER,
     repair: "command",
   },
