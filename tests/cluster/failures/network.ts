@@ -57,6 +57,14 @@ export const NETWORK_FAILURES: readonly Failure[] = [
     repair: "outside",
   },
   {
+    title: "a program drops the packets of pods to the outside",
+    code: "pods.noEgress",
+    cause: cause.drop(WORKER, "forward", `ip daddr ${HOST}`),
+    says: /drops forwarded packets/,
+    node: WORKER,
+    repair: "command",
+  },
+  {
     title: "a firewall blocks DNS for pods",
     cause: cause.drop(WORKER, "prerouting", "udp dport 53"),
     says: /^(?=.*(DNS|resolve))(?=.*(firewall|port 53))/is,
