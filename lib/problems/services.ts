@@ -6,7 +6,6 @@ export const SERVICE_PROBLEMS = {
     summary: "A service keeps exiting",
     remedy: 'see "talosctl logs {subject}"',
     failsTrial: true,
-    isConfigurable: true,
   },
   "service.startFailed": {
     summary: "A service cannot be started",

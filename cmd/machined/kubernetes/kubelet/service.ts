@@ -147,8 +147,9 @@ export function kubeletService(deps: KubeletDeps): Service {
  */
 export function withFlag(error: unknown, { machine }: Pick<MachineConfig, "machine">): unknown {
   const detail = messageOf(error);
-  const remedy = flagRemedy(detail, "machine.kubelet.extraArgs", machine.kubelet?.extraArgs);
-  if (remedy === undefined) return error;
+  const flag = flagRemedy(detail, "machine.kubelet.extraArgs", machine.kubelet?.extraArgs);
+  if (flag === undefined) return error;
+  const remedy = `${flag} with "talosctl edit machineconfig"`;
   return new ProblemError({ code: "service.exited", subject: "kubelet", detail, remedy }, {
     cause: error,
   });
