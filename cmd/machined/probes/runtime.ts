@@ -25,7 +25,7 @@ import { hasRoom } from "./pod.ts";
 const CNI_ERROR = /setup network|NetworkPluginNotReady/;
 const CNI_REMEDY = "the CNI plugin fails; unless a pod of the pod network says why, it has lost " +
   'files or state, or is left from a removed network: run "talosctl reboot", which resets ' +
-  "/etc/cni and /opt/cni/bin";
+  "/etc/cni and /opt/cni/bin, but first waits some minutes for pods that cannot end";
 
 export async function podStartProbe({ pod, isTrial }: ProbeContext): Promise<ProbeResult> {
   const state = await pod();

@@ -1,7 +1,7 @@
 /** Failures of the programs and the state of one node. */
 import { WORKER } from "../_cases.ts";
 import * as cause from "./causes.ts";
-import type { Failure } from "./row.ts";
+import { type Failure, STUCK_DRAIN_MS } from "./row.ts";
 
 const CALICO = { cniVersion: "1.0.0", name: "calico", plugins: [{ type: "calico" }] };
 
@@ -46,6 +46,7 @@ export const NODE_FAILURES: readonly Failure[] = [
   },
   {
     title: "the CNI plugins are gone",
+    recoveryMs: STUCK_DRAIN_MS,
     cause: cause.hideFiles("/opt/cni/bin"),
     says: /\/opt\/cni\/bin/,
     node: WORKER,
@@ -69,6 +70,7 @@ export const NODE_FAILURES: readonly Failure[] = [
   },
   {
     title: "a removed Calico has left its configuration",
+    recoveryMs: STUCK_DRAIN_MS,
     cause: cause.write("/etc/cni/net.d/05-calico.conflist", JSON.stringify(CALICO)),
     says: /calico/,
     node: WORKER,

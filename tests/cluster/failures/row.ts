@@ -2,6 +2,9 @@ import type { ProblemCode } from "$lib/problems/mod.ts";
 import type { ContainerCluster } from "../containers.ts";
 import type { Cause } from "./causes.ts";
 
+/** Without its CNI plugin no pod ends, so a reboot waits two minutes for each priority. */
+export const STUCK_DRAIN_MS = 480_000;
+
 /** A row of the table of failures. */
 export interface Failure {
   readonly title: string;

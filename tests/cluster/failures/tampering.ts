@@ -4,7 +4,7 @@ import { Shop, workload } from "../_shop.ts";
 import { HOST } from "../_why.ts";
 import { MASTER, WORKER } from "../_cases.ts";
 import * as cause from "./causes.ts";
-import type { Failure } from "./row.ts";
+import { type Failure, STUCK_DRAIN_MS } from "./row.ts";
 
 /** Replaces the pods of a DaemonSet after a change, and again after the change is undone. */
 function withNewPods(daemonSet: string, change: cause.Cause): cause.Cause {
@@ -139,6 +139,7 @@ export const TAMPERING_FAILURES: readonly Failure[] = [
   // The file exists, but its loader does not.
   {
     title: "a CNI plugin cannot be executed",
+    recoveryMs: STUCK_DRAIN_MS,
     cause: damageBridgePlugin,
     place: /10\.0\.2\.16|worker-1/,
     says: /bin\/bridge/,
@@ -149,6 +150,7 @@ export const TAMPERING_FAILURES: readonly Failure[] = [
   // The plugins refuse every new sandbox.
   {
     title: "the CNI configuration is newer than the plugins",
+    recoveryMs: STUCK_DRAIN_MS,
     cause: raiseCniVersion,
     place: /10\.0\.2\.16|worker-1/,
     // The error of the plugin does not name the version, so `why` knows only the directory.
