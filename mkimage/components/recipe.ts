@@ -121,7 +121,7 @@ export async function goRecipe(
   }
   const goMod = await Deno.readTextFile(join(folder, "go.mod"));
   const version = requiredVersion(goMod, component.module);
-  const command = component.tests ? ["test", "-c"] : ["build", "-v"];
+  const command = component.tests ? ["test", "-c", "-vet=off"] : ["build", "-v"];
   const flavour = component.tests ? "test" : component.cgo ? "cgo" : "";
   const cross = arch === HOST_ARCH ? undefined : await crossBuild(component, arch, cache);
   const args = buildArguments(component, version, cross?.linkerFlags);
