@@ -63,7 +63,7 @@ function explains(cause: Observation, effect: Observation): boolean {
 
 /** The problems with calls to hosts outside of the node. */
 const OF_CALLS = /^(image|endpoint|trustd|backup|logging|platform|manifest\.fetchFailed)\b/;
-/** How Go, gRPC and the runtime report that they have waited in vain. */
+/** How Go, gRPC and the runtime report a timeout. */
 const TIMED_OUT = /timed? ?out|deadline/i;
 /** An error that has an address as its target has needed no name server, or has had its answer. */
 const AT_ADDRESS = /(\/\/|dial tcp |from )(\d+\.\d+\.\d+\.\d+|\[[\da-f:]+\])/;

@@ -33,7 +33,7 @@ interface ApiService {
   readonly status?: { readonly conditions?: readonly KubeCondition[] };
 }
 
-/** What follows if a webhook refuses the requests for `group/resource`. */
+/** The problems that follow if a webhook refuses the requests for `group/resource`. */
 const CONSEQUENCES: Readonly<Record<string, readonly string[]>> = {
   "/pods": ["pods.notAdmitted"],
   "/services": ["pods.notAdmitted"],

@@ -46,7 +46,7 @@ export async function idleProgram(
   return found ? failure(code, `${detail}: ${found.cause}`, found.remedy) : failure(code, detail);
 }
 
-/** What a user of Kubernetes has to be able to do. The default verb is `create`. */
+/** A permission that a user of Kubernetes needs. The default verb is `create`. */
 interface Right {
   readonly user: string;
   readonly verb?: string;

@@ -9,7 +9,7 @@ export interface CheckpointDeps {
   readonly listen: (listener: (line: string) => void) => void;
 }
 
-/** The error of the CPU manager and of the memory manager, which goes on to name the file. */
+/** The error of the CPU manager and of the memory manager, which also names the file. */
 const REFUSAL = "could not restore state from checkpoint";
 
 export function damagedCheckpoints({ directory, listen }: CheckpointDeps): DamageFinder {

@@ -1,4 +1,4 @@
-/** Writes values to files in /sys, and remembers the former ones. */
+/** Writes values to files in /sys, and remembers the previous ones. */
 import { messageOf } from "$lib/text/mod.ts";
 
 /** The settings that write to /sys. Both can name the same file. */
