@@ -67,7 +67,7 @@ export function problemsApi(
       const { signal } = context;
       const isOperator =
         roleFault("Probes", ["os:operator"], callOrigin(context).roles) === undefined;
-      if (!request.probes) probes.repeatFailed();
+      if (!request.probes) probes.repeatFailed(isOperator);
       const running = config.running.value?.config;
       const controlPlane = running !== undefined && isControlPlane(running);
       const nowMs = systemClock.monotonic();

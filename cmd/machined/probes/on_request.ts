@@ -79,11 +79,15 @@ export class RequestedProbes {
     return this.#round?.promise ?? Promise.resolve();
   }
 
-  /** Repeats the probes that have failed, unless they have just run, so that no old news stay. */
-  repeatFailed(): void {
+  /**
+   * Repeats the probes that have failed, unless they have just run, so that a repaired failure is
+   * no longer reported. It has the same rate limit as `request()`.
+   */
+  repeatFailed(isTrusted: boolean): void {
     const hasFailed = [...this.#outcomes.values()].some(({ problems }) => problems.length > 0);
     const isDue = systemClock.monotonic() - this.#endedMs >= MIN_REPEAT_MS;
-    if (hasFailed && isDue) this.#wake?.();
+    if (!hasFailed || !isDue) return;
+    if (isTrusted || this.#allowance.take()) this.#wake?.();
   }
 
   controller(): Controller {

@@ -47,7 +47,7 @@ export function resultLines({ end, summary, cause, steps, commands }: RunResult)
   });
   const advice = commands.length === 0
     ? []
-    : ["To take the change back, run:", ...commands.map((command) => `  ${command}`)];
+    : ["To undo the change, run:", ...commands.map((command) => `  ${command}`)];
   return [cause, ...states, ...advice, lastLine];
 }
 

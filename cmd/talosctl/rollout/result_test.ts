@@ -15,7 +15,7 @@ Deno.test("resultLines() says which node has what and what to run, and ends with
       "  Done: a",
       "  Failed: b",
       "  Not started: c",
-      "To take the change back, run:",
+      "To undo the change, run:",
       "  talosctl -n a rollback",
       "Stopped: see above.",
     ],

@@ -327,7 +327,7 @@ export class Rollout implements AsyncDisposable {
     if (step.isHarmless) return undefined;
     // A node itself rolls back a release that has failed its trial.
     if (hasFailed && step.undoArguments !== undefined) return undefined;
-    if (!edit || !member) return `a run does not take back "${action}"`;
+    if (!edit || !member) return `a run does not undo "${action}"`;
     const holding = await findEdit(member, edit);
     if (holding === "replaced") return `another client has changed ${host} meanwhile`;
     if (holding === "staged") await unstage(member);
@@ -345,7 +345,7 @@ export class Rollout implements AsyncDisposable {
     return undefined;
   }
 
-  /** Returns the result of a run that leaves changes, with the commands that take them back. */
+  /** Returns the result of a run that leaves changes, with the commands that undo them. */
   async #stopped(summary: string, cause: string): Promise<RunResult> {
     const done = this.#started().filter((step) => this.#steps.get(step) === "done").toReversed();
     const commands: string[] = [];
