@@ -5,7 +5,7 @@ import { testUnless } from "$ffi/testing/skip.ts";
 import { selfSignedServer } from "$lib/pki/mod.ts";
 import { startMaintenance } from "../../cmd/apid/server.ts";
 
-const SOURCE = fileURLToPath(new URL("../conformance/h2spec", import.meta.url));
+const SOURCE = fileURLToPath(new URL("h2spec", import.meta.url));
 const PACKAGE = "github.com/summerwind/h2spec/cmd/h2spec";
 
 async function run(program: string, args: string[]): Promise<{ code: number; text: string }> {
