@@ -37,6 +37,7 @@ import type { DatagramChannel, PacketChannel } from "./dhcp_client.ts";
 import { RouteKernel } from "./kernel.ts";
 import { networkApi } from "./network_api.ts";
 import { Networkd } from "./networkd.ts";
+import { PodLinks } from "./pod_links.ts";
 import { settingsOf } from "./settings.ts";
 import type { NetworkdDeps } from "./system.ts";
 
@@ -96,7 +97,7 @@ export async function main(args: string[]): Promise<void> {
   const healthLine = await serveHealthLine(healthLineSocket(values.socket), health);
   const feedServer = await feed.serve(values.feed);
   const ended = new AbortController();
-  const watching = watch(watched, poller, ended.signal, () => networkd.wake());
+  const watching = watch(watched, poller, ended.signal, networkd);
   const clock = setInterval(() => networkd.checkClock(), CLOCK_PERIOD_MS);
   for await (const settings of readSettings<NetworkdSettings>(Deno.stdin.readable, log)) {
     revision = settings.revision ?? 0;
@@ -164,22 +165,24 @@ function systemCalls(
   };
 }
 
-/** Calls `wake` for each change. The state is read again then, so lost messages do no harm. */
+/** Wakes networkd for each change. It reads the state again then, so lost messages do no harm. */
 async function watch(
   socket: NetlinkSocket,
   poller: FdPoller,
   signal: AbortSignal,
-  wake: () => void,
+  networkd: Networkd,
 ): Promise<void> {
+  const podLinks = new PodLinks();
   while (!signal.aborted) {
     try {
-      await socket.receive(poller, signal);
+      if (podLinks.areSubjectOf(await socket.receive(poller, signal))) networkd.wakeLater();
+      else networkd.wake();
     } catch (error) {
       if (signal.aborted) return;
       log(messageOf(error));
       await new Promise((resume) => setTimeout(resume, WATCH_PAUSE_MS));
+      networkd.wake();
     }
-    wake();
   }
 }
 
