@@ -67,10 +67,12 @@ const IMAGE_BENCHMARKS: readonly string[] = [
   "disk",
   "image",
   "memory",
+  "pods",
   "registry",
   "rest",
   "scale",
   "waits",
+  "why",
 ];
 
 /**

@@ -15,21 +15,28 @@ export interface Counters {
 
 const read = (path: string) => Deno.readTextFile(path).catch(() => "");
 
-/** Returns the counters of the daemons and the API server of a cluster, by name. */
-export async function countersOf({ containers }: ContainerCluster): Promise<Map<string, Counters>> {
+/**
+ * Returns the counters of the daemons of a node, and of the program `baseline`, by name.
+ *
+ * @param node its name, unless it is the only node
+ */
+export async function countersOf(
+  { containers }: ContainerCluster,
+  { node = "", baseline = BASELINE } = {},
+): Promise<Map<string, Counters>> {
   const group = await Deno.readTextFile(join(containers.directory, "cgroup"));
   const found = new Map<string, Counters>();
   const visit = async (directory: string): Promise<void> => {
     for (const pid of (await read(`${directory}/cgroup.procs`)).split("\n").filter(Boolean)) {
       const command = (await read(`/proc/${pid}/cmdline`)).split("\0");
-      const name = command[0]?.endsWith(BASELINE) ? BASELINE : shortCommand(command)?.[0];
+      const name = command[0]?.endsWith(baseline) ? baseline : shortCommand(command)?.[0];
       if (name) found.set(name, await processCounters(Number(pid)));
     }
     for await (const { name, isDirectory } of Deno.readDir(directory)) {
       if (isDirectory) await visit(join(directory, name));
     }
   };
-  await visit(group);
+  await visit(join(group, node));
   return found;
 }
 

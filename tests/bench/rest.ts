@@ -64,7 +64,7 @@ const starts = images.map(async (image, index) => {
 await Promise.allSettled(starts);
 const clusters = await Promise.all(starts);
 await systemClock.sleep(SETTLE_MS);
-const before = await Promise.all(clusters.map(countersOf));
+const before = await Promise.all(clusters.map((cluster) => countersOf(cluster)));
 await systemClock.sleep(MEASURE_MS);
-const after = await Promise.all(clusters.map(countersOf));
+const after = await Promise.all(clusters.map((cluster) => countersOf(cluster)));
 for (const [index, image] of images.entries()) report(image, before[index]!, after[index]!);
