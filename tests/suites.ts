@@ -40,6 +40,7 @@ export interface Suite {
 /** Tests of the test tools. */
 const OWN_TESTS = [
   "tests/bench",
+  "tests/conformance",
   "tests/endurance",
   "tests/faults",
   "tests/powercut",

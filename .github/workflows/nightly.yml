@@ -30,6 +30,24 @@ jobs:
           deno task image --fast
           deno task advisories
 
+  conformance:
+    name: Conformance suite of Kubernetes
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    steps:
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
+        with:
+          persist-credentials: false
+      - name: Free disk space
+        run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
+      - name: Run the suite
+        shell: bash
+        run: |
+          sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
+          deno() { sudo env "PATH=$PATH" npx -y deno@2.9.6 "$@"; }
+          deno task setup
+          deno task conformance | tee -a "$GITHUB_STEP_SUMMARY"
+
   test:
     name: Outside of CI ${{ matrix.part }}
     runs-on: ubuntu-24.04

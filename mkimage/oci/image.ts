@@ -36,6 +36,8 @@ export interface ImageSettings {
   /** Default: that of this host. */
   readonly arch?: Arch;
   readonly entrypoint: readonly string[];
+  /** The default arguments of the entry point, or the default command if it is empty. */
+  readonly command?: readonly string[];
   /** Numeric user and group IDs. */
   readonly user?: string;
   /** Environment variables in addition to PATH. */
@@ -70,6 +72,7 @@ export function ociImage(
       os: "linux",
       config: {
         Entrypoint: settings.entrypoint,
+        ...(settings.command ? { Cmd: settings.command } : {}),
         Env: Object.entries({ PATH, ...settings.env }).map(([name, value]) => `${name}=${value}`),
         WorkingDir: "/",
         ...(settings.user ? { User: settings.user } : {}),

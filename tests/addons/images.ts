@@ -2,7 +2,7 @@
 import { basename, join } from "node:path";
 import { Tree } from "../../mkimage/files.ts";
 import type { BuiltImage } from "../../mkimage/oci/build.ts";
-import { ociImage, OciLayout, tarLayer } from "../../mkimage/oci/image.ts";
+import { type ImageSettings, ociImage, OciLayout, tarLayer } from "../../mkimage/oci/image.ts";
 import { run } from "../../mkimage/tools.ts";
 import { zstd } from "../../mkimage/zstd.ts";
 import { fetchBusybox, unpackDebian } from "../bench/_busybox.ts";
@@ -17,7 +17,7 @@ export const HOST_TOOLS = ["modprobe", "ip", "nsenter", "lsblk", "udevadm"] as c
 
 /** Returns an image with busybox and the `HOST_TOOLS` of this host. */
 export function toolsImage(directory: string): Promise<BuiltImage> {
-  return pack(directory, TOOLS, "/bin/sh", async (tree, work) => {
+  return packImage(directory, TOOLS, { entrypoint: ["/bin/sh"] }, async (tree, work) => {
     const busybox = await fetchBusybox(work);
     await tree.copy(busybox, "/bin/busybox", 0o755);
     for (const name of (await run(busybox, ["--list"])).trim().split("\n")) {
@@ -33,20 +33,20 @@ export function toolsImage(directory: string): Promise<BuiltImage> {
 export async function addonImages(directory: string): Promise<BuiltImage[]> {
   const compiled = await compiledAddons();
   const image = (name: string, program: string) =>
-    pack(
+    packImage(
       directory,
       name,
-      `/usr/bin/${program}`,
+      { entrypoint: [`/usr/bin/${program}`] },
       (tree) => tree.copy(join(compiled, program), `/usr/bin/${program}`, 0o755),
     );
   const exporter = "prometheus-node-exporter";
   return [
     await image("docker.io/rancher/local-path-provisioner:v0.0.37", "local-path-provisioner"),
     await image("gcr.io/k8s-staging-metrics-server/metrics-server:master", "metrics-server"),
-    await pack(
+    await packImage(
       directory,
       NODE_EXPORTER,
-      `/usr/bin/${exporter}`,
+      { entrypoint: [`/usr/bin/${exporter}`] },
       async (tree, work) =>
         addProgram(tree, join(await unpackDebian(exporter, work), "usr/bin", exporter)),
     ),
@@ -61,10 +61,11 @@ async function addProgram(tree: Tree, path: string): Promise<void> {
   }
 }
 
-async function pack(
+/** Creates an image in `directory`. `fill` gets its files, and a directory for its own use. */
+export async function packImage(
   directory: string,
   name: string,
-  entrypoint: string,
+  settings: ImageSettings,
   fill: (tree: Tree, work: string) => Promise<void>,
 ): Promise<BuiltImage> {
   const work = await Deno.makeTempDir({ dir: directory });
@@ -74,7 +75,7 @@ async function pack(
   await fill(tree, work);
   const layer = await tarLayer(tree);
   const compressed = await zstd(layer, 1);
-  const image = ociImage(layer, { entrypoint: [entrypoint] }, compressed);
+  const image = ociImage(layer, settings, compressed);
   const layout = new OciLayout(join(work, "layout"));
   await layout.put(name, image);
   return { name, layout, manifest: image.manifest, sizeBytes: compressed.length };
