@@ -32,7 +32,7 @@ async function startAndDeletePods(first: number): Promise<void> {
     metadata: { name: `pod-${first + at}` },
     spec: { containers: [{ name: "pause", image: IMAGES.pause }] },
   }));
-  await kubectl.apply({ apiVersion: "v1", kind: "List", items });
+  await kubectl.apply(...items);
   await kubectl.print(["wait", "pods", "--all", "--for=condition=Ready", "--timeout=5m"]);
   await kubectl.print(["delete", "pods", "--all", "--timeout=5m"]);
 }
