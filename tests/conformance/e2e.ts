@@ -20,7 +20,7 @@ interface Spec {
 }
 
 /** The limit for one process, which only ends tests that hang. */
-const LIMIT = "45m";
+const LIMIT = "20m";
 
 function titleOf({ ContainerHierarchyTexts, LeafNodeText }: Spec): string {
   return [...ContainerHierarchyTexts ?? [], LeafNodeText].join(" ");
