@@ -175,7 +175,7 @@ async function watch(
   const podLinks = new PodLinks();
   while (!signal.aborted) {
     try {
-      if (podLinks.areSubjectOf(await socket.receive(poller, signal))) networkd.wakeLater();
+      if (podLinks.isOnlyAboutPods(await socket.receive(poller, signal))) networkd.wakeLater();
       else networkd.wake();
     } catch (error) {
       if (signal.aborted) return;

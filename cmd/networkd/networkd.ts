@@ -42,7 +42,7 @@ import { fallbackOf, interruptedLinks, virtualChanges } from "./virtual_plan.ts"
 import { NodeNames } from "./node_names.ts";
 
 const COALESCE_MS = 50;
-const LAZY_MS = 5_000;
+const STATUS_DELAY_MS = 5_000;
 const RETRY_MS = 5_000;
 /**
  * Retry interval until networkd is ready, as the modules for virtual links may still be loading.
@@ -155,7 +155,7 @@ export class Networkd {
 
   /** Schedules a pass within seconds, for a change that only has to appear in the status. */
   wakeLater(): void {
-    if (!this.#timers.has("later")) this.#after("later", LAZY_MS, () => this.pass());
+    if (!this.#timers.has("later")) this.#after("later", STATUS_DELAY_MS, () => this.pass());
   }
 
   /**

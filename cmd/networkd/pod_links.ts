@@ -13,7 +13,7 @@ import {
 import { isPhysical } from "$lib/config/device_selector.ts";
 
 export class PodLinks {
-  /** The indexes of the links. One that is missing only costs an early pass. */
+  /** Interface indexes of pod links. An unknown link just triggers an immediate pass. */
   readonly #indexes = new Set<number>();
 
   /**
@@ -21,7 +21,7 @@ export class PodLinks {
    *
    * @throws {RangeError} if it is malformed
    */
-  areSubjectOf(datagram: Uint8Array): boolean {
+  isOnlyAboutPods(datagram: Uint8Array): boolean {
     const answers = decodeMessages(datagram).map((message) => this.#isAboutPod(message));
     return !answers.includes(false);
   }

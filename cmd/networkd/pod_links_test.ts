@@ -24,19 +24,19 @@ function address(index: number): Uint8Array {
 
 Deno.test("PodLinks knows the link of a pod and its addresses, until it is deleted", () => {
   const links = new PodLinks();
-  assert.ok(links.areSubjectOf(link(RTM.NEWLINK, 7, "veth12ab")));
-  assert.ok(links.areSubjectOf(link(RTM.NEWLINK, 7, "veth12ab", "")));
-  assert.ok(links.areSubjectOf(address(7)));
-  assert.ok(!links.areSubjectOf(concatBytes([address(7), address(2)])));
-  assert.ok(links.areSubjectOf(link(RTM.DELLINK, 7, "veth12ab")));
-  assert.ok(!links.areSubjectOf(address(7)));
+  assert.ok(links.isOnlyAboutPods(link(RTM.NEWLINK, 7, "veth12ab")));
+  assert.ok(links.isOnlyAboutPods(link(RTM.NEWLINK, 7, "veth12ab", "")));
+  assert.ok(links.isOnlyAboutPods(address(7)));
+  assert.ok(!links.isOnlyAboutPods(concatBytes([address(7), address(2)])));
+  assert.ok(links.isOnlyAboutPods(link(RTM.DELLINK, 7, "veth12ab")));
+  assert.ok(!links.isOnlyAboutPods(address(7)));
 });
 
-Deno.test("PodLinks takes no card for the link of a pod, also not that of a container", () => {
+Deno.test("PodLinks does not treat cards, bonds or a container node's veth as pod links", () => {
   const links = new PodLinks();
-  assert.ok(!links.areSubjectOf(link(RTM.NEWLINK, 2, "eth0", "")));
-  assert.ok(!links.areSubjectOf(link(RTM.NEWLINK, 3, "bond0", "bond")));
-  links.areSubjectOf(link(RTM.NEWLINK, 4, "veth0"));
-  assert.ok(!links.areSubjectOf(link(RTM.NEWLINK, 4, "eth1")));
-  assert.ok(!links.areSubjectOf(address(4)));
+  assert.ok(!links.isOnlyAboutPods(link(RTM.NEWLINK, 2, "eth0", "")));
+  assert.ok(!links.isOnlyAboutPods(link(RTM.NEWLINK, 3, "bond0", "bond")));
+  links.isOnlyAboutPods(link(RTM.NEWLINK, 4, "veth0"));
+  assert.ok(!links.isOnlyAboutPods(link(RTM.NEWLINK, 4, "eth1")));
+  assert.ok(!links.isOnlyAboutPods(address(4)));
 });

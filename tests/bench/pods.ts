@@ -1,7 +1,7 @@
 /**
  * Measures our daemons on a worker in a container while it starts and deletes 300 pods, twenty at a
  * time: their CPU time, and their anonymous memory before and after. The baseline is its kubelet.
- * It needs root. An argument is another number of pods.
+ * It needs root. An optional argument sets the number of pods.
  *
  * @module
  */

@@ -29,8 +29,8 @@ const USAGE = `Usage: deno task conformance [flags]
 Runs the conformance tests of Kubernetes ${KUBERNETES_VERSION} on three nodes in containers, as root.
 
   --focus REGEX   run only the tests whose titles match
-  --continue      keep the results of the last run, and run the tests that it has left
-  --jobs N        run so many tests at the same time (default: 8)
+  --continue      keep the results of the last run, and run the remaining tests
+  --jobs N        the number of tests that run in parallel (default: 8)
   --list          print the titles, and run nothing
   --output DIR    write results.json, junit.xml and failures.log there (default: dist/conformance)`;
 

@@ -8,7 +8,7 @@ export interface Attempt {
   readonly failure?: string;
 }
 
-/** What a run saves, so that a later one can continue it. */
+/** The content of `results.json`, which `--continue` reads. */
 export interface Results {
   readonly kubernetes: string;
   /** The images that no registry had, and that were replaced. */
@@ -20,7 +20,7 @@ export interface Results {
 const MAX_ATTEMPTS = 2;
 
 /** These tests read `memory.max` and `cpu.max`, which the pods of a container node do not have. */
-export const NEEDS_CGROUPS = /Pod InPlace Resize Container /;
+const NEEDS_CGROUPS = /Pod InPlace Resize Container /;
 const SKIP_REASON = "needs cgroup controllers, which nodes in containers lack";
 
 type State = "passed" | "failed" | "skipped" | "pending";
