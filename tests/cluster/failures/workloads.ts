@@ -5,6 +5,13 @@ import * as cause from "./causes.ts";
 import type { Failure } from "./row.ts";
 
 const MOUNT = { volumeMounts: [{ name: "data", mountPath: "/data" }] };
+/** It applies to one priority class, because the pods of the application have no limits either. */
+const QUOTA = {
+  hard: { "limits.cpu": "4" },
+  scopeSelector: {
+    matchExpressions: [{ scopeName: "PriorityClass", operator: "In", values: ["team"] }],
+  },
+};
 
 export const WORKLOAD_FAILURES: readonly Failure[] = [
   // https://github.com/spotahome/redis-operator/issues/3
@@ -13,12 +20,13 @@ export const WORKLOAD_FAILURES: readonly Failure[] = [
     title: "a quota demands limits that a StatefulSet lacks",
     cause: cause.inTurn(
       cause.create(
-        shopObject("v1", "ResourceQuota", "team", { spec: { hard: { "limits.cpu": "4" } } }),
+        shopObject("scheduling.k8s.io/v1", "PriorityClass", "team", { value: 1 }),
+        shopObject("v1", "ResourceQuota", "team", { spec: QUOTA }),
       ),
       async (cluster) => {
         await new Shop(cluster).kubectl("wait", "quota/team", "--for=jsonpath={.status.used}");
       },
-      cause.create(workload("cache", { kind: "StatefulSet" })),
+      cause.create(workload("cache", { kind: "StatefulSet", pod: { priorityClassName: "team" } })),
     ),
     place: /shop\/cache/,
     says: /quota.*limits\.cpu/s,
