@@ -53,13 +53,16 @@ Deno.test("startError() returns the error of containerd in a line of the kubelet
   assert.equal(startError(JSON.stringify({ msg: "Failed creating a mirror pod", err })), undefined);
 });
 
-Deno.test("podStartProbe() points to the CNI plugin only for errors of the pod network", async () => {
+Deno.test("podStartProbe() points to the CNI plugin or the registry that has failed", async () => {
   const remedyFor = async (error: string) => {
     const context = { pod: async () => ({ isRunning: false, error }) } as ProbeContext;
     return (await podStartProbe(context))?.[0]?.remedy ?? "";
   };
   assert.match(await remedyFor("failed to setup network for sandbox: no IP addresses"), /CNI/);
   assert.match(await remedyFor("network is not ready: reason:NetworkPluginNotReady"), /CNI/);
+  const pull = 'failed to pull and unpack image "a.io/pause:3": failed to do request: Head "a.io"';
+  assert.match(await remedyFor(`${pull}: dial tcp 10.0.0.1:443: i/o timeout`), /mirrors/);
+  assert.match(await remedyFor(`${pull}: x509: certificate signed by unknown authority`), /the CA/);
   assert.equal(await remedyFor("failed to create containerd task"), "");
 });
 

@@ -1,7 +1,7 @@
 /** The probes of the kubelet's and containerd's work on this node. */
 import { type MachineConfig, parseQuantity } from "$lib/config/mod.ts";
 import { parseReference, pullProblem } from "$lib/containerd/mod.ts";
-import type { Problem } from "$lib/problems/mod.ts";
+import { type Problem, problemRemedy } from "$lib/problems/mod.ts";
 import { lastOutput } from "$lib/service/mod.ts";
 import { hideLogins } from "$lib/text/mod.ts";
 import { ContainerState } from "$proto/runtime/runtime_pb.ts";
@@ -27,6 +27,12 @@ const CNI_REMEDY = "the CNI plugin fails; unless a pod of the pod network says w
   'files or state, or is left from a removed network: run "talosctl reboot", which resets ' +
   "/etc/cni and /opt/cni/bin, but first waits some minutes for pods that cannot end";
 
+/** Returns the remedy for an error of the kubelet, if it says that an image cannot be pulled. */
+function pullRemedy(error: string): string | undefined {
+  const [, image] = /failed to pull (?:and unpack )?image "([^"]+)"/.exec(error) ?? [];
+  return image && problemRemedy(pullProblem(image, "", error));
+}
+
 export async function podStartProbe({ pod, isTrial }: ProbeContext): Promise<ProbeResult> {
   const state = await pod();
   if (!state) return undefined;
@@ -34,9 +40,8 @@ export async function podStartProbe({ pod, isTrial }: ProbeContext): Promise<Pro
   if (state.error) {
     const detail = `a new pod does not start: ${state.error}`;
     // A CNI plugin also fails while its agent restarts, so its errors count as silence.
-    return CNI_ERROR.test(state.error)
-      ? failure("pods.notStarting", detail, CNI_REMEDY)
-      : failure("pods.notStarting", detail).map(quotingError);
+    if (CNI_ERROR.test(state.error)) return failure("pods.notStarting", detail, CNI_REMEDY);
+    return failure("pods.notStarting", detail, pullRemedy(state.error)).map(quotingError);
   }
   const plugin = await hangingPlugin().catch(() => undefined);
   if (plugin) {

@@ -81,7 +81,7 @@ export const NETWORK_FAILURES: readonly Failure[] = [
   {
     title: "the registry cannot be reached, and a pod needs it",
     cause: cause.blockRegistry,
-    says: /registry|mirror|\bpull/i,
+    says: /\bpull.*machine\.registries/s,
     node: WORKER,
     repair: "outside",
   },
