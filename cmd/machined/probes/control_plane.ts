@@ -26,6 +26,8 @@ import { idleProgram } from "./idle_programs.ts";
 const KUBELET_MS = 5_000;
 /** Maximum number of Nodes whose kubelet a control plane checks. */
 const MAX_KUBELETS = 50;
+/** Matches the errors of the API server for a kubelet that hangs, or that ends during a request. */
+const BROKEN_OFF = /connection reset|handshake timeout|\bEOF\b/;
 
 export async function kubeletProbe(context: ProbeContext): Promise<ProbeResult> {
   const { config, kube, node, isTrial, signal } = context;
@@ -50,13 +52,15 @@ export async function kubeletProbe(context: ProbeContext): Promise<ProbeResult> 
       if (one !== node && !await isOn(address, signal)) return [];
       const port = one.status?.daemonEndpoints?.kubeletEndpoint?.Port ?? 0;
       const isOpen = await connects({ signal }, address, port);
-      const isRefused = error instanceof KubeError;
+      const isRefused = error instanceof KubeError && !BROKEN_OFF.test(error.message);
       // A kubelet that is down or hangs on another node must not undo a change of this one.
       if (isTrial && one !== node && !(isOpen && isRefused)) return [];
       // The kubelet accepts connections but has not answered. Either it is only slow, or it hangs,
       // which its own node reports.
       if (!isTrial && isOpen && !isRefused) return [];
-      return [unreachable(name, error instanceof KubeError ? error.message : "no answer in 5 s")];
+      const reason = error instanceof KubeError ? error.message : "no answer in 5 s";
+      const problem = unreachable(name, reason);
+      return [isOpen ? { ...problem, remedy: `check machine.kubelet of ${name}` } : problem];
     }
   }));
   return found.flat();

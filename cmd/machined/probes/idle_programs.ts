@@ -1,6 +1,6 @@
 /** Finds out why the scheduler, a controller or kube-proxy has not done its work for a probe. */
 import { TYPES } from "$lib/kube/mod.ts";
-import type { Problem } from "$lib/problems/mod.ts";
+import { type Problem, PROBLEM_TYPES } from "$lib/problems/mod.ts";
 import { programContainer } from "../kubernetes/control_plane/programs.ts";
 import { failure, type ProbeContext, READ_MS } from "./context.ts";
 
@@ -97,8 +97,15 @@ async function findCause(context: ProbeContext, code: IdleCode): Promise<Cause |
   if (lost) return lost;
   const call = { signal, timeoutMs: READ_MS };
   const place = { namespace: "kube-system", name: program };
-  const { renewTime = "", leaseDurationSeconds = 0 } =
-    (await kube.find<Lease>(TYPES.leases, place, call))?.spec ?? {};
+  const lease = await kube.find<Lease>(TYPES.leases, place, call);
+  if (!lease) {
+    // The only control plane of a local cluster runs without leader election.
+    return {
+      cause: `no lease shows whether ${program} still works`,
+      remedy: `${PROBLEM_TYPES[code].remedy}; if it hangs, ${restartAdvice(context, program)}`,
+    };
+  }
+  const { renewTime = "", leaseDurationSeconds = 0 } = lease.spec ?? {};
   const hasExpired = Date.now() - Date.parse(renewTime) > leaseDurationSeconds * 1_000;
   if (!hasExpired) return undefined;
   return {

@@ -1,10 +1,24 @@
 /** Failures of the control plane and the add-ons, mostly caused with kubectl. */
+import assert from "node:assert/strict";
 import { IMAGES } from "$lib/config/mod.ts";
-import { MASTER, WORKER } from "../_cases.ts";
+import { MASTER, tryChange, WORKER } from "../_cases.ts";
+import { eventually } from "../containers.ts";
 import * as cause from "./causes.ts";
 import type { Failure } from "./row.ts";
 
 const TAINT = "node.cloudprovider.kubernetes.io/uninitialized";
+
+/** Turns on the leader election of the scheduler, which a single local control plane lacks. */
+const electScheduler: cause.Cause = async (cluster) => {
+  const { result, reason } = await tryChange(cluster, {
+    title: "leader election",
+    node: MASTER,
+    field: "cluster.scheduler.extraArgs",
+    value: { "leader-elect": "true" },
+  });
+  assert.equal(result, "kept", reason);
+  await eventually(async () => void await cause.system(cluster, "get", "lease/kube-scheduler"));
+};
 
 export const KUBERNETES_FAILURES: readonly Failure[] = [
   // https://www.netdata.cloud/guides/kubernetes/kubernetes-webhook-death-spiral/
@@ -111,12 +125,12 @@ export const KUBERNETES_FAILURES: readonly Failure[] = [
     cause: cause.hang(MASTER, "kube-controller-manager"),
     node: MASTER,
     repair: "command",
-    says: /no kube-controller-manager renews/,
+    says: /restart -k \S+kube-controller-manager/,
   },
   {
     title: "etcd hangs",
     cause: cause.hang(MASTER, "etcd"),
-    says: /^(?=.*etcd)(?=.*restart)/is,
+    says: /service etcd restart/,
     node: MASTER,
     repair: "command",
   },
@@ -128,7 +142,7 @@ export const KUBERNETES_FAILURES: readonly Failure[] = [
   },
   {
     title: "the scheduler hangs",
-    cause: cause.hang(MASTER, "kube-scheduler"),
+    cause: cause.inTurn(electScheduler, cause.hang(MASTER, "kube-scheduler")),
     repair: "command",
     says: /no kube-scheduler renews/,
   },

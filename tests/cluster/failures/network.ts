@@ -74,7 +74,7 @@ export const NETWORK_FAILURES: readonly Failure[] = [
   {
     title: "a firewall blocks the client port of etcd",
     cause: cause.drop(MASTER, "input", "tcp dport 2379"),
-    says: /etcd/i,
+    says: /^(?!.*restart -k).*etcd/s,
     node: MASTER,
     repair: "outside",
   },

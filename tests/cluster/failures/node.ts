@@ -110,9 +110,9 @@ export const NODE_FAILURES: readonly Failure[] = [
   {
     title: "the kubelet hangs",
     cause: cause.hang(WORKER, "kubelet"),
-    says: /kubelet/i,
+    says: /\[service\.(hung|restarted)\] kubelet/,
     node: WORKER,
-    repair: "command",
+    repair: "node",
   },
   {
     title: "the containerd of pods hangs",

@@ -76,10 +76,18 @@ export function joiningCheck(deps: JoiningDeps): ProblemCheck {
 }
 
 function apiServerProblem(detail: string, node: string): Problem {
+  return { code: "apiserver.notReady", subject: "", detail, remedy: apiServerRemedy(detail, node) };
+}
+
+/** Returns the remedy for an error of `/readyz`. A restart of the API server cannot repair etcd. */
+export function apiServerRemedy(error: string, node: string): string {
+  if (/failed checks: .*\betcd\b/.test(error)) {
+    return "it cannot use etcd, for which the node names a cause within a minute; if etcd " +
+      'hangs, run "talosctl service etcd restart"';
+  }
   const container = programContainer(API_SERVER, node);
-  const remedy = `see "talosctl logs -k ${container}"; if it has stopped writing there, run ` +
+  return `see "talosctl logs -k ${container}"; if it has stopped writing there, run ` +
     `"talosctl restart -k ${container}"`;
-  return { code: "apiserver.notReady", subject: "", detail, remedy };
 }
 
 /**
