@@ -2,6 +2,7 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import { aborted, type Clock, systemClock } from "$lib/clock/mod.ts";
 import {
   describeEnd,
+  inBatches,
   lastOutput,
   lastReason,
   type RunReport,
@@ -334,10 +335,12 @@ async function collectOutput(
   log: (line: string) => void,
 ): Promise<Output> {
   const pipe = await pipes.open(name);
-  const logged = logLines(pipe.readable, log);
+  const ended = new AbortController();
+  const logged = logLines(inBatches(pipe.readable, ended.signal), log);
   return {
     path: pipe.path,
     async finish() {
+      ended.abort();
       pipe.finish();
       const timer = setTimeout(() => pipe.cut(), DRAIN_MS);
       await logged;
@@ -347,7 +350,7 @@ async function collectOutput(
 }
 
 async function logLines(
-  readable: ReadableStream<Uint8Array>,
+  readable: AsyncIterable<Uint8Array>,
   log: (line: string) => void,
 ): Promise<void> {
   try {
