@@ -4,6 +4,7 @@ import { sleepRunning, systemClock, withTimeLimit } from "$lib/clock/mod.ts";
 import { panicSeconds } from "$lib/cmdline/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { attempt, findOwnBootloader, ownBootloader, saveFailure } from "./disk/bootloader.ts";
+import { collectGarbage } from "./process/garbage.ts";
 import { feedWatchdog, keepReaping } from "./init/guard.ts";
 import type { EarlyHost } from "./init/host.ts";
 import {
@@ -93,12 +94,6 @@ export async function run(
   });
   page.refresh();
   return ending;
-}
-
-/** Returns the memory of the start to the kernel. V8 would keep it for later use. */
-function collectGarbage(): void {
-  const { gc } = globalThis as { gc?: (options: object) => void };
-  gc?.({ type: "major", execution: "sync", flavor: "last-resort" });
 }
 
 /** Starts to use the watchdog, the power button and the boot loader. */

@@ -8,6 +8,10 @@ import { predictPlacement, readWorkloads } from "$lib/workloads/mod.ts";
 import type { ClusterService } from "$proto/cluster/cluster_pb.ts";
 import { precondition } from "../config/refusals.ts";
 import type { KubeMachine } from "../kubernetes/node/node.ts";
+import { collectGarbage } from "../process/garbage.ts";
+
+/** The objects of this many workloads leave megabytes of garbage with each request. */
+const MANY_WORKLOADS = 100;
 
 /** Returns the methods `Workloads`, `Placement` and `Condition`. They read only on request. */
 export function workloadsApi(
@@ -27,7 +31,11 @@ export function workloadsApi(
   };
   return {
     workloads: (request, { signal }) =>
-      withKube(async (kube) => ({ workloads: await readWorkloads(kube, request, { signal }) })),
+      withKube(async (kube) => {
+        const workloads = await readWorkloads(kube, request, { signal });
+        if (workloads.length >= MANY_WORKLOADS) collectGarbage();
+        return { workloads };
+      }),
     placement: ({ edits }, { signal }) =>
       withKube(async (kube) => ({ effects: await predictPlacement(kube, edits, { signal }) })),
     condition: (condition, { signal }) =>
