@@ -32,7 +32,9 @@ export async function countersOf(
       const name = command[0]?.endsWith(baseline) ? baseline : shortCommand(command)?.[0];
       if (name) found.set(name, await processCounters(Number(pid)));
     }
-    for await (const { name, isDirectory } of Deno.readDir(directory)) {
+    // The group of a pod can disappear at any time.
+    const entries = await Array.fromAsync(Deno.readDir(directory)).catch(() => []);
+    for (const { name, isDirectory } of entries) {
       if (isDirectory) await visit(join(directory, name));
     }
   };
