@@ -2,7 +2,6 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import { aborted, type Clock, systemClock } from "$lib/clock/mod.ts";
 import {
   describeEnd,
-  inBatches,
   lastOutput,
   lastReason,
   type RunReport,
@@ -335,12 +334,10 @@ async function collectOutput(
   log: (line: string) => void,
 ): Promise<Output> {
   const pipe = await pipes.open(name);
-  const ended = new AbortController();
-  const logged = logLines(inBatches(pipe.readable, ended.signal), log);
+  const logged = logLines(pipe.readable, log);
   return {
     path: pipe.path,
     async finish() {
-      ended.abort();
       pipe.finish();
       const timer = setTimeout(() => pipe.cut(), DRAIN_MS);
       await logged;
@@ -350,7 +347,7 @@ async function collectOutput(
 }
 
 async function logLines(
-  readable: AsyncIterable<Uint8Array>,
+  readable: ReadableStream<Uint8Array>,
   log: (line: string) => void,
 ): Promise<void> {
   try {

@@ -1,4 +1,3 @@
-import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import { Wake } from "./latest.ts";
 
 /** Sizes of a log buffer in bytes. */
@@ -287,7 +286,7 @@ export class LogStore {
  * Yields the lines of a byte stream, including a last one without line feed. Splits lines at 32
  * KiB to limit memory.
  */
-export async function* textLines(stream: AsyncIterable<Uint8Array>): AsyncGenerator<string, void> {
+export async function* textLines(stream: ReadableStream<Uint8Array>): AsyncGenerator<string, void> {
   const decoder = new TextDecoder();
   let rest = "";
   for await (const chunk of stream) {
@@ -301,23 +300,4 @@ export async function* textLines(stream: AsyncIterable<Uint8Array>): AsyncGenera
   }
   rest += decoder.decode();
   if (rest) yield rest;
-}
-
-/**
- * Waking up for a line costs far more than storing it, and each pod causes dozens of lines. So the
- * reader pauses while the pipe collects them. A pipe holds 64 KiB (pipe(7)); after a chunk of
- * `busyBytes` the reader continues at once, so that it does not slow down the writer.
- */
-const BATCH = { pauseMs: 200, busyBytes: 8 * 1024 } as const;
-
-/** Yields the output of a service in few large chunks. It no longer pauses after `ended`. */
-export async function* inBatches(
-  stream: AsyncIterable<Uint8Array>,
-  ended: AbortSignal,
-  clock: Pick<Clock, "sleep"> = systemClock,
-): AsyncGenerator<Uint8Array, void> {
-  for await (const chunk of stream) {
-    yield chunk;
-    if (chunk.length < BATCH.busyBytes) await clock.sleep(BATCH.pauseMs, ended);
-  }
 }

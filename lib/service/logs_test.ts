@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { inBatches, LogBuffer, LogStore, MAX_LINE_BYTES, textLines } from "./logs.ts";
+import { LogBuffer, LogStore, MAX_LINE_BYTES, textLines } from "./logs.ts";
 import { settle } from "./testing.ts";
 
 const text = (bytes: Uint8Array): string => new TextDecoder().decode(bytes);
@@ -129,16 +129,6 @@ Deno.test("textLines() splits a line that never ends", async () => {
   const lines = await split(...Array.from({ length: 20 }, () => chunk));
   assert.ok(lines.every((line) => line.length <= MAX_LINE_BYTES));
   assert.equal(lines.join("").length, 200_000);
-});
-
-Deno.test("inBatches() pauses after a small chunk, but not after a large one", async () => {
-  const steps: (number | "pause")[] = [];
-  const clock = { sleep: async () => void steps.push("pause") };
-  const chunks = ReadableStream.from([80, 65_536, 80].map((size) => new Uint8Array(size)));
-  for await (const { length } of inBatches(chunks, new AbortController().signal, clock)) {
-    steps.push(length);
-  }
-  assert.deepEqual(steps, [80, "pause", 65_536, 80, "pause"]);
 });
 
 Deno.test("LogStore.read() yields the log up to now, and copies only what is read", async () => {

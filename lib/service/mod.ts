@@ -42,7 +42,6 @@ export {
 export type { ProcessActivity, ProcessControl } from "./hang.ts";
 export { Latest, Wake } from "./latest.ts";
 export {
-  inBatches,
   LOG_BUFFER_SIZES,
   LogBuffer,
   type LogBufferSizes,

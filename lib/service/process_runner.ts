@@ -2,7 +2,7 @@ import { aborted, type Clock, systemClock } from "$lib/clock/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { type RunReport, type Service } from "./service.ts";
 import type { Latest } from "./latest.ts";
-import { inBatches, textLines } from "./logs.ts";
+import { textLines } from "./logs.ts";
 
 export interface ProcessStatus {
   readonly code: number;
@@ -70,7 +70,7 @@ async function runProcess<Spec>(
     options.log(line);
   };
   const outputs = [child.stdout, child.stderr].map((stream) =>
-    stream ? drain(stream, log, { ended: ended.signal, over: drained.signal }) : Promise.resolve()
+    stream ? drain(stream, log, drained.signal) : Promise.resolve()
   );
   const feeding = feed(child, options, ended.signal);
   const stopping = stopWhenAsked(child, { ...options, clock, signal, report, over: ended.signal })
@@ -184,16 +184,15 @@ async function feed(
   }
 }
 
-/** Logs the lines of `stream` until it ends or `over` is aborted. `ended` marks the exit. */
 async function drain(
   stream: ReadableStream<Uint8Array>,
   log: (line: string) => void,
-  { ended, over }: { readonly ended: AbortSignal; readonly over: AbortSignal },
+  over: AbortSignal,
 ): Promise<void> {
   const through = new TransformStream<Uint8Array, Uint8Array>();
   stream.pipeTo(through.writable, { signal: over }).catch(() => {});
   try {
-    for await (const line of textLines(inBatches(through.readable, ended))) log(line);
+    for await (const line of textLines(through.readable)) log(line);
   } catch {
     // Cancelled after the process exited. Everything it wrote before is in the log.
   }
