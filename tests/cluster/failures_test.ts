@@ -7,6 +7,7 @@ import { CONFIG_FAILURES, SERVER } from "./failures/config.ts";
 import { KUBERNETES_FAILURES } from "./failures/kubernetes.ts";
 import { NETWORK_FAILURES } from "./failures/network.ts";
 import { NODE_FAILURES } from "./failures/node.ts";
+import { REPORTED_FAILURES } from "./failures/reported.ts";
 import { runFailure } from "./failures/run.ts";
 import { TAMPERING_FAILURES } from "./failures/tampering.ts";
 import { WORKLOAD_FAILURES } from "./failures/workloads.ts";
@@ -19,6 +20,7 @@ const TABLE = {
   network: NETWORK_FAILURES,
   config: CONFIG_FAILURES,
   kubernetes: KUBERNETES_FAILURES,
+  reported: REPORTED_FAILURES,
 };
 
 const onCluster = sharedCluster(async () =>
