@@ -54,6 +54,7 @@ export interface ResourceType {
 /** Types that this project uses, so that they need no discovery. */
 export const TYPES = {
   nodes: { apiVersion: "v1", plural: "nodes", namespaced: false },
+  namespaces: { apiVersion: "v1", plural: "namespaces", namespaced: false },
   pods: { apiVersion: "v1", plural: "pods", namespaced: true },
   services: { apiVersion: "v1", plural: "services", namespaced: true },
   endpointSlices: { apiVersion: "discovery.k8s.io/v1", plural: "endpointslices", namespaced: true },

@@ -122,6 +122,12 @@ export const KUBERNETES_PROBLEMS = {
     remedy: 'see "kubectl -n kube-system get pods -o wide"',
     graceMs: 60_000,
   },
+  // The pods of an add-on are replaced after each edit.
+  "addon.edited": {
+    summary: "An add-on does not work after an edit",
+    remedy: "undo the edit",
+    graceMs: 30_000,
+  },
   // A new cluster pulls the images first.
   "addon.notReady": {
     summary: "An add-on has no ready pod",
@@ -138,6 +144,12 @@ export const KUBERNETES_PROBLEMS = {
     summary: "Pods cannot get a talosconfig",
     remedy: "check the API server, and what can refuse the request, such as an admission webhook",
     graceMs: 120_000,
+    isMinor: true,
+  },
+  "kubernetes.namespaceStuck": {
+    summary: "The deletion of a namespace waits for a finalizer",
+    remedy: "start the operator that owns the finalizer",
+    isProbed: true,
     isMinor: true,
   },
   "node.noPodNetwork": {

@@ -24,7 +24,7 @@ export const SERVICE_PROBLEMS = {
   },
   "node.damaged": {
     summary: "The node has lost state that it can rebuild",
-    remedy: "wait: the node repairs this by itself, within five minutes",
+    remedy: "wait: the node repairs this by itself within five minutes, or after a running trial",
     graceMs: 30_000,
     isMinor: true,
   },

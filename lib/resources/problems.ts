@@ -133,9 +133,9 @@ export class ProblemChecks {
     return [...known, ...late.filter(({ id }) => !known.some((one) => one.id === id))];
   }
 
-  /** Repeats all checks. Resolves when they have ended, which a failing one never does. */
-  async repeat(): Promise<void> {
-    await Promise.all([...this.#repeats.values()].map((repeat) => repeat()));
+  /** Repeats these checks, or all. Resolves when they have ended, which a failing one never does. */
+  async repeat(names: readonly string[] = [...this.#repeats.keys()]): Promise<void> {
+    await Promise.all(names.map((name) => this.#repeats.get(name)?.()));
   }
 }
 

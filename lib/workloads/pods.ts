@@ -26,6 +26,8 @@ export interface Requirement {
 export interface PodSpec {
   readonly nodeName?: string;
   readonly restartPolicy?: string;
+  readonly hostNetwork?: boolean;
+  readonly dnsPolicy?: string;
   readonly containers?: readonly {
     readonly name: string;
     readonly readinessProbe?: Probe;

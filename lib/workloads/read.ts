@@ -26,6 +26,7 @@ import {
   readySinceMs,
   restartCount,
 } from "./pods.ts";
+import { CalledServices } from "./services.ts";
 import {
   eachWorkload,
   lacksPods,
@@ -35,7 +36,7 @@ import {
   type WorkloadObject,
 } from "./workload.ts";
 
-type Kube = Pick<KubeClient, "list" | "text" | "create">;
+type Kube = Pick<KubeClient, "list" | "find" | "text" | "create">;
 
 /** How many workloads get reasons, how many pods each of them, and how many are read at once. */
 const MAX_EXPLAINED = 200;
@@ -145,10 +146,13 @@ async function explainPod(pod: Pod, evidence: Evidence, nowMs: number): Promise<
     ...isCurrent ? [warning.message] : [],
     ...pod.spec?.nodeName ? [] : await claimWarnings(pod, evidence),
   ];
+  const quote = quotable(parts.slice(isVague && isCurrent && !output ? 1 : 0).join("; "));
+  const called = await evidence.services.explain(pod, quote);
   return create(FailingPodSchema, {
     name,
     node: pod.spec?.nodeName ?? "",
-    reason: quotable(parts.slice(isVague && isCurrent && !output ? 1 : 0).join("; ")),
+    reason: called ? `${quote}; ${quotable(called.text)}` : quote,
+    service: called?.service ?? "",
     ageSeconds: secondsSince(unreadyMs, nowMs),
     // Probes often fail while a program starts.
     starting: isStarting && (!isCurrent || warning.reason === "Unhealthy"),
@@ -230,12 +234,15 @@ const MAX_EVENTS = 5_000;
 const MAX_LOGS = 12;
 const LOG_MS = 2_000;
 
-/** The Events and the logs that one request has read. */
+/** The Events, the logs and the Services that one request has read. */
 class Evidence {
+  readonly services: CalledServices;
   readonly #warnings = new Map<string, Promise<Map<string, Warning>>>();
   readonly #outputs = new Map<string, Promise<string[]>>();
 
-  constructor(readonly kube: Kube, readonly call: KubeCall) {}
+  constructor(readonly kube: Kube, readonly call: KubeCall) {
+    this.services = new CalledServices(kube, call);
+  }
 
   /** Returns the newest warning for a UID, `Kind/name`, or a prefix of names such as `web-`. */
   async warning(namespace: string, key = ""): Promise<Warning | undefined> {

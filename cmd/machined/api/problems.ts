@@ -28,6 +28,7 @@ import {
 import { currentTrial } from "../config/change_status.ts";
 import { hostNames } from "../identity/names.ts";
 import { enabledAddons } from "../kubernetes/control_plane/config.ts";
+import { ADDON_CHECK } from "../kubernetes/manifests/addons.ts";
 import type { Machine } from "../machine.ts";
 import { dialHealth } from "../process/daemons.ts";
 
@@ -62,6 +63,11 @@ export function problemsApi(
     checked: Promise.resolve(),
     etcd: Promise.resolve(EtcdState.UNSPECIFIED),
   };
+  const probe = async (isOperator: boolean) => {
+    await probes.request(isOperator);
+    // This check looks for the cause of what the probes have found.
+    if (probes.hasFailed) await checks.repeat([ADDON_CHECK]);
+  };
   return {
     async problems(request, context) {
       const { signal } = context;
@@ -80,7 +86,7 @@ export function problemsApi(
         fresh.etcd,
         unlessAborted(fresh.checked, limit).catch(() => {}),
         request.probes &&
-        unlessAborted(probes.request(isOperator), AbortSignal.timeout(PROBES_MS)).catch(() => {}),
+        unlessAborted(probe(isOperator), AbortSignal.timeout(PROBES_MS)).catch(() => {}),
       ]);
       const { hostname, addresses } = hostNames(running);
       const known = await currentProblems(state, { unconfirmed: true });

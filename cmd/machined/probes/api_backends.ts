@@ -1,12 +1,13 @@
 /**
- * Finds servers behind the Kubernetes API that do not answer: API servers, admission webhooks and
- * aggregated APIs.
+ * Finds servers behind the Kubernetes API that do not answer: API servers, admission webhooks,
+ * aggregated APIs, and the operators behind finalizers.
  */
 import { isControlPlane } from "$lib/config/mod.ts";
 import type { KubeCondition } from "$lib/health/mod.ts";
 import { TYPES } from "$lib/kube/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
 import { failure, type ProbeContext, type ProbeResult } from "./context.ts";
+import { stuckNamespaces } from "./namespaces.ts";
 import { connects, persistently } from "./packets.ts";
 import { API_SERVICE, type Endpoints } from "./targets.ts";
 
@@ -56,12 +57,14 @@ function covers(rules: readonly WebhookRule[], name: string): boolean {
 }
 
 /**
- * Reports dead servers behind the Kubernetes API. A trial skips webhooks and aggregated APIs,
- * because they can run on any node.
+ * Reports dead servers behind the Kubernetes API. A trial checks only the API server, because the
+ * others can run on any node.
  */
 export async function apiBackendsProbe(context: ProbeContext): Promise<ProbeResult> {
   if (!isControlPlane(context.config)) return undefined;
-  const parts = context.isTrial ? [advertisedAddress] : [advertisedAddress, webhooks, addedApis];
+  const parts = context.isTrial
+    ? [advertisedAddress]
+    : [advertisedAddress, webhooks, addedApis, stuckNamespaces];
   return (await Promise.all(parts.map((part) => part(context)))).flat();
 }
 

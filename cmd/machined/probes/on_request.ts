@@ -60,6 +60,10 @@ export class RequestedProbes {
     return Object.fromEntries([...this.#skipped].filter(([name]) => !this.#outcomes.has(name)));
   }
 
+  get hasFailed(): boolean {
+    return [...this.#outcomes.values()].some(({ problems }) => problems.length > 0);
+  }
+
   /** The probes that have a result. */
   get checked(): ProbeName[] {
     return ALL_PROBES.filter((name) => this.#outcomes.has(name));
@@ -84,9 +88,8 @@ export class RequestedProbes {
    * no longer reported. It has the same rate limit as `request()`.
    */
   repeatFailed(isTrusted: boolean): void {
-    const hasFailed = [...this.#outcomes.values()].some(({ problems }) => problems.length > 0);
     const isDue = systemClock.monotonic() - this.#endedMs >= MIN_REPEAT_MS;
-    if (!hasFailed || !isDue) return;
+    if (!this.hasFailed || !isDue) return;
     if (isTrusted || this.#allowance.take()) this.#wake?.();
   }
 

@@ -19,7 +19,6 @@ const E2E_FOCUS = "Pods should be submitted and removed";
 const E2E_TIMEOUT_MS = 30 * 60_000;
 const E2E_POLL_MS = 5_000;
 
-const NAMESPACES = { apiVersion: "v1", plural: "namespaces", namespaced: false };
 const ACCOUNTS = { apiVersion: "v1", plural: "serviceaccounts", namespaced: true };
 const BINDINGS = {
   apiVersion: "rbac.authorization.k8s.io/v1",
@@ -58,7 +57,7 @@ async function createObjects(kube: KubeClient, image: string): Promise<void> {
     await kube.create(type, place, whole);
   };
   await kube.delete(TYPES.pods, metadata);
-  await create(NAMESPACES, "Namespace", { metadata: { name: namespace } });
+  await create(TYPES.namespaces, "Namespace", { metadata: { name: namespace } });
   await create(ACCOUNTS, "ServiceAccount", { metadata });
   await create(BINDINGS, "ClusterRoleBinding", {
     metadata: { name: namespace },
@@ -102,6 +101,6 @@ async function untilPodEnded(
 }
 
 async function removeObjects(kube: KubeClient): Promise<void> {
-  await kube.delete(NAMESPACES, { name: E2E_NAMES.namespace });
+  await kube.delete(TYPES.namespaces, { name: E2E_NAMES.namespace });
   await kube.delete(BINDINGS, { name: E2E_NAMES.namespace });
 }

@@ -139,7 +139,7 @@ function describe(code: ProblemCode, faults: readonly PodFault[], nowMs: number)
       (workload.updating && workload.canUndo ? ", and its update is stuck" : "") +
       `${others && ` (also: ${others})`}; ${speaker}: ${withoutCommands(pod.reason)}`,
     nodes: [...new Set(faults.flatMap(({ node }) => node ?? []))],
-    remedy: remedyFor(code, faults[0]!),
+    remedy: outsideRemedy(faults[0]!) ?? workloadRemedy(code, workload),
     confirmed: true,
     minor: code === "workload.failing" && isOneApplication,
     causeKnown: true,
@@ -150,12 +150,30 @@ function describe(code: ProblemCode, faults: readonly PodFault[], nowMs: number)
   };
 }
 
-function remedyFor(code: ProblemCode, { workload, pod }: PodFault): string {
-  const { kind, namespace, name } = workload;
-  if (pod.name === "" && pod.reason.includes("violates PodSecurity")) {
+/** The refusal of a policy whose expression cannot be evaluated, such as for a missing field. */
+const BROKEN_POLICY = /ValidatingAdmissionPolicy '([a-z\d][a-z\d.-]*)' .* resulted in error/;
+
+/** Returns the advice for a fault whose cause is not in the workload itself, or undefined. */
+function outsideRemedy({ workload: { namespace }, pod }: PodFault): string | undefined {
+  if (pod.service !== "") {
+    return "start the pods of the Service, or correct it with " +
+      `"kubectl -n ${namespace} edit service/${pod.service}"`;
+  }
+  if (pod.node === "" && pod.reason.includes("Too many pods")) {
+    return "add a node, remove pods, or raise maxPods in machine.kubelet.extraConfig";
+  }
+  if (pod.name !== "") return undefined;
+  if (pod.reason.includes("violates PodSecurity")) {
     return "remove these rights from the pod; if it needs them and you trust it, run " +
       `"kubectl label namespace ${namespace} pod-security.kubernetes.io/enforce=privileged --overwrite"`;
   }
+  const [, policy] = BROKEN_POLICY.exec(pod.reason) ?? [];
+  return policy &&
+    `correct the expression of the policy with "kubectl edit validatingadmissionpolicy/${policy}"`;
+}
+
+function workloadRemedy(code: ProblemCode, workload: Workload): string {
+  const { kind, namespace, name } = workload;
   const kubectl = `kubectl -n ${namespace}`;
   const object = `${kind.toLowerCase()}/${name}`;
   const next = workload.updating && workload.canUndo

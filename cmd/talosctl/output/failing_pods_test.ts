@@ -83,3 +83,17 @@ Deno.test("withPodFaults() advises to undo an update whose old pods still serve"
   const stuck = failing({}, { ready: 2, wanted: 2, updating: true, canUndo: true });
   assert.match(diagnosed([stuck]).causes[0]?.remedy ?? "", /rollout undo deployment\/web"$/);
 });
+
+Deno.test("withPodFaults() does not advise to change a workload whose fault is outside of it", () => {
+  const remedy = (pod: object) => diagnosed([failing(pod)]).causes[0]?.remedy ?? "";
+  const refusal = "ValidatingAdmissionPolicy 'team' with binding 'b' denied request: expression " +
+    "'a.b' resulted in error: no such key: b";
+  assert.match(remedy({ service: "db" }), /"kubectl -n shop edit service\/db"$/);
+  assert.match(remedy({ node: "", reason: "0/1 nodes are available: 1 Too many pods" }), /maxPods/);
+  assert.match(
+    remedy({ name: "", node: "", reason: refusal }),
+    /validatingadmissionpolicy\/team"$/,
+  );
+  // A container can print the same.
+  assert.match(remedy({ reason: refusal }), /edit deployment\/web"$/);
+});

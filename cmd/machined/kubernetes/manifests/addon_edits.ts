@@ -4,6 +4,7 @@
  */
 import type { KubeObject } from "$lib/kube/mod.ts";
 import { FIELD_MANAGER } from "./apply.ts";
+import type { Container } from "./workloads.ts";
 
 /** An object as the manifest has it, and as the cluster has it. */
 export interface ObjectPair {
@@ -11,9 +12,14 @@ export interface ObjectPair {
   readonly actual: KubeObject;
 }
 
+interface PodSpec {
+  readonly nodeSelector?: object;
+  readonly containers?: readonly Container[];
+}
+
 interface Spec {
   readonly replicas?: number;
-  readonly template?: { readonly spec: { readonly nodeSelector?: object } };
+  readonly template?: { readonly spec: PodSpec };
 }
 
 interface FieldManager {
@@ -22,23 +28,22 @@ interface FieldManager {
   readonly time?: string;
 }
 
-/** An older edit has worked for too long to be blamed. */
-const RECENT_MS = 86_400_000;
 const KUBECTL = "kubectl -n kube-system";
 
-/** Returns the advice to revert the newest edit, or undefined if there is no recent one. */
-export function editRemedy(pairs: readonly ObjectPair[], nowMs: number): string | undefined {
+/** Returns the advice to revert the newest edit after `sinceMs`, or undefined without one. */
+export function editRemedy(pairs: readonly ObjectPair[], sinceMs: number): string | undefined {
   const scaled = pairs.find(({ actual }) => specOf(actual).replicas === 0);
   if (scaled) {
     const command = `scale ${nameOf(scaled.wanted)} --replicas=${specOf(scaled.wanted).replicas}`;
     return `it was scaled to zero: run "${KUBECTL} ${command}"`;
   }
-  const [newest] = pairs.filter((pair) => nowMs - editedMs(pair) < RECENT_MS && differs(pair))
+  const [newest] = pairs.filter((pair) => editedMs(pair) > sinceMs && changes(pair).length > 0)
     .sort((a, b) => editedMs(b) - editedMs(a));
   if (!newest) return undefined;
   const { wanted } = newest;
   const name = nameOf(wanted);
-  const edit = `${name} was edited at ${new Date(editedMs(newest)).toISOString().slice(0, 19)}Z`;
+  const time = `${new Date(editedMs(newest)).toISOString().slice(0, 19)}Z`;
+  const edit = `${name} was edited at ${time} (${[...new Set(changes(newest))].join(", ")})`;
   if (specOf(wanted).template) {
     return `${edit}; to undo that, run "${KUBECTL} rollout undo ${name}"`;
   }
@@ -62,17 +67,38 @@ function editedMs({ actual }: ObjectPair): number {
   return Math.max(0, ...others.map(({ time = "" }) => Date.parse(time) || 0));
 }
 
-function differs({ wanted, actual }: ObjectPair): boolean {
+/** Returns the names of the fields and flags that differ, without values, which may be secret. */
+function changes({ wanted, actual }: ObjectPair): string[] {
   const ours = specOf(wanted).template?.spec;
-  const theirs = specOf(actual).template?.spec;
-  if (ours) return !contains(theirs, ours) || !contains(ours.nodeSelector, theirs?.nodeSelector);
-  return ["data", "rules", "subjects"].some((field) => !contains(actual[field], wanted[field]));
+  const theirs = specOf(actual).template?.spec ?? {};
+  if (!ours) {
+    return ["data", "rules", "subjects"]
+      .flatMap((field) => lostFields(actual[field], wanted[field], field));
+  }
+  const addedFlags = flagsOf(theirs).filter((flag) => !flagsOf(ours).includes(flag));
+  const hasOtherNodes = lostFields(ours.nodeSelector, theirs.nodeSelector, "").length > 0;
+  return [
+    ...lostFields(theirs, ours, "spec"),
+    ...addedFlags.map((flag) => flag.replace(/=.*/s, "")),
+    ...hasOtherNodes ? ["nodeSelector"] : [],
+  ];
 }
 
-/** Returns whether `whole` has all values of `part`. The API server omits those that are empty. */
-function contains(whole: unknown, part: unknown): boolean {
-  if (!part) return true;
-  if (typeof part !== "object") return whole === part;
+function flagsOf({ containers = [] }: PodSpec): string[] {
+  return containers.flatMap(({ command = [], args = [] }) => [...command, ...args])
+    .filter((word) => word.startsWith("-"));
+}
+
+/**
+ * Returns the fields of `part` whose values `whole` lacks. The API server omits those that are
+ * empty, and adds defaults.
+ *
+ * @param name the field that holds both
+ */
+function lostFields(whole: unknown, part: unknown, name: string): string[] {
+  if (!part) return [];
+  if (typeof part !== "object") return whole === part ? [] : [name];
   const fields = (whole ?? {}) as Readonly<Record<string, unknown>>;
-  return Object.entries(part).every(([key, value]) => contains(fields[key], value));
+  return Object.entries(part)
+    .flatMap(([key, value]) => lostFields(fields[key], value, Array.isArray(part) ? name : key));
 }

@@ -11,7 +11,7 @@ function remedy(pod: object, manager = "kubectl-edit", ageMs = 60_000): string |
   };
   return editRemedy(
     [{ wanted: daemonSet({}), actual: daemonSet(pod) }],
-    Date.parse(EDITED) + ageMs,
+    Date.parse(EDITED) + ageMs - 86_400_000,
   );
 }
 
@@ -22,4 +22,12 @@ Deno.test("editRemedy() blames a recent edit of a user, but no default, old edit
   assert.equal(remedy({ dnsPolicy: "ClusterFirst" }), undefined);
   assert.equal(remedy(image, "talos"), undefined);
   assert.equal(remedy(image, "kubectl-edit", 7 * 86_400_000), undefined);
+});
+
+Deno.test("editRemedy() names an added flag, but not its value", () => {
+  const containers = [{ image: "a", args: ["--master=https://secret"] }];
+  assert.match(
+    remedy({ containers }) ?? "",
+    /^daemonset\/kube-proxy was edited at \S+ \(--master\);/,
+  );
 });

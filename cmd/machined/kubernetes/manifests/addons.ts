@@ -3,8 +3,9 @@ import type { Clock } from "$lib/clock/mod.ts";
 import { weak } from "$lib/cosi/mod.ts";
 import { podReady } from "$lib/health/mod.ts";
 import { describeObject, KubeClient, type KubeObject, kubeObject } from "$lib/kube/mod.ts";
-import { type Problem, problemIn } from "$lib/problems/mod.ts";
+import { type Observation, type Problem, problemIn, rootCauses } from "$lib/problems/mod.ts";
 import {
+  currentProblems,
   type KubernetesObject,
   Manifest,
   MANIFESTS_APPLIED,
@@ -21,6 +22,13 @@ import { ADDONS, type ContainerStatus, type Pod, podsOf, type WorkloadSpec } fro
 /** How long the node reports that it has recreated an add-on. */
 const REPORT_MS = 3_600_000;
 const CALLS_MS = 30_000;
+/**
+ * An older edit has worked for too long to be blamed. Ready pods are weaker evidence against it
+ * than failing ones.
+ */
+const BLAME_MS = { failingPods: 86_400_000, readyPods: 3_600_000 } as const;
+
+export const ADDON_CHECK = "k8s.AddonCheckController";
 
 /**
  * Reports add-ons that do not work, and recreates their objects if they were deleted. It never
@@ -29,7 +37,7 @@ const CALLS_MS = 30_000;
 export function addonCheck(clock: Pick<Clock, "monotonic">, apply = applyToCluster): ProblemCheck {
   const repairs = new Map<string, { readonly atMs: number; readonly what: string }>();
   return {
-    name: "k8s.AddonCheckController",
+    name: ADDON_CHECK,
     inputs: [weak(ManifestStatus, MANIFESTS_APPLIED), weak(Manifest), ...TARGET_INPUTS],
     periodMs: { failing: 20_000, healthy: 60_000 },
     async find(pass, stopped) {
@@ -38,6 +46,7 @@ export function addonCheck(clock: Pick<Clock, "monotonic">, apply = applyToClust
       if (!applied || !target) return [];
       const signal = AbortSignal.any([stopped, AbortSignal.timeout(CALLS_MS)]);
       using kube = new KubeClient(target.api);
+      const known = await currentProblems(pass, { unconfirmed: true });
       const problems: Problem[] = [];
       for (const { metadata: { id }, spec: objects } of await pass.list(Manifest)) {
         const name = applied.includes(id) ? addonOf(objects) : undefined;
@@ -49,8 +58,10 @@ export function addonCheck(clock: Pick<Clock, "monotonic">, apply = applyToClust
           missing = wanted.filter((one) => !pairs.some((pair) => pair.wanted === one));
           const spec = objects.find(isWorkload)?.spec as WorkloadSpec | undefined;
           if (spec && missing.length === 0) {
-            const remedy = editRemedy(pairs, Date.now());
             const found = podProblems(name, await podsOf(kube, spec, signal));
+            const blame = (ms: number) => editRemedy(pairs, Date.now() - ms);
+            const remedy = blame(found[0] ? BLAME_MS.failingPods : BLAME_MS.readyPods);
+            if (remedy && !found[0]) problems.push(...editProblems(name, known, remedy));
             problems.push(...found.map((one) => remedy ? { ...one, remedy } : one));
           }
         } catch {
@@ -116,6 +127,23 @@ const CONSEQUENCES: Readonly<Record<string, readonly string[]>> = {
   "coredns": ["cluster:pods.noDns"],
 };
 
+/** Blames an edit of an add-on for a failure of its work that has no other known cause. */
+export function editProblems(
+  name: string,
+  known: readonly Observation[],
+  remedy: string,
+): Problem[] {
+  const explains = CONSEQUENCES[name] ?? [];
+  const symptom = rootCauses(known.filter(({ code }) => code !== "addon.edited"))
+    .find(({ root }) => explains.includes(`cluster:${root.code}`))?.root;
+  if (!symptom) return [];
+  const detail = `the pods of ${name} are ready, but ${symptom.detail}`;
+  return [{ code: "addon.edited", subject: name, detail, remedy, explains }];
+}
+
+/** How a program reports that a port or a link of the node belongs to another one. */
+const TAKEN = /address already in use/;
+
 /**
  * Returns why the pods of an add-on do not work. A pod that is only not ready says nothing if
  * another one is: its node may be off.
@@ -129,17 +157,16 @@ export function podProblems(name: string, pods: readonly Pod[]): Problem[] {
     });
   const [first] = failing;
   if (first) {
-    const { metadata, spec } = first.pod;
+    const { metadata, spec, status } = first.pod;
     const more = failing.length > 1 ? `; ${failing.length} of its ${pods.length} pods fail` : "";
-    return [{
-      code: "addon.failing",
-      subject: name,
-      detail: `${name} on ${spec?.nodeName} ${first.reason}${more}`,
-      remedy: `see "kubectl -n kube-system describe pod ${metadata.name}", and check ${
+    const remedy = TAKEN.test(first.reason) && status?.hostIP
+      ? "remove the pod or the former pod network that uses this port on that node; to clear " +
+        `the links that it has left, run "talosctl -n ${status.hostIP} reboot"`
+      : `see "kubectl -n kube-system describe pod ${metadata.name}", and check ${
         ADDONS[name]?.field
-      }`,
-      explains,
-    }];
+      }`;
+    const detail = `${name} on ${spec?.nodeName} ${first.reason}${more}`;
+    return [{ code: "addon.failing", subject: name, detail, remedy, explains }];
   }
   if (pods.some(podReady)) return [];
   const detail = pods.length === 0 ? `${name} has no pods` : `no pod of ${name} is ready`;

@@ -14,7 +14,7 @@ import {
 } from "$lib/resources/mod.ts";
 import { putControlPlane } from "../../testing.ts";
 import { RealControlPlane } from "../testing.ts";
-import { addonCheck, podProblems } from "./addons.ts";
+import { addonCheck, editProblems, podProblems } from "./addons.ts";
 import { applyToCluster } from "./apply.ts";
 import type { ContainerStatus, Pod } from "./workloads.ts";
 
@@ -50,6 +50,19 @@ Deno.test("podProblems() ignores an earlier exit, and a pod whose node may be of
 Deno.test("podProblems() reports an add-on without a ready pod", () => {
   assert.deepEqual(found(), ["addon.notReady: kube-flannel has no pods"]);
   assert.deepEqual(found(pod("a", false)), ["addon.notReady: no pod of kube-flannel is ready"]);
+});
+
+Deno.test("editProblems() blames an edit only for a failure of that add-on without a cause", () => {
+  const codes = (...known: string[]) => {
+    const problems = known.map((code) => {
+      const explains = code === "pods.noNetwork" ? ["pods.noDns"] : [];
+      return { code, subject: "", explains, isConfirmed: true };
+    });
+    return editProblems("coredns", problems, "undo it").map(({ code }) => code);
+  };
+  assert.deepEqual(codes("pods.noDns"), ["addon.edited"]);
+  assert.deepEqual(codes("pods.staleServices"), []);
+  assert.deepEqual(codes("pods.noDns", "pods.noNetwork"), []);
 });
 
 const labels = { app: "kube-proxy" };

@@ -44,6 +44,7 @@ export interface ContainerStatus {
 export type Pod = KubePod & {
   readonly spec?: { readonly containers?: readonly Container[] };
   readonly status?: {
+    readonly hostIP?: string;
     readonly containerStatuses?: readonly ContainerStatus[];
   };
 };
