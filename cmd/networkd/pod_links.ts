@@ -22,8 +22,8 @@ export class PodLinks {
    * @throws {RangeError} if it is malformed
    */
   isOnlyAboutPods(datagram: Uint8Array): boolean {
-    const answers = decodeMessages(datagram).map((message) => this.#isAboutPod(message));
-    return !answers.includes(false);
+    // All messages are read, because each can add or remove a link.
+    return decodeMessages(datagram).filter((message) => !this.#isAboutPod(message)).length === 0;
   }
 
   #isAboutPod({ type, payload }: NetlinkMessage): boolean {
