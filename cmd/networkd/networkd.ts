@@ -42,7 +42,8 @@ import { fallbackOf, interruptedLinks, virtualChanges } from "./virtual_plan.ts"
 import { NodeNames } from "./node_names.ts";
 
 const COALESCE_MS = 50;
-const STATUS_DELAY_MS = 5_000;
+/** How old the list of the links of pods can be. Each new list is work for machined, too. */
+const STATUS_DELAY_MS = 30_000;
 const RETRY_MS = 5_000;
 /**
  * Retry interval until networkd is ready, as the modules for virtual links may still be loading.
@@ -153,7 +154,7 @@ export class Networkd {
     if (!this.#timers.has("wake")) this.#after("wake", COALESCE_MS, () => this.pass());
   }
 
-  /** Schedules a pass within seconds, for a change that only has to appear in the status. */
+  /** Schedules a later pass, for a change that only has to appear in the status. */
   wakeLater(): void {
     if (!this.#timers.has("later")) this.#after("later", STATUS_DELAY_MS, () => this.pass());
   }

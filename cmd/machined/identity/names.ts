@@ -110,7 +110,8 @@ let lastSearch: {
  * networks.
  */
 export function hostNames(config: MachineConfig | undefined): HostNames {
-  const present = Deno.networkInterfaces();
+  // Each pod adds a link-local address, which would repeat the search.
+  const present = Deno.networkInterfaces().filter(({ address }) => !address.startsWith("fe80:"));
   const interfaces = present.map(({ name, address }) => `${name} ${address}`).join();
   if (lastSearch?.config !== config || lastSearch?.interfaces !== interfaces) {
     lastSearch = { config, interfaces, addresses: ownAddresses(present, config, addressOrder()) };
