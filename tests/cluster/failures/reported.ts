@@ -191,7 +191,7 @@ export const REPORTED_FAILURES: readonly Failure[] = [
   {
     title: "a pod in the network of the host cannot resolve a Service",
     cause: cause.create(workload("collector", {
-      script: "wget -T 5 -qO /dev/null http://web/ && exec sleep 86400",
+      script: "wget -qO /dev/null http://web/ && exec sleep 86400",
       pod: { hostNetwork: true },
     })),
     place: /shop\/collector/,
