@@ -17,6 +17,7 @@ import { say } from "../support/served_images.ts";
 import { fetchSources, type Sources } from "./sources.ts";
 
 const REPOSITORY = "registry.k8s.io/e2e-test-images";
+export const BUSYBOX_IMAGE = `${REPOSITORY}/busybox:1.37.0-2`;
 
 interface StandIn extends ImageSettings {
   readonly names: readonly string[];
@@ -89,7 +90,7 @@ async function nginx(tree: Tree, sources: Sources): Promise<void> {
 }
 
 const STAND_INS: readonly StandIn[] = [
-  { names: [`${REPOSITORY}/busybox:1.37.0-2`], parts: [busybox], entrypoint: [], command: ["sh"] },
+  { names: [BUSYBOX_IMAGE], parts: [busybox], entrypoint: [], command: ["sh"] },
   {
     names: [`${REPOSITORY}/glibc-dns-testing:2.1.1`],
     parts: [busybox, networkTools],

@@ -123,7 +123,7 @@ async function runPending(run: Run, program: TestProgram, jobs: number): Promise
     }
   };
   while (run.pending.length > 0) {
-    const { parallel, serial } = planBatches(run.pending);
+    const { parallel, serial } = planBatches(run.pending, jobs);
     const queue = parallel.values();
     await Promise.all(Array.from({ length: jobs }, () => work(queue)));
     await work(serial);

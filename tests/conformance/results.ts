@@ -20,7 +20,10 @@ export interface Results {
 const MAX_ATTEMPTS = 2;
 
 /** These tests read `memory.max` and `cpu.max`, which the pods of a container node do not have. */
-const NEEDS_CGROUPS = /Pod InPlace Resize Container /;
+export function needsCgroups(title: string): boolean {
+  return title.includes("Pod InPlace Resize Container ");
+}
+
 const SKIP_REASON = "needs cgroup controllers, which nodes in containers lack";
 
 type State = "passed" | "failed" | "skipped" | "pending";
@@ -30,7 +33,7 @@ function attemptsOf({ attempts }: Results, title: string): Attempt[] {
 }
 
 function stateOf(results: Results, title: string): State {
-  if (NEEDS_CGROUPS.test(title)) return "skipped";
+  if (needsCgroups(title)) return "skipped";
   const attempts = attemptsOf(results, title);
   if (attempts.some(({ failure }) => failure === undefined)) return "passed";
   return attempts.length >= MAX_ATTEMPTS ? "failed" : "pending";
@@ -96,19 +99,25 @@ export function formatJunit(titles: readonly string[], results: Results): string
 /** The test program needs seconds to start, so each process runs several tests. */
 const BATCH_SIZE = 8;
 
-/** Splits tests into batches that can run at the same time, and batches that have to run alone. */
+/**
+ * Deals tests to at least `minBatches` batches like cards, because those with similar titles take a
+ * similar time, and some take minutes.
+ */
+function deal(titles: readonly string[], minBatches: number): string[][] {
+  const count = Math.max(Math.ceil(titles.length / BATCH_SIZE), minBatches);
+  return [...Map.groupBy(titles, (_, at) => at % count).values()];
+}
+
+/** Splits tests into batches for `jobs` processes, and batches that have to run alone. */
 export function planBatches(
   titles: readonly string[],
+  jobs: number,
 ): { readonly parallel: string[][]; readonly serial: string[][] } {
-  const split = (list: readonly string[]) =>
-    Array.from(
-      { length: Math.ceil(list.length / BATCH_SIZE) },
-      (_, at) => list.slice(at * BATCH_SIZE, (at + 1) * BATCH_SIZE),
-    );
   const { serial = [], slow = [], other = [] } = Object.groupBy(titles, (title) => {
     if (title.includes("[Serial]")) return "serial";
     return title.includes("[Slow]") ? "slow" : "other";
   });
   // Slow tests wait for minutes, so they start first, each in its own process.
-  return { parallel: [...slow.map((title) => [title]), ...split(other)], serial: split(serial) };
+  const parallel = [...slow.map((title) => [title]), ...deal(other, jobs)];
+  return { parallel, serial: deal(serial, 1) };
 }

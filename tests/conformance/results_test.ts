@@ -36,8 +36,12 @@ Deno.test("formatJunit() escapes the last failure, and shows no pending test as 
 
 Deno.test("planBatches() starts slow tests first, and keeps serial ones apart", () => {
   const others = [..."abcdefghi"];
-  assert.deepEqual(planBatches([...others, "x [Slow]", "y [Slow] [Serial]"]), {
-    parallel: [["x [Slow]"], others.slice(0, 8), ["i"]],
+  assert.deepEqual(planBatches([...others, "x [Slow]", "y [Slow] [Serial]"], 1), {
+    parallel: [["x [Slow]"], [..."acegi"], [..."bdfh"]],
     serial: [["y [Slow] [Serial]"]],
   });
+});
+
+Deno.test("planBatches() gives a few tests to different processes", () => {
+  assert.deepEqual(planBatches([..."abc"], 8).parallel, [["a"], ["b"], ["c"]]);
 });
