@@ -314,7 +314,8 @@ export const REPORTED_FAILURES: readonly Failure[] = [
     ),
     place: /10\.0\.2\.16|worker-1|shop\/queue/,
     says: /too many pods|max.?pods|limit of (\d+ )?pods|pod (limit|capacity)/i,
-    repair: "command",
+    // The user has to choose between another node, fewer pods and a higher limit.
+    repair: "outside",
   },
   // https://github.com/opensearch-project/opensearch-k8s-operator/issues/976
   // The operator is gone before its objects, so nothing can be installed there again.
