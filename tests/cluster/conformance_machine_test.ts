@@ -1,4 +1,4 @@
-/** Tests on a virtual machine what the pods of a container node lack: limits and user namespaces. */
+/** Tests the limits and the user namespaces of pods, which need a virtual machine. */
 // @size long
 import assert from "node:assert/strict";
 import { tempDir } from "$lib/files/mod.ts";
