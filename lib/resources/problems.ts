@@ -133,7 +133,7 @@ export class ProblemChecks {
     return [...known, ...late.filter(({ id }) => !known.some((one) => one.id === id))];
   }
 
-  /** Repeats these checks, or all. Resolves when they have ended, which a failing one never does. */
+  /** Repeats checks. Resolves when they have ended, which a failing one never does. */
   async repeat(names: readonly string[] = [...this.#repeats.keys()]): Promise<void> {
     await Promise.all(names.map((name) => this.#repeats.get(name)?.()));
   }
