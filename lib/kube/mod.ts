@@ -42,6 +42,7 @@ export {
   type ObjectMeta,
   objectPath,
   type ResourceType,
+  selectorText,
   selects,
   TYPES,
   withoutField,

@@ -299,3 +299,15 @@ function hasKey(item: unknown, key: string): boolean {
     return part === undefined || JSON.stringify(part) === text;
   });
 }
+
+/** Formats a selector for `labelSelector` and kubectl, such as `app=web,tier in (a,b)`. */
+export function selectorText(
+  { matchLabels = {}, matchExpressions = [] }: LabelSelector = {},
+): string {
+  const expressions = matchExpressions.map(({ key, operator, values = [] }) => {
+    if (operator === "Exists") return key;
+    if (operator === "DoesNotExist") return `!${key}`;
+    return `${key} ${operator.toLowerCase()} (${values.join()})`;
+  });
+  return [...Object.entries(matchLabels).map((pair) => pair.join("=")), ...expressions].join();
+}

@@ -5,7 +5,7 @@ import {
   type KubeCall,
   type KubeClient,
   KubeError,
-  type LabelSelector,
+  selectorText,
   TYPES,
 } from "$lib/kube/mod.ts";
 import {
@@ -198,15 +198,6 @@ async function explainMissingPod(
     ageSeconds: secondsSince(sinceMs ?? nowMs, nowMs),
     starting: reason === undefined,
   })];
-}
-
-function selectorText({ matchLabels = {}, matchExpressions = [] }: LabelSelector = {}): string {
-  const expressions = matchExpressions.map(({ key, operator, values = [] }) => {
-    if (operator === "Exists") return key;
-    if (operator === "DoesNotExist") return `!${key}`;
-    return `${key} ${operator.toLowerCase()} (${values.join()})`;
-  });
-  return [...Object.entries(matchLabels).map((pair) => pair.join("=")), ...expressions].join();
 }
 
 interface KubeEvent {

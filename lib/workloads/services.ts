@@ -2,7 +2,7 @@
  * Follows a failed call of a pod to the Service that it has called. A pod that cannot reach its
  * database is often healthy itself, and advice to change it would be wrong.
  */
-import { type KubeCall, type KubeClient, selects, TYPES } from "$lib/kube/mod.ts";
+import { type KubeCall, type KubeClient, selectorText, selects, TYPES } from "$lib/kube/mod.ts";
 import type { Pod } from "./pods.ts";
 
 export interface Service {
@@ -106,7 +106,7 @@ export class CalledServices {
     const { subsets = [] } =
       await this.kube.find<Endpoints>(TYPES.endpoints, metadata, this.call) ?? {};
     if (subsets.length === 0) {
-      const labels = Object.entries(spec.selector ?? {}).map((pair) => pair.join("=")).join();
+      const labels = selectorText({ matchLabels: spec.selector ?? {} });
       return { text: `${subject} selects ${labels}, which no running pod has`, service: name };
     }
     const { addresses = [], ports = [] } = subsets.find((one) => one.addresses) ?? {};

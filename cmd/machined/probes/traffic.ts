@@ -2,7 +2,7 @@
 import { isInNetwork, parseCidr } from "$lib/codec/mod.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
 import { exists } from "$lib/files/mod.ts";
-import { TYPES } from "$lib/kube/mod.ts";
+import { selectorText, TYPES } from "$lib/kube/mod.ts";
 import { explaining } from "$lib/problems/mod.ts";
 import {
   failure,
@@ -179,7 +179,7 @@ export const dnsProbe: Probe = fromPod(async (context, pod) => {
 const DNS_SELECTOR = "k8s-app=kube-dns";
 
 function selectorOf({ spec: { selector = {} } }: Service): string {
-  return Object.entries(selector).map((pair) => pair.join("=")).join();
+  return selectorText({ matchLabels: selector });
 }
 
 const MISSING =
