@@ -100,10 +100,10 @@ export function formatJunit(titles: readonly string[], results: Results): string
 const BATCH_SIZE = 8;
 
 /**
- * Deals tests to at least `minBatches` batches like cards, because those with similar titles take a
- * similar time, and some take minutes.
+ * Distributes tests round-robin over at least `minBatches` batches, because those with similar
+ * titles take a similar time, and some take minutes.
  */
-function deal(titles: readonly string[], minBatches: number): string[][] {
+function distribute(titles: readonly string[], minBatches: number): string[][] {
   const count = Math.max(Math.ceil(titles.length / BATCH_SIZE), minBatches);
   return [...Map.groupBy(titles, (_, at) => at % count).values()];
 }
@@ -118,6 +118,6 @@ export function planBatches(
     return title.includes("[Slow]") ? "slow" : "other";
   });
   // Slow tests wait for minutes, so they start first, each in its own process.
-  const parallel = [...slow.map((title) => [title]), ...deal(other, jobs)];
-  return { parallel, serial: deal(serial, 1) };
+  const parallel = [...slow.map((title) => [title]), ...distribute(other, jobs)];
+  return { parallel, serial: distribute(serial, 1) };
 }

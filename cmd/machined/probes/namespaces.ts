@@ -18,25 +18,30 @@ export async function stuckNamespaces({ kube, signal }: ProbeContext): Promise<P
   return items.flatMap((namespace) => namespaceProblems(namespace, Date.now()));
 }
 
-export function namespaceProblems({ metadata, status }: Namespace, nowMs: number): Problem[] {
-  const { name, deletionTimestamp = "" } = metadata;
-  // The controller writes lists such as "…: configmaps. has 1 resource instances, pods. has 2 …".
-  const listed = (type: string) => {
-    const { message = "" } = status?.conditions?.find((one) => one.type === type) ?? {};
-    return [...message.matchAll(/([\w./-]*\w)\.? (?:has|in) \d+ resource/g)]
-      .map(([, word = ""]) => word);
-  };
-  const resources = listed("NamespaceContentRemaining");
-  const finalizers = listed("NamespaceFinalizersRemaining");
+/**
+ * Returns the names that a condition lists, as in "configmaps. has 1 resource instances" or
+ * "db.example/cleanup in 2 resource instances".
+ */
+function namesIn({ status }: Namespace, type: string): string[] {
+  const message = status?.conditions?.find((one) => one.type === type)?.message ?? "";
+  const matches = [...message.matchAll(/([\w./-]*\w)\.? (?:has|in) \d+ resource/g)];
+  return matches.map(([, name = ""]) => name);
+}
+
+export function namespaceProblems(namespace: Namespace, nowMs: number): Problem[] {
+  const { name, deletionTimestamp = "" } = namespace.metadata;
+  const resources = namesIn(namespace, "NamespaceContentRemaining");
+  const finalizers = namesIn(namespace, "NamespaceFinalizersRemaining");
   // Pods can take hours to end, and finalizers protect their volumes until then.
   const isWaiting = finalizers.length > 0 && resources.length > 0 && !resources.includes("pods");
   if (!isWaiting || nowMs - Date.parse(deletionTimestamp) < WAITING_MS) return [];
+  const command = `kubectl -n ${name} edit ${resources.join()}`;
   return [{
     code: "kubernetes.namespaceStuck",
     subject: name,
     detail: `the namespace ${name} was deleted at ${deletionTimestamp}, but still has ` +
       `${resources.join(", ")} with the finalizers ${finalizers.join(", ")}`,
     remedy: "wait for the operator that owns the finalizer, or start it; if it is gone for good, " +
-      `skip its cleanup by removing the finalizer with "kubectl -n ${name} edit ${resources.join()}"`,
+      `skip its cleanup by removing the finalizer with "${command}"`,
   }];
 }

@@ -275,7 +275,7 @@ export const REPORTED_FAILURES: readonly Failure[] = [
   // https://github.com/kubernetes/kubernetes/issues/57144
   // Its old rules stay, but it hears of no new Service or endpoint.
   {
-    title: "kube-proxy has a former address of the API server",
+    title: "kube-proxy has an old address of the API server",
     cause: setFlag("kube-proxy", "--master", "https://10.0.2.99:6443"),
     place: /kube-proxy/,
     says: /10\.0\.2\.99|--master|(cannot|not|fails? to) (reach|connect).{0,30}API.?server/i,

@@ -23,8 +23,8 @@ import { ADDONS, type ContainerStatus, type Pod, podsOf, type WorkloadSpec } fro
 const REPORT_MS = 3_600_000;
 const CALLS_MS = 30_000;
 /**
- * An older edit has worked for too long to be blamed. Ready pods are weaker evidence against it
- * than failing ones.
+ * An older edit has worked for too long to be blamed. The limit is shorter while the pods are
+ * ready, because another cause is more likely then.
  */
 const BLAME_MS = { failingPods: 86_400_000, readyPods: 3_600_000 } as const;
 
@@ -160,7 +160,7 @@ export function podProblems(name: string, pods: readonly Pod[]): Problem[] {
     const { metadata, spec, status } = first.pod;
     const more = failing.length > 1 ? `; ${failing.length} of its ${pods.length} pods fail` : "";
     const remedy = TAKEN.test(first.reason) && status?.hostIP
-      ? "remove the pod or the former pod network that uses this port on that node; to clear " +
+      ? "remove the pod or the old pod network that uses this port on that node; to clear " +
         `the links that it has left, run "talosctl -n ${status.hostIP} reboot"`
       : `see "kubectl -n kube-system describe pod ${metadata.name}", and check ${
         ADDONS[name]?.field
