@@ -27,7 +27,8 @@ async function startCluster(): Promise<ContainerCluster> {
   await kubectl.print(["cordon", cluster.names[0]!]);
   const sysctls = set("/machine/sysctls", { "user.max_user_namespaces": "1000" });
   const nameservers = set("/machine/network/nameservers", ["10.0.2.3"]);
-  stack.use(await joinMachine(cluster, path, [sysctls, nameservers]));
+  // One test limits its pod to 5 ms of CPU time per second. Emulated, runc needs seconds.
+  stack.use(await joinMachine(cluster, path, [sysctls, nameservers], { countsInstructions: true }));
   await eventually(async () => {
     await kubectl.print(["wait", `node/${MACHINE.name}`, "--for=condition=Ready"]);
   }, BOOT_MS);

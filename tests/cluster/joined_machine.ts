@@ -29,6 +29,13 @@ export const MACHINE = { name: "machine", ip: "10.0.2.60" } as const;
 
 type Role = "join" | "controlplane";
 
+interface MachineOptions extends Pick<VmOptions, "countsInstructions"> {
+  /** Default: a worker. */
+  readonly role?: Role;
+  /** Directory of the built image. Default: that of this checkout. */
+  readonly image?: string;
+}
+
 const GATEWAY = "10.0.2.2";
 const TAP = "tap0";
 const TALOSCTL = fileURLToPath(new URL("../../cmd/talosctl/main.ts", import.meta.url));
@@ -67,8 +74,7 @@ export async function joinMachine(
   cluster: ContainerCluster,
   directory: string,
   patch: readonly PatchOperation[] = [],
-  role: Role = "join",
-  image = DIST,
+  { role = "join", image = DIST, ...hardware }: MachineOptions = {},
 ): Promise<Vm> {
   const disks = [
     await makeDisk(directory, 12 * 2 ** 30, undefined, image, [MACHINE_ADDRESS]),
@@ -77,7 +83,9 @@ export async function joinMachine(
   await blankDisk(disks[1]!, 2 ** 30);
   await using started = new AsyncDisposableStack();
   const memoryMib = role === "join" ? 2048 : 4096;
-  const vm = started.use(await startInNetwork(cluster, { directory, disks, memoryMib }));
+  const vm = started.use(
+    await startInNetwork(cluster, { directory, disks, memoryMib, ...hardware }),
+  );
   const file = await cluster.user.file("machine.yaml", await machineConfig(cluster, role, patch));
   await vm.until(/maintenance mode: /, BOOT_MS);
   const apply = ["apply-config", "--insecure", "--nodes", MACHINE.ip, "--file", file];

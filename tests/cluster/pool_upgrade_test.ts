@@ -103,7 +103,7 @@ containerTest("a machine joins two control planes", async () => {
   await deployManager(image, { kubectl, user, served: served! });
   cluster = new ClusterClients([...masters, MACHINE.ip], user, kubectl);
   marker = await cluster.writeMarker("before");
-  vm = all.use(await joinMachine(containers, directory, [], "controlplane"));
+  vm = all.use(await joinMachine(containers, directory, [], { role: "controlplane" }));
   await untilBack(`${VERSION} A permanent`);
   await eventually(async () => members = await cluster.members());
 }, NEEDS);

@@ -129,7 +129,7 @@ containerTest("a worker with the previous release runs a pod with data", async (
     }),
   );
   const patch = [set("/machine/network/nameservers", ["10.0.2.3"])];
-  vm = all.use(await joinMachine(cluster, cluster.user.home, patch, "join", previous));
+  vm = all.use(await joinMachine(cluster, cluster.user.home, patch, { image: previous }));
   await untilRuns(previous);
   await talosctl("image", "pull", PULLED_BEFORE);
   await cluster.kubectl.apply(keeper());

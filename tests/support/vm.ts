@@ -12,7 +12,7 @@ import {
   machineOption,
   qemuProgram,
 } from "../../cmd/talosctl/cluster/hardware.ts";
-import { cpuArguments } from "../../cmd/talosctl/cluster/qemu.ts";
+import { cpuArguments, emulation } from "../../cmd/talosctl/cluster/qemu.ts";
 import { monitorCommand } from "../../cmd/talosctl/cluster/saved_machine.ts";
 
 /** A disk with a serial number, which tells the node which volume it is for. */
@@ -37,6 +37,12 @@ export interface VmOptions {
   readonly cds?: readonly string[];
   readonly memoryMib?: number;
   readonly cpus?: number;
+  /**
+   * Makes each instruction take 1 ns on the machine's clock (`-icount` in qemu(1)). A process is
+   * then charged about the CPU time that it needs on hardware. The machine has one CPU, and its
+   * clock falls behind while it is busy.
+   */
+  readonly countsInstructions?: boolean;
   /** Ports to forward in QEMU's user-mode network, from a host address and port to a guest port. */
   readonly forwards?: readonly { address: string; port: number; guestPort: number }[];
   /** The addresses of that network, as options of QEMU. Default: 10.0.2.0/24. */
@@ -91,8 +97,8 @@ export class Vm implements AsyncDisposable {
     const card = netboot === undefined ? "" : `,bootindex=${firstCd + cds.length}`;
     const args = [
       ...["-nodefaults", "-no-user-config", "-display", "none", "-machine", machineOption(arch)],
-      ...cpuArguments({ accelerator: arch === HOST_ARCH.name ? ACCELERATOR : "tcg", arch }),
-      ...["-smp", String(options.cpus ?? CPUS), "-m", String(options.memoryMib ?? 1024)],
+      ...processorArguments(options),
+      ...["-m", String(options.memoryMib ?? 1024)],
       ...startArguments(options),
       ...["-chardev", `file,id=console,path=${join(directory, "console.log")},append=on`],
       ...["-serial", "chardev:console"],
@@ -186,6 +192,18 @@ export class Vm implements AsyncDisposable {
     }
     await this.ended;
   }
+}
+
+function processorArguments(options: VmOptions): string[] {
+  const arch = (options.arch ?? HOST_ARCH).name;
+  if (options.countsInstructions) {
+    const accelerator = emulation().replace("thread=multi", "thread=single");
+    return ["-accel", accelerator, "-icount", "shift=0", "-cpu", HARDWARE[arch].emulatedCpu];
+  }
+  return [
+    ...cpuArguments({ accelerator: arch === HOST_ARCH.name ? ACCELERATOR : "tcg", arch }),
+    ...["-smp", String(options.cpus ?? CPUS)],
+  ];
 }
 
 function startArguments({ firmware, netboot, kernel, initrd, cmdline }: VmOptions): string[] {
