@@ -18,7 +18,8 @@ Deno.test("the socket of the signer takes the place of a private key", async () 
     stdout: "null",
   }).spawn();
   await (await Deno.open(privateKey)).readable.pipeTo(signer.stdin);
-  await eventually(() => Deno.stat(socket));
+  // The file exists after bind(2), but refuses connections until listen(2).
+  await eventually(() => publicKeyOf(socket));
   assert.equal(await releaseKey(socket, join(scratch.path, "development")), socket);
   await assert.rejects(releaseKey(socket, join(scratch.path, "keys")), /development key/);
   assert.equal(await publicKeyOf(socket), await Deno.readTextFile(publicKey));
