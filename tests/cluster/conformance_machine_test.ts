@@ -27,7 +27,7 @@ async function startCluster(): Promise<ContainerCluster> {
   await kubectl.print(["cordon", cluster.names[0]!]);
   const sysctls = set("/machine/sysctls", { "user.max_user_namespaces": "1000" });
   const nameservers = set("/machine/network/nameservers", ["10.0.2.3"]);
-  // One test limits its pod to 5 ms of CPU time per second. Emulated, runc needs seconds.
+  // One test limits its pod to 1 % of a CPU. With the clock of the host, it does not start in time.
   stack.use(await joinMachine(cluster, path, [sysctls, nameservers], { countsInstructions: true }));
   await eventually(async () => {
     await kubectl.print(["wait", `node/${MACHINE.name}`, "--for=condition=Ready"]);
