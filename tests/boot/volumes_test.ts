@@ -18,7 +18,7 @@ import { blankDisk } from "../support/disks.ts";
 import { REPOSITORY } from "../support/installers.ts";
 import { BOOT_MS, EVENT_MS, startNode, until } from "../support/node.ts";
 
-const NEXT_TAG = "v0.4.2";
+const NEXT_TAG = "v0.5.2";
 const GIB = 2 ** 30;
 const long = { unless: await diskSkipReason() ?? lacksProgram("swtpm"), size: "long" } as const;
 

@@ -4,7 +4,7 @@ import { join } from "node:path";
 import { exists } from "$lib/files/mod.ts";
 import { CACHE, ROOT } from "../../mkimage/paths.ts";
 
-export const PREVIOUS = { tag: "v0.3.0", commit: "8aff0e5f" };
+export const PREVIOUS = { tag: "v0.4.0", commit: "6337a898" };
 const CHECKOUT = join(CACHE, "releases", PREVIOUS.tag);
 
 async function run(program: string, args: string[], cwd = CHECKOUT): Promise<void> {
