@@ -76,7 +76,20 @@ export class SecureHttp implements Disposable {
    * Returns the text of the response.
    * @throws {HttpError} {UnreachableError}
    */
-  async text(method: string, path: string, options: CallOptions = {}): Promise<string> {
+  text(method: string, path: string, options: CallOptions = {}): Promise<string> {
+    return this.read(method, path, options, readBounded);
+  }
+
+  /**
+   * Returns what `consume` makes of a successful response. The timeout includes its time.
+   * @throws {HttpError} {UnreachableError} also with an error of `consume` as the cause
+   */
+  async read<T>(
+    method: string,
+    path: string,
+    options: CallOptions,
+    consume: (response: Response) => Promise<T>,
+  ): Promise<T> {
     const { timeoutMs = this.timeoutMs, signal } = options;
     const late = AbortSignal.timeout(timeoutMs);
     const both = signal ? AbortSignal.any([signal, late]) : late;
@@ -84,9 +97,8 @@ export class SecureHttp implements Disposable {
     return await this.#asUnreachable(async () => {
       try {
         const response = await this.#send(method, path, { ...options, signal: both });
-        const body = await readBounded(response);
-        if (!response.ok) throw new HttpError(response.status, body, `${method} ${path}`);
-        return body;
+        if (response.ok) return await consume(response);
+        throw new HttpError(response.status, await readStart(response), `${method} ${path}`);
       } catch (error) {
         if (late.aborted) this.#replace(used);
         throw error;
@@ -116,7 +128,7 @@ export class SecureHttp implements Disposable {
         signal,
       );
       if (!response.ok) {
-        throw new HttpError(response.status, await readBounded(response), `${method} ${path}`);
+        throw new HttpError(response.status, await readStart(response), `${method} ${path}`);
       }
       // The first line may take as long as any later one.
       timeout.set(idleMs);
@@ -255,8 +267,7 @@ const MAX_ANSWER_BYTES = 32 * 1024 * 1024;
 
 /**
  * Maximum number of objects and lists in a response. Each takes three bytes of JSON but up to 70
- * bytes of memory. Without a limit, users who create pods could exhaust the memory of PID 1, which
- * lists the pods.
+ * bytes of memory.
  */
 const MAX_OBJECTS = 1_000_000;
 const BRACE = 0x7b;
@@ -291,16 +302,33 @@ export async function readBounded(response: Response): Promise<string> {
   return await new Blob(chunks).text();
 }
 
+/** How much is read of an error, or of another text whose end is not needed. */
+const START_BYTES = 512 * 1024;
+
+/** Returns the first 512 KiB of a response, and discards the rest. */
+export async function readStart(response: Response): Promise<string> {
+  const chunks: Uint8Array<ArrayBuffer>[] = [];
+  let size = 0;
+  for await (const chunk of response.body ?? []) {
+    chunks.push(chunk);
+    size += chunk.length;
+    if (size >= START_BYTES) break;
+  }
+  return await new Blob(chunks).slice(0, START_BYTES).text();
+}
+
 /** Yields the lines of a response as they arrive. */
 export async function* linesOf(
   response: Response,
-  onBytes: () => void,
+  onBytes: () => void = () => {},
 ): AsyncGenerator<string, void> {
   if (!response.body) return;
   let rest = "";
   for await (const text of response.body.pipeThrough(new TextDecoderStream())) {
     onBytes();
-    const lines = (rest + text).split("\n");
+    // Only the new text is searched, so that a long line takes linear time.
+    const lines = text.split("\n");
+    lines[0] = rest + lines[0];
     rest = lines.pop() ?? "";
     if (rest.length > MAX_ANSWER_BYTES) throw new Error("a line of the response is too long");
     for (const line of lines) if (line !== "") yield line;

@@ -1,6 +1,13 @@
 /** Calls to the Kubernetes API. */
-import { hostAndPort } from "$lib/codec/ip.ts";
-import { type CallOptions, SecureHttp, type SecureTarget } from "$lib/http/mod.ts";
+import {
+  type CallOptions,
+  readStart,
+  SecureHttp,
+  type SecureTarget,
+  UnreachableError,
+} from "$lib/http/mod.ts";
+import { parseObject } from "./limits.ts";
+import { type KubeList, ListTooLargeError, readList } from "./lists.ts";
 import {
   describeObject,
   groupPath,
@@ -13,13 +20,7 @@ import {
   type ResourceType,
   withKubeErrors,
 } from "./objects.ts";
-
-/** A list of objects in the API server's response. */
-export interface KubeList<T> {
-  readonly items: readonly T[];
-  /** `continue` is the token for requesting the next page. */
-  readonly metadata: { readonly resourceVersion: string; readonly continue?: string };
-}
+import { type KubeEvent, watchObjects, type WatchOptions } from "./watch.ts";
 
 /** Selects a part of a list. */
 interface KubePage {
@@ -29,6 +30,10 @@ interface KubePage {
 
 /** Number of objects per page, to limit the size of a response. */
 const PAGE = "250";
+/** A larger page is requested again with fewer objects. One object has at most 13 MB of JSON. */
+const MAX_PAGE_BYTES = 16 * 1024 * 1024;
+/** The token for the next page contains the name of an object, and has to fit into a URL. */
+const MAX_TOKEN_LENGTH = 4_096;
 
 /** Yields the pages of a list, which `read` requests. */
 export async function* pages<L extends Pick<KubeList<unknown>, "metadata">>(
@@ -55,11 +60,12 @@ export async function* eachObject<T>(
 }
 
 /**
- * See https://kubernetes.io/docs/reference/using-api/api-concepts/#receiving-resources-as-tables.
+ * A column or a row of a table. See
+ * https://kubernetes.io/docs/reference/using-api/api-concepts/#receiving-resources-as-tables.
  */
-interface KubeTable extends Pick<KubeList<unknown>, "metadata"> {
-  readonly columnDefinitions: readonly { readonly name: string }[];
-  readonly rows: readonly { readonly cells: readonly unknown[] }[] | null;
+interface TablePart {
+  readonly name?: string;
+  readonly cells?: readonly unknown[];
 }
 
 export type PatchKind = "merge" | "strategic" | "json";
@@ -76,11 +82,18 @@ const JSON_TYPE = { "content-type": "application/json" };
 const TIMEOUT_MS = 30_000;
 
 /** Options of every call. Default timeout: 30 s. */
-export type KubeCall = Pick<CallOptions, "signal" | "timeoutMs">;
+export interface KubeCall extends Pick<CallOptions, "signal" | "timeoutMs"> {
+  /**
+   * Whether the objects in the response are not cut. Use it only for objects that neither a tenant
+   * nor a worker can write, or that get a limit of their own.
+   */
+  readonly isWhole?: boolean | undefined;
+}
 
 /**
  * A client for one API server. Throws a KubeError when the server rejects a request, and an
- * UnreachableError when it does not respond.
+ * UnreachableError when it does not respond. The objects that it returns are cut to the limits in
+ * `limits.ts`.
  */
 export class KubeClient implements Disposable {
   readonly #http: SecureHttp;
@@ -131,20 +144,26 @@ export class KubeClient implements Disposable {
   ): Promise<T | undefined> {
     const path = objectPath(type, place);
     try {
-      return await withKubeErrors(`read ${path}`, () => this.#http.json<T>("GET", path, call));
+      return await withKubeErrors(`read ${path}`, () => this.#object<T>("GET", path, call));
     } catch (error) {
       if (hasReason(error, "NotFound")) return undefined;
       throw error;
     }
   }
 
-  /** Returns a subresource that is not JSON, such as the answer of a proxy. */
+  /** Returns the start of a subresource that is not JSON, such as the answer of a proxy. */
   async text(type: ResourceType, place: ObjectLocation, call: KubeCall = {}): Promise<string> {
     const path = objectPath(type, place);
-    return await withKubeErrors(`read ${path}`, () => this.#http.text("GET", path, call));
+    return await withKubeErrors(
+      `read ${path}`,
+      () => this.#http.read("GET", path, call, readStart),
+    );
   }
 
-  /** Returns the objects of a type in a namespace. Default: in all namespaces. */
+  /**
+   * Returns the objects of a type in a namespace. Default: in all namespaces. A page of large
+   * objects has fewer than `limit`.
+   */
   async list<T = KubeObject>(
     type: ResourceType,
     select: {
@@ -158,10 +177,7 @@ export class KubeClient implements Disposable {
   ): Promise<KubeList<T>> {
     const { namespace, ...selectors } = select;
     const path = objectPath(type, namespace === undefined ? {} : { namespace });
-    return await withKubeErrors(
-      `list ${path}`,
-      () => this.#http.json<KubeList<T>>("GET", path + query(selectors), call),
-    );
+    return await this.#list(path, selectors, call);
   }
 
   /**
@@ -173,17 +189,14 @@ export class KubeClient implements Disposable {
     page: KubePage,
     call: KubeCall = {},
   ): Promise<KubeList<Readonly<Record<string, unknown>>>> {
-    const path = objectPath(type, {});
-    const { columnDefinitions, rows, metadata } = await withKubeErrors(
-      `list ${path}`,
-      () =>
-        this.#http.json<KubeTable>("GET", path + query({ includeObject: "None", ...page }), {
-          ...call,
-          headers: { accept: "application/json;as=Table;v=v1;g=meta.k8s.io" },
-        }),
+    const { items: parts, metadata } = await this.#list<TablePart>(
+      objectPath(type, {}),
+      { includeObject: "None", ...page },
+      { ...call, headers: { accept: "application/json;as=Table;v=v1;g=meta.k8s.io" } },
     );
-    const columns = columnDefinitions.map(({ name }) => name);
-    const items = (rows ?? []).map(({ cells }) =>
+    const columns = parts.flatMap(({ name }) => name ?? []);
+    const rows = parts.map(({ cells }) => cells).filter((cells) => cells !== undefined);
+    const items = rows.map((cells) =>
       Object.fromEntries(columns.map((column, index) => [column, cells[index]]))
     );
     return { items, metadata };
@@ -220,7 +233,7 @@ export class KubeClient implements Disposable {
     return await withKubeErrors(
       what,
       () =>
-        this.#http.json<KubeObject>("PATCH", path + parameters, {
+        this.#object<KubeObject>("PATCH", path + parameters, {
           ...call,
           headers: { "content-type": "application/apply-patch+yaml" },
           body: JSON.stringify(object),
@@ -239,7 +252,7 @@ export class KubeClient implements Disposable {
     const body = JSON.stringify(object);
     return await withKubeErrors(
       `create in ${path}`,
-      () => this.#http.json<T>("POST", path, { ...call, headers: JSON_TYPE, body }),
+      () => this.#object<T>("POST", path, { ...call, headers: JSON_TYPE, body }),
     );
   }
 
@@ -252,7 +265,7 @@ export class KubeClient implements Disposable {
   ): Promise<T> {
     const path = objectPath(type, place);
     return await withKubeErrors(`patch ${path}`, () =>
-      this.#http.json<T>("PATCH", path, {
+      this.#object<T>("PATCH", path, {
         ...call,
         headers: { "content-type": PATCH_TYPES[kind] },
         body: JSON.stringify(patch),
@@ -281,6 +294,40 @@ export class KubeClient implements Disposable {
 
   [Symbol.dispose](): void {
     this.#http[Symbol.dispose]();
+  }
+
+  async #object<T>(method: string, path: string, call: KubeCall & CallOptions): Promise<T> {
+    const json = await this.#http.text(method, path, call);
+    return call.isWhole ? JSON.parse(json) : parseObject<T>(json);
+  }
+
+  /** Reads a list or one of its pages, whichever objects it has. */
+  async #list<T>(
+    path: string,
+    parameters: Readonly<Record<string, string | undefined>>,
+    call: KubeCall & CallOptions,
+  ): Promise<KubeList<T>> {
+    const { isWhole } = call;
+    const limit = Number(parameters["limit"] ?? 0);
+    const options = { isWhole, maxBytes: limit > 1 ? MAX_PAGE_BYTES : Infinity };
+    const consume = ({ body }: Response) => readList<T>(body ?? [], options);
+    let list: KubeList<T>;
+    try {
+      list = await withKubeErrors(
+        `list ${path}`,
+        () => this.#http.read("GET", path + query(parameters), call, consume),
+      );
+    } catch (error) {
+      const cause = error instanceof UnreachableError ? error.cause : undefined;
+      if (!(cause instanceof ListTooLargeError)) throw error;
+      if (limit <= 1) throw new Error(`Cannot list ${path}: ${cause.message}`, { cause });
+      const fewer = Math.max(1, Math.min(cause.fitting, limit - 1));
+      return await this.#list(path, { ...parameters, limit: `${fewer}` }, call);
+    }
+    // The names of Events and of certificate requests can have any length.
+    const canContinue = (list.metadata.continue ?? "").length <= MAX_TOKEN_LENGTH;
+    if (canContinue || limit === 0) return list;
+    return await this.#list(path, { ...parameters, limit: undefined }, call);
   }
 }
 
@@ -356,85 +403,4 @@ class Discovery {
     }
     return types;
   }
-}
-
-export interface KubeEvent {
-  readonly type: "ADDED" | "MODIFIED" | "DELETED";
-  readonly object: KubeObject;
-}
-
-export interface WatchOptions {
-  readonly signal: AbortSignal;
-  readonly namespace?: string;
-  readonly fieldSelector?: string;
-  readonly labelSelector?: string;
-  /**
-   * Only yield changes after this version. By default, the existing objects come first as
-   * `ADDED`.
-   */
-  readonly resourceVersion?: string;
-}
-
-/** Duration after which the API server ends a watch. The caller then starts another one. */
-const WATCH_SECONDS = 300;
-/** The connection is lost when a watch is silent for longer than its duration. */
-const IDLE_MS = (WATCH_SECONDS + 30) * 1000;
-
-/**
- * Yields events of a type until `signal` is aborted or the API server ends the watch.
- * @throws {KubeError}
- */
-async function* watchObjects(
-  http: Pick<SecureHttp, "lines">,
-  type: ResourceType,
-  options: WatchOptions,
-): AsyncGenerator<KubeEvent, void> {
-  const { signal, namespace, ...selectors } = options;
-  const path = objectPath(type, namespace === undefined ? {} : { namespace });
-  const parameters = query({ watch: "true", timeoutSeconds: String(WATCH_SECONDS), ...selectors });
-  const lines = http.lines("GET", path + parameters, { signal, idleMs: IDLE_MS });
-  try {
-    while (!signal.aborted) {
-      const { value, done } = await withKubeErrors(`watch ${path}`, () => lines.next());
-      if (done) return;
-      const event = JSON.parse(value) as { type: string; object: KubeObject };
-      if (event.type === "ERROR") throw faultOf(path, event.object);
-      if (event.type !== "BOOKMARK") yield event as KubeEvent;
-    }
-  } finally {
-    // The caller can stop before the end. The request would otherwise stay open.
-    await lines.return();
-  }
-}
-
-function faultOf(path: string, { code, reason, message }: KubeObject): KubeError {
-  return new KubeError(Number(code), String(reason), `Cannot watch ${path}: ${message}`);
-}
-
-/** Functions for finding the API server from a pod. `Deno` implements them. */
-export interface PodFiles {
-  readTextFile(path: string): Promise<string>;
-  readonly env: { get(name: string): string | undefined };
-}
-
-const ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount";
-
-/**
- * Returns the URL, CA and token for the API server of the cluster in which this pod runs, from the
- * pod's service account.
- * @throws {Error} outside of a pod
- */
-export async function inCluster({ readTextFile, env }: PodFiles): Promise<SecureTarget> {
-  const host = env.get("KUBERNETES_SERVICE_HOST");
-  const port = env.get("KUBERNETES_SERVICE_PORT");
-  if (!host || !port) {
-    throw new Error(
-      "Cannot find the API server: KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT are not set; run this program in a pod",
-    );
-  }
-  return {
-    url: `https://${hostAndPort(host, port)}`,
-    ca: await readTextFile(`${ACCOUNT}/ca.crt`),
-    token: async () => (await readTextFile(`${ACCOUNT}/token`)).trim(),
-  };
 }

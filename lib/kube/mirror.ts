@@ -9,6 +9,8 @@ export interface MirrorOptions<T extends KubeObject = KubeObject> {
   readonly type: ResourceType;
   /** Returns the properties of an object to keep. Default: all. */
   readonly keep?: (object: KubeObject) => T;
+  /** Whether the objects are not cut, as in `KubeCall`. */
+  readonly isWhole?: boolean;
   /** Called after each change. */
   readonly changed: () => void;
   /** Called once for each failure to reach the API server. */
@@ -58,13 +60,14 @@ export class Mirror<T extends KubeObject = KubeObject> {
   }
 
   async #follow(signal: AbortSignal, onProgress: () => void): Promise<void> {
-    const { kube, type, changed } = this.options;
+    const { kube, type, isWhole, changed } = this.options;
     let resourceVersion = await this.#list(signal);
     this.#synced = true;
     onProgress();
     changed();
     while (!signal.aborted) {
-      for await (const { type: kind, object } of kube.watch(type, { signal, resourceVersion })) {
+      const events = kube.watch(type, { signal, resourceVersion, isWhole });
+      for await (const { type: kind, object } of events) {
         resourceVersion = object.metadata.resourceVersion ?? resourceVersion;
         if (kind === "DELETED") this.#objects.delete(keyOf(object));
         else this.put(object);
@@ -76,12 +79,11 @@ export class Mirror<T extends KubeObject = KubeObject> {
 
   /** Replaces all objects. Returns the version from which to watch. */
   async #list(signal: AbortSignal): Promise<string> {
-    const { kube, type } = this.options;
+    const { kube, type, isWhole } = this.options;
     const gone = new Set(this.#objects.keys());
     let resourceVersion = "";
-    for await (
-      const { items, metadata } of pages((page) => kube.list<KubeObject>(type, page, { signal }))
-    ) {
+    const list = pages((page) => kube.list<KubeObject>(type, page, { signal, isWhole }));
+    for await (const { items, metadata } of list) {
       for (const item of items) {
         this.put(item);
         gone.delete(keyOf(item));

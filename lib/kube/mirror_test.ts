@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { systemClock } from "$lib/clock/mod.ts";
 import { KubeError } from "./objects.ts";
-import type { KubeEvent } from "./client.ts";
+import type { KubeEvent } from "./watch.ts";
 import { Mirror } from "./mirror.ts";
 import { type KubeObject, TYPES } from "./mod.ts";
 

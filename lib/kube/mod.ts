@@ -16,18 +16,16 @@
  */
 export {
   eachObject,
-  inCluster,
   type KubeCall,
   KubeClient,
   KubeConnection,
-  type KubeEvent,
-  type KubeList,
   pages,
   type PatchKind,
-  type PodFiles,
-  type WatchOptions,
 } from "./client.ts";
 export { Election, type ElectionOptions } from "./election.ts";
+export { inCluster, type PodFiles } from "./in_cluster.ts";
+export { cutText, type Oversized } from "./limits.ts";
+export { type KubeList, readList } from "./lists.ts";
 export { Mirror, type MirrorOptions } from "./mirror.ts";
 export {
   conflictingFields,
@@ -47,3 +45,4 @@ export {
   TYPES,
   withoutField,
 } from "./objects.ts";
+export type { KubeEvent, WatchOptions } from "./watch.ts";

@@ -1,4 +1,5 @@
 import { HttpError } from "$lib/http/mod.ts";
+import { cutText } from "./limits.ts";
 
 export interface ObjectMeta {
   readonly name: string;
@@ -215,7 +216,9 @@ export async function withKubeErrors<T>(what: string, call: () => Promise<T>): P
   } catch (error) {
     if (!(error instanceof HttpError)) throw error;
     const { reason, message } = statusOf(error);
-    throw new KubeError(error.status, reason, `Cannot ${what}: ${message}`, { cause: error });
+    // An error can quote any value of an object, and a webhook or a kubelet can write it.
+    const text = cutText(`Cannot ${what}: ${message}`);
+    throw new KubeError(error.status, reason, text, { cause: error });
   }
 }
 

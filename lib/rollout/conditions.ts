@@ -77,7 +77,9 @@ export async function conditionFault(
       ...name && { fieldSelector: `metadata.name=${name}` },
     };
     let count = 0;
-    for await (const object of eachObject<KubeObject>(kube, type, select, call)) {
+    // An expression can read any field, and would give a wrong result for one that was cut.
+    const objects = eachObject<KubeObject>(kube, type, select, { ...call, isWhole: true });
+    for await (const object of objects) {
       const fault = objectFault(expression, { ...object, apiVersion, kind });
       if (fault !== undefined) return fault;
       count++;

@@ -168,7 +168,8 @@ async function grant(kube: KubeClient, issuer: Issuer, nowMs: number, call: Kube
   const addresses = (await apiServersOf(kube, call)).map(({ ip }) => ip);
   for (const slice of endpointSlices(service, addresses)) await kube.apply(slice, options);
   return await forEachAccount(kube, call, async (account, place) => {
-    const secret = await kube.find(SECRETS, place, call);
+    // Its content is only hashed.
+    const secret = await kube.find(SECRETS, place, { ...call, isWhole: true });
     let fault = accountFault(account, secret, issuer);
     if (fault !== undefined) {
       if (secret && isIssued(secret)) await kube.delete(SECRETS, place, call);

@@ -202,7 +202,9 @@ export class KubeletApprovalController implements Controller {
   ): Promise<SigningRequest[]> {
     const requests: SigningRequest[] = [];
     for (const { name } of pending) {
-      const request = await api.find<SigningRequest>(TYPES.signingRequests, { name }, call);
+      // The rules have to see all that Kubernetes would sign.
+      const whole = { ...call, isWhole: true };
+      const request = await api.find<SigningRequest>(TYPES.signingRequests, { name }, whole);
       if (JSON.stringify(request ?? {}).length > MAX_LENGTH) this.#postpone(name, TOO_LARGE);
       else if (request && isPending(request)) requests.push(request);
     }

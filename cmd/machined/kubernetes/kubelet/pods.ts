@@ -12,6 +12,7 @@ import {
   weak,
 } from "$lib/cosi/mod.ts";
 import { SecureHttp } from "$lib/http/mod.ts";
+import { readList } from "$lib/kube/mod.ts";
 import {
   BootstrapStatus,
   CONTROL_PLANE,
@@ -60,16 +61,22 @@ export async function kubeletCas(read: (path: string) => Promise<string>): Promi
   return texts.filter((text) => text !== "").join("\n");
 }
 
-/** Lists the pods of this node's kubelet. Verifies the kubelet by the name in its certificate. */
+/** Lists the static pods of this node. Verifies the kubelet by the name in its certificate. */
 export function kubeletPods(nodename: () => string): ListKubeletPods {
   return async (client, signal) => {
     const ca = await kubeletCas((path) => Deno.readTextFile(path));
     using kubelet = new SecureHttp({ url: `https://${nodename()}:${KUBELET_PORT}`, ca, client });
-    const { items } = await kubelet.json<{ items: KubeletPod[] | null }>("GET", "/pods", {
-      signal,
-    });
-    return items ?? [];
+    return await kubelet.read("GET", "/pods", { signal }, readStaticPods);
   };
+}
+
+/** Returns the static pods in the kubelet's list, which also has the pods of all tenants. */
+export async function readStaticPods({ body }: Response): Promise<readonly KubeletPod[]> {
+  return (await readList<KubeletPod>(body ?? [], { isNeeded: isStatic })).items;
+}
+
+function isStatic({ metadata }: KubeletPod): boolean {
+  return metadata.annotations?.[SOURCE] === "file";
 }
 
 /** How long a new address from DHCP must last before the API server restarts with it. */
@@ -386,8 +393,7 @@ const SOURCE = "kubernetes.io/config.source";
 /** Returns the statuses of the static pods, by `<namespace>/<name>`. */
 function staticPodStatuses(pods: readonly KubeletPod[]): Map<string, PodStatus> {
   const statuses = new Map<string, PodStatus>();
-  for (const { metadata, status = {} } of pods) {
-    if (metadata.annotations?.[SOURCE] !== "file") continue;
+  for (const { metadata, status = {} } of pods.filter(isStatic)) {
     const id = `${metadata.namespace ?? "default"}/${metadata.name}`;
     statuses.set(id, { status, ready: isReady(status) });
   }

@@ -103,7 +103,7 @@ async function findObjects(kube: KubeClient, objects: readonly KubeObject[], sig
   const found = await Promise.all(objects.map(({ apiVersion, kind, metadata }) => {
     const plural = `${kind.toLowerCase().replace(/y$/, "ie")}s`;
     const type = { apiVersion, plural, namespaced: !!metadata.namespace };
-    return kube.find(type, metadata, { signal });
+    return kube.find(type, metadata, { signal, isWhole: true });
   }));
   return objects.flatMap((wanted, i): ObjectPair[] =>
     found[i] ? [{ wanted, actual: found[i] }] : []

@@ -68,12 +68,14 @@ export async function updateNode(
   wanted: NodeMetadata,
   signal: AbortSignal,
 ): Promise<Problem[]> {
-  const found = await kube.find<KubeObject>(TYPES.nodes, { name }, { signal });
+  // The patch replaces lists, and the configured values can be long. No other node can write them.
+  const call = { signal, isWhole: true };
+  const found = await kube.find<KubeObject>(TYPES.nodes, { name }, call);
   if (!found) throw new Error(`node "${name}" has not registered`);
   let node = found;
   const refusalOf = async (changes: readonly NodeChange[]) => {
     try {
-      node = await kube.patch(TYPES.nodes, { name }, nodePatch(node, changes), { signal });
+      node = await kube.patch(TYPES.nodes, { name }, nodePatch(node, changes), call);
       return undefined;
     } catch (error) {
       if (hasReason(error, "Forbidden") || hasReason(error, "Invalid")) return messageOf(error);

@@ -2,7 +2,7 @@
  * Lets control planes change the taints of workers, which Kubernetes forbids to the workers. This
  * gives a worker no new rights: it may already delete its Node, and register with other taints.
  */
-import { hasReason, type KubeClient, type KubeObject, TYPES } from "$lib/kube/mod.ts";
+import { type KubeClient, KubeError, type KubeObject, TYPES } from "$lib/kube/mod.ts";
 import { type NodeChange, nodeChanges, nodePatch } from "./changes.ts";
 
 /**
@@ -27,13 +27,11 @@ export async function requestTaints(
   await kube.patch(TYPES.nodes, { name }, { metadata }, { signal });
 }
 
-/** Maximum length of a request. A compromised worker must not keep PID 1 busy. */
-const MAX_LENGTH = 16 * 1024;
-
 function requestedChanges(node: KubeObject): NodeChange[] {
   const text = node.metadata.annotations?.[REQUEST] ?? "";
   try {
-    const taints = text.length <= MAX_LENGTH ? JSON.parse(text) : {};
+    // A long request was cut, and is no valid JSON any more.
+    const taints = JSON.parse(text);
     return nodeChanges(node, { labels: {}, annotations: {}, taints }).filter((change) =>
       change.kind === "taints" && Object.hasOwn(taints, change.key) &&
       (change.value === null || typeof change.value === "string")
@@ -56,8 +54,9 @@ export async function grantTaints(
     const { name } = object.metadata;
     await kube.patch(TYPES.nodes, { name }, nodePatch(object, changes), { signal }).catch(
       (error) => {
-        // After a conflict, the watch has the newer Node. The worker reports an invalid taint.
-        if (!hasReason(error, "Conflict") && !hasReason(error, "Invalid")) throw error;
+        // After a conflict, the watch has the newer Node. The worker reports any other refusal,
+        // which must not keep the requests of the others waiting.
+        if (!(error instanceof KubeError)) throw error;
       },
     );
   }
