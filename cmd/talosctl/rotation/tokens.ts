@@ -1,7 +1,8 @@
 /** The parts of a rotation that replace tokens, and what Kubernetes remembers of previous keys. */
+import { Buffer } from "node:buffer";
 import { systemClock } from "$lib/clock/mod.ts";
 import { applyPatch, isControlPlane, type SecretsBundle } from "$lib/config/mod.ts";
-import { eachObject, type KubeClient, TYPES } from "$lib/kube/mod.ts";
+import { eachObject, type KubeClient, KubeError, TYPES } from "$lib/kube/mod.ts";
 import { keyFingerprints, tokenSigner } from "$lib/pki/mod.ts";
 import { formatDuration } from "$lib/text/mod.ts";
 import { configOf, type RotationDeps } from "./ca.ts";
@@ -21,7 +22,11 @@ const CONFIG_MAPS = { apiVersion: "v1", plural: "configmaps", namespaced: true }
 interface Stored {
   readonly metadata: { name: string; namespace: string; creationTimestamp: string };
   readonly data?: Readonly<Record<string, string>>;
+  readonly immutable?: boolean;
 }
+
+/** How long one Secret or pod may keep a rotation waiting for its new token. */
+const RENEWAL_MS = 2 * 60_000;
 
 /** Returns when the oldest pod was created, or `now` if there is none. */
 export async function oldestPod(kube: KubeClient, now: Date): Promise<Date> {
@@ -45,25 +50,31 @@ export async function renewPodTokens(
   options: WaitOptions & { readonly reloadMs: number },
 ): Promise<void> {
   const { say, signal, reloadMs, clock = systemClock } = options;
-  let hasSecrets = false;
-  await waitUntil("the new tokens in Secrets", () =>
-    withKube(async (kube) => {
-      const cleared = await clearSecretTokens(kube, former);
-      hasSecrets ||= cleared !== undefined;
-      return cleared && `waiting for a new token in the Secret ${cleared}`;
-    }), { ...options, say: (line) => say(` > ${line}`) });
+  const hasSecrets = await renewSecretTokens(withKube, former, {
+    ...options,
+    say: (line) => say(` > ${line}`),
+  });
   for (const { node } of await configs()) {
-    let isRestarted = false;
+    const sayOfNode = (line: string) => say(` > "${node}": ${line}`);
+    let restartedMs: number | undefined;
     await waitUntil(`the new tokens of the pods on ${node}`, async () => {
       const { podTokens = {} } = await status(node, "serviceAccount");
       const pod = former.map((key) => podTokens[key]).find((uid) => uid !== undefined);
-      if (!isRestarted && (pod !== undefined || hasSecrets)) {
-        say(` > "${node}": restart the kubelet, which renews the tokens of its pods`);
+      if (restartedMs === undefined && (pod !== undefined || hasSecrets)) {
+        sayOfNode("restart the kubelet, which renews the tokens of its pods");
         await restartKubelet(node);
-        isRestarted = true;
+        restartedMs = clock.monotonic();
       }
-      return pod && `waiting for a new token in the pod with the UID ${pod}`;
-    }, { ...options, say: (line) => say(` > "${node}": ${line}`) });
+      if (pod === undefined) return undefined;
+      // A tenant can keep any token in a volume of its pod.
+      const hasRenewedOthers = Object.keys(podTokens).some((key) => !former.includes(key));
+      const isOverdue = clock.monotonic() - (restartedMs ?? Infinity) >= RENEWAL_MS;
+      if (!hasRenewedOthers || !isOverdue) {
+        return `waiting for a new token in the pod with the UID ${pod}`;
+      }
+      sayOfNode(`warning: a pod keeps a token that will stop working; its UID is ${pod}`);
+      return undefined;
+    }, { ...options, say: sayOfNode });
   }
   say(` > waiting ${formatDuration(reloadMs)} until the pods have read their new tokens`);
   await clock.sleep(reloadMs, signal);
@@ -71,23 +82,66 @@ export async function renewPodTokens(
 }
 
 /**
- * Removes the tokens of the `former` keys from the Secrets of service accounts, after which
- * kube-controller-manager signs new ones. Returns the name of a Secret that has none now.
+ * Removes the tokens of the `former` keys from the Secrets of service accounts, and waits until
+ * kube-controller-manager has signed new ones. It names and leaves out each Secret for which that
+ * fails. Returns whether any Secret has needed a new token.
  */
+export async function renewSecretTokens(
+  withKube: TokenDeps["withKube"],
+  former: readonly string[],
+  options: WaitOptions,
+): Promise<boolean> {
+  const { say, clock = systemClock } = options;
+  const skipped = new Set<string>();
+  const skip = (secret: string, reason: string) => {
+    skipped.add(secret);
+    say(`warning: the Secret ${secret} has no new token; create it again: ${reason}`);
+  };
+  let hasSecrets = false;
+  let fewest = Infinity;
+  let progressMs = clock.monotonic();
+  await waitUntil("the new tokens in Secrets", async () => {
+    const waiting = await withKube((kube) => clearSecretTokens(kube, former, skipped, skip));
+    if (waiting.length === 0) return undefined;
+    hasSecrets = true;
+    if (waiting.length < fewest) progressMs = clock.monotonic();
+    fewest = Math.min(fewest, waiting.length);
+    if (clock.monotonic() - progressMs < RENEWAL_MS) {
+      return `waiting for a new token in the Secret ${waiting[0]}`;
+    }
+    for (const secret of waiting) skip(secret, `none has come in ${formatDuration(RENEWAL_MS)}`);
+    return undefined;
+  }, options);
+  return hasSecrets;
+}
+
+/** Removes the tokens of the `former` keys. Returns the names of the Secrets that have none now. */
 async function clearSecretTokens(
   kube: KubeClient,
   former: readonly string[],
-): Promise<string | undefined> {
+  skipped: ReadonlySet<string>,
+  skip: (secret: string, reason: string) => void,
+): Promise<string[]> {
   const fieldSelector = "type=kubernetes.io/service-account-token";
-  let cleared: string | undefined;
-  for await (const { metadata, data } of eachObject<Stored>(kube, SECRETS, { fieldSelector })) {
-    const token = data?.["token"];
-    if (token && !former.includes(tokenSigner(atob(token)) ?? "")) continue;
-    const { namespace, name } = metadata;
-    if (token) await kube.patch(SECRETS, { namespace, name }, { data: { token: null } });
-    cleared = `${namespace}/${name}`;
+  const empty: string[] = [];
+  for await (const secret of eachObject<Stored>(kube, SECRETS, { fieldSelector })) {
+    const { metadata: { namespace, name }, data, immutable } = secret;
+    const id = `${namespace}/${name}`;
+    const token = Buffer.from(data?.["token"] ?? "", "base64").toString();
+    if (skipped.has(id) || token && !former.includes(tokenSigner(token) ?? "")) continue;
+    if (immutable) {
+      skip(id, "it is immutable");
+      continue;
+    }
+    try {
+      if (token) await kube.patch(SECRETS, { namespace, name }, { data: { token: null } });
+    } catch (error) {
+      // The next round tries again.
+      if (!(error instanceof KubeError)) throw error;
+    }
+    empty.push(id);
   }
-  return cleared;
+  return empty;
 }
 
 /**
@@ -105,7 +159,7 @@ export async function forgetFormerCas(
     `the removal of the previous CAs from ${place.name}`,
     () =>
       withKube(async (kube) => {
-        const { data = {} } = await kube.find<Stored>(CONFIG_MAPS, place) ?? {};
+        const { data = {} } = await kube.find<Stored>(CONFIG_MAPS, place, { isWhole: true }) ?? {};
         const keys = keyFingerprints(Object.values(data).join("\n"));
         if (keys.some((key) => !present.includes(key))) await kube.delete(CONFIG_MAPS, place);
         return undefined;

@@ -397,10 +397,10 @@ export function hostKubernetes(
       return await fetchText(url, { ...options, client });
     },
     apply: applyToCluster,
-    async finishRestore(present, target, signal) {
+    async finishRestore(present, target, { log, signal }) {
       using etcd = new EtcdClient(target.etcd);
       using kube = new KubeClient(target.api);
-      return await finishRestore({ etcd, kube }, present, signal);
+      return await finishRestore({ etcd, kube, log }, present, signal);
     },
     isOff: host.isOff,
     varBytes: () => filesystemSpace("/var").sizeBytes,

@@ -185,7 +185,7 @@ testWithControlPlane(
         };
         await verifyApiServer(kube, login, 2, signal);
       };
-      const finish = () => finishRestore({ etcd, kube }, { objects, root }, signal);
+      const finish = () => finishRestore({ etcd, kube, log: () => {} }, { objects, root }, signal);
       assert.deepEqual(await finish(), []);
       assert.ok(await kube.find(TYPES.secrets, { ...KUBE_SYSTEM, name: "bootstrap-token-former" }));
 

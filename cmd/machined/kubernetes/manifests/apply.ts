@@ -85,7 +85,7 @@ export interface ManifestApplyDeps {
   readonly finishRestore?: (
     present: { readonly objects: readonly KubeObject[]; readonly root: RootKubernetesSpec },
     target: ManifestTarget,
-    signal: AbortSignal,
+    call: { readonly signal: AbortSignal; readonly log: (line: string) => void },
   ) => Promise<readonly KubeObject[]>;
 }
 
@@ -136,7 +136,8 @@ export class ManifestApplyController implements Controller {
         );
         const ordered = applyOrder(allowHostAccess(objects));
         const root = await pass.find(RootSecrets, ROOT_K8S) as RootKubernetesSpec;
-        const notice = await this.deps.finishRestore?.({ objects, root }, target, rt.signal) ?? [];
+        const call = { signal: rt.signal, log: (line: string) => rt.log(line) };
+        const notice = await this.deps.finishRestore?.({ objects, root }, target, call) ?? [];
         const kept = await this.deps.apply([...ordered, ...notice], target, rt.signal);
         for (const line of kept) rt.log(line);
         rt.log(`applied ${manifests.length} manifests`);

@@ -2,6 +2,8 @@
  * Deletes the credentials that a restore has brought back although the configuration has replaced
  * them since the backup, and announces the restore to all nodes.
  */
+import { Buffer } from "node:buffer";
+import { retry } from "$lib/clock/mod.ts";
 import {
   CLEANUP_KEY,
   deleteKey,
@@ -10,7 +12,15 @@ import {
   readKey,
   withMutex,
 } from "$lib/etcd/mod.ts";
-import { type KubeCall, type KubeClient, type KubeObject, pages, TYPES } from "$lib/kube/mod.ts";
+import {
+  eachObject,
+  hasReason,
+  type KubeCall,
+  type KubeClient,
+  KubeError,
+  type KubeObject,
+  TYPES,
+} from "$lib/kube/mod.ts";
 import { keyFingerprints, tokenSigner } from "$lib/pki/mod.ts";
 import type { RootKubernetesSpec } from "$lib/resources/mod.ts";
 import { APPLY_MUTEX, FIELD_MANAGER } from "../manifests/apply.ts";
@@ -45,7 +55,11 @@ export interface PresentCredentials {
  * announce the restore, which the caller applies after the manifests.
  */
 export async function finishRestore(
-  { etcd, kube }: { readonly etcd: EtcdClient; readonly kube: KubeClient },
+  { etcd, kube, log }: {
+    readonly etcd: EtcdClient;
+    readonly kube: KubeClient;
+    readonly log: (line: string) => void;
+  },
   present: PresentCredentials,
   signal: AbortSignal,
 ): Promise<KubeObject[]> {
@@ -55,7 +69,7 @@ export async function finishRestore(
       if (!await isDue()) return;
       const call = { signal: held };
       await deleteReplacedTokens(kube, present.objects, call);
-      await clearAccountTokens(kube, keyFingerprints(present.root.serviceAccount.key), call);
+      await clearAccountTokens(kube, keyFingerprints(present.root.serviceAccount.key), log, held);
       // API servers only add CAs to this ConfigMap, and create it again if it is missing.
       const acceptedCas = { namespace: "kube-system", name: "extension-apiserver-authentication" };
       await kube.delete(TYPES.configMaps, acceptedCas, call);
@@ -64,12 +78,6 @@ export async function finishRestore(
   }
   const { restoreRevision } = await readHistory(etcd, { signal });
   return restoreRevision > 0 ? restoreNotice(restoreRevision) : [];
-}
-
-async function* secretsOfType(kube: KubeClient, type: string, call: KubeCall) {
-  const fieldSelector = `type=${type}`;
-  const list = pages((page) => kube.list<Secret>(TYPES.secrets, { ...page, fieldSelector }, call));
-  for await (const { items } of list) yield* items;
 }
 
 /**
@@ -85,7 +93,9 @@ async function deleteReplacedTokens(
     metadata.name
   );
   const users: string[] = [];
-  for await (const { metadata } of secretsOfType(kube, "bootstrap.kubernetes.io/token", call)) {
+  // Kubernetes accepts no token of another namespace, where a tenant can create such a Secret.
+  const select = { namespace: "kube-system", fieldSelector: "type=bootstrap.kubernetes.io/token" };
+  for await (const { metadata } of eachObject<Secret>(kube, TYPES.secrets, select, call)) {
     const { namespace, name, managedFields = [] } = metadata;
     const isFromManifest = managedFields.some(({ manager }) => manager === FIELD_MANAGER);
     if (!isFromManifest || wanted.includes(name)) continue;
@@ -93,27 +103,44 @@ async function deleteReplacedTokens(
     users.push(name.replace("bootstrap-token-", "system:bootstrap:"));
   }
   if (users.length === 0) return;
-  const { items } = await kube.list<SigningRequest>(TYPES.signingRequests, {}, call);
-  for (const { metadata: { name }, spec: { username = "" } } of items) {
+  const requests = eachObject<SigningRequest>(kube, TYPES.signingRequests, {}, call);
+  for await (const { metadata: { name }, spec: { username = "" } } of requests) {
     if (users.includes(username)) await kube.delete(TYPES.signingRequests, { name }, call);
   }
 }
 
 /**
  * Removes the tokens that a replaced key has signed from the Secrets of service accounts. They no
- * longer work, and kube-controller-manager signs a new one only if there is none.
+ * longer work, and kube-controller-manager signs a new one only if there is none. A Secret that
+ * cannot be changed is logged, and keeps its token.
  */
 async function clearAccountTokens(
   kube: KubeClient,
   acceptedKeys: readonly string[],
-  call: KubeCall,
+  log: (line: string) => void,
+  signal: AbortSignal,
 ): Promise<void> {
-  const secrets = secretsOfType(kube, "kubernetes.io/service-account-token", call);
+  const select = { fieldSelector: "type=kubernetes.io/service-account-token" };
+  const secrets = eachObject<Secret>(kube, TYPES.secrets, select, { signal });
   for await (const { metadata: { namespace, name }, data } of secrets) {
-    const signer = data?.["token"] && tokenSigner(atob(data["token"]));
+    const signer = tokenSigner(Buffer.from(data?.["token"] ?? "", "base64").toString());
     if (!signer || acceptedKeys.includes(signer)) continue;
-    await kube.patch(TYPES.secrets, { namespace, name }, { data: { token: null } }, call);
+    const clear = () =>
+      kube.patch(TYPES.secrets, { namespace, name }, { data: { token: null } }, { signal });
+    try {
+      await retry(clear, { isRetriable: isServerError, times: 3, pauseMs: 1_000, signal });
+    } catch (error) {
+      if (!(error instanceof KubeError)) throw error;
+      if (hasReason(error, "NotFound")) continue;
+      const secret = `the Secret ${namespace}/${name}`;
+      log(`${secret} keeps a token that no longer works; create it again: ${error.message}`);
+    }
   }
+}
+
+/** Whether the API server may accept the same request a moment later. */
+function isServerError(error: unknown): boolean {
+  return error instanceof KubeError && (error.status >= 500 || error.status === 429);
 }
 
 /** Returns the ConfigMap, after the objects that let kubelets read it. */
