@@ -1,9 +1,9 @@
 /** Evicts the pods of a node in the order of their priorities, within their disruption budgets. */
 import { systemClock } from "$lib/clock/mod.ts";
-import { HttpError } from "$lib/http/mod.ts";
+import { HttpError, UnreachableError } from "$lib/http/mod.ts";
 import { hasReason, type KubeClient, KubeError, type KubeObject, TYPES } from "$lib/kube/mod.ts";
 import { logChanges } from "$lib/text/mod.ts";
-import { listPods, MIRROR, priorityOf } from "./pod_specs.ts";
+import { hasEnded, listPods, MIRROR, priorityOf } from "./pod_specs.ts";
 
 /** The node must not stop, because Kubernetes has not allowed it. No service was stopped. */
 export class DrainError extends Error {
@@ -30,6 +30,9 @@ const SILENCE_MS = 60_000;
  * Time after the grace period of a pod in which the kubelet unmounts its volumes and deletes it.
  */
 const CLEANUP_MS = 2 * 60_000;
+
+/** How etcd and its client refuse a pod that has no room for the condition of its eviction. */
+const TOO_LARGE = /etcdserver: request is too large|trying to send message larger than max/;
 
 type Pods = Pick<KubeClient, "list" | "create">;
 
@@ -80,17 +83,29 @@ class Rounds {
   readonly #allowed = new Set<unknown>();
   /** Until when to wait for each terminating pod. */
   readonly #deadlines = new Map<unknown, number>();
+  /**
+   * The pods that were there in the first round. A workload that names the node in its template
+   * replaces each evicted pod in the same place, and the drain would never end.
+   */
+  #first: ReadonlySet<unknown> | undefined;
+  /** Pods that the API server cannot change. They stop with the node. */
+  readonly #unchangeable = new Set<unknown>();
 
   constructor(readonly kube: Pods, readonly node: string, readonly options: DrainOptions) {}
 
   /** Evicts the pods whose turn it is, and checks the budgets of the others. */
   async next(): Promise<{ readonly refusals: string[]; readonly isMoving: boolean }> {
     const { evicts, log, signal } = this.options;
-    const pods = (await listPods(this.kube, this.node, signal)).filter(isActive);
+    const pods = (await listPods(this.kube, this.node, signal)).filter(isActive)
+      .filter((pod) => !this.#unchangeable.has(idOf(pod)));
+    const first = this.#first ?? new Set(pods.map(idOf));
+    this.#first = first;
+    const canLeave = (pod: KubeObject) => evicts && first.has(idOf(pod));
     const present = pods.filter(({ metadata }) => metadata["deletionTimestamp"] === undefined)
       .sort((a, b) => priorityOf(a) - priorityOf(b));
-    const leaving = pods.filter((pod) => evicts && !present.includes(pod) && this.#isAwaited(pod));
-    const movable = evicts ? movablePods(present) : [];
+    const leaving = pods.filter(canLeave)
+      .filter((pod) => !present.includes(pod) && this.#isAwaited(pod));
+    const movable = movablePods(present.filter(canLeave));
     // Budgets may have changed while the other pods left.
     if (leaving.length + movable.length === 0) this.#allowed.clear();
     // Pods with a higher priority may serve volumes or the network to those with a lower one.
@@ -101,9 +116,16 @@ class Rounds {
       const dryRun = !movable.includes(pod) || priorityOf(pod) > turn;
       if (dryRun && this.#allowed.has(idOf(pod))) continue;
       const refusal = await evict(this.kube, pod, { dryRun, signal });
-      if (refusal !== undefined) refusals.push(`pod ${nameOf(pod)} may not stop: ${refusal}`);
-      else if (dryRun) this.#allowed.add(idOf(pod));
-      else {
+      if (refusal !== undefined && TOO_LARGE.test(refusal)) {
+        this.#unchangeable.add(idOf(pod));
+        // Another round follows, because it may have kept others from their turn.
+        isMoving = true;
+        log(`pod ${nameOf(pod)} is too large to be evicted, and stops with the node`);
+      } else if (refusal !== undefined) {
+        refusals.push(`pod ${nameOf(pod)} may not stop: ${refusal}`);
+      } else if (dryRun) {
+        this.#allowed.add(idOf(pod));
+      } else {
         isMoving = true;
         log(`evicted ${nameOf(pod)}`);
       }
@@ -126,10 +148,8 @@ class Rounds {
 }
 
 /** Whether a pod is neither finished nor static. */
-function isActive({ metadata, status }: KubeObject): boolean {
-  const { phase } = (status ?? {}) as { phase?: string };
-  return phase !== "Succeeded" && phase !== "Failed" &&
-    metadata.annotations?.[MIRROR] === undefined;
+function isActive(pod: KubeObject): boolean {
+  return !hasEnded(pod) && pod.metadata.annotations?.[MIRROR] === undefined;
 }
 
 /** Returns whether a controller creates the pod again on another node. */
@@ -170,6 +190,8 @@ async function evict(
       ...(dryRun ? { deleteOptions: { dryRun: ["All"] } } : {}),
     }, { signal });
   } catch (error) {
+    // A webhook can hang for this pod alone.
+    if (error instanceof UnreachableError && error.isTimeout) return "its eviction gets no answer";
     if (!(error instanceof KubeError)) throw error;
     if (!hasReason(error, "NotFound")) return budgetOf(error) ?? error.message;
   }

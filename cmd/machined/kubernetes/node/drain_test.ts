@@ -68,7 +68,7 @@ function fakeNode(pods: KubeObject[], refusals: Record<string, number> = {}, rou
       }
       const mark = ({ metadata }: KubeObject) =>
         terminating.has(metadata.name) ? { ...metadata, deletionTimestamp: "t" } : metadata;
-      return { items: pods.map((one) => ({ ...one, metadata: mark(one) })) };
+      return { items: pods.map((one) => ({ ...one, metadata: mark(one) })), metadata: {} };
     },
     async create(_type: unknown, { name = "" }: ObjectLocation, body: { deleteOptions?: object }) {
       if (refusals[name] && refusals[name]--) throw new KubeError(429, "TooManyRequests", "budget");

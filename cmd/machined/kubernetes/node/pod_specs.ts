@@ -4,7 +4,7 @@
  */
 import type { Cri } from "$lib/containerd/mod.ts";
 import type { Controller } from "$lib/cosi/mod.ts";
-import { type KubeClient, type KubeObject, TYPES } from "$lib/kube/mod.ts";
+import { eachObject, type KubeClient, type KubeObject, TYPES } from "$lib/kube/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 import { isStatic, readySandboxes, type StopOrder } from "../../containers/stop_pods.ts";
 import type { OwnKube } from "./node.ts";
@@ -24,13 +24,32 @@ export function priorityOf({ spec }: KubeObject): number {
   return (spec as PodSpec | undefined)?.priority ?? 0;
 }
 
+/** The kubelet limits the pods that run, but a tenant can leave any number that have ended. */
+const MAX_ENDED_IN_NAMESPACE = 250;
+
+export function hasEnded({ status }: KubeObject): boolean {
+  const { phase } = (status ?? {}) as { phase?: string };
+  return phase === "Succeeded" || phase === "Failed";
+}
+
+/** Returns the pods of a node. Of those that have ended, it returns some of each namespace. */
 export async function listPods(
   kube: Pick<KubeClient, "list">,
   node: string,
   signal: AbortSignal,
 ): Promise<readonly KubeObject[]> {
-  const fieldSelector = `spec.nodeName=${node}`;
-  return (await kube.list<KubeObject>(TYPES.pods, { fieldSelector }, { signal })).items;
+  const select = { fieldSelector: `spec.nodeName=${node}` };
+  const pods: KubeObject[] = [];
+  const ended = new Map<string | undefined, number>();
+  for await (const pod of eachObject<KubeObject>(kube, TYPES.pods, select, { signal })) {
+    if (hasEnded(pod)) {
+      const count = ended.get(pod.metadata.namespace) ?? 0;
+      if (count >= MAX_ENDED_IN_NAMESPACE) continue;
+      ended.set(pod.metadata.namespace, count + 1);
+    }
+    pods.push(pod);
+  }
+  return pods;
 }
 
 /** The order in which the pods stop, by their UIDs. A pod cannot change it after its creation. */
