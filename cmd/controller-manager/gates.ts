@@ -12,7 +12,7 @@ import {
   requiredWorkloads,
 } from "$lib/rollout/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import type { Workload } from "$proto/cluster/cluster_pb.ts";
+import { exemptHint, skippedText, type WorkloadList } from "$lib/workloads/mod.ts";
 import type { MemberFacts } from "./members.ts";
 import type { NodeApi } from "./node_api.ts";
 import type { PoolState } from "./plan.ts";
@@ -23,6 +23,7 @@ export interface GateDeps {
   readonly kube: Pick<KubeClient, "list" | "typeOf">;
   readonly controlPlanes: () => readonly Host[];
   readonly api: (address: string) => Promise<NodeApi>;
+  readonly log: (line: string) => void;
 }
 
 const SKIP_HINT = "if that is intended, set healthChecks.workloads to false";
@@ -71,7 +72,7 @@ export class Gates {
     const asked = earlier ? nodes : [...this.deps.controlPlanes(), ...nodes];
     const problems = (await this.#problems(asked, signal)).map(({ id }) => id);
     const workloads = earlier?.workloads ??
-      (healthChecks.workloads ? requiredWorkloads(await this.#workloads(signal)) : []);
+      (healthChecks.workloads ? await this.#requiredWorkloads(signal) : []);
     return { workloads, problems: [...new Set([...earlier?.problems ?? [], ...problems])] };
   }
 
@@ -88,9 +89,9 @@ export class Gates {
     const added = problems.find(({ id }) => !baseline.problems.includes(id));
     if (added) return added.text;
     if (!healthChecks.workloads || baseline.workloads.length === 0) return undefined;
-    return await this.#workloads(signal).then((workloads) => {
+    return await this.#workloads(signal).then(({ workloads }) => {
       const [loss] = lostWorkloads(baseline.workloads, workloads);
-      return loss && `${lossText(loss)}; ${SKIP_HINT}`;
+      return loss && `${lossText(loss)}; ${SKIP_HINT}; ${exemptHint(loss.workload.namespace)}`;
     }, messageOf);
   }
 
@@ -111,8 +112,14 @@ export class Gates {
     return found.flat();
   }
 
+  async #requiredWorkloads(signal: AbortSignal): Promise<PoolBaseline["workloads"]> {
+    const { workloads, skipped } = await this.#workloads(signal);
+    for (const object of skipped) this.deps.log(`not fully checked: ${skippedText(object)}`);
+    return requiredWorkloads(workloads);
+  }
+
   /** @throws {Error} if there are control planes, and none of them answers */
-  async #workloads(signal: AbortSignal): Promise<readonly Workload[]> {
+  async #workloads(signal: AbortSignal): Promise<WorkloadList> {
     const faults: string[] = [];
     for (const { address } of this.deps.controlPlanes()) {
       try {
@@ -121,7 +128,9 @@ export class Gates {
         faults.push(messageOf(error));
       }
     }
-    if (faults.length > 0) throw new Error(`cannot read the workloads: ${faults[0]}`);
-    return [];
+    if (faults.length > 0) {
+      throw new Error(`cannot read the workloads: ${faults[0]}; ${SKIP_HINT}; ${exemptHint()}`);
+    }
+    return { workloads: [], skipped: [] };
   }
 }

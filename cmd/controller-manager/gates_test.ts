@@ -14,7 +14,8 @@ const SPEC = poolSpec();
 function cluster() {
   const state = { ready: 2, codes: ["disk.full"], holder: "" };
   const api: Partial<NodeApi> = {
-    workloads: () => Promise.resolve([testWorkload({ ready: state.ready })]),
+    workloads: () =>
+      Promise.resolve({ workloads: [testWorkload({ ready: state.ready })], skipped: [] }),
     problems: () =>
       Promise.resolve(state.codes.map((code) => ({ code, subject: "", summary: "" }))),
     lock({ holder, release }) {
@@ -26,6 +27,7 @@ function cluster() {
     kube: {} as KubeClient,
     controlPlanes: () => [facts("plane")],
     api: () => Promise.resolve(api as NodeApi),
+    log: () => {},
   });
   return { state, gates };
 }
@@ -36,7 +38,10 @@ Deno.test("Gates report a lost pod and a new problem, but no problem from before
   const regression = (spec = SPEC) => gates.regression(WORKER, spec, baseline, signal);
   assert.equal(await regression(), undefined);
   state.ready = 1;
-  assert.match(`${await regression()}`, /shop\/web has 1 of 2 .*healthChecks\.workloads/);
+  assert.match(
+    `${await regression()}`,
+    /shop\/web has 1 of 2 .*healthChecks\.workloads.* namespace shop .*workload-check=false/,
+  );
   assert.equal(await regression(poolSpec({ healthChecks: { workloads: false } })), undefined);
   state.codes.push("pods.noNetwork");
   assert.match(`${await regression()}`, /^plane: .*pods\.noNetwork/);

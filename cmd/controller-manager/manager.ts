@@ -81,7 +81,7 @@ export class Manager {
   constructor(readonly deps: ManagerDeps) {
     const { kube, clock, log, tags } = deps;
     const changed = () => this.#wake.abort();
-    this.#pools = new Mirror({ kube, type: POOLS, changed, log, clock });
+    this.#pools = new Mirror({ kube, type: POOLS, isWhole: true, changed, log, clock });
     this.#nodes = new Mirror({ kube, type: TYPES.nodes, keep: trimNode, changed, log, clock });
     this.#calls = new UpgradeCalls(clock, changed);
     this.#logs = new LogFollower(clock, log);
@@ -90,6 +90,7 @@ export class Manager {
       kube,
       controlPlanes: () => this.#controlPlanes(),
       api: (address) => this.#api(address),
+      log,
     });
   }
 
@@ -305,7 +306,7 @@ export class Manager {
       status: { ...removedFields(pool.status), ...status },
     };
     const place = { name, subresource: "status" };
-    this.#pools.put(await kube.patch<Pool>(POOLS, place, patch, { signal }));
+    this.#pools.put(await kube.patch<Pool>(POOLS, place, patch, { signal, isWhole: true }));
     this.#logged.delete(name);
     for (const event of eventsBetween(before, view.records, (node) => this.#logs.last(node))) {
       log(`pool ${name}: ${event.reason}: ${event.message}`);

@@ -49,7 +49,7 @@ async function upgraded(
       bootId: () => Promise.resolve(machines[address]!),
       unhealthyService: () => Promise.resolve(undefined),
       problems: () => Promise.resolve([]),
-      workloads: () => Promise.resolve([]),
+      workloads: () => Promise.resolve({ workloads: [], skipped: [] }),
       lock: ({ holder }) => Promise.resolve(holder),
       upgrade: () => {
         asked.push(address);

@@ -10,7 +10,8 @@ import { type Identity, type SessionTransport, tlsTransport } from "$lib/grpc/mo
 import { textLines } from "$lib/service/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 import { BOOT_ID_FILE, parseReleaseSnapshot, type ReleaseSnapshot } from "$lib/upgrade/mod.ts";
-import { ClusterService, type Workload } from "$proto/cluster/cluster_pb.ts";
+import type { WorkloadList } from "$lib/workloads/mod.ts";
+import { ClusterService } from "$proto/cluster/cluster_pb.ts";
 import { InspectService, type Problem } from "$proto/inspect/inspect_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
@@ -26,6 +27,8 @@ const DIAL_MS = 5_000;
  * upgrades.
  */
 const ANSWER_BYTES = 1 << 20;
+/** Maximum size of the workloads. Only control planes are asked for them, and send at most this. */
+const WORKLOADS_BYTES = 4 << 20;
 /** The boot ID is a UUID and a newline. */
 const BOOT_ID_BYTES = 37;
 
@@ -49,8 +52,8 @@ export interface NodeApi {
   unhealthyService(signal: AbortSignal): Promise<string | undefined>;
   /** Returns the confirmed problems that are not minor. @throws {Error} */
   problems(signal: AbortSignal): Promise<readonly NodeProblem[]>;
-  /** Asks a control plane for the workloads. One of v0.3.0 returns none. @throws {Error} */
-  workloads(signal: AbortSignal): Promise<readonly Workload[]>;
+  /** Asks a control plane for the workloads. @throws {Error} */
+  workloads(signal: AbortSignal): Promise<WorkloadList>;
   /** Takes or frees the lock of the cluster through a control plane. */
   lock: LockCall;
   /** Requests an upgrade. The node pulls the image before it responds. */
@@ -69,10 +72,13 @@ export interface NodeApi {
 /** Calls the Talos API of a node over one connection, which is reopened when it breaks. */
 export class TalosNode implements NodeApi {
   readonly #transport: SessionTransport;
+  /** For the workloads. It connects at its first call. */
+  readonly #largeTransport: SessionTransport;
 
   constructor(target: Identity & { readonly host: string; readonly port: number }) {
     const limits = { dialMs: DIAL_MS, timeoutMs: ANSWER_MS, messageBytes: ANSWER_BYTES };
     this.#transport = tlsTransport({ ...target, ...limits });
+    this.#largeTransport = tlsTransport({ ...target, ...limits, messageBytes: WORKLOADS_BYTES });
   }
 
   async snapshot(signal: AbortSignal): Promise<ReleaseSnapshot> {
@@ -113,15 +119,12 @@ export class TalosNode implements NodeApi {
       .filter(({ code, confirmed }) => confirmed && !PROBLEM_TYPES[code as ProblemCode]?.isMinor);
   }
 
-  async workloads(signal: AbortSignal): Promise<Workload[]> {
+  async workloads(signal: AbortSignal): Promise<WorkloadList> {
     const request = { restarts: true, reasons: true };
-    try {
-      const options = { signal, timeoutMs: WORKLOADS_MS };
-      return (await this.#cluster.workloads(request, options)).messages[0]?.workloads ?? [];
-    } catch (error) {
-      if (ConnectError.from(error).code === Code.Unimplemented) return [];
-      throw apiError(error);
-    }
+    const cluster = createClient(ClusterService, this.#largeTransport);
+    const options = { signal, timeoutMs: WORKLOADS_MS };
+    const { messages } = await withApiErrors(() => cluster.workloads(request, options));
+    return messages[0] ?? { workloads: [], skipped: [] };
   }
 
   async lock(...[request, timeoutMs]: Parameters<LockCall>): Promise<string> {
@@ -160,6 +163,7 @@ export class TalosNode implements NodeApi {
 
   close(): void {
     this.#transport.close();
+    this.#largeTransport.close();
   }
 
   get #cluster() {

@@ -70,6 +70,7 @@ import { ApiReadiness } from "./kubernetes/endpoint/api_readiness.ts";
 import { kubePrism } from "./kubernetes/endpoint/kubeprism.ts";
 import { ownKube } from "./kubernetes/node/node.ts";
 import { PodSpecs } from "./kubernetes/node/pod_specs.ts";
+import { readerTargets, WorkloadReader } from "./kubernetes/workload_reader.ts";
 import { RestoreProgress } from "./kubernetes/restore/check.ts";
 import { processControl } from "./process/activity.ts";
 import { pressureReader } from "./process/pressure.ts";
@@ -239,6 +240,11 @@ export async function assemble(
       access: etcd.access,
       launcher: host.launcher,
       log: logs.writer("backup"),
+    }),
+    workloadReader: new WorkloadReader({
+      launcher: host.launcher,
+      targets: readerTargets(runtime.state, balancerUrl),
+      log: (line) => log(`workloads: ${line}`),
     }),
     releases,
     checks: new ProblemChecks(),

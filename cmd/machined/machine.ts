@@ -26,6 +26,7 @@ import type { RequestedProbes } from "./probes/on_request.ts";
 import type { ControlPlaneSwitch } from "./kubernetes/control_plane/pod_switch.ts";
 import type { ApiReadiness } from "./kubernetes/endpoint/api_readiness.ts";
 import type { PodSpecs } from "./kubernetes/node/pod_specs.ts";
+import type { WorkloadReader } from "./kubernetes/workload_reader.ts";
 import type { RestoreProgress } from "./kubernetes/restore/check.ts";
 
 export interface Machine {
@@ -70,6 +71,7 @@ export interface Machine {
     readonly sharedAddresses: Pick<SharedAddresses, "held" | "release" | "want">;
   };
   readonly backups: Backups;
+  readonly workloadReader: WorkloadReader;
   /** The releases on the disk that the machine was started from. */
   readonly releases: Releases;
   /** The checks for problems that no event announces. */

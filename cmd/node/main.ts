@@ -16,6 +16,7 @@ const ROLES: Record<Role, () => Promise<RoleModule>> = {
   trustd: () => import("../trustd/main.ts"),
   metricsd: () => import("../metricsd/main.ts"),
   backup: () => import("../backup/main.ts"),
+  workloads: () => import("../workloads/main.ts"),
 };
 
 const WORKERS: Record<string, () => Promise<unknown>> = {

@@ -17,6 +17,7 @@ export const ROLES = [
   "trustd",
   "metricsd",
   "backup",
+  "workloads",
 ] as const;
 export type Role = typeof ROLES[number];
 
@@ -62,13 +63,19 @@ export const V8_FLAGS: readonly string[] = [
   "--no-sparkplug",
 ];
 
-/**
- * Returns the V8 flags of a role. PID 1 gets a larger young generation, because all other roles
- * wait for it. A compiled program has only `V8_FLAGS`.
- */
+/** The flags that some roles add or replace. A compiled program has only `V8_FLAGS`. */
+const ROLE_V8_FLAGS: Readonly<Partial<Record<Role, readonly string[]>>> = {
+  // PID 1 gets a larger young generation, because all other roles wait for it.
+  machined: ["--max-semi-space-size=2"],
+  // It parses much, and tenants decide how much. Containers may lack a limit on memory.
+  workloads: ["--max-semi-space-size=4", "--max-old-space-size=256"],
+};
+
 function v8Flags(role: Role): readonly string[] {
-  if (role !== "machined") return V8_FLAGS;
-  return V8_FLAGS.map((flag) => flag.replace(/^(--max-semi-space-size)=.*/, "$1=2"));
+  const own = ROLE_V8_FLAGS[role] ?? [];
+  const nameOf = (flag: string) => flag.split("=")[0];
+  const common = V8_FLAGS.filter((flag) => !own.map(nameOf).includes(nameOf(flag)));
+  return [...own, ...common];
 }
 
 /** Deno options: no prompts, no downloads, no configuration files. */

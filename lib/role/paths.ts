@@ -45,6 +45,7 @@ export const UIDS = {
   trustd: 54,
   metricsd: 55,
   backup: 56,
+  workloads: 57,
 } as const;
 
 /**

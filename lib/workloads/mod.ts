@@ -13,6 +13,7 @@
  *
  * @module
  */
+export { EXEMPT_LABEL, exemptHint, exemptNamespaces, outsideSelector } from "./exempt.ts";
 export { predictPlacement } from "./placement.ts";
 export {
   containersOf,
@@ -28,6 +29,14 @@ export {
   readySinceMs,
   restartCount,
 } from "./pods.ts";
-export { readWorkloads } from "./read.ts";
+export { readWorkloads, type WorkloadList } from "./read.ts";
+export {
+  READER_CALL_MS,
+  type ReaderAnswer,
+  type ReaderCall,
+  type ReaderCancel,
+  type ReaderMethod,
+} from "./reader.ts";
+export { skippedText } from "./skipped.ts";
 export { lacksPods, workloadId } from "./workload.ts";
 export { quoteMessage } from "./output.ts";

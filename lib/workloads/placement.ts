@@ -10,7 +10,9 @@ import {
   type PlacementEffect,
   PlacementEffectSchema,
 } from "$proto/cluster/cluster_pb.ts";
+import { eachOutside, exemptNamespaces } from "./exempt.ts";
 import { isOver, ownerOf, type Pod, type PodSpec, type Requirement } from "./pods.ts";
+import { interleave } from "./skipped.ts";
 import { eachWorkload, type PodTemplate, summarize, workloadId } from "./workload.ts";
 
 interface Taint {
@@ -33,13 +35,19 @@ interface KubeNode {
 
 /** Kubernetes sets these taints while a node is cordoned, down or short of a resource. */
 const TEMPORARY = "node.kubernetes.io/";
+/** So many workloads fit into the answer. */
+const MAX_EFFECTS = 2_000;
 
-/** Returns the workloads whose pods the edits would evict, or would leave without any node. */
+/**
+ * Returns the workloads whose pods the edits would evict, or would leave without any node.
+ * It ignores exempt namespaces.
+ */
 export async function predictPlacement(
   kube: Pick<KubeClient, "list">,
   edits: readonly NodeEdit[],
   call: KubeCall,
 ): Promise<PlacementEffect[]> {
+  const exempt = await exemptNamespaces(kube, call);
   const before: Place[] = [];
   for await (const { metadata, spec } of eachObject<KubeNode>(kube, TYPES.nodes, {}, call)) {
     const taints = (spec?.taints ?? []).filter(({ key }) => !key.startsWith(TEMPORARY));
@@ -53,7 +61,7 @@ export async function predictPlacement(
     return effect;
   };
   const daemonSets = new Map<string, PodSpec>();
-  for await (const object of eachWorkload(kube, call)) {
+  for await (const object of eachWorkload(kube, exempt, call)) {
     const workload = summarize(object, 0);
     const spec = object.spec.template.spec ?? {};
     if (workload.kind === "DaemonSet") daemonSets.set(workloadId(workload), spec);
@@ -61,7 +69,7 @@ export async function predictPlacement(
     const isStranded = room(after) < Math.min(workload.wanted, room(before));
     if (isStranded) effectOn(workloadId(workload)).stranded = true;
   }
-  for await (const pod of eachObject<Pod>(kube, TYPES.pods, {}, call)) {
+  for await (const pod of eachOutside<Pod>(exempt, kube, TYPES.pods, call)) {
     const owner = ownerOf(pod);
     const at = before.findIndex(({ name }) => name === pod.spec?.nodeName);
     if (at < 0 || isOver(pod) || owner.startsWith("Node ")) continue;
@@ -73,7 +81,8 @@ export async function predictPlacement(
       effectOn(owner).evictedFrom.push(before[at]!.name);
     }
   }
-  return [...effects.values()];
+  const namespaceOf = ({ workload }: PlacementEffect) => workload.split(/[ /]/)[1] ?? "";
+  return interleave([...effects.values()], namespaceOf).slice(0, MAX_EFFECTS);
 }
 
 /** Returns a node after an edit. */

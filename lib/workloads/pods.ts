@@ -1,5 +1,5 @@
 /** Interprets the status of a pod. */
-import type { LabelSelector } from "$lib/kube/mod.ts";
+import type { LabelSelector, Oversized } from "$lib/kube/mod.ts";
 import { printable } from "$lib/text/mod.ts";
 import { quoteMessage } from "./output.ts";
 
@@ -83,7 +83,7 @@ export interface Condition {
 }
 
 /** The parts of a pod that are read here. */
-export interface Pod {
+export interface Pod extends Oversized {
   readonly metadata: {
     readonly name: string;
     readonly namespace?: string;
@@ -114,8 +114,13 @@ export function containersOf({ status }: Pod): ContainerStatus[] {
   return [...status?.initContainerStatuses ?? [], ...status?.containerStatuses ?? []];
 }
 
+/** Limits a count or an age to what the API can send. A kubelet can report any number or date. */
+export function toUint32(value: number): number {
+  return Math.min(Math.max(0, Math.floor(value)), 2 ** 32 - 1) || 0;
+}
+
 export function restartCount(pod: Pod): number {
-  return containersOf(pod).reduce((sum, { restartCount = 0 }) => sum + restartCount, 0);
+  return toUint32(containersOf(pod).reduce((sum, { restartCount = 0 }) => sum + restartCount, 0));
 }
 
 /** Returns when the pod became ready, in milliseconds since 1970. Undefined if it is not ready. */
@@ -131,18 +136,25 @@ export function isOver({ metadata, status }: Pod): boolean {
     ["Succeeded", "Failed"].includes(status?.phase ?? "");
 }
 
+/** The longest name of an object. Kubernetes does not check the names in references. */
+export const MAX_NAME_LENGTH = 253;
+const NAME = new RegExp(`^[\\w.:-]{1,${MAX_NAME_LENGTH}}$`);
+
 /**
- * Returns the workload of a pod, such as `Deployment shop/web`. A pod without an owner gives
+ * Returns the workload of a pod, such as `Deployment shop/web`. A pod without a valid owner gives
  * `Pod shop/debug`, and a static pod `Node shop/<node>`.
  */
 export function ownerOf({ metadata }: Pod): string {
   const { namespace, labels, ownerReferences: [owner] = [] } = metadata;
-  if (!owner) return `Pod ${namespace}/${metadata.name}`;
+  if (!owner || !NAME.test(owner.kind) || !NAME.test(owner.name)) {
+    return `Pod ${namespace}/${metadata.name}`;
+  }
   // A Deployment names each ReplicaSet after itself and the hash of the template.
   const suffix = `-${labels?.["pod-template-hash"]}`;
-  return owner.kind === "ReplicaSet" && owner.name.endsWith(suffix)
-    ? `Deployment ${namespace}/${owner.name.slice(0, -suffix.length)}`
-    : `${owner.kind} ${namespace}/${owner.name}`;
+  const { kind, name } = owner;
+  return kind === "ReplicaSet" && name.endsWith(suffix)
+    ? `Deployment ${namespace}/${name.slice(0, -suffix.length)}`
+    : `${kind} ${namespace}/${name}`;
 }
 
 /**

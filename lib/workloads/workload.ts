@@ -2,14 +2,15 @@
 import { createHash } from "node:crypto";
 import { create } from "@bufbuild/protobuf";
 import {
-  eachObject,
   type KubeCall,
   type KubeClient,
   type LabelSelector,
+  type Oversized,
   TYPES,
 } from "$lib/kube/mod.ts";
 import { type Workload, WorkloadSchema } from "$proto/cluster/cluster_pb.ts";
-import { type Condition, type PodSpec, probeSeconds } from "./pods.ts";
+import { eachOutside } from "./exempt.ts";
+import { type Condition, type PodSpec, probeSeconds, toUint32 } from "./pods.ts";
 
 const KINDS = {
   Deployment: TYPES.deployments,
@@ -23,7 +24,7 @@ export interface PodTemplate {
 }
 
 /** The parts of the three kinds that are read here. */
-export interface WorkloadObject {
+export interface WorkloadObject extends Oversized {
   readonly kind: keyof typeof KINDS;
   readonly metadata: {
     readonly name: string;
@@ -55,13 +56,14 @@ export interface WorkloadObject {
   };
 }
 
-/** Yields the workloads of all namespaces, except those that are being deleted. */
+/** Yields the workloads outside of the `exempt` namespaces, except those that are being deleted. */
 export async function* eachWorkload(
   kube: Pick<KubeClient, "list">,
+  exempt: readonly string[],
   call: KubeCall,
 ): AsyncGenerator<WorkloadObject, void> {
   for (const [kind, type] of Object.entries(KINDS)) {
-    for await (const object of eachObject<WorkloadObject>(kube, type, {}, call)) {
+    for await (const object of eachOutside<WorkloadObject>(exempt, kube, type, call)) {
       // The items of a list have no kind.
       if (!object.metadata.deletionTimestamp) yield { ...object, kind: kind as keyof typeof KINDS };
     }
@@ -81,7 +83,7 @@ export function lacksPods({ ready, wanted }: Workload): boolean {
 
 /** Returns the whole seconds from a time in milliseconds until now. An invalid time gives 0. */
 export function secondsSince(timeMs: number, nowMs: number): number {
-  return Math.max(0, Math.floor((nowMs - timeMs) / 1_000)) || 0;
+  return toUint32((nowMs - timeMs) / 1_000);
 }
 
 /** The annotations that count the templates of a Deployment and of a DaemonSet. */

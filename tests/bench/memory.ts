@@ -22,7 +22,7 @@ const REST_MS = 10_000;
  * Services that are processes of this project. The other ones need a registry, which this machine
  * does not have.
  */
-const OURS = ROLES.filter((role) => !["init", "metricsd", "backup"].includes(role));
+const OURS = ROLES.filter((role) => !["init", "metricsd", "backup", "workloads"].includes(role));
 
 function report(when: string, memory: Record<string, Memory>, baseline: Memory): void {
   const anonymousKb = Object.values(memory).reduce((sum, one) => sum + one.anonymousKb, 0);

@@ -1,46 +1,46 @@
 /** The methods that read the user's workloads, so that a rollout needs no kubeconfig. */
+import { type DescMessage, fromBinary, type MessageShape, toBinary } from "@bufbuild/protobuf";
 import { Code, ConnectError, type ServiceImpl } from "@connectrpc/connect";
+import { callOrigin, hasRole } from "$lib/access/mod.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
-import type { KubeClient } from "$lib/kube/mod.ts";
-import { conditionFault } from "$lib/rollout/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { predictPlacement, readWorkloads } from "$lib/workloads/mod.ts";
-import type { ClusterService } from "$proto/cluster/cluster_pb.ts";
+import type { ReaderMethod } from "$lib/workloads/mod.ts";
+import { ClusterService } from "$proto/cluster/cluster_pb.ts";
 import { precondition } from "../config/refusals.ts";
-import type { KubeMachine } from "../kubernetes/node/node.ts";
-import { collectGarbage } from "../process/garbage.ts";
+import type { Machine } from "../machine.ts";
 
-/** The objects of this many workloads leave megabytes of garbage with each request. */
-const MANY_WORKLOADS = 100;
-
-/** Returns the methods `Workloads`, `Placement` and `Condition`. They read only on request. */
+/** Returns the methods `Workloads`, `Placement` and `Condition`. Another process answers them. */
 export function workloadsApi(
-  { config, etcd }: KubeMachine,
-): Pick<ServiceImpl<typeof ClusterService>, "workloads" | "placement" | "condition"> {
-  const withKube = async <T>(read: (kube: KubeClient) => Promise<T>) => {
-    const running = config.running.value?.config;
+  machine: Pick<Machine, "config" | "workloadReader">,
+): Pick<ServiceImpl<typeof ClusterService>, ReaderMethod> {
+  async function forward<I extends DescMessage, O extends DescMessage>(
+    name: ReaderMethod,
+    { input, output }: { readonly input: I; readonly output: O },
+    request: MessageShape<I>,
+    signal: AbortSignal,
+  ): Promise<MessageShape<O>> {
+    const running = machine.config.running.value?.config;
     if (!running || !isControlPlane(running)) {
       throw precondition("Cannot read Kubernetes: this node is not a control plane");
     }
     try {
-      using kube = await etcd.access.anyKube();
-      return { messages: [await read(kube)] };
+      const response = await machine.workloadReader.call(name, toBinary(input, request), signal);
+      return fromBinary(output, response);
     } catch (error) {
       throw new ConnectError(messageOf(error), Code.Unavailable);
     }
-  };
+  }
+  const { method } = ClusterService;
   return {
-    workloads: (request, { signal }) =>
-      withKube(async (kube) => {
-        const workloads = await readWorkloads(kube, request, { signal });
-        if (workloads.length >= MANY_WORKLOADS) collectGarbage();
-        return { workloads };
-      }),
-    placement: ({ edits }, { signal }) =>
-      withKube(async (kube) => ({ effects: await predictPlacement(kube, edits, { signal }) })),
-    condition: (condition, { signal }) =>
-      withKube(async (kube) => ({
-        fault: await conditionFault(kube, condition, { signal }) ?? "",
-      })),
+    async workloads(request, context) {
+      // A dry run of each workload calls all admission webhooks.
+      if (request.admission && !hasRole(callOrigin(context).roles, ["os:operator"])) {
+        const message = "Cannot try the admission of pods: that needs the role os:operator";
+        throw new ConnectError(message, Code.PermissionDenied);
+      }
+      return await forward("workloads", method.workloads, request, context.signal);
+    },
+    placement: (request, { signal }) => forward("placement", method.placement, request, signal),
+    condition: (request, { signal }) => forward("condition", method.condition, request, signal),
   };
 }

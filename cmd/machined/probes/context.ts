@@ -25,6 +25,7 @@ export type ProbedNode = KubeNode & {
 
 /** A pod that is assigned to this node. */
 export type AssignedPod = KubePod & {
+  readonly metadata: { readonly namespace?: string };
   readonly spec?: { readonly hostNetwork?: boolean };
   readonly status?: {
     readonly reason?: string;

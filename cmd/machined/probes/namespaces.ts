@@ -24,7 +24,7 @@ export async function stuckNamespaces({ kube, signal }: ProbeContext): Promise<P
  */
 function namesIn({ status }: Namespace, type: string): string[] {
   const message = status?.conditions?.find((one) => one.type === type)?.message ?? "";
-  const matches = [...message.matchAll(/([\w./-]*\w)\.? (?:has|in) \d+ resource/g)];
+  const matches = [...message.matchAll(/ ([\w./-]*\w)\.? (?:has|in) \d+ resource/g)];
   return matches.map(([, name = ""]) => name);
 }
 

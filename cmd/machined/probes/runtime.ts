@@ -4,6 +4,7 @@ import { parseReference, pullProblem } from "$lib/containerd/mod.ts";
 import { type Problem, problemRemedy } from "$lib/problems/mod.ts";
 import { lastOutput } from "$lib/service/mod.ts";
 import { hideLogins } from "$lib/text/mod.ts";
+import { exemptHint, exemptNamespaces, quotable } from "$lib/workloads/mod.ts";
 import { ContainerState } from "$proto/runtime/runtime_pb.ts";
 import { isStatic, readySandboxes } from "../containers/stop_pods.ts";
 import { lastError } from "../kubernetes/control_plane/pod_faults.ts";
@@ -57,16 +58,20 @@ export async function podStartProbe({ pod, isTrial }: ProbeContext): Promise<Pro
  * Checks that the node has room for its pods and for new ones. It runs only in trials: a full node
  * is not a problem by itself, and `node.pressure` reports evictions.
  */
-export async function roomProbe({ node, pods, isTrial }: ProbeContext): Promise<ProbeResult> {
+export async function roomProbe(context: ProbeContext): Promise<ProbeResult> {
+  const { kube, node, pods, isTrial, signal } = context;
   if (!isTrial) return undefined;
   const assigned = await pods();
   const pressure = node.status?.conditions?.find(({ type, status }) =>
     type.endsWith("Pressure") && status === "True"
   );
+  const exempt = await exemptNamespaces(kube, { signal });
   // Each refused pod is a problem of its own, because those of an earlier change stay in the list.
   const refused = assigned.filter(({ status }) => status?.reason?.startsWith("OutOf"))
-    .map(({ metadata: { name }, status }): ProbeProblem => {
-      const detail = `the kubelet refuses the pod ${name}: ${status?.message}`;
+    .filter(({ metadata }) => !exempt.includes(metadata.namespace ?? ""))
+    .map(({ metadata: { name, namespace }, status }): ProbeProblem => {
+      const detail = `the kubelet refuses the pod ${name}: ${quotable(status?.message ?? "")}; ` +
+        exemptHint(namespace);
       return { code: "pods.noRoom", subject: name, detail, certainty: "final" };
     });
   if (!pressure) return [...refused, ...limitProblems(node, assigned)];
@@ -114,7 +119,16 @@ function awaitedRegistries(pods: readonly AssignedPod[]): Set<string> {
     ...status?.containerStatuses ?? [],
   ]) as { readonly image?: string; readonly state?: { waiting?: { reason?: string } } }[];
   const failing = containers.filter(({ state }) => /ImagePull/.test(state?.waiting?.reason ?? ""));
-  return new Set(failing.map(({ image = "" }) => parseReference(image).registry));
+  return new Set(failing.flatMap(({ image = "" }) => registryOf(image) ?? []));
+}
+
+/** Returns undefined for a name that is not valid, which any tenant can give to a pod. */
+function registryOf(image: string): string | undefined {
+  try {
+    return parseReference(image).registry;
+  } catch {
+    return undefined;
+  }
 }
 
 /**

@@ -4,6 +4,7 @@
  */
 import { eachObject, type LabelSelector, selects, TYPES } from "$lib/kube/mod.ts";
 import { APID_PORT } from "$lib/role/paths.ts";
+import { exemptNamespaces, outsideSelector } from "$lib/workloads/mod.ts";
 import { PROBE_NAMESPACE, type ProbeContext, READ_MS } from "./context.ts";
 import { connects } from "./packets.ts";
 
@@ -39,12 +40,12 @@ export interface RemotePod {
   readonly service: Service;
 }
 
-/** Returns a few ready pods of other nodes, first those of kube-system. */
+/** Returns a few ready pods of other nodes, first those of kube-system and no exempt ones. */
 export async function remotePods({ kube, node, signal }: ProbeContext): Promise<RemotePod[]> {
   const call = { signal, timeoutMs: READ_MS };
   const services: Service[] = [];
-  for (const operator of ["=", "!="]) {
-    const fieldSelector = `metadata.namespace${operator}kube-system`;
+  const others = outsideSelector(["kube-system", ...await exemptNamespaces(kube, call)]);
+  for (const fieldSelector of ["metadata.namespace=kube-system", others]) {
     const select = { fieldSelector, limit: `${MAX_SERVICES / 2}` };
     services.push(...(await kube.list<Service>(TYPES.services, select, call)).items);
   }

@@ -57,6 +57,7 @@ const RIGHTS: Record<ServiceRole, Rights> = {
   trustd: { keepCapabilities: [], calls: [], memoryMib: 128 },
   metricsd: { keepCapabilities: [], calls: [], memoryMib: 128 },
   backup: { keepCapabilities: [], calls: [], memoryMib: 384 },
+  workloads: { keepCapabilities: [], calls: [], memoryMib: 448 },
 };
 
 /** Directories that all services can read. */

@@ -13,7 +13,17 @@ const ALLOWED_FOR: readonly [
 
 for (const [call, by] of ALLOWED_FOR) {
   Deno.test(`launchSpec() allows ${call}(2) only for ${by}`, () => {
-    for (const role of ["apid", "networkd", "timed", "trustd", "metricsd", "backup"] as const) {
+    for (
+      const role of [
+        "apid",
+        "networkd",
+        "timed",
+        "trustd",
+        "metricsd",
+        "backup",
+        "workloads",
+      ] as const
+    ) {
       const { privileges } = launchSpec(role);
       assert.equal(privileges?.deniedSyscalls?.includes(call), role !== by, role);
     }

@@ -39,7 +39,7 @@ import { reachesGateway } from "./gateway.ts";
 import { type HealthDeps, healthyParts } from "./health.ts";
 import { answeringHosts, silentHosts } from "./hosts.ts";
 import { probesFor } from "./probing.ts";
-import { podBaseline, readNodePods } from "./user_pods.ts";
+import { measurePods } from "./user_pods.ts";
 
 /** The parts of a machine that the checks read. */
 export interface CheckedMachine {
@@ -86,11 +86,14 @@ export function nodeHealth(machine: CheckedMachine): HealthDeps {
 }
 
 export type MeasuredMachine = CheckedMachine & ProbedMachine & {
+  readonly log: (line: string) => void;
   readonly etcd: { readonly controlPlaneNames: { read(): Promise<readonly string[]> } };
 };
 
 /** Time limit for measuring the baseline before a change. It is short, because a client waits. */
 const BASELINE_MS = 5_000;
+/** Time limit for reading the pods, which tenants can make large. */
+const PODS_MS = 20_000;
 
 export function endpointOf({ config }: Pick<CheckedMachine, "config">): string {
   return config.running.value?.config.cluster.controlPlane.endpoint ?? "";
@@ -113,20 +116,22 @@ export async function measureNode(
   const risksPods = covering.includes("userPods") ||
     plan.some(({ effect }) => effect.when === "reboot");
   const risksLockout = running && plan.some((change) => affectsFirewall(running, change));
-  const [parts, hosts, connections, workloads, userPods] = await Promise.all([
+  const [parts, hosts, connections, workloads] = await Promise.all([
     healthyParts(health, signal),
     plan.some(affectsNetwork) ? measureHosts(machine, client) : {},
     risksLockout ? measureConnections(machine, running, client) : [],
     rolledOut(machine, changedWorkloads(plan), signal),
-    // Without Kubernetes, nothing is known about pods.
-    risksPods ? readNodePods(machine, signal).then(podBaseline, () => undefined) : undefined,
   ]);
+  // Without Kubernetes, nothing is known about pods.
+  const userPods = risksPods && parts.node !== undefined
+    ? await measurePods(machine, AbortSignal.timeout(PODS_MS))
+    : undefined;
   return {
     ...parts,
     hosts,
     connections,
     workloads,
-    userPods: parts.node === undefined ? undefined : userPods,
+    userPods,
     down: machine.services.list().filter(({ up }) => !up).map(({ id }) => id),
     certificate: machine.identity.fault === undefined,
     endpoint: endpointOf(machine),

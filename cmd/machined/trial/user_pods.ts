@@ -7,6 +7,8 @@ import { lastOutput } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import {
   containersOf,
+  exemptHint,
+  exemptNamespaces,
   lastCrashMs,
   ownerOf,
   type Pod,
@@ -27,7 +29,7 @@ type PodMachine = KubeMachine & {
   readonly containers: { readonly cri: Pick<Cri, "listContainers"> };
 };
 
-/** The pods of this node at one moment, from Kubernetes and containerd. */
+/** The pods of this node at one moment, except those of exempt namespaces. */
 export interface NodePods {
   readonly pods: readonly Pod[];
   /** The IDs of the running containers. Kubernetes shows old ones until the kubelet reports. */
@@ -57,10 +59,11 @@ export function checksWorkloads(config: MachineConfig | undefined): boolean {
 }
 
 /** @throws {Error} if Kubernetes or containerd does not answer */
-export async function readNodePods(machine: PodMachine, signal: AbortSignal): Promise<NodePods> {
+async function readNodePods(machine: PodMachine, signal: AbortSignal): Promise<NodePods> {
   using own = await ownKube(machine);
-  const [pods, node, { containers }] = await Promise.all([
+  const [pods, exempt, node, { containers }] = await Promise.all([
     listPods(own.kube, own.node, signal),
+    exemptNamespaces(own.kube, { signal }),
     own.kube.find<{ status?: { allocatable?: object } }>(TYPES.nodes, { name: own.node }, {
       signal,
     }),
@@ -70,11 +73,26 @@ export async function readNodePods(machine: PodMachine, signal: AbortSignal): Pr
   const resources = Object.entries(node?.status?.allocatable ?? {})
     .filter(([name, amount]) => name.includes("/") && amount !== "0").map(([name]) => name);
   return {
-    pods: pods as readonly Pod[],
+    pods: (pods as readonly Pod[]).filter(({ metadata }) =>
+      !exempt.includes(metadata.namespace ?? "")
+    ),
     running: new Set(running.map(({ id }) => id)),
     resources,
     nowMs: Date.now(),
   };
+}
+
+/** Returns the baseline of the pods. If they cannot be read, it logs that none are checked. */
+export async function measurePods(
+  machine: PodMachine & { readonly log: (line: string) => void },
+  signal: AbortSignal,
+): Promise<PodBaseline | undefined> {
+  try {
+    return podBaseline(await readNodePods(machine, signal));
+  } catch (error) {
+    machine.log(`the trial does not check the pods of this node: ${messageOf(error)}`);
+    return undefined;
+  }
 }
 
 /**
@@ -200,7 +218,7 @@ async function podRegression(loss: PodLoss, others: number): Promise<Regression>
   return {
     layer: "userPod",
     id: "userPods",
-    text: `${progress}; ${SKIP_HINT}`,
+    text: `${progress}; ${SKIP_HINT}; ${exemptHint(pod.metadata.namespace)}`,
     progress,
     isFinal,
     ...restarts !== undefined && { attempt: `${restarts}`, error: ownerOf(pod) },

@@ -11,7 +11,7 @@ export const statusCommand = tableCommand({
 Prints a row for each node in --nodes, or else in the whole cluster, also while Kubernetes is down.
 The exit status is that of "talosctl why", which explains the problems.`,
   async run(_flags, session: Session) {
-    const { reports, others = [], notes, diagnosis, faults = [] } = await examine(session, {
+    const { reports, others = [], notes, diagnosis, pods } = await examine(session, {
       wantsOthers: true,
     });
     // An application that fails by itself is no problem of the node that runs it.
@@ -21,7 +21,7 @@ The exit status is that of "talosctl why", which explains the problems.`,
     if (encode) session.out.write(nodes.map((one) => encode(one)).join(""));
     else session.out.table(statusRows(nodes));
     for (const note of notes) session.out.note(note);
-    const { length } = failingWorkloads(faults);
+    const { length } = failingWorkloads(pods?.faults ?? []);
     if (length > 0) session.out.note(`Workloads that lack pods: ${length}; see "talosctl why".`);
     if (diagnosis.causes.some(isSerious)) throw new ExitStatus(HAS_PROBLEM);
   },

@@ -1,7 +1,6 @@
 import { ExitStatus, flag } from "$lib/cli/mod.ts";
 import { SKIP_REASONS } from "$lib/problems/mod.ts";
-import { diagnoseWithPods } from "../nodes/failing_pods.ts";
-import type { PodFault } from "../output/failing_pods.ts";
+import { diagnoseWithPods, type PodReport } from "../nodes/failing_pods.ts";
 import { diagnose, type Diagnosis, diagnosisLines, isSerious } from "../output/diagnosis.ts";
 import { encoding } from "../output/printer.ts";
 import { clusterFlags, command, type Session } from "../session.ts";
@@ -77,11 +76,12 @@ The exit status is 2 with a problem that is neither minor nor new, 1 after an er
     }),
   },
   async run({ all, insecure, output }, session: Session) {
-    const { reports, notes, diagnosis, faults } = insecure
+    const { reports, notes, diagnosis, pods } = insecure
       ? await examineInMaintenance(session)
       : await examine(session, { probes: true });
     const encode = await encoding(output);
-    for (const note of [...notes, ...skippedLines(reports)]) session.out.note(note);
+    const skipped = (pods?.skipped ?? []).map((text) => `Not fully checked: ${text}.`);
+    for (const note of [...notes, ...skippedLines(reports), ...skipped]) session.out.note(note);
     const color = diagnosis.causes.some(isSerious) ? "red" : "yellow";
     if (encode) session.out.write(encode(diagnosis));
     else {
@@ -97,7 +97,7 @@ The exit status is 2 with a problem that is neither minor nor new, 1 after an er
     if (diagnosis.causes.length > 0) {
       return session.out.note(`Only minor or new problems on ${asked}.`);
     }
-    for (const line of scopeLines(reports, faults !== undefined)) session.out.note(line);
+    for (const line of scopeLines(reports, pods !== undefined)) session.out.note(line);
     session.out.note(`No known problem on ${asked}.`);
   },
 });
@@ -105,7 +105,7 @@ The exit status is 2 with a problem that is neither minor nor new, 1 after an er
 interface Examination extends Reports {
   readonly diagnosis: Diagnosis;
   /** Undefined if the workloads could not be read. */
-  readonly faults?: readonly PodFault[] | undefined;
+  readonly pods?: PodReport | undefined;
 }
 
 /** Asks the nodes in `--nodes`, or else the whole cluster, and probes those that do not answer. */

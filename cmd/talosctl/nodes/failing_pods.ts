@@ -1,4 +1,5 @@
 /** Asks a control plane which of the user's pods fail. */
+import { skippedText } from "$lib/workloads/mod.ts";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";
 import type { Client } from "../client/client.ts";
 import { diagnose, type Diagnosis } from "../output/diagnosis.ts";
@@ -7,6 +8,13 @@ import { type PodFault, podFaults, withPodFaults } from "../output/failing_pods.
 import type { Reports } from "./reports.ts";
 
 const READ_MS = 20_000;
+
+/** What a control plane says about the user's pods. */
+export interface PodReport {
+  readonly faults: readonly PodFault[];
+  /** The objects that it has left out, each with the reason. */
+  readonly skipped: readonly string[];
+}
 
 /**
  * Returns the failing pods, or undefined if they cannot be read.
@@ -17,20 +25,22 @@ async function readPodFaults(
   client: Client,
   { reports, others = [] }: Reports,
   isWholeCluster: boolean,
-): Promise<PodFault[] | undefined> {
+): Promise<PodReport | undefined> {
   const cluster = [...reports, ...others];
   // A control plane that has just listed the nodes does not keep the command waiting.
   const reader = cluster.find(({ isProven, answer }) => isProven && answer?.members?.complete);
   if (!reader) return undefined;
+  const request = { reasons: true, withExempt: true };
   const [answer] = await client.only(reader.target ?? reader.node).asControlPlane()
-    .unary(ClusterService.method.workloads, { reasons: true }, { timeoutMs: READ_MS })
+    .unary(ClusterService.method.workloads, request, { timeoutMs: READ_MS })
     .catch(() => []);
   if (!answer) return undefined;
   const nodeOf = (name: string) =>
     cluster.find((one) => kubernetesNodeOf(one, cluster)?.name === name)?.node ??
       listedMembers(cluster)?.nodes.find((one) => one.name === name)?.address ?? name;
-  return podFaults(answer.message.workloads, nodeOf)
+  const faults = podFaults(answer.message.workloads, nodeOf)
     .filter(({ node }) => isWholeCluster || reports.some((one) => one.node === node));
+  return { faults, skipped: answer.message.skipped.map(skippedText) };
 }
 
 /** Returns the problems of the nodes, together with the pods that fail. */
@@ -38,16 +48,17 @@ export async function diagnoseWithPods(
   client: Client,
   asked: Reports,
   { isWholeCluster, flags = [] }: { readonly isWholeCluster: boolean; readonly flags?: string[] },
-): Promise<{ readonly diagnosis: Diagnosis; readonly faults: readonly PodFault[] | undefined }> {
+): Promise<{ readonly diagnosis: Diagnosis; readonly pods: PodReport | undefined }> {
   const { reports, others = [] } = asked;
   const ofNodes = diagnose(reports, Date.now(), { others, flags });
-  const faults = await readPodFaults(client, asked, isWholeCluster);
-  if (!faults) return { diagnosis: ofNodes, faults };
+  const pods = await readPodFaults(client, asked, isWholeCluster);
+  if (!pods) return { diagnosis: ofNodes, pods };
+  const { faults } = pods;
   const { nodes, causes } = withPodFaults(ofNodes, faults, Date.now());
   const compared = await Promise.all(causes.map(async (cause) => {
     if (cause.code !== "workload.failsOnNode") return cause;
     const { withDifferences } = await import("./node_differences.ts");
     return await withDifferences(client, cause, faults, [...reports, ...others]);
   }));
-  return { diagnosis: { nodes, causes: compared }, faults };
+  return { diagnosis: { nodes, causes: compared }, pods };
 }

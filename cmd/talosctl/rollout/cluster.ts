@@ -2,11 +2,11 @@
 import { hostname } from "node:os";
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import { ClusterLock, type WaitCondition } from "$lib/rollout/mod.ts";
+import type { WorkloadList } from "$lib/workloads/mod.ts";
 import {
   ClusterService,
   type NodeEditSchema,
   type PlacementEffect,
-  type Workload,
   type WorkloadsRequestSchema,
 } from "$proto/cluster/cluster_pb.ts";
 import type { Client } from "../client/client.ts";
@@ -36,11 +36,11 @@ export class ClusterCalls {
     );
   }
 
-  workloads(request: MessageInitShape<typeof WorkloadsRequestSchema>): Promise<Workload[]> {
+  workloads(request: MessageInitShape<typeof WorkloadsRequestSchema>): Promise<WorkloadList> {
     return this.#ask(async (client) => {
       const [answer] = await client
         .unary(ClusterService.method.workloads, request, { timeoutMs: READ_MS });
-      return answer!.message.workloads;
+      return answer!.message;
     });
   }
 

@@ -1,5 +1,6 @@
 /** Computes before a run what its configurations do to pods and to the identity of nodes. */
 import { isControlPlane, type MachineConfig, taintOf } from "$lib/config/mod.ts";
+import { exemptHint } from "$lib/workloads/mod.ts";
 import type { PlacementEffect } from "$proto/cluster/cluster_pb.ts";
 import { staticAddresses } from "../nodes/machine_configs.ts";
 import { callFault, type ClusterCalls } from "./cluster.ts";
@@ -99,9 +100,10 @@ export function placementForecast(
   const harm = `with the new labels and taints, no node is left for pods of ${
     listWorkloads(stranded)
   }`;
-  return skipWorkloadCheck
-    ? { warnings: [...warnings, harm], refusals: [] }
-    : { warnings, refusals: [`${harm}; if that is intended, add --skip-workload-check`] };
+  return skipWorkloadCheck ? { warnings: [...warnings, harm], refusals: [] } : {
+    warnings,
+    refusals: [`${harm}; if that is intended, add --skip-workload-check; ${exemptHint()}`],
+  };
 }
 
 /** Returns the name that a configuration gives to its Node, or undefined if DHCP decides. */

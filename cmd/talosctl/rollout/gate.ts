@@ -3,12 +3,14 @@ import { durationMs } from "@bufbuild/protobuf/wkt";
 import { pollUntil, retry, systemClock } from "$lib/clock/mod.ts";
 import { requiredWorkloads, RUNNING_SECONDS, STABLE_SECONDS } from "$lib/rollout/mod.ts";
 import { formatDuration, logChanges } from "$lib/text/mod.ts";
-import { lacksPods } from "$lib/workloads/mod.ts";
+import { exemptHint, lacksPods, skippedText } from "$lib/workloads/mod.ts";
 import type { Workload } from "$proto/cluster/cluster_pb.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { failureOf } from "../client/errors.ts";
 import { readChanges } from "../nodes/config_verdict.ts";
 import type { WaitOptions } from "../nodes/upgrade_wait.ts";
+import { hasQuorum } from "../output/etcd_clusters.ts";
+import { listedMembers } from "../output/evidence.ts";
 import { type ConfigEdit, probesOfFields } from "./change.ts";
 import { callFault, type ClusterCalls } from "./cluster.ts";
 import {
@@ -41,6 +43,9 @@ const EARLIER_HARM_MS = 30_000;
 /** The fields that can make the API server refuse the pods of a workload. */
 const OF_ADMISSION = /^cluster\.(apiServer|extraManifests|inlineManifests)\b/;
 
+const WITHOUT_WORKLOADS =
+  "warning: this run does not check your workloads, because Kubernetes does not answer";
+
 /** The planned changes of a run. */
 export interface RunIntent {
   /** The new configurations by host, as far as they are known before the run. */
@@ -66,7 +71,11 @@ export class Gate {
     readonly checksWorkloads: boolean,
   ) {}
 
-  /** Takes the baseline. `known` are states that were read just before. */
+  /**
+   * Takes the baseline. `known` are states that were read just before.
+   *
+   * @throws {Error} if the workloads cannot be measured
+   */
   async measure({ edits, isBroad }: RunIntent, known?: readonly NodeState[]): Promise<void> {
     const states = known ?? await readStates(this.members());
     const fields = [...edits.values()].flatMap((edit) => edit.fields);
@@ -76,9 +85,13 @@ export class Gate {
     const hasKubernetes = states.some(({ listed }) => listed !== undefined);
     this.#probed = hasProbes && hasKubernetes ? probedHosts(states, [...edits.keys()]) : [];
     this.#checksAdmission = fields.some((field) => OF_ADMISSION.test(field));
+    const needsWorkloads = this.checksWorkloads && !isIdle;
+    if (needsWorkloads && !hasKubernetes && states.some(hasQuorum)) {
+      this.wait.say(WITHOUT_WORKLOADS);
+    }
     const [probed, workloads] = await Promise.all([
       this.#probed.length > 0 ? readStates(this.members(), this.#probed) : states,
-      this.checksWorkloads && hasKubernetes && !isIdle ? this.#firstWorkloads() : [],
+      needsWorkloads && hasKubernetes ? this.#firstWorkloads() : [],
     ]);
     const isExcused = ({ restartAgeSeconds = Infinity }: Workload) =>
       restartAgeSeconds < STABLE_SECONDS;
@@ -91,6 +104,12 @@ export class Gate {
     this.#lacksPods = workloads.some(lacksPods);
   }
 
+  /**
+   * Returns the workloads before the run. It returns none if Kubernetes is down, because the run
+   * may be the repair.
+   *
+   * @throws {Error} if Kubernetes works, but they cannot be read
+   */
   async #firstWorkloads(): Promise<Workload[]> {
     const request = { restarts: true, admission: this.#checksAdmission };
     const { signal, say } = this.wait;
@@ -98,10 +117,18 @@ export class Gate {
       ["Unavailable", "ResourceExhausted"].includes(failureOf("", error).status ?? "");
     try {
       const attempts = { isRetriable, times: 5, pauseMs: POLL_MS, signal };
-      return await retry(() => this.cluster.workloads(request), attempts);
+      const { workloads, skipped } = await retry(() => this.cluster.workloads(request), attempts);
+      for (const object of skipped) say(`warning: not fully checked: ${skippedText(object)}`);
+      return workloads;
     } catch (error) {
       signal.throwIfAborted();
-      say(`warning: this run does not check your workloads: ${callFault(error)}`);
+      if (listedMembers(await readStates(this.members()))) {
+        throw new Error(
+          `Cannot measure your workloads: ${callFault(error)}; to run without this check, add ` +
+            `--skip-workload-check; ${exemptHint()}`,
+        );
+      }
+      say(WITHOUT_WORKLOADS);
       return [];
     }
   }
@@ -143,7 +170,10 @@ export class Gate {
     const endMs = performance.now() + EARLIER_HARM_MS;
     for (;;) {
       const workloads = this.#lacksPods
-        ? await this.cluster.workloads({ reasons: true }).catch(() => [])
+        ? await this.cluster.workloads({ reasons: true }).then(
+          ({ workloads }) => workloads,
+          () => [],
+        )
         : [];
       const harm = earlierHarm(changes, newProblems([], states).causes, workloads);
       if (!harm) return undefined;
@@ -216,7 +246,7 @@ export class Gate {
       this.baseline.workloads.length === 0
         ? { workloads: [] }
         : this.cluster.workloads(request).then(
-          (workloads) => ({ workloads }),
+          ({ workloads }) => ({ workloads }),
           (error) => ({ workloads: [], workloadsFault: callFault(error) }),
         ),
     ]);

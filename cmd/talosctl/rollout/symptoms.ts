@@ -3,7 +3,7 @@
  * long that may last, and whether the run is to blame. It has no side effects.
  */
 import { lossText, lostWorkloads, type RequiredWorkload } from "$lib/rollout/mod.ts";
-import { workloadId } from "$lib/workloads/mod.ts";
+import { exemptHint, workloadId } from "$lib/workloads/mod.ts";
 import type { Workload } from "$proto/cluster/cluster_pb.ts";
 import { diagnosisLines, type Explanation } from "../output/diagnosis.ts";
 import { hostOfNode, newProblems, type NodeState, unmet } from "./state.ts";
@@ -51,7 +51,9 @@ const PATIENCE_MS = {
   startingPod: 10 * 60_000,
 } as const;
 
-const SKIP_HINT = "If that is intended, add --skip-workload-check.";
+function skipHint(namespace?: string): string {
+  return `If that is intended, add --skip-workload-check; ${exemptHint(namespace)}.`;
+}
 
 /** Returns the symptoms, the most basic first. */
 export function findSymptoms(before: Baseline, now: Observation, scope: CheckScope): Symptom[] {
@@ -91,7 +93,7 @@ function podSymptoms(before: Baseline, now: Observation, { isDisruptive }: Check
   if (now.workloadsFault !== undefined) {
     const patienceMs = isDisruptive ? PATIENCE_MS.startingPod : PATIENCE_MS.problem;
     const text = "Kubernetes does not list the workloads";
-    return [{ key: "workloads", text, details: [now.workloadsFault], patienceMs }];
+    return [{ key: "workloads", text, details: [now.workloadsFault, skipHint()], patienceMs }];
   }
   return lostWorkloads(before.workloads, now.workloads).map((loss) => {
     const { workload, needed } = loss;
@@ -100,7 +102,7 @@ function podSymptoms(before: Baseline, now: Observation, { isDisruptive }: Check
     return {
       key: `${workloadId(workload)} ${isStarting}`,
       text: lossText(loss, (node) => hostOfNode(node, now.states)),
-      details: [SKIP_HINT],
+      details: [skipHint(workload.namespace)],
       patienceMs: isStarting || isDisruptive ? PATIENCE_MS.startingPod : PATIENCE_MS.failingPod,
     };
   });

@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file cluster/cluster.proto.
  */
 export const file_cluster_cluster: GenFile = /*@__PURE__*/
-  fileDesc("ChVjbHVzdGVyL2NsdXN0ZXIucHJvdG8SB2NsdXN0ZXIicQoSSGVhbHRoQ2hlY2tSZXF1ZXN0Ei8KDHdhaXRfdGltZW91dBgBIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIqCgxjbHVzdGVyX2luZm8YAiABKAsyFC5jbHVzdGVyLkNsdXN0ZXJJbmZvIlgKC0NsdXN0ZXJJbmZvEhsKE2NvbnRyb2xfcGxhbmVfbm9kZXMYASADKAkSFAoMd29ya2VyX25vZGVzGAIgAygJEhYKDmZvcmNlX2VuZHBvaW50GAMgASgJIkoKE0hlYWx0aENoZWNrUHJvZ3Jlc3MSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESDwoHbWVzc2FnZRgCIAEoCSIuCgtMb2NrUmVxdWVzdBIOCgZob2xkZXIYASABKAkSDwoHcmVsZWFzZRgCIAEoCCI6CgRMb2NrEiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEg4KBmhvbGRlchgCIAEoCSIvCgxMb2NrUmVzcG9uc2USHwoIbWVzc2FnZXMYASADKAsyDS5jbHVzdGVyLkxvY2siSAoQV29ya2xvYWRzUmVxdWVzdBIQCghyZXN0YXJ0cxgBIAEoCBIPCgdyZWFzb25zGAIgASgIEhEKCWFkbWlzc2lvbhgDIAEoCCLSAgoIV29ya2xvYWQSDAoEa2luZBgBIAEoCRIRCgluYW1lc3BhY2UYAiABKAkSDAoEbmFtZRgDIAEoCRIQCghyZXZpc2lvbhgEIAEoCRIOCgZ3YW50ZWQYBSABKA0SDQoFcmVhZHkYBiABKA0SEAoIdXBkYXRpbmcYByABKAgSEwoLYWdlX3NlY29uZHMYCCABKA0SFQoNcHJvYmVfc2Vjb25kcxgJIAEoDRIgChNyZXN0YXJ0X2FnZV9zZWNvbmRzGAogASgNSACIAQESJAoHZmFpbGluZxgLIAMoCzITLmNsdXN0ZXIuRmFpbGluZ1BvZBITCgtyZWFkeV9ub2RlcxgMIAMoCRIQCghhZG1pdHRlZBgNIAEoCBIPCgdyZWZ1c2FsGA4gASgJEhAKCGNhbl91bmRvGA8gASgIQhYKFF9yZXN0YXJ0X2FnZV9zZWNvbmRzIpQBCgpGYWlsaW5nUG9kEgwKBG5hbWUYASABKAkSDAoEbm9kZRgCIAEoCRIOCgZyZWFzb24YAyABKAkSEwoLYWdlX3NlY29uZHMYBCABKA0SEAoIc3RhcnRpbmcYBSABKAgSEAoIcmVzdGFydHMYBiABKA0SEAoIcmV0cnlpbmcYByABKAgSDwoHc2VydmljZRgIIAEoCSJVCglXb3JrbG9hZHMSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESJAoJd29ya2xvYWRzGAIgAygLMhEuY2x1c3Rlci5Xb3JrbG9hZCI5ChFXb3JrbG9hZHNSZXNwb25zZRIkCghtZXNzYWdlcxgBIAMoCzISLmNsdXN0ZXIuV29ya2xvYWRzIjQKEFBsYWNlbWVudFJlcXVlc3QSIAoFZWRpdHMYASADKAsyES5jbHVzdGVyLk5vZGVFZGl0IjgKCE5vZGVFZGl0EgwKBG5vZGUYASABKAkSDgoGbGFiZWxzGAIgAygJEg4KBnRhaW50cxgDIAMoCSJLCg9QbGFjZW1lbnRFZmZlY3QSEAoId29ya2xvYWQYASABKAkSFAoMZXZpY3RlZF9mcm9tGAIgAygJEhAKCHN0cmFuZGVkGAMgASgIIloKCVBsYWNlbWVudBIiCghtZXRhZGF0YRgBIAEoCzIQLmNvbW1vbi5NZXRhZGF0YRIpCgdlZmZlY3RzGAIgAygLMhguY2x1c3Rlci5QbGFjZW1lbnRFZmZlY3QiOQoRUGxhY2VtZW50UmVzcG9uc2USJAoIbWVzc2FnZXMYASADKAsyEi5jbHVzdGVyLlBsYWNlbWVudCJqChBDb25kaXRpb25SZXF1ZXN0EhMKC2FwaV92ZXJzaW9uGAEgASgJEgwKBGtpbmQYAiABKAkSEQoJbmFtZXNwYWNlGAMgASgJEgwKBG5hbWUYBCABKAkSEgoKZXhwcmVzc2lvbhgFIAEoCSI+CglDb25kaXRpb24SIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESDQoFZmF1bHQYAiABKAkiOQoRQ29uZGl0aW9uUmVzcG9uc2USJAoIbWVzc2FnZXMYASADKAsyEi5jbHVzdGVyLkNvbmRpdGlvbiIdCg1Gb3JnZXRSZXF1ZXN0EgwKBG5hbWUYASABKAkylgMKDkNsdXN0ZXJTZXJ2aWNlEkoKC0hlYWx0aENoZWNrEhsuY2x1c3Rlci5IZWFsdGhDaGVja1JlcXVlc3QaHC5jbHVzdGVyLkhlYWx0aENoZWNrUHJvZ3Jlc3MwARIzCgRMb2NrEhQuY2x1c3Rlci5Mb2NrUmVxdWVzdBoVLmNsdXN0ZXIuTG9ja1Jlc3BvbnNlEkIKCVdvcmtsb2FkcxIZLmNsdXN0ZXIuV29ya2xvYWRzUmVxdWVzdBoaLmNsdXN0ZXIuV29ya2xvYWRzUmVzcG9uc2USQgoJUGxhY2VtZW50EhkuY2x1c3Rlci5QbGFjZW1lbnRSZXF1ZXN0GhouY2x1c3Rlci5QbGFjZW1lbnRSZXNwb25zZRJCCglDb25kaXRpb24SGS5jbHVzdGVyLkNvbmRpdGlvblJlcXVlc3QaGi5jbHVzdGVyLkNvbmRpdGlvblJlc3BvbnNlEjcKBkZvcmdldBIWLmNsdXN0ZXIuRm9yZ2V0UmVxdWVzdBoVLmNvbW1vbi5FbXB0eVJlc3BvbnNlYgZwcm90bzM", [file_google_protobuf_duration, file_common_common]);
+  fileDesc("ChVjbHVzdGVyL2NsdXN0ZXIucHJvdG8SB2NsdXN0ZXIicQoSSGVhbHRoQ2hlY2tSZXF1ZXN0Ei8KDHdhaXRfdGltZW91dBgBIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIqCgxjbHVzdGVyX2luZm8YAiABKAsyFC5jbHVzdGVyLkNsdXN0ZXJJbmZvIlgKC0NsdXN0ZXJJbmZvEhsKE2NvbnRyb2xfcGxhbmVfbm9kZXMYASADKAkSFAoMd29ya2VyX25vZGVzGAIgAygJEhYKDmZvcmNlX2VuZHBvaW50GAMgASgJIkoKE0hlYWx0aENoZWNrUHJvZ3Jlc3MSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESDwoHbWVzc2FnZRgCIAEoCSIuCgtMb2NrUmVxdWVzdBIOCgZob2xkZXIYASABKAkSDwoHcmVsZWFzZRgCIAEoCCI6CgRMb2NrEiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEg4KBmhvbGRlchgCIAEoCSIvCgxMb2NrUmVzcG9uc2USHwoIbWVzc2FnZXMYASADKAsyDS5jbHVzdGVyLkxvY2siXQoQV29ya2xvYWRzUmVxdWVzdBIQCghyZXN0YXJ0cxgBIAEoCBIPCgdyZWFzb25zGAIgASgIEhEKCWFkbWlzc2lvbhgDIAEoCBITCgt3aXRoX2V4ZW1wdBgEIAEoCCLSAgoIV29ya2xvYWQSDAoEa2luZBgBIAEoCRIRCgluYW1lc3BhY2UYAiABKAkSDAoEbmFtZRgDIAEoCRIQCghyZXZpc2lvbhgEIAEoCRIOCgZ3YW50ZWQYBSABKA0SDQoFcmVhZHkYBiABKA0SEAoIdXBkYXRpbmcYByABKAgSEwoLYWdlX3NlY29uZHMYCCABKA0SFQoNcHJvYmVfc2Vjb25kcxgJIAEoDRIgChNyZXN0YXJ0X2FnZV9zZWNvbmRzGAogASgNSACIAQESJAoHZmFpbGluZxgLIAMoCzITLmNsdXN0ZXIuRmFpbGluZ1BvZBITCgtyZWFkeV9ub2RlcxgMIAMoCRIQCghhZG1pdHRlZBgNIAEoCBIPCgdyZWZ1c2FsGA4gASgJEhAKCGNhbl91bmRvGA8gASgIQhYKFF9yZXN0YXJ0X2FnZV9zZWNvbmRzIpQBCgpGYWlsaW5nUG9kEgwKBG5hbWUYASABKAkSDAoEbm9kZRgCIAEoCRIOCgZyZWFzb24YAyABKAkSEwoLYWdlX3NlY29uZHMYBCABKA0SEAoIc3RhcnRpbmcYBSABKAgSEAoIcmVzdGFydHMYBiABKA0SEAoIcmV0cnlpbmcYByABKAgSDwoHc2VydmljZRgIIAEoCSJ+CglXb3JrbG9hZHMSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESJAoJd29ya2xvYWRzGAIgAygLMhEuY2x1c3Rlci5Xb3JrbG9hZBInCgdza2lwcGVkGAMgAygLMhYuY2x1c3Rlci5Ta2lwcGVkT2JqZWN0Ii8KDVNraXBwZWRPYmplY3QSDgoGb2JqZWN0GAEgASgJEg4KBnJlYXNvbhgCIAEoCSI5ChFXb3JrbG9hZHNSZXNwb25zZRIkCghtZXNzYWdlcxgBIAMoCzISLmNsdXN0ZXIuV29ya2xvYWRzIjQKEFBsYWNlbWVudFJlcXVlc3QSIAoFZWRpdHMYASADKAsyES5jbHVzdGVyLk5vZGVFZGl0IjgKCE5vZGVFZGl0EgwKBG5vZGUYASABKAkSDgoGbGFiZWxzGAIgAygJEg4KBnRhaW50cxgDIAMoCSJLCg9QbGFjZW1lbnRFZmZlY3QSEAoId29ya2xvYWQYASABKAkSFAoMZXZpY3RlZF9mcm9tGAIgAygJEhAKCHN0cmFuZGVkGAMgASgIIloKCVBsYWNlbWVudBIiCghtZXRhZGF0YRgBIAEoCzIQLmNvbW1vbi5NZXRhZGF0YRIpCgdlZmZlY3RzGAIgAygLMhguY2x1c3Rlci5QbGFjZW1lbnRFZmZlY3QiOQoRUGxhY2VtZW50UmVzcG9uc2USJAoIbWVzc2FnZXMYASADKAsyEi5jbHVzdGVyLlBsYWNlbWVudCJqChBDb25kaXRpb25SZXF1ZXN0EhMKC2FwaV92ZXJzaW9uGAEgASgJEgwKBGtpbmQYAiABKAkSEQoJbmFtZXNwYWNlGAMgASgJEgwKBG5hbWUYBCABKAkSEgoKZXhwcmVzc2lvbhgFIAEoCSI+CglDb25kaXRpb24SIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESDQoFZmF1bHQYAiABKAkiOQoRQ29uZGl0aW9uUmVzcG9uc2USJAoIbWVzc2FnZXMYASADKAsyEi5jbHVzdGVyLkNvbmRpdGlvbiIdCg1Gb3JnZXRSZXF1ZXN0EgwKBG5hbWUYASABKAkylgMKDkNsdXN0ZXJTZXJ2aWNlEkoKC0hlYWx0aENoZWNrEhsuY2x1c3Rlci5IZWFsdGhDaGVja1JlcXVlc3QaHC5jbHVzdGVyLkhlYWx0aENoZWNrUHJvZ3Jlc3MwARIzCgRMb2NrEhQuY2x1c3Rlci5Mb2NrUmVxdWVzdBoVLmNsdXN0ZXIuTG9ja1Jlc3BvbnNlEkIKCVdvcmtsb2FkcxIZLmNsdXN0ZXIuV29ya2xvYWRzUmVxdWVzdBoaLmNsdXN0ZXIuV29ya2xvYWRzUmVzcG9uc2USQgoJUGxhY2VtZW50EhkuY2x1c3Rlci5QbGFjZW1lbnRSZXF1ZXN0GhouY2x1c3Rlci5QbGFjZW1lbnRSZXNwb25zZRJCCglDb25kaXRpb24SGS5jbHVzdGVyLkNvbmRpdGlvblJlcXVlc3QaGi5jbHVzdGVyLkNvbmRpdGlvblJlc3BvbnNlEjcKBkZvcmdldBIWLmNsdXN0ZXIuRm9yZ2V0UmVxdWVzdBoVLmNvbW1vbi5FbXB0eVJlc3BvbnNlYgZwcm90bzM", [file_google_protobuf_duration, file_common_common]);
 
 /**
  * @generated from message cluster.HealthCheckRequest
@@ -171,11 +171,18 @@ export type WorkloadsRequest = Message<"cluster.WorkloadsRequest"> & {
   reasons: boolean;
 
   /**
-   * Creates a pod of each workload in a dry run, to fill admitted and refusal.
+   * Creates a pod of each workload in a dry run, to fill admitted and refusal. Needs os:operator.
    *
    * @generated from field: bool admission = 3;
    */
   admission: boolean;
+
+  /**
+   * Also reads the namespaces with the label talos.dev/workload-check=false. Since v0.5.0.
+   *
+   * @generated from field: bool with_exempt = 4;
+   */
+  withExempt: boolean;
 };
 
 /**
@@ -371,6 +378,13 @@ export type Workloads = Message<"cluster.Workloads"> & {
    * @generated from field: repeated cluster.Workload workloads = 2;
    */
   workloads: Workload[];
+
+  /**
+   * Since v0.5.0.
+   *
+   * @generated from field: repeated cluster.SkippedObject skipped = 3;
+   */
+  skipped: SkippedObject[];
 };
 
 /**
@@ -379,6 +393,32 @@ export type Workloads = Message<"cluster.Workloads"> & {
  */
 export const WorkloadsSchema: GenMessage<Workloads> = /*@__PURE__*/
   messageDesc(file_cluster_cluster, 9);
+
+/**
+ * An object that was left out in whole or in part. A tenant or a worker can choose both texts.
+ *
+ * @generated from message cluster.SkippedObject
+ */
+export type SkippedObject = Message<"cluster.SkippedObject"> & {
+  /**
+   * Such as "Deployment shop/web".
+   *
+   * @generated from field: string object = 1;
+   */
+  object: string;
+
+  /**
+   * @generated from field: string reason = 2;
+   */
+  reason: string;
+};
+
+/**
+ * Describes the message cluster.SkippedObject.
+ * Use `create(SkippedObjectSchema)` to create a new message.
+ */
+export const SkippedObjectSchema: GenMessage<SkippedObject> = /*@__PURE__*/
+  messageDesc(file_cluster_cluster, 10);
 
 /**
  * @generated from message cluster.WorkloadsResponse
@@ -395,7 +435,7 @@ export type WorkloadsResponse = Message<"cluster.WorkloadsResponse"> & {
  * Use `create(WorkloadsResponseSchema)` to create a new message.
  */
 export const WorkloadsResponseSchema: GenMessage<WorkloadsResponse> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 10);
+  messageDesc(file_cluster_cluster, 11);
 
 /**
  * @generated from message cluster.PlacementRequest
@@ -412,7 +452,7 @@ export type PlacementRequest = Message<"cluster.PlacementRequest"> & {
  * Use `create(PlacementRequestSchema)` to create a new message.
  */
 export const PlacementRequestSchema: GenMessage<PlacementRequest> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 11);
+  messageDesc(file_cluster_cluster, 12);
 
 /**
  * The labels and taints that a Node gets or loses.
@@ -445,7 +485,7 @@ export type NodeEdit = Message<"cluster.NodeEdit"> & {
  * Use `create(NodeEditSchema)` to create a new message.
  */
 export const NodeEditSchema: GenMessage<NodeEdit> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 12);
+  messageDesc(file_cluster_cluster, 13);
 
 /**
  * @generated from message cluster.PlacementEffect
@@ -478,7 +518,7 @@ export type PlacementEffect = Message<"cluster.PlacementEffect"> & {
  * Use `create(PlacementEffectSchema)` to create a new message.
  */
 export const PlacementEffectSchema: GenMessage<PlacementEffect> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 13);
+  messageDesc(file_cluster_cluster, 14);
 
 /**
  * @generated from message cluster.Placement
@@ -500,7 +540,7 @@ export type Placement = Message<"cluster.Placement"> & {
  * Use `create(PlacementSchema)` to create a new message.
  */
 export const PlacementSchema: GenMessage<Placement> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 14);
+  messageDesc(file_cluster_cluster, 15);
 
 /**
  * @generated from message cluster.PlacementResponse
@@ -517,7 +557,7 @@ export type PlacementResponse = Message<"cluster.PlacementResponse"> & {
  * Use `create(PlacementResponseSchema)` to create a new message.
  */
 export const PlacementResponseSchema: GenMessage<PlacementResponse> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 15);
+  messageDesc(file_cluster_cluster, 16);
 
 /**
  * @generated from message cluster.ConditionRequest
@@ -560,7 +600,7 @@ export type ConditionRequest = Message<"cluster.ConditionRequest"> & {
  * Use `create(ConditionRequestSchema)` to create a new message.
  */
 export const ConditionRequestSchema: GenMessage<ConditionRequest> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 16);
+  messageDesc(file_cluster_cluster, 17);
 
 /**
  * @generated from message cluster.Condition
@@ -584,7 +624,7 @@ export type Condition = Message<"cluster.Condition"> & {
  * Use `create(ConditionSchema)` to create a new message.
  */
 export const ConditionSchema: GenMessage<Condition> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 17);
+  messageDesc(file_cluster_cluster, 18);
 
 /**
  * @generated from message cluster.ConditionResponse
@@ -601,7 +641,7 @@ export type ConditionResponse = Message<"cluster.ConditionResponse"> & {
  * Use `create(ConditionResponseSchema)` to create a new message.
  */
 export const ConditionResponseSchema: GenMessage<ConditionResponse> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 18);
+  messageDesc(file_cluster_cluster, 19);
 
 /**
  * @generated from message cluster.ForgetRequest
@@ -618,7 +658,7 @@ export type ForgetRequest = Message<"cluster.ForgetRequest"> & {
  * Use `create(ForgetRequestSchema)` to create a new message.
  */
 export const ForgetRequestSchema: GenMessage<ForgetRequest> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 19);
+  messageDesc(file_cluster_cluster, 20);
 
 /**
  * @generated from service cluster.ClusterService

@@ -138,15 +138,17 @@ function nodeDeletion(): ManifestSpec {
   ];
 }
 
-/** Lets the probes of a worker tell a NetworkPolicy from a broken pod network. */
+/**
+ * Lets the probes of a worker tell a NetworkPolicy from a broken pod network, and lets its trials
+ * see which namespaces are exempt.
+ */
 function nodeProbes(): ManifestSpec {
   const name = "system-node-probes";
-  const rule = {
-    apiGroups: ["networking.k8s.io"],
-    resources: ["networkpolicies"],
-    verbs: ["list"],
-  };
-  return [clusterRole(name, [rule]), groupBinding({ name, group: "system:nodes", role: name })];
+  const rules = [
+    { apiGroups: ["networking.k8s.io"], resources: ["networkpolicies"], verbs: ["list"] },
+    { apiGroups: [""], resources: ["namespaces"], verbs: ["list"] },
+  ];
+  return [clusterRole(name, rules), groupBinding({ name, group: "system:nodes", role: name })];
 }
 
 function groupBinding({ name, group, role }: { name: string; group: string; role: string }) {

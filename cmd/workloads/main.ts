@@ -1,0 +1,90 @@
+/**
+ * Reads the workloads, pods and events of users, and evaluates `waitFor`. It is a separate process
+ * without privileges, so that no tenant decides how long PID 1 computes or how much memory it has.
+ */
+import { Buffer } from "node:buffer";
+import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import { linesOf, type SecureTarget } from "$lib/http/mod.ts";
+import { cutText, type KubeCall, KubeClient } from "$lib/kube/mod.ts";
+import { revokePermissions } from "$lib/role/mod.ts";
+import { conditionFault } from "$lib/rollout/mod.ts";
+import { formatDuration, messageOf } from "$lib/text/mod.ts";
+import {
+  predictPlacement,
+  READER_CALL_MS,
+  type ReaderAnswer,
+  type ReaderCall,
+  type ReaderCancel,
+  type ReaderMethod,
+  readWorkloads,
+} from "$lib/workloads/mod.ts";
+import { ClusterService } from "$proto/cluster/cluster_pb.ts";
+
+/** How long an API server has to say that it is ready, if there is another one. */
+const READY_MS = 3_000;
+
+type Handler = (kube: KubeClient, request: Uint8Array, call: KubeCall) => Promise<Uint8Array>;
+
+const HANDLERS: Readonly<Record<ReaderMethod, Handler>> = {
+  async workloads(kube, request, call) {
+    const { input, output } = ClusterService.method.workloads;
+    const list = await readWorkloads(kube, fromBinary(input, request), call);
+    return toBinary(output, create(output, { messages: [list] }));
+  },
+  async placement(kube, request, call) {
+    const { input, output } = ClusterService.method.placement;
+    const effects = await predictPlacement(kube, fromBinary(input, request).edits, call);
+    return toBinary(output, create(output, { messages: [{ effects }] }));
+  },
+  async condition(kube, request, call) {
+    const { input, output } = ClusterService.method.condition;
+    const fault = await conditionFault(kube, fromBinary(input, request), call) ?? "";
+    return toBinary(output, create(output, { messages: [{ fault: cutText(fault) }] }));
+  },
+};
+
+/** Answers the calls on stdin until it ends. `lib/workloads/reader.ts` has their format. */
+export async function main(): Promise<void> {
+  await revokePermissions(Deno.permissions, ["run", "ffi", "sys", "env"]);
+  const stdout = Deno.stdout.writable.getWriter();
+  const running = new Map<number, AbortController>();
+  for await (const line of linesOf(new Response(Deno.stdin.readable))) {
+    const message: ReaderCall | ReaderCancel = JSON.parse(line);
+    if ("cancel" in message) {
+      running.get(message.cancel)?.abort();
+      continue;
+    }
+    const cancelled = new AbortController();
+    running.set(message.id, cancelled);
+    void answer(message, cancelled.signal).then(async (result) => {
+      running.delete(message.id);
+      await stdout.write(Buffer.from(`${JSON.stringify(result)}\n`));
+    });
+  }
+  Deno.exit();
+}
+
+async function answer(call: ReaderCall, cancelled: AbortSignal): Promise<ReaderAnswer> {
+  const { id, method, request, targets } = call;
+  const late = AbortSignal.timeout(READER_CALL_MS);
+  const signal = AbortSignal.any([cancelled, late]);
+  try {
+    using kube = await connect(targets, signal);
+    const response = await HANDLERS[method](kube, Buffer.from(request, "base64"), { signal });
+    return { id, response: Buffer.from(response).toString("base64") };
+  } catch (error) {
+    const tooSlow = `Cannot read the objects of Kubernetes in ${formatDuration(READER_CALL_MS)}`;
+    return { id, error: late.aborted ? tooSlow : messageOf(error) };
+  }
+}
+
+async function connect(targets: readonly SecureTarget[], signal: AbortSignal): Promise<KubeClient> {
+  for (const target of targets) {
+    const kube = new KubeClient(target);
+    if (target === targets.at(-1)) return kube;
+    const isReady = await kube.ready({ signal, timeoutMs: READY_MS }).then(() => true, () => false);
+    if (isReady) return kube;
+    kube[Symbol.dispose]();
+  }
+  throw new Error("Cannot use Kubernetes: no API server is known");
+}

@@ -1,0 +1,59 @@
+/** The namespaces whose workloads cannot fail a trial, a run or the upgrade of a pool. */
+import { eachObject, hasReason, type KubeCall, type KubeClient, TYPES } from "$lib/kube/mod.ts";
+
+/**
+ * The label of an exempt namespace. It is on the Namespace itself, which the roles `edit` and
+ * `admin` cannot change.
+ */
+export const EXEMPT_LABEL = "talos.dev/workload-check=false";
+
+/** So many namespaces fit into the URL of a list. */
+const MAX_IN_SELECTOR = 100;
+
+export async function exemptNamespaces(
+  kube: Pick<KubeClient, "list">,
+  call: KubeCall,
+): Promise<string[]> {
+  const select = { labelSelector: EXEMPT_LABEL };
+  const names: string[] = [];
+  try {
+    for await (const { metadata } of eachObject<Named>(kube, TYPES.namespaces, select, call)) {
+      names.push(metadata.name);
+    }
+  } catch (error) {
+    // Control planes of v0.4.0 do not let workers list namespaces.
+    if (!hasReason(error, "Forbidden")) throw error;
+  }
+  return names;
+}
+
+interface Named {
+  readonly metadata: { readonly name: string; readonly namespace?: string | undefined };
+}
+
+/**
+ * Yields the objects of a type, except those in the `exempt` namespaces. The API server leaves them
+ * out, so an exempt namespace cannot make the list slow either.
+ */
+export async function* eachOutside<T extends Named>(
+  exempt: readonly string[],
+  kube: Pick<KubeClient, "list">,
+  type: Parameters<KubeClient["list"]>[0],
+  call: KubeCall,
+): AsyncGenerator<T, void> {
+  const select = exempt.length === 0 ? {} : { fieldSelector: outsideSelector(exempt) };
+  for await (const object of eachObject<T>(kube, type, select, call)) {
+    if (!exempt.includes(object.metadata.namespace ?? "")) yield object;
+  }
+}
+
+/** Returns a field selector that leaves out the first 100 of these namespaces. */
+export function outsideSelector(namespaces: readonly string[]): string {
+  return namespaces.slice(0, MAX_IN_SELECTOR).map((name) => `metadata.namespace!=${name}`).join();
+}
+
+/** Returns the advice for a failed check. It has no command, so that any node may give it. */
+export function exemptHint(namespace?: string): string {
+  const which = namespace === undefined ? "a namespace" : `the namespace ${namespace}`;
+  return `to exempt ${which} from this check, give it the label ${EXEMPT_LABEL}`;
+}
