@@ -49,7 +49,7 @@ export interface NodeApi {
   unhealthyService(signal: AbortSignal): Promise<string | undefined>;
   /** Returns the confirmed problems that are not minor. @throws {Error} */
   problems(signal: AbortSignal): Promise<readonly NodeProblem[]>;
-  /** Asks a control plane for the workloads. One of v0.3.0 returns none. @throws {Error} */
+  /** Asks a control plane for the workloads. @throws {Error} */
   workloads(signal: AbortSignal): Promise<readonly Workload[]>;
   /** Takes or frees the lock of the cluster through a control plane. */
   lock: LockCall;
@@ -119,7 +119,6 @@ export class TalosNode implements NodeApi {
       const options = { signal, timeoutMs: WORKLOADS_MS };
       return (await this.#cluster.workloads(request, options)).messages[0]?.workloads ?? [];
     } catch (error) {
-      if (ConnectError.from(error).code === Code.Unimplemented) return [];
       throw apiError(error);
     }
   }
@@ -242,12 +241,10 @@ export class UpgradeCalls {
     this.#calls.set(key, call);
     const leftMs = Date.parse(record.deadline) - this.clock.now();
     const timeoutMs = Math.max(1_000, Math.min(UPGRADE_MS, leftMs));
-    // Nodes of v0.3.0 check no pods, and would refuse the field.
-    const skips = !spec.healthChecks.workloads && !record.before?.version.startsWith("v0.3.");
     const request = {
       image: record.image,
       preserve: spec.preserve,
-      ...skips && { skipWorkloadCheck: true },
+      ...!spec.healthChecks.workloads && { skipWorkloadCheck: true },
     };
     void node.upgrade(request, { timeoutMs, signal }).then((answer) => {
       call.answer = answer;

@@ -85,7 +85,7 @@ export function withStatement(secrets: string, { name, size, sha256 }: Statement
 
 const STATEMENT = /\n# backup ([\w./:-]+) size (\d+) sha256 ([0-9a-f]{64})\n$/;
 
-/** Returns the statement at the end of a secrets file. A file of v0.3.0 has none. */
+/** Returns the statement at the end of a secrets file, if it has one. */
 export function readStatement(secrets: string): Statement | undefined {
   const [, name, size, sha256] = STATEMENT.exec(secrets) ?? [];
   return name && sha256 ? { name, size: Number(size), sha256 } : undefined;

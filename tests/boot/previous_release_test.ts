@@ -5,7 +5,6 @@
 // @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { IMAGES } from "$lib/config/mod.ts";
 import { VERSION } from "$lib/version/mod.ts";
 import { diskSkipReason } from "../support/disk_image.ts";
 import { BOOTED, type DiskNode, startDiskNode } from "../support/disk_node.ts";
@@ -81,8 +80,6 @@ clusterTest("a node with the previous release runs a cluster with data", async (
   served = await serveClusterImages(join(directory, "registry"));
   const disks = [{ device: "/dev/vdb", partitions: [{ mountpoint: DATA_DISK }] }];
   const patch = [
-    // The previous release has another default, which would have to be compiled.
-    { op: "add", path: "/cluster/coreDNS", value: { image: IMAGES.coreDns } },
     { op: "add", path: "/machine/disks", value: disks },
   ] as const;
   machine = await startDiskNode(directory, {

@@ -101,7 +101,6 @@ containerTest("the folder, the bucket and the key bring back an erased cluster",
     };
     await refuse(/it is a copy of/, snapshot, secrets);
     await refuse(/is not signed/, snapshot, foreign);
-    await talosctl(1, /another cluster/, ...restore, bad, "--force", "--yes", "--allow-unsigned");
     await talosctl(1, /has a quorum/, ...restore, "--yes");
     await talosctl(1, /confirm it with --yes/, ...restore, "--force");
     assert.deepEqual(await cluster.members(), members);

@@ -125,13 +125,13 @@ test("backups in a bucket to which others can write", async (t) => {
   await t.step("backup restore refuses a replaced snapshot, with any flag", async () => {
     await forge(real);
     await refused(/its snapshot was replaced/, "verify");
-    await refused(/its snapshot was replaced/, "restore", "--allow-unsigned", "--allow-other-cas");
+    await refused(/its snapshot was replaced/, "restore", "--allow-other-cas");
     await bucket.write(real + SUFFIX.snapshot, [realSnapshot]);
   });
 
   await t.step("backup verify refuses an older backup under a newer name", async () => {
     for (const key of await keys()) await bucket.write(key.replace(real, newer), [await read(key)]);
-    await refused(new RegExp(`it is a copy of ${real}`), "verify", newer, "--allow-unsigned");
+    await refused(new RegExp(`it is a copy of ${real}`), "verify", newer);
     const download = newer.replace(FOLDER, "");
     for (const suffix of [SUFFIX.snapshot, SUFFIX.secrets]) {
       await Deno.writeFile(download + suffix, await read(newer + suffix));
@@ -143,7 +143,7 @@ test("backups in a bucket to which others can write", async (t) => {
     const sha256 = createHash("sha256").update(hostile).digest("hex");
     const statement = { name: newer, size: hostile.length, sha256 };
     await forge(newer, withStatement(encodeSecrets(foreign), statement));
-    await refused(/or is forged/, "verify", newer, "--allow-unsigned", "--allow-other-cas");
+    await refused(/or is forged/, "verify", newer, "--allow-other-cas");
     await refused(/or is forged/, "verify", newer, "--secrets-out", "out.yaml");
   });
 
@@ -155,13 +155,10 @@ test("backups in a bucket to which others can write", async (t) => {
     assert.match((await talosctl("list")).stdout, /SIGNED\n.* yes\n.* no\n.* no\n$/);
   });
 
-  await t.step("backup verify takes a backup of v0.3.0 only with a flag", async () => {
+  await t.step("backup verify and restore refuse a backup that is not signed", async () => {
     await clear();
     await forge(nameAt(-1), encodeSecrets(secrets));
-    await refused(/is not signed, .* add --allow-unsigned/, "restore");
-    const { code, stdout, stderr } = await talosctl("verify", "-i", "key", "--allow-unsigned");
-    assert.match(stderr, /warning: .* is not signed/);
-    assert.doesNotMatch(stdout, /this cluster saved it/);
-    assert.equal(code, 0);
+    await refused(/it is not signed/, "verify");
+    await refused(/it is not signed/, "restore", "--allow-other-cas");
   });
 });

@@ -233,10 +233,16 @@ test("backups in a bucket", async (t) => {
       }];
       const members = { complete: true, controlPlanes: [own, DEAD_NODE], workers: [worker], nodes };
       const problems = [{ code: "kubelet.notApproved", confirmed: true }];
+      const revision = () => calls.includes("bootstrap") ? 10n ** 12n : 0n;
       const answer = (headers: Headers) =>
         targetNodes(headers)[0] === worker ? { hostname: "w", addresses: [worker], problems } : {
           addresses: [own],
-          state: { machineType: "controlplane", etcd: calls.length && 2 },
+          state: {
+            machineType: "controlplane",
+            etcd: calls.length && 2,
+            etcdCluster: { id: "1", restoreRevision: revision() },
+            restore: { revision: revision() },
+          },
           members,
         };
       const pki = await testPki();
@@ -256,7 +262,6 @@ test("backups in a bucket", async (t) => {
           },
           etcdErase: ({ confirm }) => done(confirm ? "erase" : "check"),
           bootstrap: () => done("bootstrap"),
-          serviceRestart: ({ id }) => done(id),
         });
       });
       const restore = async (login: typeof pki, ...flags: string[]) => {
@@ -274,8 +279,8 @@ test("backups in a bucket", async (t) => {
       assert.match(await restore(pki), /may have newer data: 10\.0\.0\.9/);
       const text = await restore(pki, "--skip-unreachable");
       assert.match(text, /"kubectl delete node w"\n.*10\.0\.0\.9 does not answer/);
-      assert.equal(calls.join(), "check,read,upload,erase,bootstrap,kubelet");
-      assert.match(text, /gives no snapshot[^]*10\.0\.0\.1 has a release before v0\.4\.0/);
+      assert.equal(calls.join(), "check,read,upload,erase,bootstrap");
+      assert.match(text, /gives no snapshot/);
       const [, saved = ""] = /is saved in "(.*)"/.exec(text)!;
       assert.deepEqual(await Deno.readFile(saved), await Deno.readFile("copy.db"));
     },

@@ -41,8 +41,8 @@ export class Machine {
   readonly address = freeAddress();
   readonly received: Received[] = [];
   config = "";
-  /** Replaces fields of its answer to `Problems`. */
-  says: object = {};
+  /** Replaces fields of its answer to `Problems`, and of the `state` in that. */
+  says: Record<string, object | undefined> = {};
   /** All its calls fail with this status. */
   failsWith: Code | undefined;
 
@@ -63,6 +63,8 @@ export class LyingCluster implements AsyncDisposable {
     { name, address, controlPlane: role !== "worker", ready: true }
   ));
   members = [this.first, this.second];
+  /** The revision of the last restore of etcd, which all nodes follow at once. */
+  #restoreRevision = 0n;
   pki!: TestPki;
   readonly #opened = new AsyncDisposableStack();
 
@@ -70,10 +72,10 @@ export class LyingCluster implements AsyncDisposable {
     this.#opened.use(home);
   }
 
-  /** @param isOld the control planes have the certificates of v0.3.0, and so count as that */
-  static async start({ isOld = false } = {}): Promise<LyingCluster> {
+  /** @param checksPeers false gives the control planes certificates from before v0.4.0 */
+  static async start({ checksPeers = true } = {}): Promise<LyingCluster> {
     const cluster = new LyingCluster(await Home.make());
-    await cluster.#start(isOld ? ["os:impersonator"] : CONTROL_PLANE_ORGANIZATIONS);
+    await cluster.#start(checksPeers ? CONTROL_PLANE_ORGANIZATIONS : ["os:impersonator"]);
     return cluster;
   }
 
@@ -144,11 +146,16 @@ export class LyingCluster implements AsyncDisposable {
     const addresses = (isControlPlane: boolean) =>
       this.nodes.filter((one) => one.controlPlane === isControlPlane).map((one) => one.address);
     const roles = { controlPlanes: addresses(true), workers: addresses(false) };
-    const own = machine === this.worker ? { state: { machineType: "worker", version: "v1" } } : {
-      state: { machineType: "controlplane", version: "v1", etcd: EtcdState.QUORUM },
+    const restoreRevision = this.#restoreRevision;
+    const common = { version: "v1", restore: { revision: restoreRevision } };
+    const etcd = { etcd: EtcdState.QUORUM, etcdCluster: { id: "1", restoreRevision } };
+    const own = machine === this.worker ? { state: { machineType: "worker", ...common } } : {
+      state: { machineType: "controlplane", ...common, ...etcd },
       members: { complete: true, ...roles, nodes: this.nodes },
     };
-    return { hostname: machine.name, addresses: [machine.address], ...own, ...machine.says };
+    const { state, ...said } = machine.says;
+    const names = { hostname: machine.name, addresses: [machine.address] };
+    return { ...names, ...own, ...said, state: { ...own.state, ...state } };
   }
 
   #reply(machine: Machine, method: string, request: Record<string, unknown>): object {
@@ -173,6 +180,9 @@ export class LyingCluster implements AsyncDisposable {
             { id: BigInt(at + 1), hostname: name, peerUrls: [`https://${address}:2380`] }
           )),
         };
+      case "Bootstrap":
+        this.#restoreRevision += 1_000n;
+        return {};
       case "EtcdBackup":
         return { name: `of-${machine.name}` };
       case "Lock":

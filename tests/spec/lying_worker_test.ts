@@ -25,101 +25,116 @@ function assertUnused({ worker, pki }: LyingCluster, what: string): void {
   }
 }
 
-for (const isOld of [false, true]) {
-  const release = isOld ? "v0.3.0" : "this release";
-
-  Deno.test(`talosctl gives the same results with a lying worker, through ${release}`, async () => {
-    await using cluster = await LyingCluster.start({ isOld });
-    const { first, second, worker } = cluster;
-    second.says = { problems: [{ code: "disk.full", confirmed: true }] };
-    await Deno.writeTextFile("cp.yaml", second.config);
-    const commands = [
-      "why",
-      "why -o json",
-      `why -n ${worker.address}`,
-      "status",
-      "health --wait-timeout 0s",
-      "backup now",
-      "backup list",
-      "etcd members",
-      "kubeconfig -",
-      "upgrade-k8s --dry-run",
-      "rotate-ca",
-      "support --force -O support.tgz",
-      `apply-config -f cp.yaml -n ${second.address}`,
-      `apply-config -f cp.yaml --dry-run -n ${second.address}`,
-    ];
-    const results = async (endpoints: Machine[]) => {
-      const found = [];
-      for (const command of commands) {
-        const { code, stdout, stderr } = await cluster.run(endpoints, command);
-        assertUnused(cluster, command);
-        found.push({
-          command,
-          code,
-          stdout,
-          stderr: stderr.replace(/^warning: .* proved .*\n/m, ""),
-        });
-      }
-      found.push(await cluster.home.run(["plan"]));
-      assertUnused(cluster, "plan");
-      return found;
-    };
-    const honest = await results([first]);
-    assert.match(honest[0]!.stdout, /\(cp2\): .*\[disk\.full\]/);
-    assert.equal(honest[3]!.stdout.match(/ controlplane .* healthy /g)?.length, 2);
-    assert.match(honest.at(-1)!.stderr, /Nothing to do/);
-    cluster.lie();
-    assert.deepEqual(await results([first]), honest);
-    assert.deepEqual(await results([worker, first]), honest);
-    assert.match((await cluster.run([first], "why")).stderr, /says that it is a control plane/);
-  });
-
-  Deno.test(`findControlPlanes() needs no etcd and only os:reader, through ${release}`, async () => {
-    await using cluster = await LyingCluster.start({ isOld });
-    const { first, second, worker, pki: { ca } } = cluster;
-    const subject = { organization: ["os:reader"] };
-    const reader = await issueClientLeaf({ ca, subject, now: new Date(), lifetimeMs: hoursMs(1) });
-    cluster.lie();
-    cluster.members = [];
-    first.says = { members: undefined };
-    const nodes = [worker.address, second.address];
-    using client = clientOf({ ca, client: reader }, [first.address], { nodes });
-    assert.deepEqual(
-      (await findControlPlanes(client)).nodes,
-      [first.address, second.address].sort(),
-    );
-  });
-
-  Deno.test(`talosctl sends a named worker no secret, through ${release}`, async () => {
-    await using cluster = await LyingCluster.start({ isOld });
-    const { first, second, worker } = cluster;
-    cluster.lie();
-    await Deno.writeTextFile("cp.yaml", first.config);
-    await Deno.writeFile("db", new Uint8Array(4_096));
-    const commands = [
-      "bootstrap --recover-from db",
-      "etcd snapshot new.db",
-      "etcd members",
-      "kubeconfig -",
-      "backup now",
-      "apply-config -f cp.yaml",
-      "apply-config -f cp.yaml --dry-run",
-      "apply-config -f cp.yaml --try",
-    ];
+Deno.test("talosctl gives the same results with a lying worker", async () => {
+  await using cluster = await LyingCluster.start();
+  const { first, second, worker } = cluster;
+  second.says = { problems: [{ code: "disk.full", confirmed: true }] };
+  await Deno.writeTextFile("cp.yaml", second.config);
+  const commands = [
+    "why",
+    "why -o json",
+    `why -n ${worker.address}`,
+    "status",
+    "health --wait-timeout 0s",
+    "backup now",
+    "backup list",
+    "etcd members",
+    "kubeconfig -",
+    "upgrade-k8s --dry-run",
+    "rotate-ca",
+    "support --force -O support.tgz",
+    `apply-config -f cp.yaml -n ${second.address}`,
+    `apply-config -f cp.yaml --dry-run -n ${second.address}`,
+  ];
+  const results = async (endpoints: Machine[]) => {
+    const found = [];
     for (const command of commands) {
-      const ways: [Machine, Machine][] = [[first, worker], [worker, worker], [worker, second]];
-      for (const [endpoint, node] of ways) {
-        const { code, stderr } = await cluster.run([endpoint], `${command} -n ${node.address}`);
-        assertUnused(cluster, command);
-        assert.match(stderr, /as a control plane|the endpoint is a worker/, command);
-        assert.equal(code, 1, command);
-      }
+      const { code, stdout, stderr } = await cluster.run(endpoints, command);
+      assertUnused(cluster, command);
+      found.push({
+        command,
+        code,
+        stdout,
+        stderr: stderr.replace(/^warning: .* proved .*\n/m, ""),
+      });
     }
-    await cluster.run([first], `apply-config -f cp.yaml --promote -n ${worker.address}`);
-    assert.deepEqual(worker.takeMethods(), ["ApplyConfiguration"]);
-  });
-}
+    found.push(await cluster.home.run(["plan"]));
+    assertUnused(cluster, "plan");
+    return found;
+  };
+  const honest = await results([first]);
+  assert.match(honest[0]!.stdout, /\(cp2\): .*\[disk\.full\]/);
+  assert.equal(honest[3]!.stdout.match(/ controlplane .* healthy /g)?.length, 2);
+  assert.match(honest.at(-1)!.stderr, /Nothing to do/);
+  cluster.lie();
+  assert.deepEqual(await results([first]), honest);
+  assert.deepEqual(await results([worker, first]), honest);
+  assert.match((await cluster.run([first], "why")).stderr, /says that it is a control plane/);
+});
+
+Deno.test("findControlPlanes() needs no etcd and only os:reader", async () => {
+  await using cluster = await LyingCluster.start();
+  const { first, second, worker, pki: { ca } } = cluster;
+  const subject = { organization: ["os:reader"] };
+  const reader = await issueClientLeaf({ ca, subject, now: new Date(), lifetimeMs: hoursMs(1) });
+  cluster.lie();
+  cluster.members = [];
+  first.says = { members: undefined };
+  const nodes = [worker.address, second.address];
+  using client = clientOf({ ca, client: reader }, [first.address], { nodes });
+  assert.deepEqual(
+    (await findControlPlanes(client)).nodes,
+    [first.address, second.address].sort(),
+  );
+});
+
+Deno.test("talosctl sends a named worker no secret", async () => {
+  await using cluster = await LyingCluster.start();
+  const { first, second, worker } = cluster;
+  cluster.lie();
+  await Deno.writeTextFile("cp.yaml", first.config);
+  await Deno.writeFile("db", new Uint8Array(4_096));
+  const commands = [
+    "bootstrap --recover-from db",
+    "etcd snapshot new.db",
+    "etcd members",
+    "kubeconfig -",
+    "backup now",
+    "apply-config -f cp.yaml",
+    "apply-config -f cp.yaml --dry-run",
+    "apply-config -f cp.yaml --try",
+  ];
+  for (const command of commands) {
+    const ways: [Machine, Machine][] = [[first, worker], [worker, worker], [worker, second]];
+    for (const [endpoint, node] of ways) {
+      const { code, stderr } = await cluster.run([endpoint], `${command} -n ${node.address}`);
+      assertUnused(cluster, command);
+      assert.match(stderr, /as a control plane|the endpoint is a worker/, command);
+      assert.equal(code, 1, command);
+    }
+  }
+  await cluster.run([first], `apply-config -f cp.yaml --promote -n ${worker.address}`);
+  assert.deepEqual(worker.takeMethods(), ["ApplyConfiguration"]);
+});
+
+Deno.test("talosctl sends no call for a control plane through an endpoint that checks no roles", async () => {
+  await using cluster = await LyingCluster.start({ checksPeers: false });
+  const { first, second, worker } = cluster;
+  cluster.lie();
+  await Deno.writeTextFile("cp.yaml", first.config);
+  for (const command of ["etcd members", "kubeconfig -", "apply-config -f cp.yaml"]) {
+    for (const { address } of [second, worker]) {
+      const { code, stderr } = await cluster.run([first], `${command} -n ${address}`);
+      assert.match(stderr, /the endpoint runs a release before v0\.4\.0/, command);
+      assert.equal(code, 1, command);
+    }
+  }
+  // A run must not take the control planes for workers, and reboot them without a look at etcd.
+  const run = await cluster.run([first], `reboot -n ${first.address},${second.address}`);
+  assert.match(run.stderr, /before v0\.4\.0[^]*Stopped: nothing was changed/);
+  assertUnused(cluster, "an old endpoint");
+  assert.ok(!second.takeMethods().some((method) => /^(Etcd|Kubeconfig|Apply|Reboot)/.test(method)));
+});
 
 testsWith("etcd")(
   "talosctl backup restore ignores a worker that claims the type init",
@@ -145,6 +160,10 @@ testsWith("etcd")(
       assert.deepEqual([code, stdout], [honest.code, honest.stdout]);
       assert.ok(first.takeMethods().includes("EtcdErase"));
     }
+    // A control plane that knows nothing of restores would refuse its part after the first erasure.
+    cluster.second.says = { state: { restore: undefined } };
+    assert.match((await cluster.run([first], command)).stderr, /a release before v0\.4\.0/);
+    assert.ok(!first.takeMethods().includes("EtcdRecover"));
   },
 );
 

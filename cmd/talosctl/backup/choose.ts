@@ -53,8 +53,7 @@ export function chooseBackup({ all, signed }: Listing, name: string, nowMs: numb
   if (ignored) {
     const which = more.length > 0 ? `${ignored.name} and ${more.length} more` : ignored.name;
     warnings.push(
-      `ignoring ${which}, newer but not signed by this cluster. If v0.3.0 has saved that backup, ` +
-        "name it and add --allow-unsigned. Otherwise find out who can write to the bucket",
+      `ignoring ${which}, newer but not signed by this cluster; find out who can write to the bucket`,
     );
   }
   const earlier = preferred.find((one) =>

@@ -49,7 +49,7 @@ export async function backUpFirst(
 
 /**
  * Returns the name of the newest backup in the bucket of a configuration. It prefers those that the
- * cluster has signed; v0.3.0 signed none. @throws {BucketError}
+ * cluster has signed. @throws {BucketError}
  */
 export async function newestBackup(
   { cluster }: MachineConfig,

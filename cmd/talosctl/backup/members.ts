@@ -13,7 +13,7 @@ import type { Session } from "../session.ts";
 import type { WaitOptions } from "../nodes/upgrade_wait.ts";
 import { saveSnapshot, snapshotOf } from "./snapshot_file.ts";
 
-const { etcdErase, etcdStatus, read } = MachineService.method;
+const { etcdErase, read } = MachineService.method;
 
 export interface ReplaceOptions {
   readonly yes: boolean;
@@ -35,18 +35,22 @@ export function addressOf({ target, node }: NodeReport): string {
   return target ?? node;
 }
 
-/** Whether a node runs v0.4.0 or later, and so does its part of a restore by itself. */
-export function followsRestores({ answer }: NodeReport): boolean {
-  return answer?.state?.restore !== undefined;
-}
-
 export function waitOptions({ out, signal }: Session, { timeout }: ReplaceOptions): WaitOptions {
   return { timeoutMs: timeout, signal, say: (line) => out.note(line) };
 }
 
-/** Returns whether a control plane has data of etcd. */
+/**
+ * Returns whether a control plane has data of etcd. Commands ask this before they erase any member.
+ *
+ * @throws {Error} if the node is so old that it would refuse a later step
+ */
 export async function hasData(client: Client, member: NodeReport): Promise<boolean> {
   const node = addressOf(member);
+  if (member.answer && !member.answer.state?.restore) {
+    throw new Error(
+      `Cannot replace etcd on ${node}: it runs a release before v0.4.0; upgrade it first`,
+    );
+  }
   const [answer] = await retry(() => client.only(node).unary(etcdErase, {}), {
     // Retry while the node is booting, as it is right after it has got its configuration.
     isRetriable: (error) => failureOf(node, error).status === "FailedPrecondition",
@@ -81,11 +85,7 @@ export async function saveData(
   const node = addressOf(member);
   const own = () => client.only(node).asControlPlane();
   try {
-    const fromDiskIfDown = followsRestores(member);
-    // Check first that the member responds. The snapshot of a member that has never had a quorum
-    // would never end.
-    if (!fromDiskIfDown) await own().unary(etcdStatus, {}, { timeoutMs: 10_000 });
-    await saveSnapshot(path, snapshotOf(own(), { fromDiskIfDown }));
+    await saveSnapshot(path, snapshotOf(own(), { fromDiskIfDown: true }));
     return { member, path, isSnapshot: true };
   } catch (error) {
     signal.throwIfAborted();
@@ -153,10 +153,9 @@ export async function eraseData(
   next: readonly NodeReport[],
   wait: WaitOptions,
 ): Promise<void> {
-  const addresses = next.flatMap((one) => {
+  const controlPlanes = next.flatMap((one) => {
     const address = addressOf(one);
     return isIP(address) === 0 ? one.answer?.addresses.slice(0, 1) ?? [] : [address];
   });
-  const controlPlanes = followsRestores(member) ? addresses : [];
   await client.only(addressOf(member)).unary(etcdErase, { confirm: true, controlPlanes }, wait);
 }

@@ -14,7 +14,6 @@ import {
   addressOf,
   confirm,
   eraseData,
-  followsRestores,
   hasData,
   readSaved,
   type ReplaceOptions,
@@ -252,7 +251,7 @@ async function replaceCluster(
     const request = {
       recoverEtcd: true,
       recoverSkipHashCheck: !source.hasHash,
-      ...followsRestores(first) ? replaced : {},
+      ...replaced,
     };
     await client.only(addressOf(first)).unary(bootstrap, request, wait);
   } catch (error) {

@@ -7,16 +7,13 @@ import { hasQuorum } from "../output/etcd_clusters.ts";
 import { listedMembers, type NodeReport } from "../output/evidence.ts";
 import { ask, askCluster } from "../nodes/reports.ts";
 import { type WaitOptions, waitUntil } from "../nodes/upgrade_wait.ts";
-import { addressOf, followsRestores } from "./members.ts";
+import { addressOf } from "./members.ts";
 
 /**
  * How long to wait for the workers after the control planes work. The limit is short, so that a
  * broken worker does not hide the result.
  */
 const WORKERS_MS = 2 * 60_000;
-
-const OLD_RELEASE = "has a release before v0.4.0, which keeps the caches of its API server and " +
-  "the tokens of the backup: reboot it, and delete the bootstrap tokens that you have replaced";
 
 /**
  * Returns why a control plane does not work with the restored data yet, or undefined if it does.
@@ -27,8 +24,7 @@ export function controlPlaneFault(report: NodeReport, above: bigint): string | u
   const { etcdCluster, restore } = report.answer?.state ?? {};
   if (!report.isProven) return "does not answer";
   if (!hasQuorum(report)) return "has not joined etcd yet";
-  if (!restore) return undefined;
-  if (!etcdCluster) return "has not joined etcd yet";
+  if (!etcdCluster || !restore) return "has not joined etcd yet";
   if (etcdCluster.restoreRevision <= above) return "is not a member of the restored etcd";
   if (restore.pending) return `is not ready: ${restore.pending}`;
   return restore.revision === etcdCluster.restoreRevision ? undefined : "waits for Kubernetes";
@@ -41,10 +37,6 @@ export async function awaitOwnRestore(client: Client, wait: WaitOptions): Promis
     const report = await ask(client.withSignal(wait.signal), node);
     if (report.status === "Unimplemented") {
       wait.say("warning: the node does not report its state, so Kubernetes was not checked");
-      return undefined;
-    }
-    if (report.answer && !followsRestores(report)) {
-      wait.say(`warning: ${node} ${OLD_RELEASE}`);
       return undefined;
     }
     const fault = controlPlaneFault(report, 0n);
@@ -73,17 +65,12 @@ export async function awaitRestore(
 ): Promise<boolean> {
   const controlPlanes = expected.before.filter(({ isProven }) => isProven);
   const workers = expected.before.filter(({ answer, isProven }) => answer && !isProven);
-  // A node of v0.3.0 does not raise the revision when it restores, so other nodes cannot detect the
-  // restore. With such a node, only the quorum is checked.
-  const old = controlPlanes.filter((one) => !followsRestores(one));
   let revision = 0n;
   await waitUntil("that the cluster works", async () => {
     const now = await askAgain(client, controlPlanes);
     const clusters = now.flatMap(({ answer }) => answer?.state?.etcdCluster ?? []);
     for (const report of now) {
-      const fault = old.length === 0
-        ? controlPlaneFault(report, expected.above)
-        : !hasQuorum(report) && "has not joined etcd yet";
+      const fault = controlPlaneFault(report, expected.above);
       if (fault) return `${addressOf(report)} ${fault}`;
     }
     if (new Set(clusters.map(({ id }) => id)).size > 1) return "there are several etcd clusters";
@@ -99,8 +86,7 @@ export async function awaitRestore(
     .then(() => undefined, messageOf);
   wait.signal.throwIfAborted();
 
-  const warnings = old.map((one) => `${addressOf(one)} ${OLD_RELEASE}`);
-  if (workerFault) warnings.push(`${workerFault}; "talosctl why" names the cause`);
+  const warnings = workerFault ? [`${workerFault}; "talosctl why" names the cause`] : [];
   for (const line of [...warnings, ...await remainingSteps(client)]) wait.say(`warning: ${line}`);
   return warnings.length === 0;
 }
@@ -137,9 +123,8 @@ export class Kubelets {
   async #noteStart(report: NodeReport): Promise<void> {
     const node = addressOf(report);
     if (!report.answer || this.#startedMs.has(node)) return;
-    const own = report.answer.state?.restore;
-    if (own && this.revision > 0n) {
-      if (own.revision !== this.revision) return;
+    if (this.revision > 0n) {
+      if (report.answer.state?.restore?.revision !== this.revision) return;
     } else {
       await this.client.only(node).unary(MachineService.method.serviceRestart, { id: "kubelet" });
     }

@@ -7,7 +7,7 @@ import type { Client } from "../client/client.ts";
 import { NodesError } from "../client/errors.ts";
 import { fileReason, SECRET, writeAll } from "../files.ts";
 
-/** Yields the snapshot of one node. `fromDiskIfDown` needs a node of v0.4.0 or later. */
+/** Yields the snapshot of one node. */
 export async function* snapshotOf(
   client: Client,
   { fromDiskIfDown = false } = {},

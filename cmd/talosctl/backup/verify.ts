@@ -36,8 +36,6 @@ export interface Verified extends Disposable {
   readonly hasHash: boolean;
   /** The secrets that were saved with the backup. A plain snapshot has none. */
   readonly secrets: SecretsBundle | undefined;
-  /** Whether the secrets file names this backup and the hash of its snapshot. */
-  readonly isSigned: boolean;
   /** Reads the snapshot from its start. */
   chunks(): Chunks;
   contents(): DatabaseContents;
@@ -46,8 +44,6 @@ export interface Verified extends Disposable {
 export interface VerifyOptions {
   readonly identity: string;
   readonly skipHashCheck: boolean;
-  /** Accepts a backup of v0.3.0, whose secrets file says nothing about its snapshot. */
-  readonly allowUnsigned?: boolean;
   /**
    * Whether the command changes the nodes of the talosconfig. Their secrets are then used to check
    * signatures, even with `--bucket`.
@@ -155,20 +151,9 @@ async function readSecrets(place: Place, source: Source, options: VerifyOptions)
     throw damaged(name, messageOf(error));
   }
   const statement = readStatement(bytes.toString());
-  if (!statement) {
-    const risk = "everybody who can write to the bucket can have replaced its snapshot";
-    if (!options.allowUnsigned) {
-      throw new Error(
-        `${name} is not signed, so ${risk}; if v0.3.0 has saved it and you trust the bucket, add ` +
-          "--allow-unsigned",
-      );
-    }
-    out.note(`warning: ${name} is not signed, so ${risk}`);
-  } else if (isRenamed(source, statement)) {
-    throw forged(name, `it is a copy of ${statement.name}`);
-  } else if (source.kind === "download") {
-    out.note(`"${name}" was saved as ${statement.name}`);
-  }
+  if (!statement) throw forged(name, "it is not signed");
+  if (isRenamed(source, statement)) throw forged(name, `it is a copy of ${statement.name}`);
+  if (source.kind === "download") out.note(`"${name}" was saved as ${statement.name}`);
   return { secrets, statement };
 }
 
@@ -234,10 +219,9 @@ export async function verify(
     }
   }
   failed.move();
-  const isSigned = statement !== undefined;
   const contents = () => readContents(file, size);
   const close = () => file.close();
-  return { name, ...found, hasHash, secrets, isSigned, chunks, contents, [Symbol.dispose]: close };
+  return { name, ...found, hasHash, secrets, chunks, contents, [Symbol.dispose]: close };
 }
 
 const CAS = { ca: "machine.ca", kubernetesCa: "cluster.ca", etcdCa: "cluster.etcd.ca" } as const;

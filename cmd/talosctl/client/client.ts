@@ -115,8 +115,8 @@ export class Client implements Disposable {
    * Returns a client for the same nodes, with its own failures, whose calls reach only control
    * planes. Another node gets nothing, and fails with an error that `isUnproven()` accepts.
    */
-  asControlPlane({ mayDial = true } = {}): Client {
-    const router = () => routeToControlPlanes(this.balancer, this.nodes, mayDial);
+  asControlPlane(): Client {
+    const router = () => routeToControlPlanes(this.balancer, this.nodes);
     return new Client(this.balancer, this.nodes, this.signal, this.onStreamFailure, router);
   }
 

@@ -9,8 +9,6 @@ export interface NodeFailure {
   readonly reason: string;
   /** Absent if the failure is not that of a call. */
   readonly status?: StatusName | undefined;
-  /** The call was not sent, because it is unknown whether the node is a control plane. */
-  readonly isUndecided?: boolean;
 }
 
 /** Returns the failure that an endpoint reports for a node, in the format of clients in Go. */

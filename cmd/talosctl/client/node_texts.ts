@@ -1,5 +1,5 @@
 /**
- * The few facts that the API of a node gives only as text. Nodes of v0.3.0 send exactly these
+ * The few facts that the API of a node gives only as text. Nodes of v0.4.0 send exactly these
  * words, so a field could not replace them. No other module of talosctl may depend on them.
  */
 

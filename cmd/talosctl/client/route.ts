@@ -48,7 +48,7 @@ export function notForwarded(node: string): NodeFailure {
 }
 
 /** Whether the certificate of a server is valid for the name or address `node`. */
-export function isCertified(peer: Peer | undefined, node: string): boolean {
+function isCertified(peer: Peer | undefined, node: string): boolean {
   const host = hostOf(node);
   if (!peer?.certificate || host === "") return false;
   const certificate = new X509Certificate(peer.certificate);

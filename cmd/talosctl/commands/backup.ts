@@ -19,7 +19,6 @@ const VERIFY_FLAGS = {
   ...BUCKET_FLAGS,
   identity: flag.string("the file with the private key of age", { short: "i" }),
   allowOtherCas: flag.boolean("accept a backup from before 'talosctl rotate-ca'"),
-  allowUnsigned: flag.boolean("accept a backup of v0.3.0, which others could have forged"),
   skipHashCheck: flag.boolean("accept a copy of the database of etcd, which has no checksum"),
 };
 
@@ -111,7 +110,7 @@ talosconfig of a cluster, also check that this cluster has saved it.
       );
     }
     if (!path) {
-      return session.out.line(own && backup.isSigned ? `${intact}; this cluster saved it` : intact);
+      return session.out.line(own && backup.secrets ? `${intact}; this cluster saved it` : intact);
     }
     if (!backup.secrets) throw new Error(`Cannot write "${path}": a plain snapshot has no secrets`);
     const { encodeSecrets } = await import("$lib/config/mod.ts");

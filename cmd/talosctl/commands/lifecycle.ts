@@ -14,7 +14,6 @@ import {
   PARALLEL,
   refusalText,
   SKIP_WORKLOAD_CHECK,
-  workloadFlag,
 } from "../nodes/machine_configs.ts";
 import { encoding } from "../output/printer.ts";
 import { PACE_FLAGS, readPace, refuseRolloutFlags, RESULT_OUTPUT } from "../rollout/flags.ts";
@@ -86,8 +85,7 @@ The node returns to its previous release if the new one does not become healthy.
           : "wiping EPHEMERAL of the nodes; control planes leave etcd",
       );
       if (wait) session.out.note("waiting until the nodes have pulled and checked the image");
-      const skip = await workloadFlag(client, flags.skipWorkloadCheck);
-      const request = { image, preserve, stage, force, ...skip };
+      const request = { image, preserve, stage, force, skipWorkloadCheck: flags.skipWorkloadCheck };
       const answers = await client.unaryEach(MachineService.method.upgrade, request, {
         timeoutMs: UPGRADE_MS,
         // Control planes wait for the upgrade lock while its holder reboots.

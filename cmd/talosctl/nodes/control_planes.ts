@@ -3,7 +3,6 @@ import type { Members } from "$lib/health/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { isUnproven } from "../client/control_plane.ts";
-import { failureOf } from "../client/errors.ts";
 import type { NodeReport } from "../output/evidence.ts";
 import { askCluster } from "./reports.ts";
 
@@ -23,20 +22,18 @@ export async function findControlPlanes(
   const nodes = reports.filter(({ isProven }) => isProven)
     .map(({ target, node }) => target ?? node).sort();
   if (nodes.length > 0) return { nodes, reports };
-  const why = reports[0]?.error ?? "the endpoint is a worker, or has a release before v0.3.0";
+  const why = reports[0]?.error ?? "the endpoint is a worker";
   throw new Error(`Cannot reach a control plane that has its configuration: ${why}`);
 }
 
 /**
  * Corrects the roles that Kubernetes lists. A node without the proof is a worker, and a worker
  * whose address leads to a listed control plane is left out. Silent nodes keep their roles.
- *
- * @throws {Error} if an endpoint of v0.3.0 cannot tell whether a listed control plane is one
  */
 export async function provenMembers(client: Client, listed: Members): Promise<Members> {
   const roles = new Map<string, Role>();
   await Promise.all([...new Set([...listed.controlPlane, ...listed.workers])].map(async (node) => {
-    roles.set(node, await askRole(client, node, listed.controlPlane.includes(node)));
+    roles.set(node, await askRole(client, node));
   }));
   const controlPlane = [...new Set(listed.controlPlane)].filter((node) =>
     !roles.get(node)?.isWorker
@@ -57,14 +54,13 @@ interface Role {
   readonly isWorker?: boolean;
 }
 
-async function askRole(client: Client, node: string, isExpected: boolean): Promise<Role> {
+async function askRole(client: Client, node: string): Promise<Role> {
   try {
-    const [answer] = await client.only(node).asControlPlane({ mayDial: isExpected })
+    const [answer] = await client.only(node).asControlPlane()
       .unary(MachineService.method.hostname, {}, { timeoutMs: PROOF_MS });
     return { hostname: answer?.message.hostname };
   } catch (error) {
     client.signal.throwIfAborted();
-    if (isExpected && failureOf(node, error).isUndecided) throw error;
     return isUnproven(error) ? { isWorker: true } : {};
   }
 }

@@ -72,9 +72,8 @@ export async function nodeConfigs(
       async textOfNextBoot() {
         return await pendingText(target()) ?? running;
       },
-      async apply(text, { immediate, onReboot, skipWorkloadCheck }, wait) {
-        const flag = await workloadFlag(target(), skipWorkloadCheck);
-        const request = { data: encoder.encode(text), immediate, onReboot, ...flag };
+      async apply(text, { immediate, onReboot, skipWorkloadCheck = false }, wait) {
+        const request = { data: encoder.encode(text), immediate, onReboot, skipWorkloadCheck };
         const [answer] = await target()
           .unary(MachineService.method.applyConfiguration, request, await sendOptions(text));
         if (answer && wait) await awaitVerdict(answer.message, () => readChanges(target()), wait);
@@ -330,20 +329,6 @@ export function goesInTurn(client: Client, parallel: boolean, mode: Partial<Appl
   throw new UsageError(`${given} would change all nodes at once: add --parallel, or name one node`);
 }
 
-/**
- * Returns the field of a request that turns off the check of the user's pods. It leaves it out for
- * nodes of v0.3.0, which have no such check and would refuse the request.
- */
-export async function workloadFlag(
-  client: Client,
-  isSkipped: boolean | undefined,
-): Promise<{ skipWorkloadCheck?: true }> {
-  if (!isSkipped) return {};
-  const answers = await client.withSignal(client.signal).unary(MachineService.method.version, {});
-  const isOld = answers.every(({ message }) => message.version?.tag.startsWith("v0.3."));
-  return isOld ? {} : { skipWorkloadCheck: true };
-}
-
 interface NodeResult {
   readonly node: string;
   readonly result: string;
@@ -384,7 +369,7 @@ export async function applyConfig(
   // Nodes of older releases do not know the mode, and reboot.
   const request = {
     ...sent,
-    ...await workloadFlag(client, mode.skipWorkloadCheck && !isInsecure),
+    skipWorkloadCheck: mode.skipWorkloadCheck === true && !isInsecure,
     immediate,
     onReboot,
     skipTrial,

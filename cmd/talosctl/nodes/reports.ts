@@ -232,21 +232,13 @@ async function askWithProof(client: Client, request: object): Promise<Reply> {
       .unary(InspectService.method.problems, request, { timeoutMs: ANSWER_MS });
     return reply;
   };
-  const callControlPlane = async (mayDial: boolean): Promise<Reply | undefined> => {
-    try {
-      const reply = await call(client.asControlPlane({ mayDial }));
-      return { reply, isProven: claimsControlPlane(reply) };
-    } catch (error) {
-      if (isUnproven(error)) return undefined;
-      throw error;
-    }
-  };
-  const proven = await callControlPlane(false);
-  if (proven) return proven;
-  const reply = await call(client);
-  // An endpoint of v0.3.0 cannot vouch for every control plane.
-  const dialed = claimsControlPlane(reply) ? await callControlPlane(true) : undefined;
-  return dialed ?? { reply, isProven: false };
+  try {
+    const reply = await call(client.asControlPlane());
+    return { reply, isProven: claimsControlPlane(reply) };
+  } catch (error) {
+    if (!isUnproven(error)) throw error;
+  }
+  return { reply: await call(client), isProven: false };
 }
 
 function claimsControlPlane(reply: Answer<NodeProblems> | undefined): boolean {

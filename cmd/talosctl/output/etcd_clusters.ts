@@ -14,7 +14,7 @@ export function hasQuorum({ answer }: Member): boolean {
   return answer?.state?.etcd === EtcdState.QUORUM;
 }
 
-/** Returns the cluster whose data a node has. Undefined without data, and before v0.4.0. */
+/** Returns the cluster whose data a node has. Undefined without data. */
 export function clusterOf({ answer }: Member): ClusterHistory | undefined {
   const cluster = answer?.state?.etcdCluster;
   return cluster && { ...cluster, restoreRevision: Number(cluster.restoreRevision) };

@@ -5,7 +5,7 @@ import {
   MachineService,
 } from "$proto/machine/machine_pb.ts";
 import { awaitVerdict, type ChangeReference, followNode } from "../nodes/config_verdict.ts";
-import { ownAddresses, readConfig, workloadFlag } from "../nodes/machine_configs.ts";
+import { ownAddresses, readConfig } from "../nodes/machine_configs.ts";
 import type { NodeWork } from "./nodes.ts";
 
 /** Sends the configuration, and waits for the node's verdict. @throws {TrialError} */
@@ -18,7 +18,7 @@ export async function configure(work: NodeWork): Promise<void> {
   const request = {
     data: new TextEncoder().encode(wanted!.text),
     mode: Mode.AUTO,
-    ...await workloadFlag(nodes.client(name), work.skipWorkloadCheck),
+    skipWorkloadCheck: work.skipWorkloadCheck,
   };
   const controlPlanesOnly = isControlPlane(wanted!.config) && !isPromoted;
   const [answer] = await nodes.client(name)

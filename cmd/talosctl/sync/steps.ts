@@ -1,6 +1,5 @@
 /** Turns the steps of a plan into those of a rollout. Each can be interrupted at any point. */
 import { MachineService } from "$proto/machine/machine_pb.ts";
-import { workloadFlag } from "../nodes/machine_configs.ts";
 import { followUpgrade, readReleaseSnapshot } from "../nodes/upgrade_wait.ts";
 import { describeEdit } from "../rollout/change.ts";
 import type { Step as RolloutStep } from "../rollout/rollout.ts";
@@ -59,8 +58,7 @@ async function upgrade({ nodes, node, wait, skipWorkloadCheck }: NodeWork): Prom
   const client = () => nodes.client(node.name);
   const look = () => readReleaseSnapshot(client());
   const before = await look();
-  const flag = await workloadFlag(client(), skipWorkloadCheck);
-  const request = { image: node.wanted!.installer!, preserve: true, ...flag };
+  const request = { image: node.wanted!.installer!, preserve: true, skipWorkloadCheck };
   await client().unary(MachineService.method.upgrade, request, { timeoutMs: wait.timeoutMs });
   await followUpgrade(before, { ...wait, look, staged: false });
 }

@@ -28,10 +28,10 @@ export function findStrays(
   const withNode = nodes.map((node) => ({
     name: node.name,
     address: node.address,
-    isControlPlane: members.some((member) => isNodeOf(node, listed, member)),
+    isControlPlane: members.some((member) => isNodeOf(node, member)),
   }));
   const withoutNode = members
-    .filter((member) => !isKnown(member) && !nodes.some((node) => isNodeOf(node, listed, member)))
+    .filter((member) => !isKnown(member) && !nodes.some((node) => isNodeOf(node, member)))
     .map(({ name, address }) => ({ name, address, isControlPlane: true }));
   return [...withNode, ...withoutNode];
 }
@@ -40,12 +40,11 @@ export function findStrays(
 export function memberOf(
   state: NodeState,
   node: KubernetesNode | undefined,
-  listed: Members | undefined,
   members: readonly EtcdMember[],
 ): EtcdMember | undefined {
   const mayBeMember = state.isControlPlane || state.isProven;
   return members.find((member) =>
-    mayBeMember && isAt(state, member.address) || node && isNodeOf(node, listed, member)
+    mayBeMember && isAt(state, member.address) || node && isNodeOf(node, member)
   );
 }
 
@@ -70,10 +69,6 @@ function isAt({ node, answer, isProven }: NodeState, address: string): boolean {
   return node === address || isProven === true && !!answer?.addresses.includes(address);
 }
 
-function isNodeOf(node: KubernetesNode, listed: Members | undefined, member: EtcdMember): boolean {
-  if (node.name === member.name) return true;
-  // A node of v0.3.0 reports no role for each Node, only lists of addresses.
-  const hasRoles = listed?.nodes.some(({ controlPlane }) => controlPlane);
-  const isControlPlane = hasRoles ? node.controlPlane : !listed?.workers.includes(node.address);
-  return isControlPlane && node.address === member.address;
+function isNodeOf(node: KubernetesNode, member: EtcdMember): boolean {
+  return node.name === member.name || node.controlPlane && node.address === member.address;
 }

@@ -68,7 +68,7 @@ export async function survey(nodes: Nodes, request: Request, isQuick = false): P
     // A new machine can take over the name of a node at another address.
     const byName = kubernetesNodeOf({ node: state.name }, states);
     const own = entry ? kubernetesNodeOf(state, states) ?? byName : byName;
-    const member = memberOf(state, own, listed, members);
+    const member = memberOf(state, own, members);
     const known: NodeFacts = { ...state, entry, listed: own, memberId: member?.id };
     if (answers(state)) {
       const wasInCluster = !runsEtcd && await hasClusterData(() => nodes.client(state.name));
