@@ -60,7 +60,7 @@ Deno.test("METHOD_ROLES gives each role its methods", () => {
     "Lock",
     "Probe",
     ...["EtcdAlarmDisarm", "EtcdBackup", "EtcdDefragment", "EtcdSnapshot"],
-    ...["ImagePull", "PacketCapture"],
+    ...["HoldDrain", "ImagePull", "PacketCapture"],
     ...["Reboot", "Restart", "ServiceRestart", "ServiceStart", "ServiceStop"],
     "Shutdown",
   ]);

@@ -107,6 +107,8 @@ export const METHODS: ReadonlyMap<string, MethodPolicy> = new Map([
     GenerateClientConfiguration: ADMIN,
     // Creates keys.
     GenerateConfiguration: { ...ADMIN, concurrent: 1, maintenance: true },
+    // A run repeats it every few seconds, which would displace the changes from the audit log.
+    HoldDrain: { ...OPERATOR, audit: "none" },
     Hostname: READER,
     ImageList: { ...READER, stream: true, concurrent: 2 },
     ImagePull: { ...OPERATOR, slow: true, concurrent: 4 },

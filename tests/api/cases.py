@@ -118,6 +118,7 @@ def machine_cases(directory, file):
         may_reject("EtcdAlarmList"),
         may_reject("LogsContainers", None, each(lambda m: "machined" in m.ids, "a log is missing")),
         may_reject("Netstat", {"l4proto": {"tcp": True, "tcp6": True}}),
+        may_reject("HoldDrain", {}),
         must_reject("EtcdRemoveMemberByID", {"memberId": 1}),
         must_reject("ImageList", {}),
         must_reject("ImagePull", {}),

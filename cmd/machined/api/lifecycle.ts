@@ -1,4 +1,5 @@
-/** `Reboot`, `Shutdown`, `Upgrade`, `Rollback` and `Reset`. */
+/** `Reboot`, `Shutdown`, `Upgrade`, `Rollback`, `Reset` and `HoldDrain`. */
+import { durationMs } from "@bufbuild/protobuf/wkt";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { SlotError } from "$lib/bootloader/mod.ts";
 import { withTimeLimit } from "$lib/clock/mod.ts";
@@ -55,6 +56,9 @@ export function powerApi(
   };
 }
 
+/** The longest time for which a client that is gone can keep the node cordoned. */
+const MAX_HOLD_MS = 5 * 60_000;
+
 export interface LifecycleDeps extends UpgradeDeps {
   readonly config: Pick<ConfigStore, "rebootsUnlessConfirmed">;
   /**
@@ -73,7 +77,7 @@ export interface LifecycleDeps extends UpgradeDeps {
 /** Upgrades, rolls back and resets the machine. The calls return when all checks have passed. */
 export function lifecycleApi(
   deps: LifecycleDeps,
-): MachineApi<"upgrade" | "rollback" | "reset"> {
+): MachineApi<"upgrade" | "rollback" | "reset" | "holdDrain"> {
   const { power } = deps;
   /**
    * Runs one call at a time. Reboots are refused until the call, or the sequence that it has
@@ -98,6 +102,10 @@ export function lifecycleApi(
     );
   };
   return {
+    holdDrain({ duration }) {
+      power.drainHold.renew(duration ? Math.min(durationMs(duration), MAX_HOLD_MS) : 0);
+      return { messages: [{ refusal: power.drainHold.refusal }] };
+    },
     async upgrade({ image, preserve: isRequested, stage, force, skipWorkloadCheck }, context) {
       const { signal, timeoutMs } = context;
       // Talos 1.x always keeps /var, so its clients leave `preserve` false.

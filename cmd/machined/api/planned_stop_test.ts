@@ -1,8 +1,9 @@
 /** Planned stops from the API call to the eviction, with an API server that is simulated. */
 // @isolated It changes the sleeps of systemClock.
 import assert from "node:assert/strict";
+import { durationFromMs } from "@bufbuild/protobuf/wkt";
 import { systemClock } from "$lib/clock/mod.ts";
-import { shortenSleeps } from "$lib/clock/testing.ts";
+import { eventually, shortenSleeps } from "$lib/clock/testing.ts";
 import { until } from "$lib/grpc/testing.ts";
 import { KubeError, type ResourceType } from "$lib/kube/mod.ts";
 import { RebootRequest_Mode } from "$proto/machine/machine_pb.ts";
@@ -37,7 +38,7 @@ async function makeNode(
   let node = { metadata: {}, spec: {} };
   let goneMs = Infinity;
   const kube = {
-    find: async () => node,
+    find: async () => ({ ...node, status: { conditions: [{ type: "Ready", status: "True" }] } }),
     async patch(_type: unknown, _name: unknown, patch: { spec: { unschedulable: true | null } }) {
       node = patch as never;
       steps.push(patch.spec.unschedulable ? "cordon" : "uncordon");
@@ -103,10 +104,13 @@ async function makeNode(
   const remove = async () => {
     // Ends the attempts to uncordon.
     isApiUp = true;
-    Object.assign(node, { status: { conditions: [{ type: "Ready", status: "True" }] } });
+    power.drainHold.renew(0);
     await disk[Symbol.asyncDispose]();
   };
-  return { client, power, slots, steps, reach, [Symbol.asyncDispose]: remove };
+  const allow = () => budget = false;
+  const hold = async (ms: number) =>
+    (await client.holdDrain({ duration: durationFromMs(ms) })).messages[0]!.refusal;
+  return { client, power, slots, steps, reach, allow, hold, [Symbol.asyncDispose]: remove };
 }
 
 for (const stage of [false, true]) {
@@ -169,4 +173,50 @@ Deno.test("a node without an API server reboots, and upgrades only with force", 
   await using other = await makeNode({ isApiUp: false });
   await other.client.upgrade({ image: "x", force: true });
   await other.reach("upgrade");
+});
+
+Deno.test("upgrade() waits for a budget as long as a client holds the drain", async () => {
+  await using node = await makeNode();
+  await node.hold(60_000);
+  const startMs = nowMs;
+  await node.client.upgrade({ image: "x" });
+  await until("15 minutes", () => nowMs - startMs > 15 * 60_000 || node.power.work === undefined);
+  assert.deepEqual(node.steps, ["cordon"]);
+  assert.equal(await node.hold(60_000), "pod apps/database-0 may not stop: its budget");
+  node.allow();
+  await node.reach("upgrade");
+  assert.deepEqual(node.steps, ["cordon", "evict", "upgrade"]);
+  assert.equal(await node.hold(0), "");
+});
+
+Deno.test("upgrade() is cancelled as soon as its client ends the hold", async () => {
+  await using node = await makeNode();
+  await node.hold(60_000);
+  await node.client.upgrade({ image: "x" });
+  await eventually(async () => await node.hold(60_000) !== "");
+  await node.hold(0);
+  const endMs = nowMs;
+  await node.reach("report");
+  assert.ok(nowMs - endMs < 60_000);
+  assert.deepEqual(node.steps, ["cordon", "uncordon", "report"]);
+  // talosctl recognizes the refusal by these words.
+  assert.match((await node.slots.record())?.cause ?? "", /^cancelled at \S+: pod \S+ may not stop/);
+});
+
+Deno.test("reboot() leaves the node cordoned after a refusal, until the hold expires", async () => {
+  await using node = await makeNode();
+  await node.hold(60_000);
+  // talosctl recognizes the refusal by these words.
+  await assert.rejects(node.client.reboot({}), /Cannot reboot: pod \S+ may not stop/);
+  await assert.rejects(node.client.reboot({}), BLOCKED);
+  assert.deepEqual(node.steps, ["cordon"]);
+  await node.hold(1);
+  await node.reach("uncordon");
+});
+
+Deno.test("upgrade() with force ignores a budget although a client holds the drain", async () => {
+  await using node = await makeNode();
+  await node.hold(60_000);
+  await node.client.upgrade({ image: "x", force: true });
+  await node.reach("upgrade");
 });

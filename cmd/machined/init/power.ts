@@ -4,6 +4,7 @@ import { anyPowerButtonPressed, findPowerButtons } from "$ffi/evdev.ts";
 import type { FdPoller } from "$ffi/poller.ts";
 import type { Clock } from "$lib/clock/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
+import { DrainHold } from "./drain_hold.ts";
 
 export type PowerAction = "reboot" | "shutdown";
 
@@ -28,6 +29,7 @@ export type DrainStep = (work: string, onAllowed: () => void) => Promise<void>;
 export class PowerRequests {
   /** Drains the node. It is set when the machine is assembled. */
   drain: DrainStep = () => Promise.resolve();
+  readonly drainHold = new DrainHold();
   readonly #hurry = new AbortController();
   readonly #podWaits = { running: 0, drain: 0, stop: 0, sinceMs: 0, endedMs: 0 };
   readonly #first = Promise.withResolvers<PowerRequest>();

@@ -19,7 +19,10 @@ export interface DrainOrder {
   readonly onAllowed?: () => void;
 }
 
-/** How long a disruption budget may refuse, for example while another replica starts. */
+/**
+ * How long a disruption budget may refuse, for example while another replica starts. If a client
+ * holds the drain, it decides that instead.
+ */
 const PATIENCE_MS = 5 * 60_000;
 /** How long a disruption budget may refuse while a client waits, whose call may take a minute. */
 const DECISION_MS = 40_000;
@@ -30,7 +33,8 @@ const RETRY_MS = 2_000;
 /**
  * Cordons the node, and moves its pods to other nodes.
  *
- * @throws {DrainError} if the node must not stop; it is uncordoned again
+ * @throws {DrainError} if the node must not stop; it is uncordoned as soon as no client holds the
+ * drain
  */
 export function cordonAndDrainNode(machine: Machine, order: DrainOrder = {}): Task {
   return {
@@ -56,6 +60,8 @@ export function cordonAndDrainNode(machine: Machine, order: DrainOrder = {}): Ta
           ? ""
           : "the disruption budgets cannot be checked: ";
         throw new DrainError(`${reason}${messageOf(error)}`, { cause: error });
+      } finally {
+        power.drainHold.refusal = "";
       }
     },
   };
@@ -89,7 +95,7 @@ async function runsWorkload(machine: Machine, signal: AbortSignal): Promise<bool
 }
 
 async function cordonAndDrain(machine: Machine, order: DrainOrder, signal: AbortSignal) {
-  const { services, log } = machine;
+  const { host: { power: { drainHold } }, services, log } = machine;
   const { force, isReboot, onAllowed } = order;
   const startMs = systemClock.monotonic();
   const contactMs = force || isReboot ? CONTACT_MS.optional : CONTACT_MS.required;
@@ -99,10 +105,16 @@ async function cordonAndDrain(machine: Machine, order: DrainOrder, signal: Abort
   }
   await drain(own.kube, own.node, {
     evicts: services.status("kubelet")?.state === "Running",
-    patienceMs: force ? 0 : PATIENCE_MS,
-    ...(onAllowed
-      ? { onAllowed, decisionMs: startMs + DECISION_MS - systemClock.monotonic() }
-      : {}),
+    patienceMs: force || drainHold.isActive ? 0 : PATIENCE_MS,
+    ...(onAllowed ? { decisionMs: startMs + DECISION_MS - systemClock.monotonic() } : {}),
+    keepsWaiting(reason) {
+      drainHold.refusal = reason;
+      return drainHold.isActive && !force;
+    },
+    onAllowed() {
+      drainHold.refusal = "";
+      onAllowed?.();
+    },
     log,
     signal,
   });
@@ -135,6 +147,9 @@ function isOnlyNode({ kube, node }: OwnKube, signal: AbortSignal): Promise<boole
 }
 
 async function undoCordon(machine: Machine, signal: AbortSignal): Promise<void> {
+  const { drainHold } = machine.host.power;
+  // The client will ask again. New pods, or new replicas of a volume, must not arrive meanwhile.
+  if (drainHold.isActive) return drainHold.whenEnded(() => uncordonNode(machine).run(signal));
   try {
     using own = await ownKube(machine);
     const limit = AbortSignal.any([signal, AbortSignal.timeout(CONTACT_MS.optional / 2)]);

@@ -15,6 +15,8 @@ export interface DrainOptions {
   readonly evicts: boolean;
   /** How long to repeat refused evictions after the last pod has left. */
   readonly patienceMs: number;
+  /** Is asked after each refused round once `patienceMs` is over. True continues the wait. */
+  readonly keepsWaiting?: (reason: string) => boolean;
   /** How long to wait for the first round in which nothing is refused. Default: no own limit. */
   readonly decisionMs?: number;
   /** Is called after each round in which nothing was refused. */
@@ -63,7 +65,8 @@ export async function drain(kube: Pods, node: string, options: DrainOptions): Pr
     }
     const reason = summary(round.refusals);
     const isStuck = !round.isMoving && respondedMs - movedMs >= patienceMs;
-    if (isStuck || respondedMs >= decideByMs) throw new DrainError(reason);
+    const givesUp = isStuck && !options.keepsWaiting?.(reason);
+    if (givesUp || respondedMs >= decideByMs) throw new DrainError(reason);
     logRefusals(`waiting: ${reason}`);
   }
 }
