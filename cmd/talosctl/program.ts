@@ -214,7 +214,7 @@ const COMMANDS: readonly Entry<Session>[] = [
     listed(
       ["rollback"],
       "Rollback a node to the previous installation",
-      async () => (await import("./commands/lifecycle.ts")).rollbackCommand,
+      async () => (await import("./commands/rollback.ts")).rollbackCommand,
     ),
     listed(
       ["reboot"],

@@ -15,6 +15,15 @@ export function needsReboot(refusal: string): boolean {
   return refusal.includes("immediate mode");
 }
 
+/** The words with which a node refuses to stop, or cancels an upgrade, because of a pod. */
+const DRAIN_REFUSAL =
+  /^(Cannot (reboot|reset)|the last upgrade, to \S+, failed: cancelled at \S+): pod \S+ may not stop/;
+
+/** Returns whether a node still runs, because a disruption budget has refused its drain. */
+export function isDrainRefusal(reason: string): boolean {
+  return DRAIN_REFUSAL.test(reason);
+}
+
 /** Separates the reason of a refusal from the diffs that can follow it. */
 export function splitRefusal(refusal: string): { reason: string; diffs: string[] } {
   const [reason = "", ...diffs] = refusal.split(/\n(?=diff: )/);

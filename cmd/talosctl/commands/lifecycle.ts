@@ -1,5 +1,4 @@
 import { flag, UsageError, type Values } from "$lib/cli/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
 import type { ReleaseSnapshot } from "$lib/upgrade/mod.ts";
 import { imagePrefix } from "$lib/version/mod.ts";
 import {
@@ -8,19 +7,14 @@ import {
   RecoverRequest_Source,
 } from "$proto/machine/machine_pb.ts";
 import type { Answer, Client } from "../client/client.ts";
-import { failureOf, isNotFound, NodesError } from "../client/errors.ts";
-import {
-  goesInTurn,
-  PARALLEL,
-  refusalText,
-  SKIP_WORKLOAD_CHECK,
-} from "../nodes/machine_configs.ts";
+import { failureOf, isNotFound } from "../client/errors.ts";
+import { goesInTurn, PARALLEL, SKIP_WORKLOAD_CHECK } from "../nodes/machine_configs.ts";
 import { encoding } from "../output/printer.ts";
 import { PACE_FLAGS, readPace, refuseRolloutFlags, RESULT_OUTPUT } from "../rollout/flags.ts";
 import { nodeRows } from "../output/format.ts";
 import { command, type Session, tableCommand } from "../session.ts";
 import type { Stop } from "../nodes/stop_wait.ts";
-import type { WaitOptions } from "../nodes/upgrade_wait.ts";
+import { followNodes, type WaitLimit, watchNodes } from "../nodes/watch.ts";
 
 /** Timeout of the call. The node pulls the image before it responds. */
 const UPGRADE_MS = 30 * 60_000;
@@ -77,7 +71,7 @@ The node returns to its previous release if the new one does not become healthy.
     session.out.encode = await encoding(flags.output);
     const wait = inTurn || (waitFlag ?? waitsByDefault(session));
     if (!flags.preserve) await confirmNodes(session, client, "EPHEMERAL");
-    const change = async (client: Client) => {
+    const change = async (client: Client, limit: WaitLimit) => {
       const waiting = wait ? await beforeUpgrade(client, flags.force) : [];
       session.out.note(
         flags.preserve
@@ -97,13 +91,13 @@ The node returns to its previous release if the new one does not become healthy.
       if (!wait) return;
       const { followUpgrade } = await import("../nodes/upgrade_wait.ts");
       await followNodes(
-        { session, client, action: "upgrade", timeout },
+        { session, client, action: "upgrade", limit },
         waiting,
         ({ before, look }, options) =>
           followUpgrade(before, { ...options, look, staged: flags.stage }),
       );
     };
-    if (!inTurn) return await change(client);
+    if (!inTurn) return await change(client, { timeoutMs: timeout });
     const { changeInTurn } = await import("../rollout/in_turn.ts");
     await changeInTurn(session, client, {
       ...await readPace(flags),
@@ -118,66 +112,6 @@ The node returns to its previous release if the new one does not become healthy.
   },
 });
 
-/** A node with its state before a request, and a function that reads the state again. */
-interface Watched<State, Before = State> {
-  readonly node: string;
-  /** Creates a client for each request, so that each collects its own failures. */
-  readonly newClient: () => Client;
-  readonly look: () => Promise<State>;
-  readonly before: Before;
-}
-
-/** Reads the state of each node. If that fails, `before` is the reason. */
-function watchNodes<State>(
-  client: Client,
-  read: (newClient: () => Client) => Promise<State>,
-): Promise<Watched<State, State | string>[]> {
-  // Without nodes the request is for the endpoint itself.
-  const nodes = client.nodes.length > 0
-    ? client.nodes.map((node) => ({ node, newClient: () => client.only(node) }))
-    : [{ node: "node", newClient: () => client.withSignal(client.signal) }];
-  return Promise.all(nodes.map(async ({ node, newClient }) => {
-    const look = () => read(newClient);
-    const before = await look().catch((error) => {
-      // A node that is down must not hold up the others. A machine that was not started from its
-      // disk has no releases, and refuses an upgrade with the reason.
-      if (error instanceof NodesError || isNotFound(error)) return refusalText(error);
-      throw error;
-    });
-    return { node, newClient, look, before };
-  }));
-}
-
-/** Waits for all nodes that have accepted a request. Errors become failures of `client`. */
-async function followNodes<State extends object>(
-  { session: { signal, out }, client, action, timeout }: {
-    session: Session;
-    client: Client;
-    action: string;
-    timeout: number;
-  },
-  nodes: readonly Watched<State, State | string>[],
-  follow: (node: Watched<State>, options: WaitOptions) => Promise<void>,
-): Promise<void> {
-  const refused = new Set(client.failures.map(({ node }) => node));
-  const explain = () => out.note(`stopped waiting: the nodes continue their ${action}`);
-  signal.addEventListener("abort", explain);
-  await Promise.all(nodes.map(async ({ node, before, ...rest }) => {
-    if (refused.has(node)) return;
-    const say = (line: string) => out.note(`${node}: ${line}`);
-    try {
-      if (typeof before === "string") {
-        throw new Error(`Cannot follow the ${action}, which has started: ${before}`);
-      }
-      await follow({ node, before, ...rest }, { say, signal, timeoutMs: timeout });
-    } catch (error) {
-      signal.throwIfAborted();
-      client.failures.push({ node, reason: messageOf(error) });
-    }
-  }));
-  signal.removeEventListener("abort", explain);
-}
-
 /** Sends a request that stops the nodes, and waits as the flags say. */
 async function stopNodes(
   session: Session,
@@ -186,17 +120,18 @@ async function stopNodes(
     & Values<ReturnType<typeof waitFlags>>
     & { remark?: string },
   request: (client: Client) => Promise<Answer<unknown>[]>,
-  chosen?: Client,
+  step?: { readonly client: Client; readonly limit: WaitLimit },
 ): Promise<void> {
   const { action } = stop;
-  const client = chosen ?? await session.changingClient();
+  const client = step?.client ?? await session.changingClient();
+  const limit = step?.limit ?? { timeoutMs: timeout };
   const start = async () =>
     session.out.result(await request(client), `the ${action} has started${remark}`);
   if (!(wait ?? waitsByDefault(session))) return await start();
   const { followStop, readBootState, resetFailure } = await import("../nodes/stop_wait.ts");
   const nodes = await watchNodes(client, readBootState);
   await start();
-  await followNodes({ session, client, action, timeout }, nodes, async (node, options) => {
+  await followNodes({ session, client, action, limit }, nodes, async (node, options) => {
     const over = new AbortController();
     const watcher = node.newClient().withSignal(over.signal);
     if (action === "reset") resetFailure(watcher).then((error) => error && over.abort(error));
@@ -341,7 +276,8 @@ export const rebootCommand = command({
       timeoutMs: wait.timeout,
       isDrainRefused: (error) => failureOf("", error).status === "FailedPrecondition",
       // A node has to become ready only if it was before.
-      change: (one) => stopNodes(session, { ...stop, wait: true, end: "booted" }, request, one),
+      change: (client, limit) =>
+        stopNodes(session, { ...stop, wait: true, end: "booted" }, request, { client, limit }),
     });
   },
 });
@@ -354,13 +290,5 @@ export const shutdownCommand = command({
       { ...wait, action: "shutdown", end: "stopped" },
       (client) => client.unaryEach(MachineService.method.shutdown, { force }),
     );
-  },
-});
-
-export const rollbackCommand = command({
-  async run(_flags, session: Session) {
-    const client = await session.changingClient();
-    const answers = await client.unaryEach(MachineService.method.rollback, {});
-    session.out.result(answers, "the rollback has started");
   },
 });

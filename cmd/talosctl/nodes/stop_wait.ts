@@ -1,11 +1,20 @@
-/** `--wait` of `reboot`, `shutdown` and `reset`. */
+/** `--wait` of `reboot`, `rollback`, `shutdown` and `reset`. */
 import { fromBinary } from "@bufbuild/protobuf";
+import { retry } from "$lib/clock/mod.ts";
 import { MACHINE_STATUS, MachineStatus, type MachineStatusSpec } from "$lib/resources/mod.ts";
+import type { ReleaseSnapshot } from "$lib/upgrade/mod.ts";
 import { MachineService, SequenceEventSchema } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { failureOf, isNotFound } from "../client/errors.ts";
 import { getSpec } from "../client/resources.ts";
-import { ANSWER_MS, readBootId, type WaitOptions, waitUntil } from "./upgrade_wait.ts";
+import {
+  ANSWER_MS,
+  POLL_MS,
+  readBootId,
+  readReleaseSnapshot,
+  type WaitOptions,
+  waitUntil,
+} from "./upgrade_wait.ts";
 
 /** The states in which a wait can end, with their messages. */
 const ENDS = {
@@ -15,7 +24,7 @@ const ENDS = {
 } as const;
 
 export interface Stop {
-  readonly action: "reboot" | "shutdown" | "reset";
+  readonly action: "reboot" | "rollback" | "shutdown" | "reset";
   readonly end: keyof typeof ENDS;
 }
 
@@ -80,6 +89,36 @@ export async function followStop(
   options.signal.throwIfAborted();
   if (!hasGivenUp) return options.say(ENDS[end]);
   throw new Error(`the node has cancelled the ${action}; see "talosctl logs machined"`);
+}
+
+export interface RollbackState extends BootState {
+  readonly release: ReleaseSnapshot;
+}
+
+/** @throws {Error} if the node does not respond, or has not read its releases yet */
+export async function readRollbackState(newClient: () => Client): Promise<RollbackState> {
+  const machine = await readMachineStatus(newClient());
+  const release = await readReleaseSnapshot(newClient());
+  return { bootId: release.bootId, machine, release };
+}
+
+/**
+ * Waits until a node that has accepted a rollback runs its other release.
+ *
+ * @throws {Error} as `followStop()`, or if the node has started the same release again
+ */
+export async function followRollback(
+  before: RollbackState,
+  look: () => Promise<RollbackState>,
+  options: WaitOptions,
+): Promise<void> {
+  await followStop({ action: "rollback", end: "booted" }, before, look, options);
+  const { timeoutMs: limitMs, signal } = options;
+  const { release } = await retry(look, { pauseMs: POLL_MS, limitMs, signal });
+  const running = `${release.version} in slot ${release.slot}`;
+  if (release.slot !== before.release.slot) return options.say(`${running} is running`);
+  const cause = release.message || 'see "talosctl logs machined"';
+  throw new Error(`the node has started ${running} again: ${cause}`);
 }
 
 /** How far back to read events, to cover the time since the node has accepted the reset. */

@@ -21,7 +21,7 @@ export interface WaitOptions {
   readonly clock?: Clock;
 }
 
-const POLL_MS = 2_000;
+export const POLL_MS = 2_000;
 
 /**
  * Waits until `fault` returns undefined, and reports each new reason. Errors count as reasons, as

@@ -4,6 +4,7 @@ import type { Client } from "../client/client.ts";
 import { NodesError } from "../client/errors.ts";
 import { type ApplyMode, machineConfigOf, type NodeConfig } from "../nodes/machine_configs.ts";
 import { ask, askCluster } from "../nodes/reports.ts";
+import type { WaitLimit } from "../nodes/watch.ts";
 import { encoding } from "../output/printer.ts";
 import type { NodeReport } from "../output/evidence.ts";
 import { clusterFlags, type Session } from "../session.ts";
@@ -46,7 +47,7 @@ export interface Turns
   readonly edit?: (node: string) => Promise<ConfigEdit>;
   readonly isDrainRefused?: (error: unknown) => boolean;
   /** Changes one node, and waits for its verdict. */
-  change(client: Client): Promise<void>;
+  change(client: Client, limit: WaitLimit): Promise<void>;
 }
 
 /**
@@ -76,7 +77,7 @@ export async function changeInTurn(session: Session, client: Client, turns: Turn
       isHarmless: edit !== undefined && edit.before === edit.after,
       async run() {
         const one = client.only(name);
-        await turns.change(one);
+        await turns.change(one, rollout.limit);
         if (one.failures.length > 0) throw new NodesError(one.failures);
       },
     };

@@ -10,20 +10,22 @@ import { retry, systemClock } from "$lib/clock/mod.ts";
 import type { ClusterLock } from "$lib/rollout/mod.ts";
 import { formatDuration, logChanges } from "$lib/text/mod.ts";
 import { failureOf, NodesError } from "../client/errors.ts";
-import { readChanges } from "../nodes/config_verdict.ts";
+import { isDrainRefusal } from "../client/node_texts.ts";
 import { refusalText } from "../nodes/machine_configs.ts";
 import { type WaitOptions, waitUntil } from "../nodes/upgrade_wait.ts";
+import type { WaitLimit } from "../nodes/watch.ts";
 import { hasQuorum } from "../output/etcd_clusters.ts";
-import { shellWord } from "../output/format.ts";
 import { type ConfigEdit, isPlacement } from "./change.ts";
 import { callFault, ClusterCalls } from "./cluster.ts";
+import { DrainWait } from "./drain_wait.ts";
 import type { Pace } from "./flags.ts";
 import { Gate, type RunIntent } from "./gate.ts";
 import { resultLines, type RunResult, type StepState } from "./result.ts";
-import { type Intent, type KeptChange, lastKept } from "./spread.ts";
+import { type Intent, type KeptChange } from "./spread.ts";
 import { type Member, type NodeState, readStates, RETURN_MS, turnFault } from "./state.ts";
 import { foreignProblem, REPORT_MS } from "./symptoms.ts";
 import { findEdit, putBack, unstage } from "./undo.ts";
+import { restoreCommand, undoCommands } from "./undo_commands.ts";
 
 type Say = WaitOptions["say"];
 
@@ -40,6 +42,8 @@ export interface RolloutOptions extends Partial<Pace> {
   readonly force?: boolean | undefined;
   /** Whether the user keeps the change whatever it does. The run then only stops. */
   readonly neverUndoes?: boolean | undefined;
+  /** How to continue a stopped run, if its command must not be repeated for the same nodes. */
+  readonly resumeAdvice?: string;
   /** The flags that select the cluster, for the commands that the run prints. */
   readonly flags?: readonly string[];
 }
@@ -63,7 +67,10 @@ export interface Step {
   readonly skipsCheck?: boolean;
   /** Whether the step changes nothing that runs, so that there is nothing to revert. */
   readonly isHarmless?: boolean;
-  /** The arguments of talosctl with which the user can revert a step without an `edit`. */
+  /**
+   * The arguments of talosctl with which the user can revert a step without an `edit`. The
+   * command has to change several nodes one at a time.
+   */
   readonly undoArguments?: string;
   /** Whether an error of `run` means that pods do not allow the drain yet. */
   readonly isDrainRefused?: (error: unknown) => boolean;
@@ -82,6 +89,9 @@ const DRAIN_RETRY_MS = 15_000;
 export class Rollout implements AsyncDisposable {
   readonly cluster: ClusterCalls;
   readonly wait: WaitOptions;
+  /** The limit for the waits of a step. It does not count the wait for a disruption budget. */
+  readonly limit: WaitLimit;
+  readonly #drainWait = new DrainWait();
   readonly #gate: Gate;
   readonly #lock: ClusterLock;
   readonly #warn: Say;
@@ -92,6 +102,7 @@ export class Rollout implements AsyncDisposable {
   constructor(readonly members: () => readonly Member[], readonly options: RolloutOptions) {
     const { timeoutMs, signal, note, skipWorkloadCheck } = options;
     this.wait = { timeoutMs, signal, say: note };
+    this.limit = { timeoutMs, clock: this.#drainWait.clock };
     this.cluster = new ClusterCalls(members);
     this.#gate = new Gate(members, this.cluster, this.wait, !skipWorkloadCheck);
     this.#lock = this.cluster.lock();
@@ -139,7 +150,8 @@ export class Rollout implements AsyncDisposable {
         if (!this.wait.signal.aborted) {
           return await this.#stopped("the undo has failed", `${cause}\n${refusalText(failure)}`);
         }
-        const result = this.#result("stopped", "run the command again to continue", "Interrupted.");
+        const { resumeAdvice = "run the command again to continue" } = this.options;
+        const result = this.#result("stopped", resumeAdvice, "Interrupted.");
         for (const line of resultLines(result)) this.options.note(line);
         throw this.wait.signal.reason;
       }
@@ -160,7 +172,11 @@ export class Rollout implements AsyncDisposable {
     });
     try {
       this.#steps.set(step, "failed");
-      await this.#runPatiently(step, say);
+      const work = () => this.#runPatiently(step, say);
+      const member = this.#member(host);
+      if (drains && member) {
+        await this.#drainWait.during(member.client, { ...this.wait, say }, work);
+      } else await work();
       this.#steps.set(step, "done");
       this.#lastStepMs = performance.now();
       if (step.skipsCheck) return;
@@ -226,7 +242,10 @@ export class Rollout implements AsyncDisposable {
     );
   }
 
-  /** Runs a step. A node gives a disruption budget only 40 seconds, so this asks it again. */
+  /**
+   * Runs a step, and repeats it while a disruption budget refuses. A node has to answer a reboot
+   * within 40 seconds, and one of v0.4.0 cancels an upgrade after five minutes.
+   */
   async #runPatiently(step: Step, say: Say): Promise<void> {
     const { timeoutMs, signal } = this.wait;
     let isRefused = false;
@@ -234,7 +253,7 @@ export class Rollout implements AsyncDisposable {
       try {
         await step.run(say);
       } catch (error) {
-        isRefused = step.isDrainRefused?.(error) ?? await this.#isStagedOnly(step, error);
+        isRefused = step.isDrainRefused?.(error) ?? await this.#isDrainRefused(step, error);
         throw error;
       }
     }, {
@@ -246,12 +265,12 @@ export class Rollout implements AsyncDisposable {
     });
   }
 
-  /** Whether a node has saved a configuration, and has then refused the reboot for it. */
-  async #isStagedOnly({ host, edit }: Step, error: unknown): Promise<boolean> {
+  async #isDrainRefused({ host, edit }: Step, error: unknown): Promise<boolean> {
+    const { reason, status } = failureOf(host, error);
+    if (!edit) return isDrainRefusal(reason);
     const member = this.#member(host);
-    if (!member || !edit?.reboots || failureOf(host, error).status !== "FailedPrecondition") {
-      return false;
-    }
+    if (!member || !edit.reboots || status !== "FailedPrecondition") return false;
+    // The node has saved the configuration, and has then refused the reboot for it.
     return await findEdit(member, edit).catch(() => undefined) === "staged";
   }
 
@@ -292,7 +311,8 @@ export class Rollout implements AsyncDisposable {
     const started = this.#started();
     if (started.length === 0) return this.#result("stopped", "nothing was changed", cause);
     if (error instanceof StopError || this.options.neverUndoes) {
-      return await this.#stopped("the nodes that are done keep the change", cause);
+      const { resumeAdvice = "the nodes that are done keep the change" } = this.options;
+      return await this.#stopped(resumeAdvice, cause);
     }
     const states = await readStates(this.members());
     const touched = started.map(({ host }) => host);
@@ -348,34 +368,12 @@ export class Rollout implements AsyncDisposable {
   /** Returns the result of a run that leaves changes, with the commands that undo them. */
   async #stopped(summary: string, cause: string): Promise<RunResult> {
     const done = this.#started().filter((step) => this.#steps.get(step) === "done").toReversed();
-    const commands: string[] = [];
-    for (const [host, steps] of Map.groupBy(done, ({ host }) => host)) {
-      const member = this.#member(host);
-      if (!member) continue;
-      const edits = steps.flatMap(({ edit }) => edit ?? []);
-      // With several changes of one node, as in an upgrade of Kubernetes, the order matters.
-      if (edits.length === 1) {
-        const history = await readChanges(member.client()).catch(() => []);
-        const change = lastKept(host, history, Date.now());
-        if (change?.fields[0] === edits[0]!.fields[0]) {
-          commands.push(...this.#restoreCommand(change));
-        }
-      }
-      commands.push(...steps.flatMap((one) => this.#command(host, one.undoArguments)));
-    }
+    const commands = await undoCommands(done, this.members(), this.options.flags);
     return this.#result("stopped", summary, cause, commands);
   }
 
-  #restoreCommand(change: KeptChange | undefined): string[] {
-    if (change?.previous === undefined) return [];
-    return this.#command(change.host, `config-history restore ${change.previous}`);
-  }
-
-  #command(host: string, args: string | undefined): string[] {
-    const address = this.#member(host)?.address;
-    if (args === undefined || address === undefined) return [];
-    const words = ["talosctl", ...this.options.flags ?? [], "-n", address].map(shellWord);
-    return [`${words.join(" ")} ${args}`];
+  #restoreCommand(change: KeptChange): string[] {
+    return restoreCommand(change, this.members(), this.options.flags);
   }
 
   #result(

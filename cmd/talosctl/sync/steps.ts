@@ -33,7 +33,7 @@ export function rolloutStep(run: Run, { host, action, summary }: Step): RolloutS
       say(summary);
       const note = (line: string) => progress.note(`${host}: ${line}`);
       const { skipWorkloadCheck = false } = rollout.options;
-      const wait = { ...rollout.wait, say };
+      const wait = { ...rollout.wait, ...rollout.limit, say };
       return WORK[action as NodeAction]({ nodes, node, wait, note, skipWorkloadCheck });
     },
   };

@@ -1,0 +1,66 @@
+import { flag } from "$lib/cli/mod.ts";
+import { MachineService } from "$proto/machine/machine_pb.ts";
+import type { Client } from "../client/client.ts";
+import { goesInTurn, PARALLEL, SKIP_WORKLOAD_CHECK } from "../nodes/machine_configs.ts";
+import { followNodes, type WaitLimit, watchNodes } from "../nodes/watch.ts";
+import { encoding } from "../output/printer.ts";
+import { PACE_FLAGS, readPace, refuseRolloutFlags, RESULT_OUTPUT } from "../rollout/flags.ts";
+import { command, type Session } from "../session.ts";
+
+export const rollbackCommand = command({
+  description: `Rollback a node to the previous installation
+
+The node reboots into the other release on its disk, so a second rollback reverts the first.
+Several nodes go one at a time, in the order of --nodes.`,
+  flags: {
+    wait: flag.undecided(
+      "wait until the node runs the other release",
+      "true with several nodes or with --timeout",
+    ),
+    timeout: flag.duration("how long to wait", { fallback: 30 * 60_000 }),
+    ...PACE_FLAGS,
+    skipWorkloadCheck: SKIP_WORKLOAD_CHECK,
+    output: RESULT_OUTPUT,
+    parallel: PARALLEL,
+  },
+  async run(flags, session: Session) {
+    const { wait, timeout: timeoutMs, parallel, skipWorkloadCheck } = flags;
+    const client = await session.changingClient();
+    if (!goesInTurn(client, parallel, { wait })) {
+      refuseRolloutFlags(session, [...Object.keys(PACE_FLAGS), "output"]);
+      const waits = wait ?? session.given.has("timeout");
+      if (waits) return await rollBackAndWait(session, client, { timeoutMs });
+      return await startRollback(session, client);
+    }
+    session.out.encode = await encoding(flags.output);
+    const { changeInTurn } = await import("../rollout/in_turn.ts");
+    await changeInTurn(session, client, {
+      ...await readPace(flags),
+      action: "rollback",
+      drains: true,
+      stopsEtcd: true,
+      neverUndoes: true,
+      resumeAdvice: "to continue, name only the nodes that still have the unwanted release, " +
+        "because a second rollback reverts the first",
+      skipWorkloadCheck,
+      timeoutMs,
+      change: (node, limit) => rollBackAndWait(session, node, limit),
+    });
+  },
+});
+
+async function startRollback({ out }: Session, client: Client): Promise<void> {
+  const answers = await client.unaryEach(MachineService.method.rollback, {});
+  out.result(answers, "the rollback has started");
+}
+
+async function rollBackAndWait(session: Session, client: Client, limit: WaitLimit): Promise<void> {
+  const { followRollback, readRollbackState } = await import("../nodes/stop_wait.ts");
+  const nodes = await watchNodes(client, readRollbackState);
+  await startRollback(session, client);
+  await followNodes(
+    { session, client, action: "rollback", limit },
+    nodes,
+    ({ before, look }, options) => followRollback(before, look, options),
+  );
+}

@@ -1,0 +1,77 @@
+/** Lets the step of a run wait for disruption budgets, while its node stays cordoned. */
+import { durationFromMs } from "@bufbuild/protobuf/wkt";
+import { type Clock, pollUntil, systemClock } from "$lib/clock/mod.ts";
+import { logChanges } from "$lib/text/mod.ts";
+import { MachineService } from "$proto/machine/machine_pb.ts";
+import type { Client } from "../client/client.ts";
+import { failureOf } from "../client/errors.ts";
+import { ANSWER_MS, type WaitOptions } from "../nodes/upgrade_wait.ts";
+import { POLL_MS } from "./gate.ts";
+
+/** The node stops waiting and uncordons itself this long after the last call of a killed run. */
+const HOLD_MS = 60_000;
+/** With these statuses, a node or an endpoint of v0.4.0 refuses `HoldDrain`. */
+const NOT_SERVED = ["Unimplemented", "PermissionDenied"];
+
+export class DrainWait {
+  /**
+   * A clock that stands still while a budget refuses. A node that may stop just before the timeout
+   * then still has the time to reboot.
+   */
+  readonly clock: Clock = {
+    ...systemClock,
+    monotonic: () => systemClock.monotonic() - this.#refusedMs,
+  };
+  #refusedMs = 0;
+
+  /**
+   * Runs `work`, and holds the drain of the node meanwhile. If a budget still refuses after the
+   * timeout, the hold ends. The node then cancels its drain, which makes `work` fail.
+   */
+  async during(client: () => Client, wait: WaitOptions, work: () => Promise<void>): Promise<void> {
+    const isServed = await hold(client(), HOLD_MS)
+      .then(() => true, (error) => !NOT_SERVED.includes(failureOf("", error).status ?? ""));
+    if (!isServed) return await work();
+    const ended = new AbortController();
+    const signal = AbortSignal.any([wait.signal, ended.signal]);
+    // It fails only when it is aborted.
+    const renewing = this.#renew(client, { ...wait, signal }).catch(() => {});
+    try {
+      await work();
+    } finally {
+      ended.abort();
+      await renewing;
+      await release(client());
+    }
+  }
+
+  async #renew(client: () => Client, { timeoutMs, signal, say }: WaitOptions): Promise<void> {
+    const report = logChanges(say);
+    const endMs = systemClock.monotonic() + timeoutMs;
+    let answeredMs = systemClock.monotonic();
+    await pollUntil(async () => {
+      // The node does not answer while it reboots.
+      const refusal = await hold(client().withSignal(signal), HOLD_MS).catch(() => "");
+      const previousMs = answeredMs;
+      answeredMs = systemClock.monotonic();
+      if (refusal === "") return false;
+      this.#refusedMs += answeredMs - previousMs;
+      report(`waiting: ${refusal}`);
+      return answeredMs >= endMs;
+    }, { pauseMs: POLL_MS, signal });
+    await release(client());
+  }
+}
+
+/** Holds the drain of a node for `ms` milliseconds. Returns why it waits, or an empty text. */
+async function hold(client: Client, ms: number): Promise<string> {
+  const request = { duration: durationFromMs(ms) };
+  const [answer] = await client
+    .unary(MachineService.method.holdDrain, request, { timeoutMs: ANSWER_MS });
+  return answer?.message.refusal ?? "";
+}
+
+/** Ends a hold. If the node does not answer, the hold expires. */
+async function release(client: Client): Promise<void> {
+  await hold(client, 0).catch(() => {});
+}

@@ -1,0 +1,116 @@
+/** Tests runs that change the releases of several nodes, and how they wait for a budget. */
+// @isolated It changes the sleeps of systemClock.
+import assert from "node:assert/strict";
+import { eventually, shortenSleeps } from "$lib/clock/testing.ts";
+import { BUDGET, FakeReleases } from "./fake_releases.ts";
+import type { Run } from "./spec.ts";
+
+shortenSleeps(100);
+
+const UPGRADE = "upgrade --image registry.test/installer:v0.6.0";
+
+function inTurn(...names: string[]): string[] {
+  return names.flatMap((name) => [`${name} reboots`, `${name} is back`]);
+}
+
+Deno.test("talosctl rollback takes three control planes one at a time, and waits for each", async () => {
+  await using cluster = await FakeReleases.start();
+  const { code, stdout, stderr } = await cluster.run("rollback -o json");
+  assert.equal(code, 0, stderr);
+  assert.deepEqual(cluster.events, inTurn("a", "b", "c"));
+  assert.equal(JSON.parse(stdout).end, "done");
+});
+
+Deno.test("talosctl rollback waits for the reboot of each node when etcd is down", async () => {
+  await using cluster = await FakeReleases.start();
+  cluster.hasEtcd = false;
+  const { code, stderr } = await cluster.run("rollback");
+  assert.equal(code, 0, stderr);
+  assert.deepEqual(
+    stderr.match(/\S+: (the rollback has started|v0\.6\.0 in slot B is running)/g),
+    cluster.nodes.flatMap(({ address }) => [
+      `${address}: the rollback has started`,
+      `${address}: v0.6.0 in slot B is running`,
+    ]),
+  );
+});
+
+Deno.test("talosctl rollback stops at a node that starts the same release again", async () => {
+  await using cluster = await FakeReleases.start();
+  cluster.b.canSwitch = false;
+  const { code, stderr } = await cluster.run("rollback");
+  assert.equal(code, 1);
+  assert.match(stderr, /started v0\.5\.0 in slot A again: the other release does not come up/);
+  assert.match(stderr, /Stopped: .* a second rollback reverts the first/);
+  assert.deepEqual(cluster.c.requests, []);
+});
+
+Deno.test("talosctl rollback of one node returns at once, unless it is told to wait", async () => {
+  await using cluster = await FakeReleases.start();
+  const { b, c } = cluster;
+  const { stderr } = await cluster.run(`rollback -n ${b.address}`);
+  assert.equal(stderr, `${b.address}: the rollback has started\n`);
+  assert.deepEqual(b.requests, ["rollback"]);
+  assert.match((await cluster.run(`rollback --wait -n ${c.address}`)).stderr, /slot B is running/);
+});
+
+Deno.test("talosctl rollback asks again while a budget refuses, and holds the drain", async () => {
+  await using cluster = await FakeReleases.start();
+  cluster.b.refusals = 2;
+  const { code, stderr } = await cluster.run("rollback");
+  assert.equal(code, 0, stderr);
+  assert.deepEqual(cluster.b.requests, Array(3).fill("rollback, held"));
+  assert.ok(!cluster.b.isHeld);
+});
+
+Deno.test("a stopped upgrade prints one command, which rolls its nodes back in turn", async () => {
+  await using cluster = await FakeReleases.start();
+  const { a, b, c, events, home } = cluster;
+  c.canSwitch = false;
+  const { stderr } = await cluster.run(UPGRADE);
+  const commands = stderr.match(/talosctl .* rollback$/gm) ?? [];
+  assert.deepEqual(commands, [
+    `talosctl --talosconfig config -n ${b.address},${a.address} rollback`,
+  ]);
+  await eventually(() => c.hasJoined());
+  events.length = 0;
+  assert.equal((await home.run(commands[0]!.split(" ").slice(1))).code, 0);
+  assert.deepEqual(events, inTurn("b", "a"));
+});
+
+type Upgrade = (cluster: FakeReleases, flags: string[]) => Promise<Run>;
+
+const UPGRADES: Readonly<Record<string, Upgrade>> = {
+  upgrade: (cluster, flags) => cluster.run([UPGRADE, ...flags].join(" ")),
+  sync: (cluster, flags) => cluster.home.run(["sync", "--yes", ...flags]),
+};
+
+for (const [name, upgrade] of Object.entries(UPGRADES)) {
+  Deno.test(`talosctl ${name} holds the drain while a budget refuses, and names the budget`, async () => {
+    await using cluster = await FakeReleases.start();
+    cluster.b.refusals = 5;
+    const { code, stdout, stderr } = await upgrade(cluster, []);
+    assert.equal(code, 0, stderr);
+    assert.deepEqual(cluster.b.requests, ["upgrade, held"]);
+    assert.ok((stdout + stderr).includes(`waiting: ${BUDGET}`), stdout + stderr);
+  });
+
+  Deno.test(`talosctl ${name} ends the hold at the timeout, and fails with the budget`, async () => {
+    await using cluster = await FakeReleases.start();
+    cluster.b.refusals = Infinity;
+    const { code, stderr } = await upgrade(cluster, ["--timeout", "3s"]);
+    assert.equal(code, 1);
+    assert.match(stderr, /cancelled at \S+ pod apps\/database-0 may not stop[^]*Stopped/);
+    assert.ok(!cluster.b.isHeld);
+    assert.deepEqual(cluster.c.requests, []);
+  });
+
+  Deno.test(`talosctl ${name} repeats an upgrade that a node of v0.4.0 has cancelled`, async () => {
+    await using cluster = await FakeReleases.start();
+    cluster.b.servesHold = false;
+    cluster.b.refusals = 2;
+    const { code, stderr } = await upgrade(cluster, []);
+    assert.equal(code, 0, stderr);
+    assert.deepEqual(cluster.b.requests, Array(3).fill("upgrade"));
+  });
+}
