@@ -101,6 +101,7 @@ for (const [name, upgrade] of Object.entries(UPGRADES)) {
     const { code, stderr } = await upgrade(cluster, ["--timeout", "3s"]);
     assert.equal(code, 1);
     assert.match(stderr, /cancelled at \S+ pod apps\/database-0 may not stop[^]*Stopped/);
+    assert.deepEqual(cluster.b.requests, ["upgrade, held"]);
     assert.ok(!cluster.b.isHeld);
     assert.deepEqual(cluster.c.requests, []);
   });

@@ -219,4 +219,5 @@ Deno.test("upgrade() with force ignores a budget although a client holds the dra
   await node.hold(60_000);
   await node.client.upgrade({ image: "x", force: true });
   await node.reach("upgrade");
+  assert.ok(node.power.drainHold.isActive);
 });
