@@ -246,12 +246,10 @@ export class UpgradeCalls {
     this.#calls.set(key, call);
     const leftMs = Date.parse(record.deadline) - this.clock.now();
     const timeoutMs = Math.max(1_000, Math.min(UPGRADE_MS, leftMs));
-    // Nodes of v0.3.0 check no pods, and would refuse the field.
-    const skips = !spec.healthChecks.workloads && !record.before?.version.startsWith("v0.3.");
     const request = {
       image: record.image,
       preserve: spec.preserve,
-      ...skips && { skipWorkloadCheck: true },
+      ...!spec.healthChecks.workloads && { skipWorkloadCheck: true },
     };
     void node.upgrade(request, { timeoutMs, signal }).then((answer) => {
       call.answer = answer;

@@ -1,5 +1,5 @@
 /**
- * The few facts that the API of a node gives only as text. Nodes of v0.3.0 send exactly these
+ * The few facts that the API of a node gives only as text. Nodes of v0.4.0 send exactly these
  * words, so a field could not replace them. No other module of talosctl may depend on them.
  */
 
@@ -13,6 +13,15 @@ export function isValueWarning(warning: string): boolean {
  */
 export function needsReboot(refusal: string): boolean {
   return refusal.includes("immediate mode");
+}
+
+/** The words with which a node refuses to stop, or cancels an upgrade, because of a pod. */
+const DRAIN_REFUSAL =
+  /^(Cannot (reboot|reset)|the last upgrade, to \S+, failed: cancelled at \S+): pod \S+ may not stop/;
+
+/** Returns whether a node still runs, because a disruption budget has refused its drain. */
+export function isDrainRefusal(reason: string): boolean {
+  return DRAIN_REFUSAL.test(reason);
 }
 
 /** Separates the reason of a refusal from the diffs that can follow it. */
