@@ -5,7 +5,7 @@
 import { IMAGE_PREFIX, imagePrefix, kubeletDigests } from "$lib/version/mod.ts";
 import type { Path } from "./finding.ts";
 import { IMAGES, kubernetesImages } from "./generate/images.ts";
-import { configuredImages } from "./kubernetes/versions.ts";
+import { configuredEtcd, configuredImages } from "./kubernetes/versions.ts";
 import type { MachineConfig } from "./schema/document.ts";
 
 /** A configuration that can be changed. */
@@ -122,7 +122,11 @@ function replaceFormerImages(config: Mutable<MachineConfig>, note: Note): void {
     // An empty name means the default, like a missing one.
     return image === "" ? [] : [{ path, holder, name, image }];
   });
-  const images = { ...IMAGES, ...configuredImages(config as MachineConfig) };
+  const images = {
+    ...IMAGES,
+    ...configuredImages(config as MachineConfig),
+    etcd: configuredEtcd(config as MachineConfig),
+  };
   for (const { path, holder, name, image } of former) {
     holder.image = images[name];
     note([...path, "image"], replacement(image, holder.image));

@@ -68,6 +68,8 @@ export {
   FLANNEL_VERSION,
   imageList,
   IMAGES,
+  IMPLICIT_ETCD,
+  IMPLICIT_ETCD_IMAGE,
   IMPLICIT_KUBERNETES,
   KUBERNETES_VERSION,
   type KubernetesImages,
@@ -81,7 +83,7 @@ export { programOptions } from "./kubernetes/options.ts";
 export { lostSettings } from "./kubernetes/upgrade.ts";
 export { parseQuantity, type Taint, taintOf } from "./kubernetes/values.ts";
 export { KUBERNETES_RELEASES } from "./kubernetes/releases.ts";
-export { configuredImages, configuredKubernetes } from "./kubernetes/versions.ts";
+export { configuredEtcd, configuredImages, configuredKubernetes } from "./kubernetes/versions.ts";
 export {
   createAdminIdentity,
   createClientIdentity,

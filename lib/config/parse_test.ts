@@ -177,7 +177,7 @@ Deno.test("currentConfig() replaces the default images of older releases", () =>
   assert.ok(config);
   const { machine, cluster } = currentConfig(config).config;
   assert.equal(machine.kubelet?.image, kubernetesImages("1.35.4").kubelet);
-  assert.equal(cluster.etcd?.image, IMAGES.etcd);
+  assert.equal(cluster.etcd?.image, "registry.k8s.io/etcd:3.6.14-0");
 });
 
 Deno.test("currentConfig() leaves out sizes of node subnets that kube-controller-manager refuses", () => {

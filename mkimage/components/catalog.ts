@@ -1,4 +1,5 @@
 import {
+  IMPLICIT_ETCD,
   IMPLICIT_KUBERNETES,
   KUBERNETES_RELEASES,
   KUBERNETES_VERSION,
@@ -244,15 +245,22 @@ const ETCD = "go.etcd.io/etcd";
 const COREDNS = "github.com/coredns/coredns";
 const FLANNEL = "github.com/flannel-io/flannel";
 
-/** Other programs in the containers of a cluster. */
-const CLUSTER_COMPONENTS: readonly Component[] = [
-  {
-    name: "etcd",
+/** The component that builds the etcd of configurations that name no image. */
+export const IMPLICIT_ETCD_COMPONENT = `etcd-${IMPLICIT_ETCD}`;
+
+function etcdComponent(name: string): GoComponent {
+  return {
+    name,
     language: "go",
-    folder: "etcd",
+    folder: name,
     module: `${ETCD}/server/v3`,
     packages: [`${ETCD}/server/v3`, `${ETCD}/etcdctl/v3`, `${ETCD}/etcdutl/v3`],
-  },
+  };
+}
+
+/** Other programs in the containers of a cluster. */
+const CLUSTER_COMPONENTS: readonly Component[] = [
+  etcdComponent("etcd"),
   {
     name: "coredns",
     language: "go",
@@ -299,6 +307,7 @@ const CURRENT: readonly Component[] = [
 export const COMPONENTS: readonly Component[] = [
   ...CURRENT,
   ...COMPILED_KUBERNETES.filter((one) => one !== KUBERNETES_VERSION).flatMap(kubernetesComponents),
+  etcdComponent(IMPLICIT_ETCD_COMPONENT),
   AGNHOST,
   E2E,
 ];

@@ -3,7 +3,7 @@
  * flags, feature gates, admission plugins and APIs. Run it in the top folder of the repository.
  *
  *     deno run -A mkimage/components/program_options.ts 1.37.3    # also updates its Go module
- *     deno run -A mkimage/components/program_options.ts etcd 3.6.14
+ *     deno run -A mkimage/components/program_options.ts etcd 3.6.17
  *
  * @module
  */

@@ -3,12 +3,14 @@ import {
   COREDNS_VERSION,
   ETCD_VERSION,
   FLANNEL_VERSION,
+  IMPLICIT_ETCD,
   KUBERNETES_VERSION,
 } from "$lib/config/mod.ts";
 import {
   COMPILED_KUBERNETES,
   COMPONENTS,
   type GoComponent,
+  IMPLICIT_ETCD_COMPONENT,
   kubernetesComponent,
 } from "./catalog.ts";
 import { buildArguments, linkedModules, requiredVersion } from "./recipe.ts";
@@ -96,6 +98,7 @@ Deno.test("COMPONENTS have the versions of the configuration's default images", 
     assert.equal(await pinned(kubernetesComponent("kubelet", version)), `v${version}`);
   }
   assert.equal(await pinned("etcd"), `v${ETCD_VERSION}`);
+  assert.equal(await pinned(IMPLICIT_ETCD_COMPONENT), `v${IMPLICIT_ETCD}`);
   assert.equal(await pinned("flannel"), `v${FLANNEL_VERSION}`);
   assert.equal(await pinned("coredns"), `v${COREDNS_VERSION}`);
 });

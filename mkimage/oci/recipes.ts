@@ -1,5 +1,14 @@
-import { IMAGES, KUBERNETES_VERSION, kubernetesImages } from "$lib/config/mod.ts";
-import { COMPILED_KUBERNETES, kubernetesComponent } from "../components/catalog.ts";
+import {
+  IMAGES,
+  IMPLICIT_ETCD_IMAGE,
+  KUBERNETES_VERSION,
+  kubernetesImages,
+} from "$lib/config/mod.ts";
+import {
+  COMPILED_KUBERNETES,
+  IMPLICIT_ETCD_COMPONENT,
+  kubernetesComponent,
+} from "../components/catalog.ts";
 import {
   CP,
   type DebianProgram,
@@ -60,17 +69,21 @@ function kubernetesRecipes(version: string): ImageRecipe[] {
   ];
 }
 
-/** The images of a cluster that are the same with each version of Kubernetes. */
-const COMMON_RECIPES: readonly ImageRecipe[] = [
-  {
-    name: IMAGES.etcd,
+function etcdRecipe(name: string, component: string): ImageRecipe {
+  return {
+    name,
     programs: [
-      ["etcd", "server", "/usr/local/bin/etcd"],
-      ["etcd", "etcdctl", "/usr/local/bin/etcdctl"],
-      ["etcd", "etcdutl", "/usr/local/bin/etcdutl"],
+      [component, "server", "/usr/local/bin/etcd"],
+      [component, "etcdctl", "/usr/local/bin/etcdctl"],
+      [component, "etcdutl", "/usr/local/bin/etcdutl"],
     ],
     entrypoint: ["/usr/local/bin/etcd"],
-  },
+  };
+}
+
+/** The images of a cluster that are the same with each version of Kubernetes. */
+const COMMON_RECIPES: readonly ImageRecipe[] = [
+  etcdRecipe(IMAGES.etcd, "etcd"),
   {
     name: IMAGES.coreDns,
     programs: [["coredns", "coredns", "/coredns"]],
@@ -120,6 +133,7 @@ export const TEST_PAUSE_IMAGE = "registry.k8s.io/pause:3.10.2";
 /** Images that a default cluster does not need. */
 const MORE_RECIPES: readonly ImageRecipe[] = [
   ...COMPILED_KUBERNETES.filter((one) => one !== KUBERNETES_VERSION).flatMap(kubernetesRecipes),
+  etcdRecipe(IMPLICIT_ETCD_IMAGE, IMPLICIT_ETCD_COMPONENT),
   {
     name: AGNHOST_IMAGE,
     programs: [["agnhost", "agnhost", "/agnhost"]],

@@ -4,7 +4,7 @@
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { parsePatch } from "$lib/config/mod.ts";
+import { IMPLICIT_ETCD_IMAGE, parsePatch } from "$lib/config/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { IMAGE_PREFIX } from "$lib/version/mod.ts";
 import { NO_ELECTION_ARGUMENTS } from "../../cmd/talosctl/cluster/generate.ts";
@@ -45,7 +45,9 @@ export class GettingStarted implements AsyncDisposable {
     await using all = new AsyncDisposableStack();
     const directory = await Deno.makeTempDir({ prefix: "getting-started-" });
     all.defer(() => Deno.remove(directory, { recursive: true }));
-    const served = all.use(await serveClusterImages(directory, [`:v${KUBERNETES}`]));
+    // The files of this client name no image of etcd.
+    const images = [`:v${KUBERNETES}`, IMPLICIT_ETCD_IMAGE];
+    const served = all.use(await serveClusterImages(directory, images));
     const patch = JSON.parse(registryPatch(served.registry, served.images.map(({ name }) => name)));
     const registries = patch[0].value;
     if (site.installers) registries.mirrors[IMAGE_PREFIX].endpoints.push(site.installers);

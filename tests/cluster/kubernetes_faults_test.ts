@@ -144,7 +144,7 @@ containerTest("etcd reports a missing image, and recovers when it is corrected",
   const value = "registry.k8s.io/etcd:3.6.99-0";
   await bootWith(applyPatch(await firstConfig(), [{ op: "add", path, value }]));
   await assertEtcdFails(new RegExp(`Cannot pull image "${value}"`));
-  await patch({ op: "remove", path });
+  await patch({ op: "add", path, value: IMAGES.etcd });
   await assertRecovers();
 }, LONG);
 

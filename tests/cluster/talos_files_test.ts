@@ -7,6 +7,8 @@ import {
   createAdminIdentity,
   createSecrets,
   decodeSecrets,
+  IMAGES,
+  IMPLICIT_ETCD_IMAGE,
   KUBERNETES_VERSION,
   parseConfig,
 } from "$lib/config/mod.ts";
@@ -59,7 +61,11 @@ containerTest("two nodes from files of Talos 1.14 become healthy", async () => {
   cluster = await ContainerCluster.create({
     workers: 1,
     flags: ["--input-dir", folder.path],
-    alias: (name) => name.replace(`:v${KUBERNETES_VERSION}`, `:v${FIRST}`),
+    // The files name no image of etcd. With these names, no older program has to be compiled.
+    alias: (name) =>
+      name === IMAGES.etcd
+        ? IMPLICIT_ETCD_IMAGE
+        : name.replace(`:v${KUBERNETES_VERSION}`, `:v${FIRST}`),
   });
   await cluster.kubectl.print(["create", "secret", "generic", "kept", "--from-literal=a=b"]);
   assert.equal((await cluster.readyNodes()).length, 2);

@@ -56,10 +56,30 @@ Deno.test("gen cluster and render keep secrets out of git, and never replace the
   await output("git", ["init", "-q"]);
   assert.deepEqual(
     (await output("git", ["ls-files", "--others", "--exclude-standard"])).trim().split("\n"),
-    [".gitignore", "all/00-hostname.yaml.tpl", "all/00-install.yaml", "topf.yaml"],
+    [
+      ".gitignore",
+      "all/00-hostname.yaml.tpl",
+      "all/00-install.yaml",
+      "control-plane/00-etcd.yaml",
+      "topf.yaml",
+    ],
   );
   await Deno.remove("secrets.yaml");
   assert.match((await home.run(["render"])).stderr, /Cannot find "secrets.yaml": restore it/);
+});
+
+Deno.test("gen cluster names the newest etcd, and a folder without that patch names none", async () => {
+  await using _ = await folderWith();
+  assert.equal((await render()).config.cluster.etcd?.image, IMAGES.etcd);
+  await Deno.remove("control-plane/00-etcd.yaml");
+  assert.equal((await render()).config.cluster.etcd?.image, undefined);
+});
+
+Deno.test("gen cluster --with-secrets names no etcd, because the cluster may exist", async () => {
+  await using home = await Home.make();
+  await home.run(["gen", "secrets", "-o", "given.yaml"]);
+  await home.run([...GEN, "--with-secrets", "given.yaml"]);
+  assert.equal((await render()).config.cluster.etcd?.image, undefined);
 });
 
 Deno.test("render applies patches in order, skips empty ones and reports unused ones", async () => {

@@ -2,6 +2,7 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { Code } from "@connectrpc/connect";
+import { applyPatch, IMAGES } from "$lib/config/mod.ts";
 import { snapshot } from "$lib/etcd/mod.ts";
 import { TestEtcd, testsWith } from "$lib/etcd/testing.ts";
 import { keyFingerprint } from "$lib/grpc/mod.ts";
@@ -276,4 +277,23 @@ Deno.test("talosctl why prints no command that a worker has written", async () =
   );
   assert.match((await why({ detail: "all is lost" })).printed, /What: +\S+ says: all is lost/);
   assert.match((await why({ age: { seconds: 10n ** 15n } })).remedy, /logs cri/);
+});
+
+Deno.test("talosctl sync keeps the etcd of control planes, but takes no image from a worker", async () => {
+  await using cluster = await LyingCluster.start();
+  const { second, worker, home } = cluster;
+  const withEtcd = ({ config }: Machine, image: string) =>
+    applyPatch(config, [{ op: "merge", path: "", value: { cluster: { etcd: { image } } } }]);
+  // The first control plane names no image, and neither does the folder.
+  second.config = withEtcd(second, IMAGES.etcd);
+  const plan = await home.run(["plan"]);
+  assert.equal(plan.code, 0, plan.stdout + plan.stderr);
+
+  worker.config = withEtcd(worker, "evil.example/etcd:1");
+  worker.role = "control-plane";
+  await cluster.writeFolder();
+  await home.run(["sync", "--yes", "--promote", "w", "--timeout", "1s"]);
+  const applied = worker.received.find(({ method }) => method === "ApplyConfiguration");
+  assert.match(applied?.body ?? "", /type: controlplane/);
+  assert.doesNotMatch(applied?.body ?? "", /evil\.example/);
 });

@@ -5,6 +5,7 @@ import { Code, ConnectError, type ServiceImpl } from "@connectrpc/connect";
 import { CLIENT_CERT_MS, CLIENT_ROLES } from "$lib/access/mod.ts";
 import {
   type ConfigKind,
+  configuredEtcd,
   configuredKubernetes,
   createAdminIdentity,
   createClientIdentity,
@@ -134,7 +135,7 @@ export function maintenanceApi(
 }
 
 /** What a new node has in common with its cluster. */
-type Cluster = Pick<GenerateInput, "secrets" | "clusterName" | "kubernetesVersion">;
+type Cluster = Pick<GenerateInput, "secrets" | "clusterName" | "kubernetesVersion" | "etcdImage">;
 
 async function generate(
   request: GenerateConfigurationRequest,
@@ -180,7 +181,8 @@ function clusterOf(running: RunningConfig | undefined): Cluster {
   try {
     const clusterName = running.config.cluster.clusterName ?? "";
     const kubernetesVersion = configuredKubernetes(running.config);
-    return { secrets: secretsOf(running.config), clusterName, kubernetesVersion };
+    const etcdImage = configuredEtcd(running.config);
+    return { secrets: secretsOf(running.config), clusterName, kubernetesVersion, etcdImage };
   } catch (error) {
     throw new ConnectError((error as Error).message, Code.FailedPrecondition);
   }

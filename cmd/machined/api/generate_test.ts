@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { X509Certificate } from "node:crypto";
 import { timestampFromDate } from "@bufbuild/protobuf/wkt";
 import { Code, ConnectError } from "@connectrpc/connect";
-import { IMAGES, KUBERNETES_VERSION } from "$lib/config/mod.ts";
+import { applyPatch, IMAGES, KUBERNETES_VERSION } from "$lib/config/mod.ts";
 import { organizationsOf } from "$lib/grpc/mod.ts";
 import { credentials, Talosconfig } from "$lib/talosconfig/mod.ts";
 import { MachineConfig_MachineType as MachineType } from "$proto/machine/machine_pb.ts";
@@ -85,6 +85,17 @@ Deno.test("generateConfiguration() ignores Kubernetes 1.20.6 of talosctl 0.9", a
     const { config } = new ConfigStore().read(message!.data[0]!, () => {});
     assert.equal(config.cluster.apiServer?.image, IMAGES.apiServer);
   }
+});
+
+Deno.test("generateConfiguration() keeps the etcd of a cluster that names no image", async () => {
+  const config = new ConfigStore();
+  const { text } = await testConfig("controlplane");
+  config.accept(applyPatch(text, [{ op: "remove", path: "/cluster/etcd/image" }]), () => {});
+  const machineConfig = { ...REQUEST.machineConfig, type: MachineType.TYPE_CONTROL_PLANE };
+  const client = clientOf(generateApi({ config }));
+  const [message] = (await client.generateConfiguration({ ...REQUEST, machineConfig })).messages;
+  const { cluster } = new ConfigStore().read(message!.data[0]!, () => {}).config;
+  assert.equal(cluster.etcd?.image, "registry.k8s.io/etcd:3.6.14-0");
 });
 
 Deno.test("generateConfiguration() uses the Kubernetes version of the cluster", async () => {

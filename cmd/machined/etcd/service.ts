@@ -1,7 +1,7 @@
 import { isDeepStrictEqual } from "node:util";
 import { filesystemSpace } from "$ffi/mount.ts";
 import { aborted, type Clock, systemClock } from "$lib/clock/mod.ts";
-import { IMAGES } from "$lib/config/mod.ts";
+import { IMPLICIT_ETCD_IMAGE } from "$lib/config/mod.ts";
 import { type ContainerImage, type ContainerSpec, ensureImage } from "$lib/containerd/mod.ts";
 import { find, get, type StateReader, until } from "$lib/cosi/mod.ts";
 import { checkHealth, memberStatus } from "$lib/etcd/mod.ts";
@@ -397,7 +397,7 @@ export function restartProblem(
 
 /** Returns the image from the configuration, or the default. */
 export function etcdImage(machine: Pick<EtcdServiceDeps["machine"], "config">): ContainerImage {
-  return { reference: etcdConfig(machine)?.image ?? IMAGES.etcd };
+  return { reference: etcdConfig(machine)?.image ?? IMPLICIT_ETCD_IMAGE };
 }
 
 function newClusterPolicy({ machine }: EtcdServiceDeps): NewClusterPolicy {

@@ -38,7 +38,8 @@ export async function writeFolder(
   const { endpoint } = configOf(nodes[0]!, nodes).cluster.controlPlane;
   const [plane, worker] = (["controlplane", "join"] as const).map((type) => {
     const node = { ...nodes[0]!, ...ANY_NODE, type };
-    const plain = generateConfig(type, { clusterName, endpoint, secrets, kubernetesVersion });
+    const input = { clusterName, endpoint, secrets, kubernetesVersion, etcdImage: "" };
+    const plain = generateConfig(type, input);
     const local = configOf(node, isNative || nodes.length > 1 ? [node, node] : [node]);
     return stringify(changes(parse(encodeConfig(plain)), parse(encodeConfig(local))));
   });

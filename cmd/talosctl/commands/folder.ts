@@ -8,6 +8,7 @@ import {
   checkEndpoint,
   createSecrets,
   decodeSecrets,
+  IMAGES,
   KUBERNETES_VERSION,
   splitUrl,
 } from "$lib/config/mod.ts";
@@ -113,6 +114,10 @@ Example:
           machine: { network: { hostname: "{{ .Node.Host }}" } },
         }),
         "all/00-install.yaml": stringify({ machine: { install: { disk: flags.installDisk } } }),
+        // With given secrets the cluster may exist already, and then it keeps its etcd.
+        ...!withSecrets && {
+          "control-plane/00-etcd.yaml": stringify({ cluster: { etcd: { image: IMAGES.etcd } } }),
+        },
       },
       age: flags.age.join(),
     });

@@ -36,6 +36,8 @@ export interface RenderOptions {
   readonly kubernetesVersion?: string | undefined;
   /** The installer image to use if the folder names none. Default: the one of this talosctl. */
   readonly installImage?: string | undefined;
+  /** The image of etcd to use if no patch names one. By default the result names none. */
+  readonly etcdImage?: string | undefined;
   /** The mode in which the configuration is validated. Default: `metal`. */
   readonly mode?: Mode | undefined;
 }
@@ -86,6 +88,8 @@ export function renderNode(folder: Sources, node: FolderNode, options: RenderOpt
     endpoint: folder.clusterEndpoint,
     secrets: folder.secrets,
     kubernetesVersion,
+    // A newer talosctl must not give an existing folder a newer etcd.
+    etcdImage: options.etcdImage ?? "",
     ...installImage && { installImage },
   });
   const { documents, main, notes } = foldDocuments(generated, operations.map(({ value }) => value));

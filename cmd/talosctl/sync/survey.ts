@@ -63,6 +63,7 @@ export async function survey(nodes: Nodes, request: Request, isQuick = false): P
   // No kubelet may be newer than an API server, so new machines start with the running version.
   const [kubernetesVersion = folder.kubernetesVersion] = compared
     .flatMap(({ apiServer }) => apiServer ?? []).sort(compareVersions);
+  const etcdImage = compared.find((node) => node.etcdImage)?.etcdImage;
   const facts = await Promise.all([...states, ...strays].map(async (state, at) => {
     const entry = folder.nodes[at];
     // A new machine can take over the name of a node at another address.
@@ -84,7 +85,7 @@ export async function survey(nodes: Nodes, request: Request, isQuick = false): P
     );
     if (fault !== undefined) return { ...known, fault };
     nodes.absent.add(entry.host);
-    const wanted = folder.render(entry, { kubernetesVersion });
+    const wanted = folder.render(entry, { kubernetesVersion, etcdImage });
     return { ...known, wanted, fingerprint: nodes.fingerprints.get(entry.host)! };
   }));
   session.signal.throwIfAborted();
@@ -162,7 +163,7 @@ async function compare(
   nodes: Nodes,
   entry: FolderNode,
   request: Request,
-): Promise<Partial<NodeFacts> & { apiServer?: string }> {
+): Promise<Partial<NodeFacts> & { apiServer?: string; etcdImage?: string | undefined }> {
   const client = () => nodes.client(entry.host);
   try {
     const { text, textOfNextBoot, isProven } = await readWithProof(client);
@@ -171,7 +172,8 @@ async function compare(
     const runsControlPlane = isProven && isControlPlane(config);
     const facts = {
       running: { text, config },
-      ...runsControlPlane && { apiServer: configuredKubernetes(config) },
+      ...runsControlPlane &&
+        { apiServer: configuredKubernetes(config), etcdImage: config.cluster.etcd?.image },
       ...render(nodes.folder, entry, config, runsControlPlane),
     };
     const { wanted } = facts;
@@ -204,7 +206,8 @@ async function compare(
 
 /**
  * Renders the configuration of a node with the versions of Kubernetes that it runs now, because
- * only the upgrade step may change them.
+ * only the upgrade step may change them. It keeps its installer and etcd unless the folder names
+ * others.
  */
 function render(
   folder: Folder,
@@ -212,7 +215,11 @@ function render(
   running: MachineConfig,
   runsControlPlane: boolean,
 ) {
-  const options = { installImage: running.machine.install?.image };
+  const options = {
+    installImage: running.machine.install?.image,
+    // A worker must not choose a program that gets the keys of etcd once it is promoted.
+    etcdImage: runsControlPlane ? running.cluster.etcd?.image : undefined,
+  };
   const final = folder.render(entry, options);
   const now = configuredImages(running);
   const then = configuredImages(final.config);

@@ -23,6 +23,8 @@ export interface GenerateInput {
   readonly installExtraKernelArgs?: readonly string[];
   /** Default: the newest supported version. */
   readonly kubernetesVersion?: string;
+  /** Default: the newest etcd. If it is empty, the configuration names no image. */
+  readonly etcdImage?: string;
   readonly persist?: boolean;
   readonly debug?: boolean;
   readonly registryMirrors?: NonNullable<Registries["mirrors"]>;
@@ -113,6 +115,7 @@ function machineSection(input: GenerateInput, worker: boolean): Omit<MachineSect
 
 function controlPlaneCluster(input: GenerateInput): ClusterSection {
   const { secrets, kubernetesVersion: version = KUBERNETES_VERSION } = input;
+  const { etcdImage = IMAGES.etcd } = input;
   const images = kubernetesImages(version);
   const host = splitUrl(input.endpoint).host;
   return {
@@ -133,7 +136,7 @@ function controlPlaneCluster(input: GenerateInput): ClusterSection {
     controllerManager: { image: images.controllerManager },
     proxy: { image: images.proxy },
     scheduler: { image: images.scheduler },
-    etcd: { ca: secrets.etcdCa },
+    etcd: { ...(etcdImage ? { image: etcdImage } : {}), ca: secrets.etcdCa },
     ...(input.allowSchedulingOnMasters ? { allowSchedulingOnMasters: true } : {}),
   };
 }

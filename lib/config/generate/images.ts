@@ -15,8 +15,14 @@ export const IMPLICIT_IMAGE =
 /** Minor releases of Kubernetes that this release supports. */
 export const SUPPORTED_KUBERNETES: readonly string[] = KUBERNETES_RELEASES
   .map(({ version }) => minorVersion(version));
-/** Default version of etcd. Its image must be published (kubernetes/k8s.io#9771). */
-export const ETCD_VERSION = "3.6.14";
+/** Version of etcd in new configurations. Its image must be published (kubernetes/k8s.io#9771). */
+export const ETCD_VERSION = "3.6.17";
+/**
+ * Version of etcd in configurations that name no image. Releases up to v0.4.0 wrote such files.
+ * Changing it would change the etcd of their clusters at the next upgrade of a node.
+ */
+export const IMPLICIT_ETCD = "3.6.14";
+export const IMPLICIT_ETCD_IMAGE = `registry.k8s.io/etcd:${IMPLICIT_ETCD}-0`;
 /** Default version of CoreDNS. */
 export const COREDNS_VERSION = "1.14.7";
 
@@ -46,7 +52,9 @@ export function kubernetesImages(version: string): KubernetesImages {
   };
 }
 
-/** The images of a new cluster. `configuredImages()` has those of Kubernetes on a node. */
+/**
+ * The images of a new cluster. `configuredImages()` and `configuredEtcd()` have those of a node.
+ */
 export const IMAGES = {
   ...kubernetesImages(KUBERNETES_VERSION),
   /**

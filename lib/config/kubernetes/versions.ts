@@ -1,6 +1,7 @@
-/** Which version of Kubernetes a configuration runs. */
+/** Which versions of Kubernetes and etcd a configuration runs. */
 import { compareVersions, imageVersion, minorVersion } from "$lib/version/kubernetes.ts";
 import {
+  IMPLICIT_ETCD_IMAGE,
   IMPLICIT_KUBERNETES,
   type KubernetesImages,
   kubernetesImages,
@@ -38,4 +39,9 @@ export function configuredKubernetes(config: MachineConfig): string {
 export function configuredImages(config: MachineConfig): KubernetesImages {
   const named = Object.entries(namedImages(config)).filter(([, image]) => image);
   return { ...kubernetesImages(configuredKubernetes(config)), ...Object.fromEntries(named) };
+}
+
+/** Returns the image of etcd. Like the version of Kubernetes, it never depends on the release. */
+export function configuredEtcd(config: MachineConfig): string {
+  return config.cluster.etcd?.image || IMPLICIT_ETCD_IMAGE;
 }

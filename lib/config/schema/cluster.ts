@@ -18,7 +18,7 @@ import {
   word,
 } from "./builder.ts";
 import { backup } from "./backup.ts";
-import { IMAGES, IMPLICIT_IMAGE } from "../generate/images.ts";
+import { IMAGES, IMPLICIT_ETCD_IMAGE, IMPLICIT_IMAGE } from "../generate/images.ts";
 import { admissionPlugin, cloudProvider, freeForm, POD_FIELDS, subnets } from "./kubernetes.ts";
 
 const OBJECTS_STAY = "The objects of a removed one stay in Kubernetes.";
@@ -185,7 +185,7 @@ const proxy = object("ProxyConfig", "kube-proxy.", {
 });
 
 const etcd = object("EtcdConfig", "etcd.", {
-  image: image("etcd", IMAGES.etcd),
+  image: image("etcd", IMAGES.etcd, IMPLICIT_ETCD_IMAGE),
   ca: always(pemPair, {
     doc:
       "The CA for etcd's members and clients.\nFurther certificates in `crt` are accepted, too.\n" +

@@ -2,7 +2,7 @@
 import { dirname } from "node:path/posix";
 import { isDeepStrictEqual } from "node:util";
 import { systemClock } from "$lib/clock/mod.ts";
-import { IMAGES, isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
+import { configuredEtcd, isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
 import {
   type ContainerSpec,
   ensureImage,
@@ -179,7 +179,7 @@ async function cleanUp({ config, containers, logs }: KubeletDeps): Promise<void>
   const log = logs.writer("kubelet");
   try {
     // The container of etcd may not exist yet.
-    const etcd = configOf(config.running.value).cluster.etcd?.image ?? IMAGES.etcd;
+    const etcd = configuredEtcd(configOf(config.running.value));
     const removed = await removeOldImages(containers.containerd, [etcd]);
     for (const name of removed) log(`${name}: removed`);
   } catch (error) {
