@@ -140,7 +140,7 @@ export async function putControlPlane(world: ControllerHarness): Promise<void> {
 export function withRebootChange(text: string, field: "disks" | "etcd" = "disks"): string {
   const named = text.replace("network: {}", "network: {hostname: x}");
   return field === "etcd"
-    ? named.replace(/^ {4}etcd:\n/m, "$&        image: example.com/etcd:v3.6.0\n")
+    ? named.replace(/registry\.k8s\.io\/etcd:.*/, "example.com/etcd:v3.6.0")
     : named.replace(
       /^machine:\n/m,
       "$&    disks: [{device: /dev/sdb, partitions: [{mountpoint: /var/x}]}]\n",
