@@ -111,7 +111,7 @@ bootTest("the disk contains none of the secrets in plain text", async () => {
   const document = parseDocument(config);
   const secrets = [
     ...[["machine", "token"], ["machine", "ca", "key"], ["cluster", "token"]],
-    ...[["cluster", "ca", "key"], ["cluster", "aescbcEncryptionSecret"]],
+    ...[["cluster", "ca", "key"], ["cluster", "secretboxEncryptionSecret"]],
   ].map((path) => {
     const value = document.getIn(path);
     assert.ok(typeof value === "string" && value.length > 16, path.join("."));

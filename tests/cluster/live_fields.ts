@@ -268,8 +268,8 @@ function secretRows(
   };
   const key = next.serviceAccountKey! + publicParts(cluster.serviceAccount!.key).join("");
   const bootstrap = read("/etc/kubernetes/bootstrap-kubeconfig");
-  const aescbc = next.aescbcEncryptionSecret;
-  const secretbox = other.aescbcEncryptionSecret;
+  const aescbc = next.secretboxEncryptionSecret!;
+  const secretbox = other.secretboxEncryptionSecret!;
   return [
     row(
       { "machine.token": next.machineToken },

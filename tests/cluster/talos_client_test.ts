@@ -13,6 +13,11 @@ const ENDPOINT = "10.0.2.15";
 const WORKER = "10.0.2.16";
 const UNUSED = "10.0.2.99";
 const LIMIT_MS = 120_000;
+/** The key of a cluster from before v0.5.0, to which `PATCH` can add one for secretbox. */
+const AESCBC = [
+  { op: "add", path: "/cluster/aescbcEncryptionSecret", value: btoa("a".repeat(32)) },
+  { op: "add", path: "/cluster/secretboxEncryptionSecret", value: "" },
+] as const;
 const PATCH = `cluster: {secretboxEncryptionSecret: "${btoa("k".repeat(32))}"}
 ---
 {apiVersion: v1alpha1, kind: LinkConfig, name: lo, addresses: [{address: 192.0.2.7/32}]}
@@ -69,7 +74,11 @@ containerTest("talosctl 1.12 changes only the node that it names, and only as as
 }, { kubernetes: false, unless: await installClient() });
 
 containerTest("talosctl 1.12 reads a cluster, and waits for a reboot and a reset", async () => {
-  await using cluster = await ContainerCluster.create({ name: "reader", workers: 1 });
+  await using cluster = await ContainerCluster.create({
+    name: "reader",
+    workers: 1,
+    patch: AESCBC,
+  });
   const { home } = cluster.user;
   const client = async (command: string, expected: RegExp) => {
     const args = ["timeout", "300", PROGRAM, "--endpoints", ENDPOINT, ...command.split(" ")];

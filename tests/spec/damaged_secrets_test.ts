@@ -93,8 +93,8 @@ const PATCH = `machine:
 const GEN = "gen cluster demo https://192.0.2.1:6443 -o .".split(" ");
 
 Deno.test("validateConfig() quotes no damaged secret, and names its line", () => {
-  const { ca, machineToken, aescbcEncryptionSecret } = secrets;
-  for (const value of [btoa(ca.key), machineToken, aescbcEncryptionSecret, SECRET]) {
+  const { ca, machineToken, secretboxEncryptionSecret } = secrets;
+  for (const value of [btoa(ca.key), machineToken, secretboxEncryptionSecret!, SECRET]) {
     for (const variant of damaged(config, value)) {
       const { errors, warnings } = validateConfig(parseConfig(variant), { mode: "container" });
       const messages = [...errors, ...warnings].map(({ message }) => message).join("\n");

@@ -166,7 +166,7 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
   assert.deepEqual(secretsOf(config()), next);
   assert.notEqual(next.etcdCa.key, secrets.etcdCa.key);
   assert.notEqual(next.machineToken, secrets.machineToken);
-  assert.match(done.stdout, /not replaced:\n - cluster\.aescbcEncryptionSecret: /);
+  assert.match(done.stdout, /not replaced:\n - the encryption key: /);
   const trusted = (saved: Talosconfig) => credentials("test", saved.select("test")).ca;
   assert.equal(
     trusted(Talosconfig.parse(talosconfigDuringRotation)),

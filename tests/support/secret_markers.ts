@@ -67,7 +67,6 @@ export function withMarkers(text: string): string {
         },
         "auth.invalid": { auth: { auth: btoa(`u:${MARKER}auth`) } },
       },
-      "/cluster/secretboxEncryptionSecret": keyOf("secretbox"),
       "/cluster/inlineManifests": [{
         name: "marked",
         contents: JSON.stringify({ ...object, stringData: env("inline") }),
@@ -82,7 +81,8 @@ export function withMarkers(text: string): string {
 }
 
 /**
- * Adds markers in the fields that need disks, extensions or a bucket, and in an unsupported one.
+ * Adds markers in the fields that need disks, extensions or a bucket, in an unsupported one, and
+ * in an encryption key that a running cluster refuses.
  */
 export function withRefusedMarkers(text: string): string {
   const encryption = (name: string) => (
@@ -101,6 +101,7 @@ export function withRefusedMarkers(text: string): string {
           configFiles: [{ content: `${MARKER}extension`, mountPath: "/etc/a" }],
         },
       },
+      "/cluster/aescbcEncryptionSecret": keyOf("aescbc"),
       "/cluster/backup": {
         recipients: [`age1${"q".repeat(58)}`],
         s3: {

@@ -56,7 +56,7 @@ const NODE_SECRETS: readonly Secret[] = [
 /** Without these secrets, a control plane does not start etcd or Kubernetes. */
 const CONTROL_PLANE_SECRETS: readonly Secret[] = [
   [
-    "cluster.aescbcEncryptionSecret",
+    "cluster.secretboxEncryptionSecret or cluster.aescbcEncryptionSecret",
     ({ cluster }) => cluster.aescbcEncryptionSecret || cluster.secretboxEncryptionSecret,
   ],
   ["cluster.ca.key", ({ cluster }) => cluster.ca?.key],

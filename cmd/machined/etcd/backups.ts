@@ -35,7 +35,7 @@ const LIMIT_MS = { save: 60 * 60_000, look: 60_000 } as const;
 
 const NO_SIGNING_KEY = {
   detail: "the cluster has no key with which it could sign backups",
-  remedy: "give all control planes the same cluster.aescbcEncryptionSecret",
+  remedy: "give all control planes the same cluster.secretboxEncryptionSecret",
 };
 
 /** Returns `cluster.backup` with its defaults, if this machine uses it. */

@@ -170,7 +170,7 @@ Deno.test("ConfigChanges.apply() refuses a configuration without a secret that t
   const cases = {
     join: ["machine.token", "cluster.token", "cluster.ca"],
     controlplane: [
-      ...["machine.token", "cluster.token", "cluster.ca", "cluster.aescbcEncryptionSecret"],
+      ...["machine.token", "cluster.token", "cluster.ca", "cluster.secretboxEncryptionSecret"],
       ...["cluster.aggregatorCA", "cluster.serviceAccount", "cluster.etcd"],
     ],
   } as const;

@@ -246,7 +246,7 @@ function notReplaced(names: readonly SecretName[]): string[] {
       const options = flags.map((one) => `--${one.replace("Account", "-account")}`);
       return ` - ${label}: run the command with ${options.join(" ")}`;
     }),
-    " - cluster.aescbcEncryptionSecret: it gives no access, but decrypts the Secrets in snapshots " +
+    " - the encryption key: it gives no access, but decrypts the Secrets in snapshots " +
     'of etcd; see "Replace the encryption key" in docs/secrets.md',
     " - secrets that you added, such as disk passphrases, WireGuard keys and registry passwords: " +
     'change them with "talosctl edit machineconfig"',

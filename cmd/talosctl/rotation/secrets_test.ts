@@ -32,8 +32,10 @@ Deno.test("secretsFile() keeps the new secrets in a file, and creates only the m
   const secretOf = (value: string | { key: string }) =>
     typeof value === "string" ? value : value.key;
   const before = Object.values(present).map(secretOf);
-  const kept = Object.entries(both).filter(([, value]) => before.includes(secretOf(value)));
-  assert.deepEqual(kept.map(([name]) => name), ["aescbcEncryptionSecret"]);
+  const kept = Object.entries(both).filter(([, value]) =>
+    value && before.includes(secretOf(value))
+  );
+  assert.deepEqual(kept.map(([name]) => name), ["secretboxEncryptionSecret"]);
   assert.equal(await secretsFile(second, both, all, { now }), second);
   const own = encodeSecrets(both);
   assert.equal(await secretsFile(own, present, all, { now }), own);

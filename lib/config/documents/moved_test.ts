@@ -180,10 +180,11 @@ Deno.test("applyPatch() replaces the subnets of a KubeNetworkConfig", () => {
 
 Deno.test("configDiff() hides the keys of documents", () => {
   const diff = configDiff(modelOf({})!, parseConfig(generated).config!);
-  const { kubernetesCa, aggregatorCa, serviceAccountKey, aescbcEncryptionSecret } = input.secrets;
+  const { kubernetesCa, aggregatorCa, serviceAccountKey, secretboxEncryptionSecret } =
+    input.secrets;
   assert.ok(diff.includes(btoa(kubernetesCa.crt)));
   const keys = [kubernetesCa.key, aggregatorCa!.key, serviceAccountKey!].map((pem) => btoa(pem));
-  for (const one of [...keys, aescbcEncryptionSecret]) assert.ok(!diff.includes(one));
+  for (const one of [...keys, secretboxEncryptionSecret!]) assert.ok(!diff.includes(one));
 });
 
 const REFUSED: Readonly<Record<string, string>> = {

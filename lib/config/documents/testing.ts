@@ -62,11 +62,12 @@ export function fileOf114(type: "controlplane" | "worker", input: GenerateInput)
 }
 
 function controlPlaneDocuments(input: GenerateInput): Documents {
-  const { kubernetesCa, aggregatorCa, serviceAccountKey, aescbcEncryptionSecret } = input.secrets;
+  const { kubernetesCa, aggregatorCa, serviceAccountKey, secretboxEncryptionSecret } =
+    input.secrets;
   const images = kubernetesImages(input.kubernetesVersion ?? KUBERNETES_VERSION);
   const labels = { [ROLE]: "", "node.kubernetes.io/exclude-from-external-load-balancers": "" };
   const conditions = ["/livez", "/readyz", "/healthz"].map((path) => ({ path }));
-  const keys = [{ name: "key2", secret: aescbcEncryptionSecret }];
+  const keys = [{ name: "key2", secret: secretboxEncryptionSecret }];
   const policy = { apiVersion: "audit.k8s.io/v1", kind: "Policy", rules: [{ level: "Metadata" }] };
   return [
     ["KubeNode", { nodeIP: {}, labels, taints: { [ROLE]: "NoSchedule" } }],

@@ -19,6 +19,8 @@ export interface ConfigContract {
   readonly ecdsaKeys: boolean;
   /** Since 0.9 the control plane runs as static pods and needs additional secrets. */
   readonly staticPods: boolean;
+  /** Talos knows secretbox since 1.3. Earlier releases encrypt Secrets only with aescbc. */
+  readonly secretbox: boolean;
 }
 
 /**
@@ -26,13 +28,16 @@ export interface ConfigContract {
  * @throws {TypeError} when it is not a version
  */
 export function contractOf(version?: string): ConfigContract {
-  if (version === undefined || version === "") return { ecdsaKeys: true, staticPods: true };
+  if (version === undefined || version === "") {
+    return { ecdsaKeys: true, staticPods: true, secretbox: true };
+  }
   const [, major, minor] = /^v?(\d+)\.(\d+)(?:\.\d+(?:-[0-9A-Za-z.-]+)?)?$/.exec(version) ?? [];
   if (major === undefined || minor === undefined) {
     throw new TypeError(`invalid talos-version: error parsing version ${JSON.stringify(version)}`);
   }
   const recent = Number(major) > 0 || Number(minor) >= 9;
-  return { ecdsaKeys: recent, staticPods: recent };
+  const secretbox = Number(major) > 1 || (Number(major) === 1 && Number(minor) >= 3);
+  return { ecdsaKeys: recent, staticPods: recent, secretbox };
 }
 
 /** The secrets of a cluster, shared by its members. */
@@ -47,9 +52,9 @@ export interface SecretsBundle {
   readonly serviceAccountKey?: string;
   readonly machineToken: string;
   readonly bootstrapToken: string;
-  /** 32 bytes in base64. */
+  /** 32 bytes in base64. It is empty in a cluster that has only the key for secretbox. */
   readonly aescbcEncryptionSecret: string;
-  /** The key that Talos 1.x generates instead. The other one may then be empty. */
+  /** The key that new clusters get instead, as in Talos 1.x. */
   readonly secretboxEncryptionSecret?: string;
 }
 
@@ -71,10 +76,15 @@ export async function createSecrets(
     ...(await controlPlaneSecrets(contract, now)),
     machineToken: randomToken(),
     bootstrapToken: randomToken(),
-    aescbcEncryptionSecret: btoa(
-      String.fromCharCode(...crypto.getRandomValues(new Uint8Array(32))),
-    ),
+    ...encryptionKeys(contract),
   };
+}
+
+/** Unlike aescbc, secretbox authenticates what it encrypts. */
+function encryptionKeys(contract: ConfigContract) {
+  const key = btoa(String.fromCharCode(...crypto.getRandomValues(new Uint8Array(32))));
+  if (!contract.secretbox) return { aescbcEncryptionSecret: key };
+  return { aescbcEncryptionSecret: "", secretboxEncryptionSecret: key };
 }
 
 async function controlPlaneSecrets(contract: ConfigContract, now: Date) {
@@ -166,7 +176,7 @@ export function encodeSecrets(secrets: SecretsBundle): string {
   return stringify({
     secrets: {
       bootstraptoken: secrets.bootstrapToken,
-      aescbcencryptionsecret: secrets.aescbcEncryptionSecret,
+      aescbcencryptionsecret: secrets.aescbcEncryptionSecret || undefined,
       secretboxencryptionsecret: secrets.secretboxEncryptionSecret,
     },
     trustdinfo: { token: secrets.machineToken },
@@ -229,8 +239,8 @@ export function decodeSecrets(text: string): SecretsBundle {
       : {}),
     machineToken: textAt("trustdinfo.token"),
     bootstrapToken: textAt("secrets.bootstraptoken"),
-    aescbcEncryptionSecret: at(SECRETBOX) && !at(AESCBC) ? "" : textAt(AESCBC),
-    ...at(SECRETBOX) ? { secretboxEncryptionSecret: textAt(SECRETBOX) } : {},
+    aescbcEncryptionSecret: at(AESCBC) ? textAt(AESCBC) : "",
+    ...at(SECRETBOX) || !at(AESCBC) ? { secretboxEncryptionSecret: textAt(SECRETBOX) } : {},
   };
 }
 

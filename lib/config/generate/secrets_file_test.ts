@@ -14,6 +14,7 @@ Deno.test("decodeSecrets() names the wrong field, but not its value", async () =
   const other = encodeSecrets({ ...secrets, ca: { ...secrets.ca, key: secrets.etcdCa.key } });
   const cases: [string, RegExp][] = [
     ["", /"certs\.os\.key": it is missing/],
+    [text.replace(/ +secretbox.*\n/, ""), /"secrets\.secretboxencryptionsecret": it is missing/],
     ["- 1", /"certs\.os\.key": it is missing/],
     [text.replace(/trustdinfo:\n.*\n/, ""), /"trustdinfo\.token": it is missing/],
     [text.replace(/(os:\n.*crt: )\w+/, "$1.."), /"certs\.os\.crt": it is not a certificate/],

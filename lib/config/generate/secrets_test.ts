@@ -6,6 +6,8 @@ import {
   contractOf,
   createAdminIdentity,
   createSecrets,
+  decodeSecrets,
+  encodeSecrets,
   randomToken,
   secretsOf,
 } from "./secrets.ts";
@@ -31,7 +33,20 @@ Deno.test("createSecrets() creates CAs with their own names and key types, valid
   ]);
   const { notAfter } = inspectCertificate(bundle.ca.crt);
   assert.ok(Math.abs(notAfter.getTime() - NOW.getTime() - 10 * YEAR_MS) < 86_400_000);
-  assert.equal(atob(bundle.aescbcEncryptionSecret).length, 32);
+});
+
+Deno.test("createSecrets() makes a key for secretbox, and for aescbc before Talos 1.3", async () => {
+  const keyBytes = async (talosVersion: string) => {
+    const bundle = decodeSecrets(encodeSecrets(await createSecrets({ now: NOW, talosVersion })));
+    const { aescbcEncryptionSecret: aescbc, secretboxEncryptionSecret: secretbox = "" } = bundle;
+    return { aescbc: atob(aescbc).length, secretbox: atob(secretbox).length };
+  };
+  for (const version of ["", "v1.3", "v1.12.4"]) {
+    assert.deepEqual(await keyBytes(version), { aescbc: 0, secretbox: 32 }, version);
+  }
+  for (const version of ["v0.9", "v1.2"]) {
+    assert.deepEqual(await keyBytes(version), { aescbc: 32, secretbox: 0 }, version);
+  }
 });
 
 Deno.test("createSecrets() for v0.8 creates RSA CAs and no secrets for static pods", async () => {
@@ -43,9 +58,9 @@ Deno.test("createSecrets() for v0.8 creates RSA CAs and no secrets for static po
 });
 
 Deno.test("contractOf() accepts releases only", () => {
-  assert.deepEqual(contractOf(undefined), { ecdsaKeys: true, staticPods: true });
-  assert.deepEqual(contractOf("v0.9.3"), { ecdsaKeys: true, staticPods: true });
-  assert.deepEqual(contractOf("0.8"), { ecdsaKeys: false, staticPods: false });
+  assert.deepEqual(contractOf(undefined), { ecdsaKeys: true, staticPods: true, secretbox: true });
+  assert.deepEqual(contractOf("v0.9.3"), { ecdsaKeys: true, staticPods: true, secretbox: false });
+  assert.deepEqual(contractOf("0.8"), { ecdsaKeys: false, staticPods: false, secretbox: false });
   assert.throws(() => contractOf("latest"), /error parsing version "latest"/);
 });
 

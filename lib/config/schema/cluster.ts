@@ -270,13 +270,15 @@ export const cluster = object("ClusterSection", "Settings for the whole cluster.
     effect: now("kubelet"),
   }),
   aescbcEncryptionSecret: always(scalar(text), {
-    doc: "The key that encrypts secrets in etcd: 32 bytes in base64.",
+    doc: "The key that encrypts Secrets in etcd with aescbc: 32 bytes in base64.\n" +
+      "It is empty in new clusters, which use secretbox. An existing cluster must keep its keys.",
     examples: [{ value: "z01mye6j16bspJYtTB/5SFX8j7Ph4JXxM2Xuu4vsBPM=" }],
     secret: true,
     effect: now(API_SERVER),
   }),
   secretboxEncryptionSecret: optional(scalar(text), {
-    doc: "The same for secretbox, as in Talos 1.x.\nIf both keys are set, this one only decrypts.",
+    doc: "The key that encrypts Secrets in etcd with secretbox: 32 bytes in base64.\n" +
+      "If both keys are set, this one only decrypts.",
     secret: true,
     effect: now(API_SERVER),
   }),

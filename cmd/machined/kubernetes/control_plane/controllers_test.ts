@@ -160,7 +160,7 @@ testWithControlPlane(
     await test.step("secrets are encrypted in etcd", async () => {
       const name = `bootstrap-token-${root.bootstrapTokenID}`;
       const { value } = await readKey(etcd, `/registry/secrets/kube-system/${name}`);
-      assert.match(value ?? "", /^k8s:enc:aescbc:v1:key1:/);
+      assert.match(value ?? "", /^k8s:enc:secretbox:v1:key2:/);
     });
 
     await test.step("finishRestore() deletes the credentials that are not configured now", async () => {

@@ -16,7 +16,7 @@ import {
 import { putControlPlane, testSecrets } from "../../testing.ts";
 import { podOf } from "../control_plane/controllers.ts";
 import { type Component, COMPONENT_UIDS } from "../control_plane/pods.ts";
-import { RenderSecretsStaticPodController, secretFiles } from "./secret_files.ts";
+import { encryptionConfig, RenderSecretsStaticPodController, secretFiles } from "./secret_files.ts";
 
 Deno.test("RenderSecretsStaticPodController writes the secret files and increments the version after a change", async () => {
   await using dir = await tempDir();
@@ -143,14 +143,23 @@ Deno.test("secretFiles() points the scheduler at the local API server, and keeps
   assert.match(files["kube-apiserver"]["service-account.pub"] ?? "", /BEGIN PUBLIC KEY/);
 });
 
+Deno.test("encryptionConfig() keeps aescbc for a cluster that has such a key", () => {
+  const providersOf = (keys: Parameters<typeof encryptionConfig>[0]) =>
+    parse(encryptionConfig(keys)).resources[0].providers;
+  const aescbc = { aescbc: { keys: [{ name: "key1", secret: "a" }] } };
+  assert.deepEqual(providersOf({ aesCBCEncryptionSecret: "a" }), [aescbc, { identity: {} }]);
+  const both = providersOf({ aesCBCEncryptionSecret: "a", secretboxEncryptionSecret: "s" });
+  assert.deepEqual(both[0], aescbc);
+});
+
 Deno.test("secretFiles() makes kube-apiserver encrypt new Secrets, and audit only metadata", async () => {
   const secrets = await testSecrets();
   const files = secretFiles({ ...secrets, localPort: 7443 })["kube-apiserver"];
   const [{ resources, providers }] = parse(files["encryptionconfig.yaml"]!).resources;
   assert.deepEqual(resources, ["secrets"]);
   // The first provider encrypts what is written, the others only read.
-  const [{ secret }] = providers[0].aescbc.keys;
-  assert.equal(secret, secrets.root.aesCBCEncryptionSecret);
+  const [{ secret }] = providers[0].secretbox.keys;
+  assert.equal(secret, secrets.root.secretboxEncryptionSecret);
   assert.deepEqual(providers.slice(1), [{ identity: {} }]);
   const { rules } = parse(files["auditpolicy.yaml"]!);
   assert.deepEqual(rules, [{ level: "Metadata" }]);
