@@ -7,6 +7,7 @@ import { join } from "node:path";
 import { parseArgs } from "node:util";
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import { readIfPresent } from "$lib/files/mod.ts";
+import { removeDefaultCas } from "$lib/http/public_cas.ts";
 import { Election, inCluster, KubeClient } from "$lib/kube/mod.ts";
 import { tlsKey } from "$lib/pki/mod.ts";
 import { CONTROLLER_MANAGER, CREDENTIALS, HEALTH_PORT, NAMESPACE } from "$lib/pool/mod.ts";
@@ -25,6 +26,7 @@ const BEAT_MS = 30_000;
 
 /** Runs until SIGTERM or SIGINT. */
 export async function main(args: string[]): Promise<void> {
+  removeDefaultCas();
   const { values } = parseArgs({
     args,
     options: {

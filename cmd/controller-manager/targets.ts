@@ -2,6 +2,7 @@
 import { parseDurationMs } from "$lib/cli/mod.ts";
 import type { Clock } from "$lib/clock/mod.ts";
 import { readBounded, reasonOf } from "$lib/http/mod.ts";
+import { publicCas } from "$lib/http/public_cas.ts";
 import type { Channel, Pool, PoolSpec } from "$lib/pool/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { compareReleases, parseRelease, type Release } from "$lib/version/mod.ts";
@@ -103,7 +104,7 @@ export async function listTags(
   { registry, ca, signal }: TagOptions,
 ): Promise<string[]> {
   const { endpoint, path } = repositoryUrl(repository, registry);
-  using client = Deno.createHttpClient(ca === undefined ? {} : { caCerts: [ca] });
+  using client = Deno.createHttpClient({ caCerts: [...publicCas(), ...ca ? [ca] : []] });
   let login = "";
   const get = async (url: URL): Promise<Response> => {
     const headers: Record<string, string> = login === "" ? {} : { authorization: login };

@@ -2,6 +2,7 @@
 import { reboot } from "$ffi/kernel.ts";
 import { sleepRunning, systemClock, withTimeLimit } from "$lib/clock/mod.ts";
 import { panicSeconds } from "$lib/cmdline/mod.ts";
+import { removeDefaultCas } from "$lib/http/public_cas.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { attempt, findOwnBootloader, ownBootloader, saveFailure } from "./disk/bootloader.ts";
 import { collectGarbage } from "./process/garbage.ts";
@@ -58,6 +59,8 @@ export async function run(
   record: (text: string) => void,
   extend: Extend,
 ): Promise<Ending> {
+  // The environment may be from an older talosctl, and `machine.env` changes it later.
+  removeDefaultCas();
   const assembly = await assemble(host, record);
   const page = await startMachine(assembly);
   const { machine } = assembly;

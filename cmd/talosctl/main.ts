@@ -1,4 +1,5 @@
 import { execute, type Output } from "$lib/cli/mod.ts";
+import { removeDefaultCas } from "$lib/http/public_cas.ts";
 import { denoHost } from "./host.ts";
 import { safeOutput } from "./output/printer.ts";
 import { talosctl } from "./program.ts";
@@ -61,6 +62,7 @@ export async function main(args: readonly string[]): Promise<number> {
     // The second interrupt exits without cleaning up.
     if (++interrupts > 1 || !session) Deno.exit(INTERRUPTED);
   };
+  removeDefaultCas();
   // The runtime reads it whenever it creates an HTTP client.
   Deno.env.set("NO_PROXY", proxyExceptions(Deno.env.toObject()));
   Deno.addSignalListener("SIGINT", () => {

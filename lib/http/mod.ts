@@ -19,7 +19,7 @@ import { tlsKey } from "$lib/pki/mod.ts";
 export interface SecureTarget {
   /** `https://host:port` without a path. */
   readonly url: string;
-  /** PEM of CAs to trust in addition to the public ones: the runtime cannot exclude those. */
+  /** PEM of the CAs to trust. After `removeDefaultCas()`, no public CA is trusted besides them. */
   readonly ca?: string;
   /** Client certificate and its key in PEM. */
   readonly client?: { readonly crt: string; readonly key: string };

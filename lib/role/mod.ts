@@ -90,6 +90,8 @@ export const ROLE_ENV: Readonly<Record<string, string>> = {
   NO_COLOR: "1",
   DENO_NO_UPDATE_CHECK: "1",
   DENO_DIR: NODE_FILES.cache,
+  // No default CAs; see lib/http/public_cas.ts.
+  DENO_TLS_CA_STORE: "",
   // Otherwise each thread keeps the memory that it has freed, and so do large buffers (mallopt(3)).
   MALLOC_ARENA_MAX: "1",
   MALLOC_MMAP_THRESHOLD_: "131072",

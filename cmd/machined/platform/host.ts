@@ -1,5 +1,6 @@
 /** Connects the metadata of a cloud to the parts of a machine. */
 import { systemClock } from "$lib/clock/mod.ts";
+import { fetchPublic } from "$lib/http/public_cas.ts";
 import { findCloud, type PlatformFacts } from "$lib/platform/mod.ts";
 import type { Latest } from "$lib/service/mod.ts";
 import type { Setting } from "../settings/setting.ts";
@@ -28,7 +29,7 @@ export function cloudParts(
 ): CloudParts | undefined {
   const cloud = findCloud(host.platform.name);
   if (!cloud) return undefined;
-  const deps = { ...host, fetch, volumes: hostVolumes(host.mounter) };
+  const deps = { ...host, fetch: fetchPublic, volumes: hostVolumes(host.mounter) };
   const io = (attempt: Attempt) => platformIo(deps, attempt);
   return {
     metadata: new Metadata({ cloud, io, saved, meta, running, facts, clock: systemClock, log }),

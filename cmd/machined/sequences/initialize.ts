@@ -1,5 +1,6 @@
 /** The initialize sequence: kernel settings, filesystems, network and the configuration. */
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
+import { fetchPublic } from "$lib/http/public_cas.ts";
 import { extensionServiceId } from "$lib/image/mod.ts";
 import { PLATFORM_NAMES } from "$lib/platform/mod.ts";
 import { UIDS } from "$lib/role/paths.ts";
@@ -228,7 +229,7 @@ function loadConfiguration(machine: Machine): Task {
     userData: machine.metadata,
     hostNames: () => hostNames(config.running.value?.config),
     fetchConfig: (url, signal) =>
-      fetchConfig(url, { ...deps, fetch, uuid: () => uniqueUuid(host) }, signal),
+      fetchConfig(url, { ...deps, fetch: fetchPublic, uuid: () => uniqueUuid(host) }, signal),
     readConfigVolume: (signal, hasRun) =>
       readConfigVolume(
         { ...deps, hasRun, modules: host.modules, volumes: hostVolumes(host.mounter) },

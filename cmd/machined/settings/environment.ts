@@ -2,6 +2,7 @@
 import { X509Certificate } from "node:crypto";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import { exceptionsIn, LOOPBACK, proxyFor, proxyUrl } from "$lib/http/proxy.ts";
+import { publicCas } from "$lib/http/public_cas.ts";
 import { clusterNetwork } from "../config/cluster_network.ts";
 import type { Setting } from "./setting.ts";
 
@@ -79,7 +80,7 @@ export const TRUSTED_CERTIFICATES = "/etc/ssl/certs/ca-certificates.crt";
 
 /**
  * Returns a client for a request to a server outside of the cluster. It uses the proxy in `env`,
- * and trusts the certificates in the file `trusted`.
+ * and trusts public CAs and the certificates in the file `trusted`.
  */
 export async function outsideClient(
   url: string,
@@ -98,7 +99,7 @@ export async function outsideOptions(
   const proxy = proxyFor(new URL(url), env);
   const bundle = await Deno.readTextFile(trusted).catch(() => "");
   return {
-    caCerts: certificates(bundle),
+    caCerts: [...publicCas(), ...certificates(bundle)],
     ...(proxy === undefined ? {} : { proxy: { url: proxy } }),
   };
 }

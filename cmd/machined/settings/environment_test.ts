@@ -2,12 +2,14 @@
 import assert from "node:assert/strict";
 import { parseConfig } from "$lib/config/mod.ts";
 import { proxyFor } from "$lib/http/proxy.ts";
+import { publicCas } from "$lib/http/public_cas.ts";
 import { createCa, hoursMs, issueServerLeaf, sans, tlsKey } from "$lib/pki/mod.ts";
 import { fetchText } from "../kubernetes/manifests/apply.ts";
 import {
   clusterEnvironment,
   environmentSetting,
   outsideClient,
+  outsideOptions,
   programEnvironment,
 } from "./environment.ts";
 import { settingsWorld } from "./testing.ts";
@@ -121,6 +123,11 @@ Deno.test("outsideClient() sends requests through the proxy, with the proxy cred
   const given = url.replace("http", "HTTP");
   assert.equal(await fetchText(given, { headers: {}, signal, client }), "kind: ConfigMap");
   assert.deepEqual(seen, [`${url} Basic ${btoa("me:pw")}`]);
+});
+
+Deno.test("outsideOptions() names the public CAs, because a node has no default ones", async () => {
+  const { caCerts } = await outsideOptions("https://s3.example", {}, "/nonexistent");
+  assert.deepEqual(caCerts, publicCas());
 });
 
 Deno.test("outsideClient() trusts the CAs in the machine's file, and ignores broken entries", async () => {

@@ -3,6 +3,7 @@ import { Bucket, type BucketAccess } from "$lib/backup/mod.ts";
 import { UsageError } from "$lib/cli/mod.ts";
 import { type MachineConfig, parseConfig, type SecretsBundle, secretsOf } from "$lib/config/mod.ts";
 import { statIfPresent } from "$lib/files/mod.ts";
+import { publicCas } from "$lib/http/public_cas.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { type Client, makeClient } from "../client/client.ts";
 import { readText } from "../files.ts";
@@ -30,8 +31,8 @@ export async function openBucket(
   if (!access.secretAccessKey) {
     throw new Error("Cannot use the bucket: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY");
   }
-  const caCerts = env.AWS_CA_BUNDLE ? [await readText(env.AWS_CA_BUNDLE)] : [];
-  return new Bucket(access, { caCerts }, signal);
+  const ownCas = env.AWS_CA_BUNDLE ? [await readText(env.AWS_CA_BUNDLE)] : [];
+  return new Bucket(access, { caCerts: [...publicCas(env), ...ownCas] }, signal);
 }
 
 /** Returns the configuration of the control plane that answers `client`. */
