@@ -55,26 +55,55 @@ export function discoverVolumes(
   });
 }
 
+/** The filesystem that a volume mounts. */
+export interface SelectedFilesystem {
+  readonly device: BlockDevice;
+  /** The type for mount(2). */
+  readonly type: string;
+  /** What the node remembers about this choice: the UUID, a space, and the selector. */
+  readonly record: string;
+}
+
+/** Returns the UUID in a `record`, unless the administrator has changed the selector since. */
+function rememberedUuid(record: string, match: string): string | undefined {
+  const [uuid = ""] = record.split(" ", 1);
+  return uuid !== "" && record === `${uuid} ${match}` ? uuid : undefined;
+}
+
 /**
- * Returns the one filesystem that the selector of a volume matches.
+ * Returns the one filesystem that the selector of a volume matches. With the `record` of an earlier
+ * choice, it accepts only that filesystem, because a tenant can give any label to its own disk.
  *
  * @throws {Error} if there are several; a `ProblemError` if there is none
  */
 export function selectExisting(
   { id, discovery }: VolumeConfig,
   discovered: readonly DiscoveredVolume[],
-): { readonly device: BlockDevice; readonly type: string } {
+  record = "",
+): SelectedFilesystem {
   const match = discovery?.volumeSelector?.match ?? "false";
-  const selected = discovered.filter(({ volume, disk }) => matchesVolume(match, volume, disk));
+  const uuid = rememberedUuid(record, match);
+  const selected = discovered
+    .filter(({ volume }) => uuid === undefined || volume.uuid === uuid)
+    .filter(({ volume, disk }) => matchesVolume(match, volume, disk));
   const usable = selected.flatMap(({ device, volume }) => {
     const type = MOUNT_TYPES[volume.name ?? ""];
-    return type ? [{ device, type }] : [];
+    return type ? [{ device, type, record: `${volume.uuid ?? ""} ${match}` }] : [];
   });
   if (usable.length > 1) {
     const paths = usable.map(({ device }) => `/dev/${device.name}`).join(" and ");
-    throw new Error(`its selector matches ${paths}; select one of them by volume.uuid`);
+    const field = uuid === undefined ? "volume.uuid" : "disk.serial";
+    throw new Error(`its selector matches ${paths}; select one of them by ${field}`);
   }
   if (usable[0]) return usable[0];
+  if (uuid !== undefined) {
+    throw new ProblemError({
+      code: "volume.noDisk",
+      subject: id,
+      detail: `${id}: its selector does not find the filesystem ${uuid}, which it had before`,
+      remedy: "attach that disk; to mount another filesystem, select it by volume.uuid",
+    });
+  }
   const reasons = selected.map(({ volume }) =>
     `${volume.dev_path} has ${volume.name || "no known filesystem"}`
   );

@@ -46,7 +46,7 @@ export interface VolumesDeps {
   readonly discover: () => Promise<readonly DiscoveredVolume[]>;
   readonly run: (...args: [...Parameters<Run>, signal: AbortSignal]) => Promise<unknown>;
   readonly encryption: Omit<EncryptionDeps, "format">;
-  /** Remembers the partition of each volume. */
+  /** Remembers the partition or the filesystem of each volume. */
   readonly record: StateFile;
   /** Replaces the function that closes an encrypted volume, for tests. */
   readonly closeEncrypted?: typeof closeEncrypted;
@@ -73,7 +73,7 @@ interface Pass {
   readonly deps: VolumesDeps;
   readonly signal: AbortSignal;
   readonly run: Run;
-  /** The GUIDs of the partitions by the IDs of their volumes. */
+  /** By the ID of a volume: the GUID of its partition, or the record of an existing filesystem. */
   readonly known: Map<string, string>;
   /** The cached list of disks. It is cleared when a disk is changed. */
   disks?: readonly VolumeDisk[] | undefined;
@@ -223,18 +223,22 @@ export class Volumes {
       .catch((error) => pass.deps.log(`Cannot extend ${target}: ${messageOf(error)}`));
   }
 
-  async #mountExisting(volume: VolumeConfig, { deps, signal }: Pass): Promise<void> {
+  async #mountExisting(volume: VolumeConfig, pass: Pass): Promise<void> {
+    const { deps, signal, known } = pass;
     const { id, mountPoint: target } = volume;
     if (!target || this.#open.has(id)) return;
     const taken = [...this.#open.values()].map(({ device }) => device.name);
     const unused = (await deps.discover()).filter(({ device }) => !taken.includes(device.name));
-    const { device, type } = selectExisting(volume, unused);
+    const { device, type, record } = selectExisting(volume, unused, known.get(id));
     const source = `/dev/${device.name}`;
     await makeDirectory(target);
     signal.throwIfAborted();
     await deps.mounter.mount({ type, source, target, flags: existingMountFlags(volume) });
     this.#open.set(id, { config: volume, device, plain: device, isReady: true });
     deps.log(`${target} is on ${source}`);
+    if (known.get(id) === record) return;
+    known.set(id, record);
+    await writeRecord(pass);
   }
 
   /**

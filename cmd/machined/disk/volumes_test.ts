@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { filesystemSpace, mount, unmount } from "$ffi/mount.ts";
 import { lacksDeviceMapper, lacksPath, lacksProgram, output, rootTest } from "$ffi/testing.ts";
-import { contentProperties } from "$lib/disk/mod.ts";
+import { contentProperties, filesystemId } from "$lib/disk/mod.ts";
 import { parseMounts } from "$lib/procfs/mod.ts";
 import { testVolume } from "../config/testing.ts";
 import { blockDevice } from "./block_devices.ts";
@@ -43,14 +43,15 @@ class Bench implements AsyncDisposable {
         return readVolumeDisks(specs, specs.map(({ id }) => ({ name: id })));
       },
       discover: async () => {
-        const specs = this.#disks.map(({ spec }) => spec);
+        const attached = this.#disks.filter((disk) => !this.detached.has(disk));
+        const specs = attached.map(({ spec }) => spec);
         const devices = await Promise.all(specs.map(async ({ id }) => (await blockDevice(id))!));
-        const contents = this.#disks.map(({ spec, file }) => ({
-          name: spec.id,
-          ids: [],
-          paths: [],
-          content: contentProperties(Deno.readFileSync(file)),
-        }));
+        const contents = attached.map(({ spec, file }) => {
+          const head = Deno.readFileSync(file);
+          const filesystem = filesystemId(head);
+          const content = contentProperties(head);
+          return { name: spec.id, ids: [], paths: [], content, ...filesystem && { filesystem } };
+        });
         return discoverVolumes(specs, devices, contents);
       },
       run: async (path, args) => {
@@ -302,4 +303,36 @@ rootTest("Volumes mounts exactly one existing filesystem, and never formats", as
   assert.equal(await read(volume), "kept");
   await bench.apply();
   assert.deepEqual([await mountOf(volume), await checksum(blank)], [undefined, before]);
+}, missing);
+
+rootTest("Volumes mounts no other filesystem with the label of an existing volume", async () => {
+  await using bench = new Bench();
+  const existing = (match: string) =>
+    bench.volume("old", {}, {
+      id: "e-old",
+      isExisting: true,
+      discovery: { volumeSelector: { match } },
+    });
+  const labelled = async (serial: string) => {
+    const disk = await bench.disk(serial, 16);
+    await output("mke2fs", ["-qt", "ext4", "-L", "photos", disk.spec.dev_path]);
+    return disk;
+  };
+  const volume = existing('volume.label == "photos"');
+  const own = await labelled("own");
+  assert.deepEqual(await bench.apply(volume), []);
+
+  const foreign = await labelled("foreign");
+  await bench.reboot();
+  assert.deepEqual(await bench.apply(volume), []);
+  assert.equal(await mountOf(volume), `${own.spec.dev_path} ext4`);
+
+  bench.detached.add(own);
+  await bench.reboot();
+  assert.match((await bench.apply(volume)).join(), /^volume.noDisk .* which it had before/);
+  assert.doesNotMatch(await mountOf(volume) ?? "", /ext4$/);
+
+  // Only the administrator can choose another filesystem.
+  assert.deepEqual(await bench.apply(existing('disk.serial == "foreign"')), []);
+  assert.equal(await mountOf(volume), `${foreign.spec.dev_path} ext4`);
 }, missing);

@@ -83,7 +83,7 @@ function* discoveryViolations({ path, discovery }: VolumeConfig): Iterable<Viola
   const match = discovery?.volumeSelector?.match;
   const fault = match
     ? expressionFault("volume", match)
-    : `required, such as 'volume.label == "data"'`;
+    : `required, such as 'disk.serial == "S3Z9NB0K"'`;
   if (fault) yield violation([...path, "discovery", "volumeSelector", "match"], fault);
 }
 
@@ -158,6 +158,28 @@ export const ignoredVolumeOptions: Rule = {
     for (const { path, filesystem } of configuredVolumes(machine)) {
       if (filesystem?.type !== "ext4" || !filesystem.projectQuotaSupport) continue;
       yield violation([...path, "filesystem", "projectQuotaSupport"], "ignored, it needs xfs");
+    }
+  },
+};
+
+/** A string in CEL. */
+const QUOTED = /"[^"]*"|'[^']*'/g;
+/** The variables of a selector that the content of a foreign disk cannot set, or cannot guess. */
+const SPECIFIC_VARIABLE = /\bdisk\b|uuid\b|dev_path\b|\bparent\b/;
+
+/** The selector of an existing volume names more than what anybody can write to a disk. */
+export const specificSelectors: Rule = {
+  level: "warning",
+  requirements: {},
+  *check({ machine }) {
+    for (const { path, discovery } of configuredVolumes(machine)) {
+      const match = discovery?.volumeSelector?.match;
+      if (!match || SPECIFIC_VARIABLE.test(match.replace(QUOTED, ""))) continue;
+      yield violation(
+        [...path, "discovery", "volumeSelector", "match"],
+        "any disk with this content matches, also the volume of a pod; add volume.uuid or " +
+          "disk.serial",
+      );
     }
   },
 };

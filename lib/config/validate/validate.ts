@@ -66,7 +66,13 @@ import { HOST_RULES } from "./host_rules.ts";
 import { staticPods } from "./pod_rules.ts";
 import { knownFlags } from "./program_rules.ts";
 import { unusedServiceSettings } from "./service_rules.ts";
-import { ignoredVolumeOptions, kernelModules, lastingKeys, volumes } from "./storage_rules.ts";
+import {
+  ignoredVolumeOptions,
+  kernelModules,
+  lastingKeys,
+  specificSelectors,
+  volumes,
+} from "./storage_rules.ts";
 import { formats, matchingKeys, pem, unsupported, withoutEffect } from "./value_rules.ts";
 
 export interface ValidateOptions extends RuleContext {
@@ -165,6 +171,7 @@ export const RULES: readonly Rule[] = [
   volumes,
   lastingKeys,
   ignoredVolumeOptions,
+  specificSelectors,
   kernelModules,
   ...HOST_RULES,
   clusterSecrets,
