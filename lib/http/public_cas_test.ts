@@ -57,9 +57,8 @@ Deno.test("removeDefaultCas() makes a client of etcd refuse a public certificate
 });
 
 Deno.test("ROLE_ENV starts the programs of a node without default CAs", async () => {
-  const { DENO_DIR: _, ...env } = ROLE_ENV;
-  // The modules of this test are in the cache of its user.
-  env.HOME = Deno.env.get("HOME") ?? "/";
+  // Without these two, the process finds its modules in the cache of this user.
+  const { DENO_DIR: _cache, HOME: _home, ...env } = ROLE_ENV;
   assert.deepEqual(await verdictsAfter("", env), [ACCEPTED, "untrusted"]);
 });
 
