@@ -21,6 +21,7 @@ import {
   findGo,
   GO,
   goDirectory,
+  goProxy,
   isOnPath,
   ProgramError,
   requireBuildHost,
@@ -279,8 +280,7 @@ async function installGo(say: (line: string) => void): Promise<void> {
 
 /** Downloads Go like the `go` command does: as a module, from the first proxy in GOPROXY. */
 async function unpackGo(directory: string): Promise<void> {
-  const proxies = await run("go", ["env", "GOPROXY"]);
-  const proxy = /https?:[^,|\s]*[^,|/\s]/.exec(proxies)?.[0];
+  const proxy = await goProxy();
   if (proxy === undefined) {
     throw new Error(`Cannot download Go ${GO.version}: GOPROXY has no URL; install that version`);
   }

@@ -1,16 +1,16 @@
 /**
- * Fails if we ship a part that gets no more security fixes. The result changes with the date, so
- * only the nightly workflow runs it.
+ * Fails if we ship a part that gets no more security fixes, and reports each part that is behind
+ * the newest patch release of its series. The result changes with the date, so only the nightly
+ * workflow runs it.
  *
  *     deno task support
  *
  * @module
  */
 import { ETCD_VERSION, SUPPORTED_KUBERNETES } from "$lib/config/mod.ts";
-import { chooseComponents, type GoComponent } from "./components/catalog.ts";
-import { requiredVersion } from "./components/recipe.ts";
 import { print } from "./output.ts";
 import { DEBIAN_VERSION, DENO_VERSION } from "./packages.ts";
+import { checkPatchRelease, shippedModule, shippedParts } from "./patch_releases.ts";
 import { GO } from "./tools.ts";
 
 interface Support {
@@ -60,24 +60,18 @@ export const SUPPORT: Readonly<Record<string, Support>> = {
 /** Returns the release series that we ship, such as `containerd 2.3`. */
 export async function shippedSeries(): Promise<string[]> {
   return [
-    series("containerd", await componentVersion("containerd")),
+    series("containerd", (await shippedModule("containerd")).version),
     series("Debian", DEBIAN_VERSION),
     series("Deno", DENO_VERSION),
     series("etcd", ETCD_VERSION),
     series("Go", GO.version),
     ...SUPPORTED_KUBERNETES.map((version) => series("Kubernetes", version)),
-    series("runc", await componentVersion("runc")),
+    series("runc", (await shippedModule("runc")).version),
   ];
 }
 
 function series(name: string, version: string): string {
   return `${name} ${version.replace(/^v/, "").split(".", 2).join(".")}`;
-}
-
-async function componentVersion(name: string): Promise<string> {
-  const { folder, module } = chooseComponents([name])[0] as GoComponent;
-  const goMod = new URL(`components/${folder}/go.mod`, import.meta.url);
-  return requiredVersion(await Deno.readTextFile(goMod), module);
 }
 
 /** Returns why a release series must not be shipped on a day (YYYY-MM-DD), or undefined. */
@@ -99,5 +93,11 @@ if (import.meta.main) {
     const fault = supportFault(name, today);
     print(fault ?? `ok  ${name}, until ${SUPPORT[name]?.until}`);
     if (fault !== undefined) Deno.exitCode = 1;
+  }
+  for (const part of await shippedParts()) {
+    const { state, line } = await checkPatchRelease(part);
+    print(line);
+    // To be behind is no failure: some versions are kept on purpose, so that clusters keep them.
+    if (state === "unknown") Deno.exitCode = 1;
   }
 }

@@ -251,6 +251,12 @@ export const GO = {
   },
 } as const;
 
+/** Returns the first URL in GOPROXY, or undefined if it has none. */
+export async function goProxy(): Promise<string | undefined> {
+  const proxies = await run("go", ["env", "GOPROXY"]);
+  return /https?:[^,|\s]*[^,|/\s]/.exec(proxies)?.[0];
+}
+
 export interface GoTool {
   readonly path: string;
   readonly version: string;
