@@ -11,7 +11,13 @@ function pagesIn(folder: string): string[] {
   return names.filter((name) => name.endsWith(".md")).sort().map((name) => join(folder, name));
 }
 
-const WRITTEN_PAGES = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", ...pagesIn("docs")];
+const WRITTEN_PAGES = [
+  "README.md",
+  "CHANGELOG.md",
+  "CONTRIBUTING.md",
+  "SECURITY.md",
+  ...pagesIn("docs"),
+];
 const GENERATED_PAGES = pagesIn("docs/reference");
 
 const readPage = (page: string) => Deno.readTextFile(join(ROOT, page));
