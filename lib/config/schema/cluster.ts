@@ -18,7 +18,7 @@ import {
   word,
 } from "./builder.ts";
 import { backup } from "./backup.ts";
-import { IMAGES, IMPLICIT_IMAGE } from "../generate/images.ts";
+import { IMAGES, IMPLICIT_ETCD_IMAGE, IMPLICIT_IMAGE } from "../generate/images.ts";
 import { admissionPlugin, cloudProvider, freeForm, POD_FIELDS, subnets } from "./kubernetes.ts";
 
 const OBJECTS_STAY = "The objects of a removed one stay in Kubernetes.";
@@ -185,7 +185,7 @@ const proxy = object("ProxyConfig", "kube-proxy.", {
 });
 
 const etcd = object("EtcdConfig", "etcd.", {
-  image: image("etcd", IMAGES.etcd),
+  image: image("etcd", IMAGES.etcd, IMPLICIT_ETCD_IMAGE),
   ca: always(pemPair, {
     doc:
       "The CA for etcd's members and clients.\nFurther certificates in `crt` are accepted, too.\n" +
@@ -270,13 +270,15 @@ export const cluster = object("ClusterSection", "Settings for the whole cluster.
     effect: now("kubelet"),
   }),
   aescbcEncryptionSecret: always(scalar(text), {
-    doc: "The key that encrypts secrets in etcd: 32 bytes in base64.",
+    doc: "The key that encrypts Secrets in etcd with aescbc: 32 bytes in base64.\n" +
+      "It is empty in new clusters, which use secretbox. An existing cluster must keep its keys.",
     examples: [{ value: "z01mye6j16bspJYtTB/5SFX8j7Ph4JXxM2Xuu4vsBPM=" }],
     secret: true,
     effect: now(API_SERVER),
   }),
   secretboxEncryptionSecret: optional(scalar(text), {
-    doc: "The same for secretbox, as in Talos 1.x.\nIf both keys are set, this one only decrypts.",
+    doc: "The key that encrypts Secrets in etcd with secretbox: 32 bytes in base64.\n" +
+      "If both keys are set, this one only decrypts.",
     secret: true,
     effect: now(API_SERVER),
   }),
