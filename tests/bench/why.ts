@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { systemClock } from "$lib/clock/mod.ts";
 import { IMAGES } from "$lib/config/mod.ts";
-import { KubeClient, type KubeObject, TYPES } from "$lib/kube/mod.ts";
+import { type KubeObject, TYPES } from "$lib/kube/mod.ts";
 import { listCauses } from "../cluster/_cases.ts";
 import { set } from "../cluster/_why.ts";
 import { ContainerCluster, eventually } from "../cluster/containers.ts";
@@ -33,17 +33,7 @@ await using cluster = await ContainerCluster.create({
     "kube-api-qps": "500",
   })],
 });
-using kube = await connect();
-
-async function connect(): Promise<KubeClient> {
-  const text = await cluster.kubectl.print(["config", "view", "--raw", "--minify", "-o", "json"]);
-  const { clusters: [{ cluster: server }], users: [{ user }] } = JSON.parse(text);
-  return new KubeClient({
-    url: server.server,
-    ca: atob(server["certificate-authority-data"]),
-    client: { crt: atob(user["client-certificate-data"]), key: atob(user["client-key-data"]) },
-  });
-}
+using kube = await cluster.kubeClient();
 
 async function forWorkloads(count: number, work: (name: string) => Promise<void>): Promise<void> {
   const queue = Array.from({ length: count }, (_, at) => `app${at}`).values();

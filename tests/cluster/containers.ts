@@ -7,6 +7,7 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { withDefaults } from "$lib/cli/mod.ts";
 import { parsePatch, type PatchOperation } from "$lib/config/mod.ts";
+import { KubeClient } from "$lib/kube/mod.ts";
 import { hostFault, run } from "../../cmd/talosctl/cluster/containers/host_tools.ts";
 import { BRIDGE } from "../../cmd/talosctl/cluster/containers/network_process.ts";
 import { linkOf } from "../../cmd/talosctl/cluster/containers/node_spec.ts";
@@ -159,6 +160,17 @@ export class ContainerCluster extends ClusterClients implements AsyncDisposable 
   /** Writes the file of `kubectl`, after blank nodes have become a cluster. */
   async fetchKubeconfig(): Promise<void> {
     await this.user.print(["kubeconfig", "--merge=false", "--force", this.kubectl.kubeconfig]);
+  }
+
+  /** Returns a client with the rights of `kubectl`, for objects that are too large for it. */
+  async kubeClient(): Promise<KubeClient> {
+    const text = await this.kubectl.print(["config", "view", "--raw", "--minify", "-o", "json"]);
+    const { clusters: [{ cluster: server }], users: [{ user }] } = JSON.parse(text);
+    return new KubeClient({
+      url: server.server,
+      ca: atob(server["certificate-authority-data"]),
+      client: { crt: atob(user["client-certificate-data"]), key: atob(user["client-key-data"]) },
+    });
   }
 
   /** All names, sorted. */

@@ -117,6 +117,10 @@ export class FakeReleases extends AsyncDisposableStack {
   readonly c = new FakeNode("c", this.events);
   readonly nodes = [this.a, this.b, this.c];
   hasEtcd = true;
+  /** If false, Kubernetes does not answer until the first node has rebooted. */
+  listsNodes = true;
+  /** Returns the answer to `Workloads`, or throws its error. */
+  workloads: () => object = () => ({});
 
   private constructor(readonly home: Home) {
     super();
@@ -174,12 +178,13 @@ export class FakeReleases extends AsyncDisposableStack {
       controlPlane: true,
       ready: true,
     }));
+    const isListing = this.listsNodes || this.events.length > 0;
     const members = { complete: true, controlPlanes: nodes.map(({ address }) => address), nodes };
     return {
       hostname: node.name,
       addresses: [node.address],
       state: { machineType: "controlplane", version: node.version, etcd },
-      ...this.hasEtcd && { members },
+      ...this.hasEtcd && isListing && { members },
     };
   }
 
@@ -220,7 +225,7 @@ export class FakeReleases extends AsyncDisposableStack {
           if (!this.hasEtcd) throw new ConnectError("no leader", Code.Unavailable);
           return { messages: [{ holder }] };
         },
-        workloads: () => ({ messages: [{}] }),
+        workloads: () => ({ messages: [this.workloads()] }),
       });
       const details = this.nodes.map(({ name, address }, at) => (
         { id: BigInt(at + 1), hostname: name, peerUrls: [`https://${address}:2380`] }

@@ -177,6 +177,14 @@ testWithControlPlane(
         type: "kubernetes.io/service-account-token",
         stringData: { token: `${btoa(JSON.stringify({ kid }))}.e30.c2ln` },
       });
+      await kube.create(TYPES.secrets, KUBE_SYSTEM, {
+        metadata: { name: "immutable", annotations: { "kubernetes.io/service-account.name": "a" } },
+        type: "kubernetes.io/service-account-token",
+        immutable: true,
+        stringData: { token: `${btoa(JSON.stringify({ kid }))}.e30.c2ln` },
+      });
+      const lines: string[] = [];
+      const log = (line: string) => void lines.push(line);
       const logsIn = async (id: string) => {
         const login = {
           url: plane.api.url,
@@ -185,7 +193,7 @@ testWithControlPlane(
         };
         await verifyApiServer(kube, login, 2, signal);
       };
-      const finish = () => finishRestore({ etcd, kube, log: () => {} }, { objects, root }, signal);
+      const finish = () => finishRestore({ etcd, kube, log }, { objects, root }, signal);
       assert.deepEqual(await finish(), []);
       assert.ok(await kube.find(TYPES.secrets, { ...KUBE_SYSTEM, name: "bootstrap-token-former" }));
 
@@ -198,6 +206,7 @@ testWithControlPlane(
       await assert.rejects(logsIn("former"), /does not accept cluster.token/);
       const cleared = await kube.find(TYPES.secrets, { ...KUBE_SYSTEM, name: "old-key" });
       assert.equal(cleared?.["data"], undefined);
+      assert.match(lines.join("\n"), /^the Secret kube-system\/immutable keeps a token [^\n]+$/);
       const login = { url: plane.api.url, ca: root.acceptedCAs, token: "" };
       await assert.rejects(verifyApiServer(kube, login, 1e15, signal), /from before the restore/);
     });

@@ -21,6 +21,7 @@ function pod(name: string, owner?: string, more: Partial<KubeObject["metadata"]>
   };
 }
 
+const NEVER = new AbortController().signal;
 const MIRROR = { annotations: { "kubernetes.io/config.mirror": "x" } };
 
 for (
@@ -124,6 +125,18 @@ Deno.test("drain() only checks the budgets if the kubelet does not run", async (
   await assert.rejects(run({ evicts: false, patienceMs: 0 }), DrainError);
   await run({ evicts: false });
   assert.deepEqual(steps, []);
+});
+
+Deno.test("drain() ends although each evicted pod comes back on the same node", async () => {
+  let evictions = 0;
+  const kube = {
+    list: async () => ({ items: [pod(`pinned-${evictions}`, "ReplicaSet")], metadata: {} }),
+    async create(_type: unknown, _place: unknown, body: { deleteOptions?: object }) {
+      if (!body.deleteOptions && ++evictions > 10) throw new KubeError(500, "", "enough");
+    },
+  } as unknown as Parameters<typeof drain>[0];
+  await drain(kube, "n", { evicts: true, patienceMs: 0, log() {}, signal: NEVER });
+  assert.equal(evictions, 1);
 });
 
 Deno.test("uncordon() only uncordons a node that cordon() has cordoned", async () => {

@@ -1,0 +1,36 @@
+import assert from "node:assert/strict";
+import { MAX_OBJECT_LENGTH, parseObject } from "./limits.ts";
+
+function parsed<T>(object: T) {
+  return parseObject<T>(JSON.stringify(object));
+}
+
+Deno.test("parseObject() keeps an ordinary object, except for the owners of its fields", () => {
+  const metadata = { name: "web", managedFields: [{ manager: "kubectl" }] };
+  const spec = { replicas: 2, paused: false, args: ["a", "b"], none: null };
+  const managedFields = [{ manager: "kubectl", fieldsV1: { "f:spec": {} } }];
+  assert.deepEqual(parsed({ metadata: { ...metadata, managedFields }, spec }), { metadata, spec });
+});
+
+Deno.test("parseObject() cuts a string, a list and a map, and keeps what follows them", () => {
+  const names = Array.from({ length: 50_000 }, (_, at) => `k${at}`);
+  const map = Object.fromEntries(names.map((name) => [name, ""]));
+  const object = parsed({ text: "a".repeat(1e6), list: names, map, status: { phase: "Running" } });
+  assert.equal(object.text, `${"a".repeat(4_095)}…`);
+  assert.deepEqual([object.list.length, Object.keys(object.map).length], [1_024, 1_024]);
+  assert.deepEqual(object.status, { phase: "Running" });
+  assert.ok(object.originalLength! > 1e6);
+});
+
+Deno.test("parseObject() lowers its limits for many values that each are within them", () => {
+  const name = "n".repeat(253);
+  const containers = Array(20).fill({ args: Array(20).fill("a".repeat(4_000)) });
+  const object = parsed({ metadata: { name }, spec: { containers, nodeName: "w1" } });
+  assert.ok(JSON.stringify(object).length <= MAX_OBJECT_LENGTH);
+  assert.deepEqual([object.metadata.name, object.spec.nodeName], [name, "w1"]);
+});
+
+Deno.test("parseObject() reads an object with 10,000 levels", () => {
+  const json = `{"kind":"Deep","spec":${"[".repeat(10_000)}${"]".repeat(10_000)}}`;
+  assert.ok(JSON.stringify(parseObject(json)).length < 200);
+});

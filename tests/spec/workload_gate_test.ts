@@ -1,0 +1,44 @@
+/** Tests what a run does with workloads that a control plane cannot read. */
+// @isolated It changes the sleeps of systemClock.
+import assert from "node:assert/strict";
+import { Code, ConnectError } from "@connectrpc/connect";
+import { shortenSleeps } from "$lib/clock/testing.ts";
+import { FakeReleases } from "./fake_releases.ts";
+
+shortenSleeps(100);
+
+const UPGRADE = "upgrade --image registry.test/installer:v0.6.0";
+
+function unreadable(): never {
+  throw new ConnectError("the list is too slow", Code.Unavailable);
+}
+
+Deno.test("a run that cannot measure the workloads stops before its first step", async () => {
+  await using cluster = await FakeReleases.start();
+  cluster.workloads = unreadable;
+  const { code, stderr } = await cluster.run(UPGRADE);
+  assert.equal(code, 1);
+  assert.match(stderr, /too slow; .*--skip-workload-check.*talos\.dev\/workload-check=false/);
+  assert.match(stderr, /Stopped: nothing was changed/);
+  assert.deepEqual(cluster.events, []);
+  assert.equal((await cluster.run(`${UPGRADE} --skip-workload-check`)).code, 0);
+});
+
+Deno.test("a run needs no flag if Kubernetes goes down while it measures", async () => {
+  await using cluster = await FakeReleases.start();
+  cluster.workloads = () => {
+    cluster.listsNodes = false;
+    unreadable();
+  };
+  const { code, stderr } = await cluster.run(UPGRADE);
+  assert.equal(code, 0, stderr);
+  assert.match(stderr, /does not check your workloads, because Kubernetes does not answer/);
+});
+
+Deno.test("a run names each object that a control plane has left out, and goes on", async () => {
+  await using cluster = await FakeReleases.start();
+  cluster.workloads = () => ({ skipped: [{ object: "Deployment evil/big", reason: "too large" }] });
+  const { code, stderr } = await cluster.run(UPGRADE);
+  assert.equal(code, 0, stderr);
+  assert.match(stderr, /^warning: not fully checked: Deployment evil\/big: too large$/m);
+});
