@@ -6,6 +6,7 @@ import { readSysctl, setDomainName, setHostname, writeSysctl } from "$ffi/kernel
 import { NetlinkSocket } from "$ffi/netlink.ts";
 import { PacketSocket } from "$ffi/packet.ts";
 import { FdPoller } from "$ffi/poller.ts";
+import { setSocketOption, SOCKET } from "$ffi/socket.ts";
 import { type UdpAddress, UdpSocket } from "$ffi/udp.ts";
 import {
   arpAnnouncement,
@@ -31,21 +32,20 @@ import type { NetworkStatus } from "$lib/resources/mod.ts";
 import { NETWORK_STATUS_SOCKET, SOCKETS } from "$lib/role/paths.ts";
 import { Health } from "$proto/health/health_pb.ts";
 import { NetworkService } from "$proto/network/network_pb.ts";
-import { messageOf } from "$lib/text/mod.ts";
 import { identifyCard } from "./card_names.ts";
 import type { DatagramChannel, PacketChannel } from "./dhcp_client.ts";
 import { RouteKernel } from "./kernel.ts";
 import { networkApi } from "./network_api.ts";
 import { Networkd } from "./networkd.ts";
-import { PodLinks } from "./pod_links.ts";
+import { watchNetwork } from "./pod_links.ts";
 import { settingsOf } from "./settings.ts";
 import type { NetworkdDeps } from "./system.ts";
 
 const WATCHED = RTMGRP.LINK | RTMGRP.IPV4_IFADDR | RTMGRP.IPV4_ROUTE | RTMGRP.IPV6_IFADDR |
   RTMGRP.IPV6_ROUTE;
 const DNS_PORT = 53;
-/** The pause after an error of the netlink socket. It avoids a busy loop. */
-const WATCH_PAUSE_MS = 1_000;
+/** Room for the notifications of one second. A pod needs about 50 KiB. */
+const WATCH_BUFFER_BYTES = 1024 * 1024;
 /** How often to check whether the machine was suspended. */
 const CLOCK_PERIOD_MS = 10_000;
 
@@ -67,6 +67,8 @@ export async function main(args: string[]): Promise<void> {
   using requests = new NetlinkSocket("ROUTE", { extendedAck: true });
   using generic = new NetlinkSocket("GENERIC", { extendedAck: true });
   using watched = new NetlinkSocket("ROUTE", { groups: WATCHED });
+  // The kernel limits this to net.core.rmem_max. SO_RCVBUFFORCE would fail in a container.
+  setSocketOption(watched.fd, SOCKET.SOL_SOCKET, SOCKET.SO_RCVBUF, WATCH_BUFFER_BYTES);
   // The permission for FFI is kept, because DHCP can open sockets at any time.
   for (const name of ["run", "sys"] as const) await Deno.permissions.revoke({ name });
   const tunnels = new WireguardKernel(new NetlinkClient(generic));
@@ -97,7 +99,13 @@ export async function main(args: string[]): Promise<void> {
   const healthLine = await serveHealthLine(healthLineSocket(values.socket), health);
   const feedServer = await feed.serve(values.feed);
   const ended = new AbortController();
-  const watching = watch(watched, poller, ended.signal, networkd);
+  const watching = watchNetwork({
+    socket: watched,
+    poller,
+    onChange: () => networkd.wake(),
+    onPodChange: () => networkd.wakeLater(),
+    log,
+  }, ended.signal);
   const clock = setInterval(() => networkd.checkClock(), CLOCK_PERIOD_MS);
   for await (const settings of readSettings<NetworkdSettings>(Deno.stdin.readable, log)) {
     revision = settings.revision ?? 0;
@@ -163,27 +171,6 @@ function systemCalls(
       }
     },
   };
-}
-
-/** Wakes networkd for each change. It reads the state again then, so lost messages do no harm. */
-async function watch(
-  socket: NetlinkSocket,
-  poller: FdPoller,
-  signal: AbortSignal,
-  networkd: Networkd,
-): Promise<void> {
-  const podLinks = new PodLinks();
-  while (!signal.aborted) {
-    try {
-      if (podLinks.isOnlyAboutPods(await socket.receive(poller, signal))) networkd.wakeLater();
-      else networkd.wake();
-    } catch (error) {
-      if (signal.aborted) return;
-      log(messageOf(error));
-      await new Promise((resume) => setTimeout(resume, WATCH_PAUSE_MS));
-      networkd.wake();
-    }
-  }
 }
 
 function packetChannel(socket: PacketSocket, poller: FdPoller): PacketChannel {
