@@ -22,6 +22,7 @@ import { messageOf } from "$lib/text/mod.ts";
 import type { ConfigStore } from "./config/store.ts";
 import type { ApiIdentity } from "./identity/certificate.ts";
 import type { Stage } from "./init/console.ts";
+import { withConsequences } from "./process/consequences.ts";
 
 /** A part of machined that knows its own problems. */
 export interface ProblemSource {
@@ -54,31 +55,13 @@ export function sourcesController(sources: readonly ProblemSource[]): Controller
   };
 }
 
-const NO_PODS = ["apiserver.notReady", "pod.noContainer", "node.notReady", "node.notRegistered"];
-
-/** What follows if a service is down, besides the services that depend on it. */
-const CONSEQUENCES: Readonly<Record<string, readonly string[]>> = {
-  cri: NO_PODS,
-  kubelet: [...NO_PODS, "cluster:kubelet.unreachable"],
-  etcd: [
-    "apiserver.notReady",
-    "pod.restarting",
-    "controller.failing",
-    "cluster:endpoint.unreachable",
-  ],
-  trustd: ["cluster:trustd.unreachable"],
-};
-
 /** The services that are down, why they are, and what the daemons report. */
 export function serviceSource(
   services: Pick<ServiceManager, "problems" | "problemsChanged">,
 ): ProblemSource {
   return {
     changes: [services.problemsChanged],
-    problems: () =>
-      services.problems().map((one) =>
-        one.code === "service.down" ? explaining(one, ...CONSEQUENCES[one.subject] ?? []) : one
-      ),
+    problems: () => services.problems().map(withConsequences),
   };
 }
 

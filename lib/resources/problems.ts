@@ -57,6 +57,12 @@ export const ProblemResource = define<ProblemSpec>({
 /** Maximum length of a detail, which may quote another program. */
 const MAX_DETAIL_LENGTH = 1_000;
 
+/** Returns a problem without logins, and with a detail of limited length. */
+function forReaders(problem: Problem): Problem {
+  const detail = hideLogins(problem.detail).slice(0, MAX_DETAIL_LENGTH);
+  return { ...problem, subject: hideLogins(problem.subject), detail };
+}
+
 /**
  * Reports the problems that a pass has found. Those that an earlier pass has put keep their start
  * time, and those that this pass does not put end with it.
@@ -66,13 +72,11 @@ export async function putProblems(
   problems: Iterable<Problem>,
   clock: Pick<Clock, "monotonic"> = systemClock,
 ): Promise<void> {
-  for (const problem of problems) {
-    const subject = hideLogins(problem.subject);
-    const detail = hideLogins(problem.detail).slice(0, MAX_DETAIL_LENGTH);
-    const id = problemId({ code: problem.code, subject });
+  for (const problem of Array.from(problems, forReaders)) {
+    const id = problemId(problem);
     const startedMs = (await pass.find(ProblemResource, id))?.startedMs ?? clock.monotonic();
     try {
-      await pass.put(ProblemResource, id, { ...problem, subject, detail, startedMs });
+      await pass.put(ProblemResource, id, { ...problem, startedMs });
     } catch (error) {
       // Another controller reports the same problem.
       if (!isStateError(error, "owner") && !isStateError(error, "conflict")) throw error;
@@ -126,11 +130,20 @@ export class ProblemChecks {
     };
   }
 
-  /** Returns `known`, and as new problems those of checks that wait for a late answer. */
-  withOverdue(known: readonly CurrentProblem[]): CurrentProblem[] {
-    const late = this.#overdue.flatMap((overdue) => overdue() ?? [])
-      .map((problem) => current({ ...problem, startedMs: systemClock.monotonic() }, systemClock));
-    return [...known, ...late.filter(({ id }) => !known.some((one) => one.id === id))];
+  /**
+   * Returns `known`, and as new problems those of checks that wait for a late answer, and those in
+   * `found` that are no resources yet.
+   */
+  withOverdue(known: readonly CurrentProblem[], found: readonly Problem[] = []): CurrentProblem[] {
+    const all = [...known];
+    for (const problem of [...this.#overdue.flatMap((overdue) => overdue() ?? []), ...found]) {
+      const late = current(
+        { ...forReaders(problem), startedMs: systemClock.monotonic() },
+        systemClock,
+      );
+      if (!all.some(({ id }) => id === late.id)) all.push(late);
+    }
+    return all;
   }
 
   /** Repeats checks. Resolves when they have ended, which a failing one never does. */

@@ -10,8 +10,7 @@ const ASLEEP: ProcessActivity = { states: ["S", "S"], cpuSeconds: 7, isOverloade
 const STOPPED = { ...ASLEEP, states: ["T", "T"] };
 
 /** Starts a service whose process answers until `hang()`, and again after it was killed. */
-async function running({ isStarting = false } = {}) {
-  const clock = new FakeClock();
+async function running({ isStarting = false, clock = new FakeClock() } = {}) {
   let activity = () => ASLEEP;
   let killed = new AbortController();
   const it = {
@@ -19,6 +18,7 @@ async function running({ isStarting = false } = {}) {
     fault: undefined as Error | undefined,
     faultAfterMs: 0,
     kills: [] as number[],
+    checks: 0,
   };
   const manager = new ServiceManager({
     clock,
@@ -43,6 +43,7 @@ async function running({ isStarting = false } = {}) {
       periodMs: 20_000,
       timeoutMs: 15_000,
       async check(signal) {
+        it.checks++;
         if (it.faultAfterMs > 0) await clock.sleep(it.faultAfterMs, signal);
         if (it.fault) throw it.fault;
         if (!it.isSilent) return;
@@ -149,4 +150,51 @@ Deno.test("Supervisor restarts an idle process whose check fails at a time limit
   Object.assign(node.it, { fault: new Error("deadline exceeded"), faultAfterMs: 14_000 });
   await node.clock.advance(4 * MINUTE_MS);
   assert.equal(node.it.kills.length, 1);
+});
+
+/** A clock with which the pause between two checks lasts as long as on a node at rest. */
+class RestingClock extends FakeClock {
+  override sleep(ms: number, signal?: AbortSignal): Promise<void> {
+    return super.sleep(ms === 20_000 ? 90_000 : ms, signal);
+  }
+}
+
+/** Returns the IDs of the problems that `checkHealth()` finds within four seconds. */
+async function checked({ clock, manager }: Awaited<ReturnType<typeof running>>) {
+  const limit = new AbortController();
+  const problems = manager.checkHealth(limit.signal);
+  await clock.advance(4_000);
+  limit.abort();
+  return (await problems).map(problemId);
+}
+
+const SILENT: Record<string, readonly [ProcessActivity, readonly string[]]> = {
+  "names a stopped process": [STOPPED, ["service.hung/etcd", "service.down/etcd"]],
+  "names a process that does no work": [ASLEEP, ["service.down/etcd"]],
+  "does not name a busy process": [{ ...ASLEEP, states: ["R"] }, []],
+};
+for (const [what, [activity, expected]] of Object.entries(SILENT)) {
+  Deno.test(`checkHealth() at rest ${what} before the check has timed out`, async () => {
+    await using node = await running({ clock: new RestingClock() });
+    node.hang(() => activity);
+    await node.clock.advance(30_000);
+    assert.deepEqual(node.ids(), []);
+    assert.deepEqual(await checked(node), expected);
+  });
+}
+
+Deno.test("checkHealth() at rest returns a failure that has begun since the last check", async () => {
+  await using node = await running({ clock: new RestingClock() });
+  node.it.fault = new ProblemError({ code: "etcd.noQuorum", subject: "", detail: "no leader" });
+  await node.clock.advance(30_000);
+  assert.deepEqual(await checked(node), ["etcd.noQuorum", "service.down/etcd"]);
+});
+
+Deno.test("refreshHealth() at rest starts one check for each period", async () => {
+  await using node = await running({ clock: new RestingClock() });
+  for (let second = 0; second < 50; second += 5) {
+    await node.clock.advance(5_000);
+    node.manager.refreshHealth();
+  }
+  assert.equal(node.it.checks, 3);
 });

@@ -142,11 +142,32 @@ export class ServiceManager {
     return [...this.#entries.keys()].sort().map((id) => this.#get("list", id).record.status);
   }
 
+  /** Starts the health checks whose last results are older than their periods. */
+  refreshHealth(): void {
+    for (const { supervisor } of this.#entries.values()) supervisor.refreshHealth();
+  }
+
+  /**
+   * Like `refreshHealth()`, but waits for the results until `limit` is aborted. Returns the
+   * problems after that, also of services that have not answered and do no work.
+   */
+  async checkHealth(limit: AbortSignal): Promise<Problem[]> {
+    const entries = [...this.#entries.values()];
+    const silent = await Promise.all(
+      entries.map(({ supervisor }) => supervisor.checkHealth(limit)),
+    );
+    return [...this.problems(), ...this.#explainingDependents(silent.flat())];
+  }
+
   /** Returns the problems of all services. One that is down explains its dependents being down. */
   problems(): Problem[] {
     const entries = [...this.#entries.values()];
-    const services = entries.map(({ service }) => service);
-    return entries.flatMap(({ record }) => record.problems).map((problem) =>
+    return this.#explainingDependents(entries.flatMap(({ record }) => record.problems));
+  }
+
+  #explainingDependents(problems: readonly Problem[]): Problem[] {
+    const services = [...this.#entries.values()].map(({ service }) => service);
+    return problems.map((problem) =>
       problem.code === "service.down"
         ? explaining(
           problem,

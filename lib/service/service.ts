@@ -98,36 +98,77 @@ export function inProcess(body: (signal: AbortSignal) => Promise<void>): Service
 /** Default times of health checks in milliseconds. */
 export const HEALTH_DEFAULTS = { initialDelayMs: 1_000, periodMs: 5_000, timeoutMs: 500 } as const;
 
-/**
- * Runs `health.check` periodically until `signal` is aborted, and passes each result to
- * `onResult`.
- */
-export async function watchHealth(
-  health: ServiceHealthCheck,
-  options: {
-    readonly clock: Clock;
-    readonly signal: AbortSignal;
-    readonly onResult: (result: HealthResult) => void | Promise<void>;
-  },
-): Promise<void> {
-  const { clock, signal, onResult } = options;
-  const { initialDelayMs, periodMs, timeoutMs } = { ...HEALTH_DEFAULTS, ...health };
-  let pauseMs = health.startPeriodMs ?? periodMs;
-  let hanging: Promise<void> | undefined;
-  await clock.sleep(initialDelayMs, signal);
-  while (!signal.aborted) {
-    let isHealthy = false;
-    // Wait for a check that ignores its timeout instead of starting more of them.
-    if (hanging) await onResult(unanswered("an earlier check is still running"));
-    else {
-      const { pending, ...result } = await checkOnce(health, { clock, signal, timeoutMs });
-      if (signal.aborted) return;
-      isHealthy = result.healthy;
-      if (isHealthy) pauseMs = periodMs;
-      if (pending) hanging = pending.finally(() => hanging = undefined);
-      await onResult(result);
+/** The periodic health checks of a running service. */
+export class HealthWatch {
+  /** While a healthy service waits for its next check: since when, and how to end the wait. */
+  #pause: { readonly sinceMs: number; readonly end: AbortController } | undefined;
+  #isHealthy = false;
+  /** Resolved when the result of the running or the next check is recorded. */
+  #recorded = Promise.withResolvers<void>();
+
+  constructor(
+    readonly health: ServiceHealthCheck,
+    readonly deps: {
+      readonly clock: Clock;
+      readonly onResult: (result: HealthResult) => void | Promise<void>;
+    },
+  ) {}
+
+  /** Runs the checks until `signal` is aborted, and passes each result to `onResult`. */
+  async run(signal: AbortSignal): Promise<void> {
+    const { health, deps: { clock, onResult } } = this;
+    const { initialDelayMs, periodMs, timeoutMs } = { ...HEALTH_DEFAULTS, ...health };
+    let pauseMs = health.startPeriodMs ?? periodMs;
+    let hanging: Promise<void> | undefined;
+    await clock.sleep(initialDelayMs, signal);
+    while (!signal.aborted) {
+      let isHealthy = false;
+      // Wait for a check that ignores its timeout instead of starting more of them.
+      if (hanging) await onResult(unanswered("an earlier check is still running"));
+      else {
+        const { pending, ...result } = await checkOnce(health, { clock, signal, timeoutMs });
+        if (signal.aborted) break;
+        isHealthy = result.healthy;
+        if (isHealthy) pauseMs = periodMs;
+        if (pending) hanging = pending.finally(() => hanging = undefined);
+        await onResult(result);
+      }
+      this.#endCheck(isHealthy);
+      await (isHealthy ? this.#pauseHealthy(pauseMs, signal) : clock.sleep(pauseMs, signal));
     }
-    await (isHealthy ? pollPause(clock, pauseMs, signal) : clock.sleep(pauseMs, signal));
+    this.#endCheck(false);
+  }
+
+  /**
+   * Starts the next check if the last result is older than the period, as it can be at rest.
+   * Returns the end of the running check of a healthy service, or undefined if there is none.
+   */
+  refresh(): Promise<void> | undefined {
+    if (!this.#isHealthy) return undefined;
+    if (this.#pause) {
+      const ageMs = this.deps.clock.monotonic() - this.#pause.sinceMs;
+      if (ageMs < (this.health.periodMs ?? HEALTH_DEFAULTS.periodMs)) return undefined;
+      this.#pause.end.abort();
+    }
+    return this.#recorded.promise;
+  }
+
+  #endCheck(isHealthy: boolean): void {
+    this.#isHealthy = isHealthy;
+    this.#recorded.resolve();
+    this.#recorded = Promise.withResolvers();
+  }
+
+  async #pauseHealthy(periodMs: number, signal: AbortSignal): Promise<void> {
+    if (signal.aborted) return;
+    const { clock } = this.deps;
+    const end = new AbortController();
+    const stop = () => end.abort();
+    signal.addEventListener("abort", stop);
+    this.#pause = { sinceMs: clock.monotonic(), end };
+    await pollPause(clock, periodMs, end.signal);
+    this.#pause = undefined;
+    signal.removeEventListener("abort", stop);
   }
 }
 

@@ -1,15 +1,15 @@
-import type { Clock } from "$lib/clock/mod.ts";
-import { type Problem, problemIn } from "$lib/problems/mod.ts";
+import { type Clock, unlessAborted } from "$lib/clock/mod.ts";
+import { explaining, type Problem, problemId, problemIn } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { nextStall, type ProcessControl, shouldKill, type Stall, stallEvidence } from "./hang.ts";
 import { Wake } from "./latest.ts";
 import type { ServiceRecord } from "./record.ts";
 import {
   type HealthResult,
+  HealthWatch,
   type RunReport,
   type Service,
   SkipService,
-  watchHealth,
 } from "./service.ts";
 
 export interface SupervisorDeps {
@@ -58,6 +58,7 @@ export class Supervisor {
   #failedRunning = false;
   #healthySinceMs: number | undefined;
   #process: WatchedProcess | undefined;
+  #health: HealthWatch | undefined;
 
   constructor(service: Service, deps: SupervisorDeps) {
     this.#service = service;
@@ -89,6 +90,32 @@ export class Supervisor {
   /** Restarts a failed service now instead of after its delay. Does nothing in any other state. */
   retry(): void {
     this.#retry.notify();
+  }
+
+  /** Starts the health check if its last result is older than its period. */
+  refreshHealth(): void {
+    void this.#health?.refresh();
+  }
+
+  /**
+   * Like `refreshHealth()`, but waits for the result until `limit` is aborted. If there is none by
+   * then and the process does no work, returns the problem that the time limit of the check would
+   * show.
+   */
+  async checkHealth(limit: AbortSignal): Promise<Problem[]> {
+    const { clock, processes } = this.#deps;
+    const process = this.#process;
+    const recorded = this.#health?.refresh();
+    if (!recorded) return [];
+    const isAnswered = await unlessAborted(recorded, limit).then(() => true, () => false);
+    if (isAnswered || !process) return [];
+    const activity = await processes?.activity(process.pid);
+    const stall = activity && nextStall(undefined, activity, clock.monotonic());
+    if (!stall) return [];
+    const subject = this.#service.id;
+    const down: Problem = { code: "service.down", subject, detail: `${subject} does not answer` };
+    const evidence = stallEvidence(stall);
+    return evidence ? [explaining(hungProblem(subject, evidence), problemId(down)), down] : [down];
   }
 
   /** Stops the service. Resolves when it has stopped completely. */
@@ -190,10 +217,7 @@ export class Supervisor {
     }
     const { id } = this.#service;
     const evidence = process?.stall && stallEvidence(process.stall);
-    const detail = `${id} does not answer, and ${evidence}`;
-    record.setHealth(
-      evidence ? { ...result, problems: [{ code: "service.hung", subject: id, detail }] } : result,
-    );
+    record.setHealth(evidence ? { ...result, problems: [hungProblem(id, evidence)] } : result);
     this.#noteHealth(result.healthy);
     if (!process?.stall || process !== this.#process || record.state !== "Running") return;
     if (!shouldKill(process.stall, clock.monotonic(), record.hangs)) return;
@@ -241,7 +265,8 @@ export class Supervisor {
         if (!this.#service.health || checks) return;
         const signal = AbortSignal.any([ended.signal, stop]);
         const onResult = (result: HealthResult) => this.#onHealth(result);
-        checks = watchHealth(this.#service.health, { clock, signal, onResult });
+        this.#health = new HealthWatch(this.#service.health, { clock, onResult });
+        checks = this.#health.run(signal);
       },
       stopping: (message) => {
         if (!ended.signal.aborted) record.set("Stopping", message);
@@ -259,6 +284,10 @@ export class Supervisor {
       this.#noteHealth(false);
     }
   }
+}
+
+function hungProblem(id: string, evidence: string): Problem {
+  return { code: "service.hung", subject: id, detail: `${id} does not answer, and ${evidence}` };
 }
 
 function isAbort(error: unknown): boolean {

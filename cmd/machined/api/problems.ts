@@ -30,11 +30,15 @@ import { hostNames } from "../identity/names.ts";
 import { enabledAddons } from "../kubernetes/control_plane/config.ts";
 import { ADDON_CHECK } from "../kubernetes/manifests/addons.ts";
 import type { Machine } from "../machine.ts";
+import { withConsequences } from "../process/consequences.ts";
 import { dialHealth } from "../process/daemons.ts";
 
 /** How long a call waits for fresh checks, and for the list of nodes. */
 const WAIT_MS = 4_000;
-/** How long a call waits for the probes. A scheduler that does nothing shows after 10 seconds. */
+/**
+ * How long a call with probes waits for them and for health checks. A scheduler that does nothing
+ * shows after 10 seconds, and so does a daemon that does not answer.
+ */
 const PROBES_MS = 13_000;
 /** Calls within this time share their checks, so that readers cannot keep the node busy. */
 const FRESH_MS = 2_000;
@@ -81,16 +85,18 @@ export function problemsApi(
         fresh = { atMs: nowMs, checked: checks.repeat(), etcd: etcdState(machine) };
       }
       const limit = AbortSignal.any([signal, AbortSignal.timeout(WAIT_MS)]);
-      const [members, member] = await Promise.all([
+      const probesLimit = AbortSignal.timeout(request.probes ? PROBES_MS : WAIT_MS);
+      const [members, member, ofServices] = await Promise.all([
         request.members && controlPlane ? clusterMembers(etcd, limit) : {},
         fresh.etcd,
+        machine.services.checkHealth(probesLimit),
         unlessAborted(fresh.checked, limit).catch(() => {}),
         request.probes &&
-        unlessAborted(probe(isOperator), AbortSignal.timeout(PROBES_MS)).catch(() => {}),
+        unlessAborted(probe(isOperator), probesLimit).catch(() => {}),
       ]);
       const { hostname, addresses } = hostNames(running);
       const known = await currentProblems(state, { unconfirmed: true });
-      const problems = checks.withOverdue(known).map((one) => ({
+      const problems = checks.withOverdue(known, ofServices.map(withConsequences)).map((one) => ({
         code: one.code,
         subject: one.subject,
         summary: one.type.summary,

@@ -14,6 +14,8 @@ export function servicesApi({ services }: { readonly services: ServiceManager })
 > {
   return {
     serviceList() {
+      // A client that waits for a service gets the result with its next call.
+      services.refreshHealth();
       // Talos 0.9 does not list timed if time synchronization is disabled.
       const present = services.list().filter(({ state }) => state !== "Skipped");
       return { messages: [{ services: present.map(serviceInfo) }] };
