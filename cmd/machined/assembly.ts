@@ -104,9 +104,15 @@ export async function assemble(
   });
   const logs = machineLogs(record, () => config.running.value?.config.debug ?? false);
   const writeLog = machineLog(logs, record);
-  // Each step of a sequence, each event of a service, each change and each problem has a line.
+  // A line reports a change, which a poll may have to follow.
   const log = (line: string) => {
-    systemPolls.noteActivity();
+    systemPolls.runOverdue();
+    writeLog(line);
+  };
+  // Services and the API certificate have a line when they start, fail or recover. A renewal of
+  // the certificate counts, too: `talos.api.certlife` can be shorter than a pause at rest.
+  const logStartOrFailure = (line: string) => {
+    systemPolls.endRest();
     writeLog(line);
   };
   if (platform.has.firmware) await findOwnBootloader();
@@ -119,7 +125,7 @@ export async function assemble(
   const identity = apiIdentity(config, {
     lifetimeMs,
     external: () => daemonInputs.facts.value?.externalNames,
-    log,
+    log: logStartOrFailure,
     controlPlanes: async () => ({
       reported: await controlPlanes(runtime),
       saved: await controlPlaneNames.read(),
@@ -129,7 +135,7 @@ export async function assemble(
   config.history.image = image?.verity.rootHash ?? buildInfo().tag;
   const services = new ServiceManager({
     events,
-    log,
+    log: logStartOrFailure,
     processes: processControl(pressureReader(platform)),
   });
   const modules = new KernelModules({
@@ -151,7 +157,6 @@ export async function assemble(
     clock: systemClock,
     network: (onFault, signal) =>
       followFeed(NETWORK_STATUS_SOCKET, readNetworkStatus, onFault, signal),
-    onNetworkChange: () => systemPolls.noteActivity(),
   });
   const power = new PowerRequests();
   const etcd = etcdParts({
@@ -218,6 +223,7 @@ export async function assemble(
       platform,
       log,
       report: (report) => {
+        systemPolls.endRest();
         stage.follow(report);
         progress.notify();
         publishReport(events, report);

@@ -1,7 +1,7 @@
 /** The controllers of a node. Each of its settings is a controller, too: see settings.ts. */
 import { clockState } from "$ffi/clock.ts";
 import { sysctlPath } from "$ffi/kernel.ts";
-import { type Clock, systemClock } from "$lib/clock/mod.ts";
+import { type Clock, systemClock, systemPolls } from "$lib/clock/mod.ts";
 import { panicSeconds } from "$lib/cmdline/mod.ts";
 import { kubePrismUrl } from "$lib/config/mod.ts";
 import type { Controller } from "$lib/cosi/mod.ts";
@@ -31,6 +31,7 @@ import {
   stageSource,
 } from "./problems.ts";
 import { nodeRepairs } from "./repairs.ts";
+import { restController } from "./rest.ts";
 import { changeStatusController } from "./config/change_status.ts";
 import { replacementController } from "./etcd/replacement.ts";
 import { ApiAccessController } from "./kubernetes/api_access/api_access.ts";
@@ -140,6 +141,7 @@ export function nodeControllers(machine: Machine, parts: Parts): Controller[] {
       stageSource(parts.stage, identity),
     ]),
     readerController({ log, onRoots: (found) => parts.rootCauses.set(found) }),
+    restController(systemPolls, { config: config.running, network: runtime.network }),
     parts.metrics.controller,
     machine.backups.controller,
     parts.kubePrism.controller,

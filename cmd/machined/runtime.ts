@@ -56,7 +56,6 @@ export interface NodeRuntimeDeps {
     onFault: (reason: string) => void,
     signal: AbortSignal,
   ) => AsyncIterable<NetworkStatus>;
-  readonly onNetworkChange?: () => void;
   /** Called when a controller has failed, or works again. */
   readonly onErrors?: () => void;
 }
@@ -81,10 +80,7 @@ export function nodeRuntime(deps: NodeRuntimeDeps): NodeRuntime {
   const catalog = nodeCatalog();
   const network = new Latest<NetworkStatus>();
   const followNetwork = async (signal: AbortSignal) => {
-    for await (const status of deps.network(log, signal)) {
-      network.set(status);
-      deps.onNetworkChange?.();
-    }
+    for await (const status of deps.network(log, signal)) network.set(status);
   };
   const controllers = new ControllerEngine({
     state,

@@ -6,7 +6,7 @@
 import { Polls } from "./polls.ts";
 
 export { Backoff, type BackoffOptions } from "./backoff.ts";
-export { REST_TIMES } from "./polls.ts";
+export { Polls, REST_TIMES } from "./polls.ts";
 
 /** A clock. Tests use their own implementation. */
 export interface Clock {
@@ -38,7 +38,7 @@ export const systemClock: Clock = {
 /** The polls of this process. */
 export const systemPolls: Polls = new Polls();
 
-/** Sleeps between two polls. With the system's clock, it sleeps longer while nothing happens. */
+/** Sleeps between two polls. With the system's clock, it sleeps longer while the process rests. */
 export function pollPause(
   clock: Pick<Clock, "sleep">,
   periodMs: number,

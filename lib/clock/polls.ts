@@ -1,11 +1,11 @@
 /**
- * Slows down the polls of a process while nothing happens. Polls find what no event reports, such
+ * Slows down the polls of a process while all is well. Polls find what no event reports, such
  * as a program that hangs. That is rare, and hardly ever happens without a change before it.
  */
 
 /** When a process is at rest, and how often it polls then. */
 export interface RestTimes {
-  /** Time without activity after which the process is at rest. */
+  /** Time after `endRest()` until the process is at rest again. */
   readonly quietMs: number;
   /** At rest, polls run together at multiples of this time, so that the process wakes up once. */
   readonly tickMs: number;
@@ -16,17 +16,27 @@ export const REST_TIMES: RestTimes = { quietMs: 60_000, tickMs: 30_000 };
 /** At rest, a poll is this many times slower, but waits no longer than `MAX_TICKS`. */
 const SLOWER = 4;
 const MAX_TICKS = 4;
+/** A timer can fire a little before its tick. */
+const EARLY_TICKS = 0.01;
 
 /** Returns when a poll with this period runs next at rest. */
 export function nextTickMs(nowMs: number, periodMs: number, tickMs: number): number {
   const ticks = Math.min(Math.ceil(periodMs * SLOWER / tickMs), MAX_TICKS);
-  return Math.max(nowMs + periodMs, (Math.round(nowMs / tickMs) + ticks) * tickMs);
+  const lastTick = Math.floor(nowMs / tickMs + EARLY_TICKS);
+  return Math.max(nowMs + periodMs, (lastTick + ticks) * tickMs);
 }
 
-/** The pauses between the polls of a process. One that never notes activity is never at rest. */
+/** A pause that lasts longer than its period. */
+interface SlowPause {
+  /** The end of its period. */
+  readonly dueMs: number;
+  /** Gives it its usual length. */
+  readonly hurry: () => void;
+}
+
+/** The pauses between the polls of a process. One that never calls `endRest()` never rests. */
 export class Polls {
-  /** For each slowed pause, the function that gives it its usual length. */
-  readonly #slowed = new Set<() => void>();
+  readonly #slowed = new Set<SlowPause>();
   #restFromMs = Infinity;
 
   constructor(readonly times: RestTimes = REST_TIMES) {}
@@ -36,10 +46,16 @@ export class Polls {
   }
 
   /** Ends the rest. Polls that are overdue by their usual period run at once. */
-  noteActivity(): void {
+  endRest(): void {
     this.#restFromMs = performance.now() + this.times.quietMs;
-    for (const hurry of this.#slowed) hurry();
+    for (const { hurry } of this.#slowed) hurry();
     this.#slowed.clear();
+  }
+
+  /** Runs the polls that are overdue by their usual period once. The process stays at rest. */
+  runOverdue(): void {
+    const nowMs = performance.now();
+    for (const { dueMs, hurry } of this.#slowed) if (dueMs <= nowMs) hurry();
   }
 
   /** Waits `periodMs`, or longer at rest. Resolves at once when `signal` is aborted. */
@@ -52,16 +68,17 @@ export class Polls {
         clearTimeout(timer);
         timer = setTimeout(done, Math.max(0, endMs - performance.now()));
       };
-      const hurry = () => endAt(startMs + periodMs);
+      const dueMs = startMs + periodMs;
+      const pause = { dueMs, hurry: () => endAt(dueMs) };
       const done = () => {
         clearTimeout(timer);
-        this.#slowed.delete(hurry);
+        this.#slowed.delete(pause);
         signal?.removeEventListener("abort", done);
         resolve();
       };
       signal?.addEventListener("abort", done, { once: true });
-      if (!this.isAtRest) return hurry();
-      this.#slowed.add(hurry);
+      if (!this.isAtRest) return pause.hurry();
+      this.#slowed.add(pause);
       endAt(nextTickMs(startMs, periodMs, this.times.tickMs));
     });
   }

@@ -10,6 +10,11 @@ Deno.test("nextTickMs() puts polls on common ticks, never earlier than their per
   );
 });
 
+Deno.test("nextTickMs() pauses no longer after a poll between ticks than after one on a tick", () => {
+  const next = (nowMs: number) => nextTickMs(nowMs, 5_000, 30_000);
+  assert.deepEqual([29_999, 46_000, 58_000].map(next), [60_000, 60_000, 63_000]);
+});
+
 /** Returns whether a pause of a millisecond ends before a longer timer that is set after it. */
 function endsSoon(pause: Promise<void>): Promise<boolean> {
   const over = new AbortController();
@@ -22,22 +27,35 @@ function endsSoon(pause: Promise<void>): Promise<boolean> {
 
 const HOUR_MS = 3_600_000;
 
-Deno.test("Polls keeps the period without any activity, and soon after one", async () => {
+Deno.test("Polls keeps the period before and soon after endRest()", async () => {
   const polls = new Polls({ quietMs: HOUR_MS, tickMs: HOUR_MS });
   assert.ok(await endsSoon(polls.pause(1)));
-  polls.noteActivity();
+  polls.endRest();
   assert.ok(await endsSoon(polls.pause(1)));
 });
 
-Deno.test("Polls waits longer at rest, until there is activity or an abort", async () => {
+Deno.test("Polls waits longer at rest, until endRest() or an abort", async () => {
   const polls = new Polls({ quietMs: 0, tickMs: HOUR_MS });
   const over = new AbortController();
-  polls.noteActivity();
+  polls.endRest();
   const short = polls.pause(1);
   const long = polls.pause(60_000, over.signal);
   assert.equal(await endsSoon(short), false);
-  polls.noteActivity();
+  polls.endRest();
   assert.deepEqual([await endsSoon(short), await endsSoon(long)], [true, false]);
   over.abort();
   assert.ok(await endsSoon(long));
+});
+
+Deno.test("Polls.runOverdue() ends only the pauses whose period is over", async () => {
+  const polls = new Polls({ quietMs: 0, tickMs: HOUR_MS });
+  const over = new AbortController();
+  polls.endRest();
+  const short = polls.pause(1, over.signal);
+  const long = polls.pause(60_000, over.signal);
+  assert.equal(await endsSoon(short), false);
+  polls.runOverdue();
+  const ended = [await endsSoon(short), await endsSoon(long)];
+  over.abort();
+  assert.deepEqual(ended, [true, false]);
 });

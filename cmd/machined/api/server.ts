@@ -32,13 +32,13 @@ import { configurationService, maintenanceApi } from "./config.ts";
 import { nodeConfigChanges } from "./config_changes.ts";
 import { configUrls, hidingRoutes } from "./config_url.ts";
 import { withActors } from "./events.ts";
-import { wrapHandlers } from "./handlers.ts";
 import { imagesApi } from "./images.ts";
 import { lifecycleApi, lifecycleDeps } from "./lifecycle.ts";
 import { limitedRoutes } from "./limits.ts";
 import { machineService, maintenanceVersion } from "./machine_service.ts";
 import { ownBootId, unavailableApi } from "./platform.ts";
 import { problemsApi } from "./problems.ts";
+import { pollingRoutes } from "./rest.ts";
 import { inspectService, resourceService } from "./resources.ts";
 import { nodeSources } from "./sources.ts";
 import { stateService } from "./state.ts";
@@ -106,8 +106,9 @@ export function nodeApiService(machine: Machine, warning: () => Promise<string>)
   return machinedService({
     handlers,
     audit: (routes) =>
-      endingRest(
+      pollingRoutes(
         auditedRoutes(hidingRoutes(routes, urls), audit, (type) => talos1.hasSecrets(type)),
+        systemPolls,
       ),
     more(router) {
       router.service(ResourceService, resourceService(resources, talos1));
@@ -146,14 +147,6 @@ export function nodeApiService(machine: Machine, warning: () => Promise<string>)
     },
     log,
     warning,
-  });
-}
-
-/** Makes each call end the rest of the node: while a client looks, the checks are frequent. */
-function endingRest(routes: Routes): Routes {
-  return wrapHandlers(routes, (handler) => (request, context) => {
-    systemPolls.noteActivity();
-    return handler(request, context);
   });
 }
 

@@ -52,7 +52,7 @@ export function changeStatusController(
 }
 
 /** Returns what is on trial: `release`, `configuration`, or an empty string. */
-export async function currentTrial(state: StateReader): Promise<string> {
+export async function currentTrial(state: Pick<StateReader, "resource" | "list">): Promise<string> {
   if ((await state.resource(UpgradeStatus, NODE_UPGRADE))?.spec.state === "trial") return "release";
   const changes = await state.list(ConfigChange);
   return changes.some(({ spec }) => spec.state === "trial") ? "configuration" : "";
