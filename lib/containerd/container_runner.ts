@@ -4,6 +4,7 @@ import {
   describeEnd,
   lastOutput,
   lastReason,
+  type OutputBatches,
   type RunReport,
   type Service,
   textLines,
@@ -36,6 +37,8 @@ export interface ContainerRunnerOptions {
   readonly pipes: OutputPipes;
   /** Called with each line of output. */
   readonly log: (line: string) => void;
+  /** Default: each line is read at once. */
+  readonly batches?: OutputBatches;
   readonly clock?: Clock;
   /** Time between SIGTERM and SIGKILL in milliseconds. Default: 10,000. */
   readonly graceMs?: number;
@@ -112,7 +115,7 @@ async function runContainer(
   try {
     // One pipe for both would mix their lines, because the shim copies them in separate threads.
     for (const name of ["stdout", "stderr"]) {
-      outputs.push(await collectOutput(pipes, `${id}.${name}`, logOutput));
+      outputs.push(await collectOutput(pipes, `${id}.${name}`, logOutput, options.batches));
     }
     const [stdout, stderr] = outputs.map(({ path }) => path) as [string, string];
     code = await runTask(options, { image, spec, stdout, stderr }, signal, report);
@@ -332,12 +335,15 @@ async function collectOutput(
   pipes: OutputPipes,
   name: string,
   log: (line: string) => void,
+  batches: OutputBatches | undefined,
 ): Promise<Output> {
   const pipe = await pipes.open(name);
-  const logged = logLines(pipe.readable, log);
+  const ended = new AbortController();
+  const logged = logLines(batches?.read(pipe.readable, ended.signal) ?? pipe.readable, log);
   return {
     path: pipe.path,
     async finish() {
+      ended.abort();
       pipe.finish();
       const timer = setTimeout(() => pipe.cut(), DRAIN_MS);
       await logged;

@@ -1,4 +1,5 @@
 import { Wake } from "./latest.ts";
+import { OutputBatches } from "./output_batches.ts";
 
 /** Sizes of a log buffer in bytes. */
 export interface LogBufferSizes {
@@ -189,16 +190,20 @@ function overrunNote(bytes: number): Uint8Array<ArrayBuffer> {
 export interface LogStoreOptions {
   /** Called with every appended line, for example to print it on the console. */
   readonly mirror?: (id: string, line: string) => void;
+  readonly batches?: OutputBatches;
 }
 
 /** The logs of a node by name. A name without any lines is an empty log. */
 export class LogStore {
+  /** For services with many lines. `read()` and `follow()` do not wait for a batch. */
+  readonly batches: OutputBatches;
   readonly #buffers = new Map<string, LogBuffer>();
   readonly #created = new Wake();
   readonly #appended = new Wake();
   readonly #listeners = new Set<(id: string, line: string) => void>();
 
   constructor(options: LogStoreOptions = {}) {
+    this.batches = options.batches ?? new OutputBatches();
     if (options.mirror) this.#listeners.add(options.mirror);
   }
 
@@ -261,6 +266,7 @@ export class LogStore {
     signal: AbortSignal,
     lines = -1,
   ): AsyncGenerator<Uint8Array<ArrayBuffer>, void> {
+    await this.batches.flush();
     const buffer = this.#buffers.get(id);
     if (buffer) yield* buffer.follow(signal, lines, buffer.writtenBytes);
   }
@@ -271,6 +277,7 @@ export class LogStore {
     signal: AbortSignal,
     lines = -1,
   ): AsyncGenerator<Uint8Array<ArrayBuffer>, void> {
+    using _suspended = await this.batches.suspend();
     let tail = lines;
     while (!signal.aborted) {
       const buffer = this.#buffers.get(id);

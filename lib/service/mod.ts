@@ -41,6 +41,7 @@ export {
 } from "./service.ts";
 export type { ProcessActivity, ProcessControl } from "./hang.ts";
 export { Latest, Wake } from "./latest.ts";
+export { OutputBatches } from "./output_batches.ts";
 export {
   LOG_BUFFER_SIZES,
   LogBuffer,

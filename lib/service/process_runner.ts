@@ -3,6 +3,7 @@ import { messageOf } from "$lib/text/mod.ts";
 import { type RunReport, type Service } from "./service.ts";
 import type { Latest } from "./latest.ts";
 import { textLines } from "./logs.ts";
+import type { OutputBatches } from "./output_batches.ts";
 
 export interface ProcessStatus {
   readonly code: number;
@@ -33,6 +34,8 @@ export interface ProcessRunnerOptions<Spec> {
   readonly name: string;
   /** Called with each line of its output. */
   readonly log: (line: string) => void;
+  /** Default: each line is read at once. */
+  readonly batches?: OutputBatches;
   /** Lines for its stdin: the newest one at start, then each newer one. Never logged. */
   readonly input?: Latest<string>;
   readonly clock?: Clock;
@@ -69,9 +72,9 @@ async function runProcess<Spec>(
     last = lastReason(last, line);
     options.log(line);
   };
-  const outputs = [child.stdout, child.stderr].map((stream) =>
-    stream ? drain(stream, log, drained.signal) : Promise.resolve()
-  );
+  const outputs = [child.stdout, child.stderr].filter((stream) => stream !== undefined)
+    .map((stream) => options.batches?.read(stream, ended.signal) ?? stream)
+    .map((stream) => drain(stream, log, drained.signal));
   const feeding = feed(child, options, ended.signal);
   const stopping = stopWhenAsked(child, { ...options, clock, signal, report, over: ended.signal })
     .catch((error: unknown) => options.log(`Cannot stop ${options.name}: ${messageOf(error)}`));

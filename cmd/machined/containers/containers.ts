@@ -48,7 +48,7 @@ export interface ContainerHost {
 }
 
 /** A container of a system service. */
-export type NodeContainer = Pick<ContainerRunnerOptions, "id" | "image" | "spec">;
+export type NodeContainer = Pick<ContainerRunnerOptions, "id" | "image" | "spec" | "batches">;
 
 /** Returns a `run` function for a service that runs `container` and logs its output. */
 export function runContainer(
@@ -173,6 +173,7 @@ export function criService(deps: ContainerdDeps): Service {
     },
     name: PROGRAM,
     log,
+    batches: logs.batches,
   });
   return {
     id: "cri",

@@ -112,6 +112,7 @@ export function kubeletService(deps: KubeletDeps): Service {
           id: "kubelet",
           image: () => ({ reference }),
           spec: () => spec,
+          batches: deps.logs.batches,
         })(AbortSignal.any([over, outdated]), {
           preparing: (message, cause) => report.preparing(message, cause),
           running(message, pid) {
