@@ -186,8 +186,8 @@ export class Reaper {
   }
 
   /**
-   * Reaps all orphans that have ended and returns their number. Call it on SIGCHLD and also
-   * regularly: a process in `own` that has ended hides other processes until it is waited for.
+   * Reaps all orphans that have ended and returns their number. Call it on SIGCHLD, and again while
+   * `hasEndedChild()`: a process in `own` that has ended hides others until it is waited for.
    */
   reap(): number {
     let count = 0;
@@ -198,6 +198,11 @@ export class Reaper {
       count++;
     }
     return count;
+  }
+
+  /** Returns whether a child process has ended and was not waited for yet. */
+  hasEndedChild(): boolean {
+    return findExited({ keep: true }) !== undefined;
   }
 
   /** Makes reap() do nothing until the result is disposed, while a process ID is not known yet. */

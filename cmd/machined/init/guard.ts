@@ -1,6 +1,5 @@
 /** Keeps PID 1 alive: handles uncaught errors, reaps orphans and feeds the watchdog. */
 import { Watchdog } from "$ffi/watchdog.ts";
-import { pollPause, systemClock } from "$lib/clock/mod.ts";
 
 const KEEPALIVE_MS = 60_000;
 
@@ -34,21 +33,24 @@ export function describeError(error: unknown): string {
 /** Reaps orphaned processes. Implemented by `$ffi/process.ts`. */
 export interface OrphanReaper {
   reap(): number;
+  hasEndedChild(): boolean;
 }
 
 /**
- * Interval for reaping without a signal. If a child of machined has exited but was not waited for
+ * Time until the next attempt to reap. If a child of machined has exited but was not waited for
  * yet, waitid(2) reports only that child, and the SIGCHLD of an orphan has no effect.
  */
 const SWEEP_MS = 1_000;
 
-/** Reaps orphans on each SIGCHLD, and periodically. */
+/** Reaps orphans now and on each SIGCHLD. Tries again until no child that has ended is left. */
 export function keepReaping(reaper: OrphanReaper): void {
-  Deno.addSignalListener("SIGCHLD", () => reaper.reap());
+  let timer: ReturnType<typeof setTimeout> | undefined;
   const sweep = (): void => {
-    void pollPause(systemClock, SWEEP_MS).then(sweep);
+    clearTimeout(timer);
     reaper.reap();
+    if (reaper.hasEndedChild()) timer = setTimeout(sweep, SWEEP_MS);
   };
+  Deno.addSignalListener("SIGCHLD", sweep);
   sweep();
 }
 

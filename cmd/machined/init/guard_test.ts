@@ -1,5 +1,6 @@
 // @isolated It replaces the clock or the timers.
 import assert from "node:assert/strict";
+import { inOwnProcess, lacksPath, testUnless } from "$ffi/testing.ts";
 import { describeError, extendWatchdog, feedWatchdog } from "./guard.ts";
 
 Deno.test("guardProcess() survives throws in timers, microtasks and promises", async () => {
@@ -85,3 +86,34 @@ Deno.test("extendWatchdog() allows at least five minutes, until the timeout is r
     assert.equal(watchdog.timeout, usual);
   }
 });
+
+testUnless(
+  lacksPath("/proc/self/task", "/bin/sh"),
+  "keepReaping() reaps an orphan that it had to leave at its SIGCHLD, and then stops trying",
+  async () => {
+    const result = await inOwnProcess(`
+      import { prctl, Reaper } from "$ffi/process.ts";
+      import { pollUntil, systemClock } from "$lib/clock/mod.ts";
+      import { keepReaping } from ${JSON.stringify(new URL("./guard.ts", import.meta.url).href)};
+      prctl("SET_CHILD_SUBREAPER", 1);
+      const reaper = new Reaper();
+      let sweeps = 0;
+      keepReaping({
+        reap: () => (sweeps++, reaper.reap()),
+        hasEndedChild: () => reaper.hasEndedChild(),
+      });
+      const limits = { pauseMs: 20, limitMs: 20_000 };
+      const hold = reaper.hold();
+      await new Deno.Command("/bin/sh", { args: ["-c", "sleep 0.1 &"] }).output();
+      const wasLeft = await pollUntil(() => reaper.hasEndedChild(), limits);
+      await systemClock.sleep(200);
+      hold[Symbol.dispose]();
+      const wasReaped = await pollUntil(() => !reaper.hasEndedChild(), limits);
+      await systemClock.sleep(200);
+      sweeps = 0;
+      await systemClock.sleep(1_200);
+      console.log(JSON.stringify({ wasLeft, wasReaped, sweeps }));
+      Deno.exit(0);`);
+    assert.deepEqual(result, { wasLeft: true, wasReaped: true, sweeps: 0 });
+  },
+);
