@@ -10,6 +10,8 @@ export interface Counters {
   readonly cpuMs: number;
   /** How often each thread has gone to sleep. */
   readonly sleeps: ReadonlyMap<string, number>;
+  /** The same for the main thread, which runs the JavaScript. */
+  readonly mainSleeps: number;
   readonly anonymousKb: number;
 }
 
@@ -49,5 +51,6 @@ async function processCounters(pid: number): Promise<Counters> {
     sleeps.set(name, Number(/^voluntary_ctxt_switches:\s+(\d+)/m.exec(status)?.[1] ?? 0));
   }
   const { anonymousKb } = memoryOf(await read(`/proc/${pid}/smaps_rollup`));
-  return { cpuMs: await cpuMs(pid), sleeps, anonymousKb };
+  const mainSleeps = sleeps.get(String(pid)) ?? 0;
+  return { cpuMs: await cpuMs(pid), sleeps, mainSleeps, anonymousKb };
 }

@@ -1,24 +1,35 @@
 /**
  * Measures our daemons on a worker in a container while it starts and deletes 300 pods, twenty at a
- * time: their CPU time, and their anonymous memory before and after. The baseline is its kubelet.
- * It needs root. An optional argument sets the number of pods.
+ * time: their CPU time, the wake-ups of their main threads, and their anonymous memory before and
+ * after. The baseline is its kubelet. It needs root.
+ *
+ * Optional arguments set the number of pods, and the directory of another image, such as dist/ of
+ * an earlier commit.
+ *
+ * ```sh
+ * deno run -A tests/bench/pods.ts [pods [directory]]
+ * ```
  *
  * @module
  */
 import assert from "node:assert/strict";
+import { join, resolve } from "node:path";
 import { REST_TIMES, systemClock } from "$lib/clock/mod.ts";
 import { IMAGES } from "$lib/config/mod.ts";
+import { DIST } from "../../mkimage/paths.ts";
 import { ContainerCluster } from "../cluster/containers.ts";
 import { type Counters, countersOf } from "./_counters.ts";
 import { print } from "./_process.ts";
 
 const PODS = Number(Deno.args[0] ?? 300);
+const IMAGE = resolve(Deno.args[1] ?? DIST);
 const AT_ONCE = 20;
 const BASELINE = "kubelet";
 /** The node comes to rest, and collects its garbage. */
 const SETTLE_MS = REST_TIMES.quietMs + 40_000;
 
-await using cluster = await ContainerCluster.create({ workers: 1 });
+const flags = ["--initrd-path", join(IMAGE, "initramfs-amd64.xz")];
+await using cluster = await ContainerCluster.create({ workers: 1, flags });
 const { kubectl } = cluster;
 
 function measure(): Promise<Map<string, Counters>> {
@@ -47,6 +58,7 @@ const after = await measure();
 const { [BASELINE]: baseline, ...daemons } = Object.fromEntries(
   [...before].map(([name, start]) => [name, {
     cpuMs: busy.get(name)!.cpuMs - start.cpuMs,
+    mainWakeUps: busy.get(name)!.mainSleeps - start.mainSleeps,
     beforeKb: start.anonymousKb,
     busyKb: busy.get(name)!.anonymousKb,
     afterKb: after.get(name)!.anonymousKb,
@@ -56,8 +68,10 @@ assert.ok(baseline && daemons["machined"], `found only ${[...before.keys()]}`);
 const sum = (key: keyof typeof baseline) =>
   Object.values(daemons).reduce((total, one) => total + one[key], 0);
 print({
+  image: IMAGE,
   pods: PODS,
   cpuMs: sum("cpuMs"),
+  machinedMainWakeUps: daemons["machined"].mainWakeUps,
   growthKb: sum("afterKb") - sum("beforeKb"),
   daemons,
   baseline: { name: BASELINE, ...baseline },
