@@ -40,6 +40,8 @@ export function checkArguments(
   path: Path,
   version: string = KUBERNETES_VERSION,
 ): CheckedArguments {
+  // Most programs get no flags, and building their tables would slow down each boot.
+  if (Object.keys(args).length === 0) return { accepted: {}, obsolete: [], unknown: [] };
   const options = programOptions(program, version);
   const { known, removed } = options.flags;
   const accepted: Record<string, string> = {};
