@@ -4,11 +4,11 @@
  */
 import { Buffer } from "node:buffer";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
-import { linesOf, type SecureTarget } from "$lib/http/mod.ts";
-import { cutText, type KubeCall, KubeClient } from "$lib/kube/mod.ts";
+import { linesOf } from "$lib/http/mod.ts";
+import { cutText, type KubeCall, KubeClient, KubeError } from "$lib/kube/mod.ts";
 import { revokePermissions } from "$lib/role/mod.ts";
 import { conditionFault } from "$lib/rollout/mod.ts";
-import { formatDuration, messageOf } from "$lib/text/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
 import {
   predictPlacement,
   READER_CALL_MS,
@@ -20,8 +20,8 @@ import {
 } from "$lib/workloads/mod.ts";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";
 
-/** How long an API server has to say that it is ready, if there is another one. */
-const READY_MS = 3_000;
+/** How long an API server has to say that it is ready. The last one may be slow. */
+const READY_MS = { first: 3_000, last: 15_000 } as const;
 
 type Handler = (kube: KubeClient, request: Uint8Array, call: KubeCall) => Promise<Uint8Array>;
 
@@ -66,25 +66,41 @@ export async function main(): Promise<void> {
 
 async function answer(call: ReaderCall, cancelled: AbortSignal): Promise<ReaderAnswer> {
   const { id, method, request, targets } = call;
-  const late = AbortSignal.timeout(READER_CALL_MS);
-  const signal = AbortSignal.any([cancelled, late]);
+  const signal = AbortSignal.any([cancelled, AbortSignal.timeout(READER_CALL_MS)]);
+  using clients = new DisposableStack();
+  let kube: KubeClient | undefined;
   try {
-    using kube = await connect(targets, signal);
+    kube = await chooseServer(targets.map((target) => clients.use(new KubeClient(target))), signal);
     const response = await HANDLERS[method](kube, Buffer.from(request, "base64"), { signal });
     return { id, response: Buffer.from(response).toString("base64") };
   } catch (error) {
-    const tooSlow = `Cannot read the objects of Kubernetes in ${formatDuration(READER_CALL_MS)}`;
-    return { id, error: late.aborted ? tooSlow : messageOf(error) };
+    // A list that fails does not show that Kubernetes is down, because a tenant can cause that.
+    const isReady = await kube?.ready({ timeoutMs: READY_MS.first }).then(() => true, () => false);
+    return { id, error: messageOf(error), isDown: !isReady };
   }
 }
 
-async function connect(targets: readonly SecureTarget[], signal: AbortSignal): Promise<KubeClient> {
-  for (const target of targets) {
-    const kube = new KubeClient(target);
-    if (target === targets.at(-1)) return kube;
-    const isReady = await kube.ready({ signal, timeoutMs: READY_MS }).then(() => true, () => false);
-    if (isReady) return kube;
-    kube[Symbol.dispose]();
+/**
+ * Returns the first API server that is ready, or else the last one that answers.
+ *
+ * @throws {Error} if none answers
+ */
+async function chooseServer(
+  servers: readonly KubeClient[],
+  signal: AbortSignal,
+): Promise<KubeClient> {
+  let answering: KubeClient | undefined;
+  let failure: unknown;
+  for (const kube of servers) {
+    try {
+      const timeoutMs = kube === servers.at(-1) ? READY_MS.last : READY_MS.first;
+      await kube.ready({ signal, timeoutMs });
+      return kube;
+    } catch (error) {
+      if (error instanceof KubeError) answering = kube;
+      failure = error;
+    }
   }
-  throw new Error("Cannot use Kubernetes: no API server is known");
+  if (answering) return answering;
+  throw failure;
 }

@@ -32,6 +32,8 @@ interface KubePage {
 const PAGE = "250";
 /** A larger page is requested again with fewer objects. One object has at most 13 MB of JSON. */
 const MAX_PAGE_BYTES = 16 * 1024 * 1024;
+/** Whole objects can take twenty times as much memory as their JSON. */
+const MAX_WHOLE_PAGE_BYTES = 1024 * 1024;
 /** The token for the next page contains the name of an object, and has to fit into a URL. */
 const MAX_TOKEN_LENGTH = 4_096;
 
@@ -309,7 +311,8 @@ export class KubeClient implements Disposable {
   ): Promise<KubeList<T>> {
     const { isWhole } = call;
     const limit = Number(parameters["limit"] ?? 0);
-    const options = { isWhole, maxBytes: limit > 1 ? MAX_PAGE_BYTES : Infinity };
+    const pageBytes = isWhole ? MAX_WHOLE_PAGE_BYTES : MAX_PAGE_BYTES;
+    const options = { isWhole, maxBytes: limit > 1 ? pageBytes : Infinity };
     const consume = ({ body }: Response) => readList<T>(body ?? [], options);
     let list: KubeList<T>;
     try {

@@ -21,6 +21,8 @@ export const MAX_OBJECT_LENGTH = 128 * 1024;
 const LOWER_LIMITS: readonly Limits[] = [
   { characters: 1_024, entries: 64 },
   { characters: 320, entries: 8 },
+  // Lists in lists can have thousands of entries with any other limit.
+  { characters: 320, entries: 0 },
 ];
 
 /** JSON does not tell a map from a struct, so each keeps more keys than any struct has. */
@@ -51,7 +53,7 @@ export function parseObject<T>(json: string): T & Oversized {
 export function cutText(text: string, characters: number = LIMITS.characters): string {
   if (text.length <= characters) return text;
   // Without a copy, V8 would keep the whole text in memory for its slice.
-  return structuredClone(`${text.slice(0, characters - 1)}…`);
+  return structuredClone(`${text.slice(0, characters - 1).toWellFormed()}…`);
 }
 
 function cut(value: unknown, limits: Limits, depth = 0): unknown {

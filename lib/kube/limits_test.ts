@@ -30,6 +30,17 @@ Deno.test("parseObject() lowers its limits for many values that each are within 
   assert.deepEqual([object.metadata.name, object.spec.nodeName], [name, "w1"]);
 });
 
+Deno.test("parseObject() keeps its limit for large maps in short lists of lists", () => {
+  const keys = Array.from({ length: 64 }, (_, at) => `${at}`.padEnd(300, "k"));
+  const labels = Object.fromEntries(keys.map((key) => [key, ""]));
+  const object = parsed({ terms: Array(8).fill(Array(8).fill(labels)) });
+  assert.ok(JSON.stringify(object).length <= MAX_OBJECT_LENGTH);
+});
+
+Deno.test("parseObject() cuts a name so that it can be a part of a URL", () => {
+  assert.doesNotThrow(() => encodeURIComponent(parsed({ name: "😀".repeat(2_100) }).name));
+});
+
 Deno.test("parseObject() reads an object with 10,000 levels", () => {
   const json = `{"kind":"Deep","spec":${"[".repeat(10_000)}${"]".repeat(10_000)}}`;
   assert.ok(JSON.stringify(parseObject(json)).length < 200);

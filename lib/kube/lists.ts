@@ -4,7 +4,7 @@
  */
 import { Buffer } from "node:buffer";
 import { setImmediate } from "node:timers/promises";
-import { MAX_OBJECT_LENGTH, type Oversized, parseObject } from "./limits.ts";
+import { type Oversized, parseObject } from "./limits.ts";
 
 /** A list of objects in the API server's response. */
 export interface KubeList<T> {
@@ -56,7 +56,7 @@ export async function readList<T>(
     for (const json of splitter.push(chunk)) {
       const object: T & Oversized = isWhole ? JSON.parse(json) : parseObject(json);
       if (!isNeeded(object)) continue;
-      keptLength += isWhole ? json.length : Math.min(json.length, MAX_OBJECT_LENGTH);
+      keptLength += (object.originalLength === undefined ? json : JSON.stringify(object)).length;
       items.push(object);
     }
     if (bytes > maxBytes || keptLength > MAX_KEPT_LENGTH) throw new ListTooLargeError(items.length);

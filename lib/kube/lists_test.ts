@@ -42,12 +42,7 @@ for (
   const [what, hostile] of [
     ["a value of 1,000,001 brackets", [{ ...SMALL, value: "[".repeat(1_000_001) }]],
     ["a page of 40 MB", Array(5).fill({ ...SMALL, value: "a".repeat(8e6) })],
-    [
-      "a page that ends with a name of 100 kB",
-      Array(250).fill(SMALL).with(-1, {
-        metadata: { name: "a".repeat(1e5) },
-      }),
-    ],
+    ["300 names of 140 kB", Array(300).fill({ metadata: { name: "a".repeat(140_000) } })],
   ] as const
 ) {
   Deno.test(`eachObject() yields the objects after ${what}`, async () => {

@@ -5,7 +5,7 @@ import { eachObject, hasReason, type KubeCall, type KubeClient, TYPES } from "$l
  * The label of an exempt namespace. It is on the Namespace itself, which the roles `edit` and
  * `admin` cannot change.
  */
-export const EXEMPT_LABEL = "talos.dev/workload-check=false";
+const EXEMPT_LABEL = "talos.dev/workload-check=false";
 
 /** So many namespaces fit into the URL of a list. */
 const MAX_IN_SELECTOR = 100;
@@ -34,22 +34,25 @@ interface Named {
 /**
  * Yields the objects of a type, except those in the `exempt` namespaces. The API server leaves them
  * out, so an exempt namespace cannot make the list slow either.
+ *
+ * @param fields further terms of the field selector
  */
 export async function* eachOutside<T extends Named>(
   exempt: readonly string[],
   kube: Pick<KubeClient, "list">,
   type: Parameters<KubeClient["list"]>[0],
   call: KubeCall,
+  fields: readonly string[] = [],
 ): AsyncGenerator<T, void> {
-  const select = exempt.length === 0 ? {} : { fieldSelector: outsideSelector(exempt) };
+  const select = { fieldSelector: [...fields, ...outsideTerms(exempt)].join() };
   for await (const object of eachObject<T>(kube, type, select, call)) {
     if (!exempt.includes(object.metadata.namespace ?? "")) yield object;
   }
 }
 
-/** Returns a field selector that leaves out the first 100 of these namespaces. */
-export function outsideSelector(namespaces: readonly string[]): string {
-  return namespaces.slice(0, MAX_IN_SELECTOR).map((name) => `metadata.namespace!=${name}`).join();
+/** Returns the terms of a field selector that leave out the first 100 of these namespaces. */
+export function outsideTerms(namespaces: readonly string[]): string[] {
+  return namespaces.slice(0, MAX_IN_SELECTOR).map((name) => `metadata.namespace!=${name}`);
 }
 
 /** Returns the advice for a failed check. It has no command, so that any node may give it. */

@@ -13,7 +13,7 @@
  *
  * @module
  */
-export { EXEMPT_LABEL, exemptHint, exemptNamespaces, outsideSelector } from "./exempt.ts";
+export { eachOutside, exemptHint, exemptNamespaces, outsideTerms } from "./exempt.ts";
 export { predictPlacement } from "./placement.ts";
 export {
   containersOf,

@@ -60,11 +60,15 @@ export async function predictPlacement(
     effects.set(workload, effect);
     return effect;
   };
-  const daemonSets = new Map<string, PodSpec>();
+  // The controller of a DaemonSet also deletes a pod whose node no longer has the right labels.
+  const deselected = new Map<string, readonly string[]>();
   for await (const object of eachWorkload(kube, exempt, call)) {
     const workload = summarize(object, 0);
     const spec = object.spec.template.spec ?? {};
-    if (workload.kind === "DaemonSet") daemonSets.set(workloadId(workload), spec);
+    if (workload.kind === "DaemonSet") {
+      const lost = before.filter((place, at) => matches(place, spec) && !matches(after[at]!, spec));
+      deselected.set(workloadId(workload), lost.map(({ name }) => name));
+    }
     const room = (places: readonly Place[]) => roomFor(object.spec.template, places);
     const isStranded = room(after) < Math.min(workload.wanted, room(before));
     if (isStranded) effectOn(workloadId(workload)).stranded = true;
@@ -73,13 +77,10 @@ export async function predictPlacement(
     const owner = ownerOf(pod);
     const at = before.findIndex(({ name }) => name === pod.spec?.nodeName);
     if (at < 0 || isOver(pod) || owner.startsWith("Node ")) continue;
-    // The controller of a DaemonSet also deletes a pod whose node no longer has the right labels.
-    const template = daemonSets.get(owner);
-    const keeps = (place: Place) =>
-      tolerates(pod.spec!, place, ["NoExecute"]) && (!template || matches(place, template));
-    if (keeps(before[at]!) && !keeps(after[at]!)) {
-      effectOn(owner).evictedFrom.push(before[at]!.name);
-    }
+    const { name } = before[at]!;
+    const stays = (place: Place) => tolerates(pod.spec!, place, ["NoExecute"]);
+    const isEvicted = !stays(after[at]!) || deselected.get(owner)?.includes(name);
+    if (stays(before[at]!) && isEvicted) effectOn(owner).evictedFrom.push(name);
   }
   const namespaceOf = ({ workload }: PlacementEffect) => workload.split(/[ /]/)[1] ?? "";
   return interleave([...effects.values()], namespaceOf).slice(0, MAX_EFFECTS);

@@ -25,6 +25,8 @@ import {
 
 type Kube = Pick<KubeClient, "list" | "find" | "text" | "create">;
 
+type Request = Partial<Omit<WorkloadsRequest, "$typeName">>;
+
 export type WorkloadList = Pick<Workloads, "workloads" | "skipped">;
 
 /** How many workloads get reasons, and how many of them are read at once. */
@@ -39,16 +41,33 @@ const MAX_ANSWER_BYTES = 3 * 1024 * 1024;
  * Returns the workloads, and the objects that were left out. Pods and Events are read only if the
  * request needs them.
  *
- * @throws {KubeError | UnreachableError} if a list of the whole cluster cannot be read
+ * @throws {Error} if a list of the whole cluster cannot be read
  */
 export async function readWorkloads(
   kube: Kube,
-  { restarts, reasons, admission, withExempt }: Partial<Omit<WorkloadsRequest, "$typeName">>,
+  request: Request,
   call: KubeCall,
-  nowMs: number = Date.now(),
 ): Promise<WorkloadList> {
-  const exempt = withExempt ? [] : await exemptNamespaces(kube, call);
   const skipped = new SkippedObjects();
+  try {
+    const workloads = withinAnswer(await readAll(kube, request, skipped, call), skipped);
+    return { workloads, skipped: skipped.list() };
+  } catch (cause) {
+    // Many large objects are what makes a list slow.
+    const [large] = skipped.list();
+    const hint = large ? `; it had met large objects such as ${large.object}` : "";
+    throw new Error(`${messageOf(cause)}${hint}`, { cause });
+  }
+}
+
+async function readAll(
+  kube: Kube,
+  { restarts, reasons, admission, withExempt }: Request,
+  skipped: SkippedObjects,
+  call: KubeCall,
+): Promise<Workload[]> {
+  const nowMs = Date.now();
+  const exempt = withExempt ? [] : await exemptNamespaces(kube, call);
   const workloads = new Map<string, Workload>();
   const lacking: [Lacking, Workload][] = [];
   for await (const object of eachWorkload(kube, exempt, call)) {
@@ -60,20 +79,25 @@ export async function readWorkloads(
     const canFail = lacksPods(workload) || workload.updating;
     if (reasons && canFail) lacking.push([lackingOf(object), workload]);
   }
-  if (restarts) await addRestarts(workloads, eachOutside(exempt, kube, TYPES.pods, call), nowMs);
+  if (restarts) {
+    await addRestarts(workloads, eachOutside(exempt, kube, TYPES.pods, call), skipped, nowMs);
+  }
   const late = AbortSignal.timeout(EXPLAIN_MS);
   const signal = call.signal ? AbortSignal.any([call.signal, late]) : late;
   await addReasons(lacking, new Evidence(kube, { ...call, signal }, skipped), nowMs);
   call.signal?.throwIfAborted();
-  return { workloads: withinAnswer([...workloads.values()], skipped), skipped: skipped.list() };
+  return [...workloads.values()];
 }
 
 async function addRestarts(
   workloads: ReadonlyMap<string, Workload>,
   pods: AsyncIterable<Pod>,
+  skipped: SkippedObjects,
   nowMs: number,
 ): Promise<void> {
   for await (const pod of pods) {
+    const { namespace = "", name } = pod.metadata;
+    skipped.addIfOversized(namespace, `Pod ${namespace}/${name}`, pod);
     const workload = workloads.get(ownerOf(pod));
     const crashMs = isOver(pod) ? undefined : lastCrashMs(pod);
     if (!workload || crashMs === undefined) continue;

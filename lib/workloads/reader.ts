@@ -12,7 +12,7 @@ export interface ReaderCall {
   readonly method: ReaderMethod;
   /** The request of the method, as protobuf in base64. */
   readonly request: string;
-  /** The API servers. The first one that is ready is used, or else the last one. */
+  /** The API servers. The first one that is ready is used, or else one that answers. */
   readonly targets: readonly SecureTarget[];
 }
 
@@ -21,10 +21,13 @@ export interface ReaderCancel {
   readonly cancel: number;
 }
 
-/** `response` is that of the method, as protobuf in base64. */
+/**
+ * `response` is that of the method, as protobuf in base64. `isDown` says that no API server is
+ * ready.
+ */
 export type ReaderAnswer =
   | { readonly id: number; readonly response: string }
-  | { readonly id: number; readonly error: string };
+  | { readonly id: number; readonly error: string; readonly isDown?: boolean };
 
 /** The time after which the process gives up a call. Clients wait for a minute. */
 export const READER_CALL_MS = 50_000;

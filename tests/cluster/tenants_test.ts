@@ -62,7 +62,7 @@ tenantTest(
     await eventually(async () => assert.ok(!await runsReader()), 60_000);
     await eventually(async () => {
       const { text } = await operator.run(["why", "--all"]);
-      assert.match(text, /evil\/long-selector has 0 of 1 pods ready.*didn't match/s);
+      assert.match(text, /evil\/long-selector has 0 of 1 pods ready.*secret "missing" not found/s);
     }, 120_000);
   },
 );

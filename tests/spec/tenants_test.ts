@@ -2,6 +2,7 @@
 // @size ci
 import assert from "node:assert/strict";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import { Code } from "@connectrpc/connect";
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { testsWith } from "$lib/etcd/testing.ts";
@@ -103,6 +104,7 @@ testsWith("etcd", "kube-apiserver")("the objects of a hostile tenant", async (te
     ]);
     assert.deepEqual(skipped.map(skippedText).map((text) => text.replace(/\d+ KiB/, "N KiB")), [
       "Deployment evil/brackets: it has N KiB, so its long values and lists were cut",
+      "Pod evil/on-worker-1: it has N KiB, so its long values and lists were cut",
       "Event evil/long-name: no object can have the name in its involvedObject",
     ]);
   });
@@ -128,6 +130,12 @@ testsWith("etcd", "kube-apiserver")("the objects of a hostile tenant", async (te
     const { workloads, skipped } = await listWorkloads(reader);
     assert.deepEqual([workloads.map(({ namespace }) => namespace), skipped], [["default"], []]);
     assert.equal((await listWorkloads(reader, true)).workloads.length, 3);
+  });
+
+  await test.step("it says that Kubernetes is down only if no API server is ready", async () => {
+    const invalid = reader.call("workloads", Uint8Array.of(0xff), signal);
+    await assert.rejects(invalid, { code: Code.Aborted });
+    await plane.withoutApi(() => assert.rejects(listWorkloads(reader), { code: Code.Unavailable }));
   });
 
   await test.step("drain() evicts a large pod, and names one that cannot be evicted", async () => {

@@ -35,6 +35,17 @@ Deno.test("a run needs no flag if Kubernetes goes down while it measures", async
   assert.match(stderr, /does not check your workloads, because Kubernetes does not answer/);
 });
 
+Deno.test("a run also stops if Kubernetes is up, but lists neither Nodes nor workloads", async () => {
+  await using cluster = await FakeReleases.start();
+  cluster.listsNodes = false;
+  cluster.workloads = () => {
+    throw new ConnectError("the list is too slow", Code.Aborted);
+  };
+  const { code, stderr } = await cluster.run(UPGRADE);
+  assert.equal(code, 1);
+  assert.match(stderr, /Cannot measure your workloads/);
+});
+
 Deno.test("a run names each object that a control plane has left out, and goes on", async () => {
   await using cluster = await FakeReleases.start();
   cluster.workloads = () => ({ skipped: [{ object: "Deployment evil/big", reason: "too large" }] });

@@ -11,7 +11,11 @@ export interface HostileObject {
 const BRACKETS = "[".repeat(1_000_001);
 
 function podSpec(value: string): object {
-  return { containers: [{ name: "c", image: "none", env: [{ name: "A", value }] }] };
+  // The missing Secret keeps the pod from starting, and only an Event says so.
+  const volumes = [{ name: "data", secret: { secretName: "missing" } }];
+  const volumeMounts = [{ name: "data", mountPath: "/data" }];
+  const containers = [{ name: "c", image: "none", env: [{ name: "A", value }], volumeMounts }];
+  return { volumes, containers, terminationGracePeriodSeconds: 1 };
 }
 
 function deployment(name: string, replicas: number, spec: object, selector = {}): HostileObject {
@@ -44,7 +48,7 @@ export const BRACKETS_DEPLOYMENT: HostileObject = deployment("brackets", 0, podS
 export const LONG_SELECTOR_DEPLOYMENT: HostileObject = deployment(
   "long-selector",
   1,
-  { ...podSpec(""), nodeSelector: { missing: "label" } },
+  podSpec(""),
   {
     matchExpressions: [{
       key: "other",
@@ -56,7 +60,7 @@ export const LONG_SELECTOR_DEPLOYMENT: HostileObject = deployment(
 
 /** Returns a pod on a node, whose JSON seems to have a million lists. */
 export function bracketsPod(nodeName: string): HostileObject {
-  const spec = { ...podSpec(BRACKETS), nodeName, terminationGracePeriodSeconds: 1 };
+  const spec = { ...podSpec(BRACKETS), nodeName };
   return { type: TYPES.pods, object: { metadata: { name: `on-${nodeName}` }, spec } };
 }
 

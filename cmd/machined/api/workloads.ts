@@ -3,7 +3,6 @@ import { type DescMessage, fromBinary, type MessageShape, toBinary } from "@bufb
 import { Code, ConnectError, type ServiceImpl } from "@connectrpc/connect";
 import { callOrigin, hasRole } from "$lib/access/mod.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
 import type { ReaderMethod } from "$lib/workloads/mod.ts";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";
 import { precondition } from "../config/refusals.ts";
@@ -27,7 +26,7 @@ export function workloadsApi(
       const response = await machine.workloadReader.call(name, toBinary(input, request), signal);
       return fromBinary(output, response);
     } catch (error) {
-      throw new ConnectError(messageOf(error), Code.Unavailable);
+      throw ConnectError.from(error, Code.Unavailable);
     }
   }
   const { method } = ClusterService;

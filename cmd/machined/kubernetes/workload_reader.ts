@@ -3,6 +3,7 @@
  * the first call, and ends when no call has come for half a minute.
  */
 import { Buffer } from "node:buffer";
+import { Code, ConnectError } from "@connectrpc/connect";
 import { unlessAborted } from "$lib/clock/mod.ts";
 import { get, type StateReader } from "$lib/cosi/mod.ts";
 import { linesOf, type SecureTarget } from "$lib/http/mod.ts";
@@ -53,7 +54,7 @@ export class WorkloadReader {
   /**
    * Returns the encoded response to an encoded request.
    *
-   * @throws {Error} if Kubernetes does not answer, or if the process has ended
+   * @throws {ConnectError} `Unavailable` if Kubernetes is down, and `Aborted` if it is not
    */
   async call(method: ReaderMethod, request: Uint8Array, signal: AbortSignal): Promise<Uint8Array> {
     // The process starts while its certificate is issued.
@@ -62,7 +63,9 @@ export class WorkloadReader {
     const targets = await this.deps.targets();
     const call = { method, request: Buffer.from(request).toString("base64"), targets };
     const answer = await process.call(call, signal);
-    if ("error" in answer) throw new Error(answer.error);
+    if ("error" in answer) {
+      throw new ConnectError(answer.error, answer.isDown ? Code.Unavailable : Code.Aborted);
+    }
     return Buffer.from(answer.response, "base64");
   }
 }

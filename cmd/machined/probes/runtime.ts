@@ -61,14 +61,15 @@ export async function podStartProbe({ pod, isTrial }: ProbeContext): Promise<Pro
 export async function roomProbe(context: ProbeContext): Promise<ProbeResult> {
   const { kube, node, pods, isTrial, signal } = context;
   if (!isTrial) return undefined;
-  const assigned = await pods();
+  const exempt = await exemptNamespaces(kube, { signal });
+  const assigned = (await pods()).filter(({ metadata }) =>
+    !exempt.includes(metadata.namespace ?? "")
+  );
   const pressure = node.status?.conditions?.find(({ type, status }) =>
     type.endsWith("Pressure") && status === "True"
   );
-  const exempt = await exemptNamespaces(kube, { signal });
   // Each refused pod is a problem of its own, because those of an earlier change stay in the list.
   const refused = assigned.filter(({ status }) => status?.reason?.startsWith("OutOf"))
-    .filter(({ metadata }) => !exempt.includes(metadata.namespace ?? ""))
     .map(({ metadata: { name, namespace }, status }): ProbeProblem => {
       const detail = `the kubelet refuses the pod ${name}: ${quotable(status?.message ?? "")}; ` +
         exemptHint(namespace);

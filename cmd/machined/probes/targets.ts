@@ -4,7 +4,7 @@
  */
 import { eachObject, type LabelSelector, selects, TYPES } from "$lib/kube/mod.ts";
 import { APID_PORT } from "$lib/role/paths.ts";
-import { exemptNamespaces, outsideSelector } from "$lib/workloads/mod.ts";
+import { exemptNamespaces, outsideTerms } from "$lib/workloads/mod.ts";
 import { PROBE_NAMESPACE, type ProbeContext, READ_MS } from "./context.ts";
 import { connects } from "./packets.ts";
 
@@ -44,7 +44,7 @@ export interface RemotePod {
 export async function remotePods({ kube, node, signal }: ProbeContext): Promise<RemotePod[]> {
   const call = { signal, timeoutMs: READ_MS };
   const services: Service[] = [];
-  const others = outsideSelector(["kube-system", ...await exemptNamespaces(kube, call)]);
+  const others = outsideTerms(["kube-system", ...await exemptNamespaces(kube, call)]).join();
   for (const fieldSelector of ["metadata.namespace=kube-system", others]) {
     const select = { fieldSelector, limit: `${MAX_SERVICES / 2}` };
     services.push(...(await kube.list<Service>(TYPES.services, select, call)).items);

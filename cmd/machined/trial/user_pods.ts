@@ -61,9 +61,9 @@ export function checksWorkloads(config: MachineConfig | undefined): boolean {
 /** @throws {Error} if Kubernetes or containerd does not answer */
 async function readNodePods(machine: PodMachine, signal: AbortSignal): Promise<NodePods> {
   using own = await ownKube(machine);
-  const [pods, exempt, node, { containers }] = await Promise.all([
-    listPods(own.kube, own.node, signal),
-    exemptNamespaces(own.kube, { signal }),
+  const exempt = await exemptNamespaces(own.kube, { signal });
+  const [pods, node, { containers }] = await Promise.all([
+    listPods(own.kube, own.node, signal, exempt),
     own.kube.find<{ status?: { allocatable?: object } }>(TYPES.nodes, { name: own.node }, {
       signal,
     }),
@@ -73,9 +73,7 @@ async function readNodePods(machine: PodMachine, signal: AbortSignal): Promise<N
   const resources = Object.entries(node?.status?.allocatable ?? {})
     .filter(([name, amount]) => name.includes("/") && amount !== "0").map(([name]) => name);
   return {
-    pods: (pods as readonly Pod[]).filter(({ metadata }) =>
-      !exempt.includes(metadata.namespace ?? "")
-    ),
+    pods: pods as readonly Pod[],
     running: new Set(running.map(({ id }) => id)),
     resources,
     nowMs: Date.now(),

@@ -43,9 +43,6 @@ const EARLIER_HARM_MS = 30_000;
 /** The fields that can make the API server refuse the pods of a workload. */
 const OF_ADMISSION = /^cluster\.(apiServer|extraManifests|inlineManifests)\b/;
 
-const WITHOUT_WORKLOADS =
-  "warning: this run does not check your workloads, because Kubernetes does not answer";
-
 /** The planned changes of a run. */
 export interface RunIntent {
   /** The new configurations by host, as far as they are known before the run. */
@@ -85,13 +82,12 @@ export class Gate {
     const hasKubernetes = states.some(({ listed }) => listed !== undefined);
     this.#probed = hasProbes && hasKubernetes ? probedHosts(states, [...edits.keys()]) : [];
     this.#checksAdmission = fields.some((field) => OF_ADMISSION.test(field));
-    const needsWorkloads = this.checksWorkloads && !isIdle;
-    if (needsWorkloads && !hasKubernetes && states.some(hasQuorum)) {
-      this.wait.say(WITHOUT_WORKLOADS);
-    }
+    // A worker can make the list of Nodes fail, so its absence does not show that Kubernetes is down.
+    const mayHaveWorkloads = hasKubernetes || states.some(hasQuorum);
+    const needsWorkloads = this.checksWorkloads && mayHaveWorkloads && !isIdle;
     const [probed, workloads] = await Promise.all([
       this.#probed.length > 0 ? readStates(this.members(), this.#probed) : states,
-      needsWorkloads && hasKubernetes ? this.#firstWorkloads() : [],
+      needsWorkloads ? this.#firstWorkloads(hasKubernetes) : [],
     ]);
     const isExcused = ({ restartAgeSeconds = Infinity }: Workload) =>
       restartAgeSeconds < STABLE_SECONDS;
@@ -110,11 +106,12 @@ export class Gate {
    *
    * @throws {Error} if Kubernetes works, but they cannot be read
    */
-  async #firstWorkloads(): Promise<Workload[]> {
+  async #firstWorkloads(hasKubernetes: boolean): Promise<Workload[]> {
     const request = { restarts: true, admission: this.#checksAdmission };
     const { signal, say } = this.wait;
+    const statusOf = (error: unknown) => failureOf("", error).status ?? "";
     const isRetriable = (error: unknown) =>
-      ["Unavailable", "ResourceExhausted"].includes(failureOf("", error).status ?? "");
+      hasKubernetes && ["Unavailable", "ResourceExhausted", "Aborted"].includes(statusOf(error));
     try {
       const attempts = { isRetriable, times: 5, pauseMs: POLL_MS, signal };
       const { workloads, skipped } = await retry(() => this.cluster.workloads(request), attempts);
@@ -122,13 +119,16 @@ export class Gate {
       return workloads;
     } catch (error) {
       signal.throwIfAborted();
-      if (listedMembers(await readStates(this.members()))) {
+      // A control plane gives this status if its API server is ready.
+      const isUp = statusOf(error) === "Aborted" ||
+        hasKubernetes && listedMembers(await readStates(this.members())) !== undefined;
+      if (isUp) {
         throw new Error(
           `Cannot measure your workloads: ${callFault(error)}; to run without this check, add ` +
             `--skip-workload-check; ${exemptHint()}`,
         );
       }
-      say(WITHOUT_WORKLOADS);
+      say("warning: this run does not check your workloads, because Kubernetes does not answer");
       return [];
     }
   }

@@ -97,22 +97,18 @@ export async function renewSecretTokens(
     skipped.add(secret);
     say(`warning: the Secret ${secret} has no new token; create it again: ${reason}`);
   };
-  let hasSecrets = false;
-  let fewest = Infinity;
-  let progressMs = clock.monotonic();
+  let clearedMs: number | undefined;
   await waitUntil("the new tokens in Secrets", async () => {
     const waiting = await withKube((kube) => clearSecretTokens(kube, former, skipped, skip));
     if (waiting.length === 0) return undefined;
-    hasSecrets = true;
-    if (waiting.length < fewest) progressMs = clock.monotonic();
-    fewest = Math.min(fewest, waiting.length);
-    if (clock.monotonic() - progressMs < RENEWAL_MS) {
+    clearedMs ??= clock.monotonic();
+    if (clock.monotonic() - clearedMs < RENEWAL_MS) {
       return `waiting for a new token in the Secret ${waiting[0]}`;
     }
     for (const secret of waiting) skip(secret, `none has come in ${formatDuration(RENEWAL_MS)}`);
     return undefined;
   }, options);
-  return hasSecrets;
+  return clearedMs !== undefined;
 }
 
 /** Removes the tokens of the `former` keys. Returns the names of the Secrets that have none now. */

@@ -684,7 +684,8 @@ export const ClusterService: GenService<{
     output: typeof LockResponseSchema;
   },
   /**
-   * Lists the Deployments, StatefulSets and DaemonSets. Only control planes serve this.
+   * Lists the Deployments, StatefulSets and DaemonSets. Only control planes serve this. It fails
+   * with UNAVAILABLE if no API server is ready, and otherwise with ABORTED.
    *
    * @generated from rpc cluster.ClusterService.Workloads
    */

@@ -321,7 +321,9 @@ async function requestCertificate(
   }, { signal });
   for (let checks = 0; checks < MAX_CHECKS; checks++) {
     await clock.sleep(CHECK_PERIOD_MS, signal);
-    const request = await api.find<SigningRequest>(TYPES.signingRequests, { name }, { signal });
+    // Only the signer writes the certificate, which can be a long chain.
+    const call = { signal, isWhole: true };
+    const request = await api.find<SigningRequest>(TYPES.signingRequests, { name }, call);
     const { certificate } = request?.status ?? {};
     if (!certificate) continue;
     const crt = atob(certificate);

@@ -4,8 +4,9 @@
  */
 import type { Cri } from "$lib/containerd/mod.ts";
 import type { Controller } from "$lib/cosi/mod.ts";
-import { eachObject, type KubeClient, type KubeObject, TYPES } from "$lib/kube/mod.ts";
+import { type KubeClient, type KubeObject, TYPES } from "$lib/kube/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
+import { eachOutside } from "$lib/workloads/mod.ts";
 import { isStatic, readySandboxes, type StopOrder } from "../../containers/stop_pods.ts";
 import type { OwnKube } from "./node.ts";
 
@@ -24,30 +25,36 @@ export function priorityOf({ spec }: KubeObject): number {
   return (spec as PodSpec | undefined)?.priority ?? 0;
 }
 
-/** The kubelet limits the pods that run, but a tenant can leave any number that have ended. */
-const MAX_ENDED_IN_NAMESPACE = 250;
+/**
+ * How much JSON is kept of the pods of one namespace that have ended, and of its other pods. That
+ * is about 2,000 pods each. The kubelet limits only how many of them run.
+ */
+const MAX_NAMESPACE_LENGTH = 16 * 1024 * 1024;
 
 export function hasEnded({ status }: KubeObject): boolean {
   const { phase } = (status ?? {}) as { phase?: string };
   return phase === "Succeeded" || phase === "Failed";
 }
 
-/** Returns the pods of a node. Of those that have ended, it returns some of each namespace. */
+/**
+ * Returns the pods of a node, up to a limit for each namespace.
+ *
+ * @param exempt the namespaces to leave out
+ */
 export async function listPods(
   kube: Pick<KubeClient, "list">,
   node: string,
   signal: AbortSignal,
+  exempt: readonly string[] = [],
 ): Promise<readonly KubeObject[]> {
-  const select = { fieldSelector: `spec.nodeName=${node}` };
   const pods: KubeObject[] = [];
-  const ended = new Map<string | undefined, number>();
-  for await (const pod of eachObject<KubeObject>(kube, TYPES.pods, select, { signal })) {
-    if (hasEnded(pod)) {
-      const count = ended.get(pod.metadata.namespace) ?? 0;
-      if (count >= MAX_ENDED_IN_NAMESPACE) continue;
-      ended.set(pod.metadata.namespace, count + 1);
-    }
-    pods.push(pod);
+  const lengths = new Map<string, number>();
+  const onNode = [`spec.nodeName=${node}`];
+  for await (const pod of eachOutside<KubeObject>(exempt, kube, TYPES.pods, { signal }, onNode)) {
+    const group = `${pod.metadata.namespace} ${hasEnded(pod)}`;
+    const length = (lengths.get(group) ?? 0) + JSON.stringify(pod).length;
+    lengths.set(group, length);
+    if (length <= MAX_NAMESPACE_LENGTH) pods.push(pod);
   }
   return pods;
 }

@@ -1,0 +1,29 @@
+import assert from "node:assert/strict";
+import { type Clock, systemClock } from "$lib/clock/mod.ts";
+import { renewPodTokens, type TokenDeps } from "./tokens.ts";
+
+/** Renews the tokens of a node whose pods keep these, by the keys that have signed them. */
+async function renew(podTokens: Readonly<Record<string, string>>): Promise<string[]> {
+  const deps = {
+    configs: () => Promise.resolve([{ node: "w1" }]),
+    status: () => Promise.resolve({ podTokens }),
+    restartKubelet: () => Promise.resolve(),
+    withKube: () => Promise.resolve([]),
+  } as unknown as TokenDeps;
+  let nowMs = 0;
+  const sleep = async () => void (nowMs += 30_000);
+  const clock: Clock = { ...systemClock, monotonic: () => nowMs, sleep };
+  const lines: string[] = [];
+  const say = (line: string) => void lines.push(line);
+  const { signal } = new AbortController();
+  await renewPodTokens(deps, ["old"], { clock, say, signal, timeoutMs: 600_000, reloadMs: 0 });
+  return lines;
+}
+
+Deno.test("renewPodTokens() names a pod that keeps its old token, and goes on", async () => {
+  assert.match((await renew({ old: "u1", new: "u2" })).join("\n"), /warning: .* its UID is u1/);
+});
+
+Deno.test("renewPodTokens() fails if the kubelet renews no token at all", async () => {
+  await assert.rejects(renew({ old: "u1" }), /Cannot confirm the new tokens of the pods on w1/);
+});
