@@ -2,7 +2,6 @@
  * Tests a node that already has a configuration with invalid values, such as one saved by an older
  * release.
  */
-// @size ci
 import assert from "node:assert/strict";
 import { applyPatch } from "$lib/config/mod.ts";
 import { bootTest } from "../support/boot_test_case.ts";

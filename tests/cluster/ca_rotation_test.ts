@@ -2,7 +2,7 @@
  * Tests `rotate-ca` with a control plane and a worker, or with three control planes if `TEST_SIZE`
  * is `long`. The pods are CoreDNS, kube-proxy and flannel, which read the CA only when they start.
  */
-// @size ci, long
+// @size all, long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { decodeSecrets, parseConfig, type SecretsBundle, secretsOf } from "$lib/config/mod.ts";

@@ -1,4 +1,5 @@
 /** Runs the conformance tests of `conformance.txt` on two nodes behind a load balancer. */
+// @size all
 import assert from "node:assert/strict";
 import { TEST_PAUSE_IMAGE } from "../../mkimage/oci/recipes.ts";
 import { TestProgram } from "../conformance/e2e.ts";

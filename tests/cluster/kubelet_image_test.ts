@@ -1,5 +1,5 @@
 /** Where the kubelet comes from: its name, its digest and its mirrors, with real containerd. */
-// @size ci, long
+// @size all, long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { IMAGES, KUBERNETES_VERSION } from "$lib/config/mod.ts";

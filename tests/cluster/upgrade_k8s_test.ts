@@ -4,7 +4,7 @@
  * The long tests take two nodes through all minor versions. The others compile only one version,
  * and start one node with its images under the tag of an earlier patch release.
  */
-// @size ci, long
+// @size all, long
 import assert from "node:assert/strict";
 import { createInterface } from "node:readline";
 import { Readable } from "node:stream";
