@@ -82,7 +82,7 @@ export class Gate {
     const hasKubernetes = states.some(({ listed }) => listed !== undefined);
     this.#probed = hasProbes && hasKubernetes ? probedHosts(states, [...edits.keys()]) : [];
     this.#checksAdmission = fields.some((field) => OF_ADMISSION.test(field));
-    // A worker can make the list of Nodes fail, so its absence does not show that Kubernetes is down.
+    // A worker can make the list of Nodes fail although Kubernetes is up.
     const mayHaveWorkloads = hasKubernetes || states.some(hasQuorum);
     const needsWorkloads = this.checksWorkloads && mayHaveWorkloads && !isIdle;
     const [probed, workloads] = await Promise.all([
