@@ -44,10 +44,13 @@ async function makeNode(
       steps.push(patch.spec.unschedulable ? "cordon" : "uncordon");
     },
     async list({ plural }: ResourceType) {
-      if (plural === "nodes") return { items: Array(nodes - 1).fill({}) };
-      if (goneMs === Infinity) return { items: [DATABASE] };
+      if (plural === "nodes") return { items: Array(nodes - 1).fill({}), metadata: {} };
+      if (goneMs === Infinity) return { items: [DATABASE], metadata: {} };
       const leaving = { deletionTimestamp: "t", deletionGracePeriodSeconds: graceSeconds };
-      return { items: nowMs < goneMs ? [{ metadata: { ...DATABASE.metadata, ...leaving } }] : [] };
+      return {
+        items: nowMs < goneMs ? [{ metadata: { ...DATABASE.metadata, ...leaving } }] : [],
+        metadata: {},
+      };
     },
     async create() {
       if (budget) throw new KubeError(429, "TooManyRequests", "its budget");
