@@ -34,7 +34,9 @@ export const CONTAINER: ImageSettings = {
     ...RUNTIME_FLAGS.filter((flag) => flag !== "--allow-all"),
     "--allow-net",
     `--allow-read=/var/run/secrets/kubernetes.io,${CREDENTIALS.directory}`,
-    "--allow-env=KUBERNETES_SERVICE_HOST,KUBERNETES_SERVICE_PORT,POD_NAME",
+    "--allow-env=KUBERNETES_SERVICE_HOST,KUBERNETES_SERVICE_PORT,POD_NAME,DENO_TLS_CA_STORE",
+    // The public CAs, for the registry of a channel. The flag does not accept their name, "ca".
+    "--allow-sys",
     `--v8-flags=${V8_FLAGS.join(",")}`,
     FILES.program,
   ],

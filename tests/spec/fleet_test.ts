@@ -8,6 +8,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { freePort, testsWith } from "$lib/etcd/testing.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { SecureHttp } from "$lib/http/mod.ts";
 import { Election, hasReason, KubeClient, KubeError, TYPES } from "$lib/kube/mod.ts";
 import { tlsKey } from "$lib/pki/mod.ts";
@@ -385,3 +386,19 @@ testsWith("etcd", "kube-apiserver")(
     for (const node of nodes) await node[Symbol.asyncDispose]();
   },
 );
+
+Deno.test("the permissions of the manager's image let it choose the CAs of its clients", async () => {
+  await using directory = await tempDir();
+  const module = join(ROOT, "lib", "http", "public_cas.ts");
+  const script = join(directory.path, "main.ts");
+  await Deno.writeTextFile(
+    script,
+    `import { publicCas, removeDefaultCas } from ${JSON.stringify(module)};
+    removeDefaultCas();
+    console.log(publicCas().length);`,
+  );
+  const args = [...CONTAINER.entrypoint.slice(1, -1), script];
+  const { stdout, stderr } = await new Deno.Command(Deno.execPath(), { args }).output();
+  const decoder = new TextDecoder();
+  assert.ok(parseInt(decoder.decode(stdout)) > 100, decoder.decode(stderr));
+});
