@@ -40,13 +40,31 @@ export interface Oversized {
 
 /** Parses the JSON of one object, and cuts its strings, lists and maps to the limits. */
 export function parseObject<T>(json: string): T & Oversized {
+  if (json.length <= MAX_OBJECT_LENGTH) return withinLimits(JSON.parse(json)) as T & Oversized;
   let object = cut(JSON.parse(json), LIMITS) as T & Oversized;
-  if (json.length <= MAX_OBJECT_LENGTH) return object;
   for (const limits of LOWER_LIMITS) {
     if (JSON.stringify(object).length <= MAX_OBJECT_LENGTH) break;
     object = cut(object, limits) as T & Oversized;
   }
   return { ...object, originalLength: json.length };
+}
+
+/** Returns a value, or a cut copy of it. Hardly any needs one, and a copy takes far more time. */
+export function withinLimits(value: unknown): unknown {
+  return exceedsLimits(value) ? cut(value, LIMITS) : value;
+}
+
+function exceedsLimits(value: unknown, depth = 0): boolean {
+  if (typeof value === "string") return value.length > LIMITS.characters;
+  if (typeof value !== "object" || value === null) return false;
+  const fields = value as Readonly<Record<string, unknown>>;
+  const keys = Object.keys(fields);
+  if (depth >= MAX_DEPTH || keys.length > LIMITS.entries) return true;
+  for (const key of keys) {
+    if (key === UNUSED_KEY) continue;
+    if (key.length > LIMITS.characters || exceedsLimits(fields[key], depth + 1)) return true;
+  }
+  return false;
 }
 
 /** Cuts a text. Its new last character keeps it from being a valid name, number or encoding. */

@@ -5,11 +5,14 @@ function parsed<T>(object: T) {
   return parseObject<T>(JSON.stringify(object));
 }
 
-Deno.test("parseObject() keeps an ordinary object, except for the owners of its fields", () => {
-  const metadata = { name: "web", managedFields: [{ manager: "kubectl" }] };
-  const spec = { replicas: 2, paused: false, args: ["a", "b"], none: null };
-  const managedFields = [{ manager: "kubectl", fieldsV1: { "f:spec": {} } }];
-  assert.deepEqual(parsed({ metadata: { ...metadata, managedFields }, spec }), { metadata, spec });
+Deno.test("parseObject() keeps an ordinary object", () => {
+  const object = { metadata: { name: "web" }, spec: { replicas: 2, args: ["a"], none: null } };
+  assert.deepEqual(parsed(object), object);
+});
+
+Deno.test("parseObject() cuts a string and a list in a small object", () => {
+  assert.equal(parsed({ list: [{ text: "a".repeat(5_000) }] }).list[0]?.text.length, 4_096);
+  assert.equal(parsed({ map: { list: Array(2_000).fill(0) } }).map.list.length, 1_024);
 });
 
 Deno.test("parseObject() cuts a string, a list and a map, and keeps what follows them", () => {

@@ -4,7 +4,7 @@
  */
 import { Buffer } from "node:buffer";
 import { setImmediate } from "node:timers/promises";
-import { type Oversized, parseObject } from "./limits.ts";
+import { MAX_OBJECT_LENGTH, type Oversized, parseObject, withinLimits } from "./limits.ts";
 
 /** A list of objects in the API server's response. */
 export interface KubeList<T> {
@@ -44,7 +44,43 @@ const TURN_BYTES = 512 * 1024;
  */
 export async function readList<T>(
   body: AsyncIterable<Uint8Array> | Iterable<Uint8Array>,
-  { isWhole = false, isNeeded = () => true, maxBytes = Infinity }: ListOptions<T> = {},
+  options: ListOptions<T> = {},
+): Promise<KubeList<T>> {
+  const chunks = joined(body);
+  const start: Uint8Array[] = [];
+  for (let bytes = 0; bytes <= MAX_OBJECT_LENGTH;) {
+    const { done, value } = await chunks.next();
+    if (done) return parseShortList(Buffer.concat(start).toString(), options);
+    start.push(value);
+    bytes += value.length;
+  }
+  try {
+    return await readLongList(joined(start, chunks), options);
+  } finally {
+    await chunks.return();
+  }
+}
+
+async function* joined(
+  ...parts: readonly (AsyncIterable<Uint8Array> | Iterable<Uint8Array>)[]
+): AsyncGenerator<Uint8Array, void> {
+  for (const part of parts) yield* part;
+}
+
+/** Parses a list that cannot have a large object. The parser of V8 is faster than splitting it. */
+function parseShortList<T>(
+  json: string,
+  { isWhole = false, isNeeded = () => true }: ListOptions<T>,
+): KubeList<T> {
+  const { metadata = { resourceVersion: "" }, ...fields } = JSON.parse(json);
+  const objects: T[] = Object.values(fields).filter(Array.isArray).flat();
+  const items = isWhole ? objects : objects.map((object) => withinLimits(object) as T);
+  return { items: items.filter(isNeeded), metadata };
+}
+
+async function readLongList<T>(
+  body: AsyncIterable<Uint8Array>,
+  { isWhole = false, isNeeded = () => true, maxBytes = Infinity }: ListOptions<T>,
 ): Promise<KubeList<T>> {
   const splitter = new ListSplitter();
   const items: T[] = [];
