@@ -2,7 +2,7 @@
  * Tests a cluster with one control plane node: its start, as described in "Control Plane" of the
  * documentation, and its workloads. Each test continues with the cluster of the previous one.
  */
-// @size ci, long
+// @size all, long
 import assert from "node:assert/strict";
 import { KUBERNETES_VERSION } from "$lib/config/mod.ts";
 import { tlsKey } from "$lib/pki/mod.ts";
