@@ -16,7 +16,7 @@ export interface ReaderCall {
   readonly targets: readonly SecureTarget[];
 }
 
-/** Says that nobody waits for the answer to a call any more. The process still sends one. */
+/** Cancels a call. The process still sends an answer to it. */
 export interface ReaderCancel {
   readonly cancel: number;
 }

@@ -1,4 +1,4 @@
-/** What a call of the API does to the polls of a node at rest. */
+/** The effect of API calls on the polls of a node at rest. */
 import { isPrivileged } from "$lib/access/mod.ts";
 import type { Polls } from "$lib/clock/mod.ts";
 import type { Routes } from "$lib/grpc/mod.ts";

@@ -20,7 +20,7 @@ async function renew(podTokens: Readonly<Record<string, string>>): Promise<strin
   return lines;
 }
 
-Deno.test("renewPodTokens() names a pod that keeps its old token, and goes on", async () => {
+Deno.test("renewPodTokens() names a pod that keeps its old token, and continues", async () => {
   assert.match((await renew({ old: "u1", new: "u2" })).join("\n"), /warning: .* its UID is u1/);
 });
 
