@@ -46,8 +46,8 @@ export async function main(): Promise<void> {
     }
     const manifest = await openImage({ cmdline, target: NEW_ROOT });
     log(`image ${manifest.version}, root hash ${manifest.verity.rootHash}`);
-    switchRoot(NEW_ROOT);
     const { path, args, env } = roleCommand("machined", [], ownLayout());
+    switchRoot(NEW_ROOT, path);
     execve(path, [path, ...args], env);
   } catch (error) {
     await stopBoot(error, cmdline);

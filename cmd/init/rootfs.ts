@@ -1,6 +1,6 @@
 /** The root filesystem: signature and dm-verity device, mounts, and the switch to the new root. */
 import { attachLoop } from "$ffi/block_device.ts";
-import { mount, type MountRequest, moveMount, moveRoot, MS } from "$ffi/mount.ts";
+import { bindMount, mount, type MountRequest, moveMount, moveRoot, MS } from "$ffi/mount.ts";
 import { openVerity, verityTarget } from "$ffi/device_mapper.ts";
 import { pollUntil } from "$lib/clock/mod.ts";
 import type { KernelCmdline } from "$lib/cmdline/mod.ts";
@@ -143,13 +143,16 @@ export function mountPseudo(): void {
 /**
  * Makes `newRoot` the root directory: mounts tmpfs directories, moves the pseudo filesystems and
  * deletes the files of the initramfs to free their memory.
+ *
+ * @param runtime the path of the program that PID 1 executes next, the same in both roots
  */
-export function switchRoot(newRoot: string): void {
+export function switchRoot(newRoot: string, runtime: string): void {
   for (const request of TMPFS) mount({ ...request, target: newRoot + request.target });
   keepManifest(newRoot);
+  keepRuntime(newRoot, runtime);
   for (const target of ["/proc", "/sys", "/dev"]) moveMount(target, newRoot + target);
   const initramfs = Deno.statSync("/").dev;
-  unlinkAll("/", initramfs);
+  unlinkAll("/", initramfs, runtime);
   moveRoot(newRoot);
 }
 
@@ -161,13 +164,25 @@ function keepManifest(newRoot: string): void {
   }
 }
 
-/** Deletes all files on device `dev` below `directory`, without entering other mounts. */
-function unlinkAll(directory: string, dev: number): void {
+/**
+ * Mounts the runtime of the initramfs over the equal file of the image, which would have to be
+ * decompressed again. dm-verity does not check this copy. But nobody can change it, not even
+ * through a writable mount: open(2) fails with ETXTBSY as long as PID 1 executes the file.
+ */
+function keepRuntime(newRoot: string, runtime: string): void {
+  bindMount(runtime, newRoot + runtime, { flags: MS.RDONLY | NOSUID | NODEV });
+}
+
+/**
+ * Deletes the files on device `dev` below `directory`, without entering other mounts. The file
+ * `kept` stays, because /proc/self/exe would otherwise end with " (deleted)".
+ */
+function unlinkAll(directory: string, dev: number, kept: string): void {
   for (const entry of Deno.readDirSync(directory)) {
     const path = directory === "/" ? `/${entry.name}` : `${directory}/${entry.name}`;
     const info = Deno.lstatSync(path);
-    if (info.dev !== dev) continue;
-    if (info.isDirectory) unlinkAll(path, dev);
+    if (info.dev !== dev || path === kept) continue;
+    if (info.isDirectory) unlinkAll(path, dev, kept);
     else Deno.removeSync(path);
   }
 }

@@ -56,6 +56,10 @@ faultTest("apid restarts after SIGKILL, and the API responds", async () => {
   await untilRestarted("apid", from);
 });
 
+faultTest("root cannot write the runtime, even through a writable mount", async () => {
+  assert.match(await line.ask("writeRuntime"), /^error Text file busy/);
+});
+
 faultTest("10,000 double-forked orphans are reaped within a second", async () => {
   assert.equal(await line.ask("orphans 10000", BOOT_MS), "zombies 0");
   await node.machine.version({});

@@ -9,8 +9,8 @@ import { tempDir } from "$lib/files/mod.ts";
 import { bootTest } from "../support/boot_test_case.ts";
 import { BOOT_MS, builtManifest, DIST, EVENT_MS, startNode } from "../support/node.ts";
 import {
+  contentBlocks,
   flipEveryBlock,
-  middleBlocks,
   treeOffset,
   withFile,
   withFlippedRootfs,
@@ -87,7 +87,7 @@ bootTest("a modified hash tree stops the boot", async () => {
 });
 
 bootTest("modified programs cause a dm-verity panic before machined runs", async () => {
-  const offsets = middleBlocks(await builtManifest());
+  const offsets = contentBlocks(await builtManifest());
   await assertBootStops(
     (directory) => withFlippedRootfs(directory, offsets),
     /dm-verity device corrupted|Attempted to kill init/,

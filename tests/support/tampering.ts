@@ -65,11 +65,13 @@ export async function flipEveryBlock(path: string, { verity }: Manifest): Promis
 }
 
 /**
- * Returns one byte offset for each block in the middle third of the image, which contains programs.
+ * Returns one byte offset for each block with the content of files. It leaves out a hundredth at
+ * each end of the image, for the superblock and the tables.
  */
-export function middleBlocks({ verity }: Manifest): number[] {
-  const third = Math.floor(verity.dataBlocks / 3);
-  return Array.from({ length: third }, (_, i) => (third + i) * verity.blockSizeBytes + 100);
+export function contentBlocks({ verity }: Manifest): number[] {
+  const margin = Math.ceil(verity.dataBlocks / 100);
+  const length = verity.dataBlocks - 2 * margin;
+  return Array.from({ length }, (_, i) => (margin + i) * verity.blockSizeBytes + 100);
 }
 
 /** Returns the offset of the hash tree, which follows the data and the verity superblock. */

@@ -35,8 +35,8 @@ export async function main(): Promise<void> {
   countBootAttempt(cmdline, uefi);
   if (fault === "earlySpin") spin();
   await openImage({ cmdline, target: NEW_ROOT });
-  switchRoot(NEW_ROOT);
   const { path, args, env } = roleCommand("machined");
+  switchRoot(NEW_ROOT, path);
   if (fault === "noContainerd") bindMount("/dev/null", "/usr/bin/containerd");
   const preload = fault === "blockedLoop" ? [blocker()] : [];
   execve(path, [path, ...args.slice(0, 1), ...preload, ...args.slice(1)], env);

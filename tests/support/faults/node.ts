@@ -5,8 +5,10 @@
  *
  * @module
  */
+import { MS, remount } from "$ffi/mount.ts";
 import { type Controller, type ControllerRuntime, weak } from "$lib/cosi/mod.ts";
 import { MachineConfig } from "$lib/resources/mod.ts";
+import { NODE_FILES } from "$lib/role/mod.ts";
 import { main as machined } from "../../../cmd/machined/main.ts";
 import type { Machine } from "../../../cmd/machined/machine.ts";
 
@@ -121,6 +123,11 @@ function commands(machine: Machine, faults: Faults): Record<string, Command> {
     free: async (directory) => {
       await Deno.remove(`${directory}/${FILLING}`, { recursive: true });
       return "free";
+    },
+    writeRuntime: () => {
+      remount(NODE_FILES.runtime, MS.BIND);
+      Deno.openSync(NODE_FILES.runtime, { write: true }).close();
+      return "opened for writing";
     },
     descriptors: (role) => [...Deno.readDirSync(`/proc/${pidOf(role)}/fd`)].length,
     bootId: () => Deno.readTextFileSync("/proc/sys/kernel/random/boot_id").trim(),
