@@ -275,6 +275,13 @@ export function parseCertificate(pem: string, what = "certificate"): x509.X509Ce
   });
 }
 
+/** Returns a new certificate in PEM. Keeps its parsed form, because callers usually inspect it. */
+export function certificatePem(crt: x509.X509Certificate): string {
+  const pem = encodePem("CERTIFICATE", new Uint8Array(crt.rawData));
+  parsed.get(pem, () => crt);
+  return pem;
+}
+
 /**
  * Returns a random positive number with 127 bits in hexadecimal, so that all have the same length.
  */

@@ -1,4 +1,5 @@
 import {
+  certificatePem,
   distinguishedName,
   parseCertificate,
   sanExtension,
@@ -19,6 +20,7 @@ import {
   keySpki,
   pemBlock,
   type PemPair,
+  type Signer,
   signer,
 } from "./key.ts";
 
@@ -119,7 +121,7 @@ export async function signItself(
     signingAlgorithm: signature,
     extensions: [...extensions, await x509.SubjectKeyIdentifierExtension.create(keys.publicKey)],
   });
-  return encodePem("CERTIFICATE", new Uint8Array(crt.rawData));
+  return certificatePem(crt);
 }
 
 /** Issues a certificate for the subject, the names and the public key in `leaf`. */
@@ -134,31 +136,49 @@ async function sign(issuance: Issuance, leaf: CsrInfo): Promise<string> {
 
 /** Issues a certificate. Adds the key identifiers and the names of the owner to the extensions. */
 async function issue(
-  { ca: { crt, key }, now, lifetimeMs }: Omit<Issuance, "usages">,
+  { ca, now, lifetimeMs }: Omit<Issuance, "usages">,
   owner: { readonly subject: Subject; readonly publicKey: x509.PublicKey; readonly sans: Sans },
   extensions: readonly x509.Extension[],
 ): Promise<string> {
-  const ca = parseCertificate(crt, "CA certificate");
-  checkCa(ca, key);
-  const { keys, signature } = await signer(key);
+  const { certificate, keyIdentifier, keys, signature } = await loadAuthority(ca);
   const { publicKey } = owner;
   const subject = distinguishedName(owner.subject);
   const issued = await x509.X509CertificateGenerator.create({
     serialNumber: serialNumber(),
     subject,
-    issuer: ca.subjectName,
-    ...validityWithin(ca, now, lifetimeMs),
+    issuer: certificate.subjectName,
+    ...validityWithin(certificate, now, lifetimeMs),
     publicKey,
     signingKey: keys.privateKey,
     signingAlgorithm: signature,
     extensions: [
       ...extensions,
       await x509.SubjectKeyIdentifierExtension.create(publicKey),
-      await x509.AuthorityKeyIdentifierExtension.create(ca),
+      keyIdentifier,
       ...sanExtension(owner.sans, subject.length === 0),
     ],
   });
-  return encodePem("CERTIFICATE", new Uint8Array(issued.rawData));
+  return certificatePem(issued);
+}
+
+/** A CA that is ready to sign. */
+interface Authority extends Signer {
+  readonly certificate: x509.X509Certificate;
+  readonly keyIdentifier: x509.Extension;
+}
+
+/** A control plane issues several certificates with each CA when it starts. */
+const authorities = new WeakMap<PemPair, Authority>();
+
+async function loadAuthority(ca: PemPair): Promise<Authority> {
+  const known = authorities.get(ca);
+  if (known) return known;
+  const certificate = parseCertificate(ca.crt, "CA certificate");
+  checkCa(certificate, ca.key);
+  const keyIdentifier = await x509.AuthorityKeyIdentifierExtension.create(certificate);
+  const authority = { ...await signer(ca.key), certificate, keyIdentifier };
+  authorities.set(ca, authority);
+  return authority;
 }
 
 /** Object identifiers of the extended key usages. */
