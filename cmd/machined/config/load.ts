@@ -63,6 +63,8 @@ export interface ConfigTaskDeps extends Configs {
     refresh(): Promise<void>;
   };
   readonly hostNames: () => { readonly addresses: readonly string[] };
+  /** Called when the machine begins to wait in maintenance mode. */
+  readonly onMaintenance?: () => void;
 }
 
 /**
@@ -301,6 +303,7 @@ async function waitInMaintenanceMode(
 ): Promise<void> {
   const { identity, hostNames, config, log } = machine;
   await identity.openMaintenance();
+  machine.onMaintenance?.();
   log(`maintenance mode: ${reason}`);
   for (const line of maintenanceHint(hostNames().addresses, identity.fingerprint)) {
     log(`maintenance: ${line}`);

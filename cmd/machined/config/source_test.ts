@@ -40,8 +40,9 @@ Deno.test("fetchConfig() retries until the server has the file", async () => {
   let calls = 0;
   const answer = () => ++calls < 3 ? new Response("", { status: 503 }) : new Response("ok");
   await serve(answer, async (url) => {
-    assert.equal(await text(url, deps(), NEVER), "ok");
-    assert.equal(calls, 3);
+    let retries = 0;
+    assert.equal(await text(url, deps({ onRetry: () => retries++ }), NEVER), "ok");
+    assert.deepEqual({ calls, retries }, { calls: 3, retries: 2 });
   });
 });
 

@@ -26,6 +26,8 @@ export interface FetchDeps {
   readonly log: (line: string) => void;
   /** SMBIOS UUID of the machine, for `?uuid=`. */
   readonly uuid: () => string | undefined;
+  /** Called after each attempt that has failed and will be repeated. */
+  readonly onRetry?: () => void;
 }
 
 /** A permanent error, which retries cannot fix. */
@@ -49,7 +51,10 @@ export async function fetchConfig(
   signal.throwIfAborted();
   return await retry(() => fetchOnce(target, deps.fetch, signal), {
     isRetriable: (error) => !(error instanceof RefusedError),
-    onRetry: (error) => logFault(`configuration not fetched yet, trying again: ${reasonOf(error)}`),
+    onRetry(error) {
+      logFault(`configuration not fetched yet, trying again: ${reasonOf(error)}`);
+      deps.onRetry?.();
+    },
     pauseMs: (failures) => Math.min(FIRST_WAIT_MS * 2 ** (failures - 1), LONGEST_WAIT_MS),
     // The last pause ends within the limit.
     limitMs: FETCH_LIMIT_MS - LONGEST_WAIT_MS,

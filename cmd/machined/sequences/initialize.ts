@@ -199,11 +199,8 @@ function extensionPhases({ host, services }: Machine): Phase[] {
   return ids.length > 0 ? [{ name: "extensions", tasks: [task] }] : [];
 }
 
-/**
- * Waits for the first network setup, and continues without a network after a timeout. Then starts
- * timed, because fetching the configuration over HTTPS requires a roughly correct clock.
- */
-function setupDiscoveryNetwork({ services, log }: Machine): Task {
+/** Waits for the first network setup, and continues without a network after a timeout. */
+function setupDiscoveryNetwork({ services, metadata, log }: Machine): Task {
   return {
     name: "setupDiscoveryNetwork",
     async run(signal) {
@@ -213,23 +210,35 @@ function setupDiscoveryNetwork({ services, log }: Machine): Task {
         signal.throwIfAborted();
         log(`network is not up yet: ${messageOf(error)}`);
       }
-      services.start("timed");
+      // The user data of a cloud may come over HTTPS, which requires a roughly correct clock.
+      if (metadata) services.start("timed");
     },
   };
 }
 
-/** Loads the configuration from the STATE volume, or from the source in the kernel arguments. */
+/**
+ * Loads the configuration from the STATE volume, or from the source in the kernel arguments. Starts
+ * timed if that takes long: in maintenance mode, and when a download fails. With HTTPS, a wrong
+ * clock may be the cause.
+ */
 function loadConfiguration(machine: Machine): Task {
-  const { host, config, log } = machine;
+  const { host, config, services, log } = machine;
   const deps = { clock: systemClock, log };
+  const startTimed = () => services.start("timed");
   return loadConfig({
     ...machine,
     cmdline: host.cmdline,
     savedConfig: config.saved,
     userData: machine.metadata,
+    onMaintenance: startTimed,
     hostNames: () => hostNames(config.running.value?.config),
     fetchConfig: (url, signal) =>
-      fetchConfig(url, { ...deps, fetch: fetchPublic, uuid: () => uniqueUuid(host) }, signal),
+      fetchConfig(url, {
+        ...deps,
+        fetch: fetchPublic,
+        uuid: () => uniqueUuid(host),
+        onRetry: startTimed,
+      }, signal),
     readConfigVolume: (signal, hasRun) =>
       readConfigVolume(
         { ...deps, hasRun, modules: host.modules, volumes: hostVolumes(host.mounter) },
@@ -240,8 +249,15 @@ function loadConfiguration(machine: Machine): Task {
 
 /**
  * Issues the API certificate, if this node can sign it. networkd applies the configuration by
- * itself.
+ * itself. timed starts afterwards, because its start would delay the API. The certificates of
+ * Kubernetes wait for timed, and so come after that of the API.
  */
-function setupNetwork(machine: Machine): Task {
-  return { name: "setupNetwork", run: () => machine.identity.refresh() };
+function setupNetwork({ identity, services }: Machine): Task {
+  return {
+    name: "setupNetwork",
+    async run() {
+      await identity.refresh();
+      services.start("timed");
+    },
+  };
 }
