@@ -177,3 +177,10 @@ export const COPY_VAR = 'copy its data with "talosctl copy /var - > var.tar.gz"'
 export function copyDevice(path: string): string {
   return `copy it from another system with "dd if=${path} of=copy.img"`;
 }
+
+/**
+ * Quotes a word for a shell. Names and addresses come from the nodes, and must not become commands.
+ */
+export function shellWord(word: string): string {
+  return /^[\w.:,/@=+-]+$/.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`;
+}

@@ -1,8 +1,8 @@
 /** What the tables of harmful changes, valid changes and failures have in common. */
 import assert from "node:assert/strict";
 import { IMAGES, type MachineConfig, parseConfig } from "$lib/config/mod.ts";
+import type { Diagnosis, Explanation } from "$lib/diagnosis/diagnose.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import type { Diagnosis, Explanation } from "../../cmd/talosctl/output/diagnosis.ts";
 import { say } from "../support/served_images.ts";
 import { at, bootWith, HOST } from "./_why.ts";
 import { ContainerCluster, eventually } from "./containers.ts";

@@ -1,10 +1,10 @@
 /** Causes failures on container nodes, and asks `talosctl why` about them. */
 import assert from "node:assert/strict";
 import { applyPatch, type PatchOperation } from "$lib/config/mod.ts";
+import { type Diagnosis, isSerious } from "$lib/diagnosis/diagnose.ts";
 import { hoursMs, issueServerLeaf, type PemPair, sans, tlsKey } from "$lib/pki/mod.ts";
 import type { ProblemCode } from "$lib/problems/mod.ts";
 import { run } from "../../cmd/talosctl/cluster/containers/host_tools.ts";
-import { type Diagnosis, isSerious } from "../../cmd/talosctl/output/diagnosis.ts";
 import { say } from "../support/served_images.ts";
 import { type ContainerCluster, eventually } from "./containers.ts";
 

@@ -6,11 +6,11 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { KUBERNETES_VERSION } from "$lib/config/mod.ts";
+import { isSerious } from "$lib/diagnosis/diagnose.ts";
 import { CONTROL_PLANE, PROXY } from "../../cmd/talosctl/kubernetes/images.ts";
 import { ContainerCluster, containerTest, eventually, VIP } from "./containers.ts";
 import { dropPackets, why } from "./_why.ts";
 import type { NodeStatus } from "../../cmd/talosctl/output/status.ts";
-import { isSerious } from "../../cmd/talosctl/output/diagnosis.ts";
 
 const MASTERS = ["10.0.2.15", "10.0.2.16", "10.0.2.17"] as const;
 const [FIRST] = MASTERS;

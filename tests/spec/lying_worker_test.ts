@@ -3,13 +3,13 @@ import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { Code } from "@connectrpc/connect";
 import { applyPatch, IMAGES } from "$lib/config/mod.ts";
+import type { Diagnosis } from "$lib/diagnosis/diagnose.ts";
 import { snapshot } from "$lib/etcd/mod.ts";
 import { TestEtcd, testsWith } from "$lib/etcd/testing.ts";
 import { keyFingerprint } from "$lib/grpc/mod.ts";
 import { hoursMs, issueClientLeaf } from "$lib/pki/mod.ts";
 import { dial, parseEndpoint } from "../../cmd/talosctl/client/endpoints.ts";
 import { findControlPlanes, provenMembers } from "../../cmd/talosctl/nodes/control_planes.ts";
-import type { Diagnosis } from "../../cmd/talosctl/output/diagnosis.ts";
 import { clientOf } from "../../cmd/talosctl/testing/cluster.ts";
 import { LyingCluster, type Machine } from "./lying_cluster.ts";
 

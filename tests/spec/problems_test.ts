@@ -2,11 +2,11 @@
 import assert from "node:assert/strict";
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import { Code, ConnectError } from "@connectrpc/connect";
+import type { Diagnosis } from "$lib/diagnosis/diagnose.ts";
 import { PROBLEM_TYPES, type ProblemCode } from "$lib/problems/mod.ts";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";
 import { InspectService, type NodeProblemsSchema } from "$proto/inspect/inspect_pb.ts";
 import type { Host } from "../../cmd/talosctl/host.ts";
-import type { Diagnosis } from "../../cmd/talosctl/output/diagnosis.ts";
 import {
   targetNodes,
   TestNode,

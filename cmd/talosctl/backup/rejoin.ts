@@ -1,8 +1,8 @@
 /** Moves a control plane with the data of another etcd cluster into the one that has a quorum. */
+import { clusterOf, hasQuorum, isReplaced } from "$lib/diagnosis/etcd_clusters.ts";
+import type { NodeReport } from "$lib/diagnosis/evidence.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
-import { clusterOf, hasQuorum, isReplaced } from "../output/etcd_clusters.ts";
-import type { NodeReport } from "../output/evidence.ts";
 import { ask, askCluster } from "../nodes/reports.ts";
 import type { Session } from "../session.ts";
 import { waitUntil } from "../nodes/upgrade_wait.ts";

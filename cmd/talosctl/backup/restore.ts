@@ -1,13 +1,13 @@
 /** Replaces the data of etcd on all control planes. All checks come before the first change. */
 import { secretsOf } from "$lib/config/mod.ts";
+import { hasQuorum } from "$lib/diagnosis/etcd_clusters.ts";
+import { isUntrusted, type NodeReport } from "$lib/diagnosis/evidence.ts";
 import { clusterIdsIn, type DatabaseContents } from "$lib/etcd/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { fileChunks } from "../files.ts";
 import { findControlPlanes } from "../nodes/control_planes.ts";
-import { hasQuorum } from "../output/etcd_clusters.ts";
-import { isUntrusted, type NodeReport } from "../output/evidence.ts";
 import type { Session } from "../session.ts";
 import { lossLines } from "./losses.ts";
 import {

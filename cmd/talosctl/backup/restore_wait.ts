@@ -1,10 +1,10 @@
 /** Checks the result of a restore, before a command says that the cluster is restored. */
 import { durationMs } from "@bufbuild/protobuf/wkt";
+import { hasQuorum } from "$lib/diagnosis/etcd_clusters.ts";
+import { listedMembers, type NodeReport } from "$lib/diagnosis/evidence.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
-import { hasQuorum } from "../output/etcd_clusters.ts";
-import { listedMembers, type NodeReport } from "../output/evidence.ts";
 import { ask, askCluster } from "../nodes/reports.ts";
 import { type WaitOptions, waitUntil } from "../nodes/upgrade_wait.ts";
 import { addressOf } from "./members.ts";

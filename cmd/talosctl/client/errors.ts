@@ -2,6 +2,7 @@
 import type { ConnectError } from "@connectrpc/connect";
 import { messageOf } from "$lib/text/mod.ts";
 import { splitRefusal } from "./node_texts.ts";
+import { STATUS_NAMES, type StatusName } from "$lib/grpc/status_names.ts";
 
 /** Failure of one node in a request to several. */
 export interface NodeFailure {
@@ -14,7 +15,7 @@ export interface NodeFailure {
 /** Returns the failure that an endpoint reports for a node, in the format of clients in Go. */
 export function forwardedFailure(node: string, text: string): NodeFailure {
   const [, name, reason = text] = /^rpc error: code = (\w+) desc = (.*)/s.exec(text) ?? [];
-  const status = NAMES.find((one) => one === name);
+  const status = STATUS_NAMES.find((one) => one === name);
   return { node, reason: reason || `${name}`, status };
 }
 
@@ -44,28 +45,7 @@ function errorText(errors: readonly string[]): string {
   return [...diffs, ...lines.length === 1 ? lines : counted].join("\n");
 }
 
-/** Names of gRPC statuses by code, as clients in Go print them. */
-const NAMES = [
-  "OK",
-  "Canceled",
-  "Unknown",
-  "InvalidArgument",
-  "DeadlineExceeded",
-  "NotFound",
-  "AlreadyExists",
-  "PermissionDenied",
-  "ResourceExhausted",
-  "FailedPrecondition",
-  "Aborted",
-  "OutOfRange",
-  "Unimplemented",
-  "Internal",
-  "Unavailable",
-  "DataLoss",
-  "Unauthenticated",
-] as const;
-
-export type StatusName = typeof NAMES[number];
+export type { StatusName };
 
 /** A call failed, by the status of the node or for a local reason. */
 export class RpcError extends Error {
@@ -77,7 +57,7 @@ export class RpcError extends Error {
 
 /** Returns the name of a status code, or Unknown. */
 export function statusName(code: number): StatusName {
-  return NAMES[code] ?? "Unknown";
+  return STATUS_NAMES[code] ?? "Unknown";
 }
 
 /** Returns whether a call failed with the status NotFound, on all nodes if it has several. */

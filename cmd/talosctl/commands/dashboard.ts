@@ -1,5 +1,6 @@
 import { flag, parseDurationMs } from "$lib/cli/mod.ts";
 import { systemClock } from "$lib/clock/mod.ts";
+import { diagnose } from "$lib/diagnosis/diagnose.ts";
 import type { Client } from "../client/client.ts";
 import { collect, NO_HISTORY, type NodeHistory, withSample } from "../dashboard/sample.ts";
 import {
@@ -16,7 +17,6 @@ import {
 import type { Screen } from "../host.ts";
 import { command, type Session } from "../session.ts";
 import { statusLines } from "../dashboard/status.ts";
-import { diagnose } from "../output/diagnosis.ts";
 import { type NodeStatus, nodeStatuses } from "../output/status.ts";
 import { askNodes, type Reports } from "../nodes/reports.ts";
 

@@ -1,5 +1,6 @@
 import { durationFromMs } from "@bufbuild/protobuf/wkt";
 import { flag, parseDurationMs } from "$lib/cli/mod.ts";
+import { diagnose, isSerious } from "$lib/diagnosis/diagnose.ts";
 import { waitFor } from "$lib/health/mod.ts";
 import { PROBLEM_TYPES, type ProblemCode } from "$lib/problems/mod.ts";
 import { printable } from "$lib/text/mod.ts";
@@ -9,7 +10,6 @@ import { localKubernetes } from "../cluster/state.ts";
 import { MEMBER_FLAGS, membersByFlags } from "../client/target.ts";
 import type { Client } from "../client/client.ts";
 import { NodesError } from "../client/errors.ts";
-import { diagnose, isSerious } from "../output/diagnosis.ts";
 import { askCluster } from "../nodes/reports.ts";
 import { runE2eTests } from "../kubernetes/e2e.ts";
 import { clientHealth } from "../kubernetes/health.ts";

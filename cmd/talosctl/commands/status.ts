@@ -1,6 +1,6 @@
 import { ExitStatus } from "$lib/cli/mod.ts";
-import { isSerious } from "../output/diagnosis.ts";
-import { failingWorkloads } from "../output/failing_pods.ts";
+import { isSerious } from "$lib/diagnosis/diagnose.ts";
+import { failingWorkloads } from "$lib/diagnosis/failing_pods.ts";
 import { nodeStatuses, statusRows } from "../output/status.ts";
 import { type Session, tableCommand } from "../session.ts";
 import { examine, HAS_PROBLEM } from "./why.ts";

@@ -1,11 +1,12 @@
 import { ExitStatus, flag } from "$lib/cli/mod.ts";
+import { diagnose, type Diagnosis, isSerious } from "$lib/diagnosis/diagnose.ts";
+import type { NodeReport } from "$lib/diagnosis/evidence.ts";
 import { SKIP_REASONS } from "$lib/problems/mod.ts";
 import { diagnoseWithPods, type PodReport } from "../nodes/failing_pods.ts";
-import { diagnose, type Diagnosis, diagnosisLines, isSerious } from "../output/diagnosis.ts";
+import { diagnosisLines } from "../output/diagnosis.ts";
 import { encoding } from "../output/printer.ts";
 import { clusterFlags, command, type Session } from "../session.ts";
 import { ask, askNodes, type Reports, withProbes } from "../nodes/reports.ts";
-import type { NodeReport } from "../output/evidence.ts";
 
 /** The exit status if there is a problem. 1 means that talosctl could not find out. */
 export const HAS_PROBLEM = 2;

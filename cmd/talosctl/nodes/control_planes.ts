@@ -1,9 +1,9 @@
 /** Finds the control planes of a cluster, also without etcd and Kubernetes. */
+import type { NodeReport } from "$lib/diagnosis/evidence.ts";
 import type { Members } from "$lib/health/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { isUnproven } from "../client/control_plane.ts";
-import type { NodeReport } from "../output/evidence.ts";
 import { askCluster } from "./reports.ts";
 
 const PROOF_MS = 10_000;

@@ -1,10 +1,10 @@
 /** Asks a control plane which of the user's pods fail. */
+import { diagnose, type Diagnosis } from "$lib/diagnosis/diagnose.ts";
+import { kubernetesNodeOf, listedMembers } from "$lib/diagnosis/evidence.ts";
+import { type PodFault, podFaults, withPodFaults } from "$lib/diagnosis/failing_pods.ts";
 import { skippedText } from "$lib/workloads/mod.ts";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";
 import type { Client } from "../client/client.ts";
-import { diagnose, type Diagnosis } from "../output/diagnosis.ts";
-import { kubernetesNodeOf, listedMembers } from "../output/evidence.ts";
-import { type PodFault, podFaults, withPodFaults } from "../output/failing_pods.ts";
 import type { Reports } from "./reports.ts";
 
 const READ_MS = 20_000;

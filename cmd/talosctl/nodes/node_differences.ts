@@ -1,10 +1,10 @@
 /** Compares a node on which pods fail with one on which they work. */
 import { formatPath, parseConfig, planChange } from "$lib/config/mod.ts";
+import type { Explanation } from "$lib/diagnosis/diagnose.ts";
+import { kubernetesNodeOf, type NodeReport } from "$lib/diagnosis/evidence.ts";
+import type { PodFault } from "$lib/diagnosis/failing_pods.ts";
 import { withoutCommands } from "$lib/problems/mod.ts";
 import type { Client } from "../client/client.ts";
-import type { Explanation } from "../output/diagnosis.ts";
-import { kubernetesNodeOf, type NodeReport } from "../output/evidence.ts";
-import type { PodFault } from "../output/failing_pods.ts";
 import { readConfig } from "./machine_configs.ts";
 
 /** These fields differ between all nodes. */

@@ -1,8 +1,8 @@
 /** Asks nodes what keeps a service from starting, for the commands that start one. */
+import { diagnose, type Diagnosis, type Explanation } from "$lib/diagnosis/diagnose.ts";
+import type { NodeReport } from "$lib/diagnosis/evidence.ts";
 import { PROBLEM_TYPES, type ProblemCode, problemId } from "$lib/problems/mod.ts";
 import type { Client } from "../client/client.ts";
-import { diagnose, type Diagnosis, type Explanation } from "../output/diagnosis.ts";
-import type { NodeReport } from "../output/evidence.ts";
 import { ask } from "./reports.ts";
 
 /** A node repeats its checks for up to four seconds before it answers. */

@@ -1,5 +1,14 @@
 /** Asks the nodes of a cluster for their problems and their state. */
 import { durationMs } from "@bufbuild/protobuf/wkt";
+import { asWorkerAnswer, withoutForeignAddresses } from "$lib/diagnosis/claims.ts";
+import {
+  isUntrusted,
+  kubernetesNodeOf,
+  listedMembers,
+  needsEvidence,
+  type NodeReport,
+  withoutMixups,
+} from "$lib/diagnosis/evidence.ts";
 import {
   EtcdState,
   InspectService,
@@ -10,15 +19,6 @@ import type { Answer, Client } from "../client/client.ts";
 import { isUnproven } from "../client/control_plane.ts";
 import { endpointName, parseEndpoint } from "../client/endpoints.ts";
 import { failureOf, NodesError, type StatusName } from "../client/errors.ts";
-import { asWorkerAnswer, withoutForeignAddresses } from "./claims.ts";
-import {
-  isUntrusted,
-  kubernetesNodeOf,
-  listedMembers,
-  needsEvidence,
-  type NodeReport,
-  withoutMixups,
-} from "../output/evidence.ts";
 
 const ANSWER_MS = 20_000;
 /** A node runs so many probes at once. Each can take 10 s. */

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { durationFromMs } from "@bufbuild/protobuf/wkt";
+import { diagnose } from "$lib/diagnosis/diagnose.ts";
 import { ChangeSchema, NodeStateSchema } from "$proto/inspect/inspect_pb.ts";
 import { testState } from "../testing/states.ts";
-import { diagnose } from "./diagnosis.ts";
 
 for (
   const [title, change, shown, command] of [

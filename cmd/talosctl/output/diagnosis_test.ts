@@ -1,10 +1,11 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { durationFromMs } from "@bufbuild/protobuf/wkt";
+import { diagnose } from "$lib/diagnosis/diagnose.ts";
+import type { NodeReport } from "$lib/diagnosis/evidence.ts";
 import { PROBLEM_TYPES, type ProblemCode } from "$lib/problems/mod.ts";
 import { NodeProblemsSchema } from "$proto/inspect/inspect_pb.ts";
-import { diagnose, diagnosisLines } from "./diagnosis.ts";
-import type { NodeReport } from "./evidence.ts";
+import { diagnosisLines } from "./diagnosis.ts";
 
 const NOW_MS = Date.parse("2026-01-02T03:04:05Z");
 

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
+import { diagnose, isSerious } from "$lib/diagnosis/diagnose.ts";
+import { needsEvidence, type NodeReport } from "$lib/diagnosis/evidence.ts";
 import { EtcdState, NodeProblemsSchema } from "$proto/inspect/inspect_pb.ts";
 import { clusterToJoin } from "../backup/rejoin.ts";
-import { diagnose, isSerious } from "./diagnosis.ts";
-import { needsEvidence, type NodeReport } from "./evidence.ts";
 import { nodeStatuses } from "./status.ts";
 
 const ORIGINAL = { id: "1" };

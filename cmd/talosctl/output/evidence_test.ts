@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { durationFromMs } from "@bufbuild/protobuf/wkt";
+import { diagnose } from "$lib/diagnosis/diagnose.ts";
+import type { NodeReport } from "$lib/diagnosis/evidence.ts";
 import { PROBLEM_TYPES, type ProblemCode } from "$lib/problems/mod.ts";
 import { EtcdState, NodeProblemsSchema } from "$proto/inspect/inspect_pb.ts";
-import { diagnose } from "./diagnosis.ts";
-import type { NodeReport } from "./evidence.ts";
 import { nodeStatuses, statusRows } from "./status.ts";
 
 const { UNSPECIFIED, NO_QUORUM, QUORUM } = EtcdState;

@@ -1,9 +1,10 @@
 import assert from "node:assert/strict";
+import { diagnose } from "$lib/diagnosis/diagnose.ts";
+import type { NodeReport } from "$lib/diagnosis/evidence.ts";
+import { podFaults, withPodFaults } from "$lib/diagnosis/failing_pods.ts";
 import { NOW_MS, testWorkload, type WorkloadFields } from "$lib/workloads/testing.ts";
 import { switchedOff, testState } from "../testing/states.ts";
-import { diagnose, diagnosisLines } from "./diagnosis.ts";
-import type { NodeReport } from "./evidence.ts";
-import { podFaults, withPodFaults } from "./failing_pods.ts";
+import { diagnosisLines } from "./diagnosis.ts";
 
 /** Returns a workload with one pod that has failed on the first worker for two minutes. */
 function failing(pod: object = {}, more: WorkloadFields = {}) {

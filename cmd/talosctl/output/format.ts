@@ -121,10 +121,3 @@ export function commandLine({ executable, command, args }: ProcessInfo): string 
   const base = executable.slice(executable.lastIndexOf("/") + 1);
   return first !== "" && first === base ? args.replace(first, () => executable) : args;
 }
-
-/**
- * Quotes a word for a shell. Names and addresses come from the nodes, and must not become commands.
- */
-export function shellWord(word: string): string {
-  return /^[\w.:,/@=+-]+$/.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`;
-}

@@ -1,8 +1,8 @@
 /** The state of a cluster, with one row for each node. */
+import { type Diagnosis, isSerious } from "$lib/diagnosis/diagnose.ts";
+import { clusterProblem, isReplaced } from "$lib/diagnosis/etcd_clusters.ts";
+import { kubernetesNodeOf, type NodeReport } from "$lib/diagnosis/evidence.ts";
 import { EtcdState } from "$proto/inspect/inspect_pb.ts";
-import { type Diagnosis, isSerious } from "./diagnosis.ts";
-import { clusterProblem, isReplaced } from "./etcd_clusters.ts";
-import { kubernetesNodeOf, type NodeReport } from "./evidence.ts";
 
 /**
  * `talosctl status -o json` prints one for each node. An empty text means unknown, or does not

@@ -1,6 +1,8 @@
 /** Measures a cluster before a run, and waits after each step until it works as it did then. */
 import { durationMs } from "@bufbuild/protobuf/wkt";
 import { pollUntil, retry, systemClock } from "$lib/clock/mod.ts";
+import { hasQuorum } from "$lib/diagnosis/etcd_clusters.ts";
+import { listedMembers } from "$lib/diagnosis/evidence.ts";
 import { requiredWorkloads, RUNNING_SECONDS, STABLE_SECONDS } from "$lib/rollout/mod.ts";
 import { formatDuration, logChanges } from "$lib/text/mod.ts";
 import { exemptHint, lacksPods, skippedText } from "$lib/workloads/mod.ts";
@@ -9,8 +11,6 @@ import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { failureOf } from "../client/errors.ts";
 import { readChanges } from "../nodes/config_verdict.ts";
 import type { WaitOptions } from "../nodes/upgrade_wait.ts";
-import { hasQuorum } from "../output/etcd_clusters.ts";
-import { listedMembers } from "../output/evidence.ts";
 import { type ConfigEdit, probesOfFields } from "./change.ts";
 import { callFault, type ClusterCalls } from "./cluster.ts";
 import {

@@ -1,12 +1,12 @@
 /** Runs a rollout for the commands that take their nodes from the talosconfig or from `--nodes`. */
 import type { Values } from "$lib/cli/mod.ts";
+import type { NodeReport } from "$lib/diagnosis/evidence.ts";
 import type { Client } from "../client/client.ts";
 import { NodesError } from "../client/errors.ts";
 import { type ApplyMode, machineConfigOf, type NodeConfig } from "../nodes/machine_configs.ts";
 import { ask, askCluster } from "../nodes/reports.ts";
 import type { WaitLimit } from "../nodes/watch.ts";
 import { encoding } from "../output/printer.ts";
-import type { NodeReport } from "../output/evidence.ts";
 import { clusterFlags, type Session } from "../session.ts";
 import { type ConfigEdit, describeEdit } from "./change.ts";
 import { type CONFIG_RUN_FLAGS, readPace } from "./flags.ts";

@@ -7,6 +7,7 @@
  * 4. If it does not, the run puts back the configurations that it has changed, the newest first.
  */
 import { retry, systemClock } from "$lib/clock/mod.ts";
+import { hasQuorum } from "$lib/diagnosis/etcd_clusters.ts";
 import type { ClusterLock } from "$lib/rollout/mod.ts";
 import { formatDuration, logChanges } from "$lib/text/mod.ts";
 import { failureOf, NodesError } from "../client/errors.ts";
@@ -14,7 +15,6 @@ import { isDrainRefusal } from "../client/node_texts.ts";
 import { refusalText } from "../nodes/machine_configs.ts";
 import { type WaitOptions, waitUntil } from "../nodes/upgrade_wait.ts";
 import type { WaitLimit } from "../nodes/watch.ts";
-import { hasQuorum } from "../output/etcd_clusters.ts";
 import { type ConfigEdit, isPlacement } from "./change.ts";
 import { callFault, ClusterCalls } from "./cluster.ts";
 import { DrainWait } from "./drain_wait.ts";

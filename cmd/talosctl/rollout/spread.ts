@@ -2,12 +2,12 @@
  * Keeps a run from spreading the harm of an earlier one that was killed before it could undo it. A
  * run has no memory, so this reads the history of the nodes. It has no side effects.
  */
+import { type Explanation, isSerious } from "$lib/diagnosis/diagnose.ts";
 import { canCause, PROBLEM_TYPES, type ProblemCode } from "$lib/problems/mod.ts";
 import type { ConfigChangeSpec } from "$lib/resources/mod.ts";
 import { lossText } from "$lib/rollout/mod.ts";
 import { lacksPods } from "$lib/workloads/mod.ts";
 import type { Workload } from "$proto/cluster/cluster_pb.ts";
-import { type Explanation, isSerious } from "../output/diagnosis.ts";
 import { isPlacement, probesOfFields } from "./change.ts";
 
 /** The last change that a node has kept. */

@@ -1,14 +1,14 @@
 /** The state of the nodes during a run, and what has become worse since its start. */
 import { durationMs } from "@bufbuild/protobuf/wkt";
+import { withoutForeignAddresses } from "$lib/diagnosis/claims.ts";
+import { diagnose, type Diagnosis } from "$lib/diagnosis/diagnose.ts";
+import { hasQuorum } from "$lib/diagnosis/etcd_clusters.ts";
+import { kubernetesNodeOf, type NodeReport, observations } from "$lib/diagnosis/evidence.ts";
 import { problemId } from "$lib/problems/mod.ts";
 import type { MachineStatusSpec } from "$lib/resources/mod.ts";
 import { type KubernetesNode } from "$proto/inspect/inspect_pb.ts";
 import type { Client } from "../client/client.ts";
 import { failureOf } from "../client/errors.ts";
-import { withoutForeignAddresses } from "../nodes/claims.ts";
-import { diagnose, type Diagnosis } from "../output/diagnosis.ts";
-import { hasQuorum } from "../output/etcd_clusters.ts";
-import { kubernetesNodeOf, type NodeReport, observations } from "../output/evidence.ts";
 import { ask } from "../nodes/reports.ts";
 import { readMachineStatus } from "../nodes/stop_wait.ts";
 

@@ -2,10 +2,11 @@
  * The decisions of a rollout after a step: what has become worse since the start of the run, how
  * long that may last, and whether the run is to blame. It has no side effects.
  */
+import type { Explanation } from "$lib/diagnosis/diagnose.ts";
 import { lossText, lostWorkloads, type RequiredWorkload } from "$lib/rollout/mod.ts";
 import { exemptHint, workloadId } from "$lib/workloads/mod.ts";
 import type { Workload } from "$proto/cluster/cluster_pb.ts";
-import { diagnosisLines, type Explanation } from "../output/diagnosis.ts";
+import { diagnosisLines } from "../output/diagnosis.ts";
 import { hostOfNode, newProblems, type NodeState, unmet } from "./state.ts";
 
 /** The cluster before the first step. */

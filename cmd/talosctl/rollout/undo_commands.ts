@@ -1,6 +1,6 @@
 /** The commands with which the user can revert what a stopped run has left. */
+import { shellWord } from "$lib/text/mod.ts";
 import { readChanges } from "../nodes/config_verdict.ts";
-import { shellWord } from "../output/format.ts";
 import type { ConfigEdit } from "./change.ts";
 import { type KeptChange, lastKept } from "./spread.ts";
 import type { Member } from "./state.ts";

@@ -1,5 +1,7 @@
 /** The steps of `sync` that add nodes to a cluster, or remove them. */
 import { retry } from "$lib/clock/mod.ts";
+import { diagnose, isSerious } from "$lib/diagnosis/diagnose.ts";
+import { hasQuorum } from "$lib/diagnosis/etcd_clusters.ts";
 import { TYPES } from "$lib/kube/mod.ts";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
@@ -8,8 +10,6 @@ import { localEndpoint } from "../cluster/of_folder.ts";
 import { KubeAccess } from "../kubernetes/access.ts";
 import { followStop, readBootState, resetFailure } from "../nodes/stop_wait.ts";
 import { waitUntil } from "../nodes/upgrade_wait.ts";
-import { diagnose, isSerious } from "../output/diagnosis.ts";
-import { hasQuorum } from "../output/etcd_clusters.ts";
 import { POLL_MS } from "../rollout/gate.ts";
 import { answers, type NodeState, readStates, RETURN_MS } from "../rollout/state.ts";
 import type { NodeWork } from "./nodes.ts";

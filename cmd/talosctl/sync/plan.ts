@@ -2,20 +2,20 @@
  * Turns the facts about the nodes into the steps of a plan. It has no side effects, and needs no
  * record of past runs.
  */
-import { problemText } from "$lib/problems/mod.ts";
-import type { MachineConfig } from "$lib/config/mod.ts";
-import type { ReleaseSnapshot } from "$lib/upgrade/mod.ts";
-import { compareVersions, parseKubernetesRelease } from "$lib/version/kubernetes.ts";
-import { pathFault } from "../kubernetes/images.ts";
-import type { FolderNode, Rendered } from "../folder/mod.ts";
 import {
   clusterProblem,
   hasLostQuorum,
   hasQuorum,
   isReplaced,
   RECOVER_ADVICE,
-} from "../output/etcd_clusters.ts";
-import { isUntrusted } from "../output/evidence.ts";
+} from "$lib/diagnosis/etcd_clusters.ts";
+import { isUntrusted } from "$lib/diagnosis/evidence.ts";
+import { problemText } from "$lib/problems/mod.ts";
+import type { MachineConfig } from "$lib/config/mod.ts";
+import type { ReleaseSnapshot } from "$lib/upgrade/mod.ts";
+import { compareVersions, parseKubernetesRelease } from "$lib/version/kubernetes.ts";
+import { pathFault } from "../kubernetes/images.ts";
+import type { FolderNode, Rendered } from "../folder/mod.ts";
 import { activity, answers, heartbeatMs, type NodeState } from "../rollout/state.ts";
 
 export interface Request {

@@ -1,10 +1,10 @@
 /** Waits until the nodes have finished what an earlier, interrupted run has started. */
 import { retry, systemClock } from "$lib/clock/mod.ts";
+import { hasQuorum } from "$lib/diagnosis/etcd_clusters.ts";
+import { isUntrusted } from "$lib/diagnosis/evidence.ts";
 import { logChanges } from "$lib/text/mod.ts";
 import { DialError } from "../client/endpoints.ts";
 import { RpcError } from "../client/errors.ts";
-import { hasQuorum } from "../output/etcd_clusters.ts";
-import { isUntrusted } from "../output/evidence.ts";
 import { POLL_MS } from "../rollout/gate.ts";
 import type { Rollout } from "../rollout/rollout.ts";
 import { activity, answers, heartbeatMs, RETURN_MS } from "../rollout/state.ts";

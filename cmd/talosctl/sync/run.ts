@@ -1,6 +1,7 @@
 /** The sequence of `talosctl sync`: lock, plan, ask, back up, and run the steps. */
 import { isDeepStrictEqual } from "node:util";
 import { UsageError } from "$lib/cli/mod.ts";
+import { hasQuorum } from "$lib/diagnosis/etcd_clusters.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { parseKubernetesRelease } from "$lib/version/kubernetes.ts";
 import { localEndpoint, openLocalPorts } from "../cluster/of_folder.ts";
@@ -8,7 +9,6 @@ import { KubeAccess } from "../kubernetes/access.ts";
 import { upgradeDeps, upgradeKubernetes } from "../kubernetes/upgrade.ts";
 import { readConfig, refusalText } from "../nodes/machine_configs.ts";
 import { waitUntil } from "../nodes/upgrade_wait.ts";
-import { hasQuorum } from "../output/etcd_clusters.ts";
 import type { ClusterCalls } from "../rollout/cluster.ts";
 import type { Pace } from "../rollout/flags.ts";
 import { forecast, type Overrides } from "../rollout/forecast.ts";

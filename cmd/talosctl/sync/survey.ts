@@ -10,6 +10,8 @@ import {
   planChange,
   secretsOf,
 } from "$lib/config/mod.ts";
+import { hasQuorum } from "$lib/diagnosis/etcd_clusters.ts";
+import { isUntrusted, kubernetesNodeOf, listedMembers } from "$lib/diagnosis/evidence.ts";
 import { compareVersions, imageRelease } from "$lib/version/kubernetes.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
@@ -19,14 +21,12 @@ import { failureOf, isNotFound } from "../client/errors.ts";
 import { CONTROL_PLANE, KUBELET, PROXY } from "../kubernetes/images.ts";
 import type { Folder, FolderNode, Rendered } from "../folder/mod.ts";
 import { readConfig, refusalText } from "../nodes/machine_configs.ts";
-import { isUntrusted, kubernetesNodeOf, listedMembers } from "../output/evidence.ts";
 import { ask } from "../nodes/reports.ts";
 import { readReleaseSnapshot } from "../nodes/upgrade_wait.ts";
 import type { Nodes } from "./nodes.ts";
 import type { Facts, NodeFacts, Request } from "./plan.ts";
 import { answers, readStates } from "../rollout/state.ts";
 import { findStrays, memberOf, withoutOtherMachine } from "./strays.ts";
-import { hasQuorum } from "../output/etcd_clusters.ts";
 
 /** The effects on a worker that gets the configuration of a control plane. */
 const PROMOTION = {

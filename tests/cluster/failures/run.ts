@@ -2,9 +2,8 @@
 import assert from "node:assert/strict";
 import { dirname } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { messageOf } from "$lib/text/mod.ts";
-import type { Explanation } from "../../../cmd/talosctl/output/diagnosis.ts";
-import { shellWord } from "../../../cmd/talosctl/output/format.ts";
+import type { Explanation } from "$lib/diagnosis/diagnose.ts";
+import { messageOf, shellWord } from "$lib/text/mod.ts";
 import { say } from "../../support/served_images.ts";
 import { describe, listCauses, report, secondsSince, untilRecovered, WORKER } from "../_cases.ts";
 import { Shop } from "../_shop.ts";

@@ -5,7 +5,7 @@
 import { PROBLEM_TYPES, type ProblemCode, withoutCommands } from "$lib/problems/mod.ts";
 import { lacksPods, workloadId } from "$lib/workloads/mod.ts";
 import type { FailingPod, Workload } from "$proto/cluster/cluster_pb.ts";
-import { type Diagnosis, type Explanation, isSerious } from "./diagnosis.ts";
+import { type Diagnosis, type Explanation, isSerious } from "./diagnose.ts";
 
 /** One pod that fails, or that cannot be created. */
 export interface PodFault {

@@ -7,7 +7,7 @@ import {
   NodeProblemsSchema,
   NodeStateSchema,
 } from "$proto/inspect/inspect_pb.ts";
-import type { NodeReport } from "../output/evidence.ts";
+import type { NodeReport } from "./evidence.ts";
 
 /** Limits that no honest node reaches. Comparing problems takes quadratic time. */
 const MAX_ENTRIES = 256;

@@ -3,6 +3,7 @@
  * its own side: an etcd member that is cut off cannot tell that from the loss of all others.
  */
 import { type Duration, durationMs } from "@bufbuild/protobuf/wkt";
+import type { StatusName } from "$lib/grpc/status_names.ts";
 import {
   PROBLEM_TYPES,
   type ProblemCode,
@@ -16,7 +17,6 @@ import {
   type NodeProblems,
   type ProbeStep,
 } from "$proto/inspect/inspect_pb.ts";
-import type { StatusName } from "../client/errors.ts";
 import {
   clusterOf,
   clusterProblem,

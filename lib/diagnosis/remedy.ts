@@ -9,9 +9,9 @@ import {
   type ProblemCode,
   replaceCommands,
 } from "$lib/problems/mod.ts";
+import { shellWord } from "$lib/text/mod.ts";
 import type { Change } from "$proto/inspect/inspect_pb.ts";
 import type { NodeReport, Observed } from "./evidence.ts";
-import { shellWord } from "./format.ts";
 
 /** A quoted command, and the words that send it to another node than the one with the problem. */
 const COMMAND = /"talosctl ([^"]*)"( on a control plane)?/g;

@@ -1,0 +1,144 @@
+/** Turns the problems of nodes into their root causes. */
+import { type Duration, durationMs } from "@bufbuild/protobuf/wkt";
+import {
+  canCause,
+  PROBLEM_TYPES,
+  type ProblemCode,
+  problemId,
+  rootCauses,
+  withoutCommands,
+} from "$lib/problems/mod.ts";
+import { type NodeReport, observations, type Observed } from "./evidence.ts";
+import { configCommand, quotation, withCheckedCommands, withTarget } from "./remedy.ts";
+
+/** A problem that one node or several have. */
+export interface Finding {
+  readonly code: string;
+  readonly subject: string;
+  readonly summary: string;
+  readonly detail: string;
+  /** The worker from which `detail` is quoted. Its words cannot be verified. */
+  readonly quotedFrom?: string;
+  readonly nodes: readonly string[];
+}
+
+/** A root cause. This is the format of `talosctl why -o json`. */
+export interface Explanation extends Finding {
+  readonly remedy: string;
+  /** False while it may be a part of a normal start, and end by itself. */
+  readonly confirmed: boolean;
+  /** Whether the node can work in spite of this problem. */
+  readonly minor: boolean;
+  /** False if the problem is only a symptom. */
+  readonly causeKnown: boolean;
+  /** Absent for a node that does not answer. */
+  readonly since?: string;
+  readonly ageSeconds?: number;
+  readonly consequences: readonly Finding[];
+  /** The recent changes on the first node that can be related to the problem, the latest first. */
+  readonly changes: readonly { kind: string; description: string; secondsBefore: number }[];
+}
+
+export interface Diagnosis {
+  readonly nodes: readonly { node: string; hostname: string; answers: boolean }[];
+  /** The root causes, the most important first. */
+  readonly causes: readonly Explanation[];
+}
+
+/** A change counts as just before a problem within this time. */
+const RECENT_MS = 5 * 60_000;
+const MAX_CHANGES = 2;
+
+function ageOf({ age }: { readonly age?: Duration | undefined }): number | undefined {
+  return age && durationMs(age);
+}
+
+/** Joins the problems that several nodes have. The first one gives the detail. */
+function findings(problems: readonly Observed[]): Finding[] {
+  return [...Map.groupBy(problems, problemId).values()].map((same) => {
+    const { code, subject, summary, detail, node, report } = same[0]!;
+    const nodes = [...new Set(same.map(({ node }) => node))];
+    const isQuoted = report.answer?.state?.machineType === "worker" &&
+      report.answer.problems.some((one) => one.code === code);
+    return { code, subject, summary, detail, ...isQuoted && { quotedFrom: node }, nodes };
+  });
+}
+
+/** Returns the changes that the node has kept shortly before a problem, and that can cause it. */
+function changesBefore(problem: Observed) {
+  return (problem.report.answer?.changes ?? [])
+    .filter(({ rolledBack }) => !rolledBack)
+    .filter(({ fields }) =>
+      fields.length === 0 || fields.some((one) => canCause(one, problem.code))
+    )
+    .map((change) => ({ ...change, beforeMs: (ageOf(change) ?? 0) - (ageOf(problem) ?? 0) }))
+    // The time of a change has whole seconds.
+    .filter(({ beforeMs }) => beforeMs > -1_000 && beforeMs <= RECENT_MS)
+    .toSorted((a, b) => a.beforeMs - b.beforeMs).slice(0, MAX_CHANGES);
+}
+
+/** The problems whose detail can quote a pod, or a server that runs in one. */
+const QUOTES_PODS = /^(addon|apiserver|kubelet|manifest|pods)\./;
+
+/**
+ * Returns the root causes of the problems of these nodes.
+ *
+ * @param nowMs the time of this computer
+ * @param others further nodes, whose answers serve only as evidence
+ * @param flags select the cluster in the commands of a remedy, such as `--context`
+ */
+export function diagnose(
+  reports: readonly NodeReport[],
+  nowMs: number,
+  { others = [], flags = [] }: { others?: readonly NodeReport[]; flags?: readonly string[] } = {},
+): Diagnosis {
+  const cluster = [...reports, ...others];
+  const checked = (text: string, report: NodeReport) =>
+    withCheckedCommands(text, report, cluster, flags);
+  // The first node with a problem describes it for all, so control planes come first.
+  const observed = reports.toSorted((a, b) => Number(!!b.isProven) - Number(!!a.isProven))
+    .flatMap((report) => observations(report, cluster))
+    .map((one) =>
+      QUOTES_PODS.test(one.code) ? { ...one, detail: withoutCommands(one.detail) } : one
+    )
+    .map((one) => one.report.isProven ? one : { ...one, detail: checked(one.detail, one.report) });
+  // The advice of one node is not shown as that for another one.
+  const groups = Map.groupBy(
+    rootCauses(observed),
+    ({ root }) => JSON.stringify([problemId(root), root.advice]),
+  );
+  const causes = [...groups.values()].map((same): Explanation => {
+    const { root } = same[0]!;
+    const all = same.flatMap(({ root, consequences }) => [root, ...consequences]);
+    const typeOf = ({ code }: Observed) => PROBLEM_TYPES[code as ProblemCode];
+    const ageMs = ageOf(root);
+    const changes = changesBefore(root);
+    const remedy = root.advice === undefined
+      ? withTarget(root.remedy, root.report, cluster, flags)
+      : quotation(root, checked(root.advice, root.report));
+    return {
+      ...findings(same.map(({ root }) => root))[0]!,
+      remedy: remedy + withTarget(configCommand(root, changes), root.report, cluster, flags),
+      confirmed: same.some(({ isConfirmed }) => isConfirmed),
+      minor: all.every((one) => typeOf(one)?.isMinor),
+      causeKnown: !typeOf(root)?.isSymptom,
+      ...ageMs === undefined ? {} : {
+        since: new Date(nowMs - ageMs).toISOString().replace(/\.\d+/, ""),
+        ageSeconds: Math.round(ageMs / 1_000),
+      },
+      consequences: findings(same.flatMap(({ consequences }) => consequences)),
+      changes: changes.map(({ kind, description, beforeMs }) => (
+        { kind, description, secondsBefore: Math.max(0, Math.round(beforeMs / 1_000)) }
+      )),
+    };
+  });
+  const nodes = reports.map(({ node, answer }) => (
+    { node, hostname: answer?.hostname ?? "", answers: answer !== undefined }
+  ));
+  return { nodes, causes };
+}
+
+/** Whether a monitor should alert for it. */
+export function isSerious({ confirmed, minor }: Explanation): boolean {
+  return confirmed && !minor;
+}
