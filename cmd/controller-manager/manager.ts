@@ -4,7 +4,14 @@
  */
 import type { Clock } from "$lib/clock/mod.ts";
 import { parseDurationMs } from "$lib/cli/mod.ts";
-import { hasReason, type KubeClient, type KubeObject, Mirror, TYPES } from "$lib/kube/mod.ts";
+import {
+  hasReason,
+  type KubeClient,
+  type KubeNode,
+  type KubeObject,
+  Mirror,
+  TYPES,
+} from "$lib/kube/mod.ts";
 import {
   imageOf,
   type NodeRecord,
@@ -20,7 +27,6 @@ import { Gates } from "./gates.ts";
 import { LogFollower, type NodeApi, UpgradeCalls } from "./node_api.ts";
 import { eventsBetween, poolStatus, recordEvent } from "./status.ts";
 import {
-  type FleetNode,
   machineFault,
   type MemberFacts,
   type Membership,
@@ -69,7 +75,7 @@ interface PoolView {
  */
 export class Manager {
   readonly #pools: Mirror<Pool>;
-  readonly #nodes: Mirror<KubeObject & FleetNode>;
+  readonly #nodes: Mirror<KubeObject & KubeNode>;
   readonly #calls: UpgradeCalls;
   readonly #logs: LogFollower;
   readonly #targets: Targets;

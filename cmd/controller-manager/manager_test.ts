@@ -1,9 +1,8 @@
 import assert from "node:assert/strict";
 import { systemClock } from "$lib/clock/mod.ts";
-import type { KubeClient, ResourceType } from "$lib/kube/mod.ts";
+import type { KubeClient, KubeNode, ResourceType } from "$lib/kube/mod.ts";
 import { type Pool, POOLS, type PoolStatus } from "$lib/pool/mod.ts";
 import { Manager } from "./manager.ts";
-import type { FleetNode } from "./members.ts";
 import type { NodeApi } from "./node_api.ts";
 import { BEFORE, testNode, testPool } from "./testing.ts";
 
@@ -21,7 +20,7 @@ function nodeAt(name: string, address: string, pool: string, bootID = `boot of $
  * upgrade.
  */
 async function upgraded(
-  nodes: readonly FleetNode[],
+  nodes: readonly KubeNode[],
   machines: Readonly<Record<string, string>>,
 ): Promise<{ asked: string[]; status: Partial<PoolStatus> }> {
   const asked: string[] = [];

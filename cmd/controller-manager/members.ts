@@ -1,6 +1,12 @@
 /** Assigns nodes to pools. */
-import { condition, isControlPlaneNode, type KubeNode, nodeAddress } from "$lib/health/mod.ts";
-import { type KubeObject, type LabelSelector, selects } from "$lib/kube/mod.ts";
+import { isControlPlaneNode, nodeAddress } from "$lib/health/mod.ts";
+import {
+  condition,
+  type KubeNode,
+  type KubeObject,
+  type LabelSelector,
+  selects,
+} from "$lib/kube/mod.ts";
 import { type Pool, POOL_LABEL } from "$lib/pool/mod.ts";
 
 /** Properties of a node that upgrades depend on. */
@@ -17,15 +23,10 @@ export interface MemberFacts {
   readonly bootId: string;
 }
 
-/** The parts of a Node object that are used here. */
-export type FleetNode = KubeNode & {
-  readonly status?: { readonly nodeInfo?: { readonly osImage?: string; readonly bootID?: string } };
-};
-
 /** Removes unused parts of a Node object to save memory. Most of it is the list of images. */
-export function trimNode({ apiVersion, kind, ...node }: KubeObject): KubeObject & FleetNode {
+export function trimNode({ apiVersion, kind, ...node }: KubeObject): KubeObject & KubeNode {
   const { metadata: { name, labels = {}, resourceVersion = "" }, spec, status } = node as
-    & FleetNode
+    & KubeNode
     & {
       readonly metadata: { readonly resourceVersion?: string };
     };
@@ -43,7 +44,7 @@ export function trimNode({ apiVersion, kind, ...node }: KubeObject): KubeObject 
 }
 
 /** Extracts the properties from a Node object. The release is in `osImage`. */
-export function nodeFacts(node: FleetNode): MemberFacts {
+export function nodeFacts(node: KubeNode): MemberFacts {
   const { metadata: { name }, spec, status } = node;
   return {
     name,
@@ -85,7 +86,7 @@ export interface Membership {
  */
 export function memberships(
   pools: readonly Pool[],
-  nodes: readonly FleetNode[],
+  nodes: readonly KubeNode[],
 ): Map<string, Membership> {
   const wanted = nodes.map((node) => ({
     facts: nodeFacts(node),

@@ -1,8 +1,9 @@
 /** Simulates whole rollouts with nodes that fail at random. */
 import assert from "node:assert/strict";
+import type { KubeNode } from "$lib/kube/mod.ts";
 import { type NodeRecord, type Pool, poolSpec, type PoolStatus } from "$lib/pool/mod.ts";
 import type { ReleaseSnapshot } from "$lib/upgrade/mod.ts";
-import { type FleetNode, memberships, nodeFacts } from "./members.ts";
+import { memberships, nodeFacts } from "./members.ts";
 import { carriedRecords, plan } from "./plan.ts";
 import { inProgress, type Observation, startRecord, step } from "./progress.ts";
 import { poolStatus } from "./status.ts";
@@ -14,7 +15,7 @@ const STEP_MS = 20_000;
 
 /** A simulated node. */
 interface Machine {
-  readonly node: FleetNode;
+  readonly node: KubeNode;
   readonly controlPlane: boolean;
   readonly fate: "comes up" | "falls back" | "never answers" | "refuses";
   /** Passes since the upgrade request. */

@@ -1,7 +1,8 @@
 /** Pools, nodes and reproducible random numbers for tests. */
+import type { KubeNode } from "$lib/kube/mod.ts";
 import { type Pool, POOL_LABEL, POOLS, type PoolSpec } from "$lib/pool/mod.ts";
 import type { ReleaseSnapshot } from "$lib/upgrade/mod.ts";
-import type { FleetNode, MemberFacts } from "./members.ts";
+import type { MemberFacts } from "./members.ts";
 
 export function testPool(spec: Partial<PoolSpec>, more: Partial<Pool> = {}): Pool {
   const metadata = { name: "a", generation: 1, ...more.metadata };
@@ -9,7 +10,7 @@ export function testPool(spec: Partial<PoolSpec>, more: Partial<Pool> = {}): Poo
 }
 
 /** Returns a ready Node object that belongs to a pool. */
-export function testNode(name: string, pool: string, version = "v1.0.0"): FleetNode {
+export function testNode(name: string, pool: string, version = "v1.0.0"): KubeNode {
   return {
     metadata: { name, labels: { [POOL_LABEL]: pool } },
     status: {

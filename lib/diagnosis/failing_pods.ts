@@ -3,7 +3,7 @@
  * fails and where, and quotes Kubernetes or the container.
  */
 import { PROBLEM_TYPES, type ProblemCode, withoutCommands } from "$lib/problems/mod.ts";
-import { lacksPods, workloadId } from "$lib/workloads/mod.ts";
+import { hasUnavailableReplicas, workloadId } from "$lib/workloads/mod.ts";
 import type { FailingPod, Workload } from "$proto/cluster/cluster_pb.ts";
 import { type Diagnosis, type Explanation, isSerious } from "./diagnose.ts";
 
@@ -34,7 +34,9 @@ export function podFaults(
     starting && !retrying
       ? ageSeconds >= STARTING_SECONDS
       : ageSeconds >= FAILING_SECONDS || restarts >= RESTARTS;
-  return workloads.filter((one) => lacksPods(one) || one.updating).flatMap((workload) =>
+  return workloads.filter((one) => hasUnavailableReplicas(one) || one.updating).flatMap((
+    workload,
+  ) =>
     workload.failing.filter(hasLasted)
       .map((pod) => ({ workload, pod, node: pod.node === "" ? undefined : nodeOf(pod.node) }))
   );

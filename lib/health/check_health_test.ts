@@ -108,7 +108,10 @@ const CASES: readonly (readonly [string, (cluster: HealthyCluster) => void])[] =
     "ImagePullBackOff: no such image",
     (c) => {
       const waiting = { reason: "ImagePullBackOff", message: "no such image" };
-      c.pods[2] = { ...c.pods[2]!, status: { containerStatuses: [{ state: { waiting } }] } };
+      c.pods[2] = {
+        ...c.pods[2]!,
+        status: { containerStatuses: [{ name: "a", state: { waiting } }] },
+      };
     },
   ],
   [

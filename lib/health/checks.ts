@@ -1,15 +1,8 @@
 /** The checks of a cluster, and waiting until they pass. */
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
+import { condition, type KubeNode, type Pod, podFailure, podReady } from "$lib/kube/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import type {
-  Cluster,
-  KubeCondition,
-  KubeNode,
-  KubePod,
-  KubeReader,
-  Members,
-  ServiceState,
-} from "./cluster.ts";
+import type { Cluster, KubeReader, Members, ServiceState } from "./cluster.ts";
 
 export interface Check {
   /** Condition to wait for, as in "waiting for <name>". */
@@ -143,7 +136,7 @@ async function dnsFault({ kube, addons }: Cluster): Promise<string | undefined> 
   return isDisabled ? undefined : podsFault(pods);
 }
 
-function podsFault(pods: readonly KubePod[]): string | undefined {
+function podsFault(pods: readonly Pod[]): string | undefined {
   if (pods.length === 0) return "it has no pods";
   const waiting = pods.filter((pod) => !podReady(pod));
   if (waiting.length === 0) return undefined;
@@ -151,9 +144,9 @@ function podsFault(pods: readonly KubePod[]): string | undefined {
 }
 
 /** Appends the first reason that a pod reports. */
-function withReason(what: string, pods: readonly KubePod[]): string {
-  const reason = pods.map(waitReason).find((reason) => reason !== "");
-  return reason === undefined ? what : `${what}: ${reason}`;
+function withReason(what: string, pods: readonly Pod[]): string {
+  const failure = pods.map(podFailure).find(({ stage }) => stage !== "readiness");
+  return failure === undefined ? what : `${what}: ${failure.reason}`;
 }
 
 async function schedulableFault({ kube }: Cluster): Promise<string | undefined> {
@@ -226,32 +219,6 @@ export function membersOf(nodes: readonly KubeNode[]): Members {
     controlPlane: addresses(nodes.filter(isControlPlaneNode)),
     workers: addresses(nodes.filter((node) => !isControlPlaneNode(node))),
   };
-}
-
-/** Whether the condition of this type is true. */
-export function condition(conditions: readonly KubeCondition[] | undefined, type: string): boolean {
-  return conditions?.some((one) => one.type === type && one.status === "True") ?? false;
-}
-
-/** Whether a pod is running and ready, and not being deleted. */
-export function podReady({ metadata, status }: KubePod): boolean {
-  return metadata.deletionTimestamp === undefined && condition(status?.conditions, "Ready");
-}
-
-/** Returns why a pod is not ready if one of its containers reports a reason, or an empty string. */
-function waitReason({ status }: KubePod): string {
-  const containers = [
-    ...status?.initContainerStatuses ?? [],
-    ...status?.containerStatuses ?? [],
-  ];
-  for (const { state } of containers) {
-    const { reason = "", message = "" } = state?.waiting ?? {};
-    // Containers that only wait for others have no message.
-    if (message !== "") return `${reason}: ${message}`;
-  }
-  // A pod without a node has no containers yet.
-  return status?.conditions?.find((one) => one.type === "PodScheduled" && one.status === "False")
-    ?.message ?? "";
 }
 
 export interface HealthOptions {

@@ -1,5 +1,11 @@
 import { fromBinary } from "@bufbuild/protobuf";
-import { type KubeClient, type ResourceType, TYPES } from "$lib/kube/mod.ts";
+import {
+  type KubeClient,
+  type KubeNode,
+  type Pod,
+  type ResourceType,
+  TYPES,
+} from "$lib/kube/mod.ts";
 import {
   type Event,
   SequenceEvent_Action,
@@ -33,66 +39,11 @@ export interface MachineReader {
   booted(node: string): Promise<boolean>;
 }
 
-export interface KubeCondition {
-  readonly type: string;
-  readonly status: string;
-  readonly message?: string;
-}
-
-/** The properties of a Kubernetes node that the checks use. */
-export interface KubeNode {
-  readonly metadata: {
-    readonly name: string;
-    readonly annotations?: Readonly<Record<string, string>>;
-    readonly labels?: Readonly<Record<string, string>>;
-  };
-  readonly spec?: {
-    readonly unschedulable?: boolean;
-    readonly taints?: readonly { readonly key: string; readonly effect: string }[];
-  };
-  readonly status?: {
-    readonly addresses?: readonly { readonly type: string; readonly address: string }[];
-    readonly conditions?: readonly KubeCondition[];
-    readonly nodeInfo?: { readonly kubeletVersion?: string; readonly osImage?: string };
-  };
-}
-
-/** The properties of a pod that the checks use. */
-export interface KubePod {
-  readonly metadata: {
-    readonly name: string;
-    readonly labels?: Readonly<Record<string, string>>;
-    readonly annotations?: Readonly<Record<string, string>>;
-    readonly deletionTimestamp?: string;
-  };
-  readonly spec?: {
-    readonly nodeName?: string;
-    readonly containers?: readonly {
-      readonly name: string;
-      readonly image?: string;
-      readonly resources?: { readonly requests?: Readonly<Record<string, string>> };
-    }[];
-  };
-  readonly status?: {
-    readonly phase?: string;
-    readonly conditions?: readonly KubeCondition[];
-    readonly initContainerStatuses?: readonly KubeContainer[];
-    readonly containerStatuses?: readonly KubeContainer[];
-  };
-}
-
-/** The reason why a container of a pod is not running. */
-export interface KubeContainer {
-  readonly state?: {
-    readonly waiting?: { readonly reason?: string; readonly message?: string };
-  };
-}
-
 /** Requests to the Kubernetes API. They throw when it does not respond. */
 export interface KubeReader {
   nodes(): Promise<readonly KubeNode[]>;
   /** Returns the pods in `kube-system` with these labels. */
-  pods(labelSelector: string): Promise<readonly KubePod[]>;
+  pods(labelSelector: string): Promise<readonly Pod[]>;
   /** Returns whether the manifests of the cluster were applied without CoreDNS. */
   isWithoutDns?(): Promise<boolean>;
 }
@@ -149,7 +100,7 @@ export function kubeReader(
     nodes: async () => (await client.list<KubeNode>(TYPES.nodes, {}, call)).items,
     pods: async (labelSelector) => {
       const select = { namespace: "kube-system", labelSelector };
-      return (await client.list<KubePod>(TYPES.pods, select, call)).items;
+      return (await client.list<Pod>(TYPES.pods, select, call)).items;
     },
     async isWithoutDns() {
       const has = async (type: ResourceType, name: string) => {

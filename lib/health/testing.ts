@@ -3,12 +3,13 @@
  *
  * @module
  */
-import type { Cluster, KubeNode, KubePod, ServiceState } from "./cluster.ts";
+import type { KubeNode, Pod } from "$lib/kube/mod.ts";
+import type { Cluster, ServiceState } from "./cluster.ts";
 
 const READY = [{ type: "Ready", status: "True" }];
 
 /** Returns a ready pod in `kube-system`. */
-export function readyPod(name: string, app: string, node = "cp-1"): KubePod {
+export function readyPod(name: string, app: string, node = "cp-1"): Pod {
   return {
     metadata: { name, labels: { "k8s-app": app } },
     spec: { nodeName: node },
@@ -39,7 +40,7 @@ export class HealthyCluster implements Cluster {
     readyNode("cp-1", "10.0.0.1", "control-plane"),
     readyNode("worker-1", "10.0.0.2"),
   ];
-  pods: KubePod[] = [
+  pods: Pod[] = [
     ...["kube-apiserver", "kube-controller-manager", "kube-scheduler"].map((app) =>
       readyPod(`${app}-cp-1`, app)
     ),
@@ -59,8 +60,8 @@ export class HealthyCluster implements Cluster {
     nodes: () => Promise.resolve(this.nodes),
     pods: (selector: string) => {
       const app = /^k8s-app=(.*)$/.exec(selector)?.[1];
-      const of = ({ metadata }: KubePod): string => metadata.labels?.["k8s-app"] ?? "";
-      const wanted = (pod: KubePod): boolean =>
+      const of = ({ metadata }: Pod): string => metadata.labels?.["k8s-app"] ?? "";
+      const wanted = (pod: Pod): boolean =>
         app ? of(pod) === app : /^kube-(api|con|sch)/.test(of(pod));
       return Promise.resolve(this.pods.filter(wanted));
     },

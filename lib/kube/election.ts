@@ -2,6 +2,7 @@ import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 import type { KubeClient } from "./client.ts";
 import { hasReason, type ResourceType, TYPES } from "./objects.ts";
+import type { Lease } from "./types.ts";
 
 export interface ElectionOptions {
   readonly kube: Pick<KubeClient, "find" | "create" | "patch">;
@@ -15,16 +16,6 @@ export interface ElectionOptions {
   /** Interval for renewing or checking the lease in milliseconds. */
   readonly periodMs?: number;
   readonly clock?: Clock;
-}
-
-interface Lease {
-  readonly metadata: { readonly resourceVersion: string };
-  readonly spec?: {
-    readonly holderIdentity?: string;
-    readonly leaseDurationSeconds?: number;
-    readonly renewTime?: string;
-    readonly leaseTransitions?: number;
-  };
 }
 
 /** The duration of the lease is long enough for a control plane that is busy or being upgraded. */

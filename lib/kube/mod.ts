@@ -45,4 +45,41 @@ export {
   TYPES,
   withoutField,
 } from "./objects.ts";
+export {
+  condition,
+  conditionOf,
+  containersOf,
+  exitReason,
+  isOver,
+  lastCrashMs,
+  MAX_NAME_LENGTH,
+  ownerOf,
+  type PodFailure,
+  podFailure,
+  podReady,
+  type PodStage,
+  probeSeconds,
+  readySinceMs,
+  restartCount,
+  toUint32,
+} from "./pod_status.ts";
+export { LOG_LINES, quotable, quoteMessage, quoteOutput, repeatsItself } from "./quotes.ts";
+export type {
+  Condition,
+  Container,
+  ContainerStatus,
+  Endpoints,
+  KubeNode,
+  KubeService,
+  Labels,
+  Lease,
+  ManagedFields,
+  Metadata,
+  Namespace,
+  Pod,
+  PodSpec,
+  Requirement,
+  Taint,
+  Toleration,
+} from "./types.ts";
 export type { KubeEvent, WatchOptions } from "./watch.ts";

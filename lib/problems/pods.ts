@@ -125,7 +125,7 @@ export const POD_PROBLEMS = {
     remedy: "give the node what the pod needs",
   },
   "workload.failing": {
-    summary: "A workload lacks ready pods",
+    summary: "A workload has unavailable replicas",
     remedy: "correct the workload, or what it depends on",
     isMinor: true,
   },

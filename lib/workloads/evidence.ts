@@ -3,12 +3,15 @@ import {
   eachObject,
   type KubeCall,
   type KubeClient,
+  LOG_LINES,
+  MAX_NAME_LENGTH,
   type Oversized,
+  ownerOf,
+  type Pod,
+  quotable,
   TYPES,
 } from "$lib/kube/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { LOG_LINES } from "./output.ts";
-import { MAX_NAME_LENGTH, ownerOf, type Pod, quotable } from "./pods.ts";
 import { CalledServices } from "./services.ts";
 import type { SkippedObjects } from "./skipped.ts";
 

@@ -1,20 +1,24 @@
 /** Quotes why the pods of a workload are not ready. */
 import { create } from "@bufbuild/protobuf";
-import { eachObject, type LabelSelector, selectorText, TYPES } from "$lib/kube/mod.ts";
-import { type FailingPod, FailingPodSchema, type Workload } from "$proto/cluster/cluster_pb.ts";
-import type { Evidence } from "./evidence.ts";
-import { quoteOutput, repeatsItself } from "./output.ts";
 import {
   type Condition,
   conditionOf,
+  eachObject,
   isOver,
+  type LabelSelector,
   ownerOf,
   type Pod,
   podFailure,
   quotable,
+  quoteOutput,
   readySinceMs,
+  repeatsItself,
   restartCount,
-} from "./pods.ts";
+  selectorText,
+  TYPES,
+} from "$lib/kube/mod.ts";
+import { type FailingPod, FailingPodSchema, type Workload } from "$proto/cluster/cluster_pb.ts";
+import type { Evidence } from "./evidence.ts";
 import { secondsSince, workloadId, type WorkloadObject } from "./workload.ts";
 
 /** How many pods of a workload get reasons. */
@@ -23,7 +27,7 @@ const MAX_PODS = 10;
 const MAX_SELECTOR_LENGTH = 2_048;
 
 /** What `explain()` needs of a workload. It is small, because it is kept for many of them. */
-export interface Lacking extends Pick<Workload, "kind" | "namespace" | "name"> {
+export interface Unavailable extends Pick<Workload, "kind" | "namespace" | "name"> {
   readonly uid: string | undefined;
   /** Selects at least its pods. */
   readonly labelSelector: string;
@@ -31,7 +35,7 @@ export interface Lacking extends Pick<Workload, "kind" | "namespace" | "name"> {
   readonly refusal: Condition | undefined;
 }
 
-export function lackingOf({ kind, metadata, spec, status }: WorkloadObject): Lacking {
+export function toUnavailable({ kind, metadata, spec, status }: WorkloadObject): Unavailable {
   return {
     kind,
     namespace: metadata.namespace,
@@ -53,7 +57,7 @@ function shortSelector({ matchLabels = {} }: LabelSelector = {}): string {
 
 /** Returns where the pods of a workload fail and why, and where they work. */
 export async function explain(
-  workload: Lacking,
+  workload: Unavailable,
   evidence: Evidence,
   nowMs: number,
 ): Promise<Pick<Workload, "failing" | "readyNodes">> {
@@ -74,7 +78,8 @@ export async function explain(
 
 async function explainPod(pod: Pod, evidence: Evidence, nowMs: number): Promise<FailingPod> {
   const { name, namespace = "", uid = "", creationTimestamp = "" } = pod.metadata;
-  const { reason, isStarting, isVague, log } = podFailure(pod);
+  const { stage, reason, isStarting, log } = podFailure(pod);
+  const isVague = stage === "readiness";
   const restarts = restartCount(pod);
   const unreadyMs = Date.parse(conditionOf(pod, "Ready")?.lastTransitionTime ?? creationTimestamp);
   // A container that the kubelet has killed exits with a signal, and only a warning says why.
@@ -123,7 +128,7 @@ const EARLIER_MS = 60_000;
 
 /** Returns why a workload has fewer pods than specified, unless its failing pods explain that. */
 async function explainMissingPod(
-  { namespace, name, uid, refusal }: Lacking,
+  { namespace, name, uid, refusal }: Unavailable,
   evidence: Evidence,
   nowMs: number,
   hasFailing: boolean,

@@ -4,31 +4,16 @@
  *
  * ```ts
  * import assert from "node:assert/strict";
- * import { podFailure } from "$lib/workloads/mod.ts";
+ * import { workloadId } from "$lib/workloads/mod.ts";
  *
- * const conditions = [{ type: "PodScheduled", status: "False", message: "no node has room" }];
- * const pod = { metadata: { name: "web" }, status: { conditions } };
- * assert.equal(podFailure(pod).reason, "no node has room");
+ * const workload = { kind: "Deployment", namespace: "shop", name: "web" };
+ * assert.equal(workloadId(workload), "Deployment shop/web");
  * ```
  *
  * @module
  */
 export { eachOutside, exemptHint, exemptNamespaces, outsideTerms } from "./exempt.ts";
 export { predictPlacement } from "./placement.ts";
-export {
-  containersOf,
-  type ContainerStatus,
-  exitReason,
-  lastCrashMs,
-  ownerOf,
-  type Pod,
-  type PodFailure,
-  podFailure,
-  probeSeconds,
-  quotable,
-  readySinceMs,
-  restartCount,
-} from "./pods.ts";
 export { readWorkloads, type WorkloadList } from "./read.ts";
 export {
   READER_CALL_MS,
@@ -38,5 +23,4 @@ export {
   type ReaderMethod,
 } from "./reader.ts";
 export { skippedText } from "./skipped.ts";
-export { lacksPods, workloadId } from "./workload.ts";
-export { quoteMessage } from "./output.ts";
+export { hasUnavailableReplicas, workloadId } from "./workload.ts";

@@ -4,33 +4,34 @@
  * between the pods of different workloads.
  */
 import { create } from "@bufbuild/protobuf";
-import { eachObject, type KubeCall, type KubeClient, selects, TYPES } from "$lib/kube/mod.ts";
+import {
+  eachObject,
+  isOver,
+  type KubeCall,
+  type KubeClient,
+  type KubeNode,
+  ownerOf,
+  type Pod,
+  type PodSpec,
+  type Requirement,
+  selects,
+  type Taint,
+  TYPES,
+} from "$lib/kube/mod.ts";
 import {
   type NodeEdit,
   type PlacementEffect,
   PlacementEffectSchema,
 } from "$proto/cluster/cluster_pb.ts";
 import { eachOutside, exemptNamespaces } from "./exempt.ts";
-import { isOver, ownerOf, type Pod, type PodSpec, type Requirement } from "./pods.ts";
 import { interleave } from "./skipped.ts";
 import { eachWorkload, type PodTemplate, summarize, workloadId } from "./workload.ts";
-
-interface Taint {
-  readonly key: string;
-  readonly value?: string | undefined;
-  readonly effect: string;
-}
 
 /** The properties of a node that decide whether a pod may run on it. */
 export interface Place {
   readonly name: string;
   readonly labels: Readonly<Record<string, string>>;
   readonly taints: readonly Taint[];
-}
-
-interface KubeNode {
-  readonly metadata: { readonly name: string; readonly labels?: Place["labels"] };
-  readonly spec?: { readonly taints?: readonly Taint[] };
 }
 
 /** Kubernetes sets these taints while a node is cordoned, down or short of a resource. */

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
+import type { PodSpec } from "$lib/kube/mod.ts";
 import { admits, edited, roomFor } from "./placement.ts";
-import type { PodSpec } from "./pods.ts";
 
 const NODE = { name: "w1", labels: { disk: "ssd" }, taints: [] };
 

@@ -1,7 +1,17 @@
 /** Reads the workloads of a cluster. A failure with one of them concerns only that one. */
 import { toBinary } from "@bufbuild/protobuf";
 import { UnreachableError } from "$lib/http/mod.ts";
-import { type KubeCall, type KubeClient, KubeError, TYPES } from "$lib/kube/mod.ts";
+import {
+  isOver,
+  type KubeCall,
+  type KubeClient,
+  KubeError,
+  lastCrashMs,
+  ownerOf,
+  type Pod,
+  quotable,
+  TYPES,
+} from "$lib/kube/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import {
   type Workload,
@@ -11,12 +21,11 @@ import {
 } from "$proto/cluster/cluster_pb.ts";
 import { Evidence } from "./evidence.ts";
 import { eachOutside, exemptNamespaces } from "./exempt.ts";
-import { explain, type Lacking, lackingOf } from "./explain.ts";
-import { isOver, lastCrashMs, ownerOf, type Pod, quotable } from "./pods.ts";
+import { explain, toUnavailable, type Unavailable } from "./explain.ts";
 import { interleave, SkippedObjects } from "./skipped.ts";
 import {
   eachWorkload,
-  lacksPods,
+  hasUnavailableReplicas,
   secondsSince,
   summarize,
   workloadId,
@@ -69,22 +78,22 @@ async function readAll(
   const nowMs = Date.now();
   const exempt = withExempt ? [] : await exemptNamespaces(kube, call);
   const workloads = new Map<string, Workload>();
-  const lacking: [Lacking, Workload][] = [];
+  const unavailable: [Unavailable, Workload][] = [];
   for await (const object of eachWorkload(kube, exempt, call)) {
     const workload = summarize(object, nowMs);
     workloads.set(workloadId(workload), workload);
     skipped.addIfOversized(workload.namespace, workloadId(workload), object);
     if (admission && workload.ready > 0) Object.assign(workload, await tryPod(kube, object, call));
     // A Deployment keeps its old pods while the new ones fail.
-    const canFail = lacksPods(workload) || workload.updating;
-    if (reasons && canFail) lacking.push([lackingOf(object), workload]);
+    const canFail = hasUnavailableReplicas(workload) || workload.updating;
+    if (reasons && canFail) unavailable.push([toUnavailable(object), workload]);
   }
   if (restarts) {
     await addRestarts(workloads, eachOutside(exempt, kube, TYPES.pods, call), skipped, nowMs);
   }
   const late = AbortSignal.timeout(EXPLAIN_MS);
   const signal = call.signal ? AbortSignal.any([call.signal, late]) : late;
-  await addReasons(lacking, new Evidence(kube, { ...call, signal }, skipped), nowMs);
+  await addReasons(unavailable, new Evidence(kube, { ...call, signal }, skipped), nowMs);
   call.signal?.throwIfAborted();
   return [...workloads.values()];
 }
@@ -108,7 +117,7 @@ async function addRestarts(
 
 /** Adds their failing pods to the workloads. The namespaces take turns. */
 async function addReasons(
-  lacking: readonly (readonly [Lacking, Workload])[],
+  unavailable: readonly (readonly [Unavailable, Workload])[],
   evidence: Evidence,
   nowMs: number,
 ): Promise<void> {
@@ -117,7 +126,7 @@ async function addReasons(
     const reason = `it has ${ready} of ${wanted} pods ready, which were not read: ${why}`;
     evidence.skipped.add(namespace, workloadId(workload), reason);
   };
-  const ordered = interleave(lacking, ([{ namespace }]) => namespace);
+  const ordered = interleave(unavailable, ([{ namespace }]) => namespace);
   const queue = ordered.slice(0, MAX_EXPLAINED).values();
   await Promise.all(Array.from({ length: AT_ONCE }, async () => {
     for (const [object, workload] of queue) {

@@ -2,23 +2,16 @@
  * Follows a failed call of a pod to the Service that it has called. A pod that cannot reach its
  * database is often healthy itself, and advice to change it would be wrong.
  */
-import { type KubeCall, type KubeClient, selectorText, selects, TYPES } from "$lib/kube/mod.ts";
-import type { Pod } from "./pods.ts";
-
-export interface Service {
-  readonly metadata: { readonly name: string; readonly namespace: string };
-  readonly spec: {
-    readonly clusterIP?: string;
-    readonly selector?: Readonly<Record<string, string>>;
-  };
-}
-
-interface Endpoints {
-  readonly subsets?: readonly {
-    readonly ports?: readonly { readonly port: number; readonly protocol?: string }[];
-    readonly addresses?: readonly { readonly ip: string }[];
-  }[];
-}
+import {
+  type Endpoints,
+  type KubeCall,
+  type KubeClient,
+  type KubeService,
+  type Pod,
+  selectorText,
+  selects,
+  TYPES,
+} from "$lib/kube/mod.ts";
 
 export interface CallFault {
   readonly text: string;
@@ -43,8 +36,8 @@ const CONNECT_MS = 1_000;
 export function calledService(
   pod: Pod,
   message: string,
-  services: readonly Service[],
-): Service | undefined {
+  services: readonly KubeService[],
+): KubeService | undefined {
   const words = message.split(/[^\w.-]+/);
   return services.find(({ metadata: { name, namespace }, spec: { clusterIP, selector } }) => {
     if (!selector || selects({ matchLabels: selector }, pod.metadata.labels)) return false;
@@ -75,8 +68,8 @@ async function isRefused(hostname: string, port: number): Promise<boolean> {
 
 /** The Services that one request has read. It looks only in the namespace of the failing pod. */
 export class CalledServices {
-  readonly #lists = new Map<string, Promise<readonly Service[]>>();
-  readonly #faults = new Map<Service, Promise<CallFault | undefined>>();
+  readonly #lists = new Map<string, Promise<readonly KubeService[]>>();
+  readonly #faults = new Map<KubeService, Promise<CallFault | undefined>>();
 
   constructor(readonly kube: Pick<KubeClient, "list" | "find">, readonly call: KubeCall) {}
 
@@ -92,15 +85,15 @@ export class CalledServices {
     return await fault;
   }
 
-  #list(namespace: string): Promise<readonly Service[]> {
+  #list(namespace: string): Promise<readonly KubeService[]> {
     const select = { namespace, limit: `${MAX_SERVICES}` };
     const list = this.#lists.get(namespace) ??
-      this.kube.list<Service>(TYPES.services, select, this.call).then(({ items }) => items);
+      this.kube.list<KubeService>(TYPES.services, select, this.call).then(({ items }) => items);
     this.#lists.set(namespace, list);
     return list;
   }
 
-  async #findFault({ metadata, spec }: Service): Promise<CallFault | undefined> {
+  async #findFault({ metadata, spec }: KubeService): Promise<CallFault | undefined> {
     const { namespace, name } = metadata;
     const subject = `the Service ${namespace}/${name}`;
     const { subsets = [] } =

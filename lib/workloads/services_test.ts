@@ -1,9 +1,10 @@
 import assert from "node:assert/strict";
-import { calledService, dnsFault, type Service } from "./services.ts";
+import type { KubeService } from "$lib/kube/mod.ts";
+import { calledService, dnsFault } from "./services.ts";
 import { testPod } from "./testing.ts";
 
 const POD = testPod({ metadata: { labels: { app: "web" } } });
-const SERVICES = ["web", "db"].map((name, at): Service => ({
+const SERVICES = ["web", "db"].map((name, at): KubeService => ({
   metadata: { namespace: "shop", name },
   spec: { clusterIP: `10.96.0.${at + 1}`, selector: { app: name } },
 }));

@@ -1,9 +1,8 @@
 /** Keeps a failure with one object, or a flood from one namespace, away from all others. */
 import { create } from "@bufbuild/protobuf";
-import type { Oversized } from "$lib/kube/mod.ts";
+import { type Oversized, quotable } from "$lib/kube/mod.ts";
 import { withoutCommands } from "$lib/problems/mod.ts";
 import { type SkippedObject, SkippedObjectSchema } from "$proto/cluster/cluster_pb.ts";
-import { quotable } from "./pods.ts";
 
 /**
  * Orders items so that the namespaces take turns, and have equal shares of each start of the

@@ -1,7 +1,7 @@
 /** Workloads and pods for tests. */
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
+import type { ContainerStatus, Pod } from "$lib/kube/mod.ts";
 import { type Workload, WorkloadSchema } from "$proto/cluster/cluster_pb.ts";
-import type { ContainerStatus, Pod } from "./pods.ts";
 
 export const NOW_MS = Date.parse("2026-01-02T03:00:00Z");
 

@@ -2,15 +2,18 @@
 import { createHash } from "node:crypto";
 import { create } from "@bufbuild/protobuf";
 import {
+  type Condition,
   type KubeCall,
   type KubeClient,
   type LabelSelector,
   type Oversized,
+  type PodSpec,
+  probeSeconds,
+  toUint32,
   TYPES,
 } from "$lib/kube/mod.ts";
 import { type Workload, WorkloadSchema } from "$proto/cluster/cluster_pb.ts";
 import { eachOutside } from "./exempt.ts";
-import { type Condition, type PodSpec, probeSeconds, toUint32 } from "./pods.ts";
 
 const KINDS = {
   Deployment: TYPES.deployments,
@@ -77,7 +80,7 @@ export function workloadId(
   return `${kind} ${namespace}/${name}`;
 }
 
-export function lacksPods({ ready, wanted }: Workload): boolean {
+export function hasUnavailableReplicas({ ready, wanted }: Workload): boolean {
   return ready < wanted;
 }
 

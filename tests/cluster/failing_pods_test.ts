@@ -60,8 +60,8 @@ containerTest(
         assert.deepEqual([cause.code, cause.minor], kind);
       }
     }, 150_000);
-    assert.match(await operator.expect(2, "why", "--all"), /^Kubernetes: A workload lacks/m);
-    assert.match(await operator.expect(2, "status"), /Workloads that lack pods: 6/);
+    assert.match(await operator.expect(2, "why", "--all"), /^Kubernetes: A workload has unavailable replicas/m);
+    assert.match(await operator.expect(2, "status"), /Workloads with unavailable replicas: 6/);
   }),
   { size: "long" },
 );

@@ -3,9 +3,9 @@
 import assert from "node:assert/strict";
 import { cpuUsage } from "node:process";
 import { create, toBinary } from "@bufbuild/protobuf";
-import { condition, kubeReader, membersOf, nodeAddress } from "$lib/health/mod.ts";
-import { KubeClient, type KubeObject, type ResourceType, TYPES } from "$lib/kube/mod.ts";
-import { type Pod, predictPlacement, readWorkloads } from "$lib/workloads/mod.ts";
+import { kubeReader, membersOf, nodeAddress } from "$lib/health/mod.ts";
+import { condition, KubeClient, type KubeObject, type ResourceType, TYPES } from "$lib/kube/mod.ts";
+import { predictPlacement, readWorkloads } from "$lib/workloads/mod.ts";
 import { NodeEditSchema, WorkloadsSchema } from "$proto/cluster/cluster_pb.ts";
 import { addressesOf } from "../../cmd/machined/kubernetes/approval/rules.ts";
 import { readStaticPods } from "../../cmd/machined/kubernetes/kubelet/pods.ts";
@@ -46,14 +46,13 @@ async function probeContext(kube: KubeClient): Promise<ProbeContext> {
 /** What PID 1 does with the pods of its node, and with those of the add-ons. */
 const ownPods: Reader = async (kube) => {
   await drain(kube, "w1", { evicts: false, patienceMs: 0, log() {}, signal });
-  const pods = await listPods(kube, "w1", signal) as readonly Pod[];
+  const pods = await listPods(kube, "w1", signal);
   const now = { pods, running: new Set<string>(), resources: [], nowMs: Date.now() };
   const required = { uid: SAMPLES.pods.metadata.uid, generation: 1, restarts: 0 };
   lostPods({ ...podBaseline(now), pods: [required] }, now);
   await roomProbe(await probeContext(kube));
-  const addOnPods = pods as Parameters<typeof podProblems>[1];
-  podProblems("kube-proxy", addOnPods);
-  workloadFault({ wanted: { name: "web", image: "web", args: ["a"] }, pods: addOnPods }, 0);
+  podProblems("kube-proxy", pods);
+  workloadFault({ wanted: { name: "web", image: "web", args: ["a"] }, pods }, 0);
 };
 
 const nodes: Reader = async (kube) => {

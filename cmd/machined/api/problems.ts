@@ -8,14 +8,8 @@ import { systemClock, unlessAborted } from "$lib/clock/mod.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
 import type { StateReader } from "$lib/cosi/mod.ts";
 import { checkHealth, type ClusterHistory } from "$lib/etcd/mod.ts";
-import {
-  condition,
-  isControlPlaneNode,
-  kubeReader,
-  membersOf,
-  nodeAddress,
-} from "$lib/health/mod.ts";
-import { TYPES } from "$lib/kube/mod.ts";
+import { isControlPlaneNode, kubeReader, membersOf, nodeAddress } from "$lib/health/mod.ts";
+import { condition, type Lease, TYPES } from "$lib/kube/mod.ts";
 import { ConfigChange, currentProblems, NODE_UPGRADE, UpgradeStatus } from "$lib/resources/mod.ts";
 import { APID_PORT } from "$lib/role/paths.ts";
 import { hideLogins } from "$lib/text/mod.ts";
@@ -136,11 +130,6 @@ export function problemsApi(
 }
 
 type Answer = MessageInitShape<typeof NodeProblemsSchema>;
-
-interface Lease {
-  readonly metadata: { readonly name: string };
-  readonly spec?: { readonly renewTime?: string };
-}
 
 /** Asks the member now: its last health check can be a minute old. */
 async function etcdState(

@@ -12,7 +12,7 @@ import {
   memberStatus,
 } from "$lib/etcd/mod.ts";
 import type { SecureTarget } from "$lib/http/mod.ts";
-import { type KubeCall, KubeClient, KubeError, TYPES } from "$lib/kube/mod.ts";
+import { type Endpoints, type KubeCall, KubeClient, KubeError, TYPES } from "$lib/kube/mod.ts";
 import { decodePem, encodePem, type PemPair } from "$lib/pki/mod.ts";
 import {
   ETCD_SECRETS,
@@ -317,14 +317,6 @@ export function kubeTarget(
 /** Returns the URL of the API server on this machine. */
 export function localApiUrl({ localPort }: { readonly localPort: number }): string {
   return `https://127.0.0.1:${localPort}`;
-}
-
-/** The parts of the Endpoints object that name addresses. */
-interface Endpoints {
-  readonly subsets?: readonly {
-    readonly addresses?: readonly { readonly ip: string }[];
-    readonly ports?: readonly { readonly port: number }[];
-  }[];
 }
 
 /** How long to look for other members. After that, only the local one is called. */

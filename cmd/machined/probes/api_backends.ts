@@ -3,13 +3,12 @@
  * aggregated APIs, and the operators behind finalizers.
  */
 import { isControlPlane } from "$lib/config/mod.ts";
-import type { KubeCondition } from "$lib/health/mod.ts";
-import { TYPES } from "$lib/kube/mod.ts";
+import { type Condition, type Endpoints, TYPES } from "$lib/kube/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
 import { failure, type ProbeContext, type ProbeResult } from "./context.ts";
 import { stuckNamespaces } from "./namespaces.ts";
 import { connects, persistently } from "./packets.ts";
-import { API_SERVICE, type Endpoints } from "./targets.ts";
+import { API_SERVICE } from "./targets.ts";
 
 const PAGE = { limit: "250" } as const;
 const WEBHOOK_TYPES = [TYPES.mutatingWebhooks, TYPES.validatingWebhooks];
@@ -31,7 +30,7 @@ interface Webhooks {
 
 interface ApiService {
   readonly metadata: { readonly name: string };
-  readonly status?: { readonly conditions?: readonly KubeCondition[] };
+  readonly status?: { readonly conditions?: readonly Condition[] };
 }
 
 /** The problems that follow if a webhook refuses the requests for `group/resource`. */

@@ -1,7 +1,6 @@
 /** The types that all probes share. A probe is an active check, such as starting a pod. */
 import type { MachineConfig } from "$lib/config/mod.ts";
-import type { KubeNode, KubePod } from "$lib/health/mod.ts";
-import type { KubeClient } from "$lib/kube/mod.ts";
+import type { KubeClient, KubeNode, Pod } from "$lib/kube/mod.ts";
 import type { Problem, ProblemCode, SkipReason } from "$lib/problems/mod.ts";
 import type { LogStore, ServiceManager } from "$lib/service/mod.ts";
 import type { Containers } from "../containers/containers.ts";
@@ -13,26 +12,10 @@ export interface ProbedMachine extends KubeMachine {
   readonly services: Pick<ServiceManager, "status">;
 }
 
-/** The fields of a Node that probes read. */
-export type ProbedNode = KubeNode & {
-  readonly metadata: { readonly uid?: string };
-  readonly spec?: { readonly podCIDRs?: readonly string[] };
-  readonly status?: {
-    readonly allocatable?: { readonly [resource in "pods" | "cpu" | "memory"]?: string };
-    readonly daemonEndpoints?: { readonly kubeletEndpoint?: { readonly Port?: number } };
-  };
-};
+export type ProbedNode = KubeNode;
 
 /** A pod that is assigned to this node. */
-export type AssignedPod = KubePod & {
-  readonly metadata: { readonly namespace?: string };
-  readonly spec?: { readonly hostNetwork?: boolean };
-  readonly status?: {
-    readonly reason?: string;
-    readonly message?: string;
-    readonly podIP?: string;
-  };
-};
+export type AssignedPod = Pod;
 
 export interface Peer {
   /**

@@ -2,9 +2,9 @@
 import { pollUntil } from "$lib/clock/mod.ts";
 import { hostAndPort } from "$lib/codec/ip.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
-import { condition, type KubeCondition, type KubePod, nodeAddress } from "$lib/health/mod.ts";
+import { nodeAddress } from "$lib/health/mod.ts";
 import { HttpError, SecureHttp } from "$lib/http/mod.ts";
-import { KubeError, TYPES } from "$lib/kube/mod.ts";
+import { type Condition, condition, KubeError, type Pod, TYPES } from "$lib/kube/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { kubeletTarget } from "../etcd/access.ts";
@@ -141,7 +141,7 @@ const CONTROLLER_POLLS = {
 };
 
 interface Deployment {
-  readonly status?: { readonly conditions?: readonly KubeCondition[] };
+  readonly status?: { readonly conditions?: readonly Condition[] };
 }
 
 /** Creates a Deployment for this node, and deletes it as soon as its pod is scheduled. */
@@ -167,13 +167,13 @@ export async function schedulingProbe(context: ProbeContext): Promise<ProbeResul
     metadata: { ...place, labels },
     spec: { selector: { matchLabels: labels }, template: { metadata: { labels }, spec } },
   };
-  let pod: KubePod | undefined;
+  let pod: Pod | undefined;
   let refusal: string | undefined;
   const decision = () => pod?.status?.conditions?.find(({ type }) => type === "PodScheduled");
   try {
     await kube.create(TYPES.deployments, { namespace: PROBE_NAMESPACE }, deployment, { signal });
     await pollUntil(async () => {
-      [pod] = (await kube.list<KubePod>(TYPES.pods, select, { signal })).items;
+      [pod] = (await kube.list<Pod>(TYPES.pods, select, { signal })).items;
       if (pod) return decision() !== undefined;
       const { status } = await kube.find<Deployment>(TYPES.deployments, place, { signal }) ?? {};
       refusal = status?.conditions?.find(({ type }) => type === "ReplicaFailure")?.message;

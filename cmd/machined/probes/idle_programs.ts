@@ -1,5 +1,5 @@
 /** Finds out why the scheduler, a controller or kube-proxy has not done its work for a probe. */
-import { TYPES } from "$lib/kube/mod.ts";
+import { type Lease, TYPES } from "$lib/kube/mod.ts";
 import { type Problem, PROBLEM_TYPES } from "$lib/problems/mod.ts";
 import { programContainer } from "../kubernetes/control_plane/programs.ts";
 import { failure, type ProbeContext, READ_MS } from "./context.ts";
@@ -30,10 +30,6 @@ const WORK = {
 } as const;
 
 type IdleCode = keyof typeof WORK;
-
-interface Lease {
-  readonly spec?: { readonly renewTime?: string; readonly leaseDurationSeconds?: number };
-}
 
 /** Returns the problem, with its cause and its repair if Kubernetes shows them. */
 export async function idleProgram(

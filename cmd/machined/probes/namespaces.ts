@@ -1,13 +1,7 @@
 /** Finds namespaces whose deletion waits for a finalizer. */
-import type { KubeCondition } from "$lib/health/mod.ts";
-import { TYPES } from "$lib/kube/mod.ts";
+import { type Namespace, TYPES } from "$lib/kube/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
 import type { ProbeContext } from "./context.ts";
-
-export interface Namespace {
-  readonly metadata: { readonly name: string; readonly deletionTimestamp?: string };
-  readonly status?: { readonly conditions?: readonly KubeCondition[] };
-}
 
 const WAITING_MS = 60_000;
 const MAX_NAMESPACES = 20;

@@ -1,10 +1,11 @@
 /** The probes of the kubelet's and containerd's work on this node. */
 import { type MachineConfig, parseQuantity } from "$lib/config/mod.ts";
 import { parseReference, pullProblem } from "$lib/containerd/mod.ts";
+import { quotable } from "$lib/kube/mod.ts";
 import { type Problem, problemRemedy } from "$lib/problems/mod.ts";
 import { lastOutput } from "$lib/service/mod.ts";
 import { hideLogins } from "$lib/text/mod.ts";
-import { exemptHint, exemptNamespaces, quotable } from "$lib/workloads/mod.ts";
+import { exemptHint, exemptNamespaces } from "$lib/workloads/mod.ts";
 import { ContainerState } from "$proto/runtime/runtime_pb.ts";
 import { isStatic, readySandboxes } from "../containers/stop_pods.ts";
 import { lastError } from "../kubernetes/control_plane/pod_faults.ts";

@@ -1,8 +1,7 @@
 /** Lists the probes and runs a round of them, for trials, `talosctl why` and `talosctl health`. */
 import { unlessAborted } from "$lib/clock/mod.ts";
 import { isControlPlane, type ProbeName } from "$lib/config/mod.ts";
-import { condition } from "$lib/health/mod.ts";
-import { TYPES } from "$lib/kube/mod.ts";
+import { condition, TYPES } from "$lib/kube/mod.ts";
 import type { SkipReason } from "$lib/problems/mod.ts";
 import { ownKube } from "../kubernetes/node/node.ts";
 import { listPods } from "../kubernetes/node/pod_specs.ts";

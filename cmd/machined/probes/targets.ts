@@ -2,7 +2,7 @@
  * Finds pods of other nodes without knowledge of the pod network, and the network policies on the
  * way to them. It reads Services and Endpoints, because a worker may not list the pods of others.
  */
-import { eachObject, type LabelSelector, selects, TYPES } from "$lib/kube/mod.ts";
+import { eachObject, type Endpoints, type LabelSelector, selects, TYPES } from "$lib/kube/mod.ts";
 import { APID_PORT } from "$lib/role/paths.ts";
 import { exemptNamespaces, outsideTerms } from "$lib/workloads/mod.ts";
 import { PROBE_NAMESPACE, type ProbeContext, READ_MS } from "./context.ts";
@@ -23,14 +23,6 @@ export interface Service {
     readonly ports: readonly { port: number }[];
     readonly selector?: Labels;
   };
-}
-
-export interface Endpoints {
-  readonly subsets?: readonly {
-    readonly ports?: readonly { readonly port: number }[];
-    readonly addresses?: readonly { readonly ip: string; readonly nodeName?: string }[];
-    readonly notReadyAddresses?: readonly { readonly ip: string }[];
-  }[];
 }
 
 /** A ready pod on another node. */

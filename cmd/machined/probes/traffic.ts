@@ -2,7 +2,7 @@
 import { isInNetwork, parseCidr } from "$lib/codec/mod.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
 import { exists } from "$lib/files/mod.ts";
-import { selectorText, TYPES } from "$lib/kube/mod.ts";
+import { type Endpoints, selectorText, TYPES } from "$lib/kube/mod.ts";
 import { explaining } from "$lib/problems/mod.ts";
 import {
   failure,
@@ -15,7 +15,7 @@ import {
 import { connects, type Origin, persistently, ping, resolve } from "./packets.ts";
 import { isOn, listGateways, SMALL_PING_BYTES } from "./peers.ts";
 import { proxyRemedy } from "./proxy.ts";
-import { API_SERVICE, type Endpoints, hasPolicy, MAX_PEERS, type Service } from "./targets.ts";
+import { API_SERVICE, hasPolicy, MAX_PEERS, type Service } from "./targets.ts";
 
 /** Returns a probe that applies only if the probe pod runs. */
 export function fromPod(

@@ -1,14 +1,8 @@
 /** The rule for the user's pods in a trial: those that were ready before have to be ready again. */
 import type { MachineConfig } from "$lib/config/mod.ts";
 import type { Cri } from "$lib/containerd/mod.ts";
-import { TYPES } from "$lib/kube/mod.ts";
-import { STABLE_SECONDS } from "$lib/rollout/mod.ts";
-import { lastOutput } from "$lib/service/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
 import {
   containersOf,
-  exemptHint,
-  exemptNamespaces,
   lastCrashMs,
   ownerOf,
   type Pod,
@@ -17,7 +11,12 @@ import {
   quotable,
   readySinceMs,
   restartCount,
-} from "$lib/workloads/mod.ts";
+  TYPES,
+} from "$lib/kube/mod.ts";
+import { STABLE_SECONDS } from "$lib/rollout/mod.ts";
+import { lastOutput } from "$lib/service/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
+import { exemptHint, exemptNamespaces } from "$lib/workloads/mod.ts";
 import { ContainerState } from "$proto/runtime/runtime_pb.ts";
 import type { PodBaseline, RequiredPod } from "../config/state.ts";
 import { lastError } from "../kubernetes/control_plane/pod_faults.ts";
@@ -225,8 +224,8 @@ async function podRegression(loss: PodLoss, others: number): Promise<Regression>
 
 /** Returns the last error that an exited container has printed, as the end of a message. */
 async function outputOf(pod: Pod): Promise<string> {
-  const { log, isVague } = podFailure(pod);
-  if (!log || isVague) return "";
+  const { log, stage } = podFailure(pod);
+  if (!log || stage !== "exit") return "";
   const { namespace, name, uid } = pod.metadata;
   const run = containersOf(pod).find((one) => one.name === log.container)?.restartCount ?? 0;
   const path = `/var/log/pods/${namespace}_${name}_${uid}/${log.container}/${run}.log`;

@@ -22,7 +22,9 @@ The exit status is that of "talosctl why", which explains the problems.`,
     else session.out.table(statusRows(nodes));
     for (const note of notes) session.out.note(note);
     const { length } = failingWorkloads(pods?.faults ?? []);
-    if (length > 0) session.out.note(`Workloads that lack pods: ${length}; see "talosctl why".`);
+    if (length > 0) {
+      session.out.note(`Workloads with unavailable replicas: ${length}; see "talosctl why".`);
+    }
     if (diagnosis.causes.some(isSerious)) throw new ExitStatus(HAS_PROBLEM);
   },
 });

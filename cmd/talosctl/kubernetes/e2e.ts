@@ -1,6 +1,5 @@
 /** `health --run-e2e`: runs a conformance test of Kubernetes. */
-import type { KubePod } from "$lib/health/mod.ts";
-import { KubeClient, type ResourceType, TYPES } from "$lib/kube/mod.ts";
+import { KubeClient, type Pod, type ResourceType, TYPES } from "$lib/kube/mod.ts";
 import { pollUntil } from "$lib/clock/mod.ts";
 import { logChanges } from "$lib/text/mod.ts";
 import type { Client } from "../client/client.ts";
@@ -91,7 +90,7 @@ async function untilPodEnded(
   const report = logChanges(say);
   let phase = "";
   const hasEnded = async () => {
-    const pod = await kube.find<KubePod>(TYPES.pods, E2E_NAMES);
+    const pod = await kube.find<Pod>(TYPES.pods, E2E_NAMES);
     phase = pod?.status?.phase ?? "gone";
     report(`e2e test: ${phase}`);
     return phase !== "Pending" && phase !== "Running";

@@ -1,14 +1,6 @@
 /** Upgrades the Kubernetes components of a cluster, node by node. */
-import {
-  condition,
-  isControlPlaneNode,
-  isNode,
-  type KubeNode,
-  kubeReader,
-  type Members,
-  podReady,
-} from "$lib/health/mod.ts";
-import { type KubeClient, TYPES } from "$lib/kube/mod.ts";
+import { isControlPlaneNode, isNode, kubeReader, type Members } from "$lib/health/mod.ts";
+import { condition, type KubeClient, type KubeNode, podReady, TYPES } from "$lib/kube/mod.ts";
 import { type KubernetesRelease, releaseText } from "$lib/version/kubernetes.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { ImageNamespace, MachineService } from "$proto/machine/machine_pb.ts";

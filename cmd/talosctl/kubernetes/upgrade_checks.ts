@@ -1,13 +1,6 @@
 /** What `upgrade-k8s` does before it changes anything: checks, and pulls of the new images. */
-import {
-  condition,
-  isControlPlaneNode,
-  isNode,
-  type KubeNode,
-  type KubePod,
-  type Members,
-  membersOf,
-} from "$lib/health/mod.ts";
+import { isControlPlaneNode, isNode, type Members, membersOf } from "$lib/health/mod.ts";
+import { condition, type KubeNode, type Pod } from "$lib/kube/mod.ts";
 import {
   imageRelease,
   type KubernetesRelease,
@@ -32,7 +25,7 @@ export interface CheckDeps {
   pull(node: string, image: string, store: "pods" | "system"): Promise<void>;
   nodes(): Promise<readonly KubeNode[]>;
   /** Returns the pods of the control plane. */
-  pods(): Promise<readonly KubePod[]>;
+  pods(): Promise<readonly Pod[]>;
   /** Returns a line for each API that the cluster uses, and that only `from` has. */
   removedApis(from: KubernetesRelease): Promise<readonly string[]>;
   say(line: string): void;
@@ -196,7 +189,7 @@ async function readUpgrades(
   return new Map(all.flatMap((node) => found.has(node) ? [[node, found.get(node)!]] : []));
 }
 
-function podRelease({ spec }: KubePod): string | undefined {
+function podRelease({ spec }: Pod): string | undefined {
   return imageRelease(spec?.containers?.[0]?.image ?? "");
 }
 
@@ -204,7 +197,7 @@ function podRelease({ spec }: KubePod): string | undefined {
 function checkVersions(
   { nodes, pods, upgrades }: {
     readonly nodes: readonly KubeNode[];
-    readonly pods: readonly KubePod[];
+    readonly pods: readonly Pod[];
     readonly upgrades: Upgrades;
   },
   to: KubernetesRelease,
@@ -243,7 +236,7 @@ function checkDigests(deps: CheckDeps, { to, force }: UpgradeOptions, upgrades: 
 async function checkLosses(
   deps: CheckDeps,
   options: UpgradeOptions,
-  { pods, upgrades }: { readonly pods: readonly KubePod[]; readonly upgrades: Upgrades },
+  { pods, upgrades }: { readonly pods: readonly Pod[]; readonly upgrades: Upgrades },
 ): Promise<void> {
   const { from, to, force } = options;
   const [oldest = from] = pods

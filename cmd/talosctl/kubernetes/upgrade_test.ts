@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { parse, stringify } from "yaml";
-import type { KubeNode, KubePod } from "$lib/health/mod.ts";
 import { readyNode, readyPod } from "$lib/health/testing.ts";
 import { kubernetesImages } from "$lib/config/mod.ts";
 import { execute } from "$lib/cli/mod.ts";
+import type { KubeNode, Pod } from "$lib/kube/mod.ts";
 import { parseKubernetesRelease } from "$lib/version/kubernetes.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { denoHost } from "../host.ts";
@@ -102,7 +102,7 @@ class Cluster implements UpgradeDeps {
     }));
   }
 
-  pods(): Promise<KubePod[]> {
+  pods(): Promise<Pod[]> {
     this.#podQueries++;
     const old = kubernetesImages("1.35.3");
     return Promise.resolve(["cp-1", "cp-2"].flatMap((node, i) => {

@@ -5,7 +5,7 @@ import { hasQuorum } from "$lib/diagnosis/etcd_clusters.ts";
 import { listedMembers } from "$lib/diagnosis/evidence.ts";
 import { requiredWorkloads, RUNNING_SECONDS, STABLE_SECONDS } from "$lib/rollout/mod.ts";
 import { formatDuration, logChanges } from "$lib/text/mod.ts";
-import { exemptHint, lacksPods, skippedText } from "$lib/workloads/mod.ts";
+import { exemptHint, hasUnavailableReplicas, skippedText } from "$lib/workloads/mod.ts";
 import type { Workload } from "$proto/cluster/cluster_pb.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { failureOf } from "../client/errors.ts";
@@ -97,7 +97,7 @@ export class Gate {
     this.baseline = { states: probed, workloads: required };
     const addOns = states.flatMap(({ answer }) => answer?.state?.addons ?? []);
     this.probeDelayMs = hasProbes && required.length > 0 ? probeDelayMs(workloads, addOns) : 0;
-    this.#lacksPods = workloads.some(lacksPods);
+    this.#lacksPods = workloads.some(hasUnavailableReplicas);
   }
 
   /**

@@ -6,7 +6,7 @@ import { type Explanation, isSerious } from "$lib/diagnosis/diagnose.ts";
 import { canCause, PROBLEM_TYPES, type ProblemCode } from "$lib/problems/mod.ts";
 import type { ConfigChangeSpec } from "$lib/resources/mod.ts";
 import { lossText } from "$lib/rollout/mod.ts";
-import { lacksPods } from "$lib/workloads/mod.ts";
+import { hasUnavailableReplicas } from "$lib/workloads/mod.ts";
 import type { Workload } from "$proto/cluster/cluster_pb.ts";
 import { isPlacement, probesOfFields } from "./change.ts";
 
@@ -79,7 +79,7 @@ export function suspectsOf(problem: Explanation, changes: readonly KeptChange[])
 
 /** Returns the changes after which a workload has lost pods, unless it fails by itself. */
 function suspectsOfLoss(workload: Workload, changes: readonly KeptChange[]): KeptChange[] {
-  if (!lacksPods(workload) || workload.updating) return [];
+  if (!hasUnavailableReplicas(workload) || workload.updating) return [];
   const suspects = changes.filter(({ fields }) =>
     fields.some(isPlacement) || probesOfFields(fields).length > 0
   );

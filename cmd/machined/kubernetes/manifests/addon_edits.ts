@@ -2,9 +2,8 @@
  * Finds what a user has changed in the objects of a failing add-on. The node never reverts that, so
  * it advises the command that does.
  */
-import type { KubeObject } from "$lib/kube/mod.ts";
+import type { Container, KubeObject } from "$lib/kube/mod.ts";
 import { FIELD_MANAGER } from "./apply.ts";
-import type { Container } from "./workloads.ts";
 
 /** An object as the manifest has it, and as the cluster has it. */
 export interface ObjectPair {

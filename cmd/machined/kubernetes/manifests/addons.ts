@@ -1,8 +1,16 @@
 /** Watches flannel, kube-proxy and CoreDNS while the configuration enables them. */
 import type { Clock } from "$lib/clock/mod.ts";
 import { weak } from "$lib/cosi/mod.ts";
-import { podReady } from "$lib/health/mod.ts";
-import { describeObject, KubeClient, type KubeObject, kubeObject } from "$lib/kube/mod.ts";
+import {
+  describeObject,
+  KubeClient,
+  type KubeObject,
+  kubeObject,
+  type Pod,
+  type PodFailure,
+  podFailure,
+  podReady,
+} from "$lib/kube/mod.ts";
 import { type Observation, type Problem, problemIn, rootCauses } from "$lib/problems/mod.ts";
 import {
   currentProblems,
@@ -12,12 +20,10 @@ import {
   ManifestStatus,
   type ProblemCheck,
 } from "$lib/resources/mod.ts";
-import { lastOutput } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { quoteMessage } from "$lib/workloads/mod.ts";
 import { editRemedy, type ObjectPair } from "./addon_edits.ts";
 import { applyToCluster, TARGET_INPUTS, targetOf } from "./apply.ts";
-import { ADDONS, type ContainerStatus, type Pod, podsOf, type WorkloadSpec } from "./workloads.ts";
+import { ADDONS, podsOf, type WorkloadSpec } from "./workloads.ts";
 
 /** How long the node reports that it has recreated an add-on. */
 const REPORT_MS = 3_600_000;
@@ -151,10 +157,7 @@ const TAKEN = /address already in use/;
 export function podProblems(name: string, pods: readonly Pod[]): Problem[] {
   const explains = CONSEQUENCES[name] ?? [];
   const failing = pods.filter((pod) => !pod.metadata.deletionTimestamp && !podReady(pod))
-    .flatMap((pod) => {
-      const reason = failureOf(pod);
-      return reason ? [{ pod, reason }] : [];
-    });
+    .map((pod) => ({ pod, ...podFailure(pod) })).filter(isContainerFailure);
   const [first] = failing;
   if (first) {
     const { metadata, spec, status } = first.pod;
@@ -165,7 +168,7 @@ export function podProblems(name: string, pods: readonly Pod[]): Problem[] {
       : `see "kubectl -n kube-system describe pod ${metadata.name}", and check ${
         ADDONS[name]?.field
       }`;
-    const detail = `${name} on ${spec?.nodeName} ${first.reason}${more}`;
+    const detail = `${name} on ${spec?.nodeName}: ${first.reason}${more}`;
     return [{ code: "addon.failing", subject: name, detail, remedy, explains }];
   }
   if (pods.some(podReady)) return [];
@@ -173,16 +176,7 @@ export function podProblems(name: string, pods: readonly Pod[]): Problem[] {
   return [{ code: "addon.notReady", subject: name, detail, explains }];
 }
 
-function failureOf({ status }: Pod): string | undefined {
-  const containers: readonly ContainerStatus[] = [
-    ...status?.initContainerStatuses ?? [],
-    ...status?.containerStatuses ?? [],
-  ];
-  for (const { state, lastState } of containers) {
-    if (state?.waiting?.reason?.includes("Image")) return `gets no image: ${state.waiting.message}`;
-    const exit = state?.terminated ?? lastState?.terminated;
-    if (!exit?.exitCode || state?.running) continue;
-    return `exits with code ${exit.exitCode}${lastOutput(quoteMessage(exit.message))}`;
-  }
-  return undefined;
+/** An exit with code 0 is no failure here, because a shutdown of the node causes it. */
+function isContainerFailure({ stage, exit }: PodFailure): boolean {
+  return stage === "exit" ? exit?.exitCode !== 0 : stage === "pull" || stage === "creation";
 }

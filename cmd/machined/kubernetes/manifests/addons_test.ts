@@ -4,6 +4,7 @@ import { systemClock } from "$lib/clock/mod.ts";
 import { eventually } from "$lib/clock/testing.ts";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { testsWith } from "$lib/etcd/testing.ts";
+import type { ContainerStatus, Pod } from "$lib/kube/mod.ts";
 import {
   KubernetesControlPlaneConfig,
   Manifest,
@@ -16,15 +17,14 @@ import { putControlPlane } from "../../testing.ts";
 import { RealControlPlane } from "../testing.ts";
 import { addonCheck, editProblems, podProblems } from "./addons.ts";
 import { applyToCluster } from "./apply.ts";
-import type { ContainerStatus, Pod } from "./workloads.ts";
 
-function pod(node: string, isReady: boolean, status: ContainerStatus = {}): Pod {
+function pod(node: string, isReady: boolean, status: Partial<ContainerStatus> = {}): Pod {
   return {
     metadata: { name: `pod-${node}` },
     spec: { nodeName: node },
     status: {
       conditions: [{ type: "Ready", status: isReady ? "True" : "False" }],
-      containerStatuses: [status],
+      containerStatuses: [{ name: "a", ...status }],
     },
   };
 }
@@ -38,7 +38,14 @@ function found(...pods: Pod[]): string[] {
 
 Deno.test("podProblems() names the node and the last line of a pod that keeps exiting", () => {
   assert.deepEqual(found(pod("a", true), pod("b", false, CRASHED)), [
-    "addon.failing: kube-flannel on b exits with code 1: no such interface",
+    "addon.failing: kube-flannel on b: container a exits with code 1: no such interface",
+  ]);
+});
+
+Deno.test("podProblems() quotes why the kubelet cannot create a container", () => {
+  const waiting = { reason: "CreateContainerConfigError", message: 'configmap "x" not found' };
+  assert.deepEqual(found(pod("a", false, { state: { waiting } })), [
+    'addon.failing: kube-flannel on a: CreateContainerConfigError: configmap "x" not found',
   ]);
 });
 

@@ -4,10 +4,17 @@
  */
 import type { PlannedChange } from "$lib/config/mod.ts";
 import { sameValue, type StateReader } from "$lib/cosi/mod.ts";
-import { type KubePod, podReady } from "$lib/health/mod.ts";
-import { type KubeClient, TYPES } from "$lib/kube/mod.ts";
+import {
+  type Container,
+  exitReason,
+  type KubeClient,
+  type Pod,
+  podFailure,
+  podReady,
+  quotable,
+  TYPES,
+} from "$lib/kube/mod.ts";
 import { Manifest } from "$lib/resources/mod.ts";
-import { lastOutput } from "$lib/service/mod.ts";
 import { type ProgramFault, STARTED_MS } from "../control_plane/programs.ts";
 
 /** The add-ons by the name of their DaemonSet or Deployment, and the fields that configure them. */
@@ -15,38 +22,6 @@ export const ADDONS: Readonly<Record<string, { readonly field: string; readonly 
   "kube-flannel": { field: "cluster.network.cni", off: "name: none" },
   "kube-proxy": { field: "cluster.proxy", off: "disabled: true" },
   "coredns": { field: "cluster.coreDNS", off: "disabled: true" },
-};
-
-/** What the configuration sets in a container. */
-export interface Container {
-  readonly name: string;
-  readonly image?: string;
-  readonly command?: readonly string[];
-  readonly args?: readonly string[];
-}
-
-interface ContainerState {
-  readonly running?: { readonly startedAt: string };
-  readonly waiting?: { readonly reason?: string; readonly message?: string };
-  readonly terminated?: {
-    readonly exitCode: number;
-    readonly containerID?: string;
-    readonly message?: string;
-  };
-}
-
-export interface ContainerStatus {
-  readonly state?: ContainerState;
-  readonly lastState?: ContainerState;
-}
-
-/** The parts of a pod that are read here. */
-export type Pod = KubePod & {
-  readonly spec?: { readonly containers?: readonly Container[] };
-  readonly status?: {
-    readonly hostIP?: string;
-    readonly containerStatuses?: readonly ContainerStatus[];
-  };
 };
 
 /** The container that a manifest asks for, and the pods that exist. */
@@ -115,29 +90,36 @@ export function workloadFault(
 ): ProgramFault | undefined {
   const isOld = (pod: Pod) => pod.spec?.nodeName === node && !runs(pod, wanted);
   const awaitsOwn = node !== undefined && pods.length <= FEW_PODS && pods.some(isOld);
-  const current = pods.filter((pod) => runs(pod, wanted)).map((pod) => {
-    const [status] = pod.status?.containerStatuses ?? [];
-    const state: ContainerState = status?.state ?? {};
-    return { pod, state, exit: state.terminated ?? status?.lastState?.terminated };
-  });
-  const works = current.some(({ pod, state: { running } }) =>
-    podReady(pod) && running && Math.abs(nowMs - Date.parse(running.startedAt)) >= STARTED_MS
-  );
-  if (works && !awaitsOwn) return undefined;
-  for (const { pod, state: { waiting }, exit } of current) {
-    const name = `${wanted.name} on ${pod.spec?.nodeName}`;
-    if (waiting?.reason?.includes("Image")) {
-      return { text: `${name} gets no image: ${waiting.message}`, isPulling: true };
-    }
-    if (!exit) continue;
-    const output = lastOutput(exit.message?.trimEnd().split("\n").at(-1) ?? "");
-    return { text: `${name} exits with code ${exit.exitCode}${output}`, exit: exit.containerID };
+  const current = pods.filter((pod) => runs(pod, wanted));
+  if (current.some((pod) => hasStarted(pod, nowMs)) && !awaitsOwn) return undefined;
+  const faults = current.flatMap((pod) => podFault(wanted.name, pod) ?? []);
+  // A pull or an exit can end the trial early, so it comes before a pod that only waits.
+  const decisive = faults.find(({ isPulling, exit }) => isPulling || exit !== undefined);
+  return decisive ?? faults[0] ?? { text: `${wanted.name} is starting` };
+}
+
+function hasStarted(pod: Pod, nowMs: number): boolean {
+  const startedAt = pod.status?.containerStatuses?.[0]?.state?.running?.startedAt ?? "";
+  return podReady(pod) && Math.abs(nowMs - Date.parse(startedAt)) >= STARTED_MS;
+}
+
+/** Returns undefined for a pod that only starts. */
+function podFault(name: string, pod: Pod): ProgramFault | undefined {
+  const { stage, reason } = podFailure(pod);
+  const place = `${name} on ${pod.spec?.nodeName ?? "no node"}`;
+  if (stage === "pull") return { text: `${place}: ${reason}`, isPulling: true };
+  // A trial counts each exit, also while the container runs again.
+  const [container] = pod.status?.containerStatuses ?? [];
+  const exit = container?.state?.terminated ?? container?.lastState?.terminated;
+  if (exit) {
+    return { text: `${place}: ${quotable(exitReason(name, exit))}`, exit: exit.containerID };
   }
-  return { text: `${wanted.name} is starting` };
+  const hasFailed = stage !== "readiness" && stage !== "scheduling";
+  return hasFailed ? { text: `${place}: ${reason}` } : undefined;
 }
 
 function runs({ spec }: Pod, wanted: Container): boolean {
-  const found = spec?.containers?.[0] as Container | undefined;
+  const found = spec?.containers?.[0];
   const line = (one?: Container) => [...one?.command ?? [], ...one?.args ?? []];
   return found?.image === wanted.image && sameValue(line(found), line(wanted));
 }

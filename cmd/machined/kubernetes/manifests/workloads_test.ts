@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
-import { isRolledOut, type Pod, workloadFault } from "./workloads.ts";
+import type { Pod } from "$lib/kube/mod.ts";
+import { isRolledOut, workloadFault } from "./workloads.ts";
 
 const wanted = { name: "kube-proxy", image: "proxy:2", command: ["kube-proxy", "--v=1"] };
 const NOW_MS = Date.parse("2026-01-01T00:01:00Z");
@@ -10,13 +11,17 @@ const EXITED = {
   lastState: { terminated: { exitCode: 1, containerID: "a", message: "starting\nno iptables\n" } },
 };
 const NO_IMAGE = { state: { waiting: { reason: "ImagePullBackOff", message: "not found" } } };
+const NO_CONFIG = {
+  state: { waiting: { reason: "CreateContainerConfigError", message: 'configmap "x" not found' } },
+};
+const PLACE = "kube-proxy on worker";
 
 function pod(status: { state: object }, container = {}): Pod {
   const conditions = [{ type: "Ready", status: "running" in status.state ? "True" : "False" }];
   return {
     metadata: { name: "a" },
     spec: { nodeName: "worker", containers: [{ ...wanted, ...container }] },
-    status: { conditions, containerStatuses: [status] },
+    status: { conditions, containerStatuses: [{ name: "kube-proxy", ...status }] },
   };
 }
 
@@ -27,14 +32,34 @@ for (
     ["accepts one new pod among old ones", [OLD, pod(RUNNING)], undefined],
     ["does not accept a pod with the previous flags", [OLD], "kube-proxy is starting"],
     ["waits until a pod has run for some seconds", [pod(STARTED)], "kube-proxy is starting"],
-    ["quotes an exit", [OLD, pod(EXITED)], "kube-proxy on worker exits with code 1: no iptables"],
-    ["reports a failed pull", [pod(NO_IMAGE)], "kube-proxy on worker gets no image: not found"],
+    [
+      "quotes an exit",
+      [OLD, pod(EXITED)],
+      `${PLACE}: container kube-proxy exits with code 1: no iptables`,
+    ],
+    ["reports a failed pull", [pod(NO_IMAGE)], `${PLACE}: ImagePullBackOff: not found`],
+    [
+      "quotes why a container cannot be created",
+      [pod(NO_CONFIG)],
+      `${PLACE}: CreateContainerConfigError: configmap "x" not found`,
+    ],
   ] as const
 ) {
   Deno.test(`workloadFault() ${what}`, () => {
     assert.equal(workloadFault({ wanted, pods }, NOW_MS)?.text, text);
   });
 }
+
+Deno.test("workloadFault() marks only a pull and an exit as what can end a trial early", () => {
+  const marks = (...states: { state: object }[]) => {
+    const fault = workloadFault({ wanted, pods: states.map((state) => pod(state)) }, NOW_MS);
+    return [fault?.isPulling, fault?.exit];
+  };
+  assert.deepEqual(marks(NO_CONFIG), [undefined, undefined]);
+  assert.deepEqual(marks(NO_CONFIG, NO_IMAGE), [true, undefined]);
+  assert.deepEqual(marks(NO_CONFIG, EXITED), [undefined, "a"]);
+  assert.deepEqual(marks({ ...EXITED, ...STARTED }), [undefined, "a"]);
+});
 
 Deno.test("isRolledOut() requires ready pods, and one that follows the manifest", () => {
   const cases = [[pod(RUNNING), OLD], [pod(RUNNING), pod(EXITED)], [OLD]];

@@ -1,7 +1,6 @@
 /** Checks the way of this node into Kubernetes: API server, endpoint, credentials and Node. */
 import { isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
 import { weak } from "$lib/cosi/mod.ts";
-import type { KubeNode } from "$lib/health/mod.ts";
 import {
   HttpError,
   SecureHttp,
@@ -9,7 +8,7 @@ import {
   type UnreachableCause,
   UnreachableError,
 } from "$lib/http/mod.ts";
-import { KubeConnection } from "$lib/kube/mod.ts";
+import { KubeConnection, type KubeNode } from "$lib/kube/mod.ts";
 import type { Problem, ProblemCode } from "$lib/problems/mod.ts";
 import { ACTIVE_CONFIG, type ProblemCheck, Service, StaticPod } from "$lib/resources/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";

@@ -1,6 +1,5 @@
 /** Finds the pod that has taken a port which a program of the node needs. */
-import { TYPES } from "$lib/kube/mod.ts";
-import { ownerOf, type Pod } from "$lib/workloads/mod.ts";
+import { ownerOf, type Pod, TYPES } from "$lib/kube/mod.ts";
 import type { Containers } from "../../containers/containers.ts";
 import { findListener } from "../../containers/running.ts";
 import { type KubeMachine, ownKube } from "./node.ts";

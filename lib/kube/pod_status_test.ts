@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
-import { lastCrashMs, ownerOf, podFailure, probeSeconds, quotable } from "./pods.ts";
-import { crashed, NOW_MS, type PodFields, secondsAgo, testPod } from "./testing.ts";
+import { lastCrashMs, ownerOf, podFailure, probeSeconds } from "./pod_status.ts";
+import { crashed, NOW_MS, type PodFields, secondsAgo, testPod } from "$lib/workloads/testing.ts";
 
 const waiting = (reason: string, message = "") => ({
   ready: false,
@@ -44,10 +44,4 @@ Deno.test("ownerOf() names the Deployment of a ReplicaSet, and a pod without an 
 Deno.test("probeSeconds() uses the defaults of Kubernetes", () => {
   assert.equal(probeSeconds({ containers: [{ name: "a" }] }), 0);
   assert.equal(probeSeconds({ containers: [{ name: "a", readinessProbe: {} }] }), 31);
-});
-
-Deno.test("quotable() makes one short line without escapes, and keeps the end", () => {
-  const text = quotable(`\x1b[2Ja\nb${"x".repeat(900)} the cause`);
-  assert.ok(!text.includes("\x1b") && !text.includes("\n") && text.length < 410);
-  assert.match(text, /the cause$/);
 });

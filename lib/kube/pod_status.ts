@@ -1,108 +1,15 @@
 /** Interprets the status of a pod. */
-import type { LabelSelector, Oversized } from "$lib/kube/mod.ts";
-import { printable } from "$lib/text/mod.ts";
-import { quoteMessage } from "./output.ts";
+import { quotable, quoteMessage } from "./quotes.ts";
+import type { Condition, ContainerExit, ContainerStatus, Pod, PodSpec } from "./types.ts";
 
-interface Probe {
-  readonly periodSeconds?: number;
-  readonly timeoutSeconds?: number;
-  readonly failureThreshold?: number;
+/** Whether the condition of this type is true. */
+export function condition(conditions: readonly Condition[] | undefined, type: string): boolean {
+  return conditions?.some((found) => found.type === type && found.status === "True") ?? false;
 }
 
-export interface Toleration {
-  readonly key?: string;
-  readonly operator?: string;
-  readonly value?: string;
-  readonly effect?: string;
-}
-
-export interface Requirement {
-  readonly key: string;
-  readonly operator: string;
-  readonly values?: readonly string[];
-}
-
-/** The parts of a pod's spec that are read here. */
-export interface PodSpec {
-  readonly nodeName?: string;
-  readonly restartPolicy?: string;
-  readonly hostNetwork?: boolean;
-  readonly dnsPolicy?: string;
-  readonly containers?: readonly {
-    readonly name: string;
-    readonly readinessProbe?: Probe;
-    readonly livenessProbe?: Probe;
-  }[];
-  readonly volumes?: readonly { readonly persistentVolumeClaim?: { readonly claimName: string } }[];
-  readonly nodeSelector?: Readonly<Record<string, string>>;
-  readonly tolerations?: readonly Toleration[];
-  readonly affinity?: {
-    readonly podAntiAffinity?: {
-      readonly requiredDuringSchedulingIgnoredDuringExecution?: readonly {
-        readonly topologyKey: string;
-        readonly labelSelector?: LabelSelector;
-      }[];
-    };
-    readonly nodeAffinity?: {
-      readonly requiredDuringSchedulingIgnoredDuringExecution?: {
-        readonly nodeSelectorTerms: readonly {
-          readonly matchExpressions?: readonly Requirement[];
-          readonly matchFields?: readonly Requirement[];
-        }[];
-      };
-    };
-  };
-}
-
-interface Exit {
-  readonly exitCode: number;
-  readonly reason?: string;
-  readonly message?: string;
-  readonly finishedAt?: string;
-}
-
-export interface ContainerStatus {
-  readonly name: string;
-  readonly ready?: boolean;
-  readonly containerID?: string;
-  readonly restartCount?: number;
-  readonly state?: {
-    readonly running?: { readonly startedAt?: string };
-    readonly waiting?: { readonly reason?: string; readonly message?: string };
-    readonly terminated?: Exit;
-  };
-  readonly lastState?: { readonly terminated?: Exit };
-}
-
-export interface Condition {
-  readonly type: string;
-  readonly status: string;
-  readonly reason?: string;
-  readonly message?: string;
-  readonly lastTransitionTime?: string;
-}
-
-/** The parts of a pod that are read here. */
-export interface Pod extends Oversized {
-  readonly metadata: {
-    readonly name: string;
-    readonly namespace?: string;
-    readonly uid?: string;
-    readonly generation?: number;
-    readonly creationTimestamp?: string;
-    readonly deletionTimestamp?: string;
-    readonly labels?: Readonly<Record<string, string>>;
-    readonly ownerReferences?: readonly { readonly kind: string; readonly name: string }[];
-  };
-  readonly spec?: PodSpec;
-  readonly status?: {
-    readonly phase?: string;
-    readonly reason?: string;
-    readonly message?: string;
-    readonly conditions?: readonly Condition[];
-    readonly initContainerStatuses?: readonly ContainerStatus[];
-    readonly containerStatuses?: readonly ContainerStatus[];
-  };
+/** Whether a pod is running and ready, and not being deleted. */
+export function podReady({ metadata, status }: Pod): boolean {
+  return metadata.deletionTimestamp === undefined && condition(status?.conditions, "Ready");
 }
 
 export function conditionOf({ status }: Pod, type: string): Condition | undefined {
@@ -161,7 +68,7 @@ export function ownerOf({ metadata }: Pod): string {
  * Returns the last exit of a container that has been or will be restarted. An exit from before the
  * pod's sandbox was ready does not count, because a reboot of the node has caused it.
  */
-function lastCrash(pod: Pod, { state, lastState }: ContainerStatus): Exit | undefined {
+function lastCrash(pod: Pod, { state, lastState }: ContainerStatus): ContainerExit | undefined {
   const hasFailed = (state?.terminated?.exitCode ?? 0) !== 0;
   const exit = hasFailed ? state?.terminated : lastState?.terminated;
   // containerd gives this reason to the containers that it no longer finds after a power failure.
@@ -189,13 +96,27 @@ export function probeSeconds({ containers = [] }: PodSpec = {}): number {
   return Math.max(0, ...times);
 }
 
+/** The step at which a pod has stopped. */
+export type PodStage =
+  /** The kubelet has refused or evicted it. */
+  | "admission"
+  | "scheduling"
+  | "pull"
+  /** The kubelet cannot create or start a container, such as without its ConfigMap. */
+  | "creation"
+  | "exit"
+  /** Nothing in its status has failed, but it is not ready. */
+  | "readiness";
+
 /** Why a pod is not ready, as far as its status tells. */
 export interface PodFailure {
+  /** At `readiness`, `reason` only describes the state, and a warning in the Events says more. */
+  readonly stage: PodStage;
   readonly reason: string;
   /** Whether nothing has failed so far. A warning in the Events can still show a failure. */
   readonly isStarting: boolean;
-  /** Whether `reason` only describes the state, so that a warning in the Events says more. */
-  readonly isVague: boolean;
+  /** Set at the stage `exit`. */
+  readonly exit?: ContainerExit;
   /** The container whose output can say more, and whether that is the output of its last run. */
   readonly log?: { readonly container: string; readonly isPrevious: boolean };
 }
@@ -207,69 +128,71 @@ const START_MS = 3_000;
 
 /** Returns why a pod is not ready. The reason has no control characters, and is short. */
 export function podFailure(pod: Pod): PodFailure {
-  const failed = (reason: string) => (
-    { reason: quotable(reason), isStarting: false, isVague: false }
-  );
   const { reason, message } = pod.status ?? {};
-  if (message) return failed(reason ? `${reason}: ${message}` : message);
+  if (message) return failedAt("admission", reason ? `${reason}: ${message}` : message);
   const scheduled = conditionOf(pod, "PodScheduled");
-  if (!pod.spec?.nodeName) return failed(scheduled?.message ?? "no scheduler has looked at it");
+  if (!pod.spec?.nodeName || scheduled?.status === "False") {
+    return failedAt("scheduling", scheduled?.message ?? "no scheduler has looked at it");
+  }
   for (const container of containersOf(pod).filter(({ ready }) => !ready)) {
-    const { name, state: { waiting, running, terminated } = {} } = container;
-    if (waiting?.reason && !NORMAL_WAITS.includes(waiting.reason)) {
-      return failed(`${waiting.reason}: ${waiting.message ?? ""}`);
-    }
-    const exit = running ? undefined : lastCrash(pod, container);
-    if (!exit) continue;
-    const log = { container: name, isPrevious: terminated === undefined };
-    return { ...failed(exitReason(name, exit)), ...exit.message ? {} : { log } };
+    const failure = containerFailure(pod, container);
+    if (failure) return failure;
   }
-  const init = pod.status?.initContainerStatuses?.find(({ ready, state }) =>
-    !ready && state?.running
-  );
-  if (init && pod.status?.phase === "Pending") {
+  return readinessFailure(pod);
+}
+
+function failedAt(stage: PodStage, reason: string): PodFailure {
+  return { stage, reason: quotable(reason), isStarting: false };
+}
+
+function containerFailure(pod: Pod, container: ContainerStatus): PodFailure | undefined {
+  const { name, state: { waiting, running, terminated } = {} } = container;
+  if (waiting?.reason && !NORMAL_WAITS.includes(waiting.reason)) {
+    const stage = waiting.reason.includes("Image") ? "pull" : "creation";
+    return failedAt(stage, `${waiting.reason}: ${waiting.message ?? ""}`);
+  }
+  const exit = running ? undefined : lastCrash(pod, container);
+  if (!exit) return undefined;
+  const failure = { ...failedAt("exit", exitReason(name, exit)), exit };
+  if (exit.message) return failure;
+  return { ...failure, log: { container: name, isPrevious: terminated === undefined } };
+}
+
+function readinessFailure(pod: Pod): PodFailure {
+  const stage = "readiness";
+  const { phase, initContainerStatuses = [], containerStatuses = [] } = pod.status ?? {};
+  const init = initContainerStatuses.find(({ ready, state }) => !ready && state?.running);
+  if (init && phase === "Pending") {
     const log = { container: init.name, isPrevious: false };
-    return {
-      reason: `init container ${init.name} still runs`,
-      isStarting: true,
-      isVague: true,
-      log,
-    };
+    return { stage, reason: `init container ${init.name} still runs`, isStarting: true, log };
   }
-  const unready = pod.status?.containerStatuses?.find(({ ready }) => !ready);
+  const ready = conditionOf(pod, "Ready");
+  const unready = containerStatuses.find(({ ready }) => !ready);
+  if (!unready && phase === "Running") {
+    const reason = quotable(ready?.message ?? "its node does not report");
+    return { stage, reason, isStarting: true };
+  }
   const startedMs = Date.parse(unready?.state?.running?.startedAt ?? "");
   if (!unready || Number.isNaN(startedMs)) {
-    const gate = conditionOf(pod, "Ready")?.message;
-    const isStarted = pod.status?.phase === "Running" && !unready;
-    const state = isStarted
-      ? gate ?? "its node does not report"
-      : "its containers have not started";
-    return { reason: quotable(state), isStarting: true, isVague: true };
+    return { stage, reason: "its containers have not started", isStarting: true };
   }
-  const unreadyMs = Date.parse(conditionOf(pod, "Ready")?.lastTransitionTime ?? "");
+  const unreadyMs = Date.parse(ready?.lastTransitionTime ?? "");
   return {
+    stage,
     reason: `container ${unready.name} runs, but is not ready`,
     isStarting: unreadyMs < startedMs + START_MS && lastCrash(pod, unready) === undefined,
-    isVague: true,
     log: { container: unready.name, isPrevious: false },
   };
 }
 
 /** Describes the exit of a container, with a line of its termination message. */
-export function exitReason(container: string, { exitCode, reason, message }: Exit): string {
+export function exitReason(
+  container: string,
+  { exitCode, reason, message }: ContainerExit,
+): string {
   const kind = reason === undefined || ["Error", "Completed"].includes(reason)
     ? ""
     : ` (${reason})`;
   const line = quoteMessage(message);
   return `container ${container} exits with code ${exitCode}${kind}${line ? `: ${line}` : ""}`;
-}
-
-const MAX_QUOTE_LENGTH = 400;
-
-/** Makes one short line without control characters from a text that users or their pods wrote. */
-export function quotable(text: string): string {
-  const line = printable(text.slice(0, 4 * MAX_QUOTE_LENGTH).replace(/\s+/g, " ").trim());
-  if (line.length <= MAX_QUOTE_LENGTH) return line;
-  // Wrapped errors have their cause at the end.
-  return `${line.slice(0, MAX_QUOTE_LENGTH / 2)} … ${line.slice(-MAX_QUOTE_LENGTH / 2)}`;
 }

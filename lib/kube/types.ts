@@ -1,0 +1,190 @@
+/**
+ * The objects of Kubernetes, with the fields that this project reads. See
+ * https://kubernetes.io/docs/reference/kubernetes-api/ for their meaning.
+ */
+import type { Oversized } from "./limits.ts";
+import type { LabelSelector } from "./objects.ts";
+
+export type Labels = Readonly<Record<string, string>>;
+
+/** An entry of `managedFields`: when a client has last changed the fields that it owns. */
+export interface ManagedFields {
+  readonly manager?: string;
+  readonly subresource?: string;
+  readonly time?: string;
+}
+
+export interface Metadata {
+  readonly name: string;
+  readonly namespace?: string;
+  readonly uid?: string;
+  readonly generation?: number;
+  readonly resourceVersion?: string;
+  readonly creationTimestamp?: string;
+  readonly deletionTimestamp?: string;
+  readonly labels?: Labels;
+  readonly annotations?: Labels;
+  readonly ownerReferences?: readonly { readonly kind: string; readonly name: string }[];
+  readonly managedFields?: readonly ManagedFields[];
+}
+
+export interface Condition {
+  readonly type: string;
+  readonly status: string;
+  readonly reason?: string;
+  readonly message?: string;
+  readonly lastTransitionTime?: string;
+  readonly lastUpdateTime?: string;
+}
+
+export interface Taint {
+  readonly key: string;
+  readonly value?: string | undefined;
+  readonly effect: string;
+}
+
+export interface KubeNode {
+  readonly metadata: Metadata;
+  readonly spec?: {
+    readonly unschedulable?: boolean;
+    readonly taints?: readonly Taint[];
+    readonly podCIDRs?: readonly string[];
+  };
+  readonly status?: {
+    readonly addresses?: readonly { readonly type: string; readonly address: string }[];
+    readonly allocatable?: { readonly [resource in "pods" | "cpu" | "memory"]?: string };
+    readonly conditions?: readonly Condition[];
+    readonly daemonEndpoints?: { readonly kubeletEndpoint?: { readonly Port?: number } };
+    readonly nodeInfo?: {
+      readonly kubeletVersion?: string;
+      readonly osImage?: string;
+      readonly bootID?: string;
+    };
+  };
+}
+
+interface Probe {
+  readonly periodSeconds?: number;
+  readonly timeoutSeconds?: number;
+  readonly failureThreshold?: number;
+}
+
+export interface Container {
+  readonly name: string;
+  readonly image?: string;
+  readonly command?: readonly string[];
+  readonly args?: readonly string[];
+  readonly resources?: { readonly requests?: Labels };
+  readonly readinessProbe?: Probe;
+  readonly livenessProbe?: Probe;
+}
+
+export interface Toleration {
+  readonly key?: string;
+  readonly operator?: string;
+  readonly value?: string;
+  readonly effect?: string;
+}
+
+export interface Requirement {
+  readonly key: string;
+  readonly operator: string;
+  readonly values?: readonly string[];
+}
+
+interface Affinity {
+  readonly podAntiAffinity?: {
+    readonly requiredDuringSchedulingIgnoredDuringExecution?: readonly {
+      readonly topologyKey: string;
+      readonly labelSelector?: LabelSelector;
+    }[];
+  };
+  readonly nodeAffinity?: {
+    readonly requiredDuringSchedulingIgnoredDuringExecution?: {
+      readonly nodeSelectorTerms: readonly {
+        readonly matchExpressions?: readonly Requirement[];
+        readonly matchFields?: readonly Requirement[];
+      }[];
+    };
+  };
+}
+
+export interface PodSpec {
+  readonly nodeName?: string;
+  readonly restartPolicy?: string;
+  readonly hostNetwork?: boolean;
+  readonly dnsPolicy?: string;
+  readonly containers?: readonly Container[];
+  readonly volumes?: readonly { readonly persistentVolumeClaim?: { readonly claimName: string } }[];
+  readonly nodeSelector?: Labels;
+  readonly tolerations?: readonly Toleration[];
+  readonly affinity?: Affinity;
+}
+
+export interface ContainerExit {
+  readonly exitCode: number;
+  readonly containerID?: string;
+  readonly reason?: string;
+  readonly message?: string;
+  readonly finishedAt?: string;
+}
+
+export interface ContainerStatus {
+  readonly name: string;
+  readonly ready?: boolean;
+  readonly containerID?: string;
+  readonly restartCount?: number;
+  readonly state?: {
+    readonly running?: { readonly startedAt?: string };
+    readonly waiting?: { readonly reason?: string; readonly message?: string };
+    readonly terminated?: ContainerExit;
+  };
+  readonly lastState?: { readonly terminated?: ContainerExit };
+}
+
+export interface Pod extends Oversized {
+  readonly metadata: Metadata;
+  readonly spec?: PodSpec;
+  readonly status?: {
+    readonly phase?: string;
+    readonly reason?: string;
+    readonly message?: string;
+    readonly hostIP?: string;
+    readonly podIP?: string;
+    readonly conditions?: readonly Condition[];
+    readonly initContainerStatuses?: readonly ContainerStatus[];
+    readonly containerStatuses?: readonly ContainerStatus[];
+  };
+}
+
+export interface KubeService {
+  readonly metadata: Metadata & { readonly namespace: string };
+  readonly spec: {
+    readonly clusterIP?: string;
+    readonly ports?: readonly { readonly port: number }[];
+    readonly selector?: Labels;
+  };
+}
+
+export interface Endpoints {
+  readonly subsets?: readonly {
+    readonly ports?: readonly { readonly port: number; readonly protocol?: string }[];
+    readonly addresses?: readonly { readonly ip: string; readonly nodeName?: string }[];
+    readonly notReadyAddresses?: readonly { readonly ip: string }[];
+  }[];
+}
+
+export interface Lease {
+  readonly metadata: Metadata & { readonly resourceVersion: string };
+  readonly spec?: {
+    readonly holderIdentity?: string;
+    readonly leaseDurationSeconds?: number;
+    readonly renewTime?: string;
+    readonly leaseTransitions?: number;
+  };
+}
+
+export interface Namespace {
+  readonly metadata: Metadata;
+  readonly status?: { readonly conditions?: readonly Condition[] };
+}
