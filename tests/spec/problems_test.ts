@@ -4,7 +4,8 @@ import type { MessageInitShape } from "@bufbuild/protobuf";
 import { Code, ConnectError } from "@connectrpc/connect";
 import type { Diagnosis } from "$lib/diagnosis/diagnose.ts";
 import { PROBLEM_TYPES, type ProblemCode } from "$lib/problems/mod.ts";
-import { ClusterService } from "$proto/cluster/cluster_pb.ts";
+import { testWorkload } from "$lib/workloads/testing.ts";
+import { ClusterService, type Workload } from "$proto/cluster/cluster_pb.ts";
 import { InspectService, type NodeProblemsSchema } from "$proto/inspect/inspect_pb.ts";
 import type { Host } from "../../cmd/talosctl/host.ts";
 import {
@@ -40,6 +41,8 @@ class Cluster {
   screen: Host["screen"] | undefined;
   /** The number of calls that ask for the probes of pods. */
   probeRequests = 0;
+  /** Without them, the control plane cannot read the workloads. */
+  workloads: Workload[] | undefined;
   checks = ["waiting for etcd: ...", "waiting for etcd: OK"];
 
   report(node: string, code: ProblemCode, confirmed = true): void {
@@ -53,6 +56,10 @@ class Cluster {
       router.service(ClusterService, {
         async *healthCheck() {
           yield* checks.map((message) => ({ message }));
+        },
+        workloads: () => {
+          if (!this.workloads) throw new ConnectError("no API server", Code.Unavailable);
+          return { messages: [{ workloads: this.workloads }] };
         },
       });
       router.service(InspectService, {
@@ -118,6 +125,19 @@ Deno.test("talosctl health fails for the problems of a worker for which why fail
   cluster.report(W, "disk.full");
   assert.deepEqual(await codes(), [1, 2]);
   assert.match((await health()).stderr, /10\.0\.0\.2: .* \[disk\.full\]; see "talosctl why"\n$/);
+});
+
+Deno.test("talosctl health fails for a workload that is down only if it is in kube-system", async () => {
+  const cluster = new Cluster();
+  const pod = { name: "web-1", node: "w", reason: "no such file", ageSeconds: 300 };
+  const down = (namespace: string) => testWorkload({ namespace, ready: 0, failing: [pod] });
+  const health = () => cluster.run("health", "--wait-timeout", "0s");
+  cluster.workloads = [down("shop"), down("blog")];
+  assert.deepEqual([(await health()).code, (await cluster.run("why")).code], [0, 2]);
+  cluster.workloads = [down("kube-system")];
+  const { code, stderr } = await health();
+  assert.deepEqual([code, (await cluster.run("why")).code], [1, 2]);
+  assert.match(stderr, /\(Deployment kube-system\/web\) \[workload\.failing\]/);
 });
 
 Deno.test("talosctl health lets the nodes probe, and waits for a probe that has just failed", async () => {

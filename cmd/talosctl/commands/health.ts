@@ -1,16 +1,16 @@
 import { durationFromMs } from "@bufbuild/protobuf/wkt";
 import { flag, parseDurationMs } from "$lib/cli/mod.ts";
-import { diagnose, isSerious } from "$lib/diagnosis/diagnose.ts";
+import { type Explanation, isSerious } from "$lib/diagnosis/diagnose.ts";
 import { waitFor } from "$lib/health/mod.ts";
 import { PROBLEM_TYPES, type ProblemCode } from "$lib/problems/mod.ts";
 import { printable } from "$lib/text/mod.ts";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";
+import { examine } from "../nodes/examine.ts";
 import { command, type Session } from "../session.ts";
 import { localKubernetes } from "../cluster/state.ts";
 import { MEMBER_FLAGS, membersByFlags } from "../client/target.ts";
 import type { Client } from "../client/client.ts";
 import { NodesError } from "../client/errors.ts";
-import { askCluster } from "../nodes/reports.ts";
 import { runE2eTests } from "../kubernetes/e2e.ts";
 import { clientHealth } from "../kubernetes/health.ts";
 
@@ -22,7 +22,8 @@ const PROBLEMS_MS = 10_000;
 export const healthCommand = command({
   description: `Check cluster health
 
-Waits until all checks pass and "talosctl why" finds no serious problem, and prints what it waits for.`,
+Waits until all checks pass and "talosctl why" finds no serious problem, and prints what it waits for.
+Of the workloads, it includes only those of kube-system.`,
   flags: {
     ...MEMBER_FLAGS,
     k8sEndpoint: flag.string("use endpoint instead of kubeconfig default"),
@@ -84,10 +85,22 @@ function onlyWaits(say: (line: string) => void): (line: string) => void {
 
 /** Returns the first cause for which `talosctl why` would fail, or a probe that has just failed. */
 async function firstProblem(client: Client): Promise<string | undefined> {
-  const { reports } = await askCluster(client, [], { probes: true });
-  const cause = diagnose(reports, Date.now()).causes.find((one) =>
-    isSerious(one) || !one.minor && PROBLEM_TYPES[one.code as ProblemCode]?.isProbed
-  );
-  return cause &&
-    printable(`${cause.nodes.join(", ")}: ${cause.summary} [${cause.code}]; see "talosctl why"`);
+  const { diagnosis } = await examine(client, {
+    nodes: [],
+    probes: true,
+    workloads: "kube-system",
+    flags: [],
+  });
+  const cause = diagnosis.causes.find((cause) => isSerious(cause) || hasFailedProbe(cause));
+  if (!cause) return undefined;
+  // A pod that was not created or not scheduled has no node.
+  const place = cause.nodes.join(", ") || "Kubernetes";
+  const subject = cause.subject === "" ? "" : ` (${cause.subject})`;
+  return printable(`${place}: ${cause.summary}${subject} [${cause.code}]; see "talosctl why"`);
+}
+
+function hasFailedProbe(cause: Explanation): boolean {
+  if (cause.minor) return false;
+  return [cause, ...cause.consequences]
+    .some(({ code }) => PROBLEM_TYPES[code as ProblemCode]?.isProbed);
 }

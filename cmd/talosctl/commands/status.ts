@@ -1,18 +1,24 @@
 import { ExitStatus } from "$lib/cli/mod.ts";
 import { isSerious } from "$lib/diagnosis/diagnose.ts";
 import { failingWorkloads } from "$lib/diagnosis/failing_pods.ts";
+import { examine } from "../nodes/examine.ts";
 import { nodeStatuses, statusRows } from "../output/status.ts";
-import { type Session, tableCommand } from "../session.ts";
-import { examine, HAS_PROBLEM } from "./why.ts";
+import { clusterFlags, type Session, tableCommand } from "../session.ts";
+import { HAS_PROBLEM } from "./why.ts";
 
 export const statusCommand = tableCommand({
   description: `Show the state of each node of the cluster
 
 Prints a row for each node in --nodes, or else in the whole cluster, also while Kubernetes is down.
-The exit status is that of "talosctl why", which explains the problems.`,
+The exit status is that of "talosctl why", which explains the problems. Unlike that command, it starts no pod to test a node.`,
   async run(_flags, session: Session) {
-    const { reports, others = [], notes, diagnosis, pods } = await examine(session, {
+    const client = await session.client();
+    const { reports, others = [], notes, diagnosis, pods } = await examine(client, {
+      nodes: session.target.nodes,
+      probes: false,
+      workloads: "all",
       wantsOthers: true,
+      flags: clusterFlags(session),
     });
     // An application that fails by itself is no problem of the node that runs it.
     const causes = diagnosis.causes.filter(({ code }) => code !== "workload.failing");

@@ -1,12 +1,11 @@
 import { ExitStatus, flag } from "$lib/cli/mod.ts";
-import { diagnose, type Diagnosis, isSerious } from "$lib/diagnosis/diagnose.ts";
+import { isSerious } from "$lib/diagnosis/diagnose.ts";
 import type { NodeReport } from "$lib/diagnosis/evidence.ts";
 import { SKIP_REASONS } from "$lib/problems/mod.ts";
-import { diagnoseWithPods, type PodReport } from "../nodes/failing_pods.ts";
+import { type Examination, examine, examineInMaintenance } from "../nodes/examine.ts";
 import { diagnosisLines } from "../output/diagnosis.ts";
 import { encoding } from "../output/printer.ts";
 import { clusterFlags, command, type Session } from "../session.ts";
-import { ask, askNodes, type Reports, withProbes } from "../nodes/reports.ts";
 
 /** The exit status if there is a problem. 1 means that talosctl could not find out. */
 export const HAS_PROBLEM = 2;
@@ -77,9 +76,7 @@ The exit status is 2 with a problem that is neither minor nor new, 1 after an er
     }),
   },
   async run({ all, insecure, output }, session: Session) {
-    const { reports, notes, diagnosis, pods } = insecure
-      ? await examineInMaintenance(session)
-      : await examine(session, { probes: true });
+    const { reports, notes, diagnosis, pods } = await examineTarget(session, insecure);
     const encode = await encoding(output);
     const skipped = (pods?.skipped ?? []).map((text) => `Not fully checked: ${text}.`);
     for (const note of [...notes, ...skippedLines(reports), ...skipped]) session.out.note(note);
@@ -103,26 +100,11 @@ The exit status is 2 with a problem that is neither minor nor new, 1 after an er
   },
 });
 
-interface Examination extends Reports {
-  readonly diagnosis: Diagnosis;
-  /** Undefined if the workloads could not be read. */
-  readonly pods?: PodReport | undefined;
-}
-
-/** Asks the nodes in `--nodes`, or else the whole cluster, and probes those that do not answer. */
-export async function examine(
-  session: Session,
-  options: Parameters<typeof askNodes>[2] = {},
-): Promise<Examination> {
-  const client = await session.client();
+async function examineTarget(session: Session, isInMaintenance: boolean): Promise<Examination> {
   const { nodes } = session.target;
-  const asked = await withProbes(client, await askNodes(client, nodes, options));
-  const scope = { isWholeCluster: nodes.length === 0, flags: clusterFlags(session) };
-  return { ...asked, ...await diagnoseWithPods(client, asked, scope) };
-}
-
-async function examineInMaintenance(session: Session): Promise<Examination> {
-  const reports = [await ask(await session.maintenanceClient([]), session.target.nodes[0] ?? "")];
-  const diagnosis = diagnose(reports, Date.now(), { flags: clusterFlags(session) });
-  return { reports, notes: [], diagnosis };
+  const flags = clusterFlags(session);
+  if (isInMaintenance) {
+    return await examineInMaintenance(await session.maintenanceClient([]), nodes[0] ?? "", flags);
+  }
+  return await examine(await session.client(), { nodes, probes: true, workloads: "all", flags });
 }

@@ -16,15 +16,19 @@ export interface PodReport {
   readonly skipped: readonly string[];
 }
 
-/**
- * Returns the failing pods, or undefined if they cannot be read.
- *
- * @param isWholeCluster if false, only the pods on the nodes of `reports` are returned
- */
+/** Selects the pods to report. */
+interface PodScope {
+  /** If false, only the pods on the nodes that the user has asked about are reported. */
+  readonly isWholeCluster: boolean;
+  /** Default: all namespaces. */
+  readonly namespace?: string | undefined;
+}
+
+/** Returns the failing pods, or undefined if they cannot be read. */
 async function readPodFaults(
   client: Client,
   { reports, others = [] }: Reports,
-  isWholeCluster: boolean,
+  { isWholeCluster, namespace }: PodScope,
 ): Promise<PodReport | undefined> {
   const cluster = [...reports, ...others];
   // A control plane that has just listed the nodes does not keep the command waiting.
@@ -38,7 +42,9 @@ async function readPodFaults(
   const nodeOf = (name: string) =>
     cluster.find((one) => kubernetesNodeOf(one, cluster)?.name === name)?.node ??
       listedMembers(cluster)?.nodes.find((one) => one.name === name)?.address ?? name;
-  const faults = podFaults(answer.message.workloads, nodeOf)
+  const workloads = answer.message.workloads
+    .filter((workload) => namespace === undefined || workload.namespace === namespace);
+  const faults = podFaults(workloads, nodeOf)
     .filter(({ node }) => isWholeCluster || reports.some((one) => one.node === node));
   return { faults, skipped: answer.message.skipped.map(skippedText) };
 }
@@ -47,11 +53,11 @@ async function readPodFaults(
 export async function diagnoseWithPods(
   client: Client,
   asked: Reports,
-  { isWholeCluster, flags = [] }: { readonly isWholeCluster: boolean; readonly flags?: string[] },
+  { flags = [], ...scope }: PodScope & { readonly flags?: string[] },
 ): Promise<{ readonly diagnosis: Diagnosis; readonly pods: PodReport | undefined }> {
   const { reports, others = [] } = asked;
   const ofNodes = diagnose(reports, Date.now(), { others, flags });
-  const pods = await readPodFaults(client, asked, isWholeCluster);
+  const pods = await readPodFaults(client, asked, scope);
   if (!pods) return { diagnosis: ofNodes, pods };
   const { faults } = pods;
   const { nodes, causes } = withPodFaults(ofNodes, faults, Date.now());

@@ -1,0 +1,54 @@
+/**
+ * Examines a cluster for `why`, `status` and `health`. They all get the same diagnosis, and differ
+ * only in what they leave out.
+ */
+import { diagnose, type Diagnosis } from "$lib/diagnosis/diagnose.ts";
+import type { Client } from "../client/client.ts";
+import { diagnoseWithPods, type PodReport } from "./failing_pods.ts";
+import { ask, askNodes, type Reports, withProbes } from "./reports.ts";
+
+export interface ExamineOptions {
+  /** The nodes to ask. If it is empty, the whole cluster is asked. */
+  readonly nodes: readonly string[];
+  /** Whether the nodes first try what pods do, for which they start one. */
+  readonly probes: boolean;
+  /** Whether to include the workloads of all namespaces, or only those of kube-system. */
+  readonly workloads: "all" | "kube-system";
+  /** Whether to ask the rest of the cluster even if the answers of `nodes` need no comparison. */
+  readonly wantsOthers?: boolean;
+  /** The flags that select the cluster in the commands of a remedy, such as `--context`. */
+  readonly flags: string[];
+}
+
+export interface Examination extends Reports {
+  readonly diagnosis: Diagnosis;
+  /** Undefined if the workloads could not be read. */
+  readonly pods?: PodReport | undefined;
+}
+
+/**
+ * Asks the nodes, tests the way to those that do not answer, and reads the workloads.
+ *
+ * @throws {Error} if the talosconfig fits no node
+ */
+export async function examine(client: Client, options: ExamineOptions): Promise<Examination> {
+  const { nodes, probes, workloads, wantsOthers = false, flags } = options;
+  const answers = await askNodes(client, nodes, { probes, wantsOthers });
+  const asked = await withProbes(client, answers);
+  const scope = {
+    isWholeCluster: nodes.length === 0,
+    namespace: workloads === "all" ? undefined : workloads,
+    flags,
+  };
+  return { ...asked, ...await diagnoseWithPods(client, asked, scope) };
+}
+
+/** Asks a machine in maintenance mode, which knows no other nodes and no workloads. */
+export async function examineInMaintenance(
+  client: Client,
+  node: string,
+  flags: readonly string[],
+): Promise<Examination> {
+  const reports = [await ask(client, node)];
+  return { reports, notes: [], diagnosis: diagnose(reports, Date.now(), { flags }) };
+}
