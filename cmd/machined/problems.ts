@@ -172,9 +172,6 @@ export function readerController(
   };
 }
 
-/** The subjects of the problems that keep pods from running although the kubelet is healthy. */
-const OF_KUBELET = /^(disk\.(full|failed)$|(pod|endpoint|kubelet|image)\.)/;
-
 /**
  * Returns the warning of a service in `talosctl services`, which `talosctl health` and clients of
  * 0.9 read. machined has the root causes that no other service shows.
@@ -186,8 +183,8 @@ export async function serviceWarning(
   const isShownElsewhere = ({ code, explains, type }: CurrentProblem) =>
     code === "service.down" || code === "config.missing" ||
     explains.slice(type.explains.length).some((one) => one.startsWith("service.down/")) ||
-    (type.isMinor && !code.startsWith("config."));
+    (type.isMinor && type.area !== "config");
   return confirmedRoots(await currentProblems(state, { unconfirmed: true }))
-    .filter((one) => !isShownElsewhere(one) && OF_KUBELET.test(one.code) === (id === "kubelet"))
+    .filter((one) => !isShownElsewhere(one) && one.type.warnsOn === id)
     .map((one) => one.field ? `${one.subject}: ${problemText(one)}` : problemText(one)).join("; ");
 }

@@ -5,6 +5,7 @@ import {
   PROBLEM_TYPES,
   type ProblemCode,
   problemId,
+  problemType,
   rootCauses,
   withoutCommands,
 } from "$lib/problems/mod.ts";
@@ -77,9 +78,6 @@ function changesBefore(problem: Observed) {
     .toSorted((a, b) => a.beforeMs - b.beforeMs).slice(0, MAX_CHANGES);
 }
 
-/** The problems whose detail can quote a pod, or a server that runs in one. */
-const QUOTES_PODS = /^(addon|apiserver|kubelet|manifest|pods)\./;
-
 /**
  * Returns the root causes of the problems of these nodes.
  *
@@ -99,7 +97,7 @@ export function diagnose(
   const observed = reports.toSorted((a, b) => Number(!!b.isProven) - Number(!!a.isProven))
     .flatMap((report) => observations(report, cluster))
     .map((one) =>
-      QUOTES_PODS.test(one.code) ? { ...one, detail: withoutCommands(one.detail) } : one
+      problemType(one.code).quotesPods ? { ...one, detail: withoutCommands(one.detail) } : one
     )
     .map((one) => one.report.isProven ? one : { ...one, detail: checked(one.detail, one.report) });
   // The advice of one node is not shown as that for another one.

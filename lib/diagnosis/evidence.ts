@@ -73,14 +73,8 @@ export interface Observed {
 }
 
 /** The problems of other nodes that a control plane explains by being down. */
-const OF_CONTROL_PLANE = [
-  "etcd.noQuorum",
-  "etcd.slow",
-  "etcd.peersUnreachable",
-  "etcd.dataLost",
-  "endpoint.unreachable",
-  "trustd.unreachable",
-].map((code) => `cluster:${code}`);
+const OUTAGE_EFFECTS = Object.entries(PROBLEM_TYPES)
+  .filter(([, type]) => type.followsControlPlaneOutage).map(([code]) => `cluster:${code}`);
 
 /** A kubelet renews its Lease every 10 s. A Node stays Ready for a minute after it has stopped. */
 const HEARTBEAT_MS = 12_000;
@@ -302,7 +296,7 @@ export function observations(report: NodeReport, cluster: readonly NodeReport[])
       subject: "",
       detail: absence?.detail ?? withoutCommands(error),
       explains: [
-        ...isControlPlane ? OF_CONTROL_PLANE : [],
+        ...isControlPlane ? OUTAGE_EFFECTS : [],
         ...kubernetesNode ? [`cluster:pods.noNetwork/${kubernetesNode.name}`] : [],
       ],
       isConfirmed: true,

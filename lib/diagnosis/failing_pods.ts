@@ -2,7 +2,12 @@
  * Adds the workloads that lack pods to a diagnosis. It knows no causes of its own: it says what
  * fails and where, and quotes Kubernetes or the container.
  */
-import { PROBLEM_TYPES, type ProblemCode, withoutCommands } from "$lib/problems/mod.ts";
+import {
+  PROBLEM_TYPES,
+  type ProblemCode,
+  problemType,
+  withoutCommands,
+} from "$lib/problems/mod.ts";
 import { hasUnavailableReplicas, workloadId } from "$lib/workloads/mod.ts";
 import type { FailingPod, Workload } from "$proto/cluster/cluster_pb.ts";
 import { type Diagnosis, type Explanation, isSerious } from "./diagnose.ts";
@@ -78,24 +83,22 @@ export function withPodFaults(
   return { nodes, causes: [...known, ...added].toSorted((a, b) => rank(a) - rank(b)) };
 }
 
-/** The problems that keep a pod from being created, or from getting a node. */
-const BEFORE_A_NODE =
-  /^(pods\.not(Admitted|Created|Scheduled)|node\.(allCordoned|allTainted|notReady|unreachable))$/;
-
 /** Whether a serious problem is in the place of a failing pod, and has not begun after it. */
 function explains(cause: Explanation, { workload, pod, node }: PodFault): boolean {
   if (!isSerious(cause)) return false;
   const all = [cause, ...cause.consequences];
   const isAddOn = workload.namespace === "kube-system" &&
-    all.some(({ code, subject }) => code.startsWith("addon.") && subject === workload.name);
+    all.some(({ code, subject }) =>
+      problemType(code).area === "addon" && subject === workload.name
+    );
   if (isAddOn) return true;
   const isInPlace = all.some(({ code, nodes }) =>
-    node === undefined ? BEFORE_A_NODE.test(code) : nodes.includes(node)
+    node === undefined ? problemType(code).blocksScheduling : nodes.includes(node)
   );
   // A container that exits says why itself, and may have done so for days.
   if (!isInPlace || pod.restarts >= RESTARTS) return false;
   // The age of a problem that a probe finds is only the time since that probe first ran.
-  const isProbed = PROBLEM_TYPES[cause.code as ProblemCode]?.isProbed;
+  const isProbed = problemType(cause.code).isProbed;
   return isProbed || pod.ageSeconds <= (cause.ageSeconds ?? Infinity) + SLACK_SECONDS;
 }
 

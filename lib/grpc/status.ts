@@ -71,9 +71,9 @@ export function statusHeaders(status: Status): HeaderFields {
 
 /** Reads the status in trailers, or in headers that are a complete response. */
 export function readStatus(trailers: Readonly<Record<string, unknown>>): Status | undefined {
-  const code = trailers["grpc-status"];
-  if (typeof code !== "string" || !/^\d{1,2}$/.test(code)) return undefined;
-  return { code: Number(code), message: decodeMessage(String(trailers["grpc-message"] ?? "")) };
+  const digits = trailers["grpc-status"];
+  if (typeof digits !== "string" || !/^\d{1,2}$/.test(digits)) return undefined;
+  return { code: Number(digits), message: decodeMessage(String(trailers["grpc-message"] ?? "")) };
 }
 
 /**

@@ -1,5 +1,5 @@
 /** Finds the root causes among the problems of one node or of many. */
-import { PROBLEM_TYPES, type ProblemCode, problemId } from "./problem.ts";
+import { PROBLEM_TYPES, problemId, problemType } from "./problem.ts";
 import { TIMEOUTS } from "./type.ts";
 
 /** A problem on a node. Its code can be one of a newer release. */
@@ -43,7 +43,7 @@ export function rootCauses<P extends Observation>(problems: readonly P[]): Cause
     causes.push({ root, consequences: all.slice(1), isConfirmed: all.some((p) => p.isConfirmed) });
   }
   const isMinor = ({ root, consequences }: Cause<P>) =>
-    [root, ...consequences].every(({ code }) => PROBLEM_TYPES[code as ProblemCode]?.isMinor);
+    [root, ...consequences].every(({ code }) => problemType(code).isMinor);
   return causes.toSorted((a, b) =>
     Number(isMinor(a)) - Number(isMinor(b)) || Number(b.isConfirmed) - Number(a.isConfirmed)
   );
@@ -61,8 +61,6 @@ function explains(cause: Observation, effect: Observation): boolean {
   return cause.node === effect.node && cause.explains.includes(TIMEOUTS) && isTimeout(effect);
 }
 
-/** The problems with calls to hosts outside of the node. */
-const OF_CALLS = /^(image|endpoint|trustd|backup|logging|platform|manifest\.fetchFailed)\b/;
 /** How Go, gRPC and the runtime report a timeout. */
 const TIMED_OUT = /timed? ?out|deadline/i;
 /** An error that has an address as its target has needed no name server, or has had its answer. */
@@ -70,5 +68,6 @@ const AT_ADDRESS = /(\/\/|dial tcp |from )(\d+\.\d+\.\d+\.\d+|\[[\da-f:]+\])/;
 
 /** A program that gives up before its resolver does reports only a timeout, under any code. */
 function isTimeout({ code, detail = "" }: Observation): boolean {
-  return OF_CALLS.test(code) && TIMED_OUT.test(detail) && !AT_ADDRESS.test(detail);
+  if (!problemType(code).callsRemoteHost) return false;
+  return TIMED_OUT.test(detail) && !AT_ADDRESS.test(detail);
 }

@@ -1,6 +1,5 @@
 import assert from "node:assert/strict";
 import { PROBLEM_TYPES, readProblems, rootCauses } from "./mod.ts";
-import { TIMEOUTS } from "./type.ts";
 
 function seen(id: string, explains: string[] = [], more = {}) {
   const [code = "", subject = ""] = id.split("/");
@@ -12,14 +11,6 @@ function chains(...problems: ReturnType<typeof seen>[]): string[] {
     [root, ...consequences].map(({ id }) => id).join(" > ")
   );
 }
-
-Deno.test("PROBLEM_TYPES explains only codes that exist", () => {
-  for (const [code, { explains }] of Object.entries(PROBLEM_TYPES)) {
-    for (const name of explains.filter((one) => one !== TIMEOUTS)) {
-      assert.ok(name.replace(/^cluster:|\/.*/g, "") in PROBLEM_TYPES, `${code}: ${name}`);
-    }
-  }
-});
 
 Deno.test("rootCauses() follows consequences by code and by subject", () => {
   assert.deepEqual(

@@ -8,7 +8,7 @@ const NO_DISK = [
   "service.exited",
   "service.startFailed",
   "etcd.databaseFull",
-];
+] as const;
 
 /** Problems of the volumes of the node itself. */
 export const DISK_PROBLEMS = {
@@ -26,11 +26,13 @@ export const DISK_PROBLEMS = {
     summary: "A volume of the node has failed",
     remedy: "reboot the machine, and replace its disk if this happens again",
     explains: [...NO_DISK],
+    warnsOn: "kubelet",
   },
   "disk.full": {
     summary: "/var is almost full, so pods are evicted",
     remedy: '"talosctl usage /var" shows what needs the space',
     explains: [...NO_DISK],
+    warnsOn: "kubelet",
   },
   "disk.stateFull": {
     summary: "The volume for the configuration is almost full",

@@ -27,6 +27,7 @@ export const ETCD_PROBLEMS = {
     remedy: "this machine has lost the data of its cluster: start the other control planes, or if" +
       ' none has the data, restore a snapshot with "talosctl bootstrap --recover-from"',
     graceMs: 10_000,
+    followsControlPlaneOutage: true,
   },
   "etcd.restoreFailed": {
     summary: "etcd was not restored from the snapshot",
@@ -44,6 +45,7 @@ export const ETCD_PROBLEMS = {
     summary: "The other etcd members do not answer",
     remedy: "open the ports 2379 and 2380 between the control planes",
     graceMs: 30_000,
+    followsControlPlaneOutage: true,
   },
   "etcd.joinRefused": {
     summary: "The etcd member cannot join",
@@ -58,12 +60,14 @@ export const ETCD_PROBLEMS = {
       'good, or all have new addresses, run "talosctl etcd recover"',
     explains: ["backup.old"],
     graceMs: 15_000,
+    followsControlPlaneOutage: true,
   },
   "etcd.slow": {
     summary: "etcd answers too slowly",
     remedy: 'the disks or the network of the control planes may be too slow: see "talosctl logs ' +
       'etcd"',
     graceMs: 30_000,
+    followsControlPlaneOutage: true,
   },
   "etcd.databaseFull": {
     summary: "The database of etcd is full",

@@ -24,6 +24,7 @@ export const IDENTITY_PROBLEMS = {
       "reachable there",
     explains: ["service.down/apid"],
     graceMs: 60_000,
+    followsControlPlaneOutage: true,
   },
   "certificate.notIssued": {
     summary: "The certificate of the API cannot be issued",

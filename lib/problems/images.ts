@@ -54,6 +54,7 @@ export const IMAGE_PROBLEMS = {
     summary: "A registry denies a pull",
     remedy: "check its name, or set a login in machine.registries.config",
     isConfigurable: true,
+    registryMayWork: true,
   },
   "image.unreachable": {
     summary: "A registry does not answer",
@@ -64,11 +65,13 @@ export const IMAGE_PROBLEMS = {
     summary: "A registry does not have an image",
     remedy: "check its name, and the registry's mirrors in machine.registries",
     isConfigurable: true,
+    registryMayWork: true,
   },
   "image.wrongDigest": {
     summary: "A registry has other content than the digest of an image requires, or none",
     remedy: "the registry or its mirror has other content than the digest requires, or none: " +
       'copy the image there unchanged, with "skopeo copy --all --preserve-digests"',
+    registryMayWork: true,
   },
   "image.noMirror": {
     summary: "An image of this build is in no public registry, and has no mirror",
@@ -79,10 +82,12 @@ export const IMAGE_PROBLEMS = {
   "image.noRuntime": {
     summary: "containerd does not run, so no image can be pulled",
     remedy: 'containerd does not run: wait for the end of the boot, or see "talosctl services"',
+    registryMayWork: true,
   },
   "image.pullFailed": {
     summary: "A pull fails for an unknown reason",
     remedy: 'see "talosctl logs cri" and "talosctl logs containerd"',
+    registryMayWork: true,
   },
   "image.previousInUse": {
     summary: "A new image cannot be pulled, so the previous one still runs",

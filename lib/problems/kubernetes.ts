@@ -1,6 +1,6 @@
 import type { ProblemTable } from "./type.ts";
 
-const NO_ENDPOINT = ["trustd.unreachable", "etcd.notBootstrapped", "etcd.dataLost"];
+const NO_ENDPOINT = ["trustd.unreachable", "etcd.notBootstrapped", "etcd.dataLost"] as const;
 
 /** Problems of the static pods, of the way to the API server, and of the Node. */
 export const KUBERNETES_PROBLEMS = {
@@ -55,6 +55,7 @@ export const KUBERNETES_PROBLEMS = {
     graceMs: 45_000,
     failsTrial: true,
     isConfigurable: true,
+    followsControlPlaneOutage: true,
   },
   "endpoint.wrongName": {
     summary: "The certificate of the API server lacks the endpoint",
@@ -103,6 +104,7 @@ export const KUBERNETES_PROBLEMS = {
     explains: ["cluster:node.noPodNetwork"],
     graceMs: 30_000,
     isConfigurable: true,
+    callsRemoteHost: true,
   },
   "manifest.applyFailed": {
     summary: "A manifest cannot be applied",
@@ -159,26 +161,32 @@ export const KUBERNETES_PROBLEMS = {
     explains: ["addon.notReady/coredns"],
     graceMs: 90_000,
   },
-  // talosctl reports these four.
   "node.removed": {
     summary: "The node was deleted from Kubernetes, and does not answer",
     remedy:
       "if it is still needed, check its power and its network; otherwise this ends in an hour",
     isMinor: true,
+    reportedBy: "talosctl",
+    isNodeLocal: true,
   },
   "node.allCordoned": {
     summary: "Every node that takes pods is cordoned",
     remedy: 'unless it is being upgraded or rebooted, run "kubectl uncordon {subject}"',
+    reportedBy: "talosctl",
+    blocksScheduling: true,
   },
   "node.allTainted": {
     summary: "Every node has a taint, so only pods that tolerate it run",
     remedy: 'if that is not intended, see the taints in "kubectl describe node {subject}"',
     isMinor: true,
+    reportedBy: "talosctl",
+    blocksScheduling: true,
   },
   "node.cordoned": {
     summary: "The node is cordoned",
     remedy: 'when its maintenance is over, run "kubectl uncordon {subject}"',
     isMinor: true,
+    reportedBy: "talosctl",
   },
   "node.changeRefused": {
     summary: "The node may not change a label, an annotation or a taint",
@@ -189,11 +197,13 @@ export const KUBERNETES_PROBLEMS = {
   "node.pressure": {
     summary: "The node is short of a resource, so pods are evicted",
     remedy: '"talosctl processes" shows the threads and the memory of each process',
+    isNodeLocal: true,
   },
   "node.notReady": {
     summary: "Kubernetes reports that the node is not ready",
     remedy: 'see "talosctl logs kubelet"',
     graceMs: 60_000,
     isSymptom: true,
+    blocksScheduling: true,
   },
 } as const satisfies ProblemTable;

@@ -20,9 +20,10 @@ export {
   withoutCommands,
 } from "./commands.ts";
 export { SKIP_REASONS, type SkipReason } from "./pods.ts";
-export { canCause } from "./fields.ts";
 export {
+  canCause,
   explaining,
+  isProblemCode,
   type Problem,
   PROBLEM_TYPES,
   type ProblemCode,
@@ -31,7 +32,9 @@ export {
   problemIn,
   problemRemedy,
   problemText,
+  type ProblemType,
+  problemType,
+  problemTypeOfId,
   readProblems,
 } from "./problem.ts";
-export type { ProblemType } from "./type.ts";
 export { isWorkerConsequence, isWorkerProblem } from "./workers.ts";

@@ -3,7 +3,7 @@ import { type ProblemTable, TIMEOUTS } from "./type.ts";
 /** A switch port with spanning tree forwards nothing for the first 30 seconds. */
 const SWITCH_MS = 35_000;
 
-const UNRESOLVED = ["time.unknownServer", "image.unknownHost", "endpoint.unknownHost"];
+const UNRESOLVED = ["time.unknownServer", "image.unknownHost", "endpoint.unknownHost"] as const;
 const OFFLINE = [
   ...UNRESOLVED,
   "dns.noAnswer",
@@ -18,36 +18,41 @@ const OFFLINE = [
   "endpoint.unreachable",
   "manifest.fetchFailed",
   TIMEOUTS,
-];
-const NO_ADDRESS = ["dhcp.noAnswer", "network.noRoute", "network.noHostname"];
+] as const;
+const NO_ADDRESS = ["dhcp.noAnswer", "network.noRoute", "network.noHostname"] as const;
 
 /** Problems of links, addresses, routes and names. */
 export const NETWORK_PROBLEMS = {
-  // talosctl reports those that begin with "node."
   "node.unreachable": {
     summary: "The node does not answer",
     remedy: "check its power and its network; its console shows the problems that it knows",
+    reportedBy: "talosctl",
+    blocksScheduling: true,
   },
   "node.apiUnreachable": {
     summary: "The node runs, but its API does not answer",
     remedy: "open TCP port 50000 of the node for the control planes, and check that packets of " +
       "full size pass between them (MTU)",
+    reportedBy: "talosctl",
   },
   "node.smallMtu": {
     summary: "Large packets do not reach the node",
     remedy: "give all links between the nodes the same MTU, or set the smallest one as mtu in " +
       "machine.network.interfaces",
+    reportedBy: "talosctl",
   },
   "node.addressTaken": {
     summary: "Another node answers at the address of this one",
     remedy: "remove the address from machine.network.interfaces of the other node, where it can " +
       "be a vip, or correct the DHCP server; if both are one machine, delete the Node with its " +
       "former name",
+    reportedBy: "talosctl",
   },
   "node.untrusted": {
     summary: "The node answers with a certificate that is not trusted",
     remedy: 'if it was reset, "talosctl why --insecure" answers, and it needs its configuration; ' +
       "otherwise it belongs to another cluster, or a clock is wrong",
+    reportedBy: "talosctl",
   },
   "network.noAdapter": {
     summary: "The machine has no network adapter",

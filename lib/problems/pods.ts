@@ -31,6 +31,7 @@ export const POD_PROBLEMS = {
     remedy: "open UDP port 4789 between the nodes, in both directions",
     explains: ["pods.noDns", "pods.noService", "pods.noEgress", "cluster:pods.notAdmitted"],
     isProbed: true,
+    followsWorkerProblem: true,
   },
   "pods.smallMtu": {
     summary: "Large packets between pods are lost",
@@ -57,6 +58,7 @@ export const POD_PROBLEMS = {
     remedy: 'see "kubectl -n kube-system logs -l k8s-app=kube-proxy", and check cluster.proxy',
     graceMs: 30_000,
     isProbed: true,
+    probes: ["newService"],
   },
   "pods.noDns": {
     summary: "Pods of this node cannot resolve names of the cluster",
@@ -64,12 +66,17 @@ export const POD_PROBLEMS = {
       "let the firewalls pass UDP port 53 to the pods of the cluster's DNS; if they do, see " +
       '"kubectl -n kube-system logs -l k8s-app=kube-dns"',
     isProbed: true,
+    followsWorkerProblem: true,
   },
   "pods.notAdmitted": {
     summary: "The API server refuses new pods or Services",
     remedy: 'repair the admission webhook; "kubectl get ' +
       'mutatingwebhookconfigurations,validatingwebhookconfigurations" lists all',
     isProbed: true,
+    reportedBy: "controlPlane",
+    followsWorkerProblem: true,
+    blocksScheduling: true,
+    probes: ["admission"],
   },
   // Another control plane takes over after 15 seconds.
   "pods.notCreated": {
@@ -78,12 +85,17 @@ export const POD_PROBLEMS = {
     explains: ["pods.noEndpoints"],
     graceMs: 20_000,
     isProbed: true,
+    reportedBy: "controlPlane",
+    blocksScheduling: true,
+    probes: ["scheduling"],
   },
   "pods.noEndpoints": {
     summary: "kube-controller-manager does not update the endpoints of Services",
     remedy: CONTROLLERS_REMEDY,
     graceMs: 20_000,
     isProbed: true,
+    reportedBy: "controlPlane",
+    probes: ["endpointSlices"],
   },
   "pods.notScheduled": {
     summary: "kube-scheduler assigns no pods to nodes",
@@ -91,12 +103,18 @@ export const POD_PROBLEMS = {
       "cluster.scheduler",
     graceMs: 20_000,
     isProbed: true,
+    reportedBy: "controlPlane",
+    blocksScheduling: true,
+    probes: ["scheduling"],
   },
   "kubelet.unreachable": {
     summary: "The API server cannot use a kubelet, so logs and exec fail",
     remedy:
       "open TCP port 10250 of {subject} for the control planes, and check its machine.kubelet",
     isProbed: true,
+    reportedBy: "controlPlane",
+    followsWorkerProblem: true,
+    probes: ["kubelet"],
   },
   // These two are normal while an add-on is installed.
   "apiserver.webhookDown": {

@@ -1,3 +1,4 @@
+import { areaFacts, type ProblemArea } from "./areas.ts";
 import { CONFIG_PROBLEMS } from "./config.ts";
 import { DISK_PROBLEMS } from "./disk.ts";
 import { ETCD_PROBLEMS } from "./etcd.ts";
@@ -10,7 +11,7 @@ import { NETWORK_PROBLEMS } from "./network.ts";
 import { PLATFORM_PROBLEMS } from "./platform.ts";
 import { SERVICE_PROBLEMS } from "./services.ts";
 import { TIME_PROBLEMS } from "./time.ts";
-import { PROBLEM_DEFAULTS, type ProblemType } from "./type.ts";
+import type { ProblemFacts, ProblemTexts, TIMEOUTS } from "./type.ts";
 import { POD_PROBLEMS } from "./pods.ts";
 
 const TABLES = {
@@ -32,12 +33,52 @@ const TABLES = {
 /** The stable name of a kind of problem, such as `dhcp.noAnswer`. */
 export type ProblemCode = keyof typeof TABLES;
 
+/** An entry of `explains`. `ProblemFacts` describes the forms. */
+type Consequence = `${"" | "cluster:"}${ProblemCode}${"" | `/${string}`}` | typeof TIMEOUTS;
+
+/** With this type, the compiler refuses a row that explains a code that does not exist. */
+type Row = ProblemTexts & Partial<ProblemFacts> & { readonly explains?: readonly Consequence[] };
+
+/** What all problems with one code have in common. */
+export interface ProblemType extends ProblemTexts, ProblemFacts {
+  readonly area: ProblemArea;
+}
+
 /** All kinds of problems. Of two root causes, the one that comes first here is shown first. */
 export const PROBLEM_TYPES = Object.fromEntries(
-  Object.entries(TABLES).map((
-    [code, type],
-  ): [string, ProblemType] => [code, { ...PROBLEM_DEFAULTS, ...type }]),
+  Object.entries<Row>(TABLES).map((
+    [code, row],
+  ): [string, ProblemType] => [code, { ...areaFacts(code), ...row }]),
 ) as Readonly<Record<ProblemCode, ProblemType>>;
+
+/** Whether this release has a row for a code. */
+export function isProblemCode(code: string): code is ProblemCode {
+  return Object.hasOwn(PROBLEM_TYPES, code);
+}
+
+/** Returns the row of a code. A code of a newer release gets the facts of its area. */
+export function problemType(code: string): ProblemType {
+  if (isProblemCode(code)) return PROBLEM_TYPES[code];
+  return {
+    ...areaFacts(code),
+    summary: "The node has a problem that this talosctl does not know",
+    remedy: "use a talosctl of the release of the node",
+  };
+}
+
+/** Returns the row for the ID of a problem, which is a code or `<code>/<subject>`. */
+export function problemTypeOfId(id: string): ProblemType {
+  const [code = ""] = id.split("/");
+  return problemType(code);
+}
+
+/** Whether a change of `field`, such as `machine.network.hostname`, can cause a problem. */
+export function canCause(field: string, code: string): boolean {
+  const section = /^(machine|cluster)\.\w+/.exec(field)?.[0];
+  if (section === undefined) return true;
+  const { causedByFields, unrelatedFields } = problemType(code);
+  return causedByFields?.includes(section) ?? !unrelatedFields.includes(section);
+}
 
 /** Something that is wrong on a node. It stays the same problem while code and subject do. */
 export interface Problem {

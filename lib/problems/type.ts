@@ -1,9 +1,13 @@
-/** What all problems with one code have in common. */
-export interface ProblemType {
+/** The texts of a row. */
+export interface ProblemTexts {
   /** What is wrong, as a short sentence without a full stop. */
   readonly summary: string;
   /** What the user can do, as the end of an error message. `{subject}` stands for the subject. */
   readonly remedy: string;
+}
+
+/** The facts of a row. `areas.ts` has the values of those that a row leaves out. */
+export interface ProblemFacts {
   /**
    * The problems that follow from this one. `code` names all with that code on the same node,
    * `code/subject` a single one, and `cluster:` before either those on any node. See also
@@ -28,15 +32,36 @@ export interface ProblemType {
    * known.
    */
   readonly isSymptom?: true;
+  /** Who can know the problem. talosctl ignores a worker that reports any other than `anyNode`. */
+  readonly reportedBy: "anyNode" | "controlPlane" | "talosctl";
+  /** Set if a problem of a worker can cause this one on another node. */
+  readonly followsWorkerProblem?: true;
+  /** Set if a control plane that is down causes this problem on other nodes. */
+  readonly followsControlPlaneOutage?: true;
+  /** Set if no change of another node can cause the problem, so a rollout is not undone for it. */
+  readonly isNodeLocal?: true;
+  /** Set for links, addresses and routes, where repairing one problem can uncover the next. */
+  readonly isOfNetwork?: true;
+  /** Set if the problem is a failed call to another host, which a silent name server can delay. */
+  readonly callsRemoteHost?: true;
+  /** Set if the problem keeps pods from being created, or from getting a node. */
+  readonly blocksScheduling?: true;
+  /** Set if the detail can quote a pod, or a server that runs in one. */
+  readonly quotesPods?: true;
+  /** Set if a pull that fails in this way does not prove that the registry is down. */
+  readonly registryMayWork?: true;
+  /** The service that shows the problem as its warning in `talosctl services`. */
+  readonly warnsOn: "kubelet" | "machined";
+  /** The probes that find the problem, if `isProbed` is set. */
+  readonly probes: readonly string[];
+  /** The only sections of the configuration that can cause the problem, if they are known. */
+  readonly causedByFields?: readonly string[];
+  /** Without `causedByFields`, every section can cause the problem except these. */
+  readonly unrelatedFields: readonly string[];
 }
 
 /** In `explains`: each timeout of a call from this node to a host name. */
 export const TIMEOUTS = "timeouts";
 
 /** Problem types by their code. Codes never change: tests, alerts and scripts compare them. */
-export type ProblemTable = Readonly<
-  Record<string, Pick<ProblemType, "summary" | "remedy"> & Partial<ProblemType>>
->;
-
-/** The values of the fields that an entry of a table leaves out. */
-export const PROBLEM_DEFAULTS = { explains: [], graceMs: 0, failsTrial: false } as const;
+export type ProblemTable = Readonly<Record<string, ProblemTexts & Partial<ProblemFacts>>>;

@@ -2,7 +2,7 @@
 import { type MachineConfig, parseQuantity } from "$lib/config/mod.ts";
 import { parseReference, pullProblem } from "$lib/containerd/mod.ts";
 import { quotable } from "$lib/kube/mod.ts";
-import { type Problem, problemRemedy } from "$lib/problems/mod.ts";
+import { type Problem, problemRemedy, problemType } from "$lib/problems/mod.ts";
 import { lastOutput } from "$lib/service/mod.ts";
 import { hideLogins } from "$lib/text/mod.ts";
 import { exemptHint, exemptNamespaces } from "$lib/workloads/mod.ts";
@@ -178,9 +178,7 @@ export async function registriesProbe(
           .replace(/@?sha256:\w+/g, "") + pullRoute(config, registry, problem.detail);
         // These errors do not prove that the registry is down: the image may need a pod's pull
         // secret, or may have been deleted. Another check reports a dead containerd.
-        const hasOtherCause = /\.(denied|notFound|wrongDigest|pullFailed|noRuntime)$/.test(
-          problem.code,
-        );
+        const hasOtherCause = problemType(problem.code).registryMayWork;
         return !isTrial && hasOtherCause ? [] : [quotingError({ ...problem, detail })];
       }
     }),

@@ -1,5 +1,6 @@
 /** Removes a checkpoint that keeps the kubelet from starting, as each boot does. */
 import { exists, removeIfPresent } from "$lib/files/mod.ts";
+import { problemType } from "$lib/problems/mod.ts";
 import { ASSIGNMENT_FILES } from "../kubernetes/kubelet/pods.ts";
 import type { Damage, DamageFinder } from "./damage.ts";
 
@@ -21,7 +22,7 @@ export function damagedCheckpoints({ directory, listen }: CheckpointDeps): Damag
   return async ({ problems }) => {
     // The kubelet may have refused a good file during a trial that was then rolled back.
     const isDown = problems.some(({ code, subject }) =>
-      code.startsWith("service.") && code !== "service.restarted" && subject === "kubelet"
+      problemType(code).area === "service" && code !== "service.restarted" && subject === "kubelet"
     );
     if (!isDown) refused.clear();
     const found: Damage[] = [];

@@ -3,6 +3,7 @@
  * again, and the node must have no new problem of a type that fails a trial.
  */
 import { isExtensionService } from "$lib/image/mod.ts";
+import { problemTypeOfId } from "$lib/problems/mod.ts";
 import type { CurrentProblem } from "$lib/resources/mod.ts";
 import type { ServiceManager, ServiceStatus } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
@@ -264,8 +265,8 @@ export const PULL_FAILED = "pull";
 function problemFindings(problems: readonly CurrentProblem[], before: HealthyParts): Regression[] {
   const known = before.problems;
   if (!known) return [];
-  const isOfNetwork = (id: string) => /^(network|dhcp)\./.test(id);
-  const isOfSetting = (id: string) => id.startsWith("config.");
+  const isOfNetwork = (id: string) => problemTypeOfId(id).isOfNetwork;
+  const isOfSetting = (id: string) => problemTypeOfId(id).area === "config";
   const counts = (id: string) => {
     if (isOfNetwork(id)) return !known.some(isOfNetwork);
     // Another control plane may fail during the trial. That must not roll back a change that cannot

@@ -203,7 +203,7 @@ export function fullCause(
 ): string {
   const named = added.filter((one) => !cause.includes(rollbackCause(one))).slice(0, 2);
   const isReplaced = ({ id }: Regression) =>
-    named.some(({ code, subject }) => subject === id || code.startsWith(`${id}.`));
+    named.some(({ type, subject }) => subject === id || type.area === id);
   const own = findings?.filter((one) => !isReplaced(one)).map(({ text }) => text) ?? [cause];
   const more = fields.length > MAX_NAMED ? [`${fields.length - MAX_NAMED} more`] : [];
   const changed = [...fields.slice(0, MAX_NAMED), ...more].join(", ");

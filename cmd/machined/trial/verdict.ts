@@ -6,6 +6,7 @@
  * that is still starting has the whole time of the trial.
  */
 import type { Clock } from "$lib/clock/mod.ts";
+import { problemTypeOfId } from "$lib/problems/mod.ts";
 import { formatDuration } from "$lib/text/mod.ts";
 import { PULL_FAILED, type Regression, UNREADABLE } from "./health.ts";
 
@@ -99,7 +100,7 @@ function patienceMs(finding: Regression, limits: TrialLimits, hasApiRestarted: b
 }
 
 function hasTimeLimit({ layer, id }: Regression, limits: TrialLimits): boolean {
-  if (layer === "setting") return id.startsWith("config.");
+  if (layer === "setting") return problemTypeOfId(id).area === "config";
   // If the change cannot have caused this, another node has, and the trial waits for that node.
   if (layer === "node") return id === UNREADABLE ? limits.risksEndpoint : !!limits.probeMs;
   return ["network", "problem", "probe", "userPod"].includes(layer) || id === PULL_FAILED;

@@ -1,4 +1,5 @@
 import { flag } from "$lib/cli/mod.ts";
+import { problemType } from "$lib/problems/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { fileChunks } from "../files.ts";
@@ -56,7 +57,7 @@ Kubernetes on this node. 'talosctl backup restore' restores and checks all contr
 async function checkStart(client: Client, session: Session): Promise<string> {
   const obstacles = await findObstacles(client, {
     service: "etcd",
-    mayRepair: ({ code }) => code.startsWith("etcd."),
+    mayRepair: ({ code }) => problemType(code).area === "etcd",
     flags: clusterFlags(session),
   });
   if (obstacles.causes.length === 0) return "the cluster is starting";

@@ -1,7 +1,7 @@
 /** Asks nodes what keeps a service from starting, for the commands that start one. */
 import { diagnose, type Diagnosis, type Explanation } from "$lib/diagnosis/diagnose.ts";
 import type { NodeReport } from "$lib/diagnosis/evidence.ts";
-import { PROBLEM_TYPES, type ProblemCode, problemId } from "$lib/problems/mod.ts";
+import { problemId, problemType } from "$lib/problems/mod.ts";
 import type { Client } from "../client/client.ts";
 import { ask } from "./reports.ts";
 
@@ -40,11 +40,11 @@ function withoutRepaired(report: NodeReport, { mayRepair }: Start): NodeReport {
 }
 
 export function isOfConfiguration({ code }: Explanation): boolean {
-  return code.startsWith("config.");
+  return problemType(code).area === "config";
 }
 
 function isObstacle(cause: Explanation, service: string): boolean {
-  if (!cause.causeKnown || PROBLEM_TYPES[cause.code as ProblemCode]?.isMinor) return false;
+  if (!cause.causeKnown || problemType(cause.code).isMinor) return false;
   // Other new problems are a part of a normal boot.
   if (!cause.confirmed && !isOfConfiguration(cause)) return false;
   return cause.consequences.some((one) => problemId(one) === `service.down/${service}`);

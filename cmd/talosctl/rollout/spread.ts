@@ -3,7 +3,7 @@
  * run has no memory, so this reads the history of the nodes. It has no side effects.
  */
 import { type Explanation, isSerious } from "$lib/diagnosis/diagnose.ts";
-import { canCause, PROBLEM_TYPES, type ProblemCode } from "$lib/problems/mod.ts";
+import { canCause, problemType } from "$lib/problems/mod.ts";
 import type { ConfigChangeSpec } from "$lib/resources/mod.ts";
 import { lossText } from "$lib/rollout/mod.ts";
 import { hasUnavailableReplicas } from "$lib/workloads/mod.ts";
@@ -51,24 +51,13 @@ export function earlierChanges(kept: readonly KeptChange[], intent: Intent): Kep
   );
 }
 
-/** The probes that find each problem. The other problems of probes have the name `podStart`. */
-const FOUND_BY: Readonly<Record<string, readonly string[]>> = {
-  "pods.notScheduled": ["scheduling"],
-  "pods.notCreated": ["scheduling"],
-  "pods.notAdmitted": ["admission"],
-  "pods.noEndpoints": ["endpointSlices"],
-  "pods.staleServices": ["newService"],
-  "kubelet.unreachable": ["kubelet"],
-};
-
 /** Clocks differ, and the age of a problem has whole seconds. */
 const SLACK_SECONDS = 10;
 
 /** Returns the changes that can have caused a problem, which must have begun after them. */
 export function suspectsOf(problem: Explanation, changes: readonly KeptChange[]): KeptChange[] {
   const { code, ageSeconds = Infinity } = problem;
-  const probes = FOUND_BY[code] ?? ["podStart"];
-  const isProbed = PROBLEM_TYPES[code as ProblemCode]?.isProbed;
+  const { isProbed, probes } = problemType(code);
   const suspects = changes.filter(({ host, fields }) => {
     if (isProbed) return probesOfFields(fields).some((name) => probes.includes(name));
     return problem.nodes.includes(host) && fields.some((field) => canCause(field, code));

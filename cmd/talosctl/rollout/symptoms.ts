@@ -3,6 +3,7 @@
  * long that may last, and whether the run is to blame. It has no side effects.
  */
 import type { Explanation } from "$lib/diagnosis/diagnose.ts";
+import { problemType } from "$lib/problems/mod.ts";
 import { lossText, lostWorkloads, type RequiredWorkload } from "$lib/rollout/mod.ts";
 import { exemptHint, workloadId } from "$lib/workloads/mod.ts";
 import type { Workload } from "$proto/cluster/cluster_pb.ts";
@@ -123,9 +124,6 @@ export function track(
   return { times, overdue };
 }
 
-/** The problems of a machine that no change of another one can cause. */
-const OF_ITS_OWN = /^(disk|volume|hardware|dhcp|service|extension|boot|node\.(pressure|removed))\b/;
-
 /**
  * Returns a new problem that the run has not caused, or undefined. With such a problem, a failure
  * does not prove that the change is bad, so the run must not undo it.
@@ -140,7 +138,8 @@ export function foreignProblem(
   return newProblems(before, now).causes.find(({ code, nodes, confirmed }) => {
     // A node that is off cannot be put back either, whether the run has changed it or not.
     if (code === "node.unreachable") return true;
-    return confirmed && OF_ITS_OWN.test(code) && !nodes.some((host) => touched.includes(host));
+    const isOnTouchedHost = nodes.some((host) => touched.includes(host));
+    return confirmed && problemType(code).isNodeLocal && !isOnTouchedHost;
   });
 }
 

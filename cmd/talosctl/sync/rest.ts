@@ -2,6 +2,7 @@
 import { retry, systemClock } from "$lib/clock/mod.ts";
 import { hasQuorum } from "$lib/diagnosis/etcd_clusters.ts";
 import { isUntrusted } from "$lib/diagnosis/evidence.ts";
+import { problemType } from "$lib/problems/mod.ts";
 import { logChanges } from "$lib/text/mod.ts";
 import { DialError } from "../client/endpoints.ts";
 import { RpcError } from "../client/errors.ts";
@@ -30,7 +31,7 @@ export function isInTransit(node: NodeFacts, request: Request, runsEtcd: boolean
   // A node with a confirmed problem is not merely starting, and its change can be the repair.
   // The kernel also reports errors on nodes that work.
   const isBroken = node.answer?.problems
-    .some(({ code, confirmed }) => confirmed && !code.startsWith("kernel."));
+    .some(({ code, confirmed }) => confirmed && problemType(code).area !== "kernel");
   if (isBroken && node.change) return false;
   if (node.isControlPlane && !hasQuorum(node)) return true;
   return !isBroken && !node.machine?.status.ready;
