@@ -71,7 +71,7 @@ import { kubePrism } from "./kubernetes/endpoint/kubeprism.ts";
 import { ownKube } from "./kubernetes/node/node.ts";
 import { PodSpecs } from "./kubernetes/node/pod_specs.ts";
 import { readerTargets, WorkloadReader } from "./kubernetes/workload_reader.ts";
-import { RestoreProgress } from "./kubernetes/restore/check.ts";
+import { RestoreController } from "./kubernetes/restore/controller.ts";
 import { processControl } from "./process/activity.ts";
 import { pressureReader } from "./process/pressure.ts";
 
@@ -239,7 +239,7 @@ export async function assemble(
     containers,
     podSpecs,
     controlPlane: new ControlPlaneSwitch({ state: runtime.state, cri: containers.cri, log }),
-    restore: new RestoreProgress(),
+    restore: new RestoreController(),
     etcd: { ...etcd, apiServers, controlPlaneNames, knownNodes, sharedAddresses },
     backups: new Backups({
       config,

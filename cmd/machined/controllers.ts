@@ -56,7 +56,7 @@ import { nodeMetadataController } from "./kubernetes/node/metadata.ts";
 import { ownKube } from "./kubernetes/node/node.ts";
 import { podSpecController } from "./kubernetes/node/pod_specs.ts";
 import { portRemedy } from "./kubernetes/node/port_owner.ts";
-import { hostRestoreCheck } from "./kubernetes/restore/check.ts";
+import { hostRestoreDeps } from "./kubernetes/restore/host.ts";
 import { EtcdController, KubernetesController } from "./kubernetes/secrets/pki.ts";
 import { RootController } from "./kubernetes/secrets/root_secrets.ts";
 import { kernelErrorCheck } from "./process/kernel_errors.ts";
@@ -111,9 +111,7 @@ export function nodeControllers(machine: Machine, parts: Parts): Controller[] {
       ...machine.etcd,
       restartEtcd: () => services.restartIfRunning("etcd"),
     }),
-    machine.checks.controller(
-      machine.restore.check(hostRestoreCheck(machine, hostPrograms(machine))),
-    ),
+    machine.restore.controller(hostRestoreDeps(machine, hostPrograms(machine))),
     pinnedImagesController(containers.pods),
     nodeMetadataController({
       ownKube: () => ownKube(machine),

@@ -27,7 +27,7 @@ import type { ControlPlaneSwitch } from "./kubernetes/control_plane/pod_switch.t
 import type { ApiReadiness } from "./kubernetes/endpoint/api_readiness.ts";
 import type { PodSpecs } from "./kubernetes/node/pod_specs.ts";
 import type { WorkloadReader } from "./kubernetes/workload_reader.ts";
-import type { RestoreProgress } from "./kubernetes/restore/check.ts";
+import type { RestoreController } from "./kubernetes/restore/controller.ts";
 
 export interface Machine {
   readonly host: Host;
@@ -60,7 +60,7 @@ export interface Machine {
   readonly podSpecs: PodSpecs;
   /** Stops the pods of the control plane while its etcd member belongs to no cluster. */
   readonly controlPlane: ControlPlaneSwitch;
-  readonly restore: RestoreProgress;
+  readonly restore: RestoreController;
   /** etcd, and what the control planes have in common. */
   readonly etcd: EtcdParts & {
     readonly controlPlaneNames: ControlPlaneNames;

@@ -58,7 +58,7 @@ export function problemsApi(
   const { checks, config, etcd, probes, runtime: { state } } = machine;
   let fresh = {
     atMs: -Infinity,
-    checked: Promise.resolve(),
+    checked: Promise.resolve<unknown>(undefined),
     etcd: Promise.resolve(EtcdState.UNSPECIFIED),
   };
   const probe = async (isOperator: boolean) => {
@@ -76,7 +76,8 @@ export function problemsApi(
       const controlPlane = running !== undefined && isControlPlane(running);
       const nowMs = systemClock.monotonic();
       if (nowMs - fresh.atMs >= FRESH_MS) {
-        fresh = { atMs: nowMs, checked: checks.repeat(), etcd: etcdState(machine) };
+        const checked = Promise.all([checks.repeat(), machine.restore.refresh()]);
+        fresh = { atMs: nowMs, checked, etcd: etcdState(machine) };
       }
       const limit = AbortSignal.any([signal, AbortSignal.timeout(WAIT_MS)]);
       const probesLimit = AbortSignal.timeout(request.probes ? PROBES_MS : WAIT_MS);
@@ -111,7 +112,7 @@ export function problemsApi(
         trial: await currentTrial(state),
         addons: controlPlane ? enabledAddons(running) : [],
         ...cluster && { etcdCluster: clusterMessage(cluster) },
-        restore: machine.restore.message(cluster?.restoreRevision ?? 0),
+        restore: machine.restore.progress(cluster?.restoreRevision ?? 0),
       };
       return {
         messages: [{

@@ -33,7 +33,7 @@ import { SERVING_SIGNER, type SigningRequest } from "../approval/rules.ts";
 import { applyToCluster } from "../manifests/apply.ts";
 import { applyOrder, bootstrapToken, systemManifests } from "../manifests/cluster.ts";
 import { parseManifest } from "../manifests/parse.ts";
-import { verifyApiServer } from "../restore/check.ts";
+import { verifyApiServer } from "../restore/verify.ts";
 import { finishRestore } from "../restore/cleanup.ts";
 import { CONTROL_PLANE, RealControlPlane } from "../testing.ts";
 import { decideKubeletVerification } from "./controllers.ts";
