@@ -50,6 +50,7 @@ import { hostPodImages } from "./kubernetes/control_plane/pull_ahead.ts";
 import { stalePodController } from "./kubernetes/control_plane/stale_pods.ts";
 import { pinnedImagesController } from "./kubernetes/kubelet/pinned_images.ts";
 import { addonCheck } from "./kubernetes/manifests/addons.ts";
+import { NodeCondition } from "./kubernetes/node/condition.ts";
 import { joiningCheck } from "./kubernetes/node/joining.ts";
 import { memberNamesController } from "./kubernetes/node/member_names.ts";
 import { nodeMetadataController } from "./kubernetes/node/metadata.ts";
@@ -70,6 +71,7 @@ export function nodeControllers(machine: Machine, parts: Parts): Controller[] {
     const running = config.running.value?.config;
     return running ? ownNodeName(running) : Deno.hostname();
   };
+  const condition = new NodeCondition(() => ownKube(machine));
   return [
     ...resourceControllers({
       events: machine.events,
@@ -117,6 +119,7 @@ export function nodeControllers(machine: Machine, parts: Parts): Controller[] {
       ownKube: () => ownKube(machine),
       names: (running) => ({ ...hostNames(running), node: ownNodeName(running) }),
     }),
+    condition.controller(),
     memberNamesController({
       ownKube: () => ownKube(machine),
       members: machine.daemonInputs.members,
@@ -130,7 +133,7 @@ export function nodeControllers(machine: Machine, parts: Parts): Controller[] {
     }),
     new ApiAccessController({ nodename }),
     parts.cloud?.metadata.controller() ?? platformNameController(host.platform.name),
-    ...nodeChecks(machine, parts).map((check) => machine.checks.controller(check)),
+    ...nodeChecks(machine, parts, condition).map((check) => machine.checks.controller(check)),
     machine.probes.controller(),
     sourcesController([
       serviceSource(services),
@@ -150,6 +153,7 @@ export function nodeControllers(machine: Machine, parts: Parts): Controller[] {
 function nodeChecks(
   machine: Machine,
   { kmsg, readiness }: Parts,
+  condition: Pick<NodeCondition, "observe">,
 ): ProblemCheck[] {
   const { config, containers, etcd, host, runtime, services } = machine;
   // The repairs use the Node that another check reads, which saves a request at rest.
@@ -175,7 +179,10 @@ function nodeChecks(
       kubeletTarget,
       checkOwnApiServer: (signal) => readiness.checkOwn(signal),
       nodeName: ownNodeName,
-      onNode: ({ metadata }) => annotations.set(metadata.annotations ?? {}),
+      onNode(node) {
+        annotations.set(node.metadata.annotations ?? {});
+        condition.observe(node);
+      },
     }),
     nodeRepairs(machine, () => annotations.value),
     addonCheck(systemClock),

@@ -1,7 +1,7 @@
 /** Trials and `why` judge by what pods do. The tables of changes and failures have more cases. */
 import assert from "node:assert/strict";
 import { createCluster, MASTER, tryChange, untilRecovered, WORKER } from "./_cases.ts";
-import { at, dropPackets, expectCause } from "./_why.ts";
+import { at, dropPackets, expectCause, why } from "./_why.ts";
 import { type ContainerCluster, containerTest, eventually } from "./containers.ts";
 import { HARMFUL_CHANGES, runHarmfulChange } from "./harmful_changes.ts";
 
@@ -45,17 +45,33 @@ containerTest("neither a node label nor status starts a pod", async () => {
   assert.equal(await startedPods(WORKER), before);
 });
 
+/** Returns the code in the condition of the worker's Node, or an empty string without one. */
+async function shownProblem(): Promise<string> {
+  const path = 'jsonpath={.status.conditions[?(@.type=="TalosProblem")].reason}';
+  const { name } = cluster.node(WORKER);
+  return (await cluster.kubectl.print(["get", "node", name, "-o", path])).trim();
+}
+
 for (
   const [code, match] of [
     ["pods.noNetwork", "udp dport 4789"],
     ["pods.smallMtu", "meta length > 1200 udp dport 4789"],
   ] as const
 ) {
-  containerTest(`why reports ${code} while the worker drops "${match}"`, async () => {
+  containerTest(`why and the Node show ${code} while the worker drops "${match}"`, async () => {
     await using _rule = await dropPackets(cluster, WORKER, match);
     await expectCause(cluster, WORKER, code);
+    await eventually(async () => assert.equal(await shownProblem(), code), 30_000);
   });
 }
+
+containerTest("the Node loses its condition when the problem has ended", async () => {
+  await eventually(async () => {
+    // This repeats the failed probe at once.
+    await why(cluster, ...at(cluster, WORKER));
+    assert.equal(await shownProblem(), "");
+  }, 60_000);
+});
 
 containerTest(
   "a change of the scheduler restarts nothing else, and ends with its result",
