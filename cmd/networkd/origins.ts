@@ -1,16 +1,9 @@
 /** Tracks where each network value comes from, so that a remedy can say where to correct it. */
-import type { Problem } from "$lib/problems/mod.ts";
+import { advice, ORIGIN_PLACES, type Problem } from "$lib/problems/mod.ts";
 import type { InterfaceConfig } from "./interface_config.ts";
 
-/** The origins other than the configuration, with the words that remedies use for them. */
-export const PLACES = {
-  kernel: "in the kernel arguments",
-  platform: "in the metadata of the platform",
-  dhcp: "on the DHCP server",
-  router: "on the router that announces it",
-} as const;
-
-export type Origin = keyof typeof PLACES;
+/** The origins other than the configuration. */
+export type Origin = keyof typeof ORIGIN_PLACES;
 
 /**
  * The origin of each address, interface name or fault text. Values that come from the configuration
@@ -27,19 +20,20 @@ export function subjectsIn(interfaces: readonly InterfaceConfig[]): string[] {
   ]);
 }
 
-const ACTIONS: { readonly [code in Problem["code"]]?: string } = {
-  "network.gatewaySilent": "check the gateway and the address",
-  "network.routeSilent": "start it, or correct the route",
-  "network.addressConflict": "change it there, or",
-  "network.noInterface": "correct its name",
-  "dns.serverSilent": "start it, or remove it",
-  "dns.noAnswer": "check the gateway, and the name servers",
-};
+const ADVICE = {
+  "network.gatewaySilent": "origin.checkGateway",
+  "network.routeSilent": "origin.correctRoute",
+  "network.addressConflict": "origin.changeAddress",
+  "network.noInterface": "origin.correctInterface",
+  "dns.serverSilent": "origin.removeNameServer",
+  "dns.noAnswer": "origin.checkNameServers",
+} as const;
 
 /** Returns a problem with the remedy for a value that is not from the configuration. */
 export function withOrigin(problem: Problem, origin: Origin | undefined): Problem {
-  const action = ACTIONS[problem.code];
-  return action && origin ? { ...problem, remedy: `${action} ${PLACES[origin]}` } : problem;
+  if (!origin || !Object.hasOwn(ADVICE, problem.code)) return problem;
+  const name = ADVICE[problem.code as keyof typeof ADVICE];
+  return { ...problem, remedy: advice(name, { place: ORIGIN_PLACES[origin] }) };
 }
 
 /** Returns one problem for the ignored values of each origin. */
@@ -48,6 +42,6 @@ export function ignoredProblems(lines: readonly string[], origins: Origins): Pro
     code: "network.ignoredValue",
     subject: origin ?? "",
     detail: some.join("; "),
-    ...origin && { remedy: `correct it ${PLACES[origin]}` },
+    ...origin && { remedy: advice("origin.correctValue", { place: ORIGIN_PLACES[origin] }) },
   }));
 }

@@ -1,7 +1,8 @@
 /** Limits the answer of a node that has not proved to be a control plane to what a worker knows. */
 import { create } from "@bufbuild/protobuf";
 import { type Duration, durationFromMs, durationMs } from "@bufbuild/protobuf/wkt";
-import { isWorkerConsequence, isWorkerProblem, withoutCommands } from "$lib/problems/mod.ts";
+import { isWorkerConsequence, isWorkerProblem } from "$lib/problems/mod.ts";
+import { quoted } from "$lib/text/mod.ts";
 import {
   type NodeProblems,
   NodeProblemsSchema,
@@ -21,7 +22,7 @@ export function asWorkerAnswer(answer: NodeProblems): NodeProblems {
     .slice(0, MAX_ENTRIES).map((problem) => ({
       ...problem,
       code: word(problem.code),
-      subject: withoutCommands(problem.subject.slice(0, MAX_TEXT)),
+      subject: plainOrQuoted(problem.subject.slice(0, MAX_TEXT)),
       summary: problem.summary.slice(0, MAX_TEXT),
       detail: problem.detail.slice(0, MAX_TEXT),
       remedy: problem.remedy.slice(0, MAX_TEXT),
@@ -31,7 +32,7 @@ export function asWorkerAnswer(answer: NodeProblems): NodeProblems {
   const changes = answer.changes.slice(0, MAX_ENTRIES).map((change) => ({
     ...change,
     kind: word(change.kind),
-    description: withoutCommands(change.description.slice(0, MAX_TEXT)),
+    description: quoted(change.description.slice(0, MAX_TEXT)),
   }));
   const own = create(NodeProblemsSchema, {
     hostname: word(answer.hostname),
@@ -58,6 +59,11 @@ export function asWorkerAnswer(answer: NodeProblems): NodeProblems {
 function word(text: string): string {
   // The kernel calls a machine without a name "(none)".
   return /^([\w.:+-]{0,253}|\(none\))$/.test(text) ? text : "?";
+}
+
+/** Returns a subject as it is if it is a name, a path or an address. Titles print it as ours. */
+function plainOrQuoted(subject: string): string {
+  return /^[\w.:,/@=+%[\]-]*$/.test(subject) ? subject : quoted(subject);
 }
 
 function limitedAge(age: Duration | undefined): Duration | undefined {

@@ -5,12 +5,10 @@ import {
   PROBLEM_TYPES,
   type ProblemCode,
   problemId,
-  problemType,
   rootCauses,
-  withoutCommands,
 } from "$lib/problems/mod.ts";
 import { type NodeReport, observations, type Observed } from "./evidence.ts";
-import { configCommand, quotation, withCheckedCommands, withTarget } from "./remedy.ts";
+import { quotation, remedyText } from "./remedy.ts";
 
 /** A problem that one node or several have. */
 export interface Finding {
@@ -26,6 +24,8 @@ export interface Finding {
 /** A root cause. This is the format of `talosctl why -o json`. */
 export interface Explanation extends Finding {
   readonly remedy: string;
+  /** A remedy in the words of the node, for which this release has no row. */
+  readonly hint?: string;
   /** False while it may be a part of a normal start, and end by itself. */
   readonly confirmed: boolean;
   /** Whether the node can work in spite of this problem. */
@@ -59,8 +59,9 @@ function findings(problems: readonly Observed[]): Finding[] {
   return [...Map.groupBy(problems, problemId).values()].map((same) => {
     const { code, subject, summary, detail, node, report } = same[0]!;
     const nodes = [...new Set(same.map(({ node }) => node))];
-    const isQuoted = report.answer?.state?.machineType === "worker" &&
-      report.answer.problems.some((one) => one.code === code);
+    // A worker can also claim that it has no type.
+    const isQuoted = report.answer?.state?.machineType !== "controlplane" &&
+      report.answer?.problems.some((one) => one.code === code);
     return { code, subject, summary, detail, ...isQuoted && { quotedFrom: node }, nodes };
   });
 }
@@ -91,19 +92,13 @@ export function diagnose(
   { others = [], flags = [] }: { others?: readonly NodeReport[]; flags?: readonly string[] } = {},
 ): Diagnosis {
   const cluster = [...reports, ...others];
-  const checked = (text: string, report: NodeReport) =>
-    withCheckedCommands(text, report, cluster, flags);
   // The first node with a problem describes it for all, so control planes come first.
   const observed = reports.toSorted((a, b) => Number(!!b.isProven) - Number(!!a.isProven))
-    .flatMap((report) => observations(report, cluster))
-    .map((one) =>
-      problemType(one.code).quotesPods ? { ...one, detail: withoutCommands(one.detail) } : one
-    )
-    .map((one) => one.report.isProven ? one : { ...one, detail: checked(one.detail, one.report) });
+    .flatMap((report) => observations(report, cluster));
   // The advice of one node is not shown as that for another one.
   const groups = Map.groupBy(
     rootCauses(observed),
-    ({ root }) => JSON.stringify([problemId(root), root.advice]),
+    ({ root }) => JSON.stringify([problemId(root), root.advice, root.hint]),
   );
   const causes = [...groups.values()].map((same): Explanation => {
     const { root } = same[0]!;
@@ -111,12 +106,10 @@ export function diagnose(
     const typeOf = ({ code }: Observed) => PROBLEM_TYPES[code as ProblemCode];
     const ageMs = ageOf(root);
     const changes = changesBefore(root);
-    const remedy = root.advice === undefined
-      ? withTarget(root.remedy, root.report, cluster, flags)
-      : quotation(root, checked(root.advice, root.report));
     return {
       ...findings(same.map(({ root }) => root))[0]!,
-      remedy: remedy + withTarget(configCommand(root, changes), root.report, cluster, flags),
+      remedy: remedyText(root, changes, cluster, flags),
+      ...root.hint !== undefined && { hint: quotation(root, root.hint) },
       confirmed: same.some(({ isConfirmed }) => isConfirmed),
       minor: all.every((one) => typeOf(one)?.isMinor),
       causeKnown: !typeOf(root)?.isSymptom,

@@ -82,7 +82,3 @@ export function quorumProblem(member: Member, cluster: readonly Member[]): Probl
   const detail = "etcd runs but does not answer, and no other member has a quorum";
   return { code: "etcd.noQuorum", subject: "", detail, explains: [down] };
 }
-
-/** The advice for a lost quorum, after that for the case that the control planes can return. */
-export const RECOVER_ADVICE = "if the control planes that do not answer are gone for good, or " +
-  'have new addresses, run "talosctl etcd recover"';

@@ -5,26 +5,27 @@
 import { type Duration, durationMs } from "@bufbuild/protobuf/wkt";
 import type { StatusName } from "$lib/grpc/status_names.ts";
 import {
+  type Advice,
+  advice,
+  advicePhrase,
+  isProblemCode,
+  type Phrase,
   PROBLEM_TYPES,
   type ProblemCode,
+  problemType,
   tableRemedy,
-  withoutCommands,
 } from "$lib/problems/mod.ts";
+import { quoted } from "$lib/text/mod.ts";
 import {
   EtcdState,
   type KubernetesNode,
   type Members,
   type NodeProblems,
   type ProbeStep,
+  type Problem,
 } from "$proto/inspect/inspect_pb.ts";
-import {
-  clusterOf,
-  clusterProblem,
-  hasLostQuorum,
-  quorumProblem,
-  RECOVER_ADVICE,
-} from "./etcd_clusters.ts";
-import { ownWords } from "./own_words.ts";
+import { clusterOf, clusterProblem, hasLostQuorum, quorumProblem } from "./etcd_clusters.ts";
+import { acceptedAdvice } from "./node_advice.ts";
 
 /** The answer of a node, or why there is none. */
 export interface NodeReport {
@@ -64,9 +65,11 @@ export interface Observed {
   readonly summary: string;
   readonly detail: string;
   /** The remedy comes from the tables of this program, not from the node. */
-  readonly remedy: string;
-  /** What the node advises instead of `remedy`. It has not been checked. */
-  readonly advice?: string | undefined;
+  readonly remedy: readonly Phrase[];
+  /** The row that the node has chosen instead of `remedy`, if this node may choose it. */
+  readonly advice?: Advice | undefined;
+  /** The node's own words for a remedy that has no row here. They are only quoted. */
+  readonly hint?: string | undefined;
   readonly explains: readonly string[];
   readonly isConfirmed: boolean;
   readonly age?: Duration | undefined;
@@ -112,9 +115,29 @@ export function isUntrusted({ error = "", status }: Pick<NodeReport, "error" | "
   return HANDSHAKE_STATUSES.includes(status) && /certificate/i.test(error);
 }
 
-function asType(code: ProblemCode) {
-  const { summary, remedy } = PROBLEM_TYPES[code];
-  return { code, summary, remedy };
+function asType(code: ProblemCode, subject = "") {
+  return { code, summary: PROBLEM_TYPES[code].summary, remedy: [tableRemedy(code, subject)] };
+}
+
+/** Returns the part of a problem that replaces its remedy, and the advice of its node. */
+function advising(better: Advice): Pick<Observed, "remedy" | "advice" | "hint"> {
+  return { remedy: [advicePhrase(better)], advice: undefined, hint: undefined };
+}
+
+/** Describes a problem of a node with the tables of talosctl, because the node may lie. */
+function asReported(problem: Problem, report: NodeReport, cluster: readonly NodeReport[]) {
+  const { code, subject, summary, detail, explains, age, confirmed } = problem;
+  return {
+    code,
+    subject,
+    summary: problemType(code).summary,
+    detail: isProblemCode(code) ? detail : `${summary}: ${detail}`,
+    remedy: [tableRemedy(code, subject)],
+    ...acceptedAdvice(problem, report, cluster),
+    explains,
+    age,
+    isConfirmed: confirmed,
+  };
 }
 
 /** The node finds no cluster, although it works on other nodes. */
@@ -122,8 +145,7 @@ const missedCluster: Rule = (_, { withQuorum }) =>
   withQuorum.length === 0 ? undefined : {
     ...asType("etcd.peersUnreachable"),
     detail: `the node finds no etcd cluster, but etcd has a quorum on ${withQuorum.join(", ")}`,
-    remedy: "the cluster has its data, so neither bootstrap nor restore it: check " +
-      "cluster.controlPlane.endpoint, and open TCP ports 2379 and 2380 between the control planes",
+    ...advising(advice("etcd.findCluster")),
   };
 
 /**
@@ -135,7 +157,9 @@ const probed: Rule = ({ detail, report: { probe } }) => {
   if (!probe || !last) return undefined;
   const found = `from ${probe.from}, ${last.detail}`;
   if (last.name === "mtu") return { ...asType("node.smallMtu"), detail: found };
-  if (last.name !== "tcp") return { detail: found, remedy: `on ${probe.from}: ${last.remedy}` };
+  if (last.name !== "tcp") {
+    return { detail: found, ...advising(advice("node.checkWayFrom", { nodes: probe.from })) };
+  }
   if (!probe.steps.some(({ name }) => name === "mtu")) {
     return last.remedy
       ? { detail: `it answers no ping; ${found}` }
@@ -144,10 +168,7 @@ const probed: Rule = ({ detail, report: { probe } }) => {
   return {
     ...asType("node.apiUnreachable"),
     detail: `${last.remedy ? "it answers pings of full size" : detail}; ${found}`,
-    remedy: last.remedy
-      ? "open TCP port 50000 of the node for the control planes; if the port is closed, the " +
-        "console of the node says why its API has not started"
-      : "the network works, so the node is overloaded or its API hangs: see its console",
+    ...advising(last.remedy ? advice("node.openApiPort") : advice("node.seeConsole")),
   };
 };
 
@@ -172,28 +193,23 @@ const RULES: Partial<Record<ProblemCode, Rule>> = {
     withQuorum.length === 0 ? undefined : {
       ...asType("etcd.peersUnreachable"),
       detail: `this member is cut off; etcd has a quorum on ${withQuorum.join(", ")}`,
-      remedy: "the cluster has its data, so restore nothing: open TCP port 2380 between this " +
-        "node and the other control planes, in both directions",
+      ...advising(advice("etcd.reconnect")),
     },
   "etcd.dataLost": missedCluster,
-  "etcd.notBootstrapped": (problem, evidence) =>
-    missedCluster(problem, evidence) ?? (evidence.withoutQuorum.length === 0 ? undefined : {
-      remedy: `do not bootstrap: the cluster exists on ${evidence.withoutQuorum.join(", ")}, ` +
-        "and this node joins when it has a quorum again",
-    }),
-  "etcd.removed": (_, { withQuorum, withoutQuorum }) =>
-    withQuorum.length > 0 || withoutQuorum.length === 0 ? undefined : {
-      remedy: `keep the data of this node until etcd on ${withoutQuorum.join(", ")} has a quorum`,
-    },
-  "endpoint.unreachable": ({ detail }, { withKubernetes }) =>
-    NO_ROUTE.test(detail)
-      ? { remedy: 'the node has no usable route to it: see "talosctl routes"' }
-      : withKubernetes === undefined
-      ? undefined
-      : {
-        remedy: `Kubernetes answers on ${withKubernetes}, so check cluster.controlPlane.endpoint ` +
-          "of this node, and the firewalls and the load balancer on the way to it",
-      },
+  "etcd.notBootstrapped"(problem, evidence) {
+    const missed = missedCluster(problem, evidence);
+    if (missed || evidence.withoutQuorum.length === 0) return missed;
+    return advising(advice("etcd.awaitQuorum", { nodes: evidence.withoutQuorum.join(", ") }));
+  },
+  "etcd.removed"(_, { withQuorum, withoutQuorum }) {
+    if (withQuorum.length > 0 || withoutQuorum.length === 0) return undefined;
+    return advising(advice("etcd.keepData", { nodes: withoutQuorum.join(", ") }));
+  },
+  "endpoint.unreachable"({ detail }, { withKubernetes }) {
+    if (NO_ROUTE.test(detail)) return advising(advice("endpoint.seeRoutes"));
+    if (withKubernetes === undefined) return undefined;
+    return advising(advice("endpoint.checkWay", { nodes: withKubernetes }));
+  },
 };
 
 /** Whether the answers of other nodes can change what `why` says about this one. */
@@ -272,35 +288,39 @@ function cordonProblems(own: KubernetesNode | undefined, members: Members | unde
     code !== "node.cordoned" ? ", nor on any other node" : ""
   }`;
   const removals = own.taints.map((key) => `${key}-`).join(" ");
-  const remedy = code === "node.allTainted" && removals !== ""
-    ? "start the controller that has to remove the taint; if there is none, and the taint is not " +
-      `intended, run "kubectl taint node ${own.name} ${removals}"`
-    : tableRemedy(code, own.name);
-  return [{ ...asType(code), subject: "", detail, remedy, explains: [], isConfirmed: true }];
+  const problem = {
+    ...asType(code, own.name),
+    subject: "",
+    detail,
+    explains: [],
+    isConfirmed: true,
+  };
+  if (code !== "node.allTainted" || removals === "") return [problem];
+  return [{ ...problem, ...advising(advice("node.removeTaints", { node: own.name, removals })) }];
 }
 
 function etcdProblems(report: NodeReport, cluster: readonly NodeReport[]) {
   const problem = clusterProblem(report, cluster) ?? quorumProblem(report, cluster);
   if (!problem) return [];
   const explains = [...PROBLEM_TYPES[problem.code].explains, ...problem.explains ?? []];
-  return [{ ...asType(problem.code), ...problem, explains, isConfirmed: true }];
+  const { code, subject, detail } = problem;
+  return [{ ...asType(code), subject, detail, explains, isConfirmed: true }];
 }
 
 /** Returns the problems of a node. `cluster` has all nodes that were asked. */
 export function observations(report: NodeReport, cluster: readonly NodeReport[]): Observed[] {
   const { node, answer, error = "", absence, isControlPlane } = report;
   const kubernetesNode = kubernetesNodeOf(report, cluster);
-  const own =
-    answer?.problems.map((one) => ({ ...one, ...ownWords(one), isConfirmed: one.confirmed })) ?? [{
-      ...asType(absence?.code ?? "node.unreachable"),
-      subject: "",
-      detail: absence?.detail ?? withoutCommands(error),
-      explains: [
-        ...isControlPlane ? OUTAGE_EFFECTS : [],
-        ...kubernetesNode ? [`cluster:pods.noNetwork/${kubernetesNode.name}`] : [],
-      ],
-      isConfirmed: true,
-    }];
+  const own = answer?.problems.map((one) => asReported(one, report, cluster)) ?? [{
+    ...asType(absence?.code ?? "node.unreachable"),
+    subject: "",
+    detail: absence?.detail ?? quoted(error),
+    explains: [
+      ...isControlPlane ? OUTAGE_EFFECTS : [],
+      ...kubernetesNode ? [`cluster:pods.noNetwork/${kubernetesNode.name}`] : [],
+    ],
+    isConfirmed: true,
+  }];
   // The same machine can have been asked by two names.
   const others = cluster.filter((one) =>
     one !== report &&
@@ -321,12 +341,8 @@ export function observations(report: NodeReport, cluster: readonly NodeReport[])
     const problem = { ...one, node, report };
     const rule = Object.hasOwn(RULES, one.code) ? RULES[one.code as ProblemCode] : undefined;
     const found = rule?.(problem, evidence);
-    const observed = {
-      ...problem,
-      ...found,
-      ...found?.remedy === undefined ? {} : { advice: undefined },
-    };
+    const observed = { ...problem, ...found };
     if (!isQuorumLost) return observed;
-    return { ...observed, remedy: `${observed.remedy}; ${RECOVER_ADVICE}` };
+    return { ...observed, remedy: [...observed.remedy, advicePhrase(advice("etcd.recover"))] };
   });
 }

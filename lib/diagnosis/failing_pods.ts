@@ -3,11 +3,13 @@
  * fails and where, and quotes Kubernetes or the container.
  */
 import {
+  phraseText,
   PROBLEM_TYPES,
   type ProblemCode,
   problemType,
-  withoutCommands,
+  tableRemedy,
 } from "$lib/problems/mod.ts";
+import { quoted } from "$lib/text/mod.ts";
 import { hasUnavailableReplicas, workloadId } from "$lib/workloads/mod.ts";
 import type { FailingPod, Workload } from "$proto/cluster/cluster_pb.ts";
 import { type Diagnosis, type Explanation, isSerious } from "./diagnose.ts";
@@ -139,10 +141,10 @@ function describe(code: ProblemCode, faults: readonly PodFault[], nowMs: number)
     code,
     subject: names[0]!,
     summary: PROBLEM_TYPES[code].summary,
-    // Any client that can create a pod controls its message, so commands in it are removed.
+    // Any client that can create a pod controls its message, so it is quoted.
     detail: `${names[0]} has ${workload.ready} of ${workload.wanted} pods ready` +
       (workload.updating && workload.canUndo ? ", and its update is stuck" : "") +
-      `${others && ` (also: ${others})`}; ${speaker}: ${withoutCommands(pod.reason)}`,
+      `${others && ` (also: ${others})`}; ${speaker}: ${quoted(pod.reason)}`,
     nodes: [...new Set(faults.flatMap(({ node }) => node ?? []))],
     remedy: outsideRemedy(faults[0]!) ?? workloadRemedy(code, workload),
     confirmed: true,
@@ -184,5 +186,5 @@ function workloadRemedy(code: ProblemCode, workload: Workload): string {
   const next = workload.updating && workload.canUndo
     ? `to undo the update, run "${kubectl} rollout undo ${object}"`
     : `to change the workload, run "${kubectl} edit ${object}"`;
-  return `${PROBLEM_TYPES[code].remedy}; ${next}`;
+  return `${phraseText(tableRemedy(code, ""))}; ${next}`;
 }

@@ -1,104 +1,82 @@
 /**
- * Decides what advice `why` prints. Commands come from the tables in lib/problems, and are
- * completed so that they act on the right node. Other text of a node is quoted as that node's.
+ * Decides what `why` prints under "To do". All of it comes from the tables in lib/problems: a node
+ * only chooses a row and gives its arguments.
  */
 import {
-  isWorkerCommand,
-  OMITTED,
-  PROBLEM_TYPES,
-  type ProblemCode,
-  replaceCommands,
+  type Advice,
+  advice,
+  ADVICE_TYPES,
+  advicePhrase,
+  adviceText,
+  phraseText,
+  problemType,
+  type Targets,
+  wordingParts,
 } from "$lib/problems/mod.ts";
-import { shellWord } from "$lib/text/mod.ts";
 import type { Change } from "$proto/inspect/inspect_pb.ts";
 import type { NodeReport, Observed } from "./evidence.ts";
-
-/** A quoted command, and the words that send it to another node than the one with the problem. */
-const COMMAND = /"talosctl ([^"]*)"( on a control plane)?/g;
-/** Commands that call no node, choose their nodes themselves, or already name one. */
-const WITHOUT_NODE =
-  /^(validate|gen|cluster|config |etcd (check-snapshot|recover)|rotate-ca|health)|(^| )(-n|--nodes) /;
-
-/** Adds `flags` and `-n` to each command of talosctl in one of our own remedies. */
-export function withTarget(
-  remedy: string,
-  report: NodeReport,
-  cluster: readonly NodeReport[],
-  flags: readonly string[],
-): string {
-  const controlPlane = cluster.find(({ answer }) => answer?.state?.machineType === "controlplane");
-  return remedy.replace(COMMAND, (_, command: string, elsewhere: string | undefined) => {
-    const chosen = WITHOUT_NODE.test(command) ? undefined : elsewhere ? controlPlane : report;
-    const node = chosen?.target ?? chosen?.node;
-    // Maintenance mode forwards no calls, so it has no endpoints.
-    const own = command.includes("--insecure") ? [] : flags;
-    const words = ["talosctl", ...own, ...node ? ["-n", node] : []].map(shellWord);
-    return `"${words.join(" ")} ${command}"${node ? "" : elsewhere ?? ""}`;
-  });
-}
+import { isSameHost } from "./node_advice.ts";
 
 /**
- * Completes the known commands in a text of a node, for that node only. A worker's other commands
- * are removed: pasted without `-n`, they would act on a control plane.
- */
-export function withCheckedCommands(
-  text: string,
-  report: NodeReport,
-  cluster: readonly NodeReport[],
-  flags: readonly string[],
-): string {
-  const isOwnNode = (name: string) => !isNameOfOther(name, report, cluster);
-  // This command only reads. It gets no `-n`, because it is not meant for the node itself.
-  const isElsewhere = (found: string) =>
-    found === '"talosctl logs machined"' && text.includes(`${found} on a control plane`);
-  return replaceCommands(text, (command, found) => {
-    if (isElsewhere(found)) return found;
-    const isKnown = command !== undefined && isWorkerCommand(command, isOwnNode);
-    if (isKnown) return withTarget(`"${command}"`, report, cluster, flags);
-    if (!report.isProven) return OMITTED;
-    // A control plane has all keys of the cluster, and may be newer than this program.
-    return isPlain(command) ? withTarget(`"${command}"`, report, cluster, flags) : found;
-  });
-}
-
-/** Whether a command has only words and flags. */
-function isPlain(command: string | undefined): boolean {
-  return command !== undefined && /^[\w .:,/@=+-]+$/.test(command);
-}
-
-/**
- * Returns the end of the remedy for a problem that a value of the configuration can cause: the
- * command that reverts the change before it, or else the one that edits the configuration.
+ * Returns the text under "To do". Its commands act on the right node when they are pasted.
  *
  * @param changes those that were kept shortly before the problem, and can cause it
+ * @param flags select the cluster, such as `--context`
  */
-export function configCommand(
-  { code, report, advice = "" }: Observed,
+export function remedyText(
+  problem: Observed,
   changes: readonly Change[],
+  cluster: readonly NodeReport[],
+  flags: readonly string[],
 ): string {
+  const { report } = problem;
+  const controlPlane = cluster.find(({ answer }) => answer?.state?.machineType === "controlplane");
+  const targets: Targets = {
+    node: report.target ?? report.node,
+    controlPlane: controlPlane?.target ?? controlPlane?.node,
+    namedNode: targetOfName(problem.advice?.args.node, cluster),
+    flags,
+  };
+  const phrases = problem.advice ? [advicePhrase(problem.advice)] : problem.remedy;
+  const remedy = phrases.map((phrase) => phraseText(phrase, targets)).join("; ");
+  const undo = undoAdvice(changes);
+  if (isRepairedInConfig(problem)) {
+    return `${remedy}; ${adviceText(undo ?? advice("config.edit"), targets)}`;
+  }
+  if (!undo) return remedy;
+  return `${adviceText(undo, targets)}; if that change is not the cause: ${remedy}`;
+}
+
+/**
+ * Returns how talosctl reaches the only machine that has answered with the name of a Node. The
+ * address of a Node is not used, because its kubelet can set that of any other machine.
+ */
+function targetOfName(name: string | undefined, cluster: readonly NodeReport[]) {
+  if (name === undefined) return undefined;
+  const named = cluster.filter(({ answer }) => answer && isSameHost(answer.hostname, name));
+  const targets = new Set(named.map(({ node, target }) => target ?? node));
+  return targets.size === 1 ? [...targets][0] : undefined;
+}
+
+/** Returns how to undo a change of the configuration, or undefined if `changes` has none. */
+function undoAdvice(changes: readonly Change[]): Advice | undefined {
+  // Only the configuration that runs has the number of its predecessor.
+  const running = changes.find(({ previous }) => previous > 0);
+  if (running) return advice("config.undo", { number: running.previous });
+  const hasEarlier = changes.some(({ kind }) => kind === "configuration");
+  return hasEarlier ? advice("config.undoEarlier") : undefined;
+}
+
+/** Whether a change of the node's configuration is the usual repair of a problem. */
+function isRepairedInConfig({ code, report, advice: given }: Observed): boolean {
   // A node without a type waits for its first configuration.
-  const isConfigured = Boolean(report.answer?.state?.machineType);
-  if (!isConfigured || !PROBLEM_TYPES[code as ProblemCode]?.isConfigurable) return "";
-  // The node has found the cause in Kubernetes instead.
-  if (/"kubectl [^"]*"$/.test(advice)) return "";
-  const previous = changes.find((change) => change.previous > 0)?.previous;
-  return previous === undefined
-    ? '; to change the configuration, run "talosctl edit machineconfig"'
-    : `; to undo the last change, run "talosctl config-history restore ${previous}"`;
+  if (!report.answer?.state?.machineType || !problemType(code).isConfigurable) return false;
+  // With a command of kubectl, the node has found the cause in Kubernetes instead.
+  const parts = given ? wordingParts(ADVICE_TYPES[given.name].text) : [];
+  return !parts.some((part) => typeof part !== "string" && part.program === "kubectl");
 }
 
 /** Returns the words of a node, marked as such. */
 export function quotation({ node }: Pick<NodeReport, "node">, text: string): string {
   return `${node} says: ${text}`;
-}
-
-/** Whether a name in Kubernetes belongs to another machine than the one of `report`. */
-function isNameOfOther(name: string, report: NodeReport, cluster: readonly NodeReport[]): boolean {
-  const members = cluster.find(({ answer }) => answer?.members?.complete)?.answer?.members;
-  const listed = members?.nodes.find((one) => one.name === name);
-  if (listed?.address === report.node) return false;
-  if (listed && (listed.ready || members?.controlPlanes.includes(listed.address))) return true;
-  const shortName = (text = "") => text.toLowerCase().split(".")[0];
-  const isNamed = ({ answer }: NodeReport) => shortName(answer?.hostname) === shortName(name);
-  return cluster.some((one) => one.node !== report.node && isNamed(one));
 }

@@ -1,14 +1,15 @@
 import type { ProblemTable } from "./type.ts";
+import { talosctl } from "./wording.ts";
 
 export const CONFIG_PROBLEMS = {
   "config.missing": {
     summary: "The node waits for its configuration",
-    remedy: 'send it with "talosctl apply-config --insecure"',
+    remedy: ["send it with ", talosctl("apply-config --insecure")],
     isMinor: true,
   },
   "config.invalidValue": {
     summary: "The node ignores a value of its configuration",
-    remedy: 'correct or remove it with "talosctl edit machineconfig"',
+    remedy: ["correct or remove it with ", talosctl("edit machineconfig")],
     isMinor: true,
   },
   "config.sysctlRefused": {
@@ -40,14 +41,14 @@ export const CONFIG_PROBLEMS = {
   },
   "config.diskRefused": {
     summary: "A disk of the configuration cannot be used",
-    remedy: 'compare the configuration with "talosctl disks", correct it and reboot',
+    remedy: ["compare the configuration with ", talosctl("disks"), ", correct it and reboot"],
     failsTrial: true,
     isConfigurable: true,
   },
   // DHCP may still be answering.
   "config.noAddress": {
     summary: "The machine has no address in the subnets of a setting",
-    remedy: 'compare {subject} with "talosctl get addresses"',
+    remedy: ["compare {subject} with ", talosctl("get addresses")],
     explains: ["service.down/kubelet", "service.down/etcd", "service.startFailed/etcd"],
     graceMs: 20_000,
     failsTrial: true,

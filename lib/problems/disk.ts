@@ -1,4 +1,5 @@
 import type { ProblemTable } from "./type.ts";
+import { talosctl } from "./wording.ts";
 
 const NO_DISK = [
   "image.noSpace",
@@ -30,18 +31,22 @@ export const DISK_PROBLEMS = {
   },
   "disk.full": {
     summary: "/var is almost full, so pods are evicted",
-    remedy: '"talosctl usage /var" shows what needs the space',
+    remedy: [talosctl("usage /var"), " shows what needs the space"],
     explains: [...NO_DISK],
     warnsOn: "kubelet",
   },
   "disk.stateFull": {
     summary: "The volume for the configuration is almost full",
-    remedy: '"talosctl usage /system/state" shows what needs the space',
+    remedy: [talosctl("usage /system/state"), " shows what needs the space"],
     isMinor: true,
   },
   "volume.noDisk": {
     summary: "A volume finds no disk",
-    remedy: 'compare its selector with "talosctl get disks"; it needs a blank disk, or free space',
+    remedy: [
+      "compare its selector with ",
+      talosctl("get disks"),
+      "; it needs a blank disk, or free space",
+    ],
     // One file can be for several machines, and a disk can be attached later.
     isConfigurable: true,
   },

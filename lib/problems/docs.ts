@@ -1,12 +1,13 @@
 /** Generates the table of problem codes. Run this file to write it. */
-import { PROBLEM_TYPES } from "./problem.ts";
+import { PROBLEM_TYPES, tableRemedy } from "./problem.ts";
+import { phraseText } from "./wording.ts";
 
 /** Returns the generated files by their path in the repository. */
 export function problemDocs(): Record<string, string> {
   const rows = Object.entries(PROBLEM_TYPES).map(([code, type]) => [
     `\`${code}\``,
     type.summary + (type.isMinor ? " (minor)" : type.isSymptom ? " (symptom)" : ""),
-    type.remedy.replaceAll("{subject}", "NAME").replace(/"([^"]+)"/g, "`$1`"),
+    phraseText(tableRemedy(code, "NAME")).replace(/"([^"]+)"/g, "`$1`"),
     `${type.graceMs / 1_000} s`,
     type.failsTrial ? "yes" : type.isProbed ? "[probe](probes.md)" : "no",
   ]);

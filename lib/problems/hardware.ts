@@ -1,4 +1,5 @@
 import type { ProblemTable } from "./type.ts";
+import { talosctl } from "./wording.ts";
 
 /**
  * Problems of devices and of capacity. They are minor, because a node may work in spite of them.
@@ -11,7 +12,7 @@ export const HARDWARE_PROBLEMS = {
   },
   "hardware.driverFailed": {
     summary: "A driver has not started its disk controller or network card",
-    remedy: '"talosctl dmesg" shows the messages of the driver',
+    remedy: [talosctl("dmesg"), " shows the messages of the driver"],
     // A device that was just attached has no driver for a moment.
     graceMs: 60_000,
     isMinor: true,

@@ -1,4 +1,5 @@
 import type { ProblemTable } from "./type.ts";
+import { talosctl } from "./wording.ts";
 
 /** Problems of the CAs, and of the certificate of the node's API. */
 export const IDENTITY_PROBLEMS = {
@@ -36,7 +37,7 @@ export const IDENTITY_PROBLEMS = {
   },
   "certificate.caExpiring": {
     summary: "A CA expires soon",
-    remedy: 'replace it with "talosctl rotate-ca" before that',
+    remedy: ["replace it with ", talosctl("rotate-ca", "none"), " before that"],
     isMinor: true,
   },
 } as const satisfies ProblemTable;

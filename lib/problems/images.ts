@@ -1,4 +1,5 @@
 import type { ProblemTable } from "./type.ts";
+import { talosctl } from "./wording.ts";
 
 /** Reasons for a failed pull. The subject is the image. The node keeps trying. */
 export const IMAGE_PROBLEMS = {
@@ -81,12 +82,15 @@ export const IMAGE_PROBLEMS = {
   },
   "image.noRuntime": {
     summary: "containerd does not run, so no image can be pulled",
-    remedy: 'containerd does not run: wait for the end of the boot, or see "talosctl services"',
+    remedy: [
+      "containerd does not run: wait for the end of the boot, or see ",
+      talosctl("services"),
+    ],
     registryMayWork: true,
   },
   "image.pullFailed": {
     summary: "A pull fails for an unknown reason",
-    remedy: 'see "talosctl logs cri" and "talosctl logs containerd"',
+    remedy: ["see ", talosctl("logs cri"), " and ", talosctl("logs containerd")],
     registryMayWork: true,
   },
   "image.previousInUse": {

@@ -1,4 +1,5 @@
 import type { ProblemTable } from "./type.ts";
+import { talosctl } from "./wording.ts";
 
 /**
  * What the kernel of a machine reports. Any pod can cause these problems at any time. So they are
@@ -7,7 +8,7 @@ import type { ProblemTable } from "./type.ts";
 export const KERNEL_PROBLEMS = {
   "kernel.error": {
     summary: "The kernel has reported errors",
-    remedy: '"talosctl dmesg" shows the messages around them',
+    remedy: [talosctl("dmesg"), " shows the messages around them"],
     isMinor: true,
   },
   "kernel.limit": {

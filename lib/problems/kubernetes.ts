@@ -1,4 +1,5 @@
 import type { ProblemTable } from "./type.ts";
+import { kubectl, talosctl } from "./wording.ts";
 
 const NO_ENDPOINT = ["trustd.unreachable", "etcd.notBootstrapped", "etcd.dataLost"] as const;
 
@@ -18,12 +19,12 @@ export const KUBERNETES_PROBLEMS = {
   },
   "pod.noContainer": {
     summary: "A program of the control plane does not start",
-    remedy: 'see "talosctl logs kubelet"',
+    remedy: ["see ", talosctl("logs kubelet")],
     isSymptom: true,
   },
   "apiserver.notReady": {
     summary: "The API server of this node is not ready",
-    remedy: '"talosctl containers -k" lists it, and "talosctl logs -k" shows its log',
+    remedy: [talosctl("containers -k"), " lists it, and ", talosctl("logs -k"), " shows its log"],
     explains: [
       "pod.restarting",
       "manifest.applyFailed",
@@ -35,7 +36,7 @@ export const KUBERNETES_PROBLEMS = {
   },
   "pod.restarting": {
     summary: "A program of the control plane restarts",
-    remedy: 'check etcd and the API server with "talosctl health"',
+    remedy: ["check etcd and the API server with ", talosctl("health", "none")],
     graceMs: 90_000,
     isSymptom: true,
   },
@@ -84,7 +85,10 @@ export const KUBERNETES_PROBLEMS = {
   },
   "kubelet.notApproved": {
     summary: "No control plane approves the certificate of the kubelet",
-    remedy: '"talosctl logs machined" on a control plane shows the reason',
+    remedy: [
+      talosctl("logs machined", "controlPlane"),
+      " shows the reason; if two machines have this name, give one another machine.network.hostname",
+    ],
     graceMs: 60_000,
   },
   "kubelet.certificateRejected": {
@@ -94,7 +98,7 @@ export const KUBERNETES_PROBLEMS = {
   },
   "node.notRegistered": {
     summary: "Kubernetes does not have this node",
-    remedy: 'a kubelet registers only when it starts: run "talosctl service kubelet restart"',
+    remedy: ["a kubelet registers only when it starts: run ", talosctl("service kubelet restart")],
     graceMs: 60_000,
   },
   "manifest.fetchFailed": {
@@ -108,8 +112,11 @@ export const KUBERNETES_PROBLEMS = {
   },
   "manifest.applyFailed": {
     summary: "A manifest cannot be applied",
-    remedy:
-      'correct it, or what refuses it; "talosctl get manifests --namespace extras" lists yours',
+    remedy: [
+      "correct it, or what refuses it; ",
+      talosctl("get manifests --namespace extras"),
+      " lists yours",
+    ],
     explains: ["cluster:node.noPodNetwork"],
     graceMs: 120_000,
     isConfigurable: true,
@@ -121,7 +128,7 @@ export const KUBERNETES_PROBLEMS = {
   },
   "addon.failing": {
     summary: "Pods of an add-on keep failing",
-    remedy: 'see "kubectl -n kube-system get pods -o wide"',
+    remedy: ["see ", kubectl("-n kube-system get pods -o wide")],
     graceMs: 60_000,
   },
   // The pods of an add-on are replaced after each edit.
@@ -133,7 +140,7 @@ export const KUBERNETES_PROBLEMS = {
   // A new cluster pulls the images first.
   "addon.notReady": {
     summary: "An add-on has no ready pod",
-    remedy: 'see "kubectl -n kube-system get daemonsets,deployments,pods -o wide"',
+    remedy: ["see ", kubectl("-n kube-system get daemonsets,deployments,pods -o wide")],
     graceMs: 300_000,
     isSymptom: true,
   },
@@ -156,8 +163,13 @@ export const KUBERNETES_PROBLEMS = {
   },
   "node.noPodNetwork": {
     summary: "The node has no pod network",
-    remedy: 'install one, or check its pods with "kubectl get pods -A -o wide"; if they are ' +
-      'ready, its files in /etc/cni are damaged: run "talosctl reboot", which resets them',
+    remedy: [
+      "install one, or check its pods with ",
+      kubectl("get pods -A -o wide"),
+      "; if they are ready, its files in /etc/cni are damaged: run ",
+      talosctl("reboot"),
+      ", which resets them",
+    ],
     explains: ["addon.notReady/coredns"],
     graceMs: 90_000,
   },
@@ -171,37 +183,38 @@ export const KUBERNETES_PROBLEMS = {
   },
   "node.allCordoned": {
     summary: "Every node that takes pods is cordoned",
-    remedy: 'unless it is being upgraded or rebooted, run "kubectl uncordon {subject}"',
+    remedy: ["unless it is being upgraded or rebooted, run ", kubectl("uncordon {subject}")],
     reportedBy: "talosctl",
     blocksScheduling: true,
   },
   "node.allTainted": {
     summary: "Every node has a taint, so only pods that tolerate it run",
-    remedy: 'if that is not intended, see the taints in "kubectl describe node {subject}"',
+    remedy: ["if that is not intended, see the taints in ", kubectl("describe node {subject}")],
     isMinor: true,
     reportedBy: "talosctl",
     blocksScheduling: true,
   },
   "node.cordoned": {
     summary: "The node is cordoned",
-    remedy: 'when its maintenance is over, run "kubectl uncordon {subject}"',
+    remedy: ["when its maintenance is over, run ", kubectl("uncordon {subject}")],
     isMinor: true,
     reportedBy: "talosctl",
   },
   "node.changeRefused": {
     summary: "The node may not change a label, an annotation or a taint",
-    remedy: "make the change with kubectl",
+    remedy: "if your configuration asks for this change, make it with kubectl as an " +
+      "administrator; labels and taints decide which pods the node gets",
     graceMs: 15_000,
     isMinor: true,
   },
   "node.pressure": {
     summary: "The node is short of a resource, so pods are evicted",
-    remedy: '"talosctl processes" shows the threads and the memory of each process',
+    remedy: [talosctl("processes"), " shows the threads and the memory of each process"],
     isNodeLocal: true,
   },
   "node.notReady": {
     summary: "Kubernetes reports that the node is not ready",
-    remedy: 'see "talosctl logs kubelet"',
+    remedy: ["see ", talosctl("logs kubelet")],
     graceMs: 60_000,
     isSymptom: true,
     blocksScheduling: true,

@@ -11,14 +11,17 @@
  *
  * @module
  */
-export { type Cause, type Observation, rootCauses } from "./causes.ts";
 export {
-  isWorkerCommand,
-  OMITTED,
-  replaceCommands,
-  tableRemedy,
-  withoutCommands,
-} from "./commands.ts";
+  type Advice,
+  advice,
+  ADVICE_TYPES,
+  type AdviceName,
+  advicePhrase,
+  adviceText,
+  pullAdvice,
+  readAdvice,
+} from "./advice.ts";
+export { type Cause, type Observation, rootCauses } from "./causes.ts";
 export { SKIP_REASONS, type SkipReason } from "./pods.ts";
 export {
   canCause,
@@ -36,5 +39,14 @@ export {
   problemType,
   problemTypeOfId,
   readProblems,
+  tableRemedy,
 } from "./problem.ts";
+export {
+  isValidArgument,
+  ORIGIN_PLACES,
+  type Phrase,
+  phraseText,
+  type Targets,
+  wordingParts,
+} from "./wording.ts";
 export { isWorkerConsequence, isWorkerProblem } from "./workers.ts";

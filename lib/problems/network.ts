@@ -1,4 +1,5 @@
 import { type ProblemTable, TIMEOUTS } from "./type.ts";
+import { talosctl } from "./wording.ts";
 
 /** A switch port with spanning tree forwards nothing for the first 30 seconds. */
 const SWITCH_MS = 35_000;
@@ -50,8 +51,12 @@ export const NETWORK_PROBLEMS = {
   },
   "node.untrusted": {
     summary: "The node answers with a certificate that is not trusted",
-    remedy: 'if it was reset, "talosctl why --insecure" answers, and it needs its configuration; ' +
-      "otherwise it belongs to another cluster, or a clock is wrong",
+    remedy: [
+      "if it was reset, ",
+      talosctl("why --insecure"),
+      " answers, and it needs its configuration; otherwise it belongs to another cluster, or ",
+      "a clock is wrong",
+    ],
     reportedBy: "talosctl",
   },
   "network.noAdapter": {

@@ -1,4 +1,5 @@
 import type { ProblemTable } from "./type.ts";
+import { talosctl } from "./wording.ts";
 
 /** Problems with the metadata of a cloud. A node with a saved configuration works without it. */
 export const PLATFORM_PROBLEMS = {
@@ -10,8 +11,10 @@ export const PLATFORM_PROBLEMS = {
   },
   "platform.noUserData": {
     summary: "The user data has no usable configuration",
-    remedy:
-      'correct the user data, or send a configuration with "talosctl apply-config --insecure"',
+    remedy: [
+      "correct the user data, or send a configuration with ",
+      talosctl("apply-config --insecure"),
+    ],
     explains: ["config.missing"],
     isMinor: true,
   },

@@ -1,8 +1,12 @@
 import type { ProblemTable } from "./type.ts";
+import { kubectl, talosctl } from "./wording.ts";
 
-const CONTROLLERS_REMEDY =
-  'see "kubectl -n kube-system logs -l k8s-app=kube-controller-manager", and check ' +
-  "cluster.controllerManager; after a restart of the API server, first wait two minutes";
+const CONTROLLERS_REMEDY = [
+  "see ",
+  kubectl("-n kube-system logs -l k8s-app=kube-controller-manager"),
+  ", and check cluster.controllerManager; after a restart of the API server, first wait ",
+  "two minutes",
+];
 
 /** Why the failure of a probe does not count, as the end of "Not checked: …". */
 export const SKIP_REASONS = {
@@ -17,7 +21,11 @@ export type SkipReason = keyof typeof SKIP_REASONS;
 export const POD_PROBLEMS = {
   "pods.notStarting": {
     summary: "New pods do not start on this node",
-    remedy: 'see "talosctl logs kubelet", and check the settings of containerd in machine.files',
+    remedy: [
+      "see ",
+      talosctl("logs kubelet"),
+      ", and check the settings of containerd in machine.files",
+    ],
     isProbed: true,
   },
   "pods.noRoom": {
@@ -42,36 +50,49 @@ export const POD_PROBLEMS = {
   },
   "pods.noService": {
     summary: "Pods of this node reach no Service",
-    remedy: 'check kube-proxy, or what replaces it, with "kubectl -n kube-system get pods -o wide"',
+    remedy: [
+      "check kube-proxy, or what replaces it, with ",
+      kubectl("-n kube-system get pods -o wide"),
+    ],
     explains: ["pods.noDns", "pods.staleServices"],
     isProbed: true,
   },
   "pods.noEgress": {
     summary: "Pods of this node reach no host outside of the cluster",
-    remedy: "remove the program that drops forwarded packets or changes the NAT rules, and run " +
-      '"talosctl reboot"',
+    remedy: [
+      "remove the program that drops forwarded packets or changes the NAT rules, and run ",
+      talosctl("reboot"),
+    ],
     isProbed: true,
   },
   // kube-proxy reconnects slowly after a restart of the API server.
   "pods.staleServices": {
     summary: "Changes of Services do not take effect on this node",
-    remedy: 'see "kubectl -n kube-system logs -l k8s-app=kube-proxy", and check cluster.proxy',
+    remedy: [
+      "see ",
+      kubectl("-n kube-system logs -l k8s-app=kube-proxy"),
+      ", and check cluster.proxy",
+    ],
     graceMs: 30_000,
     isProbed: true,
     probes: ["newService"],
   },
   "pods.noDns": {
     summary: "Pods of this node cannot resolve names of the cluster",
-    remedy:
-      "let the firewalls pass UDP port 53 to the pods of the cluster's DNS; if they do, see " +
-      '"kubectl -n kube-system logs -l k8s-app=kube-dns"',
+    remedy: [
+      "let the firewalls pass UDP port 53 to the pods of the cluster's DNS; if they do, see ",
+      kubectl("-n kube-system logs -l k8s-app=kube-dns"),
+    ],
     isProbed: true,
     followsWorkerProblem: true,
   },
   "pods.notAdmitted": {
     summary: "The API server refuses new pods or Services",
-    remedy: 'repair the admission webhook; "kubectl get ' +
-      'mutatingwebhookconfigurations,validatingwebhookconfigurations" lists all',
+    remedy: [
+      "repair the admission webhook; ",
+      kubectl("get mutatingwebhookconfigurations,validatingwebhookconfigurations"),
+      " lists all",
+    ],
     isProbed: true,
     reportedBy: "controlPlane",
     followsWorkerProblem: true,
@@ -99,8 +120,11 @@ export const POD_PROBLEMS = {
   },
   "pods.notScheduled": {
     summary: "kube-scheduler assigns no pods to nodes",
-    remedy: 'see "kubectl -n kube-system logs -l k8s-app=kube-scheduler", and check ' +
-      "cluster.scheduler",
+    remedy: [
+      "see ",
+      kubectl("-n kube-system logs -l k8s-app=kube-scheduler"),
+      ", and check cluster.scheduler",
+    ],
     graceMs: 20_000,
     isProbed: true,
     reportedBy: "controlPlane",
@@ -125,8 +149,10 @@ export const POD_PROBLEMS = {
   },
   "apiserver.apiServiceDown": {
     summary: "An aggregated API has no server, so namespaces cannot be deleted",
-    remedy: 'start its server; if you have removed that for good, run "kubectl delete apiservice ' +
-      '{subject}"',
+    remedy: [
+      "start its server; if you have removed that for good, run ",
+      kubectl("delete apiservice {subject}"),
+    ],
     isProbed: true,
     isMinor: true,
   },

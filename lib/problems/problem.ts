@@ -1,3 +1,4 @@
+import { type Advice, advicePhrase, readAdvice } from "./advice.ts";
 import { areaFacts, type ProblemArea } from "./areas.ts";
 import { CONFIG_PROBLEMS } from "./config.ts";
 import { DISK_PROBLEMS } from "./disk.ts";
@@ -13,6 +14,7 @@ import { SERVICE_PROBLEMS } from "./services.ts";
 import { TIME_PROBLEMS } from "./time.ts";
 import type { ProblemFacts, ProblemTexts, TIMEOUTS } from "./type.ts";
 import { POD_PROBLEMS } from "./pods.ts";
+import { type Phrase, phraseText } from "./wording.ts";
 
 const TABLES = {
   ...NETWORK_PROBLEMS,
@@ -87,8 +89,11 @@ export interface Problem {
   readonly subject: string;
   /** The facts, for people. It may change at any time, and must not contain secrets. */
   readonly detail: string;
-  /** Replaces the remedy of the type, if the facts allow a better one. */
-  readonly remedy?: string;
+  /**
+   * Replaces the remedy of the type, if the facts allow a better one. A string is only for text
+   * that no table can have. It has no command, and talosctl shows it as a quotation.
+   */
+  readonly remedy?: Advice | string;
   /** Consequences in addition to those of the type, such as the service that it stops. */
   readonly explains?: readonly string[];
   /** The value of the configuration that the node does not use because of this problem. */
@@ -102,9 +107,15 @@ export function problemId({ code, subject }: { code: string; subject: string }):
   return subject === "" ? code : `${code}/${subject}`;
 }
 
-/** Returns what the user can do about a problem. */
+/** Returns the remedy in the row of a code, for one subject. */
+export function tableRemedy(code: string, subject: string): Phrase {
+  return { wording: problemType(code).remedy, kinds: { subject: "word" }, args: { subject } };
+}
+
+/** Returns what the user can do about a problem. Its commands name no node. */
 export function problemRemedy({ code, subject, remedy }: Problem): string {
-  return remedy ?? PROBLEM_TYPES[code].remedy.replaceAll("{subject}", () => subject);
+  if (typeof remedy === "string") return remedy;
+  return phraseText(remedy ? advicePhrase(remedy) : tableRemedy(code, subject));
 }
 
 /** Returns a problem in the form of an error message: the facts, then the remedy. */
@@ -118,8 +129,10 @@ export function readProblems(value: unknown): Problem[] {
     const { code, subject, detail, remedy } = item ?? {};
     const isValid = typeof code === "string" && Object.hasOwn(PROBLEM_TYPES, code) &&
       typeof subject === "string" && typeof detail === "string";
-    const advice = typeof remedy === "string" ? { remedy } : {};
-    return isValid ? [{ code: code as ProblemCode, subject, detail, ...advice }] : [];
+    if (!isValid) return [];
+    const problem = { code: code as ProblemCode, subject, detail };
+    const known = typeof remedy === "string" ? remedy : readAdvice(remedy);
+    return [known === undefined ? problem : { ...problem, remedy: known }];
   });
 }
 

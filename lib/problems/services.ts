@@ -1,25 +1,26 @@
 import type { ProblemTable } from "./type.ts";
+import { talosctl } from "./wording.ts";
 
 /** Problems of any service or controller, for which no better cause is known. */
 export const SERVICE_PROBLEMS = {
   "service.exited": {
     summary: "A service keeps exiting",
-    remedy: 'see "talosctl logs {subject}"',
+    remedy: ["see ", talosctl("logs {subject}")],
     failsTrial: true,
   },
   "service.startFailed": {
     summary: "A service cannot be started",
-    remedy: 'see "talosctl service {subject}"',
+    remedy: ["see ", talosctl("service {subject}")],
     graceMs: 45_000,
     failsTrial: true,
   },
   "service.hung": {
     summary: "A service hangs",
-    remedy: 'wait until the node restarts it, or run "talosctl service {subject} restart"',
+    remedy: ["wait until the node restarts it, or run ", talosctl("service {subject} restart")],
   },
   "service.restarted": {
     summary: "The node has restarted a service that hung",
-    remedy: 'if this happens again, report it with the archive of "talosctl support"',
+    remedy: ["if this happens again, report it with the archive of ", talosctl("support")],
     isMinor: true,
   },
   "node.damaged": {
@@ -35,17 +36,17 @@ export const SERVICE_PROBLEMS = {
   },
   "extension.failed": {
     summary: "The service of an extension has failed",
-    remedy: 'see "talosctl logs {subject}", or upgrade to an image without the extension',
+    remedy: ["see ", talosctl("logs {subject}"), ", or upgrade to an image without the extension"],
     // A trial fails if the service worked before it.
     isMinor: true,
   },
   "boot.failed": {
     summary: "The last sequence has failed",
-    remedy: 'see "talosctl logs machined"',
+    remedy: ["see ", talosctl("logs machined")],
   },
   "service.down": {
     summary: "A service is down",
-    remedy: 'see "talosctl logs {subject}"',
+    remedy: ["see ", talosctl("logs {subject}")],
     graceMs: 120_000,
     isSymptom: true,
   },
@@ -59,7 +60,7 @@ export const SERVICE_PROBLEMS = {
   },
   "controller.failing": {
     summary: "A controller keeps failing",
-    remedy: 'see "talosctl logs controller-runtime"',
+    remedy: ["see ", talosctl("logs controller-runtime")],
     graceMs: 60_000,
     isSymptom: true,
   },

@@ -1,4 +1,5 @@
 import type { ProblemTable } from "./type.ts";
+import { talosctl } from "./wording.ts";
 
 export const TIME_PROBLEMS = {
   "time.unknownServer": {
@@ -33,7 +34,7 @@ export const TIME_PROBLEMS = {
   },
   "time.notSet": {
     summary: "The clock is wrong, and cannot be set",
-    remedy: 'see "talosctl logs timed"',
+    remedy: ["see ", talosctl("logs timed")],
     explains: ["time.wrongClock"],
   },
   "time.wrongClock": {

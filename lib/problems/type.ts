@@ -1,9 +1,11 @@
+import type { ArgumentKind, Wording } from "./wording.ts";
+
 /** The texts of a row. */
 export interface ProblemTexts {
   /** What is wrong, as a short sentence without a full stop. */
   readonly summary: string;
   /** What the user can do, as the end of an error message. `{subject}` stands for the subject. */
-  readonly remedy: string;
+  readonly remedy: Wording;
 }
 
 /** The facts of a row. `areas.ts` has the values of those that a row leaves out. */
@@ -46,8 +48,6 @@ export interface ProblemFacts {
   readonly callsRemoteHost?: true;
   /** Set if the problem keeps pods from being created, or from getting a node. */
   readonly blocksScheduling?: true;
-  /** Set if the detail can quote a pod, or a server that runs in one. */
-  readonly quotesPods?: true;
   /** Set if a pull that fails in this way does not prove that the registry is down. */
   readonly registryMayWork?: true;
   /** The service that shows the problem as its warning in `talosctl services`. */
@@ -65,3 +65,19 @@ export const TIMEOUTS = "timeouts";
 
 /** Problem types by their code. Codes never change: tests, alerts and scripts compare them. */
 export type ProblemTable = Readonly<Record<string, ProblemTexts & Partial<ProblemFacts>>>;
+
+/** A row in the tables of advice. */
+export interface AdviceType {
+  /** What the user can do, as the end of an error message. */
+  readonly text: Wording;
+  /** The form of each argument that `text` has as `{name}`. */
+  readonly args?: Readonly<Record<string, ArgumentKind>>;
+  /**
+   * From whom talosctl accepts it. A worker may lie, so `anyNode` is only for advice whose commands
+   * read, or act on that node alone and give it no more rights.
+   */
+  readonly givenBy: ProblemFacts["reportedBy"];
+}
+
+/** Advice by its name. Names and arguments never change: nodes of other releases send them. */
+export type AdviceTable = Readonly<Record<string, AdviceType>>;

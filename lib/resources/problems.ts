@@ -28,7 +28,6 @@ export interface CurrentProblem extends Problem {
   /** `<code>/<subject>`. */
   readonly id: string;
   readonly type: ProblemType;
-  readonly remedy: string;
   /** The problems that this one explains: those that its type lists, and those that it adds. */
   readonly explains: readonly string[];
   /** Wall time of its start in milliseconds. */
@@ -47,7 +46,8 @@ export const ProblemResource = define<ProblemSpec>({
     jsonPath: "{.detail}",
   }],
   view(spec) {
-    const { code, subject, detail, remedy, explains, ...rest } = current(spec, systemClock);
+    const { code, subject, detail, explains, ...rest } = current(spec, systemClock);
+    const remedy = problemRemedy(spec);
     const since = new Date(rest.sinceMs).toISOString().replace(/\.\d+/, "");
     const { type: { summary }, isConfirmed: confirmed } = rest;
     return { code, subject, summary, detail, remedy, since, confirmed, explains };
@@ -176,7 +176,6 @@ function current(
   const isConfirmed = ageMs >= type.graceMs;
   return {
     ...problem,
-    remedy: problemRemedy(problem),
     explains: [...type.explains, ...problem.explains ?? []],
     id: problemId(problem),
     type,

@@ -1,4 +1,5 @@
 /** The rule for workloads: what was ready before a change has to be ready again. */
+import { quoted } from "$lib/text/mod.ts";
 import { workloadId } from "$lib/workloads/mod.ts";
 import type { Workload } from "$proto/cluster/cluster_pb.ts";
 
@@ -75,11 +76,11 @@ export function lossText(
   if (workload.ready >= needed) {
     return workload.refusal === ""
       ? `a pod of ${id} has just restarted`
-      : `${id} would get no new pod: ${workload.refusal}`;
+      : `${id} would get no new pod: ${quoted(workload.refusal)}`;
   }
   const head = `${id} has ${workload.ready} of ${needed} pods ready`;
   const pod = workload.failing.find(({ starting }) => !starting) ?? workload.failing[0];
   if (!pod) return head;
-  if (pod.name === "") return `${head}: ${pod.reason}`;
-  return `${head}; pod ${pod.name}${pod.node && ` on ${hostOf(pod.node)}`}: ${pod.reason}`;
+  if (pod.name === "") return `${head}: ${quoted(pod.reason)}`;
+  return `${head}; pod ${pod.name}${pod.node && ` on ${hostOf(pod.node)}`}: ${quoted(pod.reason)}`;
 }

@@ -1,6 +1,7 @@
 /** The state, health, problems and history of one service. */
 import type { Clock } from "$lib/clock/mod.ts";
 import {
+  advice,
   explaining,
   type Problem,
   PROBLEM_TYPES,
@@ -136,10 +137,7 @@ export class ServiceRecord {
       subject: this.id,
       detail: `${this.id} is ${this.#state === "Running" ? "not healthy" : this.#state}: ${reason}`,
       ...this.#isUnanswered && !this.#health.unknown
-        ? {
-          remedy: `it may be busy: see "talosctl logs ${this.id}"; if it shows no progress for ` +
-            `minutes, run "talosctl service ${this.id} restart"`,
-        }
+        ? { remedy: advice("service.busy", { service: this.id }) }
         : {},
     };
     const cause = this.#reported[0] ?? this.failure;

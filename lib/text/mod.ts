@@ -25,6 +25,14 @@ export function printable(text: string): string {
   return text.replace(CONTROLS, "\ufffd");
 }
 
+/**
+ * Marks text that a pod, a tenant or a worker has written, so that nobody takes it for ours. Double
+ * quotes cannot do that, because such messages are full of them. The text cannot end its quotation.
+ */
+export function quoted(text: string): string {
+  return `“${printable(text).replace(/[“”]/g, '"')}”`;
+}
+
 /** Replaces control characters other than tabs and line ends. */
 export function printableLines(text: string): string {
   return text.replace(CONTROLS_IN_LINES, "\ufffd");

@@ -1,7 +1,7 @@
 /** Keeps a failure with one object, or a flood from one namespace, away from all others. */
 import { create } from "@bufbuild/protobuf";
 import { type Oversized, quotable } from "$lib/kube/mod.ts";
-import { withoutCommands } from "$lib/problems/mod.ts";
+import { quoted } from "$lib/text/mod.ts";
 import { type SkippedObject, SkippedObjectSchema } from "$proto/cluster/cluster_pb.ts";
 
 /**
@@ -69,5 +69,5 @@ export class SkippedObjects {
 
 /** Describes an object that a check has left out. Its name and its reason are a tenant's text. */
 export function skippedText({ object, reason }: Pick<SkippedObject, "object" | "reason">): string {
-  return withoutCommands(`${object}: ${reason}`);
+  return quoted(`${object}: ${reason}`);
 }

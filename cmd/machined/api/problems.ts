@@ -10,6 +10,7 @@ import type { StateReader } from "$lib/cosi/mod.ts";
 import { checkHealth, type ClusterHistory } from "$lib/etcd/mod.ts";
 import { isControlPlaneNode, kubeReader, membersOf, nodeAddress } from "$lib/health/mod.ts";
 import { condition, type Lease, TYPES } from "$lib/kube/mod.ts";
+import { type Problem, problemRemedy } from "$lib/problems/mod.ts";
 import { ConfigChange, currentProblems, NODE_UPGRADE, UpgradeStatus } from "$lib/resources/mod.ts";
 import { APID_PORT } from "$lib/role/paths.ts";
 import { hideLogins } from "$lib/text/mod.ts";
@@ -96,7 +97,8 @@ export function problemsApi(
         subject: one.subject,
         summary: one.type.summary,
         detail: one.detail,
-        remedy: one.remedy,
+        remedy: problemRemedy(one),
+        advice: adviceMessage(one),
         explains: [...one.explains],
         age: durationFromMs(Math.round(one.ageMs)),
         confirmed: one.isConfirmed,
@@ -242,4 +244,9 @@ async function recentChanges(
     }];
   });
   return [start, ...configs];
+}
+
+/** Returns the advice of a problem for the API. A remedy that is only text gets no name. */
+function adviceMessage({ remedy }: Problem) {
+  return typeof remedy === "string" ? { name: "", args: {} } : remedy;
 }

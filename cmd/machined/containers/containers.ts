@@ -15,7 +15,7 @@ import {
   type OutputPipes,
 } from "$lib/containerd/mod.ts";
 import { exists } from "$lib/files/mod.ts";
-import { ProblemError } from "$lib/problems/mod.ts";
+import { advice, ProblemError } from "$lib/problems/mod.ts";
 import { ignoreAbsent } from "$lib/files/mod.ts";
 import {
   CONTAINERD_CONFIG,
@@ -196,7 +196,7 @@ function containerdHealth(id: string, socket: string): ServiceHealthCheck["check
       code: "service.hung",
       subject: id,
       detail: `${id} accepts no new clients, because its socket ${socket} is gone`,
-      remedy: `run "talosctl service ${id} restart"`,
+      remedy: advice("service.restart", { service: id }),
       explains: id === "cri" ? ["service.exited/kubelet", "service.down/kubelet"] : [],
     });
   };

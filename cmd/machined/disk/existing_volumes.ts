@@ -3,7 +3,7 @@ import { MS } from "$ffi/mount.ts";
 import { type Facts, matchesVolume } from "$lib/cel/mod.ts";
 import type { VolumeConfig } from "$lib/config/mod.ts";
 import type { BlockDevice, DeviceFacts } from "$lib/disk/mod.ts";
-import { ProblemError } from "$lib/problems/mod.ts";
+import { advice, ProblemError } from "$lib/problems/mod.ts";
 import { prettySize, type SelectableDisk } from "./disk_specs.ts";
 
 /** The names of contents in Talos that differ from those of udev. */
@@ -101,7 +101,7 @@ export function selectExisting(
       code: "volume.noDisk",
       subject: id,
       detail: `${id}: its selector does not find the filesystem ${uuid}, which it had before`,
-      remedy: "attach that disk; to mount another filesystem, select it by volume.uuid",
+      remedy: advice("volume.attachDisk"),
     });
   }
   const reasons = selected.map(({ volume }) =>
@@ -111,7 +111,7 @@ export function selectExisting(
     code: "volume.noDisk",
     subject: id,
     detail: `${id}: ${reasons.join(", ") || "no unused filesystem matches its selector"}`,
-    remedy: 'compare its selector with "talosctl get discoveredvolumes"; it needs XFS, ext4 or FAT',
+    remedy: advice("volume.compareSelector"),
   });
 }
 

@@ -21,7 +21,7 @@ import {
   writeGpt,
 } from "$lib/disk/mod.ts";
 import { exists } from "$lib/files/mod.ts";
-import type { Problem } from "$lib/problems/mod.ts";
+import { advice, type Problem } from "$lib/problems/mod.ts";
 import { copyDevice, messageOf } from "$lib/text/mod.ts";
 import { isBusy, rereadPartitions, zeroDevice } from "$ffi/block_device.ts";
 import { MS } from "$ffi/mount.ts";
@@ -192,7 +192,12 @@ export async function newDiskProblems(
     if (fault === undefined) continue;
     const subject = `machine.disks[${i}].device`;
     const detail = `${subject}: ${device}: ${fault}`;
-    problems.push({ code: "config.diskRefused", subject, detail, remedy: "correct the device" });
+    problems.push({
+      code: "config.diskRefused",
+      subject,
+      detail,
+      remedy: advice("volume.correctDevice"),
+    });
   }
   return problems;
 }

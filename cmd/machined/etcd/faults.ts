@@ -1,6 +1,6 @@
 /** Explains errors of etcd that do not name their cause. */
 import { type EtcdClient, listMembers } from "$lib/etcd/mod.ts";
-import { type Problem, ProblemError } from "$lib/problems/mod.ts";
+import { advice, type Problem, ProblemError } from "$lib/problems/mod.ts";
 import type { LogStore, Service } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { type ContainerHost, type NodeContainer, runContainer } from "../containers/containers.ts";
@@ -18,7 +18,7 @@ const CAUSES: readonly (readonly [RegExp, Problem])[] = [
     code: "etcd.peersUnreachable",
     subject: "",
     detail: `no other etcd member responds on port ${ETCD_PEER_PORT}`,
-    remedy: "open it between the control planes, and check their clocks",
+    remedy: advice("etcd.openPeerPort"),
   }],
 ];
 
@@ -62,21 +62,19 @@ const NODE_FAULT =
 export function restoreProblem(error: unknown): Problem {
   const reason = messageOf(error);
   const line = reason.replace(/^container \S+ exited with code \d+: (Error: )?/, "");
-  const check = '"talosctl etcd check-snapshot"';
   const problem = { code: "etcd.restoreFailed", subject: "" } as const;
   if (line.includes("snapshot missing hash")) {
     return {
       ...problem,
       detail: 'the file has no checksum, so it is incomplete or not from "talosctl etcd snapshot"',
-      remedy:
-        `if it is a copy of member/snap/db that passes ${check}, add --recover-skip-hash-check`,
+      remedy: advice("etcd.skipHashCheck"),
     };
   }
   const damage = line.includes("expected sha256")
     ? "its checksum is wrong"
     : line !== reason && DAMAGED.test(line) && !NODE_FAULT.test(line) && line;
   if (!damage) return { ...problem, detail: reason };
-  const remedy = `use another one that passes ${check}`;
+  const remedy = advice("etcd.otherSnapshot");
   return { ...problem, detail: `the snapshot is damaged (${damage})`, remedy };
 }
 

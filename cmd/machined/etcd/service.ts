@@ -6,7 +6,7 @@ import { type ContainerImage, type ContainerSpec, ensureImage } from "$lib/conta
 import { find, get, type StateReader, until } from "$lib/cosi/mod.ts";
 import { checkHealth, memberStatus } from "$lib/etcd/mod.ts";
 import { inspectCertificate, keyFingerprints, signerOf } from "$lib/pki/mod.ts";
-import { type Problem, problemText } from "$lib/problems/mod.ts";
+import { advice, type Problem, problemText } from "$lib/problems/mod.ts";
 import {
   currentProblems,
   ETCD_SECRETS,
@@ -392,7 +392,7 @@ export function restartProblem(
   if (ca === next || notAfter.getTime() - nowMs > CA_WARNING_MS) return undefined;
   const detail = "etcd still uses the previous certificate of cluster.etcd.ca, which expires at " +
     notAfter.toISOString();
-  return { ...about, detail, remedy: "reboot this machine before that" };
+  return { ...about, detail, remedy: advice("etcd.rebootBeforeExpiry") };
 }
 
 /** Returns the image from the configuration, or the default. */

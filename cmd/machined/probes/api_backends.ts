@@ -4,7 +4,7 @@
  */
 import { isControlPlane } from "$lib/config/mod.ts";
 import { type Condition, type Endpoints, TYPES } from "$lib/kube/mod.ts";
-import type { Problem } from "$lib/problems/mod.ts";
+import { advice, type Problem } from "$lib/problems/mod.ts";
 import { failure, type ProbeContext, type ProbeResult } from "./context.ts";
 import { stuckNamespaces } from "./namespaces.ts";
 import { connects, persistently } from "./packets.ts";
@@ -82,7 +82,7 @@ async function advertisedAddress({ config, kube, signal }: ProbeContext): Promis
   return failure(
     "pods.noService",
     `the Service kubernetes leads to ${address}, where no API server answers`,
-    "correct advertise-address in cluster.apiServer.extraArgs",
+    advice("apiserver.correctAddress"),
   );
 }
 
@@ -98,14 +98,16 @@ async function webhooks({ kube, signal }: ProbeContext): Promise<Problem[]> {
         if (endpoints?.subsets?.some(({ addresses }) => addresses)) continue;
         // A Service without a selector has no Endpoints.
         if (!endpoints && await kube.find(TYPES.services, service, { signal })) continue;
-        const patch = `webhooks: [{name: ${name}, failurePolicy: Ignore}]`;
         problems.push({
           code: "apiserver.webhookDown",
           subject: name,
           detail: `the webhook ${name} needs the Service ${service.namespace}/${service.name}, ` +
             `which ${endpoints ? "has no ready pod" : "does not exist"}`,
-          remedy: "start its server; to admit requests without its checks until then, run " +
-            `"kubectl patch ${type.plural} ${metadata.name} -p '${patch}'"`,
+          remedy: advice("webhook.ignoreFailures", {
+            kind: type.plural,
+            configuration: metadata.name,
+            webhook: name,
+          }),
           explains: Object.entries(CONSEQUENCES)
             .flatMap(([resource, codes]) => covers(rules, resource) ? codes : []),
         });

@@ -104,7 +104,7 @@ export type Probe = (context: ProbeContext) => Promise<ProbeResult>;
 export const READ_MS = 5_000;
 
 /** Returns a probe result with one problem, which concerns the whole node. */
-export function failure(code: ProblemCode, detail: string, remedy?: string): Problem[] {
+export function failure(code: ProblemCode, detail: string, remedy?: Problem["remedy"]): Problem[] {
   return [{ code, subject: "", detail, ...remedy === undefined ? {} : { remedy } }];
 }
 

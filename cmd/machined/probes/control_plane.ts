@@ -5,7 +5,7 @@ import { isControlPlane } from "$lib/config/mod.ts";
 import { nodeAddress } from "$lib/health/mod.ts";
 import { HttpError, SecureHttp } from "$lib/http/mod.ts";
 import { type Condition, condition, KubeError, type Pod, TYPES } from "$lib/kube/mod.ts";
-import type { Problem } from "$lib/problems/mod.ts";
+import { advice, type Problem } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { kubeletTarget } from "../etcd/access.ts";
 import {
@@ -60,7 +60,9 @@ export async function kubeletProbe(context: ProbeContext): Promise<ProbeResult> 
       if (!isTrial && isOpen && !isRefused) return [];
       const reason = error instanceof KubeError ? error.message : "no answer in 5 s";
       const problem = unreachable(name, reason);
-      return [isOpen ? { ...problem, remedy: `check machine.kubelet of ${name}` } : problem];
+      return [
+        isOpen ? { ...problem, remedy: advice("kubelet.checkConfig", { node: name }) } : problem,
+      ];
     }
   }));
   return found.flat();
@@ -95,7 +97,7 @@ async function ownKubelet({ node, signal }: ProbeContext): Promise<ProbeResult> 
   }
 }
 
-const ADMISSION_REMEDY = "check the admission plugins in cluster.apiServer";
+const ADMISSION_REMEDY = advice("apiserver.checkAdmission");
 
 /**
  * Returns the probe result for an object that the API server has refused to create. The result is

@@ -3,6 +3,7 @@
  */
 import assert from "node:assert/strict";
 import type { MachineConfig } from "$lib/config/mod.ts";
+import { problemRemedy } from "$lib/problems/mod.ts";
 import type { ProbeContext } from "./context.ts";
 import { refusalResult } from "./control_plane.ts";
 import { Allowance } from "./on_request.ts";
@@ -56,7 +57,8 @@ Deno.test("startError() returns the error of containerd in a line of the kubelet
 Deno.test("podStartProbe() points to the CNI plugin or the registry that has failed", async () => {
   const remedyFor = async (error: string) => {
     const context = { pod: async () => ({ isRunning: false, error }) } as ProbeContext;
-    return (await podStartProbe(context))?.[0]?.remedy ?? "";
+    const [problem] = await podStartProbe(context) ?? [];
+    return problem?.remedy ? problemRemedy(problem) : "";
   };
   assert.match(await remedyFor("failed to setup network for sandbox: no IP addresses"), /CNI/);
   assert.match(await remedyFor("network is not ready: reason:NetworkPluginNotReady"), /CNI/);

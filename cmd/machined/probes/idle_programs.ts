@@ -1,6 +1,6 @@
 /** Finds out why the scheduler, a controller or kube-proxy has not done its work for a probe. */
 import { type Lease, TYPES } from "$lib/kube/mod.ts";
-import { type Problem, PROBLEM_TYPES } from "$lib/problems/mod.ts";
+import { type Advice, advice, type Problem } from "$lib/problems/mod.ts";
 import { programContainer } from "../kubernetes/control_plane/programs.ts";
 import { failure, type ProbeContext, READ_MS } from "./context.ts";
 
@@ -59,11 +59,11 @@ export const PROXY_RIGHT = {
 
 interface Cause {
   readonly cause: string;
-  readonly remedy: string;
+  readonly remedy: Advice;
 }
 
-function restartAdvice({ node }: ProbeContext, program: string): string {
-  return `run "talosctl restart -k ${programContainer(program, node.metadata.name)}"`;
+function containerOf({ node }: ProbeContext, program: string): string {
+  return programContainer(program, node.metadata.name);
 }
 
 /** Returns the first of these rights from Kubernetes' default roles that is missing. */
@@ -79,8 +79,9 @@ export async function findLostRight(
     if (status.allowed) continue;
     return {
       cause: `RBAC no longer lets ${user} ${verb} ${resource}`,
-      remedy: "an API server restores the default roles when it starts: " +
-        restartAdvice(context, "kube-apiserver"),
+      remedy: advice("apiserver.restoreRoles", {
+        container: containerOf(context, "kube-apiserver"),
+      }),
     };
   }
   return undefined;
@@ -93,12 +94,14 @@ async function findCause(context: ProbeContext, code: IdleCode): Promise<Cause |
   if (lost) return lost;
   const call = { signal, timeoutMs: READ_MS };
   const place = { namespace: "kube-system", name: program };
+  const container = containerOf(context, program);
+  const field = program === "kube-scheduler" ? "cluster.scheduler" : "cluster.controllerManager";
   const lease = await kube.find<Lease>(TYPES.leases, place, call);
   if (!lease) {
     // The only control plane of a local cluster runs without leader election.
     return {
       cause: `no lease shows whether ${program} still works`,
-      remedy: `${PROBLEM_TYPES[code].remedy}; if it hangs, ${restartAdvice(context, program)}`,
+      remedy: advice("program.restartIfHung", { container, field }),
     };
   }
   const { renewTime = "", leaseDurationSeconds = 0 } = lease.spec ?? {};
@@ -106,6 +109,6 @@ async function findCause(context: ProbeContext, code: IdleCode): Promise<Cause |
   if (!hasExpired) return undefined;
   return {
     cause: `no ${program} renews the lease of the leader`,
-    remedy: restartAdvice(context, program),
+    remedy: advice("program.restart", { container }),
   };
 }

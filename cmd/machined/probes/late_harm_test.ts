@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import type { MachineConfig } from "$lib/config/mod.ts";
+import { problemRemedy } from "$lib/problems/mod.ts";
 import { lateHarm } from "./late_harm.ts";
 
 const OLD = "https://old:6443";
@@ -21,7 +22,7 @@ Deno.test("lateHarm() accepts a new endpoint only with the old issuer and audien
   const [problem] = lateHarm(config(), config(moved));
   assert.equal(problem?.code, "config.harmsCluster");
   assert.ok(
-    problem.remedy?.includes(`"service-account-issuer: ${OLD}" and "api-audiences: ${OLD}"`),
+    problemRemedy(problem).includes(`"service-account-issuer: ${OLD}" and "api-audiences: ${OLD}"`),
   );
   const kept = flags("apiServer", { "service-account-issuer": OLD, "api-audiences": OLD });
   assert.deepEqual(lateHarm(config(), config({ ...moved, ...kept })), []);
@@ -32,7 +33,7 @@ Deno.test("lateHarm() lets the issuer change in steps, but not at once", () => {
   const steps = [OLD, `${OLD},${NEW}`, `${NEW},${OLD}`, NEW]
     .map((list) => config(flags("apiServer", { "service-account-issuer": list })));
   assert.deepEqual(steps.slice(1).flatMap((next, i) => lateHarm(steps[i]!, next)), []);
-  assert.ok(lateHarm(steps[0]!, steps[3]!)[0]?.remedy?.includes(`${OLD},${NEW}`));
+  assert.ok(problemRemedy(lateHarm(steps[0]!, steps[3]!)[0]!).includes(`${OLD},${NEW}`));
 });
 
 Deno.test("lateHarm() refuses a harmful flag, unless the node has it already", () => {

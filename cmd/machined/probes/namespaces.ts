@@ -1,6 +1,6 @@
 /** Finds namespaces whose deletion waits for a finalizer. */
 import { type Namespace, TYPES } from "$lib/kube/mod.ts";
-import type { Problem } from "$lib/problems/mod.ts";
+import { advice, type Problem } from "$lib/problems/mod.ts";
 import type { ProbeContext } from "./context.ts";
 
 const WAITING_MS = 60_000;
@@ -29,13 +29,11 @@ export function namespaceProblems(namespace: Namespace, nowMs: number): Problem[
   // Pods can take hours to end, and finalizers protect their volumes until then.
   const isWaiting = finalizers.length > 0 && resources.length > 0 && !resources.includes("pods");
   if (!isWaiting || nowMs - Date.parse(deletionTimestamp) < WAITING_MS) return [];
-  const command = `kubectl -n ${name} edit ${resources.join()}`;
   return [{
     code: "kubernetes.namespaceStuck",
     subject: name,
     detail: `the namespace ${name} was deleted at ${deletionTimestamp}, but still has ` +
       `${resources.join(", ")} with the finalizers ${finalizers.join(", ")}`,
-    remedy: "wait for the operator that owns the finalizer, or start it; if it is gone for good, " +
-      `skip its cleanup by removing the finalizer with "${command}"`,
+    remedy: advice("namespace.removeFinalizer", { namespace: name, kinds: resources.join() }),
   }];
 }

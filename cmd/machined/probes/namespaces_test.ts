@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { problemRemedy } from "$lib/problems/mod.ts";
 import { namespaceProblems } from "./namespaces.ts";
 
 const DELETED = "2026-01-01T00:00:00Z";
@@ -19,7 +20,7 @@ Deno.test("namespaceProblems() names the finalizer, and the objects to edit", ()
   const [problem] = problems(CONTENT);
   assert.equal(problem?.code, "kubernetes.namespaceStuck");
   assert.match(problem.detail, /finalizers db\.example\/cleanup$/);
-  assert.match(problem.remedy ?? "", /"kubectl -n hr edit clusters\.db\.example,secrets"$/);
+  assert.match(problemRemedy(problem), /"kubectl -n hr edit clusters\.db\.example,secrets"$/);
 });
 
 Deno.test("namespaceProblems() ignores a recent deletion, and one that waits for pods", () => {

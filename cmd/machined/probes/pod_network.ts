@@ -2,9 +2,9 @@
 import { isIP } from "node:net";
 import { sysctlPath } from "$ffi/kernel.ts";
 import { isInNetwork, parseCidr } from "$lib/codec/mod.ts";
-import { admits, firewallOf } from "$lib/config/mod.ts";
+import { admits, firewallOf, isControlPlane } from "$lib/config/mod.ts";
 import { exists, readIfPresent } from "$lib/files/mod.ts";
-import { explaining } from "$lib/problems/mod.ts";
+import { type Advice, advice, explaining } from "$lib/problems/mod.ts";
 import { clusterNetwork } from "../config/cluster_network.ts";
 import { containerName, runningContainers } from "../containers/running.ts";
 import { KUBELET_PORT } from "../settings/firewall_ruleset.ts";
@@ -62,9 +62,6 @@ async function checkMtu(
   return failure("pods.smallMtu", detail);
 }
 
-const OPEN_POD_NETWORK = "let the firewalls between the nodes pass the packets of your pod " +
-  "network or of its tunnel, unless one of its own policies forbids this traffic";
-
 async function probePods(context: ProbeContext, pod: Sender): Promise<ProbeResult> {
   const targets = await remotePods(context);
   if (targets.length === 0) return undefined;
@@ -88,7 +85,7 @@ async function probePods(context: ProbeContext, pod: Sender): Promise<ProbeResul
   // A worker cannot tell whether another node is off. The subject lets talosctl compare that.
   const subject = !context.isTrial && new Set(silent).size === 1 ? listNames(silent) : "";
   const detail = `a pod gets no answer from the ready pods on ${listNames(silent)}`;
-  return [{ code: "pods.noNetwork", subject, detail, remedy: OPEN_POD_NETWORK }];
+  return [{ code: "pods.noNetwork", subject, detail, remedy: advice("podNetwork.openFirewalls") }];
 }
 
 /**
@@ -152,7 +149,7 @@ async function explainSilence(
   detail: string,
 ): Promise<ProbeResult> {
   if (await ping({ signal: context.signal }, address, SMALL_PING_BYTES) === "answered") {
-    return ownFault(`${detail}, although this node does`, NO_FORWARDING);
+    return ownFault(`${detail}, although this node does`, advice("podNetwork.restoreForwarding"));
   }
   if (!address.includes(":") && !await hasTunnelRoutes()) {
     return await tunnelFault(context, `${detail}, because the node has no route through flannel.1`);
@@ -161,7 +158,7 @@ async function explainSilence(
   if (route && route.gateway !== address) {
     return ownFault(
       `${detail}, because a route in table ${route.table} takes its packets past the tunnel`,
-      "exclude the subnets of pods from the routes of the VPN or the router that has added it",
+      advice("podNetwork.excludeFromRoutes"),
     );
   }
   const override = node?.metadata.annotations?.[ADDRESS_OVERRIDE] ?? "";
@@ -169,22 +166,19 @@ async function explainSilence(
     const { name } = node.metadata;
     return ownFault(
       `${detail}, because the tunnel to ${name} leads to ${override}, which does not answer`,
-      `an annotation sets that address: run "kubectl annotate node ${name} ${ADDRESS_OVERRIDE}- ` +
-        "&& kubectl -n kube-system delete pod -l k8s-app=flannel " +
-        `--field-selector spec.nodeName=${name}"`,
+      isControlPlane(context.config)
+        ? advice("podNetwork.removeOverride", { node: name })
+        : advice("podNetwork.seeOverride", { node: name }),
     );
   }
   return failure("pods.noNetwork", `${detail}, although the machine answers outside the tunnel`);
 }
 
-const NO_FORWARDING = "the node does not forward the packets of pods: remove the program or the " +
-  'setting that turns off net.ipv4.ip_forward or filters packets, and run "talosctl reboot"';
-
 /**
  * Returns a failure of this node's pod network. It is marked as the cause of the same problem on
  * other nodes, which cannot reach this node and do not know why.
  */
-function ownFault(detail: string, remedy: string): ProbeResult {
+function ownFault(detail: string, remedy: Advice): ProbeResult {
   return failure("pods.noNetwork", detail, remedy)
     .map((one) => explaining(one, "cluster:pods.noNetwork", "cluster:pods.noDns"));
 }
@@ -203,7 +197,7 @@ async function strandedPods({ node, pods }: ProbeContext): Promise<ProbeResult> 
   if (!(await Promise.all(stranded.map(ofFlannel))).includes(true)) return undefined;
   return ownFault(
     `the Node has the new subnet ${subnets.join(", ")}, but its pods have their old addresses`,
-    'they get new ones when they start again: run "talosctl reboot"',
+    advice("podNetwork.renewAddresses"),
   );
 }
 
@@ -216,7 +210,7 @@ async function bypassedFilter({ config }: ProbeContext): Promise<ProbeResult> {
   return failure(
     "pods.noService",
     `a program has turned off ${BRIDGE_FILTER}, so pods reach no Service's pod on this node`,
-    'remove that program, and run "talosctl reboot"',
+    advice("podNetwork.restoreBridgeFilter"),
   );
 }
 
@@ -224,10 +218,8 @@ async function tunnelFault({ machine, signal }: ProbeContext, detail: string) {
   const labels = { "io.kubernetes.container.name": "kube-flannel" };
   const [flannel] = await runningContainers(machine.containers.cri, signal, labels);
   const remedy = flannel
-    ? `flannel sets up its tunnel when it starts: run "talosctl restart -k ${
-      containerName(flannel)
-    }"`
-    : "wait until the pod of flannel runs on this node";
+    ? advice("podNetwork.restartFlannel", { container: containerName(flannel) })
+    : advice("podNetwork.awaitFlannel");
   return ownFault(detail, remedy);
 }
 

@@ -3,6 +3,7 @@ import { pollUntil } from "$lib/clock/mod.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
 import { nodeAddress } from "$lib/health/mod.ts";
 import { KubeError, TYPES } from "$lib/kube/mod.ts";
+import { type Advice, advice } from "$lib/problems/mod.ts";
 import { apiServerIps, clusterNetwork, localApiPort } from "../config/cluster_network.ts";
 import { containerName, findListener } from "../containers/running.ts";
 import { failure, PROBE_NAMESPACE, type ProbeContext, type ProbeResult } from "./context.ts";
@@ -89,9 +90,8 @@ async function healthProbe(context: ProbeContext): Promise<ProbeResult> {
 }
 
 /** Returns the advice to restart the proxy, or undefined if its container is not known. */
-export async function proxyRemedy({ machine, signal }: ProbeContext): Promise<string | undefined> {
+export async function proxyRemedy({ machine, signal }: ProbeContext): Promise<Advice | undefined> {
   const proxy = await findListener(machine.containers, HEALTH_PORT, signal).catch(() => undefined);
   if (!proxy) return undefined;
-  const name = containerName(proxy);
-  return `unless "talosctl logs -k ${name}" shows an error, run "talosctl restart -k ${name}"`;
+  return advice("proxy.restart", { container: containerName(proxy) });
 }

@@ -2,7 +2,7 @@
 import { type MachineConfig, parseQuantity } from "$lib/config/mod.ts";
 import { parseReference, pullProblem } from "$lib/containerd/mod.ts";
 import { quotable } from "$lib/kube/mod.ts";
-import { type Problem, problemRemedy, problemType } from "$lib/problems/mod.ts";
+import { type Advice, type Problem, problemType, pullAdvice } from "$lib/problems/mod.ts";
 import { lastOutput } from "$lib/service/mod.ts";
 import { hideLogins } from "$lib/text/mod.ts";
 import { exemptHint, exemptNamespaces } from "$lib/workloads/mod.ts";
@@ -30,9 +30,9 @@ const CNI_REMEDY = "the CNI plugin fails; unless a pod of the pod network says w
   "/etc/cni and /opt/cni/bin, but first waits some minutes for pods that cannot end";
 
 /** Returns the remedy for an error of the kubelet, if it says that an image cannot be pulled. */
-function pullRemedy(error: string): string | undefined {
+function pullRemedy(error: string): Advice | undefined {
   const [, image] = /failed to pull (?:and unpack )?image "([^"]+)"/.exec(error) ?? [];
-  return image && problemRemedy(pullProblem(image, "", error));
+  return image === undefined ? undefined : pullAdvice(pullProblem(image, "", error));
 }
 
 export async function podStartProbe({ pod, isTrial }: ProbeContext): Promise<ProbeResult> {

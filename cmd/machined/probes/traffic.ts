@@ -3,7 +3,7 @@ import { isInNetwork, parseCidr } from "$lib/codec/mod.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
 import { exists } from "$lib/files/mod.ts";
 import { type Endpoints, selectorText, TYPES } from "$lib/kube/mod.ts";
-import { explaining } from "$lib/problems/mod.ts";
+import { advice, explaining } from "$lib/problems/mod.ts";
 import {
   failure,
   type PodNetwork,
@@ -138,11 +138,15 @@ export const dnsProbe: Probe = fromPod(async (context, pod) => {
     reply ? `answers ${reply.status}` : "does not answer"
   }`;
   if (!service) {
-    return failure("pods.noDns", `${detail}, and there is no Service ${dns.name}`, MISSING);
+    return failure(
+      "pods.noDns",
+      `${detail}, and there is no Service ${dns.name}`,
+      advice("dns.awaitService"),
+    );
   }
   const { clusterIP } = service.spec;
   if (clusterIP !== server && isFound(await resolve(pod, clusterIP, name))) {
-    const remedy = `set machine.kubelet.clusterDNS to ${clusterIP}, or start the server`;
+    const remedy = advice("dns.setClusterDns", { address: clusterIP });
     return failure(
       "pods.noDns",
       `${detail}, but the Service ${dns.name} at ${clusterIP} does`,
@@ -150,9 +154,9 @@ export const dnsProbe: Probe = fromPod(async (context, pod) => {
     );
   }
   if (reply && isControlPlane(config) && !config.cluster.coreDNS?.disabled) {
-    return failure("pods.noDns", detail, WRONG_ZONE);
+    return failure("pods.noDns", detail, advice("dns.editCorefile"));
   }
-  if (reply) return failure("pods.noDns", detail, WRONG_ANSWER);
+  if (reply) return failure("pods.noDns", detail, advice("dns.compareDomain"));
   const subsets = endpoints?.subsets ?? [];
   const ready = subsets.flatMap(({ addresses = [] }) => addresses);
   const all = [...ready, ...subsets.flatMap(({ notReadyAddresses = [] }) => notReadyAddresses)];
@@ -167,12 +171,13 @@ export const dnsProbe: Probe = fromPod(async (context, pod) => {
   }
   const hasOtherSelector = all.length === 0 && isControlPlane(config) &&
     !config.cluster.coreDNS?.disabled && selectorOf(service) !== DNS_SELECTOR;
-  const restore = `it selects ${selectorOf(service)}; to select CoreDNS again, run ` +
-    `"kubectl -n kube-system set selector service ${dns.name} ${DNS_SELECTOR}"`;
+  const selection = hasOtherSelector ? `; it selects ${selectorOf(service)}` : "";
   return failure(
     "pods.noDns",
-    `${detail}, because the Service ${dns.name} has no ready pod`,
-    hasOtherSelector ? restore : NO_PODS,
+    `${detail}, because the Service ${dns.name} has no ready pod${selection}`,
+    hasOtherSelector
+      ? advice("dns.restoreSelector", { service: dns.name })
+      : advice("dns.compareSelector"),
   ).map((one) => hasOtherSelector ? explaining(one, "cluster:pods.noDns") : one);
 });
 
@@ -181,15 +186,6 @@ const DNS_SELECTOR = "k8s-app=kube-dns";
 function selectorOf({ spec: { selector = {} } }: Service): string {
   return selectorText({ matchLabels: selector });
 }
-
-const MISSING =
-  "a control plane creates it again within a minute, unless cluster.coreDNS is disabled";
-const WRONG_ANSWER = "all nodes need the same cluster.network.dnsDomain as CoreDNS: see " +
-  '"kubectl -n kube-system get configmap coredns -o yaml", and the log of CoreDNS';
-const WRONG_ZONE =
-  "the plugin kubernetes in the Corefile has to serve cluster.network.dnsDomain: " +
-  'run "kubectl -n kube-system edit configmap coredns", which takes effect within two minutes';
-const NO_PODS = 'compare its selector with "kubectl -n kube-system get pods -l k8s-app=kube-dns"';
 
 /** Returns whether all of these pods are on other machines that are off. */
 async function areOnDeadNodes(

@@ -1,9 +1,9 @@
 /** Reports the errors in the kernel's log, such as those of a disk that only a pod uses. */
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import { weak } from "$lib/cosi/mod.ts";
-import { type Problem, withoutCommands } from "$lib/problems/mod.ts";
+import { advice, type Problem } from "$lib/problems/mod.ts";
 import { type ProblemCheck, Service } from "$lib/resources/mod.ts";
-import { printable } from "$lib/text/mod.ts";
+import { quoted } from "$lib/text/mod.ts";
 import {
   type KmsgReader,
   type KmsgRecord,
@@ -11,7 +11,6 @@ import {
   readRecord,
   skipAll,
 } from "../init/kmsg.ts";
-import { MEMORY_REMEDY } from "./kernel_limits.ts";
 
 const ERROR_PRIORITIES = ["emerg", "alert", "crit", "err"];
 /** The kernel logs the errors that hardware has corrected with a lower priority. */
@@ -19,16 +18,16 @@ const HARDWARE_ERROR = /\[Hardware Error\]|^EDAC MC\d+: \d+ [CU]E /;
 
 /** Each kind is a problem of its own, so that frequent messages do not hide those of a disk. */
 const KINDS = [
-  { subject: "memory", pattern: /out of memory/i, remedy: MEMORY_REMEDY },
+  { subject: "memory", pattern: /out of memory/i, remedy: advice("kernel.outOfMemory") },
   {
     subject: "disk",
     pattern: /I\/O error|error, dev \w+, sector/,
-    remedy: "check the cable or the storage server of that disk; if they work, replace the disk",
+    remedy: advice("kernel.checkDisk"),
   },
   {
     subject: "hardware",
     pattern: HARDWARE_ERROR,
-    remedy: "find the part in the event log of the machine's firmware, and replace it",
+    remedy: advice("kernel.replacePart"),
   },
 ] as const;
 
@@ -70,7 +69,7 @@ function withMessage(groups: readonly Group[], message: string, nowMs: number): 
 
 function groupText({ newest, count, lastMs }: Group, nowMs: number): string {
   // Pods choose the names of processes and files, which the kernel quotes.
-  const text = withoutCommands(printable(newest.slice(0, MAX_MESSAGE_LENGTH)));
+  const text = quoted(newest.slice(0, MAX_MESSAGE_LENGTH));
   const minutes = Math.floor((nowMs - lastMs) / 60_000);
   return `${text} (${count === 1 ? "once," : `${count} times, last`} ${minutes} min ago)`;
 }

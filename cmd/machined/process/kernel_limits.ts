@@ -1,10 +1,7 @@
 /** Reports the limits of the kernel that the machine has almost reached, or has recently hit. */
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
-import type { Problem } from "$lib/problems/mod.ts";
+import { type Advice, advice, type Problem } from "$lib/problems/mod.ts";
 import type { ProblemCheck } from "$lib/resources/mod.ts";
-
-export const MEMORY_REMEDY = "raise the memory limit of the pod that was killed; if it has none, " +
-  "move pods to other nodes or add memory";
 
 /** Each `file` is below /proc, and the function beside it reads a number from its text. */
 interface Limit {
@@ -18,7 +15,7 @@ interface Limit {
   /** A counter since the boot. */
   readonly failures?: { readonly file: string; readonly what: string; count(text: string): number };
   /** Default: to double the sysctl. */
-  readonly remedy?: string;
+  readonly remedy?: Advice;
 }
 
 /** Returns a column of a table in /proc/net/stat, which has a row for each CPU. */
@@ -93,7 +90,7 @@ const LIMITS: readonly Limit[] = [
       what: "processes killed for lack of memory",
       count: (text) => Number(/^oom_kill (\d+)$/m.exec(text)?.[1]),
     },
-    remedy: MEMORY_REMEDY,
+    remedy: advice("kernel.outOfMemory"),
   },
 ];
 
@@ -146,7 +143,7 @@ export function kernelLimitCheck(
     }
     if (facts.length === 0) return [];
     const remedy = sysctl
-      ? `move pods to other nodes, or set ${sysctl.name}: "${2 * sysctl.value}" in machine.sysctls`
+      ? advice("sysctl.raise", { sysctl: sysctl.name, value: 2 * sysctl.value })
       : limit.remedy;
     return [{ code: "kernel.limit", subject, detail: facts.join("; "), ...remedy && { remedy } }];
   }

@@ -1,7 +1,7 @@
 /** Finds out whether the programs of the node wait for CPU time, memory or disks. */
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import type { StateReader } from "$lib/cosi/mod.ts";
-import { type Problem, PROBLEM_TYPES, rootCauses } from "$lib/problems/mod.ts";
+import { advice, type Problem, PROBLEM_TYPES, rootCauses } from "$lib/problems/mod.ts";
 import { parsePressure, parseStat, type StallAverages } from "$lib/procfs/mod.ts";
 import { currentProblems, type ProblemCheck } from "$lib/resources/mod.ts";
 import type { Platform } from "../init/platform.ts";
@@ -14,23 +14,22 @@ const SHORTAGES = {
   cpu: {
     limit: 80,
     what: "programs wait for a CPU",
-    remedy: '"talosctl processes" shows what uses the CPUs: limit or move those pods, or add CPUs',
+    remedy: advice("starved.cpu"),
   },
   steal: {
     limit: 40,
     what: "the hypervisor gives the CPUs to other machines",
-    remedy: "move the machine to a host with less load, or choose a type with dedicated CPUs",
+    remedy: advice("starved.steal"),
   },
   memory: {
     limit: 20,
     what: "all programs wait for memory",
-    remedy: '"talosctl processes --sort rss" shows what uses the memory: limit or move those ' +
-      "pods, or add memory",
+    remedy: advice("starved.memory"),
   },
   io: {
     limit: 50,
     what: "all programs wait for a disk",
-    remedy: "move the pods that read or write much, or use a faster disk",
+    remedy: advice("starved.io"),
   },
 } as const;
 
@@ -119,12 +118,11 @@ export function starvationCheck(
       return names.map((subject): Problem => {
         const { what, remedy } = SHORTAGES[subject];
         const detail = `${what} ${Math.round(pressure[subject].avg60)}% of the time`;
-        const ofHost = "reduce the load on the host of this container, or raise its limits";
         return {
           code: "node.starved",
           subject,
           detail,
-          remedy: platform.has.kernel ? remedy : ofHost,
+          remedy: platform.has.kernel ? remedy : advice("starved.host"),
         };
       });
     },

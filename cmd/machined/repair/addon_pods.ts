@@ -3,6 +3,7 @@
  * no state, and the kubelet restarts it when its liveness probe fails.
  */
 import type { Cri } from "$lib/containerd/mod.ts";
+import { advice } from "$lib/problems/mod.ts";
 import type { Container } from "$proto/runtime/runtime_pb.ts";
 import { containerName, runningContainers } from "../containers/running.ts";
 import type { DamageFinder, Search } from "./damage.ts";
@@ -73,7 +74,7 @@ export function addonDamage({ name, parts, explains }: Addon, deps: AddonDeps): 
       detail: lost[0].loss,
       done: `restarted the pod ${pod}`,
       explains,
-      command: `talosctl restart -k ${containerName(container)}`,
+      remedy: advice("repair.restartContainer", { container: containerName(container) }),
       delayMs: DELAY_MS,
       // The kubelet starts the whole pod again, including its init containers.
       async repair(signal) {

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
+import { advice, problemRemedy } from "$lib/problems/mod.ts";
 import { ProblemChecks, ProblemResource } from "$lib/resources/mod.ts";
 import { repairCheck } from "./check.ts";
 import type { Damage } from "./damage.ts";
@@ -12,7 +13,7 @@ async function damagedNode() {
     detail: "it is down",
     done: "restarted it",
     explains: [],
-    command: "talosctl reboot",
+    remedy: advice("repair.reboot"),
     delayMs: 10_000,
     repair: async () => void node.repairs++,
   };
@@ -49,7 +50,7 @@ Deno.test("repairCheck() stops after three repairs in an hour, and names the com
   await using node = await damagedNode();
   for (let minute = 0; minute < 20; minute++) await node.wait(60_000);
   assert.equal(node.repairs, 3);
-  assert.match((await node.problem("node.damaged"))?.remedy ?? "", /run "talosctl reboot"$/);
+  assert.match(problemRemedy((await node.problem("node.damaged"))!), /run "talosctl reboot"$/);
   await node.wait(3_600_000);
   assert.equal(node.repairs, 4);
 });

@@ -1,5 +1,5 @@
 /** What the node can repair, and the decision when it does. */
-import type { Problem } from "$lib/problems/mod.ts";
+import { type Advice, advice, type Problem } from "$lib/problems/mod.ts";
 
 /** Lost or damaged state that the node can rebuild. */
 export interface Damage {
@@ -10,8 +10,8 @@ export interface Damage {
   readonly done: string;
   /** The problems that follow from it, given like `ProblemType.explains`. */
   readonly explains: readonly string[];
-  /** The command with which the user can repair it, if there is one. */
-  readonly command?: string;
+  /** What the user can do when the node has given up. Without it, the advice is to wait. */
+  readonly remedy?: Advice;
   /** How long it has to last before the repair, because it can be a part of normal work. */
   readonly delayMs: number;
   /** Its start on the monotonic clock. Default: when a search has first found its subject. */
@@ -54,11 +54,9 @@ export function decide({ delayMs }: Damage, now: Circumstances): Decision {
 
 /** Returns the problem for damage that is still there. */
 export function damageProblem(damage: Damage, decision: Decision): Problem {
-  const { subject, detail, explains, command } = damage;
+  const { subject, detail, explains, remedy = advice("repair.wait") } = damage;
   const problem = { code: "node.damaged", subject, detail, explains } as const;
   if (decision !== "exhausted") return problem;
-  const next = command ? `run "${command}"` : "wait for the end of that hour";
-  const remedy = `the node has given up after ${REPAIR_LIMIT.times} repairs in an hour: find the ` +
-    `program or the fault that does the damage, and then ${next}`;
-  return { ...problem, remedy };
+  const limit = `the node has given up after ${REPAIR_LIMIT.times} repairs in an hour`;
+  return { ...problem, detail: `${detail}; ${limit}`, remedy };
 }

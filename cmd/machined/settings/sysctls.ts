@@ -3,7 +3,7 @@ import { sysctlPath } from "$ffi/kernel.ts";
 import { systemClock } from "$lib/clock/mod.ts";
 import { kernelName, type LinkFacts, type MachineConfig } from "$lib/config/mod.ts";
 import { weak } from "$lib/cosi/mod.ts";
-import type { Problem } from "$lib/problems/mod.ts";
+import { advice, type Problem } from "$lib/problems/mod.ts";
 import { LinkStatus } from "$lib/resources/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { ReadableSysctls } from "../init/kernel.ts";
@@ -157,7 +157,7 @@ function refused(name: string, detail: string): Problem {
 /** Fails no trial, so that the files for machines also work in containers. */
 function ofHost(name: string): Problem {
   const detail = `sysctl "${name}" is not set: a container shares the kernel of its host`;
-  const remedy = "check its name, and set it on the host if pods need it";
+  const remedy = advice("sysctl.setOnHost");
   return { ...refused(name, detail), code: "config.invalidValue", remedy };
 }
 

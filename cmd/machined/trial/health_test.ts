@@ -113,7 +113,7 @@ Deno.test("healthyParts() returns the healthy cluster services, and the node if 
 });
 
 function problem(code: ProblemCode, subject: string): CurrentProblem {
-  const times = { sinceMs: 0, ageMs: 0, isConfirmed: true, remedy: "", explains: [] };
+  const times = { sinceMs: 0, ageMs: 0, isConfirmed: true, explains: [] };
   const id = `${code}/${subject}`;
   return { code, subject, id, detail: "detail", type: PROBLEM_TYPES[code], ...times };
 }

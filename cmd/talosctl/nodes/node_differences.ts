@@ -3,12 +3,13 @@ import { formatPath, parseConfig, planChange } from "$lib/config/mod.ts";
 import type { Explanation } from "$lib/diagnosis/diagnose.ts";
 import { kubernetesNodeOf, type NodeReport } from "$lib/diagnosis/evidence.ts";
 import type { PodFault } from "$lib/diagnosis/failing_pods.ts";
-import { withoutCommands } from "$lib/problems/mod.ts";
 import type { Client } from "../client/client.ts";
 import { readConfig } from "./machine_configs.ts";
 
 /** These fields differ between all nodes. */
 const OF_IDENTITY = /^machine\.(network\.(hostname|interfaces.*\.(cidr|addresses))|certSANs)\b/;
+/** A worker chooses the keys in its configuration, so a path is shown only while it is plain. */
+const PLAIN_PART = /^(?:[\w./-]|\[\d+\])*/;
 const MAX_FIELDS = 5;
 
 /**
@@ -37,10 +38,11 @@ export async function withDifferences(
     ),
   );
   const fields = (from && to ? planChange(from, to) : []).map(({ path }) => formatPath(path))
-    .filter((field) => !OF_IDENTITY.test(field));
+    .filter((field) => !OF_IDENTITY.test(field))
+    .map((field) => PLAIN_PART.exec(field)?.[0] ?? "");
   const hasOtherRelease = healthy.answer?.state?.version !== failing.answer.state?.version;
   const differences = [...hasOtherRelease ? ["its release"] : [], ...fields.slice(0, MAX_FIELDS)];
   if (differences.length === 0) return cause;
   const text = `it differs from ${healthy.node}, where the pods work, in ${differences.join(", ")}`;
-  return { ...cause, remedy: `${withoutCommands(text)}: ${cause.remedy}` };
+  return { ...cause, remedy: `${text}: ${cause.remedy}` };
 }

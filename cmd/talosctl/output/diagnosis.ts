@@ -48,7 +48,8 @@ export function diagnosisLines({ nodes, causes }: Diagnosis, { all = false } = {
       ),
     ),
     ...row("Cause", cause.causeKnown ? [] : ["not known"]),
-    ...row("To do", [cause.remedy]),
+    ...row("Hint", cause.hint === undefined ? [] : [cause.hint]),
+    ...row("To do", [cause.remedy], WORD_OR_QUOTATION),
   ]);
   const others = causes.filter((cause) => !shown.includes(cause)).map((cause) =>
     `  ${where(cause.nodes)}: ${title(cause)}${cause.confirmed ? "" : ", new"}`
@@ -74,11 +75,15 @@ function limited(items: readonly string[], all: boolean): readonly string[] {
   return [...items.slice(0, MAX_SHOWN), `and ${items.length - MAX_SHOWN} more`];
 }
 
-/** Returns the lines of a label and its texts. Never splits a word or a quoted command. */
-function row(label: string, texts: readonly string[]): string[] {
+const WORD = /\S+/g;
+/** Advice has its commands in double quotes. Each stays on one line, so that it can be pasted. */
+const WORD_OR_QUOTATION = /"[^"]*"\S*|\S+/g;
+
+/** Returns the lines of a label and its texts. Never splits a match of `unit`. */
+function row(label: string, texts: readonly string[], unit = WORD): string[] {
   const lines = texts.flatMap((text) => {
     const parts: string[] = [];
-    for (const word of text.match(/"(?:talosctl|kubectl) [^"]*"\S*|\S+/g) ?? []) {
+    for (const word of text.match(unit) ?? []) {
       const joined = `${parts.at(-1)} ${word}`;
       if (parts.length > 0 && joined.length <= WIDTH - LABEL_WIDTH - 2) {
         parts[parts.length - 1] = joined;

@@ -107,10 +107,7 @@ Deno.test("diagnose() gives each command of a remedy its node and the flags of t
   );
   assert.match(remedy("config.missing"), /"talosctl -n w apply-config --insecure"/);
   assert.match(remedy("certificate.caExpiring"), /"talosctl --context 'my lab' rotate-ca"/);
-  const [elsewhere] = Object.entries(PROBLEM_TYPES).find(([, type]) =>
-    type.remedy.includes('" on a control plane')
-  )!;
-  assert.match(remedy(elsewhere as ProblemCode), /-n a logs machined" shows/);
+  assert.match(remedy("kubelet.notApproved"), /-n a logs machined" shows/);
 });
 
 Deno.test("statusRows() shows what Kubernetes knows about a node that does not answer", () => {

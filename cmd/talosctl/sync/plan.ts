@@ -7,10 +7,9 @@ import {
   hasLostQuorum,
   hasQuorum,
   isReplaced,
-  RECOVER_ADVICE,
 } from "$lib/diagnosis/etcd_clusters.ts";
 import { isUntrusted } from "$lib/diagnosis/evidence.ts";
-import { problemText } from "$lib/problems/mod.ts";
+import { advice, adviceText, problemText } from "$lib/problems/mod.ts";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import type { ReleaseSnapshot } from "$lib/upgrade/mod.ts";
 import { compareVersions, parseKubernetesRelease } from "$lib/version/kubernetes.ts";
@@ -169,7 +168,7 @@ function checkEtcd(nodes: readonly NodeFacts[], plan: Plan): void {
   const split = problems.find((problem) => problem?.code === "etcd.split");
   if (split) plan.refusals.push(problemText(split));
   if (plan.refusals.length > 0 && hasLostQuorum(nodes)) {
-    plan.refusals.push(`etcd has no quorum: ${RECOVER_ADVICE}`);
+    plan.refusals.push(`etcd has no quorum: ${adviceText(advice("etcd.recover"))}`);
   }
 }
 

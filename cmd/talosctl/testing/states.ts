@@ -8,8 +8,8 @@ import type { NodeState } from "../rollout/state.ts";
 /** Returns a ready worker. Its problems have begun a minute ago. */
 export function testState(name: string, ...codes: ProblemCode[]): NodeState {
   const problems = codes.map((code) => {
-    const { summary, remedy } = PROBLEM_TYPES[code];
-    return { code, summary, remedy, age: durationFromMs(60_000), confirmed: true };
+    const { summary } = PROBLEM_TYPES[code];
+    return { code, summary, age: durationFromMs(60_000), confirmed: true };
   });
   return {
     name,

@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file inspect/inspect.proto.
  */
 export const file_inspect_inspect: GenFile = /*@__PURE__*/
-  fileDesc("ChVpbnNwZWN0L2luc3BlY3QucHJvdG8SB2luc3BlY3QicwobQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmN5EiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEjAKBWVkZ2VzGAIgAygLMiEuaW5zcGVjdC5Db250cm9sbGVyRGVwZW5kZW5jeUVkZ2UiXwolQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmNpZXNSZXNwb25zZRI2CghtZXNzYWdlcxgBIAMoCzIkLmluc3BlY3QuQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmN5IqsBChhDb250cm9sbGVyRGVwZW5kZW5jeUVkZ2USFwoPY29udHJvbGxlcl9uYW1lGAEgASgJEi4KCWVkZ2VfdHlwZRgCIAEoDjIbLmluc3BlY3QuRGVwZW5kZW5jeUVkZ2VUeXBlEhoKEnJlc291cmNlX25hbWVzcGFjZRgDIAEoCRIVCg1yZXNvdXJjZV90eXBlGAQgASgJEhMKC3Jlc291cmNlX2lkGAUgASgJIjIKD1Byb2JsZW1zUmVxdWVzdBIPCgdtZW1iZXJzGAEgASgIEg4KBnByb2JlcxgCIAEoCCLYAgoMTm9kZVByb2JsZW1zEiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEhAKCGhvc3RuYW1lGAIgASgJEhEKCWFkZHJlc3NlcxgDIAMoCRIiCghwcm9ibGVtcxgEIAMoCzIQLmluc3BlY3QuUHJvYmxlbRIgCgdjaGFuZ2VzGAUgAygLMg8uaW5zcGVjdC5DaGFuZ2USIQoHbWVtYmVycxgGIAEoCzIQLmluc3BlY3QuTWVtYmVycxIhCgVzdGF0ZRgHIAEoCzISLmluc3BlY3QuTm9kZVN0YXRlEg4KBnByb2JlZBgIIAMoCRIzCgdza2lwcGVkGAkgAygLMiIuaW5zcGVjdC5Ob2RlUHJvYmxlbXMuU2tpcHBlZEVudHJ5Gi4KDFNraXBwZWRFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIsoBCglOb2RlU3RhdGUSFAoMbWFjaGluZV90eXBlGAEgASgJEg8KB3ZlcnNpb24YAiABKAkSIAoEZXRjZBgDIAEoDjISLmluc3BlY3QuRXRjZFN0YXRlEg0KBXRyaWFsGAQgASgJEg4KBmFkZG9ucxgFIAMoCRIqCgxldGNkX2NsdXN0ZXIYBiABKAsyFC5pbnNwZWN0LkV0Y2RDbHVzdGVyEikKB3Jlc3RvcmUYByABKAsyGC5pbnNwZWN0LlJlc3RvcmVQcm9ncmVzcyJFCgtFdGNkQ2x1c3RlchIKCgJpZBgBIAEoCRIYChByZXN0b3JlX3JldmlzaW9uGAIgASgEEhAKCHJlcGxhY2VkGAMgAygJIjQKD1Jlc3RvcmVQcm9ncmVzcxIQCghyZXZpc2lvbhgBIAEoBBIPCgdwZW5kaW5nGAIgASgJIjsKEFByb2JsZW1zUmVzcG9uc2USJwoIbWVzc2FnZXMYASADKAsyFS5pbnNwZWN0Lk5vZGVQcm9ibGVtcyKmAQoHUHJvYmxlbRIMCgRjb2RlGAEgASgJEg8KB3N1YmplY3QYAiABKAkSDwoHc3VtbWFyeRgDIAEoCRIOCgZkZXRhaWwYBCABKAkSDgoGcmVtZWR5GAUgASgJEhAKCGV4cGxhaW5zGAYgAygJEiYKA2FnZRgHIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIRCgljb25maXJtZWQYCCABKAgiigEKBkNoYW5nZRIMCgRraW5kGAEgASgJEhMKC2Rlc2NyaXB0aW9uGAIgASgJEiYKA2FnZRgDIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIOCgZmaWVsZHMYBCADKAkSEwoLcm9sbGVkX2JhY2sYBSABKAgSEAoIcHJldmlvdXMYBiABKA0ikwEKB01lbWJlcnMSFgoOY29udHJvbF9wbGFuZXMYASADKAkSDwoHd29ya2VycxgCIAMoCRIQCghjb21wbGV0ZRgDIAEoCBImCgVub2RlcxgEIAMoCzIXLmluc3BlY3QuS3ViZXJuZXRlc05vZGUSJQoHcmVtb3ZlZBgFIAMoCzIULmluc3BlY3QuUmVtb3ZlZE5vZGUiZQoLUmVtb3ZlZE5vZGUSDAoEbmFtZRgBIAEoCRIPCgdhZGRyZXNzGAIgASgJEiYKA2FnZRgDIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIPCgdsaXN0ZW5zGAQgASgIItMBCg5LdWJlcm5ldGVzTm9kZRIMCgRuYW1lGAEgASgJEg8KB2FkZHJlc3MYAiABKAkSDQoFcmVhZHkYAyABKAgSEAoIY29yZG9uZWQYBCABKAgSFwoPa3ViZWxldF92ZXJzaW9uGAUgASgJEjAKDWhlYXJ0YmVhdF9hZ2UYBiABKAsyGS5nb29nbGUucHJvdG9idWYuRHVyYXRpb24SDwoHdGFpbnRlZBgHIAEoCBIOCgZ0YWludHMYCCADKAkSFQoNY29udHJvbF9wbGFuZRgoIAEoCCIeCgxQcm9iZVJlcXVlc3QSDgoGdGFyZ2V0GAEgASgJIjkKCVByb2JlU3RlcBIMCgRuYW1lGAEgASgJEg4KBmRldGFpbBgCIAEoCRIOCgZyZW1lZHkYAyABKAkiVAoLUHJvYmVSZXN1bHQSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESIQoFc3RlcHMYAiADKAsyEi5pbnNwZWN0LlByb2JlU3RlcCI3Cg1Qcm9iZVJlc3BvbnNlEiYKCG1lc3NhZ2VzGAEgAygLMhQuaW5zcGVjdC5Qcm9iZVJlc3VsdCo3ChJEZXBlbmRlbmN5RWRnZVR5cGUSCwoHTUFOQUdFUxAAEgoKBlNUUk9ORxABEggKBFdFQUsQAipYCglFdGNkU3RhdGUSGgoWRVRDRF9TVEFURV9VTlNQRUNJRklFRBAAEhgKFEVUQ0RfU1RBVEVfTk9fUVVPUlVNEAESFQoRRVRDRF9TVEFURV9RVU9SVU0QAjLyAQoOSW5zcGVjdFNlcnZpY2USZwodQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmNpZXMSFi5nb29nbGUucHJvdG9idWYuRW1wdHkaLi5pbnNwZWN0LkNvbnRyb2xsZXJSdW50aW1lRGVwZW5kZW5jaWVzUmVzcG9uc2USPwoIUHJvYmxlbXMSGC5pbnNwZWN0LlByb2JsZW1zUmVxdWVzdBoZLmluc3BlY3QuUHJvYmxlbXNSZXNwb25zZRI2CgVQcm9iZRIVLmluc3BlY3QuUHJvYmVSZXF1ZXN0GhYuaW5zcGVjdC5Qcm9iZVJlc3BvbnNlYgZwcm90bzM", [file_google_protobuf_duration, file_google_protobuf_empty, file_common_common]);
+  fileDesc("ChVpbnNwZWN0L2luc3BlY3QucHJvdG8SB2luc3BlY3QicwobQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmN5EiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEjAKBWVkZ2VzGAIgAygLMiEuaW5zcGVjdC5Db250cm9sbGVyRGVwZW5kZW5jeUVkZ2UiXwolQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmNpZXNSZXNwb25zZRI2CghtZXNzYWdlcxgBIAMoCzIkLmluc3BlY3QuQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmN5IqsBChhDb250cm9sbGVyRGVwZW5kZW5jeUVkZ2USFwoPY29udHJvbGxlcl9uYW1lGAEgASgJEi4KCWVkZ2VfdHlwZRgCIAEoDjIbLmluc3BlY3QuRGVwZW5kZW5jeUVkZ2VUeXBlEhoKEnJlc291cmNlX25hbWVzcGFjZRgDIAEoCRIVCg1yZXNvdXJjZV90eXBlGAQgASgJEhMKC3Jlc291cmNlX2lkGAUgASgJIjIKD1Byb2JsZW1zUmVxdWVzdBIPCgdtZW1iZXJzGAEgASgIEg4KBnByb2JlcxgCIAEoCCLYAgoMTm9kZVByb2JsZW1zEiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEhAKCGhvc3RuYW1lGAIgASgJEhEKCWFkZHJlc3NlcxgDIAMoCRIiCghwcm9ibGVtcxgEIAMoCzIQLmluc3BlY3QuUHJvYmxlbRIgCgdjaGFuZ2VzGAUgAygLMg8uaW5zcGVjdC5DaGFuZ2USIQoHbWVtYmVycxgGIAEoCzIQLmluc3BlY3QuTWVtYmVycxIhCgVzdGF0ZRgHIAEoCzISLmluc3BlY3QuTm9kZVN0YXRlEg4KBnByb2JlZBgIIAMoCRIzCgdza2lwcGVkGAkgAygLMiIuaW5zcGVjdC5Ob2RlUHJvYmxlbXMuU2tpcHBlZEVudHJ5Gi4KDFNraXBwZWRFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIsoBCglOb2RlU3RhdGUSFAoMbWFjaGluZV90eXBlGAEgASgJEg8KB3ZlcnNpb24YAiABKAkSIAoEZXRjZBgDIAEoDjISLmluc3BlY3QuRXRjZFN0YXRlEg0KBXRyaWFsGAQgASgJEg4KBmFkZG9ucxgFIAMoCRIqCgxldGNkX2NsdXN0ZXIYBiABKAsyFC5pbnNwZWN0LkV0Y2RDbHVzdGVyEikKB3Jlc3RvcmUYByABKAsyGC5pbnNwZWN0LlJlc3RvcmVQcm9ncmVzcyJFCgtFdGNkQ2x1c3RlchIKCgJpZBgBIAEoCRIYChByZXN0b3JlX3JldmlzaW9uGAIgASgEEhAKCHJlcGxhY2VkGAMgAygJIjQKD1Jlc3RvcmVQcm9ncmVzcxIQCghyZXZpc2lvbhgBIAEoBBIPCgdwZW5kaW5nGAIgASgJIjsKEFByb2JsZW1zUmVzcG9uc2USJwoIbWVzc2FnZXMYASADKAsyFS5pbnNwZWN0Lk5vZGVQcm9ibGVtcyLHAQoHUHJvYmxlbRIMCgRjb2RlGAEgASgJEg8KB3N1YmplY3QYAiABKAkSDwoHc3VtbWFyeRgDIAEoCRIOCgZkZXRhaWwYBCABKAkSDgoGcmVtZWR5GAUgASgJEhAKCGV4cGxhaW5zGAYgAygJEiYKA2FnZRgHIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIRCgljb25maXJtZWQYCCABKAgSHwoGYWR2aWNlGAkgASgLMg8uaW5zcGVjdC5BZHZpY2UibAoGQWR2aWNlEgwKBG5hbWUYASABKAkSJwoEYXJncxgCIAMoCzIZLmluc3BlY3QuQWR2aWNlLkFyZ3NFbnRyeRorCglBcmdzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASKKAQoGQ2hhbmdlEgwKBGtpbmQYASABKAkSEwoLZGVzY3JpcHRpb24YAiABKAkSJgoDYWdlGAMgASgLMhkuZ29vZ2xlLnByb3RvYnVmLkR1cmF0aW9uEg4KBmZpZWxkcxgEIAMoCRITCgtyb2xsZWRfYmFjaxgFIAEoCBIQCghwcmV2aW91cxgGIAEoDSKTAQoHTWVtYmVycxIWCg5jb250cm9sX3BsYW5lcxgBIAMoCRIPCgd3b3JrZXJzGAIgAygJEhAKCGNvbXBsZXRlGAMgASgIEiYKBW5vZGVzGAQgAygLMhcuaW5zcGVjdC5LdWJlcm5ldGVzTm9kZRIlCgdyZW1vdmVkGAUgAygLMhQuaW5zcGVjdC5SZW1vdmVkTm9kZSJlCgtSZW1vdmVkTm9kZRIMCgRuYW1lGAEgASgJEg8KB2FkZHJlc3MYAiABKAkSJgoDYWdlGAMgASgLMhkuZ29vZ2xlLnByb3RvYnVmLkR1cmF0aW9uEg8KB2xpc3RlbnMYBCABKAgi0wEKDkt1YmVybmV0ZXNOb2RlEgwKBG5hbWUYASABKAkSDwoHYWRkcmVzcxgCIAEoCRINCgVyZWFkeRgDIAEoCBIQCghjb3Jkb25lZBgEIAEoCBIXCg9rdWJlbGV0X3ZlcnNpb24YBSABKAkSMAoNaGVhcnRiZWF0X2FnZRgGIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIPCgd0YWludGVkGAcgASgIEg4KBnRhaW50cxgIIAMoCRIVCg1jb250cm9sX3BsYW5lGCggASgIIh4KDFByb2JlUmVxdWVzdBIOCgZ0YXJnZXQYASABKAkiOQoJUHJvYmVTdGVwEgwKBG5hbWUYASABKAkSDgoGZGV0YWlsGAIgASgJEg4KBnJlbWVkeRgDIAEoCSJUCgtQcm9iZVJlc3VsdBIiCghtZXRhZGF0YRgBIAEoCzIQLmNvbW1vbi5NZXRhZGF0YRIhCgVzdGVwcxgCIAMoCzISLmluc3BlY3QuUHJvYmVTdGVwIjcKDVByb2JlUmVzcG9uc2USJgoIbWVzc2FnZXMYASADKAsyFC5pbnNwZWN0LlByb2JlUmVzdWx0KjcKEkRlcGVuZGVuY3lFZGdlVHlwZRILCgdNQU5BR0VTEAASCgoGU1RST05HEAESCAoEV0VBSxACKlgKCUV0Y2RTdGF0ZRIaChZFVENEX1NUQVRFX1VOU1BFQ0lGSUVEEAASGAoURVRDRF9TVEFURV9OT19RVU9SVU0QARIVChFFVENEX1NUQVRFX1FVT1JVTRACMvIBCg5JbnNwZWN0U2VydmljZRJnCh1Db250cm9sbGVyUnVudGltZURlcGVuZGVuY2llcxIWLmdvb2dsZS5wcm90b2J1Zi5FbXB0eRouLmluc3BlY3QuQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmNpZXNSZXNwb25zZRI/CghQcm9ibGVtcxIYLmluc3BlY3QuUHJvYmxlbXNSZXF1ZXN0GhkuaW5zcGVjdC5Qcm9ibGVtc1Jlc3BvbnNlEjYKBVByb2JlEhUuaW5zcGVjdC5Qcm9iZVJlcXVlc3QaFi5pbnNwZWN0LlByb2JlUmVzcG9uc2ViBnByb3RvMw", [file_google_protobuf_duration, file_google_protobuf_empty, file_common_common]);
 
 /**
  * @generated from message inspect.ControllerRuntimeDependency
@@ -347,6 +347,8 @@ export type Problem = Message<"inspect.Problem"> & {
   detail: string;
 
   /**
+   * For people. talosctl makes its own text from the code and from `advice`.
+   *
    * @generated from field: string remedy = 5;
    */
   remedy: string;
@@ -369,6 +371,13 @@ export type Problem = Message<"inspect.Problem"> & {
    * @generated from field: bool confirmed = 8;
    */
   confirmed: boolean;
+
+  /**
+   * Set if the remedy is not the usual one of the code. Nodes of v0.4.0 never set it.
+   *
+   * @generated from field: inspect.Advice advice = 9;
+   */
+  advice?: Advice | undefined;
 };
 
 /**
@@ -377,6 +386,32 @@ export type Problem = Message<"inspect.Problem"> & {
  */
 export const ProblemSchema: GenMessage<Problem> = /*@__PURE__*/
   messageDesc(file_inspect_inspect, 9);
+
+/**
+ * A row in the tables of advice, which the node and talosctl share.
+ *
+ * @generated from message inspect.Advice
+ */
+export type Advice = Message<"inspect.Advice"> & {
+  /**
+   * Empty if no row has the remedy of the problem.
+   *
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * @generated from field: map<string, string> args = 2;
+   */
+  args: { [key: string]: string };
+};
+
+/**
+ * Describes the message inspect.Advice.
+ * Use `create(AdviceSchema)` to create a new message.
+ */
+export const AdviceSchema: GenMessage<Advice> = /*@__PURE__*/
+  messageDesc(file_inspect_inspect, 10);
 
 /**
  * @generated from message inspect.Change
@@ -424,7 +459,7 @@ export type Change = Message<"inspect.Change"> & {
  * Use `create(ChangeSchema)` to create a new message.
  */
 export const ChangeSchema: GenMessage<Change> = /*@__PURE__*/
-  messageDesc(file_inspect_inspect, 10);
+  messageDesc(file_inspect_inspect, 11);
 
 /**
  * @generated from message inspect.Members
@@ -463,7 +498,7 @@ export type Members = Message<"inspect.Members"> & {
  * Use `create(MembersSchema)` to create a new message.
  */
 export const MembersSchema: GenMessage<Members> = /*@__PURE__*/
-  messageDesc(file_inspect_inspect, 11);
+  messageDesc(file_inspect_inspect, 12);
 
 /**
  * A node that Kubernetes had, and no longer has.
@@ -501,7 +536,7 @@ export type RemovedNode = Message<"inspect.RemovedNode"> & {
  * Use `create(RemovedNodeSchema)` to create a new message.
  */
 export const RemovedNodeSchema: GenMessage<RemovedNode> = /*@__PURE__*/
-  messageDesc(file_inspect_inspect, 12);
+  messageDesc(file_inspect_inspect, 13);
 
 /**
  * What Kubernetes knows about a node.
@@ -568,7 +603,7 @@ export type KubernetesNode = Message<"inspect.KubernetesNode"> & {
  * Use `create(KubernetesNodeSchema)` to create a new message.
  */
 export const KubernetesNodeSchema: GenMessage<KubernetesNode> = /*@__PURE__*/
-  messageDesc(file_inspect_inspect, 13);
+  messageDesc(file_inspect_inspect, 14);
 
 /**
  * @generated from message inspect.ProbeRequest
@@ -587,7 +622,7 @@ export type ProbeRequest = Message<"inspect.ProbeRequest"> & {
  * Use `create(ProbeRequestSchema)` to create a new message.
  */
 export const ProbeRequestSchema: GenMessage<ProbeRequest> = /*@__PURE__*/
-  messageDesc(file_inspect_inspect, 14);
+  messageDesc(file_inspect_inspect, 15);
 
 /**
  * @generated from message inspect.ProbeStep
@@ -618,7 +653,7 @@ export type ProbeStep = Message<"inspect.ProbeStep"> & {
  * Use `create(ProbeStepSchema)` to create a new message.
  */
 export const ProbeStepSchema: GenMessage<ProbeStep> = /*@__PURE__*/
-  messageDesc(file_inspect_inspect, 15);
+  messageDesc(file_inspect_inspect, 16);
 
 /**
  * @generated from message inspect.ProbeResult
@@ -640,7 +675,7 @@ export type ProbeResult = Message<"inspect.ProbeResult"> & {
  * Use `create(ProbeResultSchema)` to create a new message.
  */
 export const ProbeResultSchema: GenMessage<ProbeResult> = /*@__PURE__*/
-  messageDesc(file_inspect_inspect, 16);
+  messageDesc(file_inspect_inspect, 17);
 
 /**
  * @generated from message inspect.ProbeResponse
@@ -657,7 +692,7 @@ export type ProbeResponse = Message<"inspect.ProbeResponse"> & {
  * Use `create(ProbeResponseSchema)` to create a new message.
  */
 export const ProbeResponseSchema: GenMessage<ProbeResponse> = /*@__PURE__*/
-  messageDesc(file_inspect_inspect, 17);
+  messageDesc(file_inspect_inspect, 18);
 
 /**
  * @generated from enum inspect.DependencyEdgeType

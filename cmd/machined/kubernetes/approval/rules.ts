@@ -10,6 +10,7 @@ import {
   type Sans,
   sans,
 } from "$lib/pki/mod.ts";
+import { advice, adviceText } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { BOOTSTRAPPERS } from "../manifests/cluster.ts";
 import { type ApiServerNames, apiServerNames } from "../secrets/pki.ts";
@@ -119,17 +120,13 @@ export async function approvalFault(
     return `"${name}" was a control plane less than ${FORMER_MS / 60_000} minutes ago; if it is ` +
       "a worker now, approve the request with kubectl certificate approve";
   }
-  if (node) return `a Node "${name}" exists; ${rejoinRemedy(name)}`;
+  if (node) {
+    return `a Node "${name}" exists; ${adviceText(advice("node.freeName", { node: name }))}`;
+  }
   const pod = await findPod(name);
   if (pod === undefined) return undefined;
   return `the pod ${pod} is still bound to "${name}"; if Kubernetes does not remove it within ` +
     "two minutes, delete it";
-}
-
-/** Returns what to do if a machine without the key of a Node asks for its name. */
-export function rejoinRemedy(name: string): string {
-  return "if two machines have this name, give one another machine.network.hostname; " +
-    `if its machine was replaced or has lost its key, run "kubectl delete node ${name}"`;
 }
 
 /**

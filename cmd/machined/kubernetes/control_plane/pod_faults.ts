@@ -5,7 +5,7 @@
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import { type Cri, type CriImages, pullProblem } from "$lib/containerd/mod.ts";
 import { find, type StateReader, weak } from "$lib/cosi/mod.ts";
-import { explaining, type Problem } from "$lib/problems/mod.ts";
+import { type Advice, advice, explaining, type Problem } from "$lib/problems/mod.ts";
 import {
   KubernetesControlPlaneConfig,
   type ProblemCheck,
@@ -17,7 +17,7 @@ import { lastOutput } from "$lib/service/mod.ts";
 import { type Container, ContainerState } from "$proto/runtime/runtime_pb.ts";
 import { readLogFile } from "../../containers/inventory.ts";
 import { readySandboxes } from "../../containers/stop_pods.ts";
-import { flagRemedy } from "../kubelet/plan.ts";
+import { flagInError } from "../kubelet/plan.ts";
 import { imageOf } from "./controllers.ts";
 import { sandboxesOf } from "./programs.ts";
 
@@ -30,7 +30,7 @@ export interface PodFaultsDeps {
   /** Rejects unless the API server of this machine is ready now. */
   readonly checkApiServer: (signal: AbortSignal) => Promise<void>;
   /** Returns the advice if an error is about a port that a pod has taken. */
-  readonly portRemedy?: (error: string) => Promise<string | undefined>;
+  readonly portRemedy?: (error: string) => Promise<Advice | undefined>;
   readonly clock?: Pick<Clock, "now" | "monotonic">;
 }
 
@@ -159,16 +159,18 @@ export class PodFaults {
     }
     const isOwnFailure = this.#ownFailures.get(id) === ended.id;
     if (!hasExited && !isOwnFailure) return undefined;
-    const flag = isOwnFailure ? await this.#flagRemedy(id, reason) : undefined;
+    const flag = isOwnFailure ? await this.#flagInError(id, reason) : undefined;
     const port = await this.deps.portRemedy?.(reason).catch(() => undefined);
-    const log = `see "talosctl logs -k kube-system/${
-      ended.labels["io.kubernetes.pod.name"]
-    }:${id}"`;
+    const container = `kube-system/${ended.labels["io.kubernetes.pod.name"]}:${id}`;
+    const field = `cluster.${FIELDS[id]}.extraArgs`;
+    const withLog = flag === undefined
+      ? advice("program.seeLog", { container })
+      : advice("program.correctFlag", { flag, field, container });
     return {
       code: isOwnFailure ? "pod.exited" : "pod.restarting",
       subject: id,
       detail: `${id} keeps exiting with code ${status.exitCode}${lastOutput(reason)}`,
-      remedy: port ?? (flag === undefined ? log : `${flag}; ${log}`),
+      remedy: port ?? withLog,
     };
   }
 
@@ -177,10 +179,10 @@ export class PodFaults {
     return check(AbortSignal.timeout(READY_MS)).then(() => true, () => false);
   }
 
-  async #flagRemedy(id: string, reason: string): Promise<string | undefined> {
+  async #flagInError(id: string, reason: string): Promise<string | undefined> {
     const config = await find(this.deps.state, KubernetesControlPlaneConfig, id);
     if (!config || !("extraArgs" in config)) return undefined;
-    return flagRemedy(reason, `cluster.${FIELDS[id]}.extraArgs`, config.extraArgs);
+    return flagInError(reason, config.extraArgs);
   }
 
   /** Returns why a pod has no container yet. Most often, its image cannot be pulled. */

@@ -1,7 +1,7 @@
 /** Chooses the image of the kubelet. */
 import { writeFileDurable } from "$ffi/sync.ts";
 import { systemClock } from "$lib/clock/mod.ts";
-import { type Problem, problemIn, problemRemedy } from "$lib/problems/mod.ts";
+import { type Problem, problemIn, pullAdvice } from "$lib/problems/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 
 export interface KubeletImagesDeps {
@@ -42,11 +42,12 @@ const NEVER = new AbortController().signal;
 
 /** Returns the problem of a program that keeps its image, because the pull of the new one fails. */
 export function previousInUse(subject: string, cause: Problem): Problem {
+  const remedy = pullAdvice(cause);
   return {
     code: "image.previousInUse",
     subject,
     detail: cause.detail,
-    remedy: problemRemedy(cause),
+    ...remedy && { remedy },
   };
 }
 

@@ -366,22 +366,16 @@ function reservedResources(extraArgs: Readonly<Record<string, string>>, policy: 
   return { systemReserved: reserved, kubeReserved: reserved };
 }
 
-/**
- * Returns a hint to append to the error of a program that does not start. The hint names the user's
- * flag whose name or file path is in `reason`. Empty if there is none.
- *
- * @param field the path of `extraArgs` in the configuration
- */
-export function flagRemedy(
+/** Returns the user's flag whose name or file path is in the error of a program, if there is one. */
+export function flagInError(
   reason: string,
-  field: string,
   extraArgs: Readonly<Record<string, string>> = {},
 ): string | undefined {
   const named = Object.entries(extraArgs).find(([flag, value]) =>
     new RegExp(`--${RegExp.escape(flag)}(?![\\w-])`).test(reason) ||
     (value.startsWith("/") && reason.includes(value))
   );
-  return named && `correct "${named[0]}" in ${field}`;
+  return named?.[0];
 }
 
 /** Credentials of a kubelet that has no certificate yet. */

@@ -13,7 +13,7 @@ import { exists } from "$lib/files/mod.ts";
 import type { SecureTarget } from "$lib/http/mod.ts";
 import type { KubeletAdditions } from "$lib/image/mod.ts";
 import { KubeClient } from "$lib/kube/mod.ts";
-import { ProblemError } from "$lib/problems/mod.ts";
+import { advice, ProblemError } from "$lib/problems/mod.ts";
 import type { LogStore, RunReport, Service } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { ConfigStore, RunningConfig } from "../../config/store.ts";
@@ -35,7 +35,7 @@ import type { SavedKubeletKey } from "./key.ts";
 import {
   type BootstrapCredentials,
   bootstrapCredentials,
-  flagRemedy,
+  flagInError,
   KUBELET_CERTIFICATE,
   type KubeletPlan,
   kubeletPlan,
@@ -148,9 +148,9 @@ export function kubeletService(deps: KubeletDeps): Service {
  */
 export function withFlag(error: unknown, { machine }: Pick<MachineConfig, "machine">): unknown {
   const detail = messageOf(error);
-  const flag = flagRemedy(detail, "machine.kubelet.extraArgs", machine.kubelet?.extraArgs);
+  const flag = flagInError(detail, machine.kubelet?.extraArgs);
   if (flag === undefined) return error;
-  const remedy = `${flag} with "talosctl edit machineconfig"`;
+  const remedy = advice("kubelet.correctFlag", { flag });
   return new ProblemError({ code: "service.exited", subject: "kubelet", detail, remedy }, {
     cause: error,
   });

@@ -11,7 +11,14 @@ import {
   podFailure,
   podReady,
 } from "$lib/kube/mod.ts";
-import { type Observation, type Problem, problemIn, rootCauses } from "$lib/problems/mod.ts";
+import {
+  type Advice,
+  advice,
+  type Observation,
+  type Problem,
+  problemIn,
+  rootCauses,
+} from "$lib/problems/mod.ts";
 import {
   currentProblems,
   type KubernetesObject,
@@ -118,11 +125,12 @@ async function findObjects(kube: KubeClient, objects: readonly KubeObject[], sig
 
 function recreated(name: string, what: string): Problem {
   const { field, off } = ADDONS[name]!;
+  const [setting = "", value = ""] = off.split(": ");
   return {
     code: "addon.recreated",
     subject: name,
     detail: `the configuration enables ${name}, so the node has recreated ${what}`,
-    remedy: `to remove it, first set "${off}" in ${field} of each control plane`,
+    remedy: advice("addon.disable", { setting, value, field }),
   };
 }
 
@@ -150,6 +158,17 @@ export function editProblems(
 /** How a program reports that a port or a link of the node belongs to another one. */
 const TAKEN = /address already in use/;
 
+/** A kubelet writes the status of its pods, so the arguments come only from other fields. */
+function failureAdvice(name: string, { metadata, spec }: Pod, reason: string): Advice {
+  if (!TAKEN.test(reason)) {
+    return advice("addon.describePod", { pod: metadata.name, field: ADDONS[name]?.field ?? "" });
+  }
+  // A link can hold the port of flannel's tunnel, and outlasts the program that has created it.
+  return name === "kube-flannel"
+    ? advice("addon.clearLinks", { node: spec?.nodeName ?? "" })
+    : advice("addon.freePort");
+}
+
 /**
  * Returns why the pods of an add-on do not work. A pod that is only not ready says nothing if
  * another one is: its node may be off.
@@ -160,14 +179,9 @@ export function podProblems(name: string, pods: readonly Pod[]): Problem[] {
     .map((pod) => ({ pod, ...podFailure(pod) })).filter(isContainerFailure);
   const [first] = failing;
   if (first) {
-    const { metadata, spec, status } = first.pod;
+    const { spec } = first.pod;
     const more = failing.length > 1 ? `; ${failing.length} of its ${pods.length} pods fail` : "";
-    const remedy = TAKEN.test(first.reason) && status?.hostIP
-      ? "remove the pod or the old pod network that uses this port on that node; to clear " +
-        `the links that it has left, run "talosctl -n ${status.hostIP} reboot"`
-      : `see "kubectl -n kube-system describe pod ${metadata.name}", and check ${
-        ADDONS[name]?.field
-      }`;
+    const remedy = failureAdvice(name, first.pod, first.reason);
     const detail = `${name} on ${spec?.nodeName}: ${first.reason}${more}`;
     return [{ code: "addon.failing", subject: name, detail, remedy, explains }];
   }

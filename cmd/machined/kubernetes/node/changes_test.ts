@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { problemId } from "$lib/problems/mod.ts";
+import { problemId, problemRemedy } from "$lib/problems/mod.ts";
 import { nodeChanges } from "./changes.ts";
 import { updateNode } from "./metadata.ts";
 
@@ -34,7 +34,7 @@ Deno.test("updateNode() reports the keys of others, and does not change them", a
     "node.changeRefused/note",
     "node.changeRefused/gpu",
   ]);
-  assert.match(problems[1]?.remedy ?? "", /"kubectl annotate node a --overwrite note=ours"/);
+  assert.match(problemRemedy(problems[1]!), /"kubectl annotate node a --overwrite note=ours"/);
 });
 
 Deno.test("nodeChanges() adopts a key only if it is absent or has just the wanted value", () => {

@@ -9,11 +9,10 @@ import {
   UnreachableError,
 } from "$lib/http/mod.ts";
 import { KubeConnection, type KubeNode } from "$lib/kube/mod.ts";
-import type { Problem, ProblemCode } from "$lib/problems/mod.ts";
+import { advice, type Problem, type ProblemCode } from "$lib/problems/mod.ts";
 import { ACTIVE_CONFIG, type ProblemCheck, Service, StaticPod } from "$lib/resources/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { MachineConfigResource } from "../../config/store.ts";
-import { rejoinRemedy } from "../approval/rules.ts";
 import { programContainer } from "../control_plane/programs.ts";
 import { type BootstrapCredentials, bootstrapCredentials } from "../kubelet/plan.ts";
 
@@ -135,7 +134,7 @@ export async function joiningProblems(
       code: "kubelet.notApproved",
       subject: "",
       detail: `the kubelet has no certificate, probably because a Node "${name}" exists`,
-      remedy: `"talosctl logs machined" on a control plane shows the reason; ${rejoinRemedy(name)}`,
+      remedy: advice("kubelet.rejoin", { node: name }),
     }];
   } catch (error) {
     signal.throwIfAborted();

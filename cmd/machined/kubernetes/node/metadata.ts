@@ -3,7 +3,7 @@ import { systemClock } from "$lib/clock/mod.ts";
 import { isControlPlane, type MachineConfig, type Taint, taintOf } from "$lib/config/mod.ts";
 import { type Controller, shared, weak } from "$lib/cosi/mod.ts";
 import { hasReason, type KubeClient, type KubeObject, TYPES } from "$lib/kube/mod.ts";
-import type { Problem } from "$lib/problems/mod.ts";
+import { type Advice, advice, type Problem } from "$lib/problems/mod.ts";
 import {
   ACTIVE_CONFIG,
   HostnameStatus,
@@ -92,7 +92,7 @@ export async function updateNode(
     const detail = await refusalOf([change]);
     if (detail === undefined) continue;
     refused.push(change);
-    const remedy = `run "${kubectlCommand(name, change)}" as an administrator`;
+    const remedy = refusalAdvice(name, change);
     problems.push({ code: "node.changeRefused", subject: change.key, detail, remedy });
   }
   await requestTaints(kube, node, refused, signal);
@@ -105,14 +105,23 @@ function conflictProblem(name: string, node: KubeObject, change: NodeChange): Pr
     code: "node.changeRefused",
     subject: change.key,
     detail: `someone else has set ${change.key} to ${JSON.stringify(present)}`,
-    remedy: `remove it from the configuration, or run "${kubectlCommand(name, change)}"`,
+    remedy: advice("node.resolveConflict", kubectlArguments(name, change)),
   };
 }
 
-function kubectlCommand(node: string, { kind, key, value }: NodeChange): string {
+function refusalAdvice(node: string, change: NodeChange): Advice {
+  const { kind, key, value } = change;
+  const isWorkerRole = kind === "labels" && key === "node-role.kubernetes.io/worker" &&
+    value === "";
+  return isWorkerRole
+    ? advice("node.labelAsWorker", { node })
+    : advice("node.changeAsAdministrator", kubectlArguments(node, change));
+}
+
+function kubectlArguments(node: string, { kind, key, value }: NodeChange) {
   const verb = { labels: "label", annotations: "annotate", taints: "taint" }[kind];
   const change = value === null ? `${key}-` : `--overwrite ${key}=${value}`.replace("=:", ":");
-  return `kubectl ${verb} node ${node} ${change}`;
+  return { verb, node, change };
 }
 
 /** The pause before a retry is long, to avoid load on a starting API server. */

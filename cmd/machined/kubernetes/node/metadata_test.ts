@@ -6,7 +6,7 @@ import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { testsWith } from "$lib/etcd/testing.ts";
 import { KubeClient, type KubeObject, TYPES } from "$lib/kube/mod.ts";
 import { issueClientLeaf, NO_SANS } from "$lib/pki/mod.ts";
-import { problemId } from "$lib/problems/mod.ts";
+import { problemId, problemRemedy } from "$lib/problems/mod.ts";
 import { ACTIVE_CONFIG, Service } from "$lib/resources/mod.ts";
 import { MachineConfigResource } from "../../config/store.ts";
 import { testConfig } from "../../testing.ts";
@@ -94,7 +94,7 @@ testsWith("etcd", "kube-apiserver")("the Node follows the configuration", async 
       "node.changeRefused/node-role.kubernetes.io/worker",
       "node.changeRefused/slow",
     ]);
-    assert.deepEqual(problems.map(({ remedy }) => /"(.*)"/.exec(remedy!)![1]), [
+    assert.deepEqual(problems.map((problem) => /"(.*)"/.exec(problemRemedy(problem))![1]), [
       "kubectl label node b --overwrite node-role.kubernetes.io/worker=",
       "kubectl taint node b --overwrite slow=disk:PreferNoSchedule",
     ]);

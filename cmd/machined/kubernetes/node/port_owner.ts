@@ -1,5 +1,6 @@
 /** Finds the pod that has taken a port which a program of the node needs. */
 import { ownerOf, type Pod, TYPES } from "$lib/kube/mod.ts";
+import { type Advice, advice } from "$lib/problems/mod.ts";
 import type { Containers } from "../../containers/containers.ts";
 import { findListener } from "../../containers/running.ts";
 import { type KubeMachine, ownKube } from "./node.ts";
@@ -10,7 +11,7 @@ const CALLS_MS = 3_000;
 export async function portRemedy(
   machine: KubeMachine & { readonly containers: Pick<Containers, "cri" | "pods"> },
   error: string,
-): Promise<string | undefined> {
+): Promise<Advice | undefined> {
   const port = /:(\d+): bind: address already in use/.exec(error)?.[1];
   if (port === undefined) return undefined;
   const signal = AbortSignal.timeout(CALLS_MS);
@@ -20,10 +21,11 @@ export async function portRemedy(
   if (!namespace || !name) return undefined;
   using own = await ownKube(machine);
   const pod = await own.kube.find<Pod>(TYPES.pods, { namespace, name }, { signal });
-  const fact = `the pod ${namespace}/${name} has port ${port}, and needs another one`;
+  const owner = { pod: `${namespace}/${name}`, port };
   // The API server does not check the names of owners.
   const [, kind, workload] = /^(Deployment|DaemonSet|StatefulSet) [\w-]+\/(\w[\w.-]*)$/
     .exec(pod ? ownerOf(pod) : "") ?? [];
-  if (!kind) return fact;
-  return `${fact}: run "kubectl -n ${namespace} edit ${kind.toLowerCase()}/${workload}"`;
+  if (!kind) return advice("port.takenByPod", owner);
+  const object = `${kind.toLowerCase()}/${workload}`;
+  return advice("port.takenByWorkload", { ...owner, namespace, workload: object });
 }

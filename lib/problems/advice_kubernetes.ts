@@ -1,0 +1,148 @@
+import type { AdviceTable } from "./type.ts";
+import { kubectl, talosctl } from "./wording.ts";
+
+/** Advice about the programs of the control plane, add-ons and Nodes. */
+export const KUBERNETES_ADVICE = {
+  "program.seeLog": {
+    text: ["see ", talosctl("logs -k {container}")],
+    args: { container: "container" },
+    givenBy: "controlPlane",
+  },
+  "program.correctFlag": {
+    text: ['correct "{flag}" in {field}; see ', talosctl("logs -k {container}")],
+    args: { flag: "word", field: "word", container: "container" },
+    givenBy: "controlPlane",
+  },
+  "program.restart": {
+    text: ["run ", talosctl("restart -k {container}")],
+    args: { container: "container" },
+    givenBy: "controlPlane",
+  },
+  "program.restartIfHung": {
+    text: [
+      "see ",
+      talosctl("logs -k {container}"),
+      ", and check {field}; after a restart of the API server, first wait two minutes; if it ",
+      "hangs, run ",
+      talosctl("restart -k {container}"),
+    ],
+    args: { container: "container", field: "word" },
+    givenBy: "controlPlane",
+  },
+  "port.takenByPod": {
+    text: "the pod {pod} has port {port}, and needs another one",
+    args: { pod: "object", port: "number" },
+    givenBy: "controlPlane",
+  },
+  "port.takenByWorkload": {
+    text: [
+      "the pod {pod} has port {port}, and needs another one: run ",
+      kubectl("-n {namespace} edit {workload}"),
+    ],
+    args: { pod: "object", port: "number", namespace: "name", workload: "object" },
+    givenBy: "controlPlane",
+  },
+  "apiserver.restoreRoles": {
+    text: [
+      "an API server restores the default roles when it starts: run ",
+      talosctl("restart -k {container}"),
+    ],
+    args: { container: "container" },
+    givenBy: "controlPlane",
+  },
+  "apiserver.checkAdmission": {
+    text: "check the admission plugins in cluster.apiServer",
+    givenBy: "controlPlane",
+  },
+  "apiserver.correctAddress": {
+    text: "correct advertise-address in cluster.apiServer.extraArgs",
+    givenBy: "controlPlane",
+  },
+  "webhook.ignoreFailures": {
+    text: [
+      "start its server; to admit requests without its checks until then, run ",
+      kubectl(
+        "patch {kind} {configuration} -p 'webhooks: [{name: {webhook}, failurePolicy: " +
+          "Ignore}]'",
+      ),
+    ],
+    args: { kind: "name", configuration: "name", webhook: "name" },
+    givenBy: "controlPlane",
+  },
+  "namespace.removeFinalizer": {
+    text: [
+      "wait for the operator that owns the finalizer, or start it; if it is gone for good, ",
+      "skip its cleanup by removing the finalizer with ",
+      kubectl("-n {namespace} edit {kinds}"),
+    ],
+    args: { namespace: "name", kinds: "kinds" },
+    givenBy: "controlPlane",
+  },
+  "kubelet.checkConfig": {
+    text: "check machine.kubelet of {node}",
+    args: { node: "name" },
+    givenBy: "controlPlane",
+  },
+  "kubelet.rejoin": {
+    text: [
+      talosctl("logs machined", "controlPlane"),
+      " shows the reason; if two machines have this name, give one another ",
+      "machine.network.hostname; if its machine was replaced or has lost its key, run ",
+      kubectl("delete node {node}"),
+    ],
+    args: { node: "ownNode" },
+    givenBy: "anyNode",
+  },
+  "node.freeName": {
+    text: [
+      "if two machines have this name, give one another machine.network.hostname; if its ",
+      "machine was replaced or has lost its key, run ",
+      kubectl("delete node {node}"),
+    ],
+    args: { node: "name" },
+    givenBy: "controlPlane",
+  },
+  // Any other label, or the removal of a taint, can bring a worker the pods of others.
+  "node.labelAsWorker": {
+    text: [
+      "run ",
+      kubectl("label node {node} --overwrite node-role.kubernetes.io/worker="),
+      " as an administrator",
+    ],
+    args: { node: "ownNode" },
+    givenBy: "anyNode",
+  },
+  "node.changeAsAdministrator": {
+    text: ["run ", kubectl("{verb} node {node} {change}"), " as an administrator"],
+    args: { verb: "metadataVerb", node: "name", change: "metadataChange" },
+    givenBy: "controlPlane",
+  },
+  "node.resolveConflict": {
+    text: ["remove it from the configuration, or run ", kubectl("{verb} node {node} {change}")],
+    args: { verb: "metadataVerb", node: "name", change: "metadataChange" },
+    givenBy: "controlPlane",
+  },
+  "addon.disable": {
+    text: 'to remove it, first set "{setting}: {value}" in {field} of each control plane',
+    args: { setting: "word", value: "word", field: "word" },
+    givenBy: "controlPlane",
+  },
+  "addon.describePod": {
+    text: ["see ", kubectl("-n kube-system describe pod {pod}"), ", and check {field}"],
+    args: { pod: "name", field: "word" },
+    givenBy: "controlPlane",
+  },
+  "addon.freePort": {
+    text: "remove the pod that uses this port on that node",
+    givenBy: "controlPlane",
+  },
+  "addon.clearLinks": {
+    text: [
+      "remove the pod or the old pod network that uses this port on that node; to clear the ",
+      "links that it has left, run ",
+      talosctl("reboot", "namedNode"),
+    ],
+    args: { node: "name" },
+    givenBy: "controlPlane",
+  },
+} as const satisfies AdviceTable;
