@@ -2,17 +2,19 @@
  * The checks before and after the upgrade of a node, as in the rollouts of talosctl: the
  * user's conditions, the lock of the cluster, no new problem, and the workloads ready as before.
  */
+import { create } from "@bufbuild/protobuf";
+import { asWorkerAnswer } from "$lib/diagnosis/claims.ts";
+import { isSerious } from "$lib/diagnosis/diagnose.ts";
+import { observations } from "$lib/diagnosis/evidence.ts";
 import type { KubeClient } from "$lib/kube/mod.ts";
 import { CONTROLLER_MANAGER, type PoolBaseline, type PoolSpec } from "$lib/pool/mod.ts";
-import {
-  ClusterLock,
-  conditionFault,
-  lossText,
-  lostWorkloads,
-  requiredWorkloads,
-} from "$lib/rollout/mod.ts";
+import type { ProblemCode } from "$lib/problems/mod.ts";
+import { ClusterLock, conditionFault, requiredWorkloads } from "$lib/rollout/mod.ts";
+import type { NodeState } from "$lib/rollout/state.ts";
+import { findSymptoms, type Symptom } from "$lib/rollout/symptoms.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { exemptHint, skippedText, type WorkloadList } from "$lib/workloads/mod.ts";
+import { NodeProblemsSchema } from "$proto/inspect/inspect_pb.ts";
 import type { MemberFacts } from "./members.ts";
 import type { NodeApi } from "./node_api.ts";
 import type { PoolState } from "./plan.ts";
@@ -70,7 +72,7 @@ export class Gates {
     signal: AbortSignal,
   ): Promise<PoolBaseline> {
     const asked = earlier ? nodes : [...this.deps.controlPlanes(), ...nodes];
-    const problems = (await this.#problems(asked, signal)).map(({ id }) => id);
+    const problems = problemIds(await this.#readStates(asked, signal));
     const workloads = earlier?.workloads ??
       (healthChecks.workloads ? await this.#requiredWorkloads(signal) : []);
     return { workloads, problems: [...new Set([...earlier?.problems ?? [], ...problems])] };
@@ -85,31 +87,37 @@ export class Gates {
   ): Promise<string | undefined> {
     // The manager of an earlier release has started this upgrade.
     if (!baseline) return undefined;
-    const problems = await this.#problems([...this.deps.controlPlanes(), node], signal);
-    const added = problems.find(({ id }) => !baseline.problems.includes(id));
-    if (added) return added.text;
-    if (!healthChecks.workloads || baseline.workloads.length === 0) return undefined;
-    return await this.#workloads(signal).then(({ workloads }) => {
-      const [loss] = lostWorkloads(baseline.workloads, workloads);
-      return loss && `${lossText(loss)}; ${SKIP_HINT}; ${exemptHint(loss.workload.namespace)}`;
-    }, messageOf);
+    const states = await this.#readStates([...this.deps.controlPlanes(), node], signal);
+    const before = {
+      states: states.map(({ name }) => stateFromIds(name, baseline.problems)),
+      workloads: healthChecks.workloads ? baseline.workloads : [],
+    };
+    const workloads = before.workloads.length === 0
+      ? { workloads: [] }
+      : await this.#workloads(signal)
+        .catch((error) => ({ workloads: [], workloadsFault: messageOf(error) }));
+    // The pool has its own checks for the conditions of the node, and its own time limit.
+    const scope = { hosts: [], isDisruptive: true };
+    const symptom = findSymptoms(before, { states, ...workloads }, scope).find(isConfirmed);
+    return symptom && symptomText(symptom, states);
   }
 
-  /** Returns the serious problems of these nodes. That a node does not answer is one of them. */
-  async #problems(
-    nodes: readonly Host[],
-    signal: AbortSignal,
-  ): Promise<{ readonly id: string; readonly text: string }[]> {
+  async #readStates(nodes: readonly Host[], signal: AbortSignal): Promise<NodeState[]> {
     // A node answers only two such requests at a time, so it is asked once.
-    const distinct = new Map(nodes.map(({ name, address }) => [name, address]));
-    const found = await Promise.all([...distinct].map(async ([name, address]) => {
-      const problems = await this.deps.api(address).then((api) => api.problems(signal))
-        .catch((error) => [{ code: "node.unreachable", subject: "", summary: messageOf(error) }]);
-      return problems.map(({ code, subject, summary }) => (
-        { id: `${name} ${code} ${subject}`, text: `${name}: ${summary} [${code}]` }
-      ));
-    }));
-    return found.flat();
+    const distinct = new Map(nodes.map((node) => [node.name, node]));
+    return await Promise.all([...distinct.values()].map((node) => this.#readState(node, signal)));
+  }
+
+  async #readState({ name, address }: Host, signal: AbortSignal): Promise<NodeState> {
+    const isControlPlane = this.deps.controlPlanes().some((plane) => plane.name === name);
+    const state = { name, node: name, isControlPlane };
+    try {
+      const answer = await (await this.deps.api(address)).problems(signal);
+      if (isControlPlane) return { ...state, answer, isProven: true };
+      return { ...state, answer: asWorkerAnswer(answer) };
+    } catch (error) {
+      return { ...state, error: messageOf(error) };
+    }
   }
 
   async #requiredWorkloads(signal: AbortSignal): Promise<PoolBaseline["workloads"]> {
@@ -132,5 +140,48 @@ export class Gates {
       throw new Error(`cannot read the workloads: ${faults[0]}; ${SKIP_HINT}; ${exemptHint()}`);
     }
     return { workloads: [], skipped: [] };
+  }
+}
+
+const UNREACHABLE: ProblemCode = "node.unreachable";
+
+/** Returns the problems of these nodes in the form that the status of a pool keeps. */
+function problemIds(states: readonly NodeState[]): string[] {
+  return states.flatMap((state) => {
+    const problems = state.answer
+      ? observations(state, states)
+      : [{ code: UNREACHABLE, subject: "" }];
+    return problems.map(({ code, subject }) => `${state.name} ${code} ${subject}`);
+  });
+}
+
+/** Returns the state of a node, as far as the result of `problemIds()` has it. */
+function stateFromIds(name: string, ids: readonly string[]): NodeState {
+  const problems = ids.flatMap((id) => {
+    const [node, code = "", ...subject] = id.split(" ");
+    return node === name ? [{ code, subject: subject.join(" ") }] : [];
+  });
+  if (problems.some(({ code }) => code === UNREACHABLE)) return { name, node: name };
+  return { name, node: name, answer: create(NodeProblemsSchema, { problems }) };
+}
+
+/** A problem within its grace period is a part of a normal start. The pool does not wait for it. */
+function isConfirmed(symptom: Symptom): boolean {
+  return symptom.kind !== "problem" || symptom.diagnosis.causes.some(isSerious);
+}
+
+function symptomText(symptom: Symptom, states: readonly NodeState[]): string {
+  switch (symptom.kind) {
+    case "condition":
+      return symptom.text;
+    case "problem": {
+      const [host] = symptom.diagnosis.causes.flatMap(({ nodes }) => nodes);
+      const error = states.find(({ name }) => name === host)?.error;
+      return error === undefined ? symptom.text : `${symptom.text}: ${error}`;
+    }
+    case "workload":
+      return `${symptom.text}; ${SKIP_HINT}; ${exemptHint(symptom.namespace)}`;
+    case "workloadsUnknown":
+      return symptom.fault;
   }
 }

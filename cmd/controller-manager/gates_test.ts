@@ -1,7 +1,9 @@
 import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
 import type { KubeClient } from "$lib/kube/mod.ts";
 import { poolSpec } from "$lib/pool/mod.ts";
 import { testWorkload } from "$lib/workloads/testing.ts";
+import { NodeProblemsSchema } from "$proto/inspect/inspect_pb.ts";
 import { Gates } from "./gates.ts";
 import type { NodeApi } from "./node_api.ts";
 import { facts } from "./testing.ts";
@@ -12,12 +14,15 @@ const SPEC = poolSpec();
 
 /** Returns the gates of a cluster with one control plane, and the state that its nodes report. */
 function cluster() {
-  const state = { ready: 2, codes: ["disk.full"], holder: "" };
+  const state = { ready: 2, codes: ["disk.full"], confirmed: true, isOff: false, holder: "" };
   const api: Partial<NodeApi> = {
     workloads: () =>
       Promise.resolve({ workloads: [testWorkload({ ready: state.ready })], skipped: [] }),
-    problems: () =>
-      Promise.resolve(state.codes.map((code) => ({ code, subject: "", summary: "" }))),
+    problems() {
+      if (state.isOff) return Promise.reject(new Error("no route to host"));
+      const problems = state.codes.map((code) => ({ code, confirmed: state.confirmed }));
+      return Promise.resolve(create(NodeProblemsSchema, { problems }));
+    },
     lock({ holder, release }) {
       state.holder = release ? "" : state.holder || holder;
       return Promise.resolve(state.holder);
@@ -44,7 +49,29 @@ Deno.test("Gates report a lost pod and a new problem, but no problem from before
   );
   assert.equal(await regression(poolSpec({ healthChecks: { workloads: false } })), undefined);
   state.codes.push("pods.noNetwork");
-  assert.match(`${await regression()}`, /^plane: .*pods\.noNetwork/);
+  assert.match(`${await regression()}`, /^plane, worker: .*pods\.noNetwork/);
+});
+
+Deno.test("Gates ignore a minor problem, and one within its grace period", async () => {
+  const { state, gates } = cluster();
+  const baseline = await gates.measure([WORKER], SPEC, undefined, signal);
+  state.codes = ["dns.serverSilent"];
+  assert.equal(await gates.regression(WORKER, SPEC, baseline, signal), undefined);
+  state.codes = ["service.down"];
+  state.confirmed = false;
+  assert.equal(await gates.regression(WORKER, SPEC, baseline, signal), undefined);
+});
+
+Deno.test("Gates report a node that does not answer only if it has answered before", async () => {
+  const { state, gates } = cluster();
+  const whileOn = await gates.measure([WORKER], SPEC, undefined, signal);
+  state.isOff = true;
+  const whileOff = await gates.measure([WORKER], SPEC, undefined, signal);
+  assert.match(
+    `${await gates.regression(WORKER, SPEC, whileOn, signal)}`,
+    /\[node\.unreachable\]: no route to host$/,
+  );
+  assert.equal(await gates.regression(WORKER, SPEC, whileOff, signal), undefined);
 });
 
 Deno.test("Gates keep the workloads of the upgrades that are in progress", async () => {

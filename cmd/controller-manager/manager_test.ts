@@ -1,7 +1,9 @@
 import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
 import { systemClock } from "$lib/clock/mod.ts";
 import type { KubeClient, KubeNode, ResourceType } from "$lib/kube/mod.ts";
 import { type Pool, POOLS, type PoolStatus } from "$lib/pool/mod.ts";
+import { NodeProblemsSchema } from "$proto/inspect/inspect_pb.ts";
 import { Manager } from "./manager.ts";
 import type { NodeApi } from "./node_api.ts";
 import { BEFORE, testNode, testPool } from "./testing.ts";
@@ -47,7 +49,7 @@ async function upgraded(
       snapshot: () => Promise.resolve({ ...BEFORE, bootId: machines[address]! }),
       bootId: () => Promise.resolve(machines[address]!),
       unhealthyService: () => Promise.resolve(undefined),
-      problems: () => Promise.resolve([]),
+      problems: () => Promise.resolve(create(NodeProblemsSchema)),
       workloads: () => Promise.resolve({ workloads: [], skipped: [] }),
       lock: ({ holder }) => Promise.resolve(holder),
       upgrade: () => {

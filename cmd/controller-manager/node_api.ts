@@ -1,9 +1,9 @@
 /** Calls the Talos API of the nodes. */
+import { create } from "@bufbuild/protobuf";
 import { Code, ConnectError, createClient } from "@connectrpc/connect";
 import type { Clock } from "$lib/clock/mod.ts";
 import { serviceState } from "$lib/health/mod.ts";
 import type { NodeRecord, PoolSpec } from "$lib/pool/mod.ts";
-import { PROBLEM_TYPES, type ProblemCode } from "$lib/problems/mod.ts";
 import { NODE_UPGRADE, UpgradeStatus } from "$lib/resources/mod.ts";
 import type { LockCall } from "$lib/rollout/mod.ts";
 import { type Identity, type SessionTransport, tlsTransport } from "$lib/grpc/mod.ts";
@@ -12,7 +12,11 @@ import { logChanges, messageOf } from "$lib/text/mod.ts";
 import { BOOT_ID_FILE, parseReleaseSnapshot, type ReleaseSnapshot } from "$lib/upgrade/mod.ts";
 import type { WorkloadList } from "$lib/workloads/mod.ts";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";
-import { InspectService, type Problem } from "$proto/inspect/inspect_pb.ts";
+import {
+  InspectService,
+  type NodeProblems,
+  NodeProblemsSchema,
+} from "$proto/inspect/inspect_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
 import type { Answer } from "./progress.ts";
@@ -38,8 +42,6 @@ interface UpgradeRequest {
   readonly skipWorkloadCheck?: boolean;
 }
 
-type NodeProblem = Pick<Problem, "code" | "subject" | "summary">;
-
 /** The calls that an upgrade needs. */
 export interface NodeApi {
   /**
@@ -50,8 +52,8 @@ export interface NodeApi {
   bootId(signal: AbortSignal): Promise<string>;
   /** Returns which service is unhealthy, or undefined. @throws {Error} */
   unhealthyService(signal: AbortSignal): Promise<string | undefined>;
-  /** Returns the confirmed problems that are not minor. @throws {Error} */
-  problems(signal: AbortSignal): Promise<readonly NodeProblem[]>;
+  /** Asks the node for its problems. @throws {Error} */
+  problems(signal: AbortSignal): Promise<NodeProblems>;
   /** Asks a control plane for the workloads. @throws {Error} */
   workloads(signal: AbortSignal): Promise<WorkloadList>;
   /** Takes or frees the lock of the cluster through a control plane. */
@@ -112,11 +114,10 @@ export class TalosNode implements NodeApi {
     return unhealthy && `service "${unhealthy.id}" is not healthy: ${unhealthy.message}`;
   }
 
-  async problems(signal: AbortSignal): Promise<NodeProblem[]> {
+  async problems(signal: AbortSignal): Promise<NodeProblems> {
     const inspect = createClient(InspectService, this.#transport);
     const { messages } = await withApiErrors(() => inspect.problems({}, { signal }));
-    return messages.flatMap(({ problems }) => problems)
-      .filter(({ code, confirmed }) => confirmed && !PROBLEM_TYPES[code as ProblemCode]?.isMinor);
+    return messages[0] ?? create(NodeProblemsSchema);
   }
 
   async workloads(signal: AbortSignal): Promise<WorkloadList> {

@@ -1,10 +1,10 @@
 /** Computes before a run what its configurations do to pods and to the identity of nodes. */
 import { isControlPlane, type MachineConfig, taintOf } from "$lib/config/mod.ts";
+import { hostOfNode, type NodeState } from "$lib/rollout/state.ts";
 import { exemptHint } from "$lib/workloads/mod.ts";
 import type { PlacementEffect } from "$proto/cluster/cluster_pb.ts";
 import { staticAddresses } from "../nodes/machine_configs.ts";
 import { callFault, type ClusterCalls } from "./cluster.ts";
-import { hostOfNode, type NodeState } from "./state.ts";
 
 /** A node with its configurations. `after` is undefined if the run leaves it alone. */
 export interface PlannedNode {

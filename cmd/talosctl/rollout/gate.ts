@@ -4,6 +4,14 @@ import { pollUntil, retry, systemClock } from "$lib/clock/mod.ts";
 import { hasQuorum } from "$lib/diagnosis/etcd_clusters.ts";
 import { listedMembers } from "$lib/diagnosis/evidence.ts";
 import { requiredWorkloads, RUNNING_SECONDS, STABLE_SECONDS } from "$lib/rollout/mod.ts";
+import { answers, newProblems, type NodeState } from "$lib/rollout/state.ts";
+import {
+  type Baseline,
+  type CheckScope,
+  findSymptoms,
+  type Observation,
+  type Symptom,
+} from "$lib/rollout/symptoms.ts";
 import { formatDuration, logChanges } from "$lib/text/mod.ts";
 import { exemptHint, hasUnavailableReplicas, skippedText } from "$lib/workloads/mod.ts";
 import type { Workload } from "$proto/cluster/cluster_pb.ts";
@@ -22,17 +30,8 @@ import {
   lastKept,
   RECENT_SECONDS,
 } from "./spread.ts";
-import { answers, type Member, newProblems, type NodeState, readStates } from "./state.ts";
-import {
-  type Baseline,
-  type CheckScope,
-  findSymptoms,
-  type Observation,
-  probeDelayMs,
-  type Symptom,
-  type SymptomTimes,
-  track,
-} from "./symptoms.ts";
+import { type Member, readStates } from "./state.ts";
+import { probeDelayMs, symptomError, type SymptomTimes, track } from "./symptoms.ts";
 
 export const POLL_MS = 2_000;
 const MAX_PAUSE_MS = 20_000;
@@ -252,10 +251,6 @@ export class Gate {
     ]);
     return { states, ...read };
   }
-}
-
-function symptomError(when: string, { text, details }: Symptom): Error {
-  return new Error([`${when}, ${text}`, ...details].join("\n"));
 }
 
 /** Returns the fields that nodes have changed in the last minutes. */

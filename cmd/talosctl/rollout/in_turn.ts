@@ -1,6 +1,7 @@
 /** Runs a rollout for the commands that take their nodes from the talosconfig or from `--nodes`. */
 import type { Values } from "$lib/cli/mod.ts";
 import type { NodeReport } from "$lib/diagnosis/evidence.ts";
+import { answers } from "$lib/rollout/state.ts";
 import type { Client } from "../client/client.ts";
 import { NodesError } from "../client/errors.ts";
 import { type ApplyMode, machineConfigOf, type NodeConfig } from "../nodes/machine_configs.ts";
@@ -13,7 +14,7 @@ import { type CONFIG_RUN_FLAGS, readPace } from "./flags.ts";
 import { forecast } from "./forecast.ts";
 import { printResult, refusedRun } from "./result.ts";
 import { Rollout, type RolloutOptions, type Step, StopError } from "./rollout.ts";
-import { answers, type Member, readStates } from "./state.ts";
+import { type Member, readStates } from "./state.ts";
 
 export type RunOptions = Partial<Omit<RolloutOptions, "signal" | "note" | "progress" | "flags">>;
 

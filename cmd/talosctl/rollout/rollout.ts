@@ -9,6 +9,7 @@
 import { retry, systemClock } from "$lib/clock/mod.ts";
 import { hasQuorum } from "$lib/diagnosis/etcd_clusters.ts";
 import type { ClusterLock } from "$lib/rollout/mod.ts";
+import type { NodeState } from "$lib/rollout/state.ts";
 import { formatDuration, logChanges } from "$lib/text/mod.ts";
 import { failureOf, NodesError } from "../client/errors.ts";
 import { isDrainRefusal } from "../client/node_texts.ts";
@@ -22,7 +23,7 @@ import type { Pace } from "./flags.ts";
 import { Gate, type RunIntent } from "./gate.ts";
 import { resultLines, type RunResult, type StepState } from "./result.ts";
 import { type Intent, type KeptChange } from "./spread.ts";
-import { type Member, type NodeState, readStates, RETURN_MS, turnFault } from "./state.ts";
+import { type Member, readStates, RETURN_MS, turnFault } from "./state.ts";
 import { foreignProblem, REPORT_MS } from "./symptoms.ts";
 import { findEdit, putBack, unstage } from "./undo.ts";
 import { restoreCommand, undoCommands } from "./undo_commands.ts";

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
+import { newProblems } from "$lib/rollout/state.ts";
 import { testWorkload } from "$lib/workloads/testing.ts";
 import { testState } from "../testing/states.ts";
 import { earlierChanges, earlierHarm, type KeptChange } from "./spread.ts";
-import { newProblems } from "./state.ts";
 
 const PROFILE = "cluster.scheduler.config";
 const TAINT = "machine.nodeTaints.gpu";

@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import { requiredWorkloads } from "$lib/rollout/mod.ts";
+import { findSymptoms, type Observation } from "$lib/rollout/symptoms.ts";
 import { testWorkload } from "$lib/workloads/testing.ts";
 import { switchedOff, testState } from "../testing/states.ts";
-import { findSymptoms, foreignProblem, type Observation, probeDelayMs, track } from "./symptoms.ts";
+import { foreignProblem, probeDelayMs, track } from "./symptoms.ts";
 
 const HEALTHY = [testState("w1"), testState("w2")];
 const BEFORE = { states: HEALTHY, workloads: requiredWorkloads([testWorkload()]) };
@@ -38,7 +39,7 @@ for (const [title, changed, isDisruptive, text, seconds] of CASES) {
     const now = { states: HEALTHY, workloads: [testWorkload()], ...changed };
     const [symptom, ...more] = findSymptoms(BEFORE, now, { hosts: ["w1"], isDisruptive });
     assert.match(symptom!.text, text);
-    assert.deepEqual([symptom!.patienceMs, more], [seconds * 1_000, []]);
+    assert.deepEqual([symptom!.toleranceMs, more], [seconds * 1_000, []]);
   });
 }
 
@@ -49,7 +50,7 @@ Deno.test("findSymptoms() ignores a problem from before the run", () => {
 });
 
 Deno.test("track() counts the time of a symptom again after a break", () => {
-  const symptom = { key: "a", text: "", details: [], patienceMs: 10 };
+  const symptom = { kind: "condition", key: "a", text: "", toleranceMs: 10 } as const;
   const { times } = track(new Map(), [symptom], 0);
   assert.equal(track(times, [symptom], 10).overdue, symptom);
   assert.equal(track(track(times, [], 5).times, [symptom], 10).overdue, undefined);
@@ -63,7 +64,7 @@ for (
     ["a problem of pods on an untouched node", testState("w2", "pods.noRoom"), ["w1"], false],
   ] as const
 ) {
-  Deno.test(`foreignProblem() ${isForeign ? "excuses" : "blames"} the run for ${title}`, () => {
+  Deno.test(`foreignProblem() ${isForeign ? "does not blame" : "blames"} the run for ${title}`, () => {
     assert.equal(foreignProblem(HEALTHY, [HEALTHY[0]!, state], touched) !== undefined, isForeign);
   });
 }

@@ -1,5 +1,6 @@
 /** Gives a node the configuration that it had before a run. */
 import { pollUntil, systemClock } from "$lib/clock/mod.ts";
+import { unmet } from "$lib/rollout/state.ts";
 import {
   ApplyConfigurationRequest_Mode as Mode,
   MachineService,
@@ -8,7 +9,7 @@ import { readConfig, sendOptions } from "../nodes/machine_configs.ts";
 import { type WaitOptions, waitUntil } from "../nodes/upgrade_wait.ts";
 import type { ConfigEdit } from "./change.ts";
 import { POLL_MS } from "./gate.ts";
-import { activity, type Member, readStates, RETURN_MS, unmet } from "./state.ts";
+import { activity, type Member, readStates, RETURN_MS } from "./state.ts";
 
 /** Where a node has the configuration of a run. */
 export type Holding = "running" | "staged" | "nowhere" | "replaced";

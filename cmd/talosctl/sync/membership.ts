@@ -3,6 +3,7 @@ import { retry } from "$lib/clock/mod.ts";
 import { diagnose, isSerious } from "$lib/diagnosis/diagnose.ts";
 import { hasQuorum } from "$lib/diagnosis/etcd_clusters.ts";
 import { TYPES } from "$lib/kube/mod.ts";
+import { answers, type NodeState } from "$lib/rollout/state.ts";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { isValueWarning } from "../client/node_texts.ts";
@@ -11,7 +12,7 @@ import { KubeAccess } from "../kubernetes/access.ts";
 import { followStop, readBootState, resetFailure } from "../nodes/stop_wait.ts";
 import { waitUntil } from "../nodes/upgrade_wait.ts";
 import { POLL_MS } from "../rollout/gate.ts";
-import { answers, type NodeState, readStates, RETURN_MS } from "../rollout/state.ts";
+import { readStates, RETURN_MS } from "../rollout/state.ts";
 import type { NodeWork } from "./nodes.ts";
 
 /** The limit is long, because the node may encrypt STATE first. */

@@ -11,11 +11,12 @@ import {
 import { isUntrusted } from "$lib/diagnosis/evidence.ts";
 import { advice, adviceText, problemText } from "$lib/problems/mod.ts";
 import type { MachineConfig } from "$lib/config/mod.ts";
+import { answers, type NodeState } from "$lib/rollout/state.ts";
 import type { ReleaseSnapshot } from "$lib/upgrade/mod.ts";
 import { compareVersions, parseKubernetesRelease } from "$lib/version/kubernetes.ts";
 import { pathFault } from "../kubernetes/images.ts";
 import type { FolderNode, Rendered } from "../folder/mod.ts";
-import { activity, answers, heartbeatMs, type NodeState } from "../rollout/state.ts";
+import { activity, heartbeatMs } from "../rollout/state.ts";
 
 export interface Request {
   /** The hosts that `--nodes-filter` selects. */

@@ -1,10 +1,11 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
+import { newProblems } from "$lib/rollout/state.ts";
 import { EtcdState, KubernetesNodeSchema, NodeProblemsSchema } from "$proto/inspect/inspect_pb.ts";
 import type { FolderNode, Rendered } from "../folder/mod.ts";
 import { type Facts, makePlan, type NodeFacts, planLines } from "./plan.ts";
 import { batches } from "./run.ts";
-import { newProblems, turnFault } from "../rollout/state.ts";
+import { turnFault } from "../rollout/state.ts";
 
 function answer(etcd: EtcdState, trial = "", ...codes: string[]) {
   const problems = codes.map((code) => ({ code, confirmed: true }));

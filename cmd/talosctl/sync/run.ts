@@ -2,6 +2,7 @@
 import { isDeepStrictEqual } from "node:util";
 import { UsageError } from "$lib/cli/mod.ts";
 import { hasQuorum } from "$lib/diagnosis/etcd_clusters.ts";
+import { answers, newProblems } from "$lib/rollout/state.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { parseKubernetesRelease } from "$lib/version/kubernetes.ts";
 import { localEndpoint, openLocalPorts } from "../cluster/of_folder.ts";
@@ -15,7 +16,7 @@ import { forecast, type Overrides } from "../rollout/forecast.ts";
 import { kubernetesSteps, stopAtSkippedNodes } from "../rollout/kubernetes.ts";
 import { printResult, refusedRun, type RunResult } from "../rollout/result.ts";
 import { Rollout, type Step as RolloutStep, StopError } from "../rollout/rollout.ts";
-import { answers, newProblems, readStates } from "../rollout/state.ts";
+import { readStates } from "../rollout/state.ts";
 import type { Nodes, Run } from "./nodes.ts";
 import {
   type Facts,

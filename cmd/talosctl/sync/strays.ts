@@ -3,8 +3,9 @@
  * without a match are strays. A worker chooses the address of its Node, so an address alone never
  * proves that it is an etcd member.
  */
+import type { NodeState } from "$lib/rollout/state.ts";
 import type { KubernetesNode, Members } from "$proto/inspect/inspect_pb.ts";
-import type { Member, NodeState } from "../rollout/state.ts";
+import type { Member } from "../rollout/state.ts";
 
 export interface EtcdMember {
   readonly id: bigint;

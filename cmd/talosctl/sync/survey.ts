@@ -12,6 +12,7 @@ import {
 } from "$lib/config/mod.ts";
 import { hasQuorum } from "$lib/diagnosis/etcd_clusters.ts";
 import { isUntrusted, kubernetesNodeOf, listedMembers } from "$lib/diagnosis/evidence.ts";
+import { answers } from "$lib/rollout/state.ts";
 import { compareVersions, imageRelease } from "$lib/version/kubernetes.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
@@ -25,7 +26,7 @@ import { ask } from "../nodes/reports.ts";
 import { readReleaseSnapshot } from "../nodes/upgrade_wait.ts";
 import type { Nodes } from "./nodes.ts";
 import type { Facts, NodeFacts, Request } from "./plan.ts";
-import { answers, readStates } from "../rollout/state.ts";
+import { readStates } from "../rollout/state.ts";
 import { findStrays, memberOf, withoutOtherMachine } from "./strays.ts";
 
 /** The effects on a worker that gets the configuration of a control plane. */

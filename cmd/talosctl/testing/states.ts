@@ -2,8 +2,8 @@
 import { create } from "@bufbuild/protobuf";
 import { durationFromMs } from "@bufbuild/protobuf/wkt";
 import { PROBLEM_TYPES, type ProblemCode } from "$lib/problems/mod.ts";
+import type { NodeState } from "$lib/rollout/state.ts";
 import { KubernetesNodeSchema, NodeProblemsSchema } from "$proto/inspect/inspect_pb.ts";
-import type { NodeState } from "../rollout/state.ts";
 
 /** Returns a ready worker. Its problems have begun a minute ago. */
 export function testState(name: string, ...codes: ProblemCode[]): NodeState {

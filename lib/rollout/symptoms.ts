@@ -1,0 +1,117 @@
+/** What has become worse since the start of a run, and how long that may last. */
+import type { Diagnosis, Explanation } from "$lib/diagnosis/diagnose.ts";
+import { workloadId } from "$lib/workloads/mod.ts";
+import type { Workload } from "$proto/cluster/cluster_pb.ts";
+import { lossText, lostWorkloads, type RequiredWorkload } from "./gate.ts";
+import { hostOfNode, newProblems, type NodeState, unmet } from "./state.ts";
+
+/** The cluster before the first step. */
+export interface Baseline {
+  readonly states: readonly NodeState[];
+  /** Empty if the run does not check workloads. */
+  readonly workloads: readonly RequiredWorkload[];
+}
+
+/** The cluster at one moment of a run. */
+export interface Observation {
+  readonly states: readonly NodeState[];
+  readonly workloads: readonly Workload[];
+  /** Why the workloads could not be read. */
+  readonly workloadsFault?: string | undefined;
+}
+
+export interface CheckScope {
+  /** The hosts that have to meet all conditions that they met before the run. */
+  readonly hosts: readonly string[];
+  /** Whether these hosts are new. They have to meet all conditions, and may need long for that. */
+  readonly isNew?: boolean;
+  /** Whether pods had to move or to restart, so that they fail until others have started. */
+  readonly isDisruptive: boolean;
+}
+
+interface SymptomBase {
+  /** Identifies the symptom across checks. */
+  readonly key: string;
+  readonly text: string;
+  /** How long it may last. Infinity leaves it to the time limit of the step. */
+  readonly toleranceMs: number;
+}
+
+/** Something that worked before the run, and does not work now. */
+export type Symptom = SymptomBase & SymptomSource;
+
+/** What the caller needs to explain a symptom, and to say how the check can be turned off. */
+type SymptomSource =
+  | { readonly kind: "condition" }
+  | { readonly kind: "problem"; readonly diagnosis: Diagnosis }
+  | { readonly kind: "workload"; readonly namespace: string }
+  | { readonly kind: "workloadsUnknown"; readonly fault: string };
+
+const TOLERANCE_MS = {
+  /** Some problems are brief: pods of other nodes exit once when etcd elects a leader. */
+  problem: 90_000,
+  failingPod: 60_000,
+  /** A pod may have to pull its image, to get its volume from another node, or to replay a log. */
+  startingPod: 10 * 60_000,
+} as const;
+
+/** Returns the symptoms, the most basic first. */
+export function findSymptoms(before: Baseline, now: Observation, scope: CheckScope): Symptom[] {
+  const diagnosis = newProblems(before.states, now.states);
+  const problems = diagnosis.causes.map((cause): Symptom => ({
+    kind: "problem",
+    key: `${cause.code} ${cause.subject} ${cause.confirmed}`,
+    text: problemText(cause),
+    diagnosis: { ...diagnosis, causes: [cause] },
+    toleranceMs: cause.confirmed && !scope.isNew ? TOLERANCE_MS.problem : Infinity,
+  }));
+  return [
+    ...conditionSymptoms(before, now, scope),
+    ...problems,
+    ...podSymptoms(before, now, scope),
+  ];
+}
+
+function problemText({ nodes, summary, code, confirmed, causeKnown }: Explanation): string {
+  const hosts = nodes.join(", ");
+  // Each start of a node has such problems for a while.
+  return confirmed || causeKnown ? `${hosts}: ${summary} [${code}]` : `${hosts} is starting`;
+}
+
+function conditionSymptoms(before: Baseline, now: Observation, scope: CheckScope): Symptom[] {
+  return now.states.filter(({ name }) => scope.hosts.includes(name)).flatMap((state) => {
+    const was = scope.isNew ? undefined : before.states.find(({ name }) => name === state.name);
+    // A node that this run has added was checked in its own step.
+    const awaited = was || scope.isNew ? unmet(state, was) : undefined;
+    if (awaited === undefined) return [];
+    const text = `${state.name}: ${awaited}`;
+    return [{ kind: "condition", key: text, text, toleranceMs: Infinity }];
+  });
+}
+
+function podSymptoms(before: Baseline, now: Observation, { isDisruptive }: CheckScope): Symptom[] {
+  if (before.workloads.length === 0) return [];
+  if (now.workloadsFault !== undefined) {
+    const toleranceMs = isDisruptive ? TOLERANCE_MS.startingPod : TOLERANCE_MS.problem;
+    const text = "Kubernetes does not list the workloads";
+    return [{
+      kind: "workloadsUnknown",
+      key: "workloads",
+      text,
+      fault: now.workloadsFault,
+      toleranceMs,
+    }];
+  }
+  return lostWorkloads(before.workloads, now.workloads).map((loss) => {
+    const { workload, needed } = loss;
+    const isStarting = workload.ready < needed &&
+      workload.failing.every(({ starting }) => starting);
+    return {
+      kind: "workload",
+      key: `${workloadId(workload)} ${isStarting}`,
+      text: lossText(loss, (node) => hostOfNode(node, now.states)),
+      namespace: workload.namespace,
+      toleranceMs: isStarting || isDisruptive ? TOLERANCE_MS.startingPod : TOLERANCE_MS.failingPod,
+    };
+  });
+}
