@@ -5,9 +5,10 @@ import {
   PROBLEM_TYPES,
   type ProblemCode,
   problemId,
+  problemType,
   rootCauses,
 } from "$lib/problems/mod.ts";
-import { type NodeReport, observations, type Observed } from "./evidence.ts";
+import { kubernetesNodeOf, type NodeReport, observations, type Observed } from "./evidence.ts";
 import { quotation, remedyText } from "./remedy.ts";
 
 /** A problem that one node or several have. */
@@ -21,7 +22,7 @@ export interface Finding {
   readonly nodes: readonly string[];
 }
 
-/** A root cause. This is the format of `talosctl why -o json`. */
+/** A root cause. */
 export interface Explanation extends Finding {
   readonly remedy: string;
   /** A remedy in the words of the node, for which this release has no row. */
@@ -79,6 +80,12 @@ function changesBefore(problem: Observed) {
     .toSorted((a, b) => a.beforeMs - b.beforeMs).slice(0, MAX_CHANGES);
 }
 
+/** Nodes share a cause only if they get the same advice. Each event has its own node and time. */
+function groupKey(root: Observed): string {
+  const node = problemType(root.code).isHistory ? root.node : "";
+  return JSON.stringify([problemId(root), root.advice, root.hint, node]);
+}
+
 /**
  * Returns the root causes of the problems of these nodes.
  *
@@ -95,11 +102,7 @@ export function diagnose(
   // The first node with a problem describes it for all, so control planes come first.
   const observed = reports.toSorted((a, b) => Number(!!b.isProven) - Number(!!a.isProven))
     .flatMap((report) => observations(report, cluster));
-  // The advice of one node is not shown as that for another one.
-  const groups = Map.groupBy(
-    rootCauses(observed),
-    ({ root }) => JSON.stringify([problemId(root), root.advice, root.hint]),
-  );
+  const groups = Map.groupBy(rootCauses(observed), ({ root }) => groupKey(root));
   const causes = [...groups.values()].map((same): Explanation => {
     const { root } = same[0]!;
     const all = same.flatMap(({ root, consequences }) => [root, ...consequences]);
@@ -123,9 +126,11 @@ export function diagnose(
       )),
     };
   });
-  const nodes = reports.map(({ node, answer }) => (
-    { node, hostname: answer?.hostname ?? "", answers: answer !== undefined }
-  ));
+  const nodes = reports.map((report) => {
+    const { node, answer } = report;
+    const hostname = answer?.hostname ?? kubernetesNodeOf(report, cluster)?.name ?? "";
+    return { node, hostname, answers: answer !== undefined };
+  });
   return { nodes, causes };
 }
 

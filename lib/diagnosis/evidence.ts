@@ -299,6 +299,28 @@ function cordonProblems(own: KubernetesNode | undefined, members: Members | unde
   return [{ ...problem, ...advising(advice("node.removeTaints", { node: own.name, removals })) }];
 }
 
+/** Returns the seconds since the kubelet of a node that does not answer has reached Kubernetes. */
+function silentSeconds(report: NodeReport, cluster: readonly NodeReport[]): number | undefined {
+  if (report.error === undefined) return undefined;
+  const age = kubernetesNodeOf(report, cluster)?.heartbeatAge;
+  if (!age || durationMs(age) <= HEARTBEAT_MS) return undefined;
+  return durationMs(age) / 1_000;
+}
+
+/** Returns an addition to the detail of a node that has failed together with others, or "". */
+function jointFailureText(report: NodeReport, cluster: readonly NodeReport[]): string {
+  const own = silentSeconds(report, cluster);
+  if (own === undefined) return "";
+  const together = cluster.filter((other) => {
+    const seconds = silentSeconds(other, cluster) ?? Infinity;
+    return Math.abs(seconds - own) <= HEARTBEAT_MS / 1_000;
+  });
+  const names = new Set(together.map((other) => kubernetesNodeOf(other, cluster)?.name));
+  if (names.size < 2) return "";
+  return `; ${names.size} nodes have lost contact with Kubernetes at the same time, so they ` +
+    "probably share a cause, such as a switch, a firewall or a host";
+}
+
 function etcdProblems(report: NodeReport, cluster: readonly NodeReport[]) {
   const problem = clusterProblem(report, cluster) ?? quorumProblem(report, cluster);
   if (!problem) return [];
@@ -336,12 +358,14 @@ export function observations(report: NodeReport, cluster: readonly NodeReport[])
     wasListed: listedMembers(cluster)?.removed.some(({ address }) => address === node) ?? false,
   };
   const cordoned = answer ? cordonProblems(evidence.kubernetesNode, listedMembers(cluster)) : [];
+  const jointFailure = jointFailureText(report, cluster);
   const isQuorumLost = !answer && isControlPlane && hasLostQuorum(cluster);
   return [...own, ...cordoned, ...etcdProblems(report, cluster)].map((one) => {
     const problem = { ...one, node, report };
     const rule = Object.hasOwn(RULES, one.code) ? RULES[one.code as ProblemCode] : undefined;
     const found = rule?.(problem, evidence);
-    const observed = { ...problem, ...found };
+    const detail = (found?.detail ?? problem.detail) + jointFailure;
+    const observed = { ...problem, ...found, detail };
     if (!isQuorumLost) return observed;
     return { ...observed, remedy: [...observed.remedy, advicePhrase(advice("etcd.recover"))] };
   });

@@ -79,5 +79,6 @@ export const CONFIG_PROBLEMS = {
     summary: "The last change of the configuration was rolled back",
     remedy: "correct the change and apply it again",
     isMinor: true,
+    isHistory: true,
   },
 } as const satisfies ProblemTable;

@@ -1,12 +1,12 @@
 /** Generates the table of problem codes. Run this file to write it. */
-import { PROBLEM_TYPES, tableRemedy } from "./problem.ts";
+import { PROBLEM_TYPES, type ProblemType, tableRemedy } from "./problem.ts";
 import { phraseText } from "./wording.ts";
 
 /** Returns the generated files by their path in the repository. */
 export function problemDocs(): Record<string, string> {
   const rows = Object.entries(PROBLEM_TYPES).map(([code, type]) => [
     `\`${code}\``,
-    type.summary + (type.isMinor ? " (minor)" : type.isSymptom ? " (symptom)" : ""),
+    type.summary + kindLabel(type),
     phraseText(tableRemedy(code, "NAME")).replace(/"([^"]+)"/g, "`$1`"),
     `${type.graceMs / 1_000} s`,
     type.failsTrial ? "yes" : type.isProbed ? "[probe](probes.md)" : "no",
@@ -18,17 +18,24 @@ export function problemDocs(): Record<string, string> {
     "<!-- Generated from lib/problems by `deno run -A lib/problems/docs.ts`. -->",
     "",
     "[`talosctl why`](../recover.md#ask-the-node) and `talosctl get problems` show these codes. They do",
-    "not change between releases. Of two root causes, the one that comes first here is shown first.",
+    "not change between releases. Of two serious causes, the one that comes first here is shown first.",
     "",
     "- **Grace:** a problem counts as new until it has lasted so long, because it can end by itself.",
     "- **Rolls back:** a change of the configuration is rolled back if it causes this problem.",
     "- **Minor:** the node can work in spite of it. **Symptom:** alone, it does not tell the cause.",
+    "- **History:** it is over. The node reports it for a while, and it is no cause of its own.",
     "",
     "<!-- deno-fmt-ignore -->",
     ...[header, header.map(() => "---"), ...rows].map((cells) => `| ${cells.join(" | ")} |`),
     "",
   ].join("\n");
   return { "docs/reference/problems.md": text };
+}
+
+function kindLabel({ isHistory, isMinor, isSymptom }: ProblemType): string {
+  if (isHistory) return " (history)";
+  if (isMinor) return " (minor)";
+  return isSymptom ? " (symptom)" : "";
 }
 
 if (import.meta.main) {

@@ -148,6 +148,7 @@ export const KUBERNETES_PROBLEMS = {
     summary: "The node has recreated a deleted add-on",
     remedy: "to remove it, first disable it in the configuration of each control plane",
     isMinor: true,
+    isHistory: true,
   },
   "kubernetes.apiAccessFailed": {
     summary: "Pods cannot get a talosconfig",

@@ -49,4 +49,5 @@ export {
   type Targets,
   wordingParts,
 } from "./wording.ts";
+export { damageSymptoms } from "./repairs.ts";
 export { isWorkerConsequence, isWorkerProblem } from "./workers.ts";

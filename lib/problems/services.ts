@@ -22,6 +22,7 @@ export const SERVICE_PROBLEMS = {
     summary: "The node has restarted a service that hung",
     remedy: ["if this happens again, report it with the archive of ", talosctl("support")],
     isMinor: true,
+    isHistory: true,
   },
   "node.damaged": {
     summary: "The node has lost state that it can rebuild",
@@ -33,6 +34,7 @@ export const SERVICE_PROBLEMS = {
     summary: "The node has repaired itself",
     remedy: "nothing; if this happens again, look for a privileged pod that changes the node",
     isMinor: true,
+    isHistory: true,
   },
   "extension.failed": {
     summary: "The service of an extension has failed",

@@ -29,6 +29,8 @@ export interface ProblemFacts {
    * another problem.
    */
   readonly isMinor?: true;
+  /** Set, together with `isMinor`, for an event that is over. `why` gives it no advice. */
+  readonly isHistory?: true;
   /**
    * Set if the problem only follows from another one. If nothing explains it, the cause is not
    * known.

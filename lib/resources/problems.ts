@@ -14,6 +14,7 @@ import {
   problemId,
   problemRemedy,
   type ProblemType,
+  problemType,
 } from "$lib/problems/mod.ts";
 import { hideLogins } from "$lib/text/mod.ts";
 import { define } from "./definition.ts";
@@ -74,7 +75,10 @@ export async function putProblems(
 ): Promise<void> {
   for (const problem of Array.from(problems, forReaders)) {
     const id = problemId(problem);
-    const startedMs = (await pass.find(ProblemResource, id))?.startedMs ?? clock.monotonic();
+    const known = await pass.find(ProblemResource, id);
+    // An event that happens again has the same ID, but another detail.
+    const isRepeated = problemType(problem.code).isHistory && known?.detail !== problem.detail;
+    const startedMs = known && !isRepeated ? known.startedMs : clock.monotonic();
     try {
       await pass.put(ProblemResource, id, { ...problem, startedMs });
     } catch (error) {

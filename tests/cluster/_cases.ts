@@ -1,7 +1,8 @@
 /** What the tables of harmful changes, valid changes and failures have in common. */
 import assert from "node:assert/strict";
 import { IMAGES, type MachineConfig, parseConfig } from "$lib/config/mod.ts";
-import type { Diagnosis, Explanation } from "$lib/diagnosis/diagnose.ts";
+import type { Explanation } from "$lib/diagnosis/diagnose.ts";
+import type { DiagnosisWithHistory } from "$lib/diagnosis/history.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { say } from "../support/served_images.ts";
 import { at, bootWith, HOST } from "./_why.ts";
@@ -164,14 +165,22 @@ export async function forceConfig(
   await bootWith(cluster, node, [], () => Deno.writeTextFile(path, config));
 }
 
+/** Returns what `why` says about the cluster. */
+export async function askWhy(
+  cluster: ContainerCluster,
+  flags: readonly string[] = [],
+): Promise<DiagnosisWithHistory> {
+  const { stdout, stderr } = await talosctl(cluster, ["why", "-o", "json", ...flags]);
+  assert.ok(stdout.startsWith("{"), `why has no answer: ${stderr}`);
+  return JSON.parse(stdout);
+}
+
 /** Returns the causes that `why` lists for the cluster. */
 export async function listCauses(
   cluster: ContainerCluster,
   flags: readonly string[] = [],
 ): Promise<readonly Explanation[]> {
-  const { stdout, stderr } = await talosctl(cluster, ["why", "-o", "json", ...flags]);
-  assert.ok(stdout.startsWith("{"), `why has no answer: ${stderr}`);
-  return (JSON.parse(stdout) as Diagnosis).causes;
+  return (await askWhy(cluster, flags)).causes;
 }
 
 export function describe({ nodes, code, subject, summary, detail, remedy }: Explanation): string {

@@ -1,7 +1,8 @@
 /** Causes failures on container nodes, and asks `talosctl why` about them. */
 import assert from "node:assert/strict";
 import { applyPatch, type PatchOperation } from "$lib/config/mod.ts";
-import { type Diagnosis, isSerious } from "$lib/diagnosis/diagnose.ts";
+import { isSerious } from "$lib/diagnosis/diagnose.ts";
+import type { DiagnosisWithHistory } from "$lib/diagnosis/history.ts";
 import { hoursMs, issueServerLeaf, type PemPair, sans, tlsKey } from "$lib/pki/mod.ts";
 import type { ProblemCode } from "$lib/problems/mod.ts";
 import { run } from "../../cmd/talosctl/cluster/containers/host_tools.ts";
@@ -15,10 +16,13 @@ const CASE_MS = Number(Deno.env.get("WHY_CASE_MS") ?? 150_000);
 const STABLE_SECONDS = 10;
 
 /** Runs `talosctl why` for a node, or for the whole cluster. Checks its exit status. */
-export async function why(cluster: ContainerCluster, ...args: string[]): Promise<Diagnosis> {
+export async function why(
+  cluster: ContainerCluster,
+  ...args: string[]
+): Promise<DiagnosisWithHistory> {
   const { code, stdout, stderr } = await cluster.user.run(["why", "-o", "json", ...args]);
   assert.notEqual(code, 1, stderr);
-  const diagnosis: Diagnosis = JSON.parse(stdout);
+  const diagnosis: DiagnosisWithHistory = JSON.parse(stdout);
   assert.equal(code, diagnosis.causes.some(isSerious) ? 2 : 0);
   return diagnosis;
 }

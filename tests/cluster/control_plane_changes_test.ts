@@ -83,12 +83,13 @@ containerTest("the node recreates deleted add-ons, unless they are disabled", as
   assert.ok((await set("/cluster/coreDNS", { disabled: true })).isKept);
   await kubectl("delete", ...addons);
   await eventually(async () => {
-    const { causes } = await why(cluster);
-    assert.deepEqual(causes.map(({ code, subject }) => `${code}/${subject}`).toSorted(), [
+    const { causes, history } = await why(cluster);
+    assert.deepEqual(causes, []);
+    assert.deepEqual(history.map(({ code, subject }) => `${code}/${subject}`).toSorted(), [
       "addon.recreated/kube-flannel",
       "addon.recreated/kube-proxy",
     ]);
-    assert.match(causes.map(({ remedy }) => remedy).join(), /"disabled: true" in cluster\.proxy/);
+    assert.match(history.map(({ remedy }) => remedy).join(), /"disabled: true" in cluster\.proxy/);
   });
   const present = await kubectl("get", "daemonsets,deployments", "-o", "name");
   assert.deepEqual(present.trim().split("\n"), addons.slice(0, 2));

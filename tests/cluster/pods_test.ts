@@ -113,8 +113,8 @@ containerTest("nodes restart services that hang and report it, and pods keep run
   await suspend(MASTER, / trustd$/);
   for (const [node, id] of [[WORKER, "cri"], [MASTER, "trustd"]] as const) {
     await eventually(async () => {
-      const { causes } = await why(cluster, ...at(cluster, node));
-      assert.deepEqual(causes.map(problemId), [`service.restarted/${id}`]);
+      const { causes, history } = await why(cluster, ...at(cluster, node));
+      assert.deepEqual([causes, history.map(problemId)], [[], [`service.restarted/${id}`]]);
     }, 180_000);
   }
   await cluster.talosctl(WORKER, "service", "cri", "restart");

@@ -148,6 +148,54 @@ Deno.test("talosctl health lets the nodes probe, and waits for a probe that has 
   assert.deepEqual([code, cluster.probeRequests], [1, 2]);
 });
 
+Deno.test("talosctl why gives a repair one line, and still says what it has checked", async () => {
+  const cluster = new Cluster();
+  const repair = { code: "node.repaired", subject: "kube-proxy", detail: "it has hung" };
+  cluster.answers[C]!.problems = [{ ...repair, age: { seconds: 600n }, confirmed: true }];
+  const { code, stdout, stderr } = await cluster.run("why", "--all");
+  assert.equal(
+    stdout,
+    `Earlier: 10 min ago on ${C} (c): The node has repaired itself (kube-proxy): it has hung\n`,
+  );
+  assert.match(stderr, /^Checked: [^]*^Not checked: .*\nNo known problem on 2 nodes\.\n$/m);
+  assert.equal(code, 0);
+  assert.doesNotMatch((await cluster.run("status")).stdout, /repaired/);
+});
+
+Deno.test("talosctl why answers with a fresh repair, and gives no advice for its symptoms", async () => {
+  const cluster = new Cluster();
+  cluster.answers[W]!.problems = [
+    { code: "pods.staleServices", age: { seconds: 20n } },
+    { code: "node.repaired", subject: "kube-proxy", age: { seconds: 5n }, confirmed: true },
+  ];
+  const { stdout } = await cluster.run("why");
+  assert.match(stdout, /^10.*\[node\.repaired\]\n[^]*Effects: +Changes of Services/);
+  assert.doesNotMatch(stdout, /To do|Earlier/);
+});
+
+Deno.test("talosctl why names the workers that do not answer, and says if they failed at once", async () => {
+  const cluster = new Cluster();
+  delete cluster.answers[W];
+  const why = async (...silentSeconds: bigint[]) => {
+    cluster.nodes.splice(
+      1,
+      Infinity,
+      ...silentSeconds.map((seconds, at) => ({
+        name: `w${at}`,
+        address: `10.0.0.${at + 2}`,
+        tainted: false,
+        cordoned: false,
+        heartbeatAge: { seconds },
+      })),
+    );
+    return (await cluster.run("why")).stdout;
+  };
+  const together = await why(100n, 108n);
+  assert.match(together, /^10\.0\.0\.2 \(w0\), 10\.0\.0\.3 \(w1\): The node does not answer/);
+  assert.match(together, /2 nodes have lost contact with Kubernetes at the same time/);
+  assert.doesNotMatch(await why(100n, 900n), /same time/);
+});
+
 Deno.test("talosctl why tells a machine that is off from a blocked port and a small MTU", async () => {
   const cluster = new Cluster();
   delete cluster.answers[W];

@@ -1,5 +1,6 @@
 /** The state that flannel and kube-proxy keep up on a node. */
 import { exists, readIfPresent } from "$lib/files/mod.ts";
+import { damageSymptoms } from "$lib/problems/mod.ts";
 import type { Container } from "$proto/runtime/runtime_pb.ts";
 import { flannelPeers, listGateways } from "../probes/peers.ts";
 import { proxyHealth } from "../probes/proxy.ts";
@@ -18,7 +19,7 @@ const TUNNEL = "flannel.1";
 export function flannelAddon({ nodeAnnotations, hasNatTable, isStopped }: FlannelDeps): Addon {
   return {
     name: "kube-flannel",
-    explains: ["cluster:pods.noNetwork", "pods.noEgress", "pods.notStarting", "node.noPodNetwork"],
+    explains: damageSymptoms("kube-flannel"),
     parts: [{
       loss: "the process of flannel is stopped",
       isIntact: async ({ signal }, container) => !await isStopped(container, signal),
@@ -51,7 +52,7 @@ export function flannelAddon({ nodeAnnotations, hasNatTable, isStopped }: Flanne
 
 export const PROXY_ADDON: Addon = {
   name: "kube-proxy",
-  explains: ["pods.noService", "pods.staleServices"],
+  explains: damageSymptoms("kube-proxy"),
   parts: [{
     loss: "kube-proxy does not answer its health check",
     async isIntact({ problems, signal }) {

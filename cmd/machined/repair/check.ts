@@ -52,14 +52,15 @@ export function repairCheck(deps: RepairDeps): ProblemCheck {
       repairs = repairs.filter(({ atMs }) => nowMs - atMs < REPAIR_LIMIT.periodMs);
       const problems: Problem[] = [];
       for (const damage of found) {
+        const earlier = repairs.filter(({ subject }) => subject === damage.subject).length;
         const decision = decide(damage, {
           lastedMs: nowMs - (firstSeenMs.get(damage.subject) ?? nowMs),
-          repairs: repairs.filter(({ subject }) => subject === damage.subject).length,
+          repairs: earlier,
           isOnTrial: await deps.isOnTrial(),
         });
         if (decision !== "exhausted") search.repeatSoon();
         if (decision === "repair") {
-          repairs.push(await attempt(damage, deps, search.signal));
+          repairs.push(await attempt(damage, earlier, deps, search.signal));
           firstSeenMs.delete(damage.subject);
         } else if (decision !== "onTrial") problems.push(damageProblem(damage, decision));
       }
@@ -68,8 +69,10 @@ export function repairCheck(deps: RepairDeps): ProblemCheck {
   };
 }
 
+/** @param earlier the number of attempts for the same subject in the last hour */
 async function attempt(
   damage: Damage,
+  earlier: number,
   { clock, log }: RepairDeps,
   signal: AbortSignal,
 ): Promise<Repair> {
@@ -78,7 +81,8 @@ async function attempt(
   log(`repairing ${subject}: ${detail}`);
   try {
     await damage.repair(signal);
-    return { subject, atMs, report: `${detail}, so the node has ${done}` };
+    const count = earlier === 0 ? "" : ` (repair ${earlier + 1} within an hour)`;
+    return { subject, atMs, report: `${detail}, so the node has ${done}${count}` };
   } catch (error) {
     log(`Cannot repair ${subject}: ${messageOf(error)}`);
     return { subject, atMs };

@@ -46,6 +46,15 @@ Deno.test("repairCheck() repairs damage that has lasted, and reports that", asyn
   assert.equal(report?.detail, "it is down, so the node has restarted it");
 });
 
+Deno.test("repairCheck() reports a second repair with its own time", async () => {
+  await using node = await damagedNode();
+  await node.wait(10_000);
+  const first = await node.problem("node.repaired");
+  while (node.repairs < 2) await node.wait(10_000);
+  const second = await node.problem("node.repaired");
+  assert.ok(first && second && second.startedMs > first.startedMs);
+});
+
 Deno.test("repairCheck() stops after three repairs in an hour, and names the command", async () => {
   await using node = await damagedNode();
   for (let minute = 0; minute < 20; minute++) await node.wait(60_000);

@@ -1,6 +1,6 @@
 /** Removes a checkpoint that keeps the kubelet from starting, as each boot does. */
 import { exists, removeIfPresent } from "$lib/files/mod.ts";
-import { advice, problemType } from "$lib/problems/mod.ts";
+import { advice, damageSymptoms, problemType } from "$lib/problems/mod.ts";
 import { ASSIGNMENT_FILES } from "../kubernetes/kubelet/pods.ts";
 import type { Damage, DamageFinder } from "./damage.ts";
 
@@ -33,7 +33,7 @@ export function damagedCheckpoints({ directory, listen }: CheckpointDeps): Damag
         subject: name,
         detail: `the kubelet cannot use its checkpoint ${path}`,
         done: "removed that file",
-        explains: ["service.exited/kubelet", "service.down/kubelet"],
+        explains: damageSymptoms(name),
         remedy: advice("repair.reboot"),
         delayMs: 0,
         async repair() {

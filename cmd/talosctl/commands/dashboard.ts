@@ -1,6 +1,7 @@
 import { flag, parseDurationMs } from "$lib/cli/mod.ts";
 import { systemClock } from "$lib/clock/mod.ts";
 import { diagnose } from "$lib/diagnosis/diagnose.ts";
+import { withHistory } from "$lib/diagnosis/history.ts";
 import type { Client } from "../client/client.ts";
 import { collect, NO_HISTORY, type NodeHistory, withSample } from "../dashboard/sample.ts";
 import {
@@ -116,7 +117,7 @@ class Dashboard {
         notes: [],
       }));
       if (signal.aborted) return;
-      const diagnosis = diagnose(reports, Date.now(), { others });
+      const diagnosis = withHistory(diagnose(reports, Date.now(), { others }));
       this.#statuses = nodeStatuses(reports, [...reports, ...others], diagnosis);
       this.#draw();
       await systemClock.sleep(Math.max(STATUS_MS, this.intervalMs), signal);

@@ -1,9 +1,9 @@
 import { ExitStatus, flag } from "$lib/cli/mod.ts";
-import { isSerious } from "$lib/diagnosis/diagnose.ts";
+import { type Diagnosis, isSerious } from "$lib/diagnosis/diagnose.ts";
 import type { NodeReport } from "$lib/diagnosis/evidence.ts";
 import { SKIP_REASONS } from "$lib/problems/mod.ts";
 import { type Examination, examine, examineInMaintenance } from "../nodes/examine.ts";
-import { diagnosisLines } from "../output/diagnosis.ts";
+import { diagnosisLines, historyLines } from "../output/diagnosis.ts";
 import { encoding } from "../output/printer.ts";
 import { clusterFlags, command, type Session } from "../session.ts";
 
@@ -76,29 +76,35 @@ The exit status is 2 with a problem that is neither minor nor new, 1 after an er
     }),
   },
   async run({ all, insecure, output }, session: Session) {
-    const { reports, notes, diagnosis, pods } = await examineTarget(session, insecure);
+    const examination = await examineTarget(session, insecure);
+    const { reports, notes, diagnosis, pods } = examination;
     const encode = await encoding(output);
     const skipped = (pods?.skipped ?? []).map((text) => `Not fully checked: ${text}.`);
     for (const note of [...notes, ...skippedLines(reports), ...skipped]) session.out.note(note);
-    const color = diagnosis.causes.some(isSerious) ? "red" : "yellow";
+    const hasProblem = diagnosis.causes.some((cause) => all || isSerious(cause));
     if (encode) session.out.write(encode(diagnosis));
     else {
-      for (const line of diagnosisLines(diagnosis, { all })) {
-        session.out.line(line, /^\S/.test(line) ? color : undefined);
-      }
+      printCauses(session, diagnosis, all);
+      if (!hasProblem) { for (const line of verdictLines(examination)) session.out.note(line); }
+      for (const line of historyLines(diagnosis, { all })) session.out.line(line);
     }
-    if (diagnosis.causes.some((cause) => all || isSerious(cause))) {
-      throw new ExitStatus(HAS_PROBLEM);
-    }
-    if (encode) return;
-    const asked = reports.length === 1 ? reports[0]?.node : `${reports.length} nodes`;
-    if (diagnosis.causes.length > 0) {
-      return session.out.note(`Only minor or new problems on ${asked}.`);
-    }
-    for (const line of scopeLines(reports, pods !== undefined)) session.out.note(line);
-    session.out.note(`No known problem on ${asked}.`);
+    if (hasProblem) throw new ExitStatus(HAS_PROBLEM);
   },
 });
+
+function printCauses(session: Session, diagnosis: Diagnosis, all: boolean): void {
+  const color = diagnosis.causes.some(isSerious) ? "red" : "yellow";
+  for (const line of diagnosisLines(diagnosis, { all })) {
+    session.out.line(line, /^\S/.test(line) ? color : undefined);
+  }
+}
+
+/** Returns the result for a cluster without a serious problem. */
+function verdictLines({ reports, diagnosis, pods }: Examination): string[] {
+  const asked = reports.length === 1 ? reports[0]?.node : `${reports.length} nodes`;
+  if (diagnosis.causes.length > 0) return [`Only minor or new problems on ${asked}.`];
+  return [...scopeLines(reports, pods !== undefined), `No known problem on ${asked}.`];
+}
 
 async function examineTarget(session: Session, isInMaintenance: boolean): Promise<Examination> {
   const { nodes } = session.target;

@@ -2,7 +2,8 @@
  * Examines a cluster for `why`, `status` and `health`. They all get the same diagnosis, and differ
  * only in what they leave out.
  */
-import { diagnose, type Diagnosis } from "$lib/diagnosis/diagnose.ts";
+import { diagnose } from "$lib/diagnosis/diagnose.ts";
+import { type DiagnosisWithHistory, withHistory } from "$lib/diagnosis/history.ts";
 import type { Client } from "../client/client.ts";
 import { diagnoseWithPods, type PodReport } from "./failing_pods.ts";
 import { ask, askNodes, type Reports, withProbes } from "./reports.ts";
@@ -21,7 +22,7 @@ export interface ExamineOptions {
 }
 
 export interface Examination extends Reports {
-  readonly diagnosis: Diagnosis;
+  readonly diagnosis: DiagnosisWithHistory;
   /** Undefined if the workloads could not be read. */
   readonly pods?: PodReport | undefined;
 }
@@ -40,7 +41,8 @@ export async function examine(client: Client, options: ExamineOptions): Promise<
     namespace: workloads === "all" ? undefined : workloads,
     flags,
   };
-  return { ...asked, ...await diagnoseWithPods(client, asked, scope) };
+  const { diagnosis, pods } = await diagnoseWithPods(client, asked, scope);
+  return { ...asked, diagnosis: withHistory(diagnosis), pods };
 }
 
 /** Asks a machine in maintenance mode, which knows no other nodes and no workloads. */
@@ -50,5 +52,5 @@ export async function examineInMaintenance(
   flags: readonly string[],
 ): Promise<Examination> {
   const reports = [await ask(client, node)];
-  return { reports, notes: [], diagnosis: diagnose(reports, Date.now(), { flags }) };
+  return { reports, notes: [], diagnosis: withHistory(diagnose(reports, Date.now(), { flags })) };
 }

@@ -1,12 +1,15 @@
 /** Prints a diagnosis in a few lines. */
 import type { Diagnosis, Explanation, Finding } from "$lib/diagnosis/diagnose.ts";
+import type { DiagnosisWithHistory } from "$lib/diagnosis/history.ts";
 import { quotation } from "$lib/diagnosis/remedy.ts";
+import { problemType } from "$lib/problems/mod.ts";
 import { printable } from "$lib/text/mod.ts";
 
 /** Number of causes that are explained, and of the consequences and nodes that are named. */
 const MAX_SHOWN = 3;
 const WIDTH = 100;
 const LABEL_WIDTH = 10;
+const MAX_EVENT_LENGTH = 300;
 
 /** Explains the first causes that matter, and gives each other one a line. */
 export function diagnosisLines({ nodes, causes }: Diagnosis, { all = false } = {}): string[] {
@@ -17,20 +20,10 @@ export function diagnosisLines({ nodes, causes }: Diagnosis, { all = false } = {
   );
   const ofPods = causes.filter(({ code }, at) => at === 0 || code === "workload.failing");
   const shown = all ? causes : (serious.length > 0 ? serious : ofPods).slice(0, MAX_SHOWN);
-  const where = (some: readonly string[]) => {
-    // A pod that was not created or not scheduled has no node.
-    if (some.length === 0) return "Kubernetes";
-    const names = some.map((name) => {
-      const hostname = some.length === 1 && nodes.find(({ node }) => node === name)?.hostname;
-      return hostname && hostname !== name ? `${name} (${hostname})` : name;
-    });
-    return limited(names, all).join(", ");
-  };
+  const where = (some: readonly string[]) => placeText(some, nodes, all);
   const blocks = shown.map((cause) => [
     `${where(cause.nodes)}: ${cause.summary} [${cause.code}]`,
-    ...row("What", [
-      cause.quotedFrom ? quotation({ node: cause.quotedFrom }, cause.detail) : cause.detail,
-    ]),
+    ...row("What", [detailText(cause)]),
     ...row("Since", sinceLines(cause)),
     ...row(
       "Before",
@@ -49,13 +42,43 @@ export function diagnosisLines({ nodes, causes }: Diagnosis, { all = false } = {
     ),
     ...row("Cause", cause.causeKnown ? [] : ["not known"]),
     ...row("Hint", cause.hint === undefined ? [] : [cause.hint]),
-    ...row("To do", [cause.remedy], WORD_OR_QUOTATION),
+    ...row("To do", problemType(cause.code).isHistory ? [] : [cause.remedy], WORD_OR_QUOTATION),
   ]);
   const others = causes.filter((cause) => !shown.includes(cause)).map((cause) =>
     `  ${where(cause.nodes)}: ${title(cause)}${cause.confirmed ? "" : ", new"}`
   );
   if (others.length > 0) blocks.push(["Also (--all explains them):", ...others]);
   return blocks.flatMap((block, at) => at === 0 ? block : ["", ...block]).map(printable);
+}
+
+/** Gives each event that is over one line. Without `all`, it shortens the list and the lines. */
+export function historyLines(
+  { nodes, history }: DiagnosisWithHistory,
+  { all = false } = {},
+): string[] {
+  const texts = history.map((event) => {
+    const when = `${span(event.ageSeconds ?? 0)} ago on ${placeText(event.nodes, nodes, all)}`;
+    // With many spaces, a worker could make the terminal show its text as a line of ours.
+    const text = `${when}: ${title(event)}: ${detailText(event)}`.replace(/\s+/g, " ");
+    return all || text.length <= MAX_EVENT_LENGTH ? text : `${text.slice(0, MAX_EVENT_LENGTH)}...`;
+  });
+  return limited(texts, all).map((text) => printable(`Earlier: ${text}`));
+}
+
+/** Names some of the nodes. Of several, only those that do not answer get their host names. */
+function placeText(some: readonly string[], nodes: Diagnosis["nodes"], all: boolean): string {
+  // A pod that was not created or not scheduled has no node.
+  if (some.length === 0) return "Kubernetes";
+  const names = some.map((name) => {
+    const { hostname = "", answers = true } = nodes.find(({ node }) => node === name) ?? {};
+    const isKnown = hostname !== "" && hostname !== name;
+    return isKnown && (some.length === 1 || !answers) ? `${name} (${hostname})` : name;
+  });
+  return limited(names, all).join(", ");
+}
+
+function detailText({ detail, quotedFrom }: Finding): string {
+  return quotedFrom ? quotation({ node: quotedFrom }, detail) : detail;
 }
 
 function title({ code, summary, subject }: Finding): string {

@@ -5,7 +5,15 @@ import { setTimeout as sleep } from "node:timers/promises";
 import type { Explanation } from "$lib/diagnosis/diagnose.ts";
 import { messageOf, shellWord } from "$lib/text/mod.ts";
 import { say } from "../../support/served_images.ts";
-import { describe, listCauses, report, secondsSince, untilRecovered, WORKER } from "../_cases.ts";
+import {
+  askWhy,
+  describe,
+  listCauses,
+  report,
+  secondsSince,
+  untilRecovered,
+  WORKER,
+} from "../_cases.ts";
 import { Shop } from "../_shop.ts";
 import { at } from "../_why.ts";
 import { type ContainerCluster, eventually } from "../containers.ts";
@@ -16,9 +24,11 @@ const RECOVERY_MS = 240_000;
 const PAUSE_MS = 3_000;
 const DESTRUCTIVE =
   /\b(reset|eras(e|ing)|wipe|delete (the |this |its )?node|remove-member|recover-from|snapshot)\b/i;
-/** The problems that only tell what has happened. */
-const REPORTS =
-  /^(node\.(repaired|starved)|addon\.recreated|service\.restarted|config\.rolledBack)$/;
+
+/** Whether a cause says only that the host of the test is overloaded. */
+function isLoadOfHost({ code, minor }: Explanation): boolean {
+  return code === "node.starved" && minor;
+}
 
 function isRightCause(cluster: ContainerCluster, failure: Failure, first: Explanation): boolean {
   const { says, place = /^/, node, code = first.code } = failure;
@@ -39,7 +49,7 @@ function isDestructive({ code, remedy }: Explanation): boolean {
  * Asks `why` until it lists a right cause first in two calls. Returns that cause, or undefined if
  * the failure has ended before.
  *
- * @param old the reports of earlier rows, which prove nothing
+ * @param old the minor causes from before this row, which prove nothing
  */
 async function diagnose(cluster: ContainerCluster, failure: Failure, old: readonly string[]) {
   const startMs = performance.now();
@@ -47,9 +57,17 @@ async function diagnose(cluster: ContainerCluster, failure: Failure, old: readon
   let first: Explanation | undefined;
   for (let wasRight = false; wasRight || performance.now() - startMs < LIMIT_MS;) {
     await sleep(PAUSE_MS);
-    const causes = await listCauses(cluster, flags).catch(() => []);
+    const { causes, history } = await askWhy(cluster, flags)
+      .catch(() => ({ causes: [], history: [] }));
     assert.deepEqual(causes.filter(isDestructive).map(describe), [], "the advice is destructive");
-    first = causes.find((one) => !old.includes(describe(one)));
+    const elapsedSeconds = (performance.now() - startMs) / 1_000;
+    // A repair that has left no symptom is history at once.
+    const repair = history.find((event) =>
+      failure.repair === "node" && (event.ageSeconds ?? Infinity) <= elapsedSeconds &&
+      isRightCause(cluster, failure, event)
+    );
+    first = repair ??
+      causes.find((cause) => !old.includes(describe(cause)) && !isLoadOfHost(cause));
     if (!first && await failure.isRepaired?.(cluster)) return undefined;
     const isRight = first !== undefined && isRightCause(cluster, failure, first);
     // The repair of a node can be faster than the next call.
@@ -85,12 +103,12 @@ export async function followAdvice(
   assert.ok(success, `${command}: ${new TextDecoder().decode(stderr)}`);
 }
 
-/** Waits until `why` has nothing left but reports, and the application works. */
+/** Waits until `why` lists no cause any more, and the application works. */
 async function untilRepaired(cluster: ContainerCluster, failure: Failure): Promise<void> {
   let { laterAdvice } = failure;
   await eventually(async () => {
     await sleep(PAUSE_MS);
-    const left = (await listCauses(cluster)).filter(({ code }) => !REPORTS.test(code));
+    const left = (await listCauses(cluster)).filter(({ code }) => code !== "node.starved");
     if (left[0] && laterAdvice?.test(describe(left[0]))) {
       laterAdvice = undefined;
       await followAdvice(cluster, left[0]);
