@@ -1,6 +1,6 @@
 /** Tests the network settings from a cloud's metadata, which the configuration overrides. */
 import assert from "node:assert/strict";
-import { problemId } from "$lib/problems/mod.ts";
+import { problemId, problemRemedy } from "$lib/problems/mod.ts";
 import { interfacePlans } from "./interface_plan.ts";
 import { ignoredProblems } from "./origins.ts";
 import { eth, ETH0, LEASE, LO, nic, planned, type SomeSettings, someSettings } from "./testing.ts";
@@ -67,7 +67,7 @@ Deno.test("settingsOf() reports unused settings of the metadata, with the platfo
     "network.ignoredValue/platform",
     "network.ignoredValue/kernel",
   ]);
-  assert.deepEqual(ignoredProblems(faults, origins).map(({ remedy }) => remedy), [
+  assert.deepEqual(ignoredProblems(faults, origins).map(problemRemedy), [
     "correct it in the metadata of the platform",
     "correct it in the kernel arguments",
   ]);

@@ -63,7 +63,8 @@ function undoAdvice(changes: readonly Change[]): Advice | undefined {
   // Only the configuration that runs has the number of its predecessor.
   const running = changes.find(({ previous }) => previous > 0);
   if (running) return advice("config.undo", { number: running.previous });
-  const hasEarlier = changes.some(({ kind }) => kind === "configuration");
+  // A boot, an upgrade and the first configuration have no fields.
+  const hasEarlier = changes.some(({ fields }) => fields.length > 0);
   return hasEarlier ? advice("config.undoEarlier") : undefined;
 }
 

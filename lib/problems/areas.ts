@@ -19,8 +19,8 @@ import type { ProblemFacts } from "./type.ts";
 const OF_MACHINE = { unrelatedFields: [...SINGLE_PURPOSE_FIELDS, ...NODE_METADATA_FIELDS] };
 
 export const AREAS = {
-  addon: { reportedBy: "controlPlane" },
-  apiserver: { reportedBy: "controlPlane" },
+  addon: { reportedBy: "controlPlane", quotesPods: true },
+  apiserver: { reportedBy: "controlPlane", quotesPods: true },
   backup: { reportedBy: "controlPlane", callsRemoteHost: true, causedByFields: BACKUP_FIELDS },
   boot: { ...OF_MACHINE, isNodeLocal: true },
   certificate: OF_MACHINE,
@@ -38,15 +38,15 @@ export const AREAS = {
   hardware: { causedByFields: HOST_FIELDS, isNodeLocal: true },
   image: { ...OF_MACHINE, callsRemoteHost: true, warnsOn: "kubelet" },
   kernel: {},
-  kubelet: { warnsOn: "kubelet" },
+  kubelet: { warnsOn: "kubelet", quotesPods: true },
   kubernetes: { reportedBy: "controlPlane" },
   logging: { callsRemoteHost: true, causedByFields: [...NETWORK_FIELDS, "machine.logging"] },
-  manifest: { reportedBy: "controlPlane" },
+  manifest: { reportedBy: "controlPlane", quotesPods: true },
   network: { causedByFields: POD_NETWORK_FIELDS, isOfNetwork: true },
   node: {},
   platform: { ...OF_MACHINE, callsRemoteHost: true },
   pod: { reportedBy: "controlPlane", warnsOn: "kubelet" },
-  pods: {},
+  pods: { quotesPods: true },
   service: {
     // The server for metrics is a service.
     unrelatedFields: OF_MACHINE.unrelatedFields.filter((field) => field !== "machine.metrics"),

@@ -20,6 +20,7 @@ export function problemDocs(): Record<string, string> {
     "[`talosctl why`](../recover.md#ask-the-node) and `talosctl get problems` show these codes. They do",
     "not change between releases. Of two serious causes, the one that comes first here is shown first.",
     "",
+    "- **What to do:** the usual remedy. `why` prints a better one if the node knows more.",
     "- **Grace:** a problem counts as new until it has lasted so long, because it can end by itself.",
     "- **Rolls back:** a change of the configuration is rolled back if it causes this problem.",
     "- **Minor:** the node can work in spite of it. **Symptom:** alone, it does not tell the cause.",

@@ -71,3 +71,10 @@ export const SINGLE_PURPOSE_FIELDS = [
   "cluster.backup",
   "cluster.adminKubeconfig",
 ];
+
+/** What cannot break the network or the start of pods. The thresholds only refuse or evict pods. */
+export const UNRELATED_TO_POD_NETWORK = [
+  ...SINGLE_PURPOSE_FIELDS,
+  "machine.kubelet.extraConfig.eviction",
+  "machine.kubelet.extraConfig.imageGC",
+];

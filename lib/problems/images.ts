@@ -37,7 +37,8 @@ export const IMAGE_PROBLEMS = {
   },
   "image.noTls": {
     summary: "A registry does not speak TLS",
-    remedy: 'the registry has no TLS: set its URL with "http://" in machine.registries.mirrors',
+    remedy: "enable TLS in the registry; only if you trust its network, you can set its URL with " +
+      '"http://" in machine.registries.mirrors',
     isConfigurable: true,
   },
   "image.rateLimited": {

@@ -1,3 +1,4 @@
+import { UNRELATED_TO_POD_NETWORK } from "./fields.ts";
 import type { ProblemTable } from "./type.ts";
 import { kubectl, talosctl } from "./wording.ts";
 
@@ -149,6 +150,7 @@ export const KUBERNETES_PROBLEMS = {
     remedy: "to remove it, first disable it in the configuration of each control plane",
     isMinor: true,
     isHistory: true,
+    causedByFields: [],
   },
   "kubernetes.apiAccessFailed": {
     summary: "Pods cannot get a talosconfig",
@@ -173,6 +175,7 @@ export const KUBERNETES_PROBLEMS = {
     ],
     explains: ["addon.notReady/coredns"],
     graceMs: 90_000,
+    unrelatedFields: UNRELATED_TO_POD_NETWORK,
   },
   "node.removed": {
     summary: "The node was deleted from Kubernetes, and does not answer",

@@ -1,3 +1,4 @@
+import { UNRELATED_TO_POD_NETWORK } from "./fields.ts";
 import type { ProblemTable } from "./type.ts";
 import { kubectl, talosctl } from "./wording.ts";
 
@@ -27,6 +28,7 @@ export const POD_PROBLEMS = {
       ", and check the settings of containerd in machine.files",
     ],
     isProbed: true,
+    unrelatedFields: UNRELATED_TO_POD_NETWORK,
   },
   "pods.noRoom": {
     summary: "The kubelet refuses or evicts pods",
@@ -40,6 +42,7 @@ export const POD_PROBLEMS = {
     explains: ["pods.noDns", "pods.noService", "pods.noEgress", "cluster:pods.notAdmitted"],
     isProbed: true,
     followsWorkerProblem: true,
+    unrelatedFields: UNRELATED_TO_POD_NETWORK,
   },
   "pods.smallMtu": {
     summary: "Large packets between pods are lost",
@@ -47,6 +50,7 @@ export const POD_PROBLEMS = {
       "machine.network.interfaces",
     isProbed: true,
     isConfigurable: true,
+    unrelatedFields: UNRELATED_TO_POD_NETWORK,
   },
   "pods.noService": {
     summary: "Pods of this node reach no Service",
@@ -56,6 +60,7 @@ export const POD_PROBLEMS = {
     ],
     explains: ["pods.noDns", "pods.staleServices"],
     isProbed: true,
+    unrelatedFields: UNRELATED_TO_POD_NETWORK,
   },
   "pods.noEgress": {
     summary: "Pods of this node reach no host outside of the cluster",
@@ -64,6 +69,7 @@ export const POD_PROBLEMS = {
       talosctl("reboot"),
     ],
     isProbed: true,
+    unrelatedFields: UNRELATED_TO_POD_NETWORK,
   },
   // kube-proxy reconnects slowly after a restart of the API server.
   "pods.staleServices": {
@@ -76,6 +82,7 @@ export const POD_PROBLEMS = {
     graceMs: 30_000,
     isProbed: true,
     probes: ["newService"],
+    unrelatedFields: UNRELATED_TO_POD_NETWORK,
   },
   "pods.noDns": {
     summary: "Pods of this node cannot resolve names of the cluster",

@@ -79,7 +79,8 @@ export function canCause(field: string, code: string): boolean {
   const section = /^(machine|cluster)\.\w+/.exec(field)?.[0];
   if (section === undefined) return true;
   const { causedByFields, unrelatedFields } = problemType(code);
-  return causedByFields?.includes(section) ?? !unrelatedFields.includes(section);
+  return causedByFields?.includes(section) ??
+    !unrelatedFields.some((start) => field.startsWith(start));
 }
 
 /** Something that is wrong on a node. It stays the same problem while code and subject do. */

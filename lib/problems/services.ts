@@ -29,12 +29,14 @@ export const SERVICE_PROBLEMS = {
     remedy: "wait: the node repairs this by itself within five minutes, or after a running trial",
     graceMs: 30_000,
     isMinor: true,
+    causedByFields: [],
   },
   "node.repaired": {
     summary: "The node has repaired itself",
     remedy: "nothing; if this happens again, look for a privileged pod that changes the node",
     isMinor: true,
     isHistory: true,
+    causedByFields: [],
   },
   "extension.failed": {
     summary: "The service of an extension has failed",

@@ -50,6 +50,8 @@ export interface ProblemFacts {
   readonly callsRemoteHost?: true;
   /** Set if the problem keeps pods from being created, or from getting a node. */
   readonly blocksScheduling?: true;
+  /** Set if the detail can have text of a pod, or of a server in one. It is printed in quotes. */
+  readonly quotesPods?: true;
   /** Set if a pull that fails in this way does not prove that the registry is down. */
   readonly registryMayWork?: true;
   /** The service that shows the problem as its warning in `talosctl services`. */
@@ -58,7 +60,7 @@ export interface ProblemFacts {
   readonly probes: readonly string[];
   /** The only sections of the configuration that can cause the problem, if they are known. */
   readonly causedByFields?: readonly string[];
-  /** Without `causedByFields`, every section can cause the problem except these. */
+  /** Without `causedByFields`, every field can cause the problem unless it begins like these. */
   readonly unrelatedFields: readonly string[];
 }
 

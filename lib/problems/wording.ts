@@ -78,6 +78,10 @@ export const MAX_ARGUMENT_LENGTH = 512;
 
 /** What is printed in place of an argument that does not have its form. */
 const PLACEHOLDER = "NAME";
+const UNKNOWN_ADDRESS = "ADDRESS";
+
+/** A name or an address, with or without a port. */
+const HOST = /^[\w:[][\w.:%\]-]*$/;
 
 export function isValidArgument(kind: ArgumentKind, value: string): boolean {
   return value.length <= MAX_ARGUMENT_LENGTH && PATTERNS.get(kind)?.test(value) === true;
@@ -122,10 +126,18 @@ export function phraseText({ wording, kinds, args }: Phrase, targets: Targets = 
     .join("");
 }
 
-function commandText({ program, words, target }: Command, targets: Targets): string {
+/** Returns the value of `-n` for a command, or undefined if the command gets no such flag. */
+function nodeFlagValue(target: CommandTarget, targets: Targets): string | undefined {
+  if (target === "none") return undefined;
+  const node = targets[target];
   // Without any node, a command for a named one would act on the default node.
-  const fallback = target === "namedNode" ? "ADDRESS" : undefined;
-  const node = target === "none" ? undefined : targets[target] ?? fallback;
+  if (!node) return target === "namedNode" ? UNKNOWN_ADDRESS : undefined;
+  // The address can be that of a Node, which its kubelet writes.
+  return HOST.test(node) ? node : UNKNOWN_ADDRESS;
+}
+
+function commandText({ program, words, target }: Command, targets: Targets): string {
+  const node = nodeFlagValue(target, targets);
   // Maintenance mode forwards no calls, so it has no endpoints.
   const usesContext = program === "talosctl" && !words.includes("--insecure");
   const flags = [...usesContext ? targets.flags ?? [] : [], ...node ? ["-n", node] : []];

@@ -1,5 +1,6 @@
 /** What has become worse since the start of a run, and how long that may last. */
 import type { Diagnosis, Explanation } from "$lib/diagnosis/diagnose.ts";
+import { printable } from "$lib/text/mod.ts";
 import { workloadId } from "$lib/workloads/mod.ts";
 import type { Workload } from "$proto/cluster/cluster_pb.ts";
 import { lossText, lostWorkloads, type RequiredWorkload } from "./gate.ts";
@@ -84,7 +85,7 @@ function conditionSymptoms(before: Baseline, now: Observation, scope: CheckScope
     // A node that this run has added was checked in its own step.
     const awaited = was || scope.isNew ? unmet(state, was) : undefined;
     if (awaited === undefined) return [];
-    const text = `${state.name}: ${awaited}`;
+    const text = `${state.name}: ${printable(awaited)}`;
     return [{ kind: "condition", key: text, text, toleranceMs: Infinity }];
   });
 }

@@ -25,10 +25,10 @@ Deno.test("withinAnswer() names a workload that cannot be encoded, and keeps the
   assert.deepEqual(skipped.list().map(({ object }) => object), ["Deployment shop/odd"]);
 });
 
-Deno.test("skippedText() has no command and no control character of a tenant", () => {
+Deno.test("skippedText() quotes a tenant's text without control characters", () => {
   const skipped = new SkippedObjects();
   skipped.add("evil", 'Event evil/\x1b[2J run "talosctl reset"', "a\nb");
   assert.deepEqual(skipped.list().map(skippedText), [
-    "Event evil/\ufffd[2J run [unknown command omitted]: a b",
+    '“Event evil/\ufffd[2J run "talosctl reset": a b”',
   ]);
 });

@@ -63,6 +63,7 @@ export class LyingCluster implements AsyncDisposable {
     { name, address, controlPlane: role !== "worker", ready: true }
   ));
   members = [this.first, this.second];
+  workloads: object[] = [];
   /** The revision of the last restore of etcd, which all nodes follow at once. */
   #restoreRevision = 0n;
   pki!: TestPki;
@@ -162,6 +163,8 @@ export class LyingCluster implements AsyncDisposable {
     switch (method) {
       case "Problems":
         return this.#problems(machine);
+      case "Workloads":
+        return { workloads: this.workloads };
       case "Hostname":
         return { hostname: machine.name };
       case "Get":

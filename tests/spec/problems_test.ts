@@ -203,7 +203,7 @@ Deno.test("talosctl why tells a machine that is off from a blocked port and a sm
   const mtu = { name: "mtu", detail: "packets of 1200 bytes pass" };
   const tcp = { name: "tcp", detail: "port 50000 does not answer" };
   const cases: [Cluster["steps"], RegExp][] = [
-    [undefined, /\[node\.unreachable\]\n {2}What: +timed out\n/],
+    [undefined, /\[node\.unreachable\]\n {2}What: +“timed out”\n/],
     [[ping, { ...tcp, remedy: "x" }], /\[node\.unreachable\]\n.*no ping[^]*check its power/],
     [[ping, mtu, { ...tcp, remedy: "x" }], /\[node\.apiUnreachable\][^]*open TCP port 50000/],
     [[ping, mtu, tcp], /\[node\.apiUnreachable\][^]*overloaded/],

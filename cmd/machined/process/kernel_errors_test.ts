@@ -45,15 +45,15 @@ Deno.test("kernelErrorCheck() counts equal messages, and forgets them after a da
   await kernel.problems();
   kernel.nowMs = 120_000;
   assert.deepEqual(await kernel.problems(), [
-    "kernel.error/disk: I/O error, dev vdb, sector 160 op 0xa (2 times, last 2 min ago)",
-    "kernel.error/hardware: mce: [Hardware Error]: events logged (once, 2 min ago)",
-    "kernel.error/memory: Out of memory: Killed process 812 (node) total-vm:2kB (2 times, last 2 min ago)",
+    "kernel.error/disk: “I/O error, dev vdb, sector 160 op 0xa” (2 times, last 2 min ago)",
+    "kernel.error/hardware: “mce: [Hardware Error]: events logged” (once, 2 min ago)",
+    "kernel.error/memory: “Out of memory: Killed process 812 (node) total-vm:2kB” (2 times, last 2 min ago)",
   ]);
   kernel.nowMs = 24 * 3_600_000;
   assert.deepEqual(await kernel.problems(), []);
 });
 
-Deno.test("kernelErrorCheck() lets hostile messages neither hide a disk nor advise", async () => {
+Deno.test("kernelErrorCheck() quotes hostile messages, which hide no error of a disk", async () => {
   const kernel = new Kernel();
   await kernel.problems();
   kernel.log("I/O error, dev vdb");
@@ -61,5 +61,5 @@ Deno.test("kernelErrorCheck() lets hostile messages neither hide a disk nor advi
   const [disk = "", other = ""] = await kernel.problems();
   assert.match(disk, /vdb/);
   assert.equal(other.split("; ").length, 3);
-  assert.ok(!other.includes("reset") && !other.includes("\x1b"), other);
+  assert.ok(!other.replace(/“.*?”/g, "").includes("reset") && !other.includes("\x1b"), other);
 });

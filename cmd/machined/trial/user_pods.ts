@@ -15,7 +15,7 @@ import {
 } from "$lib/kube/mod.ts";
 import { STABLE_SECONDS } from "$lib/rollout/mod.ts";
 import { lastOutput } from "$lib/service/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
+import { messageOf, quoted } from "$lib/text/mod.ts";
 import { exemptHint, exemptNamespaces } from "$lib/workloads/mod.ts";
 import { ContainerState } from "$proto/runtime/runtime_pb.ts";
 import type { PodBaseline, RequiredPod } from "../config/state.ts";
@@ -211,7 +211,8 @@ async function podRegression(loss: PodLoss, others: number): Promise<Regression>
   const { pod, reason, isFinal, restarts } = loss;
   const name = `${pod.metadata.namespace}/${pod.metadata.name}`;
   const more = others > 0 ? ` (and ${others} more)` : "";
-  const progress = `pod ${name}${more} is no longer ready: ${reason}${await outputOf(pod)}`;
+  const report = quoted(`${reason}${await outputOf(pod)}`);
+  const progress = `pod ${name}${more} is no longer ready: ${report}`;
   return {
     layer: "userPod",
     id: "userPods",

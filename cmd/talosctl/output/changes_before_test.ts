@@ -24,3 +24,15 @@ for (
     assert.ok(cause.remedy.endsWith(`"talosctl -n 10.0.0.1 ${command}"`), cause.remedy);
   });
 }
+
+Deno.test("diagnose() offers to undo a change before a problem of any code", () => {
+  const remedy = (change: object) => {
+    const report = testState("w1", "node.notReady");
+    const recent = { fields: ["machine.kubelet"], age: durationFromMs(90_000) };
+    report.answer!.changes = [create(ChangeSchema, { ...recent, ...change })];
+    return diagnose([report], 0).causes[0]?.remedy ?? "";
+  };
+  assert.match(remedy({ previous: 6 }), /"talosctl -n 10.0.0.1 config-history restore 6".*logs/);
+  assert.match(remedy({}), /"talosctl -n 10.0.0.1 config-history"/);
+  assert.doesNotMatch(remedy({ fields: [] }), /config-history/);
+});

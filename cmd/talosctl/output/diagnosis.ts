@@ -3,7 +3,7 @@ import type { Diagnosis, Explanation, Finding } from "$lib/diagnosis/diagnose.ts
 import type { DiagnosisWithHistory } from "$lib/diagnosis/history.ts";
 import { quotation } from "$lib/diagnosis/remedy.ts";
 import { problemType } from "$lib/problems/mod.ts";
-import { printable } from "$lib/text/mod.ts";
+import { printable, quoted } from "$lib/text/mod.ts";
 
 /** Number of causes that are explained, and of the consequences and nodes that are named. */
 const MAX_SHOWN = 3;
@@ -77,8 +77,10 @@ function placeText(some: readonly string[], nodes: Diagnosis["nodes"], all: bool
   return limited(names, all).join(", ");
 }
 
-function detailText({ detail, quotedFrom }: Finding): string {
-  return quotedFrom ? quotation({ node: quotedFrom }, detail) : detail;
+/** Returns the facts of a problem, marked as a quotation if a worker or a pod can write them. */
+function detailText({ code, detail, quotedFrom }: Finding): string {
+  if (quotedFrom !== undefined) return quotation({ node: quotedFrom }, detail);
+  return problemType(code).quotesPods ? quoted(detail) : detail;
 }
 
 function title({ code, summary, subject }: Finding): string {

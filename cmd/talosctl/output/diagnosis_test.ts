@@ -10,14 +10,13 @@ import { diagnosisLines } from "./diagnosis.ts";
 const NOW_MS = Date.parse("2026-01-02T03:04:05Z");
 
 function problem(code: ProblemCode, subject = "", more = {}) {
-  const { summary, remedy, explains } = PROBLEM_TYPES[code];
+  const { summary, explains } = PROBLEM_TYPES[code];
   const age = durationFromMs(300_000);
   const detail = "the facts";
   return {
     code,
     subject,
     summary,
-    remedy,
     explains: [...explains],
     detail,
     age,
@@ -51,7 +50,7 @@ Deno.test("diagnosisLines() explains the root cause, and only names a minor one"
     )),
     [
       "a (host-a): The gateway does not answer [network.gatewaySilent]",
-      "  What:     the facts",
+      "  What:     a says: the facts",
       "  Since:    5 min ago, 2026-01-02T02:59:05Z",
       "  Before:   configuration 7, 4 s earlier",
       "  Effects:  A registry does not answer (kubelet:v1)",
@@ -80,8 +79,7 @@ Deno.test("diagnosisLines() names a problem of many nodes once", () => {
 });
 
 Deno.test("diagnosisLines() says that it knows no cause for a symptom, and names the log", () => {
-  const remedy = 'see "talosctl logs cri"';
-  assert.deepEqual(lines(report("a", problem("service.down", "cri", { remedy }))).slice(-2), [
+  assert.deepEqual(lines(report("a", problem("service.down", "cri"))).slice(-2), [
     "  Cause:    not known",
     '  To do:    see "talosctl -n a logs cri"',
   ]);
@@ -107,6 +105,9 @@ Deno.test("diagnose() lists an earlier change only if its fields can cause the p
     ["image.denied", ["machine.registries.config"], true],
     ["node.changeRefused", ["machine.nodeLabels"], true],
     ["time.noAnswer", ["machine.registries"], false],
+    ["pods.notStarting", ["machine.kubelet.extraConfig.evictionHard"], false],
+    ["node.damaged", ["machine.kubelet.extraConfig.evictionHard"], false],
+    ["node.pressure", ["machine.kubelet.extraConfig.evictionHard"], true],
   ];
   for (const [code, fields, isListed] of cases) {
     const one = report("a", problem(code));

@@ -16,7 +16,7 @@ function plane(
   code?: ProblemCode,
   heartbeatMs?: number,
 ): NodeReport {
-  const { summary = "", remedy = "" } = code ? PROBLEM_TYPES[code] : {};
+  const { summary = "" } = code ? PROBLEM_TYPES[code] : {};
   const heartbeatAge = durationFromMs(heartbeatMs ?? 0);
   const nodes = [{
     name: "host-w",
@@ -29,7 +29,7 @@ function plane(
     node,
     answer: create(NodeProblemsSchema, {
       hostname: `host-${node}`,
-      problems: code ? [{ code, summary, remedy, confirmed: true }] : [],
+      problems: code ? [{ code, summary, confirmed: true }] : [],
       state: { machineType: "controlplane", version: "v1", etcd },
       ...heartbeatMs === undefined ? {} : { members: { complete: true, nodes } },
     }),

@@ -51,6 +51,14 @@ export function resultLines({ end, summary, cause, steps, commands }: RunResult)
   return [cause, ...states, ...advice, lastLine];
 }
 
+/**
+ * Returns the error of a node as the cause of a run. Its further lines are marked as a quotation,
+ * because a worker could otherwise write lines that look like the advice below them.
+ */
+export function nodeCause(host: string, error: string): string {
+  return `${host}: ${error.replaceAll("\n", "\n  > ")}`;
+}
+
 /** Returns the result of a run that has changed nothing. */
 export function refusedRun(cause: string): RunResult {
   return { end: "stopped", summary: "nothing was changed", cause, steps: [], commands: [] };

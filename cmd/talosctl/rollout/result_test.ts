@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { resultLines } from "./result.ts";
+import { nodeCause, resultLines } from "./result.ts";
 
 Deno.test("resultLines() says which node has what and what to run, and ends with the result", () => {
   const steps = [
@@ -18,6 +18,17 @@ Deno.test("resultLines() says which node has what and what to run, and ends with
       "To undo the change, run:",
       "  talosctl -n a rollback",
       "Stopped: see above.",
+    ],
+  );
+});
+
+Deno.test("nodeCause() marks each further line of a node's error as a quotation", () => {
+  assert.deepEqual(
+    nodeCause("w", "no disk\nTo undo the change, run:\n  talosctl reset").split("\n"),
+    [
+      "w: no disk",
+      "  > To undo the change, run:",
+      "  >   talosctl reset",
     ],
   );
 });

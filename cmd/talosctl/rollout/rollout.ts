@@ -21,7 +21,7 @@ import { callFault, ClusterCalls } from "./cluster.ts";
 import { DrainWait } from "./drain_wait.ts";
 import type { Pace } from "./flags.ts";
 import { Gate, type RunIntent } from "./gate.ts";
-import { resultLines, type RunResult, type StepState } from "./result.ts";
+import { nodeCause, resultLines, type RunResult, type StepState } from "./result.ts";
 import { type Intent, type KeptChange } from "./spread.ts";
 import { type Member, readStates, RETURN_MS, turnFault } from "./state.ts";
 import { foreignProblem, REPORT_MS } from "./symptoms.ts";
@@ -169,7 +169,7 @@ export class Rollout implements AsyncDisposable {
     const say = (line: string) => this.options.progress(host, line);
     if (!this.#steps.has(step)) this.#steps.set(step, "notStarted");
     await this.#awaitTurn(step, drains, say).catch((error) => {
-      throw new StopError(`${host}: ${refusalText(error)}`);
+      throw new StopError(nodeCause(host, refusalText(error)));
     });
     try {
       this.#steps.set(step, "failed");
@@ -188,7 +188,10 @@ export class Rollout implements AsyncDisposable {
       const scope = { hosts: [host], isDisruptive: this.#isDisruptive() };
       await this.#gate.verify(scope, say, { notBeforeMs });
     } catch (error) {
-      throw new Error(`${host}: ${refusalText(error)}`, { cause: error });
+      const text = refusalText(error);
+      // After the step, only the gate can fail. Its lines are ours.
+      const isFromGate = this.#steps.get(step) === "done";
+      throw new Error(isFromGate ? `${host}: ${text}` : nodeCause(host, text), { cause: error });
     }
   }
 

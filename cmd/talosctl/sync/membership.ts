@@ -4,6 +4,7 @@ import { diagnose, isSerious } from "$lib/diagnosis/diagnose.ts";
 import { hasQuorum } from "$lib/diagnosis/etcd_clusters.ts";
 import { TYPES } from "$lib/kube/mod.ts";
 import { answers, type NodeState } from "$lib/rollout/state.ts";
+import { quoted } from "$lib/text/mod.ts";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { isValueWarning } from "../client/node_texts.ts";
@@ -51,7 +52,7 @@ function awaitsBootstrap({ answer }: NodeState): boolean {
 function lateReason(state: NodeState): string {
   if (!answers(state)) return `waiting for ${state.name} to answer`;
   const problem = diagnose([state], Date.now()).causes.find(isSerious);
-  const cause = problem ? `: ${problem.summary}: ${problem.detail}` : "";
+  const cause = problem ? `: ${problem.summary}: ${quoted(problem.detail)}` : "";
   return `waiting for ${state.name} to start${cause}`;
 }
 
