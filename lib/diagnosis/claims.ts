@@ -32,7 +32,7 @@ export function asWorkerAnswer(answer: NodeProblems): NodeProblems {
   const changes = answer.changes.slice(0, MAX_ENTRIES).map((change) => ({
     ...change,
     kind: word(change.kind),
-    description: quoted(change.description.slice(0, MAX_TEXT)),
+    description: plainOrQuoted(change.description.slice(0, MAX_TEXT)),
   }));
   const own = create(NodeProblemsSchema, {
     hostname: word(answer.hostname),
@@ -61,9 +61,9 @@ function word(text: string): string {
   return /^([\w.:+-]{0,253}|\(none\))$/.test(text) ? text : "?";
 }
 
-/** Returns a subject as it is if it is a name, a path or an address. Titles print it as ours. */
-function plainOrQuoted(subject: string): string {
-  return /^[\w.:,/@=+%[\]-]*$/.test(subject) ? subject : quoted(subject);
+/** Quotes a text that is printed among our words, unless it is a name, a path or an address. */
+function plainOrQuoted(text: string): string {
+  return /^[\w.:,/@=+%[\]-]*$/.test(text) ? text : quoted(text);
 }
 
 function limitedAge(age: Duration | undefined): Duration | undefined {

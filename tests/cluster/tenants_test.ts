@@ -54,15 +54,18 @@ tenantTest(
   async (shop) => {
     const { cluster, operator } = shop;
     const { text } = await operator.run(["why"]);
-    assert.match(text, /^Not fully checked: Deployment evil\/brackets: /m);
-    assert.match(text, /^Not fully checked: Event evil\/long-name: /m);
+    assert.match(text, /^Not fully checked: “Deployment evil\/brackets: /m);
+    assert.match(text, /^Not fully checked: “Event evil\/long-name: /m);
     const runsReader = async () =>
       (await countersOf(cluster, { node: CONTROL_PLANE })).has("workloads");
     assert.ok(await runsReader());
     await eventually(async () => assert.ok(!await runsReader()), 60_000);
     await eventually(async () => {
       const { text } = await operator.run(["why", "--all"]);
-      assert.match(text, /evil\/long-selector has 0 of 1 pods ready.*secret "missing" not found/s);
+      assert.match(
+        text,
+        /evil\/long-selector has 0 of 1 pods ready.*secret\s+"missing"\s+not\s+found/s,
+      );
     }, 120_000);
   },
 );
@@ -72,7 +75,7 @@ tenantTest("a harmless run is done", async (shop) => {
   shop.operator.write("all/harmless.yaml", { machine: { kubelet: { extraArgs } } });
   const { end, text } = await shop.sync();
   assert.equal(end, "done", text);
-  assert.match(text, /warning: not fully checked: Deployment evil\/brackets/);
+  assert.match(text, /warning: not fully checked: “Deployment evil\/brackets/);
 });
 
 tenantTest("a harmful run is undone, unless the namespace is exempt", async (shop) => {

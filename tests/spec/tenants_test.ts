@@ -103,9 +103,9 @@ testsWith("etcd", "kube-apiserver")("the objects of a hostile tenant", async (te
       ["Deployment evil/long-selector", 1],
     ]);
     assert.deepEqual(skipped.map(skippedText).map((text) => text.replace(/\d+ KiB/, "N KiB")), [
-      "Deployment evil/brackets: it has N KiB, so its long values and lists were cut",
-      "Pod evil/on-worker-1: it has N KiB, so its long values and lists were cut",
-      "Event evil/long-name: no object can have the name in its involvedObject",
+      "“Deployment evil/brackets: it has N KiB, so its long values and lists were cut”",
+      "“Pod evil/on-worker-1: it has N KiB, so its long values and lists were cut”",
+      "“Event evil/long-name: no object can have the name in its involvedObject”",
     ]);
   });
 

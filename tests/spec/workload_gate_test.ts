@@ -51,5 +51,5 @@ Deno.test("a run names each object that a control plane has left out, and goes o
   cluster.workloads = () => ({ skipped: [{ object: "Deployment evil/big", reason: "too large" }] });
   const { code, stderr } = await cluster.run(UPGRADE);
   assert.equal(code, 0, stderr);
-  assert.match(stderr, /^warning: not fully checked: Deployment evil\/big: too large$/m);
+  assert.match(stderr, /^warning: not fully checked: “Deployment evil\/big: too large”$/m);
 });
