@@ -145,4 +145,34 @@ export const KUBERNETES_ADVICE = {
     args: { node: "name" },
     givenBy: "controlPlane",
   },
+  "addon.scaleUp": {
+    text: ["run ", kubectl("-n kube-system scale {object} --replicas={replicas}")],
+    args: { object: "object", replicas: "number" },
+    givenBy: "controlPlane",
+  },
+  "addon.undoRollout": {
+    text: ["to undo the edit, run ", kubectl("-n kube-system rollout undo {object}")],
+    args: { object: "object" },
+    givenBy: "controlPlane",
+  },
+  "addon.recreate": {
+    text: [
+      "correct it, or let the node create the original again: save yours with ",
+      kubectl("-n kube-system get {object} -o yaml > edited.yaml"),
+      ", and run ",
+      kubectl("-n kube-system delete {object}"),
+    ],
+    args: { object: "object" },
+    givenBy: "controlPlane",
+  },
+  "addon.recreateClusterWide": {
+    text: [
+      "correct it, or let the node create the original again: save yours with ",
+      kubectl("get {object} -o yaml > edited.yaml"),
+      ", and run ",
+      kubectl("delete {object}"),
+    ],
+    args: { object: "object" },
+    givenBy: "controlPlane",
+  },
 } as const satisfies AdviceTable;

@@ -105,7 +105,7 @@ export const KUBERNETES_FAILURES: readonly Failure[] = [
       `set image daemonset/kube-proxy *=${IMAGES.pause}-none`,
     ),
     repair: "command",
-    says: /kube-proxy.*image.*was edited/s,
+    says: /kube-proxy was edited.*image/s,
   },
   {
     title: "kube-proxy, flannel and CoreDNS are deleted",

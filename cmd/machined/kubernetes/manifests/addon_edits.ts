@@ -3,6 +3,7 @@
  * it advises the command that does.
  */
 import type { Container, KubeObject } from "$lib/kube/mod.ts";
+import { type Advice, advice } from "$lib/problems/mod.ts";
 import { FIELD_MANAGER } from "./apply.ts";
 
 /** An object as the manifest has it, and as the cluster has it. */
@@ -27,28 +28,38 @@ interface FieldManager {
   readonly time?: string;
 }
 
-const KUBECTL = "kubectl -n kube-system";
+/** What a user has changed, and how to revert it. */
+export interface AddonEdit {
+  readonly description: string;
+  readonly remedy: Advice;
+}
 
-/** Returns the advice to revert the newest edit after `sinceMs`, or undefined without one. */
-export function editRemedy(pairs: readonly ObjectPair[], sinceMs: number): string | undefined {
+/** Returns the newest edit after `sinceMs`, or undefined without one. */
+export function findEdit(pairs: readonly ObjectPair[], sinceMs: number): AddonEdit | undefined {
   const scaled = pairs.find(({ actual }) => specOf(actual).replicas === 0);
   if (scaled) {
-    const command = `scale ${nameOf(scaled.wanted)} --replicas=${specOf(scaled.wanted).replicas}`;
-    return `it was scaled to zero: run "${KUBECTL} ${command}"`;
+    const object = nameOf(scaled.wanted);
+    const remedy = advice("addon.scaleUp", {
+      object,
+      replicas: specOf(scaled.wanted).replicas ?? 1,
+    });
+    return { description: `${object} was scaled to zero`, remedy };
   }
   const [newest] = pairs.filter((pair) => editedMs(pair) > sinceMs && changes(pair).length > 0)
     .sort((a, b) => editedMs(b) - editedMs(a));
   if (!newest) return undefined;
-  const { wanted } = newest;
-  const name = nameOf(wanted);
   const time = `${new Date(editedMs(newest)).toISOString().slice(0, 19)}Z`;
-  const edit = `${name} was edited at ${time} (${[...new Set(changes(newest))].join(", ")})`;
-  if (specOf(wanted).template) {
-    return `${edit}; to undo that, run "${KUBECTL} rollout undo ${name}"`;
-  }
-  const kubectl = wanted.metadata.namespace ? KUBECTL : "kubectl";
-  return `${edit}; correct it, or let the node create the original again: save yours with ` +
-    `"${kubectl} get ${name} -o yaml > edited.yaml", and run "${kubectl} delete ${name}"`;
+  const fields = [...new Set(changes(newest))].join(", ");
+  const description = `${nameOf(newest.wanted)} was edited at ${time} (${fields})`;
+  return { description, remedy: revertAdvice(newest.wanted) };
+}
+
+function revertAdvice(wanted: KubeObject): Advice {
+  const object = nameOf(wanted);
+  if (specOf(wanted).template) return advice("addon.undoRollout", { object });
+  return wanted.metadata.namespace
+    ? advice("addon.recreate", { object })
+    : advice("addon.recreateClusterWide", { object });
 }
 
 function specOf({ spec = {} }: KubeObject): Spec {

@@ -28,7 +28,7 @@ import {
   type ProblemCheck,
 } from "$lib/resources/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { editRemedy, type ObjectPair } from "./addon_edits.ts";
+import { type AddonEdit, findEdit, type ObjectPair } from "./addon_edits.ts";
 import { applyToCluster, TARGET_INPUTS, targetOf } from "./apply.ts";
 import { ADDONS, podsOf, type WorkloadSpec } from "./workloads.ts";
 
@@ -72,10 +72,10 @@ export function addonCheck(clock: Pick<Clock, "monotonic">, apply = applyToClust
           const spec = objects.find(isWorkload)?.spec as WorkloadSpec | undefined;
           if (spec && missing.length === 0) {
             const found = podProblems(name, await podsOf(kube, spec, signal));
-            const blame = (ms: number) => editRemedy(pairs, Date.now() - ms);
-            const remedy = blame(found[0] ? BLAME_MS.failingPods : BLAME_MS.readyPods);
-            if (remedy && !found[0]) problems.push(...editProblems(name, known, remedy));
-            problems.push(...found.map((one) => remedy ? { ...one, remedy } : one));
+            const blameMs = found[0] ? BLAME_MS.failingPods : BLAME_MS.readyPods;
+            const edit = findEdit(pairs, Date.now() - blameMs);
+            if (edit && !found[0]) problems.push(...editProblems(name, known, edit));
+            problems.push(...found.map((problem) => edit ? withEdit(problem, edit) : problem));
           }
         } catch {
           // Another check reports an API server that does not answer.
@@ -145,14 +145,19 @@ const CONSEQUENCES: Readonly<Record<string, readonly string[]>> = {
 export function editProblems(
   name: string,
   known: readonly Observation[],
-  remedy: string,
+  edit: AddonEdit,
 ): Problem[] {
   const explains = CONSEQUENCES[name] ?? [];
   const symptom = rootCauses(known.filter(({ code }) => code !== "addon.edited"))
     .find(({ root }) => explains.includes(`cluster:${root.code}`))?.root;
   if (!symptom) return [];
   const detail = `the pods of ${name} are ready, but ${symptom.detail}`;
-  return [{ code: "addon.edited", subject: name, detail, remedy, explains }];
+  return [withEdit({ code: "addon.edited", subject: name, detail, explains }, edit)];
+}
+
+/** The edit comes first, because a long message of a pod is cut at its end. */
+function withEdit(problem: Problem, { description, remedy }: AddonEdit): Problem {
+  return { ...problem, detail: `${description}; ${problem.detail}`, remedy };
 }
 
 /** How a program reports that a port or a link of the node belongs to another one. */

@@ -5,6 +5,7 @@ import { eventually } from "$lib/clock/testing.ts";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { testsWith } from "$lib/etcd/testing.ts";
 import type { ContainerStatus, Pod } from "$lib/kube/mod.ts";
+import { advice } from "$lib/problems/mod.ts";
 import {
   KubernetesControlPlaneConfig,
   Manifest,
@@ -65,7 +66,8 @@ Deno.test("editProblems() blames an edit only for a failure of that add-on witho
       const explains = code === "pods.noNetwork" ? ["pods.noDns"] : [];
       return { code, subject: "", explains, isConfirmed: true };
     });
-    return editProblems("coredns", problems, "undo it").map(({ code }) => code);
+    const edit = { description: "it was edited", remedy: advice("addon.freePort") };
+    return editProblems("coredns", problems, edit).map(({ code }) => code);
   };
   assert.deepEqual(codes("pods.noDns"), ["addon.edited"]);
   assert.deepEqual(codes("pods.staleServices"), []);
