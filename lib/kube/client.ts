@@ -20,6 +20,7 @@ import {
   type ResourceType,
   withKubeErrors,
 } from "./objects.ts";
+import type { Metadata } from "./types.ts";
 import { type KubeEvent, watchObjects, type WatchOptions } from "./watch.ts";
 
 /** Selects a part of a list. */
@@ -180,6 +181,17 @@ export class KubeClient implements Disposable {
     const { namespace, ...selectors } = select;
     const path = objectPath(type, namespace === undefined ? {} : { namespace });
     return await this.#list(path, selectors, call);
+  }
+
+  /** Returns only the metadata of the objects of a type in a namespace. */
+  async listMetadata(
+    type: ResourceType,
+    { namespace, ...page }: KubePage & { readonly namespace: string },
+    call: KubeCall = {},
+  ): Promise<KubeList<{ readonly metadata: Metadata }>> {
+    const accept = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
+    const path = objectPath(type, { namespace });
+    return await this.#list(path, { ...page }, { ...call, headers: { accept } });
   }
 
   /**

@@ -29,7 +29,7 @@ const LOWER_LIMITS: readonly Limits[] = [
 const MIN_KEYS = 64;
 const MAX_DEPTH = 32;
 
-/** The list of owned fields in `managedFields`. It is a third of most objects, and never read. */
+/** The list of owned fields in `managedFields`. It is large, so a cut drops it. */
 const UNUSED_KEY = "fieldsV1";
 
 /** What `parseObject()` adds to an object. */

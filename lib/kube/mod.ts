@@ -79,7 +79,9 @@ export type {
   Pod,
   PodSpec,
   Requirement,
+  SecurityContext,
   Taint,
   Toleration,
+  Webhook,
 } from "./types.ts";
 export type { KubeEvent, WatchOptions } from "./watch.ts";

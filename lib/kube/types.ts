@@ -12,6 +12,8 @@ export interface ManagedFields {
   readonly manager?: string;
   readonly subresource?: string;
   readonly time?: string;
+  /** The tree of those fields. An object that was cut to the limits has none. */
+  readonly fieldsV1?: Readonly<Record<string, object>>;
 }
 
 export interface Metadata {
@@ -69,12 +71,41 @@ interface Probe {
   readonly failureThreshold?: number;
 }
 
+export interface SecurityContext {
+  readonly privileged?: boolean;
+  readonly capabilities?: { readonly add?: readonly string[] };
+  readonly sysctls?: readonly { readonly name: string }[];
+  readonly procMount?: string;
+  readonly seccompProfile?: { readonly type: string };
+  readonly appArmorProfile?: { readonly type: string };
+  readonly seLinuxOptions?: {
+    readonly type?: string;
+    readonly user?: string;
+    readonly role?: string;
+  };
+}
+
+interface Reference {
+  readonly name?: string;
+}
+
+interface Volume {
+  readonly persistentVolumeClaim?: { readonly claimName: string };
+  readonly hostPath?: object;
+  readonly configMap?: Reference;
+  readonly projected?: { readonly sources?: readonly { readonly configMap?: Reference }[] };
+}
+
 export interface Container {
   readonly name: string;
   readonly image?: string;
   readonly command?: readonly string[];
   readonly args?: readonly string[];
   readonly resources?: { readonly requests?: Labels };
+  readonly ports?: readonly { readonly hostPort?: number }[];
+  readonly env?: readonly { readonly valueFrom?: { readonly configMapKeyRef?: Reference } }[];
+  readonly envFrom?: readonly { readonly configMapRef?: Reference }[];
+  readonly securityContext?: SecurityContext;
   readonly readinessProbe?: Probe;
   readonly livenessProbe?: Probe;
 }
@@ -113,9 +144,15 @@ export interface PodSpec {
   readonly nodeName?: string;
   readonly restartPolicy?: string;
   readonly hostNetwork?: boolean;
+  readonly hostPID?: boolean;
+  readonly hostIPC?: boolean;
   readonly dnsPolicy?: string;
+  readonly priorityClassName?: string;
+  readonly runtimeClassName?: string;
+  readonly securityContext?: SecurityContext;
+  readonly initContainers?: readonly Container[];
   readonly containers?: readonly Container[];
-  readonly volumes?: readonly { readonly persistentVolumeClaim?: { readonly claimName: string } }[];
+  readonly volumes?: readonly Volume[];
   readonly nodeSelector?: Labels;
   readonly tolerations?: readonly Toleration[];
   readonly affinity?: Affinity;
@@ -126,6 +163,7 @@ export interface ContainerExit {
   readonly containerID?: string;
   readonly reason?: string;
   readonly message?: string;
+  readonly startedAt?: string;
   readonly finishedAt?: string;
 }
 
@@ -149,6 +187,7 @@ export interface Pod extends Oversized {
     readonly phase?: string;
     readonly reason?: string;
     readonly message?: string;
+    readonly startTime?: string;
     readonly hostIP?: string;
     readonly podIP?: string;
     readonly conditions?: readonly Condition[];
@@ -187,4 +226,18 @@ export interface Lease {
 export interface Namespace {
   readonly metadata: Metadata;
   readonly status?: { readonly conditions?: readonly Condition[] };
+}
+
+/** An entry of a MutatingWebhookConfiguration or a ValidatingWebhookConfiguration. */
+export interface Webhook {
+  readonly name: string;
+  readonly failurePolicy?: string;
+  readonly clientConfig: { readonly service?: { namespace: string; name: string } };
+  readonly namespaceSelector?: LabelSelector;
+  readonly objectSelector?: LabelSelector;
+  readonly rules?: readonly {
+    readonly apiGroups: readonly string[];
+    readonly resources: readonly string[];
+    readonly operations?: readonly string[];
+  }[];
 }

@@ -17,12 +17,28 @@ import {
   selectorText,
   TYPES,
 } from "$lib/kube/mod.ts";
-import { type FailingPod, FailingPodSchema, type Workload } from "$proto/cluster/cluster_pb.ts";
+import {
+  type FailingPod,
+  FailingPodSchema,
+  type Workload,
+  Workload_History as History,
+} from "$proto/cluster/cluster_pb.ts";
 import type { Evidence } from "./evidence.ts";
+import {
+  failureStartMs,
+  type PodPast,
+  podPast,
+  workloadHistory,
+  type WorkloadTimes,
+  workloadTimes,
+} from "./history.ts";
+import { exceedsBaseline } from "./pod_security.ts";
+import { type PodTraits, references } from "./selection.ts";
 import { secondsSince, workloadId, type WorkloadObject } from "./workload.ts";
 
 /** How many pods of a workload get reasons. */
 const MAX_PODS = 10;
+const MAX_LABELS = 32;
 /** A longer selector may not fit into a URL. */
 const MAX_SELECTOR_LENGTH = 2_048;
 
@@ -33,9 +49,13 @@ export interface Unavailable extends Pick<Workload, "kind" | "namespace" | "name
   readonly labelSelector: string;
   /** Why its controller cannot create a pod. */
   readonly refusal: Condition | undefined;
+  readonly times: WorkloadTimes;
+  readonly pods: PodTraits;
+  readonly exceedsBaseline: boolean;
 }
 
-export function toUnavailable({ kind, metadata, spec, status }: WorkloadObject): Unavailable {
+export function toUnavailable(object: WorkloadObject): Unavailable {
+  const { kind, metadata, spec, status } = object;
   return {
     kind,
     namespace: metadata.namespace,
@@ -43,6 +63,15 @@ export function toUnavailable({ kind, metadata, spec, status }: WorkloadObject):
     uid: metadata.uid,
     labelSelector: shortSelector(spec.selector),
     refusal: status?.conditions?.find(({ type }) => type === "ReplicaFailure"),
+    times: workloadTimes(object),
+    pods: {
+      namespace: metadata.namespace,
+      labels: Object.fromEntries(
+        Object.entries(spec.template.metadata?.labels ?? {}).slice(0, MAX_LABELS),
+      ),
+      references: references(spec.template.spec),
+    },
+    exceedsBaseline: exceedsBaseline(spec.template.spec),
   };
 }
 
@@ -55,30 +84,60 @@ function shortSelector({ matchLabels = {} }: LabelSelector = {}): string {
   return text.length <= MAX_SELECTOR_LENGTH ? text : "";
 }
 
-/** Returns where the pods of a workload fail and why, and where they work. */
+type Explained = Pick<
+  Workload,
+  "failing" | "readyNodes" | "history" | "failingSeconds" | "downSeconds" | "exceedsBaseline"
+>;
+
+/** Returns where the pods of a workload fail, why and since when, and where they work. */
 export async function explain(
   workload: Unavailable,
+  summary: Workload,
   evidence: Evidence,
   nowMs: number,
-): Promise<Pick<Workload, "failing" | "readyNodes">> {
+): Promise<Explained> {
   const { kube, call } = evidence;
-  const { namespace, labelSelector } = workload;
+  const { namespace, labelSelector, times, exceedsBaseline } = workload;
   const select = { namespace, labelSelector };
   const readyNodes = new Set<string>();
   const failing: FailingPod[] = [];
+  const pasts: PodPast[] = [];
+  let lastReadyMs = 0;
   for await (const pod of eachObject<Pod>(kube, TYPES.pods, select, call)) {
-    if (ownerOf(pod) !== workloadId(workload) || isOver(pod)) continue;
+    if (ownerOf(pod) !== workloadId(workload)) continue;
+    // A pod that is being replaced shows that the workload has just had a ready one.
+    const ready = conditionOf(pod, "Ready");
+    const readyMs = ready?.status === "True" ? nowMs : Date.parse(ready?.lastTransitionTime ?? "");
+    if (readyMs > lastReadyMs) lastReadyMs = readyMs;
+    if (isOver(pod)) continue;
     evidence.skipped.addIfOversized(namespace, `Pod ${namespace}/${pod.metadata.name}`, pod);
     if (readySinceMs(pod) !== undefined) readyNodes.add(pod.spec?.nodeName ?? "");
-    else if (failing.length < MAX_PODS) failing.push(await explainPod(pod, evidence, nowMs));
+    else if (failing.length < MAX_PODS) {
+      failing.push(await explainPod(pod, evidence, nowMs));
+      pasts.push(podPast(pod));
+    }
   }
-  const refusal = await explainMissingPod(workload, evidence, nowMs, failing.length > 0);
-  return { failing: [...refusal, ...failing], readyNodes: [...readyNodes].slice(0, MAX_PODS) };
+  const missing = await explainMissingPod(workload, evidence, nowMs, failing.length > 0);
+  for (const { ageSeconds } of missing) {
+    const sinceMs = nowMs - ageSeconds * 1_000;
+    pasts.push({ failingMs: sinceMs, unreadyMs: sinceMs, hasWorked: false });
+  }
+  const history = workloadHistory(times, pasts, summary.updating);
+  const isDown = summary.wanted > 0 && summary.ready === 0 && history !== History.NEVER_WORKED;
+  const downMs = Math.max(lastReadyMs, ...pasts.map(({ unreadyMs }) => unreadyMs));
+  return {
+    failing: [...missing, ...failing],
+    readyNodes: [...readyNodes].slice(0, MAX_PODS),
+    history,
+    failingSeconds: secondsSince(failureStartMs(times, pasts), nowMs),
+    downSeconds: isDown ? secondsSince(downMs, nowMs) : 0,
+    exceedsBaseline,
+  };
 }
 
 async function explainPod(pod: Pod, evidence: Evidence, nowMs: number): Promise<FailingPod> {
   const { name, namespace = "", uid = "", creationTimestamp = "" } = pod.metadata;
-  const { stage, reason, isStarting, log } = podFailure(pod);
+  const { stage, reason, isStarting, exit, log } = podFailure(pod);
   const isVague = stage === "readiness";
   const restarts = restartCount(pod);
   const unreadyMs = Date.parse(conditionOf(pod, "Ready")?.lastTransitionTime ?? creationTimestamp);
@@ -97,6 +156,9 @@ async function explainPod(pod: Pod, evidence: Evidence, nowMs: number): Promise<
     ...pod.spec?.nodeName ? [] : await claimWarnings(pod, evidence),
   ];
   const quote = quotable(parts.slice(isVague && isCurrent && !output ? 1 : 0).join("; "));
+  // The warning of a probe that has printed nothing ends with a colon.
+  const hasWarning = isCurrent && !warning.message.endsWith(":");
+  const isSilentExit = exit !== undefined && !exit.message && exit.reason !== "OOMKilled";
   const called = await evidence.services.explain(pod, quote);
   return create(FailingPodSchema, {
     name,
@@ -108,6 +170,7 @@ async function explainPod(pod: Pod, evidence: Evidence, nowMs: number): Promise<
     starting: isStarting && (!isCurrent || warning.reason === "Unhealthy"),
     retrying: isInitializing && repeatsItself(lines),
     restarts,
+    vague: (isVague || isSilentExit) && !output && !hasWarning,
   });
 }
 
@@ -145,5 +208,6 @@ async function explainMissingPod(
     reason: quotable(reason ?? "a pod is missing, and Kubernetes gives no reason"),
     ageSeconds: secondsSince(sinceMs ?? nowMs, nowMs),
     starting: reason === undefined,
+    vague: reason === undefined,
   })];
 }

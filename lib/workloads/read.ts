@@ -18,10 +18,13 @@ import {
   type Workloads,
   WorkloadSchema,
   type WorkloadsRequest,
+  WorkloadsRequest_Changes as Changes,
 } from "$proto/cluster/cluster_pb.ts";
+import { ActingObjects } from "./changes.ts";
 import { Evidence } from "./evidence.ts";
 import { eachOutside, exemptNamespaces } from "./exempt.ts";
 import { explain, toUnavailable, type Unavailable } from "./explain.ts";
+import { references } from "./selection.ts";
 import { interleave, SkippedObjects } from "./skipped.ts";
 import {
   eachWorkload,
@@ -32,7 +35,7 @@ import {
   type WorkloadObject,
 } from "./workload.ts";
 
-type Kube = Pick<KubeClient, "list" | "find" | "text" | "create">;
+type Kube = Pick<KubeClient, "list" | "listMetadata" | "find" | "text" | "create">;
 
 type Request = Partial<Omit<WorkloadsRequest, "$typeName">>;
 
@@ -41,6 +44,7 @@ export type WorkloadList = Pick<Workloads, "workloads" | "skipped">;
 /** How many workloads get reasons, and how many of them are read at once. */
 const MAX_EXPLAINED = 200;
 const AT_ONCE = 4;
+const MAX_WEBHOOKS = 8;
 /** The time for all reasons. `talosctl why` waits 20 seconds for the answer. */
 const EXPLAIN_MS = 15_000;
 /** The size of all workloads in the answer. Clients accept messages of 4 MiB. */
@@ -56,11 +60,10 @@ export async function readWorkloads(
   kube: Kube,
   request: Request,
   call: KubeCall,
-): Promise<WorkloadList> {
+): Promise<WorkloadList & Pick<Workloads, "changes">> {
   const skipped = new SkippedObjects();
   try {
-    const workloads = withinAnswer(await readAll(kube, request, skipped, call), skipped);
-    return { workloads, skipped: skipped.list() };
+    return { ...await readAll(kube, request, skipped, call), skipped: skipped.list() };
   } catch (cause) {
     // Many large objects are what makes a list slow.
     const [large] = skipped.list();
@@ -71,18 +74,22 @@ export async function readWorkloads(
 
 async function readAll(
   kube: Kube,
-  { restarts, reasons, admission, withExempt }: Request,
+  { restarts, reasons, admission, withExempt, changes = Changes.NEVER }: Request,
   skipped: SkippedObjects,
   call: KubeCall,
-): Promise<Workload[]> {
+): Promise<Pick<Workloads, "workloads" | "changes">> {
   const nowMs = Date.now();
   const exempt = withExempt ? [] : await exemptNamespaces(kube, call);
   const workloads = new Map<string, Workload>();
   const unavailable: [Unavailable, Workload][] = [];
+  const systemReferences = new Set<string>();
   for await (const object of eachWorkload(kube, exempt, call)) {
     const workload = summarize(object, nowMs);
     workloads.set(workloadId(workload), workload);
     skipped.addIfOversized(workload.namespace, workloadId(workload), object);
+    if (workload.namespace === "kube-system") {
+      for (const name of references(object.spec.template.spec)) systemReferences.add(name);
+    }
     if (admission && workload.ready > 0) Object.assign(workload, await tryPod(kube, object, call));
     // A Deployment keeps its old pods while the new ones fail.
     const canFail = hasUnavailableReplicas(workload) || workload.updating;
@@ -93,9 +100,29 @@ async function readAll(
   }
   const late = AbortSignal.timeout(EXPLAIN_MS);
   const signal = call.signal ? AbortSignal.any([call.signal, late]) : late;
-  await addReasons(unavailable, new Evidence(kube, { ...call, signal }, skipped), nowMs);
+  const wantsChanges = changes === Changes.ALWAYS ||
+    changes === Changes.ON_FAILURE && unavailable.length > 0;
+  const namespaces = unavailable.map(([{ namespace }]) => namespace);
+  const [acting] = await Promise.all([
+    wantsChanges ? ActingObjects.read(kube, namespaces, { ...call, signal }, skipped) : undefined,
+    addReasons(unavailable, new Evidence(kube, { ...call, signal }, skipped), nowMs),
+  ]);
   call.signal?.throwIfAborted();
-  return [...workloads.values()];
+  const explained = unavailable.filter(([, workload]) => workload.failing.length > 0);
+  if (acting) addWebhooks(explained, acting);
+  const listed = withinAnswer([...workloads.values()], skipped);
+  const failing = explained.map(([{ pods }, workload]) => [listed.indexOf(workload), pods] as const)
+    .filter(([index]) => index >= 0);
+  return { workloads: listed, changes: acting?.changes(failing, systemReferences, nowMs) ?? [] };
+}
+
+function addWebhooks(explained: readonly [Unavailable, Workload][], acting: ActingObjects): void {
+  for (const [{ pods }, workload] of explained) {
+    const missing = workload.failing.find(({ name }) => name === "");
+    if (!missing) continue;
+    const configurations = acting.webhookConfigurations(pods, missing.reason);
+    workload.webhookConfigurations = configurations.slice(0, MAX_WEBHOOKS);
+  }
 }
 
 async function addRestarts(
@@ -131,7 +158,7 @@ async function addReasons(
   await Promise.all(Array.from({ length: AT_ONCE }, async () => {
     for (const [object, workload] of queue) {
       try {
-        Object.assign(workload, await explain(object, evidence, nowMs));
+        Object.assign(workload, await explain(object, workload, evidence, nowMs));
       } catch (error) {
         skip(workload, messageOf(error));
       }

@@ -6,6 +6,7 @@ import {
   type KubeCall,
   type KubeClient,
   type LabelSelector,
+  type Metadata,
   type Oversized,
   type PodSpec,
   probeSeconds,
@@ -29,14 +30,7 @@ export interface PodTemplate {
 /** The parts of the three kinds that are read here. */
 export interface WorkloadObject extends Oversized {
   readonly kind: keyof typeof KINDS;
-  readonly metadata: {
-    readonly name: string;
-    readonly namespace: string;
-    readonly uid?: string;
-    readonly annotations?: Readonly<Record<string, string>>;
-    readonly creationTimestamp?: string;
-    readonly deletionTimestamp?: string;
-  };
+  readonly metadata: Metadata & { readonly namespace: string };
   readonly spec: {
     readonly replicas?: number;
     readonly selector?: LabelSelector;

@@ -86,7 +86,10 @@ export const SAMPLES = {
     spec: { clusterIP: "10.96.0.9", ports: [{ port: 80 }], selector: { app: "db" } },
   },
   networkpolicies: {
-    metadata: metadata("policy"),
+    metadata: {
+      ...metadata("policy"),
+      managedFields: [{ manager: "a", time: new Date().toISOString() }],
+    },
     spec: { podSelector: selector, policyTypes: ["Ingress", "Egress"] },
   },
   namespaces: {

@@ -6,7 +6,11 @@ import { create, toBinary } from "@bufbuild/protobuf";
 import { kubeReader, membersOf, nodeAddress } from "$lib/health/mod.ts";
 import { condition, KubeClient, type KubeObject, type ResourceType, TYPES } from "$lib/kube/mod.ts";
 import { predictPlacement, readWorkloads } from "$lib/workloads/mod.ts";
-import { NodeEditSchema, WorkloadsSchema } from "$proto/cluster/cluster_pb.ts";
+import {
+  NodeEditSchema,
+  WorkloadsRequest_Changes as Changes,
+  WorkloadsSchema,
+} from "$proto/cluster/cluster_pb.ts";
 import { addressesOf } from "../../cmd/machined/kubernetes/approval/rules.ts";
 import { readStaticPods } from "../../cmd/machined/kubernetes/kubelet/pods.ts";
 import { podProblems } from "../../cmd/machined/kubernetes/manifests/addons.ts";
@@ -29,7 +33,13 @@ type Reader = (kube: KubeClient) => Promise<unknown>;
 
 /** The code of the process `workloads`. Its answer has to keep the workload of another tenant. */
 const workloads: Reader = async (kube) => {
-  const request = { restarts: true, reasons: true, admission: true, withExempt: true };
+  const request = {
+    restarts: true,
+    reasons: true,
+    admission: true,
+    withExempt: true,
+    changes: Changes.ALWAYS,
+  };
   const list = await readWorkloads(kube, request, { signal });
   assert.ok(list.workloads.some(({ namespace }) => namespace === "shop"));
   assert.ok(toBinary(WorkloadsSchema, create(WorkloadsSchema, list)).length < 100_000);

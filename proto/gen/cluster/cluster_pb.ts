@@ -2,8 +2,8 @@
 // @generated from file cluster/cluster.proto (package cluster, syntax proto3)
 /* eslint-disable */
 
-import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
-import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
+import type { GenEnum, GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
+import { enumDesc, fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { Duration } from "@bufbuild/protobuf/wkt";
 import { file_google_protobuf_duration } from "@bufbuild/protobuf/wkt";
 import type { EmptyResponseSchema, Metadata } from "../common/common_pb.ts";
@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file cluster/cluster.proto.
  */
 export const file_cluster_cluster: GenFile = /*@__PURE__*/
-  fileDesc("ChVjbHVzdGVyL2NsdXN0ZXIucHJvdG8SB2NsdXN0ZXIicQoSSGVhbHRoQ2hlY2tSZXF1ZXN0Ei8KDHdhaXRfdGltZW91dBgBIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIqCgxjbHVzdGVyX2luZm8YAiABKAsyFC5jbHVzdGVyLkNsdXN0ZXJJbmZvIlgKC0NsdXN0ZXJJbmZvEhsKE2NvbnRyb2xfcGxhbmVfbm9kZXMYASADKAkSFAoMd29ya2VyX25vZGVzGAIgAygJEhYKDmZvcmNlX2VuZHBvaW50GAMgASgJIkoKE0hlYWx0aENoZWNrUHJvZ3Jlc3MSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESDwoHbWVzc2FnZRgCIAEoCSIuCgtMb2NrUmVxdWVzdBIOCgZob2xkZXIYASABKAkSDwoHcmVsZWFzZRgCIAEoCCI6CgRMb2NrEiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEg4KBmhvbGRlchgCIAEoCSIvCgxMb2NrUmVzcG9uc2USHwoIbWVzc2FnZXMYASADKAsyDS5jbHVzdGVyLkxvY2siXQoQV29ya2xvYWRzUmVxdWVzdBIQCghyZXN0YXJ0cxgBIAEoCBIPCgdyZWFzb25zGAIgASgIEhEKCWFkbWlzc2lvbhgDIAEoCBITCgt3aXRoX2V4ZW1wdBgEIAEoCCLSAgoIV29ya2xvYWQSDAoEa2luZBgBIAEoCRIRCgluYW1lc3BhY2UYAiABKAkSDAoEbmFtZRgDIAEoCRIQCghyZXZpc2lvbhgEIAEoCRIOCgZ3YW50ZWQYBSABKA0SDQoFcmVhZHkYBiABKA0SEAoIdXBkYXRpbmcYByABKAgSEwoLYWdlX3NlY29uZHMYCCABKA0SFQoNcHJvYmVfc2Vjb25kcxgJIAEoDRIgChNyZXN0YXJ0X2FnZV9zZWNvbmRzGAogASgNSACIAQESJAoHZmFpbGluZxgLIAMoCzITLmNsdXN0ZXIuRmFpbGluZ1BvZBITCgtyZWFkeV9ub2RlcxgMIAMoCRIQCghhZG1pdHRlZBgNIAEoCBIPCgdyZWZ1c2FsGA4gASgJEhAKCGNhbl91bmRvGA8gASgIQhYKFF9yZXN0YXJ0X2FnZV9zZWNvbmRzIpQBCgpGYWlsaW5nUG9kEgwKBG5hbWUYASABKAkSDAoEbm9kZRgCIAEoCRIOCgZyZWFzb24YAyABKAkSEwoLYWdlX3NlY29uZHMYBCABKA0SEAoIc3RhcnRpbmcYBSABKAgSEAoIcmVzdGFydHMYBiABKA0SEAoIcmV0cnlpbmcYByABKAgSDwoHc2VydmljZRgIIAEoCSJ+CglXb3JrbG9hZHMSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESJAoJd29ya2xvYWRzGAIgAygLMhEuY2x1c3Rlci5Xb3JrbG9hZBInCgdza2lwcGVkGAMgAygLMhYuY2x1c3Rlci5Ta2lwcGVkT2JqZWN0Ii8KDVNraXBwZWRPYmplY3QSDgoGb2JqZWN0GAEgASgJEg4KBnJlYXNvbhgCIAEoCSI5ChFXb3JrbG9hZHNSZXNwb25zZRIkCghtZXNzYWdlcxgBIAMoCzISLmNsdXN0ZXIuV29ya2xvYWRzIjQKEFBsYWNlbWVudFJlcXVlc3QSIAoFZWRpdHMYASADKAsyES5jbHVzdGVyLk5vZGVFZGl0IjgKCE5vZGVFZGl0EgwKBG5vZGUYASABKAkSDgoGbGFiZWxzGAIgAygJEg4KBnRhaW50cxgDIAMoCSJLCg9QbGFjZW1lbnRFZmZlY3QSEAoId29ya2xvYWQYASABKAkSFAoMZXZpY3RlZF9mcm9tGAIgAygJEhAKCHN0cmFuZGVkGAMgASgIIloKCVBsYWNlbWVudBIiCghtZXRhZGF0YRgBIAEoCzIQLmNvbW1vbi5NZXRhZGF0YRIpCgdlZmZlY3RzGAIgAygLMhguY2x1c3Rlci5QbGFjZW1lbnRFZmZlY3QiOQoRUGxhY2VtZW50UmVzcG9uc2USJAoIbWVzc2FnZXMYASADKAsyEi5jbHVzdGVyLlBsYWNlbWVudCJqChBDb25kaXRpb25SZXF1ZXN0EhMKC2FwaV92ZXJzaW9uGAEgASgJEgwKBGtpbmQYAiABKAkSEQoJbmFtZXNwYWNlGAMgASgJEgwKBG5hbWUYBCABKAkSEgoKZXhwcmVzc2lvbhgFIAEoCSI+CglDb25kaXRpb24SIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESDQoFZmF1bHQYAiABKAkiOQoRQ29uZGl0aW9uUmVzcG9uc2USJAoIbWVzc2FnZXMYASADKAsyEi5jbHVzdGVyLkNvbmRpdGlvbiIdCg1Gb3JnZXRSZXF1ZXN0EgwKBG5hbWUYASABKAkylgMKDkNsdXN0ZXJTZXJ2aWNlEkoKC0hlYWx0aENoZWNrEhsuY2x1c3Rlci5IZWFsdGhDaGVja1JlcXVlc3QaHC5jbHVzdGVyLkhlYWx0aENoZWNrUHJvZ3Jlc3MwARIzCgRMb2NrEhQuY2x1c3Rlci5Mb2NrUmVxdWVzdBoVLmNsdXN0ZXIuTG9ja1Jlc3BvbnNlEkIKCVdvcmtsb2FkcxIZLmNsdXN0ZXIuV29ya2xvYWRzUmVxdWVzdBoaLmNsdXN0ZXIuV29ya2xvYWRzUmVzcG9uc2USQgoJUGxhY2VtZW50EhkuY2x1c3Rlci5QbGFjZW1lbnRSZXF1ZXN0GhouY2x1c3Rlci5QbGFjZW1lbnRSZXNwb25zZRJCCglDb25kaXRpb24SGS5jbHVzdGVyLkNvbmRpdGlvblJlcXVlc3QaGi5jbHVzdGVyLkNvbmRpdGlvblJlc3BvbnNlEjcKBkZvcmdldBIWLmNsdXN0ZXIuRm9yZ2V0UmVxdWVzdBoVLmNvbW1vbi5FbXB0eVJlc3BvbnNlYgZwcm90bzM", [file_google_protobuf_duration, file_common_common]);
+  fileDesc("ChVjbHVzdGVyL2NsdXN0ZXIucHJvdG8SB2NsdXN0ZXIicQoSSGVhbHRoQ2hlY2tSZXF1ZXN0Ei8KDHdhaXRfdGltZW91dBgBIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIqCgxjbHVzdGVyX2luZm8YAiABKAsyFC5jbHVzdGVyLkNsdXN0ZXJJbmZvIlgKC0NsdXN0ZXJJbmZvEhsKE2NvbnRyb2xfcGxhbmVfbm9kZXMYASADKAkSFAoMd29ya2VyX25vZGVzGAIgAygJEhYKDmZvcmNlX2VuZHBvaW50GAMgASgJIkoKE0hlYWx0aENoZWNrUHJvZ3Jlc3MSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESDwoHbWVzc2FnZRgCIAEoCSIuCgtMb2NrUmVxdWVzdBIOCgZob2xkZXIYASABKAkSDwoHcmVsZWFzZRgCIAEoCCI6CgRMb2NrEiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEg4KBmhvbGRlchgCIAEoCSIvCgxMb2NrUmVzcG9uc2USHwoIbWVzc2FnZXMYASADKAsyDS5jbHVzdGVyLkxvY2siwwEKEFdvcmtsb2Fkc1JlcXVlc3QSEAoIcmVzdGFydHMYASABKAgSDwoHcmVhc29ucxgCIAEoCBIRCglhZG1pc3Npb24YAyABKAgSEwoLd2l0aF9leGVtcHQYBCABKAgSMgoHY2hhbmdlcxgFIAEoDjIhLmNsdXN0ZXIuV29ya2xvYWRzUmVxdWVzdC5DaGFuZ2VzIjAKB0NoYW5nZXMSCQoFTkVWRVIQABIOCgpPTl9GQUlMVVJFEAESCgoGQUxXQVlTEAIirQQKCFdvcmtsb2FkEgwKBGtpbmQYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEgwKBG5hbWUYAyABKAkSEAoIcmV2aXNpb24YBCABKAkSDgoGd2FudGVkGAUgASgNEg0KBXJlYWR5GAYgASgNEhAKCHVwZGF0aW5nGAcgASgIEhMKC2FnZV9zZWNvbmRzGAggASgNEhUKDXByb2JlX3NlY29uZHMYCSABKA0SIAoTcmVzdGFydF9hZ2Vfc2Vjb25kcxgKIAEoDUgAiAEBEiQKB2ZhaWxpbmcYCyADKAsyEy5jbHVzdGVyLkZhaWxpbmdQb2QSEwoLcmVhZHlfbm9kZXMYDCADKAkSEAoIYWRtaXR0ZWQYDSABKAgSDwoHcmVmdXNhbBgOIAEoCRIQCghjYW5fdW5kbxgPIAEoCBIqCgdoaXN0b3J5GBAgASgOMhkuY2x1c3Rlci5Xb3JrbG9hZC5IaXN0b3J5EhcKD2ZhaWxpbmdfc2Vjb25kcxgRIAEoDRIUCgxkb3duX3NlY29uZHMYEiABKA0SGAoQZXhjZWVkc19iYXNlbGluZRgTIAEoCBIeChZ3ZWJob29rX2NvbmZpZ3VyYXRpb25zGBQgAygJIkQKB0hpc3RvcnkSCwoHVU5LTk9XThAAEhAKDE5FVkVSX1dPUktFRBABEgsKB0NIQU5HRUQQAhINCglVTkNIQU5HRUQQA0IWChRfcmVzdGFydF9hZ2Vfc2Vjb25kcyKjAQoKRmFpbGluZ1BvZBIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkSDgoGcmVhc29uGAMgASgJEhMKC2FnZV9zZWNvbmRzGAQgASgNEhAKCHN0YXJ0aW5nGAUgASgIEhAKCHJlc3RhcnRzGAYgASgNEhAKCHJldHJ5aW5nGAcgASgIEg8KB3NlcnZpY2UYCCABKAkSDQoFdmFndWUYCSABKAgipgEKCVdvcmtsb2FkcxIiCghtZXRhZGF0YRgBIAEoCzIQLmNvbW1vbi5NZXRhZGF0YRIkCgl3b3JrbG9hZHMYAiADKAsyES5jbHVzdGVyLldvcmtsb2FkEicKB3NraXBwZWQYAyADKAsyFi5jbHVzdGVyLlNraXBwZWRPYmplY3QSJgoHY2hhbmdlcxgEIAMoCzIVLmNsdXN0ZXIuT2JqZWN0Q2hhbmdlIoUBCgxPYmplY3RDaGFuZ2USDAoEa2luZBgBIAEoCRIRCgluYW1lc3BhY2UYAiABKAkSDAoEbmFtZRgDIAEoCRIPCgdtYW5hZ2VyGAQgASgJEhMKC2FnZV9zZWNvbmRzGAUgASgNEg8KB2NyZWF0ZWQYBiABKAgSDwoHc2VsZWN0cxgHIAMoDSIvCg1Ta2lwcGVkT2JqZWN0Eg4KBm9iamVjdBgBIAEoCRIOCgZyZWFzb24YAiABKAkiOQoRV29ya2xvYWRzUmVzcG9uc2USJAoIbWVzc2FnZXMYASADKAsyEi5jbHVzdGVyLldvcmtsb2FkcyI0ChBQbGFjZW1lbnRSZXF1ZXN0EiAKBWVkaXRzGAEgAygLMhEuY2x1c3Rlci5Ob2RlRWRpdCI4CghOb2RlRWRpdBIMCgRub2RlGAEgASgJEg4KBmxhYmVscxgCIAMoCRIOCgZ0YWludHMYAyADKAkiSwoPUGxhY2VtZW50RWZmZWN0EhAKCHdvcmtsb2FkGAEgASgJEhQKDGV2aWN0ZWRfZnJvbRgCIAMoCRIQCghzdHJhbmRlZBgDIAEoCCJaCglQbGFjZW1lbnQSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESKQoHZWZmZWN0cxgCIAMoCzIYLmNsdXN0ZXIuUGxhY2VtZW50RWZmZWN0IjkKEVBsYWNlbWVudFJlc3BvbnNlEiQKCG1lc3NhZ2VzGAEgAygLMhIuY2x1c3Rlci5QbGFjZW1lbnQiagoQQ29uZGl0aW9uUmVxdWVzdBITCgthcGlfdmVyc2lvbhgBIAEoCRIMCgRraW5kGAIgASgJEhEKCW5hbWVzcGFjZRgDIAEoCRIMCgRuYW1lGAQgASgJEhIKCmV4cHJlc3Npb24YBSABKAkiPgoJQ29uZGl0aW9uEiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEg0KBWZhdWx0GAIgASgJIjkKEUNvbmRpdGlvblJlc3BvbnNlEiQKCG1lc3NhZ2VzGAEgAygLMhIuY2x1c3Rlci5Db25kaXRpb24iHQoNRm9yZ2V0UmVxdWVzdBIMCgRuYW1lGAEgASgJMpYDCg5DbHVzdGVyU2VydmljZRJKCgtIZWFsdGhDaGVjaxIbLmNsdXN0ZXIuSGVhbHRoQ2hlY2tSZXF1ZXN0GhwuY2x1c3Rlci5IZWFsdGhDaGVja1Byb2dyZXNzMAESMwoETG9jaxIULmNsdXN0ZXIuTG9ja1JlcXVlc3QaFS5jbHVzdGVyLkxvY2tSZXNwb25zZRJCCglXb3JrbG9hZHMSGS5jbHVzdGVyLldvcmtsb2Fkc1JlcXVlc3QaGi5jbHVzdGVyLldvcmtsb2Fkc1Jlc3BvbnNlEkIKCVBsYWNlbWVudBIZLmNsdXN0ZXIuUGxhY2VtZW50UmVxdWVzdBoaLmNsdXN0ZXIuUGxhY2VtZW50UmVzcG9uc2USQgoJQ29uZGl0aW9uEhkuY2x1c3Rlci5Db25kaXRpb25SZXF1ZXN0GhouY2x1c3Rlci5Db25kaXRpb25SZXNwb25zZRI3CgZGb3JnZXQSFi5jbHVzdGVyLkZvcmdldFJlcXVlc3QaFS5jb21tb24uRW1wdHlSZXNwb25zZWIGcHJvdG8z", [file_google_protobuf_duration, file_common_common]);
 
 /**
  * @generated from message cluster.HealthCheckRequest
@@ -164,7 +164,7 @@ export type WorkloadsRequest = Message<"cluster.WorkloadsRequest"> & {
   restarts: boolean;
 
   /**
-   * Fills failing and ready_nodes of the workloads that lack ready pods or are being updated.
+   * Fills failing and ready_nodes of the workloads that have unavailable replicas or are being updated.
    *
    * @generated from field: bool reasons = 2;
    */
@@ -183,6 +183,13 @@ export type WorkloadsRequest = Message<"cluster.WorkloadsRequest"> & {
    * @generated from field: bool with_exempt = 4;
    */
   withExempt: boolean;
+
+  /**
+   * When to fill changes and webhook_configurations. Needs reasons. Since v0.5.0.
+   *
+   * @generated from field: cluster.WorkloadsRequest.Changes changes = 5;
+   */
+  changes: WorkloadsRequest_Changes;
 };
 
 /**
@@ -191,6 +198,34 @@ export type WorkloadsRequest = Message<"cluster.WorkloadsRequest"> & {
  */
 export const WorkloadsRequestSchema: GenMessage<WorkloadsRequest> = /*@__PURE__*/
   messageDesc(file_cluster_cluster, 6);
+
+/**
+ * @generated from enum cluster.WorkloadsRequest.Changes
+ */
+export enum WorkloadsRequest_Changes {
+  /**
+   * @generated from enum value: NEVER = 0;
+   */
+  NEVER = 0,
+
+  /**
+   * Only if a workload has a failing pod.
+   *
+   * @generated from enum value: ON_FAILURE = 1;
+   */
+  ON_FAILURE = 1,
+
+  /**
+   * @generated from enum value: ALWAYS = 2;
+   */
+  ALWAYS = 2,
+}
+
+/**
+ * Describes the enum cluster.WorkloadsRequest.Changes.
+ */
+export const WorkloadsRequest_ChangesSchema: GenEnum<WorkloadsRequest_Changes> = /*@__PURE__*/
+  enumDesc(file_cluster_cluster, 6, 0);
 
 /**
  * Times are ages, because the clock of a client may differ from that of the cluster.
@@ -292,6 +327,40 @@ export type Workload = Message<"cluster.Workload"> & {
    * @generated from field: bool can_undo = 15;
    */
   canUndo: boolean;
+
+  /**
+   * @generated from field: cluster.Workload.History history = 16;
+   */
+  history: Workload_History;
+
+  /**
+   * Time since its first pod has begun to fail. For a container that keeps exiting, an estimate.
+   *
+   * @generated from field: uint32 failing_seconds = 17;
+   */
+  failingSeconds: number;
+
+  /**
+   * Time without any ready pod, if it wants some and has had some before.
+   *
+   * @generated from field: uint32 down_seconds = 18;
+   */
+  downSeconds: number;
+
+  /**
+   * Whether only the level "privileged" of Pod Security admits its pods.
+   *
+   * @generated from field: bool exceeds_baseline = 19;
+   */
+  exceedsBaseline: boolean;
+
+  /**
+   * If a pod cannot be created, some of the configurations whose webhooks are called for it, such
+   * as "mutatingwebhookconfiguration/mesh". Only that of a webhook which the refusal names, if any.
+   *
+   * @generated from field: repeated string webhook_configurations = 20;
+   */
+  webhookConfigurations: string[];
 };
 
 /**
@@ -300,6 +369,43 @@ export type Workload = Message<"cluster.Workload"> & {
  */
 export const WorkloadSchema: GenMessage<Workload> = /*@__PURE__*/
   messageDesc(file_cluster_cluster, 7);
+
+/**
+ * @generated from enum cluster.Workload.History
+ */
+export enum Workload_History {
+  /**
+   * No pod fails, or the node is older than v0.5.0. Then the following fields are empty, too.
+   *
+   * @generated from enum value: UNKNOWN = 0;
+   */
+  UNKNOWN = 0,
+
+  /**
+   * @generated from enum value: NEVER_WORKED = 1;
+   */
+  NEVER_WORKED = 1,
+
+  /**
+   * It was edited since it last worked.
+   *
+   * @generated from enum value: CHANGED = 2;
+   */
+  CHANGED = 2,
+
+  /**
+   * It has worked with its current spec.
+   *
+   * @generated from enum value: UNCHANGED = 3;
+   */
+  UNCHANGED = 3,
+}
+
+/**
+ * Describes the enum cluster.Workload.History.
+ */
+export const Workload_HistorySchema: GenEnum<Workload_History> = /*@__PURE__*/
+  enumDesc(file_cluster_cluster, 7, 0);
 
 /**
  * @generated from message cluster.FailingPod
@@ -356,6 +462,13 @@ export type FailingPod = Message<"cluster.FailingPod"> & {
    * @generated from field: string service = 8;
    */
   service: string;
+
+  /**
+   * Whether reason only describes the state of the pod, and quotes no error. Since v0.5.0.
+   *
+   * @generated from field: bool vague = 9;
+   */
+  vague: boolean;
 };
 
 /**
@@ -385,6 +498,13 @@ export type Workloads = Message<"cluster.Workloads"> & {
    * @generated from field: repeated cluster.SkippedObject skipped = 3;
    */
   skipped: SkippedObject[];
+
+  /**
+   * Since v0.5.0.
+   *
+   * @generated from field: repeated cluster.ObjectChange changes = 4;
+   */
+  changes: ObjectChange[];
 };
 
 /**
@@ -393,6 +513,63 @@ export type Workloads = Message<"cluster.Workloads"> & {
  */
 export const WorkloadsSchema: GenMessage<Workloads> = /*@__PURE__*/
   messageDesc(file_cluster_cluster, 9);
+
+/**
+ * The last edit of an object that acts on the pods of others. Its editor chooses name and manager.
+ *
+ * @generated from message cluster.ObjectChange
+ */
+export type ObjectChange = Message<"cluster.ObjectChange"> & {
+  /**
+   * As in kubectl, such as "configmap".
+   *
+   * @generated from field: string kind = 1;
+   */
+  kind: string;
+
+  /**
+   * @generated from field: string namespace = 2;
+   */
+  namespace: string;
+
+  /**
+   * @generated from field: string name = 3;
+   */
+  name: string;
+
+  /**
+   * The field manager, such as "kubectl-edit".
+   *
+   * @generated from field: string manager = 4;
+   */
+  manager: string;
+
+  /**
+   * @generated from field: uint32 age_seconds = 5;
+   */
+  ageSeconds: number;
+
+  /**
+   * Whether the edit has created the object.
+   *
+   * @generated from field: bool created = 6;
+   */
+  created: boolean;
+
+  /**
+   * The failing workloads whose pods the object selects, as indexes into Workloads.workloads.
+   *
+   * @generated from field: repeated uint32 selects = 7;
+   */
+  selects: number[];
+};
+
+/**
+ * Describes the message cluster.ObjectChange.
+ * Use `create(ObjectChangeSchema)` to create a new message.
+ */
+export const ObjectChangeSchema: GenMessage<ObjectChange> = /*@__PURE__*/
+  messageDesc(file_cluster_cluster, 10);
 
 /**
  * An object that was left out in whole or in part. A tenant or a worker can choose both texts.
@@ -418,7 +595,7 @@ export type SkippedObject = Message<"cluster.SkippedObject"> & {
  * Use `create(SkippedObjectSchema)` to create a new message.
  */
 export const SkippedObjectSchema: GenMessage<SkippedObject> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 10);
+  messageDesc(file_cluster_cluster, 11);
 
 /**
  * @generated from message cluster.WorkloadsResponse
@@ -435,7 +612,7 @@ export type WorkloadsResponse = Message<"cluster.WorkloadsResponse"> & {
  * Use `create(WorkloadsResponseSchema)` to create a new message.
  */
 export const WorkloadsResponseSchema: GenMessage<WorkloadsResponse> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 11);
+  messageDesc(file_cluster_cluster, 12);
 
 /**
  * @generated from message cluster.PlacementRequest
@@ -452,7 +629,7 @@ export type PlacementRequest = Message<"cluster.PlacementRequest"> & {
  * Use `create(PlacementRequestSchema)` to create a new message.
  */
 export const PlacementRequestSchema: GenMessage<PlacementRequest> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 12);
+  messageDesc(file_cluster_cluster, 13);
 
 /**
  * The labels and taints that a Node gets or loses.
@@ -485,7 +662,7 @@ export type NodeEdit = Message<"cluster.NodeEdit"> & {
  * Use `create(NodeEditSchema)` to create a new message.
  */
 export const NodeEditSchema: GenMessage<NodeEdit> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 13);
+  messageDesc(file_cluster_cluster, 14);
 
 /**
  * @generated from message cluster.PlacementEffect
@@ -518,7 +695,7 @@ export type PlacementEffect = Message<"cluster.PlacementEffect"> & {
  * Use `create(PlacementEffectSchema)` to create a new message.
  */
 export const PlacementEffectSchema: GenMessage<PlacementEffect> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 14);
+  messageDesc(file_cluster_cluster, 15);
 
 /**
  * @generated from message cluster.Placement
@@ -540,7 +717,7 @@ export type Placement = Message<"cluster.Placement"> & {
  * Use `create(PlacementSchema)` to create a new message.
  */
 export const PlacementSchema: GenMessage<Placement> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 15);
+  messageDesc(file_cluster_cluster, 16);
 
 /**
  * @generated from message cluster.PlacementResponse
@@ -557,7 +734,7 @@ export type PlacementResponse = Message<"cluster.PlacementResponse"> & {
  * Use `create(PlacementResponseSchema)` to create a new message.
  */
 export const PlacementResponseSchema: GenMessage<PlacementResponse> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 16);
+  messageDesc(file_cluster_cluster, 17);
 
 /**
  * @generated from message cluster.ConditionRequest
@@ -600,7 +777,7 @@ export type ConditionRequest = Message<"cluster.ConditionRequest"> & {
  * Use `create(ConditionRequestSchema)` to create a new message.
  */
 export const ConditionRequestSchema: GenMessage<ConditionRequest> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 17);
+  messageDesc(file_cluster_cluster, 18);
 
 /**
  * @generated from message cluster.Condition
@@ -624,7 +801,7 @@ export type Condition = Message<"cluster.Condition"> & {
  * Use `create(ConditionSchema)` to create a new message.
  */
 export const ConditionSchema: GenMessage<Condition> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 18);
+  messageDesc(file_cluster_cluster, 19);
 
 /**
  * @generated from message cluster.ConditionResponse
@@ -641,7 +818,7 @@ export type ConditionResponse = Message<"cluster.ConditionResponse"> & {
  * Use `create(ConditionResponseSchema)` to create a new message.
  */
 export const ConditionResponseSchema: GenMessage<ConditionResponse> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 19);
+  messageDesc(file_cluster_cluster, 20);
 
 /**
  * @generated from message cluster.ForgetRequest
@@ -658,7 +835,7 @@ export type ForgetRequest = Message<"cluster.ForgetRequest"> & {
  * Use `create(ForgetRequestSchema)` to create a new message.
  */
 export const ForgetRequestSchema: GenMessage<ForgetRequest> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 20);
+  messageDesc(file_cluster_cluster, 21);
 
 /**
  * @generated from service cluster.ClusterService

@@ -1,0 +1,49 @@
+import assert from "node:assert/strict";
+import type { KubeClient, Pod } from "$lib/kube/mod.ts";
+import { Evidence } from "./evidence.ts";
+import { explain, toUnavailable } from "./explain.ts";
+import { SkippedObjects } from "./skipped.ts";
+import { NOW_MS, secondsAgo, testPod, testWorkload } from "./testing.ts";
+
+const DAY = 86_400;
+
+/** Explains a Deployment of one day without a ready pod. `message` is the warning of its pod. */
+function explained(pods: Pod[], message?: string) {
+  const warning = {
+    metadata: { name: "event", creationTimestamp: secondsAgo(1) },
+    involvedObject: { uid: "u1" },
+    message,
+  };
+  const lists: Record<string, unknown[]> = { pods, events: message ? [warning] : [] };
+  const list = ({ plural }: { plural: string }) =>
+    Promise.resolve({ items: lists[plural], metadata: {} });
+  const evidence = new Evidence({ list } as unknown as KubeClient, {}, new SkippedObjects());
+  const metadata = { name: "web", namespace: "shop", creationTimestamp: secondsAgo(DAY) };
+  const workload = toUnavailable({ kind: "Deployment", metadata, spec: { template: {} } });
+  return explain(workload, testWorkload({ ready: 0 }), evidence, NOW_MS);
+}
+
+function unreadyFor(seconds: number, age = DAY): Pod {
+  return testPod({
+    metadata: { creationTimestamp: secondsAgo(age) },
+    status: { startTime: secondsAgo(age) },
+    container: { ready: false },
+    seconds,
+  });
+}
+
+Deno.test("explain() counts an outage from the last ready pod, and none without one", async () => {
+  const downSeconds = async (...pods: Pod[]) => (await explained(pods)).downSeconds;
+  const replaced = testPod({ metadata: { deletionTimestamp: secondsAgo(1) } });
+  assert.equal(await downSeconds(unreadyFor(500), unreadyFor(70)), 70);
+  assert.equal(await downSeconds(unreadyFor(500), replaced), 0);
+  assert.equal(await downSeconds(unreadyFor(DAY)), 0);
+});
+
+Deno.test("explain() marks a reason as vague unless it quotes an error", async () => {
+  const isVague = async (message?: string) =>
+    (await explained([unreadyFor(70)], message)).failing[0]?.vague;
+  assert.equal(await isVague(), true);
+  assert.equal(await isVague("Readiness probe failed: "), true);
+  assert.equal(await isVague("Readiness probe failed: status 500"), false);
+});

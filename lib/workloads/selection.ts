@@ -1,0 +1,56 @@
+/** Decides whether an object acts on the pods of a workload. */
+import {
+  type Labels,
+  type LabelSelector,
+  type Metadata,
+  type PodSpec,
+  selects,
+  type Webhook,
+} from "$lib/kube/mod.ts";
+
+/** What other objects can select the pods of a workload by. */
+export interface PodTraits {
+  readonly namespace: string;
+  readonly labels: Labels;
+  /** The objects that the pods name, such as `configmap/settings`. */
+  readonly references: readonly string[];
+}
+
+/** The fields by which the objects in `changes.ts` select pods. */
+export interface SelectingObject {
+  readonly metadata: Metadata;
+  readonly webhooks?: readonly Webhook[];
+  readonly spec?: { readonly podSelector?: LabelSelector };
+}
+
+const MAX_REFERENCES = 50;
+
+export function references(spec: PodSpec = {}): string[] {
+  const containers = [...spec.initContainers ?? [], ...spec.containers ?? []];
+  const volumes = (spec.volumes ?? [])
+    .flatMap((volume) => [volume, ...volume.projected?.sources ?? []]);
+  const configMaps = [
+    ...volumes.map(({ configMap }) => configMap),
+    ...containers.flatMap(({ envFrom = [] }) => envFrom.map(({ configMapRef }) => configMapRef)),
+    ...containers.flatMap(({ env = [] }) => env.map(({ valueFrom }) => valueFrom?.configMapKeyRef)),
+  ];
+  const names = [
+    ...spec.priorityClassName ? [`priorityclass/${spec.priorityClassName}`] : [],
+    ...spec.runtimeClassName ? [`runtimeclass/${spec.runtimeClassName}`] : [],
+    ...configMaps.flatMap((source) => source?.name ? [`configmap/${source.name}`] : []),
+  ];
+  return [...new Set(names)].slice(0, MAX_REFERENCES);
+}
+
+/** Whether the API server calls a webhook for a new pod. It ignores `matchConditions`. */
+export function isCalledFor(webhook: Webhook, pods: PodTraits, namespaceLabels: Labels): boolean {
+  const { rules = [], namespaceSelector = {}, objectSelector = {} } = webhook;
+  const hasAny = (values: readonly string[] = [], ...wanted: string[]) =>
+    wanted.some((value) => values.includes(value));
+  const coversPods = rules.some(({ apiGroups, resources, operations }) =>
+    hasAny(apiGroups, "", "*") && hasAny(resources, "pods", "*", "*/*") &&
+    hasAny(operations, "CREATE", "*")
+  );
+  return coversPods && selects(namespaceSelector, namespaceLabels) &&
+    selects(objectSelector, pods.labels);
+}
