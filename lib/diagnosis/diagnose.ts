@@ -8,6 +8,7 @@ import {
   problemType,
   rootCauses,
 } from "$lib/problems/mod.ts";
+import type { Change } from "$proto/inspect/inspect_pb.ts";
 import { kubernetesNodeOf, type NodeReport, observations, type Observed } from "./evidence.ts";
 import { quotation, remedyText } from "./remedy.ts";
 
@@ -37,8 +38,16 @@ export interface Explanation extends Finding {
   readonly since?: string;
   readonly ageSeconds?: number;
   readonly consequences: readonly Finding[];
-  /** The recent changes on the first node that can be related to the problem, the latest first. */
-  readonly changes: readonly { kind: string; description: string; secondsBefore: number }[];
+  /** The recent changes that can be related to the problem, the most likely first. */
+  readonly changes: readonly ShownChange[];
+}
+
+/** A change on the first node of a problem, or of an object in Kubernetes. */
+export interface ShownChange {
+  /** `boot`, `upgrade`, `configuration` or `kubernetes`. */
+  readonly kind: string;
+  readonly description: string;
+  readonly secondsBefore: number;
 }
 
 export interface Diagnosis {
@@ -48,7 +57,7 @@ export interface Diagnosis {
 }
 
 /** A change counts as just before a problem within this time. */
-const RECENT_MS = 5 * 60_000;
+export const RECENT_MS = 5 * 60_000;
 const MAX_CHANGES = 2;
 
 function ageOf({ age }: { readonly age?: Duration | undefined }): number | undefined {
@@ -67,17 +76,21 @@ function findings(problems: readonly Observed[]): Finding[] {
   });
 }
 
+type EarlierChange = Change & { readonly beforeMs: number };
+
 /** Returns the changes that the node has kept shortly before a problem, and that can cause it. */
-function changesBefore(problem: Observed) {
-  return (problem.report.answer?.changes ?? [])
+export function changesBefore(report: NodeReport, code: string, ageMs: number): EarlierChange[] {
+  return (report.answer?.changes ?? [])
     .filter(({ rolledBack }) => !rolledBack)
-    .filter(({ fields }) =>
-      fields.length === 0 || fields.some((one) => canCause(one, problem.code))
-    )
-    .map((change) => ({ ...change, beforeMs: (ageOf(change) ?? 0) - (ageOf(problem) ?? 0) }))
+    .filter(({ fields }) => fields.length === 0 || fields.some((one) => canCause(one, code)))
+    .map((change) => ({ ...change, beforeMs: (ageOf(change) ?? 0) - ageMs }))
     // The time of a change has whole seconds.
     .filter(({ beforeMs }) => beforeMs > -1_000 && beforeMs <= RECENT_MS)
     .toSorted((a, b) => a.beforeMs - b.beforeMs).slice(0, MAX_CHANGES);
+}
+
+export function shownChange({ kind, description, beforeMs }: EarlierChange): ShownChange {
+  return { kind, description, secondsBefore: Math.max(0, Math.round(beforeMs / 1_000)) };
 }
 
 /** Nodes share a cause only if they get the same advice. Each event has its own node and time. */
@@ -108,7 +121,7 @@ export function diagnose(
     const all = same.flatMap(({ root, consequences }) => [root, ...consequences]);
     const typeOf = ({ code }: Observed) => PROBLEM_TYPES[code as ProblemCode];
     const ageMs = ageOf(root);
-    const changes = changesBefore(root);
+    const changes = changesBefore(root.report, root.code, ageMs ?? 0);
     return {
       ...findings(same.map(({ root }) => root))[0]!,
       remedy: remedyText(root, changes, cluster, flags),
@@ -121,9 +134,7 @@ export function diagnose(
         ageSeconds: Math.round(ageMs / 1_000),
       },
       consequences: findings(same.flatMap(({ consequences }) => consequences)),
-      changes: changes.map(({ kind, description, beforeMs }) => (
-        { kind, description, secondsBefore: Math.max(0, Math.round(beforeMs / 1_000)) }
-      )),
+      changes: changes.map(shownChange),
     };
   });
   const nodes = reports.map((report) => {

@@ -1,8 +1,9 @@
 /**
- * Adds the workloads that lack pods to a diagnosis. It knows no causes of its own: it says what
- * fails and where, and quotes Kubernetes or the container.
+ * Adds the workloads with unavailable replicas to a diagnosis. Each becomes the effect of a known
+ * problem, or else a cause that names the place and quotes Kubernetes or the container.
  */
 import {
+  adviceText,
   phraseText,
   PROBLEM_TYPES,
   type ProblemCode,
@@ -10,117 +11,149 @@ import {
   tableRemedy,
 } from "$lib/problems/mod.ts";
 import { quoted } from "$lib/text/mod.ts";
-import { hasUnavailableReplicas, workloadId } from "$lib/workloads/mod.ts";
-import type { FailingPod, Workload } from "$proto/cluster/cluster_pb.ts";
-import { type Diagnosis, type Explanation, isSerious } from "./diagnose.ts";
+import {
+  changesBefore,
+  type Diagnosis,
+  type Explanation,
+  type Finding,
+  shownChange,
+} from "./diagnose.ts";
+import type { NodeReport } from "./evidence.ts";
+import {
+  CRASH_LOOP_RESTARTS,
+  failingSeconds,
+  failingWorkloads,
+  isDown,
+  isNormalStart,
+  isStarting,
+  isSuspect,
+  type PodFault,
+  SLACK_SECONDS,
+} from "./pod_faults.ts";
+import { changesBeforeProblem, objectText, type RecentChanges } from "./recent_changes.ts";
+import { undoAdvice } from "./remedy.ts";
+import { type Verdict, workloadVerdict } from "./workload_advice.ts";
 
-/** One pod that fails, or that cannot be created. */
-export interface PodFault {
-  readonly workload: Workload;
-  readonly pod: FailingPod;
-  /** The node of the pod as the diagnosis names it, or undefined if it has none. */
-  readonly node: string | undefined;
+/** What is known besides the failing pods. */
+export interface PodContext {
+  /** The time of this computer. */
+  readonly nowMs: number;
+  readonly recent: RecentChanges;
+  /** The answers of the nodes, which have the changes of their configurations. */
+  readonly cluster: readonly NodeReport[];
+  /** The flags that select the cluster in a command, such as `--context`. */
+  readonly flags: readonly string[];
 }
 
-/** A pod is reported after this time, because pods often fail once while others start. */
-const FAILING_SECONDS = 60;
-/** A pod without any error may pull a large image, or replay a log. */
-const STARTING_SECONDS = 600;
-/** A container that keeps exiting is ready in between, so its failure always seems to be new. */
-const RESTARTS = 3;
-/** Clocks differ, and ages have whole seconds. */
-const SLACK_SECONDS = 10;
+/** Faults that are reported together. The first one is quoted. */
+type Group = readonly [PodFault, ...PodFault[]];
+
+/** Workloads that begin to fail within this time can have one cause. */
+const TOGETHER_SECONDS = 60;
 const MAX_NAMED = 3;
 
-/** @param nodeOf returns how the diagnosis names the machine of a Node */
-export function podFaults(
-  workloads: readonly Workload[],
-  nodeOf: (name: string) => string,
-): PodFault[] {
-  const hasLasted = ({ starting, retrying, ageSeconds, restarts }: FailingPod) =>
-    starting && !retrying
-      ? ageSeconds >= STARTING_SECONDS
-      : ageSeconds >= FAILING_SECONDS || restarts >= RESTARTS;
-  return workloads.filter((one) => hasUnavailableReplicas(one) || one.updating).flatMap((
-    workload,
-  ) =>
-    workload.failing.filter(hasLasted)
-      .map((pod) => ({ workload, pod, node: pod.node === "" ? undefined : nodeOf(pod.node) }))
-  );
-}
-
-/** Returns the names of the workloads with these faults, each once. */
-export function failingWorkloads(faults: readonly PodFault[]): string[] {
-  return [...new Set(faults.map(({ workload }) => workloadId(workload)))];
-}
-
-/** Returns the diagnosis with each fault as the effect of a known cause, or in a new cause. */
+/** Returns the diagnosis with the faults, and with the recent changes in Kubernetes. */
 export function withPodFaults(
   { nodes, causes }: Diagnosis,
   faults: readonly PodFault[],
-  nowMs: number,
+  context: PodContext,
 ): Diagnosis {
-  const effects = Map.groupBy(faults, (fault) => causes.find((one) => explains(one, fault)));
-  const known = causes.map((cause): Explanation => {
-    const lacking = Map.groupBy(effects.get(cause) ?? [], ({ workload }) => workload);
-    const added = [...lacking.values()].map((same) => describe("workload.failing", same, nowMs))
-      .map(({ code, subject, summary, detail, nodes }) => ({
-        code,
-        subject,
-        summary,
-        detail,
-        nodes,
-      }));
-    const consequences = [...cause.consequences, ...added];
-    // A node knows only that no pod of an add-on is ready. The pods say why.
-    const quote = cause.code === "addon.notReady" &&
-      added.find(({ subject }) => subject.endsWith(` kube-system/${cause.subject}`));
-    return { ...cause, consequences, ...quote && { detail: quote.detail, causeKnown: true } };
-  });
-  const added = newCauses(effects.get(undefined) ?? [], nowMs);
-  const rank = (cause: Explanation) => {
-    if (isSerious(cause)) return 0;
-    return cause.minor && known.includes(cause) ? 2 : 1;
-  };
-  return { nodes, causes: [...known, ...added].toSorted((a, b) => rank(a) - rank(b)) };
+  const byCause = Map.groupBy(faults, (fault) => causes.find((cause) => explains(cause, fault)));
+  const known = causes.map((cause) => withEffects(cause, byCause.get(cause) ?? [], context));
+  const unexplained = byCause.get(undefined) ?? [];
+  const confirmed = ownCauses(unexplained.filter(({ isConfirmed }) => isConfirmed), context);
+  const recent = ownCauses(unexplained.filter(({ isConfirmed }) => !isConfirmed), context);
+  return { nodes, causes: [...known, ...confirmed, ...recent] };
 }
 
-/** Whether a serious problem is in the place of a failing pod, and has not begun after it. */
-function explains(cause: Explanation, { workload, pod, node }: PodFault): boolean {
-  if (!isSerious(cause)) return false;
-  const all = [cause, ...cause.consequences];
-  const isAddOn = workload.namespace === "kube-system" &&
-    all.some(({ code, subject }) =>
-      problemType(code).area === "addon" && subject === workload.name
-    );
-  if (isAddOn) return true;
-  const isInPlace = all.some(({ code, nodes }) =>
+/** Whether a problem on the pod's node, or of its add-on, began before the pod failed. */
+function explains(cause: Explanation, { workload, pod, node, isConfirmed }: PodFault): boolean {
+  // A new problem does not hide a fault that has lasted. An outage confirms it instead.
+  const wouldHide = !cause.confirmed && isConfirmed && !isDown(workload);
+  if (cause.minor || wouldHide) return false;
+  const findings = [cause, ...cause.consequences];
+  const isItsAddOn = ({ code, subject }: Finding) =>
+    problemType(code).area === "addon" && subject === workload.name;
+  if (workload.namespace === "kube-system" && findings.some(isItsAddOn)) return true;
+  const isInPlace = findings.some(({ code, nodes }) =>
     node === undefined ? problemType(code).blocksScheduling : nodes.includes(node)
   );
   // A container that exits says why itself, and may have done so for days.
-  if (!isInPlace || pod.restarts >= RESTARTS) return false;
+  if (!isInPlace || pod.restarts >= CRASH_LOOP_RESTARTS) return false;
   // The age of a problem that a probe finds is only the time since that probe first ran.
-  const isProbed = problemType(cause.code).isProbed;
-  return isProbed || pod.ageSeconds <= (cause.ageSeconds ?? Infinity) + SLACK_SECONDS;
+  if (problemType(cause.code).isProbed) return true;
+  return pod.ageSeconds <= (cause.ageSeconds ?? Infinity) + SLACK_SECONDS;
 }
 
-function newCauses(faults: readonly PodFault[], nowMs: number): Explanation[] {
-  // One replica can fail for its own data. It takes a DaemonSet or two workloads to blame a node.
-  const ofNodes = [...Map.groupBy(faults.filter(failsOnlyThere), ({ node }) => node).values()]
-    .filter((same) => same[0]!.workload.kind === "DaemonSet" || failingWorkloads(same).length > 1);
-  const others = faults.filter((fault) => !ofNodes.some((same) => same.includes(fault)));
-  const groups = [...Map.groupBy(others, messageKey).values()].sort((a, b) => b.length - a.length);
+function withEffects(
+  cause: Explanation,
+  faults: readonly PodFault[],
+  { recent }: PodContext,
+): Explanation {
+  const groups = groupsBy(faults, ({ workload }) => workload);
+  const effects = groups.map((group) => finding("workload.failing", group));
+  const explained = {
+    ...cause,
+    confirmed: cause.confirmed || faults.some(({ workload }) => isDown(workload)),
+    consequences: [...cause.consequences, ...effects],
+    changes: changesBeforeProblem({ ...cause, faults }, recent),
+  };
+  // A node knows only that no pod of an add-on is ready. The pods say why.
+  const ofAddOn = groups.find(([{ workload }]) =>
+    workload.namespace === "kube-system" && workload.name === cause.subject
+  );
+  if (cause.code !== "addon.notReady" || !ofAddOn) return explained;
+  const [{ pod }] = ofAddOn;
+  return { ...explained, detail: detailText(ofAddOn), causeKnown: !pod.vague && !isStarting(pod) };
+}
+
+function groupsBy(faults: readonly PodFault[], key: (fault: PodFault) => unknown): Group[] {
+  return [...Map.groupBy(faults, key).values()].flatMap(toGroup);
+}
+
+/** Returns no group for no faults. A workload that has worked shows best what is wrong. */
+function toGroup(faults: readonly PodFault[]): Group[] {
+  const [first, ...rest] = faults.toSorted((a, b) => Number(isSuspect(a)) - Number(isSuspect(b)));
+  return first ? [[first, ...rest]] : [];
+}
+
+/** Groups the faults by their node if that is to blame, and else by their message. */
+function ownCauses(faults: readonly PodFault[], context: PodContext): Explanation[] {
+  const ofNodes = groupsBy(faults.filter(failsOnlyThere), ({ node }) => node).flatMap(blamedOnNode);
+  const blamed = new Set(ofNodes.flat());
+  const others = groupsBy(faults.filter((fault) => !blamed.has(fault)), messageKey)
+    .sort((a, b) => b.length - a.length);
   return [
-    ...ofNodes.map((same) => describe("workload.failsOnNode", same, nowMs)),
-    ...groups.map((same) => describe("workload.failing", same, nowMs)),
+    ...ofNodes.map((group) => explanation("workload.failsOnNode", group, context)),
+    ...others.map((group) => explanation("workload.failing", group, context)),
   ];
 }
 
-/** Whether the workload fails only on the node of this pod, and works on another one. */
-function failsOnlyThere({ workload: { failing, readyNodes, updating }, pod }: PodFault): boolean {
-  const worksElsewhere = readyNodes.length > 0 && !readyNodes.includes(pod.node);
-  return pod.node !== "" && worksElsewhere && !updating &&
-    failing.every(({ node }) => node === pod.node);
+/** Whether all pods of the workload on the node of this one fail, and none on another node. */
+function failsOnlyThere(fault: PodFault): boolean {
+  const { workload, pod } = fault;
+  if (pod.node === "" || workload.updating || isNormalStart(fault)) return false;
+  return !workload.readyNodes.includes(pod.node) &&
+    workload.failing.every(({ node }) => node === pod.node);
+}
+
+/**
+ * Returns those of the faults on one node that point to the node. At least one workload has to work
+ * elsewhere. A workload without other pods counts if it has worked, and failed at the same time.
+ */
+function blamedOnNode(faults: Group): Group[] {
+  const witnesses = faults.filter(({ workload }) => workload.readyNodes.length > 0);
+  const beganWithWitness = (fault: PodFault) =>
+    witnesses.some((witness) =>
+      Math.abs(failingSeconds(witness) - failingSeconds(fault)) <= TOGETHER_SECONDS
+    );
+  const joined = faults.filter((fault) =>
+    !witnesses.includes(fault) && !isSuspect(fault) && beganWithWitness(fault)
+  );
+  const all = [...witnesses, ...joined];
+  // One replica can fail for its own data. It takes a DaemonSet or two workloads to blame a node.
+  const hasDaemonSet = witnesses.some(({ workload }) => workload.kind === "DaemonSet");
+  return hasDaemonSet || failingWorkloads(all).length > 1 ? toGroup(all) : [];
 }
 
 /** Returns the message of a fault without the names and numbers that differ between pods. */
@@ -128,63 +161,67 @@ function messageKey({ pod }: PodFault): string {
   return pod.reason.replace(/"[^"]*"|\S*\d\S*/g, "");
 }
 
-function describe(code: ProblemCode, faults: readonly PodFault[], nowMs: number): Explanation {
-  const [{ workload, pod }] = faults as [PodFault];
-  const names = failingWorkloads(faults);
-  const more = names.length > MAX_NAMED ? [`${names.length - MAX_NAMED} more`] : [];
-  const others = [...names.slice(1, MAX_NAMED), ...more].join(", ");
-  const speaker = pod.name === "" ? "Kubernetes reports" : `pod ${pod.name}`;
-  const namespaces = new Set(faults.map(({ workload }) => workload.namespace));
-  const isOneApplication = namespaces.size === 1 && !namespaces.has("kube-system");
-  const ageSeconds = Math.max(...faults.map(({ pod }) => pod.ageSeconds));
+function finding(code: ProblemCode, group: Group): Finding {
   return {
     code,
-    subject: names[0]!,
+    subject: failingWorkloads(group)[0] ?? "",
     summary: PROBLEM_TYPES[code].summary,
-    // Any client that can create a pod controls its message, so it is quoted.
-    detail: `${names[0]} has ${workload.ready} of ${workload.wanted} pods ready` +
-      (workload.updating && workload.canUndo ? ", and its update is stuck" : "") +
-      `${others && ` (also: ${others})`}; ${speaker}: ${quoted(pod.reason)}`,
-    nodes: [...new Set(faults.flatMap(({ node }) => node ?? []))],
-    remedy: outsideRemedy(faults[0]!) ?? workloadRemedy(code, workload),
-    confirmed: true,
-    minor: code === "workload.failing" && isOneApplication,
-    causeKnown: true,
-    since: new Date(nowMs - ageSeconds * 1_000).toISOString().replace(/\.\d+/, ""),
-    ageSeconds,
-    consequences: [],
-    changes: [],
+    detail: detailText(group),
+    nodes: [...new Set(group.flatMap(({ node }) => node ?? []))],
   };
 }
 
-/** The refusal of a policy whose expression cannot be evaluated, such as for a missing field. */
-const BROKEN_POLICY = /ValidatingAdmissionPolicy '([a-z\d][a-z\d.-]*)' .* resulted in error/;
-
-/** Returns the advice for a fault whose cause is not in the workload itself, or undefined. */
-function outsideRemedy({ workload: { namespace }, pod }: PodFault): string | undefined {
-  if (pod.service !== "") {
-    return "start the pods of the Service, or correct it with " +
-      `"kubectl -n ${namespace} edit service/${pod.service}"`;
-  }
-  if (pod.node === "" && pod.reason.includes("Too many pods")) {
-    return "add a node, remove pods, or raise maxPods in machine.kubelet.extraConfig";
-  }
-  if (pod.name !== "") return undefined;
-  if (pod.reason.includes("violates PodSecurity")) {
-    return "remove these rights from the pod; if it needs them and you trust it, run " +
-      `"kubectl label namespace ${namespace} pod-security.kubernetes.io/enforce=privileged --overwrite"`;
-  }
-  const [, policy] = BROKEN_POLICY.exec(pod.reason) ?? [];
-  return policy &&
-    `correct the expression of the policy with "kubectl edit validatingadmissionpolicy/${policy}"`;
+function detailText(group: Group): string {
+  const [{ workload, pod, isConfirmed }] = group;
+  const [name, ...others] = failingWorkloads(group);
+  const unnamed = others.splice(MAX_NAMED - 1);
+  if (unnamed.length > 0) others.push(`${unnamed.length} more`);
+  const also = others.length > 0 ? ` (also: ${others.join(", ")})` : "";
+  const update = isConfirmed ? ", and its update is stuck" : ", and is being updated";
+  const state = `${name} has ${workload.ready} of ${workload.wanted} pods ready` +
+    (workload.updating && workload.canUndo ? update : "");
+  const speaker = pod.name === "" ? "Kubernetes reports" : `pod ${pod.name}`;
+  // Any client that can create a pod controls its message, so it is quoted.
+  return `${state}${also}; ${speaker}: ${quoted(pod.reason)}`;
 }
 
-function workloadRemedy(code: ProblemCode, workload: Workload): string {
-  const { kind, namespace, name } = workload;
-  const kubectl = `kubectl -n ${namespace}`;
-  const object = `${kind.toLowerCase()}/${name}`;
-  const next = workload.updating && workload.canUndo
-    ? `to undo the update, run "${kubectl} rollout undo ${object}"`
-    : `to change the workload, run "${kubectl} edit ${object}"`;
-  return `${phraseText(tableRemedy(code, ""))}; ${next}`;
+function explanation(code: ProblemCode, group: Group, context: PodContext): Explanation {
+  const [first] = group;
+  const found = finding(code, group);
+  const ageSeconds = Math.max(...group.map(({ pod }) => pod.ageSeconds));
+  const report = context.cluster.find(({ node }) => node === first.node);
+  const ofNode = report ? changesBefore(report, code, ageSeconds * 1_000) : [];
+  const affected = { ...found, ageSeconds, faults: group, changes: ofNode.map(shownChange) };
+  const changes = changesBeforeProblem(affected, context.recent);
+  const verdict = workloadVerdict(first, changes.length > 0);
+  const undo = verdict.causeKnown || isNormalStart(first) ? undefined : undoAdvice(ofNode);
+  const targets = { node: report?.target ?? report?.node, flags: context.flags };
+  const steps = [
+    ...verdict.blamesWorkload ? [phraseText(tableRemedy(code, ""))] : [],
+    ...[...verdict.advice, ...undo ? [undo] : []].map((step) => adviceText(step, targets)),
+  ];
+  return {
+    ...found,
+    detail: found.detail + webhooksText(first, verdict),
+    remedy: steps.join("; "),
+    confirmed: first.isConfirmed,
+    minor: code === "workload.failing" && isMinor(group),
+    causeKnown: verdict.causeKnown,
+    since: new Date(context.nowMs - ageSeconds * 1_000).toISOString().replace(/\.\d+/, ""),
+    ageSeconds,
+    consequences: [],
+    changes,
+  };
+}
+
+function webhooksText({ workload }: PodFault, { blamesWebhooks }: Verdict): string {
+  if (!blamesWebhooks) return "";
+  return `; its pods pass ${workload.webhookConfigurations.map(objectText).join(", ")}`;
+}
+
+/** One application that fails alone is a minor problem, unless it has worked and is down now. */
+function isMinor(group: Group): boolean {
+  const namespaces = new Set(group.map(({ workload }) => workload.namespace));
+  const isOneApplication = namespaces.size === 1 && !namespaces.has("kube-system");
+  return isOneApplication && !group.some(({ workload }) => isDown(workload));
 }

@@ -59,7 +59,7 @@ function targetOfName(name: string | undefined, cluster: readonly NodeReport[]) 
 }
 
 /** Returns how to undo a change of the configuration, or undefined if `changes` has none. */
-function undoAdvice(changes: readonly Change[]): Advice | undefined {
+export function undoAdvice(changes: readonly Change[]): Advice | undefined {
   // Only the configuration that runs has the number of its predecessor.
   const running = changes.find(({ previous }) => previous > 0);
   if (running) return advice("config.undo", { number: running.previous });

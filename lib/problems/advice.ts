@@ -6,6 +6,7 @@ import { CLUSTER_ADVICE } from "./advice_cluster.ts";
 import { KUBERNETES_ADVICE } from "./advice_kubernetes.ts";
 import { MACHINE_ADVICE } from "./advice_machine.ts";
 import { POD_ADVICE } from "./advice_pods.ts";
+import { WORKLOAD_ADVICE } from "./advice_workloads.ts";
 import { IMAGE_PROBLEMS } from "./images.ts";
 import type { AdviceType } from "./type.ts";
 import { MAX_ARGUMENT_LENGTH, type Phrase, phraseText, type Targets } from "./wording.ts";
@@ -23,6 +24,7 @@ const TABLES = {
   ...POD_ADVICE,
   ...KUBERNETES_ADVICE,
   ...CLUSTER_ADVICE,
+  ...WORKLOAD_ADVICE,
 };
 
 /** The stable name of a piece of advice, such as `service.restart`. */

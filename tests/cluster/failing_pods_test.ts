@@ -15,7 +15,7 @@ function mounting(volume: object) {
   };
 }
 
-/** They fail at the same time, because each is reported only after a minute. */
+/** They fail at the same time, because each is confirmed only after a minute. */
 const FAILING = [
   [
     workload("agent", {
@@ -58,9 +58,13 @@ containerTest(
           ? ["workload.failsOnNode", false]
           : ["workload.failing", true];
         assert.deepEqual([cause.code, cause.minor], kind);
+        assert.ok(cause.confirmed, `${name} is still new`);
       }
     }, 150_000);
-    assert.match(await operator.expect(2, "why", "--all"), /^Kubernetes: A workload has unavailable replicas/m);
+    assert.match(
+      await operator.expect(2, "why", "--all"),
+      /^Kubernetes: A workload has unavailable replicas/m,
+    );
     assert.match(await operator.expect(2, "status"), /Workloads with unavailable replicas: 6/);
   }),
   { size: "long" },

@@ -24,6 +24,12 @@ const BETWEEN_PODS = "iifname eth0 ip saddr 10.32.0.0/16 ip daddr 10.32.0.0/16";
 
 let shop: Shop;
 
+/** `why` also lists the workloads whose pods have just stopped being ready. */
+async function causesExceptNewPods() {
+  return (await listCauses(shop.cluster))
+    .filter(({ code, confirmed }) => confirmed || code !== "workload.failing");
+}
+
 Deno.test.afterAll(() => shop?.[Symbol.asyncDispose]());
 
 containerTest("sync creates a cluster with the user's pod network and proxy", async () => {
@@ -35,13 +41,17 @@ containerTest("sync creates a cluster with the user's pod network and proxy", as
   }, 60_000);
 }, { ...LONG, startsMachine: true });
 
-containerTest("why finds nothing in twenty calls while Jobs and rolling updates run", async () => {
-  await using _load = await keepDeploying(shop, 7_000);
-  for (let call = 0; call < 20; call++) {
-    await systemClock.sleep(2_000);
-    assert.deepEqual((await listCauses(shop.cluster)).map(describe), []);
-  }
-}, LONG);
+containerTest(
+  "why confirms no problem in twenty calls while Jobs and rolling updates run",
+  async () => {
+    await using _load = await keepDeploying(shop, 7_000);
+    for (let call = 0; call < 20; call++) {
+      await systemClock.sleep(2_000);
+      assert.deepEqual((await causesExceptNewPods()).map(describe), []);
+    }
+  },
+  LONG,
+);
 
 containerTest(
   "why says that it has not checked a path that a new NetworkPolicy blocks",
@@ -60,7 +70,8 @@ containerTest(
     for (const { ip } of cluster.nodes) {
       await cause.drop(ip, "forward", "ip saddr 10.32.0.0/16 ip daddr 10.32.0.0/16")(cluster, undo);
     }
-    const text = await operator.expect(0, "why", "--all");
+    const text = await operator.expect(0, "why");
+    assert.deepEqual((await causesExceptNewPods()).map(describe), []);
     assert.match(text, /Not checked on .*10\.0\.2\.16.*: DNS in pods; .*NetworkPolicy/);
     assert.match(text, /Not checked on .*: traffic between nodes; .*NetworkPolicy/);
   },

@@ -1,6 +1,6 @@
 import { ExitStatus } from "$lib/cli/mod.ts";
 import { isSerious } from "$lib/diagnosis/diagnose.ts";
-import { failingWorkloads } from "$lib/diagnosis/failing_pods.ts";
+import { failingWorkloads } from "$lib/diagnosis/pod_faults.ts";
 import { examine } from "../nodes/examine.ts";
 import { nodeStatuses, statusRows } from "../output/status.ts";
 import { clusterFlags, type Session, tableCommand } from "../session.ts";

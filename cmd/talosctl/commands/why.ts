@@ -38,9 +38,7 @@ export function scopeLines(reports: readonly NodeReport[], hasWorkloads = false)
   ];
   return [
     "Checked: network, time, disks, images, services, certificates, etcd, add-ons and the Node.",
-    ...hasWorkloads
-      ? ["No Deployment, StatefulSet or DaemonSet has lacked pods for a minute."]
-      : [],
+    ...hasWorkloads ? ["No Deployment, StatefulSet or DaemonSet has unavailable replicas."] : [],
     ...tried.length > 0 ? [`Tried: ${tried.join(", ")}.`] : [],
     `Not checked: ${unchecked.join(", ")}.`,
   ];
@@ -112,5 +110,11 @@ async function examineTarget(session: Session, isInMaintenance: boolean): Promis
   if (isInMaintenance) {
     return await examineInMaintenance(await session.maintenanceClient([]), nodes[0] ?? "", flags);
   }
-  return await examine(await session.client(), { nodes, probes: true, workloads: "all", flags });
+  return await examine(await session.client(), {
+    nodes,
+    probes: true,
+    workloads: "all",
+    wantsChanges: true,
+    flags,
+  });
 }

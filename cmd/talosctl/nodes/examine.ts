@@ -17,6 +17,8 @@ export interface ExamineOptions {
   readonly workloads: "all" | "kube-system";
   /** Whether to ask the rest of the cluster even if the answers of `nodes` need no comparison. */
   readonly wantsOthers?: boolean;
+  /** Whether to read the recent changes in Kubernetes. They never decide the exit status. */
+  readonly wantsChanges?: boolean;
   /** The flags that select the cluster in the commands of a remedy, such as `--context`. */
   readonly flags: string[];
 }
@@ -33,12 +35,13 @@ export interface Examination extends Reports {
  * @throws {Error} if the talosconfig fits no node
  */
 export async function examine(client: Client, options: ExamineOptions): Promise<Examination> {
-  const { nodes, probes, workloads, wantsOthers = false, flags } = options;
+  const { nodes, probes, workloads, wantsOthers = false, wantsChanges = false, flags } = options;
   const answers = await askNodes(client, nodes, { probes, wantsOthers });
   const asked = await withProbes(client, answers);
   const scope = {
     isWholeCluster: nodes.length === 0,
     namespace: workloads === "all" ? undefined : workloads,
+    wantsChanges,
     flags,
   };
   const { diagnosis, pods } = await diagnoseWithPods(client, asked, scope);

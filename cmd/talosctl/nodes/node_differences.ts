@@ -2,7 +2,7 @@
 import { formatPath, parseConfig, planChange } from "$lib/config/mod.ts";
 import type { Explanation } from "$lib/diagnosis/diagnose.ts";
 import { kubernetesNodeOf, type NodeReport } from "$lib/diagnosis/evidence.ts";
-import type { PodFault } from "$lib/diagnosis/failing_pods.ts";
+import type { PodFault } from "$lib/diagnosis/pod_faults.ts";
 import type { Client } from "../client/client.ts";
 import { readConfig } from "./machine_configs.ts";
 

@@ -222,10 +222,10 @@ export const REPORTED_FAILURES: readonly Failure[] = [
       })),
     ),
     place: /shop\/storage|namespace\W+shop/i,
-    says: /pod.?security/i,
+    says: /PodSecurity.*only the level privileged/,
+    neverAdvises: /kubectl label/,
     repair: "command",
-    edit: "s,/enforce: baseline,/enforce: privileged,; /hostNetwork: true/d; " +
-      "s/- hostPath:/- emptyDir: {}/; \\,path: /var/log,,+1d",
+    edit: "/hostNetwork: true/d; s/- hostPath:/- emptyDir: {}/; \\,path: /var/log,,+1d",
   },
   // https://github.com/cloudnative-pg/plugin-barman-cloud/issues/364
   // The expression reads a field that most pods lack, and its error counts as a denial.

@@ -14,6 +14,14 @@ export interface Failure {
   readonly place?: RegExp;
   readonly node?: string;
   readonly code?: ProblemCode;
+  /** Has to match one of the lines under "Before". */
+  readonly before?: RegExp;
+  /** Must not match the remedy. */
+  readonly neverAdvises?: RegExp;
+  /** Whether the cause has to give the exit status 2. */
+  readonly isSerious?: true;
+  /** Whether a workload counts while it is marked as new. By default, the row waits for more. */
+  readonly countsAtOnce?: true;
   /** Whether to ask only `node`, and directly, because the cluster may not reach it. */
   readonly asksNode?: true;
   /**

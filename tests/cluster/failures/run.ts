@@ -2,7 +2,8 @@
 import assert from "node:assert/strict";
 import { dirname } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import type { Explanation } from "$lib/diagnosis/diagnose.ts";
+import { type Explanation, isSerious } from "$lib/diagnosis/diagnose.ts";
+import { problemType } from "$lib/problems/mod.ts";
 import { messageOf, shellWord } from "$lib/text/mod.ts";
 import { say } from "../../support/served_images.ts";
 import {
@@ -30,10 +31,18 @@ function isLoadOfHost({ code, minor }: Explanation): boolean {
   return code === "node.starved" && minor;
 }
 
+/** Whether a cause says only that a pod has just begun to fail, or is starting. */
+function isNewWorkload({ code, confirmed }: Explanation): boolean {
+  return problemType(code).area === "workload" && !confirmed;
+}
+
 function isRightCause(cluster: ContainerCluster, failure: Failure, first: Explanation): boolean {
   const { says, place = /^/, node, code = first.code } = failure;
   const text = [describe(first), ...first.consequences.map((one) => one.code)].join("\n");
   if (code !== first.code || !says.test(text) || !place.test(text)) return false;
+  const { before, neverAdvises } = failure;
+  if (before && !first.changes.some(({ description }) => before.test(description))) return false;
+  if (neverAdvises?.test(first.remedy) || failure.isSerious && !isSerious(first)) return false;
   if (node === undefined) return true;
   const { ip, name, address } = cluster.node(node);
   return [ip, name, address].some((word) => text.includes(word));
@@ -66,8 +75,9 @@ async function diagnose(cluster: ContainerCluster, failure: Failure, old: readon
       failure.repair === "node" && (event.ageSeconds ?? Infinity) <= elapsedSeconds &&
       isRightCause(cluster, failure, event)
     );
+    const counted = causes.filter((cause) => failure.countsAtOnce || !isNewWorkload(cause));
     first = repair ??
-      causes.find((cause) => !old.includes(describe(cause)) && !isLoadOfHost(cause));
+      counted.find((cause) => !old.includes(describe(cause)) && !isLoadOfHost(cause));
     if (!first && await failure.isRepaired?.(cluster)) return undefined;
     const isRight = first !== undefined && isRightCause(cluster, failure, first);
     // The repair of a node can be faster than the next call.

@@ -1,0 +1,88 @@
+/** Chooses the changes in Kubernetes that are shown under "Before". */
+import { isValidArgument } from "$lib/problems/mod.ts";
+import { quoted } from "$lib/text/mod.ts";
+import type { ObjectChange, Workload } from "$proto/cluster/cluster_pb.ts";
+import { type Explanation, RECENT_MS, type ShownChange } from "./diagnose.ts";
+import { failingSeconds, type PodFault } from "./pod_faults.ts";
+
+/** The recent changes in Kubernetes, as a control plane lists them. */
+export interface RecentChanges {
+  readonly changes: readonly ObjectChange[];
+  /** The list into which `selects` of a change points. */
+  readonly workloads: readonly Workload[];
+  /** Returns how the diagnosis names the machine of a Node. */
+  readonly nodeOf: (name: string) => string;
+}
+
+/** A problem, with the failing pods that belong to it. */
+export interface Affected
+  extends Pick<Explanation, "subject" | "nodes" | "ageSeconds" | "changes"> {
+  readonly faults: readonly PodFault[];
+}
+
+const RECENT_SECONDS = RECENT_MS / 1_000;
+/** The times in Kubernetes have whole seconds. */
+const ROUNDING_SECONDS = 2;
+const MAX_LINES = 5;
+/** Longer names are cut, so that a change takes about one line. */
+const MAX_NAME_LENGTH = 64;
+
+/** How directly an object acts on what fails. The lowest comes first. */
+const CLOSENESS = { selects: 0, near: 1, possible: 2 } as const;
+
+/**
+ * Returns the lines under "Before": what selects the failing pods, then the changes of the node
+ * that the problem already has, and then other changes in Kubernetes.
+ */
+export function changesBeforeProblem(problem: Affected, recent: RecentChanges): ShownChange[] {
+  const { ageSeconds, faults } = problem;
+  if (ageSeconds === undefined) return [...problem.changes];
+  // The age of a container that keeps exiting is that of its last exit, so an estimate is added.
+  const earliest = Math.max(ageSeconds, ...faults.map(failingSeconds));
+  const latest = Math.max(ageSeconds, earliest - RECENT_SECONDS);
+  const isJustBefore = (change: ObjectChange) =>
+    change.ageSeconds >= latest - ROUNDING_SECONDS &&
+    change.ageSeconds <= earliest + RECENT_SECONDS;
+  const ofKubernetes = recent.changes.filter(isJustBefore).flatMap((change) => {
+    const rank = closeness(change, problem, recent);
+    const secondsBefore = Math.max(0, change.ageSeconds - ageSeconds);
+    const shown = { kind: "kubernetes", description: describeChange(change), secondsBefore };
+    return rank === undefined ? [] : [{ rank, shown }];
+  });
+  const ofNode = problem.changes.map((shown) => ({ rank: CLOSENESS.selects, shown }));
+  return [...ofKubernetes, ...ofNode]
+    .sort((a, b) => a.rank - b.rank || a.shown.secondsBefore - b.shown.secondsBefore)
+    .slice(0, MAX_LINES).map(({ shown }) => shown);
+}
+
+/** Returns undefined for an object that cannot act on what fails. */
+function closeness(
+  { kind, namespace, name, selects, created }: ObjectChange,
+  { subject, nodes, faults }: Affected,
+  { workloads, nodeOf }: RecentChanges,
+): number | undefined {
+  const isSelected = ({ workload }: PodFault) => selects.some((at) => workloads[at] === workload);
+  if (faults.some(isSelected)) return CLOSENESS.selects;
+  if (kind === "node") {
+    if (name === subject || nodes.includes(nodeOf(name))) return CLOSENESS.selects;
+    return faults.some(({ node }) => node === undefined) ? CLOSENESS.near : undefined;
+  }
+  if (kind === "namespace") return name === "kube-system" ? CLOSENESS.near : undefined;
+  if (namespace === "") return name === subject ? CLOSENESS.selects : CLOSENESS.possible;
+  if (namespace === "kube-system") return name === subject ? CLOSENESS.selects : CLOSENESS.near;
+  // A tenant's objects are shown only for its own pods. A new Service breaks none of them.
+  const isInNamespace = faults.some(({ workload }) => workload.namespace === namespace);
+  const isHarmless = kind === "configmap" || kind === "service" && created;
+  return isInNamespace && !isHarmless ? CLOSENESS.near : undefined;
+}
+
+function describeChange({ kind, namespace, name, manager, created }: ObjectChange): string {
+  const object = objectText(`${kind}/${name}`) + (namespace && ` in ${namespace}`);
+  const editor = quoted(manager.slice(0, MAX_NAME_LENGTH));
+  return `${object} was ${created ? "created" : "edited"} by ${editor}`;
+}
+
+/** Returns `<kind>/<name>`. Some kinds accept any text as a name, which is then quoted. */
+export function objectText(object: string): string {
+  return isValidArgument("object", object) ? object : quoted(object.slice(0, MAX_NAME_LENGTH));
+}

@@ -1,0 +1,82 @@
+import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
+import { durationFromMs } from "@bufbuild/protobuf/wkt";
+import { NodeProblemsSchema } from "$proto/inspect/inspect_pb.ts";
+import { diagnoseWorkloads, failingWorkload, UNCHANGED } from "./testing.ts";
+
+/** Returns an edit of `<kind>/<name>` from this long before a failure of two minutes. */
+function edit(object: string, secondsBefore: number, more = {}) {
+  const [kind = "", name = ""] = object.split("/");
+  return { kind, name, manager: "kubectl", ageSeconds: 120 + secondsBefore, ...more };
+}
+
+const SYSTEM = { namespace: "kube-system" };
+
+function objectsBefore(...changes: ReturnType<typeof edit>[]): string[] | undefined {
+  return diagnoseWorkloads([failingWorkload()], [], changes).causes[0]?.changes
+    .map(({ description }) => description.replace(/ .*/, ""));
+}
+
+Deno.test("changesBeforeProblem() lists first what selects the pod, and five changes at most", () => {
+  const roles = [1, 2, 3, 4].map((seconds) => edit(`clusterrole/r${seconds}`, seconds));
+  assert.deepEqual(
+    objectsBefore(
+      ...roles,
+      edit("configmap/coredns", 14, SYSTEM),
+      edit("mutatingwebhookconfiguration/mesh", 200, { selects: [0] }),
+      edit("node/w1", 100),
+    ),
+    [
+      "node/w1",
+      "mutatingwebhookconfiguration/mesh",
+      "configmap/coredns",
+      "clusterrole/r1",
+      "clusterrole/r2",
+    ],
+  );
+});
+
+Deno.test("changesBeforeProblem() leaves out what is later, older or in another place", () => {
+  const changes = [
+    edit("clusterrole/later", -10),
+    edit("clusterrole/older", 400),
+    edit("node/w2", 5),
+    edit("namespace/hr", 5),
+    edit("networkpolicy/deny", 5, { namespace: "hr", selects: [1] }),
+  ];
+  assert.deepEqual(objectsBefore(...changes), []);
+});
+
+Deno.test("changesBeforeProblem() gives a problem of a node the changes, and quotes foreign names", () => {
+  const problems = [{ code: "pods.noDns", age: durationFromMs(120_000), confirmed: true }];
+  const report = { node: "10.0.0.1", answer: create(NodeProblemsSchema, { problems }) };
+  const changes = [
+    edit("clusterrole/a; b", 14, { manager: "c”\x1b" }),
+    edit("service/a", 1, { namespace: "shop" }),
+  ];
+  assert.deepEqual(diagnoseWorkloads([], [report], changes).causes[0]?.changes, [
+    {
+      kind: "kubernetes",
+      description: '“clusterrole/a; b” was edited by “c"\ufffd”',
+      secondsBefore: 14,
+    },
+  ]);
+});
+
+Deno.test("a workload without a known cause gets the change of its node, and how to undo it", () => {
+  const changes = [{
+    kind: "configuration",
+    description: "searchDomains",
+    fields: ["machine.network.searchDomains"],
+    age: durationFromMs(150_000),
+    previous: 3,
+  }];
+  const report = { node: "10.0.0.1", answer: create(NodeProblemsSchema, { changes }) };
+  const [cause] = diagnoseWorkloads([failingWorkload({}, UNCHANGED)], [report]).causes;
+  assert.deepEqual(cause?.changes, [{
+    kind: "configuration",
+    description: "searchDomains",
+    secondsBefore: 30,
+  }]);
+  assert.match(cause.remedy, /"talosctl -n 10.0.0.1 config-history restore 3"$/);
+});

@@ -1,0 +1,100 @@
+import assert from "node:assert/strict";
+import { Workload_History as History } from "$proto/cluster/cluster_pb.ts";
+import { diagnoseWorkloads, failingWorkload, UNCHANGED } from "./testing.ts";
+
+const EDIT = /"kubectl -n shop edit deployment\/web"$/;
+const DESCRIBE = /^see "kubectl -n shop describe pod web-1"$/;
+const POLICY = "ValidatingAdmissionPolicy 'team' with binding 'b' denied request: expression " +
+  "'a.b' resulted in error: no such key: b";
+const MOUNT = 'MountVolume.SetUp failed for volume "a" : Output: mount.nfs: No such device';
+const RESTRICTED =
+  'pods "a" is forbidden: violates PodSecurity "restricted:latest": seccompProfile';
+const WEBHOOKS = ["mutatingwebhookconfiguration/a", "mutatingwebhookconfiguration/b"];
+
+const refused = (reason: string) => ({ name: "", node: "", reason });
+
+for (
+  const [title, pod, more, remedy, causeKnown] of [
+    ["an error after an edit", {}, {}, EDIT, true],
+    ["an error without an edit", {}, UNCHANGED, DESCRIBE, false],
+    ["an empty quote after an edit", { vague: true }, {}, EDIT, false],
+    [
+      "a stuck update",
+      {},
+      { ready: 2, updating: true, canUndo: true },
+      /rollout undo deployment\/web"$/,
+      true,
+    ],
+    ["a pod that only starts", { starting: true }, {}, /^wait, .*describe pod web-1"$/, false],
+    ["an old workload on v0.4.0", {}, { history: History.UNKNOWN }, DESCRIBE, false],
+    ["a new workload on v0.4.0", {}, { history: History.UNKNOWN, ageSeconds: 125 }, EDIT, true],
+    ["a broken Service", { service: "db" }, {}, /"kubectl -n shop edit service\/db"$/, true],
+    ["a full node", { node: "", reason: "1 Too many pods" }, {}, /maxPods [\w. ]+$/, true],
+    ["a broken policy", refused(POLICY), {}, /validatingadmissionpolicy\/team"$/, true],
+    [
+      "a policy with a shell command",
+      refused(POLICY.replace("team", "a;b")),
+      {},
+      /policy\/NAME"$/,
+      true,
+    ],
+    ["a container that imitates a policy", { reason: POLICY }, {}, EDIT, true],
+    ["a missing mount helper", { reason: MOUNT }, {}, /^the node lacks the driver[^"]*$/, true],
+    ["a container that imitates it", { reason: `container a exits: ${MOUNT}` }, {}, EDIT, true],
+    [
+      "a full disk",
+      { reason: "ErrImagePull: no space left on device" },
+      {},
+      /^check the disk/,
+      true,
+    ],
+    ["a failed sandbox", { reason: "Failed to create pod sandbox: a" }, {}, DESCRIBE, false],
+    [
+      "a webhook that fails",
+      refused('Internal error occurred: failed calling webhook "a": x509'),
+      { webhookConfigurations: WEBHOOKS.slice(0, 1) },
+      /"kubectl edit mutatingwebhookconfiguration\/a"$/,
+      true,
+    ],
+    [
+      "slow webhooks",
+      refused("Timeout: request did not complete"),
+      { webhookConfigurations: WEBHOOKS },
+      /^check that the servers of these webhooks/,
+      false,
+    ],
+    [
+      "a stricter namespace",
+      refused(RESTRICTED),
+      UNCHANGED,
+      /^the level baseline would[^"]*$/,
+      true,
+    ],
+    [
+      "a new privileged pod",
+      refused(RESTRICTED),
+      { exceedsBaseline: true },
+      /^only the level privileged [^"]* root on all nodes[^"]*"kubectl -n shop edit \S+"$/,
+      true,
+    ],
+  ] as const
+) {
+  Deno.test(`workloadVerdict() gives the advice for ${title}`, () => {
+    const [cause] = diagnoseWorkloads([failingWorkload(pod, more as object)]).causes;
+    assert.match(cause?.remedy ?? "", remedy);
+    assert.equal(cause?.causeKnown, causeKnown);
+  });
+}
+
+Deno.test("workloadVerdict() does not blame a workload without an error after another change", () => {
+  const change = { kind: "configmap", namespace: "kube-system", name: "coredns", ageSeconds: 130 };
+  const [cause] = diagnoseWorkloads([failingWorkload({ vague: true })], [], [change]).causes;
+  assert.match(cause?.remedy ?? "", /^first check the changes.*describe pod web-1"$/);
+});
+
+Deno.test("the detail names the webhooks that are called for a pod whose creation times out", () => {
+  const slow = failingWorkload(refused("request did not complete"), {
+    webhookConfigurations: WEBHOOKS,
+  });
+  assert.ok(diagnoseWorkloads([slow]).causes[0]?.detail.endsWith(WEBHOOKS.join(", ")));
+});

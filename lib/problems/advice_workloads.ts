@@ -1,0 +1,89 @@
+import type { AdviceTable } from "./type.ts";
+import { kubectl } from "./wording.ts";
+
+/** Advice about the user's workloads. None of its commands gives a namespace more rights. */
+export const WORKLOAD_ADVICE = {
+  "workload.edit": {
+    text: ["to change the workload, run ", kubectl("-n {namespace} edit {workload}")],
+    args: { namespace: "name", workload: "object" },
+    givenBy: "talosctl",
+  },
+  "workload.undo": {
+    text: ["to undo the update, run ", kubectl("-n {namespace} rollout undo {workload}")],
+    args: { namespace: "name", workload: "object" },
+    givenBy: "talosctl",
+  },
+  "workload.wait": {
+    text: "wait, because the pod may only need more time",
+    givenBy: "talosctl",
+  },
+  "workload.checkChanges": {
+    text: "first check the changes from before the failure",
+    givenBy: "talosctl",
+  },
+  "workload.seePod": {
+    text: ["see ", kubectl("-n {namespace} describe pod {pod}")],
+    args: { namespace: "name", pod: "name" },
+    givenBy: "talosctl",
+  },
+  "workload.seeEvents": {
+    text: ["see ", kubectl("-n {namespace} events --types=Warning")],
+    args: { namespace: "name" },
+    givenBy: "talosctl",
+  },
+  "workload.correctService": {
+    text: [
+      "start the pods of the Service, or correct it with ",
+      kubectl("-n {namespace} edit service/{service}"),
+    ],
+    args: { namespace: "name", service: "name" },
+    givenBy: "talosctl",
+  },
+  "workload.makeRoom": {
+    text: "add a node, remove pods, or raise maxPods in machine.kubelet.extraConfig",
+    givenBy: "talosctl",
+  },
+  "workload.addVolumeDriver": {
+    text: "the node lacks the driver for this volume: install its extension, its kernel module " +
+      "or its CSI plugin",
+    givenBy: "talosctl",
+  },
+  "workload.checkDisk": {
+    text: "check the disk of the node that has /var",
+    givenBy: "talosctl",
+  },
+  "policy.correctExpression": {
+    text: [
+      "correct the expression of the policy with ",
+      kubectl("edit validatingadmissionpolicy/{policy}"),
+    ],
+    args: { policy: "name" },
+    givenBy: "talosctl",
+  },
+  "webhook.correct": {
+    text: [
+      "repair the server of the webhook, or correct its address or its caBundle with ",
+      kubectl("edit {configuration}"),
+    ],
+    args: { configuration: "object" },
+    givenBy: "talosctl",
+  },
+  "webhook.checkServers": {
+    text: "check that the servers of these webhooks answer in time",
+    givenBy: "talosctl",
+  },
+  "podSecurity.refuses": {
+    text: "the pod has more rights than the level of its namespace allows",
+    givenBy: "talosctl",
+  },
+  "podSecurity.baselineAdmits": {
+    text: "the level baseline would admit the pod: it allows root inside a container, but no " +
+      "access to the node",
+    givenBy: "talosctl",
+  },
+  "podSecurity.privilegedAdmits": {
+    text: "only the level privileged would admit the pod: it gives root on all nodes to everyone " +
+      "who can create pods in the namespace",
+    givenBy: "talosctl",
+  },
+} as const satisfies AdviceTable;
