@@ -10,6 +10,7 @@ import { NODE_FAILURES } from "./failures/node.ts";
 import { REPORTED_FAILURES } from "./failures/reported.ts";
 import { runFailure } from "./failures/run.ts";
 import { TAMPERING_FAILURES } from "./failures/tampering.ts";
+import { VICTIM_FAILURES } from "./failures/victims.ts";
 import { WORKLOAD_FAILURES } from "./failures/workloads.ts";
 
 /** `deno test --filter` selects a row by its title, or a part such as `(network)`. */
@@ -21,6 +22,7 @@ const TABLE = {
   config: CONFIG_FAILURES,
   kubernetes: KUBERNETES_FAILURES,
   reported: REPORTED_FAILURES,
+  victims: VICTIM_FAILURES,
 };
 
 const onCluster = sharedCluster(async () =>

@@ -1,0 +1,52 @@
+/** Tests that the everyday work of a cluster gives `why` no alarm, and no long list of changes. */
+// @size long
+import assert from "node:assert/strict";
+import { systemClock } from "$lib/clock/mod.ts";
+import { isSerious } from "$lib/diagnosis/diagnose.ts";
+import { keepDeploying, repeat } from "./_busy.ts";
+import { describe } from "./_cases.ts";
+import { Shop, workload } from "./_shop.ts";
+import { why } from "./_why.ts";
+import { containerTest } from "./containers.ts";
+
+const CALLS = 20;
+const MAX_CHANGES = 5;
+const MANAGER = "--field-manager=busy-controller";
+const ROLES = Array.from({ length: 2 * MAX_CHANGES }, (_, number) => `role-${number}`);
+
+/** Edits what controllers edit: their state, the annotations of Nodes, and a role. */
+async function editObjects({ cluster: { kubectl } }: Shop): Promise<void> {
+  const beat = `busy.example/beat=${Date.now()}`;
+  const data = JSON.stringify({ data: { beat } });
+  await kubectl.print(["-n", "kube-system", "patch", "configmap/busy", "-p", data, MANAGER]);
+  await kubectl.print(["annotate", "nodes", "--all", "--overwrite", beat, MANAGER]);
+  await kubectl.print(["label", "clusterrole/busy", "--overwrite", beat, MANAGER]);
+}
+
+containerTest("why exits with 0 and lists few changes while a cluster is busy", async () => {
+  await using shop = await Shop.start({ workers: 1 });
+  const { kubectl } = shop.cluster;
+  await kubectl.print(["-n", "kube-system", "create", "configmap", "busy"]);
+  // These are more changes than fit under "Before".
+  for (const role of ["busy", ...ROLES]) {
+    await kubectl.print(["create", "clusterrole", role, "--verb=get", "--resource=pods"]);
+  }
+  await editObjects(shop);
+  // It gives each call something with the lines "Before". It has never worked, so it is minor.
+  await using _waiting = await shop.apply([workload("waiting", { probe: "false" })]);
+  await using _deploying = await keepDeploying(shop, 7_000);
+  await using _editing = repeat(1_000, () => editObjects(shop));
+  let mostChanges = 0;
+  for (let call = 0; call < CALLS; call++) {
+    await systemClock.sleep(2_000);
+    // This also checks that the exit status is 0 without a serious cause.
+    const { causes } = await why(shop.cluster);
+    assert.deepEqual(causes.filter(isSerious).map(describe), []);
+    for (const { changes } of causes) {
+      mostChanges = Math.max(mostChanges, changes.length);
+      const text = changes.map(({ description }) => description).join();
+      assert.doesNotMatch(text, /configmap\/busy|node\//);
+    }
+  }
+  assert.equal(mostChanges, MAX_CHANGES);
+}, { size: "long", startsMachine: true });
