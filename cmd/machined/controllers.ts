@@ -44,8 +44,9 @@ import {
   kubernetesControllers,
   type KubernetesDeps,
 } from "./kubernetes/control_plane/controllers.ts";
+import { REQUESTS_PATH } from "./kubernetes/control_plane/api_faults.ts";
 import { podCheck } from "./kubernetes/control_plane/pod_faults.ts";
-import { hostPrograms } from "./kubernetes/control_plane/programs.ts";
+import { hostPrograms, isProgramFrozen } from "./kubernetes/control_plane/programs.ts";
 import { hostPodImages } from "./kubernetes/control_plane/pull_ahead.ts";
 import { stalePodController } from "./kubernetes/control_plane/stale_pods.ts";
 import { pinnedImagesController } from "./kubernetes/kubelet/pinned_images.ts";
@@ -178,6 +179,10 @@ function nodeChecks(
     joiningCheck({
       kubeletTarget,
       checkOwnApiServer: (signal) => readiness.checkOwn(signal),
+      apiServer: {
+        readRequests: (signal) => readiness.readOwn(REQUESTS_PATH, signal),
+        isFrozen: (signal) => isProgramFrozen(containers, "kube-apiserver", signal),
+      },
       nodeName: ownNodeName,
       onNode(node) {
         annotations.set(node.metadata.annotations ?? {});

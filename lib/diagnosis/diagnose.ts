@@ -1,6 +1,7 @@
 /** Turns the problems of nodes into their root causes. */
 import { type Duration, durationMs } from "@bufbuild/protobuf/wkt";
 import {
+  ADVICE_TYPES,
   canCause,
   PROBLEM_TYPES,
   type ProblemCode,
@@ -128,7 +129,7 @@ export function diagnose(
       ...root.hint !== undefined && { hint: quotation(root, root.hint) },
       confirmed: same.some(({ isConfirmed }) => isConfirmed),
       minor: all.every((one) => typeOf(one)?.isMinor),
-      causeKnown: !typeOf(root)?.isSymptom,
+      causeKnown: isCauseKnown(root),
       ...ageMs === undefined ? {} : {
         since: new Date(nowMs - ageMs).toISOString().replace(/\.\d+/, ""),
         ageSeconds: Math.round(ageMs / 1_000),
@@ -143,6 +144,11 @@ export function diagnose(
     return { node, hostname, answers: answer !== undefined };
   });
   return { nodes, causes };
+}
+
+function isCauseKnown({ code, advice }: Observed): boolean {
+  if (advice && ADVICE_TYPES[advice.name].isCauseUnknown) return false;
+  return !PROBLEM_TYPES[code as ProblemCode]?.isSymptom;
 }
 
 /** Whether a monitor should alert for it. */

@@ -18,16 +18,15 @@ export const KUBERNETES_ADVICE = {
     args: { container: "container" },
     givenBy: "controlPlane",
   },
-  "program.restartIfHung": {
+  "program.findCause": {
     text: [
       "see ",
       talosctl("logs -k {container}"),
-      ", and check {field}; after a restart of the API server, first wait two minutes; if it ",
-      "hangs, run ",
-      talosctl("restart -k {container}"),
+      ", and check {field}; after a restart of the API server, first wait two minutes",
     ],
     args: { container: "container", field: "word" },
     givenBy: "controlPlane",
+    isCauseUnknown: true,
   },
   "port.takenByPod": {
     text: "the pod {pod} has port {port}, and needs another one",
@@ -48,6 +47,14 @@ export const KUBERNETES_ADVICE = {
       talosctl("restart -k {container}"),
     ],
     args: { container: "container" },
+    givenBy: "controlPlane",
+  },
+  "apiserver.checkEtcd": {
+    text: ["etcd does not answer it in time: see ", talosctl("logs etcd")],
+    givenBy: "controlPlane",
+  },
+  "apiserver.reduceLoad": {
+    text: "stop or slow down the program that uses this account, or limit it with a FlowSchema",
     givenBy: "controlPlane",
   },
   "apiserver.checkAdmission": {
@@ -82,6 +89,18 @@ export const KUBERNETES_ADVICE = {
     text: "check machine.kubelet of {node}",
     args: { node: "name" },
     givenBy: "controlPlane",
+  },
+  "kubelet.lowerThreshold": {
+    text: "the default thresholds would evict no pod: lower this one in machine.kubelet",
+    givenBy: "anyNode",
+  },
+  "node.findDiskUse": {
+    text: [talosctl("usage /var"), " shows what needs the space"],
+    givenBy: "anyNode",
+  },
+  "node.findMemoryUse": {
+    text: [talosctl("stats -k"), " shows the memory of each container"],
+    givenBy: "anyNode",
   },
   "kubelet.rejoin": {
     text: [

@@ -13,8 +13,7 @@ export const MACHINE_ADVICE = {
     text: [
       "it may be busy: see ",
       talosctl("logs {service}"),
-      "; if it shows no progress for minutes, run ",
-      talosctl("service {service} restart"),
+      "; the node restarts it by itself if its process stops working",
     ],
     args: { service: "name" },
     givenBy: "anyNode",

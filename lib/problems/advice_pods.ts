@@ -40,14 +40,86 @@ export const POD_ADVICE = {
     args: { service: "name" },
     givenBy: "controlPlane",
   },
-  "proxy.restart": {
+  "dns.openPort": {
     text: [
-      "unless ",
-      talosctl("logs -k {container}"),
-      " shows an error, run ",
-      talosctl("restart -k {container}"),
+      "let the firewalls pass UDP port 53 to the pods of the cluster's DNS; if they do, see ",
+      kubectl("-n kube-system logs -l k8s-app=kube-dns"),
     ],
+    givenBy: "anyNode",
+  },
+  "service.openEndpoint": {
+    text: "check that the API server on {address} runs, and that the firewalls let this node " +
+      "reach its TCP port {port}",
+    args: { address: "address", port: "number" },
+    givenBy: "anyNode",
+  },
+  "service.passPods": {
+    text: "let the firewalls between the nodes pass the packets of pods",
+    givenBy: "anyNode",
+  },
+  "service.findSilence": {
+    text: [
+      "check the endpoints of the Service and their nodes, which ",
+      kubectl("get endpointslices -A"),
+      " lists",
+    ],
+    givenBy: "anyNode",
+    isCauseUnknown: true,
+  },
+  "proxy.restart": {
+    text: ["its process has stopped working: run ", talosctl("restart -k {container}")],
     args: { container: "container" },
+    givenBy: "anyNode",
+  },
+  "proxy.schedule": {
+    text: [
+      "if you have replaced kube-proxy, set cluster.proxy.disabled on this node; otherwise see ",
+      "which nodes it selects with ",
+      kubectl("-n kube-system get daemonset kube-proxy -o yaml"),
+    ],
+    givenBy: "anyNode",
+  },
+  "proxy.findCause": {
+    text: [
+      "see the log of kube-proxy, or of what replaces it: ",
+      kubectl("-n kube-system logs -l k8s-app=kube-proxy"),
+    ],
+    givenBy: "anyNode",
+    isCauseUnknown: true,
+  },
+  "cni.resetFiles": {
+    text: [
+      "a file of the CNI plugins is damaged, or is left from a removed network: run ",
+      talosctl("reboot"),
+      ", which resets /etc/cni and /opt/cni/bin, but first waits some minutes for pods that ",
+      "cannot end",
+    ],
+    givenBy: "anyNode",
+  },
+  "cni.freeAddresses": {
+    text: "run fewer pods on this node, and keep maxPods in machine.kubelet below the number of " +
+      "addresses, so that the scheduler chooses another node",
+    givenBy: "anyNode",
+  },
+  "cni.findCause": {
+    text: [
+      "the CNI plugin fails: see the pod of the pod network on this node, which ",
+      kubectl("get pods -A -o wide"),
+      " lists",
+    ],
+    givenBy: "anyNode",
+    isCauseUnknown: true,
+  },
+  "pods.findSilence": {
+    text: ["see the packet filter of this node, and its links with ", talosctl("get links")],
+    givenBy: "anyNode",
+    isCauseUnknown: true,
+  },
+  "podNetwork.reattachPods": {
+    text: [
+      "a pod gets its link only when it is created: delete the pods of this node, or run ",
+      talosctl("reboot"),
+    ],
     givenBy: "anyNode",
   },
   "podNetwork.restartFlannel": {
@@ -95,6 +167,7 @@ export const POD_ADVICE = {
     text: "let the firewalls between the nodes pass the packets of your pod network or of its " +
       "tunnel, unless one of its own policies forbids this traffic",
     givenBy: "anyNode",
+    isCauseUnknown: true,
   },
   // A worker must not advise a change of another node.
   "podNetwork.seeOverride": {

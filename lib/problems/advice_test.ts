@@ -110,7 +110,6 @@ Deno.test("PROBLEM_TYPES has a reboot, restart or reset only for a code whose ca
     "etcd.removed",
     // The running etcd has other CAs than the configuration.
     "etcd.restartNeeded",
-    "node.noPodNetwork",
     // The API server answers the kubelet's certificate, and has no Node.
     "node.notRegistered",
     // The gateway answers the node, but not a pod that no policy selects.

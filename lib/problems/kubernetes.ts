@@ -169,9 +169,6 @@ export const KUBERNETES_PROBLEMS = {
     remedy: [
       "install one, or check its pods with ",
       kubectl("get pods -A -o wide"),
-      "; if they are ready, its files in /etc/cni are damaged: run ",
-      talosctl("reboot"),
-      ", which resets them",
     ],
     explains: ["addon.notReady/coredns"],
     graceMs: 90_000,

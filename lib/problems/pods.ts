@@ -44,6 +44,22 @@ export const POD_PROBLEMS = {
     followsWorkerProblem: true,
     unrelatedFields: UNRELATED_TO_POD_NETWORK,
   },
+  "pods.unreachable": {
+    summary: "Running pods of this node have lost their network",
+    remedy: "check the links and the packet filter of this node",
+    explains: ["cluster:pods.noDns", "cluster:pods.notAdmitted"],
+    isProbed: true,
+    isNodeLocal: true,
+  },
+  // It is minor and explains nothing, because a measurement must never decide a rollout.
+  "pods.packetLoss": {
+    summary: "Packets between nodes are lost or slow",
+    remedy: "check the links, the switches and the packet filters between these nodes",
+    isProbed: true,
+    isMinor: true,
+    isSymptom: true,
+    followsWorkerProblem: true,
+  },
   "pods.smallMtu": {
     summary: "Large packets between pods are lost",
     remedy: "give all links between the nodes the same MTU, or set the smallest one as mtu in " +
@@ -53,7 +69,7 @@ export const POD_PROBLEMS = {
     unrelatedFields: UNRELATED_TO_POD_NETWORK,
   },
   "pods.noService": {
-    summary: "Pods of this node reach no Service",
+    summary: "Pods of this node cannot connect to a Service",
     remedy: [
       "check kube-proxy, or what replaces it, with ",
       kubectl("-n kube-system get pods -o wide"),
@@ -86,10 +102,7 @@ export const POD_PROBLEMS = {
   },
   "pods.noDns": {
     summary: "Pods of this node cannot resolve names of the cluster",
-    remedy: [
-      "let the firewalls pass UDP port 53 to the pods of the cluster's DNS; if they do, see ",
-      kubectl("-n kube-system logs -l k8s-app=kube-dns"),
-    ],
+    remedy: ["see ", kubectl("-n kube-system logs -l k8s-app=kube-dns")],
     isProbed: true,
     followsWorkerProblem: true,
   },

@@ -81,6 +81,8 @@ export interface AdviceType {
    * read, or act on that node alone and give it no more rights.
    */
   readonly givenBy: ProblemFacts["reportedBy"];
+  /** Set if the node gives this advice when its tests have not shown which part is at fault. */
+  readonly isCauseUnknown?: true;
 }
 
 /** Advice by its name. Names and arguments never change: nodes of other releases send them. */

@@ -1,4 +1,6 @@
 /** Finds running containers of pods, so that advice can name them. */
+import { isDeepStrictEqual } from "node:util";
+import { systemClock } from "$lib/clock/mod.ts";
 import type { Containerd, Cri } from "$lib/containerd/mod.ts";
 import { readIfPresent } from "$lib/files/mod.ts";
 import { parseProcessStat } from "$lib/procfs/mod.ts";
@@ -34,6 +36,45 @@ export async function isStopped(
 ): Promise<boolean> {
   const stat = await readIfPresent(`/proc/${await processId(pods, container, signal)}/stat`);
   return parseProcessStat(stat ?? "")?.state === "T";
+}
+
+/** The programs of Kubernetes have timers that wake them every second, even without any work. */
+const FROZEN_MS = 1_500;
+
+/** Returns whether the first process of a container is frozen. See `isProcessFrozen()`. */
+export async function isFrozen(
+  pods: Containerd,
+  container: Container,
+  signal: AbortSignal,
+): Promise<boolean> {
+  return await isProcessFrozen(await processId(pods, container, signal), signal);
+}
+
+/**
+ * Returns whether a process is stopped, or none of its threads wakes up for a while. One that waits
+ * for a CPU or a disk is only slow, and a restart would not help it.
+ */
+export async function isProcessFrozen(pid: number, signal: AbortSignal): Promise<boolean> {
+  const before = await readThreads(pid);
+  if (before.length === 0) return false;
+  if (before.every(({ state }) => state === "T")) return true;
+  await systemClock.sleep(FROZEN_MS, signal);
+  signal.throwIfAborted();
+  const after = await readThreads(pid);
+  return after.every(({ state }) => state === "S") && isDeepStrictEqual(before, after);
+}
+
+/** Returns the state of each thread, and how often it has gone to sleep. */
+async function readThreads(pid: number) {
+  const directory = `/proc/${pid}/task`;
+  const threads = await Array.fromAsync(Deno.readDir(directory)).catch(() => []);
+  return await Promise.all(threads.map(async ({ name }) => {
+    const status = await Deno.readTextFile(`${directory}/${name}/status`).catch(() => "");
+    return {
+      state: /^State:\s+(\w)/m.exec(status)?.[1],
+      sleeps: /^voluntary_ctxt_switches:\s+(\d+)/m.exec(status)?.[1],
+    };
+  }));
 }
 
 /** The state of a listening socket in /proc/net/tcp: include/net/tcp_states.h. */

@@ -1,7 +1,7 @@
 /** Finds out why the scheduler, a controller or kube-proxy has not done its work for a probe. */
 import { type Lease, TYPES } from "$lib/kube/mod.ts";
 import { type Advice, advice, type Problem } from "$lib/problems/mod.ts";
-import { programContainer } from "../kubernetes/control_plane/programs.ts";
+import { isProgramFrozen, programContainer } from "../kubernetes/control_plane/programs.ts";
 import { failure, type ProbeContext, READ_MS } from "./context.ts";
 
 const ACCOUNT = "system:serviceaccount:kube-system";
@@ -92,23 +92,19 @@ async function findCause(context: ProbeContext, code: IdleCode): Promise<Cause |
   const { program, rights } = WORK[code];
   const lost = await findLostRight(context, rights);
   if (lost) return lost;
-  const call = { signal, timeoutMs: READ_MS };
   const place = { namespace: "kube-system", name: program };
-  const container = containerOf(context, program);
-  const field = program === "kube-scheduler" ? "cluster.scheduler" : "cluster.controllerManager";
-  const lease = await kube.find<Lease>(TYPES.leases, place, call);
-  if (!lease) {
-    // The only control plane of a local cluster runs without leader election.
-    return {
-      cause: `no lease shows whether ${program} still works`,
-      remedy: advice("program.restartIfHung", { container, field }),
-    };
-  }
-  const { renewTime = "", leaseDurationSeconds = 0 } = lease.spec ?? {};
+  const lease = await kube.find<Lease>(TYPES.leases, place, { signal, timeoutMs: READ_MS });
+  const { renewTime = "", leaseDurationSeconds = 0 } = lease?.spec ?? {};
   const hasExpired = Date.now() - Date.parse(renewTime) > leaseDurationSeconds * 1_000;
-  if (!hasExpired) return undefined;
-  return {
-    cause: `no ${program} renews the lease of the leader`,
-    remedy: advice("program.restart", { container }),
-  };
+  // The leader works, and may be on another machine.
+  if (lease && !hasExpired) return undefined;
+  // The only control plane of a local cluster runs without leader election.
+  const leader = lease ? `no ${program} renews the lease of the leader` : `${program} has no lease`;
+  const container = containerOf(context, program);
+  if (await isProgramFrozen(context.machine.containers, program, signal)) {
+    const cause = `${leader}, and its process on this node has stopped working`;
+    return { cause, remedy: advice("program.restart", { container }) };
+  }
+  const field = program === "kube-scheduler" ? "cluster.scheduler" : "cluster.controllerManager";
+  return { cause: leader, remedy: advice("program.findCause", { container, field }) };
 }

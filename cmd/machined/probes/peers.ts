@@ -13,7 +13,7 @@ import {
   type Route,
   RTM,
 } from "$lib/codec/mod.ts";
-import { readIfPresent } from "$lib/files/mod.ts";
+import { exists, readIfPresent } from "$lib/files/mod.ts";
 import { nodeAddress } from "$lib/health/mod.ts";
 import { APID_PORT } from "$lib/role/paths.ts";
 import { connects, ping } from "./packets.ts";
@@ -22,6 +22,15 @@ import type { Peer, ProbedNode } from "./context.ts";
 const TUNNELS = ["flannel.1", "flannel-v6.1"];
 /** The size of a ping that fits the MTU of every link, with IPv4 and IPv6. */
 export const SMALL_PING_BYTES = 68;
+
+/**
+ * Returns whether the pod network is flannel itself. Canal also uses flannel's tunnel, but not the
+ * bridge cni0.
+ */
+export async function hasPlainFlannel(): Promise<boolean> {
+  const has = (name: string) => exists(`/sys/class/net/${name}`);
+  return await has("cni0") && (await has("flannel.1") || await has("flannel-v6.1"));
+}
 
 /** Returns the other nodes, or an empty list if the pod network is not flannel. */
 export async function flannelPeers(): Promise<Peer[]> {

@@ -19,9 +19,9 @@ import {
   quotingError,
 } from "./context.ts";
 import { type Origin, persistently, ping } from "./packets.ts";
-import { isOn, listGateways, routeTo, SMALL_PING_BYTES } from "./peers.ts";
-import { MAX_PEERS, type RemotePod, remotePods } from "./targets.ts";
-import { counts, fromPod, hasPlainFlannel } from "./traffic.ts";
+import { hasPlainFlannel, isOn, listGateways, routeTo, SMALL_PING_BYTES } from "./peers.ts";
+import { MAX_PEERS, type RemotePod, remotePods, sample } from "./targets.ts";
+import { counts, fromPod } from "./traffic.ts";
 
 type Sender = PodNetwork & Origin;
 
@@ -120,9 +120,7 @@ async function probeFlannel(context: ProbeContext, pod: Sender): Promise<ProbeRe
     const hidden = await strandedPods(context) ?? await bypassedFilter(context);
     if (hidden) return hidden;
   }
-  const all = await context.peers();
-  const start = Math.floor(Math.random() * all.length);
-  const peers = [...all.slice(start), ...all.slice(0, start)].slice(0, MAX_PEERS);
+  const peers = sample(await context.peers(), MAX_PEERS);
   if (peers.length === 0) return await withoutPeers(context);
   const answering = await reached(pod, peers, SMALL_PING_BYTES);
   if (answering.length > 0) {
@@ -180,7 +178,9 @@ async function explainSilence(
  */
 function ownFault(detail: string, remedy: Advice): ProbeResult {
   return failure("pods.noNetwork", detail, remedy)
-    .map((one) => explaining(one, "cluster:pods.noNetwork", "cluster:pods.noDns"));
+    .map((one) =>
+      explaining(one, "cluster:pods.noNetwork", "cluster:pods.noDns", "pods.unreachable")
+    );
 }
 
 /** Reports running pods outside of the Node's subnet. A Node that is deleted gets a new subnet. */

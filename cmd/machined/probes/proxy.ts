@@ -5,12 +5,13 @@ import { nodeAddress } from "$lib/health/mod.ts";
 import { KubeError, TYPES } from "$lib/kube/mod.ts";
 import { type Advice, advice } from "$lib/problems/mod.ts";
 import { apiServerIps, clusterNetwork, localApiPort } from "../config/cluster_network.ts";
-import { containerName, findListener } from "../containers/running.ts";
+import { containerName, findListener, isFrozen } from "../containers/running.ts";
 import { failure, PROBE_NAMESPACE, type ProbeContext, type ProbeResult } from "./context.ts";
 import { refusalResult } from "./control_plane.ts";
 import { findLostRight, PROXY_RIGHT } from "./idle_programs.ts";
 import { ProbeObjects } from "./objects.ts";
 import { connects } from "./packets.ts";
+import { hasPlainFlannel } from "./peers.ts";
 
 /** Time limit for kube-proxy to install the rules of a new Service. It writes once a second. */
 const NEW_SERVICE_MS = 8_000;
@@ -50,8 +51,10 @@ export async function newServiceProbe(context: ProbeContext): Promise<ProbeResul
   if (await pollUntil(works, { pauseMs: 100, limitMs: NEW_SERVICE_MS, signal })) return [];
   const detail = `a new Service cannot be reached from this node after ${NEW_SERVICE_MS / 1_000} s`;
   const lost = await findLostRight(context, config.cluster.proxy?.disabled ? [] : [PROXY_RIGHT]);
-  if (!lost) return failure("pods.staleServices", detail, await proxyRemedy(context));
-  return failure("pods.staleServices", `${detail}: ${lost.cause}`, lost.remedy);
+  if (lost) return failure("pods.staleServices", `${detail}: ${lost.cause}`, lost.remedy);
+  if (context.isTrial) return failure("pods.staleServices", detail);
+  const { finding, remedy } = await examineProxy(context);
+  return failure("pods.staleServices", `${detail}: ${finding}`, remedy);
 }
 
 /** Without our kube-proxy, a cluster may have no Services on purpose, or none yet. */
@@ -65,10 +68,10 @@ async function hasProxy({ config, isTrial, hasPassed, signal }: ProbeContext): P
 const HEALTH_PORT = 10256;
 const HEALTH_MS = 5_000;
 
+type ProxyHealth = "absent" | "silent" | "failing" | "healthy";
+
 /** Asks the proxy whether its rules are up to date. */
-export async function proxyHealth(
-  stopped: AbortSignal,
-): Promise<"absent" | "silent" | "failing" | "healthy"> {
+export async function proxyHealth(stopped: AbortSignal): Promise<ProxyHealth> {
   if (!await connects({ signal: stopped }, "127.0.0.1", HEALTH_PORT)) return "absent";
   const signal = AbortSignal.any([stopped, AbortSignal.timeout(HEALTH_MS)]);
   const response = await fetch(`http://127.0.0.1:${HEALTH_PORT}/livez`, { signal })
@@ -82,16 +85,54 @@ export async function proxyHealth(
 /** Workers use this probe, because they may not create a Service. */
 async function healthProbe(context: ProbeContext): Promise<ProbeResult> {
   const health = await proxyHealth(context.signal);
-  if (health === "absent") return undefined;
   if (health === "healthy") return [];
-  const fault = health === "silent" ? "does not answer its health check" : "cannot write its rules";
-  const detail = `the proxy for Services on this node ${fault}`;
-  return failure("pods.staleServices", detail, await proxyRemedy(context));
+  if (health === "absent" && !await hasLostProxy(context)) return undefined;
+  const { finding, remedy } = await examineProxy(context, health);
+  return failure("pods.staleServices", finding, remedy);
 }
 
-/** Returns the advice to restart the proxy, or undefined if its container is not known. */
-export async function proxyRemedy({ machine, signal }: ProbeContext): Promise<Advice | undefined> {
+/**
+ * Returns whether this worker has had kube-proxy, and nothing has replaced it. Its old rules stay,
+ * so existing Services still work. Other pod networks than flannel can bring their own proxy.
+ */
+async function hasLostProxy(context: ProbeContext): Promise<boolean> {
+  if (context.isTrial || !context.hasPassed) return false;
+  return await hasPlainFlannel() && await lacksProxyPod(context);
+}
+
+/** Returns whether the configuration enables kube-proxy, but this node has no pod of it. */
+async function lacksProxyPod({ config, pods }: ProbeContext): Promise<boolean> {
+  if (config.cluster.proxy?.disabled) return false;
+  return !(await pods()).some(({ metadata }) =>
+    metadata.namespace === "kube-system" && metadata.labels?.["k8s-app"] === "kube-proxy"
+  );
+}
+
+/** Says what is wrong with the proxy. It advises a restart only if its process is frozen. */
+export async function examineProxy(
+  context: ProbeContext,
+  knownHealth?: ProxyHealth,
+): Promise<{ readonly finding: string; readonly remedy: Advice }> {
+  const health = knownHealth ?? await proxyHealth(context.signal);
+  if (health === "absent" && await lacksProxyPod(context)) {
+    return { finding: "this node has no pod of kube-proxy", remedy: advice("proxy.schedule") };
+  }
+  const finding = `the proxy for Services on this node ${HEALTH_TEXTS[health]}`;
+  const frozen = health === "silent" ? await frozenProxy(context) : undefined;
+  if (frozen === undefined) return { finding, remedy: advice("proxy.findCause") };
+  return { finding, remedy: advice("proxy.restart", { container: frozen }) };
+}
+
+const HEALTH_TEXTS: Readonly<Record<ProxyHealth, string>> = {
+  absent: `does not listen on port ${HEALTH_PORT}`,
+  silent: "does not answer its health check",
+  failing: "cannot write its rules",
+  healthy: "reports that it is healthy",
+};
+
+/** Returns the name of the proxy's container if its process is frozen. */
+async function frozenProxy({ machine, signal }: ProbeContext): Promise<string | undefined> {
   const proxy = await findListener(machine.containers, HEALTH_PORT, signal).catch(() => undefined);
-  if (!proxy) return undefined;
-  return advice("proxy.restart", { container: containerName(proxy) });
+  if (!proxy || !await isFrozen(machine.containers.pods, proxy, signal)) return undefined;
+  return containerName(proxy);
 }

@@ -2,7 +2,7 @@
 import { type MachineConfig, parseQuantity } from "$lib/config/mod.ts";
 import { parseReference, pullProblem } from "$lib/containerd/mod.ts";
 import { quotable } from "$lib/kube/mod.ts";
-import { type Advice, type Problem, problemType, pullAdvice } from "$lib/problems/mod.ts";
+import { type Advice, advice, type Problem, problemType, pullAdvice } from "$lib/problems/mod.ts";
 import { lastOutput } from "$lib/service/mod.ts";
 import { hideLogins } from "$lib/text/mod.ts";
 import { exemptHint, exemptNamespaces } from "$lib/workloads/mod.ts";
@@ -10,6 +10,7 @@ import { ContainerState } from "$proto/runtime/runtime_pb.ts";
 import { isStatic, readySandboxes } from "../containers/stop_pods.ts";
 import { lastError } from "../kubernetes/control_plane/pod_faults.ts";
 import { STARTED_MS } from "../kubernetes/control_plane/programs.ts";
+import { explainCniError } from "./cni_faults.ts";
 import {
   type AssignedPod,
   failure,
@@ -25,9 +26,6 @@ import { hasRoom } from "./pod.ts";
 
 /** Matches the kubelet's errors for a CNI plugin that has failed or has no configuration yet. */
 const CNI_ERROR = /setup network|NetworkPluginNotReady/;
-const CNI_REMEDY = "the CNI plugin fails; unless a pod of the pod network says why, it has lost " +
-  'files or state, or is left from a removed network: run "talosctl reboot", which resets ' +
-  "/etc/cni and /opt/cni/bin, but first waits some minutes for pods that cannot end";
 
 /** Returns the remedy for an error of the kubelet, if it says that an image cannot be pulled. */
 function pullRemedy(error: string): Advice | undefined {
@@ -35,23 +33,23 @@ function pullRemedy(error: string): Advice | undefined {
   return image === undefined ? undefined : pullAdvice(pullProblem(image, "", error));
 }
 
-export async function podStartProbe({ pod, isTrial }: ProbeContext): Promise<ProbeResult> {
-  const state = await pod();
+export async function podStartProbe(context: ProbeContext): Promise<ProbeResult> {
+  const state = await context.pod();
   if (!state) return undefined;
   if (state.isRunning) return [];
   if (state.error) {
     const detail = `a new pod does not start: ${state.error}`;
     // A CNI plugin also fails while its agent restarts, so its errors count as silence.
-    if (CNI_ERROR.test(state.error)) return failure("pods.notStarting", detail, CNI_REMEDY);
+    if (CNI_ERROR.test(state.error)) return await explainCniError(context, state.error);
     return failure("pods.notStarting", detail, pullRemedy(state.error)).map(quotingError);
   }
   const plugin = await hangingPlugin().catch(() => undefined);
   if (plugin) {
     const detail = `a new pod does not start: the CNI plugin ${plugin} does not return`;
-    return failure("pods.notStarting", detail, CNI_REMEDY);
+    return failure("pods.notStarting", detail, advice("cni.resetFiles"));
   }
   // The pod may only be slow. Only a trial knows how fast this machine has started one before.
-  if (!isTrial) return undefined;
+  if (!context.isTrial) return undefined;
   return failure("pods.notStarting", "a new pod does not start, and the kubelet logs no error");
 }
 

@@ -25,6 +25,12 @@ export interface Service {
   };
 }
 
+/** Returns up to `count` neighbouring items from a random place, so that all get their turn. */
+export function sample<T>(items: readonly T[], count: number): T[] {
+  const start = Math.floor(Math.random() * items.length);
+  return [...items.slice(start), ...items.slice(0, start)].slice(0, count);
+}
+
 /** A ready pod on another node. */
 export interface RemotePod {
   readonly address: string;
@@ -71,16 +77,20 @@ export function canLimitTarget({ spec }: NetworkPolicy, known: Labels = {}): boo
   return !!spec.policyTypes?.includes("Ingress") && !isExcluded;
 }
 
-/** Returns whether a NetworkPolicy selects the probe pod, or can select the pods of `target`. */
-export async function hasPolicy(
+export function listPolicies(
   { kube, signal }: ProbeContext,
-  target?: Service,
-): Promise<boolean> {
+  namespace: string,
+): Promise<NetworkPolicy[]> {
   const call = { signal, timeoutMs: READ_MS };
+  return Array.fromAsync(
+    eachObject<NetworkPolicy>(kube, TYPES.networkPolicies, { namespace }, call),
+  );
+}
+
+/** Returns whether a NetworkPolicy selects the probe pod, or can select the pods of `target`. */
+export async function hasPolicy(context: ProbeContext, target?: Service): Promise<boolean> {
   // Control planes of v0.3.0 do not let workers read policies.
-  const list = (namespace: string) =>
-    Array.fromAsync(eachObject<NetworkPolicy>(kube, TYPES.networkPolicies, { namespace }, call))
-      .catch(() => []);
+  const list = (namespace: string) => listPolicies(context, namespace).catch(() => []);
   if ((await list(PROBE_NAMESPACE)).some(limitsProbePod)) return true;
   if (!target) return false;
   const policies = await list(target.metadata.namespace);

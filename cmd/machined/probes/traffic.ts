@@ -3,7 +3,7 @@ import { isInNetwork, parseCidr } from "$lib/codec/mod.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
 import { exists } from "$lib/files/mod.ts";
 import { type Endpoints, selectorText, TYPES } from "$lib/kube/mod.ts";
-import { advice, explaining } from "$lib/problems/mod.ts";
+import { advice, explaining, type ProblemCode } from "$lib/problems/mod.ts";
 import {
   failure,
   type PodNetwork,
@@ -13,8 +13,9 @@ import {
   READ_MS,
 } from "./context.ts";
 import { connects, type Origin, persistently, ping, resolve } from "./packets.ts";
-import { isOn, listGateways, SMALL_PING_BYTES } from "./peers.ts";
-import { proxyRemedy } from "./proxy.ts";
+import { hasPlainFlannel, isOn, listGateways, SMALL_PING_BYTES } from "./peers.ts";
+import { examineProxy } from "./proxy.ts";
+import { explainDnsSilence, explainServiceSilence, type ServiceFault } from "./service_faults.ts";
 import { API_SERVICE, hasPolicy, MAX_PEERS, type Service } from "./targets.ts";
 
 /** Returns a probe that applies only if the probe pod runs. */
@@ -26,15 +27,6 @@ export function fromPod(
     if (!pod?.isRunning || !pod.network) return undefined;
     return await probe(context, { ...pod.network, signal: context.signal });
   };
-}
-
-/**
- * Returns whether the pod network is flannel itself. Canal also uses flannel's tunnel, but not the
- * bridge cni0.
- */
-export async function hasPlainFlannel(): Promise<boolean> {
-  const has = (name: string) => exists(`/sys/class/net/${name}`);
-  return await has("cni0") && (await has("flannel.1") || await has("flannel-v6.1"));
 }
 
 /**
@@ -97,15 +89,31 @@ export const serviceProbe: Probe = fromPod(async (context, pod) => {
   if (!await counts(context)) return undefined;
   const detail = `a pod cannot connect to the Service kubernetes at ${address}, port ${port}`;
   if (!await connects({ signal }, address, port)) {
-    return failure("pods.noService", detail, await proxyRemedy(context));
+    if (context.isTrial) return failure("pods.noService", detail);
+    const call = { signal, timeoutMs: READ_MS };
+    const endpoints = await kube.find<Endpoints>(TYPES.endpoints, API_SERVICE, call);
+    const fault = await explainServiceSilence({ signal }, endpoints);
+    return await serviceFailure(context, "pods.noService", detail, fault);
   }
   if (!await countsForPodsOnly(context)) return undefined;
   return failure(
     "pods.noService",
     `${detail}, although this node can`,
-    "let the firewalls between the nodes pass the packets of pods",
+    advice("service.passPods"),
   );
 });
+
+/** Returns the problem for a silent Service. If its endpoints answer, it examines the proxy. */
+async function serviceFailure(
+  context: ProbeContext,
+  code: ProblemCode,
+  detail: string,
+  { finding, remedy }: ServiceFault,
+): Promise<ProbeResult> {
+  if (remedy) return failure(code, `${detail}; ${finding}`, remedy);
+  const proxy = await examineProxy(context);
+  return failure(code, `${detail}; ${finding}, and ${proxy.finding}`, proxy.remedy);
+}
 
 /** Returns the first name server of a pod, and the full name of the API server's Service. */
 export function dnsQuestion(resolvConf: string): { server: string | undefined; name: string } {
@@ -167,7 +175,9 @@ export const dnsProbe: Probe = fromPod(async (context, pod) => {
     if (!await counts(context, service)) return undefined;
     const worksOnNode = isFound(await resolve({ signal }, server, name));
     if (worksOnNode && !await countsForPodsOnly(context)) return undefined;
-    return failure("pods.noDns", detail);
+    if (context.isTrial) return failure("pods.noDns", detail);
+    const fault = await explainDnsSilence(pod, endpoints, name);
+    return await serviceFailure(context, "pods.noDns", detail, fault);
   }
   const hasOtherSelector = all.length === 0 && isControlPlane(config) &&
     !config.cluster.coreDNS?.disabled && selectorOf(service) !== DNS_SELECTOR;

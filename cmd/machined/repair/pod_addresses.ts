@@ -5,6 +5,7 @@
 import { isIP } from "node:net";
 import type { Cri } from "$lib/containerd/mod.ts";
 import { readIfPresent, removeIfPresent } from "$lib/files/mod.ts";
+import { NO_ADDRESSES } from "../probes/cni_faults.ts";
 import type { DamageFinder } from "./damage.ts";
 
 export interface AddressDeps {
@@ -22,8 +23,6 @@ interface Orphan {
 
 /** containerd lists a sandbox only after its start, for which the kubelet waits four minutes. */
 const DELAY_MS = 300_000;
-/** The error of host-local for a subnet that is used up. */
-const EXHAUSTED = "no IP addresses available";
 
 export function leakedAddresses({ directory, cri, isOwnNetwork }: AddressDeps): DamageFinder {
   let orphans = new Map<string, Orphan>();
@@ -44,7 +43,7 @@ export function leakedAddresses({ directory, cri, isOwnNetwork }: AddressDeps): 
     const due = [...orphans].filter(([, { sinceMs }]) => nowMs - sinceMs >= DELAY_MS);
     const blocksPods = orphans.size > 0 &&
       problems.some(({ code, detail }) =>
-        code === "pods.notStarting" && detail.includes(EXHAUSTED)
+        code === "pods.notStarting" && detail.includes(NO_ADDRESSES)
       );
     if (due.length === 0 && !blocksPods) return [];
     if (!await isOwnNetwork(signal)) return [];

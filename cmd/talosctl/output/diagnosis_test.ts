@@ -116,3 +116,11 @@ Deno.test("diagnose() lists an earlier change only if its fields can cause the p
     assert.equal(changes.length, Number(isListed), `${fields} before ${code}`);
   }
 });
+
+Deno.test("diagnose() knows no cause if the tests of the node have found no part at fault", () => {
+  const isKnown = (name: string) => {
+    const failure = problem("pods.notStarting", "", { advice: { name, args: {} } });
+    return diagnose([report("a", failure)], NOW_MS).causes[0]?.causeKnown;
+  };
+  assert.deepEqual(["cni.resetFiles", "cni.findCause"].map(isKnown), [true, false]);
+});

@@ -130,9 +130,9 @@ export const KUBERNETES_FAILURES: readonly Failure[] = [
   {
     title: "etcd hangs",
     cause: cause.hang(MASTER, "etcd"),
-    says: /service etcd restart/,
+    says: /\[service\.(hung|restarted)\] etcd/,
     node: MASTER,
-    repair: "command",
+    repair: "node",
   },
   {
     title: "the controller of ReplicaSets has lost its rights",

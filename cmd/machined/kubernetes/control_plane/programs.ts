@@ -2,11 +2,12 @@
  * Finds out whether the programs of Kubernetes run with the configuration that the node has now.
  */
 import { configuredImages, type MachineConfig, pinnedKubelet } from "$lib/config/mod.ts";
-import type { Cri } from "$lib/containerd/mod.ts";
+import type { Containerd, Cri } from "$lib/containerd/mod.ts";
 import { find, type StateReader } from "$lib/cosi/mod.ts";
 import { KubernetesControlPlaneConfig, StaticPod, type StaticPodSpec } from "$lib/resources/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { ContainerState, type PodSandbox } from "$proto/runtime/runtime_pb.ts";
+import { isFrozen } from "../../containers/running.ts";
 import { isStatic, readySandboxes } from "../../containers/stop_pods.ts";
 import { type EtcdParts, localApiUrl } from "../../etcd/access.ts";
 import { dialHealth } from "../../process/daemons.ts";
@@ -95,11 +96,25 @@ export async function apiServerContainer(
   cri: ProgramDeps["cri"],
   signal: AbortSignal,
 ): Promise<string | undefined> {
+  return (await findRunning(cri, "kube-apiserver", signal))?.id;
+}
+
+/** Returns whether a program of the control plane runs on this machine, but does not wake up. */
+export async function isProgramFrozen(
+  { cri, pods }: { readonly cri: ProgramDeps["cri"]; readonly pods: Containerd },
+  program: string,
+  signal: AbortSignal,
+): Promise<boolean> {
+  const container = await findRunning(cri, program, signal);
+  return container !== undefined && await isFrozen(pods, container, signal);
+}
+
+async function findRunning(cri: ProgramDeps["cri"], program: string, signal: AbortSignal) {
   const sandboxes = (await readySandboxes(cri, signal))
-    .filter((one) => isStaticPodOf("kube-apiserver", one));
+    .filter((sandbox) => isStaticPodOf(program, sandbox));
   return (await cri.listContainers({}, { signal })).containers.find(({ state, podSandboxId }) =>
     state === ContainerState.CONTAINER_RUNNING && sandboxes.some(({ id }) => id === podSandboxId)
-  )?.id;
+  );
 }
 
 /** Returns the sandboxes of this version of a control plane pod, and those of other versions. */

@@ -2,7 +2,7 @@
 import * as https from "node:https";
 import { get, type StateReader } from "$lib/cosi/mod.ts";
 import { listMembers, memberStatus } from "$lib/etcd/mod.ts";
-import type { SecureTarget } from "$lib/http/mod.ts";
+import { SecureHttp, type SecureTarget } from "$lib/http/mod.ts";
 import { KubeClient, KubeConnection } from "$lib/kube/mod.ts";
 import { tlsKey } from "$lib/pki/mod.ts";
 import {
@@ -48,6 +48,12 @@ export class ApiReadiness implements Disposable {
   /** @throws {Error} unless the API server on this machine is ready */
   async checkOwn(signal: AbortSignal): Promise<void> {
     await this.#own.to(await this.#target()).ready({ signal });
+  }
+
+  /** Returns the answer of the API server on this machine for a path that is not an object. */
+  async readOwn(path: string, signal: AbortSignal): Promise<string> {
+    using http = new SecureHttp(await this.#target());
+    return await http.text("GET", path, { signal });
   }
 
   [Symbol.dispose](): void {

@@ -9,18 +9,21 @@ import {
   UnreachableError,
 } from "$lib/http/mod.ts";
 import { KubeConnection, type KubeNode } from "$lib/kube/mod.ts";
-import { advice, type Problem, type ProblemCode } from "$lib/problems/mod.ts";
+import { type Advice, advice, type Problem, type ProblemCode } from "$lib/problems/mod.ts";
 import { ACTIVE_CONFIG, type ProblemCheck, Service, StaticPod } from "$lib/resources/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { MachineConfigResource } from "../../config/store.ts";
-import { programContainer } from "../control_plane/programs.ts";
+import { type ApiServerTests, explainNotReady } from "../control_plane/api_faults.ts";
 import { type BootstrapCredentials, bootstrapCredentials } from "../kubelet/plan.ts";
+import { withConfigFault } from "./cni_config.ts";
+import { withMeasurement } from "./eviction.ts";
 
 export interface JoiningDeps {
   /** Returns the credentials of the kubelet, or undefined before it has joined. */
   readonly kubeletTarget: () => Promise<SecureTarget | undefined>;
   /** @throws {Error} unless the API server of this control plane is ready */
   readonly checkOwnApiServer: (signal: AbortSignal) => Promise<void>;
+  readonly apiServer: ApiServerTests;
   readonly nodeName: (config: MachineConfig) => string;
   /** Gets the Node each time that it was read. */
   readonly onNode?: (node: KubeNode) => void;
@@ -57,8 +60,11 @@ export function joiningCheck(deps: JoiningDeps): ProblemCheck {
       // The endpoint may be this machine, so it need not answer before its API server does.
       if (isControlPlane(config)) {
         if (!await pass.find(StaticPod, API_SERVER)) return [];
-        const detail = await deps.checkOwnApiServer(signal).then(() => undefined, messageOf);
-        if (detail !== undefined) return [apiServerProblem(detail, deps.nodeName(config))];
+        try {
+          await deps.checkOwnApiServer(signal);
+        } catch (error) {
+          return [await explainNotReady(error, deps.nodeName(config), deps.apiServer, signal)];
+        }
       }
       const client = (await deps.kubeletTarget().catch(() => undefined))?.client;
       const { endpoint: url, ca, token } = credentials;
@@ -68,24 +74,17 @@ export function joiningCheck(deps: JoiningDeps): ProblemCheck {
       const problems = await joiningProblems(http, kubelet, signal, deps.onNode)
         .finally(() => request = undefined);
       const isRunning = await pass.find(Service, "kubelet") !== undefined;
-      return problems.filter(({ code }) => isRunning || code !== "kubelet.notApproved");
+      const relevant = problems.filter(({ code }) => isRunning || code !== "kubelet.notApproved");
+      return await Promise.all(relevant.map((problem) => withFindings(problem, config)));
     },
   };
 }
 
-function apiServerProblem(detail: string, node: string): Problem {
-  return { code: "apiserver.notReady", subject: "", detail, remedy: apiServerRemedy(detail, node) };
-}
-
-/** Returns the remedy for an error of `/readyz`. A restart of the API server cannot repair etcd. */
-export function apiServerRemedy(error: string, node: string): string {
-  if (/failed checks: .*\betcd\b/.test(error)) {
-    return "it cannot use etcd, for which the node names a cause within a minute; if etcd " +
-      'hangs, run "talosctl service etcd restart"';
-  }
-  const container = programContainer(API_SERVER, node);
-  return `see "talosctl logs -k ${container}"; if it has stopped writing there, run ` +
-    `"talosctl restart -k ${container}"`;
+/** Adds what the machine can measure to a problem that the kubelet has reported. */
+async function withFindings(problem: Problem, config: MachineConfig): Promise<Problem> {
+  if (problem.code === "node.pressure") return await withMeasurement(problem, config);
+  if (problem.code === "node.noPodNetwork") return await withConfigFault(problem);
+  return problem;
 }
 
 /**
@@ -156,9 +155,9 @@ export async function joiningProblems(
   }
 }
 
-const PRESSURE_REMEDIES: Readonly<Record<string, string>> = {
-  DiskPressure: '"talosctl usage /var" shows what needs the space',
-  MemoryPressure: '"talosctl stats -k" shows the memory of each container',
+const PRESSURE_REMEDIES: Readonly<Record<string, Advice>> = {
+  DiskPressure: advice("node.findDiskUse"),
+  MemoryPressure: advice("node.findMemoryUse"),
 };
 
 function nodeProblems({ status }: KubeNode): Problem[] {

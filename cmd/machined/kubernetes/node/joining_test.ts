@@ -16,7 +16,7 @@ import { putControlPlane, testConfig } from "../../testing.ts";
 import { withFlag } from "../kubelet/service.ts";
 import { MachineConfigResource } from "../../config/store.ts";
 import { ApiReadiness } from "../endpoint/api_readiness.ts";
-import { apiServerRemedy, joiningCheck, joiningProblems } from "./joining.ts";
+import { joiningCheck, joiningProblems } from "./joining.ts";
 
 const TOKEN = "abcdef.0123456789abcdef";
 
@@ -152,18 +152,13 @@ Deno.test("joiningCheck() blames the API server of a control plane, and not the 
   await world.put(StaticPod, "kube-apiserver", { kind: "Pod" });
   world.engine.register(new ProblemChecks().controller(joiningCheck({
     checkOwnApiServer: (signal) => readiness.checkOwn(signal),
+    apiServer: { readRequests: () => assert.fail(), isFrozen: () => assert.fail() },
     kubeletTarget: () => assert.fail(),
     nodeName: () => "a",
   })));
   const problem = await world.until(ProblemResource, "apiserver.notReady");
   assert.match(problem?.detail ?? "", /127\.0\.0\.1.*refused/);
   assert.equal((await world.state.list(ProblemResource)).length, 1);
-});
-
-Deno.test("apiServerRemedy() does not restart an API server that only lacks etcd", () => {
-  const remedy = apiServerRemedy("status 500 failed checks: etcd, etcd-readiness", "a");
-  assert.match(remedy, /"talosctl service etcd restart"$/);
-  assert.match(apiServerRemedy("no answer in 5 s", "a"), /restart -k \S+kube-apiserver-a:/);
 });
 
 Deno.test("withFlag() names the configured flag that the error of the kubelet mentions", async () => {

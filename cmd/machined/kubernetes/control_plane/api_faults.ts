@@ -1,0 +1,67 @@
+/** Finds out why the API server of this machine is not ready: it may be overloaded, or hang. */
+import { UnreachableError } from "$lib/http/mod.ts";
+import { quotable } from "$lib/kube/mod.ts";
+import { advice, type Problem } from "$lib/problems/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
+import { programContainer } from "./programs.ts";
+
+export interface ApiServerTests {
+  /** Returns the answer of the API server at `REQUESTS_PATH`. */
+  readonly readRequests: (signal: AbortSignal) => Promise<string>;
+  readonly isFrozen: (signal: AbortSignal) => Promise<boolean>;
+}
+
+/**
+ * Lists the requests that wait or run, without established watches. The API server answers it under
+ * load, too, because an administrator is exempt from its priority and fairness.
+ */
+export const REQUESTS_PATH =
+  "/debug/api_priority_and_fairness/dump_requests?includeRequestDetails=1";
+
+/** Hardly any account needs so many requests at the same time. */
+const MANY_REQUESTS = 30;
+const TEST_MS = 5_000;
+/** How `/readyz` reports that etcd does not answer the API server in time. */
+const LACKS_ETCD = /failed checks: .*\betcd\b/;
+
+/**
+ * Returns the problem for an error of `/readyz`. It advises a restart only for a frozen process. A
+ * hanging etcd is found by the supervisor of its service.
+ */
+export async function explainNotReady(
+  error: unknown,
+  node: string,
+  tests: ApiServerTests,
+  stopped: AbortSignal,
+): Promise<Problem> {
+  const detail = messageOf(error);
+  const container = programContainer("kube-apiserver", node);
+  const problem = { code: "apiserver.notReady", subject: "", detail } as const;
+  const isSilent = error instanceof UnreachableError && error.isTimeout;
+  const lacksEtcd = LACKS_ETCD.test(detail);
+  const seeLog = lacksEtcd
+    ? advice("apiserver.checkEtcd")
+    : advice("program.seeLog", { container });
+  // Each start has other errors for a while, and must not wait for these tests.
+  if (!isSilent && !lacksEtcd) return { ...problem, remedy: seeLog };
+  const signal = AbortSignal.any([stopped, AbortSignal.timeout(TEST_MS)]);
+  if (isSilent && await tests.isFrozen(signal).catch(() => false)) {
+    const remedy = advice("program.restart", { container });
+    return { ...problem, detail: `${detail}, and its process has stopped working`, remedy };
+  }
+  const load = describeOverload(await tests.readRequests(signal).catch(() => ""));
+  if (load === undefined) return { ...problem, remedy: seeLog };
+  return { ...problem, detail: `${detail}; ${load}`, remedy: advice("apiserver.reduceLoad") };
+}
+
+/** Returns the load as a clause for a message, or undefined if no account has many requests. */
+function describeOverload(table: string): string | undefined {
+  const rows = table.trim().split("\n").map((line) => line.split(",").map((cell) => cell.trim()));
+  const [headings = [], ...requests] = rows;
+  const column = headings.indexOf("UserName");
+  const byUser = Map.groupBy(requests, (cells) => cells[column] ?? "");
+  const [[user, own] = ["", []]] = [...byUser].toSorted((a, b) => b[1].length - a[1].length);
+  if (user === "" || own.length < MANY_REQUESTS) return undefined;
+  return `it is overloaded with ${requests.length} requests at once, ${own.length} of them from ` +
+    quotable(user);
+}
