@@ -5,6 +5,7 @@ import { Shop } from "./_shop.ts";
 import { containerTest } from "./containers.ts";
 import { CONFIG_FAILURES, SERVER } from "./failures/config.ts";
 import { KUBERNETES_FAILURES } from "./failures/kubernetes.ts";
+import { MEASURED_FAILURES } from "./failures/measured.ts";
 import { NETWORK_FAILURES } from "./failures/network.ts";
 import { NODE_FAILURES } from "./failures/node.ts";
 import { REPORTED_FAILURES } from "./failures/reported.ts";
@@ -23,6 +24,7 @@ const TABLE = {
   kubernetes: KUBERNETES_FAILURES,
   reported: REPORTED_FAILURES,
   victims: VICTIM_FAILURES,
+  measured: MEASURED_FAILURES,
 };
 
 const onCluster = sharedCluster(async () =>

@@ -62,8 +62,8 @@ export function problemsApi(
     checked: Promise.resolve<unknown>(undefined),
     etcd: Promise.resolve(EtcdState.UNSPECIFIED),
   };
-  const probe = async (isOperator: boolean) => {
-    await probes.request(isOperator);
+  const probe = async (isOperator: boolean, isForWhy: boolean) => {
+    await probes.request(isOperator, isForWhy);
     // This check looks for the cause of what the probes have found.
     if (probes.hasFailed) await checks.repeat([ADDON_CHECK]);
   };
@@ -88,7 +88,7 @@ export function problemsApi(
         machine.services.checkHealth(probesLimit),
         unlessAborted(fresh.checked, limit).catch(() => {}),
         request.probes &&
-        unlessAborted(probe(isOperator), probesLimit).catch(() => {}),
+        unlessAborted(probe(isOperator, request.measure), probesLimit).catch(() => {}),
       ]);
       const { hostname, addresses } = hostNames(running);
       const known = await currentProblems(state, { unconfirmed: true });

@@ -1,6 +1,5 @@
 /** Runs the probes when a client asks, and repeats those that fail. Otherwise it starts no pod. */
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
-import type { ProbeName } from "$lib/config/mod.ts";
 import { type Controller, shared } from "$lib/cosi/mod.ts";
 import type { SkipReason } from "$lib/problems/mod.ts";
 import { ProblemResource, putProblems } from "$lib/resources/mod.ts";
@@ -8,7 +7,7 @@ import { logChanges, messageOf } from "$lib/text/mod.ts";
 import type { StateFile } from "../config/state_volume.ts";
 import type { ProbedMachine } from "./context.ts";
 import { ProbePod } from "./pod.ts";
-import { ALL_PROBES, type Outcome, runProbes } from "./table.ts";
+import { ALL_PROBES, type AnyProbeName, type Outcome, PROBES_OF_WHY, runProbes } from "./table.ts";
 
 /** The rate limit for clients: a burst of `rounds` rounds, and then one round in each period. */
 const ALLOWANCE = { rounds: 6, periodMs: 20_000 } as const;
@@ -41,10 +40,12 @@ export class Allowance {
 /** Runs the probes for `talosctl why` and `health`, and publishes their failures as problems. */
 export class RequestedProbes {
   readonly #allowance = new Allowance(systemClock);
-  readonly #passed = new Set<ProbeName>();
-  readonly #skipped = new Map<ProbeName, SkipReason>();
-  readonly #outcomes = new Map<ProbeName, Outcome>();
+  readonly #passed = new Set<AnyProbeName>();
+  readonly #skipped = new Map<AnyProbeName, SkipReason>();
+  readonly #outcomes = new Map<AnyProbeName, Outcome<AnyProbeName>>();
   #round: PromiseWithResolvers<void> | undefined;
+  /** The probes that the client of this round has asked for. */
+  #requested: readonly AnyProbeName[] = [];
   #wake: (() => void) | undefined;
   /** The monotonic time at which the last probes have ended. Infinity while some run. */
   #endedMs = -Infinity;
@@ -65,8 +66,8 @@ export class RequestedProbes {
   }
 
   /** The probes that have a result. */
-  get checked(): ProbeName[] {
-    return ALL_PROBES.filter((name) => this.#outcomes.has(name));
+  get checked(): AnyProbeName[] {
+    return PROBES_OF_WHY.filter((name) => this.#outcomes.has(name));
   }
 
   /**
@@ -74,10 +75,12 @@ export class RequestedProbes {
    * once, and the results of the last round remain.
    *
    * @param isTrusted whether the rate limit does not apply. A rollout needs current results.
+   * @param isForWhy whether to include the probes that only `talosctl why` asks for
    */
-  request(isTrusted = false): Promise<void> {
+  request(isTrusted = false, isForWhy = false): Promise<void> {
     if (!this.#round && this.#wake && (isTrusted || this.#allowance.take())) {
       this.#round = Promise.withResolvers();
+      this.#requested = isForWhy ? PROBES_OF_WHY : ALL_PROBES;
       this.#wake();
     }
     return this.#round?.promise ?? Promise.resolve();
@@ -106,7 +109,10 @@ export class RequestedProbes {
         for await (const pass of rt.passes()) {
           if (!this.#round && problems().length === 0) continue;
           const round = this.#round;
-          const names = ALL_PROBES.filter((name) => round || this.#outcomes.get(name)?.problems[0]);
+          const requested = round ? this.#requested : [];
+          const names = PROBES_OF_WHY.filter((name) =>
+            requested.includes(name) || this.#outcomes.get(name)?.problems[0]
+          );
           this.#endedMs = Infinity;
           try {
             // Publish each problem at once, so that a client that does not wait for the slowest
@@ -132,14 +138,14 @@ export class RequestedProbes {
   }
 
   async #run(
-    names: readonly ProbeName[],
+    names: readonly AnyProbeName[],
     onChange: () => void,
     logFault: (line: string) => void,
     signal: AbortSignal,
   ) {
     // With a full or missing volume, the list is only in memory.
     const saved = (await this.passedFile.read().catch(() => ""))?.split("\n") ?? [];
-    for (const name of ALL_PROBES) if (saved.includes(name)) this.#passed.add(name);
+    for (const name of PROBES_OF_WHY) if (saved.includes(name)) this.#passed.add(name);
     for (const name of names) this.#skipped.delete(name);
     await using pod = new ProbePod(this.machine);
     const outcomes = await runProbes(this.machine, {

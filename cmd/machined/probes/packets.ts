@@ -4,7 +4,7 @@ import { isSyscallError } from "$ffi/libc.ts";
 import { inNetworkNamespace } from "$ffi/netns.ts";
 import { connectSocket, openSocket, SOCKET } from "$ffi/socket.ts";
 import { internetAddress, UdpSocket } from "$ffi/udp.ts";
-import { pollUntil } from "$lib/clock/mod.ts";
+import { pollUntil, systemClock } from "$lib/clock/mod.ts";
 import { decodeDnsReply, type DnsReply, encodeDnsQuery } from "$lib/codec/mod.ts";
 
 /** Where packets are sent from. */
@@ -23,6 +23,11 @@ const DNS_PORT = 53;
 /** The errors with which the kernel reports that a host cannot be reached. */
 const NO_WAY = ["ENETUNREACH", "EHOSTUNREACH", "ECONNREFUSED", "EADDRNOTAVAIL", "EINVAL", "EPERM"];
 
+/** Returns whether an error only says that a packet has not reached its host. */
+export function isUnreachable(error: unknown): boolean {
+  return isSyscallError(error, ...NO_WAY) && error.syscall !== "setns";
+}
+
 /** Opens a socket and polls it for an answer. Returns undefined if none arrives in time. */
 async function exchange<S extends Disposable, T>(
   { namespace, signal, limitMs = 1_000, pollMs }: Origin,
@@ -36,7 +41,7 @@ async function exchange<S extends Disposable, T>(
     const pauseMs = (polls: number) => pollMs ?? Math.min(polls * 2, 50);
     await pollUntil(isAnswered, { pauseMs, limitMs, signal });
   } catch (error) {
-    if (!isSyscallError(error, ...NO_WAY) || error.syscall === "setns") throw error;
+    if (!isUnreachable(error)) throw error;
   }
   return answer;
 }
@@ -92,16 +97,22 @@ export function resolve(
 }
 
 /**
- * Several attempts keep one lost packet, or one dead pod behind a Service, from failing a probe.
+ * How many attempts run at once in each of three rounds. The last round has many, so that neither
+ * packet loss nor one dead pod behind a Service fails a probe.
  */
-const ATTEMPTS = 3;
+const ROUNDS = [1, 1, 10];
+const ROUND_PAUSE_MS = 200;
 
-/** Repeats `attempt` a few times until its result is good, and returns the last result. */
+/** Repeats `attempt` until its result is good. Returns that result, or else one of the last. */
 export async function persistently<T>(
   attempt: () => Promise<T>,
   isGood: (result: T) => boolean = Boolean,
 ): Promise<T> {
-  let result!: T;
-  await pollUntil(async () => isGood(result = await attempt()), { pauseMs: 200, times: ATTEMPTS });
-  return result;
+  let results: T[] = [];
+  for (const count of ROUNDS) {
+    if (results.length > 0) await systemClock.sleep(ROUND_PAUSE_MS);
+    results = await Promise.all(Array.from({ length: count }, attempt));
+    if (results.some(isGood)) break;
+  }
+  return results.find(isGood) ?? results[0] as T;
 }

@@ -1,37 +1,6 @@
 import assert from "node:assert/strict";
-import { inOwnProcess, lacksProgram, rootTest } from "$ffi/testing.ts";
-
-/** Runs `body` in a network namespace that has a second one, `pod`, at the address 192.0.2.2. */
-function besidePod<T>(body: string): Promise<T> {
-  const script = `
-    import { connects, ping, resolve } from "${new URL("./packets.ts", import.meta.url)}";
-    import { flannelPeers } from "${new URL("./peers.ts", import.meta.url)}";
-    const run = (line) => {
-      const [program, ...args] = line.split(" ");
-      if (!new Deno.Command(program, { args }).outputSync().success) throw new Error(line);
-    };
-    const start = (program, ...args) => new Deno.Command(program, { args, stdout: "null" }).spawn();
-    const holder = start("unshare", "--net", "sleep", "60");
-    const namespace = "/proc/" + holder.pid + "/ns/net";
-    const own = Deno.readLinkSync("/proc/thread-self/ns/net");
-    while (Deno.readLinkSync(namespace) === own) await new Promise((done) => setTimeout(done, 10));
-    run("mount -t sysfs sysfs /sys");
-    run("ip link add host type veth peer name eth0 netns " + holder.pid);
-    run("ip address add 192.0.2.1/24 dev host");
-    run("ip link set host up");
-    run("nsenter --net=" + namespace + " ip address add 192.0.2.2/24 dev eth0");
-    run("nsenter --net=" + namespace + " ip link set eth0 up");
-    const pod = { namespace, signal: AbortSignal.timeout(50_000) };
-    try {
-      console.log(JSON.stringify(await (async () => { ${body} })()));
-      if (Deno.readLinkSync("/proc/thread-self/ns/net") !== own) throw new Error("not at home");
-    } finally {
-      holder.kill();
-    }`;
-  return inOwnProcess(script, ["unshare", "--net", "--mount"]);
-}
-
-const MISSING = lacksProgram("ip", "unshare", "nsenter");
+import { lacksProgram, rootTest } from "$ffi/testing.ts";
+import { besidePod, MISSING } from "./testing.ts";
 
 rootTest("connects() and ping() send from the namespace of a pod", async () => {
   const found = await besidePod(`
@@ -77,3 +46,12 @@ rootTest("flannelPeers() reads the other nodes from the tables of the tunnel", a
     return [before, await flannelPeers()];`);
   assert.deepEqual(found, [[], [{ address: "10.244.1.0", host: "192.0.2.16" }]]);
 }, MISSING ?? lacksProgram("bridge"));
+
+rootTest("persistently() gets an answer although four packets in turn are lost", async () => {
+  const found = await besidePod(`
+    nft("chain input { type filter hook input priority 0; " +
+      "icmp type echo-request numgen inc mod 30 < 4 drop; };");
+    const isAnswered = async () => await ping({ ...pod, limitMs: 200 }, "192.0.2.1", 68) === "answered";
+    return await persistently(isAnswered);`);
+  assert.equal(found, true);
+}, MISSING ?? lacksProgram("nft"));

@@ -17,10 +17,12 @@ import {
   READ_MS,
 } from "./context.ts";
 import { admissionProbe, endpointsProbe, kubeletProbe, schedulingProbe } from "./control_plane.ts";
+import { packetLossProbe } from "./packet_loss.ts";
 import { flannelPeers, withNodeAddresses } from "./peers.ts";
 import { hasRoom, type ProbePod, readsStaticPods } from "./pod.ts";
 import { podNetworkProbe } from "./pod_network.ts";
 import { newServiceProbe } from "./proxy.ts";
+import { runningPodsProbe } from "./running_pods.ts";
 import { podStartProbe, registriesProbe, roomProbe, staticPodsProbe } from "./runtime.ts";
 import { dnsProbe, egressProbe, serviceProbe } from "./traffic.ts";
 
@@ -45,28 +47,40 @@ const TABLE: Readonly<Record<Exclude<ProbeName, "endpoint" | "userPods">, Probe>
 
 export const ALL_PROBES = Object.keys(TABLE) as readonly ProbeName[];
 
+/** The probes that only `talosctl why` asks for. They never run for a trial or a rollout. */
+const WHY_TABLE = {
+  packetLoss: packetLossProbe,
+  runningPods: runningPodsProbe,
+} as const satisfies Record<string, Probe>;
+
+export type AnyProbeName = ProbeName | keyof typeof WHY_TABLE;
+
+const PROBE_BY_NAME: Partial<Record<AnyProbeName, Probe>> = { ...TABLE, ...WHY_TABLE };
+
+export const PROBES_OF_WHY = Object.keys(PROBE_BY_NAME) as readonly AnyProbeName[];
+
 /** What one probe has found, and how long it took in milliseconds. */
-export interface Outcome {
-  readonly name: ProbeName;
+export interface Outcome<Name extends AnyProbeName = ProbeName> {
+  readonly name: Name;
   readonly problems: readonly ProbeProblem[];
   readonly tookMs: number;
 }
 
-export interface Round {
-  readonly names: readonly ProbeName[];
+export interface Round<Name extends AnyProbeName = ProbeName> {
+  readonly names: readonly Name[];
   readonly isTrial: boolean;
   /** The probe pod, which is started only if a probe needs it. The caller removes it. */
   readonly pod: ProbePod;
   /** How long to wait for the start of the pod, in milliseconds. */
   readonly startMs: number;
   /** The probes that have passed before. */
-  readonly passed?: ReadonlySet<ProbeName>;
+  readonly passed?: ReadonlySet<Name>;
   /** Called as soon as a probe has a result. */
-  readonly onOutcome?: (outcome: Outcome) => void;
+  readonly onOutcome?: (outcome: Outcome<Name>) => void;
   /** Called for each probe that has a result, or has found that it does not apply. */
-  readonly onMeasured?: (name: ProbeName) => void;
+  readonly onMeasured?: (name: Name) => void;
   /** Called when a probe fails in a way that can be intended. */
-  readonly onSkip?: (name: ProbeName, reason: SkipReason) => void;
+  readonly onSkip?: (name: Name, reason: SkipReason) => void;
   /** Called when a probe throws an error instead of returning a result. */
   readonly onError: (name: string, error: unknown) => void;
 }
@@ -79,13 +93,13 @@ const PROBE_MS = 25_000;
  * Runs probes concurrently, and returns the outcomes of those that apply. No probe runs unless the
  * Node is Ready; other checks report why it is not.
  */
-export async function runProbes(
+export async function runProbes<Name extends AnyProbeName>(
   machine: ProbedMachine,
-  round: Round,
+  round: Round<Name>,
   stopped: AbortSignal,
-): Promise<Outcome[]> {
+): Promise<Outcome<Name>[]> {
   const config = machine.config.running.value?.config;
-  const names = ALL_PROBES.filter((name) => round.names.includes(name));
+  const names = PROBES_OF_WHY.flatMap((known) => round.names.find((name) => name === known) ?? []);
   const isUp = ["cri", "kubelet"].every((id) => machine.services.status(id)?.up);
   if (!config || !isUp || names.length === 0) return [];
   const signal = AbortSignal.any([stopped, AbortSignal.timeout(round.startMs + PROBE_MS)]);
@@ -110,12 +124,13 @@ export async function runProbes(
       return withNodeAddresses(known, items);
     });
     const startMs = performance.now();
-    const outcomes = await Promise.all(names.map(async (name): Promise<Outcome[]> => {
+    const outcomes = await Promise.all(names.map(async (name): Promise<Outcome<Name>[]> => {
       const skip = (reason: SkipReason) => void round.onSkip?.(name, reason);
       const context = { ...shared, peers, skip, hasPassed: passed?.has(name) ?? false };
       let problems: ProbeResult;
       try {
-        problems = await unlessAborted(TABLE[name as keyof typeof TABLE](context), signal);
+        const probe = PROBE_BY_NAME[name] as Probe;
+        problems = await unlessAborted(probe(context), signal);
         round.onMeasured?.(name);
       } catch (error) {
         round.onError(name, error);

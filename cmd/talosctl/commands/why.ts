@@ -113,6 +113,7 @@ async function examineTarget(session: Session, isInMaintenance: boolean): Promis
   return await examine(await session.client(), {
     nodes,
     probes: true,
+    measure: true,
     workloads: "all",
     wantsChanges: true,
     flags,

@@ -13,6 +13,8 @@ export interface ExamineOptions {
   readonly nodes: readonly string[];
   /** Whether the nodes first try what pods do, for which they start one. */
   readonly probes: boolean;
+  /** Whether the probes also ping running pods, and measure the loss of packets. */
+  readonly measure?: boolean;
   /** Whether to include the workloads of all namespaces, or only those of kube-system. */
   readonly workloads: "all" | "kube-system";
   /** Whether to ask the rest of the cluster even if the answers of `nodes` need no comparison. */
@@ -35,8 +37,9 @@ export interface Examination extends Reports {
  * @throws {Error} if the talosconfig fits no node
  */
 export async function examine(client: Client, options: ExamineOptions): Promise<Examination> {
-  const { nodes, probes, workloads, wantsOthers = false, wantsChanges = false, flags } = options;
-  const answers = await askNodes(client, nodes, { probes, wantsOthers });
+  const { nodes, probes, workloads, flags } = options;
+  const { measure = false, wantsOthers = false, wantsChanges = false } = options;
+  const answers = await askNodes(client, nodes, { probes, measure, wantsOthers });
   const asked = await withProbes(client, answers);
   const scope = {
     isWholeCluster: nodes.length === 0,

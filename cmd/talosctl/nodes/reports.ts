@@ -40,15 +40,16 @@ export interface Reports {
  *
  * @param wantsOthers whether to ask the cluster about a node even if its own answer is enough
  * @param probes whether the nodes first try what pods do, for which they start one
+ * @param measure whether the probes also ping running pods, and measure the loss of packets
  * @throws {Error} if the talosconfig fits no node
  */
 export async function askNodes(
   client: Client,
   nodes: readonly string[],
-  { wantsOthers = false, probes = false } = {},
+  { wantsOthers = false, probes = false, measure = false } = {},
 ): Promise<Reports> {
-  if (nodes.length === 0) return await askCluster(client, [], { probes });
-  const reports = await askEach(client, nodes, { members: true, probes });
+  if (nodes.length === 0) return await askCluster(client, [], { probes, measure });
+  const reports = await askEach(client, nodes, { members: true, probes, measure });
   if (reports.every(({ hasNoEndpoint }) => hasNoEndpoint)) return { reports, notes: [] };
   // Only control planes list the nodes of Kubernetes.
   const others = wantsOthers || reports.some(needsEvidence)
@@ -92,18 +93,21 @@ function askEach(client: Client, nodes: readonly string[], request = {}) {
   return Promise.all([...new Set(nodes)].map((node) => ask(client.only(node), node, request)));
 }
 
-function askEndpoint(client: Client, probes = false): Promise<NodeReport> {
+function askEndpoint(
+  client: Client,
+  { probes = false, measure = false } = {},
+): Promise<NodeReport> {
   const endpoint = client.balancer.connections[0]?.endpoint.host ?? "";
-  return ask(client.withoutNodes(), endpoint, { members: true, probes });
+  return ask(client.withoutNodes(), endpoint, { members: true, probes, measure });
 }
 
 /** Asks an endpoint, the nodes that it knows, and those of the context, except the `known` ones. */
 export async function askCluster(
   client: Client,
   known: readonly NodeReport[] = [],
-  { probes = false } = {},
+  probing: { readonly probes?: boolean; readonly measure?: boolean } = {},
 ): Promise<Reports> {
-  const first = await askEndpoint(client, probes);
+  const first = await askEndpoint(client, probing);
   if (!first.answer) return { reports: [first], notes: [] };
   // A worker could name the addresses of other nodes, so that they are not asked.
   const addresses = first.isProven ? first.answer.addresses : [first.node];
@@ -121,7 +125,7 @@ export async function askCluster(
     const isAsked = (node: string) =>
       (node === first.node || addresses.includes(node)) && !isListed(node) ||
       [...asked, ...known].some((one) => one.node === node);
-    asked.push(...await askEach(client, nodes.filter((node) => !isAsked(node)), { probes }));
+    asked.push(...await askEach(client, nodes.filter((node) => !isAsked(node)), probing));
   };
   await askNew([...listed(), ...client.nodes]);
   // The endpoint may be the node that is cut off. And while a node did not answer, its last
