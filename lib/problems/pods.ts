@@ -50,6 +50,7 @@ export const POD_PROBLEMS = {
     explains: ["cluster:pods.noDns", "cluster:pods.notAdmitted"],
     isProbed: true,
     isNodeLocal: true,
+    unrelatedFields: UNRELATED_TO_POD_NETWORK,
   },
   // It is minor and explains nothing, because a measurement must never decide a rollout.
   "pods.packetLoss": {
@@ -59,6 +60,7 @@ export const POD_PROBLEMS = {
     isMinor: true,
     isSymptom: true,
     followsWorkerProblem: true,
+    unrelatedFields: UNRELATED_TO_POD_NETWORK,
   },
   "pods.smallMtu": {
     summary: "Large packets between pods are lost",

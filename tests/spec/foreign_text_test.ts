@@ -76,6 +76,29 @@ Deno.test("talosctl why builds no command from the fields of a Node", async () =
   assert.doesNotMatch(text, /MARKER/);
 });
 
+Deno.test("talosctl why builds no command from a tenant's workload, and grants it nothing", async () => {
+  await using cluster = await LyingCluster.start();
+  const pods = [
+    { name: "web-1", node: "w", reason: MARKER },
+    { name: "web-1", node: "w", reason: `no answer ${MARKER}`, service: MARKER },
+    { reason: `pods "web" is forbidden: violates PodSecurity "baseline:latest": ${MARKER}` },
+    { name: "web-1", reason: `0/1 nodes are available: ${MARKER}` },
+    { reason: `failed calling webhook "${MARKER}"` },
+    { reason: `ValidatingAdmissionPolicy '${MARKER}' with binding 'b' resulted in error` },
+  ];
+  const edit = { kind: "configmap", namespace: "shop", name: MARKER, manager: MARKER };
+  cluster.changes = [{ ...edit, ageSeconds: 130, selects: [0] }];
+  for (const pod of pods) {
+    const failing = [{ ...pod, ageSeconds: 120 }];
+    const written = { revision: MARKER, refusal: MARKER, webhookConfigurations: [MARKER] };
+    cluster.workloads = [testWorkload({ ready: 1, failing, ...written })];
+    const { text, codes, remedies } = await why(cluster);
+    assert.deepEqual(codes, ["workload.failing"]);
+    assert.match(text, /Before: .*MARKER/);
+    assert.doesNotMatch(text.replace(QUOTATIONS, "") + remedies, /MARKER|enforce=/);
+  }
+});
+
 Deno.test("talosctl why quotes the failed pull of an image named kubectl with its cause", async () => {
   await using cluster = await LyingCluster.start();
   const reason = 'failed to pull and unpack image "docker.io/example/kubectl:1.31": not found';

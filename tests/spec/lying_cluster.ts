@@ -63,7 +63,9 @@ export class LyingCluster implements AsyncDisposable {
     { name, address, controlPlane: role !== "worker", ready: true }
   ));
   members = [this.first, this.second];
+  /** What the control planes answer to `Workloads`. */
   workloads: object[] = [];
+  changes: object[] = [];
   /** The revision of the last restore of etcd, which all nodes follow at once. */
   #restoreRevision = 0n;
   pki!: TestPki;
@@ -164,7 +166,7 @@ export class LyingCluster implements AsyncDisposable {
       case "Problems":
         return this.#problems(machine);
       case "Workloads":
-        return { workloads: this.workloads };
+        return { workloads: this.workloads, changes: this.changes };
       case "Hostname":
         return { hostname: machine.name };
       case "Get":
