@@ -79,5 +79,5 @@ function isRepairedInConfig({ code, report, advice: given }: Observed): boolean 
 
 /** Returns the words of a node, marked as such. */
 export function quotation({ node }: Pick<NodeReport, "node">, text: string): string {
-  return `${node} says: ${text}`;
+  return `${node || "the node"} says: ${text}`;
 }
