@@ -72,6 +72,12 @@ export class Session {
     return (await unlessAborted(this.host.stdinLine(), this.signal)).trim();
   }
 
+  /** Asks a question whose default answer is no. @throws {InterruptError} on an interrupt */
+  async confirm(question: string): Promise<boolean> {
+    this.out.note(`${question} [y/N]`);
+    return /^y(es)?$/i.test(await this.answer());
+  }
+
   /** Opens a file in the user's editor and returns its exit code. */
   async edit(editor: string, path: string): Promise<number> {
     this.isEditing = true;

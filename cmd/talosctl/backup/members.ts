@@ -138,8 +138,7 @@ export async function confirm(
 ): Promise<void> {
   if (yes) return;
   if (!session.host.interactive) throw new UsageError(`${what}: confirm it with --yes`);
-  session.out.note(`${what}: continue? [y/N]`);
-  if (!/^y(es)?$/i.test(await session.answer())) throw new Error("Nothing was erased");
+  if (!await session.confirm(`${what}: continue?`)) throw new Error("Nothing was erased");
 }
 
 /**

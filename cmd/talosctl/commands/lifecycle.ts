@@ -1,23 +1,23 @@
 import { flag, UsageError, type Values } from "$lib/cli/mod.ts";
-import type { ReleaseSnapshot } from "$lib/upgrade/mod.ts";
 import { imagePrefix } from "$lib/version/mod.ts";
 import {
   MachineService,
   RebootRequest_Mode,
   RecoverRequest_Source,
 } from "$proto/machine/machine_pb.ts";
-import type { Answer, Client } from "../client/client.ts";
-import { failureOf, isNotFound } from "../client/errors.ts";
+import type { Client } from "../client/client.ts";
+import { failureOf } from "../client/errors.ts";
+import {
+  startStop,
+  startUpgrade,
+  stopAndWait,
+  type StopOrder,
+  upgradeAndWait,
+} from "../nodes/lifecycle.ts";
 import { goesInTurn, PARALLEL, SKIP_WORKLOAD_CHECK } from "../nodes/machine_configs.ts";
 import { encoding } from "../output/printer.ts";
 import { PACE_FLAGS, readPace, refuseRolloutFlags, RESULT_OUTPUT } from "../rollout/flags.ts";
-import { nodeRows } from "../output/format.ts";
 import { command, type Session, tableCommand } from "../session.ts";
-import type { Stop } from "../nodes/stop_wait.ts";
-import { followNodes, type WaitLimit, watchNodes } from "../nodes/watch.ts";
-
-/** Timeout of the call. The node pulls the image before it responds. */
-const UPGRADE_MS = 30 * 60_000;
 
 function waitFlags(until: string) {
   return {
@@ -29,9 +29,25 @@ function waitFlags(until: string) {
   };
 }
 
+type WaitFlags = Values<ReturnType<typeof waitFlags>>;
+
 /** Scripts for Talos 0.9 expect the command to return at once. They have no --timeout. */
-function waitsByDefault({ host, given }: Session): boolean {
-  return host.interactive || given.has("timeout");
+function shouldWait({ host, given }: Session, { wait }: WaitFlags): boolean {
+  return wait ?? (host.interactive || given.has("timeout"));
+}
+
+/** The flags that only a run has, which changes the nodes in turn. */
+const RUN_FLAGS = [...Object.keys(PACE_FLAGS), "output"];
+
+/** Stops all nodes of `client` at the same time, and waits if the flags say so. */
+function stopAtOnce(
+  session: Session,
+  client: Client,
+  order: StopOrder,
+  flags: WaitFlags,
+): Promise<void> {
+  if (!shouldWait(session, flags)) return startStop(session, client, order);
+  return stopAndWait(session, client, order, { timeoutMs: flags.timeout });
 }
 
 export const upgradeCommand = tableCommand({
@@ -64,102 +80,28 @@ The node returns to its previous release if the new one does not become healthy.
     parallel: PARALLEL,
   },
   async run(flags, session: Session) {
-    const { wait: waitFlag, timeout, parallel, image, preserve, stage, force } = flags;
+    const { image, preserve, stage, force, skipWorkloadCheck, timeout: timeoutMs } = flags;
+    const order = { image, preserve, stage, force, skipWorkloadCheck };
     const client = await session.changingClient();
-    const inTurn = goesInTurn(client, parallel, { wait: waitFlag });
-    if (!inTurn) refuseRolloutFlags(session, [...Object.keys(PACE_FLAGS), "output"]);
+    const inTurn = goesInTurn(client, flags.parallel, { wait: flags.wait });
+    if (!inTurn) refuseRolloutFlags(session, RUN_FLAGS);
     session.out.encode = await encoding(flags.output);
-    const wait = inTurn || (waitFlag ?? waitsByDefault(session));
-    if (!flags.preserve) await confirmNodes(session, client, "EPHEMERAL");
-    const change = async (client: Client, limit: WaitLimit) => {
-      const waiting = wait ? await beforeUpgrade(client, flags.force) : [];
-      session.out.note(
-        flags.preserve
-          ? "preserving data on the nodes"
-          : "wiping EPHEMERAL of the nodes; control planes leave etcd",
-      );
-      if (wait) session.out.note("waiting until the nodes have pulled and checked the image");
-      const request = { image, preserve, stage, force, skipWorkloadCheck: flags.skipWorkloadCheck };
-      const answers = await client.unaryEach(MachineService.method.upgrade, request, {
-        timeoutMs: UPGRADE_MS,
-        // Control planes wait for the upgrade lock while its holder reboots.
-        direct: true,
-      });
-      const started = new Date().toString();
-      const rows = nodeRows(answers, ({ ack }) => [[ack, started]]);
-      if (!session.out.encode) session.out.table([["NODE", "ACK", "STARTED"], ...rows]);
-      if (!wait) return;
-      const { followUpgrade } = await import("../nodes/upgrade_wait.ts");
-      await followNodes(
-        { session, client, action: "upgrade", limit },
-        waiting,
-        ({ before, look }, options) =>
-          followUpgrade(before, { ...options, look, staged: flags.stage }),
-      );
-    };
-    if (!inTurn) return await change(client, { timeoutMs: timeout });
+    if (!preserve) await confirmErasure(session, client, "EPHEMERAL");
+    if (!inTurn) {
+      if (!shouldWait(session, flags)) return await startUpgrade(session, client, order);
+      return await upgradeAndWait(session, client, order, { timeoutMs });
+    }
     const { changeInTurn } = await import("../rollout/in_turn.ts");
     await changeInTurn(session, client, {
       ...await readPace(flags),
       action: "upgrade",
-      drains: true,
-      stopsEtcd: !force,
-      undoArguments: "rollback",
-      skipWorkloadCheck: flags.skipWorkloadCheck,
-      timeoutMs: timeout,
-      change,
+      effect: { kind: "drain", stopsEtcd: !force, undoArguments: "rollback" },
+      skipWorkloadCheck,
+      timeoutMs,
+      change: (node, limit) => upgradeAndWait(session, node, order, limit),
     });
   },
 });
-
-/** Sends a request that stops the nodes, and waits as the flags say. */
-async function stopNodes(
-  session: Session,
-  { wait, timeout, remark = "", ...stop }:
-    & Stop
-    & Values<ReturnType<typeof waitFlags>>
-    & { remark?: string },
-  request: (client: Client) => Promise<Answer<unknown>[]>,
-  step?: { readonly client: Client; readonly limit: WaitLimit },
-): Promise<void> {
-  const { action } = stop;
-  const client = step?.client ?? await session.changingClient();
-  const limit = step?.limit ?? { timeoutMs: timeout };
-  const start = async () =>
-    session.out.result(await request(client), `the ${action} has started${remark}`);
-  if (!(wait ?? waitsByDefault(session))) return await start();
-  const { followStop, readBootState, resetFailure } = await import("../nodes/stop_wait.ts");
-  const nodes = await watchNodes(client, readBootState);
-  await start();
-  await followNodes({ session, client, action, limit }, nodes, async (node, options) => {
-    const over = new AbortController();
-    const watcher = node.newClient().withSignal(over.signal);
-    if (action === "reset") resetFailure(watcher).then((error) => error && over.abort(error));
-    await followStop(stop, node.before, node.look, { ...options, signal: watcher.signal })
-      .finally(() => over.abort());
-  });
-}
-
-/**
- * The state of a machine that was not started from its disk. An upgrade with `--force` repairs the
- * disk.
- */
-const NOT_INSTALLED: ReleaseSnapshot = {
-  version: "",
-  slot: "",
-  state: "permanent",
-  message: "",
-  bootId: "",
-};
-
-async function beforeUpgrade(client: Client, force: boolean) {
-  const { readReleaseSnapshot } = await import("../nodes/upgrade_wait.ts");
-  return await watchNodes(client, (newClient) =>
-    readReleaseSnapshot(newClient()).catch((error) => {
-      if (force && isNotFound(error)) return NOT_INSTALLED;
-      throw error;
-    }));
-}
 
 export const resetCommand = command({
   description: `Reset a node
@@ -182,22 +124,24 @@ configuration) and EPHEMERAL (/var). On a terminal, the command asks first unles
     }),
     ...waitFlags("the API has stopped, or is back after a reboot that keeps STATE"),
   },
-  async run({ graceful, reboot, systemLabelsToWipe: labels, wipeMode, ...wait }, session: Session) {
+  async run(flags, session: Session) {
+    const { graceful, reboot, systemLabelsToWipe: labels, wipeMode } = flags;
     if (wipeMode === "user-disks") {
       throw new UsageError('--wipe-mode user-disks is not supported: use "talosctl wipe disk"');
     }
     const client = await session.changingClient();
-    await confirmNodes(session, client, labels.join(", ") || "the system disk");
+    await confirmErasure(session, client, labels.join(", ") || "the system disk");
     const systemPartitionsToWipe = labels.map((label) => ({ label, wipe: true }));
     const request = { graceful, reboot, systemPartitionsToWipe };
-    // Not "ready": a control plane without its data may need a bootstrap first.
-    const end = reboot && labels.length > 0 && !labels.includes("STATE") ? "booted" : "stopped";
-    const remark = `, and ends with a ${reboot ? "reboot" : "shutdown"}`;
-    await stopNodes(
-      session,
-      { ...wait, action: "reset", end, remark },
-      () => client.unaryEach(MachineService.method.reset, request),
-    );
+    const keepsConfig = labels.length > 0 && !labels.includes("STATE");
+    const order: StopOrder = {
+      action: "reset",
+      // Not "ready": a control plane without its data may need a bootstrap first.
+      end: reboot && keepsConfig ? "booted" : "stopped",
+      remark: `, and ends with a ${reboot ? "reboot" : "shutdown"}`,
+      send: (nodes) => nodes.unaryEach(MachineService.method.reset, request),
+    };
+    await stopAtOnce(session, client, order, flags);
   },
 });
 
@@ -206,11 +150,10 @@ configuration) and EPHEMERAL (/var). On a terminal, the command asks first unles
  *
  * @throws {Error} if refused
  */
-async function confirmNodes(session: Session, client: Client, what: string): Promise<void> {
+async function confirmErasure(session: Session, client: Client, what: string): Promise<void> {
   if (!session.host.interactive || session.target.nodes.length > 0) return;
   const nodes = client.nodes.length > 0 ? client.nodes : [client.balancer.first];
-  session.out.note(`this erases ${what} of ${nodes.join(", ")}: continue? [y/N]`);
-  if (/^y(es)?$/i.test(await session.answer())) return;
+  if (await session.confirm(`this erases ${what} of ${nodes.join(", ")}: continue?`)) return;
   throw new Error("Nothing was erased: select other nodes with --nodes");
 }
 
@@ -254,41 +197,46 @@ export const rebootCommand = command({
     parallel: PARALLEL,
   },
   async run(flags, session: Session) {
-    const { force, mode: name, parallel, skipWorkloadCheck } = flags;
-    const wait = { wait: flags.wait, timeout: flags.timeout };
-    const mode = force || name === "force" ? RebootRequest_Mode.FORCE : RebootRequest_Mode.DEFAULT;
-    const request = (client: Client) => client.unaryEach(MachineService.method.reboot, { mode });
+    const { wait, parallel, skipWorkloadCheck, timeout: timeoutMs } = flags;
+    const isForced = flags.force || flags.mode === "force";
+    const mode = isForced ? RebootRequest_Mode.FORCE : RebootRequest_Mode.DEFAULT;
+    const order: StopOrder = {
+      action: "reboot",
+      end: "ready",
+      send: (nodes) => nodes.unaryEach(MachineService.method.reboot, { mode }),
+    };
     const client = await session.changingClient();
-    const stop = { ...wait, action: "reboot", end: "ready" } as const;
-    if (!goesInTurn(client, parallel, wait)) {
-      refuseRolloutFlags(session, [...Object.keys(PACE_FLAGS), "output"]);
-      return await stopNodes(session, stop, request);
+    if (!goesInTurn(client, parallel, { wait })) {
+      refuseRolloutFlags(session, RUN_FLAGS);
+      return await stopAtOnce(session, client, order, flags);
     }
     session.out.encode = await encoding(flags.output);
     const { changeInTurn } = await import("../rollout/in_turn.ts");
     await changeInTurn(session, client, {
       ...await readPace(flags),
       action: "reboot",
-      drains: true,
-      stopsEtcd: true,
+      effect: {
+        kind: "drain",
+        stopsEtcd: true,
+        isDrainRefused: (error) => failureOf("", error).status === "FailedPrecondition",
+      },
       neverUndoes: true,
       skipWorkloadCheck,
-      timeoutMs: wait.timeout,
-      isDrainRefused: (error) => failureOf("", error).status === "FailedPrecondition",
-      // A node has to become ready only if it was before.
-      change: (client, limit) =>
-        stopNodes(session, { ...stop, wait: true, end: "booted" }, request, { client, limit }),
+      timeoutMs,
+      // The run itself waits until the node is ready, and only if it was ready before.
+      change: (node, limit) => stopAndWait(session, node, { ...order, end: "booted" }, limit),
     });
   },
 });
 
 export const shutdownCommand = command({
   flags: { force: FORCE_STOP, ...waitFlags("the API has stopped") },
-  async run({ force, ...wait }, session: Session) {
-    await stopNodes(
-      session,
-      { ...wait, action: "shutdown", end: "stopped" },
-      (client) => client.unaryEach(MachineService.method.shutdown, { force }),
-    );
+  async run(flags, session: Session) {
+    const order: StopOrder = {
+      action: "shutdown",
+      end: "stopped",
+      send: (nodes) => nodes.unaryEach(MachineService.method.shutdown, { force: flags.force }),
+    };
+    await stopAtOnce(session, await session.changingClient(), order, flags);
   },
 });

@@ -37,8 +37,7 @@ Several nodes go one at a time, in the order of --nodes.`,
     await changeInTurn(session, client, {
       ...await readPace(flags),
       action: "rollback",
-      drains: true,
-      stopsEtcd: true,
+      effect: { kind: "drain", stopsEtcd: true },
       neverUndoes: true,
       resumeAdvice: "to continue, name only the nodes that still have the unwanted release, " +
         "because a second rollback reverts the first",

@@ -122,7 +122,7 @@ A rotation that was interrupted continues when the command is started again with
     const deps: TokenDeps = {
       ...depsOf(login, nodes, { endpoint, timeoutMs }),
       step: rollout &&
-        ((host, run) => rollout.step({ host, action: "rotate", isDisruptive: true, run })),
+        ((host, run) => rollout.step({ kind: "rotate", host, action: "rotate", run })),
     };
     const now = new Date();
     if (flags.kubernetes) await requireQuorum(login, controlPlane);

@@ -6,7 +6,7 @@ import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { failureOf } from "../client/errors.ts";
 import { ANSWER_MS, type WaitOptions } from "../nodes/upgrade_wait.ts";
-import { POLL_MS } from "./gate.ts";
+import { POLL_MS } from "./state.ts";
 
 /** The node stops waiting and uncordons itself this long after the last call of a killed run. */
 const HOLD_MS = 60_000;

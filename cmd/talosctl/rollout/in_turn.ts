@@ -13,8 +13,9 @@ import { type ConfigEdit, describeEdit } from "./change.ts";
 import { type CONFIG_RUN_FLAGS, readPace } from "./flags.ts";
 import { forecast } from "./forecast.ts";
 import { printResult, refusedRun } from "./result.ts";
-import { Rollout, type RolloutOptions, type Step, StopError } from "./rollout.ts";
+import { Rollout, type RolloutOptions, StopError } from "./rollout.ts";
 import { type Member, readStates } from "./state.ts";
+import type { DrainEffect, Step } from "./step.ts";
 
 export type RunOptions = Partial<Omit<RolloutOptions, "signal" | "note" | "progress" | "flags">>;
 
@@ -42,11 +43,16 @@ export async function openRollout(
   return rollout;
 }
 
-export interface Turns
-  extends RunOptions, Pick<Step, "action" | "drains" | "stopsEtcd" | "undoArguments"> {
-  /** Returns the configuration that a node gets. */
-  readonly edit?: (node: string) => Promise<ConfigEdit>;
-  readonly isDrainRefused?: (error: unknown) => boolean;
+/** Each node gets the configuration that `editOf` returns for it. */
+interface Configuring {
+  readonly kind: "configure";
+  editOf(node: string): Promise<ConfigEdit>;
+}
+
+export interface Turns extends RunOptions {
+  /** A verb for the result, such as `reboot`. */
+  readonly action: string;
+  readonly effect: Configuring | DrainEffect;
   /** Changes one node, and waits for its verdict. */
   change(client: Client, limit: WaitLimit): Promise<void>;
 }
@@ -61,36 +67,36 @@ export async function changeInTurn(session: Session, client: Client, turns: Turn
   await using rollout = await openRollout(session, () => client, hosts, turns);
   const states = await readStates(rollout.members());
   const selected = states.filter(({ name }) => hosts.includes(name));
+  const { action, effect } = turns;
+  const steps: Step[] = [];
   const edits = new Map<string, ConfigEdit>();
-  for (const { name } of turns.edit ? selected.filter(answers) : []) {
-    edits.set(name, await turns.edit!(name));
+  for (const { name: host } of selected.filter(answers)) {
+    const run = () => changeOne(client.only(host), turns, rollout.limit);
+    if (effect.kind === "drain") steps.push({ ...effect, host, action, run });
+    else {
+      const edit = await effect.editOf(host);
+      edits.set(host, edit);
+      steps.push({ kind: "configure", edit, host, action, run });
+    }
   }
   const planned = states.map((state) => ({ state, ...edits.get(state.name)?.parsed }));
   const { warnings, refusals } = await forecast(rollout.cluster, planned, turns);
   for (const line of warnings) session.out.note(`warning: ${line}`);
   if (refusals.length > 0) return printResult(session.out, refusedRun(refusals.join("\n")));
-  const steps = selected.filter(answers).map(({ name }): Step => {
-    const edit = edits.get(name);
-    return {
-      ...turns,
-      host: name,
-      edit,
-      isHarmless: edit !== undefined && edit.before === edit.after,
-      async run() {
-        const one = client.only(name);
-        await turns.change(one, rollout.limit);
-        if (one.failures.length > 0) throw new NodesError(one.failures);
-      },
-    };
-  });
   const skipped = selected.filter((state) => !answers(state))
     .map(({ name, error }) => `${name}: skipped: ${error}`);
-  const result = await rollout.run({ steps, edits, states, isBroad: !turns.edit }, async () => {
+  const isBroad = effect.kind === "drain";
+  const result = await rollout.run({ steps, edits, states, isBroad }, async () => {
     for (const step of steps) await rollout.step(step);
     if (skipped.length > 0) throw new StopError(skipped.join("\n"));
     return `${steps.length} nodes, and all that worked before works`;
   });
   printResult(session.out, result);
+}
+
+async function changeOne(client: Client, turns: Turns, limit: WaitLimit): Promise<void> {
+  await turns.change(client, limit);
+  if (client.failures.length > 0) throw new NodesError(client.failures);
 }
 
 /**
@@ -112,9 +118,12 @@ export async function configureInTurn(
     force: flags.force || mode.skipTrial,
     skipWorkloadCheck: mode.skipWorkloadCheck || mode.skipTrial,
     neverUndoes: mode.skipTrial,
-    async edit(node) {
-      const config = await machineConfigOf(client, node);
-      return describeEdit(config.text, await textOf(config), mode);
+    effect: {
+      kind: "configure",
+      async editOf(node) {
+        const config = await machineConfigOf(client, node);
+        return describeEdit(config.text, await textOf(config), mode);
+      },
     },
     change,
   });

@@ -6,12 +6,12 @@ import { type Rollout, StopError } from "./rollout.ts";
 export function kubernetesSteps(rollout: Rollout): NonNullable<UpgradeDeps["step"]> {
   return ({ node, component, before, after }, run) =>
     rollout.step({
+      kind: "configure",
       host: rollout.hostAt(node),
       action: `upgrade ${component} on`,
       edit: describeEdit(before, after, { immediate: true }),
-      isHarmless: before === after,
       // A kubelet of another minor version restarts all containers.
-      isDisruptive: component === "kubelet",
+      restartsContainers: component === "kubelet",
       run,
     });
 }

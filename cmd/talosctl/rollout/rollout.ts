@@ -16,14 +16,24 @@ import { isDrainRefusal } from "../client/node_texts.ts";
 import { refusalText } from "../nodes/machine_configs.ts";
 import { type WaitOptions, waitUntil } from "../nodes/upgrade_wait.ts";
 import type { WaitLimit } from "../nodes/watch.ts";
-import { type ConfigEdit, isPlacement } from "./change.ts";
+import { isPlacement } from "./change.ts";
 import { callFault, ClusterCalls } from "./cluster.ts";
 import { DrainWait } from "./drain_wait.ts";
 import type { Pace } from "./flags.ts";
-import { Gate, type RunIntent } from "./gate.ts";
+import { Gate } from "./gate.ts";
+import type { RunIntent } from "./measure.ts";
 import { nodeCause, resultLines, type RunResult, type StepState } from "./result.ts";
 import { type Intent, type KeptChange } from "./spread.ts";
 import { type Member, readStates, RETURN_MS, turnFault } from "./state.ts";
+import {
+  changedFields,
+  disruptsPods,
+  drainsNode,
+  hasNothingToUndo,
+  type Step,
+  stopsEtcd,
+  undoArguments,
+} from "./step.ts";
 import { foreignProblem, REPORT_MS } from "./symptoms.ts";
 import { findEdit, putBack, unstage } from "./undo.ts";
 import { restoreCommand, undoCommands } from "./undo_commands.ts";
@@ -47,36 +57,6 @@ export interface RolloutOptions extends Partial<Pace> {
   readonly resumeAdvice?: string;
   /** The flags that select the cluster, for the commands that the run prints. */
   readonly flags?: readonly string[];
-}
-
-/** The change of one node. */
-export interface Step {
-  readonly host: string;
-  /** A verb for the result, such as `configure`. */
-  readonly action: string;
-  /** Makes the change, and waits for the node's own verdict. */
-  run(say: Say): Promise<void>;
-  /** The new configuration. Only such a step can be undone. */
-  readonly edit?: ConfigEdit | undefined;
-  /** Whether the node is drained or rebooted. Default: as `edit` says. */
-  readonly drains?: boolean;
-  /** Whether its etcd member stops, if it has one. Default: as `edit` says. */
-  readonly stopsEtcd?: boolean;
-  /** Whether pods of all nodes may fail for minutes, as they do while they get new tokens. */
-  readonly isDisruptive?: boolean;
-  /** Whether no check follows, because the cluster may not work before a later step. */
-  readonly skipsCheck?: boolean;
-  /** Whether the step changes nothing that runs, so that there is nothing to revert. */
-  readonly isHarmless?: boolean;
-  /**
-   * The arguments of talosctl with which the user can revert a step without an `edit`. The
-   * command has to change several nodes one at a time.
-   */
-  readonly undoArguments?: string;
-  /** Whether an error of `run` means that pods do not allow the drain yet. */
-  readonly isDrainRefused?: (error: unknown) => boolean;
-  /** Called when the node has been sent its previous configuration. */
-  readonly onUndo?: () => void;
 }
 
 /** A failure that says nothing about the change, so that the run stops and undoes nothing. */
@@ -105,7 +85,12 @@ export class Rollout implements AsyncDisposable {
     this.wait = { timeoutMs, signal, say: note };
     this.limit = { timeoutMs, clock: this.#drainWait.clock };
     this.cluster = new ClusterCalls(members);
-    this.#gate = new Gate(members, this.cluster, this.wait, !skipWorkloadCheck);
+    this.#gate = new Gate({
+      members,
+      cluster: this.cluster,
+      wait: this.wait,
+      checksWorkloads: !skipWorkloadCheck,
+    });
     this.#lock = this.cluster.lock();
     this.#warn = logChanges(note);
   }
@@ -138,7 +123,7 @@ export class Rollout implements AsyncDisposable {
     for (const step of plan.steps) this.#steps.set(step, "notStarted");
     try {
       await this.#gate.measure(plan, plan.states);
-      const refusal = await this.#refuseToSpread(intent, plan.isBroad);
+      const refusal = await this.#checkEarlierRun(intent, plan.isBroad);
       if (refusal) return refusal;
       const summary = await work();
       if (this.#started().length > 0) await this.#verifyAll(this.#lastStepMs);
@@ -165,24 +150,28 @@ export class Rollout implements AsyncDisposable {
    * @throws {Error} that names the host
    */
   async step(step: Step): Promise<void> {
-    const { host, edit, drains = edit?.reboots ?? false } = step;
+    const { host } = step;
+    const drains = drainsNode(step);
     const say = (line: string) => this.options.progress(host, line);
     if (!this.#steps.has(step)) this.#steps.set(step, "notStarted");
-    await this.#awaitTurn(step, drains, say).catch((error) => {
+    await this.#awaitTurn(step, say).catch((error) => {
       throw new StopError(nodeCause(host, refusalText(error)));
     });
     try {
       this.#steps.set(step, "failed");
-      const work = () => this.#runPatiently(step, say);
+      const work = () => this.#runUntilDrained(step, say);
       const member = this.#member(host);
       if (drains && member) {
         await this.#drainWait.during(member.client, { ...this.wait, say }, work);
       } else await work();
       this.#steps.set(step, "done");
       this.#lastStepMs = performance.now();
-      if (step.skipsCheck) return;
+      if (step.kind === "membership") return;
       // Kubernetes needs a moment to notice the pods that a reboot or a taint has ended.
-      const endsPods = drains || !!edit?.fields.some((one) => one.startsWith("machine.nodeTaints"));
+      const setsTaints = changedFields(step).some((field) =>
+        field.startsWith("machine.nodeTaints")
+      );
+      const endsPods = drains || setsTaints;
       const hasWorkloads = this.#gate.baseline.workloads.length > 0;
       const notBeforeMs = endsPods && hasWorkloads ? this.#lastStepMs + REPORT_MS : 0;
       const scope = { hosts: [host], isDisruptive: this.#isDisruptive() };
@@ -208,13 +197,13 @@ export class Rollout implements AsyncDisposable {
     return this.#gate.verify({ hosts: [host], isNew: true, isDisruptive: true }, say);
   }
 
-  async #awaitTurn(step: Step, drains: boolean, say: Say): Promise<void> {
+  async #awaitTurn(step: Step, say: Say): Promise<void> {
     const { pauseMs = 0, waitFor = [], signal } = this.options;
     if (pauseMs > 0 && this.#started().length > 0) {
       say(`pausing for ${formatDuration(pauseMs)}`);
       await systemClock.sleep(pauseMs, signal);
     }
-    if (drains && waitFor.length > 0) {
+    if (drainsNode(step) && waitFor.length > 0) {
       await waitUntil("waitFor", () => this.#conditionFault(), { ...this.wait, say });
     }
     await this.#awaitQuorum(step, say);
@@ -236,12 +225,13 @@ export class Rollout implements AsyncDisposable {
   }
 
   /** Waits until the change of a control plane cannot cost etcd its quorum. */
-  async #awaitQuorum({ host, edit, stopsEtcd = !!edit?.stopsEtcd }: Step, say: Say): Promise<void> {
+  async #awaitQuorum(step: Step, say: Say): Promise<void> {
+    const { host } = step;
     if (!this.#member(host)?.isControlPlane) return;
     const controlPlanes = () => this.members().filter(({ isControlPlane }) => isControlPlane);
     await waitUntil(
       "that the other control planes work",
-      async () => turnFault(host, stopsEtcd, await readStates(controlPlanes())),
+      async () => turnFault(host, stopsEtcd(step), await readStates(controlPlanes())),
       { ...this.wait, timeoutMs: Math.min(this.wait.timeoutMs, RETURN_MS), say },
     );
   }
@@ -250,14 +240,14 @@ export class Rollout implements AsyncDisposable {
    * Runs a step, and repeats it while a disruption budget refuses. A node has to answer a reboot
    * within 40 seconds, and one of v0.4.0 cancels an upgrade after five minutes.
    */
-  async #runPatiently(step: Step, say: Say): Promise<void> {
+  async #runUntilDrained(step: Step, say: Say): Promise<void> {
     const { timeoutMs, signal } = this.wait;
     let isRefused = false;
     await retry(async () => {
       try {
         await step.run(say);
       } catch (error) {
-        isRefused = step.isDrainRefused?.(error) ?? await this.#isDrainRefused(step, error);
+        isRefused = await this.#isDrainRefused(step, error);
         throw error;
       }
     }, {
@@ -269,9 +259,11 @@ export class Rollout implements AsyncDisposable {
     });
   }
 
-  async #isDrainRefused({ host, edit }: Step, error: unknown): Promise<boolean> {
-    const { reason, status } = failureOf(host, error);
-    if (!edit) return isDrainRefusal(reason);
+  async #isDrainRefused(step: Step, error: unknown): Promise<boolean> {
+    if (step.kind === "drain" && step.isDrainRefused) return step.isDrainRefused(error);
+    const { reason, status } = failureOf(step.host, error);
+    if (step.kind !== "configure") return isDrainRefusal(reason);
+    const { host, edit } = step;
     const member = this.#member(host);
     if (!member || !edit.reboots || status !== "FailedPrecondition") return false;
     // The node has saved the configuration, and has then refused the reboot for it.
@@ -281,10 +273,10 @@ export class Rollout implements AsyncDisposable {
   /** The check at the end of a run or of its undo. Only now do all nodes have the same settings. */
   async #verifyAll(changedMs: number): Promise<void> {
     const started = this.#started();
-    const movesPods = started.some(({ edit }) => edit?.fields.some(isPlacement));
+    const movesPods = started.flatMap(changedFields).some(isPlacement);
     // The pods of DaemonSets follow a label within a second or two.
     const delayMs = Math.max(this.#gate.probeDelayMs, movesPods ? 1_000 : 0);
-    const hosts = started.filter(({ skipsCheck }) => !skipsCheck).map(({ host }) => host);
+    const hosts = started.filter(({ kind }) => kind !== "membership").map(({ host }) => host);
     if (hosts.length === 0) return;
     const scope = { hosts, isDisruptive: this.#isDisruptive() };
     if (this.#gate.probeDelayMs > 0) this.options.note("checking the cluster");
@@ -295,17 +287,20 @@ export class Rollout implements AsyncDisposable {
   }
 
   /** Returns the result of a run that must not start, because an earlier one has done harm. */
-  async #refuseToSpread(intent: Intent, isBroad: boolean): Promise<RunResult | undefined> {
+  async #checkEarlierRun(intent: Intent, isBroad: boolean): Promise<RunResult | undefined> {
     const hasEdits = [...intent.values()].some((fields) => fields.length > 0);
     if (this.options.force || isBroad && !hasEdits) return undefined;
-    const harm = await this.#gate.earlierHarm(intent);
-    if (!harm) return undefined;
-    const hosts = harm.suspects.map(({ host }) => host).join(", ");
-    const fields = [...new Set(harm.suspects.flatMap((one) => one.fields))].slice(0, 3).join(", ");
-    const cause = `${harm.text}\nThis has begun after ${hosts} got a change of ${fields}. If ` +
+    const regression = await this.#gate.regressionFromEarlierRun(intent);
+    if (!regression) return undefined;
+    const hosts = regression.suspects.map(({ host }) => host).join(", ");
+    const fields = [...new Set(regression.suspects.flatMap((one) => one.fields))].slice(0, 3).join(
+      ", ",
+    );
+    const cause =
+      `${regression.text}\nThis has begun after ${hosts} got a change of ${fields}. If ` +
       "that change is not the cause, add --force.";
     const summary = "an earlier run may have broken the cluster, so nothing was changed";
-    const commands = harm.suspects.flatMap((change) => this.#restoreCommand(change));
+    const commands = regression.suspects.flatMap((change) => this.#restoreCommand(change));
     return this.#result("stopped", summary, cause, commands);
   }
 
@@ -345,17 +340,18 @@ export class Rollout implements AsyncDisposable {
 
   /** Reverts one step. Returns why that is not possible, or undefined. */
   async #undo(step: Step, cause: string): Promise<string | undefined> {
-    const { host, action, edit, onUndo } = step;
+    const { host, action } = step;
     const member = this.#member(host);
     const hasFailed = this.#steps.get(step) === "failed";
-    if (step.isHarmless) return undefined;
+    if (hasNothingToUndo(step)) return undefined;
     // A node itself rolls back a release that has failed its trial.
-    if (hasFailed && step.undoArguments !== undefined) return undefined;
-    if (!edit || !member) return `a run does not undo "${action}"`;
-    const holding = await findEdit(member, edit);
-    if (holding === "replaced") return `another client has changed ${host} meanwhile`;
-    if (holding === "staged") await unstage(member);
-    if (holding === "running") {
+    if (hasFailed && undoArguments(step) !== undefined) return undefined;
+    if (step.kind !== "configure" || !member) return `a run does not undo "${action}"`;
+    const { edit, onUndo } = step;
+    const editState = await findEdit(member, edit);
+    if (editState === "replaced") return `another client has changed ${host} meanwhile`;
+    if (editState === "staged") await unstage(member);
+    if (editState === "running") {
       if (edit.permanent !== undefined) return edit.permanent;
       const say = (line: string) => this.options.progress(host, line);
       this.#warn(`undoing the run: ${cause.split("\n", 1)[0]}`);
@@ -365,7 +361,7 @@ export class Rollout implements AsyncDisposable {
       await putBack(() => this.#member(host)!, this.members, edit, wait);
       this.options.progress(host, "has its previous configuration", true);
     }
-    if (holding === "running" || !hasFailed) this.#steps.set(step, "undone");
+    if (editState === "running" || !hasFailed) this.#steps.set(step, "undone");
     return undefined;
   }
 
@@ -399,9 +395,7 @@ export class Rollout implements AsyncDisposable {
   }
 
   #isDisruptive(): boolean {
-    return this.#started().some(({ drains, edit, isDisruptive }) =>
-      isDisruptive || (drains ?? edit?.reboots)
-    );
+    return this.#started().some(disruptsPods);
   }
 
   [Symbol.asyncDispose](): Promise<void> {

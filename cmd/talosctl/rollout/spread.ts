@@ -1,5 +1,5 @@
 /**
- * Keeps a run from spreading the harm of an earlier one that was killed before it could undo it. A
+ * Keeps a run from spreading a bad change of an earlier run, which was killed before its undo. A
  * run has no memory, so this reads the history of the nodes. It has no side effects.
  */
 import { type Explanation, isSerious } from "$lib/diagnosis/diagnose.ts";
@@ -34,7 +34,7 @@ export function lastKept(
   return { host, fields: last.fields, ageSeconds, previous: previous?.number };
 }
 
-/** A run that has nothing to do still answers for a change of this age. */
+/** A run without steps still checks the changes of the last 15 minutes. */
 export const RECENT_SECONDS = 15 * 60;
 
 /**
@@ -82,7 +82,7 @@ function suspectsOfLoss(workload: Workload, changes: readonly KeptChange[]): Kep
   return isLater ? suspects : [];
 }
 
-export interface EarlierHarm {
+export interface EarlierRegression {
   readonly text: string;
   /** False while the problem may end by itself. */
   readonly isConfirmed: boolean;
@@ -90,11 +90,11 @@ export interface EarlierHarm {
 }
 
 /** Returns the first problem or failing workload that `changes` can have caused. */
-export function earlierHarm(
+export function regressionFromEarlierRun(
   changes: readonly KeptChange[],
   problems: readonly Explanation[],
   workloads: readonly Workload[],
-): EarlierHarm | undefined {
+): EarlierRegression | undefined {
   const found = [
     ...problems.map((problem) => ({
       text: `${problem.nodes.join(", ")}: ${problem.summary} [${problem.code}]`,

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { newProblems } from "$lib/rollout/state.ts";
 import { testWorkload } from "$lib/workloads/testing.ts";
 import { testState } from "../testing/states.ts";
-import { earlierChanges, earlierHarm, type KeptChange } from "./spread.ts";
+import { earlierChanges, type KeptChange, regressionFromEarlierRun } from "./spread.ts";
 
 const PROFILE = "cluster.scheduler.config";
 const TAINT = "machine.nodeTaints.gpu";
@@ -26,9 +26,10 @@ for (
   });
 }
 
-Deno.test("earlierHarm() blames only a change that can cause a problem, and came before it", () => {
+Deno.test("regressionFromEarlierRun() blames only a change that can cause a problem, and came before it", () => {
   const { causes } = newProblems([], [testState("c2", "pods.notScheduled")]);
-  const isBlamed = (change: KeptChange) => earlierHarm([change], causes, []) !== undefined;
+  const isBlamed = (change: KeptChange) =>
+    regressionFromEarlierRun([change], causes, []) !== undefined;
   assert.deepEqual([kept(PROFILE), kept(PROFILE, 5), kept("machine.time")].map(isBlamed), [
     true,
     false,
@@ -36,9 +37,10 @@ Deno.test("earlierHarm() blames only a change that can cause a problem, and came
   ]);
 });
 
-Deno.test("earlierHarm() blames a taint for later losses of pods, but not for one that crashes", () => {
+Deno.test("regressionFromEarlierRun() blames a taint for later losses of pods, but not for one that crashes", () => {
   const isBlamed = (pod: object) =>
-    earlierHarm([kept(TAINT)], [], [testWorkload({ ready: 0, failing: [pod] })]) !== undefined;
+    regressionFromEarlierRun([kept(TAINT)], [], [testWorkload({ ready: 0, failing: [pod] })]) !==
+      undefined;
   const pods = [{ ageSeconds: 100 }, { ageSeconds: 900 }, { ageSeconds: 5, restarts: 9 }];
   assert.deepEqual(pods.map(isBlamed), [true, false, false]);
 });

@@ -18,6 +18,9 @@ export interface Member {
   client(): Client;
 }
 
+/** The pause between two requests while a run waits. */
+export const POLL_MS = 2_000;
+
 /** How long to wait for a node that may be rebooting. */
 export const RETURN_MS = 3 * 60_000;
 

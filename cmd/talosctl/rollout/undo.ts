@@ -8,11 +8,10 @@ import {
 import { readConfig, sendOptions } from "../nodes/machine_configs.ts";
 import { type WaitOptions, waitUntil } from "../nodes/upgrade_wait.ts";
 import type { ConfigEdit } from "./change.ts";
-import { POLL_MS } from "./gate.ts";
-import { activity, type Member, readStates, RETURN_MS } from "./state.ts";
+import { activity, type Member, POLL_MS, readStates, RETURN_MS } from "./state.ts";
 
 /** Where a node has the configuration of a run. */
-export type Holding = "running" | "staged" | "nowhere" | "replaced";
+export type EditState = "running" | "staged" | "nowhere" | "replaced";
 
 /**
  * Returns `replaced` if another client has changed the node since the run did.
@@ -22,7 +21,7 @@ export type Holding = "running" | "staged" | "nowhere" | "replaced";
 export async function findEdit(
   { client }: Member,
   { before, after }: ConfigEdit,
-): Promise<Holding> {
+): Promise<EditState> {
   const config = await readConfig(client());
   if (config.text === after) return "running";
   if (config.text !== before) return "replaced";

@@ -1,15 +1,9 @@
 /** The commands with which the user can revert what a stopped run has left. */
 import { shellWord } from "$lib/text/mod.ts";
 import { readChanges } from "../nodes/config_verdict.ts";
-import type { ConfigEdit } from "./change.ts";
 import { type KeptChange, lastKept } from "./spread.ts";
 import type { Member } from "./state.ts";
-
-interface DoneStep {
-  readonly host: string;
-  readonly edit?: ConfigEdit | undefined;
-  readonly undoArguments?: string;
-}
+import { type Step, undoArguments } from "./step.ts";
 
 /**
  * Returns the commands that revert these steps, which are sorted with the newest first. Steps with
@@ -19,14 +13,14 @@ interface DoneStep {
  * @param flags the flags that select the cluster
  */
 export async function undoCommands(
-  done: readonly DoneStep[],
+  done: readonly Step[],
   members: readonly Member[],
   flags: readonly string[] = [],
 ): Promise<string[]> {
   const commands: string[] = [];
   for (const [host, steps] of Map.groupBy(done, ({ host }) => host)) {
     const member = members.find(({ name }) => name === host);
-    const [edit, ...earlier] = steps.flatMap(({ edit }) => edit ?? []);
+    const [edit, ...earlier] = steps.flatMap((step) => step.kind === "configure" ? step.edit : []);
     // With several changes of one node, as in an upgrade of Kubernetes, the order matters.
     if (!member || !edit || earlier.length > 0) continue;
     const history = await readChanges(member.client()).catch(() => []);
@@ -35,7 +29,7 @@ export async function undoCommands(
       commands.push(...restoreCommand(change, members, flags));
     }
   }
-  for (const [args, steps] of Map.groupBy(done, ({ undoArguments }) => undoArguments)) {
+  for (const [args, steps] of Map.groupBy(done, undoArguments)) {
     if (args === undefined) continue;
     commands.push(...command(args, steps.map(({ host }) => host), members, flags));
   }

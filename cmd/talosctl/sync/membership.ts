@@ -12,8 +12,7 @@ import { localEndpoint } from "../cluster/of_folder.ts";
 import { KubeAccess } from "../kubernetes/access.ts";
 import { followStop, readBootState, resetFailure } from "../nodes/stop_wait.ts";
 import { waitUntil } from "../nodes/upgrade_wait.ts";
-import { POLL_MS } from "../rollout/gate.ts";
-import { readStates, RETURN_MS } from "../rollout/state.ts";
+import { POLL_MS, readStates, RETURN_MS } from "../rollout/state.ts";
 import type { NodeWork } from "./nodes.ts";
 
 /** The limit is long, because the node may encrypt STATE first. */

@@ -7,9 +7,8 @@ import { answers } from "$lib/rollout/state.ts";
 import { logChanges } from "$lib/text/mod.ts";
 import { DialError } from "../client/endpoints.ts";
 import { RpcError } from "../client/errors.ts";
-import { POLL_MS } from "../rollout/gate.ts";
 import type { Rollout } from "../rollout/rollout.ts";
-import { activity, heartbeatMs, RETURN_MS } from "../rollout/state.ts";
+import { activity, heartbeatMs, POLL_MS, RETURN_MS } from "../rollout/state.ts";
 import type { Nodes } from "./nodes.ts";
 import { type Facts, isLeaving, type NodeFacts, type Request } from "./plan.ts";
 import { survey } from "./survey.ts";
@@ -44,7 +43,7 @@ export function isInTransit(node: NodeFacts, request: Request, runsEtcd: boolean
  *
  * @throws {Error} if a node stays busy
  */
-export async function surveyAtRest(
+export async function surveyWhenIdle(
   nodes: Nodes,
   request: Request,
   rollout: Rollout,
@@ -55,7 +54,7 @@ export async function surveyAtRest(
   let idleSinceMs: number | undefined;
   for (;;) {
     await rollout.lock();
-    const facts = await surveyPatiently(nodes, request);
+    const facts = await surveyWithRetries(nodes, request);
     const isLate = performance.now() >= endMs;
     const busy = facts.nodes.find(activity);
     if (busy) {
@@ -75,7 +74,7 @@ export async function surveyAtRest(
 }
 
 /** Repeats a survey that has failed, because a node can stop between two calls. */
-function surveyPatiently(nodes: Nodes, request: Request): Promise<Facts> {
+function surveyWithRetries(nodes: Nodes, request: Request): Promise<Facts> {
   return retry(() => survey(nodes, request), {
     isRetriable: (error) => error instanceof RpcError || error instanceof DialError,
     times: 4,

@@ -15,8 +15,9 @@ import type { Pace } from "../rollout/flags.ts";
 import { forecast, type Overrides } from "../rollout/forecast.ts";
 import { kubernetesSteps, stopAtSkippedNodes } from "../rollout/kubernetes.ts";
 import { printResult, refusedRun, type RunResult } from "../rollout/result.ts";
-import { Rollout, type Step as RolloutStep, StopError } from "../rollout/rollout.ts";
+import { Rollout, StopError } from "../rollout/rollout.ts";
 import { readStates } from "../rollout/state.ts";
+import type { Step as RolloutStep } from "../rollout/step.ts";
 import type { Nodes, Run } from "./nodes.ts";
 import {
   type Facts,
@@ -28,7 +29,7 @@ import {
   type Step,
 } from "./plan.ts";
 import { Progress } from "./progress.ts";
-import { surveyAtRest } from "./rest.ts";
+import { surveyWhenIdle } from "./rest.ts";
 import { rolloutStep } from "./steps.ts";
 import { survey } from "./survey.ts";
 
@@ -86,7 +87,7 @@ async function planAndRun(
   options: SyncOptions,
 ): Promise<RunResult> {
   const { folder, session: { out } } = nodes;
-  const facts = await surveyAtRest(nodes, request, rollout);
+  const facts = await surveyWhenIdle(nodes, request, rollout);
   const plan = await planWithForecast(rollout.cluster, facts, request, options);
   for (const line of planLines(plan)) out.text(folder.redact(line));
   if (plan.refusals.length > 0) return refusedRun(plan.refusals.join("\n"));
@@ -103,9 +104,8 @@ async function planAndRun(
     plan.steps.filter(({ action }) => action !== "upgrade-k8s")
       .map((step) => [step, rolloutStep(run, step)]),
   );
-  const edits = [...steps.values()].flatMap(({ host, edit }) =>
-    edit ? [[host, edit] as const] : []
-  );
+  const edits = [...steps.values()]
+    .flatMap((step) => step.kind === "configure" ? [[step.host, step.edit] as const] : []);
   const intent = {
     steps: [...steps.values()],
     edits: new Map(edits),
@@ -122,8 +122,7 @@ async function planAndRun(
 
 async function confirm({ session }: Nodes): Promise<void> {
   if (!session.host.interactive) throw new UsageError("Cannot ask without a terminal: add --yes");
-  session.out.note("Run this plan? [y/N]");
-  if (!/^y(es)?$/i.test(await session.answer())) throw new Error("The plan was not accepted.");
+  if (!await session.confirm("Run this plan?")) throw new Error("The plan was not accepted.");
 }
 
 function summarize({ steps, pending }: Plan, isPartial: boolean): string {

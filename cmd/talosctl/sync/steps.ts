@@ -2,7 +2,7 @@
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { followUpgrade, readReleaseSnapshot } from "../nodes/upgrade_wait.ts";
 import { describeEdit } from "../rollout/change.ts";
-import type { Step as RolloutStep } from "../rollout/rollout.ts";
+import type { Step as RolloutStep, StepWork } from "../rollout/step.ts";
 import { unstage } from "../rollout/undo.ts";
 import { configure } from "./configure.ts";
 import { add, bootstrap, evict, remove } from "./membership.ts";
@@ -26,7 +26,7 @@ const WORK: Readonly<Record<NodeAction, (work: NodeWork) => Promise<void>>> = {
 export function rolloutStep(run: Run, { host, action, summary }: Step): RolloutStep {
   const { nodes, facts, rollout, progress } = run;
   const node = facts.nodes.find(({ name }) => name === host)!;
-  const step: RolloutStep = {
+  const step: StepWork = {
     host,
     action,
     run(say) {
@@ -40,17 +40,17 @@ export function rolloutStep(run: Run, { host, action, summary }: Step): RolloutS
   switch (action) {
     case "configure": {
       const edit = describeEdit(node.running!.text, node.wanted!.text);
-      return { ...step, edit, onUndo: () => void nodes.moved.delete(host) };
+      return { ...step, kind: "configure", edit, onUndo: () => void nodes.moved.delete(host) };
     }
     case "upgrade":
-      return { ...step, drains: true, stopsEtcd: true, undoArguments: "rollback" };
+      return { ...step, kind: "drain", stopsEtcd: true, undoArguments: "rollback" };
     case "remove":
-      return { ...step, drains: true, stopsEtcd: true };
+      return { ...step, kind: "drain", stopsEtcd: true };
     case "unstage":
-      return { ...step, isHarmless: true };
+      return { ...step, kind: "unstage" };
     default:
       // New nodes are checked by the run itself, as far as the state of the cluster allows.
-      return { ...step, skipsCheck: true };
+      return { ...step, kind: "membership" };
   }
 }
 
