@@ -7,6 +7,7 @@ import { Polls } from "./polls.ts";
 
 export { Backoff, type BackoffOptions } from "./backoff.ts";
 export { Polls, REST_TIMES } from "./polls.ts";
+export { SerialQueue } from "./serial_queue.ts";
 
 /** A clock. Tests use their own implementation. */
 export interface Clock {

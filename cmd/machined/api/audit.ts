@@ -2,7 +2,7 @@
 import type { DescMethod } from "@bufbuild/protobuf";
 import { Code, ConnectError, type HandlerContext } from "@connectrpc/connect";
 import { type CallOrigin, callOrigin, hasRole, METHODS } from "$lib/access/mod.ts";
-import { withTimeLimit } from "$lib/clock/mod.ts";
+import { SerialQueue, withTimeLimit } from "$lib/clock/mod.ts";
 import { readIfPresent } from "$lib/files/mod.ts";
 import type { Routes } from "$lib/grpc/mod.ts";
 import type { LogStore } from "$lib/service/mod.ts";
@@ -36,7 +36,7 @@ export interface AuditDeps {
 
 /** Keeps records in the log in memory, and in two files that only root can read. */
 export class AuditLog {
-  #last: Promise<void> = Promise.resolve();
+  readonly #queue = new SerialQueue();
   #waiting = 0;
   /** Records held back from the in-memory log until those of earlier boots are loaded. */
   readonly #early: string[] = [];
@@ -81,7 +81,7 @@ export class AuditLog {
   }
 
   #flush(): Promise<void> {
-    this.#last = this.#last.then(async () => {
+    return this.#queue.run(async () => {
       try {
         if (this.#bytes === undefined && this.deps.volume.available) await this.#readFiles();
         this.#addEarly();
@@ -94,7 +94,6 @@ export class AuditLog {
         this.#logFault(`Cannot save the audit log: ${messageOf(error)}`);
       }
     });
-    return this.#last;
   }
 
   #addEarly(): void {

@@ -5,7 +5,7 @@
 import { Code, ConnectError } from "@connectrpc/connect";
 import { statfs } from "node:fs/promises";
 import { join } from "node:path/posix";
-import { systemClock, unlessAborted, withTimeLimit } from "$lib/clock/mod.ts";
+import { SerialQueue, systemClock, unlessAborted, withTimeLimit } from "$lib/clock/mod.ts";
 import type { Controller } from "$lib/cosi/mod.ts";
 import { exists, ignoreAbsent, readIfPresent } from "$lib/files/mod.ts";
 import { bootLogId, KERNEL_LOG } from "$lib/role/paths.ts";
@@ -58,7 +58,7 @@ export class BootLogs {
   /** Logs of earlier boots that clients are reading. Many slow clients share one copy. */
   readonly #loaded = new Map<string, WeakRef<LogBuffer>>();
   #reads = 0;
-  #queue: Promise<unknown> = Promise.resolve();
+  readonly #queue = new SerialQueue();
   #reader: KmsgReader | undefined;
   /** Whether the last write has read the kernel log. If not, it has unread messages anyway. */
   #isReading = false;
@@ -74,7 +74,7 @@ export class BootLogs {
 
   /** Saves all new lines. Logs errors; the next call tries again. */
   save(): Promise<void> {
-    return this.#inTurn(async () => {
+    return this.#queue.run(async () => {
       try {
         this.#isReading = false;
         await this.#save();
@@ -98,7 +98,7 @@ export class BootLogs {
     if (!this.#isClosed) await this.#saveInTime();
     this.#isClosed = true;
     // A write may have been queued meanwhile.
-    await withTimeLimit(this.#queue, DISK_MS, "").catch(() => {});
+    await withTimeLimit(this.#queue.idle(), DISK_MS, "").catch(() => {});
   }
 
   /** Resolves when a service has logged a line, or when `signal` is aborted. */
@@ -122,7 +122,7 @@ export class BootLogs {
       throw new ConnectError(`Cannot read the log: ${cause}; try again`, Code.Unavailable);
     }
     this.#reads++;
-    const loaded = this.#inTurn(() => this.#load(id, boot)).finally(() => this.#reads--);
+    const loaded = this.#queue.run(() => this.#load(id, boot)).finally(() => this.#reads--);
     return await unlessAborted(loaded, signal);
   }
 
@@ -135,12 +135,6 @@ export class BootLogs {
     if (lines.length > 0) log.append(lines.join("\n"));
     this.#loaded.set(key, new WeakRef(log));
     return log;
-  }
-
-  #inTurn<T>(work: () => Promise<T>): Promise<T> {
-    const result = this.#queue.then(work);
-    this.#queue = result.then(() => {}, () => {});
-    return result;
   }
 
   async #saveInTime(): Promise<void> {

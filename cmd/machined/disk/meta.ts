@@ -1,4 +1,5 @@
 /** The META partition, which stores values outside of filesystems. */
+import { SerialQueue } from "$lib/clock/mod.ts";
 import {
   type BlockFile,
   META,
@@ -12,7 +13,7 @@ import type { SystemDisk } from "./system_disk.ts";
 
 /** Reads and writes the values in META. Concurrent calls run in order. */
 export class MetaStore {
-  #last: Promise<unknown> = Promise.resolve();
+  readonly #queue = new SerialQueue();
 
   constructor(
     readonly deps: {
@@ -58,12 +59,10 @@ export class MetaStore {
   }
 
   #withPartition<T>(work: (partition: BlockFile) => Promise<T>): Promise<T> {
-    const result = this.#last.then(async () => {
+    return this.#queue.run(async () => {
       await using partition = await this.deps.open();
       return await work(partition);
     });
-    this.#last = result.catch(() => {});
-    return result;
   }
 }
 

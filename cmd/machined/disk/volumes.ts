@@ -2,6 +2,7 @@
 import { isDeepStrictEqual } from "node:util";
 import { isBusy } from "$ffi/block_device.ts";
 import { MS } from "$ffi/mount.ts";
+import { SerialQueue } from "$lib/clock/mod.ts";
 import { formatPath, type VolumeConfig } from "$lib/config/mod.ts";
 import { type BlockDevice, clearEnds } from "$lib/disk/mod.ts";
 import { ignoreAbsent } from "$lib/files/mod.ts";
@@ -111,7 +112,7 @@ export class Volumes {
   readonly #protected = new Set<string>();
   readonly #stopped = new AbortController();
   #statuses: Record<string, VolumeStatusSpec> = {};
-  #last: Promise<unknown> = Promise.resolve();
+  readonly #queue = new SerialQueue();
 
   constructor(readonly deps: () => VolumesDeps) {}
 
@@ -123,15 +124,13 @@ export class Volumes {
   /** Provides these volumes, and closes all others. Calls run one after the other. */
   apply(wanted: readonly WantedVolume[], signal: AbortSignal): Promise<Problem[]> {
     const either = AbortSignal.any([signal, this.#stopped.signal]);
-    const result = this.#last.then(() => either.aborted ? [] : this.#apply(wanted, either));
-    this.#last = result.catch(() => {});
-    return result;
+    return this.#queue.run(() => either.aborted ? [] : this.#apply(wanted, either));
   }
 
   /** Closes all volumes for the rest of this boot. */
   async stop(): Promise<void> {
     this.#stopped.abort();
-    await this.#last;
+    await this.#queue.idle();
     await this.#closeOthers([]);
   }
 

@@ -5,7 +5,7 @@
  */
 import { isDeepStrictEqual } from "node:util";
 import { type BackupJob, type BackupResult, signingKey } from "$lib/backup/mod.ts";
-import { type Clock, systemClock, unlessAborted } from "$lib/clock/mod.ts";
+import { type Clock, SerialQueue, systemClock, unlessAborted } from "$lib/clock/mod.ts";
 import {
   encodeSecrets,
   isControlPlane,
@@ -65,7 +65,7 @@ export interface BackupDeps {
 export class Backups {
   readonly #seen = new Latest<Seen>();
   /** Resolves when the last job has ended. Only one job may save at a time. */
-  #queue: Promise<unknown> = Promise.resolve();
+  readonly #queue = new SerialQueue();
 
   constructor(readonly deps: BackupDeps, readonly clock: Clock = systemClock) {}
 
@@ -152,7 +152,7 @@ export class Backups {
 
   #update(settings: Settings, status: MemberStatus, isForced: boolean, signal: AbortSignal) {
     const { clock, deps: { access, config, log } } = this;
-    const done = this.#queue.then(async (): Promise<Seen> => {
+    return this.#queue.run(async (): Promise<Seen> => {
       const before = this.#seenFor(settings, status);
       const running = config.running.value!.config;
       const clusterName = running.cluster.clusterName ?? "";
@@ -180,8 +180,6 @@ export class Backups {
       this.#seen.set(seen);
       return seen;
     });
-    this.#queue = done.catch(() => {});
-    return done;
   }
 
   /** @throws the reason of `signal`, which kills the process */

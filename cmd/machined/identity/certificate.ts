@@ -1,6 +1,6 @@
 /** The API's certificate: issued by this node, or by trustd for workers. */
 import { Code, ConnectError, createClient } from "@connectrpc/connect";
-import { type Clock, pollPause } from "$lib/clock/mod.ts";
+import { type Clock, pollPause, SerialQueue } from "$lib/clock/mod.ts";
 import {
   createCsr,
   createKey,
@@ -115,7 +115,7 @@ export class ApiIdentity {
   /** The CA and the names of the present certificate. */
   #issuedFor = "";
   #usePeriod: UsePeriod | undefined;
-  #last: Promise<void> = Promise.resolve();
+  readonly #queue = new SerialQueue();
 
   constructor(deps: ApiIdentityDeps) {
     this.#deps = deps;
@@ -202,9 +202,7 @@ export class ApiIdentity {
 
   /** Calls `#refresh` after the earlier calls have ended, so that the newest inputs win. */
   #inTurn(signal: AbortSignal | undefined): Promise<void> {
-    const turn = this.#last.then(() => this.#refresh(signal));
-    this.#last = turn.catch(() => {});
-    return turn;
+    return this.#queue.run(() => this.#refresh(signal));
   }
 
   /**

@@ -4,7 +4,7 @@
  * and the boot loader starts the old release again.
  */
 import { entryOf, otherSlot } from "$lib/bootloader/mod.ts";
-import { Backoff, type Clock, sleepRunning, withTimeLimit } from "$lib/clock/mod.ts";
+import { Backoff, type Clock, SerialQueue, sleepRunning, withTimeLimit } from "$lib/clock/mod.ts";
 import type { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { put, type State } from "$lib/cosi/mod.ts";
 import { NODE_UPGRADE, UpgradeStatus, type UpgradeStatusSpec } from "$lib/resources/mod.ts";
@@ -364,9 +364,9 @@ async function openReleases({ log, modules, releases }: FindDeps, signal: AbortS
  * failure.
  */
 function espOf({ partitions }: SystemDisk) {
-  let last: Promise<unknown> = Promise.resolve();
+  const queue = new SerialQueue();
   return <T>(work: (root: string) => Promise<T>): Promise<T> => {
-    const result = last.then(async () => {
+    return queue.run(async () => {
       await Deno.mkdir(ESP_DIRECTORY, { recursive: true, mode: 0o700 });
       const request = {
         type: "vfat",
@@ -377,8 +377,6 @@ function espOf({ partitions }: SystemDisk) {
       };
       return await whileMounted(request, () => work(ESP_DIRECTORY));
     });
-    last = result.catch(() => {});
-    return result;
   };
 }
 

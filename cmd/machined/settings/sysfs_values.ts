@@ -1,4 +1,5 @@
 /** Writes values to files in /sys, and remembers the previous ones. */
+import { SerialQueue } from "$lib/clock/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 
 /** The settings that write to /sys. Both can name the same file. */
@@ -33,7 +34,7 @@ function currentChoice(content: string): string {
 
 export class SysfsValues {
   #written: readonly Written[] = [];
-  #last: Promise<unknown> = Promise.resolve();
+  readonly #queue = new SerialQueue();
 
   constructor(readonly log: (line: string) => void) {}
 
@@ -42,9 +43,7 @@ export class SysfsValues {
    * reason for each path that it could not write. Calls run one after the other.
    */
   apply(owner: Owner, wanted: ReadonlyMap<string, string>): Promise<Map<string, string>> {
-    const result = this.#last.then(() => this.#apply(owner, wanted));
-    this.#last = result.catch(() => {});
-    return result;
+    return this.#queue.run(() => this.#apply(owner, wanted));
   }
 
   /** Returns the content that a file had before any setting wrote to it. */
