@@ -10,9 +10,10 @@ import {
   ApplyConfigurationRequest_Mode as Mode,
   type ApplyConfigurationResponseSchema,
 } from "$proto/machine/machine_pb.ts";
-import type { Applied, ConfigChanges } from "../trial/changes.ts";
+import type { ConfigChanges } from "../trial/changes.ts";
 import type { ApplyMode } from "../config/state.ts";
 import { invalid } from "../config/refusals.ts";
+import type { Applied } from "../trial/request.ts";
 import { isTalos1Client } from "./handlers.ts";
 
 type Response = MessageInitShape<typeof ApplyConfigurationResponseSchema>;
