@@ -17,7 +17,7 @@ export interface RequiredWorkload {
 export const STABLE_SECONDS = 600;
 
 /**
- * Returns the workloads that have to be ready after a change. One counts for nothing if it has no
+ * Returns the workloads that have to be ready after a change. One is ignored if it has no
  * ready pod, is in a rolling update, or has a pod that restarted within `stableSeconds`.
  */
 export function requiredWorkloads(

@@ -55,7 +55,7 @@ async function probeContext(kube: KubeClient): Promise<ProbeContext> {
 
 /** What PID 1 does with the pods of its node, and with those of the add-ons. */
 const ownPods: Reader = async (kube) => {
-  await drain(kube, "w1", { evicts: false, patienceMs: 0, log() {}, signal });
+  await drain(kube, "w1", { evicts: false, toleranceMs: 0, log() {}, signal });
   const pods = await listPods(kube, "w1", signal);
   const now = { pods, running: new Set<string>(), resources: [], nowMs: Date.now() };
   const required = { uid: SAMPLES.pods.metadata.uid, generation: 1, restarts: 0 };

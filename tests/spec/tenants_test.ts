@@ -146,7 +146,7 @@ testsWith("etcd", "kube-apiserver")("the objects of a hostile tenant", async (te
     const over = new AbortController();
     const onAllowed = () => over.abort(new Error("allowed"));
     const log = (line: string) => void lines.push(line);
-    const options = { evicts: true, patienceMs: 0, onAllowed, log, signal: over.signal };
+    const options = { evicts: true, toleranceMs: 0, onAllowed, log, signal: over.signal };
     await assert.rejects(drain(kube, NODE, options), /allowed$/);
     assert.deepEqual(lines, [
       "pod evil/full is too large to be evicted, and stops with the node",

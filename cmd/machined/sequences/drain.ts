@@ -23,7 +23,7 @@ export interface DrainOrder {
  * How long a disruption budget may refuse, for example while another replica starts. If a client
  * holds the drain, it decides that instead.
  */
-const PATIENCE_MS = 5 * 60_000;
+const TOLERANCE_MS = 5 * 60_000;
 /** How long a disruption budget may refuse while a client waits, whose call may take a minute. */
 const DECISION_MS = 40_000;
 /** How long to try to reach the API server, if the node can stop without it and if not. */
@@ -105,7 +105,7 @@ async function cordonAndDrain(machine: Machine, order: DrainOrder, signal: Abort
   }
   await drain(own.kube, own.node, {
     evicts: services.status("kubelet")?.state === "Running",
-    patienceMs: force || drainHold.isActive ? 0 : PATIENCE_MS,
+    toleranceMs: force || drainHold.isActive ? 0 : TOLERANCE_MS,
     ...(onAllowed ? { decisionMs: startMs + DECISION_MS - systemClock.monotonic() } : {}),
     keepsWaiting(reason) {
       drainHold.refusal = reason;

@@ -66,7 +66,7 @@ export interface Regression {
   /** Identifies the regression across checks, even if its text changes. */
   readonly id: string;
   readonly text: string;
-  /** A calmer text to show while the trial waits, if this state is normal after a good change. */
+  /** The text to show while the trial waits, if this state is normal after a good change. */
   readonly progress?: string | undefined;
   /**
    * Identifies one occurrence of an explicit error, such as one exit of a program. It is absent for
@@ -197,8 +197,8 @@ function serviceFinding({ id, state, health, events }: ServiceStatus): Regressio
   );
   const text = `service ${id} is ${state}${reason === "" ? "" : ` (${reason})`}`;
   const starting = `service ${id} is starting`;
-  const calm = { Preparing: starting, Running: starting, Stopping: `service ${id} restarts` };
-  const progress = calm[state as keyof typeof calm] ?? text;
+  const texts = { Preparing: starting, Running: starting, Stopping: `service ${id} restarts` };
+  const progress = texts[state as keyof typeof texts] ?? text;
   return { layer: "service", id, text, progress, attempt: exit && `${exit.atMs}` };
 }
 

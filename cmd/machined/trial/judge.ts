@@ -72,9 +72,9 @@ export class ConfigJudge implements Judge {
     const now = await measureNode(this.machine, this.#health, plan, options.client);
     const baseline = joined({ ...now, probes }, known);
     if (options.skipWorkloadCheck) return { ...baseline, userPods: undefined };
-    // The last trial can have made its pods restart, which does not excuse them now.
-    const spared = now.userPods && this.#undoneWithin(STABLE_SECONDS * 1_000)?.userPods;
-    return { ...baseline, userPods: joinedPods(baseline.userPods, spared) };
+    // The last trial can have made its pods restart, so these restarts do not exempt them.
+    const fromUndoneTrial = now.userPods && this.#undoneWithin(STABLE_SECONDS * 1_000)?.userPods;
+    return { ...baseline, userPods: joinedPods(baseline.userPods, fromUndoneTrial) };
   }
 
   async verdict(

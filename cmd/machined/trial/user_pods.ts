@@ -145,7 +145,7 @@ export interface PodLoss {
 }
 
 /**
- * Returns the required pods that are not ready. A pod counts for nothing once it is being deleted,
+ * Returns the required pods that are not ready. A pod is ignored once it is being deleted,
  * as by a drain or a taint, or if the user has changed it.
  */
 export function lostPods(baseline: PodBaseline, now: NodePods): PodLoss[] {

@@ -84,7 +84,7 @@ const WATCH_MS = 150_000;
 const AFTER_BOOT = { machineMs: 120_000, podsMs: 300_000, times: 5 } as const;
 
 /** Returns how long a regression may last. Infinity stands for what may be a slow start. */
-function patienceMs(finding: Regression, limits: TrialLimits, hasApiRestarted: boolean): number {
+function toleranceMs(finding: Regression, limits: TrialLimits, hasApiRestarted: boolean): number {
   const { afterBoot, probeMs = 0 } = limits;
   if (!hasTimeLimit(finding, limits)) return Infinity;
   const isOfPods = ["node", "probe", "userPod"].includes(finding.layer);
@@ -159,7 +159,7 @@ export function assess(
     return !!error && error.attempts.length >= times && atMs - error.firstMs >= REPEATED.ms;
   };
   const isOverdue = (finding: Regression) =>
-    blamedMs[finding.id]! >= patienceMs(finding, limits, hasApiRestarted);
+    blamedMs[finding.id]! >= toleranceMs(finding, limits, hasApiRestarted);
   const final = findings.filter(({ isFinal }) => isFinal);
   if (final.length > 0) return failed(final);
   if (blamed.some((one) => isRepeated(one) || isOverdue(one))) return failed(blamed);
@@ -195,7 +195,7 @@ export function describeWait(
     const reason = `the pods have to stay ready for ${formatDuration(watchMs)}`;
     return { reason: watchMs > CLEAN_MS.restarted ? reason : "", isSymptom: false };
   }
-  const calmText = (finding: Regression) => {
+  const progressText = (finding: Regression) => {
     // One exit of a program is normal while its dependencies restart, so it is shown as a start.
     const isFirstExit = finding.error === undefined &&
       errors?.[errorKey(finding)]?.attempts.length === 1;
@@ -203,7 +203,7 @@ export function describeWait(
   };
   const first = findings.filter(({ layer }) => layer === findings[0]?.layer);
   return {
-    reason: [...new Set(first.map(calmText))].join("; "),
+    reason: [...new Set(first.map(progressText))].join("; "),
     isSymptom: first.some(({ id }) => id !== PENDING),
   };
 }

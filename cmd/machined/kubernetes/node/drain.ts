@@ -14,8 +14,8 @@ export interface DrainOptions {
   /** False: only checks the disruption budgets. Without a kubelet an evicted pod never stops. */
   readonly evicts: boolean;
   /** How long to repeat refused evictions after the last pod has left. */
-  readonly patienceMs: number;
-  /** Is asked after each refused round once `patienceMs` is over. True continues the wait. */
+  readonly toleranceMs: number;
+  /** Is asked after each refused round once `toleranceMs` is over. True continues the wait. */
   readonly keepsWaiting?: (reason: string) => boolean;
   /** How long to wait for the first round in which nothing is refused. Default: no own limit. */
   readonly decisionMs?: number;
@@ -46,7 +46,7 @@ type Pods = Pick<KubeClient, "list" | "create">;
  * @throws {Error} if the API server does not respond, or when `signal` is aborted
  */
 export async function drain(kube: Pods, node: string, options: DrainOptions): Promise<void> {
-  const { signal, patienceMs, onAllowed } = options;
+  const { signal, toleranceMs, onAllowed } = options;
   const rounds = new Rounds(kube, node, options);
   const logRefusals = logChanges(options.log);
   let respondedMs = systemClock.monotonic();
@@ -67,7 +67,7 @@ export async function drain(kube: Pods, node: string, options: DrainOptions): Pr
       continue;
     }
     const reason = summary(round.refusals);
-    const isStuck = !round.isMoving && respondedMs - movedMs >= patienceMs;
+    const isStuck = !round.isMoving && respondedMs - movedMs >= toleranceMs;
     const givesUp = isStuck && !options.keepsWaiting?.(reason);
     if (givesUp || respondedMs >= decideByMs) throw new DrainError(reason);
     logRefusals(`waiting: ${reason}`);

@@ -48,7 +48,7 @@ testsWith("etcd", "kube-apiserver")(
     const leaf = { ca, subject, sans: NO_SANS, now: new Date(), lifetimeMs: 3_600_000 };
     using kubelet = new KubeClient({ ...plane.api, client: await issueClientLeaf(leaf) });
     const over = new AbortController();
-    const options = { evicts: true, patienceMs: 0, log() {}, signal: over.signal };
+    const options = { evicts: true, toleranceMs: 0, log() {}, signal: over.signal };
     const graceOf = async (name: string) =>
       (await kube.find<KubeObject>(TYPES.pods, { namespace, name }))!
         .metadata["deletionGracePeriodSeconds"];

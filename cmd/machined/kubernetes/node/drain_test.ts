@@ -81,7 +81,7 @@ function fakeNode(pods: KubeObject[], refusals: Record<string, number> = {}, rou
   const run = (options: Partial<DrainOptions> = {}) =>
     drain(kube, "n", {
       evicts: true,
-      patienceMs: 60_000,
+      toleranceMs: 60_000,
       log() {},
       signal: AbortSignal.timeout(60_000),
       ...options,
@@ -99,7 +99,10 @@ Deno.test("drain() repeats a refused eviction, and evicts the other pods meanwhi
 Deno.test("drain() evicts a pod with a higher priority when the others are gone", async () => {
   const storage = withSpec(pod("storage", "StatefulSet"), { priority: 1 });
   const { steps, run } = fakeNode([storage, pod("web", "ReplicaSet")], {}, 3);
-  await run({ patienceMs: 0, onAllowed: () => steps.includes("allowed") || steps.push("allowed") });
+  await run({
+    toleranceMs: 0,
+    onAllowed: () => steps.includes("allowed") || steps.push("allowed"),
+  });
   assert.deepEqual(steps, [
     "evict web",
     "allowed",
@@ -114,7 +117,7 @@ for (const owner of ["StatefulSet", "DaemonSet", undefined]) {
     const { steps, run } = fakeNode([pod("a", owner)], { a: Infinity });
     const onAllowed = () => assert.fail("allowed");
     const refusal = new DrainError("pod apps/a may not stop: budget");
-    await assert.rejects(run({ patienceMs: 20, onAllowed }), refusal);
+    await assert.rejects(run({ toleranceMs: 20, onAllowed }), refusal);
     await assert.rejects(run({ decisionMs: 20, onAllowed }), refusal);
     assert.deepEqual(steps, []);
   });
@@ -122,7 +125,7 @@ for (const owner of ["StatefulSet", "DaemonSet", undefined]) {
 
 Deno.test("drain() only checks the budgets if the kubelet does not run", async () => {
   const { steps, run } = fakeNode([pod("a", "ReplicaSet")], { a: 1 });
-  await assert.rejects(run({ evicts: false, patienceMs: 0 }), DrainError);
+  await assert.rejects(run({ evicts: false, toleranceMs: 0 }), DrainError);
   await run({ evicts: false });
   assert.deepEqual(steps, []);
 });
@@ -135,7 +138,7 @@ Deno.test("drain() ends although each evicted pod comes back on the same node", 
       if (!body.deleteOptions && ++evictions > 10) throw new KubeError(500, "", "enough");
     },
   } as unknown as Parameters<typeof drain>[0];
-  await drain(kube, "n", { evicts: true, patienceMs: 0, log() {}, signal: NEVER });
+  await drain(kube, "n", { evicts: true, toleranceMs: 0, log() {}, signal: NEVER });
   assert.equal(evictions, 1);
 });
 
