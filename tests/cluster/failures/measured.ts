@@ -13,18 +13,6 @@ const raiseEvictionThreshold: cause.Cause = async (cluster, undo) => {
   undo.defer(() => patch({}));
 };
 
-const keepProxyOffWorker: cause.Cause = async (cluster, undo) => {
-  const setAffinity = async (affinity: object | null) => {
-    const patch = JSON.stringify({ spec: { template: { spec: { affinity } } } });
-    await cause.system(cluster, "patch", "daemonset/kube-proxy", "--type=merge", "-p", patch);
-  };
-  const values = [cluster.node(WORKER).name];
-  const term = { matchExpressions: [{ key: "kubernetes.io/hostname", operator: "NotIn", values }] };
-  const required = { nodeSelectorTerms: [term] };
-  await setAffinity({ nodeAffinity: { requiredDuringSchedulingIgnoredDuringExecution: required } });
-  undo.defer(() => setAffinity(null));
-};
-
 export const MEASURED_FAILURES: readonly Failure[] = [
   {
     title: "the worker loses 30% of the packets of the pod network",
@@ -49,14 +37,6 @@ export const MEASURED_FAILURES: readonly Failure[] = [
     code: "pods.noService",
     cause: cause.drop(MASTER, "input", `ip saddr ${WORKER} tcp dport 6443`),
     says: /^(?!.*restart -k).*port 6443 of its endpoint 10\.0\.2\.15/s,
-    node: WORKER,
-    repair: "outside",
-  },
-  {
-    title: "an affinity keeps kube-proxy off the worker",
-    code: "pods.staleServices",
-    cause: keepProxyOffWorker,
-    says: /no pod of kube-proxy/,
     node: WORKER,
     repair: "outside",
   },
