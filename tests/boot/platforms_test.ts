@@ -174,7 +174,7 @@ const CASES: Readonly<
     await using user = await Talosctl.make("context: ''\ncontexts: {}\n");
     const why = async () => {
       const { stdout, stderr } = await user.run(["why", "--insecure", "--nodes", MACHINE.address]);
-      assert.match(stdout + stderr, /neither YAML nor JSON/);
+      assert.match(stdout + stderr, /neither\s+YAML\s+nor\s+JSON/);
     };
     await until(why, EVENT_MS, machine.vm, 2_000);
     network.offer = OFFERS.hcloud!(USER_DATA);

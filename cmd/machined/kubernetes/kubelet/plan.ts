@@ -366,7 +366,7 @@ function reservedResources(extraArgs: Readonly<Record<string, string>>, policy: 
   return { systemReserved: reserved, kubeReserved: reserved };
 }
 
-/** Returns the user's flag whose name or file path is in the error of a program, if there is one. */
+/** Returns the user's flag whose name or file path is in the error of a program, if any. */
 export function flagInError(
   reason: string,
   extraArgs: Readonly<Record<string, string>> = {},
