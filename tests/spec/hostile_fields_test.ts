@@ -4,7 +4,15 @@ import assert from "node:assert/strict";
 import { cpuUsage } from "node:process";
 import { create, toBinary } from "@bufbuild/protobuf";
 import { kubeReader, membersOf, nodeAddress } from "$lib/health/mod.ts";
-import { condition, KubeClient, type KubeObject, type ResourceType, TYPES } from "$lib/kube/mod.ts";
+import {
+  condition,
+  KubeClient,
+  type KubeNode,
+  type KubeObject,
+  type Metadata,
+  type ResourceType,
+  TYPES,
+} from "$lib/kube/mod.ts";
 import { predictPlacement, readWorkloads } from "$lib/workloads/mod.ts";
 import {
   NodeEditSchema,
@@ -19,7 +27,7 @@ import { drain } from "../../cmd/machined/kubernetes/node/drain.ts";
 import { claimedNames } from "../../cmd/machined/kubernetes/node/member_names.ts";
 import { listPods } from "../../cmd/machined/kubernetes/node/pod_specs.ts";
 import { grantTaints } from "../../cmd/machined/kubernetes/node/taint_requests.ts";
-import type { ProbeContext, ProbedNode } from "../../cmd/machined/probes/context.ts";
+import type { ProbeContext } from "../../cmd/machined/probes/context.ts";
 import { stuckNamespaces } from "../../cmd/machined/probes/namespaces.ts";
 import { withNodeAddresses } from "../../cmd/machined/probes/peers.ts";
 import { roomProbe } from "../../cmd/machined/probes/runtime.ts";
@@ -48,7 +56,7 @@ const workloads: Reader = async (kube) => {
 };
 
 async function probeContext(kube: KubeClient): Promise<ProbeContext> {
-  const [node] = (await kube.list<ProbedNode>(TYPES.nodes)).items;
+  const [node] = (await kube.list<KubeNode>(TYPES.nodes)).items;
   const pods = () => listPods(kube, "w1", signal);
   return { kube, node, pods, signal, isTrial: true } as unknown as ProbeContext;
 }
@@ -114,6 +122,10 @@ class RememberingClient extends KubeClient {
     const key = type === TYPES.namespaces && select.labelSelector ? "exempt" : type.plural;
     if (!this.lists.has(key)) this.lists.set(key, super.list<T>(type, select));
     return this.lists.get(key) as ReturnType<typeof KubeClient.prototype.list<T>>;
+  }
+
+  override listMetadata(type: ResourceType) {
+    return this.list<{ metadata: Metadata }>(type);
   }
 }
 

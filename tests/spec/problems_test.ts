@@ -5,7 +5,11 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import type { Diagnosis } from "$lib/diagnosis/diagnose.ts";
 import { PROBLEM_TYPES, type ProblemCode } from "$lib/problems/mod.ts";
 import { testWorkload } from "$lib/workloads/testing.ts";
-import { ClusterService, type Workload } from "$proto/cluster/cluster_pb.ts";
+import {
+  ClusterService,
+  type Workload,
+  Workload_History as History,
+} from "$proto/cluster/cluster_pb.ts";
 import { InspectService, type NodeProblemsSchema } from "$proto/inspect/inspect_pb.ts";
 import type { Host } from "../../cmd/talosctl/host.ts";
 import {
@@ -43,6 +47,7 @@ class Cluster {
   probeRequests = 0;
   /** Without them, the control plane cannot read the workloads. */
   workloads: Workload[] | undefined;
+  changes: { kind: string; name: string; manager: string; ageSeconds: number }[] = [];
   checks = ["waiting for etcd: ...", "waiting for etcd: OK"];
 
   report(node: string, code: ProblemCode, confirmed = true): void {
@@ -57,9 +62,11 @@ class Cluster {
         async *healthCheck() {
           yield* checks.map((message) => ({ message }));
         },
-        workloads: () => {
+        workloads: ({ changes }) => {
           if (!this.workloads) throw new ConnectError("no API server", Code.Unavailable);
-          return { messages: [{ workloads: this.workloads }] };
+          return {
+            messages: [{ workloads: this.workloads, changes: changes ? this.changes : [] }],
+          };
         },
       });
       router.service(InspectService, {
@@ -138,6 +145,27 @@ Deno.test("talosctl health fails for a workload that is down only if it is in ku
   const { code, stderr } = await health();
   assert.deepEqual([code, (await cluster.run("why")).code], [1, 2]);
   assert.match(stderr, /\(Deployment kube-system\/web\) \[workload\.failing\]/);
+});
+
+Deno.test("talosctl why shows a workload at once, and exits with 2 after a minute without it", async () => {
+  const cluster = new Cluster();
+  cluster.changes = [{ kind: "clusterrole", name: "dns", manager: "helm", ageSeconds: 74 }];
+  const failFor = (seconds: number) => {
+    const pod = { name: "web-1", node: "w", reason: "not ready", ageSeconds: seconds, vague: true };
+    const past = { history: History.UNCHANGED, downSeconds: seconds };
+    cluster.workloads = [testWorkload({ ready: 0, failing: [pod], ...past })];
+  };
+  failFor(1);
+  const early = await cluster.run("why");
+  assert.match(early.stdout, /shop\/web has 0 of 2 pods ready[^]*it is new/);
+  assert.deepEqual([early.code, (await cluster.run("status")).code], [0, 0]);
+  failFor(60);
+  const { code, stdout } = await cluster.run("why");
+  assert.match(
+    stdout,
+    /Before: +clusterrole\/dns was edited by “helm”, 14 s earlier\n +Cause: +not known/,
+  );
+  assert.deepEqual([code, (await cluster.run("status")).code], [2, 2]);
 });
 
 Deno.test("talosctl health lets the nodes probe, and waits for a probe that has just failed", async () => {

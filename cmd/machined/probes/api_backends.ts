@@ -3,7 +3,13 @@
  * aggregated APIs, and the operators behind finalizers.
  */
 import { isControlPlane } from "$lib/config/mod.ts";
-import { type Condition, type Endpoints, TYPES } from "$lib/kube/mod.ts";
+import {
+  type Condition,
+  type Endpoints,
+  type Metadata,
+  TYPES,
+  type Webhook,
+} from "$lib/kube/mod.ts";
 import { advice, type Problem } from "$lib/problems/mod.ts";
 import { failure, type ProbeContext, type ProbeResult } from "./context.ts";
 import { stuckNamespaces } from "./namespaces.ts";
@@ -13,19 +19,9 @@ import { API_SERVICE } from "./targets.ts";
 const PAGE = { limit: "250" } as const;
 const WEBHOOK_TYPES = [TYPES.mutatingWebhooks, TYPES.validatingWebhooks];
 
-interface WebhookRule {
-  readonly apiGroups: readonly string[];
-  readonly resources: readonly string[];
-}
-
 interface Webhooks {
-  readonly metadata: { readonly name: string };
-  readonly webhooks?: readonly {
-    readonly name: string;
-    readonly failurePolicy?: string;
-    readonly clientConfig: { readonly service?: { namespace: string; name: string } };
-    readonly rules?: readonly WebhookRule[];
-  }[];
+  readonly metadata: Metadata;
+  readonly webhooks?: readonly Webhook[];
 }
 
 interface ApiService {
@@ -47,7 +43,7 @@ const CONSEQUENCES: Readonly<Record<string, readonly string[]>> = {
   ],
 };
 
-function covers(rules: readonly WebhookRule[], name: string): boolean {
+function covers(rules: NonNullable<Webhook["rules"]>, name: string): boolean {
   const [group, resource] = name.split("/");
   return rules.some(({ apiGroups, resources }) =>
     apiGroups.some((one) => one === group || one === "*") &&

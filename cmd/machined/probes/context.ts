@@ -12,11 +12,6 @@ export interface ProbedMachine extends KubeMachine {
   readonly services: Pick<ServiceManager, "status">;
 }
 
-export type ProbedNode = KubeNode;
-
-/** A pod that is assigned to this node. */
-export type AssignedPod = Pod;
-
 export interface Peer {
   /**
    * The first address of the peer's pod subnet. The tunnel device has this address, so it answers
@@ -26,7 +21,7 @@ export interface Peer {
   /** The address of the peer's machine, outside of the tunnel. */
   readonly host: string;
   /** Only a control plane can read it. */
-  readonly node?: ProbedNode;
+  readonly node?: KubeNode;
 }
 
 /** The network as a running pod sees it. */
@@ -56,7 +51,7 @@ export interface ProbeContext {
    */
   readonly kube: KubeClient;
   /** The Node object of this machine. Probes run only while it is Ready. */
-  readonly node: ProbedNode;
+  readonly node: KubeNode;
   /**
    * Whether the probe runs for a trial. A trial compares results before and after a change, so the
    * probe reports every failure. Otherwise it omits failures that can be intended, such as the
@@ -68,7 +63,7 @@ export interface ProbeContext {
   readonly signal: AbortSignal;
   /** Records why a failure does not count. Returns the result of such a probe. */
   skip(reason: SkipReason): undefined;
-  pods(): Promise<readonly AssignedPod[]>;
+  pods(): Promise<readonly Pod[]>;
   peers(): Promise<readonly Peer[]>;
   /** Starts the probe pod and returns its state, or undefined if the node cannot run it. */
   pod(): Promise<PodState | undefined>;

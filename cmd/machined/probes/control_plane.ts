@@ -4,7 +4,14 @@ import { hostAndPort } from "$lib/codec/ip.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
 import { nodeAddress } from "$lib/health/mod.ts";
 import { HttpError, SecureHttp } from "$lib/http/mod.ts";
-import { type Condition, condition, KubeError, type Pod, TYPES } from "$lib/kube/mod.ts";
+import {
+  type Condition,
+  condition,
+  KubeError,
+  type KubeNode,
+  type Pod,
+  TYPES,
+} from "$lib/kube/mod.ts";
 import { advice, type Problem } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { kubeletTarget } from "../etcd/access.ts";
@@ -13,7 +20,6 @@ import {
   PROBE_NAME,
   PROBE_NAMESPACE,
   type ProbeContext,
-  type ProbedNode,
   type ProbeResult,
   quotingError,
 } from "./context.ts";
@@ -32,7 +38,7 @@ const BROKEN_OFF = /connection reset|handshake timeout|\bEOF\b/;
 export async function kubeletProbe(context: ProbeContext): Promise<ProbeResult> {
   const { config, kube, node, isTrial, signal } = context;
   if (!isControlPlane(config)) return isTrial ? await ownKubelet(context) : undefined;
-  const { items } = await kube.list<ProbedNode>(TYPES.nodes, { limit: `${MAX_KUBELETS}` }, {
+  const { items } = await kube.list<KubeNode>(TYPES.nodes, { limit: `${MAX_KUBELETS}` }, {
     signal,
   });
   const nodes = [node, ...items.filter(({ metadata }) => metadata.name !== node.metadata.name)];

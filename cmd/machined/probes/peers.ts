@@ -15,9 +15,10 @@ import {
 } from "$lib/codec/mod.ts";
 import { exists, readIfPresent } from "$lib/files/mod.ts";
 import { nodeAddress } from "$lib/health/mod.ts";
+import type { KubeNode } from "$lib/kube/mod.ts";
 import { APID_PORT } from "$lib/role/paths.ts";
 import { connects, ping } from "./packets.ts";
-import type { Peer, ProbedNode } from "./context.ts";
+import type { Peer } from "./context.ts";
 
 const TUNNELS = ["flannel.1", "flannel-v6.1"];
 /** The size of a ping that fits the MTU of every link, with IPv4 and IPv6. */
@@ -66,7 +67,7 @@ export function peersIn(
  * Replaces each peer's host address with the address in its Node object. If the tunnel has a wrong
  * address, the peer's machine would otherwise seem to be off.
  */
-export function withNodeAddresses(peers: readonly Peer[], nodes: readonly ProbedNode[]): Peer[] {
+export function withNodeAddresses(peers: readonly Peer[], nodes: readonly KubeNode[]): Peer[] {
   return peers.map((peer) => {
     const node = nodes.find(({ spec }) =>
       spec?.podCIDRs?.some((one) => one.startsWith(`${peer.address}/`))

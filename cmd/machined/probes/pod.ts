@@ -6,17 +6,16 @@ import { pollUntil } from "$lib/clock/mod.ts";
 import { IMAGES, type MachineConfig } from "$lib/config/mod.ts";
 import type { Containerd } from "$lib/containerd/mod.ts";
 import { readIfPresent } from "$lib/files/mod.ts";
+import type { KubeNode, Pod } from "$lib/kube/mod.ts";
 import { STATIC_PODS_DIR } from "$lib/role/paths.ts";
 import { ContainerState } from "$proto/runtime/runtime_pb.ts";
 import { replaceFiles } from "../init/files.ts";
 import {
-  type AssignedPod,
   type PodNetwork,
   type PodState,
   PROBE_NAME,
   PROBE_NAMESPACE,
   type ProbedMachine,
-  type ProbedNode,
 } from "./context.ts";
 
 const POLL_MS = 150;
@@ -67,7 +66,7 @@ const NEEDED_PLACES = 3;
  * Returns whether the node has room for the probe pods. On a full node, the kubelet would evict a
  * user's pod to start a static pod.
  */
-export function hasRoom(node: ProbedNode, pods: readonly AssignedPod[]): boolean {
+export function hasRoom(node: KubeNode, pods: readonly Pod[]): boolean {
   const active = pods.filter(({ metadata, status }) =>
     !["Failed", "Succeeded"].includes(status?.phase ?? "") && !metadata.name.startsWith(PROBE_NAME)
   );

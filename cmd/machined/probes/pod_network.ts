@@ -4,12 +4,12 @@ import { sysctlPath } from "$ffi/kernel.ts";
 import { isInNetwork, parseCidr } from "$lib/codec/mod.ts";
 import { admits, firewallOf, isControlPlane } from "$lib/config/mod.ts";
 import { exists, readIfPresent } from "$lib/files/mod.ts";
+import type { Pod } from "$lib/kube/mod.ts";
 import { type Advice, advice, explaining } from "$lib/problems/mod.ts";
 import { clusterNetwork } from "../config/cluster_network.ts";
 import { containerName, runningContainers } from "../containers/running.ts";
 import { KUBELET_PORT } from "../settings/firewall_ruleset.ts";
 import {
-  type AssignedPod,
   failure,
   type Peer,
   type PodNetwork,
@@ -193,7 +193,7 @@ async function strandedPods({ node, pods }: ProbeContext): Promise<ProbeResult> 
   );
   if (subnets.length === 0 || stranded.length === 0) return undefined;
   // While the user moves to another pod network, its pods have addresses of their own.
-  const ofFlannel = (pod: AssignedPod) => exists(`/var/lib/cni/networks/cbr0/${pod.status?.podIP}`);
+  const ofFlannel = (pod: Pod) => exists(`/var/lib/cni/networks/cbr0/${pod.status?.podIP}`);
   if (!(await Promise.all(stranded.map(ofFlannel))).includes(true)) return undefined;
   return ownFault(
     `the Node has the new subnet ${subnets.join(", ")}, but its pods have their old addresses`,

@@ -1,13 +1,12 @@
 /** Finds changes that cannot work in the running cluster, before they are made. */
 import { canonicalIp, isInNetwork, parseCidr } from "$lib/codec/mod.ts";
 import { isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
-import { TYPES } from "$lib/kube/mod.ts";
+import { type KubeNode, TYPES } from "$lib/kube/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
 import { TRUSTD_PORT } from "$lib/role/paths.ts";
 import { apiServerIps, clusterNetwork, sharedAddressesOf } from "../config/cluster_network.ts";
 import { ETCD_PEER_PORT } from "../etcd/data.ts";
 import { type KubeMachine, ownKube } from "../kubernetes/node/node.ts";
-import type { ProbedNode } from "./context.ts";
 import { lateHarm } from "./late_harm.ts";
 import { connects } from "./packets.ts";
 import { isOn } from "./peers.ts";
@@ -45,7 +44,7 @@ export async function clusterPredictions(
 
 async function listNodes(machine: KubeMachine, signal: AbortSignal) {
   using own = await ownKube(machine);
-  return (await own.kube.list<ProbedNode>(TYPES.nodes, { limit: "100" }, { signal })).items;
+  return (await own.kube.list<KubeNode>(TYPES.nodes, { limit: "100" }, { signal })).items;
 }
 
 /**
@@ -68,7 +67,7 @@ async function addressConflict(address: string, signal: AbortSignal): Promise<Pr
 export function subnetProblems(
   running: MachineConfig,
   next: MachineConfig,
-  nodes: readonly ProbedNode[],
+  nodes: readonly KubeNode[],
 ): Problem[] {
   if (nodes.length === 0) return [];
   const before = clusterNetwork(running);

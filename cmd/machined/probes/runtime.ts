@@ -1,7 +1,7 @@
 /** The probes of the kubelet's and containerd's work on this node. */
 import { type MachineConfig, parseQuantity } from "$lib/config/mod.ts";
 import { parseReference, pullProblem } from "$lib/containerd/mod.ts";
-import { quotable } from "$lib/kube/mod.ts";
+import { type KubeNode, type Pod, quotable } from "$lib/kube/mod.ts";
 import { type Advice, advice, type Problem, problemType, pullAdvice } from "$lib/problems/mod.ts";
 import { lastOutput } from "$lib/service/mod.ts";
 import { hideLogins } from "$lib/text/mod.ts";
@@ -12,11 +12,9 @@ import { lastError } from "../kubernetes/control_plane/pod_faults.ts";
 import { STARTED_MS } from "../kubernetes/control_plane/programs.ts";
 import { explainCniError } from "./cni_faults.ts";
 import {
-  type AssignedPod,
   failure,
   PROBE_NAMESPACE,
   type ProbeContext,
-  type ProbedNode,
   type ProbeProblem,
   type ProbeResult,
   quotingError,
@@ -80,7 +78,7 @@ export async function roomProbe(context: ProbeContext): Promise<ProbeResult> {
 }
 
 /** Returns a problem if the limits of the node leave no room for its pods and for new ones. */
-function limitProblems(node: ProbedNode, assigned: readonly AssignedPod[]): Problem[] {
+function limitProblems(node: KubeNode, assigned: readonly Pod[]): Problem[] {
   for (const resource of ["cpu", "memory"] as const) {
     const left = node.status?.allocatable?.[resource] ?? "";
     if (parseQuantity(left) < Math.max(Number.MIN_VALUE, requested(assigned, resource))) {
@@ -93,7 +91,7 @@ function limitProblems(node: ProbedNode, assigned: readonly AssignedPod[]): Prob
 }
 
 /** Returns the sum of the requests of all running pods, in processors or bytes. */
-function requested(pods: readonly AssignedPod[], resource: string): number {
+function requested(pods: readonly Pod[], resource: string): number {
   const containers = pods.filter(({ status }) => status?.phase === "Running")
     .flatMap(({ spec }) => spec?.containers ?? []);
   return containers
@@ -113,7 +111,7 @@ export function samplesOf(images: readonly string[]): Map<string, string> {
 }
 
 /** Returns the registries of the images that pods cannot pull. */
-function awaitedRegistries(pods: readonly AssignedPod[]): Set<string> {
+function awaitedRegistries(pods: readonly Pod[]): Set<string> {
   const containers = pods.flatMap(({ status }) => [
     ...status?.initContainerStatuses ?? [],
     ...status?.containerStatuses ?? [],

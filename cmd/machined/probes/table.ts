@@ -1,17 +1,15 @@
 /** Lists the probes and runs a round of them, for trials, `talosctl why` and `talosctl health`. */
 import { unlessAborted } from "$lib/clock/mod.ts";
 import { isControlPlane, type ProbeName } from "$lib/config/mod.ts";
-import { condition, TYPES } from "$lib/kube/mod.ts";
+import { condition, type KubeNode, type Pod, TYPES } from "$lib/kube/mod.ts";
 import type { SkipReason } from "$lib/problems/mod.ts";
 import { ownKube } from "../kubernetes/node/node.ts";
 import { listPods } from "../kubernetes/node/pod_specs.ts";
 import { addressProbe } from "./address.ts";
 import { apiBackendsProbe } from "./api_backends.ts";
 import {
-  type AssignedPod,
   type Probe,
   type ProbedMachine,
-  type ProbedNode,
   type ProbeProblem,
   type ProbeResult,
   READ_MS,
@@ -107,9 +105,9 @@ export async function runProbes<Name extends AnyProbeName>(
     using own = await ownKube(machine);
     const { kube, node: name } = own;
     const call = { signal, timeoutMs: READ_MS };
-    const node = await kube.find<ProbedNode>(TYPES.nodes, { name }, call);
+    const node = await kube.find<KubeNode>(TYPES.nodes, { name }, call);
     if (!node || !condition(node.status?.conditions, "Ready")) return [];
-    const pods = once(async () => await listPods(kube, name, signal) as readonly AssignedPod[]);
+    const pods = once(async () => await listPods(kube, name, signal) as readonly Pod[]);
     const pod = once(async () => {
       const mayStart = round.pod.isStarted ||
         readsStaticPods(config) && hasRoom(node, await pods());
@@ -120,7 +118,7 @@ export async function runProbes<Name extends AnyProbeName>(
     const peers = once(async () => {
       const known = await flannelPeers();
       if (known.length === 0 || !isControlPlane(config)) return known;
-      const { items } = await kube.list<ProbedNode>(TYPES.nodes, { limit: `${MAX_NODES}` }, call);
+      const { items } = await kube.list<KubeNode>(TYPES.nodes, { limit: `${MAX_NODES}` }, call);
       return withNodeAddresses(known, items);
     });
     const startMs = performance.now();

@@ -2,7 +2,14 @@
  * Finds pods of other nodes without knowledge of the pod network, and the network policies on the
  * way to them. It reads Services and Endpoints, because a worker may not list the pods of others.
  */
-import { eachObject, type Endpoints, type LabelSelector, selects, TYPES } from "$lib/kube/mod.ts";
+import {
+  eachObject,
+  type Endpoints,
+  type Labels,
+  type LabelSelector,
+  selects,
+  TYPES,
+} from "$lib/kube/mod.ts";
 import { APID_PORT } from "$lib/role/paths.ts";
 import { exemptNamespaces, outsideTerms } from "$lib/workloads/mod.ts";
 import { PROBE_NAMESPACE, type ProbeContext, READ_MS } from "./context.ts";
@@ -13,8 +20,6 @@ export const MAX_PEERS = 5;
 /** Maximum number of Services whose endpoints it reads to find them. */
 const MAX_SERVICES = 20;
 export const API_SERVICE = { namespace: "default", name: "kubernetes" } as const;
-
-type Labels = Readonly<Record<string, string>>;
 
 export interface Service {
   readonly metadata: { readonly name: string; readonly namespace: string };

@@ -2,7 +2,7 @@
  * Finds what a user has changed in the objects of a failing add-on. The node never reverts that, so
  * it advises the command that does.
  */
-import type { Container, KubeObject } from "$lib/kube/mod.ts";
+import type { KubeObject, Metadata, PodSpec } from "$lib/kube/mod.ts";
 import { type Advice, advice } from "$lib/problems/mod.ts";
 import { FIELD_MANAGER } from "./apply.ts";
 
@@ -12,20 +12,9 @@ export interface ObjectPair {
   readonly actual: KubeObject;
 }
 
-interface PodSpec {
-  readonly nodeSelector?: object;
-  readonly containers?: readonly Container[];
-}
-
 interface Spec {
   readonly replicas?: number;
   readonly template?: { readonly spec: PodSpec };
-}
-
-interface FieldManager {
-  readonly manager: string;
-  readonly subresource?: string;
-  readonly time?: string;
 }
 
 /** What a user has changed, and how to revert it. */
@@ -72,7 +61,7 @@ function nameOf({ kind, metadata }: KubeObject): string {
 
 /** Returns when another client has last changed an object, in milliseconds since 1970, or 0. */
 function editedMs({ actual }: ObjectPair): number {
-  const { managedFields = [] } = actual.metadata as { managedFields?: readonly FieldManager[] };
+  const { managedFields = [] } = actual.metadata as Metadata;
   const others = managedFields.filter((one) => one.manager !== FIELD_MANAGER && !one.subresource);
   return Math.max(0, ...others.map(({ time = "" }) => Date.parse(time) || 0));
 }
