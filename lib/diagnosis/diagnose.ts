@@ -31,6 +31,8 @@ export interface Explanation extends Finding {
   readonly hint?: string;
   /** False while it may be a part of a normal start, and end by itself. */
   readonly confirmed: boolean;
+  /** Set for workloads whose pods are starting, without an error so far. */
+  readonly starting?: true;
   /** Whether the node can work in spite of this problem. */
   readonly minor: boolean;
   /** False if the problem is only a symptom. */

@@ -205,6 +205,7 @@ function explanation(code: ProblemCode, group: Group, context: PodContext): Expl
     detail: found.detail + webhooksText(first, verdict),
     remedy: steps.join("; "),
     confirmed: first.isConfirmed,
+    ...group.every(isNormalStart) && { starting: true },
     minor: code === "workload.failing" && isMinor(group),
     causeKnown: verdict.causeKnown,
     since: new Date(context.nowMs - ageSeconds * 1_000).toISOString().replace(/\.\d+/, ""),

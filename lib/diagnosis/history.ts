@@ -39,10 +39,22 @@ function isHistory({ code, consequences }: Explanation): boolean {
   return problemType(code).isHistory === true && consequences.length === 0;
 }
 
-/** Serious causes keep their order. New ones follow, and then minor ones. */
+/** Serious causes keep their order. The others of one rank are sorted by their age. */
 function byImportance(a: Explanation, b: Explanation): number {
-  if (isSerious(a) || isSerious(b)) return Number(isSerious(b)) - Number(isSerious(a));
-  return Number(a.minor) - Number(b.minor) || newestFirst(a, b);
+  if (isSerious(a) && isSerious(b)) return 0;
+  return rank(a) - rank(b) || newestFirst(a, b);
+}
+
+function rank(cause: Explanation): number {
+  if (isSerious(cause)) return 0;
+  // A busy cluster always has pods that have just started. They must not displace a failure.
+  if (cause.starting) return 3;
+  // A new problem of a node can become serious, and can be the reason why a workload fails.
+  return cause.minor || isWorkload(cause) ? 2 : 1;
+}
+
+function isWorkload({ code }: Finding): boolean {
+  return problemType(code).area === "workload";
 }
 
 /** A cause without an age counts as the oldest. */
@@ -79,9 +91,9 @@ function isSymptom(subject: string, cause: Finding, isInReach: boolean): boolean
 }
 
 /** Whether a cause says that pods of an add-on are not ready. */
-function isOfPods(addon: string, { code, subject }: Finding): boolean {
-  if (code === "workload.failing") return subject.endsWith(` kube-system/${addon}`);
-  return OF_NEW_PODS.includes(code) && subject === addon;
+function isOfPods(addon: string, cause: Finding): boolean {
+  if (isWorkload(cause)) return cause.subject.endsWith(` kube-system/${addon}`);
+  return OF_NEW_PODS.includes(cause.code) && cause.subject === addon;
 }
 
 /** Returns a repair as the cause of these symptoms. It is as serious as the first of them. */

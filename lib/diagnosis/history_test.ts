@@ -6,6 +6,7 @@ import { NodeProblemsSchema } from "$proto/inspect/inspect_pb.ts";
 import { diagnose, isSerious } from "./diagnose.ts";
 import type { NodeReport } from "./evidence.ts";
 import { withHistory } from "./history.ts";
+import { diagnoseWorkloads, failingWorkload } from "./testing.ts";
 
 function problem(id: string, seconds: number, more: object = {}) {
   const [code = "", subject = ""] = id.split("/");
@@ -53,6 +54,32 @@ Deno.test("withHistory() puts the newest first among new causes and among minor 
     "logging.unreachable",
     "dns.serverSilent",
   ]);
+});
+
+Deno.test("withHistory() puts a new problem of a node before workloads, and starting pods last", () => {
+  const starting = failingWorkload(
+    { starting: true, reason: "is starting", ageSeconds: 2 },
+    { namespace: "kube-system", name: "starting" },
+  );
+  const fresh = failingWorkload({ ageSeconds: 5 }, { namespace: "kube-system", name: "fresh" });
+  const node = report("a", problem("service.startFailed", 30, { confirmed: false }));
+  const { causes } = diagnoseWorkloads([starting, failingWorkload(), fresh], [node]);
+  assert.deepEqual(causes.map(problemId), [
+    "service.startFailed",
+    "workload.failing/Deployment kube-system/fresh",
+    "workload.failing/Deployment shop/web",
+    "workload.failing/Deployment kube-system/starting",
+  ]);
+});
+
+Deno.test("withHistory() explains the pod of an add-on that a repair has just stopped", () => {
+  const flannel = failingWorkload(
+    { reason: "exits with code 137", ageSeconds: 3 },
+    { kind: "DaemonSet", namespace: "kube-system", name: "kube-flannel", readyNodes: ["w2"] },
+  );
+  const repaired = report("10.0.0.1", problem("node.repaired/kube-flannel", 4));
+  const { causes } = diagnoseWorkloads([flannel], [repaired]);
+  assert.deepEqual(causes.map(problemId), ["node.repaired/kube-flannel"]);
 });
 
 const CASES: readonly [repair: string, symptom: string, node: string, isExplained: boolean][] = [
