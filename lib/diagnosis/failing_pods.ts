@@ -10,7 +10,7 @@ import {
   problemType,
   tableRemedy,
 } from "$lib/problems/mod.ts";
-import { quoted } from "$lib/text/mod.ts";
+import { limitItems, quoted } from "$lib/text/mod.ts";
 import {
   changesBefore,
   type Diagnosis,
@@ -173,9 +173,7 @@ function finding(code: ProblemCode, group: Group): Finding {
 
 function detailText(group: Group): string {
   const [{ workload, pod, isConfirmed }] = group;
-  const [name, ...others] = failingWorkloads(group);
-  const unnamed = others.splice(MAX_NAMED - 1);
-  if (unnamed.length > 0) others.push(`${unnamed.length} more`);
+  const [name, ...others] = limitItems(failingWorkloads(group), MAX_NAMED);
   const also = others.length > 0 ? ` (also: ${others.join(", ")})` : "";
   const update = isConfirmed ? ", and its update is stuck" : ", and is being updated";
   const state = `${name} has ${workload.ready} of ${workload.wanted} pods ready` +

@@ -76,6 +76,18 @@ function withoutLogin(text: string, isUrl: boolean): string {
   return isLogin ? text.slice(end + 1) : text;
 }
 
+/** Returns the first `max` items, followed by one such as `3 more` if it leaves any out. */
+export function limitItems(items: readonly string[], max: number): string[] {
+  if (items.length <= max) return [...items];
+  return [...items.slice(0, max), `${items.length - max} more`];
+}
+
+/** Joins the first `max` items for a sentence, such as `a, b and 3 more`. */
+export function limitedList(items: readonly string[], max: number): string {
+  const shown = items.slice(0, max).join(", ");
+  return items.length <= max ? shown : `${shown} and ${items.length - max} more`;
+}
+
 /** Returns the Levenshtein distance of two words, ignoring case. */
 export function editDistance(a: string, b: string): number {
   const left = a.toLowerCase();

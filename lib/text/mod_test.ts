@@ -3,7 +3,9 @@ import {
   editDistance,
   formatDuration,
   hideLogins,
+  limitedList,
   limitedLog,
+  limitItems,
   logChanges,
   parseDuration,
   printable,
@@ -88,3 +90,10 @@ for (const text of ["", "1", "h", "1 h", "1d", "1h-1m", "--1s", "1.s.2", "999999
     assert.equal(parseDuration(text), undefined);
   });
 }
+
+Deno.test("limitItems() and limitedList() count the items that they leave out, if any", () => {
+  assert.deepEqual(limitItems(["a", "b"], 2), ["a", "b"]);
+  assert.deepEqual(limitItems(["a", "b", "c"], 2), ["a", "b", "1 more"]);
+  assert.equal(limitedList(["a", "b"], 2), "a, b");
+  assert.equal(limitedList(["a", "b", "c"], 2), "a, b and 1 more");
+});

@@ -1,7 +1,7 @@
 /** What must be true before a release is built. */
 import { createPublicKey } from "node:crypto";
 import { join } from "node:path";
-import { messageOf } from "$lib/text/mod.ts";
+import { limitedList, messageOf } from "$lib/text/mod.ts";
 import { isSigner, publicKeyOf, signWith } from "../keys.ts";
 import { run } from "../tools.ts";
 
@@ -45,9 +45,8 @@ export async function cleanCommit(root: string): Promise<string> {
   const changes = (await git("status", "--porcelain", "--untracked-files=normal")).split("\n")
     .filter(Boolean).map((line) => line.slice(3));
   if (changes.length === 0) return commit.trim();
-  const more = changes.length > 3 ? ` and ${changes.length - 3} more` : "";
   throw new Error(
-    `Cannot release: the commit lacks changes of ${changes.slice(0, 3).join(", ")}${more}; ` +
+    `Cannot release: the commit lacks changes of ${limitedList(changes, 3)}; ` +
       "commit them, or use a new clone",
   );
 }

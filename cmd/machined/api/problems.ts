@@ -13,7 +13,7 @@ import { condition, type Lease, TYPES } from "$lib/kube/mod.ts";
 import { type Problem, problemRemedy } from "$lib/problems/mod.ts";
 import { ConfigChange, currentProblems, NODE_UPGRADE, UpgradeStatus } from "$lib/resources/mod.ts";
 import { APID_PORT } from "$lib/role/paths.ts";
-import { hideLogins } from "$lib/text/mod.ts";
+import { hideLogins, limitItems } from "$lib/text/mod.ts";
 import { buildInfo } from "$lib/version/mod.ts";
 import {
   EtcdState,
@@ -231,8 +231,7 @@ async function recentChanges(
   const configs = history.flatMap((spec) => {
     const { number, time, fields, state } = spec;
     if (time === undefined || state === "staged") return [];
-    const more = fields.length > MAX_FIELDS ? [`${fields.length - MAX_FIELDS} more`] : [];
-    const named = [...fields.slice(0, MAX_FIELDS), ...more].join(", ");
+    const named = limitItems(fields, MAX_FIELDS).join(", ");
     const verdict = state === "rolledBack" ? ", rolled back" : "";
     const text = `configuration ${number}${named && ` (${named})`}${verdict}`;
     const ageMs = Math.max(0, clock.now() - Date.parse(time));

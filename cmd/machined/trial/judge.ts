@@ -8,6 +8,7 @@ import {
   type ProblemChecks,
 } from "$lib/resources/mod.ts";
 import { STABLE_SECONDS } from "$lib/rollout/mod.ts";
+import { limitItems } from "$lib/text/mod.ts";
 import type { HealthyParts, Trial } from "../config/state.ts";
 import { ownNodeName } from "../identity/names.ts";
 import type { Settings } from "../settings/setting.ts";
@@ -205,8 +206,7 @@ export function fullCause(
   const isReplaced = ({ id }: Regression) =>
     named.some(({ type, subject }) => subject === id || type.area === id);
   const own = findings?.filter((one) => !isReplaced(one)).map(({ text }) => text) ?? [cause];
-  const more = fields.length > MAX_NAMED ? [`${fields.length - MAX_NAMED} more`] : [];
-  const changed = [...fields.slice(0, MAX_NAMED), ...more].join(", ");
+  const changed = limitItems(fields, MAX_NAMED).join(", ");
   return [...own, ...named.map(rollbackCause), ...changed ? [`changed: ${changed}`] : []].join(
     "; ",
   );

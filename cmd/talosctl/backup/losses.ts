@@ -1,6 +1,6 @@
 /** Says what a restore would undo, by comparing the keys of two databases of etcd. */
 import { type DatabaseContents, restoreRevisionIn } from "$lib/etcd/mod.ts";
-import { printable } from "$lib/text/mod.ts";
+import { limitedList, printable } from "$lib/text/mod.ts";
 
 /**
  * Matches the keys of objects that Kubernetes rewrites all the time, and that no user would miss.
@@ -74,9 +74,8 @@ function describe(effect: string, keys: readonly string[]): string[] {
   const kinds = [...Map.groupBy(keys.map(objectAt), ({ kind }) => kind)]
     .toSorted(([, a], [, b]) => b.length - a.length);
   const lines = kinds.slice(0, MAX_KINDS).map(([kind, objects]) => {
-    const names = objects.slice(0, MAX_NAMES).map(({ name }) => name).join(", ");
-    const more = objects.length > MAX_NAMES ? ` and ${objects.length - MAX_NAMES} more` : "";
-    return `  ${effect}: ${kind} ${names}${more}`;
+    const names = limitedList(objects.map(({ name }) => name), MAX_NAMES);
+    return `  ${effect}: ${kind} ${names}`;
   });
   const others = kinds.slice(MAX_KINDS).map(([kind, { length }]) => `${kind} (${length})`);
   if (others.length > 0) lines.push(`  ${effect}: also ${others.join(", ")}`);

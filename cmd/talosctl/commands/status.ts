@@ -10,7 +10,8 @@ export const statusCommand = tableCommand({
   description: `Show the state of each node of the cluster
 
 Prints a row for each node in --nodes, or else in the whole cluster, also while Kubernetes is down.
-The exit status is that of "talosctl why", which explains the problems. Unlike that command, it starts no pod to test a node.`,
+The exit status is that of "talosctl why", which explains the problems.
+Unlike that command, it starts no pod to test a node.`,
   async run(_flags, session: Session) {
     const client = await session.client();
     const { reports, others = [], notes, diagnosis, pods } = await examine(client, {

@@ -1,6 +1,7 @@
 /** Computes before a run what its configurations do to pods and to the identity of nodes. */
 import { isControlPlane, type MachineConfig, taintOf } from "$lib/config/mod.ts";
 import { hostOfNode, type NodeState } from "$lib/rollout/state.ts";
+import { limitedList } from "$lib/text/mod.ts";
 import { exemptHint } from "$lib/workloads/mod.ts";
 import type { PlacementEffect } from "$proto/cluster/cluster_pb.ts";
 import { staticAddresses } from "../nodes/machine_configs.ts";
@@ -79,8 +80,7 @@ export function nodeEdit(
 const MAX_NAMED = 5;
 
 function listWorkloads(effects: readonly PlacementEffect[]): string {
-  const names = effects.slice(0, MAX_NAMED).map(({ workload }) => workload).join(", ");
-  return effects.length > MAX_NAMED ? `${names} and ${effects.length - MAX_NAMED} more` : names;
+  return limitedList(effects.map(({ workload }) => workload), MAX_NAMED);
 }
 
 export function placementForecast(
