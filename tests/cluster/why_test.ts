@@ -1,4 +1,4 @@
-/** `talosctl why` on one node without Kubernetes. failures_test.ts has the other causes. */
+/** `talosctl why` on one node without Kubernetes. The folder failures has the other causes. */
 import assert from "node:assert/strict";
 import { IMAGES } from "$lib/config/mod.ts";
 import { createCa, hoursMs } from "$lib/pki/mod.ts";
