@@ -3,7 +3,7 @@ import { isValidArgument } from "$lib/problems/mod.ts";
 import { quoted } from "$lib/text/mod.ts";
 import type { ObjectChange, Workload } from "$proto/cluster/cluster_pb.ts";
 import { type Explanation, RECENT_MS, type ShownChange } from "./diagnose.ts";
-import { failingSeconds, type PodFault } from "./pod_faults.ts";
+import { failingSeconds, isSuspect, type PodFault, SLACK_SECONDS } from "./pod_faults.ts";
 
 /** The recent changes in Kubernetes, as a control plane lists them. */
 export interface RecentChanges {
@@ -26,6 +26,15 @@ const ROUNDING_SECONDS = 2;
 const MAX_LINES = 5;
 /** Longer names are cut, so that a change takes about one line. */
 const MAX_NAME_LENGTH = 64;
+
+const WORKLOAD_KINDS: readonly string[] = ["daemonset", "deployment", "statefulset"];
+/** A new object of these kinds only grants something, or has no effect until a pod names it. */
+const PASSIVE_KINDS: readonly string[] = [
+  "clusterrole",
+  "clusterrolebinding",
+  "priorityclass",
+  "runtimeclass",
+];
 
 /** How directly an object acts on what fails. The lowest comes first. */
 const CLOSENESS = { selects: 0, near: 1, possible: 2 } as const;
@@ -57,10 +66,11 @@ export function changesBeforeProblem(problem: Affected, recent: RecentChanges): 
 
 /** Returns undefined for an object that cannot act on what fails. */
 function closeness(
-  { kind, namespace, name, selects, created }: ObjectChange,
+  change: ObjectChange,
   { subject, nodes, faults }: Affected,
   { workloads, nodeOf }: RecentChanges,
 ): number | undefined {
+  const { kind, namespace, name, selects, created } = change;
   const isSelected = ({ workload }: PodFault) => selects.some((at) => workloads[at] === workload);
   if (faults.some(isSelected)) return CLOSENESS.selects;
   if (kind === "node") {
@@ -68,12 +78,24 @@ function closeness(
     return faults.some(({ node }) => node === undefined) ? CLOSENESS.near : undefined;
   }
   if (kind === "namespace") return name === "kube-system" ? CLOSENESS.near : undefined;
+  if (created && PASSIVE_KINDS.includes(kind)) return undefined;
   if (namespace === "") return name === subject ? CLOSENESS.selects : CLOSENESS.possible;
   if (namespace === "kube-system") return name === subject ? CLOSENESS.selects : CLOSENESS.near;
-  // A tenant's objects are shown only for its own pods. A new Service breaks none of them.
-  const isInNamespace = faults.some(({ workload }) => workload.namespace === namespace);
-  const isHarmless = kind === "configmap" || kind === "service" && created;
-  return isInNamespace && !isHarmless ? CLOSENESS.near : undefined;
+  return faults.some((fault) => mayAffect(change, fault)) ? CLOSENESS.near : undefined;
+}
+
+/** Whether an object of a tenant can have broken a pod that it does not select. */
+function mayAffect(change: ObjectChange, fault: PodFault): boolean {
+  const { kind, namespace, name, created, ageSeconds } = change;
+  const { workload } = fault;
+  if (namespace !== workload.namespace || kind === "configmap") return false;
+  const isWorkload = WORKLOAD_KINDS.includes(kind);
+  const isNewService = kind === "service" && created;
+  if (!isWorkload && !isNewService) return true;
+  // Other parts of the application count only if they have changed while this one worked.
+  const isItself = kind === workload.kind.toLowerCase() && name === workload.name;
+  const isLater = ageSeconds < workload.ageSeconds - SLACK_SECONDS;
+  return !isItself && isLater && !isSuspect(fault);
 }
 
 function describeChange({ kind, namespace, name, manager, created }: ObjectChange): string {

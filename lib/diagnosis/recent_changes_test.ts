@@ -42,9 +42,25 @@ Deno.test("changesBeforeProblem() leaves out what is later, older or in another 
     edit("clusterrole/older", 400),
     edit("node/w2", 5),
     edit("namespace/hr", 5),
+    edit("priorityclass/unused", 5, { created: true }),
     edit("networkpolicy/deny", 5, { namespace: "hr", selects: [1] }),
   ];
   assert.deepEqual(objectsBefore(...changes), []);
+});
+
+Deno.test("changesBeforeProblem() lists other parts of the application only for an unchanged workload", () => {
+  const shop = { namespace: "shop" };
+  const changes = [
+    edit("deployment/db", 5, shop),
+    edit("service/cache", 6, { ...shop, created: true }),
+    edit("deployment/web", 7, shop),
+    edit("service/web", 200, { ...shop, created: true }),
+  ];
+  const before = (more: object) =>
+    diagnoseWorkloads([failingWorkload({}, { ...more, ageSeconds: 321 })], [], changes).causes[0]
+      ?.changes.map(({ description }) => description.replace(/ .*/, ""));
+  assert.deepEqual(before(UNCHANGED), ["deployment/db", "service/cache"]);
+  assert.deepEqual(before({}), []);
 });
 
 Deno.test("changesBeforeProblem() gives a problem of a node the changes, and quotes foreign names", () => {

@@ -65,6 +65,7 @@ const KINDS = {
   service: { type: TYPES.services },
   daemonset: { type: TYPES.daemonSets },
   deployment: { type: TYPES.deployments },
+  statefulset: { type: TYPES.statefulSets },
   networkpolicy: { type: TYPES.networkPolicies, hasSelector: true },
   resourcequota: { type: coreType("resourcequotas") },
   limitrange: { type: coreType("limitranges") },
@@ -77,6 +78,9 @@ const ALL_KINDS = Object.keys(KINDS) as Kind[];
 const TENANT_KINDS: readonly Kind[] = [
   "configmap",
   "service",
+  "daemonset",
+  "deployment",
+  "statefulset",
   "networkpolicy",
   "resourcequota",
   "limitrange",

@@ -27,10 +27,12 @@ containerTest("why exits with 0 and lists few changes while a cluster is busy", 
   await using shop = await Shop.start({ workers: 1 });
   const { kubectl } = shop.cluster;
   await kubectl.print(["-n", "kube-system", "create", "configmap", "busy"]);
-  // These are more changes than fit under "Before".
+  // The edits of these roles are more changes than fit under "Before".
   for (const role of ["busy", ...ROLES]) {
     await kubectl.print(["create", "clusterrole", role, "--verb=get", "--resource=pods"]);
   }
+  await systemClock.sleep(1_000);
+  await kubectl.print(["label", "clusterroles", ...ROLES, "edited=true"]);
   await editObjects(shop);
   // It gives each call something with the lines "Before". It has never worked, so it is minor.
   await using _waiting = await shop.apply([workload("waiting", { probe: "false" })]);
