@@ -63,6 +63,14 @@ const HINTS: readonly Hint[] = [
     verdict: slowAdmission,
   },
   {
+    source: "controller",
+    message: /is forbidden: /,
+    verdict: (fault) =>
+      isSuspect(fault)
+        ? { ...known(change(fault)), blamesWorkload: true }
+        : known(advice("workload.correctRefusal"), inspect(fault)),
+  },
+  {
     source: "kubelet",
     message:
       /^MountVolume\..*(No such device(?! or)|unknown filesystem|helper program|registered CSI)/,

@@ -39,6 +39,13 @@ for (
       true,
     ],
     ["a container that imitates a policy", { reason: POLICY }, {}, EDIT, true],
+    [
+      "a refusal of an unchanged workload",
+      refused('pods "a" is forbidden: no PriorityClass with name b was found'),
+      UNCHANGED,
+      /^the workload is unchanged, .*events --types=Warning"$/,
+      true,
+    ],
     ["a missing mount helper", { reason: MOUNT }, {}, /^the node lacks the driver[^"]*$/, true],
     ["a container that imitates it", { reason: `container a exits: ${MOUNT}` }, {}, EDIT, true],
     [

@@ -39,6 +39,10 @@ export const WORKLOAD_ADVICE = {
     args: { namespace: "name", service: "name" },
     givenBy: "talosctl",
   },
+  "workload.correctRefusal": {
+    text: "the workload is unchanged, so look at the object or the rule that the refusal names",
+    givenBy: "talosctl",
+  },
   "workload.makeRoom": {
     text: "add a node, remove pods, or raise maxPods in machine.kubelet.extraConfig",
     givenBy: "talosctl",
