@@ -24,6 +24,7 @@ export interface Metadata {
   readonly resourceVersion?: string;
   readonly creationTimestamp?: string;
   readonly deletionTimestamp?: string;
+  readonly finalizers?: readonly string[];
   readonly labels?: Labels;
   readonly annotations?: Labels;
   readonly ownerReferences?: readonly { readonly kind: string; readonly name: string }[];

@@ -103,12 +103,14 @@ export async function explain(
   const failing: FailingPod[] = [];
   const pasts: PodPast[] = [];
   let lastReadyMs = 0;
+  let held: Pod | undefined;
   for await (const pod of eachObject<Pod>(kube, TYPES.pods, select, call)) {
     if (ownerOf(pod) !== workloadId(workload)) continue;
     // A pod that is being replaced shows that the workload has just had a ready one.
     const ready = conditionOf(pod, "Ready");
     const readyMs = ready?.status === "True" ? nowMs : Date.parse(ready?.lastTransitionTime ?? "");
     if (readyMs > lastReadyMs) lastReadyMs = readyMs;
+    if (isHeldByFinalizer(pod, nowMs)) held ??= pod;
     if (isOver(pod)) continue;
     evidence.skipped.addIfOversized(namespace, `Pod ${namespace}/${pod.metadata.name}`, pod);
     if (readySinceMs(pod) !== undefined) readyNodes.add(pod.spec?.nodeName ?? "");
@@ -116,6 +118,11 @@ export async function explain(
       failing.push(await explainPod(pod, evidence, nowMs));
       pasts.push(podPast(pod));
     }
+  }
+  // A StatefulSet cannot replace a pod as long as one with that name exists.
+  if (held && workload.kind === "StatefulSet") {
+    failing.push(explainHeldPod(held, nowMs));
+    pasts.push({ ...podPast(held), hasWorked: true });
   }
   const missing = await explainMissingPod(workload, evidence, nowMs, failing.length > 0);
   for (const { ageSeconds } of missing) {
@@ -133,6 +140,24 @@ export async function explain(
     downSeconds: isDown ? secondsSince(downMs, nowMs) : 0,
     exceedsBaseline,
   };
+}
+
+/** Whether a deleted pod has had its time to stop, and a finalizer still keeps the object. */
+function isHeldByFinalizer({ metadata }: Pod, nowMs: number): boolean {
+  const { deletionTimestamp = "", finalizers = [] } = metadata;
+  return finalizers.length > 0 && Date.parse(deletionTimestamp) < nowMs;
+}
+
+function explainHeldPod({ metadata, spec }: Pod, nowMs: number): FailingPod {
+  const { name, deletionTimestamp = "", finalizers = [] } = metadata;
+  return create(FailingPodSchema, {
+    name,
+    node: spec?.nodeName ?? "",
+    reason: quotable(
+      `it stays Terminating until its finalizers are gone: ${finalizers.join(", ")}`,
+    ),
+    ageSeconds: secondsSince(Date.parse(deletionTimestamp), nowMs),
+  });
 }
 
 async function explainPod(pod: Pod, evidence: Evidence, nowMs: number): Promise<FailingPod> {

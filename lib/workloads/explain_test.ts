@@ -7,8 +7,8 @@ import { NOW_MS, secondsAgo, testPod, testWorkload } from "./testing.ts";
 
 const DAY = 86_400;
 
-/** Explains a Deployment of one day without a ready pod. `message` is the warning of its pod. */
-function explained(pods: Pod[], message?: string) {
+/** Explains a workload of one day without a ready pod. `message` is the warning of its pod. */
+function explained(pods: Pod[], message?: string, kind = "Deployment") {
   const warning = {
     metadata: { name: "event", creationTimestamp: secondsAgo(1) },
     involvedObject: { uid: "u1" },
@@ -19,8 +19,8 @@ function explained(pods: Pod[], message?: string) {
     Promise.resolve({ items: lists[plural], metadata: {} });
   const evidence = new Evidence({ list } as unknown as KubeClient, {}, new SkippedObjects());
   const metadata = { name: "web", namespace: "shop", creationTimestamp: secondsAgo(DAY) };
-  const workload = toUnavailable({ kind: "Deployment", metadata, spec: { template: {} } });
-  return explain(workload, testWorkload({ ready: 0 }), evidence, NOW_MS);
+  const workload = toUnavailable({ kind, metadata, spec: { template: {} } });
+  return explain(workload, testWorkload({ kind, ready: 0 }), evidence, NOW_MS);
 }
 
 function unreadyFor(seconds: number, age = DAY): Pod {
@@ -38,6 +38,17 @@ Deno.test("explain() counts an outage from the last ready pod, and none without 
   assert.equal(await downSeconds(unreadyFor(500), unreadyFor(70)), 70);
   assert.equal(await downSeconds(unreadyFor(500), replaced), 0);
   assert.equal(await downSeconds(unreadyFor(DAY)), 0);
+});
+
+Deno.test("explain() names the finalizer that keeps a StatefulSet from replacing a pod", async () => {
+  const ownerReferences = [{ kind: "StatefulSet", name: "web" }];
+  const reasons = async (deletedSeconds: number) => {
+    const deletionTimestamp = secondsAgo(deletedSeconds);
+    const pod = testPod({ metadata: { ownerReferences, deletionTimestamp, finalizers: ["a/b"] } });
+    return (await explained([pod], undefined, "StatefulSet")).failing.map(({ reason }) => reason);
+  };
+  assert.deepEqual(await reasons(5), ["it stays Terminating until its finalizers are gone: a/b"]);
+  assert.deepEqual(await reasons(-5), ["a pod is missing, and Kubernetes gives no reason"]);
 });
 
 Deno.test("explain() marks a reason as vague unless it quotes an error", async () => {
