@@ -3,9 +3,7 @@
  * user's conditions, the lock of the cluster, no new problem, and the workloads ready as before.
  */
 import { create } from "@bufbuild/protobuf";
-import { asWorkerAnswer } from "$lib/diagnosis/claims.ts";
-import { isSerious } from "$lib/diagnosis/diagnose.ts";
-import { observations } from "$lib/diagnosis/evidence.ts";
+import { asWorkerAnswer, isSerious, observations } from "$lib/diagnosis/mod.ts";
 import type { KubeClient } from "$lib/kube/mod.ts";
 import { CONTROLLER_MANAGER, type PoolBaseline, type PoolSpec } from "$lib/pool/mod.ts";
 import type { ProblemCode } from "$lib/problems/mod.ts";

@@ -34,7 +34,8 @@ Deno.test("nodeFacts() reads the release from osImage", () => {
 });
 
 Deno.test("trimNode() keeps the labels and the fields that nodeFacts() reads, and drops the image list", () => {
-  const node = { apiVersion: "v1", kind: "Node", ...testNode("one", "a") };
+  const { metadata, ...rest } = testNode("one", "a");
+  const node = { apiVersion: "v1", kind: "Node", metadata: { ...metadata }, ...rest };
   const images = Array.from({ length: 50 }, (_, at) => ({ names: [`image-${at}`], sizeBytes: 1 }));
   const kept = trimNode({ ...node, status: { ...node.status, images } });
   assert.deepEqual(nodeFacts(kept), nodeFacts(node));

@@ -1,7 +1,11 @@
 /** The state of the nodes during a run, and what has become worse since its start. */
-import { diagnose, type Diagnosis } from "$lib/diagnosis/diagnose.ts";
-import { hasQuorum } from "$lib/diagnosis/etcd_clusters.ts";
-import { type NodeReport, observations } from "$lib/diagnosis/evidence.ts";
+import {
+  diagnose,
+  type Diagnosis,
+  hasQuorum,
+  type NodeReport,
+  observations,
+} from "$lib/diagnosis/mod.ts";
 import { problemId } from "$lib/problems/mod.ts";
 import type { MachineStatusSpec } from "$lib/resources/mod.ts";
 import { type KubernetesNode } from "$proto/inspect/inspect_pb.ts";

@@ -1,5 +1,5 @@
 /** What has become worse since the start of a run, and how long that may last. */
-import type { Diagnosis, Explanation } from "$lib/diagnosis/diagnose.ts";
+import type { Diagnosis, Explanation } from "$lib/diagnosis/mod.ts";
 import { printable } from "$lib/text/mod.ts";
 import { workloadId } from "$lib/workloads/mod.ts";
 import type { Workload } from "$proto/cluster/cluster_pb.ts";

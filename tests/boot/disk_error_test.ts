@@ -2,7 +2,7 @@
 // @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import type { Diagnosis } from "$lib/diagnosis/diagnose.ts";
+import type { Diagnosis } from "$lib/diagnosis/mod.ts";
 import { run } from "../../mkimage/tools.ts";
 import { bootTest } from "../support/boot_test_case.ts";
 import { BOOTED } from "../support/disk_node.ts";

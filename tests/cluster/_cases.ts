@@ -1,8 +1,7 @@
 /** What the tables of harmful changes, valid changes and failures have in common. */
 import assert from "node:assert/strict";
 import { IMAGES, type MachineConfig, parseConfig } from "$lib/config/mod.ts";
-import type { Explanation } from "$lib/diagnosis/diagnose.ts";
-import type { DiagnosisWithHistory } from "$lib/diagnosis/history.ts";
+import type { DiagnosisWithHistory, Explanation } from "$lib/diagnosis/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { say } from "../support/served_images.ts";
 import { at, bootWith, HOST } from "./_why.ts";

@@ -1,8 +1,7 @@
 /** Causes failures on container nodes, and asks `talosctl why` about them. */
 import assert from "node:assert/strict";
 import { applyPatch, type PatchOperation } from "$lib/config/mod.ts";
-import { isSerious } from "$lib/diagnosis/diagnose.ts";
-import type { DiagnosisWithHistory } from "$lib/diagnosis/history.ts";
+import { type DiagnosisWithHistory, isSerious } from "$lib/diagnosis/mod.ts";
 import { hoursMs, issueServerLeaf, type PemPair, sans, tlsKey } from "$lib/pki/mod.ts";
 import type { ProblemCode } from "$lib/problems/mod.ts";
 import { run } from "../../cmd/talosctl/cluster/containers/host_tools.ts";

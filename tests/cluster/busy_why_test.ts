@@ -2,7 +2,7 @@
 // @size long
 import assert from "node:assert/strict";
 import { systemClock } from "$lib/clock/mod.ts";
-import { isSerious } from "$lib/diagnosis/diagnose.ts";
+import { isSerious } from "$lib/diagnosis/mod.ts";
 import { keepDeploying, repeat } from "./_busy.ts";
 import { describe } from "./_cases.ts";
 import { Shop, workload } from "./_shop.ts";

@@ -6,7 +6,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { KUBERNETES_VERSION } from "$lib/config/mod.ts";
-import { isSerious } from "$lib/diagnosis/diagnose.ts";
+import { isSerious } from "$lib/diagnosis/mod.ts";
 import { CONTROL_PLANE, PROXY } from "../../cmd/talosctl/kubernetes/images.ts";
 import { ContainerCluster, containerTest, eventually, VIP } from "./containers.ts";
 import { dropPackets, why } from "./_why.ts";

@@ -1,6 +1,6 @@
 /** What a kubelet or a tenant writes into Kubernetes is quoted, and gets into no command. */
 import assert from "node:assert/strict";
-import type { Diagnosis } from "$lib/diagnosis/diagnose.ts";
+import type { Diagnosis } from "$lib/diagnosis/mod.ts";
 import type { Pod } from "$lib/kube/mod.ts";
 import { type Problem, problemRemedy } from "$lib/problems/mod.ts";
 import { testWorkload } from "$lib/workloads/testing.ts";

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { Code } from "@connectrpc/connect";
 import { applyPatch, IMAGES } from "$lib/config/mod.ts";
-import type { Diagnosis } from "$lib/diagnosis/diagnose.ts";
+import type { Diagnosis } from "$lib/diagnosis/mod.ts";
 import { snapshot } from "$lib/etcd/mod.ts";
 import { TestEtcd, testsWith } from "$lib/etcd/testing.ts";
 import { keyFingerprint } from "$lib/grpc/mod.ts";

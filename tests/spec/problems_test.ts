@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import { Code, ConnectError } from "@connectrpc/connect";
-import type { Diagnosis } from "$lib/diagnosis/diagnose.ts";
+import type { Diagnosis } from "$lib/diagnosis/mod.ts";
 import { PROBLEM_TYPES, type ProblemCode } from "$lib/problems/mod.ts";
 import { testWorkload } from "$lib/workloads/testing.ts";
 import {

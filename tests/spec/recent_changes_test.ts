@@ -3,9 +3,7 @@
 import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";
 import { eventually } from "$lib/clock/testing.ts";
-import { type Explanation, isSerious } from "$lib/diagnosis/diagnose.ts";
-import { withPodFaults } from "$lib/diagnosis/failing_pods.ts";
-import { podFaults } from "$lib/diagnosis/pod_faults.ts";
+import { type Explanation, isSerious, podFaults, withPodFaults } from "$lib/diagnosis/mod.ts";
 import { testsWith } from "$lib/etcd/testing.ts";
 import { type KubeClient, type KubeObject, type Pod, TYPES } from "$lib/kube/mod.ts";
 import { readWorkloads } from "$lib/workloads/mod.ts";

@@ -3,7 +3,7 @@ import { isIP } from "node:net";
 import { join } from "node:path";
 import { UsageError } from "$lib/cli/mod.ts";
 import { retry } from "$lib/clock/mod.ts";
-import type { NodeReport } from "$lib/diagnosis/evidence.ts";
+import type { NodeReport } from "$lib/diagnosis/mod.ts";
 import { checkDatabase, type DatabaseContents, readContents } from "$lib/etcd/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";

@@ -1,6 +1,5 @@
 /** Moves a control plane with the data of another etcd cluster into the one that has a quorum. */
-import { clusterOf, hasQuorum, isReplaced } from "$lib/diagnosis/etcd_clusters.ts";
-import type { NodeReport } from "$lib/diagnosis/evidence.ts";
+import { clusterOf, hasQuorum, isReplaced, type NodeReport } from "$lib/diagnosis/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { ask, askCluster } from "../nodes/reports.ts";

@@ -1,7 +1,6 @@
 /** Replaces the data of etcd on all control planes. All checks come before the first change. */
 import { secretsOf } from "$lib/config/mod.ts";
-import { hasQuorum } from "$lib/diagnosis/etcd_clusters.ts";
-import { isUntrusted, type NodeReport } from "$lib/diagnosis/evidence.ts";
+import { hasQuorum, isUntrusted, type NodeReport } from "$lib/diagnosis/mod.ts";
 import { clusterIdsIn, type DatabaseContents } from "$lib/etcd/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";

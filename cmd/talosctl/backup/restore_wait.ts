@@ -1,7 +1,6 @@
 /** Checks the result of a restore, before a command says that the cluster is restored. */
 import { durationMs } from "@bufbuild/protobuf/wkt";
-import { hasQuorum } from "$lib/diagnosis/etcd_clusters.ts";
-import { listedMembers, type NodeReport } from "$lib/diagnosis/evidence.ts";
+import { hasQuorum, listedMembers, type NodeReport } from "$lib/diagnosis/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";

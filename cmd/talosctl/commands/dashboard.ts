@@ -1,7 +1,6 @@
 import { flag, parseDurationMs } from "$lib/cli/mod.ts";
 import { systemClock } from "$lib/clock/mod.ts";
-import { diagnose } from "$lib/diagnosis/diagnose.ts";
-import { withHistory } from "$lib/diagnosis/history.ts";
+import { diagnose, withHistory } from "$lib/diagnosis/mod.ts";
 import type { Client } from "../client/client.ts";
 import { collect, NO_HISTORY, type NodeHistory, withSample } from "../dashboard/sample.ts";
 import {

@@ -1,6 +1,6 @@
 import { durationFromMs } from "@bufbuild/protobuf/wkt";
 import { flag, parseDurationMs } from "$lib/cli/mod.ts";
-import { type Explanation, isSerious } from "$lib/diagnosis/diagnose.ts";
+import { type Explanation, isSerious } from "$lib/diagnosis/mod.ts";
 import { waitFor } from "$lib/health/mod.ts";
 import { PROBLEM_TYPES, type ProblemCode } from "$lib/problems/mod.ts";
 import { printable } from "$lib/text/mod.ts";

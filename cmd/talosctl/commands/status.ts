@@ -1,6 +1,5 @@
 import { ExitStatus } from "$lib/cli/mod.ts";
-import { isSerious } from "$lib/diagnosis/diagnose.ts";
-import { failingWorkloads } from "$lib/diagnosis/pod_faults.ts";
+import { failingWorkloads, isSerious } from "$lib/diagnosis/mod.ts";
 import { examine } from "../nodes/examine.ts";
 import { nodeStatuses, statusRows } from "../output/status.ts";
 import { clusterFlags, type Session, tableCommand } from "../session.ts";

@@ -1,6 +1,5 @@
 import { ExitStatus, flag } from "$lib/cli/mod.ts";
-import { type Diagnosis, isSerious } from "$lib/diagnosis/diagnose.ts";
-import type { NodeReport } from "$lib/diagnosis/evidence.ts";
+import { type Diagnosis, isSerious, type NodeReport } from "$lib/diagnosis/mod.ts";
 import { SKIP_REASONS } from "$lib/problems/mod.ts";
 import { type Examination, examine, examineInMaintenance } from "../nodes/examine.ts";
 import { diagnosisLines, historyLines } from "../output/diagnosis.ts";

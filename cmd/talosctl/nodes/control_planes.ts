@@ -1,5 +1,5 @@
 /** Finds the control planes of a cluster, also without etcd and Kubernetes. */
-import type { NodeReport } from "$lib/diagnosis/evidence.ts";
+import type { NodeReport } from "$lib/diagnosis/mod.ts";
 import type { Members } from "$lib/health/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";

@@ -2,8 +2,7 @@
  * Examines a cluster for `why`, `status` and `health`. They all get the same diagnosis, and differ
  * only in what they leave out.
  */
-import { diagnose } from "$lib/diagnosis/diagnose.ts";
-import { type DiagnosisWithHistory, withHistory } from "$lib/diagnosis/history.ts";
+import { diagnose, type DiagnosisWithHistory, withHistory } from "$lib/diagnosis/mod.ts";
 import type { Client } from "../client/client.ts";
 import { diagnoseWithPods, type PodReport } from "./failing_pods.ts";
 import { ask, askNodes, type Reports, withProbes } from "./reports.ts";

@@ -1,9 +1,14 @@
 /** Asks a control plane which of the user's pods fail. */
-import { diagnose, type Diagnosis } from "$lib/diagnosis/diagnose.ts";
-import { kubernetesNodeOf, listedMembers } from "$lib/diagnosis/evidence.ts";
-import { withPodFaults } from "$lib/diagnosis/failing_pods.ts";
-import { type PodFault, podFaults } from "$lib/diagnosis/pod_faults.ts";
-import type { RecentChanges } from "$lib/diagnosis/recent_changes.ts";
+import {
+  diagnose,
+  type Diagnosis,
+  kubernetesNodeOf,
+  listedMembers,
+  type PodFault,
+  podFaults,
+  type RecentChanges,
+  withPodFaults,
+} from "$lib/diagnosis/mod.ts";
 import { problemType } from "$lib/problems/mod.ts";
 import { skippedText } from "$lib/workloads/mod.ts";
 import { ClusterService, WorkloadsRequest_Changes as Changes } from "$proto/cluster/cluster_pb.ts";

@@ -1,8 +1,11 @@
 /** Compares a node on which pods fail with one on which they work. */
 import { formatPath, parseConfig, planChange } from "$lib/config/mod.ts";
-import type { Explanation } from "$lib/diagnosis/diagnose.ts";
-import { kubernetesNodeOf, type NodeReport } from "$lib/diagnosis/evidence.ts";
-import type { PodFault } from "$lib/diagnosis/pod_faults.ts";
+import {
+  type Explanation,
+  kubernetesNodeOf,
+  type NodeReport,
+  type PodFault,
+} from "$lib/diagnosis/mod.ts";
 import type { Client } from "../client/client.ts";
 import { readConfig } from "./machine_configs.ts";
 

@@ -1,6 +1,5 @@
 /** Asks nodes what keeps a service from starting, for the commands that start one. */
-import { diagnose, type Diagnosis, type Explanation } from "$lib/diagnosis/diagnose.ts";
-import type { NodeReport } from "$lib/diagnosis/evidence.ts";
+import { diagnose, type Diagnosis, type Explanation, type NodeReport } from "$lib/diagnosis/mod.ts";
 import { problemId, problemType } from "$lib/problems/mod.ts";
 import type { Client } from "../client/client.ts";
 import { ask } from "./reports.ts";

@@ -1,14 +1,15 @@
 /** Asks the nodes of a cluster for their problems and their state. */
 import { durationMs } from "@bufbuild/protobuf/wkt";
-import { asWorkerAnswer, withoutForeignAddresses } from "$lib/diagnosis/claims.ts";
 import {
+  asWorkerAnswer,
   isUntrusted,
   kubernetesNodeOf,
   listedMembers,
   needsEvidence,
   type NodeReport,
+  withoutForeignAddresses,
   withoutMixups,
-} from "$lib/diagnosis/evidence.ts";
+} from "$lib/diagnosis/mod.ts";
 import {
   EtcdState,
   InspectService,

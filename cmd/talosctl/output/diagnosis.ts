@@ -1,7 +1,11 @@
 /** Prints a diagnosis in a few lines. */
-import type { Diagnosis, Explanation, Finding } from "$lib/diagnosis/diagnose.ts";
-import type { DiagnosisWithHistory } from "$lib/diagnosis/history.ts";
-import { quotation } from "$lib/diagnosis/remedy.ts";
+import {
+  type Diagnosis,
+  type DiagnosisWithHistory,
+  type Explanation,
+  type Finding,
+  quotation,
+} from "$lib/diagnosis/mod.ts";
 import { problemType } from "$lib/problems/mod.ts";
 import { printable, quoted } from "$lib/text/mod.ts";
 

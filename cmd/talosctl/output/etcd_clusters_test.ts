@@ -1,7 +1,6 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
-import { diagnose, isSerious } from "$lib/diagnosis/diagnose.ts";
-import { needsEvidence, type NodeReport } from "$lib/diagnosis/evidence.ts";
+import { diagnose, isSerious, needsEvidence, type NodeReport } from "$lib/diagnosis/mod.ts";
 import { EtcdState, NodeProblemsSchema } from "$proto/inspect/inspect_pb.ts";
 import { clusterToJoin } from "../backup/rejoin.ts";
 import { nodeStatuses } from "./status.ts";

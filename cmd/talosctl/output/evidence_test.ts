@@ -1,8 +1,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { durationFromMs } from "@bufbuild/protobuf/wkt";
-import { diagnose } from "$lib/diagnosis/diagnose.ts";
-import type { NodeReport } from "$lib/diagnosis/evidence.ts";
+import { diagnose, type NodeReport } from "$lib/diagnosis/mod.ts";
 import { PROBLEM_TYPES, type ProblemCode } from "$lib/problems/mod.ts";
 import { EtcdState, NodeProblemsSchema } from "$proto/inspect/inspect_pb.ts";
 import { nodeStatuses, statusRows } from "./status.ts";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import type { NodeReport } from "$lib/diagnosis/evidence.ts";
+import type { NodeReport } from "$lib/diagnosis/mod.ts";
 import {
   diagnoseWorkloads,
   failingWorkload as failing,

@@ -1,7 +1,12 @@
 /** The state of a cluster, with one row for each node. */
-import { type Diagnosis, isSerious } from "$lib/diagnosis/diagnose.ts";
-import { clusterProblem, isReplaced } from "$lib/diagnosis/etcd_clusters.ts";
-import { kubernetesNodeOf, type NodeReport } from "$lib/diagnosis/evidence.ts";
+import {
+  clusterProblem,
+  type Diagnosis,
+  isReplaced,
+  isSerious,
+  kubernetesNodeOf,
+  type NodeReport,
+} from "$lib/diagnosis/mod.ts";
 import { EtcdState } from "$proto/inspect/inspect_pb.ts";
 
 /**

@@ -1,6 +1,6 @@
 /** Runs a rollout for the commands that take their nodes from the talosconfig or from `--nodes`. */
 import type { Values } from "$lib/cli/mod.ts";
-import type { NodeReport } from "$lib/diagnosis/evidence.ts";
+import type { NodeReport } from "$lib/diagnosis/mod.ts";
 import { answers } from "$lib/rollout/state.ts";
 import type { Client } from "../client/client.ts";
 import { NodesError } from "../client/errors.ts";

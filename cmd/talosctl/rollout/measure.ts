@@ -1,8 +1,7 @@
 /** Measures what works in a cluster before a run, and decides what the run has to check. */
 import { durationMs } from "@bufbuild/protobuf/wkt";
 import { retry } from "$lib/clock/mod.ts";
-import { hasQuorum } from "$lib/diagnosis/etcd_clusters.ts";
-import { listedMembers } from "$lib/diagnosis/evidence.ts";
+import { hasQuorum, listedMembers } from "$lib/diagnosis/mod.ts";
 import { requiredWorkloads, RUNNING_SECONDS, STABLE_SECONDS } from "$lib/rollout/mod.ts";
 import { answers, type NodeState } from "$lib/rollout/state.ts";
 import type { Baseline } from "$lib/rollout/symptoms.ts";

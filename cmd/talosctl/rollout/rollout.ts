@@ -7,7 +7,7 @@
  * 4. If it does not, the run puts back the configurations that it has changed, the newest first.
  */
 import { retry, systemClock } from "$lib/clock/mod.ts";
-import { hasQuorum } from "$lib/diagnosis/etcd_clusters.ts";
+import { hasQuorum } from "$lib/diagnosis/mod.ts";
 import type { ClusterLock } from "$lib/rollout/mod.ts";
 import type { NodeState } from "$lib/rollout/state.ts";
 import { formatDuration, logChanges } from "$lib/text/mod.ts";

@@ -2,7 +2,7 @@
  * Keeps a run from spreading a bad change of an earlier run, which was killed before its undo. A
  * run has no memory, so this reads the history of the nodes. It has no side effects.
  */
-import { type Explanation, isSerious } from "$lib/diagnosis/diagnose.ts";
+import { type Explanation, isSerious } from "$lib/diagnosis/mod.ts";
 import { canCause, problemType } from "$lib/problems/mod.ts";
 import type { ConfigChangeSpec } from "$lib/resources/mod.ts";
 import { lossText } from "$lib/rollout/mod.ts";

@@ -1,8 +1,6 @@
 /** Reads the state of the nodes of a run, and says what they are busy with. */
 import { durationMs } from "@bufbuild/protobuf/wkt";
-import { withoutForeignAddresses } from "$lib/diagnosis/claims.ts";
-import { hasQuorum } from "$lib/diagnosis/etcd_clusters.ts";
-import { kubernetesNodeOf } from "$lib/diagnosis/evidence.ts";
+import { hasQuorum, kubernetesNodeOf, withoutForeignAddresses } from "$lib/diagnosis/mod.ts";
 import type { NodeState } from "$lib/rollout/state.ts";
 import type { Client } from "../client/client.ts";
 import { failureOf } from "../client/errors.ts";

@@ -2,7 +2,7 @@
  * The decisions of a run about its symptoms: whether one has lasted too long, and whether the run
  * is to blame. It has no side effects.
  */
-import type { Explanation } from "$lib/diagnosis/diagnose.ts";
+import type { Explanation } from "$lib/diagnosis/mod.ts";
 import { problemType } from "$lib/problems/mod.ts";
 import { newProblems, type NodeState } from "$lib/rollout/state.ts";
 import type { Symptom } from "$lib/rollout/symptoms.ts";

@@ -1,7 +1,6 @@
 /** The steps of `sync` that add nodes to a cluster, or remove them. */
 import { retry } from "$lib/clock/mod.ts";
-import { diagnose, isSerious } from "$lib/diagnosis/diagnose.ts";
-import { hasQuorum } from "$lib/diagnosis/etcd_clusters.ts";
+import { diagnose, hasQuorum, isSerious } from "$lib/diagnosis/mod.ts";
 import { TYPES } from "$lib/kube/mod.ts";
 import { answers, type NodeState } from "$lib/rollout/state.ts";
 import { quoted } from "$lib/text/mod.ts";

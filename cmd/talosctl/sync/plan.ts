@@ -7,8 +7,8 @@ import {
   hasLostQuorum,
   hasQuorum,
   isReplaced,
-} from "$lib/diagnosis/etcd_clusters.ts";
-import { isUntrusted } from "$lib/diagnosis/evidence.ts";
+  isUntrusted,
+} from "$lib/diagnosis/mod.ts";
 import { advice, adviceText, problemText } from "$lib/problems/mod.ts";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import { answers, type NodeState } from "$lib/rollout/state.ts";

@@ -1,7 +1,6 @@
 /** Waits until the nodes have finished what an earlier, interrupted run has started. */
 import { retry, systemClock } from "$lib/clock/mod.ts";
-import { hasQuorum } from "$lib/diagnosis/etcd_clusters.ts";
-import { isUntrusted } from "$lib/diagnosis/evidence.ts";
+import { hasQuorum, isUntrusted } from "$lib/diagnosis/mod.ts";
 import { problemType } from "$lib/problems/mod.ts";
 import { answers } from "$lib/rollout/state.ts";
 import { logChanges } from "$lib/text/mod.ts";

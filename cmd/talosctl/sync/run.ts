@@ -1,7 +1,7 @@
 /** The sequence of `talosctl sync`: lock, plan, ask, back up, and run the steps. */
 import { isDeepStrictEqual } from "node:util";
 import { UsageError } from "$lib/cli/mod.ts";
-import { hasQuorum } from "$lib/diagnosis/etcd_clusters.ts";
+import { hasQuorum } from "$lib/diagnosis/mod.ts";
 import { answers, newProblems } from "$lib/rollout/state.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { parseKubernetesRelease } from "$lib/version/kubernetes.ts";

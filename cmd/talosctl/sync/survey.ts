@@ -10,8 +10,7 @@ import {
   planChange,
   secretsOf,
 } from "$lib/config/mod.ts";
-import { hasQuorum } from "$lib/diagnosis/etcd_clusters.ts";
-import { isUntrusted, kubernetesNodeOf, listedMembers } from "$lib/diagnosis/evidence.ts";
+import { hasQuorum, isUntrusted, kubernetesNodeOf, listedMembers } from "$lib/diagnosis/mod.ts";
 import { answers } from "$lib/rollout/state.ts";
 import { compareVersions, imageRelease } from "$lib/version/kubernetes.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";

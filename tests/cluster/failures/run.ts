@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { dirname } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { type Explanation, isSerious } from "$lib/diagnosis/diagnose.ts";
+import { type Explanation, isSerious } from "$lib/diagnosis/mod.ts";
 import { problemType } from "$lib/problems/mod.ts";
 import { messageOf, shellWord } from "$lib/text/mod.ts";
 import { say } from "../../support/served_images.ts";
