@@ -113,6 +113,7 @@ async function countReads(): Promise<{ lists: number; podBytes: number }> {
   };
 }
 
+const startKb = await machinedKb();
 const empty = await measure(/^$/);
 await forWorkloads(WORKLOADS, createWorkload);
 await forWorkloads(WORKLOADS, (name) => setStatus(name, true));
@@ -130,7 +131,10 @@ print({
   healthyMs: healthy.ms,
   failingMs: failing.ms,
   ratio: Number((failing.ms / healthy.ms).toFixed(2)),
+  // The calls leave this much garbage also without any workload.
+  machinedGrowthEmptyKb: empty.kb - startKb,
   machinedGrowthKb: Math.max(healthy.kb, failing.kb) - beforeKb,
+  machinedGrowthAtRestKb: await machinedKb() - beforeKb,
   listsAtRest: after.lists - before.lists,
   podBytesAtRest: after.podBytes - before.podBytes,
 });
