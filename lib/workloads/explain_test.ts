@@ -4,11 +4,12 @@ import { Evidence } from "./evidence.ts";
 import { explain, toUnavailable } from "./explain.ts";
 import { SkippedObjects } from "./skipped.ts";
 import { NOW_MS, secondsAgo, testPod, testWorkload } from "./testing.ts";
+import type { WorkloadObject } from "./workload.ts";
 
 const DAY = 86_400;
 
 /** Explains a workload of one day without a ready pod. `message` is the warning of its pod. */
-function explained(pods: Pod[], message?: string, kind = "Deployment") {
+function explained(pods: Pod[], message?: string, kind: WorkloadObject["kind"] = "Deployment") {
   const warning = {
     metadata: { name: "event", creationTimestamp: secondsAgo(1) },
     involvedObject: { uid: "u1" },
