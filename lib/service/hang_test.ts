@@ -111,7 +111,8 @@ for (const [what, activity] of Object.entries(SLOW)) {
     node.hang(() => activity(node.clock.monotonic()));
     await node.clock.advance(6 * MINUTE_MS);
     assert.deepEqual([node.it.kills, node.ids()], [[], ["service.down/etcd"]]);
-    assert.match(problemRemedy(node.manager.problems()[0]!), /"talosctl service etcd restart"/);
+    const remedy = problemRemedy(node.manager.problems()[0]!);
+    assert.match(remedy, /^it may be busy: see "talosctl logs etcd"; [^"]*$/);
   });
 }
 
