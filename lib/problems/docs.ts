@@ -24,7 +24,7 @@ export function problemDocs(): Record<string, string> {
     "- **Grace:** a problem counts as new until it has lasted so long, because it can end by itself.",
     "- **Rolls back:** a change of the configuration is rolled back if it causes this problem.",
     "- **Minor:** the node can work in spite of it. **Symptom:** alone, it does not tell the cause.",
-    "- **History:** it is over. The node reports it for a while, and it is no cause of its own.",
+    "- **History:** it is over. The node reports it for a while, but it is not a cause.",
     "",
     "<!-- deno-fmt-ignore -->",
     ...[header, header.map(() => "---"), ...rows].map((cells) => `| ${cells.join(" | ")} |`),

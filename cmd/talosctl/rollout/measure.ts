@@ -164,7 +164,8 @@ function hasRecentRestart({ restartAgeSeconds = Infinity }: Workload): boolean {
 
 /** Whether the first node of the run has had its new configuration in the last minutes. */
 async function wasTried(members: readonly Member[], edits: RunIntent["edits"]): Promise<boolean> {
-  const [host, edit] = [...edits].find(([, { fields }]) => fields.length > 0) ?? [];
+  const firstEdited = [...edits].find(([, { fields }]) => fields.length > 0);
+  const [host, edit] = firstEdited ?? [];
   const member = members.find(({ name }) => name === host);
   if (!member || !edit) return false;
   const history = await readChanges(member.client()).catch(() => []);

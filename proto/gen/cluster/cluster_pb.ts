@@ -341,7 +341,7 @@ export type Workload = Message<"cluster.Workload"> & {
   failingSeconds: number;
 
   /**
-   * Time without any ready pod, if it wants some and has had some before.
+   * Time without any ready pod, if it specifies replicas and has had ready pods before.
    *
    * @generated from field: uint32 down_seconds = 18;
    */

@@ -60,7 +60,9 @@ function describeOverload(table: string): string | undefined {
   const [headings = [], ...requests] = rows;
   const column = headings.indexOf("UserName");
   const byUser = Map.groupBy(requests, (cells) => cells[column] ?? "");
-  const [[user, own] = ["", []]] = [...byUser].toSorted((a, b) => b[1].length - a[1].length);
+  const [busiest] = [...byUser].toSorted((a, b) => b[1].length - a[1].length);
+  const user = busiest?.[0] ?? "";
+  const own = busiest?.[1] ?? [];
   if (user === "" || own.length < MANY_REQUESTS) return undefined;
   return `it is overloaded with ${requests.length} requests at once, ${own.length} of them from ` +
     quotable(user);

@@ -17,7 +17,7 @@ interface Spec {
   readonly template?: { readonly spec: PodSpec };
 }
 
-/** What a user has changed, and how to revert it. */
+/** A user's edit of an add-on, and how to revert it. */
 export interface AddonEdit {
   readonly description: string;
   readonly remedy: Advice;

@@ -27,8 +27,8 @@ export function seriousProblem(problems: readonly CurrentProblem[]): CurrentProb
 }
 
 /**
- * Keeps the condition up to date. It never reads the Node, but is told when another controller has
- * read it. So it makes no request and sets no timer while nothing changes.
+ * Keeps the condition up to date. It never reads the Node, but is notified when another controller
+ * has read it. So it makes no request and sets no timer while nothing changes.
  */
 export class NodeCondition {
   /** The code that the Node shows. Undefined until the Node has been read. */

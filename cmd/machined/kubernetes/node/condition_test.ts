@@ -81,7 +81,7 @@ testsWith("etcd", "kube-apiserver")("NodeCondition with the rights of a kubelet"
     await untilShown();
   });
 
-  await test.step("sets a condition again that somebody has removed", async () => {
+  await test.step("sets a condition again that another client has removed", async () => {
     condition.observe(await readNode());
     await untilShown("pods.noService");
   });

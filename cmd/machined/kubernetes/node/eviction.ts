@@ -4,7 +4,7 @@ import { type MachineConfig, parseQuantity } from "$lib/config/mod.ts";
 import { readIfPresent } from "$lib/files/mod.ts";
 import { advice, type Problem } from "$lib/problems/mod.ts";
 
-/** What is left of a resource, in the unit of its thresholds. */
+/** The available amount of a resource, in the unit of its thresholds. */
 interface Supply {
   readonly free: number;
   readonly total: number;
