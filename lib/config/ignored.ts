@@ -5,17 +5,18 @@
  */
 import { isDeepStrictEqual } from "node:util";
 import { isMap, isNode, isScalar, isSeq } from "yaml";
-import { UNSUPPORTED_FIELDS } from "./unsupported.ts";
+import {
+  isNodeBehaviour,
+  type Unsupported,
+  UNSUPPORTED_DOCUMENTS,
+  UNSUPPORTED_FIELDS,
+} from "./unsupported.ts";
 import { keyText } from "./yaml.ts";
 
 /** Returns whether a value may be ignored. */
 type Condition = (value: unknown) => boolean;
 
 const always: Condition = () => true;
-
-const isOff: Condition = (value) =>
-  value === false || isDeepStrictEqual(value, {}) ||
-  (value as { enabled?: unknown } | undefined)?.enabled === false;
 
 function equals(expected: unknown): Condition {
   return (value) => isDeepStrictEqual(value, expected);
@@ -37,9 +38,7 @@ const HARMLESS_FIELDS: Readonly<Record<string, Readonly<Record<string, Condition
   KubeletConfig: {
     credentialProviderConfig: always,
     disableManifestsDirectory: always,
-    skipNodeRegistration: isOff,
   },
-  NetworkConfig: { kubespan: isOff },
   WireguardPeer: { persistentKeepalive: always },
   InstallConfig: {
     extensions: always,
@@ -66,44 +65,44 @@ const HARMLESS_FIELDS: Readonly<Record<string, Readonly<Record<string, Condition
   UnattendedInstallConfigDocument: { reboot: always },
 };
 
-/** Values in the files that talosctl 1.x generates, which need no warning. */
-const SATISFIED_FIELDS: typeof HARMLESS_FIELDS = {
-  FeaturesConfig: {
-    apidCheckExtKeyUsage: equals(true),
-    diskQuotaSupport: always,
-    rbac: equals(true),
-  },
+/**
+ * Values that have no effect here, but get no warning because the files that talosctl 1.x generates
+ * have them.
+ */
+const GENERATED_FIELDS: typeof HARMLESS_FIELDS = {
+  FeaturesConfig: { diskQuotaSupport: always },
   // A rule warns about the whole section.
   HostDNSConfig: { forwardKubeDNSToHost: always },
   KubeletConfig: { disableManifestsDirectory: equals(true) },
-  LinkConfigDocument: { multicast: equals(true) },
-  BondConfigDocument: { adLACPActive: equals("on"), multicast: equals(true) },
-  BridgeConfigDocument: { multicast: equals(true) },
-  DummyLinkConfigDocument: { multicast: equals(true) },
-  WireguardConfigDocument: { multicast: equals(true) },
-  VLANConfigDocument: { multicast: equals(true) },
-  LinkRoute: { table: equals("main") },
-  DHCPv4ConfigDocument: { clientIdentifier: equals("mac") },
-  DHCPv6ConfigDocument: { clientIdentifier: equals("mac") },
   InstallConfig: { grubUseUKICmdline: always },
-  EncryptionConfig: { blockSize: equals(512), keySize: equals(512) },
   ClusterSection: { discovery: always, id: always, secret: always },
-  APIServerConfig: { disablePodSecurityPolicy: equals(true) },
-  KubeAPIServerConfigDocument: { startupProbes: isOff },
-  KubeControllerManagerConfigDocument: { enabled: equals(true) },
-  KubeSchedulerConfigDocument: { enabled: equals(true) },
-  KubeFlannelCNIConfigDocument: {
-    backendExtraConfig: equals({}),
-    kubeNetworkPoliciesEnabled: isOff,
-  },
-  KubeNodeConfigDocument: { skipNodeRegistration: isOff },
-  SecurityProfileConfigDocument: { workloadIsolation: isOff },
-  VolumeConfigDocument: { mount: equals({ secure: true }) },
 };
 
-/** Returns whether an unknown key needs no warning. `object` is a name in the schema. */
+/**
+ * Returns whether an unknown key needs no warning.
+ *
+ * @param object a name in the schema
+ * @param value the node of the YAML parser
+ */
 export function isSatisfied(object: string, key: string, value: unknown): boolean {
-  return ownValue(SATISFIED_FIELDS[object], key)?.(plainValue(value)) ?? false;
+  const isGenerated = ownValue(GENERATED_FIELDS[object], key);
+  if (isGenerated?.(plainValue(value))) return true;
+  const row = unsupportedField(object, key);
+  return row !== undefined && isNodeBehaviour(row, plainValue(value));
+}
+
+/** Returns whether a document of an unknown kind needs no warning. */
+export function isDocumentSatisfied(kind: string, contents: unknown): boolean {
+  const row = ownValue(UNSUPPORTED_DOCUMENTS, kind);
+  if (!row) return false;
+  const fields = Object.entries(plainValue(contents) ?? {})
+    .filter(([key]) => key !== "apiVersion" && key !== "kind");
+  return isNodeBehaviour(row, Object.fromEntries(fields));
+}
+
+/** Returns the row for a key of an object in the schema, if Talos 1.x has that field. */
+export function unsupportedField(object: string, key: string): Unsupported | undefined {
+  return ownValue(UNSUPPORTED_FIELDS[object], key);
 }
 
 /**
@@ -139,7 +138,7 @@ export function mayIgnoreKey(unknown: UnknownKey): boolean {
   if (isSeq(value) && value.items.length === 0) return true;
   const condition = ownValue(HARMLESS_FIELDS[object], key);
   if (condition) return condition === always || condition(plainValue(value));
-  if (!OPEN_OBJECTS.has(object) || ownValue(UNSUPPORTED_FIELDS[object], key)) return false;
+  if (!OPEN_OBJECTS.has(object) || unsupportedField(object, key)) return false;
   // Keys that only hold anchors have one themselves, or one of the usual prefixes.
   if (isNode(value) && value.anchor !== undefined || /^(x-|[._])/.test(key)) return true;
   return !SENSITIVE.test(key) && !unknown.resemblesField();
@@ -172,6 +171,7 @@ function ownValue<T>(table: Readonly<Record<string, T>> | undefined, key: string
 
 /** Converts a YAML node. Aliases, and values below `depth` levels, become undefined. */
 function plainValue(node: unknown, depth = 6): unknown {
+  if (node === null) return null;
   if (isScalar(node)) return node.value;
   if (depth === 0) return undefined;
   if (isSeq(node)) return node.items.map((item) => plainValue(item, depth - 1));

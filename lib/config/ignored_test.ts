@@ -26,7 +26,7 @@ const REFUSED: Readonly<Record<string, Parameters<typeof configWith>[0]>> = {
   NetworkRuleConfig: { end: "---\nkind: NetworkRuleConfig\nname: without apiVersion" },
   HCloudVIPConfig: { end: documentOf("HCloudVIPConfig") },
   SwapVolumeConfig: { end: documentOf("SwapVolumeConfig") },
-  "checks no signatures": { end: documentOf("ImageVerificationConfig") },
+  "checks no signatures": { end: documentOf("ImageVerificationConfig", "rules: [{image: a}]") },
   FutureConfig: { end: documentOf("FutureConfig") },
   "merge this document": { end: "---\ncluster: {clusterName: a}" },
   seriel: { machine: "install: {disk: /dev/sda, diskSelector: {seriel: a}}" },
@@ -57,7 +57,6 @@ for (const [named, parts] of Object.entries(REFUSED)) {
 
 const ACCEPTED: Readonly<Record<string, Parameters<typeof configWith>[0]>> = {
   OOMConfig: { end: `${documentOf("OOMConfig")}---\n# empty` },
-  kubespan: { machine: "network: {kubespan: {enabled: false, mtu: 1400}}" },
   hostDNS: { machine: "features: {rbac: true, hostDNS: {enabled: true}}" },
   options: { machine: encrypted("options: [high_priority],") },
   keySize: { machine: encrypted("keySize: 256,") },

@@ -15,7 +15,7 @@ import {
 import { editDistance } from "$lib/text/mod.ts";
 import { mergeDocuments, type Origin } from "./documents/merge.ts";
 import { type Finding, formatPath, type Path, shorten } from "./finding.ts";
-import { isSatisfied, mayIgnoreKey } from "./ignored.ts";
+import { isSatisfied, mayIgnoreKey, unsupportedField } from "./ignored.ts";
 import { UNSUPPORTED_FIELDS } from "./unsupported.ts";
 import {
   anyValue,
@@ -293,9 +293,11 @@ class Reader {
 
   #unknownKey(schema: ObjectNode, siblings: Map<string, Entry>, path: Path, key: string): void {
     const { key: yaml, value } = siblings.get(key) as Entry;
-    if (isSatisfied(schema.name, key, value)) return;
+    // Only single values are read through an alias, because nothing here limits the work.
+    const target = isAlias(value) ? this.#aliases.get(value) : undefined;
+    if (isSatisfied(schema.name, key, isScalar(target) ? target : value)) return;
     const later = UNSUPPORTED_FIELDS[schema.name] ?? {};
-    const remedy = Object.hasOwn(later, key) ? later[key] : undefined;
+    const remedy = unsupportedField(schema.name, key)?.advice;
     // Searching for similar names is slow, so further keys count as similar without a search.
     const searches = this.warnings.length + this.unsupported.length < 100;
     const isInMain = path[0] === undefined || !/^[A-Z]/.test(String(path[0]));

@@ -2,10 +2,13 @@
  * What a node does with each setting of Talos 1.x, as a page of the documentation. The results are
  * those of the parser, so the page cannot differ from it.
  */
+import { stringify } from "yaml";
 import { KINDS } from "./documents/merge.ts";
+import { unsupportedField } from "./ignored.ts";
 import { parseConfig } from "./parse.ts";
 import type { SchemaNode } from "./schema/builder.ts";
 import { document } from "./schema/document.ts";
+import { type Unsupported, UNSUPPORTED_DOCUMENTS } from "./unsupported.ts";
 import { unsupported as unsupportedRule } from "./validate/value_rules.ts";
 
 /**
@@ -70,6 +73,10 @@ function partsOf(path: string): { kind: string | undefined; keys: string[] } {
 
 function isKnown(path: string): boolean {
   const { kind, keys } = partsOf(path);
+  return schemaAt(kind, keys) !== undefined;
+}
+
+function schemaAt(kind: string | undefined, keys: readonly string[]): SchemaNode | undefined {
   let node: SchemaNode | undefined = kind
     ? KINDS.find((one) => one.kind === kind)?.schema
     : document;
@@ -78,27 +85,34 @@ function isKnown(path: string): boolean {
     else if (node?.kind === "list") node = node.item;
     else if (node?.kind === "map") node = node.value;
   }
-  return node !== undefined;
+  return node;
 }
 
 function ofUnknown(path: string): Pick<Support, "result" | "note"> {
-  const { result, note } = parsed(path, "any");
-  const milder = [true, false].flatMap((value) => {
-    const other = parsed(path, value).result;
-    if (RESULTS.indexOf(other) >= RESULTS.indexOf(result)) return [];
-    return [
-      `; ${other === "accepted" ? "accepted" : "only a warning"} if it is ${value ? "on" : "off"}`,
-    ];
-  });
-  return { result, note: note + milder.join("") };
+  const { result, note } = supportFor(path, "any");
+  const values = new Set([true, false, rowOf(path)?.nodeValue]);
+  const accepted = [...values]
+    .filter((value) => value !== undefined && supportFor(path, value).result === "accepted")
+    .map((value) => `\`${stringify(value, { flow: true, lineWidth: 0 }).trim()}\``);
+  if (result === "accepted" || accepted.length === 0) return { result, note };
+  return { result, note: `${note}; accepted if it is ${accepted.join(" or ")}` };
+}
+
+/** Returns the row of unsupported.ts for a field or a kind, if there is one. */
+function rowOf(path: string): Unsupported | undefined {
+  const { kind = "", keys } = partsOf(path);
+  const key = keys.at(-1);
+  if (key === undefined) return UNSUPPORTED_DOCUMENTS[kind];
+  const parent = schemaAt(kind, keys.slice(0, -1));
+  return parent?.kind === "object" ? unsupportedField(parent.name, key) : undefined;
 }
 
 /** Returns what the parser says about a file that has only this setting. */
-function parsed(path: string, value: unknown): Pick<Support, "result" | "note"> {
+export function supportFor(path: string, value: unknown): Pick<Support, "result" | "note"> {
   const { kind, keys } = partsOf(path);
   const tree = keys.reduceRight<unknown>(
     (inner, key) => key === "[]" ? [inner] : { [key]: inner },
-    keys.length > 0 ? value : {},
+    keys.length > 0 || typeof value === "object" ? value : { any: "any" },
   ) as object;
   const main = { version: "v1alpha1", machine: {}, cluster: {} };
   const documents = kind
@@ -122,7 +136,7 @@ const INTRODUCTION = `<!-- deno-fmt-ignore-file -->
 What a node does with each field and document of Talos 1.12, and with the further kinds of 1.13 and
 1.14. A field that is not named here shares the result of its parent. \`talosctl validate\` of this
 system checks a whole file, including its values. [Coming from Talos 1.x](../from-talos.md) has the
-other differences.
+other differences. An empty value is always accepted for the fields in the two tables.
 `;
 
 export function supportMarkdown(): string {

@@ -1,96 +1,199 @@
-/** What the messages say about the fields and documents of Talos 1.x that a node lacks. */
-
-const MOUNT = "not supported, volumes have noatime, nosuid and nodev";
-const EVERY_COMPONENT = "not supported, all control planes run every component";
-const POLICIES = { kubeNetworkPoliciesEnabled: "not supported, use a pod network with policies" };
-const OWN_ENCRYPTION = "set encryption-provider-config in KubeAPIServerConfig.extraArgs";
-const LINK = { multicast: "not supported, it is always on" };
-const DHCP = {
-  clientIdentifier: "not supported, it is the hardware address",
-  duidRaw: "not supported, the identifier is from the hardware address",
-};
-const UPKEEP = { scrub: "not supported", trim: "not supported" };
-
 /**
- * Fields of later versions of Talos, by the name of the object in the schema that they belong to,
- * and what to use instead.
+ * The fields and documents of Talos 1.x that a node lacks: what the messages say about each, and
+ * which value asks for what the node does anyway.
  */
-export const UNSUPPORTED_FIELDS: Readonly<Record<string, Readonly<Record<string, string>>>> = {
+import { isDeepStrictEqual } from "node:util";
+import { bool } from "./schema/builder.ts";
+
+/** A field or a document that the node lacks. */
+export interface Unsupported {
+  /** The end of the message. It names what to use instead, if there is something. */
+  readonly advice: string;
+  /**
+   * The value that asks for what the node does anyway, which is valid and gets no warning. A
+   * mapping may have fewer keys. Undefined if there is no such value.
+   */
+  readonly nodeValue: unknown;
+  /** Recognizes further values that mean the same as `nodeValue`. */
+  readonly isEquivalent?: (value: unknown) => boolean;
+}
+
+/** Returns a row for which each value asks for something that the node does not do. */
+function lacking(advice: string): Unsupported {
+  return { advice, nodeValue: undefined };
+}
+
+/** Returns a row for which the node always behaves as with `nodeValue`. */
+function fixedAt(nodeValue: unknown, advice: string): Unsupported {
+  return { advice, nodeValue };
+}
+
+/** Returns the row of a feature that is off unless `enabled` is true, whatever its other keys. */
+function disabledFeature(advice: string): Unsupported {
+  const isEquivalent = (value: unknown) => isRecord(value) && fits(value.enabled, false);
+  return { advice, nodeValue: { enabled: false }, isEquivalent };
+}
+
+/** Returns whether a value asks for nothing but what the node does anyway. */
+export function isNodeBehaviour(row: Unsupported, value: unknown): boolean {
+  return fits(value, row.nodeValue) || (row.isEquivalent?.(value) ?? false);
+}
+
+function fits(value: unknown, expected: unknown): boolean {
+  if (value === null || value === "" || isDeepStrictEqual(value, [])) return true;
+  if (expected === undefined) return false;
+  if (typeof expected === "boolean" && typeof value === "string") {
+    return bool.read({ text: value, plain: true }) === expected;
+  }
+  if (!isRecord(expected) || !isRecord(value)) return isDeepStrictEqual(value, expected);
+  return Object.entries(value).every(([key, item]) => fits(item, expected[key]));
+}
+
+function isRecord(value: unknown): value is Readonly<Record<string, unknown>> {
+  return typeof value === "object" && value !== null && !Array.isArray(value);
+}
+
+/** The API server always has these two authorizers. Neither denies, so any order is the same. */
+export const AUTHORIZERS: readonly string[] = ["Node", "RBAC"];
+
+function hasOnlyOwnAuthorizers(value: unknown): boolean {
+  return Array.isArray(value) &&
+    value.every((item) => isRecord(item) && AUTHORIZERS.includes(String(item.type)));
+}
+
+const EVERY_COMPONENT = "not supported, all control planes run every component";
+const MOUNT = fixedAt(
+  { secure: true, disableAccessTime: true },
+  "not supported, volumes have noatime, nosuid and nodev",
+);
+const POLICIES = {
+  kubeNetworkPoliciesEnabled: fixedAt(false, "not supported, use a pod network with policies"),
+};
+const OWN_ENCRYPTION = lacking("set encryption-provider-config in KubeAPIServerConfig.extraArgs");
+const LINK = { multicast: fixedAt(true, "not supported, it is always on") };
+const DHCP = {
+  clientIdentifier: fixedAt("mac", "not supported, it is the hardware address"),
+  duidRaw: lacking("not supported, the identifier is from the hardware address"),
+};
+const UPKEEP = {
+  scrub: fixedAt({ enabled: false }, "not supported"),
+  trim: fixedAt({ enabled: false }, "not supported"),
+};
+const RESOURCES = fixedAt({ requests: {}, limits: {} }, "not supported");
+const BOOT_TIMEOUT = lacking("not supported");
+const NO_PROVIDERS = {
+  apiVersion: "kubelet.config.k8s.io/v1",
+  kind: "CredentialProviderConfig",
+  providers: [],
+};
+/** A login in `machine.registries` is no replacement: these providers exist for logins that end. */
+const PULL_SECRETS = "imagePullSecrets that a CronJob renews, as a login of ECR lasts 12 hours";
+
+type Fields = Readonly<Record<string, Unsupported>>;
+
+/** Fields of later versions of Talos, by the name of the object in the schema that has them. */
+export const UNSUPPORTED_FIELDS: Readonly<Record<string, Fields>> = {
   MachineSection: {
-    baseRuntimeSpecOverrides: "not supported",
-    controlPlane: EVERY_COMPONENT,
-    seccompProfiles: "not supported",
+    baseRuntimeSpecOverrides: fixedAt({}, "not supported"),
+    controlPlane: fixedAt(
+      { controllerManager: { disabled: false }, scheduler: { disabled: false } },
+      EVERY_COMPONENT,
+    ),
+    seccompProfiles: fixedAt([], "not supported"),
   },
   FeaturesConfig: {
-    apidCheckExtKeyUsage: "not needed, the usage of certificates is always checked",
-    imageCache: "not supported, use machine.registries",
-    nodeAddressSortAlgorithm: "not supported",
-    rbac: "not needed, roles are always checked",
+    apidCheckExtKeyUsage: fixedAt(true, "not needed, the usage of certificates is always checked"),
+    imageCache: fixedAt({ localEnabled: false }, "not supported, use machine.registries"),
+    nodeAddressSortAlgorithm: lacking("not supported, use machine.kubelet.nodeIP.validSubnets"),
+    rbac: fixedAt(true, "not needed, roles are always checked"),
   },
   KubeletConfig: {
-    credentialProviderConfig: "not supported, use machine.registries.config",
-    disableManifestsDirectory: "not supported",
-    skipNodeRegistration: "set register-node in machine.kubelet.extraArgs",
+    credentialProviderConfig: fixedAt(NO_PROVIDERS, `not supported, use ${PULL_SECRETS}`),
+    disableManifestsDirectory: fixedAt(false, "not supported"),
+    skipNodeRegistration: fixedAt(false, "set register-node in machine.kubelet.extraArgs"),
   },
   NetworkConfig: {
-    kubespan: "not supported, use an interface with wireguard",
+    kubespan: disabledFeature("not supported, use an interface with wireguard"),
   },
   Device: {
-    gateway: "use routes: [{ network: 0.0.0.0/0, gateway: ADDRESS }]",
-    nameservers: "use machine.network.nameservers",
+    gateway: lacking("use routes: [{ network: 0.0.0.0/0, gateway: ADDRESS }]"),
+    nameservers: lacking("use machine.network.nameservers"),
   },
-  Route: { destination: "use network" },
-  DHCPOptions: { duidv6: "not supported" },
+  Route: { destination: lacking("use network") },
+  DHCPOptions: { duidv6: lacking("not supported") },
   VIP: {
-    equinixMetal: "not supported",
-    hcloud: "not supported, use a load balancer of Hetzner Cloud",
+    equinixMetal: lacking("not supported"),
+    hcloud: lacking("not supported, use a load balancer of Hetzner Cloud"),
   },
-  WireguardPeer: { presharedKey: "not supported" },
+  WireguardPeer: { presharedKey: lacking("not supported") },
   InstallConfig: {
-    extensions: "not supported, build the image with --extension",
-    legacyBIOSSupport: "not needed for a BIOS; the boot flag of the MBR is not set",
+    extensions: lacking("not supported, build the image with --extension"),
+    legacyBIOSSupport: fixedAt(false, "not needed for a BIOS; the boot flag of the MBR is not set"),
   },
-  TimeConfig: { bootTimeout: "not supported" },
+  TimeConfig: { bootTimeout: BOOT_TIMEOUT },
   RegistryMirrorConfig: {
-    overridePath: "not needed, a path in endpoints is always used as it is",
+    overridePath: {
+      ...fixedAt(true, "not needed, a path in endpoints is always used as it is"),
+      // Talos then appends `/v2`. A rule warns about the endpoints for which that matters.
+      isEquivalent: (value) => fits(value, false),
+    },
   },
   EncryptionConfig: {
-    allowDiscards: "not supported",
-    blockSize: "not supported, sectors have 512 bytes",
-    keySize: "not supported, keys have 512 bits",
+    allowDiscards: fixedAt(false, "not supported"),
+    blockSize: fixedAt(512, "not supported, sectors have 512 bytes"),
+    keySize: fixedAt(512, "not supported, keys have 512 bits"),
   },
-  EncryptionKey: { kms: "not supported, use tpm, static or nodeID" },
+  EncryptionKey: { kms: lacking("not supported, use tpm, static or nodeID") },
   ExistingVolumeConfigDocument: UPKEEP,
   UserVolumeConfigDocument: { ...UPKEEP, mount: MOUNT },
-  VolumeConfigDocument: { ...UPKEEP, filesystem: "not supported", mount: MOUNT },
-  VolumeFilesystem: { xfs: "not supported" },
+  VolumeConfigDocument: {
+    ...UPKEEP,
+    filesystem: fixedAt({ xfs: {} }, "not supported"),
+    mount: MOUNT,
+  },
+  VolumeFilesystem: { xfs: fixedAt({}, "not supported") },
   APIServerConfig: {
-    authorizationConfig: "set authorization-mode in cluster.apiServer.extraArgs",
-    disablePodSecurityPolicy: "not needed, Kubernetes no longer has pod security policies",
+    authorizationConfig: {
+      advice: "use only Node and RBAC, or set authorization-config in cluster.apiServer.extraArgs",
+      nodeValue: [{ type: "Node", name: "node" }, { type: "RBAC", name: "rbac" }],
+      isEquivalent: hasOnlyOwnAuthorizers,
+    },
+    disablePodSecurityPolicy: fixedAt(
+      true,
+      "not needed, Kubernetes no longer has pod security policies",
+    ),
   },
   FlannelCNIConfig: POLICIES,
   KubeFlannelCNIConfigDocument: {
     ...POLICIES,
-    backendExtraConfig: "not supported",
-    backendMTU: "not supported, flannel takes the MTU of the interface",
-    resources: "not supported",
+    backendExtraConfig: fixedAt({}, "not supported"),
+    backendMTU: fixedAt(0, "not supported, flannel takes the MTU of the interface"),
+    resources: RESOURCES,
   },
-  KubeAPIServerConfigDocument: { startupProbes: "not supported, the API server has no probes" },
+  KubeAPIServerConfigDocument: {
+    startupProbes: fixedAt(false, "not supported, the API server has no probes"),
+  },
   KubeAuthorizerConfigDocument: {
-    webhook: "set authorization-config in KubeAPIServerConfig.extraArgs",
+    webhook: fixedAt({}, "set authorization-config in KubeAPIServerConfig.extraArgs"),
   },
-  KubeControllerManagerConfigDocument: { enabled: EVERY_COMPONENT },
-  KubeSchedulerConfigDocument: { enabled: EVERY_COMPONENT },
-  KubeNodeConfigDocument: { skipNodeRegistration: "set register-node in KubeletConfig.extraArgs" },
-  KubePrismConfigDocument: { tlsServerName: "not supported" },
-  KubeProxyConfigDocument: { resources: "not supported" },
+  KubeControllerManagerConfigDocument: { enabled: fixedAt(true, EVERY_COMPONENT) },
+  KubeSchedulerConfigDocument: { enabled: fixedAt(true, EVERY_COMPONENT) },
+  KubeNodeConfigDocument: {
+    skipNodeRegistration: fixedAt(false, "set register-node in KubeletConfig.extraArgs"),
+  },
+  KubePrismConfigDocument: { tlsServerName: lacking("not supported") },
+  KubeProxyConfigDocument: { resources: RESOURCES },
   EtcdProvider: { aesgcm: OWN_ENCRYPTION, kms: OWN_ENCRYPTION },
   SecurityProfileConfigDocument: {
-    workloadIsolation:
+    workloadIsolation: fixedAt(
+      false,
       "not supported, containerd and the kubelet can see all processes of the node",
+    ),
   },
-  UnattendedInstallConfigDocument: { reboot: "not supported, the node decides that itself" },
-  Mount: { gidMappings: "not supported", uidMappings: "not supported" },
+  UnattendedInstallConfigDocument: {
+    reboot: fixedAt(true, "not supported, the node always reboots after its installation"),
+  },
+  Mount: { gidMappings: fixedAt([], "not supported"), uidMappings: fixedAt([], "not supported") },
   LinkConfigDocument: LINK,
   BridgeConfigDocument: LINK,
   DummyLinkConfigDocument: LINK,
@@ -98,36 +201,44 @@ export const UNSUPPORTED_FIELDS: Readonly<Record<string, Readonly<Record<string,
   WireguardConfigDocument: LINK,
   BondConfigDocument: {
     ...LINK,
-    adLACPActive: "not supported, it is always on",
-    missedMax: "not supported",
-    nsIp6Targets: "not supported, use miimon or arpIpTargets",
+    adLACPActive: fixedAt("on", "not supported, it is always on"),
+    // This is the default of the kernel.
+    missedMax: fixedAt(2, "not supported"),
+    nsIp6Targets: fixedAt([], "not supported, use miimon or arpIpTargets"),
   },
-  LinkRoute: { table: "not supported, all routes are in the table main" },
-  DHCPv4ConfigDocument: { ...DHCP, ignoreRoutes: "not supported, use routeMetric" },
+  LinkRoute: {
+    table: {
+      ...fixedAt("main", "not supported, all routes are in the table main"),
+      isEquivalent: (value) => String(value) === "254",
+    },
+  },
+  DHCPv4ConfigDocument: { ...DHCP, ignoreRoutes: fixedAt(false, "not supported, use routeMetric") },
   DHCPv6ConfigDocument: DHCP,
   Nameserver: {
-    protocol: "not supported, queries are not encrypted",
-    tlsServerName: "not supported, queries are not encrypted",
+    protocol: fixedAt("Do53", "not supported, queries are not encrypted"),
+    tlsServerName: lacking("not supported, queries are not encrypted"),
   },
-  TimeSyncConfigDocument: { bootTimeout: "not supported", ptp: "not supported, use ntp" },
-  NTP: { useNTS: "not supported" },
+  TimeSyncConfigDocument: {
+    bootTimeout: BOOT_TIMEOUT,
+    ptp: fixedAt({ devices: [] }, "not supported, use ntp"),
+  },
+  NTP: { useNTS: fixedAt(false, "not supported") },
   EtcdConfig: {
-    subnet: "use advertisedSubnets",
+    subnet: lacking("use advertisedSubnets"),
   },
 };
 
-/** Documents of Talos 1.x that are not supported, and what to use instead. */
-export const UNSUPPORTED_DOCUMENTS: Readonly<Record<string, string>> = {
-  EventSinkConfig: "machine.logging",
-  ExternalVolumeConfig: "a volume of Kubernetes",
-  HCloudVIPConfig: "a load balancer of Hetzner Cloud",
-  ImageCacheConfig: "machine.registries",
-  KubeCredentialProviderConfig: "machine.registries.config",
-  KubeSpanConfig: "a WireguardConfig",
-};
-
-/** Documents of Talos 1.x that nothing replaces, and what the node lacks for them. */
-export const REFUSAL_REASONS: Readonly<Record<string, string>> = {
-  ImageVerificationConfig:
-    "the node checks no signatures of the images of pods; remove it, and name images by digest",
+/** Documents of Talos 1.x that are not supported. Their values lack `apiVersion` and `kind`. */
+export const UNSUPPORTED_DOCUMENTS: Fields = {
+  EventSinkConfig: lacking("use machine.logging"),
+  ExternalVolumeConfig: lacking("use a volume of Kubernetes"),
+  HCloudVIPConfig: lacking("use a load balancer of Hetzner Cloud"),
+  ImageCacheConfig: fixedAt({ local: { enabled: false } }, "use machine.registries"),
+  ImageVerificationConfig: fixedAt(
+    { rules: [] },
+    "the node checks no signatures of the images of pods, so remove it, and name images by digest",
+  ),
+  KubeCredentialProviderConfig: fixedAt({ configuration: NO_PROVIDERS }, `use ${PULL_SECRETS}`),
+  KubeSpanConfig: disabledFeature("use a WireguardConfig"),
+  ZswapConfig: lacking("the node has no swap"),
 };

@@ -2,6 +2,7 @@
 import { shorten } from "../finding.ts";
 import { bool, text } from "../schema/builder.ts";
 import { admissionPlugin, freeForm } from "../schema/kubernetes.ts";
+import { AUTHORIZERS } from "../unsupported.ts";
 import { DocumentError, type DocumentKind, documentKind, required, single } from "./kind.ts";
 import { move, movedKind, under } from "./moved.ts";
 
@@ -15,12 +16,11 @@ const admission = documentKind(
   },
 );
 
-// The API server always has these two authorizers. Neither denies, so their order does not matter.
 const authorizer = documentKind(
   "KubeAuthorizerConfig",
   { name: single(text), type: single(text) },
   (_draft, { type = "" }) => {
-    if (["Node", "RBAC"].includes(required(type, "type"))) return;
+    if (AUTHORIZERS.includes(required(type, "type"))) return;
     const remedy = "use Node or RBAC, or set authorization-config in KubeAPIServerConfig.extraArgs";
     throw new DocumentError(["type"], `${shorten(type)} is not supported; ${remedy}`);
   },

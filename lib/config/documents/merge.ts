@@ -1,8 +1,8 @@
 /** Merges the further documents of a file into the one model, so that no other code knows them. */
 import { type Document, isMap, type LineCounter } from "yaml";
 import { type Finding, formatPath, type Path, shorten } from "../finding.ts";
-import { mayIgnoreDocument } from "../ignored.ts";
-import { REFUSAL_REASONS, UNSUPPORTED_DOCUMENTS } from "../unsupported.ts";
+import { isDocumentSatisfied, mayIgnoreDocument } from "../ignored.ts";
+import { UNSUPPORTED_DOCUMENTS } from "../unsupported.ts";
 import type { ObjectNode } from "../schema/builder.ts";
 import type { RawConfig } from "../schema/document.ts";
 import { isNull, locate } from "../yaml.ts";
@@ -127,6 +127,7 @@ function readDocument(file: DocumentFile, index: number, found: Findings): Suppo
   const name = isMap(contents) ? contents.get("kind") : undefined;
   const kind = KINDS.find((known) => known.kind === name);
   if (!kind) {
+    if (typeof name === "string" && isDocumentSatisfied(name, contents)) return undefined;
     const [effect, path, message] = otherDocument(name, index);
     found[effect].push({ path, message, ...locate(document, file.lines, []) });
     return undefined;
@@ -153,15 +154,8 @@ function otherDocument(
     return ["unsupported", ["documents", index], message];
   }
   const name = `document ${JSON.stringify(shorten(kind))}`;
-  if (Object.hasOwn(REFUSAL_REASONS, kind)) {
-    return [
-      "unsupported",
-      ["documents", index],
-      `${name} is not supported: ${REFUSAL_REASONS[kind]}`,
-    ];
-  }
   const remedy = Object.hasOwn(UNSUPPORTED_DOCUMENTS, kind)
-    ? `; use ${UNSUPPORTED_DOCUMENTS[kind]}`
+    ? `; ${UNSUPPORTED_DOCUMENTS[kind]?.advice}`
     : "";
   if (mayIgnoreDocument(kind)) return ["warnings", [], `${name} is ignored${remedy}`];
   const message = `${name} is not supported${remedy || "; remove it to run without it"}`;
