@@ -60,6 +60,8 @@ export interface ConfigChangeSpec {
   readonly state: "staged" | "trial" | "kept" | "rolledBack" | "failed" | "replaced";
   /** What the trial waits for, or why it failed. */
   readonly detail: string;
+  /** Set while all checks of the trial pass, and it only watches pods. Since v0.5.0. */
+  readonly watchesPods?: true;
 }
 
 /** The last changes of the configuration, without their values. */

@@ -38,6 +38,8 @@ export function requiredWorkloads(
 export interface WorkloadLoss {
   readonly workload: Workload;
   readonly needed: number;
+  /** Whether the API server has accepted its pods before, and would refuse them now. */
+  readonly isRefused?: boolean;
 }
 
 /** A container that keeps exiting is ready in between, so it has to run this long to count. */
@@ -59,7 +61,7 @@ export function lostWorkloads(
     const hasJustRestarted = (workload.restartAgeSeconds ?? Infinity) < RUNNING_SECONDS;
     const isRefused = !!was.isAdmitted && workload.refusal !== "";
     const isLost = workload.ready < needed || hasJustRestarted || isRefused;
-    return isLost ? [{ workload, needed }] : [];
+    return isLost ? [{ workload, needed, isRefused }] : [];
   });
 }
 

@@ -1,5 +1,8 @@
 /** The lock in etcd that lets one run at a time change the nodes of a cluster. */
 
+/** The key in etcd. Its value is the name of the holder. */
+export const LOCK_KEY = "talos:v1:rolloutLock";
+
 /**
  * How often to renew the lock. It expires 20 seconds after the last renewal, so that a killed run
  * blocks nobody.

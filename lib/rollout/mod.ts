@@ -22,4 +22,5 @@ export {
   STABLE_SECONDS,
   type WorkloadLoss,
 } from "./gate.ts";
-export { ClusterLock, type LockCall } from "./lock.ts";
+export { isPodSecurityRefusal } from "./lasting_errors.ts";
+export { ClusterLock, LOCK_KEY, type LockCall } from "./lock.ts";

@@ -8,6 +8,7 @@ import {
 } from "$lib/diagnosis/mod.ts";
 import { problemId } from "$lib/problems/mod.ts";
 import type { MachineStatusSpec } from "$lib/resources/mod.ts";
+import { quoted } from "$lib/text/mod.ts";
 import { type KubernetesNode } from "$proto/inspect/inspect_pb.ts";
 
 export interface NodeState extends NodeReport {
@@ -25,11 +26,14 @@ export function answers({ answer }: NodeReport): boolean {
   return answer !== undefined;
 }
 
+const NOT_READY = "the machine is not ready";
+const MAX_REASONS_LENGTH = 200;
+
 /** The conditions of a working node. Each key is the message for an unmet condition. */
 const CONDITIONS: Readonly<Record<string, (state: NodeState) => unknown>> = {
   "the node does not answer": answers,
   "its etcd member does not work yet": (state) => !state.isControlPlane || hasQuorum(state),
-  "its services and static pods are not ready": ({ machine }) => machine?.status?.ready,
+  [NOT_READY]: ({ machine }) => machine?.status?.ready,
   "the Node has not registered": ({ listed }) => listed,
   "the Node is not Ready": ({ listed }) => listed?.ready,
   "the Node is cordoned": ({ listed }) => listed?.cordoned === false,
@@ -40,8 +44,14 @@ const CONDITIONS: Readonly<Record<string, (state: NodeState) => unknown>> = {
  * conditions are required.
  */
 export function unmet(now: NodeState, before?: NodeState): string | undefined {
-  return Object.entries(CONDITIONS)
+  const text = Object.entries(CONDITIONS)
     .find(([, holds]) => (!before || holds(before)) && !holds(now))?.[0];
+  // The status is YAML from the node, so a worker can give it any shape.
+  const conditions = now.machine?.status?.unmetConditions;
+  if (text !== NOT_READY || !Array.isArray(conditions) || conditions.length === 0) return text;
+  const reasons = conditions.map((condition) => condition?.reason)
+    .filter((reason) => typeof reason === "string");
+  return `${text}: ${quoted(reasons.join("; ").slice(0, MAX_REASONS_LENGTH))}`;
 }
 
 /**

@@ -3,7 +3,8 @@ import type { Diagnosis, Explanation } from "$lib/diagnosis/mod.ts";
 import { printable } from "$lib/text/mod.ts";
 import { workloadId } from "$lib/workloads/mod.ts";
 import type { Workload } from "$proto/cluster/cluster_pb.ts";
-import { lossText, lostWorkloads, type RequiredWorkload } from "./gate.ts";
+import { lossText, lostWorkloads, type RequiredWorkload, type WorkloadLoss } from "./gate.ts";
+import { hasLastingError, isLastingRefusal } from "./lasting_errors.ts";
 import { hostOfNode, newProblems, type NodeState, unmet } from "./state.ts";
 
 /** The cluster before the first step. */
@@ -45,7 +46,13 @@ export type Symptom = SymptomBase & SymptomSource;
 type SymptomSource =
   | { readonly kind: "condition" }
   | { readonly kind: "problem"; readonly diagnosis: Diagnosis }
-  | { readonly kind: "workload"; readonly namespace: string }
+  | {
+    readonly kind: "workload";
+    readonly id: string;
+    readonly namespace: string;
+    /** Why the API server would refuse a new pod, or an empty text. */
+    readonly refusal: string;
+  }
   | { readonly kind: "workloadsUnknown"; readonly fault: string };
 
 const TOLERANCE_MS = {
@@ -54,6 +61,10 @@ const TOLERANCE_MS = {
   failingPod: 60_000,
   /** A pod may have to pull its image, to get its volume from another node, or to replay a log. */
   startingPod: 10 * 60_000,
+  /** It counts only while nothing starts, because another pod can create a missing file. */
+  lastingError: 60_000,
+  /** The API server needs a moment to see the labels and the policies of a new manifest. */
+  lastingRefusal: 10_000,
 } as const;
 
 /** Returns the symptoms, the most basic first. */
@@ -66,14 +77,11 @@ export function findSymptoms(before: Baseline, now: Observation, scope: CheckSco
     diagnosis: { ...diagnosis, causes: [cause] },
     toleranceMs: cause.confirmed && !scope.isNew ? TOLERANCE_MS.problem : Infinity,
   }));
-  return [
-    ...conditionSymptoms(before, now, scope),
-    ...problems,
-    ...podSymptoms(before, now, scope),
-  ];
+  const conditions = conditionSymptoms(before, now, scope);
+  return [...conditions, ...problems, ...podSymptoms(before, now, scope, conditions.length > 0)];
 }
 
-function problemText({ nodes, summary, code, confirmed, causeKnown }: Explanation): string {
+export function problemText({ nodes, summary, code, confirmed, causeKnown }: Explanation): string {
   const hosts = nodes.join(", ");
   // Each start of a node has such problems for a while.
   return confirmed || causeKnown ? `${hosts}: ${summary} [${code}]` : `${hosts} is starting`;
@@ -90,7 +98,12 @@ function conditionSymptoms(before: Baseline, now: Observation, scope: CheckScope
   });
 }
 
-function podSymptoms(before: Baseline, now: Observation, { isDisruptive }: CheckScope): Symptom[] {
+function podSymptoms(
+  before: Baseline,
+  now: Observation,
+  { isDisruptive }: CheckScope,
+  isNodeStarting: boolean,
+): Symptom[] {
   if (before.workloads.length === 0) return [];
   if (now.workloadsFault !== undefined) {
     const toleranceMs = isDisruptive ? TOLERANCE_MS.startingPod : TOLERANCE_MS.problem;
@@ -103,16 +116,35 @@ function podSymptoms(before: Baseline, now: Observation, { isDisruptive }: Check
       toleranceMs,
     }];
   }
-  return lostWorkloads(before.workloads, now.workloads).map((loss) => {
-    const { workload, needed } = loss;
-    const isStarting = workload.ready < needed &&
-      workload.failing.every(({ starting }) => starting);
-    return {
+  const losses = lostWorkloads(before.workloads, now.workloads);
+  const isAnyStarting = isNodeStarting || losses.some(isStarting);
+  return losses.flatMap((loss) => {
+    const id = workloadId(loss.workload);
+    const mayBeSlow = isStarting(loss) || isDisruptive;
+    const symptom: Symptom = {
       kind: "workload",
-      key: `${workloadId(workload)} ${isStarting}`,
+      key: `${id} ${isStarting(loss)}`,
       text: lossText(loss, (node) => hostOfNode(node, now.states)),
-      namespace: workload.namespace,
-      toleranceMs: isStarting || isDisruptive ? TOLERANCE_MS.startingPod : TOLERANCE_MS.failingPod,
+      id,
+      namespace: loss.workload.namespace,
+      refusal: loss.workload.refusal,
+      toleranceMs: mayBeSlow ? TOLERANCE_MS.startingPod : TOLERANCE_MS.failingPod,
     };
+    // The shorter time has its own key, so that a changing message does not restart the longer one.
+    const shorterMs = lastingToleranceMs(loss, isAnyStarting);
+    if (shorterMs === undefined) return [symptom];
+    return [symptom, { ...symptom, key: `${id} ${shorterMs}`, toleranceMs: shorterMs }];
   });
+}
+
+function isStarting({ workload, needed }: WorkloadLoss): boolean {
+  return workload.ready < needed && workload.failing.every(({ starting }) => starting);
+}
+
+/** Returns the tolerance for a loss that cannot heal, or undefined if it can. */
+function lastingToleranceMs(loss: WorkloadLoss, isAnyStarting: boolean): number | undefined {
+  const { ready, failing, refusal } = loss.workload;
+  if (loss.isRefused && isLastingRefusal(refusal)) return TOLERANCE_MS.lastingRefusal;
+  const isStuck = ready < loss.needed && failing.every(hasLastingError);
+  return isStuck && !isAnyStarting ? TOLERANCE_MS.lastingError : undefined;
 }

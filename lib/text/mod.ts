@@ -33,6 +33,11 @@ export function quoted(text: string): string {
   return `“${printable(text).replace(/[“”]/g, '"')}”`;
 }
 
+/** Returns the first line of a message up to its first quotation, to refer to it briefly. */
+export function withoutQuotation(message: string): string {
+  return message.split(/\n|:? ?“/, 1)[0] ?? "";
+}
+
 /** Replaces control characters other than tabs and line ends. */
 export function printableLines(text: string): string {
   return text.replace(CONTROLS_IN_LINES, "\ufffd");

@@ -200,7 +200,7 @@ async function tryPod(
   // A StatefulSet adds a volume for each of its claims.
   const claims = volumeClaimTemplates.map(({ metadata: { name } }) => ({ name, emptyDir: {} }));
   const pod = {
-    metadata: { ...template.metadata, name: "talos-probe" },
+    metadata: { ...template.metadata, name: TRIED_POD },
     spec: { ...template.spec, volumes: [...template.spec?.volumes ?? [], ...claims] },
   };
   try {
@@ -212,6 +212,19 @@ async function tryPod(
     if (!(error instanceof KubeError) && !hasTimedOut) throw error;
     // A quota that is used up has room again when a pod is replaced.
     if (error.message.includes("exceeded quota")) return {};
-    return { refusal: quotable(error.message.replace(/^Cannot create in \S+ /, "")) };
+    return { refusal: shortRefusal(error.message) };
   }
+}
+
+/** The name of the pod in a dry run. */
+const TRIED_POD = "talos-probe";
+
+/** Returns the reason in the error of a dry run, without the pod, which the user does not know. */
+export function shortRefusal(message: string): string {
+  const reason = message.replace(/^Cannot create in \S+ /, "")
+    .replace(`pods "${TRIED_POD}" is forbidden: `, "")
+    .replace(`Pod "${TRIED_POD}" is`, "the pod is");
+  // Pod Security follows each violation with a long explanation in parentheses.
+  const isLong = reason.startsWith("violates PodSecurity");
+  return quotable(isLong ? reason.replace(/ \([^()]*\)/g, "") : reason);
 }

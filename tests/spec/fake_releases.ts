@@ -117,6 +117,7 @@ export class FakeReleases extends AsyncDisposableStack {
   readonly c = new FakeNode("c", this.events);
   readonly nodes = [this.a, this.b, this.c];
   hasEtcd = true;
+  isLocked = false;
   /** If false, Kubernetes does not answer until the first node has rebooted. */
   listsNodes = true;
   /** Returns the answer to `Workloads`, or throws its error. */
@@ -221,8 +222,9 @@ export class FakeReleases extends AsyncDisposableStack {
       });
       router.service(ConfigurationService, { check: () => ({ messages: [{}] }) });
       router.service(ClusterService, {
-        lock: ({ holder }) => {
+        lock: ({ holder, release }) => {
           if (!this.hasEtcd) throw new ConnectError("no leader", Code.Unavailable);
+          this.isLocked = !release;
           return { messages: [{ holder }] };
         },
         workloads: () => ({ messages: [this.workloads()] }),

@@ -2,7 +2,11 @@
 // @isolated It changes the sleeps of systemClock.
 import assert from "node:assert/strict";
 import { Code, ConnectError } from "@connectrpc/connect";
+import { execute } from "$lib/cli/mod.ts";
 import { shortenSleeps } from "$lib/clock/testing.ts";
+import { denoHost } from "../../cmd/talosctl/host.ts";
+import { talosctl } from "../../cmd/talosctl/program.ts";
+import type { Session } from "../../cmd/talosctl/session.ts";
 import { FakeReleases } from "./fake_releases.ts";
 
 shortenSleeps(100);
@@ -52,4 +56,43 @@ Deno.test("a run names each object that a control plane has left out, and goes o
   const { code, stderr } = await cluster.run(UPGRADE);
   assert.equal(code, 0, stderr);
   assert.match(stderr, /^warning: not fully checked: “Deployment evil\/big: too large”$/m);
+});
+
+const AGENT = { kind: "DaemonSet", namespace: "infra", name: "agent", wanted: 3, ready: 3 };
+const BROKEN_AGENT = { ...AGENT, ready: 2, failing: [{ name: "agent-x", reason: "no file" }] };
+const LISTED = /^Not working now .*\n {2}DaemonSet infra\/agent has 2 of 3 .*“no file”\n/m;
+
+Deno.test("a run that is done names a workload that was broken before it", async () => {
+  await using cluster = await FakeReleases.start();
+  cluster.workloads = () => ({ workloads: [BROKEN_AGENT] });
+  const { code, stderr } = await cluster.run(UPGRADE);
+  assert.equal(code, 0, stderr);
+  assert.match(stderr, LISTED);
+});
+
+Deno.test("a run that a node has stopped names a workload that fails meanwhile", async () => {
+  await using cluster = await FakeReleases.start();
+  cluster.a.canSwitch = false;
+  cluster.workloads = () => ({ workloads: [cluster.events.length > 0 ? BROKEN_AGENT : AGENT] });
+  const { stderr } = await cluster.run("rollback");
+  assert.match(stderr, LISTED);
+});
+
+Deno.test("an interrupted run names the workload that it waits for, and frees the lock", async () => {
+  await using cluster = await FakeReleases.start();
+  cluster.workloads = () => ({ workloads: [cluster.events.length > 0 ? BROKEN_AGENT : AGENT] });
+  let session: Session | undefined;
+  let stderr = "";
+  const output = {
+    out() {},
+    err(text: string) {
+      stderr += text;
+      if (text.includes("waiting: DaemonSet")) session?.interrupt();
+    },
+  };
+  const host = denoHost({ HOME: cluster.home.path, TALOSCONFIG: "config" }, output);
+  const program = talosctl(output, host, (opened) => session = opened);
+  assert.equal(await execute(program, UPGRADE.split(" "), output), 130);
+  assert.match(stderr, LISTED);
+  assert.equal(cluster.isLocked, false);
 });

@@ -46,6 +46,7 @@ import { type KubeClient, kubeUrl } from "$lib/kube/mod.ts";
 import { hoursMs, issueLeaf, NO_SANS } from "$lib/pki/mod.ts";
 import { ROOT_K8S, type RootKubernetesSpec, RootSecrets } from "$lib/resources/mod.ts";
 import { SOCKETS } from "$lib/role/paths.ts";
+import { LOCK_KEY } from "$lib/rollout/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { ClusterInfo, ClusterService, HealthCheckRequest } from "$proto/cluster/cluster_pb.ts";
 import type { Metadata } from "$proto/common/common_pb.ts";
@@ -102,7 +103,7 @@ export function lockApi(
       }
       try {
         using etcd = await access.local();
-        const claim = { name: "talos:v1:rolloutLock", holder, ttlSeconds: release ? 0 : 20 };
+        const claim = { name: LOCK_KEY, holder, ttlSeconds: release ? 0 : 20 };
         return { messages: [{ holder: await claimKey(etcd, claim, { signal }) ?? "" }] };
       } catch (error) {
         throw new ConnectError(`Cannot lock the cluster: ${messageOf(error)}`, Code.Unavailable);

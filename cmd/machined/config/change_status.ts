@@ -30,13 +30,17 @@ export function changeStatusController(
     async run(rt) {
       rt.wakeOn(pending);
       for await (const pass of rt.passes()) {
-        const { onReboot, trial, changes = [], rolledBack } = pending.value ?? {};
+        const { onReboot, trial, changes = [], rolledBack, watchingChange } = pending.value ?? {};
         const rollback = trial?.isLasting ? undefined : trial?.rollback;
         const texts = { [CONFIG_ON_REBOOT]: onReboot, [CONFIG_ROLLBACK]: rollback };
         for (const [id, text] of Object.entries(texts)) {
           if (text !== undefined) await pass.put(PendingConfig, id, { text });
         }
-        for (const change of changes) await pass.put(ConfigChange, `${change.number}`, change);
+        for (const change of changes) {
+          const watchesPods = change.state === "trial" && change.number === watchingChange;
+          const spec = watchesPods ? { ...change, watchesPods } : change;
+          await pass.put(ConfigChange, `${change.number}`, spec);
+        }
         if (rolledBack === undefined) {
           rolledBackMs = undefined;
           continue;

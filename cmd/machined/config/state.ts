@@ -119,6 +119,8 @@ export interface PendingConfigs {
   readonly trial?: Trial | undefined;
   /** The failing check in the running trial, if any. */
   readonly symptom?: string | undefined;
+  /** The number of the change whose trial was last seen to only watch pods. It is not saved. */
+  readonly watchingChange?: number | undefined;
   /** The history of changes, oldest first. */
   readonly changes: readonly ConfigChangeSpec[];
   /** Why the last trial was rolled back. Undefined after the next change. */

@@ -323,7 +323,7 @@ export class ConfigChanges {
     return await this.deps.judge?.baseline(plan, { skipWorkloadCheck });
   }
 
-  #reportWait({ reason, isSymptom }: TrialWait): void {
+  #reportWait({ reason, isSymptom, isWatching }: TrialWait): void {
     const { config: { pending }, log } = this.deps;
     const detail = boundedCause(reason);
     if (detail !== "") log(`configuration on trial, waiting: ${detail}`);
@@ -331,6 +331,7 @@ export class ConfigChanges {
       ...pending.value,
       changes: restated(this.#state.changes, "trial", "trial", detail),
       symptom: isSymptom ? detail : undefined,
+      watchingChange: isWatching ? runningChange(this.#state.changes)?.number : undefined,
     });
   }
 

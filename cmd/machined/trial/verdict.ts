@@ -183,6 +183,8 @@ export interface TrialWait {
   readonly reason: string;
   /** Whether something does not work. Otherwise the node only applies settings, or watches pods. */
   readonly isSymptom: boolean;
+  /** Whether all checks pass, and the trial only watches whether pods stay ready. */
+  readonly isWatching?: boolean;
 }
 
 /** Returns what to tell the user after a check that has not given a verdict. */
@@ -193,7 +195,8 @@ export function describeWait(
 ): TrialWait {
   if (findings.length === 0) {
     const reason = `the pods have to stay ready for ${formatDuration(watchMs)}`;
-    return { reason: watchMs > CLEAN_MS.restarted ? reason : "", isSymptom: false };
+    const isWatching = watchMs > CLEAN_MS.restarted;
+    return { reason: isWatching ? reason : "", isSymptom: false, isWatching };
   }
   const progressText = (finding: Regression) => {
     // One exit of a program is normal while its dependencies restart, so it is shown as a start.

@@ -111,6 +111,12 @@ export class Client implements Disposable {
     return new Client(this.balancer, this.nodes, either, undefined, this.router);
   }
 
+  /** Returns a client for the same nodes that still works after an interrupt, to clean up. */
+  uninterrupted(): Client {
+    const { signal } = new AbortController();
+    return new Client(this.balancer, this.nodes, signal, undefined, this.router);
+  }
+
   /**
    * Returns a client for the same nodes, with its own failures, whose calls reach only control
    * planes. Another node gets nothing, and fails with an error that `isUnproven()` accepts.

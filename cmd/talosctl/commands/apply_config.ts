@@ -3,6 +3,7 @@ import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import {
   applyConfig,
+  type ApplyMode,
   chosenMode,
   goesInTurn,
   MODE_FLAGS,
@@ -89,8 +90,8 @@ works again. If not, it returns to the previous configuration, and this command 
       ? await session.maintenanceClient(flags.certFingerprint)
       : await configuredClient(session, flags.certFingerprint);
     refuseSharedIdentity(client.nodes, parsed);
-    const change = async (some: typeof client) =>
-      noteResults(session.out, await applyConfig(session, some, text, mode));
+    const change = async (some: typeof client, { onTrial }: Pick<ApplyMode, "onTrial"> = {}) =>
+      noteResults(session.out, await applyConfig(session, some, text, { ...mode, onTrial }));
     if (goesInTurn(client, flags.parallel, mode)) {
       const { configureInTurn } = await import("../rollout/in_turn.ts");
       return await configureInTurn(session, client, { mode, flags }, () => text, change);

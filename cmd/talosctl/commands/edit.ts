@@ -15,6 +15,8 @@ import {
   refuseSharedIdentity,
   textToChange,
 } from "../nodes/machine_configs.ts";
+import type { TrialListener } from "../nodes/upgrade_wait.ts";
+import type { WaitLimit } from "../nodes/watch.ts";
 import { CONFIG_RUN_FLAGS, refuseRolloutFlags } from "../rollout/flags.ts";
 import { command, type Session } from "../session.ts";
 import { resourceIds } from "./_completion.ts";
@@ -176,7 +178,7 @@ Lines that the patch does not change stay as they are, comments included.
     const steps = await readPatches([...patch, ...named]);
     const client = await session.changingClient();
     const read = (some: typeof client) => nodeConfigs(some, { namespace, type, id });
-    const patchOne = async (config: ChangeableConfig) => {
+    const patchOne = async (config: ChangeableConfig, onTrial?: TrialListener) => {
       const before = await textToChange(config, mode);
       if (before !== config.text) {
         session.out.note(`${config.node}: patching the configuration saved for the next boot`);
@@ -184,7 +186,7 @@ Lines that the patch does not change stay as they are, comments included.
       const text = applyPatch(before, steps);
       if (text === before) return session.out.text("Apply was skipped: no changes detected.");
       refuseSharedIdentity(client.nodes, parseConfig(text), parseConfig(before));
-      await config.change(text, mode, session);
+      await config.change(text, { ...mode, onTrial }, session);
       if (!mode.dryRun) session.out.text(`patched ${type} at the node ${config.node}`);
     };
     if (goesInTurn(client, parallel, mode)) {
@@ -195,8 +197,8 @@ Lines that the patch does not change stay as they are, comments included.
         refuseSharedIdentity(client.nodes, parseConfig(text), parseConfig(before));
         return text;
       };
-      const change = async (one: typeof client) => {
-        for (const config of await read(one)) await patchOne(config);
+      const change = async (one: typeof client, { onTrial }: WaitLimit) => {
+        for (const config of await read(one)) await patchOne(config, onTrial);
       };
       return await configureInTurn(session, client, { mode, flags }, textOf, change);
     }

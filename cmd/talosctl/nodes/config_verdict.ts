@@ -54,6 +54,7 @@ export async function awaitVerdict(
     if (!found) return "waiting for the node to answer";
     if (found.state === "staged") return "waiting for the reboot";
     if (found.state !== "trial") return undefined;
+    options.onTrial?.(found.watchesPods === true);
     return found.detail && `on trial, waiting: ${found.detail}`;
   }, { pollMs: POLL_MS, ...options, say });
   const { state, detail } = found!;

@@ -207,6 +207,7 @@ export interface ApplyMode extends ApplyTime {
   readonly promote?: boolean;
   /** Whether to wait for the verdict of the node. Default: true. */
   readonly wait?: boolean | undefined;
+  readonly onTrial?: WaitOptions["onTrial"];
 }
 
 export const SKIP_WORKLOAD_CHECK = flag.boolean(
@@ -394,7 +395,8 @@ export async function applyConfig(
     if (message.mode === Mode.REBOOT) say("the node reboots to apply the change");
     if (!wait) return end("accepted");
     const read = followNode(session, { node, named, addresses, reference: message, say });
-    const isKept = await awaitVerdict(message, read, { timeoutMs: VERDICT_MS, signal, say }).catch(
+    const waiting = { timeoutMs: VERDICT_MS, signal, say, onTrial: mode.onTrial };
+    const isKept = await awaitVerdict(message, read, waiting).catch(
       (error) => {
         if (signal.aborted) say("stopped waiting: the node continues its trial");
         if (signal.aborted || answers.length === 1) throw error;

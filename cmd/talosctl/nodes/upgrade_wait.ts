@@ -19,7 +19,11 @@ export interface WaitOptions {
   readonly say: (line: string) => void;
   readonly pollMs?: number;
   readonly clock?: Clock;
+  readonly onTrial?: TrialListener | undefined;
 }
+
+/** Is called for each answer of a node on trial, with whether the trial only watches pods. */
+export type TrialListener = (watchesPods: boolean) => void;
 
 export const POLL_MS = 2_000;
 

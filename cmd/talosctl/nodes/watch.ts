@@ -6,8 +6,8 @@ import type { Session } from "../session.ts";
 import { refusalText } from "./machine_configs.ts";
 import type { WaitOptions } from "./upgrade_wait.ts";
 
-/** How long to wait for a node, and by which clock. */
-export type WaitLimit = Pick<WaitOptions, "timeoutMs" | "clock">;
+/** How long to wait for a node, by which clock, and whom to tell about its trial. */
+export type WaitLimit = Pick<WaitOptions, "timeoutMs" | "clock" | "onTrial">;
 
 /** A node with its state before a request, and a function that reads the state again. */
 interface Watched<State, Before = State> {

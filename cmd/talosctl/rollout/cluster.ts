@@ -29,11 +29,16 @@ export class ClusterCalls {
       name,
       () =>
         this.#controlPlanes().map((member) => async (request, timeoutMs) => {
-          const [answer] = await member.client()
-            .unary(ClusterService.method.lock, request, { timeoutMs });
+          const client = request.release ? member.client().uninterrupted() : member.client();
+          const [answer] = await client.unary(ClusterService.method.lock, request, { timeoutMs });
           return answer!.message.holder;
         }),
     );
+  }
+
+  /** Makes the next call go to this control plane first, which uses its own API server. */
+  prefer(host: string): void {
+    this.#preferred = host;
   }
 
   workloads(request: MessageInitShape<typeof WorkloadsRequestSchema>): Promise<WorkloadList> {

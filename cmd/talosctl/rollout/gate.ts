@@ -12,6 +12,7 @@ import { formatDuration, logChanges } from "$lib/text/mod.ts";
 import type { Workload } from "$proto/cluster/cluster_pb.ts";
 import { readChanges } from "../nodes/config_verdict.ts";
 import type { WaitOptions } from "../nodes/upgrade_wait.ts";
+import { brokenLines, observe } from "./broken.ts";
 import { callFault } from "./cluster.ts";
 import { type GateDeps, measure, type Measurement, type RunIntent } from "./measure.ts";
 import {
@@ -22,12 +23,16 @@ import {
   lastKept,
   regressionFromEarlierRun,
 } from "./spread.ts";
-import { POLL_MS, readStates } from "./state.ts";
+import { type Member, POLL_MS, readStates } from "./state.ts";
 import { symptomError, type SymptomTimes, track } from "./symptoms.ts";
 
 const MAX_PAUSE_MS = 20_000;
 /** A regression from an earlier run has to last this long to stop the next run. */
 const EARLIER_REGRESSION_MS = 30_000;
+/** After an interrupt, the last look at the cluster may take this long. */
+const INTERRUPTED_MS = 3_000;
+/** A timer can fire a little early. */
+const TIMER_SLACK_MS = 10;
 
 const NOT_MEASURED: Measurement = {
   baseline: { states: [], workloads: [] },
@@ -42,10 +47,15 @@ interface VerifyOptions {
   readonly isFinal?: boolean;
   /** The monotonic time until which a symptom can still appear. No check passes before it. */
   readonly notBeforeMs?: number;
+  /** Whether to try the pod templates although the run has not ended. */
+  readonly triesPods?: boolean;
 }
 
 export class Gate {
   #measured = NOT_MEASURED;
+  /** The states after the probes that have run during the last trial. */
+  #earlyProbes: Promise<readonly NodeState[] | undefined> | undefined;
+  #broken: readonly string[] | undefined;
 
   constructor(readonly deps: GateDeps) {}
 
@@ -67,6 +77,45 @@ export class Gate {
   async measure(intent: RunIntent, known?: readonly NodeState[]): Promise<void> {
     const states = known ?? await readStates(this.deps.members());
     this.#measured = await measure(this.deps, intent, states);
+  }
+
+  /** All that did not work in the last check since a node was changed. */
+  get broken(): readonly string[] {
+    return this.#broken ?? [];
+  }
+
+  /** Forgets what was seen of the cluster, because a node is about to change. */
+  onChange(): void {
+    this.#broken = undefined;
+    this.discardEarlyProbes();
+  }
+
+  /** Starts the probes of the final check, unless they have been started. */
+  probeEarly(): void {
+    const { probedHosts } = this.#measured;
+    if (probedHosts.length === 0) return;
+    this.#earlyProbes ??= readStates(this.deps.members(), probedHosts).catch(() => undefined);
+  }
+
+  discardEarlyProbes(): void {
+    this.#earlyProbes = undefined;
+  }
+
+  /** Updates `broken` for a run that ends without a final check. */
+  async findBroken(members: readonly Member[] = this.deps.members()): Promise<void> {
+    const now = await observe(members, this.baseline.workloads.length > 0);
+    const symptoms = findSymptoms(this.baseline, now, { hosts: [], isDisruptive: false });
+    this.#broken = brokenLines(now, symptoms);
+  }
+
+  /** Like `findBroken()`, but it is quick, and prefers the check that was interrupted. */
+  async findBrokenAfterInterrupt(): Promise<void> {
+    if (this.#broken) return;
+    const limit = AbortSignal.timeout(INTERRUPTED_MS);
+    const members = this.deps.members().map((member) => (
+      { ...member, client: () => member.client().uninterrupted().withSignal(limit) }
+    ));
+    await this.findBroken(members).catch(() => {});
   }
 
   /** Returns the changes that an earlier run of the same command may have left on other nodes. */
@@ -120,20 +169,30 @@ export class Gate {
   async verify(
     scope: CheckScope,
     say: WaitOptions["say"],
-    { isFinal = false, notBeforeMs = 0 }: VerifyOptions = {},
+    { isFinal = false, notBeforeMs = 0, triesPods = isFinal }: VerifyOptions = {},
   ): Promise<void> {
     const { timeoutMs, signal } = this.deps.wait;
-    const watch = new SymptomWatch(this.deps, this.#measured, scope, isFinal);
+    const watch = new SymptomWatch(this.deps, this.#measured, scope, isFinal, triesPods);
+    if (isFinal) watch.acceptProbes(await this.#earlyProbes);
     const report = logChanges(say);
+    // The line about another node must not begin with the host of this step.
+    const reportOfOther = logChanges(this.deps.wait.say);
     // The progress line of a step already begins with its host.
     const prefix = isFinal ? "" : `${scope.hosts.join()}: `;
     const works = async () => {
       const isLateEnough = performance.now() >= notBeforeMs;
-      await watch.check();
-      if (watch.symptom) report(`waiting: ${withoutPrefix(watch.symptom.text, prefix)}`);
-      return !watch.symptom && isLateEnough;
+      await watch.check().finally(() => this.#broken = watch.broken);
+      const { symptom } = watch;
+      if (!symptom) return isLateEnough;
+      const print = isOfOtherHost(symptom, scope) ? reportOfOther : report;
+      print(`waiting: ${withoutPrefix(symptom.text, prefix)}`);
+      return false;
     };
-    await pollUntil(works, { pauseMs: () => watch.pauseMs, limitMs: timeoutMs, signal });
+    const pauseMs = () => {
+      const leftMs = Math.max(0, notBeforeMs - performance.now()) + TIMER_SLACK_MS;
+      return watch.symptom ? watch.pauseMs : Math.min(watch.pauseMs, leftMs);
+    };
+    await pollUntil(works, { pauseMs, limitMs: timeoutMs, signal });
     if (watch.symptom) throw symptomError(`after ${formatDuration(timeoutMs)}`, watch.symptom);
   }
 }
@@ -142,6 +201,8 @@ export class Gate {
 class SymptomWatch {
   /** The most basic symptom in the last check. */
   symptom: Symptom | undefined;
+  /** All that did not work in the last check. */
+  broken: readonly string[] | undefined;
   /** The pause before the next check. */
   pauseMs = POLL_MS;
   #times: SymptomTimes = new Map();
@@ -152,8 +213,15 @@ class SymptomWatch {
     readonly measured: Measurement,
     readonly scope: CheckScope,
     readonly isFinal: boolean,
+    readonly triesPods: boolean,
   ) {
     this.#needsProbes = isFinal;
+  }
+
+  /** One round of probes is enough, because a node repeats those that have failed by itself. */
+  acceptProbes(states: readonly NodeState[] | undefined): void {
+    // A node runs none while it starts.
+    if (states && !states.some((state) => this.#isStarting(state))) this.#needsProbes = false;
   }
 
   /** @throws {Error} if a symptom has lasted too long */
@@ -161,11 +229,10 @@ class SymptomWatch {
     const startMs = performance.now();
     const now = await this.#observe();
     this.pauseMs = this.#needsProbes ? POLL_MS : pauseAfter(performance.now() - startMs);
-    // One round of probes is enough, because a node repeats those that have failed by itself. But
-    // it runs none while it starts.
-    if (!now.states.some((state) => this.#isStarting(state))) this.#needsProbes = false;
+    this.acceptProbes(now.states);
 
     const symptoms = findSymptoms(this.measured.baseline, now, this.scope);
+    this.broken = brokenLines(now, symptoms);
     const { times, overdue } = track(this.#times, symptoms, performance.now());
     if (overdue) throw symptomError("since this change", overdue);
     this.#times = times;
@@ -190,10 +257,11 @@ class SymptomWatch {
       const { workloads } = await this.deps.cluster.workloads({
         reasons: true,
         restarts: this.isFinal,
-        admission: this.isFinal && checksAdmission,
+        admission: this.triesPods && checksAdmission,
       });
       return { workloads };
     } catch (error) {
+      this.deps.wait.signal.throwIfAborted();
       return { workloads: [], workloadsFault: callFault(error) };
     }
   }
@@ -216,6 +284,12 @@ function isReady(state: NodeState | undefined): boolean {
  */
 function pauseAfter(checkMs: number): number {
   return Math.min(Math.max(POLL_MS, 2 * checkMs), MAX_PAUSE_MS);
+}
+
+function isOfOtherHost(symptom: Symptom, { hosts }: CheckScope): boolean {
+  if (symptom.kind !== "problem") return false;
+  const [cause] = symptom.diagnosis.causes;
+  return !cause?.nodes.some((node) => hosts.includes(node));
 }
 
 function withoutPrefix(text: string, prefix: string): string {

@@ -30,7 +30,8 @@ export async function openRollout(
   nodes: readonly string[],
   options: RunOptions,
 ): Promise<Rollout> {
-  const members = await findMembers(client, nodes);
+  const members: Member[] = [];
+  await using stack = new AsyncDisposableStack();
   const rollout = new Rollout(() => members, {
     timeoutMs: 30 * 60_000,
     ...options,
@@ -39,7 +40,11 @@ export async function openRollout(
     progress: (host, line) => session.out.note(`${host}: ${line}`),
     flags: clusterFlags(session),
   });
+  stack.use(rollout);
+  rollout.heartbeat.begin("looking for the nodes of the cluster");
+  members.push(...await findMembers(client, nodes));
   await rollout.lock();
+  stack.move();
   return rollout;
 }
 
@@ -71,7 +76,8 @@ export async function changeInTurn(session: Session, client: Client, turns: Turn
   const steps: Step[] = [];
   const edits = new Map<string, ConfigEdit>();
   for (const { name: host } of selected.filter(answers)) {
-    const run = () => changeOne(client.only(host), turns, rollout.limit);
+    const run: Step["run"] = (_say, onTrial) =>
+      changeOne(client.only(host), turns, { ...rollout.limit, onTrial });
     if (effect.kind === "drain") steps.push({ ...effect, host, action, run });
     else {
       const edit = await effect.editOf(host);

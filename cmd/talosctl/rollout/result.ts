@@ -1,4 +1,5 @@
 /** How a run has ended, as text and for `--output json`. */
+import { limitItems } from "$lib/text/mod.ts";
 import type { Printer } from "../output/printer.ts";
 
 /** The outcome of one step. A step that has `failed` may have changed its node. */
@@ -24,6 +25,8 @@ export interface RunResult {
   readonly steps: readonly StepResult[];
   /** The commands that revert the changes that the run has left. */
   readonly commands: readonly string[];
+  /** All that did not work in the last check, also if it was broken before the run. */
+  readonly broken?: readonly string[];
 }
 
 const LABELS: Readonly<Record<StepState, string>> = {
@@ -36,9 +39,11 @@ const LABELS: Readonly<Record<StepState, string>> = {
 const ENDS = { done: "Done", undone: "Undone", stopped: "Stopped" } as const;
 
 /** Returns the last lines of a run. The very last one names its end. */
-export function resultLines({ end, summary, cause, steps, commands }: RunResult): string[] {
+export function resultLines(result: RunResult): string[] {
+  const { end, summary, cause, steps, commands } = result;
+  const broken = brokenBlock((result.broken ?? []).filter((line) => !cause.includes(line)));
   const lastLine = `${ENDS[end]}: ${summary}.`;
-  if (end === "done") return [lastLine];
+  if (end === "done") return [...broken, lastLine];
   const hasOneAction = steps.every(({ action }) => action === steps[0]?.action);
   const states = Object.entries(LABELS).flatMap(([state, label]) => {
     const names = steps.filter((one) => one.state === state)
@@ -48,7 +53,16 @@ export function resultLines({ end, summary, cause, steps, commands }: RunResult)
   const advice = commands.length === 0
     ? []
     : ["To undo the change, run:", ...commands.map((command) => `  ${command}`)];
-  return [cause, ...states, ...advice, lastLine];
+  return [cause, ...states, ...broken, ...advice, lastLine];
+}
+
+const MAX_BROKEN = 5;
+
+/** Returns the lines that list what does not work, or none if all works. */
+export function brokenBlock(broken: readonly string[]): string[] {
+  if (broken.length === 0) return [];
+  const lines = limitItems(broken, MAX_BROKEN).map((line) => `  ${line}`);
+  return ['Not working now ("talosctl why" explains it):', ...lines];
 }
 
 /**
@@ -75,7 +89,12 @@ export function printResult(
   result: RunResult,
   redact: (text: string) => string = (text) => text,
 ): void {
-  const shown = { ...result, summary: redact(result.summary), cause: redact(result.cause) };
+  const shown = {
+    ...result,
+    summary: redact(result.summary),
+    cause: redact(result.cause),
+    broken: result.broken?.map((line) => redact(line)) ?? [],
+  };
   if (out.encode) out.write(out.encode(shown));
   const text = resultLines(shown).join("\n");
   if (result.end !== "done") throw new Error(text);

@@ -10,7 +10,7 @@ import { retry, systemClock } from "$lib/clock/mod.ts";
 import { hasQuorum } from "$lib/diagnosis/mod.ts";
 import type { ClusterLock } from "$lib/rollout/mod.ts";
 import type { NodeState } from "$lib/rollout/state.ts";
-import { formatDuration, logChanges } from "$lib/text/mod.ts";
+import { formatDuration, logChanges, withoutQuotation } from "$lib/text/mod.ts";
 import { failureOf, NodesError } from "../client/errors.ts";
 import { isDrainRefusal } from "../client/node_texts.ts";
 import { refusalText } from "../nodes/machine_configs.ts";
@@ -21,12 +21,15 @@ import { callFault, ClusterCalls } from "./cluster.ts";
 import { DrainWait } from "./drain_wait.ts";
 import type { Pace } from "./flags.ts";
 import { Gate } from "./gate.ts";
+import { Heartbeat, type RunOutput } from "./heartbeat.ts";
 import type { RunIntent } from "./measure.ts";
+import { Overlap } from "./overlap.ts";
 import { nodeCause, resultLines, type RunResult, type StepState } from "./result.ts";
 import { type Intent, type KeptChange } from "./spread.ts";
 import { type Member, readStates, RETURN_MS, turnFault } from "./state.ts";
 import {
   changedFields,
+  changesApiServer,
   disruptsPods,
   drainsNode,
   hasNothingToUndo,
@@ -40,14 +43,10 @@ import { restoreCommand, undoCommands } from "./undo_commands.ts";
 
 type Say = WaitOptions["say"];
 
-export interface RolloutOptions extends Partial<Pace> {
+export interface RolloutOptions extends Partial<Pace>, RunOutput {
   /** The time limit for each wait. */
   readonly timeoutMs: number;
   readonly signal: AbortSignal;
-  /** Prints a permanent line. */
-  readonly note: Say;
-  /** Shows what is happening on a host. */
-  readonly progress: (host: string, line: string, hasEnded?: boolean) => void;
   readonly skipWorkloadCheck?: boolean | undefined;
   /** Whether to continue although an earlier run may have done harm. */
   readonly force?: boolean | undefined;
@@ -68,20 +67,25 @@ export class StopError extends Error {
 const DRAIN_RETRY_MS = 15_000;
 
 export class Rollout implements AsyncDisposable {
+  readonly options: RolloutOptions;
+  readonly heartbeat: Heartbeat;
   readonly cluster: ClusterCalls;
   readonly wait: WaitOptions;
   /** The limit for the waits of a step. It does not count the wait for a disruption budget. */
   readonly limit: WaitLimit;
   readonly #drainWait = new DrainWait();
   readonly #gate: Gate;
+  readonly #overlap: Overlap;
   readonly #lock: ClusterLock;
   readonly #warn: Say;
   /** The steps in their order. Those that were announced but not started come last. */
   readonly #steps = new Map<Step, StepState>();
-  #lastStepMs = 0;
 
-  constructor(readonly members: () => readonly Member[], readonly options: RolloutOptions) {
-    const { timeoutMs, signal, note, skipWorkloadCheck } = options;
+  constructor(readonly members: () => readonly Member[], options: RolloutOptions) {
+    const { timeoutMs, signal, skipWorkloadCheck } = options;
+    this.heartbeat = new Heartbeat(options);
+    const { note, progress } = this.heartbeat;
+    this.options = { ...options, note, progress };
     this.wait = { timeoutMs, signal, say: note };
     this.limit = { timeoutMs, clock: this.#drainWait.clock };
     this.cluster = new ClusterCalls(members);
@@ -91,6 +95,7 @@ export class Rollout implements AsyncDisposable {
       wait: this.wait,
       checksWorkloads: !skipWorkloadCheck,
     });
+    this.#overlap = new Overlap(this.#gate);
     this.#lock = this.cluster.lock();
     this.#warn = logChanges(note);
   }
@@ -100,11 +105,13 @@ export class Rollout implements AsyncDisposable {
    * continues, because it may be the repair.
    */
   async lock(): Promise<void> {
+    this.heartbeat.begin("waiting for the lock of the cluster");
     await waitUntil("the end of the other run", async () => {
       const holder = await this.#lock.take() ?? this.#lock.name;
       const isOwn = holder === this.#lock.name;
       return isOwn ? undefined : `waiting for the lock of the cluster: ${holder} has it`;
     }, this.wait);
+    this.heartbeat.begin("reading the state of the nodes");
   }
 
   /**
@@ -122,14 +129,18 @@ export class Rollout implements AsyncDisposable {
     const intent: Intent = new Map([...plan.edits].map(([host, { fields }]) => [host, fields]));
     for (const step of plan.steps) this.#steps.set(step, "notStarted");
     try {
+      this.heartbeat.begin("checking what works before the first change");
       await this.#gate.measure(plan, plan.states);
       const refusal = await this.#checkEarlierRun(intent, plan.isBroad);
       if (refusal) return refusal;
+      this.heartbeat.begin("waiting for the cluster");
       const summary = await work();
-      if (this.#started().length > 0) await this.#verifyAll(this.#lastStepMs);
+      if (this.#started().length > 0) await this.#verifyAll(this.#overlap.inEffectMs);
       return this.#result("done", summary, "");
     } catch (error) {
       const cause = error instanceof NodesError ? error.message : refusalText(error);
+      // An interrupt of the undo must not hide why the run has failed.
+      const interruption = this.wait.signal.aborted ? "Interrupted." : `${cause}\nInterrupted.`;
       try {
         return await this.#recover(error, cause, intent);
       } catch (failure) {
@@ -137,7 +148,8 @@ export class Rollout implements AsyncDisposable {
           return await this.#stopped("the undo has failed", `${cause}\n${refusalText(failure)}`);
         }
         const { resumeAdvice = "run the command again to continue" } = this.options;
-        const result = this.#result("stopped", resumeAdvice, "Interrupted.");
+        if (this.#started().length > 0) await this.#gate.findBrokenAfterInterrupt();
+        const result = this.#result("stopped", resumeAdvice, interruption);
         for (const line of resultLines(result)) this.options.note(line);
         throw this.wait.signal.reason;
       }
@@ -149,11 +161,16 @@ export class Rollout implements AsyncDisposable {
    *
    * @throws {Error} that names the host
    */
-  async step(step: Step): Promise<void> {
+  step(step: Step): Promise<void> {
+    return this.heartbeat.during(step.host, () => this.#step(step));
+  }
+
+  async #step(step: Step): Promise<void> {
     const { host } = step;
     const drains = drainsNode(step);
     const say = (line: string) => this.options.progress(host, line);
     if (!this.#steps.has(step)) this.#steps.set(step, "notStarted");
+    this.#gate.onChange();
     await this.#awaitTurn(step, say).catch((error) => {
       throw new StopError(nodeCause(host, refusalText(error)));
     });
@@ -165,7 +182,7 @@ export class Rollout implements AsyncDisposable {
         await this.#drainWait.during(member.client, { ...this.wait, say }, work);
       } else await work();
       this.#steps.set(step, "done");
-      this.#lastStepMs = performance.now();
+      this.#overlap.onDone(step);
       if (step.kind === "membership") return;
       // Kubernetes needs a moment to notice the pods that a reboot or a taint has ended.
       const setsTaints = changedFields(step).some((field) =>
@@ -173,9 +190,12 @@ export class Rollout implements AsyncDisposable {
       );
       const endsPods = drains || setsTaints;
       const hasWorkloads = this.#gate.baseline.workloads.length > 0;
-      const notBeforeMs = endsPods && hasWorkloads ? this.#lastStepMs + REPORT_MS : 0;
+      const notBeforeMs = endsPods && hasWorkloads ? performance.now() + REPORT_MS : 0;
       const scope = { hosts: [host], isDisruptive: this.#isDisruptive() };
-      await this.#gate.verify(scope, say, { notBeforeMs });
+      // The first changed API server already shows whether the others would refuse pods.
+      const triesPods = !!member?.isControlPlane && changesApiServer(step);
+      if (triesPods) this.cluster.prefer(host);
+      await this.#gate.verify(scope, say, { notBeforeMs, triesPods });
     } catch (error) {
       const text = refusalText(error);
       // After the step, only the gate can fail. Its lines are ours.
@@ -193,8 +213,10 @@ export class Rollout implements AsyncDisposable {
   }
 
   /** Waits until a node that has joined the cluster works. */
-  verifyNew(host: string, say: Say): Promise<void> {
-    return this.#gate.verify({ hosts: [host], isNew: true, isDisruptive: true }, say);
+  verifyNew(host: string): Promise<void> {
+    const say = (line: string) => this.options.progress(host, line);
+    const scope = { hosts: [host], isNew: true, isDisruptive: true };
+    return this.heartbeat.during(host, () => this.#gate.verify(scope, say));
   }
 
   async #awaitTurn(step: Step, say: Say): Promise<void> {
@@ -242,10 +264,12 @@ export class Rollout implements AsyncDisposable {
    */
   async #runUntilDrained(step: Step, say: Say): Promise<void> {
     const { timeoutMs, signal } = this.wait;
+    const isLast = () => [...this.#steps].every(([one, state]) => one === step || state === "done");
+    const onTrial = (watchesPods: boolean) => this.#overlap.onTrial(step, watchesPods, isLast());
     let isRefused = false;
     await retry(async () => {
       try {
-        await step.run(say);
+        await step.run(say, onTrial);
       } catch (error) {
         isRefused = await this.#isDrainRefused(step, error);
         throw error;
@@ -279,6 +303,7 @@ export class Rollout implements AsyncDisposable {
     const hosts = started.filter(({ kind }) => kind !== "membership").map(({ host }) => host);
     if (hosts.length === 0) return;
     const scope = { hosts, isDisruptive: this.#isDisruptive() };
+    this.heartbeat.begin("checking the cluster");
     if (this.#gate.probeDelayMs > 0) this.options.note("checking the cluster");
     await this.#gate.verify(scope, this.options.note, {
       isFinal: true,
@@ -348,13 +373,14 @@ export class Rollout implements AsyncDisposable {
     if (hasFailed && undoArguments(step) !== undefined) return undefined;
     if (step.kind !== "configure" || !member) return `a run does not undo "${action}"`;
     const { edit, onUndo } = step;
+    this.#gate.onChange();
     const editState = await findEdit(member, edit);
     if (editState === "replaced") return `another client has changed ${host} meanwhile`;
     if (editState === "staged") await unstage(member);
     if (editState === "running") {
       if (edit.permanent !== undefined) return edit.permanent;
       const say = (line: string) => this.options.progress(host, line);
-      this.#warn(`undoing the run: ${cause.split("\n", 1)[0]}`);
+      this.#warn(`undoing the run: ${withoutQuotation(cause)}`);
       await this.#awaitQuorum(step, say);
       say("putting back the previous configuration");
       const wait = { ...this.wait, say, onSent: onUndo };
@@ -369,6 +395,7 @@ export class Rollout implements AsyncDisposable {
   async #stopped(summary: string, cause: string): Promise<RunResult> {
     const done = this.#started().filter((step) => this.#steps.get(step) === "done").toReversed();
     const commands = await undoCommands(done, this.members(), this.options.flags);
+    await this.#gate.findBroken();
     return this.#result("stopped", summary, cause, commands);
   }
 
@@ -383,7 +410,7 @@ export class Rollout implements AsyncDisposable {
     commands: readonly string[] = [],
   ): RunResult {
     const steps = [...this.#steps].map(([{ host, action }, state]) => ({ host, action, state }));
-    return { end, summary, cause, steps, commands };
+    return { end, summary, cause, steps, commands, broken: this.#gate.broken };
   }
 
   #member(host: string): Member | undefined {
@@ -399,6 +426,7 @@ export class Rollout implements AsyncDisposable {
   }
 
   [Symbol.asyncDispose](): Promise<void> {
+    this.heartbeat.pause();
     return this.#lock.release();
   }
 }

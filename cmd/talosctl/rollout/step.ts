@@ -1,5 +1,5 @@
 /** The kinds of steps of a run, and what each one does to its node. */
-import type { WaitOptions } from "../nodes/upgrade_wait.ts";
+import type { TrialListener, WaitOptions } from "../nodes/upgrade_wait.ts";
 import type { ConfigEdit } from "./change.ts";
 
 /** The change of one node. */
@@ -10,7 +10,7 @@ export interface StepWork {
   /** A verb for the result, such as `configure`. */
   readonly action: string;
   /** Makes the change, and waits for the node's own verdict. */
-  run(say: WaitOptions["say"]): Promise<void>;
+  run(say: WaitOptions["say"], onTrial: TrialListener): Promise<void>;
 }
 
 export type StepEffect =
@@ -50,6 +50,10 @@ export interface DrainEffect {
 /** Returns the fields of the configuration that a step changes. */
 export function changedFields(step: Step): readonly string[] {
   return step.kind === "configure" ? step.edit.fields : [];
+}
+
+export function changesApiServer(step: Step): boolean {
+  return changedFields(step).some((field) => field.startsWith("cluster.apiServer"));
 }
 
 export function drainsNode(step: Step): boolean {

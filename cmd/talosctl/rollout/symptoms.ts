@@ -4,6 +4,7 @@
  */
 import type { Explanation } from "$lib/diagnosis/mod.ts";
 import { problemType } from "$lib/problems/mod.ts";
+import { isPodSecurityRefusal } from "$lib/rollout/mod.ts";
 import { newProblems, type NodeState } from "$lib/rollout/state.ts";
 import type { Symptom } from "$lib/rollout/symptoms.ts";
 import { exemptHint } from "$lib/workloads/mod.ts";
@@ -22,10 +23,18 @@ function detailLines(symptom: Symptom): string[] {
     case "problem":
       return diagnosisLines(symptom.diagnosis);
     case "workload":
-      return [skipHint(symptom.namespace)];
+      return isPodSecurityRefusal(symptom.refusal)
+        ? [podSecurityHint(symptom.namespace)]
+        : [skipHint(symptom.namespace)];
     case "workloadsUnknown":
       return [symptom.fault, skipHint()];
   }
+}
+
+function podSecurityHint(namespace: string): string {
+  return `To admit these pods, first give the namespace ${namespace} the label ` +
+    "pod-security.kubernetes.io/enforce with a level that they meet, or add it to the exemptions " +
+    "in cluster.apiServer.admissionControl.";
 }
 
 function skipHint(namespace?: string): string {

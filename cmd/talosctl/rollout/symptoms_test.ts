@@ -2,8 +2,9 @@ import assert from "node:assert/strict";
 import { requiredWorkloads } from "$lib/rollout/mod.ts";
 import { findSymptoms, type Observation } from "$lib/rollout/symptoms.ts";
 import { testWorkload } from "$lib/workloads/testing.ts";
+import type { Workload } from "$proto/cluster/cluster_pb.ts";
 import { switchedOff, testState } from "../testing/states.ts";
-import { foreignProblem, probeDelayMs, track } from "./symptoms.ts";
+import { foreignProblem, probeDelayMs, symptomError, track } from "./symptoms.ts";
 
 const HEALTHY = [testState("w1"), testState("w2")];
 const BEFORE = { states: HEALTHY, workloads: requiredWorkloads([testWorkload()]) };
@@ -13,6 +14,61 @@ function lacksPod(starting: boolean): Partial<Observation> {
     workloads: [testWorkload({ ready: 1, failing: [{ name: "web-1", node: "w2", starting }] })],
   };
 }
+
+const NO_FILE =
+  'MountVolume.SetUp failed for volume "a" : hostPath type check failed: /a is not a file';
+const POD_SECURITY = 'violates PodSecurity "restricted:latest": runAsNonRoot != true';
+
+/** Returns the seconds after which a run gives up on these workloads after a drain. */
+function shortestSeconds(...workloads: Workload[]): number {
+  const required = requiredWorkloads(
+    workloads.map(({ name }) => testWorkload({ name, admitted: true })),
+  );
+  const before = { states: HEALTHY, workloads: required };
+  const scope = { hosts: ["w1"], isDisruptive: true };
+  const symptoms = findSymptoms(before, { states: HEALTHY, workloads }, scope);
+  return Math.min(...symptoms.map(({ toleranceMs }) => toleranceMs)) / 1_000;
+}
+
+function failing(name: string, ...pods: { reason: string; starting?: boolean }[]): Workload {
+  return testWorkload({ name, ready: 0, failing: pods.map((pod) => ({ name: "a", ...pod })) });
+}
+
+Deno.test("findSymptoms() gives an error that cannot heal a minute, unless a pod starts", () => {
+  const stuck = failing("agent", { reason: NO_FILE });
+  const starting = { reason: "its containers have not started", starting: true };
+  assert.equal(shortestSeconds(stuck), 60);
+  assert.equal(shortestSeconds(stuck, failing("client", { reason: "probe failed" })), 60);
+  assert.equal(shortestSeconds(stuck, failing("driver", starting)), 600);
+  assert.equal(shortestSeconds(failing("agent", { reason: NO_FILE }, starting)), 600);
+  assert.equal(shortestSeconds(failing("agent", { reason: "ErrImagePull: i/o timeout" })), 600);
+});
+
+Deno.test("findSymptoms() gives a refusal by a rule ten seconds, and a silent webhook more", () => {
+  assert.equal(shortestSeconds(testWorkload({ refusal: POD_SECURITY })), 10);
+  assert.equal(shortestSeconds(testWorkload({ refusal: 'failed calling webhook "a"' })), 600);
+});
+
+Deno.test("symptomError() advises the label of the namespace after a refusal by Pod Security", () => {
+  const before = { ...BEFORE, workloads: requiredWorkloads([testWorkload({ admitted: true })]) };
+  const now = { states: HEALTHY, workloads: [testWorkload({ refusal: POD_SECURITY })] };
+  const [symptom] = findSymptoms(before, now, { hosts: [], isDisruptive: false });
+  const { message } = symptomError("now", symptom!);
+  assert.match(message, /namespace shop the label pod-security\.kubernetes\.io\/enforce/);
+  assert.doesNotMatch(message, /--skip-workload-check/);
+});
+
+Deno.test("findSymptoms() names the services that a node waits for", () => {
+  const withStatus = (...reasons: string[]) => {
+    const unmetConditions = reasons.map((reason) => ({ name: "services", reason }));
+    const status = { ready: reasons.length === 0, unmetConditions };
+    const machine = { stage: "running", status } as const;
+    return { states: [{ ...testState("w1"), machine }], workloads: [] };
+  };
+  const scope = { hosts: ["w1"], isDisruptive: false };
+  const [symptom] = findSymptoms(withStatus(), withStatus("not healthy: cri"), scope);
+  assert.equal(symptom?.text, "w1: the machine is not ready: “not healthy: cri”");
+});
 
 const CASES: readonly [
   string,

@@ -28,6 +28,11 @@ export class Progress implements Disposable {
   /** Prints a permanent line above the live ones. */
   readonly note = (line: string): void => this.#draw(`${printableLines(this.redact(line))}\n`);
 
+  /** Whether a line on the terminal counts the seconds. */
+  readonly isLive = (): boolean =>
+    !!this.output().columns &&
+    [...this.#lines.values()].some(({ startMs }) => startMs !== undefined);
+
   #draw(above = ""): void {
     const { write, columns } = this.output();
     if (!columns || this.#lines.size === 0) return write(above);

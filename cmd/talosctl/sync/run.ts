@@ -70,6 +70,7 @@ export async function sync(nodes: Nodes, request: Request, options: SyncOptions)
     timeoutMs: options.timeout,
     signal,
     note: progress.note,
+    isLive: progress.isLive,
     progress: (host, line, hasEnded) => progress.set(host, line, hasEnded),
   });
   const result = await planAndRun({ nodes, rollout, progress }, request, options).catch((error) => {
@@ -95,7 +96,11 @@ async function planAndRun(
     if (confirmed) progress.note(`warning: ${nodes.join(", ")}: ${summary} [${code}]`);
   }
   if (plan.steps.length > 0) {
-    if (!options.yes) await confirm(nodes);
+    if (!options.yes) {
+      rollout.heartbeat.pause();
+      await confirm(nodes);
+    }
+    rollout.heartbeat.begin("saving a backup");
     await openLocalPorts(folder);
     if (!options.skipBackup) await backUp(nodes, facts, progress);
   }
@@ -161,6 +166,18 @@ export function batches(steps: readonly Step[], workers: readonly string[], max:
   return found;
 }
 
+/** The last line of a step that is done. */
+const RESULTS: Readonly<Record<Step["action"], string>> = {
+  unstage: "has no staged change any more",
+  upgrade: "runs the new release",
+  configure: "has the new configuration",
+  add: "has its first configuration",
+  bootstrap: "has started etcd",
+  "upgrade-k8s": "runs the version of the folder",
+  remove: "has left the cluster",
+  evict: "is no longer in the cluster",
+};
+
 /** Runs the steps of a plan. Those that run together all end before the first error is thrown. */
 async function runSteps(
   run: Run,
@@ -176,10 +193,12 @@ async function runSteps(
       else await rollout.step(steps.get(step)!);
       // The nodes of a new cluster have problems until all steps are done.
       if (action === "add" && facts.runsEtcd) await awaitNew(run, host, true);
-      progress.set(host, `${action}: done`, true);
+      progress.set(host, RESULTS[action], true);
     } catch (error) {
-      const end = rollout.wait.signal.aborted ? "the node continues on its own" : "failed";
-      progress.set(host, `${action}: ${end}`, true);
+      const end = rollout.wait.signal.aborted
+        ? "the node continues on its own"
+        : "the step has failed";
+      progress.set(host, end, true);
       throw error;
     }
   };
@@ -274,7 +293,7 @@ async function awaitNew(run: Run, name: string, hasCluster: boolean): Promise<vo
     return hasCluster && !state.listed ? "waiting for the Node to register" : undefined;
   };
   try {
-    if (hasCluster && !lacksNetwork) await rollout.verifyNew(name, say);
+    if (hasCluster && !lacksNetwork) await rollout.verifyNew(name);
     else await waitUntil("the start of the node", startFault, { ...rollout.wait, say });
   } catch (error) {
     throw new StopError(`${name}: ${refusalText(error)}`);

@@ -29,11 +29,11 @@ export function rolloutStep(run: Run, { host, action, summary }: Step): RolloutS
   const step: StepWork = {
     host,
     action,
-    run(say) {
+    run(say, onTrial) {
       say(summary);
       const note = (line: string) => progress.note(`${host}: ${line}`);
       const { skipWorkloadCheck = false } = rollout.options;
-      const wait = { ...rollout.wait, ...rollout.limit, say };
+      const wait = { ...rollout.wait, ...rollout.limit, say, onTrial };
       return WORK[action as NodeAction]({ nodes, node, wait, note, skipWorkloadCheck });
     },
   };

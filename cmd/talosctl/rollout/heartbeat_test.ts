@@ -1,0 +1,36 @@
+import assert from "node:assert/strict";
+import { systemClock } from "$lib/clock/mod.ts";
+import { eventually } from "$lib/clock/testing.ts";
+import { Heartbeat } from "./heartbeat.ts";
+
+const SILENCE_MS = 5;
+
+function start(isLive = false): { heartbeat: Heartbeat; lines: string[] } {
+  const lines: string[] = [];
+  const output = { note: (line: string) => void lines.push(line), progress() {} };
+  const heartbeat = new Heartbeat({ ...output, isLive: () => isLive }, SILENCE_MS);
+  heartbeat.begin("checking");
+  return { heartbeat, lines };
+}
+
+Deno.test("Heartbeat repeats the line of a step without its quotation, and then the phase", async () => {
+  const { heartbeat, lines } = start();
+  using _ = heartbeat;
+  const untilLast = (pattern: RegExp) =>
+    eventually(async () => assert.match(lines.at(-1) ?? "", pattern));
+  await heartbeat.during("w1", async () => {
+    heartbeat.progress("w1", "waiting: pod a: “a long error”");
+    await untilLast(/^w1: waiting: pod a \[\d+s\]$/);
+  });
+  await untilLast(/^checking \[\d+s\]$/);
+});
+
+Deno.test("Heartbeat adds no line while it is paused, or the terminal counts the seconds", async () => {
+  const paused = start();
+  paused.heartbeat.pause();
+  paused.heartbeat.note("Run this plan?");
+  const live = start(true);
+  using _ = live.heartbeat;
+  await systemClock.sleep(10 * SILENCE_MS);
+  assert.deepEqual([paused.lines, live.lines], [["Run this plan?"], []]);
+});

@@ -1,0 +1,55 @@
+/**
+ * Lets the last wait of a run overlap with the last trial. Both watch pods for as long as their
+ * probes need to fail, so both can count from the moment at which the change is in effect.
+ */
+import { type Clock, systemClock } from "$lib/clock/mod.ts";
+import { changedFields, disruptsPods, type Step } from "./step.ts";
+
+/** The last probes of a run start this long before its wait ends. A node answers in 13 seconds. */
+const PROBES_MS = 15_000;
+
+/** The part of the gate that runs the last probes. */
+export interface EarlyProbes {
+  readonly probeDelayMs: number;
+  probeEarly(): void;
+  discardEarlyProbes(): void;
+}
+
+export class Overlap {
+  /** The monotonic time since which the changes of all finished steps are in effect. */
+  inEffectMs = 0;
+  /** Since when the trial of a step has only been watching pods. */
+  readonly #watchingSinceMs = new Map<Step, number>();
+
+  constructor(readonly gate: EarlyProbes, readonly clock: Pick<Clock, "monotonic"> = systemClock) {}
+
+  /**
+   * Notes an answer of a node on trial.
+   *
+   * @param isWatching whether all its checks pass, so that it only watches its pods
+   * @param isLast whether all other steps are done
+   */
+  onTrial(step: Step, isWatching: boolean, isLast: boolean): void {
+    if (!isWatching || !staysOnNode(step)) {
+      this.#watchingSinceMs.delete(step);
+      this.gate.discardEarlyProbes();
+      return;
+    }
+    const nowMs = this.clock.monotonic();
+    const sinceMs = this.#watchingSinceMs.get(step) ?? nowMs;
+    this.#watchingSinceMs.set(step, sinceMs);
+    const isDue = nowMs >= sinceMs + this.gate.probeDelayMs - PROBES_MS;
+    if (isLast && isDue) this.gate.probeEarly();
+  }
+
+  /** A step without a report of its trial, such as on a node of v0.4.0, counts from its end. */
+  onDone(step: Step): void {
+    const sinceMs = this.#watchingSinceMs.get(step) ?? this.clock.monotonic();
+    this.inEffectMs = Math.max(this.inEffectMs, sinceMs);
+  }
+}
+
+/** A setting of the cluster, such as of kube-proxy, reaches other nodes during the trial. */
+function staysOnNode(step: Step): boolean {
+  return !disruptsPods(step) && changedFields(step).every((field) => field.startsWith("machine."));
+}
