@@ -56,7 +56,7 @@ Deno.test("talosctl sync makes no call to a false server in maintenance mode", a
     assert.equal(code, 1);
     return stdout;
   };
-  await fails(/no valid certificate of this cluster; .* --new cp=FINGERPRINT/, "--yes");
+  await fails(/its secrets are wrong.* --new HOST=FINGERPRINT/, "--yes");
   await fails(/none of the pinned fingerprints/, "--yes", "--new", `cp=${"A".repeat(43)}=`);
   await fails(/the fingerprint is empty/, "--yes", "--new", "cp=");
   await fails(/--nodes does not apply/, "--yes", "--new", "cp", "--nodes", ip);

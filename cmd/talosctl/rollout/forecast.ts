@@ -120,6 +120,21 @@ function identityOf(config: MachineConfig | undefined): string[] {
   return [...name ? [`name ${name}`] : [], ...addresses];
 }
 
+/** Returns why an entry of the folder would rename the machine of another entry, if it would. */
+function mixupFault(
+  { state, after }: PlannedNode,
+  nodes: readonly PlannedNode[],
+): string | undefined {
+  const present = state.answer?.hostname.toLowerCase().split(".")[0];
+  const wanted = after && configuredName(after)?.split(".")[0];
+  if (wanted === undefined || wanted === present) return undefined;
+  const owner = nodes.map((node) => node.state)
+    .find(({ name }) => name !== state.name && name.toLowerCase().split(".")[0] === present);
+  return owner &&
+    `${state.name}: ${state.node} is the node ${owner.name}, which has its own entry, so the ` +
+      "address in the folder seems wrong";
+}
+
 /**
  * Refuses a new name or address that another node has now or gets in this run. Nodes change one
  * after the other, so even two nodes that swap their names would have the same one for a while.
@@ -133,7 +148,13 @@ export function identityForecast(nodes: readonly PlannedNode[], { force }: Overr
   ]);
   const conflicts: string[] = [];
   const warnings: string[] = [];
-  for (const [at, { state: { name: host, listed }, before, after }] of nodes.entries()) {
+  for (const [at, planned] of nodes.entries()) {
+    const mixup = mixupFault(planned, nodes);
+    if (mixup !== undefined) {
+      conflicts.push(mixup);
+      continue;
+    }
+    const { state: { name: host, listed }, before, after } = planned;
     for (const value of identityOf(after).filter((one) => !identityOf(before).includes(one))) {
       const other = nodes.find((_, index) => index !== at && claims[index]!.includes(value));
       if (other) conflicts.push(`${host} would get the ${value} of ${other.state.name}`);

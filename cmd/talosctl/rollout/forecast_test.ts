@@ -22,6 +22,16 @@ Deno.test("identityForecast() refuses the name and the address of another node w
   assert.deepEqual(identity({ hostname: "w2" }, true).refusals, []);
 });
 
+Deno.test("identityForecast() says which machine has the address if two entries are swapped", () => {
+  const named = (hostname: string) => config({ network: { hostname } });
+  const entry = (name: string, machine: string) => (
+    { state: { ...testState(machine), name }, before: named(machine), after: named(name) }
+  );
+  const { refusals, warnings } = identityForecast([entry("w1", "w2"), entry("w2", "w1")], {});
+  assert.match(refusals[0] ?? "", /^w1: 10\.0\.0\.2 is the node w2, which has its own entry/);
+  assert.deepEqual([refusals.length, warnings], [2, []]);
+});
+
 Deno.test("identityForecast() warns about a new name, but not about the present one", () => {
   assert.match(identity({ hostname: "new" }).warnings.join(), /kubectl delete node w1/);
   assert.deepEqual(identity({ hostname: "w1" }), { warnings: [], refusals: [] });

@@ -117,7 +117,8 @@ export function makePlan(facts: Facts, request: Request): Plan {
         warnings: n.wanted?.warnings ?? [],
       })
     );
-  for (const node of staying) checkNode(node, facts, request, plan);
+  const foreign = checkSecrets(staying, request, plan);
+  for (const node of staying) if (!foreign.includes(node)) checkNode(node, facts, request, plan);
   checkEtcd(staying, plan);
   const removals = leaving.flatMap((node) => removalSteps(node, staying, plan));
   plan.steps.push(
@@ -173,17 +174,36 @@ function checkEtcd(nodes: readonly NodeFacts[], plan: Plan): void {
   }
 }
 
+/** Refuses the secrets of the folder in one line, and returns the nodes that have other ones. */
+function checkSecrets(nodes: readonly NodeFacts[], { fresh }: Request, plan: Plan): NodeFacts[] {
+  const untrusted = nodes.filter((node) => node.entry && isUntrusted(node));
+  const isOtherCluster = fresh.size === 0 && !nodes.some(answers) &&
+    untrusted.length > nodes.length / 2;
+  if (isOtherCluster) {
+    plan.refusals.push(
+      "The folder or its secrets are wrong or out of date: no node has a certificate from them. " +
+        "Only if the machines are new, add --new HOST=FINGERPRINT for each, as its console shows it",
+    );
+    return untrusted;
+  }
+  const differing = nodes.filter(({ otherSecrets = [] }) => otherSecrets.length > 0);
+  if (differing.length === 0) return [];
+  const hosts = differing.map(({ name }) => name).join(", ");
+  const secrets = [...new Set(differing.flatMap(({ otherSecrets = [] }) => otherSecrets))];
+  plan.refusals.push(
+    `${hosts}: the folder has other secrets (${secrets.join(", ")}); ${NEW_SECRETS}`,
+  );
+  return differing;
+}
+
 function checkNode(node: NodeFacts, facts: Facts, request: Request, plan: Plan): void {
-  const { name, error = "", otherSecrets = [] } = node;
+  const { name, error = "" } = node;
   const refuse = (reason: string) => void plan.refusals.push(`${name}: ${reason}`);
   if (activity(node)) plan.pending.push(`${name} ${activity(node)}; sync waits for the result`);
   if (!node.entry) {
     plan.pending.push(
       `${name} (${node.node}) is not in the folder: add it, or use --remove ${name}`,
     );
-  }
-  if (otherSecrets.length > 0) {
-    return refuse(`the folder has other secrets (${otherSecrets.join(", ")}); ${NEW_SECRETS}`);
   }
   const matters = node.isControlPlane && isInCluster(node);
   if (!request.selected.includes(name) && !matters) return;

@@ -110,6 +110,16 @@ Deno.test("makePlan() replaces an erased machine once, and never one whose kubel
   assert.match(plan([node("c1")], { remove: ["c1"] }).refusal, /no other control plane/);
 });
 
+Deno.test("makePlan() blames the folder in one line only if no node has its certificate", () => {
+  const foreign = (name: string) => silent(name, { error: "invalid peer certificate" });
+  const { refusals } = plan(["c1", "c2", "w1"].map(foreign), { runsEtcd: false });
+  assert.equal(refusals.length, 1);
+  assert.match(refusals.join(), /^The folder or its secrets are wrong/);
+  assert.match(plan([node("c1"), foreign("w1"), foreign("w2")]).refusal, /^w1: .*--new w1=/);
+  const outdated = ["c1", "c2"].map((name) => node(name, { otherSecrets: ["etcdCa"] }));
+  assert.match(plan(outdated).refusal, /^c1, c2: the folder has other secrets \(etcdCa\);/);
+});
+
 Deno.test("makePlan() refuses old secrets, a downgrade, and what the wanted release refuses", () => {
   assert.match(plan([node("c1", { otherSecrets: ["etcdCa"] })]).refusal, /etcdCa.*rotate-ca/);
   assert.match(plan([node("c1", { kubernetes: ["1.36.10"] })]).refusal, /does not downgrade/);
