@@ -7,6 +7,7 @@ import { EtcdState, type NodeProblems } from "$proto/inspect/inspect_pb.ts";
 interface Member {
   readonly node: string;
   readonly answer?: NodeProblems | undefined;
+  readonly isControlPlane?: boolean;
 }
 
 /** Whether the etcd member of a node has just answered a read that needs a quorum. */
@@ -64,6 +65,17 @@ export function clusterProblem(member: Member, cluster: readonly Member[]): Prob
 export function hasLostQuorum(cluster: readonly Member[]): boolean {
   const runs = ({ answer }: Member) => answer?.state?.etcd === EtcdState.NO_QUORUM;
   return cluster.some(runs) && !cluster.some(hasQuorum);
+}
+
+/** Describes a quorum that is lost because too few control planes answer, or returns undefined. */
+export function missingMajority(cluster: readonly Member[]): string | undefined {
+  const controlPlanes = cluster.filter(({ isControlPlane }) => isControlPlane);
+  // The same machine can have been asked by two names.
+  const running = new Set(controlPlanes.flatMap(({ answer }) => answer?.hostname ?? [])).size;
+  const silent = controlPlanes.filter(({ answer }) => !answer).length;
+  if (running === 0 || silent < running || !hasLostQuorum(cluster)) return undefined;
+  const verb = running === 1 ? "answers" : "answer";
+  return `etcd has lost its quorum: ${running} of ${running + silent} control planes ${verb}`;
 }
 
 /**

@@ -12,6 +12,7 @@ import {
   type Phrase,
   PROBLEM_TYPES,
   type ProblemCode,
+  problemId,
   problemType,
   tableRemedy,
 } from "$lib/problems/mod.ts";
@@ -24,7 +25,13 @@ import {
   type ProbeStep,
   type Problem,
 } from "$proto/inspect/inspect_pb.ts";
-import { clusterOf, clusterProblem, hasLostQuorum, quorumProblem } from "./etcd_clusters.ts";
+import {
+  clusterOf,
+  clusterProblem,
+  hasLostQuorum,
+  missingMajority,
+  quorumProblem,
+} from "./etcd_clusters.ts";
 import { acceptedAdvice } from "./node_advice.ts";
 
 /** The answer of a node, or why there is none. */
@@ -329,6 +336,22 @@ function etcdProblems(report: NodeReport, cluster: readonly NodeReport[]) {
   return [{ ...asType(code), subject, detail, explains, isConfirmed: true }];
 }
 
+/** How a member without a quorum looks to its own node. */
+const WITHOUT_QUORUM = ["etcd.slow", "service.down/etcd"];
+
+/** Says so if too few control planes answer for a quorum, in place of what follows from that. */
+function withMajority(problem: Observed, cluster: readonly NodeReport[]): Observed {
+  const { answer, isControlPlane } = problem.report;
+  const loss = isControlPlane ? missingMajority(cluster) : undefined;
+  if (loss === undefined) return problem;
+  if (!answer) return { ...problem, detail: `${problem.detail}; ${loss}` };
+  const isEffect = answer.state?.etcd === EtcdState.NO_QUORUM &&
+    WITHOUT_QUORUM.includes(problemId(problem));
+  if (!isEffect) return problem;
+  const replaced = { ...asType("etcd.noQuorum"), subject: "", detail: loss };
+  return { ...problem, ...replaced, advice: undefined, hint: undefined };
+}
+
 /** Returns the problems of a node. `cluster` has all nodes that were asked. */
 export function observations(report: NodeReport, cluster: readonly NodeReport[]): Observed[] {
   const { node, answer, error = "", absence, isControlPlane } = report;
@@ -365,7 +388,7 @@ export function observations(report: NodeReport, cluster: readonly NodeReport[])
     const rule = Object.hasOwn(RULES, one.code) ? RULES[one.code as ProblemCode] : undefined;
     const found = rule?.(problem, evidence);
     const detail = (found?.detail ?? problem.detail) + jointFailure;
-    const observed = { ...problem, ...found, detail };
+    const observed = withMajority({ ...problem, ...found, detail }, cluster);
     if (!isQuorumLost) return observed;
     return { ...observed, remedy: [...observed.remedy, advicePhrase(advice("etcd.recover"))] };
   });
