@@ -51,6 +51,7 @@ import { hostPodImages } from "./kubernetes/control_plane/pull_ahead.ts";
 import { stalePodController } from "./kubernetes/control_plane/stale_pods.ts";
 import { pinnedImagesController } from "./kubernetes/kubelet/pinned_images.ts";
 import { addonCheck } from "./kubernetes/manifests/addons.ts";
+import { dnsSpreadController } from "./kubernetes/manifests/dns_spread.ts";
 import { NodeCondition } from "./kubernetes/node/condition.ts";
 import { joiningCheck } from "./kubernetes/node/joining.ts";
 import { memberNamesController } from "./kubernetes/node/member_names.ts";
@@ -110,6 +111,7 @@ export function nodeControllers(machine: Machine, parts: Parts): Controller[] {
       restartKubelet: () => services.restartIfRunning("kubelet"),
       clock: systemClock,
     }),
+    dnsSpreadController(systemClock),
     replacementController({
       ...machine.etcd,
       restartEtcd: () => services.restartIfRunning("etcd"),

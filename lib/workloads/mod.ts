@@ -13,7 +13,7 @@
  * @module
  */
 export { eachOutside, exemptHint, exemptNamespaces, outsideTerms } from "./exempt.ts";
-export { predictPlacement } from "./placement.ts";
+export { admits, predictPlacement } from "./placement.ts";
 export { readWorkloads, type WorkloadList } from "./read.ts";
 export {
   READER_CALL_MS,

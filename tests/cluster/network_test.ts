@@ -2,6 +2,7 @@
 // @size ci, long
 import assert from "node:assert/strict";
 import { parseSockets } from "$lib/procfs/mod.ts";
+import { untilDnsIsSpread } from "./_dns.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 import { BLOCK, type Document, documents, open } from "./documents.ts";
 import { neighbor, pod, type Sender } from "./paths.ts";
@@ -139,6 +140,7 @@ containerTest(
     const system = (line: string) => kubectl.print(["-n", "kube-system", ...line.split(" ")]);
     await system("expose deployment coredns --name=published --type=NodePort --port=9153");
     const nodePort = await system("get service published -o jsonpath={.spec.ports[0].nodePort}");
+    await untilDnsIsSpread(kubernetes);
     const dns = await system("get pods -l k8s-app=kube-dns -o jsonpath={.items[*].status.podIP}");
     const inCluster = ["10.96.0.1:443", "10.96.0.10:53", `${SECOND}:${nodePort.trim()}`]
       .concat(dns.trim().split(" ").map((address) => `${address}:53`));

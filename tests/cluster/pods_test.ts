@@ -7,6 +7,7 @@ import { statfs } from "node:fs/promises";
 import { IMAGES } from "$lib/config/mod.ts";
 import { problemId } from "$lib/problems/mod.ts";
 import { assertDatabase, databaseObjects } from "../support/database.ts";
+import { untilDnsIsSpread } from "./_dns.ts";
 import { at, why } from "./_why.ts";
 import { documentedChecks, INSPECT, unmetChecks } from "./cis.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
@@ -43,6 +44,8 @@ containerTest("a database writes to /opt, to /var and to a subPath of the node",
   await cluster.kubectl.apply(...databaseObjects(WORKER));
   await untilDatabase(0);
 }, { startsMachine: true });
+
+containerTest("CoreDNS runs on both nodes", () => untilDnsIsSpread(cluster));
 
 containerTest("the control plane meets the CIS benchmark, except as documented", async () => {
   const { code, stdout, stderr } = await cluster.onNode(MASTER, ["/usr/bin/deno", "eval", INSPECT]);

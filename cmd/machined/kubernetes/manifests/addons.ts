@@ -191,7 +191,10 @@ export function podProblems(name: string, pods: readonly Pod[]): Problem[] {
     return [{ code: "addon.failing", subject: name, detail, remedy, explains }];
   }
   if (pods.some(podReady)) return [];
-  const detail = pods.length === 0 ? `${name} has no pods` : `no pod of ${name} is ready`;
+  const [node, ...otherNodes] = new Set(pods.map(({ spec }) => spec?.nodeName));
+  const isOnOneNode = pods.length > 1 && node !== undefined && otherNodes.length === 0;
+  const place = isOnOneNode ? `; all are on ${node}` : "";
+  const detail = pods.length === 0 ? `${name} has no pods` : `no pod of ${name} is ready${place}`;
   return [{ code: "addon.notReady", subject: name, detail, explains }];
 }
 

@@ -58,6 +58,7 @@ Deno.test("podProblems() ignores an earlier exit, and a pod whose node may be of
 Deno.test("podProblems() reports an add-on without a ready pod", () => {
   assert.deepEqual(found(), ["addon.notReady: kube-flannel has no pods"]);
   assert.deepEqual(found(pod("a", false)), ["addon.notReady: no pod of kube-flannel is ready"]);
+  assert.match(found(pod("a", false), pod("a", false)).join(), /is ready; all are on a$/);
 });
 
 Deno.test("editProblems() blames an edit only for a failure of that add-on without a cause", () => {

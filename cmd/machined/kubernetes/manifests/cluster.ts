@@ -29,10 +29,12 @@ export function systemManifests(
   };
 }
 
+export const CORE_DNS_MANIFEST = "11-core-dns";
+
 function dnsManifests(config: SystemManifestsConfig): Record<string, ManifestSpec> {
   const { dnsServiceIP, dnsServiceIPv6 } = config;
   return {
-    "11-core-dns": coreDns(config),
+    [CORE_DNS_MANIFEST]: coreDns(config),
     ...(dnsServiceIP
       ? { "11-core-dns-svc": coreDnsService({ name: "kube-dns", ip: dnsServiceIP }) }
       : {}),
