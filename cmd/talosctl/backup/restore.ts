@@ -7,6 +7,7 @@ import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { fileChunks } from "../files.ts";
 import { findControlPlanes } from "../nodes/control_planes.ts";
+import { Heartbeat } from "../rollout/heartbeat.ts";
 import type { Session } from "../session.ts";
 import { lossLines } from "./losses.ts";
 import {
@@ -22,6 +23,7 @@ import {
   waitOptions,
 } from "./members.ts";
 import { type Place, runningConfig } from "./place.ts";
+import { checkRestored } from "./restore_check.ts";
 import { awaitRestore } from "./restore_wait.ts";
 import { refuseForeign, type Verified } from "./verify.ts";
 
@@ -230,8 +232,10 @@ async function replaceCluster(
 ): Promise<string> {
   const { session, client, members } = survey;
   const { out } = session;
-  const wait = waitOptions(session, options);
   await confirmAndKeep(survey, present, source, options);
+  using heartbeat = new Heartbeat({ note: (line) => out.note(line), progress() {} });
+  heartbeat.begin("restoring etcd");
+  const wait = { ...waitOptions(session, options), say: heartbeat.note };
   // Prefer a control plane with data as the first member, because it has the image of etcd.
   const first = survey.init ?? present[0]?.member ?? members[0]!;
   async function* parts() {
@@ -258,10 +262,13 @@ async function replaceCluster(
     throw error;
   }
   const expected = { before: survey.reports, above: replaced.highestRevision };
-  const isChecked = await awaitRestore(client, expected, wait);
-  return isChecked
-    ? `the cluster is restored from ${source.name}`
-    : `etcd runs with ${source.name}, but see the warnings above`;
+  heartbeat.begin("waiting for the nodes");
+  const areNodesReady = await awaitRestore(client, expected, wait);
+  heartbeat.begin("checking the cluster");
+  const works = await checkRestored(client, wait);
+  if (!areNodesReady) return `etcd runs with ${source.name}, but see the warnings above`;
+  const restored = `the cluster is restored from ${source.name}`;
+  return works ? restored : `${restored}, but what is listed above does not work yet`;
 }
 
 /**

@@ -7,12 +7,15 @@ import type { Client } from "../client/client.ts";
 import { ask, askCluster } from "../nodes/reports.ts";
 import { type WaitOptions, waitUntil } from "../nodes/upgrade_wait.ts";
 import { addressOf } from "./members.ts";
+import { checkRestored } from "./restore_check.ts";
 
 /**
  * How long to wait for the workers after the control planes work. The limit is short, so that a
  * broken worker does not hide the result.
  */
 const WORKERS_MS = 2 * 60_000;
+/** After `bootstrap`, the other control planes may need the user, so the last check is short. */
+const OWN_CHECK_MS = 20_000;
 
 /**
  * Returns why a control plane does not work with the restored data yet, or undefined if it does.
@@ -29,18 +32,26 @@ export function controlPlaneFault(report: NodeReport, above: bigint): string | u
   return restore.revision === etcdCluster.restoreRevision ? undefined : "waits for Kubernetes";
 }
 
-/** Waits until the only node of `client` works with the restored data. @throws {Error} */
+/**
+ * Waits until the only node of `client` works with the restored data, and then names what does not
+ * work in the cluster.
+ *
+ * @throws {Error} if that node does not work in time
+ */
 export async function awaitOwnRestore(client: Client, wait: WaitOptions): Promise<void> {
   const [node = client.balancer.first] = client.nodes;
+  let reportsState = true;
   await waitUntil("that Kubernetes works", async () => {
     const report = await ask(client.withSignal(wait.signal), node);
     if (report.status === "Unimplemented") {
+      reportsState = false;
       wait.say("warning: the node does not report its state, so Kubernetes was not checked");
       return undefined;
     }
     const fault = controlPlaneFault(report, 0n);
     return fault && `${node} ${fault}`;
   }, wait).catch(rethrowAsRestored(wait));
+  if (reportsState) await checkRestored(client, { ...wait, timeoutMs: OWN_CHECK_MS });
 }
 
 function rethrowAsRestored({ signal }: WaitOptions): (error: unknown) => never {

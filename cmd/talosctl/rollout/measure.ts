@@ -104,7 +104,10 @@ function recentFields(states: readonly NodeState[]): string[] {
 }
 
 /** Returns the control planes and a few workers, preferably of those that the run changes. */
-function chooseHosts(states: readonly NodeState[], changedHosts: readonly string[]): string[] {
+export function chooseHosts(
+  states: readonly NodeState[],
+  changedHosts: readonly string[],
+): string[] {
   const running = states.filter(answers);
   const controlPlanes = running.filter(({ isControlPlane }) => isControlPlane);
   const workers = running.filter(({ isControlPlane }) => !isControlPlane);
