@@ -231,3 +231,21 @@ export async function runHarmful(shop: Shop, row: HarmfulRun): Promise<void> {
   // The folder is as before the row, and the nodes must get back to that without a flag.
   await shop.operator.sync();
 }
+
+/** Checks that a run finds a refusal by Pod Security at its first API server, and advises well. */
+export async function refuseRestricted(shop: Shop): Promise<void> {
+  const label = (change: string) =>
+    shop.kubectl("label", "ns", "shop", `pod-security.kubernetes.io/enforce${change}`);
+  const configuration = { defaults: { enforce: "restricted" } };
+  const apiServer = { admissionControl: [{ name: "PodSecurity", configuration }] };
+  using _file = shop.operator.write("control-plane/row.yaml", { cluster: { apiServer } });
+  await using stack = new AsyncDisposableStack();
+  await label("-");
+  stack.defer(async () => void await label("=privileged"));
+  const { end, cause, steps, text } = await shop.sync();
+  assert.equal(end, "undone", text);
+  assert.equal(steps.filter(({ state }) => state !== "notStarted").length, 1);
+  assert.match(cause, /shop\/\w+ would get no new pod: “violates PodSecurity[^…]*”\n.* the label /);
+  assert.doesNotMatch(text, /talos-probe/);
+  await shop.works();
+}

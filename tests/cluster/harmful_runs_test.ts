@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { sharedShop } from "./_shop.ts";
 import { containerTest } from "./containers.ts";
-import { HARMFUL_RUNS, runHarmful, SCHEDULER_PROFILE } from "./harmful_runs.ts";
+import { HARMFUL_RUNS, refuseRestricted, runHarmful, SCHEDULER_PROFILE } from "./harmful_runs.ts";
 
 const LONG = { size: "long" } as const;
 const onShop = sharedShop();
@@ -11,6 +11,8 @@ const onShop = sharedShop();
 for (const row of HARMFUL_RUNS) {
   containerTest(`sync does not keep ${row.title}`, onShop((shop) => runHarmful(shop, row)), LONG);
 }
+
+containerTest("a refusal by admission reaches only one API server", onShop(refuseRestricted), LONG);
 
 containerTest(
   "a run after a killed one spreads no harm, and prints the commands that repair it",
