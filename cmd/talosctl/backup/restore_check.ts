@@ -51,7 +51,7 @@ async function untilSettled(client: Client, wait: WaitOptions): Promise<string[]
   const report = logChanges(say);
   const attempts = { pauseMs: POLL_MS, limitMs: Math.min(wait.timeoutMs, SETTLE_MS), signal };
 
-  // Until Kubernetes has noticed a lost node, its pods count as ready, and get their share of calls.
+  // Until Kubernetes has noticed a lost node, its pods count as ready, and still get calls.
   await pollUntil(async () => {
     const states = await readStates(members);
     const lost = states.filter((state) => !answers(state))
