@@ -15,6 +15,20 @@ for (const row of HARMFUL_RUNS) {
 containerTest("a refusal by admission reaches only one API server", onShop(refuseRestricted), LONG);
 
 containerTest(
+  "patch rolls back the only one of three API servers that gives pods no tokens",
+  onShop(async (shop) => {
+    const extraArgs = { "disable-admission-plugins": "ServiceAccount" };
+    const patch = JSON.stringify({ cluster: { apiServer: { extraArgs } } });
+    const { ip } = shop.cluster.node("test-master-2");
+    const text = await shop.operator.expect(1, "-n", ip, "patch", "mc", "-p", patch);
+    assert.match(text, /rolled back: .*a new pod gets no service account token/);
+    await shop.operator.sync();
+    await shop.works();
+  }),
+  LONG,
+);
+
+containerTest(
   "a run after a killed one spreads no harm, and prints the commands that repair it",
   onShop(async (shop) => {
     using _file = shop.operator.write("control-plane/row.yaml", SCHEDULER_PROFILE);

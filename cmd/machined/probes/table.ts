@@ -3,6 +3,8 @@ import { unlessAborted } from "$lib/clock/mod.ts";
 import { isControlPlane, type ProbeName } from "$lib/config/mod.ts";
 import { condition, type KubeNode, type Pod, TYPES } from "$lib/kube/mod.ts";
 import type { SkipReason } from "$lib/problems/mod.ts";
+import { localApiPort } from "../config/cluster_network.ts";
+import { localApiUrl } from "../etcd/access.ts";
 import { ownKube } from "../kubernetes/node/node.ts";
 import { listPods } from "../kubernetes/node/pod_specs.ts";
 import { addressProbe } from "./address.ts";
@@ -45,6 +47,14 @@ const TABLE: Readonly<Record<Exclude<ProbeName, "endpoint" | "userPods">, Probe>
 
 export const ALL_PROBES = Object.keys(TABLE) as readonly ProbeName[];
 
+/** The probes whose result depends on the settings of the API server that they call. */
+const OF_API_SERVER: readonly AnyProbeName[] = [
+  "admission",
+  "apiBackends",
+  "kubelet",
+  "scheduling",
+];
+
 /** The probes that only `talosctl why` asks for. They never run for a trial or a rollout. */
 const WHY_TABLE = {
   packetLoss: packetLossProbe,
@@ -67,6 +77,11 @@ export interface Outcome<Name extends AnyProbeName = ProbeName> {
 export interface Round<Name extends AnyProbeName = ProbeName> {
   readonly names: readonly Name[];
   readonly isTrial: boolean;
+  /**
+   * Whether the change concerns the API server of this node. The probes then call that very server.
+   * After its restart, KubePrism still leads to another one, which may have the old settings.
+   */
+  readonly testsApiServer?: boolean;
   /** The probe pod, which is started only if a probe needs it. The caller removes it. */
   readonly pod: ProbePod;
   /** How long to wait for the start of the pod, in milliseconds. */
@@ -104,6 +119,9 @@ export async function runProbes<Name extends AnyProbeName>(
   try {
     using own = await ownKube(machine);
     const { kube, node: name } = own;
+    using local = round.testsApiServer && isControlPlane(config)
+      ? await machine.etcd.access.kube(localApiUrl({ localPort: localApiPort(config) }))
+      : undefined;
     const call = { signal, timeoutMs: READ_MS };
     const node = await kube.find<KubeNode>(TYPES.nodes, { name }, call);
     if (!node || !condition(node.status?.conditions, "Ready")) return [];
@@ -114,7 +132,7 @@ export async function runProbes<Name extends AnyProbeName>(
       return mayStart ? await round.pod.state(round.startMs, signal) : undefined;
     });
     const { isTrial, passed } = round;
-    const shared = { machine, config, kube, node, isTrial, signal, pods, pod };
+    const shared = { machine, config, node, isTrial, signal, pods, pod };
     const peers = once(async () => {
       const known = await flannelPeers();
       if (known.length === 0 || !isControlPlane(config)) return known;
@@ -124,7 +142,9 @@ export async function runProbes<Name extends AnyProbeName>(
     const startMs = performance.now();
     const outcomes = await Promise.all(names.map(async (name): Promise<Outcome<Name>[]> => {
       const skip = (reason: SkipReason) => void round.onSkip?.(name, reason);
-      const context = { ...shared, peers, skip, hasPassed: passed?.has(name) ?? false };
+      const server = local && OF_API_SERVER.includes(name) ? local : kube;
+      const hasPassed = passed?.has(name) ?? false;
+      const context = { ...shared, kube: server, peers, skip, hasPassed };
       let problems: ProbeResult;
       try {
         const probe = PROBE_BY_NAME[name] as Probe;

@@ -41,6 +41,11 @@ export function probesFor(plan: readonly PlannedChange[]): ProbeName[] {
   return [...new Set(plan.flatMap(({ path }) => probesOf(path) ?? []))];
 }
 
+/** Only the fields that change the API server or its etcd have the probe `admission`. */
+function concernsApiServer(names: readonly string[]): boolean {
+  return names.includes("admission");
+}
+
 /** Returns the probes that cover a change, but were not measured for the baseline. */
 export function unmeasured({ probes }: HealthyParts, plan: readonly PlannedChange[]): ProbeName[] {
   return probesFor(plan).filter((name) =>
@@ -172,6 +177,7 @@ export class Probing {
       outcomes = await runProbes(this.machine, {
         names,
         isTrial: true,
+        testsApiServer: concernsApiServer(names),
         pod,
         startMs: START_MS.before,
         onMeasured: (name) => measured.push(name),
@@ -211,6 +217,7 @@ export class Probing {
           const outcomes = await runProbes(this.machine, {
             names: some,
             isTrial: true,
+            testsApiServer: concernsApiServer(baseline.measured ?? names),
             pod: from,
             startMs: START_MS.after,
             onError: (name, error) => errors.push(failedProbe(name, error)),
