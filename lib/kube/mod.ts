@@ -69,6 +69,7 @@ export type {
   Container,
   ContainerStatus,
   Endpoints,
+  EndpointSlice,
   KubeNode,
   KubeService,
   Labels,

@@ -77,7 +77,7 @@ export interface SecurityContext {
   readonly capabilities?: { readonly add?: readonly string[] };
   readonly sysctls?: readonly { readonly name: string }[];
   readonly procMount?: string;
-  readonly seccompProfile?: { readonly type: string };
+  readonly seccompProfile?: { readonly type: string; readonly localhostProfile?: string };
   readonly appArmorProfile?: { readonly type: string };
   readonly seLinuxOptions?: {
     readonly type?: string;
@@ -91,8 +91,9 @@ interface Reference {
 }
 
 interface Volume {
+  readonly name?: string;
   readonly persistentVolumeClaim?: { readonly claimName: string };
-  readonly hostPath?: object;
+  readonly hostPath?: { readonly path?: string; readonly type?: string };
   readonly configMap?: Reference;
   readonly projected?: { readonly sources?: readonly { readonly configMap?: Reference }[] };
 }
@@ -103,7 +104,17 @@ export interface Container {
   readonly command?: readonly string[];
   readonly args?: readonly string[];
   readonly resources?: { readonly requests?: Labels };
-  readonly ports?: readonly { readonly hostPort?: number }[];
+  readonly restartPolicy?: string;
+  readonly ports?: readonly {
+    readonly hostPort?: number;
+    readonly hostIP?: string;
+    readonly protocol?: string;
+  }[];
+  readonly volumeMounts?: readonly {
+    readonly name: string;
+    readonly subPath?: string;
+    readonly subPathExpr?: string;
+  }[];
   readonly env?: readonly { readonly valueFrom?: { readonly configMapKeyRef?: Reference } }[];
   readonly envFrom?: readonly { readonly configMapRef?: Reference }[];
   readonly securityContext?: SecurityContext;
@@ -201,9 +212,32 @@ export interface KubeService {
   readonly metadata: Metadata & { readonly namespace: string };
   readonly spec: {
     readonly clusterIP?: string;
-    readonly ports?: readonly { readonly port: number }[];
+    readonly type?: string;
+    readonly ports?: readonly {
+      readonly port: number;
+      readonly nodePort?: number;
+      readonly protocol?: string;
+    }[];
     readonly selector?: Labels;
+    readonly externalIPs?: readonly string[];
+    readonly externalTrafficPolicy?: string;
   };
+  readonly status?: {
+    readonly loadBalancer?: {
+      readonly ingress?: readonly { readonly ip?: string; readonly hostname?: string }[];
+    };
+  };
+}
+
+export interface EndpointSlice {
+  readonly metadata: Metadata;
+  readonly endpoints?:
+    | readonly {
+      readonly conditions?: { readonly ready?: boolean };
+      readonly nodeName?: string;
+      readonly targetRef?: { readonly kind?: string; readonly name?: string };
+    }[]
+    | null;
 }
 
 export interface Endpoints {

@@ -14,6 +14,7 @@
  */
 export { eachOutside, exemptHint, exemptNamespaces, outsideTerms } from "./exempt.ts";
 export { admits, predictPlacement } from "./placement.ts";
+export { isSafeSysctl } from "./pod_security.ts";
 export { readWorkloads, type WorkloadList } from "./read.ts";
 export {
   READER_CALL_MS,

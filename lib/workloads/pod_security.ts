@@ -67,3 +67,11 @@ function isPrivileged(context: SecurityContext = {}): boolean {
   ];
   return violations.some(Boolean);
 }
+
+/** The kubelet of Kubernetes 1.37 also counts these as safe. */
+const NEWER_SYSCTLS = ["net.ipv4.tcp_notsent_lowat", "net.ipv4.tcp_slow_start_after_idle"];
+
+/** Whether a pod may set this sysctl without an entry in `allowedUnsafeSysctls`. */
+export function isSafeSysctl(name: string): boolean {
+  return SYSCTLS.includes(name) || NEWER_SYSCTLS.includes(name);
+}

@@ -49,9 +49,10 @@ export function configurationService(
 ): ServiceImpl<typeof ConfigurationService> {
   return {
     async check(request) {
-      const { data, auto, allowReplacedSecrets } = request;
+      const { data, auto, allowReplacedSecrets, skipWorkloadCheck } = request;
       const checked = await changes.check(data, auto ? "auto" : modeOf(request), {
         allowReplacedSecrets,
+        skipWorkloadCheck,
       });
       const { diff, refusal = "", warnings, effects, mode } = checked;
       const lists = { warnings: [...warnings], effects: [...effects] };

@@ -19,6 +19,7 @@ import { hostNames } from "../identity/names.ts";
 import type { Machine } from "../machine.ts";
 import { configurationFault, hostInstallFaults } from "../release/installer.ts";
 import { ConfigJudge } from "../trial/judge.ts";
+import { podImpact } from "../trial/pod_needs.ts";
 import { trialMs } from "../release/releases.ts";
 import { endpointPortFault, memberFault, workerFault } from "./config_faults.ts";
 import { installDiskWarnings, unnamedCardWarnings } from "./config_warnings.ts";
@@ -52,6 +53,7 @@ export function nodeConfigChanges(machine: Machine): ConfigChanges {
         log(`Cannot check the configuration in advance: ${messageOf(error)}`);
         return [];
       }),
+    podImpact: (running, next) => podImpact(machine, running, next),
     hasSource: async () =>
       await otherSource({ cmdline, releases, userData: machine.metadata }) !== undefined,
     async prepareState(config) {

@@ -75,6 +75,14 @@ function withSafeRegistries(content: string): string {
   return stringify(settings, { numbersAsFloat: true });
 }
 
+/** Returns the names of the runtime handlers that a user's file for containerd defines. */
+export function runtimeHandlers(given: string): string[] {
+  const plugins = subtable(parsedOrEmpty(given), "plugins");
+  return Object.keys(plugins).flatMap((plugin) =>
+    Object.keys(subtable(subtable(subtable(plugins, plugin), "containerd"), "runtimes"))
+  );
+}
+
 /** Integers are parsed as bigint, so that they stay apart from floats. */
 function parsedOrEmpty(content: string): TomlTable {
   try {

@@ -24,6 +24,7 @@ import {
   trustFault,
 } from "../config/refusals.ts";
 import type { RunningConfig, SavedConfig } from "../config/store.ts";
+import type { PodImpact } from "./pod_needs.ts";
 
 const NO_VOLUME = "this node has no STATE volume";
 
@@ -40,6 +41,8 @@ export interface AdmissionDeps {
   readonly machineWarnings?: (next: RunningConfig, fresh: boolean) => Promise<readonly string[]>;
   /** Returns the problems that a configuration is certain to cause on this machine. */
   readonly predict?: (config: MachineConfig) => Promise<readonly Problem[]>;
+  /** Returns what a change takes away from the pods of this machine. */
+  readonly podImpact?: (running: MachineConfig, next: MachineConfig) => Promise<PodImpact>;
   /**
    * Returns whether the next boot would load a configuration from `talos.config`. That one would
    * replace a configuration with `persist: false`.
@@ -102,6 +105,13 @@ export async function trialRefusal(
   const head =
     "Cannot apply the configuration: it would be rolled back; --skip-trial keeps it anyway";
   return precondition(boundedText([head, ...added.map(problemText)].join("\n")));
+}
+
+/** Refuses a change that takes away something that a pod needs for its next start. */
+export function podRefusal({ harms, hint }: PodImpact): ConnectError | undefined {
+  if (harms.length === 0) return undefined;
+  const lines = [...harms, hint].join("\n");
+  return precondition(boundedText(`Cannot apply the configuration: ${lines}`));
 }
 
 async function nextBootRefusal(

@@ -17,7 +17,7 @@ import {
 } from "../config/state.ts";
 import type { RunningConfig } from "../config/store.ts";
 import { rebootWhenDrained, whenDrained } from "../init/power.ts";
-import { closedFault, trialRefusal } from "./admission.ts";
+import { closedFault, podRefusal, trialRefusal } from "./admission.ts";
 import { probeWarnings } from "./probing.ts";
 import {
   admit,
@@ -84,7 +84,7 @@ export class ConfigChanges {
   check(
     data: Uint8Array,
     mode: ApplyMode | "auto",
-    options: Overrides = {},
+    options: Overrides & Pick<ApplyOptions, "skipWorkloadCheck"> = {},
   ): Promise<Applied & Partial<Refusal>> {
     const dryRun = { ...options, dryRun: true, endsTrial: mode === "auto" };
     return this.#queue.run(async () => {
@@ -194,6 +194,10 @@ export class ConfigChanges {
     // another address before the reboot.
     if (!request.skipTrial && mode !== "onReboot") {
       const refusal = await trialRefusal(deps, running, request.expected);
+      if (refusal) throw refusal;
+    }
+    if (request.impact && !request.skipTrial && !request.skipWorkloadCheck) {
+      const refusal = podRefusal(request.impact);
       if (refusal) throw refusal;
     }
 

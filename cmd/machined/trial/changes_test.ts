@@ -285,3 +285,18 @@ Deno.test("ConfigChanges refuses a change whose trial would fail, also in a dry 
   // A problem that the node already has does not fail a trial.
   await changes.apply(named("bad2"), "auto", { dryRun: true });
 });
+
+Deno.test("ConfigChanges refuses a change that harms a pod, unless a flag allows it", async () => {
+  const { text } = await testConfig();
+  const impact = { harms: ["pod a/b mounts /var/c"], hint: "Add the flag.", warnings: [] };
+  const { changes } = nodeWith(text, { podImpact: () => Promise.resolve(impact) });
+  const next = bytes(withRebootChange(text, "etcd"));
+  const refusal = /Cannot apply the configuration: pod a\/b mounts \/var\/c\nAdd the flag\./;
+  await assert.rejects(changes.apply(next, "auto"), refusal);
+  await assert.rejects(changes.apply(next, "onReboot"), refusal);
+  assert.match((await changes.check(next, "auto")).refusal ?? "", refusal);
+  const allowed = await changes.check(next, "auto", { skipWorkloadCheck: true });
+  assert.equal(allowed.refusal, undefined);
+  assert.ok(allowed.warnings.includes("pod a/b mounts /var/c"));
+  await changes.apply(next, "onReboot", { skipTrial: true });
+});

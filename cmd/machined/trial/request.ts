@@ -20,6 +20,7 @@ import {
   lastingPartOf,
   refusalOf,
 } from "./admission.ts";
+import type { PodImpact } from "./pod_needs.ts";
 import type { StateKeeper, StateKeeperDeps } from "./state_keeper.ts";
 import type { TrialWatchDeps } from "./watch.ts";
 
@@ -48,7 +49,7 @@ export interface ApplyOptions extends Pick<ApplyEvent, "endsTrial"> {
   readonly dryRun?: boolean;
   /** Keep the change even if something stops working. */
   readonly skipTrial?: boolean;
-  /** Keep the change even if the user's pods do not stay ready. */
+  /** Keep the change even if the user's pods do not stay ready, or lose what they use. */
   readonly skipWorkloadCheck?: boolean;
   /** Accept keys, tokens and passphrases that the node has replaced or removed. */
   readonly allowReplacedSecrets?: boolean;
@@ -66,6 +67,8 @@ export interface Request extends ApplyOptions {
   readonly plan: readonly PlannedChange[];
   /** The problems that the configuration is certain to cause. */
   readonly expected: readonly Problem[];
+  /** Undefined if the node has no configuration yet. */
+  readonly impact: PodImpact | undefined;
   /** The answer for the client, as far as it is known before the change. */
   readonly applied: Applied;
 }
@@ -92,11 +95,13 @@ export async function readRequest(
   warnings.push(...await deps.machineWarnings?.(next, isBlankMachine) ?? []);
   const expected = await deps.predict?.(next.config) ?? [];
   warnings.push(...expected.map(problemText));
+  const impact = running && await deps.podImpact?.(running.config, next.config);
+  if (impact) warnings.push(...impact.harms, ...impact.warnings);
 
   const diff = running && options.dryRun ? configDiff(running.config, next.config) : "";
   const isUnchanged = running !== undefined && plan.length === 0 && diff === "";
   const applied = { mode, diff, isUnchanged, effects: effectLines(plan, mode), warnings };
-  return { ...options, running, next, mode, plan, expected, applied };
+  return { ...options, running, next, mode, plan, expected, impact, applied };
 }
 
 async function parseNew({ config, log }: RequestDeps, data: Uint8Array, { dryRun }: ApplyOptions) {

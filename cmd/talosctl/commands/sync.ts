@@ -112,7 +112,8 @@ async function withFolder(
   }
   using nodes = new (await import("../sync/nodes.ts")).Nodes(session, folder);
   await nodes.logIn();
-  await work(nodes, { selected, fresh, remove: flags.remove, promote: flags.promote }).catch(
+  const { remove, promote, skipWorkloadCheck } = flags;
+  await work(nodes, { selected, fresh, remove, promote, skipWorkloadCheck }).catch(
     (error) => {
       if (error instanceof Error) Reflect.set(error, "message", folder.redact(error.message));
       throw error;

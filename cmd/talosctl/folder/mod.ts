@@ -34,8 +34,10 @@ export interface Folder extends ClusterFile {
   /**
    * Like `redact()`, for a diff. It also hides removed values that may have been encrypted, and
    * shortens long unchanged lines.
+   *
+   * @param oldFiles the old `machine.files`, whose paths stay visible
    */
-  redactDiff(diff: string): string;
+  redactDiff(diff: string, oldFiles?: readonly { readonly path: string }[]): string;
   /** Returns a new administrator certificate. By default it is valid for an hour. */
   credentials(lifetimeMs?: number): Promise<{ ca: string; cert: string; key: string }>;
   /** Returns new credentials, with the control planes as endpoints. */
@@ -82,11 +84,11 @@ export async function openFolder(
     secrets,
     warnings,
     redact,
-    redactDiff: (diff) =>
-      (templates.secrets.hidden.size > 0 ? hideOldValues(redact(diff)) : redact(diff)).replace(
-        /^( .{90}).{4,}/gm,
-        "$1...",
-      ),
+    redactDiff(diff, oldFiles) {
+      const hasSecrets = templates.secrets.hidden.size > 0;
+      const shown = hasSecrets ? hideOldValues(redact(diff), oldFiles) : redact(diff);
+      return shown.replace(/^( .{90}).{4,}/gm, "$1...");
+    },
     endpoint: ({ address, data }) => String(localCluster && data.localAddress || address),
     render(node, options = {}) {
       const patches = patchFolders(node).flatMap((name) => all.get(name) ?? []);

@@ -117,14 +117,20 @@ export function redactor(values: readonly string[]): (text: string) => string {
  * Hides the removed values in a redacted diff, because no file says any more which of them were
  * encrypted. A removed value stays visible only if its key gets a new value, and no added line in
  * the same block has a secret.
+ *
+ * @param files the old `machine.files`. The user has to see which of them a change removes.
  */
-export function hideOldValues(diff: string): string {
+export function hideOldValues(
+  diff: string,
+  files: readonly { readonly path: string }[] = [],
+): string {
   const keyOf = (line: string) => /^.(\s*(?:- )*(?:[\w./-]+:(?: |$))?)/.exec(line)![1]!;
   return diff.replace(/^-.*(\n[-+].*)*/gm, (block) => {
     const lines = block.split("\n");
     const added = lines.filter((line) => line.startsWith("+"));
     const hasSecret = added.some((line) => line.includes(REDACTED));
     return lines.map((line) => {
+      if (describesFile(line, files)) return line;
       const isReplaced = added.map(keyOf).includes(keyOf(line));
       // Hide the key too if the block has a secret: what looks like a key can be a line of it.
       const key = hasSecret && !isReplaced ? keyOf(line).replace(/\S.*/, "") : keyOf(line);
@@ -132,4 +138,13 @@ export function hideOldValues(diff: string): string {
       return stays ? line : `-${key}${REDACTED}`;
     }).join("\n");
   });
+}
+
+/** Whether a removed line of a diff is the `path`, the `op` or the `permissions` of a file. */
+function describesFile(line: string, files: readonly { readonly path: string }[]): boolean {
+  const [, key, value = ""] = /^- +(path|op|permissions): (.*)$/.exec(line) ?? [];
+  if (key === undefined || files.length === 0) return false;
+  if (key === "op") return /^(create|append|overwrite)$/.test(value);
+  if (key === "permissions") return /^0o[0-7]{1,4}$/.test(value);
+  return files.some(({ path }) => [path, JSON.stringify(path), `'${path}'`].includes(value));
 }

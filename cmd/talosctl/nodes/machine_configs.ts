@@ -211,7 +211,7 @@ export interface ApplyMode extends ApplyTime {
 }
 
 export const SKIP_WORKLOAD_CHECK = flag.boolean(
-  "do not require that pods which were ready before are ready again",
+  "do not require that pods stay ready and reachable, and keep what they use",
 );
 
 /** Flags of all commands that change a configuration. */
@@ -364,8 +364,10 @@ export async function applyConfig(
   const isInsecure = client.balancer.options.identity.accept !== undefined;
   const options = mode.promote || isInsecure ? {} : await sendOptions(text);
   if (options.controlPlanesOnly) await refuseWorkers(client);
-  if (mode.dryRun) await check(client, out, { ...sent, immediate, onReboot, auto }, options);
-  else if (mode.try) await tryConfig(client, out, sent, mode.timeout, options).then(onAccepted);
+  if (mode.dryRun) {
+    const skipWorkloadCheck = Boolean(mode.skipWorkloadCheck || skipTrial || mode.try);
+    await check(client, out, { ...sent, immediate, onReboot, auto, skipWorkloadCheck }, options);
+  } else if (mode.try) await tryConfig(client, out, sent, mode.timeout, options).then(onAccepted);
   if (mode.dryRun || mode.try) return [];
   // Nodes of older releases do not know the mode, and reboot.
   const request = {
@@ -429,7 +431,7 @@ async function tryConfig(
 async function check(
   client: Client,
   out: Printer,
-  request: ApplyTime & Sent & { readonly auto: boolean },
+  request: ApplyTime & Sent & { readonly auto: boolean; readonly skipWorkloadCheck: boolean },
   options: CallOptions,
 ): Promise<void> {
   const refusals: NodeFailure[] = [];

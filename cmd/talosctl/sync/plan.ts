@@ -26,6 +26,8 @@ export interface Request {
   readonly remove: readonly string[];
   /** The workers that may get the configuration of a control plane. */
   readonly promote?: readonly string[];
+  /** Whether a change may take away what the pods of its node use. */
+  readonly skipWorkloadCheck?: boolean;
 }
 
 export interface NodeFacts extends NodeState {

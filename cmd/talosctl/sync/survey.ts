@@ -194,9 +194,11 @@ async function compare(
         .catch((error) => isNotFound(error) ? undefined : Promise.reject(error)),
       // A promoted worker is not asked to check its configuration, because that has the keys of the
       // cluster. Only `sync` sends them, after the user has seen the plan.
-      isPromoted ? PROMOTION : differs && checkConfig(client(), wanted),
+      isPromoted ? PROMOTION : differs && checkConfig(client(), wanted, request),
     ]);
-    const diff = check ? nodes.folder.redactDiff(configDiff(config, wanted.config)) : "";
+    const diff = check
+      ? nodes.folder.redactDiff(configDiff(config, wanted.config), config.machine.files)
+      : "";
     const change = check ? { ...check, diff } : undefined;
     return { ...facts, otherSecrets, release, change, isPromoted, isStaged: nextBoot !== text };
   } catch (error) {
@@ -235,8 +237,12 @@ function render(
 }
 
 /** Returns what the node would do with a configuration. */
-async function checkConfig(client: Client, { text, config }: Rendered) {
-  const request = { data: new TextEncoder().encode(text), auto: true };
+async function checkConfig(
+  client: Client,
+  { text, config }: Rendered,
+  { skipWorkloadCheck = false }: Request,
+) {
+  const request = { data: new TextEncoder().encode(text), auto: true, skipWorkloadCheck };
   try {
     const options = { controlPlanesOnly: isControlPlane(config) };
     const [answer] = await client.unary(ConfigurationService.method.check, request, options);

@@ -234,6 +234,19 @@ function containerMounts(extraMounts: readonly ContainerMount[]): ContainerMount
   });
 }
 
+/**
+ * Returns the path of the host that the kubelet sees at a path of its container, or undefined if it
+ * sees none there.
+ */
+export function kubeletSource({ machine }: MachineConfig, path: string): string | undefined {
+  const extraMounts = (machine.kubelet?.extraMounts ?? []).map(extraMount);
+  const place = { source: path, destination: path };
+  const mount = containerMounts(extraMounts).findLast((outer) => contains(outer, place));
+  if (!mount) return undefined;
+  const rest = normalize(`/${path}/`).slice(normalize(`/${mount.destination}/`).length);
+  return normalize(`/${mount.source}/${rest}/.`);
+}
+
 function contains(outer: ContainerMount, inner: ContainerMount): boolean {
   return normalize(`/${inner.destination}/`).startsWith(normalize(`/${outer.destination}/`));
 }
