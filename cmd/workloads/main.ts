@@ -16,6 +16,7 @@ import {
   type ReaderCall,
   type ReaderCancel,
   type ReaderMethod,
+  readPorts,
   readWorkloads,
 } from "$lib/workloads/mod.ts";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";
@@ -35,6 +36,10 @@ const HANDLERS: Readonly<Record<ReaderMethod, Handler>> = {
     const { input, output } = ClusterService.method.placement;
     const effects = await predictPlacement(kube, fromBinary(input, request).edits, call);
     return toBinary(output, create(output, { messages: [{ effects }] }));
+  },
+  async ports(kube, _request, call) {
+    const { output } = ClusterService.method.ports;
+    return toBinary(output, create(output, { messages: [await readPorts(kube, call)] }));
   },
   async condition(kube, request, call) {
     const { input, output } = ClusterService.method.condition;

@@ -58,6 +58,7 @@ Deno.test("METHOD_ROLES gives each role its methods", () => {
   const reader = new Set(allowed("os:reader"));
   assert.deepEqual(allowed("os:operator").filter((name) => !reader.has(name)), [
     "Lock",
+    "Connect",
     "Probe",
     ...["EtcdAlarmDisarm", "EtcdBackup", "EtcdDefragment", "EtcdSnapshot"],
     ...["HoldDrain", "ImagePull", "PacketCapture"],

@@ -57,8 +57,9 @@ export const METHODS: ReadonlyMap<string, MethodPolicy> = new Map([
     // It changes no node, and its renewals would displace the changes from the audit log.
     Lock: { ...OPERATOR, audit: "none", concurrent: 4 },
     Forget: ADMIN,
-    // These two can read all pods.
+    // These three can read all pods.
     Placement: { ...READER, concurrent: 1 },
+    Ports: { ...READER, concurrent: 1 },
     Workloads: { ...READER, concurrent: 2 },
     // An expression can find out the values of any object. A run repeats it every few seconds.
     Condition: { ...ADMIN, audit: "none", concurrent: 1 },
@@ -72,7 +73,8 @@ export const METHODS: ReadonlyMap<string, MethodPolicy> = new Map([
   ...service("cosi.resource.State", "machined", RESOURCE_METHODS),
   ...service("inspect.InspectService", "machined", {
     ControllerRuntimeDependencies: READER,
-    // Connects to any host that the node reaches. The handler leaves URLs to administrators.
+    // These two connect to any host that the node reaches. Only administrators may probe a URL.
+    Connect: { ...OPERATOR, concurrent: 4 },
     Probe: { ...OPERATOR, concurrent: 4 },
     // Can request all nodes from Kubernetes.
     Problems: { ...READER, concurrent: 2, maintenance: true },

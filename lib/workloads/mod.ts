@@ -15,6 +15,7 @@
 export { eachOutside, exemptHint, exemptNamespaces, outsideTerms } from "./exempt.ts";
 export { admits, predictPlacement } from "./placement.ts";
 export { isSafeSysctl } from "./pod_security.ts";
+export { type PortList, readPorts } from "./ports.ts";
 export { readWorkloads, type WorkloadList } from "./read.ts";
 export {
   READER_CALL_MS,

@@ -5,7 +5,7 @@
 import type { SecureTarget } from "$lib/http/mod.ts";
 
 /** The methods of `ClusterService` that the process answers. */
-export type ReaderMethod = "workloads" | "placement" | "condition";
+export type ReaderMethod = "workloads" | "placement" | "ports" | "condition";
 
 export interface ReaderCall {
   readonly id: number;

@@ -145,6 +145,15 @@ export class Shop implements AsyncDisposable {
     }, limitMs);
   }
 
+  /** Waits until the pods of deleted workloads are gone. A node refuses to take their files away. */
+  untilGone(objects: readonly ShopObject[]): Promise<void> {
+    const apps = objects.map(({ metadata }) => metadata.name);
+    return eventually(async () => {
+      if (apps.length === 0) return;
+      assert.equal(await this.kubectl("get", "pods", "-l", `app in (${apps})`, "-o", "name"), "");
+    }, WORKS_MS);
+  }
+
   /**
    * Checks that the application and `existing` are ready, and that `fresh` and a new client start.
    *

@@ -1,6 +1,13 @@
 /** Changes that are harmless on one node and harmful on all, or that harm only the user's pods. */
 import assert from "node:assert/strict";
-import { report, secondsSince } from "./_cases.ts";
+import { containerdSettings, report, secondsSince } from "./_cases.ts";
+import {
+  HOST_PORT_SERVER,
+  mounting,
+  nodePortService,
+  untilAnswering,
+  workerFirewall,
+} from "./_published.ts";
 import { CALLS_WEB, type Shop, type ShopObject, shopObject, webServer, workload } from "./_shop.ts";
 
 export interface HarmfulRun {
@@ -13,6 +20,8 @@ export interface HarmfulRun {
   readonly existing?: readonly ShopObject[];
   /** They have to start after it. */
   readonly fresh?: readonly ShopObject[];
+  /** Addresses with ports that answer from outside of the cluster, before the run and after it. */
+  readonly reachable?: readonly string[];
   /** A pattern that the cause has to match. */
   readonly cause?: RegExp;
   /** The arguments of kubectl that remove what a run cannot revert. */
@@ -30,6 +39,18 @@ export const SCHEDULER_PROFILE = {
 const QUOTA = shopObject("v1", "ResourceQuota", "compute", {
   spec: { hard: { "requests.cpu": "100", "requests.memory": "100Gi" } },
 });
+
+const ALIAS = {
+  source: "/var/volumes",
+  destination: "/var/alias",
+  type: "bind",
+  options: ["bind", "rshared", "rw"],
+};
+
+const SECOND_RUNTIME = containerdSettings(
+  '[plugins."io.containerd.cri.v1.runtime".containerd.runtimes.second]',
+  'runtime_type = "io.containerd.runc.v2"',
+);
 
 export const HARMFUL_RUNS: readonly HarmfulRun[] = [
   {
@@ -128,6 +149,7 @@ export const HARMFUL_RUNS: readonly HarmfulRun[] = [
         probe: "test -s /var/run/secrets/kubernetes.io/serviceaccount/token",
       }),
     ],
+    cause: /^test-master-1: .*a new pod gets no service account token/,
   },
   {
     title: "a list of allowed sysctls that is replaced instead of extended",
@@ -138,7 +160,8 @@ export const HARMFUL_RUNS: readonly HarmfulRun[] = [
       kind: "DaemonSet",
       pod: { securityContext: { sysctls: [{ name: "net.ipv4.tcp_tw_reuse", value: "1" }] } },
     })],
-    cause: /forbidden sysctl/,
+    cause:
+      /pod shop\/edge-\w+ sets the sysctl net\.ipv4\.tcp_tw_reuse, which this change no longer/,
   },
   {
     title: "node ports only in a network without nodes",
@@ -190,6 +213,61 @@ export const HARMFUL_RUNS: readonly HarmfulRun[] = [
     patch: { cluster: { inlineManifests: [{ name: "quota", contents: JSON.stringify(QUOTA) }] } },
     cleanUp: ["delete", "resourcequota", "compute", "--ignore-not-found"],
   },
+  {
+    title: "a firewall for workers that lacks the node port of the application",
+    folder: "worker",
+    patch: workerFirewall(),
+    existing: [nodePortService("web-public", 30080)],
+    reachable: ["10.0.2.18:30080", "10.0.2.19:30080"],
+    cause: /^Service shop\/web-public would no longer answer at 10\.0\.2\.18:30080 [^]*NetworkRule/,
+  },
+  {
+    title: "a firewall for workers that lacks a host port",
+    folder: "worker",
+    patch: workerFirewall(),
+    existing: [HOST_PORT_SERVER],
+    reachable: ["10.0.2.18:8085", "10.0.2.19:8085"],
+    cause: /^DaemonSet shop\/edge-proxy would no longer answer at 10\.0\.2\.18:8085 /,
+  },
+  {
+    title: "a setting of kube-proxy that closes node ports which no pod calls",
+    folder: "control-plane",
+    patch: { cluster: { proxy: { extraArgs: { "nodeport-addresses": "192.168.0.0/16" } } } },
+    existing: [nodePortService("web-public", 30080)],
+    reachable: ["10.0.2.15:30080", "10.0.2.18:30080", "10.0.2.19:30080"],
+    cause: /^Service shop\/web-public no longer answers at /,
+  },
+  {
+    title: "the removal of a file that only the next container would miss",
+    folder: "worker",
+    before: {
+      machine: {
+        files: [{ path: "/var/agent/agent.conf", op: "create", permissions: 0o644, content: "1" }],
+      },
+    },
+    patch: {},
+    existing: [mounting("file-user", { path: "/var/agent/agent.conf", type: "File" })],
+    cause: /pod shop\/file-user-\w+ mounts \/var\/agent\/agent\.conf, which this change deletes/,
+  },
+  {
+    title: "the removal of a mount through which the kubelet finds a subPath",
+    folder: "worker",
+    before: { machine: { kubelet: { extraMounts: [ALIAS] } } },
+    patch: {},
+    existing: [mounting("alias-user", { path: ALIAS.destination }, "cache")],
+    cause: /pod shop\/alias-user-\w+ needs \/var\/alias in machine\.kubelet\.extraMounts/,
+  },
+  {
+    title: "the removal of the runtime of a RuntimeClass",
+    folder: "worker",
+    before: { machine: { files: SECOND_RUNTIME } },
+    patch: {},
+    existing: [
+      shopObject("node.k8s.io/v1", "RuntimeClass", "second", { handler: "second" }),
+      workload("sandboxed", { kind: "DaemonSet", pod: { runtimeClassName: "second" } }),
+    ],
+    cause: /pod shop\/sandboxed-\w+ uses the runtime second, which this change removes/,
+  },
 ];
 
 /** Returns two replicas that need two zones. */
@@ -208,13 +286,14 @@ function spreadOverZones(name: string): ShopObject {
  * @throws {Error} if the run is done, or the application does not work after the printed commands
  */
 export async function runHarmful(shop: Shop, row: HarmfulRun): Promise<void> {
-  const { title, folder, existing = [], times = 1 } = row;
+  const { title, folder, existing = [], reachable = [], times = 1 } = row;
   const name = `${folder}/row.yaml`;
   {
     using _file = shop.operator.write(name, row.before ?? {});
     if (row.before) await shop.operator.sync();
     await using _objects = await shop.apply(existing);
     await shop.untilReady(existing);
+    await untilAnswering(shop, reachable);
     shop.operator.write(name, row.patch);
     for (let round = 1; round <= times; round++) {
       const startMs = performance.now();
@@ -225,9 +304,11 @@ export async function runHarmful(shop: Shop, row: HarmfulRun): Promise<void> {
       if (row.cleanUp) await shop.kubectl(...row.cleanUp);
       else assert.ok(end !== "stopped" || summary === "nothing was changed", summary);
       assert.ok(isRight, line);
+      await untilAnswering(shop, reachable, 5_000);
       await shop.works(existing, row.fresh);
     }
   }
+  await shop.untilGone(existing);
   // The folder is as before the row, and the nodes must get back to that without a flag.
   await shop.operator.sync();
 }

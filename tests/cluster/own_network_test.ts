@@ -37,7 +37,10 @@ containerTest("sync creates a cluster with the user's pod network and proxy", as
   await shop.works();
   assert.equal(await cause.system(shop.cluster, "get", "daemonsets", "-o", "name"), "");
   await eventually(async () => {
-    assert.match(await shop.operator.expect(0, "why"), /^Not checked: Jobs and single pods\.$/m);
+    assert.match(
+      await shop.operator.expect(0, "why"),
+      /^Not checked: Jobs and single pods, node ports, host ports, load balancers\.$/m,
+    );
   }, 60_000);
 }, { ...LONG, startsMachine: true });
 

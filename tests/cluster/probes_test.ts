@@ -29,7 +29,10 @@ containerTest(
     await eventually(async () => {
       const { code, stderr } = await cluster.user.run(["why"]);
       assert.equal(code, 0, stderr);
-      assert.match(stderr, /^Not checked: Jobs and single pods\.$/m);
+      assert.match(
+        stderr,
+        /^Not checked: Jobs and single pods, node ports, host ports, load balancers\.$/m,
+      );
     }, 60_000);
     await eventually(async () => assert.equal(await probeObjects(), ""), 30_000);
   },

@@ -6,9 +6,11 @@ import { systemClock } from "$lib/clock/mod.ts";
 import { TOOLS } from "../addons/images.ts";
 import { keepBusy, repeat } from "./_busy.ts";
 import { patchText, report, savedConfig, secondsSince, WORKER } from "./_cases.ts";
-import { sharedShop, type Shop, shopObject, WORKERS, workload } from "./_shop.ts";
+import { HOST_PORT_SERVER, nodePortService, untilAnswering } from "./_published.ts";
+import { sharedShop, type Shop, shopObject, webServer, WORKERS, workload } from "./_shop.ts";
 import { containerTest, eventually } from "./containers.ts";
 import { VALID_CHANGES } from "./valid_changes.ts";
+import { runValid, VALID_RUNS } from "./valid_runs.ts";
 
 const LONG = { size: "long" } as const;
 /** An address behind the default gateway of the nodes. */
@@ -137,6 +139,38 @@ containerTest(
     assert.match(await savedConfig(shop.cluster, WORKERS[0]), /hall: b/);
     await shop.operator.sync();
     await eventually(() => shop.works(), 180_000);
+  }),
+  LONG,
+);
+
+for (const row of VALID_RUNS) {
+  containerTest(`sync is done with ${row.title}`, onShop((shop) => runValid(shop, row)), LONG);
+}
+
+containerTest(
+  "reboot is done although the pod behind a host port and a local node port moves",
+  onShop(async (shop) => {
+    const container = { ports: [{ containerPort: 8080, hostPort: 8086 }] };
+    const objects = [
+      workload("single", { script: webServer("8080"), container }),
+      nodePortService("single", 30081, {
+        selector: { app: "single" },
+        externalTrafficPolicy: "Local",
+      }),
+      nodePortService("web-public", 30080),
+      HOST_PORT_SERVER,
+    ];
+    await using _objects = await shop.apply(objects);
+    await shop.untilReady(objects);
+    const place = ["get", "pods", "-l", "app=single", "-o", "jsonpath={.items[0].status.hostIP}"];
+    const ip = (await shop.kubectl(...place)).trim();
+    await untilAnswering(shop, [`${ip}:8086`, `${ip}:30081`, `${ip}:30080`]);
+    // The pod leaves its node last, so that it does not return there.
+    const other = workerAddresses(shop).split(",").filter((address) => address !== ip);
+    const { end, text } = await shop.run("-n", [...other, ip].join(), "reboot");
+    assert.equal(end, "done", text);
+    assert.notEqual((await shop.kubectl(...place)).trim(), ip);
+    await untilAnswering(shop, [`${ip}:8085`, `${ip}:30080`], 5_000);
   }),
   LONG,
 );

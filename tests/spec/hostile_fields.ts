@@ -23,6 +23,7 @@ const POD_SPEC = {
     name: "web",
     image: "web",
     args: ["a"],
+    ports: [{ hostPort: 80, hostIP: "10.0.0.1", protocol: "TCP" }],
     readinessProbe: probe,
     resources: { requests: { cpu: "1" } },
   }],
@@ -83,7 +84,11 @@ export const SAMPLES = {
   },
   services: {
     metadata: metadata("db"),
-    spec: { clusterIP: "10.96.0.9", ports: [{ port: 80 }], selector: { app: "db" } },
+    spec: {
+      clusterIP: "10.96.0.9",
+      ports: [{ port: 80, nodePort: 30080 }],
+      selector: { app: "db" },
+    },
   },
   networkpolicies: {
     metadata: {

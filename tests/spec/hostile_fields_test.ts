@@ -13,7 +13,7 @@ import {
   type ResourceType,
   TYPES,
 } from "$lib/kube/mod.ts";
-import { predictPlacement, readWorkloads } from "$lib/workloads/mod.ts";
+import { predictPlacement, readPorts, readWorkloads } from "$lib/workloads/mod.ts";
 import {
   NodeEditSchema,
   WorkloadsRequest_Changes as Changes,
@@ -53,6 +53,7 @@ const workloads: Reader = async (kube) => {
   assert.ok(toBinary(WorkloadsSchema, create(WorkloadsSchema, list)).length < 100_000);
   const edit = create(NodeEditSchema, { node: "w1", labels: ["zone"], taints: ["a=:NoExecute"] });
   await predictPlacement(kube, [edit], { signal });
+  await readPorts(kube, { signal });
 };
 
 async function probeContext(kube: KubeClient): Promise<ProbeContext> {

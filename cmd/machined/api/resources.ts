@@ -173,7 +173,7 @@ const EDGE_TYPES = {
 /** Returns which controller reads and writes which resources. */
 export function inspectService(
   { controllers }: { readonly controllers: { edges(): readonly DependencyEdge[] } },
-): Omit<ServiceImpl<typeof InspectService>, "probe" | "problems"> {
+): Omit<ServiceImpl<typeof InspectService>, "connect" | "probe" | "problems"> {
   return {
     controllerRuntimeDependencies() {
       const edges = controllers.edges().map(({ controller, type, kind, id = "" }) => ({

@@ -31,6 +31,7 @@ import { ComputedKinds } from "./computed.ts";
 import { configurationService, maintenanceApi } from "./config.ts";
 import { nodeConfigChanges } from "./config_changes.ts";
 import { configUrls, hidingRoutes } from "./config_url.ts";
+import { connectToEach } from "./connect.ts";
 import { withActors } from "./events.ts";
 import { imagesApi } from "./images.ts";
 import { lifecycleApi, lifecycleDeps } from "./lifecycle.ts";
@@ -121,6 +122,9 @@ export function nodeApiService(machine: Machine, warning: () => Promise<string>)
           refuseProbe(target, callOrigin(context).roles);
           const env = programEnvironment(config.running.value?.config);
           return { messages: [{ steps: await probe(target, env, context.signal) }] };
+        },
+        async connect({ targets }, { signal }) {
+          return { messages: [{ attempts: await connectToEach(targets, signal) }] };
         },
       });
       router.service(StorageService, storageService(storage));

@@ -8,7 +8,7 @@ import { ClusterService } from "$proto/cluster/cluster_pb.ts";
 import { precondition } from "../config/refusals.ts";
 import type { Machine } from "../machine.ts";
 
-/** Returns the methods `Workloads`, `Placement` and `Condition`. Another process answers them. */
+/** Returns the methods that the process `workloads` answers. */
 export function workloadsApi(
   machine: Pick<Machine, "config" | "workloadReader">,
 ): Pick<ServiceImpl<typeof ClusterService>, ReaderMethod> {
@@ -40,6 +40,7 @@ export function workloadsApi(
       return await forward("workloads", method.workloads, request, context.signal);
     },
     placement: (request, { signal }) => forward("placement", method.placement, request, signal),
+    ports: (request, { signal }) => forward("ports", method.ports, request, signal),
     condition: (request, { signal }) => forward("condition", method.condition, request, signal),
   };
 }

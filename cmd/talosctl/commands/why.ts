@@ -32,6 +32,7 @@ export function scopeLines(reports: readonly NodeReport[], hasWorkloads = false)
     : [];
   const unchecked = [
     hasWorkloads ? "Jobs and single pods" : "your own pods",
+    "node ports, host ports, load balancers",
     ...partly,
     ...untried,
   ];

@@ -2,7 +2,7 @@
 import { hostname } from "node:os";
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import { ClusterLock, type WaitCondition } from "$lib/rollout/mod.ts";
-import type { WorkloadList } from "$lib/workloads/mod.ts";
+import type { PortList, WorkloadList } from "$lib/workloads/mod.ts";
 import {
   ClusterService,
   type NodeEditSchema,
@@ -57,6 +57,13 @@ export class ClusterCalls {
     });
   }
 
+  ports(): Promise<PortList> {
+    return this.#ask(async (client) => {
+      const [answer] = await client.unary(ClusterService.method.ports, {}, { timeoutMs: READ_MS });
+      return answer!.message;
+    });
+  }
+
   /** Returns why a condition does not hold, or undefined if it does. */
   conditionFault(condition: WaitCondition): Promise<string | undefined> {
     const { namespace = "", name = "" } = condition;
@@ -89,8 +96,12 @@ export class ClusterCalls {
   }
 }
 
-/** Returns why a call of `ClusterCalls` has failed, in the user's words. */
-export function callFault(error: unknown): string {
+/**
+ * Returns why a call of `ClusterCalls` has failed, in the user's words.
+ *
+ * @param since the first release that has the method
+ */
+export function callFault(error: unknown, since = "v0.4.0"): string {
   const { status, reason } = failureOf("", error);
-  return status === "Unimplemented" ? "the control planes have a release before v0.4.0" : reason;
+  return status === "Unimplemented" ? `the control planes have a release before ${since}` : reason;
 }

@@ -1,4 +1,4 @@
-/** Computes before a run what its configurations do to pods and to the identity of nodes. */
+/** Computes before a run what its configurations do to pods, ports and the identity of nodes. */
 import { isControlPlane, type MachineConfig, taintOf } from "$lib/config/mod.ts";
 import { hostOfNode, type NodeState } from "$lib/rollout/state.ts";
 import { limitedList } from "$lib/text/mod.ts";
@@ -6,6 +6,7 @@ import { exemptHint } from "$lib/workloads/mod.ts";
 import type { PlacementEffect } from "$proto/cluster/cluster_pb.ts";
 import { staticAddresses } from "../nodes/machine_configs.ts";
 import { callFault, type ClusterCalls } from "./cluster.ts";
+import { accessWarnings } from "./port_access.ts";
 
 /** A node with its configurations. `after` is undefined if the run leaves it alone. */
 export interface PlannedNode {
@@ -26,25 +27,36 @@ export interface Overrides {
 }
 
 export async function forecast(
+  cluster: Pick<ClusterCalls, "placement" | "ports">,
+  nodes: readonly PlannedNode[],
+  overrides: Overrides,
+): Promise<Forecast> {
+  const parts = [
+    identityForecast(nodes, overrides),
+    await podForecast(cluster, nodes, overrides),
+    { warnings: await accessWarnings(cluster, nodes), refusals: [] },
+  ];
+  return {
+    warnings: parts.flatMap(({ warnings }) => warnings),
+    refusals: parts.flatMap(({ refusals }) => refusals),
+  };
+}
+
+async function podForecast(
   cluster: Pick<ClusterCalls, "placement">,
   nodes: readonly PlannedNode[],
   overrides: Overrides,
 ): Promise<Forecast> {
-  const identity = identityForecast(nodes, overrides);
   const edits = nodes.flatMap(nodeEdit);
-  if (edits.length === 0) return identity;
+  if (edits.length === 0) return { warnings: [], refusals: [] };
   const states = nodes.map(({ state }) => state);
-  const pods = await cluster.placement(edits).then(
+  return await cluster.placement(edits).then(
     (effects) => placementForecast(effects, states, overrides),
     (error): Forecast => {
       const warning = `cannot tell what the labels and taints do to pods: ${callFault(error)}`;
       return { warnings: [warning], refusals: [] };
     },
   );
-  return {
-    warnings: [...identity.warnings, ...pods.warnings],
-    refusals: [...identity.refusals, ...pods.refusals],
-  };
 }
 
 const ROLE_TAINT = "node-role.kubernetes.io/control-plane";

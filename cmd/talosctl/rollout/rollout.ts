@@ -24,6 +24,7 @@ import { Gate } from "./gate.ts";
 import { Heartbeat, type RunOutput } from "./heartbeat.ts";
 import type { RunIntent } from "./measure.ts";
 import { Overlap } from "./overlap.ts";
+import { PortCheck } from "./ports.ts";
 import { nodeCause, resultLines, type RunResult, type StepState } from "./result.ts";
 import { type Intent, type KeptChange } from "./spread.ts";
 import { type Member, readStates, RETURN_MS, turnFault } from "./state.ts";
@@ -76,6 +77,7 @@ export class Rollout implements AsyncDisposable {
   readonly #drainWait = new DrainWait();
   readonly #gate: Gate;
   readonly #overlap: Overlap;
+  readonly #ports: PortCheck;
   readonly #lock: ClusterLock;
   readonly #warn: Say;
   /** The steps in their order. Those that were announced but not started come last. */
@@ -96,6 +98,7 @@ export class Rollout implements AsyncDisposable {
       checksWorkloads: !skipWorkloadCheck,
     });
     this.#overlap = new Overlap(this.#gate);
+    this.#ports = new PortCheck(this.#gate.deps);
     this.#lock = this.cluster.lock();
     this.#warn = logChanges(note);
   }
@@ -133,6 +136,7 @@ export class Rollout implements AsyncDisposable {
       await this.#gate.measure(plan, plan.states);
       const refusal = await this.#checkEarlierRun(intent, plan.isBroad);
       if (refusal) return refusal;
+      await this.#ports.measure(plan, this.#gate.baseline.states);
       this.heartbeat.begin("waiting for the cluster");
       const summary = await work();
       if (this.#started().length > 0) await this.#verifyAll(this.#overlap.inEffectMs);
@@ -309,6 +313,7 @@ export class Rollout implements AsyncDisposable {
       isFinal: true,
       notBeforeMs: changedMs + delayMs,
     });
+    await this.#ports.verify(scope.isDisruptive);
   }
 
   /** Returns the result of a run that must not start, because an earlier one has done harm. */

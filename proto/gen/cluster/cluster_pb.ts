@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file cluster/cluster.proto.
  */
 export const file_cluster_cluster: GenFile = /*@__PURE__*/
-  fileDesc("ChVjbHVzdGVyL2NsdXN0ZXIucHJvdG8SB2NsdXN0ZXIicQoSSGVhbHRoQ2hlY2tSZXF1ZXN0Ei8KDHdhaXRfdGltZW91dBgBIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIqCgxjbHVzdGVyX2luZm8YAiABKAsyFC5jbHVzdGVyLkNsdXN0ZXJJbmZvIlgKC0NsdXN0ZXJJbmZvEhsKE2NvbnRyb2xfcGxhbmVfbm9kZXMYASADKAkSFAoMd29ya2VyX25vZGVzGAIgAygJEhYKDmZvcmNlX2VuZHBvaW50GAMgASgJIkoKE0hlYWx0aENoZWNrUHJvZ3Jlc3MSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESDwoHbWVzc2FnZRgCIAEoCSIuCgtMb2NrUmVxdWVzdBIOCgZob2xkZXIYASABKAkSDwoHcmVsZWFzZRgCIAEoCCI6CgRMb2NrEiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEg4KBmhvbGRlchgCIAEoCSIvCgxMb2NrUmVzcG9uc2USHwoIbWVzc2FnZXMYASADKAsyDS5jbHVzdGVyLkxvY2siwwEKEFdvcmtsb2Fkc1JlcXVlc3QSEAoIcmVzdGFydHMYASABKAgSDwoHcmVhc29ucxgCIAEoCBIRCglhZG1pc3Npb24YAyABKAgSEwoLd2l0aF9leGVtcHQYBCABKAgSMgoHY2hhbmdlcxgFIAEoDjIhLmNsdXN0ZXIuV29ya2xvYWRzUmVxdWVzdC5DaGFuZ2VzIjAKB0NoYW5nZXMSCQoFTkVWRVIQABIOCgpPTl9GQUlMVVJFEAESCgoGQUxXQVlTEAIirQQKCFdvcmtsb2FkEgwKBGtpbmQYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEgwKBG5hbWUYAyABKAkSEAoIcmV2aXNpb24YBCABKAkSDgoGd2FudGVkGAUgASgNEg0KBXJlYWR5GAYgASgNEhAKCHVwZGF0aW5nGAcgASgIEhMKC2FnZV9zZWNvbmRzGAggASgNEhUKDXByb2JlX3NlY29uZHMYCSABKA0SIAoTcmVzdGFydF9hZ2Vfc2Vjb25kcxgKIAEoDUgAiAEBEiQKB2ZhaWxpbmcYCyADKAsyEy5jbHVzdGVyLkZhaWxpbmdQb2QSEwoLcmVhZHlfbm9kZXMYDCADKAkSEAoIYWRtaXR0ZWQYDSABKAgSDwoHcmVmdXNhbBgOIAEoCRIQCghjYW5fdW5kbxgPIAEoCBIqCgdoaXN0b3J5GBAgASgOMhkuY2x1c3Rlci5Xb3JrbG9hZC5IaXN0b3J5EhcKD2ZhaWxpbmdfc2Vjb25kcxgRIAEoDRIUCgxkb3duX3NlY29uZHMYEiABKA0SGAoQZXhjZWVkc19iYXNlbGluZRgTIAEoCBIeChZ3ZWJob29rX2NvbmZpZ3VyYXRpb25zGBQgAygJIkQKB0hpc3RvcnkSCwoHVU5LTk9XThAAEhAKDE5FVkVSX1dPUktFRBABEgsKB0NIQU5HRUQQAhINCglVTkNIQU5HRUQQA0IWChRfcmVzdGFydF9hZ2Vfc2Vjb25kcyKjAQoKRmFpbGluZ1BvZBIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkSDgoGcmVhc29uGAMgASgJEhMKC2FnZV9zZWNvbmRzGAQgASgNEhAKCHN0YXJ0aW5nGAUgASgIEhAKCHJlc3RhcnRzGAYgASgNEhAKCHJldHJ5aW5nGAcgASgIEg8KB3NlcnZpY2UYCCABKAkSDQoFdmFndWUYCSABKAgipgEKCVdvcmtsb2FkcxIiCghtZXRhZGF0YRgBIAEoCzIQLmNvbW1vbi5NZXRhZGF0YRIkCgl3b3JrbG9hZHMYAiADKAsyES5jbHVzdGVyLldvcmtsb2FkEicKB3NraXBwZWQYAyADKAsyFi5jbHVzdGVyLlNraXBwZWRPYmplY3QSJgoHY2hhbmdlcxgEIAMoCzIVLmNsdXN0ZXIuT2JqZWN0Q2hhbmdlIoUBCgxPYmplY3RDaGFuZ2USDAoEa2luZBgBIAEoCRIRCgluYW1lc3BhY2UYAiABKAkSDAoEbmFtZRgDIAEoCRIPCgdtYW5hZ2VyGAQgASgJEhMKC2FnZV9zZWNvbmRzGAUgASgNEg8KB2NyZWF0ZWQYBiABKAgSDwoHc2VsZWN0cxgHIAMoDSIvCg1Ta2lwcGVkT2JqZWN0Eg4KBm9iamVjdBgBIAEoCRIOCgZyZWFzb24YAiABKAkiOQoRV29ya2xvYWRzUmVzcG9uc2USJAoIbWVzc2FnZXMYASADKAsyEi5jbHVzdGVyLldvcmtsb2FkcyI0ChBQbGFjZW1lbnRSZXF1ZXN0EiAKBWVkaXRzGAEgAygLMhEuY2x1c3Rlci5Ob2RlRWRpdCI4CghOb2RlRWRpdBIMCgRub2RlGAEgASgJEg4KBmxhYmVscxgCIAMoCRIOCgZ0YWludHMYAyADKAkiSwoPUGxhY2VtZW50RWZmZWN0EhAKCHdvcmtsb2FkGAEgASgJEhQKDGV2aWN0ZWRfZnJvbRgCIAMoCRIQCghzdHJhbmRlZBgDIAEoCCJaCglQbGFjZW1lbnQSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESKQoHZWZmZWN0cxgCIAMoCzIYLmNsdXN0ZXIuUGxhY2VtZW50RWZmZWN0IjkKEVBsYWNlbWVudFJlc3BvbnNlEiQKCG1lc3NhZ2VzGAEgAygLMhIuY2x1c3Rlci5QbGFjZW1lbnQiagoQQ29uZGl0aW9uUmVxdWVzdBITCgthcGlfdmVyc2lvbhgBIAEoCRIMCgRraW5kGAIgASgJEhEKCW5hbWVzcGFjZRgDIAEoCRIMCgRuYW1lGAQgASgJEhIKCmV4cHJlc3Npb24YBSABKAkiPgoJQ29uZGl0aW9uEiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEg0KBWZhdWx0GAIgASgJIjkKEUNvbmRpdGlvblJlc3BvbnNlEiQKCG1lc3NhZ2VzGAEgAygLMhIuY2x1c3Rlci5Db25kaXRpb24iHQoNRm9yZ2V0UmVxdWVzdBIMCgRuYW1lGAEgASgJMpYDCg5DbHVzdGVyU2VydmljZRJKCgtIZWFsdGhDaGVjaxIbLmNsdXN0ZXIuSGVhbHRoQ2hlY2tSZXF1ZXN0GhwuY2x1c3Rlci5IZWFsdGhDaGVja1Byb2dyZXNzMAESMwoETG9jaxIULmNsdXN0ZXIuTG9ja1JlcXVlc3QaFS5jbHVzdGVyLkxvY2tSZXNwb25zZRJCCglXb3JrbG9hZHMSGS5jbHVzdGVyLldvcmtsb2Fkc1JlcXVlc3QaGi5jbHVzdGVyLldvcmtsb2Fkc1Jlc3BvbnNlEkIKCVBsYWNlbWVudBIZLmNsdXN0ZXIuUGxhY2VtZW50UmVxdWVzdBoaLmNsdXN0ZXIuUGxhY2VtZW50UmVzcG9uc2USQgoJQ29uZGl0aW9uEhkuY2x1c3Rlci5Db25kaXRpb25SZXF1ZXN0GhouY2x1c3Rlci5Db25kaXRpb25SZXNwb25zZRI3CgZGb3JnZXQSFi5jbHVzdGVyLkZvcmdldFJlcXVlc3QaFS5jb21tb24uRW1wdHlSZXNwb25zZWIGcHJvdG8z", [file_google_protobuf_duration, file_common_common]);
+  fileDesc("ChVjbHVzdGVyL2NsdXN0ZXIucHJvdG8SB2NsdXN0ZXIicQoSSGVhbHRoQ2hlY2tSZXF1ZXN0Ei8KDHdhaXRfdGltZW91dBgBIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIqCgxjbHVzdGVyX2luZm8YAiABKAsyFC5jbHVzdGVyLkNsdXN0ZXJJbmZvIlgKC0NsdXN0ZXJJbmZvEhsKE2NvbnRyb2xfcGxhbmVfbm9kZXMYASADKAkSFAoMd29ya2VyX25vZGVzGAIgAygJEhYKDmZvcmNlX2VuZHBvaW50GAMgASgJIkoKE0hlYWx0aENoZWNrUHJvZ3Jlc3MSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESDwoHbWVzc2FnZRgCIAEoCSIuCgtMb2NrUmVxdWVzdBIOCgZob2xkZXIYASABKAkSDwoHcmVsZWFzZRgCIAEoCCI6CgRMb2NrEiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEg4KBmhvbGRlchgCIAEoCSIvCgxMb2NrUmVzcG9uc2USHwoIbWVzc2FnZXMYASADKAsyDS5jbHVzdGVyLkxvY2siwwEKEFdvcmtsb2Fkc1JlcXVlc3QSEAoIcmVzdGFydHMYASABKAgSDwoHcmVhc29ucxgCIAEoCBIRCglhZG1pc3Npb24YAyABKAgSEwoLd2l0aF9leGVtcHQYBCABKAgSMgoHY2hhbmdlcxgFIAEoDjIhLmNsdXN0ZXIuV29ya2xvYWRzUmVxdWVzdC5DaGFuZ2VzIjAKB0NoYW5nZXMSCQoFTkVWRVIQABIOCgpPTl9GQUlMVVJFEAESCgoGQUxXQVlTEAIirQQKCFdvcmtsb2FkEgwKBGtpbmQYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEgwKBG5hbWUYAyABKAkSEAoIcmV2aXNpb24YBCABKAkSDgoGd2FudGVkGAUgASgNEg0KBXJlYWR5GAYgASgNEhAKCHVwZGF0aW5nGAcgASgIEhMKC2FnZV9zZWNvbmRzGAggASgNEhUKDXByb2JlX3NlY29uZHMYCSABKA0SIAoTcmVzdGFydF9hZ2Vfc2Vjb25kcxgKIAEoDUgAiAEBEiQKB2ZhaWxpbmcYCyADKAsyEy5jbHVzdGVyLkZhaWxpbmdQb2QSEwoLcmVhZHlfbm9kZXMYDCADKAkSEAoIYWRtaXR0ZWQYDSABKAgSDwoHcmVmdXNhbBgOIAEoCRIQCghjYW5fdW5kbxgPIAEoCBIqCgdoaXN0b3J5GBAgASgOMhkuY2x1c3Rlci5Xb3JrbG9hZC5IaXN0b3J5EhcKD2ZhaWxpbmdfc2Vjb25kcxgRIAEoDRIUCgxkb3duX3NlY29uZHMYEiABKA0SGAoQZXhjZWVkc19iYXNlbGluZRgTIAEoCBIeChZ3ZWJob29rX2NvbmZpZ3VyYXRpb25zGBQgAygJIkQKB0hpc3RvcnkSCwoHVU5LTk9XThAAEhAKDE5FVkVSX1dPUktFRBABEgsKB0NIQU5HRUQQAhINCglVTkNIQU5HRUQQA0IWChRfcmVzdGFydF9hZ2Vfc2Vjb25kcyKjAQoKRmFpbGluZ1BvZBIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkSDgoGcmVhc29uGAMgASgJEhMKC2FnZV9zZWNvbmRzGAQgASgNEhAKCHN0YXJ0aW5nGAUgASgIEhAKCHJlc3RhcnRzGAYgASgNEhAKCHJldHJ5aW5nGAcgASgIEg8KB3NlcnZpY2UYCCABKAkSDQoFdmFndWUYCSABKAgipgEKCVdvcmtsb2FkcxIiCghtZXRhZGF0YRgBIAEoCzIQLmNvbW1vbi5NZXRhZGF0YRIkCgl3b3JrbG9hZHMYAiADKAsyES5jbHVzdGVyLldvcmtsb2FkEicKB3NraXBwZWQYAyADKAsyFi5jbHVzdGVyLlNraXBwZWRPYmplY3QSJgoHY2hhbmdlcxgEIAMoCzIVLmNsdXN0ZXIuT2JqZWN0Q2hhbmdlIoUBCgxPYmplY3RDaGFuZ2USDAoEa2luZBgBIAEoCRIRCgluYW1lc3BhY2UYAiABKAkSDAoEbmFtZRgDIAEoCRIPCgdtYW5hZ2VyGAQgASgJEhMKC2FnZV9zZWNvbmRzGAUgASgNEg8KB2NyZWF0ZWQYBiABKAgSDwoHc2VsZWN0cxgHIAMoDSIvCg1Ta2lwcGVkT2JqZWN0Eg4KBm9iamVjdBgBIAEoCRIOCgZyZWFzb24YAiABKAkiOQoRV29ya2xvYWRzUmVzcG9uc2USJAoIbWVzc2FnZXMYASADKAsyEi5jbHVzdGVyLldvcmtsb2FkcyI0ChBQbGFjZW1lbnRSZXF1ZXN0EiAKBWVkaXRzGAEgAygLMhEuY2x1c3Rlci5Ob2RlRWRpdCI4CghOb2RlRWRpdBIMCgRub2RlGAEgASgJEg4KBmxhYmVscxgCIAMoCRIOCgZ0YWludHMYAyADKAkiSwoPUGxhY2VtZW50RWZmZWN0EhAKCHdvcmtsb2FkGAEgASgJEhQKDGV2aWN0ZWRfZnJvbRgCIAMoCRIQCghzdHJhbmRlZBgDIAEoCCJaCglQbGFjZW1lbnQSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESKQoHZWZmZWN0cxgCIAMoCzIYLmNsdXN0ZXIuUGxhY2VtZW50RWZmZWN0IjkKEVBsYWNlbWVudFJlc3BvbnNlEiQKCG1lc3NhZ2VzGAEgAygLMhIuY2x1c3Rlci5QbGFjZW1lbnQiDgoMUG9ydHNSZXF1ZXN0Ip4CCg1QdWJsaXNoZWRQb3J0EikKBGtpbmQYASABKA4yGy5jbHVzdGVyLlB1Ymxpc2hlZFBvcnQuS2luZBINCgVvd25lchgCIAEoCRIRCgluYW1lc3BhY2UYAyABKAkSEAoIcHJvdG9jb2wYBCABKAkSDAoEcG9ydBgFIAEoDRIQCghyZXZpc2lvbhgGIAEoCRINCgVyZWFkeRgHIAEoCBINCgVsb2NhbBgIIAEoCBINCgVub2RlcxgJIAMoCRIRCglhZGRyZXNzZXMYCiADKAkSFQoNYmFsYW5jZXJfcG9ydBgLIAEoDSI3CgRLaW5kEg0KCU5PREVfUE9SVBAAEg0KCUhPU1RfUE9SVBABEhEKDUxPQURfQkFMQU5DRVIQAiJjCgVQb3J0cxIiCghtZXRhZGF0YRgBIAEoCzIQLmNvbW1vbi5NZXRhZGF0YRIlCgVwb3J0cxgCIAMoCzIWLmNsdXN0ZXIuUHVibGlzaGVkUG9ydBIPCgdvbWl0dGVkGAMgASgNIjEKDVBvcnRzUmVzcG9uc2USIAoIbWVzc2FnZXMYASADKAsyDi5jbHVzdGVyLlBvcnRzImoKEENvbmRpdGlvblJlcXVlc3QSEwoLYXBpX3ZlcnNpb24YASABKAkSDAoEa2luZBgCIAEoCRIRCgluYW1lc3BhY2UYAyABKAkSDAoEbmFtZRgEIAEoCRISCgpleHByZXNzaW9uGAUgASgJIj4KCUNvbmRpdGlvbhIiCghtZXRhZGF0YRgBIAEoCzIQLmNvbW1vbi5NZXRhZGF0YRINCgVmYXVsdBgCIAEoCSI5ChFDb25kaXRpb25SZXNwb25zZRIkCghtZXNzYWdlcxgBIAMoCzISLmNsdXN0ZXIuQ29uZGl0aW9uIh0KDUZvcmdldFJlcXVlc3QSDAoEbmFtZRgBIAEoCTLOAwoOQ2x1c3RlclNlcnZpY2USSgoLSGVhbHRoQ2hlY2sSGy5jbHVzdGVyLkhlYWx0aENoZWNrUmVxdWVzdBocLmNsdXN0ZXIuSGVhbHRoQ2hlY2tQcm9ncmVzczABEjMKBExvY2sSFC5jbHVzdGVyLkxvY2tSZXF1ZXN0GhUuY2x1c3Rlci5Mb2NrUmVzcG9uc2USQgoJV29ya2xvYWRzEhkuY2x1c3Rlci5Xb3JrbG9hZHNSZXF1ZXN0GhouY2x1c3Rlci5Xb3JrbG9hZHNSZXNwb25zZRJCCglQbGFjZW1lbnQSGS5jbHVzdGVyLlBsYWNlbWVudFJlcXVlc3QaGi5jbHVzdGVyLlBsYWNlbWVudFJlc3BvbnNlEjYKBVBvcnRzEhUuY2x1c3Rlci5Qb3J0c1JlcXVlc3QaFi5jbHVzdGVyLlBvcnRzUmVzcG9uc2USQgoJQ29uZGl0aW9uEhkuY2x1c3Rlci5Db25kaXRpb25SZXF1ZXN0GhouY2x1c3Rlci5Db25kaXRpb25SZXNwb25zZRI3CgZGb3JnZXQSFi5jbHVzdGVyLkZvcmdldFJlcXVlc3QaFS5jb21tb24uRW1wdHlSZXNwb25zZWIGcHJvdG8z", [file_google_protobuf_duration, file_common_common]);
 
 /**
  * @generated from message cluster.HealthCheckRequest
@@ -737,6 +737,180 @@ export const PlacementResponseSchema: GenMessage<PlacementResponse> = /*@__PURE_
   messageDesc(file_cluster_cluster, 17);
 
 /**
+ * @generated from message cluster.PortsRequest
+ */
+export type PortsRequest = Message<"cluster.PortsRequest"> & {
+};
+
+/**
+ * Describes the message cluster.PortsRequest.
+ * Use `create(PortsRequestSchema)` to create a new message.
+ */
+export const PortsRequestSchema: GenMessage<PortsRequest> = /*@__PURE__*/
+  messageDesc(file_cluster_cluster, 18);
+
+/**
+ * A port at which hosts outside of the cluster reach pods.
+ *
+ * @generated from message cluster.PublishedPort
+ */
+export type PublishedPort = Message<"cluster.PublishedPort"> & {
+  /**
+   * @generated from field: cluster.PublishedPort.Kind kind = 1;
+   */
+  kind: PublishedPort_Kind;
+
+  /**
+   * Such as "Service shop/web" or "DaemonSet shop/proxy".
+   *
+   * @generated from field: string owner = 2;
+   */
+  owner: string;
+
+  /**
+   * @generated from field: string namespace = 3;
+   */
+  namespace: string;
+
+  /**
+   * "tcp" or "udp".
+   *
+   * @generated from field: string protocol = 4;
+   */
+  protocol: string;
+
+  /**
+   * @generated from field: uint32 port = 5;
+   */
+  port: number;
+
+  /**
+   * Changes if a user edits the Service, the template of its pods, or a NetworkPolicy beside them.
+   *
+   * @generated from field: string revision = 6;
+   */
+  revision: string;
+
+  /**
+   * Whether a ready pod is behind the port, and none has crashed in the last ten minutes.
+   *
+   * @generated from field: bool ready = 7;
+   */
+  ready: boolean;
+
+  /**
+   * Whether the port is open only on the nodes that have a ready pod.
+   *
+   * @generated from field: bool local = 8;
+   */
+  local: boolean;
+
+  /**
+   * Those nodes, if the port is local.
+   *
+   * @generated from field: repeated string nodes = 9;
+   */
+  nodes: string[];
+
+  /**
+   * Some of the addresses of a load balancer.
+   *
+   * @generated from field: repeated string addresses = 10;
+   */
+  addresses: string[];
+
+  /**
+   * For a node port of a load balancer, the port of that balancer.
+   *
+   * @generated from field: uint32 balancer_port = 11;
+   */
+  balancerPort: number;
+};
+
+/**
+ * Describes the message cluster.PublishedPort.
+ * Use `create(PublishedPortSchema)` to create a new message.
+ */
+export const PublishedPortSchema: GenMessage<PublishedPort> = /*@__PURE__*/
+  messageDesc(file_cluster_cluster, 19);
+
+/**
+ * @generated from enum cluster.PublishedPort.Kind
+ */
+export enum PublishedPort_Kind {
+  /**
+   * @generated from enum value: NODE_PORT = 0;
+   */
+  NODE_PORT = 0,
+
+  /**
+   * @generated from enum value: HOST_PORT = 1;
+   */
+  HOST_PORT = 1,
+
+  /**
+   * The port of a Service at the addresses of its load balancer, and at its external IPs.
+   *
+   * @generated from enum value: LOAD_BALANCER = 2;
+   */
+  LOAD_BALANCER = 2,
+}
+
+/**
+ * Describes the enum cluster.PublishedPort.Kind.
+ */
+export const PublishedPort_KindSchema: GenEnum<PublishedPort_Kind> = /*@__PURE__*/
+  enumDesc(file_cluster_cluster, 19, 0);
+
+/**
+ * @generated from message cluster.Ports
+ */
+export type Ports = Message<"cluster.Ports"> & {
+  /**
+   * @generated from field: common.Metadata metadata = 1;
+   */
+  metadata?: Metadata | undefined;
+
+  /**
+   * The namespaces take turns in this list.
+   *
+   * @generated from field: repeated cluster.PublishedPort ports = 2;
+   */
+  ports: PublishedPort[];
+
+  /**
+   * How many more there are.
+   *
+   * @generated from field: uint32 omitted = 3;
+   */
+  omitted: number;
+};
+
+/**
+ * Describes the message cluster.Ports.
+ * Use `create(PortsSchema)` to create a new message.
+ */
+export const PortsSchema: GenMessage<Ports> = /*@__PURE__*/
+  messageDesc(file_cluster_cluster, 20);
+
+/**
+ * @generated from message cluster.PortsResponse
+ */
+export type PortsResponse = Message<"cluster.PortsResponse"> & {
+  /**
+   * @generated from field: repeated cluster.Ports messages = 1;
+   */
+  messages: Ports[];
+};
+
+/**
+ * Describes the message cluster.PortsResponse.
+ * Use `create(PortsResponseSchema)` to create a new message.
+ */
+export const PortsResponseSchema: GenMessage<PortsResponse> = /*@__PURE__*/
+  messageDesc(file_cluster_cluster, 21);
+
+/**
  * @generated from message cluster.ConditionRequest
  */
 export type ConditionRequest = Message<"cluster.ConditionRequest"> & {
@@ -777,7 +951,7 @@ export type ConditionRequest = Message<"cluster.ConditionRequest"> & {
  * Use `create(ConditionRequestSchema)` to create a new message.
  */
 export const ConditionRequestSchema: GenMessage<ConditionRequest> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 18);
+  messageDesc(file_cluster_cluster, 22);
 
 /**
  * @generated from message cluster.Condition
@@ -801,7 +975,7 @@ export type Condition = Message<"cluster.Condition"> & {
  * Use `create(ConditionSchema)` to create a new message.
  */
 export const ConditionSchema: GenMessage<Condition> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 19);
+  messageDesc(file_cluster_cluster, 23);
 
 /**
  * @generated from message cluster.ConditionResponse
@@ -818,7 +992,7 @@ export type ConditionResponse = Message<"cluster.ConditionResponse"> & {
  * Use `create(ConditionResponseSchema)` to create a new message.
  */
 export const ConditionResponseSchema: GenMessage<ConditionResponse> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 20);
+  messageDesc(file_cluster_cluster, 24);
 
 /**
  * @generated from message cluster.ForgetRequest
@@ -835,7 +1009,7 @@ export type ForgetRequest = Message<"cluster.ForgetRequest"> & {
  * Use `create(ForgetRequestSchema)` to create a new message.
  */
 export const ForgetRequestSchema: GenMessage<ForgetRequest> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 21);
+  messageDesc(file_cluster_cluster, 25);
 
 /**
  * @generated from service cluster.ClusterService
@@ -880,6 +1054,17 @@ export const ClusterService: GenService<{
     methodKind: "unary";
     input: typeof PlacementRequestSchema;
     output: typeof PlacementResponseSchema;
+  },
+  /**
+   * Lists the node ports, host ports and ports of load balancers, except those of exempt
+   * namespaces. Only control planes serve this. Since v0.5.0.
+   *
+   * @generated from rpc cluster.ClusterService.Ports
+   */
+  ports: {
+    methodKind: "unary";
+    input: typeof PortsRequestSchema;
+    output: typeof PortsResponseSchema;
   },
   /**
    * Evaluates a CEL expression on objects of Kubernetes. Only control planes serve this.

@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file inspect/inspect.proto.
  */
 export const file_inspect_inspect: GenFile = /*@__PURE__*/
-  fileDesc("ChVpbnNwZWN0L2luc3BlY3QucHJvdG8SB2luc3BlY3QicwobQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmN5EiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEjAKBWVkZ2VzGAIgAygLMiEuaW5zcGVjdC5Db250cm9sbGVyRGVwZW5kZW5jeUVkZ2UiXwolQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmNpZXNSZXNwb25zZRI2CghtZXNzYWdlcxgBIAMoCzIkLmluc3BlY3QuQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmN5IqsBChhDb250cm9sbGVyRGVwZW5kZW5jeUVkZ2USFwoPY29udHJvbGxlcl9uYW1lGAEgASgJEi4KCWVkZ2VfdHlwZRgCIAEoDjIbLmluc3BlY3QuRGVwZW5kZW5jeUVkZ2VUeXBlEhoKEnJlc291cmNlX25hbWVzcGFjZRgDIAEoCRIVCg1yZXNvdXJjZV90eXBlGAQgASgJEhMKC3Jlc291cmNlX2lkGAUgASgJIkMKD1Byb2JsZW1zUmVxdWVzdBIPCgdtZW1iZXJzGAEgASgIEg4KBnByb2JlcxgCIAEoCBIPCgdtZWFzdXJlGAMgASgIItgCCgxOb2RlUHJvYmxlbXMSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESEAoIaG9zdG5hbWUYAiABKAkSEQoJYWRkcmVzc2VzGAMgAygJEiIKCHByb2JsZW1zGAQgAygLMhAuaW5zcGVjdC5Qcm9ibGVtEiAKB2NoYW5nZXMYBSADKAsyDy5pbnNwZWN0LkNoYW5nZRIhCgdtZW1iZXJzGAYgASgLMhAuaW5zcGVjdC5NZW1iZXJzEiEKBXN0YXRlGAcgASgLMhIuaW5zcGVjdC5Ob2RlU3RhdGUSDgoGcHJvYmVkGAggAygJEjMKB3NraXBwZWQYCSADKAsyIi5pbnNwZWN0Lk5vZGVQcm9ibGVtcy5Ta2lwcGVkRW50cnkaLgoMU2tpcHBlZEVudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiygEKCU5vZGVTdGF0ZRIUCgxtYWNoaW5lX3R5cGUYASABKAkSDwoHdmVyc2lvbhgCIAEoCRIgCgRldGNkGAMgASgOMhIuaW5zcGVjdC5FdGNkU3RhdGUSDQoFdHJpYWwYBCABKAkSDgoGYWRkb25zGAUgAygJEioKDGV0Y2RfY2x1c3RlchgGIAEoCzIULmluc3BlY3QuRXRjZENsdXN0ZXISKQoHcmVzdG9yZRgHIAEoCzIYLmluc3BlY3QuUmVzdG9yZVByb2dyZXNzIkUKC0V0Y2RDbHVzdGVyEgoKAmlkGAEgASgJEhgKEHJlc3RvcmVfcmV2aXNpb24YAiABKAQSEAoIcmVwbGFjZWQYAyADKAkiNAoPUmVzdG9yZVByb2dyZXNzEhAKCHJldmlzaW9uGAEgASgEEg8KB3BlbmRpbmcYAiABKAkiOwoQUHJvYmxlbXNSZXNwb25zZRInCghtZXNzYWdlcxgBIAMoCzIVLmluc3BlY3QuTm9kZVByb2JsZW1zIscBCgdQcm9ibGVtEgwKBGNvZGUYASABKAkSDwoHc3ViamVjdBgCIAEoCRIPCgdzdW1tYXJ5GAMgASgJEg4KBmRldGFpbBgEIAEoCRIOCgZyZW1lZHkYBSABKAkSEAoIZXhwbGFpbnMYBiADKAkSJgoDYWdlGAcgASgLMhkuZ29vZ2xlLnByb3RvYnVmLkR1cmF0aW9uEhEKCWNvbmZpcm1lZBgIIAEoCBIfCgZhZHZpY2UYCSABKAsyDy5pbnNwZWN0LkFkdmljZSJsCgZBZHZpY2USDAoEbmFtZRgBIAEoCRInCgRhcmdzGAIgAygLMhkuaW5zcGVjdC5BZHZpY2UuQXJnc0VudHJ5GisKCUFyZ3NFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIooBCgZDaGFuZ2USDAoEa2luZBgBIAEoCRITCgtkZXNjcmlwdGlvbhgCIAEoCRImCgNhZ2UYAyABKAsyGS5nb29nbGUucHJvdG9idWYuRHVyYXRpb24SDgoGZmllbGRzGAQgAygJEhMKC3JvbGxlZF9iYWNrGAUgASgIEhAKCHByZXZpb3VzGAYgASgNIpMBCgdNZW1iZXJzEhYKDmNvbnRyb2xfcGxhbmVzGAEgAygJEg8KB3dvcmtlcnMYAiADKAkSEAoIY29tcGxldGUYAyABKAgSJgoFbm9kZXMYBCADKAsyFy5pbnNwZWN0Lkt1YmVybmV0ZXNOb2RlEiUKB3JlbW92ZWQYBSADKAsyFC5pbnNwZWN0LlJlbW92ZWROb2RlImUKC1JlbW92ZWROb2RlEgwKBG5hbWUYASABKAkSDwoHYWRkcmVzcxgCIAEoCRImCgNhZ2UYAyABKAsyGS5nb29nbGUucHJvdG9idWYuRHVyYXRpb24SDwoHbGlzdGVucxgEIAEoCCLTAQoOS3ViZXJuZXRlc05vZGUSDAoEbmFtZRgBIAEoCRIPCgdhZGRyZXNzGAIgASgJEg0KBXJlYWR5GAMgASgIEhAKCGNvcmRvbmVkGAQgASgIEhcKD2t1YmVsZXRfdmVyc2lvbhgFIAEoCRIwCg1oZWFydGJlYXRfYWdlGAYgASgLMhkuZ29vZ2xlLnByb3RvYnVmLkR1cmF0aW9uEg8KB3RhaW50ZWQYByABKAgSDgoGdGFpbnRzGAggAygJEhUKDWNvbnRyb2xfcGxhbmUYKCABKAgiHgoMUHJvYmVSZXF1ZXN0Eg4KBnRhcmdldBgBIAEoCSI5CglQcm9iZVN0ZXASDAoEbmFtZRgBIAEoCRIOCgZkZXRhaWwYAiABKAkSDgoGcmVtZWR5GAMgASgJIlQKC1Byb2JlUmVzdWx0EiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEiEKBXN0ZXBzGAIgAygLMhIuaW5zcGVjdC5Qcm9iZVN0ZXAiNwoNUHJvYmVSZXNwb25zZRImCghtZXNzYWdlcxgBIAMoCzIULmluc3BlY3QuUHJvYmVSZXN1bHQqNwoSRGVwZW5kZW5jeUVkZ2VUeXBlEgsKB01BTkFHRVMQABIKCgZTVFJPTkcQARIICgRXRUFLEAIqWAoJRXRjZFN0YXRlEhoKFkVUQ0RfU1RBVEVfVU5TUEVDSUZJRUQQABIYChRFVENEX1NUQVRFX05PX1FVT1JVTRABEhUKEUVUQ0RfU1RBVEVfUVVPUlVNEAIy8gEKDkluc3BlY3RTZXJ2aWNlEmcKHUNvbnRyb2xsZXJSdW50aW1lRGVwZW5kZW5jaWVzEhYuZ29vZ2xlLnByb3RvYnVmLkVtcHR5Gi4uaW5zcGVjdC5Db250cm9sbGVyUnVudGltZURlcGVuZGVuY2llc1Jlc3BvbnNlEj8KCFByb2JsZW1zEhguaW5zcGVjdC5Qcm9ibGVtc1JlcXVlc3QaGS5pbnNwZWN0LlByb2JsZW1zUmVzcG9uc2USNgoFUHJvYmUSFS5pbnNwZWN0LlByb2JlUmVxdWVzdBoWLmluc3BlY3QuUHJvYmVSZXNwb25zZWIGcHJvdG8z", [file_google_protobuf_duration, file_google_protobuf_empty, file_common_common]);
+  fileDesc("ChVpbnNwZWN0L2luc3BlY3QucHJvdG8SB2luc3BlY3QicwobQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmN5EiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEjAKBWVkZ2VzGAIgAygLMiEuaW5zcGVjdC5Db250cm9sbGVyRGVwZW5kZW5jeUVkZ2UiXwolQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmNpZXNSZXNwb25zZRI2CghtZXNzYWdlcxgBIAMoCzIkLmluc3BlY3QuQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmN5IqsBChhDb250cm9sbGVyRGVwZW5kZW5jeUVkZ2USFwoPY29udHJvbGxlcl9uYW1lGAEgASgJEi4KCWVkZ2VfdHlwZRgCIAEoDjIbLmluc3BlY3QuRGVwZW5kZW5jeUVkZ2VUeXBlEhoKEnJlc291cmNlX25hbWVzcGFjZRgDIAEoCRIVCg1yZXNvdXJjZV90eXBlGAQgASgJEhMKC3Jlc291cmNlX2lkGAUgASgJIkMKD1Byb2JsZW1zUmVxdWVzdBIPCgdtZW1iZXJzGAEgASgIEg4KBnByb2JlcxgCIAEoCBIPCgdtZWFzdXJlGAMgASgIItgCCgxOb2RlUHJvYmxlbXMSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESEAoIaG9zdG5hbWUYAiABKAkSEQoJYWRkcmVzc2VzGAMgAygJEiIKCHByb2JsZW1zGAQgAygLMhAuaW5zcGVjdC5Qcm9ibGVtEiAKB2NoYW5nZXMYBSADKAsyDy5pbnNwZWN0LkNoYW5nZRIhCgdtZW1iZXJzGAYgASgLMhAuaW5zcGVjdC5NZW1iZXJzEiEKBXN0YXRlGAcgASgLMhIuaW5zcGVjdC5Ob2RlU3RhdGUSDgoGcHJvYmVkGAggAygJEjMKB3NraXBwZWQYCSADKAsyIi5pbnNwZWN0Lk5vZGVQcm9ibGVtcy5Ta2lwcGVkRW50cnkaLgoMU2tpcHBlZEVudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiygEKCU5vZGVTdGF0ZRIUCgxtYWNoaW5lX3R5cGUYASABKAkSDwoHdmVyc2lvbhgCIAEoCRIgCgRldGNkGAMgASgOMhIuaW5zcGVjdC5FdGNkU3RhdGUSDQoFdHJpYWwYBCABKAkSDgoGYWRkb25zGAUgAygJEioKDGV0Y2RfY2x1c3RlchgGIAEoCzIULmluc3BlY3QuRXRjZENsdXN0ZXISKQoHcmVzdG9yZRgHIAEoCzIYLmluc3BlY3QuUmVzdG9yZVByb2dyZXNzIkUKC0V0Y2RDbHVzdGVyEgoKAmlkGAEgASgJEhgKEHJlc3RvcmVfcmV2aXNpb24YAiABKAQSEAoIcmVwbGFjZWQYAyADKAkiNAoPUmVzdG9yZVByb2dyZXNzEhAKCHJldmlzaW9uGAEgASgEEg8KB3BlbmRpbmcYAiABKAkiOwoQUHJvYmxlbXNSZXNwb25zZRInCghtZXNzYWdlcxgBIAMoCzIVLmluc3BlY3QuTm9kZVByb2JsZW1zIscBCgdQcm9ibGVtEgwKBGNvZGUYASABKAkSDwoHc3ViamVjdBgCIAEoCRIPCgdzdW1tYXJ5GAMgASgJEg4KBmRldGFpbBgEIAEoCRIOCgZyZW1lZHkYBSABKAkSEAoIZXhwbGFpbnMYBiADKAkSJgoDYWdlGAcgASgLMhkuZ29vZ2xlLnByb3RvYnVmLkR1cmF0aW9uEhEKCWNvbmZpcm1lZBgIIAEoCBIfCgZhZHZpY2UYCSABKAsyDy5pbnNwZWN0LkFkdmljZSJsCgZBZHZpY2USDAoEbmFtZRgBIAEoCRInCgRhcmdzGAIgAygLMhkuaW5zcGVjdC5BZHZpY2UuQXJnc0VudHJ5GisKCUFyZ3NFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIooBCgZDaGFuZ2USDAoEa2luZBgBIAEoCRITCgtkZXNjcmlwdGlvbhgCIAEoCRImCgNhZ2UYAyABKAsyGS5nb29nbGUucHJvdG9idWYuRHVyYXRpb24SDgoGZmllbGRzGAQgAygJEhMKC3JvbGxlZF9iYWNrGAUgASgIEhAKCHByZXZpb3VzGAYgASgNIpMBCgdNZW1iZXJzEhYKDmNvbnRyb2xfcGxhbmVzGAEgAygJEg8KB3dvcmtlcnMYAiADKAkSEAoIY29tcGxldGUYAyABKAgSJgoFbm9kZXMYBCADKAsyFy5pbnNwZWN0Lkt1YmVybmV0ZXNOb2RlEiUKB3JlbW92ZWQYBSADKAsyFC5pbnNwZWN0LlJlbW92ZWROb2RlImUKC1JlbW92ZWROb2RlEgwKBG5hbWUYASABKAkSDwoHYWRkcmVzcxgCIAEoCRImCgNhZ2UYAyABKAsyGS5nb29nbGUucHJvdG9idWYuRHVyYXRpb24SDwoHbGlzdGVucxgEIAEoCCLTAQoOS3ViZXJuZXRlc05vZGUSDAoEbmFtZRgBIAEoCRIPCgdhZGRyZXNzGAIgASgJEg0KBXJlYWR5GAMgASgIEhAKCGNvcmRvbmVkGAQgASgIEhcKD2t1YmVsZXRfdmVyc2lvbhgFIAEoCRIwCg1oZWFydGJlYXRfYWdlGAYgASgLMhkuZ29vZ2xlLnByb3RvYnVmLkR1cmF0aW9uEg8KB3RhaW50ZWQYByABKAgSDgoGdGFpbnRzGAggAygJEhUKDWNvbnRyb2xfcGxhbmUYKCABKAgiHgoMUHJvYmVSZXF1ZXN0Eg4KBnRhcmdldBgBIAEoCSI5CglQcm9iZVN0ZXASDAoEbmFtZRgBIAEoCRIOCgZkZXRhaWwYAiABKAkSDgoGcmVtZWR5GAMgASgJIlQKC1Byb2JlUmVzdWx0EiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEiEKBXN0ZXBzGAIgAygLMhIuaW5zcGVjdC5Qcm9iZVN0ZXAiNwoNUHJvYmVSZXNwb25zZRImCghtZXNzYWdlcxgBIAMoCzIULmluc3BlY3QuUHJvYmVSZXN1bHQiOQoOQ29ubmVjdFJlcXVlc3QSJwoHdGFyZ2V0cxgBIAMoCzIWLmluc3BlY3QuQ29ubmVjdFRhcmdldCIuCg1Db25uZWN0VGFyZ2V0Eg8KB2FkZHJlc3MYASABKAkSDAoEcG9ydBgCIAEoDSIzCg5Db25uZWN0QXR0ZW1wdBIRCgljb25uZWN0ZWQYASABKAgSDgoGc291cmNlGAIgASgJIl4KDUNvbm5lY3RSZXN1bHQSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESKQoIYXR0ZW1wdHMYAiADKAsyFy5pbnNwZWN0LkNvbm5lY3RBdHRlbXB0IjsKD0Nvbm5lY3RSZXNwb25zZRIoCghtZXNzYWdlcxgBIAMoCzIWLmluc3BlY3QuQ29ubmVjdFJlc3VsdCo3ChJEZXBlbmRlbmN5RWRnZVR5cGUSCwoHTUFOQUdFUxAAEgoKBlNUUk9ORxABEggKBFdFQUsQAipYCglFdGNkU3RhdGUSGgoWRVRDRF9TVEFURV9VTlNQRUNJRklFRBAAEhgKFEVUQ0RfU1RBVEVfTk9fUVVPUlVNEAESFQoRRVRDRF9TVEFURV9RVU9SVU0QAjKwAgoOSW5zcGVjdFNlcnZpY2USZwodQ29udHJvbGxlclJ1bnRpbWVEZXBlbmRlbmNpZXMSFi5nb29nbGUucHJvdG9idWYuRW1wdHkaLi5pbnNwZWN0LkNvbnRyb2xsZXJSdW50aW1lRGVwZW5kZW5jaWVzUmVzcG9uc2USPwoIUHJvYmxlbXMSGC5pbnNwZWN0LlByb2JsZW1zUmVxdWVzdBoZLmluc3BlY3QuUHJvYmxlbXNSZXNwb25zZRI2CgVQcm9iZRIVLmluc3BlY3QuUHJvYmVSZXF1ZXN0GhYuaW5zcGVjdC5Qcm9iZVJlc3BvbnNlEjwKB0Nvbm5lY3QSFy5pbnNwZWN0LkNvbm5lY3RSZXF1ZXN0GhguaW5zcGVjdC5Db25uZWN0UmVzcG9uc2ViBnByb3RvMw", [file_google_protobuf_duration, file_google_protobuf_empty, file_common_common]);
 
 /**
  * @generated from message inspect.ControllerRuntimeDependency
@@ -702,6 +702,116 @@ export const ProbeResponseSchema: GenMessage<ProbeResponse> = /*@__PURE__*/
   messageDesc(file_inspect_inspect, 18);
 
 /**
+ * @generated from message inspect.ConnectRequest
+ */
+export type ConnectRequest = Message<"inspect.ConnectRequest"> & {
+  /**
+   * At most 20.
+   *
+   * @generated from field: repeated inspect.ConnectTarget targets = 1;
+   */
+  targets: ConnectTarget[];
+};
+
+/**
+ * Describes the message inspect.ConnectRequest.
+ * Use `create(ConnectRequestSchema)` to create a new message.
+ */
+export const ConnectRequestSchema: GenMessage<ConnectRequest> = /*@__PURE__*/
+  messageDesc(file_inspect_inspect, 19);
+
+/**
+ * @generated from message inspect.ConnectTarget
+ */
+export type ConnectTarget = Message<"inspect.ConnectTarget"> & {
+  /**
+   * An IP address.
+   *
+   * @generated from field: string address = 1;
+   */
+  address: string;
+
+  /**
+   * @generated from field: uint32 port = 2;
+   */
+  port: number;
+};
+
+/**
+ * Describes the message inspect.ConnectTarget.
+ * Use `create(ConnectTargetSchema)` to create a new message.
+ */
+export const ConnectTargetSchema: GenMessage<ConnectTarget> = /*@__PURE__*/
+  messageDesc(file_inspect_inspect, 20);
+
+/**
+ * @generated from message inspect.ConnectAttempt
+ */
+export type ConnectAttempt = Message<"inspect.ConnectAttempt"> & {
+  /**
+   * Whether the target has accepted the connection within three seconds.
+   *
+   * @generated from field: bool connected = 1;
+   */
+  connected: boolean;
+
+  /**
+   * If so, the address from which the node has connected.
+   *
+   * @generated from field: string source = 2;
+   */
+  source: string;
+};
+
+/**
+ * Describes the message inspect.ConnectAttempt.
+ * Use `create(ConnectAttemptSchema)` to create a new message.
+ */
+export const ConnectAttemptSchema: GenMessage<ConnectAttempt> = /*@__PURE__*/
+  messageDesc(file_inspect_inspect, 21);
+
+/**
+ * @generated from message inspect.ConnectResult
+ */
+export type ConnectResult = Message<"inspect.ConnectResult"> & {
+  /**
+   * @generated from field: common.Metadata metadata = 1;
+   */
+  metadata?: Metadata | undefined;
+
+  /**
+   * One for each target, in their order.
+   *
+   * @generated from field: repeated inspect.ConnectAttempt attempts = 2;
+   */
+  attempts: ConnectAttempt[];
+};
+
+/**
+ * Describes the message inspect.ConnectResult.
+ * Use `create(ConnectResultSchema)` to create a new message.
+ */
+export const ConnectResultSchema: GenMessage<ConnectResult> = /*@__PURE__*/
+  messageDesc(file_inspect_inspect, 22);
+
+/**
+ * @generated from message inspect.ConnectResponse
+ */
+export type ConnectResponse = Message<"inspect.ConnectResponse"> & {
+  /**
+   * @generated from field: repeated inspect.ConnectResult messages = 1;
+   */
+  messages: ConnectResult[];
+};
+
+/**
+ * Describes the message inspect.ConnectResponse.
+ * Use `create(ConnectResponseSchema)` to create a new message.
+ */
+export const ConnectResponseSchema: GenMessage<ConnectResponse> = /*@__PURE__*/
+  messageDesc(file_inspect_inspect, 23);
+
+/**
  * @generated from enum inspect.DependencyEdgeType
  */
 export enum DependencyEdgeType {
@@ -790,6 +900,16 @@ export const InspectService: GenService<{
     methodKind: "unary";
     input: typeof ProbeRequestSchema;
     output: typeof ProbeResponseSchema;
+  },
+  /**
+   * Opens one TCP connection to each target, and closes it without any data. Since v0.5.0.
+   *
+   * @generated from rpc inspect.InspectService.Connect
+   */
+  connect: {
+    methodKind: "unary";
+    input: typeof ConnectRequestSchema;
+    output: typeof ConnectResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_inspect_inspect, 0);

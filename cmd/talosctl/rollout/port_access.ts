@@ -1,0 +1,146 @@
+/** Computes before a run which hosts a new firewall keeps from the published ports. */
+import { isIP } from "node:net";
+import { isDeepStrictEqual } from "node:util";
+import { formatIp, type IpPrefix, isInNetwork, parseIp } from "$lib/codec/mod.ts";
+import {
+  admits,
+  type Firewall,
+  firewallOf,
+  isClosed,
+  type MachineConfig,
+  type Port,
+  rulesFor,
+} from "$lib/config/mod.ts";
+import { type FirewallChange, firewallPort } from "$lib/rollout/ports.ts";
+import type { NodeState } from "$lib/rollout/state.ts";
+import { limitedList } from "$lib/text/mod.ts";
+import { type PublishedPort, PublishedPort_Kind as Kind } from "$proto/cluster/cluster_pb.ts";
+import { callFault, type ClusterCalls } from "./cluster.ts";
+import { balancerText } from "./port_texts.ts";
+
+interface NodeChange {
+  readonly state: NodeState;
+  readonly before?: MachineConfig | undefined;
+  readonly after?: MachineConfig | undefined;
+}
+
+const MAX_LINES = 50;
+const MAX_NAMED = 5;
+
+/** Returns a warning for each published port to which hosts lose access. */
+export async function accessWarnings(
+  cluster: Pick<ClusterCalls, "ports">,
+  nodes: readonly NodeChange[],
+): Promise<string[]> {
+  const changed = nodes.flatMap(({ state, before, after }) => {
+    if (!state.listed || !before || !after) return [];
+    const change = { before: firewallOf(before.machine), after: firewallOf(after.machine) };
+    const mayClose = change.after !== undefined && !isDeepStrictEqual(change.before, change.after);
+    return mayClose ? [{ state, change }] : [];
+  });
+  if (changed.length === 0) return [];
+  let ports: readonly PublishedPort[];
+  try {
+    ports = (await cluster.ports()).ports;
+  } catch (error) {
+    return [`cannot tell which ports of pods the firewall closes: ${callFault(error, "v0.5.0")}`];
+  }
+  const lines = ports.flatMap((port) => {
+    // A Service without pods needs its port later, on whichever node they start.
+    const isOnAll = !port.local || port.nodes.length === 0;
+    const losses = changed
+      .filter(({ state }) => isOnAll || port.nodes.includes(state.listed?.name ?? ""))
+      .flatMap(({ state, change }) => {
+        const who = whoLosesAccess(change, firewallPort(port), hasIpv6(state));
+        return who === undefined ? [] : [{ who, host: state.name }];
+      });
+    return [...Map.groupBy(losses, ({ who }) => who)].map(([who, group]) =>
+      lossText(who, port, limitedList(group.map(({ host }) => host), MAX_NAMED))
+    );
+  });
+  if (lines.length <= MAX_LINES) return lines;
+  return [...lines.slice(0, MAX_LINES), `the same goes for ${lines.length - MAX_LINES} more ports`];
+}
+
+function lossText(who: string, port: PublishedPort, hosts: string): string {
+  const protocol = port.protocol.toUpperCase();
+  if (port.kind === Kind.LOAD_BALANCER) {
+    return `${who} lose access to ${protocol} ${balancerText(port)}, if packets arrive with ` +
+      `that address on ${hosts}`;
+  }
+  const kind = port.kind === Kind.NODE_PORT ? "node port" : "host port";
+  return `${who} lose access to ${protocol} ${kind} ${port.port} of ${port.owner} on ${hosts}`;
+}
+
+/** Whether other hosts can reach a node over IPv6. Each link has a link-local address. */
+function hasIpv6({ answer }: NodeState): boolean {
+  return (answer?.addresses ?? [])
+    .some((address) => isIP(address) === 6 && !/^(fe80:|::1$)/i.test(address));
+}
+
+/**
+ * Describes the hosts that the old firewall admits to a port, and the new one does not. Returns
+ * undefined if there are none.
+ */
+export function whoLosesAccess(
+  { before, after }: FirewallChange,
+  port: Port,
+  withIpv6: boolean,
+): string | undefined {
+  const old = networksOf(before, port);
+  const next = networksOf(after, port);
+  const lost = boundaries([...old.subnets, ...old.except, ...next.subnets, ...next.except])
+    .filter((address) => withIpv6 || !address.includes(":"))
+    .filter((address) => admits(before, address, port) && !admits(after, address, port));
+  if (lost.length === 0) return undefined;
+  const containing = (networks: readonly IpPrefix[], addresses: readonly string[]) =>
+    networks.filter((network) => addresses.some((address) => isInNetwork(address, network)));
+  const hostsIn = (networks: readonly IpPrefix[]) =>
+    networks.length === 0 || networks.some(({ prefix }) => prefix === 0)
+      ? "all hosts"
+      : `hosts in ${networkList(networks)}`;
+  if (isClosed(after, port)) return hostsIn(containing(old.subnets, lost));
+
+  const excepted = containing(next.except, lost);
+  const others = lost.filter((address) => containing(excepted, [address]).length === 0);
+  const parts = excepted.length > 0 ? [hostsIn(excepted)] : [];
+  if (others.length > 0) {
+    const sources = containing(old.subnets, others);
+    const kept = next.subnets.filter((subnet) => containing([subnet], others).length === 0)
+      .filter(({ address }) => sources.length === 0 || containing(sources, [address]).length > 0);
+    const outside = kept.length > 0 ? ` outside of ${networkList(kept)}` : "";
+    parts.unshift(`${hostsIn(sources)}${outside}`);
+  }
+  return parts.join(", and ");
+}
+
+function networksOf(firewall: Firewall | undefined, port: Port) {
+  const rules = firewall ? rulesFor(firewall, port) : [];
+  return {
+    subnets: rules.flatMap(({ subnets }) => subnets),
+    except: rules.flatMap(({ except }) => except),
+  };
+}
+
+function networkList(networks: readonly IpPrefix[]): string {
+  const texts = networks.map(({ address, prefix }) => `${address}/${prefix}`);
+  return limitedList([...new Set(texts)], MAX_NAMED);
+}
+
+/**
+ * Returns the first address of each range into which these networks divide all addresses. Rules
+ * that name only these networks treat all addresses of such a range alike.
+ */
+function boundaries(networks: readonly IpPrefix[]): string[] {
+  const edges = networks.flatMap((network) => [network.address, addressAfter(network)]);
+  return ["0.0.0.0", "::", ...edges];
+}
+
+/** Returns the address that follows a network. After the very last one comes the first. */
+function addressAfter({ address, prefix }: IpPrefix): string {
+  const bytes = parseIp(address);
+  const bits = bytes.length * 8;
+  const next = BigInt(`0x${bytes.toHex()}`) + (1n << BigInt(bits - prefix));
+  const hex = BigInt.asUintN(bits, next).toString(16).padStart(bits / 4, "0");
+  return formatIp(Uint8Array.fromHex(hex));
+}

@@ -1,0 +1,62 @@
+import assert from "node:assert/strict";
+import { firewallOf, type MachineConfig } from "$lib/config/mod.ts";
+import { type PublishedPort, PublishedPort_Kind as Kind } from "$proto/cluster/cluster_pb.ts";
+import { testPort, withFirewall } from "../testing/ports.ts";
+import { testState } from "../testing/states.ts";
+import { accessWarnings, whoLosesAccess } from "./port_access.ts";
+
+const OPEN = withFirewall("accept");
+const block = (...rules: string[]) => withFirewall("block", ...rules);
+
+const CASES: readonly [before: MachineConfig, after: MachineConfig, who: string | undefined][] = [
+  [OPEN, block(), "all hosts"],
+  [OPEN, block("80 10.0.0.0/24"), "all hosts outside of 10.0.0.0/24"],
+  [OPEN, block("80 0.0.0.0/0"), undefined],
+  [OPEN, block("80 0.0.0.0/1 128.0.0.0/1"), undefined],
+  [OPEN, block("80 0.0.0.0/0-10.0.0.1/32"), "hosts in 10.0.0.1/32"],
+  [OPEN, withFirewall("accept", "81 10.0.0.0/24"), undefined],
+  [
+    OPEN,
+    withFirewall("accept", "80 10.0.0.0/8", "80 10.1.0.0/16"),
+    "all hosts outside of 10.1.0.0/16",
+  ],
+  [block("80 10.0.0.0/24"), block(), "hosts in 10.0.0.0/24"],
+  [block("80 10.0.0.0/24"), block("80 10.0.0.0/8"), undefined],
+  [block("80 10.0.0.0/24 10.9.0.0/24"), block("80 10.0.0.0/24"), "hosts in 10.9.0.0/24"],
+  [block("80 10.0.0.0/8"), block("80 10.0.0.0/24"), "hosts in 10.0.0.0/8 outside of 10.0.0.0/24"],
+  [block(), block("81 10.0.0.0/24"), undefined],
+];
+
+function who(before: MachineConfig, after: MachineConfig, withIpv6 = false) {
+  const change = { before: firewallOf(before.machine), after: firewallOf(after.machine) };
+  return whoLosesAccess(change, { protocol: "tcp", port: 80 }, withIpv6);
+}
+
+Deno.test("whoLosesAccess() names the hosts that only the old firewall admits", () => {
+  assert.deepEqual(CASES.map(([before, after]) => who(before, after)), CASES.map((row) => row[2]));
+  assert.equal(who(OPEN, block("80 0.0.0.0/0"), true), "all hosts outside of 0.0.0.0/0");
+});
+
+function warnings(ports: PublishedPort[], after: MachineConfig) {
+  const nodes = ["w1", "w2"].map((name) => ({ state: testState(name), before: OPEN, after }));
+  return accessWarnings({ ports: () => Promise.resolve({ ports, omitted: 0 }) }, nodes);
+}
+
+Deno.test("accessWarnings() names each port once, with the nodes on which it is open", async () => {
+  const ports = [
+    testPort(),
+    testPort({ protocol: "udp" }),
+    testPort({ kind: Kind.HOST_PORT, owner: "Pod a/b", port: 81, local: true, nodes: ["w2"] }),
+    testPort({ port: 30443 }),
+  ];
+  assert.deepEqual(await warnings(ports, block("30080 10.0.0.0/24", "30443 0.0.0.0/0")), [
+    "all hosts outside of 10.0.0.0/24 lose access to TCP node port 30080 of Service shop/web on w1, w2",
+    "all hosts lose access to UDP node port 30080 of Service shop/web on w1, w2",
+    "all hosts lose access to TCP host port 81 of Pod a/b on w2",
+  ]);
+});
+
+Deno.test("accessWarnings() does not read the ports if no firewall changes", async () => {
+  const nodes = [{ state: testState("w1"), before: block(), after: block() }];
+  assert.deepEqual(await accessWarnings({ ports: () => Promise.reject(new Error()) }, nodes), []);
+});

@@ -1,0 +1,242 @@
+/** Tries the node ports and host ports of a cluster before a run, and again at its end. */
+import { pollUntil, retry, systemClock } from "$lib/clock/mod.ts";
+import { firewallOf } from "$lib/config/mod.ts";
+import {
+  type ChangedNodes,
+  chooseTargets,
+  type FirewallChange,
+  hasAddress,
+  isClosedByRun,
+  isKeptForOthers,
+  isStillRequired,
+  type PortTarget,
+} from "$lib/rollout/ports.ts";
+import { answers, type NodeState } from "$lib/rollout/state.ts";
+import { formatDuration, logChanges } from "$lib/text/mod.ts";
+import { workloadId } from "$lib/workloads/mod.ts";
+import type { Workload } from "$proto/cluster/cluster_pb.ts";
+import { type ConnectAttempt, InspectService } from "$proto/inspect/inspect_pb.ts";
+import { failureOf } from "../client/errors.ts";
+import { callFault } from "./cluster.ts";
+import type { GateDeps, RunIntent } from "./measure.ts";
+import { closedPortsError, lostPortsError, uncheckedLines } from "./port_texts.ts";
+import { POLL_MS, readStates } from "./state.ts";
+import type { Step } from "./step.ts";
+
+/** A port that has answered. */
+export interface OpenPort extends PortTarget {
+  /** The host that has connected to it, and the address that this host has used. */
+  readonly from: string;
+  readonly source: string;
+}
+
+/** The waits of the check in milliseconds. */
+export interface PortTimes {
+  /** The pause before the second and last attempt at a port. */
+  readonly retryMs: number;
+  /** The same after pods or API servers have restarted. kube-proxy can need a minute to notice. */
+  readonly slowRetryMs: number;
+  /** A new pod of kube-proxy is ready before it has written its rules. */
+  readonly proxyStartMs: number;
+}
+
+const TIMES: PortTimes = { retryMs: 15_000, slowRetryMs: 90_000, proxyStartMs: 5_000 };
+/** How long to wait for the rolling update of a DaemonSet such as kube-proxy. */
+const UPDATE_MS = 3 * 60_000;
+const CALL_MS = 20_000;
+const READ_ATTEMPTS = 3;
+/** How many nodes are asked to connect, if the first ones cannot. */
+const MAX_SOURCES = 3;
+
+export class PortCheck {
+  #required: readonly OpenPort[] = [];
+  /** Whether the run can restart API servers, and give add-ons other settings. */
+  #changesCluster = false;
+  /** The last known revisions of the DaemonSets in kube-system, if the run can change them. */
+  #revisions: ReadonlyMap<string, string> | undefined;
+
+  constructor(
+    readonly deps: GateDeps,
+    readonly times: PortTimes = TIMES,
+    readonly currentStates: () => Promise<NodeState[]> = () => readStates(deps.members()),
+  ) {}
+
+  /**
+   * Finds out which ports answer before the first step.
+   *
+   * @throws {Error} if a new firewall closes one of them for every host
+   */
+  async measure(
+    plan: RunIntent & { readonly steps: readonly Step[] },
+    states: readonly NodeState[],
+  ): Promise<void> {
+    const fields = [...plan.edits.values()].flatMap((edit) => edit.fields);
+    const hasSteps = fields.length > 0 || plan.isBroad;
+    const hasKubernetes = states.some(({ listed }) => listed !== undefined);
+    if (!this.deps.checksWorkloads || !hasSteps || !hasKubernetes) return;
+    const list = await this.#readPorts().catch((error) => this.#warnUnread(error));
+    if (!list) return;
+
+    const changed = { hosts: plan.steps.map(({ host }) => host), firewalls: firewallsOf(plan) };
+    const hasOtherNode = states.filter(answers).length > 1;
+    const targets = hasOtherNode ? chooseTargets(list.ports, states, changed) : [];
+    for (const line of uncheckedLines(list, targets, hasOtherNode)) this.deps.wait.say(line);
+    const open = await this.#findOpen(targets, states);
+    const closed = open.filter((port) => isClosedByRun(port, changed));
+    if (closed.length > 0) throw closedPortsError(closed);
+
+    this.#required = open.filter((port) => !isKeptForOthers(port, port.source, changed));
+    this.#changesCluster = plan.isBroad || fields.some((field) => field.startsWith("cluster."));
+    if (this.#required.length === 0 || !this.#changesCluster) return;
+    const daemonSets = await this.#readDaemonSets();
+    this.#revisions = daemonSets && revisionsOf(daemonSets);
+  }
+
+  /**
+   * Connects to each required port, and once more to those that do not answer. Call it when the
+   * rest of the cluster works.
+   *
+   * @param isDisruptive whether pods had to move or to restart
+   * @throws {Error} if a port no longer answers
+   */
+  async verify(isDisruptive: boolean): Promise<void> {
+    if (this.#required.length === 0) return;
+    const { say, signal } = this.deps.wait;
+    await this.#awaitAddOns();
+    const silent = await this.#findLost(this.#required);
+    if (silent.length === 0) return;
+    const isSlow = isDisruptive || this.#changesCluster;
+    const pauseMs = isSlow ? this.times.slowRetryMs : this.times.retryMs;
+    const [symptom] = lostPortsError(silent).message.split("\n");
+    say(`waiting ${formatDuration(pauseMs)} for a second attempt: ${symptom}`);
+    await systemClock.sleep(pauseMs, signal);
+    const lost = await this.#findLost(silent);
+    if (lost.length > 0) throw lostPortsError(lost);
+  }
+
+  #readPorts() {
+    const { cluster, wait: { signal } } = this.deps;
+    return retry(() => cluster.ports(), {
+      isRetriable: (error) => failureOf("", error).status !== "Unimplemented",
+      times: READ_ATTEMPTS,
+      pauseMs: POLL_MS,
+      signal,
+    });
+  }
+
+  #warnUnread(error: unknown): undefined {
+    this.deps.wait.signal.throwIfAborted();
+    const reason = callFault(error, "v0.5.0");
+    this.deps.wait.say(`not checked: node ports and host ports, because ${reason}`);
+  }
+
+  /** Returns the targets that answer another node. */
+  async #findOpen(
+    targets: readonly PortTarget[],
+    states: readonly NodeState[],
+  ): Promise<OpenPort[]> {
+    // Control planes come first, because a worker can lie about the result.
+    const sources = states.filter(answers)
+      .sort((a, b) => Number(!a.isControlPlane) - Number(!b.isControlPlane))
+      .slice(0, MAX_SOURCES);
+    const open: OpenPort[] = [];
+    let untried = targets;
+    for (const { name: from } of sources) {
+      const others = untried.filter(({ host }) => host !== from);
+      const attempts = await this.#connect(from, others);
+      if (!attempts) continue;
+      untried = untried.filter((target) => !others.includes(target));
+      for (const [index, target] of others.entries()) {
+        const attempt = attempts[index];
+        if (attempt?.connected) open.push({ ...target, from, source: attempt.source });
+      }
+    }
+    return open;
+  }
+
+  /** Returns the ports that do not answer, although they still have to. */
+  async #findLost(ports: readonly OpenPort[]): Promise<OpenPort[]> {
+    const groups = [...Map.groupBy(ports, ({ from }) => from)];
+    const results = await Promise.all(groups.map(async ([from, group]) => {
+      const attempts = await this.#connect(from, group);
+      return attempts ? group.filter((_, index) => !attempts[index]?.connected) : [];
+    }));
+    const silent = results.flat();
+    if (silent.length === 0) return [];
+    const [list, states] = await Promise.all([
+      this.#readPorts().catch(() => undefined),
+      this.currentStates(),
+    ]);
+    // Without the list, nothing shows that the user has changed a port.
+    const published = list?.ports ?? silent.map(({ port }) => port);
+    return silent.filter((port) => isStillRequired(port, published, states))
+      // A firewall may not admit the new address of the node that connects.
+      .filter(({ from, source }) => hasAddress(states, from, source));
+  }
+
+  /** Lets a node connect to the targets. Returns undefined, after a note, if it cannot. */
+  async #connect(
+    from: string,
+    targets: readonly PortTarget[],
+  ): Promise<readonly ConnectAttempt[] | undefined> {
+    const { members, wait: { say, signal } } = this.deps;
+    if (targets.length === 0) return [];
+    const member = members().find(({ name }) => name === from);
+    const request = { targets: targets.map(({ address, port }) => ({ address, port: port.port })) };
+    try {
+      if (!member) throw new Error("it has left the cluster");
+      const [answer] = await member.client()
+        .unary(InspectService.method.connect, request, { timeoutMs: CALL_MS });
+      return answer?.message.attempts;
+    } catch (error) {
+      signal.throwIfAborted();
+      const { status, reason } = failureOf("", error);
+      const cause = status === "Unimplemented" ? "it has a release before v0.5.0" : reason;
+      say(`warning: ${from} cannot try the ports of other nodes: ${cause}`);
+      return undefined;
+    }
+  }
+
+  /**
+   * Waits until the DaemonSets of kube-system that the run has changed have replaced their pods.
+   * Until then, the old kube-proxy of a node keeps its ports open.
+   */
+  async #awaitAddOns(): Promise<void> {
+    const known = this.#revisions;
+    if (!known) return;
+    const { say, signal } = this.deps.wait;
+    const report = logChanges(say);
+    const isChanged = (workload: Workload) => known.get(workloadId(workload)) !== workload.revision;
+    let daemonSets: Workload[] | undefined;
+    await pollUntil(async () => {
+      daemonSets = await this.#readDaemonSets() ?? daemonSets;
+      const busy = daemonSets?.filter(isChanged)
+        .find(({ updating, ready, wanted }) => updating || ready < wanted);
+      if (busy) report(`waiting: ${workloadId(busy)} replaces its pods`);
+      return !busy;
+    }, { pauseMs: POLL_MS, limitMs: UPDATE_MS, signal });
+    if (!daemonSets?.some(isChanged)) return;
+    this.#revisions = revisionsOf(daemonSets);
+    await systemClock.sleep(this.times.proxyStartMs, signal);
+  }
+
+  async #readDaemonSets(): Promise<Workload[] | undefined> {
+    const list = await this.deps.cluster.workloads({}).catch(() => undefined);
+    return list?.workloads
+      .filter(({ kind, namespace }) => kind === "DaemonSet" && namespace === "kube-system");
+  }
+}
+
+function revisionsOf(workloads: readonly Workload[]): Map<string, string> {
+  return new Map(workloads.map((workload) => [workloadId(workload), workload.revision]));
+}
+
+function firewallsOf({ edits }: RunIntent): ChangedNodes["firewalls"] {
+  const firewalls = new Map<string, FirewallChange>();
+  for (const [host, { parsed }] of edits) {
+    if (!parsed) continue;
+    const before = firewallOf(parsed.before.machine);
+    firewalls.set(host, { before, after: firewallOf(parsed.after.machine) });
+  }
+  return firewalls;
+}

@@ -1,0 +1,201 @@
+import assert from "node:assert/strict";
+import type { MachineConfig } from "$lib/config/mod.ts";
+import type { NodeState } from "$lib/rollout/state.ts";
+import { testWorkload } from "$lib/workloads/testing.ts";
+import { type PublishedPort, PublishedPort_Kind as Kind } from "$proto/cluster/cluster_pb.ts";
+import type { ConnectTarget } from "$proto/inspect/inspect_pb.ts";
+import { RpcError } from "../client/errors.ts";
+import { testPort, withFirewall } from "../testing/ports.ts";
+import { testState } from "../testing/states.ts";
+import type { ConfigEdit } from "./change.ts";
+import type { GateDeps } from "./measure.ts";
+import { PortCheck } from "./ports.ts";
+import type { Step } from "./step.ts";
+
+const OPEN = withFirewall("accept");
+const TIMES = { retryMs: 1, slowRetryMs: 1, proxyStartMs: 1 };
+
+function stateOf(name: string): NodeState {
+  const { node, answer, listed } = testState(name);
+  return {
+    name,
+    node,
+    isControlPlane: name.startsWith("c"),
+    answer: { ...answer!, addresses: [node] },
+    listed: { ...listed!, address: node },
+  };
+}
+
+/** A cluster of `c1`, `w2` and `w3` at 10.0.0.1 to 10.0.0.3, in which a run changes `w2`. */
+class TestCluster {
+  states = ["c1", "w2", "w3"].map(stateOf);
+  ports: PublishedPort[] = [testPort()];
+  proxy = () => testWorkload({ kind: "DaemonSet", namespace: "kube-system", name: "kube-proxy" });
+  isOpen = (_place: string) => true;
+  /** Each is the host that has connected, and its target. */
+  readonly attempts: string[] = [];
+  readonly lines: string[] = [];
+  readonly check: PortCheck;
+
+  constructor(checksWorkloads = true) {
+    const { signal } = new AbortController();
+    const deps = {
+      members: () =>
+        this.states.map((state) => ({ name: state.name, client: () => this.#client(state) })),
+      cluster: {
+        ports: () => Promise.resolve({ ports: this.ports, omitted: 0 }),
+        workloads: () => Promise.resolve({ workloads: [this.proxy()] }),
+      },
+      wait: { signal, timeoutMs: 1_000, say: (line: string) => this.lines.push(line) },
+      checksWorkloads,
+    };
+    const readStates = () => Promise.resolve(this.states);
+    this.check = new PortCheck(deps as unknown as GateDeps, TIMES, readStates);
+  }
+
+  measure(after: MachineConfig = OPEN, field = "machine.sysctls.a"): Promise<void> {
+    const edit = { fields: [field], parsed: { before: OPEN, after } } as unknown as ConfigEdit;
+    const plan = {
+      steps: [{ host: "w2" } as Step],
+      edits: new Map([["w2", edit]]),
+      isBroad: false,
+    };
+    return this.check.measure(plan, this.states);
+  }
+
+  #client({ name, node }: NodeState) {
+    const unary = (_method: unknown, { targets }: { targets: ConnectTarget[] }) => {
+      const places = targets.map(({ address, port }) => `${address}:${port}`);
+      this.attempts.push(...places.map((place) => `${name} ${place}`));
+      const attempts = places.map((place) => ({ connected: this.isOpen(place), source: node }));
+      return Promise.resolve([{ message: { attempts } }]);
+    };
+    return { unary };
+  }
+}
+
+const closesW2 = (place: string) => !place.startsWith("10.0.0.2:");
+
+Deno.test("PortCheck connects from another node before a run, and once at its end", async () => {
+  const cluster = new TestCluster();
+  await cluster.measure();
+  const round = ["c1 10.0.0.2:30080", "c1 10.0.0.3:30080", "w2 10.0.0.1:30080"];
+  assert.deepEqual(cluster.attempts, round);
+  await cluster.check.verify(false);
+  assert.deepEqual(cluster.attempts, [...round, ...round]);
+  assert.deepEqual(cluster.lines, []);
+});
+
+Deno.test("PortCheck fails after the third attempt at a port that has answered", async () => {
+  const cluster = new TestCluster();
+  await cluster.measure();
+  cluster.isOpen = closesW2;
+  await assert.rejects(
+    cluster.check.verify(false),
+    /Service shop\/web no longer answers at 10\.0\.0\.2:30080 \(w2\)\n.*--skip-workload-check/,
+  );
+  assert.equal(cluster.attempts.filter((line) => line.endsWith("10.0.0.2:30080")).length, 3);
+});
+
+Deno.test("PortCheck accepts a port that answers at the second attempt", async () => {
+  const cluster = new TestCluster();
+  await cluster.measure();
+  cluster.isOpen = () => cluster.lines.length > 0;
+  await cluster.check.verify(true);
+  assert.match(cluster.lines.join(), /second attempt/);
+});
+
+Deno.test("PortCheck refuses a firewall that closes a port, only if that answers", async () => {
+  const cluster = new TestCluster();
+  const closed = withFirewall("block");
+  await assert.rejects(cluster.measure(closed), /would no longer answer[^]*add 30080 to a Network/);
+  cluster.isOpen = closesW2;
+  await cluster.measure(closed);
+  await cluster.check.verify(false);
+});
+
+Deno.test("PortCheck requires a port with a rule only if that admits the node which tries it", async () => {
+  const verify = async (rule: string, port = testPort()) => {
+    const cluster = new TestCluster();
+    cluster.ports = [port];
+    await cluster.measure(withFirewall("block", rule));
+    cluster.isOpen = closesW2;
+    await cluster.check.verify(false);
+  };
+  await verify("30080 192.168.1.0/24");
+  await verify("443 0.0.0.0/0", testPort({ balancerPort: 443 }));
+  await assert.rejects(verify("30080 0.0.0.0/0"), /no longer answers/);
+});
+
+const EXCUSES: Readonly<Record<string, (cluster: TestCluster) => void>> = {
+  "the user has edited": (cluster) => cluster.ports = [testPort({ revision: "2" })],
+  "the user has deleted or exempted": (cluster) => cluster.ports = [],
+  "has no ready pod any more": (cluster) => cluster.ports = [testPort({ ready: false })],
+  "is open only on another node now": (cluster) =>
+    cluster.ports = [testPort({ local: true, nodes: ["w3"] })],
+  "is on a node that has left": (cluster) => cluster.states = ["c1", "w3"].map(stateOf),
+};
+
+for (const [title, change] of Object.entries(EXCUSES)) {
+  Deno.test(`PortCheck does not require a port that ${title}`, async () => {
+    const cluster = new TestCluster();
+    await cluster.measure();
+    change(cluster);
+    cluster.isOpen = closesW2;
+    await cluster.check.verify(false);
+  });
+}
+
+Deno.test("PortCheck tries a local port only where its pod is, and lists the others", async () => {
+  const cluster = new TestCluster();
+  cluster.ports = [
+    testPort({ local: true, nodes: ["w3"] }),
+    testPort({ protocol: "udp", port: 30053 }),
+    testPort({ kind: Kind.LOAD_BALANCER, port: 80, addresses: ["192.0.2.1"] }),
+  ];
+  await cluster.measure();
+  assert.deepEqual(cluster.attempts, ["c1 10.0.0.3:30080"]);
+  assert.deepEqual(cluster.lines, [
+    "not checked: the addresses of load balancers: 192.0.2.1:80 of Service shop/web",
+    "not checked: UDP ports: 30053 of Service shop/web",
+  ]);
+});
+
+Deno.test("PortCheck tries 20 ports on the changed node, and first one that gets closed", async () => {
+  const cluster = new TestCluster();
+  cluster.ports = Array.from({ length: 25 }, (_, index) => testPort({ port: 30_000 + index }));
+  await assert.rejects(cluster.measure(withFirewall("accept", "30024")), /at 10\.0\.0\.2:30024/);
+  assert.equal(cluster.attempts.length, 20);
+  assert.deepEqual(cluster.attempts.filter((line) => !line.includes("10.0.0.2:")), []);
+  assert.match(cluster.lines.join(), /not checked: TCP ports beyond the first 20: 30019 of/);
+});
+
+Deno.test("PortCheck connects to nothing on a single node, or with --skip-workload-check", async () => {
+  const single = new TestCluster();
+  single.states = [stateOf("w2")];
+  await single.measure(withFirewall("block"));
+  assert.match(single.lines.join(), /not checked: TCP ports, which only another node can try/);
+  const skipping = new TestCluster(false);
+  await skipping.measure(withFirewall("block"));
+  assert.deepEqual([...single.attempts, ...skipping.attempts], []);
+});
+
+Deno.test("PortCheck goes on if the control planes do not list ports", async () => {
+  const cluster = new TestCluster();
+  cluster.check.deps.cluster.ports = () => Promise.reject(new RpcError("Unimplemented", ""));
+  await cluster.measure();
+  assert.match(cluster.lines.join(), /not checked: node ports.* a release before v0\.5\.0/);
+});
+
+Deno.test("PortCheck connects only when a changed kube-proxy has replaced its pods", async () => {
+  const cluster = new TestCluster();
+  await cluster.measure(OPEN, "cluster.proxy.extraArgs.a");
+  const changed = { ...cluster.proxy(), revision: "2" };
+  cluster.proxy = () => {
+    const updating = cluster.lines.length === 0;
+    if (!updating) cluster.isOpen = closesW2;
+    return { ...changed, updating };
+  };
+  await assert.rejects(cluster.check.verify(false), /no longer answers/);
+  assert.equal(cluster.lines[0], "waiting: DaemonSet kube-system/kube-proxy replaces its pods");
+});

@@ -1,0 +1,104 @@
+import assert from "node:assert/strict";
+import type { KubeClient, ResourceType } from "$lib/kube/mod.ts";
+import { PublishedPort_Kind as Kind } from "$proto/cluster/cluster_pb.ts";
+import { readPorts } from "./ports.ts";
+import { testPod } from "./testing.ts";
+
+type Objects = Readonly<Record<string, readonly object[]>>;
+
+function service(spec = {}, metadata = {}, status = {}) {
+  return {
+    metadata: { namespace: "shop", name: "web", uid: "s1", ...metadata },
+    spec: { type: "NodePort", ports: [{ port: 80, nodePort: 30080 }], ...spec },
+    status,
+  };
+}
+
+function slice(nodeName = "w1", ready = true) {
+  const targetRef = { kind: "Pod", name: "web-abc-1" };
+  return {
+    metadata: { namespace: "shop", name: "a", labels: { "kubernetes.io/service-name": "web" } },
+    endpoints: [{ nodeName, conditions: { ready }, targetRef }],
+  };
+}
+
+/** Reads a cluster with one published Deployment. `changed` replaces objects by their types. */
+function read(changed: Objects = {}) {
+  const objects: Objects = {
+    services: [service()],
+    endpointslices: [slice()],
+    pods: [testPod()],
+    ...changed,
+  };
+  const list = ({ plural }: ResourceType) =>
+    Promise.resolve({ metadata: {}, items: objects[plural] ?? [] });
+  return readPorts({ list } as unknown as KubeClient, {});
+}
+
+async function firstPort(changed: Objects = {}) {
+  return (await read(changed)).ports[0]!;
+}
+
+Deno.test("readPorts() lists node ports, load balancers and host ports", async () => {
+  const ports = [{ hostPort: 53, protocol: "UDP" }, { hostPort: 1, hostIP: "127.0.0.1" }, {}];
+  const balancer = { loadBalancer: { ingress: [{ ip: "192.0.2.1" }] } };
+  const list = await read({
+    services: [service({ type: "LoadBalancer", externalTrafficPolicy: "Local" }, {}, balancer)],
+    pods: [testPod({ spec: { nodeName: "w2", containers: [{ name: "web", ports }] } })],
+  });
+  assert.deepEqual(
+    list.ports.map((one) =>
+      `${Kind[one.kind]} ${one.owner} ${one.protocol} ${one.port} ${one.nodes}`
+    ),
+    [
+      "NODE_PORT Service shop/web tcp 30080 w1",
+      "LOAD_BALANCER Service shop/web tcp 80 w1",
+      "HOST_PORT Deployment shop/web udp 53 w2",
+    ],
+  );
+  assert.equal(list.ports[0]?.balancerPort, 80);
+  assert.deepEqual(list.ports[1]?.addresses, ["192.0.2.1"]);
+});
+
+Deno.test("readPorts() leaves out exempt namespaces", async () => {
+  assert.deepEqual((await read({ namespaces: [{ metadata: { name: "shop" } }] })).ports, []);
+});
+
+Deno.test("readPorts() marks a port as ready only with a ready pod that has not crashed", async () => {
+  assert.equal((await firstPort()).ready, true);
+  assert.equal((await firstPort({ endpointslices: [slice("w1", false)] })).ready, false);
+  const terminated = { exitCode: 1, finishedAt: new Date().toISOString() };
+  const crashed = testPod({ container: { restartCount: 1, lastState: { terminated } } });
+  assert.equal((await firstPort({ pods: [crashed] })).ready, false);
+});
+
+Deno.test("readPorts() gives a port another revision only after an edit by a user", async () => {
+  const revision = async (changed: Objects = {}) => (await firstPort(changed)).revision;
+  const first = await revision();
+  const moved = { endpointslices: [slice("w2")], pods: [testPod({ metadata: { uid: "u2" } })] };
+  assert.equal(await revision(moved), first);
+  const otherPort = { ports: [{ port: 81, nodePort: 30080 }] };
+  assert.notEqual(await revision({ services: [service(otherPort)] }), first);
+  const updated = testPod({ metadata: { labels: { "pod-template-hash": "def" } } });
+  assert.notEqual(await revision({ pods: [updated] }), first);
+
+  const networkpolicies = [{ metadata: { namespace: "shop", name: "deny", uid: "p1" } }];
+  assert.notEqual(await revision({ networkpolicies }), first);
+  assert.notEqual(
+    await revision({ ...moved, networkpolicies }),
+    await revision({ networkpolicies }),
+  );
+
+  const ofManifest = { managedFields: [{ manager: "talos" }] };
+  assert.equal(
+    await revision({ services: [service(otherPort, ofManifest)] }),
+    await revision({ services: [service({}, ofManifest)] }),
+  );
+});
+
+Deno.test("readPorts() does not let one namespace displace the ports of another", async () => {
+  const ports = Array.from({ length: 1_000 }, (_, at) => ({ port: at + 1, nodePort: 31_000 + at }));
+  const list = await read({ services: [service({ ports }, { namespace: "evil" }), service()] });
+  assert.equal(list.ports[1]?.owner, "Service shop/web");
+  assert.deepEqual([list.ports.length, list.omitted], [201, 800]);
+});
