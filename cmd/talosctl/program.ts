@@ -1,4 +1,5 @@
 import { type Command, type Entry, flag, type Output, type Program, SHELLS } from "$lib/cli/mod.ts";
+import { findFolderContext } from "./folder/context.ts";
 import type { Host } from "./host.ts";
 import { Session } from "./session.ts";
 import { unusedFlags } from "./unused_flags.ts";
@@ -7,6 +8,7 @@ function globalFlags({ env, home }: Host): Program<Session>["globals"] {
   return {
     context: flag.string("Context to be used in command", { lastWins: true }),
     endpoints: flag.list("override default endpoints in Talos configuration", { short: "e" }),
+    folder: flag.string("call the cluster of this folder, instead of that of the talosconfig"),
     nodes: flag.list("target the specified nodes", { short: "n" }),
     talosconfig: flag.string("The path to the Talos configuration file", {
       shownFallback: shownPath(env, home),
@@ -36,7 +38,7 @@ export function talosctl(
     warnings: unusedFlags,
     explain: async (command, word) => (await import("./unsupported.ts")).explain(command, word),
     session: ({ flags, given }) => {
-      const session = new Session(flags, output, host, given);
+      const session = new Session(flags, output, host, given, findFolderContext);
       opened(session);
       return session;
     },
@@ -47,7 +49,7 @@ export function talosctl(
       }
       if (name === "new" || name === "remove") {
         const { readClusterFile } = await import("./folder/mod.ts");
-        const { nodes } = await readClusterFile(host, String(session.globals.folder ?? ""));
+        const { nodes } = await readClusterFile(host, session.folderFlag);
         return nodes.map(({ host }) => ({ value: host }));
       }
       if (!["context", "endpoints", "nodes"].includes(name)) return undefined;
@@ -124,7 +126,7 @@ const COMMANDS: readonly Entry<Session>[] = [
   ...section("Set up a cluster", [
     listed(
       ["gen"],
-      "Generate CAs, certificates, and private keys",
+      "Generate the folder of a cluster, configurations, secrets and certificates",
       async () => (await import("./commands/gen.ts")).genCommand,
     ),
     listed(

@@ -14,6 +14,12 @@ import {
 import { unlessAborted } from "$lib/clock/mod.ts";
 import type { Talosconfig } from "$lib/talosconfig/mod.ts";
 import type { Client } from "./client/client.ts";
+import {
+  addressesOfHosts,
+  endpointsOfHosts,
+  type FolderContext,
+  folderTarget,
+} from "./client/folder_target.ts";
 import type { Host } from "./host.ts";
 import { NodesError } from "./client/errors.ts";
 import { encoding, Printer } from "./output/printer.ts";
@@ -28,10 +34,15 @@ const DIAL_MS = 5_000;
  */
 export const LIST_OPTIONS = { timeoutMs: 60_000 };
 
+type FindFolder = (session: Session) => Promise<FolderContext | undefined>;
+
 /** The context of a command: output, client and host. */
 export class Session {
   readonly out: Printer;
   readonly target: TargetFlags;
+  /** The value of `--folder`, or an empty string. */
+  readonly folderFlag: string;
+  #folder: Promise<FolderContext | undefined> | undefined;
   readonly #talosconfigFlag: string;
   #talosconfigPath: Promise<string> | undefined;
   readonly #interrupt = new AbortController();
@@ -45,6 +56,7 @@ export class Session {
     readonly host: Host,
     /** Names of the flags on the command line. */
     readonly given: Parsed["given"] = new Set(),
+    private readonly findFolder: FindFolder = () => Promise.resolve(undefined),
   ) {
     this.out = new Printer(output);
     const nodes = globals.nodes as readonly string[] ?? [];
@@ -54,6 +66,7 @@ export class Session {
       nodes,
       emptyNodes: nodes.length === 0 && given.has("nodes"),
     };
+    this.folderFlag = String(globals.folder ?? "");
     this.#talosconfigFlag = String(globals.talosconfig ?? "");
   }
 
@@ -100,9 +113,39 @@ export class Session {
     return await openTalosconfig(Deno, await this.talosconfigPath());
   }
 
+  /** Returns the folder that this command uses in place of the talosconfig, if there is one. */
+  folder(): Promise<FolderContext | undefined> {
+    return this.#folder ??= this.findFolder(this);
+  }
+
+  /** Returns the nodes in `--nodes`. A host of the folder is replaced by its address. */
+  async namedNodes(): Promise<readonly string[]> {
+    const folder = await this.folder();
+    return folder ? addressesOfHosts(folder, this.target.nodes) : this.target.nodes;
+  }
+
+  /** Returns the endpoints, the nodes and the credentials, from the folder or the talosconfig. */
+  async resolvedTarget(): Promise<Target> {
+    const folder = await this.folder();
+    if (folder) return folderTarget(folder, this.target);
+    const { resolveTarget } = await import("./client/target.ts");
+    return resolveTarget(await this.talosconfig(), this.target, await this.talosconfigPath());
+  }
+
   /** Returns a client for the selected nodes. Connects with the first call. */
   async client(): Promise<Client> {
     return this.#client ??= await this.#makeClient();
+  }
+
+  /**
+   * Like client(), for commands that look at the whole cluster. Without `--nodes`, it selects all
+   * nodes of a folder, because Kubernetes does not list one that has failed to join.
+   */
+  async clusterClient(): Promise<Client> {
+    const folder = await this.folder();
+    if (!folder || this.target.nodes.length > 0) return await this.client();
+    const nodes = folder.nodes.map(({ address }) => address);
+    return this.#client ??= await this.#makeClient(Infinity, { nodes });
   }
 
   /**
@@ -122,7 +165,9 @@ export class Session {
     using usual = await this.#makeClient(1);
     const { nodes } = usual;
     if (nodes.length > 1) throw new UsageError("--cert-fingerprint needs one node: set --nodes");
-    const direct = nodes.length === 0 ? {} : { endpoints: nodes, nodes: [] };
+    const folder = await this.folder();
+    const endpoints = folder ? endpointsOfHosts(folder, nodes) : nodes;
+    const direct = nodes.length === 0 ? {} : { endpoints, nodes: [] };
     return this.#client ??= await this.#makeClient(1, direct, fingerprints);
   }
 
@@ -146,12 +191,16 @@ export class Session {
   async maintenanceClient(fingerprints: readonly string[]): Promise<Client> {
     const { maintenanceClient } = await import("./client/client.ts");
     const options = { dialMs: DIAL_MS, signal: this.signal, env: this.host.env };
-    return this.#client ??= maintenanceClient(this.target.nodes, fingerprints, options);
+    // Such a node needs no credentials, so only the flag is a reason to read a folder.
+    const folder = this.folderFlag ? await this.folder() : undefined;
+    const nodes = folder ? endpointsOfHosts(folder, this.target.nodes) : this.target.nodes;
+    return this.#client ??= maintenanceClient(nodes, fingerprints, options);
   }
 
   /** Returns a session for a command that another one runs. It shares the connections. */
   withClient(client: Client, output: Output): Session {
-    const session = new Session({ ...this.globals, nodes: client.nodes }, output, this.host);
+    const globals = { ...this.globals, nodes: client.nodes };
+    const session = new Session(globals, output, this.host, new Set(), () => this.folder());
     session.#client = client;
     return session;
   }
@@ -181,13 +230,11 @@ export class Session {
     other: Partial<Target> = {},
     fingerprints?: readonly string[],
   ): Promise<Client> {
-    const [{ resolveTarget }, config, path, { makeClient }] = await Promise.all([
-      import("./client/target.ts"),
-      this.talosconfig(),
-      this.talosconfigPath(),
+    const [selected, { makeClient }] = await Promise.all([
+      this.resolvedTarget(),
       import("./client/client.ts"),
     ]);
-    const target = { ...resolveTarget(config, this.target, path), ...other };
+    const target = { ...selected, ...other };
     const endpoints = target.nodes.length > 0
       ? target.endpoints
       : target.endpoints.slice(0, maxEndpoints);
@@ -202,8 +249,9 @@ export class Session {
 }
 
 /** Returns the flags with which the user has selected the cluster. */
-export function clusterFlags({ given, globals }: Session): string[] {
-  return ["talosconfig", "context", "endpoints"].filter((name) => given.has(name))
+export function clusterFlags({ given, globals, folderFlag }: Session): string[] {
+  const names = folderFlag ? ["folder", "endpoints"] : ["talosconfig", "context", "endpoints"];
+  return names.filter((name) => given.has(name))
     .flatMap((name) => [`--${name}`, String(globals[name])]);
 }
 

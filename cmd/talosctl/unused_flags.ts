@@ -20,6 +20,16 @@ const GENERATED = [
   ...["kubernetesVersion", "registryInsecureSkipVerify", "registryMirror", "talosVersion"],
 ];
 
+/** The commands that neither call a node nor read a folder. */
+const WITHOUT_FOLDER = [
+  ...["completion", "images", "validate", "machineconfig gen", "machineconfig patch"],
+  ...["ca", "config", "crt", "csr", "key", "keypair", "secrets"].map((name) => `gen ${name}`),
+  ...["add", "destroy", "show", "start", "stop"].map((name) => `cluster ${name}`),
+  ...["add", "context", "contexts", "endpoint", "generate", "info", "merge", "node", "remove"]
+    .map((name) => `config ${name}`),
+  "etcd check-snapshot",
+];
+
 const UNUSED: readonly Row[] = [
   [
     ["apply-config", "edit", "patch", "config-history restore"],
@@ -72,7 +82,7 @@ const UNUSED: readonly Row[] = [
     (flags) => flags.fromControlplaneConfig,
   ],
   [["kubeconfig"], ["forceContextName"], "with --merge=false", (flags) => !flags.merge],
-  [["kubeconfig"], ["context", "endpoints", "nodes"], "with --folder", (flags) => flags.folder],
+  [WITHOUT_FOLDER, ["folder"], "here", () => true],
   [["plan", "sync"], ["talosconfig"], "because the folder has the secrets", () => true],
   [["list"], ["humanize"], "without --long", (flags) => !flags.long],
   [["serve"], ["any", "boot-port", "mac"], "with --boot=false", (flags) => !flags.boot],

@@ -1,6 +1,13 @@
 /** Manual pages in the format of man(7). */
 import type { Flags } from "./command.ts";
-import { allCommands, flagRows, type Program, type Resolved, usageLine } from "./program.ts";
+import {
+  allCommands,
+  flagRows,
+  globalFlags,
+  type Program,
+  type Resolved,
+  usageLine,
+} from "./program.ts";
 
 /** The footer of the pages. */
 export interface ManualSource {
@@ -34,7 +41,7 @@ function page<S>(at: Resolved<S>, all: readonly Resolved<S>[], source: ManualSou
     "COMMANDS": all.filter((one) => isParent(at, one))
       .flatMap((child) => [".TP", link(child), escaped(child.summary)]),
     "OPTIONS": options(at.command.flags, at.path.at(-1)),
-    "GLOBAL OPTIONS": options(at.inherited),
+    "GLOBAL OPTIONS": options(globalFlags(at)),
     "SEE ALSO": all.filter((one) => isParent(one, at)).map(link),
   };
   return [

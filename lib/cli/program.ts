@@ -40,11 +40,16 @@ async function usageText<S>(at: Resolved<S>): Promise<string> {
   parts.push(...children);
   const own = flagLines(at.command.flags, at.path.at(-1) ?? "");
   parts.push(`Flags:\n${own}`);
-  if (at.path.length > 1) parts.push(`Global Flags:\n${flagLines(at.inherited)}`);
+  if (at.path.length > 1) parts.push(`Global Flags:\n${flagLines(globalFlags(at))}`);
   if (children.length > 0) {
     parts.push(`Use "${name} [command] --help" for more information about a command.`);
   }
   return parts.join("\n\n") + "\n";
+}
+
+/** Returns the inherited flags, except those that the command defines itself. */
+export function globalFlags<S>({ inherited, command }: Resolved<S>): Flags {
+  return Object.fromEntries(Object.entries(inherited).filter(([name]) => !(name in command.flags)));
 }
 
 /** Returns the synopsis of a command, such as `talosctl logs <service> [flags]`. */

@@ -10,6 +10,7 @@ import {
   encodeSecrets,
   generateConfig,
   type KeyName,
+  KUBERNETES_VERSION,
   parseConfig,
   secretsOf,
 } from "$lib/config/mod.ts";
@@ -185,6 +186,23 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
     /nothing to do[^]*nothing to do[^]*set a new file with --with-secrets/,
   );
   await Deno.writeTextFile("talosconfig", before);
+
+  // A folder takes the place of the context, which stays as it is.
+  await Deno.rename("new-secrets.yaml", "secrets.yaml");
+  const topf = {
+    clusterName: "test",
+    clusterEndpoint: input.endpoint,
+    kubernetesVersion: KUBERNETES_VERSION,
+    nodes: [{ host: "master-1", ip: "10.5.0.2", role: "control-plane" }],
+  };
+  await Deno.writeTextFile("topf.yaml", JSON.stringify(topf));
+  const ofFolder = await run("--dry-run=false", "--folder", ".", "--endpoints", node.endpoint);
+  assert.deepEqual([ofFolder.code, ofFolder.stderr], [0, DONE]);
+  assert.match(ofFolder.stdout, /now replace "secrets.yaml" by "new-secrets.yaml"/);
+  assert.notDeepEqual(config().machine.ca, next.ca);
+  assert.equal(trusted(Talosconfig.parse(await Deno.readTextFile("talosconfig"))), secrets.ca.crt);
+  await Deno.writeTextFile("talosconfig", before);
+
   await Deno.remove("new-secrets.yaml");
   const refused = await run();
   assert.equal(refused.code, 1, refused.stdout);

@@ -55,7 +55,7 @@ interface Owner {
 
 /**
  * Gives access to the cluster and the bucket of a command. It uses the cluster folder if there is
- * one and no flag selects a talosconfig, and otherwise the talosconfig.
+ * one and no flag selects a talosconfig or nodes. Otherwise it asks the nodes of the session.
  */
 export class Place implements Disposable {
   readonly #opened = new DisposableStack();
@@ -75,7 +75,8 @@ export class Place implements Disposable {
     const { session: { host, given }, flags: { folder, allowEnv } } = this;
     const other = ["talosconfig", "context", "endpoints", "nodes"].find((name) => given.has(name));
     return this.#folder ??= (async () => {
-      if (folder && other) throw new UsageError(`--folder and --${other} exclude each other`);
+      // With --folder, the session refuses a second cluster, and logs in with the folder's secrets.
+      if (folder && other) await this.session.folder();
       const found = folder || host.env.TOPFCONFIG || await statIfPresent("topf.yaml");
       return found && !other ? await openFolder(host, folder, allowEnv) : undefined;
     })();

@@ -50,6 +50,12 @@ export function chosenContext(config: Talosconfig, name: string, path: string): 
  * or an empty `--nodes` would select the endpoint itself
  */
 export function resolveTarget(config: Talosconfig, flags: TargetFlags, path: string): Target {
+  if (flags.context === "" && config.names.length === 0) {
+    throw new Error(
+      `default context "${config.current}" not found in config: "${path}" has no contexts; ` +
+        "name the folder of a cluster with --folder, create a cluster, or merge a talosconfig",
+    );
+  }
   const context = chosenContext(config, flags.context, path);
   const endpoints = flags.endpoints.length > 0 ? flags.endpoints : context.endpoints;
   if (endpoints.length === 0) {

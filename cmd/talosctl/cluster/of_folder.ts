@@ -2,13 +2,6 @@
 import type { Folder } from "../folder/mod.ts";
 import { findState } from "./state.ts";
 
-/** Returns the URL at which this host reaches Kubernetes. It is empty for other clusters. */
-export async function localEndpoint({ data: { localCluster } }: Folder): Promise<string> {
-  if (!localCluster) return "";
-  const state = await findState(String(localCluster));
-  return state?.endpoint ?? "";
-}
-
 /** Lets the containers of the cluster reach the ports of this host that the folder names. */
 export async function openLocalPorts(folder: Folder): Promise<void> {
   if (!folder.data.localCluster) return;

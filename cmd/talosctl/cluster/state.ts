@@ -2,6 +2,7 @@ import { createHash } from "node:crypto";
 import { basename, dirname, join, resolve } from "node:path";
 import { cacheDirectory, exclusively } from "$lib/files/host_cache.ts";
 import { statIfPresent } from "$lib/files/mod.ts";
+import type { FolderContext } from "../client/folder_target.ts";
 import { SECRET, writeWhole } from "../files.ts";
 import type { Host } from "../host.ts";
 import type { Session } from "../session.ts";
@@ -201,11 +202,20 @@ export function stateRoot({ home }: Session["host"]): string {
   return join(home, ".talos", "clusters");
 }
 
+/** Returns the Kubernetes URL for this host if a folder is that of a local cluster, or else "". */
+export async function localEndpoint({ data }: Pick<FolderContext, "data">): Promise<string> {
+  if (!data.localCluster) return "";
+  const state = await findState(String(data.localCluster));
+  return state?.endpoint ?? "";
+}
+
 /**
  * Returns the Kubernetes URL for this host if the selected context is that of a local cluster, or
  * an empty string. The nodes use an address that exists only in their network.
  */
 export async function localKubernetes(session: Session): Promise<string> {
+  const folder = await session.folder();
+  if (folder) return await localEndpoint(folder);
   const root = stateRoot(session.host);
   if (!await statIfPresent(root)) return "";
   const path = resolve(await session.talosconfigPath());

@@ -10,8 +10,13 @@ export async function contextNames(session: Session): Promise<Candidate[]> {
   return (await session.talosconfig()).names.sort().map((value) => ({ value }));
 }
 
-/** Returns the nodes and endpoints of the selected context, without asking a node. */
+/** Returns the nodes and endpoints of the selected context or folder, without asking a node. */
 export async function knownNodes(session: Session): Promise<Candidate[]> {
+  if (session.folderFlag) {
+    const { readClusterFile } = await import("../folder/mod.ts");
+    const { nodes } = await readClusterFile(session.host, session.folderFlag);
+    return nodes.map(({ host, address }) => ({ value: host, summary: address }));
+  }
   const { nodes, endpoints } = (await session.talosconfig()).select(session.target.context);
   return [...new Set([...nodes, ...endpoints])].sort().map((value) => ({ value }));
 }

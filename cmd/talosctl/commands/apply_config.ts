@@ -118,7 +118,7 @@ async function applyInteractively(
     "../nodes/interactive_config.ts"
   );
   const client = await session.maintenanceClient(fingerprints);
-  const [node = ""] = session.target.nodes;
+  const [node = ""] = session.folderFlag ? await session.namedNodes() : session.target.nodes;
   const facts = await nodeFacts(client, node);
   // Leaves full-screen mode before the messages below are printed.
   const messages = await (async () => {

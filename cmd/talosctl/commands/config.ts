@@ -16,7 +16,7 @@ import { CLIENT_CERT_MS, CLIENT_ROLES } from "$lib/access/mod.ts";
 import { statIfPresent } from "$lib/files/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { readText } from "../files.ts";
-import { chosenContext, requireContext, resolveTarget } from "../client/target.ts";
+import { chosenContext, requireContext } from "../client/target.ts";
 import { command, type Session, tableCommand } from "../session.ts";
 import { contextNames, knownNodes } from "./_completion.ts";
 import { mergeContexts } from "../client/contexts.ts";
@@ -223,11 +223,7 @@ A control plane node signs the certificate. The default path is ./talosconfig.`,
     const [answer] = await client.unary(MachineService.method.generateClientConfiguration, request);
     if (!answer) throw new Error("Cannot create a client configuration: the node sent none");
     const created = Talosconfig.parse(new TextDecoder().decode(answer.message.talosconfig));
-    const { endpoints } = resolveTarget(
-      await session.talosconfig(),
-      session.target,
-      await session.talosconfigPath(),
-    );
+    const { endpoints } = await session.resolvedTarget();
     await saveTalosconfig(Deno, path, setEndpoints(created, endpoints));
     session.out.line(`created ${path}`);
   },

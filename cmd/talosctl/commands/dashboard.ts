@@ -49,12 +49,12 @@ Keyboard shortcuts:
     }),
   },
   async run({ updateInterval }, session: Session) {
-    const client = await session.client();
+    const client = await session.clusterClient();
     await using screen = session.host.screen();
     const intervalMs = Math.max(MIN_INTERVAL_MS, updateInterval);
     // https://no-color.org
     const dashboard = new Dashboard(client, screen, intervalMs, !session.host.env.NO_COLOR);
-    await dashboard.run(session.target.nodes);
+    await dashboard.run(await session.namedNodes());
   },
 });
 

@@ -11,7 +11,6 @@ import {
   mergeIntoFile,
   renameLine,
 } from "../kubernetes/kubeconfig.ts";
-import { localEndpoint } from "../cluster/of_folder.ts";
 
 export const kubeconfigCommand = command({
   description: `Download the admin kubeconfig from the node.
@@ -20,7 +19,6 @@ Otherwise kubeconfig will be written to PWD or [local-path] if specified.
 If '-' is given for [local-path], the kubeconfig is written to stdout.`,
   args: { usage: "[local-path]", min: 0, max: 1 },
   flags: {
-    folder: flag.string("log in with the secrets in this folder of a cluster, not the talosconfig"),
     force: flag.boolean(
       "Force overwrite of kubeconfig if already present, force overwrite on kubeconfig merge",
       { short: "f" },
@@ -28,11 +26,9 @@ If '-' is given for [local-path], the kubeconfig is written to stdout.`,
     forceContextName: flag.string("Force context name for kubeconfig merge"),
     merge: flag.boolean("Merge with existing kubeconfig", { short: "m", fallback: true }),
   },
-  async run({ folder, force, forceContextName, merge }, session: Session, [path]) {
-    const [fetched, local] = folder ? await fromFolder(session, folder) : [
-      await fetchKubeconfig(await session.oneNodeClient("kubeconfig")),
-      await localKubernetes(session),
-    ];
+  async run({ force, forceContextName, merge }, session: Session, [path]) {
+    const fetched = await fetchKubeconfig(await session.oneNodeClient("kubeconfig"));
+    const local = await localKubernetes(session);
     const kubeconfig = local === "" ? fetched : withServer(fetched, local);
     if (path === "-") return session.out.write(kubeconfig);
     const target = await targetPath(session, merge, path);
@@ -51,13 +47,6 @@ If '-' is given for [local-path], the kubeconfig is written to stdout.`,
     for (const rename of renames) session.out.line(renameLine(rename));
   },
 });
-
-async function fromFolder({ host, signal }: Session, path: string): Promise<[string, string]> {
-  const folder = await (await import("../folder/mod.ts")).openFolder(host, path);
-  const { makeClient } = await import("../client/client.ts");
-  using client = makeClient(await folder.target(), { dialMs: 5_000, signal, env: host.env });
-  return [await fetchKubeconfig(client), await localEndpoint(folder)];
-}
 
 /**
  * Returns the file to write. For a directory, which may not exist yet, that is `kubeconfig` in it.

@@ -10,6 +10,7 @@ import { statIfPresent } from "$lib/files/mod.ts";
 import { membersOf } from "$lib/health/mod.ts";
 import { CA_STATUS_IDS, CaStatus, type CaStatusSpec } from "$lib/resources/mod.ts";
 import { splitCertificates } from "$lib/pki/mod.ts";
+import { shellWord } from "$lib/text/mod.ts";
 import {
   addContext,
   changeTalosconfig,
@@ -42,7 +43,6 @@ import {
   type TokenDeps,
 } from "../rotation/tokens.ts";
 import { command, type Session } from "../session.ts";
-import { resolveTarget } from "../client/target.ts";
 import { localKubernetes } from "../cluster/state.ts";
 
 export const rotateCaCommand = command({
@@ -83,10 +83,10 @@ A rotation that was interrupted continues when the command is started again with
     const { out, signal } = session;
     out.encode = await encoding(flags.output);
     const names = SECRET_NAMES.filter((name) => SECRETS[name].flags.every((one) => flags[one]));
-    const config = await session.talosconfig();
-    const target = resolveTarget(config, session.target, await session.talosconfigPath());
+    const folder = await session.folder();
+    const target = await session.resolvedTarget();
     // The user may select another context while the command runs.
-    const context = session.target.context || config.current;
+    const context = session.target.context || (await session.talosconfig()).current;
     const file = await statIfPresent(path) ? await readText(path) : undefined;
     const known = file === undefined ? undefined : decodeSecrets(file);
     using login = new Login(session, target);
@@ -170,7 +170,7 @@ A rotation that was interrupted continues when the command is started again with
             const former = trusted === "both" && target.ca ? [target.ca] : [];
             if (keys[0]?.section === "machine") {
               login.preferNew();
-              await saveContext(session, context, secrets, former);
+              if (!folder) await saveContext(session, context, secrets, former);
             }
           },
           async restartEtcd(node) {
@@ -215,10 +215,14 @@ A rotation that was interrupted continues when the command is started again with
       );
     }
     for (const line of notReplaced(names)) say(line);
+    if (folder && !dryRun) {
+      say(`now replace "${folder.secretsPath}" by "${path}"; if you use SOPS, encrypt it first`);
+    }
     if (dryRun) {
       say("nothing was changed: use --dry-run=false to replace the CAs");
     } else if (flags.kubernetes) {
-      say("replace your kubeconfig: talosctl kubeconfig --force");
+      const selection = session.folderFlag ? ` --folder ${shellWord(session.folderFlag)}` : "";
+      say(`replace your kubeconfig: talosctl kubeconfig --force${selection}`);
     }
     if (result) printResult(out, result);
   },

@@ -12,9 +12,9 @@ Prints a row for each node in --nodes, or else in the whole cluster, also while 
 The exit status is that of "talosctl why", which explains the problems.
 Unlike that command, it starts no pod to test a node.`,
   async run(_flags, session: Session) {
-    const client = await session.client();
+    const client = await session.clusterClient();
     const { reports, others = [], notes, diagnosis, pods } = await examine(client, {
-      nodes: session.target.nodes,
+      nodes: await session.namedNodes(),
       probes: false,
       workloads: "all",
       wantsOthers: true,

@@ -31,7 +31,7 @@ Without --nodes, it has all nodes of the cluster.`,
         );
       }
       if (!force) await refuseToOverwrite([output]);
-      const client = await session.client();
+      const client = await session.clusterClient();
       const secrets = new Secrets();
       const nodes = await chosenNodes(session, client);
       const reports = nodes.map((node) => (

@@ -105,13 +105,13 @@ function verdictLines({ reports, diagnosis, pods }: Examination): string[] {
 }
 
 async function examineTarget(session: Session, isInMaintenance: boolean): Promise<Examination> {
-  const { nodes } = session.target;
   const flags = clusterFlags(session);
   if (isInMaintenance) {
-    return await examineInMaintenance(await session.maintenanceClient([]), nodes[0] ?? "", flags);
+    const [node = ""] = session.target.nodes;
+    return await examineInMaintenance(await session.maintenanceClient([]), node, flags);
   }
-  return await examine(await session.client(), {
-    nodes,
+  return await examine(await session.clusterClient(), {
+    nodes: await session.namedNodes(),
     probes: true,
     measure: true,
     workloads: "all",

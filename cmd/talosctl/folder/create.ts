@@ -11,6 +11,7 @@ import { sops } from "./sops.ts";
 const IGNORED =
   `# These have secrets in plain text. Commit secrets.sops.yaml, which SOPS has encrypted.
 secrets.yaml
+new-secrets.yaml
 output/
 talosconfig
 kubeconfig

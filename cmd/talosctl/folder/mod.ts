@@ -4,11 +4,12 @@
  * @module
  */
 import { basename, join } from "node:path";
-import { createClientIdentity, decodeSecrets, type SecretsBundle } from "$lib/config/mod.ts";
+import { decodeSecrets, type SecretsBundle } from "$lib/config/mod.ts";
 import { statIfPresent } from "$lib/files/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { Host } from "../host.ts";
 import type { Target } from "../client/target.ts";
+import { adminCredentials, nodeEndpoint, readSecretsText } from "./access.ts";
 import { type ClusterFile, type FolderNode, readClusterFile } from "./cluster_file.ts";
 import { type Rendered, renderNode, type RenderOptions } from "./render.ts";
 import { schematicWarnings } from "./schematic.ts";
@@ -59,14 +60,8 @@ export async function openFolder(
   allowEnv: readonly string[] = [],
 ): Promise<Folder> {
   const file = await readClusterFile(host, given);
-  const { nodes, secretsPath, data: { localCluster } } = file;
-  if (!await statIfPresent(secretsPath)) {
-    throw new Error(
-      `Cannot find "${secretsPath}": restore it, or set secretsPath in ${file.path}; only for a ` +
-        'new cluster, create it with "talosctl gen secrets"',
-    );
-  }
-  const { text } = await readPlain(host, secretsPath);
+  const { nodes, secretsPath } = file;
+  const text = await readSecretsText(host, file);
   const secrets = decodeSecrets(text);
   const warnings = [...file.warnings, ...await schematicWarnings(file)];
   const all = await readPatches(host, file, warnings);
@@ -89,7 +84,7 @@ export async function openFolder(
       const shown = hasSecrets ? hideOldValues(redact(diff), oldFiles) : redact(diff);
       return shown.replace(/^( .{90}).{4,}/gm, "$1...");
     },
-    endpoint: ({ address, data }) => String(localCluster && data.localAddress || address),
+    endpoint: (node) => nodeEndpoint(file, node),
     render(node, options = {}) {
       const patches = patchFolders(node).flatMap((name) => all.get(name) ?? []);
       try {
@@ -99,11 +94,7 @@ export async function openFolder(
         throw new Error(`Cannot render ${node.host}: ${redact(messageOf(error))}`);
       }
     },
-    async credentials(lifetimeMs = 60 * 60_000) {
-      const request = { ca: secrets.ca, now: new Date(), roles: ["os:admin"], lifetimeMs };
-      const { crt, key } = await createClientIdentity(request);
-      return { ca: secrets.ca.crt, cert: crt, key };
-    },
+    credentials: (lifetimeMs = 60 * 60_000) => adminCredentials(secrets, lifetimeMs),
     async target() {
       const endpoints = nodes.filter(({ role }) => role !== "worker").map(folder.endpoint);
       return { ...await folder.credentials(), endpoints, nodes: [] };

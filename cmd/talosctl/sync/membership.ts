@@ -7,7 +7,7 @@ import { quoted } from "$lib/text/mod.ts";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { isValueWarning } from "../client/node_texts.ts";
-import { localEndpoint } from "../cluster/of_folder.ts";
+import { localEndpoint } from "../cluster/state.ts";
 import { KubeAccess } from "../kubernetes/access.ts";
 import { followStop, readBootState, resetFailure } from "../nodes/stop_wait.ts";
 import { waitUntil } from "../nodes/upgrade_wait.ts";

@@ -3,9 +3,10 @@ import { isDeepStrictEqual } from "node:util";
 import { UsageError } from "$lib/cli/mod.ts";
 import { hasQuorum } from "$lib/diagnosis/mod.ts";
 import { answers, newProblems } from "$lib/rollout/state.ts";
-import { messageOf } from "$lib/text/mod.ts";
+import { messageOf, shellWord } from "$lib/text/mod.ts";
 import { parseKubernetesRelease } from "$lib/version/kubernetes.ts";
-import { localEndpoint, openLocalPorts } from "../cluster/of_folder.ts";
+import { openLocalPorts } from "../cluster/of_folder.ts";
+import { localEndpoint } from "../cluster/state.ts";
 import { KubeAccess } from "../kubernetes/access.ts";
 import { upgradeDeps, upgradeKubernetes } from "../kubernetes/upgrade.ts";
 import { readConfig, refusalText } from "../nodes/machine_configs.ts";
@@ -18,6 +19,7 @@ import { printResult, refusedRun, type RunResult } from "../rollout/result.ts";
 import { Rollout, StopError } from "../rollout/rollout.ts";
 import { readStates } from "../rollout/state.ts";
 import type { Step as RolloutStep } from "../rollout/step.ts";
+import { clusterFlags } from "../session.ts";
 import type { Nodes, Run } from "./nodes.ts";
 import {
   type Facts,
@@ -69,6 +71,7 @@ export async function sync(nodes: Nodes, request: Request, options: SyncOptions)
     ...options,
     timeoutMs: options.timeout,
     signal,
+    flags: clusterFlags(nodes.session),
     note: progress.note,
     isLive: progress.isLive,
     progress: (host, line, hasEnded) => progress.set(host, line, hasEnded),
@@ -253,9 +256,8 @@ async function finish(run: Run, { steps, skipped }: Plan, request: Request): Pro
     throw new StopError("Kubernetes is upgraded. Run the command again for other changes.");
   }
   if (hasCluster && !facts.runsEtcd) {
-    progress.note(
-      'For access, run "talosctl gen talosconfig" in the folder, then "talosctl kubeconfig".',
-    );
+    const folder = shellWord(nodes.session.folderFlag || nodes.folder.path);
+    progress.note(`For access to Kubernetes, run "talosctl kubeconfig --folder ${folder}".`);
   }
 }
 

@@ -1,0 +1,50 @@
+/** Lets the folder of a cluster take the place of a context in the talosconfig. */
+import { UsageError } from "$lib/cli/mod.ts";
+import type { Target, TargetFlags } from "./target.ts";
+
+/** The facts of a folder that a command needs to call its nodes. */
+export interface FolderContext {
+  readonly secretsPath: string;
+  /** The certificate of an administrator, in PEM format. It exists only in memory. */
+  readonly credentials: { readonly ca: string; readonly cert: string; readonly key: string };
+  readonly nodes: readonly ContextNode[];
+  /** `data` of topf.yaml. */
+  readonly data: Readonly<Record<string, unknown>>;
+}
+
+interface ContextNode {
+  readonly host: string;
+  /** The address at which other nodes call it. */
+  readonly address: string;
+  /** The address at which this computer calls it. It differs only in a local cluster. */
+  readonly endpoint: string;
+  readonly isControlPlane: boolean;
+}
+
+/**
+ * Combines flags and folder; flags take precedence. Without `--nodes`, the endpoint itself answers.
+ *
+ * @throws {UsageError} for an empty `--nodes`
+ */
+export function folderTarget(folder: FolderContext, flags: TargetFlags): Target {
+  if (flags.emptyNodes) throw new UsageError("--nodes is empty; name a node of the folder");
+  const controlPlanes = folder.nodes.filter(({ isControlPlane }) => isControlPlane);
+  const endpoints = flags.endpoints.length > 0
+    ? endpointsOfHosts(folder, flags.endpoints)
+    : controlPlanes.map(({ endpoint }) => endpoint);
+  return { ...folder.credentials, endpoints, nodes: addressesOfHosts(folder, flags.nodes) };
+}
+
+/** Replaces the hosts of the folder by their addresses. Other names stay as they are. */
+export function addressesOfHosts(folder: FolderContext, names: readonly string[]): string[] {
+  return names.map((name) => findNode(folder, name)?.address ?? name);
+}
+
+/** Like `addressesOfHosts()`, for nodes to which this computer connects itself. */
+export function endpointsOfHosts(folder: FolderContext, names: readonly string[]): string[] {
+  return names.map((name) => findNode(folder, name)?.endpoint ?? name);
+}
+
+function findNode({ nodes }: FolderContext, name: string): ContextNode | undefined {
+  return nodes.find(({ host, address }) => name === host || name === address);
+}
