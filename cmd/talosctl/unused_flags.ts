@@ -74,6 +74,7 @@ const UNUSED: readonly Row[] = [
     "here: the folder names the nodes",
     () => true,
   ],
+  [["gen cluster"], ["vipInterface"], "without --vip", (flags) => !flags.vip],
   [["convert-k8s"], ["endpoint"], "because nothing is converted", () => true],
   [
     ["gen secrets"],

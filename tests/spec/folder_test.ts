@@ -5,7 +5,14 @@ import assert from "node:assert/strict";
 import { dirname } from "node:path";
 import { output } from "$ffi/testing.ts";
 import { exists, testUnless } from "$ffi/testing/skip.ts";
-import { configDiff, configuredImages, IMAGES, kubernetesImages } from "$lib/config/mod.ts";
+import {
+  configDiff,
+  configuredImages,
+  createSecrets,
+  encodeSecrets,
+  IMAGES,
+  kubernetesImages,
+} from "$lib/config/mod.ts";
 import { openFolder, type RenderOptions } from "../../cmd/talosctl/folder/mod.ts";
 import { PROVIDED_EXTENSIONS } from "../../cmd/talosctl/folder/schematic.ts";
 import { sops } from "../../cmd/talosctl/folder/sops.ts";
@@ -66,6 +73,80 @@ Deno.test("gen cluster and render keep secrets out of git, and never replace the
   );
   await Deno.remove("secrets.yaml");
   assert.match((await home.run(["render"])).stderr, /Cannot find "secrets.yaml": restore it/);
+});
+
+/** New secrets take long, so the tests with many folders share these. */
+const SECRETS = encodeSecrets(await createSecrets({ now: new Date() }));
+const GEN_WITH_SECRETS = "gen cluster demo --with-secrets given.yaml";
+const THREE = "--control-planes a=192.0.2.1,b=192.0.2.2,c=192.0.2.3";
+
+Deno.test("gen cluster writes nothing that render or serve would refuse", async () => {
+  await using home = await Home.make();
+  await write({ "given.yaml": SECRETS });
+  for (
+    const [flags, message] of [
+      ["--install-disk sda", /nothing was written: .*all\/00-install.yaml: .*sda/s],
+      [`${THREE} --vip 192.0.2`, /nothing was written: .*00-vip.yaml/s],
+      [`${THREE} --vip 192.0.2.2`, /is the address of b/],
+      ["--vip 192.0.2.1", /name the machines with --control-planes/],
+      ["--workers w=192.0.2.2=52:54", /macAddr of w is "52:54"/],
+    ] as const
+  ) {
+    const { code, stderr } = await home.run(
+      `${GEN_WITH_SECRETS} https://192.0.2.1:6443 ${flags}`.split(" "),
+    );
+    assert.match(stderr, message);
+    assert.deepEqual([code, exists("demo")], [1, false]);
+  }
+});
+
+Deno.test("gen cluster and render warn about the folder as a whole", async () => {
+  for (
+    const [words, warning] of [
+      [`https://192.0.2.1:6443 ${THREE}`, /is the control plane a, so .* one machine/],
+      [`https://B:6443 ${THREE}`, /is the control plane b/],
+      [`https://192.0.2.9:6443 ${THREE} --workers w=192.0.2.9`, /is the worker w/],
+      [
+        "https://k8s.example:6443 --control-planes a=10.96.0.5",
+        /a: 10.96.0.5 overlaps 10.96.0.0\/12/,
+      ],
+      ["https://192.0.2.1:6443 --workers w=10.244.1.1", /w: 10.244.1.1 overlaps 10.244.0.0\/16/],
+    ] as const
+  ) {
+    await using home = await Home.make();
+    await write({ "given.yaml": SECRETS });
+    for (const line of [`${GEN_WITH_SECRETS} -o . ${words}`, "render -o /dev/null"]) {
+      const { code, stderr } = await home.run(line.split(" "));
+      assert.match(stderr, warning);
+      assert.deepEqual([code, stderr.match(/^warning/gm)?.length], [0, 1], stderr);
+    }
+  }
+});
+
+Deno.test("render warns about a name or an address that two nodes get", async () => {
+  await using home = await folderWith({
+    "all/a.yaml":
+      "machine: {network: {hostname: one, interfaces: [{interface: eth0, cidr: 192.0.2.1/24}]}}",
+    "control-plane/a.yaml":
+      "machine: {network: {interfaces: [{interface: eth0, vip: {ip: 192.0.2.2}}]}}",
+  });
+  const { stderr } = await home.run(["render"]);
+  assert.match(stderr, /control-plane-1 and w get the host name one/);
+  assert.match(stderr, /control-plane-1 and w get the address 192.0.2.1/);
+  assert.match(stderr, /virtual IP 192.0.2.2 is the address of w/);
+});
+
+Deno.test("gen cluster --vip gives only the control planes a virtual IP", async () => {
+  await using home = await Home.make();
+  const line =
+    `gen cluster demo https://192.0.2.10:6443 -o . --vip 192.0.2.10 ${THREE} --workers w`;
+  const { stderr } = await home.run(line.split(" "));
+  assert.doesNotMatch(stderr, /warning/);
+  assert.match(stderr, /talos.invalid have no mirror yet: "talosctl serve" adds one/);
+  const interfaces = async (index: number) =>
+    (await render(index)).config.machine.network?.interfaces;
+  assert.equal((await interfaces(2))?.[0]?.vip?.ip, "192.0.2.10");
+  assert.equal(await interfaces(3), undefined);
 });
 
 Deno.test("gen cluster names the newest etcd, and a folder without that patch names none", async () => {

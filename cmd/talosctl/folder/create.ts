@@ -18,7 +18,7 @@ kubeconfig
 *.key
 `;
 
-interface NewFolder {
+export interface NewFolder {
   /** The fields of topf.yaml. */
   readonly cluster: object;
   readonly secrets: SecretsBundle;

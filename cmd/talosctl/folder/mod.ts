@@ -113,7 +113,8 @@ function growingRedactor(growing: ReadonlySet<string>, fixed: readonly string[])
   };
 }
 
-function patchFolders({ role, host }: FolderNode): string[] {
+/** Returns the folders whose patches a node gets, in their order. */
+export function patchFolders({ role, host }: FolderNode): string[] {
   return ["all", role, `node/${host}`];
 }
 

@@ -1,0 +1,126 @@
+/** The content of the folder that `gen cluster` writes, and its check. */
+import { isIP } from "node:net";
+import { stringify } from "yaml";
+import { UsageError } from "$lib/cli/mod.ts";
+import { IMAGES, type SecretsBundle, splitUrl } from "$lib/config/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
+import { buildInfo } from "$lib/version/mod.ts";
+import { type ConfiguredNode, folderWarnings, nodeAt } from "./checks.ts";
+import {
+  CLUSTER_FILE,
+  type ClusterFile,
+  type FolderNode,
+  parseClusterFile,
+} from "./cluster_file.ts";
+import type { NewFolder } from "./create.ts";
+import { patchFolders } from "./mod.ts";
+import { type Rendered, renderNode } from "./render.ts";
+import { TemplateSecrets } from "./template_secrets.ts";
+
+export interface ClusterOptions {
+  readonly clusterName: string;
+  readonly clusterEndpoint: string;
+  readonly kubernetesVersion: string;
+  /** Each as `HOST[=IP[=MAC]]` or `IP`. Default: the host of the endpoint. */
+  readonly controlPlanes: readonly string[];
+  readonly workers: readonly string[];
+  readonly installDisk: string;
+  /** The virtual IP of the control planes, or an empty string. */
+  readonly vip: string;
+  readonly vipInterface: string;
+  readonly secrets: SecretsBundle;
+  /** Whether the secrets are new. Otherwise the cluster may exist, and then it keeps its etcd. */
+  readonly isNew: boolean;
+}
+
+export interface GeneratedFolder {
+  readonly folder: NewFolder;
+  readonly nodes: readonly ConfiguredNode[];
+  readonly warnings: readonly string[];
+}
+
+/**
+ * Returns the files of a new folder, after it has rendered each node from them.
+ *
+ * @throws {Error} if `render` would refuse the folder
+ */
+export function generateFolder(options: ClusterOptions): GeneratedFolder {
+  const folder = {
+    cluster: clusterFields(options),
+    secrets: options.secrets,
+    patches: patches(options),
+  };
+  const file = parseClusterFile({
+    path: CLUSTER_FILE,
+    text: stringify(folder.cluster),
+    hidden: [],
+  });
+  const vipOwner = nodeAt(options.vip, file.nodes);
+  if (vipOwner) {
+    throw new UsageError(
+      `--vip ${options.vip} is the address of ${vipOwner.host}: choose an unused one, and name ` +
+        "the machines with --control-planes",
+    );
+  }
+  const nodes = file.nodes.map((node) => ({ node, ...renderNewNode(file, folder, node) }));
+  const warnings = new Set([
+    ...file.warnings,
+    ...nodes.flatMap(({ warnings }) => warnings),
+    ...folderWarnings(nodes, file.nodes),
+  ]);
+  const endpointHost = splitUrl(options.clusterEndpoint).host;
+  if (options.vip && isIP(endpointHost) && endpointHost !== options.vip) {
+    warnings.add(`the endpoint ${options.clusterEndpoint} is not the virtual IP ${options.vip}`);
+  }
+  return { folder, nodes, warnings: [...warnings] };
+}
+
+function clusterFields(options: ClusterOptions): object {
+  const { clusterName, clusterEndpoint, kubernetesVersion, controlPlanes } = options;
+  const planes = controlPlanes[0] ? controlPlanes : [splitUrl(clusterEndpoint).host];
+  return {
+    clusterName,
+    clusterEndpoint,
+    kubernetesVersion,
+    talosVersion: buildInfo().tag,
+    nodes: [...nodeEntries("control-plane", planes), ...nodeEntries("worker", options.workers)],
+  };
+}
+
+function nodeEntries(role: FolderNode["role"], specs: readonly string[]): object[] {
+  return specs.map((spec, index) => {
+    const [host, ip, macAddr] = isIP(spec) ? [`${role}-${index + 1}`, spec] : spec.split("=");
+    return { host, ip, role, data: macAddr && { macAddr } };
+  });
+}
+
+function patches(
+  { installDisk, isNew, vip, vipInterface }: ClusterOptions,
+): Record<string, string> {
+  const texts: Record<string, string> = {
+    "all/00-hostname.yaml.tpl": stringify({
+      machine: { network: { hostname: "{{ .Node.Host }}" } },
+    }),
+    "all/00-install.yaml": stringify({ machine: { install: { disk: installDisk } } }),
+  };
+  if (isNew) {
+    texts["control-plane/00-etcd.yaml"] = stringify({ cluster: { etcd: { image: IMAGES.etcd } } });
+  }
+  if (vip) {
+    const interfaces = [{ interface: vipInterface, vip: { ip: vip } }];
+    texts["control-plane/00-vip.yaml"] = stringify({ machine: { network: { interfaces } } });
+  }
+  return texts;
+}
+
+function renderNewNode(file: ClusterFile, folder: NewFolder, node: FolderNode): Rendered {
+  const patches = Object.entries(folder.patches)
+    .filter(([path]) => patchFolders(node).some((name) => path.startsWith(`${name}/`)))
+    .map(([path, text]) => ({ path, text, hidden: [] }));
+  const templates = { env: new Map(), secrets: new TemplateSecrets([]) };
+  try {
+    return renderNode({ ...file, secrets: folder.secrets, patches, templates }, node, {});
+  } catch (error) {
+    throw new Error(`Cannot render ${node.host}, so nothing was written: ${messageOf(error)}`);
+  }
+}
