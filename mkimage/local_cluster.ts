@@ -217,18 +217,30 @@ interface ClusterContext {
   readonly context: string;
 }
 
+/** The fields that `up` reads from the state of a local cluster. */
+export interface LocalState {
+  readonly network: { readonly cidr: string };
+  readonly nodes: readonly { readonly ip: string }[];
+  readonly talosconfig?: ClusterContext;
+  readonly kubeconfig?: ClusterContext;
+}
+
+/** Reads the state of the cluster that these flags select. */
+export async function readLocalState({ values }: CreateFlags): Promise<LocalState> {
+  const root = values.state ?? join(Deno.env.get("HOME") || homedir(), ".talos", "clusters");
+  const path = join(String(root), String(values.name ?? "talos-default"), "state.json");
+  return JSON.parse(await Deno.readTextFile(path));
+}
+
 /**
  * Returns the flags with which `talosctl` and `kubectl` call the cluster that these flags select,
  * because the user may have switched to another context. Those for `kubectl` are empty if the
  * cluster has no context there.
  */
 export async function contextFlags(
-  { values }: CreateFlags,
+  flags: CreateFlags,
 ): Promise<{ readonly talos: string[]; readonly kubernetes: string[] }> {
-  const root = values.state ?? join(Deno.env.get("HOME") || homedir(), ".talos", "clusters");
-  const path = join(String(root), String(values.name ?? "talos-default"), "state.json");
-  const text = await Deno.readTextFile(path);
-  const { talosconfig, kubeconfig }: Partial<Record<string, ClusterContext>> = JSON.parse(text);
+  const { talosconfig, kubeconfig } = await readLocalState(flags);
   const flagsOf = (name: string, cluster: ClusterContext | undefined) =>
     cluster ? [`--${name}=${cluster.path}`, `--context=${cluster.context}`] : [];
   return {

@@ -13,7 +13,7 @@
 import { join } from "node:path";
 import { Steps, withDefaults } from "$lib/cli/mod.ts";
 import { exists } from "$lib/files/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
+import { formatDuration, messageOf, shellWord } from "$lib/text/mod.ts";
 import { areBuilt, buildComponents } from "./components/build.ts";
 import { COMPONENTS, kubernetesComponent, NODE_COMPONENTS } from "./components/catalog.ts";
 import { readExtensions } from "./extensions/definition.ts";
@@ -26,6 +26,7 @@ import {
   findProvisioner,
   kubernetesVersion,
   parseCreateFlags,
+  readLocalState,
   runProgram,
   splitExtensions,
   startExistingCluster,
@@ -35,6 +36,7 @@ import {
   userRegistries,
 } from "./local_cluster.ts";
 import { readLock } from "./lock.ts";
+import { demonstration, GATEWAY_PATCH, gatewayPatch } from "./next_steps.ts";
 import { clusterRecipes } from "./oci/recipes.ts";
 import { CACHE, DIST, IMAGE_NAMES, ROOT } from "./paths.ts";
 import {
@@ -109,7 +111,7 @@ async function up(): Promise<void> {
   await userPatch(createFlags);
   await Deno.mkdir(DIST, { recursive: true });
   await Deno.writeTextFile(LOG, "");
-  say("Details are in dist/up.log; --verbose shows them. Durations are for two idle cores.");
+  say("Details are in dist/up.log; --verbose shows them. Estimates are for two idle cores.");
   const why = await buildReason();
   const purposes: Purpose[] = [
     "machine",
@@ -118,9 +120,10 @@ async function up(): Promise<void> {
   await steps.run("Installing missing packages", "up to 2 minutes", async () => {
     await setUp(purposes, detail);
     // Only root can run containers. Without these programs, QEMU runs the nodes.
-    if (Deno.uid() === 0) await installPackages(CONTAINERS, detail).catch(() => {});
+    const isComplete = Deno.uid() !== 0 || await installContainerTools();
     await writeLauncher(join(DIST, "talosctl"), TALOSCTL_SOURCES, (line) => steps.note(line));
-  });
+    return isComplete;
+  }, (isComplete) => ({ hasFailed: !isComplete }));
   // Run the download in parallel with the build. They do not slow each other down.
   const finding = machineOnly ? undefined : findImages(others);
   // Avoids an unhandled rejection while the image is built. The error is handled at the await
@@ -136,7 +139,13 @@ async function up(): Promise<void> {
   const withImage = { ...createFlags, args: withDefaults(IMAGE_FLAGS, args) };
   const provisioner = await findProvisioner(withImage, needsMachine);
   const hasDisks = provisioner === "qemu";
-  const found = finding && await steps.run("Getting Kubernetes", "up to 2 minutes", () => finding);
+  const found = finding &&
+    await steps.run(
+      "Getting Kubernetes",
+      "up to 2 minutes",
+      () => finding,
+      ({ images, durationMs }) => ({ hasFailed: images.toCompile.size > 0, durationMs }),
+    );
   const flags = found ? await kubernetesFlags(found, others, hasDisks) : [];
   const isNew = await steps.run(
     `Starting the ${machineOnly ? "node" : "cluster"}`,
@@ -146,24 +155,46 @@ async function up(): Promise<void> {
   if (isNew && args.includes("--blank")) {
     return say(`\n${lastLine.replace(" talosctl ", ` ${SUDO}dist/talosctl `)}`);
   }
+  await printNextSteps();
+  const note = isNew ? undefined : unchangedNote(createFlags, why !== undefined, down);
+  if (note !== undefined) say(note);
+}
+
+/** Returns whether it has succeeded. */
+async function installContainerTools(): Promise<boolean> {
+  try {
+    await installPackages(CONTAINERS, detail);
+    return true;
+  } catch (error) {
+    steps.note(
+      `Cannot install the programs for containers: ${messageOf(error)}`,
+    );
+    return false;
+  }
+}
+
+async function printNextSteps(): Promise<void> {
+  const state = await readLocalState(createFlags);
+  await Deno.writeTextFile(join(ROOT, GATEWAY_PATCH), gatewayPatch(state));
+  const ownPath = "talosconfig" in createFlags.values ? state.talosconfig?.path : undefined;
+  const file = ownPath ? ` --talosconfig ${shellWord(ownPath)}` : "";
+  const duration = formatDuration(Math.round(performance.now() / 1000) * 1000);
   const { kubernetes } = await contextFlags(createFlags);
   const hasKubectl = kubernetes.length > 0 &&
     await exists(KUBECTL);
   if (hasKubectl) await succeeds(runProgram(KUBECTL, [...kubernetes, "get", "nodes"]));
   const named = identifyingFlags.map((word) => ` ${word}`).join("");
   say(`
-The ${kubernetes.length > 0 ? "cluster" : "node"} is up. Try:
+The ${kubernetes.length > 0 ? "cluster" : "node"} is up after ${duration}. Try:
 ${hasKubectl ? `\n  ${SUDO}dist/kubectl get pods -A` : ""}
   ${SUDO}dist/talosctl dashboard
   ${SUDO}dist/talosctl logs machined
   ${SUDO}dist/talosctl cluster show${named}
 
-and when you are done:
+When you are done:
 
   ${down}
-`);
-  const note = isNew ? undefined : unchangedNote(createFlags, why !== undefined, down);
-  if (note !== undefined) say(note);
+${demonstration(state, `${SUDO}dist/talosctl${file}`)}`);
 }
 
 /** Returns why the image must be built, or undefined if the one in dist/ is up to date. */
@@ -190,9 +221,11 @@ async function build(why: string): Promise<void> {
 interface Found {
   readonly images: ClusterImages;
   readonly kubectl: boolean;
+  readonly durationMs: number;
 }
 
 async function findImages({ gateway, mirrors: given }: OtherRegistries): Promise<Found> {
+  const startMs = performance.now();
   const mirrors = Object.fromEntries(
     Object.entries(given).map(([host, urls]) => [
       host,
@@ -206,7 +239,7 @@ async function findImages({ gateway, mirrors: given }: OtherRegistries): Promise
       !built && await pullKubectl(KUBECTL, options, version).then(() => true, () => false)
     ),
   ]);
-  return { images, kubectl: pulled };
+  return { images, kubectl: pulled, durationMs: performance.now() - startMs };
 }
 
 async function isKubectlBuilt(): Promise<boolean> {
@@ -229,7 +262,8 @@ async function kubernetesFlags(
     steps.note(`Cannot pull Kubernetes: ${reason}`);
     steps.note("To pull it, set https_proxy or add --registry-mirror registry.k8s.io=URL.");
     const programs = images.rest.flatMap(({ programs }) => componentsOf(programs) ?? []);
-    const expected = `once, about ${compilingMinutes(images, 2)} minutes`;
+    const minutes = compilingMinutes(images, 2);
+    const expected = `once, about ${minutes} to ${2 * minutes} minutes`;
     await steps.run(`Compiling Kubernetes ${version}`, expected, async () => {
       await setUp(["compile"], detail);
       // In one call, so that the progress covers all of them.

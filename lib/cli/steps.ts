@@ -10,13 +10,13 @@ export interface StepsOutput {
   readonly columns?: number | undefined;
   /** Also shows the details. */
   readonly verbose: boolean;
-  /** Interval of the progress lines in a file or a pipe. Default: 15 seconds. */
+  /** Interval of the progress lines in a file or a pipe. Default: a minute. */
   readonly reportMs?: number;
 }
 
 /** Lines of a failed step that are shown. */
 const LAST_LINES = 20;
-const REPORT_MS = 15_000;
+const REPORT_MS = 60_000;
 const REDRAW_MS = 1_000;
 const CLEAR_LINE = "\r\x1b[K";
 
@@ -44,8 +44,16 @@ interface RunningStep {
   isOpen: boolean;
 }
 
-function spent({ start }: RunningStep): string {
-  return formatDuration(Math.round((performance.now() - start) / 1000) * 1000);
+/** The end of a step whose work has returned a value. */
+export interface StepResult {
+  /** Set if the work has not reached its goal, but the command can continue in another way. */
+  readonly hasFailed?: boolean;
+  /** The duration of work that had begun in the background before the step. */
+  readonly durationMs?: number;
+}
+
+function spent({ start }: RunningStep, durationMs = performance.now() - start): string {
+  return formatDuration(Math.round(durationMs / 1000) * 1000);
 }
 
 export class Steps {
@@ -54,7 +62,12 @@ export class Steps {
   constructor(readonly output: StepsOutput) {}
 
   /** Runs a step. `expected` is its usual duration. If it fails, its last details are shown. */
-  async run<T>(title: string, expected: string, work: () => Promise<T>): Promise<T> {
+  async run<T>(
+    title: string,
+    expected: string,
+    work: () => Promise<T>,
+    resultOf: (value: T) => StepResult = () => ({}),
+  ): Promise<T> {
     const { write, log, columns, verbose, reportMs = REPORT_MS } = this.output;
     const heading = `${title} (${expected})`;
     const step: RunningStep = {
@@ -68,14 +81,15 @@ export class Steps {
     write(heading + (verbose ? "\n" : ""));
     this.#step = step;
     const timer = setInterval(() => this.#tick(step), columns ? REDRAW_MS : reportMs);
-    const end = (result: string) => {
+    const end = (result: string, durationMs?: number) => {
       const start = !step.isOpen ? `${title}:` : columns ? CLEAR_LINE + heading : "";
-      write(`${start} ${result} after ${spent(step)}\n`);
-      log?.(`${title}: ${result} after ${spent(step)}`);
+      write(`${start} ${result} after ${spent(step, durationMs)}\n`);
+      log?.(`${title}: ${result} after ${spent(step, durationMs)}`);
     };
     try {
       const value = await work();
-      end("done");
+      const { hasFailed, durationMs } = resultOf(value);
+      end(hasFailed ? "failed" : "done", durationMs);
       return value;
     } catch (error) {
       end("failed");

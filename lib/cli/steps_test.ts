@@ -31,6 +31,17 @@ Deno.test("Steps shows the last details of a step that fails", async () => {
   assert.match(seen.screen, /failed after \d+s\n {2}line 80\n[^]*line 99\n$/);
 });
 
+Deno.test("Steps shows the result and the duration of work that ran in the background", async () => {
+  const { seen, steps } = recorded();
+  await steps.run(
+    "Pulling",
+    "seconds",
+    async () => {},
+    () => ({ hasFailed: true, durationMs: 42_000 }),
+  );
+  assert.equal(seen.screen, "Pulling (seconds) failed after 42s\n");
+});
+
 Deno.test("Steps shows a warning of a step that succeeds", async () => {
   const { seen, steps } = recorded();
   await steps.run("Starting", "seconds", async () => steps.detail("warning: two CPUs"));
