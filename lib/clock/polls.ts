@@ -1,5 +1,5 @@
 /**
- * Slows down the polls of a process while all is well. Polls find what no event reports, such
+ * Slows down the polls of a process while nothing fails. Polls find what no event reports, such
  * as a program that hangs. That is rare, and hardly ever happens without a change before it.
  */
 

@@ -9,6 +9,7 @@ import { parseConfig } from "./parse.ts";
 import type { SchemaNode } from "./schema/builder.ts";
 import { document } from "./schema/document.ts";
 import { type Unsupported, UNSUPPORTED_DOCUMENTS } from "./unsupported.ts";
+import { NO_DNS_PROXY } from "./validate/host_rules.ts";
 import { unsupported as unsupportedRule } from "./validate/value_rules.ts";
 
 /**
@@ -59,6 +60,9 @@ export function talosSupport(): Support[] {
  * had them, and a rule refuses those.
  */
 function ofKnown(path: string): Pick<Support, "result" | "note"> {
+  if (path.endsWith(".hostDNS.enabled")) {
+    return { result: "warning", note: `${NO_DNS_PROXY}; \`resolveMemberNames\` needs it` };
+  }
   const key = (one: string) => one.split(".").at(-1);
   const [, note] = Object.entries(unsupportedRule.requirements)
     .find(([field]) => key(field) === key(path)) ?? [];

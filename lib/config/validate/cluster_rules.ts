@@ -25,6 +25,8 @@ export const endpoint: Rule = {
   },
 };
 
+const CNI_NAMES = ["custom", "flannel", "none"];
+
 /** Control plane nodes have a supported pod network. */
 export const cni: Rule = {
   level: "error",
@@ -41,8 +43,10 @@ export const cni: Rule = {
         const message = 'at least one url should be specified if using "custom" option for CNI';
         yield { path: [...path, "urls"], message };
       }
-    } else if (cni.name !== "flannel" && cni.name !== "none") {
-      yield { path: [...path, "name"], message: "cni name should be one of [custom,flannel]" };
+    } else if (!CNI_NAMES.includes(cni.name ?? "")) {
+      const message = `cni name should be one of [${CNI_NAMES}]; with none, you install a pod ` +
+        "network such as Cilium yourself";
+      yield { path: [...path, "name"], message };
     }
   },
 };

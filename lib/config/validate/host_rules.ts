@@ -5,6 +5,9 @@ import { parseUdevRules } from "$lib/udev/mod.ts";
 import { type Rule, violation } from "../finding.ts";
 import { isControlPlane } from "../schema/document.ts";
 
+export const NO_DNS_PROXY =
+  "there is no DNS proxy, the node and CoreDNS ask the name servers directly";
+
 const hostDns: Rule = {
   level: "warning",
   requirements: {},
@@ -14,7 +17,7 @@ const hostDns: Rule = {
     if (enabled) {
       yield violation(
         path,
-        "there is no DNS proxy, the node and CoreDNS ask the name servers directly",
+        NO_DNS_PROXY,
       );
     }
     if (!resolveMemberNames || enabled && isControlPlane(config)) return;
