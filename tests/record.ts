@@ -17,6 +17,8 @@ export interface RecordedRun extends Outcome {
   /** The end of the run, in ISO 8601. */
   readonly date: string;
   readonly seconds: number;
+  /** The `sourcesHash()` of the test. The first records lack it. */
+  readonly sources?: string;
 }
 
 /**

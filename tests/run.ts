@@ -39,6 +39,7 @@ import { describeFile, type Outcome, slowest, withRepetition } from "./results.t
 import { readArgs, selectFiles, type Selection } from "./selection.ts";
 import { runShared } from "./shared_modules.ts";
 import { filesWithUsualCases, isIsolated, runsInCi, sizesOf } from "./sizes.ts";
+import { sourcesHash } from "./record_age.ts";
 import { writeStatus } from "./status.ts";
 import { type Size, startsNodes, type Suite } from "./suites.ts";
 
@@ -123,7 +124,8 @@ async function record(
   const seconds = Math.round((performance.now() - run.began) / 1_000);
   const date = new Date().toISOString().replace(/\.\d+/, "");
   const result = failed > 0 ? "failed" : "passed";
-  save({ file, size, result, commit: run.commit, date, seconds, passed, failed, skipped });
+  const sources = await sourcesHash(file);
+  save({ file, size, result, commit: run.commit, date, seconds, passed, failed, skipped, sources });
   statusWritten = statusWritten.then(writeStatus);
   await statusWritten;
 }

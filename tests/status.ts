@@ -6,9 +6,11 @@
  * @module
  */
 import { parseRecord, RECORD, type RecordedRun, STATUS } from "./record.ts";
+import { oldRuns } from "./record_age.ts";
 import { type CaseSize, hasCases, runsInCi, sizesOf } from "./sizes.ts";
 import { allFiles, startsNodes, type Suite, SUITES } from "./suites.ts";
 
+const OLD = "old: ";
 const TABLE = /(?<=<!-- deno-fmt-ignore -->\n)(\|.*\n)+/;
 
 /** Returns the subject of a test file: the first clause of its first comment. */
@@ -33,13 +35,18 @@ export function describeRun(run: RecordedRun | undefined): string {
 }
 
 /** Files that start nodes, and others with tests outside of CI, get their own row. */
-async function rowsOf(suite: Suite, runs: readonly RecordedRun[]): Promise<string[][]> {
+async function rowsOf(
+  suite: Suite,
+  runs: readonly RecordedRun[],
+  old: ReadonlySet<RecordedRun>,
+): Promise<string[][]> {
   const rows = startsNodes(suite) ? [] : [[suite.subject, `suite \`${suite.name}\``, "CI", ""]];
   for (const file of await allFiles(suite)) {
     const sizes = await sizesOf(suite, file);
     const cell = (size: CaseSize) => {
       const run = runs.find((run) => run.file === file && run.size === size);
       if (runsInCi(sizes, size)) return "CI";
+      if (run && old.has(run)) return OLD + describeRun(run);
       return run || hasCases(sizes, size) ? describeRun(run) : "";
     };
     const all = cell("all");
@@ -54,11 +61,12 @@ async function rowsOf(suite: Suite, runs: readonly RecordedRun[]): Promise<strin
 /** Returns the page with a new table. The text around the table is written by hand. */
 export async function statusDocs(record?: string): Promise<Record<string, string>> {
   const runs = parseRecord(record ?? await Deno.readTextFile(RECORD));
+  const page = await Deno.readTextFile(STATUS);
+  const old = await oldRuns(runs, (run) => page.includes(OLD + describeRun(run)));
   const header = ["Feature", "Test", "Usual cases", "Long cases"];
-  const rows = (await Promise.all(SUITES.map((suite) => rowsOf(suite, runs)))).flat();
+  const rows = (await Promise.all(SUITES.map((suite) => rowsOf(suite, runs, old)))).flat();
   const table = [header, header.map(() => "---"), ...rows]
     .map((cells) => `| ${cells.join(" | ")} |\n`).join("");
-  const page = await Deno.readTextFile(STATUS);
   if (!TABLE.test(page)) throw new Error(`Cannot update ${STATUS}: it has no table`);
   return { [STATUS]: page.replace(TABLE, () => table) };
 }

@@ -11,7 +11,7 @@ Deno.test("subject() returns the first clause of a file's comment", () => {
   assert.equal(subject("import a;\n/** Not the subject. */"), "");
 });
 
-Deno.test("statusDocs() shows CI, the recorded run or that there is none", async () => {
+Deno.test("statusDocs() shows CI, the recorded run, whether that is old, or that there is none", async () => {
   const run = {
     file: "tests/boot/fallback_test.ts",
     size: "long",
@@ -28,4 +28,6 @@ Deno.test("statusDocs() shows CI, the recorded run or that there is none", async
   assert.equal(cells("fallback"), "| CI | passed, 1 skipped, 2026-01-02, `01234567+`, 10 min |");
   assert.equal(cells("tamper"), "| not run | not run |");
   assert.equal(cells("secure_boot"), "|  | not run |");
+  const changed = (await statusDocs(JSON.stringify({ ...run, sources: "other" })))[STATUS]!;
+  assert.match(changed, /\| CI \| old: passed, 1 skipped, 2026-01-02,/);
 });
