@@ -24,6 +24,7 @@ import {
 } from "./dhcp_client.ts";
 import type { DhcpRequest, DhcpResponse } from "./dhcp_state.ts";
 import { filled, type Lease, leaseTimes } from "./lease.ts";
+import { firstLabel } from "./names.ts";
 
 /** Opens the sockets of a link. */
 export interface Dhcp4Deps {
@@ -31,6 +32,8 @@ export interface Dhcp4Deps {
   readonly packets: (link: Link) => PacketChannel;
   readonly arpPackets: (link: Link) => PacketChannel;
   readonly datagrams: (link: Link, address: string) => DatagramChannel;
+  /** Returns the name under which the server is to know this host, if there is one. */
+  readonly hostname?: () => string | undefined;
 }
 
 const BROADCAST = "255.255.255.255";
@@ -59,6 +62,10 @@ export class Dhcp4Exchange implements Exchange {
   #transport: Transport | undefined;
   /** The leased addresses that each other host claims, by its hardware address. */
   readonly #claimed = new Map<string, Set<string>>();
+  /** The host name in the last message, in lower case. */
+  #sentName: string | undefined;
+  /** The host name that the server has chosen itself, in its last lease without one of ours. */
+  #assignedName: string | undefined;
 
   constructor(readonly link: Link, readonly deps: Dhcp4Deps, readonly listener: Listener) {}
 
@@ -106,7 +113,7 @@ export class Dhcp4Exchange implements Exchange {
           : undefined;
       }),
       send: (outgoing) => {
-        const message = dhcp4Message(outgoing, this.link.mac);
+        const message = this.#message(outgoing);
         channel.send(encodeUdpPacket({
           source: message.clientIp,
           sourcePort: DHCP4_PORT.CLIENT,
@@ -125,16 +132,35 @@ export class Dhcp4Exchange implements Exchange {
       close: listen(channel, this.listener, (bytes) => this.#decode(bytes)),
       send: (outgoing) => {
         const hostname = "server" in outgoing ? outgoing.server : BROADCAST;
-        const bytes = encodeDhcp4(dhcp4Message(outgoing, this.link.mac));
+        const bytes = encodeDhcp4(this.#message(outgoing));
         channel.send(bytes, { hostname, port: DHCP4_PORT.SERVER });
       },
     };
   }
 
+  #message(outgoing: DhcpRequest): Dhcp4Message {
+    const hostname = this.deps.hostname?.();
+    this.#sentName = hostname?.toLowerCase();
+    return dhcp4Message(outgoing, this.link.mac, hostname);
+  }
+
   #decode(bytes: Uint8Array): DhcpResponse | undefined {
     const message = decodeDhcp4(bytes);
-    const { nowMs } = this.listener;
-    return message.mac === this.link.mac ? dhcp4Response(message, nowMs()) : undefined;
+    if (message.mac !== this.link.mac) return undefined;
+    const response = dhcp4Response(message, this.listener.nowMs());
+    if (response?.type !== "grant") return response;
+    return { ...response, lease: this.#withoutEcho(response.lease) };
+  }
+
+  /**
+   * Takes the node's own name out of a lease. Servers such as dnsmasq send it back, and the node
+   * would keep it when a change or a rollback removes it from the configuration.
+   */
+  #withoutEcho(granted: Lease): Lease {
+    const { hostname, ...lease } = granted;
+    const isEcho = hostname !== undefined && firstLabel(hostname).toLowerCase() === this.#sentName;
+    if (!isEcho) this.#assignedName = hostname;
+    return this.#assignedName === undefined ? lease : { ...lease, hostname: this.#assignedName };
   }
 }
 
@@ -163,7 +189,7 @@ const ANY = "0.0.0.0";
 const HARDWARE_ETHERNET = 1;
 
 /** Builds the message for a link with hardware address `mac`. */
-export function dhcp4Message(outgoing: DhcpRequest, mac: string): Dhcp4Message {
+export function dhcp4Message(outgoing: DhcpRequest, mac: string, hostname?: string): Dhcp4Message {
   const { clientIp = ANY, options } = messageOptions(outgoing);
   // RFC 2131, table 5: DECLINE and RELEASE request no parameters.
   const hasParameters = options.type === DHCP4_TYPE.DISCOVER || options.type === DHCP4_TYPE.REQUEST;
@@ -180,6 +206,7 @@ export function dhcp4Message(outgoing: DhcpRequest, mac: string): Dhcp4Message {
       ...options,
       clientId: Uint8Array.of(HARDWARE_ETHERNET, ...parseMac(mac)),
       ...(hasParameters ? { parameters: REQUESTED_OPTIONS, maxMessageSize: MAX_MESSAGE_SIZE } : {}),
+      ...(hasParameters && hostname !== undefined ? { hostname } : {}),
     },
   };
 }

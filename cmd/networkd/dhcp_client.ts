@@ -65,6 +65,11 @@ export class DhcpClient {
     this.#on(address === undefined ? { type: "start" } : { type: "start", address });
   }
 
+  /** Renews the lease before its time, if there is one. It stays valid without a response. */
+  renew(): void {
+    this.#on({ type: "renew" });
+  }
+
   /** Reports that another host uses the address. */
   conflict(address: string): void {
     this.#log(`another host uses ${address}, which was assigned by ${this.#exchange.protocol}`);

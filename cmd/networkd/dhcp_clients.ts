@@ -39,11 +39,16 @@ const DETECTION_MS = 5_000;
 export class DhcpClients {
   /** The clients by link index and address family. */
   readonly #clients = new Map<string, ManagedClient>();
+  #hostname: string | undefined;
 
   constructor(readonly deps: DhcpClientsDeps) {}
 
-  /** Starts and stops clients so that they match the plan. */
-  sync(interfaces: readonly InterfacePlan[], now: KernelNetwork): void {
+  /**
+   * Starts and stops clients so that they match the plan.
+   *
+   * @param hostname what DHCPv4 servers are told; a new one reaches them at once
+   */
+  sync(interfaces: readonly InterfacePlan[], now: KernelNetwork, hostname?: string): void {
     for (const [key, { client, family, lease }] of this.#clients) {
       const plan = interfaces.find(({ link }) => link.index === client.link.index);
       // With `failOverMac`, a bond changes its hardware address when a member fails. The node must
@@ -58,6 +63,7 @@ export class DhcpClients {
       if (hasName) client.release();
       else client.close();
     }
+    this.#announce(hostname);
     for (const plan of interfaces) {
       for (const family of dhcpFamilies(plan)) this.#follow(plan.link, family, now);
     }
@@ -96,6 +102,14 @@ export class DhcpClients {
     for (const { client } of this.#clients.values()) client.close();
   }
 
+  #announce(hostname: string | undefined): void {
+    if (hostname === this.#hostname) return;
+    this.#hostname = hostname;
+    for (const { client, family } of this.#clients.values()) {
+      if (family === 4) client.renew();
+    }
+  }
+
   /** Starts the client whenever the link gets a carrier. */
   #follow(link: Link, family: IpFamily, now: KernelNetwork): void {
     const key = `${link.index} ${family}`;
@@ -126,7 +140,7 @@ export class DhcpClients {
     if (family === 6) this.deps.onDhcp6(link);
     const exchange = (listener: Listener) =>
       family === 4
-        ? new Dhcp4Exchange(link, this.deps, listener)
+        ? new Dhcp4Exchange(link, { ...this.deps, hostname: () => this.#hostname }, listener)
         : new Dhcp6Exchange(link, this.deps, listener);
     const onLease = (lease: Lease | undefined) => {
       managed.lease = lease;

@@ -59,6 +59,29 @@ rootTest("networkd uses the time servers and the host name of DHCPv6", async () 
   assert.equal(await networkd.hostname(), "six");
 }, missing);
 
+rootTest(
+  "networkd tells the DHCP server its host name, and drops the name when it is removed",
+  async () => {
+    await using cable = await Cable.create();
+    const server = await cable.dnsmasq("--dhcp-range=10.5.0.50,10.5.0.50,255.255.255.0,1h");
+    const hasAcknowledged = (name: string) =>
+      until(() => Promise.resolve(new RegExp(`DHCPACK.* ${name}$`, "m").test(server.log)));
+    const networkd = await cable.networkd({ network: { hostname: "first.own.test" } });
+    await hasAcknowledged("first");
+    await until(async () => (await cable.addresses()).length > 0);
+
+    await networkd.line({ network: { hostname: "second" } });
+    await hasAcknowledged("second");
+
+    // Without the server, only the lease could bring the name back.
+    await until(() => Promise.resolve(networkd.log.match(/leased 10/g)?.length === 2));
+    await server.end();
+    await networkd.line({ network: {} });
+    await until(async () => await networkd.hostname() === "talos-10-5-0-50");
+  },
+  missing,
+);
+
 Deno.test("decideNames() searches the domains of all leases, and notes what it leaves out", () => {
   const servers = ["10.5.0.1", "10.5.0.2", "10.5.0.3", "10.5.0.4"];
   const leases = new Map([

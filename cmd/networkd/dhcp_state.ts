@@ -37,6 +37,8 @@ export type DhcpEvent =
   /** The link came up. `address` is a previous one to ask for first. */
   | { readonly type: "start"; readonly address?: string }
   | { readonly type: "timer" }
+  /** The server has to learn something new, such as the host name. */
+  | { readonly type: "renew" }
   | { readonly type: "response"; readonly response: DhcpResponse }
   /** Another host uses the address. */
   | { readonly type: "conflict" }
@@ -115,6 +117,10 @@ export function advance(state: DhcpState, event: DhcpEvent, clock: DhcpClock): D
       return start(state, event.address, clock);
     case "timer":
       return clock.nowMs < state.wakeMs ? { state, effects: [] } : timer(state, clock);
+    case "renew":
+      return state.name === "bound" || state.name === "renewing"
+        ? renew(state.lease, clock)
+        : { state, effects: [] };
     case "response":
       return receive(state, event.response, clock);
     case "conflict":

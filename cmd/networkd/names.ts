@@ -81,12 +81,9 @@ export function decideNames(
   const inUse = interfaces.flatMap(({ dhcp, link }) => dhcp ? leases.get(link.index) ?? [] : []);
   const { address, awaitsLease } = mainAddress(interfaces, leases, settings, progress);
   const addresses = interfaces.flatMap((plan) => addressesOf(plan, leases));
-  const configured = [
-    settings.network.hostname,
-    hostnameArgument(settings.cmdline),
-    ...boot.map(({ hostname }) => hostname),
-    settings.network.platformHostname,
-  ].find((name) => name !== undefined && isName(name, faults));
+  const configured = [...writtenNames(settings), settings.network.platformHostname].find((name) =>
+    name !== undefined && isName(name, faults)
+  );
   const leasedName = configured === undefined
     ? leasedHostName(interfaces, leases, former, progress, faults)
     : undefined;
@@ -153,6 +150,23 @@ export function decideNames(
     faults,
     notes,
   };
+}
+
+/** Returns the host names in the configuration and in the kernel arguments, by precedence. */
+function writtenNames({ network, cmdline }: Settings): (string | undefined)[] {
+  const boot = ipArguments(cmdline).valid.map(({ hostname }) => hostname);
+  return [network.hostname, hostnameArgument(cmdline), ...boot];
+}
+
+/** Returns the name that DHCPv4 servers get for their DNS. They add their own domain. */
+export function announcedName(settings: Settings): string | undefined {
+  const name = writtenNames(settings).find((name) => name !== undefined && isName(name, []));
+  return name === undefined ? undefined : firstLabel(name);
+}
+
+/** Returns a host name without its domain. */
+export function firstLabel(name: string): string {
+  return name.replace(/\..*/s, "");
 }
 
 /**

@@ -13,7 +13,7 @@ import {
   unusedPlans,
 } from "./interface_plan.ts";
 import { linkNamesRecord, renames } from "./link_names.ts";
-import { NameserverChecks } from "./names.ts";
+import { announcedName, NameserverChecks } from "./names.ts";
 import { EndpointNames, tunnelChanges } from "./wireguard.ts";
 import { OriginalMtus } from "./mtus.ts";
 import { networkPlan } from "./network_plan.ts";
@@ -302,7 +302,7 @@ export class Networkd {
     // networkd may have configured an interface before the settings said to ignore it.
     const early = now.links.filter(({ index }) => this.#seen.has(index));
     const managed = this.#mtus.plan([...interfaces, ...unusedPlans(settings, early)]);
-    this.#clients.sync(managed, now);
+    this.#clients.sync(managed, now, announcedName(settings));
     const loopback = now.links.find(({ type }) => type === ARPHRD.LOOPBACK)?.index;
     const interrupted = interruptedLinks(virtual.changes, now.links);
     const plan = networkPlan(
