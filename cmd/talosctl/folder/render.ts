@@ -73,7 +73,14 @@ export function renderNode(folder: Sources, node: FolderNode, options: RenderOpt
     TalosVersion: node.talosVersion,
     SchematicID: node.schematicId,
     Data: folder.data,
-    Node: { Host: node.host, IP: node.ip, Role: node.role, Data: node.data },
+    Node: {
+      Host: node.host,
+      IP: node.ip,
+      Role: node.role,
+      Data: node.data,
+      // topf asks the node. Here a folder renders the same with and without its cluster.
+      RuntimeData: { TalosVersion: node.talosVersion },
+    },
   };
   const operations = folder.patches.flatMap(({ path, text }) =>
     inFile(

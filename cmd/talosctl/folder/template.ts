@@ -6,6 +6,7 @@ import {
   FUNCTIONS,
   type Functions,
   isTrue,
+  OTHER_WORDS,
   print,
   VARIADIC,
 } from "./template_functions.ts";
@@ -26,17 +27,8 @@ export interface TemplateContext {
   readonly secrets: TemplateSecrets;
 }
 
-/**
- * The words that an error message may quote: the actions and functions of Go, and common functions
- * of Sprig. Any other text can be part of a secret that contains `{{`.
- */
-const KNOWN_WORDS = new Set(
-  `if else end with range define template block break continue len slice print println lt le gt ge
-  add sub mul div mod max min int toString atoi upper lower title trim trimPrefix trimSuffix replace
-  contains hasPrefix hasSuffix join split squote cat substr trunc list dict get keys first has until
-  empty coalesce ternary required include tpl b64dec sha256sum toJson fromJson fromYaml expandenv
-  regexMatch regexReplaceAll semverCompare now date uuidv4 randAlphaNum vals`.split(/\s+/),
-);
+/** The words that an error message may quote. */
+const KNOWN_WORDS = new Set([...Object.keys(FUNCTIONS), ...OTHER_WORDS]);
 
 function unexpected(token: string): Error {
   const isHarmless = KNOWN_WORDS.has(token) || /^(\W|}}|:=)$/.test(token);
@@ -213,6 +205,8 @@ class Compiler {
       const value = literal(token);
       return () => value;
     }
+    // Go calls a function without arguments in this place, as in `default list .Data.disks`.
+    if (token === "list") return () => [];
     if (!/^[($.]/.test(token)) throw unexpected(token);
     const inner = token === "(" ? this.#pipeline() : undefined;
     if (inner && !this.#tokens[0]?.startsWith(")")) this.expect(")");

@@ -1,8 +1,10 @@
 /** The values of templates, and the functions of Go and Sprig that they can call. */
+import { isDeepStrictEqual } from "node:util";
 import { stringify } from "yaml";
 import { childOf } from "$lib/config/edit/merge.ts";
 import { isMapping } from "$lib/config/mod.ts";
 import { base64 } from "$lib/text/mod.ts";
+import { semverCompare } from "./template_versions.ts";
 
 /** Template functions by name. Each requires the parameters that it declares before `...`. */
 export type Functions = Readonly<Record<string, (...args: unknown[]) => unknown>>;
@@ -37,6 +39,7 @@ function typed<T>(type: string): (value: unknown) => T {
 
 const text = typed<string>("string");
 const number = typed<number>("number");
+const boolean = typed<boolean>("boolean");
 const list = typed<unknown[]>("list");
 
 function isNil(value: unknown): boolean {
@@ -87,6 +90,39 @@ function indent(width: unknown, value: unknown): string {
   return text(value).replace(/^/gm, " ".repeat(number(width)));
 }
 
+/** Escapes the characters of HTML, as Go's JSON encoder does. */
+function toJson(value: unknown): string {
+  return toRawJson(value).replace(/[<>&]/g, (found) => `\\u00${found.charCodeAt(0).toString(16)}`);
+}
+
+/** Returns the length of a list or a map, or the number of bytes in a string. */
+function length(value: unknown): number {
+  if (typeof value === "string") return new TextEncoder().encode(value).length;
+  return isMapping(value) ? Object.keys(value).length : list(value).length;
+}
+
+/** As in Sprig, a single value counts as a list, and missing values are left out. */
+function join(separator: unknown, items: unknown): string {
+  return [items].flat().filter((item) => !isNil(item)).map((item) => print(item))
+    .join(text(separator));
+}
+
+function trimPrefix(prefix: unknown, value: unknown): string {
+  const whole = text(value);
+  return whole.startsWith(text(prefix)) ? whole.slice(text(prefix).length) : whole;
+}
+
+function trimSuffix(suffix: unknown, value: unknown): string {
+  const whole = text(value);
+  return whole.endsWith(text(suffix)) ? whole.slice(0, whole.length - text(suffix).length) : whole;
+}
+
+/** As in Helm, `false` and 0 are values. */
+function required(message: unknown, value: unknown): unknown {
+  if (isNil(value) || value === "") throw new Error(text(message));
+  return value;
+}
+
 /**
  * The functions of templates. `and`, `or` and `env` are defined elsewhere: the first two do not
  * evaluate all their arguments, and `env` needs the list of allowed variables.
@@ -111,7 +147,53 @@ export const FUNCTIONS: Functions = {
   splitList: (separator, value) => text(value).split(text(separator)),
   toYaml: (value) =>
     stringify(JSON.parse(toRawJson(value)), { lineWidth: 0, compat: "yaml-1.1" }).slice(0, -1),
+  required,
+  toJson,
+  join,
+  trimPrefix,
+  trimSuffix,
+  coalesce: (...values) => values.find(isTrue),
+  contains: (part, value) => text(value).includes(text(part)),
+  empty: (value) => !isTrue(value),
+  first: (value) => list(value)[0],
+  has: (wanted, items) => list(items ?? []).some((item) => isDeepStrictEqual(item, wanted)),
+  hasPrefix: (prefix, value) => text(value).startsWith(text(prefix)),
+  hasSuffix: (suffix, value) => text(value).endsWith(text(suffix)),
+  len: length,
+  list: (...items) => items,
+  lower: (value) => text(value).toLowerCase(),
+  replace: (from, to, value) => text(value).replaceAll(text(from), () => text(to)),
+  semverCompare: (constraint, version) => semverCompare(text(constraint), text(version)),
+  ternary: (ifTrue, ifFalse, condition) => boolean(condition) ? ifTrue : ifFalse,
+  toString: (value: unknown) => print(value),
+  trim: (value) => text(value).trim(),
+  upper: (value) => text(value).toUpperCase(),
 };
 
 /** The functions that accept more arguments than they require. */
-export const VARIADIC = ["and", "eq", "index", "or", "printf"];
+export const VARIADIC = ["and", "coalesce", "eq", "index", "list", "or", "printf"];
+
+/**
+ * The other actions and functions of Go, Sprig and Helm, which an error message may quote. Any
+ * other text can be part of a secret that contains `{{`.
+ */
+export const OTHER_WORDS: readonly string[] = `if else end with range define template block break
+  continue call html js urlquery slice print println lt le gt ge include tpl vals lookup
+  abbrev abbrevboth camelcase cat initials kebabcase nospace plural repeat shuffle snakecase squote
+  substr swapcase title trimAll trimall trunc untitle wrap wrapWith split splitn sortAlpha toStrings
+  regexMatch regexFind regexFindAll regexReplaceAll regexReplaceAllLiteral regexSplit regexQuoteMeta
+  add add1 addf add1f sub subf mul mulf div divf mod max maxf min minf biggest ceil floor round
+  int int64 float64 atoi toDecimal seq until untilStep all any compact
+  append push prepend concat rest initial reverse uniq without chunk tuple
+  dict get set unset dig keys values pick omit pluck merge mergeOverwrite deepCopy deepEqual
+  fromJson toPrettyJson fromYaml toToml fromToml b64dec b32enc b32dec
+  kindIs kindOf typeIs typeIsLike typeOf semver urlParse urlJoin expandenv getHostByName
+  base dir ext clean isAbs osBase osDir osExt osClean osIsAbs
+  sha1sum sha256sum sha512sum adler32sum bcrypt htpasswd derivePassword encryptAES decryptAES
+  genPrivateKey genCA genCAWithKey genSelfSignedCert genSignedCert buildCustomCert
+  now ago date dateInZone dateModify duration durationRound htmlDate toDate unixEpoch
+  uuidv4 randAlpha randAlphaNum randAscii randBytes randInt randNumeric
+  mustAppend mustCompact mustDeepCopy mustFirst mustFromJson mustHas mustInitial mustLast mustMerge
+  mustMergeOverwrite mustPrepend mustRegexFind mustRegexFindAll mustRegexMatch mustRegexReplaceAll
+  mustRegexSplit mustRest mustReverse mustSlice mustToJson mustToPrettyJson mustToRawJson mustUniq
+  mustWithout`.split(/\s+/);

@@ -2,10 +2,13 @@
 import type { Functions } from "./template_functions.ts";
 
 /**
- * The functions that cannot disguise a secret. They return a boolean, or an unchanged argument, or
- * an unchanged part of one.
+ * The functions that cannot disguise a secret. They return a boolean, a length, unchanged
+ * arguments, or an unchanged part of one.
  */
-const UNCHANGING = new Set(["default", "eq", "hasKey", "index", "last", "ne", "not"]);
+const UNCHANGING = new Set([
+  ...["default", "eq", "hasKey", "index", "last", "ne", "not"],
+  ...["coalesce", "first", "len", "list", "required", "ternary"],
+]);
 
 /** A shorter secret is hidden only as a whole word, so it may be missed inside a longer result. */
 const RECOGNIZABLE_LENGTH = 6;

@@ -34,6 +34,8 @@ a ⏎ {{- .s -}} ⏎ b {{-3}} {{- /* "c⏎ */ -}} d {{/* }} */}} e⏎
 {{ and .e .none }}{{ or .s .none }}{{ or .e .f }}{{ and 1 2 }}{{ not .o }}{{ .s | and 1 }}
 {{ eq .s "x" "a.b" }}{{ ne 1 2 }}{{ .s | eq "a.b" | not }}{{ eq .z nil }}
 {{ printf "%s %q %03d %-3s| %2x %v %q %%" .s .s 7 "a" 10 .m .l }}{{ .s | printf "%s/%s" "a" }}
+{{ len .l }}{{ len .m }}{{ len "ä" }}
+{{ len .n }}
 {{ .none }}
 {{ .s.x }}
 {{ .z.x }}
@@ -78,8 +80,66 @@ Deno.test("renderTemplate() has functions of Sprig", () => {
   assert.equal(render("m: {{- toYaml .m | nindent 2 }}"), 'm:\n  a:\n    - true\n  b: "1"');
 });
 
+Deno.test("renderTemplate() has functions for strings and lists, with Sprig's order of arguments", () => {
+  for (
+    const [source, result] of Object.entries({
+      '{{ .s | trimPrefix "a" | trimSuffix "b" }}{{ trimSuffix "" .s }}': ".a.b",
+      '{{ " aB " | trim | upper }}{{ lower "aB" }}{{ .s | replace "." "$&" }}': "ABaba$&b",
+      '{{ contains "." .s }} {{ hasPrefix "b" .s }} {{ hasSuffix "b" .s }}': "true false true",
+      '{{ list 1 .z "a" | join "," }} {{ first .l }} {{ has "y" .l }}': "1,a x true",
+      '{{ coalesce .e .z .s }} {{ empty .o }} {{ .f | ternary "a" "b" }}': "a.b true b",
+      '{{ toString .n | quote }} {{ toJson (list "<") }}': '"2" ["\\u003c"]',
+      "{{ .z | default list | len }}": "0",
+    })
+  ) assert.equal(render(source), result, source);
+});
+
+Deno.test("renderTemplate() fails with the message of required only for a missing or empty value", () => {
+  assert.equal(
+    render('{{ required "Set it" (env "NAME") }} {{ .f | required "a" }}'),
+    "value false",
+  );
+  assert.throws(() => render('{{ required "Set X" (env "X") }}'), /line 1: required: Set X$/);
+  assert.throws(() => render('{{ index .m "c" | required "Set c" }}'), /required: Set c$/);
+});
+
+Deno.test("renderTemplate() hides a secret that a function has changed", () => {
+  const secrets = new TemplateSecrets(["v-hunter-2"]);
+  const source = '{{ required "a" . | upper }} {{ trimPrefix "v-" . }} {{ replace "-" "_" . }}';
+  const words = renderTemplate(source, "v-hunter-2", { ...context, secrets }).split(" ");
+  assert.deepEqual(words.filter((word) => secrets.hidden.has(word)).length, 3);
+});
+
+Deno.test("renderTemplate() compares versions", () => {
+  for (
+    const [constraint, version, result] of [
+      [">= 1.14.0-0", "v1.14.0-beta.1", true],
+      [">=1.14.0-0", "1.13.9", false],
+      [">=1.13.0", "1.14.0-beta.1", false],
+      [">1.14.0-beta.2", "1.14.0-beta.10", true],
+      [">=1.12, <1.14", "1.13.2", true],
+      ["<1.12 || >1.13", "1.13.2", false],
+      ["<=1.13", "1.13.2", true],
+      ["1.13.x", "1.13.2", true],
+      ["!=1.13.2", "1.13.2+build", false],
+      ["~1.13.1", "1.14.0", false],
+      ["^1.13.1", "1.14.0", true],
+      ["^0.5", "0.6.0", false],
+      ["1.12 - 1.13", "1.13.2", true],
+    ] as const
+  ) {
+    const source = `{{ semverCompare "${constraint}" "${version}" }}`;
+    assert.equal(render(source), String(result), source);
+  }
+  assert.throws(() => render('{{ semverCompare ">1" .e }}'), /expected a version such as/);
+  assert.throws(() => render('{{ semverCompare "new" "1.0.0" }}'), /expected a condition/);
+});
+
 Deno.test("renderTemplate() names the line and the cause of an error", () => {
-  assert.throws(() => render("\n{{ .s | upper }}\n"), /line 2: "upper" is not supported; use if,/);
+  assert.throws(
+    () => render("\n{{ .s | kebabcase }}\n"),
+    /line 2: "kebabcase" is not supported; use if,/,
+  );
   assert.throws(
     () => render("\n{{ .m.c }}\n{{ 1 }}"),
     /line 2: .m.c: there is no key "c"; it has b, a/,
