@@ -156,8 +156,7 @@ async function dialProxy(
     if (!proxy) return undefined;
     through = `the proxy ${proxy.host}`;
     signal = AbortSignal.timeout(ms);
-    const { readable, writable } = await connectThrough(proxy, name, signal);
-    return Duplex.fromWeb({ readable, writable }) as net.Socket;
+    return await connectThrough(proxy, endpoint, signal) as net.Socket;
   } catch (error) {
     const remedy = `to connect without it, add ${endpoint.host} to NO_PROXY`;
     const reason = signal?.aborted ? `no answer within ${formatDuration(ms)}` : messageOf(error);

@@ -1,20 +1,26 @@
-/** Connections to nodes through an HTTP proxy, as clients in Go make them. */
+/** Connections to nodes through an HTTP or SOCKS5 proxy, as clients in Go make them. */
 import { Buffer } from "node:buffer";
 import { lookup } from "node:dns/promises";
-import { isIP } from "node:net";
+import { once } from "node:events";
+import { connect, isIP } from "node:net";
+import { Duplex } from "node:stream";
 import { unlessAborted } from "$lib/clock/mod.ts";
 import { hostAndPort } from "$lib/codec/ip.ts";
 import { proxyFor } from "$lib/http/proxy.ts";
+import { messageOf } from "$lib/text/mod.ts";
 
 /** The variables `HTTPS_PROXY` and `NO_PROXY`, in upper or lower case. */
 export type ProxyEnvironment = Readonly<Record<string, string | undefined>>;
+
+/** As in Go, the proxy resolves names with both. */
+const SOCKS_PROTOCOLS = ["socks5:", "socks5h:"];
 
 /** Limit for resolving the name of a node, in milliseconds. */
 const LOOKUP_MS = 2_000;
 
 /**
  * Returns the proxy for a server, given as `host:port`. A name also bypasses the proxy if
- * `NO_PROXY` has its address. @throws {Error} if the proxy's protocol is not HTTP
+ * `NO_PROXY` has its address. @throws {Error} if the proxy has another protocol
  */
 export async function proxyOf(
   server: string,
@@ -38,32 +44,60 @@ export async function proxyOf(
   });
   if (direct) return undefined;
   const parsed = URL.parse(proxy);
-  if (parsed?.protocol === "http:") return parsed;
-  throw new Error("HTTPS_PROXY must be a URL with http://");
+  if (parsed && ["http:", ...SOCKS_PROTOCOLS].includes(parsed.protocol)) return parsed;
+  throw new Error("HTTPS_PROXY must be a URL with http:// or socks5://");
 }
 
 async function addressesOf(name: string): Promise<string[]> {
   return (await lookup(name, { all: true })).map(({ address }) => address);
 }
 
-/**
- * Asks a proxy for a connection to `server`, given as `host:port`.
- *
- * @throws {Error} if it refuses
- */
-export async function connectThrough(
-  proxy: URL,
-  server: string,
-  signal: AbortSignal,
-): Promise<Deno.TcpConn> {
-  const connection = await Deno.connect({
-    hostname: proxy.hostname.replace(/^\[|\]$/g, ""),
-    port: Number(proxy.port || 80),
-    signal,
-  });
+/** Asks a proxy for a connection to `server`. @throws {Error} if it refuses */
+export function connectThrough(proxy: URL, server: Server, signal: AbortSignal): Promise<Duplex> {
+  return SOCKS_PROTOCOLS.includes(proxy.protocol)
+    ? connectThroughSocks(proxy, server, signal)
+    : connectThroughHttp(proxy, hostAndPort(server.host, server.port), signal);
+}
+
+interface Server {
+  readonly host: string;
+  readonly port: number;
+}
+
+function hostOf(proxy: URL): string {
+  return proxy.hostname.replace(/^\[|\]$/g, "");
+}
+
+async function connectThroughSocks(proxy: URL, server: Server, signal: AbortSignal) {
+  const { SocksClient } = await import("socks");
+  const address = { host: hostOf(proxy), port: Number(proxy.port || 1080) };
+  const userId = decodeURIComponent(proxy.username);
+  const password = decodeURIComponent(proxy.password);
+  // The library takes no signal, so this function owns the socket.
+  const socket = connect(address);
+  try {
+    await once(socket, "connect", { signal });
+    const connected = SocksClient.createConnection({
+      command: "connect",
+      proxy: { ...address, type: 5, userId, password },
+      destination: { host: server.host, port: server.port },
+      existing_socket: socket,
+    });
+    await unlessAborted(connected, signal);
+    return socket;
+  } catch (error) {
+    socket.destroy();
+    // An error of the library has the password in its fields.
+    throw new Error(messageOf(error));
+  }
+}
+
+async function connectThroughHttp(proxy: URL, server: string, signal: AbortSignal) {
+  const port = Number(proxy.port || 80);
+  const connection = await Deno.connect({ hostname: hostOf(proxy), port, signal });
   try {
     await unlessAborted(requestTunnel(connection, proxy, server), signal);
-    return connection;
+    return Duplex.fromWeb({ readable: connection.readable, writable: connection.writable });
   } catch (error) {
     connection.close();
     throw error;
