@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { check, checkUnless, cString, libc, textUntilNul } from "./libc.ts";
+import { check, checkUnless, cString, keepAlive, libc, textUntilNul } from "./libc.ts";
 
 const c = libc({
   // int open(const char *path, int flags, mode_t mode)
@@ -16,6 +16,12 @@ const c = libc({
   read: { parameters: ["i32", "buffer", "usize"], result: "i64" },
   // ssize_t write(int fd, const void *buf, size_t count)
   write: { parameters: ["i32", "buffer", "usize"], result: "i64" },
+  writeOnThread: {
+    name: "write",
+    parameters: ["i32", "buffer", "usize"],
+    result: "i64",
+    nonblocking: true,
+  },
   // off_t lseek(int fd, off_t offset, int whence)
   lseek: { parameters: ["i32", "i64", "i32"], result: "i64", nonblocking: true },
   // ssize_t getdents64(int fd, void *dirp, size_t count)
@@ -27,6 +33,12 @@ const c = libc({
   // int ioctl(int fd, unsigned long request, ...)
   ioctlNumber: { name: "ioctl", parameters: ["i32", "u64", "i64"], result: "i32" },
   ioctlBuffer: { name: "ioctl", parameters: ["i32", "u64", "buffer"], result: "i32" },
+  ioctlOnThread: {
+    name: "ioctl",
+    parameters: ["i32", "u64", "buffer"],
+    result: "i32",
+    nonblocking: true,
+  },
 });
 
 /** Flags of open(2), without those that differ between architectures, such as O_DIRECTORY. */
@@ -116,6 +128,20 @@ export class Fd implements Disposable {
       );
       done += Number(count);
     }
+  }
+
+  /** Writes once on another thread, and returns the number of bytes. */
+  async writeAsync(bytes: Uint8Array<ArrayBuffer>): Promise<number> {
+    const count = await c.symbols.writeOnThread(this.number, bytes, BigInt(bytes.length));
+    keepAlive(bytes);
+    return Number(check("write", count, this.subject));
+  }
+
+  /** Like `ioctl`, on another thread, for a request that waits for a device. */
+  async ioctlAsync(name: string, request: number, argument: BufferSource): Promise<number> {
+    const result = await c.symbols.ioctlOnThread(this.number, BigInt(request), argument);
+    keepAlive(argument);
+    return check(`ioctl ${name}`, result, this.subject);
   }
 
   /** Calls ioctl(2) with a number or a struct. Errors contain `name`. */

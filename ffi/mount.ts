@@ -1,5 +1,6 @@
 /**
- * Mounting and unmounting filesystems, changing the root directory, free space, and growing XFS.
+ * Mounting and unmounting filesystems, changing the root directory, free space, trimming, and
+ * growing XFS.
  *
  * @module
  */
@@ -227,6 +228,25 @@ export function filesystemSpace(path: string): FilesystemSpace {
     freeFiles: number(STATFS.freeFiles),
     readOnly: (number(STATFS.flags) & 1) !== 0,
   };
+}
+
+/** The request of linux/fs.h. Its struct has the start, the length and the smallest extent. */
+const FITRIM = 0xc0185879;
+
+/**
+ * Discards the unused blocks in a range of the filesystem at `target`, and returns their size.
+ *
+ * @throws {SyscallError} EOPNOTSUPP if the device cannot discard blocks
+ */
+export async function trimRange(
+  target: string,
+  startBytes: number,
+  lengthBytes: number,
+): Promise<number> {
+  using fd = Fd.open(target);
+  const range = BigUint64Array.of(BigInt(startBytes), BigInt(lengthBytes), 0n);
+  await fd.ioctlAsync("FITRIM", FITRIM, range);
+  return Number(range[1]);
 }
 
 /** Requests of the kernel's xfs_fs.h, and byte offsets in their structs. */

@@ -67,6 +67,11 @@ export class NetlinkSocket implements Disposable {
     }
   }
 
+  /** Like `send`, on another thread. The kernel carries out a request before the call returns. */
+  async sendAsync(bytes: Uint8Array<ArrayBuffer>): Promise<void> {
+    await this.fd.writeAsync(bytes);
+  }
+
   /**
    * Returns the next datagram from the kernel, with one or more messages, or undefined when there
    * is none.

@@ -50,6 +50,13 @@ export {
   urlHost,
 } from "./ip.ts";
 export {
+  type CardGroup,
+  cardNumber,
+  type CardValues,
+  EthtoolClient,
+  WAKE_MODES,
+} from "./ethtool.ts";
+export {
   AF,
   decodeAttributes,
   decodeErrno,

@@ -23,6 +23,8 @@ import {
 /** A netlink socket. */
 export interface RequestSocket {
   send(bytes: Uint8Array<ArrayBuffer>): void;
+  /** Sends without blocking the thread of the caller. */
+  sendAsync?(bytes: Uint8Array<ArrayBuffer>): Promise<void>;
   tryReceive(): Uint8Array | undefined;
 }
 
@@ -63,6 +65,23 @@ export class NetlinkClient {
   request(request: NetlinkRequest, ignored: readonly string[] = []): NetlinkMessage[] {
     const { type, flags = 0, payload, what } = request;
     const sequence = this.#send(type, NLM_F.REQUEST | NLM_F.ACK | flags, payload);
+    return this.#untilAcknowledged(sequence, what, ignored);
+  }
+
+  /** Like `request`, for one that waits for a driver. Only one may run at a time. */
+  async requestAsync(
+    request: NetlinkRequest,
+    ignored: readonly string[] = [],
+  ): Promise<NetlinkMessage[]> {
+    if (!this.socket.sendAsync) return this.request(request, ignored);
+    const { type, flags = 0, payload, what } = request;
+    const sequence = this.#nextSequence();
+    const message = { type, flags: NLM_F.REQUEST | NLM_F.ACK | flags, sequence, payload };
+    await this.socket.sendAsync(encodeMessage(message));
+    return this.#untilAcknowledged(sequence, what, ignored);
+  }
+
+  #untilAcknowledged(sequence: number, what: string, ignored: readonly string[]): NetlinkMessage[] {
     const messages: NetlinkMessage[] = [];
     for (const message of this.#answers(sequence, what)) {
       if (message.type !== NLMSG.ERROR) {
@@ -96,10 +115,15 @@ export class NetlinkClient {
     }
   }
 
-  #send(type: number, flags: number, payload: Uint8Array): number {
+  #nextSequence(): number {
     // Drop late responses to earlier requests.
     for (let stale = 0; stale < ANSWER_LIMIT && this.socket.tryReceive(); stale++);
-    const sequence = this.#sequence = (this.#sequence + 1) >>> 0;
+    this.#sequence = (this.#sequence + 1) >>> 0;
+    return this.#sequence;
+  }
+
+  #send(type: number, flags: number, payload: Uint8Array): number {
+    const sequence = this.#nextSequence();
     this.socket.send(encodeMessage({ type, flags, sequence, payload }));
     return sequence;
   }
