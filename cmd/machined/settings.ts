@@ -1,5 +1,7 @@
 /** The settings of a node. The controllers in controllers.ts apply those of Kubernetes. */
 import { environmentSetting } from "./settings/environment.ts";
+import { ethernetSetting, kernelEthtool } from "./settings/ethernet.ts";
+import { EthernetCards } from "./settings/ethernet_cards.ts";
 import { filesSetting } from "./settings/files.ts";
 import { firewallSetting, loopbackSetting } from "./settings/firewall.ts";
 import { modulesSetting } from "./settings/kernel_modules.ts";
@@ -50,6 +52,12 @@ export function nodeSettings(machine: Machine, parts: Parts): Setting[] {
     parts.metrics.setting,
     machine.backups.setting,
     networkSetting(daemonInputs.network, runtime.network, stableName),
+    ethernetSetting({
+      cards: new EthernetCards(kernelEthtool(), log),
+      cmdline: host.cmdline,
+      network: runtime.network,
+      links,
+    }),
     firewallSetting({ ...host, isLoaded: daemonInputs.firewall, network: runtime.network }),
     loopbackSetting(host),
     sharedAddressesSetting(etcd.sharedAddresses),

@@ -25,6 +25,12 @@ export const CONFIG_PROBLEMS = {
     failsTrial: true,
     isMinor: true,
   },
+  "config.ethernetRefused": {
+    summary: "A network card does not have a configured setting",
+    remedy: "correct or remove it in EthernetConfig or machine.network.ethernet",
+    // It fails no trial: machines with different cards share one patch, and v0.4.0 ignored it.
+    isMinor: true,
+  },
   "config.moduleRefused": {
     summary: "A kernel module is not loaded as configured",
     remedy: "correct or remove it in machine.kernel.modules",

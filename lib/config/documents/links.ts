@@ -12,6 +12,7 @@ import {
   type Value,
   word,
 } from "../schema/builder.ts";
+import { ethernet as ethernetSchema } from "../schema/ethernet.ts";
 import { bond as bondSchema, wireguard as wireguardSchema } from "../schema/network.ts";
 import {
   DocumentError,
@@ -249,6 +250,16 @@ const vip = documentKind(
   },
 );
 
+const ethernet: DocumentKind = {
+  ...documentKind(
+    "EthernetConfig",
+    { name: single(text), ...ethernetSchema.fields },
+    (draft, { name = "", features, rings, channels, wakeOnLan }) =>
+      draft.set(["machine", "network", "ethernet", name], { features, rings, channels, wakeOnLan }),
+  ),
+  isIndependent: true,
+};
+
 /** The kinds of this file. Each can refer to the names of those before it. */
 export const LINK_KINDS: readonly DocumentKind[] = [
   alias,
@@ -261,4 +272,5 @@ export const LINK_KINDS: readonly DocumentKind[] = [
   dhcpKind("DHCPv4Config", "ipv4"),
   dhcpKind("DHCPv6Config", "ipv6"),
   vip,
+  ethernet,
 ];

@@ -96,8 +96,14 @@ export function mergeDocuments(
       found.unsupported.push(findingAt(error.key, error.message));
     }
   }
-  const isUsable = found.errors.length + found.unsupported.length === 0;
+  const isUsable = found.errors.length === 0 &&
+    found.unsupported.every(({ path }) => isIndependent(file.documents[Number(path[1])]));
   return isUsable ? { ...found, raw: draft.config, origins } : unmerged();
+}
+
+function isIndependent(document: Document | undefined): boolean {
+  const name = isMap(document?.contents) ? document.contents.get("kind") : undefined;
+  return KINDS.some(({ kind, isIndependent }) => kind === name && isIndependent);
 }
 
 /** Returns errors that keep a node from creating its volumes without the encryption in the file. */

@@ -310,3 +310,26 @@ Deno.test("parseConfig() keeps the routePriority of an address", () => {
   const { machine } = parseConfig(file([["LinkConfig", { name: "eth0", addresses }]])).config!;
   assert.deepEqual(machine.network?.interfaces?.[0]?.routePriorities, { "10.0.0.2/24": 70 });
 });
+
+const OFFLOADS = {
+  features: { "rx-gro": false },
+  rings: { "rx": 4096, "tx-push": false },
+  channels: { combined: 0 },
+  wakeOnLan: [],
+};
+
+Deno.test("parseConfig() merges an EthernetConfig, and encodeConfig() keeps its empty values", () => {
+  const parsed = parseConfig(file([["EthernetConfig", { name: "eno1", ...OFFLOADS }]]));
+  assert.deepEqual([parsed.warnings, parsed.unsupported], [[], []]);
+  assert.deepEqual(parsed.config?.machine.network?.ethernet, { eno1: OFFLOADS });
+  assert.deepEqual(parseConfig(encodeConfig(parsed.config!)).config, parsed.config);
+});
+
+Deno.test("repairConfig() keeps the other documents of a saved file with an invalid EthernetConfig", () => {
+  const parsed = parseConfig(file([
+    ["EthernetConfig", { name: "eno1", wakeOnLan: ["g"] }],
+    ["HostnameConfig", { hostname: "kept" }],
+  ]));
+  assert.match(validateConfig(parsed, MODE).errors[0]?.message ?? "", /expected one of phy, /);
+  assert.deepEqual(repairConfig(parsed, MODE).config?.machine.network, { hostname: "kept" });
+});

@@ -18,6 +18,7 @@ import {
   word,
 } from "./builder.ts";
 import { CONTROL_PLANE } from "./cluster.ts";
+import { ethernet } from "./ethernet.ts";
 import { firewall } from "./firewall.ts";
 
 /** `REPLACE-THIS-WITH-YOUR-OWN-KEY!!` in base64. */
@@ -362,6 +363,10 @@ export const network = object("NetworkConfig", "The network of the machine.", {
   linkAliases: optional(list(linkAlias), {
     doc: "Further names for cards. `LinkAliasConfig` sets them, too.",
     effect: now(...WITH_ADDRESS),
+  }),
+  ethernet: optional(map("name", ethernet), {
+    doc:
+      "Offloads, rings, channels and wake on LAN, by the name of a card. `EthernetConfig` sets them, too.\nA value that is removed returns to what it was.",
   }),
   nameservers: optional(list(scalar(text)), {
     doc: "The name servers. The first three are used.",
