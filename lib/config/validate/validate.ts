@@ -63,6 +63,7 @@ import {
   wireguardKeys,
 } from "./network_rules.ts";
 import { HOST_RULES } from "./host_rules.ts";
+import { NETWORK_DEFAULT_RULES } from "./network_default_rules.ts";
 import { staticPods } from "./pod_rules.ts";
 import { knownFlags } from "./program_rules.ts";
 import { unusedServiceSettings } from "./service_rules.ts";
@@ -212,6 +213,7 @@ export const RULES: readonly Rule[] = [
   withoutEffect,
   unusedServiceSettings,
   defaults,
+  ...NETWORK_DEFAULT_RULES,
 ];
 
 /** Returns line and column of a setting, in the document that it comes from. */
