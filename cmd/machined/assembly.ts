@@ -33,6 +33,7 @@ import { nodeContainers } from "./containers/containers.ts";
 import { BootLogs } from "./disk/boot_logs.ts";
 import { findOwnBootloader } from "./disk/bootloader.ts";
 import { nodeDisks } from "./disk/disks.ts";
+import { Trimmer } from "./disk/trim.ts";
 import { Volumes } from "./disk/volumes.ts";
 import { volumesDeps } from "./disk/volumes_setting.ts";
 import { type NodeRuntime, nodeRuntime } from "./runtime.ts";
@@ -236,6 +237,7 @@ export async function assemble(
     runtime,
     identity,
     volumes: new Volumes(() => volumesDeps(nodeDisks(machine), machine.host)),
+    trimmer: new Trimmer({ clock: systemClock, log, seed: Deno.hostname }),
     containers,
     podSpecs,
     controlPlane: new ControlPlaneSwitch({ state: runtime.state, cri: containers.cri, log }),

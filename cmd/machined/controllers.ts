@@ -129,6 +129,8 @@ export function nodeControllers(machine: Machine, parts: Parts): Controller[] {
       log: logs.writer("apid"),
     }),
     bootLogsController(machine.bootLogs),
+    // The filesystems of a container belong to its host.
+    ...host.platform.has.disks ? [machine.trimmer.controller()] : [],
     loggingController({
       logs,
       kmsg: parts.kmsg,

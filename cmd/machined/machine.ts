@@ -7,6 +7,7 @@ import type { Setting, Settings } from "./settings/setting.ts";
 import type { ConfigStore } from "./config/store.ts";
 import type { Containers } from "./containers/containers.ts";
 import type { BootLogs } from "./disk/boot_logs.ts";
+import type { Trimmer } from "./disk/trim.ts";
 import type { Volumes } from "./disk/volumes.ts";
 import type { EtcdParts } from "./etcd/access.ts";
 import type { Backups } from "./etcd/backups.ts";
@@ -56,6 +57,7 @@ export interface Machine {
   /** Undefined outside of clouds. */
   readonly metadata?: Metadata | undefined;
   readonly volumes: Volumes;
+  readonly trimmer: Trimmer;
   readonly containers: Containers;
   readonly podSpecs: PodSpecs;
   /** Stops the pods of the control plane while its etcd member belongs to no cluster. */

@@ -22,6 +22,8 @@ function equals(expected: unknown): Condition {
   return (value) => isDeepStrictEqual(value, expected);
 }
 
+const TRIM_STEPS = { chunkDelay: always, chunkSize: always, minLength: always };
+
 /** Fields that may be ignored, by the name of their object in the schema. */
 const HARMLESS_FIELDS: Readonly<Record<string, Readonly<Record<string, Condition>>>> = {
   MachineSection: {
@@ -49,9 +51,11 @@ const HARMLESS_FIELDS: Readonly<Record<string, Readonly<Record<string, Condition
   TimeConfig: { bootTimeout: always },
   RegistryMirrorConfig: { overridePath: always },
   EncryptionConfig: { blockSize: always, keySize: always },
-  ExistingVolumeConfigDocument: { scrub: always, trim: always },
-  UserVolumeConfigDocument: { mount: always, scrub: always, trim: always },
-  VolumeConfigDocument: { mount: always, scrub: always, trim: always },
+  ExistingVolumeConfigDocument: { scrub: always },
+  UserVolumeConfigDocument: { mount: always, scrub: always },
+  VolumeConfigDocument: { mount: always, scrub: always },
+  FilesystemTrimConfigDocument: TRIM_STEPS,
+  VolumeTrim: TRIM_STEPS,
   APIServerConfig: { disablePodSecurityPolicy: always },
   DHCPv4ConfigDocument: { clientIdentifier: equals("none") },
   TimeSyncConfigDocument: { bootTimeout: always },
@@ -148,10 +152,8 @@ export function mayIgnoreKey(unknown: UnknownKey): boolean {
 const HARMLESS_DOCUMENTS: ReadonlySet<string> = new Set([
   "DiscoveryIdentityConfig",
   "DiscoveryServiceConfig",
-  "EthernetConfig",
   "EventSinkConfig",
   "FilesystemScrubConfig",
-  "FilesystemTrimConfig",
   "HTTPProbeConfig",
   "ImageCacheConfig",
   "KubeSpanEndpointsConfig",

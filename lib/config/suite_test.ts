@@ -99,6 +99,12 @@ const ADDED = [
   ...["", ".interval", ".keep", ".recipients", ".s3"].map((end) => `cluster.backup${end}`),
   ...["endpoint", "region", "bucket", "prefix", "virtualHost", "accessKeyId", "secretAccessKey"]
     .map((field) => `cluster.backup.s3.${field}`),
+  ...["", ".<name>.features", ".<name>.wakeOnLan"].map((end) => `machine.network.ethernet${end}`),
+  ...["", ".rx", ".tx", ".other", ".combined"]
+    .map((end) => `machine.network.ethernet.<name>.channels${end}`),
+  ...["", ".rx", ".tx", ".rx-mini", ".rx-jumbo", ".rx-buf-len", ".cqe-size", ".tx-push"]
+    .concat(".rx-push", ".tx-push-buf-len", ".tcp-data-split")
+    .map((end) => `machine.network.ethernet.<name>.rings${end}`),
   "machine.pods",
   "machine.watchdogTimeout",
   "machine.extensionServices",
@@ -125,7 +131,7 @@ const ADDED = [
 
 /** The later settings for storage, which documents/volumes_test.ts covers. */
 const STORAGE =
-  /^machine\.(volumes|kernel|install\.diskSelector|systemDisk.*\.(tpm|lockToState|options))/;
+  /^machine\.(volumes|filesystemTrim|kernel|install\.diskSelector|systemDisk.*\.(tpm|lockToState|options))/;
 
 Deno.test("the schema has exactly the fields of Talos 0.9 and the listed fields of later releases", () => {
   assert.ok(FIELDS.length > 150);

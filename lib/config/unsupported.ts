@@ -28,7 +28,7 @@ function fixedAt(nodeValue: unknown, advice: string): Unsupported {
   return { advice, nodeValue };
 }
 
-/** Returns the row of a feature that is off unless `enabled` is true, whatever its other keys. */
+/** Returns the row of a feature that `enabled: false` turns off, whatever its other keys. */
 function disabledFeature(advice: string): Unsupported {
   const isEquivalent = (value: unknown) => isRecord(value) && fits(value.enabled, false);
   return { advice, nodeValue: { enabled: false }, isEquivalent };
@@ -75,9 +75,11 @@ const DHCP = {
   clientIdentifier: fixedAt("mac", "not supported, it is the hardware address"),
   duidRaw: lacking("not supported, the identifier is from the hardware address"),
 };
-const UPKEEP = {
-  scrub: fixedAt({ enabled: false }, "not supported"),
-  trim: fixedAt({ enabled: false }, "not supported"),
+const UPKEEP = { scrub: disabledFeature("not supported") };
+const TRIM_STEPS = {
+  chunkDelay: lacking("not supported, the node pauses after each part that it trims"),
+  chunkSize: lacking("not supported, the node trims in parts of a few GiB"),
+  minLength: fixedAt(0, "not supported, all unused blocks are trimmed"),
 };
 const RESOURCES = fixedAt({ requests: {}, limits: {} }, "not supported");
 const BOOT_TIMEOUT = lacking("not supported");
@@ -139,7 +141,7 @@ export const UNSUPPORTED_FIELDS: Readonly<Record<string, Fields>> = {
     },
   },
   EncryptionConfig: {
-    allowDiscards: fixedAt(false, "not supported"),
+    allowDiscards: fixedAt(false, "not supported, encrypted volumes are not trimmed"),
     blockSize: fixedAt(512, "not supported, sectors have 512 bytes"),
     keySize: fixedAt(512, "not supported, keys have 512 bits"),
   },
@@ -151,6 +153,8 @@ export const UNSUPPORTED_FIELDS: Readonly<Record<string, Fields>> = {
     filesystem: fixedAt({ xfs: {} }, "not supported"),
     mount: MOUNT,
   },
+  FilesystemTrimConfigDocument: TRIM_STEPS,
+  VolumeTrim: TRIM_STEPS,
   VolumeFilesystem: { xfs: fixedAt({}, "not supported") },
   APIServerConfig: {
     authorizationConfig: {

@@ -66,6 +66,7 @@ export const NODE_METADATA_FIELDS = [
 
 /** Each of these sections configures one feature, on which nothing else depends. */
 export const SINGLE_PURPOSE_FIELDS = [
+  "machine.filesystemTrim",
   "machine.logging",
   "machine.metrics",
   "cluster.backup",

@@ -31,6 +31,8 @@ export const WITHOUT_EFFECT = {
   "cluster.backup": "it needs a bucket; see backup_test.ts",
   "machine.sysfs": "it needs devices; see boot/devices_test.ts",
   "machine.volumes.existing": "it needs a disk with data; see boot/devices_test.ts",
+  "machine.filesystemTrim": "it needs a disk; see boot/tuning_test.ts",
+  "machine.network.ethernet": "it needs a card; see boot/tuning_test.ts",
   "machine.udev": "it needs devices; see settings/udev_test.ts",
   "machine.kubelet.nodeIP": "it needs a second network",
   "machine.watchdogTimeout": "it needs a watchdog; see guard_test.ts",

@@ -19,6 +19,8 @@ import { monitorCommand } from "../../cmd/talosctl/cluster/saved_machine.ts";
 export interface VirtualDisk {
   readonly path: string;
   readonly serial?: string;
+  /** Set to free the blocks of the file that the node discards. */
+  readonly discards?: true;
 }
 
 export interface VmOptions {
@@ -107,13 +109,16 @@ export class Vm implements AsyncDisposable {
       ...options.adapters ?? ["-device", `virtio-net-pci,netdev=net0${card}`],
       ...["-device", "virtio-rng-pci", "-device", "i6300esb", "-action", "watchdog=reset"],
       ...disks.flatMap((disk, i) => {
-        const { path, serial } = typeof disk === "string" ? { path: disk } : disk;
+        const { path, serial, discards }: VirtualDisk = typeof disk === "string"
+          ? { path: disk }
+          : disk;
+        const discard = discards ? ",discard=unmap" : "";
         const number = serial === undefined ? "" : `,serial=${serial}`;
         return [
           "-drive",
           // Data that the guest has written is in the host's page cache. Only a crash of the host
           // would lose it.
-          `file=${path},format=raw,if=none,id=disk${i},cache=unsafe`,
+          `file=${path},format=raw,if=none,id=disk${i},cache=unsafe${discard}`,
           "-device",
           `virtio-blk-pci,drive=disk${i},bootindex=${1 + i}${number}`,
         ];

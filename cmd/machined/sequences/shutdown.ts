@@ -9,6 +9,7 @@ import { RestartEventSchema } from "$proto/machine/machine_pb.ts";
 import { stopPods, type StopPodsOptions } from "../containers/stop_pods.ts";
 import { nodeDisks } from "../disk/disks.ts";
 import { unmountStatePartition } from "../disk/state.ts";
+import { stopTrimming } from "../disk/trim.ts";
 import {
   unmountEphemeralPartition,
   unmountOverlayFilesystems,
@@ -63,6 +64,7 @@ export function publishRestart(
 export function unmountPhases(machine: Machine): Phase[] {
   const disks = nodeDisks(machine);
   return [
+    { name: "stopTrimming", needs: "disks", tasks: [stopTrimming(machine)] },
     { name: "unmountUser", needs: "disks", tasks: [unmountUserDisks(disks)] },
     { name: "umount", tasks: [unmountOverlayFilesystems(disks), unmountPodMounts(disks)] },
     {

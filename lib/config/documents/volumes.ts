@@ -1,10 +1,11 @@
 /** Documents for volumes. */
-import { text } from "../schema/builder.ts";
-import { existingVolume, rawVolume, userVolume } from "../schema/storage.ts";
+import { duration, text } from "../schema/builder.ts";
+import { existingVolume, rawVolume, userVolume, volumeTrim } from "../schema/storage.ts";
 import type { Encryption } from "../volumes.ts";
-import { DocumentError, type DocumentKind, documentKind, single } from "./kind.ts";
+import { DocumentError, type DocumentKind, documentKind, field, single } from "./kind.ts";
 
 const VOLUMES = ["machine", "volumes"] as const;
+const TRIM = ["machine", "filesystemTrim"] as const;
 
 /** Returns undefined for an empty `encryption`, which in a document means no encryption. */
 function unlessEmpty(encryption: Encryption | undefined): Encryption | undefined {
@@ -13,8 +14,8 @@ function unlessEmpty(encryption: Encryption | undefined): Encryption | undefined
 
 const system = documentKind(
   "VolumeConfig",
-  { name: single(text), ...rawVolume.fields },
-  (draft, { name = "", provisioning, encryption }) => {
+  { name: single(text), ...rawVolume.fields, trim: field(volumeTrim) },
+  (draft, { name = "", provisioning, encryption, trim }) => {
     if (name === "IMAGECACHE") return draft.on.warn(["name"], "ignored, there is no image cache");
     if (name !== "EPHEMERAL" && name !== "STATE") {
       throw new DocumentError(["name"], "expected EPHEMERAL or STATE; use a UserVolumeConfig");
@@ -23,6 +24,10 @@ const system = documentKind(
     else if (Object.keys(provisioning ?? {}).length > 0) {
       throw new DocumentError(["provisioning"], "STATE has a fixed size on the system disk");
     }
+    if (name === "EPHEMERAL") draft.set([...TRIM, "volumes", name], trim, "trim");
+    else if (trim && trim.enabled !== false) {
+      draft.on.warn(["trim"], "ignored, STATE is not trimmed");
+    }
     const path = ["machine", "systemDiskEncryption", name.toLowerCase()];
     draft.set(path, unlessEmpty(encryption), "encryption");
   },
@@ -30,10 +35,11 @@ const system = documentKind(
 
 const user = documentKind(
   "UserVolumeConfig",
-  { name: single(text), ...userVolume.fields },
-  (draft, { name = "", volumeType, provisioning, filesystem, encryption }) => {
+  { name: single(text), ...userVolume.fields, trim: field(volumeTrim) },
+  (draft, { name = "", volumeType, provisioning, filesystem, encryption, trim }) => {
     const volume = { volumeType, provisioning, filesystem, encryption: unlessEmpty(encryption) };
     draft.set([...VOLUMES, "user", name], volume);
+    draft.set([...TRIM, "volumes", `u-${name}`], trim, "trim");
   },
 );
 
@@ -47,10 +53,20 @@ const raw = documentKind(
 
 const existing = documentKind(
   "ExistingVolumeConfig",
-  { name: single(text), ...existingVolume.fields },
-  (draft, { name = "", discovery, mount }) => {
+  { name: single(text), ...existingVolume.fields, trim: field(volumeTrim) },
+  (draft, { name = "", discovery, mount, trim }) => {
     draft.set([...VOLUMES, "existing", name], { discovery, mount });
+    draft.set([...TRIM, "volumes", `e-${name}`], trim, "trim");
   },
 );
 
-export const VOLUME_KINDS: readonly DocumentKind[] = [system, user, raw, existing];
+const trimming: DocumentKind = {
+  ...documentKind(
+    "FilesystemTrimConfig",
+    { interval: single(duration) },
+    (draft, { interval }) => draft.set([...TRIM, "interval"], interval, "interval"),
+  ),
+  isIndependent: true,
+};
+
+export const VOLUME_KINDS: readonly DocumentKind[] = [system, user, raw, existing, trimming];

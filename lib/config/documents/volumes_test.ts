@@ -121,3 +121,16 @@ Deno.test("parseSizeCondition() and parseSizeLimit() read the sizes of Talos 1.x
     [1e9, 10e9, 10e9, 8e9, 9e9, 7.5e9],
   );
 });
+
+Deno.test("parseConfig() merges the interval of trimming, and the exceptions of volumes", () => {
+  const documents = [
+    "FilesystemTrimConfig\ninterval: 168h0m0s",
+    "VolumeConfig\nname: EPHEMERAL\ntrim: {enabled: false}",
+    user(`${ANY_DISK}\ntrim: {interval: 1h}`),
+  ];
+  assert.deepEqual(findings(documents), []);
+  assert.deepEqual(parse(documents).config?.machine.filesystemTrim, {
+    interval: 168 * 3_600_000,
+    volumes: { "EPHEMERAL": { enabled: false }, "u-data": { interval: 3_600_000 } },
+  });
+});

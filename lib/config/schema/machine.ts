@@ -28,7 +28,7 @@ import { KUBELET_FIELDS, NODE_FIELDS } from "./kubernetes.ts";
 import { logging } from "./logging.ts";
 import { network } from "./network.ts";
 import { SERVICE_FIELDS } from "./services.ts";
-import { encryption, installDiskSelector, kernel, volumes } from "./storage.ts";
+import { encryption, filesystemTrim, installDiskSelector, kernel, volumes } from "./storage.ts";
 
 const mirror = object("RegistryMirrorConfig", "The mirrors of a registry.", {
   endpoints: always(list(scalar(text)), {
@@ -462,5 +462,9 @@ export const machine = object("MachineSection", "Settings for this machine.", {
     lasting: "the node replaces keys of its disk",
   }),
   volumes: optional(volumes, { doc: "The size of `/var`, and further volumes." }),
+  filesystemTrim: optional(filesystemTrim, {
+    doc: "Discards unused blocks at intervals. `FilesystemTrimConfig` sets it, too.",
+    effect: now(),
+  }),
   kernel: optional(kernel, { doc: "Kernel modules.", effect: now() }),
 });

@@ -72,6 +72,7 @@ const OWN_PROBES: Readonly<Record<string, readonly ProbeName[]>> = {
   "machine.metrics": NONE,
   "machine.systemDiskEncryption": NONE,
   "machine.volumes": PODS,
+  "machine.filesystemTrim": NONE,
   "machine.kernel": TRAFFIC,
   "cluster.controlPlane": [...CONTROL_PLANE, ...TRAFFIC],
   "cluster.clusterName": NONE,

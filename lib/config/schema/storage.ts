@@ -4,6 +4,7 @@ import {
   always,
   bool,
   diskSize,
+  duration,
   int,
   list,
   map,
@@ -183,6 +184,24 @@ export const volumes = object("VolumesConfig", "The volumes of the machine.", {
   raw: optional(map("name", rawVolume), {
     doc: "Partitions `r-<name>`, as in a `RawVolumeConfig`. Removing one keeps its data.",
     effect: now(),
+  }),
+});
+
+export const volumeTrim = object("VolumeTrim", "The trimming of one volume.", {
+  enabled: optional(scalar(bool), { doc: "Whether to trim it.", default: "true" }),
+  interval: optional(scalar(duration), {
+    doc: "Its own interval.",
+    default: "that of all volumes",
+  }),
+});
+
+export const filesystemTrim = object("FilesystemTrim", "When unused blocks are discarded.", {
+  interval: optional(scalar(duration), {
+    doc: "The interval for `/var`, the volumes and `machine.disks`, such as `168h`.",
+    default: "never",
+  }),
+  volumes: optional(map("id", volumeTrim), {
+    doc: "Exceptions for `EPHEMERAL`, a user volume `u-<name>` or an existing volume `e-<name>`.",
   }),
 });
 
