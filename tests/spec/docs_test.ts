@@ -86,7 +86,7 @@ Deno.test("the files linked in docs/architecture.md define the functions and con
   const named = [...text.matchAll(/`(\w+)(?:\(\))?` in \[[^\]]+\]\(\.\.\/([^)]+)\)/g)];
   assert.ok(named.length >= 10);
   for (const [, name = "", path = ""] of named) {
-    assert.match(await readPage(path), new RegExp(`\\b(function|const) ${name}\\b`), path);
+    assert.match(await readPage(path), new RegExp(`\\b(function|const|class) ${name}\\b`), path);
   }
 });
 
