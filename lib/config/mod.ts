@@ -82,6 +82,15 @@ export { kubePrismPort, kubePrismUrl } from "./kubeprism.ts";
 export { programOptions } from "./kubernetes/options.ts";
 export { lostSettings } from "./kubernetes/upgrade.ts";
 export { parseQuantity, type Taint, taintOf } from "./kubernetes/values.ts";
+export {
+  addedViolations,
+  configuredMinor,
+  downgradeFault,
+  minorOfImage,
+  skewViolations,
+  versionRecordName,
+  versionViolations,
+} from "./kubernetes/version_changes.ts";
 export { KUBERNETES_RELEASES } from "./kubernetes/releases.ts";
 export { configuredEtcd, configuredImages, configuredKubernetes } from "./kubernetes/versions.ts";
 export {

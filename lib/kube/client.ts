@@ -112,6 +112,12 @@ export class KubeClient implements Disposable {
     await withKubeErrors("use the API server", () => this.#http.text("GET", "/readyz", call));
   }
 
+  /** Returns the version of the API server, such as `v1.37.3`. */
+  async version(call: KubeCall = {}): Promise<string> {
+    const read = () => this.#object<{ readonly gitVersion: string }>("GET", "/version", call);
+    return (await withKubeErrors("read the version of the API server", read)).gitVersion;
+  }
+
   /** Returns the labels of each series of one of the API server's metrics. */
   async metric(name: string, call: KubeCall = {}): Promise<Record<string, string>[]> {
     const series: Record<string, string>[] = [];

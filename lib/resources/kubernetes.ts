@@ -18,6 +18,9 @@ export const Manifest = define<ManifestSpec>({
   sensitive: true,
 });
 
+/** ID of the manifest that records the minor version of the API server. */
+export const VERSION_MANIFEST = "12-kubernetes-version";
+
 export interface ManifestStatusSpec {
   readonly manifestsApplied: readonly string[];
 }

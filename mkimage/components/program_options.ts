@@ -1,6 +1,7 @@
 /**
  * Generates the file of a version in `lib/config/kubernetes` from its Go sources: command line
- * flags, feature gates, admission plugins and APIs. Run it in the top folder of the repository.
+ * flags, feature gates, admission plugins, APIs and kinds.
+ * Run it in the top folder of the repository.
  *
  *     deno run -A mkimage/components/program_options.ts 1.37.3    # also updates its Go module
  *     deno run -A mkimage/components/program_options.ts etcd 3.6.17
@@ -87,7 +88,7 @@ type Directories = ReadonlyMap<string, string>;
 /** Downloads the modules of a Kubernetes version, and returns their directories. */
 async function kubernetes(version: string): Promise<Directories> {
   const minor = version.replace(/^1\./, "");
-  const staging = ["apiserver", "component-base", "controller-manager", "cloud-provider"];
+  const staging = ["api", "apiserver", "component-base", "controller-manager", "cloud-provider"];
   return await download([
     ["kubernetes", `k8s.io/kubernetes@v${version}`],
     ...staging.map((name): [string, string] => [name, `k8s.io/${name}@v0.${minor}`]),
@@ -190,6 +191,32 @@ async function apiVersions(version: Directories): Promise<string[]> {
   return found;
 }
 
+/** The function with the release that has introduced a kind. */
+const INTRODUCED = /\(in \*(\w+)\) APILifecycleIntroduced\(\)[^{]*\{\s*return 1, (\d+)/g;
+
+/** Returns the kinds that a minor version has added to an API, as `group/version/Kind`. */
+export function newKindsIn(source: string, apiVersion: string, minor: number): string[] {
+  const group = /\bGroupName\s*=\s*"([\w.-]*)"/.exec(source)?.[1];
+  const prefix = group ? `${group}/${apiVersion}` : apiVersion;
+  return [...source.matchAll(INTRODUCED)]
+    .filter(([, kind = "", since]) => Number(since) === minor && !kind.endsWith("List"))
+    .map(([, kind]) => `${prefix}/${kind}`);
+}
+
+/** Returns the kinds that are stable, and so served by default, for the first time. */
+async function newKinds(directories: Directories, version: string): Promise<string[]> {
+  const minor = Number(version.split(".")[1]);
+  const found: string[] = [];
+  for (const path of await readdir(directories.get("api")!, { recursive: true })) {
+    const apiVersion = /^\w+\/(v\d+)$/.exec(path)?.[1];
+    if (apiVersion === undefined) continue;
+    const files = ["register.go", "zz_generated.prerelease-lifecycle.go"];
+    const source = await sources(directories, files.map((file) => `api/${path}/${file}`));
+    found.push(...newKindsIn(source, apiVersion, minor));
+  }
+  return found;
+}
+
 /** Returns the gates that cannot be changed, with their value, from Kubernetes' list of gates. */
 export function lockedGates(list: string): string[] {
   return list.split(/^- name: /m).slice(1).flatMap((entry) => {
@@ -250,6 +277,7 @@ async function kubernetesFields(version: string): Promise<string[]> {
     `lockedGates: ${listing(lockedGates(list))}`,
     `admissionPlugins: ${listing(pluginsIn(await sources(directories, PLUGINS)))}`,
     `apiVersions: ${listing(await apiVersions(directories))}`,
+    `newKinds: ${listing(await newKinds(directories, version))}`,
   ];
 }
 

@@ -4,6 +4,7 @@ import {
   flagsIn,
   gatesIn,
   lockedGates,
+  newKindsIn,
   pluginsIn,
   typedFlagsIn,
 } from "./program_options.ts";
@@ -61,4 +62,12 @@ import (
   "k8s.io/kubernetes/pkg/apis/batch/v1"
 )`;
   assert.deepEqual(apiVersionsIn(source), ["batch/v1"]);
+});
+
+Deno.test("newKindsIn() returns the kinds that a minor version has added, without their lists", () => {
+  const introduced = (kind: string, minor: number) =>
+    `func (in *${kind}) APILifecycleIntroduced() (major, minor int) {\n\treturn 1, ${minor}\n}\n`;
+  const source = 'const GroupName = "a.k8s.io"\n' +
+    introduced("Old", 34) + introduced("New", 37) + introduced("NewList", 37);
+  assert.deepEqual(newKindsIn(source, "v1", 37), ["a.k8s.io/v1/New"]);
 });

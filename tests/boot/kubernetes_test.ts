@@ -46,6 +46,7 @@ const MANIFESTS = [
   "11-core-dns",
   "11-core-dns-svc",
   "11-kube-config-in-cluster",
+  "12-kubernetes-version",
 ];
 
 /** Directory of the kubelet's static pods. */

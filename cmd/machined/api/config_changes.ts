@@ -16,6 +16,8 @@ import { prepareState } from "../disk/state.ts";
 import { newDiskProblems, sameDiskFault } from "../disk/user_disks.ts";
 import { disksWithLinks } from "../disk/volume_disks.ts";
 import { hostNames } from "../identity/names.ts";
+import { ownKube } from "../kubernetes/node/node.ts";
+import { kubeletWarnings, versionFault } from "../kubernetes/version_guard.ts";
 import type { Machine } from "../machine.ts";
 import { configurationFault, hostInstallFaults } from "../release/installer.ts";
 import { ConfigJudge } from "../trial/judge.ts";
@@ -35,6 +37,7 @@ const PREDICT_MS = 10_000;
 /** Creates the `ConfigChanges` of a node. It continues a trial once the configuration is loaded. */
 export function nodeConfigChanges(machine: Machine): ConfigChanges {
   const { host: { cmdline, platform, power }, config, releases, log } = machine;
+  const openKube = () => ownKube(machine);
   const changes = new ConfigChanges({
     config,
     savedConfig: config.saved,
@@ -44,9 +47,11 @@ export function nodeConfigChanges(machine: Machine): ConfigChanges {
     clock: systemClock,
     judge: new ConfigJudge(machine, trialMs(cmdline)),
     machineFault: (next, fresh) => machineFault(machine, next, fresh),
+    versionFault: (running, next) => versionFault(running, next, openKube),
     machineWarnings: async (next, fresh) => [
       ...unnamedCardWarnings(next, namedLinks(machine.runtime.network.value)),
       ...fresh && platform.has.disks ? await installDiskWarnings(next.config) : [],
+      ...await kubeletWarnings(config.running.value?.config, next.config, openKube),
     ],
     predict: (next) =>
       withTimeLimit(predict(machine, next), PREDICT_MS, "no result after").catch((error) => {

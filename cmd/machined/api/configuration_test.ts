@@ -486,3 +486,25 @@ Deno.test("try() refuses changes that need a reboot without STATE, and invalid t
   }
   assert.equal(config.running.value, running);
 });
+
+Deno.test("applyConfiguration() refuses versions of Kubernetes in each mode, unless it skips the trial", async () => {
+  const { text } = await testConfig();
+  const config = new ConfigStore();
+  config.history.saved = config.accept(text, () => {}).text;
+  const changes = changesOf({
+    config,
+    savedConfig: NOOP_SAVED_CONFIG,
+    log: () => {},
+    power: { request: () => {} },
+    versionFault: () => Promise.resolve("too old"),
+  });
+  const data = bytes(renamed(text));
+  const refusal = /versions of Kubernetes; --skip-trial .*\ntoo old/;
+  for (const mode of ["immediate", "onReboot", "reboot"] as const) {
+    await assert.rejects(changes.apply(data, mode), refusal);
+  }
+  await assert.rejects(changes.try(data, 60_000), refusal);
+  assert.match((await changes.check(data, "auto")).refusal ?? "", refusal);
+  await changes.apply(data, "immediate", { skipTrial: true });
+  assert.equal(config.running.value?.text, renamed(text));
+});

@@ -39,6 +39,11 @@ export interface AdmissionDeps {
   readonly machineFault: (config: MachineConfig, fresh: boolean) => Promise<string | undefined>;
   /** Like `machineFault`, for what does not prevent the change. */
   readonly machineWarnings?: (next: RunningConfig, fresh: boolean) => Promise<readonly string[]>;
+  /** Returns why the cluster cannot have the versions of Kubernetes in `next`. */
+  readonly versionFault?: (
+    running: MachineConfig,
+    next: MachineConfig,
+  ) => Promise<string | undefined>;
   /** Returns the problems that a configuration is certain to cause on this machine. */
   readonly predict?: (config: MachineConfig) => Promise<readonly Problem[]>;
   /** Returns what a change takes away from the pods of this machine. */

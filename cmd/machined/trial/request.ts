@@ -8,7 +8,7 @@ import {
 } from "$lib/config/mod.ts";
 import { type Problem, problemText } from "$lib/problems/mod.ts";
 import type { ConfigChangeSpec } from "$lib/resources/mod.ts";
-import { alreadyConfigured, invalid, refusing } from "../config/refusals.ts";
+import { alreadyConfigured, invalid, precondition, refusing } from "../config/refusals.ts";
 import { type ApplyEvent, type ApplyMode, fallbackOf } from "../config/state.ts";
 import { ConfigError, type RunningConfig } from "../config/store.ts";
 import { refuseDuringWork } from "../init/power.ts";
@@ -125,7 +125,7 @@ function automaticMode(running: RunningConfig | undefined, next: RunningConfig):
 export async function admit(
   deps: RequestDeps,
   keeper: StateKeeper,
-  { running, next, mode, allowReplacedSecrets }: Request,
+  { running, next, mode, allowReplacedSecrets, skipTrial }: Request,
 ): Promise<void> {
   if (running && mode === "reboot") refuseDuringWork(deps, "apply the configuration");
   if (running && !allowReplacedSecrets) {
@@ -134,6 +134,11 @@ export async function admit(
   }
   const refusal = await refusalOf(deps, running, next, mode);
   if (refusal) throw refusal;
+  if (!running || skipTrial) return;
+  const versionFault = await deps.versionFault?.(running.config, next.config);
+  if (versionFault === undefined) return;
+  const head = "Cannot use these versions of Kubernetes; --skip-trial applies them anyway";
+  throw precondition(`${head}\n${versionFault}`);
 }
 
 /**

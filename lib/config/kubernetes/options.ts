@@ -28,6 +28,8 @@ export interface ProgramOptions {
   readonly lockedGates: ReadonlySet<string>;
   readonly admissionPlugins: Names;
   readonly apiVersions: ReadonlySet<string>;
+  /** The kinds that the previous version does not serve by default, as `group/version/Kind`. */
+  readonly newKinds: ReadonlySet<string>;
 }
 
 export function words(text: string): ReadonlySet<string> {
@@ -60,5 +62,6 @@ export function programOptions(program: Program, version: string): ProgramOption
     lockedGates: words(release.lockedGates),
     admissionPlugins: names(FORMER_PLUGINS, (one) => one.admissionPlugins),
     apiVersions: words(release.apiVersions),
+    newKinds: words(release.newKinds),
   };
 }

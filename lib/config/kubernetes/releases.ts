@@ -22,6 +22,8 @@ export interface KubernetesRelease {
   readonly lockedGates: string;
   readonly admissionPlugins: string;
   readonly apiVersions: string;
+  /** The kinds that the previous release does not serve by default, as `group/version/Kind`. */
+  readonly newKinds: string;
 }
 
 /** The supported releases, oldest first. */

@@ -325,4 +325,7 @@ rbac.authorization.k8s.io/v1alpha1 rbac.authorization.k8s.io/v1beta1 resource.k8
 resource.k8s.io/v1alpha3 resource.k8s.io/v1beta1 resource.k8s.io/v1beta2 scheduling.k8s.io/v1
 scheduling.k8s.io/v1alpha2 scheduling.k8s.io/v1beta1 storage.k8s.io/v1 storage.k8s.io/v1alpha1
 storage.k8s.io/v1beta1 storagemigration.k8s.io/v1beta1`,
+  newKinds: `
+admissionregistration.k8s.io/v1/MutatingAdmissionPolicy
+admissionregistration.k8s.io/v1/MutatingAdmissionPolicyBinding`,
 };

@@ -75,6 +75,7 @@ import {
   volumes,
 } from "./storage_rules.ts";
 import { formats, matchingKeys, pem, unsupported, withoutEffect } from "./value_rules.ts";
+import { compatibleVersions } from "./version_rules.ts";
 
 export interface ValidateOptions extends RuleContext {
   readonly mode: Mode;
@@ -177,6 +178,7 @@ export const RULES: readonly Rule[] = [
   ...HOST_RULES,
   clusterSecrets,
   kubernetesImage,
+  compatibleVersions,
   olderSettings,
   addresses,
   addressing,

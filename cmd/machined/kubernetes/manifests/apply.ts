@@ -22,6 +22,7 @@ import {
 } from "$lib/kube/mod.ts";
 import { ProblemError } from "$lib/problems/mod.ts";
 import {
+  type ApiServerConfig,
   BootstrapStatus,
   CONTROL_PLANE,
   ETCD_SECRETS,
@@ -43,6 +44,7 @@ import {
   Service,
   StaticPod,
   type SystemManifestsConfig,
+  VERSION_MANIFEST,
 } from "$lib/resources/mod.ts";
 import { hideLogin, messageOf } from "$lib/text/mod.ts";
 import { etcdTarget, kubeTarget, localApiUrl } from "../../etcd/access.ts";
@@ -50,6 +52,7 @@ import { sourcesOf } from "../secrets/secret_files.ts";
 import { applyOrder, currentObject, systemManifests } from "./cluster.ts";
 import { readManifest } from "./parse.ts";
 import { allowHostAccess } from "./pod_security.ts";
+import { versionRecord } from "./version_record.ts";
 
 /** The etcd mutex that allows only one control plane at a time to apply manifests. */
 export const APPLY_MUTEX = "talos:v1:manifestApplyMutex";
@@ -287,6 +290,7 @@ export class ManifestController implements Controller {
   readonly name = "k8s.ManifestController";
   readonly inputs = [
     weak(KubernetesControlPlaneConfig, "system-manifests"),
+    weak(KubernetesControlPlaneConfig, "kube-apiserver"),
     weak(RootSecrets, ROOT_K8S),
   ];
   readonly outputs = [exclusive(Manifest)];
@@ -301,6 +305,9 @@ export class ManifestController implements Controller {
         root as RootKubernetesSpec,
       );
       for (const [id, objects] of Object.entries(manifests)) await pass.put(Manifest, id, objects);
+      const apiServer = await pass.find(KubernetesControlPlaneConfig, "kube-apiserver");
+      const record = apiServer && versionRecord((apiServer as ApiServerConfig).image);
+      if (record) await pass.put(Manifest, VERSION_MANIFEST, record);
     }
   }
 }

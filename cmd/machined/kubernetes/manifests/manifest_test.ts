@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { aborted } from "$lib/clock/mod.ts";
 import { eventually } from "$lib/clock/testing.ts";
+import { KUBERNETES_VERSION } from "$lib/config/mod.ts";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { type Problem, problemIn, problemText } from "$lib/problems/mod.ts";
 import {
@@ -9,7 +10,9 @@ import {
   Manifest,
   Service,
   type SystemManifestsConfig,
+  VERSION_MANIFEST,
 } from "$lib/resources/mod.ts";
+import { minorVersion } from "$lib/version/kubernetes.ts";
 import { putControlPlane, testConfig, testSecrets, withCluster } from "../../testing.ts";
 import { controlPlaneConfigs } from "../control_plane/config.ts";
 import { ExtraManifestController, fetchText, ManifestController, UserManifest } from "./apply.ts";
@@ -84,6 +87,13 @@ Deno.test("ManifestController removes kube-proxy when the configuration disables
   await world.put(KubernetesControlPlaneConfig, "system-manifests", without);
   await world.until(Manifest, "10-kube-proxy", (spec) => spec === undefined);
   assert.ok(await world.find(Manifest, "11-core-dns"));
+});
+
+Deno.test("ManifestController records the minor version of the API server", async () => {
+  await using world = new ControllerHarness(new ManifestController());
+  await putControlPlane(world);
+  const name = `"talos-kubernetes-${minorVersion(KUBERNETES_VERSION)}"`;
+  await world.until(Manifest, VERSION_MANIFEST, (spec) => JSON.stringify([spec]).includes(name));
 });
 
 const TWO = `
