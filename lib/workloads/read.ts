@@ -7,6 +7,7 @@ import {
   type KubeClient,
   KubeError,
   lastCrashMs,
+  type Oversized,
   ownerOf,
   type Pod,
   quotable,
@@ -21,6 +22,7 @@ import {
   WorkloadsRequest_Changes as Changes,
 } from "$proto/cluster/cluster_pb.ts";
 import { ActingObjects } from "./changes.ts";
+import { droppedFields } from "./dropped_fields.ts";
 import { Evidence } from "./evidence.ts";
 import { eachOutside, exemptNamespaces } from "./exempt.ts";
 import { explain, toUnavailable, type Unavailable } from "./explain.ts";
@@ -196,7 +198,7 @@ async function tryPod(
   kube: Kube,
   { metadata: { namespace }, spec: { template, volumeClaimTemplates = [] } }: WorkloadObject,
   call: KubeCall,
-): Promise<Partial<Pick<Workload, "admitted" | "refusal">>> {
+): Promise<Partial<Pick<Workload, "admitted" | "refusal" | "droppedFields">>> {
   // A StatefulSet adds a volume for each of its claims.
   const claims = volumeClaimTemplates.map(({ metadata: { name } }) => ({ name, emptyDir: {} }));
   const pod = {
@@ -204,8 +206,11 @@ async function tryPod(
     spec: { ...template.spec, volumes: [...template.spec?.volumes ?? [], ...claims] },
   };
   try {
-    await kube.create(TYPES.pods, { namespace }, pod, { ...call, dryRun: true });
-    return { admitted: true };
+    const options = { ...call, dryRun: true };
+    const stored = await kube.create<Pod & Oversized>(TYPES.pods, { namespace }, pod, options);
+    // A pod that was cut to the limits lacks fields anyway.
+    if (stored.originalLength !== undefined) return { admitted: true };
+    return { admitted: true, droppedFields: droppedFields(template.spec, stored.spec) };
   } catch (error) {
     // A webhook that hangs for this pod keeps it from starting, too.
     const hasTimedOut = error instanceof UnreachableError && error.isTimeout;
