@@ -293,8 +293,12 @@ export class KubeClient implements Disposable {
   }
 
   /** Deletes an object if it exists. */
-  async delete(type: ResourceType, place: ObjectLocation, call: KubeCall = {}): Promise<void> {
-    const path = objectPath(type, place);
+  async delete(
+    type: ResourceType,
+    place: ObjectLocation,
+    { propagationPolicy, ...call }: { propagationPolicy?: "Background" } & KubeCall = {},
+  ): Promise<void> {
+    const path = objectPath(type, place) + query({ propagationPolicy });
     try {
       await withKubeErrors(`delete ${path}`, () => this.#http.text("DELETE", path, call));
     } catch (error) {

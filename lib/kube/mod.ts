@@ -30,6 +30,7 @@ export { Mirror, type MirrorOptions } from "./mirror.ts";
 export {
   conflictingFields,
   describeObject,
+  FIELD_MANAGER,
   hasReason,
   KubeError,
   type KubeObject,

@@ -18,6 +18,9 @@ export interface KubeObject {
   readonly [field: string]: unknown;
 }
 
+/** The field manager with which nodes apply manifests. */
+export const FIELD_MANAGER = "talos";
+
 /** Formats the name of an object for messages, such as `ConfigMap kube-system/coredns`. */
 export function describeObject({ kind, metadata }: KubeObject): string {
   const { namespace, name } = metadata;

@@ -2,9 +2,8 @@
  * Finds what a user has changed in the objects of a failing add-on. The node never reverts that, so
  * it advises the command that does.
  */
-import type { KubeObject, Metadata, PodSpec } from "$lib/kube/mod.ts";
+import { FIELD_MANAGER, type KubeObject, type Metadata, type PodSpec } from "$lib/kube/mod.ts";
 import { type Advice, advice } from "$lib/problems/mod.ts";
-import { FIELD_MANAGER } from "./apply.ts";
 
 /** An object as the manifest has it, and as the cluster has it. */
 export interface ObjectPair {

@@ -14,6 +14,7 @@ import { reasonOf, type SecureTarget } from "$lib/http/mod.ts";
 import {
   conflictingFields,
   describeObject,
+  FIELD_MANAGER,
   hasReason,
   KubeClient,
   type KubeObject,
@@ -178,8 +179,6 @@ export async function targetOf(pass: Pass): Promise<ManifestTarget | undefined> 
   };
 }
 
-/** The field manager for server-side apply. */
-export const FIELD_MANAGER = "talos";
 /** This time limit is long, because a starting API server is slow. */
 const APPLY_TIMEOUT_MS = 30_000;
 

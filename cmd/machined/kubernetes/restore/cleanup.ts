@@ -14,6 +14,7 @@ import {
 } from "$lib/etcd/mod.ts";
 import {
   eachObject,
+  FIELD_MANAGER,
   hasReason,
   type KubeCall,
   type KubeClient,
@@ -23,7 +24,7 @@ import {
 } from "$lib/kube/mod.ts";
 import { keyFingerprints, tokenSigner } from "$lib/pki/mod.ts";
 import type { RootKubernetesSpec } from "$lib/resources/mod.ts";
-import { APPLY_MUTEX, FIELD_MANAGER } from "../manifests/apply.ts";
+import { APPLY_MUTEX } from "../manifests/apply.ts";
 
 /** The ConfigMap with the revision of the last restore. A cluster that had none lacks it. */
 export const RESTORE_NOTICE = { namespace: "kube-system", name: "talos-restore" } as const;
