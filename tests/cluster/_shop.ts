@@ -185,7 +185,11 @@ export class Shop implements AsyncDisposable {
 
   /** Runs the commands that a run has printed. */
   async follow(commands: readonly string[]): Promise<void> {
-    for (const command of commands) await this.operator.expect(0, ...command.split(" ").slice(1));
+    for (const command of commands) {
+      const [program, ...args] = command.split(" ");
+      if (program === "kubectl") await this.cluster.kubectl.print(args);
+      else await this.operator.expect(0, ...args);
+    }
   }
 
   [Symbol.asyncDispose](): Promise<void> {

@@ -24,8 +24,6 @@ export interface HarmfulRun {
   readonly reachable?: readonly string[];
   /** A pattern that the cause has to match. */
   readonly cause?: RegExp;
-  /** The arguments of kubectl that remove what a run cannot revert. */
-  readonly cleanUp?: readonly string[];
   /** How often to run it in a row. Default: 1. */
   readonly times?: number;
 }
@@ -211,7 +209,6 @@ export const HARMFUL_RUNS: readonly HarmfulRun[] = [
     title: "a manifest with a quota that demands requests",
     folder: "control-plane",
     patch: { cluster: { inlineManifests: [{ name: "quota", contents: JSON.stringify(QUOTA) }] } },
-    cleanUp: ["delete", "resourcequota", "compute", "--ignore-not-found"],
   },
   {
     title: "a firewall for workers that lacks the node port of the application",
@@ -301,8 +298,7 @@ export async function runHarmful(shop: Shop, row: HarmfulRun): Promise<void> {
       const isRight = end !== "done" && (row.cause?.test(cause) ?? true);
       const line = report(isRight, title, `${end} after ${secondsSince(startMs)} s`, cause);
       if (end === "stopped") await shop.follow(commands);
-      if (row.cleanUp) await shop.kubectl(...row.cleanUp);
-      else assert.ok(end !== "stopped" || summary === "nothing was changed", summary);
+      assert.ok(end !== "stopped" || summary === "nothing was changed", summary);
       assert.ok(isRight, line);
       await untilAnswering(shop, reachable, 5_000);
       await shop.works(existing, row.fresh);

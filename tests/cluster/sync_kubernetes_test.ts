@@ -38,7 +38,7 @@ containerTest("sync creates a cluster, although it is killed", async () => {
 }, { ...LONG, startsMachine: true });
 
 containerTest(
-  "sync upgrades Kubernetes in a step of its own, and does not downgrade it",
+  "sync upgrades Kubernetes in a step of its own, and downgrades it only with a flag",
   async () => {
     setVersion(OLD, NEW);
     assert.match(await operator.expect(2, "plan"), /^1\. Kubernetes: upgrade from /m);
@@ -48,7 +48,7 @@ containerTest(
     await operator.expect(0, "plan");
     setVersion(NEW, OLD);
     const { text } = await operator.run(["plan"]).finally(() => setVersion(OLD, NEW));
-    assert.match(text, /does not downgrade/);
+    assert.match(text, /the cluster runs .* add --downgrade/);
   },
   LONG,
 );

@@ -235,8 +235,7 @@ containerTest(`upgrade-k8s reaches ${SECOND} although it is killed three times`,
   await assertVersion(SECOND);
 }, LONG);
 
-containerTest("upgrade-k8s refuses a downgrade, a removed flag and a requested API", async () => {
-  await assert.rejects(upgrade([FIRST, FIRST]), /cannot go back to an earlier minor release/);
+containerTest("upgrade-k8s refuses a removed flag and a requested API", async () => {
   await cluster.kubectl.get("servicecidrs.v1beta1.networking.k8s.io");
   const error = String(await upgrade([SECOND, THIRD]).catch((error) => error));
   assert.match(error, /servicecidrs of networking\.k8s\.io\/v1beta1 are removed in 1\.37/);

@@ -94,7 +94,9 @@ works again. If not, it returns to the previous configuration, and this command 
       noteResults(session.out, await applyConfig(session, some, text, { ...mode, onTrial }));
     if (goesInTurn(client, flags.parallel, mode)) {
       const { configureInTurn } = await import("../rollout/in_turn.ts");
-      return await configureInTurn(session, client, { mode, flags }, () => text, change);
+      const { localKubernetes } = await import("../cluster/state.ts");
+      const run = { mode, flags, kubernetesEndpoint: await localKubernetes(session) };
+      return await configureInTurn(session, client, run, () => text, change);
     }
     refuseRolloutFlags(session, Object.keys(CONFIG_RUN_FLAGS));
     await change(client);

@@ -200,7 +200,9 @@ Lines that the patch does not change stay as they are, comments included.
       const change = async (one: typeof client, { onTrial }: WaitLimit) => {
         for (const config of await read(one)) await patchOne(config, onTrial);
       };
-      return await configureInTurn(session, client, { mode, flags }, textOf, change);
+      const { localKubernetes } = await import("../cluster/state.ts");
+      const run = { mode, flags, kubernetesEndpoint: await localKubernetes(session) };
+      return await configureInTurn(session, client, run, textOf, change);
     }
     refuseRolloutFlags(session, Object.keys(CONFIG_RUN_FLAGS));
     const attempt = (config: ChangeableConfig) =>

@@ -2,7 +2,7 @@ import { didYouMean, ExitStatus, flag, UsageError, type Values } from "$lib/cli/
 import { FILTER_FLAGS, RENDER_FLAGS } from "../folder/flags.ts";
 import { SKIP_WORKLOAD_CHECK } from "../nodes/machine_configs.ts";
 import { encoding } from "../output/printer.ts";
-import { FORCE_RUN, PACE_FLAGS, readPace, RESULT_OUTPUT } from "../rollout/flags.ts";
+import { PACE_FLAGS, readPace, RESULT_OUTPUT } from "../rollout/flags.ts";
 import { command, type Session } from "../session.ts";
 import type { Nodes } from "../sync/nodes.ts";
 import type { Request } from "../sync/plan.ts";
@@ -13,7 +13,11 @@ const FLAGS = {
   new: flag.list("hosts in maintenance mode that get their configuration, as HOST[=FINGERPRINT]"),
   promote: flag.list("workers that become control planes, and get all keys of the cluster"),
   remove: flag.list("nodes to remove from the cluster and to erase, by host, name or address"),
-  force: FORCE_RUN,
+  downgrade: flag.boolean("allow a kubernetesVersion below the running one"),
+  force: flag.boolean(
+    "continue although an earlier run may have done harm, a node gets the identity of another, " +
+      "or a downgrade of Kubernetes fails its checks",
+  ),
   skipWorkloadCheck: SKIP_WORKLOAD_CHECK,
 };
 
@@ -112,11 +116,10 @@ async function withFolder(
   }
   using nodes = new (await import("../sync/nodes.ts")).Nodes(session, folder);
   await nodes.logIn();
-  const { remove, promote, skipWorkloadCheck } = flags;
-  await work(nodes, { selected, fresh, remove, promote, skipWorkloadCheck }).catch(
-    (error) => {
-      if (error instanceof Error) Reflect.set(error, "message", folder.redact(error.message));
-      throw error;
-    },
-  );
+  const { remove, promote, skipWorkloadCheck, downgrade } = flags;
+  const request = { selected, fresh, remove, promote, skipWorkloadCheck, downgrade };
+  await work(nodes, request).catch((error) => {
+    if (error instanceof Error) Reflect.set(error, "message", folder.redact(error.message));
+    throw error;
+  });
 }

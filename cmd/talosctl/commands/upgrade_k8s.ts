@@ -5,24 +5,26 @@ import { backUpFirst } from "../backup/hooks.ts";
 import { KubeAccess } from "../kubernetes/access.ts";
 import { command, type Session } from "../session.ts";
 import { localKubernetes } from "../cluster/state.ts";
-import { upgradeDeps, upgradeKubernetes } from "../kubernetes/upgrade.ts";
+import { changeKubernetes } from "../kubernetes/downgrade.ts";
+import { upgradeDeps } from "../kubernetes/upgrade.ts";
 import { SKIP_WORKLOAD_CHECK } from "../nodes/machine_configs.ts";
 import { encoding } from "../output/printer.ts";
 import { PACE_FLAGS, RESULT_OUTPUT } from "../rollout/flags.ts";
-import { openRollout } from "../rollout/in_turn.ts";
-import { kubernetesSteps, stopAtSkippedNodes } from "../rollout/kubernetes.ts";
+import { findMembers, openRollout } from "../rollout/in_turn.ts";
+import { clusterNodes, kubernetesSteps, stopAtSkippedNodes } from "../rollout/kubernetes.ts";
 import { printResult } from "../rollout/result.ts";
 
 export const upgradeK8sCommand = command({
   description:
     `Command runs upgrade of Kubernetes components between specified versions, node by node.
 It first checks for removed APIs and flags, and pulls the new images.
+With a lower version, it goes back by one minor version at most, the kubelets first.
 Run the command again to continue an interrupted upgrade.`,
   flags: {
     dryRun: flag.boolean("run the checks and print what would be changed, change nothing"),
     endpoint: flag.string("the cluster control plane endpoint"),
     force: flag.boolean(
-      "upgrade even if the cluster uses removed APIs, flags or feature gates, or digests",
+      "continue even if the new version lacks APIs, flags or fields that are in use, or with digests",
     ),
     from: flag.string("the Kubernetes control plane version to upgrade from", {
       shownFallback: "the running one",
@@ -59,15 +61,21 @@ Run the command again to continue an interrupted upgrade.`,
     const say = (line: string) => session.out.text(line);
     const deps = upgradeDeps(client, kube, options.to, { say, warn: say });
     const backUp = (nodes: readonly string[]) => backUpFirst(client, nodes, deps.say);
-    if (dryRun) return await upgradeKubernetes(deps, options);
+    if (dryRun) {
+      const nodes = await clusterNodes(await findMembers(() => client, []));
+      return await changeKubernetes(deps, nodes, options);
+    }
     await using rollout = await openRollout(session, () => client, [], {
       timeoutMs: waitTimeout,
       pauseMs: flags.pause,
       skipWorkloadCheck,
     });
-    const changing = { ...deps, ...!skipBackup && { backUp }, step: kubernetesSteps(rollout) };
-    const result = await rollout.run({ steps: [], edits: new Map(), isBroad: true }, async () => {
-      await upgradeKubernetes(changing, options).catch(stopAtSkippedNodes);
+    const step = kubernetesSteps(rollout, force);
+    const changing = { ...deps, ...!skipBackup && { backUp }, step };
+    const intent = { steps: [], edits: new Map(), isBroad: true, changesKubernetes: true };
+    const result = await rollout.run(intent, async () => {
+      const nodes = await clusterNodes(rollout.members());
+      await changeKubernetes(changing, nodes, options).catch(stopAtSkippedNodes);
       return `Kubernetes has version ${to}, and all that worked before works`;
     });
     printResult(session.out, result);

@@ -2,6 +2,7 @@
 import {
   configuredImages,
   currentConfig,
+  downgradeFault,
   effectiveKubelet,
   isControlPlane,
   KUBERNETES_VERSION,
@@ -12,7 +13,12 @@ import {
   patchSettings,
   SUPPORTED_KUBERNETES,
 } from "$lib/config/mod.ts";
-import { type KubernetesRelease, releaseText } from "$lib/version/kubernetes.ts";
+import {
+  compareVersions,
+  imageRelease,
+  type KubernetesRelease,
+  releaseText,
+} from "$lib/version/kubernetes.ts";
 
 /** A component whose image is set in the machine configuration. */
 export interface Component {
@@ -22,9 +28,15 @@ export interface Component {
   readonly image: keyof KubernetesImages;
 }
 
+export const API_SERVER: Component = {
+  name: "kube-apiserver",
+  section: ["cluster", "apiServer"],
+  image: "apiServer",
+};
+
 /** Components of the control plane in upgrade order. */
 export const CONTROL_PLANE: readonly Component[] = [
-  { name: "kube-apiserver", section: ["cluster", "apiServer"], image: "apiServer" },
+  API_SERVER,
   {
     name: "kube-controller-manager",
     section: ["cluster", "controllerManager"],
@@ -45,6 +57,9 @@ export const KUBELET: Component = {
   section: ["machine", "kubelet"],
   image: "kubelet",
 };
+
+/** All components in the order of a downgrade, which is the reverse of an upgrade. */
+export const DOWNGRADE_ORDER: readonly Component[] = [...CONTROL_PLANE, PROXY, KUBELET].reverse();
 
 /** A changed image in a machine configuration. */
 export interface ImageChange {
@@ -73,6 +88,31 @@ export function changeImage(
     text = withImage(text, other, images[other.image]);
   }
   return { before, after, text };
+}
+
+/** Returns the image that a configuration gives to a component, also if it names none. */
+export function imageOf(text: string, component: Component): string {
+  return readImages(text).images[component.image];
+}
+
+/** Returns the version of a component, unless the node does not use it or its tag is no version. */
+export function configuredRelease(text: string, component: Component): string | undefined {
+  const { config, components, images } = readImages(text);
+  const isDisabled = component === PROXY && config.cluster.proxy?.disabled;
+  if (isDisabled || !components.includes(component)) return undefined;
+  return imageRelease(images[component.image]);
+}
+
+export function isAbove(text: string, component: Component, to: KubernetesRelease): boolean {
+  const release = configuredRelease(text, component);
+  return release !== undefined && compareVersions(release, releaseText(to)) > 0;
+}
+
+/** Returns the exact text that a node has after the steps of a downgrade. */
+export function downgradedConfig(text: string, to: KubernetesRelease): string {
+  const lower = (current: string, component: Component) =>
+    isAbove(current, component, to) ? changeImage(current, component, to).text : current;
+  return DOWNGRADE_ORDER.reduce(lower, text);
 }
 
 /** What an upgrade means for one node. */
@@ -171,7 +211,18 @@ export function pathFault(
     return `${path}: this release runs Kubernetes ${supported.join(", ")}`;
   }
   const step = to.major === from.major ? to.minor - from.minor : to.major - from.major > 0 ? 2 : -1;
-  if (step < 0) return `${path}: Kubernetes cannot go back to an earlier minor release`;
+  if (step < 0) return `${path}: it has to be downgraded first, so its node must answer`;
   if (step <= 1) return undefined;
   return `${path}: upgrade to ${from.major}.${from.minor + 1} first, minor releases go one by one`;
+}
+
+/** Returns why the API servers cannot go back from one release to another, or undefined. */
+export function downgradePathFault(
+  from: KubernetesRelease,
+  to: KubernetesRelease,
+): string | undefined {
+  const unknown = [from, to].map(({ major, minor }) => `${major}.${minor}`)
+    .find((version) => !SUPPORTED_KUBERNETES.includes(version));
+  if (unknown === undefined) return downgradeFault(from.minor, to.minor);
+  return `this talosctl knows Kubernetes ${SUPPORTED_KUBERNETES.join(", ")}, but not ${unknown}`;
 }

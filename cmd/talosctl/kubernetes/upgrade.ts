@@ -2,29 +2,20 @@
 import { isControlPlaneNode, isNode, kubeReader, type Members } from "$lib/health/mod.ts";
 import { condition, type KubeClient, type KubeNode, podReady, TYPES } from "$lib/kube/mod.ts";
 import { type KubernetesRelease, releaseText } from "$lib/version/kubernetes.ts";
+import { CONTAINERD_NAMESPACES } from "$lib/role/paths.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { ImageNamespace, MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { isNotFound, type NodeFailure, NodesError } from "../client/errors.ts";
 import { readChanges } from "../nodes/config_verdict.ts";
 import { machineConfigOf, sendOptions } from "../nodes/machine_configs.ts";
-import {
-  changeImage,
-  type Component,
-  CONTROL_PLANE,
-  type ImageChange,
-  KUBELET,
-  PROXY,
-} from "./images.ts";
+import { changeImage, type Component, CONTROL_PLANE, KUBELET, PROXY } from "./images.ts";
 import { PULL_MS } from "../nodes/containers.ts";
+import { objectsOfNewKinds } from "./new_kinds.ts";
+import { type DaemonSet, proxyContainer, rollOutProxy } from "./proxy_rollout.ts";
+import { asStep, patchImage, type UpgradeDeps } from "./upgrade_steps.ts";
 import { removedApis } from "./removed_apis.ts";
-import {
-  type CheckDeps,
-  prepareUpgrade,
-  quoted,
-  silenceText,
-  type UpgradeOptions,
-} from "./upgrade_checks.ts";
+import { prepareUpgrade, silenceText, type UpgradeOptions } from "./upgrade_checks.ts";
 import { provenMembers } from "../nodes/control_planes.ts";
 import { waitUntil } from "../nodes/upgrade_wait.ts";
 import { needsReboot } from "../client/node_texts.ts";
@@ -54,6 +45,19 @@ export function upgradeDeps(
         .unary(ConfigurationService.method.check, request, await sendOptions(text));
       return answer?.message.warnings ?? [];
     },
+    async refusal(node, text) {
+      const request = { data: new TextEncoder().encode(text), auto: true };
+      const [answer] = await client.only(node)
+        .unary(ConfigurationService.method.check, request, await sendOptions(text));
+      return answer?.message.refusal ?? "";
+    },
+    async kubeletImage(node) {
+      const request = { namespace: CONTAINERD_NAMESPACES.system };
+      const [answer] = await client.only(node).unary(MachineService.method.containers, request);
+      return answer?.message.containers
+        .find(({ id, status }) => id === "kubelet" && status === "RUNNING")?.image;
+    },
+    objectsOfNewKinds: (release) => objectsOfNewKinds(kube, release, { signal }),
     pull: (node, image, store) => pull(client.only(node), image, store),
     removedApis: (from) => removedApis(kube, { from, to }, { signal }),
     nodes: () => reader.nodes(),
@@ -80,37 +84,8 @@ async function pull(client: Client, reference: string, store: "pods" | "system")
   }
 }
 
-/** The calls that an upgrade makes to a cluster. */
-export interface UpgradeDeps extends CheckDeps {
-  /** Returns the DaemonSet of kube-proxy, or undefined if it is disabled. */
-  proxy(): Promise<DaemonSet | undefined>;
-  setProxyImage(container: string, image: string): Promise<void>;
-  backUp?(controlPlanes: readonly string[]): Promise<void>;
-  /** Runs the change of one component on one node, with the checks of a rollout around it. */
-  step?(
-    change: { node: string; component: string; before: string; after: string },
-    run: () => Promise<void>,
-  ): Promise<void>;
-}
-
 /** The upgrade has left out nodes that were down. */
 export class SkippedNodesError extends NodesError {}
-
-/** Runs `work`, which changes the image of a component on a node. */
-async function asStep(
-  deps: UpgradeDeps,
-  { to, dryRun }: UpgradeOptions,
-  { node, component }: { readonly node: string; readonly component: Component },
-  work: () => Promise<unknown>,
-): Promise<void> {
-  if (dryRun || !deps.step) return void await work();
-  const { text: before } = await deps.config(node);
-  const change = changeImage(before, component, to);
-  const after = change.before === change.after ? before : change.text;
-  await deps.step({ node, component: component.name, before, after }, async () => {
-    await work();
-  });
-}
 
 /**
  * Upgrades Kubernetes by component and node: changes the image in the configuration and waits for
@@ -139,7 +114,7 @@ async function upgradePod(
   component: Component,
   node: string,
 ): Promise<void> {
-  const { after } = await patch(deps, options, component, node);
+  const { after } = await patchImage(deps, options, component, node);
   if (options.dryRun) return;
   const say = (line: string): void => deps.say(` > "${node}": ${line}`);
   say(`waiting for ${component.name} pod update`);
@@ -161,31 +136,6 @@ function nodeAt(nodes: readonly KubeNode[], address: string): KubeNode | undefin
   return found.find(isControlPlaneNode) ?? found[0];
 }
 
-/** Changes the image of a component in the configuration of a node. */
-async function patch(
-  deps: UpgradeDeps,
-  { to, dryRun, skipWorkloadCheck, ...wait }: UpgradeOptions,
-  component: Component,
-  node: string,
-): Promise<ImageChange> {
-  deps.say(` > "${node}": starting update`);
-  const config = await deps.config(node);
-  const change = changeImage(config.text, component, to);
-  const where = `${component.section.join(".")}.image`;
-  if (change.before === change.after) {
-    deps.say(` > "${node}": ${where} is "${change.after}" already`);
-  } else if (dryRun) {
-    const before = change.before === "" ? "the default" : `"${change.before}"`;
-    deps.say(` > "${node}": would change ${where} from ${before} to "${change.after}"`);
-  } else {
-    const say = (line: string) => deps.say(` > "${node}": ${line}`);
-    const how = { immediate: true, onReboot: false, ...skipWorkloadCheck && { skipWorkloadCheck } };
-    await config.apply(change.text, how, { ...wait, say });
-    deps.say(` > "${node}": machine configuration patched`);
-  }
-  return change;
-}
-
 async function upgradeProxy(
   deps: UpgradeDeps,
   options: UpgradeOptions,
@@ -194,29 +144,16 @@ async function upgradeProxy(
   const found = await deps.proxy();
   if (!found) return deps.say("kube-proxy skipped: it is disabled");
   deps.say(`updating daemonset "kube-proxy" to version "${releaseText(options.to)}"`);
+  const previousProxy = proxyContainer(found)?.image;
   let image = "";
   // The configuration also determines the manifest that is applied after a reboot.
   for (const node of members.controlPlane) {
-    await asStep(deps, options, { node, component: PROXY }, async () => {
-      image = (await patch(deps, options, PROXY, node)).after;
+    await asStep(deps, options, { node, component: PROXY, previousProxy }, async () => {
+      image = (await patchImage(deps, options, PROXY, node)).after;
     });
   }
   if (options.dryRun) return;
-  const [container] = found.spec?.template?.spec?.containers ?? [];
-  if (container && container.image !== image) await deps.setProxyImage(container.name, image);
-  let down: string[] = [];
-  await waitUntil("the new kube-proxy", async () => {
-    const fault = rolloutFault(await deps.proxy(), image);
-    if (fault === undefined) return undefined;
-    // While a node is down, its pod is not ready, and Kubernetes does not replace the other pods.
-    down = (await deps.nodes()).filter(({ status }) => !condition(status?.conditions, "Ready"))
-      .map(({ metadata }) => metadata.name);
-    return down.length > 0 ? undefined : fault;
-  }, { ...options, say: (line) => deps.say(` > kube-proxy: ${line}`) });
-  if (down.length > 0) {
-    return deps.say(` < kube-proxy: Kubernetes updates it once ${quoted(down)} are ready`);
-  }
-  deps.say(" < kube-proxy: successfully updated");
+  await rollOutProxy(deps, options, image);
 }
 
 async function upgradeKubelets(
@@ -280,7 +217,7 @@ async function patchKubelet(
   node: string,
 ): Promise<boolean> {
   try {
-    await patch(deps, options, KUBELET, node);
+    await patchImage(deps, options, KUBELET, node);
     return true;
   } catch (error) {
     if (!needsReboot(String(error))) throw error;
@@ -289,33 +226,4 @@ async function patchKubelet(
     await config.apply(text, { immediate: false, onReboot: true });
     return false;
   }
-}
-
-/** The parts of the kube-proxy DaemonSet that are used here. */
-export interface DaemonSet {
-  readonly metadata: { readonly generation?: number };
-  readonly spec?: {
-    readonly template?: {
-      readonly spec?: { readonly containers?: readonly { name: string; image?: string }[] };
-    };
-  };
-  readonly status?: {
-    readonly observedGeneration?: number;
-    readonly desiredNumberScheduled?: number;
-    readonly updatedNumberScheduled?: number;
-    readonly numberReady?: number;
-  };
-}
-
-/** Returns why a DaemonSet is not rolled out, or undefined if it is. */
-export function rolloutFault(set: DaemonSet | undefined, image: string): string | undefined {
-  const container = set?.spec?.template?.spec?.containers?.[0];
-  if (container?.image !== image) return `waiting, its template does not have "${image}" yet`;
-  const { observedGeneration = 0, desiredNumberScheduled: wanted = 0 } = set?.status ?? {};
-  if (observedGeneration < (set?.metadata.generation ?? 0)) {
-    return "waiting, its controller has not processed the change yet";
-  }
-  const { updatedNumberScheduled: updated = 0, numberReady: ready = 0 } = set?.status ?? {};
-  if (updated < wanted) return `waiting, ${updated} of ${wanted} pods are updated`;
-  return ready < wanted ? `waiting, ${ready} of ${wanted} pods are ready` : undefined;
 }

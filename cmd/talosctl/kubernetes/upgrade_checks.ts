@@ -21,6 +21,8 @@ export interface CheckDeps {
   isOnTrial(node: string): Promise<boolean>;
   /** Rejects if a node finds a configuration invalid. Returns its warnings. */
   validate(node: string, text: string): Promise<readonly string[]>;
+  /** Returns why a node would refuse a valid configuration, or an empty text. */
+  refusal(node: string, text: string): Promise<string>;
   /** Resolves when a node has an image. The kubelet is not a pod, and has its own store. */
   pull(node: string, image: string, store: "pods" | "system"): Promise<void>;
   nodes(): Promise<readonly KubeNode[]>;
@@ -28,6 +30,8 @@ export interface CheckDeps {
   pods(): Promise<readonly Pod[]>;
   /** Returns a line for each API that the cluster uses, and that only `from` has. */
   removedApis(from: KubernetesRelease): Promise<readonly string[]>;
+  /** Returns a line for each kind that `release` has added, if it has objects. */
+  objectsOfNewKinds(release: KubernetesRelease): Promise<readonly string[]>;
   say(line: string): void;
   /** Prints a line that later progress must not replace. */
   warn(line: string): void;
@@ -37,6 +41,8 @@ export interface UpgradeOptions {
   readonly from: KubernetesRelease;
   readonly to: KubernetesRelease;
   readonly dryRun: boolean;
+  /** Only for the words of messages. */
+  readonly isDowngrade?: boolean;
   /** Upgrade even if the cluster uses APIs or settings that `to` no longer has, or digests. */
   readonly force: boolean;
   /** Whether the trials of the nodes ignore the user's pods. */
@@ -59,7 +65,7 @@ const NODES_AT_ONCE = 10;
  * @throws {Error} with everything that prevents the upgrade
  */
 export async function prepareUpgrade(deps: CheckDeps, options: UpgradeOptions): Promise<Members> {
-  const { from, to, dryRun } = options;
+  const { from, to } = options;
   const fault = pathFault(from, to);
   if (fault) throw new Error(fault);
   const nodes = await fromKubernetes(deps, options, () => deps.nodes());
@@ -80,16 +86,26 @@ export async function prepareUpgrade(deps: CheckDeps, options: UpgradeOptions): 
   checkVersions({ nodes, pods, upgrades }, to);
   checkDigests(deps, options, upgrades);
   await checkLosses(deps, options, { pods, upgrades });
+  await prepareNodes(deps, options, upgrades);
+  return members;
+}
+
+/** Lets the nodes check their new configurations, and pull the images. */
+export async function prepareNodes(
+  deps: CheckDeps,
+  options: UpgradeOptions,
+  upgrades: Upgrades,
+): Promise<void> {
   await onNodes(upgrades.keys(), options, async (node) => {
-    const warnings = await deps.validate(node, upgrades.get(node)!.text).catch(refuse);
+    const warnings = await deps.validate(node, upgrades.get(node)!.text)
+      .catch((error) => refuse(options, error));
     // Only the node knows for which kubelets its release has a digest.
     for (const line of warnings.filter((one) => one.includes("machine.kubelet.image"))) {
       deps.warn(` > "${node}": warning: ${line}`);
     }
   });
   await pullImages(deps, options, upgrades);
-  if (dryRun) deps.say("a dry run does not test whether these images exist");
-  return members;
+  if (options.dryRun) deps.say("a dry run does not test whether these images exist");
 }
 
 /** Formats names like `%q` of Go. */
@@ -97,8 +113,9 @@ export function quoted(names: readonly string[]): string {
   return `[${names.map((name) => `"${name}"`).join(" ")}]`;
 }
 
-function refuse(error: unknown): never {
-  throw new Error(`Cannot upgrade Kubernetes: ${refusalText(error)}`);
+function refuse({ isDowngrade }: UpgradeOptions, error: unknown): never {
+  const verb = isDowngrade ? "downgrade" : "upgrade";
+  throw new Error(`Cannot ${verb} Kubernetes: ${refusalText(error)}`);
 }
 
 /** Returns the error of a node. If Kubernetes has lost it too, adds how to remove its Node. */
@@ -122,7 +139,7 @@ export async function silenceText(
 }
 
 /** Repeats a read until the API server answers. */
-async function fromKubernetes<T>(
+export async function fromKubernetes<T>(
   deps: CheckDeps,
   options: UpgradeOptions,
   read: () => Promise<T>,
@@ -154,13 +171,13 @@ async function onNodes(
 }
 
 /** The upgrade of each node that answers, by its address. */
-type Upgrades = ReadonlyMap<string, NodeUpgrade>;
+export type Upgrades = ReadonlyMap<string, NodeUpgrade>;
 
 /**
  * Reads the configurations once their trials are over. After an interruption, a node could
  * otherwise roll back its API server when the next component is already newer.
  */
-async function readUpgrades(
+export async function readUpgrades(
   deps: CheckDeps,
   options: UpgradeOptions,
   { controlPlane, workers }: Members,
@@ -172,7 +189,7 @@ async function readUpgrades(
     const read = () =>
       deps.config(node).catch(async (error) => {
         const reason = await silenceText(deps, node, error);
-        if (controlPlane.includes(node)) refuse(reason);
+        if (controlPlane.includes(node)) refuse(options, reason);
         say(`not checked: ${reason}`);
       });
     if (!await read()) return;
@@ -217,16 +234,21 @@ function checkVersions(
 }
 
 /** Refuses to replace an image that the user has pinned by one that is not. */
-function checkDigests(deps: CheckDeps, { to, force }: UpgradeOptions, upgrades: Upgrades): void {
+export function checkDigests(deps: CheckDeps, options: UpgradeOptions, upgrades: Upgrades): void {
+  const { to, force, isDowngrade } = options;
   const pinned = [...upgrades].flatMap(([node, { images }]) =>
     [...images].filter(([, { before, after }]) => before.includes("@") && before !== after)
       .map(([{ section }, { before }]) => `${node}: ${section.join(".")}.image: "${before}"`)
   );
   if (pinned.length > 0 && !force) {
-    throw new Error(
-      "Cannot upgrade Kubernetes: that would remove digests from images; set all images to " +
-        `${releaseText(to)} yourself, the API servers first and the kubelets last, or upgrade ` +
-        "without digests with --force\n" + pinned.map((line) => `\t* ${line}`).join("\n"),
+    const order = isDowngrade
+      ? "the kubelets first and the API servers last"
+      : "the API servers first and the kubelets last";
+    refuse(
+      options,
+      `that would remove digests from images; set all images to ${releaseText(to)} yourself, ` +
+        `${order}, or continue without digests with --force\n` +
+        pinned.map((line) => `\t* ${line}`).join("\n"),
     );
   }
   for (const line of pinned) deps.warn(` > warning: ${line} loses its digest`);
@@ -274,7 +296,8 @@ async function pullImages(
       if (before === after) continue;
       deps.say(` > "${node}": ${options.dryRun ? "would pull" : "pulling"} "${after}"`);
       if (options.dryRun) continue;
-      await deps.pull(node, after, component === KUBELET ? "system" : "pods").catch(refuse);
+      await deps.pull(node, after, component === KUBELET ? "system" : "pods")
+        .catch((error) => refuse(options, error));
     }
   });
 }

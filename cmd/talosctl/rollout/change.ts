@@ -1,6 +1,5 @@
 /** Describes the change of one node's configuration for a rollout. */
 import {
-  configuredImages,
   formatPath,
   type MachineConfig,
   parseConfig,
@@ -8,7 +7,6 @@ import {
   type PlannedChange,
   probesOf,
 } from "$lib/config/mod.ts";
-import { imageRelease } from "$lib/version/kubernetes.ts";
 
 export interface ConfigEdit {
   /** The texts of the configuration. */
@@ -48,7 +46,7 @@ export function describeEdit(
     fields: plan.map(({ path }) => formatPath(path)),
     reboots,
     stopsEtcd: reboots || restartsEtcd,
-    permanent: permanentPart(plan) ?? minorUpgrade(from, to),
+    permanent: permanentPart(plan),
   };
 }
 
@@ -62,25 +60,14 @@ const SECRET_FIELDS = [
   String.raw`\w+EncryptionSecret`,
 ];
 const SECRET = new RegExp(String.raw`^(machine|cluster)\.(${SECRET_FIELDS.join("|")})\b`);
-const MANIFESTS = /^cluster\.(extraManifests|inlineManifests|network\.cni\.urls)\b/;
 
 function permanentPart(plan: readonly PlannedChange[]): string | undefined {
   for (const { path, lasting } of plan) {
     const field = formatPath(path);
     if (lasting !== undefined) return `${field} cannot be undone`;
     if (SECRET.test(field)) return `${field} is a key or a token`;
-    if (MANIFESTS.test(field)) return `the objects of ${field} stay until you delete them`;
   }
   return undefined;
-}
-
-function minorUpgrade(before: MachineConfig, after: MachineConfig): string | undefined {
-  const minors = (config: MachineConfig) =>
-    Object.values(configuredImages(config))
-      .map((image) => imageRelease(image)?.replace(/^(\d+\.\d+).*/, "$1")).join();
-  return minors(before) === minors(after)
-    ? undefined
-    : "Kubernetes cannot return to an earlier minor version";
 }
 
 /** Returns the probes that cover any of these fields. */

@@ -4,6 +4,7 @@ import type { NodeReport } from "$lib/diagnosis/mod.ts";
 import { answers } from "$lib/rollout/state.ts";
 import type { Client } from "../client/client.ts";
 import { NodesError } from "../client/errors.ts";
+import { KubeAccess } from "../kubernetes/access.ts";
 import { type ApplyMode, machineConfigOf, type NodeConfig } from "../nodes/machine_configs.ts";
 import { ask, askCluster } from "../nodes/reports.ts";
 import type { WaitLimit } from "../nodes/watch.ts";
@@ -105,6 +106,13 @@ async function changeOne(client: Client, turns: Turns, limit: WaitLimit): Promis
   if (client.failures.length > 0) throw new NodesError(client.failures);
 }
 
+interface ConfigRun {
+  readonly mode: ApplyMode;
+  readonly flags: Values<typeof CONFIG_RUN_FLAGS>;
+  /** Replaces the endpoint of Kubernetes, unless it is empty. */
+  readonly kubernetesEndpoint: string;
+}
+
 /**
  * Like `changeInTurn()`, for `apply-config` and `patch`.
  *
@@ -113,12 +121,14 @@ async function changeOne(client: Client, turns: Turns, limit: WaitLimit): Promis
 export async function configureInTurn(
   session: Session,
   client: Client,
-  { mode, flags }: { readonly mode: ApplyMode; readonly flags: Values<typeof CONFIG_RUN_FLAGS> },
+  { mode, flags, kubernetesEndpoint }: ConfigRun,
   textOf: (config: NodeConfig) => string | Promise<string>,
   change: Turns["change"],
 ): Promise<void> {
   session.out.encode = await encoding(flags.output);
+  using access = new KubeAccess(client.withoutNodes(), kubernetesEndpoint);
   await changeInTurn(session, client, {
+    kubernetes: () => access.client(),
     ...await readPace(flags),
     action: "configure",
     force: flags.force || mode.skipTrial,
@@ -146,7 +156,10 @@ function isSame(a: NodeReport, b: NodeReport): boolean {
 }
 
 /** Returns the given nodes, followed by the other nodes of their cluster. */
-async function findMembers(client: () => Client, nodes: readonly string[]): Promise<Member[]> {
+export async function findMembers(
+  client: () => Client,
+  nodes: readonly string[],
+): Promise<Member[]> {
   await client().balancer.connection();
   const [{ reports }, ...named] = await Promise.all([
     askCluster(client().withoutNodes()),

@@ -40,6 +40,8 @@ export interface RunIntent {
   readonly edits: ReadonlyMap<string, ConfigEdit>;
   /** Whether it also reboots nodes or replaces their programs, which any probe can show. */
   readonly isBroad: boolean;
+  /** Whether it changes the version of Kubernetes. Those steps are not in `edits`. */
+  readonly changesKubernetes?: boolean;
 }
 
 export interface Measurement {
@@ -62,7 +64,7 @@ export interface Measurement {
  */
 export async function measure(
   deps: GateDeps,
-  { edits, isBroad }: RunIntent,
+  { edits, isBroad, changesKubernetes = false }: RunIntent,
   states: readonly NodeState[],
 ): Promise<Measurement> {
   const fields = [...edits.values()].flatMap((edit) => edit.fields);
@@ -72,7 +74,7 @@ export async function measure(
   const needsProbes = isBroad || probesOfFields(checkedFields).length > 0;
   const hasKubernetes = states.some(({ listed }) => listed !== undefined);
   const probedHosts = needsProbes && hasKubernetes ? chooseHosts(states, [...edits.keys()]) : [];
-  const checksAdmission = fields.some((field) => ADMISSION_FIELDS.test(field));
+  const checksAdmission = changesKubernetes || fields.some((field) => ADMISSION_FIELDS.test(field));
 
   // A worker can make the list of Nodes fail although Kubernetes is up.
   const mayHaveWorkloads = hasKubernetes || states.some(hasQuorum);

@@ -8,6 +8,7 @@
  */
 import { retry, systemClock } from "$lib/clock/mod.ts";
 import { hasQuorum } from "$lib/diagnosis/mod.ts";
+import type { KubeClient } from "$lib/kube/mod.ts";
 import type { ClusterLock } from "$lib/rollout/mod.ts";
 import type { NodeState } from "$lib/rollout/state.ts";
 import { formatDuration, logChanges, withoutQuotation } from "$lib/text/mod.ts";
@@ -22,6 +23,7 @@ import { DrainWait } from "./drain_wait.ts";
 import type { Pace } from "./flags.ts";
 import { Gate } from "./gate.ts";
 import { Heartbeat, type RunOutput } from "./heartbeat.ts";
+import { ManifestUndo } from "./manifests.ts";
 import type { RunIntent } from "./measure.ts";
 import { Overlap } from "./overlap.ts";
 import { PortCheck } from "./ports.ts";
@@ -39,7 +41,7 @@ import {
   undoArguments,
 } from "./step.ts";
 import { foreignProblem, REPORT_MS } from "./symptoms.ts";
-import { findEdit, putBack, unstage } from "./undo.ts";
+import { findEdit, lossAfterUndo, putBack, unstage } from "./undo.ts";
 import { restoreCommand, undoCommands } from "./undo_commands.ts";
 
 type Say = WaitOptions["say"];
@@ -57,6 +59,8 @@ export interface RolloutOptions extends Partial<Pace>, RunOutput {
   readonly resumeAdvice?: string;
   /** The flags that select the cluster, for the commands that the run prints. */
   readonly flags?: readonly string[];
+  /** Connects to Kubernetes, for the undo of manifests. */
+  readonly kubernetes?: () => Promise<KubeClient>;
 }
 
 /** A failure that says nothing about the change, so that the run stops and undoes nothing. */
@@ -78,6 +82,7 @@ export class Rollout implements AsyncDisposable {
   readonly #gate: Gate;
   readonly #overlap: Overlap;
   readonly #ports: PortCheck;
+  readonly #manifests: ManifestUndo;
   readonly #lock: ClusterLock;
   readonly #warn: Say;
   /** The steps in their order. Those that were announced but not started come last. */
@@ -99,6 +104,7 @@ export class Rollout implements AsyncDisposable {
     });
     this.#overlap = new Overlap(this.#gate);
     this.#ports = new PortCheck(this.#gate.deps);
+    this.#manifests = new ManifestUndo({ ...this.wait, members, kubernetes: options.kubernetes });
     this.#lock = this.cluster.lock();
     this.#warn = logChanges(note);
   }
@@ -179,8 +185,8 @@ export class Rollout implements AsyncDisposable {
       throw new StopError(nodeCause(host, refusalText(error)));
     });
     try {
-      this.#steps.set(step, "failed");
-      const work = () => this.#runUntilDrained(step, say);
+      this.#markStarted(step);
+      const work = () => this.#manifests.follow(step, () => this.#runUntilDrained(step, say));
       const member = this.#member(host);
       if (drains && member) {
         await this.#drainWait.during(member.client, { ...this.wait, say }, work);
@@ -193,8 +199,7 @@ export class Rollout implements AsyncDisposable {
         field.startsWith("machine.nodeTaints")
       );
       const endsPods = drains || setsTaints;
-      const hasWorkloads = this.#gate.baseline.workloads.length > 0;
-      const notBeforeMs = endsPods && hasWorkloads ? performance.now() + REPORT_MS : 0;
+      const notBeforeMs = endsPods && this.hasWorkloads ? performance.now() + REPORT_MS : 0;
       const scope = { hosts: [host], isDisruptive: this.#isDisruptive() };
       // The first changed API server already shows whether the others would refuse pods.
       const triesPods = !!member?.isControlPlane && changesApiServer(step);
@@ -206,6 +211,11 @@ export class Rollout implements AsyncDisposable {
       const isFromGate = this.#steps.get(step) === "done";
       throw new Error(isFromGate ? `${host}: ${text}` : nodeCause(host, text), { cause: error });
     }
+  }
+
+  /** Whether the run requires any workload to work. */
+  get hasWorkloads(): boolean {
+    return this.#gate.baseline.workloads.length > 0;
   }
 
   /** Returns the name by which the user knows the node with an address in Kubernetes. */
@@ -351,19 +361,34 @@ export class Rollout implements AsyncDisposable {
         `its own [${foreign.code}]; repair that, and run the command again`;
       return await this.#stopped(summary, cause);
     }
+    await this.#manifests.beforeUndo();
     for (const step of started.toReversed()) {
       const obstacle = await this.#undo(step, cause);
       if (obstacle !== undefined) return await this.#stopped(`not undone: ${obstacle}`, cause);
     }
+    return await this.#finishUndo(cause, intent);
+  }
+
+  /** Removes the objects of manifests, and checks the cluster once all nodes are put back. */
+  async #finishUndo(failureCause: string, intent: Intent): Promise<RunResult> {
+    const left = await this.#manifests.undo();
+    const cause = [failureCause, ...left.lines].join("\n");
+    const restored = "the nodes have their configurations from before the run";
     try {
       await this.#verifyAll(0);
+      const loss = await lossAfterUndo(this.#started());
+      if (loss) return this.#result("stopped", `${restored}, but ${loss}`, cause, left.commands);
     } catch (failure) {
       this.wait.signal.throwIfAborted();
       const earlier = await this.#gate.earlierChanges(intent);
       const commands = earlier.flatMap((change) => this.#restoreCommand(change));
-      const summary = "the nodes have their configurations from before the run, but the cluster " +
-        'does not work as before; see "talosctl why"';
+      commands.push(...left.commands);
+      const summary = `${restored}, but the cluster does not work as before; see "talosctl why"`;
       return this.#result("stopped", summary, `${cause}\n${refusalText(failure)}`, commands);
+    }
+    if (left.needsUser) {
+      const summary = `${restored}, but objects of the new manifests are left`;
+      return this.#result("stopped", summary, cause, left.commands);
     }
     return this.#result("undone", "the nodes are as before the run, and the cluster works", cause);
   }
@@ -377,18 +402,20 @@ export class Rollout implements AsyncDisposable {
     // A node itself rolls back a release that has failed its trial.
     if (hasFailed && undoArguments(step) !== undefined) return undefined;
     if (step.kind !== "configure" || !member) return `a run does not undo "${action}"`;
-    const { edit, onUndo } = step;
+    const { edit, onUndo, untilUndone } = step;
     this.#gate.onChange();
     const editState = await findEdit(member, edit);
     if (editState === "replaced") return `another client has changed ${host} meanwhile`;
     if (editState === "staged") await unstage(member);
+    // The node has rolled the change back by itself.
+    if (editState === "nowhere") await untilUndone?.();
     if (editState === "running") {
       if (edit.permanent !== undefined) return edit.permanent;
       const say = (line: string) => this.options.progress(host, line);
       this.#warn(`undoing the run: ${withoutQuotation(cause)}`);
       await this.#awaitQuorum(step, say);
       say("putting back the previous configuration");
-      const wait = { ...this.wait, say, onSent: onUndo };
+      const wait = { ...this.wait, say, onSent: onUndo, untilUndone };
       await putBack(() => this.#member(host)!, this.members, edit, wait);
       this.options.progress(host, "has its previous configuration", true);
     }
@@ -401,7 +428,9 @@ export class Rollout implements AsyncDisposable {
     const done = this.#started().filter((step) => this.#steps.get(step) === "done").toReversed();
     const commands = await undoCommands(done, this.members(), this.options.flags);
     await this.#gate.findBroken();
-    return this.#result("stopped", summary, cause, commands);
+    const left = await this.#manifests.list();
+    commands.push(...left.commands);
+    return this.#result("stopped", summary, [cause, ...left.lines].join("\n"), commands);
   }
 
   #restoreCommand(change: KeptChange): string[] {
@@ -420,6 +449,15 @@ export class Rollout implements AsyncDisposable {
 
   #member(host: string): Member | undefined {
     return this.members().find(({ name }) => name === host);
+  }
+
+  /** A step that was not announced can start before others, and the undo needs the real order. */
+  #markStarted(step: Step): void {
+    const waiting = [...this.#steps.keys()]
+      .filter((other) => other !== step && this.#steps.get(other) === "notStarted");
+    for (const moved of [step, ...waiting]) this.#steps.delete(moved);
+    this.#steps.set(step, "failed");
+    for (const other of waiting) this.#steps.set(other, "notStarted");
   }
 
   #started(): Step[] {

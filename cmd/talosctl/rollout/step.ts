@@ -31,6 +31,12 @@ interface ConfigureEffect {
   readonly restartsContainers?: boolean;
   /** Called when the node has been sent its previous configuration. */
   readonly onUndo?: () => void;
+  /** Waits until the programs of the previous configuration run again. */
+  readonly untilUndone?: () => Promise<void>;
+  /** Returns what the undo has cost the user, although the cluster works. */
+  readonly lossAfterUndo?: (() => Promise<string | undefined>) | undefined;
+  /** Set if the step changes the version of a component of Kubernetes, to the one that it had. */
+  readonly previousKubernetes?: string | undefined;
 }
 
 /** The node is drained, and then reboots or leaves the cluster. */

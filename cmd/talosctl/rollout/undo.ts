@@ -8,6 +8,7 @@ import {
 import { readConfig, sendOptions } from "../nodes/machine_configs.ts";
 import { type WaitOptions, waitUntil } from "../nodes/upgrade_wait.ts";
 import type { ConfigEdit } from "./change.ts";
+import type { Step } from "./step.ts";
 import { activity, type Member, POLL_MS, readStates, RETURN_MS } from "./state.ts";
 
 /** Where a node has the configuration of a run. */
@@ -42,7 +43,10 @@ export async function putBack(
   member: () => Member,
   members: () => readonly Member[],
   edit: ConfigEdit,
-  wait: WaitOptions & { readonly onSent?: (() => void) | undefined },
+  wait: WaitOptions & {
+    readonly onSent?: (() => void) | undefined;
+    readonly untilUndone?: (() => Promise<void>) | undefined;
+  },
 ): Promise<void> {
   const { name } = member();
   const readState = async () => (await readStates(members())).find((one) => one.name === name)!;
@@ -56,6 +60,7 @@ export async function putBack(
     const config = await readConfig(member().client()).catch(() => undefined);
     return config?.text === edit.before ? undefined : "waiting for the node";
   }, wait);
+  await wait.untilUndone?.();
   if (!was.isControlPlane && !edit.reboots) return;
   // The next node waits until this one serves again, as far as it did just now. It does not wait
   // forever, because the undo of the next one may be what this one needs.
@@ -70,4 +75,11 @@ export async function putBack(
 export async function unstage({ client }: Pick<Member, "client">): Promise<void> {
   const config = await readConfig(client());
   await config.apply(config.text, { immediate: false, onReboot: true });
+}
+
+/** Returns what the undo of these steps has cost the user, although the cluster works. */
+export async function lossAfterUndo(undone: readonly Step[]): Promise<string | undefined> {
+  // The first step asks for the whole cluster.
+  const [ask] = undone.flatMap((step) => step.kind === "configure" && step.lossAfterUndo || []);
+  return await ask?.();
 }

@@ -1,5 +1,6 @@
 /** Connections to the nodes of a folder. They need no talosconfig. */
 import { keyFingerprint } from "$lib/grpc/mod.ts";
+import type { KubeClient } from "$lib/kube/mod.ts";
 import { tlsKey } from "$lib/pki/mod.ts";
 import { Balancer } from "../client/balancer.ts";
 import { Client } from "../client/client.ts";
@@ -18,6 +19,8 @@ export interface Run {
   readonly facts: Facts;
   readonly rollout: Rollout;
   readonly progress: Progress;
+  /** Connects to Kubernetes. The client lasts until the end of the run. */
+  readonly kubernetes: () => Promise<KubeClient>;
 }
 
 /** The inputs of the step of one node. `wait.say` updates its progress. */

@@ -13,10 +13,10 @@ import { advice, adviceText, problemText } from "$lib/problems/mod.ts";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import { answers, type NodeState } from "$lib/rollout/state.ts";
 import type { ReleaseSnapshot } from "$lib/upgrade/mod.ts";
-import { compareVersions, parseKubernetesRelease } from "$lib/version/kubernetes.ts";
-import { pathFault } from "../kubernetes/images.ts";
+import { compareVersions } from "$lib/version/kubernetes.ts";
 import type { FolderNode, Rendered } from "../folder/mod.ts";
 import { activity, heartbeatMs } from "../rollout/state.ts";
+import { planKubernetes } from "./kubernetes_plan.ts";
 
 export interface Request {
   /** The hosts that `--nodes-filter` selects. */
@@ -28,6 +28,8 @@ export interface Request {
   readonly promote?: readonly string[];
   /** Whether a change may take away what the pods of its node use. */
   readonly skipWorkloadCheck?: boolean;
+  /** Whether Kubernetes may go back to a lower version. */
+  readonly downgrade?: boolean;
 }
 
 export interface NodeFacts extends NodeState {
@@ -45,15 +47,18 @@ export interface NodeFacts extends NodeState {
   readonly isPromoted?: boolean;
   readonly memberId?: bigint | undefined;
   readonly wasInCluster?: boolean;
+  /** If the folder lowers Kubernetes, this is the configuration after that first step. */
   readonly running?: { readonly text: string; readonly config: MachineConfig };
   readonly wanted?: Rendered;
   readonly isStaged?: boolean;
   readonly otherSecrets?: readonly string[];
   readonly release?: ReleaseSnapshot | undefined;
-  /** The running versions of the node's components that an upgrade of Kubernetes has to change. */
+  /** The running versions of the node's components that differ from `kubernetesVersion`. */
   readonly kubernetes?: readonly string[];
   /** The images that patches set to another version than `kubernetesVersion`. */
   readonly pinned?: readonly string[];
+  /** Why the node would refuse the lower version of Kubernetes. */
+  readonly downgradeRefusal?: string | undefined;
   readonly change?: Required<Details> & { refusal: string; isInvalid: boolean } | undefined;
 }
 
@@ -75,7 +80,8 @@ interface Details {
 export interface Step extends Details {
   readonly action:
     | ("unstage" | "upgrade" | "configure")
-    | ("add" | "bootstrap" | "upgrade-k8s" | "remove" | "evict");
+    | ("add" | "bootstrap" | "remove" | "evict")
+    | ("upgrade-k8s" | "downgrade-k8s");
   readonly host: string;
   readonly summary: string;
 }
@@ -123,21 +129,26 @@ export function makePlan(facts: Facts, request: Request): Plan {
   for (const node of staying) if (!foreign.includes(node)) checkNode(node, facts, request, plan);
   checkEtcd(staying, plan);
   const removals = leaving.flatMap((node) => removalSteps(node, staying, plan));
+  const kubernetes = planKubernetes(staying, facts, request);
   plan.steps.push(
     // Evictions come first: while a member is down, etcd accepts no new one, and no other member
     // may reboot.
     ...removals.filter(({ action }) => action === "evict"),
     ...chosen.filter(({ isStaged }) => isStaged)
       .map((node) => step("unstage", node, "discard the change that is staged for the next boot")),
+    // The configurations of the folder may need the lower version.
+    ...kubernetes.downgrade,
     ...broken.flatMap((node) => [...configure(node), ...upgrade(node)]),
     ...inOrder(upgrade),
     ...inOrder(configure),
     ...add(true),
     ...bootstrapSteps(facts, request, plan),
     ...add(false),
-    ...kubernetesSteps(staying, facts, request, plan),
+    ...kubernetes.upgrade,
     ...removals.filter(({ action }) => action === "remove"),
   );
+  plan.refusals.push(...kubernetes.refusals);
+  plan.pending.push(...kubernetes.pending);
   for (const name of request.remove) {
     if (facts.nodes.some((node) => isNamed(node, name))) continue;
     plan.notes.push(`${name}: nothing to remove, the cluster lists no such node`);
@@ -287,35 +298,6 @@ function bootstrapSteps({ nodes, runsEtcd, backup }: Facts, request: Request, pl
     : unknown && `${unknown.name} does not answer, and may have been in a cluster`;
   if (!obstacle) return [step("bootstrap", first, "bootstrap a new cluster")];
   plan.pending.push(`etcd does not run, and is not bootstrapped: ${obstacle}`);
-  return [];
-}
-
-function kubernetesSteps(
-  nodes: readonly NodeFacts[],
-  { kubernetesVersion: to, runsEtcd }: Facts,
-  { selected }: Request,
-  plan: Plan,
-): Step[] {
-  const versions = nodes.flatMap(({ kubernetes = [] }) => kubernetes).sort(compareVersions);
-  const from = versions[0];
-  const newest = versions.at(-1);
-  if (!from || !newest) return [];
-  const [pinned] = nodes.flatMap(({ pinned = [] }) => pinned);
-  const fault = compareVersions(to, newest) < 0
-    ? `the cluster runs ${newest}, and sync does not downgrade it; set that version`
-    : pinned
-    ? `a patch sets the image ${pinned}; give it this version, too`
-    : pathFault(parseKubernetesRelease(from), parseKubernetesRelease(to));
-  if (fault) plan.refusals.push(`kubernetesVersion ${to}: ${fault}`);
-  else if (!runsEtcd || nodes.some(({ entry }) => entry && !selected.includes(entry.host))) {
-    plan.pending.push(
-      `Kubernetes stays at ${from}: its upgrade needs etcd, and all nodes selected`,
-    );
-  } else {
-    const summary = `upgrade from ${from} to ${to}`;
-    const effects = ["restarts: all its components"];
-    return [{ action: "upgrade-k8s", host: "Kubernetes", summary, effects }];
-  }
   return [];
 }
 

@@ -120,9 +120,8 @@ Deno.test("makePlan() blames the folder in one line only if no node has its cert
   assert.match(plan(outdated).refusal, /^c1, c2: the folder has other secrets \(etcdCa\);/);
 });
 
-Deno.test("makePlan() refuses old secrets, a downgrade, and what the wanted release refuses", () => {
+Deno.test("makePlan() refuses old secrets, and what the wanted release refuses", () => {
   assert.match(plan([node("c1", { otherSecrets: ["etcdCa"] })]).refusal, /etcdCa.*rotate-ca/);
-  assert.match(plan([node("c1", { kubernetes: ["1.36.10"] })]).refusal, /does not downgrade/);
   const invalid = { change: { ...change, isInvalid: true, refusal: "unknown key" } };
   assert.equal(plan([node("c1", invalid)]).refusal, "c1: unknown key");
   const later = plan([node("c1", { ...invalid, ...OUTDATED })]);

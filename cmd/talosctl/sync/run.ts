@@ -4,22 +4,20 @@ import { UsageError } from "$lib/cli/mod.ts";
 import { hasQuorum } from "$lib/diagnosis/mod.ts";
 import { answers, newProblems } from "$lib/rollout/state.ts";
 import { messageOf, shellWord } from "$lib/text/mod.ts";
-import { parseKubernetesRelease } from "$lib/version/kubernetes.ts";
 import { openLocalPorts } from "../cluster/of_folder.ts";
 import { localEndpoint } from "../cluster/state.ts";
 import { KubeAccess } from "../kubernetes/access.ts";
-import { upgradeDeps, upgradeKubernetes } from "../kubernetes/upgrade.ts";
 import { readConfig, refusalText } from "../nodes/machine_configs.ts";
 import { waitUntil } from "../nodes/upgrade_wait.ts";
 import type { ClusterCalls } from "../rollout/cluster.ts";
 import type { Pace } from "../rollout/flags.ts";
 import { forecast, type Overrides } from "../rollout/forecast.ts";
-import { kubernetesSteps, stopAtSkippedNodes } from "../rollout/kubernetes.ts";
 import { printResult, refusedRun, type RunResult } from "../rollout/result.ts";
 import { Rollout, StopError } from "../rollout/rollout.ts";
 import { readStates } from "../rollout/state.ts";
 import type { Step as RolloutStep } from "../rollout/step.ts";
 import { clusterFlags } from "../session.ts";
+import { changesKubernetes, runKubernetesStep } from "./kubernetes.ts";
 import type { Nodes, Run } from "./nodes.ts";
 import {
   type Facts,
@@ -67,8 +65,15 @@ export async function sync(nodes: Nodes, request: Request, options: SyncOptions)
   const { folder, session: { out, host, signal } } = nodes;
   const redact = (text: string) => folder.redact(text);
   using progress = new Progress(host.stepsOutput, redact);
+  // These clients outlive their step, because its undo needs them.
+  using clients = new DisposableStack();
+  const kubernetes = async () => {
+    const endpoint = await localEndpoint(folder);
+    return await clients.use(new KubeAccess(nodes.controlPlanes(), endpoint)).client();
+  };
   await using rollout = new Rollout(nodes.members, {
     ...options,
+    kubernetes,
     timeoutMs: options.timeout,
     signal,
     flags: clusterFlags(nodes.session),
@@ -76,7 +81,8 @@ export async function sync(nodes: Nodes, request: Request, options: SyncOptions)
     isLive: progress.isLive,
     progress: (host, line, hasEnded) => progress.set(host, line, hasEnded),
   });
-  const result = await planAndRun({ nodes, rollout, progress }, request, options).catch((error) => {
+  const run = { nodes, rollout, progress, kubernetes };
+  const result = await planAndRun(run, request, options).catch((error) => {
     if (error instanceof UsageError || signal.aborted) throw error;
     return refusedRun(messageOf(error));
   });
@@ -86,7 +92,7 @@ export async function sync(nodes: Nodes, request: Request, options: SyncOptions)
 
 /** @throws {Error} only before the first change */
 async function planAndRun(
-  { nodes, rollout, progress }: Omit<Run, "facts">,
+  { nodes, rollout, progress, kubernetes }: Omit<Run, "facts">,
   request: Request,
   options: SyncOptions,
 ): Promise<RunResult> {
@@ -107,9 +113,9 @@ async function planAndRun(
     await openLocalPorts(folder);
     if (!options.skipBackup) await backUp(nodes, facts, progress);
   }
-  const run = { nodes, facts, rollout, progress };
+  const run = { nodes, facts, rollout, progress, kubernetes };
   const steps = new Map(
-    plan.steps.filter(({ action }) => action !== "upgrade-k8s")
+    plan.steps.filter((step) => !changesKubernetes(step))
       .map((step) => [step, rolloutStep(run, step)]),
   );
   const edits = [...steps.values()]
@@ -118,6 +124,7 @@ async function planAndRun(
     steps: [...steps.values()],
     edits: new Map(edits),
     isBroad: plan.steps.some(({ action }) => action !== "configure" && action !== "unstage"),
+    changesKubernetes: plan.steps.some(changesKubernetes),
     // The answer to the question can have taken long.
     ...options.yes && { states: facts.nodes.filter(({ name }) => !nodes.absent.has(name)) },
   };
@@ -177,6 +184,7 @@ const RESULTS: Readonly<Record<Step["action"], string>> = {
   add: "has its first configuration",
   bootstrap: "has started etcd",
   "upgrade-k8s": "runs the version of the folder",
+  "downgrade-k8s": "runs the version of the folder",
   remove: "has left the cluster",
   evict: "is no longer in the cluster",
 };
@@ -192,7 +200,7 @@ async function runSteps(
   const runStep = async (step: Step) => {
     const { host, action } = step;
     try {
-      if (action === "upgrade-k8s") await upgradeCluster(run, host);
+      if (changesKubernetes(step)) await runKubernetesStep(run, step);
       else await rollout.step(steps.get(step)!);
       // The nodes of a new cluster have problems until all steps are done.
       if (action === "add" && facts.runsEtcd) await awaitNew(run, host, true);
@@ -212,29 +220,6 @@ async function runSteps(
     const errors = ends.flatMap((end) => end.status === "rejected" ? [end.reason] : []);
     if (errors.length > 0) throw errors.find((one) => !(one instanceof StopError)) ?? errors[0];
   }
-}
-
-async function upgradeCluster({ nodes, rollout, progress }: Run, title: string): Promise<void> {
-  const to = parseKubernetesRelease(nodes.folder.kubernetesVersion);
-  // `upgrade-k8s` indents the steps of a node with a marker.
-  const plain = (line: string) => line.replace(/^ [<>] /, "");
-  using access = new KubeAccess(nodes.controlPlanes(), await localEndpoint(nodes.folder));
-  const deps = upgradeDeps(nodes.controlPlanes(), await access.client(), to, {
-    say: (line) => progress.set(title, plain(line)),
-    warn: (line) => progress.note(`${title}: ${plain(line)}`),
-  });
-  const { timeoutMs, signal, skipWorkloadCheck } = rollout.options;
-  const options = {
-    timeoutMs,
-    signal,
-    skipWorkloadCheck,
-    from: to,
-    to,
-    dryRun: false,
-    force: false,
-  };
-  await upgradeKubernetes({ ...deps, step: kubernetesSteps(rollout) }, options)
-    .catch(stopAtSkippedNodes);
 }
 
 /** Does what is left after the steps. @throws {StopError} if the cluster still differs */

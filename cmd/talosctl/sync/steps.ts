@@ -9,8 +9,8 @@ import { add, bootstrap, evict, remove } from "./membership.ts";
 import type { NodeWork, Run } from "./nodes.ts";
 import type { Step } from "./plan.ts";
 
-/** The upgrade of Kubernetes is missing here, because it has steps of its own for each node. */
-type NodeAction = Exclude<Step["action"], "upgrade-k8s">;
+/** The version of Kubernetes is missing here, because it has steps of its own for each node. */
+type NodeAction = Exclude<Step["action"], "upgrade-k8s" | "downgrade-k8s">;
 
 const WORK: Readonly<Record<NodeAction, (work: NodeWork) => Promise<void>>> = {
   unstage: ({ nodes, node }) => unstage({ client: () => nodes.client(node.name) }),

@@ -12,14 +12,14 @@ import {
 } from "$lib/config/mod.ts";
 import { hasQuorum, isUntrusted, kubernetesNodeOf, listedMembers } from "$lib/diagnosis/mod.ts";
 import { answers } from "$lib/rollout/state.ts";
-import { compareVersions, imageRelease } from "$lib/version/kubernetes.ts";
+import { compareVersions, imageRelease, parseKubernetesRelease } from "$lib/version/kubernetes.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { isUnproven } from "../client/control_plane.ts";
 import { failureOf, isNotFound } from "../client/errors.ts";
-import { CONTROL_PLANE, KUBELET, PROXY } from "../kubernetes/images.ts";
-import type { Folder, FolderNode, Rendered } from "../folder/mod.ts";
+import { CONTROL_PLANE, downgradedConfig, KUBELET, PROXY } from "../kubernetes/images.ts";
+import type { Folder, FolderNode } from "../folder/mod.ts";
 import { readConfig, refusalText } from "../nodes/machine_configs.ts";
 import { ask } from "../nodes/reports.ts";
 import { readReleaseSnapshot } from "../nodes/upgrade_wait.ts";
@@ -167,14 +167,20 @@ async function compare(
   const client = () => nodes.client(entry.host);
   try {
     const { text, textOfNextBoot, isProven } = await readWithProof(client);
-    const { config, errors } = parseConfig(text, { own: true });
-    if (!config) throw new Error(`Cannot read its configuration: ${errors[0]?.message}`);
-    const runsControlPlane = isProven && isControlPlane(config);
+    const current = parseRunning(text);
+    const runsControlPlane = isProven && isControlPlane(current.config);
+    const { running, ...rendered } = renderAfterDowngrade(
+      nodes.folder,
+      entry,
+      current,
+      runsControlPlane,
+    );
+    const { config } = running;
     const facts = {
-      running: { text, config },
+      running,
       ...runsControlPlane &&
         { apiServer: configuredKubernetes(config), etcdImage: config.cluster.etcd?.image },
-      ...render(nodes.folder, entry, config, runsControlPlane),
+      ...rendered,
     };
     const { wanted } = facts;
     const differs = planChange(config, wanted.config).length > 0;
@@ -188,27 +194,62 @@ async function compare(
       ).map(([key]) => key)
       : [];
     if (!request.selected.includes(entry.host)) return { ...facts, otherSecrets };
-    const [nextBoot, release, check] = await Promise.all([
+    const [nextBoot, release, check, downgradeRefusal] = await Promise.all([
       textOfNextBoot(),
       wanted.installer === undefined ? undefined : readReleaseSnapshot(client())
         .catch((error) => isNotFound(error) ? undefined : Promise.reject(error)),
       // A promoted worker is not asked to check its configuration, because that has the keys of the
       // cluster. Only `sync` sends them, after the user has seen the plan.
       isPromoted ? PROMOTION : differs && checkConfig(client(), wanted, request),
+      running === current ? undefined : checkDowngrade(client(), running, request),
     ]);
     const diff = check
       ? nodes.folder.redactDiff(configDiff(config, wanted.config), config.machine.files)
       : "";
     const change = check ? { ...check, diff } : undefined;
-    return { ...facts, otherSecrets, release, change, isPromoted, isStaged: nextBoot !== text };
+    const isStaged = nextBoot !== text;
+    return { ...facts, otherSecrets, release, change, isPromoted, isStaged, downgradeRefusal };
   } catch (error) {
     return { fault: refusalText(error) };
   }
 }
 
+type Running = NonNullable<NodeFacts["running"]>;
+
+function parseRunning(text: string): Running {
+  const { config, errors } = parseConfig(text, { own: true });
+  if (!config) throw new Error(`Cannot read its configuration: ${errors[0]?.message}`);
+  return { text, config };
+}
+
+/**
+ * Like `render()`. A downgrade is the first step of a run, so the folder is then compared with the
+ * configuration that the node has after it.
+ */
+function renderAfterDowngrade(
+  folder: Folder,
+  entry: FolderNode,
+  current: Running,
+  runsControlPlane: boolean,
+) {
+  const rendered = render(folder, entry, current.config, runsControlPlane);
+  const to = folder.kubernetesVersion;
+  const goesDown = rendered.kubernetes.some((version) => compareVersions(version, to) > 0);
+  if (!goesDown) return { ...rendered, running: current };
+  const running = parseRunning(downgradedConfig(current.text, parseKubernetesRelease(to)));
+  const { wanted } = render(folder, entry, running.config, runsControlPlane);
+  return { ...rendered, wanted, running };
+}
+
+/** Returns why a node would refuse its configuration with the lower version, or an empty text. */
+async function checkDowngrade(client: Client, lowered: Running, request: Request): Promise<string> {
+  const { refusal, isInvalid } = await checkConfig(client, lowered, request);
+  return isInvalid ? `${refusal}\nchange that first, with the running version` : refusal;
+}
+
 /**
  * Renders the configuration of a node with the versions of Kubernetes that it runs now, because
- * only the upgrade step may change them. It keeps its installer and etcd unless the folder names
+ * only their own steps may change them. It keeps its installer and etcd unless the folder names
  * others.
  */
 function render(
@@ -239,7 +280,7 @@ function render(
 /** Returns what the node would do with a configuration. */
 async function checkConfig(
   client: Client,
-  { text, config }: Rendered,
+  { text, config }: Running,
   { skipWorkloadCheck = false }: Request,
 ) {
   const request = { data: new TextEncoder().encode(text), auto: true, skipWorkloadCheck };
