@@ -61,7 +61,10 @@ export function talosSupport(): Support[] {
  */
 function ofKnown(path: string): Pick<Support, "result" | "note"> {
   if (path.endsWith(".hostDNS.enabled")) {
-    return { result: "warning", note: `${NO_DNS_PROXY}; \`resolveMemberNames\` needs it` };
+    return {
+      result: "warning",
+      note: `not supported, ${NO_DNS_PROXY}; \`resolveMemberNames\` needs it`,
+    };
   }
   const key = (one: string) => one.split(".").at(-1);
   const [, note] = Object.entries(unsupportedRule.requirements)

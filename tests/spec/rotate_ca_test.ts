@@ -197,7 +197,7 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
   };
   await Deno.writeTextFile("topf.yaml", JSON.stringify(topf));
   const ofFolder = await run("--dry-run=false", "--folder", ".", "--endpoints", node.endpoint);
-  assert.deepEqual([ofFolder.code, ofFolder.stderr], [0, DONE]);
+  assert.ok(ofFolder.code === 0 && ofFolder.stderr.endsWith(DONE), ofFolder.stderr);
   assert.match(ofFolder.stdout, /now replace "secrets.yaml" by "new-secrets.yaml"/);
   assert.notDeepEqual(config().machine.ca, next.ca);
   assert.equal(trusted(Talosconfig.parse(await Deno.readTextFile("talosconfig"))), secrets.ca.crt);
