@@ -93,6 +93,8 @@ export const REQUESTED_MODULES: Readonly<Record<string, readonly string[]>> = {
     ...["nft_reject", "nft_reject_inet", "nft_reject_ipv4", "nft_reject_ipv6", "nft_tproxy"],
     ...["nft_socket", "nft_connlimit", "nft_dup_ipv4", "nft_fwd_netdev", "nft_flow_offload"],
     ...["nft_synproxy", "nft_tunnel", "nft_xfrm"],
+    // The rules `queue` and `flow add` load without these, but cannot work.
+    ...["nfnetlink_queue", "nf_flow_table_inet"],
   ],
   iptables: [
     ...["iptable_filter", "iptable_nat", "iptable_mangle", "iptable_raw", "ip6table_filter"],
@@ -108,7 +110,12 @@ export const REQUESTED_MODULES: Readonly<Record<string, readonly string[]>> = {
     ...["xt_owner", "xt_ipvs", "xt_bpf", "xt_cgroup", "xt_length", "xt_mac", "xt_pkttype"],
     ...["xt_tcpmss", "xt_helper", "xt_connlimit", "xt_connbytes", "xt_iprange", "xt_policy"],
     ...["xt_time", "xt_quota", "xt_DSCP", "xt_dscp", "xt_CLASSIFY", "xt_NFQUEUE", "xt_sctp"],
-    ...["nf_conntrack_netlink", "nf_log_syslog"],
+    ...["nf_conntrack_netlink", "nf_log_syslog", "nfnetlink_cttimeout"],
+    // Pod networks choose the type of a set by the policy that it is for.
+    ...["ip_set_hash_netnet", "ip_set_hash_netportnet", "ip_set_hash_netiface"],
+    ...["ip_set_hash_mac", "ip_set_bitmap_ip"],
+    // The algorithms of xt_string.
+    ...["ts_bm", "ts_kmp"],
   ],
   // All schedulers of kube-proxy, which does not start if the kernel lacks the configured one.
   ipvs: [
@@ -118,6 +125,8 @@ export const REQUESTED_MODULES: Readonly<Record<string, readonly string[]>> = {
   scheduling: [
     ...["sch_fq", "sch_fq_codel", "sch_htb", "sch_tbf", "sch_ingress", "sch_netem", "sch_cake"],
     ...["cls_bpf", "cls_flower", "cls_u32", "cls_matchall", "act_mirred", "act_police", "act_bpf"],
+    // Tools that delay only a part of the traffic, such as Chaos Mesh, put these around netem.
+    ...["sch_prio", "sch_sfq"],
   ],
   monitoring: ["inet_diag", "tcp_diag", "udp_diag", "unix_diag", "netlink_diag", "tcp_bbr"],
 };

@@ -1,9 +1,9 @@
 /** Keeps the drivers of the flavor `hardened` in step with the modules of the default flavor. */
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import type { ModuleIndex } from "$lib/kmod/mod.ts";
+import { type ModuleIndex, nameOfFile } from "$lib/kmod/mod.ts";
 import { BUILTIN_FILE } from "../../mkimage/kernel/build.ts";
-import { allowedModules } from "../../mkimage/modules.ts";
+import { allowedModules, EARLY_MODULES, EARLY_WATCHDOGS } from "../../mkimage/modules.ts";
 import { DIST } from "../../mkimage/paths.ts";
 import { run } from "../../mkimage/tools.ts";
 import { noImage } from "./built.ts";
@@ -28,29 +28,78 @@ const EXCEPTIONS: Readonly<Record<string, string>> = {
   "built in, they would take /dev/watchdog from the chipset": "ipmi_watchdog softdog",
 };
 
+/** Modules that only the hardened kernel has, by reason. */
+const ONLY_HARDENED: Readonly<Record<string, string>> = {
+  "defaults of the kernel for PCs, which no add-on needs":
+    `8250_exar 8250_lpss ac acpi_cpufreq acpi_mdio battery cdc_subset configs cpufreq_ondemand
+    dw_dmac_core fan fwnode_mdio ghes_edac intel_cstate intel_uncore msdos net1080 netconsole p8022
+    psnap rapl serport sg via_rng x86_pkg_temp_thermal zaurus`,
+  "features of hypervisors that a node does not use":
+    `9pnet_fd hv_sock hyperv_keyboard ptp_vmw sev_guest tsm virtio_input vsock_loopback xen_evtchn
+    xen_gntalloc xen_gntdev xen_privcmd xenfs`,
+  "any pod could load these, and programs bring their own ciphers":
+    "af_alg algif_aead algif_hash algif_skcipher",
+  "helpers that parse the packets of old protocols":
+    "nf_conntrack_ftp nf_conntrack_irc nf_conntrack_sip nf_nat_ftp nf_nat_irc nf_nat_sip",
+  "rare rules, tunnels and diagnostics":
+    `ah6 authencesn cls_cgroup fou6 ip6t_ipv6header nft_dup_netdev sctp_diag ts_fsm vsock_diag
+    xt_TRACE`,
+  "Open vSwitch uses the links of vxlan, geneve and ip_gre instead":
+    "vport_geneve vport_gre vport_vxlan",
+  "storage that common add-ons do not use by default":
+    `async_memcpy async_pq async_raid6_recov async_tx async_xor bfq blake2b_generic btrfs dm_cache
+    dm_cache_smq dm_integrity dm_raid erofs kyber_iosched quota_tree quota_v2 raid456 raid6_pq xor
+    xxhash_generic zram`,
+  "NFS works without pNFS; a server and Kerberos need programs on the host":
+    `auth_rpcgss blocklayoutdriver nfs_layout_flexfiles nfs_layout_nfsv41_files nfsd
+    rpcsec_gss_krb5`,
+  "libraries that Debian's modules do not need": "libcurve25519 libpoly1305",
+};
+
 const reason = await noImage();
 
-Deno.test({
-  name: `the hardened kernel has the image's modules, with exceptions${
-    reason ? ` (${reason})` : ""
-  }`,
-  ignore: reason !== undefined,
-  async fn() {
-    const { kernel } = JSON.parse(await Deno.readTextFile(join(DIST, "manifest.json")));
-    const index = `usr/lib/modules/${kernel}/index.json`;
-    const { modules }: ModuleIndex = JSON.parse(
-      await run("unsquashfs", ["-cat", join(DIST, "rootfs.sqsh"), index]),
-    );
-    const builtin = new Set((await Deno.readTextFile(BUILTIN_FILE)).split(/\s+/));
-    const exceptions = new Set(Object.values(EXCEPTIONS).join(" ").split(/\s+/));
-    const libraries = new Set(Object.values(modules).flatMap(({ depends }) => depends))
-      .difference(new Set(allowedModules()));
-    const missing = new Set(Object.keys(modules)).difference(libraries).difference(builtin);
-    assert.deepEqual(
-      [...missing.difference(exceptions)],
-      [],
-      "add them to mkimage/kernel/amd64.config and run deno task kernel, or to EXCEPTIONS",
-    );
-    assert.deepEqual([...exceptions.intersection(builtin)], [], "these are no exceptions");
-  },
+const test = (name: string, fn: () => Promise<void>) =>
+  Deno.test({ name: reason ? `${name} (${reason})` : name, ignore: reason !== undefined, fn });
+
+function namesIn(...texts: string[]): Set<string> {
+  return new Set(texts.join(" ").trim().split(/\s+/));
+}
+
+/** Reads a file in the image's directory of modules. */
+async function readOfModules(name: string): Promise<string> {
+  const { kernel } = JSON.parse(await Deno.readTextFile(join(DIST, "manifest.json")));
+  const path = `usr/lib/modules/${kernel}/${name}`;
+  return await run("unsquashfs", ["-cat", join(DIST, "rootfs.sqsh"), path]);
+}
+
+test("the hardened kernel has the image's modules, with exceptions", async () => {
+  const { modules }: ModuleIndex = JSON.parse(await readOfModules("index.json"));
+  const builtin = namesIn(await Deno.readTextFile(BUILTIN_FILE));
+  const exceptions = namesIn(...Object.values(EXCEPTIONS));
+  const libraries = new Set(Object.values(modules).flatMap(({ depends }) => depends))
+    .difference(new Set(allowedModules()));
+  const missing = new Set(Object.keys(modules)).difference(libraries).difference(builtin);
+  assert.deepEqual(
+    [...missing.difference(exceptions)],
+    [],
+    "add them to mkimage/kernel/amd64.config and run deno task kernel, or to EXCEPTIONS",
+  );
+  assert.deepEqual([...exceptions.intersection(builtin)], [], "these are no exceptions");
+});
+
+test("the image has the modules of the hardened kernel, with exceptions", async () => {
+  const { modules }: ModuleIndex = JSON.parse(await readOfModules("index.json"));
+  const builtin = (await readOfModules("modules.builtin")).trim().split("\n").map(nameOfFile);
+  const present = namesIn(
+    ...Object.keys(modules),
+    ...builtin,
+    ...EARLY_MODULES,
+    ...EARLY_WATCHDOGS,
+  );
+  const missing = namesIn(await Deno.readTextFile(BUILTIN_FILE)).difference(present);
+  assert.deepEqual(
+    [...missing.difference(namesIn(...Object.values(ONLY_HARDENED)))],
+    [],
+    "add them to mkimage/modules.ts, or to ONLY_HARDENED",
+  );
 });
