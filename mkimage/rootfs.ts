@@ -3,7 +3,7 @@ import { basename, dirname, join } from "node:path";
 import { IMAGES } from "$lib/config/mod.ts";
 import type { ModuleIndex } from "$lib/kmod/mod.ts";
 import { NODE_FILES } from "$lib/role/mod.ts";
-import { REGISTRY_HOSTS_DIRECTORY, UIDS } from "$lib/role/paths.ts";
+import { ADDON_HOSTS_DIRECTORY, POD_HOSTS_DIRECTORY, UIDS } from "$lib/role/paths.ts";
 import type { BuildStamp } from "$lib/version/mod.ts";
 import type { BuiltComponent } from "./components/build.ts";
 import {
@@ -38,6 +38,7 @@ const LIBRARIES: readonly [string, string][] = [
 const MOUNT_POINTS = [
   ...["/dev", "/proc", "/sys", "/run", "/tmp", "/var", "/system", "/boot", "/usr/etc/udev"],
   ...["/etc/kubernetes", "/etc/cni", "/usr/libexec/kubernetes", "/mnt", "/usr/local", "/usr/sbin"],
+  ADDON_HOSTS_DIRECTORY,
 ];
 
 /** The node's program. */
@@ -278,7 +279,7 @@ snapshotter = "overlayfs"
 sandbox = "${IMAGES.pause}"
 
 [plugins."io.containerd.cri.v1.images".registry]
-config_path = "${root}${REGISTRY_HOSTS_DIRECTORY}"
+config_path = "${root}${POD_HOSTS_DIRECTORY}"
 
 # The default wakes each shim every second. The kubelet asks only every ten seconds.
 [plugins."io.containerd.cri.v1.runtime"]

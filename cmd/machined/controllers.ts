@@ -12,6 +12,7 @@ import { networkControllers, ServiceController, TimeStatusController } from "./r
 import { urlHider } from "./api/config_url.ts";
 import { programEnvironment } from "./settings/environment.ts";
 import { ConfigStore } from "./config/store.ts";
+import { podRegistriesController } from "./containers/pod_registries.ts";
 import { bootLogsController } from "./disk/boot_logs.ts";
 import { sharedKeyCheck } from "./disk/keys.ts";
 import { spaceCheck } from "./disk/space.ts";
@@ -118,6 +119,7 @@ export function nodeControllers(machine: Machine, parts: Parts): Controller[] {
     }),
     machine.restore.controller(hostRestoreDeps(machine, hostPrograms(machine))),
     pinnedImagesController(containers.pods),
+    podRegistriesController(containers.podRegistries),
     nodeMetadataController({
       ownKube: () => ownKube(machine),
       names: (running) => ({ ...hostNames(running), node: ownNodeName(running) }),

@@ -63,7 +63,7 @@ export function nodeSettings(machine: Machine, parts: Parts): Setting[] {
     sharedAddressesSetting(etcd.sharedAddresses),
     timeSetting(daemonInputs.time),
     environmentSetting(),
-    registriesSetting(machine.logs.writer("cri")),
+    registriesSetting(machine.containers.podRegistries, machine.logs.writer("cri")),
     modulesSetting({ modules: host.platform.has.kernel ? host.modules : undefined }),
     udevSetting(devices),
     sysfsSetting({ ...devices, links }),

@@ -34,8 +34,14 @@ export const CONTAINERD_SOCKETS = {
 /** containerd namespaces of system services and of pods. */
 export const CONTAINERD_NAMESPACES = { system: "system", pods: "k8s.io" } as const;
 
-/** Directory with the registry settings of both containerds. */
+/** Directory with the settings of `machine.registries`. The node's own pulls use only these. */
 export const REGISTRY_HOSTS_DIRECTORY = "/system/etc/cri/hosts";
+
+/** Directory in which add-ons such as Spegel name their mirrors, as in Talos 1.x. */
+export const ADDON_HOSTS_DIRECTORY = "/etc/cri/conf.d/hosts";
+
+/** Directory with the registry settings for the images of pods. It links to the two above. */
+export const POD_HOSTS_DIRECTORY = "/system/etc/cri/pod-hosts";
 
 /** User IDs of the services that do not run as root. The group ID is the same. */
 export const UIDS = {

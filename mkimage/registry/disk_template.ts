@@ -20,11 +20,7 @@ import { IMAGES } from "$lib/config/mod.ts";
 import { filesystemBytes } from "$lib/disk/mod.ts";
 import { exclusively } from "$lib/files/host_cache.ts";
 import { exists, tempDir } from "$lib/files/mod.ts";
-import {
-  CONTAINERD_NAMESPACES,
-  CONTAINERD_SOCKETS,
-  REGISTRY_HOSTS_DIRECTORY,
-} from "$lib/role/paths.ts";
+import { CONTAINERD_NAMESPACES, CONTAINERD_SOCKETS, POD_HOSTS_DIRECTORY } from "$lib/role/paths.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { areBuilt, buildComponents } from "../components/build.ts";
 import { chooseComponents } from "../components/catalog.ts";
@@ -176,7 +172,7 @@ async function writeSettings(
 }
 
 function hostsDirectory(root: string): string {
-  return join(root, REGISTRY_HOSTS_DIRECTORY);
+  return join(root, POD_HOSTS_DIRECTORY);
 }
 
 /**

@@ -47,7 +47,7 @@ const PROGRAMS: readonly (readonly [component: string, program: string])[] = [
 ];
 
 /** Directories of the recorded node that are in memory, not on its disk. */
-const DIRECTORIES = ["/etc/kubernetes", "/system/secrets/kubernetes", "/system/etc/cri/hosts"];
+const DIRECTORIES = ["/etc/kubernetes", "/system/secrets/kubernetes", "/system/etc/cri"];
 
 /** Sysctls that the kubelet checks, and those that pods need. */
 const SYSCTLS = [

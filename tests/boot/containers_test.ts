@@ -143,6 +143,7 @@ bootTest("a blank disk is used for /var, and the console reports it", async () =
     const path of [
       "/etc/kubernetes",
       "/etc/cni",
+      "/etc/cri/conf.d/hosts",
       "/usr/libexec/kubernetes",
       "/usr/etc/udev",
       "/opt/cni/bin",

@@ -37,6 +37,7 @@ import { CERTIFICATES, filesUnder } from "../settings/user_files.ts";
 import { METAL } from "../init/platform.ts";
 import { HEALTH_TIMES } from "../process/daemons.ts";
 import type { ProgramSpec } from "../process/program.ts";
+import { PodRegistries } from "./pod_registries.ts";
 
 export interface ContainerHost {
   /** The containerd of Kubernetes, in the namespace of system services. */
@@ -72,6 +73,7 @@ export interface Containers extends ContainerHost {
   readonly pods: Containerd;
   readonly cri: Cri;
   readonly podImages: CriImages;
+  readonly podRegistries: PodRegistries;
 }
 
 const PIPES_DIRECTORY = "/system/run/containers";
@@ -84,6 +86,7 @@ export function nodeContainers(poller: FdPoller, { lowestOomScore } = METAL): Co
     pods: new Containerd(CONTAINERD_SOCKETS.cri, CONTAINERD_NAMESPACES.pods),
     cri: criClient(CONTAINERD_SOCKETS.cri),
     podImages: criImages(CONTAINERD_SOCKETS.cri),
+    podRegistries: new PodRegistries(),
     containerd: new Containerd(CONTAINERD_SOCKETS.cri, CONTAINERD_NAMESPACES.system),
     images: {
       hostsDirectory: REGISTRY_HOSTS_DIRECTORY,

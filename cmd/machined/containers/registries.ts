@@ -1,23 +1,43 @@
 /** The setting `machine.registries`. */
-import { dirname } from "node:path/posix";
+import { basename, dirname } from "node:path/posix";
 import { type Registries, registryHosts } from "$lib/containerd/mod.ts";
-import { REGISTRY_HOSTS_DIRECTORY } from "$lib/role/paths.ts";
 import type { Setting } from "../settings/setting.ts";
+import { controlPlaneRegistries, type PodRegistries } from "./pod_registries.ts";
+
+interface RegistriesSpec {
+  readonly registries: Registries;
+  /** The registries for which the mirrors of add-ons are not used. */
+  readonly reserved: readonly string[];
+}
 
 /** Writes the files that both containerd instances read at each pull. */
-export function registriesSetting(log: (line: string) => void): Setting<Registries> {
+export function registriesSetting(
+  pods: PodRegistries,
+  log: (line: string) => void,
+): Setting<RegistriesSpec> {
   return {
     name: "registries",
-    plan: ({ machine }) => machine.registries ?? {},
-    apply: (registries) => writeRegistryHosts(REGISTRY_HOSTS_DIRECTORY, registries, log),
+    plan: (config) => ({
+      registries: config.machine.registries ?? {},
+      reserved: controlPlaneRegistries(config),
+    }),
+    apply({ registries, reserved }) {
+      const link = (configured: readonly string[]) => pods.configure(configured, reserved);
+      return writeRegistryHosts(pods.directories.node, registries, log, link);
+    },
   };
 }
 
-/** Replaces the registry settings in `directory`. Logs those that containerd does not support. */
+/**
+ * Replaces the registry settings in `directory`. Logs those that containerd does not support.
+ *
+ * @param onWritten gets the names of the new subdirectories, while the old ones still exist
+ */
 export async function writeRegistryHosts(
   directory: string,
   registries: Registries,
   log: (line: string) => void,
+  onWritten: (names: readonly string[]) => void = () => {},
 ): Promise<void> {
   const { files, faults } = registryHosts(registries, directory);
   for (const fault of faults) log(fault);
@@ -29,6 +49,7 @@ export async function writeRegistryHosts(
     await Deno.writeTextFile(`${path}.new`, text, { mode: 0o600 });
     await Deno.rename(`${path}.new`, path);
   }
+  onWritten(files.map(({ path }) => basename(dirname(path))));
   await removeOthers(directory, written);
 }
 

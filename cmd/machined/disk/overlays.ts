@@ -1,5 +1,6 @@
 /** The directories outside of /var that pods can write to: /opt, and the overlay filesystems. */
 import { MS } from "$ffi/mount.ts";
+import { ADDON_HOSTS_DIRECTORY } from "$lib/role/paths.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { Binder, Mounter } from "../init/rootfs.ts";
 import type { Task } from "../init/sequencer.ts";
@@ -15,6 +16,7 @@ const CONTAINERD_PROGRAMS = "/opt/containerd";
 export const OVERLAYS = [
   "/etc/kubernetes",
   "/etc/cni",
+  ADDON_HOSTS_DIRECTORY,
   "/usr/libexec/kubernetes",
   "/usr/etc/udev",
   CNI_PLUGINS,

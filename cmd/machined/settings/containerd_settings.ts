@@ -1,5 +1,6 @@
 /** Adapts the settings for containerd in `machine.files`, which may be written for containerd 1. */
 import { parse as parseToml, stringify, type TomlTable } from "smol-toml";
+import { ADDON_HOSTS_DIRECTORY, POD_HOSTS_DIRECTORY } from "$lib/role/paths.ts";
 
 /** The tables of containerd 1 with settings for runtimes and pod networks. */
 const V1_RUNTIME_TABLES =
@@ -15,7 +16,17 @@ const V1_SHIMS =
 
 /** Returns the text of a user's file for containerd in the form that our containerd needs. */
 export function containerdSettings(given: string): string {
-  return withSafeRegistries(withCurrentTables(given));
+  return withSafeRegistries(withCurrentTables(withPodHosts(given)));
+}
+
+/**
+ * Replaces the directory of add-ons in `config_path`. In Talos 1.x that is the default. Here it
+ * lacks `machine.registries`, and would let a peer resolve the images of the control plane.
+ */
+function withPodHosts(content: string): string {
+  const directory = RegExp.escape(ADDON_HOSTS_DIRECTORY);
+  const setting = new RegExp(`(\\bconfig_path["']?\\s*=\\s*["'])${directory}/*(?=["'])`, "g");
+  return content.replace(setting, `$1${POD_HOSTS_DIRECTORY}`);
 }
 
 /**

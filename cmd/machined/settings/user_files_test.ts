@@ -271,6 +271,17 @@ Deno.test("writeUserFile() appends a CA to the system certificates for the path 
   assert.deepEqual(root.bound, [`/var${bundle} ${bundle} 7`]);
 });
 
+Deno.test("bytesOf() does not let containerd read only the registries of add-ons", () => {
+  const fileWith = (path: string) =>
+    `[plugins."io.containerd.cri.v1.images".registry]\nconfig_path = '${path}'\n`;
+  const written = (path: string) => {
+    const file = { op: "create", path: "/var/cri/conf.d/a.toml", content: fileWith(path) };
+    return new TextDecoder().decode(bytesOf(file, undefined));
+  };
+  assert.equal(written("/etc/cri/conf.d/hosts/"), fileWith("/system/etc/cri/pod-hosts"));
+  assert.equal(written("/var/hosts"), fileWith("/var/hosts"));
+});
+
 Deno.test("bytesOf() keeps settings of containerd that would be invalid with the new names", () => {
   const content = `[plugins."io.containerd.grpc.v1.cri"]
 [plugins."io.containerd.grpc.v1.cri".containerd]

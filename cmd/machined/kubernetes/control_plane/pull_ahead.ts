@@ -38,7 +38,7 @@ export interface PodImages {
 
 /** Returns the images of a real node. */
 export function hostPodImages(
-  { pods, podImages }: Pick<Containers, "pods" | "podImages">,
+  { pods, podImages, podRegistries }: Pick<Containers, "pods" | "podImages" | "podRegistries">,
 ): PodImages {
   return {
     async has(image) {
@@ -52,8 +52,10 @@ export function hostPodImages(
         throw error;
       }
     },
-    pull: (image, signal) =>
-      podImages.pullImage({ image: { image } }, { signal, timeoutMs: PULL_MS }),
+    async pull(image, signal) {
+      using _reserved = podRegistries.reserve(image);
+      return await podImages.pullImage({ image: { image } }, { signal, timeoutMs: PULL_MS });
+    },
     records: "/var/lib/kubelet",
   };
 }
