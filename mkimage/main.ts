@@ -58,7 +58,8 @@ const USAGE = `Usage: deno run -A mkimage/main.ts <command>
   kernel Compile the kernel of the flavor hardened. It continues an interrupted build
   images [NAME…] [--arch ARCH]
          Create the container images of a cluster. A NAME selects all images that contain it, also
-         agnhost, the older etcd, and images of Kubernetes ${COMPILED_KUBERNETES.join(", ")}
+         agnhost, kube-network-policies, the older etcd, and images of Kubernetes
+         ${COMPILED_KUBERNETES.join(", ")}
   registry [NAME…] [--arch ARCH] | --stop
          Start a registry with these images for local nodes, or stop it
   mirror [NAME…] [--arch NAME,…] --to URL [--ca FILE] | --archive FILE

@@ -59,6 +59,11 @@ import { memberNamesController } from "./kubernetes/node/member_names.ts";
 import { nodeMetadataController } from "./kubernetes/node/metadata.ts";
 import { ownKube } from "./kubernetes/node/node.ts";
 import { podSpecController } from "./kubernetes/node/pod_specs.ts";
+import {
+  hostPolicyRules,
+  policyRulesCheck,
+  policyRulesController,
+} from "./kubernetes/node/policy_rules.ts";
 import { portRemedy } from "./kubernetes/node/port_owner.ts";
 import { hostRestoreDeps } from "./kubernetes/restore/host.ts";
 import { EtcdController, KubernetesController } from "./kubernetes/secrets/pki.ts";
@@ -119,6 +124,7 @@ export function nodeControllers(machine: Machine, parts: Parts): Controller[] {
     }),
     machine.restore.controller(hostRestoreDeps(machine, hostPrograms(machine))),
     pinnedImagesController(containers.pods),
+    policyRulesController(hostPolicyRules(host.programs, containers.cri), systemClock),
     podRegistriesController(containers.podRegistries),
     nodeMetadataController({
       ownKube: () => ownKube(machine),
@@ -197,6 +203,7 @@ function nodeChecks(
     }),
     nodeRepairs(machine, () => annotations.value),
     addonCheck(systemClock),
+    policyRulesCheck(hostPolicyRules(host.programs, containers.cri)),
     starvationCheck({ platform: host.platform, state: runtime.state }),
   ];
 }

@@ -75,6 +75,7 @@ export {
   type KubernetesImages,
   kubernetesImages,
   kubernetesVersionFault,
+  NETWORK_POLICIES_VERSION,
   PAUSE_VERSION,
   SUPPORTED_KUBERNETES,
 } from "./generate/images.ts";

@@ -62,6 +62,7 @@ const ADDED = [
   ...["", ".enabled", ".manifests"].map((end) => `cluster.externalCloudProvider${end}`),
   ...["apiServer.auditPolicy", "scheduler.config", "coreDNS.disabled", "network.cni.flannel"]
     .concat("network.cni.flannel.extraArgs", "etcd.advertisedSubnets", "etcd.listenSubnets")
+    .concat("network.cni.flannel.kubeNetworkPoliciesEnabled")
     .map((field) => `cluster.${field}`),
   "machine.features",
   "machine.features.podMetadataAccess",

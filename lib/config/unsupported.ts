@@ -66,9 +66,6 @@ const MOUNT = fixedAt(
   { secure: true, disableAccessTime: true },
   "not supported, volumes have noatime, nosuid and nodev",
 );
-const POLICIES = {
-  kubeNetworkPoliciesEnabled: fixedAt(false, "not supported, use a pod network with policies"),
-};
 const OWN_ENCRYPTION = lacking("set encryption-provider-config in KubeAPIServerConfig.extraArgs");
 const LINK = { multicast: fixedAt(true, "not supported, it is always on") };
 const DHCP = {
@@ -167,9 +164,7 @@ export const UNSUPPORTED_FIELDS: Readonly<Record<string, Fields>> = {
       "not needed, Kubernetes no longer has pod security policies",
     ),
   },
-  FlannelCNIConfig: POLICIES,
   KubeFlannelCNIConfigDocument: {
-    ...POLICIES,
     backendExtraConfig: fixedAt({}, "not supported"),
     backendMTU: fixedAt(0, "not supported, flannel takes the MTU of the interface"),
     resources: RESOURCES,

@@ -52,6 +52,19 @@ export const POD_PROBLEMS = {
     isNodeLocal: true,
     unrelatedFields: UNRELATED_TO_POD_NETWORK,
   },
+  // It is minor, because the pods work, and no later change of the node should wait for it.
+  "pods.policiesNotEnforced": {
+    summary: "This node does not enforce NetworkPolicies",
+    remedy: [
+      "see ",
+      kubectl("-n kube-system logs -l k8s-app=kube-network-policies"),
+      "; a node in a container needs a host whose kernel has nft_queue",
+    ],
+    graceMs: 90_000,
+    isMinor: true,
+    isNodeLocal: true,
+    unrelatedFields: UNRELATED_TO_POD_NETWORK,
+  },
   // It is minor and explains nothing, because a measurement must never decide a rollout.
   "pods.packetLoss": {
     summary: "Packets between nodes are lost or slow",

@@ -179,6 +179,8 @@ export interface SystemManifestsConfig {
   readonly flannelExtraArgs?: readonly string[];
   readonly flannelImage: string;
   readonly flannelCNIImage: string;
+  /** Set if the cluster enforces NetworkPolicies. */
+  readonly networkPoliciesImage?: string;
 }
 
 /** A manifest of the user. Those with lower priorities are applied first. */

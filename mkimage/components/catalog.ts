@@ -297,6 +297,15 @@ const CLUSTER_COMPONENTS: readonly Component[] = [
   },
 ];
 
+/** Enforces NetworkPolicies. Only clusters that enable it need it. */
+const NETWORK_POLICIES: GoComponent = {
+  name: "kube-network-policies",
+  language: "go",
+  folder: "kube-network-policies",
+  module: "sigs.k8s.io/kube-network-policies",
+  packages: ["sigs.k8s.io/kube-network-policies/cmd"],
+};
+
 /** Components of this release's clusters. */
 const CURRENT: readonly Component[] = [
   ...NODE_COMPONENTS,
@@ -308,6 +317,7 @@ export const COMPONENTS: readonly Component[] = [
   ...CURRENT,
   ...COMPILED_KUBERNETES.filter((one) => one !== KUBERNETES_VERSION).flatMap(kubernetesComponents),
   etcdComponent(IMPLICIT_ETCD_COMPONENT),
+  NETWORK_POLICIES,
   AGNHOST,
   E2E,
 ];

@@ -5,6 +5,7 @@ import {
   FLANNEL_VERSION,
   IMPLICIT_ETCD,
   KUBERNETES_VERSION,
+  NETWORK_POLICIES_VERSION,
 } from "$lib/config/mod.ts";
 import {
   COMPILED_KUBERNETES,
@@ -100,6 +101,7 @@ Deno.test("COMPONENTS have the versions of the configuration's default images", 
   assert.equal(await pinned("etcd"), `v${ETCD_VERSION}`);
   assert.equal(await pinned(IMPLICIT_ETCD_COMPONENT), `v${IMPLICIT_ETCD}`);
   assert.equal(await pinned("flannel"), `v${FLANNEL_VERSION}`);
+  assert.equal(await pinned("kube-network-policies"), `v${NETWORK_POLICIES_VERSION}`);
   assert.equal(await pinned("coredns"), `v${COREDNS_VERSION}`);
 });
 

@@ -135,6 +135,11 @@ const MORE_RECIPES: readonly ImageRecipe[] = [
   ...COMPILED_KUBERNETES.filter((one) => one !== KUBERNETES_VERSION).flatMap(kubernetesRecipes),
   etcdRecipe(IMPLICIT_ETCD_IMAGE, IMPLICIT_ETCD_COMPONENT),
   {
+    name: IMAGES.networkPolicies,
+    programs: [["kube-network-policies", "cmd", "/bin/netpol"]],
+    entrypoint: ["/bin/netpol"],
+  },
+  {
     name: AGNHOST_IMAGE,
     programs: [["agnhost", "agnhost", "/agnhost"]],
     entrypoint: ["/agnhost"],

@@ -56,7 +56,7 @@ export function programLauncher(
 const ERROR_LINES = 5;
 
 /**
- * Runs a program to completion.
+ * Runs a program to completion. `onLine` gets each line of its output and its errors.
  *
  * @throws {Error} with its last output if it fails
  * @throws the reason of `signal`, which kills the program when it is aborted
@@ -65,6 +65,7 @@ export async function runProgram(
   launcher: ProcessLauncher<ProgramSpec>,
   spec: ProgramSpec,
   signal: AbortSignal,
+  onLine: (line: string) => void = () => {},
 ): Promise<void> {
   const child = await launcher.launch(spec);
   const stop = () => child.kill("SIGKILL");
@@ -79,6 +80,7 @@ export async function runProgram(
       ...[child.stdout, child.stderr].map(async (stream) => {
         if (!stream) return;
         for await (const line of textLines(stream)) {
+          onLine(line);
           if (lines.push(line) > ERROR_LINES) lines.shift();
         }
       }),

@@ -49,7 +49,7 @@ const REPORT_MS = 2_000;
 /** The baseline is saved on STATE or in META, so it has a limit. */
 const MAX_PODS = 250;
 /** The values of the label `k8s-app` of our add-ons, which have checks of their own. */
-const ADD_ONS = ["flannel", "kube-dns", "kube-proxy"];
+const ADD_ONS = ["flannel", "kube-dns", "kube-network-policies", "kube-proxy"];
 
 const SKIP_HINT = "if that is intended, add --skip-workload-check";
 

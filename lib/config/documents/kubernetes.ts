@@ -31,7 +31,9 @@ const cluster = movedKind(
 
 const FLANNEL_BACKEND = { backendType: "vxlan", backendPort: 4789 };
 
-const flannel = movedKind("KubeFlannelCNIConfig", under(`${CNI}.flannel`, "extraArgs"), {
+const FLANNEL_FIELDS = under(`${CNI}.flannel`, "extraArgs", "kubeNetworkPoliciesEnabled");
+
+const flannel = movedKind("KubeFlannelCNIConfig", FLANNEL_FIELDS, {
   backendType: single(word),
   backendPort: single(uint16),
 }, (draft, document) => {

@@ -57,6 +57,9 @@ const SAME: readonly (readonly [string, object, object])[] = [
   ["KubeFlannelCNI", { backendType: "vxlan", extraArgs: ["-v"] }, {
     "cluster.network.cni": { name: "flannel", flannel: { extraArgs: ["-v"] } },
   }],
+  ["KubeFlannelCNI", { kubeNetworkPoliciesEnabled: true }, {
+    "cluster.network.cni": { name: "flannel", flannel: { kubeNetworkPoliciesEnabled: true } },
+  }],
   ["KubeNode", { ...address, labels: { [ROLE]: "", "a.b/c": "" }, annotations: { d: "e" } }, {
     machine: { kubelet: address, nodeLabels: { "a.b/c": "" }, nodeAnnotations: { d: "e" } },
     "cluster.allowSchedulingOnControlPlanes": true,

@@ -30,6 +30,8 @@ export const COREDNS_VERSION = "1.14.7";
 export const FLANNEL_VERSION = "0.28.11";
 /** Version of the CNI plugin in flannel's manifest. */
 const FLANNEL_CNI_VERSION = "1.9.0-flannel1";
+/** Version of kube-network-policies, which enforces NetworkPolicies with flannel. */
+export const NETWORK_POLICIES_VERSION = "0.8.0";
 /** Version of the pause container, which holds the namespaces of a pod. */
 export const PAUSE_VERSION = "3.10.1";
 
@@ -66,6 +68,8 @@ export const IMAGES = {
   coreDns: `registry.k8s.io/coredns/coredns:v${COREDNS_VERSION}`,
   flannel: `ghcr.io/flannel-io/flannel:v${FLANNEL_VERSION}`,
   flannelCni: `ghcr.io/flannel-io/flannel-cni-plugin:v${FLANNEL_CNI_VERSION}`,
+  /** Only with `kubeNetworkPoliciesEnabled`. */
+  networkPolicies: `registry.k8s.io/networking/kube-network-policies:v${NETWORK_POLICIES_VERSION}`,
   pause: `registry.k8s.io/pause:${PAUSE_VERSION}`,
 } as const;
 

@@ -44,6 +44,11 @@ const flannel = object("FlannelCNIConfig", "flannel.", {
   extraArgs: optional(list(scalar(text)), {
     doc: "Additional arguments, such as `--iface-can-reach=10.0.0.1` to choose the network.",
   }),
+  kubeNetworkPoliciesEnabled: optional(scalar(bool), {
+    doc: "Enforces NetworkPolicy objects, with kube-network-policies on each node.",
+    default: "false",
+    effect: now(),
+  }),
 });
 
 const cni = object("CNIConfig", "The pod network.", {

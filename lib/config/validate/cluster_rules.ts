@@ -51,6 +51,25 @@ export const cni: Rule = {
   },
 };
 
+/** A user who has asked for policies must not believe that they are enforced. */
+export const networkPolicies: Rule = {
+  level: "warning",
+  requirements: {
+    "cluster.network.cni.flannel.kubeNetworkPoliciesEnabled":
+      "Only with the pod network `flannel`.",
+  },
+  *check(config) {
+    const cni = config.cluster.network?.cni;
+    if (!cni?.flannel?.kubeNetworkPoliciesEnabled) return;
+    if (cni.name !== "custom" && cni.name !== "none") return;
+    yield {
+      path: ["cluster", "network", "cni", "flannel", "kubeNetworkPoliciesEnabled"],
+      message: `kubeNetworkPoliciesEnabled has no effect with the pod network "${cni.name}"; ` +
+        "that network has to enforce the policies",
+    };
+  },
+};
+
 /** The cluster domain is a DNS name. */
 export const dnsDomain: Rule = {
   level: "error",

@@ -119,6 +119,7 @@ function systemManifests(config: MachineConfig): SystemManifestsConfig {
     ...cni?.flannel?.extraArgs ? { flannelExtraArgs: cni.flannel.extraArgs } : {},
     flannelImage: IMAGES.flannel,
     flannelCNIImage: IMAGES.flannelCni,
+    ...hasNetworkPolicies(cni) ? { networkPoliciesImage: IMAGES.networkPolicies } : {},
   };
 }
 
@@ -128,12 +129,19 @@ function systemManifests(config: MachineConfig): SystemManifestsConfig {
 export function enabledAddons({ cluster: { network, proxy, coreDNS } }: MachineConfig): string[] {
   return [
     ...hasFlannel(network?.cni) ? ["kube-flannel"] : [],
+    ...hasNetworkPolicies(network?.cni) ? ["kube-network-policies"] : [],
     ...proxy?.disabled ? [] : ["kube-proxy"],
     ...coreDNS?.disabled ? [] : ["coredns"],
   ];
 }
 
-function hasFlannel(cni: { readonly name?: string } | undefined): boolean {
+type Cni = NonNullable<MachineConfig["cluster"]["network"]>["cni"];
+
+function hasNetworkPolicies(cni: Cni): boolean {
+  return hasFlannel(cni) && cni?.flannel?.kubeNetworkPoliciesEnabled === true;
+}
+
+function hasFlannel(cni: Cni): boolean {
   return !["custom", "none"].includes(cni?.name ?? "flannel");
 }
 

@@ -161,6 +161,19 @@ Deno.test("controlPlaneConfigs() disables flannel if the CNI name is 'none'", as
   assert.equal((all as ControlPlaneConfigs)["system-manifests"].flannelEnabled, false);
 });
 
+Deno.test("controlPlaneConfigs() names kube-network-policies if flannel is to have it", async () => {
+  const { config } = await testConfig("controlplane");
+  const imageWith = (name: string, kubeNetworkPoliciesEnabled: boolean) => {
+    const cni = { name, flannel: { kubeNetworkPoliciesEnabled } };
+    const network = { cni, dnsDomain: "", podSubnets: [], serviceSubnets: [] };
+    const all = controlPlaneConfigs({ ...config, cluster: { ...config.cluster, network } });
+    return (all as ControlPlaneConfigs)["system-manifests"].networkPoliciesImage;
+  };
+  assert.equal(imageWith("flannel", true), IMAGES.networkPolicies);
+  assert.equal(imageWith("flannel", false), undefined);
+  assert.equal(imageWith("none", true), undefined);
+});
+
 for (
   const [subnet, n, address] of [
     ["10.96.0.0/12", 1, "10.96.0.1"],

@@ -63,6 +63,7 @@ import {
   type ManifestApplyDeps,
   ManifestController,
 } from "../manifests/apply.ts";
+import { removeNetworkPolicies } from "../manifests/network_policies.ts";
 import { finishRestore } from "../restore/cleanup.ts";
 import { CaStatusController, type CaStatusDeps } from "../secrets/ca_status.ts";
 import { podTokens } from "../secrets/pod_tokens.ts";
@@ -310,6 +311,7 @@ export interface KubernetesDeps {
   readonly cas: CaStatusDeps;
   readonly fetchText: FetchText;
   readonly apply: ManifestApplyDeps["apply"];
+  readonly removePolicies?: NonNullable<ManifestApplyDeps["removePolicies"]>;
   readonly finishRestore?: NonNullable<ManifestApplyDeps["finishRestore"]>;
   /** Returns the size of /var. Default: unlimited. */
   readonly varBytes?: () => number;
@@ -397,6 +399,10 @@ export function hostKubernetes(
       return await fetchText(url, { ...options, client });
     },
     apply: applyToCluster,
+    async removePolicies({ api }, signal) {
+      using kube = open(api);
+      await removeNetworkPolicies(kube, signal);
+    },
     async finishRestore(present, target, { log, signal }) {
       using etcd = new EtcdClient(target.etcd);
       using kube = new KubeClient(target.api);

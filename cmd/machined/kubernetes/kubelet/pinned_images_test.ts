@@ -18,6 +18,7 @@ Deno.test("imagesToPin() keeps the configured and the newest image of each compo
     ["own.test:5000/shop:v1", false],
     [IMAGES.coreDns, false],
     [IMAGES.flannelCni, true],
+    [IMAGES.networkPolicies, true],
   ];
   const present = oldestFirst
     .map(([name], at) => create(ImageSchema, { name, createdAt: { seconds: BigInt(at) } }));

@@ -1,4 +1,4 @@
-/** Watches flannel, kube-proxy and CoreDNS while the configuration enables them. */
+/** Watches the add-ons, such as flannel and CoreDNS, while the configuration enables them. */
 import type { Clock } from "$lib/clock/mod.ts";
 import { weak } from "$lib/cosi/mod.ts";
 import {
@@ -137,6 +137,7 @@ function recreated(name: string, what: string): Problem {
 /** What fails without an add-on. */
 const CONSEQUENCES: Readonly<Record<string, readonly string[]>> = {
   "kube-flannel": ["cluster:node.noPodNetwork", "cluster:pods.noNetwork", "addon.notReady/coredns"],
+  "kube-network-policies": ["cluster:pods.policiesNotEnforced"],
   "kube-proxy": ["cluster:pods.noService", "cluster:pods.staleServices"],
   "coredns": ["cluster:pods.noDns"],
 };
@@ -198,7 +199,10 @@ export function podProblems(name: string, pods: readonly Pod[]): Problem[] {
   return [{ code: "addon.notReady", subject: name, detail, explains }];
 }
 
-/** An exit with code 0 is no failure here, because a shutdown of the node causes it. */
+/** A shutdown of the node causes these exit codes. 143 is of a program that SIGTERM has ended. */
+const SHUTDOWN_CODES: readonly (number | undefined)[] = [0, 143];
+
 function isContainerFailure({ stage, exit }: PodFailure): boolean {
-  return stage === "exit" ? exit?.exitCode !== 0 : stage === "pull" || stage === "creation";
+  if (stage === "exit") return !SHUTDOWN_CODES.includes(exit?.exitCode);
+  return stage === "pull" || stage === "creation";
 }

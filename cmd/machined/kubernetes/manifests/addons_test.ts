@@ -55,6 +55,11 @@ Deno.test("podProblems() ignores an earlier exit, and a pod whose node may be of
   assert.deepEqual(found(pod("a", true, running), pod("b", false, running)), []);
 });
 
+Deno.test("podProblems() ignores a program that the SIGTERM of a shutdown has ended", () => {
+  const stopped = { state: { terminated: { exitCode: 143 } } };
+  assert.deepEqual(found(pod("a", true), pod("b", false, stopped)), []);
+});
+
 Deno.test("podProblems() reports an add-on without a ready pod", () => {
   assert.deepEqual(found(), ["addon.notReady: kube-flannel has no pods"]);
   assert.deepEqual(found(pod("a", false)), ["addon.notReady: no pod of kube-flannel is ready"]);

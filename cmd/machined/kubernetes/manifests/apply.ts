@@ -51,6 +51,7 @@ import { hideLogin, messageOf } from "$lib/text/mod.ts";
 import { etcdTarget, kubeTarget, localApiUrl } from "../../etcd/access.ts";
 import { sourcesOf } from "../secrets/secret_files.ts";
 import { applyOrder, currentObject, systemManifests } from "./cluster.ts";
+import { POLICIES_MANIFEST } from "./network_policies.ts";
 import { readManifest } from "./parse.ts";
 import { allowHostAccess } from "./pod_security.ts";
 import { versionRecord } from "./version_record.ts";
@@ -85,6 +86,8 @@ export interface ManifestApplyDeps {
     target: ManifestTarget,
     signal: AbortSignal,
   ) => Promise<readonly string[]>;
+  /** Deletes kube-network-policies. It is called when a change or a rollback has disabled it. */
+  readonly removePolicies?: (target: ManifestTarget, signal: AbortSignal) => Promise<void>;
   /** Does what a restore of etcd needs before `objects` are applied. Returns further objects. */
   readonly finishRestore?: (
     present: { readonly objects: readonly KubeObject[]; readonly root: RootKubernetesSpec },
@@ -115,6 +118,7 @@ export class ManifestApplyController implements Controller {
   readonly outputs = [exclusive(ManifestStatus)];
   /** The resource versions that were applied last. */
   #applied = "";
+  #hasAppliedPolicies = false;
 
   constructor(readonly deps: ManifestApplyDeps) {}
 
@@ -142,6 +146,7 @@ export class ManifestApplyController implements Controller {
         const root = await pass.find(RootSecrets, ROOT_K8S) as RootKubernetesSpec;
         const call = { signal: rt.signal, log: (line: string) => rt.log(line) };
         const notice = await this.deps.finishRestore?.({ objects, root }, target, call) ?? [];
+        await this.#followPolicies(manifests, target, rt.signal);
         const kept = await this.deps.apply([...ordered, ...notice], target, rt.signal);
         for (const line of kept) rt.log(line);
         rt.log(`applied ${manifests.length} manifests`);
@@ -151,6 +156,20 @@ export class ManifestApplyController implements Controller {
         manifestsApplied: manifests.map(({ metadata }) => hideLogin(metadata.id)),
       });
     }
+  }
+
+  /**
+   * Other add-ons stay when they are disabled. This one must go, or a rollback would not let the
+   * traffic pass again that the change has blocked.
+   */
+  async #followPolicies(
+    manifests: readonly Resource[],
+    target: ManifestTarget,
+    signal: AbortSignal,
+  ): Promise<void> {
+    const isEnabled = manifests.some(({ metadata }) => metadata.id === POLICIES_MANIFEST);
+    if (this.#hasAppliedPolicies && !isEnabled) await this.deps.removePolicies?.(target, signal);
+    this.#hasAppliedPolicies = isEnabled;
   }
 
   #isReady({ api }: ManifestTarget, signal: AbortSignal): Promise<boolean> {

@@ -17,6 +17,7 @@ import {
 import { FakeClock } from "$lib/service/testing.ts";
 import { putControlPlane, testSecrets } from "../../testing.ts";
 import { applyObjects, ManifestApplyController, UserManifest } from "./apply.ts";
+import { POLICIES_MANIFEST } from "./network_policies.ts";
 
 function object(kind: string, name: string): KubeObject {
   return { apiVersion: "v1", kind, metadata: { name } };
@@ -211,4 +212,26 @@ Deno.test("ManifestApplyController applies all again when the pods restart for a
   await world.put(StaticPod, "kube-scheduler", { kind: "Pod" });
   await world.settled();
   assert.deepEqual(applied, [["token"], ["token", "notice"]]);
+});
+
+Deno.test("ManifestApplyController removes kube-network-policies only when it is switched off", async () => {
+  let removals = 0;
+  const controller = new ManifestApplyController({
+    checkReady: () => Promise.resolve(),
+    apply: () => Promise.resolve([]),
+    removePolicies: async () => void removals++,
+  });
+  await using world = new ControllerHarness(controller);
+  await world.put(Manifest, "00-token", [object("Secret", "token")]);
+  await putControlPlane(world);
+  await world.put(StaticPod, "kube-scheduler", { kind: "Pod" });
+  await world.settled();
+  await world.put(Manifest, POLICIES_MANIFEST, [object("DaemonSet", "policies")]);
+  await world.settled();
+  assert.equal(removals, 0);
+  await world.remove(Manifest, POLICIES_MANIFEST);
+  await world.settled();
+  await world.put(Manifest, "11-other", [object("ConfigMap", "other")]);
+  await world.settled();
+  assert.equal(removals, 1);
 });

@@ -9,6 +9,7 @@ import { base64 } from "$lib/text/mod.ts";
 import { coreDns, coreDnsService } from "./core_dns.ts";
 import { flannel } from "./flannel.ts";
 import { kubeconfigInCluster, kubeProxy } from "./kube_proxy.ts";
+import { networkPolicies, POLICIES_MANIFEST } from "./network_policies.ts";
 import { clusterRole } from "./rbac.ts";
 
 /** Returns the system manifests by id. They are applied in the order of their ids. */
@@ -16,6 +17,7 @@ export function systemManifests(
   config: SystemManifestsConfig,
   root: RootKubernetesSpec,
 ): Readonly<Record<string, ManifestSpec>> {
+  const policiesImage = config.networkPoliciesImage;
   return {
     "00-kubelet-bootstrapping-token": bootstrapToken(root),
     "01-csr-node-bootstrap": nodeBootstrap(),
@@ -23,6 +25,7 @@ export function systemManifests(
     "01-node-deletion": nodeDeletion(),
     "01-node-probes": nodeProbes(),
     ...(config.flannelEnabled ? { "05-flannel": flannel(config) } : {}),
+    ...(policiesImage ? { [POLICIES_MANIFEST]: networkPolicies(policiesImage) } : {}),
     ...(config.proxyEnabled ? { "10-kube-proxy": kubeProxy(config) } : {}),
     ...(config.coreDNSDisabled ? {} : dnsManifests(config)),
     "11-kube-config-in-cluster": kubeconfigInCluster(config),

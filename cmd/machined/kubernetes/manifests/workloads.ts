@@ -17,9 +17,23 @@ import {
 import { Manifest } from "$lib/resources/mod.ts";
 import { type ProgramFault, STARTED_MS } from "../control_plane/programs.ts";
 
-/** The add-ons by the name of their DaemonSet or Deployment, and the fields that configure them. */
-export const ADDONS: Readonly<Record<string, { readonly field: string; readonly off: string }>> = {
+interface AddonFields {
+  /** The section of the configuration for the add-on. */
+  readonly field: string;
+  /** The setting in that section that disables it. */
+  readonly off: string;
+  /** Set if no other setting changes its pods. */
+  readonly hasOnlySwitch?: true;
+}
+
+/** The add-ons by the name of their DaemonSet or Deployment. */
+export const ADDONS: Readonly<Record<string, AddonFields>> = {
   "kube-flannel": { field: "cluster.network.cni", off: "name: none" },
+  "kube-network-policies": {
+    field: "cluster.network.cni.flannel",
+    off: "kubeNetworkPoliciesEnabled: false",
+    hasOnlySwitch: true,
+  },
   "kube-proxy": { field: "cluster.proxy", off: "disabled: true" },
   "coredns": { field: "cluster.coreDNS", off: "disabled: true" },
 };
@@ -39,6 +53,7 @@ export interface WorkloadSpec {
 export function changedWorkloads(plan: readonly PlannedChange[]): string[] {
   const paths = plan.map(({ path }) => `${path.join(".")}.`);
   return Object.entries(ADDONS)
+    .filter(([, addon]) => !addon.hasOnlySwitch)
     .filter(([, { field }]) => paths.some((path) => path.startsWith(`${field}.`)))
     .map(([name]) => name);
 }

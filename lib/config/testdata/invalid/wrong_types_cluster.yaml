@@ -5,7 +5,7 @@ machine:
   type: join
 cluster:
   controlPlane: {endpoint: "https://a", localAPIServerPort: six}
-  network: {cni: {urls: a}, podSubnets: 10.0.0.0/8, serviceSubnets: 10.0.0.0/8}
+  network: {cni: {urls: a, flannel: {kubeNetworkPoliciesEnabled: 1}}, podSubnets: 10.0.0.0/8, serviceSubnets: 10.0.0.0/8}
   ca: {crt: "?", key: "?"}
   aggregatorCA: {crt: "?", key: "?"}
   serviceAccount: {key: "?"}
