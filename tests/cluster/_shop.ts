@@ -145,7 +145,7 @@ export class Shop implements AsyncDisposable {
     }, limitMs);
   }
 
-  /** Waits until the pods of deleted workloads are gone. A node refuses to take their files away. */
+  /** Waits until the pods of deleted workloads are gone, so that their files can be removed. */
   untilGone(objects: readonly ShopObject[]): Promise<void> {
     const apps = objects.map(({ metadata }) => metadata.name);
     return eventually(async () => {

@@ -290,10 +290,10 @@ testUnless(withoutSops, "render decrypts with SOPS, and hides old and new values
   const file = "{path: /var/a.conf, op: create, permissions: 0o640, content: hush-8}";
   await encrypt(`machine: {files: [${file}], kubelet: {extraArgs: {root-dir: /var/hush-9}}}`);
   const withFile = (await render()).config;
-  await encrypt("machine: {nodeAnnotations: {a: hush-1}}");
+  await encrypt("machine: {files: [{path: /var/hush-1, op: create, content: hush-2}]}");
   const removal = (await openFolder(HOST, ""))
     .redactDiff(configDiff(withFile, (await render()).config), withFile.machine.files);
-  assert.match(removal, /^- +permissions: 0o640\n- +path: \/var\/a\.conf\n- +op: create$/m);
+  assert.match(removal, /^- +permissions: 0o640\n- +path: \/var\/a\.conf$[^]*^ +op: create$/m);
   assert.doesNotMatch(removal, /hush/);
   const long = (await openFolder(HOST, "")).redactDiff(` ${"x".repeat(200)}\n+${"x".repeat(200)}`);
   assert.match(long, /^ x{90}\.{3}\n\+x{200}$/);

@@ -70,7 +70,8 @@ export function valuesIn(text: string, file: string): Map<string, string> {
 }
 
 /** Matches the paths of values that are never hidden, because messages need them. */
-const NEVER_HIDDEN = /^\d+\.(apiVersion|kind|\w+Version|nodes\.\d+\.(host|role))$/;
+const NEVER_HIDDEN =
+  /^\d+\.(apiVersion|kind|\w+Version|nodes\.\d+\.(host|role)|machine\.files\.\d+\.(op|permissions))$/;
 
 /** Reads a YAML file, and decrypts it if it has the key `sops`. */
 export async function readPlain(host: Host, path: string): Promise<PlainFile> {
