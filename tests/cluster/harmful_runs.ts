@@ -48,6 +48,8 @@ const ALIAS = {
 const SECOND_RUNTIME = containerdSettings(
   '[plugins."io.containerd.cri.v1.runtime".containerd.runtimes.second]',
   'runtime_type = "io.containerd.runc.v2"',
+  // A node in a container gives its own runtime these options.
+  'options = { NoNewKeyring = true, BinaryName = "/usr/bin/runc-no-limits" }',
 );
 
 export const HARMFUL_RUNS: readonly HarmfulRun[] = [

@@ -12,7 +12,7 @@ import {
   type PortTarget,
 } from "$lib/rollout/ports.ts";
 import { answers, type NodeState } from "$lib/rollout/state.ts";
-import { formatDuration, logChanges } from "$lib/text/mod.ts";
+import { formatDuration, logChanges, quoted } from "$lib/text/mod.ts";
 import { workloadId } from "$lib/workloads/mod.ts";
 import type { Workload } from "$proto/cluster/cluster_pb.ts";
 import { type ConnectAttempt, InspectService } from "$proto/inspect/inspect_pb.ts";
@@ -191,7 +191,7 @@ export class PortCheck {
     } catch (error) {
       signal.throwIfAborted();
       const { status, reason } = failureOf("", error);
-      const cause = status === "Unimplemented" ? "it has a release before v0.5.0" : reason;
+      const cause = status === "Unimplemented" ? "it has a release before v0.5.0" : quoted(reason);
       say(`warning: ${from} cannot try the ports of other nodes: ${cause}`);
       return undefined;
     }
