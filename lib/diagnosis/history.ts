@@ -4,6 +4,7 @@
  */
 import { damageSymptoms, type ProblemCode, problemId, problemType } from "$lib/problems/mod.ts";
 import { type Diagnosis, type Explanation, type Finding, isSerious } from "./diagnose.ts";
+import { SLACK_SECONDS } from "./pod_faults.ts";
 
 /** This is the format of `talosctl why -o json`. */
 export interface DiagnosisWithHistory extends Diagnosis {
@@ -13,8 +14,6 @@ export interface DiagnosisWithHistory extends Diagnosis {
 
 /** A repair explains the symptoms of its subject for this long. */
 const SETTLE_SECONDS = 60;
-/** Clocks differ, and ages have whole seconds. */
-const SLACK_SECONDS = 10;
 
 /** The problems of an add-on whose pods are being replaced. Only control planes report them. */
 const OF_NEW_PODS: readonly string[] = ["addon.failing", "addon.notReady"] satisfies ProblemCode[];
