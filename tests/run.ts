@@ -188,16 +188,22 @@ async function runTogether<T>(
   return await Promise.all(runs);
 }
 
-/** Runs the suites in turn, beside the clusters. These leave room for only one more process. */
+/**
+ * Runs the suites in turn, beside those that start nodes. These also run in turn, and leave room
+ * for only one more process.
+ */
 async function runInTurn<T>(
   suites: readonly Suite[],
   run: (suite: Suite, other?: Promise<unknown>) => Promise<T>,
 ): Promise<T[]> {
-  const beside = suites.find(({ name }) => name === "cluster");
-  const running = beside && run(beside);
-  const runs: T[] = [];
-  for (const suite of suites) runs.push(await (suite === beside ? running! : run(suite, running)));
-  return runs;
+  async function runEach(some: readonly Suite[], other?: Promise<unknown>): Promise<T[]> {
+    const runs: T[] = [];
+    for (const suite of some) runs.push(await run(suite, other));
+    return runs;
+  }
+  const withNodes = runEach(suites.filter(startsNodes));
+  const withoutNodes = runEach(suites.filter((suite) => !startsNodes(suite)), withNodes);
+  return [...await withoutNodes, ...await withNodes];
 }
 
 /** Returns the name of the suite that starts the node of a quick run. */

@@ -13,7 +13,7 @@ Deno.test("subject() returns the first clause of a file's comment", () => {
 
 Deno.test("statusDocs() shows CI, the recorded run or that there is none", async () => {
   const run = {
-    file: "tests/boot/fallback_test.ts",
+    file: "tests/cluster/trial_test.ts",
     size: "long",
     result: "passed",
     commit: "01234567+",
@@ -24,8 +24,11 @@ Deno.test("statusDocs() shows CI, the recorded run or that there is none", async
     skipped: 1,
   };
   const page = (await statusDocs(JSON.stringify(run)))[STATUS]!;
-  const cells = (name: string) => page.split(`(../tests/boot/${name}_test.ts) `)[1]?.split("\n")[0];
-  assert.equal(cells("fallback"), "| CI | passed, 1 skipped, 2026-01-02, `01234567+`, 10 min |");
-  assert.equal(cells("tamper"), "| not run | not run |");
-  assert.equal(cells("secure_boot"), "|  | not run |");
+  const cells = (name: string) => page.split(`(../tests/${name}_test.ts) `)[1]?.split("\n")[0];
+  assert.equal(
+    cells("cluster/trial"),
+    "| CI | passed, 1 skipped, 2026-01-02, `01234567+`, 10 min |",
+  );
+  assert.equal(cells("boot/tamper"), "| not run | not run |");
+  assert.equal(cells("boot/secure_boot"), "|  | not run |");
 });

@@ -3,7 +3,6 @@
  * larger disk for /var, and completes interrupted operations after a power failure. The second
  * disk is a user disk (`machine.disks`).
  */
-// @size ci
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { lacksProgram } from "$ffi/testing.ts";

@@ -3,7 +3,7 @@
  * automatically, reports the reason and stays on the previous release. All tests use the same
  * machine.
  */
-// @size ci, long
+// @size all, long
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { bootTest } from "../support/boot_test_case.ts";
