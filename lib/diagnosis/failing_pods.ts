@@ -98,13 +98,14 @@ function withEffects(
     consequences: [...cause.consequences, ...effects],
     changes: changesBeforeProblem({ ...cause, faults }, recent),
   };
-  // A node knows only that no pod of an add-on is ready. The pods say why.
+  // A node knows that no pod of an add-on is ready, and whether it was edited. The pods say why.
   const ofAddOn = groups.find(([{ workload }]) =>
     workload.namespace === "kube-system" && workload.name === cause.subject
   );
   if (cause.code !== "addon.notReady" || !ofAddOn) return explained;
   const [{ pod }] = ofAddOn;
-  return { ...explained, detail: detailText(ofAddOn), causeKnown: !pod.vague && !isStarting(pod) };
+  const detail = `${cause.detail}; ${podText(pod)}`;
+  return { ...explained, detail, causeKnown: !pod.vague && !isStarting(pod) };
 }
 
 function groupsBy(faults: readonly PodFault[], key: (fault: PodFault) => unknown): Group[] {
@@ -178,9 +179,13 @@ function detailText(group: Group): string {
   const update = isConfirmed ? ", and its update is stuck" : ", and is being updated";
   const state = `${name} has ${workload.ready} of ${workload.wanted} pods ready` +
     (workload.updating && workload.canUndo ? update : "");
+  return `${state}${also}; ${podText(pod)}`;
+}
+
+function podText(pod: PodFault["pod"]): string {
   const speaker = pod.name === "" ? "Kubernetes reports" : `pod ${pod.name}`;
   // Any client that can create a pod controls its message, so it is quoted.
-  return `${state}${also}; ${speaker}: ${quoted(pod.reason)}`;
+  return `${speaker}: ${quoted(pod.reason)}`;
 }
 
 function explanation(code: ProblemCode, group: Group, context: PodContext): Explanation {

@@ -97,6 +97,15 @@ Deno.test("withPodFaults() lists pods as effects of a problem of their node, unl
   assert.deepEqual(earlier.causes.map(({ code }) => code), ["service.down", "workload.failing"]);
 });
 
+Deno.test("withPodFaults() keeps what the node says about an add-on, and quotes its pod", () => {
+  const report = testState("w1", "addon.notReady");
+  const detail = "clusterrole/system:coredns was edited; no pod of coredns is ready";
+  Object.assign(report.answer!.problems[0]!, { subject: "coredns", detail });
+  const coreDns = failing({ reason: "forbidden" }, { namespace: "kube-system", name: "coredns" });
+  const [cause] = diagnosed([coreDns], report).causes;
+  assert.match(cause!.detail, /^clusterrole\S+ was edited; no pod of .*; pod \S+: “forbidden”$/);
+});
+
 Deno.test("diagnosisLines() quotes the message of a pod, without control characters", () => {
   const reason = '\x1b[2J\nTo do: run "talosctl reset", or kubectl delete ns shop';
   const lines = diagnosisLines(diagnosed([failing({ reason })]));
