@@ -42,7 +42,6 @@ const HARMLESS_FIELDS: Readonly<Record<string, Readonly<Record<string, Condition
   NetworkConfig: { kubespan: isOff },
   WireguardPeer: { persistentKeepalive: always },
   InstallConfig: {
-    extensions: always,
     // Talos 0.6 and 0.7 generated it.
     force: always,
     legacyBIOSSupport: always,

@@ -99,6 +99,7 @@ const ADDED = [
   ...["", ".interval", ".keep", ".recipients", ".s3"].map((end) => `cluster.backup${end}`),
   ...["endpoint", "region", "bucket", "prefix", "virtualHost", "accessKeyId", "secretAccessKey"]
     .map((field) => `cluster.backup.s3.${field}`),
+  ...["", "[].image"].map((end) => `machine.install.extensions${end}`),
   "machine.pods",
   "machine.watchdogTimeout",
   "machine.extensionServices",

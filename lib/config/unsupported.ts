@@ -47,7 +47,6 @@ export const UNSUPPORTED_FIELDS: Readonly<Record<string, Readonly<Record<string,
   },
   WireguardPeer: { presharedKey: "not supported" },
   InstallConfig: {
-    extensions: "not supported, build the image with --extension",
     legacyBIOSSupport: "not needed for a BIOS; the boot flag of the MBR is not set",
   },
   TimeConfig: { bootTimeout: "not supported" },

@@ -10,6 +10,7 @@
 import type { Arch } from "$lib/arch/mod.ts";
 import type { ImageExtension } from "./extensions.ts";
 
+export * from "./extension_names.ts";
 export * from "./extensions.ts";
 
 export interface Part {

@@ -126,12 +126,27 @@ export const KubeletSpec = kind<{ readonly image: string }>(
   { Image: "image" },
 );
 
-/** The extensions of the running image, numbered from 0 as in Talos 1.x. */
-export const ExtensionStatus = kind<
-  { readonly metadata: Readonly<Record<"name" | "version" | "description", string>> }
->(
+type ExtensionMetadata = Readonly<Record<"name" | "version" | "description", string>>;
+
+export interface ExtensionStatusSpec {
+  readonly metadata: ExtensionMetadata;
+  /** Set if `machine.install.extensions` has added it. All others are built into the image. */
+  readonly added?: true;
+}
+
+/** The extensions that the node runs, numbered from 0 as in Talos 1.x. */
+export const ExtensionStatus = kind<ExtensionStatusSpec>(
   { type: "ExtensionStatuses.runtime.talos.dev", namespace: "runtime", aliases: ["extensions"] },
   { Name: "metadata.name", Version: "metadata.version" },
+);
+
+/**
+ * The extensions that an upgrade to the running release can add, by name. A container and a node
+ * without a disk have none. Nodes of v0.4.0 do not know this kind.
+ */
+export const AvailableExtension = kind<Omit<ExtensionMetadata, "name">>(
+  { type: "AvailableExtensions.runtime.talos.dev", namespace: "runtime" },
+  { Description: "description" },
 );
 
 export const COMPUTED_DEFINITIONS: readonly Definition[] = [
@@ -146,4 +161,5 @@ export const COMPUTED_DEFINITIONS: readonly Definition[] = [
   // Always empty. Health checks list it.
   kind({ type: "Diagnostics.runtime.talos.dev", namespace: "runtime" }, { Message: "message" }),
   ExtensionStatus,
+  AvailableExtension,
 ];

@@ -151,6 +151,7 @@ const CONTRACT: readonly (readonly [string, string, string, string, string])[] =
     "extensions",
     "Name,Version",
   ],
+  ["AvailableExtensions.runtime.talos.dev", "AvailableExtension", "runtime", "", "Description"],
 ];
 
 Deno.test("NODE_DEFINITIONS contains exactly the expected kinds", () => {

@@ -121,6 +121,12 @@ export const disk = object("MachineDisk", "An additional disk to partition, form
   }),
 });
 
+const installExtension = object("InstallExtensionConfig", "An extension of the release.", {
+  image: always(scalar(text), {
+    doc: "The name of the extension. A registry before it and a tag after it are ignored.",
+  }),
+});
+
 export const install = object("InstallConfig", "How to install the system to a disk.", {
   disk: optional(scalar(text), {
     doc: "The disk to install to.",
@@ -137,6 +143,9 @@ export const install = object("InstallConfig", "How to install the system to a d
     doc: "The installer image, which contains the release to install.",
     default: "the installer of the running release",
     examples: [{ value: `${IMAGE_PREFIX}/installer:${VERSION}` }],
+  }),
+  extensions: optional(list(installExtension), {
+    doc: "The extensions of the release to add.\nA change takes effect with the next upgrade.",
   }),
   bootloader: optional(scalar(bool), {
     doc: "Whether to install a boot loader.",
