@@ -11,10 +11,17 @@ import { warmInit, warmRoles } from "./bundle.ts";
 import { compileNode, type Compiler } from "./compiler.ts";
 import { firmwareOf, imageModules, layOutFirmware, withCompressedFiles } from "./drivers.ts";
 import type { Extension } from "./extensions/definition.ts";
-import { layOutExtensions, refuseDrivers, sizeFault } from "./extensions/layout.ts";
+import {
+  layOutExtensions,
+  manifestEntry,
+  refuseDrivers,
+  RELEASE_BYTES,
+  sizeFault,
+} from "./extensions/layout.ts";
 import { layOutMicrocode } from "./extensions/microcode.ts";
 import { withExtensionPackages } from "./extensions/packages.ts";
-import { partOf, sha256, type Tree, walkTree } from "./files.ts";
+import { addProvidedExtensions } from "./extensions/provided.ts";
+import { partOf, sha256, Tree, walkTree } from "./files.ts";
 import { initramfsEntries, layoutHash, layOutInitramfs, packInitramfs } from "./initramfs.ts";
 import { fetchDebian, fetchInputs, type Input, type Inputs } from "./archives.ts";
 import { hardenedKernel } from "./kernel/build.ts";
@@ -27,7 +34,7 @@ import { imageNames } from "./paths.ts";
 import { layOutRootfs } from "./rootfs.ts";
 import { spdxDocument } from "./sbom.ts";
 import { makeSquashfs } from "./squashfs.ts";
-import { padToBlock, verityTree } from "./verity.ts";
+import { appendVerity } from "./verity.ts";
 import type { Compression } from "./zstd.ts";
 
 export interface ImageOptions {
@@ -43,7 +50,7 @@ export interface ImageOptions {
   readonly output: string;
   /** Called with a progress line before each step. */
   readonly say: (line: string) => void;
-  /** Default: none. `lock` must have their packages. */
+  /** The extensions for the root filesystem. Default: none. `lock` must have their packages. */
   readonly extensions?: readonly Extension[];
   /** Default: strong. */
   readonly compression?: Compression;
@@ -131,13 +138,13 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
     modules,
     release,
   });
-  const added = await layOutExtensions(root, extensions, {
-    inputs,
-    kernel,
-    modules,
-    release,
-    stamp,
-  });
+  const system = { inputs, kernel, release };
+  const allModules = await layOutExtensions(root, extensions, { ...system, modules });
+  say("  extensions");
+  const provided = await addProvidedExtensions(
+    { ...options, ...system, root, modules: allModules, own: extensions, compression, work },
+    { initramfs: new Tree(join(work, "early")), output, tag: stamp.tag },
+  );
   if (!compiled) {
     say("  code cache");
     await warmRoles(root, options.roles ?? ROLES.filter((role) => role !== "init"), arch);
@@ -145,7 +152,7 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
   const bundled = await bundledPackages(bundles);
   await layOutNpmLicences(root, bundled);
   const sbom = spdxDocument({
-    inputs: inputs.packages,
+    inputs: [...inputs.packages, ...provided.packages],
     bundled,
     components,
     stamp,
@@ -179,12 +186,19 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
     compression,
     kernel: release,
     verity,
-    parts,
+    parts: [...parts, ...provided.parts],
     inputs,
     components,
     compiler,
   });
-  await signInto(early, added.length > 0 ? { ...manifest, extensions: added } : manifest, options);
+  const added = extensions
+    .map((extension) => manifestEntry(extension, (name) => inputs.get(name).version, stamp.tag));
+  await signInto(early, {
+    ...manifest,
+    ...added.length > 0 && { extensions: added },
+    provided: provided.entries,
+    slotBytes: RELEASE_BYTES,
+  }, options);
   const initramfs = await packInitramfs(early, rootfs, epochSeconds, cache, compression);
   const fault = added.length > 0 ? sizeFault(initramfs.length + parts[1]!.sizeBytes) : undefined;
   if (fault !== undefined) {
@@ -202,6 +216,7 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
       sizeBytes: initramfs.length,
     },
     { name: names.vmlinuz, contentBytes: parts[1]!.sizeBytes, sizeBytes: parts[1]!.sizeBytes },
+    ...provided.parts.map(({ name, sizeBytes }) => ({ name, contentBytes: sizeBytes, sizeBytes })),
   ];
 }
 
@@ -253,18 +268,6 @@ async function manifestOf(
 
 async function hashOf(paths: readonly string[]): Promise<string> {
   return sha256(concatBytes(await Promise.all(paths.map((path) => Deno.readFile(path)))));
-}
-
-/** Appends the dm-verity hash tree to the image at `path`. The salt is derived from the content. */
-export async function appendVerity(path: string): Promise<Verity> {
-  const data = padToBlock(await Deno.readFile(path));
-  const saltHex = sha256(data);
-  const { appendix, verity } = verityTree(data, { saltHex, uuidHex: sha256(saltHex).slice(0, 32) });
-  using file = await Deno.open(path, { write: true, truncate: true });
-  for (const bytes of [data, appendix]) {
-    for (let at = 0; at < bytes.length;) at += await file.write(bytes.subarray(at));
-  }
-  return verity;
 }
 
 async function earlyModules(kernel: KernelModules): Promise<string[]> {

@@ -1,6 +1,8 @@
 /** The initramfs: its content, and its format, cpio. */
 import { basename, join } from "node:path";
 import { concatBytes } from "$lib/codec/bytes.ts";
+import { CPIO_TYPES, cpioHeader, cpioPadding } from "$lib/codec/cpio.ts";
+import { isLayerFile } from "$lib/image/mod.ts";
 import type { ModuleIndex } from "$lib/kmod/mod.ts";
 import { NODE_FILES } from "$lib/role/mod.ts";
 import { sha256, Tree, walkTree } from "./files.ts";
@@ -70,8 +72,8 @@ function isRuntime(path: string): boolean {
 }
 
 /**
- * Creates the initramfs from three archives: microcode and root filesystem, uncompressed, then the
- * runtime and all other files, both compressed. The kernel unpacks one after the other.
+ * Creates the initramfs from three archives: microcode, layers and root filesystem, uncompressed,
+ * then the runtime and all other files, both compressed. The kernel unpacks one after the other.
  */
 export async function packInitramfs(
   tree: Tree,
@@ -87,7 +89,8 @@ export async function packInitramfs(
     ...ofKernel.filter(({ type }) => type !== "file"),
     ...ofKernel.filter(({ type }) => type === "file").reverse(),
   ];
-  const entries = all.filter((entry) => !ofKernel.includes(entry));
+  const layers = all.filter(({ path }) => isLayerFile(path.slice(1)));
+  const entries = all.filter((entry) => !ofKernel.includes(entry) && !layers.includes(entry));
   const image: CpioEntry = {
     type: "file",
     path: "/rootfs.sqsh",
@@ -100,7 +103,8 @@ export async function packInitramfs(
   const first = concatBytes([...cpioArchive(runtime, 0)]);
   const second = concatBytes([...cpioArchive(rest, epochSeconds)]);
   const compressed = await zstdCached([first, second], ZSTD_LEVELS[compression], cache);
-  return concatBytes([...cpioArchive([...microcode, image], epochSeconds), ...compressed]);
+  const uncompressed = cpioArchive([...microcode, ...layers, image], epochSeconds);
+  return concatBytes([...uncompressed, ...compressed]);
 }
 
 /** Returns the entries of a tree, and /dev/console, which the kernel opens for /init. */
@@ -140,8 +144,6 @@ export interface Device {
   readonly minor: number;
 }
 
-const FILE_TYPES = { directory: 0o040000, file: 0o100000, symlink: 0o120000, device: 0o020000 };
-
 /**
  * Encodes entries as a cpio archive in the `newc` format. Inode numbers start at 1 and all times
  * are `mtimeSeconds`, so equal entries give equal bytes.
@@ -153,9 +155,9 @@ export function* cpioArchive(
   let inode = 1;
   for (const entry of entries) {
     const content = contentOf(entry);
-    const mode = FILE_TYPES[entry.type] | (entry.type === "symlink" ? 0o777 : entry.mode);
+    const mode = CPIO_TYPES[entry.type] | (entry.type === "symlink" ? 0o777 : entry.mode);
     const device = entry.type === "device" ? entry.device : { major: 0, minor: 0 };
-    yield header(entry.path.replace(/^\//, ""), {
+    yield cpioHeader(entry.path.replace(/^\//, ""), {
       inode: inode++,
       mode,
       mtimeSeconds,
@@ -163,9 +165,9 @@ export function* cpioArchive(
       device,
     });
     yield content;
-    yield padding(content.length);
+    yield new Uint8Array(cpioPadding(content.length));
   }
-  yield header("TRAILER!!!", {
+  yield cpioHeader("TRAILER!!!", {
     inode: 0,
     mode: 0,
     mtimeSeconds: 0,
@@ -177,35 +179,6 @@ export function* cpioArchive(
 function contentOf(entry: CpioEntry): Uint8Array<ArrayBuffer> {
   if (entry.type === "file") return entry.content;
   return new TextEncoder().encode(entry.type === "symlink" ? entry.target : "");
-}
-
-interface Header {
-  readonly inode: number;
-  readonly mode: number;
-  readonly mtimeSeconds: number;
-  readonly sizeBytes: number;
-  readonly device: Device;
-}
-
-function header(path: string, fields: Header): Uint8Array<ArrayBuffer> {
-  const name = new TextEncoder().encode(path + "\0");
-  const numbers = [
-    ...[fields.inode, fields.mode, 0, 0, 1, fields.mtimeSeconds, fields.sizeBytes, 0, 0],
-    ...[fields.device.major, fields.device.minor, name.length, 0],
-  ];
-  const text = "070701" + numbers.map((value) => value.toString(16).padStart(8, "0")).join("");
-  const bytes = new Uint8Array(text.length + name.length + padLength(text.length + name.length));
-  bytes.set(new TextEncoder().encode(text));
-  bytes.set(name, text.length);
-  return bytes;
-}
-
-function padding(length: number): Uint8Array<ArrayBuffer> {
-  return new Uint8Array(padLength(length));
-}
-
-function padLength(length: number): number {
-  return (4 - length % 4) % 4;
 }
 
 /**
@@ -228,19 +201,19 @@ export function* readCpio(bytes: Uint8Array<ArrayBuffer>): Generator<CpioEntry, 
     const device = { major: field(9), minor: field(10) };
     const nameEnd = at + 110 + nameLength;
     const path = "/" + new TextDecoder().decode(bytes.subarray(at + 110, nameEnd - 1));
-    const start = nameEnd + padLength(110 + nameLength);
+    const start = nameEnd + cpioPadding(110 + nameLength);
     if (path === "/TRAILER!!!") return start;
     if (start + size > bytes.length) {
       throw new SyntaxError(`Cannot read cpio: ${path} is truncated`);
     }
     const content = bytes.subarray(start, start + size);
-    at = start + size + padLength(size);
+    at = start + size + cpioPadding(size);
     const kind = mode & 0o170000;
-    if (kind === FILE_TYPES.directory) yield { type: "directory", path, mode: mode & 0o7777 };
-    else if (kind === FILE_TYPES.file) yield { type: "file", path, mode: mode & 0o7777, content };
-    else if (kind === FILE_TYPES.symlink) {
+    if (kind === CPIO_TYPES.directory) yield { type: "directory", path, mode: mode & 0o7777 };
+    else if (kind === CPIO_TYPES.file) yield { type: "file", path, mode: mode & 0o7777, content };
+    else if (kind === CPIO_TYPES.symlink) {
       yield { type: "symlink", path, target: new TextDecoder().decode(content) };
-    } else if (kind === FILE_TYPES.device) {
+    } else if (kind === CPIO_TYPES.device) {
       yield { type: "device", path, mode: mode & 0o7777, device };
     } else throw new SyntaxError(`Cannot read cpio: ${path} has an unknown type`);
   }

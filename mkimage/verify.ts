@@ -3,10 +3,12 @@ import { findArch } from "$lib/arch/mod.ts";
 import {
   findPart,
   importSigningKey,
+  layerFile,
   ManifestError,
   parseManifest,
   type Part,
   verifyManifest,
+  type Verity,
 } from "$lib/image/mod.ts";
 import { encodePem } from "$lib/pki/mod.ts";
 import { type CpioEntry, layoutHash, readCpio } from "./initramfs.ts";
@@ -50,11 +52,19 @@ export async function verifyImage(
     checkPart(findPart(manifest, name), await hashFile(join(directory, name)));
     say(`size and hash of ${name}`);
   }
-  checkVerity(manifest, await read(IMAGE_NAMES.rootfs));
+  checkVerity(IMAGE_NAMES.rootfs, manifest.verity, await read(IMAGE_NAMES.rootfs));
   say(`verity tree of ${IMAGE_NAMES.rootfs}`);
   const entries = await openInitramfs(await read(initramfs));
   checkInitramfs(manifest, entries, { bytes, signature, publicKey: await canonicalPem(publicKey) });
   say(`${manifest.initramfs.length} files of ${initramfs}`);
+  for (const { name, isBuiltIn, layer } of manifest.provided ?? []) {
+    if (!layer) continue;
+    const file = layerFile(name);
+    const content = isBuiltIn ? fileIn(entries, `/${file}`) : await read(file);
+    if (!isBuiltIn) checkPart(findPart(manifest, file), part(file, content));
+    checkVerity(file, layer.verity, content);
+    say(`hash and verity tree of ${file}`);
+  }
   return manifest;
 }
 
@@ -77,18 +87,24 @@ function checkPart(part: Part, found: { sizeBytes: number; sha256: string }): vo
   }
 }
 
-function checkVerity(manifest: ImageManifest, image: Uint8Array): void {
-  const { dataBlocks, salt, rootHash } = manifest.verity;
+function fileIn(entries: readonly CpioEntry[], path: string): Uint8Array {
+  const entry = entries.findLast((candidate) => candidate.path === path);
+  if (entry?.type === "file") return entry.content;
+  throw new ManifestError(`Cannot trust the initramfs: it has no ${path}`);
+}
+
+function checkVerity(name: string, verity: Verity, image: Uint8Array): void {
+  const { dataBlocks, salt, rootHash } = verity;
   const data = image.subarray(0, dataBlocks * BLOCK_BYTES);
   const uuidHex = sha256(salt).slice(0, 32);
   const tree = verityTree(data, { saltHex: salt, uuidHex });
   if (tree.verity.rootHash !== rootHash) {
     throw new ManifestError(
-      `Cannot trust rootfs.sqsh: its root hash is ${tree.verity.rootHash} instead of ${rootHash}`,
+      `Cannot trust ${name}: its root hash is ${tree.verity.rootHash} instead of ${rootHash}`,
     );
   }
   if (sha256(image.subarray(data.length)) !== sha256(tree.appendix)) {
-    throw new ManifestError("Cannot trust rootfs.sqsh: its hash tree does not match its data");
+    throw new ManifestError(`Cannot trust ${name}: its hash tree does not match its data`);
   }
 }
 

@@ -1,6 +1,7 @@
 import { createHash } from "node:crypto";
 import { concatBytes } from "$lib/codec/bytes.ts";
 import type { Verity } from "$lib/image/mod.ts";
+import { sha256 } from "./files.ts";
 
 /** Size of blocks, both of data and of the hash tree. */
 export const BLOCK_BYTES = 4096;
@@ -103,4 +104,16 @@ export function padToBlock(data: Uint8Array): Uint8Array<ArrayBuffer> {
   const out = new Uint8Array(Math.ceil(data.length / BLOCK_BYTES) * BLOCK_BYTES);
   out.set(data);
   return out;
+}
+
+/** Appends the dm-verity hash tree to the image at `path`. The salt is derived from the content. */
+export async function appendVerity(path: string): Promise<Verity> {
+  const data = padToBlock(await Deno.readFile(path));
+  const saltHex = sha256(data);
+  const { appendix, verity } = verityTree(data, { saltHex, uuidHex: sha256(saltHex).slice(0, 32) });
+  using file = await Deno.open(path, { write: true, truncate: true });
+  for (const bytes of [data, appendix]) {
+    for (let at = 0; at < bytes.length;) at += await file.write(bytes.subarray(at));
+  }
+  return verity;
 }

@@ -14,12 +14,14 @@ import { encodeFailure, planStart, type StartPlan } from "$lib/bootloader/mod.ts
 import { SystemdBoot } from "$lib/bootloader/systemd_boot.ts";
 import { withTimeLimit } from "$lib/clock/mod.ts";
 import { KernelCmdline, panicSeconds } from "$lib/cmdline/mod.ts";
+import { LAYER_REPORT } from "$lib/image/mod.ts";
 import { ownLayout, roleCommand } from "$lib/role/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { armWatchdog, loadEarlyModules, log, openConsole } from "./kernel.ts";
+import { mountLayers } from "./layers.ts";
 import { mountPseudo, openImage, switchRoot } from "./rootfs.ts";
 
-/** Mount point of the new root until the switch. */
+/** Mount point of the root filesystem until the switch. */
 const NEW_ROOT = "/root";
 
 /** Minutes until the next attempt when no release starts, because the cause may be temporary. */
@@ -47,7 +49,9 @@ export async function main(): Promise<void> {
     const manifest = await openImage({ cmdline, target: NEW_ROOT });
     log(`image ${manifest.version}, root hash ${manifest.verity.rootHash}`);
     const { path, args, env } = roleCommand("machined", [], ownLayout());
-    switchRoot(NEW_ROOT, path);
+    const { root, report } = await mountLayers(manifest, NEW_ROOT);
+    switchRoot(root, path);
+    Deno.writeTextFileSync(LAYER_REPORT, JSON.stringify(report));
     execve(path, [path, ...args], env);
   } catch (error) {
     await stopBoot(error, cmdline);

@@ -1,11 +1,10 @@
 /** The root filesystem: signature and dm-verity device, mounts, and the switch to the new root. */
 import { attachLoop } from "$ffi/block_device.ts";
 import { bindMount, mount, type MountRequest, moveMount, moveRoot, MS } from "$ffi/mount.ts";
-import { openVerity, verityTarget } from "$ffi/device_mapper.ts";
 import { pollUntil } from "$lib/clock/mod.ts";
 import type { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { type Manifest, ManifestError, verifyManifest } from "$lib/image/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
+import { mountVerified, openPart } from "./verity.ts";
 
 const DEVICE_NAME = "rootfs";
 /** How long to wait for the disk named by `talos.root`, in milliseconds. */
@@ -23,46 +22,16 @@ export async function openImage(
   { cmdline, target }: { cmdline: KernelCmdline; target: string },
 ): Promise<Manifest> {
   const manifest = await readManifest();
-  const { dataBlocks, blockSizeBytes, rootHash, salt } = manifest.verity;
   const root = cmdline.last("talos.root") || "/rootfs.sqsh";
   using source = root.startsWith("/dev/")
     ? await waitForDisk(root)
     : await attachImage(root, manifest);
-  const image = { device: source.path, blockSizeBytes, dataBlocks, rootHash, salt };
-  // A corrupted superblock must fail the mount with an error message. Corruption found later panics
-  // the kernel, since no program can be trusted then.
-  const device = openPart("dm-verity device", () => openVerity(DEVICE_NAME, image));
-  await Deno.mkdir(target, { recursive: true });
-  const path = device.path();
-  openPart(
-    "root filesystem",
-    () =>
-      mount({ source: path, target, type: "squashfs", flags: MS.RDONLY | MS.NODEV | MS.NOSUID }),
-  );
-  if (manifest.extensions) await readAllBlocks(path);
-  openPart("dm-verity device", () => {
-    device.load([verityTarget({ ...image, onCorruption: "panic" })], { readOnly: true });
-    device.resume();
-  });
+  // The files of extensions are read late or rarely, and a changed byte would then cause a panic
+  // when the release has already been confirmed.
+  const checksAll = manifest.extensions !== undefined;
+  const image = { ...manifest.verity, device: source.path };
+  await mountVerified(image, { name: DEVICE_NAME, title: "root filesystem", target, checksAll });
   return manifest;
-}
-
-/**
- * Lets dm-verity check the whole image. The files of extensions are read late or rarely, and a
- * changed byte would then cause a panic when the release has already been confirmed.
- */
-async function readAllBlocks(device: string): Promise<void> {
-  using file = await Deno.open(device);
-  const buffer = new Uint8Array(1 << 20);
-  try {
-    while (await file.read(buffer) !== null);
-  } catch (cause) {
-    throw new ManifestError(
-      "Cannot trust the image or one of its extensions: a block differs from the signed one; " +
-        "download the image again",
-      { cause },
-    );
-  }
 }
 
 async function readManifest(): Promise<Manifest> {
@@ -95,16 +64,6 @@ async function waitForDisk(path: string): Promise<{ path: string } & Disposable>
     return { path, [Symbol.dispose]: () => {} };
   }
   throw new Error(`Cannot find ${path}: the disk did not appear within ${DISK_WAIT_MS / 1000} s`);
-}
-
-/** Calls `open`, and adds the name of this part of the image to its errors. */
-function openPart<T>(name: string, open: () => T): T {
-  try {
-    return open();
-  } catch (cause) {
-    const reason = messageOf(cause);
-    throw new Error(`Cannot open the ${name} of the image: ${reason}`, { cause });
-  }
 }
 
 const { NOSUID, NODEV, NOEXEC } = MS;

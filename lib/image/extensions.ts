@@ -1,4 +1,4 @@
-/** What the manifest says about extensions. Their files are in the root filesystem. */
+/** The entries of extensions in the manifest. */
 
 /** The capabilities that the service of an extension can keep. */
 export const SERVICE_CAPABILITIES = [

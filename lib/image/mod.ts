@@ -9,26 +9,19 @@
  */
 import type { Arch } from "$lib/arch/mod.ts";
 import type { ImageExtension } from "./extensions.ts";
+import type { ProvidedExtension } from "./layers.ts";
+import type { Verity } from "./verity.ts";
 
 export * from "./extension_names.ts";
 export * from "./extensions.ts";
+export * from "./layers.ts";
+export type { Verity };
 
 export interface Part {
   readonly name: string;
   readonly sizeBytes: number;
   /** SHA-256 in lower-case hex. */
   readonly sha256: string;
-}
-
-/** Parameters for opening the root filesystem with dm-verity. The hash tree is in the same file. */
-export interface Verity {
-  /** Root hash in lower-case hex. */
-  readonly rootHash: string;
-  /** Salt in lower-case hex. */
-  readonly salt: string;
-  readonly blockSizeBytes: number;
-  /** Number of data blocks. The verity superblock and the hash tree follow them. */
-  readonly dataBlocks: number;
 }
 
 /** The contents of `manifest.json`. */
@@ -45,8 +38,12 @@ export interface Manifest {
   readonly parts: readonly Part[];
   /** Versions of the included packages by name. */
   readonly packages: Readonly<Record<string, string>>;
-  /** Absent without extensions. */
+  /** The extensions in the root filesystem, which `--extension` has named. Absent without any. */
   readonly extensions?: readonly ImageExtension[];
+  /** The extensions that come with every release. Absent up to v0.4.0. */
+  readonly provided?: readonly ProvidedExtension[];
+  /** The maximum size of the boot program and the layers in one slot. Absent up to v0.4.0. */
+  readonly slotBytes?: number;
   /** Names of the boards that the release can run on. Only in installers for arm64. */
   readonly boards?: readonly string[];
 }
@@ -144,10 +141,6 @@ export const INSTALLER = {
   directory: "/usr/install",
   /** The program that installs the release, directly in `directory`. */
   program: "installer.js",
-  /** The kernel for network boot, directly in `directory` as in Talos 0.9. */
-  kernel: "vmlinuz",
-  /** The initramfs for network boot, directly in `directory` as in Talos 0.9. */
-  initramfs: "initramfs.xz",
   /** Kernel, initramfs and command line in one EFI program. */
   bootProgram: "boot.efi",
   /** GRUB, for the start of a disk on machines with a BIOS. */
@@ -161,8 +154,11 @@ export function bootloaderName({ efiSuffix }: Arch): string {
   return `systemd-boot${efiSuffix}.efi`;
 }
 
+/** The files for network boot in installers up to v0.4.0. An installation does not need them. */
+export const NETWORK_BOOT_FILES: readonly string[] = ["vmlinuz", "initramfs.xz"];
+
 /** The files directly in `INSTALLER.directory`. */
-const TOP_FILES: readonly string[] = [INSTALLER.program, INSTALLER.kernel, INSTALLER.initramfs];
+const TOP_FILES: readonly string[] = [INSTALLER.program, ...NETWORK_BOOT_FILES];
 
 /** Returns the directory of the file `name` in an installer image. */
 export function installerDirectory(name: string, architecture: string): string {

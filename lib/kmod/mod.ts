@@ -16,6 +16,8 @@ export interface ModuleEntry {
   readonly aliases: readonly string[];
   /** Loaded after all other drivers, so that their interfaces and disks keep their names. */
   readonly late?: true;
+  /** The extensions that have its file. Absent if the root filesystem has it. */
+  readonly extensions?: readonly string[];
 }
 
 /** The kernel modules of the image. */

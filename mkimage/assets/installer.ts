@@ -62,12 +62,11 @@ export async function packInstaller(
   const { arch, manifest, grub, boardFiles } = release;
   say("boot program");
   const files = {
-    [INSTALLER.kernel]: release.vmlinuz,
-    [INSTALLER.initramfs]: release.initramfs,
     [INSTALLER.bootProgram]: release.program(bootArguments(arch, extraArguments)),
     [bootloaderName(arch)]: release.bootloader,
     ...grub && { [INSTALLER.biosBootloader]: grub.disk },
     ...boardFiles?.parts,
+    ...await release.layers(),
     [INSTALLER.program]: await bundleInstaller(manifest),
   };
   const boards = boardFiles && { boards: boardFiles.boards.map(({ name }) => name) };

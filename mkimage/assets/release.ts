@@ -5,7 +5,7 @@ import type { Board } from "$lib/board/mod.ts";
 import { OPTIONAL, peHeaders, SECTION } from "$lib/bootloader/efi.ts";
 import { defaultArguments } from "$lib/cmdline/mod.ts";
 import { tempDir } from "$lib/files/mod.ts";
-import { bootloaderName, PXE_SCRIPT } from "$lib/image/mod.ts";
+import { bootloaderName, isLayerFile, PXE_SCRIPT } from "$lib/image/mod.ts";
 import type { ImageManifest, PartSize } from "../image.ts";
 import { fetchDebian, finder } from "../archives.ts";
 import { readLock } from "../lock.ts";
@@ -43,6 +43,8 @@ export interface Release {
   readonly grub: GrubImages | undefined;
   /** Absent for an architecture without boards. */
   readonly boardFiles?: BoardFiles | undefined;
+  /** Reads the layers of the extensions that an installer can add, by the name of their file. */
+  layers(): Promise<Record<string, Uint8Array>>;
   /**
    * Returns an EFI program with the kernel, the arguments and an initramfs. Default: the release's
    * initramfs.
@@ -105,6 +107,12 @@ export async function readRelease(
     bootloaderLicence: await file("usr/share/doc/systemd-boot-efi/copyright"),
     grub: arch.name === "amd64" ? await readGrub(cache) : undefined,
     boardFiles: arch.name === "arm64" ? await readBoardFiles(manifest.flavor, cache) : undefined,
+    async layers() {
+      const files = manifest.parts.map(({ name }) => name).filter(isLayerFile);
+      return Object.fromEntries(
+        await Promise.all(files.map(async (name) => [name, await part(name)])),
+      );
+    },
     program: (kernelArguments, content = initramfs) =>
       signed(makeUki(stub, [
         { name: ".osrel", content: text(`ID=talos\nVERSION_ID=${manifest.version}\n`) },

@@ -1,7 +1,4 @@
-/**
- * Adds extensions to a root filesystem. They share its signature, its dm-verity tree and its slot,
- * so the boot, upgrades and rollbacks need no code for them.
- */
+/** Adds the files and drivers of extensions to a root filesystem. */
 import { NODE_PARTITIONS } from "$lib/disk/mod.ts";
 import type { ImageExtension } from "$lib/image/mod.ts";
 import { type ModuleIndex, moduleName } from "$lib/kmod/mod.ts";
@@ -14,7 +11,7 @@ import { layOutModules, type RootfsParts } from "../rootfs.ts";
 import type { Extension } from "./definition.ts";
 import { addFile, findInPackages, layOutFiles } from "./files.ts";
 
-type Parts = Pick<RootfsParts, "inputs" | "kernel" | "modules" | "release" | "stamp">;
+type Parts = Pick<RootfsParts, "inputs" | "kernel" | "modules" | "release">;
 
 /** @throws {Error} if an extension has drivers, and the kernel has no loadable modules */
 export function refuseDrivers(extensions: readonly Extension[], kernelConfig: string): void {
@@ -26,37 +23,50 @@ export function refuseDrivers(extensions: readonly Extension[], kernelConfig: st
   );
 }
 
-/** Adds the extensions to a complete root filesystem. Returns their entries for the manifest. */
+/** Adds the extensions to a complete root filesystem. Returns the index of all its modules. */
 export async function layOutExtensions(
   tree: Tree,
   extensions: readonly Extension[],
   parts: Parts,
-): Promise<ImageExtension[]> {
-  const { inputs, kernel, stamp } = parts;
-  const image = inputs.packages.map(({ directory }) => directory);
+): Promise<ModuleIndex> {
   let { modules } = parts;
   for (const extension of extensions) {
-    const own = extension.packages.map((name) => inputs.get(name).directory);
-    try {
-      await layOutFiles(tree, extension, { own, image, arch: inputs.runtime.arch });
-      await checkPrograms(tree, extension);
-      if (extension.modules.length === 0) continue;
-      modules = await addDrivers(tree, extension.modules, { kernel, modules }, own);
-    } catch (cause) {
-      throw new Error(`Cannot add the extension ${extension.name}: ${messageOf(cause)}`, { cause });
-    }
+    modules = await layOutExtension(tree, extension, { ...parts, modules });
   }
   if (modules !== parts.modules) {
     await layOutModules(tree, { ...parts, modules });
-    await layOutModuleIndex(tree, kernel, parts.release);
+    await layOutModuleIndex(tree, parts.kernel, parts.release);
   }
-  return extensions.map(({ name, version, description, packages: [first], services, kubelet }) => ({
-    name,
-    version: version ?? (first === undefined ? stamp.tag : inputs.get(first).version),
-    description,
-    services,
-    kubelet,
-  }));
+  return modules;
+}
+
+/** Adds the files and the firmware of an extension. Returns the index with its modules. */
+export async function layOutExtension(
+  tree: Tree,
+  extension: Extension,
+  { inputs, kernel, modules }: Parts,
+): Promise<ModuleIndex> {
+  const image = inputs.packages.map(({ directory }) => directory);
+  const own = extension.packages.map((name) => inputs.get(name).directory);
+  try {
+    await layOutFiles(tree, extension, { own, image, arch: inputs.runtime.arch });
+    await checkPrograms(tree, extension);
+    if (extension.modules.length === 0) return modules;
+    return await addDrivers(tree, extension.modules, { kernel, modules }, own);
+  } catch (cause) {
+    throw new Error(`Cannot add the extension ${extension.name}: ${messageOf(cause)}`, { cause });
+  }
+}
+
+/** Returns the entry for the manifest. An extension without a version or a package gets `tag`. */
+export function manifestEntry(
+  extension: Extension,
+  packageVersion: (name: string) => string | undefined,
+  tag: string,
+): ImageExtension {
+  const { name, description, services, kubelet } = extension;
+  const version = extension.version ?? extension.packages.map(packageVersion)[0] ?? tag;
+  return { name, version, description, services, kubelet };
 }
 
 /** @throws {Error} if the services or the kubelet would not find a program */
@@ -105,7 +115,7 @@ const RESERVED_BYTES = 8 << 20;
  * Maximum size of a release. The EFI partition has both slots, and a third release while an upgrade
  * writes it.
  */
-const RELEASE_BYTES = (NODE_PARTITIONS[0].sizeBytes - RESERVED_BYTES) / 3;
+export const RELEASE_BYTES = Math.floor((NODE_PARTITIONS[0].sizeBytes - RESERVED_BYTES) / 3);
 
 /** Returns why a kernel and an initramfs of this size cannot be installed, or undefined. */
 export function sizeFault(sizeBytes: number): string | undefined {

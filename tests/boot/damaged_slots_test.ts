@@ -45,7 +45,9 @@ async function rootFilesystems(): Promise<number[]> {
     for (let i = bytes.indexOf("hsqs"); i >= 0; i = bytes.indexOf("hsqs", i + 1)) {
       // Check for version 4.0 of the format, because the magic number also occurs in the kernel's
       // code.
-      if (i + 32 <= bytes.length && bytes.readUInt32LE(i + 28) === 4) found.push(at + i);
+      const isImage = i + 48 <= bytes.length && bytes.readUInt32LE(i + 28) === 4;
+      // The layer of a built-in extension is much smaller.
+      if (isImage && bytes.readUInt32LE(i + 40) > 40e6) found.push(at + i);
     }
   }
   return found;

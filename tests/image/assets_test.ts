@@ -49,11 +49,9 @@ assetTest(
     const publicKey = await Deno.readTextFile(join(DIST, "signing.pub"));
     const manifest = await verifyManifest(signed, signature, publicKey);
     assert.equal(one.name, installerName(manifest.version));
-    // These files are outside the architecture's directory. Talos 0.9 expects vmlinuz and
-    // initramfs.xz there.
-    for (const name of ["installer.js", "vmlinuz", "initramfs.xz"]) {
-      await Deno.rename(join(directory, "usr/install", name), join(installed, name));
-    }
+    // This file is outside the architecture's directory.
+    await Deno.rename(join(directory, "usr/install/installer.js"), join(installed, "installer.js"));
+    assert.ok(findPart(manifest, "ext-iscsi-tools.raw"));
     const files = (await Array.fromAsync(Deno.readDir(installed))).map(({ name }) => name);
     assert.deepEqual(
       files.filter((name) => !name.startsWith("manifest.json")).sort(),

@@ -166,10 +166,16 @@ test("rootfs.sqsh has an index of its modules in which all files and dependencie
   const index = JSON.parse(await Deno.readTextFile(join(directory, "index.json")));
   const names = Object.keys(index.modules);
   assert.equal(loadOrder(index, names).length, names.length);
-  for (const name of names) await Deno.stat(join(directory, index.modules[name].file));
+  // layers_test.ts looks for the modules of extensions.
+  const ofLayers = names.filter((name) => index.modules[name].extensions)
+    .map((name) => index.modules[name].file);
+  const assertExists = async (file: string) => {
+    if (!ofLayers.includes(file)) await Deno.stat(join(directory, file));
+  };
+  for (const name of names) await assertExists(index.modules[name].file);
   const requests = (await Deno.readTextFile(join(directory, "requests"))).trimEnd().split("\n");
   const files = requests.flatMap((line) => line.split("\t").slice(1));
-  for (const file of new Set(files)) await Deno.stat(join(directory, file.split(" ")[0]!));
+  for (const file of new Set(files)) await assertExists(file.split(" ")[0]!);
   for (const request of ["fs_nfs4", "rtnl_link_vxlan", "nfnetlink_subsys_10", "xt_mark"]) {
     assert.ok(requests.some((line) => line.startsWith(`${request}\t`)), request);
   }

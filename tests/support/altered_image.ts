@@ -5,16 +5,18 @@
 import { basename, dirname, join } from "node:path";
 import { concatBytes } from "$lib/codec/bytes.ts";
 import { tempDir } from "$lib/files/mod.ts";
+import { isLayerFile } from "$lib/image/mod.ts";
 import { NODE_FILES, ROLES } from "$lib/role/mod.ts";
 import { warmRoles } from "../../mkimage/bundle.ts";
-import { cpioArchive, type CpioEntry } from "../../mkimage/initramfs.ts";
+import { cpioArchive, type CpioEntry, readCpio } from "../../mkimage/initramfs.ts";
 import { osRelease } from "../../mkimage/rootfs.ts";
 import { partOf, Tree } from "../../mkimage/files.ts";
-import { appendVerity, type ImageManifest } from "../../mkimage/image.ts";
+import type { ImageManifest } from "../../mkimage/image.ts";
 import { developmentKeys, signWith } from "../../mkimage/keys.ts";
 import { CACHE, IMAGE_NAMES, KEY_DIR } from "../../mkimage/paths.ts";
 import { run } from "../../mkimage/tools.ts";
 import { makeSquashfs } from "../../mkimage/squashfs.ts";
+import { appendVerity } from "../../mkimage/verity.ts";
 import { zstd } from "../../mkimage/zstd.ts";
 import { withoutRootfs } from "./altered_releases.ts";
 import { DIST } from "./node.ts";
@@ -36,7 +38,7 @@ export async function alteredImage(
     await Deno.readTextFile(join(DIST, IMAGE_NAMES.manifest)),
   );
   const version = tag ?? original.version;
-  const inputs = JSON.stringify([original.verity.rootHash, version, program]);
+  const inputs = JSON.stringify([original.verity.rootHash, original.provided, version, program]);
   const record = join(output, "inputs.json");
   if (await Deno.readTextFile(record).catch(() => "") === inputs) return output;
   await Deno.remove(output, { recursive: true }).catch(() => {});
@@ -51,6 +53,8 @@ export async function alteredImage(
   await makeSquashfs(root, rootfs, 0, CACHE);
   const vmlinuz = join(output, IMAGE_NAMES.vmlinuz);
   await Deno.copyFile(join(DIST, IMAGE_NAMES.vmlinuz), vmlinuz);
+  const layers = original.parts.filter(({ name }) => isLayerFile(name));
+  for (const { name } of layers) await Deno.copyFile(join(DIST, name), join(output, name));
   const manifest = new TextEncoder().encode(JSON.stringify({
     ...original,
     version,
@@ -58,6 +62,7 @@ export async function alteredImage(
     parts: [
       await partOf(IMAGE_NAMES.rootfs, rootfs),
       await partOf(IMAGE_NAMES.vmlinuz, vmlinuz),
+      ...layers,
     ],
   }));
   const signature = await signWith((await developmentKeys(KEY_DIR)).privateKey, manifest);
@@ -98,10 +103,13 @@ async function initramfs(
   rootfs: string,
   files: Readonly<Record<string, Uint8Array<ArrayBuffer>>>,
 ): Promise<Uint8Array<ArrayBuffer>> {
-  const early = withoutRootfs(await Deno.readFile(join(DIST, IMAGE_NAMES.initramfs)));
+  const original = await Deno.readFile(join(DIST, IMAGE_NAMES.initramfs));
+  const early = withoutRootfs(original);
   const content = await Deno.readFile(rootfs);
   const path = `/${basename(rootfs)}`;
-  const image = [...cpioArchive([{ type: "file", path, mode: 0o444, content }], 0)];
+  // The first archive also has the built-in extensions.
+  const kept = [...readCpio(original)].filter((entry) => entry.path !== path);
+  const image = [...cpioArchive([...kept, { type: "file", path, mode: 0o444, content }], 0)];
   const entries = Object.entries(files).map(([path, content]): CpioEntry => ({
     type: "file",
     path,

@@ -13,11 +13,12 @@ import { readRelease, type Release } from "../../mkimage/assets/release.ts";
 import { bundle } from "../../mkimage/bundle.ts";
 import { cpioArchive, type CpioEntry, readCpio } from "../../mkimage/initramfs.ts";
 import { partOf } from "../../mkimage/files.ts";
-import { appendVerity, type ImageManifest } from "../../mkimage/image.ts";
+import type { ImageManifest } from "../../mkimage/image.ts";
 import { developmentKeys, signWith } from "../../mkimage/keys.ts";
 import type { BuiltImage } from "../../mkimage/oci/build.ts";
 import { CACHE, KEY_DIR, ROOT } from "../../mkimage/paths.ts";
 import { makeSquashfs } from "../../mkimage/squashfs.ts";
+import { appendVerity } from "../../mkimage/verity.ts";
 import type { Fault } from "./faults/early.ts";
 import { DIST } from "./node.ts";
 
@@ -51,6 +52,15 @@ export async function renamedInstaller(
   return await pack(release, release.initramfs, output);
 }
 
+/** Creates the installer of the built image, with the layers of all extensions. */
+export async function installerWithLayers(
+  output: string,
+  secureBoot?: SecureBootKey,
+): Promise<BuiltImage> {
+  const release = await readRelease({ image: DIST, cache: CACHE, secureBoot, say: () => {} });
+  return await packInstaller(release, await packOptions(output));
+}
+
 async function renamed(
   version: string,
   image: string,
@@ -63,11 +73,14 @@ async function renamed(
 async function pack(release: Release, initramfs: Bytes, output: string): Promise<BuiltImage> {
   return await packInstaller({
     ...release,
-    // The machine boots the unified kernel image. The files for network boots would only enlarge
-    // the installer.
-    initramfs: new Uint8Array(512),
+    // These tests add no extension, and a smaller installer is faster.
+    layers: () => Promise.resolve({}),
     program: (kernelArguments) => release.program(kernelArguments, initramfs),
-  }, { output, privateKey: await privateKey(), extraArguments: EMULATED_ARGUMENTS, say: () => {} });
+  }, await packOptions(output));
+}
+
+async function packOptions(output: string) {
+  return { output, privateKey: await privateKey(), extraArguments: EMULATED_ARGUMENTS, say() {} };
 }
 
 async function brokenInitramfs(broken: Broken, { initramfs, manifest }: Release): Promise<Bytes> {

@@ -5,7 +5,7 @@
  */
 import { Buffer } from "node:buffer";
 import type { Manifest } from "$lib/image/mod.ts";
-import { cpioArchive } from "../../mkimage/initramfs.ts";
+import { cpioArchive, readCpio } from "../../mkimage/initramfs.ts";
 import { DIST } from "./node.ts";
 
 const INITRAMFS = `${DIST}initramfs-amd64.xz`;
@@ -37,11 +37,11 @@ export async function withFlippedRootfs(
   const target = `${directory}/initramfs`;
   await Deno.copyFile(INITRAMFS, target);
   using file = await Deno.open(target, { read: true, write: true });
-  const head = new Uint8Array(4096);
-  await file.read(head);
-  // The first archive contains the image uncompressed. It starts with the magic number "hsqs".
-  const start = Buffer.from(head).indexOf("hsqs");
-  if (start < 0) throw new Error("Cannot tamper: the initramfs does not begin with the image");
+  // The first archive contains the image uncompressed.
+  const entries = [...readCpio(await Deno.readFile(target))];
+  const image = entries.find(({ path }) => path === "/rootfs.sqsh");
+  if (image?.type !== "file") throw new Error("Cannot tamper: the first archive lacks the image");
+  const start = image.content.byteOffset;
   for (const offset of offsets) await flip(file, start + offset);
   return target;
 }

@@ -57,8 +57,11 @@ export class KernelModules {
   readonly #log: (line: string) => void;
   readonly #buses: string;
   readonly #cmdline: KernelCmdline;
+  readonly #layers: readonly string[];
   /** Drivers that were loaded or refused. */
   readonly #drivers = new Set<string>();
+  /** The modules of extensions that the node does not run, with the names of these. */
+  readonly #absent = new Map<string, readonly string[]>();
   #index: ModuleIndex | undefined;
   #matcher: AliasMatcher | undefined;
 
@@ -68,6 +71,8 @@ export class KernelModules {
     readonly log: (line: string) => void;
     /** Default: empty. */
     readonly cmdline?: KernelCmdline;
+    /** The extensions whose layers are mounted. Default: none. */
+    readonly layers?: readonly string[];
     /** Default: `/sys/bus` */
     readonly buses?: string;
   }) {
@@ -75,6 +80,7 @@ export class KernelModules {
     this.#loader = deps.loader;
     this.#log = deps.log;
     this.#cmdline = deps.cmdline ?? new KernelCmdline([]);
+    this.#layers = deps.layers ?? [];
     this.#buses = deps.buses ?? "/sys/bus";
   }
 
@@ -148,16 +154,32 @@ export class KernelModules {
       await this.#load(entry.depends, signal);
       return this.#loader.loadModule(`${this.#directory}/${entry.file}`, parameters);
     }
+    const extensions = this.#absent.get(name);
+    if (extensions) {
+      throw new Error(
+        `it is in the extension ${extensions.join(" or ")}, which this node does not run; add ` +
+          "that to machine.install.extensions, and upgrade",
+      );
+    }
     const builtIn = await Deno.readTextFile(`${this.#directory}/modules.builtin`);
     if (moduleName(builtIn).includes(`/${name}.ko\n`)) return false;
     throw new Error("this system does not have it, and cannot load the modules of Talos");
   }
 
   async #read(): Promise<ModuleIndex> {
-    this.#index ??= JSON.parse(
-      await Deno.readTextFile(`${this.#directory}/index.json`),
-    ) as ModuleIndex;
-    return this.#index;
+    return this.#index ??= await this.#readPresent();
+  }
+
+  /** Reads the index, which lists the modules of all extensions, without the absent ones. */
+  async #readPresent(): Promise<ModuleIndex> {
+    const index: ModuleIndex = JSON.parse(await Deno.readTextFile(`${this.#directory}/index.json`));
+    const modules = { ...index.modules };
+    for (const [name, { extensions }] of Object.entries(modules)) {
+      if (!extensions || extensions.some((extension) => this.#layers.includes(extension))) continue;
+      this.#absent.set(name, extensions);
+      delete modules[name];
+    }
+    return { ...index, modules };
   }
 
   /** Loads modules. Logs a module that the kernel rejects, and continues. */

@@ -145,3 +145,23 @@ Deno.test("KernelModules.loadDrivers() loads late drivers last, so that cards ke
   }).loadDrivers(new AbortController().signal);
   assert.deepEqual(loaded, ["r8169", "hub", "r8152", "bnx2", "e1000e"]);
 });
+
+Deno.test("KernelModules has only the modules of the extensions that are mounted", async () => {
+  await using folder = await tempDir();
+  const driver = (name: string) => ({
+    [name]: { file: `${name}.ko`, depends: [], aliases: ["pci:card"], extensions: [name] },
+  });
+  const index = { modules: { ...driver("amdgpu"), ...driver("i915") }, always: [] };
+  await Deno.writeTextFile(`${folder.path}/index.json`, JSON.stringify(index));
+  const modules = new KernelModules({
+    directory: folder.path,
+    loader: { loadModule: () => true },
+    layers: ["i915"],
+    log: (line) => assert.fail(line),
+  });
+  assert.deepEqual((await modules.driversOf("pci:card")).map(({ name }) => name), ["i915"]);
+  await assert.rejects(
+    modules.loadWith("amdgpu", "", new AbortController().signal),
+    /it is in the extension amdgpu, which this node does not run/,
+  );
+});

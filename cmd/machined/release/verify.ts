@@ -1,6 +1,6 @@
 /** Verifies that the release in an installer image may be installed on this machine. */
 import { createHash } from "node:crypto";
-import { dirname, join } from "node:path/posix";
+import { basename, dirname, join } from "node:path/posix";
 import { findArch } from "$lib/arch/mod.ts";
 import { firmwarePart } from "$lib/board/mod.ts";
 import {
@@ -20,15 +20,15 @@ import {
   findPart,
   INSTALLER,
   installerDirectory,
+  isLayerFile,
+  layerFile,
   type Manifest,
   ManifestError,
+  NETWORK_BOOT_FILES,
   type Part,
   verifyManifest,
 } from "$lib/image/mod.ts";
 
-/** Large files that an installation does not need. */
-const NETWORK_BOOT = [INSTALLER.kernel, INSTALLER.initramfs]
-  .map((name) => join(INSTALLER.directory, name));
 /** The directory with licence texts, the only files that are not signed. */
 const LICENCES = "/usr/share/doc/";
 /** Maximum size of the signatures of a program. */
@@ -167,15 +167,27 @@ async function refuseUnsigned(
 /**
  * Copies the files that an installation needs from the verified image in `root` to the same paths
  * below `target`. Only their contents are taken from the image, not their modes or attributes.
+ *
+ * @param extensions those whose layers it needs
+ * @throws {Error} if the image lacks one of these layers
  */
 export async function copyRelease(
   root: string,
   target: string,
   manifest: Manifest,
   architecture: string,
+  extensions: readonly string[] = [],
 ): Promise<void> {
+  const layers = extensions.map(layerFile);
+  const isUnused = (name: string) =>
+    NETWORK_BOOT_FILES.includes(name) || (isLayerFile(name) && !layers.includes(name));
+  const paths: string[] = [];
   for (const path of releaseFiles(manifest, architecture)) {
-    if (NETWORK_BOOT.includes(path) || !await isFile(join(root, path))) continue;
+    if (!isUnused(basename(path)) && await isFile(join(root, path))) paths.push(path);
+  }
+  const missing = layers.find((name) => !paths.some((path) => basename(path) === name));
+  if (missing !== undefined) throw new Error(`its release is incomplete: ${missing} is missing`);
+  for (const path of paths) {
     const copy = join(target, path);
     await Deno.mkdir(dirname(copy), { recursive: true, mode: 0o700 });
     await Deno.copyFile(join(root, path), copy);

@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { join } from "node:path";
-import { verifyRelease, versionFault } from "./verify.ts";
+import { tempDir } from "$lib/files/mod.ts";
+import { copyRelease, verifyRelease, versionFault } from "./verify.ts";
 
 /** The files of an installer image, signed with a new key. */
 class Image implements AsyncDisposable {
@@ -308,3 +309,19 @@ Deno.test("verifyRelease() refuses the signed arguments of another platform", as
 
 /** The headers of an unsigned EFI program. */
 const UNSIGNED = `MZ${"\0".repeat(0x3a)}\x40\0\0\0PE${"\0".repeat(300)}`;
+
+Deno.test("copyRelease() copies only the selected layers, and refuses a missing one", async () => {
+  await using image = await Image.make();
+  await using target = await tempDir();
+  const layers = ["amd64/ext-i915.raw", "amd64/ext-amdgpu.raw"];
+  for (const name of layers) await image.write(name, "layer");
+  await image.sign({ parts: (names) => [...names, ...layers] });
+  const copy = async () =>
+    await copyRelease(image.root, target.path, await image.verify(), "amd64", ["i915"]);
+  await copy();
+  const files = await Array.fromAsync(Deno.readDir(join(target.path, "usr/install/amd64")));
+  const copied = files.map(({ name }) => name).filter((name) => name.startsWith("ext-"));
+  assert.deepEqual(copied, ["ext-i915.raw"]);
+  await Deno.remove(image.path("amd64/ext-i915.raw"));
+  await assert.rejects(copy, /its release is incomplete: ext-i915\.raw is missing/);
+});

@@ -73,7 +73,8 @@ static int load(char *entry) {
   int invalid = error == EINVAL || error == ERANGE || error == ENOSPC;
   if (invalid && strcmp(options, defaults)) error = insert(file, defaults);
   errno = error;
-  if (error) report(file);
+  /* The index also has the modules of extensions that this node does not run. */
+  if (error && error != ENOENT) report(file);
   return error;
 }
 
