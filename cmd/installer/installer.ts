@@ -2,7 +2,7 @@
  * Writes a release to a disk. An installation makes the disk bootable as its last step, so that an
  * interrupted one does not boot and starts over. An upgrade writes to the slot that is not running.
  */
-import { readFile } from "node:fs/promises";
+import { readFile, stat } from "node:fs/promises";
 import { join } from "node:path/posix";
 import { parseArgs } from "node:util";
 import { ARCHS, HOST_ARCH } from "$lib/arch/mod.ts";
@@ -17,6 +17,7 @@ import {
   ESP_FILES,
   kernelSectors,
   LOADER_SETTINGS,
+  type NewLayer,
   type NewRelease,
   planInstall,
   planUpgrade,
@@ -39,7 +40,7 @@ import {
   targetFault,
   writeGpt,
 } from "$lib/disk/mod.ts";
-import { bootloaderName, INSTALLER, parseManifest } from "$lib/image/mod.ts";
+import { bootloaderName, INSTALLER, layerFile, parseManifest } from "$lib/image/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 
 const COMMANDS = ["install", "upgrade", "repair"] as const;
@@ -57,6 +58,8 @@ export interface InstallRequest {
   readonly source: string;
   /** Kernel arguments of the new release. */
   readonly options: readonly string[];
+  /** The provided extensions to add to the release. Default: none. */
+  readonly extensions?: readonly string[];
   /** Where the machine fetches its configuration from. It goes to META, which pods cannot read. */
   readonly configUrl?: string;
   /** The board, if the disk is for one. An upgrade changes neither its firmware nor GRUB. */
@@ -78,6 +81,7 @@ export function readArguments(args: readonly string[]): InstallRequest {
       config: { type: "string" },
       console: { type: "string", multiple: true, default: [] },
       "extra-kernel-arg": { type: "string", multiple: true, default: [] },
+      extension: { type: "string", multiple: true },
       running: { type: "string", default: SLOTS[0] },
       wipe: { type: "boolean", default: false },
       source: { type: "string", default: RELEASE_DIRECTORY },
@@ -111,6 +115,7 @@ export function readArguments(args: readonly string[]): InstallRequest {
     source,
     ...(board === undefined ? {} : { board: findBoard(board) }),
     ...(url === undefined ? {} : { configUrl: url }),
+    ...(values.extension === undefined ? {} : { extensions: values.extension }),
     options: [...defaults, ...values["extra-kernel-arg"]],
   };
 }
@@ -154,6 +159,7 @@ export async function installRelease(request: InstallRequest, deps: InstallerDep
       await applyPlan(root, steps, join(request.source, INSTALLER.bootProgram));
     });
   }
+  if (request.extensions) deps.log(`added the extensions ${request.extensions.join(", ")}`);
   deps.log(`${release.version} is installed on ${request.disk}`);
 }
 
@@ -187,11 +193,21 @@ async function makeBootable(
   });
 }
 
-async function releaseOf({ source, options }: InstallRequest): Promise<NewRelease> {
+async function releaseOf(request: InstallRequest): Promise<NewRelease> {
+  const { source, options, extensions = [] } = request;
   const { version } = parseManifest(await readFile(join(source, "manifest.json"), "utf8"));
   await using program = await openBlockFile(join(source, INSTALLER.bootProgram));
   const head = await program.read(0, Math.min(HEAD_BYTES, program.sizeBytes));
-  return { version, options, sectors: kernelSectors(head) };
+  const layers = await Promise.all(extensions.map((name) => findLayer(source, name)));
+  return { version, options, sectors: kernelSectors(head), layers };
+}
+
+async function findLayer(directory: string, name: string): Promise<NewLayer> {
+  const source = join(directory, layerFile(name));
+  const { size } = await stat(source).catch((cause) => {
+    throw new Error(`Cannot add the extension ${name}: the installer does not have it`, { cause });
+  });
+  return { name, source, sizeBytes: size };
 }
 
 async function openDisk({ command, disk }: InstallRequest, deps: InstallerDeps) {

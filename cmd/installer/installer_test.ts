@@ -335,3 +335,11 @@ Deno.test("installRelease() names the disk when it cannot be upgraded", async ()
     message: "Cannot upgrade /dev/vda: it has no EFI partition",
   });
 });
+
+testUnless(missing, "installRelease() adds the layers that --extension names", async () => {
+  await using fixture = await Fixture.make(640 * MIB);
+  await Deno.writeTextFile(join(fixture.directory, "ext-i915.raw"), "layer");
+  await assert.rejects(fixture.run("install", "--extension=xe"), /Cannot add the extension xe/);
+  await fixture.run("install", "--extension=i915");
+  assert.equal(await fixture.file("/EFI/slots/a.efi.extra.d/i915.raw"), "layer");
+});

@@ -45,6 +45,33 @@ Deno.test("applyPlan() leaves the slot unchanged when its program cannot be copi
   assert.deepEqual(await names(join(esp.path, "EFI/slots")), ["a.efi"]);
 });
 
+Deno.test("applyPlan() replaces the layers of a slot, and a rollback keeps them in the entry", async () => {
+  await using root = await tempDir("esp-test-");
+  const esp = join(root.path, "esp");
+  const source = join(root.path, "file");
+  await Deno.writeTextFile(source, "four");
+  const release = (...names: string[]) => ({
+    version: "v1",
+    options: ["a=1"],
+    sectors: { kernel: "1+2", initrd: "3+4" },
+    layers: names.map((name) => ({ name, source, sizeBytes: 4 })),
+  });
+  await applyPlan(esp, planInstall(release("amdgpu", "i915")), source);
+  await applyPlan(esp, planUpgrade(await readEntries(esp), "b", release("i915", "xe")), source);
+  const files = await names(join(esp, "EFI/slots/a.efi.extra.d"));
+  assert.deepEqual(files, ["i915.head", "i915.raw", "xe.head", "xe.raw"]);
+  const entry = () => Deno.readTextFile(join(esp, "loader/entries/slot-a+1.conf"));
+  const before = await entry();
+  assert.match(before, /^initrd=3\+4 \S+\/i915\.head \S+\/i915\.raw \S+\/xe\.head \S+\/xe\.raw$/m);
+  await applyPlan(esp, planRollback(await readEntries(esp), "b"));
+  assert.equal(
+    await entry(),
+    before.replace(/^(generation=|version )2$/gm, (_line, key) => `${key}3`),
+  );
+  await applyPlan(esp, planUpgrade(await readEntries(esp), "b", release()), source);
+  assert.deepEqual(await names(join(esp, "EFI/slots")), ["a.efi"]);
+});
+
 async function names(directory: string): Promise<string[]> {
   return (await Array.fromAsync(Deno.readDir(directory))).map(({ name }) => name).sort();
 }

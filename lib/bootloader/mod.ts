@@ -17,10 +17,21 @@
 import { dirname, join } from "node:path/posix";
 import type { Arch } from "$lib/arch/mod.ts";
 import { nodeFs } from "$lib/files/mod.ts";
-import { hideLogins, messageOf } from "$lib/text/mod.ts";
+import { hideLogins } from "$lib/text/mod.ts";
 import { BIOS_SECTOR_BYTES } from "./boot_area.ts";
+import { copyDurable, renameDurable, syncDirectory, writeDurable } from "./durable.ts";
 import { findSection } from "./efi_headers.ts";
 import { environment, scriptWords } from "./grub_files.ts";
+import {
+  grubLayers,
+  layerDirectory,
+  layerHeader,
+  layerPaths,
+  layersInInitrd,
+  type NewLayer,
+} from "./layers.ts";
+
+export { copyDurable, type NewLayer, writeDurable };
 
 /** The two places for releases on a disk. */
 export const SLOTS = ["a", "b"] as const;
@@ -37,6 +48,8 @@ export interface SlotEntry {
   readonly options: readonly string[];
   /** Absent in the entries of releases that GRUB cannot start. */
   readonly sectors?: KernelSectors | undefined;
+  /** The extensions whose layers GRUB loads. Absent if there are none. */
+  readonly extensions?: readonly string[];
   /** Remaining boot attempts before the other slot is booted. Absent for a confirmed release. */
   readonly triesLeft?: number;
   /** Failed boot attempts, where they are counted. */
@@ -95,18 +108,9 @@ export function entryFile(
 }
 
 /** Returns the content of an entry's file. Each boot loader ignores the lines of the other. */
-export function entryText(
-  { slot, generation, version, options, sectors }: Omit<SlotEntry, "triesLeft" | "triesDone">,
-): string {
-  const forGrub = sectors
-    ? environment({
-      generation,
-      kernel: sectors.kernel,
-      initrd: sectors.initrd,
-      arguments: scriptWords(options),
-    })
-    : "";
-  return forGrub + [
+export function entryText(entry: Omit<SlotEntry, "triesLeft" | "triesDone">): string {
+  const { slot, generation, version, options } = entry;
+  return grubText(entry) + [
     `title ${version} (slot ${slot.toUpperCase()})`,
     // With equal sort keys, the version alone determines the order.
     "sort-key node",
@@ -115,6 +119,13 @@ export function entryText(
     `options ${options.join(" ")}`,
     "",
   ].join("\n");
+}
+
+function grubText({ slot, generation, options, sectors, extensions = [] }: SlotEntry): string {
+  if (!sectors) return "";
+  const { initrd, commands } = grubLayers(slotProgram(slot), sectors.initrd, extensions);
+  const words = scriptWords(options) + commands;
+  return environment({ generation, kernel: sectors.kernel, initrd, arguments: words });
 }
 
 /** `slot-b.conf`, `slot-b+1.conf`, `slot-b+0-1.conf`. */
@@ -129,13 +140,15 @@ export function readEntry(name: string, text: string): SlotEntry | undefined {
   if (slot === undefined || !Number.isSafeInteger(generation) || title === undefined) {
     return undefined;
   }
-  const [, kernel, initrd] = /^kernel=(.+)\ninitrd=(.+)$/m.exec(text) ?? [];
+  const [, kernel, initrd, files = ""] = /^kernel=(.+)\ninitrd=(\S+)(.*)$/m.exec(text) ?? [];
+  const extensions = layersInInitrd(files);
   return {
     slot: slot as Slot,
     generation,
     version: title.replace(/ \(slot [AB]\)$/, ""),
     options: (field("options") ?? "").split(/[ \t]+/).filter((option) => option !== ""),
     ...(kernel && initrd ? { sectors: { kernel, initrd } } : {}),
+    ...(extensions.length > 0 ? { extensions } : {}),
     ...(left === undefined ? {} : { triesLeft: Number(left) }),
     ...(done === undefined ? {} : { triesDone: Number(done) }),
   };
@@ -147,11 +160,15 @@ export type BootStep =
   /** Copies the release's program to `temporary`. The step `publish` renames it to `path`. */
   | { readonly kind: "program"; readonly path: string; readonly temporary: string }
   | { readonly kind: "publish"; readonly temporary: string; readonly path: string }
+  /** Copies a file of the installer, whose path is not on the partition. */
+  | { readonly kind: "copy"; readonly source: string; readonly path: string }
   | { readonly kind: "rename"; readonly from: string; readonly to: string }
   | { readonly kind: "remove"; readonly path: string };
 
-/** The properties of a release in its boot entry. */
-export type NewRelease = Pick<SlotEntry, "version" | "options" | "sectors">;
+/** The properties of a release in its boot entry, and the layers of its extensions. */
+export interface NewRelease extends Pick<SlotEntry, "version" | "options" | "sectors"> {
+  readonly layers?: readonly NewLayer[];
+}
 
 /** Thrown when an operation is impossible with the entries on this disk. */
 export class SlotError extends Error {
@@ -187,7 +204,8 @@ export function planUpgrade(
 ): BootStep[] {
   const slot = otherSlot(running);
   const entry = { ...release, slot, generation: nextGeneration(entries), triesLeft: TRIES };
-  return fillSlot(entry, entries.filter((replaced) => replaced.slot === slot));
+  const oldEntries = entries.filter((replaced) => replaced.slot === slot).map(entryFile);
+  return fillSlot(entry, [...oldEntries, layerDirectory(slotProgram(slot))]);
 }
 
 /** Installs the first release on a disk. */
@@ -195,16 +213,29 @@ export function planInstall(release: NewRelease): BootStep[] {
   return fillSlot({ ...release, slot: SLOTS[0], generation: 1 }, []);
 }
 
-/** Replaces the release in a slot. */
-function fillSlot(entry: SlotEntry, replaced: readonly SlotEntry[]): BootStep[] {
+/**
+ * Replaces the release in a slot, after it has removed the paths in `replaced`. The layers need no
+ * temporary names: the slot has no entry while they are copied, and its old files have made room.
+ */
+function fillSlot(entry: SlotEntry & NewRelease, replaced: readonly string[]): BootStep[] {
+  const { layers = [] } = entry;
   const path = slotProgram(entry.slot);
   const temporary = `${ESP_FILES.slots}/new.efi`;
   return [
     { kind: "program", path, temporary },
-    ...replaced.map((one): BootStep => ({ kind: "remove", path: entryFile(one) })),
+    ...replaced.map((old): BootStep => ({ kind: "remove", path: old })),
     { kind: "publish", temporary, path },
+    ...layers.flatMap((layer) => writeLayer(path, layer)),
     // Last, because from here on this release is booted next.
-    writeEntry(entry),
+    writeEntry({ ...entry, extensions: layers.map(({ name }) => name) }),
+  ];
+}
+
+function writeLayer(program: string, layer: NewLayer): BootStep[] {
+  const { header, content } = layerPaths(program, layer.name);
+  return [
+    { kind: "copy", source: layer.source, path: content },
+    { kind: "write", path: header, text: layerHeader(layer) },
   ];
 }
 
@@ -341,6 +372,10 @@ async function applyStep(root: string, step: BootStep, program?: string): Promis
       if (program === undefined) throw new TypeError("Cannot copy the program: no path given");
       return await copyDurable(program, join(root, step.temporary));
     }
+    case "copy":
+      await copyDurable(step.source, join(root, step.path));
+      // Its directory may be new.
+      return await syncDirectory(join(root, ESP_FILES.slots));
     case "write":
       return await writeDurable(join(root, step.path), step.text);
     case "publish":
@@ -348,52 +383,7 @@ async function applyStep(root: string, step: BootStep, program?: string): Promis
     case "rename":
       return await renameDurable(join(root, step.from), join(root, step.to));
     case "remove":
-      await rm(join(root, step.path), { force: true });
+      await rm(join(root, step.path), { force: true, recursive: true });
       return await syncDirectory(dirname(join(root, step.path)));
   }
-}
-
-/** Replaces a file. After a crash it has either the old or the new content. */
-export async function writeDurable(path: string, text: string): Promise<void> {
-  const { mkdir, open } = await nodeFs();
-  const temporary = `${path}.new`;
-  await mkdir(dirname(path), { recursive: true });
-  await using file = await open(temporary, "w");
-  await file.writeFile(text);
-  await file.sync();
-  await renameDurable(temporary, path);
-}
-
-/**
- * Copies a file to the EFI system partition. Removes a partial copy, since the partition may be
- * full.
- */
-export async function copyDurable(from: string, to: string): Promise<void> {
-  const { copyFile, mkdir, open, rm } = await nodeFs();
-  try {
-    await mkdir(dirname(to), { recursive: true });
-    await copyFile(from, to);
-    await using file = await open(to, "r+");
-    await file.sync();
-  } catch (cause) {
-    await rm(to, { force: true }).catch(() => {});
-    const reason = messageOf(cause);
-    throw new Error(`Cannot write the release to the EFI system partition: ${reason}`, { cause });
-  }
-}
-
-async function renameDurable(from: string, to: string): Promise<void> {
-  const { open, rename } = await nodeFs();
-  await rename(from, to);
-  // FAT stores a file's size and location in its directory entry, which Linux writes
-  // later.
-  await using file = await open(to, "r+");
-  await file.sync();
-  await syncDirectory(dirname(to));
-}
-
-async function syncDirectory(path: string): Promise<void> {
-  const { open } = await nodeFs();
-  await using directory = await open(path, "r");
-  await directory.sync();
 }

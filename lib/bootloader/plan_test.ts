@@ -26,11 +26,15 @@ const describe = (steps: ReturnType<typeof planUpgrade>) =>
   });
 
 Deno.test("planUpgrade() writes the program first, the entry last, and never touches the running slot", () => {
-  const steps = planUpgrade([OLD, NEW], "a", RELEASE);
+  const layers = [{ name: "i915", source: "/ext-i915.raw", sizeBytes: 4096 }];
+  const steps = planUpgrade([OLD, NEW], "a", { ...RELEASE, layers });
   assert.deepEqual(describe(steps), [
     "program /EFI/slots/new.efi /EFI/slots/b.efi",
     "remove /loader/entries/slot-b.conf",
+    "remove /EFI/slots/b.efi.extra.d",
     "publish /EFI/slots/new.efi /EFI/slots/b.efi",
+    "copy /EFI/slots/b.efi.extra.d/i915.raw",
+    "write /EFI/slots/b.efi.extra.d/i915.head",
     "write /loader/entries/slot-b+1.conf",
   ]);
   const last = steps.at(-1);

@@ -19,6 +19,7 @@ import {
   type BootStep,
   ESP_FILES,
   kernelSectors,
+  type NewLayer,
   type NewRelease,
   planConfirm,
   planInstall,
@@ -73,9 +74,9 @@ abstract class Machine {
     await this.#write("v1", planInstall);
   }
 
-  async upgrade(running: Slot, version: string): Promise<void> {
+  async upgrade(running: Slot, version: string, layers: readonly NewLayer[] = []): Promise<void> {
     const entries = await readEntries(this.esp);
-    await this.#write(version, (release) => planUpgrade(entries, running, release));
+    await this.#write(version, (release) => planUpgrade(entries, running, { ...release, layers }));
   }
 
   /** A start that ends in the early boot stage. */
@@ -278,6 +279,32 @@ for (const [name, Kind] of GRUBS) {
     assert.deepEqual(await machine.entryFiles(), ["slot-a.conf", "slot-b+0-1.conf"]);
   });
 }
+
+machineTest(BiosMachine, "Grub loads the layers of a slot, except for missing ones", async (
+  machine,
+) => {
+  const source = join(machine.directory, "layer");
+  await Deno.writeFile(source, new Uint8Array(4096));
+  const layers = [{ name: "first", source, sizeBytes: 1 }, {
+    name: "second",
+    source,
+    sizeBytes: 2,
+  }];
+  // The kernel prints its initramfs up to the first zero, so a whole sector shows the next file.
+  const version = "v".repeat(512);
+  await machine.upgrade("a", version, layers);
+  await applyPlan(machine.esp, planConfirm(await readEntries(machine.esp), "b"));
+  const directory = join(machine.esp, `${slotProgram("b")}.extra.d`);
+  for (const { name } of layers) await Deno.writeTextFile(join(directory, `${name}.head`), name);
+  const started = await machine.run();
+  assert.equal(started?.name, `${version}first`);
+  const { args } = KernelCmdline.parse(started.cmdline);
+  assert.deepEqual(args.slice(-3), KernelCmdline.parse(OPTIONS.join(" ")).args);
+  await Deno.remove(join(directory, "first.raw"));
+  assert.equal((await machine.run())?.name, `${version}second`);
+  await Deno.remove(directory, { recursive: true });
+  assert.ok((await machine.run())?.name.startsWith(version));
+});
 
 machineTest(BiosMachine, "a BIOS tries the next device after a disk that cannot start", async (
   { disk },
