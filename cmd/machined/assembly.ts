@@ -49,6 +49,7 @@ import { acceptedCas, hostNames, identityInputs } from "./identity/names.ts";
 import { ControlPlaneNames, trustdEndpoints } from "./identity/trust.ts";
 import { machineLog, machineLogs, Stage } from "./init/console.ts";
 import type { EarlyHost } from "./init/host.ts";
+import { hostExtensions, layerReport } from "./init/extensions.ts";
 import { runningImage } from "./init/image.ts";
 import { kernelLogSource } from "./init/kmsg.ts";
 import { kernelLoader, KernelModules } from "./init/modules.ts";
@@ -132,7 +133,7 @@ export async function assemble(
       saved: await controlPlaneNames.read(),
     }),
   });
-  const image = await runningImage();
+  const [image, layers] = await Promise.all([runningImage(), layerReport()]);
   config.history.image = image?.verity.rootHash ?? buildInfo().tag;
   const services = new ServiceManager({
     events,
@@ -142,6 +143,7 @@ export async function assemble(
   const modules = new KernelModules({
     directory: `/lib/modules/${Deno.osRelease()}`,
     loader: kernelLoader(cmdline, log),
+    layers: layers.mounted,
     cmdline,
     log,
   });
@@ -205,7 +207,7 @@ export async function assemble(
     ...early,
     version: buildInfo().tag,
     rootHash: image?.verity.rootHash ?? "unverified",
-    extensions: image?.extensions ?? [],
+    extensions: hostExtensions(image, layers),
     modules,
     power,
     programs: programLauncher(early.launching, environment, platform),

@@ -25,6 +25,7 @@ import type { Machine, Parts } from "./machine.ts";
 import {
   configSource,
   controllerSource,
+  extensionSource,
   readerController,
   serviceSource,
   sourcesController,
@@ -140,6 +141,7 @@ export function nodeControllers(machine: Machine, parts: Parts): Controller[] {
       serviceSource(services),
       controllerSource(runtime.controllers, parts.progress),
       configSource(config),
+      extensionSource(machine),
       stageSource(parts.stage, identity),
     ]),
     readerController({ log, onRoots: (found) => parts.rootCauses.set(found) }),

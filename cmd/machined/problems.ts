@@ -22,7 +22,9 @@ import { messageOf } from "$lib/text/mod.ts";
 import type { ConfigStore } from "./config/store.ts";
 import type { ApiIdentity } from "./identity/certificate.ts";
 import type { Stage } from "./init/console.ts";
+import type { Machine } from "./machine.ts";
 import { withConsequences } from "./process/consequences.ts";
+import { extensionProblems } from "./release/extensions.ts";
 
 /** A part of machined that knows its own problems. */
 export interface ProblemSource {
@@ -108,6 +110,21 @@ export function configSource(
       }),
       ...nodeProblem("disk.stateUnusable", saved.fault),
     ],
+  };
+}
+
+/** The extensions that the node should run, and does not. */
+export function extensionSource(
+  { config, host, releases }: Pick<Machine, "config" | "host" | "releases">,
+): ProblemSource {
+  return {
+    changes: [config.running],
+    problems: () =>
+      extensionProblems(
+        config.running.value?.config,
+        host.extensions,
+        releases.slots !== undefined,
+      ),
   };
 }
 

@@ -65,7 +65,7 @@ export function nodeServices(machine: Machine): Service[] {
       ...machine,
       platform,
       providerId: () => machine.daemonInputs.facts.value?.providerId,
-      additions: host.extensions.map(({ kubelet }) => kubelet),
+      additions: host.extensions.running.map(({ kubelet }) => kubelet),
       hostname: fullHostname,
       savedKey: new SavedKubeletKey({
         certificate: KUBELET_CERTIFICATE,
@@ -75,7 +75,7 @@ export function nodeServices(machine: Machine): Service[] {
       warning: () => serviceWarning("kubelet", runtime.state),
       dependsOn: ["cri", "networkd", "timed"],
     }),
-    ...host.extensions.flatMap(({ services }) => services)
+    ...host.extensions.running.flatMap(({ services }) => services)
       .map((service) =>
         extensionService(service, {
           ...host,

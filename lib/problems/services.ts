@@ -40,8 +40,24 @@ export const SERVICE_PROBLEMS = {
   },
   "extension.failed": {
     summary: "The service of an extension has failed",
-    remedy: ["see ", talosctl("logs {subject}"), ", or upgrade to an image without the extension"],
+    remedy: ["see ", talosctl("logs {subject}"), ", or remove the extension"],
     // A trial fails if the service worked before it.
+    isMinor: true,
+  },
+  "extension.missing": {
+    summary: "The node does not run an extension that it should have",
+    remedy: [
+      "sync the folder of the cluster, or run ",
+      talosctl("upgrade"),
+      " with the installer of the running release in --image",
+    ],
+    // The configuration names an extension before the upgrade that adds it.
+    isMinor: true,
+    causedByFields: [],
+  },
+  "extension.unavailable": {
+    summary: "The configuration names an extension that this node cannot get",
+    remedy: "correct or remove it in machine.install.extensions",
     isMinor: true,
   },
   "boot.failed": {

@@ -1,9 +1,10 @@
-/** Tests that extensions are verified, upgraded and rolled back with their release. */
+/** Tests that `--extension` adds files that are verified and rolled back with their release. */
 // @size long
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { join } from "node:path";
 import { tempDir } from "$lib/files/mod.ts";
+import { BUILT_IN_EXTENSIONS } from "$lib/image/mod.ts";
 import { IMAGE_NAMES } from "../../mkimage/paths.ts";
 import { verifyImage } from "../../mkimage/verify.ts";
 import { bootTest } from "../support/boot_test_case.ts";
@@ -26,8 +27,8 @@ bootTest(
   async () => {
     await using scratch = await tempDir();
     const image = await extendedImage();
-    for (const name of Object.values(IMAGE_NAMES)) {
-      await Deno.copyFile(join(image, name), join(scratch.path, name));
+    for await (const { name, isFile } of Deno.readDir(image)) {
+      if (isFile) await Deno.copyFile(join(image, name), join(scratch.path, name));
     }
     await verifyImage(scratch.path, undefined, () => {});
     const path = join(scratch.path, IMAGE_NAMES.initramfs);
@@ -70,7 +71,7 @@ bootTest("an upgrade removes the extensions, and a rollback restores them", asyn
   );
 
   await upgraded(machine, scratch.path, { tag: NEXT_TAG, slot: "B" });
-  assert.deepEqual(await listedExtensions(user), []);
+  assert.deepEqual(await listedExtensions(user), BUILT_IN_EXTENSIONS);
   assert.doesNotMatch(await user.print(["services"]), /ext-/);
 
   const from = await machine.consoleOffset();

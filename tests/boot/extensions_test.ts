@@ -13,6 +13,7 @@ import { HOST_TOOLS, TOOLS, toolsImage } from "../addons/images.ts";
 import { assertStepsPassed, hostPod, resultPath } from "../addons/requirements.ts";
 import { BOOTED } from "../support/disk_node.ts";
 import { extendedImage, EXTENSIONS, listedExtensions } from "../support/extended_image.ts";
+import { agentArguments, askAgent } from "../support/guest_agent.ts";
 import { type IscsiTarget, iscsiTargets } from "../support/iscsi_target.ts";
 import { type Cluster, clusterTest, startCluster } from "../support/kubernetes.ts";
 import { EVENT_MS, textOf } from "../support/node.ts";
@@ -90,22 +91,6 @@ async function outputOf(pod: string, text = ""): Promise<string> {
   return output;
 }
 
-/** Sends a command to the guest agent. Returns the line of its response. */
-async function askAgent(execute: string, args?: object): Promise<string> {
-  using socket = await Deno.connect({ transport: "unix", path: agentSocket });
-  await socket.write(new TextEncoder().encode(JSON.stringify({ execute, arguments: args }) + "\n"));
-  const timer = setTimeout(() => socket.close(), EVENT_MS / 2);
-  let line = "";
-  try {
-    for await (const chunk of socket.readable) {
-      if ((line += new TextDecoder().decode(chunk)).endsWith("\n")) break;
-    }
-  } finally {
-    clearTimeout(timer);
-  }
-  return line;
-}
-
 clusterTest("a node boots with extensions, although one of their services fails", async () => {
   const { path } = all.use(await tempDir());
   const startTarget = await iscsiTargets(path);
@@ -124,16 +109,11 @@ clusterTest("a node boots with extensions, although one of their services fails"
     // There is no controller manager that could attach the volume.
     "kubelet/extraConfig": { enableControllerAttachDetach: false },
   };
-  const args = [
-    ...["-chardev", `socket,id=agent,path=${agentSocket},server=on,wait=off`],
-    ...["-device", "virtio-serial-pci"],
-    ...["-device", "virtserialport,chardev=agent,name=org.qemu.guest_agent.0"],
-  ];
   cluster = all.use(
     await startCluster({
       built: [await toolsImage(path)],
       keepsConfig: true,
-      machine: { image: await extendedImage(), args },
+      machine: { image: await extendedImage(), args: agentArguments(agentSocket) },
       patch: Object.entries(values)
         .map(([key, value]) => ({ op: "add", path: `/machine/${key}`, value })),
     }),
@@ -178,8 +158,14 @@ clusterTest("the microcode is at the start of the initramfs, uncompressed", asyn
 }, { unless });
 
 clusterTest("the guest agent reports the addresses, and refuses to run a program", async () => {
-  assert.match(await askAgent("guest-network-get-interfaces"), /"ip-address": "10\.0\.2\.15"/);
-  assert.match(await askAgent("guest-exec", { path: "/usr/sbin/shutdown" }), /disabled/);
+  assert.match(
+    await askAgent(agentSocket, "guest-network-get-interfaces"),
+    /"ip-address": "10\.0\.2\.15"/,
+  );
+  assert.match(
+    await askAgent(agentSocket, "guest-exec", { path: "/usr/sbin/shutdown" }),
+    /disabled/,
+  );
   assert.match(await print("services"), /ext-qemu-guest-agent +Running +OK/);
 }, { unless });
 
@@ -223,7 +209,7 @@ clusterTest("after the reboot, a pod reads what it wrote to the volume", async (
 clusterTest("the guest agent starts the shutdown sequence", async () => {
   const { vm } = cluster.node;
   // There is no response to this command, except for an error.
-  const response = await askAgent("guest-shutdown").catch(() => "");
+  const response = await askAgent(agentSocket, "guest-shutdown").catch(() => "");
   assert.equal(response, "");
   await vm.off(EVENT_MS);
   assert.match(await vm.console(), /SIGPWR received[^]*shutdown sequence: done/);

@@ -9,7 +9,16 @@ import { archOfImage } from "../../mkimage/assets/release.ts";
 import { blankDisk } from "./disks.ts";
 import { makeDisk, testFirmware } from "./disk_image.ts";
 import { mirrorInstallers, serveInstallers } from "./installers.ts";
-import { BOOT_MS, DIST, EVENT_MS, type Node, type NodeOptions, startNode, until } from "./node.ts";
+import {
+  BOOT_MS,
+  DIST,
+  EVENT_MS,
+  type Node,
+  type NodeOptions,
+  startNode,
+  until,
+  UPGRADE_MS,
+} from "./node.ts";
 import { findSaved, restoreDisks, saveNode } from "./saved_node.ts";
 import { secureMachine, snakeoilKey } from "./secure_firmware.ts";
 import { Talosctl } from "./talosctl.ts";
@@ -39,6 +48,8 @@ export interface DiskNodeOptions
   /** Additional entries of `machine.install.extraKernelArgs`. */
   readonly kernelArguments: readonly string[];
   readonly cds?: readonly string[];
+  /** Installers by tag, for a first configuration that makes the machine upgrade itself. */
+  readonly installers?: Readonly<Record<string, BuiltImage>>;
   /** Paths of additional blank disks. */
   readonly moreDisks?: readonly string[];
   /** Whether to use Secure Boot with a single trusted key, which also signs the disk. */
@@ -69,7 +80,7 @@ export async function startDiskNode(
 ): Promise<DiskNode> {
   const { sizeBytes, kernelArguments, secureBoot = false, moreDisks = [] } = options;
   const arch = await archOfImage(options.image ?? DIST);
-  const { firmware, args = options.args ?? [] } = secureBoot
+  const { firmware, args = [] } = secureBoot
     ? await secureMachine(directory)
     : { firmware: options.firmware ?? await testFirmware(directory, options.usualFirmware, arch) };
   // The file with the firmware's variables must be saved like a disk.
@@ -82,7 +93,7 @@ export async function startDiskNode(
   ];
   const saved = options.shared && !options.inMaintenance ? await findSaved(savedKey) : undefined;
   await using started = new AsyncDisposableStack();
-  const images: Record<string, BuiltImage> = {};
+  const images: Record<string, BuiltImage> = { ...options.installers };
   const registry = started.use(serveInstallers(images, saved?.ports["registry"]));
   const key = secureBoot ? await snakeoilKey() : undefined;
   const disk = join(directory, "disk.raw");
@@ -101,7 +112,7 @@ export async function startDiskNode(
       cds: options.cds ?? [],
       arch,
       firmware: firmware!,
-      args,
+      args: [...args, ...options.args ?? []],
       saved,
       memoryMib: options.memoryMib ?? 2048,
       ports: options.ports ?? [],
@@ -129,7 +140,7 @@ export async function startDiskNode(
     await until(async () => void await user.print(["disks", ...insecure]), EVENT_MS, node.vm);
     await options.inMaintenance?.(node, user);
     await user.print(["apply-config", ...insecure, "--file", "config.yaml"]);
-    await node.vm.until(BOOTED, BOOT_MS);
+    await node.vm.until(BOOTED, options.installers ? UPGRADE_MS : BOOT_MS);
     if (options.shared) {
       await saveNode(savedKey, node, { disks, ports: { registry: registry.port } });
     }

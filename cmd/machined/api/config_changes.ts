@@ -17,6 +17,7 @@ import { newDiskProblems, sameDiskFault } from "../disk/user_disks.ts";
 import { disksWithLinks } from "../disk/volume_disks.ts";
 import { hostNames } from "../identity/names.ts";
 import type { Machine } from "../machine.ts";
+import { unknownExtensionFault } from "../release/extensions.ts";
 import { configurationFault, hostInstallFaults } from "../release/installer.ts";
 import { ConfigJudge } from "../trial/judge.ts";
 import { trialMs } from "../release/releases.ts";
@@ -84,6 +85,7 @@ async function machineFault(machine: Machine, next: MachineConfig, fresh: boolea
   const { addresses } = hostNames(running);
   const checks = [
     () => platformFault(platform, next),
+    () => unknownExtensionFault(next, running, machine.host.extensions),
     () => workerFault(next, machine, addresses),
     () => endpointPortFault(next, running, addresses),
     () => platform.has.disks ? storageFault(machine, next, fresh) : undefined,

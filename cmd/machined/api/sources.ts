@@ -5,9 +5,11 @@ import { type BlockDevice, isVolumeName } from "$lib/disk/mod.ts";
 import { isExtensionService } from "$lib/image/mod.ts";
 import { parseMounts } from "$lib/procfs/mod.ts";
 import {
+  AvailableExtension,
   ClusterInfo,
   Disk,
   ExtensionStatus,
+  type ExtensionStatusSpec,
   KubeletSpec,
   MACHINE_STATUS,
   type MachineStage,
@@ -26,6 +28,7 @@ import {
 import { STATE_DIRECTORY } from "../config/state_volume.ts";
 import { prettySize } from "../disk/disk_specs.ts";
 import { ownNodeName } from "../identity/names.ts";
+import { type HostExtensions, nodeExtensions } from "../init/extensions.ts";
 import { isReady } from "../kubernetes/kubelet/pods.ts";
 import type { Machine } from "../machine.ts";
 import type { Source } from "./computed.ts";
@@ -92,6 +95,15 @@ async function statusFacts(machine: Machine): Promise<StatusFacts> {
   };
 }
 
+function extensionStatuses(extensions: HostExtensions): Record<string, ExtensionStatusSpec> {
+  const { added } = nodeExtensions(extensions, true);
+  const specs = extensions.running.map(({ name, version, description }): ExtensionStatusSpec => ({
+    metadata: { name, version, description },
+    ...added.includes(name) && { added: true },
+  }));
+  return Object.fromEntries(specs.entries());
+}
+
 /** Where the volumes of the system are mounted. */
 export const MOUNT_POINTS: Readonly<Record<string, string>> = {
   STATE: STATE_DIRECTORY,
@@ -142,17 +154,13 @@ export function nodeSources(machine: Machine, storage: Storage): Source[] {
       const system = volumeStatuses(await storage.devices(), mounts.map(({ target }) => target));
       return { ...system, ...machine.volumes.statuses };
     }),
-    source(
-      ExtensionStatus,
-      "slow",
-      () =>
-        Object.fromEntries(
-          machine.host.extensions.map((
-            { name, version, description },
-            i,
-          ) => [i, { metadata: { name, version, description } }]),
-        ),
-    ),
+    source(ExtensionStatus, "slow", () => extensionStatuses(machine.host.extensions)),
+    source(AvailableExtension, "slow", () => {
+      const addable = machine.releases.slots ? machine.host.extensions.addable : [];
+      return Object.fromEntries(
+        addable.map(({ name, version, description }) => [name, { version, description }]),
+      );
+    }),
     source(Member, "slow", configured((config) => members(machine, config))),
     source(
       ClusterInfo,

@@ -4,7 +4,7 @@ import { bindMount, mountAsync, setPropagation, unmountAsync } from "$ffi/mount.
 import { FdPoller } from "$ffi/poller.ts";
 import { Reaper } from "$ffi/process.ts";
 import type { KernelCmdline } from "$lib/cmdline/mod.ts";
-import type { ImageExtension } from "$lib/image/mod.ts";
+import type { HostExtensions } from "./extensions.ts";
 import { missingArguments } from "./kernel.ts";
 import type { KernelModules } from "./modules.ts";
 import type { Platform } from "./platform.ts";
@@ -48,7 +48,7 @@ export interface Host extends EarlyHost {
   readonly version: string;
   /** dm-verity root hash of the running image, or `unverified`. */
   readonly rootHash: string;
-  readonly extensions: readonly ImageExtension[];
+  readonly extensions: HostExtensions;
   readonly modules: KernelModules;
   readonly power: PowerRequests;
   /** Starts programs of the image with all privileges. */

@@ -33,7 +33,10 @@ import { ownBoard, ownBootloader } from "../disk/bootloader.ts";
 import { targetDiskFault } from "../disk/system_disk.ts";
 import { firmwareTrust, hasSecureBoot, type Slots } from "./slots.ts";
 import type { Containers } from "../containers/containers.ts";
+import type { ConfigStore } from "../config/store.ts";
+import type { Host } from "../init/host.ts";
 import { signingKey } from "../init/image.ts";
+import { selectLayers } from "./extensions.ts";
 import { copyRelease, verifyRelease, versionFault } from "./verify.ts";
 
 export interface InstallFaultDeps {
@@ -119,7 +122,8 @@ export interface InstallerDeps {
   readonly version: string;
   /** Returns the oldest release that may be installed. */
   readonly oldestSafe: () => Promise<string>;
-  /** Returns the order of the network interfaces, which an installation keeps. */
+  /** Returns the extensions to add to a release. @throws {Error} to refuse it. Default: none. */
+  readonly selectLayers?: (manifest: Manifest) => readonly string[];
   /** Directory for the files of an image. Default: `/system/run/installer`. */
   readonly directory?: string;
   readonly log: (line: string) => void;
@@ -131,6 +135,8 @@ export interface VerifiedInstaller {
   readonly digest: string;
   /** The version of its release. */
   readonly version: string;
+  /** The extensions that it adds to the release. Absent if there are none. */
+  readonly layers?: readonly string[];
 }
 
 /** Returns a name of the image that a registry cannot point to other contents. */
@@ -176,17 +182,17 @@ export class Installer {
       await pullImage(containerd, reference, images, signal);
       const unpacked = await ensureImage(containerd, { reference }, images, signal);
       isPulled = true;
-      const { version } = await this.#extract(unpacked, signal);
+      const { version, layers } = await this.#extract(unpacked, signal);
       this.deps.log(
         `installer ${reference} (${unpacked.digest}) contains ${version}, its signature is valid`,
       );
-      return { reference, digest: unpacked.digest, version };
+      return { reference, digest: unpacked.digest, version, ...layers.length > 0 && { layers } };
     } catch (cause) {
       await this.forget();
       const message = `error validating installer image "${reference}": ${messageOf(cause)}`;
       throw isPulled ? new UntrustedImageError(message, { cause }) : new Error(message, { cause });
     } finally {
-      // The image is in memory, and as large as two releases.
+      // The image is in memory, and has the layers of all extensions.
       await this.#removeImage(reference).catch(() => {});
     }
   }
@@ -197,7 +203,7 @@ export class Installer {
 
   /** Runs a verified installer to completion. @throws {Error} with its last output if it fails */
   async run(
-    { digest }: VerifiedInstaller,
+    { digest, layers = [] }: VerifiedInstaller,
     args: readonly string[],
     signal: AbortSignal,
   ): Promise<void> {
@@ -207,7 +213,7 @@ export class Installer {
       last = line;
       this.deps.log(`installer: ${line}`);
     };
-    const spec = installerContainer(args);
+    const spec = installerContainer([...args, ...layers.map((name) => `--extension=${name}`)]);
     const container = {
       containerd,
       images,
@@ -235,7 +241,10 @@ export class Installer {
   }
 
   /** Verifies an image, and copies its signed files to the root directory of its container. */
-  async #extract(image: UnpackedImage, signal: AbortSignal): Promise<Manifest> {
+  async #extract(
+    image: UnpackedImage,
+    signal: AbortSignal,
+  ): Promise<{ readonly version: string; readonly layers: readonly string[] }> {
     const { containerd, images: { architecture }, signingKey, firmware, oldestSafe } = this.deps;
     const key = `${ID}-view`;
     const view = `${this.#directory}/view`;
@@ -254,8 +263,9 @@ export class Installer {
         });
         const fault = versionFault(image.name, manifest.version, this.deps.version);
         if (fault !== undefined) throw new Error(fault);
-        await copyRelease(view, this.#root(image.digest), manifest, architecture);
-        return manifest;
+        const layers = this.deps.selectLayers?.(manifest) ?? [];
+        await copyRelease(view, this.#root(image.digest), manifest, architecture, layers);
+        return { version: manifest.version, layers };
       });
     } finally {
       await removeImageView(containerd, key);
@@ -264,8 +274,9 @@ export class Installer {
 }
 
 export function nodeInstaller(
-  { host, containers, releases, log }: {
-    readonly host: { readonly platform: { readonly name: string } };
+  { host, config, containers, releases, log }: {
+    readonly host: Pick<Host, "platform" | "extensions">;
+    readonly config: Pick<ConfigStore, "running">;
     readonly containers: Pick<Containers, "system" | "images" | "pipes">;
     readonly releases: { readonly slots: Pick<Slots, "oldestSafe"> | undefined };
     readonly log: (line: string) => void;
@@ -281,6 +292,7 @@ export function nodeInstaller(
     version: buildInfo().tag,
     firmware: firmwareTrust,
     platform: () => host.platform.name,
+    selectLayers: (manifest) => selectLayers(manifest, config.running.value, host.extensions),
     oldestSafe: async () => await releases.slots?.oldestSafe() ?? OLDEST_SAFE,
   });
 }

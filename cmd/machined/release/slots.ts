@@ -214,6 +214,8 @@ export interface UpgradeRecord extends HealthyParts {
   readonly from: string;
   /** `trying` from the start of the installation until the release is permanent. */
   readonly state: "trying" | "done" | "failed";
+  /** The extensions that the installer has added to the slot. The trial requires them. */
+  readonly layers?: readonly string[];
   /** Why the release failed. */
   readonly cause?: string;
 }

@@ -29,6 +29,7 @@ import {
 import { loadDrivers } from "../init/modules.ts";
 import { preparePartitions, wipeDevices } from "../disk/partitions.ts";
 import { metadataPhases } from "../platform/metadata.ts";
+import { requireExtensions } from "../release/extensions.ts";
 import { findReleases } from "../release/releases.ts";
 import { collectCrashRecords } from "../disk/crash_records.ts";
 import { openStateDirectory } from "../disk/directories.ts";
@@ -95,6 +96,7 @@ export function initializeSequence(machine: Machine): Sequence {
         ],
       },
       { name: "releases", needs: "disks", tasks: [findReleases({ ...host, releases, log })] },
+      { name: "layers", needs: "disks", tasks: [requireExtensions({ ...host, releases })] },
       { name: "discoverNetwork", tasks: [setupDiscoveryNetwork(machine)] },
       {
         name: "mountSystem",
@@ -193,7 +195,7 @@ function startEarlyServices({ services }: Machine): Task {
 
 /** Starts the services of extensions that also run in maintenance mode, if the image has any. */
 function extensionPhases({ host, services }: Machine): Phase[] {
-  const ids = host.extensions.flatMap((extension) => extension.services)
+  const ids = host.extensions.running.flatMap((extension) => extension.services)
     .filter(({ startsEarly }) => startsEarly).map(extensionServiceId);
   const task = { name: "startEarlyExtensions", run: () => services.start(...ids) };
   return ids.length > 0 ? [{ name: "extensions", tasks: [task] }] : [];

@@ -1,16 +1,18 @@
 /** The sequence that installs the first release on a disk. */
 import { type Clock, retry, systemClock } from "$lib/clock/mod.ts";
-import { hasDiskSelector, IMAGES, isUnder } from "$lib/config/mod.ts";
+import { effectiveInstaller, hasDiskSelector, IMAGES, isUnder } from "$lib/config/mod.ts";
+import { extensionChanges, type ExtensionSelection, namedExtensions } from "$lib/image/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 import { saveConfig } from "../config/load.ts";
-import { invalidValue } from "../config/store.ts";
+import { invalidValue, type SavedConfig } from "../config/store.ts";
 import { blockFacts } from "../disk/block_devices.ts";
 import { selectInstallDisk } from "../disk/disk_specs.ts";
 import { nodeDisks } from "../disk/disks.ts";
 import { hostKeys, keyFault } from "../disk/keys.ts";
-import { encryptState, mountStatePartition, stateDeps } from "../disk/state.ts";
+import { encryptState, mountStatePartition, reportStateFault, stateDeps } from "../disk/state.ts";
 import { recordSystemDisk, refuseInstalled } from "../disk/system_disk.ts";
 import { devicePath } from "../disk/udevd.ts";
+import { nodeExtensions } from "../init/extensions.ts";
 import type { PowerRequests } from "../init/power.ts";
 import { handleFailure, type Phase, type Sequence, type Task } from "../init/sequencer.ts";
 import { writeUserCertificates } from "../settings/user_files.ts";
@@ -22,7 +24,7 @@ import {
   installationFault,
   refuseUnsignedArguments,
 } from "../release/installer.ts";
-import type { StagedUpgrade } from "../release/slots.ts";
+import type { Slots, StagedUpgrade } from "../release/slots.ts";
 import { resetSystemDiskSpec } from "./reset.ts";
 import { requestPower } from "./shutdown.ts";
 import { type UpgradeDeps, upgradeDeps, upgradeStaged } from "./upgrade.ts";
@@ -33,10 +35,10 @@ export const INSTALL = "install";
 const DISK_SELECTOR = ["machine", "install", "diskSelector"];
 
 /**
- * Returns the sequence that installs the machine or runs a staged upgrade. Undefined if there is
- * nothing to install: the machine already has a STATE volume, or the configuration contains no
- * disk. Also undefined if the machine cannot be installed as configured, for example because the
- * settings for the encryption are invalid.
+ * Returns the sequence that installs the machine, runs a staged upgrade, or adds the extensions of
+ * a first configuration. Undefined if there is nothing to install: the machine already has a STATE
+ * volume, or the configuration contains no disk. Also undefined if the machine cannot be installed
+ * as configured, for example because the settings for the encryption are invalid.
  */
 export async function installSequence(machine: Machine): Promise<Sequence | undefined> {
   const { host, config, log, releases } = machine;
@@ -48,7 +50,8 @@ export async function installSequence(machine: Machine): Promise<Sequence | unde
   if (staged) return stagedSequence(machine, staged);
   const running = config.running.value;
   const wanted = running?.config.machine.install;
-  if (config.saved.available || !running || !wanted) return undefined;
+  if (!running || !wanted) return undefined;
+  if (config.saved.available) return await extensionSequence(machine, wanted);
   if (!wanted.disk && !hasDiskSelector(wanted)) return undefined;
   const skip = (fault: string) => void log(`${fault}; the machine runs from memory`);
   const problem = invalidValue(running, "machine.systemDiskEncryption") ??
@@ -85,12 +88,56 @@ export async function installSequence(machine: Machine): Promise<Sequence | unde
 }
 
 /**
+ * Returns the upgrade that adds the extensions of the first configuration, on a machine that no
+ * installer has prepared for it: one from a disk image, or after a reset. The configuration is saved
+ * first. So if the upgrade fails, the next boot continues without the extensions.
+ */
+async function extensionSequence(
+  machine: Machine,
+  wanted: ExtensionSelection & { readonly image?: string },
+): Promise<Sequence | undefined> {
+  const { host, config, releases, log } = machine;
+  const named = namedExtensions(wanted);
+  if (named.length === 0 || !releases.slots || releases.onTrial) return undefined;
+  const { add } = extensionChanges(named, nodeExtensions(host.extensions, true));
+  if (add.length === 0 || !await isFirstAttempt(config.saved, releases.slots)) return undefined;
+  const image = installerOfRelease(effectiveInstaller(wanted.image), host.version);
+  log(`upgrading to ${image}, to add the extensions ${add.join(", ")}`);
+  const disks = nodeDisks(machine);
+  return stagedSequence(machine, { image, preserve: true, healthyParts: { services: [] } }, [
+    { name: "encryptState", tasks: [reportStateFault(encryptState(disks), disks)] },
+    { name: "saveConfig", tasks: [saveConfig(disks)] },
+    ...metadataPhases(machine.metadata, "finish"),
+  ]);
+}
+
+/** Returns whether the running configuration is the first, and no upgrade has failed with it. */
+async function isFirstAttempt(saved: SavedConfig, slots: Slots): Promise<boolean> {
+  // Maintenance mode has saved the configuration that it received.
+  if (saved.written) return true;
+  if (await saved.read() !== undefined) return false;
+  // A configuration that cannot be saved is the first one at each boot.
+  return await slots.record().then((record) => record?.state !== "failed", () => false);
+}
+
+/** Returns the installer of the release `version` in the repository of `image`. */
+function installerOfRelease(image: string, version: string): string {
+  const tagged = image.replace(/@.*/, "");
+  return tagged.endsWith(`:${version}`) ? image : `${tagged.replace(/:[^/:]*$/, "")}:${version}`;
+}
+
+/**
  * Returns the sequence of a staged upgrade. /var is not mounted yet, so there is nothing to stop.
  */
-function stagedSequence(machine: Machine, staged: StagedUpgrade): Sequence {
+function stagedSequence(
+  machine: Machine,
+  staged: StagedUpgrade,
+  firstPhases: readonly Phase[] = [],
+): Sequence {
   return {
     name: INSTALL,
     phases: withoutInterruption("staged upgrade", machine.host.power, [
+      ...firstPhases,
       { name: "certificates", tasks: [writeUserCertificates(nodeDisks(machine))] },
       { name: "containerd", tasks: [startContainerd(machine)] },
       { name: "install", tasks: [upgradeStaged(upgradeDeps(machine), staged)] },

@@ -92,6 +92,44 @@ Deno.test("installSequence() logs the error and installs nothing if the staged u
   assert.deepEqual(lines, ["Cannot start the staged upgrade: Input/output error"]);
 });
 
+/** Returns the log and the phases of a disk image whose configuration names `i915`. */
+async function withExtension(
+  saved: { readonly written: boolean; readonly text?: string },
+  { image = "registry:5000/installer:v0", record = {} } = {},
+): Promise<string[]> {
+  const lines: string[] = [];
+  const install = { image, extensions: [{ image: "i915" }] };
+  const extensions = { running: [], addable: [{ name: "i915" }] };
+  const machine = {
+    host: { power: new PowerRequests(), version: "v1", extensions },
+    containers: {},
+    log: (line: string) => lines.push(line),
+    config: {
+      running: { value: { config: { machine: { install } } } },
+      saved: { available: true, written: saved.written, read: async () => saved.text },
+    },
+    releases: { slots: { takeStaged: async () => undefined, record: async () => record } },
+  };
+  const sequence = await installSequence(machine as unknown as Machine);
+  return [...lines, ...sequence?.phases.map(({ name }) => name) ?? []];
+}
+
+Deno.test("installSequence() saves a first configuration, and then adds its extensions", async () => {
+  const expected = [
+    "upgrading to registry:5000/installer:v1, to add the extensions i915",
+    ...["encryptState", "saveConfig", "certificates", "containerd", "install", "reboot"],
+  ];
+  assert.deepEqual(await withExtension({ written: false }), expected);
+  assert.deepEqual(await withExtension({ written: true, text: "saved" }), expected);
+  const [line] = await withExtension({ written: false }, { image: "a/installer:v1@sha256:0" });
+  assert.match(line!, /to a\/installer:v1@sha256:0,/);
+});
+
+Deno.test("installSequence() adds no extensions at a later boot, or after a failure", async () => {
+  assert.deepEqual(await withExtension({ written: false, text: "saved" }), []);
+  assert.deepEqual(await withExtension({ written: false }, { record: { state: "failed" } }), []);
+});
+
 function offline(failures: number, reason: string) {
   let nowMs = 0;
   let tries = 0;

@@ -227,11 +227,13 @@ export function upgrade(machine: UpgradeDeps, order: UpgradeOrder): Task {
       const install = config.running.value?.config.machine.install;
       await refuseUnsignedArguments(install);
       const { disk, running } = slots;
+      const { layers } = order.installer;
       const record: UpgradeRecord = {
         version: order.installer.version,
         slot: otherSlot(running),
         from,
         state: "trying",
+        ...layers && { layers },
         ...healthyParts,
       };
       const entry = await slots.runningEntry();

@@ -1,0 +1,148 @@
+/** Selects the extensions of an installation or an upgrade, and reports those that are missing. */
+import type { MachineConfig } from "$lib/config/mod.ts";
+import {
+  BUILT_IN_EXTENSIONS,
+  extensionChanges,
+  findPart,
+  INSTALLER,
+  isExtensionName,
+  type Manifest,
+  namedExtensions,
+  PROVIDED_EXTENSIONS,
+} from "$lib/image/mod.ts";
+import type { Problem } from "$lib/problems/mod.ts";
+import { invalidValue, type RunningConfig } from "../config/store.ts";
+import { type HostExtensions, nodeExtensions } from "../init/extensions.ts";
+import type { Task } from "../init/sequencer.ts";
+import type { Releases } from "./releases.ts";
+
+const FIELD = "machine.install.extensions";
+
+/** Returns the names of all extensions of the running release, whether or not they run. */
+function namesInRelease({ running, addable, refused }: HostExtensions): string[] {
+  return [...[...running, ...addable].map(({ name }) => name), ...Object.keys(refused)];
+}
+
+/**
+ * Returns the extensions whose layers the installer with `manifest` has to put into the slot.
+ * Ignores a name that neither its release nor the running one has: releases up to v0.4.0 have saved
+ * any name, and one configuration can serve machines with different architectures.
+ *
+ * @throws {Error} if the node would lose an extension that it wants, or the slot would be too large
+ */
+export function selectLayers(
+  manifest: Manifest,
+  config: Pick<RunningConfig, "config" | "invalid"> | undefined,
+  host: HostExtensions,
+): string[] {
+  const { version, extensions = [], provided = [], slotBytes = Infinity } = manifest;
+  // The node has dropped the invalid part, which may have named an extension that it needs.
+  const invalid = invalidValue(config, FIELD);
+  if (invalid !== undefined && nodeExtensions(host, true).added.length > 0) {
+    throw new Error(`the extensions of the node are unknown: ${invalid}; correct ${FIELD}`);
+  }
+  const named = namedExtensions(config?.config.machine.install);
+  const offered = [...extensions, ...provided].map(({ name }) => name);
+  const lost = named.filter((name) => !offered.includes(name))
+    .filter((name) => namesInRelease(host).includes(name));
+  if (lost.length > 0) {
+    throw new Error(
+      `its release ${version} does not have the extension ${lost.join(", ")}; use another ` +
+        `installer, or remove the name from ${FIELD}`,
+    );
+  }
+  const selected = provided.filter(({ name, isBuiltIn }) => !isBuiltIn && named.includes(name));
+  const names = selected.map(({ name }) => name);
+  const sizeBytes = selected.reduce(
+    (sum, { layer }) => sum + (layer?.sizeBytes ?? 0),
+    findPart(manifest, INSTALLER.bootProgram).sizeBytes,
+  );
+  if (selected.length === 0 || sizeBytes <= slotBytes) return names;
+  throw new Error(
+    `its release has ${megabytes(sizeBytes)} with the extensions ${names.join(", ")}, and a slot ` +
+      `has room for ${megabytes(slotBytes)}; remove one from ${FIELD}`,
+  );
+}
+
+function megabytes(bytes: number): string {
+  return `${(bytes / 1e6).toFixed(1)} MB`;
+}
+
+/**
+ * Returns why a change of the configuration is refused: it adds the name of an extension that does
+ * not exist. The first configuration is not refused, because it may install another release.
+ */
+export function unknownExtensionFault(
+  next: MachineConfig,
+  running: MachineConfig | undefined,
+  host: HostExtensions,
+): string | undefined {
+  if (!running) return undefined;
+  const known = [...new Set([...PROVIDED_EXTENSIONS, ...namesInRelease(host)])].sort();
+  const saved = namedExtensions(running.machine.install);
+  const unknown = namedExtensions(next.machine.install)
+    .find((name) => !known.includes(name) && !saved.includes(name));
+  if (unknown === undefined) return undefined;
+  return `Cannot use ${FIELD}: this release has no extension ${JSON.stringify(unknown)}; ` +
+    `it has ${known.join(", ")}`;
+}
+
+/** Returns a problem for each extension that the node should run, and does not. */
+export function extensionProblems(
+  config: MachineConfig | undefined,
+  host: HostExtensions,
+  hasSlots: boolean,
+): Problem[] {
+  const isRefused = (name: string) => Object.hasOwn(host.refused, name);
+  // A processor without loadable microcode loses nothing.
+  const named = namedExtensions(config?.machine.install)
+    .filter((name) => !isRefused(name) && !BUILT_IN_EXTENSIONS.includes(name));
+  const { add, unavailable } = extensionChanges(named, nodeExtensions(host, hasSlots));
+  const whyNot = (name: string) =>
+    namesInRelease(host).includes(name)
+      ? "only a machine that has started from its disk can add it"
+      : "this release does not have it";
+  return [
+    ...Object.entries(host.refused).map(([name, reason]): Problem => ({
+      code: "extension.missing",
+      subject: name,
+      detail: `the boot has left out the extension ${name}: ${reason}`,
+    })),
+    ...add.map((name): Problem => ({
+      code: "extension.missing",
+      subject: name,
+      detail: `the configuration names the extension ${name}, which this node does not run`,
+    })),
+    ...unavailable.map((name): Problem => ({
+      code: "extension.unavailable",
+      subject: isExtensionName(name) ? name : "-",
+      detail: `the configuration names the extension ${JSON.stringify(name)}, but ${whyNot(name)}`,
+    })),
+  ];
+}
+
+/**
+ * Fails the boot of a release on trial that lacks an extension, so that the machine returns to the
+ * old release before it runs a pod. A permanent release continues without the extension.
+ */
+export function requireExtensions(
+  { releases, extensions }: {
+    readonly releases: Pick<Releases, "onTrial" | "slots">;
+    readonly extensions: HostExtensions;
+  },
+): Task {
+  return {
+    name: "requireExtensions",
+    async run() {
+      const { onTrial, slots } = releases;
+      if (!onTrial || !slots) return;
+      const record = await slots.record();
+      const wanted = record?.slot === slots.running ? record.layers ?? [] : [];
+      const isRunning = (name: string) => extensions.running.some((found) => found.name === name);
+      const name = [...Object.keys(extensions.refused), ...wanted].find((name) => !isRunning(name));
+      if (name === undefined) return;
+      const reason = extensions.refused[name] ?? "the boot loader has not found its file";
+      throw new Error(`the extension ${name} is missing: ${reason}`);
+    },
+  };
+}
