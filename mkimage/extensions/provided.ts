@@ -2,7 +2,7 @@
  * Adds the provided extensions to an image. They do not depend on the programs of the node, so a
  * cache has them for most builds.
  */
-import { basename, join } from "node:path";
+import { basename, dirname, join } from "node:path";
 import { exclusively } from "$lib/files/host_cache.ts";
 import { readIfPresent, removeTree } from "$lib/files/mod.ts";
 import {
@@ -11,6 +11,7 @@ import {
   type Part,
   type ProvidedExtension,
 } from "$lib/image/mod.ts";
+import { NODE_FILES } from "$lib/role/mod.ts";
 import type { Input } from "../archives.ts";
 import { hashFile, makeWorkDirectory, sha256, type Tree, walkTree } from "../files.ts";
 import { ROOT } from "../paths.ts";
@@ -130,7 +131,9 @@ async function inputHash(
     }
   }
   // Layers leave out the files that the root filesystem has, whatever their content.
-  const paths = (await walkTree(root.root)).map(({ path }) => path);
+  const paths = (await walkTree(root.root)).map(({ path }) => path)
+    // The names of bundles change with their content.
+    .filter((path) => !path.startsWith(`${dirname(NODE_FILES.bundle)}/`));
   const names = extensions.map(({ name }) => name);
   const packages = inputs.packages.map((input) => input.sha256);
   const facts = [sources.sort(), paths, names, packages, modules, lock.debian, compression];
