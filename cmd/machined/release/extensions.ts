@@ -1,5 +1,5 @@
 /** Selects the extensions of an installation or an upgrade, and reports those that are missing. */
-import type { MachineConfig } from "$lib/config/mod.ts";
+import { isUnder, type MachineConfig } from "$lib/config/mod.ts";
 import {
   BUILT_IN_EXTENSIONS,
   extensionChanges,
@@ -37,7 +37,8 @@ export function selectLayers(
 ): string[] {
   const { version, extensions = [], provided = [], slotBytes = Infinity } = manifest;
   // The node has dropped the invalid part, which may have named an extension that it needs.
-  const invalid = invalidValue(config, FIELD);
+  const invalid = invalidValue(config, FIELD) ??
+    config?.invalid?.find(({ path }) => isUnder(path, FIELD.split(".")))?.message;
   if (invalid !== undefined && nodeExtensions(host, true).added.length > 0) {
     throw new Error(`the extensions of the node are unknown: ${invalid}; correct ${FIELD}`);
   }
@@ -94,8 +95,10 @@ export function extensionProblems(
   hasSlots: boolean,
 ): Problem[] {
   const isRefused = (name: string) => Object.hasOwn(host.refused, name);
-  // A processor without loadable microcode loses nothing.
   const named = namedExtensions(config?.machine.install)
+    // An invalid entry has no name, and is a problem of its own.
+    .filter((name) => name !== "")
+    // A processor without loadable microcode loses nothing.
     .filter((name) => !isRefused(name) && !BUILT_IN_EXTENSIONS.includes(name));
   const { add, unavailable } = extensionChanges(named, nodeExtensions(host, hasSlots));
   const whyNot = (name: string) =>
