@@ -7,6 +7,7 @@ import { mount, unmount } from "$ffi/mount.ts";
 import {
   DELIVERED_LAYERS,
   type Layer,
+  LAYER_REPORT,
   layerFile,
   type LayerReport,
   type Manifest,
@@ -50,6 +51,11 @@ export async function mountLayers(
   for (const directory of directories) unmount(directory);
   log(`extensions: ${mounted.join(", ")}`);
   return { root: OVERLAY, report: { mounted, refused } };
+}
+
+/** Leaves the report for `machined`. The root must have been switched. */
+export function saveReport(report: LayerReport): void {
+  Deno.writeTextFileSync(LAYER_REPORT, JSON.stringify(report));
 }
 
 /** Returns the file of a layer, unless this machine does not have it or has no use for it. */

@@ -14,11 +14,10 @@ import { encodeFailure, planStart, type StartPlan } from "$lib/bootloader/mod.ts
 import { SystemdBoot } from "$lib/bootloader/systemd_boot.ts";
 import { withTimeLimit } from "$lib/clock/mod.ts";
 import { KernelCmdline, panicSeconds } from "$lib/cmdline/mod.ts";
-import { LAYER_REPORT } from "$lib/image/mod.ts";
 import { ownLayout, roleCommand } from "$lib/role/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { armWatchdog, loadEarlyModules, log, openConsole } from "./kernel.ts";
-import { mountLayers } from "./layers.ts";
+import { mountLayers, saveReport } from "./layers.ts";
 import { mountPseudo, openImage, switchRoot } from "./rootfs.ts";
 
 /** Mount point of the root filesystem until the switch. */
@@ -51,7 +50,7 @@ export async function main(): Promise<void> {
     const { path, args, env } = roleCommand("machined", [], ownLayout());
     const { root, report } = await mountLayers(manifest, NEW_ROOT);
     switchRoot(root, path);
-    Deno.writeTextFileSync(LAYER_REPORT, JSON.stringify(report));
+    saveReport(report);
     execve(path, [path, ...args], env);
   } catch (error) {
     await stopBoot(error, cmdline);

@@ -169,7 +169,7 @@ async function layOutLicences(tree: Tree, { packages }: Extension, inputs: Input
   }
 }
 
-/** @throws {Error} if two layers have different files at one path, since one would hide the other */
+/** @throws {Error} if two layers have different files at one path; one would hide the other */
 async function refuseConflicts(layers: readonly LayerTree[]): Promise<void> {
   const known = new Map<string, { readonly name: string; readonly content: string }>();
   for (const { name, tree } of layers) {

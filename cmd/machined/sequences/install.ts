@@ -89,8 +89,8 @@ export async function installSequence(machine: Machine): Promise<Sequence | unde
 
 /**
  * Returns the upgrade that adds the extensions of the first configuration, on a machine that no
- * installer has prepared for it: one from a disk image, or after a reset. The configuration is saved
- * first. So if the upgrade fails, the next boot continues without the extensions.
+ * installer has prepared for it: one from a disk image, or after a reset. The configuration is
+ * saved first. So if the upgrade fails, the next boot continues without the extensions.
  */
 async function extensionSequence(
   machine: Machine,
