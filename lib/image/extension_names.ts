@@ -4,12 +4,16 @@
 export const PROVIDED_EXTENSIONS: readonly string[] = [
   "amd-ucode",
   "amdgpu",
+  "binfmt-misc",
   "i915",
   "intel-ucode",
   "iscsi-tools",
+  "nfsd",
+  "nut-client",
   "nvme-rdma",
   "qemu-guest-agent",
   "util-linux-tools",
+  "xe",
 ];
 
 /** The provided extensions that every node runs, whether or not its configuration names them. */

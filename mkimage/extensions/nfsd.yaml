@@ -1,0 +1,2 @@
+description: The NFS server of the kernel, for a pod that brings its programs
+modules: [nfsd]
