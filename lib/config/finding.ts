@@ -85,10 +85,6 @@ export interface RuleContext {
   readonly mode: Mode;
   /** Whether a tool of Talos 1.x has generated the file. */
   readonly isTalos1?: boolean;
-  /**
-   * The kernel modules that exist. A node does not set it: it reports those that it cannot load.
-   */
-  readonly modules?: ReadonlySet<string>;
 }
 
 export interface Violation {

@@ -79,7 +79,7 @@ export function replaceImages(config: Mutable<MachineConfig>, note: Note): void 
   const { install, kubelet } = config.machine;
   if (install?.image && TALOS_INSTALLER.test(install.image)) {
     install.image = IMAGES.installer;
-    const lacks = "it has no system extensions; add them with 'deno task image --extension NAME'";
+    const lacks = "name the extensions that it needs in machine.install.extensions";
     note(["machine", "install", "image"], `replaced by "${install.image}"; ${lacks}`);
   } else if (install?.image && resemblesTalosInstaller(install.image)) {
     note(

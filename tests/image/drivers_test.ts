@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { parseManifest } from "$lib/image/mod.ts";
-import { IMAGE_MODULES } from "$lib/kmod/image_modules.ts";
 import { AliasMatcher } from "$lib/kmod/mod.ts";
+import { moduleSources } from "$lib/kmod/module_sources.ts";
 import { DIST } from "../../mkimage/paths.ts";
 import { run } from "../../mkimage/tools.ts";
 import { noImage } from "./built.ts";
@@ -47,7 +47,10 @@ Deno.test({
     ) {
       assert.deepEqual(index.modules[name]?.aliases, [], `${name} is loaded only on request`);
     }
-    const unlisted = Object.keys(index.modules).filter((name) => !IMAGE_MODULES.has(name));
+    const unlisted = Object.keys(index.modules).filter((name) => {
+      const { isInDefaultImage, extensions, images } = moduleSources(name);
+      return !isInDefaultImage && extensions.length + images.length === 0;
+    });
     assert.deepEqual(unlisted, [], 'run "deno run -A mkimage/main.ts modules"');
     const matcher = new AliasMatcher(index);
     for (const [driver, id] of Object.entries(DEVICES)) {

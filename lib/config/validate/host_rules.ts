@@ -1,5 +1,4 @@
-/** Rules for the settings of Talos 1.x that a node has in part: host DNS, udev and modules. */
-import { moduleName } from "$lib/kmod/mod.ts";
+/** Rules for the settings of Talos 1.x that a node has in part: host DNS and udev. */
 import { messageOf } from "$lib/text/mod.ts";
 import { parseUdevRules } from "$lib/udev/mod.ts";
 import { type Rule, violation } from "../finding.ts";
@@ -41,24 +40,4 @@ const udevRules: Rule = {
   },
 };
 
-/** Modules from outside of Linux, for which Talos has extensions. Its DRBD is version 9. */
-const OUT_OF_TREE = /^(drbd|zfs|spl|nvidia|gasket|apex|hailo)(_|$)/;
-
-const knownModules: Rule = {
-  level: "warning",
-  requirements: {},
-  *check({ machine }, { modules }) {
-    for (const [i, { name }] of (machine.kernel?.modules ?? []).entries()) {
-      if (!modules || modules.has(moduleName(name))) continue;
-      const remedy = OUT_OF_TREE.test(moduleName(name))
-        ? "it cannot be added, because only modules that Debian has signed load, so remove it"
-        : "remove it, or add it with an extension if Debian's kernel has it: no others load";
-      yield violation(
-        ["machine", "kernel", "modules", i, "name"],
-        `no image of this system has the module "${name}"; ${remedy}`,
-      );
-    }
-  },
-};
-
-export const HOST_RULES: readonly Rule[] = [hostDns, udevRules, knownModules];
+export const HOST_RULES: readonly Rule[] = [hostDns, udevRules];

@@ -79,6 +79,8 @@ export interface ValidateOptions extends RuleContext {
   readonly mode: Mode;
   /** Treats warnings as errors. */
   readonly strict?: boolean;
+  /** Rules to check after `RULES`. */
+  readonly extraRules?: readonly Rule[];
 }
 
 export interface ValidationResult {
@@ -127,7 +129,7 @@ export function checkRules(
 ): { readonly errors: readonly Violation[]; readonly warnings: readonly Violation[] } {
   const errors: Violation[] = [];
   const warnings: Violation[] = [];
-  for (const rule of RULES) {
+  for (const rule of [...RULES, ...options.extraRules ?? []]) {
     const into = rule.level === "error" ? errors : warnings;
     let found = 0;
     for (const violation of rule.check(config, options)) {

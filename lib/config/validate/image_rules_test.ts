@@ -1,0 +1,34 @@
+import assert from "node:assert/strict";
+import type { Mode } from "../finding.ts";
+import { parseConfig } from "../parse.ts";
+import { IMAGE_RULES } from "./image_rules.ts";
+
+function warnings(modules: string[], extensions: string[] = [], mode: Mode = "metal"): string {
+  const machine = {
+    type: "worker",
+    kernel: { modules: modules.map((name) => ({ name })) },
+    install: { extensions: extensions.map((image) => ({ image })) },
+  };
+  const { config } = parseConfig(JSON.stringify({ version: "v1alpha1", machine, cluster: {} }));
+  return IMAGE_RULES.flatMap((rule) => [...rule.check(config!, { mode })])
+    .map(({ message }) => message).join("\n");
+}
+
+Deno.test("IMAGE_RULES name the extension of a module, unless the configuration has it", () => {
+  assert.match(warnings(["nfsd"]), /lacks the module "nfsd"; add the extension nfsd to/);
+  assert.match(warnings(["mei-me"]), /add the extension i915 or xe to/);
+  assert.equal(warnings(["nbd", "nfsd", "mei-me"], ["siderolabs/nfsd:v1", "xe"]), "");
+  assert.equal(warnings(["nfsd"], [], "container"), "");
+});
+
+Deno.test("IMAGE_RULES name the flavor or the architecture that alone has a module", () => {
+  assert.match(warnings(["btrfs"]), /it is only in the flavor hardened$/);
+  assert.match(warnings(["bcm2835_wdt"]), /it is only in the image for arm64/);
+  assert.match(warnings(["uvcvideo"]), /no image of this system has the module/);
+});
+
+Deno.test("IMAGE_RULES answer for each extension that is not provided", () => {
+  assert.match(warnings([], ["mei"]), /a part of i915 and of xe; name i915 instead/);
+  assert.match(warnings([], ["thunderbolt"]), /is in the image.*; remove this entry/);
+  assert.match(warnings([], ["iscsi"]), /no release has the extension "iscsi"; use .*iscsi-tools/);
+});

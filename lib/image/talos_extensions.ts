@@ -1,0 +1,138 @@
+/** The answer of this system to each extension of Talos 1.x. Only talosctl loads this file. */
+import { BUILT_IN_EXTENSIONS, PROVIDED_EXTENSIONS } from "./extension_names.ts";
+
+export type ExtensionAnswer =
+  /** Every node has it. `detail` says what differs from Talos. */
+  | { readonly kind: "inImage"; readonly detail?: string }
+  /** A release has it in one of these extensions. The first one is the default. */
+  | { readonly kind: "provided"; readonly by: readonly [string, ...string[]] }
+  /** No release has it. `detail` says from what the owner of a build can make it. */
+  | { readonly kind: "canBeMade"; readonly detail: string }
+  | { readonly kind: "impossible"; readonly detail: string };
+
+const ON_REQUEST = "load its module with machine.kernel.modules";
+
+const IN_IMAGE: Readonly<Record<string, string>> = {
+  "amazon-ena": "it has the driver that comes with Linux",
+  "bnx2-bnx2x": "",
+  "chelsio-drivers": "it has the drivers for T4 and later cards",
+  "glibc": "",
+  "gpio-pinctrl": "the kernel has the drivers for Intel's pins built in",
+  "intel-ice-firmware": "",
+  "joydev": ON_REQUEST,
+  "nfsrahead": 'set the read-ahead with the rule SUBSYSTEM=="bdi", ATTR{read_ahead_kb}="4096" in ' +
+    "machine.udev.rules, which also applies to disks",
+  "qlogic-firmware": "",
+  "realtek-firmware": "it has the firmware for Ethernet, and none for Wi-Fi",
+  "thunderbolt": "load thunderbolt and thunderbolt_net with machine.kernel.modules",
+  "uhid": ON_REQUEST,
+  "uinput": ON_REQUEST,
+};
+
+/** Extensions of Talos whose content is in a provided one with another name. */
+const PROVIDED_BY: Readonly<Record<string, readonly [string, ...string[]]>> = {
+  "amdgpu-firmware": ["amdgpu"],
+  "i915-ucode": ["i915"],
+  "mei": ["i915", "xe"],
+};
+
+const ofPackage = (name: string) => `from Debian's package ${name}`;
+const ofModule = (name: string) => `from the module ${name} of Debian's kernel`;
+const OF_PROGRAMS = "from the programs of its makers";
+const OR_POD = `${OF_PROGRAMS}, but it is simpler to run these in a pod with hostNetwork`;
+const RUNTIME = "with an entry in the configuration of containerd";
+
+const CAN_BE_MADE: Readonly<Record<string, string>> = {
+  "beszel-agent": OR_POD,
+  "bird2": ofPackage("bird2"),
+  "bluetooth-usb-drivers": ofModule("btusb"),
+  "btrfs": `${ofModule("btrfs")}, for pods that mount such volumes themselves`,
+  "cachefilesd": ofPackage("cachefilesd"),
+  "chelsio-firmware": `${ofPackage("firmware-misc-nonfree")}; without it, cards use their own`,
+  "cloudflared": OR_POD,
+  "crun": `${ofPackage("crun")}, ${RUNTIME}`,
+  "ctr": ofPackage("containerd"),
+  "dvb-cx23885": ofModule("cx23885"),
+  "dvb-m88ds3103": ofModule("m88ds3103"),
+  "frr": ofPackage("frr"),
+  "fuse3": `${ofPackage("fuse3")}; the image has the module fuse`,
+  "gvisor": `${OF_PROGRAMS}, ${RUNTIME}`,
+  "gvisor-debug": `${OF_PROGRAMS}, ${RUNTIME}`,
+  "hello-world-service": OF_PROGRAMS,
+  "hyperv-guest-agent": ofPackage("hyperv-daemons"),
+  "intel-hd-audio": ofModule("snd_hda_intel"),
+  "intel-npu": ofModule("intel_vpu"),
+  "lldpd": ofPackage("lldpd"),
+  "mdadm": `${ofPackage("mdadm")}, but the node does not assemble arrays when it boots`,
+  "mellanox-mstflint": `${ofPackage("mstflint")}, without its module`,
+  "msr": ofModule("msr"),
+  "multipath-tools": ofPackage("multipath-tools"),
+  "nebula": ofPackage("nebula"),
+  "netbird": OR_POD,
+  "newt": OR_POD,
+  "nfs-server": `${ofPackage("nfs-kernel-server")}, but it is simpler to run that in a pod, with ` +
+    "the extension nfsd",
+  "nfs-utils": "from Debian's packages rpcbind and nfs-common; NFSv4, and NFSv3 with nolock, " +
+    "need no extension",
+  "nvme-cli": `${ofPackage("nvme-cli")}; the image has the modules for NVMe over TCP`,
+  "openconnect": ofPackage("openconnect"),
+  "panfrost": `${ofModule("panfrost")} for arm64`,
+  "spin": `${OF_PROGRAMS}, ${RUNTIME}`,
+  "tailscale": OR_POD,
+  "trident-iscsi-tools": "from Debian's packages lsscsi, coreutils and procps",
+  "usb-audio-drivers": ofModule("snd_usb_audio"),
+  "usb-modem-drivers": ofModule("qmi_wwan"),
+  "v4l-uvc-drivers": ofModule("uvcvideo"),
+  "vc4": `${ofModule("vc4")} for arm64`,
+  "vduse": ofModule("vduse"),
+  "vmtoolsd-guest-agent": ofPackage("open-vm-tools"),
+  "wasmedge": `${OF_PROGRAMS}, ${RUNTIME}`,
+  "xen-guest-agent": OF_PROGRAMS,
+  "youki": `${OF_PROGRAMS}, ${RUNTIME}`,
+  "zerotier": OR_POD,
+};
+
+const UNSIGNED = "it needs a module that Debian has not signed";
+
+/** Patterns of names, because several of these extensions have variants. */
+const IMPOSSIBLE: readonly (readonly [RegExp, string])[] = [
+  [/^(zfs|drbd|gasket-driver|hailort.*|tenstorrent|xdma-driver)$/, UNSIGNED],
+  [/^(amneziawg|px-fuse|realtek-r8127)$/, UNSIGNED],
+  [/^(nonfree-kmod-)?nvidia(-|$)/, "it needs NVIDIA's driver, which Debian has not signed"],
+  [/^(amd-npu|qaic|rockchip-rknn)$/, "Debian's kernel does not have its driver"],
+  [/^kata-containers(-|$)/, "the boot partition has no room for its virtual machine"],
+  [/-credential-provider(-|$)/, "the kubelet cannot run credential providers"],
+  [/-snapshotter$/, "the service of an extension cannot mount filesystems"],
+  [/^metal-agent$/, "it needs the agent mode of Talos"],
+  [/^revpi-firmware$/, "there is no image for this board"],
+];
+
+/** Returns the answer for a name without `siderolabs/`, or undefined if the name is unknown. */
+export function extensionAnswer(name: string): ExtensionAnswer | undefined {
+  if (BUILT_IN_EXTENSIONS.includes(name)) return { kind: "inImage" };
+  if (PROVIDED_EXTENSIONS.includes(name)) return { kind: "provided", by: [name] };
+  if (Object.hasOwn(PROVIDED_BY, name)) return { kind: "provided", by: PROVIDED_BY[name]! };
+  if (Object.hasOwn(IN_IMAGE, name)) {
+    const detail = IN_IMAGE[name];
+    return detail ? { kind: "inImage", detail } : { kind: "inImage" };
+  }
+  if (Object.hasOwn(CAN_BE_MADE, name)) return { kind: "canBeMade", detail: CAN_BE_MADE[name]! };
+  const reason = IMPOSSIBLE.find(([pattern]) => pattern.test(name))?.[1];
+  return reason === undefined ? undefined : { kind: "impossible", detail: reason };
+}
+
+/** Returns an answer as a sentence. */
+export function answerText(name: string, answer: ExtensionAnswer): string {
+  const subject = `the extension ${name}`;
+  switch (answer.kind) {
+    case "inImage":
+      return `${subject} is in the image${answer.detail ? `: ${answer.detail}` : ""}`;
+    case "provided":
+      if (answer.by.includes(name)) return `${subject} is provided`;
+      return `${subject} is provided as a part of ${answer.by.join(" and of ")}`;
+    case "canBeMade":
+      return `${subject} is in no release; in a build of your own it can be made ${answer.detail}`;
+    case "impossible":
+      return `${subject} is impossible here: ${answer.detail}`;
+  }
+}
