@@ -53,6 +53,12 @@ export function effectiveInstaller(image: string | undefined): string {
   return !image || FORMER_IMAGES.test(image) ? IMAGES.installer : image;
 }
 
+/** Returns the installer of the release `version` in the repository of `image`. */
+export function installerOfRelease(image: string, version: string): string {
+  const tagged = image.replace(/@.*/, "");
+  return tagged.endsWith(`:${version}`) ? image : `${tagged.replace(/:[^/:]*$/, "")}:${version}`;
+}
+
 /** Returns this release's kubelet for that of Talos 1.x or of another build, else `image`. */
 export function effectiveKubelet(image: string): string {
   const version = TALOS_KUBELET_VERSIONS[TALOS_KUBELET.exec(image)?.[1] ?? ""];

@@ -1,10 +1,11 @@
 /** Three simulated control planes that upgrade, roll back and reboot behind one endpoint. */
 import { durationMs } from "@bufbuild/protobuf/wkt";
 import { Code, ConnectError, type HandlerContext } from "@connectrpc/connect";
-import { createSecrets, encodeSecrets, KUBERNETES_VERSION } from "$lib/config/mod.ts";
+import { createSecrets, encodeSecrets, KUBERNETES_VERSION, parseConfig } from "$lib/config/mod.ts";
 import type { Routes } from "$lib/grpc/mod.ts";
+import { namedExtensions } from "$lib/image/mod.ts";
 import { hoursMs, issueClientLeaf } from "$lib/pki/mod.ts";
-import { MachineStatus, UpgradeStatus } from "$lib/resources/mod.ts";
+import { ExtensionStatus, MachineStatus, UpgradeStatus } from "$lib/resources/mod.ts";
 import { APID_PORT } from "$lib/role/paths.ts";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
@@ -34,6 +35,11 @@ export class FakeNode {
   /** The `message` of its `UpgradeStatus`. */
   message = "";
   config = "";
+  readonly versions = { A: "v0.5.0", B: "v0.6.0" };
+  /** The installers that it was asked to upgrade with. */
+  readonly installers: string[] = [];
+  /** The extensions that it runs. An upgrade replaces them with those of `config`. */
+  extensions: string[] = [];
   /** Whether its other release starts. */
   canSwitch = true;
   /** False for a node of v0.4.0. */
@@ -50,7 +56,7 @@ export class FakeNode {
   constructor(readonly name: string, readonly events: string[]) {}
 
   get version(): string {
-    return this.slot === "A" ? "v0.5.0" : "v0.6.0";
+    return this.versions[this.slot];
   }
 
   /** @throws {ConnectError} while it reboots */
@@ -70,7 +76,8 @@ export class FakeNode {
     throw new ConnectError(`Cannot reboot: ${BUDGET}; use --force`, Code.FailedPrecondition);
   }
 
-  upgrade(): void {
+  upgrade(image: string): void {
+    this.installers.push(image);
     this.#noteRequest("upgrade");
     if (this.refusals <= 0) return this.#switchRelease();
     if (this.isHeld) this.#isDraining = true;
@@ -102,6 +109,9 @@ export class FakeNode {
   #switchRelease(): void {
     this.events.push(`${this.name} reboots`);
     if (this.canSwitch) this.slot = this.slot === "A" ? "B" : "A";
+    if (this.canSwitch) {
+      this.extensions = namedExtensions(parseConfig(this.config).config?.machine.install);
+    }
     this.message = this.canSwitch ? "" : "the other release does not come up";
     this.bootId++;
     this.#downCalls = BOOT_CALLS;
@@ -218,6 +228,13 @@ export class FakeReleases extends AsyncDisposableStack {
             (node) => ({ resource: { spec: { yaml: bytes(this.#resource(node, request)) } } }),
             context,
           ),
+        async *list({ type }) {
+          const names = type === ExtensionStatus.type ? endpoint.extensions : ["i915", "nfsd"];
+          for (const name of names) {
+            const yaml = bytes(JSON.stringify({ metadata: { name }, added: true }));
+            yield { resource: { metadata: { id: name }, spec: { yaml } } };
+          }
+        },
       });
       router.service(ConfigurationService, { check: () => ({ messages: [{}] }) });
       router.service(ClusterService, {
@@ -233,7 +250,11 @@ export class FakeReleases extends AsyncDisposableStack {
       router.service(MachineService, {
         etcdMemberList: () => ({ messages: [{ details }] }),
         rollback: (_, context) => reply((node) => node.rollback(), context),
-        upgrade: (_, context) => reply((node) => node.upgrade(), context),
+        upgrade: ({ image }, context) => reply((node) => node.upgrade(image), context),
+        applyConfiguration: ({ data }, context) =>
+          reply((node) => {
+            node.config = new TextDecoder().decode(data);
+          }, context),
         holdDrain: ({ duration }, context) =>
           reply((node) => ({ refusal: node.hold(durationMs(duration!)) }), context),
         async *read(_, context) {

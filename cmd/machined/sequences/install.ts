@@ -1,6 +1,7 @@
 /** The sequence that installs the first release on a disk. */
 import { type Clock, retry, systemClock } from "$lib/clock/mod.ts";
 import { effectiveInstaller, hasDiskSelector, IMAGES, isUnder } from "$lib/config/mod.ts";
+import { installerOfRelease } from "$lib/config/image_names.ts";
 import { extensionChanges, type ExtensionSelection, namedExtensions } from "$lib/image/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 import { saveConfig } from "../config/load.ts";
@@ -118,12 +119,6 @@ async function isFirstAttempt(saved: SavedConfig, slots: Slots): Promise<boolean
   if (await saved.read() !== undefined) return false;
   // A configuration that cannot be saved is the first one at each boot.
   return await slots.record().then((record) => record?.state !== "failed", () => false);
-}
-
-/** Returns the installer of the release `version` in the repository of `image`. */
-function installerOfRelease(image: string, version: string): string {
-  const tagged = image.replace(/@.*/, "");
-  return tagged.endsWith(`:${version}`) ? image : `${tagged.replace(/:[^/:]*$/, "")}:${version}`;
 }
 
 /**

@@ -31,7 +31,9 @@ export async function undoCommands(
   }
   for (const [args, steps] of Map.groupBy(done, undoArguments)) {
     if (args === undefined) continue;
-    commands.push(...command(args, steps.map(({ host }) => host), members, flags));
+    // A node that has got a release and then extensions can return only one step.
+    const hosts = new Set(steps.map(({ host }) => host));
+    commands.push(...command(args, [...hosts], members, flags));
   }
   return commands;
 }

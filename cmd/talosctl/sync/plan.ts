@@ -17,6 +17,8 @@ import { compareVersions, parseKubernetesRelease } from "$lib/version/kubernetes
 import { pathFault } from "../kubernetes/images.ts";
 import type { FolderNode, Rendered } from "../folder/mod.ts";
 import { activity, heartbeatMs } from "../rollout/state.ts";
+import { type ExtensionPlan, planExtensions } from "./extension_plan.ts";
+import type { RunningExtensions } from "./extensions.ts";
 
 export interface Request {
   /** The hosts that `--nodes-filter` selects. */
@@ -48,6 +50,7 @@ export interface NodeFacts extends NodeState {
   readonly isStaged?: boolean;
   readonly otherSecrets?: readonly string[];
   readonly release?: ReleaseSnapshot | undefined;
+  readonly extensions?: RunningExtensions;
   /** The running versions of the node's components that an upgrade of Kubernetes has to change. */
   readonly kubernetes?: readonly string[];
   /** The images that patches set to another version than `kubernetesVersion`. */
@@ -72,7 +75,7 @@ interface Details {
 
 export interface Step extends Details {
   readonly action:
-    | ("unstage" | "upgrade" | "configure")
+    | ("unstage" | "upgrade" | "configure" | "set-extensions")
     | ("add" | "bootstrap" | "upgrade-k8s" | "remove" | "evict");
   readonly host: string;
   readonly summary: string;
@@ -111,6 +114,7 @@ export function makePlan(facts: Facts, request: Request): Plan {
   };
   const upgrade = (node: NodeFacts) => upgradeSteps(node, plan);
   const configure = (node: NodeFacts) => configureSteps(node, plan);
+  const setExtensions = (node: NodeFacts) => extensionSteps(node, plan);
   const add = (isControlPlane: boolean) =>
     chosen.filter((node) => node.fingerprint && !!node.isControlPlane === isControlPlane).map((n) =>
       step("add", n, `configure the new machine at ${n.node}, with the key ${n.fingerprint}`, {
@@ -126,9 +130,10 @@ export function makePlan(facts: Facts, request: Request): Plan {
     ...removals.filter(({ action }) => action === "evict"),
     ...chosen.filter(({ isStaged }) => isStaged)
       .map((node) => step("unstage", node, "discard the change that is staged for the next boot")),
-    ...broken.flatMap((node) => [...configure(node), ...upgrade(node)]),
+    ...broken.flatMap((node) => [...configure(node), ...upgrade(node), ...setExtensions(node)]),
     ...inOrder(upgrade),
     ...inOrder(configure),
+    ...inOrder(setExtensions),
     ...add(true),
     ...bootstrapSteps(facts, request, plan),
     ...add(false),
@@ -235,7 +240,24 @@ function upgradeSteps(node: NodeFacts, plan: Plan): Step[] {
     return [];
   }
   const verb = compareVersions(to, from.split("-")[0]!) < 0 ? "downgrade" : "upgrade";
-  return [step("upgrade", node, `${verb} from ${from} to ${image}`, { reboots: true })];
+  const { upgradeWarnings: warnings = [] } = extensionPlan(node) ?? {};
+  const details = { reboots: true, ...warnings.length > 0 && { warnings } };
+  return [step("upgrade", node, `${verb} from ${from} to ${image}`, details)];
+}
+
+function extensionPlan(node: NodeFacts): ExtensionPlan | undefined {
+  const { extensions, running, wanted, release } = node;
+  if (!extensions || !running || !wanted) return undefined;
+  const facts = { extensions, running: running.config, wanted, release };
+  return planExtensions(facts, wantedRelease(node));
+}
+
+function extensionSteps(node: NodeFacts, plan: Plan): Step[] {
+  const { change, pending = [], notes = [] } = extensionPlan(node) ?? {};
+  plan.pending.push(...pending.map((line) => `${node.name} ${line}`));
+  plan.notes.push(...notes.map((line) => `${node.name} ${line}`));
+  if (!change) return [];
+  return [step("set-extensions", node, change.summary, { effects: change.effects, reboots: true })];
 }
 
 function configureSteps(node: NodeFacts, plan: Plan): Step[] {

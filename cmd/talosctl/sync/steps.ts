@@ -5,6 +5,13 @@ import { describeEdit } from "../rollout/change.ts";
 import type { Step as RolloutStep, StepWork } from "../rollout/step.ts";
 import { unstage } from "../rollout/undo.ts";
 import { configure } from "./configure.ts";
+import {
+  changeSummary,
+  extensionList,
+  installerFor,
+  readNodeExtensions,
+  wantedChanges,
+} from "./extensions.ts";
 import { add, bootstrap, evict, remove } from "./membership.ts";
 import type { NodeWork, Run } from "./nodes.ts";
 import type { Step } from "./plan.ts";
@@ -14,8 +21,9 @@ type NodeAction = Exclude<Step["action"], "upgrade-k8s">;
 
 const WORK: Readonly<Record<NodeAction, (work: NodeWork) => Promise<void>>> = {
   unstage: ({ nodes, node }) => unstage({ client: () => nodes.client(node.name) }),
-  upgrade,
+  upgrade: (work) => upgrade(work, work.node.wanted!.installer!),
   configure,
+  "set-extensions": setExtensions,
   add,
   bootstrap,
   remove,
@@ -43,6 +51,7 @@ export function rolloutStep(run: Run, { host, action, summary }: Step): RolloutS
       return { ...step, kind: "configure", edit, onUndo: () => void nodes.moved.delete(host) };
     }
     case "upgrade":
+    case "set-extensions":
       return { ...step, kind: "drain", stopsEtcd: true, undoArguments: "rollback" };
     case "remove":
       return { ...step, kind: "drain", stopsEtcd: true };
@@ -54,11 +63,26 @@ export function rolloutStep(run: Run, { host, action, summary }: Step): RolloutS
   }
 }
 
-async function upgrade({ nodes, node, wait, skipWorkloadCheck }: NodeWork): Promise<void> {
+/** Upgrades a node to the release that it runs. It then has the extensions of its configuration. */
+async function setExtensions(work: NodeWork): Promise<void> {
+  const { nodes, node, note } = work;
+  const client = () => nodes.client(node.name);
+  // After an upgrade in this run, the plan has only predicted what the node has.
+  const changes = wantedChanges(node.wanted!, await readNodeExtensions(client));
+  if (changes.unavailable.length > 0) {
+    note(`its release does not have ${extensionList(changes.unavailable)}`);
+  }
+  if (changeSummary(changes) === "") return;
+  const { version } = await readReleaseSnapshot(client());
+  await upgrade(work, installerFor(node.wanted!, version));
+}
+
+async function upgrade(work: NodeWork, image: string): Promise<void> {
+  const { nodes, node, wait, skipWorkloadCheck } = work;
   const client = () => nodes.client(node.name);
   const look = () => readReleaseSnapshot(client());
   const before = await look();
-  const request = { image: node.wanted!.installer!, preserve: true, skipWorkloadCheck };
+  const request = { image, preserve: true, skipWorkloadCheck };
   await client().unary(MachineService.method.upgrade, request, { timeoutMs: wait.timeoutMs });
   await followUpgrade(before, { ...wait, look, staged: false });
 }

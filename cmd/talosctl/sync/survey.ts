@@ -23,6 +23,7 @@ import type { Folder, FolderNode, Rendered } from "../folder/mod.ts";
 import { readConfig, refusalText } from "../nodes/machine_configs.ts";
 import { ask } from "../nodes/reports.ts";
 import { readReleaseSnapshot } from "../nodes/upgrade_wait.ts";
+import { readNodeExtensions } from "./extensions.ts";
 import type { Nodes } from "./nodes.ts";
 import type { Facts, NodeFacts, Request } from "./plan.ts";
 import { readStates } from "../rollout/state.ts";
@@ -188,17 +189,19 @@ async function compare(
       ).map(([key]) => key)
       : [];
     if (!request.selected.includes(entry.host)) return { ...facts, otherSecrets };
-    const [nextBoot, release, check] = await Promise.all([
+    const [nextBoot, release, extensions, check] = await Promise.all([
       textOfNextBoot(),
-      wanted.installer === undefined ? undefined : readReleaseSnapshot(client())
+      readReleaseSnapshot(client())
         .catch((error) => isNotFound(error) ? undefined : Promise.reject(error)),
+      readNodeExtensions(client),
       // A promoted worker is not asked to check its configuration, because that has the keys of the
       // cluster. Only `sync` sends them, after the user has seen the plan.
       isPromoted ? PROMOTION : differs && checkConfig(client(), wanted),
     ]);
     const diff = check ? nodes.folder.redactDiff(configDiff(config, wanted.config)) : "";
     const change = check ? { ...check, diff } : undefined;
-    return { ...facts, otherSecrets, release, change, isPromoted, isStaged: nextBoot !== text };
+    const isStaged = nextBoot !== text;
+    return { ...facts, otherSecrets, release, extensions, change, isPromoted, isStaged };
   } catch (error) {
     return { fault: refusalText(error) };
   }
