@@ -6,12 +6,11 @@ import { dirname } from "node:path";
 import { output } from "$ffi/testing.ts";
 import { exists, testUnless } from "$ffi/testing/skip.ts";
 import { configDiff, configuredImages, IMAGES, kubernetesImages } from "$lib/config/mod.ts";
+import { namedExtensions } from "$lib/image/mod.ts";
 import { openFolder, type RenderOptions } from "../../cmd/talosctl/folder/mod.ts";
-import { PROVIDED_EXTENSIONS } from "../../cmd/talosctl/folder/schematic.ts";
 import { sops } from "../../cmd/talosctl/folder/sops.ts";
 import { denoHost } from "../../cmd/talosctl/host.ts";
 import { CONDA_BIN, condaProgram, installCondaTools } from "../../mkimage/conda.ts";
-import { providedNames } from "../../mkimage/extensions/definition.ts";
 import { Home } from "./spec.ts";
 
 const GEN = "gen cluster demo https://192.0.2.1:6443 -o . --workers w=192.0.2.2".split(" ");
@@ -225,18 +224,73 @@ Deno.test("render and gen config warn about a module that cannot be added", asyn
   }
 });
 
-Deno.test("render says which extensions of a schematic are provided", async () => {
+function schematic(...names: string[]): string {
+  const officialExtensions = names.map((name) => `siderolabs/${name}`);
+  return JSON.stringify({ customization: { systemExtensions: { officialExtensions } } });
+}
+
+async function useSchematic(name: string): Promise<void> {
+  await Deno.writeTextFile("topf.yaml", `schematicId: "@${name}"\n`, { append: true });
+}
+
+async function extensionsOf(index: number): Promise<string[]> {
+  return namedExtensions((await render(index)).config.machine.install);
+}
+
+Deno.test("render gives two nodes different extensions from one template", async () => {
   await using home = await folderWith({
-    "schematic.yaml": "officialExtensions: [siderolabs/i915] # siderolabs/old",
-    "other.yaml.tpl": "overlay: {image: siderolabs/sbc}\n{{ if 1 }}\n- siderolabs/zfs\n{{ end }}",
+    "s.yaml.tpl": `customization:
+  extraKernelArgs: ["host={{ .Node.Host }}"]
+  systemExtensions:
+    officialExtensions:
+      - siderolabs/iscsi-tools
+      {{- if eq .Node.Role "worker" }}
+      - siderolabs/i915
+      - siderolabs/zfs
+      {{- end }}`,
+    "all/a.yaml": "machine: {install: {extraKernelArgs: [quiet]}}",
   });
-  await Deno.writeTextFile("topf.yaml", 'schematicId: "@other.yaml.tpl"\n', { append: true });
+  await useSchematic("s.yaml.tpl");
+  assert.deepEqual(await extensionsOf(0), ["iscsi-tools"]);
+  assert.deepEqual(await extensionsOf(1), ["i915", "iscsi-tools"]);
+  const { config, installer } = await render(1);
+  assert.deepEqual(config.machine.install?.extraKernelArgs, ["host=w", "quiet"]);
+  assert.equal(installer, IMAGES.installer);
   const { stderr } = await home.run(["render"]);
-  assert.deepEqual(stderr.match(/(?<=the extension )\S+ is \w+/g), [
-    "i915 is provided",
-    "zfs is missing",
+  assert.deepEqual(stderr.match(/^.* is \w+/gm), [
+    "s.yaml.tpl: the extension iscsi-tools is provided",
+    "s.yaml.tpl: the extension i915 is provided",
+    "warning: s.yaml.tpl: the extension zfs is impossible",
   ]);
-  assert.deepEqual(PROVIDED_EXTENSIONS, (await providedNames()).toSorted());
+});
+
+Deno.test("render takes a node's own schematic, and lets a patch remove an extension", async () => {
+  await using _home = await folderWith({
+    "schematic.yaml": schematic("i915", "nfsd"),
+    "w.yaml": schematic("xe"),
+    "control-plane/a.yaml": "machine: {install: {extensions: [{image: i915, $patch: delete}]}}",
+  });
+  const topf = await Deno.readTextFile("topf.yaml");
+  await write({ "topf.yaml": topf.replace(/^( *)role: worker$/m, '$&\n$1schematicId: "@w.yaml"') });
+  await useSchematic("schematic.yaml");
+  assert.deepEqual([await extensionsOf(0), await extensionsOf(1)], [["nfsd"], ["xe"]]);
+});
+
+Deno.test("render refuses a missing schematic, and a kernel argument that a patch may not have", async () => {
+  await using home = await folderWith();
+  await useSchematic("s.yaml");
+  assert.match((await home.run(["render"])).stderr, /Cannot find "s.yaml": correct schematicId/);
+  assert.equal((await home.run(["gen", "talosconfig"])).code, 0);
+  await write({ "s.yaml": "customization: {extraKernelArgs: [pti=off]}" });
+  const { code, stderr } = await home.run(["render"]);
+  assert.match(stderr, /s\.yaml: machine\.install\.extraKernelArgs\[0\].*only boots with pti=on/);
+  assert.equal(code, 1);
+});
+
+Deno.test("render says how to use a schematic.yaml that no node names", async () => {
+  await using home = await folderWith({ "schematic.yaml": schematic("i915") });
+  assert.deepEqual(await extensionsOf(0), []);
+  assert.match((await home.run(["render"])).stderr, /not used: .* schematicId: "@schematic.yaml"/);
 });
 
 Deno.test("render warns about an installer of Talos in the user's own registry", async () => {

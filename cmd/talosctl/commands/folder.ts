@@ -46,6 +46,7 @@ Examples:
     const files = selectNodes(folder, flags.nodesFilter)
       .map((node) => ({ name: node.host, ...folder.render(node) }));
     const warnings = new Set([folder, ...files].flatMap((one) => one.warnings));
+    for (const note of folder.notes) out.note(note);
     for (const warning of warnings) out.note(`warning: ${warning}`);
     const output = flags.output || join(dirname(folder.path), "output");
     if (output === "/dev/null") return files.forEach(({ name }) => out.line(`${name} is valid`));

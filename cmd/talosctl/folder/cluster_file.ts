@@ -140,9 +140,10 @@ function readNode(node: Section, cluster: Section, warnings: Set<string>): Folde
   const talosVersion = versioned.text("talosVersion", "");
   const tag = talosVersion.replace(/^v?(?=.)/, "v");
   versioned.refuse("talosVersion", tag && !parseRelease(tag) && `expected one such as ${VERSION}`);
+  const isHash = schematicId !== "" && !schematicId.startsWith("@");
   const foreign = tag.startsWith("v1.")
     ? `talosVersion ${tag} is a release of Talos, and not one of ours such as ${VERSION}`
-    : schematicId && "schematicId is for the Image Factory of Talos";
+    : isHash && 'schematicId is an ID of the Image Factory of Talos, and not "@FILE"';
   if (foreign) warnings.add(`${foreign}: the nodes keep their release`);
   return {
     host,

@@ -11,7 +11,7 @@ import type { Host } from "../host.ts";
 import type { Target } from "../client/target.ts";
 import { type ClusterFile, type FolderNode, readClusterFile } from "./cluster_file.ts";
 import { type Rendered, renderNode, type RenderOptions } from "./render.ts";
-import { schematicWarnings } from "./schematic.ts";
+import { readSchematics } from "./schematic_files.ts";
 import { hideOldValues, type PlainFile, readPlain, redactor, valuesIn } from "./sops.ts";
 import { TemplateSecrets } from "./template_secrets.ts";
 
@@ -20,6 +20,8 @@ export { type ClusterFile, type FolderNode, readClusterFile, type Rendered, type
 
 export interface Folder extends ClusterFile {
   readonly secrets: SecretsBundle;
+  /** The answers for those extensions of the schematics that need no warning. */
+  readonly notes: readonly string[];
   /**
    * Returns the configuration of a node.
    *
@@ -66,7 +68,7 @@ export async function openFolder(
   }
   const { text } = await readPlain(host, secretsPath);
   const secrets = decodeSecrets(text);
-  const warnings = [...file.warnings, ...await schematicWarnings(file)];
+  const warnings = [...file.warnings];
   const all = await readPatches(host, file, warnings);
   const hidden = [file, ...[...all.values()].flat()].flatMap((one) => one.hidden);
   const keys = [...valuesIn(text, secretsPath)]
@@ -75,12 +77,15 @@ export async function openFolder(
     env: new Map(allowEnv.map((name) => [name, host.env[name] ?? ""])),
     secrets: new TemplateSecrets(hidden),
   };
+  const schematics = await readSchematics(host, file, templates);
   const redact = growingRedactor(templates.secrets.hidden, keys);
+  warnings.push(...schematics.warnings.map(redact));
   const folder: Folder = {
     ...file,
     hidden,
     secrets,
     warnings,
+    notes: schematics.notes.map(redact),
     redact,
     redactDiff: (diff) =>
       (templates.secrets.hidden.size > 0 ? hideOldValues(redact(diff)) : redact(diff)).replace(
@@ -91,7 +96,8 @@ export async function openFolder(
     render(node, options = {}) {
       const patches = patchFolders(node).flatMap((name) => all.get(name) ?? []);
       try {
-        const rendered = renderNode({ ...file, secrets, patches, templates }, node, options);
+        const sources = { ...file, secrets, patches, templates, schematic: schematics.of(node) };
+        const rendered = renderNode(sources, node, options);
         return { ...rendered, warnings: rendered.warnings.map(redact) };
       } catch (error) {
         throw new Error(`Cannot render ${node.host}: ${redact(messageOf(error))}`);

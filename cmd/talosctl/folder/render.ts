@@ -27,6 +27,7 @@ import { messageOf } from "$lib/text/mod.ts";
 import { yamlFault, yamlValue } from "$lib/yaml_faults/mod.ts";
 import type { ClusterFile, FolderNode } from "./cluster_file.ts";
 import { foldDocuments } from "./documents.ts";
+import type { Schematic } from "./schematic.ts";
 import type { PlainFile } from "./sops.ts";
 import { renderTemplate, type TemplateContext } from "./template.ts";
 
@@ -55,6 +56,7 @@ interface Sources extends ClusterFile {
   /** The patches for this node, in the order in which they apply. */
   readonly patches: readonly PlainFile[];
   readonly templates: TemplateContext;
+  readonly schematic: Schematic | undefined;
 }
 
 type Operation = PatchOperation & { readonly file: string };
@@ -67,21 +69,18 @@ type Operation = PatchOperation & { readonly file: string };
 export function renderNode(folder: Sources, node: FolderNode, options: RenderOptions): Rendered {
   const { kubernetesVersion = folder.kubernetesVersion, images = {}, mode = "metal" } = options;
   const data = {
-    ClusterName: folder.clusterName,
-    ClusterEndpoint: folder.clusterEndpoint,
-    KubernetesVersion: folder.writtenKubernetes.replace(/\d.*/, kubernetesVersion),
-    TalosVersion: node.talosVersion,
-    SchematicID: node.schematicId,
-    Data: folder.data,
-    Node: { Host: node.host, IP: node.ip, Role: node.role, Data: node.data },
+    ...templateData(folder, node, kubernetesVersion),
+    ...folder.schematic && { SchematicID: folder.schematic.id },
   };
-  const operations = folder.patches.flatMap(({ path, text }) =>
+  const ofPatches = folder.patches.flatMap(({ path, text }) =>
     inFile(
       path,
       () => readPatch(path.endsWith(".tpl") ? renderTemplate(text, data, folder.templates) : text),
     )
       .map((operation) => ({ ...operation, file: path }))
   );
+  // The schematic comes first, so that a patch can remove one of its entries for some nodes.
+  const operations = [...schematicOperations(folder.schematic), ...ofPatches];
   const installImage = node.installer ?? options.installImage;
   const generated = generateConfig(node.role === "worker" ? "join" : "controlplane", {
     clusterName: folder.clusterName,
@@ -125,6 +124,29 @@ export function renderNode(folder: Sources, node: FolderNode, options: RenderOpt
     warnings: [...notes, ...warnings.map((warning) => placed(warning).message)],
     installer: image && !isOfTalos(image) ? image : undefined,
   };
+}
+
+/** Returns the values that the templates of a node can use. */
+export function templateData(
+  folder: ClusterFile,
+  node: FolderNode,
+  kubernetesVersion = folder.kubernetesVersion,
+): Record<string, unknown> {
+  return {
+    ClusterName: folder.clusterName,
+    ClusterEndpoint: folder.clusterEndpoint,
+    KubernetesVersion: folder.writtenKubernetes.replace(/\d.*/, kubernetesVersion),
+    TalosVersion: node.talosVersion,
+    SchematicID: node.schematicId,
+    Data: folder.data,
+    Node: { Host: node.host, IP: node.ip, Role: node.role, Data: node.data },
+  };
+}
+
+function schematicOperations(schematic: Schematic | undefined): Operation[] {
+  if (!schematic || Object.keys(schematic.install).length === 0) return [];
+  const value = { machine: { install: schematic.install } };
+  return [{ op: "merge", path: "", value, file: schematic.path }];
 }
 
 function isOfTalos(installer: string): boolean {

@@ -1,42 +1,122 @@
-/** Compares the schematics for Talos's Image Factory in a folder with our extensions. */
-import { dirname, isAbsolute, join } from "node:path";
-import { readIfPresent } from "$lib/files/mod.ts";
-import type { ClusterFile } from "./cluster_file.ts";
+/** Turns a schematic for the Image Factory of Talos into settings of `machine.install`. */
+import { createHash } from "node:crypto";
+import { parseDocument } from "yaml";
+import { didYouMean } from "$lib/cli/mod.ts";
+import { isMapping } from "$lib/config/mod.ts";
+import { extensionName, PROVIDED_EXTENSIONS } from "$lib/image/mod.ts";
+import { answerText, extensionAnswer } from "$lib/image/talos_extensions.ts";
+import { yamlValue } from "$lib/yaml_faults/mod.ts";
 
-/** The extensions in mkimage/extensions. */
-export const PROVIDED_EXTENSIONS: readonly string[] = [
-  "amd-ucode",
-  "amdgpu",
-  "i915",
-  "intel-ucode",
-  "iscsi-tools",
-  "nvme-rdma",
-  "qemu-guest-agent",
-  "util-linux-tools",
-];
+export interface Schematic {
+  readonly path: string;
+  /** A hash of the content. It has the form of an ID of the Image Factory, but another value. */
+  readonly id: string;
+  /** The fields that it adds to `machine.install`. */
+  readonly install: {
+    readonly extensions?: readonly { readonly image: string }[];
+    readonly extraKernelArgs?: readonly string[];
+  };
+  /** The answers for the parts that nodes do not get. */
+  readonly warnings: readonly string[];
+  /** The answers for the extensions that nodes get, or have anyway. */
+  readonly notes: readonly string[];
+}
 
-/** Returns warnings about `schematic.yaml`, and about the files in `schematicId: "@FILE"`. */
-export async function schematicWarnings({ path, nodes }: ClusterFile): Promise<string[]> {
-  const named = nodes.flatMap(({ schematicId }) => /^@(.+)/.exec(schematicId)?.[1] ?? []);
-  const files = ["schematic.yaml", ...named].map((name) =>
-    isAbsolute(name) ? name : join(dirname(path), name)
-  );
-  const warnings: string[] = [];
-  for (const file of new Set(files)) {
-    const text = await readIfPresent(file) ?? "";
-    warnings.push(...extensionNames(text).map((name) => `${file}: ${availability(name)}`));
+/** The parts that are not used, with what replaces them. */
+const UNUSED: Readonly<Record<string, string>> = {
+  "overlay": "the installer recognizes a Raspberry Pi 4, and boards with U-Boot in their flash " +
+    "memory; no other board starts, and the options of an overlay have no replacement",
+  "customization.bootloader": "each disk gets systemd-boot for UEFI, and GRUB for a BIOS",
+  "customization.embeddedMachineConfiguration": "move these documents to a patch in all/",
+  "customization.meta": "set the network with a patch, or before that with the kernel argument ip=",
+  "customization.secureboot": "Secure Boot needs a build with keys of your own",
+};
+
+/** The places of the keys that are used. A wrong indentation moves them. */
+const PLACES: Readonly<Record<string, string>> = {
+  extraKernelArgs: "customization",
+  systemExtensions: "customization",
+  officialExtensions: "customization.systemExtensions",
+};
+
+/** @throws {Error} if the text is no schematic, or has a name that looks mistyped */
+export function parseSchematic(path: string, text: string): Schematic {
+  const value = yamlValue(parseDocument(text, { logLevel: "silent", merge: true }), text);
+  const top = readSection(value, "", ["customization"]);
+  const custom = readSection(top.fields.customization, "customization.", [
+    "extraKernelArgs",
+    "systemExtensions",
+  ]);
+  const place = "customization.systemExtensions.";
+  const system = readSection(custom.fields.systemExtensions, place, ["officialExtensions"]);
+  const extraKernelArgs = readList(custom.fields.extraKernelArgs, "customization.extraKernelArgs");
+  const listed = readList(system.fields.officialExtensions, `${place}officialExtensions`);
+  const { selected, warnings, notes } = selectExtensions(listed.map(extensionName));
+  const inFile = (line: string) => `${path}: ${line}`;
+  return {
+    path,
+    id: createHash("sha256").update(JSON.stringify(value ?? {})).digest("hex"),
+    install: {
+      ...selected.length > 0 && { extensions: selected.map((image) => ({ image })) },
+      ...extraKernelArgs.length > 0 && { extraKernelArgs },
+    },
+    warnings: [...top.warnings, ...custom.warnings, ...system.warnings, ...warnings].map(inFile),
+    notes: notes.map(inFile),
+  };
+}
+
+/** Returns the fields of a mapping, and a warning for each key that is not in `used`. */
+function readSection(value: unknown, place: string, used: readonly string[]) {
+  const fields = value ?? {};
+  if (!isMapping(fields)) {
+    throw new Error(`${place.slice(0, -1) || "the file"}: expected keys with values`);
   }
-  return warnings;
+  const warnings: string[] = [];
+  for (const [key, item] of Object.entries(fields)) {
+    // Keys that start with `x-` or a dot hold YAML anchors.
+    if (used.includes(key) || /^(x-|\.)/.test(key)) continue;
+    // To ignore a mistyped key would remove all extensions from the nodes.
+    const similar = didYouMean(key, used);
+    if (similar) throw new Error(`unknown key ${place}${key}${similar}`);
+    if (Object.hasOwn(PLACES, key)) throw new Error(`${place}${key} belongs in ${PLACES[key]}`);
+    if (isEmpty(item)) continue;
+    const answer = Object.hasOwn(UNUSED, place + key) ? UNUSED[place + key] : "this key is unknown";
+    warnings.push(`${place}${key} is not used: ${answer}`);
+  }
+  return { fields, warnings };
 }
 
-/** Searches the text instead of parsing it, because a schematic can be a template. */
-function extensionNames(text: string): string[] {
-  // The key `image` names the overlay of a board.
-  const lists = text.replace(/#.*|\bimage:\s*\S+/g, "");
-  return [...new Set(lists.match(/(?<=\bsiderolabs\/)[\w.-]+/g))];
+function isEmpty(value: unknown): boolean {
+  return value === "" || typeof value === "object" && Object.keys(value ?? {}).length === 0;
 }
 
-function availability(name: string): string {
-  if (!PROVIDED_EXTENSIONS.includes(name)) return `the extension ${name} is missing in this system`;
-  return `the extension ${name} is provided; add it with "deno task image --extension ${name}"`;
+function readList(value: unknown, place: string): string[] {
+  const items = value ?? [];
+  if (Array.isArray(items) && items.every((item) => typeof item === "string")) return items;
+  throw new Error(`${place}: expected a list of strings`);
+}
+
+/** Returns the provided extensions that these names of Talos need, and an answer for each name. */
+function selectExtensions(names: readonly string[]) {
+  const selected = new Set<string>();
+  const warnings: string[] = [];
+  const notes: string[] = [];
+  for (const name of new Set(names)) {
+    const answer = extensionAnswer(name);
+    if (!answer) {
+      const similar = didYouMean(name, PROVIDED_EXTENSIONS);
+      if (similar) throw new Error(`unknown extension "${name}"${similar}`);
+      warnings.push(
+        `the extension ${name} is unknown, and in no release; in a build of your own it can be ` +
+          "made if it needs only programs, and modules of Debian's kernel",
+      );
+      continue;
+    }
+    if (answer.kind === "provided") {
+      selected.add(answer.by.find((other) => names.includes(other)) ?? answer.by[0]);
+    }
+    const isMet = answer.kind === "provided" || answer.kind === "inImage";
+    (isMet ? notes : warnings).push(answerText(name, answer));
+  }
+  return { selected: [...selected].sort(), warnings, notes };
 }

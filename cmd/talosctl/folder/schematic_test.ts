@@ -1,0 +1,52 @@
+import assert from "node:assert/strict";
+import { parseSchematic } from "./schematic.ts";
+
+function withExtensions(...names: string[]) {
+  const officialExtensions = names.map((name) => `siderolabs/${name}`);
+  const customization = { systemExtensions: { officialExtensions } };
+  return parseSchematic("s.yaml", JSON.stringify({ customization }));
+}
+
+Deno.test("parseSchematic() selects only provided extensions, and answers for each name", () => {
+  const { install, notes, warnings } = withExtensions(
+    ...["thunderbolt", "intel-ucode", "iscsi-tools", "nvme-cli", "drbd", "brand-new"],
+  );
+  assert.deepEqual(install, { extensions: [{ image: "iscsi-tools" }] });
+  assert.deepEqual(notes.map((line) => /\S+ is (in the image|provided)/.exec(line)?.[0]), [
+    "thunderbolt is in the image",
+    "intel-ucode is in the image",
+    "iscsi-tools is provided",
+  ]);
+  assert.match(warnings.join("\n"), /nvme-cli .* can be made.*\n.*drbd is impossible.*\n.*unknown/);
+});
+
+Deno.test("parseSchematic() takes mei from i915, unless the schematic has xe", () => {
+  assert.deepEqual(withExtensions("mei").install.extensions, [{ image: "i915" }]);
+  assert.deepEqual(withExtensions("mei", "xe").install.extensions, [{ image: "xe" }]);
+});
+
+Deno.test("parseSchematic() warns about each part that it does not use", () => {
+  const { warnings } = parseSchematic(
+    "s.yaml",
+    "overlay: {name: rock64}\ncustomization: {meta: [{key: 10}], secureboot: {}, future: 1}",
+  );
+  assert.deepEqual(warnings.map((line) => /\S+(?= is not used: \w)/.exec(line)?.[0]), [
+    "overlay",
+    "customization.meta",
+    "customization.future",
+  ]);
+});
+
+Deno.test("parseSchematic() refuses typing mistakes, which would remove extensions", () => {
+  assert.throws(() => withExtensions("iscsi-tool"), /did you mean "iscsi-tools"/);
+  for (
+    const [text, error] of [
+      ["customization: {systemExtentions: {}}", /did you mean "systemExtensions"/],
+      ["customization: {systemExtensions: [siderolabs/i915]}", /expected keys with values/],
+      ["customization: {extraKernelArgs: quiet}", /extraKernelArgs: expected a list/],
+      ["customization: {officialExtensions: [siderolabs/i915]}", /belongs in/],
+    ] as const
+  ) {
+    assert.throws(() => parseSchematic("s.yaml", text), error);
+  }
+});
