@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { tempDir } from "$lib/files/mod.ts";
+import { PROVIDED_EXTENSIONS } from "$lib/image/mod.ts";
 import { readLock } from "../lock.ts";
 import { ROOT } from "../paths.ts";
 import { parseExtension, providedNames, readExtensions } from "./definition.ts";
@@ -9,12 +10,13 @@ Deno.test("the provided extensions are valid, locked and documented", async () =
   const { debian } = await readLock();
   const page = await Deno.readTextFile(join(ROOT, "docs/extensions.md"));
   const extensions = await readExtensions(await providedNames());
-  assert.equal(extensions.length, 8);
+  assert.deepEqual(extensions.map(({ name }) => name), PROVIDED_EXTENSIONS);
   for (const { name, packages } of extensions) {
     assert.deepEqual(packages.filter((one) => !debian[one]), [], name);
     assert.ok(page.includes(`| \`${name}\` `), name);
   }
-  const [service] = parseExtension("example.yaml", /```yaml\n([^`]+)/.exec(page)![1]!).services;
+  const example = /# node-exporter\.yaml\n([^`]+)/.exec(page)![1]!;
+  const [service] = parseExtension("example.yaml", example).services;
   assert.ok(service!.uid > 60_000 && service!.uid < 65_534);
   assert.deepEqual([service!.capabilities, service!.writes, service!.memoryMib], [[], [], 128]);
 });
