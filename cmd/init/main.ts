@@ -17,9 +17,10 @@ import { KernelCmdline, panicSeconds } from "$lib/cmdline/mod.ts";
 import { ownLayout, roleCommand } from "$lib/role/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { armWatchdog, loadEarlyModules, log, openConsole } from "./kernel.ts";
+import { mountLayers, saveReport } from "./layers.ts";
 import { mountPseudo, openImage, switchRoot } from "./rootfs.ts";
 
-/** Mount point of the new root until the switch. */
+/** Mount point of the root filesystem until the switch. */
 const NEW_ROOT = "/root";
 
 /** Minutes until the next attempt when no release starts, because the cause may be temporary. */
@@ -47,7 +48,9 @@ export async function main(): Promise<void> {
     const manifest = await openImage({ cmdline, target: NEW_ROOT });
     log(`image ${manifest.version}, root hash ${manifest.verity.rootHash}`);
     const { path, args, env } = roleCommand("machined", [], ownLayout());
-    switchRoot(NEW_ROOT, path);
+    const { root, report } = await mountLayers(manifest, NEW_ROOT);
+    switchRoot(root, path);
+    saveReport(report);
     execve(path, [path, ...args], env);
   } catch (error) {
     await stopBoot(error, cmdline);

@@ -26,6 +26,7 @@ import type { Machine, Parts } from "./machine.ts";
 import {
   configSource,
   controllerSource,
+  extensionSource,
   readerController,
   serviceSource,
   sourcesController,
@@ -152,6 +153,7 @@ export function nodeControllers(machine: Machine, parts: Parts): Controller[] {
       serviceSource(services),
       controllerSource(runtime.controllers, parts.progress),
       configSource(config),
+      extensionSource(machine),
       stageSource(parts.stage, identity),
     ]),
     readerController({ log, onRoots: (found) => parts.rootCauses.set(found) }),

@@ -106,6 +106,7 @@ const ADDED = [
   ...["", ".rx", ".tx", ".rx-mini", ".rx-jumbo", ".rx-buf-len", ".cqe-size", ".tx-push"]
     .concat(".rx-push", ".tx-push-buf-len", ".tcp-data-split")
     .map((end) => `machine.network.ethernet.<name>.rings${end}`),
+  ...["", "[].image"].map((end) => `machine.install.extensions${end}`),
   "machine.pods",
   "machine.watchdogTimeout",
   "machine.extensionServices",

@@ -126,7 +126,6 @@ export const UNSUPPORTED_FIELDS: Readonly<Record<string, Fields>> = {
   },
   WireguardPeer: { presharedKey: lacking("not supported") },
   InstallConfig: {
-    extensions: lacking("not supported, build the image with --extension"),
     legacyBIOSSupport: fixedAt(false, "not needed for a BIOS; the boot flag of the MBR is not set"),
   },
   TimeConfig: { bootTimeout: BOOT_TIMEOUT },

@@ -19,6 +19,7 @@ import { hostNames } from "../identity/names.ts";
 import { ownKube } from "../kubernetes/node/node.ts";
 import { kubeletWarnings, versionFault } from "../kubernetes/version_guard.ts";
 import type { Machine } from "../machine.ts";
+import { unknownExtensionFault } from "../release/extensions.ts";
 import { configurationFault, hostInstallFaults } from "../release/installer.ts";
 import { ConfigJudge } from "../trial/judge.ts";
 import { podImpact } from "../trial/pod_needs.ts";
@@ -91,6 +92,7 @@ async function machineFault(machine: Machine, next: MachineConfig, fresh: boolea
   const { addresses } = hostNames(running);
   const checks = [
     () => platformFault(platform, next),
+    () => unknownExtensionFault(next, running, machine.host.extensions),
     () => workerFault(next, machine, addresses),
     () => endpointPortFault(next, running, addresses),
     () => platform.has.disks ? storageFault(machine, next, fresh) : undefined,
