@@ -121,24 +121,27 @@ export function isKeptForOthers(
 
 /**
  * Whether a port still has to answer. It does not if the user has changed or exempted it meanwhile,
- * if its pods are elsewhere now, or if the node is gone or has given up the address.
+ * or if its pods are elsewhere now.
  */
-export function isStillRequired(
-  target: PortTarget,
-  ports: readonly PublishedPort[],
-  states: readonly NodeState[],
-): boolean {
+export function isStillRequired(target: PortTarget, ports: readonly PublishedPort[]): boolean {
   const was = target.port;
   const now = ports.find(({ kind, owner, protocol, port }) =>
     kind === was.kind && owner === was.owner && protocol === was.protocol && port === was.port
   );
-  if (now?.revision !== was.revision || !isServedOn(now, target.node)) return false;
-  return hasAddress(states, target.host, target.address);
+  return now?.revision === was.revision && isServedOn(now, target.node);
 }
 
-export function hasAddress(states: readonly NodeState[], host: string, address: string): boolean {
-  const state = states.find(({ name }) => name === host);
-  return state?.answer?.addresses.includes(address) ?? false;
+/** Whether a node is gone, or has given up an address that it had before the run. */
+export function hasLeft(
+  { before, now }: { readonly before: readonly NodeState[]; readonly now: readonly NodeState[] },
+  host: string,
+  address: string,
+): boolean {
+  const addressesIn = (states: readonly NodeState[]) =>
+    states.find(({ name }) => name === host)?.answer?.addresses;
+  const current = addressesIn(now);
+  if (!current) return true;
+  return !current.includes(address) && !!addressesIn(before)?.includes(address);
 }
 
 /** Returns the place of a port for a message, such as `10.0.0.5:30080 (worker-1)`. */

@@ -122,6 +122,9 @@ export class FakeReleases extends AsyncDisposableStack {
   listsNodes = true;
   /** Returns the answer to `Workloads`, or throws its error. */
   workloads: () => object = () => ({});
+  /** The published ports, and whether they answer at the address of a node. */
+  ports: object[] = [];
+  isOpen = (_address: string) => true;
 
   private constructor(readonly home: Home) {
     super();
@@ -212,6 +215,13 @@ export class FakeReleases extends AsyncDisposableStack {
     return (router) => {
       router.service(InspectService, {
         problems: (_, context) => reply((node) => this.#problems(node), context),
+        connect: ({ targets }, context) =>
+          reply((node) => {
+            const attempts = targets.map(({ address }) => (
+              { connected: this.isOpen(address), source: node.address }
+            ));
+            return { attempts };
+          }, context),
       });
       router.service(ResourceService, {
         get: (request, context) =>
@@ -228,6 +238,7 @@ export class FakeReleases extends AsyncDisposableStack {
           return { messages: [{ holder }] };
         },
         workloads: () => ({ messages: [this.workloads()] }),
+        ports: () => ({ messages: [{ ports: this.ports }] }),
       });
       const details = this.nodes.map(({ name, address }, at) => (
         { id: BigInt(at + 1), hostname: name, peerUrls: [`https://${address}:2380`] }

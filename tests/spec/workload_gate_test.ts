@@ -58,6 +58,18 @@ Deno.test("a run names each object that a control plane has left out, and goes o
   assert.match(stderr, /^warning: not fully checked: “Deployment evil\/big: too large”$/m);
 });
 
+Deno.test("a run is not done if a node port no longer answers at its end", async () => {
+  await using cluster = await FakeReleases.start();
+  const { address } = cluster.nodes[1]!;
+  const web = { owner: "Service shop/web", namespace: "shop", protocol: "tcp", port: 30080 };
+  cluster.ports = [{ ...web, ready: true }];
+  cluster.isOpen = (target) => target !== address || cluster.events.length === 0;
+  const { code, stderr } = await cluster.run(UPGRADE);
+  assert.equal(code, 1, stderr);
+  assert.ok(stderr.includes(`\nService shop/web no longer answers at ${address}:30080\n`), stderr);
+  assert.match(stderr, /^Stopped: /m);
+});
+
 const AGENT = { kind: "DaemonSet", namespace: "infra", name: "agent", wanted: 3, ready: 3 };
 const BROKEN_AGENT = { ...AGENT, ready: 2, failing: [{ name: "agent-x", reason: "no file" }] };
 const LISTED = /^Not working now .*\n {2}DaemonSet infra\/agent has 2 of 3 .*“no file”\n/m;

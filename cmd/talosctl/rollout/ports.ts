@@ -5,7 +5,7 @@ import {
   type ChangedNodes,
   chooseTargets,
   type FirewallChange,
-  hasAddress,
+  hasLeft,
   isClosedByRun,
   isKeptForOthers,
   isStillRequired,
@@ -50,6 +50,8 @@ const MAX_SOURCES = 3;
 
 export class PortCheck {
   #required: readonly OpenPort[] = [];
+  /** The nodes before the run. */
+  #states: readonly NodeState[] = [];
   /** Whether the run can restart API servers, and give add-ons other settings. */
   #changesCluster = false;
   /** The last known revisions of the DaemonSets in kube-system, if the run can change them. */
@@ -85,6 +87,7 @@ export class PortCheck {
     const closed = open.filter((port) => isClosedByRun(port, changed));
     if (closed.length > 0) throw closedPortsError(closed);
 
+    this.#states = states;
     this.#required = open.filter((port) => !isKeptForOthers(port, port.source, changed));
     this.#changesCluster = plan.isBroad || fields.some((field) => field.startsWith("cluster."));
     if (this.#required.length === 0 || !this.#changesCluster) return;
@@ -163,15 +166,17 @@ export class PortCheck {
     }));
     const silent = results.flat();
     if (silent.length === 0) return [];
-    const [list, states] = await Promise.all([
+    const [list, now] = await Promise.all([
       this.#readPorts().catch(() => undefined),
       this.currentStates(),
     ]);
     // Without the list, nothing shows that the user has changed a port.
     const published = list?.ports ?? silent.map(({ port }) => port);
-    return silent.filter((port) => isStillRequired(port, published, states))
+    const states = { before: this.#states, now };
+    return silent.filter((port) => isStillRequired(port, published))
+      .filter(({ host, address }) => !hasLeft(states, host, address))
       // A firewall may not admit the new address of the node that connects.
-      .filter(({ from, source }) => hasAddress(states, from, source));
+      .filter(({ from, source }) => !hasLeft(states, from, source));
   }
 
   /** Lets a node connect to the targets. Returns undefined, after a note, if it cannot. */

@@ -134,6 +134,8 @@ const EXCUSES: Readonly<Record<string, (cluster: TestCluster) => void>> = {
   "is open only on another node now": (cluster) =>
     cluster.ports = [testPort({ local: true, nodes: ["w3"] })],
   "is on a node that has left": (cluster) => cluster.states = ["c1", "w3"].map(stateOf),
+  "is at an address that its node has given up": (cluster) =>
+    cluster.states = [stateOf("c1"), { ...stateOf("w9"), name: "w2" }],
 };
 
 for (const [title, change] of Object.entries(EXCUSES)) {
