@@ -14,6 +14,9 @@ export interface Run {
   readonly stderr: string;
 }
 
+/** A run repeats a line after eight silent seconds, so that depends on the load of this host. */
+const REPEATED_LINE = /^.* \[(\d+[hms])+\]\n$/;
+
 /** Home and working directory of a talosctl user. */
 export class Home implements AsyncDisposable {
   readonly #before = Deno.cwd();
@@ -36,7 +39,7 @@ export class Home implements AsyncDisposable {
     const decoder = new TextDecoder();
     const output: Output = {
       out: (data) => void (run.stdout += typeof data === "string" ? data : decoder.decode(data)),
-      err: (text) => void (run.stderr += text),
+      err: (text) => void (run.stderr += REPEATED_LINE.test(text) ? "" : text),
     };
     const host = { ...denoHost({ HOME: this.path, ...env }, output), ...overrides };
     return { code: await execute(talosctl(output, host), args, output), ...run };
