@@ -19,14 +19,20 @@ export class ClusterLock implements AsyncDisposable {
   #timer: ReturnType<typeof setInterval> | undefined;
   /** The index of the control plane that has answered last. It is asked first the next time. */
   #first = 0;
+  #renewal: Promise<unknown> | undefined;
 
   /** @param name is unique, and is shown to others while they wait */
-  constructor(readonly name: string, readonly controlPlanes: () => readonly LockCall[]) {}
+  constructor(
+    readonly name: string,
+    readonly controlPlanes: () => readonly LockCall[],
+    readonly renewMs: number = RENEW_MS,
+  ) {}
 
   /** Takes the lock if it is free. Returns its holder, or undefined if no control plane answers. */
   async take(): Promise<string | undefined> {
     const holder = await this.#call(false);
-    if (holder === this.name) this.#timer ??= setInterval(() => this.#call(false), RENEW_MS);
+    const renew = () => void (this.#renewal = this.#call(false));
+    if (holder === this.name) this.#timer ??= setInterval(renew, this.renewMs);
     return holder;
   }
 
@@ -35,6 +41,8 @@ export class ClusterLock implements AsyncDisposable {
     if (this.#timer === undefined) return;
     clearInterval(this.#timer);
     this.#timer = undefined;
+    // A renewal that arrived after the release would take the lock again.
+    await this.#renewal;
     await this.#call(true);
   }
 
