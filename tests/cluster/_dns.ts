@@ -1,6 +1,6 @@
 /** Finds out where the pods of CoreDNS run, which move when a second node is Ready. */
 import assert from "node:assert/strict";
-import { type Pod, podReady } from "$lib/kube/mod.ts";
+import { isOver, type Pod, podReady } from "$lib/kube/mod.ts";
 import { type ContainerCluster, eventually } from "./containers.ts";
 
 export const DNS_PODS = ["-n", "kube-system", "pods", "-l", "k8s-app=kube-dns"];
@@ -15,7 +15,7 @@ export async function dnsNodes({ kubectl }: ContainerCluster): Promise<string[]>
 export function untilDnsIsSpread(cluster: ContainerCluster): Promise<void> {
   return eventually(async () => {
     const { items }: { items: Pod[] } = await cluster.kubectl.get(...DNS_PODS);
-    const running = items.filter(({ status }) => status?.phase === "Running");
+    const running = items.filter((pod) => !isOver(pod));
     assert.deepEqual(running.map(podReady), [true, true]);
     assert.notEqual(running[0]?.spec?.nodeName, running[1]?.spec?.nodeName);
   }, 120_000);

@@ -93,6 +93,7 @@ containerTest(
     const { cluster, operator } = shop;
     await crowdDns(FIRST);
     await cluster.kill(FIRST);
+    await eventually(async () => assert.deepEqual(await dnsNodes(cluster), []));
     await cluster.kubectl.print(["uncordon", "test-master-1", SECOND]);
     const text = await operator.expect(0, "etcd", "recover", "--force", "--yes");
     assert.match(
