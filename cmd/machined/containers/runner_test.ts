@@ -11,6 +11,7 @@ import {
 import { LogStore, ServiceManager } from "$lib/service/mod.ts";
 import { containersOf } from "./inventory.ts";
 import { outputPipes } from "./containers.ts";
+import { PodRegistries } from "./pod_registries.ts";
 import { writeRegistryHosts } from "./registries.ts";
 import { containerdSkipReason, programImage, serveImage, TestContainerd } from "./testing.ts";
 
@@ -254,6 +255,29 @@ testWithContainerd(
       await pull(secret);
     } finally {
       await registry.close();
+    }
+  },
+);
+
+testWithContainerd(
+  "containerd follows the links of PodRegistries to a peer, except for a reserved registry",
+  async ({ rig, containerd }) => {
+    const peer = serveImage(await programImage(rig.directory));
+    const links = `${rig.directory}/links`;
+    const pull = (registry: string) => {
+      const source = { hostsDirectory: links, architecture: "amd64" } as const;
+      return pullImage(containerd, `${registry}/program:v1`, source, AbortSignal.timeout(60_000));
+    };
+    try {
+      await rig.mirror("_default", peer.port);
+      // Nothing listens on these ports, so only the peer has the image.
+      await rig.mirror("127.0.0.1_9_", peer.port);
+      const directories = { node: `${rig.directory}/node`, addons: rig.hosts, links };
+      new PodRegistries(directories).configure([], ["127.0.0.1:9"]);
+      await pull("127.0.0.1:7");
+      await assert.rejects(pull("127.0.0.1:9"), /connection refused/);
+    } finally {
+      await peer.close();
     }
   },
 );
