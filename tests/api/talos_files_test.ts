@@ -17,6 +17,7 @@ import { secretKeyFault } from "../../cmd/machined/api/config_faults.ts";
 import { secretsFault } from "../../cmd/machined/config/refusals.ts";
 import { rootKubernetes } from "../../cmd/machined/kubernetes/secrets/root_secrets.ts";
 import { encryptionConfig } from "../../cmd/machined/kubernetes/secrets/secret_files.ts";
+import { Home } from "../spec/spec.ts";
 import { installClient, PROGRAM } from "./talos_client.ts";
 
 rootTest("talosctl 1.12: a node accepts the files of gen config, and keeps their key", async () => {
@@ -47,6 +48,29 @@ rootTest("talosctl 1.12: a node accepts the files of gen config, and keeps their
     assert.match(secretKeyFault(cluster, { ...cluster, [name]: "other" }) ?? "", new RegExp(name));
   }
 }, await installClient());
+
+rootTest(
+  "talosctl 1.12: a folder with its secrets.yaml has the keys of its gen config",
+  async () => {
+    await using home = await Home.make();
+    const talos = (line: string) => output("unshare", ["--net", PROGRAM, ...line.split(" ")]);
+    const cluster = "test https://10.0.0.1:6443 --with-secrets secrets.yaml";
+    await talos("gen secrets -o secrets.yaml");
+    await talos(`gen config ${cluster}`);
+    for (
+      const line of [`gen cluster ${cluster} --control-planes cp=10.0.0.1`, "render --folder test"]
+    ) {
+      const { code, stderr } = await home.run(line.split(" "));
+      assert.equal(code, 0, stderr);
+    }
+    const read = async (path: string) => parseConfig(await Deno.readFile(path)).config!;
+    const theirs = await read("controlplane.yaml");
+    const ours = await read("test/output/cp.yaml");
+    assert.deepEqual(secretsOf(ours), secretsOf(theirs));
+    assert.equal(encryptionConfig(rootKubernetes(ours)), encryptionConfig(rootKubernetes(theirs)));
+  },
+  await installClient(),
+);
 
 rootTest("talosctl 1.12: the page of settings knows all fields of its reference", async () => {
   await using folder = await tempDir();
