@@ -59,6 +59,17 @@ export function planExtensions(
   };
 }
 
+/** Returns the extensions and kernel arguments of a new machine, whose step shows no difference. */
+export function installEffects(config: MachineConfig | undefined): string[] {
+  const install = config?.machine.install;
+  const names = namedExtensions(install);
+  const args = install?.extraKernelArgs ?? [];
+  return [
+    ...names.length > 0 ? [`extensions: ${names.join(", ")}`] : [],
+    ...args.length > 0 ? [`kernel arguments: ${args.join(" ")}`] : [],
+  ];
+}
+
 /** Warns about the extensions that the node runs, and that the new release may lack. */
 function upgradeWarnings(
   now: RunningExtensions,

@@ -17,7 +17,7 @@ import { compareVersions, parseKubernetesRelease } from "$lib/version/kubernetes
 import { pathFault } from "../kubernetes/images.ts";
 import type { FolderNode, Rendered } from "../folder/mod.ts";
 import { activity, heartbeatMs } from "../rollout/state.ts";
-import { type ExtensionPlan, planExtensions } from "./extension_plan.ts";
+import { type ExtensionPlan, installEffects, planExtensions } from "./extension_plan.ts";
 import type { RunningExtensions } from "./extensions.ts";
 
 export interface Request {
@@ -119,6 +119,7 @@ export function makePlan(facts: Facts, request: Request): Plan {
     chosen.filter((node) => node.fingerprint && !!node.isControlPlane === isControlPlane).map((n) =>
       step("add", n, `configure the new machine at ${n.node}, with the key ${n.fingerprint}`, {
         warnings: n.wanted?.warnings ?? [],
+        effects: installEffects(n.wanted?.config),
       })
     );
   for (const node of staying) checkNode(node, facts, request, plan);
