@@ -1,6 +1,6 @@
 /**
- * Tests that the configuration selects signed extensions, and that a damaged one never runs. All
- * tests use one machine. It has Secure Boot, unless TEST_FIRMWARE names a firmware.
+ * Tests that the configuration selects signed extensions, and a damaged one never runs. All tests
+ * use one machine. It has Secure Boot, unless TEST_FIRMWARE names a firmware.
  */
 // @size long
 import assert from "node:assert/strict";

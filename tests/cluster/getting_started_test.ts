@@ -70,7 +70,7 @@ step("commands that read show the values of the cluster", async () => {
       ["get timestatus", "true"],
       ["get volumestatus", "^NODE"],
       ["get diagnostics", "^NODE[^\\n]*\\n$"],
-      ["get extensions", "^NODE[^\\n]*\\n$"],
+      ["get extensions", "qemu-guest-agent"],
       ["get rd", "members\\.cluster\\.talos\\.dev"],
     ] as const
   ) {
