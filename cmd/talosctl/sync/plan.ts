@@ -16,7 +16,7 @@ import type { ReleaseSnapshot } from "$lib/upgrade/mod.ts";
 import { compareVersions } from "$lib/version/kubernetes.ts";
 import type { FolderNode, Rendered } from "../folder/mod.ts";
 import { activity, heartbeatMs } from "../rollout/state.ts";
-import { type ExtensionPlan, planExtensions } from "./extension_plan.ts";
+import { type ExtensionPlan, installEffects, planExtensions } from "./extension_plan.ts";
 import type { RunningExtensions } from "./extensions.ts";
 import { planKubernetes } from "./kubernetes_plan.ts";
 
@@ -127,6 +127,7 @@ export function makePlan(facts: Facts, request: Request): Plan {
     chosen.filter((node) => node.fingerprint && !!node.isControlPlane === isControlPlane).map((n) =>
       step("add", n, `configure the new machine at ${n.node}, with the key ${n.fingerprint}`, {
         warnings: n.wanted?.warnings ?? [],
+        effects: installEffects(n.wanted?.config),
       })
     );
   const foreign = checkSecrets(staying, request, plan);
