@@ -9,7 +9,8 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { KUBERNETES_VERSION } from "$lib/config/mod.ts";
-import { tempDir } from "$lib/files/mod.ts";
+import { exclusively } from "$lib/files/host_cache.ts";
+import { exists, tempDir } from "$lib/files/mod.ts";
 import type { GoComponent } from "../../mkimage/components/catalog.ts";
 import { kubernetesFolder } from "../../mkimage/components/kubernetes_module.ts";
 import { buildArguments, goEnvironment } from "../../mkimage/components/recipe.ts";
@@ -19,6 +20,7 @@ import { findGo, run } from "../../mkimage/tools.ts";
 
 export const LOCAL_PATH = "github.com/rancher/local-path-provisioner";
 export const METRICS_SERVER = "sigs.k8s.io/metrics-server";
+export const SPEGEL = "github.com/spegel-org/spegel";
 
 /** The add-ons, and those of their dependencies that Kubernetes does not have. */
 const MODULES: Readonly<Record<string, readonly [version: string, sum: string]>> = {
@@ -43,6 +45,9 @@ const MODULES: Readonly<Record<string, readonly [version: string, sum: string]>>
   "github.com/gogo/protobuf": ["v1.3.2", "h1:Ov1cvc58UF3b5XjBnZv7+opcTcQFZebYjWzi34vdm4Q="],
 };
 
+/** Spegel shares few packages with Kubernetes, so it is built with its own requirements. */
+const SPEGEL_RELEASE = ["v0.8.1", "h1:rnunFHGNCCotBu7P8LouyIBws+Zdbrvfdqx+yaA6O9A="] as const;
+
 const FOLDER = kubernetesFolder(KUBERNETES_VERSION);
 
 const ADDONS: GoComponent = {
@@ -61,7 +66,7 @@ async function go(args: readonly string[], cwd: string): Promise<string> {
 
 /** Returns the directory with the sources of a module, which include its manifests. */
 export async function moduleSources(module: string): Promise<string> {
-  const [version, sum] = MODULES[module]!;
+  const [version, sum] = module === SPEGEL ? SPEGEL_RELEASE : MODULES[module]!;
   const found = JSON.parse(await go(["mod", "download", "-json", `${module}@${version}`], "/"));
   assert.equal(found.Sum, sum, module);
   return found.Dir;
@@ -88,4 +93,20 @@ export async function compiledAddons(): Promise<string> {
   return directory;
 }
 
-if (import.meta.main) await compiledAddons();
+/** Returns the path of the program `spegel`. */
+export async function compiledSpegel(): Promise<string> {
+  const program = join(CACHE, "addons", `spegel-${SPEGEL_RELEASE[0]}`);
+  await exclusively(join(CACHE, "locks", "spegel"), async () => {
+    if (await exists(program)) return;
+    const output = ["-o", `${program}.new`, "."];
+    const sources = await moduleSources(SPEGEL);
+    await go(["build", ...buildArguments(ADDONS, KUBERNETES_VERSION), ...output], sources);
+    await Deno.rename(`${program}.new`, program);
+  }, () => {});
+  return program;
+}
+
+if (import.meta.main) {
+  await compiledAddons();
+  await compiledSpegel();
+}
