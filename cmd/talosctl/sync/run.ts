@@ -200,8 +200,9 @@ async function runSteps(
   const runStep = async (step: Step) => {
     const { host, action } = step;
     try {
-      if (changesKubernetes(step)) await runKubernetesStep(run, step);
-      else await rollout.step(steps.get(step)!);
+      if (changesKubernetes(step)) {
+        await rollout.heartbeat.during(host, () => runKubernetesStep(run, step));
+      } else await rollout.step(steps.get(step)!);
       // The nodes of a new cluster have problems until all steps are done.
       if (action === "add" && facts.runsEtcd) await awaitNew(run, host, true);
       progress.set(host, RESULTS[action], true);
