@@ -71,8 +71,8 @@ export interface ContainerClusterOptions {
   readonly images?: readonly string[];
   /** Images of this project to serve. */
   readonly built?: readonly BuiltImage[];
-  /** Returns a second name under which an image is served. */
-  readonly alias?: (name: string) => string;
+  /** Returns further names under which an image is served. */
+  readonly alias?: (name: string) => string | readonly string[];
   /** Additional flags of `cluster create`. */
   readonly flags?: readonly string[];
 }

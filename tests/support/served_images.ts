@@ -45,8 +45,8 @@ export async function imagesSkipReason(): Promise<string | undefined> {
 
 /**
  * Serves images until it is disposed: those that every cluster needs, those with one of the `more`
- * strings in their names, and the `built` images of this project. `alias` gives an image a second
- * name.
+ * strings in their names, and the `built` images of this project. `alias` gives an image further
+ * names.
  *
  * Official images are pulled, and images that no registry has are compiled. The registry is a
  * separate process that shares the data directory of the local development registry, so images are
@@ -56,7 +56,7 @@ export async function serveClusterImages(
   directory: string,
   more: readonly string[] = [],
   built: readonly BuiltImage[] = [],
-  alias: (name: string) => string = (name) => name,
+  alias: (name: string) => string | readonly string[] = (name) => name,
 ): Promise<ServedImages> {
   const data = join(REGISTRY, "data");
   await Deno.mkdir(data, { recursive: true, mode: 0o700 });
@@ -73,8 +73,10 @@ export async function serveClusterImages(
     ...more.length > 0 ? await otherImages(more, options) : [],
     ...built,
   ];
-  const renamed = images.filter(({ name }) => alias(name) !== name)
-    .map((image) => ({ ...image, name: alias(image.name) }));
+  const renamed = images.flatMap((image) =>
+    [alias(image.name)].flat().filter((name) => name !== image.name)
+      .map((name) => ({ ...image, name }))
+  );
   const registry = await serveBuilt([...images, ...renamed], say, directory);
   return {
     registry,

@@ -128,11 +128,11 @@ export class RealControlPlane implements AsyncDisposable {
     };
   }
 
-  /** Calls `work` while the API server is stopped. */
-  async withoutApi(work: () => Promise<void>): Promise<void> {
+  /** Calls `work` while the API server is stopped. It then starts with these further flags. */
+  async withoutApi(work: () => Promise<void>, flags: Flags = {}): Promise<void> {
     await this.#end("kube-apiserver");
     await work();
-    this.#runApiServer();
+    this.#runApiServer(flags);
     await this.#untilReady();
   }
 
@@ -157,7 +157,7 @@ export class RealControlPlane implements AsyncDisposable {
     await process?.status;
   }
 
-  #runApiServer(): void {
+  #runApiServer(flags: Flags = {}): void {
     this.run("kube-apiserver", {
       ...apiServerFlags({
         ...this.configs["kube-apiserver"],
@@ -167,6 +167,7 @@ export class RealControlPlane implements AsyncDisposable {
       "audit-log-path": `${this.etcd.directory}/audit.log`,
       "bind-address": "127.0.0.1",
       "secure-port": String(this.sources.localPort),
+      ...flags,
     });
   }
 
