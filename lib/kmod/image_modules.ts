@@ -29,47 +29,49 @@ i2c_i801 i2c_piix4 i2c_smbus i40e i6300esb i8042 iTCO_vendor_support iTCO_wdt ia
 ifb igb igbvf igc inet_diag input_core input_leds intel_agp intel_gtt intel_pmc_bxt
 intel_rapl_common intel_rapl_msr ionic iosf_mbi iova ip6_gre ip6_tables ip6_tunnel ip6_udp_tunnel
 ip6t_REJECT ip6t_rpfilter ip6table_filter ip6table_mangle ip6table_nat ip6table_raw ip_gre ip_set
-ip_set_bitmap_port ip_set_hash_ip ip_set_hash_ipport ip_set_hash_ipportip ip_set_hash_ipportnet
-ip_set_hash_net ip_set_hash_netport ip_set_list_set ip_tables ip_tunnel ip_vs ip_vs_dh ip_vs_lblc
-ip_vs_lblcr ip_vs_lc ip_vs_mh ip_vs_nq ip_vs_rr ip_vs_sed ip_vs_sh ip_vs_wlc ip_vs_wrr ip_vti ipip
-ipmi_devintf ipmi_msghandler ipmi_si ipmi_ssif ipmi_watchdog ipt_REJECT ipt_rpfilter iptable_filter
-iptable_mangle iptable_nat iptable_raw ipv6 ipvlan irqbypass isci iscsi_tcp isofs ixgbe ixgbevf jbd2
-jitterentropy_rng jme joydev k10temp kdf_sp800108 kpp kvm kvm_amd kvm_intel lan743x lan78xx
-led_class libaes libahci libata libceph libchacha libchacha20poly1305 libcrc32c libcryptoutils
-libcurve25519_generic libeth libfc libfcoe libie libiscsi libiscsi_tcp libphy libps2 libsas libsha1
-libsha256 linear_ranges llc lockd lpfc lxt lz4_decompress lzo lzo_compress lzo_decompress lzo_rle
-mac_hid macsec macvlan macvtap mana marvell marvell10g mbcache md5 md_mod mdio mdio_devres mdio_i2c
-megaraid megaraid_sas mfd_core microchip microchip_t1 mii mip6 mlx4_core mlx4_en mlx5_core mlxfw
-mmc_block mmc_core mousedev mpi mpi3mr mpls_gso mpt3sas mptbase mptsas mptscsih mptspi mq_deadline
-mrp mscc mtd mvsas mvumi n_null national nbd ne2k_pci net_failover netfs netkit netlink_diag
-nf_conncount nf_conntrack nf_conntrack_netlink nf_defrag_ipv4 nf_defrag_ipv6 nf_dup_ipv4
-nf_dup_netdev nf_flow_table nf_log_syslog nf_nat nf_reject_ipv4 nf_reject_ipv6 nf_socket_ipv4
-nf_socket_ipv6 nf_synproxy_core nf_tables nf_tproxy_ipv4 nf_tproxy_ipv6 nfnetlink nfnetlink_log nfs
-nfs_acl nfsv3 nfsv4 nft_chain_nat nft_compat nft_connlimit nft_ct nft_dup_ipv4 nft_fib nft_fib_inet
-nft_fib_ipv4 nft_fib_ipv6 nft_flow_offload nft_fwd_netdev nft_hash nft_limit nft_log nft_masq
-nft_nat nft_numgen nft_queue nft_quota nft_redir nft_reject nft_reject_inet nft_reject_ipv4
-nft_reject_ipv6 nft_socket nft_synproxy nft_tproxy nft_tunnel nft_xfrm nls_ascii nls_base nls_cp437
-nls_iso8859_1 nls_ucs2_utils nls_utf8 nsh nvme nvme_auth nvme_core nvme_fabrics nvme_fc nvme_keyring
-nvme_tcp nvmet nvmet_fc ohci_hcd ohci_pci oid_registry openvswitch overlay pci_hyperv
-pci_hyperv_intf pcnet32 pcs_xpcs phylink pinctrl_broxton pinctrl_cannonlake pinctrl_cedarfork
-pinctrl_cherryview pinctrl_denverton pinctrl_geminilake pinctrl_icelake pinctrl_intel
-pinctrl_lewisburg pinctrl_sunrisepoint pinctrl_tigerlake pkcs7_message pl2303 pm80xx poly1305_x86_64
-pps_core processor psample pstore ptp ptp_kvm public_key pvpanic pvpanic_pci pwm_crc qcom_phy_lib
-qed qede qemu_fw_cfg qla2xxx qlcnic qsemi r8152 r8153_ecm r8169 raid0 raid1 raid10 raid_class
-rational rbd realtek regmap_i2c regmap_mmio rng rng_core rockchip rsa_generic rtc_cmos rtsx_pci
-rtsx_pci_sdmmc sata_mv sata_nv sata_sil sata_sil24 sata_via sch_cake sch_fq sch_fq_codel sch_htb
-sch_ingress sch_netem sch_tbf scsi_common scsi_dh_alua scsi_dh_emc scsi_dh_hp_sw scsi_dh_rdac
+ip_set_bitmap_ip ip_set_bitmap_port ip_set_hash_ip ip_set_hash_ipport ip_set_hash_ipportip
+ip_set_hash_ipportnet ip_set_hash_mac ip_set_hash_net ip_set_hash_netiface ip_set_hash_netnet
+ip_set_hash_netport ip_set_hash_netportnet ip_set_list_set ip_tables ip_tunnel ip_vs ip_vs_dh
+ip_vs_lblc ip_vs_lblcr ip_vs_lc ip_vs_mh ip_vs_nq ip_vs_rr ip_vs_sed ip_vs_sh ip_vs_wlc ip_vs_wrr
+ip_vti ipip ipmi_devintf ipmi_msghandler ipmi_si ipmi_ssif ipmi_watchdog ipt_REJECT ipt_rpfilter
+iptable_filter iptable_mangle iptable_nat iptable_raw ipv6 ipvlan irqbypass isci iscsi_tcp isofs
+ixgbe ixgbevf jbd2 jitterentropy_rng jme joydev k10temp kdf_sp800108 kpp kvm kvm_amd kvm_intel
+lan743x lan78xx led_class libaes libahci libata libceph libchacha libchacha20poly1305 libcrc32c
+libcryptoutils libcurve25519_generic libeth libfc libfcoe libie libiscsi libiscsi_tcp libphy libps2
+libsas libsha1 libsha256 linear_ranges llc lockd lpfc lxt lz4_decompress lzo lzo_compress
+lzo_decompress lzo_rle mac_hid macsec macvlan macvtap mana marvell marvell10g mbcache md5 md_mod
+mdio mdio_devres mdio_i2c megaraid megaraid_sas mfd_core microchip microchip_t1 mii mip6 mlx4_core
+mlx4_en mlx5_core mlxfw mmc_block mmc_core mousedev mpi mpi3mr mpls_gso mpt3sas mptbase mptsas
+mptscsih mptspi mq_deadline mrp mscc mtd mvsas mvumi n_null national nbd ne2k_pci net_failover netfs
+netkit netlink_diag nf_conncount nf_conntrack nf_conntrack_netlink nf_defrag_ipv4 nf_defrag_ipv6
+nf_dup_ipv4 nf_dup_netdev nf_flow_table nf_flow_table_inet nf_log_syslog nf_nat nf_reject_ipv4
+nf_reject_ipv6 nf_socket_ipv4 nf_socket_ipv6 nf_synproxy_core nf_tables nf_tproxy_ipv4
+nf_tproxy_ipv6 nfnetlink nfnetlink_cttimeout nfnetlink_log nfnetlink_queue nfs nfs_acl nfsv3 nfsv4
+nft_chain_nat nft_compat nft_connlimit nft_ct nft_dup_ipv4 nft_fib nft_fib_inet nft_fib_ipv4
+nft_fib_ipv6 nft_flow_offload nft_fwd_netdev nft_hash nft_limit nft_log nft_masq nft_nat nft_numgen
+nft_queue nft_quota nft_redir nft_reject nft_reject_inet nft_reject_ipv4 nft_reject_ipv6 nft_socket
+nft_synproxy nft_tproxy nft_tunnel nft_xfrm nls_ascii nls_base nls_cp437 nls_iso8859_1
+nls_ucs2_utils nls_utf8 nsh nvme nvme_auth nvme_core nvme_fabrics nvme_fc nvme_keyring nvme_tcp
+nvmet nvmet_fc ohci_hcd ohci_pci oid_registry openvswitch overlay pci_hyperv pci_hyperv_intf pcnet32
+pcs_xpcs phylink pinctrl_broxton pinctrl_cannonlake pinctrl_cedarfork pinctrl_cherryview
+pinctrl_denverton pinctrl_geminilake pinctrl_icelake pinctrl_intel pinctrl_lewisburg
+pinctrl_sunrisepoint pinctrl_tigerlake pkcs7_message pl2303 pm80xx poly1305_x86_64 pps_core
+processor psample pstore ptp ptp_kvm public_key pvpanic pvpanic_pci pwm_crc qcom_phy_lib qed qede
+qemu_fw_cfg qla2xxx qlcnic qsemi r8152 r8153_ecm r8169 raid0 raid1 raid10 raid_class rational rbd
+realtek regmap_i2c regmap_mmio rng rng_core rockchip rsa_generic rtc_cmos rtsx_pci rtsx_pci_sdmmc
+sata_mv sata_nv sata_sil sata_sil24 sata_via sch_cake sch_fq sch_fq_codel sch_htb sch_ingress
+sch_netem sch_prio sch_sfq sch_tbf scsi_common scsi_dh_alua scsi_dh_emc scsi_dh_hp_sw scsi_dh_rdac
 scsi_mod scsi_transport_fc scsi_transport_iscsi scsi_transport_sas scsi_transport_spi sctp sd_mod
 sdhci sdhci_acpi sdhci_pci selftests seqiv serdev serial_base serial_mctrl_gpio serio ses sfc
 sfc_siena sfp sha1_generic sha256_generic sha256_ssse3 sha3_generic sha512_generic sha512_ssse3 sig
 simplefb sis_agp sit skge sky2 smartpqi smsc75xx smsc95xx snic softdog sp5100_tco spidev sr_mod
 ste10Xp stmmac stmmac_platform stp sunrpc sym53c8xx syscopyarea sysfillrect sysimgblt tap tcp_bbr
 tcp_cubic tcp_diag tcp_sigpool tehuti teranetics tg3 thermal thunderbolt thunderbolt_net tls tpm
-tpm_crb tpm_tis tpm_tis_core tulip tun tunnel4 tunnel6 uPD60620 uas ucs2_string udf udp_diag
-udp_tunnel ufshcd_core ufshcd_pci uhci_hcd uhid uinput unix_diag usb_common usb_storage usbcore
-usbhid usbnet usbserial utf8data vesafb veth vfat vfio vfio_iommu_type1 vfio_pci vfio_pci_core
-vgacon vhost vhost_iotlb vhost_net vhost_vsock via_agp via_rhine video_common virt_dma virtio
-virtio_balloon virtio_blk virtio_console virtio_mem virtio_mmio virtio_net virtio_pci
+tpm_crb tpm_tis tpm_tis_core ts_bm ts_kmp tulip tun tunnel4 tunnel6 uPD60620 uas ucs2_string udf
+udp_diag udp_tunnel ufshcd_core ufshcd_pci uhci_hcd uhid uinput unix_diag usb_common usb_storage
+usbcore usbhid usbnet usbserial utf8data vesafb veth vfat vfio vfio_iommu_type1 vfio_pci
+vfio_pci_core vgacon vhost vhost_iotlb vhost_net vhost_vsock via_agp via_rhine video_common virt_dma
+virtio virtio_balloon virtio_blk virtio_console virtio_mem virtio_mmio virtio_net virtio_pci
 virtio_pci_legacy_dev virtio_pci_modern_dev virtio_ring virtio_rng virtio_scsi virtiofs vitesse
 vivaldi_fmap vmd vmgenid vmw_balloon vmw_pvscsi vmw_vmci vmw_vsock_virtio_transport
 vmw_vsock_virtio_transport_common vmw_vsock_vmci_transport vmxnet3 vrf vsock vxlan watchdog wdat_wdt
@@ -190,13 +192,11 @@ algif_skcipher async_memcpy async_pq async_raid6_recov async_tx async_xor auth_r
 battery bfq blake2b_generic blocklayoutdriver btrfs cdc_subset cls_cgroup configs cpufreq_ondemand
 dm_cache dm_cache_smq dm_integrity dm_raid dm_verity dw_dmac_core efivarfs erofs fan fou6
 fwnode_mdio ghes_edac hpwdt hv_sock hyperv_keyboard intel_cstate intel_uncore ip6t_ipv6header
-ip_set_bitmap_ip ip_set_hash_mac ip_set_hash_netiface ip_set_hash_netnet ip_set_hash_netportnet
 kyber_iosched libcurve25519 libpoly1305 loop lpc_ich msdos net1080 netconsole nf_conntrack_ftp
-nf_conntrack_irc nf_conntrack_sip nf_flow_table_inet nf_nat_ftp nf_nat_irc nf_nat_sip
-nfnetlink_cttimeout nfnetlink_queue nfs_layout_flexfiles nfs_layout_nfsv41_files nfsd nft_dup_netdev
-p8022 psnap ptp_vmw quota_tree quota_v2 raid456 raid6_pq rapl rpcsec_gss_krb5 sch_prio sch_sfq
-sctp_diag serport sev_guest sg squashfs ts_bm ts_fsm ts_kmp tsm via_rng virtio_input vport_geneve
-vport_gre vport_vxlan vsock_diag vsock_loopback x86_pkg_temp_thermal xen_evtchn xen_gntalloc
-xen_gntdev xen_privcmd xenfs xor xt_TRACE xxhash_generic zaurus zram
+nf_conntrack_irc nf_conntrack_sip nf_nat_ftp nf_nat_irc nf_nat_sip nfs_layout_flexfiles
+nfs_layout_nfsv41_files nfsd nft_dup_netdev p8022 psnap ptp_vmw quota_tree quota_v2 raid456 raid6_pq
+rapl rpcsec_gss_krb5 sctp_diag serport sev_guest sg squashfs ts_fsm tsm via_rng virtio_input
+vport_geneve vport_gre vport_vxlan vsock_diag vsock_loopback x86_pkg_temp_thermal xen_evtchn
+xen_gntalloc xen_gntdev xen_privcmd xenfs xor xt_TRACE xxhash_generic zaurus zram
 `,
 };
