@@ -11,7 +11,7 @@ import { hasQuorum } from "$lib/diagnosis/mod.ts";
 import type { KubeClient } from "$lib/kube/mod.ts";
 import type { ClusterLock } from "$lib/rollout/mod.ts";
 import type { NodeState } from "$lib/rollout/state.ts";
-import { formatDuration, logChanges, withoutQuotation } from "$lib/text/mod.ts";
+import { formatDuration, logChanges } from "$lib/text/mod.ts";
 import { failureOf, NodesError } from "../client/errors.ts";
 import { isDrainRefusal } from "../client/node_texts.ts";
 import { refusalText } from "../nodes/machine_configs.ts";
@@ -20,33 +20,25 @@ import type { WaitLimit } from "../nodes/watch.ts";
 import { isPlacement } from "./change.ts";
 import { callFault, ClusterCalls } from "./cluster.ts";
 import { DrainWait } from "./drain_wait.ts";
+import { Ending, type EndingOptions } from "./ending.ts";
 import type { Pace } from "./flags.ts";
 import { Gate } from "./gate.ts";
-import { Heartbeat, type RunOutput } from "./heartbeat.ts";
+import { Heartbeat } from "./heartbeat.ts";
 import { ManifestUndo } from "./manifests.ts";
 import type { RunIntent } from "./measure.ts";
 import { Overlap } from "./overlap.ts";
 import { PortCheck } from "./ports.ts";
-import { nodeCause, resultLines, type RunResult, type StepState } from "./result.ts";
-import { type Intent, type KeptChange } from "./spread.ts";
+import { nodeCause, resultLines, type RunResult } from "./result.ts";
+import type { Intent } from "./spread.ts";
 import { type Member, readStates, RETURN_MS, turnFault } from "./state.ts";
-import {
-  changedFields,
-  changesApiServer,
-  disruptsPods,
-  drainsNode,
-  hasNothingToUndo,
-  type Step,
-  stopsEtcd,
-  undoArguments,
-} from "./step.ts";
-import { foreignProblem, REPORT_MS } from "./symptoms.ts";
-import { findEdit, lossAfterUndo, putBack, unstage } from "./undo.ts";
-import { restoreCommand, undoCommands } from "./undo_commands.ts";
+import { changedFields, changesApiServer, drainsNode, type Step, stopsEtcd } from "./step.ts";
+import { StepStates } from "./step_states.ts";
+import { REPORT_MS } from "./symptoms.ts";
+import { findEdit } from "./undo.ts";
 
 type Say = WaitOptions["say"];
 
-export interface RolloutOptions extends Partial<Pace>, RunOutput {
+export interface RolloutOptions extends Partial<Pace>, EndingOptions {
   /** The time limit for each wait. */
   readonly timeoutMs: number;
   readonly signal: AbortSignal;
@@ -55,10 +47,6 @@ export interface RolloutOptions extends Partial<Pace>, RunOutput {
   readonly force?: boolean | undefined;
   /** Whether the user keeps the change whatever it does. The run then only stops. */
   readonly neverUndoes?: boolean | undefined;
-  /** How to continue a stopped run, if its command must not be repeated for the same nodes. */
-  readonly resumeAdvice?: string;
-  /** The flags that select the cluster, for the commands that the run prints. */
-  readonly flags?: readonly string[];
   /** Connects to Kubernetes, for the undo of manifests. */
   readonly kubernetes?: () => Promise<KubeClient>;
 }
@@ -85,8 +73,8 @@ export class Rollout implements AsyncDisposable {
   readonly #manifests: ManifestUndo;
   readonly #lock: ClusterLock;
   readonly #warn: Say;
-  /** The steps in their order. Those that were announced but not started come last. */
-  readonly #steps = new Map<Step, StepState>();
+  readonly #steps = new StepStates();
+  readonly #ending: Ending;
 
   constructor(readonly members: () => readonly Member[], options: RolloutOptions) {
     const { timeoutMs, signal, skipWorkloadCheck } = options;
@@ -107,6 +95,17 @@ export class Rollout implements AsyncDisposable {
     this.#manifests = new ManifestUndo({ ...this.wait, members, kubernetes: options.kubernetes });
     this.#lock = this.cluster.lock();
     this.#warn = logChanges(note);
+    this.#ending = new Ending({
+      members,
+      steps: this.#steps,
+      gate: this.#gate,
+      manifests: this.#manifests,
+      wait: this.wait,
+      options: this.options,
+      warn: this.#warn,
+      awaitQuorum: (step, say) => this.#awaitQuorum(step, say),
+      verifyAll: () => this.#verifyAll(0),
+    });
   }
 
   /**
@@ -136,7 +135,7 @@ export class Rollout implements AsyncDisposable {
     work: () => Promise<string>,
   ): Promise<RunResult> {
     const intent: Intent = new Map([...plan.edits].map(([host, { fields }]) => [host, fields]));
-    for (const step of plan.steps) this.#steps.set(step, "notStarted");
+    for (const step of plan.steps) this.#steps.announce(step);
     try {
       this.heartbeat.begin("checking what works before the first change");
       await this.#gate.measure(plan, plan.states);
@@ -145,21 +144,25 @@ export class Rollout implements AsyncDisposable {
       await this.#ports.measure(plan, this.#gate.baseline.states);
       this.heartbeat.begin("waiting for the cluster");
       const summary = await work();
-      if (this.#started().length > 0) await this.#verifyAll(this.#overlap.inEffectMs);
-      return this.#result("done", summary, "");
+      if (this.#steps.started.length > 0) await this.#verifyAll(this.#overlap.inEffectMs);
+      return this.#ending.result("done", summary, "");
     } catch (error) {
       const cause = error instanceof NodesError ? error.message : refusalText(error);
       // An interrupt of the undo must not hide why the run has failed.
       const interruption = this.wait.signal.aborted ? "Interrupted." : `${cause}\nInterrupted.`;
       try {
-        return await this.#recover(error, cause, intent);
+        const mayUndo = !(error instanceof StopError) && !this.options.neverUndoes;
+        return await this.#ending.afterFailure(cause, intent, mayUndo);
       } catch (failure) {
         if (!this.wait.signal.aborted) {
-          return await this.#stopped("the undo has failed", `${cause}\n${refusalText(failure)}`);
+          return await this.#ending.stopped(
+            "the undo has failed",
+            `${cause}\n${refusalText(failure)}`,
+          );
         }
         const { resumeAdvice = "run the command again to continue" } = this.options;
-        if (this.#started().length > 0) await this.#gate.findBrokenAfterInterrupt();
-        const result = this.#result("stopped", resumeAdvice, interruption);
+        if (this.#steps.started.length > 0) await this.#gate.findBrokenAfterInterrupt();
+        const result = this.#ending.result("stopped", resumeAdvice, interruption);
         for (const line of resultLines(result)) this.options.note(line);
         throw this.wait.signal.reason;
       }
@@ -179,13 +182,13 @@ export class Rollout implements AsyncDisposable {
     const { host } = step;
     const drains = drainsNode(step);
     const say = (line: string) => this.options.progress(host, line);
-    if (!this.#steps.has(step)) this.#steps.set(step, "notStarted");
+    this.#steps.announce(step);
     this.#gate.onChange();
     await this.#awaitTurn(step, say).catch((error) => {
       throw new StopError(nodeCause(host, refusalText(error)));
     });
     try {
-      this.#markStarted(step);
+      this.#steps.start(step);
       const work = () => this.#manifests.follow(step, () => this.#runUntilDrained(step, say));
       const member = this.#member(host);
       if (drains && member) {
@@ -200,7 +203,7 @@ export class Rollout implements AsyncDisposable {
       );
       const endsPods = drains || setsTaints;
       const notBeforeMs = endsPods && this.hasWorkloads ? performance.now() + REPORT_MS : 0;
-      const scope = { hosts: [host], isDisruptive: this.#isDisruptive() };
+      const scope = { hosts: [host], isDisruptive: this.#steps.isDisruptive };
       // The first changed API server already shows whether the others would refuse pods.
       const triesPods = !!member?.isControlPlane && changesApiServer(step);
       if (triesPods) this.cluster.prefer(host);
@@ -235,7 +238,7 @@ export class Rollout implements AsyncDisposable {
 
   async #awaitTurn(step: Step, say: Say): Promise<void> {
     const { pauseMs = 0, waitFor = [], signal } = this.options;
-    if (pauseMs > 0 && this.#started().length > 0) {
+    if (pauseMs > 0 && this.#steps.started.length > 0) {
       say(`pausing for ${formatDuration(pauseMs)}`);
       await systemClock.sleep(pauseMs, signal);
     }
@@ -278,8 +281,8 @@ export class Rollout implements AsyncDisposable {
    */
   async #runUntilDrained(step: Step, say: Say): Promise<void> {
     const { timeoutMs, signal } = this.wait;
-    const isLast = () => [...this.#steps].every(([one, state]) => one === step || state === "done");
-    const onTrial = (watchesPods: boolean) => this.#overlap.onTrial(step, watchesPods, isLast());
+    const onTrial = (watchesPods: boolean) =>
+      this.#overlap.onTrial(step, watchesPods, this.#steps.isLast(step));
     let isRefused = false;
     await retry(async () => {
       try {
@@ -310,13 +313,13 @@ export class Rollout implements AsyncDisposable {
 
   /** The check at the end of a run or of its undo. Only now do all nodes have the same settings. */
   async #verifyAll(changedMs: number): Promise<void> {
-    const started = this.#started();
+    const started = this.#steps.started;
     const movesPods = started.flatMap(changedFields).some(isPlacement);
     // The pods of DaemonSets follow a label within a second or two.
     const delayMs = Math.max(this.#gate.probeDelayMs, movesPods ? 1_000 : 0);
     const hosts = started.filter(({ kind }) => kind !== "membership").map(({ host }) => host);
     if (hosts.length === 0) return;
-    const scope = { hosts, isDisruptive: this.#isDisruptive() };
+    const scope = { hosts, isDisruptive: this.#steps.isDisruptive };
     this.heartbeat.begin("checking the cluster");
     if (this.#gate.probeDelayMs > 0) this.options.note("checking the cluster");
     await this.#gate.verify(scope, this.options.note, {
@@ -340,132 +343,12 @@ export class Rollout implements AsyncDisposable {
       `${regression.text}\nThis has begun after ${hosts} got a change of ${fields}. If ` +
       "that change is not the cause, add --force.";
     const summary = "an earlier run may have broken the cluster, so nothing was changed";
-    const commands = regression.suspects.flatMap((change) => this.#restoreCommand(change));
-    return this.#result("stopped", summary, cause, commands);
-  }
-
-  /** Decides after a failure whether to undo the run, and does so. */
-  async #recover(error: unknown, cause: string, intent: Intent): Promise<RunResult> {
-    this.wait.signal.throwIfAborted();
-    const started = this.#started();
-    if (started.length === 0) return this.#result("stopped", "nothing was changed", cause);
-    if (error instanceof StopError || this.options.neverUndoes) {
-      const { resumeAdvice = "the nodes that are done keep the change" } = this.options;
-      return await this.#stopped(resumeAdvice, cause);
-    }
-    const states = await readStates(this.members());
-    const touched = started.map(({ host }) => host);
-    const foreign = foreignProblem(this.#gate.baseline.states, states, touched);
-    if (foreign) {
-      const summary = `nothing was undone, because ${foreign.nodes.join(", ")} has a problem of ` +
-        `its own [${foreign.code}]; repair that, and run the command again`;
-      return await this.#stopped(summary, cause);
-    }
-    await this.#manifests.beforeUndo();
-    for (const step of started.toReversed()) {
-      const obstacle = await this.#undo(step, cause);
-      if (obstacle !== undefined) return await this.#stopped(`not undone: ${obstacle}`, cause);
-    }
-    return await this.#finishUndo(cause, intent);
-  }
-
-  /** Removes the objects of manifests, and checks the cluster once all nodes are put back. */
-  async #finishUndo(failureCause: string, intent: Intent): Promise<RunResult> {
-    const left = await this.#manifests.undo();
-    const cause = [failureCause, ...left.lines].join("\n");
-    const restored = "the nodes have their configurations from before the run";
-    try {
-      await this.#verifyAll(0);
-      const loss = await lossAfterUndo(this.#started());
-      if (loss) return this.#result("stopped", `${restored}, but ${loss}`, cause, left.commands);
-    } catch (failure) {
-      this.wait.signal.throwIfAborted();
-      const earlier = await this.#gate.earlierChanges(intent);
-      const commands = earlier.flatMap((change) => this.#restoreCommand(change));
-      commands.push(...left.commands);
-      const summary = `${restored}, but the cluster does not work as before; see "talosctl why"`;
-      return this.#result("stopped", summary, `${cause}\n${refusalText(failure)}`, commands);
-    }
-    if (left.needsUser) {
-      const summary = `${restored}, but objects of the new manifests are left`;
-      return this.#result("stopped", summary, cause, left.commands);
-    }
-    return this.#result("undone", "the nodes are as before the run, and the cluster works", cause);
-  }
-
-  /** Reverts one step. Returns why that is not possible, or undefined. */
-  async #undo(step: Step, cause: string): Promise<string | undefined> {
-    const { host, action } = step;
-    const member = this.#member(host);
-    const hasFailed = this.#steps.get(step) === "failed";
-    if (hasNothingToUndo(step)) return undefined;
-    // A node itself rolls back a release that has failed its trial.
-    if (hasFailed && undoArguments(step) !== undefined) return undefined;
-    if (step.kind !== "configure" || !member) return `a run does not undo "${action}"`;
-    const { edit, onUndo, untilUndone } = step;
-    this.#gate.onChange();
-    const editState = await findEdit(member, edit);
-    if (editState === "replaced") return `another client has changed ${host} meanwhile`;
-    if (editState === "staged") await unstage(member);
-    // The node has rolled the change back by itself.
-    if (editState === "nowhere") await untilUndone?.();
-    if (editState === "running") {
-      if (edit.permanent !== undefined) return edit.permanent;
-      const say = (line: string) => this.options.progress(host, line);
-      this.#warn(`undoing the run: ${withoutQuotation(cause)}`);
-      await this.#awaitQuorum(step, say);
-      say("putting back the previous configuration");
-      const wait = { ...this.wait, say, onSent: onUndo, untilUndone };
-      await putBack(() => this.#member(host)!, this.members, edit, wait);
-      this.options.progress(host, "has its previous configuration", true);
-    }
-    if (editState === "running" || !hasFailed) this.#steps.set(step, "undone");
-    return undefined;
-  }
-
-  /** Returns the result of a run that leaves changes, with the commands that undo them. */
-  async #stopped(summary: string, cause: string): Promise<RunResult> {
-    const done = this.#started().filter((step) => this.#steps.get(step) === "done").toReversed();
-    const commands = await undoCommands(done, this.members(), this.options.flags);
-    await this.#gate.findBroken();
-    const left = await this.#manifests.list();
-    commands.push(...left.commands);
-    return this.#result("stopped", summary, [cause, ...left.lines].join("\n"), commands);
-  }
-
-  #restoreCommand(change: KeptChange): string[] {
-    return restoreCommand(change, this.members(), this.options.flags);
-  }
-
-  #result(
-    end: RunResult["end"],
-    summary: string,
-    cause: string,
-    commands: readonly string[] = [],
-  ): RunResult {
-    const steps = [...this.#steps].map(([{ host, action }, state]) => ({ host, action, state }));
-    return { end, summary, cause, steps, commands, broken: this.#gate.broken };
+    const commands = regression.suspects.flatMap((change) => this.#ending.restoreCommand(change));
+    return this.#ending.result("stopped", summary, cause, commands);
   }
 
   #member(host: string): Member | undefined {
     return this.members().find(({ name }) => name === host);
-  }
-
-  /** A step that was not announced can start before others, and the undo needs the real order. */
-  #markStarted(step: Step): void {
-    const waiting = [...this.#steps.keys()]
-      .filter((other) => other !== step && this.#steps.get(other) === "notStarted");
-    for (const moved of [step, ...waiting]) this.#steps.delete(moved);
-    this.#steps.set(step, "failed");
-    for (const other of waiting) this.#steps.set(other, "notStarted");
-  }
-
-  #started(): Step[] {
-    return [...this.#steps].filter(([, state]) => state !== "notStarted").map(([step]) => step);
-  }
-
-  #isDisruptive(): boolean {
-    return this.#started().some(disruptsPods);
   }
 
   [Symbol.asyncDispose](): Promise<void> {
