@@ -38,6 +38,8 @@ export interface DocumentKind {
    * these kinds, so a node can have saved one that is invalid.
    */
   readonly isIndependent?: true;
+  /** A field that v0.4.0 ignored. After an error in it, the rest of the document is merged too. */
+  readonly independentField?: string;
 }
 
 /** The way back from the model to a document, for the commands that change a setting. */

@@ -97,13 +97,21 @@ export function mergeDocuments(
     }
   }
   const isUsable = found.errors.length === 0 &&
-    found.unsupported.every(({ path }) => isIndependent(file.documents[Number(path[1])]));
+    found.unsupported.every((finding) => isIndependent(file, finding));
   return isUsable ? { ...found, raw: draft.config, origins } : unmerged();
 }
 
-function isIndependent(document: Document | undefined): boolean {
-  const name = isMap(document?.contents) ? document.contents.get("kind") : undefined;
-  return KINDS.some(({ kind, isIndependent }) => kind === name && isIndependent);
+/** Returns whether the other documents can be merged in spite of a finding. */
+function isIndependent({ documents }: DocumentFile, finding: Finding): boolean {
+  const contents = documents[Number(finding.path[1])]?.contents;
+  const name = isMap(contents) ? contents.get("kind") : undefined;
+  const kind = KINDS.find((known) => known.kind === name);
+  if (!kind) return false;
+  return kind.isIndependent ?? isInIndependentField(kind, finding);
+}
+
+function isInIndependentField({ independentField }: DocumentKind, { path }: Finding): boolean {
+  return independentField !== undefined && path[2] === independentField;
 }
 
 /** Returns errors that keep a node from creating its volumes without the encryption in the file. */
@@ -140,10 +148,12 @@ function readDocument(file: DocumentFile, index: number, found: Findings): Suppo
   }
   const { value, errors, warnings, unsupported } = file.read(kind.schema, document, [kind.kind]);
   const placed = (one: Finding) => ({ ...one, path: ["documents", index, ...one.path.slice(1)] });
-  const faults = [...errors, ...unsupported].slice(0, MAX_FINDINGS);
+  const faults = [...errors, ...unsupported].map(placed);
+  const fatal = faults.filter((fault) => !isInIndependentField(kind, fault));
+  const tolerated = faults.filter((fault) => isInIndependentField(kind, fault));
   found.warnings.push(...warnings.slice(0, MAX_FINDINGS).map(placed));
-  found.unsupported.push(...faults.map(placed));
-  return faults.length > 0
+  found.unsupported.push(...[...fatal, ...tolerated].slice(0, MAX_FINDINGS));
+  return fatal.length > 0
     ? undefined
     : { kind, index, document, value: value as Supported["value"] };
 }

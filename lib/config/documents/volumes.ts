@@ -24,12 +24,12 @@ const system = documentKind(
     else if (Object.keys(provisioning ?? {}).length > 0) {
       throw new DocumentError(["provisioning"], "STATE has a fixed size on the system disk");
     }
+    const path = ["machine", "systemDiskEncryption", name.toLowerCase()];
+    draft.set(path, unlessEmpty(encryption), "encryption");
     if (name === "EPHEMERAL") draft.set([...TRIM, "volumes", name], trim, "trim");
     else if (trim && trim.enabled !== false) {
       draft.on.warn(["trim"], "ignored, STATE is not trimmed");
     }
-    const path = ["machine", "systemDiskEncryption", name.toLowerCase()];
-    draft.set(path, unlessEmpty(encryption), "encryption");
   },
 );
 
@@ -69,4 +69,15 @@ const trimming: DocumentKind = {
   isIndependent: true,
 };
 
-export const VOLUME_KINDS: readonly DocumentKind[] = [system, user, raw, existing, trimming];
+/** Such a kind must set `trim` last, so that an error in it loses no other setting. */
+function withIndependentTrim(kind: DocumentKind): DocumentKind {
+  return { ...kind, independentField: "trim" };
+}
+
+export const VOLUME_KINDS: readonly DocumentKind[] = [
+  withIndependentTrim(system),
+  withIndependentTrim(user),
+  raw,
+  withIndependentTrim(existing),
+  trimming,
+];
