@@ -242,13 +242,23 @@ function addBackend(backends: Backends, pod: Pod): void {
   backends.hasCrashed ||= Date.now() - (lastCrashMs(pod) ?? -Infinity) < CRASH_MS;
 }
 
-/** Returns a text that stays the same when a pod is replaced by one from the same template. */
-function templateOf({ metadata, spec }: Pod): string {
+/** Returns a text that is the same for all pods of a template that has a readiness probe. */
+function templateOf(pod: Pod): string {
+  const { metadata, spec } = pod;
   const { labels = {}, annotations = {}, uid } = metadata;
   const hash = labels["pod-template-hash"] ?? labels["controller-revision-hash"] ??
     annotations["kubernetes.io/config.hash"];
   // The image is the part of a running pod that users edit.
-  return digest([hash ?? uid, spec?.containers?.map(({ image }) => image)]);
+  return digest([hash ?? uid, spec?.containers?.map(({ image }) => image), unprobedStarts(pod)]);
+}
+
+/**
+ * Returns when the containers of a pod without a readiness probe have started. Such a pod is ready
+ * before it listens, so a closed port after its restart says nothing about a change.
+ */
+function unprobedStarts({ spec, status }: Pod): (string | undefined)[] {
+  if (spec?.containers?.some(({ readinessProbe }) => readinessProbe !== undefined)) return [];
+  return (status?.containerStatuses ?? []).map(({ state }) => state?.running?.startedAt);
 }
 
 function addLimited(set: Set<string>, value: string): void {

@@ -14,6 +14,10 @@ function service(spec = {}, metadata = {}, status = {}) {
   };
 }
 
+function probedPod(metadata = {}) {
+  return testPod({ metadata, spec: { containers: [{ name: "web", readinessProbe: {} }] } });
+}
+
 function slice(nodeName = "w1", ready = true) {
   const targetRef = { kind: "Pod", name: "web-abc-1" };
   return {
@@ -27,7 +31,7 @@ function read(changed: Objects = {}) {
   const objects: Objects = {
     services: [service()],
     endpointslices: [slice()],
-    pods: [testPod()],
+    pods: [probedPod()],
     ...changed,
   };
   const list = ({ plural }: ResourceType) =>
@@ -72,14 +76,14 @@ Deno.test("readPorts() marks a port as ready only with a ready pod that has not 
   assert.equal((await firstPort({ pods: [crashed] })).ready, false);
 });
 
-Deno.test("readPorts() gives a port another revision only after an edit by a user", async () => {
+Deno.test("readPorts() gives a port another revision after an edit by a user", async () => {
   const revision = async (changed: Objects = {}) => (await firstPort(changed)).revision;
   const first = await revision();
-  const moved = { endpointslices: [slice("w2")], pods: [testPod({ metadata: { uid: "u2" } })] };
+  const moved = { endpointslices: [slice("w2")], pods: [probedPod({ uid: "u2" })] };
   assert.equal(await revision(moved), first);
   const otherPort = { ports: [{ port: 81, nodePort: 30080 }] };
   assert.notEqual(await revision({ services: [service(otherPort)] }), first);
-  const updated = testPod({ metadata: { labels: { "pod-template-hash": "def" } } });
+  const updated = probedPod({ labels: { "pod-template-hash": "def" } });
   assert.notEqual(await revision({ pods: [updated] }), first);
 
   const networkpolicies = [{ metadata: { namespace: "shop", name: "deny", uid: "p1" } }];
@@ -94,6 +98,18 @@ Deno.test("readPorts() gives a port another revision only after an edit by a use
     await revision({ services: [service(otherPort, ofManifest)] }),
     await revision({ services: [service({}, ofManifest)] }),
   );
+});
+
+Deno.test("readPorts() changes the revision when a pod without a readiness probe restarts", async () => {
+  const revision = async (startedAt: string, probes = {}) => {
+    const spec = { containers: [{ name: "web", ...probes }] };
+    const pod = testPod({ spec, container: { state: { running: { startedAt } } } });
+    return (await firstPort({ pods: [pod] })).revision;
+  };
+  const [first, second] = ["2026-01-01T00:00:00Z", "2026-01-02T00:00:00Z"];
+  assert.notEqual(await revision(first), await revision(second));
+  const probes = { readinessProbe: {} };
+  assert.equal(await revision(first, probes), await revision(second, probes));
 });
 
 Deno.test("readPorts() does not let one namespace displace the ports of another", async () => {
