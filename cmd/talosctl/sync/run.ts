@@ -181,6 +181,7 @@ const RESULTS: Readonly<Record<Step["action"], string>> = {
   unstage: "has no staged change any more",
   upgrade: "runs the new release",
   configure: "has the new configuration",
+  "set-extensions": "has the extensions of the folder",
   add: "has its first configuration",
   bootstrap: "has started etcd",
   "upgrade-k8s": "runs the version of the folder",
