@@ -56,7 +56,7 @@ interface Sources extends ClusterFile {
   /** The patches for this node, in the order in which they apply. */
   readonly patches: readonly PlainFile[];
   readonly templates: TemplateContext;
-  readonly schematic: Schematic | undefined;
+  readonly schematic?: Schematic | undefined;
 }
 
 type Operation = PatchOperation & { readonly file: string };
