@@ -19,6 +19,7 @@ import {
   sizeFault,
 } from "./extensions/layout.ts";
 import { layOutMicrocode } from "./extensions/microcode.ts";
+import { ownModulePaths, withOwnModules } from "./extensions/own_modules.ts";
 import { withExtensionPackages } from "./extensions/packages.ts";
 import { addProvidedExtensions } from "./extensions/provided.ts";
 import { partOf, sha256, Tree, walkTree } from "./files.ts";
@@ -114,11 +115,12 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
   );
   const { extensions = [] } = options;
   const inputs = await withExtensionPackages(base, options, join(work, "in"));
-  const kernel = await packageModules(inputs.kernel.directory);
-  const release = basename(kernel.directory);
+  const packaged = await packageModules(inputs.kernel.directory);
+  const release = basename(packaged.directory);
   const vmlinuz = join(output, names.vmlinuz);
   const config = join(inputs.kernel.directory, "boot", `config-${release}`);
   refuseDrivers(extensions, await Deno.readTextFile(config));
+  const kernel = await withOwnModules(packaged, extensions, options, work);
   await Deno.copyFile(join(inputs.kernel.directory, "boot", `vmlinuz-${release}`), vmlinuz);
   await Deno.copyFile(config, join(output, `kernel-config-${arch.name}`));
 
@@ -193,8 +195,10 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
   });
   const added = extensions
     .map((extension) => manifestEntry(extension, (name) => inputs.get(name).version, stamp.tag));
+  const ownModules = ownModulePaths(extensions, allModules, release);
   await signInto(early, {
     ...manifest,
+    ...ownModules.length > 0 && { ownModules },
     ...added.length > 0 && { extensions: added },
     provided: provided.entries,
     slotBytes: RELEASE_BYTES,

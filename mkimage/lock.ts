@@ -14,6 +14,7 @@ import {
   FIRMWARE_PACKAGES,
   formatLock,
   GRUB_TOOLS,
+  headerPackages,
   isFirmware,
   kernelMetapackage,
   type Lock,
@@ -65,6 +66,12 @@ export function debianPackages(arch: Arch): string[] {
   ];
 }
 
+/** Returns the packages of the kernels, and those for compiling modules for them. */
+export function kernelPackages(kernels: Lock["kernels"]): string[] {
+  return Object.values(kernels)
+    .flatMap((name) => [name, ...headerPackages(name.replace("linux-image-", ""))]);
+}
+
 /** Returns the newest Debian packages of an architecture. */
 export async function resolveDebian(
   arch: Arch,
@@ -79,7 +86,7 @@ export async function resolveDebian(
     cloud: await kernelPackage(archives, kernelMetapackage("cloud", arch)),
   };
   const debian: Record<string, Locked> = {};
-  const names = [...debianPackages(arch), ...ofExtensions, kernels.metal, kernels.cloud];
+  const names = [...debianPackages(arch), ...ofExtensions, ...kernelPackages(kernels)];
   for (const name of new Set(names)) {
     const archive = isFirmware(name) ? archives.firmware : archives.debian;
     const { version, sha256 } = await archive.newest(name);

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { ARCHS } from "$lib/arch/mod.ts";
-import { debianPackages, readLock, resolveDebian } from "./lock.ts";
+import { debianPackages, kernelPackages, readLock, resolveDebian } from "./lock.ts";
 import {
   DENO_VERSION,
   formatLock,
@@ -44,7 +44,7 @@ Deno.test("lockedPackage() throws an error with the remedy for a missing package
 Deno.test("packages.lock.json contains all packages of a build", async () => {
   const locks = await Promise.all(Object.values(ARCHS).map(readLock));
   for (const lock of locks) {
-    for (const name of [...debianPackages(lock.arch), ...Object.values(lock.kernels)]) {
+    for (const name of [...debianPackages(lock.arch), ...kernelPackages(lock.kernels)]) {
       lockedPackage(lock, "debian", name);
     }
     for (const target of TARGETS) {
@@ -72,5 +72,6 @@ Deno.test("resolveDebian() finds the kernel packages through their metapackages"
     cloud: "linux-image-7-cloud-amd64",
   });
   assert.equal(lock.debian["linux-image-7-amd64"]?.version, "9");
+  assert.equal(lock.debian["linux-headers-7-common"]?.version, "9");
   assert.equal(lock.debian["linux-image-6.12-amd64"], undefined);
 });

@@ -30,6 +30,15 @@ export function kernelMetapackage(flavor: DebianFlavor, arch: Arch): string {
   return `linux-image-6.12-${flavor === "cloud" ? "cloud-" : ""}${arch.name}`;
 }
 
+/**
+ * Returns the packages that compiling a module needs, for a kernel release such as
+ * `6.12.1+deb12-cloud-amd64`. The first one has the directory to compile against.
+ */
+export function headerPackages(release: string): [string, ...string[]] {
+  const version = release.replace(/(-cloud)?-\w+$/, "");
+  return [`linux-headers-${release}`, `linux-headers-${version}-common`, `linux-kbuild-${version}`];
+}
+
 /** Debian packages in every image. */
 export const BASE_PACKAGES: readonly string[] = [
   "libc6",

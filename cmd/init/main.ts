@@ -7,7 +7,7 @@
  */
 import { efiVariables, hasUefi, mountEfiVariables } from "$ffi/efi_variable.ts";
 import { execve } from "$ffi/process.ts";
-import { reboot } from "$ffi/kernel.ts";
+import { loadModule, reboot } from "$ffi/kernel.ts";
 import { Grub, isStartedByGrub } from "$lib/bootloader/grub.ts";
 import type { Bootloader } from "$lib/bootloader/loader.ts";
 import { encodeFailure, planStart, type StartPlan } from "$lib/bootloader/mod.ts";
@@ -18,6 +18,7 @@ import { ownLayout, roleCommand } from "$lib/role/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { armWatchdog, loadEarlyModules, log, openConsole } from "./kernel.ts";
 import { mountLayers, saveReport } from "./layers.ts";
+import { loadOwnModules } from "./own_modules.ts";
 import { mountPseudo, openImage, switchRoot } from "./rootfs.ts";
 
 /** Mount point of the root filesystem until the switch. */
@@ -51,6 +52,9 @@ export async function main(): Promise<void> {
     const { root, report } = await mountLayers(manifest, NEW_ROOT);
     switchRoot(root, path);
     saveReport(report);
+    if (manifest.ownModules) {
+      await loadOwnModules(manifest.ownModules, { cmdline, loadModule, log });
+    }
     execve(path, [path, ...args], env);
   } catch (error) {
     await stopBoot(error, cmdline);

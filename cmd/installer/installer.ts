@@ -26,7 +26,7 @@ import {
   SLOTS,
   writeDurable,
 } from "$lib/bootloader/mod.ts";
-import { configUrl, defaultArguments } from "$lib/cmdline/mod.ts";
+import { argumentsForImage, configUrl, defaultArguments } from "$lib/cmdline/mod.ts";
 import {
   type BlockFile,
   finishInstallation,
@@ -194,12 +194,13 @@ async function makeBootable(
 }
 
 async function releaseOf(request: InstallRequest): Promise<NewRelease> {
-  const { source, options, extensions = [] } = request;
-  const { version } = parseManifest(await readFile(join(source, "manifest.json"), "utf8"));
+  const { source, extensions = [] } = request;
+  const manifest = parseManifest(await readFile(join(source, "manifest.json"), "utf8"));
+  const options = argumentsForImage(manifest, request.options);
   await using program = await openBlockFile(join(source, INSTALLER.bootProgram));
   const head = await program.read(0, Math.min(HEAD_BYTES, program.sizeBytes));
   const layers = await Promise.all(extensions.map((name) => findLayer(source, name)));
-  return { version, options, sectors: kernelSectors(head), layers };
+  return { version: manifest.version, options, sectors: kernelSectors(head), layers };
 }
 
 async function findLayer(directory: string, name: string): Promise<NewLayer> {

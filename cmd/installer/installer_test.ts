@@ -53,12 +53,12 @@ class Fixture implements AsyncDisposable {
   }
 
   /** Replaces the files of the release with those of `version`. */
-  async release(version: string): Promise<void> {
+  async release(version: string, more: object = {}): Promise<void> {
     const verity = { rootHash: "0".repeat(64), salt: "", blockSizeBytes: 4096, dataBlocks: 1 };
     const manifest = { schema: 1, version, layout: "portable", kernel: "6.1", verity, parts: [] };
     const write = (name: string, text: string) =>
       Deno.writeTextFile(join(this.directory, name), text);
-    await write("manifest.json", JSON.stringify(manifest));
+    await write("manifest.json", JSON.stringify({ ...manifest, ...more }));
     await write("boot.efi", `boot program of ${version}`);
     await write("systemd-bootx64.efi", "boot loader");
     await write("grubaa64.efi", `GRUB of ${version}`);
@@ -147,6 +147,14 @@ testUnless(missing, "installRelease() makes a blank disk bootable", async () => 
   const entry = await fixture.file("/loader/entries/slot-a.conf");
   assert.match(entry, /^title v1\.0\.0 \(slot A\)$/m);
   assert.match(entry, /^options .* talos\.platform=metal console=ttyS0 quiet$/m);
+  assert.match(entry, /module\.sig_enforce=1/);
+});
+
+testUnless(missing, "installRelease() lets a release load its own modules", async () => {
+  await using fixture = await Fixture.make(640 * MIB);
+  await fixture.release("v1.0.0", { ownModules: ["/a.ko"] });
+  await fixture.run("install");
+  assert.doesNotMatch(await fixture.file("/loader/entries/slot-a.conf"), /sig_enforce/);
 });
 
 testUnless(

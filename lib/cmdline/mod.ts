@@ -197,13 +197,15 @@ const INSTALLED = [
   "ima_hash=sha512",
 ] as const;
 
+const SIGNED_MODULES_ONLY = "module.sig_enforce=1";
+
 /** Reboot after a panic instead of hanging, and load only signed modules. */
 const FAIL_SAFE = [
   "panic=10",
   "oops=panic",
   // For a CPU that hangs before the watchdog runs. cmd/init then turns this off.
   "sysctl.kernel.panic_on_rcu_stall=1",
-  "module.sig_enforce=1",
+  SIGNED_MODULES_ONLY,
 ] as const;
 
 /** Returns the kernel arguments of every installed release. */
@@ -217,6 +219,17 @@ export function defaultArguments(options: ArgumentOptions = {}): string[] {
     ...(config === undefined ? [] : [`talos.config=${config}`]),
     ...consoles.map((console) => `console=${console}`),
   ];
+}
+
+/**
+ * Returns the arguments with which the image of a manifest boots. An image with unsigned modules
+ * loads these first, and then enforces signatures itself.
+ */
+export function argumentsForImage(
+  { ownModules = [] }: { readonly ownModules?: readonly string[] },
+  args: readonly string[],
+): readonly string[] {
+  return ownModules.length > 0 ? args.filter((argument) => argument !== SIGNED_MODULES_ONLY) : args;
 }
 
 /** The ten fields of `ip=`. Empty fields, `0.0.0.0` and `::` are undefined. */

@@ -28,9 +28,9 @@ import { run } from "../tools.ts";
 import { imageNames } from "../paths.ts";
 import {
   type AssetOptions,
-  bootArguments,
   readRelease,
   type Release,
+  releaseArguments,
   releaseEpoch,
 } from "./release.ts";
 
@@ -120,7 +120,7 @@ export async function buildDisk(options: DiskOptions): Promise<PartSize[]> {
   const release = await readRelease(options);
   const files = [
     ...board ? boardLoaders(release, board) : loaders(release),
-    ...slotFiles(release, bootArguments(release.arch, options.extraArguments, board)),
+    ...slotFiles(release, releaseArguments(release, options.extraArguments, board)),
   ];
   await using work = await tempDir("mkimage-disk-");
   const raw = format === "raw" ? output : join(work.path, "disk.raw");

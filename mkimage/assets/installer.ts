@@ -11,7 +11,7 @@ import { IMAGE_NAMES, ROOT } from "../paths.ts";
 import type { BuiltImage } from "../oci/build.ts";
 import { ociImage, OciLayout, tarLayer } from "../oci/image.ts";
 import { verifyImage } from "../verify.ts";
-import { type AssetOptions, bootArguments, readRelease, type Release } from "./release.ts";
+import { type AssetOptions, readRelease, type Release, releaseArguments } from "./release.ts";
 
 export interface InstallerOptions extends AssetOptions {
   /** Path of the key that signed the release, as PEM. */
@@ -62,7 +62,7 @@ export async function packInstaller(
   const { arch, manifest, grub, boardFiles } = release;
   say("boot program");
   const files = {
-    [INSTALLER.bootProgram]: release.program(bootArguments(arch, extraArguments)),
+    [INSTALLER.bootProgram]: release.program(releaseArguments(release, extraArguments)),
     [bootloaderName(arch)]: release.bootloader,
     ...grub && { [INSTALLER.biosBootloader]: grub.disk },
     ...boardFiles?.parts,

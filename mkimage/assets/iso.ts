@@ -10,9 +10,9 @@ import { run } from "../tools.ts";
 import { diskSizes, type FatFiles, makeFat } from "./disk.ts";
 import {
   type AssetOptions,
-  bootArguments,
   readRelease,
   type Release,
+  releaseArguments,
   releaseEpoch,
 } from "./release.ts";
 
@@ -30,7 +30,7 @@ export async function buildIso(options: AssetOptions): Promise<PartSize[]> {
   const { output, say } = options;
   const release = await readRelease(options);
   say("file system");
-  await writeIso(output, release, bootArguments(release.arch, options.extraArguments));
+  await writeIso(output, release, releaseArguments(release, options.extraArguments));
   const { size: contentBytes } = await Deno.stat(output);
   return await diskSizes(release, { name: basename(output), output, contentBytes });
 }

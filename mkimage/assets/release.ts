@@ -3,7 +3,7 @@ import { join } from "node:path";
 import { type Arch, findArch } from "$lib/arch/mod.ts";
 import type { Board } from "$lib/board/mod.ts";
 import { OPTIONAL, peHeaders, SECTION } from "$lib/bootloader/efi.ts";
-import { defaultArguments } from "$lib/cmdline/mod.ts";
+import { argumentsForImage, defaultArguments } from "$lib/cmdline/mod.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { bootloaderName, isLayerFile, PXE_SCRIPT } from "$lib/image/mod.ts";
 import type { ImageManifest, PartSize } from "../image.ts";
@@ -64,6 +64,15 @@ export function bootArguments(arch: Arch, extra: readonly string[] = [], board?:
   return [...defaultArguments({ platform, board: board?.name, consoles }), ...others];
 }
 
+/** Like `bootArguments()`, without an argument that would keep the release's own modules out. */
+export function releaseArguments(
+  { arch, manifest }: Pick<Release, "arch" | "manifest">,
+  extra: readonly string[],
+  board?: Board,
+): readonly string[] {
+  return argumentsForImage(manifest, bootArguments(arch, extra, board));
+}
+
 /** Reads a built image and downloads the boot loader. @throws {Error} when there is no image */
 export async function readRelease(
   { image, cache, say, secureBoot }: Pick<
@@ -73,6 +82,12 @@ export async function readRelease(
 ): Promise<Release> {
   const manifestText = await readManifest(image);
   const manifest: ImageManifest = JSON.parse(manifestText);
+  if (secureBoot && manifest.ownModules) {
+    throw new Error(
+      "Cannot sign this image for Secure Boot: the kernel would refuse its unsigned modules; " +
+        'build it without the extensions that have "build"',
+    );
+  }
   if (manifest.compression === "fast") {
     say('warning: this image has fast compression; run "deno task image" before you publish it');
   }
@@ -241,12 +256,14 @@ export function pxeScript(arch: Arch, kernelArguments: readonly string[]): strin
 /** Writes the files for network boot into the directory `output` and returns their sizes. */
 export async function buildPxe(options: AssetOptions): Promise<PartSize[]> {
   const { output, extraArguments } = options;
-  const { arch, vmlinuz, initramfs } = await readRelease(options);
+  const release = await readRelease(options);
+  const { arch, vmlinuz, initramfs } = release;
+  const script = pxeScript(arch, releaseArguments(release, extraArguments));
   await Deno.mkdir(output, { recursive: true });
   const files: readonly (readonly [string, Uint8Array])[] = [
     [imageNames(arch).vmlinuz, vmlinuz],
     [imageNames(arch).initramfs, initramfs],
-    [PXE_SCRIPT, new TextEncoder().encode(pxeScript(arch, bootArguments(arch, extraArguments)))],
+    [PXE_SCRIPT, new TextEncoder().encode(script)],
   ];
   for (const [name, content] of files) await Deno.writeFile(join(output, name), content);
   return files.map(([name, { length }]) => ({ name, contentBytes: length, sizeBytes: length }));

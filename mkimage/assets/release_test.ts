@@ -3,7 +3,9 @@ import { join } from "node:path";
 import { ARCHS } from "$lib/arch/mod.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { isOnPath, run } from "../tools.ts";
-import { bootArguments, makeUki, pxeScript } from "./release.ts";
+import type { ImageManifest } from "../image.ts";
+import type { SecureBootKey } from "./authenticode.ts";
+import { bootArguments, makeUki, pxeScript, readRelease, releaseArguments } from "./release.ts";
 import { efiProgram } from "../testing.ts";
 
 const SECTIONS = [
@@ -102,4 +104,18 @@ Deno.test("bootArguments() has one platform: that of the extra arguments, or met
     bootArguments(ARCHS.amd64, extra).filter((one) => one.startsWith("talos.platform="));
   assert.deepEqual(platforms("quiet"), ["talos.platform=metal"]);
   assert.deepEqual(platforms("talos.platform=metal", "talos.platform=aws"), ["talos.platform=aws"]);
+});
+
+Deno.test("releaseArguments() lacks module.sig_enforce only for an image with its own modules", () => {
+  const isEnforced = (manifest: Partial<ImageManifest>) =>
+    releaseArguments({ arch: ARCHS.amd64, manifest: manifest as ImageManifest }, [])
+      .includes("module.sig_enforce=1");
+  assert.deepEqual([isEnforced({}), isEnforced({ ownModules: ["/a.ko"] })], [true, false]);
+});
+
+Deno.test("readRelease() refuses a key for Secure Boot if the image has unsigned modules", async () => {
+  await using image = await tempDir();
+  await Deno.writeTextFile(join(image.path, "manifest.json"), '{"ownModules": ["/a.ko"]}');
+  const options = { image: image.path, cache: "", say() {}, secureBoot: {} as SecureBootKey };
+  await assert.rejects(readRelease(options), /would refuse its unsigned modules/);
 });

@@ -7,6 +7,7 @@ import {
   type KubeletAdditions,
   SERVICE_CAPABILITIES,
 } from "$lib/image/mod.ts";
+import { nameOfFile } from "$lib/kmod/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { sha256 } from "../files.ts";
 import { ROOT } from "../paths.ts";
@@ -20,6 +21,14 @@ export interface ExtensionFile {
   readonly from?: string;
 }
 
+/** Kernel modules that the build compiles. */
+export interface ModuleBuild {
+  /** The directory with their sources and their `Kbuild` file, relative to the definition. */
+  readonly from: string;
+  /** The paths of the results in that directory. */
+  readonly modules: readonly string[];
+}
+
 export interface Extension {
   readonly name: string;
   /** Path of the definition. */
@@ -31,7 +40,9 @@ export interface Extension {
   readonly architectures: readonly ArchName[];
   readonly packages: readonly string[];
   readonly files: readonly ExtensionFile[];
+  /** The names of its modules, including those of `build`. */
   readonly modules: readonly string[];
+  readonly build?: ModuleBuild;
   readonly microcode?: "intel" | "amd";
   readonly services: readonly ExtensionService[];
   readonly kubelet: KubeletAdditions;
@@ -134,6 +145,17 @@ function readService(value: unknown, at: string): ExtensionService {
   return { ...service, uid: user === "root" ? 0 : own };
 }
 
+const BUILD = mapping({
+  from: TEXT,
+  modules: list(matching(/^(\w[\w.-]*\/)*\w[\w-]*\.ko$/, "a relative path such as hello.ko")),
+});
+
+function readBuild(value: unknown, at: string): ModuleBuild {
+  const build = BUILD(value, at) as ModuleBuild;
+  if (build.modules.length > 0) return build;
+  throw new TypeError(`${at}.modules is empty; name the files that the sources produce`);
+}
+
 const EXTENSION = mapping({
   description: optional(TEXT, ""),
   version: optional(TEXT),
@@ -141,6 +163,7 @@ const EXTENSION = mapping({
   packages: list(WORD),
   files: list(readFile),
   modules: list(WORD),
+  build: optional(readBuild),
   microcode: optional(oneOf(["intel", "amd"])),
   services: list(readService),
   kubelet: mapping({ programs: list(WORD), writes: list(pathIn("/sys/")) }),
@@ -152,7 +175,9 @@ const SUFFIX = /\.ya?ml$/;
 export function parseExtension(file: string, text: string): Extension {
   try {
     const name = NAME(basename(file).replace(SUFFIX, ""), "its name");
-    return { name, file, ...EXTENSION(parse(text), "") as object } as Extension;
+    const extension = { name, file, ...EXTENSION(parse(text), "") as object } as Extension;
+    const compiled = (extension.build?.modules ?? []).map(nameOfFile);
+    return { ...extension, modules: [...extension.modules, ...compiled] };
   } catch (cause) {
     throw new TypeError(`Cannot read the extension ${file}: ${messageOf(cause)}`, { cause });
   }

@@ -28,6 +28,8 @@ Deno.test("parseExtension() throws an error that names the invalid field", () =>
     "package: [a]": /package is unknown; use description, /,
     "packages: a": /packages is "a"; it must be a list/,
     "packages: [--force]": /packages\[0\] is "--force"/,
+    "build: {from: a}": /build.modules is empty/,
+    "build: {from: a, modules: [../a.ko]}": /build.modules\[0\] is "..\/a.ko"/,
     "files: [/sbin/a]": /files\[0\].path is "\/sbin\/a"; it must be a path in \/usr\/ or \/etc\//,
     "files: [/usr/../../a]": /files\[0\].path/,
     "files: [{path: /etc/a, link: b, content: c}]": /more than one of content, link and from/,

@@ -28,7 +28,7 @@ function moduleFault(name: string, named: readonly string[]): string | undefined
     return `${missing}; it is only in ${places.join(" and ")}`;
   }
   const remedy = OUT_OF_TREE.test(moduleName(name))
-    ? "it cannot be added, because only modules that Debian has signed load, so remove it"
+    ? "it cannot be added to a release, because Debian has not signed it, so remove it"
     : "remove it, or add it with an extension of your own if Debian's kernel has it";
   return `no image of this system has the module "${name}"; ${remedy}`;
 }

@@ -1,0 +1,168 @@
+/**
+ * Tests compiled modules of one's own, and the extensions binfmt-misc, nfsd, nut-client and xe. The
+ * machine has no disk, so the test appends their layers to the initramfs, as GRUB does.
+ */
+// @size long
+import assert from "node:assert/strict";
+import { join } from "node:path";
+import { stringify } from "yaml";
+import { lacksProgram } from "$ffi/testing.ts";
+import { layerHeader } from "$lib/bootloader/layers.ts";
+import { concatBytes } from "$lib/codec/bytes.ts";
+import { cpioPadding } from "$lib/codec/cpio.ts";
+import { applyPatch, parsePatch } from "$lib/config/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
+import { layerFile } from "$lib/image/mod.ts";
+import { ROOT } from "../../mkimage/paths.ts";
+import { run } from "../../mkimage/tools.ts";
+import { bootTest } from "../support/boot_test_case.ts";
+import { EVENT_MS, type Node, startNode, textOf, until } from "../support/node.ts";
+import { Talosctl } from "../support/talosctl.ts";
+
+const NEEDS = { size: "long", unless: lacksProgram("make", "gcc-12") } as const;
+const LAYERS = ["binfmt-misc", "nfsd", "nut-client", "xe"];
+
+const SOURCE = `#include <linux/module.h>
+static int number;
+module_param(number, int, 0444);
+MODULE_DESCRIPTION("Has a parameter");
+MODULE_LICENSE("GPL");
+`;
+
+const all = new AsyncDisposableStack();
+const ups = { status: "OL", polls: 0 };
+let node: Node;
+
+Deno.test.afterAll(() => all.disposeAsync());
+
+const read = (path: string) => textOf(node.machine.read({ path }, { timeoutMs: EVENT_MS }));
+const eventually = (check: () => Promise<void>) => until(check, EVENT_MS / 2, node.vm);
+
+/** Builds an image with the modules `early` and `late`. Returns its directory. */
+async function buildImage(directory: string): Promise<string> {
+  const build = { from: "source", modules: ["early.ko", "late.ko"] };
+  const files = {
+    "own.yaml": stringify({ build }),
+    "source/Kbuild": "obj-m := early.o late.o\n",
+    "source/early.c": SOURCE,
+    "source/late.c": SOURCE,
+  };
+  await Deno.mkdir(join(directory, "source"));
+  for (const [name, text] of Object.entries(files)) {
+    await Deno.writeTextFile(join(directory, name), text);
+  }
+  const output = join(directory, "image");
+  await run(Deno.execPath(), [
+    ...["run", "-A", join(ROOT, "mkimage", "main.ts"), "image", "--fast"],
+    ...["--output", output, "--extension", join(directory, "own.yaml")],
+  ]);
+  return output;
+}
+
+/** Writes the initramfs of an image with `LAYERS` after it. Returns its path. */
+async function initramfsWithLayers(image: string): Promise<string> {
+  const initramfs = await Deno.readFile(join(image, "initramfs-amd64.xz"));
+  const parts = [initramfs, new Uint8Array(cpioPadding(initramfs.length))];
+  for (const name of LAYERS) {
+    const source = join(image, layerFile(name));
+    const layer = await Deno.readFile(source);
+    const header = layerHeader({ name, source, sizeBytes: layer.length });
+    parts.push(new TextEncoder().encode(header), layer);
+  }
+  const path = join(image, "initramfs-with-layers");
+  await Deno.writeFile(path, concatBytes(parts));
+  return path;
+}
+
+/** Starts a server of Network UPS Tools that reports `ups.status`. Returns its port. */
+function serveUps(): number {
+  const listener = all.use(Deno.listen({ hostname: "127.0.0.1", port: 0 }));
+  const answer = (request: string): string => {
+    if (request.startsWith("STARTTLS")) return "ERR FEATURE-NOT-CONFIGURED";
+    if (!request.startsWith("GET VAR")) return "OK";
+    ups.polls++;
+    return `VAR ups ups.status "${ups.status}"`;
+  };
+  // The client waits for each answer, so a chunk is one request.
+  const serve = async (connection: Deno.Conn) => {
+    for await (const chunk of connection.readable) {
+      const line = answer(new TextDecoder().decode(chunk));
+      await connection.write(new TextEncoder().encode(`${line}\n`));
+    }
+  };
+  const accept = async () => {
+    for await (const connection of listener) serve(connection).catch(() => {});
+  };
+  accept().catch(() => {});
+  return listener.addr.port;
+}
+
+function settings(upsPort: number): string {
+  const modules = ["late", "binfmt_misc", "nfsd", "xe", "i915"].map((name) => ({ name }));
+  const content = `MONITOR ups@10.0.2.2:${upsPort} 1 user password secondary\n` +
+    'SHUTDOWNCMD "/sbin/poweroff"\n';
+  const configFiles = [{ mountPath: "/usr/local/etc/nut/upsmon.conf", content }];
+  return stringify({
+    machine: {
+      kernel: { modules },
+      sysfs: { "module.module.parameters.sig_enforce": "N" },
+      extensionServices: { "nut-client": { configFiles } },
+    },
+  });
+}
+
+bootTest("a node loads a module of one's own at boot, with its kernel arguments", async () => {
+  const image = await buildImage(all.use(await tempDir()).path);
+  const patch = parsePatch(settings(serveUps()));
+  node = all.use(
+    await startNode({
+      image,
+      initrd: await initramfsWithLayers(image),
+      // The first one replaces the default argument, which the boot media of this image lack.
+      arguments: ["module.sig_enforce=0", "early.number=7", "modprobe.blacklist=late"],
+      config: (yaml) => applyPatch(yaml, patch),
+    }),
+  );
+  await node.ready();
+  assert.equal(await read("/sys/module/early/parameters/number"), "7\n");
+}, { ...NEEDS, startsMachine: true });
+
+bootTest("the modules of binfmt-misc, nfsd and xe load", async () => {
+  await eventually(async () => {
+    const loaded = await read("/proc/modules");
+    for (const name of ["binfmt_misc", "nfsd", "xe"]) {
+      assert.match(loaded, RegExp(`^${name} `, "m"));
+    }
+  });
+}, NEEDS);
+
+bootTest("later, root can neither load an unsigned module nor allow that", async () => {
+  await using talosctl = await Talosctl.administrator(node);
+  await eventually(async () => {
+    const problems = await talosctl.print(["get", "problems", "--output", "json"]);
+    assert.match(problems, /module late: .*(EKEYREJECTED|Key was rejected)/);
+    assert.match(problems, /config\.sysfsRefused/);
+  });
+  assert.doesNotMatch(await read("/proc/modules"), /^late /m);
+  assert.equal(await read("/sys/module/module/parameters/sig_enforce"), "Y\n");
+}, NEEDS);
+
+bootTest("why names the extension of a module that the node lacks", async () => {
+  await using talosctl = await Talosctl.administrator(node);
+  await eventually(async () => {
+    const { stdout } = await talosctl.run(["why", "--all"]);
+    assert.match(stdout.replaceAll(/\s+/g, " "), /module i915: .*the extension i915/);
+  });
+}, NEEDS);
+
+bootTest("nut-client shuts the node down when its server says so", async () => {
+  await eventually(async () => {
+    const log = await textOf(
+      node.machine.logs({ namespace: "system", id: "ext-nut-client", tailLines: -1 }),
+    );
+    assert.ok(ups.polls > 0, log);
+  });
+  ups.status = "FSD OB LB";
+  await node.vm.off(EVENT_MS);
+  assert.match(await node.vm.console(), /SIGPWR received[^]*shutdown sequence: done/);
+}, NEEDS);
