@@ -48,6 +48,8 @@ export function nodeConfigChanges(machine: Machine): ConfigChanges {
     clock: systemClock,
     judge: new ConfigJudge(machine, trialMs(cmdline)),
     machineFault: (next, fresh) => machineFault(machine, next, fresh),
+    extensionFault: (running, next) =>
+      unknownExtensionFault(next, running, machine.host.extensions),
     versionFault: (running, next) => versionFault(running, next, openKube),
     machineWarnings: async (next, fresh) => [
       ...unnamedCardWarnings(next, namedLinks(machine.runtime.network.value)),
@@ -92,7 +94,6 @@ async function machineFault(machine: Machine, next: MachineConfig, fresh: boolea
   const { addresses } = hostNames(running);
   const checks = [
     () => platformFault(platform, next),
-    () => unknownExtensionFault(next, running, machine.host.extensions),
     () => workerFault(next, machine, addresses),
     () => endpointPortFault(next, running, addresses),
     () => platform.has.disks ? storageFault(machine, next, fresh) : undefined,

@@ -487,6 +487,23 @@ Deno.test("try() refuses changes that need a reboot without STATE, and invalid t
   assert.equal(config.running.value, running);
 });
 
+Deno.test("applyConfiguration() accepts an unknown extension only without a trial, as in an undo", async () => {
+  const { text } = await testConfig();
+  const config = new ConfigStore();
+  config.history.saved = config.accept(text, () => {}).text;
+  const changes = changesOf({
+    config,
+    savedConfig: NOOP_SAVED_CONFIG,
+    log: () => {},
+    power: { request: () => {} },
+    extensionFault: () => "no such extension",
+  });
+  const data = bytes(renamed(text));
+  await assert.rejects(changes.apply(data, "immediate"), /no such extension/);
+  await changes.apply(data, "immediate", { skipTrial: true });
+  assert.equal(config.running.value?.text, renamed(text));
+});
+
 Deno.test("applyConfiguration() refuses versions of Kubernetes in each mode, unless it skips the trial", async () => {
   const { text } = await testConfig();
   const config = new ConfigStore();

@@ -39,6 +39,8 @@ export interface AdmissionDeps {
   readonly machineFault: (config: MachineConfig, fresh: boolean) => Promise<string | undefined>;
   /** Like `machineFault`, for what does not prevent the change. */
   readonly machineWarnings?: (next: RunningConfig, fresh: boolean) => Promise<readonly string[]>;
+  /** Returns why the node cannot get an extension that `next` adds. */
+  readonly extensionFault?: (running: MachineConfig, next: MachineConfig) => string | undefined;
   /** Returns why the cluster cannot have the versions of Kubernetes in `next`. */
   readonly versionFault?: (
     running: MachineConfig,

@@ -134,7 +134,10 @@ export async function admit(
   }
   const refusal = await refusalOf(deps, running, next, mode);
   if (refusal) throw refusal;
+  // The undo of a run skips the trial, and has to bring back what the node had before.
   if (!running || skipTrial) return;
+  const extensionFault = deps.extensionFault?.(running.config, next.config);
+  if (extensionFault !== undefined) throw invalid(extensionFault);
   const versionFault = await deps.versionFault?.(running.config, next.config);
   if (versionFault === undefined) return;
   const head = "Cannot use these versions of Kubernetes; --skip-trial applies them anyway";
