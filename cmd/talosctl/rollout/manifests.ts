@@ -29,6 +29,7 @@ const MANIFEST_FIELDS = new RegExp(
 /** How long to wait for the nodes to apply their manifests, and for an API server. */
 const WAIT_MS = 30_000;
 const MAX_NAMED = 10;
+const KUBECTL_WARNING = "Before you run kubectl, check that its current context is this cluster.";
 
 /** The objects of manifests that are still in the cluster. */
 export interface Leftovers {
@@ -191,6 +192,7 @@ function leftovers(objects: readonly AddedObject[]): Leftovers {
         "These objects are older than the run, and keep the values of the manifests",
         changed,
       ),
+      ...created.length > 0 ? [KUBECTL_WARNING] : [],
     ],
     commands: created.map(deleteCommand),
   };
