@@ -794,6 +794,7 @@ export type PublishedPort = Message<"cluster.PublishedPort"> & {
 
   /**
    * Changes if a user edits the Service, the template of its pods, or a NetworkPolicy beside them.
+   * It also changes if one of its pods without a readiness probe restarts.
    *
    * @generated from field: string revision = 6;
    */
