@@ -106,7 +106,8 @@ Deno.test("readPorts() changes the revision when a pod without a readiness probe
     const pod = testPod({ spec, container: { state: { running: { startedAt } } } });
     return (await firstPort({ pods: [pod] })).revision;
   };
-  const [first, second] = ["2026-01-01T00:00:00Z", "2026-01-02T00:00:00Z"];
+  const first = "2026-01-01T00:00:00Z";
+  const second = "2026-01-02T00:00:00Z";
   assert.notEqual(await revision(first), await revision(second));
   const probes = { readinessProbe: {} };
   assert.equal(await revision(first, probes), await revision(second, probes));
