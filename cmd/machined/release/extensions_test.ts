@@ -44,7 +44,9 @@ function withField(extensions: unknown) {
 machine: { install: { disk: /dev/vda, extensions: ${JSON.stringify(extensions)} } }
 cluster: { controlPlane: { endpoint: "https://10.0.0.1:6443" } }
 `;
-  return readConfig({ source, mode: "metal", repair: true });
+  const reading = readConfig({ source, mode: "metal", repair: true });
+  assert.ok(reading.config);
+  return { ...reading, config: reading.config };
 }
 
 const naming = (...names: string[]) => withField(names.map((image) => ({ image })));
