@@ -1,4 +1,4 @@
-/** Tests offloads, rings, wake on LAN and trimming, on one machine. */
+/** Tests offloads, rings and trimming on one machine. */
 // @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
@@ -10,7 +10,7 @@ import { blankDisk, makeStateDisk } from "../support/disks.ts";
 import { BOOT_MS, startNode, until } from "../support/node.ts";
 import { Talosctl } from "../support/talosctl.ts";
 
-/** Unlike virtio, this card has offloads, rings and wake on LAN that can be changed. */
+/** Unlike virtio, this card has offloads and rings that can be changed. It lacks wake on LAN. */
 const CARD = ["-device", "e1000e,netdev=net0,romfile="];
 const ETHERNET = `
 apiVersion: v1alpha1
@@ -18,7 +18,6 @@ kind: EthernetConfig
 name: eth0
 features: { tx-tcp-segmentation: false, rx-gro: false }
 rings: { rx: 4096 }
-wakeOnLan: [unicast]
 `;
 const TOO_LARGE = "{apiVersion: v1alpha1, kind: EthernetConfig, name: eth0, rings: {tx: 9000}}";
 const REMOVAL = "{apiVersion: v1alpha1, kind: EthernetConfig, name: eth0, $patch: delete}";
@@ -73,7 +72,6 @@ bootTest("a node sets and restores the values of its card, and trims /var", asyn
     /eth0: features.tx-tcp-segmentation is off, was on/,
     /eth0: features.rx-gro is off, was on/,
     /eth0: rings.rx is 4096, was 256/,
-    /eth0: wakeOnLan.unicast is on, was off/,
   );
   await patch(TOO_LARGE, "--skip-trial");
   await shows(["get", "problems", "-o", "json"], /tx is 9000, but the card has at most 4096/);
@@ -82,7 +80,6 @@ bootTest("a node sets and restores the values of its card, and trims /var", asyn
     LOG,
     /eth0: features.rx-gro is on, was off/,
     /eth0: rings.rx is 256, was 4096/,
-    /eth0: wakeOnLan.unicast is off, was on/,
   );
 
   await writeOldData(data);
