@@ -191,7 +191,7 @@ async function runTogether<T>(
 }
 
 /**
- * Runs the suites in turn, beside those that start nodes. These also run in turn, and leave room
+ * Runs the suites in turn, while those that start nodes also run in turn. These leave room
  * for only one more process.
  */
 async function runInTurn<T>(

@@ -44,7 +44,7 @@ const MIN_INTERVAL_MS = 10_000;
 /** A disk that does not respond must not prevent a reboot. */
 const STOP_MS = 60_000;
 
-/** Returns the filesystems that a configuration wants trimmed. */
+/** Returns the filesystems to trim for a configuration. */
 export function trimTargets(machine: MachineSection): TrimTarget[] {
   const { interval: usualMs = 0, volumes: own = {} } = machine.filesystemTrim ?? {};
   const partitions = (machine.disks ?? []).flatMap(({ partitions = [] }) => partitions);
