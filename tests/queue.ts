@@ -1,13 +1,17 @@
 /** Distributes test files over processes, and runs several processes at the same time. */
 import type { Suite } from "./suites.ts";
 
+export type Others = readonly Promise<unknown>[];
+
 /**
- * Calls `run` for each item, with up to `jobs` concurrent calls. Until `other` resolves, the limit
- * is one.
+ * Calls `run` for each item, with up to `jobs` concurrent calls.
+ *
+ * @param others work that runs meanwhile, and ends in this order. The limit is one at first, two
+ * after the end of the first, and so on. After the end of the last it is `jobs`.
  */
 export async function runQueue<T>(
   items: readonly T[],
-  { jobs, other }: { readonly jobs: number; readonly other?: Promise<unknown> | undefined },
+  { jobs, others = [] }: { readonly jobs: number; readonly others?: Others },
   run: (item: T) => Promise<void>,
 ): Promise<void> {
   const left = [...items];
@@ -15,7 +19,10 @@ export async function runQueue<T>(
     while (left.length > 0) await run(left.shift()!);
   };
   const first = work();
-  const more = Array.from({ length: jobs - 1 }, () => Promise.race([other, first]).then(work));
+  const more = Array.from({ length: jobs - 1 }, (_, index) => {
+    const other = others[index] ?? others.at(-1);
+    return Promise.race([other, first]).then(work);
+  });
   await Promise.all([first, ...more]);
 }
 

@@ -32,7 +32,7 @@ import { buildComponents } from "./built_components.ts";
 import { buildImageIfStale, type BuiltImage } from "./built_image.ts";
 import { BUNDLE_VARIABLE } from "./built_talosctl.ts";
 import { failure, joinResults, runFiles, say, type SuiteResult } from "./processes.ts";
-import { type Chain, groupFiles, planProcesses, runQueue } from "./queue.ts";
+import { type Chain, groupFiles, type Others, planProcesses, runQueue } from "./queue.ts";
 import { chooseNode } from "./quick_node.ts";
 import { RECORD, type RecordedRun, STATUS, testedCommit, withRun } from "./record.ts";
 import { describeFile, type Outcome, slowest, withRepetition } from "./results.ts";
@@ -51,15 +51,15 @@ interface Settings {
   readonly commit?: string | undefined;
 }
 
-/** Runs a suite. `other` is a process that runs at the same time and needs a core until it ends. */
+/** Runs a suite. `others` run at the same time, and need a core until they end. */
 async function runSuite(
   suite: Suite,
   paths: readonly string[],
   settings: Settings,
-  other?: Promise<unknown>,
+  others: Others = [],
 ): Promise<SuiteResult> {
   const { size, verbose, commit } = settings;
-  if (suite.shared && !commit && !verbose) return await runInGroups(suite, paths, settings, other);
+  if (suite.shared && !commit && !verbose) return await runInGroups(suite, paths, settings, others);
   // A recorded result is that of a whole process, so that it includes a crash.
   const { alone, queue } = planProcesses(paths, commit ? { ...suite, isolated: true } : suite);
   const results: SuiteResult[] = [];
@@ -76,7 +76,7 @@ async function runSuite(
   for (const chain of alone) await runChain(chain, false);
   const jobs = Math.min(suite.jobs ?? 1, queue.length);
   const concurrent = jobs > 1 || size === "quick";
-  await runQueue(queue, { jobs, other }, (chain) => runChain(chain, concurrent));
+  await runQueue(queue, { jobs, others }, (chain) => runChain(chain, concurrent));
   return joinResults(results);
 }
 
@@ -85,7 +85,7 @@ async function runInGroups(
   suite: Suite,
   paths: readonly string[],
   settings: Settings,
-  other?: Promise<unknown>,
+  others: Others = [],
 ): Promise<SuiteResult> {
   const shared: string[] = [];
   for (const path of paths) {
@@ -96,7 +96,7 @@ async function runInGroups(
   const groups = [...groupFiles(shared), ...separate]
     .toSorted((a, b) => paths.indexOf(a[0]!) - paths.indexOf(b[0]!));
   const results: SuiteResult[] = [];
-  await runQueue(groups, { jobs: suite.jobs ?? 1, other }, async (group) => {
+  await runQueue(groups, { jobs: suite.jobs ?? 1, others }, async (group) => {
     results.push(await runShared(suite, group, { ...settings, concurrent: true }));
   });
   return joinResults(results);
@@ -191,21 +191,22 @@ async function runTogether<T>(
 }
 
 /**
- * Runs the suites in turn, while those that start nodes also run in turn. These leave room
- * for only one more process.
+ * Runs the suites in turn, while those that start nodes also run in turn. The clusters leave room
+ * for one more process, and the machines for two.
  */
 async function runInTurn<T>(
   suites: readonly Suite[],
-  run: (suite: Suite, other?: Promise<unknown>) => Promise<T>,
+  run: (suite: Suite, others?: Others) => Promise<T>,
 ): Promise<T[]> {
-  async function runEach(some: readonly Suite[], other?: Promise<unknown>): Promise<T[]> {
-    const runs: T[] = [];
-    for (const suite of some) runs.push(await run(suite, other));
-    return runs;
+  const withNodes: Promise<T>[] = [];
+  for (const suite of suites.filter(startsNodes)) {
+    withNodes.push(Promise.resolve(withNodes.at(-1)).then(() => run(suite)));
   }
-  const withNodes = runEach(suites.filter(startsNodes));
-  const withoutNodes = runEach(suites.filter((suite) => !startsNodes(suite)), withNodes);
-  return [...await withoutNodes, ...await withNodes];
+  const runs: T[] = [];
+  for (const suite of suites) {
+    if (!startsNodes(suite)) runs.push(await run(suite, withNodes));
+  }
+  return [...runs, ...await Promise.all(withNodes)];
 }
 
 /** Returns the name of the suite that starts the node of a quick run. */
@@ -261,12 +262,12 @@ async function main(args: readonly string[]): Promise<number> {
   );
   // Unit tests start these programs, too. A quick run skips such tests and does not wait.
   if (size !== "quick") await building;
-  const run = async (suite: Suite, other?: Promise<unknown>) => {
+  const run = async (suite: Suite, others?: Others) => {
     const broken = suite.image && await building === "broken";
     const began = performance.now();
     const result = broken
       ? failure(`${suite.name}: not run, because the image could not be built`)
-      : await runSuite(suite, selected.get(suite)!, settings, other);
+      : await runSuite(suite, selected.get(suite)!, settings, others);
     const note = broken ? ": not run, because the image could not be built" : "";
     const line = `${suite.name.padEnd(12)} ${minutes(began)} min  ${result.passed} passed, ` +
       `${result.failed} failed, ${result.skipped} skipped${note}`;

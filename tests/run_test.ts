@@ -9,7 +9,7 @@ Deno.test("runQueue() runs one item at a time until the other process has ended"
   const other = Promise.withResolvers<void>();
   const running = { now: 0, most: 0 };
   const most: number[] = [];
-  await runQueue([1, 2, 3, 4, 5, 6], { jobs: 2, other: other.promise }, async (item) => {
+  await runQueue([1, 2, 3, 4, 5, 6], { jobs: 2, others: [other.promise] }, async (item) => {
     running.most = Math.max(running.most, ++running.now);
     await new Promise((resolve) => setTimeout(resolve, 10));
     running.now--;
@@ -18,7 +18,18 @@ Deno.test("runQueue() runs one item at a time until the other process has ended"
   });
   assert.deepEqual(most, [1, 1, 2, 2, 2, 2]);
   // It does not wait for the other process at the end.
-  await runQueue([1], { jobs: 2, other: new Promise(() => {}) }, () => Promise.resolve());
+  await runQueue([1], { jobs: 2, others: [new Promise(() => {})] }, () => Promise.resolve());
+});
+
+Deno.test("runQueue() runs two items at a time while the second of two others runs", async () => {
+  const others = [Promise.resolve(), new Promise(() => {})];
+  const running = { now: 0, most: 0 };
+  await runQueue([1, 2, 3, 4, 5, 6], { jobs: 4, others }, async () => {
+    running.most = Math.max(running.most, ++running.now);
+    await new Promise((resolve) => setTimeout(resolve, 10));
+    running.now--;
+  });
+  assert.equal(running.most, 2);
 });
 
 Deno.test("planProcesses() starts one process per isolated file and keeps chains together", () => {
