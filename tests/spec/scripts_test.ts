@@ -80,7 +80,7 @@ Deno.test("talosctl gen csr --roles requests a role, and config info shows those
   assert.deepEqual(JSON.parse(await run(home, "config info -o json")).endpoints, ["127.0.0.1"]);
 });
 
-Deno.test("talosctl validate warns about a module that no image has", async () => {
+Deno.test("talosctl validate warns about a module that the default image lacks", async () => {
   await using home = await Home.make();
   const modules = ["nvme-tcp", "uinput", "i915", "tcp_cubic", "zfs"].map((name) => ({ name }));
   await run(
@@ -88,7 +88,8 @@ Deno.test("talosctl validate warns about a module that no image has", async () =
     `${GEN} -t worker --config-patch ${JSON.stringify({ machine: { kernel: { modules } } })}`,
   );
   const text = await run(home, "validate --strict -m metal -c worker.yaml", 1);
-  assert.deepEqual(text.match(/module "\S+"/g), ['module "zfs"']);
+  assert.deepEqual(text.match(/module "\S+"/g), ['module "i915"', 'module "zfs"']);
+  assert.match(text, /module "i915".*extension "?i915/);
 });
 
 Deno.test("talosctl reboot waits with --timeout, also for an operator", async () => {

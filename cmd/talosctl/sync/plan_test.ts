@@ -191,7 +191,7 @@ Deno.test("newProblems() reports a control plane that has entered another etcd c
 
 Deno.test("makePlan() shows the extensions and kernel arguments of a new machine", () => {
   const install = { extensions: [{ image: "i915" }], extraKernelArgs: ["quiet"] };
-  const wanted = { config: { machine: { install } } } as unknown as Rendered;
+  const wanted = { config: { machine: { install }, cluster: {} } } as unknown as Rendered;
   const { text } = plan([node("c1"), silent("w1", { ...BLANK, wanted })]);
   assert.match(text, /^1\. w1: .*\n +extensions: i915\n +kernel arguments: quiet$/);
 });
