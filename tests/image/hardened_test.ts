@@ -26,6 +26,8 @@ const EXCEPTIONS: Readonly<Record<string, string>> = {
   "loaded only on request; built in, each node would expose them":
     "joydev thunderbolt_net uhid uinput",
   "built in, they would take /dev/watchdog from the chipset": "ipmi_watchdog softdog",
+  "only in extensions, which the hardened flavor leaves out":
+    "amdgpu binfmt_misc i915 mei_gsc mei_gsc_proxy mei_pxp mlx5_ib nvme_rdma xe",
 };
 
 /** Modules that only the hardened kernel has, by reason. */
