@@ -198,10 +198,7 @@ async function clusterMembers(
     return { members: { ...roles, complete: true, nodes, removed } };
   } catch {
     const saved = await controlPlaneNames.read().catch(() => []);
-    // The names are saved once a minute, so they can lack a control plane that has just joined.
-    const seen = (await knownNodes.lastListed()).filter((node) => node.isControlPlane);
-    const addresses = [...saved.filter(isIP), ...seen.map(({ address }) => address)];
-    return { members: { controlPlanes: [...new Set(addresses)] } };
+    return { members: { controlPlanes: saved.filter((name) => isIP(name) !== 0) } };
   }
 }
 
