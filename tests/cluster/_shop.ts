@@ -76,9 +76,9 @@ export class Shop implements AsyncDisposable {
     this.operator = new Operator(cluster);
   }
 
-  /** Creates three control planes and two workers with `sync`, and starts the application. */
-  static create(): Promise<Shop> {
-    return Shop.start({ blank: true, masters: 3, workers: 2 });
+  /** Creates control planes and two workers with `sync`, and starts the application. */
+  static create(masters = 3): Promise<Shop> {
+    return Shop.start({ blank: true, masters, workers: 2 });
   }
 
   /**
@@ -199,15 +199,22 @@ export class Shop implements AsyncDisposable {
 
 let shop: Shop | undefined;
 
-/** Returns a function that runs a test on a `Shop`, which the tests of a file share. */
-export function sharedShop(): (test: (shop: Shop) => Promise<void>) => () => Promise<void> {
+type ShopTest = (shop: Shop) => Promise<void>;
+
+/**
+ * Returns a function that runs a test on a `Shop` with two workers. Consecutive tests of a file
+ * share it if they ask for the same number of control planes. The default is one, and then the
+ * workers are 10.0.2.16 and 10.0.2.17.
+ */
+export function sharedShop(): (test: ShopTest, masters?: 1 | 3) => () => Promise<void> {
   const destroy = async () => {
     await shop?.[Symbol.asyncDispose]();
     shop = undefined;
   };
   Deno.test.afterAll(destroy);
-  return (test) => async () => {
-    shop ??= await Shop.create();
+  return (test, masters = 1) => async () => {
+    if (shop?.cluster.nodes.length !== masters + WORKERS.length) await destroy();
+    shop ??= await Shop.create(masters);
     try {
       await test(shop);
     } catch (error) {

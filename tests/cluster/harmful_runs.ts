@@ -26,6 +26,8 @@ export interface HarmfulRun {
   readonly cause?: RegExp;
   /** How often to run it in a row. Default: 1. */
   readonly times?: number;
+  /** The number of control planes. Default: 1. */
+  readonly masters?: 3;
 }
 
 const kubeletFlags = (extraArgs: object) => ({ machine: { kubelet: { extraArgs } } });
@@ -66,6 +68,7 @@ export const HARMFUL_RUNS: readonly HarmfulRun[] = [
     patch: SCHEDULER_PROFILE,
     cause: /pods\.notScheduled/,
     times: 3,
+    masters: 3,
   },
   {
     title: "the removal of a file that a DaemonSet reads",
@@ -120,7 +123,7 @@ export const HARMFUL_RUNS: readonly HarmfulRun[] = [
         pod: { hostNetwork: true },
       }),
       workload("reader", {
-        probe: ["10.0.2.18", "10.0.2.19"].map((ip) => `timeout 1 wget -qO- http://${ip}:8081/`)
+        probe: ["10.0.2.16", "10.0.2.17"].map((ip) => `timeout 1 wget -qO- http://${ip}:8081/`)
           .join(" || "),
         pod: {
           hostNetwork: true,
@@ -150,6 +153,7 @@ export const HARMFUL_RUNS: readonly HarmfulRun[] = [
       }),
     ],
     cause: /^test-master-1: .*a new pod gets no service account token/,
+    masters: 3,
   },
   {
     title: "a list of allowed sysctls that is replaced instead of extended",
@@ -211,29 +215,30 @@ export const HARMFUL_RUNS: readonly HarmfulRun[] = [
     title: "a manifest with a quota that demands requests",
     folder: "control-plane",
     patch: { cluster: { inlineManifests: [{ name: "quota", contents: JSON.stringify(QUOTA) }] } },
+    masters: 3,
   },
   {
     title: "a firewall for workers that lacks the node port of the application",
     folder: "worker",
     patch: workerFirewall(),
     existing: [nodePortService("web-public", 30080)],
-    reachable: ["10.0.2.18:30080", "10.0.2.19:30080"],
-    cause: /^Service shop\/web-public would no longer answer at 10\.0\.2\.18:30080 [^]*NetworkRule/,
+    reachable: ["10.0.2.16:30080", "10.0.2.17:30080"],
+    cause: /^Service shop\/web-public would no longer answer at 10\.0\.2\.16:30080 [^]*NetworkRule/,
   },
   {
     title: "a firewall for workers that lacks a host port",
     folder: "worker",
     patch: workerFirewall(),
     existing: [HOST_PORT_SERVER],
-    reachable: ["10.0.2.18:8085", "10.0.2.19:8085"],
-    cause: /^DaemonSet shop\/edge-proxy would no longer answer at 10\.0\.2\.18:8085 /,
+    reachable: ["10.0.2.16:8085", "10.0.2.17:8085"],
+    cause: /^DaemonSet shop\/edge-proxy would no longer answer at 10\.0\.2\.16:8085 /,
   },
   {
     title: "a setting of kube-proxy that closes node ports which no pod calls",
     folder: "control-plane",
     patch: { cluster: { proxy: { extraArgs: { "nodeport-addresses": "192.168.0.0/16" } } } },
     existing: [nodePortService("web-public", 30080)],
-    reachable: ["10.0.2.15:30080", "10.0.2.18:30080", "10.0.2.19:30080"],
+    reachable: ["10.0.2.15:30080", "10.0.2.16:30080", "10.0.2.17:30080"],
     cause: /^Service shop\/web-public no longer answers at /,
   },
   {

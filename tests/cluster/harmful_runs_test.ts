@@ -8,11 +8,16 @@ import { HARMFUL_RUNS, refuseRestricted, runHarmful, SCHEDULER_PROFILE } from ".
 const LONG = { size: "long" } as const;
 const onShop = sharedShop();
 
-for (const row of HARMFUL_RUNS) {
-  containerTest(`sync does not keep ${row.title}`, onShop((shop) => runHarmful(shop, row)), LONG);
+for (const row of HARMFUL_RUNS.toSorted((a, b) => (a.masters ?? 1) - (b.masters ?? 1))) {
+  const test = onShop((shop) => runHarmful(shop, row), row.masters);
+  containerTest(`sync does not keep ${row.title}`, test, LONG);
 }
 
-containerTest("a refusal by admission reaches only one API server", onShop(refuseRestricted), LONG);
+containerTest(
+  "a refusal by admission reaches only one API server",
+  onShop(refuseRestricted, 3),
+  LONG,
+);
 
 containerTest(
   "patch rolls back the only one of three API servers that gives pods no tokens",
@@ -24,7 +29,7 @@ containerTest(
     assert.match(text, /rolled back: .*a new pod gets no service account token/);
     await shop.operator.sync();
     await shop.works();
-  }),
+  }, 3),
   LONG,
 );
 
@@ -44,6 +49,6 @@ containerTest(
     assert.deepEqual(steps.filter(({ state }) => state !== "notStarted"), []);
     await shop.follow(commands);
     await shop.works();
-  }),
+  }, 3),
   LONG,
 );

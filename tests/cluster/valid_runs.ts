@@ -46,7 +46,7 @@ export const VALID_RUNS: readonly ValidRun[] = [
       nodePortService("web-udp", 0, { ports: [{ port: 53, protocol: "UDP", nodePort: 30053 }] }),
       HOST_PORT_SERVER,
     ],
-    reachable: ["10.0.2.18:30080", "10.0.2.18:8085"],
+    reachable: ["10.0.2.16:30080", "10.0.2.16:8085"],
     prints: [
       /hosts outside of 192\.168\.1\.0\/24 lose access to TCP node port 30080 of Service shop\/web-/,
       /all hosts lose access to UDP node port 30053 of Service shop\/web-udp on test-worker-1, /,
@@ -58,7 +58,7 @@ export const VALID_RUNS: readonly ValidRun[] = [
     before: { machine: { files: [FILE] } },
     patch: workerFirewall(),
     existing: [PUBLIC, FILE_USER],
-    reachable: ["10.0.2.18:30080"],
+    reachable: ["10.0.2.16:30080"],
     flags: ["--skip-workload-check"],
     prints: [
       /all hosts lose access to TCP node port 30080/,
@@ -70,14 +70,14 @@ export const VALID_RUNS: readonly ValidRun[] = [
     before: { machine: { files: [FILE] } },
     patch: workerFirewall(),
     existing: [PUBLIC, FILE_USER],
-    reachable: ["10.0.2.18:30080"],
+    reachable: ["10.0.2.16:30080"],
     isExempt: true,
   },
   {
     title: "a sysctl while the user gives a Service a wrong target port",
     patch: { machine: { sysctls: { "net.ipv4.tcp_synack_retries": "4" } } },
     existing: [PUBLIC],
-    reachable: ["10.0.2.18:30080"],
+    reachable: ["10.0.2.16:30080"],
     meanwhile: [
       "patch",
       "service/web-public",

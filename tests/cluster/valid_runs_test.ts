@@ -175,12 +175,23 @@ containerTest(
   LONG,
 );
 
+containerTest(
+  "reboot is done while Jobs, updates and a crashing pod run",
+  onShop(async (shop) => {
+    await using _load = await keepBusy(shop);
+    const { end, text } = await shop.run("-n", workerAddresses(shop), "reboot");
+    assert.equal(end, "done", text);
+    await shop.works();
+  }),
+  LONG,
+);
+
 for (const [at, change] of VALID_CHANGES.entries()) {
+  const isOfWorker = change.node === WORKER;
   containerTest(
     `sync is done with ${change.title} while Jobs, updates and a crashing pod run`,
     onShop(async (shop) => {
       await using _load = await keepBusy(shop);
-      const isOfWorker = change.node === WORKER;
       const config = await savedConfig(shop.cluster, WORKERS[0]);
       const name = `${isOfWorker ? "worker" : "control-plane"}/valid-${at}.yaml`;
       shop.operator.write(name, patchText(change, config));
@@ -194,21 +205,10 @@ for (const [at, change] of VALID_CHANGES.entries()) {
       );
       assert.equal(end, "done", line);
       await shop.works();
-    }),
+    }, isOfWorker ? 1 : 3),
     LONG,
   );
 }
-
-containerTest(
-  "reboot is done while Jobs, updates and a crashing pod run",
-  onShop(async (shop) => {
-    await using _load = await keepBusy(shop);
-    const { end, text } = await shop.run("-n", workerAddresses(shop), "reboot");
-    assert.equal(end, "done", text);
-    await shop.works();
-  }),
-  LONG,
-);
 
 containerTest(
   "upgrade-k8s stops at a new problem",
@@ -226,7 +226,7 @@ containerTest(
     assert.ok(!steps.some(({ action }) => action.includes("kubelet")), text);
     await shop.operator.sync();
     await eventually(() => shop.works(), 180_000);
-  }),
+  }, 3),
   LONG,
 );
 
@@ -257,6 +257,6 @@ containerTest(
     const { end, text } = await other;
     assert.equal(end, "stopped", text);
     assert.match(text, /waiting for the lock of the cluster[^]*node\.unreachable/);
-  }),
+  }, 3),
   LONG,
 );
