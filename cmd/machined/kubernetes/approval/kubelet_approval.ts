@@ -65,6 +65,8 @@ const PERIOD_MS = 5_000;
  * immediately.
  */
 const IDLE_PERIOD_MS = 60_000;
+/** How often to look for the Node of a new API server. A control plane may never register one. */
+const MAX_INCOMPLETE_LISTS = 24;
 /**
  * Minimum time between two reviews because of new requests, of which an attacker can create many.
  */
@@ -107,6 +109,10 @@ export class KubeletApprovalController implements Controller {
   #formerBindingDeleted = false;
   /** When the nodes were last listed, by the monotonic clock. */
   #nodesListedAt = -Infinity;
+  /** The number of control planes in the last list of the nodes. */
+  #listedControlPlanes = 0;
+  /** How many lists in a row had fewer control planes than there are API servers. */
+  #incompleteLists = 0;
   #failures = 0;
 
   constructor(readonly deps: KubeletApprovalDeps) {
@@ -141,9 +147,18 @@ export class KubeletApprovalController implements Controller {
           this.#log(`Cannot review certificate requests, trying again: ${messageOf(error)}`);
         }
       }
-      if (isDone) pass.pollAfter(IDLE_PERIOD_MS);
+      if (isDone && !this.#expectsNode(addresses)) pass.pollAfter(IDLE_PERIOD_MS);
       else pass.requeueAfter(PERIOD_MS);
     }
+  }
+
+  /**
+   * Whether a control plane is about to register. It has to be saved soon, because it already
+   * counts for the quorum, and without a quorum nothing can list it.
+   */
+  #expectsNode(apiServers: readonly string[]): boolean {
+    return apiServers.length > this.#listedControlPlanes &&
+      this.#incompleteLists < MAX_INCOMPLETE_LISTS;
   }
 
   /**
@@ -171,12 +186,17 @@ export class KubeletApprovalController implements Controller {
     const chosen = [...Map.groupBy(open, ({ user }) => user).values()].flatMap(randomPart);
     const requests = await this.#read(api, chosen, call);
     let unapproved = open.length - chosen.length;
-    const isListDue = clock.monotonic() - this.#nodesListedAt >= IDLE_PERIOD_MS;
+    const isListDue = clock.monotonic() - this.#nodesListedAt >= IDLE_PERIOD_MS ||
+      this.#expectsNode(addresses);
     if (requests.length === 0 && !isListDue) return unapproved === 0;
     const nodes = await listNodes(api, call);
     const formerControlPlanes = this.#remember(await controlPlanes.read());
+    const controlPlaneNodes = nodes.filter(isControlPlaneNode);
+    this.#listedControlPlanes = controlPlaneNodes.length;
+    if (controlPlaneNodes.length < addresses.length) this.#incompleteLists++;
+    else this.#incompleteLists = 0;
     // STATE may be full. The names are then only in memory, and the next pass tries again.
-    await controlPlanes.save(namesOf(nodes.filter(isControlPlaneNode))).catch(() => {});
+    await controlPlanes.save(namesOf(controlPlaneNodes)).catch(() => {});
     await this.deps.knownNodes?.update(nodes, clock.now());
     this.#nodesListedAt = clock.monotonic();
     const known = [...await controlPlanes.read(), ...addresses];

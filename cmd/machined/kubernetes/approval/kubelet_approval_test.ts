@@ -235,3 +235,28 @@ Deno.test("KubeletApprovalController logs why it cannot review requests only aft
     "Cannot review certificate requests, trying again: no response 12",
   );
 });
+
+Deno.test("KubeletApprovalController saves a control plane whose Node appears after its API server", async () => {
+  const nodes: KnownNode[] = [];
+  const saved = Promise.withResolvers<readonly string[]>();
+  const controller = new KubeletApprovalController({
+    open: () => apiServer([], nodes).api,
+    controlPlanes: {
+      ...NO_NAMES,
+      save(names) {
+        if (names.length > 0) saved.resolve(names);
+        else nodes.push(...NODES);
+        return Promise.resolve();
+      },
+    },
+    clock: CLOCK,
+    log: () => {},
+  });
+  // Only the short pauses end.
+  const sleep = (ms: number, signal?: AbortSignal) =>
+    ms < 30_000 ? systemClock.sleep(1, signal) : STOPPED.sleep();
+  await using world = new ControllerHarness(controller, { clock: { ...systemClock, sleep } });
+  await world.put(Endpoint, KUBERNETES_ENDPOINT, { addresses: ["10.5.0.8"] });
+  await putControlPlane(world);
+  assert.ok((await saved.promise).includes("10.5.0.8"));
+});
