@@ -254,10 +254,14 @@ function templateOf(pod: Pod): string {
 
 /**
  * Returns when the containers of a pod without a readiness probe have started. Such a pod is ready
- * before it listens, so a closed port after its restart says nothing about a change.
+ * before it listens, so a closed port after its restart says nothing about a change. The probe of
+ * one container does not cover the ports that another one declares.
  */
 function unprobedStarts({ spec, status }: Pod): (string | undefined)[] {
-  if (spec?.containers?.some(({ readinessProbe }) => readinessProbe !== undefined)) return [];
+  const { containers = [] } = spec ?? {};
+  const unprobed = containers.filter(({ readinessProbe }) => readinessProbe === undefined);
+  const hasProbe = unprobed.length < containers.length;
+  if (hasProbe && unprobed.every(({ ports = [] }) => ports.length === 0)) return [];
   return (status?.containerStatuses ?? []).map(({ state }) => state?.running?.startedAt);
 }
 

@@ -113,6 +113,19 @@ Deno.test("readPorts() changes the revision when a pod without a readiness probe
   assert.equal(await revision(first, probes), await revision(second, probes));
 });
 
+Deno.test("readPorts() does not take the probe of a sidecar for that of the server", async () => {
+  const revision = async (startedAt: string, web: object) => {
+    const spec = { containers: [{ name: "web", ...web }, { name: "mesh", readinessProbe: {} }] };
+    const pod = testPod({ spec, container: { state: { running: { startedAt } } } });
+    return (await firstPort({ pods: [pod] })).revision;
+  };
+  const first = "2026-01-01T00:00:00Z";
+  const second = "2026-01-02T00:00:00Z";
+  const server = { ports: [{ containerPort: 8080 }] };
+  assert.notEqual(await revision(first, server), await revision(second, server));
+  assert.equal(await revision(first, {}), await revision(second, {}));
+});
+
 Deno.test("readPorts() does not let one namespace displace the ports of another", async () => {
   const ports = Array.from({ length: 1_000 }, (_, at) => ({ port: at + 1, nodePort: 31_000 + at }));
   const list = await read({ services: [service({ ports }, { namespace: "evil" }), service()] });
