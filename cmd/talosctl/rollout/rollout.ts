@@ -150,6 +150,7 @@ export class Rollout implements AsyncDisposable {
       const cause = error instanceof NodesError ? error.message : refusalText(error);
       // An interrupt of the undo must not hide why the run has failed.
       const interruption = this.wait.signal.aborted ? "Interrupted." : `${cause}\nInterrupted.`;
+      this.heartbeat.begin("waiting for the cluster");
       try {
         const mayUndo = !(error instanceof StopError) && !this.options.neverUndoes;
         return await this.#ending.afterFailure(cause, intent, mayUndo);
