@@ -7,6 +7,7 @@ import type { PlacementEffect } from "$proto/cluster/cluster_pb.ts";
 import { staticAddresses } from "../nodes/machine_configs.ts";
 import { callFault, type ClusterCalls } from "./cluster.ts";
 import { accessWarnings } from "./port_access.ts";
+import { unseenHarmWarnings } from "./unseen_harm.ts";
 
 /** A node with its configurations. `after` is undefined if the run leaves it alone. */
 export interface PlannedNode {
@@ -35,6 +36,7 @@ export async function forecast(
     identityForecast(nodes, overrides),
     await podForecast(cluster, nodes, overrides),
     { warnings: await accessWarnings(cluster, nodes), refusals: [] },
+    { warnings: unseenHarmWarnings(nodes), refusals: [] },
   ];
   return {
     warnings: parts.flatMap(({ warnings }) => warnings),
