@@ -41,7 +41,9 @@ export function remedyText(
   const remedy = phrases.map((phrase) => phraseText(phrase, targets)).join("; ");
   const undo = undoAdvice(changes);
   if (isRepairedInConfig(problem)) {
-    return `${remedy}; ${adviceText(undo ?? advice("config.edit"), targets)}`;
+    // A return past the last change would also undo the later ones, which may have been repairs.
+    const repair = undo?.name === "config.undo" ? undo : advice("config.edit");
+    return `${remedy}; ${adviceText(repair, targets)}`;
   }
   if (!undo) return remedy;
   return `${adviceText(undo, targets)}; if that change is not the cause: ${remedy}`;
