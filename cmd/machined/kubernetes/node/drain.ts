@@ -101,6 +101,7 @@ class Rounds {
     const { evicts, log, signal } = this.options;
     const pods = (await listPods(this.kube, this.node, signal)).filter(isActive)
       .filter((pod) => !this.#unchangeable.has(idOf(pod)));
+    if (!this.#first) this.#skipOverdue(pods);
     const first = this.#first ?? new Set(pods.map(idOf));
     this.#first = first;
     const canLeave = (pod: KubeObject) => evicts && first.has(idOf(pod));
@@ -134,6 +135,21 @@ class Rounds {
       }
     }
     return { refusals, isMoving };
+  }
+
+  /**
+   * Gives up on the pods whose time was over before this drain. A reboot drains twice, and would
+   * otherwise wait twice for pods that cannot end, such as those of a broken CNI plugin.
+   */
+  #skipOverdue(pods: readonly KubeObject[]): void {
+    for (const pod of pods) {
+      // Kubernetes sets this time to the end of the grace period.
+      const endMs = Date.parse(String(pod.metadata["deletionTimestamp"]));
+      if (systemClock.now() > endMs + CLEANUP_MS) {
+        this.#deadlines.set(idOf(pod), -Infinity);
+        this.options.log(`not waiting for pod ${nameOf(pod)}, which should have ended already`);
+      }
+    }
   }
 
   /**
