@@ -145,11 +145,11 @@ Deno.test("drain() ends although each evicted pod comes back on the same node", 
 Deno.test("drain() does not wait for a pod that should have ended long before it", async () => {
   const deletionTimestamp = new Date(Date.now() - 10 * 60_000).toISOString();
   const stuck = pod("stuck", "ReplicaSet", { deletionTimestamp, deletionGracePeriodSeconds: 30 });
-  const { kube } = fakeNode([stuck]);
-  const signal = AbortSignal.timeout(5_000);
   const lines: string[] = [];
-  const log = (line: string) => void lines.push(line);
-  await drain(kube as never, "n1", { evicts: true, toleranceMs: 0, log, signal });
+  await fakeNode([stuck]).run({
+    log: (line) => lines.push(line),
+    signal: AbortSignal.timeout(5_000),
+  });
   assert.deepEqual(lines, ["not waiting for pod apps/stuck, which should have ended already"]);
 });
 
