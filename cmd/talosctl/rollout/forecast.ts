@@ -7,14 +7,8 @@ import type { PlacementEffect } from "$proto/cluster/cluster_pb.ts";
 import { staticAddresses } from "../nodes/machine_configs.ts";
 import { callFault, type ClusterCalls } from "./cluster.ts";
 import { accessWarnings } from "./port_access.ts";
+import type { PlannedNode } from "./state.ts";
 import { unseenHarmWarnings } from "./unseen_harm.ts";
-
-/** A node with its configurations. `after` is undefined if the run leaves it alone. */
-export interface PlannedNode {
-  readonly state: NodeState;
-  readonly before?: MachineConfig | undefined;
-  readonly after?: MachineConfig | undefined;
-}
 
 export interface Forecast {
   readonly warnings: readonly string[];

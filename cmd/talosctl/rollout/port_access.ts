@@ -7,7 +7,6 @@ import {
   type Firewall,
   firewallOf,
   isClosed,
-  type MachineConfig,
   type Port,
   rulesFor,
 } from "$lib/config/mod.ts";
@@ -17,12 +16,7 @@ import { limitedList } from "$lib/text/mod.ts";
 import { type PublishedPort, PublishedPort_Kind as Kind } from "$proto/cluster/cluster_pb.ts";
 import { callFault, type ClusterCalls } from "./cluster.ts";
 import { balancerText } from "./port_texts.ts";
-
-interface NodeChange {
-  readonly state: NodeState;
-  readonly before?: MachineConfig | undefined;
-  readonly after?: MachineConfig | undefined;
-}
+import type { PlannedNode } from "./state.ts";
 
 const MAX_LINES = 50;
 const MAX_NAMED = 5;
@@ -30,7 +24,7 @@ const MAX_NAMED = 5;
 /** Returns a warning for each published port to which hosts lose access. */
 export async function accessWarnings(
   cluster: Pick<ClusterCalls, "ports">,
-  nodes: readonly NodeChange[],
+  nodes: readonly PlannedNode[],
 ): Promise<string[]> {
   const changed = nodes.flatMap(({ state, before, after }) => {
     if (!state.listed || !before || !after) return [];

@@ -1,11 +1,19 @@
 /** Reads the state of the nodes of a run, and says what they are busy with. */
 import { durationMs } from "@bufbuild/protobuf/wkt";
+import type { MachineConfig } from "$lib/config/mod.ts";
 import { hasQuorum, kubernetesNodeOf, withoutForeignAddresses } from "$lib/diagnosis/mod.ts";
 import type { NodeState } from "$lib/rollout/state.ts";
 import type { Client } from "../client/client.ts";
 import { failureOf } from "../client/errors.ts";
 import { ask } from "../nodes/reports.ts";
 import { readMachineStatus } from "../nodes/stop_wait.ts";
+
+/** A node with its configurations. `after` is undefined if the run leaves it alone. */
+export interface PlannedNode {
+  readonly state: NodeState;
+  readonly before?: MachineConfig | undefined;
+  readonly after?: MachineConfig | undefined;
+}
 
 export interface Member {
   /** The name by which the user knows the node. */

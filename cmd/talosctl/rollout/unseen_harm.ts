@@ -5,7 +5,7 @@ import { addressed } from "$lib/config/validate/network_rules.ts";
 import { CONTAINERD_SETTINGS } from "$lib/role/paths.ts";
 import { limitedList } from "$lib/text/mod.ts";
 import { staticAddresses } from "../nodes/machine_configs.ts";
-import type { PlannedNode } from "./forecast.ts";
+import type { PlannedNode } from "./state.ts";
 
 const MAX_NAMED = 5;
 
