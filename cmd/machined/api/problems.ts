@@ -22,7 +22,9 @@ import {
 } from "$proto/inspect/inspect_pb.ts";
 import { currentTrial } from "../config/change_status.ts";
 import { hostNames } from "../identity/names.ts";
+import { findOverload, REQUESTS_PATH } from "../kubernetes/control_plane/api_faults.ts";
 import { enabledAddons } from "../kubernetes/control_plane/config.ts";
+import { ApiReadiness } from "../kubernetes/endpoint/api_readiness.ts";
 import { ADDON_CHECK } from "../kubernetes/manifests/addons.ts";
 import type { Machine } from "../machine.ts";
 import { withConsequences } from "../process/consequences.ts";
@@ -67,6 +69,11 @@ export function problemsApi(
     // This check looks for the cause of what the probes have found.
     if (probes.hasFailed) await checks.repeat([ADDON_CHECK]);
   };
+  const explainMissingList = async ({ members }: Pick<Answer, "members">, signal: AbortSignal) => {
+    if (!members || members.complete) return [];
+    using readiness = new ApiReadiness(state, etcd.access);
+    return await findOverload((signal) => readiness.readOwn(REQUESTS_PATH, signal), signal);
+  };
   return {
     async problems(request, context) {
       const { signal } = context;
@@ -82,8 +89,12 @@ export function problemsApi(
       }
       const limit = AbortSignal.any([signal, AbortSignal.timeout(WAIT_MS)]);
       const probesLimit = AbortSignal.timeout(request.probes ? PROBES_MS : WAIT_MS);
-      const [members, member, ofServices] = await Promise.all([
-        request.members && controlPlane ? clusterMembers(etcd, limit) : {},
+      const listing = request.members && controlPlane
+        ? clusterMembers(etcd, limit)
+        : Promise.resolve({});
+      const [members, overload, member, ofServices] = await Promise.all([
+        listing,
+        request.measure ? listing.then((list) => explainMissingList(list, probesLimit)) : [],
         fresh.etcd,
         machine.services.checkHealth(probesLimit),
         unlessAborted(fresh.checked, limit).catch(() => {}),
@@ -92,7 +103,8 @@ export function problemsApi(
       ]);
       const { hostname, addresses } = hostNames(running);
       const known = await currentProblems(state, { unconfirmed: true });
-      const problems = checks.withOverdue(known, ofServices.map(withConsequences)).map((one) => ({
+      const found = [...ofServices.map(withConsequences), ...overload];
+      const problems = checks.withOverdue(known, found).map((one) => ({
         code: one.code,
         subject: one.subject,
         summary: one.type.summary,

@@ -54,6 +54,21 @@ export async function explainNotReady(
   return { ...problem, detail: `${detail}; ${load}`, remedy: advice("apiserver.reduceLoad") };
 }
 
+/**
+ * Looks for an overload after the API server has failed to list the nodes. `/readyz` can pass
+ * meanwhile, because it reads no objects. Without a measured overload it returns nothing.
+ */
+export async function findOverload(
+  readRequests: ApiServerTests["readRequests"],
+  signal: AbortSignal,
+): Promise<Problem[]> {
+  const load = describeOverload(await readRequests(signal).catch(() => ""));
+  if (load === undefined) return [];
+  const detail = `it has not listed the nodes in time; ${load}`;
+  const remedy = advice("apiserver.reduceLoad");
+  return [{ code: "apiserver.notReady", subject: "", detail, remedy }];
+}
+
 /** Returns the load as a clause for a message, or undefined if no account has many requests. */
 function describeOverload(table: string): string | undefined {
   const rows = table.trim().split("\n").map((line) => line.split(",").map((cell) => cell.trim()));

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { SecureHttp } from "$lib/http/mod.ts";
 import { createCa } from "$lib/pki/mod.ts";
 import { problemRemedy, problemText } from "$lib/problems/mod.ts";
-import { explainNotReady } from "./api_faults.ts";
+import { explainNotReady, findOverload } from "./api_faults.ts";
 
 const { signal } = new AbortController();
 const NO_ETCD = new Error("status 500 failed checks: etcd, etcd-readiness");
@@ -45,4 +45,12 @@ Deno.test("explainNotReady() advises a restart only for a silent and frozen proc
   assert.match(problemRemedy(frozen), /restart -k \S+kube-apiserver-a:/);
   assert.doesNotMatch(problemText(await explain(silence, { count: 5 })), /restart|overloaded/);
   assert.doesNotMatch(problemText(await explain(NO_ETCD, { isFrozen: true })), /restart/);
+});
+
+Deno.test("findOverload() reports a problem only if one account has many requests", async () => {
+  const find = (count: number) => findOverload(async () => requests(count), signal);
+  const [problem] = await find(199);
+  assert.match(problem?.detail ?? "", /199 of them from system:\w+:shop:app$/);
+  assert.deepEqual(await find(5), []);
+  assert.deepEqual(await findOverload(() => Promise.reject(new Error("refused")), signal), []);
 });
