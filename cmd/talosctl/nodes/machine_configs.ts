@@ -312,10 +312,15 @@ export function staticAddresses(config: ParsedConfig["raw"]): string[] {
     .flatMap(({ cidr, addresses = [] }) => cidr ? [cidr, ...addresses] : addresses);
 }
 
+/** Returns the `staticAddresses()` without their prefix lengths. */
+export function staticIps(config: ParsedConfig["raw"]): string[] {
+  return staticAddresses(config).map((cidr) => cidr.replace(/\/.*/, ""));
+}
+
 /** Returns the addresses at which a node can be found with this configuration. */
 export async function ownAddresses(text: string): Promise<string[]> {
   const { parseConfig } = await import("$lib/config/mod.ts");
-  return staticAddresses(parseConfig(text).raw).map((cidr) => cidr.replace(/\/.*/, ""));
+  return staticIps(parseConfig(text).raw);
 }
 
 export const PARALLEL = flag.boolean(

@@ -4,7 +4,7 @@ import { hostOfNode, type NodeState } from "$lib/rollout/state.ts";
 import { limitedList } from "$lib/text/mod.ts";
 import { exemptHint } from "$lib/workloads/mod.ts";
 import type { PlacementEffect } from "$proto/cluster/cluster_pb.ts";
-import { staticAddresses } from "../nodes/machine_configs.ts";
+import { staticIps } from "../nodes/machine_configs.ts";
 import { callFault, type ClusterCalls } from "./cluster.ts";
 import { accessWarnings } from "./port_access.ts";
 import type { PlannedNode } from "./state.ts";
@@ -124,7 +124,7 @@ function configuredName({ machine }: MachineConfig): string | undefined {
 function identityOf(config: MachineConfig | undefined): string[] {
   if (!config) return [];
   const name = configuredName(config);
-  const addresses = staticAddresses(config).map((cidr) => `address ${cidr.replace(/\/.*/, "")}`);
+  const addresses = staticIps(config).map((ip) => `address ${ip}`);
   return [...name ? [`name ${name}`] : [], ...addresses];
 }
 

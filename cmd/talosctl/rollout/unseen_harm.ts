@@ -4,7 +4,7 @@ import type { MachineConfig } from "$lib/config/mod.ts";
 import { addressed } from "$lib/config/validate/network_rules.ts";
 import { CONTAINERD_SETTINGS } from "$lib/role/paths.ts";
 import { limitedList } from "$lib/text/mod.ts";
-import { staticAddresses } from "../nodes/machine_configs.ts";
+import { staticIps } from "../nodes/machine_configs.ts";
 import type { PlannedNode } from "./state.ts";
 
 const MAX_NAMED = 5;
@@ -31,7 +31,7 @@ function addressesOf(config: MachineConfig | undefined): string[] {
   if (!config) return [];
   const links = addressed(config.machine.network?.interfaces ?? []);
   return [
-    ...staticAddresses(config).map((cidr) => cidr.replace(/\/.*/, "")),
+    ...staticIps(config),
     ...links.flatMap(({ vip }) => vip?.ip || []),
   ];
 }
