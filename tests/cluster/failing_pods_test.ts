@@ -66,6 +66,6 @@ containerTest(
       /^Kubernetes: A workload has unavailable replicas/m,
     );
     assert.match(await operator.expect(2, "status"), /Workloads with unavailable replicas: 6/);
-  }),
+  }, 3),
   { size: "long" },
 );
