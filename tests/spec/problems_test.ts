@@ -178,6 +178,7 @@ Deno.test("talosctl health lets the nodes probe, and waits for a probe that has 
 
 Deno.test("talosctl why gives a repair one line, and still says what it has checked", async () => {
   const cluster = new Cluster();
+  cluster.workloads = [];
   const repair = { code: "node.repaired", subject: "kube-proxy", detail: "it has hung" };
   cluster.answers[C]!.problems = [{ ...repair, age: { seconds: 600n }, confirmed: true }];
   const { code, stdout, stderr } = await cluster.run("why", "--all");
@@ -188,6 +189,12 @@ Deno.test("talosctl why gives a repair one line, and still says what it has chec
   assert.match(stderr, /^Checked: [^]*^Not checked: .*\nNo known problem on 2 nodes\.\n$/m);
   assert.equal(code, 0);
   assert.doesNotMatch((await cluster.run("status")).stdout, /repaired/);
+});
+
+Deno.test("talosctl why gives no all-clear if Kubernetes lists the nodes but no workloads", async () => {
+  const { stderr } = await new Cluster().run("why");
+  assert.match(stderr, /but the workloads could not be read\. Try again\.\n$/);
+  assert.doesNotMatch(stderr, /No known problem/);
 });
 
 Deno.test("talosctl why answers with a fresh repair, and gives no advice for its symptoms", async () => {

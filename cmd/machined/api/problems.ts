@@ -15,11 +15,7 @@ import { ConfigChange, currentProblems, NODE_UPGRADE, UpgradeStatus } from "$lib
 import { APID_PORT } from "$lib/role/paths.ts";
 import { hideLogins, limitItems } from "$lib/text/mod.ts";
 import { buildInfo } from "$lib/version/mod.ts";
-import {
-  EtcdState,
-  type InspectService,
-  type NodeProblemsSchema,
-} from "$proto/inspect/inspect_pb.ts";
+import { EtcdState, type InspectService, type MembersSchema } from "$proto/inspect/inspect_pb.ts";
 import { currentTrial } from "../config/change_status.ts";
 import { hostNames } from "../identity/names.ts";
 import { findOverload, REQUESTS_PATH } from "../kubernetes/control_plane/api_faults.ts";
@@ -69,10 +65,10 @@ export function problemsApi(
     // This check looks for the cause of what the probes have found.
     if (probes.hasFailed) await checks.repeat([ADDON_CHECK]);
   };
-  const explainMissingList = async ({ members }: Pick<Answer, "members">, signal: AbortSignal) => {
-    if (!members || members.complete) return [];
+  const explainSlowness = async () => {
     using readiness = new ApiReadiness(state, etcd.access);
-    return await findOverload((signal) => readiness.readOwn(REQUESTS_PATH, signal), signal);
+    const readRequests = (signal: AbortSignal) => readiness.readOwn(REQUESTS_PATH, signal);
+    return await findOverload(readRequests, AbortSignal.timeout(WAIT_MS));
   };
   return {
     async problems(request, context) {
@@ -89,18 +85,17 @@ export function problemsApi(
       }
       const limit = AbortSignal.any([signal, AbortSignal.timeout(WAIT_MS)]);
       const probesLimit = AbortSignal.timeout(request.probes ? PROBES_MS : WAIT_MS);
-      const listing = request.members && controlPlane
-        ? clusterMembers(etcd, limit)
-        : Promise.resolve({});
-      const [members, overload, member, ofServices] = await Promise.all([
-        listing,
-        request.measure ? listing.then((list) => explainMissingList(list, probesLimit)) : [],
+      const [listed, member, ofServices] = await Promise.all([
+        request.members && controlPlane ? clusterMembers(etcd, limit) : undefined,
         fresh.etcd,
         machine.services.checkHealth(probesLimit),
         unlessAborted(fresh.checked, limit).catch(() => {}),
         request.probes &&
         unlessAborted(probe(isOperator, request.measure), probesLimit).catch(() => {}),
       ]);
+      // After a failed probe, requests may only pile up behind that fault, such as a webhook.
+      const isSlow = (listed && !listed.complete) || (probesLimit.aborted && !probes.hasFailed);
+      const overload = request.measure && controlPlane && isSlow ? await explainSlowness() : [];
       const { hostname, addresses } = hostNames(running);
       const known = await currentProblems(state, { unconfirmed: true });
       const found = [...ofServices.map(withConsequences), ...overload];
@@ -137,14 +132,12 @@ export function problemsApi(
           state: own,
           probed: request.probes ? probes.checked : [],
           skipped: request.probes ? probes.skipped : {},
-          ...members,
+          ...listed && { members: listed },
         }],
       };
     },
   };
 }
-
-type Answer = MessageInitShape<typeof NodeProblemsSchema>;
 
 /** Asks the member now: its last health check can be a minute old. */
 async function etcdState(
@@ -168,7 +161,7 @@ function clusterMessage({ id, restoreRevision, replaced }: ClusterHistory) {
 async function clusterMembers(
   { access, controlPlaneNames, knownNodes }: Machine["etcd"],
   signal: AbortSignal,
-): Promise<Pick<Answer, "members">> {
+): Promise<MessageInitShape<typeof MembersSchema>> {
   try {
     using kube = await access.anyKube();
     const [listed, leases] = await Promise.all([
@@ -207,10 +200,10 @@ async function clusterMembers(
       })),
     );
     const roles = { controlPlanes: [...controlPlane], workers: [...workers] };
-    return { members: { ...roles, complete: true, nodes, removed } };
+    return { ...roles, complete: true, nodes, removed };
   } catch {
     const saved = await controlPlaneNames.read().catch(() => []);
-    return { members: { controlPlanes: saved.filter((name) => isIP(name) !== 0) } };
+    return { controlPlanes: saved.filter((name) => isIP(name) !== 0) };
   }
 }
 

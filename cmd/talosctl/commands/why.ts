@@ -1,5 +1,5 @@
 import { ExitStatus, flag } from "$lib/cli/mod.ts";
-import { type Diagnosis, isSerious, type NodeReport } from "$lib/diagnosis/mod.ts";
+import { type Diagnosis, isSerious, listedMembers, type NodeReport } from "$lib/diagnosis/mod.ts";
 import { SKIP_REASONS } from "$lib/problems/mod.ts";
 import { type Examination, examine, examineInMaintenance } from "../nodes/examine.ts";
 import { diagnosisLines, historyLines } from "../output/diagnosis.ts";
@@ -101,7 +101,11 @@ function printCauses(session: Session, diagnosis: Diagnosis, all: boolean): void
 function verdictLines({ reports, diagnosis, pods }: Examination): string[] {
   const asked = reports.length === 1 ? reports[0]?.node : `${reports.length} nodes`;
   if (diagnosis.causes.length > 0) return [`Only minor or new problems on ${asked}.`];
-  return [...scopeLines(reports, pods !== undefined), `No known problem on ${asked}.`];
+  const hasFailedToRead = pods === undefined && listedMembers(reports) !== undefined;
+  const verdict = hasFailedToRead
+    ? `No problem was reported on ${asked}, but the workloads could not be read. Try again.`
+    : `No known problem on ${asked}.`;
+  return [...scopeLines(reports, pods !== undefined), verdict];
 }
 
 async function examineTarget(session: Session, isInMaintenance: boolean): Promise<Examination> {

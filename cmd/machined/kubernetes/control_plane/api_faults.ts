@@ -55,7 +55,7 @@ export async function explainNotReady(
 }
 
 /**
- * Looks for an overload after the API server has failed to list the nodes. `/readyz` can pass
+ * Looks for an overload after calls to the API server have not ended in time. `/readyz` can pass
  * meanwhile, because it reads no objects. Without a measured overload it returns nothing.
  */
 export async function findOverload(
@@ -64,7 +64,7 @@ export async function findOverload(
 ): Promise<Problem[]> {
   const load = describeOverload(await readRequests(signal).catch(() => ""));
   if (load === undefined) return [];
-  const detail = `it has not listed the nodes in time; ${load}`;
+  const detail = `it answers too slowly; ${load}`;
   const remedy = advice("apiserver.reduceLoad");
   return [{ code: "apiserver.notReady", subject: "", detail, remedy }];
 }
