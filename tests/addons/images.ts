@@ -10,6 +10,7 @@ import { compiledAddons } from "./programs.ts";
 
 /** The name in the manifest of local-path-provisioner. */
 export const TOOLS = "docker.io/library/busybox:latest";
+export const CURL = "docker.io/curlimages/curl:latest";
 export const NODE_EXPORTER = "quay.io/prometheus/node-exporter:debian";
 
 /** Add-ons bring these programs, which busybox lacks or only imitates. */
@@ -18,14 +19,16 @@ export const HOST_TOOLS = ["modprobe", "ip", "nsenter", "lsblk", "udevadm"] as c
 /** Returns an image with busybox and the `HOST_TOOLS` of this host. */
 export function toolsImage(directory: string): Promise<BuiltImage> {
   return packImage(directory, TOOLS, { entrypoint: ["/bin/sh"] }, async (tree, work) => {
-    const busybox = await fetchBusybox(work);
-    await tree.copy(busybox, "/bin/busybox", 0o755);
-    for (const name of (await run(busybox, ["--list"])).trim().split("\n")) {
-      if (name !== "busybox") await tree.symlink(`/bin/${name}`, "busybox");
-    }
-    for (const name of HOST_TOOLS) {
-      await addProgram(tree, (await run("sh", ["-c", `command -v ${name}`])).trim());
-    }
+    await addBusybox(tree, work);
+    for (const name of HOST_TOOLS) await addHostTool(tree, name);
+  });
+}
+
+/** Returns an image with a shell and the curl of this host. The TLS of busybox is too limited. */
+export function curlImage(directory: string): Promise<BuiltImage> {
+  return packImage(directory, CURL, { entrypoint: ["/bin/sh"] }, async (tree, work) => {
+    await addBusybox(tree, work);
+    await addHostTool(tree, "curl");
   });
 }
 
@@ -51,6 +54,18 @@ export async function addonImages(directory: string): Promise<BuiltImage[]> {
         addProgram(tree, join(await unpackDebian(exporter, work), "usr/bin", exporter)),
     ),
   ];
+}
+
+async function addBusybox(tree: Tree, work: string): Promise<void> {
+  const busybox = await fetchBusybox(work);
+  await tree.copy(busybox, "/bin/busybox", 0o755);
+  for (const name of (await run(busybox, ["--list"])).trim().split("\n")) {
+    if (name !== "busybox") await tree.symlink(`/bin/${name}`, "busybox");
+  }
+}
+
+async function addHostTool(tree: Tree, name: string): Promise<void> {
+  await addProgram(tree, (await run("sh", ["-c", `command -v ${name}`])).trim());
 }
 
 /** Copies a program to /usr/bin, with the libraries of this host. */

@@ -92,7 +92,7 @@ export class Shop implements AsyncDisposable {
   ): Promise<Shop> {
     await using stack = new AsyncDisposableStack();
     const directory = await Deno.makeTempDir({ prefix: "shop-" });
-    const built = [await toolsImage(directory)];
+    const built = [await toolsImage(directory), ...options.built ?? []];
     const cluster = await ContainerCluster.create({ ...options, built })
       .finally(() => Deno.remove(directory, { recursive: true }));
     const shop = stack.use(new Shop(cluster));

@@ -1,14 +1,21 @@
 /**
  * Tests the downgrade of Kubernetes, and the undo of an upgrade and of manifests.
  *
- * All versions are the newest programs under older tags. So these tests show the order, the waits
- * and the checks of a run, but not that an older Kubernetes can read the data of a newer one.
+ * The lower minor version is the real one. The lower patch version is the newest programs under an
+ * older tag.
  */
 // @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { KUBERNETES_VERSION, kubernetesImages, minorOfImage } from "$lib/config/mod.ts";
+import {
+  KUBERNETES_RELEASES,
+  KUBERNETES_VERSION,
+  kubernetesImages,
+  minorOfImage,
+} from "$lib/config/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import type { RunResult } from "../../cmd/talosctl/rollout/result.ts";
+import { CURL, curlImage } from "../addons/images.ts";
 import { Shop, shopObject, workload } from "./_shop.ts";
 import { Witness } from "./_witness.ts";
 import { containerTest, eventually } from "./containers.ts";
@@ -19,7 +26,7 @@ const WORKER = "test-worker-1";
 const NEW = KUBERNETES_VERSION;
 const MINOR = minorOfImage(`:v${NEW}`)!;
 const LOWER_PATCH = `1.${MINOR}.0`;
-const LOWER_MINOR = `1.${MINOR - 1}.0`;
+const LOWER_MINOR = KUBERNETES_RELEASES.at(-2)!.version;
 const TOO_OLD = `1.${MINOR - 2}.4`;
 
 let shared: { readonly shop: Shop; readonly witness: Witness } | undefined;
@@ -41,12 +48,14 @@ function testFrom(version: string, title: string, test: (shop: Shop) => Promise<
       setVersion(shared.shop, version);
       await shared.shop.operator.sync(["--downgrade"]);
     } else {
+      await using work = await tempDir();
       const shop = await Shop.start({
+        built: [await curlImage(work.path)],
         blank: true,
         workers: 1,
         flags: ["--kubernetes-version", version],
-        alias: (name) =>
-          [LOWER_PATCH, LOWER_MINOR].map((tag) => name.replace(`:v${NEW}`, `:v${tag}`)),
+        images: [`:v${LOWER_MINOR}`],
+        alias: (name) => name.replace(`:v${NEW}`, `:v${LOWER_PATCH}`),
       });
       shared = { shop, witness: await Witness.start(shop) };
     }
@@ -96,6 +105,20 @@ testFrom(NEW, "sync refuses a downgrade while there is an object of a new kind",
   const { end, summary, cause } = await shop.sync("--downgrade");
   assert.deepEqual([end, summary], ["stopped", "nothing was changed"]);
   assert.deepEqual(cause.match(/kind \w+: .\w+/g), ["kind DeviceTaintRule: “broken"]);
+});
+
+testFrom(NEW, "a downgrade is undone if new pods would lack a field", async (shop) => {
+  const sources = [{ clusterTrustBundle: { name: "ca", path: "ca.crt", optional: true } }];
+  const trusting = workload("trusting", {
+    pod: { volumes: [{ name: "ca", projected: { sources } }] },
+  });
+  await using _trusting = await shop.apply([trusting]);
+  await shop.untilReady([trusting]);
+  setVersion(shop, LOWER_MINOR);
+  const result = await shop.sync("--downgrade");
+  assert.equal(result.end, "undone", result.text);
+  assert.match(result.cause, /Deployment shop\/trusting would lack .*clusterTrustBundle/);
+  await eventually(() => assertVersion(shop, NEW), 30_000);
 });
 
 testFrom(NEW, "an undone run deletes its quota, and keeps an older object", async (shop) => {
@@ -194,3 +217,34 @@ testFrom(
     await eventually(() => assertVersion(shop, LOWER_MINOR), 30_000);
   },
 );
+
+/** Fails if the API server says that it has the new version, but not if it does not answer. */
+const NEEDS_OLD_SERVER = [
+  "cd /var/run/secrets/kubernetes.io/serviceaccount;",
+  '! curl -s --max-time 3 --cacert ca.crt --header "Authorization: Bearer $(cat token)"',
+  `https://$KUBERNETES_SERVICE_HOST/version | grep -q v${NEW}`,
+].join(" ");
+
+testFrom(
+  LOWER_MINOR,
+  "an upgrade is undone if its API server makes a pod unready",
+  async (shop) => {
+    const operator = workload("operator", { probe: NEEDS_OLD_SERVER, container: { image: CURL } });
+    await using _operator = await shop.apply([operator]);
+    await shop.untilReady([operator]);
+    setVersion(shop, NEW);
+    const result = await shop.sync();
+    assert.equal(result.end, "undone", result.text);
+    assert.match(result.cause, /shop\/operator/);
+    await eventually(() => assertVersion(shop, LOWER_MINOR), 30_000);
+    await shop.untilReady([operator]);
+  },
+);
+
+testFrom(LOWER_MINOR, "an upgrade is done after a downgrade", async (shop) => {
+  setVersion(shop, NEW);
+  const result = await shop.sync();
+  assert.equal(result.end, "done", result.text);
+  await assertVersion(shop, NEW);
+  await shop.operator.expect(0, "plan");
+});
