@@ -35,6 +35,11 @@ export const KUBERNETES_PROBLEMS = {
     graceMs: 120_000,
     isSymptom: true,
   },
+  "apiserver.overloaded": {
+    summary: "One account overloads the API server of this node",
+    remedy: "stop or slow down the program that uses this account, or limit it with a FlowSchema",
+    explains: ["apiserver.notReady"],
+  },
   "pod.restarting": {
     summary: "A program of the control plane restarts",
     remedy: ["check etcd and the API server with ", talosctl("health", "none")],

@@ -65,10 +65,9 @@ export function problemsApi(
     // This check looks for the cause of what the probes have found.
     if (probes.hasFailed) await checks.repeat([ADDON_CHECK]);
   };
-  const explainSlowness = async () => {
+  const measureLoad = async (signal: AbortSignal) => {
     using readiness = new ApiReadiness(state, etcd.access);
-    const readRequests = (signal: AbortSignal) => readiness.readOwn(REQUESTS_PATH, signal);
-    return await findOverload(readRequests, AbortSignal.timeout(WAIT_MS));
+    return await findOverload((signal) => readiness.readOwn(REQUESTS_PATH, signal), signal);
   };
   return {
     async problems(request, context) {
@@ -85,20 +84,20 @@ export function problemsApi(
       }
       const limit = AbortSignal.any([signal, AbortSignal.timeout(WAIT_MS)]);
       const probesLimit = AbortSignal.timeout(request.probes ? PROBES_MS : WAIT_MS);
-      const [listed, member, ofServices] = await Promise.all([
+      const [listed, overload, member, ofServices] = await Promise.all([
         request.members && controlPlane ? clusterMembers(etcd, limit) : undefined,
+        request.measure && controlPlane ? measureLoad(probesLimit) : [],
         fresh.etcd,
         machine.services.checkHealth(probesLimit),
         unlessAborted(fresh.checked, limit).catch(() => {}),
         request.probes &&
         unlessAborted(probe(isOperator, request.measure), probesLimit).catch(() => {}),
       ]);
-      // After a failed probe, requests may only pile up behind that fault, such as a webhook.
-      const isSlow = (listed && !listed.complete) || (probesLimit.aborted && !probes.hasFailed);
-      const overload = request.measure && controlPlane && isSlow ? await explainSlowness() : [];
       const { hostname, addresses } = hostNames(running);
       const known = await currentProblems(state, { unconfirmed: true });
-      const found = [...ofServices.map(withConsequences), ...overload];
+      // Without etcd, the requests of any account pile up.
+      const ofLoad = member === EtcdState.QUORUM ? overload : [];
+      const found = [...ofServices.map(withConsequences), ...ofLoad];
       const problems = checks.withOverdue(known, found).map((one) => ({
         code: one.code,
         subject: one.subject,

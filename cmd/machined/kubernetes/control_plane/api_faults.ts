@@ -1,4 +1,5 @@
 /** Finds out why the API server of this machine is not ready: it may be overloaded, or hang. */
+import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import { UnreachableError } from "$lib/http/mod.ts";
 import { quotable } from "$lib/kube/mod.ts";
 import { advice, type Problem } from "$lib/problems/mod.ts";
@@ -20,6 +21,10 @@ export const REQUESTS_PATH =
 
 /** Hardly any account needs so many requests at the same time. */
 const MANY_REQUESTS = 30;
+/** A burst of reads, such as that of a controller that starts, is over sooner. */
+const SLOW_READ_MS = 2_000;
+/** The control plane reads everything when it starts, and nobody should stop it for that. */
+const OWN_ACCOUNTS = /^system:(apiserver|kube-controller-manager|kube-scheduler)$/;
 const TEST_MS = 5_000;
 /** How `/readyz` reports that etcd does not answer the API server in time. */
 const LACKS_ETCD = /failed checks: .*\betcd\b/;
@@ -49,35 +54,53 @@ export async function explainNotReady(
     const remedy = advice("program.restart", { container });
     return { ...problem, detail: `${detail}, and its process has stopped working`, remedy };
   }
-  const load = describeOverload(await tests.readRequests(signal).catch(() => ""));
+  const load = describeOverload(parseRequests(await tests.readRequests(signal).catch(() => "")));
   if (load === undefined) return { ...problem, remedy: seeLog };
   return { ...problem, detail: `${detail}; ${load}`, remedy: advice("apiserver.reduceLoad") };
 }
 
 /**
- * Looks for an overload after calls to the API server have not ended in time. `/readyz` can pass
- * meanwhile, because it reads no objects. Without a measured overload it returns nothing.
+ * Looks for an account whose reads pile up. `/readyz` can pass meanwhile, because it reads no
+ * objects. Writes do not count: they also pile up behind a webhook that hangs.
  */
 export async function findOverload(
   readRequests: ApiServerTests["readRequests"],
   signal: AbortSignal,
+  clock: Pick<Clock, "now"> = systemClock,
 ): Promise<Problem[]> {
-  const load = describeOverload(await readRequests(signal).catch(() => ""));
-  if (load === undefined) return [];
-  const detail = `it answers too slowly; ${load}`;
-  const remedy = advice("apiserver.reduceLoad");
-  return [{ code: "apiserver.notReady", subject: "", detail, remedy }];
+  // The answer itself can take seconds, during which no listed request has aged.
+  const nowMs = clock.now();
+  const slowReads = parseRequests(await readRequests(signal).catch(() => ""))
+    .filter(({ verb, arrivalMs }) => /^(get|list)$/.test(verb) && nowMs - arrivalMs > SLOW_READ_MS);
+  const detail = describeOverload(slowReads);
+  return detail === undefined ? [] : [{ code: "apiserver.overloaded", subject: "", detail }];
+}
+
+interface ApiRequest {
+  readonly user: string;
+  readonly verb: string;
+  /** Unix time. */
+  readonly arrivalMs: number;
+}
+
+function parseRequests(table: string): ApiRequest[] {
+  const [headings = [], ...rows] = table.trim().split("\n")
+    .map((line) => line.split(",").map((cell) => cell.trim()));
+  return rows.map((cells) => {
+    const cell = (heading: string) => cells[headings.indexOf(heading)] ?? "";
+    return {
+      user: cell("UserName"),
+      verb: cell("Verb"),
+      arrivalMs: Date.parse(cell("ArriveTime")),
+    };
+  });
 }
 
 /** Returns the load as a clause for a message, or undefined if no account has many requests. */
-function describeOverload(table: string): string | undefined {
-  const rows = table.trim().split("\n").map((line) => line.split(",").map((cell) => cell.trim()));
-  const [headings = [], ...requests] = rows;
-  const column = headings.indexOf("UserName");
-  const byUser = Map.groupBy(requests, (cells) => cells[column] ?? "");
-  const [busiest] = [...byUser].toSorted((a, b) => b[1].length - a[1].length);
-  const user = busiest?.[0] ?? "";
-  const own = busiest?.[1] ?? [];
+function describeOverload(requests: readonly ApiRequest[]): string | undefined {
+  const ofClients = requests.filter(({ user }) => !OWN_ACCOUNTS.test(user));
+  const byUser = Map.groupBy(ofClients, ({ user }) => user);
+  const [user = "", own = []] = [...byUser].toSorted((a, b) => b[1].length - a[1].length)[0] ?? [];
   if (user === "" || own.length < MANY_REQUESTS) return undefined;
   return `it is overloaded with ${requests.length} requests at once, ${own.length} of them from ` +
     quotable(user);

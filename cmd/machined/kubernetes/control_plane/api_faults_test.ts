@@ -47,10 +47,16 @@ Deno.test("explainNotReady() advises a restart only for a silent and frozen proc
   assert.doesNotMatch(problemText(await explain(NO_ETCD, { isFrozen: true })), /restart/);
 });
 
-Deno.test("findOverload() reports a problem only if one account has many requests", async () => {
-  const find = (count: number) => findOverload(async () => requests(count), signal);
-  const [problem] = await find(199);
+Deno.test("findOverload() reports only an account with many slow reads", async () => {
+  const find = (table: string, time = "2026-01-01T00:00:05Z") =>
+    findOverload(async () => table, signal, { now: () => Date.parse(time) });
+  const [problem] = await find(requests(199));
+  assert.equal(problem?.code, "apiserver.overloaded");
   assert.match(problem?.detail ?? "", /199 of them from system:\w+:shop:app$/);
-  assert.deepEqual(await find(5), []);
+  assert.deepEqual(await find(requests(5)), []);
+  assert.deepEqual(await find(requests(199), "2026-01-01T00:00:01Z"), []);
+  assert.deepEqual(await find(requests(199).replaceAll("list", "create")), []);
+  const ofScheduler = requests(199).replaceAll("serviceaccount:shop:app", "kube-scheduler");
+  assert.deepEqual(await find(ofScheduler), []);
   assert.deepEqual(await findOverload(() => Promise.reject(new Error("refused")), signal), []);
 });
