@@ -238,10 +238,10 @@ export class KubeClient implements Disposable {
    */
   async apply(
     object: KubeObject,
-    options: { manager: string; force?: boolean } & KubeCall,
+    options: { manager: string; force?: boolean; dryRun?: boolean } & KubeCall,
   ): Promise<KubeObject> {
     const { apiVersion, kind, metadata } = object;
-    const { manager, force, ...call } = options;
+    const { manager, force, dryRun, ...call } = options;
     const type = await this.#discovery.find(apiVersion, kind, call.signal);
     const what = `apply ${describeObject(object)}`;
     if (!type) {
@@ -249,7 +249,11 @@ export class KubeClient implements Disposable {
     }
     const { name, namespace } = metadata;
     const path = objectPath(type, namespace === undefined ? { name } : { name, namespace });
-    const parameters = query({ fieldManager: manager, force: force ? "true" : undefined });
+    const parameters = query({
+      fieldManager: manager,
+      force: force ? "true" : undefined,
+      dryRun: dryRun ? "All" : undefined,
+    });
     return await withKubeErrors(
       what,
       () =>

@@ -7,7 +7,7 @@ import { testsWith } from "$lib/etcd/testing.ts";
 import { type KubeClient, type KubeObject, TYPES } from "$lib/kube/mod.ts";
 import { parseKubernetesRelease } from "$lib/version/kubernetes.ts";
 import { readWorkloads } from "$lib/workloads/mod.ts";
-import { applyObjects } from "../../cmd/machined/kubernetes/manifests/apply.ts";
+import { applyObjects } from "../../cmd/machined/kubernetes/manifests/apply_objects.ts";
 import { RealControlPlane } from "../../cmd/machined/kubernetes/testing.ts";
 import { objectsOfNewKinds } from "../../cmd/talosctl/kubernetes/new_kinds.ts";
 import {

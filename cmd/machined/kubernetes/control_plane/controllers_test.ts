@@ -125,6 +125,23 @@ testWithControlPlane(
       assert.deepEqual(items.map(({ metadata }) => metadata.name), ["kube-flannel", "kube-proxy"]);
     });
 
+    await test.step("a field is updated although another client has put its value back", async () => {
+      const place = { ...KUBE_SYSTEM, name: "kube-proxy" };
+      const setImage = (image: string) =>
+        kube.patch(TYPES.daemonSets, place, {
+          spec: { template: { spec: { containers: [{ name: "kube-proxy", image }] } } },
+        }, { kind: "strategic" });
+      const withImage = (proxyImage: string) =>
+        Object.values(systemManifests({ ...plane.configs["system-manifests"], proxyImage }, root))
+          .flat() as unknown as KubeObject[];
+      await setImage("example.org/proxy:1");
+      const [first, second, third] = [1, 2, 3].map((tag) => withImage(`example.org/proxy:${tag}`));
+      assert.deepEqual(await applyToCluster(second!, target, signal, first), []);
+      assert.match(JSON.stringify(await kube.find(TYPES.daemonSets, place)), /org\/proxy:2/);
+      await setImage("example.org/proxy:own");
+      assert.match(`${await applyToCluster(third!, target, signal, second)}`, /kept .*\.image$/);
+    });
+
     await test.step("changes of a user are kept and reported, and other fields are updated", async () => {
       const place = { ...KUBE_SYSTEM, name: "coredns" };
       await kube.patch(TYPES.deployments, place, { spec: { replicas: 3 } });

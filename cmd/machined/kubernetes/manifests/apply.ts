@@ -11,16 +11,7 @@ import {
 } from "$lib/cosi/mod.ts";
 import { EtcdClient, type EtcdTarget, withMutex } from "$lib/etcd/mod.ts";
 import { reasonOf, type SecureTarget } from "$lib/http/mod.ts";
-import {
-  conflictingFields,
-  describeObject,
-  FIELD_MANAGER,
-  hasReason,
-  KubeClient,
-  type KubeObject,
-  kubeObject,
-  withoutField,
-} from "$lib/kube/mod.ts";
+import { KubeClient, type KubeObject, kubeObject } from "$lib/kube/mod.ts";
 import { ProblemError } from "$lib/problems/mod.ts";
 import {
   type ApiServerConfig,
@@ -50,7 +41,8 @@ import {
 import { hideLogin, messageOf } from "$lib/text/mod.ts";
 import { etcdTarget, kubeTarget, localApiUrl } from "../../etcd/access.ts";
 import { sourcesOf } from "../secrets/secret_files.ts";
-import { applyOrder, currentObject, systemManifests } from "./cluster.ts";
+import { applyObjects } from "./apply_objects.ts";
+import { applyOrder, systemManifests } from "./cluster.ts";
 import { POLICIES_MANIFEST } from "./network_policies.ts";
 import { readManifest } from "./parse.ts";
 import { allowHostAccess } from "./pod_security.ts";
@@ -79,12 +71,13 @@ export interface ManifestApplyDeps {
   readonly checkReady: CheckReady;
   /**
    * Applies objects in this order, under the mutex. Returns a line for each one that was not fully
-   * applied.
+   * applied. `previous` are the objects of the system's manifests as they were applied last.
    */
   readonly apply: (
     objects: readonly KubeObject[],
     target: ManifestTarget,
     signal: AbortSignal,
+    previous: readonly KubeObject[],
   ) => Promise<readonly string[]>;
   /** Deletes kube-network-policies. It is called when a change or a rollback has disabled it. */
   readonly removePolicies?: (target: ManifestTarget, signal: AbortSignal) => Promise<void>;
@@ -118,6 +111,8 @@ export class ManifestApplyController implements Controller {
   readonly outputs = [exclusive(ManifestStatus)];
   /** The resource versions that were applied last. */
   #applied = "";
+  /** The objects of the system's manifests in those versions. */
+  #previous: readonly KubeObject[] = [];
   #hasAppliedPolicies = false;
 
   constructor(readonly deps: ManifestApplyDeps) {}
@@ -139,18 +134,24 @@ export class ManifestApplyController implements Controller {
           pass.requeueAfter(POLL_MS);
           continue;
         }
-        const objects = manifests.flatMap(({ metadata, spec }) =>
-          spec.map((object) => kubeObject(object, `manifest "${metadata.id}"`))
-        );
+        const objects = manifests.flatMap(objectsOf);
         const ordered = applyOrder(allowHostAccess(objects));
         const root = await pass.find(RootSecrets, ROOT_K8S) as RootKubernetesSpec;
         const call = { signal: rt.signal, log: (line: string) => rt.log(line) };
         const notice = await this.deps.finishRestore?.({ objects, root }, target, call) ?? [];
         await this.#followPolicies(manifests, target, rt.signal);
-        const kept = await this.deps.apply([...ordered, ...notice], target, rt.signal);
+        const kept = await this.deps.apply(
+          [...ordered, ...notice],
+          target,
+          rt.signal,
+          this.#previous,
+        );
         for (const line of kept) rt.log(line);
         rt.log(`applied ${manifests.length} manifests`);
         this.#applied = versions;
+        // Users often hand the objects of their own manifests over to Helm or Flux.
+        this.#previous = manifests.filter(({ metadata }) => metadata.namespace !== EXTRAS)
+          .flatMap(objectsOf);
       }
       await pass.put(ManifestStatus, MANIFESTS_APPLIED, {
         manifestsApplied: manifests.map(({ metadata }) => hideLogin(metadata.id)),
@@ -183,6 +184,10 @@ async function manifestsOf(pass: Pass): Promise<Resource<ManifestSpec>[]> {
     .sort((a, b) => a.metadata.id < b.metadata.id ? -1 : 1);
 }
 
+function objectsOf({ metadata, spec }: Resource<ManifestSpec>): KubeObject[] {
+  return spec.map((object) => kubeObject(object, `manifest "${metadata.id}"`));
+}
+
 function versionsOf(manifests: readonly Resource[]): string {
   return manifests.map(({ metadata: { namespace, id, version, createdMs } }) =>
     `${namespace}/${id} ${version} ${createdMs}`
@@ -198,110 +203,20 @@ export async function targetOf(pass: Pass): Promise<ManifestTarget | undefined> 
   };
 }
 
-/** This time limit is long, because a starting API server is slow. */
-const APPLY_TIMEOUT_MS = 30_000;
-
 /** Applies objects to a cluster while holding the mutex in etcd. */
 export async function applyToCluster(
   objects: readonly KubeObject[],
   target: ManifestTarget,
   signal: AbortSignal,
+  previous: readonly KubeObject[] = [],
 ): Promise<string[]> {
   using etcd = new EtcdClient(target.etcd);
   using api = new KubeClient(target.api);
   return await withMutex(
     etcd,
     { name: APPLY_MUTEX, signal },
-    (held) => applyObjects(api, objects, held),
+    (held) => applyObjects(api, objects, held, previous),
   );
-}
-
-/**
- * Applies an object without the fields that other clients have changed. Returns the paths of these
- * fields.
- *
- * @throws {KubeError}
- */
-async function applyOwnFields(
-  api: Pick<KubeClient, "apply">,
-  object: KubeObject,
-  signal: AbortSignal,
-): Promise<string[]> {
-  const options = { manager: FIELD_MANAGER, signal, timeoutMs: APPLY_TIMEOUT_MS };
-  try {
-    await api.apply(object, options);
-    return [];
-  } catch (error) {
-    const fields = conflictingFields(error);
-    if (fields.length === 0) throw error;
-    const others = fields.reduce<unknown>((left, path) => withoutField(left, path) ?? left, object);
-    await api.apply(others as KubeObject, options).catch((fault: unknown) => {
-      // The other fields can be invalid with the changes, such as `rollingUpdate` with the strategy
-      // Recreate.
-      throw hasReason(fault, "Invalid") ? error : fault;
-    });
-    return fields;
-  }
-}
-
-/**
- * Returns the DNS service of an IPv6 cluster under the name that Talos 0.9 gave it, if `error` says
- * that its address is already allocated. Undefined for other objects and errors.
- */
-function formerDnsService(object: KubeObject, error: unknown): KubeObject | undefined {
-  const { kind, metadata, spec } = object;
-  const { clusterIP = "" } = (spec ?? {}) as { readonly clusterIP?: string };
-  const isIpv6Dns = kind === "Service" && metadata.name === "kube-dns" && clusterIP.includes(":");
-  const isTaken = hasReason(error, "Invalid") && messageOf(error).includes("already allocated");
-  return isIpv6Dns && isTaken
-    ? { ...object, metadata: { ...metadata, name: "kube-dns-v6" } }
-    : undefined;
-}
-
-/**
- * Applies objects in order. Keeps fields that a user has changed, and skips kinds that Kubernetes
- * no longer has. Returns a line for each such object. Continues with the next object after an
- * error.
- *
- * @throws {Error} with all objects that failed
- */
-export async function applyObjects(
-  api: Pick<KubeClient, "apply">,
-  objects: readonly KubeObject[],
-  signal: AbortSignal,
-): Promise<string[]> {
-  const kept: string[] = [];
-  const faults: string[] = [];
-  for (const object of objects) {
-    signal.throwIfAborted();
-    const current = currentObject(object);
-    if (!current) {
-      kept.push(
-        `${describeObject(object)} is skipped: Kubernetes no longer has ${object.apiVersion} ` +
-          `${object.kind}; use a newer manifest`,
-      );
-      continue;
-    }
-    try {
-      const fields = await applyOwnFields(api, current, signal).catch((error: unknown) => {
-        const former = formerDnsService(current, error);
-        if (!former) throw error;
-        return applyOwnFields(api, former, signal);
-      });
-      if (fields.length > 0) {
-        kept.push(
-          `${describeObject(object)}: kept the changes of other clients to ${fields.join(", ")}`,
-        );
-      }
-    } catch (error) {
-      signal.throwIfAborted();
-      const reason = messageOf(error);
-      if (!hasReason(error, "Conflict")) faults.push(reason);
-      else kept.push(`${describeObject(object)} stays as it is: ${reason}`);
-    }
-  }
-  if (faults.length === 0) return kept;
-  throw new ProblemError({ code: "manifest.applyFailed", subject: "", detail: faults.join("; ") });
 }
 
 export class ManifestController implements Controller {
