@@ -95,10 +95,10 @@ const DEBIAN_SOURCES = [
   "http://deb.debian.org/debian-security bookworm-security main",
 ];
 
-/** The Debian sources for firmware, which hosts do not have. Backports have no microcode. */
-const FIRMWARE_SOURCES = [
-  "http://deb.debian.org/debian bookworm-backports non-free-firmware",
-  ...DEBIAN_SOURCES.map((source) => source.replace(/main$/, "non-free-firmware")),
+/** The components for firmware and for ZFS, which hosts do not have. Backports have no microcode. */
+const SOURCES_OUTSIDE_MAIN = [
+  "http://deb.debian.org/debian bookworm-backports contrib non-free-firmware",
+  ...DEBIAN_SOURCES.map((source) => source.replace(/main$/, "contrib non-free-firmware")),
 ];
 
 /**
@@ -115,16 +115,16 @@ export class DebianArchive implements Archive {
   constructor(
     readonly directory: string,
     readonly arch: Arch = HOST_ARCH,
-    readonly isFirmware = false,
+    readonly isOutsideMain = false,
     readonly osRelease = "/etc/os-release",
   ) {
-    this.#state = join(directory, `apt-${arch.name}${isFirmware ? "-firmware" : ""}`);
+    this.#state = join(directory, `apt-${arch.name}${isOutsideMain ? "-outside-main" : ""}`);
     this.#options = ["-o", "APT::Sandbox::User=root", "-o", "Acquire::Retries=3"];
     this.#ownLists = false;
   }
 
-  /** Returns the archive of `FIRMWARE_PACKAGES`. */
-  static firmware(directory: string, arch: Arch): DebianArchive {
+  /** Returns the archive of the components non-free-firmware and contrib. */
+  static outsideMain(directory: string, arch: Arch): DebianArchive {
     return new DebianArchive(directory, arch, true);
   }
 
@@ -194,10 +194,10 @@ export class DebianArchive implements Archive {
   async #foreignSources(): Promise<string[]> {
     const release = await Deno.readTextFile(this.osRelease).catch(() => "");
     const isSame = /^VERSION_CODENAME=bookworm$/m.test(release);
-    if (isSame && !this.isFirmware && this.arch === HOST_ARCH) return [];
+    if (isSame && !this.isOutsideMain && this.arch === HOST_ARCH) return [];
     const list = join(this.#state, "debian.list");
     // Other hosts often lack Debian's keys. The hashes in packages.lock.json protect the packages.
-    const lines = (this.isFirmware ? FIRMWARE_SOURCES : DEBIAN_SOURCES)
+    const lines = (this.isOutsideMain ? SOURCES_OUTSIDE_MAIN : DEBIAN_SOURCES)
       .map((source) => `deb [arch=${this.arch.name}${isSame ? "" : " trusted=yes"}] ${source}\n`);
     await writeAtomically(list, lines.join(""));
     return [
@@ -212,7 +212,7 @@ export class DebianArchive implements Archive {
   async newest(name: string): Promise<Locked & { depends: string[] }> {
     const text = await run("apt-cache", [
       ...this.#options,
-      ...this.isFirmware ? ["--target-release", "bookworm-backports"] : [],
+      ...this.isOutsideMain ? ["--target-release", "bookworm-backports"] : [],
       "--no-all-versions",
       "show",
       name,
@@ -388,7 +388,7 @@ export async function fetchInputs(
   say: (line: string) => void,
 ): Promise<Inputs> {
   const packages = [...await fetchDebian(BASE_PACKAGES, lock, cache, directory, say), kernel];
-  const firmware = DebianArchive.firmware(cache, lock.arch);
+  const firmware = DebianArchive.outsideMain(cache, lock.arch);
   packages.push(...await fetchDebian(FIRMWARE_PACKAGES, lock, cache, directory, say, firmware));
   const { arch } = lock;
   const runtime = NODE_RUNTIMES[arch.name];

@@ -19,6 +19,7 @@ import {
   sizeFault,
 } from "./extensions/layout.ts";
 import { layOutMicrocode } from "./extensions/microcode.ts";
+import { fingerprintOf, type SecureBootKey } from "./assets/authenticode.ts";
 import { ownModulePaths, withOwnModules } from "./extensions/own_modules.ts";
 import { withExtensionPackages } from "./extensions/packages.ts";
 import { addProvidedExtensions } from "./extensions/provided.ts";
@@ -53,6 +54,8 @@ export interface ImageOptions {
   readonly say: (line: string) => void;
   /** The extensions for the root filesystem. Default: none. `lock` must have their packages. */
   readonly extensions?: readonly Extension[];
+  /** Signs the modules that the build compiles for `extensions`. */
+  readonly secureBoot?: SecureBootKey | undefined;
   /** Default: strong. */
   readonly compression?: Compression;
   /** Roles whose code cache is filled. Default: all but init. */
@@ -120,7 +123,7 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
   const vmlinuz = join(output, names.vmlinuz);
   const config = join(inputs.kernel.directory, "boot", `config-${release}`);
   refuseDrivers(extensions, await Deno.readTextFile(config));
-  const kernel = await withOwnModules(packaged, extensions, options, work);
+  const kernel = await withOwnModules(packaged, extensions, { ...options, inputs, work });
   await Deno.copyFile(join(inputs.kernel.directory, "boot", `vmlinuz-${release}`), vmlinuz);
   await Deno.copyFile(config, join(output, `kernel-config-${arch.name}`));
 
@@ -199,6 +202,7 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
   await signInto(early, {
     ...manifest,
     ...ownModules.length > 0 && { ownModules },
+    ...options.secureBoot && { moduleSigner: fingerprintOf(options.secureBoot) },
     ...added.length > 0 && { extensions: added },
     provided: provided.entries,
     slotBytes: RELEASE_BYTES,

@@ -43,7 +43,7 @@ export async function updateLock(say: (line: string) => void): Promise<void> {
   for (const arch of Object.values(ARCHS)) {
     const archives = {
       debian: new DebianArchive(CACHE, arch),
-      firmware: DebianArchive.firmware(CACHE, arch),
+      firmware: DebianArchive.outsideMain(CACHE, arch),
     };
     const more = extensions.filter(({ architectures }) => architectures.includes(arch.name))
       .flatMap(({ packages }) => packages);

@@ -6,7 +6,7 @@
 import { join } from "node:path";
 import { findArch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { parseOptions } from "$lib/cli/mod.ts";
-import { controllerManager, disk, installer, iso, pxe } from "./assets/commands.ts";
+import { controllerManager, disk, installer, iso, pxe, secureBootKey } from "./assets/commands.ts";
 import { buildStamp, bundleNode, sourceEpoch } from "./bundle.ts";
 import { buildComponents } from "./components/build.ts";
 import { chooseComponents, COMPILED_KUBERNETES } from "./components/catalog.ts";
@@ -82,7 +82,8 @@ imports: also raw.gz, tar.gz, vhd or ova.
 disk takes --board rpi_4 for a Raspberry Pi 4, or --board u-boot for another board with U-Boot.
 
 disk, iso and installer sign for Secure Boot with --secure-boot-key FILE and --secure-boot-cert FILE, an
-RSA key and its certificate in PEM format. --push pushes an image to the registry for local nodes.`;
+RSA key and its certificate in PEM format. image needs them, too, if it compiles modules.
+--push pushes an image to the registry for local nodes.`;
 
 const ARCH = { arch: { type: "string", default: HOST_ARCH.name } } as const;
 
@@ -99,6 +100,8 @@ async function image(args: string[]): Promise<void> {
       key: { type: "string" },
       fast: { type: "boolean", default: false },
       extension: { type: "string", multiple: true, default: [] },
+      "secure-boot-key": { type: "string" },
+      "secure-boot-cert": { type: "string" },
       "update-lock": { type: "boolean", default: false },
     },
   });
@@ -108,6 +111,13 @@ async function image(args: string[]): Promise<void> {
   const arch = findArch(values.arch);
   const { output = imageDirectory(arch) } = values;
   const extensions = await readExtensions(values.extension);
+  const secureBoot = await secureBootKey(values);
+  if (secureBoot && !extensions.some(({ build }) => build)) {
+    throw new TypeError(
+      "Cannot use --secure-boot-key: this image has no modules of your own to sign; " +
+        "give it only to disk, iso and installer",
+    );
+  }
   await requireBuildHost();
   await requireNamespaces();
   await requireCrossTools(arch);
@@ -135,6 +145,7 @@ async function image(args: string[]): Promise<void> {
       flavor: values.flavor as Flavor,
       lock: await lockExtensions(lock, extensions, { newest: newestIn(CACHE, arch), update }),
       extensions,
+      secureBoot,
       compression: values.fast ? "fast" : "strong",
       bundles,
       stamp,

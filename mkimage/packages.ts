@@ -34,7 +34,7 @@ export function kernelMetapackage(flavor: DebianFlavor, arch: Arch): string {
  * Returns the packages that compiling a module needs, for a kernel release such as
  * `6.12.1+deb12-cloud-amd64`. The first one has the directory to compile against.
  */
-export function headerPackages(release: string): [string, ...string[]] {
+export function headerPackages(release: string): [string, string, string] {
   const version = release.replace(/(-cloud)?-\w+$/, "");
   return [`linux-headers-${release}`, `linux-headers-${version}-common`, `linux-kbuild-${version}`];
 }
@@ -118,6 +118,8 @@ export const TARGETS: readonly ClientPlatform[] = [
 export interface Locked {
   readonly version: string;
   readonly sha256: string;
+  /** Set for a package of Debian's component contrib. Only an extension of one's own has these. */
+  readonly isContrib?: true;
 }
 
 /** All packages that a build for one architecture may use, by name. */

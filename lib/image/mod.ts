@@ -41,10 +41,12 @@ export interface Manifest {
   /** The extensions in the root filesystem, which `--extension` has named. Absent without any. */
   readonly extensions?: readonly ImageExtension[];
   /**
-   * The paths of the unsigned kernel modules that the owner of the build has compiled, and of those
+   * The paths of the kernel modules that the owner of the build has compiled, and of those
    * that they need, in the order of loading. Absent without any.
    */
   readonly ownModules?: readonly string[];
+  /** The fingerprint of the certificate whose key has signed those modules. Absent if none has. */
+  readonly moduleSigner?: string;
   /** The extensions that come with every release. Absent up to v0.4.0. */
   readonly provided?: readonly ProvidedExtension[];
   /** The maximum size of the boot program and the layers in one slot. Absent up to v0.4.0. */

@@ -90,13 +90,14 @@ const CAN_BE_MADE: Readonly<Record<string, string>> = {
   "xen-guest-agent": OF_PROGRAMS,
   "youki": `${OF_PROGRAMS}, ${RUNTIME}`,
   "zerotier": OR_POD,
+  "zfs": "with --extension zfs",
 };
 
 const UNSIGNED = "it needs a module that Debian has not signed";
 
 /** Patterns of names, because several of these extensions have variants. */
 const IMPOSSIBLE: readonly (readonly [RegExp, string])[] = [
-  [/^(zfs|drbd|gasket-driver|hailort.*|tenstorrent|xdma-driver)$/, UNSIGNED],
+  [/^(drbd|gasket-driver|hailort.*|tenstorrent|xdma-driver)$/, UNSIGNED],
   [/^(amneziawg|px-fuse|realtek-r8127)$/, UNSIGNED],
   [/^(nonfree-kmod-)?nvidia(-|$)/, "it needs NVIDIA's driver, which Debian has not signed"],
   [/^(amd-npu|qaic|rockchip-rknn)$/, "Debian's kernel does not have its driver"],

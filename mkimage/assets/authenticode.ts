@@ -43,7 +43,13 @@ export function signProgram(
   }
 }
 
-function checkKey({ privateKey, certificate }: SecureBootKey): void {
+/** Returns the SHA-256 of the certificate, in the form that `openssl x509 -fingerprint` prints. */
+export function fingerprintOf({ certificate }: SecureBootKey): string {
+  return new X509Certificate(certificate).fingerprint256;
+}
+
+/** @throws {TypeError} when the key is not RSA or does not match the certificate */
+export function checkKey({ privateKey, certificate }: SecureBootKey): void {
   const key = createPrivateKey(privateKey);
   if (key.asymmetricKeyType !== "rsa") {
     throw new TypeError(

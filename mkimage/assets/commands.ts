@@ -205,7 +205,10 @@ async function assetOptions(
   };
 }
 
-async function secureBootKey(values: AssetValues): Promise<SecureBootKey | undefined> {
+/** Reads the files that the flags for Secure Boot name. Returns undefined without these flags. */
+export async function secureBootKey(
+  values: Pick<AssetValues, "secure-boot-key" | "secure-boot-cert">,
+): Promise<SecureBootKey | undefined> {
   const { "secure-boot-key": key, "secure-boot-cert": certificate } = values;
   if (key === undefined && certificate === undefined) return undefined;
   if (!key || !certificate) {

@@ -11,7 +11,7 @@ import { fetchDebian, finder } from "../archives.ts";
 import { readLock } from "../lock.ts";
 import { BOOT_PACKAGES } from "../packages.ts";
 import { IMAGE_NAMES, imageNames } from "../paths.ts";
-import { type SecureBootKey, signProgram } from "./authenticode.ts";
+import { fingerprintOf, type SecureBootKey, signProgram } from "./authenticode.ts";
 import { type BoardFiles, readBoardFiles } from "./boards.ts";
 import { type GrubImages, readGrub } from "./grub.ts";
 
@@ -82,10 +82,11 @@ export async function readRelease(
 ): Promise<Release> {
   const manifestText = await readManifest(image);
   const manifest: ImageManifest = JSON.parse(manifestText);
-  if (secureBoot && manifest.ownModules) {
+  if (secureBoot && manifest.ownModules && manifest.moduleSigner !== fingerprintOf(secureBoot)) {
     throw new Error(
-      "Cannot sign this image for Secure Boot: the kernel would refuse its unsigned modules; " +
-        'build it without the extensions that have "build"',
+      "Cannot sign this image for Secure Boot: the kernel would refuse its modules, which this " +
+        'key has not signed; give "deno task image" the same --secure-boot-key and ' +
+        "--secure-boot-cert",
     );
   }
   if (manifest.compression === "fast") {

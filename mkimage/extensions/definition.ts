@@ -21,11 +21,15 @@ export interface ExtensionFile {
   readonly from?: string;
 }
 
-/** Kernel modules that the build compiles. */
+/** Kernel modules that the build compiles. It has either `from` or `package`. */
 export interface ModuleBuild {
   /** The directory with their sources and their `Kbuild` file, relative to the definition. */
-  readonly from: string;
-  /** The paths of the results in that directory. */
+  readonly from?: string;
+  /** A package of Debian with sources for dkms. */
+  readonly package?: string;
+  /** If set, the build runs the script `configure` of the sources with these, and then `make`. */
+  readonly configure?: readonly string[];
+  /** The paths of the results, relative to the sources. */
   readonly modules: readonly string[];
 }
 
@@ -38,6 +42,7 @@ export interface Extension {
   readonly version?: string;
   /** Default: all. */
   readonly architectures: readonly ArchName[];
+  /** They include that of `build`. */
   readonly packages: readonly string[];
   readonly files: readonly ExtensionFile[];
   /** The names of its modules, including those of `build`. */
@@ -146,12 +151,17 @@ function readService(value: unknown, at: string): ExtensionService {
 }
 
 const BUILD = mapping({
-  from: TEXT,
+  from: optional(TEXT),
+  package: optional(WORD),
+  configure: optional(list(TEXT)),
   modules: list(matching(/^(\w[\w.-]*\/)*\w[\w-]*\.ko$/, "a relative path such as hello.ko")),
 });
 
 function readBuild(value: unknown, at: string): ModuleBuild {
   const build = BUILD(value, at) as ModuleBuild;
+  if ((build.from === undefined) === (build.package === undefined)) {
+    throw new TypeError(`${at} needs its sources in exactly one of from and package`);
+  }
   if (build.modules.length > 0) return build;
   throw new TypeError(`${at}.modules is empty; name the files that the sources produce`);
 }
@@ -176,34 +186,47 @@ export function parseExtension(file: string, text: string): Extension {
   try {
     const name = NAME(basename(file).replace(SUFFIX, ""), "its name");
     const extension = { name, file, ...EXTENSION(parse(text), "") as object } as Extension;
-    const compiled = (extension.build?.modules ?? []).map(nameOfFile);
-    return { ...extension, modules: [...extension.modules, ...compiled] };
+    const { build, modules, packages } = extension;
+    return {
+      ...extension,
+      modules: [...modules, ...(build?.modules ?? []).map(nameOfFile)],
+      packages: build?.package ? [...packages, build.package] : packages,
+    };
   } catch (cause) {
     throw new TypeError(`Cannot read the extension ${file}: ${messageOf(cause)}`, { cause });
   }
 }
 
 const PROVIDED = join(ROOT, "mkimage", "extensions");
+/** The definitions that are in no release, but that `--extension` can name. */
+const ON_REQUEST = join(PROVIDED, "on_request");
 
-/** Returns the names of the extensions that come with the sources. */
-export async function providedNames(): Promise<string[]> {
-  const names = await Array.fromAsync(Deno.readDir(PROVIDED), ({ name }) => name);
+/** Returns the names of the extensions that come with every release. */
+export function providedNames(): Promise<string[]> {
+  return namesIn(PROVIDED);
+}
+
+async function namesIn(directory: string): Promise<string[]> {
+  const names = await Array.fromAsync(Deno.readDir(directory), ({ name }) => name);
   return names.filter((name) => SUFFIX.test(name)).map((name) => name.replace(SUFFIX, "")).sort();
 }
 
 /**
- * Reads extensions, given as names of provided ones or as paths of YAML files. Sorts them by name.
+ * Reads extensions, given as names of ours or as paths of YAML files. Sorts them by name.
  *
  * @throws {Error} if one is unknown or invalid, or if two have a name or a service in common
  */
 export async function readExtensions(given: readonly string[]): Promise<Extension[]> {
   const provided = await providedNames();
+  const onRequest = await namesIn(ON_REQUEST);
   const files = given.map((name) => {
     // `deno task` runs in the root of the sources.
     if (SUFFIX.test(name)) return resolve(Deno.env.get("INIT_CWD") ?? ".", name);
     if (provided.includes(name)) return join(PROVIDED, `${name}.yaml`);
+    if (onRequest.includes(name)) return join(ON_REQUEST, `${name}.yaml`);
+    const known = [...provided, ...onRequest].join(", ");
     throw new TypeError(
-      `Cannot find the extension "${name}": use ${provided.join(", ")} or the path of a YAML file`,
+      `Cannot find the extension "${name}": use ${known} or the path of a YAML file`,
     );
   });
   const extensions = await Promise.all(

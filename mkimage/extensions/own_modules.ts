@@ -1,19 +1,30 @@
-/** Compiles kernel modules from the sources of an extension. Debian has not signed these. */
+/** Adds the kernel modules that the build compiles for an extension. Debian has not signed these. */
 import { basename, dirname, join, resolve } from "node:path";
-import { HOST_ARCH } from "$lib/arch/mod.ts";
-import { exists } from "$lib/files/mod.ts";
+import { exclusively } from "$lib/files/host_cache.ts";
+import { exists, tempDir } from "$lib/files/mod.ts";
 import { type ModuleIndex, nameOfFile } from "$lib/kmod/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { fetchDebian } from "../archives.ts";
+import type { Input, Inputs } from "../archives.ts";
+import { checkKey, type SecureBootKey } from "../assets/authenticode.ts";
+import { makeWorkDirectory, sha256 } from "../files.ts";
 import { type KernelModules, orderedFiles } from "../module_set.ts";
-import { headerPackages, type Lock } from "../packages.ts";
-import { requireTools, run } from "../tools.ts";
+import { headerPackages, lockedPackage } from "../packages.ts";
+import { run } from "../tools.ts";
 import type { Extension, ModuleBuild } from "./definition.ts";
+import {
+  compileModules,
+  type HeaderOptions,
+  type Headers,
+  unpackHeaders,
+} from "./module_compiler.ts";
 
-interface BuildOptions {
-  readonly lock: Lock;
-  readonly cache: string;
-  readonly say: (line: string) => void;
+interface BuildOptions extends HeaderOptions {
+  /** They include the packages of the extensions. */
+  readonly inputs: Pick<Inputs, "get">;
+  /** Signs the modules. With Secure Boot, the kernel loads no others. */
+  readonly secureBoot?: SecureBootKey | undefined;
+  /** A directory for temporary files. */
+  readonly work: string;
 }
 
 /** The directory for these modules, next to `kernel`. It is the one that Linux itself uses. */
@@ -22,34 +33,33 @@ const DIRECTORY = "extra";
 /**
  * Compiles the modules of `extensions` into the directory of `kernel`, and returns it with them.
  *
- * @param work a directory for temporary files
  * @throws {Error} that names the extension
  */
 export async function withOwnModules(
   kernel: KernelModules,
   extensions: readonly Extension[],
   options: BuildOptions,
-  work: string,
 ): Promise<KernelModules> {
+  const { secureBoot, work } = options;
   const files = new Map(kernel.files);
-  let headers: string | undefined;
+  const release = basename(kernel.directory);
+  let headers: Headers | undefined;
   for (const { name, file, build } of extensions) {
     if (!build) continue;
     try {
       const taken = build.modules.map(nameOfFile)
         .find((module) => files.has(module) || kernel.builtin.has(module));
       if (taken) throw new Error(`the kernel already has a module ${taken}; rename yours`);
-      headers ??= await unpackHeaders(basename(kernel.directory), options, work);
-      options.say(`  compiling ${name}`);
-      const directory = join(work, `source-${name}`);
-      await run("cp", ["-RL", resolve(dirname(file), build.from), directory]);
-      await compile(build, { directory, headers, work });
+      if (secureBoot) checkKey(secureBoot);
+      headers ??= await unpackHeaders(release, options, work);
+      const compiled = build.package === undefined
+        ? await compileFolder(resolve(dirname(file), build.from!), build, headers, options)
+        : await compilePackage(options.inputs.get(build.package), build, headers, release, options);
       await Deno.mkdir(join(kernel.directory, DIRECTORY), { recursive: true });
       for (const path of build.modules) {
         const target = join(DIRECTORY, basename(path));
-        await run("strip", [
-          ...["--strip-debug", "-o", join(kernel.directory, target), join(directory, path)],
-        ]);
+        await Deno.copyFile(join(compiled, basename(path)), join(kernel.directory, target));
+        if (secureBoot) await signModule(join(kernel.directory, target), secureBoot, headers);
         files.set(nameOfFile(path), target);
       }
     } catch (cause) {
@@ -59,62 +69,61 @@ export async function withOwnModules(
   return { ...kernel, files };
 }
 
-/** Returns the directory that a module is compiled against. */
-async function unpackHeaders(
-  release: string,
-  { lock, cache, say }: BuildOptions,
-  work: string,
+/** Returns the directory with the modules. */
+async function compileFolder(
+  sources: string,
+  build: ModuleBuild,
+  headers: Headers,
+  { say, work }: BuildOptions,
 ): Promise<string> {
-  if (lock.arch.name !== HOST_ARCH.name) {
-    throw new Error(`its modules can be compiled only on a host with ${lock.arch.name}`);
-  }
-  // Debian's headers name the compiler of its kernel.
-  await requireTools(["make", "gcc-12", "strip"]);
-  const names = headerPackages(release);
-  const packages = await fetchDebian(
-    names,
-    lock,
-    cache,
-    join(work, "in"),
-    (line) => say(`  ${line}`),
+  say(`  compiling ${sources}`);
+  const output = await Deno.makeTempDir({ dir: work });
+  await compileModules(build, headers, { sources, output, work });
+  return output;
+}
+
+/** Returns the directory of the cache with the modules, and compiles them if necessary. */
+async function compilePackage(
+  input: Input,
+  build: ModuleBuild,
+  headers: Headers,
+  release: string,
+  { lock, cache, say, work }: BuildOptions,
+): Promise<string> {
+  const ofKernel = headerPackages(release).map((name) =>
+    lockedPackage(lock, "debian", name).sha256
   );
-  // The packages link to each other.
-  const root = join(work, "headers");
-  await Deno.mkdir(root);
-  await run("cp", [
-    "-a",
-    "--link",
-    ...packages.map(({ directory }) => join(directory, "usr")),
-    root,
-  ]);
-  const directory = join(root, "usr/src", names[0]);
-  const makefile = join(directory, "Makefile");
-  await Deno.writeTextFile(
-    makefile,
-    (await Deno.readTextFile(makefile)).replace("/usr/", `${root}/usr/`),
-  );
-  // With this file, the build adds type information for BPF, and needs pahole.
-  await Deno.remove(join(directory, "vmlinux"));
+  const key = `${input.name}-${
+    sha256(JSON.stringify([input.sha256, ofKernel, build])).slice(0, 16)
+  }`;
+  const directory = join(cache, "modules", key);
+  await exclusively(join(cache, "locks", key), async () => {
+    if (await exists(directory)) return;
+    say(`  compiling ${input.name}, once for each kernel; this can take half an hour`);
+    const sources = await dkmsSources(input);
+    const output = await makeWorkDirectory(dirname(directory), key);
+    await compileModules(build, headers, { sources, output, work });
+    await Deno.rename(output, directory);
+  });
   return directory;
 }
 
-async function compile(
-  { modules }: ModuleBuild,
-  { directory, headers, work }: Readonly<Record<"directory" | "headers" | "work", string>>,
-): Promise<void> {
-  const make = (target: string) =>
-    run("make", [
-      ...["-C", headers, `M=${directory}`, `-j${navigator.hardwareConcurrency}`],
-      // The result must not depend on the temporary directory.
-      ...[`KCPPFLAGS=-ffile-prefix-map=${work}=.`, target],
-    ]);
-  // The folder can have the results of a build for another kernel.
-  await make("clean");
-  await make("modules");
-  for (const path of modules) {
-    if (await exists(join(directory, path))) continue;
-    throw new Error(`its sources have not produced ${path}; correct build.modules`);
+/** Returns the directory in which a package has its sources, as dkms(8) expects them. */
+async function dkmsSources({ name, directory }: Input): Promise<string> {
+  const parent = join(directory, "usr/src");
+  for (const entry of await Array.fromAsync(Deno.readDir(parent)).catch(() => [])) {
+    if (await exists(join(parent, entry.name, "dkms.conf"))) return join(parent, entry.name);
   }
+  throw new Error(`${name} has no sources for dkms; correct build.package`);
+}
+
+/** Appends a signature. The kernel trusts the certificates of the firmware's database `db`. */
+async function signModule(path: string, key: SecureBootKey, headers: Headers): Promise<void> {
+  // Only this user can read the directory.
+  await using secrets = await tempDir("mkimage-sign-");
+  const both = join(secrets.path, "key.pem");
+  await Deno.writeTextFile(both, `${key.privateKey}\n${key.certificate}`, { mode: 0o600 });
+  await run(join(headers.kernelBuild, "scripts/sign-file"), ["sha256", both, both, path]);
 }
 
 /** Returns the paths on a node of the compiled modules, each after those that it needs. */

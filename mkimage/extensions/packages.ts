@@ -36,14 +36,14 @@ export async function lockExtensions(
     const known: Record<string, Locked> = update ? {} : JSON.parse(saved);
     const own: Record<string, Locked> = {};
     for (const name of names) {
-      const { version, sha256 } = known[name] ?? debian[name] ?? await newest(name);
+      const { version, sha256, isContrib } = known[name] ?? debian[name] ?? await newest(name);
       if (debian[name] && debian[name].sha256 !== sha256) {
         throw new Error(
           `Cannot use ${name} ${version} of ${path}: another extension has ` +
             `${debian[name].version}; run with --update-lock`,
         );
       }
-      own[name] = debian[name] = { version, sha256 };
+      own[name] = debian[name] = { version, sha256, ...isContrib && { isContrib } };
     }
     const text = JSON.stringify(own, null, 2) + "\n";
     if (text !== saved) await Deno.writeTextFile(path, text);
@@ -53,16 +53,20 @@ export async function lockExtensions(
 
 /** Returns a function that finds the newest version of a package, with new package lists. */
 export function newestIn(cache: string, arch: Arch): (name: string) => Promise<Locked> {
-  const debian = new DebianArchive(cache, arch);
-  const firmware = DebianArchive.firmware(cache, arch);
+  const main = new DebianArchive(cache, arch);
+  const outsideMain = DebianArchive.outsideMain(cache, arch);
   const refreshed = new Set<DebianArchive>();
-  return async (name) => {
-    const archive = isFirmware(name) ? firmware : debian;
+  const find = async (archive: DebianArchive, name: string) => {
     if (!refreshed.has(archive)) await archive.refresh();
     refreshed.add(archive);
-    return await archive.newest(name).catch((cause) => {
-      throw new Error(`Cannot find the package ${name}: Debian 12 does not have it`, { cause });
-    });
+    return await archive.newest(name).catch(() => undefined);
+  };
+  return async (name) => {
+    const usual = await find(isFirmware(name) ? outsideMain : main, name);
+    if (usual) return usual;
+    const inContrib = await find(outsideMain, name);
+    if (inContrib) return { ...inContrib, isContrib: true };
+    throw new Error(`Cannot find the package ${name}: Debian 12 does not have it`);
   };
 }
 
@@ -81,10 +85,14 @@ export async function withExtensionPackages(
     .filter((name) => !inputs.packages.some((input) => input.name === name));
   const fetch = (some: readonly string[], archive?: DebianArchive) =>
     fetchDebian(some, lock, cache, directory, (line) => say(`  ${line}`), archive);
+  const isInMain = (name: string) => !isFirmware(name) && !lock.debian[name]?.isContrib;
   const packages = [
     ...inputs.packages,
-    ...await fetch(names.filter((name) => !isFirmware(name))),
-    ...await fetch(names.filter(isFirmware), DebianArchive.firmware(cache, lock.arch)),
+    ...await fetch(names.filter(isInMain)),
+    ...await fetch(
+      names.filter((name) => !isInMain(name)),
+      DebianArchive.outsideMain(cache, lock.arch),
+    ),
   ];
   return { ...inputs, packages, get: finder(packages) };
 }

@@ -1,6 +1,6 @@
 /**
  * Tests compiled modules of one's own, and the extensions binfmt-misc, nfsd, nut-client and xe. The
- * machine has no disk, so the test appends their layers to the initramfs, as GRUB does.
+ * first machine has no disk, so the test appends their layers to the initramfs, as GRUB does.
  */
 // @size long
 import assert from "node:assert/strict";
@@ -13,10 +13,12 @@ import { cpioPadding } from "$lib/codec/cpio.ts";
 import { applyPatch, parsePatch } from "$lib/config/mod.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { layerFile } from "$lib/image/mod.ts";
-import { ROOT } from "../../mkimage/paths.ts";
-import { run } from "../../mkimage/tools.ts";
 import { bootTest } from "../support/boot_test_case.ts";
+import { diskSkipReason } from "../support/disk_image.ts";
+import { startDiskNode } from "../support/disk_node.ts";
+import { imageWith } from "../support/extended_image.ts";
 import { EVENT_MS, type Node, startNode, textOf, until } from "../support/node.ts";
+import { secureFirmwareMissing, snakeoilKey } from "../support/secure_firmware.ts";
 import { Talosctl } from "../support/talosctl.ts";
 
 const NEEDS = { size: "long", unless: lacksProgram("make", "gcc-12") } as const;
@@ -39,7 +41,7 @@ const read = (path: string) => textOf(node.machine.read({ path }, { timeoutMs: E
 const eventually = (check: () => Promise<void>) => until(check, EVENT_MS / 2, node.vm);
 
 /** Builds an image with the modules `early` and `late`. Returns its directory. */
-async function buildImage(directory: string): Promise<string> {
+async function buildImage(directory: string, flags: readonly string[] = []): Promise<string> {
   const build = { from: "source", modules: ["early.ko", "late.ko"] };
   const files = {
     "own.yaml": stringify({ build }),
@@ -51,12 +53,7 @@ async function buildImage(directory: string): Promise<string> {
   for (const [name, text] of Object.entries(files)) {
     await Deno.writeTextFile(join(directory, name), text);
   }
-  const output = join(directory, "image");
-  await run(Deno.execPath(), [
-    ...["run", "-A", join(ROOT, "mkimage", "main.ts"), "image", "--fast"],
-    ...["--output", output, "--extension", join(directory, "own.yaml")],
-  ]);
-  return output;
+  return await imageWith(join(directory, "own.yaml"), directory, flags);
 }
 
 /** Writes the initramfs of an image with `LAYERS` after it. Returns its path. */
@@ -166,3 +163,28 @@ bootTest("nut-client shuts the node down when its server says so", async () => {
   await node.vm.off(EVENT_MS);
   assert.match(await node.vm.console(), /SIGPWR received[^]*shutdown sequence: done/);
 }, NEEDS);
+
+bootTest("with Secure Boot, a node loads the modules that its key has signed", async () => {
+  await using directory = await tempDir();
+  const { privateKey, certificate } = await snakeoilKey();
+  const both = join(directory.path, "key.pem");
+  await Deno.writeTextFile(both, privateKey + certificate, { mode: 0o600 });
+  const image = await buildImage(directory.path, [
+    ...["--secure-boot-key", both, "--secure-boot-cert", both],
+  ]);
+  await using machine = await startDiskNode(directory.path, {
+    image,
+    sizeBytes: 3 * 2 ** 30,
+    kernelArguments: [],
+    secureBoot: true,
+  });
+  const print = (...args: string[]) => machine.user.print(args);
+  assert.match(await print("dmesg"), /Kernel is locked down/);
+  // "O" means from outside of Linux. An unsigned module would also have "E".
+  assert.equal(await print("read", "/sys/module/early/taint"), "O\n");
+  assert.equal(await print("read", "/sys/module/module/parameters/sig_enforce"), "Y\n");
+}, {
+  size: "long",
+  unless: NEEDS.unless ?? await diskSkipReason() ?? await secureFirmwareMissing(),
+  startsMachine: true,
+});

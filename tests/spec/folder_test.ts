@@ -335,7 +335,7 @@ Deno.test("render gives two nodes different extensions from one template", async
       - siderolabs/iscsi-tools
       {{- if eq .Node.Role "worker" }}
       - siderolabs/i915
-      - siderolabs/zfs
+      - siderolabs/drbd
       {{- end }}`,
     "all/a.yaml": "machine: {install: {extraKernelArgs: [quiet]}}",
   });
@@ -349,7 +349,7 @@ Deno.test("render gives two nodes different extensions from one template", async
   assert.deepEqual(stderr.match(/^.* is \w+/gm), [
     "s.yaml.tpl: the extension iscsi-tools is provided",
     "s.yaml.tpl: the extension i915 is provided",
-    "warning: s.yaml.tpl: the extension zfs is impossible",
+    "warning: s.yaml.tpl: the extension drbd is impossible",
   ]);
 });
 

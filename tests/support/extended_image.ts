@@ -1,4 +1,4 @@
-/** An image with extensions, two of them defined by the tests. */
+/** Images with extensions, some of them defined by the tests. */
 import { join } from "node:path";
 import { stringify } from "yaml";
 import { ROOT } from "../../mkimage/paths.ts";
@@ -44,6 +44,20 @@ export async function extendedImage(): Promise<string> {
   ]);
   await Deno.writeTextFile(record, inputs);
   return OUTPUT;
+}
+
+/** Builds an image with one extension below `directory`. Returns the directory of the image. */
+export async function imageWith(
+  extension: string,
+  directory: string,
+  flags: readonly string[] = [],
+): Promise<string> {
+  const output = join(directory, "image");
+  await run(Deno.execPath(), [
+    ...["run", "-A", join(ROOT, "mkimage", "main.ts"), "image", "--fast"],
+    ...["--output", output, "--extension", extension, ...flags],
+  ]);
+  return output;
 }
 
 /** Returns the names in `talosctl get extensions`. */

@@ -28,7 +28,7 @@ function moduleFault(name: string, named: readonly string[]): string | undefined
     return `${missing}; it is only in ${places.join(" and ")}`;
   }
   const remedy = OUT_OF_TREE.test(moduleName(name))
-    ? "it cannot be added to a release, because Debian has not signed it, so remove it"
+    ? "Debian has not signed it, so remove it, or compile it in a build of your own"
     : "remove it, or add it with an extension of your own if Debian's kernel has it";
   return `no image of this system has the module "${name}"; ${remedy}`;
 }
@@ -53,8 +53,10 @@ function extensionFault(name: string): string {
   if (!answer) {
     return `no release has the extension "${name}"; use ${PROVIDED_EXTENSIONS.join(", ")}`;
   }
-  const remedy = answer.kind === "provided" ? `name ${answer.by[0]} instead` : "remove this entry";
-  return `${answerText(name, answer)}; ${remedy}`;
+  const text = answerText(name, answer);
+  if (answer.kind === "provided") return `${text}; name ${answer.by[0]} instead`;
+  if (answer.kind === "canBeMade") return `${text}; without such a build, remove this entry`;
+  return `${text}; remove this entry`;
 }
 
 const knownExtensions: Rule = {
