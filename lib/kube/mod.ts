@@ -40,6 +40,8 @@ export {
   type ObjectLocation,
   type ObjectMeta,
   objectPath,
+  PROBE_NAME,
+  PROBE_NAMESPACE,
   type ResourceType,
   selectorText,
   selects,

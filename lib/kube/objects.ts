@@ -21,6 +21,14 @@ export interface KubeObject {
 /** The field manager with which nodes apply manifests. */
 export const FIELD_MANAGER = "talos";
 
+/**
+ * The namespace of the objects that probes create. Every cluster has it and runs no pods in it, so
+ * users write neither network policies nor alerts for it.
+ */
+export const PROBE_NAMESPACE = "kube-node-lease";
+/** The names of those objects begin with it. */
+export const PROBE_NAME = "talos-probe";
+
 /** Formats the name of an object for messages, such as `ConfigMap kube-system/coredns`. */
 export function describeObject({ kind, metadata }: KubeObject): string {
   const { namespace, name } = metadata;

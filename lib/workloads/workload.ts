@@ -9,6 +9,8 @@ import {
   type Metadata,
   type Oversized,
   type PodSpec,
+  PROBE_NAME,
+  PROBE_NAMESPACE,
   probeSeconds,
   toUint32,
   TYPES,
@@ -53,7 +55,10 @@ export interface WorkloadObject extends Oversized {
   };
 }
 
-/** Yields the workloads outside of the `exempt` namespaces, except those that are being deleted. */
+/**
+ * Yields the workloads outside of the `exempt` namespaces, except those that are being deleted, and
+ * those with which the nodes probe.
+ */
 export async function* eachWorkload(
   kube: Pick<KubeClient, "list">,
   exempt: readonly string[],
@@ -61,8 +66,10 @@ export async function* eachWorkload(
 ): AsyncGenerator<WorkloadObject, void> {
   for (const [kind, type] of Object.entries(KINDS)) {
     for await (const object of eachOutside<WorkloadObject>(exempt, kube, type, call)) {
+      const { namespace, name, deletionTimestamp } = object.metadata;
+      const isProbe = namespace === PROBE_NAMESPACE && name.startsWith(`${PROBE_NAME}-`);
       // The items of a list have no kind.
-      if (!object.metadata.deletionTimestamp) yield { ...object, kind: kind as keyof typeof KINDS };
+      if (!deletionTimestamp && !isProbe) yield { ...object, kind: kind as keyof typeof KINDS };
     }
   }
 }

@@ -102,10 +102,3 @@ export const READ_MS = 5_000;
 export function failure(code: ProblemCode, detail: string, remedy?: Problem["remedy"]): Problem[] {
   return [{ code, subject: "", detail, ...remedy === undefined ? {} : { remedy } }];
 }
-
-/**
- * The namespace of the objects that probes create. Every cluster has it and runs no pods in it, so
- * users write neither network policies nor alerts for it.
- */
-export const PROBE_NAMESPACE = "kube-node-lease";
-export const PROBE_NAME = "talos-probe";

@@ -10,19 +10,14 @@ import {
   KubeError,
   type KubeNode,
   type Pod,
+  PROBE_NAME,
+  PROBE_NAMESPACE,
   TYPES,
 } from "$lib/kube/mod.ts";
 import { advice, type Problem } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { kubeletTarget } from "../etcd/access.ts";
-import {
-  failure,
-  PROBE_NAME,
-  PROBE_NAMESPACE,
-  type ProbeContext,
-  type ProbeResult,
-  quotingError,
-} from "./context.ts";
+import { failure, type ProbeContext, type ProbeResult, quotingError } from "./context.ts";
 import { isOn } from "./peers.ts";
 import { pauseImage, pauseSpec } from "./pod.ts";
 import { ProbeObjects } from "./objects.ts";

@@ -1,6 +1,6 @@
 /** The objects that a probe creates in Kubernetes. */
-import type { ResourceType } from "$lib/kube/mod.ts";
-import { PROBE_NAME, PROBE_NAMESPACE, type ProbeContext } from "./context.ts";
+import { PROBE_NAME, PROBE_NAMESPACE, type ResourceType } from "$lib/kube/mod.ts";
+import type { ProbeContext } from "./context.ts";
 
 /**
  * This label holds the UID of the Node that has created an object. The name of the Node can be too

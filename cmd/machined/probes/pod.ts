@@ -6,17 +6,11 @@ import { pollUntil } from "$lib/clock/mod.ts";
 import { IMAGES, type MachineConfig } from "$lib/config/mod.ts";
 import type { Containerd } from "$lib/containerd/mod.ts";
 import { readIfPresent } from "$lib/files/mod.ts";
-import type { KubeNode, Pod } from "$lib/kube/mod.ts";
+import { type KubeNode, type Pod, PROBE_NAME, PROBE_NAMESPACE } from "$lib/kube/mod.ts";
 import { STATIC_PODS_DIR } from "$lib/role/paths.ts";
 import { ContainerState } from "$proto/runtime/runtime_pb.ts";
 import { replaceFiles } from "../init/files.ts";
-import {
-  type PodNetwork,
-  type PodState,
-  PROBE_NAME,
-  PROBE_NAMESPACE,
-  type ProbedMachine,
-} from "./context.ts";
+import { type PodNetwork, type PodState, type ProbedMachine } from "./context.ts";
 
 const POLL_MS = 150;
 

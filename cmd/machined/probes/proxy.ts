@@ -2,11 +2,11 @@
 import { pollUntil } from "$lib/clock/mod.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
 import { nodeAddress } from "$lib/health/mod.ts";
-import { KubeError, TYPES } from "$lib/kube/mod.ts";
+import { KubeError, PROBE_NAMESPACE, TYPES } from "$lib/kube/mod.ts";
 import { type Advice, advice } from "$lib/problems/mod.ts";
 import { apiServerIps, clusterNetwork, localApiPort } from "../config/cluster_network.ts";
 import { containerName, findListener, isFrozen } from "../containers/running.ts";
-import { failure, PROBE_NAMESPACE, type ProbeContext, type ProbeResult } from "./context.ts";
+import { failure, type ProbeContext, type ProbeResult } from "./context.ts";
 import { refusalResult } from "./control_plane.ts";
 import { findLostRight, PROXY_RIGHT } from "./idle_programs.ts";
 import { ProbeObjects } from "./objects.ts";

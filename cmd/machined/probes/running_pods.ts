@@ -3,11 +3,11 @@
  * lost, because the CNI plugin builds it again for each new pod. They get only pings.
  */
 import { exists } from "$lib/files/mod.ts";
-import { type Pod, selects } from "$lib/kube/mod.ts";
+import { type Pod, PROBE_NAMESPACE, selects } from "$lib/kube/mod.ts";
 import { advice } from "$lib/problems/mod.ts";
 import { readySandboxes } from "../containers/stop_pods.ts";
 import { entriesIn } from "../init/files.ts";
-import { failure, PROBE_NAMESPACE, type ProbeContext, type ProbeResult } from "./context.ts";
+import { failure, type ProbeContext, type ProbeResult } from "./context.ts";
 import { persistently, ping } from "./packets.ts";
 import { hasPlainFlannel, SMALL_PING_BYTES } from "./peers.ts";
 import { listPolicies, type NetworkPolicy } from "./targets.ts";

@@ -1,7 +1,7 @@
 /** The probes of the kubelet's and containerd's work on this node. */
 import { type MachineConfig, parseQuantity } from "$lib/config/mod.ts";
 import { parseReference, pullProblem } from "$lib/containerd/mod.ts";
-import { type KubeNode, type Pod, quotable } from "$lib/kube/mod.ts";
+import { type KubeNode, type Pod, PROBE_NAMESPACE, quotable } from "$lib/kube/mod.ts";
 import { type Advice, advice, type Problem, problemType, pullAdvice } from "$lib/problems/mod.ts";
 import { lastOutput } from "$lib/service/mod.ts";
 import { hideLogins } from "$lib/text/mod.ts";
@@ -13,7 +13,6 @@ import { STARTED_MS } from "../kubernetes/control_plane/programs.ts";
 import { explainCniError } from "./cni_faults.ts";
 import {
   failure,
-  PROBE_NAMESPACE,
   type ProbeContext,
   type ProbeProblem,
   type ProbeResult,

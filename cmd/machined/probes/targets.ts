@@ -7,12 +7,13 @@ import {
   type Endpoints,
   type Labels,
   type LabelSelector,
+  PROBE_NAMESPACE,
   selects,
   TYPES,
 } from "$lib/kube/mod.ts";
 import { APID_PORT } from "$lib/role/paths.ts";
 import { exemptNamespaces, outsideTerms } from "$lib/workloads/mod.ts";
-import { PROBE_NAMESPACE, type ProbeContext, READ_MS } from "./context.ts";
+import { type ProbeContext, READ_MS } from "./context.ts";
 import { connects } from "./packets.ts";
 
 /** Maximum number of other nodes that a probe contacts. */
