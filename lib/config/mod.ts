@@ -88,6 +88,7 @@ export {
   configuredMinor,
   downgradeFault,
   minorOfImage,
+  SKEW_WORDS,
   skewViolations,
   versionRecordName,
   versionViolations,

@@ -1,4 +1,5 @@
 /** What `upgrade-k8s` does before it changes anything: checks, and pulls of the new images. */
+import { SKEW_WORDS } from "$lib/config/mod.ts";
 import { isControlPlaneNode, isNode, type Members, membersOf } from "$lib/health/mod.ts";
 import { condition, type KubeNode, type Pod } from "$lib/kube/mod.ts";
 import {
@@ -101,7 +102,8 @@ export async function prepareNodes(
       .catch((error) => refuse(options, error));
     // Only the node knows for which kubelets its release has a digest.
     for (const line of warnings.filter((one) => one.includes("machine.kubelet.image"))) {
-      deps.warn(` > "${node}": warning: ${line}`);
+      // The node compares with the API server of now, which the upgrade changes first.
+      if (!line.includes(SKEW_WORDS)) deps.warn(` > "${node}": warning: ${line}`);
     }
   });
   await pullImages(deps, options, upgrades);

@@ -258,7 +258,11 @@ Deno.test("upgrade-k8s finds Kubernetes when the context selects a worker first"
 
 Deno.test("upgradeKubernetes() prints a node's warnings about its new kubelet", async () => {
   const cluster = new Cluster();
-  const warnings = ["machine.kubelet.image: no digest", "machine.time: another"];
+  const warnings = [
+    "machine.kubelet.image: no digest",
+    "machine.time: another",
+    "machine.kubelet.image: Kubernetes 1.37 is newer than the API server, which has 1.36",
+  ];
   cluster.validate = (node) => Promise.resolve(node === "10.0.0.3" ? warnings : []);
   await upgradeKubernetes(cluster, { ...OPTIONS, dryRun: true });
   assert.deepEqual(cluster.lines.filter((line) => line.includes("warning")), [
