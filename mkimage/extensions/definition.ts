@@ -106,7 +106,9 @@ const TEXT = matching(/^/, "a string");
 const NAME = matching(/^[a-z0-9][a-z0-9-]{0,39}$/, "up to 40 lower-case letters, digits and -");
 const WORD = matching(/^\w[\w.+-]*$/, "a name");
 const IMAGE_PATH = pathIn("/usr/", "/etc/");
-const WRITABLE = pathIn("/var/", "/run/", "/sys/", "/proc/", "/dev/");
+const WRITABLE_PATH = pathIn("/var/", "/run/", "/sys/", "/proc/", "/dev/");
+/** A service that searches the disks cannot know their names. */
+const WRITABLE: Reader = (value, at) => value === "/dev" ? value : WRITABLE_PATH(value, at);
 
 const FILE = mapping({
   path: IMAGE_PATH,

@@ -16,20 +16,16 @@ import { EVENT_MS, textOf } from "../support/node.ts";
 const unless = lacksProgram("make", "gcc-12", ...HOST_TOOLS);
 const ON_HOST = "nsenter -t 1 -m";
 const MOUNT = "mkdir /data; mount -t zfs tank/data /data";
-const HAS_ZVOL = "timeout 60 sh -c 'until test -b /host/dev/zvol/tank/block; do sleep 1; done'";
 
 const WRITER = hostPod("writer", [
   `${ON_HOST} zpool create -m none tank /dev/disk/by-id/virtio-volume`,
   `${ON_HOST} zfs create -o mountpoint=legacy tank/data`,
-  `${ON_HOST} zfs create -V 8M tank/block`,
   `${MOUNT}; echo from-the-first-boot > /data/file; sync`,
-  HAS_ZVOL,
-], { "/dev": "Directory" });
+]);
 
 const READER = hostPod("reader", [
   `${MOUNT}; grep -x from-the-first-boot /data/file`,
-  HAS_ZVOL,
-], { "/dev": "Directory" });
+]);
 
 const all = new AsyncDisposableStack();
 let cluster: Cluster;
@@ -49,12 +45,6 @@ async function assertPodPasses(name: string): Promise<void> {
   assertStepsPassed(await read());
 }
 
-async function assertServiceRuns(): Promise<void> {
-  await cluster.until(async () => {
-    assert.match(await print("services"), /ext-zfs +Running +OK/, await print("logs", "ext-zfs"));
-  }, EVENT_MS / 2);
-}
-
 clusterTest("a node loads ZFS, and its service runs without a pool", async () => {
   const { path } = all.use(await tempDir());
   cluster = all.use(
@@ -69,10 +59,12 @@ clusterTest("a node loads ZFS, and its service runs without a pool", async () =>
   await cluster.node.vm.until(BOOTED, EVENT_MS * 2);
   assert.match(await print("read", "/proc/modules"), /^zfs /m);
   assert.equal(await print("read", "/sys/module/module/parameters/sig_enforce"), "Y\n");
-  await assertServiceRuns();
+  await cluster.until(async () => {
+    assert.match(await print("services"), /ext-zfs +Running +OK/, await print("logs", "ext-zfs"));
+  }, EVENT_MS / 2);
 }, { unless, startsMachine: true });
 
-clusterTest("a pod creates a pool with a filesystem and a block device", async () => {
+clusterTest("a pod creates a pool and writes a file to it", async () => {
   await setPods(WRITER);
   await assertPodPasses("writer");
 }, { unless });
@@ -83,7 +75,9 @@ clusterTest("after a reboot, the pool is imported and has its file", async () =>
   const from = (await vm.console()).length;
   await print("reboot");
   await vm.until(BOOTED, EVENT_MS * 2, from);
-  await assertServiceRuns();
+  await cluster.until(async () => {
+    assert.match(await print("logs", "ext-zfs"), /sysevent\.fs\.zfs\.pool_import/);
+  }, EVENT_MS);
   await setPods(READER);
   await assertPodPasses("reader");
 }, { unless });

@@ -30,9 +30,6 @@ files:
   - /usr/sbin/zfs
   - /usr/sbin/zpool
   - /usr/bin/dash
-  # They create the links in /dev/zvol.
-  - /usr/lib/udev/rules.d/60-zvol.rules
-  - /usr/lib/udev/zvol_id
 services:
   - name: zfs
     # A service cannot mount, hence -N. After the import, its log shows the errors of the pools.
@@ -42,6 +39,8 @@ services:
       - zpool import -a -N -o cachefile=none && exec zpool events -f -H
     user: root
     capabilities: [SYS_ADMIN]
-    reads: [/dev, /run/udev]
+    reads: [/run/udev]
+    # It only reads the disks, but finds no pool without an ioctl for their size.
+    writes: [/dev]
     runs: [/usr/sbin/zpool]
     devices: [/dev/zfs]
