@@ -95,7 +95,7 @@ const DEBIAN_SOURCES = [
   "http://deb.debian.org/debian-security bookworm-security main",
 ];
 
-/** The components for firmware and for ZFS, which hosts do not have. Backports have no microcode. */
+/** The components with firmware and ZFS, which hosts do not have. Backports lack microcode. */
 const SOURCES_OUTSIDE_MAIN = [
   "http://deb.debian.org/debian bookworm-backports contrib non-free-firmware",
   ...DEBIAN_SOURCES.map((source) => source.replace(/main$/, "contrib non-free-firmware")),

@@ -1,4 +1,4 @@
-/** Adds the kernel modules that the build compiles for an extension. Debian has not signed these. */
+/** Adds the modules that the build compiles for an extension. Debian has not signed them. */
 import { basename, dirname, join, resolve } from "node:path";
 import { exclusively } from "$lib/files/host_cache.ts";
 import { exists, tempDir } from "$lib/files/mod.ts";

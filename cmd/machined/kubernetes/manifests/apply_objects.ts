@@ -17,8 +17,8 @@ const APPLY_TIMEOUT_MS = 30_000;
 
 /**
  * Returns those of the conflicting `fields` that another client has really changed. A client also
- * owns a field if it has only put our `previous` value back, as `kubectl rollout undo` and an undone
- * upgrade do. Keeping such a field would stop every later change of it.
+ * owns a field if it has only put our `previous` value back, as `kubectl rollout undo` and an
+ * undone upgrade do. Keeping such a field would stop every later change of it.
  */
 async function changedFields(
   api: Pick<KubeClient, "apply">,
