@@ -2,9 +2,9 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { ARCHS } from "$lib/arch/mod.ts";
 import { tempDir } from "$lib/files/mod.ts";
+import { createCa } from "$lib/pki/mod.ts";
 import { isOnPath, run } from "../tools.ts";
 import type { ImageManifest } from "../image.ts";
-import type { SecureBootKey } from "./authenticode.ts";
 import { bootArguments, makeUki, pxeScript, readRelease, releaseArguments } from "./release.ts";
 import { efiProgram } from "../testing.ts";
 
@@ -113,9 +113,14 @@ Deno.test("releaseArguments() lacks module.sig_enforce only for an image with it
   assert.deepEqual([isEnforced({}), isEnforced({ ownModules: ["/a.ko"] })], [true, false]);
 });
 
-Deno.test("readRelease() refuses a key for Secure Boot if the image has unsigned modules", async () => {
+Deno.test("readRelease() refuses a key for Secure Boot that has not signed the modules", async () => {
   await using image = await tempDir();
-  await Deno.writeTextFile(join(image.path, "manifest.json"), '{"ownModules": ["/a.ko"]}');
-  const options = { image: image.path, cache: "", say() {}, secureBoot: {} as SecureBootKey };
-  await assert.rejects(readRelease(options), /would refuse its unsigned modules/);
+  const ca = await createCa({ kind: "ecdsa-p256", subject: { commonName: "a" }, now: new Date() });
+  const secureBoot = { privateKey: ca.key, certificate: ca.crt };
+  for (const moduleSigner of [undefined, "AA:BB"]) {
+    const manifest = JSON.stringify({ ownModules: ["/a.ko"], moduleSigner });
+    await Deno.writeTextFile(join(image.path, "manifest.json"), manifest);
+    const options = { image: image.path, cache: "", say() {}, secureBoot };
+    await assert.rejects(readRelease(options), /which this key has not signed/);
+  }
 });
