@@ -167,11 +167,12 @@ bootTest("nut-client shuts the node down when its server says so", async () => {
 bootTest("with Secure Boot, a node loads the modules that its key has signed", async () => {
   await using directory = await tempDir();
   const { privateKey, certificate } = await snakeoilKey();
-  const both = join(directory.path, "key.pem");
-  await Deno.writeTextFile(both, privateKey + certificate, { mode: 0o600 });
-  const image = await buildImage(directory.path, [
-    ...["--secure-boot-key", both, "--secure-boot-cert", both],
-  ]);
+  const keyFile = join(directory.path, "key.pem");
+  const certificateFile = join(directory.path, "certificate.pem");
+  await Deno.writeTextFile(keyFile, privateKey, { mode: 0o600 });
+  await Deno.writeTextFile(certificateFile, certificate);
+  const flags = ["--secure-boot-key", keyFile, "--secure-boot-cert", certificateFile];
+  const image = await buildImage(directory.path, flags);
   await using machine = await startDiskNode(directory.path, {
     image,
     sizeBytes: 3 * 2 ** 30,

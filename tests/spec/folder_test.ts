@@ -304,12 +304,12 @@ testUnless(withoutSops, "render decrypts with SOPS, and hides old and new values
   }
 });
 
-Deno.test("render and gen config warn about a module that cannot be added", async () => {
+Deno.test("render and gen config warn about a module that no release can have", async () => {
   await using home = await folderWith({
     "all/a.yaml": "machine: {kernel: {modules: [{name: drbd}]}}",
   });
   for (const line of ["render", "gen config a https://a:6443 --config-patch @all/a.yaml"]) {
-    assert.match((await home.run(line.split(" "))).stderr, /"drbd"; it cannot be added/);
+    assert.match((await home.run(line.split(" "))).stderr, /"drbd"; Debian has not signed it/);
   }
 });
 
