@@ -1,6 +1,10 @@
 import type { AdviceTable } from "./type.ts";
 import { kubectl, talosctl } from "./wording.ts";
 
+/** For an overloaded API server, whether it is still ready or not. */
+export const REDUCE_LOAD =
+  "stop or slow down the program that uses this account, or limit it with a FlowSchema";
+
 /** Advice about the programs of the control plane, add-ons and Nodes. */
 export const KUBERNETES_ADVICE = {
   "program.seeLog": {
@@ -54,7 +58,7 @@ export const KUBERNETES_ADVICE = {
     givenBy: "controlPlane",
   },
   "apiserver.reduceLoad": {
-    text: "stop or slow down the program that uses this account, or limit it with a FlowSchema",
+    text: REDUCE_LOAD,
     givenBy: "controlPlane",
   },
   "apiserver.checkAdmission": {

@@ -1,3 +1,4 @@
+import { REDUCE_LOAD } from "./advice_kubernetes.ts";
 import { UNRELATED_TO_POD_NETWORK } from "./fields.ts";
 import type { ProblemTable } from "./type.ts";
 import { kubectl, talosctl } from "./wording.ts";
@@ -37,7 +38,7 @@ export const KUBERNETES_PROBLEMS = {
   },
   "apiserver.overloaded": {
     summary: "One account overloads the API server of this node",
-    remedy: "stop or slow down the program that uses this account, or limit it with a FlowSchema",
+    remedy: REDUCE_LOAD,
     explains: ["apiserver.notReady"],
   },
   "pod.restarting": {

@@ -125,7 +125,7 @@ testWithControlPlane(
       assert.deepEqual(items.map(({ metadata }) => metadata.name), ["kube-flannel", "kube-proxy"]);
     });
 
-    await test.step("a field is updated although another client has put its value back", async () => {
+    await test.step("a field is updated although a client has put its value back", async () => {
       const place = { ...KUBE_SYSTEM, name: "kube-proxy" };
       const setImage = (image: string) =>
         kube.patch(TYPES.daemonSets, place, {
@@ -135,11 +135,13 @@ testWithControlPlane(
         Object.values(systemManifests({ ...plane.configs["system-manifests"], proxyImage }, root))
           .flat() as unknown as KubeObject[];
       await setImage("example.org/proxy:1");
-      const [first, second, third] = [1, 2, 3].map((tag) => withImage(`example.org/proxy:${tag}`));
-      assert.deepEqual(await applyToCluster(second!, target, signal, first), []);
+      const first = withImage("example.org/proxy:1");
+      const second = withImage("example.org/proxy:2");
+      assert.deepEqual(await applyToCluster(second, target, signal, first), []);
       assert.match(JSON.stringify(await kube.find(TYPES.daemonSets, place)), /org\/proxy:2/);
       await setImage("example.org/proxy:own");
-      assert.match(`${await applyToCluster(third!, target, signal, second)}`, /kept .*\.image$/);
+      const kept = await applyToCluster(withImage("example.org/proxy:3"), target, signal, second);
+      assert.match(kept.join(), /kept .*\.image$/);
     });
 
     await test.step("changes of a user are kept and reported, and other fields are updated", async () => {
