@@ -1,10 +1,11 @@
 /**
  * Tests that the configuration selects signed extensions, and a damaged one never runs. All tests
- * use one machine. It has Secure Boot, unless TEST_FIRMWARE names a firmware.
+ * use one machine. It has Secure Boot and a TPM, unless TEST_FIRMWARE names a firmware.
  */
 // @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { lacksProgram } from "$ffi/testing.ts";
 import { applyPatch } from "$lib/config/mod.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { BUILT_IN_EXTENSIONS } from "$lib/image/mod.ts";
@@ -13,15 +14,17 @@ import { installerWithLayers } from "../support/altered_releases.ts";
 import { bootTest } from "../support/boot_test_case.ts";
 import { diskSkipReason } from "../support/disk_image.ts";
 import { BOOTED, type DiskNode, startDiskNode } from "../support/disk_node.ts";
-import { listedExtensions } from "../support/extended_image.ts";
+import { listedExtensions, untilIscsidRuns } from "../support/extended_image.ts";
 import { agentArguments, askAgent } from "../support/guest_agent.ts";
 import { REPOSITORY } from "../support/installers.ts";
+import { newTpm } from "../support/machine_tpm.ts";
 import { builtManifest, EVENT_MS, until, UPGRADE_MS } from "../support/node.ts";
 import { secureFirmwareMissing, snakeoilKey } from "../support/secure_firmware.ts";
 
 const secureBoot = !Deno.env.has("TEST_FIRMWARE");
+const lacksSecureMachine = await secureFirmwareMissing() ?? lacksProgram("swtpm");
 const long = {
-  unless: await diskSkipReason() ?? (secureBoot ? await secureFirmwareMissing() : undefined),
+  unless: await diskSkipReason() ?? (secureBoot ? lacksSecureMachine : undefined),
   size: "long",
 } as const;
 
@@ -44,6 +47,9 @@ async function assertRuns(slot: string, state: string, ...added: string[]): Prom
   const { spec } = JSON.parse(await print("get", "upgradestatus", "--output", "json"));
   assert.deepEqual([spec.slot, spec.state], [slot, state], spec.message);
   assert.deepEqual(await listedExtensions(machine.user), [...BUILT_IN_EXTENSIONS, ...added].sort());
+  // A key in the TPM has to open STATE with any set of extensions.
+  const isEncrypted = /^\/dev\/dm-\d+ \/system\/state /m.test(await print("read", "/proc/mounts"));
+  assert.equal(isEncrypted, secureBoot);
   return spec.message;
 }
 
@@ -87,14 +93,21 @@ bootTest("a disk image adds the extensions of its first configuration by itself"
     image: `${REPOSITORY}:v0.4.0`,
     extensions: entries("util-linux-tools", "gvisor"),
   };
+  const sealed = { state: { provider: "luks2", keys: [{ slot: 0, tpm: {} }] } };
+  const patch = [
+    { op: "add", path: "/machine/install", value: install },
+    { op: "add", path: "/machine/systemDiskEncryption", value: secureBoot ? sealed : {} },
+  ] as const;
+  const tpm = secureBoot ? await newTpm(all, join(directory, "tpm")) : [];
+  const built = await installerWithLayers(version, join(directory, version), { secureBoot: key });
   machine = all.use(
     await startDiskNode(directory, {
       sizeBytes: 3 * 2 ** 30,
       kernelArguments: [],
       secureBoot,
-      args: agentArguments(socket),
-      installers: { [version]: await installerWithLayers(join(directory, "installer"), key) },
-      config: (text) => applyPatch(text, [{ op: "add", path: "/machine/install", value: install }]),
+      args: [...agentArguments(socket), ...tpm],
+      installers: { [version]: built },
+      config: (text) => applyPatch(text, patch),
       async inMaintenance() {
         const addresses = await askAgent(socket, "guest-network-get-interfaces");
         assert.match(addresses, /"ip-address": "10\.0\.2\.15"/);
@@ -119,8 +132,7 @@ bootTest("a patch and an upgrade add a service and a driver", async () => {
   await untilWhySays(/names the extension iscsi-tools, which this node does not run/);
   await restart(["upgrade", "--image", installer]);
   await assertRuns("A", "permanent", "i915", "iscsi-tools");
-  const runsIscsid = async () => assert.match(await print("services"), /ext-iscsid +Running +OK/);
-  await until(runsIscsid, EVENT_MS, machine.node.vm, 2_000);
+  await untilIscsidRuns(machine.user, machine.node.vm);
   assert.match(await print("read", "/proc/modules"), /^i915 /m);
   assert.doesNotMatch(await print("list", "/usr/sbin"), /fstrim/);
 }, long);
@@ -131,11 +143,25 @@ bootTest("a rollback returns to the extensions of the other slot", async () => {
   assert.doesNotMatch(await print("services"), /ext-iscsid/);
 }, long);
 
-bootTest("one changed byte in an extension ends the upgrade in the old slot", async () => {
+/** Upgrades the machine, and pauses it for `damage` as soon as the installer has ended. */
+function upgradeWith(damage: () => Promise<unknown>): Promise<void> {
   const { vm } = machine.node;
-  await restart(["upgrade", "--image", installer], async (from) => {
+  return restart(["upgrade", "--image", installer], async (from) => {
     await vm.until(/installer: \S+ is installed on /, UPGRADE_MS, from);
     await vm.monitor("stop");
+    await damage();
+    await vm.monitor("cont");
+  });
+}
+
+bootTest("a deleted file of an extension ends the upgrade in the old slot", async () => {
+  await upgradeWith(() => mtools("mdel", layerPath("a", "i915")));
+  const message = await assertRuns("B", "rolledBack", "util-linux-tools");
+  assert.match(message, /the extension i915 is missing: the boot loader has not found its file/);
+}, long);
+
+bootTest("one changed byte in an extension ends the upgrade in the old slot", async () => {
+  await upgradeWith(async () => {
     const copy = join(directory, "layer.raw");
     await mtools("mcopy", layerPath("a", "iscsi-tools"), copy);
     const bytes = await Deno.readFile(copy);
@@ -144,7 +170,6 @@ bootTest("one changed byte in an extension ends the upgrade in the old slot", as
     await mtools("mcopy", "-o", copy, layerPath("a", "iscsi-tools"));
     // The old slot loses a file, too.
     await mtools("mdel", layerPath("b", "util-linux-tools"));
-    await vm.monitor("cont");
   });
   const message = await assertRuns("B", "rolledBack");
   assert.match(message, /the extension iscsi-tools is missing: its file differs from the signed/);

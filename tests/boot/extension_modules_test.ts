@@ -13,6 +13,7 @@ import { cpioPadding } from "$lib/codec/cpio.ts";
 import { applyPatch, parsePatch } from "$lib/config/mod.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { layerFile } from "$lib/image/mod.ts";
+import { fetchBusybox } from "../bench/_busybox.ts";
 import { bootTest } from "../support/boot_test_case.ts";
 import { diskSkipReason } from "../support/disk_image.ts";
 import { startDiskNode } from "../support/disk_node.ts";
@@ -31,6 +32,27 @@ MODULE_DESCRIPTION("Has a parameter");
 MODULE_LICENSE("GPL");
 `;
 
+/**
+ * Removes the module `again`, and loads it twice: first a copy whose last byte hides any signature,
+ * and then the file of the image.
+ */
+const RELOAD = `
+  module=$(echo /usr/lib/modules/*/extra/again.ko)
+  { cat $module; echo; } > /run/reload/again.ko
+  rmmod again && echo removed
+  echo "copy: $(insmod /run/reload/again.ko 2>&1 && echo loaded)"
+  echo "original: $(insmod $module 2>&1 && echo loaded)"
+  sleep 86400`;
+
+const RELOAD_SERVICE = {
+  name: "reload",
+  command: ["/usr/bin/busybox", "sh", "-c", RELOAD],
+  user: "root",
+  capabilities: ["SYS_MODULE"],
+  systemCalls: ["delete_module", "finit_module", "init_module"],
+  writes: ["/run/reload"],
+};
+
 const all = new AsyncDisposableStack();
 const ups = { status: "OL", polls: 0 };
 let node: Node;
@@ -40,14 +62,16 @@ Deno.test.afterAll(() => all.disposeAsync());
 const read = (path: string) => textOf(node.machine.read({ path }, { timeoutMs: EVENT_MS }));
 const eventually = (check: () => Promise<void>) => until(check, EVENT_MS / 2, node.vm);
 
-/** Builds an image with the modules `early` and `late`. Returns its directory. */
+/** Builds an image with the modules `early`, `late` and `again`. Returns its directory. */
 async function buildImage(directory: string, flags: readonly string[] = []): Promise<string> {
-  const build = { from: "source", modules: ["early.ko", "late.ko"] };
+  const build = { from: "source", modules: ["early.ko", "late.ko", "again.ko"] };
+  const busybox = { path: "/usr/bin/busybox", from: await fetchBusybox(directory) };
   const files = {
-    "own.yaml": stringify({ build }),
-    "source/Kbuild": "obj-m := early.o late.o\n",
+    "own.yaml": stringify({ build, files: [busybox], services: [RELOAD_SERVICE] }),
+    "source/Kbuild": "obj-m := early.o late.o again.o\n",
     "source/early.c": SOURCE,
     "source/late.c": SOURCE,
+    "source/again.c": SOURCE,
   };
   await Deno.mkdir(join(directory, "source"));
   for (const [name, text] of Object.entries(files)) {
@@ -144,6 +168,14 @@ bootTest("later, root can neither load an unsigned module nor allow that", async
   assert.equal(await read("/sys/module/module/parameters/sig_enforce"), "Y\n");
 }, NEEDS);
 
+bootTest("a privileged process cannot load a module again after removing it", async () => {
+  await using talosctl = await Talosctl.administrator(node);
+  await eventually(async () => {
+    const log = await talosctl.print(["logs", "ext-reload"]);
+    assert.match(log, /removed[^]*original: .*Key was rejected/);
+  });
+}, NEEDS);
+
 bootTest("why names the extension of a module that the node lacks", async () => {
   await using talosctl = await Talosctl.administrator(node);
   await eventually(async () => {
@@ -164,7 +196,7 @@ bootTest("nut-client shuts the node down when its server says so", async () => {
   assert.match(await node.vm.console(), /SIGPWR received[^]*shutdown sequence: done/);
 }, NEEDS);
 
-bootTest("with Secure Boot, a node loads the modules that its key has signed", async () => {
+bootTest("with Secure Boot, a node loads only the modules that its key has signed", async () => {
   await using directory = await tempDir();
   const { privateKey, certificate } = await snakeoilKey();
   const keyFile = join(directory.path, "key.pem");
@@ -184,6 +216,9 @@ bootTest("with Secure Boot, a node loads the modules that its key has signed", a
   // "O" means from outside of Linux. An unsigned module would also have "E".
   assert.equal(await print("read", "/sys/module/early/taint"), "O\n");
   assert.equal(await print("read", "/sys/module/module/parameters/sig_enforce"), "Y\n");
+  const reloaded = /removed[^]*copy: .*(Key was rejected|not permitted)[^]*original: loaded/;
+  const check = async () => assert.match(await print("logs", "ext-reload"), reloaded);
+  await until(check, EVENT_MS / 2, machine.node.vm, 2_000);
 }, {
   size: "long",
   unless: NEEDS.unless ?? await diskSkipReason() ?? await secureFirmwareMissing(),

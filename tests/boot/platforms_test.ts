@@ -10,21 +10,29 @@ import { gzipSync } from "node:zlib";
 import { createClient } from "@connectrpc/connect";
 import { lacksPath, lacksProgram } from "$ffi/testing.ts";
 import { EMULATED_ARGUMENTS } from "$lib/cmdline/mod.ts";
-import { createAdminIdentity, createSecrets, generateConfigs } from "$lib/config/mod.ts";
+import {
+  applyPatch,
+  createAdminIdentity,
+  createSecrets,
+  generateConfigs,
+} from "$lib/config/mod.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { tlsTransport } from "$lib/grpc/mod.ts";
 import { tlsKey } from "$lib/pki/mod.ts";
 import { type Cloud, CLOUDS, type ImageFormat } from "$lib/platform/mod.ts";
 import { bytesOf, MACHINE, NETPLAN, type Offer, OFFERS } from "$lib/platform/testing.ts";
+import { VERSION } from "$lib/version/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { buildDiskImage } from "../../mkimage/assets/disk_formats.ts";
 import { CACHE } from "../../mkimage/paths.ts";
 import { run } from "../../mkimage/tools.ts";
+import { installerWithLayers } from "../support/altered_releases.ts";
 import { bootTest } from "../support/boot_test_case.ts";
 import { CloudNetwork, TAP } from "../support/cloud_network.ts";
 import { awsMock, cloudLocalds } from "../support/cloud_tools.ts";
 import { diskSkipReason, freshFirmware } from "../support/disk_image.ts";
-import { BOOT_MS, DIST, EVENT_MS, until } from "../support/node.ts";
+import { REGISTRY, REPOSITORY, serveInstallers } from "../support/installers.ts";
+import { BOOT_MS, DIST, EVENT_MS, until, UPGRADE_MS } from "../support/node.ts";
 import { Talosctl } from "../support/talosctl.ts";
 import { Vm } from "../support/vm.ts";
 
@@ -32,10 +40,12 @@ const now = new Date();
 const secrets = await createSecrets({ now });
 const admin = await createAdminIdentity({ ca: secrets.ca, now });
 // A control plane signs its own certificate. It is stopped before Kubernetes starts.
-const USER_DATA = gzipSync(
-  generateConfigs({ clusterName: "cloud", endpoint: "https://10.8.0.100:6443", secrets })
-    .controlplane,
-);
+const { controlplane: CONFIG } = generateConfigs({
+  clusterName: "cloud",
+  endpoint: "https://10.8.0.100:6443",
+  secrets,
+});
+const USER_DATA = gzipSync(CONFIG);
 
 /** What a platform does with an imported image: commands that turn `image` into `disk.raw`. */
 const IMPORTS: Readonly<Record<ImageFormat, string>> = {
@@ -124,6 +134,21 @@ class Machine {
   }
 }
 
+/** Serves the installer in the cloud, and returns user data that adds iscsi-tools from it. */
+async function userDataWithExtension({ work, stack }: Machine): Promise<string> {
+  const installer = await installerWithLayers(VERSION, join(work, "installer"));
+  const { port } = stack.use(serveInstallers({ [VERSION]: installer }, 0, MACHINE.gateway));
+  const mirrors = { [REGISTRY]: { endpoints: [`http://${MACHINE.gateway}:${port}`] } };
+  return applyPatch(CONFIG, [
+    { op: "add", path: "/machine/registries", value: { mirrors } },
+    { op: "add", path: "/machine/install/image", value: `${REPOSITORY}:${VERSION}` },
+    { op: "add", path: "/machine/install/extensions", value: [{ image: "iscsi-tools" }] },
+    { op: "add", path: "/machine/install/extraKernelArgs", value: [...EMULATED_ARGUMENTS] },
+    // The cloud has no time server.
+    { op: "add", path: "/machine/time", value: { disabled: true } },
+  ]);
+}
+
 /** Downloads or compiles what a case needs, because the cloud has no way out. */
 const TOOLS: Readonly<Record<string, () => Promise<string>>> = {
   aws: awsMock,
@@ -180,10 +205,13 @@ const CASES: Readonly<
     network.offer = OFFERS.hcloud!(USER_DATA);
     await machine.answersAt(MACHINE.publicAddress);
   }],
-  "nocloud": ["a volume of cloud-localds, without DHCP", async (machine, localds) => {
-    const cwd = await directoryOf(machine.work, { user: USER_DATA, network: NETPLAN });
+  "nocloud": ["cloud-localds without DHCP, and adds an extension", async (machine, localds) => {
+    const user = await userDataWithExtension(machine);
+    const cwd = await directoryOf(machine.work, { user, network: NETPLAN });
     await run(localds, ["-H", MACHINE.hostname, "-N", "network", "seed.iso", "user"], { cwd });
     await machine.start([join(cwd, "seed.iso")]);
+    await machine.vm.until(/slot B is healthy and now permanent/, UPGRADE_MS);
+    await machine.vm.until(/ext-iscsid.*[Hh]ealth check successful/, EVENT_MS);
     await machine.answersAt(MACHINE.address);
   }],
   "openstack": ["a config drive, and boots again without any metadata", async (machine) => {

@@ -20,7 +20,7 @@ const FIRMWARE = [
 
 for (const [firmware, firstFile, givesUp] of FIRMWARE) {
   bootTest(
-    `a blank machine with ${firmware} installs itself, and then starts from its disk`,
+    `a blank machine with ${firmware} installs itself with an extension, and starts from its disk`,
     async () => {
       await using network = await BootNetwork.create();
       const { mac, ip } = MACHINE;
@@ -43,8 +43,11 @@ for (const [firmware, firstFile, givesUp] of FIRMWARE) {
         "key",
         await signedFolder(directory, { "boot-amd64.ipxe": script }),
       );
-      const install = { extraKernelArgs: EMULATED_ARGUMENTS };
-      await network.user.file("all/emulator.yaml", JSON.stringify({ machine: { install } }));
+      const install = {
+        extraKernelArgs: EMULATED_ARGUMENTS,
+        extensions: [{ image: "iscsi-tools" }],
+      };
+      await network.user.file("all/install.yaml", JSON.stringify({ machine: { install } }));
       await using serve = network.talosctl("serve", directory, "--key", key);
       await serve.prints(/network boot/);
       await using machine = await network.machine(firmware);
@@ -67,6 +70,12 @@ for (const [firmware, firstFile, givesUp] of FIRMWARE) {
       assert.match(cmdline, /talos\.platform=metal/);
       assert.doesNotMatch(cmdline, /initrd=initramfs-amd64/);
       assert.equal(serve.log.match(/ loading/g)?.length, 1, serve.log);
+      await eventually(async () => {
+        await using services = network.talosctl("services");
+        await services.child.status;
+        await services.end();
+        return /ext-iscsid +Running +OK/.test(services.log);
+      }, { limitMs: STEP_MS, pauseMs: 10_000 });
 
       await serve.end();
       await using again = network.talosctl("serve", directory, "--key", key);

@@ -7,7 +7,6 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { lacksProgram } from "$ffi/testing/skip.ts";
 import { applyPatch, parsePatch } from "$lib/config/mod.ts";
-import { keepBank, runSwtpm, startTpm } from "$lib/tpm/testing.ts";
 import { run } from "../../mkimage/tools.ts";
 import { renamedInstaller } from "../support/altered_releases.ts";
 import { bootTest } from "../support/boot_test_case.ts";
@@ -16,6 +15,7 @@ import { diskSkipReason, freshFirmware } from "../support/disk_image.ts";
 import { BOOTED } from "../support/disk_node.ts";
 import { blankDisk } from "../support/disks.ts";
 import { REPOSITORY } from "../support/installers.ts";
+import { newTpm } from "../support/machine_tpm.ts";
 import { BOOT_MS, EVENT_MS, startNode, until } from "../support/node.ts";
 
 const NEXT_TAG = "v0.5.2";
@@ -102,22 +102,6 @@ const diskPath = (serial: string) => join(directory, `${serial}.raw`);
 const disks = () =>
   ["other", "large", "blank"].map((serial) => ({ path: diskPath(serial), serial }));
 
-/** Starts a new TPM, and returns the arguments with which QEMU uses it. */
-async function newTpm(name: string): Promise<string[]> {
-  const state = join(directory, name);
-  const socket = join(directory, `${name}.sock`);
-  {
-    // The emulated firmware would hash each release four times.
-    await using tpm = await startTpm(state);
-    await keepBank(tpm, "sha256");
-  }
-  started.use(await runSwtpm(state, socket, ["--ctrl", `type=unixio,path=${socket}`]));
-  return [
-    ...["-chardev", `socket,id=swtpm,path=${socket}`, "-tpmdev", "emulator,id=tpm,chardev=swtpm"],
-    ...["-device", "tpm-tis,tpmdev=tpm"],
-  ];
-}
-
 /** Retries `check`, and shows the console if it keeps failing. */
 function eventually(check: () => Promise<unknown>): Promise<void> {
   return until(async () => void await check(), 120_000, machine.node.vm, 3_000);
@@ -144,7 +128,10 @@ bootTest("a machine installs itself to the selected disk, with keys in its TPM",
   await run("/sbin/mke2fs", ["-q", diskPath("other")]);
   otherData = await run("cksum", [diskPath("other")]);
   machine = started.use(
-    await startCdNode(directory, { disks: disks(), args: await newTpm("own") }),
+    await startCdNode(directory, {
+      disks: disks(),
+      args: await newTpm(started, join(directory, "own")),
+    }),
   );
   const { node, user } = machine;
   const insecure = ["--insecure", "--nodes", node.address];
@@ -220,7 +207,7 @@ bootTest("the disk does not open with another TPM, and the first disk is unchang
   await using other = await startNode({
     disks: disks(),
     firmware: await freshFirmware(directory),
-    args: await newTpm("another"),
+    args: await newTpm(started, join(directory, "another")),
     memoryMib: 2048,
   });
   await other.vm.until(/Cannot open the STATE volume: .*sealed by another TPM/, BOOT_MS);

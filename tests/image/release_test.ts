@@ -5,7 +5,9 @@ import { Buffer } from "node:buffer";
 import { join } from "node:path";
 import { ARCHS, HOST_ARCH } from "$lib/arch/mod.ts";
 import { tempDir } from "$lib/files/mod.ts";
-import { verifyRelease } from "../../cmd/machined/release/verify.ts";
+import { BUILT_IN_EXTENSIONS, layerFile } from "$lib/image/mod.ts";
+import { type Expectation, verifyRelease } from "../../cmd/machined/release/verify.ts";
+import { providedNames, readExtensions } from "../../mkimage/extensions/definition.ts";
 import { hashFile } from "../../mkimage/files.ts";
 import { makeKeys, publicKeyOf } from "../../mkimage/keys.ts";
 import { OciLayout } from "../../mkimage/oci/image.ts";
@@ -48,6 +50,23 @@ async function unpackImages(archive: string, name: string, work: string) {
     await run("tar", ["-xf", layout.path(layer!.digest), "-C", root]);
   }
   return { roots, [Symbol.asyncDispose]: () => Deno.remove(layout.directory, { recursive: true }) };
+}
+
+/** Checks that an installer has each extension, and that a node refuses it with a changed one. */
+async function checkExtensions(root: string, expected: Expectation): Promise<void> {
+  const { architecture } = expected;
+  const names = (await readExtensions(await providedNames()))
+    .filter(({ architectures }) => architectures.some((name) => name === architecture))
+    .map(({ name }) => name);
+  const { provided = [] } = await verifyRelease(root, expected);
+  assert.deepEqual(provided.map(({ name }) => name).sort(), names.toSorted());
+  for (const name of names.filter((name) => !BUILT_IN_EXTENSIONS.includes(name))) {
+    const path = join(root, "usr/install", architecture, layerFile(name));
+    const layer = await Deno.readFile(path);
+    await Deno.writeFile(path, layer.with(0, layer[0]! ^ 1));
+    await assert.rejects(verifyRelease(root, expected), new RegExp(layerFile(name)));
+    await Deno.writeFile(path, layer);
+  }
 }
 
 if (Deno.env.get("TEST_SIZE") === "long") {
@@ -103,6 +122,15 @@ if (Deno.env.get("TEST_SIZE") === "long") {
         }
       });
     }
+
+    await t.step("has the provided extensions, signed, and no ZFS", async () => {
+      const archive = join(files, "installer.oci.tar");
+      await using images = await unpackImages(archive, `${prefix}/installer:${TAG}`, work);
+      for (const [architecture, root] of Object.entries(images.roots)) {
+        await checkExtensions(root, { key: await publicKeyOf(key), architecture });
+        assert.doesNotMatch(await read(`talos-${architecture}.spdx.json`), /zfs-dkms|zfsutils/);
+      }
+    });
 
     await t.step("has disks that start with the arguments of their platform", async () => {
       for (const { file, flags } of Object.values(ARCHS).flatMap(diskAssets)) {

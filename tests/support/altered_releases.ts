@@ -52,13 +52,16 @@ export async function renamedInstaller(
   return await pack(release, release.initramfs, output);
 }
 
-/** Creates the installer of the built image, with the layers of all extensions. */
+/** Like `renamedInstaller`, but with the layers of all extensions. */
 export async function installerWithLayers(
+  tag: string,
   output: string,
-  secureBoot?: SecureBootKey,
+  { secureBoot, image = DIST }: {
+    readonly secureBoot?: SecureBootKey | undefined;
+    readonly image?: string;
+  } = {},
 ): Promise<BuiltImage> {
-  const release = await readRelease({ image: DIST, cache: CACHE, secureBoot, say: () => {} });
-  return await packInstaller(release, await packOptions(output));
+  return await packInstaller(await renamed(tag, image, secureBoot), await packOptions(output));
 }
 
 async function renamed(

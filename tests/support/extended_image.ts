@@ -1,10 +1,12 @@
 /** Images with extensions, some of them defined by the tests. */
+import assert from "node:assert/strict";
 import { join } from "node:path";
 import { stringify } from "yaml";
 import { ROOT } from "../../mkimage/paths.ts";
 import { run } from "../../mkimage/tools.ts";
-import { builtManifest, DIST } from "./node.ts";
+import { builtManifest, DIST, EVENT_MS, until } from "./node.ts";
 import type { Talosctl } from "./talosctl.ts";
+import type { Vm } from "./vm.ts";
 
 const PROVIDED = [
   ...["amd-ucode", "i915", "intel-ucode", "iscsi-tools", "qemu-guest-agent", "util-linux-tools"],
@@ -64,4 +66,10 @@ export async function imageWith(
 export async function listedExtensions(user: Talosctl): Promise<string[]> {
   const [, ...rows] = (await user.print(["get", "extensions"])).trim().split("\n");
   return rows.filter((row) => row !== "").map((row) => row.split(/ +/).at(-2)!);
+}
+
+/** Waits until the service of the extension iscsi-tools is healthy. */
+export function untilIscsidRuns(user: Talosctl, vm: Vm): Promise<void> {
+  const check = async () => assert.match(await user.print(["services"]), /ext-iscsid +Running +OK/);
+  return until(check, EVENT_MS, vm, 2_000);
 }

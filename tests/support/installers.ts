@@ -49,9 +49,10 @@ export function mirrorInstallers(document: Document, { endpoint }: ServedInstall
 export function serveInstallers(
   images: Readonly<Record<string, BuiltImage>>,
   port = 0,
+  hostname = "127.0.0.1",
 ): ServedInstallers {
   const server = Deno.serve(
-    { hostname: "127.0.0.1", port, onListen: () => {} },
+    { hostname, port, onListen: () => {} },
     async (request) => {
       const { pathname } = new URL(request.url);
       const reference = /\/installer\/(?:manifests|blobs)\/(.+)$/.exec(pathname)?.[1];

@@ -25,7 +25,16 @@ export async function upgraded(
   await user.print(["upgrade", "--image", `${REPOSITORY}:${tag}`, ...flags]);
   await node.vm.until(new RegExp(`slot ${slot} is healthy and now permanent`), UPGRADE_MS, from);
   await node.vm.until(BOOTED, BOOT_MS, from);
+  await assertPermanent(machine, tag, slot);
+  return (await node.vm.console()).slice(from);
+}
+
+/** Checks that the node runs the release `tag` from `slot`, and not on trial. */
+export async function assertPermanent(
+  { user }: DiskNode,
+  tag: string,
+  slot: "A" | "B",
+): Promise<void> {
   const { spec } = JSON.parse(await user.print(["get", "upgradestatus", "--output", "json"]));
   assert.deepEqual([spec.version, spec.slot, spec.state], [tag, slot, "permanent"]);
-  return (await node.vm.console()).slice(from);
 }
