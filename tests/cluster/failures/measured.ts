@@ -13,6 +13,26 @@ const raiseEvictionThreshold: cause.Cause = async (cluster, undo) => {
   undo.defer(() => patch({}));
 };
 
+/** Lists 4 MB of ConfigMaps with 200 connections, for at most two minutes. */
+const overloadApiServer: cause.Cause = async (cluster, undo) => {
+  const kubectl = (line: string) => cluster.kubectl.print(["-n", "batch", ...line.split(" ")]);
+  await kubectl("create namespace batch");
+  undo.defer(async () => void await kubectl("delete namespace batch --wait=false"));
+  const file = await cluster.user.file("large", "x".repeat(500_000));
+  for (let number = 0; number < 8; number++) {
+    await kubectl(`create configmap large-${number} --from-file ${file}`);
+  }
+  await kubectl("create serviceaccount lister");
+  await kubectl("create rolebinding lister --clusterrole view --serviceaccount batch:lister");
+  const token = (await kubectl("create token lister")).trim();
+  const [program = "", ...args] = await cluster.networkCommand([
+    ...["timeout", "120", "curl", "--silent", "--insecure", "--http1.1", "--noproxy", "*"],
+    ...["--parallel", "--parallel-immediate", "--parallel-max", "200", "--oauth2-bearer", token],
+    `https://${MASTER}:6443/api/v1/namespaces/batch/configmaps?attempt=[1-50000]`,
+  ]);
+  undo.use(new Deno.Command(program, { args, stdout: "null", stderr: "null" }).spawn());
+};
+
 export const MEASURED_FAILURES: readonly Failure[] = [
   {
     title: "the worker loses 30% of the packets of the pod network",
@@ -38,6 +58,13 @@ export const MEASURED_FAILURES: readonly Failure[] = [
     cause: cause.drop(MASTER, "input", `ip saddr ${WORKER} tcp dport 6443`),
     says: /^(?!.*restart -k).*port 6443 of its endpoint 10\.0\.2\.15/s,
     node: WORKER,
+    repair: "outside",
+  },
+  {
+    title: "one account overloads the API server",
+    cause: overloadApiServer,
+    says: /batch:lister/,
+    neverAdvises: /restart|reboot/,
     repair: "outside",
   },
   // The free space of this host decides which command comes last, so the test undoes the change.
