@@ -1,5 +1,6 @@
 /** Container images of add-ons and tools for long tests, under their public names. */
 import { basename, join } from "node:path";
+import { HOST_ARCH } from "$lib/arch/mod.ts";
 import { Tree } from "../../mkimage/files.ts";
 import type { BuiltImage } from "../../mkimage/oci/build.ts";
 import { type ImageSettings, ociImage, OciLayout, tarLayer } from "../../mkimage/oci/image.ts";
@@ -11,6 +12,8 @@ import { compiledAddons } from "./programs.ts";
 /** The name in the manifest of local-path-provisioner. */
 export const TOOLS = "docker.io/library/busybox:latest";
 export const CURL = "docker.io/curlimages/curl:latest";
+export const LOCAL_PATH_IMAGE = "docker.io/rancher/local-path-provisioner:v0.0.37";
+const METRICS_SERVER = "gcr.io/k8s-staging-metrics-server/metrics-server:master";
 export const NODE_EXPORTER = "quay.io/prometheus/node-exporter:debian";
 
 /** Add-ons bring these programs, which busybox lacks or only imitates. */
@@ -35,17 +38,10 @@ export function curlImage(directory: string): Promise<BuiltImage> {
 /** Returns the images of local-path-provisioner, metrics-server and node-exporter. */
 export async function addonImages(directory: string): Promise<BuiltImage[]> {
   const compiled = await compiledAddons();
-  const image = (name: string, program: string) =>
-    packImage(
-      directory,
-      name,
-      { entrypoint: [`/usr/bin/${program}`] },
-      (tree) => tree.copy(join(compiled, program), `/usr/bin/${program}`, 0o755),
-    );
   const exporter = "prometheus-node-exporter";
   return [
-    await image("docker.io/rancher/local-path-provisioner:v0.0.37", "local-path-provisioner"),
-    await image("gcr.io/k8s-staging-metrics-server/metrics-server:master", "metrics-server"),
+    await localPathImage(directory),
+    await programImage(directory, METRICS_SERVER, join(compiled, "metrics-server")),
     await packImage(
       directory,
       NODE_EXPORTER,
@@ -56,7 +52,27 @@ export async function addonImages(directory: string): Promise<BuiltImage[]> {
   ];
 }
 
-async function addBusybox(tree: Tree, work: string): Promise<void> {
+export async function localPathImage(directory: string): Promise<BuiltImage> {
+  const program = join(await compiledAddons(), "local-path-provisioner");
+  return await programImage(directory, LOCAL_PATH_IMAGE, program);
+}
+
+/** Returns an image that has only a statically linked program. */
+export function programImage(
+  directory: string,
+  name: string,
+  program: string,
+): Promise<BuiltImage> {
+  const path = `/usr/bin/${basename(program)}`;
+  return packImage(
+    directory,
+    name,
+    { entrypoint: [path] },
+    (tree) => tree.copy(program, path, 0o755),
+  );
+}
+
+export async function addBusybox(tree: Tree, work: string): Promise<void> {
   const busybox = await fetchBusybox(work);
   await tree.copy(busybox, "/bin/busybox", 0o755);
   for (const name of (await run(busybox, ["--list"])).trim().split("\n")) {
@@ -71,8 +87,17 @@ async function addHostTool(tree: Tree, name: string): Promise<void> {
 /** Copies a program to /usr/bin, with the libraries of this host. */
 async function addProgram(tree: Tree, path: string): Promise<void> {
   await tree.copy(path, `/usr/bin/${basename(path)}`, 0o755);
-  for (const [library] of (await run("ldd", [path])).matchAll(/\/\S+(?= \(0x)/g)) {
-    await tree.copy(library, library, 0o755);
+  await addLibraries(tree, path);
+}
+
+/** Copies the libraries of a program from this host, unless the tree has them. */
+export async function addLibraries(tree: Tree, program: string): Promise<void> {
+  const env = {
+    LD_LIBRARY_PATH: ["lib", "usr/lib"].map((path) => join(tree.root, path, HOST_ARCH.triplet))
+      .join(":"),
+  };
+  for (const [library] of (await run("ldd", [program], { env })).matchAll(/\/\S+(?= \(0x)/g)) {
+    if (!library.startsWith(tree.root)) await tree.copy(library, library, 0o755);
   }
 }
 

@@ -7,7 +7,7 @@
  * @module
  */
 import assert from "node:assert/strict";
-import { join } from "node:path";
+import { basename, join } from "node:path";
 import { KUBERNETES_VERSION } from "$lib/config/mod.ts";
 import { exclusively } from "$lib/files/host_cache.ts";
 import { exists, tempDir } from "$lib/files/mod.ts";
@@ -21,6 +21,7 @@ import { findGo, run } from "../../mkimage/tools.ts";
 export const LOCAL_PATH = "github.com/rancher/local-path-provisioner";
 export const METRICS_SERVER = "sigs.k8s.io/metrics-server";
 export const SPEGEL = "github.com/spegel-org/spegel";
+export const METALLB = "go.universe.tf/metallb";
 
 /** The add-ons, and those of their dependencies that Kubernetes does not have. */
 const MODULES: Readonly<Record<string, readonly [version: string, sum: string]>> = {
@@ -45,8 +46,11 @@ const MODULES: Readonly<Record<string, readonly [version: string, sum: string]>>
   "github.com/gogo/protobuf": ["v1.3.2", "h1:Ov1cvc58UF3b5XjBnZv7+opcTcQFZebYjWzi34vdm4Q="],
 };
 
-/** Spegel shares few packages with Kubernetes, so it is built with its own requirements. */
-const SPEGEL_RELEASE = ["v0.8.1", "h1:rnunFHGNCCotBu7P8LouyIBws+Zdbrvfdqx+yaA6O9A="] as const;
+/** These need many modules that Kubernetes lacks, so they are built with their own requirements. */
+const SEPARATE_MODULES: typeof MODULES = {
+  [SPEGEL]: ["v0.8.1", "h1:rnunFHGNCCotBu7P8LouyIBws+Zdbrvfdqx+yaA6O9A="],
+  [METALLB]: ["v0.16.2", "h1:RCSAGoZmqcvTg0e56+Okbwz8iTuQVX30JpKX5mYEPUM="],
+};
 
 const FOLDER = kubernetesFolder(KUBERNETES_VERSION);
 
@@ -66,7 +70,7 @@ async function go(args: readonly string[], cwd: string): Promise<string> {
 
 /** Returns the directory with the sources of a module, which include its manifests. */
 export async function moduleSources(module: string): Promise<string> {
-  const [version, sum] = module === SPEGEL ? SPEGEL_RELEASE : MODULES[module]!;
+  const [version, sum] = SEPARATE_MODULES[module] ?? MODULES[module]!;
   const found = JSON.parse(await go(["mod", "download", "-json", `${module}@${version}`], "/"));
   assert.equal(found.Sum, sum, module);
   return found.Dir;
@@ -93,13 +97,15 @@ export async function compiledAddons(): Promise<string> {
   return directory;
 }
 
-/** Returns the path of the program `spegel`. */
-export async function compiledSpegel(): Promise<string> {
-  const program = join(CACHE, "addons", `spegel-${SPEGEL_RELEASE[0]}`);
-  await exclusively(join(CACHE, "locks", "spegel"), async () => {
+/** Returns the path of the program in a folder of Spegel's or MetalLB's module. */
+export async function compiledProgram(module: string, folder = "."): Promise<string> {
+  const [version] = SEPARATE_MODULES[module]!;
+  const name = `${basename(join(module, folder))}-${version}`;
+  const program = join(CACHE, "addons", name);
+  await exclusively(join(CACHE, "locks", name), async () => {
     if (await exists(program)) return;
     const output = ["-o", `${program}.new`, "."];
-    const sources = await moduleSources(SPEGEL);
+    const sources = join(await moduleSources(module), folder);
     await go(["build", ...buildArguments(ADDONS, KUBERNETES_VERSION), ...output], sources);
     await Deno.rename(`${program}.new`, program);
   }, () => {});
@@ -108,5 +114,7 @@ export async function compiledSpegel(): Promise<string> {
 
 if (import.meta.main) {
   await compiledAddons();
-  await compiledSpegel();
+  await compiledProgram(SPEGEL);
+  await compiledProgram(METALLB, "controller");
+  await compiledProgram(METALLB, "speaker");
 }

@@ -1,7 +1,8 @@
 /** Spegel for long tests: its image, and objects with the settings that its chart has for Talos. */
 import type { BuiltImage } from "../../mkimage/oci/build.ts";
 import { packImage } from "./images.ts";
-import { compiledSpegel } from "./programs.ts";
+import { privilegedNamespace } from "./objects.ts";
+import { compiledProgram, SPEGEL } from "./programs.ts";
 
 const IMAGE = "ghcr.io/spegel-org/spegel:v0.8.1";
 const NAMESPACE = "spegel";
@@ -20,7 +21,7 @@ export const SPEGEL_FILE = {
 };
 
 export async function spegelImage(directory: string): Promise<BuiltImage> {
-  const program = await compiledSpegel();
+  const program = await compiledProgram(SPEGEL);
   return await packImage(directory, IMAGE, { entrypoint: ["/spegel"] }, async (tree) => {
     await tree.copy(program, "/spegel", 0o755);
     // Spegel starts only in an image without a distribution, which it recognizes by this name.
@@ -56,7 +57,11 @@ const REGISTRY = {
     // The default of 20 ms is too short on a busy host.
     "--mirror-resolve-timeout=2s",
   ],
-  readinessProbe: { periodSeconds: 3, httpGet: { path: "/readyz", port: PORTS.registry } },
+  readinessProbe: {
+    periodSeconds: 3,
+    timeoutSeconds: 5,
+    httpGet: { path: "/readyz", port: PORTS.registry },
+  },
   volumeMounts: [
     { name: "socket", mountPath: SOCKET },
     { name: "content", mountPath: CONTENT, readOnly: true },
@@ -64,11 +69,7 @@ const REGISTRY = {
 };
 
 export const SPEGEL_OBJECTS = [
-  {
-    apiVersion: "v1",
-    kind: "Namespace",
-    metadata: { name: NAMESPACE, labels: { "pod-security.kubernetes.io/enforce": "privileged" } },
-  },
+  privilegedNamespace(NAMESPACE),
   service("bootstrap", { clusterIP: "None", publishNotReadyAddresses: true }),
   service("registry", {
     type: "NodePort",

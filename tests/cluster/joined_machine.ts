@@ -13,14 +13,15 @@ import {
   type PatchOperation,
   secretsOf,
 } from "$lib/config/mod.ts";
-import { parse } from "yaml";
+import { parse, stringify } from "yaml";
 import { run } from "../../cmd/talosctl/cluster/containers/host_tools.ts";
-import { BRIDGE } from "../../cmd/talosctl/cluster/containers/network_process.ts";
+import { BRIDGE, SOCKETS } from "../../cmd/talosctl/cluster/containers/network_process.ts";
+import { forward } from "../../cmd/talosctl/cluster/containers/relay.ts";
 import { freshFirmware, makeDisk } from "../support/disk_image.ts";
 import { BOOTED } from "../support/disk_node.ts";
 import { blankDisk } from "../support/disks.ts";
 import { LONG_TRIAL } from "../support/kubernetes.ts";
-import { BOOT_MS, DIST } from "../support/node.ts";
+import { BOOT_MS, DIST, freeAddress } from "../support/node.ts";
 import { Vm, type VmOptions } from "../support/vm.ts";
 import { type ContainerCluster, eventually } from "./containers.ts";
 
@@ -97,6 +98,41 @@ export async function joinMachine(
   await vm.until(BOOTED, BOOT_MS);
   started.move();
   return vm;
+}
+
+/**
+ * Boots the machine into maintenance mode, and lists it as a worker in the folder of a cluster with
+ * the option `blank`. The result stops the machine.
+ */
+export async function addMachineToFolder(cluster: ContainerCluster): Promise<AsyncDisposable> {
+  await using started = new AsyncDisposableStack();
+  const directory = cluster.user.home;
+  const disks = [await makeDisk(directory, 12 * 2 ** 30, undefined, DIST, [MACHINE_ADDRESS])];
+  const vm = started.use(await startInNetwork(cluster, { directory, disks, memoryMib: 3072 }));
+  // Until this process ends, the machine has a loopback address, as the containers do.
+  const localAddress = freeAddress();
+  const relay = join(cluster.containers.directory, SOCKETS.cluster);
+  const api = { hostname: MACHINE.ip, port: 50000 };
+  forward({ ...api, hostname: localAddress }, relay, () => api);
+
+  const clusterFile = join(cluster.folder, "topf.yaml");
+  const content = parse(await Deno.readTextFile(clusterFile));
+  content.nodes.push({
+    host: MACHINE.name,
+    ip: MACHINE.ip,
+    role: "worker",
+    data: { localAddress },
+  });
+  await Deno.writeTextFile(clusterFile, stringify(content));
+  const patches = join(cluster.folder, "node", MACHINE.name);
+  const install = { extraKernelArgs: [...EMULATED_ARGUMENTS, LONG_TRIAL] };
+  await Deno.mkdir(patches, { recursive: true });
+  const patch = { machine: { install, time: { disabled: true } } };
+  await Deno.writeTextFile(join(patches, "emulator.yaml"), stringify(patch));
+
+  await vm.until(/maintenance mode: /, BOOT_MS);
+  await eventually(() => cluster.user.print(["disks", "--insecure", "--nodes", localAddress]));
+  return started.move();
 }
 
 async function machineConfig(

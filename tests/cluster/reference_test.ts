@@ -1,179 +1,241 @@
-/** The real Spegel, and the start of kube-network-policies with a default deny. */
+/**
+ * Maintains a cluster with Spegel, MetalLB, NetworkPolicies, local volumes and PostgreSQL. The
+ * database runs on a virtual machine, because only that has our kernel. Each test continues with
+ * the cluster of the previous one.
+ */
 // @size long
 import assert from "node:assert/strict";
+import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import type { Explanation } from "$lib/diagnosis/mod.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import type { BuiltImage } from "../../mkimage/oci/build.ts";
-import { packImage } from "../addons/images.ts";
-import { SPEGEL_FILE, SPEGEL_HOSTS, SPEGEL_OBJECTS, spegelImage } from "../addons/spegel.ts";
-import { fetchBusybox } from "../bench/_busybox.ts";
-import { say } from "../support/served_images.ts";
-import { set, why } from "./_why.ts";
+import { addBusybox, localPathImage, packImage, toolsImage } from "../addons/images.ts";
+import { LOCAL_PATH_OBJECTS } from "../addons/local_path.ts";
+import {
+  addressPool,
+  MEMBERLIST_PORT,
+  METALLB_OBJECTS,
+  metallbDefinitions,
+  metallbImages,
+} from "../addons/metallb.ts";
+import {
+  admitOnly,
+  intruder,
+  POSTGRES_PORT,
+  postgresImage,
+  postgresObjects,
+} from "../addons/postgres.ts";
+import { SPEGEL_FILE, SPEGEL_OBJECTS, spegelImage } from "../addons/spegel.ts";
+import { installerWithLayers } from "../support/altered_releases.ts";
+import { diskSkipReason } from "../support/disk_image.ts";
+import { NEXT_TAG, REGISTRY, REPOSITORY, serveInstallers } from "../support/installers.ts";
+import { allow, describe } from "./_cases.ts";
+import { Ledger } from "./_ledger.ts";
+import { workerFirewall } from "./_published.ts";
+import { Operator } from "./_sync.ts";
+import { HOST, set, why } from "./_why.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
+import { addMachineToFolder, MACHINE } from "./joined_machine.ts";
 
-const MASTER = "test-master-1";
+const NEEDS = { size: "long", unless: await diskSkipReason() } as const;
 const WORKER = "test-worker-1";
-const LIMIT_MS = 150_000;
-const LONG = { size: "long" } as const;
-const SHOP = "shop";
-
-/** Each has busybox. At first, only the named node pulls one of the last three. */
-const IMAGES = {
-  shop: "apps.test/shop:1",
-  ofWorker: "apps.test/of-worker:1",
-  kubernetesOfMaster: "registry.k8s.io/of-master:1",
-  kubernetesOfWorker: "registry.k8s.io/of-worker:1",
-} as const;
+const BALANCER = "10.0.2.80";
+/** Only the worker in a container pulls it from the registry. */
+const SHARED_IMAGE = "peers.test/shared:1";
+const SYNC = ["sync", "--yes", "--timeout", "15m"];
 
 const all = new AsyncDisposableStack();
+const installers: Record<string, BuiltImage> = {};
 let cluster: ContainerCluster;
+let operator: Operator;
+let ledger: Ledger;
 
 Deno.test.afterAll(() => all.disposeAsync());
 
-async function busyboxImages(directory: string): Promise<BuiltImage[]> {
-  const busybox = await fetchBusybox(directory);
-  const pack = (name: string) =>
-    packImage(directory, name, { entrypoint: ["/busybox"] }, async (tree) => {
-      await tree.copy(busybox, "/busybox", 0o755);
-      await tree.write("/www/index.html", name);
-    });
-  return await Promise.all(Object.values(IMAGES).map(pack));
-}
-
-/** Retries `attempt`. If it keeps failing, adds the state of the pods and the add-ons' logs. */
-async function untilWorks(attempt: () => Promise<unknown>): Promise<void> {
-  await eventually(attempt, LIMIT_MS).catch(async (cause) => {
-    const outputs = await Promise.all([
-      "get pods -A -o wide",
-      "events -A --types=Warning",
-      "logs -n spegel -l app=spegel --prefix --tail=15",
-      "logs -n kube-system -l app=kube-network-policies --prefix --tail=15",
-    ].map((command) => cluster.kubectl.run(command.split(" "))));
-    const text = outputs.map(({ stdout, stderr }) => stdout + stderr).join("\n");
-    say(`${cause}\n${text}`);
-    throw cause;
+async function createCluster(directory: string, postgres: BuiltImage): Promise<ContainerCluster> {
+  const { endpoint } = all.use(serveInstallers(installers));
+  const settings = { entrypoint: ["/bin/sleep", "86400"] };
+  return await ContainerCluster.create({
+    blank: true,
+    workers: 1,
+    images: ["kube-network-policies"],
+    built: [
+      postgres,
+      await spegelImage(directory),
+      await localPathImage(directory),
+      await toolsImage(directory),
+      await packImage(directory, SHARED_IMAGE, settings, addBusybox),
+      ...await metallbImages(directory),
+    ],
+    patch: [set(`/machine/registries/mirrors/${REGISTRY}`, { endpoints: [endpoint] })],
   });
 }
 
-/** Returns a pod of the shop that serves HTTP. Its name is also its label `role`. */
-function pod(name: string, nodeName: string, image: string = IMAGES.shop) {
-  const container = {
-    name: "web",
-    image,
-    args: ["httpd", "-f", "-p", "8080", "-h", "/www"],
-    readinessProbe: { periodSeconds: 3, timeoutSeconds: 5, httpGet: { port: 8080 } },
-  };
-  return {
-    apiVersion: "v1",
-    kind: "Pod",
-    metadata: { name, namespace: SHOP, labels: { role: name } },
-    spec: { nodeName, terminationGracePeriodSeconds: 1, containers: [container] },
-  };
+async function untilRolledOut(...namespaces: string[]): Promise<void> {
+  const status = ["rollout", "status", "deployments,daemonsets,statefulsets", "--timeout=10m"];
+  for (const namespace of namespaces) await cluster.kubectl.print([...status, "-n", namespace]);
 }
 
-function policy(name: string, spec: object) {
-  const metadata = { name, namespace: SHOP };
-  return { apiVersion: "networking.k8s.io/v1", kind: "NetworkPolicy", metadata, spec };
+/** Runs a command that has to end as done. Then checks the rows, the policy and `why`. */
+async function maintain(...words: string[]): Promise<void> {
+  assert.match(await operator.expect(0, ...words), /^Done: /m);
+  await assertAllIsWell();
 }
 
-const withRole = (role: string) => ({ podSelector: { matchLabels: { role } } });
-
-/** Denies everything in the shop, except that `client` calls `server`. */
-const POLICIES = [
-  policy("deny", { podSelector: {}, policyTypes: ["Ingress", "Egress"] }),
-  policy("from-client", { ...withRole("server"), ingress: [{ from: [withRole("client")] }] }),
-  policy("to-server", { ...withRole("client"), egress: [{ to: [withRole("server")] }] }),
-];
-
-async function startPods(pods: readonly ReturnType<typeof pod>[]) {
-  await eventually(() => cluster.kubectl.apply(...pods));
-  const names = pods.map(({ metadata }) => `pod/${metadata.name}`);
-  const wait = ["wait", "-n", SHOP, "--for=condition=Ready", "--timeout=20s", ...names];
-  await untilWorks(() => cluster.kubectl.print(wait));
+async function assertAllIsWell(): Promise<void> {
+  await ledger.check();
+  assert.deepEqual(await ledger.query("select * from intrusions"), []);
+  const { causes } = await why(cluster);
+  assert.deepEqual(causes.filter((cause) => !isLimitOfHost(cause)).map(describe), []);
 }
 
-function untilRolledOut(namespace: string, name: string): Promise<void> {
-  const status = ["rollout", "status", "-n", namespace, `daemonset/${name}`, "--timeout=20s"];
-  return untilWorks(() => cluster.kubectl.print(status));
+/** Whether a cause says only that this host is busy, or that its kernel lacks nft_queue. */
+function isLimitOfHost({ code, minor, nodes }: Explanation): boolean {
+  if (code === "node.starved") return minor;
+  const containers = cluster.nodes.flatMap(({ name, ip, address }) => [name, ip, address]);
+  return code === "pods.policiesNotEnforced" && nodes.every((node) => containers.includes(node));
 }
 
-/** Changes a node through the control plane, and fails unless its trial passes. */
-async function patch(address: string, value: object, ...flags: string[]): Promise<void> {
-  const args = ["-n", address, "patch", "mc", "--patch", JSON.stringify(value), ...flags];
-  await cluster.user.print(args);
-}
-
-function setPolicies(kubeNetworkPoliciesEnabled: boolean): Promise<void> {
-  const cni = { name: "flannel", flannel: { kubeNetworkPoliciesEnabled } };
-  return patch(cluster.node(MASTER).ip, { cluster: { network: { cni } } });
-}
-
-/** The trial of this change runs the probes of the pod network. */
-const NETWORK_CHANGE = { machine: { sysctls: { "net.ipv4.tcp_keepalive_time": "601" } } };
-
-async function causes(): Promise<string[]> {
-  return (await why(cluster)).causes.map(({ code }) => code);
-}
-
-containerTest("a cluster with a default deny turns on NetworkPolicies", async () => {
+containerTest("a client commits rows through the address of the load balancer", async () => {
   const { path } = all.use(await tempDir());
-  cluster = all.use(
-    await ContainerCluster.create({
-      workers: 1,
-      vip: true,
-      images: ["kube-network-policies"],
-      built: [await spegelImage(path), ...await busyboxImages(path)],
-      patch: [set("/machine/files", [SPEGEL_FILE])],
-    }),
-  );
-  await cluster.kubectl.print(["create", "namespace", SHOP]);
-  await cluster.kubectl.apply(...POLICIES);
-  await startPods([pod("client", WORKER), pod("stranger", WORKER)]);
-  await setPolicies(true);
-  await untilRolledOut("kube-system", "kube-network-policies");
-}, { ...LONG, startsMachine: true });
-
-containerTest("why reports containers only if their kernel refuses the rules", async () => {
-  await patch(cluster.node(WORKER).ip, NETWORK_CHANGE);
-  const rule = "table inet test { chain unused { queue num 1; }; }";
-  const hasQueues = (await cluster.onNode(WORKER, ["/usr/sbin/nft", "-c", rule])).code === 0;
-  const expected = hasQueues ? [] : ["pods.policiesNotEnforced"];
-  await untilWorks(async () => assert.deepEqual([...new Set(await causes())], expected));
-}, LONG);
-
-containerTest("Spegel starts, and a change of machine.registries keeps its file", async () => {
-  await cluster.kubectl.apply(...SPEGEL_OBJECTS);
-  await startPods([
-    pod("a", WORKER, IMAGES.ofWorker),
-    pod("b", WORKER, IMAGES.kubernetesOfWorker),
-    pod("c", MASTER, IMAGES.kubernetesOfMaster),
-  ]);
-  await untilRolledOut("spegel", "spegel");
-  // The node's settings would win. No node reaches these two registries without them.
-  const removals = ["apps.test", "registry.k8s.io"]
-    .map((registry) => ({ op: "remove", path: `/machine/registries/mirrors/${registry}` }));
-  for (const node of [MASTER, WORKER]) {
-    await patch(cluster.node(node).ip, removals, "--skip-trial");
-    const file = await cluster.talosctl(node, "read", `${SPEGEL_HOSTS}/_default/hosts.toml`);
-    assert.ok(file.includes(`http://${cluster.node(node).ip}:`), file);
-  }
-}, LONG);
-
-containerTest("with the registry stopped, nodes get images from their peers", async () => {
-  await cluster.served?.[Symbol.asyncDispose]();
-  await startPods([
-    pod("a-again", MASTER, IMAGES.ofWorker),
-    pod("c-again", WORKER, IMAGES.kubernetesOfMaster),
-  ]);
-}, LONG);
-
-containerTest("no peer serves the kubelet, or registry.k8s.io to a control plane", async () => {
-  await cluster.kubectl.apply(pod("b-again", MASTER, IMAGES.kubernetesOfWorker));
-  await untilWorks(async () => {
-    const { status } = await cluster.kubectl.get("pod", "b-again", "-n", SHOP);
-    const message = status.containerStatuses?.[0].state.waiting?.message ?? "";
-    assert.match(message, /Head "https:\/\/registry\.k8s\.io\//);
+  const postgres = await postgresImage(path);
+  cluster = all.use(await createCluster(path, postgres.image));
+  operator = new Operator(cluster);
+  const cni = { name: "flannel", flannel: { kubeNetworkPoliciesEnabled: true } };
+  operator.write("all/addons.yaml", {
+    machine: { files: [SPEGEL_FILE] },
+    cluster: { network: { cni } },
   });
-  // The kubelet and etcd are pulled into this namespace, and the installer in the same way.
-  const pull = ["image", "pull", "--namespace", "system", IMAGES.kubernetesOfMaster];
-  await assert.rejects(cluster.talosctl(WORKER, ...pull), /https:\/\/registry\.k8s\.io\//);
-}, LONG);
+  await operator.sync(["--new", cluster.names.join()]);
+  await cluster.fetchKubeconfig();
+  const { kubectl } = cluster;
+  await kubectl.print(["apply", "-k", await metallbDefinitions()]);
+  await kubectl.apply(...METALLB_OBJECTS, ...SPEGEL_OBJECTS, ...LOCAL_PATH_OBJECTS);
+
+  all.use(await addMachineToFolder(cluster));
+  await operator.expect(0, ...SYNC, "--new", MACHINE.name);
+  await eventually(() => kubectl.apply(...addressPool(BALANCER)));
+  await kubectl.apply(...postgresObjects(MACHINE.name), intruder(WORKER));
+  await untilRolledOut("kube-system", "metallb-system", "spegel", "bank");
+  ledger = all.use(new Ledger(cluster, postgres.psql, BALANCER));
+  await ledger.start();
+  await ledger.check();
+}, { ...NEEDS, startsMachine: true });
+
+containerTest("a policy blocks another client, which could write before", async () => {
+  const intrusions = () => ledger.query("select * from intrusions");
+  await ledger.query("create table intrusions (moment timestamp)");
+  await eventually(async () => assert.notDeepEqual(await intrusions(), []), 60_000);
+  await cluster.kubectl.apply(...admitOnly(HOST));
+  await eventually(async () => {
+    await ledger.query("delete from intrusions");
+    await sleep(10_000);
+    assert.deepEqual(await intrusions(), []);
+  }, 60_000);
+  await assertAllIsWell();
+}, NEEDS);
+
+containerTest("sync changes a setting of the kubelets", async () => {
+  operator.write("all/kubelet.yaml", { machine: { kubelet: { extraConfig: { maxPods: 99 } } } });
+  await maintain(...SYNC);
+  assert.equal((await cluster.kubectl.get("node", MACHINE.name)).status.capacity.pods, "99");
+}, NEEDS);
+
+const RULES = {
+  membersTcp: allow("tcp", [`${MEMBERLIST_PORT}`]),
+  membersUdp: allow("udp", [`${MEMBERLIST_PORT}`]),
+  balancer: allow("tcp", [`${POSTGRES_PORT}`]),
+  nodePorts: allow("tcp", ["30000-32767"]),
+};
+
+function writeFirewall(without?: keyof typeof RULES): Disposable {
+  const rules = Object.entries(RULES).filter(([name]) => name !== without).map(([, rule]) => rule);
+  return operator.write("worker/firewall.yaml", workerFirewall(...rules));
+}
+
+containerTest("sync refuses a firewall that blocks the speakers of MetalLB", async () => {
+  using _firewall = writeFirewall("membersTcp");
+  const refusal = /DaemonSet metallb-system\/speaker would no longer answer at \S+:7946/;
+  assert.match(await operator.expect(1, ...SYNC), refusal);
+}, NEEDS);
+
+containerTest("sync refuses a firewall that blocks the node port of Spegel", async () => {
+  using _firewall = writeFirewall("nodePorts");
+  assert.match(
+    await operator.expect(1, ...SYNC),
+    /Service spegel\/registry would no longer answer/,
+  );
+}, NEEDS);
+
+containerTest("plan warns about a firewall that blocks UDP between the speakers", async () => {
+  using _firewall = writeFirewall("membersUdp");
+  assert.match(await operator.expect(2, "plan"), /all hosts lose access to UDP host port 7946/);
+}, NEEDS);
+
+containerTest("plan warns about a firewall that blocks the load balancer", async () => {
+  using _firewall = writeFirewall("balancer");
+  assert.match(
+    await operator.expect(2, "plan"),
+    /all hosts lose access to .*5432.* bank\/postgres/,
+  );
+}, NEEDS);
+
+containerTest("sync adds a firewall with all ports of the add-ons", async () => {
+  writeFirewall();
+  await maintain(...SYNC);
+}, NEEDS);
+
+containerTest("each node reboots", async () => {
+  const nodes = [...cluster.masters, MACHINE.ip, ...cluster.workers];
+  await maintain("reboot", "--nodes", nodes.join(), "--timeout", "15m");
+}, NEEDS);
+
+containerTest("the machine is upgraded, and gets an extension", async () => {
+  const install = { extensions: [{ image: "iscsi-tools" }] };
+  const onMachine = (...words: string[]) => operator.expect(0, "--nodes", MACHINE.ip, ...words);
+  // With this change first, one upgrade does both.
+  await onMachine("patch", "mc", "--patch", JSON.stringify({ machine: { install } }));
+  installers[NEXT_TAG] = await installerWithLayers(NEXT_TAG, join(cluster.user.home, NEXT_TAG));
+  const image = `${REPOSITORY}:${NEXT_TAG}`;
+  operator.write(`node/${MACHINE.name}/release.yaml`, {
+    machine: { install: { ...install, image } },
+  });
+  await maintain(...SYNC);
+  assert.match(await onMachine("get", "upgradestatus"), new RegExp(`${NEXT_TAG} +B +permanent`));
+  assert.match(await onMachine("services"), /ext-iscsid +Running +OK/);
+}, NEEDS);
+
+containerTest("rotate-ca replaces the CAs", async () => {
+  const secrets = join(cluster.user.home, "new-secrets.yaml");
+  await maintain(
+    "rotate-ca",
+    "--dry-run=false",
+    "--with-secrets",
+    secrets,
+    "--wait-timeout",
+    "15m",
+  );
+  await cluster.fetchKubeconfig();
+  await Deno.rename(secrets, join(cluster.folder, "secrets.yaml"));
+  await operator.expect(0, "plan");
+  // The add-ons have to follow this through the API server, with their new tokens.
+  await cluster.kubectl.print(["-n", "bank", "delete", "pod", "postgres-0"]);
+  await untilRolledOut("bank");
+  await assertAllIsWell();
+}, NEEDS);
+
+containerTest("with the registry stopped, the machine gets an image from its peer", async () => {
+  const { kubectl } = cluster;
+  const runOn = async (nodeName: string) => {
+    const overrides = JSON.stringify({ spec: { nodeName } });
+    await kubectl.print(["run", nodeName, "--image", SHARED_IMAGE, "--overrides", overrides]);
+    await kubectl.print(["wait", `pod/${nodeName}`, "--for=condition=Ready", "--timeout=3m"]);
+  };
+  await runOn(WORKER);
+  // The node's own mirror would win.
+  const patch = JSON.stringify([{ op: "remove", path: "/machine/registries/mirrors/peers.test" }]);
+  await operator.expect(0, "--nodes", MACHINE.ip, "patch", "mc", "--patch", patch, "--skip-trial");
+  await cluster.served?.[Symbol.asyncDispose]();
+  await runOn(MACHINE.name);
+}, NEEDS);
