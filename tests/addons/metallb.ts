@@ -20,7 +20,7 @@ export async function metallbImages(directory: string): Promise<BuiltImage[]> {
   return [await image("controller"), await image("speaker")];
 }
 
-/** Returns the directory for `kubectl apply -k` with the CRDs, which are generated from its code. */
+/** Returns the directory for `kubectl apply -k` with the CRDs that its code generates. */
 export async function metallbDefinitions(): Promise<string> {
   return join(await moduleSources(METALLB), "config/crd");
 }

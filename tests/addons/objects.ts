@@ -34,7 +34,7 @@ export function account(name: string, rules: readonly object[]): object[] {
   ];
 }
 
-/** Returns a workload whose pods have the label `app` with its name. `more` is added to its spec. */
+/** Returns a workload whose pods have the label `app` with its name. `more` extends its spec. */
 export function appWorkload(kind: string, metadata: Metadata, pod: object, more = {}): object {
   const labels = { app: metadata.name };
   const template = { metadata: { labels }, spec: pod };

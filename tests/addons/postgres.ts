@@ -1,4 +1,4 @@
-/** Debian's PostgreSQL as a StatefulSet behind a load balancer, and a pod that must not reach it. */
+/** Debian's PostgreSQL behind a load balancer, and a pod that must not reach it. */
 import { join } from "node:path";
 import type { BuiltImage } from "../../mkimage/oci/build.ts";
 import { run } from "../../mkimage/tools.ts";

@@ -50,7 +50,7 @@ export class Ledger implements AsyncDisposable {
     this.#acknowledged.push(number);
   }
 
-  /** @throws {Error} if no further row is committed within a minute, or an acknowledged one is lost */
+  /** @throws {Error} if no row is committed within a minute, or an acknowledged one is lost */
   async check(): Promise<void> {
     await eventually(() => this.#write(), 60_000);
     const acknowledged = new Set(this.#acknowledged);
