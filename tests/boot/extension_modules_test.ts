@@ -37,21 +37,20 @@ MODULE_LICENSE("GPL");
  * and then the file of the image.
  */
 const RELOAD = `
+  until grep -q Y /sys/module/module/parameters/sig_enforce; do sleep 5; done
+  exec > /run/reload.log 2>&1
   module=$(echo /usr/lib/modules/*/extra/again.ko)
-  { cat $module; echo; } > /run/reload/again.ko
+  { cat $module; echo; } > /run/again.ko
   rmmod again && echo removed
-  echo "copy: $(insmod /run/reload/again.ko 2>&1 && echo loaded)"
-  echo "original: $(insmod $module 2>&1 && echo loaded)"
-  sleep 86400`;
+  echo "copy: $(insmod /run/again.ko 2>&1 && echo loaded)"
+  echo "original: $(insmod $module 2>&1 && echo loaded)"`;
 
-const RELOAD_SERVICE = {
-  name: "reload",
-  command: ["/usr/bin/busybox", "sh", "-c", RELOAD],
-  user: "root",
-  capabilities: ["SYS_MODULE"],
-  systemCalls: ["delete_module", "finit_module", "init_module"],
-  writes: ["/run/reload"],
-};
+/** Starts that script with all capabilities. No service of an extension may have CAP_SYS_MODULE. */
+const STARTS_RELOAD = `#include <linux/umh.h>
+static char *command[] = { "/usr/bin/busybox", "sh", "-c", ${JSON.stringify(RELOAD)}, NULL };
+static int start(void) { return call_usermodehelper(command[0], command, NULL, UMH_WAIT_EXEC); }
+module_init(start);
+`;
 
 const all = new AsyncDisposableStack();
 const ups = { status: "OL", polls: 0 };
@@ -67,9 +66,9 @@ async function buildImage(directory: string, flags: readonly string[] = []): Pro
   const build = { from: "source", modules: ["early.ko", "late.ko", "again.ko"] };
   const busybox = { path: "/usr/bin/busybox", from: await fetchBusybox(directory) };
   const files = {
-    "own.yaml": stringify({ build, files: [busybox], services: [RELOAD_SERVICE] }),
+    "own.yaml": stringify({ build, files: [busybox] }),
     "source/Kbuild": "obj-m := early.o late.o again.o\n",
-    "source/early.c": SOURCE,
+    "source/early.c": SOURCE + STARTS_RELOAD,
     "source/late.c": SOURCE,
     "source/again.c": SOURCE,
   };
@@ -169,10 +168,8 @@ bootTest("later, root can neither load an unsigned module nor allow that", async
 }, NEEDS);
 
 bootTest("a privileged process cannot load a module again after removing it", async () => {
-  await using talosctl = await Talosctl.administrator(node);
   await eventually(async () => {
-    const log = await talosctl.print(["logs", "ext-reload"]);
-    assert.match(log, /removed[^]*original: .*Key was rejected/);
+    assert.match(await read("/run/reload.log"), /removed[^]*original: .*Key was rejected/);
   });
 }, NEEDS);
 
@@ -217,7 +214,7 @@ bootTest("with Secure Boot, a node loads only the modules that its key has signe
   assert.equal(await print("read", "/sys/module/early/taint"), "O\n");
   assert.equal(await print("read", "/sys/module/module/parameters/sig_enforce"), "Y\n");
   const reloaded = /removed[^]*copy: .*(Key was rejected|not permitted)[^]*original: loaded/;
-  const check = async () => assert.match(await print("logs", "ext-reload"), reloaded);
+  const check = async () => assert.match(await print("read", "/run/reload.log"), reloaded);
   await until(check, EVENT_MS / 2, machine.node.vm, 2_000);
 }, {
   size: "long",
