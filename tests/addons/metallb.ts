@@ -28,11 +28,11 @@ export async function metallbDefinitions(): Promise<string> {
 const CONTROLLER = {
   name: "controller",
   image: imageName("controller"),
-  args: ["--port=0", "--deployment=controller", "--ml-secret-name=memberlist", "--cert-dir=/tls"],
+  args: ["--port=0", "--deployment=controller", "--ml-secret-name=memberlist"],
   env: [fromField("METALLB_POD_NAME", "metadata.name")],
   readinessProbe: { httpGet: { path: "/readyz", port: HEALTH_PORT }, timeoutSeconds: 5 },
   securityContext: { runAsUser: 65534, capabilities: { drop: ["ALL"] } },
-  volumeMounts: [{ name: "tls", mountPath: "/tls" }],
+  volumeMounts: [{ name: "tls", mountPath: "/tmp/k8s-webhook-server/serving-certs" }],
 };
 
 const SPEAKER = {
