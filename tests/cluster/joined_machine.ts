@@ -38,6 +38,7 @@ interface MachineOptions extends Pick<VmOptions, "countsInstructions"> {
 }
 
 const GATEWAY = "10.0.2.2";
+const RESOLVER = "10.0.2.3";
 const TAP = "tap0";
 const TALOSCTL = fileURLToPath(new URL("../../cmd/talosctl/main.ts", import.meta.url));
 
@@ -127,7 +128,8 @@ export async function addMachineToFolder(cluster: ContainerCluster): Promise<Asy
   const patches = join(cluster.folder, "node", MACHINE.name);
   const install = { extraKernelArgs: [...EMULATED_ARGUMENTS, LONG_TRIAL] };
   await Deno.mkdir(patches, { recursive: true });
-  const patch = { machine: { install, time: { disabled: true } } };
+  const network = { nameservers: [RESOLVER] };
+  const patch = { machine: { install, network, time: { disabled: true } } };
   await Deno.writeTextFile(join(patches, "emulator.yaml"), stringify(patch));
 
   await vm.until(/maintenance mode: /, BOOT_MS);
