@@ -42,6 +42,11 @@ export function isServedOn(port: PublishedPort, node: string): boolean {
   return port.ready && (!port.local || port.nodes.includes(node));
 }
 
+/** Whether a pod behind a port has crashed lately, so that a failure says nothing about a run. */
+function canFailByItself({ local, crashedOn }: PublishedPort, node: string): boolean {
+  return local ? crashedOn.includes(node) : crashedOn.length > 0;
+}
+
 /** Whether a run can find out with a connection that a port works. */
 export function canBeTried({ kind, protocol }: PublishedPort): boolean {
   return kind !== Kind.LOAD_BALANCER && protocol === "tcp";
@@ -64,6 +69,7 @@ export function chooseTargets(
   const ranked = ports.filter(canBeTried).flatMap((port, index) => {
     const targets = nodes.filter(({ node }) => isServedOn(port, node))
       .map((node) => ({ ...node, port }))
+      .filter((target) => isClosedByRun(target, changed) || !canFailByItself(port, target.node))
       .filter(({ host }) => !isClosed(changed.firewalls.get(host)?.before, firewallPort(port)));
     const isChanged = ({ host }: PortTarget) => changed.hosts.includes(host);
     // Each port begins at another node, so that many ports also cover many nodes.
@@ -121,14 +127,15 @@ export function isKeptForOthers(
 
 /**
  * Whether a port still has to answer. It does not if the user has changed or exempted it meanwhile,
- * or if its pods are elsewhere now.
+ * or if its pods have moved or crashed.
  */
 export function isStillRequired(target: PortTarget, ports: readonly PublishedPort[]): boolean {
   const was = target.port;
   const now = ports.find(({ kind, owner, protocol, port }) =>
     kind === was.kind && owner === was.owner && protocol === was.protocol && port === was.port
   );
-  return now?.revision === was.revision && isServedOn(now, target.node);
+  if (now?.revision !== was.revision) return false;
+  return isServedOn(now, target.node) && !canFailByItself(now, target.node);
 }
 
 /** Whether a node is gone, or has given up an address that it had before the run. */

@@ -43,8 +43,8 @@ const SERVICE_LABEL = "kubernetes.io/service-name";
 /** Some of the ready pods behind the ports of one Service, or behind one host port. */
 interface Backends {
   isReady: boolean;
-  /** Whether one of them has crashed lately, so that the port can fail by itself. */
-  hasCrashed: boolean;
+  /** The nodes on which one of them has crashed lately. */
+  readonly crashedOn: Set<string>;
   readonly nodes: Set<string>;
   /** The result of `templateOf()` for each pod. */
   readonly templates: Set<string>;
@@ -153,7 +153,7 @@ class FoundPorts {
       return;
     }
     const backends = this.#backends.get(key) ??
-      { isReady: false, hasCrashed: false, nodes: new Set(), templates: new Set() };
+      { isReady: false, crashedOn: new Set(), nodes: new Set(), templates: new Set() };
     this.#backends.set(key, backends);
     ports.push({ port, backends, spec });
     this.#byNamespace.set(port.namespace, ports);
@@ -167,7 +167,8 @@ class FoundPorts {
     const places = policies !== undefined && !port.local ? nodes : [];
     return {
       ...port,
-      ready: backends.isReady && !backends.hasCrashed,
+      ready: backends.isReady,
+      crashedOn: [...backends.crashedOn].sort(),
       nodes: port.local ? nodes : [],
       revision: digest([spec, [...backends.templates].sort(), policies, places]),
     };
@@ -239,7 +240,8 @@ function specRevision({ metadata, spec }: KubeService): string {
 
 function addBackend(backends: Backends, pod: Pod): void {
   addLimited(backends.templates, templateOf(pod));
-  backends.hasCrashed ||= Date.now() - (lastCrashMs(pod) ?? -Infinity) < CRASH_MS;
+  const hasCrashed = Date.now() - (lastCrashMs(pod) ?? -Infinity) < CRASH_MS;
+  if (hasCrashed) addLimited(backends.crashedOn, pod.spec?.nodeName ?? "");
 }
 
 /** Returns a text that is the same for all pods of a template that has a readiness probe. */

@@ -68,12 +68,17 @@ Deno.test("readPorts() leaves out exempt namespaces", async () => {
   assert.deepEqual((await read({ namespaces: [{ metadata: { name: "shop" } }] })).ports, []);
 });
 
-Deno.test("readPorts() marks a port as ready only with a ready pod that has not crashed", async () => {
+Deno.test("readPorts() marks a port as ready only with a ready pod", async () => {
   assert.equal((await firstPort()).ready, true);
   assert.equal((await firstPort({ endpointslices: [slice("w1", false)] })).ready, false);
+});
+
+Deno.test("readPorts() names the node on which a pod has crashed lately", async () => {
+  assert.deepEqual((await firstPort()).crashedOn, []);
   const terminated = { exitCode: 1, finishedAt: new Date().toISOString() };
   const crashed = testPod({ container: { restartCount: 1, lastState: { terminated } } });
-  assert.equal((await firstPort({ pods: [crashed] })).ready, false);
+  const { ready, crashedOn } = await firstPort({ pods: [crashed] });
+  assert.deepEqual([ready, crashedOn], [true, [crashed.spec?.nodeName]]);
 });
 
 Deno.test("readPorts() gives a port another revision after an edit by a user", async () => {

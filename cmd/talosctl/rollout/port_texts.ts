@@ -30,6 +30,9 @@ export function uncheckedLines(
   if (!hasOtherNode) add("TCP ports, which only another node can try", untried.map(portText));
   else if (targets.length === MAX_TRIED_PORTS) {
     add(`TCP ports beyond the first ${MAX_TRIED_PORTS}`, untried.map(portText));
+  } else {
+    const crashed = untried.filter(({ crashedOn }) => crashedOn.length > 0);
+    add("TCP ports whose pods have crashed lately", crashed.map(portText));
   }
   if (omitted > 0) lines.push(`not checked: ${omitted} further ports`);
   return lines;

@@ -127,10 +127,33 @@ Deno.test("PortCheck requires a port with a rule only if that admits the node wh
   await assert.rejects(verify("30080 0.0.0.0/0"), /no longer answers/);
 });
 
+Deno.test("PortCheck names the port of a pod that has crashed, and refuses to close it", async () => {
+  const cluster = new TestCluster();
+  cluster.ports = [testPort({ crashedOn: ["w3"] })];
+  await cluster.measure();
+  assert.deepEqual(cluster.attempts, []);
+  assert.match(
+    cluster.lines.join(),
+    /not checked: TCP ports whose pods have crashed lately: 30080/,
+  );
+  await assert.rejects(cluster.measure(withFirewall("block")), /would no longer answer/);
+});
+
+Deno.test("PortCheck requires a local port on the nodes where no pod has crashed", async () => {
+  const cluster = new TestCluster();
+  cluster.ports = [testPort({ local: true, nodes: ["w2", "w3"], crashedOn: ["w3"] })];
+  await cluster.measure();
+  assert.deepEqual(cluster.attempts, ["c1 10.0.0.2:30080"]);
+  cluster.isOpen = closesW2;
+  await assert.rejects(cluster.check.verify(false), /no longer answers/);
+});
+
 const EXCUSES: Readonly<Record<string, (cluster: TestCluster) => void>> = {
   "the user has edited": (cluster) => cluster.ports = [testPort({ revision: "2" })],
   "the user has deleted or exempted": (cluster) => cluster.ports = [],
   "has no ready pod any more": (cluster) => cluster.ports = [testPort({ ready: false })],
+  "has a pod that has crashed since": (cluster) =>
+    cluster.ports = [testPort({ crashedOn: ["w3"] })],
   "is open only on another node now": (cluster) =>
     cluster.ports = [testPort({ local: true, nodes: ["w3"] })],
   "is on a node that has left": (cluster) => cluster.states = ["c1", "w3"].map(stateOf),
