@@ -73,9 +73,9 @@ testUnless(reason, "verifyImage() refuses an image with a changed or a missing l
   await assert.rejects(verify, /Cannot trust ext-iscsi-tools\.raw: its SHA-256/);
 });
 
-testUnless(reason, "neither the root filesystem nor a layer has a module of ZFS", async () => {
+testUnless(reason, "neither the root filesystem nor an optional layer has ZFS", async () => {
   const { provided = [] } = await builtManifest();
-  const layers = provided.filter(({ layer }) => layer).map(({ name }) => layerFile(name));
+  const layers = provided.filter(({ isBuiltIn }) => !isBuiltIn).map(({ name }) => layerFile(name));
   for (const file of [IMAGE_NAMES.rootfs, ...layers]) {
     assert.deepEqual((await pathsIn(file)).filter((path) => /\/(zfs|spl)\.ko/.test(path)), []);
   }
