@@ -39,6 +39,11 @@ interface MachineOptions extends Pick<VmOptions, "countsInstructions"> {
 
 const GATEWAY = "10.0.2.2";
 const RESOLVER = "10.0.2.3";
+const INTERFACE = {
+  interface: "eth0",
+  cidr: `${MACHINE.ip}/24`,
+  routes: [{ network: "0.0.0.0/0", gateway: GATEWAY }],
+};
 const TAP = "tap0";
 const TALOSCTL = fileURLToPath(new URL("../../cmd/talosctl/main.ts", import.meta.url));
 
@@ -128,7 +133,7 @@ export async function addMachineToFolder(cluster: ContainerCluster): Promise<Asy
   const patches = join(cluster.folder, "node", MACHINE.name);
   const install = { extraKernelArgs: [...EMULATED_ARGUMENTS, LONG_TRIAL] };
   await Deno.mkdir(patches, { recursive: true });
-  const network = { nameservers: [RESOLVER] };
+  const network = { interfaces: [INTERFACE], nameservers: [RESOLVER] };
   const patch = { machine: { install, network, time: { disabled: true } } };
   await Deno.writeTextFile(join(patches, "emulator.yaml"), stringify(patch));
 
@@ -151,7 +156,6 @@ async function machineConfig(
     secrets: secretsOf(config),
     installDisk: "/dev/vda",
   });
-  const routes = [{ network: "0.0.0.0/0", gateway: GATEWAY }];
   const values = {
     kubelet,
     registries,
@@ -159,7 +163,7 @@ async function machineConfig(
     time: { disabled: true },
     network: {
       hostname: MACHINE.name,
-      interfaces: [{ interface: "eth0", cidr: `${MACHINE.ip}/24`, routes }],
+      interfaces: [INTERFACE],
     },
     "install/extraKernelArgs": [...EMULATED_ARGUMENTS, LONG_TRIAL],
   };
