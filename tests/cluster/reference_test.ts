@@ -136,12 +136,6 @@ containerTest("a policy blocks another client, which could write before", async 
   await assertAllIsWell();
 }, NEEDS);
 
-containerTest("sync changes a setting of the kubelets", async () => {
-  operator.write("all/kubelet.yaml", { machine: { kubelet: { extraConfig: { maxPods: 99 } } } });
-  await maintain(...SYNC);
-  assert.equal((await cluster.kubectl.get("node", MACHINE.name)).status.capacity.pods, "99");
-}, NEEDS);
-
 const RULES = {
   membersTcp: allow("tcp", [`${MEMBERLIST_PORT}`]),
   membersUdp: allow("udp", [`${MEMBERLIST_PORT}`]),
@@ -181,9 +175,11 @@ containerTest("plan warns about a firewall that blocks the load balancer", async
   );
 }, NEEDS);
 
-containerTest("sync adds a firewall with all ports of the add-ons", async () => {
+containerTest("sync changes the kubelets, and adds a firewall with all ports", async () => {
+  operator.write("all/kubelet.yaml", { machine: { kubelet: { extraConfig: { maxPods: 99 } } } });
   writeFirewall();
   await maintain(...SYNC);
+  assert.equal((await cluster.kubectl.get("node", MACHINE.name)).status.capacity.pods, "99");
 }, NEEDS);
 
 containerTest("each node reboots", async () => {
