@@ -150,7 +150,7 @@ export function nodeControllers(machine: Machine, parts: Parts): Controller[] {
     ...nodeChecks(machine, parts, condition).map((check) => machine.checks.controller(check)),
     machine.probes.controller(),
     sourcesController([
-      serviceSource(services),
+      serviceSource(services, config.running),
       controllerSource(runtime.controllers, parts.progress),
       configSource(config),
       extensionSource(machine),

@@ -60,10 +60,15 @@ export function sourcesController(sources: readonly ProblemSource[]): Controller
 /** The services that are down, why they are, and what the daemons report. */
 export function serviceSource(
   services: Pick<ServiceManager, "problems" | "problemsChanged">,
+  runningConfig: Latest<unknown>,
 ): ProblemSource {
+  // timed becomes ready only after it has tried the time servers of the configuration.
+  const waitsForConfig = ({ code, subject }: Problem) =>
+    code === "service.down" && subject === "timed" && runningConfig.value === undefined;
   return {
-    changes: [services.problemsChanged],
-    problems: () => services.problems().map(withConsequences),
+    changes: [services.problemsChanged, runningConfig],
+    problems: () =>
+      services.problems().filter((problem) => !waitsForConfig(problem)).map(withConsequences),
   };
 }
 

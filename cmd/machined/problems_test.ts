@@ -69,11 +69,25 @@ Deno.test("serviceSource() reports a service that cannot be prepared", async () 
   const services = new ServiceManager();
   const prepare = () => Deno.mkdir(`${directory.path}/missing/data`);
   services.load({ id: "a", prepare, run: inProcess(aborted) });
-  await using world = new ControllerHarness(sourcesController([serviceSource(services)]));
+  await using world = new ControllerHarness(
+    sourcesController([serviceSource(services, new Latest())]),
+  );
   services.start();
   const problem = await world.until(ProblemResource, "service.startFailed/a");
   await services.stop();
   assert.match(problem?.detail ?? "", /^No such file or directory/);
+});
+
+Deno.test("serviceSource() reports that timed is down only if there is a configuration", () => {
+  const down = ["networkd", "timed"].map((
+    subject,
+  ) => ({ code: "service.down", subject, detail: "" } as const));
+  const running = new Latest<unknown>();
+  const source = serviceSource({ problems: () => down, problemsChanged: new Wake() }, running);
+  const subjects = () => source.problems().map(({ subject }) => subject);
+  assert.deepEqual(subjects(), ["networkd"]);
+  running.set({});
+  assert.deepEqual(subjects(), ["networkd", "timed"]);
 });
 
 Deno.test("serviceSource() names the service that keeps exiting as the cause for its dependents", async () => {
@@ -87,7 +101,9 @@ Deno.test("serviceSource() names the service that keeps exiting as the cause for
     ),
     health: { initialDelayMs: 20, check: async () => {} },
   }, { id: "b", dependsOn: ["a"], run });
-  await using world = new ControllerHarness(sourcesController([serviceSource(services)]));
+  await using world = new ControllerHarness(
+    sourcesController([serviceSource(services, new Latest())]),
+  );
   services.start();
   assert.equal((await world.until(ProblemResource, "service.exited/a"))?.detail, "unknown flag");
   // The controller writes and removes one problem after the other.

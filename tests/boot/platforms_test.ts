@@ -198,7 +198,9 @@ const CASES: Readonly<
     await machine.vm.until(/problem +The metadata of the platform is missing or damaged/, BOOT_MS);
     await using user = await Talosctl.make("context: ''\ncontexts: {}\n");
     const why = async () => {
-      const { stdout, stderr } = await user.run(["why", "--insecure", "--nodes", MACHINE.address]);
+      // This cloud also has no name server, and the newer of two minor problems comes first.
+      const { stdout, stderr } = await user.run(["why", "--all", "-i", "--nodes", MACHINE.address]);
+      assert.doesNotMatch(stdout, /service\.down|is down/);
       assert.match(stdout + stderr, /neither\s+YAML\s+nor\s+JSON/);
     };
     await until(why, EVENT_MS, machine.vm, 2_000);
