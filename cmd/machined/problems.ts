@@ -62,14 +62,18 @@ export function serviceSource(
   services: Pick<ServiceManager, "problems" | "problemsChanged">,
   runningConfig: Latest<unknown>,
 ): ProblemSource {
-  // timed becomes ready only after it has tried the time servers of the configuration.
-  const waitsForConfig = ({ code, subject }: Problem) =>
-    code === "service.down" && subject === "timed" && runningConfig.value === undefined;
   return {
     changes: [services.problemsChanged, runningConfig],
-    problems: () =>
-      services.problems().filter((problem) => !waitsForConfig(problem)).map(withConsequences),
+    problems: () => serviceProblems(services.problems(), runningConfig.value !== undefined),
   };
+}
+
+/** Returns those of the services' reports that are problems of the node, with their effects. */
+export function serviceProblems(reported: readonly Problem[], hasConfig: boolean): Problem[] {
+  // timed becomes ready only after it has tried the time servers of the configuration.
+  const waitsForConfig = ({ code, subject }: Problem) =>
+    code === "service.down" && subject === "timed" && !hasConfig;
+  return reported.filter((problem) => !waitsForConfig(problem)).map(withConsequences);
 }
 
 /** The controllers whose last pass has failed, and why. */

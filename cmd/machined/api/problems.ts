@@ -23,7 +23,7 @@ import { enabledAddons } from "../kubernetes/control_plane/config.ts";
 import { ApiReadiness } from "../kubernetes/endpoint/api_readiness.ts";
 import { ADDON_CHECK } from "../kubernetes/manifests/addons.ts";
 import type { Machine } from "../machine.ts";
-import { withConsequences } from "../process/consequences.ts";
+import { serviceProblems } from "../problems.ts";
 import { dialHealth } from "../process/daemons.ts";
 
 /** How long a call waits for fresh checks, and for the list of nodes. */
@@ -97,7 +97,7 @@ export function problemsApi(
       const known = await currentProblems(state, { unconfirmed: true });
       // Without etcd, the requests of any account pile up.
       const ofLoad = member === EtcdState.QUORUM ? overload : [];
-      const found = [...ofServices.map(withConsequences), ...ofLoad];
+      const found = [...serviceProblems(ofServices, running !== undefined), ...ofLoad];
       const problems = checks.withOverdue(known, found).map((one) => ({
         code: one.code,
         subject: one.subject,
