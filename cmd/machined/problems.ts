@@ -23,7 +23,7 @@ import type { ConfigStore } from "./config/store.ts";
 import type { ApiIdentity } from "./identity/certificate.ts";
 import type { Stage } from "./init/console.ts";
 import type { Machine } from "./machine.ts";
-import { withConsequences } from "./process/consequences.ts";
+import { serviceProblems } from "./process/consequences.ts";
 import { extensionProblems } from "./release/extensions.ts";
 
 /** A part of machined that knows its own problems. */
@@ -66,14 +66,6 @@ export function serviceSource(
     changes: [services.problemsChanged, runningConfig],
     problems: () => serviceProblems(services.problems(), runningConfig.value !== undefined),
   };
-}
-
-/** Returns those of the services' reports that are problems of the node, with their effects. */
-export function serviceProblems(reported: readonly Problem[], hasConfig: boolean): Problem[] {
-  // timed becomes ready only after it has tried the time servers of the configuration.
-  const waitsForConfig = ({ code, subject }: Problem) =>
-    code === "service.down" && subject === "timed" && !hasConfig;
-  return reported.filter((problem) => !waitsForConfig(problem)).map(withConsequences);
 }
 
 /** The controllers whose last pass has failed, and why. */

@@ -23,7 +23,7 @@ import { enabledAddons } from "../kubernetes/control_plane/config.ts";
 import { ApiReadiness } from "../kubernetes/endpoint/api_readiness.ts";
 import { ADDON_CHECK } from "../kubernetes/manifests/addons.ts";
 import type { Machine } from "../machine.ts";
-import { serviceProblems } from "../problems.ts";
+import { serviceProblems } from "../process/consequences.ts";
 import { dialHealth } from "../process/daemons.ts";
 
 /** How long a call waits for fresh checks, and for the list of nodes. */

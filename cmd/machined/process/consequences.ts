@@ -21,3 +21,11 @@ export function withConsequences(problem: Problem): Problem {
   if (problem.code !== "service.down") return problem;
   return explaining(problem, ...CONSEQUENCES[problem.subject] ?? []);
 }
+
+/** Returns those of the services' reports that are problems of the node, with their effects. */
+export function serviceProblems(reported: readonly Problem[], hasConfig: boolean): Problem[] {
+  // timed becomes ready only after it has tried the time servers of the configuration.
+  const waitsForConfig = ({ code, subject }: Problem) =>
+    code === "service.down" && subject === "timed" && !hasConfig;
+  return reported.filter((problem) => !waitsForConfig(problem)).map(withConsequences);
+}
