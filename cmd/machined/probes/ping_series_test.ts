@@ -38,11 +38,20 @@ rootTest("measurePath() does not count a firewall's rate limit for new pings as 
   assert.equal((await measureWith("output", rules))?.lost, 0);
 }, MISSING_NFT);
 
+/** At this rate, each ping of 50 bytes delays the next ones by 50 ms. */
+const SLOW_QDISC = "tbf rate 8kbit burst 60 limit 10000";
+
+/** Returns why this host cannot slow a link down, if it cannot. */
+function lacksSlowLinks(): string | undefined {
+  const args = ["--net", "sh", "-c", `tc qdisc add dev lo root ${SLOW_QDISC}`];
+  const { success } = new Deno.Command("unshare", { args }).outputSync();
+  return success ? undefined : "this kernel has no sch_tbf";
+}
+
 rootTest("measurePath() measures the delay of a slow link", async () => {
-  // At this rate, each ping of 50 bytes delays the next ones by 50 ms.
   const quality = await besidePod<PathQuality>(`
     await ping(pod, "192.0.2.1", 68);
-    run("tc qdisc add dev host root tbf rate 8kbit burst 60 limit 10000");
+    run("tc qdisc add dev host root ${SLOW_QDISC}");
     return ${MEASURE};`);
   assert.ok(quality.delayMs >= 100, JSON.stringify(quality));
-}, MISSING ?? lacksProgram("tc"));
+}, MISSING ?? lacksProgram("tc") ?? lacksSlowLinks());
