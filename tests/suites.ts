@@ -37,6 +37,10 @@ export interface Suite {
   readonly image?: boolean;
 }
 
+function ownTest(name: string): string {
+  return `tests/${name}_test.ts`;
+}
+
 /** Tests of the test tools. */
 const OWN_TESTS = [
   "tests/bench",
@@ -44,8 +48,8 @@ const OWN_TESTS = [
   "tests/endurance",
   "tests/faults",
   "tests/powercut",
-  ...["run", "selection", "sizes", "results", "record", "status", "built_image", "generated"]
-    .map((name) => `tests/${name}_test.ts`),
+  ...["run", "selection", "sizes", "results", "record", "record_age", "status"].map(ownTest),
+  ...["built_image", "generated"].map(ownTest),
 ];
 
 export const SUITES: readonly Suite[] = [
