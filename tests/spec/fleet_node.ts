@@ -42,7 +42,7 @@ export class FleetNode implements AsyncDisposable {
   fails = false;
   /** Whether the node rejects all upgrade requests. */
   refuses = false;
-  /** An accepted upgrade waits for this promise before it starts. */
+  /** An accepted upgrade waits for this promise before it reboots. */
   held: Promise<void> = Promise.resolve();
   /** The response to an upgrade request waits for this promise, which simulates the image pull. */
   pulled: Promise<void> = Promise.resolve();
@@ -130,8 +130,8 @@ export class FleetNode implements AsyncDisposable {
 
   /** Simulates an upgrade: a reboot, a trial, and then the permanent release. */
   async #upgrade(version: string): Promise<void> {
-    await this.held;
     this.#log.push(`[talos] upgrade sequence: ${version}`);
+    await this.held;
     await systemClock.sleep(50);
     const before = this.#status;
     await this.#server?.[Symbol.asyncDispose]();

@@ -218,7 +218,13 @@ testsWith("etcd", "kube-apiserver")(
     await test.step("a rolling upgrade stops at the node that rolled back", async () => {
       nodes[2]!.fails = true;
       await admin.create(POOLS, {}, pool("workers", { version: "v2.0.0", ...QUICK }));
+      const reboot = Promise.withResolvers<void>();
+      nodes[0]!.held = reboot.promise;
       await using manager = new RunningManager(kube, identity, port);
+      await until(
+        "the log of the first node",
+        () => Promise.resolve(manager.lines.includes("node-1: [talos] upgrade sequence: v2.0.0")),
+      ).finally(reboot.resolve);
       const status = await until("a stop", async () => {
         const status = await statusOf("workers");
         return status?.failed === 1 && status;
@@ -245,7 +251,6 @@ testsWith("etcd", "kube-apiserver")(
       // The pool must stay stopped.
       await new Promise((resolve) => setTimeout(resolve, 2_000));
       assert.deepEqual(nodes[3]!.asked, []);
-      assert.ok(manager.lines.includes("node-1: [talos] upgrade sequence: v2.0.0"));
     });
 
     await test.step("the pool gets an event for each started, finished and failed upgrade", async () => {
