@@ -127,6 +127,20 @@ function withErrors(known: TrialProgress["errors"], blamed: readonly Regression[
 }
 
 /**
+ * Returns `blamedMs` after a check that has blamed these regressions. One that returns also gets
+ * the time since a check that blamed another, because a bad network can fail in two ways by turns.
+ */
+function withDurations(progress: TrialProgress, blamed: readonly Regression[], atMs: number) {
+  const stepMs = progress.blamed?.length ? atMs - (progress.atMs ?? atMs) : 0;
+  const blamedMs = { ...progress.blamedMs };
+  for (const id of new Set(blamed.map(({ id }) => id))) {
+    const earlierMs = blamedMs[id];
+    blamedMs[id] = earlierMs === undefined ? 0 : earlierMs + stepMs;
+  }
+  return blamedMs;
+}
+
+/**
  * Adds the result of one check to the progress of a trial. Returns the verdict if there is one, and
  * otherwise the new progress. `findings` must be ordered by layer.
  */
@@ -148,11 +162,7 @@ export function assess(
   const hasApiRestarted = !!progress.hasApiRestarted ||
     blamed.some((one) => one.layer === "apiServer" || one.hasApiRestarted);
   const errors = withErrors(progress.errors, blamed, atMs);
-  const blamedMs = { ...progress.blamedMs };
-  for (const id of new Set(blamed.map(({ id }) => id))) {
-    const stepMs = progress.blamed?.includes(id) ? atMs - (progress.atMs ?? atMs) : 0;
-    blamedMs[id] = (blamedMs[id] ?? 0) + stepMs;
-  }
+  const blamedMs = withDurations(progress, blamed, atMs);
   const isRepeated = (finding: Regression) => {
     const error = finding.attempt === undefined ? undefined : errors[errorKey(finding)];
     const times = limits.afterBoot ? AFTER_BOOT.times : REPEATED.times;

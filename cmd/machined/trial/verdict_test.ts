@@ -98,9 +98,15 @@ const CASES: readonly (readonly [
     { risksEndpoint: true },
   ],
   ["keeps counting while two findings alternate", (s) => [s % 14 < 7 ? DNS : ENDPOINT], [
-    88,
+    75,
     "dns/",
   ], { risksEndpoint: true }],
+  [
+    "keeps counting if two findings alternate with each check",
+    (s) => [s % 2 === 0 ? DNS : ENDPOINT],
+    [80, "dns/"],
+    { risksEndpoint: true },
+  ],
   [
     "outlasts one timeout while the scheduler reconnects",
     (s) =>
