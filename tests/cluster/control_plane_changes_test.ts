@@ -81,7 +81,8 @@ containerTest("the node recreates deleted add-ons, unless they are disabled", as
     "deployment.apps/coredns",
   ];
   assert.ok((await set("/cluster/coreDNS", { disabled: true })).isKept);
-  await kubectl("delete", ...addons);
+  // With the Service left, `why` would report that it has no pods.
+  await kubectl("delete", "service/kube-dns", ...addons);
   await eventually(async () => {
     const { causes, history } = await why(cluster);
     assert.deepEqual(causes, []);

@@ -56,9 +56,9 @@ containerTest("a cluster without add-ons has only the control plane and KubePris
   assert.doesNotMatch(objects, /flannel|\/kube-proxy|coredns|service\/kube-dns/);
   const script = `const ca = Deno.readTextFileSync("/etc/kubernetes/pki/ca.crt");
     const client = Deno.createHttpClient({ caCerts: [ca] });
-    console.log(await (await fetch("https://localhost:7445/version", { client })).text());`;
+    console.log(await (await fetch("https://localhost:7445/livez", { client })).text());`;
   const { stdout, stderr } = await bare.onNode(FIRST, ["/usr/bin/deno", "eval", script]);
-  assert.match(stdout, /gitVersion/, stderr);
+  assert.match(stdout, /^ok$/m, stderr);
 }, LONG);
 
 containerTest("a cluster with two control planes and a worker starts", async () => {
