@@ -170,6 +170,12 @@ Deno.test("checkHealth() treats a terminating pod as not ready", async () => {
   assert.equal(await verdict((c) => c.pods.push({ ...terminating, metadata })), want);
 });
 
+Deno.test("checkHealth() ignores an evicted pod, unless it is the only one", async () => {
+  const evicted = { ...readyPod("coredns-y", "kube-dns"), status: { phase: "Failed" } };
+  assert.equal(await verdict((c) => c.pods.push(evicted)), await verdict(() => {}));
+  assert.match(`${await verdict((c) => c.pods[4] = evicted)}`, /coredns-y not ready/);
+});
+
 Deno.test("checkHealth() yields each new reason once, and throws the last one after the time limit", async () => {
   const cluster = new HealthyCluster();
   let asked = 0;

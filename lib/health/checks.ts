@@ -1,6 +1,13 @@
 /** The checks of a cluster, and waiting until they pass. */
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
-import { condition, type KubeNode, type Pod, podFailure, podReady } from "$lib/kube/mod.ts";
+import {
+  condition,
+  hasEnded,
+  type KubeNode,
+  type Pod,
+  podFailure,
+  podReady,
+} from "$lib/kube/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { Cluster, KubeReader, Members, ServiceState } from "./cluster.ts";
 
@@ -138,7 +145,8 @@ async function dnsFault({ kube, addons }: Cluster): Promise<string | undefined> 
 
 function podsFault(pods: readonly Pod[]): string | undefined {
   if (pods.length === 0) return "it has no pods";
-  const waiting = pods.filter((pod) => !podReady(pod));
+  const active = pods.filter((pod) => !hasEnded(pod));
+  const waiting = active.length === 0 ? pods : active.filter((pod) => !podReady(pod));
   if (waiting.length === 0) return undefined;
   return withReason(`${list(waiting.map(({ metadata }) => metadata.name))} not ready`, waiting);
 }

@@ -53,6 +53,7 @@ export {
   conditionOf,
   containersOf,
   exitReason,
+  hasEnded,
   isOver,
   lastCrashMs,
   MAX_NAME_LENGTH,

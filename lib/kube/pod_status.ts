@@ -1,4 +1,5 @@
 /** Interprets the status of a pod. */
+import type { KubeObject } from "./objects.ts";
 import { quotable, quoteMessage } from "./quotes.ts";
 import type { Condition, ContainerExit, ContainerStatus, Pod, PodSpec } from "./types.ts";
 
@@ -37,10 +38,18 @@ export function readySinceMs(pod: Pod): number | undefined {
   return isReady ? Date.parse(ready.lastTransitionTime ?? "") : undefined;
 }
 
+/**
+ * Whether a pod will never run again. After an eviction or a shutdown, Kubernetes keeps such a pod
+ * beside its replacement, often for months.
+ */
+export function hasEnded({ status }: Pod | KubeObject): boolean {
+  const { phase } = (status ?? {}) as { phase?: string };
+  return phase === "Succeeded" || phase === "Failed";
+}
+
 /** Whether a pod has ended or is being deleted, so that its workload no longer counts it. */
-export function isOver({ metadata, status }: Pod): boolean {
-  return metadata.deletionTimestamp !== undefined ||
-    ["Succeeded", "Failed"].includes(status?.phase ?? "");
+export function isOver(pod: Pod): boolean {
+  return pod.metadata.deletionTimestamp !== undefined || hasEnded(pod);
 }
 
 /** The longest name of an object. Kubernetes does not check the names in references. */

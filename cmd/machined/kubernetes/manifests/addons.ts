@@ -3,6 +3,7 @@ import type { Clock } from "$lib/clock/mod.ts";
 import { weak } from "$lib/cosi/mod.ts";
 import {
   describeObject,
+  isOver,
   KubeClient,
   type KubeObject,
   kubeObject,
@@ -181,7 +182,7 @@ function failureAdvice(name: string, { metadata, spec }: Pod, reason: string): A
  */
 export function podProblems(name: string, pods: readonly Pod[]): Problem[] {
   const explains = CONSEQUENCES[name] ?? [];
-  const failing = pods.filter((pod) => !pod.metadata.deletionTimestamp && !podReady(pod))
+  const failing = pods.filter((pod) => !isOver(pod) && !podReady(pod))
     .map((pod) => ({ pod, ...podFailure(pod) })).filter(isContainerFailure);
   const [first] = failing;
   if (first) {

@@ -60,6 +60,12 @@ Deno.test("podProblems() ignores a program that the SIGTERM of a shutdown has en
   assert.deepEqual(found(pod("a", true), pod("b", false, stopped)), []);
 });
 
+Deno.test("podProblems() ignores the exit of a pod that has ended and was replaced", () => {
+  const killed = pod("b", false, { state: { terminated: { exitCode: 137 } } });
+  const ended = { ...killed, status: { ...killed.status, phase: "Failed" } };
+  assert.deepEqual(found(pod("a", true), ended), []);
+});
+
 Deno.test("podProblems() reports an add-on without a ready pod", () => {
   assert.deepEqual(found(), ["addon.notReady: kube-flannel has no pods"]);
   assert.deepEqual(found(pod("a", false)), ["addon.notReady: no pod of kube-flannel is ready"]);

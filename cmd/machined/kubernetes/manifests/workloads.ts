@@ -7,6 +7,7 @@ import { sameValue, type StateReader } from "$lib/cosi/mod.ts";
 import {
   type Container,
   exitReason,
+  hasEnded,
   type KubeClient,
   type Pod,
   podFailure,
@@ -88,7 +89,8 @@ export async function podsOf(
  * ready, nor if another program has taken over a field of the manifest.
  */
 export function isRolledOut({ wanted, pods }: Workload): boolean {
-  return pods.every(podReady) && pods.some((pod) => runs(pod, wanted));
+  const active = pods.filter((pod) => !hasEnded(pod));
+  return active.every(podReady) && active.some((pod) => runs(pod, wanted));
 }
 
 /** Up to this number of pods, a trial waits until the rolling update has reached its own node. */
@@ -103,9 +105,10 @@ export function workloadFault(
   nowMs: number,
   node?: string,
 ): ProgramFault | undefined {
+  const active = pods.filter((pod) => !hasEnded(pod));
   const isOld = (pod: Pod) => pod.spec?.nodeName === node && !runs(pod, wanted);
-  const awaitsOwn = node !== undefined && pods.length <= FEW_PODS && pods.some(isOld);
-  const current = pods.filter((pod) => runs(pod, wanted));
+  const awaitsOwn = node !== undefined && active.length <= FEW_PODS && active.some(isOld);
+  const current = active.filter((pod) => runs(pod, wanted));
   if (current.some((pod) => hasStarted(pod, nowMs)) && !awaitsOwn) return undefined;
   const faults = current.flatMap((pod) => podFault(wanted.name, pod) ?? []);
   // A pull or an exit can end the trial early, so it comes before a pod that only waits.

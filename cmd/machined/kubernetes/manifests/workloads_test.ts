@@ -73,3 +73,14 @@ Deno.test("workloadFault() waits for the pod of its own node only in a small clu
   assert.equal(text([OLD, ...others(10)]), undefined);
   assert.equal(text(others(3)), undefined);
 });
+
+Deno.test("isRolledOut() ignores a pod that has ended, which Kubernetes keeps after an eviction", () => {
+  const evicted = { ...pod(EXITED), status: { phase: "Failed" } };
+  assert.ok(isRolledOut({ wanted, pods: [pod(RUNNING), evicted] }));
+  assert.ok(!isRolledOut({ wanted, pods: [OLD, evicted] }));
+});
+
+Deno.test("workloadFault() does not wait for the replacement of a pod that has ended", () => {
+  const pods = [pod(RUNNING), { ...OLD, status: { phase: "Succeeded" } }];
+  assert.equal(workloadFault({ wanted, pods }, NOW_MS, "worker"), undefined);
+});

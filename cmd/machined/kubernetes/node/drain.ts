@@ -1,9 +1,16 @@
 /** Evicts the pods of a node in the order of their priorities, within their disruption budgets. */
 import { systemClock } from "$lib/clock/mod.ts";
 import { HttpError, UnreachableError } from "$lib/http/mod.ts";
-import { hasReason, type KubeClient, KubeError, type KubeObject, TYPES } from "$lib/kube/mod.ts";
+import {
+  hasEnded,
+  hasReason,
+  type KubeClient,
+  KubeError,
+  type KubeObject,
+  TYPES,
+} from "$lib/kube/mod.ts";
 import { logChanges } from "$lib/text/mod.ts";
-import { hasEnded, listPods, MIRROR, priorityOf } from "./pod_specs.ts";
+import { listPods, MIRROR, priorityOf } from "./pod_specs.ts";
 
 /** The node must not stop, because Kubernetes has not allowed it. No service was stopped. */
 export class DrainError extends Error {

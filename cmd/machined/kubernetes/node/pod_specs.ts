@@ -4,7 +4,7 @@
  */
 import type { Cri } from "$lib/containerd/mod.ts";
 import type { Controller } from "$lib/cosi/mod.ts";
-import { type KubeClient, type KubeObject, TYPES } from "$lib/kube/mod.ts";
+import { hasEnded, type KubeClient, type KubeObject, TYPES } from "$lib/kube/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 import { eachOutside } from "$lib/workloads/mod.ts";
 import { isStatic, readySandboxes, type StopOrder } from "../../containers/stop_pods.ts";
@@ -30,11 +30,6 @@ export function priorityOf({ spec }: KubeObject): number {
  * is about 2,000 pods each. The kubelet limits only how many of them run.
  */
 const MAX_NAMESPACE_LENGTH = 16 * 1024 * 1024;
-
-export function hasEnded({ status }: KubeObject): boolean {
-  const { phase } = (status ?? {}) as { phase?: string };
-  return phase === "Succeeded" || phase === "Failed";
-}
 
 /**
  * Returns the pods of a node, up to a limit for each namespace.
