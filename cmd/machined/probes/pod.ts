@@ -6,7 +6,7 @@ import { pollUntil } from "$lib/clock/mod.ts";
 import { IMAGES, type MachineConfig } from "$lib/config/mod.ts";
 import type { Containerd } from "$lib/containerd/mod.ts";
 import { readIfPresent } from "$lib/files/mod.ts";
-import { type KubeNode, type Pod, PROBE_NAME, PROBE_NAMESPACE } from "$lib/kube/mod.ts";
+import { hasEnded, type KubeNode, type Pod, PROBE_NAME, PROBE_NAMESPACE } from "$lib/kube/mod.ts";
 import { STATIC_PODS_DIR } from "$lib/role/paths.ts";
 import { ContainerState } from "$proto/runtime/runtime_pb.ts";
 import { replaceFiles } from "../init/files.ts";
@@ -61,9 +61,7 @@ const NEEDED_PLACES = 3;
  * user's pod to start a static pod.
  */
 export function hasRoom(node: KubeNode, pods: readonly Pod[]): boolean {
-  const active = pods.filter(({ metadata, status }) =>
-    !["Failed", "Succeeded"].includes(status?.phase ?? "") && !metadata.name.startsWith(PROBE_NAME)
-  );
+  const active = pods.filter((pod) => !hasEnded(pod) && !pod.metadata.name.startsWith(PROBE_NAME));
   return Number(node.status?.allocatable?.pods) - active.length >= NEEDED_PLACES;
 }
 

@@ -43,8 +43,8 @@ export interface TrialProgress {
   /** Whether the trial has had to wait for anything other than a setting. */
   readonly hasWaited?: boolean;
   readonly hasApiRestarted?: boolean;
-  /** The IDs of the regressions that the last check has blamed. */
-  readonly blamed?: readonly string[];
+  /** Whether the last check has blamed a regression. */
+  readonly hasBlamed?: boolean;
   /** For how long each regression has been blamed in total, by its ID. */
   readonly blamedMs?: Readonly<Record<string, number>>;
   /**
@@ -131,7 +131,7 @@ function withErrors(known: TrialProgress["errors"], blamed: readonly Regression[
  * the time since a check that blamed another, because a bad network can fail in two ways by turns.
  */
 function withDurations(progress: TrialProgress, blamed: readonly Regression[], atMs: number) {
-  const stepMs = progress.blamed?.length ? atMs - (progress.atMs ?? atMs) : 0;
+  const stepMs = progress.hasBlamed ? atMs - (progress.atMs ?? atMs) : 0;
   const blamedMs = { ...progress.blamedMs };
   for (const id of new Set(blamed.map(({ id }) => id))) {
     const earlierMs = blamedMs[id];
@@ -154,7 +154,7 @@ export function assess(
     const neededMs = CLEAN_MS[hasWaited || limits.changesNetwork ? "restarted" : "untouched"];
     return atMs - cleanMs >= Math.max(neededMs, limits.watchMs ?? 0)
       ? { cause: undefined }
-      : { ...progress, atMs, cleanMs, blamed: [] };
+      : { ...progress, atMs, cleanMs, hasBlamed: false };
   }
   // Only the earliest layer is blamed, because the others can be its effects.
   const confirmed = findings.filter(({ isUnconfirmed }) => !isUnconfirmed);
@@ -177,7 +177,7 @@ export function assess(
     return { cause: `not healthy within ${formatDuration(limits.totalMs)}: ${textOf(findings)}` };
   }
   const hasWaited = progress.hasWaited || findings.some(({ layer }) => layer !== "setting");
-  return { atMs, hasWaited, hasApiRestarted, blamed: blamed.map(({ id }) => id), blamedMs, errors };
+  return { atMs, hasWaited, hasApiRestarted, hasBlamed: blamed.length > 0, blamedMs, errors };
 }
 
 function failed(findings: readonly Regression[]): Verdict {
