@@ -20,6 +20,8 @@ export interface HealthyParts {
   readonly programs?: readonly string[];
   /** Workloads in `kube-system` that the change replaces, and whose pods were all ready. */
   readonly workloads?: readonly string[];
+  /** The other workloads that it replaces. Kubernetes may not start their new pods. */
+  readonly uncheckedWorkloads?: readonly string[];
   /** Name of the Kubernetes node, if it was Ready. */
   readonly node?: string;
   /** The cluster endpoint through which the Node was read. */

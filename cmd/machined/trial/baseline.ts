@@ -52,6 +52,8 @@ export function joined(now: HealthyParts, earlier: HealthyParts | undefined): He
     services: either("services"),
     programs: either("programs"),
     workloads: either("workloads"),
+    uncheckedWorkloads: (now.uncheckedWorkloads ?? [])
+      .filter((name) => !earlier.workloads?.includes(name)),
     fields: either("fields"),
     risksEndpoint: !!now.risksEndpoint || !!earlier.risksEndpoint,
     probes: joinedProbes(now.probes, earlier.probes),

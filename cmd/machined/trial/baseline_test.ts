@@ -46,3 +46,15 @@ Deno.test("probeWarnings() reports probes that could not run, if the node has a 
   );
   assert.deepEqual(probeWarnings({ services: [] }, PROXY), []);
 });
+
+Deno.test("probeWarnings() names an add-on whose new pods the trial does not check", () => {
+  const measured = parts({ measured: probesFor(PROXY) });
+  const unready = { ...measured, uncheckedWorkloads: ["kube-proxy"] };
+  const warning = "the trial does not check that the new pods of kube-proxy start: " +
+    "not all of its pods are known to be ready and up to date";
+  assert.deepEqual(probeWarnings(unready, PROXY), [warning]);
+  const afterOtherChange = joined(unready, { ...measured, uncheckedWorkloads: [] });
+  assert.deepEqual(probeWarnings(afterOtherChange, PROXY), [warning]);
+  const afterFirstAttempt = joined(unready, { ...measured, workloads: ["kube-proxy"] });
+  assert.deepEqual(probeWarnings(afterFirstAttempt, PROXY), []);
+});

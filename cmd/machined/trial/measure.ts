@@ -116,11 +116,11 @@ export async function measureNode(
   const risksPods = covering.includes("userPods") ||
     plan.some(({ effect }) => effect.when === "reboot");
   const risksLockout = running && plan.some((change) => affectsFirewall(running, change));
-  const [parts, hosts, connections, workloads] = await Promise.all([
+  const [parts, hosts, connections, addons] = await Promise.all([
     healthyParts(health, signal),
     plan.some(affectsNetwork) ? measureHosts(machine, client) : {},
     risksLockout ? measureConnections(machine, running, client) : [],
-    rolledOut(machine, changedWorkloads(plan), signal),
+    measureAddons(machine, changedWorkloads(plan), signal),
   ]);
   // Without Kubernetes, nothing is known about pods.
   const userPods = risksPods && parts.node !== undefined
@@ -130,7 +130,7 @@ export async function measureNode(
     ...parts,
     hosts,
     connections,
-    workloads,
+    ...addons,
     userPods,
     down: machine.services.list().filter(({ up }) => !up).map(({ id }) => id),
     certificate: machine.identity.fault === undefined,
@@ -169,13 +169,26 @@ async function measureConnections(
   });
 }
 
-/** Returns those of these add-ons whose pods all run as configured. */
-async function rolledOut(machine: CheckedMachine, names: readonly string[], signal: AbortSignal) {
+/** Divides add-ons by whether all their pods run as configured. Omits those without a manifest. */
+async function measureAddons(
+  machine: CheckedMachine,
+  names: readonly string[],
+  signal: AbortSignal,
+) {
   const deps = { state: machine.runtime.state, kube: () => machine.etcd.access.kube() };
-  const found = await Promise.all(
-    names.map((name) => readWorkload(deps, name, signal).catch(() => undefined)),
-  );
-  return names.filter((_, i) => found[i] && isRolledOut(found[i]));
+  const workloads: string[] = [];
+  const uncheckedWorkloads: string[] = [];
+  for (const name of names) {
+    try {
+      const workload = await readWorkload(deps, name, signal);
+      if (!workload) continue;
+      if (isRolledOut(workload)) workloads.push(name);
+      else uncheckedWorkloads.push(name);
+    } catch {
+      uncheckedWorkloads.push(name);
+    }
+  }
+  return { workloads, uncheckedWorkloads };
 }
 
 /**

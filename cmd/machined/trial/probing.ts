@@ -120,8 +120,8 @@ const WAITING: Partial<Record<ProbeName, string>> = {
 };
 
 /**
- * Returns warnings for the probes that a trial cannot require, because they already failed or had
- * no result before the change.
+ * Returns warnings for the probes and add-ons that a trial cannot require, because they already
+ * failed or had no result before the change.
  */
 export function probeWarnings(baseline: HealthyParts, plan: readonly PlannedChange[]): string[] {
   const failing = Object.entries(baseline.probes?.failing ?? {})
@@ -131,7 +131,11 @@ export function probeWarnings(baseline: HealthyParts, plan: readonly PlannedChan
       const which = subjects.join(", ");
       return `the trial does not check that ${text}: this fails already${which && ` for ${which}`}`;
     });
-  return [...failing, ...unmeasuredWarnings(baseline, plan)];
+  const addons = (baseline.uncheckedWorkloads ?? []).map((name) =>
+    `the trial does not check that the new pods of ${name} start: ` +
+    "not all of its pods are known to be ready and up to date"
+  );
+  return [...failing, ...addons, ...unmeasuredWarnings(baseline, plan)];
 }
 
 function unmeasuredWarnings(baseline: HealthyParts, plan: readonly PlannedChange[]): string[] {
