@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { readArgs, selectFiles } from "./selection.ts";
+import { allFiles, SUITES, testFiles } from "./suites.ts";
 
 const filesFor = async (...args: string[]) =>
   [...(await selectFiles(readArgs(args))).values()].flat();
@@ -73,4 +74,9 @@ Deno.test("selectFiles() puts each file into exactly one shard", async () => {
   const shards = await Promise.all([1, 2, 3].map((i) => filesFor("--all", `--shard=${i}/3`)));
   assert.deepEqual(shards.flat().toSorted(), (await filesFor("--all")).toSorted());
   assert.ok(shards.every(({ length }) => shards[0]!.length - length <= 1));
+});
+
+Deno.test("each test file below tests/ belongs to a suite", async () => {
+  const known = (await Promise.all(SUITES.map(allFiles))).flat();
+  assert.deepEqual((await testFiles("tests")).filter((file) => !known.includes(file)), []);
 });

@@ -137,7 +137,7 @@ export async function allFiles(suite: Suite): Promise<string[]> {
 }
 
 /** Returns the test files at or below a path. */
-async function testFiles(path: string): Promise<string[]> {
+export async function testFiles(path: string): Promise<string[]> {
   if (path.endsWith(".ts")) return [path];
   const entries = await Array.fromAsync(Deno.readDir(path));
   const found = entries.map(({ name, isDirectory }) =>
