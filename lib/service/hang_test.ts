@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { aborted } from "$lib/clock/mod.ts";
-import { ProblemError, problemId, problemRemedy } from "$lib/problems/mod.ts";
+import { type Problem, ProblemError, problemId, problemRemedy } from "$lib/problems/mod.ts";
 import type { ProcessActivity } from "./hang.ts";
 import { ServiceManager } from "./manager.ts";
 import { FakeClock } from "./testing.ts";
@@ -17,6 +17,7 @@ async function running({ isStarting = false, clock = new FakeClock() } = {}) {
     isSilent: isStarting,
     fault: undefined as Error | undefined,
     faultAfterMs: 0,
+    warnings: [] as Problem[],
     kills: [] as number[],
     checks: 0,
   };
@@ -46,7 +47,7 @@ async function running({ isStarting = false, clock = new FakeClock() } = {}) {
         it.checks++;
         if (it.faultAfterMs > 0) await clock.sleep(it.faultAfterMs, signal);
         if (it.fault) throw it.fault;
-        if (!it.isSilent) return;
+        if (!it.isSilent) return it.warnings;
         await aborted(signal);
         signal.throwIfAborted();
       },
@@ -160,13 +161,14 @@ class RestingClock extends FakeClock {
   }
 }
 
-/** Returns the IDs of the problems that `checkHealth()` finds within four seconds. */
+/** Returns the IDs of the problems that are known four seconds after `checkHealth()`. */
 async function checked({ clock, manager }: Awaited<ReturnType<typeof running>>) {
   const limit = new AbortController();
-  const problems = manager.checkHealth(limit.signal);
+  const checking = manager.checkHealth(limit.signal);
   await clock.advance(4_000);
   limit.abort();
-  return (await problems).map(problemId);
+  const silent = await checking;
+  return [...manager.problems(), ...silent].map(problemId);
 }
 
 const SILENT: Record<string, readonly [ProcessActivity, readonly string[]]> = {
@@ -184,11 +186,20 @@ for (const [what, [activity, expected]] of Object.entries(SILENT)) {
   });
 }
 
-Deno.test("checkHealth() at rest returns a failure that has begun since the last check", async () => {
+Deno.test("checkHealth() at rest records a failure that has begun since the last check", async () => {
   await using node = await running({ clock: new RestingClock() });
   node.it.fault = new ProblemError({ code: "etcd.noQuorum", subject: "", detail: "no leader" });
   await node.clock.advance(30_000);
   assert.deepEqual(await checked(node), ["etcd.noQuorum", "service.down/etcd"]);
+});
+
+Deno.test("checkHealth() ends a warning whose cause is gone, without waiting for the period", async () => {
+  await using node = await running();
+  node.it.warnings = [{ code: "network.gatewaySilent", subject: "10.0.2.9", detail: "silent" }];
+  await node.clock.advance(20_000);
+  assert.deepEqual(await checked(node), ["network.gatewaySilent/10.0.2.9"]);
+  node.it.warnings = [];
+  assert.deepEqual(await checked(node), []);
 });
 
 Deno.test("refreshHealth() at rest starts one check for each period", async () => {

@@ -148,15 +148,16 @@ export class ServiceManager {
   }
 
   /**
-   * Like `refreshHealth()`, but waits for the results until `limit` is aborted. Returns the
-   * problems after that, also of services that have not answered and do no work.
+   * Like `refreshHealth()`, but also repeats the checks that have found problems, and waits for the
+   * results until `limit` is aborted. Returns only what `problems()` lacks after that: the problems
+   * of services that have not answered and do no work.
    */
   async checkHealth(limit: AbortSignal): Promise<Problem[]> {
     const entries = [...this.#entries.values()];
     const silent = await Promise.all(
       entries.map(({ supervisor }) => supervisor.checkHealth(limit)),
     );
-    return [...this.problems(), ...this.#explainingDependents(silent.flat())];
+    return this.#explainingDependents(silent.flat());
   }
 
   /** Returns the problems of all services. One that is down explains its dependents being down. */

@@ -103,6 +103,7 @@ export class HealthWatch {
   /** While a healthy service waits for its next check: since when, and how to end the wait. */
   #pause: { readonly sinceMs: number; readonly end: AbortController } | undefined;
   #isHealthy = false;
+  #hasProblems = false;
   /** Resolved when the result of the running or the next check is recorded. */
   #recorded = Promise.withResolvers<void>();
 
@@ -129,6 +130,7 @@ export class HealthWatch {
         const { pending, ...result } = await checkOnce(health, { clock, signal, timeoutMs });
         if (signal.aborted) break;
         isHealthy = result.healthy;
+        this.#hasProblems = result.problems.length > 0;
         if (isHealthy) pauseMs = periodMs;
         if (pending) hanging = pending.finally(() => hanging = undefined);
         await onResult(result);
@@ -142,12 +144,16 @@ export class HealthWatch {
   /**
    * Starts the next check if the last result is older than the period, as it can be at rest.
    * Returns the end of the running check of a healthy service, or undefined if there is none.
+   *
+   * With `recheckProblems`, a result with problems is never recent enough, because the user may
+   * just have repaired them.
    */
-  refresh(): Promise<void> | undefined {
+  refresh({ recheckProblems = false } = {}): Promise<void> | undefined {
     if (!this.#isHealthy) return undefined;
     if (this.#pause) {
       const ageMs = this.deps.clock.monotonic() - this.#pause.sinceMs;
-      if (ageMs < (this.health.periodMs ?? HEALTH_DEFAULTS.periodMs)) return undefined;
+      const isRecent = ageMs < (this.health.periodMs ?? HEALTH_DEFAULTS.periodMs);
+      if (isRecent && !(recheckProblems && this.#hasProblems)) return undefined;
       this.#pause.end.abort();
     }
     return this.#recorded.promise;

@@ -98,14 +98,14 @@ export class Supervisor {
   }
 
   /**
-   * Like `refreshHealth()`, but waits for the result until `limit` is aborted. If there is none by
-   * then and the process does no work, returns the problem that the time limit of the check would
-   * show.
+   * Like `refreshHealth()`, but also repeats a check that has found problems, and waits for the
+   * result until `limit` is aborted. If there is none by then and the process does no work, returns
+   * the problem that the time limit of the check would show.
    */
   async checkHealth(limit: AbortSignal): Promise<Problem[]> {
     const { clock, processes } = this.#deps;
     const process = this.#process;
-    const recorded = this.#health?.refresh();
+    const recorded = this.#health?.refresh({ recheckProblems: true });
     if (!recorded) return [];
     const isAnswered = await unlessAborted(recorded, limit).then(() => true, () => false);
     if (isAnswered || !process) return [];

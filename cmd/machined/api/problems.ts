@@ -84,7 +84,7 @@ export function problemsApi(
       }
       const limit = AbortSignal.any([signal, AbortSignal.timeout(WAIT_MS)]);
       const probesLimit = AbortSignal.timeout(request.probes ? PROBES_MS : WAIT_MS);
-      const [listed, overload, member, ofServices] = await Promise.all([
+      const [listed, overload, member, ofSilent] = await Promise.all([
         request.members && controlPlane ? clusterMembers(etcd, limit) : undefined,
         request.measure && controlPlane ? measureLoad(probesLimit) : [],
         fresh.etcd,
@@ -97,6 +97,8 @@ export function problemsApi(
       const known = await currentProblems(state, { unconfirmed: true });
       // Without etcd, the requests of any account pile up.
       const ofLoad = member === EtcdState.QUORUM ? overload : [];
+      // Read only now, because a problem may have ended while the probes ran.
+      const ofServices = [...machine.services.problems(), ...ofSilent];
       const found = [...serviceProblems(ofServices, running !== undefined), ...ofLoad];
       const problems = checks.withOverdue(known, found).map((one) => ({
         code: one.code,
