@@ -176,19 +176,18 @@ async function measureAddons(
   signal: AbortSignal,
 ) {
   const deps = { state: machine.runtime.state, kube: () => machine.etcd.access.kube() };
-  const workloads: string[] = [];
-  const uncheckedWorkloads: string[] = [];
-  for (const name of names) {
-    try {
-      const workload = await readWorkload(deps, name, signal);
-      if (!workload) continue;
-      if (isRolledOut(workload)) workloads.push(name);
-      else uncheckedWorkloads.push(name);
-    } catch {
-      uncheckedWorkloads.push(name);
-    }
-  }
-  return { workloads, uncheckedWorkloads };
+  const rolledOut = await Promise.all(
+    names.map((name) =>
+      readWorkload(deps, name, signal).then(
+        (workload) => workload && isRolledOut(workload),
+        () => false,
+      )
+    ),
+  );
+  return {
+    workloads: names.filter((_, i) => rolledOut[i] === true),
+    uncheckedWorkloads: names.filter((_, i) => rolledOut[i] === false),
+  };
 }
 
 /**
