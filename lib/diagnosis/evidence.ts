@@ -233,6 +233,14 @@ export function listedMembers(cluster: readonly NodeReport[]): Members | undefin
   return cluster.find(({ answer }) => answer?.members?.complete)?.answer?.members;
 }
 
+/** Says why no node of `cluster` has listed the nodes of Kubernetes. Undefined if one has. */
+export function listFault(cluster: readonly NodeReport[]): string | undefined {
+  if (listedMembers(cluster)) return undefined;
+  const reason = cluster.map(({ answer }) => answer?.members?.error).find(Boolean);
+  const text = "Kubernetes has not listed the nodes";
+  return reason ? `${text} (${quoted(reason)})` : text;
+}
+
 /** Whether a Node has the name of this machine. Only one of the two names may have a domain. */
 function isNamed({ name }: KubernetesNode, { hostname }: NodeProblems): boolean {
   return name.split(".")[0] === hostname.toLowerCase().split(".")[0];

@@ -17,6 +17,7 @@ export {
   isUntrusted,
   kubernetesNodeOf,
   listedMembers,
+  listFault,
   needsEvidence,
   type NodeReport,
   observations,

@@ -15,6 +15,8 @@ export interface NodeState extends NodeReport {
   readonly name: string;
   readonly machine?: MachineStatusSpec | undefined;
   readonly listed?: KubernetesNode | undefined;
+  /** Why it is unknown whether the node has a Node. */
+  readonly listFault?: string | undefined;
 }
 
 /** Returns the name by which the user knows the machine of a Node. */
@@ -27,6 +29,7 @@ export function answers({ answer }: NodeReport): boolean {
 }
 
 const NOT_READY = "the machine is not ready";
+const NOT_REGISTERED = "the Node has not registered";
 const MAX_REASONS_LENGTH = 200;
 
 /** The conditions of a working node. Each key is the message for an unmet condition. */
@@ -34,7 +37,7 @@ const CONDITIONS: Readonly<Record<string, (state: NodeState) => unknown>> = {
   "the node does not answer": answers,
   "its etcd member does not work yet": (state) => !state.isControlPlane || hasQuorum(state),
   [NOT_READY]: ({ machine }) => machine?.status?.ready,
-  "the Node has not registered": ({ listed }) => listed,
+  [NOT_REGISTERED]: ({ listed }) => listed,
   "the Node is not Ready": ({ listed }) => listed?.ready,
   "the Node is cordoned": ({ listed }) => listed?.cordoned === false,
 };
@@ -46,6 +49,7 @@ const CONDITIONS: Readonly<Record<string, (state: NodeState) => unknown>> = {
 export function unmet(now: NodeState, before?: NodeState): string | undefined {
   const text = Object.entries(CONDITIONS)
     .find(([, holds]) => (!before || holds(before)) && !holds(now))?.[0];
+  if (text === NOT_REGISTERED) return now.listFault ?? text;
   // The status is YAML from the node, so a worker can give it any shape.
   const conditions = now.machine?.status?.unmetConditions;
   if (text !== NOT_READY || !Array.isArray(conditions) || conditions.length === 0) return text;

@@ -13,7 +13,7 @@ import { condition, type Lease, TYPES } from "$lib/kube/mod.ts";
 import { type Problem, problemRemedy } from "$lib/problems/mod.ts";
 import { ConfigChange, currentProblems, NODE_UPGRADE, UpgradeStatus } from "$lib/resources/mod.ts";
 import { APID_PORT } from "$lib/role/paths.ts";
-import { hideLogins, limitItems } from "$lib/text/mod.ts";
+import { hideLogins, limitItems, messageOf } from "$lib/text/mod.ts";
 import { buildInfo } from "$lib/version/mod.ts";
 import { EtcdState, type InspectService, type MembersSchema } from "$proto/inspect/inspect_pb.ts";
 import { currentTrial } from "../config/change_status.ts";
@@ -26,8 +26,10 @@ import type { Machine } from "../machine.ts";
 import { serviceProblems } from "../process/consequences.ts";
 import { dialHealth } from "../process/daemons.ts";
 
-/** How long a call waits for fresh checks, and for the list of nodes. */
+/** How long a call waits for fresh checks. */
 const WAIT_MS = 4_000;
+/** How long it waits for the list of nodes, if etcd works. */
+const LIST_MS = 13_000;
 /**
  * How long a call with probes waits for them and for health checks. A scheduler that does nothing
  * shows after 10 seconds, and so does a daemon that does not answer.
@@ -85,7 +87,9 @@ export function problemsApi(
       const limit = AbortSignal.any([signal, AbortSignal.timeout(WAIT_MS)]);
       const probesLimit = AbortSignal.timeout(request.probes ? PROBES_MS : WAIT_MS);
       const [listed, overload, member, ofSilent] = await Promise.all([
-        request.members && controlPlane ? clusterMembers(etcd, limit) : undefined,
+        request.members && controlPlane
+          ? clusterMembers(etcd, listLimit(fresh.etcd, limit))
+          : undefined,
         request.measure && controlPlane ? measureLoad(probesLimit) : [],
         fresh.etcd,
         machine.services.checkHealth(probesLimit),
@@ -158,6 +162,18 @@ function clusterMessage({ id, restoreRevision, replaced }: ClusterHistory) {
   return { id, restoreRevision: BigInt(restoreRevision), replaced: [...replaced] };
 }
 
+/**
+ * Returns the deadline for the list of nodes. A slow machine or a large cluster needs longer than
+ * `limit`, but without etcd no answer is expected.
+ */
+export function listLimit(member: Promise<EtcdState>, limit: AbortSignal): AbortSignal {
+  const withoutEtcd = new AbortController();
+  limit.addEventListener("abort", async () => {
+    if (await member !== EtcdState.QUORUM) withoutEtcd.abort(limit.reason);
+  });
+  return AbortSignal.any([withoutEtcd.signal, AbortSignal.timeout(LIST_MS)]);
+}
+
 /** Asks Kubernetes for the nodes. Without it, only the control planes are known. */
 async function clusterMembers(
   { access, controlPlaneNames, knownNodes }: Machine["etcd"],
@@ -202,9 +218,12 @@ async function clusterMembers(
     );
     const roles = { controlPlanes: [...controlPlane], workers: [...workers] };
     return { ...roles, complete: true, nodes, removed };
-  } catch {
+  } catch (error) {
     const saved = await controlPlaneNames.read().catch(() => []);
-    return { controlPlanes: saved.filter((name) => isIP(name) !== 0) };
+    return {
+      controlPlanes: saved.filter((name) => isIP(name) !== 0),
+      error: signal.aborted ? "the API server did not answer in time" : messageOf(error),
+    };
   }
 }
 

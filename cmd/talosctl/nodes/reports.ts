@@ -5,6 +5,7 @@ import {
   isUntrusted,
   kubernetesNodeOf,
   listedMembers,
+  listFault,
   needsEvidence,
   type NodeReport,
   withoutForeignAddresses,
@@ -160,7 +161,7 @@ export async function askCluster(
   });
   const notes = members?.complete
     ? []
-    : ["Kubernetes has not listed the nodes, so workers may be missing; name them with --nodes."];
+    : [`${listFault([first])}, so workers may be missing; name them with --nodes.`];
   return { reports, notes: [...notes, ...roleNotes(reports)] };
 }
 

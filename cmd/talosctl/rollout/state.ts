@@ -1,7 +1,12 @@
 /** Reads the state of the nodes of a run, and says what they are busy with. */
 import { durationMs } from "@bufbuild/protobuf/wkt";
 import type { MachineConfig } from "$lib/config/mod.ts";
-import { hasQuorum, kubernetesNodeOf, withoutForeignAddresses } from "$lib/diagnosis/mod.ts";
+import {
+  hasQuorum,
+  kubernetesNodeOf,
+  listFault,
+  withoutForeignAddresses,
+} from "$lib/diagnosis/mod.ts";
 import type { NodeState } from "$lib/rollout/state.ts";
 import type { Client } from "../client/client.ts";
 import { failureOf } from "../client/errors.ts";
@@ -44,8 +49,9 @@ export async function readStates(
     client().signal.throwIfAborted();
     return { ...member, ...report, machine, node };
   }));
-  return withoutForeignAddresses<NodeState>(states)
-    .map((state) => ({ ...state, listed: kubernetesNodeOf(state, states) }));
+  return withoutForeignAddresses<NodeState>(states).map((state) => (
+    { ...state, listed: kubernetesNodeOf(state, states), listFault: listFault(states) }
+  ));
 }
 
 /**

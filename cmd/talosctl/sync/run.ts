@@ -279,7 +279,8 @@ async function awaitNew(run: Run, name: string, hasCluster: boolean): Promise<vo
     // Only control planes must answer. A worker may need Kubernetes to find the control planes,
     // which sign its certificate.
     if (state.isControlPlane && !answers(state)) return "waiting for the node to answer";
-    return hasCluster && !state.listed ? "waiting for the Node to register" : undefined;
+    if (!hasCluster || state.listed) return undefined;
+    return state.listFault ?? "waiting for the Node to register";
   };
   try {
     if (hasCluster && !lacksNetwork) await rollout.verifyNew(name);
