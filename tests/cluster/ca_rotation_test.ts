@@ -103,16 +103,18 @@ async function containerIds(): Promise<string[]> {
 async function untilResolved(service: string): Promise<void> {
   const { kubectl, masters } = cluster;
   await kubectl.print(["create", "service", "clusterip", service, "--tcp=80"]);
-  const { items } = await kubectl.get("pods", "-n", "kube-system", "-l", "k8s-app=kube-dns");
-  assert.ok(items.length > 0);
-  for (const { status: { podIP } } of items) {
-    const query = `await Deno.resolveDns("${service}.default.svc.cluster.local.", "A", ` +
-      `{ nameServer: { ipAddr: "${podIP}" } })`;
-    await eventually(async () => {
+  await eventually(async () => {
+    // If both pods have started on the first node, the control plane replaces one of them.
+    const { items } = await kubectl.get("pods", "-n", "kube-system", "-l", "k8s-app=kube-dns");
+    assert.equal(items.length, 2);
+    assert.notEqual(items[0].spec.nodeName, items[1].spec.nodeName);
+    for (const { status: { podIP } } of items) {
+      const query = `await Deno.resolveDns("${service}.default.svc.cluster.local.", "A", ` +
+        `{ nameServer: { ipAddr: "${podIP}" } })`;
       const { code, stderr } = await cluster.onNode(masters[0]!, ["/usr/bin/deno", "eval", query]);
       assert.equal(code, 0, stderr);
-    });
-  }
+    }
+  });
 }
 
 /** Waits until the database on the last node runs with its data, after this number of stops. */
