@@ -88,7 +88,7 @@ export function problemsApi(
       const probesLimit = AbortSignal.timeout(request.probes ? PROBES_MS : WAIT_MS);
       const [listed, overload, member, ofSilent] = await Promise.all([
         request.members && controlPlane
-          ? clusterMembers(etcd, listLimit(fresh.etcd, limit))
+          ? clusterMembers(etcd, AbortSignal.any([signal, listLimit(fresh.etcd, limit)]))
           : undefined,
         request.measure && controlPlane ? measureLoad(probesLimit) : [],
         fresh.etcd,
