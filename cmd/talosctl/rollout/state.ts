@@ -49,9 +49,9 @@ export async function readStates(
     client().signal.throwIfAborted();
     return { ...member, ...report, machine, node };
   }));
-  return withoutForeignAddresses<NodeState>(states).map((state) => (
-    { ...state, listed: kubernetesNodeOf(state, states), listFault: listFault(states) }
-  ));
+  const fault = listFault(states);
+  return withoutForeignAddresses<NodeState>(states)
+    .map((state) => ({ ...state, listed: kubernetesNodeOf(state, states), listFault: fault }));
 }
 
 /**
