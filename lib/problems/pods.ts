@@ -38,7 +38,9 @@ export const POD_PROBLEMS = {
   },
   "pods.noNetwork": {
     summary: "Pods of this node reach no other node",
-    remedy: "open UDP port 4789 between the nodes, in both directions",
+    // A node sees only its own end of the tunnel, so it cannot tell these two causes apart.
+    remedy: "check that flannel is ready on the other nodes; if it is, open UDP port 4789 " +
+      "between the nodes, in both directions",
     explains: ["pods.noDns", "pods.noService", "pods.noEgress", "cluster:pods.notAdmitted"],
     isProbed: true,
     followsWorkerProblem: true,
