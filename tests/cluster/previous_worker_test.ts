@@ -72,6 +72,9 @@ function keeper(): unknown {
   const container = { image: PULLED_BEFORE, imagePullPolicy: "Never" };
   const volumeMounts = ["scratch", "host"].map((name) => ({ name, mountPath: `/${name}` }));
   return pod("keeper", {
+    // Kubernetes deletes other pods after 300 s without a Ready node. An emulated upgrade can take
+    // longer than that.
+    tolerations: [{ operator: "Exists", effect: "NoExecute" }],
     initContainers: [{ ...container, name: "report", command: ["sh", "-c", SCRIPT], volumeMounts }],
     containers: [{ ...container, name: "wait", command: ["sleep", "1d"] }],
     volumes: [
