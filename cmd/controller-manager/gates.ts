@@ -83,7 +83,7 @@ export class Gates {
     baseline: PoolBaseline | undefined,
     signal: AbortSignal,
   ): Promise<string | undefined> {
-    // The manager of an earlier release has started this upgrade.
+    // Without a saved baseline, there is nothing to compare.
     if (!baseline) return undefined;
     const states = await this.#readStates([...this.deps.controlPlanes(), node], signal);
     const before = {

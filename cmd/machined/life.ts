@@ -59,7 +59,7 @@ export async function run(
   record: (text: string) => void,
   extend: Extend,
 ): Promise<Ending> {
-  // The environment may be from an older talosctl, and `machine.env` changes it later.
+  // A container's environment comes from outside, and `machine.env` changes it later.
   removeDefaultCas();
   const assembly = await assemble(host, record);
   const page = await startMachine(assembly);

@@ -46,7 +46,7 @@ export function layerHeader({ name, sizeBytes }: NewLayer): string {
  *
  * GRUB does not start a slot if a file in `initrd` is missing. Upgrades do not replace its script,
  * but that script evaluates `arguments`, so these commands can leave out a missing layer. `initrd`
- * lists all layers, too, because a rollback from v0.4.0 rewrites the entry and keeps only that.
+ * lists all layers, too, because `layersInInitrd()` reads them from there.
  *
  * @param sectors the sectors of the initramfs in `program`
  */

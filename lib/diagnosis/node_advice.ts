@@ -17,7 +17,7 @@ export function acceptedAdvice(
 ): { readonly advice?: Advice; readonly hint?: string } {
   const known = readAdvice(problem.advice);
   if (known) return mayGive(known, report, cluster) ? { advice: known } : {};
-  // A node of v0.4.0 sends no advice. Its text has commands that nobody has checked.
+  // The node's own text can contain any command, so it is quoted only if we have no remedy.
   const lacksRow = problem.advice !== undefined || !isProblemCode(problem.code);
   return lacksRow && problem.remedy !== "" ? { hint: problem.remedy } : {};
 }

@@ -40,7 +40,7 @@ Deno.test("acceptedAdvice() takes no row that only talosctl can choose", () => {
   assert.deepEqual(accepted(CONTROL_PLANE, problem), {});
 });
 
-Deno.test("acceptedAdvice() quotes the remedy of a newer release, but not that of v0.4.0", () => {
+Deno.test("acceptedAdvice() quotes a node's remedy only if it does not know the advice or the code", () => {
   const hint = { hint: "its own words" };
   assert.deepEqual(accepted(WORKER, { code: "disk.full", advice: { name: "disk.future" } }), hint);
   assert.deepEqual(accepted(WORKER, { code: "disk.future" }), hint);

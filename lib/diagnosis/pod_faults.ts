@@ -67,10 +67,8 @@ export function isDown({ downSeconds }: Workload): boolean {
 }
 
 /** Whether the workload has changed since it last worked, or has never worked. */
-export function isSuspect({ workload, pod }: PodFault): boolean {
-  if (workload.history !== History.UNKNOWN) return workload.history !== History.UNCHANGED;
-  // A control plane of v0.4.0 sends no history.
-  return workload.updating || workload.ageSeconds <= pod.ageSeconds + FAILING_SECONDS;
+export function isSuspect({ workload }: PodFault): boolean {
+  return workload.history !== History.UNCHANGED;
 }
 
 /** Returns the time since the workload of a fault has begun to fail. It can be an estimate. */

@@ -3,7 +3,7 @@
  * worked, or has never worked. Otherwise the cause is not known, unless the message has a hint.
  */
 import { type Advice, advice } from "$lib/problems/mod.ts";
-import { type Workload, Workload_History as History } from "$proto/cluster/cluster_pb.ts";
+import type { Workload } from "$proto/cluster/cluster_pb.ts";
 import { isNormalStart, isStarting, isSuspect, type PodFault } from "./pod_faults.ts";
 
 /** What to do about a fault. */
@@ -131,10 +131,9 @@ function slowAdmission(fault: PodFault): Verdict {
 }
 
 /** Names the strictest level of Pod Security that admits a pod which violates `level`. */
-function admittingLevel({ exceedsBaseline, history }: Workload, level: string): Advice {
+function admittingLevel({ exceedsBaseline }: Workload, level: string): Advice {
   if (exceedsBaseline || level === "baseline") return advice("podSecurity.privilegedAdmits");
-  // A control plane of v0.4.0 does not compare the pod with the level baseline.
-  return advice(history === History.UNKNOWN ? "podSecurity.refuses" : "podSecurity.baselineAdmits");
+  return advice("podSecurity.baselineAdmits");
 }
 
 function change({ workload: { kind, namespace, name, updating, canUndo } }: PodFault): Advice {

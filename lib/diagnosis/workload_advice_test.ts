@@ -1,5 +1,4 @@
 import assert from "node:assert/strict";
-import { Workload_History as History } from "$proto/cluster/cluster_pb.ts";
 import { diagnoseWorkloads, failingWorkload, UNCHANGED } from "./testing.ts";
 
 const EDIT = /"kubectl -n shop edit deployment\/web"$/;
@@ -26,8 +25,6 @@ for (
       true,
     ],
     ["a pod that only starts", { starting: true }, {}, /^wait, .*describe pod web-1"$/, false],
-    ["an old workload on v0.4.0", {}, { history: History.UNKNOWN }, DESCRIBE, false],
-    ["a new workload on v0.4.0", {}, { history: History.UNKNOWN, ageSeconds: 125 }, EDIT, true],
     ["a broken Service", { service: "db" }, {}, /"kubectl -n shop edit service\/db"$/, true],
     ["a full node", { node: "", reason: "1 Too many pods" }, {}, /maxPods [\w. ]+$/, true],
     ["a broken policy", refused(POLICY), {}, /validatingadmissionpolicy\/team"$/, true],

@@ -17,8 +17,8 @@ export const CONTROL_PLANES_ONLY = "control-planes-only";
 /** The role that makes other nodes accept the roles that a control plane forwards. */
 const IMPERSONATOR = "os:impersonator";
 /**
- * Tells clients that the endpoint obeys `CONTROL_PLANES_ONLY`, which v0.3.0 ignores. It is in the
- * certificate because a client has to know that before it sends a call on the connection.
+ * Tells clients that the endpoint honors `CONTROL_PLANES_ONLY`, which Talos ignores. It is in the
+ * certificate because a client has to know this before it sends a call on the connection.
  */
 const CHECKS_PEERS = "talos:checks-peers";
 
@@ -36,8 +36,6 @@ export interface Peer {
   /** In DER. Undefined without TLS. */
   readonly certificate: Uint8Array | undefined;
   readonly isControlPlane: boolean;
-  /** Whether it obeys `CONTROL_PLANES_ONLY`. */
-  readonly checksPeers: boolean;
 }
 
 const PEERS = new WeakMap<Http2Session, Peer>();
@@ -54,9 +52,8 @@ function readPeer(socket: Partial<TLSSocket>): Peer {
   const organizations = certificate && isForClients(certificate)
     ? organizationsOf(certificate)
     : [];
-  const isControlPlane = organizations.includes(IMPERSONATOR);
-  const checksPeers = isControlPlane && organizations.includes(CHECKS_PEERS);
-  return { certificate, isControlPlane, checksPeers };
+  const isControlPlane = CONTROL_PLANE_ORGANIZATIONS.every((name) => organizations.includes(name));
+  return { certificate, isControlPlane };
 }
 
 /** A `peerFault` for calls that only a control plane may receive. */

@@ -18,6 +18,7 @@ import {
 } from "$lib/pki/mod.ts";
 import { type Dial, dialTls, dialUnix, type Identity } from "./channel.ts";
 import { FrameSplitter } from "./frames.ts";
+import { CONTROL_PLANE_ORGANIZATIONS } from "./peer.ts";
 import { readStatus, type Status } from "./status.ts";
 
 /** A CA, and certificates signed by it. */
@@ -39,7 +40,7 @@ export class TestPki {
     return this.#identity(
       await issueServerLeaf({
         ca: this.ca,
-        subject: { organization: ["os:impersonator"] },
+        subject: { organization: CONTROL_PLANE_ORGANIZATIONS },
         sans: names,
         now: new Date(),
         lifetimeMs: hoursMs(24),

@@ -47,9 +47,9 @@ export interface Manifest {
   readonly ownModules?: readonly string[];
   /** The fingerprint of the certificate whose key has signed those modules. Absent if none has. */
   readonly moduleSigner?: string;
-  /** The extensions that come with every release. Absent up to v0.4.0. */
+  /** The extensions that come with every release. */
   readonly provided?: readonly ProvidedExtension[];
-  /** The maximum size of the boot program and the layers in one slot. Absent up to v0.4.0. */
+  /** The maximum size of the boot program and the layers in one slot. */
   readonly slotBytes?: number;
   /** Names of the boards that the release can run on. Only in installers for arm64. */
   readonly boards?: readonly string[];
@@ -161,16 +161,10 @@ export function bootloaderName({ efiSuffix }: Arch): string {
   return `systemd-boot${efiSuffix}.efi`;
 }
 
-/** The files for network boot in installers up to v0.4.0. An installation does not need them. */
-export const NETWORK_BOOT_FILES: readonly string[] = ["vmlinuz", "initramfs.xz"];
-
-/** The files directly in `INSTALLER.directory`. */
-const TOP_FILES: readonly string[] = [INSTALLER.program, ...NETWORK_BOOT_FILES];
-
 /** Returns the directory of the file `name` in an installer image. */
 export function installerDirectory(name: string, architecture: string): string {
   const { directory } = INSTALLER;
-  return TOP_FILES.includes(name) ? directory : `${directory}/${architecture}`;
+  return name === INSTALLER.program ? directory : `${directory}/${architecture}`;
 }
 
 /** Name of the iPXE script in a network boot folder. */

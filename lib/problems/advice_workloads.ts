@@ -76,10 +76,6 @@ export const WORKLOAD_ADVICE = {
     text: "check that the servers of these webhooks answer in time",
     givenBy: "talosctl",
   },
-  "podSecurity.refuses": {
-    text: "the pod has more rights than the level of its namespace allows",
-    givenBy: "talosctl",
-  },
   "podSecurity.baselineAdmits": {
     text: "the level baseline would admit the pod: it allows root inside a container, but no " +
       "access to the node",

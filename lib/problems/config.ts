@@ -28,7 +28,7 @@ export const CONFIG_PROBLEMS = {
   "config.ethernetRefused": {
     summary: "A network card does not have a configured setting",
     remedy: "correct or remove it in EthernetConfig or machine.network.ethernet",
-    // It fails no trial: machines with different cards share one patch, and v0.4.0 ignored it.
+    // It does not fail a trial, because machines with different NICs can share one patch.
     isMinor: true,
   },
   "config.moduleRefused": {

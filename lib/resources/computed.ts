@@ -142,7 +142,7 @@ export const ExtensionStatus = kind<ExtensionStatusSpec>(
 
 /**
  * The extensions that an upgrade to the running release can add, by name. A container and a node
- * without a disk have none. Nodes of v0.4.0 do not know this kind.
+ * without a disk have none.
  */
 export const AvailableExtension = kind<Omit<ExtensionMetadata, "name">>(
   { type: "AvailableExtensions.runtime.talos.dev", namespace: "runtime" },

@@ -60,7 +60,7 @@ export interface ConfigChangeSpec {
   readonly state: "staged" | "trial" | "kept" | "rolledBack" | "failed" | "replaced";
   /** What the trial waits for, or why it failed. */
   readonly detail: string;
-  /** Set while all checks of the trial pass, and it only watches pods. Since v0.5.0. */
+  /** Set while all checks of the trial pass, and it only watches pods. */
   readonly watchesPods?: true;
 }
 

@@ -11,7 +11,7 @@ const CASES: readonly [title: string, MessageInitShape<typeof MembersSchema>, te
     { error: "connection refused" },
     "Kubernetes has not listed the nodes (“connection refused”)",
   ],
-  ["a missing list without a reason, as from v0.4.0", {}, "Kubernetes has not listed the nodes"],
+  ["a missing list without a reason", {}, "Kubernetes has not listed the nodes"],
 ];
 
 for (const [title, members, text] of CASES) {

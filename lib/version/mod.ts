@@ -6,7 +6,7 @@
 import { HOST_ARCH } from "$lib/arch/mod.ts";
 
 /** The release of this source tree, used for image tags and by `talosctl version`. */
-export const VERSION = "v0.5.0";
+export const VERSION = "v0.6.0";
 
 /**
  * The oldest release without known vulnerabilities. Raise it when a release fixes one that a

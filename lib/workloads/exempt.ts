@@ -21,7 +21,7 @@ export async function exemptNamespaces(
       names.push(metadata.name);
     }
   } catch (error) {
-    // Control planes of v0.4.0 do not let workers list namespaces.
+    // Talos' roles do not let workers list namespaces.
     if (!hasReason(error, "Forbidden")) throw error;
   }
   return names;

@@ -128,7 +128,7 @@ async function answers({ endpoint, ca }: LocalRegistry): Promise<boolean> {
  * full.
  */
 async function runningPid(directory: string): Promise<number | undefined> {
-  // This also finds the process of another working copy, and the docker-registry of v0.3.0.
+  // This also finds the process of another working copy.
   const wanted = ["", "serve", join(directory, "config.json"), ""].join("\0");
   // Only Linux has this directory.
   const entries = await Array.fromAsync(Deno.readDir("/proc")).catch(() => []);

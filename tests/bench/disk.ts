@@ -18,7 +18,7 @@ import { REPOSITORY } from "../support/installers.ts";
 import { BOOT_MS, type Node, textOf, until } from "../support/node.ts";
 import { print } from "./_process.ts";
 
-const NEXT_TAG = "v0.5.2";
+const NEXT_TAG = "v0.6.2";
 const CALL = { timeoutMs: 10_000 };
 
 interface Cost {

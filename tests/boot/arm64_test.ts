@@ -24,7 +24,7 @@ const needs = {
   size: "long",
   unless: await arm64SkipReason() ?? await imagesSkipReason(),
 } as const;
-const BAD_TAG = "v0.5.2";
+const BAD_TAG = "v0.6.2";
 const POD = {
   metadata: { name: "sleeper", namespace: "default" },
   spec: {

@@ -12,7 +12,7 @@ import { BOOTED, startDiskNode } from "../support/disk_node.ts";
 import { REPOSITORY } from "../support/installers.ts";
 import { BOOT_MS, EVENT_MS } from "../support/node.ts";
 
-const TAG = "v0.5.2";
+const TAG = "v0.6.2";
 
 declareTest("U-Boot with a disk for UEFI refuses upgrades until the ISO converts it", async () => {
   await using scratch = await tempDir();

@@ -66,15 +66,15 @@ declareTest("a board without a clock starts its image with U-Boot, and is config
 }, { ...needs, startsMachine: true });
 
 declareTest("a board falls back from a release whose kernel panics, and says so", async () => {
-  const tag = "v0.5.2";
+  const tag = "v0.6.2";
   machine.images[tag] = await brokenInstaller("panic", tag, join(directory, "bad"), image);
   const { state, slot, message } = await upgrade(tag, /Starting slot b.*Kernel panic/s);
   assert.deepEqual([state, slot], ["rolledBack", "A"]);
-  assert.match(message!, /^v0\.5\.2 was tried and failed: it did not come up/);
+  assert.match(message!, /^v0\.6\.2 was tried and failed: it did not come up/);
 }, needs);
 
 declareTest("an upgrade keeps the firmware, GRUB and the kernel arguments of a board", async () => {
-  const tag = "v0.5.3";
+  const tag = "v0.6.3";
   machine.images[tag] = await renamedInstaller(tag, join(directory, "good"), undefined, image);
   const { state, slot } = await upgrade(tag, /Starting slot b/);
   assert.deepEqual([state, slot], ["permanent", "B"]);

@@ -73,7 +73,7 @@ bootTest("a node has a release in each slot", async () => {
     config: withVarData,
   });
   await stopWritingVarData(machine.user);
-  await upgraded(machine, directory, { tag: "v0.5.2", slot: "B" });
+  await upgraded(machine, directory, { tag: "v0.6.2", slot: "B" });
 }, { ...long, startsMachine: true });
 
 bootTest(
@@ -86,7 +86,7 @@ bootTest(
     const from = await machine.consoleOffset();
     await user.print(["reboot"]);
     await node.vm.until(/slot A is next if this attempt fails/, UPGRADE_MS, from);
-    await node.vm.until(/v0\.5\.2 does not come up: .*; v0\.5\.0 runs instead/, BOOT_MS, from);
+    await node.vm.until(/v0\.6\.2 does not come up: .*; v0\.6\.0 runs instead/, BOOT_MS, from);
     await node.vm.until(BOOTED, BOOT_MS, from);
     assert.equal((await node.vm.console()).slice(from).match(REFUSED)?.length, 3);
     await node.ready();
@@ -95,7 +95,7 @@ bootTest(
     await assertVarDataKept(user);
     assert.match(
       message!,
-      /^v0\.5\.2 does not come up: it failed during startup 3 times in a row; last reported failure: Cannot open the root/,
+      /^v0\.6\.2 does not come up: it failed during startup 3 times in a row; last reported failure: Cannot open the root/,
     );
   },
   { ...long, startsMachine: true },
@@ -104,9 +104,9 @@ bootTest(
 bootTest(
   "an upgrade replaces the damaged release and keeps the data and the other release",
   async () => {
-    await upgraded(machine, directory, { tag: "v0.5.3", slot: "B" });
+    await upgraded(machine, directory, { tag: "v0.6.3", slot: "B" });
     const { version, slot, state, other } = await status();
-    assert.deepEqual([version, slot, state, other], ["v0.5.3", "B", "permanent", "v0.5.0"]);
+    assert.deepEqual([version, slot, state, other], ["v0.6.3", "B", "permanent", "v0.6.0"]);
     await assertVarDataKept(machine.user);
   },
   { ...long, startsMachine: true },

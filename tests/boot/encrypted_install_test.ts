@@ -14,7 +14,7 @@ import { BOOTED } from "../support/disk_node.ts";
 import { REPOSITORY } from "../support/installers.ts";
 import { BOOT_MS, UPGRADE_MS } from "../support/node.ts";
 
-const NEXT_TAG = "v0.5.2";
+const NEXT_TAG = "v0.6.2";
 const PASSPHRASE = "a passphrase of EPHEMERAL";
 /** This argument is on the disk in plain text, because boot loaders read it. */
 const ARGUMENT = "talos.upgrade.trial=500";

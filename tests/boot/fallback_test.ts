@@ -70,14 +70,14 @@ async function assertRollsBack(
 }
 
 bootTest("a release whose kernel panics is tried once, rolled back and reported", async () => {
-  await assertRollsBack("panic", "v0.5.2", {
+  await assertRollsBack("panic", "v0.6.2", {
     console: /Kernel panic - not syncing/,
     cause: NO_REASON,
   });
 }, { unless });
 
 bootTest("a release that does not become healthy is rolled back with the reason", async () => {
-  await assertRollsBack("noContainerd", "v0.5.3", {
+  await assertRollsBack("noContainerd", "v0.6.3", {
     console: /the release on trial has failed: not healthy within 40 s: /,
     cause: "not healthy within 40 s: the boot has not finished; service ",
     // On a busy host, other services can be unhealthy as well.
@@ -86,21 +86,21 @@ bootTest("a release that does not become healthy is rolled back with the reason"
 }, { unless, size: "long" });
 
 bootTest("a release with an empty root filesystem is rolled back", async () => {
-  await assertRollsBack("emptyRootfs", "v0.5.4", {
+  await assertRollsBack("emptyRootfs", "v0.6.4", {
     console: /boot stopped: .*rebooting in 1 seconds/s,
     cause: "it did not come up; last reported failure: ",
   });
 }, { unless, size: "long" });
 
 bootTest("the watchdog resets an early boot stage in an endless loop", async () => {
-  await assertRollsBack("earlySpin", "v0.5.5", {
+  await assertRollsBack("earlySpin", "v0.6.5", {
     console: /the early stage spins on purpose/,
     cause: NO_REASON,
   });
 }, { unless, size: "long" });
 
 bootTest("the watchdog resets a machined with a blocked event loop", async () => {
-  await assertRollsBack("blockedLoop", "v0.5.6", {
+  await assertRollsBack("blockedLoop", "v0.6.6", {
     console: /machined's loop is blocked on purpose/,
     cause: NO_REASON,
   });

@@ -53,11 +53,11 @@ bootTest("a node runs from its disk and has a CD", async () => {
 
 bootTest("a staged upgrade runs at the next boot and keeps the data", async () => {
   const before = await Promise.all(["STATE", "EPHEMERAL"].map(filesystemId));
-  const release = { tag: "v0.5.2", slot: "B", flags: ["--stage"] } as const;
+  const release = { tag: "v0.6.2", slot: "B", flags: ["--stage"] } as const;
   const console = await upgraded(machine, directory, release);
   assert.match(
     console,
-    /reboot requested by staged upgrade[\s\S]*installer: v0\.5\.2 is installed on/,
+    /reboot requested by staged upgrade[\s\S]*installer: v0\.6\.2 is installed on/,
   );
   assert.doesNotMatch(console, /sequence: failed/);
   assert.deepEqual(await Promise.all(["STATE", "EPHEMERAL"].map(filesystemId)), before);
@@ -67,7 +67,7 @@ bootTest("a staged upgrade runs at the next boot and keeps the data", async () =
 bootTest("an upgrade without preserve erases only EPHEMERAL", async () => {
   const state = await filesystemId("STATE");
   const ephemeral = await filesystemId("EPHEMERAL");
-  const release = { tag: "v0.5.3", slot: "A", flags: ["--preserve=false"] } as const;
+  const release = { tag: "v0.6.3", slot: "A", flags: ["--preserve=false"] } as const;
   const console = await upgraded(machine, directory, release);
   assert.doesNotMatch(console, /sequence: failed/);
   assert.equal(await filesystemId("STATE"), state);
@@ -76,7 +76,7 @@ bootTest("an upgrade without preserve erases only EPHEMERAL", async () => {
   await assertVarDataErased(user);
   assert.equal(await user.print(["read", "/proc/sys/kernel/hostname"]), "kept\n");
   const { spec } = JSON.parse(await user.print(["get", "upgradestatus", "--output", "json"]));
-  assert.equal(spec.other, "v0.5.2");
+  assert.equal(spec.other, "v0.6.2");
 }, long);
 
 bootTest("a reset of EPHEMERAL creates a new filesystem on it and keeps STATE", async () => {

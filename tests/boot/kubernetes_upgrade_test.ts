@@ -27,7 +27,7 @@ import { serveClusterImages, type ServedImages } from "../support/served_images.
 import { addTag, removeTag, type TaggedNetwork, taggedNetwork } from "../support/tagged_network.ts";
 import { respondingPods, untilWorkloadReady, WORKLOAD } from "../support/workload.ts";
 
-const NEXT_TAG = "v0.5.2";
+const NEXT_TAG = "v0.6.2";
 const NEXT = `${REPOSITORY}:${NEXT_TAG}`;
 const VLAN = 7;
 /** Each attempt starts a process, which takes CPU time from the machine. */

@@ -85,7 +85,7 @@ bootTest("a signed disk boots with Secure Boot, and its kernel is locked down", 
 
 bootTest("a node with Secure Boot upgrades to the next release and rolls back", async () => {
   const { node, user } = machine;
-  await upgraded(machine, directory, { tag: "v0.5.2", slot: "B" });
+  await upgraded(machine, directory, { tag: "v0.6.2", slot: "B" });
   assert.match(await user.print(["dmesg"]), /Kernel is locked down from EFI Secure Boot/);
   const from = await machine.consoleOffset();
   await user.print(["rollback"]);
@@ -95,8 +95,8 @@ bootTest("a node with Secure Boot upgrades to the next release and rolls back", 
 
 bootTest("a node with Secure Boot rejects a release that its firmware would not boot", async () => {
   const { user, images } = machine;
-  images["v0.5.3"] = await renamedInstaller("v0.5.3", join(directory, "unsigned"));
-  const image = `${REPOSITORY}:v0.5.3`;
+  images["v0.6.3"] = await renamedInstaller("v0.6.3", join(directory, "unsigned"));
+  const image = `${REPOSITORY}:v0.6.3`;
   const { code, stderr } = await user.run(["upgrade", "--image", image]);
   assert.equal(code, 1);
   assert.match(stderr, /boot\.efi cannot be started with Secure Boot: it is not signed/);

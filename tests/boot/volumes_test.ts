@@ -18,7 +18,7 @@ import { REPOSITORY } from "../support/installers.ts";
 import { newTpm } from "../support/machine_tpm.ts";
 import { BOOT_MS, EVENT_MS, startNode, until } from "../support/node.ts";
 
-const NEXT_TAG = "v0.5.2";
+const NEXT_TAG = "v0.6.2";
 const GIB = 2 ** 30;
 const long = { unless: await diskSkipReason() ?? lacksProgram("swtpm"), size: "long" } as const;
 

@@ -19,7 +19,7 @@ import { GettingStarted } from "./getting_started.ts";
 import { MACHINE, MACHINE_ADDRESS, startInNetwork } from "./joined_machine.ts";
 
 const NEEDS = { size: "long", unless: await diskSkipReason() ?? await installClient() } as const;
-const BROKEN_TAG = "v0.5.2";
+const BROKEN_TAG = "v0.6.2";
 /** The network has no DHCP server. */
 const ADDRESS = `apiVersion: v1alpha1
 kind: LinkConfig
@@ -87,7 +87,7 @@ step("upgrade ends when the new release is permanent", async () => {
 step("upgrade fails when the node returns to its old release", async () => {
   const directory = join(vm.directory, BROKEN_TAG);
   installers[BROKEN_TAG] = await brokenInstaller("panic", BROKEN_TAG, directory);
-  await assert.rejects(upgrade(BROKEN_TAG), /gave 1:.*rolled back to v\S+ v0\.5\.2 was tried/s);
+  await assert.rejects(upgrade(BROKEN_TAG), /gave 1:.*rolled back to v\S+ v0\.6\.2 was tried/s);
 });
 
 step("etcd snapshot and reset", async () => {

@@ -30,8 +30,8 @@ import type { Vm } from "../support/vm.ts";
 import { ContainerCluster, containerTest } from "./containers.ts";
 import { joinMachine, MACHINE } from "./joined_machine.ts";
 
-const BROKEN_TAG = "v0.5.2";
-const LAST_TAG = "v0.5.3";
+const BROKEN_TAG = "v0.6.2";
+const LAST_TAG = "v0.6.3";
 /** Each attempt starts processes, which take CPU time from the machine. */
 const PAUSE_MS = 5_000;
 const NEEDS = { size: "long", unless: await diskSkipReason(), startsMachine: true } as const;

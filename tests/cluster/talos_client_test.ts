@@ -13,7 +13,7 @@ const ENDPOINT = "10.0.2.15";
 const WORKER = "10.0.2.16";
 const UNUSED = "10.0.2.99";
 const LIMIT_MS = 120_000;
-/** The key of a cluster from before v0.5.0, to which `PATCH` can add one for secretbox. */
+/** The key of a cluster created before Talos 1.3, to which `PATCH` can add one for secretbox. */
 const AESCBC = [
   { op: "add", path: "/cluster/aescbcEncryptionSecret", value: btoa("a".repeat(32)) },
   { op: "add", path: "/cluster/secretboxEncryptionSecret", value: "" },

@@ -39,7 +39,7 @@ async function lastLines(): Promise<{ readonly second: number; readonly text: st
     .map(([, second, text = ""]) => ({ second: Number(second), text }));
 }
 
-/** Puts both pods of CoreDNS on one node, where a cluster of v0.4.0 can have them. */
+/** Puts both pods of CoreDNS on one node. */
 async function crowdDns(node: string): Promise<void> {
   const { kubectl, names } = shop.cluster;
   await kubectl.print(["cordon", ...names.filter((name) => name !== node)]);

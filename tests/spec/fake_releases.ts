@@ -42,7 +42,7 @@ export class FakeNode {
   extensions: string[] = [];
   /** Whether its other release starts. */
   canSwitch = true;
-  /** False for a node of v0.4.0. */
+  /** Talos does not serve `HoldDrain`. */
   servesHold = true;
   /** How often a budget still refuses: once for each request, or for each renewal of a hold. */
   refusals = 0;

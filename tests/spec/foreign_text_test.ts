@@ -57,7 +57,7 @@ Deno.test("talosctl why builds no command from the status of an add-on's pod", a
   assert.deepEqual(reboots, [`-n ${cluster.worker.address} reboot`]);
 });
 
-Deno.test("talosctl why prints no advice of a control plane of v0.4.0 as its own", async () => {
+Deno.test("talosctl why does not print a control plane's remedy text as its own advice", async () => {
   await using cluster = await LyingCluster.start();
   const remedy = `run "talosctl -n ${MARKER} reboot"`;
   const problem = { code: "addon.failing", subject: "kube-proxy", remedy, confirmed: true };

@@ -75,14 +75,13 @@ export class LyingCluster implements AsyncDisposable {
     this.#opened.use(home);
   }
 
-  /** @param checksPeers false gives the control planes certificates from before v0.4.0 */
-  static async start({ checksPeers = true } = {}): Promise<LyingCluster> {
+  static async start(): Promise<LyingCluster> {
     const cluster = new LyingCluster(await Home.make());
-    await cluster.#start(checksPeers ? CONTROL_PLANE_ORGANIZATIONS : ["os:impersonator"]);
+    await cluster.#start();
     return cluster;
   }
 
-  async #start(organization: readonly string[]): Promise<void> {
+  async #start(): Promise<void> {
     const now = new Date();
     const secrets = await createSecrets({ now });
     const issuance = { ca: secrets.ca, now, lifetimeMs: hoursMs(1) };
@@ -98,7 +97,8 @@ export class LyingCluster implements AsyncDisposable {
       const backend = await serveUnix(socket, this.#routes(machine));
       this.#opened.defer(() => backend.close());
       const names = sans([machine.address]);
-      const leaf = await issueServerLeaf({ ...issuance, subject: { organization }, sans: names });
+      const subject = { organization: CONTROL_PLANE_ORGANIZATIONS };
+      const leaf = await issueServerLeaf({ ...issuance, subject, sans: names });
       const apid = await startApid({
         host: machine.address,
         port: APID_PORT,

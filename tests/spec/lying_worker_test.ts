@@ -118,25 +118,6 @@ Deno.test("talosctl sends a named worker no secret", async () => {
   assert.deepEqual(worker.takeMethods(), ["ApplyConfiguration"]);
 });
 
-Deno.test("talosctl sends no call for a control plane through an endpoint that checks no roles", async () => {
-  await using cluster = await LyingCluster.start({ checksPeers: false });
-  const { first, second, worker } = cluster;
-  cluster.lie();
-  await Deno.writeTextFile("cp.yaml", first.config);
-  for (const command of ["etcd members", "kubeconfig -", "apply-config -f cp.yaml"]) {
-    for (const { address } of [second, worker]) {
-      const { code, stderr } = await cluster.run([first], `${command} -n ${address}`);
-      assert.match(stderr, /the endpoint runs a release before v0\.4\.0/, command);
-      assert.equal(code, 1, command);
-    }
-  }
-  // A run must not take the control planes for workers, and reboot them without a look at etcd.
-  const run = await cluster.run([first], `reboot -n ${first.address},${second.address}`);
-  assert.match(run.stderr, /before v0\.4\.0[^]*Stopped: nothing was changed/);
-  assertUnused(cluster, "an old endpoint");
-  assert.ok(!second.takeMethods().some((method) => /^(Etcd|Kubeconfig|Apply|Reboot)/.test(method)));
-});
-
 testsWith("etcd")(
   "talosctl backup restore ignores a worker that claims the type init",
   async () => {
@@ -161,10 +142,6 @@ testsWith("etcd")(
       assert.deepEqual([code, stdout], [honest.code, honest.stdout]);
       assert.ok(first.takeMethods().includes("EtcdErase"));
     }
-    // A control plane that knows nothing of restores would refuse its part after the first erasure.
-    cluster.second.says = { state: { restore: undefined } };
-    assert.match((await cluster.run([first], command)).stderr, /a release before v0\.4\.0/);
-    assert.ok(!first.takeMethods().includes("EtcdRecover"));
   },
 );
 

@@ -106,12 +106,11 @@ for (const [name, upgrade] of Object.entries(UPGRADES)) {
     assert.deepEqual(cluster.c.requests, []);
   });
 
-  Deno.test(`talosctl ${name} repeats an upgrade that a node of v0.4.0 has cancelled`, async () => {
+  Deno.test(`talosctl ${name} upgrades a node that does not serve HoldDrain`, async () => {
     await using cluster = await FakeReleases.start();
     cluster.b.servesHold = false;
-    cluster.b.refusals = 2;
     const { code, stderr } = await upgrade(cluster, []);
     assert.equal(code, 0, stderr);
-    assert.deepEqual(cluster.b.requests, Array(3).fill("upgrade"));
+    assert.deepEqual(cluster.b.requests, ["upgrade"]);
   });
 }

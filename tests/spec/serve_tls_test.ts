@@ -41,12 +41,3 @@ Deno.test("the patch of serve admits its later runs, and no other server at its 
   assert.equal(await requestsTo((await serveIdentity(host, undefined, ADDRESS)).tls), 0);
   assert.equal(await requestsTo(undefined), 0);
 });
-
-Deno.test("plan warns about the mirror without TLS that serve of v0.3.0 wrote", async () => {
-  await using home = await Home.make();
-  await home.run([...GEN, `--control-planes=cp1=127.0.0.81`]);
-  const patch = "machine: {registries: {mirrors: {ghcr.io: {endpoints: [http://10.0.0.2:5080]}}}}";
-  await Deno.writeTextFile("all/00-serve.yaml", patch);
-  const { stderr } = await home.run(["plan"]);
-  assert.match(stderr, /warning: all\/00-serve.yaml names a mirror without TLS/);
-});

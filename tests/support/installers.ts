@@ -15,7 +15,7 @@ export const REGISTRY = "installers.test";
 export const REPOSITORY = `${REGISTRY}/installer`;
 
 /** Tag of the release that tests upgrade to. It is built from the same sources. */
-export const NEXT_TAG = "v0.5.1";
+export const NEXT_TAG = "v0.6.1";
 
 /** Creates the image of the next release. Returns its directory. */
 export async function nextImage(): Promise<string> {

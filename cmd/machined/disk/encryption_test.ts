@@ -198,7 +198,7 @@ Deno.test("openEncrypted() locks an existing key when it gets lockToState", asyn
 
 const PLACEHOLDER = { sources: withId("03000200-0400-0500-0006-000700080009") };
 
-/** Returns the volume that v0.2.0 creates with nodeID on a machine with a placeholder UUID. */
+/** Returns a volume whose nodeID key was made from a placeholder UUID. */
 async function volumeOfPlaceholder(): Promise<MemoryDisk> {
   const disk = memoryDisk(80 * MIB);
   const passphrase = `${await PLACEHOLDER.sources.machineId()}EPHEMERAL`;

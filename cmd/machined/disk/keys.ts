@@ -166,7 +166,7 @@ export async function keysOf(
     }
     const plain = await plainKey(key, label, sources);
     if (key.nodeID) {
-      // A volume keeps a key that v0.2.0 has made from a placeholder, until the user replaces it.
+      // An existing key made from a placeholder stays until the user replaces it.
       await requireUniqueId(sources).catch(async (error) => {
         if (!await existing?.opens(plain)) throw error;
       });

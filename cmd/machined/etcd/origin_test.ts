@@ -1,8 +1,7 @@
 // @isolated It replaces a function of the runtime.
 import assert from "node:assert/strict";
-import { createHash } from "node:crypto";
 import { tempDir } from "$lib/files/mod.ts";
-import { createCa, decodePem, keyFingerprints } from "$lib/pki/mod.ts";
+import { createCa } from "$lib/pki/mod.ts";
 import { renewCa } from "$lib/pki/testing.ts";
 import { checkOrigin, DataDirectory } from "./data.ts";
 
@@ -49,15 +48,6 @@ Deno.test("checkOrigin() accepts any certificate for the key of the CA", () =>
     await check(ca(1));
     await check(await renewCa(CAS[1]!, now));
   }));
-
-Deno.test("checkOrigin() reads a record of v0.2.0, which also has hashes of certificates", async () => {
-  await using dir = await tempDir();
-  const data = { path: `${dir.path}/etcd`, holdsMember: () => Promise.resolve(true) };
-  const hash = createHash("sha256").update(decodePem(ca(1))[0]!.der).digest("hex");
-  await Deno.writeTextFile(`${data.path}.origin`, `key:${keyFingerprints(ca(1))[0]}\n${hash}\n`);
-  await assert.rejects(checkOrigin(data, ca(2)), /another cluster/);
-  await checkOrigin(data, ca(1));
-});
 
 Deno.test("checkOrigin() accepts a directory in which no member has started", async () => {
   const folder = await Deno.makeTempDir();

@@ -3,7 +3,6 @@ import { isInNetwork, parseCidr } from "$lib/codec/mod.ts";
 import { addressed, isControlPlane, type MachineConfig, staticAddresses } from "$lib/config/mod.ts";
 import { sortCas } from "$lib/pki/mod.ts";
 import { clusterNetwork, nodeName, sharedAddressesOf } from "../config/cluster_network.ts";
-import { type AddressOrder, addressOrder } from "./address_order.ts";
 import type { IdentityInputs, Signer } from "./certificate.ts";
 
 /** The host name or domain name that the kernel reports if none is set. */
@@ -114,7 +113,7 @@ export function hostNames(config: MachineConfig | undefined): HostNames {
   const present = Deno.networkInterfaces().filter(({ address }) => !address.startsWith("fe80:"));
   const interfaces = present.map(({ name, address }) => `${name} ${address}`).join();
   if (lastSearch?.config !== config || lastSearch?.interfaces !== interfaces) {
-    lastSearch = { config, interfaces, addresses: ownAddresses(present, config, addressOrder()) };
+    lastSearch = { config, interfaces, addresses: ownAddresses(present, config) };
   }
   return { hostname: Deno.hostname(), addresses: lastSearch.addresses };
 }
@@ -128,7 +127,6 @@ const SERVICES_INTERFACE = "kube-ipvs0";
 export function ownAddresses(
   interfaces: readonly Interface[],
   config: MachineConfig | undefined,
-  order: AddressOrder = "origin",
 ): string[] {
   const own = interfaces.filter(({ name }) => name !== SERVICES_INTERFACE);
   const devices = config?.machine.network?.interfaces ?? [];
@@ -145,7 +143,7 @@ export function ownAddresses(
   const written = entries.flatMap(staticAddresses).map(([, text]) => parseCidr(text).address);
   const ordered = [...Map.groupBy(own, ({ name }) => name)]
     .toSorted(([a], [b]) => distance(a) - distance(b))
-    .flatMap(([, some]) => inFixedOrder(some, written, order));
+    .flatMap(([, some]) => inFixedOrder(some, written));
   const { podSubnets, serviceSubnets } = config
     ? clusterNetwork(config)
     : { podSubnets: [], serviceSubnets: [] };
@@ -163,17 +161,13 @@ export function ownAddresses(
  * Returns those of the configuration first, then IPv4, then DHCPv6, then SLAAC with unique local
  * addresses first, which no provider changes.
  */
-function inFixedOrder(
-  some: readonly Interface[],
-  written: readonly string[],
-  order: AddressOrder,
-): Interface[] {
+function inFixedOrder(some: readonly Interface[], written: readonly string[]): Interface[] {
   const [ipv4, ipv6] = [false, true].map((isIpv6) =>
     some.filter(({ address }) => address.includes(":") === isIpv6)
   ) as [Interface[], Interface[]];
   ipv6.sort((a, b) => a.address < b.address ? 1 : -1);
   // A lease of DHCPv6 is a single address. SLAAC always has a network.
-  const leased = order === "origin" ? ipv6.filter(({ cidr }) => cidr?.endsWith("/128")) : [];
+  const leased = ipv6.filter(({ cidr }) => cidr?.endsWith("/128"));
   return [
     ...new Set([
       ...written.flatMap((text) => some.filter(({ address }) => address === text)),

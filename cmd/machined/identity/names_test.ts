@@ -81,9 +81,8 @@ Deno.test("hostNames() notices new addresses and a new configuration", async () 
   }
 });
 
-Deno.test("ownAddresses() prefers DHCPv6 to SLAAC, unless the node keeps its former order", () => {
+Deno.test("ownAddresses() prefers DHCPv6 to SLAAC", () => {
   const leased = { name: "eth0", address: "fd05::100", cidr: "fd05::100/128" };
   const announced = { name: "eth0", address: "fd05::5054:1", cidr: "fd05::5054:1/64" };
   assert.equal(ownAddresses([announced, leased], undefined)[0], leased.address);
-  assert.equal(ownAddresses([leased, announced], undefined, "text")[0], announced.address);
 });

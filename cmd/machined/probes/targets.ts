@@ -95,7 +95,7 @@ export function listPolicies(
 
 /** Returns whether a NetworkPolicy selects the probe pod, or can select the pods of `target`. */
 export async function hasPolicy(context: ProbeContext, target?: Service): Promise<boolean> {
-  // Control planes of v0.3.0 do not let workers read policies.
+  // Talos' roles do not let workers read NetworkPolicies.
   const list = (namespace: string) => listPolicies(context, namespace).catch(() => []);
   if ((await list(PROBE_NAMESPACE)).some(limitsProbePod)) return true;
   if (!target) return false;

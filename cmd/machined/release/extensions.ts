@@ -25,8 +25,8 @@ function namesInRelease({ running, addable, refused }: HostExtensions): string[]
 
 /**
  * Returns the extensions whose layers the installer with `manifest` has to put into the slot.
- * Ignores a name that neither its release nor the running one has: releases up to v0.4.0 have saved
- * any name, and one configuration can serve machines with different architectures.
+ * Ignores a name that neither its release nor the running one has: a node's first configuration can
+ * name any extension, and one configuration can serve machines with different architectures.
  *
  * @throws {Error} if the node would lose an extension that it wants, or the slot would be too large
  */

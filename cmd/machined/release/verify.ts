@@ -24,7 +24,6 @@ import {
   layerFile,
   type Manifest,
   ManifestError,
-  NETWORK_BOOT_FILES,
   type Part,
   verifyManifest,
 } from "$lib/image/mod.ts";
@@ -179,8 +178,7 @@ export async function copyRelease(
   extensions: readonly string[] = [],
 ): Promise<void> {
   const layers = extensions.map(layerFile);
-  const isUnused = (name: string) =>
-    NETWORK_BOOT_FILES.includes(name) || (isLayerFile(name) && !layers.includes(name));
+  const isUnused = (name: string) => isLayerFile(name) && !layers.includes(name);
   const paths: string[] = [];
   for (const path of releaseFiles(manifest, architecture)) {
     if (!isUnused(basename(path)) && await isFile(join(root, path))) paths.push(path);

@@ -16,7 +16,6 @@ class Image implements AsyncDisposable {
     await image.write("amd64/boot.efi", "boot");
     await image.write("amd64/systemd-bootx64.efi", "loader");
     await image.write("installer.js", "program");
-    await image.write("vmlinuz", "kernel");
     await image.sign();
     return image;
   }
@@ -39,7 +38,7 @@ class Image implements AsyncDisposable {
     } = {},
     directory = "amd64",
   ): Promise<void> {
-    const names = ["amd64/boot.efi", "amd64/systemd-bootx64.efi", "installer.js", "vmlinuz"];
+    const names = ["amd64/boot.efi", "amd64/systemd-bootx64.efi", "installer.js"];
     const parts = (change.parts?.(names) ?? names).map((name) => {
       const bytes = Deno.readFileSync(this.path(name));
       const sha256 = createHash("sha256").update(bytes).digest("hex");
@@ -160,11 +159,6 @@ const REFUSALS: readonly {
     message: /^its release is corrupt: installer\.js has another SHA-256/,
   },
   {
-    name: "a kernel that was replaced",
-    corrupt: (image) => image.write("vmlinuz", "Kernel"),
-    message: /^its release is corrupt: vmlinuz has another SHA-256/,
-  },
-  {
     name: "an installer that the signed manifest does not list",
     corrupt: (image) => image.sign({ parts: (names) => names.filter((n) => n !== "installer.js") }),
     message: /"installer\.js".*does not list it$/,
@@ -197,11 +191,8 @@ const REFUSALS: readonly {
   },
   {
     name: "a symbolic link instead of an optional part",
-    async corrupt(image) {
-      await Deno.remove(image.path("vmlinuz"));
-      await Deno.symlink("/dev/vda", image.path("vmlinuz"));
-    },
-    message: /^it contains "\/usr\/install\/vmlinuz", which is not signed; /,
+    corrupt: (image) => Deno.symlink("/dev/vda", image.path("amd64/rootfs.sqsh")),
+    message: /^it contains "\/usr\/install\/amd64\/rootfs.sqsh", which is not signed; /,
   },
   {
     name: "a symbolic link among the licence texts",

@@ -39,18 +39,9 @@ export function waitOptions({ out, signal }: Session, { timeout }: ReplaceOption
   return { timeoutMs: timeout, signal, say: (line) => out.note(line) };
 }
 
-/**
- * Returns whether a control plane has data of etcd. Commands ask this before they erase any member.
- *
- * @throws {Error} if the node is so old that it would refuse a later step
- */
+/** Returns whether a control plane has etcd data. Commands ask this before erasing any member. */
 export async function hasData(client: Client, member: NodeReport): Promise<boolean> {
   const node = addressOf(member);
-  if (member.answer && !member.answer.state?.restore) {
-    throw new Error(
-      `Cannot replace etcd on ${node}: it runs a release before v0.4.0; upgrade it first`,
-    );
-  }
   const [answer] = await retry(() => client.only(node).unary(etcdErase, {}), {
     // Retry while the node is booting, as it is right after it has got its configuration.
     isRetriable: (error) => failureOf(node, error).status === "FailedPrecondition",

@@ -17,9 +17,6 @@ import type { Balancer } from "./balancer.ts";
 import { failureOf, type NodeFailure, RpcError } from "./errors.ts";
 import { ENDPOINT_CHANGED, hostOf, notForwarded, type Route } from "./route.ts";
 
-const ENDPOINT_TOO_OLD = "Cannot tell whether the node is a control plane: the endpoint runs a " +
-  "release before v0.4.0; upgrade the endpoint, or use another one";
-
 /** The methods that only control planes serve: they carry secrets, or speak for the cluster. */
 const OF_CONTROL_PLANES =
   /^(Etcd.*|Bootstrap|Recover|Kubeconfig|GenerateClientConfiguration|HealthCheck|Lock)$/;
@@ -54,12 +51,10 @@ export async function routeToControlPlanes(
     return { connection, refused };
   }
   if (nodes.length === 0) return { connection, peerFault: controlPlaneFault };
-  // The status is not that of `isUnproven()`, or callers would take control planes for workers.
-  if (!connection.peer?.checksPeers) throw new RpcError("Unimplemented", ENDPOINT_TOO_OLD);
   return {
     connection,
     headers: { [CONTROL_PLANES_ONLY]: "true" },
-    peerFault: ({ checksPeers }: Peer) => checksPeers ? undefined : ENDPOINT_CHANGED,
+    peerFault: ({ isControlPlane }: Peer) => isControlPlane ? undefined : ENDPOINT_CHANGED,
   };
 }
 

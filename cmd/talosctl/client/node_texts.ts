@@ -1,6 +1,6 @@
 /**
- * The few facts that the API of a node gives only as text. Nodes of v0.4.0 send exactly these
- * words, so a field could not replace them. No other module of talosctl may depend on them.
+ * The few facts that a node's API gives only as text. No other module of talosctl may depend on
+ * this wording.
  */
 
 /** Returns whether a warning is about a value of a configuration, and not about changing to it. */
@@ -15,9 +15,8 @@ export function needsReboot(refusal: string): boolean {
   return refusal.includes("immediate mode");
 }
 
-/** The words with which a node refuses to stop, or cancels an upgrade, because of a pod. */
-const DRAIN_REFUSAL =
-  /^(Cannot (reboot|reset)|the last upgrade, to \S+, failed: cancelled at \S+): pod \S+ may not stop/;
+/** The words with which a node refuses to stop because of a pod. */
+const DRAIN_REFUSAL = /^Cannot (reboot|reset): pod \S+ may not stop/;
 
 /** Returns whether a node still runs, because a disruption budget has refused its drain. */
 export function isDrainRefusal(reason: string): boolean {

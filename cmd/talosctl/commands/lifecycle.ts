@@ -55,7 +55,7 @@ export const upgradeCommand = tableCommand({
 
 The node returns to its previous release if the new one does not become healthy.
 
-  talosctl upgrade --nodes 10.0.0.5 --image ${imagePrefix()}/installer:v0.5.0`,
+  talosctl upgrade --nodes 10.0.0.5 --image ${imagePrefix()}/installer:v0.6.0`,
   flags: {
     image: flag.string("the container image to use for performing the install", { short: "i" }),
     preserve: flag.boolean("keep the data on the EPHEMERAL partition, such as that of etcd", {

@@ -74,7 +74,7 @@ async function chosenNodes(session: Session, client: Client): Promise<readonly s
   if (session.target.nodes.length > 0) return [...new Set(client.nodes)];
   const { reports, notes } = await askCluster(client);
   for (const note of notes) session.out.note(note);
-  // An older endpoint does not list its cluster.
+  // A Talos endpoint does not list its cluster.
   const isListed = reports[0]?.answer !== undefined || client.nodes.length === 0;
   return isListed
     ? reports.filter(({ absence }) => !absence).map(({ node }) => node)

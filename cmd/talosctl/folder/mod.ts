@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { basename, join } from "node:path";
+import { join } from "node:path";
 import { decodeSecrets, type SecretsBundle } from "$lib/config/mod.ts";
 import { statIfPresent } from "$lib/files/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
@@ -155,17 +155,7 @@ async function readPatches(host: Host, { nodes, patchesDir }: ClusterFile, warni
       warnings.push(`${path} is not used: patches are in all, control-plane, worker and node/HOST`);
     }
   }
-  warnings.push(...(patches.get("all") ?? []).flatMap(plainMirrorWarning));
   return patches;
-}
-
-/** Warns about the patch of `talosctl serve` v0.3.0, which names a mirror without TLS. */
-function plainMirrorWarning({ path, text }: PlainFile): string[] {
-  if (basename(path) !== "00-serve.yaml" || !/^[^#\n]*http:\/\//m.test(text)) return [];
-  return [
-    `${path} names a mirror without TLS, so whoever has its address can supply images to the ` +
-    'nodes and read their logins; run "talosctl serve" again or delete the file, and then sync',
-  ];
 }
 
 async function namesIn(path: string): Promise<string[]> {

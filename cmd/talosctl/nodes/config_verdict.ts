@@ -7,7 +7,7 @@ import { listSpecs } from "../client/resources.ts";
 import type { Session } from "../session.ts";
 import { type WaitOptions, waitUntil } from "./upgrade_wait.ts";
 
-/** Names a change in the response of a node. Nodes of older releases have no trials, and send 0. */
+/** Names a change in the response of a node. Talos nodes have no trials, and send 0. */
 export interface ChangeReference {
   readonly change: number;
   readonly changeTime: string;

@@ -374,7 +374,7 @@ export async function applyConfig(
     await check(client, out, { ...sent, immediate, onReboot, auto, skipWorkloadCheck }, options);
   } else if (mode.try) await tryConfig(client, out, sent, mode.timeout, options).then(onAccepted);
   if (mode.dryRun || mode.try) return [];
-  // Nodes of older releases do not know the mode, and reboot.
+  // Talos 0.9 does not know the mode, and reboots.
   const request = {
     ...sent,
     skipWorkloadCheck: mode.skipWorkloadCheck === true && !isInsecure,

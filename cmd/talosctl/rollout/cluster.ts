@@ -96,12 +96,8 @@ export class ClusterCalls {
   }
 }
 
-/**
- * Returns why a call of `ClusterCalls` has failed, in the user's words.
- *
- * @param since the first release that has the method
- */
-export function callFault(error: unknown, since = "v0.4.0"): string {
+/** Returns why a call of `ClusterCalls` has failed. Talos does not implement these methods. */
+export function callFault(error: unknown): string {
   const { status, reason } = failureOf("", error);
-  return status === "Unimplemented" ? `the control planes have a release before ${since}` : reason;
+  return status === "Unimplemented" ? "the control planes do not support this check" : reason;
 }

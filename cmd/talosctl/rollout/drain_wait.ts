@@ -10,7 +10,7 @@ import { POLL_MS } from "./state.ts";
 
 /** The node stops waiting and uncordons itself this long after the last call of a killed run. */
 const HOLD_MS = 60_000;
-/** With these statuses, a node or an endpoint of v0.4.0 refuses `HoldDrain`. */
+/** The statuses with which a Talos node or endpoint refuses `HoldDrain`. */
 const NOT_SERVED = ["Unimplemented", "PermissionDenied"];
 
 export class DrainWait {

@@ -42,7 +42,7 @@ export class Overlap {
     if (isLast && isDue) this.gate.probeEarly();
   }
 
-  /** A step without a report of its trial, such as on a node of v0.4.0, counts from its end. */
+  /** A step that has not reported a trial counts from its end. */
   onDone(step: Step): void {
     const sinceMs = this.#watchingSinceMs.get(step) ?? this.clock.monotonic();
     this.inEffectMs = Math.max(this.inEffectMs, sinceMs);

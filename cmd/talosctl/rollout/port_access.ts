@@ -37,7 +37,7 @@ export async function accessWarnings(
   try {
     ports = (await cluster.ports()).ports;
   } catch (error) {
-    return [`cannot tell which ports of pods the firewall closes: ${callFault(error, "v0.5.0")}`];
+    return [`cannot tell which ports of pods the firewall closes: ${callFault(error)}`];
   }
   const lines = ports.flatMap((port) => {
     // A Service without pods needs its port later, on whichever node they start.

@@ -129,7 +129,7 @@ export class PortCheck {
 
   #warnUnread(error: unknown): undefined {
     this.deps.wait.signal.throwIfAborted();
-    const reason = callFault(error, "v0.5.0");
+    const reason = callFault(error);
     this.deps.wait.say(`not checked: node ports and host ports, because ${reason}`);
   }
 
@@ -196,7 +196,7 @@ export class PortCheck {
     } catch (error) {
       signal.throwIfAborted();
       const { status, reason } = failureOf("", error);
-      const cause = status === "Unimplemented" ? "it has a release before v0.5.0" : quoted(reason);
+      const cause = status === "Unimplemented" ? "it does not support this check" : quoted(reason);
       say(`warning: ${from} cannot try the ports of other nodes: ${cause}`);
       return undefined;
     }

@@ -209,7 +209,7 @@ Deno.test("PortCheck goes on if the control planes do not list ports", async () 
   const cluster = new TestCluster();
   cluster.check.deps.cluster.ports = () => Promise.reject(new RpcError("Unimplemented", ""));
   await cluster.measure();
-  assert.match(cluster.lines.join(), /not checked: node ports.* a release before v0\.5\.0/);
+  assert.match(cluster.lines.join(), /not checked: node ports.* do not support this check/);
 });
 
 Deno.test("PortCheck connects only when a changed kube-proxy has replaced its pods", async () => {

@@ -278,7 +278,7 @@ export class Rollout implements AsyncDisposable {
 
   /**
    * Runs a step, and repeats it while a disruption budget refuses. A node has to answer a reboot
-   * within 40 seconds, and one of v0.4.0 cancels an upgrade after five minutes.
+   * within 40 seconds.
    */
   async #runUntilDrained(step: Step, say: Say): Promise<void> {
     const { timeoutMs, signal } = this.wait;

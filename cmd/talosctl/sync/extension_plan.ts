@@ -1,6 +1,11 @@
 /** Decides what a plan says about the extensions of one node. It has no side effects. */
 import type { MachineConfig } from "$lib/config/mod.ts";
-import { BUILT_IN_EXTENSIONS, namedExtensions, PROVIDED_EXTENSIONS } from "$lib/image/mod.ts";
+import {
+  BUILT_IN_EXTENSIONS,
+  namedExtensions,
+  type NodeExtensions,
+  PROVIDED_EXTENSIONS,
+} from "$lib/image/mod.ts";
 import type { ReleaseSnapshot } from "$lib/upgrade/mod.ts";
 import type { Rendered } from "../folder/mod.ts";
 import {
@@ -8,25 +13,22 @@ import {
   extensionList,
   extensionsAfterUpgrade,
   installerFor,
-  type RunningExtensions,
-  SELECTING_RELEASE,
   wantedChanges,
 } from "./extensions.ts";
 
 export interface ExtensionFacts {
-  readonly extensions: RunningExtensions;
+  readonly extensions: NodeExtensions;
   readonly running: MachineConfig;
   readonly wanted: Rendered;
   readonly release: ReleaseSnapshot | undefined;
 }
 
-/** Each line of `pending` and `notes` continues a sentence that begins with the node's name. */
+/** Each line of `notes` continues a sentence that begins with the node's name. */
 export interface ExtensionPlan {
   /** The upgrade that follows the configuration, if the extensions still differ then. */
   readonly change?: { readonly summary: string; readonly effects: readonly string[] };
   /** The warnings for the step that upgrades the release. */
   readonly upgradeWarnings?: readonly string[];
-  readonly pending?: readonly string[];
   readonly notes?: readonly string[];
 }
 
@@ -45,7 +47,7 @@ export function planExtensions(
   }
   const version = wantedRelease ?? release.version;
   const isUpgraded = version !== release.version;
-  const next = isUpgraded ? extensionsAfterUpgrade(extensions, running, version) : extensions;
+  const next = isUpgraded ? extensionsAfterUpgrade(extensions, running) : extensions;
   const changes = wantedChanges(wanted, next);
   const summary = changeSummary(changes);
   const effects = [
@@ -55,7 +57,7 @@ export function planExtensions(
   return {
     ...summary !== "" && { change: { summary, effects } },
     upgradeWarnings: isUpgraded ? upgradeWarnings(extensions, next, wanted) : [],
-    ...unavailableLines(changes.unavailable, next, version),
+    notes: unavailableNotes(changes.unavailable, version),
   };
 }
 
@@ -72,15 +74,10 @@ export function installEffects(config: MachineConfig | undefined): string[] {
 
 /** Warns about the extensions that the node runs, and that the new release may lack. */
 function upgradeWarnings(
-  now: RunningExtensions,
-  next: RunningExtensions,
+  now: NodeExtensions,
+  next: NodeExtensions,
   wanted: Rendered,
 ): string[] {
-  if (!next.canSelect) {
-    if (now.added.length === 0) return [];
-    const list = extensionList(now.added);
-    return [`the node refuses a release without ${list}; remove that in a run before this one`];
-  }
   const kept = [...BUILT_IN_EXTENSIONS, ...next.added];
   const lost = now.builtIn.filter((name) => PROVIDED_EXTENSIONS.includes(name))
     .filter((name) => !kept.includes(name));
@@ -94,21 +91,8 @@ function upgradeWarnings(
   });
 }
 
-function unavailableLines(
-  names: readonly string[],
-  { canSelect }: RunningExtensions,
-  release: string,
-): Pick<ExtensionPlan, "pending" | "notes"> {
-  // Only a note for a name that no upgrade would add, so that `plan` can end with status 0.
-  const foreign = names.filter((name) => canSelect || !PROVIDED_EXTENSIONS.includes(name));
-  const later = names.filter((name) => !foreign.includes(name));
-  const remedy = `set talosVersion to ${SELECTING_RELEASE} or later`;
-  return {
-    notes: foreign.length > 0
-      ? [`does not get ${extensionList(foreign)}: its image of ${release} has no such extension`]
-      : [],
-    pending: later.length > 0
-      ? [`lacks ${extensionList(later)}, which ${release} cannot add; ${remedy}`]
-      : [],
-  };
+/** No upgrade would add these extensions, so they are not pending, and `plan` can exit with 0. */
+function unavailableNotes(names: readonly string[], release: string): string[] {
+  if (names.length === 0) return [];
+  return [`does not get ${extensionList(names)}: its image of ${release} has no such extension`];
 }

@@ -4,8 +4,7 @@ import type { Rendered } from "../folder/mod.ts";
 import { type ExtensionFacts, planExtensions } from "./extension_plan.ts";
 
 const IMAGE = "example.com:5000/installer:v0.5.0@sha256:0123";
-const CURRENT = { builtIn: ["intel-ucode"], added: [], available: ["i915", "xe"], canSelect: true };
-const OF_V0_4 = { builtIn: [], added: [], available: [], canSelect: false };
+const CURRENT = { builtIn: ["intel-ucode"], added: [], available: ["i915", "xe"] };
 
 function config(...names: string[]): MachineConfig {
   const install = { image: IMAGE, extensions: names.map((image) => ({ image })) };
@@ -43,23 +42,10 @@ Deno.test("planExtensions() has no step if the planned upgrade adds the extensio
   assert.equal(planExtensions(node, "v0.5.0").change?.summary, "add the extension i915");
 });
 
-Deno.test("planExtensions() adds extensions to a node of v0.4.0 only after its upgrade", () => {
-  const node = facts(["i915"], "v0.4.0", { extensions: OF_V0_4, running: config("i915") });
-  assert.equal(planExtensions(node, "v0.5.0").change?.summary, "add the extension i915");
-  const { change, pending } = planExtensions(node, undefined);
-  assert.equal(change, undefined);
-  assert.match(pending!.join(), /i915, which v0.4.0 cannot add; set talosVersion/);
-});
-
 Deno.test("planExtensions() warns if an upgrade may drop an extension of a build of one's own", () => {
-  const extensions = { ...OF_V0_4, builtIn: ["iscsi-tools", "qemu-guest-agent"] };
-  const { upgradeWarnings } = planExtensions(facts([], "v0.4.0", { extensions }), "v0.5.0");
+  const extensions = { ...CURRENT, builtIn: ["iscsi-tools", "qemu-guest-agent"] };
+  const { upgradeWarnings } = planExtensions(facts([], "v0.5.0", { extensions }), "v0.6.0");
   assert.match(upgradeWarnings!.join("\n"), /^the extension iscsi-tools .* the node loses it.*$/);
-});
-
-Deno.test("planExtensions() warns that a node with extensions refuses a downgrade to v0.4.0", () => {
-  const node = facts([], "v0.5.0", { extensions: { ...CURRENT, added: ["xe"] } });
-  assert.match(planExtensions(node, "v0.4.0").upgradeWarnings!.join(), /without the extension xe/);
 });
 
 Deno.test("planExtensions() has only a note for a container, and for a name that no release has", () => {
@@ -68,7 +54,6 @@ Deno.test("planExtensions() has only a note for a container, and for a name that
   const { notes, ...rest } = planExtensions(container, undefined);
   assert.match(notes!.join(), /^does not get the extension i915: a container/);
   assert.deepEqual(rest, {});
-  const foreign = planExtensions(facts(["gvisor"], "v0.4.0", { extensions: OF_V0_4 }), undefined);
+  const foreign = planExtensions(facts(["gvisor"], "v0.5.0"), undefined);
   assert.match(foreign.notes!.join(), /^does not get the extension gvisor/);
-  assert.deepEqual(foreign.pending, []);
 });

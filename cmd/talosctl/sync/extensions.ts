@@ -11,7 +11,6 @@ import {
   PROVIDED_EXTENSIONS,
 } from "$lib/image/mod.ts";
 import { AvailableExtension, ExtensionStatus } from "$lib/resources/mod.ts";
-import { compareVersions } from "$lib/version/kubernetes.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
 import type { Client } from "../client/client.ts";
 import { failureOf } from "../client/errors.ts";
@@ -19,17 +18,9 @@ import { listSpecs } from "../client/resources.ts";
 import type { Rendered } from "../folder/mod.ts";
 import { LIST_OPTIONS } from "../session.ts";
 
-/** The first release that adds the extensions in `machine.install.extensions`. */
-export const SELECTING_RELEASE = "v0.5.0";
-
-export interface RunningExtensions extends NodeExtensions {
-  /** False for a node of v0.4.0, which ignores `machine.install.extensions`. */
-  readonly canSelect: boolean;
-}
-
 /** Asks the only node of each client that `client` returns. */
-export async function readNodeExtensions(client: () => Client): Promise<RunningExtensions> {
-  const [running = [], available] = await Promise.all([
+export async function readNodeExtensions(client: () => Client): Promise<NodeExtensions> {
+  const [running = [], available = []] = await Promise.all([
     unlessUnknown(listSpecs(client(), ExtensionStatus, LIST_OPTIONS)),
     unlessUnknown(availableNames(client())),
   ]);
@@ -39,8 +30,7 @@ export async function readNodeExtensions(client: () => Client): Promise<RunningE
   return {
     builtIn: names(running.filter(({ added }) => !added)),
     added: names(running.filter(({ added }) => added)),
-    available: available ?? [],
-    canSelect: available !== undefined,
+    available,
   };
 }
 
@@ -51,7 +41,7 @@ async function availableNames(client: Client): Promise<string[]> {
     .flatMap(({ message }) => message.resource?.metadata?.id ?? []);
 }
 
-/** Returns undefined if the node does not know the kind of the resources. */
+/** Returns undefined if the node does not serve the resources, as with a Talos node. */
 async function unlessUnknown<T>(answer: Promise<T>): Promise<T | undefined> {
   try {
     return await answer;
@@ -63,26 +53,21 @@ async function unlessUnknown<T>(answer: Promise<T>): Promise<T | undefined> {
 }
 
 /**
- * Predicts the extensions of a node after an upgrade to `release`, from those of this talosctl. The
+ * Predicts the extensions of a node after an upgrade, from the ones that this talosctl knows. The
  * step that adds the others asks the node again.
  */
 export function extensionsAfterUpgrade(
-  now: RunningExtensions,
+  now: NodeExtensions,
   running: MachineConfig,
-  release: string,
-): RunningExtensions {
-  if (compareVersions(release.split("-")[0]!, SELECTING_RELEASE) < 0) {
-    return { builtIn: [], added: [], available: [], canSelect: false };
-  }
+): NodeExtensions {
   const provided = PROVIDED_EXTENSIONS.filter((name) => !BUILT_IN_EXTENSIONS.includes(name));
   const available = [...new Set([...provided, ...now.available])];
-  const named = now.canSelect ? namedExtensions(running.machine.install) : [];
+  const named = namedExtensions(running.machine.install);
   return {
     // A build of one's own most likely keeps the extensions that no release has.
     builtIn: [...BUILT_IN_EXTENSIONS, ...now.builtIn.filter((name) => !available.includes(name))],
     added: named.filter((name) => available.includes(name)),
     available,
-    canSelect: true,
   };
 }
 

@@ -11,13 +11,13 @@ import {
 } from "$lib/diagnosis/mod.ts";
 import { advice, adviceText, problemText } from "$lib/problems/mod.ts";
 import type { MachineConfig } from "$lib/config/mod.ts";
+import type { NodeExtensions } from "$lib/image/mod.ts";
 import { answers, type NodeState } from "$lib/rollout/state.ts";
 import type { ReleaseSnapshot } from "$lib/upgrade/mod.ts";
 import { compareVersions } from "$lib/version/kubernetes.ts";
 import type { FolderNode, Rendered } from "../folder/mod.ts";
 import { activity, heartbeatMs } from "../rollout/state.ts";
 import { type ExtensionPlan, installEffects, planExtensions } from "./extension_plan.ts";
-import type { RunningExtensions } from "./extensions.ts";
 import { planKubernetes } from "./kubernetes_plan.ts";
 
 export interface Request {
@@ -55,7 +55,7 @@ export interface NodeFacts extends NodeState {
   readonly isStaged?: boolean;
   readonly otherSecrets?: readonly string[];
   readonly release?: ReleaseSnapshot | undefined;
-  readonly extensions?: RunningExtensions;
+  readonly extensions?: NodeExtensions;
   /** The running versions of the node's components that differ from `kubernetesVersion`. */
   readonly kubernetes?: readonly string[];
   /** The images that patches set to another version than `kubernetesVersion`. */
@@ -287,8 +287,7 @@ function extensionPlan(node: NodeFacts): ExtensionPlan | undefined {
 }
 
 function extensionSteps(node: NodeFacts, plan: Plan): Step[] {
-  const { change, pending = [], notes = [] } = extensionPlan(node) ?? {};
-  plan.pending.push(...pending.map((line) => `${node.name} ${line}`));
+  const { change, notes = [] } = extensionPlan(node) ?? {};
   plan.notes.push(...notes.map((line) => `${node.name} ${line}`));
   if (!change) return [];
   return [step("set-extensions", node, change.summary, { effects: change.effects, reboots: true })];

@@ -33,13 +33,6 @@ export interface DocumentKind {
   /** @throws {DocumentError} */
   mergeInto(draft: Draft, document: unknown): void;
   readonly writers?: readonly Writer[];
-  /**
-   * Set if an error in such a document does not keep the others from being merged. v0.4.0 ignored
-   * these kinds, so a node can have saved one that is invalid.
-   */
-  readonly isIndependent?: true;
-  /** A field that v0.4.0 ignored. After an error in it, the rest of the document is merged too. */
-  readonly independentField?: string;
 }
 
 /** The way back from the model to a document, for the commands that change a setting. */

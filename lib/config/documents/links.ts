@@ -250,15 +250,12 @@ const vip = documentKind(
   },
 );
 
-const ethernet: DocumentKind = {
-  ...documentKind(
-    "EthernetConfig",
-    { name: single(text), ...ethernetSchema.fields },
-    (draft, { name = "", features, rings, channels, wakeOnLan }) =>
-      draft.set(["machine", "network", "ethernet", name], { features, rings, channels, wakeOnLan }),
-  ),
-  isIndependent: true,
-};
+const ethernet = documentKind(
+  "EthernetConfig",
+  { name: single(text), ...ethernetSchema.fields },
+  (draft, { name = "", features, rings, channels, wakeOnLan }) =>
+    draft.set(["machine", "network", "ethernet", name], { features, rings, channels, wakeOnLan }),
+);
 
 /** The kinds of this file. Each can refer to the names of those before it. */
 export const LINK_KINDS: readonly DocumentKind[] = [

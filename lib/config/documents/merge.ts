@@ -96,22 +96,8 @@ export function mergeDocuments(
       found.unsupported.push(findingAt(error.key, error.message));
     }
   }
-  const isUsable = found.errors.length === 0 &&
-    found.unsupported.every((finding) => isIndependent(file, finding));
+  const isUsable = found.errors.length === 0 && found.unsupported.length === 0;
   return isUsable ? { ...found, raw: draft.config, origins } : unmerged();
-}
-
-/** Returns whether the other documents can be merged in spite of a finding. */
-function isIndependent({ documents }: DocumentFile, finding: Finding): boolean {
-  const contents = documents[Number(finding.path[1])]?.contents;
-  const name = isMap(contents) ? contents.get("kind") : undefined;
-  const kind = KINDS.find((known) => known.kind === name);
-  if (!kind) return false;
-  return kind.isIndependent ?? isInIndependentField(kind, finding);
-}
-
-function isInIndependentField({ independentField }: DocumentKind, { path }: Finding): boolean {
-  return independentField !== undefined && path[2] === independentField;
 }
 
 /** Returns errors that keep a node from creating its volumes without the encryption in the file. */
@@ -148,12 +134,10 @@ function readDocument(file: DocumentFile, index: number, found: Findings): Suppo
   }
   const { value, errors, warnings, unsupported } = file.read(kind.schema, document, [kind.kind]);
   const placed = (one: Finding) => ({ ...one, path: ["documents", index, ...one.path.slice(1)] });
-  const faults = [...errors, ...unsupported].map(placed);
-  const fatal = faults.filter((fault) => !isInIndependentField(kind, fault));
-  const tolerated = faults.filter((fault) => isInIndependentField(kind, fault));
+  const faults = [...errors, ...unsupported].slice(0, MAX_FINDINGS);
   found.warnings.push(...warnings.slice(0, MAX_FINDINGS).map(placed));
-  found.unsupported.push(...[...fatal, ...tolerated].slice(0, MAX_FINDINGS));
-  return fatal.length > 0
+  found.unsupported.push(...faults.map(placed));
+  return faults.length > 0
     ? undefined
     : { kind, index, document, value: value as Supported["value"] };
 }

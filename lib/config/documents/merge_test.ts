@@ -324,12 +324,3 @@ Deno.test("parseConfig() merges an EthernetConfig, and encodeConfig() keeps its 
   assert.deepEqual(parsed.config?.machine.network?.ethernet, { eno1: OFFLOADS });
   assert.deepEqual(parseConfig(encodeConfig(parsed.config!)).config, parsed.config);
 });
-
-Deno.test("repairConfig() keeps the other documents of a saved file with an invalid EthernetConfig", () => {
-  const parsed = parseConfig(file([
-    ["EthernetConfig", { name: "eno1", wakeOnLan: ["g"] }],
-    ["HostnameConfig", { hostname: "kept" }],
-  ]));
-  assert.match(validateConfig(parsed, MODE).errors[0]?.message ?? "", /expected one of phy, /);
-  assert.deepEqual(repairConfig(parsed, MODE).config?.machine.network, { hostname: "kept" });
-});

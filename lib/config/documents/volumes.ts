@@ -60,24 +60,10 @@ const existing = documentKind(
   },
 );
 
-const trimming: DocumentKind = {
-  ...documentKind(
-    "FilesystemTrimConfig",
-    { interval: single(duration) },
-    (draft, { interval }) => draft.set([...TRIM, "interval"], interval, "interval"),
-  ),
-  isIndependent: true,
-};
+const trimming = documentKind(
+  "FilesystemTrimConfig",
+  { interval: single(duration) },
+  (draft, { interval }) => draft.set([...TRIM, "interval"], interval, "interval"),
+);
 
-/** Such a kind must set `trim` last, so that an error in it loses no other setting. */
-function withIndependentTrim(kind: DocumentKind): DocumentKind {
-  return { ...kind, independentField: "trim" };
-}
-
-export const VOLUME_KINDS: readonly DocumentKind[] = [
-  withIndependentTrim(system),
-  withIndependentTrim(user),
-  raw,
-  withIndependentTrim(existing),
-  trimming,
-];
+export const VOLUME_KINDS: readonly DocumentKind[] = [system, user, raw, existing, trimming];

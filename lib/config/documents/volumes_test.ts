@@ -134,26 +134,3 @@ Deno.test("parseConfig() merges the interval of trimming, and the exceptions of 
     volumes: { "EPHEMERAL": { enabled: false }, "u-data": { interval: 3_600_000 } },
   });
 });
-
-Deno.test("repairConfig() keeps the documents of a saved file with an invalid trim", () => {
-  const encrypted = `VolumeConfig\nname: EPHEMERAL\n${keys("{slot: 0, nodeID: {}}")}`;
-  for (const trim of ["trim: true", "trim: {interval: 7d}", "trim: {enable: false}"]) {
-    const documents = [
-      "HostnameConfig\nhostname: kept",
-      `${encrypted}\n${trim}`,
-      user(`${ANY_DISK}\n${trim}`),
-    ];
-    assert.equal(validateConfig(parse(documents), { mode: "metal" }).errors.length, 2);
-    const machine = repairConfig(parse(documents), { mode: "metal" }).config?.machine;
-    assert.equal(machine?.network?.hostname, "kept");
-    assert.ok(machine?.systemDiskEncryption?.ephemeral);
-    assert.ok(machine?.volumes?.user?.data);
-  }
-});
-
-Deno.test("parseConfig() merges no document if many errors in trim hide another one", () => {
-  const unknown = [..."abcdefghijk"].map((letter) => `interval${letter}: 1h`);
-  const volume = user(`${ANY_DISK}\ntrim: {${unknown.join(", ")}}\nencryption: {cypher: a}`);
-  const parsed = parse(["HostnameConfig\nhostname: lost", volume]);
-  assert.equal(parsed.raw?.machine?.network?.hostname, undefined);
-});

@@ -5,7 +5,7 @@ import { KUBERNETES_RELEASES } from "../kubernetes/releases.ts";
 /** Version of Kubernetes in new configurations. */
 export const KUBERNETES_VERSION: string = KUBERNETES_RELEASES.at(-1)!.version;
 /**
- * Version of Kubernetes in configurations that name none. The first release wrote such files.
+ * Version of Kubernetes in configurations that name none.
  * Changing it would change the Kubernetes of their clusters at the next upgrade of a node.
  */
 export const IMPLICIT_KUBERNETES = "1.35.4";
@@ -18,7 +18,7 @@ export const SUPPORTED_KUBERNETES: readonly string[] = KUBERNETES_RELEASES
 /** Version of etcd in new configurations. Its image must be published (kubernetes/k8s.io#9771). */
 export const ETCD_VERSION = "3.6.17";
 /**
- * Version of etcd in configurations that name no image. Releases up to v0.4.0 wrote such files.
+ * Version of etcd in configurations that name no image. Talos writes such files.
  * Changing it would change the etcd of their clusters at the next upgrade of a node.
  */
 export const IMPLICIT_ETCD = "3.6.14";

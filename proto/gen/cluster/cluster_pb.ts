@@ -179,14 +179,14 @@ export type WorkloadsRequest = Message<"cluster.WorkloadsRequest"> & {
   admission: boolean;
 
   /**
-   * Also reads the namespaces with the label talos.dev/workload-check=false. Since v0.5.0.
+   * Also reads the namespaces with the label talos.dev/workload-check=false.
    *
    * @generated from field: bool with_exempt = 4;
    */
   withExempt: boolean;
 
   /**
-   * When to fill changes and webhook_configurations. Needs reasons. Since v0.5.0.
+   * When to fill changes and webhook_configurations. Needs reasons.
    *
    * @generated from field: cluster.WorkloadsRequest.Changes changes = 5;
    */
@@ -364,7 +364,7 @@ export type Workload = Message<"cluster.Workload"> & {
   webhookConfigurations: string[];
 
   /**
-   * Some fields of its template that the pod of the dry run lacks. Since v0.5.0.
+   * Some fields of its template that the pod of the dry run lacks.
    *
    * @generated from field: repeated string dropped_fields = 21;
    */
@@ -383,7 +383,7 @@ export const WorkloadSchema: GenMessage<Workload> = /*@__PURE__*/
  */
 export enum Workload_History {
   /**
-   * No pod fails, or the node is older than v0.5.0. Then the following fields are empty, too.
+   * No pod fails. Then the following fields are empty, too.
    *
    * @generated from enum value: UNKNOWN = 0;
    */
@@ -472,7 +472,7 @@ export type FailingPod = Message<"cluster.FailingPod"> & {
   service: string;
 
   /**
-   * Whether reason only describes the state of the pod, and quotes no error. Since v0.5.0.
+   * Whether reason only describes the state of the pod, and quotes no error.
    *
    * @generated from field: bool vague = 9;
    */
@@ -501,15 +501,11 @@ export type Workloads = Message<"cluster.Workloads"> & {
   workloads: Workload[];
 
   /**
-   * Since v0.5.0.
-   *
    * @generated from field: repeated cluster.SkippedObject skipped = 3;
    */
   skipped: SkippedObject[];
 
   /**
-   * Since v0.5.0.
-   *
    * @generated from field: repeated cluster.ObjectChange changes = 4;
    */
   changes: ObjectChange[];
@@ -1073,7 +1069,7 @@ export const ClusterService: GenService<{
   },
   /**
    * Lists the node ports, host ports and ports of load balancers, except those of exempt
-   * namespaces. Only control planes serve this. Since v0.5.0.
+   * namespaces. Only control planes serve this.
    *
    * @generated from rpc cluster.ClusterService.Ports
    */

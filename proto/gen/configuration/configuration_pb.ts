@@ -53,7 +53,7 @@ export type CheckRequest = Message<"configuration.CheckRequest"> & {
   allowReplacedSecrets: boolean;
 
   /**
-   * Only warns if the change takes away something that pods use. Since v0.5.0.
+   * Only warns if the change takes away something that pods use.
    *
    * @generated from field: bool skip_workload_check = 6;
    */

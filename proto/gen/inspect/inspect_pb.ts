@@ -160,8 +160,6 @@ export type NodeProblems = Message<"inspect.NodeProblems"> & {
   members?: Members | undefined;
 
   /**
-   * Absent on releases before v0.3.0.
-   *
    * @generated from field: inspect.NodeState state = 7;
    */
   state?: NodeState | undefined;
@@ -224,15 +222,13 @@ export type NodeState = Message<"inspect.NodeState"> & {
   addons: string[];
 
   /**
-   * Absent without data of etcd, and on releases before v0.4.0.
+   * Absent without data of etcd.
    *
    * @generated from field: inspect.EtcdCluster etcd_cluster = 6;
    */
   etcdCluster?: EtcdCluster | undefined;
 
   /**
-   * Absent on releases before v0.4.0.
-   *
    * @generated from field: inspect.RestoreProgress restore = 7;
    */
   restore?: RestoreProgress | undefined;
@@ -380,7 +376,7 @@ export type Problem = Message<"inspect.Problem"> & {
   confirmed: boolean;
 
   /**
-   * Set if the remedy is not the usual one of the code. Nodes of v0.4.0 never set it.
+   * Set if the remedy is not the usual one of the code.
    *
    * @generated from field: inspect.Advice advice = 9;
    */
@@ -605,7 +601,7 @@ export type KubernetesNode = Message<"inspect.KubernetesNode"> & {
   taints: string[];
 
   /**
-   * Whether it has the label of a control plane, which no kubelet may set. Not in v0.3.0.
+   * Whether it has the label of a control plane, which no kubelet may set.
    *
    * @generated from field: bool control_plane = 40;
    */
@@ -909,7 +905,7 @@ export const InspectService: GenService<{
     output: typeof ProbeResponseSchema;
   },
   /**
-   * Opens one TCP connection to each target, and closes it without any data. Since v0.5.0.
+   * Opens one TCP connection to each target, and closes it without any data.
    *
    * @generated from rpc inspect.InspectService.Connect
    */

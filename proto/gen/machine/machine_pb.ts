@@ -3653,7 +3653,7 @@ export type EtcdEraseRequest = Message<"machine.EtcdEraseRequest"> & {
   confirm: boolean;
 
   /**
-   * The addresses of the control planes whose cluster the node will join. Since v0.4.0.
+   * The addresses of the control planes whose cluster the node will join.
    *
    * @generated from field: repeated string control_planes = 2;
    */

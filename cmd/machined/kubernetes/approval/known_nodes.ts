@@ -9,7 +9,7 @@ import type { StateFile } from "../../config/state_volume.ts";
 interface Entry {
   readonly name: string;
   readonly address: string;
-  /** Absent for a removed node, and in the files of v0.3.0. */
+  /** Absent for a removed node. */
   readonly isControlPlane?: boolean;
   /** When it was first missing, in milliseconds since 1970. */
   readonly removedMs?: number;

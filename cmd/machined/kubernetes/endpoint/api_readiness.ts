@@ -78,8 +78,8 @@ export class ApiReadiness implements Disposable {
 }
 
 /**
- * Rejects unless the API server at `host` is ready. Up to v0.3.0, its certificate lacks the
- * address of its machine, and `fetch` cannot verify another name.
+ * Rejects unless the API server at `host` is ready. Its certificate may not list that address, and
+ * `fetch` cannot verify a different name.
  */
 export function checkReadyAt(
   host: string,

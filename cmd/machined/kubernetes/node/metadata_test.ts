@@ -72,16 +72,6 @@ testsWith("etcd", "kube-apiserver")("the Node follows the configuration", async 
     assert.deepEqual(await valuesOf(admin, "a"), lasting);
   });
 
-  await test.step("a control plane of v0.2.0 replaces its taint, and keeps both labels", async () => {
-    const role = "node-role.kubernetes.io/control-plane";
-    await register(admin, "old");
-    const before = { ...wantedMetadata(BASE, []), taints: { [MASTER]: ":NoSchedule" } };
-    await updateNode({ kube: admin, node: "old" }, before, SIGNAL);
-    await update(admin, "old", BASE);
-    const values = [`${role}=`, `${role}=:NoSchedule`, `${MASTER}=`];
-    assert.deepEqual(await valuesOf(admin, "old"), values);
-  });
-
   await test.step("a worker sets what it may, and gets its taints from a control plane", async () => {
     const subject = { commonName: "system:node:b", organization: ["system:nodes"] };
     const leaf = { subject, sans: NO_SANS, now: new Date(), lifetimeMs: 3_600_000 };
