@@ -74,6 +74,13 @@ const UNUSED: readonly Row[] = [
     "here: the folder names the nodes",
     () => true,
   ],
+  [
+    ["gen cluster"],
+    ["kubernetesVersion", "vip", "vipInterface", "withSecrets"],
+    "with --import, which takes it from the files",
+    (flags) => flags.import,
+  ],
+  [["gen cluster"], ["schematic"], "without --import", (flags) => !flags.import],
   [["gen cluster"], ["vipInterface"], "without --vip", (flags) => !flags.vip],
   [["convert-k8s"], ["endpoint"], "because nothing is converted", () => true],
   [

@@ -102,6 +102,11 @@ export function replaceImages(config: Mutable<MachineConfig>, note: Note): void 
   noteUnknownDigest(configuredImages(config as MachineConfig).kubelet, note);
 }
 
+/** Whether an installer is Talos' own, or most likely a copy of it in another registry. */
+export function isTalosInstaller(image: string): boolean {
+  return FOREIGN_INSTALLER.test(image) || resemblesTalosInstaller(image);
+}
+
 /** A tag is no proof, because users can give their own builds any tag. */
 function resemblesTalosInstaller(image: string): boolean {
   if (FOREIGN_INSTALLER.test(image) || image.startsWith(`${imagePrefix()}/`)) return false;

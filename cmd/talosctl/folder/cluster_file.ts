@@ -41,6 +41,8 @@ export interface ClusterFile extends Omit<PlainFile, "text"> {
   readonly writtenKubernetes: string;
   readonly secretsPath: string;
   readonly patchesDir: string;
+  /** Patches that have to exist, relative to `patchesDir`. They are those that git ignores. */
+  readonly requiredPatches: readonly string[];
   readonly data: Data;
   readonly nodes: readonly FolderNode[];
   /** The conditions that have to hold before `sync` drains or reboots a node. */
@@ -86,7 +88,7 @@ function readCluster(value: unknown, directory: string): Omit<ClusterFile, keyof
   const cluster = new Section(
     value,
     "",
-    [...keys, "nodes", "waitFor", "pause", ...PROVIDERS],
+    [...keys, "nodes", "requiredPatches", "waitFor", "pause", ...PROVIDERS],
     warnings,
   );
   for (const key of PROVIDERS.filter((key) => cluster.fields[key])) {
@@ -119,6 +121,7 @@ function readCluster(value: unknown, directory: string): Omit<ClusterFile, keyof
     writtenKubernetes: version,
     secretsPath: placed(cluster.text("secretsPath", "secrets.yaml")),
     patchesDir: placed(cluster.text("patchesDir", ".")),
+    requiredPatches: [cluster.fields.requiredPatches ?? []].flat().map(String),
     data: cluster.data,
     nodes,
     waitFor: readConditions(cluster.fields.waitFor),

@@ -24,8 +24,23 @@ export interface NewFolder {
   readonly secrets: SecretsBundle;
   /** The texts of the patches, by their paths in the folder. */
   readonly patches: Readonly<Record<string, string>>;
+  /** The texts of the patches that contain secrets, by their directories, such as `all`. */
+  readonly secretPatches?: Readonly<Record<string, string>>;
   /** The age recipients for which SOPS encrypts the secrets. */
   readonly age?: string;
+}
+
+/** Secret patches have the same name as the cluster's secrets, so git ignores them, too. */
+function secretsName({ age }: NewFolder): string {
+  return age ? "secrets.sops.yaml" : "secrets.yaml";
+}
+
+/** Returns the plain texts of the secret patches, by their paths in the folder. */
+export function secretPatchFiles(folder: NewFolder): Record<string, string> {
+  return Object.fromEntries(
+    Object.entries(folder.secretPatches ?? {})
+      .map(([directory, text]) => [`${directory}/${secretsName(folder)}`, text]),
+  );
 }
 
 /**
@@ -35,19 +50,21 @@ export interface NewFolder {
 export async function createFolder(
   host: Host,
   directory: string,
-  { cluster, secrets, patches, age }: NewFolder,
+  folder: NewFolder,
 ): Promise<string[]> {
-  const secretsPath = age ? "secrets.sops.yaml" : "secrets.yaml";
-  const text = stringify({ secretsPath, ...cluster });
+  const { cluster, secrets, patches, age } = folder;
+  const secretsPath = secretsName(folder);
+  const secretPatches = secretPatchFiles(folder);
+  const ignoredPatches = age ? [] : Object.keys(secretPatches);
+  const requiredPatches = ignoredPatches.length > 0 ? ignoredPatches : undefined;
+  const text = stringify({ secretsPath, requiredPatches, ...cluster });
   parseClusterFile({ path: CLUSTER_FILE, text, hidden: [] });
-  const plain = encodeSecrets(secrets);
+  const secretFiles = { [secretsPath]: encodeSecrets(secrets), ...secretPatches };
   const ignored = await Deno.readTextFile(join(directory, ".gitignore")).catch(() => "");
   const files = Object.entries({
     ".gitignore": ignored.includes(IGNORED) ? ignored : `${ignored && `${ignored}\n`}${IGNORED}`,
     [CLUSTER_FILE]: text,
-    [secretsPath]: age
-      ? await sops(host, ["encrypt", "--age", age], join(directory, secretsPath), plain)
-      : plain,
+    ...age ? await encryptFiles(host, directory, secretFiles, age) : secretFiles,
     ...patches,
   }).map(([name, text]) => [join(directory, name), text] as const);
   for (const [path] of files.slice(1)) {
@@ -56,4 +73,28 @@ export async function createFolder(
   }
   for (const [path, text] of files) await writeWhole(path, text, SECRET);
   return files.map(([path]) => path);
+}
+
+async function encryptFiles(
+  host: Host,
+  directory: string,
+  files: Readonly<Record<string, string>>,
+  age: string,
+): Promise<Record<string, string>> {
+  // A .sops.yaml for Kubernetes manifests often limits encryption to `data` and `stringData`.
+  const command = ["encrypt", "--age", age, "--encrypted-regex", ".*"] as const;
+  const encrypted: Record<string, string> = {};
+  for (const [name, text] of Object.entries(files)) {
+    encrypted[name] = await sops(host, command, join(directory, name), text);
+  }
+  return encrypted;
+}
+
+/** @throws {Error} if the directory has patches, which the nodes of a new folder would get, too */
+export async function refuseExistingPatches(directory: string): Promise<void> {
+  for (const name of ["all", "control-plane", "worker", "node"]) {
+    const path = join(directory, name);
+    if (!await statIfPresent(path)) continue;
+    throw new Error(`Cannot write "${path}": it exists; choose another --folder`);
+  }
 }

@@ -12,7 +12,7 @@ import {
   type FolderNode,
   parseClusterFile,
 } from "./cluster_file.ts";
-import type { NewFolder } from "./create.ts";
+import { type NewFolder, secretPatchFiles } from "./create.ts";
 import { patchFolders } from "./mod.ts";
 import { type Rendered, renderNode } from "./render.ts";
 import { TemplateSecrets } from "./template_secrets.ts";
@@ -87,10 +87,17 @@ function clusterFields(options: ClusterOptions): object {
   };
 }
 
-function nodeEntries(role: FolderNode["role"], specs: readonly string[]): object[] {
+/** An item of `nodes` in topf.yaml. */
+export interface NodeEntry extends Pick<FolderNode, "host" | "role"> {
+  readonly ip: string | undefined;
+  readonly data?: object | undefined;
+}
+
+/** Parses the values of `--control-planes` or `--workers`. */
+export function nodeEntries(role: FolderNode["role"], specs: readonly string[]): NodeEntry[] {
   return specs.map((spec, index) => {
-    const [host, ip, macAddr] = isIP(spec) ? [`${role}-${index + 1}`, spec] : spec.split("=");
-    return { host, ip, role, data: macAddr && { macAddr } };
+    const [host = "", ip, macAddr] = isIP(spec) ? [`${role}-${index + 1}`, spec] : spec.split("=");
+    return { host, ip, role, data: macAddr ? { macAddr } : undefined };
   });
 }
 
@@ -113,9 +120,12 @@ function patches(
   return texts;
 }
 
-function renderNewNode(file: ClusterFile, folder: NewFolder, node: FolderNode): Rendered {
-  const patches = Object.entries(folder.patches)
-    .filter(([path]) => patchFolders(node).some((name) => path.startsWith(`${name}/`)))
+/** Renders a node from a folder that has not been written yet. */
+export function renderNewNode(file: ClusterFile, folder: NewFolder, node: FolderNode): Rendered {
+  const all = Object.entries({ ...folder.patches, ...secretPatchFiles(folder) })
+    .sort(([a], [b]) => a < b ? -1 : 1);
+  const patches = patchFolders(node)
+    .flatMap((name) => all.filter(([path]) => path.startsWith(`${name}/`)))
     .map(([path, text]) => ({ path, text, hidden: [] }));
   const templates = { env: new Map(), secrets: new TemplateSecrets([]) };
   try {

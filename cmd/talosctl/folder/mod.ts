@@ -128,11 +128,18 @@ export function patchFolders({ role, host }: FolderNode): string[] {
 const MISSPELLED = /^(nodes|workers|control-planes|control_?planes?)$/;
 
 /** Returns the patches by their folder, and warns about patches that no node gets. */
-async function readPatches(host: Host, { nodes, patchesDir }: ClusterFile, warnings: string[]) {
+async function readPatches(host: Host, file: ClusterFile, warnings: string[]) {
+  const { nodes, patchesDir } = file;
   // A missing directory is an error. Otherwise a typing mistake would remove all settings from all
   // nodes.
   if (!await statIfPresent(patchesDir)) {
     throw new Error(`Cannot find patchesDir "${patchesDir}"`);
+  }
+  for (const path of file.requiredPatches.map((name) => join(patchesDir, name))) {
+    if (await statIfPresent(path)) continue;
+    throw new Error(
+      `Cannot find "${path}": restore it, or remove it from requiredPatches in ${file.path}`,
+    );
   }
   const patches = new Map(nodes.flatMap(patchFolders).map((name) => [name, [] as PlainFile[]]));
   const read = async (path: string, into: PlainFile[]) => {
@@ -158,7 +165,8 @@ async function readPatches(host: Host, { nodes, patchesDir }: ClusterFile, warni
   return patches;
 }
 
-async function namesIn(path: string): Promise<string[]> {
+/** Returns the sorted names in a directory, without hidden ones. */
+export async function namesIn(path: string): Promise<string[]> {
   const entries = await statIfPresent(path) ? await Array.fromAsync(Deno.readDir(path)) : [];
   return entries.map(({ name }) => name).filter((name) => !name.startsWith(".")).sort();
 }

@@ -82,14 +82,9 @@ export function renderNode(folder: Sources, node: FolderNode, options: RenderOpt
   // The schematic comes first, so that a patch can remove one of its entries for some nodes.
   const operations = [...schematicOperations(folder.schematic), ...ofPatches];
   const installImage = node.installer ?? options.installImage;
-  const generated = generateConfig(node.role === "worker" ? "join" : "controlplane", {
-    clusterName: folder.clusterName,
-    endpoint: folder.clusterEndpoint,
-    secrets: folder.secrets,
-    kubernetesVersion,
-    // A newer talosctl must not give an existing folder a newer etcd.
-    etcdImage: options.etcdImage ?? "",
-    ...installImage && { installImage },
+  const generated = generateBase({ ...folder, kubernetesVersion }, node.role, {
+    etcdImage: options.etcdImage,
+    installImage,
   });
   const { documents, main, notes } = foldDocuments(generated, operations.map(({ value }) => value));
   const text = applyAll(encodeConfig(generated, { comments: false }), [
@@ -124,6 +119,23 @@ export function renderNode(folder: Sources, node: FolderNode, options: RenderOpt
     warnings: [...notes, ...warnings.map((warning) => placed(warning).message)],
     installer: image && !isOfTalos(image) ? image : undefined,
   };
+}
+
+/** Returns the configuration to which a node's patches are applied. */
+export function generateBase(
+  folder: Pick<Sources, "clusterName" | "clusterEndpoint" | "kubernetesVersion" | "secrets">,
+  role: FolderNode["role"],
+  { etcdImage, installImage }: Pick<RenderOptions, "etcdImage" | "installImage"> = {},
+): MachineConfig {
+  return generateConfig(role === "worker" ? "join" : "controlplane", {
+    clusterName: folder.clusterName,
+    endpoint: folder.clusterEndpoint,
+    secrets: folder.secrets,
+    kubernetesVersion: folder.kubernetesVersion,
+    // A newer talosctl must not give an existing folder a newer etcd.
+    etcdImage: etcdImage ?? "",
+    ...installImage && { installImage },
+  });
 }
 
 /** Returns the values that the templates of a node can use. */

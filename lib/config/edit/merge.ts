@@ -23,10 +23,15 @@ const MERGE_KEYS: Readonly<Record<string, string>> = {
   "ExtensionServiceConfig.configFiles": "mountPath",
 };
 
+/** Whether a patch replaces the value at `path` instead of merging into it. */
+export function isReplaced(path: string): boolean {
+  return REPLACED.includes(path);
+}
+
 /** Merges `patch` into `value`. `null` changes nothing. In a document, `path` is its kind. */
 export function merged(value: unknown, patch: unknown, path: string): unknown {
   if (isMapping(patch)) {
-    const result: Record<string, unknown> = isMapping(value) && !REPLACED.includes(path)
+    const result: Record<string, unknown> = isMapping(value) && !isReplaced(path)
       ? { ...value }
       : {};
     for (const [key, item] of Object.entries(patch)) {
@@ -37,7 +42,7 @@ export function merged(value: unknown, patch: unknown, path: string): unknown {
     return result;
   }
   if (!Array.isArray(patch)) return patch;
-  if (!Array.isArray(value) || REPLACED.includes(path)) {
+  if (!Array.isArray(value) || isReplaced(path)) {
     return patch.filter((item) => !isDeletion(item));
   }
   let result = [...value];
