@@ -221,6 +221,8 @@ interface ClusterContext {
 export interface LocalState {
   readonly network: { readonly cidr: string };
   readonly nodes: readonly { readonly ip: string }[];
+  /** The folder of a cluster that was created with `--blank`. */
+  readonly folder?: string;
   readonly talosconfig?: ClusterContext;
   readonly kubeconfig?: ClusterContext;
 }

@@ -1,4 +1,5 @@
 /** The commands that `up` suggests at its end. */
+import { join } from "node:path";
 import { stringify } from "yaml";
 import { formatIp, networkOf, parseCidr, parseIp } from "$lib/codec/mod.ts";
 import { shellWord } from "$lib/text/mod.ts";
@@ -21,14 +22,35 @@ export function gatewayPatch({ network, nodes }: LocalState): string {
 }
 
 /**
- * Returns the text that offers a harmful patch and `why`. The commands name the context, because
- * the current one can be that of a real cluster.
- *
- * @param talosctl the words that start talosctl
+ * Returns the flags that select the local cluster, quoted for a shell. They name the context,
+ * because the current one may belong to a real cluster, and the file unless it is the default.
  */
-export function demonstration({ talosconfig, nodes }: LocalState, talosctl: string): string {
+export function selectingFlags(
+  { folder, talosconfig, kubeconfig }: LocalState,
+  env: Readonly<Record<string, string | undefined>>,
+): { talosctl: string; kubectl: string } {
+  const contextFlags = (name: string, place: LocalState["talosconfig"], directory: string) => {
+    if (!place) return "";
+    const isDefault = place.path === join(env.HOME ?? "", directory, "config") &&
+      env[name.toUpperCase()] === undefined;
+    const file = isDefault ? [] : [`--${name}`, place.path];
+    return [...file, "--context", place.context].map(shellWord).join(" ");
+  };
+  return {
+    talosctl: folder
+      ? `--folder ${shellWord(folder)}`
+      : contextFlags("talosconfig", talosconfig, ".talos"),
+    kubectl: contextFlags("kubeconfig", kubeconfig, ".kube"),
+  };
+}
+
+/**
+ * Returns the text that offers a harmful patch and `why`.
+ *
+ * @param start the words that start talosctl and select the cluster
+ */
+export function demonstration({ talosconfig, nodes }: LocalState, start: string): string {
   if (!talosconfig) return "";
-  const start = `${talosctl} --context ${shellWord(talosconfig.context)}`;
   return `
 Give the node a gateway that does not exist. It rolls that back within a minute, and says why:
 

@@ -8,7 +8,7 @@ import {
   parsePatch,
   validateConfig,
 } from "$lib/config/mod.ts";
-import { demonstration, gatewayPatch } from "./next_steps.ts";
+import { demonstration, gatewayPatch, selectingFlags } from "./next_steps.ts";
 
 const STATE = { network: { cidr: "192.168.50.64/26" }, nodes: [{ ip: "192.168.50.79" }] };
 
@@ -27,8 +27,22 @@ Deno.test("gatewayPatch() leaves a node its address, and only a gateway that doe
   assert.deepEqual(card!.routes!.map(({ gateway }) => gateway), ["192.168.50.73"]);
 });
 
-Deno.test("demonstration() names the context of the cluster, and is empty without one", () => {
-  const text = demonstration({ ...STATE, talosconfig: { path: "/t", context: "a-1" } }, "talosctl");
+Deno.test("selectingFlags() names the contexts, and each file that is not the default", () => {
+  const talosconfig = { path: "/home/.talos/config", context: "a" };
+  const state = { ...STATE, talosconfig, kubeconfig: { path: "/my config", context: "admin@a" } };
+  assert.deepEqual(selectingFlags(state, { HOME: "/home" }), {
+    talosctl: "--context a",
+    kubectl: "--kubeconfig '/my config' --context admin@a",
+  });
+  assert.equal(
+    selectingFlags(state, { HOME: "/home", TALOSCONFIG: "/other" }).talosctl,
+    "--talosconfig /home/.talos/config --context a",
+  );
+});
+
+Deno.test("demonstration() returns a patch and why, or nothing without a context", () => {
+  const state = { ...STATE, talosconfig: { path: "/t", context: "a-1" } };
+  const text = demonstration(state, "talosctl --context a-1");
   assert.deepEqual(text.match(/(?<=^ {2})talosctl.*/gm), [
     "talosctl --context a-1 -n 192.168.50.79 patch machineconfig --patch @dist/gateway.yaml",
     "talosctl --context a-1 why",

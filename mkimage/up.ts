@@ -36,7 +36,7 @@ import {
   userRegistries,
 } from "./local_cluster.ts";
 import { readLock } from "./lock.ts";
-import { demonstration, GATEWAY_PATCH, gatewayPatch } from "./next_steps.ts";
+import { demonstration, GATEWAY_PATCH, gatewayPatch, selectingFlags } from "./next_steps.ts";
 import { clusterRecipes } from "./oci/recipes.ts";
 import { CACHE, DIST, IMAGE_NAMES, ROOT } from "./paths.ts";
 import {
@@ -76,7 +76,7 @@ const machineOnly = args.includes("--skip-kubernetes");
 /** Flags that identify the cluster, for commands that do not support the others. */
 const identifyingFlags = clusterFlags(createFlags);
 /** The command that removes the cluster. */
-const down = [SUDO + RUNTIME, "task", "down", ...identifyingFlags].join(" ");
+const down = [SUDO + RUNTIME, "task", "down", ...identifyingFlags.map(shellWord)].join(" ");
 const steps = new Steps({
   write: (text) => void Deno.stderr.writeSync(new TextEncoder().encode(text)),
   log(line) {
@@ -176,25 +176,25 @@ async function installContainerTools(): Promise<boolean> {
 async function printNextSteps(): Promise<void> {
   const state = await readLocalState(createFlags);
   await Deno.writeTextFile(join(ROOT, GATEWAY_PATCH), gatewayPatch(state));
-  const ownPath = "talosconfig" in createFlags.values ? state.talosconfig?.path : undefined;
-  const file = ownPath ? ` --talosconfig ${shellWord(ownPath)}` : "";
+  const flags = selectingFlags(state, Deno.env.toObject());
+  const client = `${SUDO}dist/talosctl ${flags.talosctl}`;
   const duration = formatDuration(Math.round(performance.now() / 1000) * 1000);
   const { kubernetes } = await contextFlags(createFlags);
   const hasKubectl = kubernetes.length > 0 &&
     await exists(KUBECTL);
   if (hasKubectl) await succeeds(runProgram(KUBECTL, [...kubernetes, "get", "nodes"]));
-  const named = identifyingFlags.map((word) => ` ${word}`).join("");
+  const named = identifyingFlags.map((word) => ` ${shellWord(word)}`).join("");
   say(`
 The ${kubernetes.length > 0 ? "cluster" : "node"} is up after ${duration}. Try:
-${hasKubectl ? `\n  ${SUDO}dist/kubectl get pods -A` : ""}
-  ${SUDO}dist/talosctl dashboard
-  ${SUDO}dist/talosctl logs machined
+${hasKubectl ? `\n  ${SUDO}dist/kubectl ${flags.kubectl} get pods -A` : ""}
+  ${client} dashboard
+  ${client} logs machined
   ${SUDO}dist/talosctl cluster show${named}
 
 When you are done:
 
   ${down}
-${demonstration(state, `${SUDO}dist/talosctl${file}`)}`);
+${demonstration(state, client)}`);
 }
 
 /** Returns why the image must be built, or undefined if the one in dist/ is up to date. */

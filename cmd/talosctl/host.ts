@@ -22,6 +22,8 @@ export interface Host {
   readonly home: string;
   /** Whether stdin and stdout are a terminal. */
   readonly interactive: boolean;
+  /** Whether the shell has started talosctl to complete a word. Nothing is decrypted then. */
+  readonly isCompleting?: boolean;
   /** The command that starts this program, without arguments. */
   readonly self: readonly string[];
   stdinLine(): Promise<string>;

@@ -1,5 +1,5 @@
 import { type Command, type Entry, flag, type Output, type Program, SHELLS } from "$lib/cli/mod.ts";
-import { findFolderContext } from "./folder/context.ts";
+import type { FolderContext } from "./client/folder_target.ts";
 import type { Host } from "./host.ts";
 import { Session } from "./session.ts";
 import { unusedFlags } from "./unused_flags.ts";
@@ -38,7 +38,7 @@ export function talosctl(
     warnings: unusedFlags,
     explain: async (command, word) => (await import("./unsupported.ts")).explain(command, word),
     session: ({ flags, given }) => {
-      const session = new Session(flags, output, host, given, findFolderContext);
+      const session = new Session(flags, output, host, given, readFolder);
       opened(session);
       return session;
     },
@@ -49,7 +49,7 @@ export function talosctl(
       }
       if (name === "new" || name === "remove") {
         const { readClusterFile } = await import("./folder/mod.ts");
-        const { nodes } = await readClusterFile(host, session.folderFlag);
+        const { nodes } = await readClusterFile(host, session.selection.subjectFolder());
         return nodes.map(({ host }) => ({ value: host }));
       }
       if (!["context", "endpoints", "nodes"].includes(name)) return undefined;
@@ -57,7 +57,17 @@ export function talosctl(
       return name === "context" ? await contextNames(session) : await knownNodes(session);
     },
     close: (session) => session.close(),
+    async errorMessage(session, message) {
+      if (message.includes("kubectl ")) {
+        await (await import("./kubernetes/kubectl_context.ts")).findKubectlContext(session);
+      }
+      return session.out.withCluster(message);
+    },
   };
+}
+
+async function readFolder(host: Host, path: string): Promise<FolderContext> {
+  return await (await import("./folder/access.ts")).readFolderContext(host, path);
 }
 
 type Load = () => Promise<Command<Session>>;

@@ -14,12 +14,8 @@ import {
 import { unlessAborted } from "$lib/clock/mod.ts";
 import type { Talosconfig } from "$lib/talosconfig/mod.ts";
 import type { Client } from "./client/client.ts";
-import {
-  addressesOfHosts,
-  endpointsOfHosts,
-  type FolderContext,
-  folderTarget,
-} from "./client/folder_target.ts";
+import { addressesOfHosts, endpointsOfHosts, type FolderContext } from "./client/folder_target.ts";
+import { Selection, type SelectionDeps } from "./client/selection.ts";
 import type { Host } from "./host.ts";
 import { NodesError } from "./client/errors.ts";
 import { encoding, Printer } from "./output/printer.ts";
@@ -34,17 +30,13 @@ const DIAL_MS = 5_000;
  */
 export const LIST_OPTIONS = { timeoutMs: 60_000 };
 
-type FindFolder = (session: Session) => Promise<FolderContext | undefined>;
-
 /** The context of a command: output, client and host. */
 export class Session {
   readonly out: Printer;
+  readonly selection: Selection;
   readonly target: TargetFlags;
   /** The value of `--folder`, or an empty string. */
   readonly folderFlag: string;
-  #folder: Promise<FolderContext | undefined> | undefined;
-  readonly #talosconfigFlag: string;
-  #talosconfigPath: Promise<string> | undefined;
   readonly #interrupt = new AbortController();
   #client: Client | undefined;
   /** Whether the user's editor has the terminal. */
@@ -55,19 +47,17 @@ export class Session {
     output: Output,
     readonly host: Host,
     /** Names of the flags on the command line. */
-    readonly given: Parsed["given"] = new Set(),
-    private readonly findFolder: FindFolder = () => Promise.resolve(undefined),
+    readonly given: Parsed["given"],
+    /** The function that reads a folder, or the selection of the command that runs this one. */
+    source: SelectionDeps["readFolder"] | Selection,
   ) {
-    this.out = new Printer(output);
-    const nodes = globals.nodes as readonly string[] ?? [];
-    this.target = {
-      context: String(globals.context ?? ""),
-      endpoints: globals.endpoints as readonly string[] ?? [],
-      nodes,
-      emptyNodes: nodes.length === 0 && given.has("nodes"),
-    };
+    this.out = new Printer(output, () => this.selection.named);
+    const note = (line: string) => this.out.note(line);
+    this.selection = source instanceof Selection
+      ? source
+      : new Selection({ flags: globals, given }, { host, note, readFolder: source });
+    this.target = { ...this.selection.targetFlags, nodes: globals.nodes as string[] ?? [] };
     this.folderFlag = String(globals.folder ?? "");
-    this.#talosconfigFlag = String(globals.talosconfig ?? "");
   }
 
   /** Aborted when the user interrupts. */
@@ -101,21 +91,17 @@ export class Session {
     }
   }
 
-  async talosconfigPath(): Promise<string> {
-    return await (this.#talosconfigPath ??= (async () => {
-      const { talosconfigPath } = await import("$lib/talosconfig/mod.ts");
-      return await talosconfigPath(Deno, this.#talosconfigFlag, this.host.env);
-    })());
+  talosconfigPath(): Promise<string> {
+    return this.selection.talosconfigPath();
   }
 
-  async talosconfig(): Promise<Talosconfig> {
-    const { openTalosconfig } = await import("$lib/talosconfig/mod.ts");
-    return await openTalosconfig(Deno, await this.talosconfigPath());
+  talosconfig(): Promise<Talosconfig> {
+    return this.selection.talosconfig();
   }
 
   /** Returns the folder that this command uses in place of the talosconfig, if there is one. */
   folder(): Promise<FolderContext | undefined> {
-    return this.#folder ??= this.findFolder(this);
+    return this.selection.folder();
   }
 
   /** Returns the nodes in `--nodes`. A host of the folder is replaced by its address. */
@@ -125,11 +111,8 @@ export class Session {
   }
 
   /** Returns the endpoints, the nodes and the credentials, from the folder or the talosconfig. */
-  async resolvedTarget(): Promise<Target> {
-    const folder = await this.folder();
-    if (folder) return folderTarget(folder, this.target);
-    const { resolveTarget } = await import("./client/target.ts");
-    return resolveTarget(await this.talosconfig(), this.target, await this.talosconfigPath());
+  resolvedTarget(): Promise<Target> {
+    return this.selection.target();
   }
 
   /** Returns a client for the selected nodes. Connects with the first call. */
@@ -194,13 +177,14 @@ export class Session {
     // Such a node needs no credentials, so only the flag is a reason to read a folder.
     const folder = this.folderFlag ? await this.folder() : undefined;
     const nodes = folder ? endpointsOfHosts(folder, this.target.nodes) : this.target.nodes;
+    this.selection.useMaintenanceNode(nodes.join(","));
     return this.#client ??= maintenanceClient(nodes, fingerprints, options);
   }
 
   /** Returns a session for a command that another one runs. It shares the connections. */
   withClient(client: Client, output: Output): Session {
     const globals = { ...this.globals, nodes: client.nodes };
-    const session = new Session(globals, output, this.host, new Set(), () => this.folder());
+    const session = new Session(globals, output, this.host, new Set(), this.selection);
     session.#client = client;
     return session;
   }
@@ -246,13 +230,6 @@ export class Session {
       onStreamFailure: ({ node, reason }) => this.out.note(`${node}: ${reason}`),
     });
   }
-}
-
-/** Returns the flags with which the user has selected the cluster. */
-export function clusterFlags({ given, globals, folderFlag }: Session): string[] {
-  const names = folderFlag ? ["folder", "endpoints"] : ["talosconfig", "context", "endpoints"];
-  return names.filter((name) => given.has(name))
-    .flatMap((name) => [`--${name}`, String(globals[name])]);
 }
 
 export function command<F extends Flags>(spec: CommandSpec<F, Session>): Command<Session> {

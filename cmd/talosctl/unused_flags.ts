@@ -91,7 +91,7 @@ const UNUSED: readonly Row[] = [
   ],
   [["kubeconfig"], ["forceContextName"], "with --merge=false", (flags) => !flags.merge],
   [WITHOUT_FOLDER, ["folder"], "here", () => true],
-  [["plan", "sync"], ["talosconfig"], "because the folder has the secrets", () => true],
+  [["render", "serve"], ["context", "talosconfig"], "here; use --folder", () => true],
   [["list"], ["humanize"], "without --long", (flags) => !flags.long],
   [["serve"], ["any", "boot-port", "mac"], "with --boot=false", (flags) => !flags.boot],
   [["serve"], ["endpoints", "nodes"], "here; name machines with --mac", () => true],
@@ -109,8 +109,19 @@ const NEVER_EMPTY: Readonly<Record<string, string>> = {
   certFingerprint: "trust any node",
   nodesFilter: "select all nodes",
   roles: "create an administrator",
+  state: "use the clusters in ~/.talos/clusters",
   systemLabelsToWipe: "erase the whole system disk",
 };
+
+/** Whether a flag selects the cluster or its nodes, so that `Selection` refuses an empty value. */
+function isRefusedLater(command: string, name: string, flags: Flags): boolean {
+  if (name === "nodes") return true;
+  const callsNoCluster = [...WITHOUT_FOLDER, "cluster create", "gen cluster"].includes(command);
+  if (callsNoCluster || flags.insecure || flags.client) return false;
+  if (name === "folder") return true;
+  if (["gen talosconfig", "render", "serve"].includes(command)) return false;
+  return name === "endpoints" || (["context", "talosconfig"].includes(name) && !flags.folder);
+}
 
 /**
  * Returns a warning for each given flag that has no effect.
@@ -125,8 +136,9 @@ export function unusedFlags(command: string, { flags, given }: Parsed): string[]
     if (String(value) === "") {
       const harm = NEVER_EMPTY[name];
       if (harm) throw new UsageError(`${flag} is empty; leave it out to ${harm}`);
-      // The commands that need nodes refuse an empty list themselves.
-      return name === "nodes" ? [] : `${flag} has no effect because it is empty`;
+      return isRefusedLater(command, name, flags)
+        ? []
+        : `${flag} has no effect because it is empty`;
     }
     if (Array.isArray(value) && value.includes("")) {
       return `a value of ${flag} has no effect because it is empty`;

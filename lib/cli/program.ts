@@ -123,6 +123,8 @@ export interface Program<S> {
   completeFlag?(session: S, name: string): Promise<readonly Candidate[] | undefined>;
   /** Called after a command has succeeded or failed. It may throw an error to report. */
   close?(session: S): void | Promise<void>;
+  /** Returns the text to print for the error message of a command that has run. */
+  errorMessage?(session: S, message: string): Promise<string>;
 }
 
 /** A command with the tokens that are not parsed yet. */
@@ -219,6 +221,7 @@ export async function execute<S>(
   output: Output,
 ): Promise<number> {
   let at: Located<S> | undefined;
+  let session: S | undefined;
   try {
     const words = tokens[0] === "help" ? [...tokens.slice(1), "--help"] : tokens;
     at = await locate(program, words);
@@ -231,12 +234,14 @@ export async function execute<S>(
     }
     const warnings = program.warnings?.(at.path.slice(1).join(" "), parsed) ?? [];
     for (const warning of warnings) output.err(`warning: ${warning}\n`);
-    await runIn(program, at.command, parsed);
+    session = program.session(parsed);
+    await runIn(program, session, at.command, parsed);
     return 0;
   } catch (error) {
     if (error instanceof InterruptError) return INTERRUPTED;
     if (error instanceof ExitStatus) return error.status;
-    const message = errorText(error);
+    const text = errorText(error);
+    const message = (session && await program.errorMessage?.(session, text)) ?? text;
     if (error instanceof UsageError) {
       const command = error.command ?? (at?.path ?? [program.name]).join(" ");
       const explain = (word = "") =>
@@ -274,8 +279,12 @@ function errorText(error: unknown): string {
  * Runs a command in its own session. An error of the command takes precedence over one of closing
  * the session.
  */
-async function runIn<S>(program: Program<S>, command: Command<S>, parsed: Parsed): Promise<void> {
-  const session = program.session(parsed);
+async function runIn<S>(
+  program: Program<S>,
+  session: S,
+  command: Command<S>,
+  parsed: Parsed,
+): Promise<void> {
   try {
     await command.run?.(parsed.flags, session, parsed.args);
   } catch (error) {

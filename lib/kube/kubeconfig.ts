@@ -366,6 +366,35 @@ export type Plain = Readonly<Record<string, unknown>>;
  * Parses a kubeconfig and keeps its comments.
  * @throws {SyntaxError} when it is invalid
  */
+/**
+ * Returns the name of a context whose cluster has a CA certificate in `ca`, in PEM format. Prefers
+ * the current context. @throws {SyntaxError} if the text is not a kubeconfig
+ */
+export function contextWithCa(kubeconfig: string, ca: string): string | undefined {
+  const file = parseKubeconfig(kubeconfig).toJS() as UserKubeconfig | null;
+  const wanted = certificatesIn(ca);
+  const clusters = (file?.clusters ?? []).filter(({ cluster }) => {
+    const trusted = Buffer.from(cluster?.["certificate-authority-data"] ?? "", "base64");
+    return certificatesIn(trusted.toString()).some((one) => wanted.includes(one));
+  });
+  const names = (file?.contexts ?? [])
+    .filter(({ context }) => clusters.some(({ name }) => name === context?.cluster))
+    .map(({ name }) => String(name));
+  return names.find((name) => name === file?.["current-context"]) ?? names[0];
+}
+
+/** The fields of a user's kubeconfig that tell which cluster a context belongs to. */
+interface UserKubeconfig {
+  readonly "current-context"?: string;
+  readonly clusters?: readonly { name: string; cluster?: Record<string, string> }[];
+  readonly contexts?: readonly { name: string; context?: Record<string, string> }[];
+}
+
+/** Returns the base64 text of each certificate in a PEM bundle. */
+function certificatesIn(bundle: string): string[] {
+  return bundle.replace(/\s/g, "").match(/(?<=-BEGINCERTIFICATE-----)[^-]+/g) ?? [];
+}
+
 function parseKubeconfig(text: string): Document {
   const document = parseDocument(text, { uniqueKeys: false, logLevel: "error" });
   const fault = yamlFault(document, text);

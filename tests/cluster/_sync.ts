@@ -1,6 +1,7 @@
 /** Runs `plan` and `sync` for a cluster of containers, and kills them at random moments. */
 import assert from "node:assert/strict";
 import { dirname, join } from "node:path";
+import { withoutImplicitFlags } from "../support/printed_commands.ts";
 import { say } from "../support/served_images.ts";
 import type { ContainerCluster } from "./containers.ts";
 
@@ -60,7 +61,8 @@ export class Operator {
     const { code, signal } = await child.status;
     if (signal) this.kills++;
     record(signal ? `kill ${this.kills}` : `exit status ${code}`);
-    return { code, text, stdout };
+    const shortened = withoutImplicitFlags(words, { stdout, stderr: text });
+    return { code, text: shortened.stderr, stdout: shortened.stdout };
   }
 
   /** Returns the output of a command that has to end with this status. */

@@ -29,7 +29,9 @@ containerTest("the folder, the bucket and the key bring back an erased cluster",
   const first = masters[0]!;
   const talosctl = async (code: number, expected: RegExp, ...args: string[]) => {
     const began = Date.now();
-    const run = await user.run(args, { TOPFCONFIG: join(folder, "topf.yaml") });
+    // $TALOSCONFIG has a higher priority than $TOPFCONFIG, except for plan and sync.
+    const flags = args[0] === "backup" ? ["--folder", folder] : [];
+    const run = await user.run([...args, ...flags], { TOPFCONFIG: join(folder, "topf.yaml") });
     const text = run.stderr + run.stdout;
     say(`talosctl ${args.join(" ")}: ${Math.round((Date.now() - began) / 1_000)} s\n${text}`);
     assert.match(text, expected);

@@ -66,8 +66,10 @@ test("backups in a bucket to which others can write", async (t) => {
     for (const suffix of suffixes) await bucket.write(name + suffix, []);
     return name;
   };
+  /** The flags that select the cluster in the current step. */
+  let selector: string[] = [];
   const talosctl = (...args: string[]) =>
-    home.run(["backup", ...args, "--bucket", "s3://backups"], minio.env);
+    home.run(["backup", ...args, ...selector, "--bucket", "s3://backups"], minio.env);
   const refused = async (reason: RegExp, ...args: string[]) => {
     const { code, stderr } = await talosctl(...args, "-i", "key");
     assert.match(stderr, reason);
@@ -121,6 +123,7 @@ test("backups in a bucket to which others can write", async (t) => {
   const file = { clusterName: "a", clusterEndpoint: "https://127.0.0.1:6443", nodes };
   await Deno.writeTextFile("topf.yaml", JSON.stringify({ ...file, kubernetesVersion: "1.37.3" }));
   await Deno.writeTextFile("secrets.yaml", encodeSecrets(secrets));
+  selector = ["--folder", "."];
 
   await t.step("backup restore refuses a replaced snapshot, with any flag", async () => {
     await forge(real);

@@ -88,8 +88,13 @@ test("backups in a bucket", async (t) => {
   const objects = (name: string) =>
     [SUFFIX.secrets, SUFFIX.snapshot, signatureSuffix(signingKey(secrets)!, name, "scheduled")]
       .map((suffix) => name + suffix);
+  // A restore needs a talosconfig even if it fails before it calls a node.
+  const unreachable = testTalosconfig(await testPki(), { endpoints: ["127.0.0.1:1"] });
+  await Deno.writeTextFile("config", unreachable);
+  /** The flags that select the cluster in the current step. */
+  let selector = ["--talosconfig=config"];
   const talosctl = (...args: string[]) =>
-    home.run(["backup", ...args, "--bucket", "s3://backups/a/b"], minio.env);
+    home.run(["backup", ...args, ...selector, "--bucket", "s3://backups/a/b"], minio.env);
   const refused = async (reason: RegExp, ...args: string[]) => {
     const { code, stderr } = await talosctl(...args);
     assert.match(stderr, reason);
@@ -153,6 +158,7 @@ test("backups in a bucket", async (t) => {
   });
 
   await t.step("backup list and verify need only the bucket and the key", async () => {
+    selector = [];
     assert.match(
       (await talosctl("list")).stdout,
       new RegExp(`^NAME[^]*\n${name} .* kB +unknown\n$`),
@@ -170,6 +176,7 @@ test("backups in a bucket", async (t) => {
   });
 
   await t.step("backup restore refuses cut and damaged files before it calls a node", async () => {
+    selector = ["--talosconfig=config"];
     await refused(/download it next to/, "verify", `own${SUFFIX.snapshot}`, "-i", "key");
     await Deno.writeFile(`own${SUFFIX.secrets}`, await read(name + SUFFIX.secrets));
     for (const path of [`own${SUFFIX.snapshot}`, "own.db"]) {
@@ -191,6 +198,7 @@ test("backups in a bucket", async (t) => {
     const nodes = [{ host: "a", ip: "127.0.0.1", role: "control-plane" }];
     const file = { clusterName: "a", clusterEndpoint: "https://127.0.0.1:6443", nodes };
     await Deno.writeTextFile("topf.yaml", JSON.stringify({ ...file, kubernetesVersion: "1.37.3" }));
+    selector = ["--folder", "."];
     assert.match((await talosctl("verify", "own.db")).stderr, /^cannot tell who made it/);
     const other = await createSecrets({ now: new Date() });
     await Deno.writeTextFile("secrets.yaml", encodeSecrets(other));
@@ -264,12 +272,12 @@ test("backups in a bucket", async (t) => {
           bootstrap: () => done("bootstrap"),
         });
       });
+      selector = ["--talosconfig=config"];
       const restore = async (login: typeof pki, ...flags: string[]) => {
         await Deno.writeTextFile("config", testTalosconfig(login, { endpoints: [node.endpoint] }));
         return (await talosctl(
           "restore",
           "own.db",
-          "--talosconfig=config",
           "-y",
           "--timeout=20s",
           ...flags,

@@ -178,7 +178,7 @@ export class FakeReleases extends AsyncDisposableStack {
     const install = { disk: "/dev/sda", image: "registry.test/installer:v0.6.0" };
     await Deno.writeTextFile("all/install.yaml", JSON.stringify({ machine: { install } }));
     const host = denoHost({ HOME: this.home.path }, { out() {}, err() {} });
-    const folder = await openFolder(host, "");
+    const folder = await openFolder(host, ".");
     for (const [at, node] of this.nodes.entries()) {
       node.config = folder.render(folder.nodes[at]!).text;
     }

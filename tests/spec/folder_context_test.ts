@@ -20,7 +20,6 @@ import {
 import { testRoutes } from "../../cmd/talosctl/testing/machine.ts";
 import { Home } from "./spec.ts";
 
-const NOTE = "using the cluster of topf.yaml: the talosconfig has no contexts\n";
 const now = new Date();
 const secrets = await createSecrets({ now });
 const pki = { ca: secrets.ca, client: await createAdminIdentity({ ca: secrets.ca, now }) };
@@ -95,25 +94,11 @@ Deno.test("why --folder asks a node that has not joined, and repeats the flag in
   const { code, stdout } = await home.run(["why", "--folder", "demo", "--all"]);
   assert.equal(code, 2);
   assert.match(stdout, /^10\.0\.0\.9\b/m);
-  assert.match(stdout, /talosctl --folder demo /);
+  assert.match(stdout, /talosctl --folder \/\S+\/demo /);
   assert.match(
     (await home.run(["why", "--folder", "demo", "-n", "cp1", "--all"])).stdout,
     /^10\.0\.0\.5\b/,
   );
-});
-
-Deno.test("a command uses the current directory only without a context, and says so", async () => {
-  await using home = await Home.make();
-  await using node = await startNode();
-  assert.match((await home.run(["why"])).stderr, /has no contexts; .* with --folder/);
-  await writeFolder(".", node);
-  const { code, stderr } = await home.run(["services"]);
-  assert.deepEqual([code, stderr], [0, NOTE]);
-  for (const flag of ["--talosconfig=mistyped", "--context=mistyped"]) {
-    assert.match((await home.run(["services", flag])).stderr, /not found in config/);
-  }
-  await Deno.writeTextFile("other", testTalosconfig(pki, { endpoints: ["127.0.0.1:1"] }));
-  assert.match((await home.run(["services"], { TALOSCONFIG: "other" })).stderr, /127\.0\.0\.1:1\b/);
 });
 
 Deno.test("--folder refuses a second cluster and an empty --nodes, and needs a folder", async () => {
@@ -122,8 +107,11 @@ Deno.test("--folder refuses a second cluster and an empty --nodes, and needs a f
   await writeFolder("demo", node);
   for (
     const [line, message] of [
-      ["reset --folder demo --context a", /--folder and --context exclude each other/],
-      ["backup now --folder demo --talosconfig a", /--folder and --talosconfig exclude each other/],
+      ["reset --folder demo --context a", /--folder and --context cannot be used together/],
+      [
+        "backup now --folder demo --talosconfig a",
+        /--folder and --talosconfig cannot be used together/,
+      ],
       ["reboot --folder demo --nodes=", /--nodes is empty/],
       ["reboot --folder mistyped", /Cannot find "mistyped"/],
       ["config endpoint a --folder demo", /^warning: --folder has no effect here/],

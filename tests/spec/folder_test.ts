@@ -41,7 +41,7 @@ async function folderWith(files: Record<string, string> = {}): Promise<Home> {
 }
 
 async function render(index = 0, options: RenderOptions = {}) {
-  const folder = await openFolder(HOST, "");
+  const folder = await openFolder(HOST, ".");
   return folder.render(folder.nodes[index]!, options);
 }
 
@@ -283,18 +283,20 @@ testUnless(withoutSops, "render decrypts with SOPS, and hides old and new values
   const before = (await render()).config;
   assert.equal(before.machine.nodeAnnotations?.a, "hush-1");
   await encrypt(documents({ KubeNode: `annotations: {a: "hush'\\"5: ", b: "hush 6\\nhush 7"}` }));
-  const diff = (await openFolder(HOST, "")).redactDiff(configDiff(before, (await render()).config));
+  const diff = (await openFolder(HOST, ".")).redactDiff(
+    configDiff(before, (await render()).config),
+  );
   assert.match(diff, /^- +a: \*+$/m);
   assert.doesNotMatch(diff, /hush/);
   const file = "{path: /var/a.conf, op: create, permissions: 0o640, content: hush-8}";
   await encrypt(`machine: {files: [${file}], kubelet: {extraArgs: {root-dir: /var/hush-9}}}`);
   const withFile = (await render()).config;
   await encrypt("machine: {files: [{path: /var/hush-1, op: create, content: hush-2}]}");
-  const removal = (await openFolder(HOST, ""))
+  const removal = (await openFolder(HOST, "."))
     .redactDiff(configDiff(withFile, (await render()).config), withFile.machine.files);
   assert.match(removal, /^- +permissions: 0o640\n- +path: \/var\/a\.conf$[^]*^ +op: create$/m);
   assert.doesNotMatch(removal, /hush/);
-  const long = (await openFolder(HOST, "")).redactDiff(` ${"x".repeat(200)}\n+${"x".repeat(200)}`);
+  const long = (await openFolder(HOST, ".")).redactDiff(` ${"x".repeat(200)}\n+${"x".repeat(200)}`);
   assert.match(long, /^ x{90}\.{3}\n\+x{200}$/);
   for (const field of ["clusterDNS: [hush-hush-hush]", "registerWithFQDN: hush-hush-hush"]) {
     await encrypt(`machine: {kubelet: {${field}}}`);

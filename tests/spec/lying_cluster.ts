@@ -88,7 +88,10 @@ export class LyingCluster implements AsyncDisposable {
     this.pki = { ca: secrets.ca, client: await issueClientLeaf(issuance) };
     await Deno.writeTextFile("secrets.yaml", encodeSecrets(secrets));
     await this.writeFolder();
-    const folder = await openFolder(denoHost({ HOME: this.home.path }, { out() {}, err() {} }), "");
+    const folder = await openFolder(
+      denoHost({ HOME: this.home.path }, { out() {}, err() {} }),
+      ".",
+    );
     for (const [at, machine] of [this.first, this.second, this.worker].entries()) {
       machine.config = folder.render(folder.nodes[at]!).text;
     }

@@ -269,7 +269,7 @@ Deno.test("talosctl why prints the text of a worker only as a quotation", async 
       assert.ok(!ours.includes(`-n ${first.address}`), attack);
     }
   }
-  const own = `talosctl --talosconfig talosconfig -n ${worker.address}`;
+  const own = `talosctl --talosconfig ${await Deno.realPath("talosconfig")} -n ${worker.address}`;
   assert.equal((await why({ subject: `-n=${first.address}` })).remedy, `see "${own} logs NAME"`);
   assert.equal(
     (await why({ advice: { name: "service.restart", args: { service: "cri" } } })).remedy,

@@ -70,7 +70,7 @@ Deno.test("a stopped upgrade prints one command, which rolls its nodes back in t
   const { stderr } = await cluster.run(UPGRADE);
   const commands = stderr.match(/talosctl .* rollback$/gm) ?? [];
   assert.deepEqual(commands, [
-    `talosctl --talosconfig config -n ${b.address},${a.address} rollback`,
+    `talosctl --talosconfig ${await Deno.realPath("config")} -n ${b.address},${a.address} rollback`,
   ]);
   await eventually(() => c.hasJoined());
   events.length = 0;

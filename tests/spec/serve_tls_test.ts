@@ -18,7 +18,7 @@ Deno.test("the patch of serve admits its later runs, and no other server at its 
   await home.run(GEN);
   await Deno.writeTextFile(".gitignore", "other");
   const host = hostAt(home.path);
-  const cluster = await readClusterFile(host, "");
+  const cluster = await readClusterFile(host, ".");
   const port = freePort();
   const first = await serveIdentity(host, cluster, ADDRESS);
   await savePatch(cluster, mirrorPatch(["ghcr.io"], `${ADDRESS}:${port}`, first.ca));

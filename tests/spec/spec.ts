@@ -4,6 +4,7 @@ import { denoHost, type Host } from "../../cmd/talosctl/host.ts";
 import { talosctl } from "../../cmd/talosctl/program.ts";
 import { DENO_DIR } from "../deno_cache.ts";
 import { MAIN } from "../built_talosctl.ts";
+import { withoutImplicitFlags } from "../support/printed_commands.ts";
 
 export { MAIN };
 
@@ -29,8 +30,17 @@ export class Home implements AsyncDisposable {
     return new Home(await Deno.makeTempDir({ prefix: "talosctl-spec-" }));
   }
 
-  /** Runs talosctl in this process, without the few lines of its main module. */
+  /** Like `runVerbatim()`, but shortens printed commands with `withoutImplicitFlags()`. */
   async run(
+    args: readonly string[],
+    env: Record<string, string> = {},
+    overrides: Partial<Host> = {},
+  ): Promise<Run> {
+    return withoutImplicitFlags(args, await this.runVerbatim(args, env, overrides));
+  }
+
+  /** Runs talosctl in this process, without the few lines of its main module. */
+  async runVerbatim(
     args: readonly string[],
     env: Record<string, string> = {},
     overrides: Partial<Host> = {},
@@ -52,7 +62,7 @@ export class Home implements AsyncDisposable {
   ): Deno.ChildProcess {
     return new Deno.Command(Deno.execPath(), {
       args: ["run", "-A", "--quiet", MAIN, ...args],
-      env: { DENO_DIR, HOME: this.path, TALOSCONFIG: "" },
+      env: { DENO_DIR, HOME: this.path, TALOSCONFIG: this.at(".talos", "config") },
       stdin: "null",
       stdout: "piped",
       stderr: "piped",

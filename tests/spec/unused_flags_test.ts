@@ -43,7 +43,7 @@ for (
       "gen config a b --config-patch= --config-patch []",
       "a value of --config-patch has no effect because it is empty",
     ],
-    ["version --context=", "--context has no effect because it is empty"],
+    ["config contexts --context=", "--context has no effect because it is empty"],
   ] as const
 ) {
   Deno.test(`talosctl ${command} warns of the unused flag`, async () => {

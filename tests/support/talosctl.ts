@@ -7,6 +7,7 @@ import { join } from "node:path";
 import { addContext, contextOf, Talosconfig } from "$lib/talosconfig/mod.ts";
 import { DENO_DIR } from "../deno_cache.ts";
 import type { Node } from "./node.ts";
+import { withoutImplicitFlags } from "./printed_commands.ts";
 import { MAIN } from "../built_talosctl.ts";
 
 const RUN = ["run", "-A", "--quiet", MAIN];
@@ -51,11 +52,12 @@ export class Talosctl implements AsyncDisposable {
     return path;
   }
 
-  /** Runs a command until it exits. */
+  /** Runs a command until it exits. Shortens printed commands with `withoutImplicitFlags()`. */
   async run(args: readonly string[], env: Record<string, string> = {}): Promise<Run> {
     const { code, stdout, stderr } = await this.#command(args, env).output();
     const decoder = new TextDecoder();
-    return { code, stdout: decoder.decode(stdout), stderr: decoder.decode(stderr) };
+    const run = { code, stdout: decoder.decode(stdout), stderr: decoder.decode(stderr) };
+    return withoutImplicitFlags(args, run);
   }
 
   /**

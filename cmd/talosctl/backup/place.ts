@@ -2,12 +2,12 @@
 import { Bucket, type BucketAccess } from "$lib/backup/mod.ts";
 import { UsageError } from "$lib/cli/mod.ts";
 import { type MachineConfig, parseConfig, type SecretsBundle, secretsOf } from "$lib/config/mod.ts";
-import { statIfPresent } from "$lib/files/mod.ts";
 import { publicCas } from "$lib/http/public_cas.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { type Client, makeClient } from "../client/client.ts";
 import { readText } from "../files.ts";
 import { type Folder, openFolder } from "../folder/mod.ts";
+import { findKubectlContext } from "../kubernetes/kubectl_context.ts";
 import { nodeConfigs } from "../nodes/machine_configs.ts";
 import type { Session } from "../session.ts";
 
@@ -54,8 +54,8 @@ interface Owner {
 }
 
 /**
- * Gives access to the cluster and the bucket of a command. It uses the cluster folder if there is
- * one and no flag selects a talosconfig or nodes. Otherwise it asks the nodes of the session.
+ * Gives access to the cluster and the bucket of a command. If a folder is selected and no flag
+ * names nodes or endpoints, both come from the folder. Otherwise it asks the session's nodes.
  */
 export class Place implements Disposable {
   readonly #opened = new DisposableStack();
@@ -64,7 +64,6 @@ export class Place implements Disposable {
   constructor(
     readonly session: Session,
     readonly flags: {
-      folder: string;
       bucket?: string;
       virtualHost?: boolean;
       allowEnv?: readonly string[];
@@ -72,14 +71,16 @@ export class Place implements Disposable {
   ) {}
 
   folder(): Promise<Folder | undefined> {
-    const { session: { host, given }, flags: { folder, allowEnv } } = this;
-    const other = ["talosconfig", "context", "endpoints", "nodes"].find((name) => given.has(name));
-    return this.#folder ??= (async () => {
-      // With --folder, the session refuses a second cluster, and logs in with the folder's secrets.
-      if (folder && other) await this.session.folder();
-      const found = folder || host.env.TOPFCONFIG || await statIfPresent("topf.yaml");
-      return found && !other ? await openFolder(host, folder, allowEnv) : undefined;
-    })();
+    return this.#folder ??= this.#openFolder();
+  }
+
+  async #openFolder(): Promise<Folder | undefined> {
+    const { host, given, selection } = this.session;
+    const path = selection.useFolder();
+    if (path === undefined || given.has("endpoints") || given.has("nodes")) return undefined;
+    const folder = await openFolder(host, path, this.flags.allowEnv);
+    await findKubectlContext(this.session, folder.secrets.kubernetesCa.crt);
+    return folder;
   }
 
   async client(): Promise<Client> {

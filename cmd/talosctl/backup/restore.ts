@@ -2,10 +2,11 @@
 import { secretsOf } from "$lib/config/mod.ts";
 import { hasQuorum, isUntrusted, type NodeReport } from "$lib/diagnosis/mod.ts";
 import { clusterIdsIn, type DatabaseContents } from "$lib/etcd/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
+import { messageOf, shellWord } from "$lib/text/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { fileChunks } from "../files.ts";
+import { findKubectlContext } from "../kubernetes/kubectl_context.ts";
 import { findControlPlanes } from "../nodes/control_planes.ts";
 import { Heartbeat } from "../rollout/heartbeat.ts";
 import type { Session } from "../session.ts";
@@ -145,7 +146,7 @@ export async function recoverFromMember(place: Place, options: RecoverOptions): 
     name: `the data of ${addressOf(member)}`,
     hasHash: isSnapshot,
     contents,
-    howToRepeat: `run "talosctl backup restore ${path} ${flags}"`,
+    howToRepeat: `run "talosctl backup restore ${shellWord(path)} ${flags}"`,
     chunks: () => fileChunks(path),
   };
   reportLosses(session, present, source);
@@ -167,6 +168,7 @@ async function surveyCluster(
     if (!isUntrusted({ error: messageOf(error) })) throw error;
     throw new Error(`Cannot log in to the control planes. ${IF_ERASED}.\n${messageOf(error)}`);
   });
+  await findKubectlContext(place.session);
   const members = nodes.flatMap((node) => reports.find((one) => addressOf(one) === node) ?? []);
   let init: NodeReport | undefined;
   for (const member of members) {

@@ -232,7 +232,7 @@ export function dialFailure(endpoint: Endpoint, error: unknown): string {
 }
 
 const RENEWAL = 'follow "Issue a client certificate" in docs/recover.md, or if the cluster has a ' +
-  'folder, run there "talosctl gen talosconfig"';
+  'folder, run "talosctl gen talosconfig"';
 
 /** Describes the TLS alert of a node that refused this client's certificate, if `error` is one. */
 export function clientRefusal(endpoint: Endpoint, error: unknown): string | undefined {

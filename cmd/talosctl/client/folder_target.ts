@@ -1,5 +1,4 @@
 /** Lets the folder of a cluster take the place of a context in the talosconfig. */
-import { UsageError } from "$lib/cli/mod.ts";
 import type { Target, TargetFlags } from "./target.ts";
 
 /** The facts of a folder that a command needs to call its nodes. */
@@ -7,6 +6,8 @@ export interface FolderContext {
   readonly secretsPath: string;
   /** The certificate of an administrator, in PEM format. It exists only in memory. */
   readonly credentials: { readonly ca: string; readonly cert: string; readonly key: string };
+  /** The certificate of the Kubernetes CA, in PEM format. */
+  readonly kubernetesCa: string;
   readonly nodes: readonly ContextNode[];
   /** `data` of topf.yaml. */
   readonly data: Readonly<Record<string, unknown>>;
@@ -23,11 +24,8 @@ interface ContextNode {
 
 /**
  * Combines flags and folder; flags take precedence. Without `--nodes`, the endpoint itself answers.
- *
- * @throws {UsageError} for an empty `--nodes`
  */
 export function folderTarget(folder: FolderContext, flags: TargetFlags): Target {
-  if (flags.emptyNodes) throw new UsageError("--nodes is empty; name a node of the folder");
   const controlPlanes = folder.nodes.filter(({ isControlPlane }) => isControlPlane);
   const endpoints = flags.endpoints.length > 0
     ? endpointsOfHosts(folder, flags.endpoints)

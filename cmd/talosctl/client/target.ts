@@ -1,15 +1,15 @@
 import { Buffer } from "node:buffer";
+import { resolve } from "node:path";
 import { didYouMean, flag, UsageError } from "$lib/cli/mod.ts";
 import type { Members } from "$lib/health/mod.ts";
 import type { Context, Talosconfig } from "$lib/talosconfig/mod.ts";
+import { shellWord } from "$lib/text/mod.ts";
 
 /** Flags that select endpoints and nodes. */
 export interface TargetFlags {
   readonly context: string;
   readonly endpoints: readonly string[];
   readonly nodes: readonly string[];
-  /** Whether `--nodes` was given an empty value, for example by an unset shell variable. */
-  readonly emptyNodes?: boolean;
 }
 
 /** Endpoints, nodes and credentials. */
@@ -37,23 +37,23 @@ export function chosenContext(config: Talosconfig, name: string, path: string): 
   const { current, names } = config;
   if (name !== "") requireContext(config, name);
   if (name === "" && !names.includes(current)) {
+    const file = `--talosconfig ${shellWord(resolve(path))}`;
     const remedy = names.length === 0
       ? `"${path}" has no contexts, create a cluster or merge a talosconfig first`
-      : `select one of ${names.join(", ")} with "talosctl config context"`;
+      : `select one of ${names.join(", ")} with "talosctl ${file} config context"`;
     throw new Error(`default context "${current}" not found in config: ${remedy}`);
   }
   return config.select(name);
 }
 
 /**
- * Combines flags and context; flags take precedence. @throws {UsageError} if there is no endpoint,
- * or an empty `--nodes` would select the endpoint itself
+ * Combines flags and context; flags take precedence. @throws {UsageError} if there is no endpoint
  */
 export function resolveTarget(config: Talosconfig, flags: TargetFlags, path: string): Target {
   if (flags.context === "" && config.names.length === 0) {
     throw new Error(
       `default context "${config.current}" not found in config: "${path}" has no contexts; ` +
-        "name the folder of a cluster with --folder, create a cluster, or merge a talosconfig",
+        'use "--folder ." in a cluster\'s folder, create a cluster, or merge a talosconfig',
     );
   }
   const context = chosenContext(config, flags.context, path);
@@ -62,9 +62,6 @@ export function resolveTarget(config: Talosconfig, flags: TargetFlags, path: str
     throw new UsageError("failed to determine endpoints: set them with the --endpoints flag");
   }
   const nodes = flags.nodes.length > 0 ? flags.nodes : context.nodes;
-  if (nodes.length === 0 && flags.emptyNodes) {
-    throw new UsageError("--nodes is empty, and the context has no nodes");
-  }
   return {
     endpoints,
     nodes,

@@ -3,11 +3,12 @@ import { resolve } from "node:path";
 import { isDeepStrictEqual } from "node:util";
 import { parse, stringify } from "yaml";
 import { encodeConfig, generateConfig, isMapping, KUBERNETES_VERSION } from "$lib/config/mod.ts";
+import { shellWord } from "$lib/text/mod.ts";
 import { createFolder } from "../folder/create.ts";
 import type { Host } from "../host.ts";
 import type { Generator } from "./generate.ts";
 import type { CreateOptions } from "./plan.ts";
-import { type NodeState, quoted } from "./state.ts";
+import type { NodeState } from "./state.ts";
 
 const ANY_NODE = {
   name: "{{ .Node.Host }}",
@@ -23,8 +24,9 @@ export function folderEntry({ name, ip, type, address }: NodeState): object {
 
 /** Returns the command that configures blank nodes. */
 export function syncCommand(folder: string, nodes: readonly NodeState[]): string {
-  const flag = resolve(folder) === resolve() ? "" : ` --folder ${quoted(folder)}`;
-  return `talosctl sync${flag} --new ${nodes.map(({ name }) => name)}`;
+  return `talosctl sync --folder ${shellWord(resolve(folder))} --new ${
+    nodes.map(({ name }) => name)
+  }`;
 }
 
 /** Writes a folder that renders to what `configOf` returns, also for nodes that are added later. */

@@ -65,7 +65,7 @@ export async function bringUp(options: BringUp): Promise<void> {
     if (!(error instanceof WaitError)) throw error;
     throw new WaitError(
       `Cannot confirm that the cluster is healthy: ${error.message}\n` +
-        'The machines keep running: "talosctl health" continues to wait, ' +
+        `The machines keep running: "${progress.command("health")}" continues to wait, ` +
         `"${progress.command("destroy")}" removes them.`,
       { cause: error },
     );

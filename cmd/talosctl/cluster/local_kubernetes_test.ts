@@ -1,15 +1,20 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { tempDir } from "$lib/files/mod.ts";
+import { readFolderContext } from "../folder/access.ts";
 import { denoHost } from "../host.ts";
 import { Session } from "../session.ts";
 import { localKubernetes, saveState } from "./state.ts";
 
+function sessionOf(home: string, context: string): Session {
+  const output = { out: () => {}, err: () => {} };
+  const host = denoHost({ HOME: home }, output);
+  return new Session({ context }, output, host, new Set(), readFolderContext);
+}
+
 Deno.test("localKubernetes() returns the Kubernetes URL if the context belongs to a local cluster", async () => {
   await using home = await tempDir("local-kubernetes-test-");
-  const output = { out: () => {}, err: () => {} };
-  const chosen = (context: string) =>
-    new Session({ context }, output, denoHost({ HOME: home.path }, output));
+  const chosen = (context: string) => sessionOf(home.path, context);
   const talosconfig = join(home.path, ".talos", "config");
   assert.equal(await localKubernetes(chosen("demo")), "", "there is no local cluster");
 
@@ -17,7 +22,7 @@ Deno.test("localKubernetes() returns the Kubernetes URL if the context belongs t
   await Deno.mkdir(directory, { recursive: true });
   await Deno.writeTextFile(
     talosconfig,
-    "context: demo\ncontexts:\n  demo: { endpoints: [127.0.0.1] }\n  other: { endpoints: [] }\n",
+    "context: demo\ncontexts:\n  demo: { endpoints: [127.0.0.1] }\n  other: { endpoints: [a] }\n",
   );
   await saveState(directory, {
     provisioner: "qemu",
@@ -35,11 +40,12 @@ Deno.test("localKubernetes() returns the Kubernetes URL if the context belongs t
 
 Deno.test("localKubernetes() skips plain files and damaged states", async () => {
   await using home = await tempDir("local-kubernetes-test-");
-  const output = { out: () => {}, err: () => {} };
-  const session = new Session({ context: "remote" }, output, denoHost({ HOME: home.path }, output));
+  const session = sessionOf(home.path, "remote");
   const root = join(home.path, ".talos", "clusters");
   await Deno.mkdir(join(root, "damaged"), { recursive: true });
   await Deno.writeTextFile(join(root, ".DS_Store"), "");
+  const talosconfig = "contexts: { remote: { endpoints: [a] } }";
+  await Deno.writeTextFile(join(home.path, ".talos", "config"), talosconfig);
   assert.equal(await localKubernetes(session), "");
   await Deno.writeTextFile(join(root, "damaged", "state.json"), "{");
   assert.equal(await localKubernetes(session), "");

@@ -1,5 +1,6 @@
 import { join } from "node:path";
 import type { Credentials } from "$lib/talosconfig/mod.ts";
+import { shellWord } from "$lib/text/mod.ts";
 import type { Host } from "../host.ts";
 import type { Target } from "../client/target.ts";
 import { type Boot, hasStateDisk } from "./boot.ts";
@@ -123,7 +124,7 @@ export class Machines {
     await waitForMaintenance(node.address, this.#watch(node, progress));
     if (this.spec.record.state.folder) return;
     const file = configFile(this.spec.record.directory, node);
-    const flags = `--insecure --nodes ${node.address} --file ${file}`;
+    const flags = `--insecure --nodes ${node.address} --file ${shellWord(file)}`;
     this.spec.say(`${node.name} waits for its configuration: talosctl apply-config ${flags}`);
   }
 

@@ -2,9 +2,11 @@ import { createHash } from "node:crypto";
 import { basename, dirname, join, resolve } from "node:path";
 import { cacheDirectory, exclusively } from "$lib/files/host_cache.ts";
 import { statIfPresent } from "$lib/files/mod.ts";
+import { shellWord } from "$lib/text/mod.ts";
 import type { FolderContext } from "../client/folder_target.ts";
 import { SECRET, writeWhole } from "../files.ts";
 import type { Host } from "../host.ts";
+import { commandFor, type NamedCluster } from "../output/commands.ts";
 import type { Session } from "../session.ts";
 import type { ClusterNetwork } from "./network.ts";
 import type { ProcessRef } from "./process.ts";
@@ -102,7 +104,7 @@ export async function findState(directory: string): Promise<ClusterState | undef
     if (Array.isArray(state.nodes) && Array.isArray(state.processes)) return state;
     throw new TypeError("it lists no nodes or processes");
   } catch (cause) {
-    const flags = `--name ${basename(directory)} --state ${quoted(dirname(resolve(directory)))}`;
+    const flags = `--name ${basename(directory)} --state ${shellWord(dirname(resolve(directory)))}`;
     throw new DamagedStateError(
       `Cannot read cluster state "${path}": it is damaged; ` +
         `"talosctl cluster destroy ${flags}" removes the cluster`,
@@ -111,9 +113,14 @@ export async function findState(directory: string): Promise<ClusterState | undef
   }
 }
 
-/** Quotes a path for a shell, if necessary. */
-export function quoted(path: string): string {
-  return /^[\w./-]+$/.test(path) ? path : `'${path}'`;
+/** Returns how printed commands name a local cluster: by its folder, or else by its context. */
+export function namedCluster({ folder, talosconfig, kubeconfig }: ClusterState): NamedCluster {
+  if (folder) return { folder };
+  return {
+    talosconfig: talosconfig?.path,
+    context: talosconfig?.context,
+    kubectlFlags: kubeconfig && ["--kubeconfig", kubeconfig.path, "--context", kubeconfig.context],
+  };
 }
 
 /** Writes the state atomically. */
@@ -141,11 +148,12 @@ export class StateRecord {
 
   /** Returns a command for this cluster, with the flags that select it. */
   readonly command = (verb: string): string => {
+    if (verb === "health") return commandFor(namedCluster(this.state), "talosctl health");
     const root = dirname(resolve(this.directory));
     const name = this.state.name;
     const flags = [
       ...name === DEFAULT_NAME ? [] : ["--name", name],
-      ...root === stateRoot(this.host) ? [] : ["--state", quoted(root)],
+      ...root === stateRoot(this.host) ? [] : ["--state", shellWord(root)],
     ];
     return ["talosctl cluster", verb, ...flags].join(" ");
   };
@@ -219,7 +227,7 @@ export async function localKubernetes(session: Session): Promise<string> {
   const root = stateRoot(session.host);
   if (!await statIfPresent(root)) return "";
   const path = resolve(await session.talosconfigPath());
-  const context = session.target.context || (await session.talosconfig()).current;
+  const context = await session.selection.context();
   for await (const { name } of Deno.readDir(root)) {
     // A plain file or the damaged state of another cluster must not fail the command.
     const state = await findState(join(root, name)).catch(() => undefined);

@@ -40,7 +40,7 @@ export interface ProgressOptions {
 }
 
 /** Returns a command for one cluster, such as `talosctl cluster start --name a`. */
-export type ClusterCommand = (verb: "start" | "destroy") => string;
+export type ClusterCommand = (verb: "start" | "health" | "destroy") => string;
 
 /** The cluster did not become ready in time. */
 export class WaitError extends Error {
@@ -94,9 +94,10 @@ export class StartProgress implements Disposable {
     this.#timer = setInterval(() => void this.check(), options.checkMs ?? CHECK_MS);
   }
 
-  /** Returns the talosctl command that starts or destroys this cluster, for messages. */
-  command(verb: "start" | "destroy"): string {
-    return this.#options.command?.(verb) ?? `talosctl cluster ${verb}`;
+  /** Returns the talosctl command that starts, checks or destroys this cluster, for messages. */
+  command(verb: "start" | "health" | "destroy"): string {
+    const fallback = verb === "health" ? "talosctl health" : `talosctl cluster ${verb}`;
+    return this.#options.command?.(verb) ?? fallback;
   }
 
   get interrupted(): boolean {

@@ -12,9 +12,10 @@ export async function contextNames(session: Session): Promise<Candidate[]> {
 
 /** Returns the nodes and endpoints of the selected context or folder, without asking a node. */
 export async function knownNodes(session: Session): Promise<Candidate[]> {
-  if (session.folderFlag) {
+  const folder = session.selection.folderPath();
+  if (folder !== undefined) {
     const { readClusterFile } = await import("../folder/mod.ts");
-    const { nodes } = await readClusterFile(session.host, session.folderFlag);
+    const { nodes } = await readClusterFile(session.host, folder);
     return nodes.map(({ host, address }) => ({ value: host, summary: address }));
   }
   const { nodes, endpoints } = (await session.talosconfig()).select(session.target.context);

@@ -3,12 +3,12 @@ import { statIfPresent } from "$lib/files/mod.ts";
 import { REPLACE_FLAGS } from "../backup/flags.ts";
 import type { Place } from "../backup/place.ts";
 import { isStdout, writeOutput } from "../files.ts";
-import { FOLDER_FLAGS, RENDER_FLAGS } from "../folder/flags.ts";
+import { TEMPLATE_FLAGS } from "../folder/flags.ts";
 import { humanBytes, humanTime } from "../output/format.ts";
 import { command, type Session, tableCommand } from "../session.ts";
 
 const BUCKET_FLAGS = {
-  ...RENDER_FLAGS,
+  ...TEMPLATE_FLAGS,
   bucket: flag.string("s3://NAME/PREFIX, with the server and the key in the AWS_* variables", {
     shownFallback: "that of cluster.backup",
   }),
@@ -35,18 +35,17 @@ async function backupsIn(place: Place) {
 
 async function complete(session: Session, given: readonly string[]) {
   if (given.length > 0) return [];
-  using place = await placeOf(session, { folder: "", ...session.globals });
+  using place = await placeOf(session, session.globals);
   const { all } = await backupsIn(place);
   return all.map(({ name, size }) => ({ value: name, summary: humanBytes(size) }));
 }
 
 const now = command({
   summary: "Save a backup to the bucket now",
-  flags: FOLDER_FLAGS,
-  async run(flags, session: Session) {
+  async run(_flags, session: Session) {
     const { backUp } = await import("../backup/hooks.ts");
     const { findControlPlanes } = await import("../nodes/control_planes.ts");
-    using place = await placeOf(session, flags);
+    using place = await placeOf(session, {});
     const client = await place.client();
     const { nodes } = session.given.has("nodes") ? client : await findControlPlanes(client);
     const line = await backUp(client, nodes);
@@ -105,8 +104,8 @@ talosconfig of a cluster, also check that this cluster has saved it.
     } else if (!own) {
       session.out.note(
         "warning: cannot tell who made this backup, because there are no secrets to compare " +
-          "with. Everybody who can write to the bucket can have made it. If you have the folder " +
-          "of the cluster, run the command there",
+          "with. Everybody who can write to the bucket can have made it. If you have the " +
+          'cluster\'s folder, run the command there with "--folder ."',
       );
     }
     if (!path) {
@@ -139,10 +138,12 @@ control plane has survived, 'talosctl etcd recover' keeps its newer data.
   },
   async run(flags, session: Session, [wanted = ""]) {
     using place = await placeOf(session, flags);
+    // A wrong selector has to fail before the download. The client does not connect yet.
+    await place.client();
     const { verify } = await import("../backup/verify.ts");
     using backup = await verify(place, wanted, { ...flags, changesNodes: true });
     const { restoreBackup } = await import("../backup/restore.ts");
-    session.out.line(await restoreBackup(place, backup, flags));
+    session.out.line(session.out.withCluster(await restoreBackup(place, backup, flags)));
   },
   complete,
 });

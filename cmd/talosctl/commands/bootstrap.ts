@@ -5,7 +5,7 @@ import type { Client } from "../client/client.ts";
 import { fileChunks } from "../files.ts";
 import { findObstacles, isOfConfiguration } from "../nodes/obstacles.ts";
 import { diagnosisLines } from "../output/diagnosis.ts";
-import { clusterFlags, command, type Session } from "../session.ts";
+import { command, type Session } from "../session.ts";
 
 /** The node answers when it has pulled the image, restored the data and started etcd. */
 const REPAIR = { timeoutMs: 30 * 60_000 };
@@ -58,7 +58,7 @@ async function checkStart(client: Client, session: Session): Promise<string> {
   const obstacles = await findObstacles(client, {
     service: "etcd",
     mayRepair: ({ code }) => problemType(code).area === "etcd",
-    flags: clusterFlags(session),
+    flags: session.selection.flags,
   });
   if (obstacles.causes.length === 0) return "the cluster is starting";
   for (const line of diagnosisLines(obstacles)) session.out.note(line);

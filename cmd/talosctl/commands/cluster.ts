@@ -6,8 +6,10 @@ import {
   DEFAULT_NAME,
   findState,
   lockCluster,
+  namedCluster,
   StateRecord,
 } from "../cluster/state.ts";
+import { commandFor } from "../output/commands.ts";
 import { show } from "../cluster/show.ts";
 import { selectedCluster } from "../cluster/selection.ts";
 
@@ -110,9 +112,8 @@ const startCommand = command({
       : ["Starting the cluster", state.containers ? "about a minute" : "up to some minutes"];
     const start = () => startCluster(host, directory, { wait, signal, limitMs: undefined, say });
     await steps.run(title, expected, start);
-    out.note(
-      `cluster "${name}" is ${wait === wanted ? "running" : 'starting: see "talosctl status"'}`,
-    );
+    const status = commandFor(namedCluster(state), "talosctl status");
+    out.note(`cluster "${name}" is ${wait === wanted ? "running" : `starting: see "${status}"`}`);
   },
 });
 

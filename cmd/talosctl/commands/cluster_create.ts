@@ -8,13 +8,14 @@ import { type Boot, chooseBoot, hasStateDisk } from "../cluster/boot.ts";
 import { MAX_NODES, type Milestone } from "../cluster/plan.ts";
 import { type ClusterNetwork, DEFAULT_NETWORK, planNetwork } from "../cluster/network.ts";
 import { parseUserDisk, userDisksConfig } from "../cluster/disks.ts";
-import { findState } from "../cluster/state.ts";
+import { findState, namedCluster } from "../cluster/state.ts";
 import { registryMirrors } from "./gen_config.ts";
 import { supportedVersion } from "../kubernetes/images.ts";
 import { defaultKubeconfigPath } from "../kubernetes/kubeconfig.ts";
 import type { Host } from "../host.ts";
 import { readPatches } from "../patches.ts";
 import { command, type Session } from "../session.ts";
+import { commandFor } from "../output/commands.ts";
 import { selectedCluster } from "../cluster/selection.ts";
 import { show } from "../cluster/show.ts";
 
@@ -252,10 +253,13 @@ export const clusterCreateCommand = command({
     for (const node of state.nodes) {
       out.note(`console: ${join(directory, node.name, "console.log")}`);
     }
-    if (!state.folder) out.note(`context "${context}" is current, try: talosctl services`);
+    const suggest = (line: string) => `try: ${commandFor(namedCluster(state), line)}`;
+    if (!state.folder) out.note(`context "${context}" is current, ${suggest("talosctl services")}`);
     if (state.kubeconfig) {
       out.note(
-        `context "${state.kubeconfig.context}" of kubectl is current, try: kubectl get nodes`,
+        `context "${state.kubeconfig.context}" of kubectl is current, ${
+          suggest("kubectl get nodes")
+        }`,
       );
     }
     show(session, state);

@@ -33,7 +33,8 @@ export function completeCommand(talosctl: MakeProgram): Command<Session> {
     summary: "Print candidates for the last of the given words",
     args: { usage: "-- <word>...", min: 0, max: Infinity },
     async run(_flags, session: Session, words) {
-      const program = talosctl({ out: () => {}, err: () => {} }, session.host);
+      const host = { ...session.host, isCompleting: true };
+      const program = talosctl({ out: () => {}, err: () => {} }, host);
       const completion = complete(program, words.length === 0 ? [""] : words);
       const found = await unlessAborted(completion, AbortSignal.timeout(COMPLETION_MS))
         .catch(() => ({ candidates: [], files: false }));

@@ -72,7 +72,7 @@ async function editOne(session: Session, config: ChangeableConfig, mode: ApplyMo
         session.signal.throwIfAborted();
         // After a rollback the node may be rebooting, so the editor does not open again.
         if (error instanceof TrialError) throw error;
-        fault = refusalText(error);
+        fault = session.out.withCluster(refusalText(error));
       }
     }
   } finally {

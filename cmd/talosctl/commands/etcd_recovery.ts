@@ -1,6 +1,5 @@
 import { flag } from "$lib/cli/mod.ts";
 import { REPLACE_FLAGS } from "../backup/flags.ts";
-import { FOLDER_FLAGS } from "../folder/flags.ts";
 import { command, type Session } from "../session.ts";
 
 export const recoverCommand = command({
@@ -15,7 +14,6 @@ member that was not the leader can lack the last writes.
   talosctl etcd recover
   talosctl --endpoints 10.0.1.5 --nodes 10.0.1.5,10.0.1.6,10.0.1.7 etcd recover`,
   flags: {
-    ...FOLDER_FLAGS,
     from: flag.string("the address or host name of the control plane whose data is kept", {
       shownFallback: "the one with the newest data",
     }),
@@ -25,8 +23,8 @@ member that was not the leader can lack the last writes.
   async run(flags, session: Session) {
     const { Place } = await import("../backup/place.ts");
     const { recoverFromMember } = await import("../backup/restore.ts");
-    using place = new Place(session, flags);
-    session.out.line(await recoverFromMember(place, flags));
+    using place = new Place(session, {});
+    session.out.line(session.out.withCluster(await recoverFromMember(place, flags)));
   },
 });
 

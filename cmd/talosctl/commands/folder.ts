@@ -1,5 +1,5 @@
 /** The commands that work on the folder of a cluster, without calling a node. */
-import { dirname, join } from "node:path";
+import { dirname, join, resolve } from "node:path";
 import { CLIENT_CERT_MS } from "$lib/access/mod.ts";
 import { flag, UsageError, type Values } from "$lib/cli/mod.ts";
 import {
@@ -20,6 +20,7 @@ import { readGivenSchematic, readMachineFiles } from "../folder/import/input.ts"
 import { importFolder } from "../folder/import/mod.ts";
 import { openFolder, selectNodes } from "../folder/mod.ts";
 import { readPlain } from "../folder/sops.ts";
+import { commandFor } from "../output/commands.ts";
 import { namedMachines } from "../serve/setup.ts";
 import { command, type Session } from "../session.ts";
 import { mergeContexts } from "../client/contexts.ts";
@@ -43,7 +44,7 @@ Examples:
   },
   async run(flags, session: Session) {
     const { host, out } = session;
-    const folder = await openFolder(host, flags.folder, flags.allowEnv);
+    const folder = await openFolder(host, session.selection.subjectFolder(), flags.allowEnv);
     const files = selectNodes(folder, flags.nodesFilter)
       .map((node) => ({ name: node.host, node, ...folder.render(node) }));
     const warnings = new Set([folder, ...files].flatMap((one) => one.warnings));
@@ -124,11 +125,13 @@ async function newCluster(flags: GenClusterFlags, session: Session, args: readon
     : await createSecrets({ now: new Date() });
   const options = { ...flags, clusterName, clusterEndpoint, secrets, isNew: !withSecrets };
   const generated = generateFolder(options);
-  await writeFolder(session, flags.folder || clusterName, generated, flags.age);
+  const directory = flags.folder || clusterName;
+  await writeFolder(session, directory, generated, flags.age);
   for (const warning of generated.warnings) out.note(`warning: ${warning}`);
   const hosts = generated.nodes.map(({ node }) => node.host);
   const next = withSecrets ? "plan" : `sync --new ${hosts}`;
-  out.note(`check the nodes and the disk, then run in the folder: talosctl ${next}`);
+  const line = commandFor({ folder: resolve(directory) }, `talosctl ${next}`);
+  out.note(`check the nodes and the disk, then run: ${line}`);
 }
 
 async function importCluster(flags: GenClusterFlags, session: Session, paths: readonly string[]) {
@@ -159,7 +162,8 @@ async function writeFolder(
   const paths = await createFolder(host, directory, { ...folder, age: age.join() });
   for (const path of paths) out.line(`created ${path}`);
   if (nodes.some(({ config }) => lacksMirror(config))) {
-    out.note(`the images below ${IMAGE_PREFIX} have no mirror yet: "talosctl serve" adds one`);
+    const serve = commandFor({ folder: resolve(directory) }, "talosctl serve");
+    out.note(`the images below ${IMAGE_PREFIX} have no mirror yet: "${serve}" adds one`);
   }
   if (age.length === 0) {
     const names = ["secrets.yaml", ...Object.keys(secretPatchFiles(folder))];
@@ -174,9 +178,9 @@ export const genTalosconfigCommand = command({
     force: flag.boolean("overwrite an existing file or context", { short: "f" }),
     output: flag.string("write this file instead, or - for stdout", { short: "o" }),
   },
-  async run({ folder: given, force, output }, session: Session) {
+  async run({ force, output }, session: Session) {
     const { host, out } = session;
-    const folder = await openFolder(host, given);
+    const folder = await openFolder(host, session.selection.subjectFolder());
     const { ca, cert: crt, key } = await folder.credentials(CLIENT_CERT_MS);
     const planes = folder.nodes.filter(({ role }) => role !== "worker");
     const context = contextOf({ ca, crt, key }, {

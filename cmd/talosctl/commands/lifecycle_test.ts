@@ -171,15 +171,15 @@ Deno.test("talosctl apply-config does not send the configuration of one machine 
   await Deno.remove(file);
 });
 
-Deno.test("talosctl refuses an empty --nodes, such as from an unset variable, unless the context has nodes", async () => {
+Deno.test("talosctl refuses an empty --nodes, such as from an unset variable, even if the context has nodes", async () => {
   const pki = await testPki();
-  const refused = "1 --nodes is empty, and the context has no nodes\n";
+  const refused = "1 --nodes is empty: give it a value, or leave it out\n";
   for (const flag of [["-n", ""], ["--nodes="]]) {
     const errors = await run(pki, { endpoints: [REBOOTING] }, ...flag, "reset");
     assert.equal(errors, `${refused}See "talosctl reset --help".\n`);
   }
   const target = { endpoints: [REBOOTING], nodes: ["10.0.0.2"] };
-  assert.match(await run(pki, target, "-n", "", "reset"), /^1 Cannot reach /);
+  assert.match(await run(pki, target, "-n", "", "reset"), /^1 --nodes is empty/);
 });
 
 Deno.test("talosctl upgrade --parallel calls each control plane through its own endpoint, since the others reboot", async () => {

@@ -10,7 +10,6 @@ import { statIfPresent } from "$lib/files/mod.ts";
 import { membersOf } from "$lib/health/mod.ts";
 import { CA_STATUS_IDS, CaStatus, type CaStatusSpec } from "$lib/resources/mod.ts";
 import { splitCertificates } from "$lib/pki/mod.ts";
-import { shellWord } from "$lib/text/mod.ts";
 import {
   addContext,
   changeTalosconfig,
@@ -85,8 +84,7 @@ A rotation that was interrupted continues when the command is started again with
     const names = SECRET_NAMES.filter((name) => SECRETS[name].flags.every((one) => flags[one]));
     const folder = await session.folder();
     const target = await session.resolvedTarget();
-    // The user may select another context while the command runs.
-    const context = session.target.context || (await session.talosconfig()).current;
+    const context = await session.selection.context();
     const file = await statIfPresent(path) ? await readText(path) : undefined;
     const known = file === undefined ? undefined : decodeSecrets(file);
     using login = new Login(session, target);
@@ -154,7 +152,7 @@ A rotation that was interrupted continues when the command is started again with
       out.text(`${file === undefined ? "created" : "updated"} ${path}`);
     }
     if (secrets.ca.crt !== known?.ca.crt) await login.add(secrets);
-    const say = (line: string) => out.text(line);
+    const say = (line: string) => out.text(out.withCluster(line));
     const options = { dryRun, timeoutMs, signal, say };
     let isUnchanged = false;
     const rotate = async () => {
@@ -206,9 +204,9 @@ A rotation that was interrupted continues when the command is started again with
         `the nodes have the CAs in "${path}": to create new ones, set a new file with --with-secrets`,
       );
     }
-    const stale = dryRun
-      ? []
-      : contextsOfCa(await session.talosconfig(), target.ca, secrets.ca.crt);
+    // With --folder, the talosconfig has not been read yet, and may be invalid.
+    const talosconfig = dryRun ? undefined : await session.talosconfig().catch(() => undefined);
+    const stale = talosconfig ? contextsOfCa(talosconfig, target.ca, secrets.ca.crt) : [];
     if (flags.talos && stale.length > 0) {
       say(
         `the nodes refuse the credentials in other contexts: replace those of ${stale.join(", ")}`,
@@ -221,8 +219,7 @@ A rotation that was interrupted continues when the command is started again with
     if (dryRun) {
       say("nothing was changed: use --dry-run=false to replace the CAs");
     } else if (flags.kubernetes) {
-      const selection = session.folderFlag ? ` --folder ${shellWord(session.folderFlag)}` : "";
-      say(`replace your kubeconfig: talosctl kubeconfig --force${selection}`);
+      say(`replace your kubeconfig: ${out.command("talosctl kubeconfig --force")}`);
     }
     if (result) printResult(out, result);
   },

@@ -2,7 +2,7 @@ import { formatDuration, oneOf } from "$lib/cli/mod.ts";
 import { MachineService, type ServiceInfo } from "$proto/machine/machine_pb.ts";
 import type { Answer, Client } from "../client/client.ts";
 import { agoMs, nodeRows } from "../output/format.ts";
-import { clusterFlags, type Session, tableCommand } from "../session.ts";
+import { type Session, tableCommand } from "../session.ts";
 import { serviceIds } from "./_completion.ts";
 import { healthWord, serviceRow } from "../output/services.ts";
 
@@ -75,7 +75,7 @@ async function warnOfObstacles(client: Client, session: Session, service: string
   const obstacles = await findObstacles(client, {
     service,
     mayRepair: ({ code, subject }) => subject === service && code !== "service.down",
-    flags: clusterFlags(session),
+    flags: session.selection.flags,
   });
   if (obstacles.causes.length === 0) return;
   session.out.note(`warning: ${service} cannot run while this problem lasts:`);

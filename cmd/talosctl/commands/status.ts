@@ -2,7 +2,7 @@ import { ExitStatus } from "$lib/cli/mod.ts";
 import { failingWorkloads, isSerious } from "$lib/diagnosis/mod.ts";
 import { examine } from "../nodes/examine.ts";
 import { nodeStatuses, statusRows } from "../output/status.ts";
-import { clusterFlags, type Session, tableCommand } from "../session.ts";
+import { type Session, tableCommand } from "../session.ts";
 import { HAS_PROBLEM } from "./why.ts";
 
 export const statusCommand = tableCommand({
@@ -18,7 +18,7 @@ Unlike that command, it starts no pod to test a node.`,
       probes: false,
       workloads: "all",
       wantsOthers: true,
-      flags: clusterFlags(session),
+      flags: session.selection.flags,
     });
     // An application that fails by itself is no problem of the node that runs it.
     const causes = diagnosis.causes.filter(({ code }) => code !== "workload.failing");

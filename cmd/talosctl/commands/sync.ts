@@ -46,10 +46,13 @@ The exit status is 0 if nothing differs, 2 if something does, and 1 after an err
       const plan = await planWithForecast(new ClusterCalls(nodes.members), facts, request, flags);
       const { out } = session;
       const encode = await encoding(flags.output);
-      const hide = (_: string, one: unknown) =>
-        typeof one === "string" ? nodes.folder.redact(one) : one;
+      const hide = (key: string, one: unknown) => {
+        if (typeof one !== "string") return one;
+        const text = nodes.folder.redact(one);
+        return key === "diff" ? text : out.withCluster(text);
+      };
       if (encode) out.write(encode(JSON.parse(JSON.stringify(plan, hide))));
-      else for (const line of planLines(plan)) out.line(nodes.folder.redact(line));
+      else for (const line of planLines(plan, out.withCluster)) out.line(nodes.folder.redact(line));
       const errors = [...plan.refusals, ...plan.skipped];
       if (errors.length > 0) throw new Error(errors.join("\n"));
       if (plan.steps.length + plan.pending.length > 0) throw new ExitStatus(2);
@@ -97,10 +100,14 @@ async function withFolder(
   work: (nodes: Nodes, request: Request) => Promise<void>,
 ): Promise<void> {
   // To ignore one of these could change more nodes, or another cluster, than the user has meant.
-  const other = ["nodes", "endpoints", "context"].find((name) => session.given.has(name));
+  const other = ["nodes", "endpoints", "context", "talosconfig"].find((name) =>
+    session.given.has(name)
+  );
   if (other) throw new UsageError(`--${other} does not apply: use --folder and --nodes-filter`);
   const { openFolder, selectNodes } = await import("../folder/mod.ts");
-  const folder = await openFolder(session.host, flags.folder, flags.allowEnv);
+  const { findKubectlContext } = await import("../kubernetes/kubectl_context.ts");
+  const folder = await openFolder(session.host, session.selection.subjectFolder(), flags.allowEnv);
+  await findKubectlContext(session, folder.secrets.kubernetesCa.crt);
   for (const line of folder.warnings) session.out.note(`warning: ${line}`);
   const selected = selectNodes(folder, flags.nodesFilter).map(({ host }) => host);
   const fresh = new Map(flags.new.map((text) => {

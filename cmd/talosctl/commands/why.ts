@@ -1,10 +1,11 @@
 import { ExitStatus, flag } from "$lib/cli/mod.ts";
 import { type Diagnosis, isSerious, listedMembers, type NodeReport } from "$lib/diagnosis/mod.ts";
 import { SKIP_REASONS } from "$lib/problems/mod.ts";
+import { findKubectlContext } from "../kubernetes/kubectl_context.ts";
 import { type Examination, examine, examineInMaintenance } from "../nodes/examine.ts";
 import { diagnosisLines, historyLines } from "../output/diagnosis.ts";
 import { encoding } from "../output/printer.ts";
-import { clusterFlags, command, type Session } from "../session.ts";
+import { command, type Session } from "../session.ts";
 
 /** The exit status if there is a problem. 1 means that talosctl could not find out. */
 export const HAS_PROBLEM = 2;
@@ -75,7 +76,8 @@ The exit status is 2 with a problem that is neither minor nor new, 1 after an er
   },
   async run({ all, insecure, output }, session: Session) {
     const examination = await examineTarget(session, insecure);
-    const { reports, notes, diagnosis, pods } = examination;
+    const { reports, notes, pods } = examination;
+    const diagnosis = await withCluster(session, examination.diagnosis);
     const encode = await encoding(output);
     const skipped = (pods?.skipped ?? []).map((text) => `Not fully checked: ${text}.`);
     for (const note of [...notes, ...skippedLines(reports), ...skipped]) session.out.note(note);
@@ -89,6 +91,16 @@ The exit status is 2 with a problem that is neither minor nor new, 1 after an er
     if (hasProblem) throw new ExitStatus(HAS_PROBLEM);
   },
 });
+
+/** Makes the commands in a diagnosis select the cluster in use, including those of kubectl. */
+async function withCluster<T extends Diagnosis>(session: Session, diagnosis: T): Promise<T> {
+  const json = JSON.stringify(diagnosis);
+  if (json.includes("kubectl ")) await findKubectlContext(session);
+  return JSON.parse(
+    json,
+    (_, value) => typeof value === "string" ? session.out.withCluster(value) : value,
+  );
+}
 
 function printCauses(session: Session, diagnosis: Diagnosis, all: boolean): void {
   const color = diagnosis.causes.some(isSerious) ? "red" : "yellow";
@@ -109,17 +121,17 @@ function verdictLines({ reports, diagnosis, pods }: Examination): string[] {
 }
 
 async function examineTarget(session: Session, isInMaintenance: boolean): Promise<Examination> {
-  const flags = clusterFlags(session);
   if (isInMaintenance) {
     const [node = ""] = session.target.nodes;
-    return await examineInMaintenance(await session.maintenanceClient([]), node, flags);
+    return await examineInMaintenance(await session.maintenanceClient([]), node, []);
   }
-  return await examine(await session.clusterClient(), {
+  const client = await session.clusterClient();
+  return await examine(client, {
     nodes: await session.namedNodes(),
     probes: true,
     measure: true,
     workloads: "all",
     wantsChanges: true,
-    flags,
+    flags: session.selection.flags,
   });
 }

@@ -15,6 +15,7 @@ export async function readFolderContext(host: Host, path: string): Promise<Folde
     secretsPath: file.secretsPath,
     // A command such as `dashboard` can run for days, and connects again meanwhile.
     credentials: await adminCredentials(secrets, CLIENT_CERT_MS),
+    kubernetesCa: secrets.kubernetesCa.crt,
     data: file.data,
     nodes: file.nodes.map((node) => ({
       host: node.host,

@@ -56,9 +56,8 @@ const FACTORY_KEYS = ["factory", "platform", "secureboot"];
 const SHARED_KEYS = ["data", "talosVersion", "schematicId", ...FACTORY_KEYS];
 const PROVIDERS = ["secretsProvider", "nodesProvider", "patchesProvider"];
 
-/** Reads the file that `--folder` selects. It needs no secrets. */
-export async function readClusterFile(host: Host, folder: string): Promise<ClusterFile> {
-  const given = folder || host.env.TOPFCONFIG || ".";
+/** Reads topf.yaml, given its path or its folder's. It needs no secrets. */
+export async function readClusterFile(host: Host, given: string): Promise<ClusterFile> {
   const isFolder = (await statIfPresent(given))?.isDirectory;
   const path = isFolder ? join(given, CLUSTER_FILE) : given;
   if (await statIfPresent(path)) return parseClusterFile(await readPlain(host, path));

@@ -6,11 +6,12 @@ export const FOLDER_FLAGS = {
   }),
 };
 
-/** The flags of the commands that render the templates of a folder. */
-export const RENDER_FLAGS = {
-  ...FOLDER_FLAGS,
+export const TEMPLATE_FLAGS = {
   allowEnv: flag.list("the environment variables that templates may read"),
 };
+
+/** The flags of the commands that work on a folder and render its templates. */
+export const RENDER_FLAGS = { ...FOLDER_FLAGS, ...TEMPLATE_FLAGS };
 
 export const FILTER_FLAGS = {
   nodesFilter: flag.string("only the nodes whose host matches this regular expression"),

@@ -53,8 +53,8 @@ export interface Folder extends ClusterFile {
 }
 
 /**
- * Reads and decrypts the folder that `--folder` selects. It writes nothing. Templates can read only
- * the variables in `allowEnv`.
+ * Reads and decrypts a folder, given its path or its topf.yaml. It writes nothing. Templates can
+ * read only the variables in `allowEnv`.
  */
 export async function openFolder(
   host: Host,

@@ -19,11 +19,13 @@ export interface PlainFile {
  * through pipes, and never reaches the disk.
  */
 export async function sops(
-  { env }: Host,
+  { env, isCompleting }: Host,
   [verb, ...flags]: readonly ["encrypt" | "decrypt", ...string[]],
   path: string,
   input?: string,
 ): Promise<string> {
+  // SOPS can prompt, and can send the user's credentials to a server that the file names.
+  if (isCompleting) throw new Error(`Cannot ${verb} "${path}" during shell completion`);
   const file = input ? ["--filename-override", path] : ["--", path];
   let reason = "sops is not in PATH; install it from https://getsops.io";
   try {

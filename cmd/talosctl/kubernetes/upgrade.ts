@@ -190,7 +190,7 @@ async function upgradeKubelet(
   const version = `v${releaseText(options.to)}`;
   const say = (line: string): void => deps.say(` > "${node}": ${line}`);
   if (!await patchKubelet(deps, options, node)) {
-    say(`the kubelet is replaced with the next reboot: talosctl -n ${node} reboot`);
+    say(`the kubelet is replaced with the next reboot: "talosctl -n ${node} reboot"`);
     return;
   }
   if (options.dryRun) return;

@@ -64,7 +64,7 @@ Deno.test("upgradeKubernetes() saves the kubelet image for the next boot if the 
   await upgradeKubernetes(cluster, OPTIONS);
   assert.equal(
     cluster.lines.at(-1),
-    ' > "10.0.0.4": the kubelet is replaced with the next reboot: talosctl -n 10.0.0.4 reboot',
+    ' > "10.0.0.4": the kubelet is replaced with the next reboot: "talosctl -n 10.0.0.4 reboot"',
   );
   assert.match((await cluster.config("10.0.0.3")).text, /^# pending\n[^]*kubelet:/);
 });

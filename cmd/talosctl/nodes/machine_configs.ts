@@ -444,7 +444,7 @@ async function check(
   for (const { node, message: { diff, refusal, warnings, effects, reboots } } of answers) {
     for (const warning of warnings) out.note(`${node}: ${warning}`);
     out.line(diff === "" ? `${node}: no changes` : `${node}:\n${diff.trimEnd()}`);
-    for (const line of effects) out.line(line);
+    for (const line of effects) out.line(out.withCluster(line));
     if (reboots && !refusal) out.line("the node would reboot");
     // The diff has been printed already.
     const { reason } = splitRefusal(refusal);

@@ -1,5 +1,6 @@
 import { LiveTable, type Output, tabulate } from "$lib/cli/mod.ts";
 import { printableLines } from "$lib/text/mod.ts";
+import { commandFor, messageFor, type NamedCluster } from "./commands.ts";
 
 type Row = readonly string[];
 
@@ -47,7 +48,25 @@ export class Printer {
   /** Prints each row of a table as an object in this format. */
   encode: Encode | undefined;
 
-  constructor(readonly output: ColorOutput) {}
+  constructor(
+    readonly output: ColorOutput,
+    private readonly cluster: () => NamedCluster | undefined = () => undefined,
+  ) {}
+
+  /**
+   * Makes the quoted commands in a message select the cluster in use. Notes and errors get this
+   * automatically. Stdout does not, because it also carries data such as logs.
+   */
+  readonly withCluster = (message: string): string => {
+    const cluster = this.cluster();
+    return cluster ? messageFor(cluster, message) : message;
+  };
+
+  /** Like `withCluster()`, for a command line without quotes around it. */
+  command(line: string): string {
+    const cluster = this.cluster();
+    return cluster ? commandFor(cluster, line) : line;
+  }
 
   /** Prints a line to stdout. Only a terminal gets the color. */
   line(text: string, color?: keyof typeof COLORS): void {
@@ -57,7 +76,7 @@ export class Printer {
 
   /** Prints a line for people: to stdout, unless that is reserved for objects. */
   text(line: string): void {
-    if (this.encode) this.note(line);
+    if (this.encode) this.output.err(`${line}\n`);
     else this.line(line);
   }
 
@@ -99,7 +118,7 @@ export class Printer {
 
   /** Prints a line to stderr: progress and remarks. */
   note(text: string): void {
-    this.output.err(`${text}\n`);
+    this.output.err(`${this.withCluster(text)}\n`);
   }
 }
 

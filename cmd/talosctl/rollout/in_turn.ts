@@ -9,7 +9,8 @@ import { type ApplyMode, machineConfigOf, type NodeConfig } from "../nodes/machi
 import { ask, askCluster } from "../nodes/reports.ts";
 import type { WaitLimit } from "../nodes/watch.ts";
 import { encoding } from "../output/printer.ts";
-import { clusterFlags, type Session } from "../session.ts";
+import { findKubectlContext } from "../kubernetes/kubectl_context.ts";
+import type { Session } from "../session.ts";
 import { type ConfigEdit, describeEdit } from "./change.ts";
 import { type CONFIG_RUN_FLAGS, readPace } from "./flags.ts";
 import { forecast } from "./forecast.ts";
@@ -39,11 +40,12 @@ export async function openRollout(
     signal: session.signal,
     note: (line) => session.out.note(line),
     progress: (host, line) => session.out.note(`${host}: ${line}`),
-    flags: clusterFlags(session),
+    flags: session.selection.flags,
   });
   stack.use(rollout);
   rollout.heartbeat.begin("looking for the nodes of the cluster");
   members.push(...await findMembers(client, nodes));
+  await findKubectlContext(session);
   await rollout.lock();
   stack.move();
   return rollout;

@@ -89,11 +89,13 @@ export function printResult(
   result: RunResult,
   redact: (text: string) => string = (text) => text,
 ): void {
+  const show = (text: string) => out.withCluster(redact(text));
   const shown = {
     ...result,
-    summary: redact(result.summary),
-    cause: redact(result.cause),
-    broken: result.broken?.map((line) => redact(line)) ?? [],
+    summary: show(result.summary),
+    cause: show(result.cause),
+    commands: result.commands.map((line) => out.command(line)),
+    broken: result.broken?.map(show) ?? [],
   };
   if (out.encode) out.write(out.encode(shown));
   const text = resultLines(shown).join("\n");

@@ -146,7 +146,7 @@ export class Machines {
     const next = !host
       ? ""
       : ip === address
-      ? `; in the folder, run: talosctl sync --new ${host}`
+      ? `; run "talosctl sync --new ${host}"`
       : `; it has ${address}, but topf.yaml says ${ip}: correct one of them`;
     this.show(mac, "waiting", `${answer.disks.join(", ") || "no disk"}${next}`);
   }

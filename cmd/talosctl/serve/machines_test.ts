@@ -33,7 +33,7 @@ Deno.test("Machines refuses all cards of a machine that has pulled the installer
   const { machines, lines, poll } = setUp(true);
   await poll({ [IP]: WAITING });
   assert.deepEqual(lines, [
-    `${MAC} one ${IP} waiting /dev/sda 12 GB; in the folder, run: talosctl sync --new one`,
+    `${MAC} one ${IP} waiting /dev/sda 12 GB; run "talosctl sync --new one"`,
   ]);
   machines.pullsInstaller("10.0.0.6");
   assert.ok(machines.admits(CARD));

@@ -20,7 +20,7 @@ import { serveTftp } from "./tftp.ts";
 const POLL_MS = 3_000;
 
 export async function serve(
-  { host, out, signal }: Session,
+  { host, out, selection, signal }: Session,
   directory: string,
   flags: Values<typeof SERVE_FLAGS>,
 ): Promise<void> {
@@ -33,15 +33,14 @@ export async function serve(
   if (boot && port === bootPort) {
     throw new UsageError(`--port and --boot-port are both ${port}: change one of them`);
   }
-  const hasFolder = flags.folder || host.env.TOPFCONFIG ||
-    await statIfPresent(CLUSTER_FILE);
-  const cluster = hasFolder ? await readClusterFile(host, flags.folder) : undefined;
+  const hasFolder = selection.hasFolderSelector || await statIfPresent(CLUSTER_FILE);
+  const cluster = hasFolder ? await readClusterFile(host, selection.subjectFolder()) : undefined;
   const edited = async () => cluster && (await statIfPresent(cluster.path))?.mtime?.getTime();
   let readMs = await edited();
   let row: ((...cells: string[]) => void) | undefined;
   const machines = new Machines(namedMachines(flags.mac, cluster?.nodes), flags.any, (...cells) => {
     row ??= out.liveTable(["MAC", "HOST", "ADDRESS", "STATE", "DETAIL"], [17, 12, 15, 10]);
-    row(...cells.map(printable));
+    row(...cells.map((cell) => printable(out.withCluster(cell))));
   });
   const address = ownAddress(flags.address, cluster?.nodes);
   const note = logChanges((line) => out.note(`warning: ${line}`));
@@ -104,7 +103,7 @@ export async function serve(
       if (readMs !== (readMs = await edited())) {
         machines.named = namedMachines(
           flags.mac,
-          (await readClusterFile(host, flags.folder)).nodes,
+          (await readClusterFile(host, selection.subjectFolder())).nodes,
         );
         out.note(`read ${cluster?.path} again`);
       }

@@ -341,20 +341,27 @@ function removalSteps(node: NodeFacts, staying: readonly NodeFacts[], plan: Plan
   return [step("evict", node, `remove the node that is down from the cluster${rest}`)];
 }
 
-/** Returns the steps and remarks of a plan. A difference that several nodes have is shown once. */
-export function planLines({ steps, pending, notes }: Plan): string[] {
+/**
+ * Returns the steps and remarks of a plan. A difference that several nodes have is shown once.
+ *
+ * @param withCluster makes the commands in a remark select the cluster
+ */
+export function planLines(
+  { steps, pending, notes }: Plan,
+  withCluster: (remark: string) => string = (remark) => remark,
+): string[] {
   const changed = (diff = "") => diff.match(/^[+-].*/gm)?.join();
   const lines = steps.flatMap(
     ({ host, summary, diff, effects = [], warnings = [], reboots }, at) => {
       const same = steps.slice(0, at).find((one) => changed(one.diff) === changed(diff));
       const details = [
         ...!diff ? [] : same ? [`the same difference as on ${same.host}`] : [diff.trimEnd()],
-        ...effects,
+        ...effects.map(withCluster),
         ...reboots ? ["the node reboots"] : [],
-        ...warnings.map((line) => `warning: ${line}`),
+        ...warnings.map((line) => `warning: ${withCluster(line)}`),
       ];
       return [`${at + 1}. ${host}: ${summary}`, ...details.map((one) => one.replace(/^/gm, "   "))];
     },
   );
-  return [...lines, ...notes, ...pending];
+  return [...lines, ...[...notes, ...pending].map(withCluster)];
 }

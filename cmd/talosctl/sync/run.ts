@@ -3,7 +3,7 @@ import { isDeepStrictEqual } from "node:util";
 import { UsageError } from "$lib/cli/mod.ts";
 import { hasQuorum } from "$lib/diagnosis/mod.ts";
 import { answers, newProblems } from "$lib/rollout/state.ts";
-import { messageOf, shellWord } from "$lib/text/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
 import { openLocalPorts } from "../cluster/of_folder.ts";
 import { localEndpoint } from "../cluster/state.ts";
 import { KubeAccess } from "../kubernetes/access.ts";
@@ -16,7 +16,6 @@ import { printResult, refusedRun, type RunResult } from "../rollout/result.ts";
 import { Rollout, StopError } from "../rollout/rollout.ts";
 import { readStates } from "../rollout/state.ts";
 import type { Step as RolloutStep } from "../rollout/step.ts";
-import { clusterFlags } from "../session.ts";
 import { changesKubernetes, runKubernetesStep } from "./kubernetes.ts";
 import type { Nodes, Run } from "./nodes.ts";
 import {
@@ -64,7 +63,7 @@ export async function planWithForecast(
 export async function sync(nodes: Nodes, request: Request, options: SyncOptions): Promise<void> {
   const { folder, session: { out, host, signal } } = nodes;
   const redact = (text: string) => folder.redact(text);
-  using progress = new Progress(host.stepsOutput, redact);
+  using progress = new Progress(host.stepsOutput, (text) => out.withCluster(redact(text)));
   // These clients outlive their step, because its undo needs them.
   using clients = new DisposableStack();
   const kubernetes = async () => {
@@ -76,7 +75,7 @@ export async function sync(nodes: Nodes, request: Request, options: SyncOptions)
     kubernetes,
     timeoutMs: options.timeout,
     signal,
-    flags: clusterFlags(nodes.session),
+    flags: nodes.session.selection.flags,
     note: progress.note,
     isLive: progress.isLive,
     progress: (host, line, hasEnded) => progress.set(host, line, hasEnded),
@@ -99,7 +98,7 @@ async function planAndRun(
   const { folder, session: { out } } = nodes;
   const facts = await surveyWhenIdle(nodes, request, rollout);
   const plan = await planWithForecast(rollout.cluster, facts, request, options);
-  for (const line of planLines(plan)) out.text(folder.redact(line));
+  for (const line of planLines(plan, out.withCluster)) out.text(folder.redact(line));
   if (plan.refusals.length > 0) return refusedRun(plan.refusals.join("\n"));
   for (const { nodes, summary, code, confirmed } of newProblems([], facts.nodes).causes) {
     if (confirmed) progress.note(`warning: ${nodes.join(", ")}: ${summary} [${code}]`);
@@ -243,8 +242,7 @@ async function finish(run: Run, { steps, skipped }: Plan, request: Request): Pro
     throw new StopError("Kubernetes is upgraded. Run the command again for other changes.");
   }
   if (hasCluster && !facts.runsEtcd) {
-    const folder = shellWord(nodes.session.folderFlag || nodes.folder.path);
-    progress.note(`For access to Kubernetes, run "talosctl kubeconfig --folder ${folder}".`);
+    progress.note('For access to Kubernetes, run "talosctl kubeconfig".');
   }
 }
 

@@ -1,0 +1,205 @@
+/**
+ * Selects the cluster that a command acts on. The first selector that is set decides:
+ *
+ * - Commands that call nodes: `--folder`, `--talosconfig` and `--context`, `$TALOSCONFIG`,
+ *   `$TOPFCONFIG`, and then the current context of the default talosconfig.
+ * - Commands that work on a folder: `--folder`, `$TOPFCONFIG`, and then the current directory.
+ *
+ * A selector that is empty or names something missing is an error. It usually comes from an unset
+ * shell variable or a failed script step, and the next selector may well be production.
+ */
+import { resolve } from "node:path";
+import { type Parsed, UsageError } from "$lib/cli/mod.ts";
+import type { Talosconfig } from "$lib/talosconfig/mod.ts";
+import type { Host } from "../host.ts";
+import { clusterFlags, type NamedCluster } from "../output/commands.ts";
+import { type FolderContext, folderTarget } from "./folder_target.ts";
+import type { Target, TargetFlags } from "./target.ts";
+
+/** A flag or an environment variable that is set, possibly to an empty string. */
+interface Selector {
+  /** Its name in messages, such as `--folder` or `$TALOSCONFIG`. */
+  readonly name: string;
+  readonly value: string;
+}
+
+export interface SelectionDeps {
+  readonly host: Host;
+  note(line: string): void;
+  readFolder(host: Host, path: string): Promise<FolderContext>;
+}
+
+interface Chosen {
+  readonly target: Target;
+  /** The talosconfig context, or an empty string if a folder is selected. */
+  readonly context: string;
+}
+
+/** The cluster of one command. It is chosen on first use, and later file edits don't change it. */
+export class Selection {
+  readonly targetFlags: TargetFlags;
+  /** The flags that select the same cluster in kubectl. Undefined until they are looked up. */
+  kubectlFlags: readonly string[] | undefined;
+  #named: NamedCluster | undefined;
+  #folder: Promise<FolderContext | undefined> | undefined;
+  #chosen: Promise<Chosen> | undefined;
+  #talosconfigPath: Promise<string> | undefined;
+
+  constructor(
+    private readonly parsed: Pick<Parsed, "flags" | "given">,
+    private readonly deps: SelectionDeps,
+  ) {
+    const { context, endpoints, nodes } = parsed.flags;
+    this.targetFlags = {
+      context: String(context ?? ""),
+      endpoints: endpoints as readonly string[] ?? [],
+      nodes: nodes as readonly string[] ?? [],
+    };
+  }
+
+  /** How printed commands name the cluster. Undefined as long as the command has used none. */
+  get named(): NamedCluster | undefined {
+    return this.#named && { ...this.#named, kubectlFlags: this.kubectlFlags };
+  }
+
+  /** The flags with which another talosctl command calls the same cluster. */
+  get flags(): string[] {
+    return clusterFlags(this.#named ?? {});
+  }
+
+  /** Whether the command has asked for credentials to call nodes with. */
+  get hasTarget(): boolean {
+    return this.#chosen !== undefined;
+  }
+
+  /** Whether `--folder` or `$TOPFCONFIG` is set. */
+  get hasFolderSelector(): boolean {
+    return this.#folderSelector() !== undefined;
+  }
+
+  /**
+   * Returns the path of the folder for commands that work on one, such as `sync`.
+   *
+   * @throws {UsageError} if its selector is empty
+   */
+  subjectFolder(): string {
+    const path = requireValue(this.#folderSelector()) ?? ".";
+    this.#named = { folder: resolve(path) };
+    return path;
+  }
+
+  /**
+   * Returns the path of the folder whose nodes the command calls, or undefined if it uses a
+   * talosconfig.
+   *
+   * @throws {UsageError} if its selector is empty, or if the flags select two clusters
+   */
+  folderPath(): string | undefined {
+    const folder = requireValue(this.#flag("folder"));
+    const others = [this.#flag("talosconfig"), this.#flag("context")];
+    if (folder === undefined) {
+      const usesTalosconfig = [...others, this.#variable("TALOSCONFIG")].some(Boolean);
+      return usesTalosconfig ? undefined : requireValue(this.#variable("TOPFCONFIG"));
+    }
+    const other = others.find((one) => one?.value);
+    if (other) throw new UsageError(`--folder and ${other.name} cannot be used together`);
+    return folder;
+  }
+
+  /** Like `folderPath()`, for a caller that opens the folder and calls its nodes. */
+  useFolder(): string | undefined {
+    const path = this.folderPath();
+    if (path === undefined || this.#named?.folder) return path;
+    this.#named = { folder: resolve(path), endpoints: this.targetFlags.endpoints };
+    // The variable overrides the current context, which users may not expect.
+    if (!this.#flag("folder")) this.deps.note(`using the cluster in $TOPFCONFIG: ${path}`);
+    return path;
+  }
+
+  /** Records that the command calls a node in maintenance mode, which belongs to no cluster. */
+  useMaintenanceNode(node: string): void {
+    this.#named = { ...this.#named, maintenanceNode: node };
+  }
+
+  /** Reads the folder whose nodes the command calls. Returns undefined if it uses a talosconfig. */
+  async folder(): Promise<FolderContext | undefined> {
+    const path = this.useFolder();
+    if (path === undefined) return undefined;
+    return await (this.#folder ??= this.deps.readFolder(this.deps.host, path));
+  }
+
+  /** Returns the endpoints, the nodes and the credentials. */
+  async target(): Promise<Target> {
+    return (await (this.#chosen ??= this.#choose())).target;
+  }
+
+  /** Returns the name of the selected context, or an empty string if a folder is selected. */
+  async context(): Promise<string> {
+    return (await (this.#chosen ??= this.#choose())).context;
+  }
+
+  /** Returns the path of the talosconfig without checking it, since a command may create it. */
+  async talosconfigPath(): Promise<string> {
+    const { talosconfigPath } = await import("$lib/talosconfig/mod.ts");
+    const flag = this.#flag("talosconfig")?.value;
+    return await (this.#talosconfigPath ??= talosconfigPath(Deno, flag, this.deps.host.env));
+  }
+
+  async talosconfig(): Promise<Talosconfig> {
+    const { openTalosconfig } = await import("$lib/talosconfig/mod.ts");
+    return await openTalosconfig(Deno, await this.talosconfigPath());
+  }
+
+  async #choose(): Promise<Chosen> {
+    requireValue(this.#flag("endpoints"));
+    requireValue(this.#flag("nodes"));
+    const folder = await this.folder();
+    if (folder) return { target: folderTarget(folder, this.targetFlags), context: "" };
+
+    const file = this.#flag("talosconfig") ?? this.#variable("TALOSCONFIG");
+    requireValue(file);
+    requireValue(this.#flag("context"));
+    const path = await this.talosconfigPath();
+    if (file) await requireFile(file, path);
+    const config = await this.talosconfig();
+    const { resolveTarget } = await import("./target.ts");
+    const target = resolveTarget(config, this.targetFlags, path);
+    const context = this.targetFlags.context || config.current;
+    // A variable may have been set for this command only, and the current context can change before
+    // a printed command is pasted. So printed commands rely on neither.
+    const talosconfig = file && resolve(path);
+    this.#named = { talosconfig, context, endpoints: this.targetFlags.endpoints };
+    return { target, context };
+  }
+
+  #folderSelector(): Selector | undefined {
+    return this.#flag("folder") ?? this.#variable("TOPFCONFIG");
+  }
+
+  #flag(name: string): Selector | undefined {
+    const value = String(this.parsed.flags[name] ?? "");
+    const isSet = value !== "" || this.parsed.given.has(name);
+    return isSet ? { name: `--${name}`, value } : undefined;
+  }
+
+  #variable(name: string): Selector | undefined {
+    const value = this.deps.host.env[name];
+    return value === undefined ? undefined : { name: `$${name}`, value };
+  }
+}
+
+/** Returns the value of a selector, or undefined if it is unset. @throws {UsageError} if empty */
+function requireValue(selector: Selector | undefined): string | undefined {
+  if (selector?.value !== "") return selector?.value;
+  const remove = selector.name.startsWith("$") ? "unset it" : "leave it out";
+  throw new UsageError(`${selector.name} is empty: give it a value, or ${remove}`);
+}
+
+async function requireFile({ name }: Selector, path: string): Promise<void> {
+  const { statIfPresent } = await import("$lib/files/mod.ts");
+  if (await statIfPresent(path)) return;
+  throw new Error(
+    `Cannot find the talosconfig "${path}" that ${name} names: correct the path, or use ` +
+      '"--folder ." instead to select the cluster folder in the current directory',
+  );
+}
