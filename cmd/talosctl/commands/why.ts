@@ -1,6 +1,12 @@
 import { ExitStatus, flag } from "$lib/cli/mod.ts";
-import { type Diagnosis, isSerious, listedMembers, type NodeReport } from "$lib/diagnosis/mod.ts";
-import { SKIP_REASONS } from "$lib/problems/mod.ts";
+import {
+  type Diagnosis,
+  type Finding,
+  isSerious,
+  listedMembers,
+  type NodeReport,
+} from "$lib/diagnosis/mod.ts";
+import { problemType, SKIP_REASONS } from "$lib/problems/mod.ts";
 import { findKubectlContext } from "../kubernetes/kubectl_context.ts";
 import { type Examination, examine, examineInMaintenance } from "../nodes/examine.ts";
 import { diagnosisLines, historyLines } from "../output/diagnosis.ts";
@@ -96,10 +102,11 @@ The exit status is 2 with a problem that is neither minor nor new, 1 after an er
 async function withCluster<T extends Diagnosis>(session: Session, diagnosis: T): Promise<T> {
   const json = JSON.stringify(diagnosis);
   if (json.includes("kubectl ")) await findKubectlContext(session);
-  return JSON.parse(
-    json,
-    (_, value) => typeof value === "string" ? session.out.withCluster(value) : value,
-  );
+  return JSON.parse(json, function (this: Finding, key, value) {
+    // A pod's own message must stay as it is, even if it contains a command.
+    const isPodText = key === "detail" && problemType(this.code).quotesPods;
+    return typeof value === "string" && !isPodText ? session.out.withCluster(value) : value;
+  });
 }
 
 function printCauses(session: Session, diagnosis: Diagnosis, all: boolean): void {

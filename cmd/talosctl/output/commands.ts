@@ -26,7 +26,8 @@ const UNKNOWN_FOLDER = "FOLDER";
 const WORKS_ON_FOLDER = /^(plan|render|serve|sync|gen talosconfig)( |$)/;
 const CALLS_NO_NODE = /^(cluster|completion|config(?! new)|gen|images|machineconfig|validate)( |$)/;
 const HAS_SELECTOR = / --(context|folder|insecure|kubeconfig|talosconfig)\b/;
-const QUOTED_COMMAND = /(["'])((?:talosctl|kubectl) .*?)\1/g;
+/** Text marked by `quoted()` matches without groups, so that commands inside it are skipped. */
+const QUOTED_COMMAND = /“[^”]*”|(["'])((?:talosctl|kubectl) .*?)\1/g;
 /** An added or removed line of a diff, which has to show the configuration as it is. */
 const DIFF_LINE = /^\s*[-+]/;
 
@@ -58,7 +59,8 @@ function talosctlFlags(cluster: NamedCluster, words: string): readonly string[] 
 
 /** Applies `commandFor()` to each quoted command in a message. */
 export function messageFor(cluster: NamedCluster, message: string): string {
-  const replace = (_: string, quote: string, line: string): string => {
+  const replace = (match: string, quote: string | undefined, line: string): string => {
+    if (quote === undefined) return match;
     const command = commandFor(cluster, line);
     // A path in single quotes would seem to end the command.
     const outer = command.includes("'") ? '"' : quote;

@@ -32,3 +32,11 @@ Deno.test("messageFor() changes only quoted commands, and no line of a diff", ()
     `the node's log is in "talosctl --folder '/a b' logs a"${rest}`,
   );
 });
+
+Deno.test("messageFor() does not complete a command in quoted text from a pod or a worker", () => {
+  const quotation = `the pod says “run "talosctl reset" now”`;
+  assert.equal(
+    messageFor({ context: "a" }, `${quotation}; see "talosctl why"`),
+    `${quotation}; see "talosctl --context a why"`,
+  );
+});
