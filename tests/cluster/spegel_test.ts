@@ -16,12 +16,11 @@ const LIMIT_MS = 150_000;
 const LONG = { size: "long" } as const;
 const SHOP = "shop";
 
-/** Each has busybox. At first, only the named node pulls one of the last three. */
+/** Each has busybox. At first, only the named node pulls one of the last two. */
 const IMAGES = {
   shop: "apps.test/shop:1",
   ofWorker: "apps.test/of-worker:1",
   kubernetesOfMaster: "registry.k8s.io/of-master:1",
-  kubernetesOfWorker: "registry.k8s.io/of-worker:1",
 } as const;
 
 const all = new AsyncDisposableStack();
@@ -144,7 +143,6 @@ containerTest("Spegel starts, and a change of machine.registries keeps its file"
   await cluster.kubectl.apply(...SPEGEL_OBJECTS);
   await startPods([
     pod("a", WORKER, IMAGES.ofWorker),
-    pod("b", WORKER, IMAGES.kubernetesOfWorker),
     pod("c", MASTER, IMAGES.kubernetesOfMaster),
   ]);
   await untilRolledOut("spegel", "spegel");
@@ -158,20 +156,17 @@ containerTest("Spegel starts, and a change of machine.registries keeps its file"
   }
 }, LONG);
 
-containerTest("with the registry stopped, nodes get images from their peers", async () => {
+containerTest("with the registry stopped, a worker gets an image from its peer", async () => {
   await cluster.served?.[Symbol.asyncDispose]();
-  await startPods([
-    pod("a-again", MASTER, IMAGES.ofWorker),
-    pod("c-again", WORKER, IMAGES.kubernetesOfMaster),
-  ]);
+  await startPods([pod("c-again", WORKER, IMAGES.kubernetesOfMaster)]);
 }, LONG);
 
-containerTest("no peer serves the kubelet, or registry.k8s.io to a control plane", async () => {
-  await cluster.kubectl.apply(pod("b-again", MASTER, IMAGES.kubernetesOfWorker));
+containerTest("no peer serves the kubelet, or any image to a control plane", async () => {
+  await cluster.kubectl.apply(pod("a-again", MASTER, IMAGES.ofWorker));
   await untilWorks(async () => {
-    const { status } = await cluster.kubectl.get("pod", "b-again", "-n", SHOP);
+    const { status } = await cluster.kubectl.get("pod", "a-again", "-n", SHOP);
     const message = status.containerStatuses?.[0].state.waiting?.message ?? "";
-    assert.match(message, /Head "https:\/\/registry\.k8s\.io\//);
+    assert.match(message, /Head "https:\/\/apps\.test\//);
   });
   // The kubelet and etcd are pulled into this namespace, and the installer in the same way.
   const pull = ["image", "pull", "--namespace", "system", IMAGES.kubernetesOfMaster];

@@ -11,7 +11,7 @@ import type { MachineApi } from "./handlers.ts";
 
 /** Lists and pulls the images of pods, or those of the kubelet and etcd. */
 export function imagesApi(
-  containers: Pick<Containers, "containerd" | "pods" | "podImages" | "podRegistries" | "images">,
+  containers: Pick<Containers, "containerd" | "pods" | "podImages" | "images">,
 ): MachineApi<"imageList" | "imagePull"> {
   const clientOf = (namespace: ImageNamespace) => {
     if (namespace === ImageNamespace.NS_CRI) return containers.pods;
@@ -42,8 +42,6 @@ export function imagesApi(
         if (isSystem) await pullImage(client, name, containers.images, signal);
         // Only a pull through the CRI writes each layer to the disk before it is recorded.
         else {
-          // `upgrade-k8s` pulls the control plane before the configuration names its registry.
-          using _reserved = containers.podRegistries.reserve(name);
           await containers.podImages.pullImage({ image: { image: name } }, { signal, timeoutMs: 0 })
             .catch((cause) => {
               throw new ProblemError(pullProblem(name, `Cannot pull image "${name}"`, cause), {

@@ -2,9 +2,11 @@
  * Decides whose registry settings apply to the images of pods: those of the node, or the mirrors
  * that an add-on such as Spegel has written. containerd reads only one directory, so that one has a
  * link for each registry. The node never writes to the directory of add-ons, nor reads its files.
+ *
+ * A control plane ignores add-ons for all registries. Any pod can pose as a Spegel peer and answer
+ * for a tag, and no list of protected images would be complete: the kubelet also pulls what the
+ * DaemonSets of another control plane's configuration or release name.
  */
-import { configuredImages, IMAGES, isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
-import { parseReference } from "$lib/containerd/mod.ts";
 import { type Controller, weak } from "$lib/cosi/mod.ts";
 import { Service } from "$lib/resources/mod.ts";
 import {
@@ -30,76 +32,32 @@ const DIRECTORIES: HostsDirectories = {
 
 /** containerd uses this entry for all registries that have none. */
 const DEFAULT = "_default";
-/** An empty directory among the links. With it, containerd asks only the registry itself. */
-const EMPTY = "_empty";
 /** A link is created under this name, and then replaces the old one atomically. */
 const NEW_LINK = "_new";
 
-/**
- * Returns the registries from which a node pulls the pods of the control plane. The kubelet pulls
- * those like any other pod, and containerd has no settings for single images.
- */
-export function controlPlaneRegistries(config: MachineConfig): string[] {
-  if (!isControlPlane(config)) return [];
-  const { apiServer, controllerManager, scheduler } = configuredImages(config);
-  const images = [apiServer, controllerManager, scheduler, IMAGES.pause];
-  return [...new Set(images.flatMap(registryIfValid))];
-}
-
-/** The pull of an invalid name fails with a message of its own. */
-function registryIfValid(image: string): string[] {
-  try {
-    return [parseReference(image).registry];
-  } catch {
-    return [];
-  }
-}
-
 /** Keeps the links. Its methods are synchronous, so that two updates never overlap. */
 export class PodRegistries {
-  #settings: { configured: readonly string[]; reserved: readonly string[] } | undefined;
-  /** The registries of each running pull of the node. */
-  readonly #pulls = new Set<readonly string[]>();
+  #settings: { configured: readonly string[]; usesAddons: boolean } | undefined;
 
   constructor(readonly directories: HostsDirectories = DIRECTORIES) {}
 
   /**
    * @param configured the entries of the node's directory
-   * @param reserved the result of `controlPlaneRegistries()`, for which add-ons are ignored too
+   * @param usesAddons whether the mirrors of add-ons apply to all other registries
    */
-  configure(configured: readonly string[], reserved: readonly string[]): void {
-    this.#settings = { configured, reserved };
+  configure(configured: readonly string[], usesAddons: boolean): void {
+    this.#settings = { configured, usesAddons };
     this.update();
-  }
-
-  /**
-   * On a control plane, ignores the files of add-ons for the registry of an image until the result
-   * is disposed. The image may be of a control plane that the settings do not name yet.
-   */
-  reserve(image: string): Disposable {
-    const hasControlPlane = (this.#settings?.reserved.length ?? 0) > 0;
-    const registries = hasControlPlane ? registryIfValid(image) : [];
-    this.#pulls.add(registries);
-    this.update();
-    return {
-      [Symbol.dispose]: () => {
-        this.#pulls.delete(registries);
-        this.update();
-      },
-    };
   }
 
   /** Follows the entries in the directory of add-ons. Does nothing before `configure()`. */
   update(): void {
     if (!this.#settings) return;
-    const { configured, reserved } = this.#settings;
+    const { configured, usesAddons } = this.#settings;
     const { node, addons, links } = this.directories;
     const own = new Map(configured.map((name) => [name, `${node}/${name}`]));
     // The mirrors of `*` are the node's settings for every registry.
-    if (own.has(DEFAULT)) return replaceLinks(links, own);
-    for (const registry of [...reserved, ...[...this.#pulls].flat()]) {
-      if (!own.has(registry)) own.set(registry, `${links}/${EMPTY}`);
-    }
+    if (!usesAddons || own.has(DEFAULT)) return replaceLinks(links, own);
     const taken = new Set([...own.keys()].flatMap((name) => [name, withoutColon(name)]));
     // containerd ignores a link without a target, so `_default` works as soon as it is written.
     const ofAddons = [...registriesIn(addons), DEFAULT].filter((name) => !taken.has(name));
@@ -121,7 +79,7 @@ function registriesIn(directory: string): string[] {
 
 /** Creates the links in their order, and then removes all others. */
 function replaceLinks(directory: string, targets: ReadonlyMap<string, string>): void {
-  Deno.mkdirSync(`${directory}/${EMPTY}`, { recursive: true, mode: 0o700 });
+  Deno.mkdirSync(directory, { recursive: true, mode: 0o700 });
   const present = new Map(
     [...Deno.readDirSync(directory)].filter(({ isSymlink }) => isSymlink)
       .map(({ name }) => [name, Deno.readLinkSync(`${directory}/${name}`)]),

@@ -1,25 +1,18 @@
 import assert from "node:assert/strict";
 import { dirname } from "node:path/posix";
 import { eventually } from "$lib/clock/testing.ts";
-import type { MachineConfig } from "$lib/config/mod.ts";
-import type { Registries } from "$lib/containerd/mod.ts";
+import { IMAGES, type MachineConfig } from "$lib/config/mod.ts";
+import { parseReference, type Registries } from "$lib/containerd/mod.ts";
+import type { Pass } from "$lib/cosi/mod.ts";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { exists, tempDir } from "$lib/files/mod.ts";
 import { Service } from "$lib/resources/mod.ts";
 import { base64 } from "$lib/text/mod.ts";
-import {
-  controlPlaneRegistries,
-  PodRegistries,
-  podRegistriesController,
-} from "./pod_registries.ts";
+import { PodRegistries, podRegistriesController } from "./pod_registries.ts";
 import { registriesSetting } from "./registries.ts";
 
 const PEER = "[host.'http://10.0.2.15:30021']\n";
 const MIRROR = { endpoints: ["https://mirror.test"] };
-
-function configOf(type: string, cluster: object = {}): MachineConfig {
-  return { machine: { type }, cluster } as MachineConfig;
-}
 
 async function makeNode() {
   const root = await tempDir();
@@ -34,8 +27,10 @@ async function makeNode() {
   return {
     ...directories,
     registries,
-    async configure(settings: Registries, reserved: readonly string[] = []) {
-      await setting.apply({ registries: settings, reserved }, undefined, AbortSignal.timeout(9000));
+    async configure(settings: Registries, type = "join") {
+      const config = { machine: { type, registries: settings }, cluster: {} } as MachineConfig;
+      const spec = await setting.plan(config, {} as Pass);
+      await setting.apply(spec, undefined, AbortSignal.timeout(9000));
     },
     async writeAsPod(...names: string[]) {
       for (const name of names) {
@@ -56,16 +51,6 @@ async function makeNode() {
     [Symbol.asyncDispose]: () => root[Symbol.asyncDispose](),
   };
 }
-
-Deno.test("controlPlaneRegistries() has those of the static pods and their sandbox", () => {
-  assert.deepEqual(controlPlaneRegistries(configOf("controlplane")), ["registry.k8s.io"]);
-  const cluster = { scheduler: { image: "own.test:5000/kube-scheduler:v1.37.3" } };
-  assert.deepEqual(controlPlaneRegistries(configOf("init", cluster)), [
-    "registry.k8s.io",
-    "own.test:5000",
-  ]);
-  assert.deepEqual(controlPlaneRegistries(configOf("join")), []);
-});
 
 Deno.test("PodRegistries uses the default file of an add-on without an update", async () => {
   await using node = await makeNode();
@@ -89,29 +74,36 @@ Deno.test("PodRegistries prefers machine.registries under each name of a registr
   assert.equal(await node.fileFor("quay.io"), PEER);
 });
 
-Deno.test("PodRegistries uses no file of an add-on for the control plane's registries", async () => {
-  await using node = await makeNode();
-  const reserved = ["registry.k8s.io", "own.test:5000"];
-  await node.writeAsPod("_default", "_empty", "registry.k8s.io", "own.test_5000_");
-  await node.configure({ mirrors: { "registry.k8s.io": MIRROR } }, reserved);
-  assert.match(await node.fileFor("registry.k8s.io"), /mirror\.test/);
-  await node.configure({}, reserved);
-  for (const registry of reserved) assert.equal(await node.fileFor(registry), "", registry);
-  assert.equal(await node.fileFor("quay.io"), PEER);
-});
+/** The last two can be named by another control plane's configuration, or by a manifest. */
+const DEPLOYED_REGISTRIES = [
+  ...new Set(Object.values(IMAGES).map((image) => parseReference(image).registry)),
+  "own.test:5000",
+  "next.test",
+];
 
-Deno.test("PodRegistries.reserve() lasts for a pull, and only on a control plane", async () => {
+for (const type of ["controlplane", "init"]) {
+  Deno.test(`PodRegistries ignores the files of add-ons on a node of type ${type}`, async () => {
+    await using node = await makeNode();
+    await node.writeAsPod("_default", "ghcr.io", "own.test_5000_");
+    await node.configure({ mirrors: { "quay.io": MIRROR } }, type);
+    await node.writeAsPod("registry.k8s.io");
+    node.registries.update();
+    for (const registry of DEPLOYED_REGISTRIES) {
+      assert.equal(await node.fileFor(registry), "", registry);
+    }
+    assert.match(await node.fileFor("quay.io"), /mirror\.test/);
+  });
+}
+
+Deno.test("PodRegistries stops using peers when a worker becomes a control plane", async () => {
   await using node = await makeNode();
-  await node.writeAsPod("_default");
-  const fileDuringPull = async () => {
-    using _reserved = node.registries.reserve("next.test/kube-apiserver:v1.37.3");
-    return await node.fileFor("next.test");
-  };
+  await node.writeAsPod("_default", "ghcr.io");
   await node.configure({});
-  assert.equal(await fileDuringPull(), PEER);
-  await node.configure({}, ["registry.k8s.io"]);
-  assert.equal(await fileDuringPull(), "");
-  assert.equal(await node.fileFor("next.test"), PEER);
+  for (const registry of DEPLOYED_REGISTRIES) assert.equal(await node.fileFor(registry), PEER);
+  await node.configure({}, "controlplane");
+  for (const registry of DEPLOYED_REGISTRIES) {
+    assert.equal(await node.fileFor(registry), "", registry);
+  }
 });
 
 Deno.test("registriesSetting() neither adds nor removes files where pods write", async () => {

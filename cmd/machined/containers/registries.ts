@@ -1,13 +1,14 @@
 /** The setting `machine.registries`. */
 import { basename, dirname } from "node:path/posix";
+import { isControlPlane } from "$lib/config/mod.ts";
 import { type Registries, registryHosts } from "$lib/containerd/mod.ts";
 import type { Setting } from "../settings/setting.ts";
-import { controlPlaneRegistries, type PodRegistries } from "./pod_registries.ts";
+import type { PodRegistries } from "./pod_registries.ts";
 
 interface RegistriesSpec {
   readonly registries: Registries;
-  /** The registries for which the mirrors of add-ons are not used. */
-  readonly reserved: readonly string[];
+  /** Whether pods may get their images from the mirrors of add-ons such as Spegel. */
+  readonly usesAddons: boolean;
 }
 
 /** Writes the files that both containerd instances read at each pull. */
@@ -19,10 +20,10 @@ export function registriesSetting(
     name: "registries",
     plan: (config) => ({
       registries: config.machine.registries ?? {},
-      reserved: controlPlaneRegistries(config),
+      usesAddons: !isControlPlane(config),
     }),
-    apply({ registries, reserved }) {
-      const link = (configured: readonly string[]) => pods.configure(configured, reserved);
+    apply({ registries, usesAddons }) {
+      const link = (configured: readonly string[]) => pods.configure(configured, usesAddons);
       return writeRegistryHosts(pods.directories.node, registries, log, link);
     },
   };

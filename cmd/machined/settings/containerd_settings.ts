@@ -1,4 +1,5 @@
 /** Adapts the settings for containerd in `machine.files`, which may be written for containerd 1. */
+import { resolve } from "node:path/posix";
 import { parse as parseToml, stringify, type TomlTable } from "smol-toml";
 import { ADDON_HOSTS_DIRECTORY, POD_HOSTS_DIRECTORY } from "$lib/role/paths.ts";
 
@@ -14,6 +15,9 @@ const V1_CRI_TABLE =
 const V1_SHIMS =
   /^(\s*runtime_type\s*=\s*["'])io\.containerd\.(?:runc\.v1|runtime\.v1\.linux)(?=["'])/gm;
 
+/** Matches the value of `config_path`, without its quotes. */
+const CONFIG_PATH = /(?<=\bconfig_path["']?\s*=\s*["'])[^"'\n]+/g;
+
 /** Returns the text of a user's file for containerd in the form that our containerd needs. */
 export function containerdSettings(given: string): string {
   return withSafeRegistries(withCurrentTables(withPodHosts(given)));
@@ -24,9 +28,12 @@ export function containerdSettings(given: string): string {
  * lacks `machine.registries`, and would let a peer resolve the images of the control plane.
  */
 function withPodHosts(content: string): string {
-  const directory = RegExp.escape(ADDON_HOSTS_DIRECTORY);
-  const setting = new RegExp(`(\\bconfig_path["']?\\s*=\\s*["'])${directory}/*(?=["'])`, "g");
-  return content.replace(setting, `$1${POD_HOSTS_DIRECTORY}`);
+  const isOfAddons = (directory: string) => resolve("/", directory) === ADDON_HOSTS_DIRECTORY;
+  // The value can be a list of directories.
+  return content.replace(
+    CONFIG_PATH,
+    (value) => value.split(":").map((one) => isOfAddons(one) ? POD_HOSTS_DIRECTORY : one).join(":"),
+  );
 }
 
 /**

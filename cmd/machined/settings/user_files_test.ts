@@ -280,6 +280,10 @@ Deno.test("bytesOf() does not let containerd read only the registries of add-ons
   };
   assert.equal(written("/etc/cri/conf.d/hosts/"), fileWith("/system/etc/cri/pod-hosts"));
   assert.equal(written("/var/hosts"), fileWith("/var/hosts"));
+  assert.equal(
+    written("/var/hosts:/etc/cri/conf.d/hosts:/var/more"),
+    fileWith("/var/hosts:/system/etc/cri/pod-hosts:/var/more"),
+  );
 });
 
 Deno.test("bytesOf() keeps settings of containerd that would be invalid with the new names", () => {

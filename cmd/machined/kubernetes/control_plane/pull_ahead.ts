@@ -38,7 +38,7 @@ export interface PodImages {
 
 /** Returns the images of a real node. */
 export function hostPodImages(
-  { pods, podImages, podRegistries }: Pick<Containers, "pods" | "podImages" | "podRegistries">,
+  { pods, podImages }: Pick<Containers, "pods" | "podImages">,
 ): PodImages {
   return {
     async has(image) {
@@ -53,7 +53,6 @@ export function hostPodImages(
       }
     },
     async pull(image, signal) {
-      using _reserved = podRegistries.reserve(image);
       return await podImages.pullImage({ image: { image } }, { signal, timeoutMs: PULL_MS });
     },
     records: "/var/lib/kubelet",
