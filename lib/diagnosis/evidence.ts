@@ -20,7 +20,6 @@ import { quoted } from "$lib/text/mod.ts";
 import {
   EtcdState,
   type KubernetesNode,
-  type Members,
   type NodeProblems,
   type ProbeStep,
   type Problem,
@@ -33,6 +32,7 @@ import {
   quorumProblem,
 } from "./etcd_clusters.ts";
 import { acceptedAdvice } from "./node_advice.ts";
+import { isNamed, isOwnNodeName, listedMembers } from "./node_identity.ts";
 
 /** The answer of a node, or why there is none. */
 export interface NodeReport {
@@ -228,11 +228,6 @@ export function needsEvidence(report: NodeReport): boolean {
   return hasPeers || answer.problems.some(({ code }) => Object.hasOwn(RULES, code));
 }
 
-/** Returns the nodes of Kubernetes, according to the first of `cluster` that has listed them. */
-export function listedMembers(cluster: readonly NodeReport[]): Members | undefined {
-  return cluster.find(({ answer }) => answer?.members?.complete)?.answer?.members;
-}
-
 /** Says why no node of `cluster` has listed the nodes of Kubernetes. Undefined if one has. */
 export function listFault(cluster: readonly NodeReport[]): string | undefined {
   if (listedMembers(cluster)) return undefined;
@@ -241,12 +236,10 @@ export function listFault(cluster: readonly NodeReport[]): string | undefined {
   return reason ? `${text} (${quoted(reason)})` : text;
 }
 
-/** Whether a Node has the name of this machine. Only one of the two names may have a domain. */
-function isNamed({ name }: KubernetesNode, { hostname }: NodeProblems): boolean {
-  return name.split(".")[0] === hostname.toLowerCase().split(".")[0];
-}
-
-/** Returns what Kubernetes knows about a node, according to any of `cluster`. */
+/**
+ * Returns what Kubernetes knows about a node, according to any of `cluster`. A worker can influence
+ * the result, so check it with `isOwnNode()` before advice names it.
+ */
 export function kubernetesNodeOf(
   { node, name: host, answer, isProven }: NodeReport,
   cluster: readonly NodeReport[],
@@ -292,26 +285,29 @@ export function withoutMixups(
   });
 }
 
-function cordonProblems(own: KubernetesNode | undefined, members: Members | undefined) {
+function cordonProblems(report: NodeReport, cluster: readonly NodeReport[]) {
+  const own = kubernetesNodeOf(report, cluster);
+  const members = listedMembers(cluster);
   if (!own || !members) return [];
   const isTainted = members.workers.includes(own.address) &&
     members.nodes.every((one) => one.tainted);
   if (!own.cordoned && !isTainted) return [];
   const isLast = !own.tainted && members.nodes.every((one) => one.cordoned || one.tainted);
   const code = !own.cordoned ? "node.allTainted" : isLast ? "node.allCordoned" : "node.cordoned";
-  const detail = `Kubernetes puts no new pods on ${own.name}${
+  const name = isOwnNodeName(own.name, report, cluster) ? own.name : undefined;
+  const detail = `Kubernetes puts no new pods on ${name ?? "this node"}${
     code !== "node.cordoned" ? ", nor on any other node" : ""
   }`;
   const removals = own.taints.map((key) => `${key}-`).join(" ");
   const problem = {
-    ...asType(code, own.name),
+    ...asType(code, name),
     subject: "",
     detail,
     explains: [],
     isConfirmed: true,
   };
-  if (code !== "node.allTainted" || removals === "") return [problem];
-  return [{ ...problem, ...advising(advice("node.removeTaints", { node: own.name, removals })) }];
+  if (code !== "node.allTainted" || removals === "" || name === undefined) return [problem];
+  return [{ ...problem, ...advising(advice("node.removeTaints", { node: name, removals })) }];
 }
 
 /** Returns the seconds since the kubelet of a node that does not answer has reached Kubernetes. */
@@ -388,7 +384,7 @@ export function observations(report: NodeReport, cluster: readonly NodeReport[])
     kubernetesNode,
     wasListed: listedMembers(cluster)?.removed.some(({ address }) => address === node) ?? false,
   };
-  const cordoned = answer ? cordonProblems(evidence.kubernetesNode, listedMembers(cluster)) : [];
+  const cordoned = answer ? cordonProblems(report, cluster) : [];
   const jointFailure = jointFailureText(report, cluster);
   const isQuorumLost = !answer && isControlPlane && hasLostQuorum(cluster);
   return [...own, ...cordoned, ...etcdProblems(report, cluster)].map((one) => {

@@ -19,6 +19,7 @@ import {
   shownChange,
 } from "./diagnose.ts";
 import type { NodeReport } from "./evidence.ts";
+import { isMachineOf } from "./node_identity.ts";
 import {
   CRASH_LOOP_RESTARTS,
   failingSeconds,
@@ -197,7 +198,9 @@ function explanation(code: ProblemCode, group: Group, context: PodContext): Expl
   const affected = { ...found, ageSeconds, faults: group, changes: ofNode.map(shownChange) };
   const changes = changesBeforeProblem(affected, context.recent);
   const verdict = workloadVerdict(first, changes.length > 0);
-  const undo = verdict.causeKnown || isNormalStart(first) ? undefined : undoAdvice(ofNode);
+  const isUnexplained = !verdict.causeKnown && !isNormalStart(first);
+  const runsThere = report !== undefined && isMachineOf(first.pod.node, report, context.cluster);
+  const undo = isUnexplained && runsThere ? undoAdvice(ofNode) : undefined;
   const targets = { node: report?.target ?? report?.node, flags: context.flags };
   const steps = [
     ...verdict.blamesWorkload ? [phraseText(tableRemedy(code, ""))] : [],

@@ -16,7 +16,6 @@ export {
 export {
   isUntrusted,
   kubernetesNodeOf,
-  listedMembers,
   listFault,
   needsEvidence,
   type NodeReport,
@@ -25,6 +24,7 @@ export {
 } from "./evidence.ts";
 export { withPodFaults } from "./failing_pods.ts";
 export { type DiagnosisWithHistory, withHistory } from "./history.ts";
+export { isOwnNode, isOwnNodeName, listedMembers } from "./node_identity.ts";
 export { failingWorkloads, type PodFault, podFaults } from "./pod_faults.ts";
 export { type RecentChanges } from "./recent_changes.ts";
 export { quotation } from "./remedy.ts";

@@ -1,13 +1,13 @@
 /** Decides whether talosctl accepts the advice that a node has sent. A worker may lie. */
-import { type Advice, ADVICE_TYPES, isProblemCode, readAdvice } from "$lib/problems/mod.ts";
-import type { NodeProblems, Problem } from "$proto/inspect/inspect_pb.ts";
-
-/** The fields of a `NodeReport` that tell who has answered. */
-interface Sender {
-  readonly node: string;
-  readonly answer?: NodeProblems;
-  readonly isProven?: boolean;
-}
+import {
+  type Advice,
+  ADVICE_TYPES,
+  isOwnKind,
+  isProblemCode,
+  readAdvice,
+} from "$lib/problems/mod.ts";
+import type { Problem } from "$proto/inspect/inspect_pb.ts";
+import { isOwnNodeName, type Sender } from "./node_identity.ts";
 
 /** Returns what talosctl uses of the remedy that a node has sent with a problem. */
 export function acceptedAdvice(
@@ -16,34 +16,28 @@ export function acceptedAdvice(
   cluster: readonly Sender[],
 ): { readonly advice?: Advice; readonly hint?: string } {
   const known = readAdvice(problem.advice);
-  if (known) return mayGive(known, report, cluster) ? { advice: known } : {};
+  if (known) {
+    const advice = allowedAdvice(known, report, cluster);
+    return advice ? { advice } : {};
+  }
   // The node's own text can contain any command, so it is quoted only if we have no remedy.
   const lacksRow = problem.advice !== undefined || !isProblemCode(problem.code);
   return lacksRow && problem.remedy !== "" ? { hint: problem.remedy } : {};
 }
 
-function mayGive(given: Advice, report: Sender, cluster: readonly Sender[]): boolean {
+/** Returns the advice as far as this node may give it. A worker may name only what is its own. */
+function allowedAdvice(
+  given: Advice,
+  report: Sender,
+  cluster: readonly Sender[],
+): Advice | undefined {
   const { givenBy, args: kinds = {} } = ADVICE_TYPES[given.name];
-  if (givenBy === "talosctl") return false;
-  if (report.isProven) return true;
-  const namesOtherNode = Object.entries(given.args).some(([key, value]) =>
-    kinds[key] === "ownNode" && isNameOfOther(value, report, cluster)
+  if (givenBy === "talosctl") return undefined;
+  if (report.isProven) return given;
+  if (givenBy !== "anyNode") return undefined;
+  const own = Object.entries(given.args).filter(([key]) => isOwnKind(kinds[key]));
+  const namesOtherNode = own.some(([key, value]) =>
+    kinds[key] === "ownNode" && !isOwnNodeName(value, report, cluster)
   );
-  return givenBy === "anyNode" && !namesOtherNode;
-}
-
-/** Whether a name in Kubernetes belongs to another machine than the one of `report`. */
-function isNameOfOther(name: string, report: Sender, cluster: readonly Sender[]): boolean {
-  const members = cluster.find(({ answer }) => answer?.members?.complete)?.answer?.members;
-  const listed = members?.nodes.find((one) => one.name === name);
-  if (listed?.address === report.node) return false;
-  if (listed && (listed.ready || members?.controlPlanes.includes(listed.address))) return true;
-  const others = cluster.filter(({ node }) => node !== report.node);
-  return others.some(({ answer }) => isSameHost(answer?.hostname ?? "", name));
-}
-
-/** Compares two host names, of which only one may have a domain. */
-export function isSameHost(first: string, second: string): boolean {
-  const shortName = (name: string) => name.toLowerCase().split(".")[0];
-  return shortName(first) === shortName(second);
+  return namesOtherNode ? undefined : { name: given.name, args: Object.fromEntries(own) };
 }

@@ -6,7 +6,8 @@ import { acceptedAdvice } from "./node_advice.ts";
 
 const NODES = [
   { name: "cp", address: "10.0.0.1", ready: true },
-  { name: "replaced", address: "10.0.0.9", ready: false },
+  { name: "replaced", address: "10.0.0.2", ready: false },
+  { name: "down", address: "10.0.0.9", ready: false },
 ];
 const CONTROL_PLANE = {
   node: "10.0.0.1",
@@ -32,7 +33,7 @@ Deno.test("acceptedAdvice() lets a worker name only its own Node", () => {
   const rejoin = (node: string) =>
     accepted(WORKER, { code: "kubelet.notApproved", advice: advice("kubelet.rejoin", { node }) });
   assert.equal(rejoin("replaced").advice?.name, "kubelet.rejoin");
-  assert.deepEqual(rejoin("cp"), {});
+  for (const other of ["cp", "down", "unlisted"]) assert.deepEqual(rejoin(other), {});
 });
 
 Deno.test("acceptedAdvice() takes no row that only talosctl can choose", () => {

@@ -87,7 +87,9 @@ Deno.test("a workload without a known cause gets the change of its node, and how
     age: durationFromMs(150_000),
     previous: 3,
   }];
-  const report = { node: "10.0.0.1", answer: create(NodeProblemsSchema, { changes }) };
+  const members = { complete: true, nodes: [{ name: "w1", address: "10.0.0.1" }] };
+  const answer = create(NodeProblemsSchema, { hostname: "w1", changes, members });
+  const report = { node: "10.0.0.1", answer };
   const [cause] = diagnoseWorkloads([failingWorkload({}, UNCHANGED)], [report]).causes;
   assert.deepEqual(cause?.changes, [{
     kind: "configuration",

@@ -15,7 +15,7 @@ import {
 } from "$lib/problems/mod.ts";
 import type { Change } from "$proto/inspect/inspect_pb.ts";
 import type { NodeReport, Observed } from "./evidence.ts";
-import { isSameHost } from "./node_advice.ts";
+import { isMachineOf } from "./node_identity.ts";
 
 /**
  * Returns the text under "To do". Its commands act on the right node when they are pasted.
@@ -49,15 +49,11 @@ export function remedyText(
   return `${adviceText(undo, targets)}; if that change is not the cause: ${remedy}`;
 }
 
-/**
- * Returns how talosctl reaches the only machine that has answered with the name of a Node. The
- * address of a Node is not used, because its kubelet can set that of any other machine.
- */
+/** Returns how talosctl reaches the machine of a Node, or undefined if that is not certain. */
 function targetOfName(name: string | undefined, cluster: readonly NodeReport[]) {
   if (name === undefined) return undefined;
-  const named = cluster.filter(({ answer }) => answer && isSameHost(answer.hostname, name));
-  const targets = new Set(named.map(({ node, target }) => target ?? node));
-  return targets.size === 1 ? [...targets][0] : undefined;
+  const machine = cluster.find((one) => isMachineOf(name, one, cluster));
+  return machine?.target ?? machine?.node;
 }
 
 /** Returns how to undo a change of the configuration, or undefined if `changes` has none. */

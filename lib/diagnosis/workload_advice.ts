@@ -23,7 +23,8 @@ interface Hint {
   readonly source: Source;
   /**
    * A message of the kubelet has to match from its start. The output of a container, which can
-   * imitate it, is never at the start.
+   * imitate it, is never at the start. So does a message that selects an object outside of the
+   * namespace, because a refusal can repeat any value from the pod's spec.
    */
   readonly message: RegExp;
   /** @param captured the first group of `message` */
@@ -45,12 +46,12 @@ const HINTS: readonly Hint[] = [
   },
   {
     source: "controller",
-    message: /ValidatingAdmissionPolicy '([^']+)' .* resulted in error/,
+    message: /^pods "[^"]*" is forbidden: ValidatingAdmissionPolicy '([^']+)' .* resulted in error/,
     verdict: (_fault, policy) => known(advice("policy.correctExpression", { policy })),
   },
   {
     source: "controller",
-    message: /failed calling webhook/,
+    message: /^Internal error occurred: failed calling webhook/,
     verdict(fault) {
       const [configuration, ...others] = fault.workload.webhookConfigurations;
       if (configuration === undefined || others.length > 0) return slowAdmission(fault);
@@ -65,10 +66,11 @@ const HINTS: readonly Hint[] = [
   {
     source: "controller",
     message: /is forbidden: /,
-    verdict: (fault) =>
-      isSuspect(fault)
-        ? { ...known(change(fault)), blamesWorkload: true }
-        : known(advice("workload.correctRefusal"), inspect(fault)),
+    verdict(fault) {
+      if (isSuspect(fault)) return { ...known(change(fault)), blamesWorkload: true };
+      if (!fault.pod.fromCondition) return unconfirmedRefusal(fault);
+      return known(advice("workload.correctRefusal"), inspect(fault));
+    },
   },
   {
     source: "kubelet",
@@ -91,7 +93,11 @@ const HINTS: readonly Hint[] = [
 /** @param hasChanges whether something else was changed just before the failure */
 export function workloadVerdict(fault: PodFault, hasChanges: boolean): Verdict {
   const hinted = hintedVerdict(fault);
-  if (hinted) return hinted;
+  if (hinted) {
+    const isSafe = fault.pod.fromCondition ||
+      hinted.advice.every((step) => staysInNamespace(step, fault));
+    return isSafe ? hinted : unconfirmedRefusal(fault);
+  }
   const { pod } = fault;
   if (isNormalStart(fault)) {
     return { advice: [advice("workload.wait"), inspect(fault)], causeKnown: false };
@@ -121,6 +127,16 @@ function messageSource({ pod }: PodFault): Source {
 
 function known(...steps: Advice[]): Verdict {
   return { advice: steps, causeKnown: true };
+}
+
+/** Whether a step names no object, or only objects in the namespace of the failing workload. */
+function staysInNamespace({ args }: Advice, { workload }: PodFault): boolean {
+  return Object.keys(args).length === 0 || args.namespace === workload.namespace;
+}
+
+/** The refusal is only known from an Event, which any worker and the tenant can write. */
+function unconfirmedRefusal(fault: PodFault): Verdict {
+  return { advice: [advice("workload.confirmRefusal"), inspect(fault)], causeKnown: false };
 }
 
 /** The API server has not decided about the pod. Only a call of each webhook would show why. */

@@ -3,14 +3,14 @@ import { diagnoseWorkloads, failingWorkload, UNCHANGED } from "./testing.ts";
 
 const EDIT = /"kubectl -n shop edit deployment\/web"$/;
 const DESCRIBE = /^see "kubectl -n shop describe pod web-1"$/;
-const POLICY = "ValidatingAdmissionPolicy 'team' with binding 'b' denied request: expression " +
-  "'a.b' resulted in error: no such key: b";
+const POLICY = `pods "a" is forbidden: ValidatingAdmissionPolicy 'team' with binding 'b' denied ` +
+  "request: expression 'a.b' resulted in error: no such key: b";
 const MOUNT = 'MountVolume.SetUp failed for volume "a" : Output: mount.nfs: No such device';
 const RESTRICTED =
   'pods "a" is forbidden: violates PodSecurity "restricted:latest": seccompProfile';
 const WEBHOOKS = ["mutatingwebhookconfiguration/a", "mutatingwebhookconfiguration/b"];
 
-const refused = (reason: string) => ({ name: "", node: "", reason });
+const refused = (reason: string) => ({ name: "", node: "", reason, fromCondition: true });
 
 for (
   const [title, pod, more, remedy, causeKnown] of [
@@ -34,6 +34,13 @@ for (
       {},
       /policy\/NAME"$/,
       true,
+    ],
+    [
+      "an Event that names a policy",
+      { ...refused(POLICY), fromCondition: false },
+      {},
+      /^Events can be forged, .*"kubectl -n shop events --types=Warning"$/,
+      false,
     ],
     ["a container that imitates a policy", { reason: POLICY }, {}, EDIT, true],
     [

@@ -9,17 +9,17 @@ export const REDUCE_LOAD =
 export const KUBERNETES_ADVICE = {
   "program.seeLog": {
     text: ["see ", talosctl("logs -k {container}")],
-    args: { container: "container" },
+    args: { container: "ownContainer" },
     givenBy: "controlPlane",
   },
   "program.correctFlag": {
     text: ['correct "{flag}" in {field}; see ', talosctl("logs -k {container}")],
-    args: { flag: "word", field: "word", container: "container" },
+    args: { flag: "word", field: "word", container: "ownContainer" },
     givenBy: "controlPlane",
   },
   "program.restart": {
     text: ["run ", talosctl("restart -k {container}")],
-    args: { container: "container" },
+    args: { container: "ownContainer" },
     givenBy: "controlPlane",
   },
   "program.findCause": {
@@ -28,7 +28,7 @@ export const KUBERNETES_ADVICE = {
       talosctl("logs -k {container}"),
       ", and check {field}; after a restart of the API server, first wait two minutes",
     ],
-    args: { container: "container", field: "word" },
+    args: { container: "ownContainer", field: "word" },
     givenBy: "controlPlane",
     isCauseUnknown: true,
   },
@@ -50,7 +50,7 @@ export const KUBERNETES_ADVICE = {
       "an API server restores the default roles when it starts: run ",
       talosctl("restart -k {container}"),
     ],
-    args: { container: "container" },
+    args: { container: "ownContainer" },
     givenBy: "controlPlane",
   },
   "apiserver.checkEtcd": {
@@ -115,15 +115,6 @@ export const KUBERNETES_ADVICE = {
     ],
     args: { node: "ownNode" },
     givenBy: "anyNode",
-  },
-  "node.freeName": {
-    text: [
-      "if two machines have this name, give one another machine.network.hostname; if its ",
-      "machine was replaced or has lost its key, run ",
-      kubectl("delete node {node}"),
-    ],
-    args: { node: "name" },
-    givenBy: "controlPlane",
   },
   // Any other label, or the removal of a taint, can bring a worker the pods of others.
   "node.labelAsWorker": {

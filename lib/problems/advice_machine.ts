@@ -5,7 +5,7 @@ import { talosctl } from "./wording.ts";
 export const MACHINE_ADVICE = {
   "service.restart": {
     text: ["run ", talosctl("service {service} restart")],
-    args: { service: "name" },
+    args: { service: "ownService" },
     givenBy: "anyNode",
   },
   // The service has not answered its health check.
@@ -15,12 +15,12 @@ export const MACHINE_ADVICE = {
       talosctl("logs {service}"),
       "; the node restarts it by itself if its process stops working",
     ],
-    args: { service: "name" },
+    args: { service: "ownService" },
     givenBy: "anyNode",
   },
   "kubelet.correctFlag": {
     text: ['correct "{flag}" in machine.kubelet.extraArgs with ', talosctl("edit machineconfig")],
-    args: { flag: "word" },
+    args: { flag: "ownSetting" },
     givenBy: "anyNode",
   },
   "volume.attachDisk": {
@@ -44,8 +44,8 @@ export const MACHINE_ADVICE = {
     givenBy: "anyNode",
   },
   "sysctl.raise": {
-    text: 'move pods to other nodes, or set {sysctl}: "{value}" in machine.sysctls',
-    args: { sysctl: "word", value: "number" },
+    text: `move pods to other nodes, or set {sysctl}: "{value}" in this node's machine.sysctls`,
+    args: { sysctl: "ownSetting", value: "ownValue" },
     givenBy: "anyNode",
   },
   "kernel.outOfMemory": {
@@ -97,7 +97,7 @@ export const MACHINE_ADVICE = {
       "find the program or the fault that does the damage, and then run ",
       talosctl("restart -k {container}"),
     ],
-    args: { container: "container" },
+    args: { container: "ownContainer" },
     givenBy: "anyNode",
   },
   "repair.reboot": {

@@ -4,8 +4,8 @@ import { kubectl, talosctl } from "./wording.ts";
 /** Advice about the network of pods, Services and the DNS of the cluster. */
 export const POD_ADVICE = {
   "dns.setClusterDns": {
-    text: "set machine.kubelet.clusterDNS to {address}, or start the server",
-    args: { address: "address" },
+    text: "set this node's machine.kubelet.clusterDNS to {address}, or start the server",
+    args: { address: "ownValue" },
     givenBy: "anyNode",
   },
   "dns.awaitService": {
@@ -47,9 +47,10 @@ export const POD_ADVICE = {
     ],
     givenBy: "anyNode",
   },
+  // With its arguments, a worker could have any port opened. Only talosctl v0.5.0 prints them.
   "service.openEndpoint": {
-    text: "check that the API server on {address} runs, and that the firewalls let this node " +
-      "reach its TCP port {port}",
+    text: "check that the API servers run, and that the firewalls let this node reach their port " +
+      "on each control plane",
     args: { address: "address", port: "number" },
     givenBy: "anyNode",
   },
@@ -68,7 +69,7 @@ export const POD_ADVICE = {
   },
   "proxy.restart": {
     text: ["its process has stopped working: run ", talosctl("restart -k {container}")],
-    args: { container: "container" },
+    args: { container: "ownContainer" },
     givenBy: "anyNode",
   },
   "proxy.schedule": {
@@ -124,7 +125,7 @@ export const POD_ADVICE = {
   },
   "podNetwork.restartFlannel": {
     text: ["flannel sets up its tunnel when it starts: run ", talosctl("restart -k {container}")],
-    args: { container: "container" },
+    args: { container: "ownContainer" },
     givenBy: "anyNode",
   },
   "podNetwork.awaitFlannel": {
@@ -169,11 +170,11 @@ export const POD_ADVICE = {
     givenBy: "anyNode",
     isCauseUnknown: true,
   },
-  // A worker must not advise a change of another node.
+  // A worker must not point to another node. Only talosctl v0.5.0 prints the argument.
   "podNetwork.seeOverride": {
     text: [
       "the annotation flannel.alpha.coreos.com/public-ip-overwrite sets that address: see ",
-      kubectl("describe node {node}"),
+      kubectl("describe nodes"),
     ],
     args: { node: "name" },
     givenBy: "anyNode",

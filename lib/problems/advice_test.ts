@@ -46,8 +46,6 @@ Deno.test("the commands that a worker can choose change nothing but that worker"
     })
   );
   assert.deepEqual(changing.toSorted(), [
-    // This command has no argument, and only shows its plan until the user adds a flag.
-    "certificate.caExpiring: talosctl rotate-ca",
     "kubelet.rejoin: kubectl delete node {node}",
     "node.labelAsWorker: kubectl label node {node} --overwrite node-role.kubernetes.io/worker=",
   ]);

@@ -43,6 +43,11 @@ export const WORKLOAD_ADVICE = {
     text: "the workload is unchanged, so look at the object or the rule that the refusal names",
     givenBy: "talosctl",
   },
+  "workload.confirmRefusal": {
+    text: "Events can be forged, so before you change anything outside of the namespace, confirm " +
+      "the refusal by creating such a pod with --dry-run=server",
+    givenBy: "talosctl",
+  },
   "workload.makeRoom": {
     text: "add a node, remove pods, or raise maxPods in machine.kubelet.extraConfig",
     givenBy: "talosctl",

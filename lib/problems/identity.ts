@@ -39,5 +39,7 @@ export const IDENTITY_PROBLEMS = {
     summary: "A CA expires soon",
     remedy: ["replace it with ", talosctl("rotate-ca", "none"), " before that"],
     isMinor: true,
+    // Control planes have all CAs, and a worker must not be able to prompt a rotation.
+    reportedBy: "controlPlane",
   },
 } as const satisfies ProblemTable;

@@ -94,7 +94,8 @@ export const KUBERNETES_PROBLEMS = {
     summary: "No control plane approves the certificate of the kubelet",
     remedy: [
       talosctl("logs machined", "controlPlane"),
-      " shows the reason; if two machines have this name, give one another machine.network.hostname",
+      " shows the reason; if two machines have this name, give one another ",
+      "machine.network.hostname; if you have replaced a machine, delete the old one's Node",
     ],
     graceMs: 60_000,
   },

@@ -42,6 +42,7 @@ export {
   tableRemedy,
 } from "./problem.ts";
 export {
+  isOwnKind,
   isValidArgument,
   ORIGIN_PLACES,
   type Phrase,

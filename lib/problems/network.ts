@@ -44,9 +44,10 @@ export const NETWORK_PROBLEMS = {
   },
   "node.addressTaken": {
     summary: "Another node answers at the address of this one",
-    remedy: "remove the address from machine.network.interfaces of the other node, where it can " +
-      "be a vip, or correct the DHCP server; if both are one machine, delete the Node with its " +
-      "former name",
+    // A worker can give its Node any address, so the machine that answers there may be right.
+    remedy: "find out which of the two machines should have this address, and correct the other " +
+      "one's machine.network.interfaces, where it can be a vip, or the DHCP server; if both are " +
+      "one machine, delete the Node with its former name",
     reportedBy: "talosctl",
   },
   "node.untrusted": {

@@ -78,7 +78,8 @@ export interface AdviceType {
   readonly args?: Readonly<Record<string, ArgumentKind>>;
   /**
    * From whom talosctl accepts it. A worker may lie, so `anyNode` is only for advice whose commands
-   * read, or act on that node alone and give it no more rights.
+   * read, or act on that node alone and give it no more rights. Its text may use only arguments
+   * for which `isOwnKind()` is true.
    */
   readonly givenBy: ProblemFacts["reportedBy"];
   /** Set if the node gives this advice when its tests have not shown which part is at fault. */

@@ -42,21 +42,39 @@ export const ORIGIN_PLACES = {
   router: "on the router that announces it",
 } as const;
 
+const WORD = String.raw`\w[\w.:/@=+-]*`;
+const ADDRESS = String.raw`[\da-fA-F:][\da-fA-F.:]*`;
+
+/**
+ * The forms of arguments that concern only the node that has the problem. talosctl accepts no
+ * others from a worker.
+ */
+const OWN_FORMS = {
+  /** The name of its Node. For a worker, a control plane has to confirm it. */
+  ownNode: NAME,
+  ownService: NAME,
+  /** `<namespace>/<pod>:<container>`. */
+  ownContainer: `${NAME}/${NAME}`,
+  /** A key in its configuration, such as a flag or a sysctl. */
+  ownSetting: WORD,
+  /** A number or an address for its configuration. */
+  ownValue: ADDRESS,
+  /** Where it has got one of its network settings from. */
+  place: Object.values(ORIGIN_PLACES).join("|"),
+} as const;
+
 /** The forms of arguments. None lets a value choose a flag, or run a command in a shell. */
 const FORMS = {
+  ...OWN_FORMS,
   /** Any single word, such as a service, a path in the configuration, or an image. */
-  word: String.raw`\w[\w.:/@=+-]*`,
+  word: WORD,
   name: NAME,
-  /** The name of the Node that has the problem. talosctl refuses that of another machine. */
-  ownNode: NAME,
   /** Several kinds of objects, with commas between them. */
   kinds: `${NAME}(,${NAME})*`,
   /** `<kind>/<name>`. */
   object: `${NAME}/${NAME}`,
-  /** `<namespace>/<pod>:<container>`. */
-  container: `${NAME}/${NAME}`,
   number: String.raw`\d+`,
-  address: String.raw`[\da-fA-F:][\da-fA-F.:]*`,
+  address: ADDRESS,
   /** Names or addresses of nodes, for a sentence. */
   nodes: String.raw`[\w:[][\w.:\]-]*(, [\w:[][\w.:\]-]*)*`,
   /** What removes taints with kubectl: each key with a `-` after it. */
@@ -64,10 +82,14 @@ const FORMS = {
   /** What sets or removes one label, annotation or taint with kubectl. */
   metadataChange: String.raw`${KEY}-|--overwrite ${KEY}([=:][\w.:/@=+-]*)?`,
   metadataVerb: "label|annotate|taint",
-  place: Object.values(ORIGIN_PLACES).join("|"),
 } as const;
 
 export type ArgumentKind = keyof typeof FORMS;
+
+/** Whether an argument of this kind concerns only the node that has the problem. */
+export function isOwnKind(kind: ArgumentKind | undefined): boolean {
+  return kind !== undefined && Object.hasOwn(OWN_FORMS, kind);
+}
 
 const PATTERNS = new Map(
   Object.entries(FORMS).map(([kind, form]) => [kind, new RegExp(`^(${form})$`)]),

@@ -232,6 +232,7 @@ async function explainMissingPod(
   return [create(FailingPodSchema, {
     reason: quotable(reason ?? "a pod is missing, and Kubernetes gives no reason"),
     ageSeconds: secondsSince(sinceMs ?? nowMs, nowMs),
+    fromCondition: refusal?.message !== undefined,
     starting: reason === undefined,
     vague: reason === undefined,
   })];

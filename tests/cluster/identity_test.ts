@@ -86,7 +86,7 @@ containerTest("a blank machine says why it does not get the name of a Node", asy
   await cluster.configure(WORKER);
   const remedy = new RegExp(`kubectl delete node ${nameOf(WORKER)}`);
   await eventually(async () => {
-    assert.match(await cluster.talosctl(MASTERS[1], "logs", "machined"), remedy);
+    assert.match(await cluster.talosctl(MASTERS[1], "logs", "machined"), /a Node "\S+" exists/);
     assert.match(await cluster.talosctl(WORKER, "service", "kubelet"), remedy);
   });
   await cluster.kubectl.print(["delete", "node", nameOf(WORKER)]);

@@ -170,6 +170,51 @@ testsWith(...PROGRAMS)("the recent changes in Kubernetes", async (test) => {
     assert.equal(workloads.find(({ name }) => name === "app")?.history, History.UNCHANGED);
   });
 
+  await test.step("a broken policy is named, but not one that only an Event names", async () => {
+    const group = "admissionregistration.k8s.io/v1";
+    const resourceRules = [
+      { apiGroups: [""], apiVersions: ["v1"], resources: ["pods"], operations: ["CREATE"] },
+    ];
+    const objectSelector = { matchLabels: { app: "other-refused" } };
+    const policy = {
+      matchConstraints: { resourceRules, objectSelector },
+      validations: [{ expression: "object.metadata.labels.team != ''" }],
+    };
+    const binding = { policyName: "team", validationActions: ["Deny"] };
+    await apply("helm", object(group, "ValidatingAdmissionPolicy", "team", { spec: policy }));
+    await apply(
+      "helm",
+      object(group, "ValidatingAdmissionPolicyBinding", "team", { spec: binding }),
+    );
+    const namespace = "other";
+    const pod = {
+      metadata: { name: "a", labels: objectSelector.matchLabels },
+      spec: { containers: [CONTAINER] },
+    };
+    const tryPod = () => kube.create(TYPES.pods, { namespace }, pod, { dryRun: true });
+    await eventually(() => assert.rejects(tryPod(), /resulted in error/), WAIT);
+    await apply("kubectl", deployment("other/refused"));
+    // A paused Deployment creates no pod, so only its Events say why one is missing.
+    const paused = deployment("other/paused");
+    const spec = { ...paused.spec as object, paused: true };
+    const { metadata: { uid } } = await kube
+      .create<Pod>(TYPES.deployments, { namespace }, { ...paused, spec });
+    await kube.create(TYPES.events, { namespace }, {
+      metadata: { name: "forged" },
+      involvedObject: { kind: "Deployment", namespace, name: "paused", uid },
+      type: "Warning",
+      message: `pods "a" is forbidden: ValidatingAdmissionPolicy 'guard' x resulted in error`,
+    });
+    await eventually(async () => {
+      const { remedy } = await causeOf(kube, "other/refused");
+      assert.match(remedy, /"kubectl edit validatingadmissionpolicy\/team"$/);
+    }, WAIT);
+    const forged = await causeOf(kube, "other/paused");
+    assert.match(forged.detail, /'guard'/);
+    assert.doesNotMatch(forged.remedy, /guard/);
+    assert.equal(forged.causeKnown, false);
+  });
+
   await test.step("a workload that has never worked gets the strictest level that admits it", async () => {
     await apply(
       "kubectl",

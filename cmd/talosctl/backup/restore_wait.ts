@@ -1,6 +1,6 @@
 /** Checks the result of a restore, before a command says that the cluster is restored. */
 import { durationMs } from "@bufbuild/protobuf/wkt";
-import { hasQuorum, listedMembers, type NodeReport } from "$lib/diagnosis/mod.ts";
+import { hasQuorum, isOwnNodeName, listedMembers, type NodeReport } from "$lib/diagnosis/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
@@ -97,7 +97,8 @@ export async function awaitRestore(
   wait.signal.throwIfAborted();
 
   const warnings = workerFault ? [`${workerFault}; "talosctl why" names the cause`] : [];
-  for (const line of [...warnings, ...await remainingSteps(client)]) wait.say(`warning: ${line}`);
+  const { reports } = await askCluster(client);
+  for (const line of [...warnings, ...remainingSteps(reports)]) wait.say(`warning: ${line}`);
   return warnings.length === 0;
 }
 
@@ -166,10 +167,12 @@ function isNameTaken({ answer }: NodeReport, cluster: readonly NodeReport[]): bo
 }
 
 /** Returns advice about the Nodes in the backup whose machines are silent or were erased. */
-async function remainingSteps(client: Client): Promise<string[]> {
-  const { reports } = await askCluster(client);
+export function remainingSteps(reports: readonly NodeReport[]): string[] {
   const taken = reports.filter((one) => isNameTaken(one, reports));
-  const names = taken.map(({ answer }) => answer?.hostname).join(" ");
+  const names = taken.map((report) => {
+    const name = report.answer?.hostname ?? "";
+    return isOwnNodeName(name, report, reports) ? name : "NAME";
+  }).join(" ");
   const silent = reports.filter(({ error }) => error).map(({ node, isControlPlane }) => {
     const ifBack = isControlPlane ? ' If it returns, "talosctl why" says how it joins again.' : "";
     return `${node} does not answer.${ifBack} If it is gone, remove it with "kubectl delete node"`;

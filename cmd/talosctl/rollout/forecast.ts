@@ -1,5 +1,6 @@
 /** Computes before a run what its configurations do to pods, ports and the identity of nodes. */
 import { isControlPlane, type MachineConfig, taintOf } from "$lib/config/mod.ts";
+import { isOwnNode } from "$lib/diagnosis/mod.ts";
 import { hostOfNode, type NodeState } from "$lib/rollout/state.ts";
 import { limitedList } from "$lib/text/mod.ts";
 import { exemptHint } from "$lib/workloads/mod.ts";
@@ -171,10 +172,11 @@ export function identityForecast(nodes: readonly PlannedNode[], { force }: Overr
     const isRenamed = before && listed && name && name !== listed.name &&
       name !== configuredName(before);
     if (!isRenamed) continue;
+    const oldName = isOwnNode(listed, planned.state) ? listed.name : "NAME";
     warnings.push(
       `${host} becomes the new Node ${name}, and its pods stop without a drain; first run ` +
-        `"kubectl drain ${listed.name} --ignore-daemonsets", and afterwards ` +
-        `"kubectl delete node ${listed.name}"`,
+        `"kubectl drain ${oldName} --ignore-daemonsets", and afterwards ` +
+        `"kubectl delete node ${oldName}"`,
     );
   }
   return force

@@ -37,6 +37,12 @@ Deno.test("identityForecast() warns about a new name, but not about the present 
   assert.deepEqual(identity({ hostname: "w1" }), { warnings: [], refusals: [] });
 });
 
+Deno.test("identityForecast() does not advise deleting a Node that a worker only claims", () => {
+  const state = { ...testState("w1"), listed: testState("w2").listed };
+  const renamed = { state, before: config(), after: config({ network: { hostname: "new" } }) };
+  assert.match(identityForecast([renamed], {}).warnings.join(), /kubectl delete node NAME"$/);
+});
+
 Deno.test("nodeEdit() lists the labels and taints that a node gets and loses", () => {
   const before = config({ nodeLabels: { a: "1", b: "1" } });
   const after = config({ nodeLabels: { a: "2" }, nodeTaints: { gpu: "x:NoExecute" } });

@@ -213,7 +213,7 @@ Deno.test("KubeletApprovalController reserves the name of a control plane for an
   await putControlPlane(world);
   await approval.promise;
   assert.deepEqual(approved, ["csr-master-9"]);
-  assert.match(lines[0] ?? "", /"master-9" was a control plane less than 60 minutes ago; if it is/);
+  assert.match(lines[0] ?? "", /"master-9" was a control plane less than 60 minutes ago$/);
 });
 
 Deno.test("KubeletApprovalController logs why it cannot review requests only after repeated failures", async () => {

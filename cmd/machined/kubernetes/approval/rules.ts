@@ -10,7 +10,6 @@ import {
   type Sans,
   sans,
 } from "$lib/pki/mod.ts";
-import { advice, adviceText } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { BOOTSTRAPPERS } from "../manifests/cluster.ts";
 import { type ApiServerNames, apiServerNames } from "../secrets/pki.ts";
@@ -92,6 +91,8 @@ function isGone({ status }: KnownNode, now: Date): boolean {
  * Returns why a request must wait, or undefined when it may be approved. The bootstrap token is
  * known to every worker, so it does not prove a name: no Node may have the name, and no pod may be
  * bound to it. A kubelet can read the secrets of such pods, also of those that are being deleted.
+ *
+ * Any worker can request any name, so the result never advises deleting or approving anything.
  */
 export async function approvalFault(
   { spec }: Pick<SigningRequest, "spec">,
@@ -114,19 +115,16 @@ export async function approvalFault(
   if (!isForKubelet) return "it is not for the client certificate of a kubelet";
   const node = nodes.find(({ metadata }) => metadata.name === name);
   if (controlPlanes.includes(name) || (node && isControlPlaneNode(node))) {
-    return `"${name}" is a control plane; if that machine is gone, delete its Node`;
+    return `"${name}" is a control plane`;
   }
   if (!node && formerControlPlanes.includes(name)) {
-    return `"${name}" was a control plane less than ${FORMER_MS / 60_000} minutes ago; if it is ` +
-      "a worker now, approve the request with kubectl certificate approve";
+    return `"${name}" was a control plane less than ${FORMER_MS / 60_000} minutes ago`;
   }
   if (node) {
-    return `a Node "${name}" exists; ${adviceText(advice("node.freeName", { node: name }))}`;
+    return `a Node "${name}" exists, and nothing proves that the request comes from its machine`;
   }
   const pod = await findPod(name);
-  if (pod === undefined) return undefined;
-  return `the pod ${pod} is still bound to "${name}"; if Kubernetes does not remove it within ` +
-    "two minutes, delete it";
+  return pod === undefined ? undefined : `the pod ${pod} is still bound to "${name}"`;
 }
 
 /**

@@ -20,14 +20,13 @@ Deno.test("approvalFault() accepts only unused names, not that of a lost node or
   const { new: free, ...others } = faults;
   assert.equal(free, undefined);
   for (const name of ["reset", "running", "unready", "restarting"]) {
-    assert.match(others[name] ?? "", new RegExp(`exists; .*"kubectl delete node ${name}"`));
+    assert.match(others[name] ?? "", new RegExp(`^a Node "${name}" exists`));
   }
   for (const name of ["master-1", "master-2"]) {
-    assert.match(
-      others[name] ?? "",
-      /is a control plane; if that machine is gone, delete its Node/,
-    );
+    assert.equal(others[name], `"${name}" is a control plane`);
   }
+  // Any worker can request any name.
+  assert.doesNotMatch(Object.values(others).join(), /delete|kubectl/);
 });
 
 Deno.test("approvalFault() refuses requests that are not for the client certificate of a kubelet", async () => {
