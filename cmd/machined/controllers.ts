@@ -46,7 +46,6 @@ import {
   kubernetesControllers,
   type KubernetesDeps,
 } from "./kubernetes/control_plane/controllers.ts";
-import { REQUESTS_PATH } from "./kubernetes/control_plane/api_faults.ts";
 import { podCheck } from "./kubernetes/control_plane/pod_faults.ts";
 import { hostPrograms, isProgramFrozen } from "./kubernetes/control_plane/programs.ts";
 import { hostPodImages } from "./kubernetes/control_plane/pull_ahead.ts";
@@ -194,7 +193,7 @@ function nodeChecks(
       kubeletTarget,
       checkOwnApiServer: (signal) => readiness.checkOwn(signal),
       apiServer: {
-        readRequests: (signal) => readiness.readOwn(REQUESTS_PATH, signal),
+        readRequests: (path, signal) => readiness.readOwn(path, signal),
         isFrozen: (signal) => isProgramFrozen(containers, "kube-apiserver", signal),
       },
       nodeName: ownNodeName,

@@ -18,7 +18,7 @@ import { buildInfo } from "$lib/version/mod.ts";
 import { EtcdState, type InspectService, type MembersSchema } from "$proto/inspect/inspect_pb.ts";
 import { currentTrial } from "../config/change_status.ts";
 import { hostNames } from "../identity/names.ts";
-import { findOverload, REQUESTS_PATH } from "../kubernetes/control_plane/api_faults.ts";
+import { findOverload } from "../kubernetes/control_plane/api_faults.ts";
 import { enabledAddons } from "../kubernetes/control_plane/config.ts";
 import { ApiReadiness } from "../kubernetes/endpoint/api_readiness.ts";
 import { ADDON_CHECK } from "../kubernetes/manifests/addons.ts";
@@ -69,7 +69,7 @@ export function problemsApi(
   };
   const measureLoad = async (signal: AbortSignal) => {
     using readiness = new ApiReadiness(state, etcd.access);
-    return await findOverload((signal) => readiness.readOwn(REQUESTS_PATH, signal), signal);
+    return await findOverload((path, signal) => readiness.readOwn(path, signal), signal);
   };
   return {
     async problems(request, context) {

@@ -7,8 +7,8 @@ import { messageOf } from "$lib/text/mod.ts";
 import { programContainer } from "./programs.ts";
 
 export interface ApiServerTests {
-  /** Returns the answer of the API server at `REQUESTS_PATH`. */
-  readonly readRequests: (signal: AbortSignal) => Promise<string>;
+  /** Returns the answer of the API server at a path. */
+  readonly readRequests: (path: string, signal: AbortSignal) => Promise<string>;
   readonly isFrozen: (signal: AbortSignal) => Promise<boolean>;
 }
 
@@ -16,8 +16,7 @@ export interface ApiServerTests {
  * Lists the requests that wait or run, without established watches. The API server answers it under
  * load, too, because an administrator is exempt from its priority and fairness.
  */
-export const REQUESTS_PATH =
-  "/debug/api_priority_and_fairness/dump_requests?includeRequestDetails=1";
+const REQUESTS_PATH = "/debug/api_priority_and_fairness/dump_requests";
 
 /** Hardly any account needs so many requests at the same time. */
 const MANY_REQUESTS = 30;
@@ -54,7 +53,7 @@ export async function explainNotReady(
     const remedy = advice("program.restart", { container });
     return { ...problem, detail: `${detail}, and its process has stopped working`, remedy };
   }
-  const load = describeOverload(parseRequests(await tests.readRequests(signal).catch(() => "")));
+  const load = describeOverload(await listRequests(tests.readRequests, signal));
   if (load === undefined) return { ...problem, remedy: seeLog };
   return { ...problem, detail: `${detail}; ${load}`, remedy: advice("apiserver.reduceLoad") };
 }
@@ -70,8 +69,9 @@ export async function findOverload(
 ): Promise<Problem[]> {
   // The answer itself can take seconds, during which no listed request has aged.
   const nowMs = clock.now();
-  const slowReads = parseRequests(await readRequests(signal).catch(() => ""))
-    .filter(({ verb, arrivalMs }) => /^(get|list)$/.test(verb) && nowMs - arrivalMs > SLOW_READ_MS);
+  const slowReads = (await listRequests(readRequests, signal))
+    .filter(({ verb }) => /^(get|list)$/.test(verb))
+    .filter(({ arrival }) => nowMs - Date.parse(arrival) > SLOW_READ_MS);
   const detail = describeOverload(slowReads);
   return detail === undefined ? [] : [{ code: "apiserver.overloaded", subject: "", detail }];
 }
@@ -79,8 +79,25 @@ export async function findOverload(
 interface ApiRequest {
   readonly user: string;
   readonly verb: string;
-  /** Unix time. */
-  readonly arrivalMs: number;
+  /** RFC 3339, with nanoseconds. */
+  readonly arrival: string;
+}
+
+/**
+ * The detailed table has the path of each request unescaped, so a client can add rows that blame
+ * any account. The plain table has no paths, and nobody can guess the arrival times in it.
+ */
+async function listRequests(
+  read: ApiServerTests["readRequests"],
+  signal: AbortSignal,
+): Promise<ApiRequest[]> {
+  const table = (path: string) => read(path, signal).then(parseRequests, () => []);
+  const [detailed, plain] = await Promise.all([
+    table(`${REQUESTS_PATH}?includeRequestDetails=1`),
+    table(REQUESTS_PATH),
+  ]);
+  const arrivals = new Set(plain.map(({ arrival }) => arrival));
+  return detailed.filter(({ arrival }) => arrivals.has(arrival));
 }
 
 function parseRequests(table: string): ApiRequest[] {
@@ -91,7 +108,7 @@ function parseRequests(table: string): ApiRequest[] {
     return {
       user: cell("UserName"),
       verb: cell("Verb"),
-      arrivalMs: Date.parse(cell("ArriveTime")),
+      arrival: cell("ArriveTime"),
     };
   });
 }

@@ -60,3 +60,12 @@ Deno.test("findOverload() reports only an account with many slow reads", async (
   assert.deepEqual(await find(ofScheduler), []);
   assert.deepEqual(await findOverload(() => Promise.reject(new Error("refused")), signal), []);
 });
+
+Deno.test("findOverload() ignores rows that a client has written into the path of a request", async () => {
+  const forged = requests(199).split("\n").slice(2).join("\n")
+    .replaceAll("00:00:00Z", "00:00:00.5Z");
+  const read = async (path: string) =>
+    path.includes("includeRequestDetails") ? requests(1) + forged : requests(1);
+  const clock = { now: () => Date.parse("2026-01-01T00:00:05Z") };
+  assert.deepEqual(await findOverload(read, signal, clock), []);
+});
