@@ -26,11 +26,20 @@ export { Election, type ElectionOptions } from "./election.ts";
 export { inCluster, type PodFiles } from "./in_cluster.ts";
 export { cutText, type Oversized } from "./limits.ts";
 export { type KubeList, readList } from "./lists.ts";
-export { Mirror, type MirrorOptions } from "./mirror.ts";
 export {
   conflictingFields,
-  describeObject,
+  CREATED_ANNOTATION,
   FIELD_MANAGER,
+  fieldAt,
+  isCreatedFromManifest,
+  ownedValues,
+  ownEntry,
+  REVISION_ANNOTATIONS,
+  withoutField,
+} from "./managed_fields.ts";
+export { Mirror, type MirrorOptions } from "./mirror.ts";
+export {
+  describeObject,
   hasReason,
   KubeError,
   type KubeObject,
@@ -46,7 +55,6 @@ export {
   selectorText,
   selects,
   TYPES,
-  withoutField,
 } from "./objects.ts";
 export {
   condition,

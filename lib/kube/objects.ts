@@ -18,9 +18,6 @@ export interface KubeObject {
   readonly [field: string]: unknown;
 }
 
-/** The field manager with which nodes apply manifests. */
-export const FIELD_MANAGER = "talos";
-
 /**
  * The namespace of the objects that probes create. Every cluster has it and runs no pods in it, so
  * users write neither network policies nor alerts for it.
@@ -254,67 +251,6 @@ function statusOf({ status, body }: HttpError): { reason: string; message: strin
     const text = failed ? `failed checks: ${failed.join(", ")}` : body;
     return { reason: "", message: `status ${status} ${text.slice(0, 200)}`.trim() };
   }
-}
-
-/**
- * Returns the fields of a server-side apply conflict: those that other field managers own.
- * Their paths have the form `.spec.containers[name="a"].image`. Empty for other errors.
- */
-export function conflictingFields(error: unknown): string[] {
-  if (!hasReason(error, "Conflict")) return [];
-  const { cause } = error as KubeError;
-  if (!(cause instanceof HttpError)) return [];
-  try {
-    const { details } = JSON.parse(cause.body) as {
-      details?: { causes?: readonly { reason?: string; field?: string }[] };
-    };
-    const conflicts = (details?.causes ?? []).filter(({ reason }) =>
-      reason === "FieldManagerConflict"
-    );
-    return [...new Set(conflicts.flatMap(({ field }) => field ? [field] : []))];
-  } catch {
-    return [];
-  }
-}
-
-/**
- * Returns a copy of `value` without the field at a path of `conflictingFields`. Undefined if it is
- * absent.
- */
-export function withoutField(value: unknown, path: string): unknown {
-  if (typeof value !== "object" || value === null) return undefined;
-  if (Array.isArray(value)) {
-    const [selector, key = ""] = /^\[((?:"(?:[^"\\]|\\.)*"|[^"\]])*)\]/.exec(path) ?? [];
-    const at = selector === undefined ? -1 : value.findIndex((item) => hasKey(item, key));
-    if (selector === undefined || at < 0) return undefined;
-    const rest = path.slice(selector.length);
-    if (rest === "") return value.toSpliced(at, 1);
-    const item = withoutField(value[at], rest);
-    return item === undefined ? undefined : value.with(at, item);
-  }
-  for (const [name, child] of Object.entries(value)) {
-    if (!path.startsWith(`.${name}`)) continue;
-    const rest = path.slice(name.length + 1);
-    if (rest === "") {
-      return Object.fromEntries(Object.entries(value).filter(([other]) => other !== name));
-    }
-    // Names can contain dots, so another key may match the path if this one does not.
-    const changed = withoutField(child, rest);
-    if (changed !== undefined) return { ...value, [name]: changed };
-  }
-  return undefined;
-}
-
-/**
- * Whether an item of a list has a key such as `port=53,protocol="UDP"`, or `="a"` for a plain
- * value.
- */
-function hasKey(item: unknown, key: string): boolean {
-  return [...key.matchAll(/([^=,"]*)=("(?:[^"\\]|\\.)*"|[^,]*)/g)].every(([, name = "", text]) => {
-    const part = name === "" ? item : (item as Readonly<Record<string, unknown>>)[name];
-    // The API server adds defaults, such as the protocol of a port.
-    return part === undefined || JSON.stringify(part) === text;
-  });
 }
 
 /** Formats a selector for `labelSelector` and kubectl, such as `app=web,tier in (a,b)`. */

@@ -1,12 +1,5 @@
 import assert from "node:assert/strict";
-import {
-  kubeUrl,
-  type LabelSelector,
-  objectPath,
-  selects,
-  TYPES,
-  withoutField,
-} from "./objects.ts";
+import { kubeUrl, type LabelSelector, objectPath, selects, TYPES } from "./objects.ts";
 
 const LABELS = { pool: "a", "node-role.kubernetes.io/control-plane": "" };
 
@@ -66,33 +59,4 @@ Deno.test("objectPath() uses the default namespace when a namespaced object has 
   assert.equal(objectPath(TYPES.pods, { name: "a", namespace: "" }), path);
   assert.equal(objectPath(TYPES.pods, { name: "a" }), path);
   assert.equal(objectPath(TYPES.nodes, { name: "a", namespace: "" }), "/api/v1/nodes/a");
-});
-
-const SERVICE = {
-  metadata: { labels: { app: "a", "app.kubernetes.io/name": "a" }, finalizers: ["x", "y"] },
-  spec: { ports: [{ port: 53, name: "dns" }, { port: 9153, name: "m", protocol: "TCP" }] },
-};
-
-for (
-  const [path, change] of [
-    [".metadata.labels.app.kubernetes.io/name", { labels: { app: "a" } }],
-    ['.metadata.finalizers[="x"]', { finalizers: ["y"] }],
-    ['.spec.ports[port=9153,protocol="TCP"].name', {
-      ports: [{ port: 53, name: "dns" }, { port: 9153, protocol: "TCP" }],
-    }],
-    ['.spec.ports[port=53,protocol="TCP"]', {
-      ports: [{ port: 9153, name: "m", protocol: "TCP" }],
-    }],
-  ] as const
-) {
-  Deno.test(`withoutField() removes ${path}`, () => {
-    const part = path.startsWith(".spec") ? "spec" : "metadata";
-    const want = { ...SERVICE, [part]: { ...SERVICE[part], ...change } };
-    assert.deepEqual(withoutField(SERVICE, path), want);
-  });
-}
-
-Deno.test("withoutField() returns undefined for a field that does not exist", () => {
-  assert.equal(withoutField(SERVICE, ".metadata.labels.other"), undefined);
-  assert.equal(withoutField(SERVICE, ".spec.ports[port=80].name"), undefined);
 });

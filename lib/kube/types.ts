@@ -10,6 +10,7 @@ export type Labels = Readonly<Record<string, string>>;
 /** An entry of `managedFields`: when a client has last changed the fields that it owns. */
 export interface ManagedFields {
   readonly manager?: string;
+  readonly operation?: string;
   readonly subresource?: string;
   readonly time?: string;
   /** The tree of those fields. An object that was cut to the limits has none. */
@@ -27,7 +28,11 @@ export interface Metadata {
   readonly finalizers?: readonly string[];
   readonly labels?: Labels;
   readonly annotations?: Labels;
-  readonly ownerReferences?: readonly { readonly kind: string; readonly name: string }[];
+  readonly ownerReferences?: readonly {
+    readonly kind: string;
+    readonly name: string;
+    readonly uid?: string;
+  }[];
   readonly managedFields?: readonly ManagedFields[];
 }
 

@@ -108,6 +108,7 @@ testWithControlPlane(
         ca: plane.etcd.ca.crt,
         client: plane.etcd.leaf,
       },
+      digestKey: "key",
     };
     const { root } = plane.sources;
     const objects = Object.values(systemManifests(plane.configs["system-manifests"], root))
@@ -135,12 +136,12 @@ testWithControlPlane(
         Object.values(systemManifests({ ...plane.configs["system-manifests"], proxyImage }, root))
           .flat() as unknown as KubeObject[];
       await setImage("example.org/proxy:1");
-      const first = withImage("example.org/proxy:1");
+      await applyToCluster(withImage("example.org/proxy:1"), target, signal);
       const second = withImage("example.org/proxy:2");
-      assert.deepEqual(await applyToCluster(second, target, signal, first), []);
+      assert.deepEqual(await applyToCluster(second, target, signal), []);
       assert.match(JSON.stringify(await kube.find(TYPES.daemonSets, place)), /org\/proxy:2/);
       await setImage("example.org/proxy:own");
-      const kept = await applyToCluster(withImage("example.org/proxy:3"), target, signal, second);
+      const kept = await applyToCluster(withImage("example.org/proxy:3"), target, signal);
       assert.match(kept.join(), /kept .*\.image$/);
     });
 

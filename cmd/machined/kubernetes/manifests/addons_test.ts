@@ -110,8 +110,8 @@ testsWith("etcd", "kube-apiserver")(
     const endpoints = [plane.member.clientUrl];
     const check = addonCheck(
       systemClock,
-      (objects, { api, etcd }, signal) =>
-        applyToCluster(objects, { api, etcd: { ...etcd, endpoints } }, signal),
+      (objects, target, signal) =>
+        applyToCluster(objects, { ...target, etcd: { ...target.etcd, endpoints } }, signal),
     );
     const checks = new ProblemChecks();
     {

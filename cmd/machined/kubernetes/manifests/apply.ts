@@ -41,6 +41,7 @@ import {
 import { hideLogin, messageOf } from "$lib/text/mod.ts";
 import { etcdTarget, kubeTarget, localApiUrl } from "../../etcd/access.ts";
 import { sourcesOf } from "../secrets/secret_files.ts";
+import { recordsInEtcd } from "./applied_records.ts";
 import { applyObjects } from "./apply_objects.ts";
 import { applyOrder, systemManifests } from "./cluster.ts";
 import { POLICIES_MANIFEST } from "./network_policies.ts";
@@ -62,6 +63,8 @@ const POLL_MS = 2_000;
 export interface ManifestTarget {
   readonly api: SecureTarget;
   readonly etcd: EtcdTarget;
+  /** The key for the digests in the records of applied objects. */
+  readonly digestKey: string;
 }
 
 /** Throws if the API server is not ready. */
@@ -71,13 +74,12 @@ export interface ManifestApplyDeps {
   readonly checkReady: CheckReady;
   /**
    * Applies objects in this order, under the mutex. Returns a line for each one that was not fully
-   * applied. `previous` are the objects of the system's manifests as they were applied last.
+   * applied.
    */
   readonly apply: (
     objects: readonly KubeObject[],
     target: ManifestTarget,
     signal: AbortSignal,
-    previous: readonly KubeObject[],
   ) => Promise<readonly string[]>;
   /** Deletes kube-network-policies. It is called when a change or a rollback has disabled it. */
   readonly removePolicies?: (target: ManifestTarget, signal: AbortSignal) => Promise<void>;
@@ -111,8 +113,6 @@ export class ManifestApplyController implements Controller {
   readonly outputs = [exclusive(ManifestStatus)];
   /** The resource versions that were applied last. */
   #applied = "";
-  /** The objects of the system's manifests in those versions. */
-  #previous: readonly KubeObject[] = [];
   #hasAppliedPolicies = false;
 
   constructor(readonly deps: ManifestApplyDeps) {}
@@ -140,18 +140,10 @@ export class ManifestApplyController implements Controller {
         const call = { signal: rt.signal, log: (line: string) => rt.log(line) };
         const notice = await this.deps.finishRestore?.({ objects, root }, target, call) ?? [];
         await this.#followPolicies(manifests, target, rt.signal);
-        const kept = await this.deps.apply(
-          [...ordered, ...notice],
-          target,
-          rt.signal,
-          this.#previous,
-        );
+        const kept = await this.deps.apply([...ordered, ...notice], target, rt.signal);
         for (const line of kept) rt.log(line);
         rt.log(`applied ${manifests.length} manifests`);
         this.#applied = versions;
-        // Users often hand the objects of their own manifests over to Helm or Flux.
-        this.#previous = manifests.filter(({ metadata }) => metadata.namespace !== EXTRAS)
-          .flatMap(objectsOf);
       }
       await pass.put(ManifestStatus, MANIFESTS_APPLIED, {
         manifestsApplied: manifests.map(({ metadata }) => hideLogin(metadata.id)),
@@ -200,6 +192,7 @@ export async function targetOf(pass: Pass): Promise<ManifestTarget | undefined> 
   return sources && {
     api: kubeTarget(localApiUrl(sources), sources.root, sources.certificates),
     etcd: etcdTarget(sources.rootEtcd, sources.etcd),
+    digestKey: sources.root.secretboxEncryptionSecret || sources.root.aesCBCEncryptionSecret,
   };
 }
 
@@ -208,14 +201,13 @@ export async function applyToCluster(
   objects: readonly KubeObject[],
   target: ManifestTarget,
   signal: AbortSignal,
-  previous: readonly KubeObject[] = [],
 ): Promise<string[]> {
   using etcd = new EtcdClient(target.etcd);
   using api = new KubeClient(target.api);
   return await withMutex(
     etcd,
     { name: APPLY_MUTEX, signal },
-    (held) => applyObjects(api, objects, held, previous),
+    (held) => applyObjects(api, objects, held, recordsInEtcd(etcd, target.digestKey, held)),
   );
 }
 
@@ -298,8 +290,12 @@ export class ExtraManifestController implements Controller {
           faults.push(messageOf(error));
         }
       }));
-      // The error makes the runtime retry with increasing delays.
       if (faults.length === 0) continue;
+      // A failed pass keeps its outputs, but a dead URL must not keep a removed manifest alive.
+      for (const { metadata: { id } } of await pass.list(UserManifest)) {
+        if (!sources.has(id)) await pass.drop(UserManifest, id);
+      }
+      // The error makes the runtime retry with increasing delays.
       throw new ProblemError({
         code: "manifest.fetchFailed",
         subject: "",

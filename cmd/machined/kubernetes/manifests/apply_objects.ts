@@ -1,73 +1,163 @@
-/** Applies objects with server-side apply, and keeps what users have changed in them. */
+/** Applies objects with server-side apply, and keeps what other clients have written to them. */
+import { retry } from "$lib/clock/mod.ts";
+import { sameValue } from "$lib/cosi/mod.ts";
 import {
   conflictingFields,
+  CREATED_ANNOTATION,
   describeObject,
   FIELD_MANAGER,
+  fieldAt,
   hasReason,
+  isCreatedFromManifest,
+  type KubeCall,
   type KubeClient,
   type KubeObject,
   withoutField,
 } from "$lib/kube/mod.ts";
 import { ProblemError } from "$lib/problems/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
+import { base64, limitedList, messageOf, printable } from "$lib/text/mod.ts";
+import type { AppliedRecords } from "./applied_records.ts";
 import { currentObject } from "./cluster.ts";
+import { Ownership } from "./ownership.ts";
 
-/** This time limit is long, because a starting API server is slow. */
+/** The timeout is long, because a starting API server is slow. */
 const APPLY_TIMEOUT_MS = 30_000;
+/** How often to start over when an object changes between our read and our write. */
+const RACE_RETRIES = { times: 10, pauseMs: 100 } as const;
+const MAX_NAMED_FIELDS = 10;
 
-/**
- * Returns those of the conflicting `fields` that another client has really changed. A client also
- * owns a field if it has only put our `previous` value back, as `kubectl rollout undo` and an
- * undone upgrade do. Keeping such a field would stop every later change of it.
- */
-async function changedFields(
-  api: Pick<KubeClient, "apply">,
-  fields: readonly string[],
-  previous: KubeObject,
-  signal: AbortSignal,
-): Promise<string[]> {
-  const options = { manager: FIELD_MANAGER, dryRun: true, signal, timeoutMs: APPLY_TIMEOUT_MS };
-  const differing = await api.apply(previous, options).then(
-    (): string[] => [],
-    (error: unknown) => {
-      const conflicts = conflictingFields(error);
-      if (conflicts.length === 0) throw error;
-      return conflicts;
-    },
-  );
-  const isNew = (path: string) => withoutField(previous, path) === undefined;
-  return fields.filter((path) => differing.includes(path) || isNew(path));
+type Api = Pick<KubeClient, "apply" | "find" | "typeOf">;
+
+/** No part of the object can be applied without changing what another client has written. */
+class BlockedError extends Error {
+  constructor(fields: readonly string[]) {
+    super(`other clients have changed ${fieldList(fields)}`);
+  }
+}
+
+/** The request that applies a manifest's object. */
+interface ApplyPlan {
+  readonly object: KubeObject;
+  readonly force: boolean;
+  /** The manifest's fields that other clients have changed or deleted. */
+  readonly kept: readonly string[];
+}
+
+function fieldList(fields: readonly string[]): string {
+  return printable(limitedList(fields, MAX_NAMED_FIELDS));
 }
 
 /**
- * Applies an object without the fields that other clients have changed. Returns the paths of these
- * fields.
- *
- * @throws {KubeError}
+ * Moves a Secret's `stringData` into `data`. The API server would do that only after it has checked
+ * for conflicts, and so would replace another client's values without reporting one.
  */
-async function applyOwnFields(
-  api: Pick<KubeClient, "apply">,
-  object: KubeObject,
-  previous: KubeObject | undefined,
-  signal: AbortSignal,
-): Promise<string[]> {
-  const options = { manager: FIELD_MANAGER, signal, timeoutMs: APPLY_TIMEOUT_MS };
+function withoutStringData(object: KubeObject): KubeObject {
+  const { stringData, ...secret } = object;
+  if (object.apiVersion !== "v1" || object.kind !== "Secret" || !stringData) return object;
+  const entries = Object.entries(stringData).map(([key, value]) => [key, value ?? ""]);
+  const isMap = typeof stringData === "object" && !Array.isArray(stringData);
+  // The API server refuses anything else, and explains why.
+  if (!isMap || entries.some(([, value]) => typeof value !== "string")) return object;
+  return withData(secret, entries.map(([key, value]) => [key, base64(value)]));
+}
+
+function withData(secret: KubeObject, entries: readonly [string, unknown][]): KubeObject {
+  if (entries.length === 0) return secret;
+  return { ...secret, data: { ...secret["data"] as object, ...Object.fromEntries(entries) } };
+}
+
+function withMetadata(object: KubeObject, fields: object): KubeObject {
+  return { ...object, metadata: { ...object.metadata, ...fields } };
+}
+
+/** Plans around the changes that the API server wouldn't report as conflicts. */
+function firstPlan(wanted: KubeObject, ownership: Ownership): ApplyPlan {
+  const deleted = ownership.deletedFields().filter((path) => fieldAt(wanted, path) !== undefined);
+  const wantedValue = (key: string) => fieldAt(wanted, `.data.${key}`);
+  // Omitting such a key would delete it if we own it, so we apply its current value.
+  const theirValues = [...ownership.unownedSecretValues(wanted)];
+  const replaced = theirValues.filter(([key, value]) => (wantedValue(key) ?? value) !== value)
+    .map(([key]) => `.data.${key}`);
+  const object = withData(deleted.reduce(withoutField, wanted), theirValues);
+  return { object, force: false, kept: [...deleted, ...replaced] };
+}
+
+/**
+ * Uses dry runs to find a request that changes nothing that other clients have written.
+ *
+ * @throws {BlockedError} if there is none
+ */
+async function planUpdate(
+  api: Api,
+  wanted: KubeObject,
+  ownership: Ownership,
+  call: KubeCall,
+): Promise<ApplyPlan> {
+  const dryRun = ({ object, force, kept }: ApplyPlan) =>
+    api.apply(object, { ...call, manager: FIELD_MANAGER, force, dryRun: true }).catch((error) => {
+      // Our other fields may not fit theirs, like `rollingUpdate` with the strategy Recreate.
+      throw kept.length > 0 && hasReason(error, "Invalid") ? new BlockedError(kept) : error;
+    });
+  let plan = firstPlan(wanted, ownership);
+  let preview: KubeObject;
   try {
-    await api.apply(object, options);
-    return [];
+    preview = await dryRun(plan);
   } catch (error) {
     const conflicts = conflictingFields(error);
     if (conflicts.length === 0) throw error;
-    const fields = previous ? await changedFields(api, conflicts, previous, signal) : conflicts;
-    const force = fields.length < conflicts.length;
-    const others = fields.reduce<unknown>((left, path) => withoutField(left, path) ?? left, object);
-    await api.apply(others as KubeObject, { ...options, force }).catch((fault: unknown) => {
-      // The other fields can be invalid with the changes, such as `rollingUpdate` with the strategy
-      // Recreate.
-      throw hasReason(fault, "Invalid") ? error : fault;
-    });
-    return fields;
+    const theirs = conflicts.filter((path) => !ownership.isSetBack(path));
+    // Forcing would overwrite any conflicting field that we fail to remove from the request.
+    if (theirs.some((path) => fieldAt(wanted, path) === undefined)) throw new BlockedError(theirs);
+    plan = {
+      object: theirs.reduce(withoutField, plan.object),
+      force: theirs.length < conflicts.length,
+      kept: [...plan.kept, ...theirs],
+    };
+    preview = await dryRun(plan);
   }
+  const lost = ownership.lostFields(preview);
+  if (lost.length > 0) throw new BlockedError(lost);
+  return plan;
+}
+
+/**
+ * Applies an object without the fields that other clients have changed, and returns their paths.
+ *
+ * @throws {KubeError | BlockedError}
+ */
+async function applyOwnFields(
+  api: Api,
+  object: KubeObject,
+  records: AppliedRecords,
+  signal: AbortSignal,
+): Promise<readonly string[]> {
+  const call = { signal, timeoutMs: APPLY_TIMEOUT_MS, isWhole: true };
+  const { apiVersion, kind, metadata: { name, namespace = "" } } = object;
+  const type = await api.typeOf(apiVersion, kind, call);
+  const live = type && await api.find(type, { name, namespace }, call);
+  const record = live && await records.read(recordName(live));
+  const ownership = new Ownership(live, record, records.digest);
+  const annotations = { ...object.metadata.annotations, [CREATED_ANNOTATION]: "true" };
+  const wanted = withMetadata(object, {
+    ...(!live || isCreatedFromManifest(live)) && { annotations },
+    // The plan is only valid for this version of the object.
+    resourceVersion: live?.metadata.resourceVersion,
+    // A manifest that was exported from a cluster has that cluster's UID.
+    uid: undefined,
+  });
+  const { object: request, force, kept } = live
+    ? await planUpdate(api, wanted, ownership, call)
+    : { object: wanted, force: false, kept: [] };
+  const applied = await api.apply(request, { ...call, manager: FIELD_MANAGER, force });
+  const next = ownership.nextRecord(wanted, applied, kept);
+  if (!sameValue(next, record)) await records.write(recordName(applied), next);
+  return kept;
+}
+
+/** Unlike a UID, this name is reused when an object is recreated, so records don't pile up. */
+function recordName(object: KubeObject): string {
+  const [, group = ""] = object.apiVersion.split("/").reverse();
+  return `${group}/${describeObject(object)}`;
 }
 
 /**
@@ -89,15 +179,20 @@ function formerDnsService(object: KubeObject, error: unknown): KubeObject | unde
  * no longer has. Returns a line for each such object. Continues with the next object after an
  * error.
  *
- * @param previous earlier versions of objects, whose values do not count as changes of a user
  * @throws {Error} with all objects that failed
  */
 export async function applyObjects(
-  api: Pick<KubeClient, "apply">,
+  api: Api,
   objects: readonly KubeObject[],
   signal: AbortSignal,
-  previous: readonly KubeObject[] = [],
+  records: AppliedRecords,
 ): Promise<string[]> {
+  const apply = (object: KubeObject) =>
+    retry(() => applyOwnFields(api, withoutStringData(object), records, signal), {
+      ...RACE_RETRIES,
+      isRetriable: (error) => hasReason(error, "Conflict"),
+      signal,
+    });
   const kept: string[] = [];
   const faults: string[] = [];
   for (const object of objects) {
@@ -110,22 +205,21 @@ export async function applyObjects(
       );
       continue;
     }
-    const earlier = previous.find((one) => describeObject(one) === describeObject(object));
     try {
-      const fields = await applyOwnFields(api, current, earlier, signal).catch((error: unknown) => {
+      const fields = await apply(current).catch((error: unknown) => {
         const former = formerDnsService(current, error);
         if (!former) throw error;
-        return applyOwnFields(api, former, undefined, signal);
+        return apply(former);
       });
       if (fields.length > 0) {
         kept.push(
-          `${describeObject(object)}: kept the changes of other clients to ${fields.join(", ")}`,
+          `${describeObject(object)}: kept the changes of other clients to ${fieldList(fields)}`,
         );
       }
     } catch (error) {
       signal.throwIfAborted();
       const reason = messageOf(error);
-      if (!hasReason(error, "Conflict")) faults.push(reason);
+      if (!(error instanceof BlockedError)) faults.push(reason);
       else kept.push(`${describeObject(object)} stays as it is: ${reason}`);
     }
   }

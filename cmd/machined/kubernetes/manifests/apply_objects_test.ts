@@ -1,5 +1,4 @@
 import assert from "node:assert/strict";
-import { HttpError } from "$lib/http/mod.ts";
 import { KubeError, type KubeObject } from "$lib/kube/mod.ts";
 import { problemIn } from "$lib/problems/mod.ts";
 import { UserManifest } from "./apply.ts";
@@ -9,73 +8,32 @@ function object(kind: string, name: string): KubeObject {
   return { apiVersion: "v1", kind, metadata: { name } };
 }
 
-Deno.test("applyObjects() keeps changes of users, continues after an error, and reports both", async () => {
+/** Applies objects to a cluster that has none of them. tests/spec covers existing objects. */
+function applyNew(
+  { apply }: { apply: (object: KubeObject) => Promise<KubeObject> },
+  objects: readonly KubeObject[],
+): Promise<string[]> {
+  const missing = () => Promise.resolve(undefined);
+  const records = { read: missing, write: missing, digest: () => "digest" };
+  const { signal } = new AbortController();
+  return applyObjects({ apply, typeOf: missing, find: missing }, objects, signal, records);
+}
+
+Deno.test("applyObjects() continues after an error, and reports it", async () => {
   const tried: string[] = [];
   const api = {
     apply(it: KubeObject) {
       tried.push(it.metadata.name);
-      if (it.metadata.name === "a") throw new KubeError(409, "Conflict", "kubectl owns .data");
       if (it.metadata.name === "b") throw new KubeError(422, "Invalid", "b is not valid");
       return Promise.resolve(it);
     },
   };
   const objects = ["a", "b", "c"].map((name) => object("ConfigMap", name));
-  const signal = new AbortController().signal;
-  await assert.rejects(
-    applyObjects(api, objects, signal),
-    /^ProblemError: b is not valid; correct it/,
-  );
+  const error = await applyNew(api, objects).catch((error: unknown) => error);
+  assert.match(`${error}`, /^ProblemError: b is not valid; correct it/);
   assert.deepEqual(tried, ["a", "b", "c"]);
-  const error = await applyObjects(api, objects, signal).catch((error: unknown) => error);
   assert.equal(problemIn(error)?.code, "manifest.applyFailed");
   assert.ok(`${error}`.includes(`"talosctl get manifests --namespace ${UserManifest.namespace}"`));
-  const [first] = objects;
-  assert.deepEqual(await applyObjects(api, first ? [first] : [], signal), [
-    "ConfigMap a stays as it is: kubectl owns .data",
-  ]);
-});
-
-Deno.test("applyObjects() updates the other fields of an object that a user has changed", async () => {
-  const body = JSON.stringify({
-    reason: "Conflict",
-    details: { causes: [{ reason: "FieldManagerConflict", field: ".data.a.conf" }] },
-  });
-  const tried: unknown[] = [];
-  const api = {
-    apply(it: KubeObject) {
-      tried.push(it.data);
-      if (tried.length > 1) return Promise.resolve(it);
-      throw new KubeError(409, "Conflict", "conflict", { cause: new HttpError(409, body, "") });
-    },
-  };
-  const map = { ...object("ConfigMap", "m"), data: { "a.conf": "1", "b.conf": "2" } };
-  assert.deepEqual(await applyObjects(api, [map], new AbortController().signal), [
-    "ConfigMap m: kept the changes of other clients to .data.a.conf",
-  ]);
-  assert.deepEqual(tried, [map.data, { "b.conf": "2" }]);
-});
-
-Deno.test("applyObjects() keeps an object as it is if its other fields do not fit the changes of a user", async () => {
-  const body = JSON.stringify({
-    reason: "Conflict",
-    details: { causes: [{ reason: "FieldManagerConflict", field: ".spec.strategy.type" }] },
-  });
-  const api = {
-    async apply(it: KubeObject) {
-      const { strategy } = it.spec as { strategy: { type?: string } };
-      if (strategy.type === undefined) {
-        throw new KubeError(422, "Invalid", "rollingUpdate is forbidden with the type Recreate");
-      }
-      throw new KubeError(409, "Conflict", "kubectl owns .spec.strategy.type", {
-        cause: new HttpError(409, body, ""),
-      });
-    },
-  };
-  const strategy = { type: "RollingUpdate", rollingUpdate: { maxUnavailable: 1 } };
-  const dns = { ...object("Deployment", "coredns"), spec: { strategy } };
-  assert.deepEqual(await applyObjects(api, [dns], new AbortController().signal), [
-    "Deployment coredns stays as it is: kubectl owns .spec.strategy.type",
-  ]);
 });
 
 Deno.test("applyObjects() keeps the name kube-dns-v6 of the DNS service in IPv6 clusters of Talos 0.9", async () => {
@@ -88,9 +46,8 @@ Deno.test("applyObjects() keeps the name kube-dns-v6 of the DNS service in IPv6 
       throw new KubeError(422, "Invalid", `Cannot apply ${it.metadata.name}: ${reason}`);
     },
   };
-  const { signal } = new AbortController();
   const apply = (clusterIP: string) =>
-    applyObjects(api, [{ ...object("Service", "kube-dns"), spec: { clusterIP } }], signal);
+    applyNew(api, [{ ...object("Service", "kube-dns"), spec: { clusterIP } }]);
   assert.deepEqual(await apply("fd00::a"), []);
   await assert.rejects(apply("10.96.0.10"), /kube-dns: failed to allocate/);
 });
@@ -110,7 +67,7 @@ Deno.test("applyObjects() uses the current versions of kinds, and leaves out rem
     ["node.k8s.io/v1", "RuntimeClass"],
     ["example.org/v1beta1", "Role"],
   ].map(([apiVersion = "", kind = ""]) => ({ apiVersion, kind, metadata: { name: "x" } }));
-  const [line = "", ...others] = await applyObjects(api, objects, new AbortController().signal);
+  const [line = "", ...others] = await applyNew(api, objects);
   assert.match(line, /^PodSecurityPolicy x is skipped: .* policy\/v1beta1 PodSecurityPolicy; use/);
   assert.deepEqual(others, []);
   assert.deepEqual(applied, [

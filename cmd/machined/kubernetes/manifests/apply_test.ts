@@ -25,16 +25,14 @@ Deno.test("ManifestApplyController waits for the API server and applies each cha
   const clock = new FakeClock();
   let ready = false;
   let asked = 0;
-  let earlier: readonly KubeObject[] = [];
   const applied: string[][] = [];
   const controller = new ManifestApplyController({
     checkReady() {
       asked++;
       return ready ? Promise.resolve() : Promise.reject(new Error("starting"));
     },
-    apply: (objects, _target, _signal, previous) => {
+    apply: (objects) => {
       applied.push(objects.map(({ metadata }) => metadata.name));
-      earlier = previous;
       return Promise.resolve([]);
     },
   });
@@ -64,7 +62,6 @@ Deno.test("ManifestApplyController waits for the API server and applies each cha
   await world.put(Manifest, "11-b", [object("ConfigMap", "c")]);
   await world.settled();
   assert.deepEqual(applied[1], ["n", "a", "c"]);
-  assert.deepEqual(earlier, [object("ConfigMap", "b")]);
 });
 
 Deno.test("ManifestApplyController does nothing for a self-hosted control plane", async () => {

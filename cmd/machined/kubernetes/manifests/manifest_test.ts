@@ -170,6 +170,22 @@ Deno.test("ExtraManifestController does not wait for servers that do not respond
   await world.until(UserManifest, "99-inline");
 });
 
+Deno.test("ExtraManifestController drops a removed manifest while another URL is dead", async () => {
+  const dead = { url: "http://dead", priority: "99", extraHeaders: {} };
+  const inline = { ...dead, url: "inline", text: TWO };
+  const controller = new ExtraManifestController({
+    fetchText: () => Promise.reject(new Error("dead")),
+  });
+  await using world = new ControllerHarness(controller);
+  const configure = (...extraManifests: ExtraManifestsConfig["extraManifests"]) =>
+    world.put(KubernetesControlPlaneConfig, "extra-manifests", { extraManifests });
+  await world.put(Service, "networkd", { running: true, healthy: true });
+  await configure(dead, inline);
+  await world.until(UserManifest, "99-inline");
+  await configure(dead);
+  await world.until(UserManifest, "99-inline", (spec) => spec === undefined);
+});
+
 Deno.test("ExtraManifestController takes manifests from the configuration before there is a network", async () => {
   const manifest = { name: "two", contents: TWO };
   const { config } = withCluster(await testConfig("controlplane"), { inlineManifests: [manifest] });
