@@ -181,6 +181,8 @@ export class KubeClient implements Disposable {
       fieldSelector?: string;
       limit?: string;
       continue?: string;
+      resourceVersion?: string;
+      resourceVersionMatch?: "Exact";
     } = {},
     call: KubeCall = {},
   ): Promise<KubeList<T>> {
@@ -296,15 +298,18 @@ export class KubeClient implements Disposable {
       }));
   }
 
-  /** Deletes an object if it exists. */
+  /** Deletes an object if it exists. Throws `Conflict` if it has another UID than `uid`. */
   async delete(
     type: ResourceType,
     place: ObjectLocation,
-    { propagationPolicy, ...call }: { propagationPolicy?: "Background" } & KubeCall = {},
+    options: { propagationPolicy?: "Background"; uid?: string | undefined } & KubeCall = {},
   ): Promise<void> {
-    const path = objectPath(type, place) + query({ propagationPolicy });
+    const { propagationPolicy, uid, ...call } = options;
+    const path = objectPath(type, place);
+    const body = JSON.stringify({ propagationPolicy, preconditions: uid && { uid } });
+    const request = propagationPolicy || uid ? { ...call, headers: JSON_TYPE, body } : call;
     try {
-      await withKubeErrors(`delete ${path}`, () => this.#http.text("DELETE", path, call));
+      await withKubeErrors(`delete ${path}`, () => this.#http.text("DELETE", path, request));
     } catch (error) {
       if (!hasReason(error, "NotFound")) throw error;
     }

@@ -81,7 +81,7 @@ export class Ending {
       return this.result("stopped", summary, `${cause}\n${refusalText(failure)}`, commands);
     }
     if (left.needsUser) {
-      const summary = `${restored}, but objects of the new manifests are left`;
+      const summary = `${restored}, but some Kubernetes objects are not as they were before`;
       return this.result("stopped", summary, cause, left.commands);
     }
     return this.result("undone", "the nodes are as before the run, and the cluster works", cause);

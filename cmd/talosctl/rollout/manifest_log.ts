@@ -12,8 +12,8 @@ const KINDS = [Manifest.namespace, EXTRAS].map((namespace) => ({ namespace, type
 const READ_MS = 30_000;
 
 export class ManifestLog {
-  /** The texts are only parsed for an undo, because they can have megabytes. */
-  readonly #texts = new Set<string>();
+  /** The objects by their manifest's text. A text can be large, so it's parsed once, on demand. */
+  readonly #texts = new Map<string, KubeObject[] | undefined>();
 
   /**
    * Adds the manifests that a control plane has now, and returns their number.
@@ -59,13 +59,20 @@ export class ManifestLog {
     }
   }
 
-  objects(): KubeObject[] {
-    return [...this.#texts].flatMap((text): KubeObject[] => parse(text) ?? []);
+  /** Returns the objects of all manifests, except for the manifests that `other` also has. */
+  objects(other?: ManifestLog): KubeObject[] {
+    const texts = [...this.#texts.keys()].filter((text) => !other || !other.#texts.has(text));
+    return texts.flatMap((text) => {
+      const objects: KubeObject[] = this.#texts.get(text) ?? parse(text) ?? [];
+      this.#texts.set(text, objects);
+      return objects;
+    });
   }
 
   #add(resource: Resource | undefined): void {
     // The record of a version has to outlast the undo of an upgrade.
     if (!resource?.spec || resource.metadata?.id === VERSION_MANIFEST) return;
-    this.#texts.add(new TextDecoder().decode(resource.spec.yaml));
+    const text = new TextDecoder().decode(resource.spec.yaml);
+    if (!this.#texts.has(text)) this.#texts.set(text, undefined);
   }
 }

@@ -1,36 +1,57 @@
-/** Decides what happens to the objects of the manifests that a run takes back, and does it. */
+/** Compares the manifests' objects with their copies from before a rollout. */
 import { retry } from "$lib/clock/mod.ts";
 import { KUBERNETES_VERSION, programOptions } from "$lib/config/mod.ts";
+import { sameValue } from "$lib/cosi/mod.ts";
 import {
-  FIELD_MANAGER,
+  hasReason,
+  isCreatedFromManifest,
   type KubeCall,
   type KubeClient,
+  KubeError,
   type KubeObject,
-  type Metadata,
-  type ResourceType,
+  REVISION_ANNOTATIONS,
+  withoutField,
 } from "$lib/kube/mod.ts";
 import { printable, shellWord } from "$lib/text/mod.ts";
+import { Dependents } from "./manifest_dependents.ts";
+import {
+  groupOf,
+  locateObject,
+  type ManifestSnapshot,
+  type ObjectCopy,
+  type ObjectRef,
+} from "./manifest_snapshot.ts";
 import { POLL_MS } from "./state.ts";
 
-/** An object in the cluster that only the manifests of this run have. */
-export interface AddedObject {
-  readonly type: ResourceType;
-  readonly kind: string;
-  readonly place: { readonly name: string; readonly namespace?: string };
-  /**
-   * `delete`: the run has created it. `name`: the same, but it may hold data. `release`: another
-   * client has created it, and the run has added fields. `report`: it is older than the run, which
-   * may have replaced its values.
-   */
-  readonly action: "delete" | "name" | "release" | "report";
+/**
+ * - `unchanged`: it's older than the rollout, and equals its copy.
+ * - `changed`: it's older, and differs from its copy or is gone.
+ * - `created`: a node created it during the rollout. An undo deletes only these.
+ * - `data`: like `created`, but its kind may hold data.
+ * - `owner`: like `created`, but deleting it would also delete older objects or volumes.
+ * - `foreign`: it's new, but nothing shows that a node created it.
+ * - `unknown`: it can't be read, or it has no copy.
+ */
+export type ObjectState =
+  | "unchanged"
+  | "changed"
+  | "created"
+  | "data"
+  | "owner"
+  | "foreign"
+  | "unknown";
+
+export interface CheckedObject {
+  /** The object as the manifest has it. */
+  readonly manifest: KubeObject;
+  readonly state: ObjectState;
+  /** Undefined if it doesn't exist or can't be read. */
+  readonly found?: ObjectRef & { readonly object: KubeObject };
 }
 
-interface StoredObject {
-  readonly metadata: Metadata;
-  readonly spec?: { readonly persistentVolumeClaimRetentionPolicy?: { whenDeleted?: string } };
-}
+type Api = Pick<KubeClient, "typeOf" | "find" | "listMetadata">;
 
-/** The built-in kinds that a run never deletes, in the order in which the user can delete them. */
+/** The built-in kinds that an undo never deletes, in the order for deleting them by hand. */
 const KEPT_KINDS = [
   "PersistentVolumeClaim",
   "PersistentVolume",
@@ -40,107 +61,125 @@ const KEPT_KINDS = [
 ];
 /** These objects can refuse the deletion of others, so they go first. */
 const ADMISSION_GROUP = "admissionregistration.k8s.io";
-/** Kubernetes rounds its times down to seconds. */
-const SECOND_MS = 1_000;
 /** An API server needs a moment to forget a webhook. */
 const ATTEMPTS = 5;
 
-function groupOf(apiVersion: string): string {
-  return apiVersion.includes("/") ? apiVersion.split("/")[0]! : "";
-}
-
-/** Identifies an object of a manifest, whichever version of its API that uses. */
-export function objectKey({ apiVersion, kind, metadata }: KubeObject): string {
-  return JSON.stringify([
-    groupOf(apiVersion),
-    kind,
-    metadata.namespace || "default",
-    metadata.name,
-  ]);
-}
+/** The fields that a comparison ignores. List items have no `apiVersion` or `kind`. */
+const MAINTAINED_FIELDS = [
+  ".apiVersion",
+  ".kind",
+  ".status",
+  ...["uid", "creationTimestamp", "resourceVersion", "generation", "managedFields"]
+    .map((name) => `.metadata.${name}`),
+  ...REVISION_ANNOTATIONS.map((name) => `.metadata.annotations.${name}`),
+];
 
 /**
- * Looks up the objects of manifests, and leaves out those that the run has not touched.
+ * Looks up the objects of manifests. Leaves out those that neither exist now nor existed before.
  *
- * @param startMs when the first control plane got the manifests, by its own clock
- * @returns the objects in the order for their deletion
+ * @param snapshot undefined if Kubernetes didn't respond before the rollout
+ * @returns the objects in the order in which to delete them
+ * @throws {Error} if the API server doesn't respond
  */
-export async function findAdded(
-  kube: Pick<KubeClient, "typeOf" | "find">,
+export async function checkObjects(
+  kube: Api,
   objects: readonly KubeObject[],
-  startMs: number,
+  snapshot: Pick<ManifestSnapshot, "get"> | undefined,
   call: KubeCall,
-): Promise<AddedObject[]> {
-  const { apiVersions } = programOptions("kube-apiserver", KUBERNETES_VERSION);
-  const builtIn = new Set(["", ...[...apiVersions].map(groupOf)]);
-  const added: AddedObject[] = [];
-  for (const { apiVersion, kind, metadata } of objects.toReversed()) {
-    const group = groupOf(apiVersion);
-    // Nodes apply an object with a removed beta version in the current one.
-    const type = await kube.typeOf(apiVersion, kind, call) ??
-      (group === "" ? undefined : await kube.typeOf(`${group}/v1`, kind, call));
-    if (!type) continue;
-    const { name } = metadata;
-    const place = type.namespaced ? { name, namespace: metadata.namespace || "default" } : { name };
-    const stored = await kube.find<StoredObject>(type, place, call);
-    if (!stored) continue;
-    const deletesClaims =
-      stored.spec?.persistentVolumeClaimRetentionPolicy?.whenDeleted === "Delete";
-    const mayHoldData = !builtIn.has(group) || KEPT_KINDS.includes(kind) || deletesClaims;
-    const action = actionFor(stored.metadata, startMs, mayHoldData);
-    if (action) added.push({ type, kind, place, action });
+): Promise<CheckedObject[]> {
+  const checked: CheckedObject[] = [];
+  for (const manifest of objects.toReversed()) {
+    const copy = snapshot?.get(manifest);
+    try {
+      const ref = copy ?? await locateObject(kube, manifest, call);
+      const object = ref && await kube.find(ref.type, ref.place, { ...call, isWhole: true });
+      if (object) {
+        checked.push({ manifest, state: stateOf(object, copy), found: { ...ref, object } });
+      } else if (copy?.object) checked.push({ manifest, state: "changed" });
+    } catch (error) {
+      // One broken API, such as an APIService from the manifests, must not stop the whole undo.
+      if (!(error instanceof KubeError)) throw error;
+      checked.push({ manifest, state: "unknown" });
+    }
   }
-  return added.sort((a, b) => deletionRank(a) - deletionRank(b));
+  checked.sort((a, b) => deletionRank(a.manifest) - deletionRank(b.manifest));
+  return await markOwners(kube, checked, call);
 }
 
-function deletionRank({ type, kind }: AddedObject): number {
-  return groupOf(type.apiVersion) === ADMISSION_GROUP ? -2 : KEPT_KINDS.indexOf(kind);
+function stateOf(object: KubeObject, copy: ObjectCopy | undefined): ObjectState {
+  if (!copy) return "unknown";
+  if (copy.object) {
+    return sameValue(content(object), content(copy.object)) ? "unchanged" : "changed";
+  }
+  if (!isCreatedFromManifest(object)) return "foreign";
+  return mayHoldData(object) ? "data" : "created";
 }
 
-/** Returns undefined if no node has written the object since `startMs`. */
-export function actionFor(
-  { creationTimestamp = "", managedFields = [] }: Omit<Metadata, "name">,
-  startMs: number,
-  mayHoldData: boolean,
-): AddedObject["action"] | undefined {
-  const isInRun = (timeMs: number) => timeMs > startMs - SECOND_MS;
-  const writers = managedFields.filter(({ subresource }) => !subresource);
-  const createdMs = Date.parse(creationTimestamp);
-  // An object with nothing but a name, such as most namespaces, has no manager.
-  const applied = writers.find(({ manager }) => manager === FIELD_MANAGER);
-  const appliedMs = applied ? Date.parse(applied.time ?? "") : createdMs;
-  if (!isInRun(appliedMs)) return undefined;
-  const hasOtherCreator = writers.some(({ manager, time = "" }) => {
-    const writtenMs = Date.parse(time);
-    return manager !== FIELD_MANAGER && writtenMs < appliedMs && writtenMs <= createdMs + SECOND_MS;
+function content(object: KubeObject): KubeObject {
+  return MAINTAINED_FIELDS.reduce(withoutField, object);
+}
+
+function mayHoldData({ apiVersion, kind, spec }: KubeObject): boolean {
+  const { apiVersions } = programOptions("kube-apiserver", KUBERNETES_VERSION);
+  const builtInGroups = ["", ...[...apiVersions].map(groupOf)];
+  const { persistentVolumeClaimRetentionPolicy: policy } = (spec ?? {}) as {
+    readonly persistentVolumeClaimRetentionPolicy?: { readonly whenDeleted?: string };
+  };
+  const deletesClaims = policy?.whenDeleted === "Delete";
+  return !builtInGroups.includes(groupOf(apiVersion)) || KEPT_KINDS.includes(kind) || deletesClaims;
+}
+
+/** A new workload adopts the pods that match its selector, and a pod can own a claim. */
+async function markOwners(
+  kube: Api,
+  checked: readonly CheckedObject[],
+  call: KubeCall,
+): Promise<CheckedObject[]> {
+  const isNew = ({ state }: CheckedObject) => state === "created" || state === "data";
+  if (!checked.some(isNew)) return [...checked];
+  const dependents = await Dependents.read(kube, call);
+  for (const { found, state } of checked) {
+    if (found) dependents.add(found.object.metadata, state !== "created");
+  }
+  return checked.map((one) => {
+    const isOwner = isNew(one) && one.found && dependents.wouldLoseData(one.found.object.metadata);
+    return isOwner ? { ...one, state: "owner" } : one;
   });
-  if (hasOtherCreator) return "release";
-  if (!isInRun(createdMs)) return "report";
-  return mayHoldData ? "name" : "delete";
 }
 
-/** Deletes an object, or removes the fields that only a manifest has set in it. */
-export async function removeAdded(
-  kube: Pick<KubeClient, "apply" | "delete">,
-  { type, kind, place, action }: AddedObject,
+function deletionRank({ apiVersion, kind }: KubeObject): number {
+  return groupOf(apiVersion) === ADMISSION_GROUP ? -2 : KEPT_KINDS.indexOf(kind);
+}
+
+/** Deletes an object, unless someone has replaced it since it was checked. */
+export async function deleteChecked(
+  kube: Pick<KubeClient, "delete">,
+  { type, place, object }: NonNullable<CheckedObject["found"]>,
   call: KubeCall,
 ): Promise<void> {
-  const empty = { apiVersion: type.apiVersion, kind, metadata: place };
-  const remove = action === "release"
-    ? () => kube.apply(empty, { ...call, manager: FIELD_MANAGER })
-    // By default, the pods of a Job would stay.
-    : () => kube.delete(type, place, { ...call, propagationPolicy: "Background" });
-  await retry<unknown>(remove, { times: ATTEMPTS, pauseMs: POLL_MS, signal: call.signal });
+  const uid = object.metadata["uid"] as string;
+  // By default, the pods of a Job would stay.
+  await retry(() => kube.delete(type, place, { ...call, uid, propagationPolicy: "Background" }), {
+    isRetriable: (error) => !hasReason(error, "Conflict"),
+    times: ATTEMPTS,
+    pauseMs: POLL_MS,
+    signal: call.signal,
+  });
 }
 
 /** Returns a name such as `ResourceQuota shop/compute`. */
-export function addedName({ kind, place: { namespace, name } }: AddedObject): string {
-  return printable(`${kind} ${namespace ? `${namespace}/` : ""}${name}`);
+export function checkedName({ manifest, found }: CheckedObject): string {
+  const { namespace, name } = found?.place ?? manifest.metadata;
+  return printable(`${manifest.kind} ${namespace ? `${namespace}/` : ""}${name}`);
 }
 
-export function deleteCommand({ type, place: { namespace, name } }: AddedObject): string {
+/** Returns the command that deletes an object, or undefined unless the rollout created it. */
+export function deleteCommand({ state, found }: CheckedObject): string | undefined {
+  if (!found || !["created", "data", "owner"].includes(state)) return undefined;
+  const { type, place: { namespace, name } } = found;
   const group = groupOf(type.apiVersion);
   const object = `${type.plural}${group && `.${group}`}/${name}`;
   const scope = namespace ? ["-n", namespace] : [];
-  return ["kubectl", ...scope, "delete", "--ignore-not-found", object].map(shellWord).join(" ");
+  const flags = ["--ignore-not-found", ...state === "owner" ? ["--cascade=orphan"] : []];
+  return ["kubectl", ...scope, "delete", ...flags, object].map(shellWord).join(" ");
 }

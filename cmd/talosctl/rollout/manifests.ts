@@ -2,22 +2,20 @@
  * Undoes the manifests of a run. Nodes revert changed objects when they get their previous
  * configuration, but they never delete one.
  */
-import { pollUntil, retry } from "$lib/clock/mod.ts";
-import { describeObject, type KubeClient, type KubeObject } from "$lib/kube/mod.ts";
+import { pollUntil } from "$lib/clock/mod.ts";
+import { describeObject, type KubeClient } from "$lib/kube/mod.ts";
 import { MANIFESTS_APPLIED, ManifestStatus } from "$lib/resources/mod.ts";
 import { limitedList, messageOf, printable, quoted } from "$lib/text/mod.ts";
 import { getSpec } from "../client/resources.ts";
-import { readChanges } from "../nodes/config_verdict.ts";
 import type { WaitOptions } from "../nodes/upgrade_wait.ts";
-import { ManifestLog } from "./manifest_log.ts";
 import {
-  addedName,
-  type AddedObject,
-  deleteCommand,
-  findAdded,
-  objectKey,
-  removeAdded,
-} from "./manifest_objects.ts";
+  type Leftovers,
+  listLeftovers,
+  type ManifestChange,
+  undoObjects,
+} from "./manifest_leftovers.ts";
+import { ManifestLog } from "./manifest_log.ts";
+import { ManifestSnapshot } from "./manifest_snapshot.ts";
 import { type Member, POLL_MS } from "./state.ts";
 import { changedFields, type Step } from "./step.ts";
 
@@ -26,18 +24,11 @@ const MANIFEST_FIELDS = new RegExp(
   String.raw`^cluster\.(extraManifest|inlineManifests|externalCloudProvider|network\.cni|` +
     String.raw`(proxy|coreDNS)\.disabled)`,
 );
-/** How long to wait for the nodes to apply their manifests, and for an API server. */
+/** How long to wait for the nodes to apply their manifests. */
 const WAIT_MS = 30_000;
+/** The timeout for each read of the snapshot. The rollout may be the repair for Kubernetes. */
+const READ_MS = 10_000;
 const MAX_NAMED = 10;
-const KUBECTL_WARNING = "Before you run kubectl, check that its current context is this cluster.";
-
-/** The objects of manifests that are still in the cluster. */
-export interface Leftovers {
-  /** Whether the user has to decide about some of them. */
-  readonly needsUser: boolean;
-  readonly lines: readonly string[];
-  readonly commands: readonly string[];
-}
 
 const NO_LEFTOVERS: Leftovers = { needsUser: false, lines: [], commands: [] };
 
@@ -52,8 +43,8 @@ export class ManifestUndo {
   readonly #during = new ManifestLog();
   /** The control planes whose manifests the run has changed, or tried to. */
   readonly #hosts = new Set<string>();
-  /** When the first of them has accepted the change, by its own clock. */
-  #startMs: number | undefined;
+  /** Undefined if Kubernetes didn't respond before the first change. */
+  #source: { readonly kube: KubeClient; readonly snapshot: ManifestSnapshot } | undefined;
   /** Why some manifests of the run may be unknown. */
   #readFault: string | undefined;
 
@@ -64,17 +55,19 @@ export class ManifestUndo {
     const member = this.#controlPlanes().find(({ name }) => name === step.host);
     const addsObjects = changedFields(step).some((field) => MANIFEST_FIELDS.test(field));
     if (!member || !addsObjects) return await work();
-    if (this.#hosts.size === 0) {
-      // Objects of a manifest that is missing here are still protected by their age.
-      await Promise.allSettled(this.#controlPlanes().map((node) => this.#before.read(node)));
-    }
+    if (this.#hosts.size === 0) await this.#start();
     this.#hosts.add(member.name);
-    const history = await readChanges(member.client()).catch(() => undefined);
-    const localMs = Date.now();
+    // A step can take longer than Kubernetes keeps old revisions, so copy objects as they show up.
+    const ended = new AbortController();
+    const signal = AbortSignal.any([this.deps.signal, ended.signal]);
+    const captureOnce = () => this.#capture(signal).then(() => false);
+    const captures = pollUntil(captureOnce, { pauseMs: POLL_MS, signal }).catch(() => {});
     try {
       await this.#during.during(member, work);
     } finally {
-      this.#startMs ??= await acceptedMs(member, history?.at(-1)?.number) ?? localMs;
+      ended.abort();
+      await captures;
+      await this.#capture(this.deps.signal);
     }
   }
 
@@ -91,60 +84,67 @@ export class ManifestUndo {
   async undo(): Promise<Leftovers> {
     if (this.#hosts.size === 0) return NO_LEFTOVERS;
     await this.#untilApplied();
+    const changed = this.#during.objects(this.#before);
     // A node may have fetched one of its previous manifests only during the run.
     await Promise.allSettled(this.#controlPlanes().map((node) => this.#before.read(node)));
-    return await this.#withAdded(async (kube, added) => {
-      const { signal, say } = this.deps;
-      const left: AddedObject[] = [];
-      for (const object of added) {
-        const isRemovable = object.action === "delete" || object.action === "release";
-        const isRemoved = isRemovable && await removeAdded(kube, object, { signal })
-          .then(() => true, (error) => {
-            signal.throwIfAborted();
-            say(`warning: ${addedName(object)}: ${quoted(messageOf(error))}`);
-            return false;
-          });
-        const verb = object.action === "delete" ? "deleted" : "removed the manifest's fields from";
-        if (isRemoved) say(`${verb} ${addedName(object)}`);
-        else left.push(object);
-      }
-      return leftovers(left);
-    });
+    return await this.#withChange(changed, (kube, change) => undoObjects(kube, change, this.deps));
   }
 
   /** Returns all that the run has added, for a run that stops without an undo. */
   async list(): Promise<Leftovers> {
     if (this.#hosts.size === 0) return NO_LEFTOVERS;
     await this.beforeUndo();
-    return await this.#withAdded((_, added) => Promise.resolve(leftovers(added)));
+    const changed = this.#during.objects(this.#before);
+    const { signal } = this.deps;
+    return await this.#withChange(changed, (kube, change) => listLeftovers(kube, change, signal));
   }
 
-  async #withAdded(
-    work: (kube: KubeClient, added: readonly AddedObject[]) => Promise<Leftovers>,
+  async #start(): Promise<void> {
+    const { kubernetes, signal, say } = this.deps;
+    // If a manifest is missing here, the snapshot still protects its objects.
+    await Promise.allSettled(this.#controlPlanes().map((node) => this.#before.read(node)));
+    if (!kubernetes) return;
+    try {
+      const kube = await kubernetes();
+      const snapshot = await ManifestSnapshot.start(kube, { signal, timeoutMs: READ_MS });
+      this.#source = { kube, snapshot };
+    } catch (error) {
+      signal.throwIfAborted();
+      say(
+        "warning: cannot reach the Kubernetes API, so an undo would not delete the objects of new " +
+          `manifests: ${quoted(messageOf(error))}`,
+      );
+    }
+    await this.#capture(signal);
+  }
+
+  /** Ignores errors, because an undo tries again and reports each object that has no copy. */
+  async #capture(signal: AbortSignal): Promise<void> {
+    if (!this.#source) return;
+    const { kube, snapshot } = this.#source;
+    const objects = [...this.#before.objects(), ...this.#during.objects(this.#before)];
+    await snapshot.capture(kube, objects, { signal, timeoutMs: READ_MS }).catch(() => {});
+  }
+
+  async #withChange(
+    changed: ManifestChange["changed"],
+    work: (kube: KubeClient, change: ManifestChange) => Promise<Leftovers>,
   ): Promise<Leftovers> {
     const { kubernetes, signal } = this.deps;
     if (!kubernetes) return unknown("This command has no access to Kubernetes");
     if (this.#readFault !== undefined) {
       return unknown(`Cannot read the manifests of the run: ${quoted(this.#readFault)}`);
     }
-    const objects = this.#newObjects();
-    if (objects.length === 0) return NO_LEFTOVERS;
+    if (changed.length === 0 && !this.#source) return NO_LEFTOVERS;
+    const change = { previous: this.#before.objects(), changed, snapshot: this.#source?.snapshot };
     try {
-      const kube = await kubernetes();
-      const find = () => findAdded(kube, objects, this.#startMs!, { signal });
-      const added = await retry(find, { pauseMs: POLL_MS, limitMs: WAIT_MS, signal });
-      return await work(kube, added);
+      return await work(await kubernetes(), change);
     } catch (error) {
       signal.throwIfAborted();
-      const names = printable(limitedList(objects.map(describeObject), MAX_NAMED));
+      if (changed.length === 0) return NO_LEFTOVERS;
+      const names = printable(limitedList(changed.map(describeObject), MAX_NAMED));
       return unknown(`Cannot look up ${names}: ${quoted(messageOf(error))}`);
     }
-  }
-
-  #newObjects(): KubeObject[] {
-    const objects = new Map(this.#during.objects().map((object) => [objectKey(object), object]));
-    for (const object of this.#before.objects()) objects.delete(objectKey(object));
-    return [...objects.values()];
   }
 
   /** A node that is still applying the manifests of the run would create their objects again. */
@@ -166,34 +166,7 @@ export class ManifestUndo {
   }
 }
 
-/** Returns the time of the change that has followed the one with this number, if that is known. */
-async function acceptedMs(member: Member, number: number | undefined): Promise<number | undefined> {
-  if (number === undefined) return undefined;
-  const history = await readChanges(member.client()).catch(() => []);
-  const time = history.find((change) => change.number > number)?.time;
-  return time === undefined ? undefined : Date.parse(time);
-}
-
 function unknown(fault: string): Leftovers {
-  const line = `${fault}; delete the objects that the new manifests have created`;
+  const line = `${fault}; check which objects the new manifests have created or changed`;
   return { needsUser: true, lines: [line], commands: [] };
-}
-
-function leftovers(objects: readonly AddedObject[]): Leftovers {
-  const created = objects.filter(({ action }) => action === "delete" || action === "name");
-  const changed = objects.filter((object) => !created.includes(object));
-  const line = (text: string, some: readonly AddedObject[]) =>
-    some.length === 0 ? [] : [`${text}: ${limitedList(some.map(addedName), MAX_NAMED)}`];
-  return {
-    needsUser: created.length > 0,
-    lines: [
-      ...line("The manifests have created these objects, which are still there", created),
-      ...line(
-        "These objects are older than the run, and keep the values of the manifests",
-        changed,
-      ),
-      ...created.length > 0 ? [KUBECTL_WARNING] : [],
-    ],
-    commands: created.map(deleteCommand),
-  };
 }
