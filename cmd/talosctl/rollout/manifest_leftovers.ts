@@ -18,7 +18,6 @@ import { POLL_MS } from "./state.ts";
 const WAIT_MS = 30_000;
 /** How long the nodes get to restore the objects of their previous manifests. */
 const RESTORE_MS = 15_000;
-const KUBECTL_WARNING = "Before you run kubectl, check that its current context is this cluster.";
 
 const DESCRIPTIONS: readonly (readonly [readonly ObjectState[], string])[] = [
   [["created", "data"], "The manifests created these objects, which are still there"],
@@ -123,7 +122,7 @@ function describe(objects: readonly CheckedObject[]): Leftovers {
   const commands = objects.flatMap((object) => deleteCommand(object) ?? []);
   return {
     needsUser: objects.some(({ state }) => state !== "unchanged"),
-    lines: commands.length > 0 ? [...lines, KUBECTL_WARNING] : lines,
+    lines,
     commands,
   };
 }
