@@ -260,7 +260,7 @@ testWithContainerd(
 );
 
 testWithContainerd(
-  "containerd follows the links of PodRegistries to a peer, except for a reserved registry",
+  "containerd follows the links of PodRegistries to a peer only where add-ons apply",
   async ({ rig, containerd }) => {
     const peer = serveImage(await programImage(rig.directory));
     const links = `${rig.directory}/links`;
@@ -273,9 +273,13 @@ testWithContainerd(
       // Nothing listens on these ports, so only the peer has the image.
       await rig.mirror("127.0.0.1_9_", peer.port);
       const directories = { node: `${rig.directory}/node`, addons: rig.hosts, links };
-      new PodRegistries(directories).configure([], ["127.0.0.1:9"]);
+      const registries = new PodRegistries(directories);
+      registries.configure([], true);
       await pull("127.0.0.1:7");
-      await assert.rejects(pull("127.0.0.1:9"), /connection refused/);
+      registries.configure([], false);
+      for (const registry of ["127.0.0.1:8", "127.0.0.1:9"]) {
+        await assert.rejects(pull(registry), /connection refused/);
+      }
     } finally {
       await peer.close();
     }
