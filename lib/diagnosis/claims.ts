@@ -43,6 +43,10 @@ export function asWorkerAnswer(answer: NodeProblems): NodeProblems {
     probed: answer.probed.filter((name) => !["admission", "scheduling", "kubelet"].includes(name)),
     // talosctl prints only the names and the reasons that it knows.
     skipped: answer.skipped,
+    probeErrors: Object.fromEntries(
+      Object.entries(answer.probeErrors).slice(0, MAX_ENTRIES)
+        .map(([name, error]) => [word(name), error.slice(0, MAX_TEXT)]),
+    ),
   });
   if (!answer.state) return own;
   own.state = create(NodeStateSchema, {

@@ -1,7 +1,9 @@
 import { fromBinary } from "@bufbuild/protobuf";
 import {
+  COMPONENT_POD_FIELDS,
   type KubeClient,
   type KubeNode,
+  NODE_FIELDS,
   type Pod,
   type ResourceType,
   TYPES,
@@ -97,10 +99,12 @@ export function kubeReader(
 ): Required<KubeReader> {
   const call = signal ? { signal } : {};
   return {
-    nodes: async () => (await client.list<KubeNode>(TYPES.nodes, {}, call)).items,
+    nodes: async () =>
+      (await client.list<KubeNode>(TYPES.nodes, {}, { ...call, fields: NODE_FIELDS })).items,
     pods: async (labelSelector) => {
       const select = { namespace: "kube-system", labelSelector };
-      return (await client.list<Pod>(TYPES.pods, select, call)).items;
+      const options = { ...call, fields: COMPONENT_POD_FIELDS };
+      return (await client.list<Pod>(TYPES.pods, select, options)).items;
     },
     async isWithoutDns() {
       const has = async (type: ResourceType, name: string) => {

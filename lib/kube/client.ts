@@ -6,8 +6,16 @@ import {
   type SecureTarget,
   UnreachableError,
 } from "$lib/http/mod.ts";
-import { parseObject } from "./limits.ts";
-import { type KubeList, ListTooLargeError, readList } from "./lists.ts";
+import { ByteBuffer, chunksOf } from "./bytes.ts";
+import { ObjectTooLargeError } from "./limits.ts";
+import {
+  type KubeList,
+  type ListOptions,
+  ListTooLargeError,
+  parse,
+  type ParseOptions,
+  readList,
+} from "./lists.ts";
 import {
   describeObject,
   groupPath,
@@ -31,10 +39,8 @@ interface KubePage {
 
 /** Number of objects per page, to limit the size of a response. */
 const PAGE = "250";
-/** A larger page is requested again with fewer objects. One object has at most 13 MB of JSON. */
-const MAX_PAGE_BYTES = 16 * 1024 * 1024;
-/** Whole objects can take twenty times as much memory as their JSON. */
-const MAX_WHOLE_PAGE_BYTES = 1024 * 1024;
+/** A page with more JSON, or whose objects take more memory, is requested again with fewer. */
+const PAGE_LIMITS = { maxBytes: 8 * 1024 * 1024, maxMemory: 4 * 1024 * 1024 } as const;
 /** The token for the next page contains the name of an object, and has to fit into a URL. */
 const MAX_TOKEN_LENGTH = 4_096;
 
@@ -85,18 +91,15 @@ const JSON_TYPE = { "content-type": "application/json" };
 const TIMEOUT_MS = 30_000;
 
 /** Options of every call. Default timeout: 30 s. */
-export interface KubeCall extends Pick<CallOptions, "signal" | "timeoutMs"> {
-  /**
-   * Whether the objects in the response are not cut. Use it only for objects that neither a tenant
-   * nor a worker can write, or that get a limit of their own.
-   */
-  readonly isWhole?: boolean | undefined;
-}
+export interface KubeCall extends Pick<CallOptions, "signal" | "timeoutMs">, ParseOptions {}
+
+/** Options for listing objects. */
+export type ListCall<T> = KubeCall & Pick<ListOptions<T>, "onObject">;
 
 /**
  * A client for one API server. Throws a KubeError when the server rejects a request, and an
- * UnreachableError when it does not respond. The objects that it returns are cut to the limits in
- * `limits.ts`.
+ * UnreachableError when it does not respond. The objects that it returns are truncated to the
+ * limits in `limits.ts`.
  */
 export class KubeClient implements Disposable {
   readonly #http: SecureHttp;
@@ -184,7 +187,7 @@ export class KubeClient implements Disposable {
       resourceVersion?: string;
       resourceVersionMatch?: "Exact";
     } = {},
-    call: KubeCall = {},
+    call: ListCall<T> = {},
   ): Promise<KubeList<T>> {
     const { namespace, ...selectors } = select;
     const path = objectPath(type, namespace === undefined ? {} : { namespace });
@@ -330,20 +333,21 @@ export class KubeClient implements Disposable {
   }
 
   async #object<T>(method: string, path: string, call: KubeCall & CallOptions): Promise<T> {
-    const json = await this.#http.text(method, path, call);
-    return call.isWhole ? JSON.parse(json) : parseObject<T>(json);
+    using json = new ByteBuffer();
+    await this.#http.read(method, path, call, async ({ body }) => {
+      for await (const chunk of chunksOf(body ?? [])) json.append(chunk);
+    });
+    return parse<T>(json.bytes, call);
   }
 
   /** Reads a list or one of its pages, whichever objects it has. */
   async #list<T>(
     path: string,
     parameters: Readonly<Record<string, string | undefined>>,
-    call: KubeCall & CallOptions,
+    call: ListCall<T> & CallOptions,
   ): Promise<KubeList<T>> {
-    const { isWhole } = call;
     const limit = Number(parameters["limit"] ?? 0);
-    const pageBytes = isWhole ? MAX_WHOLE_PAGE_BYTES : MAX_PAGE_BYTES;
-    const options = { isWhole, maxBytes: limit > 1 ? pageBytes : Infinity };
+    const options = limit > 1 ? { ...call, ...PAGE_LIMITS } : call;
     const consume = ({ body }: Response) => readList<T>(body ?? [], options);
     let list: KubeList<T>;
     try {
@@ -353,8 +357,12 @@ export class KubeClient implements Disposable {
       );
     } catch (error) {
       const cause = error instanceof UnreachableError ? error.cause : undefined;
-      if (!(cause instanceof ListTooLargeError)) throw error;
-      if (limit <= 1) throw new Error(`Cannot list ${path}: ${cause.message}`, { cause });
+      if (!(cause instanceof ListTooLargeError || cause instanceof ObjectTooLargeError)) {
+        throw error;
+      }
+      if (cause instanceof ObjectTooLargeError || limit <= 1) {
+        throw new Error(`Cannot list ${path}: ${cause.message}`, { cause });
+      }
       const fewer = Math.max(1, Math.min(cause.fitting, limit - 1));
       return await this.#list(path, { ...parameters, limit: `${fewer}` }, call);
     }

@@ -1,10 +1,10 @@
 /**
- * Reads a list of Kubernetes one object at a time. No object can make the list fail, and the event
- * loop runs between large objects.
+ * Reads a Kubernetes list one object at a time, so that a whole page is never parsed at once. The
+ * event loop runs between large objects.
  */
-import { Buffer } from "node:buffer";
 import { setImmediate } from "node:timers/promises";
-import { MAX_OBJECT_LENGTH, type Oversized, parseObject, withinLimits } from "./limits.ts";
+import { type Body, ByteBuffer, chunksOf } from "./bytes.ts";
+import { type Fields, memorySize, parseObject, parseWhole } from "./limits.ts";
 
 /** A list of objects in the API server's response. */
 export interface KubeList<T> {
@@ -13,16 +13,26 @@ export interface KubeList<T> {
   readonly metadata: { readonly resourceVersion: string; readonly continue?: string };
 }
 
-export interface ListOptions<T> {
-  /** Whether the objects are not cut; see `limits.ts`. */
+/** Says how to parse the objects in a response. By default all fields are kept, but truncated. */
+export interface ParseOptions {
+  /** The fields that the caller reads. Select them for any kind that tenants can write. */
+  readonly fields?: Fields | undefined;
+  /** Keeps objects whole instead, and fails with an ObjectTooLargeError if one is huge. */
   readonly isWhole?: boolean | undefined;
-  /** Returns whether an object is needed. Default: all are. */
-  readonly isNeeded?: (object: T) => boolean;
-  /** The most bytes to read of the response. Default: no limit. */
-  readonly maxBytes?: number;
 }
 
-/** Thrown when a list exceeds `maxBytes`, or when the needed objects take too much memory. */
+export interface ListOptions<T> extends ParseOptions {
+  /** Returns whether an object is needed. Default: all are. */
+  readonly isNeeded?: (object: T) => boolean;
+  /** Called as each object arrives, with the length of its JSON. */
+  readonly onObject?: ((object: T, length: number) => void) | undefined;
+  /** The most bytes to read of the response. Default: no limit. */
+  readonly maxBytes?: number;
+  /** The most memory for the needed objects, as `memorySize()` estimates it. Default: 32 MiB. */
+  readonly maxMemory?: number;
+}
+
+/** Thrown when a list of several objects exceeds `maxBytes` or `maxMemory`. */
 export class ListTooLargeError extends Error {
   override readonly name = "ListTooLargeError";
 
@@ -32,76 +42,61 @@ export class ListTooLargeError extends Error {
   }
 }
 
-/** The most JSON to keep of one list, after the cut. */
-const MAX_KEPT_LENGTH = 32 * 1024 * 1024;
+const MAX_MEMORY = 32 * 1024 * 1024;
+const MAX_GARBAGE = 24 * 1024 * 1024;
 /** Other tasks run after this many bytes, even if the next ones have arrived. */
-const TURN_BYTES = 512 * 1024;
+const TURN_BYTES = 256 * 1024;
+
+/** Parses the JSON of one object. @throws {ObjectTooLargeError} {SyntaxError} */
+export function parse<T>(json: string | Uint8Array, { fields, isWhole }: ParseOptions): T {
+  return isWhole ? parseWhole<T>(json) : parseObject<T>(json, fields);
+}
 
 /**
  * Returns the objects in the body of a response. For a table, these are its columns and its rows.
  *
- * @throws {ListTooLargeError} {SyntaxError}
+ * @throws {ListTooLargeError} {ObjectTooLargeError} {SyntaxError}
  */
 export async function readList<T>(
-  body: AsyncIterable<Uint8Array> | Iterable<Uint8Array>,
+  body: Body,
   options: ListOptions<T> = {},
 ): Promise<KubeList<T>> {
-  const chunks = joined(body);
-  const start: Uint8Array[] = [];
-  for (let bytes = 0; bytes <= MAX_OBJECT_LENGTH;) {
-    const { done, value } = await chunks.next();
-    if (done) return parseShortList(Buffer.concat(start).toString(), options);
-    start.push(value);
-    bytes += value.length;
-  }
-  try {
-    return await readLongList(joined(start, chunks), options);
-  } finally {
-    await chunks.return();
-  }
-}
-
-async function* joined(
-  ...parts: readonly (AsyncIterable<Uint8Array> | Iterable<Uint8Array>)[]
-): AsyncGenerator<Uint8Array, void> {
-  for (const part of parts) yield* part;
-}
-
-/** Parses a list that cannot have a large object. The parser of V8 is faster than splitting it. */
-function parseShortList<T>(
-  json: string,
-  { isWhole = false, isNeeded = () => true }: ListOptions<T>,
-): KubeList<T> {
-  const { metadata = { resourceVersion: "" }, ...fields } = JSON.parse(json);
-  const objects: T[] = Object.values(fields).filter(Array.isArray).flat();
-  const items = isWhole ? objects : objects.map((object) => withinLimits(object) as T);
-  return { items: items.filter(isNeeded), metadata };
-}
-
-async function readLongList<T>(
-  body: AsyncIterable<Uint8Array>,
-  { isWhole = false, isNeeded = () => true, maxBytes = Infinity }: ListOptions<T>,
-): Promise<KubeList<T>> {
-  const splitter = new ListSplitter();
+  const { isNeeded = () => true, onObject, maxBytes = Infinity, maxMemory = MAX_MEMORY } = options;
+  using splitter = new ListSplitter();
   const items: T[] = [];
-  let keptLength = 0;
+  let memory = 0;
   let bytes = 0;
   let turnEnd = TURN_BYTES;
-  for await (const chunk of body) {
+  for await (const chunk of chunksOf(body)) {
     bytes += chunk.length;
     for (const json of splitter.push(chunk)) {
-      const object: T & Oversized = isWhole ? JSON.parse(json) : parseObject(json);
+      const object = parse<T>(json, options);
+      onObject?.(object, json.length);
+      const size = memorySize(object);
+      limitGarbage(size);
       if (!isNeeded(object)) continue;
-      keptLength += (object.originalLength === undefined ? json : JSON.stringify(object)).length;
+      memory += size;
+      if (memory > maxMemory && items.length > 0) throw new ListTooLargeError(items.length);
       items.push(object);
     }
-    if (bytes > maxBytes || keptLength > MAX_KEPT_LENGTH) throw new ListTooLargeError(items.length);
+    if (bytes > maxBytes) throw new ListTooLargeError(items.length);
     if (bytes < turnEnd) continue;
     turnEnd = bytes + TURN_BYTES;
     await setImmediate();
   }
   const { metadata = { resourceVersion: "" } } = JSON.parse(splitter.rest());
   return { items, metadata };
+}
+
+/** The estimated memory of the objects that this process has parsed since its last collection. */
+let parsedBytes = 0;
+
+/** V8 would let the heap grow to several times its live size before it frees the earlier pages. */
+function limitGarbage(bytes: number): void {
+  parsedBytes += bytes;
+  if (parsedBytes < MAX_GARBAGE) return;
+  parsedBytes = 0;
+  (globalThis as { gc?: () => void }).gc?.();
 }
 
 const QUOTE = 0x22;
@@ -112,24 +107,50 @@ const OPEN_OBJECT = 0x7b;
 const CLOSE_OBJECT = 0x7d;
 /** The objects of `{"items": [{…}]}` begin inside of two brackets. */
 const ITEM_DEPTH = 2;
-const PLACEHOLDER = Buffer.from("0");
+const PLACEHOLDER = new TextEncoder().encode("0");
 
 /** Takes the objects out of the lists at the top of a JSON document, as its bytes arrive. */
-class ListSplitter {
+class ListSplitter implements Disposable {
   #depth = 0;
   #isInString = false;
   #isEscaped = false;
   /** Whether the current field at the top of the document is a list. */
   #isInList = false;
-  /** The bytes so far of the current object, if one has begun. */
-  #item: Uint8Array[] | undefined;
-  readonly #rest: Uint8Array[] = [];
+  #isInItem = false;
+  /** The bytes so far of the current object. */
+  readonly #item = new ByteBuffer();
+  readonly #rest = new ByteBuffer();
 
-  /** Returns the JSON of the objects that end in this chunk. */
-  push(chunk: Uint8Array): string[] {
-    const ended: string[] = [];
-    let start = 0;
-    for (let at = 0; at < chunk.length; at++) {
+  /** Yields the JSON of the objects that end in this chunk. Each is valid until the next one. */
+  *push(chunk: Uint8Array): Generator<Uint8Array, void> {
+    for (let start = 0; start < chunk.length;) {
+      const boundary = this.#findBoundary(chunk, start);
+      const end = boundary ?? chunk.length;
+      (this.#isInItem ? this.#item : this.#rest).append(chunk.subarray(start, end));
+      if (boundary === undefined) return;
+      if (this.#isInItem) {
+        yield this.#item.bytes;
+        this.#item.clear();
+        this.#rest.append(PLACEHOLDER);
+      }
+      this.#isInItem = !this.#isInItem;
+      start = end;
+    }
+  }
+
+  /** Returns the document with a 0 in place of each object. */
+  rest(): string {
+    return new TextDecoder().decode(this.#rest.bytes);
+  }
+
+  [Symbol.dispose](): void {
+    this.#item[Symbol.dispose]();
+    this.#rest[Symbol.dispose]();
+  }
+
+  /** Returns the index at which the next object begins, or the one after the current object. */
+  #findBoundary(chunk: Uint8Array, start: number): number | undefined {
+    for (let at = start; at < chunk.length; at++) {
       const byte = chunk[at];
       if (this.#isInString) {
         this.#isInString = this.#isEscaped || byte !== QUOTE;
@@ -138,29 +159,13 @@ class ListSplitter {
         this.#isInString = true;
       } else if (byte === OPEN_LIST || byte === OPEN_OBJECT) {
         if (this.#depth === ITEM_DEPTH - 1) this.#isInList = byte === OPEN_LIST;
-        if (this.#depth === ITEM_DEPTH && this.#isInList) {
-          // A copy, so that the chunk can be freed.
-          this.#rest.push(Buffer.from(chunk.subarray(start, at)), PLACEHOLDER);
-          this.#item = [];
-          start = at;
-        }
+        if (this.#depth === ITEM_DEPTH && this.#isInList && !this.#isInItem) return at;
         this.#depth++;
       } else if (byte === CLOSE_LIST || byte === CLOSE_OBJECT) {
         this.#depth--;
-        if (this.#depth === ITEM_DEPTH && this.#item) {
-          ended.push(Buffer.concat([...this.#item, chunk.subarray(start, at + 1)]).toString());
-          this.#item = undefined;
-          start = at + 1;
-        }
+        if (this.#depth === ITEM_DEPTH && this.#isInItem) return at + 1;
       }
     }
-    if (this.#item) this.#item.push(chunk.subarray(start));
-    else this.#rest.push(Buffer.from(chunk.subarray(start)));
-    return ended;
-  }
-
-  /** Returns the document with a 0 in place of each object. */
-  rest(): string {
-    return Buffer.concat(this.#rest).toString();
+    return undefined;
   }
 }

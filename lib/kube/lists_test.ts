@@ -7,12 +7,10 @@ Deno.test("readList() finds the objects wherever the chunks end", async () => {
   const metadata = { resourceVersion: "7", continue: "[{", more: { in: [{}] } };
   const bytes = Buffer.from(JSON.stringify({ kind: "List", metadata, items }));
   assert.deepEqual(await readList([bytes]), { items, metadata });
-  // Only a long list is read in parts.
-  const spaces = Buffer.alloc(200_000, " ");
   for (let size = 1; size <= bytes.length; size++) {
     const starts = Array.from({ length: Math.ceil(bytes.length / size) }, (_, at) => at * size);
     const chunks = starts.map((start) => bytes.subarray(start, start + size));
-    assert.deepEqual(await readList([spaces, ...chunks]), { items, metadata });
+    assert.deepEqual(await readList(chunks), { items, metadata });
   }
 });
 

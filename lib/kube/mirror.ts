@@ -9,7 +9,7 @@ export interface MirrorOptions<T extends KubeObject = KubeObject> {
   readonly type: ResourceType;
   /** Returns the properties of an object to keep. Default: all. */
   readonly keep?: (object: KubeObject) => T;
-  /** Whether the objects are not cut, as in `KubeCall`. */
+  /** Whether the objects are kept whole, as in `KubeCall`. */
   readonly isWhole?: boolean;
   /** Called after each change. */
   readonly changed: () => void;

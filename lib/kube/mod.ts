@@ -23,8 +23,17 @@ export {
   type PatchKind,
 } from "./client.ts";
 export { Election, type ElectionOptions } from "./election.ts";
+export {
+  COMPONENT_POD_FIELDS,
+  ENDPOINTS_FIELDS,
+  IDENTITY_FIELDS,
+  NAME_FIELDS,
+  NODE_FIELDS,
+  POD_METADATA_FIELDS,
+  podFields,
+} from "./fields.ts";
 export { inCluster, type PodFiles } from "./in_cluster.ts";
-export { cutText, type Oversized } from "./limits.ts";
+export { cutText, type Fields, type MaybeTruncated, memorySize } from "./limits.ts";
 export { type KubeList, readList } from "./lists.ts";
 export {
   conflictingFields,
@@ -65,6 +74,7 @@ export {
   isOver,
   lastCrashMs,
   MAX_NAME_LENGTH,
+  NOT_ENDED,
   ownerOf,
   type PodFailure,
   podFailure,
@@ -76,6 +86,7 @@ export {
   toUint32,
 } from "./pod_status.ts";
 export { LOG_LINES, quotable, quoteMessage, quoteOutput, repeatsItself } from "./quotes.ts";
+export { NamespaceShares } from "./shares.ts";
 export type {
   Condition,
   Container,

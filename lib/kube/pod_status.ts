@@ -47,6 +47,9 @@ export function hasEnded({ status }: Pod | KubeObject): boolean {
   return phase === "Succeeded" || phase === "Failed";
 }
 
+/** Field selector terms that leave out the pods for which `hasEnded()` is true. */
+export const NOT_ENDED: readonly string[] = ["status.phase!=Succeeded", "status.phase!=Failed"];
+
 /** Whether a pod has ended or is being deleted, so that its workload no longer counts it. */
 export function isOver(pod: Pod): boolean {
   return pod.metadata.deletionTimestamp !== undefined || hasEnded(pod);

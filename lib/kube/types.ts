@@ -2,7 +2,7 @@
  * The objects of Kubernetes, with the fields that this project reads. See
  * https://kubernetes.io/docs/reference/kubernetes-api/ for their meaning.
  */
-import type { Oversized } from "./limits.ts";
+import type { MaybeTruncated } from "./limits.ts";
 import type { LabelSelector } from "./objects.ts";
 
 export type Labels = Readonly<Record<string, string>>;
@@ -13,7 +13,7 @@ export interface ManagedFields {
   readonly operation?: string;
   readonly subresource?: string;
   readonly time?: string;
-  /** The tree of those fields. An object that was cut to the limits has none. */
+  /** The tree of those fields. A truncated object may have none. */
   readonly fieldsV1?: Readonly<Record<string, object>>;
 }
 
@@ -25,6 +25,7 @@ export interface Metadata {
   readonly resourceVersion?: string;
   readonly creationTimestamp?: string;
   readonly deletionTimestamp?: string;
+  readonly deletionGracePeriodSeconds?: number;
   readonly finalizers?: readonly string[];
   readonly labels?: Labels;
   readonly annotations?: Labels;
@@ -164,6 +165,7 @@ export interface PodSpec {
   readonly hostPID?: boolean;
   readonly hostIPC?: boolean;
   readonly dnsPolicy?: string;
+  readonly priority?: number;
   readonly priorityClassName?: string;
   readonly runtimeClassName?: string;
   readonly securityContext?: SecurityContext;
@@ -197,7 +199,7 @@ export interface ContainerStatus {
   readonly lastState?: { readonly terminated?: ContainerExit };
 }
 
-export interface Pod extends Oversized {
+export interface Pod extends MaybeTruncated {
   readonly metadata: Metadata;
   readonly spec?: PodSpec;
   readonly status?: {
@@ -213,7 +215,7 @@ export interface Pod extends Oversized {
   };
 }
 
-export interface KubeService {
+export interface KubeService extends MaybeTruncated {
   readonly metadata: Metadata & { readonly namespace: string };
   readonly spec: {
     readonly clusterIP?: string;
@@ -234,7 +236,7 @@ export interface KubeService {
   };
 }
 
-export interface EndpointSlice {
+export interface EndpointSlice extends MaybeTruncated {
   readonly metadata: Metadata;
   readonly endpoints?:
     | readonly {

@@ -1,6 +1,6 @@
 /** Follows the changes of Kubernetes objects. */
 import type { SecureHttp } from "$lib/http/mod.ts";
-import { parseObject } from "./limits.ts";
+import { parse } from "./lists.ts";
 import {
   KubeError,
   type KubeObject,
@@ -25,7 +25,7 @@ export interface WatchOptions {
    * `ADDED`.
    */
   readonly resourceVersion?: string;
-  /** Whether the objects are not cut, as in `KubeCall`. */
+  /** Whether the objects are kept whole, as in `KubeCall`. */
   readonly isWhole?: boolean | undefined;
 }
 
@@ -51,9 +51,7 @@ export async function* watchObjects(
     while (!signal.aborted) {
       const { value, done } = await withKubeErrors(`watch ${path}`, () => lines.next());
       if (done) return;
-      const event: { type: string; object: KubeObject } = isWhole
-        ? JSON.parse(value)
-        : parseObject(value);
+      const event = parse<{ type: string; object: KubeObject }>(value, { isWhole });
       if (event.type === "ERROR") throw faultOf(path, event.object);
       if (event.type !== "BOOKMARK") yield event as KubeEvent;
     }

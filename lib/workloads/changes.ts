@@ -6,12 +6,14 @@
 import { create } from "@bufbuild/protobuf";
 import {
   hasReason,
+  IDENTITY_FIELDS,
   type KubeCall,
   type KubeClient,
   type Labels,
   type LabelSelector,
   type ManagedFields,
   type Metadata,
+  NamespaceShares,
   pages,
   quotable,
   type ResourceType,
@@ -90,10 +92,18 @@ const SYSTEM = "kube-system";
 const MAX_NAMESPACES = 8;
 /** The pages of one list. Each has up to 250 objects. */
 const MAX_PAGES = 4;
+/** Concurrent lists for kube-system and the cluster. Each other namespace gets one. */
 const AT_ONCE = 6;
 const MAX_SELECTOR_LENGTH = 1_024;
 const MAX_CHANGES = 200;
 const MAX_AGE_SECONDS = 86_400;
+const MAX_MEMORY = 16 * 1024 * 1024;
+
+const FIELDS = {
+  metadata: { ...IDENTITY_FIELDS, labels: true, managedFields: true },
+  webhooks: true,
+  spec: { podSelector: true },
+} as const;
 
 /** The managers that run the cluster itself. */
 const SYSTEM_MANAGERS: readonly string[] = [
@@ -167,24 +177,29 @@ export class ActingObjects {
     skipped: SkippedObjects,
   ): Promise<ActingObjects> {
     const tenants = [...new Set(namespaces)].filter((name) => name !== SYSTEM);
-    const queue = [
-      ...ALL_KINDS.map((kind) => ({ kind, namespace: SYSTEM })),
-      ...tenants.slice(0, MAX_NAMESPACES)
-        .flatMap((namespace) => TENANT_KINDS.map((kind) => ({ kind, namespace }))),
-    ].values();
-    const objects: FoundObject[] = [];
-    await Promise.all(Array.from({ length: AT_ONCE }, async () => {
-      for (const { kind, namespace } of queue) {
+    const objects = new NamespaceShares<FoundObject>(
+      MAX_MEMORY,
+      (namespace) => skipped.add(namespace, "the recent changes", "there are too many objects"),
+    );
+    const readKinds = async (namespace: string, kinds: Iterable<Kind>) => {
+      for (const kind of kinds) {
         try {
-          objects.push(...await listKind(kube, kind, namespace, call));
+          const found = listKind(kube, kind, namespace, { ...call, fields: FIELDS });
+          for await (const object of found) objects.add(namespace, object);
         } catch (error) {
           // Older releases of Kubernetes lack some of the kinds.
           if (hasReason(error, "NotFound")) continue;
           skipped.add(namespace, "the recent changes", messageOf(error));
         }
       }
-    }));
-    return new ActingObjects(objects);
+    };
+    // No namespace waits for another one, whose lists may be slow.
+    const systemQueue = ALL_KINDS.values();
+    await Promise.all([
+      ...Array.from({ length: AT_ONCE }, () => readKinds(SYSTEM, systemQueue)),
+      ...tenants.slice(0, MAX_NAMESPACES).map((namespace) => readKinds(namespace, TENANT_KINDS)),
+    ]);
+    return new ActingObjects(objects.items());
   }
 
   /**
@@ -258,14 +273,13 @@ export class ActingObjects {
   }
 }
 
-async function listKind(
+async function* listKind(
   kube: Kube,
   kind: Kind,
   namespace: string,
   call: KubeCall,
-): Promise<FoundObject[]> {
+): AsyncGenerator<FoundObject, void> {
   const { type, hasSelector }: WatchedKind = KINDS[kind];
-  const found: FoundObject[] = [];
   let pageCount = 0;
   const list = pages((page) =>
     hasSelector
@@ -273,10 +287,9 @@ async function listKind(
       : kube.listMetadata(type, { namespace, ...page }, call)
   );
   for await (const { items } of list) {
-    found.push(...items.map((object) => reduce(kind, object)));
+    yield* items.map((object) => reduce(kind, object));
     if (++pageCount >= MAX_PAGES) break;
   }
-  return found;
 }
 
 /** A longer selector of a NetworkPolicy is not kept, so the policy counts as selecting all pods. */

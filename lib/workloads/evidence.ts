@@ -5,20 +5,20 @@ import {
   type KubeClient,
   LOG_LINES,
   MAX_NAME_LENGTH,
-  type Oversized,
   ownerOf,
   type Pod,
   quotable,
   TYPES,
 } from "$lib/kube/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
+import { NamespaceCache } from "./namespace_cache.ts";
 import { CalledServices } from "./services.ts";
 import type { SkippedObjects } from "./skipped.ts";
 
 type Kube = Pick<KubeClient, "list" | "find" | "text">;
 
-interface KubeEvent extends Oversized {
-  readonly metadata: { readonly name: string; readonly creationTimestamp: string };
+interface KubeEvent {
+  readonly metadata: { readonly creationTimestamp: string };
   readonly involvedObject: {
     readonly kind?: string;
     readonly uid?: string;
@@ -28,6 +28,14 @@ interface KubeEvent extends Oversized {
   readonly message?: string;
   readonly lastTimestamp?: string | null;
 }
+
+const EVENT_FIELDS = {
+  metadata: { creationTimestamp: true },
+  involvedObject: { kind: true, uid: true, name: true },
+  reason: true,
+  message: true,
+  lastTimestamp: true,
+} as const;
 
 interface Warning {
   readonly reason: string;
@@ -46,7 +54,7 @@ const LOG_MS = 2_000;
 /** The Events, the logs and the Services that one request has read. */
 export class Evidence {
   readonly services: CalledServices;
-  readonly #warnings = new Map<string, Promise<Map<string, Warning>>>();
+  readonly #warnings = new NamespaceCache((namespace) => this.#readWarnings(namespace));
   readonly #outputs = new Map<string, Promise<string[]>>();
 
   constructor(readonly kube: Kube, readonly call: KubeCall, readonly skipped: SkippedObjects) {
@@ -55,20 +63,19 @@ export class Evidence {
 
   /** Returns the newest warning for a UID, `Kind/name`, or a prefix of names such as `web-`. */
   async warning(namespace: string, key = ""): Promise<Warning | undefined> {
-    const warnings = this.#warnings.get(namespace) ?? this.#readWarnings(namespace);
-    this.#warnings.set(namespace, warnings);
-    return (await warnings).get(key);
+    return (await this.#warnings.get(namespace)).get(key);
   }
 
   async #readWarnings(namespace: string): Promise<Map<string, Warning>> {
     const newest = new Map<string, Warning>();
     // "Back-off restarting failed container" is the newest warning of many pods, and says nothing.
     const select = { namespace, fieldSelector: "type=Warning,reason!=BackOff" };
+    const call = { ...this.call, fields: EVENT_FIELDS };
     let count = 0;
     try {
-      for await (const event of eachObject<KubeEvent>(this.kube, TYPES.events, select, this.call)) {
-        this.#addWarning(newest, namespace, event);
-        if (++count >= MAX_EVENTS) break;
+      for await (const event of eachObject<KubeEvent>(this.kube, TYPES.events, select, call)) {
+        if (++count > MAX_EVENTS) throw new Error(`there are more than ${MAX_EVENTS} warnings`);
+        this.#addWarning(newest, event);
       }
     } catch (error) {
       this.skipped.add(namespace, `the Events in ${namespace}`, messageOf(error));
@@ -76,17 +83,16 @@ export class Evidence {
     return newest;
   }
 
-  #addWarning(newest: Map<string, Warning>, namespace: string, event: KubeEvent): void {
+  #addWarning(newest: Map<string, Warning>, event: KubeEvent): void {
     const { metadata, involvedObject, reason = "", message = "" } = event;
     const { kind = "", uid = "", name = "" } = involvedObject;
-    const id = `Event ${namespace}/${metadata.name}`;
-    if ([kind, uid, name].some(({ length }) => length > MAX_NAME_LENGTH)) {
-      return this.skipped.add(namespace, id, "no object can have the name in its involvedObject");
-    }
-    this.skipped.addIfOversized(namespace, id, event);
+    // No object has such a name, so the Event explains nothing.
+    if ([kind, uid, name].some(({ length }) => length > MAX_NAME_LENGTH)) return;
     const firstMs = Date.parse(metadata.creationTimestamp);
     const atMs = event.lastTimestamp ? Date.parse(event.lastTimestamp) : firstMs;
-    const warning = { reason: quotable(reason), message: quotable(message), firstMs, atMs };
+    // The copy keeps the quotes from holding on to the longer strings that they are slices of.
+    const quotes = structuredClone({ reason: quotable(reason), message: quotable(message) });
+    const warning = { ...quotes, firstMs, atMs };
     const prefix = name.slice(0, name.lastIndexOf("-") + 1);
     for (const key of [uid, `${kind}/${name}`, prefix]) {
       if (atMs >= (newest.get(key)?.atMs ?? 0)) newest.set(key, warning);

@@ -1,5 +1,13 @@
 /** The namespaces whose workloads cannot fail a trial, a run or the upgrade of a pool. */
-import { eachObject, hasReason, type KubeCall, type KubeClient, TYPES } from "$lib/kube/mod.ts";
+import {
+  eachObject,
+  hasReason,
+  type KubeCall,
+  type KubeClient,
+  NAME_FIELDS,
+  type Namespace,
+  TYPES,
+} from "$lib/kube/mod.ts";
 
 /**
  * The label of an exempt namespace. It is on the Namespace itself, which the roles `edit` and
@@ -15,9 +23,11 @@ export async function exemptNamespaces(
   call: KubeCall,
 ): Promise<string[]> {
   const select = { labelSelector: EXEMPT_LABEL };
+  const fields = { metadata: NAME_FIELDS };
+  const namespaces = eachObject<Namespace>(kube, TYPES.namespaces, select, { ...call, fields });
   const names: string[] = [];
   try {
-    for await (const { metadata } of eachObject<Named>(kube, TYPES.namespaces, select, call)) {
+    for await (const { metadata } of namespaces) {
       names.push(metadata.name);
     }
   } catch (error) {
@@ -25,29 +35,6 @@ export async function exemptNamespaces(
     if (!hasReason(error, "Forbidden")) throw error;
   }
   return names;
-}
-
-interface Named {
-  readonly metadata: { readonly name: string; readonly namespace?: string | undefined };
-}
-
-/**
- * Yields the objects of a type, except those in the `exempt` namespaces. The API server leaves them
- * out, so an exempt namespace cannot make the list slow either.
- *
- * @param fields further terms of the field selector
- */
-export async function* eachOutside<T extends Named>(
-  exempt: readonly string[],
-  kube: Pick<KubeClient, "list">,
-  type: Parameters<KubeClient["list"]>[0],
-  call: KubeCall,
-  fields: readonly string[] = [],
-): AsyncGenerator<T, void> {
-  const select = { fieldSelector: [...fields, ...outsideTerms(exempt)].join() };
-  for await (const object of eachObject<T>(kube, type, select, call)) {
-    if (!exempt.includes(object.metadata.namespace ?? "")) yield object;
-  }
 }
 
 /** Returns the terms of a field selector that leave out the first 100 of these namespaces. */

@@ -9,6 +9,7 @@ import {
   ownerOf,
   type Pod,
   podFailure,
+  podFields,
   quotable,
   quoteOutput,
   readySinceMs,
@@ -34,6 +35,7 @@ import {
 } from "./history.ts";
 import { exceedsBaseline } from "./pod_security.ts";
 import { type PodTraits, references } from "./selection.ts";
+import { TRUNCATED } from "./skipped.ts";
 import { secondsSince, workloadId, type WorkloadObject } from "./workload.ts";
 
 /** How many pods of a workload get reasons. */
@@ -41,6 +43,11 @@ const MAX_PODS = 10;
 const MAX_LABELS = 32;
 /** A longer selector may not fit into a URL. */
 const MAX_SELECTOR_LENGTH = 2_048;
+
+const POD_FIELDS = podFields(
+  { hostNetwork: true, dnsPolicy: true, volumes: { persistentVolumeClaim: { claimName: true } } },
+  { labels: true, finalizers: true },
+);
 
 /** What `explain()` needs of a workload. It is small, because it is kept for many of them. */
 export interface Unavailable extends Pick<Workload, "kind" | "namespace" | "name"> {
@@ -104,7 +111,9 @@ export async function explain(
   const pasts: PodPast[] = [];
   let lastReadyMs = 0;
   let held: Pod | undefined;
-  for await (const pod of eachObject<Pod>(kube, TYPES.pods, select, call)) {
+  for await (
+    const pod of eachObject<Pod>(kube, TYPES.pods, select, { ...call, fields: POD_FIELDS })
+  ) {
     if (ownerOf(pod) !== workloadId(workload)) continue;
     // A pod that is being replaced shows that the workload has just had a ready one.
     const ready = conditionOf(pod, "Ready");
@@ -112,9 +121,12 @@ export async function explain(
     if (readyMs > lastReadyMs) lastReadyMs = readyMs;
     if (isHeldByFinalizer(pod, nowMs)) held ??= pod;
     if (isOver(pod)) continue;
-    evidence.skipped.addIfOversized(namespace, `Pod ${namespace}/${pod.metadata.name}`, pod);
-    if (readySinceMs(pod) !== undefined) readyNodes.add(pod.spec?.nodeName ?? "");
-    else if (failing.length < MAX_PODS) {
+    if (pod.isTruncated) {
+      evidence.skipped.add(namespace, `Pod ${namespace}/${pod.metadata.name}`, TRUNCATED);
+    }
+    if (readySinceMs(pod) !== undefined) {
+      if (readyNodes.size < MAX_PODS) readyNodes.add(pod.spec?.nodeName ?? "");
+    } else if (failing.length < MAX_PODS) {
       failing.push(await explainPod(pod, evidence, nowMs));
       pasts.push(podPast(pod));
     }
@@ -134,7 +146,7 @@ export async function explain(
   const downMs = Math.max(lastReadyMs, ...pasts.map(({ unreadyMs }) => unreadyMs));
   return {
     failing: [...missing, ...failing],
-    readyNodes: [...readyNodes].slice(0, MAX_PODS),
+    readyNodes: [...readyNodes],
     history,
     failingSeconds: secondsSince(failureStartMs(times, pasts), nowMs),
     downSeconds: isDown ? secondsSince(downMs, nowMs) : 0,

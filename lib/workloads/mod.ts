@@ -12,7 +12,7 @@
  *
  * @module
  */
-export { eachOutside, exemptHint, exemptNamespaces, outsideTerms } from "./exempt.ts";
+export { exemptHint, exemptNamespaces, outsideTerms } from "./exempt.ts";
 export { admits, predictPlacement } from "./placement.ts";
 export { isSafeSysctl } from "./pod_security.ts";
 export { type PortList, readPorts } from "./ports.ts";
@@ -24,5 +24,12 @@ export {
   type ReaderCancel,
   type ReaderMethod,
 } from "./reader.ts";
-export { skippedText } from "./skipped.ts";
+export { Scan, type ScanOptions } from "./scan.ts";
+export {
+  exemptableNamespace,
+  interleave,
+  SkippedObjects,
+  skippedText,
+  skippedTextWithHint,
+} from "./skipped.ts";
 export { hasUnavailableReplicas, workloadId } from "./workload.ts";

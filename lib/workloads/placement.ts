@@ -10,8 +10,10 @@ import {
   type KubeCall,
   type KubeClient,
   type KubeNode,
+  NOT_ENDED,
   ownerOf,
   type Pod,
+  POD_METADATA_FIELDS,
   type PodSpec,
   type Requirement,
   selects,
@@ -23,7 +25,8 @@ import {
   type PlacementEffect,
   PlacementEffectSchema,
 } from "$proto/cluster/cluster_pb.ts";
-import { eachOutside, exemptNamespaces } from "./exempt.ts";
+import { exemptNamespaces } from "./exempt.ts";
+import { Scan } from "./scan.ts";
 import { interleave } from "./skipped.ts";
 import { eachWorkload, type PodTemplate, summarize, workloadId } from "./workload.ts";
 
@@ -38,53 +41,100 @@ export interface Place {
 const TEMPORARY = "node.kubernetes.io/";
 /** So many workloads fit into the answer. */
 const MAX_EFFECTS = 2_000;
+const MAX_MEMORY = 16 * 1024 * 1024;
+
+const NODE_FIELDS = { metadata: { name: true, labels: true }, spec: { taints: true } } as const;
+const POD_FIELDS = {
+  metadata: POD_METADATA_FIELDS,
+  spec: { nodeName: true, tolerations: true },
+  status: { phase: true },
+} as const;
 
 /**
  * Returns the workloads whose pods the edits would evict, or would leave without any node.
- * It ignores exempt namespaces.
+ * It ignores exempt namespaces. Each check that a limit has prevented adds an entry with `skipped`.
  */
 export async function predictPlacement(
   kube: Pick<KubeClient, "list">,
   edits: readonly NodeEdit[],
   call: KubeCall,
 ): Promise<PlacementEffect[]> {
-  const exempt = await exemptNamespaces(kube, call);
+  const scan = new Scan(kube, call, { exempt: await exemptNamespaces(kube, call) });
   const before: Place[] = [];
-  for await (const { metadata, spec } of eachObject<KubeNode>(kube, TYPES.nodes, {}, call)) {
+  const nodes = eachObject<KubeNode>(kube, TYPES.nodes, {}, { ...call, fields: NODE_FIELDS });
+  for await (const { metadata, spec } of nodes) {
     const taints = (spec?.taints ?? []).filter(({ key }) => !key.startsWith(TEMPORARY));
     before.push({ name: metadata.name, labels: metadata.labels ?? {}, taints });
   }
   const after = before.map((place) => edited(place, edits.find(({ node }) => node === place.name)));
+  const { stranded, deselected } = await placeWorkloads(scan, before, after);
+  const evictions = await findEvictions(scan, before, after, deselected);
+
   const effects = new Map<string, PlacementEffect>();
   const effectOn = (workload: string) => {
     const effect = effects.get(workload) ?? create(PlacementEffectSchema, { workload });
     effects.set(workload, effect);
     return effect;
   };
-  // The controller of a DaemonSet also deletes a pod whose node no longer has the right labels.
-  const deselected = new Map<string, readonly string[]>();
-  for await (const object of eachWorkload(kube, exempt, call)) {
+  for (const workload of stranded) effectOn(workload).stranded = true;
+  for (const { owner, node } of evictions) effectOn(owner).evictedFrom.push(node);
+  const namespaceOf = ({ workload }: PlacementEffect) => workload.split(/[ /]/)[1] ?? "";
+  const all = interleave([...effects.values()], namespaceOf);
+  for (const effect of all.slice(MAX_EFFECTS)) {
+    scan.skipped.addIncomplete(namespaceOf(effect), effect.workload, "too many are affected");
+  }
+  const unchecked = scan.skipped.list().map((skipped) =>
+    create(PlacementEffectSchema, { skipped })
+  );
+  return [...all.slice(0, MAX_EFFECTS), ...unchecked];
+}
+
+/**
+ * Returns the workloads that would have no room left, and the nodes that each DaemonSet would no
+ * longer select. Its controller deletes the pods there.
+ */
+async function placeWorkloads(scan: Scan, before: readonly Place[], after: readonly Place[]) {
+  const stranded = scan.collector<string>("workloads", MAX_MEMORY);
+  const deselected = scan.collector<[string, readonly string[]]>("DaemonSets", MAX_MEMORY);
+  for await (const object of eachWorkload(scan)) {
     const workload = summarize(object, 0);
+    const { namespace, wanted } = workload;
+    const id = workloadId(workload);
+    if (object.isTruncated) {
+      if (wanted > 0) scan.skipped.addTruncated(namespace, id);
+      continue;
+    }
     const spec = object.spec.template.spec ?? {};
     if (workload.kind === "DaemonSet") {
       const lost = before.filter((place, at) => matches(place, spec) && !matches(after[at]!, spec));
-      deselected.set(workloadId(workload), lost.map(({ name }) => name));
+      if (lost.length > 0) deselected.add(namespace, [id, lost.map(({ name }) => name)]);
     }
     const room = (places: readonly Place[]) => roomFor(object.spec.template, places);
-    const isStranded = room(after) < Math.min(workload.wanted, room(before));
-    if (isStranded) effectOn(workloadId(workload)).stranded = true;
+    if (room(after) < Math.min(wanted, room(before))) stranded.add(namespace, id);
   }
-  for await (const pod of eachOutside<Pod>(exempt, kube, TYPES.pods, call)) {
+  return { stranded: stranded.items(), deselected: new Map(deselected.items()) };
+}
+
+/** Returns the owner and the node of each pod that would have to leave. */
+async function findEvictions(
+  scan: Scan,
+  before: readonly Place[],
+  after: readonly Place[],
+  deselected: ReadonlyMap<string, readonly string[]>,
+) {
+  const evictions = scan.collector<{ owner: string; node: string }>("pods", MAX_MEMORY);
+  for await (const pod of scan.each<Pod>(TYPES.pods, POD_FIELDS, NOT_ENDED)) {
+    const { namespace = "", name } = pod.metadata;
     const owner = ownerOf(pod);
     const at = before.findIndex(({ name }) => name === pod.spec?.nodeName);
     if (at < 0 || isOver(pod) || owner.startsWith("Node ")) continue;
-    const { name } = before[at]!;
+    if (pod.isTruncated) scan.skipped.addTruncated(namespace, `Pod ${namespace}/${name}`);
+    const node = before[at]!.name;
     const stays = (place: Place) => tolerates(pod.spec!, place, ["NoExecute"]);
-    const isEvicted = !stays(after[at]!) || deselected.get(owner)?.includes(name);
-    if (stays(before[at]!) && isEvicted) effectOn(owner).evictedFrom.push(name);
+    const isEvicted = !stays(after[at]!) || deselected.get(owner)?.includes(node);
+    if (stays(before[at]!) && isEvicted) evictions.add(namespace, { owner, node });
   }
-  const namespaceOf = ({ workload }: PlacementEffect) => workload.split(/[ /]/)[1] ?? "";
-  return interleave([...effects.values()], namespaceOf).slice(0, MAX_EFFECTS);
+  return evictions.items();
 }
 
 /** Returns a node after an edit. */

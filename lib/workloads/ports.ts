@@ -3,14 +3,20 @@ import { createHash } from "node:crypto";
 import { create } from "@bufbuild/protobuf";
 import {
   type EndpointSlice,
+  IDENTITY_FIELDS,
   isOver,
   type KubeCall,
   type KubeClient,
   type KubeService,
   lastCrashMs,
+  MAX_NAME_LENGTH,
   type Metadata,
+  NAME_FIELDS,
+  type NamespaceShares,
+  NOT_ENDED,
   ownerOf,
   type Pod,
+  podFields,
   podReady,
   TYPES,
 } from "$lib/kube/mod.ts";
@@ -18,14 +24,18 @@ import {
   type PublishedPort,
   PublishedPort_Kind as Kind,
   PublishedPortSchema,
+  type SkippedObject,
 } from "$proto/cluster/cluster_pb.ts";
-import { eachOutside, exemptNamespaces } from "./exempt.ts";
+import { exemptNamespaces } from "./exempt.ts";
+import { Scan } from "./scan.ts";
 import { interleave } from "./skipped.ts";
 
 export interface PortList {
   readonly ports: PublishedPort[];
   /** How many more ports there are. */
   readonly omitted: number;
+  /** The namespaces whose ports could not all be read. */
+  readonly skipped?: SkippedObject[];
 }
 
 /** These limits keep the answer small, and one tenant from filling it. */
@@ -33,12 +43,49 @@ const MAX_PORTS = 500;
 const MAX_OF_NAMESPACE = 200;
 const MAX_BACKENDS = 100;
 const MAX_ADDRESSES = 4;
+const MAX_MEMORY = 32 * 1024 * 1024;
 /** A pod that has crashed in this time can do so again at any moment. */
 const CRASH_MS = 10 * 60_000;
 
 /** The field manager with which control planes apply the manifests of the configuration. */
 const MANIFEST_MANAGER = "talos";
 const SERVICE_LABEL = "kubernetes.io/service-name";
+
+const CONTAINER_FIELDS = {
+  name: true,
+  image: true,
+  restartPolicy: true,
+  ports: true,
+  readinessProbe: {},
+} as const;
+
+const FIELDS = {
+  service: {
+    metadata: { ...IDENTITY_FIELDS, managedFields: { manager: true, subresource: true } },
+    spec: true,
+    status: { loadBalancer: { ingress: { ip: true, hostname: true } } },
+  },
+  slice: {
+    metadata: { ...NAME_FIELDS, labels: { [SERVICE_LABEL]: true } },
+    endpoints: {
+      conditions: { ready: true },
+      nodeName: true,
+      targetRef: { kind: true, name: true },
+    },
+  },
+  pod: podFields({
+    restartPolicy: true,
+    containers: CONTAINER_FIELDS,
+    initContainers: CONTAINER_FIELDS,
+  }),
+  policy: { metadata: IDENTITY_FIELDS },
+} as const;
+
+/** A pod behind a Service. Both are given as `namespace/name`. */
+interface Endpoint {
+  readonly pod: string;
+  readonly service: string;
+}
 
 /** Some of the ready pods behind the ports of one Service, or behind one host port. */
 interface Backends {
@@ -59,21 +106,21 @@ interface FoundPort {
 
 /** Returns the published ports, except those of exempt namespaces. */
 export async function readPorts(kube: Pick<KubeClient, "list">, call: KubeCall): Promise<PortList> {
-  const exempt = await exemptNamespaces(kube, call);
-  const found = new FoundPorts();
-  for await (const service of eachOutside<KubeService>(exempt, kube, TYPES.services, call)) {
+  const scan = new Scan(kube, call, { exempt: await exemptNamespaces(kube, call) });
+  const found = new FoundPorts(scan);
+  for await (const service of scan.each<KubeService>(TYPES.services, FIELDS.service)) {
     found.addService(service);
   }
   if (found.hasPorts) {
-    const slices = eachOutside<EndpointSlice>(exempt, kube, TYPES.endpointSlices, call);
+    const slices = scan.each<EndpointSlice>(TYPES.endpointSlices, FIELDS.slice);
     for await (const slice of slices) found.addSlice(slice);
   }
-  for await (const pod of eachOutside<Pod>(exempt, kube, TYPES.pods, call)) found.addPod(pod);
+  for await (const pod of scan.each<Pod>(TYPES.pods, FIELDS.pod, NOT_ENDED)) found.addPod(pod);
   if (found.hasPorts) {
-    const policies = eachOutside<{ metadata: Metadata }>(exempt, kube, TYPES.networkPolicies, call);
+    const policies = scan.each<{ metadata: Metadata }>(TYPES.networkPolicies, FIELDS.policy);
     for await (const { metadata } of policies) found.addPolicy(metadata);
   }
-  return found.list();
+  return { ...found.list(), skipped: scan.skipped.list() };
 }
 
 /** Collects the ports. It needs the objects in the order of its methods, and keeps none of them. */
@@ -81,48 +128,60 @@ class FoundPorts {
   readonly #byNamespace = new Map<string, FoundPort[]>();
   /** By `namespace/name` of a Service, or by the owner, the protocol and the number of a port. */
   readonly #backends = new Map<string, Backends>();
-  /** The Services that each pod serves, by its `namespace/name`. */
-  readonly #served = new Map<string, Backends[]>();
+  readonly #endpoints: NamespaceShares<Endpoint>;
+  /** The endpoints by pod. It is built once all slices have been added. */
+  #served: Map<string, Endpoint[]> | undefined;
   /** A digest of the network policies of each namespace that has some. */
   readonly #policies = new Map<string, string>();
   #omitted = 0;
+
+  constructor(readonly scan: Scan) {
+    this.#endpoints = scan.collector("endpoints", MAX_MEMORY);
+  }
 
   get hasPorts(): boolean {
     return this.#byNamespace.size > 0;
   }
 
   addService(service: KubeService): void {
+    const { namespace, name, deletionTimestamp } = service.metadata;
+    if (deletionTimestamp !== undefined) return;
+    const key = `${namespace}/${name}`;
+    if (service.isTruncated) this.scan.skipped.addTruncated(namespace, `Service ${key}`);
     const ports = servicePorts(service);
-    if (ports.length === 0 || service.metadata.deletionTimestamp !== undefined) return;
-    const key = `${service.metadata.namespace}/${service.metadata.name}`;
+    if (ports.length === 0) return;
     const spec = specRevision(service);
     for (const port of ports) this.#add(key, port, spec);
   }
 
-  addSlice({ metadata, endpoints }: EndpointSlice): void {
-    const service = metadata.labels?.[SERVICE_LABEL];
-    const backends = this.#backends.get(`${metadata.namespace}/${service}`);
+  addSlice({ metadata, endpoints, isTruncated }: EndpointSlice): void {
+    const { namespace = "", name, labels } = metadata;
+    const service = `${namespace}/${labels?.[SERVICE_LABEL]}`;
+    const backends = this.#backends.get(service);
     if (!backends) return;
+    if (isTruncated) {
+      this.scan.skipped.addTruncated(namespace, `EndpointSlice ${namespace}/${name}`);
+    }
     for (const { conditions, nodeName, targetRef } of endpoints ?? []) {
       if (conditions?.ready === false) continue;
       backends.isReady = true;
       if (nodeName) addLimited(backends.nodes, nodeName);
-      if (targetRef?.kind !== "Pod" || this.#served.size >= MAX_PORTS * MAX_BACKENDS) continue;
-      const pod = `${metadata.namespace}/${targetRef.name}`;
-      const services = this.#served.get(pod) ?? [];
-      if (!services.includes(backends)) this.#served.set(pod, [...services, backends]);
+      const pod = targetRef?.kind === "Pod" ? targetRef.name : undefined;
+      if (pod === undefined || pod.length > MAX_NAME_LENGTH) continue;
+      this.#endpoints.add(namespace, { pod: `${namespace}/${pod}`, service });
     }
   }
 
   addPod(pod: Pod): void {
     const { namespace = "", name } = pod.metadata;
-    for (const backends of this.#served.get(`${namespace}/${name}`) ?? []) {
-      addBackend(backends, pod);
-    }
+    this.#served ??= Map.groupBy(this.#endpoints.items(), ({ pod }) => pod);
+    const services = this.#served.get(`${namespace}/${name}`)?.map(({ service }) => service);
+    for (const service of new Set(services)) addBackend(this.#backends.get(service)!, pod);
     const node = pod.spec?.nodeName;
     // The pod of a Job ends by itself.
     const runsForever = (pod.spec?.restartPolicy ?? "Always") === "Always";
     if (!node || !runsForever || isOver(pod) || !podReady(pod)) return;
+    if (pod.isTruncated) this.scan.skipped.addTruncated(namespace, `Pod ${namespace}/${name}`);
     for (const port of hostPorts(pod)) {
       const key = `${port.owner} ${port.protocol} ${port.port}`;
       if (!this.#backends.has(key)) this.#add(key, port, "");

@@ -7,9 +7,11 @@ import {
   type KubeClient,
   KubeError,
   lastCrashMs,
-  type Oversized,
+  NamespaceShares,
+  NOT_ENDED,
   ownerOf,
   type Pod,
+  podFields,
   quotable,
   TYPES,
 } from "$lib/kube/mod.ts";
@@ -24,10 +26,11 @@ import {
 import { ActingObjects } from "./changes.ts";
 import { droppedFields } from "./dropped_fields.ts";
 import { Evidence } from "./evidence.ts";
-import { eachOutside, exemptNamespaces } from "./exempt.ts";
+import { exemptNamespaces } from "./exempt.ts";
 import { explain, toUnavailable, type Unavailable } from "./explain.ts";
+import { Scan } from "./scan.ts";
 import { references } from "./selection.ts";
-import { interleave, SkippedObjects } from "./skipped.ts";
+import { interleave, type SkippedObjects } from "./skipped.ts";
 import {
   eachWorkload,
   hasUnavailableReplicas,
@@ -51,6 +54,8 @@ const MAX_WEBHOOKS = 8;
 const EXPLAIN_MS = 15_000;
 /** The size of all workloads in the answer. Clients accept messages of 4 MiB. */
 const MAX_ANSWER_BYTES = 3 * 1024 * 1024;
+/** The memory for the summaries of about 30,000 workloads, and for the details of failing ones. */
+const MAX_MEMORY = { all: 64 * 1024 * 1024, unavailable: 8 * 1024 * 1024 } as const;
 
 /**
  * Returns the workloads, and the objects that were left out. Pods and Events are read only if the
@@ -60,46 +65,37 @@ const MAX_ANSWER_BYTES = 3 * 1024 * 1024;
  */
 export async function readWorkloads(
   kube: Kube,
-  request: Request,
+  { restarts, reasons, admission, withExempt, changes = Changes.NEVER }: Request,
   call: KubeCall,
 ): Promise<WorkloadList & Pick<Workloads, "changes">> {
-  const skipped = new SkippedObjects();
-  try {
-    return { ...await readAll(kube, request, skipped, call), skipped: skipped.list() };
-  } catch (cause) {
-    // Many large objects are what makes a list slow.
-    const [large] = skipped.list();
-    const hint = large ? `; it had met large objects such as ${large.object}` : "";
-    throw new Error(`${messageOf(cause)}${hint}`, { cause });
-  }
-}
-
-async function readAll(
-  kube: Kube,
-  { restarts, reasons, admission, withExempt, changes = Changes.NEVER }: Request,
-  skipped: SkippedObjects,
-  call: KubeCall,
-): Promise<Pick<Workloads, "workloads" | "changes">> {
   const nowMs = Date.now();
-  const exempt = withExempt ? [] : await exemptNamespaces(kube, call);
-  const workloads = new Map<string, Workload>();
-  const unavailable: [Unavailable, Workload][] = [];
+  const exempt = await exemptNamespaces(kube, call);
+  const scan = new Scan(kube, call, { exempt: withExempt ? [] : exempt });
+  const { skipped } = scan;
+  const summaries = scan.collector<Workload>("workloads", MAX_MEMORY.all);
+  const details = new NamespaceShares<[Unavailable, Workload]>(
+    MAX_MEMORY.unavailable,
+    (namespace) => skipped.add(namespace, `Namespace ${namespace}`, "too many workloads fail"),
+  );
   const systemReferences = new Set<string>();
-  for await (const object of eachWorkload(kube, exempt, call)) {
+  for await (const object of eachWorkload(scan)) {
     const workload = summarize(object, nowMs);
-    workloads.set(workloadId(workload), workload);
-    skipped.addIfOversized(workload.namespace, workloadId(workload), object);
-    if (workload.namespace === "kube-system") {
+    const { namespace } = workload;
+    if (namespace === "kube-system") {
       for (const name of references(object.spec.template.spec)) systemReferences.add(name);
     }
-    if (admission && workload.ready > 0) Object.assign(workload, await tryPod(kube, object, call));
+    if (admission && workload.ready > 0) {
+      if (object.isTruncated) skipped.addTruncated(namespace, workloadId(workload));
+      else Object.assign(workload, await tryPod(kube, object, call));
+    }
+    summaries.add(namespace, workload);
     // A Deployment keeps its old pods while the new ones fail.
     const canFail = hasUnavailableReplicas(workload) || workload.updating;
-    if (reasons && canFail) unavailable.push([toUnavailable(object), workload]);
+    if (reasons && canFail) details.add(namespace, [toUnavailable(object), workload]);
   }
-  if (restarts) {
-    await addRestarts(workloads, eachOutside(exempt, kube, TYPES.pods, call), skipped, nowMs);
-  }
+  const workloads = summaries.items();
+  const unavailable = details.items();
+  if (restarts) await addRestarts(workloads, scan, nowMs);
   const late = AbortSignal.timeout(EXPLAIN_MS);
   const signal = call.signal ? AbortSignal.any([call.signal, late]) : late;
   const wantsChanges = changes === Changes.ALWAYS ||
@@ -112,10 +108,14 @@ async function readAll(
   call.signal?.throwIfAborted();
   const explained = unavailable.filter(([, workload]) => workload.failing.length > 0);
   if (acting) addWebhooks(explained, acting);
-  const listed = withinAnswer([...workloads.values()], skipped);
+  const listed = withinAnswer(workloads, skipped);
   const failing = explained.map(([{ pods }, workload]) => [listed.indexOf(workload), pods] as const)
     .filter(([index]) => index >= 0);
-  return { workloads: listed, changes: acting?.changes(failing, systemReferences, nowMs) ?? [] };
+  return {
+    workloads: listed,
+    skipped: skipped.list(exempt),
+    changes: acting?.changes(failing, systemReferences, nowMs) ?? [],
+  };
 }
 
 function addWebhooks(explained: readonly [Unavailable, Workload][], acting: ActingObjects): void {
@@ -128,17 +128,18 @@ function addWebhooks(explained: readonly [Unavailable, Workload][], acting: Acti
 }
 
 async function addRestarts(
-  workloads: ReadonlyMap<string, Workload>,
-  pods: AsyncIterable<Pod>,
-  skipped: SkippedObjects,
+  workloads: readonly Workload[],
+  scan: Scan,
   nowMs: number,
 ): Promise<void> {
-  for await (const pod of pods) {
+  const byId = new Map(workloads.map((workload) => [workloadId(workload), workload]));
+  for await (const pod of scan.each<Pod>(TYPES.pods, podFields(), NOT_ENDED)) {
+    const workload = byId.get(ownerOf(pod));
+    if (!workload || isOver(pod)) continue;
     const { namespace = "", name } = pod.metadata;
-    skipped.addIfOversized(namespace, `Pod ${namespace}/${name}`, pod);
-    const workload = workloads.get(ownerOf(pod));
-    const crashMs = isOver(pod) ? undefined : lastCrashMs(pod);
-    if (!workload || crashMs === undefined) continue;
+    if (pod.isTruncated) scan.skipped.addTruncated(namespace, `Pod ${namespace}/${name}`);
+    const crashMs = lastCrashMs(pod);
+    if (crashMs === undefined) continue;
     const seconds = secondsSince(crashMs, nowMs);
     workload.restartAgeSeconds = Math.min(seconds, workload.restartAgeSeconds ?? Infinity);
   }
@@ -156,14 +157,21 @@ async function addReasons(
     evidence.skipped.add(namespace, workloadId(workload), reason);
   };
   const ordered = interleave(unavailable, ([{ namespace }]) => namespace);
-  const queue = ordered.slice(0, MAX_EXPLAINED).values();
+  const queue = ordered.slice(0, MAX_EXPLAINED);
+  const running = new Set<Unavailable>();
   await Promise.all(Array.from({ length: AT_ONCE }, async () => {
-    for (const [object, workload] of queue) {
+    while (queue.length > 0) {
+      // Other namespaces go first, so that one with slow lists cannot occupy all workers.
+      const busy = [...running].map(({ namespace }) => namespace);
+      const index = Math.max(0, queue.findIndex(([{ namespace }]) => !busy.includes(namespace)));
+      const [object, workload] = queue.splice(index, 1)[0]!;
+      running.add(object);
       try {
         Object.assign(workload, await explain(object, workload, evidence, nowMs));
       } catch (error) {
         skip(workload, messageOf(error));
       }
+      running.delete(object);
     }
   }));
   for (const [, workload] of ordered.slice(MAX_EXPLAINED)) skip(workload, "too many others fail");
@@ -172,7 +180,7 @@ async function addReasons(
 /** Returns the workloads that fit into the answer, in their order. The namespaces take turns. */
 export function withinAnswer(workloads: readonly Workload[], skipped: SkippedObjects): Workload[] {
   const skip = (workload: Workload, reason: string) =>
-    skipped.add(workload.namespace, workloadId(workload), reason);
+    skipped.addIncomplete(workload.namespace, workloadId(workload), reason);
   const encoded = workloads.flatMap((workload) => {
     try {
       // Its tag and its length take up to four bytes.
@@ -206,10 +214,10 @@ async function tryPod(
     spec: { ...template.spec, volumes: [...template.spec?.volumes ?? [], ...claims] },
   };
   try {
-    const options = { ...call, dryRun: true };
-    const stored = await kube.create<Pod & Oversized>(TYPES.pods, { namespace }, pod, options);
-    // A pod that was cut to the limits lacks fields anyway.
-    if (stored.originalLength !== undefined) return { admitted: true };
+    const options = { ...call, dryRun: true, fields: { spec: true } as const };
+    const stored = await kube.create<Pod>(TYPES.pods, { namespace }, pod, options);
+    // A truncated pod lacks fields anyway.
+    if (stored.isTruncated) return { admitted: true };
     return { admitted: true, droppedFields: droppedFields(template.spec, stored.spec) };
   } catch (error) {
     // A webhook that hangs for this pod keeps it from starting, too.

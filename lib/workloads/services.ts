@@ -3,15 +3,19 @@
  * database is often healthy itself, and advice to change it would be wrong.
  */
 import {
+  cutText,
   type Endpoints,
+  ENDPOINTS_FIELDS,
   type KubeCall,
   type KubeClient,
   type KubeService,
+  NAME_FIELDS,
   type Pod,
   selectorText,
   selects,
   TYPES,
 } from "$lib/kube/mod.ts";
+import { NamespaceCache } from "./namespace_cache.ts";
 
 export interface CallFault {
   readonly text: string;
@@ -25,6 +29,10 @@ const NOT_RESOLVED =
 const REFUSED = /refused/i;
 
 const MAX_SERVICES = 250;
+const SERVICE_FIELDS = {
+  metadata: NAME_FIELDS,
+  spec: { clusterIP: true, selector: true },
+} as const;
 /** How many pods of a Service are asked, and at how many ports. */
 const MAX_TRIED = 3;
 const CONNECT_MS = 1_000;
@@ -68,8 +76,8 @@ async function isRefused(hostname: string, port: number): Promise<boolean> {
 
 /** The Services that one request has read. It looks only in the namespace of the failing pod. */
 export class CalledServices {
-  readonly #lists = new Map<string, Promise<readonly KubeService[]>>();
-  readonly #faults = new Map<KubeService, Promise<CallFault | undefined>>();
+  readonly #lists = new NamespaceCache((namespace) => this.#list(namespace));
+  readonly #faults = new Map<string, Promise<CallFault | undefined>>();
 
   constructor(readonly kube: Pick<KubeClient, "list" | "find">, readonly call: KubeCall) {}
 
@@ -77,29 +85,29 @@ export class CalledServices {
   async explain(pod: Pod, message: string): Promise<CallFault | undefined> {
     const dns = NOT_RESOLVED.test(message) ? dnsFault(pod) : undefined;
     if (dns === undefined && !REFUSED.test(message)) return undefined;
-    const service = calledService(pod, message, await this.#list(pod.metadata.namespace ?? ""));
+    const { namespace = "" } = pod.metadata;
+    const service = calledService(pod, message, await this.#lists.get(namespace));
     if (!service) return undefined;
     if (dns !== undefined) return { text: `the pod does not use the cluster's DNS: ${dns}` };
-    const fault = this.#faults.get(service) ?? this.#findFault(service);
-    this.#faults.set(service, fault);
+    const key = `${namespace}/${service.metadata.name}`;
+    const fault = this.#faults.get(key) ?? this.#findFault(service);
+    this.#faults.set(key, fault);
     return await fault;
   }
 
-  #list(namespace: string): Promise<readonly KubeService[]> {
+  async #list(namespace: string): Promise<readonly KubeService[]> {
     const select = { namespace, limit: `${MAX_SERVICES}` };
-    const list = this.#lists.get(namespace) ??
-      this.kube.list<KubeService>(TYPES.services, select, this.call).then(({ items }) => items);
-    this.#lists.set(namespace, list);
-    return list;
+    const call = { ...this.call, fields: SERVICE_FIELDS };
+    return (await this.kube.list<KubeService>(TYPES.services, select, call)).items;
   }
 
   async #findFault({ metadata, spec }: KubeService): Promise<CallFault | undefined> {
     const { namespace, name } = metadata;
     const subject = `the Service ${namespace}/${name}`;
-    const { subsets = [] } =
-      await this.kube.find<Endpoints>(TYPES.endpoints, metadata, this.call) ?? {};
+    const call = { ...this.call, fields: ENDPOINTS_FIELDS };
+    const { subsets = [] } = await this.kube.find<Endpoints>(TYPES.endpoints, metadata, call) ?? {};
     if (subsets.length === 0) {
-      const labels = selectorText({ matchLabels: spec.selector ?? {} });
+      const labels = cutText(selectorText({ matchLabels: spec.selector ?? {} }));
       return { text: `${subject} selects ${labels}, which no running pod has`, service: name };
     }
     const { addresses = [], ports = [] } = subsets.find((one) => one.addresses) ?? {};

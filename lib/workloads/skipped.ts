@@ -1,8 +1,9 @@
 /** Keeps a failure with one object, or a flood from one namespace, away from all others. */
 import { create } from "@bufbuild/protobuf";
-import { type Oversized, quotable } from "$lib/kube/mod.ts";
+import { quotable } from "$lib/kube/mod.ts";
 import { quoted } from "$lib/text/mod.ts";
 import { type SkippedObject, SkippedObjectSchema } from "$proto/cluster/cluster_pb.ts";
+import { exemptHint } from "./exempt.ts";
 
 /**
  * Orders items so that the namespaces take turns, and have equal shares of each start of the
@@ -27,47 +28,89 @@ export function interleave<T>(
 /** How many objects of one namespace are named, and how many in all. */
 const MAX_OF_NAMESPACE = 10;
 const MAX_NAMED = 100;
+const SYSTEM = "kube-system";
 
-/** The objects that one request has left out, in whole or in part. */
+export const TRUNCATED = "it is too large to be read completely";
+
+interface Entry {
+  readonly namespace: string;
+  readonly object: string;
+  readonly reason: string;
+  readonly incomplete?: boolean;
+}
+
+/** The checks that a limit or an error has prevented in one request. */
 export class SkippedObjects {
-  /** The reason for each object, by namespace. */
-  readonly #reasons = new Map<string, Map<string, string>>();
+  /** The named objects of each namespace. */
+  readonly #named = new Map<string, Entry[]>();
   readonly #unnamed = new Map<string, number>();
 
-  /** @param object such as `Deployment shop/web` */
+  /** Records that it is unknown why something fails. `object` is like `Deployment shop/web`. */
   add(namespace: string, object: string, reason: string): void {
-    const reasons = this.#reasons.get(namespace) ?? new Map<string, string>();
-    this.#reasons.set(namespace, reasons);
-    if (reasons.has(object)) return;
-    if (reasons.size < MAX_OF_NAMESPACE) reasons.set(object, reason);
-    else this.#unnamed.set(namespace, (this.#unnamed.get(namespace) ?? 0) + 1);
+    this.#add({ namespace, object, reason });
   }
 
-  /** Adds an object if it was too large to be read whole. */
-  addIfOversized(namespace: string, object: string, { originalLength }: Oversized): void {
-    if (originalLength === undefined) return;
-    const size = `${Math.round(originalLength / 1024)} KiB`;
-    this.add(namespace, object, `it has ${size}, so its long values and lists were cut`);
+  /** Records that it is unknown whether something fails. */
+  addIncomplete(namespace: string, object: string, reason: string): void {
+    this.#add({ namespace, object, reason, incomplete: true });
   }
 
-  list(): SkippedObject[] {
-    const named = [...this.#reasons].flatMap(([namespace, reasons]) =>
-      [...reasons].map(([object, reason]) => ({ namespace, object, reason }))
-    );
-    const counted = [...this.#unnamed].map(([namespace, count]) => (
+  /** Records that an object has lost list entries that a check needs. */
+  addTruncated(namespace: string, object: string): void {
+    this.addIncomplete(namespace, object, TRUNCATED);
+  }
+
+  /** @param exempt the exempt namespaces, if the request has read them, too */
+  list(exempt: readonly string[] = []): SkippedObject[] {
+    const counted = [...this.#unnamed].map(([namespace, count]): Entry => (
       { namespace, object: `${count} more objects in ${namespace}`, reason: "too many to name" }
     ));
-    const all = interleave([...named, ...counted], ({ namespace }) => namespace);
-    const rest = all.length > MAX_NAMED
-      ? [{ object: "more objects", reason: "too many to name" }]
-      : [];
-    return [...all.slice(0, MAX_NAMED), ...rest].map(({ object, reason }) =>
-      create(SkippedObjectSchema, { object: quotable(object), reason: quotable(reason) })
+    // `talosctl health` looks only at kube-system, so it must never be among the unnamed rest.
+    const named = [...this.#named.values()].flat()
+      .sort((a, b) => Number(b.namespace === SYSTEM) - Number(a.namespace === SYSTEM));
+    const all = interleave([...named, ...counted], ({ namespace }) => namespace)
+      .map((entry) => ({ ...entry, exempt: exempt.includes(entry.namespace) }));
+    const rest = all.slice(MAX_NAMED);
+    const summary = {
+      object: "more objects",
+      reason: "too many to name",
+      incomplete: rest.some(({ incomplete }) => incomplete),
+      exempt: rest.every(({ exempt }) => exempt),
+    };
+    return [...all.slice(0, MAX_NAMED), ...rest.length > 0 ? [summary] : []].map((entry) =>
+      create(SkippedObjectSchema, {
+        ...entry,
+        object: quotable(entry.object),
+        reason: quotable(entry.reason),
+      })
     );
+  }
+
+  #add(entry: Entry): void {
+    const { namespace, object, incomplete } = entry;
+    const named = this.#named.get(namespace) ?? [];
+    this.#named.set(namespace, named);
+    if (named.some((one) => one.object === object && one.incomplete === incomplete)) return;
+    // The first incomplete entry leads its namespace, so that no limit hides it.
+    if (incomplete && !named[0]?.incomplete) named.unshift(entry);
+    else named.push(entry);
+    if (named.length <= MAX_OF_NAMESPACE) return;
+    named.pop();
+    this.#unnamed.set(namespace, (this.#unnamed.get(namespace) ?? 0) + 1);
   }
 }
 
 /** Describes an object that a check has left out. Its name and its reason are a tenant's text. */
 export function skippedText({ object, reason }: Pick<SkippedObject, "object" | "reason">): string {
   return quoted(`${object}: ${reason}`);
+}
+
+/** Like `skippedText()`, but also says how to exempt the object's namespace. */
+export function skippedTextWithHint(skipped: SkippedObject): string {
+  return `${skippedText(skipped)}; ${exemptHint(exemptableNamespace(skipped))}`;
+}
+
+/** Returns the namespace to exempt, if the entry has one with a valid name. */
+export function exemptableNamespace({ namespace }: SkippedObject): string | undefined {
+  return /^[a-z0-9-]{1,63}$/.test(namespace) ? namespace : undefined;
 }

@@ -3,11 +3,10 @@ import { createHash } from "node:crypto";
 import { create } from "@bufbuild/protobuf";
 import {
   type Condition,
-  type KubeCall,
-  type KubeClient,
+  IDENTITY_FIELDS,
   type LabelSelector,
+  type MaybeTruncated,
   type Metadata,
-  type Oversized,
   type PodSpec,
   PROBE_NAME,
   PROBE_NAMESPACE,
@@ -16,7 +15,7 @@ import {
   TYPES,
 } from "$lib/kube/mod.ts";
 import { type Workload, WorkloadSchema } from "$proto/cluster/cluster_pb.ts";
-import { eachOutside } from "./exempt.ts";
+import type { Scan } from "./scan.ts";
 
 const KINDS = {
   Deployment: TYPES.deployments,
@@ -30,7 +29,7 @@ export interface PodTemplate {
 }
 
 /** The parts of the three kinds that are read here. */
-export interface WorkloadObject extends Oversized {
+export interface WorkloadObject extends MaybeTruncated {
   readonly kind: keyof typeof KINDS;
   readonly metadata: Metadata & { readonly namespace: string };
   readonly spec: {
@@ -55,17 +54,33 @@ export interface WorkloadObject extends Oversized {
   };
 }
 
-/**
- * Yields the workloads outside of the `exempt` namespaces, except those that are being deleted, and
- * those with which the nodes probe.
- */
-export async function* eachWorkload(
-  kube: Pick<KubeClient, "list">,
-  exempt: readonly string[],
-  call: KubeCall,
-): AsyncGenerator<WorkloadObject, void> {
+/** The annotations that count the templates of a Deployment and of a DaemonSet. */
+const REVISIONS = ["deployment.kubernetes.io/revision", "deprecated.daemonset.template.generation"];
+
+const FIELDS = {
+  metadata: {
+    ...IDENTITY_FIELDS,
+    annotations: Object.fromEntries(REVISIONS.map((name) => [name, true] as const)),
+    managedFields: { subresource: true, time: true },
+  },
+  spec: {
+    replicas: true,
+    selector: { matchLabels: true },
+    // The revision and the dry run need all of the template.
+    template: true,
+    volumeClaimTemplates: { metadata: { name: true } },
+    updateStrategy: true,
+  },
+  status: true,
+} as const;
+
+/** The field has 32 bits, and Kubernetes accepts larger products. */
+const MAX_PROBE_SECONDS = 86_400;
+
+/** Yields the workloads, except those that are being deleted and those that our probes create. */
+export async function* eachWorkload(scan: Scan): AsyncGenerator<WorkloadObject, void> {
   for (const [kind, type] of Object.entries(KINDS)) {
-    for await (const object of eachOutside<WorkloadObject>(exempt, kube, type, call)) {
+    for await (const object of scan.each<WorkloadObject>(type, FIELDS)) {
       const { namespace, name, deletionTimestamp } = object.metadata;
       const isProbe = namespace === PROBE_NAMESPACE && name.startsWith(`${PROBE_NAME}-`);
       // The items of a list have no kind.
@@ -90,9 +105,6 @@ export function secondsSince(timeMs: number, nowMs: number): number {
   return toUint32((nowMs - timeMs) / 1_000);
 }
 
-/** The annotations that count the templates of a Deployment and of a DaemonSet. */
-const REVISIONS = ["deployment.kubernetes.io/revision", "deprecated.daemonset.template.generation"];
-
 /** Returns what the object alone says about a workload. */
 export function summarize(object: WorkloadObject, nowMs: number): Workload {
   const { kind, metadata, spec, status = {} } = object;
@@ -108,8 +120,10 @@ export function summarize(object: WorkloadObject, nowMs: number): Workload {
     updating: isUpdating(object),
     canUndo: REVISIONS.some((name) => Number(metadata.annotations?.[name]) > 1),
     ageSeconds: secondsSince(Date.parse(metadata.creationTimestamp ?? ""), nowMs),
-    // The field has 32 bits, and Kubernetes accepts larger products.
-    probeSeconds: Math.min(probeSeconds(spec.template.spec), 86_400),
+    // A truncated template may have lost its slowest probe.
+    probeSeconds: object.isTruncated
+      ? MAX_PROBE_SECONDS
+      : Math.min(probeSeconds(spec.template.spec), MAX_PROBE_SECONDS),
   });
 }
 

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { type KubeClient, TYPES } from "$lib/kube/mod.ts";
+import { Scan } from "./scan.ts";
 import { eachWorkload } from "./workload.ts";
 
 Deno.test("eachWorkload() leaves out the Deployment of a probe, but none of a tenant", async () => {
@@ -10,6 +11,8 @@ Deno.test("eachWorkload() leaves out the Deployment of a probe, but none of a te
       items: type === TYPES.deployments ? items : [],
       metadata: { resourceVersion: "" },
     });
-  const found = await Array.fromAsync(eachWorkload({ list } as Pick<KubeClient, "list">, [], {}));
+  const found = await Array.fromAsync(
+    eachWorkload(new Scan({ list } as Pick<KubeClient, "list">, {})),
+  );
   assert.deepEqual(found.map(({ metadata }) => metadata.namespace), ["shop"]);
 });

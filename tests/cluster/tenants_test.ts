@@ -50,12 +50,11 @@ function tenantTest(title: string, test: (shop: Shop) => Promise<void>): void {
 }
 
 tenantTest(
-  "why names each object that it leaves out, and its reader ends at rest",
+  "why checks workloads with long values, and its reader ends at rest",
   async (shop) => {
     const { cluster, operator } = shop;
     const { text } = await operator.run(["why"]);
-    assert.match(text, /^Not fully checked: “Deployment evil\/brackets: /m);
-    assert.match(text, /^Not fully checked: “Event evil\/long-name: /m);
+    assert.doesNotMatch(text, /^Not fully checked/m);
     const runsReader = async () =>
       (await countersOf(cluster, { node: CONTROL_PLANE })).has("workloads");
     assert.ok(await runsReader());
@@ -75,7 +74,6 @@ tenantTest("a harmless run is done", async (shop) => {
   shop.operator.write("all/harmless.yaml", { machine: { kubelet: { extraArgs } } });
   const { end, text } = await shop.sync();
   assert.equal(end, "done", text);
-  assert.match(text, /warning: not fully checked: “Deployment evil\/brackets/);
 });
 
 tenantTest("a harmful run is undone, unless the namespace is exempt", async (shop) => {

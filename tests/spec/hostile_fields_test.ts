@@ -10,6 +10,7 @@ import {
   type KubeNode,
   type KubeObject,
   type Metadata,
+  type Pod,
   type ResourceType,
   TYPES,
 } from "$lib/kube/mod.ts";
@@ -25,10 +26,10 @@ import { podProblems } from "../../cmd/machined/kubernetes/manifests/addons.ts";
 import { workloadFault } from "../../cmd/machined/kubernetes/manifests/workloads.ts";
 import { drain } from "../../cmd/machined/kubernetes/node/drain.ts";
 import { claimedNames } from "../../cmd/machined/kubernetes/node/member_names.ts";
-import { listPods } from "../../cmd/machined/kubernetes/node/pod_specs.ts";
 import { grantTaints } from "../../cmd/machined/kubernetes/node/taint_requests.ts";
 import type { ProbeContext } from "../../cmd/machined/probes/context.ts";
 import { stuckNamespaces } from "../../cmd/machined/probes/namespaces.ts";
+import { readProbedPods } from "../../cmd/machined/probes/node_pods.ts";
 import { withNodeAddresses } from "../../cmd/machined/probes/peers.ts";
 import { roomProbe } from "../../cmd/machined/probes/runtime.ts";
 import { hasPolicy, remotePods } from "../../cmd/machined/probes/targets.ts";
@@ -58,14 +59,14 @@ const workloads: Reader = async (kube) => {
 
 async function probeContext(kube: KubeClient): Promise<ProbeContext> {
   const [node] = (await kube.list<KubeNode>(TYPES.nodes)).items;
-  const pods = () => listPods(kube, "w1", signal);
+  const pods = async () => (await readProbedPods(kube, "w1", true, signal)).pods;
   return { kube, node, pods, signal, isTrial: true } as unknown as ProbeContext;
 }
 
 /** What PID 1 does with the pods of its node, and with those of the add-ons. */
 const ownPods: Reader = async (kube) => {
   await drain(kube, "w1", { evicts: false, toleranceMs: 0, log() {}, signal });
-  const pods = await listPods(kube, "w1", signal);
+  const pods = (await kube.list<Pod>(TYPES.pods)).items;
   const now = { pods, running: new Set<string>(), resources: [], nowMs: Date.now() };
   const required = { uid: SAMPLES.pods.metadata.uid, generation: 1, restarts: 0 };
   lostPods({ ...podBaseline(now), pods: [required] }, now);

@@ -95,18 +95,14 @@ testsWith("etcd", "kube-apiserver")("the objects of a hostile tenant", async (te
     assert.ok(!JSON.stringify(target).includes(JSON.stringify(plane.sources.root.ca.key)));
   });
 
-  await test.step("it lists and explains all workloads, and names what it leaves out", async () => {
+  await test.step("it lists and explains all workloads, in spite of their long values", async () => {
     const { workloads, skipped } = await listWorkloads(reader);
     assert.deepEqual(workloads.map((workload) => [workloadId(workload), workload.failing.length]), [
       ["Deployment default/long-selector", 1],
       ["Deployment evil/brackets", 0],
       ["Deployment evil/long-selector", 1],
     ]);
-    assert.deepEqual(skipped.map(skippedText).map((text) => text.replace(/\d+ KiB/, "N KiB")), [
-      "“Deployment evil/brackets: it has N KiB, so its long values and lists were cut”",
-      "“Pod evil/on-worker-1: it has N KiB, so its long values and lists were cut”",
-      "“Event evil/long-name: no object can have the name in its involvedObject”",
-    ]);
+    assert.deepEqual(skipped.map(skippedText), []);
   });
 
   await test.step("it evaluates waitFor on whole objects", async () => {

@@ -10,7 +10,7 @@ export interface HostileObject {
 
 const BRACKETS = "[".repeat(1_000_001);
 
-function podSpec(value: string): object {
+function podSpec(value: string) {
   // The missing Secret keeps the pod from starting, and only an Event says so.
   const volumes = [{ name: "data", secret: { secretName: "missing" } }];
   const volumeMounts = [{ name: "data", mountPath: "/data" }];
@@ -62,6 +62,35 @@ export const LONG_SELECTOR_DEPLOYMENT: HostileObject = deployment(
 export function bracketsPod(nodeName: string): HostileObject {
   const spec = { ...podSpec(BRACKETS), nodeName };
   return { type: TYPES.pods, object: { metadata: { name: `on-${nodeName}` }, spec } };
+}
+
+/** A pod spec with 118 KB of JSON, which takes more than 2 MB of memory when it is parsed whole. */
+export const EMPTY_SOURCES_SPEC = {
+  containers: [{ name: "c", image: "none" }],
+  volumes: Array.from(
+    { length: 38 },
+    (_, at) => ({ name: `v${at}`, projected: { sources: Array(1_024).fill({}) } }),
+  ),
+  terminationGracePeriodSeconds: 1,
+} as const;
+
+/** Returns Deployments without replicas that have `EMPTY_SOURCES_SPEC`. */
+export function emptySourcesDeployments(count: number): HostileObject[] {
+  return Array.from({ length: count }, (_, at) => deployment(`empty-${at}`, 0, EMPTY_SOURCES_SPEC));
+}
+
+/**
+ * Returns pods on a node that have the volumes of `EMPTY_SOURCES_SPEC`. The kubelet rejects every
+ * second one, and the others never start.
+ */
+export function emptySourcesPods(count: number, nodeName: string): HostileObject[] {
+  const waiting = podSpec("");
+  const volumes = [...EMPTY_SOURCES_SPEC.volumes, ...waiting.volumes];
+  return Array.from({ length: count }, (_, at) => {
+    const nodeSelector = at % 2 === 0 ? { missing: "label" } : {};
+    const spec = { ...waiting, volumes, nodeName, nodeSelector };
+    return { type: TYPES.pods, object: { metadata: { name: `empty-${at}` }, spec } };
+  });
 }
 
 /** A Secret with a token of an unknown key, which nobody can change. */

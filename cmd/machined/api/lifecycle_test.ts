@@ -486,3 +486,13 @@ Deno.test("a graceful reset is refused while a control plane starts and cannot k
   await checkLeave("controlplane");
   await checkLeave("join", "boot");
 });
+
+Deno.test("upgrade() is refused if not all pods can be read, unless their check is skipped", async () => {
+  await using disk = await TestDisk.make();
+  const userPods = { pods: [], resources: [], watchMs: 0, unchecked: "evil is too large" };
+  const healthyParts = () => Promise.resolve({ services: [], userPods });
+  const { client } = setUp(disk.booted("a"), { healthyParts });
+  const request = { image: "r/i:v2.0.0", preserve: true };
+  await assert.rejects(client.upgrade(request), refused(/evil is too large/));
+  await client.upgrade({ ...request, skipWorkloadCheck: true });
+});

@@ -137,6 +137,7 @@ export function problemsApi(
           state: own,
           probed: request.probes ? probes.checked : [],
           skipped: request.probes ? probes.skipped : {},
+          probeErrors: request.probes ? probes.errors : {},
           ...listed && { members: listed },
         }],
       };

@@ -66,6 +66,10 @@ export interface PodBaseline {
   readonly resources: readonly string[];
   /** How long the probes of these pods take to notice a failure. */
   readonly watchMs: number;
+  /** How many more pods would be required if the baseline had room for them. */
+  readonly omitted?: number;
+  /** Why some pods could not be measured, if so. */
+  readonly unchecked?: string | undefined;
 }
 
 export interface RequiredPod {

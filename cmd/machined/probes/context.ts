@@ -3,6 +3,7 @@ import type { MachineConfig } from "$lib/config/mod.ts";
 import type { KubeClient, KubeNode, Pod } from "$lib/kube/mod.ts";
 import type { Problem, ProblemCode, SkipReason } from "$lib/problems/mod.ts";
 import type { LogStore, ServiceManager } from "$lib/service/mod.ts";
+import type { SkippedObject } from "$proto/cluster/cluster_pb.ts";
 import type { Containers } from "../containers/containers.ts";
 import type { KubeMachine } from "../kubernetes/node/node.ts";
 
@@ -64,6 +65,8 @@ export interface ProbeContext {
   /** Records why a failure does not count. Returns the result of such a probe. */
   skip(reason: SkipReason): undefined;
   pods(): Promise<readonly Pod[]>;
+  /** Returns the namespaces for which `pods()` is incomplete. Default: none. */
+  skippedPods?(): Promise<readonly SkippedObject[]>;
   peers(): Promise<readonly Peer[]>;
   /** Starts the probe pod and returns its state, or undefined if the node cannot run it. */
   pod(): Promise<PodState | undefined>;

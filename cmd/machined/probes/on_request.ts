@@ -1,13 +1,21 @@
 /** Runs the probes when a client asks, and repeats those that fail. Otherwise it starts no pod. */
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import { type Controller, shared } from "$lib/cosi/mod.ts";
+import { hasReason } from "$lib/kube/mod.ts";
 import type { SkipReason } from "$lib/problems/mod.ts";
 import { ProblemResource, putProblems } from "$lib/resources/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 import type { StateFile } from "../config/state_volume.ts";
 import type { ProbedMachine } from "./context.ts";
 import { ProbePod } from "./pod.ts";
-import { ALL_PROBES, type AnyProbeName, type Outcome, PROBES_OF_WHY, runProbes } from "./table.ts";
+import {
+  ALL_PROBES,
+  type AnyProbeName,
+  type Outcome,
+  PROBES_OF_WHY,
+  READ_NODE,
+  runProbes,
+} from "./table.ts";
 
 /** The rate limit for clients: a burst of `rounds` rounds, and then one round in each period. */
 const ALLOWANCE = { rounds: 6, periodMs: 20_000 } as const;
@@ -43,6 +51,7 @@ export class RequestedProbes {
   readonly #passed = new Set<AnyProbeName>();
   readonly #skipped = new Map<AnyProbeName, SkipReason>();
   readonly #outcomes = new Map<AnyProbeName, Outcome<AnyProbeName>>();
+  #errors = new Map<string, string>();
   #round: PromiseWithResolvers<void> | undefined;
   /** The probes that the client of this round has asked for. */
   #requested: readonly AnyProbeName[] = [];
@@ -59,6 +68,11 @@ export class RequestedProbes {
   /** The probes whose failure does not count, with the reason. */
   get skipped(): Record<string, SkipReason> {
     return Object.fromEntries([...this.#skipped].filter(([name]) => !this.#outcomes.has(name)));
+  }
+
+  /** The probes that an error or a limit has prevented, with the reason. */
+  get errors(): Record<string, string> {
+    return Object.fromEntries(this.#errors);
   }
 
   get hasFailed(): boolean {
@@ -147,6 +161,7 @@ export class RequestedProbes {
     const saved = (await this.passedFile.read().catch(() => ""))?.split("\n") ?? [];
     for (const name of PROBES_OF_WHY) if (saved.includes(name)) this.#passed.add(name);
     for (const name of names) this.#skipped.delete(name);
+    const errors = new Map<string, string>();
     await using pod = new ProbePod(this.machine);
     const outcomes = await runProbes(this.machine, {
       names,
@@ -160,8 +175,17 @@ export class RequestedProbes {
         else onChange();
       },
       onSkip: (name, reason) => this.#skipped.set(name, reason),
-      onError: (name, error) => logFault(`Cannot probe ${name}: ${messageOf(error)}`),
+      onError: (name, error) => {
+        logFault(`Cannot probe ${name}: ${messageOf(error)}`);
+        // Other checks report an unreadable Node. A probe doesn't apply if the cluster's RBAC rules
+        // don't let this node run it, as with a Talos control plane.
+        const applies = name !== READ_NODE && !hasReason(error, "Forbidden");
+        if (applies) errors.set(name, messageOf(error));
+      },
     }, signal);
+    // A round that only repeats the failed probes says nothing about the others.
+    const isFullRound = ALL_PROBES.every((name) => names.includes(name));
+    this.#errors = new Map([...isFullRound ? [] : this.#errors, ...errors]);
     for (const name of names) this.#outcomes.delete(name);
     for (const outcome of outcomes) this.#outcomes.set(outcome.name, outcome);
     if (this.#passed.isSubsetOf(new Set(saved))) return;

@@ -10,7 +10,7 @@ import { entriesIn } from "../init/files.ts";
 import { failure, type ProbeContext, type ProbeResult } from "./context.ts";
 import { persistently, ping } from "./packets.ts";
 import { hasPlainFlannel, SMALL_PING_BYTES } from "./peers.ts";
-import { listPolicies, type NetworkPolicy } from "./targets.ts";
+import { eachPolicy, type NetworkPolicy } from "./targets.ts";
 
 const MAX_PODS = 5;
 /** A pod of this node answers within a millisecond, unless it has its own kernel. */
@@ -62,14 +62,22 @@ function isRunningWithAddress({ metadata, spec, status }: Pod): boolean {
 async function withoutShielded(context: ProbeContext, pods: readonly Pod[]): Promise<Pod[]> {
   const byNamespace = Map.groupBy(pods, ({ metadata }) => metadata.namespace ?? "");
   const open = await Promise.all([...byNamespace].map(async ([namespace, ofNamespace]) => {
-    const policies = await listPolicies(context, namespace).catch(() => undefined);
-    return policies ? ofNamespace.filter((pod) => !mayBeShielded(pod, policies)) : [];
+    let unshielded = ofNamespace;
+    try {
+      for await (const policy of eachPolicy(context, namespace)) {
+        unshielded = unshielded.filter((pod) => !mayShield(policy, pod));
+        if (unshielded.length === 0) break;
+      }
+      return unshielded;
+    } catch {
+      return [];
+    }
   }));
   return open.flat();
 }
 
-function mayBeShielded({ metadata }: Pod, policies: readonly NetworkPolicy[]): boolean {
-  return policies.some(({ spec }) => selects(spec.podSelector ?? {}, metadata.labels));
+function mayShield({ spec, isTruncated }: NetworkPolicy, { metadata }: Pod): boolean {
+  return isTruncated || selects(spec.podSelector ?? {}, metadata.labels);
 }
 
 function answers({ status }: Pod, signal: AbortSignal): Promise<boolean> {

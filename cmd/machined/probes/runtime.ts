@@ -5,7 +5,7 @@ import { type KubeNode, type Pod, PROBE_NAMESPACE, quotable } from "$lib/kube/mo
 import { type Advice, advice, type Problem, problemType, pullAdvice } from "$lib/problems/mod.ts";
 import { lastOutput } from "$lib/service/mod.ts";
 import { hideLogins } from "$lib/text/mod.ts";
-import { exemptHint, exemptNamespaces } from "$lib/workloads/mod.ts";
+import { exemptHint, exemptNamespaces, skippedTextWithHint } from "$lib/workloads/mod.ts";
 import { ContainerState } from "$proto/runtime/runtime_pb.ts";
 import { isStatic, readySandboxes } from "../containers/stop_pods.ts";
 import { lastError } from "../kubernetes/control_plane/pod_faults.ts";
@@ -19,6 +19,7 @@ import {
   quotingError,
 } from "./context.ts";
 import { hangingPlugin } from "./hanging_plugin.ts";
+import { isRejected } from "./node_pods.ts";
 import { hasRoom } from "./pod.ts";
 
 /** Matches the kubelet's errors for a CNI plugin that has failed or has no configuration yet. */
@@ -65,13 +66,19 @@ export async function roomProbe(context: ProbeContext): Promise<ProbeResult> {
     type.endsWith("Pressure") && status === "True"
   );
   // Each refused pod is a problem of its own, because those of an earlier change stay in the list.
-  const refused = assigned.filter(({ status }) => status?.reason?.startsWith("OutOf"))
+  const refused = assigned.filter(isRejected)
     .map(({ metadata: { name, namespace }, status }): ProbeProblem => {
       const detail = `the kubelet refuses the pod ${name}: ${quotable(status?.message ?? "")}; ` +
         exemptHint(namespace);
       return { code: "pods.noRoom", subject: name, detail, certainty: "final" };
     });
-  if (!pressure) return [...refused, ...limitProblems(node, assigned)];
+  // With pods missing, the node as a whole (the empty subject) cannot be judged either.
+  const unread = (await context.skippedPods?.() ?? []).flatMap((skipped) => {
+    const detail = `cannot check that all pods have room: ${skippedTextWithHint(skipped)}`;
+    return [`the namespace ${skipped.namespace}`, ""]
+      .map((subject): ProbeProblem => ({ code: "pods.noRoom", subject, detail }));
+  });
+  if (!pressure) return [...refused, ...unread, ...limitProblems(node, assigned)];
   const detail = `the kubelet evicts pods: ${pressure.message}`;
   return [{ code: "pods.noRoom", subject: "", detail, certainty: "final" }, ...refused];
 }

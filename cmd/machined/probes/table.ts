@@ -1,12 +1,12 @@
 /** Lists the probes and runs a round of them, for trials, `talosctl why` and `talosctl health`. */
 import { unlessAborted } from "$lib/clock/mod.ts";
 import { isControlPlane, type ProbeName } from "$lib/config/mod.ts";
-import { condition, type KubeNode, type Pod, TYPES } from "$lib/kube/mod.ts";
+import { condition, type KubeNode, NODE_FIELDS, TYPES } from "$lib/kube/mod.ts";
 import type { SkipReason } from "$lib/problems/mod.ts";
+import { exemptableNamespace, exemptHint } from "$lib/workloads/mod.ts";
 import { localApiPort } from "../config/cluster_network.ts";
 import { localApiUrl } from "../etcd/access.ts";
 import { ownKube } from "../kubernetes/node/node.ts";
-import { listPods } from "../kubernetes/node/pod_specs.ts";
 import { addressProbe } from "./address.ts";
 import { apiBackendsProbe } from "./api_backends.ts";
 import {
@@ -17,6 +17,7 @@ import {
   READ_MS,
 } from "./context.ts";
 import { admissionProbe, endpointsProbe, kubeletProbe, schedulingProbe } from "./control_plane.ts";
+import { readProbedPods } from "./node_pods.ts";
 import { packetLossProbe } from "./packet_loss.ts";
 import { flannelPeers, withNodeAddresses } from "./peers.ts";
 import { hasRoom, type ProbePod, readsStaticPods } from "./pod.ts";
@@ -98,6 +99,9 @@ export interface Round<Name extends AnyProbeName = ProbeName> {
   readonly onError: (name: string, error: unknown) => void;
 }
 
+/** The name under which `onError` reports that the Node cannot be read. */
+export const READ_NODE = "Node";
+
 const MAX_NODES = 50;
 /** Time limit for a probe, in addition to the time for starting the pod. */
 const PROBE_MS = 25_000;
@@ -122,17 +126,29 @@ export async function runProbes<Name extends AnyProbeName>(
     using local = round.testsApiServer && isControlPlane(config)
       ? await machine.etcd.access.kube(localApiUrl({ localPort: localApiPort(config) }))
       : undefined;
-    const call = { signal, timeoutMs: READ_MS };
+    const call = { signal, timeoutMs: READ_MS, fields: NODE_FIELDS };
     const node = await kube.find<KubeNode>(TYPES.nodes, { name }, call);
     if (!node || !condition(node.status?.conditions, "Ready")) return [];
-    const pods = once(async () => await listPods(kube, name, signal) as readonly Pod[]);
+    const { isTrial, passed } = round;
+    const listed = once(async () => {
+      const list = await readProbedPods(kube, name, isTrial, signal);
+      // In a trial, `roomProbe()` reports this, so that it is compared with the baseline.
+      const [skipped] = isTrial ? [] : list.skipped;
+      if (skipped) {
+        const { object, reason } = skipped;
+        const hint = exemptHint(exemptableNamespace(skipped));
+        round.onError("podList", new Error(`${object}: ${reason}; ${hint}`));
+      }
+      return list;
+    });
+    const pods = async () => (await listed()).pods;
+    const skippedPods = async () => (await listed()).skipped;
     const pod = once(async () => {
       const mayStart = round.pod.isStarted ||
         readsStaticPods(config) && hasRoom(node, await pods());
       return mayStart ? await round.pod.state(round.startMs, signal) : undefined;
     });
-    const { isTrial, passed } = round;
-    const shared = { machine, config, node, isTrial, signal, pods, pod };
+    const shared = { machine, config, node, isTrial, signal, pods, skippedPods, pod };
     const peers = once(async () => {
       const known = await flannelPeers();
       if (known.length === 0 || !isControlPlane(config)) return known;
@@ -160,7 +176,7 @@ export async function runProbes<Name extends AnyProbeName>(
     }));
     return outcomes.flat();
   } catch (error) {
-    round.onError("Node", error);
+    round.onError(READ_NODE, error);
     return [];
   }
 }

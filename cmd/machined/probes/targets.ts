@@ -5,8 +5,11 @@
 import {
   eachObject,
   type Endpoints,
+  ENDPOINTS_FIELDS,
   type Labels,
   type LabelSelector,
+  type MaybeTruncated,
+  NAME_FIELDS,
   PROBE_NAMESPACE,
   selects,
   TYPES,
@@ -31,6 +34,12 @@ export interface Service {
   };
 }
 
+const SERVICE_FIELDS = {
+  metadata: NAME_FIELDS,
+  spec: { clusterIP: true, ports: { port: true }, selector: true },
+} as const;
+const POLICY_FIELDS = { spec: { podSelector: true, policyTypes: true } } as const;
+
 /** Returns up to `count` neighbouring items from a random place, so that all get their turn. */
 export function sample<T>(items: readonly T[], count: number): T[] {
   const start = Math.floor(Math.random() * items.length);
@@ -51,11 +60,18 @@ export async function remotePods({ kube, node, signal }: ProbeContext): Promise<
   const others = outsideTerms(["kube-system", ...await exemptNamespaces(kube, call)]).join();
   for (const fieldSelector of ["metadata.namespace=kube-system", others]) {
     const select = { fieldSelector, limit: `${MAX_SERVICES / 2}` };
-    services.push(...(await kube.list<Service>(TYPES.services, select, call)).items);
+    const page = await kube.list<Service>(TYPES.services, select, {
+      ...call,
+      fields: SERVICE_FIELDS,
+    });
+    services.push(...page.items);
   }
   const found = await Promise.all(
     services.filter(({ spec }) => spec.selector).map(async (service) => {
-      const endpoints = await kube.find<Endpoints>(TYPES.endpoints, service.metadata, call);
+      const endpoints = await kube.find<Endpoints>(TYPES.endpoints, service.metadata, {
+        ...call,
+        fields: ENDPOINTS_FIELDS,
+      });
       const pods = (endpoints?.subsets ?? []).flatMap(({ addresses = [] }) => addresses)
         .map(({ ip, nodeName = "" }) => ({ address: ip, node: nodeName, service }))
         .filter((pod) => pod.node !== "" && pod.node !== node.metadata.name);
@@ -67,7 +83,7 @@ export async function remotePods({ kube, node, signal }: ProbeContext): Promise<
   return found.flat().slice(0, 2 * MAX_PEERS);
 }
 
-export interface NetworkPolicy {
+export interface NetworkPolicy extends MaybeTruncated {
   readonly spec: { readonly podSelector?: LabelSelector; readonly policyTypes?: readonly string[] };
 }
 
@@ -83,22 +99,39 @@ export function canLimitTarget({ spec }: NetworkPolicy, known: Labels = {}): boo
   return !!spec.policyTypes?.includes("Ingress") && !isExcluded;
 }
 
-export function listPolicies(
+/** Yields a namespace's policies. It has a deadline, because a tenant can create any number. */
+export function eachPolicy(
   { kube, signal }: ProbeContext,
   namespace: string,
-): Promise<NetworkPolicy[]> {
-  const call = { signal, timeoutMs: READ_MS };
-  return Array.fromAsync(
-    eachObject<NetworkPolicy>(kube, TYPES.networkPolicies, { namespace }, call),
-  );
+): AsyncGenerator<NetworkPolicy, void> {
+  const deadline = AbortSignal.any([signal, AbortSignal.timeout(2 * READ_MS)]);
+  const call = { signal: deadline, timeoutMs: READ_MS, fields: POLICY_FIELDS };
+  return eachObject<NetworkPolicy>(kube, TYPES.networkPolicies, { namespace }, call);
+}
+
+/** Returns false if no policy can be read at all, and true if only some of them can. */
+async function mayHavePolicy(
+  context: ProbeContext,
+  namespace: string,
+  matches: (policy: NetworkPolicy) => boolean,
+): Promise<boolean> {
+  let hasAny = false;
+  try {
+    for await (const policy of eachPolicy(context, namespace)) {
+      if (policy.isTruncated || matches(policy)) return true;
+      hasAny = true;
+    }
+    return false;
+  } catch {
+    // Talos' roles do not let workers read NetworkPolicies.
+    return hasAny;
+  }
 }
 
 /** Returns whether a NetworkPolicy selects the probe pod, or can select the pods of `target`. */
 export async function hasPolicy(context: ProbeContext, target?: Service): Promise<boolean> {
-  // Talos' roles do not let workers read NetworkPolicies.
-  const list = (namespace: string) => listPolicies(context, namespace).catch(() => []);
-  if ((await list(PROBE_NAMESPACE)).some(limitsProbePod)) return true;
+  if (await mayHavePolicy(context, PROBE_NAMESPACE, limitsProbePod)) return true;
   if (!target) return false;
-  const policies = await list(target.metadata.namespace);
-  return policies.some((policy) => canLimitTarget(policy, target.spec.selector));
+  const limitsTarget = (policy: NetworkPolicy) => canLimitTarget(policy, target.spec.selector);
+  return await mayHavePolicy(context, target.metadata.namespace, limitsTarget);
 }

@@ -142,7 +142,7 @@ async function cordonWithin(machine: Machine, ms: number, signal: AbortSignal): 
  */
 function isOnlyNode({ kube, node }: OwnKube, signal: AbortSignal): Promise<boolean> {
   const others = { fieldSelector: `metadata.name!=${node}` };
-  return kube.list(TYPES.nodes, others, { signal })
+  return kube.list(TYPES.nodes, others, { signal, fields: { metadata: { name: true } } })
     .then(({ items }) => items.length === 0, () => false);
 }
 

@@ -13,6 +13,7 @@ import { DrainError } from "../kubernetes/node/drain.ts";
 import { pinnedReference, type VerifiedInstaller } from "../release/installer.ts";
 import type { Releases } from "../release/releases.ts";
 import type { Slots, StagedUpgrade } from "../release/slots.ts";
+import { uncheckedPodsFault } from "../trial/user_pods.ts";
 import type { ResetOrder } from "./reset.ts";
 import type { LeaveOrder, RepairOrder, StageOrder, UpgradeOrder } from "./upgrade.ts";
 
@@ -112,6 +113,8 @@ export async function startUpgrade(deps: UpgradeDeps, request: UpgradeRequest): 
     const healthyParts = request.skipWorkloadCheck
       ? { ...measured, userPods: undefined }
       : measured;
+    const fault = force ? undefined : uncheckedPodsFault(healthyParts.userPods);
+    if (fault !== undefined) throw precondition(`Cannot upgrade: ${fault}`);
     const record = await failureRecorder(slots, installer.version, healthyParts);
     const recordFailure = async (error: unknown) => {
       if (!isCancelled(error)) return await record(error);

@@ -86,5 +86,6 @@ export function joinedPods(
     pods: [...new Map([...earlier.pods, ...now.pods].map((one) => [one.uid, one])).values()],
     resources: [...new Set([...now.resources, ...earlier.resources])],
     watchMs: Math.max(now.watchMs, earlier.watchMs),
+    ...now.unchecked !== undefined && { unchecked: now.unchecked },
   };
 }

@@ -300,3 +300,18 @@ Deno.test("ConfigChanges refuses a change that harms a pod, unless a flag allows
   assert.ok(allowed.warnings.includes("pod a/b mounts /var/c"));
   await changes.apply(next, "onReboot", { skipTrial: true });
 });
+
+Deno.test("ConfigChanges refuses a change whose trial could not read all pods", async () => {
+  const { text } = await testConfig();
+  const userPods = { pods: [], resources: [], watchMs: 0, unchecked: "evil is too large" };
+  const { changes } = nodeWith(text, {
+    judge: {
+      baseline: () => Promise.resolve({ services: [], userPods }),
+      verdict: () => Promise.resolve(undefined),
+      untilApiIsUp: () => Promise.resolve(),
+    },
+  });
+  const next = bytes(withRebootChange(text, "etcd"));
+  await assert.rejects(changes.apply(next, "auto"), /evil is too large; .*--skip-workload-check/);
+  await changes.apply(next, "onReboot", { skipTrial: true });
+});

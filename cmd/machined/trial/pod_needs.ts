@@ -1,12 +1,22 @@
 /** Reads what the pods of this node need, and objects to a change that takes it away. */
 import { isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
 import type { Cri } from "$lib/containerd/mod.ts";
-import { isOver, type KubeClient, type Pod, TYPES } from "$lib/kube/mod.ts";
+import {
+  isOver,
+  type KubeClient,
+  KubeError,
+  NOT_ENDED,
+  type Pod,
+  POD_METADATA_FIELDS,
+  TYPES,
+} from "$lib/kube/mod.ts";
 import { limitItems, messageOf } from "$lib/text/mod.ts";
-import { exemptHint, exemptNamespaces } from "$lib/workloads/mod.ts";
+import { exemptHint, exemptNamespaces, SkippedObjects, skippedText } from "$lib/workloads/mod.ts";
+import type { SkippedObject } from "$proto/cluster/cluster_pb.ts";
 import { isStatic, readySandboxes } from "../containers/stop_pods.ts";
 import { type KubeMachine, ownKube } from "../kubernetes/node/node.ts";
-import { listPods, MIRROR } from "../kubernetes/node/pod_specs.ts";
+import { listPods } from "../kubernetes/node/node_pods.ts";
+import { MIRROR } from "../kubernetes/node/pod_specs.ts";
 import {
   type Conflict,
   findConflict,
@@ -33,7 +43,27 @@ const NO_IMPACT: PodImpact = { harms: [], hint: "", warnings: [] };
 const READ_MS = 10_000;
 const MAX_NAMED = 5;
 /** Each claim needs two requests, so a namespace gets only this many. */
-const MAX_CLAIMS = 50;
+const MAX_CLAIMS = 250;
+
+/** How long one large namespace may take, out of `READ_MS`. */
+const SLOW_MS = 3_000;
+
+const SECCOMP_FIELDS = { seccompProfile: { localhostProfile: true } } as const;
+const CONTAINER_FIELDS = {
+  volumeMounts: { name: true, subPath: true, subPathExpr: true },
+  securityContext: SECCOMP_FIELDS,
+} as const;
+const POD_FIELDS = {
+  metadata: POD_METADATA_FIELDS,
+  spec: {
+    runtimeClassName: true,
+    securityContext: { ...SECCOMP_FIELDS, sysctls: { name: true } },
+    volumes: { name: true, hostPath: true, persistentVolumeClaim: { claimName: true } },
+    containers: CONTAINER_FIELDS,
+    initContainers: CONTAINER_FIELDS,
+  },
+  status: { phase: true },
+} as const;
 
 type Reader = Pick<KubeClient, "list" | "find">;
 
@@ -50,31 +80,43 @@ export async function podImpact(
   const removals = findRemovals(running, next);
   if (!removals || !checksWorkloads(next)) return NO_IMPACT;
   try {
-    return impactOn([...await ownNeeds(machine, removals), ...staticNeeds(next)], removals);
+    const skipped = new SkippedObjects();
+    const pods = [...await ownNeeds(machine, removals, skipped), ...staticNeeds(next)];
+    return impactOn(pods, removals, skipped.list());
   } catch (error) {
     const warning = `cannot tell whether pods use what this change removes: ${messageOf(error)}`;
     return { ...NO_IMPACT, warnings: [warning] };
   }
 }
 
-async function ownNeeds(machine: PodMachine, removals: Removals): Promise<PodNeeds[]> {
+async function ownNeeds(
+  machine: PodMachine,
+  removals: Removals,
+  skipped: SkippedObjects,
+): Promise<PodNeeds[]> {
   const signal = AbortSignal.timeout(READ_MS);
   // A node that has not joined a cluster yet runs only static pods, and has no API server to ask.
   const sandboxes = await readySandboxes(machine.containers.cri, signal).catch(() => []);
   if (sandboxes.every(isStatic)) return [];
   using own = await ownKube(machine);
-  return await readNeeds(own.kube, own.node, removals, signal);
+  return await readNeeds(own.kube, own.node, removals, signal, skipped);
 }
 
-export function impactOn(pods: readonly PodNeeds[], removals: Removals): PodImpact {
+/** @param skipped the pods that could not be checked. They count as harmed. */
+export function impactOn(
+  pods: readonly PodNeeds[],
+  removals: Removals,
+  skipped: readonly SkippedObject[] = [],
+): PodImpact {
   const conflicts = pods.flatMap((pod) => findConflict(removals, pod) ?? []);
   const certain = conflicts.filter(({ isCertain }) => isCertain);
   const lines = (some: readonly Conflict[]) =>
     limitItems(some.map(({ pod, text }) => `${pod.name} ${text}`), MAX_NAMED);
-  const namespace = certain[0]?.pod.namespace;
+  const namespace = certain[0] ? certain[0].pod.namespace : skipped[0]?.namespace;
+  const unchecked = skipped.map((one) => `not fully checked: ${skippedText(one)}`);
   const exemption = namespace === undefined ? "" : `; ${exemptHint(namespace)}`;
   return {
-    harms: lines(certain),
+    harms: [...lines(certain), ...limitItems(unchecked, MAX_NAMED)],
     hint: `If that is intended, add --skip-workload-check${exemption}.`,
     warnings: lines(conflicts.filter(({ isCertain }) => !isCertain)),
   };
@@ -89,12 +131,20 @@ export async function readNeeds(
   node: string,
   removals: Removals,
   signal: AbortSignal,
+  skipped: SkippedObjects = new SkippedObjects(),
 ): Promise<PodNeeds[]> {
-  const exempt = await exemptNamespaces(kube, { signal });
-  const listed = await listPods(kube, node, signal, exempt) as readonly Pod[];
-  const pods = listed.filter((pod) => !isOver(pod) && !pod.metadata.annotations?.[MIRROR]);
+  const pods = await listPods(kube, node, signal, {
+    fields: POD_FIELDS,
+    terms: NOT_ENDED,
+    keep: (pod) => isOver(pod) || pod.metadata.annotations?.[MIRROR] ? undefined : pod,
+    exempt: await exemptNamespaces(kube, { signal }),
+    skipped,
+    slowMs: SLOW_MS,
+  });
   const losesMounts = removals.volumes.length + removals.kubeletMounts.length > 0;
-  const claims = losesMounts ? await readClaims(kube, pods, signal) : new Map<string, UsedPath>();
+  const claims = losesMounts
+    ? await readClaims(kube, pods, signal, skipped)
+    : new Map<string, UsedPath>();
   const handlers = removals.runtimes.length > 0 ? await readHandlers(kube, signal) : undefined;
   return pods.map(({ metadata: { namespace, name }, spec = {} }) => ({
     name: `pod ${namespace}/${name}`,
@@ -124,15 +174,22 @@ async function readClaims(
   kube: Reader,
   pods: readonly Pod[],
   signal: AbortSignal,
+  skipped: SkippedObjects,
 ): Promise<Map<string, UsedPath>> {
   const paths = new Map<string, UsedPath>();
   const byNamespace = Map.groupBy(pods, ({ metadata }) => metadata.namespace ?? "");
   await Promise.all([...byNamespace].map(async ([namespace, group]) => {
     const names = group.flatMap(({ spec }) => spec?.volumes ?? [])
       .flatMap(({ persistentVolumeClaim }) => persistentVolumeClaim?.claimName ?? []);
-    for (const name of [...new Set(names)].slice(0, MAX_CLAIMS)) {
-      // A pod can name a claim that the node may not read. That must not hide the other pods.
-      const path = await readClaim(kube, { namespace, name }, signal).catch(() => undefined);
+    const distinct = [...new Set(names)];
+    const skip = (reason: string) =>
+      skipped.addIncomplete(namespace, `the claims in ${namespace}`, reason);
+    if (distinct.length > MAX_CLAIMS) skip(`pods on this node use more than ${MAX_CLAIMS}`);
+    for (const name of distinct.slice(0, MAX_CLAIMS)) {
+      const path = await readClaim(kube, { namespace, name }, signal).catch((error) => {
+        // A pod can name a claim that the node may not read, and that its kubelet can't use either.
+        if (!(error instanceof KubeError) || error.status >= 500) skip(messageOf(error));
+      });
       if (path) paths.set(`${namespace}/${name}`, path);
     }
   }));
@@ -144,8 +201,9 @@ async function readClaim(
   place: { readonly namespace: string; readonly name: string },
   signal: AbortSignal,
 ): Promise<UsedPath | undefined> {
+  const call = { signal, fields: { spec: { volumeName: true } } } as const;
   const claim = await kube
-    .find<{ spec?: { volumeName?: string } }>(TYPES.persistentVolumeClaims, place, { signal });
+    .find<{ spec?: { volumeName?: string } }>(TYPES.persistentVolumeClaims, place, call);
   const name = claim?.spec?.volumeName;
   if (!name) return undefined;
   const volume = await kube.find<PersistentVolume>(TYPES.persistentVolumes, { name }, { signal });

@@ -2,7 +2,7 @@
 import { pollUntil } from "$lib/clock/mod.ts";
 import { type PlannedChange, type ProbeName, PROBES, probesOf } from "$lib/config/mod.ts";
 import { type Problem, PROBLEM_TYPES, problemId, rootCauses } from "$lib/problems/mod.ts";
-import { logChanges, messageOf } from "$lib/text/mod.ts";
+import { limitedList, logChanges, messageOf } from "$lib/text/mod.ts";
 import type { HealthyParts, ProbeBaseline } from "../config/state.ts";
 import { apiServerContainer } from "../kubernetes/control_plane/programs.ts";
 import { type ProbedMachine, READ_MS } from "../probes/context.ts";
@@ -35,6 +35,9 @@ const COSTLY: readonly ProbeName[] = [
 const LASTING: readonly ProbeName[] = ["registries", "room", "staticPods"];
 /** These probes depend on a program that watches the API server, such as kube-proxy. */
 const WATCHING: readonly ProbeName[] = ["service", "scheduling", "newService", "endpointSlices"];
+
+/** How many subjects a warning names. Each pod that the kubelet has rejected is one. */
+const MAX_NAMED = 10;
 
 /** Returns the probes that cover a change. */
 export function probesFor(plan: readonly PlannedChange[]): ProbeName[] {
@@ -128,14 +131,16 @@ export function probeWarnings(baseline: HealthyParts, plan: readonly PlannedChan
     .filter(([name, subjects]) => subjects.length > 0 && name !== "staticPods")
     .map(([name, subjects]) => {
       const text = claim(name);
-      const which = subjects.join(", ");
+      const which = limitedList(subjects.filter((subject) => subject !== ""), MAX_NAMED);
       return `the trial does not check that ${text}: this fails already${which && ` for ${which}`}`;
     });
   const addons = (baseline.uncheckedWorkloads ?? []).map((name) =>
     `the trial does not check that the new pods of ${name} start: ` +
     "not all of its pods are known to be ready and up to date"
   );
-  return [...failing, ...addons, ...unmeasuredWarnings(baseline, plan)];
+  const { omitted } = baseline.userPods ?? {};
+  const pods = omitted ? [`the trial does not check ${omitted} pods: this node has too many`] : [];
+  return [...failing, ...addons, ...pods, ...unmeasuredWarnings(baseline, plan)];
 }
 
 function unmeasuredWarnings(baseline: HealthyParts, plan: readonly PlannedChange[]): string[] {

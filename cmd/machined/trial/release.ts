@@ -7,7 +7,7 @@ import { type Outcome, runProbes } from "../probes/table.ts";
 import { healthyParts, missingFrom, type Regression } from "./health.ts";
 import { type CheckedMachine, nodeHealth } from "./measure.ts";
 import { failedProbe, probeBaseline, probeRegressions } from "./probing.ts";
-import { afterReboot, measurePods, podRegressions } from "./user_pods.ts";
+import { afterReboot, checksWorkloads, measurePods, podRegressions } from "./user_pods.ts";
 
 type TriedMachine = CheckedMachine & ProbedMachine & { readonly log: (line: string) => void };
 
@@ -44,7 +44,8 @@ export async function releaseBaseline(
     machine.log(`fails before the upgrade, so the new release need not repair it: ${text}`);
   }
   machine.log(`the new release has to pass these probes: ${listNames(passed) || "none"}`);
-  const pods = await measurePods(machine, signal);
+  const isChecked = checksWorkloads(machine.config.running.value?.config);
+  const pods = isChecked ? await measurePods(machine, signal) : undefined;
   const userPods = pods && afterReboot(pods);
   signal.throwIfAborted();
   return { ...parts, userPods, ...passed.length > 0 && { probes: probeBaseline(passed) } };

@@ -22,6 +22,7 @@ import {
 } from "./admission.ts";
 import type { PodImpact } from "./pod_needs.ts";
 import type { StateKeeper, StateKeeperDeps } from "./state_keeper.ts";
+import { checksWorkloads, uncheckedPodsFault } from "./user_pods.ts";
 import type { TrialWatchDeps } from "./watch.ts";
 
 export interface RequestDeps extends StateKeeperDeps, AdmissionDeps, TrialWatchDeps {
@@ -165,6 +166,10 @@ export async function requestEvent(
 
   const options = { client, earlier: now.trial?.baseline, skipWorkloadCheck };
   const baseline = hasTrial && !dryRun ? await judge?.baseline(plan, options) : undefined;
+  // Without a baseline from the same trial, pods that cannot be read would go unchecked.
+  const isChecked = checksWorkloads(next.config) && !now.trial;
+  const fault = isChecked ? uncheckedPodsFault(baseline?.userPods) : undefined;
+  if (fault !== undefined) throw precondition(`Cannot apply the configuration: ${fault}`);
   const lastingPart = await lastingPartOf(fallback, next, (text) => keeper.parse(text));
   const isLasting = !lastingPart && sinceFallback.some(({ lasting }) => lasting !== undefined);
   const terms = { baseline: baseline ?? { services: [] }, confirmMs, isLasting, lastingPart };

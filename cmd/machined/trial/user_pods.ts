@@ -7,6 +7,7 @@ import {
   ownerOf,
   type Pod,
   podFailure,
+  podFields,
   probeSeconds,
   quotable,
   readySinceMs,
@@ -16,12 +17,19 @@ import {
 import { STABLE_SECONDS } from "$lib/rollout/mod.ts";
 import { lastOutput } from "$lib/service/mod.ts";
 import { messageOf, quoted } from "$lib/text/mod.ts";
-import { exemptHint, exemptNamespaces } from "$lib/workloads/mod.ts";
+import {
+  exemptHint,
+  exemptNamespaces,
+  interleave,
+  SkippedObjects,
+  skippedTextWithHint,
+} from "$lib/workloads/mod.ts";
+import type { SkippedObject } from "$proto/cluster/cluster_pb.ts";
 import { ContainerState } from "$proto/runtime/runtime_pb.ts";
 import type { PodBaseline, RequiredPod } from "../config/state.ts";
 import { lastError } from "../kubernetes/control_plane/pod_faults.ts";
 import { type KubeMachine, ownKube } from "../kubernetes/node/node.ts";
-import { listPods } from "../kubernetes/node/pod_specs.ts";
+import { listPods } from "../kubernetes/node/node_pods.ts";
 import type { Regression } from "./health.ts";
 
 type PodMachine = KubeMachine & {
@@ -36,6 +44,8 @@ export interface NodePods {
   /** The extended resources of which the node has at least one, such as `nvidia.com/gpu`. */
   readonly resources: readonly string[];
   readonly nowMs: number;
+  /** The namespaces whose pods are not all in `pods`. */
+  readonly skipped?: readonly SkippedObject[];
 }
 
 /** A pod is required only if it has been ready for this long. */
@@ -51,18 +61,44 @@ const MAX_PODS = 250;
 /** The values of the label `k8s-app` of our add-ons, which have checks of their own. */
 const ADD_ONS = ["flannel", "kube-dns", "kube-network-policies", "kube-proxy"];
 
+const PROBE_FIELDS = { periodSeconds: true, timeoutSeconds: true, failureThreshold: true } as const;
+const POD_FIELDS = podFields({
+  restartPolicy: true,
+  containers: { readinessProbe: PROBE_FIELDS, livenessProbe: PROBE_FIELDS },
+});
+/** How long one large namespace may take. A check during the trial has only a few seconds. */
+const SLOW_MS = 2_000;
+
 const SKIP_HINT = "if that is intended, add --skip-workload-check";
 
 export function checksWorkloads(config: MachineConfig | undefined): boolean {
   return config?.machine.features?.workloadCheck !== false;
 }
 
-/** @throws {Error} if Kubernetes or containerd does not answer */
-async function readNodePods(machine: PodMachine, signal: AbortSignal): Promise<NodePods> {
+/**
+ * @param baseline selects the pods to keep. Default: those that a new baseline requires
+ * @throws {Error} if Kubernetes or containerd does not answer
+ */
+async function readNodePods(
+  machine: PodMachine,
+  signal: AbortSignal,
+  baseline?: PodBaseline,
+): Promise<NodePods> {
   using own = await ownKube(machine);
   const exempt = await exemptNamespaces(own.kube, { signal });
+  const skipped = new SkippedObjects();
+  const isNeeded = (pod: Pod) =>
+    baseline ? baseline.pods.some((one) => isSamePod(one, pod)) : isRequired(pod, Date.now());
   const [pods, node, { containers }] = await Promise.all([
-    listPods(own.kube, own.node, signal, exempt),
+    listPods(own.kube, own.node, signal, {
+      fields: POD_FIELDS,
+      terms: baseline ? [] : ["status.phase=Running"],
+      // What a truncated pod has lost may be the very reason to require it.
+      keep: (pod) => isNeeded(pod) || !baseline && pod.isTruncated ? pod : undefined,
+      exempt,
+      skipped,
+      slowMs: SLOW_MS,
+    }),
     own.kube.find<{ status?: { allocatable?: object } }>(TYPES.nodes, { name: own.node }, {
       signal,
     }),
@@ -72,36 +108,43 @@ async function readNodePods(machine: PodMachine, signal: AbortSignal): Promise<N
   const resources = Object.entries(node?.status?.allocatable ?? {})
     .filter(([name, amount]) => name.includes("/") && amount !== "0").map(([name]) => name);
   return {
-    pods: pods as readonly Pod[],
+    pods,
+    skipped: skipped.list(),
     running: new Set(running.map(({ id }) => id)),
     resources,
     nowMs: Date.now(),
   };
 }
 
-/** Returns the baseline of the pods. If they cannot be read, it logs that none are checked. */
+/** Returns the baseline of the pods. If some cannot be read, `unchecked` says why. */
 export async function measurePods(
   machine: PodMachine & { readonly log: (line: string) => void },
   signal: AbortSignal,
-): Promise<PodBaseline | undefined> {
+): Promise<PodBaseline> {
   try {
     return podBaseline(await readNodePods(machine, signal));
   } catch (error) {
-    machine.log(`the trial does not check the pods of this node: ${messageOf(error)}`);
-    return undefined;
+    machine.log(`cannot read the pods of this node: ${messageOf(error)}`);
+    return { pods: [], resources: [], watchMs: 0, unchecked: messageOf(error) };
   }
+}
+
+/** Returns why a change must not start with this baseline: its trial would miss some pods. */
+export function uncheckedPodsFault(baseline: PodBaseline | undefined): string | undefined {
+  if (baseline?.unchecked === undefined) return undefined;
+  return `cannot check all pods of this node: ${baseline.unchecked}; to continue without this ` +
+    "check, add --skip-workload-check";
 }
 
 /**
  * Returns what a trial requires. It leaves out Jobs, static pods, our add-ons, and pods that have
  * not been ready for two minutes or have restarted in the last ten.
  */
-export function podBaseline({ pods, resources, nowMs }: NodePods): PodBaseline {
-  const required = pods.filter((pod) => {
-    const isSteady = nowMs - (readySinceMs(pod) ?? nowMs) >= READY_MS &&
-      nowMs - (lastCrashMs(pod) ?? -Infinity) >= STABLE_SECONDS * 1_000;
-    return isSteady && isOfUser(pod);
-  }).slice(0, MAX_PODS);
+export function podBaseline({ pods, resources, nowMs, skipped = [] }: NodePods): PodBaseline {
+  const candidates = pods.filter((pod) => isRequired(pod, nowMs));
+  // The namespaces take turns, so that no tenant can push the others past the limit.
+  const required = interleave(candidates, ({ metadata }) => metadata.namespace ?? "")
+    .slice(0, MAX_PODS);
   const slowest = Math.max(0, ...required.map(({ spec }) => probeSeconds(spec)));
   return {
     pods: required.map((pod) => ({
@@ -112,7 +155,15 @@ export function podBaseline({ pods, resources, nowMs }: NodePods): PodBaseline {
     })),
     resources,
     watchMs: slowest === 0 ? 0 : Math.min(slowest * 1_000 + REPORT_MS, MAX_WATCH_MS),
+    ...candidates.length > MAX_PODS && { omitted: candidates.length - MAX_PODS },
+    ...skipped[0] && { unchecked: skippedTextWithHint(skipped[0]) },
   };
+}
+
+function isRequired(pod: Pod, nowMs: number): boolean {
+  const isSteady = nowMs - (readySinceMs(pod) ?? nowMs) >= READY_MS &&
+    nowMs - (lastCrashMs(pod) ?? -Infinity) >= STABLE_SECONDS * 1_000;
+  return isSteady && isOfUser(pod);
 }
 
 function isOfUser(pod: Pod): boolean {
@@ -192,10 +243,9 @@ export async function podRegressions(
   if (baseline.pods.length + baseline.resources.length === 0) return [];
   let now: NodePods;
   try {
-    now = await readNodePods(machine, signal);
+    now = await readNodePods(machine, signal, baseline);
   } catch (error) {
-    const text = `the pods of this node cannot be read: ${messageOf(error)}`;
-    return [{ layer: "node", id: "pods", text, progress: "Kubernetes has to answer" }];
+    return [unreadPods(messageOf(error))];
   }
   const missing = baseline.resources.filter((name) => !now.resources.includes(name))
     .map((name): Regression => {
@@ -204,7 +254,17 @@ export async function podRegressions(
     });
   const lost = lostPods(baseline, now).toSorted((a, b) => Number(b.isFinal) - Number(a.isFinal));
   // One pod is enough for a verdict, and more would make its cause hard to read.
-  return lost[0] ? [await podRegression(lost[0], lost.length - 1)] : missing;
+  if (lost[0]) return [await podRegression(lost[0], lost.length - 1)];
+  // A required pod that isn't listed was deleted, unless its namespace wasn't read completely.
+  const [skipped] = now.skipped ?? [];
+  const isSeen = (one: RequiredPod) => now.pods.some((pod) => isSamePod(one, pod));
+  if (!skipped || baseline.pods.every(isSeen)) return missing;
+  return [...missing, unreadPods(skippedTextWithHint(skipped))];
+}
+
+function unreadPods(reason: string): Regression {
+  const text = `the pods of this node cannot be read: ${reason}`;
+  return { layer: "node", id: "pods", text, progress: "Kubernetes has to answer" };
 }
 
 async function podRegression(loss: PodLoss, others: number): Promise<Regression> {

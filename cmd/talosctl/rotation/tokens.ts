@@ -31,7 +31,8 @@ const RENEWAL_MS = 2 * 60_000;
 /** Returns when the oldest pod was created, or `now` if there is none. */
 export async function oldestPod(kube: KubeClient, now: Date): Promise<Date> {
   let oldestMs = now.getTime();
-  for await (const { metadata } of eachObject<Stored>(kube, TYPES.pods)) {
+  const fields = { metadata: { creationTimestamp: true } } as const;
+  for await (const { metadata } of eachObject<Stored>(kube, TYPES.pods, {}, { fields })) {
     oldestMs = Math.min(oldestMs, Date.parse(metadata.creationTimestamp));
   }
   return new Date(oldestMs);

@@ -12,6 +12,7 @@ import {
   type KubeClient,
   KubeConnection,
   type KubeObject,
+  NAME_FIELDS,
   pages,
   TYPES,
 } from "$lib/kube/mod.ts";
@@ -346,7 +347,8 @@ async function listNodes(api: Api, call: KubeCall): Promise<KnownNode[]> {
 /** Returns a pod that is bound to a node name, as `namespace/name`. */
 async function findBoundPod(api: Api, node: string, call: KubeCall): Promise<string | undefined> {
   const fieldSelector = `spec.nodeName=${node}`;
-  const list = pages((page) => api.list<KubeObject>(TYPES.pods, { ...page, fieldSelector }, call));
+  const names = { ...call, fields: { metadata: NAME_FIELDS } };
+  const list = pages((page) => api.list<KubeObject>(TYPES.pods, { ...page, fieldSelector }, names));
   for await (const { items: [pod] } of list) {
     if (pod) return `${pod.metadata.namespace}/${pod.metadata.name}`;
   }

@@ -12,7 +12,7 @@ import {
   weak,
 } from "$lib/cosi/mod.ts";
 import { SecureHttp } from "$lib/http/mod.ts";
-import { readList } from "$lib/kube/mod.ts";
+import { NAME_FIELDS, readList } from "$lib/kube/mod.ts";
 import {
   BootstrapStatus,
   CONTROL_PLANE,
@@ -72,7 +72,11 @@ export function kubeletPods(nodename: () => string): ListKubeletPods {
 
 /** Returns the static pods in the kubelet's list, which also has the pods of all tenants. */
 export async function readStaticPods({ body }: Response): Promise<readonly KubeletPod[]> {
-  return (await readList<KubeletPod>(body ?? [], { isNeeded: isStatic })).items;
+  const fields = {
+    metadata: { ...NAME_FIELDS, annotations: { [SOURCE]: true } },
+    status: true,
+  } as const;
+  return (await readList<KubeletPod>(body ?? [], { fields, isNeeded: isStatic })).items;
 }
 
 function isStatic({ metadata }: KubeletPod): boolean {

@@ -5,6 +5,7 @@
 import type { PlannedChange } from "$lib/config/mod.ts";
 import { sameValue, type StateReader } from "$lib/cosi/mod.ts";
 import {
+  COMPONENT_POD_FIELDS,
   type Container,
   exitReason,
   hasEnded,
@@ -81,7 +82,8 @@ export async function podsOf(
 ): Promise<readonly Pod[]> {
   const labels = Object.entries(selector.matchLabels).map((pair) => pair.join("="));
   const select = { namespace: "kube-system", labelSelector: labels.join() };
-  return (await client.list<Pod>(TYPES.pods, select, { signal })).items;
+  const call = { signal, fields: COMPONENT_POD_FIELDS };
+  return (await client.list<Pod>(TYPES.pods, select, call)).items;
 }
 
 /**

@@ -2,15 +2,21 @@
 import { systemClock } from "$lib/clock/mod.ts";
 import { HttpError, UnreachableError } from "$lib/http/mod.ts";
 import {
+  cutText,
   hasEnded,
   hasReason,
+  IDENTITY_FIELDS,
   type KubeClient,
   KubeError,
   type KubeObject,
+  NOT_ENDED,
+  type Pod,
   TYPES,
 } from "$lib/kube/mod.ts";
 import { logChanges } from "$lib/text/mod.ts";
-import { listPods, MIRROR, priorityOf } from "./pod_specs.ts";
+import { SkippedObjects } from "$lib/workloads/mod.ts";
+import { listPods } from "./node_pods.ts";
+import { MIRROR, priorityOf } from "./pod_specs.ts";
 
 /** The node must not stop, because Kubernetes has not allowed it. No service was stopped. */
 export class DrainError extends Error {
@@ -33,6 +39,7 @@ export interface DrainOptions {
 }
 
 const ROUND_PAUSE_MS = 2_000;
+const MAX_REFUSAL_LENGTH = 400;
 /** After this time without a response from the API server, draining fails. */
 const SILENCE_MS = 60_000;
 /**
@@ -42,6 +49,22 @@ const CLEANUP_MS = 2 * 60_000;
 
 /** How etcd and its client refuse a pod that has no room for the condition of its eviction. */
 const TOO_LARGE = /etcdserver: request is too large|trying to send message larger than max/;
+
+/** Kinds of volumes that another pod can serve. */
+const SERVED_VOLUMES = ["persistentVolumeClaim", "ephemeral", "csi", "nfs", "iscsi"];
+/** The owners whose pods cannot move to another node. */
+const BOUND_OWNERS = ["DaemonSet", "Node"];
+
+const POD_FIELDS = {
+  metadata: {
+    ...IDENTITY_FIELDS,
+    deletionGracePeriodSeconds: true,
+    ownerReferences: { kind: true },
+    annotations: { [MIRROR]: true },
+  },
+  spec: { priority: true, volumes: Object.fromEntries(SERVED_VOLUMES.map((kind) => [kind, {}])) },
+  status: { phase: true },
+} as const;
 
 type Pods = Pick<KubeClient, "list" | "create">;
 
@@ -84,7 +107,13 @@ export async function drain(kube: Pods, node: string, options: DrainOptions): Pr
 /** Shortens the list of refusals, because the reason is saved in META, which is small. */
 function summary(refusals: readonly string[]): string {
   const more = refusals.length > 3 ? [`${refusals.length - 3} more pods`] : [];
-  return [...refusals.slice(0, 3).map((text) => text.slice(0, 400)), ...more].join("; ");
+  const named = refusals.slice(0, 3).map((text) => text.slice(0, MAX_REFUSAL_LENGTH));
+  return [...named, ...more].join("; ");
+}
+
+function overflowRefusal(namespace: string): string {
+  const subject = namespace === "" ? "some namespaces have" : `the namespace ${namespace} has`;
+  return `${subject} too many pods on this node to list them all; delete some of them`;
 }
 
 /** Goes through the pods of a node repeatedly. */
@@ -97,7 +126,9 @@ class Rounds {
    * The pods that were there in the first round. A workload that names the node in its template
    * replaces each evicted pod in the same place, and the drain would never end.
    */
-  #first: ReadonlySet<unknown> | undefined;
+  #first: Set<unknown> | undefined;
+  /** The namespaces whose pods didn't all fit into the last list. Empty means any namespace. */
+  #overflowing: readonly string[] = [];
   /** Pods that the API server cannot change. They stop with the node. */
   readonly #unchangeable = new Set<unknown>();
 
@@ -106,25 +137,22 @@ class Rounds {
   /** Evicts the pods whose turn it is, and checks the budgets of the others. */
   async next(): Promise<{ readonly refusals: string[]; readonly isMoving: boolean }> {
     const { evicts, log, signal } = this.options;
-    const pods = (await listPods(this.kube, this.node, signal)).filter(isActive)
-      .filter((pod) => !this.#unchangeable.has(idOf(pod)));
-    if (!this.#first) this.#skipOverdue(pods);
-    const first = this.#first ?? new Set(pods.map(idOf));
-    this.#first = first;
+    const { pods, first } = await this.#list();
     const canLeave = (pod: KubeObject) => evicts && first.has(idOf(pod));
     const present = pods.filter(({ metadata }) => metadata["deletionTimestamp"] === undefined)
       .sort((a, b) => priorityOf(a) - priorityOf(b));
     const leaving = pods.filter(canLeave)
-      .filter((pod) => !present.includes(pod) && this.#isAwaited(pod));
-    const movable = movablePods(present.filter(canLeave));
+      .filter((pod) => pod.metadata["deletionTimestamp"] !== undefined && this.#isAwaited(pod));
+    const movable = new Set(movablePods(present.filter(canLeave)));
     // Budgets may have changed while the other pods left.
-    if (leaving.length + movable.length === 0) this.#allowed.clear();
+    if (leaving.length + movable.size === 0) this.#allowed.clear();
     // Pods with a higher priority may serve volumes or the network to those with a lower one.
     const turn = Math.min(...[...leaving, ...movable].map(priorityOf));
-    const refusals: string[] = [];
+    // The drain cannot end before it has seen every pod. More fit into the list as others leave.
+    const refusals = this.#overflowing.map(overflowRefusal);
     let isMoving = leaving.length > 0;
     for (const pod of present) {
-      const dryRun = !movable.includes(pod) || priorityOf(pod) > turn;
+      const dryRun = !movable.has(pod) || priorityOf(pod) > turn;
       if (dryRun && this.#allowed.has(idOf(pod))) continue;
       const refusal = await evict(this.kube, pod, { dryRun, signal });
       if (refusal !== undefined && TOO_LARGE.test(refusal)) {
@@ -133,7 +161,7 @@ class Rounds {
         isMoving = true;
         log(`pod ${nameOf(pod)} is too large to be evicted, and stops with the node`);
       } else if (refusal !== undefined) {
-        refusals.push(`pod ${nameOf(pod)} may not stop: ${refusal}`);
+        refusals.push(`pod ${nameOf(pod)} may not stop: ${cutText(refusal, MAX_REFUSAL_LENGTH)}`);
       } else if (dryRun) {
         this.#allowed.add(idOf(pod));
       } else {
@@ -142,6 +170,36 @@ class Rounds {
       }
     }
     return { refusals, isMoving };
+  }
+
+  /** Returns the remaining pods, and the IDs of the ones that may be evicted. */
+  async #list(): Promise<{ readonly pods: KubeObject[]; readonly first: ReadonlySet<unknown> }> {
+    const skipped = new SkippedObjects();
+    const query = {
+      fields: POD_FIELDS,
+      terms: NOT_ENDED,
+      keep: reduced,
+      skipped,
+      slowMs: Infinity,
+    };
+    const listed = await listPods(this.kube, this.node, this.options.signal, query);
+    this.#forgetAllBut(new Set(listed.map(idOf)));
+    const pods = listed.filter((pod) => !this.#unchangeable.has(idOf(pod)));
+    if (!this.#first) this.#skipOverdue(pods);
+    const first = this.#first ?? new Set(pods.map(idOf));
+    const wasUnlisted = ({ metadata }: KubeObject) =>
+      this.#overflowing.some((namespace) => namespace === "" || namespace === metadata.namespace);
+    for (const pod of pods.filter(wasUnlisted)) first.add(idOf(pod));
+    this.#first = first;
+    this.#overflowing = skipped.list().map(({ namespace }) => namespace);
+    return { pods, first };
+  }
+
+  /** Forgets the pods that are gone, because a tenant can keep creating new ones. */
+  #forgetAllBut(ids: ReadonlySet<unknown>): void {
+    for (const known of [this.#allowed, this.#deadlines, this.#first, this.#unchangeable]) {
+      for (const id of known?.keys() ?? []) if (!ids.has(id)) known?.delete(id);
+    }
   }
 
   /**
@@ -173,6 +231,25 @@ class Rounds {
   }
 }
 
+/** Reduces an active pod to a fixed size: one owner and one volume are enough for all decisions. */
+function reduced(pod: Pod): KubeObject | undefined {
+  const { metadata, spec } = pod;
+  const owners = metadata.ownerReferences ?? [];
+  const owner = owners.find(({ kind }) => BOUND_OWNERS.includes(kind)) ?? owners[0];
+  const volume = spec?.volumes?.find(isServed);
+  const object = {
+    apiVersion: "v1",
+    kind: "Pod",
+    metadata: { ...metadata, ownerReferences: owner ? [owner] : [] },
+    spec: { priority: spec?.priority, volumes: volume ? [volume] : [] },
+  };
+  return hasEnded(pod) || !isActive(object) ? undefined : object;
+}
+
+function isServed(volume: object): boolean {
+  return SERVED_VOLUMES.some((kind) => kind in volume);
+}
+
 /** Whether a pod is neither finished nor static. */
 function isActive(pod: KubeObject): boolean {
   return !hasEnded(pod) && pod.metadata.annotations?.[MIRROR] === undefined;
@@ -182,11 +259,8 @@ function isActive(pod: KubeObject): boolean {
 export function isEvictable(pod: KubeObject): boolean {
   const owners = pod.metadata.ownerReferences ?? [];
   return isActive(pod) && owners.length > 0 &&
-    !owners.some(({ kind }) => kind === "DaemonSet" || kind === "Node");
+    !owners.some(({ kind }) => BOUND_OWNERS.includes(kind));
 }
-
-/** Kinds of volumes that another pod can serve. */
-const SERVED_VOLUMES = ["persistentVolumeClaim", "ephemeral", "csi", "nfs", "iscsi"];
 
 /**
  * Returns the pods to evict. A pod that stays may need those with a higher priority, so they stay,
@@ -196,7 +270,7 @@ export function movablePods(pods: readonly KubeObject[]): KubeObject[] {
   const mayNeedOthers = ({ metadata, spec }: KubeObject) =>
     !metadata.ownerReferences?.length ||
     (spec as { volumes?: readonly object[] } | undefined)?.volumes
-      ?.some((volume) => SERVED_VOLUMES.some((kind) => kind in volume));
+      ?.some(isServed);
   const staying = pods.filter((pod) => !isEvictable(pod) && mayNeedOthers(pod));
   const highest = Math.min(...staying.map(priorityOf));
   return pods.filter((pod) => isEvictable(pod) && priorityOf(pod) <= highest);

@@ -4,54 +4,36 @@
  */
 import type { Cri } from "$lib/containerd/mod.ts";
 import type { Controller } from "$lib/cosi/mod.ts";
-import { hasEnded, type KubeClient, type KubeObject, TYPES } from "$lib/kube/mod.ts";
+import { type KubeObject, NOT_ENDED, type Pod, POD_METADATA_FIELDS } from "$lib/kube/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
-import { eachOutside } from "$lib/workloads/mod.ts";
+import { SkippedObjects } from "$lib/workloads/mod.ts";
 import { isStatic, readySandboxes, type StopOrder } from "../../containers/stop_pods.ts";
 import type { OwnKube } from "./node.ts";
+import { listPods } from "./node_pods.ts";
 
 /** The annotation of a mirror pod, with the UID of its static pod. */
 export const MIRROR = "kubernetes.io/config.mirror";
 
 const REFRESH_MS = 20_000;
 
-interface PodSpec {
-  readonly priority?: number;
-  readonly initContainers?: readonly { readonly name: string; readonly restartPolicy?: string }[];
-}
+const ORDER_FIELDS = {
+  metadata: POD_METADATA_FIELDS,
+  spec: { priority: true, initContainers: { name: true, restartPolicy: true } },
+} as const;
 
 /** Returns the priority that the API server has given the pod. */
 export function priorityOf({ spec }: KubeObject): number {
-  return (spec as PodSpec | undefined)?.priority ?? 0;
+  return (spec as Pod["spec"])?.priority ?? 0;
 }
 
-/**
- * How much JSON is kept of the pods of one namespace that have ended, and of its other pods. That
- * is about 2,000 pods each. The kubelet limits only how many of them run.
- */
-const MAX_NAMESPACE_LENGTH = 16 * 1024 * 1024;
-
-/**
- * Returns the pods of a node, up to a limit for each namespace.
- *
- * @param exempt the namespaces to leave out
- */
-export async function listPods(
-  kube: Pick<KubeClient, "list">,
-  node: string,
-  signal: AbortSignal,
-  exempt: readonly string[] = [],
-): Promise<readonly KubeObject[]> {
-  const pods: KubeObject[] = [];
-  const lengths = new Map<string, number>();
-  const onNode = [`spec.nodeName=${node}`];
-  for await (const pod of eachOutside<KubeObject>(exempt, kube, TYPES.pods, { signal }, onNode)) {
-    const group = `${pod.metadata.namespace} ${hasEnded(pod)}`;
-    const length = (lengths.get(group) ?? 0) + JSON.stringify(pod).length;
-    lengths.set(group, length);
-    if (length <= MAX_NAMESPACE_LENGTH) pods.push(pod);
-  }
-  return pods;
+/** Returns the UID by which containerd knows a pod, and the pod's place in the stop order. */
+function stopOrderOf({ metadata, spec }: Pod): [uid: string, order: StopOrder] {
+  const sidecars = spec?.initContainers?.filter(({ restartPolicy }) => restartPolicy === "Always");
+  const order = {
+    priority: spec?.priority ?? 0,
+    sidecars: sidecars?.map(({ name }) => name) ?? [],
+  };
+  return [metadata.annotations?.[MIRROR] ?? metadata.uid ?? "", order];
 }
 
 /** The order in which the pods stop, by their UIDs. A pod cannot change it after its creation. */
@@ -70,16 +52,18 @@ export class PodSpecs {
       .filter((sandbox) => !isStatic(sandbox)).map(({ metadata }) => metadata?.uid ?? "");
     if (uids.every((uid) => this.#orders.has(uid))) return;
     using own = await this.ownKube();
-    const pods = await listPods(own.kube, own.node, signal);
-    this.#orders = new Map(uids.map((uid) => [uid, this.get(uid)]));
-    for (const pod of pods) {
-      const { initContainers = [] } = (pod["spec"] ?? {}) as PodSpec;
-      const sidecars = initContainers.filter(({ restartPolicy }) => restartPolicy === "Always");
-      this.#orders.set(pod.metadata.annotations?.[MIRROR] ?? String(pod.metadata["uid"]), {
-        priority: priorityOf(pod),
-        sidecars: sidecars.map(({ name }) => name),
-      });
-    }
+    const wanted = new Set(uids);
+    const orders = await listPods(own.kube, own.node, signal, {
+      fields: ORDER_FIELDS,
+      terms: NOT_ENDED,
+      keep(pod) {
+        const entry = stopOrderOf(pod);
+        return wanted.has(entry[0]) || pod.metadata.annotations?.[MIRROR] ? entry : undefined;
+      },
+      // A pod that was left out stops with the default priority, like one that started just now.
+      skipped: new SkippedObjects(),
+    });
+    this.#orders = new Map([...uids.map((uid) => [uid, this.get(uid)] as const), ...orders]);
   }
 }
 
