@@ -11,7 +11,12 @@ import { ClusterLock, conditionFault, requiredWorkloads } from "$lib/rollout/mod
 import type { NodeState } from "$lib/rollout/state.ts";
 import { findSymptoms, type Symptom } from "$lib/rollout/symptoms.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { exemptHint, skippedText, type WorkloadList } from "$lib/workloads/mod.ts";
+import {
+  exemptHint,
+  skippedText,
+  skippedTextWithHint,
+  type WorkloadList,
+} from "$lib/workloads/mod.ts";
 import { NodeProblemsSchema } from "$proto/inspect/inspect_pb.ts";
 import type { MemberFacts } from "./members.ts";
 import type { NodeApi } from "./node_api.ts";
@@ -120,6 +125,10 @@ export class Gates {
 
   async #requiredWorkloads(signal: AbortSignal): Promise<PoolBaseline["workloads"]> {
     const { workloads, skipped } = await this.#workloads(signal);
+    const incomplete = skipped.find(({ incomplete }) => incomplete);
+    if (incomplete) {
+      throw new Error(`cannot read all workloads: ${skippedTextWithHint(incomplete)}`);
+    }
     for (const object of skipped) this.deps.log(`not fully checked: ${skippedText(object)}`);
     return requiredWorkloads(workloads);
   }
@@ -180,6 +189,8 @@ function symptomText(symptom: Symptom, states: readonly NodeState[]): string {
     case "workload":
       return `${symptom.text}; ${SKIP_HINT}; ${exemptHint(symptom.namespace)}`;
     case "workloadsUnknown":
-      return symptom.fault;
+      return symptom.namespace === undefined
+        ? symptom.fault
+        : `${symptom.text}: ${symptom.fault}; ${exemptHint(symptom.namespace)}`;
   }
 }

@@ -3,6 +3,7 @@ import { create } from "@bufbuild/protobuf";
 import type { KubeClient } from "$lib/kube/mod.ts";
 import { poolSpec } from "$lib/pool/mod.ts";
 import { testWorkload } from "$lib/workloads/testing.ts";
+import { type SkippedObject, SkippedObjectSchema } from "$proto/cluster/cluster_pb.ts";
 import { NodeProblemsSchema } from "$proto/inspect/inspect_pb.ts";
 import { Gates } from "./gates.ts";
 import type { NodeApi } from "./node_api.ts";
@@ -13,11 +14,11 @@ const WORKER = facts("worker");
 const SPEC = poolSpec();
 
 /** Returns the gates of a cluster with one control plane, and the state that its nodes report. */
-function cluster() {
+function cluster(skipped: SkippedObject[] = []) {
   const state = { ready: 2, codes: ["disk.full"], confirmed: true, isOff: false, holder: "" };
   const api: Partial<NodeApi> = {
     workloads: () =>
-      Promise.resolve({ workloads: [testWorkload({ ready: state.ready })], skipped: [] }),
+      Promise.resolve({ workloads: [testWorkload({ ready: state.ready })], skipped }),
     problems() {
       if (state.isOff) return Promise.reject(new Error("no route to host"));
       const problems = state.codes.map((code) => ({ code, confirmed: state.confirmed }));
@@ -96,4 +97,14 @@ Deno.test("Gates wait for the lock of another run, and then take it", async () =
   assert.equal(state.holder, "talos-controller-manager");
   await gates.lock.release();
   assert.equal(state.holder, "");
+});
+
+Deno.test("Gates name the namespace to exempt if its workloads cannot all be read", async () => {
+  const skipped: SkippedObject[] = [];
+  const { gates } = cluster(skipped);
+  const baseline = await gates.measure([WORKER], SPEC, undefined, signal);
+  skipped.push(create(SkippedObjectSchema, { namespace: "shop", incomplete: true }));
+  const hint = /exempt the namespace shop /;
+  assert.match(`${await gates.regression(WORKER, SPEC, baseline, signal)}`, hint);
+  await assert.rejects(gates.measure([WORKER], SPEC, undefined, signal), hint);
 });

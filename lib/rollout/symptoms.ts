@@ -1,8 +1,8 @@
 /** What has become worse since the start of a run, and how long that may last. */
 import type { Diagnosis, Explanation } from "$lib/diagnosis/mod.ts";
 import { printable } from "$lib/text/mod.ts";
-import { workloadId } from "$lib/workloads/mod.ts";
-import type { Workload } from "$proto/cluster/cluster_pb.ts";
+import { exemptableNamespace, skippedText, workloadId } from "$lib/workloads/mod.ts";
+import type { SkippedObject, Workload } from "$proto/cluster/cluster_pb.ts";
 import { lossText, lostWorkloads, type RequiredWorkload, type WorkloadLoss } from "./gate.ts";
 import { hasLastingError, isLastingRefusal } from "./lasting_errors.ts";
 import { hostOfNode, newProblems, type NodeState, unmet } from "./state.ts";
@@ -18,6 +18,8 @@ export interface Baseline {
 export interface Observation {
   readonly states: readonly NodeState[];
   readonly workloads: readonly Workload[];
+  /** What is missing from `workloads`. */
+  readonly skipped?: readonly SkippedObject[];
   /** Why the workloads could not be read. */
   readonly workloadsFault?: string | undefined;
 }
@@ -53,7 +55,12 @@ type SymptomSource =
     /** Why the API server would refuse a new pod, or an empty text. */
     readonly refusal: string;
   }
-  | { readonly kind: "workloadsUnknown"; readonly fault: string };
+  | {
+    readonly kind: "workloadsUnknown";
+    readonly fault: string;
+    /** Set if only this namespace could not be read. */
+    readonly namespace?: string | undefined;
+  };
 
 const TOLERANCE_MS = {
   /** Some problems are brief: pods of other nodes exit once when etcd elects a leader. */
@@ -105,8 +112,8 @@ function podSymptoms(
   isNodeStarting: boolean,
 ): Symptom[] {
   if (before.workloads.length === 0) return [];
+  const toleranceMs = isDisruptive ? TOLERANCE_MS.startingPod : TOLERANCE_MS.problem;
   if (now.workloadsFault !== undefined) {
-    const toleranceMs = isDisruptive ? TOLERANCE_MS.startingPod : TOLERANCE_MS.problem;
     const text = "Kubernetes does not list the workloads";
     return [{
       kind: "workloadsUnknown",
@@ -118,7 +125,7 @@ function podSymptoms(
   }
   const losses = lostWorkloads(before.workloads, now.workloads);
   const isAnyStarting = isNodeStarting || losses.some(isStarting);
-  return losses.flatMap((loss) => {
+  const lost = losses.flatMap((loss) => {
     const id = workloadId(loss.workload);
     const mayBeSlow = isStarting(loss) || isDisruptive;
     const symptom: Symptom = {
@@ -135,6 +142,27 @@ function podSymptoms(
     if (shorterMs === undefined) return [symptom];
     return [symptom, { ...symptom, key: `${id} ${shorterMs}`, toleranceMs: shorterMs }];
   });
+  return [...lost, ...unreadSymptoms(before, now, toleranceMs)];
+}
+
+/**
+ * A required workload that is missing from the list counts as deleted, so an incomplete list must
+ * not pass. A namespace without required workloads doesn't matter.
+ */
+function unreadSymptoms(before: Baseline, now: Observation, toleranceMs: number): Symptom[] {
+  const unread = now.skipped?.find(({ incomplete, namespace }) =>
+    incomplete &&
+    (namespace === "" || before.workloads.some(({ id }) => id.includes(` ${namespace}/`)))
+  );
+  if (!unread) return [];
+  return [{
+    kind: "workloadsUnknown",
+    key: "workloads",
+    text: "some workloads cannot be checked",
+    fault: skippedText(unread),
+    namespace: exemptableNamespace(unread),
+    toleranceMs,
+  }];
 }
 
 function isStarting({ workload, needed }: WorkloadLoss): boolean {

@@ -5,6 +5,7 @@ import { type DiagnosisWithHistory, isSerious } from "$lib/diagnosis/mod.ts";
 import { hoursMs, issueServerLeaf, type PemPair, sans, tlsKey } from "$lib/pki/mod.ts";
 import type { ProblemCode } from "$lib/problems/mod.ts";
 import { run } from "../../cmd/talosctl/cluster/containers/host_tools.ts";
+import { blocksAllClear, type Unchecked } from "../../cmd/talosctl/nodes/unchecked.ts";
 import { say } from "../support/served_images.ts";
 import { type ContainerCluster, eventually } from "./containers.ts";
 
@@ -20,9 +21,10 @@ export async function why(
   ...args: string[]
 ): Promise<DiagnosisWithHistory> {
   const { code, stdout, stderr } = await cluster.user.run(["why", "-o", "json", ...args]);
-  assert.notEqual(code, 1, stderr);
-  const diagnosis: DiagnosisWithHistory = JSON.parse(stdout);
-  assert.equal(code, diagnosis.causes.some(isSerious) ? 2 : 0);
+  assert.ok(stdout.startsWith("{"), stderr);
+  const diagnosis: DiagnosisWithHistory & { unchecked: Unchecked[] } = JSON.parse(stdout);
+  const withoutProblem = diagnosis.unchecked.some(blocksAllClear) ? 1 : 0;
+  assert.equal(code, diagnosis.causes.some(isSerious) ? 2 : withoutProblem);
   return diagnosis;
 }
 

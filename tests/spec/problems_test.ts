@@ -45,8 +45,11 @@ class Cluster {
   screen: Host["screen"] | undefined;
   /** The number of calls that ask for the probes of pods. */
   probeRequests = 0;
-  /** Without them, the control plane cannot read the workloads. */
+  /** Without them, the control plane doesn't have the method, like a Talos node. */
   workloads: Workload[] | undefined;
+  skipped: { object: string; reason: string; namespace: string; exempt?: boolean }[] = [];
+  /** Returns the error with which a request for the workloads fails, if it does. */
+  workloadsError: (withExempt: boolean) => ConnectError | undefined = () => undefined;
   changes: { kind: string; name: string; manager: string; ageSeconds: number }[] = [];
   checks = ["waiting for etcd: ...", "waiting for etcd: OK"];
 
@@ -62,11 +65,12 @@ class Cluster {
         async *healthCheck() {
           yield* checks.map((message) => ({ message }));
         },
-        workloads: ({ changes }) => {
-          if (!this.workloads) throw new ConnectError("no API server", Code.Unavailable);
-          return {
-            messages: [{ workloads: this.workloads, changes: changes ? this.changes : [] }],
-          };
+        workloads: ({ changes, withExempt }) => {
+          const error = this.workloadsError(withExempt);
+          if (error) throw error;
+          const { workloads, skipped } = this;
+          if (!workloads) throw new ConnectError("unknown method", Code.Unimplemented);
+          return { messages: [{ workloads, skipped, changes: changes ? this.changes : [] }] };
         },
       });
       router.service(InspectService, {
@@ -191,10 +195,66 @@ Deno.test("talosctl why gives a repair one line, and still says what it has chec
   assert.doesNotMatch((await cluster.run("status")).stdout, /repaired/);
 });
 
-Deno.test("talosctl why gives no all-clear if Kubernetes lists the nodes but no workloads", async () => {
-  const { stderr } = await new Cluster().run("why");
-  assert.match(stderr, /but the workloads could not be read\. Try again\.\n$/);
-  assert.doesNotMatch(stderr, /No known problem/);
+/** Asserts that `why`, `status` and `health` all report a check that could not run. */
+async function assertUnchecked(cluster: Cluster, reason: RegExp, namespace = ""): Promise<void> {
+  for (const command of ["why", "status"]) {
+    const { code, stderr } = await cluster.run(command);
+    assert.equal(code, 1, stderr);
+    assert.match(stderr, new RegExp(`^Not fully checked: .*${reason.source}`, "m"));
+    assert.doesNotMatch(stderr, /No known problem|Only minor/);
+    const json = await cluster.run(command, "-o", "json");
+    const [unchecked] = JSON.parse(json.stdout.replace(/^}\n[^]*/m, "}")).unchecked;
+    assert.deepEqual([json.code, unchecked.namespace, unchecked.exempt], [1, namespace, false]);
+  }
+  const health = await cluster.run("health", "-n", C, "--wait-timeout", "100ms");
+  const matters = ["", "kube-system"].includes(namespace);
+  assert.equal(health.code, matters ? 1 : 0, health.stderr);
+  if (matters) assert.match(health.stderr, reason);
+}
+
+Deno.test("why, status and health fail if the workloads cannot be read", async () => {
+  const cluster = new Cluster();
+  cluster.workloadsError = () => new ConnectError("out of memory", Code.Aborted);
+  // A new problem must not hide that.
+  cluster.report(W, "time.noAnswer", false);
+  await assertUnchecked(cluster, /the workloads could not be read: .*out of memory/);
+});
+
+Deno.test("why, status and health fail if an error has prevented a probe", async () => {
+  const cluster = new Cluster();
+  cluster.answers[W]!.probeErrors = { dns: "no response in time" };
+  await assertUnchecked(cluster, /the probe dns on 10\.0\.0\.2 could not finish/);
+});
+
+for (const namespace of ["evil", "kube-system"]) {
+  Deno.test(`why and status name ${namespace} if a limit has cut its workloads short`, async () => {
+    const cluster = new Cluster();
+    cluster.workloads = [];
+    cluster.skipped = [{ object: `Namespace ${namespace}`, reason: "too large", namespace }];
+    await assertUnchecked(cluster, new RegExp(`exempt the namespace ${namespace} `), namespace);
+  });
+}
+
+Deno.test("talosctl why exits with 0 if only an exempt namespace is not fully checked", async () => {
+  const cluster = new Cluster();
+  cluster.workloads = [];
+  cluster.skipped = [{ object: "Namespace evil", reason: "slow", namespace: "evil", exempt: true }];
+  const limited = await cluster.run("why");
+  assert.equal(limited.code, 0);
+  assert.match(limited.stderr, /^Not fully checked: .*the namespace is exempt\.$/m);
+
+  cluster.skipped = [];
+  cluster.workloadsError = (withExempt) =>
+    withExempt ? new ConnectError("too slow", Code.Aborted) : undefined;
+  const failed = await cluster.run("why");
+  assert.equal(failed.code, 0);
+  assert.match(failed.stderr, /^Not fully checked: “exempt namespaces: too slow”/m);
+});
+
+Deno.test("talosctl why exits with 0 if the control plane has no method for workloads", async () => {
+  const { code, stderr } = await new Cluster().run("why");
+  assert.equal(code, 0);
+  assert.match(stderr, /^Not checked: your own pods/m);
 });
 
 Deno.test("talosctl why answers with a fresh repair, and gives no advice for its symptoms", async () => {

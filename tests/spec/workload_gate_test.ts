@@ -50,7 +50,37 @@ Deno.test("a run also stops if Kubernetes is up, but lists neither Nodes nor wor
   assert.match(stderr, /Cannot measure your workloads/);
 });
 
-Deno.test("a run names each object that a control plane has left out, and goes on", async () => {
+const TOO_MANY = {
+  object: "Namespace evil",
+  reason: "too many",
+  namespace: "evil",
+  incomplete: true,
+};
+const EXEMPT_EVIL = /exempt the namespace evil from this check/;
+
+Deno.test("a rollout stops and names the namespace whose workloads it cannot all read", async () => {
+  await using cluster = await FakeReleases.start();
+  cluster.workloads = () => ({ skipped: [TOO_MANY] });
+  const { code, stdout, stderr } = await cluster.run(`${UPGRADE} -o json`);
+  assert.equal(code, 1);
+  assert.match(stderr, EXEMPT_EVIL);
+  assert.match(stdout, EXEMPT_EVIL);
+  assert.deepEqual(cluster.events, []);
+});
+
+for (const [namespace, status] of [["evil", 1], ["shop", 0]] as const) {
+  Deno.test(`a rollout that requires ${namespace}/web exits with ${status} if evil overflows`, async () => {
+    await using cluster = await FakeReleases.start();
+    const web = { kind: "Deployment", namespace, name: "web", wanted: 1, ready: 1 };
+    const later = { workloads: namespace === "evil" ? [] : [web], skipped: [TOO_MANY] };
+    cluster.workloads = () => cluster.events.length > 0 ? later : { workloads: [web] };
+    const { code, stderr } = await cluster.run(`${UPGRADE} --timeout 3s`);
+    assert.equal(code, status, stderr);
+    assert.equal(EXEMPT_EVIL.test(stderr), status === 1);
+  });
+}
+
+Deno.test("a rollout only warns about an object that a v0.5.0 node has shortened", async () => {
   await using cluster = await FakeReleases.start();
   cluster.workloads = () => ({ skipped: [{ object: "Deployment evil/big", reason: "too large" }] });
   const { code, stderr } = await cluster.run(UPGRADE);

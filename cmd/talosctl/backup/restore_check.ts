@@ -6,7 +6,7 @@ import { lossText } from "$lib/rollout/mod.ts";
 import { answers, hostOfNode, newProblems } from "$lib/rollout/state.ts";
 import { type Observation, problemText } from "$lib/rollout/symptoms.ts";
 import { logChanges, messageOf, quoted } from "$lib/text/mod.ts";
-import { hasUnavailableReplicas } from "$lib/workloads/mod.ts";
+import { hasUnavailableReplicas, skippedTextWithHint } from "$lib/workloads/mod.ts";
 import type { Workload } from "$proto/cluster/cluster_pb.ts";
 import type { Client } from "../client/client.ts";
 import { askCluster } from "../nodes/reports.ts";
@@ -83,7 +83,9 @@ function asMember(client: Client, report: NodeReport): Member {
 }
 
 /** Returns what does not work. It leaves out the nodes that are off, and the pods on them. */
-export function findRemainders({ states, workloads, workloadsFault }: Observation): Remainder[] {
+export function findRemainders(
+  { states, workloads, workloadsFault, skipped = [] }: Observation,
+): Remainder[] {
   const silent = states.filter((state) => !answers(state)).map(({ name }) => name);
   const isOfSilentPeer = ({ subject }: Explanation) => silent.includes(hostOfNode(subject, states));
   const problems = newProblems([], states.filter(answers)).causes
@@ -105,5 +107,7 @@ export function findRemainders({ states, workloads, workloadsFault }: Observatio
   const unread = workloadsFault === undefined
     ? []
     : [{ text: `the workloads cannot be read: ${quoted(workloadsFault)}`, mayHeal: true }];
-  return [...problems, ...unread, ...pods];
+  const unchecked = skipped.filter(({ incomplete }) => incomplete)
+    .map((one) => ({ text: `not fully checked: ${skippedTextWithHint(one)}`, mayHeal: false }));
+  return [...problems, ...unread, ...unchecked, ...pods];
 }

@@ -6,6 +6,7 @@ import { PROBLEM_TYPES, type ProblemCode } from "$lib/problems/mod.ts";
 import { printable } from "$lib/text/mod.ts";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";
 import { examine } from "../nodes/examine.ts";
+import { blocksAllClear, uncheckedText } from "../nodes/unchecked.ts";
 import { command, type Session } from "../session.ts";
 import { localKubernetes } from "../cluster/state.ts";
 import { MEMBER_FLAGS, membersByFlags } from "../client/target.ts";
@@ -83,16 +84,19 @@ function onlyWaits(say: (line: string) => void): (line: string) => void {
   };
 }
 
-/** Returns the first cause for which `talosctl why` would fail, or a probe that has just failed. */
+/** Returns the first reason why `talosctl why` would fail, or a probe that has just failed. */
 async function firstProblem(client: Client): Promise<string | undefined> {
-  const { diagnosis } = await examine(client, {
+  const { diagnosis, unchecked } = await examine(client, {
     nodes: [],
     probes: true,
     workloads: "kube-system",
     flags: [],
   });
   const cause = diagnosis.causes.find((cause) => isSerious(cause) || hasFailedProbe(cause));
-  if (!cause) return undefined;
+  if (!cause) {
+    const prevented = unchecked.find(blocksAllClear);
+    return prevented && `not fully checked: ${uncheckedText(prevented)}`;
+  }
   // A pod that was not created or not scheduled has no node.
   const place = cause.nodes.join(", ") || "Kubernetes";
   const subject = cause.subject === "" ? "" : ` (${cause.subject})`;

@@ -1,9 +1,10 @@
 import { ExitStatus } from "$lib/cli/mod.ts";
 import { failingWorkloads, isSerious } from "$lib/diagnosis/mod.ts";
 import { examine } from "../nodes/examine.ts";
+import { blocksAllClear, uncheckedLines } from "../nodes/unchecked.ts";
 import { nodeStatuses, statusRows } from "../output/status.ts";
 import { type Session, tableCommand } from "../session.ts";
-import { HAS_PROBLEM } from "./why.ts";
+import { HAS_PROBLEM, NOT_CHECKED } from "./why.ts";
 
 export const statusCommand = tableCommand({
   description: `Show the state of each node of the cluster
@@ -13,7 +14,7 @@ The exit status is that of "talosctl why", which explains the problems.
 Unlike that command, it starts no pod to test a node.`,
   async run(_flags, session: Session) {
     const client = await session.clusterClient();
-    const { reports, others = [], notes, diagnosis, pods } = await examine(client, {
+    const { reports, others = [], notes, diagnosis, pods, unchecked } = await examine(client, {
       nodes: await session.namedNodes(),
       probes: false,
       workloads: "all",
@@ -24,13 +25,14 @@ Unlike that command, it starts no pod to test a node.`,
     const causes = diagnosis.causes.filter(({ code }) => code !== "workload.failing");
     const nodes = nodeStatuses(reports, [...reports, ...others], { ...diagnosis, causes });
     const { encode } = session.out;
-    if (encode) session.out.write(nodes.map((one) => encode(one)).join(""));
+    if (encode) session.out.write(nodes.map((one) => encode({ ...one, unchecked })).join(""));
     else session.out.table(statusRows(nodes));
-    for (const note of notes) session.out.note(note);
+    for (const note of [...notes, ...uncheckedLines(unchecked)]) session.out.note(note);
     const { length } = failingWorkloads(pods?.faults ?? []);
     if (length > 0) {
       session.out.note(`Workloads with unavailable replicas: ${length}; see "talosctl why".`);
     }
     if (diagnosis.causes.some(isSerious)) throw new ExitStatus(HAS_PROBLEM);
+    if (unchecked.some(blocksAllClear)) throw new ExitStatus(NOT_CHECKED);
   },
 });

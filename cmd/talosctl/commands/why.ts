@@ -1,20 +1,17 @@
 import { ExitStatus, flag } from "$lib/cli/mod.ts";
-import {
-  type Diagnosis,
-  type Finding,
-  isSerious,
-  listedMembers,
-  type NodeReport,
-} from "$lib/diagnosis/mod.ts";
+import { type Diagnosis, type Finding, isSerious, type NodeReport } from "$lib/diagnosis/mod.ts";
 import { problemType, SKIP_REASONS } from "$lib/problems/mod.ts";
 import { findKubectlContext } from "../kubernetes/kubectl_context.ts";
 import { type Examination, examine, examineInMaintenance } from "../nodes/examine.ts";
+import { blocksAllClear, uncheckedLines } from "../nodes/unchecked.ts";
 import { diagnosisLines, historyLines } from "../output/diagnosis.ts";
 import { encoding } from "../output/printer.ts";
 import { command, type Session } from "../session.ts";
 
-/** The exit status if there is a problem. 1 means that talosctl could not find out. */
+/** The exit status if there is a problem. */
 export const HAS_PROBLEM = 2;
+/** The exit status if no problem was found, but a check could not run. Errors have it, too. */
+export const NOT_CHECKED = 1;
 /** What the probes of a node show. Each is in the list of what was checked, or in the other. */
 const PROBED: Readonly<Record<string, string>> = {
   podStart: "the start of a pod",
@@ -66,7 +63,8 @@ export const whyCommand = command({
   description: `Explain the problems of nodes or of the cluster
 
 Prints the root causes on the nodes in --nodes, or else in the whole cluster.
-The exit status is 2 with a problem that is neither minor nor new, 1 after an error, and else 0.`,
+The exit status is 2 with a problem that is neither minor nor new, 1 after an error or if a check
+could not run, and else 0.`,
   flags: {
     all: flag.boolean("explain every cause, and exit with 2 for minor and new ones, too", {
       short: "a",
@@ -82,19 +80,20 @@ The exit status is 2 with a problem that is neither minor nor new, 1 after an er
   },
   async run({ all, insecure, output }, session: Session) {
     const examination = await examineTarget(session, insecure);
-    const { reports, notes, pods } = examination;
+    const { reports, notes, unchecked } = examination;
     const diagnosis = await withCluster(session, examination.diagnosis);
     const encode = await encoding(output);
-    const skipped = (pods?.skipped ?? []).map((text) => `Not fully checked: ${text}.`);
+    const skipped = uncheckedLines(unchecked);
     for (const note of [...notes, ...skippedLines(reports), ...skipped]) session.out.note(note);
     const hasProblem = diagnosis.causes.some((cause) => all || isSerious(cause));
-    if (encode) session.out.write(encode(diagnosis));
+    if (encode) session.out.write(encode({ ...diagnosis, unchecked }));
     else {
       printCauses(session, diagnosis, all);
       if (!hasProblem) { for (const line of verdictLines(examination)) session.out.note(line); }
       for (const line of historyLines(diagnosis, { all })) session.out.line(line);
     }
     if (hasProblem) throw new ExitStatus(HAS_PROBLEM);
+    if (unchecked.some(blocksAllClear)) throw new ExitStatus(NOT_CHECKED);
   },
 });
 
@@ -117,14 +116,14 @@ function printCauses(session: Session, diagnosis: Diagnosis, all: boolean): void
 }
 
 /** Returns the result for a cluster without a serious problem. */
-function verdictLines({ reports, diagnosis, pods }: Examination): string[] {
+function verdictLines({ reports, diagnosis, pods, unchecked }: Examination): string[] {
   const asked = reports.length === 1 ? reports[0]?.node : `${reports.length} nodes`;
+  if (unchecked.some(blocksAllClear)) {
+    return [`No serious problem was found on ${asked}, but some checks could not run.`];
+  }
   if (diagnosis.causes.length > 0) return [`Only minor or new problems on ${asked}.`];
-  const hasFailedToRead = pods === undefined && listedMembers(reports) !== undefined;
-  const verdict = hasFailedToRead
-    ? `No problem was reported on ${asked}, but the workloads could not be read. Try again.`
-    : `No known problem on ${asked}.`;
-  return [...scopeLines(reports, pods !== undefined), verdict];
+  const hasAllWorkloads = pods !== undefined && unchecked.length === 0;
+  return [...scopeLines(reports, hasAllWorkloads), `No known problem on ${asked}.`];
 }
 
 async function examineTarget(session: Session, isInMaintenance: boolean): Promise<Examination> {

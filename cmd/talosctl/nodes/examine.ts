@@ -4,8 +4,9 @@
  */
 import { diagnose, type DiagnosisWithHistory, withHistory } from "$lib/diagnosis/mod.ts";
 import type { Client } from "../client/client.ts";
-import { diagnoseWithPods, type PodReport } from "./failing_pods.ts";
+import { diagnoseWithPods, type PodResult } from "./failing_pods.ts";
 import { ask, askNodes, type Reports, withProbes } from "./reports.ts";
+import { preventedProbes } from "./unchecked.ts";
 
 export interface ExamineOptions {
   /** The nodes to ask. If it is empty, the whole cluster is asked. */
@@ -24,10 +25,8 @@ export interface ExamineOptions {
   readonly flags: string[];
 }
 
-export interface Examination extends Reports {
+export interface Examination extends Reports, PodResult {
   readonly diagnosis: DiagnosisWithHistory;
-  /** Undefined if the workloads could not be read. */
-  readonly pods?: PodReport | undefined;
 }
 
 /**
@@ -46,8 +45,13 @@ export async function examine(client: Client, options: ExamineOptions): Promise<
     wantsChanges,
     flags,
   };
-  const { diagnosis, pods } = await diagnoseWithPods(client, asked, scope);
-  return { ...asked, diagnosis: withHistory(diagnosis), pods };
+  const { diagnosis, pods, unchecked } = await diagnoseWithPods(client, asked, scope);
+  return {
+    ...asked,
+    diagnosis: withHistory(diagnosis),
+    pods,
+    unchecked: [...unchecked, ...preventedProbes(asked.reports)],
+  };
 }
 
 /** Asks a machine in maintenance mode, which knows no other nodes and no workloads. */
@@ -57,5 +61,6 @@ export async function examineInMaintenance(
   flags: readonly string[],
 ): Promise<Examination> {
   const reports = [await ask(client, node)];
-  return { reports, notes: [], diagnosis: withHistory(diagnose(reports, Date.now(), { flags })) };
+  const diagnosis = withHistory(diagnose(reports, Date.now(), { flags }));
+  return { reports, notes: [], diagnosis, unchecked: [] };
 }

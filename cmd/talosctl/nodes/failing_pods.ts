@@ -1,28 +1,45 @@
 /** Asks a control plane which of the user's pods fail. */
+import { create } from "@bufbuild/protobuf";
 import {
   diagnose,
   type Diagnosis,
+  hasQuorum,
   kubernetesNodeOf,
   listedMembers,
+  listFault,
+  type NodeReport,
   type PodFault,
   podFaults,
   type RecentChanges,
   withPodFaults,
 } from "$lib/diagnosis/mod.ts";
 import { problemType } from "$lib/problems/mod.ts";
-import { skippedText } from "$lib/workloads/mod.ts";
-import { ClusterService, WorkloadsRequest_Changes as Changes } from "$proto/cluster/cluster_pb.ts";
+import { quoted } from "$lib/text/mod.ts";
+import {
+  ClusterService,
+  SkippedObjectSchema,
+  type Workloads,
+  WorkloadsRequest_Changes as Changes,
+} from "$proto/cluster/cluster_pb.ts";
 import type { Client } from "../client/client.ts";
+import { failureOf } from "../client/errors.ts";
 import type { Reports } from "./reports.ts";
+import { skippedWorkloads, type Unchecked, unreadWorkloads } from "./unchecked.ts";
 
-const READ_MS = 20_000;
+/** A control plane gives up after 50 seconds, and then names the namespace that was slow. */
+const READ_MS = 60_000;
 
 /** What a control plane says about the user's pods. */
 export interface PodReport {
   readonly faults: readonly PodFault[];
   readonly recent: RecentChanges;
-  /** The objects that it has left out, each with the reason. */
-  readonly skipped: readonly string[];
+}
+
+export interface PodResult {
+  /** Undefined if the workloads were not read. */
+  readonly pods?: PodReport | undefined;
+  /** Empty if everything was read, or if this cluster has no workloads that could be read. */
+  readonly unchecked: readonly Unchecked[];
 }
 
 /** Selects the pods to report. */
@@ -35,31 +52,67 @@ interface PodScope {
   readonly wantsChanges: boolean;
 }
 
-/** Returns the failing pods, or undefined if they cannot be read. */
+/** Returns the failing pods, and what could not be checked. */
 async function readPodFaults(
   client: Client,
   { reports, others = [] }: Reports,
   { isWholeCluster, namespace }: PodScope,
   changes: Changes,
-): Promise<PodReport | undefined> {
+): Promise<PodResult> {
   const cluster = [...reports, ...others];
   // A control plane that has just listed the nodes does not keep the command waiting.
   const reader = cluster.find(({ isProven, answer }) => isProven && answer?.members?.complete);
-  if (!reader) return undefined;
-  const request = { reasons: true, withExempt: true, changes };
-  const [answer] = await client.only(reader.target ?? reader.node).asControlPlane()
-    .unary(ClusterService.method.workloads, request, { timeoutMs: READ_MS })
-    .catch(() => []);
-  if (!answer) return undefined;
+  if (!reader) return { unchecked: withoutKubernetes(cluster) };
+  let list: Workloads;
+  try {
+    list = await listWorkloads(client.only(reader.target ?? reader.node), changes);
+  } catch (error) {
+    client.signal.throwIfAborted();
+    const { status, reason } = failureOf("", error);
+    // A Talos control plane doesn't have the method, so the check doesn't apply.
+    return { unchecked: status === "Unimplemented" ? [] : [unreadWorkloads(quoted(reason))] };
+  }
   const nodeOf = (name: string) =>
     cluster.find((one) => kubernetesNodeOf(one, cluster)?.name === name)?.node ??
       listedMembers(cluster)?.nodes.find((one) => one.name === name)?.address ?? name;
-  const workloads = answer.message.workloads
+  const workloads = list.workloads
     .filter((workload) => namespace === undefined || workload.namespace === namespace);
   const faults = podFaults(workloads, nodeOf)
     .filter(({ node }) => isWholeCluster || reports.some((one) => one.node === node));
-  const recent = { changes: answer.message.changes, workloads: answer.message.workloads, nodeOf };
-  return { faults, recent, skipped: answer.message.skipped.map(skippedText) };
+  const recent = { changes: list.changes, workloads: list.workloads, nodeOf };
+  const skipped = list.skipped
+    .filter((object) => namespace === undefined || object.namespace === namespace);
+  return { pods: { faults, recent }, unchecked: skipped.map(skippedWorkloads) };
+}
+
+/** A cluster has no workloads to check until etcd has been bootstrapped. */
+function withoutKubernetes(cluster: readonly NodeReport[]): Unchecked[] {
+  const hasFailed = cluster.some((report) => hasQuorum(report) && report.answer?.members?.error);
+  const fault = hasFailed ? listFault(cluster) : undefined;
+  return fault === undefined ? [] : [unreadWorkloads(fault)];
+}
+
+/** Lists all workloads. If that fails while Kubernetes is up, it leaves out exempt namespaces. */
+async function listWorkloads(controlPlane: Client, changes: Changes): Promise<Workloads> {
+  const list = async (withExempt: boolean) => {
+    const request = { reasons: true, withExempt, changes };
+    const [answer] = await controlPlane.asControlPlane()
+      .unary(ClusterService.method.workloads, request, { timeoutMs: READ_MS });
+    return answer!.message;
+  };
+  try {
+    return await list(true);
+  } catch (error) {
+    const { status, reason } = failureOf("", error);
+    if (status !== "Aborted") throw error;
+    const rest = await list(false);
+    const skipped = create(SkippedObjectSchema, {
+      object: "exempt namespaces",
+      reason,
+      exempt: true,
+    });
+    return { ...rest, skipped: [...rest.skipped, skipped] };
+  }
 }
 
 /** The changes take about twenty lists, which a cluster without a problem does not need. */
@@ -74,11 +127,12 @@ export async function diagnoseWithPods(
   client: Client,
   asked: Reports,
   { flags = [], ...scope }: PodScope & { readonly flags?: string[] },
-): Promise<{ readonly diagnosis: Diagnosis; readonly pods: PodReport | undefined }> {
+): Promise<PodResult & { readonly diagnosis: Diagnosis }> {
   const { reports, others = [] } = asked;
   const ofNodes = diagnose(reports, Date.now(), { others, flags });
-  const pods = await readPodFaults(client, asked, scope, changesToRead(ofNodes, scope));
-  if (!pods) return { diagnosis: ofNodes, pods };
+  const changes = changesToRead(ofNodes, scope);
+  const { pods, unchecked } = await readPodFaults(client, asked, scope, changes);
+  if (!pods) return { diagnosis: ofNodes, unchecked };
   const { faults, recent } = pods;
   const cluster = [...reports, ...others];
   const context = { nowMs: Date.now(), recent, cluster, flags };
@@ -88,5 +142,5 @@ export async function diagnoseWithPods(
     const { withDifferences } = await import("./node_differences.ts");
     return await withDifferences(client, cause, faults, cluster);
   }));
-  return { diagnosis: { nodes, causes: compared }, pods };
+  return { diagnosis: { nodes, causes: compared }, pods, unchecked };
 }

@@ -18,7 +18,7 @@ export async function observe(
 ): Promise<Observation> {
   const readWorkloads = () =>
     new ClusterCalls(() => members).workloads({ reasons: true }).then(
-      ({ workloads }) => ({ workloads }),
+      ({ workloads, skipped }) => ({ workloads, skipped }),
       (error) => ({ workloads: [], workloadsFault: callFault(error) }),
     );
   const [states, workloads] = await Promise.all([

@@ -3,8 +3,9 @@ import { isControlPlane, type MachineConfig, taintOf } from "$lib/config/mod.ts"
 import { isOwnNode } from "$lib/diagnosis/mod.ts";
 import { hostOfNode, type NodeState } from "$lib/rollout/state.ts";
 import { limitedList } from "$lib/text/mod.ts";
-import { exemptHint } from "$lib/workloads/mod.ts";
+import { exemptHint, skippedTextWithHint } from "$lib/workloads/mod.ts";
 import type { PlacementEffect } from "$proto/cluster/cluster_pb.ts";
+import { failureOf } from "../client/errors.ts";
 import { staticIps } from "../nodes/machine_configs.ts";
 import { callFault, type ClusterCalls } from "./cluster.ts";
 import { accessWarnings } from "./port_access.ts";
@@ -21,6 +22,8 @@ export interface Overrides {
   readonly force?: boolean | undefined;
   readonly skipWorkloadCheck?: boolean | undefined;
 }
+
+const SKIP_HINT = "to run without this check, add --skip-workload-check";
 
 export async function forecast(
   cluster: Pick<ClusterCalls, "placement" | "ports">,
@@ -51,7 +54,10 @@ async function podForecast(
     (effects) => placementForecast(effects, states, overrides),
     (error): Forecast => {
       const warning = `cannot tell what the labels and taints do to pods: ${callFault(error)}`;
-      return { warnings: [warning], refusals: [] };
+      // A control plane gives this status only if its API server is ready.
+      const mayContinue = overrides.skipWorkloadCheck || failureOf("", error).status !== "Aborted";
+      if (mayContinue) return { warnings: [warning], refusals: [] };
+      return { warnings: [], refusals: [`${warning}; ${SKIP_HINT}`] };
     },
   );
 }
@@ -105,14 +111,19 @@ export function placementForecast(
     `this evicts ${count} from ${hosts}, in spite of disruption budgets: ${listWorkloads(evicted)}`,
   ];
   const stranded = effects.filter(({ stranded }) => stranded);
-  if (stranded.length === 0) return { warnings, refusals: [] };
-  const harm = `with the new labels and taints, no node is left for pods of ${
-    listWorkloads(stranded)
-  }`;
-  return skipWorkloadCheck ? { warnings: [...warnings, harm], refusals: [] } : {
-    warnings,
-    refusals: [`${harm}; if that is intended, add --skip-workload-check; ${exemptHint()}`],
-  };
+  const harms = stranded.length === 0 ? [] : [
+    `with the new labels and taints, no node is left for pods of ${listWorkloads(stranded)}`,
+  ];
+  const unchecked = effects.flatMap(({ skipped }) => skipped ?? []).slice(0, MAX_NAMED)
+    .map((one) => `cannot tell what the labels and taints do to ${skippedTextWithHint(one)}`);
+  if (skipWorkloadCheck) return { warnings: [...warnings, ...harms, ...unchecked], refusals: [] };
+  const refusals = [
+    ...harms.map((harm) =>
+      `${harm}; if that is intended, add --skip-workload-check; ${exemptHint()}`
+    ),
+    ...unchecked.map((text) => `${text}; ${SKIP_HINT}`),
+  ];
+  return { warnings, refusals };
 }
 
 /** Returns the name that a configuration gives to its Node, or undefined if DHCP decides. */

@@ -62,3 +62,11 @@ Deno.test("placementForecast() refuses a workload without a node, unless the fla
   );
   assert.deepEqual(placementForecast(effects, [], { skipWorkloadCheck: true }).refusals, []);
 });
+
+Deno.test("placementForecast() refuses if a namespace could not be checked, except with the flag", () => {
+  const skipped = { object: "Namespace evil", reason: "too large", namespace: "evil" };
+  const effects = [create(PlacementEffectSchema, { skipped })];
+  assert.match(placementForecast(effects, [], {}).refusals.join(), /exempt the namespace evil /);
+  const { warnings, refusals } = placementForecast(effects, [], { skipWorkloadCheck: true });
+  assert.deepEqual([warnings.length, refusals], [1, []]);
+});

@@ -254,12 +254,12 @@ class SymptomWatch {
     const { baseline, checksAdmission } = this.measured;
     if (baseline.workloads.length === 0) return { workloads: [] };
     try {
-      const { workloads } = await this.deps.cluster.workloads({
+      const { workloads, skipped } = await this.deps.cluster.workloads({
         reasons: true,
         restarts: this.isFinal,
         admission: this.triesPods && checksAdmission,
       });
-      return { workloads };
+      return { workloads, skipped };
     } catch (error) {
       this.deps.wait.signal.throwIfAborted();
       return { workloads: [], workloadsFault: callFault(error) };

@@ -5,7 +5,13 @@ import { hasQuorum, listedMembers } from "$lib/diagnosis/mod.ts";
 import { requiredWorkloads, RUNNING_SECONDS, STABLE_SECONDS } from "$lib/rollout/mod.ts";
 import { answers, type NodeState } from "$lib/rollout/state.ts";
 import type { Baseline } from "$lib/rollout/symptoms.ts";
-import { exemptHint, hasUnavailableReplicas, skippedText } from "$lib/workloads/mod.ts";
+import {
+  exemptHint,
+  hasUnavailableReplicas,
+  skippedText,
+  skippedTextWithHint,
+  type WorkloadList,
+} from "$lib/workloads/mod.ts";
 import type { Workload } from "$proto/cluster/cluster_pb.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { failureOf, type StatusName } from "../client/errors.ts";
@@ -122,22 +128,21 @@ export function chooseHosts(
 /**
  * Returns no workloads if Kubernetes is down, because the run may be the repair.
  *
- * @throws {Error} if Kubernetes works, but they cannot be read
+ * @throws {Error} if Kubernetes works, but some of them cannot be read
  */
 async function readWorkloads(
   { members, cluster, wait: { signal, say } }: GateDeps,
   { hasKubernetes, checksAdmission }: { hasKubernetes: boolean; checksAdmission: boolean },
 ): Promise<Workload[]> {
   const request = { restarts: true, admission: checksAdmission };
+  let list: WorkloadList;
   try {
-    const { workloads, skipped } = await retry(() => cluster.workloads(request), {
+    list = await retry(() => cluster.workloads(request), {
       isRetriable: (error) => hasKubernetes && isTemporary(error),
       times: READ_ATTEMPTS,
       pauseMs: POLL_MS,
       signal,
     });
-    for (const object of skipped) say(`warning: not fully checked: ${skippedText(object)}`);
-    return workloads;
   } catch (error) {
     signal.throwIfAborted();
     // A control plane gives this status only if its API server is ready.
@@ -151,6 +156,15 @@ async function readWorkloads(
     say("warning: this run does not check your workloads, because Kubernetes does not answer");
     return [];
   }
+  const incomplete = list.skipped.find(({ incomplete }) => incomplete);
+  if (incomplete) {
+    throw new Error(
+      `Cannot measure all of your workloads: ${skippedTextWithHint(incomplete)}; to run without ` +
+        "this check, add --skip-workload-check",
+    );
+  }
+  for (const object of list.skipped) say(`warning: not fully checked: ${skippedText(object)}`);
+  return list.workloads;
 }
 
 function isTemporary(error: unknown): boolean {

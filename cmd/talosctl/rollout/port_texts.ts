@@ -72,3 +72,11 @@ function ownerLines(targets: readonly PortTarget[], verb: string): string[] {
 function skipHint([first]: readonly PortTarget[]): string {
   return `If that is intended, add --skip-workload-check; ${exemptHint(first?.port.namespace)}.`;
 }
+
+/** Returns the error for a rollout that cannot find out which ports have to keep responding. */
+export function unreadPortsError(reason: string): Error {
+  return new Error(
+    `Cannot check node ports and host ports: ${reason}; to run without this check, add ` +
+      "--skip-workload-check",
+  );
+}

@@ -13,13 +13,18 @@ import {
 } from "$lib/rollout/ports.ts";
 import { answers, type NodeState } from "$lib/rollout/state.ts";
 import { formatDuration, logChanges, quoted } from "$lib/text/mod.ts";
-import { workloadId } from "$lib/workloads/mod.ts";
+import { skippedTextWithHint, workloadId } from "$lib/workloads/mod.ts";
 import type { Workload } from "$proto/cluster/cluster_pb.ts";
 import { type ConnectAttempt, InspectService } from "$proto/inspect/inspect_pb.ts";
 import { failureOf } from "../client/errors.ts";
 import { callFault } from "./cluster.ts";
 import type { GateDeps, RunIntent } from "./measure.ts";
-import { closedPortsError, lostPortsError, uncheckedLines } from "./port_texts.ts";
+import {
+  closedPortsError,
+  lostPortsError,
+  uncheckedLines,
+  unreadPortsError,
+} from "./port_texts.ts";
 import { POLL_MS, readStates } from "./state.ts";
 import type { Step } from "./step.ts";
 
@@ -66,7 +71,7 @@ export class PortCheck {
   /**
    * Finds out which ports answer before the first step.
    *
-   * @throws {Error} if a new firewall closes one of them for every host
+   * @throws {Error} if a new firewall closes one of them for every host, or if some cannot be read
    */
   async measure(
     plan: RunIntent & { readonly steps: readonly Step[] },
@@ -76,8 +81,10 @@ export class PortCheck {
     const hasSteps = fields.length > 0 || plan.isBroad;
     const hasKubernetes = states.some(({ listed }) => listed !== undefined);
     if (!this.deps.checksWorkloads || !hasSteps || !hasKubernetes) return;
-    const list = await this.#readPorts().catch((error) => this.#warnUnread(error));
+    const list = await this.#readPorts().catch((error) => this.#handleUnread(error));
     if (!list) return;
+    const [skipped] = list.skipped ?? [];
+    if (skipped) throw unreadPortsError(skippedTextWithHint(skipped));
 
     const changed = { hosts: plan.steps.map(({ host }) => host), firewalls: firewallsOf(plan) };
     const hasOtherNode = states.filter(answers).length > 1;
@@ -127,9 +134,12 @@ export class PortCheck {
     });
   }
 
-  #warnUnread(error: unknown): undefined {
+  /** Only warns if the control planes lack the method or are down; the run may be the repair. */
+  #handleUnread(error: unknown): undefined {
     this.deps.wait.signal.throwIfAborted();
     const reason = callFault(error);
+    // A control plane gives this status only if its API server is ready.
+    if (failureOf("", error).status === "Aborted") throw unreadPortsError(reason);
     this.deps.wait.say(`not checked: node ports and host ports, because ${reason}`);
   }
 
@@ -171,7 +181,8 @@ export class PortCheck {
       this.currentStates(),
     ]);
     // Without the list, nothing shows that the user has changed a port.
-    const published = list?.ports ?? silent.map(({ port }) => port);
+    const isComplete = list !== undefined && !list.skipped?.length;
+    const published = isComplete ? list.ports : silent.map(({ port }) => port);
     const states = { before: this.#states, now };
     return silent.filter((port) => isStillRequired(port, published))
       .filter(({ host, address }) => !hasLeft(states, host, address))

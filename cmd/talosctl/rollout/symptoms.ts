@@ -27,7 +27,7 @@ function detailLines(symptom: Symptom): string[] {
         ? [podSecurityHint(symptom.namespace)]
         : [skipHint(symptom.namespace)];
     case "workloadsUnknown":
-      return [symptom.fault, skipHint()];
+      return [symptom.fault, skipHint(symptom.namespace)];
   }
 }
 

@@ -1,0 +1,52 @@
+/** The checks that an error or a limit has prevented, for `why`, `status` and `health`. */
+import type { NodeReport } from "$lib/diagnosis/mod.ts";
+import { printable, quoted } from "$lib/text/mod.ts";
+import { exemptableNamespace, exemptHint, skippedText } from "$lib/workloads/mod.ts";
+import type { SkippedObject } from "$proto/cluster/cluster_pb.ts";
+
+/** An entry of `unchecked` in the JSON output. */
+export interface Unchecked {
+  readonly check: "workloads" | "probe";
+  readonly reason: string;
+  /** The node on which a probe could not run. Empty for workloads. */
+  readonly node: string;
+  /** The namespace to exempt. Empty if there is none, or if only `reason` names it. */
+  readonly namespace: string;
+  /** Whether that namespace is already exempt. The entry then doesn't affect the exit status. */
+  readonly exempt: boolean;
+}
+
+const DEFAULTS = { node: "", namespace: "", exempt: false } as const;
+
+export function unreadWorkloads(reason: string): Unchecked {
+  return { check: "workloads", reason: `the workloads could not be read: ${reason}`, ...DEFAULTS };
+}
+
+export function skippedWorkloads(skipped: SkippedObject): Unchecked {
+  const namespace = exemptableNamespace(skipped) ?? "";
+  const { exempt } = skipped;
+  return { check: "workloads", reason: skippedText(skipped), ...DEFAULTS, namespace, exempt };
+}
+
+export function preventedProbes(reports: readonly NodeReport[]): Unchecked[] {
+  return reports.flatMap(({ node, answer }) =>
+    Object.entries(answer?.probeErrors ?? {}).map(([name, error]): Unchecked => {
+      const reason = `the probe ${printable(name)} on ${node} could not finish: ${quoted(error)}`;
+      return { check: "probe", reason, ...DEFAULTS, node };
+    })
+  );
+}
+
+/** Whether the command cannot claim that everything works. */
+export function blocksAllClear({ exempt }: Unchecked): boolean {
+  return !exempt;
+}
+
+export function uncheckedText({ reason, namespace, exempt }: Unchecked): string {
+  if (namespace === "") return reason;
+  return `${reason}; ${exempt ? "the namespace is exempt" : exemptHint(namespace)}`;
+}
+
+export function uncheckedLines(unchecked: readonly Unchecked[]): string[] {
+  return unchecked.map((one) => `Not fully checked: ${uncheckedText(one)}.`);
+}
