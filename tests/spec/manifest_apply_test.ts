@@ -101,6 +101,44 @@ const CASES: Record<string, (cluster: ManifestCluster) => Promise<void>> = {
     assert.deepEqual((await cluster.read(second))?.["data"], { a: "2" });
   },
 
+  async "a reverted change stays reverted until the manifest changes again"(cluster) {
+    const first = { changed: "1", removed: "1" };
+    const bad = { changed: "2", added: "2" };
+    const fixed = { changed: "3", removed: "3", added: "3" };
+    for (const [name, manifests] of Object.entries({ fixed: [fixed], reverted: [first, fixed] })) {
+      const data = async () => (await cluster.read(configMap(name, {})))?.["data"];
+      await cluster.applyOnNode(configMap(name, first));
+      await cluster.applyOnNode(configMap(name, bad));
+      // `kubectl rollout undo` does this to a pod template.
+      await cluster.patch(configMap(name, {}), { data: { ...first, added: null } });
+      await cluster.applyOnNode(configMap(name, bad));
+      assert.deepEqual(await data(), first, name);
+      for (const next of manifests) await cluster.applyOnNode(configMap(name, next));
+      assert.deepEqual(await data(), fixed, name);
+    }
+  },
+
+  async "a value that Talos created from the same manifest is updated"(cluster) {
+    const first = configMap("migrated", { a: "1" });
+    await cluster.createLikeTalos(first);
+    await cluster.applyOnNode(first);
+    assert.deepEqual(await cluster.applyOnNode(configMap("migrated", { a: "2" })), []);
+    assert.deepEqual((await cluster.read(first))?.["data"], { a: "2" });
+  },
+
+  async "values are updated after a rollback to v0.5.0 and another upgrade"(cluster) {
+    const manifest = (a: string) => [configMap("back", { a, b: "1" }), secret("back", { a })];
+    const [settings, password] = manifest("2") as [KubeObject, KubeObject];
+    await cluster.applyOnNode(...manifest("1"));
+    await cluster.kube.apply(password, PREVIOUS_RELEASE);
+    await systemClock.sleep(1_000);
+    await cluster.kube.apply(settings, PREVIOUS_RELEASE);
+    for (const a of ["edited", "2"]) await cluster.patch(settings, { data: { a } });
+    for (const a of ["2", "3"]) await cluster.applyOnNode(...manifest(a));
+    assert.deepEqual((await cluster.read(settings))?.["data"], { a: "3", b: "1" });
+    assert.deepEqual(await cluster.readSecret(password), { a: "3" });
+  },
+
   async "a rotated value survives the undo of a manifest that caught up with it"(cluster) {
     const first = secret("followed", { a: "1" });
     await cluster.applyOnNode(first);
@@ -122,19 +160,12 @@ const CASES: Record<string, (cluster: ManifestCluster) => Promise<void>> = {
   },
 
   async "an object without managedFields, or with Talos' entry, keeps its values"(cluster) {
-    const talosEntry = {
-      manager: FIELD_MANAGER,
-      operation: "Update",
-      apiVersion: "v1",
-      fieldsType: "FieldsV1",
-      fieldsV1: { "f:data": { "f:a": {} } },
-    };
-    for (const [name, entry] of Object.entries({ unmanaged: {}, talos: talosEntry })) {
-      const older = secret(name, { a: "mine" });
-      await cluster.create(older);
-      await cluster.patch(older, { metadata: { managedFields: [entry] } });
+    const unmanaged = await cluster.create(secret("unmanaged", { a: "mine" }));
+    await cluster.patch(unmanaged, { metadata: { managedFields: [{}] } });
+    await cluster.createLikeTalos(secret("talos", { a: "mine" }));
+    for (const name of ["unmanaged", "talos"]) {
       await cluster.applyOnNode(secret(name, { a: "manifest" }));
-      assert.deepEqual(await cluster.readSecret(older), { a: "mine" }, name);
+      assert.deepEqual(await cluster.readSecret(secret(name, {})), { a: "mine" }, name);
     }
   },
 

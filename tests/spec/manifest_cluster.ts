@@ -1,6 +1,6 @@
 /** A real API server to which a test applies manifests like a node, and edits them like a user. */
 import { eventually } from "$lib/clock/testing.ts";
-import type { KubeClient, KubeObject, PatchKind } from "$lib/kube/mod.ts";
+import { FIELD_MANAGER, type KubeClient, type KubeObject, type PatchKind } from "$lib/kube/mod.ts";
 import { applyToCluster } from "../../cmd/machined/kubernetes/manifests/apply.ts";
 import type { RealControlPlane } from "../../cmd/machined/kubernetes/testing.ts";
 
@@ -56,6 +56,13 @@ export class ManifestCluster implements Disposable {
   async create(wanted: KubeObject): Promise<KubeObject> {
     const { namespace } = wanted.metadata;
     return await this.kube.create(await this.#type(wanted), namespace ? { namespace } : {}, wanted);
+  }
+
+  /** Talos uses our field manager's name, but creates objects without server-side apply. */
+  async createLikeTalos(wanted: KubeObject): Promise<void> {
+    const entries = (await this.create(wanted)).metadata["managedFields"] as object[];
+    const managedFields = entries.map((entry) => ({ ...entry, manager: FIELD_MANAGER }));
+    await this.patch(wanted, { metadata: { managedFields } });
   }
 
   async read(wanted: KubeObject): Promise<KubeObject | undefined> {

@@ -11,11 +11,15 @@ export interface AppliedRecord {
   readonly uid: string;
   /** The timestamp of our `managedFields` entry after the apply. */
   readonly time: string;
+  /** The digest of the manifest's object. */
+  readonly manifest: string;
   /**
    * For each path, the digests of the values that count as ours: the last one that we set, and the
    * manifest's current one if another client's value has kept it out.
    */
   readonly fields: Readonly<Record<string, readonly string[]>>;
+  /** What `fields` was before the manifest last changed. */
+  readonly previousFields?: AppliedRecord["fields"];
 }
 
 export interface AppliedRecords {

@@ -136,9 +136,11 @@ async function applyOwnFields(
   const type = await api.typeOf(apiVersion, kind, call);
   const live = type && await api.find(type, { name, namespace }, call);
   const record = live && await records.read(recordName(live));
-  const ownership = new Ownership(live, record, records.digest);
+  const ownership = new Ownership(object, live, record, records.digest);
   const annotations = { ...object.metadata.annotations, [CREATED_ANNOTATION]: "true" };
-  const wanted = withMetadata(object, {
+  // An exported manifest has this annotation even if someone else creates the object.
+  const unmarked = withoutField(object, `.metadata.annotations.${CREATED_ANNOTATION}`);
+  const wanted = withMetadata(unmarked, {
     ...(!live || isCreatedFromManifest(live)) && { annotations },
     // The plan is only valid for this version of the object.
     resourceVersion: live?.metadata.resourceVersion,

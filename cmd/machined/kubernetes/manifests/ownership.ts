@@ -1,5 +1,6 @@
 /** Decides which fields of an existing object a manifest may change. */
 import {
+  FIELD_MANAGER,
   fieldAt,
   type KubeObject,
   type ManagedFields,
@@ -15,37 +16,50 @@ const REVISION_PATHS = REVISION_ANNOTATIONS.map((name) => `.metadata.annotations
 
 export class Ownership {
   readonly #record: AppliedRecord | undefined;
+  readonly #manifest: string;
+  /**
+   * Our fields before the manifest's last change, which a user may have reverted. Undefined until
+   * the manifest changes again, so that a reboot doesn't bring the reverted change back.
+   */
+  readonly #previous: AppliedRecord["fields"] | undefined;
   readonly #own: ReadonlyMap<string, unknown>;
   /** The fields that other clients maintain with server-side apply. */
   readonly #appliedByOthers: ReadonlyMap<string, unknown>;
 
   /** @param live the object in the cluster, or undefined if it doesn't exist */
   constructor(
+    manifest: KubeObject,
     readonly live: KubeObject | undefined,
     record: AppliedRecord | undefined,
     readonly digest: AppliedRecords["digest"],
   ) {
     // A record says nothing about an object that was deleted and created again.
     this.#record = record?.uid === live?.metadata["uid"] ? record : undefined;
+    this.#manifest = digest(manifest);
+    const isChanged = this.#record?.manifest !== this.#manifest;
+    this.#previous = isChanged ? this.#record?.previousFields : undefined;
     this.#own = ownedValues(live, live && ownEntry(live));
     const appliers = otherEntries(live).filter(({ operation }) => operation === "Apply");
     this.#appliedByOthers = valuesOf(live, appliers);
   }
 
   /**
-   * Whether a field that another client owns has only been set back to our last value, for example
+   * Whether a field that another client owns has only been set back to a value of ours, for example
    * by `kubectl rollout undo`. Leaving it alone would block every later change to it.
    */
   isSetBack(path: string): boolean {
     // Helm or Flux has taken over the field without changing it.
     if (this.#own.has(path) && this.#appliedByOthers.has(path)) return false;
-    return this.#record?.fields[path]?.includes(this.digest(fieldAt(this.live, path))) ?? false;
+    const ours = [...this.#record?.fields[path] ?? [], ...this.#previous?.[path] ?? []];
+    return ours.includes(this.digest(fieldAt(this.live, path)));
   }
 
   /** Returns the fields that we have applied and another client has deleted since. */
   deletedFields(): string[] {
     const paths = Object.keys(this.#currentRecord()?.fields ?? {});
-    return paths.filter((path) => fieldAt(this.live, path) === undefined);
+    // Deleting a field that our last change added only sets it back.
+    return paths.filter((path) => !this.#previous || path in this.#previous)
+      .filter((path) => fieldAt(this.live, path) === undefined);
   }
 
   /**
@@ -62,8 +76,7 @@ export class Ownership {
       if (this.isSetBack(DATA + key)) return true;
       if (foreign.some((entry) => ownsStringData(entry, key))) return false;
       // v0.5.0 kept no records, and applied `stringData` as it was.
-      const isOwned = this.#own.has(DATA + key) || ownsStringData(own, key);
-      return isOwned && !this.#currentRecord();
+      return ownsStringData(own, key) || this.#own.has(DATA + key) && !this.#currentRecord();
     };
     const entries = Object.entries(this.live?.["data"] ?? {}).filter(([key]) => {
       const isAffected = fieldAt(wanted, DATA + key) !== undefined || this.#own.has(DATA + key);
@@ -111,7 +124,10 @@ export class Ownership {
       fields[path] = [...new Set(digests)];
     }
     const { uid = "" } = applied.metadata as Metadata;
-    return { uid, time: ownEntry(applied)?.time ?? "", fields };
+    const time = ownEntry(applied)?.time ?? "";
+    const last = this.#record;
+    const previousFields = last?.manifest === this.#manifest ? last.previousFields : last?.fields;
+    return { uid, time, manifest: this.#manifest, fields, ...previousFields && { previousFields } };
   }
 
   /** Returns undefined if a node that keeps no records has changed the object since. */
@@ -123,11 +139,13 @@ export class Ownership {
 
   /** Returns the fields whose values may have come from another client rather than from us. */
   #sharedFields(applied: KubeObject): Set<string> {
-    const lacksRecord = !this.#record && this.live && ownEntry(this.live);
+    const lacksRecord = !this.#currentRecord() && this.live && ownEntry(this.live);
     // talosctl patches kube-proxy's image itself, sometimes before a node applies it.
     const isProxy = applied.kind === "DaemonSet" && applied.metadata.name === "kube-proxy";
     if (lacksRecord || isProxy) return new Set();
-    return new Set(valuesOf(applied, otherEntries(applied)).keys());
+    // Talos has created the object from a manifest too.
+    const clients = otherEntries(applied).filter(({ manager }) => manager !== FIELD_MANAGER);
+    return new Set(valuesOf(applied, clients).keys());
   }
 }
 
