@@ -2,7 +2,7 @@
 // @size long
 import assert from "node:assert/strict";
 import { testsWith } from "$lib/etcd/testing.ts";
-import { FIELD_MANAGER, type KubeObject } from "$lib/kube/mod.ts";
+import { CREATED_ANNOTATION, type KubeObject } from "$lib/kube/mod.ts";
 import { RealControlPlane } from "../../cmd/machined/kubernetes/testing.ts";
 import { undoObjects } from "../../cmd/talosctl/rollout/manifest_leftovers.ts";
 import { ManifestSnapshot } from "../../cmd/talosctl/rollout/manifest_snapshot.ts";
@@ -127,23 +127,23 @@ const CASES: Record<string, (cluster: ManifestCluster) => Promise<void>> = {
       object("v1", "ServiceAccount", "default/by-hand", { metadata: { labels: { a: "1" } } }),
       configMap("copied", { a: "1" }),
       configMap("by-talos", { a: "1" }),
+      object("v1", "ConfigMap", "default/exported", {
+        metadata: { annotations: { [CREATED_ANNOTATION]: "true" } },
+      }),
     ];
     const during = async () => {
       await cluster.create(changed[0]!);
       await cluster.create(configMap("applied-later", { a: "1" }));
       await cluster.create(object("v1", "ServiceAccount", "default/by-hand"));
+      await cluster.create(changed[5]!);
       await cluster.applyOnNode(...changed.slice(1));
-      for (const name of ["copied", "by-talos"]) {
-        const copy = (await cluster.read(configMap(name, {})))!;
+      const takeCopy = async (wanted: KubeObject) => {
+        const copy = (await cluster.read(wanted))!;
         await cluster.delete(copy);
-        await cluster.create({ ...copy, metadata: { ...copy.metadata, resourceVersion: "" } });
-      }
-      const { managedFields } = (await cluster.read(changed[4]!))!.metadata;
-      const renamed = (managedFields as object[]).map((one) => ({
-        ...one,
-        manager: FIELD_MANAGER,
-      }));
-      await cluster.patch(changed[4]!, { metadata: { managedFields: renamed } });
+        return { ...copy, metadata: { ...copy.metadata, resourceVersion: "" } };
+      };
+      await cluster.create(await takeCopy(changed[3]!));
+      await cluster.createLikeTalos(await takeCopy(changed[4]!));
     };
     const { said, text, commands, needsUser } = await undoRollout(cluster, { changed, during });
     assert.deepEqual([said, commands, needsUser], [[], [], true]);
@@ -198,6 +198,17 @@ const CASES: Record<string, (cluster: ManifestCluster) => Promise<void>> = {
     assert.deepEqual(commands, [
       "kubectl -n default delete --ignore-not-found --cascade=orphan deployments.apps/claimer",
       "kubectl -n default delete --ignore-not-found --cascade=orphan deployments.apps/adopter",
+    ]);
+  },
+
+  async "the command for a new resource keeps the older Secret that it has adopted"(cluster) {
+    await cluster.applyOnNode(definition("Vault"));
+    const older = await cluster.create(secret("adopted", { password: "mine" }));
+    const vault = object("example.com/v1", "Vault", "adopter");
+    const during = () => cluster.applyUntilAccepted(vault).then(() => adopt(cluster, vault, older));
+    const { commands } = await undoRollout(cluster, { changed: [vault], during });
+    assert.deepEqual(commands, [
+      "kubectl delete --ignore-not-found --cascade=orphan vaults.example.com/adopter",
     ]);
   },
 

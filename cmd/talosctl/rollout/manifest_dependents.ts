@@ -8,8 +8,10 @@ import {
   TYPES,
 } from "$lib/kube/mod.ts";
 
-/** Pods, and the objects that own pods or that a new workload can adopt. */
-const WORKLOAD_TYPES: readonly ResourceType[] = [
+/** Pods, the objects that own pods, and those that a new workload or an operator can adopt. */
+const ADOPTABLE_TYPES: readonly ResourceType[] = [
+  TYPES.secrets,
+  TYPES.configMaps,
   TYPES.pods,
   TYPES.replicaSets,
   TYPES.deployments,
@@ -39,10 +41,10 @@ interface Dependent {
 export class Dependents {
   readonly #byOwner = new Map<string, Dependent[]>();
 
-  /** Reads the owner references of all workloads and volumes in the cluster. */
+  /** Reads the owner references of all objects of these types in the cluster. */
   static async read(kube: Pick<KubeClient, "listMetadata">, call: KubeCall): Promise<Dependents> {
     const dependents = new Dependents();
-    for (const type of [...WORKLOAD_TYPES, ...DATA_TYPES]) {
+    for (const type of [...ADOPTABLE_TYPES, ...DATA_TYPES]) {
       const lists = pages((page) => kube.listMetadata(type, { namespace: "", ...page }, call));
       for await (const { items } of lists) {
         for (const { metadata } of items) dependents.add(metadata, DATA_TYPES.includes(type));
