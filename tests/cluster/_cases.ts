@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import { IMAGES, type MachineConfig, parseConfig } from "$lib/config/mod.ts";
 import type { DiagnosisWithHistory, Explanation } from "$lib/diagnosis/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
+import { withoutImplicitFlags } from "../support/printed_commands.ts";
 import { say } from "../support/served_images.ts";
 import { at, bootWith, HOST } from "./_why.ts";
 import { ContainerCluster, eventually } from "./containers.ts";
@@ -121,7 +122,7 @@ export function report(isRight: boolean, title: string, result: string, text: st
   return line;
 }
 
-/** Runs talosctl, and stops it after `limitMs`. */
+/** Runs talosctl like `Talosctl.run()`, but stops it after `limitMs`. */
 async function talosctl(cluster: ContainerCluster, args: string[], limitMs = CALL_MS) {
   const [[program = "", ...rest], env] = cluster.user.commandLine(args);
   const options = { args: rest, env, stdin: "null", stdout: "piped", stderr: "piped" } as const;
@@ -129,7 +130,8 @@ async function talosctl(cluster: ContainerCluster, args: string[], limitMs = CAL
   const timer = setTimeout(() => child.kill("SIGKILL"), limitMs);
   const { code, signal, stdout, stderr } = await child.output().finally(() => clearTimeout(timer));
   const decoder = new TextDecoder();
-  return { code, signal, stdout: decoder.decode(stdout), stderr: decoder.decode(stderr) };
+  const run = { code, signal, stdout: decoder.decode(stdout), stderr: decoder.decode(stderr) };
+  return withoutImplicitFlags(args, run);
 }
 
 /** Sends a change without any flag, and waits for the verdict. */
