@@ -113,9 +113,15 @@ const NEVER_EMPTY: Readonly<Record<string, string>> = {
   systemLabelsToWipe: "erase the whole system disk",
 };
 
+/** The commands that read or change an existing context, which `--context` selects. */
+const ON_CONTEXT = ["config endpoint", "config info", "config node"];
+const ON_TALOSCONFIG = [...ON_CONTEXT, "config context", "config contexts", "config remove"];
+
 /** Whether a flag selects the cluster or its nodes, so that `Selection` refuses an empty value. */
 function isRefusedLater(command: string, name: string, flags: Flags): boolean {
   if (name === "nodes") return true;
+  if (name === "context" && ON_CONTEXT.includes(command)) return true;
+  if (name === "talosconfig" && ON_TALOSCONFIG.includes(command)) return true;
   const callsNoCluster = [...WITHOUT_FOLDER, "cluster create", "gen cluster"].includes(command);
   if (callsNoCluster || flags.insecure || flags.client) return false;
   if (name === "folder") return true;

@@ -264,6 +264,26 @@ Deno.test("commands that need no credentials or create a talosconfig accept any 
   }
 });
 
+Deno.test("config commands change no other context when their selector is empty or missing", async () => {
+  await using clusters = await Clusters.start();
+  const before = await Deno.readTextFile(DEFAULT_FILE);
+  const onContext = ["config endpoint a", "config info", "config node a"];
+  const onFile = [...onContext, "config context cwd", "config contexts", "config remove cwd"];
+  const cases = { "TALOSCONFIG": onFile, "--talosconfig": onFile, "--context": onContext };
+  for (const [selector, lines] of Object.entries(cases)) {
+    for (const line of lines) {
+      for (const [value, message] of [["", `${selector} is empty`], ["typo", "typo"]] as const) {
+        const { code, stderr } = await clusters.run(...selecting(selector, value, line));
+        assert.equal(code, 1, `${line} with ${selector} "${value}"`);
+        assert.ok(stderr.includes(message) && !stderr.includes("no effect"), stderr);
+      }
+    }
+  }
+  await clusters.run(["__complete", "--", "--context", ""], { TALOSCONFIG: "typo" });
+  assert.equal(await Deno.readTextFile(DEFAULT_FILE), before);
+  assert.equal(await statIfPresent("typo"), undefined);
+});
+
 Deno.test("commands that work on a folder use the current directory only without a selector", async () => {
   await using clusters = await Clusters.start();
   assert.deepEqual((await clusters.run(["plan"], { TALOSCONFIG: "typo" })).called, ["cwd"]);

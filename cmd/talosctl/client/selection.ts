@@ -145,9 +145,32 @@ export class Selection {
     return await (this.#talosconfigPath ??= talosconfigPath(Deno, flag, this.deps.host.env));
   }
 
+  /**
+   * Returns the path of the talosconfig for a command that needs its contexts.
+   *
+   * @param remedy what else the user can do if the file is missing
+   * @throws {Error} if the flag or the variable is empty, or names a missing file
+   */
+  async existingTalosconfigPath(remedy = ""): Promise<string> {
+    const file = this.#talosconfigSelector();
+    requireValue(file);
+    const path = await this.talosconfigPath();
+    const { statIfPresent } = await import("$lib/files/mod.ts");
+    if (!file || await statIfPresent(path)) return path;
+    throw new Error(
+      `Cannot find the talosconfig "${path}" that ${file.name} names: correct the path${remedy}`,
+    );
+  }
+
+  /** Reads the talosconfig. @throws {Error} like `existingTalosconfigPath()` */
   async talosconfig(): Promise<Talosconfig> {
     const { openTalosconfig } = await import("$lib/talosconfig/mod.ts");
-    return await openTalosconfig(Deno, await this.talosconfigPath());
+    return await openTalosconfig(Deno, await this.existingTalosconfigPath());
+  }
+
+  /** Returns `--context`, or an empty string if it is unset. @throws {UsageError} if it is empty */
+  contextFlag(): string {
+    return requireValue(this.#flag("context")) ?? "";
   }
 
   async #choose(): Promise<Chosen> {
@@ -156,20 +179,23 @@ export class Selection {
     const folder = await this.folder();
     if (folder) return { target: folderTarget(folder, this.targetFlags), context: "" };
 
-    const file = this.#flag("talosconfig") ?? this.#variable("TALOSCONFIG");
-    requireValue(file);
-    requireValue(this.#flag("context"));
-    const path = await this.talosconfigPath();
-    if (file) await requireFile(file, path);
+    const contextFlag = this.contextFlag();
+    const path = await this.existingTalosconfigPath(
+      ', or use "--folder ." instead to select the cluster folder in the current directory',
+    );
     const config = await this.talosconfig();
     const { resolveTarget } = await import("./target.ts");
     const target = resolveTarget(config, this.targetFlags, path);
-    const context = this.targetFlags.context || config.current;
+    const context = contextFlag || config.current;
     // A variable may have been set for this command only, and the current context can change before
     // a printed command is pasted. So printed commands rely on neither.
-    const talosconfig = file && resolve(path);
+    const talosconfig = this.#talosconfigSelector() && resolve(path);
     this.#named = { talosconfig, context, endpoints: this.targetFlags.endpoints };
     return { target, context };
+  }
+
+  #talosconfigSelector(): Selector | undefined {
+    return this.#flag("talosconfig") ?? this.#variable("TALOSCONFIG");
   }
 
   #folderSelector(): Selector | undefined {
@@ -193,13 +219,4 @@ function requireValue(selector: Selector | undefined): string | undefined {
   if (selector?.value !== "") return selector?.value;
   const remove = selector.name.startsWith("$") ? "unset it" : "leave it out";
   throw new UsageError(`${selector.name} is empty: give it a value, or ${remove}`);
-}
-
-async function requireFile({ name }: Selector, path: string): Promise<void> {
-  const { statIfPresent } = await import("$lib/files/mod.ts");
-  if (await statIfPresent(path)) return;
-  throw new Error(
-    `Cannot find the talosconfig "${path}" that ${name} names: correct the path, or use ` +
-      '"--folder ." instead to select the cluster folder in the current directory',
-  );
 }

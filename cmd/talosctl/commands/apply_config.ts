@@ -151,12 +151,19 @@ const REFUSALS: readonly StatusName[] = ["FailedPrecondition", "InvalidArgument"
  * it again.
  */
 async function addToTalosconfig(session: Session, text: string, node: string) {
-  const { changeTalosconfig, setEndpoints, setNodes, Talosconfig, useContext, withoutContext } =
-    await import("$lib/talosconfig/mod.ts");
+  const {
+    changeTalosconfig,
+    openTalosconfig,
+    setEndpoints,
+    setNodes,
+    Talosconfig,
+    useContext,
+    withoutContext,
+  } = await import("$lib/talosconfig/mod.ts");
   const { mergeContexts } = await import("../client/contexts.ts");
   const path = await session.talosconfigPath();
   const added = setNodes(setEndpoints(Talosconfig.parse(text), [node]), [node]);
-  const before = (await session.talosconfig()).current;
+  const before = (await openTalosconfig(Deno, path)).current;
   const messages: string[] = [];
   const current = await mergeContexts(path, added, {
     say: (line) => void messages.push(line),

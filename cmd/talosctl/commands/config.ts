@@ -37,7 +37,7 @@ const addCommand = command({
       key: await readPem(flags.key, "PRIVATE KEY"),
     };
     const context = contextOf(pem);
-    await edit(session, (config) => {
+    await changeTalosconfig(Deno, await session.talosconfigPath(), (config) => {
       const present = config.find(name)?.key;
       if (flags.force || !present || present === context.key) {
         return addContext(config, name, context);
@@ -162,7 +162,7 @@ async function edit(
   session: Session,
   change: (config: Talosconfig, path: string) => Talosconfig,
 ): Promise<void> {
-  const path = await session.talosconfigPath();
+  const path = await session.selection.existingTalosconfigPath();
   await changeTalosconfig(Deno, path, (config) => change(config, path));
 }
 
@@ -171,7 +171,7 @@ function editContext(
   session: Session,
   change: (config: Talosconfig) => Talosconfig,
 ): Promise<void> {
-  const { context } = session.target;
+  const context = session.selection.contextFlag();
   return edit(session, (config, path) => {
     chosenContext(config, context, path);
     if (context === "" || context === config.current) return change(config);

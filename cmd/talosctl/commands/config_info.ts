@@ -20,8 +20,9 @@ export const configInfoCommand = command({
   async run({ output }, session: Session) {
     const config = await session.talosconfig();
     const path = await session.talosconfigPath();
-    const { nodes, endpoints, crt } = chosenContext(config, session.target.context, path);
-    const context = session.target.context || config.current;
+    const contextFlag = session.selection.contextFlag();
+    const { nodes, endpoints, crt } = chosenContext(config, contextFlag, path);
+    const context = contextFlag || config.current;
     // The keys and the labels are those of Talos 1.12.
     const info = { context, nodes, endpoints, ...certificateFacts(crt) };
     const encode = await encoding(output);

@@ -9,7 +9,7 @@ import {
   KUBERNETES_VERSION,
 } from "$lib/config/mod.ts";
 import { statIfPresent } from "$lib/files/mod.ts";
-import { addContext, contextOf, Talosconfig } from "$lib/talosconfig/mod.ts";
+import { addContext, contextOf, openTalosconfig, Talosconfig } from "$lib/talosconfig/mod.ts";
 import { IMAGE_PREFIX } from "$lib/version/mod.ts";
 import { isStdout, refuseToOverwrite, writeOutput } from "../files.ts";
 import { folderWarnings, lacksMirror } from "../folder/checks.ts";
@@ -195,8 +195,8 @@ export const genTalosconfigCommand = command({
       return out.line(`created ${output}`);
     }
     const path = await session.talosconfigPath();
-    const former = await statIfPresent(path) && await session.talosconfig();
-    const overwrite = force || former?.find(folder.clusterName)?.ca === context.ca;
+    const former = await openTalosconfig(Deno, path);
+    const overwrite = force || former.find(folder.clusterName)?.ca === context.ca;
     const name = await mergeContexts(path, config, {
       overwrite,
       say: (line) => out.note(line),
