@@ -11,9 +11,11 @@ import {
 } from "$lib/config/mod.ts";
 import { statIfPresent } from "$lib/files/mod.ts";
 import type { ServiceRouter } from "$lib/grpc/service.ts";
+import { ProblemResource } from "$lib/resources/mod.ts";
 import { addContext, contextOf, Talosconfig, useContext } from "$lib/talosconfig/mod.ts";
 import { base64 } from "$lib/text/mod.ts";
 import { InspectService } from "$proto/inspect/inspect_pb.ts";
+import { ResourceService } from "$proto/resource/resource_pb.ts";
 import { denoHost } from "../../cmd/talosctl/host.ts";
 import { talosctl } from "../../cmd/talosctl/program.ts";
 import { responsesPerNode, TestNode } from "../../cmd/talosctl/testing/cluster.ts";
@@ -41,6 +43,7 @@ const SECRETS = {
 const FOLDER = "the user's/folder";
 const FILE = "the user's/talosconfig";
 const DEFAULT_FILE = ".talos/config";
+const ADVICE = `see 'talosctl services', or run "kubectl delete node a"`;
 
 /** Every cluster has the same name, so a kubectl context can only be recognized by its CA. */
 function kubeconfig(current: string, contexts: Readonly<Record<string, Name>>): string {
@@ -66,6 +69,8 @@ class Clusters extends AsyncDisposableStack {
   readonly #called = new Set<Name>();
   #talosconfig = Talosconfig.empty();
   home!: Home;
+  /** Replaces the problems that the nodes report. */
+  answer: object | undefined;
 
   static async start(): Promise<Clusters> {
     const clusters = new Clusters();
@@ -129,16 +134,28 @@ class Clusters extends AsyncDisposableStack {
         const text = kubeconfig("admin@demo", { "admin@demo": name });
         for await (const bytes of kubeconfigArchive(text)) yield { bytes };
       },
+      serviceList() {
+        const events = { events: [{ msg: ADVICE, ts: {} }] };
+        return { messages: [{ services: [{ id: "kubelet", events }] }] };
+      },
       reset: () => ({ messages: [{}] }),
       shutdown() {
-        const advice = `see 'talosctl services', or run "kubectl delete node a"`;
-        throw new ConnectError(advice, Code.FailedPrecondition);
+        throw new ConnectError(ADVICE, Code.FailedPrecondition);
       },
     });
     const problems = [{ code: "disk.full", subject: "/var" }, { code: "pods.noService" }];
     const answer = { problems, state: { machineType: "controlplane" } };
     recording.service(InspectService, {
-      problems: (_, { requestHeader }) => ({ messages: responsesPerNode(requestHeader, answer) }),
+      problems: (_, { requestHeader }) => ({
+        messages: responsesPerNode(requestHeader, this.answer ?? answer),
+      }),
+      probe: () => ({ messages: [{ steps: [{ name: "route", remedy: ADVICE }] }] }),
+    });
+    recording.service(ResourceService, {
+      async *list({ type }) {
+        const yaml = new TextEncoder().encode(JSON.stringify({ remedy: ADVICE }));
+        yield { resource: { metadata: { type }, spec: { yaml } } };
+      },
     });
   }
 }
@@ -368,6 +385,33 @@ Deno.test("printed talosctl commands select the same cluster after the shell's s
     }
     Deno.chdir(clusters.home.path);
   }
+});
+
+Deno.test("commands in the advice of services, probes and problem resources select the cluster", async () => {
+  await using clusters = await Clusters.start();
+  const print = async (line: string) =>
+    (await clusters.run(...selecting("--folder", FOLDER, line))).stdout;
+  const texts = [
+    await print("services"),
+    await print("service kubelet"),
+    JSON.parse(await print("probe a -o json")).remedy,
+    await print(`get ${ProblemResource.type} -o jsonpath={.spec.remedy}`),
+  ];
+  for (const text of texts) {
+    const [args = []] = await printedCommands(text, "talosctl");
+    assert.deepEqual((await clusters.run(args)).called, ["wanted"], text);
+    assert.match(text, /"kubectl --context CONTEXT delete/);
+  }
+  assert.equal(await print("get other -o jsonpath={.spec.remedy}"), `${ADVICE}\n`);
+});
+
+Deno.test("why does not complete a command in a worker's own words", async () => {
+  await using clusters = await Clusters.start();
+  const text = 'run "talosctl -n cp1 reboot"';
+  const problems = [{ code: "new.code", detail: text, remedy: text }];
+  clusters.answer = { problems, state: { machineType: "worker" } };
+  const [{ detail, hint }] = JSON.parse((await clusters.run(["why", "-o", "json"])).stdout).causes;
+  for (const shown of [detail, hint]) assert.ok(shown.endsWith(text), shown);
 });
 
 Deno.test("printed kubectl commands name the context that has the cluster's CA, or a placeholder", async () => {

@@ -61,7 +61,7 @@ async function checkStart(client: Client, session: Session): Promise<string> {
     flags: session.selection.flags,
   });
   if (obstacles.causes.length === 0) return "the cluster is starting";
-  for (const line of diagnosisLines(obstacles)) session.out.note(line);
+  session.out.note(diagnosisLines(obstacles).join("\n"));
   if (obstacles.causes.some((cause) => cause.confirmed && isOfConfiguration(cause))) {
     throw new Error(
       "Cannot bootstrap: etcd cannot start with this configuration; correct it, and try again",

@@ -33,7 +33,7 @@ const listCommand = tableCommand({
           mode,
           state,
           fields.join(","),
-          detail,
+          session.out.withCluster(detail),
         ];
         return node === undefined ? cells : [node, ...cells];
       }));

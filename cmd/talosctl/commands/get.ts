@@ -1,5 +1,5 @@
 import { flag } from "$lib/cli/mod.ts";
-import { ResourceService } from "$proto/resource/resource_pb.ts";
+import { type EventType, type Resource, ResourceService } from "$proto/resource/resource_pb.ts";
 import { command, LIST_OPTIONS, type Session } from "../session.ts";
 import { resourceIds, typeNames } from "./_completion.ts";
 
@@ -22,17 +22,20 @@ To get a list of all available resource definitions, issue 'talosctl get rd'`,
   async run({ namespace, output, insecure, watch }, session: Session, [type = "", id = ""]) {
     // Loaded on demand, since help and completion do not need YAML and JSONPath.
     const { formatter } = await import("../output/resources.ts");
+    const { withClusterInAdvice } = await import("../nodes/resource_advice.ts");
     const format = formatter(output, watch);
     const client = insecure ? await session.maintenanceClient([]) : await session.client();
     const request = { namespace, type };
     const print = (text: string): void => session.out.write(text);
+    const printRow = async (node: string, resource: Resource, event?: EventType) =>
+      print(format.row(node, await withClusterInAdvice(session, resource), event));
     if (watch) {
       const stream = client.stream(ResourceService.method.watch, { ...request, id }, {
         follow: true,
       });
       for await (const { node, message } of stream) {
         if (message.definition) print(format.definition(message.definition));
-        if (message.resource) print(format.row(node, message.resource, message.eventType));
+        if (message.resource) await printRow(node, message.resource, message.eventType);
       }
     } else {
       // Collected before printing, since the user may read the output for longer than the deadline.
@@ -41,7 +44,7 @@ To get a list of all available resource definitions, issue 'talosctl get rd'`,
         : await client.unary(ResourceService.method.get, { ...request, id });
       for (const { node, message } of answers) {
         if (message.definition) print(format.definition(message.definition));
-        if (message.resource) print(format.row(node, message.resource));
+        if (message.resource) await printRow(node, message.resource);
       }
     }
     print(format.end());

@@ -21,7 +21,7 @@ role os:admin.`,
         step: name,
         ok: remedy === "",
         detail,
-        remedy,
+        remedy: session.out.withCluster(remedy),
       }))
     );
     const failed = steps.filter(({ ok }) => !ok);

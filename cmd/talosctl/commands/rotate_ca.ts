@@ -288,7 +288,7 @@ function depsOf(
       // The change may make the node refuse the credentials that have sent it.
       const read = () => login.call((client) => readChanges(client.only(node)));
       const { out, signal } = login.session;
-      const say = (line: string) => out.text(` > "${node}": ${line}`);
+      const say = (line: string) => out.text(out.withCluster(` > "${node}": ${line}`));
       if (reference) await awaitVerdict(reference, read, { timeoutMs, signal, say });
     },
     status: (node, section) => login.call((client) => statusOf(client.only(node), section)),

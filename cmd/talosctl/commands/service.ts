@@ -34,7 +34,7 @@ async function list(client: Client, session: Session): Promise<void> {
   const now = Date.now();
   const header = ["NODE", "SERVICE", "STATE", "HEALTH", "LAST CHANGE", "LAST EVENT"];
   const rows = nodeRows(answers, ({ services }) => services.map((s) => serviceRow(s, now)));
-  session.out.table([header, ...rows]);
+  session.out.table([header, ...rows.map((row) => row.map(session.out.withCluster))]);
 }
 
 async function status(client: Client, session: Session, id: string): Promise<void> {
@@ -43,7 +43,8 @@ async function status(client: Client, session: Session, id: string): Promise<voi
   let found = 0;
   for (const { node, message } of answers) {
     for (const service of message.services.filter((s) => s.id === id)) {
-      session.out.record([["NODE", node], ...statusRows(service, now)]);
+      const rows = statusRows(service, now).map((row) => row.map(session.out.withCluster));
+      session.out.record([["NODE", node], ...rows]);
       found++;
     }
   }
@@ -79,7 +80,7 @@ async function warnOfObstacles(client: Client, session: Session, service: string
   });
   if (obstacles.causes.length === 0) return;
   session.out.note(`warning: ${service} cannot run while this problem lasts:`);
-  for (const line of diagnosisLines(obstacles)) session.out.note(line);
+  session.out.note(diagnosisLines(obstacles).join("\n"));
 }
 
 /** Returns the rows of `service <id>`, without the node. */

@@ -1,10 +1,10 @@
 import { ExitStatus, flag } from "$lib/cli/mod.ts";
 import { type Diagnosis, type Finding, isSerious, type NodeReport } from "$lib/diagnosis/mod.ts";
-import { problemType, SKIP_REASONS } from "$lib/problems/mod.ts";
+import { SKIP_REASONS } from "$lib/problems/mod.ts";
 import { findKubectlContext } from "../kubernetes/kubectl_context.ts";
 import { type Examination, examine, examineInMaintenance } from "../nodes/examine.ts";
 import { blocksAllClear, uncheckedLines } from "../nodes/unchecked.ts";
-import { diagnosisLines, historyLines } from "../output/diagnosis.ts";
+import { diagnosisLines, historyLines, isForeignText } from "../output/diagnosis.ts";
 import { encoding } from "../output/printer.ts";
 import { command, type Session } from "../session.ts";
 
@@ -102,9 +102,9 @@ async function withCluster<T extends Diagnosis>(session: Session, diagnosis: T):
   const json = JSON.stringify(diagnosis);
   if (json.includes("kubectl ")) await findKubectlContext(session);
   return JSON.parse(json, function (this: Finding, key, value) {
-    // A pod's own message must stay as it is, even if it contains a command.
-    const isPodText = key === "detail" && problemType(this.code).quotesPods;
-    return typeof value === "string" && !isPodText ? session.out.withCluster(value) : value;
+    // A pod's or a worker's own words must stay as they are, even if they contain a command.
+    const isQuotation = key === "hint" || (key === "detail" && isForeignText(this));
+    return typeof value === "string" && !isQuotation ? session.out.withCluster(value) : value;
   });
 }
 

@@ -22,14 +22,24 @@ export interface NamedCluster {
 /** With these placeholders, a pasted command fails instead of using the default cluster. */
 export const UNKNOWN_KUBECTL_FLAGS = ["--context", "CONTEXT"] as const;
 const UNKNOWN_FOLDER = "FOLDER";
+const UNKNOWN_NODE = "ADDRESS";
 
 const WORKS_ON_FOLDER = /^(plan|render|serve|sync|gen talosconfig)( |$)/;
 const CALLS_NO_NODE = /^(cluster|completion|config(?! new)|gen|images|machineconfig|validate)( |$)/;
 const HAS_SELECTOR = / --(context|folder|insecure|kubeconfig|talosconfig)\b/;
-/** Text marked by `quoted()` matches without groups, so that commands inside it are skipped. */
-const QUOTED_COMMAND = /“[^”]*”|(["'])((?:talosctl|kubectl) .*?)\1/g;
-/** An added or removed line of a diff, which has to show the configuration as it is. */
-const DIFF_LINE = /^\s*[-+]/;
+/** A node that advises these means itself, but without `-n` they would erase the default node. */
+const ERASES_NODE = /^(reset|etcd leave)( |$)/;
+
+/** Text marked by `quoted()`. In a diagnosis it can wrap, but never into the next labeled row. */
+const QUOTATION = /“(?:[^”\n]|\n {4})*”/;
+/** A hunk of a diff, which has to show the configuration as it is. */
+const DIFF_HUNK = /@@ -\d.*(?:\n[ +\\-].*)*/;
+export const QUOTED_COMMAND = /(["'])((?:talosctl|kubectl) .*?)\1/;
+/** Only commands match with groups, so those inside a quotation or a diff are skipped. */
+const MESSAGE_PART = new RegExp(
+  [QUOTATION, DIFF_HUNK, QUOTED_COMMAND].map(({ source }) => source).join("|"),
+  "g",
+);
 
 /** Returns the flags with which talosctl calls the nodes of a cluster. */
 export function clusterFlags(cluster: NamedCluster): string[] {
@@ -53,8 +63,11 @@ export function commandFor(cluster: NamedCluster, line: string): string {
 function talosctlFlags(cluster: NamedCluster, words: string): readonly string[] {
   if (WORKS_ON_FOLDER.test(words)) return ["--folder", cluster.folder ?? UNKNOWN_FOLDER];
   if (CALLS_NO_NODE.test(words)) return [];
-  if (cluster.maintenanceNode === undefined) return clusterFlags(cluster);
-  return words.startsWith("-n ") ? ["--insecure"] : ["--insecure", "-n", cluster.maintenanceNode];
+  if (cluster.maintenanceNode !== undefined) {
+    return words.startsWith("-n ") ? ["--insecure"] : ["--insecure", "-n", cluster.maintenanceNode];
+  }
+  const nodeFlags = ERASES_NODE.test(words) ? ["-n", UNKNOWN_NODE] : [];
+  return [...clusterFlags(cluster), ...nodeFlags];
 }
 
 /** Applies `commandFor()` to each quoted command in a message. */
@@ -66,7 +79,5 @@ export function messageFor(cluster: NamedCluster, message: string): string {
     const outer = command.includes("'") ? '"' : quote;
     return `${outer}${command}${outer}`;
   };
-  return message.split("\n")
-    .map((line) => DIFF_LINE.test(line) ? line : line.replace(QUOTED_COMMAND, replace))
-    .join("\n");
+  return message.replace(MESSAGE_PART, replace);
 }

@@ -8,6 +8,7 @@ import {
 } from "$lib/diagnosis/mod.ts";
 import { problemType } from "$lib/problems/mod.ts";
 import { printable, quoted } from "$lib/text/mod.ts";
+import { QUOTED_COMMAND } from "./commands.ts";
 
 /** Number of causes that are explained, and of the consequences and nodes that are named. */
 const MAX_SHOWN = 3;
@@ -27,7 +28,7 @@ export function diagnosisLines({ nodes, causes }: Diagnosis, { all = false } = {
   const where = (some: readonly string[]) => placeText(some, nodes, all);
   const blocks = shown.map((cause) => [
     `${where(cause.nodes)}: ${cause.summary} [${cause.code}]`,
-    ...row("What", [detailText(cause)]),
+    ...row("What", [detailText(cause)], detailUnit(cause)),
     ...row("Since", sinceLines(cause)),
     ...row(
       "Before",
@@ -87,6 +88,11 @@ function detailText({ code, detail, quotedFrom }: Finding): string {
   return problemType(code).quotesPods ? quoted(detail) : detail;
 }
 
+/** Whether a worker or a pod has written the detail of a finding. */
+export function isForeignText({ code, quotedFrom }: Finding): boolean {
+  return quotedFrom !== undefined || Boolean(problemType(code).quotesPods);
+}
+
 function title({ code, summary, subject }: Finding): string {
   if (code === "service.down") return `${subject} is down`;
   return subject === "" ? summary : `${summary} (${subject})`;
@@ -105,8 +111,17 @@ function limited(items: readonly string[], all: boolean): readonly string[] {
 }
 
 const WORD = /\S+/g;
-/** Advice has its commands in double quotes. Each stays on one line, so that it can be pasted. */
-const WORD_OR_QUOTATION = /"[^"]*"\S*|\S+/g;
+/**
+ * Advice has its commands in double quotes. Each stays on one line, so that it can be pasted. A
+ * path that `shellWord()` has quoted can contain double quotes, too.
+ */
+const WORD_OR_QUOTATION = /"(?: '(?:[^']|'\\'')*'|[^"])*"\S*|\S+/g;
+const WORD_OR_COMMAND = new RegExp(`${QUOTED_COMMAND.source}\\S*|\\S+`, "g");
+
+/** Keeps our own commands on one line. Others could use a long line to imitate our layout. */
+function detailUnit(finding: Finding): RegExp {
+  return isForeignText(finding) || finding.detail.includes("“") ? WORD : WORD_OR_COMMAND;
+}
 
 /** Returns the lines of a label and its texts. Never splits a match of `unit`. */
 function row(label: string, texts: readonly string[], unit = WORD): string[] {
