@@ -3,6 +3,7 @@ import { messageOf } from "$lib/text/mod.ts";
 import { nodeControllers } from "./controllers.ts";
 import type { Assembly } from "./assembly.ts";
 import { hostNames } from "./identity/names.ts";
+import { knownTalosDisks } from "./disk/block_devices.ts";
 import { ConsolePage, outputLog, writeConsole } from "./init/console.ts";
 import { hostPodImages, pullAhead } from "./kubernetes/control_plane/pull_ahead.ts";
 import type { Machine, Parts } from "./machine.ts";
@@ -36,6 +37,7 @@ function showConsolePage(machine: Machine, { stage, rootCauses }: Parts): Consol
       version: machine.host.version,
       fingerprint: machine.identity.fingerprint,
       lastError: machine.lastFailure,
+      talosDisks: knownTalosDisks(),
       // The page has its own text for maintenance mode.
       problems: rootCauses.value?.filter(({ code }) => code !== "config.missing") ?? [],
       maintenance: machine.identity.inMaintenance && machine.config.saved.fault === undefined,

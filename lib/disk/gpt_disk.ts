@@ -78,6 +78,21 @@ export async function writeGpt(disk: BlockFile, gpt: Gpt): Promise<void> {
   await disk.flush();
 }
 
+/** Returns the part of a disk that a partition occupies. */
+export function partitionFile(
+  disk: BlockFile,
+  { sectorBytes }: Gpt,
+  { firstSector, lastSector }: GptPartition,
+): BlockFile {
+  const start = firstSector * sectorBytes;
+  return {
+    ...disk,
+    sizeBytes: (lastSector - firstSector + 1) * sectorBytes,
+    read: (offset, length) => disk.read(start + offset, length),
+    write: (offset, bytes) => disk.write(start + offset, bytes),
+  };
+}
+
 const NO_TABLE = "not found";
 
 /**

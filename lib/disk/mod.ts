@@ -29,7 +29,7 @@ export {
 } from "./device_links.ts";
 export { type Gpt, type GptPartition, PARTITION_TYPE, type PartitionPlan, planGpt } from "./gpt.ts";
 export { contentProperties, mapperProperties, udevEntry } from "./udev_properties.ts";
-export { GptError, type GptReading, readGpt, writeGpt } from "./gpt_disk.ts";
+export { GptError, type GptReading, partitionFile, readGpt, writeGpt } from "./gpt_disk.ts";
 export {
   assignVolumes,
   finishInstallation,
@@ -44,7 +44,6 @@ export {
   type NodePartition,
   nodePartitions,
   partitionDevice,
-  partitionFile,
   smallDiskWarning,
   type SystemDiskRecord,
   targetFault,
@@ -53,6 +52,7 @@ export {
   userPartitionStep,
   waitForPartitions,
 } from "./node_disks.ts";
+export { findTalos, findTalosOnDisk, isErasedByTalos } from "./talos_disks.ts";
 export { type LogicalVolume, type PhysicalVolume, planLvm, readPhysicalVolume } from "./lvm.ts";
 export {
   META,

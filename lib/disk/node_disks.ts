@@ -4,6 +4,7 @@
  *
  * Firmware and the hypervisor decide which disks belong to the node, never the content of a disk:
  * labels and partition names can be written by any program that formats a disk, even in a pod.
+ * Content can only rule a disk out: one that holds Talos never belongs to the node.
  *
  * Until a disk is bootable, a marker in META says so. Its partitions are not used, and the next
  * installation may overwrite it.
@@ -12,9 +13,10 @@ import { pollUntil } from "$lib/clock/mod.ts";
 import { exists } from "$lib/files/mod.ts";
 import { copyDevice } from "$lib/text/mod.ts";
 import type { BlockFile } from "./block_file.ts";
-import { type Gpt, type GptPartition, PARTITION_TYPE, type PartitionPlan, planGpt } from "./gpt.ts";
-import { GptError, readGpt } from "./gpt_disk.ts";
+import { type Gpt, PARTITION_TYPE, type PartitionPlan, planGpt } from "./gpt.ts";
+import { GptError, partitionFile, readGpt } from "./gpt_disk.ts";
 import { initializeMeta } from "./meta.ts";
+import { findTalosOnDisk, isErasedByTalos } from "./talos_disks.ts";
 import {
   type BlockDevice,
   clearEnds,
@@ -198,14 +200,15 @@ export function assignVolumes(
 /**
  * Returns the name of the system disk: the one with the EFI partition that the machine was started
  * from, or else with the recorded one. Copies of a disk have the same partition GUIDs, so the
- * recorded hardware decides between them. Ignores disks that lack a partition of a node.
+ * recorded hardware decides between them. Ignores disks that lack one of a node's partitions, and
+ * disks that hold Talos.
  */
 function systemDiskName(
   devices: readonly BlockDevice[],
   { startedFrom, recorded, uefi, bios }: FirmwareFacts,
 ): string | undefined {
-  const complete = byName(devices).filter(({ name }) =>
-    efiPartitionOf(devices, name) !== undefined
+  const complete = byName(devices).filter(({ name, talos }) =>
+    talos === undefined && efiPartitionOf(devices, name) !== undefined
   );
   const withEfi = (id: string | undefined) =>
     id === undefined
@@ -273,8 +276,6 @@ function byName(devices: readonly BlockDevice[]): BlockDevice[] {
     .toSorted((a, b) => a.name.length - b.name.length || (a.name < b.name ? -1 : 1));
 }
 
-type Disk = Pick<BlockFile, "sizeBytes" | "read">;
-
 /** Partitions that contain data once a machine has run from the disk. */
 const FILLED_LATER: readonly NodePartition[] = ["STATE", "EPHEMERAL"];
 
@@ -311,9 +312,9 @@ export async function isInstallationInterrupted(disk: BlockFile): Promise<boolea
   // A reset of all partitions of the node keeps the user volumes behind them.
   if (!gpt || gpt.partitions.length > NODE_PARTITIONS.length) return false;
   const partitions = await Promise.all(
-    gpt.partitions.map(async ({ name, ...place }) => ({
-      volumeName: name,
-      ...await probe(part(disk, gpt, place)),
+    gpt.partitions.map(async (place) => ({
+      volumeName: place.name,
+      ...await probe(partitionFile(disk, gpt, place)),
     })),
   );
   return isInterrupted(partitions);
@@ -350,36 +351,6 @@ function partitionOf(disk: BlockFile, gpt: Gpt, label: NodePartition): BlockFile
   return partitionFile(disk, gpt, place);
 }
 
-/** Returns the part of a disk that a partition occupies. */
-export function partitionFile(disk: BlockFile, gpt: Gpt, place: GptPartition): BlockFile {
-  const { start, sizeBytes } = extent(gpt, place);
-  return {
-    ...disk,
-    ...part(disk, gpt, place),
-    sizeBytes,
-    write: (offset, bytes) => disk.write(start + offset, bytes),
-  };
-}
-
-function part(
-  disk: Disk,
-  gpt: Gpt,
-  place: Pick<GptPartition, "firstSector" | "lastSector">,
-): Disk {
-  const { start, sizeBytes } = extent(gpt, place);
-  return { sizeBytes, read: (offset, length) => disk.read(start + offset, length) };
-}
-
-function extent(
-  { sectorBytes }: Gpt,
-  { firstSector, lastSector }: Pick<GptPartition, "firstSector" | "lastSector">,
-): { readonly start: number; readonly sizeBytes: number } {
-  return {
-    start: firstSector * sectorBytes,
-    sizeBytes: (lastSector - firstSector + 1) * sectorBytes,
-  };
-}
-
 /**
  * Returns the partition table of a node for this disk.
  * @throws {RangeError} when the disk is too small
@@ -396,7 +367,8 @@ export function nodeGpt(
 
 /**
  * Returns why a node cannot be installed to the disk, or undefined when it can. `wipe` allows
- * existing data to be lost. An interrupted installation is no obstacle.
+ * existing data to be lost. An interrupted installation, or what Talos' `reset` leaves behind, is
+ * not an obstacle.
  */
 export async function targetFault(disk: BlockFile, wipe: boolean): Promise<string | undefined> {
   try {
@@ -406,6 +378,13 @@ export async function targetFault(disk: BlockFile, wipe: boolean): Promise<strin
     throw error;
   }
   if (wipe || await isEmpty(disk) || await isInstallationInterrupted(disk)) return undefined;
+  if (await isErasedByTalos(disk)) return undefined;
+  const talos = await findTalosOnDisk(disk);
+  if (talos !== undefined) {
+    return `it holds ${talos}; set machine.install.disk to another disk, or back up its data and ` +
+      "then erase the whole disk: reset the machine with Talos' own client, or set " +
+      "machine.install.wipe to true";
+  }
   return "it is not blank; set machine.install.disk to another disk, or " +
     `${copyDevice("DISK")} and set machine.install.wipe to true to erase it`;
 }

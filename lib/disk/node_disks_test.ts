@@ -191,3 +191,22 @@ Deno.test("assignVolumes() reports the volume that a foreign disk claims to be",
   const found = assignVolumes([labelled("sda", "STATE"), labelled("sdb", "DATA")], { uefi: true });
   assert.deepEqual(found.map(({ foreignVolume }) => foreignVolume), ["STATE", undefined]);
 });
+
+Deno.test("assignVolumes() never chooses a disk that holds Talos", () => {
+  const [whole, ...partitions] = disk("sda", OTHER, PLAIN);
+  const talos = [{ ...whole!, talos: "Talos" }, ...partitions];
+  const ownedBy = (devices: readonly BlockDevice[], firmware: FirmwareFacts) =>
+    assignVolumes(devices, firmware).filter((one) => one.isSystemDisk || one.volumeName)
+      .map(({ name }) => name);
+  const withoutRecord = [{ uefi: true }, { uefi: false, bios: true }];
+  // An earlier release may have adopted the disk, and recorded it.
+  const record = { efiPartition: OTHER, hardware: whole!.hardware! };
+  const named = [{ uefi: true, recorded: record }, { uefi: true, startedFrom: OTHER }];
+  for (const firmware of [...withoutRecord, ...named]) {
+    assert.deepEqual(ownedBy(talos, firmware), []);
+  }
+  for (const firmware of withoutRecord) {
+    const own = disk("sdb", OWN, PLAIN);
+    assert.deepEqual(ownedBy([...talos, ...own], firmware), own.map(({ name }) => name));
+  }
+});

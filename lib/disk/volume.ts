@@ -13,6 +13,8 @@ export interface BlockDevice extends Probe {
   readonly foreignVolume?: string;
   /** Set on the whole disk that the node is installed on. */
   readonly isSystemDisk?: boolean;
+  /** Set on a whole disk that Talos is installed on, to a name such as "Talos v1.12.6". */
+  readonly talos?: string;
   /** Name under /dev of the disk that a partition is on. */
   readonly disk?: string;
   /** GUID of a partition in its table. */
@@ -228,6 +230,11 @@ export async function markWiping(device: BlockFile): Promise<void> {
 export async function markInstalling(device: BlockFile): Promise<void> {
   await device.write(0, encodeMarker("install"));
   await device.flush();
+}
+
+/** Returns whether a device has the marker of `markInstalling()`. */
+export async function isMarkedInstalling({ read }: Pick<BlockFile, "read">): Promise<boolean> {
+  return readMarker(await read(0, MARKER_BYTES))?.work === "install";
 }
 
 /** Marks a blank partition with the ID of the partition that has its volume instead. */

@@ -30,7 +30,7 @@ import type { Screen } from "../../cmd/talosctl/host.ts";
 import { Home } from "./spec.ts";
 
 /** Starts a node in maintenance mode, and creates a user with a configuration for it. */
-async function setUp({ prepareState = () => Promise.resolve() } = {}) {
+async function setUp({ prepareState = () => Promise.resolve(), otherSystem = "" } = {}) {
   const home = await Home.make();
   const config = new ConfigStore();
   const changes = new ConfigChanges({
@@ -57,7 +57,7 @@ async function setUp({ prepareState = () => Promise.resolve() } = {}) {
       disks: () => ({
         messages: [{
           disks: [
-            { deviceName: "/dev/sda", size: 8_000_000_000n, model: "SLOW" },
+            { deviceName: "/dev/sda", size: 8_000_000_000n, model: "SLOW", otherSystem },
             { deviceName: "/dev/vda", size: 6_442_450_944n, model: "", serial: "disk-1" },
           ],
         }],
@@ -130,6 +130,12 @@ Deno.test("talosctl disks --insecure lists the disks for an installation", async
   const { code, stdout } = await it.home.run(["disks", "--insecure", "-n", it.node]);
   assert.equal(code, 0);
   assert.match(stdout, /\/dev\/sda +SLOW +8\.0 GB\n.*\/dev\/vda +disk-1 +6\.4 GB\n/);
+});
+
+Deno.test("talosctl disks --insecure adds a column when a disk holds Talos", async () => {
+  await using it = await setUp({ otherSystem: "Talos v1.12.6" });
+  const { stdout } = await it.home.run(["disks", "--insecure", "-n", it.node]);
+  assert.match(stdout, /SIZE +HOLDS\n.*\/dev\/sda +SLOW +8\.0 GB +Talos v1\.12\.6\n/);
 });
 
 for (

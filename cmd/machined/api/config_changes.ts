@@ -8,7 +8,7 @@ import { namedLinks } from "../config/cluster_network.ts";
 import { otherSource } from "../config/load.ts";
 import { advanceInWorker } from "../config/worker.ts";
 import { blockFacts } from "../disk/block_devices.ts";
-import { selectInstallDisk } from "../disk/disk_specs.ts";
+import { resolveInstallDisk } from "../disk/disk_specs.ts";
 import { nodeDisks } from "../disk/disks.ts";
 import { ephemeralFault } from "../disk/ephemeral_place.ts";
 import { hostKeys, keyFault } from "../disk/keys.ts";
@@ -118,7 +118,7 @@ async function machineFault(machine: Machine, next: MachineConfig, fresh: boolea
 async function storageFault({ config, log }: Machine, next: MachineConfig, fresh: boolean) {
   const running = config.running.value?.config.machine;
   const { install, volumes } = next.machine;
-  const selected = fresh ? await selectInstallDisk(install) : { install };
+  const selected = fresh ? await resolveInstallDisk(install, () => blockFacts(log)) : { install };
   return selected.fault ?? await configurationFault(selected.install, fresh, hostInstallFaults) ??
     await keyFault(next.machine, running, hostKeys(config.saved)) ??
     await ephemeralFault(!running && volumes?.ephemeral || {}, () => disksWithLinks(log));

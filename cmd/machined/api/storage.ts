@@ -59,6 +59,7 @@ export function storageService(storage: Storage): ServiceImpl<typeof StorageServ
         busPath: disk.bus_path,
         systemDisk: devices.some((device) => device.name === name && device.isSystemDisk),
         readonly: disk.readonly,
+        otherSystem: devices.find((device) => device.name === name)?.talos ?? "",
       }));
       return { messages: [{ disks }] };
     },

@@ -10,6 +10,7 @@ import {
   type DeviceFacts,
   FILESYSTEM_HEAD_BYTES,
   filesystemId,
+  findTalos,
   type FirmwareFacts,
   type GptPartition,
   idName,
@@ -44,9 +45,42 @@ export async function blockDevices(log: (line: string) => void): Promise<BlockDe
     // A bad sector must not hide the system disk: any client could then configure the machine.
     return blockDevice(name, fail).catch(fail);
   });
-  const found = devices.filter((device) => device !== undefined);
+  const found = await markTalosDisks(devices.filter((device) => device !== undefined));
+  lastTalosDisks = describeTalosDisks(found);
   const firmware = firmwareFacts(log);
   return await followMarker(assignVolumes(ignoreInterruptedInstallations(found), firmware));
+}
+
+/** Sets `talos` on the disks that hold Talos. Expects partition names in `volumeName`. */
+export function markTalosDisks(devices: readonly BlockDevice[]): Promise<BlockDevice[]> {
+  return Promise.all(devices.map(async (device) => {
+    // Reads the partition devices: the page cache of the whole disk misses writes to them.
+    const partitions = devices.filter(({ disk }) => disk === device.name).map((partition) => {
+      const open = () => openBlockFile(`/dev/${partition.name}`, partition);
+      return {
+        name: partition.volumeName ?? "",
+        sizeBytes: partition.sizeBytes,
+        read: (offset: number, length: number) =>
+          openAndRead(`/dev/${device.name}`, open, (file) => file.read(offset, length)),
+      };
+    });
+    const talos = await findTalos(partitions);
+    return talos === undefined ? device : { ...device, talos };
+  }));
+}
+
+/** Returns one sentence for each disk that holds Talos. */
+export function describeTalosDisks(devices: readonly BlockDevice[]): string[] {
+  return devices.filter(({ talos }) => talos !== undefined)
+    .map(({ name, talos }) => `/dev/${name} holds ${talos} and is not used as the system disk`)
+    .toSorted();
+}
+
+let lastTalosDisks: readonly string[] = [];
+
+/** Returns `describeTalosDisks()` of the last scan, so that the console never waits for a disk. */
+export function knownTalosDisks(): readonly string[] {
+  return lastTalosDisks;
 }
 
 /**

@@ -2,8 +2,10 @@
 import { readdir, readFile, realpath } from "node:fs/promises";
 import { type Facts, matchesDisk, matchesGlob } from "$lib/cel/mod.ts";
 import { hasDiskSelector, type MachineSection, parseSizeCondition } from "$lib/config/mod.ts";
+import type { DeviceFacts } from "$lib/disk/mod.ts";
 import type { DiskSpec } from "$lib/resources/mod.ts";
 import { fact, NO_DISK } from "./block_devices.ts";
+import { devicePath } from "./udevd.ts";
 
 const SYS_BLOCK = "/sys/block";
 
@@ -138,4 +140,15 @@ export async function selectInstallDisk(
     fault: "Cannot install: no disk matches machine.install.diskSelector; this machine has " +
       `${present.join(", ") || "no disk"}, and "talosctl get disks" shows more`,
   };
+}
+
+/** Like `selectInstallDisk()`, and replaces a link in /dev/disk with the device that it names. */
+export async function resolveInstallDisk(
+  wanted: Install | undefined,
+  facts: () => Promise<readonly DeviceFacts[]>,
+): ReturnType<typeof selectInstallDisk> {
+  const selected = await selectInstallDisk(wanted);
+  const { install } = selected;
+  if (!install?.disk) return selected;
+  return { install: { ...install, disk: await devicePath(install.disk, facts) } };
 }

@@ -2,7 +2,16 @@
 import { matchesDisk } from "$lib/cel/mod.ts";
 import type { Clock } from "$lib/clock/mod.ts";
 import type { Provisioning } from "$lib/config/mod.ts";
-import { type BlockDevice, clearEnds, markMoved, openBlockFile } from "$lib/disk/mod.ts";
+import {
+  type BlockDevice,
+  type BlockFile,
+  clearEnds,
+  isErasedByTalos,
+  markMoved,
+  openBlockFile,
+  readVolumeTable,
+  type VolumeTable,
+} from "$lib/disk/mod.ts";
 import { copyDevice, messageOf } from "$lib/text/mod.ts";
 import type { Task } from "../init/sequencer.ts";
 import { prettySize, type SelectableDisk } from "./disk_specs.ts";
@@ -57,7 +66,7 @@ export function placeEphemeral(deps: EphemeralPlaceDeps, clock: Pick<Clock, "sle
       }
       const chooses = own.blank && (Boolean(wanted.diskSelector?.match) || own.disk !== EFI.disk);
       const specs = (await deps.diskSpecs(chooses)).filter(({ id }) => chooses || id === own.disk);
-      const disks = await readVolumeDisks(specs, devices);
+      const disks = await readVolumeDisks(specs, devices, readTableForEphemeral);
       const current = disks.find(({ spec }) => spec.id === own.disk);
       if (chooses && !(current && isSelected(wanted, current))) {
         return await move(wanted, disks, deps).catch((cause) => {
@@ -78,6 +87,16 @@ export function placeEphemeral(deps: EphemeralPlaceDeps, clock: Pick<Clock, "sle
       }
     },
   };
+}
+
+/**
+ * Talos' `reset` also erases the disk of EPHEMERAL, and the same configuration must find it usable.
+ * User volumes don't get such a disk, because it may be their own with a lost partition table.
+ */
+async function readTableForEphemeral(disk: BlockFile): Promise<VolumeTable> {
+  const table = await readVolumeTable(disk);
+  const isErased = table.content === "other" && await isErasedByTalos(disk);
+  return isErased ? { ...table, content: "nothing" } : table;
 }
 
 /** Returns the devices once the disk of EPHEMERAL is among them. */
@@ -121,7 +140,8 @@ async function move(
   if (!device.blank && device.unfinished?.work !== "wipe") {
     const path = `/dev/${device.name}`;
     throw new Error(
-      `${path} has the data of an earlier installation; ${copyDevice(path)}, and wipe it`,
+      `${path} has the data of an earlier installation; ${copyDevice(path)}, and then ` +
+        `run "talosctl wipe disk ${device.name}"`,
     );
   }
   await using file = await open(device);

@@ -12,11 +12,12 @@ import {
   writeGpt,
 } from "$lib/disk/mod.ts";
 import { smallGpt } from "$lib/disk/testing.ts";
+import { fillPartition, partitionImage, resetLikeTalos } from "$lib/disk/testing/talos.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { blockDevice, followMarker } from "./block_devices.ts";
 import { ephemeralDifference, ephemeralFault, placeEphemeral } from "./ephemeral_place.ts";
 import { systemDisk } from "./system_disk.ts";
-import { type LoopDisk, loopDisk, partitionsOf } from "./testing.ts";
+import { attachImage, type LoopDisk, loopDisk, partitionsOf } from "./testing.ts";
 
 const missing = lacksPath("/dev/loop-control") ?? lacksProgram("partx");
 const MIB = 1 << 20;
@@ -113,6 +114,28 @@ rootTest(
     }
     assert.equal((await boot(both, {})).disk, second.spec.id, "with data, it stays");
     assert.equal((await partitionsOf(second.spec.id)).length, 1);
+  },
+  missing,
+);
+
+rootTest(
+  "placeEphemeral() uses the disk of Talos' EPHEMERAL only after Talos has reset it",
+  async () => {
+    await using folder = await tempDir();
+    await using system = await installed(folder.path);
+    const file = `${folder.path}/second`;
+    await partitionImage(file, [["EPHEMERAL", 148]]);
+    await fillPartition(file, "EPHEMERAL", (path) => Deno.writeTextFile(path, "Talos' data"));
+    const wanted = { diskSelector: { match: "!system_disk" } };
+    {
+      await using second = await attachImage(file, "second");
+      await output("partx", ["--add", second.spec.dev_path]);
+      await assert.rejects(boot([system, second], wanted), /earlier installation.*wipe disk loop/);
+    }
+    await resetLikeTalos(file, "1.12");
+    await using second = await attachImage(file, "second");
+    const moved = await boot([system, second], wanted);
+    assert.deepEqual([moved.disk, moved.blank], [second.spec.id, true]);
   },
   missing,
 );

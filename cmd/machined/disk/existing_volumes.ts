@@ -2,7 +2,7 @@
 import { MS } from "$ffi/mount.ts";
 import { type Facts, matchesVolume } from "$lib/cel/mod.ts";
 import type { VolumeConfig } from "$lib/config/mod.ts";
-import type { BlockDevice, DeviceFacts } from "$lib/disk/mod.ts";
+import { type BlockDevice, type DeviceFacts, isVolumeName } from "$lib/disk/mod.ts";
 import { advice, ProblemError } from "$lib/problems/mod.ts";
 import { prettySize, type SelectableDisk } from "./disk_specs.ts";
 
@@ -26,7 +26,7 @@ export interface DiscoveredVolume {
   readonly disk: SelectableDisk;
 }
 
-/** Returns the devices on `disks`, without the volumes of the system. */
+/** Returns the devices on `disks`, without the node's or Talos' system partitions. */
 export function discoverVolumes(
   disks: readonly SelectableDisk[],
   devices: readonly BlockDevice[],
@@ -36,6 +36,8 @@ export function discoverVolumes(
     const disk = disks.find(({ id }) => id === (device.disk ?? device.name));
     const facts = contents.find(({ name }) => name === device.name);
     if (!disk || !facts || device.volumeName) return [];
+    const isOnTalosDisk = devices.some(({ name, talos }) => name === disk.id && talos);
+    if (isOnTalosDisk && !isVolumeName(facts.partitionName ?? "")) return [];
     const content = facts.content?.ID_FS_TYPE ?? "";
     const volume = {
       name: CONTENT_NAMES[content] ?? content,

@@ -15,6 +15,7 @@ import { type ProcessLauncher } from "$lib/service/mod.ts";
 import { copyDevice, messageOf } from "$lib/text/mod.ts";
 import type { Task } from "../init/sequencer.ts";
 import { type ProgramSpec, runProgram } from "../process/program.ts";
+import { describeTalosDisks } from "./block_devices.ts";
 import { systemDisk } from "./system_disk.ts";
 
 /** Log text for a device whose formatting was interrupted. */
@@ -63,13 +64,14 @@ export interface PartitionDeps extends Pick<VolumeDeps, "log" | "blockDevices"> 
 
 /**
  * Finishes wiping the node's disks after an interrupted reset, and repairs the partition table of
- * the system disk. Reports disks that only claim to belong to the node.
+ * the system disk. Reports disks that hold Talos, or only claim to belong to the node.
  */
 export function preparePartitions(deps: PartitionDeps): Task {
   return {
     name: "preparePartitions",
     async run(signal) {
       const devices = await deps.blockDevices();
+      for (const line of describeTalosDisks(devices)) deps.log(line);
       for (const device of devices) {
         const { name, disk, foreignVolume, unfinished, volumeName, isSystemDisk } = device;
         if (foreignVolume !== undefined) {

@@ -93,8 +93,10 @@ Deno.test("preparePartitions() reports foreign disks and leaves them alone", asy
     ...NODE,
     { name: "sdb", ...PLAIN, foreignVolume: "STATE", xfsLabel: "STATE" },
     { name: "sdc", ...PLAIN, unfinished },
+    { name: "sdd", ...PLAIN, talos: "Talos v1.12.6" },
   ]);
   assert.deepEqual(lines, [
+    "/dev/sdd holds Talos v1.12.6 and is not used as the system disk",
     "/dev/sdb: ignored, it is labelled STATE but does not belong to this node",
   ]);
   assert.deepEqual(done, []);

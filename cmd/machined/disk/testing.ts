@@ -14,9 +14,15 @@ export async function loopDisk(directory: string, serial: string, mib: number): 
   const file = `${directory}/${serial}`;
   await Deno.writeTextFile(file, "");
   await Deno.truncate(file, mib * 2 ** 20);
+  return await attachImage(file, serial);
+}
+
+/** Attaches an existing image. The kernel does not read its partition table by itself. */
+export async function attachImage(file: string, serial: string): Promise<LoopDisk> {
+  const { size } = await Deno.stat(file);
   using loop = attachLoop(file);
   const { path } = loop;
-  const spec = { id: path.slice("/dev/".length), dev_path: path, size: mib * 2 ** 20, serial };
+  const spec = { id: path.slice("/dev/".length), dev_path: path, size, serial };
   return {
     file,
     spec: spec as SelectableDisk,

@@ -6,6 +6,7 @@ import {
   type BlockDevice,
   type BlockFile,
   type DeviceFacts,
+  findTalosOnDisk,
   type Gpt,
   isNodeGpt,
   isUserGpt,
@@ -343,6 +344,8 @@ async function readPartitionTable(
   const reading = await readGpt(disk);
   if (!reading) return undefined;
   const { gpt, fault } = reading;
+  const talos = await findTalosOnDisk(disk);
+  if (talos !== undefined) throw new Error(`it holds ${talos}; set another disk`);
   if (isNodeGpt(gpt)) throw new Error("it is a disk of the system; set another disk");
   if (fault !== undefined && isUserGpt(gpt)) {
     deps.log(`${disk.name}: restoring the partition table: ${fault}`);

@@ -2,6 +2,7 @@
 import assert from "node:assert/strict";
 import { formatPath } from "$lib/config/mod.ts";
 import { formatWithMarker, type Gpt, openBlockFile, partitionDevice } from "$lib/disk/mod.ts";
+import { partitionImage } from "$lib/disk/testing/talos.ts";
 import { Fd, O } from "$ffi/fd.ts";
 import { parseMounts } from "$lib/procfs/mod.ts";
 import { attachLoop, isBusy } from "$ffi/block_device.ts";
@@ -194,6 +195,13 @@ rootTest(
   },
   missing,
 );
+
+rootTest("mountDisks() refuses a Talos disk image that has not booted yet", async () => {
+  await using bench = await Bench.make(70);
+  await partitionImage(bench.file, [["EFI", 2], ["BIOS", 1], ["BOOT", 64], ["META", 1]]);
+  assert.deepEqual(await bench.mount(bench.disk(0)), {});
+  assert.match(bench.lines[0]!, /: it holds Talos; set another disk$/);
+}, missing);
 
 rootTest(
   "mountDisks() partitions no disk with invalid values, and mounts partitions by their number",

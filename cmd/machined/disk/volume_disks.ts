@@ -54,7 +54,8 @@ export async function disksWithLinks(log: (line: string) => void): Promise<Selec
 /** Reads the partition tables. A disk that `devices` lacks belongs to `machine.disks`. */
 export function readVolumeDisks(
   specs: readonly SelectableDisk[],
-  devices: readonly Pick<BlockDevice, "name" | "isSystemDisk" | "volumeName">[],
+  devices: readonly Pick<BlockDevice, "name" | "isSystemDisk" | "volumeName" | "talos">[],
+  readTable = readVolumeTable,
 ): Promise<VolumeDisk[]> {
   return Promise.all(specs.map(async (spec): Promise<VolumeDisk> => {
     const device = devices.find(({ name }) => name === spec.id);
@@ -63,11 +64,12 @@ export function readVolumeDisks(
     const path = spec.dev_path;
     const isSystem = device.isSystemDisk === true;
     try {
-      const table = await openAndRead(path, () => openWholeDisk(path), readVolumeTable, READ_MS);
+      const table = await openAndRead(path, () => openWholeDisk(path), readTable, READ_MS);
+      const otherData = device.talos ? `holds ${device.talos}` : "has other data";
       const fault = spec.readonly
         ? "is read-only"
         : table.content === "other" && !(isSystem && isNodeGpt(table.gpt))
-        ? "has other data"
+        ? otherData
         : table.content === "nothing" && isBusy(path) && "is in use";
       return { spec, isSystem, table, ...fault ? { fault } : {} };
     } catch (error) {

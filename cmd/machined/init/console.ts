@@ -136,6 +136,8 @@ export interface NodeSummary {
   readonly fingerprint: string | undefined;
   /** How the previous start ended, if it failed. */
   readonly lastError: string | undefined;
+  /** Descriptions of the disks that hold Talos. Default: none. */
+  readonly talosDisks?: readonly string[];
   /** The root causes of the problems of the node, the most important first. */
   readonly problems: readonly Problem[];
   /** Whether the node waits for its configuration. */
@@ -155,6 +157,7 @@ export function consolePage(summary: NodeSummary): string[] {
     ["version", summary.version],
     ["fingerprint", summary.fingerprint ?? "no API certificate yet"],
   ];
+  if (summary.talosDisks?.length) rows.push(["disks", summary.talosDisks.join("; ")]);
   if (summary.lastError !== undefined) rows.push(["last error", summary.lastError]);
   const [first, ...others] = summary.problems;
   if (first) {

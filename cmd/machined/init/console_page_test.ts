@@ -20,6 +20,12 @@ const SUMMARY: NodeSummary = {
   maintenance: false,
 };
 
+Deno.test("consolePage() has a row for disks only when one holds Talos", () => {
+  const page = (talosDisks: string[]) => consolePage({ ...SUMMARY, talosDisks }).join("\n");
+  assert.match(page(["/dev/sda holds Talos"]), /^ {2}disks +\/dev\/sda holds Talos$/m);
+  assert.doesNotMatch(page([]), /disks/);
+});
+
 Deno.test("machineLog() removes credentials from image references", () => {
   const logs = new LogStore();
   const records: string[] = [];

@@ -7,12 +7,11 @@ import { logChanges, messageOf } from "$lib/text/mod.ts";
 import { saveConfig } from "../config/load.ts";
 import { invalidValue, type SavedConfig } from "../config/store.ts";
 import { blockFacts } from "../disk/block_devices.ts";
-import { selectInstallDisk } from "../disk/disk_specs.ts";
+import { resolveInstallDisk } from "../disk/disk_specs.ts";
 import { nodeDisks } from "../disk/disks.ts";
 import { hostKeys, keyFault } from "../disk/keys.ts";
 import { encryptState, mountStatePartition, reportStateFault, stateDeps } from "../disk/state.ts";
 import { recordSystemDisk, refuseInstalled } from "../disk/system_disk.ts";
-import { devicePath } from "../disk/udevd.ts";
 import { nodeExtensions } from "../init/extensions.ts";
 import type { PowerRequests } from "../init/power.ts";
 import { handleFailure, type Phase, type Sequence, type Task } from "../init/sequencer.ts";
@@ -61,12 +60,18 @@ export async function installSequence(machine: Machine): Promise<Sequence | unde
   // Without a part of the selector, another disk could be erased.
   const invalid = running.invalid?.find(({ path }) => isUnder(path, DISK_SELECTOR));
   if (invalid) return skip(`Cannot install: ${invalid.message}`);
-  const selected = await selectInstallDisk(wanted);
+  const selected = await resolveInstallDisk(wanted, () => blockFacts(log));
   if (selected.fault) return skip(selected.fault);
-  const disk = await devicePath(selected.install?.disk ?? "", () => blockFacts(log));
+  const disk = selected.install?.disk ?? "";
   const fault = await installationFault({ ...wanted, disk }, hostInstallFaults);
-  if (fault !== undefined) return skip(fault);
   const disks = nodeDisks(machine);
+  if (fault !== undefined) {
+    // A configuration from a URL or from user data has no client that could see the refusal.
+    const devices = host.platform.has.disks ? await disks.blockDevices() : [];
+    const holdsTalos = devices.some(({ name, talos }) => talos && `/dev/${name}` === disk);
+    if (holdsTalos) config.refuseDisk(["machine", "install", "disk"], fault);
+    return skip(fault);
+  }
   refuseInstalled(await disks.blockDevices());
   return {
     name: INSTALL,

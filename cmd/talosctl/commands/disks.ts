@@ -12,16 +12,21 @@ export const disksCommand = tableCommand({
   async run({ insecure }, session: Session) {
     const client = insecure ? await session.maintenanceClient([]) : await session.client();
     const answers = await client.unary(StorageService.method.disks, {});
+    const hasOtherSystem = answers.some(({ message }) =>
+      message.disks.some(({ otherSystem }) => otherSystem !== "")
+    );
     const rows = nodeRows(
       answers,
       ({ disks }) =>
-        disks.map(({ deviceName, model, serial, size }) => [
+        disks.map(({ deviceName, model, serial, size, otherSystem }) => [
           deviceName,
           model,
           serial,
           humanBytes(size),
+          ...hasOtherSystem ? [otherSystem] : [],
         ]),
     );
-    session.out.table([["NODE", "DEV", "MODEL", "SERIAL", "SIZE"], ...rows]);
+    const header = ["NODE", "DEV", "MODEL", "SERIAL", "SIZE", ...hasOtherSystem ? ["HOLDS"] : []];
+    session.out.table([header, ...rows]);
   },
 });
