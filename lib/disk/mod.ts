@@ -72,6 +72,7 @@ export {
   type BlockDevice,
   chooseVolume,
   clearEnds,
+  contentEnd,
   filesystemBytes,
   formatWithMarker,
   isBlank,

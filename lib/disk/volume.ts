@@ -180,6 +180,14 @@ const MOVED = /^NODENOTE moved ([0-9a-f-]{36})\0*$/;
 const SPARE_BYTES = 1 << 20;
 /** Offsets in an XFS superblock, which is big endian. */
 const XFS_SUPERBLOCK = { magic: 0x58465342, blockBytes: 4, blocks: 8 } as const;
+/** Offsets of the ext4 superblock's fields from the start of the device. It is little endian. */
+const EXT4_SUPERBLOCK = {
+  magic: 0xef53,
+  magicAt: 0x438,
+  blocksLow: 0x404,
+  blocksHigh: 0x550,
+  logBlockKib: 0x418,
+} as const;
 
 /** Returns the size of the filesystem on a device. */
 export function filesystemBytes(deviceBytes: number): number {
@@ -188,7 +196,8 @@ export function filesystemBytes(deviceBytes: number): number {
 
 /**
  * Returns the work that was interrupted on a device. The marker of a format is valid only if the
- * device starts with zeros or with an XFS filesystem that ends before the marker.
+ * device starts with zeros or with a filesystem that ends before the marker. A filesystem that
+ * Talos created fills its device, so a pod's file can be stored where the marker would be.
  */
 function unfinishedWork({ head, tail, sizeBytes }: DeviceEnds): UnfinishedWork | undefined {
   const markerAt = filesystemBytes(sizeBytes);
@@ -198,8 +207,7 @@ function unfinishedWork({ head, tail, sizeBytes }: DeviceEnds): UnfinishedWork |
   const at = tail.length - SPARE_BYTES;
   const marker = readMarker(tail.subarray(at, at + MARKER_BYTES));
   if (marker?.work !== "format") return undefined;
-  const isZero = head.subarray(0, MARKER_BYTES).every((byte) => byte === 0);
-  return isZero || xfsEnd(head) <= markerAt ? marker : undefined;
+  return contentEnd(head) <= markerAt ? marker : undefined;
 }
 
 /**
@@ -282,10 +290,20 @@ function readMarker(bytes: Uint8Array): UnfinishedWork | undefined {
   return work === undefined ? { work: "format", label } : { work: work as "wipe" | "install" };
 }
 
-/** Returns the end of the XFS filesystem in `head`, or infinity if there is none. */
-function xfsEnd(head: Uint8Array): number {
+/**
+ * Returns the end of the XFS or ext4 filesystem in `head`. Without one, returns 0 if the first
+ * sector is blank, and otherwise infinity.
+ */
+export function contentEnd(head: Uint8Array): number {
   const view = new DataView(head.buffer, head.byteOffset, head.byteLength);
-  if (view.getUint32(0) !== XFS_SUPERBLOCK.magic) return Infinity;
-  return view.getUint32(XFS_SUPERBLOCK.blockBytes) *
-    Number(view.getBigUint64(XFS_SUPERBLOCK.blocks));
+  if (view.getUint32(0) === XFS_SUPERBLOCK.magic) {
+    return view.getUint32(XFS_SUPERBLOCK.blockBytes) *
+      Number(view.getBigUint64(XFS_SUPERBLOCK.blocks));
+  }
+  if (!isBlank(head.subarray(0, MARKER_BYTES))) return Infinity;
+  // The first sector of ext4 is blank, too.
+  const { magic, magicAt, blocksLow, blocksHigh, logBlockKib } = EXT4_SUPERBLOCK;
+  if (view.getUint16(magicAt, true) !== magic) return 0;
+  const blocks = view.getUint32(blocksHigh, true) * 2 ** 32 + view.getUint32(blocksLow, true);
+  return blocks * 1024 * 2 ** view.getUint32(logBlockKib, true);
 }

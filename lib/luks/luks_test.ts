@@ -13,6 +13,7 @@ import {
   needsFilesystem,
   openLuks,
   syncKeys,
+  unsupportedEncryption,
   WrongKeyError,
 } from "./volume.ts";
 
@@ -105,6 +106,19 @@ test("openLuks() names a key slot that uses the unsupported argon2id", async (de
   assert.equal(await cryptsetup("pass", "luksFormat", ...memory, file, "-"), 0);
   await assert.rejects(openLuks(device, [key(0, "pass")]), /not tried: slot 0 uses argon2id/);
 });
+
+test(
+  "unsupportedEncryption() names argon2id until cryptsetup has converted the slot",
+  async (device, file) => {
+    const memory = ["--pbkdf-memory", "32", "--pbkdf-force-iterations", "4", "-q"];
+    assert.equal(await cryptsetup("pass", "luksFormat", ...memory, file, "-"), 0);
+    assert.match(unsupportedEncryption(await readHeader(device)) ?? "", /slots use argon2id/);
+    const pbkdf2 = ["--pbkdf", "pbkdf2", "--pbkdf-force-iterations", "1000", "--key-file", "-"];
+    assert.equal(await cryptsetup("pass", "luksConvertKey", ...pbkdf2, file), 0);
+    assert.equal(unsupportedEncryption(await readHeader(device)), undefined);
+    await openLuks(device, [key(0, "pass")]);
+  },
+);
 
 test(
   "syncKeys() replaces and removes keys, and cryptsetup accepts only the current ones",

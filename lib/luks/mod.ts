@@ -23,5 +23,6 @@ export {
   openLuks,
   type OpenVolume,
   syncKeys,
+  unsupportedEncryption,
   WrongKeyError,
 } from "./volume.ts";

@@ -136,7 +136,9 @@ export async function formatLuks(
  */
 export async function openLuks(device: Device, keys: readonly Key[]): Promise<OpenVolume> {
   const header = await readHeader(device);
-  checkSupported(device.name, header.metadata);
+  if (!isSupported(header.metadata)) {
+    throw new Error(`Cannot use ${device.name}: its LUKS2 header requires unsupported features`);
+  }
   const skipped: string[] = [];
   for (const key of keys) {
     // Trying a slot takes a second, so begin with the one of this key.
@@ -233,14 +235,23 @@ export function dataBytes({ metadata }: Header, deviceBytes: number): number {
   return deviceBytes - Number(metadata.segments[0]!.offset);
 }
 
-function checkSupported(name: string, { segments, digests }: Metadata): void {
+function isSupported({ segments, digests }: Metadata): boolean {
   const segment = segments[0];
   const digest = digests[0];
-  const supported = Object.keys(segments).length === 1 && segment?.type === "crypt" &&
+  return Object.keys(segments).length === 1 && segment?.type === "crypt" &&
     segment.size === "dynamic" && segment.encryption === CIPHER && digest?.type === "pbkdf2" &&
     digest.hash === "sha256";
-  if (supported) return;
-  throw new Error(`Cannot use ${name}: its LUKS2 header requires unsupported features`);
+}
+
+/**
+ * Returns why `openLuks()` cannot open a volume with any key, or undefined. All key slots that
+ * Talos creates use Argon2.
+ */
+export function unsupportedEncryption({ metadata }: Header): string | undefined {
+  if (!isSupported(metadata)) return "its cipher or layout is not supported";
+  const faults = Object.values(metadata.keyslots).map(keyslotFault);
+  if (faults.length === 0 || faults.includes(undefined)) return undefined;
+  return `its key slots use ${[...new Set(faults)].join(" and ")}, which is not supported`;
 }
 
 /** Returns the unsupported feature of a key slot, if any. */

@@ -56,6 +56,13 @@ export const DISK_PROBLEMS = {
     failsTrial: true,
     isConfigurable: true,
   },
+  "volume.unsupportedEncryption": {
+    summary: "A volume was encrypted by another system, such as Talos, and cannot be opened",
+    remedy: "its data is unchanged; copy the data with the system that encrypted it, or convert " +
+      'a passphrase slot from another Linux system with "cryptsetup luksConvertKey --pbkdf pbkdf2"',
+    failsTrial: true,
+    isConfigurable: true,
+  },
   "volume.inUse": {
     summary: "A volume that was removed is still in use",
     remedy: "stop the pods that use it",

@@ -2,6 +2,7 @@
 import { growXfs } from "$ffi/mount.ts";
 import {
   type BlockDevice,
+  contentEnd,
   FILESYSTEM_HEAD_BYTES,
   filesystemBytes,
   filesystemId,
@@ -50,10 +51,14 @@ export async function makeFilesystem(
   });
 }
 
-/** Returns the type of the filesystem on a device, or undefined if it is unknown. */
-export async function filesystemOn({ name, sizeBytes }: BlockDevice): Promise<string | undefined> {
+async function readHead({ name, sizeBytes }: BlockDevice): Promise<Uint8Array> {
   await using file = await openBlockFile(`/dev/${name}`, { sizeBytes });
-  const type = filesystemId(await file.read(0, Math.min(FILESYSTEM_HEAD_BYTES, sizeBytes)))?.type;
+  return await file.read(0, Math.min(FILESYSTEM_HEAD_BYTES, sizeBytes));
+}
+
+/** Returns the type of the filesystem on a device, or undefined if it is unknown. */
+export async function filesystemOn(device: BlockDevice): Promise<string | undefined> {
+  const type = filesystemId(await readHead(device))?.type;
   return type === "ext" ? "ext4" : type;
 }
 
@@ -63,6 +68,9 @@ export async function growFilesystem(
   device: BlockDevice,
   { target, run }: { readonly target: string; readonly run: Run },
 ): Promise<void> {
-  if (type === "xfs") growXfs(target, filesystemBytes(device.sizeBytes));
-  else await run("/sbin/resize2fs", [`/dev/${device.name}`, ext4Size(device)]);
+  const bytes = filesystemBytes(device.sizeBytes);
+  if (type === "xfs") return void growXfs(target, bytes);
+  // A filesystem that Talos created fills its device, so resize2fs would try to shrink it.
+  if (contentEnd(await readHead(device)) >= bytes) return;
+  await run("/sbin/resize2fs", [`/dev/${device.name}`, ext4Size(device)]);
 }

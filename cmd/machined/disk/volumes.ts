@@ -4,9 +4,10 @@ import { isBusy } from "$ffi/block_device.ts";
 import { MS } from "$ffi/mount.ts";
 import { SerialQueue } from "$lib/clock/mod.ts";
 import { formatPath, type VolumeConfig } from "$lib/config/mod.ts";
-import { type BlockDevice, clearEnds } from "$lib/disk/mod.ts";
+import { type BlockDevice, clearEnds, openBlockFile } from "$lib/disk/mod.ts";
 import { ignoreAbsent } from "$lib/files/mod.ts";
-import { type Problem, problemIn } from "$lib/problems/mod.ts";
+import { readHeader, unsupportedEncryption } from "$lib/luks/mod.ts";
+import { type Problem, ProblemError, problemIn } from "$lib/problems/mod.ts";
 import type { VolumeStatusSpec } from "$lib/resources/mod.ts";
 import { copyDevice, messageOf } from "$lib/text/mod.ts";
 import type { StateFile } from "../config/state_volume.ts";
@@ -312,6 +313,7 @@ async function prepare(
   const make = async (on: BlockDevice) => {
     if (mountPoint) await makeFilesystem(typeOf(volume), on, { id, run });
   };
+  if (!format && luksLabel !== undefined) await refuseUnsupportedEncryption(id, device);
   if (!format && !encryption !== (luksLabel === undefined)) {
     const state = encryption ? "is not encrypted" : "is encrypted, and the volume has no key";
     throw new Error(`${path} ${state}; restore its configuration, or use another name`);
@@ -326,6 +328,15 @@ async function prepare(
   await Deno.symlink(`../${plain.name}`, mapperPath(id))
     .catch((error) => deps.log(`Cannot create the link of ${id}: ${messageOf(error)}`));
   return plain;
+}
+
+/** @throws {ProblemError} if no key could open the device, such as one that Talos encrypted */
+async function refuseUnsupportedEncryption(id: string, device: BlockDevice): Promise<void> {
+  await using file = await openBlockFile(`/dev/${device.name}`, { sizeBytes: device.sizeBytes });
+  const reason = unsupportedEncryption(await readHeader(file));
+  if (reason === undefined) return;
+  const detail = `${id}: cannot decrypt ${file.name}: ${reason}`;
+  throw new ProblemError({ code: "volume.unsupportedEncryption", subject: id, detail });
 }
 
 async function mount(

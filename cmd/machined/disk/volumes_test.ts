@@ -2,13 +2,19 @@
 import assert from "node:assert/strict";
 import { filesystemSpace, mount, unmount } from "$ffi/mount.ts";
 import { lacksDeviceMapper, lacksPath, lacksProgram, output, rootTest } from "$ffi/testing.ts";
-import { contentProperties, filesystemId } from "$lib/disk/mod.ts";
+import { contentProperties, filesystemBytes, filesystemId, openBlockFile } from "$lib/disk/mod.ts";
+import {
+  encryptLikeTalos,
+  fillPartition,
+  type Layout,
+  partitionImage,
+} from "$lib/disk/testing/talos.ts";
 import { parseMounts } from "$lib/procfs/mod.ts";
 import { testVolume } from "../config/testing.ts";
 import { blockDevice } from "./block_devices.ts";
 import { type EncryptionDeps, hostEncryption } from "./encryption.ts";
 import { discoverVolumes } from "./existing_volumes.ts";
-import { type LoopDisk, loopDisk, partitionsOf } from "./testing.ts";
+import { attachImage, type LoopDisk, loopDisk, partitionsOf } from "./testing.ts";
 import { readVolumeDisks } from "./volume_disks.ts";
 import { Volumes, type WantedVolume } from "./volumes.ts";
 
@@ -23,13 +29,14 @@ class Bench implements AsyncDisposable {
   readonly #disks: LoopDisk[] = [];
   /** The program that fails after it has run, as in a power failure. */
   interrupted = "";
+  readonly lines: string[] = [];
   volumes = this.#start();
 
   /** `mapper` replaces the device mapper of the kernel. */
   constructor(readonly mapper?: Pick<EncryptionDeps, "map"> & { close: () => boolean }) {}
 
   #start(): Volumes {
-    const log = () => {};
+    const log = (line: string) => void this.lines.push(line);
     const host = hostEncryption({
       log,
       format: async () => {},
@@ -66,6 +73,16 @@ class Bench implements AsyncDisposable {
 
   async disk(serial: string, mib: number): Promise<LoopDisk> {
     this.#disks.push(await loopDisk(this.directory, serial, mib));
+    return this.#disks.at(-1)!;
+  }
+
+  /** Adds a disk with partitions that fill it, and calls `fill` for each of them. */
+  async talosDisk(layout: Layout, fill: (file: string) => Promise<unknown>): Promise<LoopDisk> {
+    const serial = `talos-${this.#disks.length}`;
+    const file = `${this.directory}/${serial}`;
+    await partitionImage(file, layout);
+    for (const [name] of layout) await fillPartition(file, name, fill);
+    this.#disks.push(await attachImage(file, serial));
     return this.#disks.at(-1)!;
   }
 
@@ -336,3 +353,63 @@ rootTest("Volumes mounts no other filesystem with the label of an existing volum
   assert.deepEqual(await bench.apply(existing('disk.serial == "foreign"')), []);
   assert.equal(await mountOf(volume), `${foreign.spec.dev_path} ext4`);
 }, missing);
+
+/** Like Talos, these commands create a filesystem without a label that fills its device. */
+const TALOS_FORMATS = {
+  xfs: (file: string) => output("mkfs.xfs", ["-q", "--unsupported", file]),
+  ext4: (file: string) => output("mke2fs", ["-qt", "ext4", "-b", "4096", file]),
+};
+
+for (const type of ["xfs", "ext4"] as const) {
+  rootTest(
+    `Volumes keeps Talos' ${type} volume when a file imitates our format marker`,
+    async () => {
+      await using bench = new Bench();
+      await bench.talosDisk([["EPHEMERAL", 64], ["u-data", 64]], TALOS_FORMATS[type]);
+      const volume = bench.volume("data", { grow: true }, { filesystem: { type } });
+      assert.deepEqual(await bench.apply(volume), []);
+      await write(volume);
+      const { location, size } = bench.volumes.statuses["u-data"]!;
+      await bench.reboot();
+      {
+        // A pod that fills the volume can get the block where our marker would be.
+        await using file = await openBlockFile(location, { writable: true, sizeBytes: size });
+        await file.write(filesystemBytes(size), new TextEncoder().encode("NODENOTE format u-data"));
+      }
+      assert.deepEqual(await bench.apply(volume), []);
+      assert.equal(await read(volume), "kept");
+      assert.doesNotMatch(bench.lines.join("\n"), /creating|Cannot/);
+    },
+    missing,
+  );
+}
+
+rootTest("Volumes reports a volume that Talos encrypted, and does not change it", async () => {
+  await using bench = new Bench();
+  const disk = await bench.talosDisk([["u-data", 32]], (file) => encryptLikeTalos(file, "right"));
+  const before = await checksum(disk);
+  const keys = [{ static: { passphrase: "right" } }, { nodeID: {} }, { tpm: {} }];
+  const settings = keys.map((key) => ({
+    encryption: { provider: "luks2", keys: [{ slot: 0, ...key }] },
+  }));
+  for (const more of [...settings, {}]) {
+    const volume = bench.volume("data", { grow: true }, more);
+    const [problem = ""] = await bench.apply(volume);
+    assert.equal(problem.split(" ")[0], "volume.unsupportedEncryption");
+    assert.match(problem, /cannot decrypt \/dev\/loop\d+p1: its key slots use argon2id/);
+    await assert.rejects(write(volume), /Read-only/);
+  }
+  assert.equal(await checksum(disk), before);
+}, missing ?? lacksProgram("cryptsetup"));
+
+Deno.test("discoverVolumes() leaves out the system partitions of a Talos disk", () => {
+  const plain = { readOnly: false, sizeBytes: MIB, blank: false };
+  const contents = ["EFI", "STATE", "EPHEMERAL", "u-data"]
+    .map((partitionName, i) => ({ name: `sda${i + 1}`, partitionName, ids: [], paths: [] }));
+  const devices = [
+    { ...plain, name: "sda", talos: "Talos" },
+    ...contents.map(({ name }) => ({ ...plain, name, disk: "sda" })),
+  ];
+  const found = discoverVolumes([{ id: "sda" } as LoopDisk["spec"]], devices, contents);
+  assert.deepEqual(found.map(({ volume }) => volume.partition_label), ["u-data"]);
+});
