@@ -68,6 +68,29 @@ const pluginVersion = (version: string) => ({
 /** Directory of the CNI plugins. Network plugins can add files through an overlay. */
 const CNI_DIRECTORY = "/opt/cni/bin";
 
+const STANDARD_PLUGINS = Object.entries({
+  main: [
+    "bridge",
+    "dummy",
+    "host-device",
+    "ipvlan",
+    "loopback",
+    "macvlan",
+    "ptp",
+    "tap",
+    "vlan",
+  ],
+  // `dhcp` would double the size: with net/rpc, the linker cannot remove unused methods.
+  ipam: ["host-local", "static"],
+  meta: ["bandwidth", "firewall", "portmap", "sbr", "tuning", "vrf"],
+}).flatMap(([group, names]) => names.map((name) => `${PLUGINS}/plugins/${group}/${name}`));
+
+/**
+ * Talos' flannel DaemonSet expects this plugin on the node. cni-plugins/go.mod explains the module
+ * name.
+ */
+const FLANNEL_PLUGIN = "plugins.invalid/with-flannel/plugins/meta/flannel";
+
 /**
  * Programs on the node itself. Build tags remove snapshotters, tracing and WebAssembly plugins from
  * containerd, and gRPC from the shim, which uses ttrpc.
@@ -112,22 +135,7 @@ export const NODE_COMPONENTS: readonly Component[] = [
     language: "go",
     folder: "cni-plugins",
     module: PLUGINS,
-    packages: Object.entries({
-      main: [
-        "bridge",
-        "dummy",
-        "host-device",
-        "ipvlan",
-        "loopback",
-        "macvlan",
-        "ptp",
-        "tap",
-        "vlan",
-      ],
-      // `dhcp` would double the size: with net/rpc, the linker cannot remove unused methods.
-      ipam: ["host-local", "static"],
-      meta: ["bandwidth", "firewall", "portmap", "sbr", "tuning", "vrf"],
-    }).flatMap(([group, names]) => names.map((name) => `${PLUGINS}/plugins/${group}/${name}`)),
+    packages: [...STANDARD_PLUGINS, FLANNEL_PLUGIN],
     merged: true,
     directory: CNI_DIRECTORY,
     variables: pluginVersion,

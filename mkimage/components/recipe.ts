@@ -165,8 +165,9 @@ export async function goRecipe(
         ),
       );
       await goLicences(modules, join(directory, "licences"), go, options);
+      const copied = component.merged ? await addCopiedModules(component, build) : [];
       const std = { path: "std", version: go.version.replace(/^go/, "") };
-      return { programs, modules: [std, ...modules] };
+      return { programs, modules: [std, ...modules, ...copied] };
     },
   };
 }
@@ -248,6 +249,26 @@ async function buildMerged(
   const [first = "", ...others] = programs.map(({ name }) => join(directory, name));
   await Deno.copyFile(program, first);
   for (const path of others) await Deno.link(first, path);
+}
+
+/**
+ * Returns the renamed modules that a merged program copies main packages from, and adds their
+ * licences. Go doesn't record them in the program, which contains only the copies.
+ */
+async function addCopiedModules(
+  { packages }: GoComponent,
+  { directory, go, options }: GoBuild,
+): Promise<GoModule[]> {
+  const format = "{{with .Module.Replace}}{{.Path}}\t{{.Version}}\t{{.Sum}}\t{{.Dir}}{{end}}";
+  const text = await run(go.path, ["list", "-f", format, ...packages], options);
+  const modules: GoModule[] = [];
+  for (const line of new Set(text.split("\n"))) {
+    const [path, version, sum, source] = line.split("\t");
+    if (!path || !version || !sum || !source) continue;
+    await copyLicences(source, join(directory, "licences", `${path}@${version}`));
+    modules.push({ path, version, sum });
+  }
+  return modules;
 }
 
 /** Copies a main package with another name, so that it can be imported. */

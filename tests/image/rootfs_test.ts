@@ -21,8 +21,9 @@ const fast = await hasFastCompression(DIST)
 /** All files that the kernel executes or a program loads as code. Review each addition. */
 const CODE = [
   ...[
-    ...["bandwidth", "bridge", "dummy", "firewall", "host-device", "host-local", "ipvlan"],
-    ...["loopback", "macvlan", "portmap", "ptp", "sbr", "static", "tap", "tuning", "vlan", "vrf"],
+    ...["bandwidth", "bridge", "dummy", "firewall", "flannel", "host-device", "host-local"],
+    ...["ipvlan", "loopback", "macvlan", "portmap", "ptp", "sbr", "static", "tap", "tuning"],
+    ...["vlan", "vrf"],
   ].map((name) => `/opt/cni/bin/${name}`),
   "/usr/bin/containerd",
   "/usr/bin/containerd-shim-runc-v2",

@@ -20,6 +20,7 @@ tool (
 	github.com/containernetworking/plugins/plugins/meta/sbr
 	github.com/containernetworking/plugins/plugins/meta/tuning
 	github.com/containernetworking/plugins/plugins/meta/vrf
+	plugins.invalid/with-flannel/plugins/meta/flannel
 )
 
 require (
@@ -40,3 +41,10 @@ require (
 	golang.org/x/sys v0.35.0 // indirect
 	sigs.k8s.io/knftables v0.0.18 // indirect
 )
+
+// v0.9.1 is the last release that contains the flannel plugin. Go allows only one version of a
+// module, so that release gets a second name here. The build copies the plugin's main package and
+// links it with the current libraries, which is why it accepts CNI 1.0.0.
+require plugins.invalid/with-flannel v0.9.1
+
+replace plugins.invalid/with-flannel => github.com/containernetworking/plugins v0.9.1

@@ -150,6 +150,8 @@ function podSpec(settings: SystemManifestsConfig) {
     priorityClassName: "system-node-critical",
     serviceAccountName: "flannel",
     tolerations: [{ operator: "Exists" }],
+    // The image includes this plugin, but v0.5.0's doesn't, and a reboot resets /opt/cni/bin.
+    // Without this container, v0.5.0 nodes couldn't start pods during an upgrade or a rollback.
     initContainers: [
       {
         name: "install-cni-plugin",
