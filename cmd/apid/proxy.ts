@@ -3,9 +3,9 @@
  */
 import { Code } from "@connectrpc/connect";
 import * as net from "node:net";
-import { type CallOrigin, hasRole } from "$lib/access/mod.ts";
+import { type CallOrigin, hasRole, ROLE_HEADER } from "$lib/access/mod.ts";
 import type { ApidIdentity } from "$lib/daemon/mod.ts";
-import type { HeaderFields, Http2Stream } from "$lib/http2/mod.ts";
+import type { HeaderFields, Http2Session, Http2Stream, OutgoingFields } from "$lib/http2/mod.ts";
 import {
   acceptRequest,
   answerStatus,
@@ -238,6 +238,15 @@ export interface PeerOptions {
   readonly dialMs?: number;
 }
 
+/** Sends each role in a separate header field, because Talos reads a list as one unknown role. */
+class PeerChannel extends Channel {
+  override request(session: Http2Session, headers: OutgoingFields): Http2Stream {
+    const roles = headers[ROLE_HEADER];
+    if (typeof roles !== "string") return super.request(session, headers);
+    return super.request(session, { ...headers, [ROLE_HEADER]: roles.split(",") });
+  }
+}
+
 const MAX_REACHED = 4_096;
 
 /** Channels to the apid of other nodes, opened on demand with the certificate of this node. */
@@ -282,9 +291,10 @@ export class Peers {
     const { identity, dialMs } = this.#options;
     const dial = this.#limited(async (ms) => {
       const address = await memberAddress(host, identity().members);
-      return await dialTls({ host, port, address, identity })(ms);
+      const asClient = () => ({ ...identity(), ...identity().client });
+      return await dialTls({ host, port, address, identity: asClient })(ms);
     }, key);
-    return new Channel(name, dial, { dialMs, idleMs: 60_000, pingAfterMs: 10_000 });
+    return new PeerChannel(name, dial, { dialMs, idleMs: 60_000, pingAfterMs: 10_000 });
   }
 
   /**

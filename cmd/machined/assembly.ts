@@ -40,14 +40,14 @@ import { type NodeRuntime, nodeRuntime } from "./runtime.ts";
 import { etcdParts } from "./etcd/access.ts";
 import { Backups } from "./etcd/backups.ts";
 import { isReachable, SharedAddresses } from "./etcd/shared_addresses.ts";
+import { askTrustd } from "./identity/ask_trustd.ts";
 import {
   API_CERTIFICATE_LIFETIME_MS,
   ApiIdentity,
-  askTrustd,
   SavedCertificate,
 } from "./identity/certificate.ts";
 import { acceptedCas, hostNames, identityInputs } from "./identity/names.ts";
-import { ControlPlaneNames, trustdEndpoints } from "./identity/trust.ts";
+import { ControlPlaneNames, resolvedEndpoints, trustdEndpoints } from "./identity/trust.ts";
 import { machineLog, machineLogs, Stage } from "./init/console.ts";
 import type { EarlyHost } from "./init/host.ts";
 import { hostExtensions, layerReport } from "./init/extensions.ts";
@@ -313,7 +313,9 @@ function apiIdentity(
     saved: new SavedCertificate(config.saved),
     async askTrustd(request, signal) {
       const current = running();
-      const endpoints = trustdEndpoints(current, await controlPlanes());
+      const known = await controlPlanes();
+      const resolved = await resolvedEndpoints(current, known);
+      const endpoints = [...trustdEndpoints(current, known), ...resolved];
       const clusterCa = current ? acceptedCas(current.cluster) : "";
       return await askTrustd({ ...request, clusterCa, endpoints, now: () => new Date() }, signal);
     },

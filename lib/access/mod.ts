@@ -69,7 +69,7 @@ export interface CallOrigin {
 export const LOCAL_ORIGIN: CallOrigin = { roles: ["os:admin"], address: "unix", fingerprint: "" };
 
 /** The header with the roles of the client, as in current Talos. */
-const ROLE_HEADER = "talos-role";
+export const ROLE_HEADER = "talos-role";
 /** The header with the address of the client and the fingerprint of its certificate. */
 const CLIENT_HEADER = "talos-client";
 

@@ -27,6 +27,8 @@ export interface MetricsdSettings {
 
 /** The certificate of apid, with its key and the accepted CAs. */
 export interface ApidIdentity extends Identity {
+  /** The client certificate with which a control plane forwards calls. Default: the server's. */
+  readonly client?: Pick<Identity, "cert" | "key"> | undefined;
   /**
    * The host name and the addresses of this machine. Unlike the certificate, they do not include
    * `machine.certSANs`, which can name other machines. Default: all names of the certificate.

@@ -64,7 +64,7 @@ export async function issueLeaf(request: LeafRequest): Promise<PemPair> {
 
 /**
  * Creates a server certificate with an ECDSA P-256 key, because BoringSSL clients reject Ed25519.
- * It is also valid for clients, since apid calls other nodes with it.
+ * It is also valid for clients, which is part of a control plane's proof (lib/grpc/peer.ts).
  */
 export function issueServerLeaf(request: Omit<LeafRequest, "kind" | "usages">): Promise<PemPair> {
   return issueLeaf({ ...request, kind: "ecdsa-p256", usages: ["serverAuth", "clientAuth"] });

@@ -17,7 +17,8 @@ import { RawClient } from "$lib/grpc/testing.ts";
 import { textLines } from "$lib/service/mod.ts";
 import { MachineService, VersionResponseSchema } from "$proto/machine/machine_pb.ts";
 import { startApid } from "../../cmd/apid/server.ts";
-import { ApiIdentity, askTrustd } from "../../cmd/machined/identity/certificate.ts";
+import { askTrustd } from "../../cmd/machined/identity/ask_trustd.ts";
+import { ApiIdentity } from "../../cmd/machined/identity/certificate.ts";
 import { type HostNames, identityInputs } from "../../cmd/machined/identity/names.ts";
 import { TrustdCertificate, trustSettings } from "../../cmd/machined/identity/trust.ts";
 

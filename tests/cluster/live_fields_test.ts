@@ -15,7 +15,7 @@ import { tlsKey } from "$lib/pki/mod.ts";
 import { APID_PORT, TRUSTD_PORT } from "$lib/role/paths.ts";
 import { addContext, contextOf, Talosconfig } from "$lib/talosconfig/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
-import { askTrustd } from "../../cmd/machined/identity/certificate.ts";
+import { askTrustd } from "../../cmd/machined/identity/ask_trustd.ts";
 import { ContainerCluster, containerTest } from "./containers.ts";
 import { ACCEPTED, urlOf } from "./credentials.ts";
 import { changeAndUndo, withValues } from "./live_changes.ts";

@@ -14,13 +14,12 @@ import {
 import { testVolume } from "../config/testing.ts";
 import { testConfig } from "../testing.ts";
 import { identityInputs } from "./names.ts";
+import { type SignedIdentity, TokenError } from "./ask_trustd.ts";
 import {
   ApiIdentity,
   type AskTrustd,
   type IdentityInputs,
   SavedCertificate,
-  type SignedIdentity,
-  TokenError,
 } from "./certificate.ts";
 
 /** Returns the current API certificate. */

@@ -19,7 +19,7 @@ import {
 } from "$lib/pki/mod.ts";
 import { problemIn } from "$lib/problems/mod.ts";
 import { SecurityService } from "$proto/security/security_pb.ts";
-import { askTrustd, TokenError, type TrustRequest } from "./certificate.ts";
+import { askTrustd, TokenError, type TrustRequest } from "./ask_trustd.ts";
 
 const TOKEN = "t0ken0.s3cr3t";
 const TERM = { now: new Date(), lifetimeMs: hoursMs(1) };

@@ -1,16 +1,12 @@
 /** The API's certificate: issued by this node, or by trustd for workers. */
-import { Code, ConnectError, createClient } from "@connectrpc/connect";
 import { type Clock, pollPause, SerialQueue } from "$lib/clock/mod.ts";
 import {
-  createCsr,
-  createKey,
   hoursMs,
   inspectCertificate,
+  issueLeaf,
   issueServerLeaf,
   isUsable,
-  keyMatches,
   OutsideValidityError,
-  type PemPair,
   sans,
   selfSignedServer,
   signerOf,
@@ -19,13 +15,13 @@ import {
   usePeriod,
   verifyCertificate,
 } from "$lib/pki/mod.ts";
-import type { ApidSettings } from "$lib/daemon/mod.ts";
-import { CONTROL_PLANE_ORGANIZATIONS, tlsTransport } from "$lib/grpc/mod.ts";
-import { type Problem, ProblemError, problemIn } from "$lib/problems/mod.ts";
+import type { ApidIdentity, ApidSettings } from "$lib/daemon/mod.ts";
+import { CONTROL_PLANE_ORGANIZATIONS } from "$lib/grpc/mod.ts";
+import { type Problem, problemIn } from "$lib/problems/mod.ts";
 import { Latest } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { SecurityService } from "$proto/security/security_pb.ts";
 import type { StateFile, StateVolume } from "../config/state_volume.ts";
+import { type SignedIdentity, TokenError } from "./ask_trustd.ts";
 
 /**
  * The issuer of the certificate: this node, if it has the CA key, or else trustd on a control
@@ -44,11 +40,6 @@ export interface IdentityInputs {
   readonly names: readonly string[];
   /** The entries of `names` that have another source than `machine.certSANs`. */
   readonly hosts?: readonly string[];
-}
-
-/** A certificate with its key, and the machine CA that signed it. */
-export interface SignedIdentity extends PemPair {
-  readonly ca: string;
 }
 
 /** Requests a certificate for these names from a control plane, and its CA if `ca` is empty. */
@@ -244,16 +235,23 @@ export class ApiIdentity {
     const isCurrent = issuedFor === this.#issuedFor;
     if (isCurrent && this.#usePeriod && isUsable(nowMs, this.#usePeriod)) return;
     const { ca, crt, key } = await this.#issue(inputs, names, signal);
+    const client = await this.#issueClientCertificate(inputs);
     const certificate = inspectCertificate(crt);
     this.#fingerprint = certificate.fingerprint;
     this.#issuedFor = issuedFor;
-    const period = usePeriod(certificate, new Date(nowMs));
+    // Talos doesn't backdate certificates, so a new one can start slightly in the future. Its
+    // replacement would, too.
+    const notBefore = new Date(Math.min(certificate.notBefore.getTime(), nowMs));
+    const period = usePeriod({ notBefore, notAfter: certificate.notAfter }, new Date(nowMs));
     // When the CA of a control plane changes, its trustd signs with the previous one for some
     // seconds.
     const isOfSigningCa = inputs.ca === "" ||
       await signerOf(crt, splitCertificates(inputs.ca)[0] ?? "") !== undefined;
     this.#usePeriod = isOfSigningCa ? period : { ...period, renewAtMs: nowMs + FORMER_CA_MS };
-    this.current.set({ mode: "node", identity: { ca, cert: crt, key, hosts: inputs.hosts } });
+    this.current.set({
+      mode: "node",
+      identity: { ca, cert: crt, key, client, hosts: inputs.hosts },
+    });
     this.#deps.log(
       `API certificate issued for ${
         names.join(", ")
@@ -293,6 +291,23 @@ export class ApiIdentity {
   }
 
   /**
+   * Issues the certificate with which a control plane forwards calls. Talos rejects the server
+   * certificate for that, because it requires client authentication to be the only usage.
+   */
+  async #issueClientCertificate({ ca, signer }: IdentityInputs): Promise<ApidIdentity["client"]> {
+    if (signer.kind !== "self") return undefined;
+    const { crt, key } = await issueLeaf({
+      ca: { crt: ca, key: signer.key },
+      kind: "ecdsa-p256",
+      subject: { commonName: "apid", organization: ["os:impersonator"] },
+      usages: ["clientAuth"],
+      now: new Date(this.#deps.clock.now()),
+      lifetimeMs: this.#deps.lifetimeMs,
+    });
+    return { cert: crt, key };
+  }
+
+  /**
    * Uses the certificate from before the reboot until a control plane signs a new one. Otherwise, a
    * worker that the control planes refuse would have no API through which to correct its
    * configuration.
@@ -310,136 +325,4 @@ export class ApiIdentity {
     this.current.set({ mode: "node", identity: { ca, cert: crt, key, hosts } });
     log(`API certificate from before the reboot is used, valid until ${notAfter.toISOString()}`);
   }
-}
-
-export interface TrustdAddress {
-  readonly host: string;
-  readonly port: number;
-}
-
-export interface TrustRequest {
-  /** The trustd addresses of the control planes, in the order of the attempts. */
-  readonly endpoints: readonly TrustdAddress[];
-  /**
-   * The machine CA, which must have signed the certificate of trustd and the new one. Can be empty.
-   */
-  readonly ca: string;
-  /**
-   * The Kubernetes CA. Without a machine CA it verifies trustd, which then returns the machine CA.
-   */
-  readonly clusterCa: string;
-  readonly token: string;
-  readonly names: readonly string[];
-  readonly now: () => Date;
-}
-
-/**
- * The token is missing, or a control plane has refused it and no other one has signed the
- * certificate.
- */
-export class TokenError extends Error {
-  override readonly name = "TokenError";
-}
-
-const DIAL_MS = 4_000;
-const CALL_MS = 10_000;
-
-/**
- * Creates a key, and requests a certificate for it from the first trustd that responds. The token
- * is only sent to servers with a certificate of these CAs.
- *
- * @throws {Error} with the error of each trustd; a `TokenError` if the token is wrong
- */
-export async function askTrustd(
-  request: TrustRequest,
-  signal: AbortSignal,
-): Promise<SignedIdentity> {
-  const { endpoints, names, ca, clusterCa, token } = request;
-  if (ca === "" && clusterCa === "") throw new Error(missing("machine.ca.crt"));
-  if (token === "") {
-    const detail = missing("machine.token");
-    throw new TokenError(detail, {
-      cause: new ProblemError({ code: "trustd.tokenRejected", subject: "", detail }),
-    });
-  }
-  const key = await createKey("ecdsa-p256");
-  const commonName = names.find((name) => /[a-z]/i.test(name) && name !== "localhost") ?? "node";
-  const subject = { commonName: commonName.slice(0, 64) };
-  const csr = await createCsr({ key, subject, sans: sans(names) });
-  const reasons: string[] = [];
-  let isTokenRefused = false;
-  let isUnreachable = true;
-  let isUntrusted = false;
-  for (const endpoint of endpoints) {
-    try {
-      return { ...await requestSignature(endpoint, csr, key, request, signal), key };
-    } catch (error) {
-      signal.throwIfAborted();
-      isTokenRefused ||= error instanceof ConnectError && error.code === Code.Unauthenticated;
-      reasons.push(`${endpoint.host}: ${reasonOf(error, request.now())}`);
-      isUntrusted ||= UNTRUSTED.test(messageOf(error)) || WRONG_NAME.test(messageOf(error));
-      isUnreachable &&= UNREACHABLE.test(messageOf(error));
-    }
-  }
-  const why = reasons.join("; ") || "no control plane is known";
-  const detail = `Cannot get a certificate from the control plane: ${why}`;
-  if (isUnreachable) throw new ProblemError({ code: "trustd.unreachable", subject: "", detail });
-  if (!isTokenRefused && !isUntrusted) throw new Error(detail);
-  const code = isTokenRefused ? "trustd.tokenRejected" : "trustd.untrusted";
-  const cause = new ProblemError({ code, subject: "", detail });
-  throw isTokenRefused ? new TokenError(detail, { cause }) : new Error(detail, { cause });
-}
-
-function missing(field: string): string {
-  return `Cannot ask the control plane for a certificate: ${field} is not set; take it from the ` +
-    "configuration of a control plane, and leave machine.ca.key empty";
-}
-
-/** Asks one trustd to sign the request `csr` for `key`, and verifies the certificate. */
-async function requestSignature(
-  { host, port }: TrustdAddress,
-  csr: string,
-  key: string,
-  { ca: known, clusterCa, token, now }: TrustRequest,
-  signal: AbortSignal,
-): Promise<{ crt: string; ca: string }> {
-  const anchor = known || clusterCa;
-  const transport = tlsTransport({ host, port, ca: anchor, dialMs: DIAL_MS, timeoutMs: CALL_MS });
-  try {
-    const client = createClient(SecurityService, transport);
-    const request = { csr: new TextEncoder().encode(csr) };
-    const answer = await client.certificate(request, { headers: { token }, signal });
-    const crt = new TextDecoder().decode(answer.crt);
-    const ca = known || new TextDecoder().decode(answer.ca);
-    await verifyCertificate({ crt, ca, now: now(), usage: "serverAuth" });
-    if (!keyMatches(crt, key)) throw new Error("it signed the certificate for another key");
-    return { crt, ca };
-  } finally {
-    transport.close();
-  }
-}
-
-/**
- * Errors of a connection to a host that does not exist, does not respond or is not a control plane.
- */
-const UNREACHABLE =
-  /ECONN(REFUSED|RESET)|E(HOST|NET)UNREACH|getaddrinfo|no connection|closed the|connection broke/;
-
-const WRONG_NAME = /altnames/;
-const UNTRUSTED = /self.signed|issuer|unable to (get|verify)|signature/i;
-
-/**
- * Returns the text of an error. Names the settings that cause most errors of the verification. The
- * runtime reports an expired certificate like one of another CA, so the date of this machine is
- * shown, too.
- */
-function reasonOf(error: unknown, now: Date): string {
-  const reason = messageOf(error);
-  if (WRONG_NAME.test(reason)) {
-    return `${reason} (add it to machine.certSANs of the control planes)`;
-  }
-  return UNTRUSTED.test(reason)
-    ? `${reason} (check that machine.ca of this machine, or cluster.ca if that is empty, is the one of ` +
-      `its control plane, and that today is ${now.toISOString().slice(0, 10)})`
-    : reason;
 }

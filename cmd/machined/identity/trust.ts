@@ -1,4 +1,6 @@
 /** The settings of trustd: its certificate, the machine CA, the token and the reserved names. */
+import { lookup } from "node:dns/promises";
+import { isIP } from "node:net";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import type { ReservedNames, TrustdSettings } from "$lib/daemon/mod.ts";
 import {
@@ -17,7 +19,7 @@ import { Latest } from "$lib/service/mod.ts";
 import { apiServerIps, clusterNetwork } from "../config/cluster_network.ts";
 import type { StateFile, StateFileName, StateVolume } from "../config/state_volume.ts";
 import { linesOf } from "../init/files.ts";
-import type { TrustdAddress } from "./certificate.ts";
+import type { TrustdAddress } from "./ask_trustd.ts";
 import { acceptedCas, API_SERVICE_HOST, type HostNames, ownNames } from "./names.ts";
 
 /** The CA certificates that trustd's ReadFile returns, by their path on a node. */
@@ -26,6 +28,9 @@ const SHARED_AUTHORITIES = {
   kubernetes: "/etc/kubernetes/pki/ca.crt",
   etcd: "/etc/kubernetes/pki/etcd/ca.crt",
 } as const;
+
+/** Maximum number of the endpoint's addresses to try, since each can take seconds. */
+const MAX_RESOLVED = 8;
 
 /**
  * Returns the settings of trustd, or undefined without the key of the machine CA or without a
@@ -101,6 +106,25 @@ export function trustdEndpoints(
     host,
     port: TRUSTD_PORT,
   }));
+}
+
+/**
+ * Returns the addresses behind the endpoint's DNS name, for a worker that joins for the first time.
+ * trustd's certificate has that name only if it is in `machine.certSANs`, which Talos doesn't need.
+ *
+ * DNS is not authenticated, so this returns nothing once the worker knows a control plane, or if it
+ * lacks the machine CA: the Kubernetes CA also signs the addresses of kubelets.
+ */
+export async function resolvedEndpoints(
+  config: MachineConfig | undefined,
+  known: { readonly reported: readonly string[]; readonly saved: readonly string[] },
+): Promise<TrustdAddress[]> {
+  if (!config?.machine.ca?.crt || known.reported.length + known.saved.length > 0) return [];
+  const [name] = endpointHost(config);
+  if (name === undefined || isIP(name) !== 0) return [];
+  // The request to the name itself reports a DNS failure.
+  const found = await lookup(name, { all: true }).catch(() => []);
+  return found.slice(0, MAX_RESOLVED).map(({ address }) => ({ host: address, port: TRUSTD_PORT }));
 }
 
 /**
