@@ -106,13 +106,19 @@ Deno.test("talosctl sends a named worker no secret", async () => {
     "apply-config -f cp.yaml --try",
   ];
   for (const command of commands) {
-    const ways: [Machine, Machine][] = [[first, worker], [worker, worker], [worker, second]];
-    for (const [endpoint, node] of ways) {
-      const { code, stderr } = await cluster.run([endpoint], `${command} -n ${node.address}`);
+    for (const endpoint of [first, worker]) {
+      const { code, stderr } = await cluster.run([endpoint], `${command} -n ${worker.address}`);
       assertUnused(cluster, command);
-      assert.match(stderr, /as a control plane|the endpoint is a worker/, command);
+      assert.match(stderr, /as a control plane/, command);
       assert.equal(code, 1, command);
     }
+  }
+  // These calls bypass an endpoint that is a worker.
+  for (const command of ["etcd members", "kubeconfig -", "apply-config -f cp.yaml --dry-run"]) {
+    second.takeMethods();
+    await cluster.run([worker], `${command} -n ${second.address}`);
+    assertUnused(cluster, command);
+    assert.notDeepEqual(second.takeMethods(), [], command);
   }
   await cluster.run([first], `apply-config -f cp.yaml --promote -n ${worker.address}`);
   assert.deepEqual(worker.takeMethods(), ["ApplyConfiguration"]);

@@ -3,37 +3,22 @@ import {
   type DescMethodClientStreaming,
   type DescMethodServerStreaming,
   type DescMethodUnary,
-  fromBinary,
   type Message,
   type MessageInitShape,
   type MessageShape,
   toBinary,
 } from "@bufbuild/protobuf";
 import type { DescMessage, DescMethod } from "@bufbuild/protobuf";
-import { Code, ConnectError } from "@connectrpc/connect";
-import { formatDuration, InterruptError, UsageError } from "$lib/cli/mod.ts";
+import { UsageError } from "$lib/cli/mod.ts";
 import { unlessAborted } from "$lib/clock/mod.ts";
-import {
-  call,
-  type CallRequest,
-  controlPlaneFault,
-  frameOf,
-  keyFingerprint,
-} from "$lib/grpc/mod.ts";
+import { type CallRequest, controlPlaneFault, frameOf, keyFingerprint } from "$lib/grpc/mod.ts";
 import { Balancer, type Connection } from "./balancer.ts";
 import { isForControlPlanes, routeToControlPlanes } from "./control_plane.ts";
-import { DialError, endpointName, type Identity, parseEndpoint } from "./endpoints.ts";
-import {
-  failureOf,
-  forwardedFailure,
-  type NodeFailure,
-  NodesError,
-  RpcError,
-  rpcErrorOf,
-  statusName,
-} from "./errors.ts";
+import { DialError, type Identity, parseEndpoint } from "./endpoints.ts";
+import { failureOf, forwardedFailure, type NodeFailure, NodesError, RpcError } from "./errors.ts";
 import type { ProxyEnvironment } from "./proxy.ts";
-import { type Route, routeTo } from "./route.ts";
+import { type Route, routeTo, unreachableDirectly } from "./route.ts";
+import { mergeStreams, type Reply, type Request, sendCall } from "./send.ts";
 import type { Target } from "./target.ts";
 
 /** Default deadline of a unary call in milliseconds. */
@@ -42,9 +27,6 @@ const UNARY_MS = 60_000;
 const STREAM_MS = 3_600_000;
 /** Deadline for reading the host name of a node or an endpoint, in milliseconds. */
 const HOSTNAME_MS = 15_000;
-
-/** Maximum size of one message from a node. */
-const MAX_MESSAGE_BYTES = 64 * 1024 * 1024;
 
 /** A response, and its node as the user named it. */
 export interface Answer<M> {
@@ -225,18 +207,23 @@ export class Client implements Disposable {
   }
 
   async #gather<O extends DescMessage>(
-    replies: AsyncIterable<{ node: string; message: MessageShape<O> }>,
+    replies: AsyncIterable<Reply<MessageShape<O>>>,
   ): Promise<Answer<ElementOf<O>>[]> {
     const answers: Answer<ElementOf<O>>[] = [];
-    for await (const { node, message } of replies) {
-      const { messages } = message as unknown as { messages: ElementOf<O>[] };
+    let hasDirectReply = false;
+    for await (const reply of replies) {
+      hasDirectReply ||= reply.isDirect ?? false;
+      const { messages } = reply.message as unknown as { messages: ElementOf<O>[] };
       for (const element of messages) {
-        const answer = this.#answerOf(node, element);
+        const answer = this.#answerOf({ ...reply, message: element });
         if (answer) answers.push(answer);
       }
     }
     if (answers.length === 0 && this.failures.length > 0) throw new NodesError(this.failures);
-    return answers;
+    if (!hasDirectReply) return answers;
+    // An endpoint keeps the order of the nodes, but direct connections respond in any order.
+    const position = ({ node }: Answer<unknown>) => this.nodes.indexOf(node);
+    return answers.toSorted((a, b) => position(a) - position(b));
   }
 
   /**
@@ -252,10 +239,10 @@ export class Client implements Disposable {
     const body = frameOfMessage(method.input, request);
     const silent = new Set(this.nodes);
     try {
-      for await (const { node, message } of this.#send(method, body, timeoutMs)) {
-        silent.delete((message as WithMetadata).metadata?.hostname ?? "");
+      for await (const reply of this.#send(method, body, timeoutMs)) {
+        silent.delete(nodeName(reply));
         const known = this.failures.length;
-        const answer = this.#answerOf(node, message);
+        const answer = this.#answerOf(reply);
         if (answer) yield answer;
         const failure = this.failures[known];
         // With the last node the stream ends, and the session reports its failure.
@@ -278,42 +265,42 @@ export class Client implements Disposable {
     body: CallRequest["body"],
     timeoutMs: number | undefined,
     { headers = {}, controlPlanesOnly = false }: CallOptions = {},
-  ): AsyncGenerator<{ node: string; message: MessageShape<O> }> {
+  ): AsyncGenerator<Reply<MessageShape<O>>> {
     const needsProof = controlPlanesOnly || isForControlPlanes(method);
     const route = await unlessAborted(this.#route(needsProof), this.signal);
-    const { connection, refused = [] } = route;
+    const { refused = [], direct = [] } = route;
     for (const failure of refused) this.#addFailure(failure);
-    const nodes = this.nodes.filter((node) => !refused.some((one) => one.node === node));
-    if (nodes.length === 0 && refused.length > 0) return;
-    let hasStatus = false;
-    const messages = call(connection.channel, {
-      path: `/${method.parent.typeName}/${method.name}`,
-      headers: {
-        ":scheme": "https",
-        // A worker behind NAT recognizes itself in `nodes` by this address.
-        ":authority": connection.channel.name,
-        "user-agent": "talosctl",
-        // One `nodes` header per node, because servers in Go do not split a list.
-        nodes,
-        ...headers,
-        ...route.headers,
-      },
-      body,
-      peerFault: route.peerFault,
-      timeoutMs,
-      signal: this.signal,
-      messageBytes: MAX_MESSAGE_BYTES,
-      onHeaders: () => connection.answered = true,
-      onTrailers: () => hasStatus = true,
-    });
+    const nodes = this.nodes.filter((node) =>
+      !direct.includes(node) && !refused.some((one) => one.node === node)
+    );
+    const request = { method, body, timeoutMs, headers };
+    const sources = [...new Set(direct)].map((node) => (signal: AbortSignal) =>
+      this.#sendDirectly(node, { ...request, signal }, route.directFault)
+    );
+    if (nodes.length > 0 || this.nodes.length === 0) {
+      sources.unshift((signal) => sendCall(route, nodes, { ...request, signal }));
+    }
+    if (sources.length > 1 && !(body instanceof Uint8Array)) {
+      throw new UsageError(`Cannot send ${method.name} to several nodes: select one with --nodes`);
+    }
+    yield* mergeStreams(sources, this.signal);
+  }
+
+  /** Calls a node without an endpoint. As with a forwarded call, errors go to `failures`. */
+  async *#sendDirectly<O extends DescMessage>(
+    node: string,
+    request: Request<O>,
+    peerFault: Route["peerFault"],
+  ): AsyncGenerator<Reply<MessageShape<O>>> {
     try {
-      for await (const bytes of messages) {
-        yield { node: connection.endpoint.host, message: decode(method.output, bytes) };
+      const connection = await unlessAborted(this.balancer.direct(node), request.signal);
+      for await (const { message } of sendCall({ connection, peerFault }, [], request)) {
+        yield { node, message, isDirect: true };
       }
     } catch (error) {
-      if (!(error instanceof ConnectError)) throw error;
-      if (hasStatus) throw rpcErrorOf(error);
-      throw await localError(error, method, timeoutMs, connection);
+      request.signal.throwIfAborted();
+      const isUnreachable = error instanceof DialError;
+      this.#addFailure(isUnreachable ? unreachableDirectly(node, error) : failureOf(node, error));
     }
   }
 
@@ -324,10 +311,11 @@ export class Client implements Disposable {
   }
 
   /** Returns an answer, or undefined after adding the node's error to `failures`. */
-  #answerOf<M>(endpoint: string, message: M): Answer<M> | undefined {
+  #answerOf<M>(reply: Reply<M>): Answer<M> | undefined {
+    const { message } = reply;
     const { metadata } = message as WithMetadata;
-    const named = Boolean(metadata?.hostname);
-    const node = metadata?.hostname || endpoint;
+    const named = nodeName(reply) !== "";
+    const node = nodeName(reply) || reply.node;
     if (!metadata?.error) return { node, named, message };
     this.#addFailure(forwardedFailure(node, metadata.error));
     return undefined;
@@ -340,39 +328,14 @@ export class Client implements Disposable {
   }
 }
 
-/** Returns the error of a call that failed without a status of the node. */
-async function localError(
-  error: ConnectError,
-  { name }: DescMethod,
-  timeoutMs: number | undefined,
-  connection: Connection,
-): Promise<Error> {
-  const { cause } = error;
-  if (cause instanceof RpcError || cause instanceof InterruptError) return cause;
-  if (error.code === Code.DeadlineExceeded && timeoutMs !== undefined) {
-    const node = endpointName(connection.endpoint);
-    const late = `no answer from ${node} within ${formatDuration(timeoutMs)}`;
-    return new RpcError("DeadlineExceeded", `Cannot finish the ${name} call: ${late}`);
-  }
-  const refusal = error.code === Code.Unavailable ? await connection.refusal() : undefined;
-  if (refusal) return new RpcError("Unauthenticated", refusal, { cause: error });
-  return new RpcError(statusName(error.code), error.rawMessage, { cause: error });
+/** Returns the name by which the user selected the node that sent a reply, or "" if none. */
+function nodeName({ node, message, isDirect }: Reply<unknown>): string {
+  // Only an endpoint may name other nodes. A worker could otherwise respond in their name.
+  return isDirect ? node : (message as WithMetadata).metadata?.hostname ?? "";
 }
 
 function frameOfMessage<I extends DescMessage>(type: I, message: MessageInitShape<I>): Uint8Array {
   return frameOf(toBinary(type, create(type, message)));
-}
-
-function decode<O extends DescMessage>(type: O, bytes: Uint8Array): MessageShape<O> {
-  try {
-    // A compromised node may send any bytes. Unknown fields take a hundred times their size when
-    // decoded.
-    return fromBinary(type, bytes, { readUnknownFields: false });
-  } catch (error) {
-    throw new RpcError("Internal", `Cannot read the answer: it is not a valid ${type.typeName}`, {
-      cause: error,
-    });
-  }
 }
 
 export interface ClientOptions {

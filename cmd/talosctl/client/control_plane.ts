@@ -15,7 +15,7 @@ import {
 } from "$lib/grpc/mod.ts";
 import type { Balancer } from "./balancer.ts";
 import { failureOf, type NodeFailure, RpcError } from "./errors.ts";
-import { ENDPOINT_CHANGED, hostOf, notForwarded, type Route } from "./route.ts";
+import { ENDPOINT_CHANGED, isEndpointItself, type Route } from "./route.ts";
 
 /** The methods that only control planes serve: they carry secrets, or speak for the cluster. */
 const OF_CONTROL_PLANES =
@@ -44,11 +44,13 @@ export async function routeToControlPlanes(
   const connection = await balancer.connection(({ isControlPlane }) => isControlPlane);
   if (!connection.isControlPlane) {
     if (nodes.length === 0) throw new RpcError("FailedPrecondition", NOT_A_CONTROL_PLANE.message);
-    const isItself = (node: string) => hostOf(node) === connection.endpoint.host;
-    const refused = nodes.map((node) =>
-      isItself(node) ? refusal(node, NOT_A_CONTROL_PLANE.message) : notForwarded(node)
-    );
-    return { connection, refused };
+    const isItself = (node: string) => isEndpointItself(node, connection.endpoint, connection.peer);
+    return {
+      connection,
+      refused: nodes.filter(isItself).map((node) => refusal(node, NOT_A_CONTROL_PLANE.message)),
+      direct: nodes.filter((node) => !isItself(node)),
+      directFault: controlPlaneFault,
+    };
   }
   if (nodes.length === 0) return { connection, peerFault: controlPlaneFault };
   return {

@@ -1,10 +1,13 @@
-/** Chooses the endpoint of a call. An endpoint sees all that it forwards, so no worker forwards. */
+/**
+ * Chooses the endpoint of a call. An endpoint sees everything that it forwards, so it has to prove
+ * that it is a control plane. Workers and Talos nodes can't, and talosctl bypasses them.
+ */
 import { X509Certificate } from "node:crypto";
 import { isIP } from "node:net";
 import { Code } from "@connectrpc/connect";
 import type { Peer, Status } from "$lib/grpc/mod.ts";
 import type { Balancer, Connection } from "./balancer.ts";
-import { parseEndpoint } from "./endpoints.ts";
+import { type Endpoint, parseEndpoint } from "./endpoints.ts";
 import type { NodeFailure } from "./errors.ts";
 
 /** How one call reaches its nodes. */
@@ -12,9 +15,13 @@ export interface Route {
   readonly connection: Connection;
   /** The nodes that may not get the call. */
   readonly refused?: readonly NodeFailure[];
+  /** The nodes that the endpoint may not forward the call to. Each gets its own connection. */
+  readonly direct?: readonly string[];
+  /** Checks each of the `direct` nodes just before the call is sent to it. */
+  readonly directFault?: (peer: Peer) => Status | undefined;
   readonly headers?: Readonly<Record<string, string>>;
   /** Checks the endpoint just before the call is sent, because the connection can be a new one. */
-  readonly peerFault?: (peer: Peer) => Status | undefined;
+  readonly peerFault?: ((peer: Peer) => Status | undefined) | undefined;
 }
 
 /** The status of a call whose endpoint was replaced after its route was chosen. */
@@ -30,28 +37,41 @@ export async function routeTo(balancer: Balancer, nodes: readonly string[]): Pro
     one.isControlPlane || nodes.every((node) => hostOf(node) === one.endpoint.host)
   );
   const mayReceive = (peer: Peer | undefined, node: string) =>
-    peer?.isControlPlane || hostOf(node) === connection.endpoint.host || isCertified(peer, node);
+    peer?.isControlPlane || isEndpointItself(node, connection.endpoint, peer);
   const allowed = nodes.filter((node) => mayReceive(connection.peer, node));
   return {
     connection,
-    refused: nodes.filter((node) => !allowed.includes(node)).map(notForwarded),
+    direct: nodes.filter((node) => !allowed.includes(node)),
     peerFault: (peer) =>
       allowed.every((node) => mayReceive(peer, node)) ? undefined : ENDPOINT_CHANGED,
   };
 }
 
-/** Returns the failure of a node that only a worker could have forwarded the call to. */
-export function notForwarded(node: string): NodeFailure {
-  const reason = `Cannot call "${node}": the endpoint is a worker, which forwards no calls; ` +
-    "use a control plane node as endpoint";
-  return { node, reason, status: "FailedPrecondition" };
+/** Returns the failure of a `direct` node that talosctl could not connect to. */
+export function unreachableDirectly(node: string, error: Error): NodeFailure {
+  const reason = `${error.message}; no available endpoint can forward the call, because workers ` +
+    "and Talos nodes cannot prove to be control planes; use --endpoints with an address of that " +
+    "node that you can reach";
+  return { node, reason, status: "Unavailable" };
 }
 
-/** Whether the certificate of a server is valid for the name or address `node`. */
-function isCertified(peer: Peer | undefined, node: string): boolean {
+/** All of our nodes have these names in their certificates. Talos nodes don't by default. */
+const LOOPBACK_NAMES = ["localhost", "127.0.0.1", "::1"];
+
+/**
+ * Returns whether the endpoint handles a call for `node` itself. Our workers can be addressed by
+ * any name in their certificate, and refuse the call if the name belongs to another machine. A
+ * Talos control plane would forward it.
+ */
+export function isEndpointItself(node: string, endpoint: Endpoint, peer?: Peer): boolean {
   const host = hostOf(node);
+  if (host === endpoint.host) return true;
   if (!peer?.certificate || host === "") return false;
   const certificate = new X509Certificate(peer.certificate);
+  return [host, ...LOOPBACK_NAMES].every((name) => covers(certificate, name));
+}
+
+function covers(certificate: X509Certificate, host: string): boolean {
   const found = isIP(host) === 0
     ? certificate.checkHost(host.toLowerCase())
     : certificate.checkIP(host);
