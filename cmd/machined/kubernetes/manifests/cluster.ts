@@ -145,13 +145,18 @@ function nodeDeletion(): ManifestSpec {
 
 /**
  * Lets the probes of a worker tell a NetworkPolicy from a broken pod network, and lets its trials
- * see which namespaces are exempt.
+ * see which namespaces are exempt. Talos workers watch an EndpointSlice to find the API servers.
  */
 function nodeProbes(): ManifestSpec {
   const name = "system-node-probes";
   const rules = [
     { apiGroups: ["networking.k8s.io"], resources: ["networkpolicies"], verbs: ["list"] },
     { apiGroups: [""], resources: ["namespaces"], verbs: ["list"] },
+    {
+      apiGroups: ["discovery.k8s.io"],
+      resources: ["endpointslices"],
+      verbs: ["get", "list", "watch"],
+    },
   ];
   return [clusterRole(name, rules), groupBinding({ name, group: "system:nodes", role: name })];
 }
