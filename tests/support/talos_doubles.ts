@@ -5,7 +5,7 @@
 import { createPublicKey, X509Certificate } from "node:crypto";
 import * as http2 from "node:http2";
 import type { AddressInfo } from "node:net";
-import { TLSSocket } from "node:tls";
+import type { TLSSocket } from "node:tls";
 import { Buffer } from "node:buffer";
 import { create, toBinary } from "@bufbuild/protobuf";
 import { Code, ConnectError } from "@connectrpc/connect";
@@ -65,13 +65,18 @@ async function serverIdentity({ ca, address, certSans = [] }: TalosNode) {
   return { ca: ca.crt, cert: leaf.crt, key: tlsKey(leaf.key) };
 }
 
+export interface TalosTrustd extends AsyncDisposable {
+  /** The key type of each request that had the right token. */
+  readonly requests: readonly string[];
+  readonly endpoint: { readonly host: string; readonly port: number };
+}
+
 /** Starts a trustd on a random port. `aheadMs` is how far its clock is ahead of this machine's. */
 export async function startTalosTrustd(
   node: TalosNode & { readonly token: string; readonly aheadMs?: number },
-) {
+): Promise<TalosTrustd> {
   const { ca, token, aheadMs = 0 } = node;
   const caKeyType = new X509Certificate(ca.crt).publicKey.asymmetricKeyType;
-  /** The key type of each request that had the right token. */
   const requests: string[] = [];
   const methods = new ServedMethods(({ service }) =>
     service(SecurityService, {
@@ -125,13 +130,18 @@ export interface TalosCall {
   readonly roles: readonly string[];
 }
 
+export interface TalosApid extends AsyncDisposable {
+  readonly calls: TalosCall[];
+  readonly port: number;
+}
+
 const READING_ROLES = ["os:admin", "os:operator", "os:reader"];
 
 /**
  * Starts an apid that serves only `Version` and records all calls. It is built on node:http2,
  * because our server joins repeated headers and Go's doesn't.
  */
-export async function startTalosApid(node: TalosNode, port = APID_PORT) {
+export async function startTalosApid(node: TalosNode, port = APID_PORT): Promise<TalosApid> {
   const calls: TalosCall[] = [];
   const sessions = new Set<http2.ServerHttp2Session>();
   const identity = await serverIdentity(node);

@@ -6,6 +6,7 @@ import { testConfig } from "../testing.ts";
 import {
   controlPlaneHosts,
   ControlPlaneNames,
+  resolvedEndpoints,
   TrustdCertificate,
   trustdEndpoints,
   trustSettings,
@@ -100,4 +101,15 @@ Deno.test("controlPlaneHosts() returns the endpoint and the names in certSANs on
   const additionalSans = ["10.5.0.2", "10.5.0.3"];
   const { config } = await testConfig("controlplane", { additionalSans });
   assert.deepEqual(controlPlaneHosts(config), ["10.5.0.1", "10.5.0.2", "10.5.0.3"]);
+});
+
+Deno.test("resolvedEndpoints() uses DNS only for the first join of a worker with the machine CA", async () => {
+  const { config } = await testConfig("join", { endpoint: "https://localhost:6443" });
+  const hosts = async (...args: Parameters<typeof resolvedEndpoints>) =>
+    (await resolvedEndpoints(...args)).map(({ host }) => host);
+  const none = { reported: [], saved: [] };
+  assert.ok((await hosts(config, none)).includes("127.0.0.1"));
+  assert.deepEqual(await hosts(config, { ...none, saved: ["10.5.0.2"] }), []);
+  const { ca: _, ...machine } = config.machine;
+  assert.deepEqual(await hosts({ ...config, machine }, none), []);
 });
