@@ -94,6 +94,16 @@ export const KUBERNETES_ADVICE = {
     args: { node: "name" },
     givenBy: "controlPlane",
   },
+  "kubelet.signCertificate": {
+    text: [
+      "check machine.kubelet of {node}, whose serving certificate must come from the cluster; if ",
+      'it runs Talos, set rotate-server-certificates: "true" in machine.kubelet.extraArgs; ',
+      kubectl("get csr"),
+      " lists pending requests, and you must approve a Talos control plane's yourself",
+    ],
+    args: { node: "name" },
+    givenBy: "controlPlane",
+  },
   "kubelet.lowerThreshold": {
     text: "the default thresholds would evict no pod: lower this one in machine.kubelet",
     givenBy: "anyNode",

@@ -12,6 +12,7 @@ const CONTROLLERS_REMEDY = [
 /** Why the failure of a probe does not count, as the end of "Not checked: …". */
 export const SKIP_REASONS = {
   policy: "it fails, but a NetworkPolicy selects that path",
+  unknownPolicies: "it fails, but the node may not read whether a NetworkPolicy intends that",
   neverWorked: "it fails, but has never worked there",
   onlyPods: "it fails only for pods, which a policy of the pod network may intend",
 } as const;

@@ -1,102 +1,19 @@
-/** Probes of the control plane: admission, controllers, the scheduler, and access to kubelets. */
+/** Probes of the control plane: admission, the controllers and the scheduler. */
 import { pollUntil } from "$lib/clock/mod.ts";
-import { hostAndPort } from "$lib/codec/ip.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
-import { nodeAddress } from "$lib/health/mod.ts";
-import { HttpError, SecureHttp } from "$lib/http/mod.ts";
 import {
   type Condition,
-  condition,
   KubeError,
-  type KubeNode,
   type Pod,
   PROBE_NAME,
   PROBE_NAMESPACE,
   TYPES,
 } from "$lib/kube/mod.ts";
-import { advice, type Problem } from "$lib/problems/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
-import { kubeletTarget } from "../etcd/access.ts";
+import { advice } from "$lib/problems/mod.ts";
 import { failure, type ProbeContext, type ProbeResult, quotingError } from "./context.ts";
-import { isOn } from "./peers.ts";
 import { pauseImage, pauseSpec } from "./pod.ts";
 import { ProbeObjects } from "./objects.ts";
-import { connects } from "./packets.ts";
 import { idleProgram } from "./idle_programs.ts";
-
-const KUBELET_MS = 5_000;
-/** Maximum number of Nodes whose kubelet a control plane checks. */
-const MAX_KUBELETS = 50;
-/** Matches the errors of the API server for a kubelet that hangs, or that ends during a request. */
-const BROKEN_OFF = /connection reset|handshake timeout|\bEOF\b/;
-
-export async function kubeletProbe(context: ProbeContext): Promise<ProbeResult> {
-  const { config, kube, node, isTrial, signal } = context;
-  if (!isControlPlane(config)) return isTrial ? await ownKubelet(context) : undefined;
-  const { items } = await kube.list<KubeNode>(TYPES.nodes, { limit: `${MAX_KUBELETS}` }, {
-    signal,
-  });
-  const nodes = [node, ...items.filter(({ metadata }) => metadata.name !== node.metadata.name)];
-  const found = await Promise.all(nodes.map(async (one): Promise<Problem[]> => {
-    const { name } = one.metadata;
-    // A Node without an address belongs to a virtual kubelet, which has no machine to check.
-    const address = nodeAddress(one);
-    if (!condition(one.status?.conditions, "Ready") || !address) return [];
-    try {
-      const place = { name, subresource: "proxy/healthz" };
-      await kube.text(TYPES.nodes, place, { signal, timeoutMs: KUBELET_MS });
-      return [];
-    } catch (error) {
-      // The kubelet is not to blame if the API server is down or the machine is off. Other checks
-      // report those cases.
-      await kube.ready({ signal, timeoutMs: KUBELET_MS });
-      if (one !== node && !await isOn(address, signal)) return [];
-      const port = one.status?.daemonEndpoints?.kubeletEndpoint?.Port ?? 0;
-      const isOpen = await connects({ signal }, address, port);
-      const isRefused = error instanceof KubeError && !BROKEN_OFF.test(error.message);
-      // A kubelet that is down or hangs on another node must not undo a change of this one.
-      if (isTrial && one !== node && !(isOpen && isRefused)) return [];
-      // The kubelet accepts connections but has not answered. Either it is only slow, or it hangs,
-      // which its own node reports.
-      if (!isTrial && isOpen && !isRefused) return [];
-      const reason = error instanceof KubeError ? error.message : "no answer in 5 s";
-      const problem = unreachable(name, reason);
-      return [
-        isOpen ? { ...problem, remedy: advice("kubelet.checkConfig", { node: name }) } : problem,
-      ];
-    }
-  }));
-  return found.flat();
-}
-
-function unreachable(name: string, reason: string): Problem {
-  const short = reason.replace(/^Cannot \S+ \S+ /, "")
-    .replace(/error sending request for url \((\S+)\): client error \(\w+\)/, "$1");
-  const detail = `the kubelet of ${name} cannot be used: ${short}`;
-  return { code: "kubelet.unreachable", subject: name, detail };
-}
-
-/**
- * Checks the kubelet of a worker. A worker may not use the API server as a proxy, so it calls its
- * kubelet directly, at the address that the API server would use.
- */
-async function ownKubelet({ node, signal }: ProbeContext): Promise<ProbeResult> {
-  const target = await kubeletTarget();
-  const address = nodeAddress(node);
-  const port = node.status?.daemonEndpoints?.kubeletEndpoint?.Port;
-  if (!target || !address || !port) return undefined;
-  const url = `https://${hostAndPort(address, port)}`;
-  using kubelet = new SecureHttp({ ...target, url }, KUBELET_MS);
-  try {
-    await kubelet.text("GET", "/healthz", { signal });
-    return [];
-  } catch (error) {
-    // Status 403 proves that the kubelet has accepted the client certificate and has asked the API
-    // server for the client's rights.
-    if (error instanceof HttpError && error.status === 403) return [];
-    return [unreachable(node.metadata.name, messageOf(error))];
-  }
-}
 
 const ADMISSION_REMEDY = advice("apiserver.checkAdmission");
 

@@ -3,6 +3,7 @@
  */
 import assert from "node:assert/strict";
 import type { MachineConfig } from "$lib/config/mod.ts";
+import { KubeError } from "$lib/kube/mod.ts";
 import { problemRemedy } from "$lib/problems/mod.ts";
 import type { ProbeContext } from "./context.ts";
 import { refusalResult } from "./control_plane.ts";
@@ -11,7 +12,7 @@ import { hasRoom, readsStaticPods, startError } from "./pod.ts";
 import { subnetProblems } from "./predictions.ts";
 import { podStartProbe, pullRoute, samplesOf } from "./runtime.ts";
 import { canLimitTarget, limitsProbePod } from "./targets.ts";
-import { dnsQuestion } from "./traffic.ts";
+import { counts, dnsQuestion } from "./traffic.ts";
 
 Deno.test("Allowance admits six rounds at once, and then one every 20 seconds", () => {
   let nowMs = 0;
@@ -132,4 +133,16 @@ Deno.test("canLimitTarget() and limitsProbePod() follow the direction and the se
   const limitsWeb = policies.map((one) => canLimitTarget(one, { app: "web" }));
   assert.deepEqual(limitsWeb, [true, false, true, false, false]);
   assert.deepEqual(policies.map(limitsProbePod), [false, false, false, true, false]);
+});
+
+Deno.test("counts() skips a failure that a NetworkPolicy may intend if the node can't read them", async () => {
+  const skipped: string[] = [];
+  const context = {
+    kube: { list: () => Promise.reject(new KubeError(403, "Forbidden", "forbidden")) },
+    pods: () => Promise.resolve([]),
+    hasPassed: true,
+    skip: (reason: string) => void skipped.push(reason),
+  } as unknown as ProbeContext;
+  assert.equal(await counts(context), false);
+  assert.deepEqual(skipped, ["unknownPolicies"]);
 });

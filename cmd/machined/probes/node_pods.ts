@@ -11,7 +11,10 @@ export interface ProbedPods {
 }
 
 const POD_FIELDS = podFields(
-  { hostNetwork: true, containers: { resources: { requests: { cpu: true, memory: true } } } },
+  {
+    hostNetwork: true,
+    containers: { name: true, resources: { requests: { cpu: true, memory: true } } },
+  },
   { labels: true },
 );
 

@@ -16,7 +16,8 @@ import {
   type ProbeResult,
   READ_MS,
 } from "./context.ts";
-import { admissionProbe, endpointsProbe, kubeletProbe, schedulingProbe } from "./control_plane.ts";
+import { admissionProbe, endpointsProbe, schedulingProbe } from "./control_plane.ts";
+import { kubeletProbe } from "./kubelet.ts";
 import { readProbedPods } from "./node_pods.ts";
 import { packetLossProbe } from "./packet_loss.ts";
 import { flannelPeers, withNodeAddresses } from "./peers.ts";

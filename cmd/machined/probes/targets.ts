@@ -6,6 +6,7 @@ import {
   eachObject,
   type Endpoints,
   ENDPOINTS_FIELDS,
+  hasReason,
   type Labels,
   type LabelSelector,
   type MaybeTruncated,
@@ -109,12 +110,15 @@ export function eachPolicy(
   return eachObject<NetworkPolicy>(kube, TYPES.networkPolicies, { namespace }, call);
 }
 
-/** Returns false if no policy can be read at all, and true if only some of them can. */
+/**
+ * Returns false if no policy can be read at all, and true if only some of them can. Undefined if
+ * the node may not read them, as in a cluster with only Talos control planes.
+ */
 async function mayHavePolicy(
   context: ProbeContext,
   namespace: string,
   matches: (policy: NetworkPolicy) => boolean,
-): Promise<boolean> {
+): Promise<boolean | undefined> {
   let hasAny = false;
   try {
     for await (const policy of eachPolicy(context, namespace)) {
@@ -122,16 +126,21 @@ async function mayHavePolicy(
       hasAny = true;
     }
     return false;
-  } catch {
-    // Talos' roles do not let workers read NetworkPolicies.
-    return hasAny;
+  } catch (error) {
+    return hasReason(error, "Forbidden") ? undefined : hasAny;
   }
 }
 
-/** Returns whether a NetworkPolicy selects the probe pod, or can select the pods of `target`. */
-export async function hasPolicy(context: ProbeContext, target?: Service): Promise<boolean> {
-  if (await mayHavePolicy(context, PROBE_NAMESPACE, limitsProbePod)) return true;
-  if (!target) return false;
+/**
+ * Returns whether a NetworkPolicy selects the probe pod, or can select the pods of `target`.
+ * Undefined if the node may not read policies.
+ */
+export async function hasPolicy(
+  context: ProbeContext,
+  target?: Service,
+): Promise<boolean | undefined> {
+  const limitsSender = await mayHavePolicy(context, PROBE_NAMESPACE, limitsProbePod);
+  if (limitsSender || !target) return limitsSender;
   const limitsTarget = (policy: NetworkPolicy) => canLimitTarget(policy, target.spec.selector);
   return await mayHavePolicy(context, target.metadata.namespace, limitsTarget);
 }

@@ -4,6 +4,7 @@ import { isControlPlane } from "$lib/config/mod.ts";
 import { exists } from "$lib/files/mod.ts";
 import { type Endpoints, selectorText, TYPES } from "$lib/kube/mod.ts";
 import { advice, explaining, type ProblemCode } from "$lib/problems/mod.ts";
+import { POLICIES_NAME } from "../kubernetes/manifests/network_policies.ts";
 import {
   failure,
   type PodNetwork,
@@ -38,13 +39,23 @@ export function fromPod(
  */
 export async function counts(context: ProbeContext, target?: Service): Promise<boolean> {
   if (context.isTrial) return true;
-  if (await hasPolicy(context, target)) {
-    context.skip("policy");
+  const isSelected = await hasPolicy(context, target);
+  if (isSelected ?? await mayEnforcePolicies(context)) {
+    context.skip(isSelected ? "policy" : "unknownPolicies");
     return false;
   }
   if (context.hasPassed || await hasPlainFlannel()) return true;
   context.skip("neverWorked");
   return false;
+}
+
+/** flannel ignores NetworkPolicies, unless kube-network-policies runs on the node, too. */
+async function mayEnforcePolicies({ pods }: ProbeContext): Promise<boolean> {
+  if (!await hasPlainFlannel()) return true;
+  return (await pods()).some(({ metadata, spec }) =>
+    metadata.namespace === "kube-system" &&
+    spec?.containers?.some(({ name }) => name === POLICIES_NAME)
+  );
 }
 
 /**

@@ -28,6 +28,7 @@ import type { SkippedObject } from "$proto/cluster/cluster_pb.ts";
 import { ContainerState } from "$proto/runtime/runtime_pb.ts";
 import type { PodBaseline, RequiredPod } from "../config/state.ts";
 import { lastError } from "../kubernetes/control_plane/pod_faults.ts";
+import { isAddonPod } from "../kubernetes/manifests/kube_proxy.ts";
 import { type KubeMachine, ownKube } from "../kubernetes/node/node.ts";
 import { listPods } from "../kubernetes/node/node_pods.ts";
 import type { Regression } from "./health.ts";
@@ -58,12 +59,13 @@ const MAX_WATCH_MS = 35_000;
 const REPORT_MS = 2_000;
 /** The baseline is saved on STATE or in META, so it has a limit. */
 const MAX_PODS = 250;
-/** The values of the label `k8s-app` of our add-ons, which have checks of their own. */
-const ADD_ONS = ["flannel", "kube-dns", "kube-network-policies", "kube-proxy"];
+/** The `k8s-app` labels of add-ons that have their own checks, like our flannel and kube-proxy. */
+const ADD_ONS = ["kube-dns", "kube-network-policies"];
 
 const PROBE_FIELDS = { periodSeconds: true, timeoutSeconds: true, failureThreshold: true } as const;
 const POD_FIELDS = podFields({
   restartPolicy: true,
+  volumes: { hostPath: { path: true } },
   containers: { readinessProbe: PROBE_FIELDS, livenessProbe: PROBE_FIELDS },
 });
 /** How long one large namespace may take. A check during the trial has only a few seconds. */
@@ -168,7 +170,10 @@ function isRequired(pod: Pod, nowMs: number): boolean {
 
 function isOfUser(pod: Pod): boolean {
   const { namespace, labels } = pod.metadata;
-  const isAddOn = namespace === "kube-system" && ADD_ONS.includes(labels?.["k8s-app"] ?? "");
+  // Talos' flannel and kube-proxy count as the user's, because they can depend on settings that
+  // ours don't, such as the KubePrism port.
+  const isAddOn = namespace === "kube-system" &&
+    (ADD_ONS.includes(labels?.["k8s-app"] ?? "") || isAddonPod(pod));
   const runsForever = (pod.spec?.restartPolicy ?? "Always") === "Always";
   return runsForever && !isAddOn && !ownerOf(pod).startsWith("Node ");
 }

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { crashed, NOW_MS, type PodFields, secondsAgo, testPod } from "$lib/workloads/testing.ts";
+import { NODE_KUBECONFIG } from "../kubernetes/manifests/kube_proxy.ts";
 import { afterReboot, lostPods, type NodePods, podBaseline } from "./user_pods.ts";
 
 function node(fields: PodFields): NodePods {
@@ -9,6 +10,8 @@ function node(fields: PodFields): NodePods {
 const UNREADY = { container: { ready: false }, seconds: 5 };
 const AGENT = { ownerReferences: [{ kind: "DaemonSet", name: "agent" }] };
 const EVICTED = { status: { phase: "Failed", reason: "Evicted", message: "no space" } };
+const FLANNEL = { namespace: "kube-system", labels: { "k8s-app": "flannel" } };
+const OUR_VOLUMES = { volumes: [{ name: "kubeprism", hostPath: { path: NODE_KUBECONFIG } }] };
 
 const CASES: readonly [title: string, before: PodFields, now: PodFields, reason?: RegExp][] = [
   ["is no longer ready", {}, UNREADY, /is not ready/],
@@ -19,6 +22,8 @@ const CASES: readonly [title: string, before: PodFields, now: PodFields, reason?
     ...UNREADY,
     metadata: { ...AGENT, uid: "u2" },
   }, /./],
+  ["runs Talos' flannel", { metadata: FLANNEL }, UNREADY, /is not ready/],
+  ["runs our flannel", { metadata: FLANNEL, spec: OUR_VOLUMES }, UNREADY],
   ["has restarted once and runs again", {}, { container: crashed(60) }],
   ["is drained", {}, { ...UNREADY, metadata: { deletionTimestamp: secondsAgo(1) } }],
   ["the user has changed", {}, { ...UNREADY, metadata: { generation: 2 } }],

@@ -1,5 +1,5 @@
 import { stringify } from "yaml";
-import type { KubeObject } from "$lib/kube/mod.ts";
+import type { KubeObject, Pod } from "$lib/kube/mod.ts";
 import type { ManifestSpec, SystemManifestsConfig } from "$lib/resources/mod.ts";
 import { commandLine, mergeFlags } from "../control_plane/pods.ts";
 import { accountBinding, serviceAccount } from "./rbac.ts";
@@ -33,7 +33,7 @@ export function apiAccess({ server }: SystemManifestsConfig): {
 }
 
 /** Returns whether a pod is of our flannel or kube-proxy. Only those mount `NODE_KUBECONFIG`. */
-export function isAddonPod({ spec }: KubeObject): boolean {
+export function isAddonPod({ spec }: KubeObject | Pod): boolean {
   const { volumes = [] } = spec as { volumes?: { hostPath?: { path: string } }[] };
   return volumes.some(({ hostPath }) => hostPath?.path === NODE_KUBECONFIG);
 }
