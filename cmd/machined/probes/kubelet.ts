@@ -117,9 +117,11 @@ async function verifiedStatus(target: SecureTarget, signal: AbortSignal): Promis
 }
 
 /** Uses node:https, because `fetch` always verifies the server's certificate. */
-function unverifiedStatus({ url, client }: SecureTarget, stopped: AbortSignal): Promise<number> {
+function unverifiedStatus(target: SecureTarget, stopped: AbortSignal): Promise<number> {
+  const { url, ca, client } = target;
   const signal = AbortSignal.any([stopped, AbortSignal.timeout(KUBELET_MS)]);
-  const tls = { cert: client?.crt, key: tlsKey(client?.key ?? ""), rejectUnauthorized: false };
+  // The runtime ignores `rejectUnauthorized` unless it has a CA, and machined has no default CAs.
+  const tls = { ca, cert: client?.crt, key: tlsKey(client?.key ?? ""), rejectUnauthorized: false };
   return new Promise((resolve, reject) => {
     https.get(`${url}/healthz`, { agent: false, signal, ...tls }, (response) => {
       response.on("error", reject).destroy();
