@@ -141,6 +141,7 @@ Deno.test("counts() skips a failure that a NetworkPolicy may intend if the node 
     kube: { list: () => Promise.reject(new KubeError(403, "Forbidden", "forbidden")) },
     pods: () => Promise.resolve([]),
     hasPassed: true,
+    signal: new AbortController().signal,
     skip: (reason: string) => void skipped.push(reason),
   } as unknown as ProbeContext;
   assert.equal(await counts(context), false);
