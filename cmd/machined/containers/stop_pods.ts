@@ -293,7 +293,8 @@ async function get(
 ): Promise<void> {
   const response = await new Promise<http.IncomingMessage>((resolve, reject) => {
     const client = url.startsWith("https:") ? https : http;
-    const options = { headers, agent: false, rejectUnauthorized: false } as const;
+    // machined has no default CAs, and the runtime then ignores `rejectUnauthorized` without `ca`.
+    const options = { headers, agent: false, ca: [], rejectUnauthorized: false };
     const request = client.get(url, options, (response) => {
       response.on("error", reject);
       resolve(response);

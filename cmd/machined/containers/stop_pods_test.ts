@@ -1,5 +1,7 @@
+// @isolated It removes the default CAs, as machined does.
 import assert from "node:assert/strict";
 import { Code, ConnectError, createClient, createRouterTransport } from "@connectrpc/connect";
+import { removeDefaultCas } from "$lib/http/public_cas.ts";
 import { createCa, issueServerLeaf, sans, tlsKey } from "$lib/pki/mod.ts";
 import {
   ContainerState,
@@ -8,6 +10,8 @@ import {
   RuntimeService,
 } from "$proto/runtime/runtime_pb.ts";
 import { PRE_STOP_ANNOTATION, type StopOrder, stopPods } from "./stop_pods.ts";
+
+removeDefaultCas();
 
 function withPreStop<T extends { annotations: object }>(container: T, hook: object): T {
   const handler = JSON.stringify(hook);
