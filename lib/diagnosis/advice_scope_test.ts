@@ -239,6 +239,7 @@ const TRUSTED_SOURCES = {
     "addon.clearLinks",
     "addon.describePod",
     "kubelet.checkConfig",
+    "kubelet.signCertificate",
     "podNetwork.removeOverride",
     "port.takenByPod",
     "webhook.ignoreFailures",
