@@ -66,7 +66,7 @@ function diagnosisText(detail: string, remedy: string): string {
   return diagnosisLines({ nodes: [], causes: [cause] }).join("\n");
 }
 
-Deno.test("messageFor() completes our commands in a wrapped diagnosis, and not those of a pod", () => {
+Deno.test("messageFor() completes our commands in a wrapped diagnosis, but not a pod's", () => {
   const completed = (detail: string) =>
     messageFor({ context: "a" }, diagnosisText(detail, '"talosctl why"'))
       .match(/(?<=talosctl --context a )[\w ]+/g);

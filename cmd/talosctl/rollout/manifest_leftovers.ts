@@ -36,7 +36,7 @@ export interface Leftovers {
   readonly commands: readonly string[];
 }
 
-/** What is known about a rollout's manifests. */
+/** A rollout's manifests, and the state of their objects before it. */
 export interface ManifestChange {
   /** The objects of the previous configuration's manifests. The nodes restore these. */
   readonly previous: readonly KubeObject[];

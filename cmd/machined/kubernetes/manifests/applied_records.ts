@@ -18,7 +18,7 @@ export interface AppliedRecord {
    * manifest's current one if another client's value has kept it out.
    */
   readonly fields: Readonly<Record<string, readonly string[]>>;
-  /** What `fields` was before the manifest last changed. */
+  /** The value of `fields` before the manifest last changed. */
   readonly previousFields?: AppliedRecord["fields"];
 }
 

@@ -64,7 +64,7 @@ export function withoutInvalidEntries(text: string): Edited {
 
 /**
  * Parses the text again after each removal, which can reveal more findings. Lists are edited from
- * their end, so that the indexes in the warnings are those of the original file.
+ * their end, so that the indexes in the warnings match the original file.
  */
 function removeAll(
   text: string,
