@@ -381,9 +381,9 @@ export async function targetFault(disk: BlockFile, wipe: boolean): Promise<strin
   if (await isErasedByTalos(disk)) return undefined;
   const talos = await findTalosOnDisk(disk);
   if (talos !== undefined) {
-    return `it holds ${talos}; set machine.install.disk to another disk, or back up its data and ` +
-      "then erase the whole disk: reset the machine with Talos' own client, or set " +
-      "machine.install.wipe to true";
+    return `it holds ${talos}; set machine.install.disk to another disk, or ` +
+      `${copyDevice("DISK")} and then erase the whole disk: reset the machine with Talos' own ` +
+      "client, or set machine.install.wipe to true";
   }
   return "it is not blank; set machine.install.disk to another disk, or " +
     `${copyDevice("DISK")} and set machine.install.wipe to true to erase it`;

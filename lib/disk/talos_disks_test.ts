@@ -103,7 +103,7 @@ test("targetFault() refuses a disk that holds Talos, unless it may be wiped", as
   });
   assert.match(
     await targetFault(made.disk, false) ?? "",
-    /^it holds Talos v1\.12\.6; .*back up .* reset .* set machine\.install\.wipe to true$/,
+    /^it holds Talos v1\.12\.6; .*"dd if=.* reset .* set machine\.install\.wipe to true$/,
   );
   assert.equal(await targetFault(made.disk, true), undefined);
   await using writable = await openBlockFile(made.path, { writable: true });
