@@ -18,7 +18,7 @@ export interface Baseline {
 export interface Observation {
   readonly states: readonly NodeState[];
   readonly workloads: readonly Workload[];
-  /** What is missing from `workloads`. */
+  /** The objects that are missing from `workloads`. */
   readonly skipped?: readonly SkippedObject[];
   /** Why the workloads could not be read. */
   readonly workloadsFault?: string | undefined;
