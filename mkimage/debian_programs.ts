@@ -53,26 +53,20 @@ export const NFT: DebianProgram = {
   ],
 };
 
-/** Used by flannel to remove rules of older versions. */
+/**
+ * Used by CNI plugins (`firewall`, Istio's and Linkerd's), and by flannel unless it's configured
+ * for nftables. Talos' flannel configuration uses iptables.
+ */
 export const IPTABLES: DebianProgram = {
   package: "iptables",
   path: "/usr/sbin/xtables-nft-multi",
-  names: ["iptables", "ip6tables"],
+  names: ["iptables", "ip6tables"].flatMap((name) => [name, `${name}-save`, `${name}-restore`]),
+  plugins: "xtables",
   libraries: [
     ["libmnl0", "libmnl.so.0"],
     ["libnftnl11", "libnftnl.so.11"],
     ["libxtables12", "libxtables.so.12"],
   ],
-};
-
-/**
- * iptables for CNI plugins: `firewall` has no other backend, and those of Istio and Linkerd run it
- * too.
- */
-const NODE_IPTABLES: DebianProgram = {
-  ...IPTABLES,
-  names: ["iptables", "ip6tables"].flatMap((name) => [name, `${name}-save`, `${name}-restore`]),
-  plugins: "xtables",
 };
 
 /** Needed by `cp` and by libmount. */
@@ -170,7 +164,7 @@ export const C_LIBRARY = [["libc6", "libc.so.6"], ["libc6", "libm.so.6"]] as con
 /** Debian programs in the root filesystem. */
 export const NODE_PROGRAMS: readonly DebianProgram[] = [
   ...[MKFS_XFS, MKFS_FAT, MKE2FS, RESIZE2FS],
-  ...[NFT, NODE_IPTABLES],
+  ...[NFT, IPTABLES],
 ];
 
 /** Returns the names of all packages that the programs need. */

@@ -16,7 +16,7 @@ const NOT_IN_IMAGE = new RegExp(
   [
     /_test\.ts$|\/testing(\/|\.ts$)|\/cmd\/talosctl\/|\/mkimage\/(up|down|emulator|launcher|local_cluster|stale|setup)\.ts$/,
     /\/cmd\/controller-manager\/|\/lib\/(pool|release)\/|\/mkimage\/assets\/controller_manager\.ts$/,
-    /\/mkimage\/(oci|registry)\/|\/mkimage\/components\/(kube[^/]*|etcd|flannel-cni|pause)\//,
+    /\/mkimage\/(oci|registry)\/|\/mkimage\/components\/(kube[^/]*|etcd|pause)\//,
   ].map(({ source }) => source).join("|"),
 );
 

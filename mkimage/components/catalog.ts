@@ -287,16 +287,6 @@ const CLUSTER_COMPONENTS: readonly Component[] = [
     variables: (version) => ({ [`${FLANNEL}/pkg/version.Version`]: version }),
   },
   {
-    // The last release at the plugin's old location. The new one is not available from the module
-    // proxy.
-    name: "flannel-cni",
-    language: "go",
-    folder: "flannel-cni",
-    module: PLUGINS,
-    packages: [`${PLUGINS}/plugins/meta/flannel`],
-    variables: pluginVersion,
-  },
-  {
     name: "pause",
     language: "c",
     folder: "pause",

@@ -100,7 +100,7 @@ const COMMON_RECIPES: readonly ImageRecipe[] = [
   },
   {
     name: IMAGES.flannelCni,
-    programs: [["flannel-cni", "flannel", "/flannel"]],
+    programs: [["cni-plugins", "flannel", "/flannel"]],
     debian: [CP],
     entrypoint: ["/flannel"],
   },
