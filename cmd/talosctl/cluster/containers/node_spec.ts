@@ -29,13 +29,21 @@ function mount(type: string, destination: string, ...options: string[]) {
   return { type, source: type, destination, options: ["nosuid", ...options] };
 }
 
-/** Returns config.json (OCI runtime specification) for a node of the cluster in `directory`. */
+/** A container's config.json, as defined by the OCI runtime specification. */
+export interface NodeSpec {
+  readonly process: object;
+  readonly mounts: readonly { readonly destination: string }[];
+  readonly linux: object;
+  readonly [field: string]: unknown;
+}
+
+/** Returns config.json for a node of the cluster in `directory`. */
 export function nodeSpec(
   directory: string,
   node: NodeState,
   network: ClusterNetwork,
   layout: Layout,
-): object {
+): NodeSpec {
   const { gateway, prefix, resolver } = network;
   const { path, args, env } = roleCommand("machined", [
     "talos.platform=container",

@@ -23,7 +23,7 @@ import {
   SOCKETS,
   UPDATE_FILE,
 } from "./network_process.ts";
-import { linkOf, nodeSpec } from "./node_spec.ts";
+import { linkOf, type NodeSpec, nodeSpec } from "./node_spec.ts";
 import { requestUpdate } from "./relay.ts";
 import { NODE_IDS, UNPACKED } from "./root_filesystem.ts";
 
@@ -128,14 +128,18 @@ export class Containers {
     return named;
   }
 
-  /** Starts a node, unless it runs. Returns its process, which lasts over reboots. */
-  async start(node: NodeState): Promise<ProcessRef> {
+  /**
+   * Starts a node, unless it runs. Returns its process, which lasts over reboots.
+   *
+   * @param adapt changes the container, so that a test can run another system in the node's place
+   */
+  async start(node: NodeState, adapt = (spec: NodeSpec): object => spec): Promise<ProcessRef> {
     const running = await this.process(node);
     if (running) return running;
     const bundle = join(this.directory, node.name);
     const manifest = await Deno.readTextFile(join(this.directory, UNPACKED.image, "manifest.json"));
     const { layout } = parseManifest(manifest);
-    const spec = JSON.stringify(nodeSpec(this.directory, node, this.#network, layout));
+    const spec = JSON.stringify(adapt(nodeSpec(this.directory, node, this.#network, layout)));
     await writeWhole(join(bundle, "config.json"), spec, SECRET);
     await Deno.writeTextFile(join(bundle, NODE_FILES.console), "", { append: true, mode: 0o600 });
     const values = [bundle, node.name, linkOf(node), cardAddress(node), String(this.#network.mtu)];
