@@ -259,6 +259,16 @@ Deno.test("render takes the release from a patch or talosVersion, but never one 
   }
 });
 
+Deno.test("render warns that machines with Secure Boot don't boot our images", async () => {
+  await using home = await folderWith({});
+  const topf = await Deno.readTextFile("topf.yaml");
+  await write({ "topf.yaml": `${topf}\nsecureboot: true\n` });
+  assert.match(
+    (await home.run(["render"])).stderr,
+    /don't boot our images while Secure Boot is on/,
+  );
+});
+
 Deno.test("gen talosconfig renews its context, and keeps that of another cluster", async () => {
   await using home = await folderWith();
   const context = async () => (await home.run(["gen", "talosconfig"])).stdout.split('"')[1];

@@ -53,6 +53,8 @@ export interface ClusterFile extends Omit<PlainFile, "text"> {
 }
 
 const FACTORY_KEYS = ["factory", "platform", "secureboot"];
+const SECURE_BOOT_WARNING = "secureboot is ignored, and machines don't boot our images while " +
+  "Secure Boot is on; turn it off in the firmware, or make a build with your own keys";
 const SHARED_KEYS = ["data", "talosVersion", "schematicId", ...FACTORY_KEYS];
 const PROVIDERS = ["secretsProvider", "nodesProvider", "patchesProvider"];
 
@@ -171,7 +173,10 @@ class Section {
     if (!isMapping(data)) throw new Error(`${place}data: expected keys with values`);
     this.data = data;
     for (const key of Object.keys(this.fields)) {
-      if (FACTORY_KEYS.includes(key)) warnings.add(`${key} is ignored: there is no Image Factory`);
+      if (key === "secureboot" && this.fields[key]) warnings.add(SECURE_BOOT_WARNING);
+      else if (FACTORY_KEYS.includes(key)) {
+        warnings.add(`${key} is ignored: there is no Image Factory`);
+      }
       // Keys that start with `x-` or a dot are allowed, because users keep YAML anchors in them.
       if (known.includes(key) || /^(x-|\.)/.test(key)) continue;
       // Do not print a key without a value. It may be a part of a secret that a comma has split, as
