@@ -26,7 +26,13 @@ import type { Backups } from "../etcd/backups.ts";
 import { BOOTKUBE_KEY } from "../etcd/bootstrap_status.ts";
 import type { DataDirectory, SnapshotFile } from "../etcd/data.ts";
 import { type DiskSnapshotDeps, snapshotFromDisk } from "../etcd/disk_snapshot.ts";
-import { LastMemberError, type LeaveDeps, leaveEtcd, removeWhenSettled } from "../etcd/quorum.ts";
+import {
+  LastMemberError,
+  type LeaveDeps,
+  leaveEtcd,
+  removeWhenSettled,
+  unhealthyMembers,
+} from "../etcd/quorum.ts";
 import type { MachineApi } from "./handlers.ts";
 
 export interface EtcdApiDeps extends Omit<LeaveDeps, "access" | "data"> {
@@ -78,11 +84,14 @@ export function etcdApi(deps: EtcdApiDeps): EtcdApi {
     }
   }
   return {
-    etcdMemberList: async ({ queryLocal }, { signal }) => {
+    etcdMemberList: async ({ queryLocal, checkHealth }, { signal }) => {
       const list = (etcd: EtcdClient) => listMembers(etcd, { signal });
       const members = queryLocal ? await local(list) : await any(signal, list);
       const details = members.map(memberMessage);
-      return { messages: [{ members: members.map((member) => memberLabel(member)), details }] };
+      const labels = members.map((member) => memberLabel(member));
+      const failing = checkHealth ? await unhealthyMembers(access, members, signal) : [];
+      const unhealthy = failing.map(({ id }) => BigInt(id));
+      return { messages: [{ members: labels, details, unhealthy }] };
     },
     etcdRemoveMember: async ({ member }, { signal }) => {
       await any(signal, async (etcd) => {

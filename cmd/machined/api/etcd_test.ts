@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { Code } from "@connectrpc/connect";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
-import { listMembers } from "$lib/etcd/mod.ts";
+import { addMember, listMembers } from "$lib/etcd/mod.ts";
 import { TestEtcd, testsWith } from "$lib/etcd/testing.ts";
 import { putControlPlane } from "../testing.ts";
 import { ETCD_SECRETS, EtcdSecrets, ROOT_ETCD, RootSecrets } from "$lib/resources/mod.ts";
@@ -88,6 +88,16 @@ testWithEtcd(
     );
   },
 );
+
+testWithEtcd("etcdApi() names the unhealthy members only on request", async () => {
+  await using node = await setUp();
+  using etcd = node.cluster.client(node.member);
+  const { member } = await addMember(etcd, "https://127.0.0.1:1", { learner: true });
+  const unhealthy = async (checkHealth: boolean) =>
+    (await node.client.etcdMemberList({ queryLocal: true, checkHealth })).messages[0]?.unhealthy;
+  assert.deepEqual(await unhealthy(true), [BigInt(member.id)]);
+  assert.deepEqual(await unhealthy(false), []);
+});
 
 testWithEtcd("etcdApi() does not let the last member leave", async () => {
   await using node = await setUp();

@@ -91,6 +91,21 @@ async function checkMember(
   }
 }
 
+/** A shorter timeout than `HEALTH_MS`, because `talosctl why` waits for the result. */
+const REPORT_MS = 4_000;
+
+/** Returns the members that don't answer a read that needs a quorum. */
+export async function unhealthyMembers(
+  access: Pick<EtcdAccess, "at">,
+  members: readonly Member[],
+  signal: AbortSignal,
+): Promise<Member[]> {
+  const limit = AbortSignal.any([signal, AbortSignal.timeout(REPORT_MS)]);
+  const deps = { at: (urls: readonly string[]) => access.at(urls), what: "a health check" };
+  const checks = await Promise.allSettled(members.map((one) => checkMember(one, deps, limit)));
+  return members.filter((_, index) => checks[index]?.status === "rejected");
+}
+
 /**
  * The upgrade lock of the cluster. It ends with `release`, or a minute after its holder
  * disappeared.
