@@ -54,7 +54,12 @@ export interface ShownChange {
 }
 
 export interface Diagnosis {
-  readonly nodes: readonly { node: string; hostname: string; answers: boolean }[];
+  readonly nodes: readonly {
+    node: string;
+    hostname: string;
+    answers: boolean;
+    talosVersion?: string;
+  }[];
   /** The root causes, the most important first. */
   readonly causes: readonly Explanation[];
 }
@@ -141,9 +146,9 @@ export function diagnose(
     };
   });
   const nodes = reports.map((report) => {
-    const { node, answer } = report;
+    const { node, answer, talosVersion } = report;
     const hostname = answer?.hostname ?? kubernetesNodeOf(report, cluster)?.name ?? "";
-    return { node, hostname, answers: answer !== undefined };
+    return { node, hostname, answers: answer !== undefined, ...talosVersion && { talosVersion } };
   });
   return { nodes, causes };
 }

@@ -33,9 +33,10 @@ import {
 } from "./etcd_clusters.ts";
 import { acceptedAdvice } from "./node_advice.ts";
 import { isNamed, isOwnNodeName, listedMembers } from "./node_identity.ts";
+import { isTalos, type TalosFacts, talosProblems } from "./talos_nodes.ts";
 
 /** The answer of a node, or why there is none. */
-export interface NodeReport {
+export interface NodeReport extends TalosFacts {
   readonly node: string;
   /** The name of the node's host in the cluster folder. */
   readonly name?: string;
@@ -45,6 +46,8 @@ export interface NodeReport {
   readonly error?: string;
   /** The status of the call that has failed with `error`. */
   readonly status?: StatusName | undefined;
+  /** Whether no endpoint could forward the call, and talosctl couldn't connect to the node. */
+  readonly lacksRoute?: boolean;
   /**
    * Whether the node has answered and proved to be a control plane. The answers of other nodes
    * contain only what a worker knows.
@@ -54,7 +57,7 @@ export interface NodeReport {
   readonly hasFalseRole?: boolean;
   /**
    * Whether the node is a proven control plane, or is silent and listed as one by a proven control
-   * plane.
+   * plane, or runs Talos and is an etcd member.
    */
   readonly isControlPlane?: boolean;
   /** What Kubernetes tells about a node that has no answer of its own. */
@@ -222,10 +225,17 @@ const RULES: Partial<Record<ProblemCode, Rule>> = {
 /** Whether the answers of other nodes can change what `why` says about this one. */
 export function needsEvidence(report: NodeReport): boolean {
   const { answer } = report;
-  if (!answer) return true;
+  if (!answer || isTalos(report)) return true;
   // Only the other control planes can show that there are two etcd clusters.
   const hasPeers = clusterOf(report) !== undefined && answer.members?.controlPlanes.length !== 1;
   return hasPeers || answer.problems.some(({ code }) => Object.hasOwn(RULES, code));
+}
+
+/** Whether a node works according to Kubernetes, and only this computer has no route to it. */
+export function isOutOfReach(report: NodeReport, cluster: readonly NodeReport[]): boolean {
+  if (!report.lacksRoute || isUntrusted(report)) return false;
+  const { ready, heartbeatAge } = kubernetesNodeOf(report, cluster) ?? {};
+  return ready === true && heartbeatAge !== undefined && durationMs(heartbeatAge) <= HEARTBEAT_MS;
 }
 
 /** Says why no node of `cluster` has listed the nodes of Kubernetes. Undefined if one has. */
@@ -332,12 +342,15 @@ function jointFailureText(report: NodeReport, cluster: readonly NodeReport[]): s
     "probably share a cause, such as a switch, a firewall or a host";
 }
 
-function etcdProblems(report: NodeReport, cluster: readonly NodeReport[]) {
-  const problem = clusterProblem(report, cluster) ?? quorumProblem(report, cluster);
-  if (!problem) return [];
-  const explains = [...PROBLEM_TYPES[problem.code].explains, ...problem.explains ?? []];
-  const { code, subject, detail } = problem;
-  return [{ ...asType(code), subject, detail, explains, isConfirmed: true }];
+/** Returns the problems that only the other nodes, etcd or Kubernetes reveal. */
+function inferredProblems(report: NodeReport, cluster: readonly NodeReport[]) {
+  const ofEtcd = clusterProblem(report, cluster) ?? quorumProblem(report, cluster);
+  const ofTalos = talosProblems(report, kubernetesNodeOf(report, cluster), cluster);
+  return [...ofEtcd ? [ofEtcd] : [], ...ofTalos].map((problem) => {
+    const explains = [...PROBLEM_TYPES[problem.code].explains, ...problem.explains ?? []];
+    const { code, subject, detail } = problem;
+    return { ...asType(code), subject, detail, explains, isConfirmed: true };
+  });
 }
 
 /** How a member without a quorum looks to its own node. */
@@ -358,6 +371,7 @@ function withMajority(problem: Observed, cluster: readonly NodeReport[]): Observ
 
 /** Returns the problems of a node. `cluster` has all nodes that were asked. */
 export function observations(report: NodeReport, cluster: readonly NodeReport[]): Observed[] {
+  if (isOutOfReach(report, cluster)) return [];
   const { node, answer, error = "", absence, isControlPlane } = report;
   const kubernetesNode = kubernetesNodeOf(report, cluster);
   const own = answer?.problems.map((one) => asReported(one, report, cluster)) ?? [{
@@ -387,7 +401,7 @@ export function observations(report: NodeReport, cluster: readonly NodeReport[])
   const cordoned = answer ? cordonProblems(report, cluster) : [];
   const jointFailure = jointFailureText(report, cluster);
   const isQuorumLost = !answer && isControlPlane && hasLostQuorum(cluster);
-  return [...own, ...cordoned, ...etcdProblems(report, cluster)].map((one) => {
+  return [...own, ...cordoned, ...inferredProblems(report, cluster)].map((one) => {
     const problem = { ...one, node, report };
     const rule = Object.hasOwn(RULES, one.code) ? RULES[one.code as ProblemCode] : undefined;
     const found = rule?.(problem, evidence);

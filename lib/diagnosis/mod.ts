@@ -14,6 +14,7 @@ export {
   isReplaced,
 } from "./etcd_clusters.ts";
 export {
+  isOutOfReach,
   isUntrusted,
   kubernetesNodeOf,
   listFault,
@@ -24,7 +25,8 @@ export {
 } from "./evidence.ts";
 export { withPodFaults } from "./failing_pods.ts";
 export { type DiagnosisWithHistory, withHistory } from "./history.ts";
-export { isOwnNode, isOwnNodeName, listedMembers } from "./node_identity.ts";
+export { isNamed, isOwnNode, isOwnNodeName, listedMembers } from "./node_identity.ts";
 export { failingWorkloads, type PodFault, podFaults } from "./pod_faults.ts";
 export { type RecentChanges } from "./recent_changes.ts";
 export { quotation } from "./remedy.ts";
+export { type EtcdMember, isTalos, talosObstacle, withEtcdMembership } from "./talos_nodes.ts";

@@ -49,6 +49,6 @@ export function isMachineOf(name: string, sender: Sender, cluster: readonly Send
 }
 
 /** Whether a Node has the name of this machine. Only one of the two names may have a domain. */
-export function isNamed({ name }: KubernetesNode, { hostname }: NodeProblems): boolean {
+export function isNamed({ name }: KubernetesNode, { hostname }: { hostname: string }): boolean {
   return name.split(".")[0] === hostname.toLowerCase().split(".")[0];
 }

@@ -37,3 +37,4 @@ export {
   type ServiceState,
   serviceState,
 } from "./cluster.ts";
+export { readNodeList } from "./node_list.ts";

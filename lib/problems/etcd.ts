@@ -20,6 +20,13 @@ export const ETCD_PROBLEMS = {
     ],
     explains: ["etcd.noQuorum", "etcd.peersUnreachable"],
   },
+  "etcd.talosMemberUnhealthy": {
+    summary: "The etcd member on a Talos node is unhealthy",
+    remedy: "use Talos' own talosctl to check the etcd service and its log on that node",
+    reportedBy: "talosctl",
+    isSymptom: true,
+    followsControlPlaneOutage: true,
+  },
   "etcd.removed": {
     summary: "The cluster has removed this etcd member",
     remedy: [

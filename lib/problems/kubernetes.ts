@@ -220,6 +220,13 @@ export const KUBERNETES_PROBLEMS = {
     remedy: [talosctl("processes"), " shows the threads and the memory of each process"],
     isNodeLocal: true,
   },
+  "node.talosNotReady": {
+    summary: "A Talos node is not ready in Kubernetes",
+    remedy: "use Talos' own talosctl to check the kubelet service and its log on that node",
+    reportedBy: "talosctl",
+    isSymptom: true,
+    blocksScheduling: true,
+  },
   "node.notReady": {
     summary: "Kubernetes reports that the node is not ready",
     remedy: ["see ", talosctl("logs kubelet")],

@@ -48,9 +48,12 @@ export class Machine {
 
   constructor(readonly name: string, public role: "control-plane" | "worker") {}
 
-  /** Returns the methods that it has received since the last call. */
+  /**
+   * Returns the methods that it has received since the last call. It omits `Version`, with which
+   * talosctl only finds out whether a node runs Talos.
+   */
   takeMethods(): string[] {
-    return this.received.splice(0).map(({ method }) => method);
+    return this.received.splice(0).map(({ method }) => method).filter((one) => one !== "Version");
   }
 }
 
@@ -63,6 +66,8 @@ export class LyingCluster implements AsyncDisposable {
     { name, address, controlPlane: role !== "worker", ready: true }
   ));
   members = [this.first, this.second];
+  /** The etcd members that fail their health check. */
+  unhealthy: Machine[] = [];
   /** What the control planes answer to `Workloads`. */
   workloads: object[] = [];
   changes: object[] = [];
@@ -85,7 +90,8 @@ export class LyingCluster implements AsyncDisposable {
     const now = new Date();
     const secrets = await createSecrets({ now });
     const issuance = { ca: secrets.ca, now, lifetimeMs: hoursMs(1) };
-    this.pki = { ca: secrets.ca, client: await issueClientLeaf(issuance) };
+    const admin = { ...issuance, subject: { organization: ["os:admin"] } };
+    this.pki = { ca: secrets.ca, client: await issueClientLeaf(admin) };
     await Deno.writeTextFile("secrets.yaml", encodeSecrets(secrets));
     await this.writeFolder();
     const folder = await openFolder(
@@ -102,13 +108,15 @@ export class LyingCluster implements AsyncDisposable {
       const names = sans([machine.address]);
       const subject = { organization: CONTROL_PLANE_ORGANIZATIONS };
       const leaf = await issueServerLeaf({ ...issuance, subject, sans: names });
+      const own = await issueClientLeaf({ ...issuance, subject });
+      const client = { cert: own.crt, key: tlsKey(own.key) };
       const apid = await startApid({
         host: machine.address,
         port: APID_PORT,
         socket: `${socket}.apid`,
         backends: backendsAt(socket),
         nodePort: () => APID_PORT,
-        identity: { ca: secrets.ca.crt, cert: leaf.crt, key: tlsKey(leaf.key) },
+        identity: { ca: secrets.ca.crt, cert: leaf.crt, key: tlsKey(leaf.key), client },
         log() {},
       });
       this.#opened.defer(() => apid.close());
@@ -184,6 +192,8 @@ export class LyingCluster implements AsyncDisposable {
       case "EtcdMemberList":
         return {
           members: this.members.map(({ name }) => name),
+          unhealthy: this.unhealthy.filter(() => request.checkHealth)
+            .map((one) => BigInt(this.members.indexOf(one) + 1)),
           details: this.members.map(({ name, address }, at) => (
             { id: BigInt(at + 1), hostname: name, peerUrls: [`https://${address}:2380`] }
           )),

@@ -159,7 +159,7 @@ Deno.test("provenMembers() corrects the roles and addresses that Nodes claim", a
     controlPlane: [first, worker.address, second],
     workers: [first, `${second}:50000`],
   };
-  assert.deepEqual(await provenMembers(client, listed), {
+  assert.deepEqual(await provenMembers(client, listed, "test"), {
     controlPlane: [first, second],
     workers: [worker.address],
   });

@@ -101,13 +101,34 @@ Deno.test("talosctl reaches our worker behind NAT by another name in its certifi
   const address = freeAddress();
   const internal = freeAddress();
   const certSans = ["127.0.0.1", "::1", "localhost", internal];
-  // Only the names in its certificate set our worker apart from a Talos node.
-  await using worker = await startTalosApid({ ca: pki.ca, address, certSans });
+  await using worker = await startTalosApid({ ca: pki.ca, address, certSans, runtime: "deno" });
   using client = clientOf(pki, [address], { nodes: [internal] });
   await client.asControlPlane().unary(MachineService.method.version, {}).then(
     () => assert.fail(),
     (error) => assert.match(error.message, /Cannot use the node as a control plane/),
   );
   await client.unary(MachineService.method.version, {}).catch(() => {});
-  assert.deepEqual(worker.calls.map(({ nodes }) => nodes), [[internal]]);
+  assert.deepEqual(worker.calls.flatMap(({ nodes }) => nodes), [internal]);
+});
+
+Deno.test("why ignores the address that a Talos endpoint claims to have", async () => {
+  await using cluster = await LyingCluster.start();
+  const endpoint = new Machine("talos", "worker");
+  const { address } = endpoint;
+  const claimedName = cluster.first.address;
+  await using _talos = await startTalosApid({ ca: cluster.pki.ca, address, claimedName });
+  const { stderr } = await cluster.run([endpoint], "why");
+  assert.ok(stderr.includes(`${address} runs Talos`), stderr);
+});
+
+Deno.test("talosctl bypasses a Talos endpoint whose certificate has the loopback names", async () => {
+  await using cluster = await LyingCluster.start();
+  const { pki, worker } = cluster;
+  const address = freeAddress();
+  const certSans = ["127.0.0.1", "::1", "localhost", worker.address];
+  await using talos = await startTalosApid({ ca: pki.ca, address, certSans });
+  using client = clientOf(pki, [address], { nodes: [worker.address] });
+  const [answer] = await client.unary(MachineService.method.hostname, {});
+  assert.equal(answer?.message.hostname, worker.name);
+  assert.deepEqual(talos.calls.map(({ method, nodes }) => [method, nodes]), [["Version", []]]);
 });

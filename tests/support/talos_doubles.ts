@@ -137,41 +137,58 @@ export interface TalosApid extends AsyncDisposable {
 
 const READING_ROLES = ["os:admin", "os:operator", "os:reader"];
 
+/** Returns the encoded response messages, or undefined for a method that Talos doesn't have. */
+export type TalosMethods = (method: string) => Promise<readonly Uint8Array[] | undefined>;
+
+interface TalosApidOptions extends TalosNode {
+  /** The runtime in the response to `Version`. Default: Go. */
+  readonly runtime?: string;
+  readonly serve?: TalosMethods;
+  /** The node that it claims to be in the response to `Version`. */
+  readonly claimedName?: string;
+}
+
 /**
- * Starts an apid that serves only `Version` and records all calls. It is built on node:http2,
- * because our server joins repeated headers and Go's doesn't.
+ * Starts an apid that serves `Version` and the methods of `serve`, and records all calls. It is
+ * built on node:http2, because our server joins repeated headers and Go's doesn't.
  */
-export async function startTalosApid(node: TalosNode, port = APID_PORT): Promise<TalosApid> {
+export async function startTalosApid(node: TalosApidOptions, port = APID_PORT): Promise<TalosApid> {
   const calls: TalosCall[] = [];
   const sessions = new Set<http2.ServerHttp2Session>();
+  const version = { tag: TALOS_VERSION, goVersion: node.runtime ?? "go1.25.8" };
+  const metadata = { hostname: node.claimedName ?? "" };
+  const response = create(VersionResponseSchema, { messages: [{ version, metadata }] });
+  const versionReply = toBinary(VersionResponseSchema, response);
   const identity = await serverIdentity(node);
   const tls = { ...identity, requestCert: true, rejectUnauthorized: true };
   const server = http2.createSecureServer(tls);
   server.on("session", (session) => sessions.add(session.on("error", () => {})));
-  server.on("stream", (stream: http2.ServerHttp2Stream, headers, _flags, rawHeaders?: string[]) => {
-    stream.on("error", () => {}).resume();
-    const { raw } = (stream.session?.socket as TLSSocket).getPeerCertificate();
-    const { subject, usages } = inspectCertificate(new X509Certificate(raw).toString());
-    if (usages.join() !== "clientAuth") return stream.session?.destroy();
-    const valuesOf = (name: string) =>
-      (rawHeaders ?? []).filter((_, index, all) => index % 2 === 1 && all[index - 1] === name);
-    const ownRoles = subject.organization ?? [];
-    // Each header value is one role. Talos doesn't split them at commas.
-    const roles = ownRoles.includes("os:impersonator") ? valuesOf("talos-role") : ownRoles;
-    const nodes = headers.proxyfrom ? [] : [...valuesOf("nodes"), ...valuesOf("node")];
-    const method = headers[":path"]?.split("/").at(-1) ?? "";
-    calls.push({ method, nodes, roles });
-    if (method !== "Version") return fail(stream, Code.Unimplemented, `unknown method ${method}`);
-    if (!roles.some((role) => READING_ROLES.includes(role))) {
-      return fail(stream, Code.PermissionDenied, "not authorized");
-    }
-    const response = create(VersionResponseSchema, {
-      messages: [{ version: { tag: TALOS_VERSION } }],
-    });
-    stream.respond(RESPONSE_HEADERS, { waitForTrailers: true });
-    stream.once("wantTrailers", () => stream.sendTrailers({ "grpc-status": "0" }));
-    stream.end(frameOf(toBinary(VersionResponseSchema, response)));
-  });
+  server.on(
+    "stream",
+    async (stream: http2.ServerHttp2Stream, headers, _flags, rawHeaders?: string[]) => {
+      stream.on("error", () => {}).resume();
+      const { raw } = (stream.session?.socket as TLSSocket).getPeerCertificate();
+      const { subject, usages } = inspectCertificate(new X509Certificate(raw).toString());
+      if (usages.join() !== "clientAuth") return stream.session?.destroy();
+      const valuesOf = (name: string) =>
+        (rawHeaders ?? []).filter((_, index, all) => index % 2 === 1 && all[index - 1] === name);
+      const ownRoles = subject.organization ?? [];
+      // Each header value is one role. Talos doesn't split them at commas.
+      const roles = ownRoles.includes("os:impersonator") ? valuesOf("talos-role") : ownRoles;
+      const nodes = headers.proxyfrom ? [] : [...valuesOf("nodes"), ...valuesOf("node")];
+      const method = headers[":path"]?.split("/").at(-1) ?? "";
+      calls.push({ method, nodes, roles });
+      const replies = method === "Version" ? [versionReply] : await node.serve?.(method);
+      if (stream.destroyed) return;
+      if (!replies) return fail(stream, Code.Unimplemented, `unknown method ${method}`);
+      if (!roles.some((role) => READING_ROLES.includes(role))) {
+        return fail(stream, Code.PermissionDenied, "not authorized");
+      }
+      stream.respond(RESPONSE_HEADERS, { waitForTrailers: true });
+      stream.once("wantTrailers", () => stream.sendTrailers({ "grpc-status": "0" }));
+      stream.end(Buffer.concat(replies.map((reply) => frameOf(reply))));
+    },
+  );
   await new Promise<void>((resolve) => server.listen(port, node.address, resolve));
   return {
     calls,

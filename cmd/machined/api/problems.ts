@@ -8,8 +8,7 @@ import { systemClock, unlessAborted } from "$lib/clock/mod.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
 import type { StateReader } from "$lib/cosi/mod.ts";
 import { checkHealth, type ClusterHistory } from "$lib/etcd/mod.ts";
-import { isControlPlaneNode, kubeReader, membersOf, nodeAddress } from "$lib/health/mod.ts";
-import { condition, type Lease, TYPES } from "$lib/kube/mod.ts";
+import { readNodeList } from "$lib/health/mod.ts";
 import { type Problem, problemRemedy } from "$lib/problems/mod.ts";
 import { ConfigChange, currentProblems, NODE_UPGRADE, UpgradeStatus } from "$lib/resources/mod.ts";
 import { APID_PORT } from "$lib/role/paths.ts";
@@ -182,31 +181,7 @@ async function clusterMembers(
 ): Promise<MessageInitShape<typeof MembersSchema>> {
   try {
     using kube = await access.anyKube();
-    const [listed, leases] = await Promise.all([
-      kubeReader(kube, signal).nodes(),
-      kube.list<Lease>(TYPES.leases, { namespace: "kube-node-lease" }, { signal })
-        .then(({ items }) => items, () => []),
-    ]);
-    const { controlPlane, workers } = membersOf(listed);
-    const renewed = new Map(leases.map(({ metadata, spec }) => [metadata.name, spec?.renewTime]));
-    const nodes = listed.map((node) => {
-      const ageMs = systemClock.now() - Date.parse(renewed.get(node.metadata.name) ?? "");
-      const taints = (node.spec?.taints ?? []).filter(({ key, effect }) =>
-        effect !== "PreferNoSchedule" && !key.startsWith("node.kubernetes.io/")
-      );
-      return {
-        name: node.metadata.name,
-        address: nodeAddress(node),
-        controlPlane: isControlPlaneNode(node),
-        ready: condition(node.status?.conditions, "Ready"),
-        cordoned: node.spec?.unschedulable ?? false,
-        tainted: taints.length > 0,
-        taints: taints.map(({ key }) => key),
-        kubeletVersion: node.status?.nodeInfo?.kubeletVersion ?? "",
-        // A time in the future comes from a wrong clock, and says nothing.
-        ...ageMs > -1_000 ? { heartbeatAge: durationFromMs(Math.max(0, ageMs)) } : {},
-      };
-    });
+    const { listed, members } = await readNodeList(kube, signal);
     const nowMs = systemClock.now();
     const removed = await Promise.all(
       (await knownNodes.update(listed, nowMs)).map(async ({ name, address, removedMs }) => ({
@@ -217,8 +192,8 @@ async function clusterMembers(
           .then(() => true, () => false),
       })),
     );
-    const roles = { controlPlanes: [...controlPlane], workers: [...workers] };
-    return { ...roles, complete: true, nodes, removed };
+    const { controlPlanes, workers, nodes } = members;
+    return { controlPlanes, workers, complete: true, nodes, removed };
   } catch (error) {
     const saved = await controlPlaneNames.read().catch(() => []);
     return {

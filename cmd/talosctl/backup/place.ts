@@ -41,7 +41,7 @@ export async function runningConfig(client: Client): Promise<MachineConfig> {
     namespace: "",
     type: "mc",
     id: "v1alpha1",
-  });
+  }).catch((error) => client.explainTalos(error));
   const { config } = parseConfig(found?.text ?? "");
   if (!config) throw new Error("Cannot read the configuration of the node; use a newer talosctl");
   return config;

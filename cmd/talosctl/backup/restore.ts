@@ -1,10 +1,11 @@
 /** Replaces the data of etcd on all control planes. All checks come before the first change. */
 import { secretsOf } from "$lib/config/mod.ts";
-import { hasQuorum, isUntrusted, type NodeReport } from "$lib/diagnosis/mod.ts";
+import { hasQuorum, isTalos, isUntrusted, type NodeReport } from "$lib/diagnosis/mod.ts";
 import { clusterIdsIn, type DatabaseContents } from "$lib/etcd/mod.ts";
 import { messageOf, shellWord } from "$lib/text/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
+import { findTalosControlPlane } from "../client/talos_control_plane.ts";
 import { fileChunks } from "../files.ts";
 import { findKubectlContext } from "../kubernetes/kubectl_context.ts";
 import { findControlPlanes } from "../nodes/control_planes.ts";
@@ -168,6 +169,7 @@ async function surveyCluster(
     if (!isUntrusted({ error: messageOf(error) })) throw error;
     throw new Error(`Cannot log in to the control planes. ${IF_ERASED}.\n${messageOf(error)}`);
   });
+  await refuseTalosControlPlanes(client, reports);
   await findKubectlContext(place.session);
   const members = nodes.flatMap((node) => reports.find((one) => addressOf(one) === node) ?? []);
   let init: NodeReport | undefined;
@@ -184,6 +186,23 @@ async function surveyCluster(
     return isExpected && !isProven && !answersElsewhere;
   });
   return { session: place.session, client, reports, members, silent, init };
+}
+
+/** A Talos control plane would keep serving its own data, and talosctl can't erase that. */
+async function refuseTalosControlPlanes(
+  client: Client,
+  reports: readonly NodeReport[],
+): Promise<void> {
+  const talos = reports.filter(isTalos);
+  // Without etcd, our control planes may not know all endpoints.
+  const candidates = [client.withoutNodes(), ...talos.map((one) => client.only(addressOf(one)))];
+  const running = talos.find(({ isEtcdMember }) => isEtcdMember)?.node ??
+    (await findTalosControlPlane(candidates))?.address;
+  if (running === undefined) return;
+  throw new Error(
+    `Cannot restore: the Talos control plane ${running} is still running, and would keep its own ` +
+      "etcd data; shut it down or reset it with Talos' own talosctl first",
+  );
 }
 
 function refuseSilent(silent: readonly NodeReport[]): void {

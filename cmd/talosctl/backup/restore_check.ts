@@ -73,11 +73,12 @@ async function untilSettled(client: Client, wait: WaitOptions): Promise<string[]
 }
 
 function asMember(client: Client, report: NodeReport): Member {
-  const { node, target = node, isControlPlane = false } = report;
+  const { node, target = node, isControlPlane = false, talosVersion } = report;
   return {
     name: addressOf(report),
     address: node,
     isControlPlane,
+    talosVersion,
     client: () => client.only(target),
   };
 }

@@ -1,6 +1,12 @@
 /** Checks the result of a restore, before a command says that the cluster is restored. */
 import { durationMs } from "@bufbuild/protobuf/wkt";
-import { hasQuorum, isOwnNodeName, listedMembers, type NodeReport } from "$lib/diagnosis/mod.ts";
+import {
+  hasQuorum,
+  isOwnNodeName,
+  isTalos,
+  listedMembers,
+  type NodeReport,
+} from "$lib/diagnosis/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
@@ -43,7 +49,7 @@ export async function awaitOwnRestore(client: Client, wait: WaitOptions): Promis
   let reportsState = true;
   await waitUntil("that Kubernetes works", async () => {
     const report = await ask(client.withSignal(wait.signal), node);
-    if (report.status === "Unimplemented") {
+    if (report.status === "Unimplemented" || isTalos(report)) {
       reportsState = false;
       wait.say("warning: the node does not report its state, so Kubernetes was not checked");
       return undefined;
@@ -74,7 +80,10 @@ export async function awaitRestore(
   wait: WaitOptions,
 ): Promise<boolean> {
   const controlPlanes = expected.before.filter(({ isProven }) => isProven);
-  const workers = expected.before.filter(({ answer, isProven }) => answer && !isProven);
+  const workers = expected.before.filter((one) => one.answer && !one.isProven && !isTalos(one));
+  const talosWarnings = expected.before.filter(isTalos).map(({ node }) =>
+    `${node} runs Talos: restart its kubelet with Talos' own talosctl, so that it sees the restored data`
+  );
   let revision = 0n;
   await waitUntil("that the cluster works", async () => {
     const now = await askAgain(client, controlPlanes);
@@ -98,7 +107,9 @@ export async function awaitRestore(
 
   const warnings = workerFault ? [`${workerFault}; "talosctl why" names the cause`] : [];
   const { reports } = await askCluster(client);
-  for (const line of [...warnings, ...remainingSteps(reports)]) wait.say(`warning: ${line}`);
+  for (const line of [...warnings, ...talosWarnings, ...remainingSteps(reports)]) {
+    wait.say(`warning: ${line}`);
+  }
   return warnings.length === 0;
 }
 

@@ -132,10 +132,12 @@ export class Balancer implements Disposable {
     return this.#connections;
   }
 
-  /** Connects to a node without an endpoint. @throws {DialError} */
+  /** Connects to a node itself, which may be one of the endpoints. @throws {DialError} */
   async direct(node: string): Promise<Connection> {
     const { identity, dialMs, env } = this.options;
-    const connection = this.#direct.get(node) ??
+    const isNode = ({ endpoint }: Connection) =>
+      [endpoint.host, endpointName(endpoint)].includes(node);
+    const connection = this.#direct.get(node) ?? this.#connections.find(isNode) ??
       new Connection(parseEndpoint(node), identity, Math.min(dialMs, DIRECT_MS), env);
     this.#direct.set(node, connection);
     await connection.channel.connect();

@@ -17,8 +17,9 @@ import { isForControlPlanes, routeToControlPlanes } from "./control_plane.ts";
 import { DialError, type Identity, parseEndpoint } from "./endpoints.ts";
 import { failureOf, forwardedFailure, type NodeFailure, NodesError, RpcError } from "./errors.ts";
 import type { ProxyEnvironment } from "./proxy.ts";
-import { type Route, routeTo, unreachableDirectly } from "./route.ts";
-import { mergeStreams, type Reply, type Request, sendCall } from "./send.ts";
+import { routeTo, unreachableDirectly } from "./route.ts";
+import { mergeStreams, type Reply, type Request, type Route, sendCall } from "./send.ts";
+import { changesNode, talosFailure, talosVersionOf, VERSION_MS, versionMethod } from "./talos.ts";
 import type { Target } from "./target.ts";
 
 /** Default deadline of a unary call in milliseconds. */
@@ -104,7 +105,7 @@ export class Client implements Disposable {
    * planes. Another node gets nothing, and fails with an error that `isUnproven()` accepts.
    */
   asControlPlane(): Client {
-    const router = () => routeToControlPlanes(this.balancer, this.nodes);
+    const router = () => routeToControlPlanes(this.balancer, this.nodes, this.signal);
     return new Client(this.balancer, this.nodes, this.signal, this.onStreamFailure, router);
   }
 
@@ -120,6 +121,27 @@ export class Client implements Disposable {
     const { timeoutMs = UNARY_MS } = options;
     const body = frameOfMessage(method.input, request);
     return await this.#gather(this.#send(method, body, timeoutMs, options));
+  }
+
+  /** Rethrows a call's error, or says instead that the node runs Talos if that's the case. */
+  async explainTalos(error: unknown): Promise<never> {
+    const [talos] = await this.#talosVersions(this.nodes);
+    throw talos ? new NodesError([talosFailure(...talos, failureOf("", error).status)]) : error;
+  }
+
+  /** Returns the version of each node that runs Talos. Without nodes, it asks the endpoint. */
+  async #talosVersions(nodes: readonly string[], route?: Route): Promise<Map<string, string>> {
+    const router = route && (() => Promise.resolve(route));
+    const answers = await new Client(this.balancer, nodes, this.signal, undefined, router)
+      .unary(await versionMethod(), {}, { timeoutMs: VERSION_MS }).catch(() => []);
+    const versions = new Map<string, string>();
+    for (const { node, named, message } of answers) {
+      const version = talosVersionOf(message);
+      // An endpoint that answers for itself may give no name, or another node's.
+      const [only = named ? this.balancer.first : node] = nodes;
+      if (version) versions.set(nodes.length > 1 ? node : only, version);
+    }
+    return versions;
   }
 
   /**
@@ -260,6 +282,7 @@ export class Client implements Disposable {
     this.balancer[Symbol.dispose]();
   }
 
+  /** Sends a call. If it fails because a node runs Talos, the failure says so. */
   async *#send<O extends DescMessage>(
     method: DescMethod & { readonly output: O },
     body: CallRequest["body"],
@@ -267,13 +290,54 @@ export class Client implements Disposable {
     { headers = {}, controlPlanesOnly = false }: CallOptions = {},
   ): AsyncGenerator<Reply<MessageShape<O>>> {
     const needsProof = controlPlanesOnly || isForControlPlanes(method);
-    const route = await unlessAborted(this.#route(needsProof), this.signal);
-    const { refused = [], direct = [] } = route;
+    const mayBeTalos = ({ status, talosVersion }: NodeFailure) => {
+      if (talosVersion !== undefined) return false;
+      if (status === "Unimplemented") return method.name !== "Version";
+      return needsProof && status === "FailedPrecondition";
+    };
+    try {
+      const route = await unlessAborted(this.#route(needsProof), this.signal);
+      const refused = !needsProof && changesNode(method) ? await this.#talosRefusals(route) : [];
+      const request = { method, body, timeoutMs, headers };
+      yield* this.#sendOn({ ...route, refused: [...route.refused ?? [], ...refused] }, request);
+    } catch (error) {
+      if (this.nodes.length > 1 || !mayBeTalos(failureOf("", error))) throw error;
+      await this.explainTalos(error);
+    }
+    const suspects = this.failures.filter(mayBeTalos);
+    if (suspects.length === 0) return;
+    const versions = await this.#talosVersions(suspects.map(({ node }) => node));
+    for (const failure of suspects) {
+      const { node, status } = failure;
+      const version = versions.get(node);
+      const index = this.failures.indexOf(failure);
+      if (!version || index < 0) continue;
+      this.failures.splice(index, 1);
+      this.#addFailure(talosFailure(node, version, status));
+    }
+  }
+
+  /** Returns a failure for each Talos node. @throws {NodesError} if the endpoint itself is one */
+  async #talosRefusals(route: Route): Promise<NodeFailure[]> {
+    const { peer } = route.connection;
+    // A machine in maintenance mode has no verified peer.
+    if (!peer || this.nodes.length === 0 && peer.isControlPlane) return [];
+    const versions = await this.#talosVersions(this.nodes, route);
+    const failures = [...versions].map(([node, version]) => talosFailure(node, version));
+    if (this.nodes.length === 0 && failures.length > 0) throw new NodesError(failures);
+    return failures;
+  }
+
+  async *#sendOn<O extends DescMessage>(
+    route: Route,
+    request: Omit<Request<O>, "signal">,
+  ): AsyncGenerator<Reply<MessageShape<O>>> {
+    const { method, body } = request;
+    const { refused = [] } = route;
     for (const failure of refused) this.#addFailure(failure);
-    const nodes = this.nodes.filter((node) =>
-      !direct.includes(node) && !refused.some((one) => one.node === node)
-    );
-    const request = { method, body, timeoutMs, headers };
+    const accepted = this.nodes.filter((node) => !refused.some((one) => one.node === node));
+    const direct = accepted.filter((node) => route.direct?.includes(node));
+    const nodes = accepted.filter((node) => !direct.includes(node));
     const sources = [...new Set(direct)].map((node) => (signal: AbortSignal) =>
       this.#sendDirectly(node, { ...request, signal }, route.directFault)
     );
@@ -307,7 +371,7 @@ export class Client implements Disposable {
   #route(needsProof: boolean): Promise<Route> {
     if (this.router) return this.router();
     const route = needsProof ? routeToControlPlanes : routeTo;
-    return route(this.balancer, this.nodes);
+    return route(this.balancer, this.nodes, this.signal);
   }
 
   /** Returns an answer, or undefined after adding the node's error to `failures`. */
@@ -380,7 +444,7 @@ export function makeClient(
  * Talos uses a PEM label of its own for PKCS#8 keys. lib/pki converts it too, but loads an X.509
  * library that would double the start-up time.
  */
-function pkcs8(key: string): string {
+export function pkcs8(key: string): string {
   return key.replaceAll("ED25519 PRIVATE KEY", "PRIVATE KEY");
 }
 

@@ -15,7 +15,8 @@ import {
 } from "$lib/grpc/mod.ts";
 import type { Balancer } from "./balancer.ts";
 import { failureOf, type NodeFailure, RpcError } from "./errors.ts";
-import { ENDPOINT_CHANGED, isEndpointItself, type Route } from "./route.ts";
+import { ENDPOINT_CHANGED, ownNames } from "./route.ts";
+import type { Route } from "./send.ts";
 
 /** The methods that only control planes serve: they carry secrets, or speak for the cluster. */
 const OF_CONTROL_PLANES =
@@ -40,15 +41,16 @@ export function isUnproven(error: unknown): boolean {
 export async function routeToControlPlanes(
   balancer: Balancer,
   nodes: readonly string[],
+  signal: AbortSignal,
 ): Promise<Route> {
   const connection = await balancer.connection(({ isControlPlane }) => isControlPlane);
   if (!connection.isControlPlane) {
     if (nodes.length === 0) throw new RpcError("FailedPrecondition", NOT_A_CONTROL_PLANE.message);
-    const isItself = (node: string) => isEndpointItself(node, connection.endpoint, connection.peer);
+    const own = await ownNames(connection, nodes, signal);
     return {
       connection,
-      refused: nodes.filter(isItself).map((node) => refusal(node, NOT_A_CONTROL_PLANE.message)),
-      direct: nodes.filter((node) => !isItself(node)),
+      refused: own.map((node) => refusal(node, NOT_A_CONTROL_PLANE.message)),
+      direct: nodes.filter((node) => !own.includes(node)),
       directFault: controlPlaneFault,
     };
   }

@@ -10,6 +10,10 @@ export interface NodeFailure {
   readonly reason: string;
   /** Absent if the failure is not that of a call. */
   readonly status?: StatusName | undefined;
+  /** Set if the call failed because the node runs Talos. */
+  readonly talosVersion?: string;
+  /** Set if no endpoint could forward the call, and talosctl couldn't connect to the node. */
+  readonly lacksRoute?: true;
 }
 
 /** Returns the failure that an endpoint reports for a node, in the format of clients in Go. */

@@ -9,20 +9,8 @@ import type { Peer, Status } from "$lib/grpc/mod.ts";
 import type { Balancer, Connection } from "./balancer.ts";
 import { type Endpoint, parseEndpoint } from "./endpoints.ts";
 import type { NodeFailure } from "./errors.ts";
-
-/** How one call reaches its nodes. */
-export interface Route {
-  readonly connection: Connection;
-  /** The nodes that may not get the call. */
-  readonly refused?: readonly NodeFailure[];
-  /** The nodes that the endpoint may not forward the call to. Each gets its own connection. */
-  readonly direct?: readonly string[];
-  /** Checks each of the `direct` nodes just before the call is sent to it. */
-  readonly directFault?: (peer: Peer) => Status | undefined;
-  readonly headers?: Readonly<Record<string, string>>;
-  /** Checks the endpoint just before the call is sent, because the connection can be a new one. */
-  readonly peerFault?: ((peer: Peer) => Status | undefined) | undefined;
-}
+import type { Route } from "./send.ts";
+import { talosVersionAt } from "./talos.ts";
 
 /** The status of a call whose endpoint was replaced after its route was chosen. */
 export const ENDPOINT_CHANGED: Status = {
@@ -31,14 +19,18 @@ export const ENDPOINT_CHANGED: Status = {
 };
 
 /** Returns the route to these nodes, or without nodes to the endpoint itself. */
-export async function routeTo(balancer: Balancer, nodes: readonly string[]): Promise<Route> {
+export async function routeTo(
+  balancer: Balancer,
+  nodes: readonly string[],
+  signal: AbortSignal,
+): Promise<Route> {
   if (nodes.length === 0) return { connection: await balancer.connection() };
   const connection = await balancer.connection((one) =>
     one.isControlPlane || nodes.every((node) => hostOf(node) === one.endpoint.host)
   );
   const mayReceive = (peer: Peer | undefined, node: string) =>
     peer?.isControlPlane || isEndpointItself(node, connection.endpoint, peer);
-  const allowed = nodes.filter((node) => mayReceive(connection.peer, node));
+  const allowed = connection.isControlPlane ? nodes : await ownNames(connection, nodes, signal);
   return {
     connection,
     direct: nodes.filter((node) => !allowed.includes(node)),
@@ -52,7 +44,24 @@ export function unreachableDirectly(node: string, error: Error): NodeFailure {
   const reason = `${error.message}; no available endpoint can forward the call, because workers ` +
     "and Talos nodes cannot prove to be control planes; use --endpoints with an address of that " +
     "node that you can reach";
-  return { node, reason, status: "Unavailable" };
+  return { node, reason, status: "Unavailable", lacksRoute: true };
+}
+
+/**
+ * Returns the nodes that an endpoint without the proof may be given in the `nodes` header, because
+ * they are its own names. A Talos node gets none, since it would forward the call even to itself.
+ */
+export async function ownNames(
+  connection: Connection,
+  nodes: readonly string[],
+  signal: AbortSignal,
+): Promise<string[]> {
+  const { endpoint, peer } = connection;
+  const own = nodes.filter((node) => isEndpointItself(node, endpoint, peer));
+  // `machine.certSANs` can make a Talos certificate look like ours, so check before using an alias.
+  const hasAlias = own.some((node) => hostOf(node) !== endpoint.host);
+  const mayBeTalos = hasAlias || own.length > 0 && !isEndpointItself("localhost", endpoint, peer);
+  return mayBeTalos && await talosVersionAt(connection, signal) ? [] : own;
 }
 
 /** All of our nodes have these names in their certificates. Talos nodes don't by default. */
@@ -63,7 +72,7 @@ const LOOPBACK_NAMES = ["localhost", "127.0.0.1", "::1"];
  * any name in their certificate, and refuse the call if the name belongs to another machine. A
  * Talos control plane would forward it.
  */
-export function isEndpointItself(node: string, endpoint: Endpoint, peer?: Peer): boolean {
+function isEndpointItself(node: string, endpoint: Endpoint, peer?: Peer): boolean {
   const host = hostOf(node);
   if (host === endpoint.host) return true;
   if (!peer?.certificate || host === "") return false;

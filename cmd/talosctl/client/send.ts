@@ -7,14 +7,27 @@ import {
 } from "@bufbuild/protobuf";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { formatDuration, InterruptError } from "$lib/cli/mod.ts";
-import { call, type CallRequest } from "$lib/grpc/mod.ts";
+import { call, type CallRequest, type Peer, type Status } from "$lib/grpc/mod.ts";
 import type { Connection } from "./balancer.ts";
 import { endpointName } from "./endpoints.ts";
-import { RpcError, rpcErrorOf, statusName } from "./errors.ts";
-import type { Route } from "./route.ts";
+import { type NodeFailure, RpcError, rpcErrorOf, statusName } from "./errors.ts";
 
 /** Maximum size of one message from a node. */
 const MAX_MESSAGE_BYTES = 64 * 1024 * 1024;
+
+/** How one call reaches its nodes. */
+export interface Route {
+  readonly connection: Connection;
+  /** The nodes that may not get the call. */
+  readonly refused?: readonly NodeFailure[];
+  /** The nodes that the endpoint may not forward the call to. Each gets its own connection. */
+  readonly direct?: readonly string[];
+  /** Checks each of the `direct` nodes just before the call is sent to it. */
+  readonly directFault?: (peer: Peer) => Status | undefined;
+  readonly headers?: Readonly<Record<string, string>>;
+  /** Checks the endpoint just before the call is sent, because the connection can be a new one. */
+  readonly peerFault?: ((peer: Peer) => Status | undefined) | undefined;
+}
 
 export interface Request<O extends DescMessage> {
   readonly method: DescMethod & { readonly output: O };

@@ -5,13 +5,15 @@ import { waitFor } from "$lib/health/mod.ts";
 import { PROBLEM_TYPES, type ProblemCode } from "$lib/problems/mod.ts";
 import { printable } from "$lib/text/mod.ts";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";
-import { examine } from "../nodes/examine.ts";
+import { type Examination, examine, type ExamineOptions } from "../nodes/examine.ts";
+import { askCluster } from "../nodes/reports.ts";
 import { blocksAllClear, uncheckedText } from "../nodes/unchecked.ts";
 import { command, type Session } from "../session.ts";
 import { localKubernetes } from "../cluster/state.ts";
 import { MEMBER_FLAGS, membersByFlags } from "../client/target.ts";
 import type { Client } from "../client/client.ts";
-import { NodesError } from "../client/errors.ts";
+import { failureOf, NodesError } from "../client/errors.ts";
+import { findTalosControlPlane } from "../client/talos_control_plane.ts";
 import { runE2eTests } from "../kubernetes/e2e.ts";
 import { clientHealth } from "../kubernetes/health.ts";
 
@@ -19,6 +21,7 @@ import { clientHealth } from "../kubernetes/health.ts";
 const MARGIN_MS = 30_000;
 /** The pause between requests for problems. Each one makes all nodes repeat their checks. */
 const PROBLEMS_MS = 10_000;
+const EXAMINED: ExamineOptions = { nodes: [], probes: true, workloads: "kube-system", flags: [] };
 
 export const healthCommand = command({
   description: `Check cluster health
@@ -43,7 +46,7 @@ Of the workloads, it includes only those of kube-system.`,
     const endMs = performance.now() + waitTimeout;
     const say = (line: string) => session.out.note(line);
     const progress = verbose ? say : onlyWaits(say);
-    if (!server) {
+    const onClient = async () => {
       const lines = clientHealth({
         client,
         of: (node) => client.only(node),
@@ -52,8 +55,9 @@ Of the workloads, it includes only those of kube-system.`,
         timeoutMs: waitTimeout,
       });
       for await (const line of lines) progress(line);
-    } else {
-      const stream = client.stream(ClusterService.method.healthCheck, {
+    };
+    const onNode = async (node: Client) => {
+      const stream = node.stream(ClusterService.method.healthCheck, {
         waitTimeout: durationFromMs(waitTimeout),
         clusterInfo: {
           controlPlaneNodes: [...members.controlPlane],
@@ -62,13 +66,33 @@ Of the workloads, it includes only those of kube-system.`,
         },
       }, { timeoutMs: waitTimeout + MARGIN_MS });
       for await (const { message } of stream) progress(message.message);
-      if (client.failures.length > 0) throw new NodesError(client.failures);
+      if (node.failures.length > 0) throw new NodesError(node.failures);
+    };
+    if (!server) await onClient();
+    else {
+      await onNode(client.withSignal(client.signal)).catch(async (error) => {
+        if (failureOf("", error).talosVersion === undefined) throw error;
+        // A Talos node can't run our checks. Use one of our control planes, if there is one.
+        const ours = (await askCluster(client)).reports.find(({ isProven }) => isProven);
+        if (ours) return await onNode(client.only(ours.target ?? ours.node));
+        if (!await findTalosControlPlane([client])) throw error;
+        await onClient();
+      });
     }
-    const problems = { name: "all nodes to report no problem", fault: () => firstProblem(client) };
+    let talosNotes: readonly string[] = [];
+    const problems = {
+      name: "all nodes to report no problem",
+      async fault() {
+        const examination = await examine(client, EXAMINED);
+        talosNotes = examination.talosNotes;
+        return firstProblem(examination);
+      },
+    };
     const limits = { timeoutMs: Math.max(0, endMs - performance.now()), pollMs: PROBLEMS_MS };
     for await (const line of waitFor([problems], { ...limits, signal: client.signal })) {
       progress(line);
     }
+    for (const line of talosNotes) say(line);
     if (runE2e) await runE2eTests({ client, k8sEndpoint: reachable, say });
     say("The cluster is healthy.");
   },
@@ -85,13 +109,7 @@ function onlyWaits(say: (line: string) => void): (line: string) => void {
 }
 
 /** Returns the first reason why `talosctl why` would fail, or a probe that has just failed. */
-async function firstProblem(client: Client): Promise<string | undefined> {
-  const { diagnosis, unchecked } = await examine(client, {
-    nodes: [],
-    probes: true,
-    workloads: "kube-system",
-    flags: [],
-  });
+function firstProblem({ diagnosis, unchecked }: Examination): string | undefined {
   const cause = diagnosis.causes.find((cause) => isSerious(cause) || hasFailedProbe(cause));
   if (!cause) {
     const prevented = unchecked.find(blocksAllClear);

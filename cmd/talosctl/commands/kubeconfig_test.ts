@@ -63,9 +63,10 @@ Deno.test("mergeIntoFile() keeps the contexts of all concurrent calls", async ()
 });
 
 Deno.test("fetchKubeconfig() rejects a gzip bomb, and a response that is not an archive", async () => {
-  const answering = (bytes: Uint8Array) =>
+  const answering = (bytes: Uint8Array): Client =>
     ({
       failures: [],
+      withSignal: () => answering(bytes),
       stream: () => ReadableStream.from([{ message: { bytes } }]),
     }) as unknown as Client;
   const bomb = gzipSync(new Uint8Array(20 << 20));

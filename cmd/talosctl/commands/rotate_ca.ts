@@ -92,7 +92,7 @@ A rotation that was interrupted continues when the command is started again with
     const endpoint = flags.k8sEndpoint || await localKubernetes(session);
     const { controlPlane, workers } = await login.call(async (client) => {
       using kube = new KubeAccess(client.withoutNodes(), endpoint);
-      return await provenMembers(client, membersOf(await kube.reader.nodes()));
+      return await provenMembers(client, membersOf(await kube.reader.nodes()), "replace the CAs");
     });
     if (controlPlane.length === 0) {
       throw new Error("Cannot replace the CAs: Kubernetes has no control plane nodes");

@@ -40,7 +40,7 @@ The exit status is 0 if nothing differs, 2 if something does, and 1 after an err
     withFolder(session, flags, async (nodes, request) => {
       const { survey } = await import("../sync/survey.ts");
       const { planLines } = await import("../sync/plan.ts");
-      const { planWithForecast } = await import("../sync/run.ts");
+      const { matchText, planWithForecast } = await import("../sync/run.ts");
       const { ClusterCalls } = await import("../rollout/cluster.ts");
       const facts = await survey(nodes, request, true);
       const plan = await planWithForecast(new ClusterCalls(nodes.members), facts, request, flags);
@@ -56,7 +56,7 @@ The exit status is 0 if nothing differs, 2 if something does, and 1 after an err
       const errors = [...plan.refusals, ...plan.skipped];
       if (errors.length > 0) throw new Error(errors.join("\n"));
       if (plan.steps.length + plan.pending.length > 0) throw new ExitStatus(2);
-      out.note(`Nothing to do: the ${flags.nodesFilter && "selected "}nodes match the folder.`);
+      out.note(`Nothing to do: ${matchText(facts, flags.nodesFilter !== "")}.`);
     }),
 });
 

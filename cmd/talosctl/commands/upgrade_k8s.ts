@@ -11,7 +11,12 @@ import { SKIP_WORKLOAD_CHECK } from "../nodes/machine_configs.ts";
 import { encoding } from "../output/printer.ts";
 import { PACE_FLAGS, RESULT_OUTPUT } from "../rollout/flags.ts";
 import { findMembers, openRollout } from "../rollout/in_turn.ts";
-import { clusterNodes, kubernetesSteps, stopAtSkippedNodes } from "../rollout/kubernetes.ts";
+import {
+  clusterNodes,
+  kubernetesSteps,
+  refuseTalosNodes,
+  stopAtSkippedNodes,
+} from "../rollout/kubernetes.ts";
 import { printResult } from "../rollout/result.ts";
 
 export const upgradeK8sCommand = command({
@@ -62,7 +67,9 @@ Run the command again to continue an interrupted upgrade.`,
     const deps = upgradeDeps(client, kube, options.to, { say, warn: say });
     const backUp = (nodes: readonly string[]) => backUpFirst(client, nodes, deps.say);
     if (dryRun) {
-      const nodes = await clusterNodes(await findMembers(() => client, []));
+      const members = await findMembers(() => client, []);
+      refuseTalosNodes(members);
+      const nodes = await clusterNodes(members);
       return await changeKubernetes(deps, nodes, options);
     }
     await using rollout = await openRollout(session, () => client, [], {
@@ -70,6 +77,7 @@ Run the command again to continue an interrupted upgrade.`,
       pauseMs: flags.pause,
       skipWorkloadCheck,
     });
+    refuseTalosNodes(rollout.members());
     const step = kubernetesSteps(rollout, force);
     const changing = { ...deps, ...!skipBackup && { backUp }, step };
     const intent = { steps: [], edits: new Map(), isBroad: true, changesKubernetes: true };

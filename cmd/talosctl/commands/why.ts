@@ -1,5 +1,11 @@
 import { ExitStatus, flag } from "$lib/cli/mod.ts";
-import { type Diagnosis, type Finding, isSerious, type NodeReport } from "$lib/diagnosis/mod.ts";
+import {
+  type Diagnosis,
+  type Finding,
+  isSerious,
+  isTalos,
+  type NodeReport,
+} from "$lib/diagnosis/mod.ts";
 import { SKIP_REASONS } from "$lib/problems/mod.ts";
 import { findKubectlContext } from "../kubernetes/kubectl_context.ts";
 import { type Examination, examine, examineInMaintenance } from "../nodes/examine.ts";
@@ -80,11 +86,12 @@ could not run, and else 0.`,
   },
   async run({ all, insecure, output }, session: Session) {
     const examination = await examineTarget(session, insecure);
-    const { reports, notes, unchecked } = examination;
+    const { reports, notes, talosNotes, unchecked } = examination;
     const diagnosis = await withCluster(session, examination.diagnosis);
     const encode = await encoding(output);
     const skipped = uncheckedLines(unchecked);
-    for (const note of [...notes, ...skippedLines(reports), ...skipped]) session.out.note(note);
+    const remarks = [...notes, ...talosNotes, ...skippedLines(reports), ...skipped];
+    for (const note of remarks) session.out.note(note);
     const hasProblem = diagnosis.causes.some((cause) => all || isSerious(cause));
     if (encode) session.out.write(encode({ ...diagnosis, unchecked }));
     else {
@@ -122,6 +129,7 @@ function verdictLines({ reports, diagnosis, pods, unchecked }: Examination): str
     return [`No serious problem was found on ${asked}, but some checks could not run.`];
   }
   if (diagnosis.causes.length > 0) return [`Only minor or new problems on ${asked}.`];
+  if (reports.every(isTalos)) return [`No known problem on ${asked}.`];
   const hasAllWorkloads = pods !== undefined && unchecked.length === 0;
   return [...scopeLines(reports, hasAllWorkloads), `No known problem on ${asked}.`];
 }

@@ -12,14 +12,26 @@ import { MachineService } from "$proto/machine/machine_pb.ts";
 import { lockFile, replaceFile } from "$lib/talosconfig/mod.ts";
 import { fileReason, readText } from "../files.ts";
 import type { Client } from "../client/client.ts";
-import { NodesError } from "../client/errors.ts";
+import { failureOf, NodesError } from "../client/errors.ts";
+import { findTalosControlPlane } from "../client/talos_control_plane.ts";
 import type { Host } from "../host.ts";
 
 /** Size limit of the archive, packed and unpacked. A kubeconfig is much smaller. */
 const MAX_BYTES = 1024 * 1024;
 
-/** Downloads the admin kubeconfig from a node. @throws {Error} if there is none */
+/** Downloads the admin kubeconfig from a control plane. @throws {Error} if there is none */
 export async function fetchKubeconfig(client: Client, timeoutMs = 60_000): Promise<string> {
+  try {
+    return await download(client.withSignal(client.signal), timeoutMs);
+  } catch (error) {
+    if (failureOf("", error).talosVersion === undefined) throw error;
+    const controlPlane = await findTalosControlPlane([client]);
+    if (!controlPlane) throw error;
+    return await download(controlPlane.client, timeoutMs);
+  }
+}
+
+async function download(client: Client, timeoutMs: number): Promise<string> {
   const parts: Uint8Array<ArrayBuffer>[] = [];
   let size = 0;
   for await (

@@ -31,7 +31,7 @@ export function upgradeDeps(
   const { signal } = client;
   const reader = kubeReader(kube, signal);
   return {
-    prove: (members) => provenMembers(client, members),
+    prove: (members) => provenMembers(client, members, "upgrade Kubernetes"),
     config: (node) => machineConfigOf(client, node),
     async isOnTrial(node) {
       const changes = await readChanges(client.only(node)).catch((error) => {

@@ -2,11 +2,13 @@
  * Examines a cluster for `why`, `status` and `health`. They all get the same diagnosis, and differ
  * only in what they leave out.
  */
-import { diagnose, type DiagnosisWithHistory, withHistory } from "$lib/diagnosis/mod.ts";
+import { diagnose, type DiagnosisWithHistory, isTalos, withHistory } from "$lib/diagnosis/mod.ts";
 import type { Client } from "../client/client.ts";
+import { NodesError } from "../client/errors.ts";
+import { talosFailure } from "../client/talos.ts";
 import { diagnoseWithPods, type PodResult } from "./failing_pods.ts";
 import { ask, askNodes, type Reports, withProbes } from "./reports.ts";
-import { preventedProbes } from "./unchecked.ts";
+import { preventedProbes, unjudgedNodes } from "./unchecked.ts";
 
 export interface ExamineOptions {
   /** The nodes to ask. If it is empty, the whole cluster is asked. */
@@ -27,6 +29,8 @@ export interface ExamineOptions {
 
 export interface Examination extends Reports, PodResult {
   readonly diagnosis: DiagnosisWithHistory;
+  /** A line for each Talos node, with its version. */
+  readonly talosNotes: readonly string[];
 }
 
 /**
@@ -46,11 +50,17 @@ export async function examine(client: Client, options: ExamineOptions): Promise<
     flags,
   };
   const { diagnosis, pods, unchecked } = await diagnoseWithPods(client, asked, scope);
+  const { reports, others = [] } = asked;
+  const unjudged = unjudgedNodes(reports, [...reports, ...others]);
+  const talosNotes = reports.filter(isTalos).map(({ node, talosVersion }) =>
+    `${node} runs Talos ${talosVersion}, so it is checked only through Kubernetes and etcd.`
+  );
   return {
     ...asked,
+    talosNotes,
     diagnosis: withHistory(diagnosis),
     pods,
-    unchecked: [...unchecked, ...preventedProbes(asked.reports)],
+    unchecked: [...unchecked, ...preventedProbes(reports), ...unjudged],
   };
 }
 
@@ -60,7 +70,9 @@ export async function examineInMaintenance(
   node: string,
   flags: readonly string[],
 ): Promise<Examination> {
-  const reports = [await ask(client, node)];
+  const report = await ask(client, node);
+  if (report.talosVersion) throw new NodesError([talosFailure(node, report.talosVersion)]);
+  const reports = [report];
   const diagnosis = withHistory(diagnose(reports, Date.now(), { flags }));
-  return { reports, notes: [], diagnosis, unchecked: [] };
+  return { reports, notes: [], talosNotes: [], diagnosis, unchecked: [] };
 }

@@ -104,13 +104,16 @@ export async function sendOptions(text: string): Promise<CallOptions> {
 /** Explains why a worker will not get a configuration. @throws {NodesError} for workers */
 async function refuseWorkers(client: Client): Promise<void> {
   const probe = client.asControlPlane();
-  const failures = await probe.unary(MachineService.method.version, {}).then(
-    () => probe.failures,
-    (error) =>
-      probe.failures.length > 0 ? probe.failures : [failureOf(client.balancer.first, error)],
-  );
+  const failures = await probe.unary(MachineService.method.version, {}, { controlPlanesOnly: true })
+    .then(
+      () => probe.failures,
+      (error) =>
+        probe.failures.length > 0 ? probe.failures : [failureOf(client.balancer.first, error)],
+    );
   const workers = failures.filter(({ status }) => status === "FailedPrecondition");
   if (workers.length === 0) return;
+  const talos = workers.filter(({ talosVersion }) => talosVersion !== undefined);
+  if (talos.length > 0) throw new NodesError(talos);
   const remedy = "this configuration has the keys of the cluster; to make the node a control " +
     "plane, add --promote";
   throw new NodesError(workers.map((one) => ({ ...one, reason: `${one.reason}; ${remedy}` })));

@@ -2,6 +2,7 @@
 import { durationMs } from "@bufbuild/protobuf/wkt";
 import {
   asWorkerAnswer,
+  isTalos,
   isUntrusted,
   kubernetesNodeOf,
   listedMembers,
@@ -21,6 +22,12 @@ import type { Answer, Client } from "../client/client.ts";
 import { isUnproven } from "../client/control_plane.ts";
 import { endpointName, parseEndpoint } from "../client/endpoints.ts";
 import { failureOf, NodesError, type StatusName } from "../client/errors.ts";
+import {
+  askTalosEndpoint,
+  claimedEtcdAddresses,
+  judgeTalosNodes,
+  talosReport,
+} from "./talos_nodes.ts";
 
 const ANSWER_MS = 20_000;
 /** A node runs so many probes at once. Each can take 10 s. */
@@ -59,8 +66,9 @@ export async function askNodes(
     : reports.some(({ answer }) => answer?.members)
     ? []
     : [await askEndpoint(client)];
-  const listed = listedMembers([...others, ...reports])?.nodes;
-  const all = withoutForeignAddresses([...reports, ...others]);
+  const judged = await judgeTalosNodes([...reports, ...others], (one) => clientOf(client, one));
+  const listed = listedMembers([...judged.slice(reports.length), ...judged])?.nodes;
+  const all = withoutForeignAddresses(judged);
   const own = withoutMixups(all.slice(0, reports.length), listed);
   return { reports: own, others: all.slice(reports.length), notes: roleNotes(own) };
 }
@@ -95,12 +103,27 @@ function askEach(client: Client, nodes: readonly string[], request = {}) {
   return Promise.all([...new Set(nodes)].map((node) => ask(client.only(node), node, request)));
 }
 
-function askEndpoint(
+/** Asks an endpoint for the cluster's nodes. If it runs Talos, one of our control planes may. */
+async function askEndpoint(
   client: Client,
   { probes = false, measure = false } = {},
 ): Promise<NodeReport> {
-  const endpoint = client.balancer.connections[0]?.endpoint.host ?? "";
-  return ask(client.withoutNodes(), endpoint, { members: true, probes, measure });
+  const endpoints = client.withoutNodes();
+  const request = { members: true, probes, measure };
+  const report = await ask(endpoints, client.balancer.first, request);
+  if (!isTalos(report)) return report;
+  const ours = (await askEach(client, await claimedEtcdAddresses(endpoints), request))
+    .filter(({ isProven }) => isProven);
+  const listsNodes = ({ answer }: NodeReport) => answer?.members?.complete;
+  const listing = ours.find(listsNodes);
+  if (listing) return listing;
+  const talos = await askTalosEndpoint(endpoints) ?? report;
+  // While Kubernetes is down, only our control planes still know the others.
+  return listsNodes(talos) ? talos : ours[0] ?? talos;
+}
+
+function clientOf(client: Client, { node, target = node }: NodeReport): Client {
+  return client.only(target);
 }
 
 /** Asks an endpoint, the nodes that it knows, and those of the context, except the `known` ones. */
@@ -120,7 +143,7 @@ export async function askCluster(
   const asked: NodeReport[] = [{
     ...first,
     node: target ?? first.node,
-    target: target ?? addresses[0],
+    target: first.target ?? target ?? addresses[0],
   }];
   const isListed = (node: string) => members?.nodes.some(({ address }) => address === node);
   const askNew = async (nodes: readonly string[]) => {
@@ -155,10 +178,11 @@ export async function askCluster(
     !separate.slice(0, at).some((other) => isSameMachine(one, other)) ||
     !one.isProven && isListed(one.node)
   );
-  const reports = withoutForeignAddresses(machines).map((one) => {
+  const withRoles = withoutForeignAddresses(machines).map((one) => {
     const isListedAsOne = members?.controlPlanes.includes(one.node) ?? false;
     return { ...one, isControlPlane: one.answer ? !!one.isProven : isListedAsOne };
   });
+  const reports = await judgeTalosNodes(withRoles, (one) => clientOf(client, one));
   const notes = members?.complete
     ? []
     : [`${listFault([first])}, so workers may be missing; name them with --nodes.`];
@@ -216,13 +240,15 @@ export async function ask(
     return { node: name, answer: asWorkerAnswer(reply.message), hasFalseRole };
   } catch (error) {
     client.signal.throwIfAborted();
-    const { reason, status } = failureOf(node, error);
+    const failure = failureOf(node, error);
+    const { reason, status, talosVersion, lacksRoute } = failure;
+    if (talosVersion) return await talosReport(client, failure.node, talosVersion);
     const hasNoEndpoint = !(error instanceof NodesError);
     // The endpoint checks the client first. A refusal by another node must not hide the rest.
     if (hasNoEndpoint && status && REFUSALS.includes(status)) throw error;
     // With the talosconfig of another cluster, nothing can be said about the node.
     if (hasNoEndpoint && isUntrusted({ error: reason, status })) throw error;
-    return { node, error: reason, status, hasNoEndpoint };
+    return { node, error: reason, status, hasNoEndpoint, ...lacksRoute && { lacksRoute } };
   }
 }
 

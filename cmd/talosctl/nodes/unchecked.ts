@@ -1,14 +1,20 @@
 /** The checks that an error or a limit has prevented, for `why`, `status` and `health`. */
-import type { NodeReport } from "$lib/diagnosis/mod.ts";
+import {
+  isOutOfReach,
+  isTalos,
+  listedMembers,
+  listFault,
+  type NodeReport,
+} from "$lib/diagnosis/mod.ts";
 import { printable, quoted } from "$lib/text/mod.ts";
 import { exemptableNamespace, exemptHint, skippedText } from "$lib/workloads/mod.ts";
 import type { SkippedObject } from "$proto/cluster/cluster_pb.ts";
 
 /** An entry of `unchecked` in the JSON output. */
 export interface Unchecked {
-  readonly check: "workloads" | "probe";
+  readonly check: "workloads" | "probe" | "node";
   readonly reason: string;
-  /** The node on which a probe could not run. Empty for workloads. */
+  /** The node that could not be checked or probed. Empty for workloads. */
   readonly node: string;
   /** The namespace to exempt. Empty if there is none, or if only `reason` names it. */
   readonly namespace: string;
@@ -35,6 +41,30 @@ export function preventedProbes(reports: readonly NodeReport[]): Unchecked[] {
       return { check: "probe", reason, ...DEFAULTS, node };
     })
   );
+}
+
+/** Returns the nodes that talosctl has no route to, and the Talos nodes that it cannot judge. */
+export function unjudgedNodes(
+  reports: readonly NodeReport[],
+  cluster: readonly NodeReport[],
+): Unchecked[] {
+  return reports.flatMap((report): Unchecked[] => {
+    const reason = unjudgedReason(report, cluster);
+    return reason ? [{ check: "node", reason, ...DEFAULTS, node: report.node }] : [];
+  });
+}
+
+function unjudgedReason(report: NodeReport, cluster: readonly NodeReport[]): string | undefined {
+  const { node, talosVersion, isEtcdMember, error = "" } = report;
+  if (isOutOfReach(report, cluster)) return `${node} is Ready in Kubernetes, but: ${quoted(error)}`;
+  if (!isTalos(report)) return undefined;
+  const start = `${node} runs Talos ${talosVersion}, and`;
+  if (listedMembers(cluster)) {
+    return isEtcdMember === undefined ? `${start} etcd has not listed its members` : undefined;
+  }
+  if (cluster.some(({ answer }) => answer?.members)) return `${start} ${listFault(cluster)}`;
+  return `${start} no control plane has listed the nodes; set --endpoints to a control plane, ` +
+    "and use the role os:admin if it runs Talos";
 }
 
 /** Whether the command cannot claim that everything works. */

@@ -2,8 +2,10 @@
 import {
   clusterProblem,
   type Diagnosis,
+  hasQuorum,
   isReplaced,
   isSerious,
+  isTalos,
   kubernetesNodeOf,
   type NodeReport,
 } from "$lib/diagnosis/mod.ts";
@@ -17,6 +19,7 @@ export interface NodeStatus {
   readonly node: string;
   readonly hostname: string;
   readonly role: string;
+  /** Begins with "Talos " if the node runs Talos. */
   readonly version: string;
   readonly kubelet: string;
   /** Null if Kubernetes has not listed the node. */
@@ -35,6 +38,7 @@ const ETCD = {
 } as const;
 
 function etcdColumn(report: NodeReport, cluster: readonly NodeReport[]): NodeStatus["etcd"] {
+  if (report.isEtcdMember) return hasQuorum(report) ? "healthy" : "down";
   const state = report.answer?.state;
   if (state?.machineType !== "controlplane") return "";
   if (isReplaced(report, cluster)) return "replaced";
@@ -48,17 +52,18 @@ export function nodeStatuses(
   { causes }: Diagnosis,
 ): NodeStatus[] {
   return reports.map((report): NodeStatus => {
-    const { node, answer } = report;
-    const state = answer?.state;
+    const { node, answer, talosVersion } = report;
+    const state = isTalos(report) ? undefined : answer?.state;
     const listed = kubernetesNodeOf(report, cluster);
-    const isControlPlane = cluster.some((one) => one.answer?.members?.controlPlanes.includes(node));
+    const isControlPlane = report.isEtcdMember ??
+      cluster.some((one) => one.answer?.members?.controlPlanes.includes(node));
     const cause = causes.find(({ nodes }) => nodes.includes(node)) ??
       causes.find(({ consequences }) => consequences.some(({ nodes }) => nodes.includes(node)));
     return {
       node,
       hostname: answer?.hostname ?? listed?.name ?? "",
       role: state?.machineType ?? (isControlPlane ? "controlplane" : listed ? "worker" : ""),
-      version: state?.version ?? "",
+      version: talosVersion ? `Talos ${talosVersion}` : state?.version ?? "",
       kubelet: listed?.kubeletVersion ?? "",
       ready: listed?.ready ?? null,
       cordoned: listed?.cordoned ?? false,

@@ -1,6 +1,7 @@
 /** The calls of a rollout that any control plane can answer. */
 import { hostname } from "node:os";
 import type { MessageInitShape } from "@bufbuild/protobuf";
+import { isTalos } from "$lib/diagnosis/mod.ts";
 import { ClusterLock, type WaitCondition } from "$lib/rollout/mod.ts";
 import type { PortList, WorkloadList } from "$lib/workloads/mod.ts";
 import {
@@ -10,8 +11,8 @@ import {
   type WorkloadsRequestSchema,
 } from "$proto/cluster/cluster_pb.ts";
 import type { Client } from "../client/client.ts";
-import { failureOf } from "../client/errors.ts";
-import type { Member } from "./state.ts";
+import { failureOf, RpcError } from "../client/errors.ts";
+import { type Member, ownControlPlanes } from "./state.ts";
 
 /** Reading all pods of a large cluster takes this long at most. */
 const READ_MS = 60_000;
@@ -75,11 +76,17 @@ export class ClusterCalls {
   }
 
   #controlPlanes(): Member[] {
-    return this.members().filter(({ isControlPlane }) => isControlPlane);
+    return ownControlPlanes(this.members());
+  }
+
+  /** Whether all control planes run Talos, so that none of them can answer these calls. */
+  get hasOnlyTalos(): boolean {
+    return this.#controlPlanes().length === 0 && this.members().some(isTalos);
   }
 
   /** @throws the error of the first control plane, if none answers */
   async #ask<T>(call: (client: Client) => Promise<T>): Promise<T> {
+    if (this.hasOnlyTalos) throw new RpcError("Unimplemented", "all control planes run Talos");
     const isPreferred = ({ name }: Member) => Number(name === this.#preferred);
     const errors: unknown[] = [];
     for (const member of this.#controlPlanes().sort((a, b) => isPreferred(b) - isPreferred(a))) {

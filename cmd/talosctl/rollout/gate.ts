@@ -14,7 +14,13 @@ import { readChanges } from "../nodes/config_verdict.ts";
 import type { WaitOptions } from "../nodes/upgrade_wait.ts";
 import { brokenLines, observe } from "./broken.ts";
 import { callFault } from "./cluster.ts";
-import { type GateDeps, measure, type Measurement, type RunIntent } from "./measure.ts";
+import {
+  type GateDeps,
+  measure,
+  type Measurement,
+  ONLY_TALOS_WARNING,
+  type RunIntent,
+} from "./measure.ts";
 import {
   earlierChanges,
   type EarlierRegression,
@@ -207,6 +213,7 @@ class SymptomWatch {
   pauseMs = POLL_MS;
   #times: SymptomTimes = new Map();
   #needsProbes: boolean;
+  readonly #warn = logChanges((line) => this.deps.wait.say(line));
 
   constructor(
     readonly deps: GateDeps,
@@ -253,6 +260,11 @@ class SymptomWatch {
   async #readWorkloads(): Promise<Omit<Observation, "states">> {
     const { baseline, checksAdmission } = this.measured;
     if (baseline.workloads.length === 0) return { workloads: [] };
+    // The rollout has removed the last control plane that could list them.
+    if (this.deps.cluster.hasOnlyTalos) {
+      this.#warn(ONLY_TALOS_WARNING);
+      return { workloads: [] };
+    }
     try {
       const { workloads, skipped } = await this.deps.cluster.workloads({
         reasons: true,

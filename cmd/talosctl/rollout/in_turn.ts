@@ -4,6 +4,7 @@ import type { NodeReport } from "$lib/diagnosis/mod.ts";
 import { answers } from "$lib/rollout/state.ts";
 import type { Client } from "../client/client.ts";
 import { NodesError } from "../client/errors.ts";
+import { talosFailure } from "../client/talos.ts";
 import { KubeAccess } from "../kubernetes/access.ts";
 import { type ApplyMode, machineConfigOf, type NodeConfig } from "../nodes/machine_configs.ts";
 import { ask, askCluster } from "../nodes/reports.ts";
@@ -75,6 +76,10 @@ export async function changeInTurn(session: Session, client: Client, turns: Turn
   await using rollout = await openRollout(session, () => client, hosts, turns);
   const states = await readStates(rollout.members());
   const selected = states.filter(({ name }) => hosts.includes(name));
+  const talos = selected.flatMap(({ name, talosVersion }) =>
+    talosVersion ? [talosFailure(name, talosVersion)] : []
+  );
+  if (talos.length > 0) throw new NodesError(talos);
   const { action, effect } = turns;
   const steps: Step[] = [];
   const edits = new Map<string, ConfigEdit>();
@@ -170,10 +175,13 @@ export async function findMembers(
   const others = reports.filter((report) =>
     !report.absence && !named.some((one) => isSame(one, report))
   );
-  return [...named, ...others].map(({ node, target = node, answer, isProven }: NodeReport) => ({
+  return [...named, ...others].map((
+    { node, target = node, answer, isProven, talosVersion }: NodeReport,
+  ) => ({
     name: node,
     address: node,
-    isControlPlane: answer
+    talosVersion,
+    isControlPlane: answer && !talosVersion
       ? !!isProven
       : reports.some((one) => one.node === node && one.isControlPlane),
     client: () => client().only(target),

@@ -1,5 +1,6 @@
 /** Makes each change of the version of Kubernetes a step of a rollout. */
 import { minorOfImage } from "$lib/config/mod.ts";
+import { talosObstacle } from "$lib/diagnosis/mod.ts";
 import { imageRelease } from "$lib/version/kubernetes.ts";
 import type { Workload } from "$proto/cluster/cluster_pb.ts";
 import type { ClusterNode } from "../kubernetes/downgrade_checks.ts";
@@ -10,6 +11,12 @@ import { describeEdit } from "./change.ts";
 import { type Rollout, StopError } from "./rollout.ts";
 import { type Member, readStates } from "./state.ts";
 import { droppedFieldsText, tryTemplates } from "./templates.ts";
+
+/** @throws {Error} if a node runs Talos, because a version change has to reach all nodes */
+export function refuseTalosNodes(members: readonly Member[]): void {
+  const obstacle = talosObstacle(members);
+  if (obstacle) throw new Error(`Cannot upgrade Kubernetes: ${obstacle}`);
+}
 
 /** Returns the nodes of a run, with what Kubernetes says about them. */
 export async function clusterNodes(members: readonly Member[]): Promise<ClusterNode[]> {

@@ -16,7 +16,7 @@ import {
 } from "./manifest_leftovers.ts";
 import { ManifestLog } from "./manifest_log.ts";
 import { ManifestSnapshot } from "./manifest_snapshot.ts";
-import { type Member, POLL_MS } from "./state.ts";
+import { type Member, ownControlPlanes, POLL_MS } from "./state.ts";
 import { changedFields, type Step } from "./step.ts";
 
 /** The fields that can add objects to the cluster. */
@@ -162,7 +162,7 @@ export class ManifestUndo {
   }
 
   #controlPlanes(): Member[] {
-    return this.deps.members().filter(({ isControlPlane }) => isControlPlane);
+    return ownControlPlanes(this.deps.members());
   }
 }
 

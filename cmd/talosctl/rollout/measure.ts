@@ -1,7 +1,7 @@
 /** Measures what works in a cluster before a run, and decides what the run has to check. */
 import { durationMs } from "@bufbuild/protobuf/wkt";
 import { retry } from "$lib/clock/mod.ts";
-import { hasQuorum, listedMembers } from "$lib/diagnosis/mod.ts";
+import { hasQuorum, isTalos, listedMembers } from "$lib/diagnosis/mod.ts";
 import { requiredWorkloads, RUNNING_SECONDS, STABLE_SECONDS } from "$lib/rollout/mod.ts";
 import { answers, type NodeState } from "$lib/rollout/state.ts";
 import type { Baseline } from "$lib/rollout/symptoms.ts";
@@ -30,6 +30,9 @@ const ADMISSION_FIELDS = /^cluster\.(apiServer|extraManifests|inlineManifests)\b
 /** After an error with one of these statuses, another attempt to read the workloads can succeed. */
 const TEMPORARY: readonly StatusName[] = ["Unavailable", "ResourceExhausted", "Aborted"];
 const READ_ATTEMPTS = 5;
+
+export const ONLY_TALOS_WARNING =
+  "warning: your workloads are not checked, because all control planes run Talos";
 
 /** How the checks of a run reach the cluster. */
 export interface GateDeps {
@@ -116,7 +119,7 @@ export function chooseHosts(
   states: readonly NodeState[],
   changedHosts: readonly string[],
 ): string[] {
-  const running = states.filter(answers);
+  const running = states.filter((state) => answers(state) && !isTalos(state));
   const controlPlanes = running.filter(({ isControlPlane }) => isControlPlane);
   const workers = running.filter(({ isControlPlane }) => !isControlPlane);
   const changed = workers.filter(({ name }) => changedHosts.includes(name));
@@ -134,6 +137,10 @@ async function readWorkloads(
   { members, cluster, wait: { signal, say } }: GateDeps,
   { hasKubernetes, checksAdmission }: { hasKubernetes: boolean; checksAdmission: boolean },
 ): Promise<Workload[]> {
+  if (cluster.hasOnlyTalos) {
+    say(ONLY_TALOS_WARNING);
+    return [];
+  }
   const request = { restarts: true, admission: checksAdmission };
   let list: WorkloadList;
   try {

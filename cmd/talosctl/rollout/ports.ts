@@ -11,6 +11,7 @@ import {
   isStillRequired,
   type PortTarget,
 } from "$lib/rollout/ports.ts";
+import { isTalos } from "$lib/diagnosis/mod.ts";
 import { answers, type NodeState } from "$lib/rollout/state.ts";
 import { formatDuration, logChanges, quoted } from "$lib/text/mod.ts";
 import { skippedTextWithHint, workloadId } from "$lib/workloads/mod.ts";
@@ -149,7 +150,7 @@ export class PortCheck {
     states: readonly NodeState[],
   ): Promise<OpenPort[]> {
     // Control planes come first, because a worker can lie about the result.
-    const sources = states.filter(answers)
+    const sources = states.filter((state) => answers(state) && !isTalos(state))
       .sort((a, b) => Number(!a.isControlPlane) - Number(!b.isControlPlane))
       .slice(0, MAX_SOURCES);
     const open: OpenPort[] = [];

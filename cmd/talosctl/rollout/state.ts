@@ -3,6 +3,7 @@ import { durationMs } from "@bufbuild/protobuf/wkt";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import {
   hasQuorum,
+  isTalos,
   kubernetesNodeOf,
   listFault,
   withoutForeignAddresses,
@@ -12,6 +13,7 @@ import type { Client } from "../client/client.ts";
 import { failureOf } from "../client/errors.ts";
 import { ask } from "../nodes/reports.ts";
 import { readMachineStatus } from "../nodes/stop_wait.ts";
+import { judgeTalosNodes } from "../nodes/talos_nodes.ts";
 
 /** A node with its configurations. `after` is undefined if the run leaves it alone. */
 export interface PlannedNode {
@@ -25,6 +27,8 @@ export interface Member {
   readonly name: string;
   readonly address: string;
   readonly isControlPlane: boolean;
+  /** Set if the node ran Talos when the rollout started. */
+  readonly talosVersion?: string | undefined;
   /** Returns a new client, because each client collects its own failures. */
   client(): Client;
 }
@@ -41,17 +45,26 @@ export async function readStates(
   probed: readonly string[] = [],
 ): Promise<NodeState[]> {
   const failed = (error: unknown) => ({ error: failureOf("", error).reason });
-  const states = await Promise.all(members.map(async ({ client, address: node, ...member }) => {
-    const [report, machine] = await Promise.all([
-      ask(client(), node, { members: true, probes: probed.includes(member.name) }).catch(failed),
-      readMachineStatus(client()).catch(() => undefined),
-    ]);
-    client().signal.throwIfAborted();
-    return { ...member, ...report, machine, node };
-  }));
+  const asked = await Promise.all(
+    members.map(async ({ client, address: node, name, isControlPlane }) => {
+      const [report, machine] = await Promise.all([
+        ask(client(), node, { members: true, probes: probed.includes(name) }).catch(failed),
+        readMachineStatus(client()).catch(() => undefined),
+      ]);
+      client().signal.throwIfAborted();
+      return { name, isControlPlane, ...report, machine, node };
+    }),
+  );
+  const clientOf = ({ name }: NodeState) => members.find((one) => one.name === name)!.client();
+  const states = await judgeTalosNodes<NodeState>(asked, clientOf);
   const fault = listFault(states);
-  return withoutForeignAddresses<NodeState>(states)
+  return withoutForeignAddresses(states)
     .map((state) => ({ ...state, listed: kubernetesNodeOf(state, states), listFault: fault }));
+}
+
+/** Returns the control planes that can serve our API, which excludes those that run Talos. */
+export function ownControlPlanes(members: readonly Member[]): Member[] {
+  return members.filter((member) => member.isControlPlane && !isTalos(member));
 }
 
 /**

@@ -6,7 +6,7 @@ import {
   type MachineConfig,
   skewViolations,
 } from "$lib/config/mod.ts";
-import { hasQuorum } from "$lib/diagnosis/mod.ts";
+import { hasQuorum, talosObstacle } from "$lib/diagnosis/mod.ts";
 import type { NodeState } from "$lib/rollout/state.ts";
 import { compareVersions, parseKubernetesRelease } from "$lib/version/kubernetes.ts";
 import { downgradePathFault, pathFault } from "../kubernetes/images.ts";
@@ -52,7 +52,8 @@ export function planKubernetes(
   const goesUp = compareVersions(oldest, to) < 0;
   const goesDown = compareVersions(newest, to) > 0;
   const isPartial = nodes.some(({ entry }) => entry && !request.selected.includes(entry.host));
-  const fault = (goesDown ? downgradeObstacle(nodes, newest, to, isPartial) : undefined) ??
+  const fault = talosObstacle(nodes) ??
+    (goesDown ? downgradeObstacle(nodes, newest, to, isPartial) : undefined) ??
     pinnedFault(nodes) ??
     (goesUp ? pathFault(parseKubernetesRelease(oldest), parseKubernetesRelease(to)) : undefined);
   if (fault !== undefined) return { ...NOTHING, refusals: refused(fault) };

@@ -50,6 +50,8 @@ export class Nodes implements Disposable {
   readonly moved = new Map<string, string>();
   /** The key fingerprint of each new host: the one from `--new`, or else the first one seen. */
   readonly fingerprints = new Map<string, string>();
+  /** The version of each host that runs Talos. */
+  readonly talosVersions = new Map<string, string>();
   readonly #identity: Identity = {};
   readonly #balancers = new Map<string, Balancer>();
   readonly #timer = setInterval(() => this.logIn(), RENEW_MS);
@@ -71,7 +73,11 @@ export class Nodes implements Disposable {
       })),
       ...this.strays,
     ].filter(({ name }) => !this.absent.has(name))
-      .map((member) => ({ ...member, client: () => this.client(member.name) }));
+      .map((member) => ({
+        ...member,
+        talosVersion: this.talosVersions.get(member.name),
+        client: () => this.client(member.name),
+      }));
 
   client(name: string): Client {
     const node = this.folder.nodes.find(({ host }) => host === name);

@@ -7,6 +7,7 @@ import {
   hasLostQuorum,
   hasQuorum,
   isReplaced,
+  isTalos,
   isUntrusted,
 } from "$lib/diagnosis/mod.ts";
 import { advice, adviceText, problemText } from "$lib/problems/mod.ts";
@@ -216,6 +217,7 @@ function checkSecrets(nodes: readonly NodeFacts[], { fresh }: Request, plan: Pla
 }
 
 function checkNode(node: NodeFacts, facts: Facts, request: Request, plan: Plan): void {
+  if (isTalos(node)) return checkTalosNode(node, request, plan);
   const { name, error = "" } = node;
   const refuse = (reason: string) => void plan.refusals.push(`${name}: ${reason}`);
   if (activity(node)) plan.pending.push(`${name} ${activity(node)}; sync waits for the result`);
@@ -254,6 +256,19 @@ function checkNode(node: NodeFacts, facts: Facts, request: Request, plan: Plan):
   if (!isDown || mayRepair) return;
   const removal = facts.nodes.some(hasQuorum) ? `; if it is lost, use --remove ${name}` : "";
   refuse(`the control plane is down: ${error || 'its etcd fails, see "talosctl why"'}${removal}`);
+}
+
+function checkTalosNode(node: NodeFacts, { fresh, promote = [] }: Request, plan: Plan): void {
+  const { name } = node;
+  const runs = `${name} runs Talos ${node.talosVersion}`;
+  plan.notes.push(`${runs}, so sync does not change it`);
+  if (!node.entry) plan.pending.push(`${name} (${node.node}) is not in the folder: add it`);
+  if (fresh.has(name) || promote.includes(name)) {
+    plan.refusals.push(`${runs}; reset it with Talos' own talosctl, and boot our image first`);
+  }
+  if (node.isEtcdMember && !hasQuorum(node)) {
+    plan.pending.push(`${name}: its etcd member is unhealthy; see "talosctl why"`);
+  }
 }
 
 /** Returns the release in the tag of the installer, if the node can be upgraded to it. */
@@ -308,6 +323,14 @@ function configureSteps(node: NodeFacts, plan: Plan): Step[] {
 function bootstrapSteps({ nodes, runsEtcd, backup }: Facts, request: Request, plan: Plan): Step[] {
   const first = nodes.find(({ isControlPlane }) => isControlPlane);
   if (runsEtcd || !first || plan.refusals.length > 0) return [];
+  const talos = nodes.find(isTalos);
+  if (talos) {
+    plan.pending.push(
+      `no etcd member was found, and etcd is not bootstrapped: ${talos.name} runs Talos, and may ` +
+        "belong to a running cluster",
+    );
+    return [];
+  }
   const former = nodes.find(({ wasInCluster }) => wasInCluster);
   const unknown = nodes.find((node) =>
     !answers(node) && !node.fingerprint &&
@@ -325,6 +348,13 @@ function bootstrapSteps({ nodes, runsEtcd, backup }: Facts, request: Request, pl
 
 function removalSteps(node: NodeFacts, staying: readonly NodeFacts[], plan: Plan): Step[] {
   const { name } = node;
+  if (isTalos(node)) {
+    plan.refusals.push(
+      `${name} runs Talos ${node.talosVersion}; reset it with Talos' own talosctl, and then run ` +
+        "this command again",
+    );
+    return [];
+  }
   const hasCluster = staying.some((one) => one.entry && hasQuorum(one));
   if (node.entry && !node.fingerprint) plan.notes.push(`${name}: delete it from the folder, too`);
   if (!answers(node) && !isInCluster(node) && (hasCluster || node.fingerprint)) return [];

@@ -1,6 +1,6 @@
 /** Waits until the nodes have finished what an earlier, interrupted run has started. */
 import { retry, systemClock } from "$lib/clock/mod.ts";
-import { hasQuorum, isUntrusted } from "$lib/diagnosis/mod.ts";
+import { hasQuorum, isTalos, isUntrusted } from "$lib/diagnosis/mod.ts";
 import { problemType } from "$lib/problems/mod.ts";
 import { answers } from "$lib/rollout/state.ts";
 import { logChanges } from "$lib/text/mod.ts";
@@ -19,6 +19,7 @@ const OFF_MS = 30_000;
 
 /** Whether a node seems to be in a reboot or a shutdown, so that a plan for it would be wrong. */
 export function isInTransit(node: NodeFacts, request: Request, runsEtcd: boolean): boolean {
+  if (isTalos(node)) return false;
   if (isLeaving(node, request)) return !answers(node) && heartbeatMs(node) < OFF_MS;
   const isMember = node.memberId !== undefined;
   const matters = isMember || request.selected.includes(node.name);

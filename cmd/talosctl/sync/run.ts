@@ -1,7 +1,7 @@
 /** The sequence of `talosctl sync`: lock, plan, ask, back up, and run the steps. */
 import { isDeepStrictEqual } from "node:util";
 import { UsageError } from "$lib/cli/mod.ts";
-import { hasQuorum } from "$lib/diagnosis/mod.ts";
+import { hasQuorum, isTalos } from "$lib/diagnosis/mod.ts";
 import { answers, newProblems } from "$lib/rollout/state.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { openLocalPorts } from "../cluster/of_folder.ts";
@@ -130,7 +130,7 @@ async function planAndRun(
   return await rollout.run(intent, async () => {
     await runSteps(run, plan.steps, steps, options.maxParallel);
     await finish(run, plan, request);
-    return summarize(plan, request.selected.length < folder.nodes.length);
+    return summarize(plan, matchText(facts, request.selected.length < folder.nodes.length));
   });
 }
 
@@ -139,10 +139,15 @@ async function confirm({ session }: Nodes): Promise<void> {
   if (!await session.confirm("Run this plan?")) throw new Error("The plan was not accepted.");
 }
 
-function summarize({ steps, pending }: Plan, isPartial: boolean): string {
+function summarize({ steps, pending }: Plan, match: string): string {
   if (pending.length > 0) return `no step is left, but ${pending.join("; and ")}`;
-  const scope = isPartial ? "selected nodes" : "nodes";
-  return `${steps.length === 0 ? "nothing to do, " : ""}the ${scope} match the folder`;
+  return `${steps.length === 0 ? "nothing to do, " : ""}${match}`;
+}
+
+/** Says which nodes match the folder. Talos nodes are never compared with it. */
+export function matchText({ nodes }: Facts, isPartial: boolean): string {
+  const exception = nodes.some(isTalos) ? ", except that Talos nodes were not compared" : "";
+  return `the ${isPartial ? "selected nodes" : "nodes"} match the folder${exception}`;
 }
 
 async function backUp(nodes: Nodes, facts: Facts, { note }: Progress): Promise<void> {

@@ -3,15 +3,10 @@
  * without a match are strays. A worker chooses the address of its Node, so an address alone never
  * proves that it is an etcd member.
  */
+import type { EtcdMember } from "$lib/diagnosis/mod.ts";
 import type { NodeState } from "$lib/rollout/state.ts";
 import type { KubernetesNode, Members } from "$proto/inspect/inspect_pb.ts";
 import type { Member } from "../rollout/state.ts";
-
-export interface EtcdMember {
-  readonly id: bigint;
-  readonly name: string;
-  readonly address: string;
-}
 
 type Stray = Omit<Member, "client">;
 

@@ -10,18 +10,28 @@ import {
   planChange,
   secretsOf,
 } from "$lib/config/mod.ts";
-import { hasQuorum, isUntrusted, kubernetesNodeOf, listedMembers } from "$lib/diagnosis/mod.ts";
-import { answers } from "$lib/rollout/state.ts";
+import {
+  type EtcdMember,
+  hasQuorum,
+  isTalos,
+  isUntrusted,
+  kubernetesNodeOf,
+  listedMembers,
+  type NodeReport,
+} from "$lib/diagnosis/mod.ts";
+import { answers, type NodeState } from "$lib/rollout/state.ts";
 import { compareVersions, imageRelease, parseKubernetesRelease } from "$lib/version/kubernetes.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { isUnproven } from "../client/control_plane.ts";
 import { failureOf, isNotFound } from "../client/errors.ts";
+import { findTalosControlPlane } from "../client/talos_control_plane.ts";
 import { CONTROL_PLANE, downgradedConfig, KUBELET, PROXY } from "../kubernetes/images.ts";
 import type { Folder, FolderNode } from "../folder/mod.ts";
 import { readConfig, refusalText } from "../nodes/machine_configs.ts";
 import { ask } from "../nodes/reports.ts";
+import { judgeTalosNodes, listEtcdMembers } from "../nodes/talos_nodes.ts";
 import { readReleaseSnapshot } from "../nodes/upgrade_wait.ts";
 import { readNodeExtensions } from "./extensions.ts";
 import type { Nodes } from "./nodes.ts";
@@ -54,16 +64,21 @@ export async function survey(nodes: Nodes, request: Request, isQuick = false): P
     asked,
     Promise.all(folder.nodes.map((node) => compare(nodes, node, request))),
   ]);
-  const witness = states.find(hasQuorum);
-  const members = witness ? await etcdMembers(nodes.client(witness.name)) : [];
+  const members = await etcdMembers(nodes, states);
   const listed = listedMembers(states);
   nodes.strays = findStrays(states, listed, members);
-  const strays = (await readStates(nodes.members().slice(states.length)))
+  const strays = (await readStrays(nodes, states))
     .map((state) => withoutOtherMachine(state, listed));
-  const runsEtcd = states.some(({ answer }) => answer?.state?.etcd);
+  nodes.talosVersions.clear();
+  for (const { name, talosVersion } of [...states, ...strays]) {
+    if (talosVersion) nodes.talosVersions.set(name, talosVersion);
+  }
+  const runsEtcd = states.some(({ answer, isEtcdMember }) => answer?.state?.etcd || isEtcdMember);
   // No kubelet may be newer than an API server, so new machines start with the running version.
   const [kubernetesVersion = folder.kubernetesVersion] = compared
-    .flatMap(({ apiServer }) => apiServer ?? []).sort(compareVersions);
+    .flatMap(({ apiServer }) => apiServer ?? []).concat(talosKubernetes(states)).sort(
+      compareVersions,
+    );
   const etcdImage = compared.find((node) => node.etcdImage)?.etcdImage;
   const facts = await Promise.all([...states, ...strays].map(async (state, at) => {
     const entry = folder.nodes[at];
@@ -72,6 +87,7 @@ export async function survey(nodes: Nodes, request: Request, isQuick = false): P
     const own = entry ? kubernetesNodeOf(state, states) ?? byName : byName;
     const member = memberOf(state, own, members);
     const known: NodeFacts = { ...state, entry, listed: own, memberId: member?.id };
+    if (isTalos(state)) return known;
     if (answers(state)) {
       const wasInCluster = !runsEtcd && await hasClusterData(() => nodes.client(state.name));
       return { ...known, ...compared[at], wasInCluster };
@@ -81,7 +97,7 @@ export async function survey(nodes: Nodes, request: Request, isQuick = false): P
     if (given) nodes.fingerprints.set(entry.host, given);
     using client = nodes.maintenance(entry);
     const fault = await ask(client, entry.address).then(
-      ({ error, answer }) => answer?.state?.machineType ? "it is being installed" : error,
+      maintenanceFault,
       refusalText,
     );
     if (fault !== undefined) return { ...known, fault };
@@ -101,12 +117,33 @@ export async function survey(nodes: Nodes, request: Request, isQuick = false): P
   return { nodes: facts, runsEtcd, backup, kubernetesVersion: folder.kubernetesVersion };
 }
 
-async function etcdMembers(client: Client) {
-  const [answer] = await client.unary(MachineService.method.etcdMemberList, { queryLocal: true });
-  return (answer?.message.details ?? []).map(({ id, hostname, peerUrls: [url = ""] }) => {
-    const address = URL.parse(url)?.hostname.replace(/[[\]]/g, "") ?? "";
-    return { id, name: hostname || address, address };
-  });
+/** Returns why a machine can't get its first configuration, or undefined if it can. */
+function maintenanceFault({ error, answer, talosVersion }: NodeReport): string | undefined {
+  if (talosVersion) return `it runs Talos ${talosVersion}; boot it from our image first`;
+  return answer?.state?.machineType ? "it is being installed" : error;
+}
+
+/** Reads the nodes that the folder lacks. The other nodes' states help to judge Talos nodes. */
+async function readStrays(nodes: Nodes, states: readonly NodeState[]): Promise<NodeState[]> {
+  const strays = await readStates(nodes.members().slice(states.length));
+  if (!strays.some(isTalos)) return strays;
+  const all = await judgeTalosNodes([...states, ...strays], ({ name }) => nodes.client(name));
+  return all.slice(states.length);
+}
+
+/** Returns etcd's members, preferably according to one of our control planes. */
+async function etcdMembers(nodes: Nodes, states: readonly NodeState[]): Promise<EtcdMember[]> {
+  const working = states.filter(hasQuorum);
+  const witness = working.find((state) => !isTalos(state));
+  if (witness) return await listEtcdMembers(nodes.client(witness.name));
+  const talos = await findTalosControlPlane(working.map(({ name }) => nodes.client(name)));
+  return talos ? await listEtcdMembers(talos.client) : [];
+}
+
+/** Talos doesn't tell us its API server's version, but upgrades it before the kubelet. */
+function talosKubernetes(states: readonly NodeState[]): string[] {
+  return states.filter((state) => isTalos(state) && state.isControlPlane)
+    .flatMap(({ listed }) => imageRelease(`:${listed?.kubeletVersion}`) ?? []);
 }
 
 /**

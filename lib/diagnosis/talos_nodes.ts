@@ -1,0 +1,81 @@
+/** The role and the problems of a Talos node, according to Kubernetes and etcd. */
+import type { Problem } from "$lib/problems/mod.ts";
+import { EtcdState, type KubernetesNode } from "$proto/inspect/inspect_pb.ts";
+import { hasQuorum } from "./etcd_clusters.ts";
+import { isNamed, listedMembers, type Sender } from "./node_identity.ts";
+
+export interface EtcdMember {
+  readonly id: bigint;
+  readonly name: string;
+  readonly address: string;
+  readonly isHealthy?: boolean;
+}
+
+/** The fields of a `NodeReport` that describe a Talos node. */
+export interface TalosFacts {
+  /** Set if the node says that it runs Talos. talosctl then writes its `answer` for it. */
+  readonly talosVersion?: string | undefined;
+  /** Whether etcd lists the Talos node as a member. Undefined if etcd couldn't be asked. */
+  readonly isEtcdMember?: boolean;
+}
+
+type Report = Sender & TalosFacts;
+
+export function isTalos({ talosVersion }: TalosFacts): boolean {
+  return talosVersion !== undefined;
+}
+
+/**
+ * Makes a Talos node a control plane if it's an etcd member. Nothing that the node says counts:
+ * only the address that talosctl called, and the Node label that no kubelet may set.
+ */
+export function withEtcdMembership<R extends Report>(
+  report: R,
+  members: readonly EtcdMember[],
+  cluster: readonly Sender[],
+): R & { readonly isControlPlane: boolean } {
+  const { node, answer } = report;
+  // etcd can use another network than the kubelet.
+  const own = (listedMembers(cluster)?.nodes ?? [])
+    .filter(({ controlPlane, address }) => controlPlane && address === node);
+  const member = members.find(({ name, address }) =>
+    address === node || own.some((one) => isNamed(one, { hostname: name }))
+  );
+  const etcd = member?.isHealthy ? EtcdState.QUORUM : EtcdState.UNSPECIFIED;
+  return {
+    ...report,
+    isControlPlane: member !== undefined,
+    isEtcdMember: member !== undefined,
+    answer: { ...answer, state: { ...answer?.state, etcd } },
+  };
+}
+
+/** @param listed the node's Node object, if Kubernetes has one */
+export function talosProblems(
+  report: Report,
+  listed: KubernetesNode | undefined,
+  cluster: readonly Sender[],
+): Problem[] {
+  if (!isTalos(report)) return [];
+  const problems: Problem[] = [];
+  const start = `it runs Talos ${report.talosVersion}, and`;
+  if (report.isEtcdMember && !hasQuorum(report)) {
+    const detail = `${start} its etcd member fails the health check`;
+    problems.push({ code: "etcd.talosMemberUnhealthy", subject: "", detail });
+  }
+  if (listedMembers(cluster) && !listed?.ready) {
+    const detail = `${start} ${listed ? "its Node is not Ready" : "Kubernetes has no Node for it"}`;
+    problems.push({ code: "node.talosNotReady", subject: "", detail });
+  }
+  return problems;
+}
+
+/** Returns why a change that involves every node can't start, or undefined if it can. */
+export function talosObstacle(
+  nodes: readonly (TalosFacts & { readonly name: string })[],
+): string | undefined {
+  const texts = nodes.filter(isTalos).map((one) => `${one.name} runs Talos ${one.talosVersion}`);
+  if (texts.length === 0) return undefined;
+  return `${texts.join(", ")}, and this talosctl never changes a Talos node; replace or remove ` +
+    "all Talos nodes first";
+}
