@@ -73,8 +73,13 @@ const FOREIGN_FLAGS: Readonly<Record<string, readonly string[]>> = {
 };
 
 /** Directories that define feature gates. */
-const GATES = ["kubernetes/pkg/features", "apiserver/pkg/features", "component-base"]
-  .concat("controller-manager/pkg/features", "kubernetes/cmd/kubeadm/app/features");
+const GATES = [
+  "apiserver/pkg/features",
+  "client-go/features",
+  "component-base",
+  "controller-manager/pkg/features",
+  "kubernetes/pkg/features",
+];
 
 /** Names of Go constants and examples in these sources that are not feature gates. */
 const NO_GATES = ["CPUCFSQuotaPeriod", "LoggingStableOptions", "MyFeature"]
@@ -88,7 +93,8 @@ type Directories = ReadonlyMap<string, string>;
 /** Downloads the modules of a Kubernetes version, and returns their directories. */
 async function kubernetes(version: string): Promise<Directories> {
   const minor = version.replace(/^1\./, "");
-  const staging = ["api", "apiserver", "component-base", "controller-manager", "cloud-provider"];
+  const staging = ["api", "apiserver", "component-base", "controller-manager", "cloud-provider"]
+    .concat("client-go");
   return await download([
     ["kubernetes", `k8s.io/kubernetes@v${version}`],
     ...staging.map((name): [string, string] => [name, `k8s.io/${name}@v0.${minor}`]),
@@ -226,6 +232,12 @@ export function lockedGates(list: string): string[] {
   });
 }
 
+/** Like `lockedGates()`, for the gates of client-go, which that list leaves out. */
+export function lockedClientGates(source: string): string[] {
+  const locked = /^\t(\w+): \{\n(?:\t\t.*\n)*\t\t.* Default: (\w+),.*LockToDefault: true.*\n\t\}/gm;
+  return [...source.matchAll(locked)].map(([, name, value]) => `${name}=${value}`);
+}
+
 function listing(names: Iterable<string>): string {
   const lines = [""];
   for (const name of [...new Set(names)].sort()) {
@@ -271,10 +283,11 @@ async function kubernetesFields(version: string): Promise<string[]> {
   const names = [...list.matchAll(/^- name: (\w+)/gm)].map(([, name = ""]) => name);
   const gates = [...names, ...gatesIn(await sources(directories, GATES))]
     .filter((name) => !NO_GATES.includes(name));
+  const clientSource = await sources(directories, ["client-go/features"]);
   return [
     `flags: {\n${flags.join("\n")}\n}`,
     `gates: ${listing(gates)}`,
-    `lockedGates: ${listing(lockedGates(list))}`,
+    `lockedGates: ${listing([...lockedGates(list), ...lockedClientGates(clientSource)])}`,
     `admissionPlugins: ${listing(pluginsIn(await sources(directories, PLUGINS)))}`,
     `apiVersions: ${listing(await apiVersions(directories))}`,
     `newKinds: ${listing(await newKinds(directories, version))}`,

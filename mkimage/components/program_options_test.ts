@@ -3,6 +3,7 @@ import {
   apiVersionsIn,
   flagsIn,
   gatesIn,
+  lockedClientGates,
   lockedGates,
   newKindsIn,
   pluginsIn,
@@ -53,6 +54,13 @@ Deno.test("lockedGates() uses the newest entry of each gate", () => {
   const list = `# text\n- name: Open\n  versionedSpecs:\n${spec(true, false)}` +
     `- name: Fixed\n  versionedSpecs:\n${spec(false, false)}${spec(true, true)}`;
   assert.deepEqual(lockedGates(list), ["Fixed=true"]);
+});
+
+Deno.test("lockedClientGates() uses the newest entry of each gate", () => {
+  const open = '\t\t{Version: version.MustParse("1.33"), Default: false, PreRelease: Beta},\n';
+  const locked = '\t\t{Version: version.MustParse("1.36"), Default: true, LockToDefault: true},\n';
+  const source = `\tOpen: {\n${open}\t},\n\tFixed: {\n${open}${locked}\t},\n`;
+  assert.deepEqual(lockedClientGates(source), ["Fixed=true"]);
 });
 
 Deno.test("apiVersionsIn() returns the versions that an API group registers", () => {
