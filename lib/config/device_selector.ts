@@ -20,11 +20,12 @@ export interface LinkFacts {
   readonly altNames?: readonly string[];
 }
 
-/**
- * Returns whether an interface is hardware, or the end of a veth pair that a container has for it.
- */
+/** The kinds of link pairs that connect a pod or a container to its host. */
+export const POD_LINK_KINDS: readonly string[] = ["netkit", "veth"];
+
+/** Returns whether an interface is hardware, or the link that a container has in its place. */
 export function isPhysical({ name, kind }: Pick<LinkFacts, "name" | "kind">): boolean {
-  return kind ? kind === "veth" && /^(en|eth)/.test(name) : name !== "lo";
+  return kind ? POD_LINK_KINDS.includes(kind) && /^(en|eth)/.test(name) : name !== "lo";
 }
 
 /** Returns a selector in one line, such as `{driver: igb}`. */

@@ -17,7 +17,13 @@
  */
 export { configOfResource, INLINE_CONFIG_BYTES, MAX_CONFIG_BYTES } from "./yaml.ts";
 export { encodeConfig, type EncodeOptions } from "./encode.ts";
-export { isPhysical, kernelName, type LinkFacts, selectDevices } from "./device_selector.ts";
+export {
+  isPhysical,
+  kernelName,
+  type LinkFacts,
+  POD_LINK_KINDS,
+  selectDevices,
+} from "./device_selector.ts";
 export { configurationMarkdown } from "./docs.ts";
 export {
   configDiff,
@@ -108,6 +114,7 @@ export {
 export {
   type ClusterSection,
   isControlPlane,
+  localApiPort,
   type MachineConfig,
   type MachineSection,
   type MachineType,

@@ -2,6 +2,8 @@ import { formatIp, networkOf, parseCidr, parseIp } from "$lib/codec/mod.ts";
 import { isControlPlane, type MachineConfig, virtualIps } from "$lib/config/mod.ts";
 import type { LinkStatusSpec, NetworkStatus } from "$lib/resources/mod.ts";
 
+export { localApiPort } from "$lib/config/mod.ts";
+
 /** The pod and service networks of the cluster, with defaults. */
 export interface ClusterNetwork {
   readonly dnsDomain: string;
@@ -21,14 +23,6 @@ export function clusterNetwork({ cluster }: MachineConfig): ClusterNetwork {
 /** Returns the first address of each service subnet, which belongs to the API server. */
 export function apiServerIps({ serviceSubnets }: ClusterNetwork): string[] {
   return serviceSubnets.map((subnet) => nthAddress(subnet, 1));
-}
-
-/**
- * Returns the local port of the API server. Its flag `secure-port` overrides `localAPIServerPort`.
- */
-export function localApiPort({ cluster: { controlPlane, apiServer } }: MachineConfig): number {
-  const flag = Number(apiServer?.extraArgs?.["secure-port"]);
-  return flag || (controlPlane.localAPIServerPort ?? 6443);
 }
 
 /** Returns the tenth address of each service subnet, which belongs to CoreDNS. */

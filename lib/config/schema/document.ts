@@ -112,3 +112,11 @@ export function machineType(config: RawConfig): MachineType {
 export function isControlPlane(config: RawConfig): boolean {
   return machineType(config) !== "join";
 }
+
+/**
+ * Returns the local port of the API server. Its flag `secure-port` overrides `localAPIServerPort`.
+ */
+export function localApiPort({ cluster: { controlPlane, apiServer } }: MachineConfig): number {
+  const flag = Number(apiServer?.extraArgs?.["secure-port"]);
+  return flag || (controlPlane.localAPIServerPort ?? 6443);
+}
