@@ -15,7 +15,7 @@ import {
   type NetlinkMessage,
   RTM,
 } from "$lib/codec/mod.ts";
-import { isPhysical } from "$lib/config/device_selector.ts";
+import { isPhysical, POD_LINK_KINDS } from "$lib/config/device_selector.ts";
 import { messageOf } from "$lib/text/mod.ts";
 
 export class PodLinks {
@@ -60,7 +60,7 @@ export class PodLinks {
     // The messages of a bridge about its ports do not name their kind.
     if (!link.kind) return this.#indexes.has(link.index);
     if (link.kind === "bridge") return this.#isUnchangedBridge(type, link);
-    const isOfPod = link.kind === "veth" && !isPhysical(link);
+    const isOfPod = POD_LINK_KINDS.includes(link.kind) && !isPhysical(link);
     if (isOfPod && type === RTM.NEWLINK) this.#indexes.add(link.index);
     else this.#indexes.delete(link.index);
     return isOfPod;

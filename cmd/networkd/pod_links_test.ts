@@ -38,6 +38,13 @@ Deno.test("PodLinks knows the link of a pod and its addresses, until it is delet
   assert.ok(!links.isOnlyAboutPods(address(7)));
 });
 
+Deno.test("PodLinks treats netkit links like veth links", () => {
+  const links = new PodLinks();
+  assert.ok(links.isOnlyAboutPods(link(RTM.NEWLINK, 7, "lxc12ab", "netkit")));
+  assert.ok(links.isOnlyAboutPods(address(7)));
+  assert.ok(!links.isOnlyAboutPods(link(RTM.NEWLINK, 2, "eth0", "netkit")));
+});
+
 Deno.test("PodLinks does not treat cards, bonds or a container node's veth as pod links", () => {
   const links = new PodLinks();
   assert.ok(!links.isOnlyAboutPods(link(RTM.NEWLINK, 2, "eth0", "")));
