@@ -7,7 +7,12 @@ import { NETWORK_RESET_ARGUMENT } from "$lib/daemon/mod.ts";
 import type { Latest, ProcessLauncher } from "$lib/service/mod.ts";
 import { type ProgramSpec, runProgram } from "../process/program.ts";
 import { apiServerIps, clusterNetwork, localApiPort } from "../config/cluster_network.ts";
-import { firewallChains, type NodeNetwork } from "./firewall_ruleset.ts";
+import {
+  FIREWALL_SETS,
+  firewallChains,
+  hasFlannelTunnel,
+  type NodeNetwork,
+} from "./firewall_ruleset.ts";
 import type { Setting } from "./setting.ts";
 
 const TABLE = "talos";
@@ -16,14 +21,19 @@ const REMOVAL = tableCommands(TABLE);
 const NFT_MS = 60_000;
 
 /** Returns the commands that replace a table in one transaction. Without chains they remove it. */
-export function tableCommands(name: string, chains?: Record<string, readonly string[]>): string {
+export function tableCommands(
+  name: string,
+  chains?: Record<string, readonly string[]>,
+  sets: Readonly<Record<string, string>> = {},
+): string {
   const table = `table inet ${name}`;
   // Deleting a table that does not exist is an error, so it is added first.
   const removal = `add ${table}\ndelete ${table}\n`;
   if (!chains) return removal;
   const body = Object.entries(chains)
     .map(([chain, lines]) => `  chain ${chain} {\n    ${lines.join("\n    ")}\n  }\n`);
-  return `${removal}${table} {\n${body.join("")}}\n`;
+  const declared = Object.entries(sets).map(([set, options]) => `  set ${set} { ${options} }\n`);
+  return `${removal}${table} {\n${declared.join("")}${body.join("")}}\n`;
 }
 
 /** Writes commands to a file and runs nft(8), which keeps the present rules if it fails. */
@@ -55,7 +65,7 @@ function nodeNetwork(config: MachineConfig, links: readonly string[]): NodeNetwo
     bridges: namesOf("bridge"),
     tunnels: namesOf("wireguard"),
     // The file of a worker often does not name the pod network.
-    hasFlannel: links.some((name) => /^flannel(-v6)?\.\d+$/.test(name)),
+    hasFlannel: hasFlannelTunnel(links),
   };
 }
 
@@ -77,7 +87,7 @@ export function firewallSetting(
       const firewall = firewallOf(config.machine);
       if (!firewall || cmdline.has(NETWORK_RESET_ARGUMENT)) return REMOVAL;
       const node = nodeNetwork(config, Object.keys(network.value?.links ?? {}));
-      return tableCommands(TABLE, firewallChains(firewall, node));
+      return tableCommands(TABLE, firewallChains(firewall, node), FIREWALL_SETS);
     },
     async apply(commands, previous = REMOVAL, signal) {
       try {

@@ -25,6 +25,7 @@ for name in ${HOSTS.join(" ")}; do
   ip netns add $name-$id
   on $name sh -c 'ip link set lo up; cd /proc/sys/net; echo 0 > ipv6/conf/default/accept_dad
     echo 0 | tee ipv4/conf/*/rp_filter ipv4/conf/*/send_redirects
+    echo 0 0 > ipv4/ping_group_range
     echo 1 | tee ipv4/ip_forward ipv6/conf/all/forwarding'
 done
 add neighbor <<END
@@ -117,14 +118,15 @@ on worker sh -c 'echo 1 > /proc/sys/net/ipv4/conf/cni0/route_localnet'
 on pod sh -c 'echo 1 > /proc/sys/net/ipv4/conf/eth0/route_localnet; ip addr flush lo'`;
 
 /**
- * Prints those of the paths `HOST [as SOURCE] [udp] ADDRESS PORT` that are open. A datagram only
- * has to arrive, because a forged source gets no answer.
+ * Prints those of the paths `HOST [as SOURCE] [from PORT] [udp|echo|ping] ADDRESS PORT` that are
+ * open. With `udp`, a datagram only has to arrive, because a forged source gets no answer. With
+ * `echo` (UDP) and `ping`, the reply has to arrive, too.
  */
 const PROBE = `import ctypes, os, select, socket, sys, time
 def enter(host):
   fd = os.open(f"/run/netns/{host}-{sys.argv[1]}", os.O_RDONLY)
   assert ctypes.CDLL(None).setns(fd, 0) == 0
-servers, receivers, clients = [], [], {}
+servers, receivers, clients, askers = [], [], {}, {}
 for host in ${JSON.stringify(HOSTS)}:
   enter(host)
   for port in 80, 2379, 6443, 9101, 10250, 50000:
@@ -135,17 +137,34 @@ for path in sys.argv[2:]:
   host, *options, address, port = path.split()
   enter(host)
   family = socket.AF_INET6 if ":" in address else socket.AF_INET
-  client = socket.socket(family, socket.SOCK_DGRAM if "udp" in options else socket.SOCK_STREAM)
+  if "ping" in options:
+    client = socket.socket(family, socket.SOCK_DGRAM, 58 if ":" in address else 1)
+    client.sendto(bytes([128 if ":" in address else 8]) + bytes(7), (address, 0))
+    askers[path] = client
+    continue
+  is_udp = "udp" in options or "echo" in options
+  client = socket.socket(family, socket.SOCK_DGRAM if is_udp else socket.SOCK_STREAM)
   client.setblocking(False)
   client.setsockopt(socket.SOL_IP, socket.IP_TRANSPARENT, 1)
   if "as" in options: client.bind((options[1], 0))
+  if "from" in options: client.bind(("", int(options[1])))
   client.connect_ex((address, int(port)))
   if "udp" in options: client.send(path.encode())
+  elif "echo" in options:
+    client.send(b"echo")
+    askers[path] = client
   else: clients[path] = client
-time.sleep(0.5)
+end = time.monotonic() + 0.5
+while True:
+  ready = select.select(receivers, [], [], max(0, end - time.monotonic()))[0]
+  if not ready: break
+  data, sender = ready[0].recvfrom(99)
+  if data == b"echo": ready[0].sendto(data, sender)
+  else: print(data.decode())
+for path, client in askers.items():
+  if select.select([client], [], [], 0)[0]: print(path)
 for path, client in clients.items():
-  if client.getsockopt(socket.SOL_TCP, socket.TCP_INFO, 1) == b"\\1": print(path)
-while ready := select.select(receivers, [], [], 0)[0]: print(ready[0].recv(99).decode())`;
+  if client.getsockopt(socket.SOL_TCP, socket.TCP_INFO, 1) == b"\\1": print(path)`;
 
 type Firewall = NetworkSection["firewall"];
 
@@ -284,6 +303,45 @@ for (const hasTunnel of [true, false]) {
     });
   }, missing);
 }
+
+/** Turns off connection tracking for pods like Cilium does, which also replaces the NAT rules. */
+const NO_TRACKING = `nft -f - <<END
+delete table inet proxy
+table inet untracked {
+  chain pods {
+    ip saddr 10.244.0.0/16 notrack
+    ip daddr 10.244.0.0/16 notrack
+    ip6 saddr fd44::/56 notrack
+    ip6 daddr fd44::/56 notrack
+  }
+  chain prerouting { type filter hook prerouting priority raw; jump pods; }
+  chain output { type filter hook output priority raw; jump pods; }
+}
+END`;
+
+rootTest("firewallSetting() passes replies but no new connections of untracked pods", async () => {
+  await using nodes = await cluster({ hasTunnel: false });
+  for (const node of ["plane", "worker"]) await nodes.run(node, NO_TRACKING);
+  const each = (client: string, ...addresses: string[]) =>
+    addresses.flatMap((address) =>
+      ["", "echo ", "ping "].map((protocol) => `${client} ${protocol}${address} 80`)
+    );
+  const pod = ["10.244.2.2", "fd44:0:0:2::2"];
+  const node = ["10.244.2.1", "fd44:0:0:2::1", "10.5.0.2", "fd05::2", "10.5.0.1"];
+  await nodes.assertPaths({ firewall: BLOCK }, {
+    open: [
+      ...["worker", "plane", "planePod"].flatMap((client) => each(client, ...pod)),
+      ...each("pod", "10.5.0.66", "fd05::66"),
+      "pod 10.5.0.2 10250",
+    ],
+    closed: [
+      ...node.flatMap((address) => [`pod ${address} 9101`, `pod udp ${address} 9101`]),
+      // A source port such as DNS doesn't make a packet a reply, even to an ephemeral port.
+      ...["pod from 53 udp 10.244.2.1 50000", "pod from 443 10.244.2.1 50000"],
+      ...pod.flatMap((address) => [`neighbor ${address} 80`, `neighbor udp ${address} 80`]),
+    ],
+  });
+}, missing);
 
 rootTest("firewallSetting() does not let a pod leave the tunnel as another node", async () => {
   await using nodes = await cluster({ hasTunnel: true });

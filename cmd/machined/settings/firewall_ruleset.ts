@@ -6,7 +6,7 @@
  * translate them at priority -100.
  */
 import type { IpPrefix } from "$lib/codec/mod.ts";
-import { type Firewall, type FirewallRule, rulesFor } from "$lib/config/mod.ts";
+import { type Firewall, type FirewallRule, POD_LINK_KINDS, rulesFor } from "$lib/config/mod.ts";
 
 /** What the rules need to know about a node. */
 export interface NodeNetwork {
@@ -24,6 +24,11 @@ export interface NodeNetwork {
 /** A host that is admitted to this port counts as a node. */
 export const KUBELET_PORT = 10250;
 
+/** Returns whether one of these link names is flannel's tunnel. */
+export function hasFlannelTunnel(links: readonly string[]): boolean {
+  return links.some((name) => /^flannel(-v6)?\.\d+$/.test(name));
+}
+
 /**
  * The rules that always apply. Without them, a machine loses its addresses or its IPv6 neighbors.
  */
@@ -34,6 +39,7 @@ const ALWAYS = [
 ].map((match) => `${match} accept`);
 
 const OPEN_CONNECTIONS = "ct state established,related accept";
+const UNTRACKED = "ct state untracked";
 /** Matches a packet if the route to its source uses the link on which it has arrived. */
 const ROUTED_BACK = "fib saddr . iif oif exists";
 const FORGED = "fib saddr . iif oif missing";
@@ -97,10 +103,43 @@ function podLinks({ bridges, tunnels }: NodeNetwork, side: "iif" | "oif"): strin
   return `${names.join(" ")} meta ${side}kind != { "bond", "dsa", "ipoib", "vlan", "wwan" }`;
 }
 
+/** The named sets that the chains use. They have the UDP flows whose replies are expected. */
+export const FIREWALL_SETS: Readonly<Record<string, string>> = Object.fromEntries(
+  FAMILIES.map(([ip, family]) => {
+    const endpoint = `${family}_addr . inet_service`;
+    return [`flows_${ip}`, `type ${endpoint} . ${endpoint}; flags dynamic, timeout; timeout 1m;`];
+  }),
+);
+
+/**
+ * Returns the chains that recognize replies when the pod network turns off connection tracking, as
+ * Cilium can. TCP needs no state, because a segment with ACK or RST cannot open a connection.
+ */
+function untrackedChains({ pods }: NodeNetwork) {
+  return {
+    untracked_replies: [
+      "tcp flags & (ack | rst) != 0 accept",
+      ...FAMILIES.map(([ip]) =>
+        `${ip} saddr . udp sport . ${ip} daddr . udp dport @flows_${ip} accept`
+      ),
+      "icmp type { echo-reply, destination-unreachable, time-exceeded } accept",
+      "icmpv6 type { echo-reply, destination-unreachable, time-exceeded, packet-too-big } accept",
+    ],
+    untracked_requests: FAMILIES.map(([ip]) =>
+      `update @flows_${ip} { ${ip} daddr . udp dport . ${ip} saddr . udp sport }`
+    ),
+    output: [
+      "type filter hook output priority -140; policy accept;",
+      ...byFamily(pods, (ip, set) => `${UNTRACKED} ${ip} daddr ${set} jump untracked_requests`),
+    ],
+  };
+}
+
 /** Returns the chains for the ports of the node itself. */
 function portChains({ blocks, rules }: Firewall, node: NodeNetwork) {
   const { apiServer, pods, services } = node;
   const fromPods = podLinks(node, "iif");
+  const localKinds = ["bridge", ...POD_LINK_KINDS].map((kind) => `"${kind}"`).join(", ");
   const lines = (field: Field, refusal: string) =>
     rules.flatMap((rule) =>
       blocks
@@ -114,8 +153,7 @@ function portChains({ blocks, rules }: Firewall, node: NodeNetwork) {
       ...ALWAYS,
       ...byFamily(
         pods,
-        (ip, set) =>
-          `${ip} saddr ${set} ${fromPods} meta iifkind { "bridge", "netkit", "veth" } jump own_pods`,
+        (ip, set) => `${ip} saddr ${set} ${fromPods} meta iifkind { ${localKinds} } jump own_pods`,
       ),
       ...lines("saddr", "drop"),
     ],
@@ -132,6 +170,7 @@ function portChains({ blocks, rules }: Firewall, node: NodeNetwork) {
     input: [
       `type filter hook input priority -140; policy ${blocks ? "drop" : "accept"};`,
       'iifname "lo" accept',
+      ...byFamily(pods, (ip, set) => `${UNTRACKED} ${ip} saddr ${set} jump untracked_replies`),
       ...blocks
         ? [
           OPEN_CONNECTIONS,
@@ -160,6 +199,7 @@ function forwardChains(firewall: Firewall, node: NodeNetwork) {
     // Who may use the node as a router. A rule for another port must not open all Services.
     routing: [
       `${fromPods} return`,
+      ...byFamily(pods, (ip, set) => `${UNTRACKED} ${ip} daddr ${set} jump untracked_replies`),
       ...byFamily(
         hasFlannel ? [] : pods,
         (ip, set) => `${ip} saddr ${set} ${ip} daddr ${set} return`,
@@ -181,6 +221,11 @@ function forwardChains(firewall: Firewall, node: NodeNetwork) {
       // Any pod can send to the tunnel's port. Its packet would leave with this node's address.
       `${FLANNEL} ${podLinks(node, "oif")} accept`,
       `${FLANNEL} drop`,
+      ...byFamily(
+        blocks ? pods : [],
+        (ip, set) =>
+          `${UNTRACKED} ${ip} saddr ${set} ${ip} daddr != ${set} ${fromPods} jump untracked_requests`,
+      ),
       `${fromPods} accept`,
       ...byFamily(
         blocks ? [] : [...services, ...hasFlannel ? pods : []],
@@ -228,6 +273,7 @@ function preroutingChains({ blocks }: Firewall, node: NodeNetwork) {
 /** Returns the lines of each chain. A chain comes before those that call it. */
 export function firewallChains(firewall: Firewall, node: NodeNetwork): Record<string, string[]> {
   return {
+    ...untrackedChains(node),
     ...portChains(firewall, node),
     ...forwardChains(firewall, node),
     ...preroutingChains(firewall, node),
