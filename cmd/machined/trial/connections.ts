@@ -27,7 +27,7 @@ import { APID_PORT, TRUSTD_PORT } from "$lib/role/paths.ts";
 import { clusterNetwork, localApiPort } from "../config/cluster_network.ts";
 import type { NeededConnection } from "../config/state.ts";
 import { ETCD_PEER_PORT } from "../etcd/data.ts";
-import { KUBELET_PORT } from "../settings/firewall_ruleset.ts";
+import { hasFlannelTunnel, KUBELET_PORT } from "../settings/firewall_ruleset.ts";
 import type { Regression } from "./health.ts";
 
 /** The other end of a connection to a port of this machine. */
@@ -42,6 +42,8 @@ export interface KnownHosts {
   /** The addresses of the workers. The list is empty on a worker, which may not list Nodes. */
   readonly workers: readonly string[];
   readonly own: readonly string[];
+  /** The names of this node's links. */
+  readonly links: readonly string[];
   /** The addresses of WireGuard peers by their public key. */
   readonly endpoints?: ReadonlyMap<string, string>;
 }
@@ -110,7 +112,9 @@ export function neededConnections(config: MachineConfig, known: KnownHosts): Nee
   const { network } = config.cluster;
   const apiServer = localApiPort(config);
   const users = peersOf(apiServer).filter((peer) => nodes.includes(peer));
-  const hasFlannel = !["custom", "none"].includes(network?.cni?.name ?? "");
+  // A worker's configuration often doesn't name the pod network.
+  const hasFlannel = !["custom", "none"].includes(network?.cni?.name ?? "") &&
+    (isControlPlane(config) || hasFlannelTunnel(known.links));
   const senders = known.client === undefined
     ? []
     : sendersOf(others([known.client]), peersOf(APID_PORT), controlPlanes);

@@ -40,6 +40,7 @@ const KNOWN: KnownHosts = {
   controlPlanes: [OWN, PLANE],
   workers: [WORKER],
   own: [OWN],
+  links: [],
 };
 
 function causes(open: Record<string, string>, known = KNOWN, before = configWith()) {
@@ -70,6 +71,13 @@ Deno.test("neededConnections() leaves out what was closed, and flannel if it is 
   assert.deepEqual(causes(open, KNOWN, configWith(open)), []);
   const own = configWith(undefined, "controlplane", { network: { cni: { name: "none" } } });
   assert.doesNotMatch(causes({}, KNOWN, own).join(), /flannel/);
+});
+
+Deno.test("neededConnections() requires flannel's port on a worker only if it has the tunnel", () => {
+  const worker = configWith(undefined, "join");
+  const causesWith = (link: string) => causes({}, { ...KNOWN, links: [link] }, worker).join();
+  assert.match(causesWith("flannel.1"), /flannel/);
+  assert.doesNotMatch(causesWith("cilium_vxlan"), /flannel/);
 });
 
 const KEY = btoa("k".repeat(32));

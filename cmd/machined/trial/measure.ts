@@ -165,6 +165,7 @@ async function measureConnections(
     controlPlanes: await reportedControlPlanes(machine),
     workers: listsNodes ? await workersOf(machine.etcd).catch(() => []) : [],
     own: hostNames(running).addresses,
+    links: Object.keys(machine.runtime.network.value?.links ?? {}),
     endpoints: peerEndpoints(running),
   });
 }
