@@ -134,6 +134,19 @@ export function sortCas(pem: string): CaCertificates {
   return { cas: cas.join(""), cross: [...cross, ...earlier].join("") };
 }
 
+/**
+ * Returns the certificates that a server sends after its own, given the bundle of the CA that
+ * signed it: the intermediate CAs, and the cross-signed certificates.
+ */
+export function serverChain(pem: string): string {
+  const { cas, cross } = sortCas(pem);
+  const intermediates = splitCertificates(cas).filter((crt) => {
+    const { subject, issuer } = parseCertificate(crt);
+    return subject !== issuer;
+  });
+  return intermediates.join("") + cross;
+}
+
 /** The reason for rejecting a certificate. */
 export type CertificateFault =
   | "expired"

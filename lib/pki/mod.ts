@@ -43,6 +43,7 @@ export {
   crossCertificates,
   inspectCertificate,
   keyMatches,
+  serverChain,
   signerOf,
   sortCas,
   spkiFingerprint,

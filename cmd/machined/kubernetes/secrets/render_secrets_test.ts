@@ -3,6 +3,17 @@ import { parse } from "yaml";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import {
+  createCa,
+  createKey,
+  hoursMs,
+  issueIntermediate,
+  issueServerLeaf,
+  type PemPair,
+  sans,
+  splitCertificates,
+} from "$lib/pki/mod.ts";
+import { acceptedByOpenssl, installed } from "$lib/pki/testing.ts";
+import {
   ETCD_SECRETS,
   EtcdSecrets,
   K8S_CERTS,
@@ -141,6 +152,43 @@ Deno.test("secretFiles() points the scheduler at the local API server, and keeps
     Object.values(files[component]).filter((text) => text.includes(secrets.root.ca.key)).length;
   assert.deepEqual([keysIn("kube-apiserver"), keysIn("kube-controller-manager")], [0, 1]);
   assert.match(files["kube-apiserver"]["service-account.pub"] ?? "", /BEGIN PUBLIC KEY/);
+});
+
+Deno.test({
+  name:
+    "secretFiles() gives kube-apiserver the chain up to the root CA that signed the cluster's CA",
+  ignore: !installed("openssl"),
+  async fn() {
+    const validity = { now: new Date(), lifetimeMs: hoursMs(1) };
+    const signedBy = async (ca: PemPair, commonName: string) => {
+      const key = await createKey("ecdsa-p256");
+      const subject = { commonName };
+      return {
+        key,
+        crt: await issueIntermediate({ ...validity, ca, key, subject, signsCas: true }),
+      };
+    };
+    const company = await createCa({
+      kind: "ecdsa-p256",
+      subject: { commonName: "a" },
+      ...validity,
+    });
+    const department = await signedBy(company, "department");
+    const ca = await signedBy(department, "kubernetes");
+    const hosts = ["127.0.0.1"];
+    const apiServer = await issueServerLeaf({ ...validity, ca, sans: sans(hosts) });
+    const secrets = await testSecrets();
+    const files = secretFiles({
+      ...secrets,
+      root: { ...secrets.root, ca: { ...ca, crt: ca.crt + department.crt + company.crt } },
+      certificates: { ...secrets.certificates, apiServer },
+      localPort: 6443,
+    });
+    const [crt = "", ...chain] = splitCertificates(files["kube-apiserver"]["apiserver.crt"]!);
+    const check = { crt, intermediates: chain.join(""), roots: company.crt, hosts };
+    assert.deepEqual(await acceptedByOpenssl([check]), [hosts]);
+    assert.deepEqual(chain, [ca.crt, department.crt]);
+  },
 });
 
 Deno.test("encryptionConfig() keeps aescbc for a cluster that has such a key", () => {

@@ -8,7 +8,7 @@ import {
   type Pass,
   weak,
 } from "$lib/cosi/mod.ts";
-import { type PemPair, publicParts, sortCas, splitCertificates } from "$lib/pki/mod.ts";
+import { type PemPair, publicParts, serverChain, splitCertificates } from "$lib/pki/mod.ts";
 import {
   type ApiServerConfig,
   ETCD_SECRETS,
@@ -109,7 +109,7 @@ export class RenderSecretsStaticPodController implements Controller {
  */
 function servingSettings(root: RootKubernetesSpec): string {
   const names = [...new Set(apiServerNames(root))].sort();
-  return JSON.stringify([names, sortCas(root.ca.crt).cross]);
+  return JSON.stringify([names, serverChain(root.ca.crt)]);
 }
 
 /**
@@ -188,8 +188,8 @@ function apiServerFiles(sources: SecretSources): SecretFiles {
     "etcd-client.crt": etcd.etcdPeer.crt,
     "etcd-client.key": etcd.etcdPeer.key,
     "ca.crt": root.acceptedCAs,
-    // Pods read the CA when they start. Those that know an earlier one need the cross-signed chain.
-    "apiserver.crt": apiServer.crt + sortCas(root.ca.crt).cross,
+    // The chain is for clients that trust only a company's root CA, or the CA before a rotation.
+    "apiserver.crt": apiServer.crt + serverChain(root.ca.crt),
     "apiserver.key": apiServer.key,
     "apiserver-kubelet-client.crt": apiServerKubeletClient.crt,
     "apiserver-kubelet-client.key": apiServerKubeletClient.key,
