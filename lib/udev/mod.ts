@@ -63,9 +63,26 @@ export function parseUdevRules(text: string): UdevRule[] {
     .map((line) => line.trim()).filter((line) => line !== "").map(parseRule);
 }
 
+/** Assignments that another setting replaces, with the remedy. */
+const REPLACED: readonly (readonly [RegExp, string])[] = [
+  [
+    /^NAME[+:]?="/,
+    "to refer to a network interface by a stable name, use a LinkAliasConfig or a " +
+    "deviceSelector; for other devices, use SYMLINK+=",
+  ],
+  [/^SYSCTL\{[^}]*\}="/, "use machine.sysctls"],
+  [/^RUN\b[^"]*"(\S*\/)?ethtool /, "set features, rings and channels in an EthernetConfig"],
+  [/^RUN\b[^"]*"(\S*\/)?(modprobe|kmod load) /, "use machine.kernel.modules"],
+];
+
 function parseRule(line: string): UdevRule {
   if (line.replace(PAIR, "") !== "") {
     throw new SyntaxError('expected a rule such as KERNEL=="uinput", MODE="0660"');
+  }
+  // These come first, because correcting the rule's conditions would not help.
+  for (const [, key, , , operator, value] of line.matchAll(PAIR)) {
+    const [, remedy] = REPLACED.find(([form]) => form.test(`${key}${operator}"${value}`)) ?? [];
+    if (remedy) throw new SyntaxError(`${key}${operator} is not supported; ${remedy}`);
   }
   const rule: UdevRule = {
     own: [],
@@ -133,9 +150,10 @@ function assign(rule: UdevRule, assignment: string, value: string): void {
     rule.sets.links.push(...links);
     rule.replacesLinks ||= assignment === "SYMLINK=";
   } else {
+    const runsProgram = /^(RUN|PROGRAM)\b/.test(assignment);
     throw new SyntaxError(
       `${assignment} is not supported, only OWNER=, GROUP=, MODE=, SYMLINK+= and ATTR{}=; ` +
-        "remove it, or do its work in a DaemonSet",
+        (runsProgram ? "remove it, or run the program in a DaemonSet" : "remove it"),
     );
   }
 }

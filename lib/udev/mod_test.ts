@@ -54,3 +54,18 @@ Deno.test("parseUdevRules() refuses what a node would not do", () => {
   ) assert.throws(() => parseUdevRules(`KERNEL=="a", ${part}`), message, part);
   assert.throws(() => parseUdevRules('MODE="0666"'), /all devices/);
 });
+
+Deno.test("parseUdevRules() names the setting that replaces an unsupported assignment", () => {
+  for (
+    const [part, message] of Object.entries({
+      'NAME="eth1"': /LinkAliasConfig or a deviceSelector/,
+      'ENV{ID_NET_NAME_MAC}=="a", ACTION=="move", NAME:="lan"': /LinkAliasConfig/,
+      'SYSCTL{net/ipv4/conf/%k/rp_filter}="0"': /machine\.sysctls/,
+      'RUN+="/usr/sbin/ethtool -K %k tso off"': /EthernetConfig/,
+      'RUN{builtin}+="kmod load sg"': /machine\.kernel\.modules/,
+      'RUN+="/sbin/modprobe sg"': /machine\.kernel\.modules/,
+      'RUN+="/bin/sh"': /DaemonSet/,
+      'TAG+="uaccess"': /; remove it$/,
+    })
+  ) assert.throws(() => parseUdevRules(`SUBSYSTEM=="net", ${part}`), message, part);
+});
