@@ -4,6 +4,7 @@ import { join } from "node:path";
 import { testUnless } from "$ffi/testing.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { layerFile } from "$lib/image/mod.ts";
+import { EXTENSION_MB, ROOM_MB } from "$lib/image/extension_sizes.ts";
 import type { ModuleIndex } from "$lib/kmod/mod.ts";
 import { providedNames, readExtensions } from "../../mkimage/extensions/definition.ts";
 import type { ImageManifest } from "../../mkimage/image.ts";
@@ -24,18 +25,24 @@ async function pathsIn(file: string): Promise<string[]> {
   return listing.split("\n").filter((path) => path.startsWith("/"));
 }
 
-testUnless(reason, "each provided extension fits a slot together with iscsi-tools", async () => {
-  const { provided = [], slotBytes = 0, flavor } = await builtManifest();
+testUnless(reason, "each provided extension fits a slot, and talosctl knows its size", async () => {
+  const { provided = [], slotBytes = 0, arch, flavor, compression } = await builtManifest();
   const definitions = await readExtensions(await providedNames());
   const expected = definitions.filter(({ modules }) => flavor === "metal" || modules.length === 0);
   const missing = expected.filter(({ name }) => !provided.some((found) => found.name === name));
   assert.deepEqual(missing, []);
-  const sizeOf = async (file: string) => (await Deno.stat(join(DIST, file))).size;
-  const stubBytes = 200_000;
-  const others = [IMAGE_NAMES.vmlinuz, IMAGE_NAMES.initramfs, layerFile("iscsi-tools")];
-  const usedBytes = (await Promise.all(others.map(sizeOf))).reduce((a, b) => a + b, stubBytes);
+  const megabytesOf = async (file: string) => (await Deno.stat(join(DIST, file))).size / 1e6;
+  const stubMb = 0.2;
+  const roomMb = slotBytes / 1e6 - stubMb - await megabytesOf(IMAGE_NAMES.vmlinuz) -
+    await megabytesOf(IMAGE_NAMES.initramfs);
+  const isDefaultImage = arch === "amd64" && flavor === "metal" && compression === "strong";
+  if (isDefaultImage) assert.ok(Math.abs(roomMb - ROOM_MB) < 1.5, `set ROOM_MB to ${roomMb}`);
   for (const { name } of provided.filter(({ isBuiltIn }) => !isBuiltIn)) {
-    assert.ok(usedBytes + await sizeOf(layerFile(name)) <= slotBytes, name);
+    const sizeMb = await megabytesOf(layerFile(name));
+    assert.ok(sizeMb <= roomMb, name);
+    if (!isDefaultImage) continue;
+    const differenceMb = Math.abs(sizeMb - (EXTENSION_MB.get(name) ?? Infinity));
+    assert.ok(differenceMb < 0.3, `set ${name} in EXTENSION_MB to ${sizeMb}`);
   }
 });
 

@@ -1,5 +1,6 @@
 /** Decides what a plan says about the extensions of one node. It has no side effects. */
 import type { MachineConfig } from "$lib/config/mod.ts";
+import { extensionSizeWarning } from "$lib/image/extension_sizes.ts";
 import {
   BUILT_IN_EXTENSIONS,
   namedExtensions,
@@ -26,7 +27,11 @@ export interface ExtensionFacts {
 /** Each line of `notes` continues a sentence that begins with the node's name. */
 export interface ExtensionPlan {
   /** The upgrade that follows the configuration, if the extensions still differ then. */
-  readonly change?: { readonly summary: string; readonly effects: readonly string[] };
+  readonly change?: {
+    readonly summary: string;
+    readonly effects: readonly string[];
+    readonly warnings: readonly string[];
+  };
   /** The warnings for the step that upgrades the release. */
   readonly upgradeWarnings?: readonly string[];
   readonly notes?: readonly string[];
@@ -54,11 +59,20 @@ export function planExtensions(
     `installs ${installerFor(wanted, version)} again, on trial`,
     "replaces the release that a rollback would return to",
   ];
+  const named = namedExtensions(wanted.config.machine.install);
+  const warnings = sizeWarnings(named.filter((name) => next.available.includes(name)));
   return {
-    ...summary !== "" && { change: { summary, effects } },
-    upgradeWarnings: isUpgraded ? upgradeWarnings(extensions, next, wanted) : [],
+    ...summary !== "" && { change: { summary, effects, warnings } },
+    upgradeWarnings: isUpgraded
+      ? [...upgradeWarnings(extensions, next, wanted), ...sizeWarnings(next.added)]
+      : [],
     notes: unavailableNotes(changes.unavailable, version),
   };
+}
+
+function sizeWarnings(names: readonly string[]): string[] {
+  const warning = extensionSizeWarning(names);
+  return warning ? [warning] : [];
 }
 
 /** Returns the extensions and kernel arguments of a new machine, whose step shows no difference. */

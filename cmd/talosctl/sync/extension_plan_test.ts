@@ -57,3 +57,14 @@ Deno.test("planExtensions() has only a note for a container, and for a name that
   const foreign = planExtensions(facts(["gvisor"], "v0.5.0"), undefined);
   assert.match(foreign.notes!.join(), /^does not get the extension gvisor/);
 });
+
+Deno.test("planExtensions() warns at each step that installs extensions that don't fit", () => {
+  const names = ["amdgpu", "i915", "xe"];
+  const extensions = { ...CURRENT, available: names };
+  const { change } = planExtensions(facts(names, "v0.5.0", { extensions }), undefined);
+  assert.match(change!.warnings.join(), /need about .* amdgpu .* i915 .* xe/);
+  const configured = facts(names, "v0.5.0", { extensions, running: config(...names) });
+  assert.match(planExtensions(configured, "v0.6.0").upgradeWarnings!.join(), /need about/);
+  // The node's release has no amdgpu, so it takes no space.
+  assert.deepEqual(planExtensions(facts(names, "v0.5.0"), undefined).change?.warnings, []);
+});

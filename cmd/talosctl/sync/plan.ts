@@ -305,7 +305,9 @@ function extensionSteps(node: NodeFacts, plan: Plan): Step[] {
   const { change, notes = [] } = extensionPlan(node) ?? {};
   plan.notes.push(...notes.map((line) => `${node.name} ${line}`));
   if (!change) return [];
-  return [step("set-extensions", node, change.summary, { effects: change.effects, reboots: true })];
+  const { summary, effects, warnings } = change;
+  const details = { effects, reboots: true, ...warnings.length > 0 && { warnings } };
+  return [step("set-extensions", node, summary, details)];
 }
 
 function configureSteps(node: NodeFacts, plan: Plan): Step[] {

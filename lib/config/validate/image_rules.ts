@@ -2,6 +2,7 @@
  * Warnings about modules and extensions that a release lacks. Only talosctl has these rules,
  * because a node knows its own image, which can be a build of its owner.
  */
+import { extensionSizeWarning } from "$lib/image/extension_sizes.ts";
 import { extensionName, namedExtensions, PROVIDED_EXTENSIONS } from "$lib/image/mod.ts";
 import { answerText, extensionAnswer } from "$lib/image/talos_extensions.ts";
 import { moduleName } from "$lib/kmod/mod.ts";
@@ -71,4 +72,15 @@ const knownExtensions: Rule = {
   },
 };
 
-export const IMAGE_RULES: readonly Rule[] = [knownModules, knownExtensions];
+const extensionSizes: Rule = {
+  level: "warning",
+  requirements: {},
+  *check({ machine }, { mode }) {
+    // A container installs no extensions.
+    if (mode === "container") return;
+    const warning = extensionSizeWarning(namedExtensions(machine.install));
+    if (warning) yield violation(["machine", "install", "extensions"], warning);
+  },
+};
+
+export const IMAGE_RULES: readonly Rule[] = [knownModules, knownExtensions, extensionSizes];

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { PROVIDED_EXTENSIONS } from "$lib/image/mod.ts";
 import type { Mode } from "../finding.ts";
 import { parseConfig } from "../parse.ts";
 import { IMAGE_RULES } from "./image_rules.ts";
@@ -31,4 +32,12 @@ Deno.test("IMAGE_RULES answer for each extension that is not provided", () => {
   assert.match(warnings([], ["mei"]), /a part of i915 and of xe; name i915 instead/);
   assert.match(warnings([], ["thunderbolt"]), /is in the image.*; remove this entry/);
   assert.match(warnings([], ["iscsi"]), /no release has the extension "iscsi"; use .*iscsi-tools/);
+});
+
+Deno.test("IMAGE_RULES add up the sizes of the selected extensions", () => {
+  const tooMany = ["amdgpu", "siderolabs/i915:v1", "xe", "iscsi-tools", "nut-client"];
+  assert.match(warnings([], tooMany), /need about [\d.]+ MB, .* remove some of amdgpu \(/);
+  assert.equal(warnings([], tooMany, "container"), "");
+  assert.equal(warnings([], ["amdgpu", "amdgpu:v1", "amd-ucode", "iscsi-tools"]), "");
+  assert.equal(warnings([], PROVIDED_EXTENSIONS.filter((name) => name !== "amdgpu")), "");
 });
