@@ -23,6 +23,13 @@ export const BUILT_IN_EXTENSIONS: readonly string[] = [
   "qemu-guest-agent",
 ];
 
+/** Maps each service of the provided extensions to its extension. */
+export const SERVICE_EXTENSIONS: ReadonlyMap<string, string> = new Map([
+  ["iscsid", "iscsi-tools"],
+  ["nut-client", "nut-client"],
+  ["qemu-guest-agent", "qemu-guest-agent"],
+]);
+
 /** Returns whether `name` has the form of an extension's name, which is also part of paths. */
 export function isExtensionName(name: string): boolean {
   return /^[a-z0-9][a-z0-9-]{0,39}$/.test(name);

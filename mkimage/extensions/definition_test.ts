@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { tempDir } from "$lib/files/mod.ts";
-import { PROVIDED_EXTENSIONS } from "$lib/image/mod.ts";
+import { PROVIDED_EXTENSIONS, SERVICE_EXTENSIONS } from "$lib/image/mod.ts";
 import { readLock } from "../lock.ts";
 import { ROOT } from "../paths.ts";
 import { parseExtension, providedNames, readExtensions } from "./definition.ts";
@@ -15,6 +15,10 @@ Deno.test("the provided extensions are valid, locked and documented", async () =
     assert.deepEqual(packages.filter((one) => !debian[one]), [], name);
     assert.ok(page.includes(`| \`${name}\` `), name);
   }
+  const owners = extensions.flatMap(({ name, services }) =>
+    services.map((one) => [one.name, name])
+  );
+  assert.deepEqual(owners, [...SERVICE_EXTENSIONS]);
   const example = /# node-exporter\.yaml\n([^`]+)/.exec(page)![1]!;
   const [service] = parseExtension("example.yaml", example).services;
   assert.ok(service!.uid > 60_000 && service!.uid < 65_534);

@@ -1,4 +1,9 @@
 /** Rules for the watchdog and for the services of extensions. */
+import {
+  BUILT_IN_EXTENSIONS,
+  namedExtensions,
+  SERVICE_EXTENSIONS,
+} from "$lib/image/extension_names.ts";
 import { type Rule, violation } from "../finding.ts";
 
 /** The shortest timeout of the watchdog. It must match cmd/machined/init/guard.ts. */
@@ -8,13 +13,18 @@ const MIN_WATCHDOG_S = 60;
 export const unusedServiceSettings: Rule = {
   level: "warning",
   requirements: {},
-  *check({ machine: { watchdogTimeout, extensionServices = {} } }) {
+  *check({ machine: { install, watchdogTimeout, extensionServices = {} } }) {
     if (watchdogTimeout && watchdogTimeout < MIN_WATCHDOG_S * 1_000) {
       yield violation(["machine", "watchdogTimeout"], `too short, ${MIN_WATCHDOG_S}s is used`);
     }
+    const selected = [...BUILT_IN_EXTENSIONS, ...namedExtensions(install)];
     for (const [name, { environment = [] }] of Object.entries(extensionServices)) {
       const path = ["machine", "extensionServices", name];
-      yield violation(path, "used only by an image whose extensions have this service");
+      const extension = SERVICE_EXTENSIONS.get(name);
+      if (!extension || !selected.includes(extension)) {
+        const remedy = extension ? `; add ${extension} to machine.install.extensions` : "";
+        yield violation(path, `used only by an image whose extensions have this service${remedy}`);
+      }
       for (const [i, variable] of environment.entries()) {
         if (variable.indexOf("=") > 0) continue;
         yield violation([...path, "environment", i], "ignored; expected NAME=VALUE");
