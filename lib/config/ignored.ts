@@ -48,7 +48,6 @@ const HARMLESS_FIELDS: Readonly<Record<string, Readonly<Record<string, Condition
     legacyBIOSSupport: always,
   },
   TimeConfig: { bootTimeout: always },
-  RegistryMirrorConfig: { overridePath: always },
   EncryptionConfig: { blockSize: always, keySize: always },
   ExistingVolumeConfigDocument: { scrub: always },
   UserVolumeConfigDocument: { mount: always, scrub: always },

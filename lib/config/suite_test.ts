@@ -50,6 +50,7 @@ const ADDED = [
   "cluster.allowSchedulingOnControlPlanes",
   "cluster.apiServer.authentication",
   "cluster.secretboxEncryptionSecret",
+  "machine.registries.mirrors.<host>.overridePath",
   "machine.registries.mirrors.<host>.skipFallback",
   ...["nodeLabels", "nodeAnnotations", "nodeTaints"].map((field) => `machine.${field}`),
   ...["extraConfig", "clusterDNS", "nodeIP", "nodeIP.validSubnets"]

@@ -129,13 +129,6 @@ export const UNSUPPORTED_FIELDS: Readonly<Record<string, Fields>> = {
     legacyBIOSSupport: fixedAt(false, "not needed for a BIOS; the boot flag of the MBR is not set"),
   },
   TimeConfig: { bootTimeout: BOOT_TIMEOUT },
-  RegistryMirrorConfig: {
-    overridePath: {
-      ...fixedAt(true, "not needed, a path in endpoints is always used as it is"),
-      // Talos then appends `/v2`. A rule warns about the endpoints for which that matters.
-      isEquivalent: (value) => fits(value, false),
-    },
-  },
   EncryptionConfig: {
     allowDiscards: fixedAt(false, "not supported, encrypted volumes are not trimmed"),
     blockSize: fixedAt(512, "not supported, sectors have 512 bytes"),

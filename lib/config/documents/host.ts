@@ -67,6 +67,9 @@ const mirror = documentKind("RegistryMirrorConfig", {
     mirrorUrl(required(url, "endpoints", i, "url"), overridePath ?? false)
   );
   draft.set([...REGISTRIES, "mirrors", name, "endpoints"], urls, "endpoints");
+  if (endpoints?.some(({ overridePath }) => overridePath)) {
+    draft.set([...REGISTRIES, "mirrors", name, "overridePath"], true, "endpoints");
+  }
   draft.set([...REGISTRIES, "mirrors", name, "skipFallback"], skipFallback, "skipFallback");
 });
 

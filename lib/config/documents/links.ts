@@ -1,5 +1,5 @@
 /** Documents for network interfaces. Together they become `machine.network.interfaces`. */
-import type { Path } from "../finding.ts";
+import { type Path, shorten } from "../finding.ts";
 import {
   bool,
   list,
@@ -169,11 +169,17 @@ const bond = documentKind("BondConfig", {
   ) as Record<never, never>,
   ...ETHERNET,
   links: field(list(scalar(text))),
+  primary: single(text),
 }, (draft, document) => {
   const path = newLink(draft, document.name);
   draft.set([...path, "bond"], {});
   endDefaultDhcp(draft, path);
   draft.set([...path, "bond", "interfaces"], required(document.links, "links"), "links");
+  const { primary } = document;
+  if (primary && !document.links?.includes(primary)) {
+    throw new DocumentError(["primary"], `"${shorten(primary)}" is not in links; use one of them`);
+  }
+  draft.set([...path, "bond", "primary"], primary, "primary");
   for (const [key, name] of BOND_OPTIONS) {
     draft.set([...path, "bond", name], Reflect.get(document, key), key);
   }

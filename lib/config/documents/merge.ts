@@ -157,7 +157,9 @@ function otherDocument(
   const remedy = Object.hasOwn(UNSUPPORTED_DOCUMENTS, kind)
     ? `; ${UNSUPPORTED_DOCUMENTS[kind]?.advice}`
     : "";
-  if (mayIgnoreDocument(kind)) return ["warnings", [], `${name} is ignored${remedy}`];
+  if (mayIgnoreDocument(kind)) {
+    return ["warnings", ["documents", index], `${name} is ignored${remedy}`];
+  }
   const message = `${name} is not supported${remedy || "; remove it to run without it"}`;
   return ["unsupported", ["documents", index], message];
 }

@@ -203,6 +203,7 @@ for (
           mirrors: {
             "ghcr.io": {
               endpoints: ["https://m", "https://m/a/v2", "https://m/b"],
+              overridePath: true,
               skipFallback: true,
             },
           },

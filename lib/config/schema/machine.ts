@@ -35,6 +35,11 @@ const mirror = object("RegistryMirrorConfig", "The mirrors of a registry.", {
     doc: "The URLs of the mirrors in the order to try them.",
     examples: [{ value: ["https://registry.local", "https://ghcr.io/v2/"] }],
   }),
+  overridePath: optional(scalar(bool), {
+    doc: "Confirms that the paths in `endpoints` are complete. A node never appends `/v2` to a " +
+      "path, but warns without this field, because Talos 1.x does.",
+    default: "false",
+  }),
   skipFallback: optional(scalar(bool), {
     doc: "Whether to use only the mirrors. Otherwise the registry itself is tried after them.",
     default: "false",

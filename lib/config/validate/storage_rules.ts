@@ -183,3 +183,21 @@ export const specificSelectors: Rule = {
     }
   },
 };
+
+/** The usual names of partitions in /dev. Only a node can tell for other paths. */
+const PARTITION =
+  /^\/dev\/((hd|sd|vd|xvd)[a-z]+\d+|(nvme\d+n|mmcblk)\d+p\d+|disk\/(by-part(label|uuid)\/.+|.+-part\d+))$/;
+
+/** The installer needs a whole disk. */
+export const wholeInstallDisk: Rule = {
+  level: "warning",
+  requirements: {},
+  *check({ machine }, { mode }) {
+    const disk = machine.install?.disk ?? "";
+    if (mode === "container" || !PARTITION.test(disk)) return;
+    yield violation(
+      ["machine", "install", "disk"],
+      `${disk} is a partition; name a whole disk, which the installation will erase`,
+    );
+  },
+};

@@ -74,6 +74,7 @@ import {
   lastingKeys,
   specificSelectors,
   volumes,
+  wholeInstallDisk,
 } from "./storage_rules.ts";
 import { formats, matchingKeys, pem, unsupported, withoutEffect } from "./value_rules.ts";
 import { compatibleVersions } from "./version_rules.ts";
@@ -178,6 +179,7 @@ export const RULES: readonly Rule[] = [
   lastingKeys,
   ignoredVolumeOptions,
   specificSelectors,
+  wholeInstallDisk,
   kernelModules,
   ...HOST_RULES,
   clusterSecrets,

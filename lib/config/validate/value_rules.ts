@@ -151,7 +151,8 @@ export const withoutEffect: Rule = {
     "machine.install.extraKernelArgs": "An invalid `ip=` is ignored.",
     "machine.install.bootloader": "`false` has no effect: a boot loader is always installed.",
     "machine.kubelet.extraConfig": "`shutdownGracePeriod` and related fields have no effect.",
-    "machine.registries.mirrors.<host>.endpoints": "A path contains `/v2`.",
+    "machine.registries.mirrors.<host>.endpoints":
+      "A path contains `/v2`, unless `overridePath` is set.",
     "machine.registries.config": "For a mirror with its own port, the host needs this port, too.",
     "machine.registries.config.<host>.auth.password": "Needs `username`.",
     "machine.registries.config.<host>.tls.clientIdentity": "Needs both `crt` and `key`.",
@@ -232,12 +233,13 @@ export const withoutEffect: Rule = {
 function* pathsWithoutApi(
   { mirrors = {} }: NonNullable<MachineConfig["machine"]["registries"]> = {},
 ): Iterable<Violation> {
-  for (const [host, { endpoints }] of Object.entries(mirrors)) {
+  for (const [host, { endpoints, overridePath }] of Object.entries(mirrors)) {
+    if (overridePath) continue;
     for (const [i, endpoint] of endpoints.entries()) {
       const { origin, pathname = "/" } = mirrorUrl(endpoint) ?? {};
       if (pathname === "/" || /\/v2(\/|$)/.test(pathname)) continue;
-      const what =
-        `the path lacks /v2, the API of registries; for Harbor, use ${origin}/v2${pathname}`;
+      const what = "the path is used as it is, while Talos 1.x appends /v2; write " +
+        `${origin}${pathname.replace(/\/+$/, "")}/v2, or set overridePath: true if it is complete`;
       yield violation(["machine", "registries", "mirrors", host, "endpoints", i], what);
     }
   }
