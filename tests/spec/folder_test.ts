@@ -109,6 +109,10 @@ Deno.test("gen cluster and render warn about the folder as a whole", async () =>
         "https://k8s.example:6443 --control-planes a=10.96.0.5",
         /a: 10.96.0.5 overlaps 10.96.0.0\/12/,
       ],
+      ["https://k8s.example:6443 --control-planes a=192.0.2.1,b=192.0.2.2", /2 control planes/],
+      ["https://192.0.2.1", /uses port 443, but the API server listens on port 6443/],
+      [`https://192.0.2.9:8443 ${THREE} --vip 192.0.2.9`, /uses port 8443, but/],
+      ["https://192.0.2.1:6443 --install-disk /dev/sda1", /00-install.yaml: .* is a partition/],
       ["https://192.0.2.1:6443 --workers w=10.244.1.1", /w: 10.244.1.1 overlaps 10.244.0.0\/16/],
     ] as const
   ) {
@@ -119,6 +123,79 @@ Deno.test("gen cluster and render warn about the folder as a whole", async () =>
       assert.match(stderr, warning);
       assert.deepEqual([code, stderr.match(/^warning/gm)?.length], [0, 1], stderr);
     }
+  }
+});
+
+Deno.test("gen cluster warns about an endpoint without a port before it writes a file", async () => {
+  await using home = await Home.make();
+  await write({ "given.yaml": SECRETS, "demo/topf.yaml": "" });
+  const generate = async (words: string) =>
+    (await home.run(`${GEN_WITH_SECRETS} ${THREE} ${words}`.split(" "))).stderr;
+  assert.match(await generate("https://k8s.example"), /has no port.*it exists/s);
+  assert.doesNotMatch(await generate("https://k8s.example:443 -o other"), /warning/);
+});
+
+Deno.test("render names the patch with an ignored or a deleted document", async () => {
+  await using home = await folderWith({
+    "all/a.yaml": documents({ OOM: "triggerExpression: a" }),
+    "worker/b.yaml": documents({ TCPProbe: "name: b" }),
+    "worker/c.yaml": documents({ TCPProbe: "name: c" }),
+    "control-plane/d.yaml": documents({ KubeProxy: "$patch: delete" }),
+  });
+  const { stderr } = await home.run(["render"]);
+  assert.deepEqual(stderr.match(/^warning: \S+ \w+ "?\w+/gm)?.sort(), [
+    'warning: all/a.yaml: document "OOMConfig',
+    "warning: control-plane/d.yaml: deleting KubeProxyConfig",
+    'warning: worker/b.yaml: document "TCPProbeConfig',
+    'warning: worker/c.yaml: document "TCPProbeConfig',
+  ]);
+});
+
+Deno.test("render gives each patch from a real cluster the right result", async () => {
+  const bond = "name: bond0, links: [enp1s0, enp2s0], bondMode: active-backup, " +
+    "primaryReselect: always, addresses: [{address: 192.0.2.11/24}]";
+  const hub = "https://mirror.example.com/repository/hub";
+  const mirror = (more: string) =>
+    `machine: {registries: {mirrors: {docker.io: {endpoints: [${hub}], ${more}}}}}`;
+  const mirrorDocument = (more: string) =>
+    documents({ RegistryMirror: `name: docker.io, endpoints: [{url: "${hub}", ${more}}]` });
+  const rule = 'SUBSYSTEM=="net", ACTION=="add", ATTR{address}=="52:54:00:00:00:07", NAME="eth1"';
+  const gates = (list: string) => `cluster: {apiServer: {extraArgs: {feature-gates: ${list}}}}`;
+  const service = (name: string) => documents({ ExtensionService: `name: ${name}` });
+  const selecting = (...names: string[]) =>
+    `machine: {install: {extensions: [${names.map((name) => `{image: ${name}}`)}]}}\n`;
+  const disk = (path: string) => `machine: {install: {disk: ${path}}}`;
+  const silent = /^$/;
+  await using home = await folderWith();
+  for (
+    const [patch, code, message] of [
+      [documents({ Bond: `${bond}, primary: enp2s0` }), 0, silent],
+      [documents({ Bond: `${bond}, primary: enp3s0` }), 1, /primary: "enp3s0" is not in links/],
+      [mirror(""), 0, /write https:\/\/mirror.example.com\/repository\/hub\/v2,/],
+      [mirror("overridePath: false"), 0, /hub\/v2,/],
+      [mirror("overridePath: true"), 0, silent],
+      [mirrorDocument(""), 0, silent],
+      [mirrorDocument("overridePath: true"), 0, silent],
+      [`machine: {udev: {rules: ['${rule}']}}`, 1, /LinkAliasConfig or a deviceSelector/],
+      [gates("WatchListClient=true"), 0, silent],
+      [gates("InOrderInformers=false"), 0, /InOrderInformers is always true/],
+      [selecting("siderolabs/nut-client") + service("nut-client"), 0, silent],
+      [selecting("iscsi-tools") + service("iscsid"), 0, silent],
+      [service("qemu-guest-agent"), 0, silent],
+      [service("iscsid"), 0, /add iscsi-tools to machine.install.extensions/],
+      [selecting("nfsd") + service("nfsd"), 0, /used only by an image whose extensions have/],
+      [selecting("amdgpu", "i915", "xe", "iscsi-tools"), 0, /a.yaml: .* need about [\d.]+ MB/],
+      [disk("/dev/disk/by-id/scsi-0QEMU_QEMU_HARDDISK_drive-scsi0"), 0, silent],
+      [disk("/dev/nvme0n1"), 0, silent],
+      [disk("/dev/mmcblk0"), 0, silent],
+      [disk("/dev/nvme0n1p2"), 0, /is a partition/],
+      [disk("/dev/disk/by-id/wwn-0x5000-part1"), 0, /is a partition/],
+    ] as const
+  ) {
+    await write({ "control-plane/a.yaml": patch });
+    const result = await home.run(["render", "--nodes-filter", "control", "-o", "/dev/null"]);
+    assert.match(result.stderr, message, `${patch}\n${result.stderr}`);
+    assert.equal(result.code, code, patch);
   }
 });
 

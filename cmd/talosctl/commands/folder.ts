@@ -126,8 +126,8 @@ async function newCluster(flags: GenClusterFlags, session: Session, args: readon
   const options = { ...flags, clusterName, clusterEndpoint, secrets, isNew: !withSecrets };
   const generated = generateFolder(options);
   const directory = flags.folder || clusterName;
-  await writeFolder(session, directory, generated, flags.age);
   for (const warning of generated.warnings) out.note(`warning: ${warning}`);
+  await writeFolder(session, directory, generated, flags.age);
   const hosts = generated.nodes.map(({ node }) => node.host);
   const next = withSecrets ? "plan" : `sync --new ${hosts}`;
   const line = commandFor({ folder: resolve(directory) }, `talosctl ${next}`);

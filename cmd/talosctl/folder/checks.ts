@@ -2,7 +2,7 @@
 import { isIP } from "node:net";
 import { canonicalIp, isInNetwork, parseCidr } from "$lib/codec/mod.ts";
 import { isCidr } from "$lib/config/endpoint.ts";
-import { effectiveInstaller, type MachineConfig, splitUrl } from "$lib/config/mod.ts";
+import { effectiveInstaller, localApiPort, type MachineConfig, splitUrl } from "$lib/config/mod.ts";
 import { addressed, staticAddresses } from "$lib/config/validate/network_rules.ts";
 import { IMAGE_PREFIX } from "$lib/version/mod.ts";
 import type { FolderNode } from "./cluster_file.ts";
@@ -24,10 +24,11 @@ export function folderWarnings(
 ): string[] {
   const ofNodes = rendered.flatMap((configured) => [
     ...endpointWarnings(configured.config, all),
+    ...endpointPortWarnings(configured, all),
     ...subnetWarnings(configured),
     ...virtualIpWarnings(configured.config, all),
   ]);
-  return [...new Set([...ofNodes, ...duplicateWarnings(rendered)])];
+  return [...new Set([...ofNodes, ...duplicateWarnings(rendered), ...quorumWarnings(all)])];
 }
 
 /** Whether a node needs images of a build that no registry has, and has no mirror for them. */
@@ -58,6 +59,36 @@ function endpointWarnings({ cluster }: MachineConfig, all: readonly FolderNode[]
   return [
     `the endpoint ${endpoint} is the control plane ${owner.host}, so the kubeconfig and new ` +
     'nodes depend on one machine; use a load balancer or a virtual IP ("gen cluster --vip")',
+  ];
+}
+
+/** A load balancer can use any port, but a node or a virtual IP has only the API server's. */
+function endpointPortWarnings(
+  { node, config }: ConfiguredNode,
+  all: readonly FolderNode[],
+): string[] {
+  if (node.role === "worker") return [];
+  const { endpoint } = config.cluster.controlPlane;
+  const { host, port } = splitUrl(endpoint);
+  const isVirtualIp = linksOf(config).some(({ vip }) =>
+    vip?.ip && comparable(vip.ip) === comparable(host)
+  );
+  const isDirect = isVirtualIp || nodeAt(host, all)?.host === node.host;
+  const used = Number(port || 443);
+  const listening = localApiPort(config);
+  if (!isDirect || used === listening) return [];
+  return [
+    `the endpoint ${endpoint} uses port ${used}, but the API server listens on port ` +
+    `${listening}; write that port in the endpoint`,
+  ];
+}
+
+function quorumWarnings(all: readonly FolderNode[]): string[] {
+  const count = all.filter(({ role }) => role === "control-plane").length;
+  if (count === 0 || count % 2 === 1) return [];
+  return [
+    `with ${count} control planes, etcd tolerates no more failures than with ${count - 1}, ` +
+    `because it needs a majority; use ${count - 1} or ${count + 1}`,
   ];
 }
 

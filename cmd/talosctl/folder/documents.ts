@@ -35,6 +35,12 @@ const DELETED: Readonly<Record<string, object>> = {
 
 const POD_SECURITY = "KubeAdmissionControlConfig PodSecurity";
 
+/** A warning about the document of a kind. */
+interface DocumentNote {
+  readonly kind: string;
+  readonly message: string;
+}
+
 /**
  * Merges the patches of further documents into whole documents. The result also has `main`: patches
  * that remove from the main document the settings which these documents replace.
@@ -42,7 +48,7 @@ const POD_SECURITY = "KubeAdmissionControlConfig PodSecurity";
 export function foldDocuments(
   generated: MachineConfig,
   patches: readonly unknown[],
-): { documents: unknown[]; main: unknown[]; notes: string[] } {
+): { documents: unknown[]; main: unknown[]; notes: DocumentNote[] } {
   const { apiServer, serviceAccount } = generated.cluster;
   const sets = (key: string) => patches.some((patch) => valueAt(patch, key.split(".")));
   const isTainted = apiServer && !sets("cluster.allowSchedulingOnControlPlanes") &&
@@ -75,6 +81,9 @@ export function foldDocuments(
   if (folded.KubeServiceAccountConfig) change("cluster.serviceAccount");
   if (sets("machine.install.diskSelector")) change("machine.install.disk");
   const notes = ["KubeProxyConfig", "KubeCoreDNSConfig"].filter((id) => id in folded && !folded[id])
-    .map((id) => `deleting ${id} leaves the defaults; set enabled: false to turn it off`);
+    .map((kind) => ({
+      kind,
+      message: `deleting ${kind} leaves the defaults; set enabled: false to turn it off`,
+    }));
   return { documents: Object.values(folded).filter(Boolean), main, notes };
 }

@@ -68,7 +68,14 @@ export function generateFolder(options: ClusterOptions): GeneratedFolder {
     ...nodes.flatMap(({ warnings }) => warnings),
     ...folderWarnings(nodes, file.nodes),
   ]);
-  const endpointHost = splitUrl(options.clusterEndpoint).host;
+  const { host: endpointHost, port } = splitUrl(options.clusterEndpoint);
+  // For a node or the virtual IP, `folderWarnings()` has compared the ports.
+  if (port === "" && endpointHost !== options.vip && !nodeAt(endpointHost, file.nodes)) {
+    warnings.add(
+      `the endpoint ${options.clusterEndpoint} has no port, so clients use 443; add :6443 ` +
+        "unless a load balancer forwards port 443 to the API servers",
+    );
+  }
   if (options.vip && isIP(endpointHost) && endpointHost !== options.vip) {
     warnings.add(`the endpoint ${options.clusterEndpoint} is not the virtual IP ${options.vip}`);
   }

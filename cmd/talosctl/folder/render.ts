@@ -113,10 +113,13 @@ export function renderNode(folder: Sources, node: FolderNode, options: RenderOpt
   const image = fileOf(["machine", "install", "image"])
     ? config.machine.install?.image
     : node.installer;
+  const placedNotes = notes.map(({ kind, message }) =>
+    `${lastSetter(operations, [], { kind })}: ${message}`
+  );
   return {
     text: parsed.text,
     config,
-    warnings: [...notes, ...warnings.map((warning) => placed(warning).message)],
+    warnings: [...placedNotes, ...warnings.map((warning) => placed(warning).message)],
     installer: image && !isOfTalos(image) ? image : undefined,
   };
 }
