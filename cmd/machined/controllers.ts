@@ -37,6 +37,7 @@ import { restController } from "./rest.ts";
 import { changeStatusController } from "./config/change_status.ts";
 import { replacementController } from "./etcd/replacement.ts";
 import { ApiAccessController } from "./kubernetes/api_access/api_access.ts";
+import { talosBindingController } from "./kubernetes/approval/talos_binding.ts";
 import {
   K8sControlPlaneController,
   MachineTypeController,
@@ -53,6 +54,7 @@ import { stalePodController } from "./kubernetes/control_plane/stale_pods.ts";
 import { pinnedImagesController } from "./kubernetes/kubelet/pinned_images.ts";
 import { addonCheck } from "./kubernetes/manifests/addons.ts";
 import { dnsSpreadController } from "./kubernetes/manifests/dns_spread.ts";
+import { hostIdentifier } from "./kubernetes/manifests/host.ts";
 import { NodeCondition } from "./kubernetes/node/condition.ts";
 import { joiningCheck } from "./kubernetes/node/joining.ts";
 import { memberNamesController } from "./kubernetes/node/member_names.ts";
@@ -118,6 +120,7 @@ export function nodeControllers(machine: Machine, parts: Parts): Controller[] {
       clock: systemClock,
     }),
     dnsSpreadController(systemClock),
+    talosBindingController(hostIdentifier(machine)),
     replacementController({
       ...machine.etcd,
       restartEtcd: () => services.restartIfRunning("etcd"),

@@ -57,6 +57,8 @@ export const METHODS: ReadonlyMap<string, MethodPolicy> = new Map([
     // It changes no node, and its renewals would displace the changes from the audit log.
     Lock: { ...OPERATOR, audit: "none", concurrent: 4 },
     Forget: ADMIN,
+    TalosAddons: { ...READER, concurrent: 2 },
+    TakeOver: { ...ADMIN, concurrent: 1 },
     // These three can read all pods.
     Placement: { ...READER, concurrent: 1 },
     Ports: { ...READER, concurrent: 1 },

@@ -26,6 +26,7 @@ export {
   NOT_A_CONTROL_PLANE,
   type Peer,
   sessionPeer,
+  socketPeer,
 } from "./peer.ts";
 export {
   Channel,

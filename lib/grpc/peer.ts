@@ -42,12 +42,12 @@ const PEERS = new WeakMap<Http2Session, Peer>();
 
 /** Returns the server at the other end of a session. */
 export function sessionPeer(session: Http2Session): Peer {
-  const peer = PEERS.get(session) ?? readPeer(session.socket as Partial<TLSSocket>);
+  const peer = PEERS.get(session) ?? socketPeer(session.socket as Partial<TLSSocket>);
   PEERS.set(session, peer);
   return peer;
 }
 
-function readPeer(socket: Partial<TLSSocket>): Peer {
+export function socketPeer(socket: Partial<TLSSocket>): Peer {
   const certificate = socket.getPeerCertificate?.(false)?.raw;
   const organizations = certificate && isForClients(certificate)
     ? organizationsOf(certificate)

@@ -290,15 +290,18 @@ export class KubeClient implements Disposable {
     type: ResourceType,
     place: ObjectLocation,
     patch: unknown,
-    { kind = "merge", ...call }: { kind?: PatchKind } & KubeCall = {},
+    { kind = "merge", manager, ...call }: { kind?: PatchKind; manager?: string } & KubeCall = {},
   ): Promise<T> {
     const path = objectPath(type, place);
-    return await withKubeErrors(`patch ${path}`, () =>
-      this.#object<T>("PATCH", path, {
-        ...call,
-        headers: { "content-type": PATCH_TYPES[kind] },
-        body: JSON.stringify(patch),
-      }));
+    return await withKubeErrors(
+      `patch ${path}`,
+      () =>
+        this.#object<T>("PATCH", path + query({ fieldManager: manager }), {
+          ...call,
+          headers: { "content-type": PATCH_TYPES[kind] },
+          body: JSON.stringify(patch),
+        }),
+    );
   }
 
   /** Deletes an object if it exists. Throws `Conflict` if it has another UID than `uid`. */

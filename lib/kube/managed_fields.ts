@@ -37,6 +37,20 @@ export function ownEntry({ metadata }: Managed): ManagedFields | undefined {
   );
 }
 
+/**
+ * Whether Talos wrote an entry. Its nodes create objects under our manager name, but with `Update`.
+ * Its `upgrade-k8s` sets no name, so the API server uses the program's file name.
+ */
+export function isTalosEntry({ manager = "", operation, subresource }: ManagedFields): boolean {
+  const hasTalosName = manager === FIELD_MANAGER || manager.startsWith("talosctl");
+  return hasTalosName && operation === "Update" && !subresource;
+}
+
+/** Whether Talos has created or replaced an object, and no takeover has happened since. */
+export function belongsToTalos(object: Managed | undefined): boolean {
+  return object?.metadata.managedFields?.some(isTalosEntry) ?? false;
+}
+
 /** Whether a node created the object. A user's copy has the annotation too, but owns it itself. */
 export function isCreatedFromManifest(object: Managed): boolean {
   const path = `.metadata.annotations.${CREATED_ANNOTATION}`;
@@ -70,6 +84,28 @@ function* walk(value: unknown, tree: object, parent: string): Generator<[string,
       yield* walk(item, subtree, path);
     }
   }
+}
+
+/** Splits an entry's `fieldsV1`. A field that `isPicked` accepts takes its children with it. */
+export function splitFields(
+  tree: object,
+  isPicked: (path: string) => boolean,
+  parent = "",
+): { readonly picked: object; readonly rest: object } {
+  const picked: Record<string, object> = {};
+  const rest: Record<string, object> = {};
+  for (const [key, subtree] of Object.entries(tree)) {
+    const keys: Fields | undefined = key.startsWith("k:") ? JSON.parse(key.slice(2)) : undefined;
+    const step = keys ? `[${itemKey(keys, Object.keys(keys), fieldOf)}]` : `.${key.slice(2)}`;
+    if (isPicked(parent + step)) {
+      picked[key] = subtree;
+      continue;
+    }
+    const parts = splitFields(subtree, isPicked, parent + step);
+    if (Object.keys(parts.picked).length > 0) picked[key] = parts.picked;
+    rest[key] = parts.rest;
+  }
+  return { picked, rest };
 }
 
 /** Indexes a list on first use, because a tenant can make it too long to search for each item. */

@@ -36,14 +36,17 @@ export { inCluster, type PodFiles } from "./in_cluster.ts";
 export { cutText, type Fields, type MaybeTruncated, memorySize } from "./limits.ts";
 export { type KubeList, readList } from "./lists.ts";
 export {
+  belongsToTalos,
   conflictingFields,
   CREATED_ANNOTATION,
   FIELD_MANAGER,
   fieldAt,
   isCreatedFromManifest,
+  isTalosEntry,
   ownedValues,
   ownEntry,
   REVISION_ANNOTATIONS,
+  splitFields,
   withoutField,
 } from "./managed_fields.ts";
 export { Mirror, type MirrorOptions } from "./mirror.ts";

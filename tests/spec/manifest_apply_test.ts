@@ -118,12 +118,13 @@ const CASES: Record<string, (cluster: ManifestCluster) => Promise<void>> = {
     }
   },
 
-  async "a value that Talos created from the same manifest is updated"(cluster) {
+  async "an object that Talos created from the same manifest is never written"(cluster) {
     const first = configMap("migrated", { a: "1" });
     await cluster.createLikeTalos(first);
+    const before = await cluster.read(first);
     await cluster.applyOnNode(first);
-    assert.deepEqual(await cluster.applyOnNode(configMap("migrated", { a: "2" })), []);
-    assert.deepEqual((await cluster.read(first))?.["data"], { a: "2" });
+    await cluster.applyOnNode(configMap("migrated", { a: "2", b: "1" }));
+    assert.deepEqual(await cluster.read(first), before);
   },
 
   async "values are updated after a rollback to v0.5.0 and another upgrade"(cluster) {

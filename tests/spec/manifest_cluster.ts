@@ -60,7 +60,7 @@ export class ManifestCluster implements Disposable {
 
   /** Talos uses our field manager's name, but creates objects without server-side apply. */
   async createLikeTalos(wanted: KubeObject): Promise<void> {
-    const entries = (await this.create(wanted)).metadata["managedFields"] as object[];
+    const entries = ((await this.create(wanted)).metadata["managedFields"] ?? []) as object[];
     const managedFields = entries.map((entry) => ({ ...entry, manager: FIELD_MANAGER }));
     await this.patch(wanted, { metadata: { managedFields } });
   }

@@ -49,10 +49,11 @@ export function configurationService(
 ): ServiceImpl<typeof ConfigurationService> {
   return {
     async check(request) {
-      const { data, auto, allowReplacedSecrets, skipWorkloadCheck } = request;
+      const { data, auto, allowReplacedSecrets, skipWorkloadCheck, afterTakeover } = request;
       const checked = await changes.check(data, auto ? "auto" : modeOf(request), {
         allowReplacedSecrets,
         skipWorkloadCheck,
+        afterTakeover,
       });
       const { diff, refusal = "", warnings, effects, mode } = checked;
       const lists = { warnings: [...warnings], effects: [...effects] };

@@ -16,6 +16,7 @@ import { prepareState } from "../disk/state.ts";
 import { newDiskProblems, sameDiskFault } from "../disk/user_disks.ts";
 import { disksWithLinks } from "../disk/volume_disks.ts";
 import { hostNames } from "../identity/names.ts";
+import { blockedByOwners, openAddonCluster } from "../kubernetes/manifests/host.ts";
 import { ownKube } from "../kubernetes/node/node.ts";
 import { kubeletWarnings, versionFault } from "../kubernetes/version_guard.ts";
 import type { Machine } from "../machine.ts";
@@ -51,6 +52,9 @@ export function nodeConfigChanges(machine: Machine): ConfigChanges {
     extensionFault: (running, next) =>
       unknownExtensionFault(next, running, machine.host.extensions),
     versionFault: (running, next) => versionFault(running, next, openKube),
+    // The change may be the repair for Kubernetes, so it doesn't wait for it.
+    blockedByOwners: (running, next, terms) =>
+      blockedByOwners(() => openAddonCluster(machine), { running, next }, terms).catch(() => []),
     machineWarnings: async (next, fresh) => [
       ...unnamedCardWarnings(next, namedLinks(machine.runtime.network.value)),
       ...fresh && platform.has.disks ? await installDiskWarnings(next.config) : [],

@@ -23,6 +23,7 @@ import { InspectService } from "$proto/inspect/inspect_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
 import { StorageService } from "$proto/storage/storage_pb.ts";
+import { openAddonCluster } from "../kubernetes/manifests/host.ts";
 import type { Machine } from "../machine.ts";
 import { auditedRoutes, stateAuditLog } from "./audit.ts";
 import { captureApi } from "./capture.ts";
@@ -45,6 +46,7 @@ import { nodeSources } from "./sources.ts";
 import { stateService } from "./state.ts";
 import { hostStorage, NO_STORAGE, storageService } from "./storage.ts";
 import { definitionSource, Talos1Resources } from "./talos1/resources.ts";
+import { takeoverApi } from "./takeover.ts";
 import { workloadsApi } from "./workloads.ts";
 import { blockFacts } from "../disk/block_devices.ts";
 import { nodeInventory, usageOf } from "../containers/inventory.ts";
@@ -133,6 +135,7 @@ export function nodeApiService(machine: Machine, warning: () => Promise<string>)
         ...clusterService(clusterDeps(machine, names)),
         ...lockApi(machine.etcd.access),
         ...workloadsApi(machine),
+        ...takeoverApi(() => openAddonCluster(machine)),
         async forget({ name }) {
           await machine.etcd.knownNodes.forget(name);
           return { messages: [{}] };

@@ -45,8 +45,8 @@ export class RealControlPlane implements AsyncDisposable {
     readonly configs: ControlPlaneConfigs,
   ) {}
 
-  /** Starts etcd and the API server, and waits until the API server is ready. */
-  static async start(): Promise<RealControlPlane> {
+  /** Starts etcd and the API server with these further flags, and waits until it is ready. */
+  static async start(flags: Flags = {}): Promise<RealControlPlane> {
     const secrets = await testSecrets();
     const etcd = await TestEtcd.make({ ca: secrets.rootEtcd.etcdCA, leaf: secrets.etcd.etcdPeer });
     const member = await etcd.start({ name: "a" });
@@ -55,7 +55,7 @@ export class RealControlPlane implements AsyncDisposable {
     const sources = { ...secrets, apiServer: configs["kube-apiserver"], localPort: freePort() };
     const plane = new RealControlPlane(etcd, member, sources, configs);
     await plane.#writeSecrets();
-    plane.#runApiServer();
+    plane.#runApiServer(flags);
     await plane.#untilReady();
     return plane;
   }

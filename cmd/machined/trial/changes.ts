@@ -84,7 +84,7 @@ export class ConfigChanges {
   check(
     data: Uint8Array,
     mode: ApplyMode | "auto",
-    options: Overrides & Pick<ApplyOptions, "skipWorkloadCheck"> = {},
+    options: Overrides & Pick<ApplyOptions, "skipWorkloadCheck" | "afterTakeover"> = {},
   ): Promise<Applied & Partial<Refusal>> {
     const dryRun = { ...options, dryRun: true, endsTrial: mode === "auto" };
     return this.#queue.run(async () => {

@@ -11,10 +11,12 @@ import { STABLE_SECONDS } from "$lib/rollout/mod.ts";
 import { limitItems } from "$lib/text/mod.ts";
 import type { HealthyParts, Trial } from "../config/state.ts";
 import { ownNodeName } from "../identity/names.ts";
+import type { AddonHost } from "../kubernetes/manifests/host.ts";
 import type { Settings } from "../settings/setting.ts";
 import { covers, joined, joinedPods, limited } from "./baseline.ts";
 import { lockedOut } from "./connections.ts";
 import { findRegressions, type HealthDeps, type Regression, rollbackCause } from "./health.ts";
+import { ManifestEffect } from "./manifest_effect.ts";
 import { endpointOf, type MeasuredMachine, measureNode, nodeHealth } from "./measure.ts";
 import { probesFor, Probing } from "./probing.ts";
 import { afterReboot, checksWorkloads, podRegressions } from "./user_pods.ts";
@@ -39,7 +41,7 @@ const STATIC_PODS_MS = 4_000;
  */
 const RECOVERY_MS = 180_000;
 
-type JudgedMachine = MeasuredMachine & {
+type JudgedMachine = MeasuredMachine & AddonHost & {
   readonly log: (line: string) => void;
   readonly settings: Pick<Settings, "pending">;
   readonly checks: Pick<ProblemChecks, "repeat">;
@@ -49,6 +51,7 @@ type JudgedMachine = MeasuredMachine & {
 export class ConfigJudge implements Judge {
   readonly #health: HealthDeps;
   readonly #probing: Probing;
+  readonly #manifests: ManifestEffect;
   /**
    * The baseline of the last change that was rolled back. Programs and pods need time to recover. A
    * baseline from that time would require little, so the node would keep the same change next time.
@@ -59,6 +62,7 @@ export class ConfigJudge implements Judge {
   constructor(readonly machine: JudgedMachine, readonly totalMs: number) {
     this.#health = nodeHealth(machine);
     this.#probing = new Probing(machine);
+    this.#manifests = new ManifestEffect(machine);
   }
 
   async baseline(plan: readonly PlannedChange[], options: BaselineOptions): Promise<HealthyParts> {
@@ -69,6 +73,7 @@ export class ConfigJudge implements Judge {
     if (known?.node !== undefined && !covers(known, plan)) {
       settleMs = await this.#waitForRecovery(known);
     }
+    await this.#manifests.measure(plan, options.earlier !== undefined);
     const probes = await this.#probing.baseline(covering, settleMs);
     const now = await measureNode(this.machine, this.#health, plan, options.client);
     const baseline = joined({ ...now, probes }, known);
@@ -97,6 +102,8 @@ export class ConfigJudge implements Judge {
         probes.reset();
         return found;
       }
+      const blocked = await this.#manifests.regressions(baseline, signal);
+      if (blocked.length > 0) return blocked;
       const failed = await probes.regressions(signal);
       if (failed.length > 0) return failed;
       const calls = AbortSignal.any([signal, AbortSignal.timeout(CHECK_MS.calls)]);

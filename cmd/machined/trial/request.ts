@@ -1,6 +1,7 @@
 /** Reads a configuration that a client has sent, and decides on the terms of its trial. */
 import {
   configDiff,
+  type MachineConfig,
   multierror,
   needsReboot,
   planChange,
@@ -8,10 +9,17 @@ import {
 } from "$lib/config/mod.ts";
 import { type Problem, problemText } from "$lib/problems/mod.ts";
 import type { ConfigChangeSpec } from "$lib/resources/mod.ts";
-import { alreadyConfigured, invalid, precondition, refusing } from "../config/refusals.ts";
+import {
+  alreadyConfigured,
+  boundedText,
+  invalid,
+  precondition,
+  refusing,
+} from "../config/refusals.ts";
 import { type ApplyEvent, type ApplyMode, fallbackOf } from "../config/state.ts";
 import { ConfigError, type RunningConfig } from "../config/store.ts";
 import { refuseDuringWork } from "../init/power.ts";
+import type { AdmissionTerms } from "../kubernetes/manifests/host.ts";
 import {
   type AdmissionDeps,
   changeWarnings,
@@ -28,6 +36,12 @@ import type { TrialWatchDeps } from "./watch.ts";
 export interface RequestDeps extends StateKeeperDeps, AdmissionDeps, TrialWatchDeps {
   readonly config: StateKeeperDeps["config"];
   readonly savedConfig: StateKeeperDeps["savedConfig"];
+  /** Returns a line for each Kubernetes object whose owner keeps a change from taking effect. */
+  readonly blockedByOwners?: (
+    running: MachineConfig,
+    next: MachineConfig,
+    terms: AdmissionTerms,
+  ) => Promise<readonly string[]>;
 }
 
 /** The result of applying a configuration. `diff` is empty except in a dry run. */
@@ -54,6 +68,8 @@ export interface ApplyOptions extends Pick<ApplyEvent, "endsTrial"> {
   readonly skipWorkloadCheck?: boolean;
   /** Accept keys, tokens and passphrases that the node has replaced or removed. */
   readonly allowReplacedSecrets?: boolean;
+  /** In a dry run, assume that the client takes over Talos' add-ons first. */
+  readonly afterTakeover?: boolean;
   /** The address of the caller. */
   readonly client?: string;
 }
@@ -70,6 +86,8 @@ export interface Request extends ApplyOptions {
   readonly expected: readonly Problem[];
   /** Undefined if the node has no configuration yet. */
   readonly impact: PodImpact | undefined;
+  /** Why parts of the change would have no effect. */
+  readonly blocked: readonly string[];
   /** The answer for the client, as far as it is known before the change. */
   readonly applied: Applied;
 }
@@ -98,11 +116,14 @@ export async function readRequest(
   warnings.push(...expected.map(problemText));
   const impact = running && await deps.podImpact?.(running.config, next.config);
   if (impact) warnings.push(...impact.harms, ...impact.warnings);
+  const terms = { isImmediate: mode === "immediate", afterTakeover: !!options.afterTakeover };
+  const blocked = running && await deps.blockedByOwners?.(running.config, next.config, terms) || [];
+  if (options.skipTrial) warnings.push(...blocked);
 
   const diff = running && options.dryRun ? configDiff(running.config, next.config) : "";
   const isUnchanged = running !== undefined && plan.length === 0 && diff === "";
   const applied = { mode, diff, isUnchanged, effects: effectLines(plan, mode), warnings };
-  return { ...options, running, next, mode, plan, expected, impact, applied };
+  return { ...options, running, next, mode, plan, expected, impact, blocked, applied };
 }
 
 async function parseNew({ config, log }: RequestDeps, data: Uint8Array, { dryRun }: ApplyOptions) {
@@ -126,7 +147,7 @@ function automaticMode(running: RunningConfig | undefined, next: RunningConfig):
 export async function admit(
   deps: RequestDeps,
   keeper: StateKeeper,
-  { running, next, mode, allowReplacedSecrets, skipTrial }: Request,
+  { running, next, mode, allowReplacedSecrets, skipTrial, blocked }: Request,
 ): Promise<void> {
   if (running && mode === "reboot") refuseDuringWork(deps, "apply the configuration");
   if (running && !allowReplacedSecrets) {
@@ -139,6 +160,11 @@ export async function admit(
   if (!running || skipTrial) return;
   const extensionFault = deps.extensionFault?.(running.config, next.config);
   if (extensionFault !== undefined) throw invalid(extensionFault);
+  if (blocked.length > 0) {
+    const head = "Cannot apply the configuration: it would not take effect; --skip-trial saves " +
+      "it anyway";
+    throw precondition(boundedText([head, ...blocked].join("\n")));
+  }
   const versionFault = await deps.versionFault?.(running.config, next.config);
   if (versionFault === undefined) return;
   const head = "Cannot use these versions of Kubernetes; --skip-trial applies them anyway";

@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file cluster/cluster.proto.
  */
 export const file_cluster_cluster: GenFile = /*@__PURE__*/
-  fileDesc("ChVjbHVzdGVyL2NsdXN0ZXIucHJvdG8SB2NsdXN0ZXIicQoSSGVhbHRoQ2hlY2tSZXF1ZXN0Ei8KDHdhaXRfdGltZW91dBgBIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIqCgxjbHVzdGVyX2luZm8YAiABKAsyFC5jbHVzdGVyLkNsdXN0ZXJJbmZvIlgKC0NsdXN0ZXJJbmZvEhsKE2NvbnRyb2xfcGxhbmVfbm9kZXMYASADKAkSFAoMd29ya2VyX25vZGVzGAIgAygJEhYKDmZvcmNlX2VuZHBvaW50GAMgASgJIkoKE0hlYWx0aENoZWNrUHJvZ3Jlc3MSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESDwoHbWVzc2FnZRgCIAEoCSIuCgtMb2NrUmVxdWVzdBIOCgZob2xkZXIYASABKAkSDwoHcmVsZWFzZRgCIAEoCCI6CgRMb2NrEiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEg4KBmhvbGRlchgCIAEoCSIvCgxMb2NrUmVzcG9uc2USHwoIbWVzc2FnZXMYASADKAsyDS5jbHVzdGVyLkxvY2siwwEKEFdvcmtsb2Fkc1JlcXVlc3QSEAoIcmVzdGFydHMYASABKAgSDwoHcmVhc29ucxgCIAEoCBIRCglhZG1pc3Npb24YAyABKAgSEwoLd2l0aF9leGVtcHQYBCABKAgSMgoHY2hhbmdlcxgFIAEoDjIhLmNsdXN0ZXIuV29ya2xvYWRzUmVxdWVzdC5DaGFuZ2VzIjAKB0NoYW5nZXMSCQoFTkVWRVIQABIOCgpPTl9GQUlMVVJFEAESCgoGQUxXQVlTEAIixQQKCFdvcmtsb2FkEgwKBGtpbmQYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEgwKBG5hbWUYAyABKAkSEAoIcmV2aXNpb24YBCABKAkSDgoGd2FudGVkGAUgASgNEg0KBXJlYWR5GAYgASgNEhAKCHVwZGF0aW5nGAcgASgIEhMKC2FnZV9zZWNvbmRzGAggASgNEhUKDXByb2JlX3NlY29uZHMYCSABKA0SIAoTcmVzdGFydF9hZ2Vfc2Vjb25kcxgKIAEoDUgAiAEBEiQKB2ZhaWxpbmcYCyADKAsyEy5jbHVzdGVyLkZhaWxpbmdQb2QSEwoLcmVhZHlfbm9kZXMYDCADKAkSEAoIYWRtaXR0ZWQYDSABKAgSDwoHcmVmdXNhbBgOIAEoCRIQCghjYW5fdW5kbxgPIAEoCBIqCgdoaXN0b3J5GBAgASgOMhkuY2x1c3Rlci5Xb3JrbG9hZC5IaXN0b3J5EhcKD2ZhaWxpbmdfc2Vjb25kcxgRIAEoDRIUCgxkb3duX3NlY29uZHMYEiABKA0SGAoQZXhjZWVkc19iYXNlbGluZRgTIAEoCBIeChZ3ZWJob29rX2NvbmZpZ3VyYXRpb25zGBQgAygJEhYKDmRyb3BwZWRfZmllbGRzGBUgAygJIkQKB0hpc3RvcnkSCwoHVU5LTk9XThAAEhAKDE5FVkVSX1dPUktFRBABEgsKB0NIQU5HRUQQAhINCglVTkNIQU5HRUQQA0IWChRfcmVzdGFydF9hZ2Vfc2Vjb25kcyK7AQoKRmFpbGluZ1BvZBIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkSDgoGcmVhc29uGAMgASgJEhMKC2FnZV9zZWNvbmRzGAQgASgNEhAKCHN0YXJ0aW5nGAUgASgIEhAKCHJlc3RhcnRzGAYgASgNEhAKCHJldHJ5aW5nGAcgASgIEg8KB3NlcnZpY2UYCCABKAkSDQoFdmFndWUYCSABKAgSFgoOZnJvbV9jb25kaXRpb24YCiABKAgipgEKCVdvcmtsb2FkcxIiCghtZXRhZGF0YRgBIAEoCzIQLmNvbW1vbi5NZXRhZGF0YRIkCgl3b3JrbG9hZHMYAiADKAsyES5jbHVzdGVyLldvcmtsb2FkEicKB3NraXBwZWQYAyADKAsyFi5jbHVzdGVyLlNraXBwZWRPYmplY3QSJgoHY2hhbmdlcxgEIAMoCzIVLmNsdXN0ZXIuT2JqZWN0Q2hhbmdlIoUBCgxPYmplY3RDaGFuZ2USDAoEa2luZBgBIAEoCRIRCgluYW1lc3BhY2UYAiABKAkSDAoEbmFtZRgDIAEoCRIPCgdtYW5hZ2VyGAQgASgJEhMKC2FnZV9zZWNvbmRzGAUgASgNEg8KB2NyZWF0ZWQYBiABKAgSDwoHc2VsZWN0cxgHIAMoDSJmCg1Ta2lwcGVkT2JqZWN0Eg4KBm9iamVjdBgBIAEoCRIOCgZyZWFzb24YAiABKAkSEQoJbmFtZXNwYWNlGAMgASgJEhIKCmluY29tcGxldGUYBCABKAgSDgoGZXhlbXB0GAUgASgIIjkKEVdvcmtsb2Fkc1Jlc3BvbnNlEiQKCG1lc3NhZ2VzGAEgAygLMhIuY2x1c3Rlci5Xb3JrbG9hZHMiNAoQUGxhY2VtZW50UmVxdWVzdBIgCgVlZGl0cxgBIAMoCzIRLmNsdXN0ZXIuTm9kZUVkaXQiOAoITm9kZUVkaXQSDAoEbm9kZRgBIAEoCRIOCgZsYWJlbHMYAiADKAkSDgoGdGFpbnRzGAMgAygJInQKD1BsYWNlbWVudEVmZmVjdBIQCgh3b3JrbG9hZBgBIAEoCRIUCgxldmljdGVkX2Zyb20YAiADKAkSEAoIc3RyYW5kZWQYAyABKAgSJwoHc2tpcHBlZBgEIAEoCzIWLmNsdXN0ZXIuU2tpcHBlZE9iamVjdCJaCglQbGFjZW1lbnQSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESKQoHZWZmZWN0cxgCIAMoCzIYLmNsdXN0ZXIuUGxhY2VtZW50RWZmZWN0IjkKEVBsYWNlbWVudFJlc3BvbnNlEiQKCG1lc3NhZ2VzGAEgAygLMhIuY2x1c3Rlci5QbGFjZW1lbnQiDgoMUG9ydHNSZXF1ZXN0IrICCg1QdWJsaXNoZWRQb3J0EikKBGtpbmQYASABKA4yGy5jbHVzdGVyLlB1Ymxpc2hlZFBvcnQuS2luZBINCgVvd25lchgCIAEoCRIRCgluYW1lc3BhY2UYAyABKAkSEAoIcHJvdG9jb2wYBCABKAkSDAoEcG9ydBgFIAEoDRIQCghyZXZpc2lvbhgGIAEoCRINCgVyZWFkeRgHIAEoCBINCgVsb2NhbBgIIAEoCBINCgVub2RlcxgJIAMoCRIRCglhZGRyZXNzZXMYCiADKAkSFQoNYmFsYW5jZXJfcG9ydBgLIAEoDRISCgpjcmFzaGVkX29uGAwgAygJIjcKBEtpbmQSDQoJTk9ERV9QT1JUEAASDQoJSE9TVF9QT1JUEAESEQoNTE9BRF9CQUxBTkNFUhACIowBCgVQb3J0cxIiCghtZXRhZGF0YRgBIAEoCzIQLmNvbW1vbi5NZXRhZGF0YRIlCgVwb3J0cxgCIAMoCzIWLmNsdXN0ZXIuUHVibGlzaGVkUG9ydBIPCgdvbWl0dGVkGAMgASgNEicKB3NraXBwZWQYBCADKAsyFi5jbHVzdGVyLlNraXBwZWRPYmplY3QiMQoNUG9ydHNSZXNwb25zZRIgCghtZXNzYWdlcxgBIAMoCzIOLmNsdXN0ZXIuUG9ydHMiagoQQ29uZGl0aW9uUmVxdWVzdBITCgthcGlfdmVyc2lvbhgBIAEoCRIMCgRraW5kGAIgASgJEhEKCW5hbWVzcGFjZRgDIAEoCRIMCgRuYW1lGAQgASgJEhIKCmV4cHJlc3Npb24YBSABKAkiPgoJQ29uZGl0aW9uEiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEg0KBWZhdWx0GAIgASgJIjkKEUNvbmRpdGlvblJlc3BvbnNlEiQKCG1lc3NhZ2VzGAEgAygLMhIuY2x1c3Rlci5Db25kaXRpb24iHQoNRm9yZ2V0UmVxdWVzdBIMCgRuYW1lGAEgASgJMs4DCg5DbHVzdGVyU2VydmljZRJKCgtIZWFsdGhDaGVjaxIbLmNsdXN0ZXIuSGVhbHRoQ2hlY2tSZXF1ZXN0GhwuY2x1c3Rlci5IZWFsdGhDaGVja1Byb2dyZXNzMAESMwoETG9jaxIULmNsdXN0ZXIuTG9ja1JlcXVlc3QaFS5jbHVzdGVyLkxvY2tSZXNwb25zZRJCCglXb3JrbG9hZHMSGS5jbHVzdGVyLldvcmtsb2Fkc1JlcXVlc3QaGi5jbHVzdGVyLldvcmtsb2Fkc1Jlc3BvbnNlEkIKCVBsYWNlbWVudBIZLmNsdXN0ZXIuUGxhY2VtZW50UmVxdWVzdBoaLmNsdXN0ZXIuUGxhY2VtZW50UmVzcG9uc2USNgoFUG9ydHMSFS5jbHVzdGVyLlBvcnRzUmVxdWVzdBoWLmNsdXN0ZXIuUG9ydHNSZXNwb25zZRJCCglDb25kaXRpb24SGS5jbHVzdGVyLkNvbmRpdGlvblJlcXVlc3QaGi5jbHVzdGVyLkNvbmRpdGlvblJlc3BvbnNlEjcKBkZvcmdldBIWLmNsdXN0ZXIuRm9yZ2V0UmVxdWVzdBoVLmNvbW1vbi5FbXB0eVJlc3BvbnNlYgZwcm90bzM", [file_google_protobuf_duration, file_common_common]);
+  fileDesc("ChVjbHVzdGVyL2NsdXN0ZXIucHJvdG8SB2NsdXN0ZXIicQoSSGVhbHRoQ2hlY2tSZXF1ZXN0Ei8KDHdhaXRfdGltZW91dBgBIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIqCgxjbHVzdGVyX2luZm8YAiABKAsyFC5jbHVzdGVyLkNsdXN0ZXJJbmZvIlgKC0NsdXN0ZXJJbmZvEhsKE2NvbnRyb2xfcGxhbmVfbm9kZXMYASADKAkSFAoMd29ya2VyX25vZGVzGAIgAygJEhYKDmZvcmNlX2VuZHBvaW50GAMgASgJIkoKE0hlYWx0aENoZWNrUHJvZ3Jlc3MSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESDwoHbWVzc2FnZRgCIAEoCSIuCgtMb2NrUmVxdWVzdBIOCgZob2xkZXIYASABKAkSDwoHcmVsZWFzZRgCIAEoCCI6CgRMb2NrEiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEg4KBmhvbGRlchgCIAEoCSIvCgxMb2NrUmVzcG9uc2USHwoIbWVzc2FnZXMYASADKAsyDS5jbHVzdGVyLkxvY2siwwEKEFdvcmtsb2Fkc1JlcXVlc3QSEAoIcmVzdGFydHMYASABKAgSDwoHcmVhc29ucxgCIAEoCBIRCglhZG1pc3Npb24YAyABKAgSEwoLd2l0aF9leGVtcHQYBCABKAgSMgoHY2hhbmdlcxgFIAEoDjIhLmNsdXN0ZXIuV29ya2xvYWRzUmVxdWVzdC5DaGFuZ2VzIjAKB0NoYW5nZXMSCQoFTkVWRVIQABIOCgpPTl9GQUlMVVJFEAESCgoGQUxXQVlTEAIixQQKCFdvcmtsb2FkEgwKBGtpbmQYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEgwKBG5hbWUYAyABKAkSEAoIcmV2aXNpb24YBCABKAkSDgoGd2FudGVkGAUgASgNEg0KBXJlYWR5GAYgASgNEhAKCHVwZGF0aW5nGAcgASgIEhMKC2FnZV9zZWNvbmRzGAggASgNEhUKDXByb2JlX3NlY29uZHMYCSABKA0SIAoTcmVzdGFydF9hZ2Vfc2Vjb25kcxgKIAEoDUgAiAEBEiQKB2ZhaWxpbmcYCyADKAsyEy5jbHVzdGVyLkZhaWxpbmdQb2QSEwoLcmVhZHlfbm9kZXMYDCADKAkSEAoIYWRtaXR0ZWQYDSABKAgSDwoHcmVmdXNhbBgOIAEoCRIQCghjYW5fdW5kbxgPIAEoCBIqCgdoaXN0b3J5GBAgASgOMhkuY2x1c3Rlci5Xb3JrbG9hZC5IaXN0b3J5EhcKD2ZhaWxpbmdfc2Vjb25kcxgRIAEoDRIUCgxkb3duX3NlY29uZHMYEiABKA0SGAoQZXhjZWVkc19iYXNlbGluZRgTIAEoCBIeChZ3ZWJob29rX2NvbmZpZ3VyYXRpb25zGBQgAygJEhYKDmRyb3BwZWRfZmllbGRzGBUgAygJIkQKB0hpc3RvcnkSCwoHVU5LTk9XThAAEhAKDE5FVkVSX1dPUktFRBABEgsKB0NIQU5HRUQQAhINCglVTkNIQU5HRUQQA0IWChRfcmVzdGFydF9hZ2Vfc2Vjb25kcyK7AQoKRmFpbGluZ1BvZBIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkSDgoGcmVhc29uGAMgASgJEhMKC2FnZV9zZWNvbmRzGAQgASgNEhAKCHN0YXJ0aW5nGAUgASgIEhAKCHJlc3RhcnRzGAYgASgNEhAKCHJldHJ5aW5nGAcgASgIEg8KB3NlcnZpY2UYCCABKAkSDQoFdmFndWUYCSABKAgSFgoOZnJvbV9jb25kaXRpb24YCiABKAgipgEKCVdvcmtsb2FkcxIiCghtZXRhZGF0YRgBIAEoCzIQLmNvbW1vbi5NZXRhZGF0YRIkCgl3b3JrbG9hZHMYAiADKAsyES5jbHVzdGVyLldvcmtsb2FkEicKB3NraXBwZWQYAyADKAsyFi5jbHVzdGVyLlNraXBwZWRPYmplY3QSJgoHY2hhbmdlcxgEIAMoCzIVLmNsdXN0ZXIuT2JqZWN0Q2hhbmdlIoUBCgxPYmplY3RDaGFuZ2USDAoEa2luZBgBIAEoCRIRCgluYW1lc3BhY2UYAiABKAkSDAoEbmFtZRgDIAEoCRIPCgdtYW5hZ2VyGAQgASgJEhMKC2FnZV9zZWNvbmRzGAUgASgNEg8KB2NyZWF0ZWQYBiABKAgSDwoHc2VsZWN0cxgHIAMoDSJmCg1Ta2lwcGVkT2JqZWN0Eg4KBm9iamVjdBgBIAEoCRIOCgZyZWFzb24YAiABKAkSEQoJbmFtZXNwYWNlGAMgASgJEhIKCmluY29tcGxldGUYBCABKAgSDgoGZXhlbXB0GAUgASgIIjkKEVdvcmtsb2Fkc1Jlc3BvbnNlEiQKCG1lc3NhZ2VzGAEgAygLMhIuY2x1c3Rlci5Xb3JrbG9hZHMiNAoQUGxhY2VtZW50UmVxdWVzdBIgCgVlZGl0cxgBIAMoCzIRLmNsdXN0ZXIuTm9kZUVkaXQiOAoITm9kZUVkaXQSDAoEbm9kZRgBIAEoCRIOCgZsYWJlbHMYAiADKAkSDgoGdGFpbnRzGAMgAygJInQKD1BsYWNlbWVudEVmZmVjdBIQCgh3b3JrbG9hZBgBIAEoCRIUCgxldmljdGVkX2Zyb20YAiADKAkSEAoIc3RyYW5kZWQYAyABKAgSJwoHc2tpcHBlZBgEIAEoCzIWLmNsdXN0ZXIuU2tpcHBlZE9iamVjdCJaCglQbGFjZW1lbnQSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESKQoHZWZmZWN0cxgCIAMoCzIYLmNsdXN0ZXIuUGxhY2VtZW50RWZmZWN0IjkKEVBsYWNlbWVudFJlc3BvbnNlEiQKCG1lc3NhZ2VzGAEgAygLMhIuY2x1c3Rlci5QbGFjZW1lbnQiDgoMUG9ydHNSZXF1ZXN0IrICCg1QdWJsaXNoZWRQb3J0EikKBGtpbmQYASABKA4yGy5jbHVzdGVyLlB1Ymxpc2hlZFBvcnQuS2luZBINCgVvd25lchgCIAEoCRIRCgluYW1lc3BhY2UYAyABKAkSEAoIcHJvdG9jb2wYBCABKAkSDAoEcG9ydBgFIAEoDRIQCghyZXZpc2lvbhgGIAEoCRINCgVyZWFkeRgHIAEoCBINCgVsb2NhbBgIIAEoCBINCgVub2RlcxgJIAMoCRIRCglhZGRyZXNzZXMYCiADKAkSFQoNYmFsYW5jZXJfcG9ydBgLIAEoDRISCgpjcmFzaGVkX29uGAwgAygJIjcKBEtpbmQSDQoJTk9ERV9QT1JUEAASDQoJSE9TVF9QT1JUEAESEQoNTE9BRF9CQUxBTkNFUhACIowBCgVQb3J0cxIiCghtZXRhZGF0YRgBIAEoCzIQLmNvbW1vbi5NZXRhZGF0YRIlCgVwb3J0cxgCIAMoCzIWLmNsdXN0ZXIuUHVibGlzaGVkUG9ydBIPCgdvbWl0dGVkGAMgASgNEicKB3NraXBwZWQYBCADKAsyFi5jbHVzdGVyLlNraXBwZWRPYmplY3QiMQoNUG9ydHNSZXNwb25zZRIgCghtZXNzYWdlcxgBIAMoCzIOLmNsdXN0ZXIuUG9ydHMiagoQQ29uZGl0aW9uUmVxdWVzdBITCgthcGlfdmVyc2lvbhgBIAEoCRIMCgRraW5kGAIgASgJEhEKCW5hbWVzcGFjZRgDIAEoCRIMCgRuYW1lGAQgASgJEhIKCmV4cHJlc3Npb24YBSABKAkiPgoJQ29uZGl0aW9uEiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEg0KBWZhdWx0GAIgASgJIjkKEUNvbmRpdGlvblJlc3BvbnNlEiQKCG1lc3NhZ2VzGAEgAygLMhIuY2x1c3Rlci5Db25kaXRpb24iHQoNRm9yZ2V0UmVxdWVzdBIMCgRuYW1lGAEgASgJIhQKElRhbG9zQWRkb25zUmVxdWVzdCJnCgtUYWxvc0FkZG9ucxIiCghtZXRhZGF0YRgBIAEoCzIQLmNvbW1vbi5NZXRhZGF0YRINCgVuYW1lcxgCIAMoCRIQCghvYnN0YWNsZRgDIAEoCRITCgtpbnRlcnJ1cHRlZBgEIAEoCCI9ChNUYWxvc0FkZG9uc1Jlc3BvbnNlEiYKCG1lc3NhZ2VzGAEgAygLMhQuY2x1c3Rlci5UYWxvc0FkZG9ucyJ6Cg9UYWtlT3ZlclJlcXVlc3QSLQoFcGhhc2UYASABKA4yHi5jbHVzdGVyLlRha2VPdmVyUmVxdWVzdC5QaGFzZSI4CgVQaGFzZRILCgdBRFZBTkNFEAASCQoFQVBQTFkQARILCgdSRVNUT1JFEAISCgoGRklOSVNIEAMiXgoIVGFrZU92ZXISIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESDAoEa2VwdBgCIAMoCRIPCgd3YWl0aW5nGAMgASgJEg8KB2ZhaWx1cmUYBCABKAkiNwoQVGFrZU92ZXJSZXNwb25zZRIjCghtZXNzYWdlcxgBIAMoCzIRLmNsdXN0ZXIuVGFrZU92ZXIy2QQKDkNsdXN0ZXJTZXJ2aWNlEkoKC0hlYWx0aENoZWNrEhsuY2x1c3Rlci5IZWFsdGhDaGVja1JlcXVlc3QaHC5jbHVzdGVyLkhlYWx0aENoZWNrUHJvZ3Jlc3MwARIzCgRMb2NrEhQuY2x1c3Rlci5Mb2NrUmVxdWVzdBoVLmNsdXN0ZXIuTG9ja1Jlc3BvbnNlEkIKCVdvcmtsb2FkcxIZLmNsdXN0ZXIuV29ya2xvYWRzUmVxdWVzdBoaLmNsdXN0ZXIuV29ya2xvYWRzUmVzcG9uc2USQgoJUGxhY2VtZW50EhkuY2x1c3Rlci5QbGFjZW1lbnRSZXF1ZXN0GhouY2x1c3Rlci5QbGFjZW1lbnRSZXNwb25zZRI2CgVQb3J0cxIVLmNsdXN0ZXIuUG9ydHNSZXF1ZXN0GhYuY2x1c3Rlci5Qb3J0c1Jlc3BvbnNlEkIKCUNvbmRpdGlvbhIZLmNsdXN0ZXIuQ29uZGl0aW9uUmVxdWVzdBoaLmNsdXN0ZXIuQ29uZGl0aW9uUmVzcG9uc2USNwoGRm9yZ2V0EhYuY2x1c3Rlci5Gb3JnZXRSZXF1ZXN0GhUuY29tbW9uLkVtcHR5UmVzcG9uc2USSAoLVGFsb3NBZGRvbnMSGy5jbHVzdGVyLlRhbG9zQWRkb25zUmVxdWVzdBocLmNsdXN0ZXIuVGFsb3NBZGRvbnNSZXNwb25zZRI/CghUYWtlT3ZlchIYLmNsdXN0ZXIuVGFrZU92ZXJSZXF1ZXN0GhkuY2x1c3Rlci5UYWtlT3ZlclJlc3BvbnNlYgZwcm90bzM", [file_google_protobuf_duration, file_common_common]);
 
 /**
  * @generated from message cluster.HealthCheckRequest
@@ -1068,6 +1068,185 @@ export const ForgetRequestSchema: GenMessage<ForgetRequest> = /*@__PURE__*/
   messageDesc(file_cluster_cluster, 25);
 
 /**
+ * @generated from message cluster.TalosAddonsRequest
+ */
+export type TalosAddonsRequest = Message<"cluster.TalosAddonsRequest"> & {
+};
+
+/**
+ * Describes the message cluster.TalosAddonsRequest.
+ * Use `create(TalosAddonsRequestSchema)` to create a new message.
+ */
+export const TalosAddonsRequestSchema: GenMessage<TalosAddonsRequest> = /*@__PURE__*/
+  messageDesc(file_cluster_cluster, 26);
+
+/**
+ * @generated from message cluster.TalosAddons
+ */
+export type TalosAddons = Message<"cluster.TalosAddons"> & {
+  /**
+   * @generated from field: common.Metadata metadata = 1;
+   */
+  metadata?: Metadata | undefined;
+
+  /**
+   * The add-ons that a takeover covers, by the name of their DaemonSet or Deployment.
+   *
+   * @generated from field: repeated string names = 2;
+   */
+  names: string[];
+
+  /**
+   * Why they cannot be taken over yet. Empty if they can.
+   *
+   * @generated from field: string obstacle = 3;
+   */
+  obstacle: string;
+
+  /**
+   * Whether a takeover has started, and has not finished.
+   *
+   * @generated from field: bool interrupted = 4;
+   */
+  interrupted: boolean;
+};
+
+/**
+ * Describes the message cluster.TalosAddons.
+ * Use `create(TalosAddonsSchema)` to create a new message.
+ */
+export const TalosAddonsSchema: GenMessage<TalosAddons> = /*@__PURE__*/
+  messageDesc(file_cluster_cluster, 27);
+
+/**
+ * @generated from message cluster.TalosAddonsResponse
+ */
+export type TalosAddonsResponse = Message<"cluster.TalosAddonsResponse"> & {
+  /**
+   * @generated from field: repeated cluster.TalosAddons messages = 1;
+   */
+  messages: TalosAddons[];
+};
+
+/**
+ * Describes the message cluster.TalosAddonsResponse.
+ * Use `create(TalosAddonsResponseSchema)` to create a new message.
+ */
+export const TalosAddonsResponseSchema: GenMessage<TalosAddonsResponse> = /*@__PURE__*/
+  messageDesc(file_cluster_cluster, 28);
+
+/**
+ * @generated from message cluster.TakeOverRequest
+ */
+export type TakeOverRequest = Message<"cluster.TakeOverRequest"> & {
+  /**
+   * @generated from field: cluster.TakeOverRequest.Phase phase = 1;
+   */
+  phase: TakeOverRequest_Phase;
+};
+
+/**
+ * Describes the message cluster.TakeOverRequest.
+ * Use `create(TakeOverRequestSchema)` to create a new message.
+ */
+export const TakeOverRequestSchema: GenMessage<TakeOverRequest> = /*@__PURE__*/
+  messageDesc(file_cluster_cluster, 29);
+
+/**
+ * @generated from enum cluster.TakeOverRequest.Phase
+ */
+export enum TakeOverRequest_Phase {
+  /**
+   * Reports the progress of the rolling updates, and replaces a pod if one has stalled.
+   *
+   * @generated from enum value: ADVANCE = 0;
+   */
+  ADVANCE = 0,
+
+  /**
+   * Saves Talos' objects in etcd, and applies the node's manifests.
+   *
+   * @generated from enum value: APPLY = 1;
+   */
+  APPLY = 1,
+
+  /**
+   * Puts the saved objects back.
+   *
+   * @generated from enum value: RESTORE = 2;
+   */
+  RESTORE = 2,
+
+  /**
+   * Discards the saved objects.
+   *
+   * @generated from enum value: FINISH = 3;
+   */
+  FINISH = 3,
+}
+
+/**
+ * Describes the enum cluster.TakeOverRequest.Phase.
+ */
+export const TakeOverRequest_PhaseSchema: GenEnum<TakeOverRequest_Phase> = /*@__PURE__*/
+  enumDesc(file_cluster_cluster, 29, 0);
+
+/**
+ * @generated from message cluster.TakeOver
+ */
+export type TakeOver = Message<"cluster.TakeOver"> & {
+  /**
+   * @generated from field: common.Metadata metadata = 1;
+   */
+  metadata?: Metadata | undefined;
+
+  /**
+   * After APPLY, a line for each object in which other clients' edits were kept.
+   *
+   * @generated from field: repeated string kept = 2;
+   */
+  kept: string[];
+
+  /**
+   * After ADVANCE, the progress of an unfinished rolling update. Empty if all have finished.
+   *
+   * @generated from field: string waiting = 3;
+   */
+  waiting: string;
+
+  /**
+   * Why one of its new pods fails, if one does.
+   *
+   * @generated from field: string failure = 4;
+   */
+  failure: string;
+};
+
+/**
+ * Describes the message cluster.TakeOver.
+ * Use `create(TakeOverSchema)` to create a new message.
+ */
+export const TakeOverSchema: GenMessage<TakeOver> = /*@__PURE__*/
+  messageDesc(file_cluster_cluster, 30);
+
+/**
+ * @generated from message cluster.TakeOverResponse
+ */
+export type TakeOverResponse = Message<"cluster.TakeOverResponse"> & {
+  /**
+   * @generated from field: repeated cluster.TakeOver messages = 1;
+   */
+  messages: TakeOver[];
+};
+
+/**
+ * Describes the message cluster.TakeOverResponse.
+ * Use `create(TakeOverResponseSchema)` to create a new message.
+ */
+export const TakeOverResponseSchema: GenMessage<TakeOverResponse> = /*@__PURE__*/
+  messageDesc(file_cluster_cluster, 31);
+
+/**
  * @generated from service cluster.ClusterService
  */
 export const ClusterService: GenService<{
@@ -1141,6 +1320,26 @@ export const ClusterService: GenService<{
     methodKind: "unary";
     input: typeof ForgetRequestSchema;
     output: typeof EmptyResponseSchema;
+  },
+  /**
+   * Lists the add-ons that still belong to Talos. Only control planes serve this. Since v0.6.0.
+   *
+   * @generated from rpc cluster.ClusterService.TalosAddons
+   */
+  talosAddons: {
+    methodKind: "unary";
+    input: typeof TalosAddonsRequestSchema;
+    output: typeof TalosAddonsResponseSchema;
+  },
+  /**
+   * Performs one phase of their takeover. Each phase can be repeated, on any control plane.
+   *
+   * @generated from rpc cluster.ClusterService.TakeOver
+   */
+  takeOver: {
+    methodKind: "unary";
+    input: typeof TakeOverRequestSchema;
+    output: typeof TakeOverResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_cluster_cluster, 0);

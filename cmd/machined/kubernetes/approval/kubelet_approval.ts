@@ -44,7 +44,7 @@ import {
   type SigningRequest,
 } from "./rules.ts";
 
-type Api = Pick<KubeClient, "delete" | "find" | "list" | "patch" | "table" | "watch">;
+type Api = Pick<KubeClient, "find" | "list" | "patch" | "table" | "watch">;
 
 export interface KubeletApprovalDeps {
   readonly open: (target: SecureTarget) => Api & Disposable;
@@ -85,11 +85,6 @@ const TOO_LARGE = `it is larger than ${MAX_LENGTH} bytes`;
  * cluster starts.
  */
 const LOGGED_FAILURE = 12;
-/**
- * Binding of Talos. It makes kube-controller-manager approve every request with the bootstrap
- * token.
- */
-const FORMER_BINDING = "system-bootstrap-approve-node-client-csr";
 
 /** Approves kubelets' requests on control planes, and saves the names of the control planes. */
 export class KubeletApprovalController implements Controller {
@@ -107,7 +102,6 @@ export class KubeletApprovalController implements Controller {
   readonly #waiting = new Map<string, string>();
   /** When each control plane was last seen, by the monotonic clock. */
   readonly #controlPlanes = new Map<string, number>();
-  #formerBindingDeleted = false;
   /** When the nodes were last listed, by the monotonic clock. */
   #nodesListedAt = -Infinity;
   /** The number of control planes in the last list of the nodes. */
@@ -177,10 +171,6 @@ export class KubeletApprovalController implements Controller {
     },
   ): Promise<boolean> {
     const { controlPlanes, clock } = this.deps;
-    if (!this.#formerBindingDeleted) {
-      await api.delete(TYPES.clusterRoleBindings, { name: FORMER_BINDING }, call);
-      this.#formerBindingDeleted = true;
-    }
     const names = new Set(listed.map(({ name }) => name));
     for (const name of this.#waiting.keys()) if (!names.has(name)) this.#waiting.delete(name);
     const open = listed.filter(({ name }) => this.#waiting.get(name) !== TOO_LARGE);

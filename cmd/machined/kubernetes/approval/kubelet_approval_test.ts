@@ -46,7 +46,6 @@ function apiServer(requests: SigningRequest[], nodes: readonly KnownNode[]) {
       approved.push(name);
       return Promise.resolve({} as never);
     },
-    delete: () => Promise.resolve(),
     async *watch(_type, { signal }) {
       const reader = events.readable.getReader();
       const cancel = () => reader.cancel();
@@ -70,12 +69,10 @@ Deno.test("KubeletApprovalController approves requests with the bootstrap token,
   const own = await requestOf("own", { spec: { groups: ["system:nodes"] } });
   const names = ["deleted", "new", "running"];
   const items: SigningRequest[] = [...await Promise.all(names.map((name) => requestOf(name))), own];
-  const deleted: string[] = [];
   const saved: string[][] = [];
   const lines: string[] = [];
   const done = Promise.withResolvers<void>();
   const { api, approved } = apiServer(items, NODES);
-  api.delete = (_type, { name }) => Promise.resolve(void deleted.push(name ?? ""));
   const controller = new KubeletApprovalController({
     open: () => api,
     controlPlanes: {
@@ -96,7 +93,6 @@ Deno.test("KubeletApprovalController approves requests with the bootstrap token,
   await done.promise;
   await world.settled();
   assert.deepEqual(approved, ["csr-new"]);
-  assert.deepEqual(deleted, ["system-bootstrap-approve-node-client-csr"]);
   assert.deepEqual([...new Set(saved[0])], [
     ...["master-1", "10.5.0.8"],
     ...["master-3", "master-3.example.com", "10.5.0.20"],

@@ -2,6 +2,7 @@
 import type { Clock } from "$lib/clock/mod.ts";
 import { weak } from "$lib/cosi/mod.ts";
 import {
+  belongsToTalos,
   describeObject,
   isOver,
   KubeClient,
@@ -31,6 +32,7 @@ import {
 import { messageOf } from "$lib/text/mod.ts";
 import { type AddonEdit, findEdit, type ObjectPair } from "./addon_edits.ts";
 import { applyToCluster, TARGET_INPUTS, targetOf } from "./apply.ts";
+import { isLeftToTalos } from "./talos_objects.ts";
 import { ADDONS, podsOf, type WorkloadSpec } from "./workloads.ts";
 
 /** How long the node reports that it has recreated an add-on. */
@@ -69,12 +71,14 @@ export function addonCheck(clock: Pick<Clock, "monotonic">, apply = applyToClust
         try {
           const wanted = objects.map((one) => kubeObject(one, id));
           const pairs = await findObjects(kube, wanted, signal);
-          missing = wanted.filter((one) => !pairs.some((pair) => pair.wanted === one));
+          missing = await missingObjects(kube, wanted, pairs, signal);
           const spec = objects.find(isWorkload)?.spec as WorkloadSpec | undefined;
           if (spec && missing.length === 0) {
             const found = podProblems(name, await podsOf(kube, spec, signal));
             const blameMs = found[0] ? BLAME_MS.failingPods : BLAME_MS.readyPods;
-            const edit = findEdit(pairs, Date.now() - blameMs);
+            // Talos' objects differ from our manifest without any edit.
+            const ours = pairs.filter(({ actual }) => !belongsToTalos(actual));
+            const edit = findEdit(ours, Date.now() - blameMs);
             if (edit && !found[0]) problems.push(...editProblems(name, known, edit));
             problems.push(...found.map((problem) => edit ? withEdit(problem, edit) : problem));
           }
@@ -122,6 +126,19 @@ async function findObjects(kube: KubeClient, objects: readonly KubeObject[], sig
   return objects.flatMap((wanted, i): ObjectPair[] =>
     found[i] ? [{ wanted, actual: found[i] }] : []
   );
+}
+
+/** Returns the objects that the node should recreate. */
+async function missingObjects(
+  kube: KubeClient,
+  objects: readonly KubeObject[],
+  found: readonly ObjectPair[],
+  signal: AbortSignal,
+): Promise<KubeObject[]> {
+  const absent = objects.filter((one) => !found.some(({ wanted }) => wanted === one));
+  const call = { signal, isWhole: true };
+  const isLeft = await Promise.all(absent.map((one) => isLeftToTalos(kube, one, undefined, call)));
+  return absent.filter((_, i) => !isLeft[i]);
 }
 
 function recreated(name: string, what: string): Problem {

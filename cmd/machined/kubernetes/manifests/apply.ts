@@ -55,7 +55,7 @@ export const APPLY_MUTEX = "talos:v1:manifestApplyMutex";
  * This pod is only created once the API server is ready. Until then, the controller sends no
  * requests.
  */
-const POD_AFTER_API_SERVER = "kube-scheduler";
+export const POD_AFTER_API_SERVER = "kube-scheduler";
 /** How often to check whether the API server is ready. */
 const POLL_MS = 2_000;
 
@@ -192,8 +192,12 @@ export async function targetOf(pass: Pass): Promise<ManifestTarget | undefined> 
   return sources && {
     api: kubeTarget(localApiUrl(sources), sources.root, sources.certificates),
     etcd: etcdTarget(sources.rootEtcd, sources.etcd),
-    digestKey: sources.root.secretboxEncryptionSecret || sources.root.aesCBCEncryptionSecret,
+    digestKey: digestKeyOf(sources.root),
   };
+}
+
+export function digestKeyOf(root: RootKubernetesSpec): string {
+  return root.secretboxEncryptionSecret || root.aesCBCEncryptionSecret;
 }
 
 /** Applies objects to a cluster while holding the mutex in etcd. */

@@ -16,9 +16,10 @@ import {
 } from "$lib/kube/mod.ts";
 import { ProblemError } from "$lib/problems/mod.ts";
 import { base64, limitedList, messageOf, printable } from "$lib/text/mod.ts";
-import type { AppliedRecords } from "./applied_records.ts";
+import type { AppliedRecord, AppliedRecords } from "./applied_records.ts";
 import { currentObject } from "./cluster.ts";
 import { Ownership } from "./ownership.ts";
+import { isLeftToTalos } from "./talos_objects.ts";
 
 /** The timeout is long, because a starting API server is slow. */
 const APPLY_TIMEOUT_MS = 30_000;
@@ -29,7 +30,7 @@ const MAX_NAMED_FIELDS = 10;
 type Api = Pick<KubeClient, "apply" | "find" | "typeOf">;
 
 /** No part of the object can be applied without changing what another client has written. */
-class BlockedError extends Error {
+export class BlockedError extends Error {
   constructor(fields: readonly string[]) {
     super(`other clients have changed ${fieldList(fields)}`);
   }
@@ -43,7 +44,14 @@ interface ApplyPlan {
   readonly kept: readonly string[];
 }
 
-function fieldList(fields: readonly string[]): string {
+/** What a plan was made from. The record of the apply needs it. */
+interface PlanInputs {
+  readonly wanted: KubeObject;
+  readonly ownership: Ownership;
+  readonly record: AppliedRecord | undefined;
+}
+
+export function fieldList(fields: readonly string[]): string {
   return printable(limitedList(fields, MAX_NAMED_FIELDS));
 }
 
@@ -51,7 +59,7 @@ function fieldList(fields: readonly string[]): string {
  * Moves a Secret's `stringData` into `data`. The API server would do that only after it has checked
  * for conflicts, and so would replace another client's values without reporting one.
  */
-function withoutStringData(object: KubeObject): KubeObject {
+export function withoutStringData(object: KubeObject): KubeObject {
   const { stringData, ...secret } = object;
   if (object.apiVersion !== "v1" || object.kind !== "Secret" || !stringData) return object;
   const entries = Object.entries(stringData).map(([key, value]) => [key, value ?? ""]);
@@ -120,21 +128,33 @@ async function planUpdate(
   return plan;
 }
 
+/** Returns the object as the cluster has it, or undefined if it doesn't exist. */
+export async function findLive(
+  api: Pick<Api, "find" | "typeOf">,
+  { apiVersion, kind, metadata: { name, namespace = "" } }: KubeObject,
+  signal: AbortSignal,
+): Promise<KubeObject | undefined> {
+  const call = callWith(signal);
+  const type = await api.typeOf(apiVersion, kind, call);
+  return type && await api.find(type, { name, namespace }, call);
+}
+
+function callWith(signal: AbortSignal): KubeCall {
+  return { signal, timeoutMs: APPLY_TIMEOUT_MS, isWhole: true };
+}
+
 /**
- * Applies an object without the fields that other clients have changed, and returns their paths.
+ * Plans the request that applies an object, and changes nothing.
  *
  * @throws {KubeError | BlockedError}
  */
-async function applyOwnFields(
+export async function planApply(
   api: Api,
   object: KubeObject,
+  live: KubeObject | undefined,
   records: AppliedRecords,
   signal: AbortSignal,
-): Promise<readonly string[]> {
-  const call = { signal, timeoutMs: APPLY_TIMEOUT_MS, isWhole: true };
-  const { apiVersion, kind, metadata: { name, namespace = "" } } = object;
-  const type = await api.typeOf(apiVersion, kind, call);
-  const live = type && await api.find(type, { name, namespace }, call);
+): Promise<ApplyPlan & PlanInputs> {
   const record = live && await records.read(recordName(live));
   const ownership = new Ownership(object, live, record, records.digest);
   const annotations = { ...object.metadata.annotations, [CREATED_ANNOTATION]: "true" };
@@ -147,17 +167,45 @@ async function applyOwnFields(
     // A manifest that was exported from a cluster has that cluster's UID.
     uid: undefined,
   });
-  const { object: request, force, kept } = live
-    ? await planUpdate(api, wanted, ownership, call)
+  const plan: ApplyPlan = live
+    ? await planUpdate(api, wanted, ownership, callWith(signal))
     : { object: wanted, force: false, kept: [] };
-  const applied = await api.apply(request, { ...call, manager: FIELD_MANAGER, force });
-  const next = ownership.nextRecord(wanted, applied, kept);
-  if (!sameValue(next, record)) await records.write(recordName(applied), next);
-  return kept;
+  return { ...plan, wanted, ownership, record };
+}
+
+/**
+ * Applies an object without the fields that other clients have changed, and returns their paths.
+ * Skips Talos' objects.
+ *
+ * @throws {KubeError | BlockedError}
+ */
+export function applyOwnFields(
+  api: Api,
+  manifest: KubeObject,
+  records: AppliedRecords,
+  signal: AbortSignal,
+): Promise<readonly string[]> {
+  const object = withoutStringData(manifest);
+  return retryRaces(signal, async () => {
+    const live = await findLive(api, object, signal);
+    if (await isLeftToTalos(api, object, live, callWith(signal))) return [];
+    const plan = await planApply(api, object, live, records, signal);
+    const options = { ...callWith(signal), manager: FIELD_MANAGER, force: plan.force };
+    const applied = await api.apply(plan.object, options);
+    const next = plan.ownership.nextRecord(plan.wanted, applied, plan.kept);
+    if (!sameValue(next, plan.record)) await records.write(recordName(applied), next);
+    return plan.kept;
+  });
+}
+
+/** Repeats `work` if an object has changed between its read and its write. */
+export function retryRaces<T>(signal: AbortSignal, work: () => Promise<T>): Promise<T> {
+  const isRetriable = (error: unknown) => hasReason(error, "Conflict");
+  return retry(work, { ...RACE_RETRIES, isRetriable, signal });
 }
 
 /** Unlike a UID, this name is reused when an object is recreated, so records don't pile up. */
-function recordName(object: KubeObject): string {
+export function recordName(object: KubeObject): string {
   const [, group = ""] = object.apiVersion.split("/").reverse();
   return `${group}/${describeObject(object)}`;
 }
@@ -189,12 +237,7 @@ export async function applyObjects(
   signal: AbortSignal,
   records: AppliedRecords,
 ): Promise<string[]> {
-  const apply = (object: KubeObject) =>
-    retry(() => applyOwnFields(api, withoutStringData(object), records, signal), {
-      ...RACE_RETRIES,
-      isRetriable: (error) => hasReason(error, "Conflict"),
-      signal,
-    });
+  const apply = (object: KubeObject) => applyOwnFields(api, object, records, signal);
   const kept: string[] = [];
   const faults: string[] = [];
   for (const object of objects) {

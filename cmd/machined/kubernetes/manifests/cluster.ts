@@ -17,13 +17,24 @@ export function systemManifests(
   config: SystemManifestsConfig,
   root: RootKubernetesSpec,
 ): Readonly<Record<string, ManifestSpec>> {
-  const policiesImage = config.networkPoliciesImage;
   return {
     "00-kubelet-bootstrapping-token": bootstrapToken(root),
     "01-csr-node-bootstrap": nodeBootstrap(),
     "01-csr-renewal-role-binding": renewal(),
     "01-node-deletion": nodeDeletion(),
     "01-node-probes": nodeProbes(),
+    ...addonManifests(config),
+  };
+}
+
+/** Returns the objects that depend on the add-ons' settings. */
+export function addonObjects(config: SystemManifestsConfig): KubeObject[] {
+  return Object.values(addonManifests(config)).flat() as KubeObject[];
+}
+
+function addonManifests(config: SystemManifestsConfig): Record<string, ManifestSpec> {
+  const policiesImage = config.networkPoliciesImage;
+  return {
     ...(config.flannelEnabled ? { "05-flannel": flannel(config) } : {}),
     ...(policiesImage ? { [POLICIES_MANIFEST]: networkPolicies(policiesImage) } : {}),
     ...(config.proxyEnabled ? { "10-kube-proxy": kubeProxy(config) } : {}),

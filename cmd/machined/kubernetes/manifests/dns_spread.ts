@@ -8,12 +8,14 @@ import type { Clock } from "$lib/clock/mod.ts";
 import { type Controller, type Pass, weak } from "$lib/cosi/mod.ts";
 import { EtcdClient, readKey } from "$lib/etcd/mod.ts";
 import {
+  belongsToTalos,
   condition,
   eachObject,
   isOver,
   KubeClient,
   KubeConnection,
   type KubeNode,
+  type KubeObject,
   ownerOf,
   type Pod,
   podReady,
@@ -122,9 +124,11 @@ async function findMove(
   const nodes = await readNodes(kube, signal);
   if (nodes.length < 2) return undefined;
   // The user may have tied the pods to some nodes.
-  type Deployment = { readonly spec: { readonly template: { readonly spec: PodSpec } } };
-  const deployment = await kube.find<Deployment>(TYPES.deployments, DEPLOYMENT, { signal });
-  if (!deployment) return undefined;
+  type Deployment = KubeObject & { spec: { readonly template: { readonly spec: PodSpec } } };
+  const call = { signal, isWhole: true };
+  const deployment = await kube.find<Deployment>(TYPES.deployments, DEPLOYMENT, call);
+  // While Talos' CoreDNS works, we leave its pods where they are.
+  if (!deployment || belongsToTalos(deployment) && pods.some(podReady)) return undefined;
   using etcd = new EtcdClient(target.etcd);
   const isLocked = (await readKey(etcd, LOCK_KEY, { signal })).value !== undefined;
   const template = deployment.spec.template.spec;

@@ -143,7 +143,7 @@ export class Ownership {
     // talosctl patches kube-proxy's image itself, sometimes before a node applies it.
     const isProxy = applied.kind === "DaemonSet" && applied.metadata.name === "kube-proxy";
     if (lacksRecord || isProxy) return new Set();
-    // Talos has created the object from a manifest too.
+    // Talos has created the bootstrap token from the same configuration.
     const clients = otherEntries(applied).filter(({ manager }) => manager !== FIELD_MANAGER);
     return new Set(valuesOf(applied, clients).keys());
   }

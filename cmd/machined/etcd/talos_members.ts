@@ -1,0 +1,74 @@
+/**
+ * Finds the etcd members that run Talos. It reads nothing from Kubernetes, where a worker could
+ * claim to be anything. A member counts as ours only with proof, which is kept in etcd so that it
+ * still holds while that machine is off.
+ */
+import type { TLSSocket } from "node:tls";
+import {
+  type EtcdClient,
+  listMembers,
+  type Member,
+  memberLabel,
+  memberStatus,
+  readLocalKeys,
+  writeKey,
+} from "$lib/etcd/mod.ts";
+import { dialTls, socketPeer } from "$lib/grpc/mod.ts";
+import { APID_PORT } from "$lib/role/paths.ts";
+
+/** This prefix is followed by the ID of each member that has proved to be ours. */
+const KEY_PREFIX = "talos:v1:provenMembers/";
+const DIAL_MS = 3_000;
+
+/** `unknown` if the machine API at an address doesn't respond. */
+export type MemberSystem = "ours" | "talos" | "unknown";
+
+export type IdentifyHost = (host: string) => Promise<MemberSystem>;
+
+/** Identifies a machine by its API certificate, which also works for v0.5.0. */
+export function identifyByCertificate(
+  ca: () => string | undefined,
+  port = APID_PORT,
+): IdentifyHost {
+  return async (host) => {
+    const identity = { ca: ca() ?? "" };
+    if (identity.ca === "") return "unknown";
+    const socket = await dialTls({ host, port, identity: () => identity })(DIAL_MS).catch(() => {});
+    if (!socket) return "unknown";
+    // The server ends the connection, because we send no client certificate.
+    socket.on("error", () => {});
+    const { isControlPlane } = socketPeer(socket as TLSSocket);
+    socket.destroy();
+    return isControlPlane ? "ours" : "talos";
+  };
+}
+
+/**
+ * Returns a sentence about a member that runs Talos or might, or undefined if all are ours.
+ *
+ * @param etcd a client for this machine's member
+ * @throws {Error} if etcd has no quorum
+ */
+export async function findTalosMember(
+  etcd: EtcdClient,
+  identify: IdentifyHost,
+  signal: AbortSignal,
+): Promise<string | undefined> {
+  const members = await listMembers(etcd, { signal });
+  const { memberId } = await memberStatus(etcd, { signal });
+  const { values: proven } = await readLocalKeys(etcd, KEY_PREFIX, { signal });
+  const unproven = members.filter(({ id }) => !proven.has(KEY_PREFIX + id));
+  const checked = await Promise.all(unproven.map(async (member) => {
+    const system = member.id === memberId ? "ours" : await identify(hostOf(member));
+    if (system === "ours") await writeKey(etcd, KEY_PREFIX + member.id, "", { signal });
+    return { name: memberLabel(member), system };
+  }));
+  const talos = checked.find(({ system }) => system === "talos");
+  if (talos) return `the etcd member ${talos.name} runs Talos`;
+  const silent = checked.find(({ system }) => system === "unknown");
+  return silent && `the etcd member ${silent.name} does not respond and may run Talos`;
+}
+
+function hostOf({ peerUrls: [url = ""] }: Member): string {
+  return URL.parse(url)?.hostname.replace(/^\[|\]$/g, "") ?? "";
+}

@@ -1,0 +1,92 @@
+/** A real API server with add-ons like those that Talos creates, and a control plane of ours. */
+import { deleteKey } from "$lib/etcd/mod.ts";
+import { fieldAt, type KubeObject, withoutField } from "$lib/kube/mod.ts";
+import type { SystemManifestsConfig } from "$lib/resources/mod.ts";
+import type { MemberSystem } from "../../cmd/machined/etcd/talos_members.ts";
+import { addonObjects } from "../../cmd/machined/kubernetes/manifests/cluster.ts";
+import type { AddonCluster } from "../../cmd/machined/kubernetes/manifests/takeover.ts";
+import { ManifestCluster } from "./manifest_cluster.ts";
+
+const POD = ".spec.template.spec";
+
+type Container = Record<string, unknown> & { readonly name: string };
+
+/** Changes one of our objects in the ways that matter for a takeover. */
+function talosVariant(object: KubeObject): KubeObject {
+  const { kind, metadata: { name } } = object;
+  if (kind === "ConfigMap") {
+    const data = Object.entries(object["data"] as object).map(([key]) => [key, `Talos' ${key}`]);
+    return { ...object, data: Object.fromEntries(data) };
+  }
+  // An object with only a name has no entry in `managedFields`.
+  if (kind === "ServiceAccount" && name !== "flannel") return object;
+  if (object.apiVersion !== "apps/v1") {
+    return { ...object, metadata: { ...object.metadata, labels: { from: "talos" } } };
+  }
+  const variant = structuredClone(withoutField(object, `${POD}.initContainers`));
+  const pod = fieldAt(variant, POD) as { containers: Container[]; [field: string]: unknown };
+  const env = ["POD_IP", "TUNING"].map((name) => ({ name, value: "1" }));
+  pod.containers = pod.containers.map((one) => ({ ...one, image: `talos/${name}`, env }));
+  pod["tolerations"] = ["NoSchedule", "NoExecute"].map((effect) => ({
+    effect,
+    operator: "Exists",
+  }));
+  if (name === "kube-flannel") pod["initContainers"] = [{ name: "install", image: "talos/init" }];
+  return variant;
+}
+
+export class TakeoverCluster extends ManifestCluster {
+  config: SystemManifestsConfig = this.plane.configs["system-manifests"];
+  userObjects: KubeObject[] = [];
+  /** What runs on etcd members other than our own. */
+  otherMembers: MemberSystem = "talos";
+
+  get ours(): KubeObject[] {
+    return addonObjects(this.config);
+  }
+
+  /** Returns one of our objects. */
+  object(kind: string, name: string): KubeObject {
+    return this.ours.find((one) => one.kind === kind && one.metadata.name === name)!;
+  }
+
+  open(): AddonCluster & Disposable {
+    const etcd = this.plane.etcdClient();
+    return {
+      kube: this.kube,
+      etcd,
+      digestKey: this.digestKey,
+      identify: () => Promise.resolve(this.otherMembers),
+      systemObjects: this.ours,
+      userObjects: this.userObjects,
+      [Symbol.dispose]: () => etcd[Symbol.dispose](),
+    };
+  }
+
+  /** Replaces all add-ons with Talos'. */
+  async reset(): Promise<void> {
+    for (const object of this.ours) await this.delete(object);
+    this.config = this.plane.configs["system-manifests"];
+    this.userObjects = [];
+    using etcd = this.plane.etcdClient();
+    await deleteKey(etcd, "talos:v1:addonTakeover");
+    const known = this.ours.filter(({ kind }) => !kind.startsWith("ValidatingAdmission"));
+    for (const object of known) await this.createLikeTalos(talosVariant(object));
+  }
+
+  /** Returns the add-ons' objects, without what Kubernetes changes with each write. */
+  async copies(): Promise<unknown[]> {
+    const maintained = [
+      ".status",
+      ".metadata.resourceVersion",
+      ".metadata.generation",
+      ".metadata.annotations.deprecated.daemonset.template.generation",
+    ];
+    const objects = await Promise.all(this.ours.map((one) => this.read(one)));
+    return objects.map((object) => object && maintained.reduce(withoutField, object));
+  }
+
+  async field(kind: string, name: string, path: string): Promise<unknown> {
+    return fieldAt(await this.read(this.object(kind, name)), path);
+  }
+}
