@@ -224,6 +224,11 @@ const COMMANDS: readonly Entry<Session>[] = [
       async () => (await import("./commands/upgrade_k8s.ts")).upgradeK8sCommand,
     ),
     listed(
+      ["takeover"],
+      "Take over flannel, kube-proxy and CoreDNS from Talos",
+      async () => (await import("./commands/takeover.ts")).takeoverCommand,
+    ),
+    listed(
       ["rollback"],
       "Rollback a node to the previous installation",
       async () => (await import("./commands/rollback.ts")).rollbackCommand,

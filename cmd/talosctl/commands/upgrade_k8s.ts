@@ -9,6 +9,7 @@ import { changeKubernetes } from "../kubernetes/downgrade.ts";
 import { upgradeDeps } from "../kubernetes/upgrade.ts";
 import { SKIP_WORKLOAD_CHECK } from "../nodes/machine_configs.ts";
 import { encoding } from "../output/printer.ts";
+import { ClusterCalls } from "../rollout/cluster.ts";
 import { PACE_FLAGS, RESULT_OUTPUT } from "../rollout/flags.ts";
 import { findMembers, openRollout } from "../rollout/in_turn.ts";
 import {
@@ -18,6 +19,7 @@ import {
   stopAtSkippedNodes,
 } from "../rollout/kubernetes.ts";
 import { printResult } from "../rollout/result.ts";
+import { refuseBeforeTakeover } from "../rollout/takeover.ts";
 
 export const upgradeK8sCommand = command({
   description:
@@ -69,6 +71,7 @@ Run the command again to continue an interrupted upgrade.`,
     if (dryRun) {
       const members = await findMembers(() => client, []);
       refuseTalosNodes(members);
+      await refuseBeforeTakeover(new ClusterCalls(() => members));
       const nodes = await clusterNodes(members);
       return await changeKubernetes(deps, nodes, options);
     }
@@ -78,6 +81,7 @@ Run the command again to continue an interrupted upgrade.`,
       skipWorkloadCheck,
     });
     refuseTalosNodes(rollout.members());
+    await refuseBeforeTakeover(rollout.cluster);
     const step = kubernetesSteps(rollout, force);
     const changing = { ...deps, ...!skipBackup && { backUp }, step };
     const intent = { steps: [], edits: new Map(), isBroad: true, changesKubernetes: true };

@@ -8,6 +8,9 @@ import {
   ClusterService,
   type NodeEditSchema,
   type PlacementEffect,
+  type TakeOver,
+  type TakeOverRequest_Phase,
+  type TalosAddons,
   type WorkloadsRequestSchema,
 } from "$proto/cluster/cluster_pb.ts";
 import type { Client } from "../client/client.ts";
@@ -16,6 +19,10 @@ import { type Member, ownControlPlanes } from "./state.ts";
 
 /** Reading all pods of a large cluster takes this long at most. */
 const READ_MS = 60_000;
+/** Every plan asks for Talos' add-ons, including one that repairs Kubernetes. */
+const ADDONS_MS = 10_000;
+/** A node gives up a phase of a takeover before this. */
+const TAKEOVER_MS = 120_000;
 
 export class ClusterCalls {
   /** The control plane that has answered last. It is asked first the next time. */
@@ -61,6 +68,22 @@ export class ClusterCalls {
   ports(): Promise<PortList> {
     return this.#ask(async (client) => {
       const [answer] = await client.unary(ClusterService.method.ports, {}, { timeoutMs: READ_MS });
+      return answer!.message;
+    });
+  }
+
+  talosAddons(): Promise<TalosAddons> {
+    return this.#ask(async (client) => {
+      const [answer] = await client
+        .unary(ClusterService.method.talosAddons, {}, { timeoutMs: ADDONS_MS });
+      return answer!.message;
+    });
+  }
+
+  takeOver(phase: TakeOverRequest_Phase): Promise<TakeOver> {
+    return this.#ask(async (client) => {
+      const [answer] = await client
+        .unary(ClusterService.method.takeOver, { phase }, { timeoutMs: TAKEOVER_MS });
       return answer!.message;
     });
   }

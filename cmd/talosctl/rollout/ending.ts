@@ -50,7 +50,9 @@ export class Ending {
     const states = await readStates(this.deps.members());
     const touched = started.map(({ host }) => host);
     const foreign = foreignProblem(this.deps.gate.baseline.states, states, touched);
-    if (foreign) {
+    // A takeover changes pods on every node, and its undo needs only one control plane.
+    const isTakeover = started.at(-1)?.kind === "takeover";
+    if (foreign && !isTakeover) {
       const summary = `nothing was undone, because ${foreign.nodes.join(", ")} has a problem of ` +
         `its own [${foreign.code}]; repair that, and run the command again`;
       return await this.stopped(summary, cause);
@@ -95,6 +97,14 @@ export class Ending {
     if (hasNothingToUndo(step)) return undefined;
     // A node itself rolls back a release that has failed its trial.
     if (hasFailed && undoArguments(step) !== undefined) return undefined;
+    if (step.kind === "takeover") {
+      this.deps.gate.onChange();
+      this.deps.warn(`undoing the run: ${withoutQuotation(cause)}`);
+      await step.undo((line) => this.deps.options.progress(host, line));
+      this.deps.options.progress(host, "Talos' objects are back", true);
+      this.deps.steps.set(step, "undone");
+      return undefined;
+    }
     if (step.kind !== "configure" || !member) return `a run does not undo "${action}"`;
     const { edit, onUndo, untilUndone } = step;
     this.deps.gate.onChange();

@@ -237,6 +237,11 @@ export class Rollout implements AsyncDisposable {
     return this.heartbeat.during(host, () => this.#gate.verify(scope, say));
   }
 
+  /** Runs the check of the end of a run now, with its probes. */
+  verifyAll(): Promise<void> {
+    return this.#verifyAll(performance.now());
+  }
+
   async #awaitTurn(step: Step, say: Say): Promise<void> {
     const { pauseMs = 0, waitFor = [], signal } = this.options;
     if (pauseMs > 0 && this.#steps.started.length > 0) {

@@ -16,6 +16,8 @@ export interface StepWork {
 export type StepEffect =
   | ConfigureEffect
   | DrainEffect
+  /** It takes over Talos' add-ons on all nodes. A run undoes it like a configuration. */
+  | { readonly kind: "takeover"; undo(say: WaitOptions["say"]): Promise<void> }
   /** Pods of all nodes may fail for minutes, until they have new tokens. */
   | { readonly kind: "rotate" }
   /** It discards a staged configuration. Nothing that runs changes, so there is nothing to undo. */
@@ -23,7 +25,7 @@ export type StepEffect =
   /** No check follows, because the cluster may not work before a later step. */
   | { readonly kind: "membership" };
 
-/** The node gets a new configuration. This is the only kind that a run undoes by itself. */
+/** The node gets a new configuration. A run undoes it by itself. */
 interface ConfigureEffect {
   readonly kind: "configure";
   readonly edit: ConfigEdit;

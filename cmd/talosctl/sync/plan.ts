@@ -18,6 +18,13 @@ import type { ReleaseSnapshot } from "$lib/upgrade/mod.ts";
 import { compareVersions } from "$lib/version/kubernetes.ts";
 import type { FolderNode, Rendered } from "../folder/mod.ts";
 import { activity, heartbeatMs } from "../rollout/state.ts";
+import {
+  type PendingTakeover,
+  TAKEOVER_ACTION,
+  TAKEOVER_EFFECTS,
+  TAKEOVER_HOST,
+  takeoverSummary,
+} from "../rollout/takeover.ts";
 import { type ExtensionPlan, installEffects, planExtensions } from "./extension_plan.ts";
 import { planKubernetes } from "./kubernetes_plan.ts";
 
@@ -72,6 +79,8 @@ export interface Facts {
   readonly runsEtcd: boolean;
   /** The newest backup in the bucket. Only read if a bootstrap is possible. */
   readonly backup?: string | undefined;
+  /** Set if Talos' add-ons can be taken over. */
+  readonly takeover?: PendingTakeover | undefined;
 }
 
 interface Details {
@@ -85,7 +94,7 @@ export interface Step extends Details {
   readonly action:
     | ("unstage" | "upgrade" | "configure" | "set-extensions")
     | ("add" | "bootstrap" | "remove" | "evict")
-    | ("upgrade-k8s" | "downgrade-k8s");
+    | ("upgrade-k8s" | "downgrade-k8s" | "take-over");
   readonly host: string;
   readonly summary: string;
 }
@@ -142,6 +151,8 @@ export function makePlan(facts: Facts, request: Request): Plan {
     ...removals.filter(({ action }) => action === "evict"),
     ...chosen.filter(({ isStaged }) => isStaged)
       .map((node) => step("unstage", node, "discard the change that is staged for the next boot")),
+    // Until then, the nodes refuse changes to the add-ons, including their version.
+    ...takeoverSteps(facts, request, plan),
     // The configurations of the folder may need the lower version.
     ...kubernetes.downgrade,
     ...broken.flatMap((node) => [...configure(node), ...upgrade(node), ...setExtensions(node)]),
@@ -165,6 +176,16 @@ export function makePlan(facts: Facts, request: Request): Plan {
 
 function step(action: Step["action"], node: NodeFacts, summary: string, more: Details = {}): Step {
   return { action, host: node.name, summary, ...more };
+}
+
+function takeoverSteps({ takeover, nodes }: Facts, { selected }: Request, plan: Plan): Step[] {
+  if (!takeover) return [];
+  const summary = takeoverSummary(takeover);
+  if (nodes.every(({ entry, name }) => !entry || selected.includes(name))) {
+    return [{ action: TAKEOVER_ACTION, host: TAKEOVER_HOST, summary, effects: TAKEOVER_EFFECTS }];
+  }
+  plan.pending.push(`a sync without --nodes-filter will ${summary}`);
+  return [];
 }
 
 function isNamed({ name, node, listed }: NodeFacts, given: string): boolean {

@@ -195,3 +195,15 @@ Deno.test("makePlan() shows the extensions and kernel arguments of a new machine
   const { text } = plan([node("c1"), silent("w1", { ...BLANK, wanted })]);
   assert.match(text, /^1\. w1: .*\n +extensions: i915\n +kernel arguments: quiet$/);
 });
+
+Deno.test("makePlan() takes over Talos' add-ons before it changes a configuration", () => {
+  const takeover = { names: ["kube-proxy", "coredns"], interrupted: false };
+  const nodes = [node("c1", { change }), node("w1")];
+  const { order, text } = plan(nodes, { takeover });
+  assert.equal(order, "take-over add-ons, configure c1");
+  assert.match(text, /^1\. add-ons: take over kube-proxy, coredns from Talos\n/);
+  const facts = { nodes, runsEtcd: true, kubernetesVersion: "1.36.2", takeover };
+  const filtered = makePlan(facts, { selected: ["w1"], fresh: new Map(), remove: [] });
+  assert.deepEqual(filtered.steps, []);
+  assert.match(filtered.pending.join(), /without --nodes-filter will take over/);
+});

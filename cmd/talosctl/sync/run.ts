@@ -16,6 +16,7 @@ import { printResult, refusedRun, type RunResult } from "../rollout/result.ts";
 import { Rollout, StopError } from "../rollout/rollout.ts";
 import { readStates } from "../rollout/state.ts";
 import type { Step as RolloutStep } from "../rollout/step.ts";
+import { finishTakeover } from "../rollout/takeover.ts";
 import { changesKubernetes, runKubernetesStep } from "./kubernetes.ts";
 import type { Nodes, Run } from "./nodes.ts";
 import {
@@ -127,11 +128,13 @@ async function planAndRun(
     // The answer to the question can have taken long.
     ...options.yes && { states: facts.nodes.filter(({ name }) => !nodes.absent.has(name)) },
   };
-  return await rollout.run(intent, async () => {
+  const result = await rollout.run(intent, async () => {
     await runSteps(run, plan.steps, steps, options.maxParallel);
     await finish(run, plan, request);
     return summarize(plan, matchText(facts, request.selected.length < folder.nodes.length));
   });
+  await finishTakeover(rollout, result);
+  return result;
 }
 
 async function confirm({ session }: Nodes): Promise<void> {
@@ -190,6 +193,7 @@ const RESULTS: Readonly<Record<Step["action"], string>> = {
   bootstrap: "has started etcd",
   "upgrade-k8s": "runs the version of the folder",
   "downgrade-k8s": "runs the version of the folder",
+  "take-over": "taken over from Talos",
   remove: "has left the cluster",
   evict: "is no longer in the cluster",
 };

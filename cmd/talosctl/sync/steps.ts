@@ -3,6 +3,7 @@ import { MachineService } from "$proto/machine/machine_pb.ts";
 import { followUpgrade, readReleaseSnapshot } from "../nodes/upgrade_wait.ts";
 import { describeEdit } from "../rollout/change.ts";
 import type { Step as RolloutStep, StepWork } from "../rollout/step.ts";
+import { takeoverStep } from "../rollout/takeover.ts";
 import { unstage } from "../rollout/undo.ts";
 import { configure } from "./configure.ts";
 import {
@@ -17,7 +18,7 @@ import type { NodeWork, Run } from "./nodes.ts";
 import type { Step } from "./plan.ts";
 
 /** The version of Kubernetes is missing here, because it has steps of its own for each node. */
-type NodeAction = Exclude<Step["action"], "upgrade-k8s" | "downgrade-k8s">;
+type NodeAction = Exclude<Step["action"], "upgrade-k8s" | "downgrade-k8s" | "take-over">;
 
 const WORK: Readonly<Record<NodeAction, (work: NodeWork) => Promise<void>>> = {
   unstage: ({ nodes, node }) => unstage({ client: () => nodes.client(node.name) }),
@@ -33,6 +34,7 @@ const WORK: Readonly<Record<NodeAction, (work: NodeWork) => Promise<void>>> = {
 /** Returns a step of the plan with what the rollout has to know about it. */
 export function rolloutStep(run: Run, { host, action, summary }: Step): RolloutStep {
   const { nodes, facts, rollout, progress } = run;
+  if (action === "take-over" && facts.takeover) return takeoverStep(rollout, facts.takeover);
   const node = facts.nodes.find(({ name }) => name === host)!;
   const step: StepWork = {
     host,

@@ -36,7 +36,9 @@ import { readReleaseSnapshot } from "../nodes/upgrade_wait.ts";
 import { readNodeExtensions } from "./extensions.ts";
 import type { Nodes } from "./nodes.ts";
 import type { Facts, NodeFacts, Request } from "./plan.ts";
+import { ClusterCalls } from "../rollout/cluster.ts";
 import { readStates } from "../rollout/state.ts";
+import { possibleTakeover } from "../rollout/takeover.ts";
 import { findStrays, memberOf, withoutOtherMachine } from "./strays.ts";
 
 /** The effects on a worker that gets the configuration of a control plane. */
@@ -65,6 +67,7 @@ export async function survey(nodes: Nodes, request: Request, isQuick = false): P
     Promise.all(folder.nodes.map((node) => compare(nodes, node, request))),
   ]);
   const members = await etcdMembers(nodes, states);
+  const takeover = await findTakeover(nodes, states);
   const listed = listedMembers(states);
   nodes.strays = findStrays(states, listed, members);
   const strays = (await readStrays(nodes, states))
@@ -114,7 +117,7 @@ export async function survey(nodes: Nodes, request: Request, isQuick = false): P
       !!folder.data.localCluster,
     )
     : undefined;
-  return { nodes: facts, runsEtcd, backup, kubernetesVersion: folder.kubernetesVersion };
+  return { nodes: facts, runsEtcd, backup, takeover, kubernetesVersion: folder.kubernetesVersion };
 }
 
 /** Returns why a machine can't get its first configuration, or undefined if it can. */
@@ -138,6 +141,12 @@ async function etcdMembers(nodes: Nodes, states: readonly NodeState[]): Promise<
   if (witness) return await listEtcdMembers(nodes.client(witness.name));
   const talos = await findTalosControlPlane(working.map(({ name }) => nodes.client(name)));
   return talos ? await listEtcdMembers(talos.client) : [];
+}
+
+function findTakeover(nodes: Nodes, states: readonly NodeState[]) {
+  const working = states.filter((state) => hasQuorum(state) && !isTalos(state));
+  const members = nodes.members().filter(({ name }) => working.some((one) => one.name === name));
+  return possibleTakeover(new ClusterCalls(() => members));
 }
 
 /** Talos doesn't tell us its API server's version, but upgrades it before the kubelet. */
@@ -232,6 +241,10 @@ async function compare(
       ).map(([key]) => key)
       : [];
     if (!request.selected.includes(entry.host)) return { ...facts, otherSecrets };
+    const terms = {
+      ...request,
+      afterTakeover: request.selected.length === nodes.folder.nodes.length,
+    };
     const [nextBoot, release, extensions, check, downgradeRefusal] = await Promise.all([
       textOfNextBoot(),
       readReleaseSnapshot(client())
@@ -239,8 +252,8 @@ async function compare(
       readNodeExtensions(client),
       // A promoted worker is not asked to check its configuration, because that has the keys of the
       // cluster. Only `sync` sends them, after the user has seen the plan.
-      isPromoted ? PROMOTION : differs && checkConfig(client(), wanted, request),
-      running === current ? undefined : checkDowngrade(client(), running, request),
+      isPromoted ? PROMOTION : differs && checkConfig(client(), wanted, terms),
+      running === current ? undefined : checkDowngrade(client(), running, terms),
     ]);
     const diff = check
       ? nodes.folder.redactDiff(configDiff(config, wanted.config), config.machine.files)
@@ -263,6 +276,11 @@ async function compare(
 }
 
 type Running = NonNullable<NodeFacts["running"]>;
+
+interface CheckTerms extends Pick<Request, "skipWorkloadCheck"> {
+  /** Whether the run would begin with a takeover of Talos' add-ons, if one is possible. */
+  readonly afterTakeover: boolean;
+}
 
 function parseRunning(text: string): Running {
   const { config, errors } = parseConfig(text, { own: true });
@@ -290,8 +308,12 @@ function renderAfterDowngrade(
 }
 
 /** Returns why a node would refuse its configuration with the lower version, or an empty text. */
-async function checkDowngrade(client: Client, lowered: Running, request: Request): Promise<string> {
-  const { refusal, isInvalid } = await checkConfig(client, lowered, request);
+async function checkDowngrade(
+  client: Client,
+  lowered: Running,
+  terms: CheckTerms,
+): Promise<string> {
+  const { refusal, isInvalid } = await checkConfig(client, lowered, terms);
   return isInvalid ? `${refusal}\nchange that first, with the running version` : refusal;
 }
 
@@ -329,9 +351,10 @@ function render(
 async function checkConfig(
   client: Client,
   { text, config }: Running,
-  { skipWorkloadCheck = false }: Request,
+  { skipWorkloadCheck = false, afterTakeover }: CheckTerms,
 ) {
-  const request = { data: new TextEncoder().encode(text), auto: true, skipWorkloadCheck };
+  const data = new TextEncoder().encode(text);
+  const request = { data, auto: true, skipWorkloadCheck, afterTakeover };
   try {
     const options = { controlPlanesOnly: isControlPlane(config) };
     const [answer] = await client.unary(ConfigurationService.method.check, request, options);
