@@ -19,8 +19,6 @@ import { type Member, ownControlPlanes } from "./state.ts";
 
 /** Reading all pods of a large cluster takes this long at most. */
 const READ_MS = 60_000;
-/** Every plan asks for Talos' add-ons, including one that repairs Kubernetes. */
-const ADDONS_MS = 10_000;
 /** A node gives up a phase of a takeover before this. */
 const TAKEOVER_MS = 120_000;
 
@@ -75,7 +73,7 @@ export class ClusterCalls {
   talosAddons(): Promise<TalosAddons> {
     return this.#ask(async (client) => {
       const [answer] = await client
-        .unary(ClusterService.method.talosAddons, {}, { timeoutMs: ADDONS_MS });
+        .unary(ClusterService.method.talosAddons, {}, { timeoutMs: READ_MS });
       return answer!.message;
     });
   }

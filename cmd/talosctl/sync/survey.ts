@@ -144,6 +144,8 @@ async function etcdMembers(nodes: Nodes, states: readonly NodeState[]): Promise<
 }
 
 function findTakeover(nodes: Nodes, states: readonly NodeState[]) {
+  // A plan that repairs Kubernetes must not wait for it.
+  if (!listedMembers(states)) return undefined;
   const working = states.filter((state) => hasQuorum(state) && !isTalos(state));
   const members = nodes.members().filter(({ name }) => working.some((one) => one.name === name));
   return possibleTakeover(new ClusterCalls(() => members));

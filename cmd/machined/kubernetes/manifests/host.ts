@@ -19,8 +19,8 @@ import { addonObjects } from "./cluster.ts";
 import { readManifest } from "./parse.ts";
 import type { AddonCluster } from "./takeover.ts";
 
-/** A client waits for this check, and the change may be the repair for Kubernetes. */
-const ADMISSION_MS = 8_000;
+/** The first request's timeout is short, because the change may be the repair for Kubernetes. */
+const ADMISSION_MS = { firstRequest: 8_000, all: 25_000 } as const;
 const PROXY_KUBECONFIG = { namespace: "kube-system", name: "kubeconfig-in-cluster" };
 
 export interface AddonHost {
@@ -84,7 +84,7 @@ export async function blockedByOwners(
   const checksInline = !isImmediate && differs("extra-manifests");
   if (!differs("system-manifests") && !checksInline) return [];
   using cluster = await open();
-  const signal = AbortSignal.timeout(ADMISSION_MS);
+  const signal = AbortSignal.timeout(ADMISSION_MS.all);
   const addons = await addonChange(cluster, running, next, signal);
   const before = [...addons.before, ...checksInline ? await inlineObjects(running) : []];
   const after = [...addons.after, ...checksInline ? await inlineObjects(next) : []];
@@ -98,7 +98,8 @@ async function addonChange(
   signal: AbortSignal,
 ): Promise<ManifestChange> {
   // Talos' add-ons usually connect to KubePrism, and then a new endpoint doesn't concern them.
-  const kubeconfig = await kube.find(TYPES.configMaps, PROXY_KUBECONFIG, { signal, isWhole: true });
+  const call = { signal, timeoutMs: ADMISSION_MS.firstRequest, isWhole: true };
+  const kubeconfig = await kube.find(TYPES.configMaps, PROXY_KUBECONFIG, call);
   const usesEndpoint = `${fieldAt(kubeconfig, ".data.kubeconfig")}`.includes(running.server);
   const { server } = usesEndpoint ? next : running;
   // Switching an add-on on or off needs no change to the objects that it already has.
