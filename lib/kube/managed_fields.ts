@@ -27,10 +27,10 @@ const MAX_PATH_LENGTH = 512;
 type Fields = Readonly<Record<string, unknown>>;
 
 interface Managed {
-  readonly metadata: Pick<Metadata, "name" | "managedFields">;
+  readonly metadata: Pick<Metadata, "name" | "annotations" | "managedFields">;
 }
 
-/** Returns the entry that our nodes write. Talos uses the same manager name, but with `Update`. */
+/** Returns the entry that our nodes write. Talos up to 1.12 uses that name with `Update`. */
 export function ownEntry({ metadata }: Managed): ManagedFields | undefined {
   return metadata.managedFields?.find(({ manager, operation, subresource }) =>
     manager === FIELD_MANAGER && operation === "Apply" && !subresource
@@ -46,9 +46,16 @@ export function isTalosEntry({ manager = "", operation, subresource }: ManagedFi
   return hasTalosName && operation === "Update" && !subresource;
 }
 
+/** Since 1.13, Talos applies objects exactly as we do, but marks them with this annotation. */
+export const INVENTORY_ANNOTATION = "config.k8s.io/owning-inventory";
+const TALOS_INVENTORY = "talos-bootstrap-manifests-inventory";
+
 /** Whether Talos has created or replaced an object, and no takeover has happened since. */
 export function belongsToTalos(object: Managed | undefined): boolean {
-  return object?.metadata.managedFields?.some(isTalosEntry) ?? false;
+  if (!object) return false;
+  const { annotations, managedFields = [] } = object.metadata;
+  const isInInventory = annotations?.[INVENTORY_ANNOTATION] === TALOS_INVENTORY;
+  return managedFields.some(isTalosEntry) || isInInventory && ownEntry(object) !== undefined;
 }
 
 /** Whether a node created the object. A user's copy has the annotation too, but owns it itself. */

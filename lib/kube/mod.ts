@@ -41,6 +41,7 @@ export {
   CREATED_ANNOTATION,
   FIELD_MANAGER,
   fieldAt,
+  INVENTORY_ANNOTATION,
   isCreatedFromManifest,
   isTalosEntry,
   ownedValues,

@@ -74,6 +74,18 @@ export class TakeoverCluster extends ManifestCluster {
     for (const object of known) await this.createLikeTalos(talosVariant(object));
   }
 
+  /** Replaces all add-ons with those of Talos 1.13, which uses server-side apply. */
+  async resetWithInventory(): Promise<void> {
+    const annotations = { "config.k8s.io/owning-inventory": "talos-bootstrap-manifests-inventory" };
+    for (const object of this.ours) {
+      if (!await this.read(object)) continue;
+      await this.delete(object);
+      const variant = talosVariant(object);
+      const marked = { ...variant, metadata: { ...variant.metadata, annotations } };
+      await this.kube.apply(marked, { manager: "talos" });
+    }
+  }
+
   /** Returns the add-ons' objects, without what Kubernetes changes with each write. */
   async copies(): Promise<unknown[]> {
     const maintained = [

@@ -163,6 +163,19 @@ const CASES: Record<string, (cluster: TakeoverCluster) => Promise<void>> = {
     assert.deepEqual(await talosOwned(cluster), []);
   },
 
+  async "Talos 1.13's objects are left alone, taken over and restored, too"(cluster) {
+    await cluster.resetWithInventory();
+    const before = await cluster.copies();
+    await cluster.applyOnNode(...cluster.ours);
+    assert.deepEqual(await cluster.copies(), before);
+    assert.deepEqual(await run(cluster, applyTakeover), []);
+    assert.deepEqual(await talosOwned(cluster), []);
+    const image = await cluster.field("Deployment", "coredns", `${DNS}.image`);
+    assert.equal(image, cluster.config.coreDNSImage);
+    await run(cluster, restoreTakeover);
+    assert.deepEqual(await cluster.copies(), before);
+  },
+
   async "the takeover and later applies keep the user's edits"(cluster) {
     const dns = cluster.object("Deployment", "coredns");
     const tolerations = [{ key: "mine", operator: "Exists" }];

@@ -2,6 +2,7 @@
 import {
   FIELD_MANAGER,
   fieldAt,
+  INVENTORY_ANNOTATION,
   isTalosEntry,
   type KubeClient,
   type KubeObject,
@@ -96,7 +97,8 @@ export async function transferObject(
     manifest: records.digest(wanted),
     fields: Object.fromEntries(deleted.map((path) => [path, []])),
   });
-  const patch = { metadata: { resourceVersion, managedFields } };
+  const annotations = { [INVENTORY_ANNOTATION]: null };
+  const patch = { metadata: { resourceVersion, annotations, managedFields } };
   await api.patch(await typeOf(api, live, signal), live.metadata, patch, { signal });
 }
 
