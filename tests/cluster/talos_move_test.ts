@@ -22,6 +22,10 @@ const CP2 = "10.0.2.16";
 const CP3 = "10.0.2.17";
 const WORKER1 = "10.0.2.18";
 const WORKER2 = "10.0.2.19";
+const APPROVE_ANY_NAME = "system-bootstrap-approve-node-client-csr";
+const NEW_SETTINGS = JSON.stringify({
+  cluster: { coreDNS: { image: OTHER_COREDNS }, proxy: { extraArgs: { v: "1" } } },
+});
 
 const selector = { app: "web" };
 const APPLICATION = [
@@ -38,6 +42,7 @@ const APPLICATION = [
 let mixed: MixedCluster;
 let shop: Shop;
 let traffic: Traffic;
+let talosAddOns: string;
 
 Deno.test.afterAll(async () => {
   await traffic?.[Symbol.asyncDispose]();
@@ -54,7 +59,7 @@ function stage(name: string, change: () => Promise<void>): void {
   }, NEEDS);
 }
 
-/** Returns everything that Talos' add-ons and role bindings consist of, without their status. */
+/** Returns a string that changes when one of Talos' add-ons, roles or bindings does. */
 async function addOns(): Promise<string> {
   const template = "{range.items[*]}{.metadata.uid}{.metadata.generation}{.data}{.rules}{end}";
   const names = "daemonset/kube-flannel daemonset/kube-proxy deployment/coredns " +
@@ -63,8 +68,15 @@ async function addOns(): Promise<string> {
   return await mixed.kubectl(`get -n kube-system ${names} -o jsonpath=${template}`);
 }
 
-const APPROVE_ANY_NAME = "system-bootstrap-approve-node-client-csr";
-let talosAddOns: string;
+function nameOf(address: string): string {
+  return mixed.cluster.node(address).name;
+}
+
+async function assertFails(command: string, message: RegExp): Promise<void> {
+  const { code, stdout, stderr } = await mixed.tryTalosctl(command);
+  assert.match(stderr + stdout, message);
+  assert.equal(code, 1);
+}
 
 stage("a Talos control plane and a Talos worker run an application", async () => {
   mixed = await MixedCluster.create(3, 2);
@@ -79,18 +91,24 @@ stage("a Talos control plane and a Talos worker run an application", async () =>
   traffic = await Traffic.start(mixed.cluster);
 });
 
-stage("our worker joins with Talos' worker.yaml", async () => {
+stage("our worker joins with Talos' worker.yaml, and rolls back a bad change", async () => {
   await mixed.join(WORKER2, "ours");
+  await shop.untilReady(APPLICATION, WAIT_MS);
   assert.match(await mixed.talos(`version -e ${CP1} -n ${WORKER2}`), /Server:/);
-  await mixed.talosctl(
-    `patch mc -n ${WORKER2} -p {"machine":{"sysctls":{"net.core.somaxconn":"8192"}}}`,
-  );
+  await mixed.kubectl(`get --raw /api/v1/nodes/${nameOf(WORKER2)}/proxy/healthz`);
+  assert.match(await mixed.talosctl("status"), /test-worker-1 .*Talos v1\.12\./);
+  const patch = JSON.stringify({ machine: { kubelet: { clusterDNS: ["10.96.0.99"] } } });
+  await assertFails(`patch mc -n ${WORKER2} -p ${patch}`, /rolled back/);
 });
 
 stage("our control planes join with Talos' controlplane.yaml, and leave its add-ons", async () => {
   await mixed.join(CP2, "ours");
   await mixed.join(CP3, "ours");
   for (const node of [CP1, WORKER1, WORKER2]) await mixed.talos(`version -e ${CP2} -n ${node}`);
+  await assertFails(`patch mc -n ${CP2} -p ${NEW_SETTINGS}`, /test-master-1 runs Talos/);
+  await assertFails("takeover", /test-master-1 runs Talos/);
+  await assertFails(`rotate-ca -n ${CP2} --dry-run=false`, /runs Talos/);
+  await assertFails(`reboot -n ${WORKER1}`, /use Talos' own talosctl/);
   assert.equal(await addOns(), talosAddOns);
 });
 
@@ -101,10 +119,17 @@ stage("the Talos control plane leaves, and its approval of any kubelet name with
   }, WAIT_MS);
 });
 
-stage("the takeover lets a new CoreDNS image and a kube-proxy flag take effect", async () => {
-  await mixed.talosctl("takeover");
-  const cluster = { coreDNS: { image: OTHER_COREDNS }, proxy: { extraArgs: { v: "1" } } };
-  await mixed.talosctl(`patch mc -n ${CP2},${CP3} -p ${JSON.stringify({ cluster })}`);
+stage("sync takes over the add-ons, and then their settings take effect", async () => {
+  const list = (...nodes: string[]) => nodes.map((node) => `${nameOf(node)}=${node}`).join();
+  await mixed.talosctl(
+    "gen cluster --import talos/controlplane.yaml talos/worker.yaml " +
+      `--control-planes ${list(CP2, CP3)} --workers ${list(WORKER1, WORKER2)}`,
+  );
+  const plan = await mixed.tryTalosctl("plan --folder demo");
+  assert.match(plan.stdout, /add-ons: take over kube-flannel, kube-proxy, coredns/);
+  await mixed.talosctl("sync --folder demo --yes");
+  await mixed.cluster.user.file("demo/control-plane/90-add-ons.yaml", NEW_SETTINGS);
+  await mixed.talosctl("sync --folder demo --yes");
   const pods = (app: string) => mixed.kubectl(`get pods -n kube-system -l k8s-app=${app} -o yaml`);
   assert.ok((await pods("kube-dns")).includes(OTHER_COREDNS));
   assert.equal((await pods("kube-proxy")).match(/--v=1\b/g)?.length, mixed.systems.size);
