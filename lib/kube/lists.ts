@@ -10,7 +10,12 @@ import { type Fields, memorySize, parseObject, parseWhole } from "./limits.ts";
 export interface KubeList<T> {
   readonly items: readonly T[];
   /** `continue` is the token for requesting the next page. */
-  readonly metadata: { readonly resourceVersion: string; readonly continue?: string };
+  readonly metadata: {
+    readonly resourceVersion: string;
+    readonly continue?: string;
+    /** The objects on later pages. Only a list without selectors has it. */
+    readonly remainingItemCount?: number;
+  };
 }
 
 /** Says how to parse the objects in a response. By default all fields are kept, but truncated. */

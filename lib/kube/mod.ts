@@ -86,6 +86,7 @@ export {
   type PodStage,
   probeSeconds,
   readySinceMs,
+  recurringFailure,
   restartCount,
   toUint32,
 } from "./pod_status.ts";
@@ -104,6 +105,7 @@ export type {
   ManagedFields,
   Metadata,
   Namespace,
+  OwnerReference,
   Pod,
   PodSpec,
   Requirement,

@@ -76,6 +76,8 @@ export const TYPES = {
   endpoints: { apiVersion: "v1", plural: "endpoints", namespaced: true },
   daemonSets: { apiVersion: "apps/v1", plural: "daemonsets", namespaced: true },
   statefulSets: { apiVersion: "apps/v1", plural: "statefulsets", namespaced: true },
+  jobs: { apiVersion: "batch/v1", plural: "jobs", namespaced: true },
+  storageClasses: { apiVersion: "storage.k8s.io/v1", plural: "storageclasses", namespaced: false },
   events: { apiVersion: "v1", plural: "events", namespaced: true },
   leases: { apiVersion: "coordination.k8s.io/v1", plural: "leases", namespaced: true },
   deployments: { apiVersion: "apps/v1", plural: "deployments", namespaced: true },

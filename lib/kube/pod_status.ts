@@ -88,7 +88,8 @@ function lastCrash(pod: Pod, { state, lastState }: ContainerStatus): ContainerEx
   const sandbox = conditionOf(pod, "PodReadyToStartContainers");
   const isEarlier = Date.parse(exit.finishedAt ?? "") <
     Date.parse(sandbox?.lastTransitionTime ?? "");
-  return isEarlier ? undefined : exit;
+  // The sandbox of a pod that has ended is always stopped after its containers.
+  return isEarlier && !hasEnded(pod) ? undefined : exit;
 }
 
 /** Returns when a container last exited by itself, in milliseconds since 1970, or undefined. */
@@ -128,7 +129,7 @@ export interface PodFailure {
   /** Whether nothing has failed so far. A warning in the Events can still show a failure. */
   readonly isStarting: boolean;
   /** Set at the stage `exit`. */
-  readonly exit?: ContainerExit;
+  readonly exit?: ContainerExit & { readonly container: string };
   /** The container whose output can say more, and whether that is the output of its last run. */
   readonly log?: { readonly container: string; readonly isPrevious: boolean };
 }
@@ -158,16 +159,53 @@ function failedAt(stage: PodStage, reason: string): PodFailure {
 }
 
 function containerFailure(pod: Pod, container: ContainerStatus): PodFailure | undefined {
-  const { name, state: { waiting, running, terminated } = {} } = container;
+  const { waiting, running } = container.state ?? {};
   if (waiting?.reason && !NORMAL_WAITS.includes(waiting.reason)) {
     const stage = waiting.reason.includes("Image") ? "pull" : "creation";
     return failedAt(stage, `${waiting.reason}: ${waiting.message ?? ""}`);
   }
   const exit = running ? undefined : lastCrash(pod, container);
-  if (!exit) return undefined;
-  const failure = { ...failedAt("exit", exitReason(name, exit)), exit };
+  return exit && exitFailure(container, exit);
+}
+
+function exitFailure({ name, state }: ContainerStatus, exit: ContainerExit): PodFailure {
+  const failure = {
+    ...failedAt("exit", exitReason(name, exit)),
+    exit: { ...exit, container: name },
+  };
   if (exit.message) return failure;
-  return { ...failure, log: { container: name, isPrevious: terminated === undefined } };
+  return { ...failure, log: { container: name, isPrevious: state?.terminated === undefined } };
+}
+
+/** Fewer restarts are common while an application waits for its dependencies. */
+const LOOP_RESTARTS = 3;
+/** A failure after a longer run isn't treated as part of a loop. */
+const LOOP_RUN_MS = 600_000;
+const LOOP_SLACK_MS = 10_000;
+
+/**
+ * Returns a failure that is likely to happen again, although the pod or its replacement is running
+ * now. It counts until the new run has lasted twice as long as the one that failed.
+ */
+export function recurringFailure(pod: Pod, nowMs: number): PodFailure | undefined {
+  const mayRecur = (startedAt = "", finishedAt = "", restartedAt = finishedAt) => {
+    const runMs = Date.parse(finishedAt) - Date.parse(startedAt);
+    return runMs < LOOP_RUN_MS && nowMs - Date.parse(restartedAt) < 2 * runMs + LOOP_SLACK_MS;
+  };
+  const { reason, message = "", startTime } = pod.status ?? {};
+  // A node under pressure reports that itself. Other evictions enforce the pod's own limits.
+  if (reason === "Evicted" && !message.startsWith("The node")) {
+    const evictedAt = conditionOf(pod, "Ready")?.lastTransitionTime;
+    return mayRecur(startTime, evictedAt) ? podFailure(pod) : undefined;
+  }
+  for (const container of containersOf(pod)) {
+    const { restartCount = 0, state: { running } = {} } = container;
+    const exit = running && restartCount >= LOOP_RESTARTS ? lastCrash(pod, container) : undefined;
+    if (exit && mayRecur(exit.startedAt, exit.finishedAt, running?.startedAt)) {
+      return exitFailure(container, exit);
+    }
+  }
+  return undefined;
 }
 
 function readinessFailure(pod: Pod): PodFailure {

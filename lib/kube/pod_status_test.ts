@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { lastCrashMs, ownerOf, podFailure, probeSeconds } from "./pod_status.ts";
+import { lastCrashMs, ownerOf, podFailure, probeSeconds, recurringFailure } from "./pod_status.ts";
 import { crashed, NOW_MS, type PodFields, secondsAgo, testPod } from "$lib/workloads/testing.ts";
 
 const waiting = (reason: string, message = "") => ({
@@ -44,4 +44,33 @@ Deno.test("ownerOf() names the Deployment of a ReplicaSet, and a pod without an 
 Deno.test("probeSeconds() uses the defaults of Kubernetes", () => {
   assert.equal(probeSeconds({ containers: [{ name: "a" }] }), 0);
   assert.equal(probeSeconds({ containers: [{ name: "a", readinessProbe: {} }] }), 31);
+});
+
+Deno.test("recurringFailure() reports a restart loop until a run has outlasted the last one", () => {
+  const reason = (restartCount: number, runningSeconds: number) => {
+    const startedAt = secondsAgo(runningSeconds + 120);
+    const { lastState } = crashed(runningSeconds, { startedAt, reason: "OOMKilled" });
+    const state = { running: { startedAt: secondsAgo(runningSeconds) } };
+    const pod = testPod({ container: { restartCount, state, ...lastState && { lastState } } });
+    return recurringFailure(pod, NOW_MS)?.reason;
+  };
+  assert.match(reason(3, 100) ?? "", /OOMKilled/);
+  assert.deepEqual([reason(1, 100), reason(3, 300)], [undefined, undefined]);
+});
+
+Deno.test("recurringFailure() reports a recent eviction, unless the node was under pressure", () => {
+  const reason = (message: string, seconds: number) => {
+    const status = {
+      phase: "Failed",
+      reason: "Evicted",
+      message,
+      startTime: secondsAgo(seconds + 60),
+    };
+    return recurringFailure(testPod({ status, seconds }), NOW_MS)?.reason;
+  };
+  assert.equal(reason("over its limit", 10), "Evicted: over its limit");
+  assert.deepEqual([reason("over its limit", 600), reason("The node was low", 10)], [
+    undefined,
+    undefined,
+  ]);
 });

@@ -29,12 +29,16 @@ export interface Metadata {
   readonly finalizers?: readonly string[];
   readonly labels?: Labels;
   readonly annotations?: Labels;
-  readonly ownerReferences?: readonly {
-    readonly kind: string;
-    readonly name: string;
-    readonly uid?: string;
-  }[];
+  readonly ownerReferences?: readonly OwnerReference[];
   readonly managedFields?: readonly ManagedFields[];
+}
+
+export interface OwnerReference {
+  readonly apiVersion?: string;
+  readonly kind: string;
+  readonly name: string;
+  readonly uid?: string | undefined;
+  readonly controller?: boolean;
 }
 
 export interface Condition {
@@ -109,7 +113,7 @@ export interface Container {
   readonly image?: string;
   readonly command?: readonly string[];
   readonly args?: readonly string[];
-  readonly resources?: { readonly requests?: Labels };
+  readonly resources?: { readonly requests?: Labels; readonly limits?: Labels };
   readonly restartPolicy?: string;
   readonly ports?: readonly {
     readonly hostPort?: number;
@@ -238,8 +242,10 @@ export interface KubeService extends MaybeTruncated {
 
 export interface EndpointSlice extends MaybeTruncated {
   readonly metadata: Metadata;
+  readonly ports?: readonly { readonly port?: number; readonly protocol?: string }[] | null;
   readonly endpoints?:
     | readonly {
+      readonly addresses?: readonly string[];
       readonly conditions?: { readonly ready?: boolean };
       readonly nodeName?: string;
       readonly targetRef?: { readonly kind?: string; readonly name?: string };

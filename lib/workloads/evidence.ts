@@ -1,4 +1,4 @@
-/** Reads the Events, the logs and the Services that say why pods fail. */
+/** Reads the Events and the logs that say why pods and other objects fail. */
 import {
   eachObject,
   type KubeCall,
@@ -6,38 +6,41 @@ import {
   LOG_LINES,
   MAX_NAME_LENGTH,
   ownerOf,
+  type OwnerReference,
   type Pod,
   quotable,
   TYPES,
 } from "$lib/kube/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { NamespaceCache } from "./namespace_cache.ts";
-import { CalledServices } from "./services.ts";
 import type { SkippedObjects } from "./skipped.ts";
 
-type Kube = Pick<KubeClient, "list" | "find" | "text">;
+type Kube = Pick<KubeClient, "list" | "text">;
 
-interface KubeEvent {
-  readonly metadata: { readonly creationTimestamp: string };
-  readonly involvedObject: {
-    readonly kind?: string;
-    readonly uid?: string;
-    readonly name?: string;
-  };
+export interface KubeEvent {
+  readonly metadata: { readonly namespace?: string; readonly creationTimestamp: string };
+  readonly involvedObject: Partial<OwnerReference>;
   readonly reason?: string;
   readonly message?: string;
+  readonly count?: number;
+  readonly firstTimestamp?: string | null;
   readonly lastTimestamp?: string | null;
+  /** Newer clients record repetitions here instead. */
+  readonly series?: { readonly count?: number; readonly lastObservedTime?: string };
 }
 
-const EVENT_FIELDS = {
-  metadata: { creationTimestamp: true },
-  involvedObject: { kind: true, uid: true, name: true },
+export const EVENT_FIELDS = {
+  metadata: { namespace: true, creationTimestamp: true },
+  involvedObject: { apiVersion: true, kind: true, uid: true, name: true },
   reason: true,
   message: true,
+  count: true,
+  firstTimestamp: true,
   lastTimestamp: true,
+  series: true,
 } as const;
 
-interface Warning {
+export interface EventSummary {
   readonly reason: string;
   readonly message: string;
   /** When it was first and last seen, in milliseconds since 1970. */
@@ -45,58 +48,75 @@ interface Warning {
   readonly atMs: number;
 }
 
-/** How many warnings are read in one namespace. */
+export function summarizeEvent(event: KubeEvent): EventSummary {
+  const { metadata, reason = "", message = "", firstTimestamp, lastTimestamp, series } = event;
+  const firstMs = Date.parse(firstTimestamp ?? metadata.creationTimestamp);
+  const atMs = Date.parse(series?.lastObservedTime ?? lastTimestamp ?? metadata.creationTimestamp);
+  // The copy keeps the quotes from holding on to the longer strings that they are slices of.
+  const quotes = structuredClone({ reason: quotable(reason), message: quotable(message) });
+  return { ...quotes, firstMs, atMs };
+}
+
+/** Returns the newest events first, with one for each topic, such as each type of probe. */
+function newestByTopic(events: readonly EventSummary[]): EventSummary[] {
+  const newestFirst = events.toSorted((a, b) => b.atMs - a.atMs);
+  const topics = Map.groupBy(newestFirst, (one) => `${one.reason} ${one.message.split(" ", 1)}`);
+  return [...topics.values()].flatMap(([newest]) => newest ?? []).slice(0, MAX_TOPICS);
+}
+
+/** How many warnings are read in one namespace, and how many are kept for one object. */
 const MAX_EVENTS = 5_000;
+const MAX_TOPICS = 5;
+/** The API server goes through all Events in a namespace to find those of one object. */
+const MAX_EVENT_SEARCHES = 24;
 /** Each log is a call through the API server to a kubelet, which may be down. */
 const MAX_LOGS = 12;
 const LOG_MS = 2_000;
 
-/** The Events, the logs and the Services that one request has read. */
+/** The Events and the logs that one request has read. */
 export class Evidence {
-  readonly services: CalledServices;
   readonly #warnings = new NamespaceCache((namespace) => this.#readWarnings(namespace));
   readonly #outputs = new Map<string, Promise<string[]>>();
+  #searches = 0;
 
-  constructor(readonly kube: Kube, readonly call: KubeCall, readonly skipped: SkippedObjects) {
-    this.services = new CalledServices(kube, call);
+  constructor(readonly kube: Kube, readonly call: KubeCall, readonly skipped: SkippedObjects) {}
+
+  /** Returns the warnings for a UID, `Kind/name` or a prefix such as `web-`, the newest first. */
+  async warnings(namespace: string, key = ""): Promise<readonly EventSummary[]> {
+    return (await this.#warnings.get(namespace)).get(key) ?? [];
   }
 
-  /** Returns the newest warning for a UID, `Kind/name`, or a prefix of names such as `web-`. */
-  async warning(namespace: string, key = ""): Promise<Warning | undefined> {
-    return (await this.#warnings.get(namespace)).get(key);
+  /** Returns an object's newest warning, or else its newest Event of any type. */
+  async event(namespace: string, uid = ""): Promise<EventSummary | undefined> {
+    const [warning] = await this.warnings(namespace, uid);
+    if (warning || this.#searches++ >= MAX_EVENT_SEARCHES) return warning;
+    const select = { namespace, fieldSelector: `involvedObject.uid=${uid}`, limit: "50" };
+    const call = { ...this.call, fields: EVENT_FIELDS, timeoutMs: LOG_MS };
+    const events = await this.kube.list<KubeEvent>(TYPES.events, select, call)
+      .then(({ items }) => items, () => []);
+    return newestByTopic(events.map(summarizeEvent).reverse())[0];
   }
 
-  async #readWarnings(namespace: string): Promise<Map<string, Warning>> {
-    const newest = new Map<string, Warning>();
-    // "Back-off restarting failed container" is the newest warning of many pods, and says nothing.
-    const select = { namespace, fieldSelector: "type=Warning,reason!=BackOff" };
+  async #readWarnings(namespace: string): Promise<Map<string, EventSummary[]>> {
+    const warnings = new Map<string, EventSummary[]>();
+    const select = { namespace, fieldSelector: "type=Warning" };
     const call = { ...this.call, fields: EVENT_FIELDS };
     let count = 0;
     try {
       for await (const event of eachObject<KubeEvent>(this.kube, TYPES.events, select, call)) {
         if (++count > MAX_EVENTS) throw new Error(`there are more than ${MAX_EVENTS} warnings`);
-        this.#addWarning(newest, event);
+        const { kind = "", uid = "", name = "" } = event.involvedObject;
+        // No object has such a name, so the Event explains nothing.
+        if ([kind, uid, name].some(({ length }) => length > MAX_NAME_LENGTH)) continue;
+        const warning = summarizeEvent(event);
+        for (const key of [uid, `${kind}/${name}`, name.slice(0, name.lastIndexOf("-") + 1)]) {
+          warnings.set(key, newestByTopic([warning, ...warnings.get(key) ?? []]));
+        }
       }
     } catch (error) {
       this.skipped.add(namespace, `the Events in ${namespace}`, messageOf(error));
     }
-    return newest;
-  }
-
-  #addWarning(newest: Map<string, Warning>, event: KubeEvent): void {
-    const { metadata, involvedObject, reason = "", message = "" } = event;
-    const { kind = "", uid = "", name = "" } = involvedObject;
-    // No object has such a name, so the Event explains nothing.
-    if ([kind, uid, name].some(({ length }) => length > MAX_NAME_LENGTH)) return;
-    const firstMs = Date.parse(metadata.creationTimestamp);
-    const atMs = event.lastTimestamp ? Date.parse(event.lastTimestamp) : firstMs;
-    // The copy keeps the quotes from holding on to the longer strings that they are slices of.
-    const quotes = structuredClone({ reason: quotable(reason), message: quotable(message) });
-    const warning = { ...quotes, firstMs, atMs };
-    const prefix = name.slice(0, name.lastIndexOf("-") + 1);
-    for (const key of [uid, `${kind}/${name}`, prefix]) {
-      if (atMs >= (newest.get(key)?.atMs ?? 0)) newest.set(key, warning);
-    }
+    return warnings;
   }
 
   /** Returns the last lines in the output of a container. It reads one pod per workload. */

@@ -8,13 +8,9 @@ import {
   type LabelSelector,
   ownerOf,
   type Pod,
-  podFailure,
-  podFields,
   quotable,
-  quoteOutput,
   readySinceMs,
-  repeatsItself,
-  restartCount,
+  recurringFailure,
   selectorText,
   TYPES,
 } from "$lib/kube/mod.ts";
@@ -25,7 +21,9 @@ import {
   Workload_History as History,
 } from "$proto/cluster/cluster_pb.ts";
 import type { Evidence } from "./evidence.ts";
+import { explainPod, POD_FIELDS, terminatingReason } from "./explain_pod.ts";
 import {
+  crashLoop,
   failureStartMs,
   type PodPast,
   podPast,
@@ -34,26 +32,20 @@ import {
   workloadTimes,
 } from "./history.ts";
 import { exceedsBaseline } from "./pod_security.ts";
-import { type PodTraits, references } from "./selection.ts";
+import { type PodTraits, podTraits } from "./selection.ts";
 import { TRUNCATED } from "./skipped.ts";
 import { secondsSince, workloadId, type WorkloadObject } from "./workload.ts";
 
 /** How many pods of a workload get reasons. */
-const MAX_PODS = 10;
-const MAX_LABELS = 32;
+export const MAX_PODS = 10;
 /** A longer selector may not fit into a URL. */
 const MAX_SELECTOR_LENGTH = 2_048;
-
-const POD_FIELDS = podFields(
-  { hostNetwork: true, dnsPolicy: true, volumes: { persistentVolumeClaim: { claimName: true } } },
-  { labels: true, finalizers: true },
-);
 
 /** What `explain()` needs of a workload. It is small, because it is kept for many of them. */
 export interface Unavailable extends Pick<Workload, "kind" | "namespace" | "name"> {
   readonly uid: string | undefined;
-  /** Selects at least its pods. */
-  readonly labelSelector: string;
+  /** A label selector that matches at least its pods, or the pods if they were already read. */
+  readonly source: string | readonly Pod[];
   /** Why its controller cannot create a pod. */
   readonly refusal: Condition | undefined;
   readonly times: WorkloadTimes;
@@ -68,16 +60,10 @@ export function toUnavailable(object: WorkloadObject): Unavailable {
     namespace: metadata.namespace,
     name: metadata.name,
     uid: metadata.uid,
-    labelSelector: shortSelector(spec.selector),
+    source: shortSelector(spec.selector),
     refusal: status?.conditions?.find(({ type }) => type === "ReplicaFailure"),
     times: workloadTimes(object),
-    pods: {
-      namespace: metadata.namespace,
-      labels: Object.fromEntries(
-        Object.entries(spec.template.metadata?.labels ?? {}).slice(0, MAX_LABELS),
-      ),
-      references: references(spec.template.spec),
-    },
+    pods: podTraits(metadata.namespace, spec.template),
     exceedsBaseline: exceedsBaseline(spec.template.spec),
   };
 }
@@ -96,39 +82,46 @@ type Explained = Pick<
   "failing" | "readyNodes" | "history" | "failingSeconds" | "downSeconds" | "exceedsBaseline"
 >;
 
+export interface ExplainOptions {
+  /** Whether a pod that is only between two failures counts as failing. */
+  readonly withRecurring?: boolean;
+  /** Adds what a failure depends on. It gets no pod if the pod could not be created. */
+  readonly follow?: (failure: FailingPod, pod?: Pod) => Promise<FailingPod>;
+}
+
 /** Returns where the pods of a workload fail, why and since when, and where they work. */
 export async function explain(
   workload: Unavailable,
   summary: Workload,
   evidence: Evidence,
   nowMs: number,
+  { withRecurring, follow = (failure) => Promise.resolve(failure) }: ExplainOptions = {},
 ): Promise<Explained> {
-  const { kube, call } = evidence;
-  const { namespace, labelSelector, times, exceedsBaseline } = workload;
-  const select = { namespace, labelSelector };
+  const { namespace, source, times, exceedsBaseline } = workload;
   const readyNodes = new Set<string>();
   const failing: FailingPod[] = [];
   const pasts: PodPast[] = [];
   let lastReadyMs = 0;
+  let readyFailing = 0;
   let held: Pod | undefined;
-  for await (
-    const pod of eachObject<Pod>(kube, TYPES.pods, select, { ...call, fields: POD_FIELDS })
-  ) {
-    if (ownerOf(pod) !== workloadId(workload)) continue;
-    // A pod that is being replaced shows that the workload has just had a ready one.
-    const ready = conditionOf(pod, "Ready");
-    const readyMs = ready?.status === "True" ? nowMs : Date.parse(ready?.lastTransitionTime ?? "");
-    if (readyMs > lastReadyMs) lastReadyMs = readyMs;
+  const isListed = typeof source === "string";
+  for await (const pod of isListed ? listPods(workload, source, evidence) : source) {
+    const recurring = withRecurring ? recurringFailure(pod, nowMs) : undefined;
+    const isReady = readySinceMs(pod) !== undefined;
+    const isLooping = (!isReady || recurring) && crashLoop(pod) !== undefined;
+    if (!isLooping) lastReadyMs = Math.max(lastReadyMs, lastReadyTime(pod, nowMs));
     if (isHeldByFinalizer(pod, nowMs)) held ??= pod;
-    if (isOver(pod)) continue;
+    if (isListed && isOver(pod) && !recurring) continue;
     if (pod.isTruncated) {
       evidence.skipped.add(namespace, `Pod ${namespace}/${pod.metadata.name}`, TRUNCATED);
     }
-    if (readySinceMs(pod) !== undefined) {
+    if (isReady && recurring) readyFailing++;
+    if (isReady && !recurring) {
       if (readyNodes.size < MAX_PODS) readyNodes.add(pod.spec?.nodeName ?? "");
     } else if (failing.length < MAX_PODS) {
-      failing.push(await explainPod(pod, evidence, nowMs));
-      pasts.push(podPast(pod));
+      failing.push(await follow(await explainPod(pod, evidence, nowMs, recurring), pod));
+      const warnings = isLooping ? await evidence.warnings(namespace, pod.metadata.uid) : [];
+      pasts.push(podPast(pod, warnings.find(({ reason }) => reason === "BackOff")?.firstMs));
     }
   }
   // A StatefulSet cannot replace a pod as long as one with that name exists.
@@ -138,14 +131,14 @@ export async function explain(
   }
   const missing = await explainMissingPod(workload, evidence, nowMs, failing.length > 0);
   for (const { ageSeconds } of missing) {
-    const sinceMs = nowMs - ageSeconds * 1_000;
-    pasts.push({ failingMs: sinceMs, unreadyMs: sinceMs, hasWorked: false });
+    pasts.push({ failingMs: nowMs - ageSeconds * 1_000, hasWorked: false });
   }
   const history = workloadHistory(times, pasts, summary.updating);
-  const isDown = summary.wanted > 0 && summary.ready === 0 && history !== History.NEVER_WORKED;
-  const downMs = Math.max(lastReadyMs, ...pasts.map(({ unreadyMs }) => unreadyMs));
+  const hasWorkingPod = summary.ready > readyFailing;
+  const isDown = summary.wanted > 0 && !hasWorkingPod && history !== History.NEVER_WORKED;
+  const downMs = Math.max(lastReadyMs, ...pasts.map(({ failingMs }) => failingMs));
   return {
-    failing: [...missing, ...failing],
+    failing: [...await Promise.all(missing.map((one) => follow(one))), ...failing],
     readyNodes: [...readyNodes],
     history,
     failingSeconds: secondsSince(failureStartMs(times, pasts), nowMs),
@@ -154,77 +147,34 @@ export async function explain(
   };
 }
 
+async function* listPods(workload: Unavailable, labelSelector: string, { kube, call }: Evidence) {
+  const select = { namespace: workload.namespace, labelSelector };
+  const pods = eachObject<Pod>(kube, TYPES.pods, select, { ...call, fields: POD_FIELDS });
+  for await (const pod of pods) {
+    if (ownerOf(pod) === workloadId(workload)) yield pod;
+  }
+}
+
+/** Even a pod that is being replaced shows that the workload has just had a ready one. */
+function lastReadyTime(pod: Pod, nowMs: number): number {
+  const ready = conditionOf(pod, "Ready");
+  return ready?.status === "True" ? nowMs : Date.parse(ready?.lastTransitionTime ?? "") || 0;
+}
+
 /** Whether a deleted pod has had its time to stop, and a finalizer still keeps the object. */
-function isHeldByFinalizer({ metadata }: Pod, nowMs: number): boolean {
+export function isHeldByFinalizer({ metadata }: Pod, nowMs: number): boolean {
   const { deletionTimestamp = "", finalizers = [] } = metadata;
   return finalizers.length > 0 && Date.parse(deletionTimestamp) < nowMs;
 }
 
 function explainHeldPod({ metadata, spec }: Pod, nowMs: number): FailingPod {
-  const { name, deletionTimestamp = "", finalizers = [] } = metadata;
   return create(FailingPodSchema, {
-    name,
+    name: metadata.name,
     node: spec?.nodeName ?? "",
-    reason: quotable(
-      `it stays Terminating until its finalizers are gone: ${finalizers.join(", ")}`,
-    ),
-    ageSeconds: secondsSince(Date.parse(deletionTimestamp), nowMs),
+    reason: terminatingReason(metadata),
+    ageSeconds: secondsSince(Date.parse(metadata.deletionTimestamp ?? ""), nowMs),
   });
 }
-
-async function explainPod(pod: Pod, evidence: Evidence, nowMs: number): Promise<FailingPod> {
-  const { name, namespace = "", uid = "", creationTimestamp = "" } = pod.metadata;
-  const { stage, reason, isStarting, exit, log } = podFailure(pod);
-  const isVague = stage === "readiness";
-  const restarts = restartCount(pod);
-  const unreadyMs = Date.parse(conditionOf(pod, "Ready")?.lastTransitionTime ?? creationTimestamp);
-  // A container that the kubelet has killed exits with a signal, and only a warning says why.
-  const warning = isVague || restarts > 0 ? await evidence.warning(namespace, uid) : undefined;
-  const isCurrent = warning !== undefined && warning.atMs >= unreadyMs - EARLIER_MS;
-  // The output of a running container is quoted only for the system and for init containers.
-  // That of others can be the record of their requests.
-  const isInitializing = pod.status?.phase === "Pending";
-  const isQuotable = !isVague || isInitializing || namespace === "kube-system";
-  const lines = log && isQuotable ? await evidence.output(pod, log) : [];
-  const output = quoteOutput(lines);
-  const parts = [
-    output ? `${reason}: ${output}` : reason,
-    ...isCurrent ? [warning.message] : [],
-    ...pod.spec?.nodeName ? [] : await claimWarnings(pod, evidence),
-  ];
-  const quote = quotable(parts.slice(isVague && isCurrent && !output ? 1 : 0).join("; "));
-  // The warning of a probe that has printed nothing ends with a colon.
-  const hasWarning = isCurrent && !warning.message.endsWith(":");
-  const isSilentExit = exit !== undefined && !exit.message && exit.reason !== "OOMKilled";
-  const called = await evidence.services.explain(pod, quote);
-  return create(FailingPodSchema, {
-    name,
-    node: pod.spec?.nodeName ?? "",
-    reason: called ? `${quote}; ${quotable(called.text)}` : quote,
-    service: called?.service ?? "",
-    ageSeconds: secondsSince(unreadyMs, nowMs),
-    // Probes often fail while a program starts.
-    starting: isStarting && (!isCurrent || warning.reason === "Unhealthy"),
-    retrying: isInitializing && repeatsItself(lines),
-    restarts,
-    vague: (isVague || isSilentExit) && !output && !hasWarning,
-  });
-}
-
-/** The scheduler says only that a claim is not bound. The claim's own warning says why. */
-async function claimWarnings({ metadata, spec }: Pod, evidence: Evidence): Promise<string[]> {
-  const messages: string[] = [];
-  for (const { persistentVolumeClaim: claim } of spec?.volumes ?? []) {
-    if (!claim) continue;
-    const key = `PersistentVolumeClaim/${claim.claimName}`;
-    const warning = await evidence.warning(metadata.namespace ?? "", key);
-    if (warning) messages.push(`claim ${claim.claimName}: ${warning.message}`);
-  }
-  return messages;
-}
-
-/** A probe fails several times before its pod is not ready, so its warning can be this old. */
-const EARLIER_MS = 60_000;
 
 /** Returns why a workload has fewer pods than specified, unless its failing pods explain that. */
 async function explainMissingPod(
@@ -234,10 +184,11 @@ async function explainMissingPod(
   hasFailing: boolean,
 ): Promise<FailingPod[]> {
   if (!refusal && hasFailing) return [];
-  let warning = refusal ? undefined : await evidence.warning(namespace, uid);
+  let [warning] = refusal ? [] : await evidence.warnings(namespace, uid);
   // A DaemonSet deletes a pod that the kubelet has refused. Only the pod's warning has the reason.
   if (warning?.reason === "FailedDaemonPod") {
-    warning = await evidence.warning(namespace, `${name}-`) ?? warning;
+    const ofPods = await evidence.warnings(namespace, `${name}-`);
+    warning = ofPods.find(({ reason }) => reason !== "BackOff") ?? warning;
   }
   const reason = refusal?.message ?? warning?.message;
   const sinceMs = refusal ? Date.parse(refusal.lastTransitionTime ?? "") : warning?.firstMs;

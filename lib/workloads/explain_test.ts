@@ -41,6 +41,24 @@ Deno.test("explain() counts an outage from the last ready pod, and none without 
   assert.equal(await downSeconds(unreadyFor(DAY)), 0);
 });
 
+Deno.test("explain() counts the outage of a crash loop from its first crash", async () => {
+  const terminated = {
+    exitCode: 3,
+    message: "a",
+    startedAt: secondsAgo(8),
+    finishedAt: secondsAgo(7),
+  };
+  const pod = testPod({
+    metadata: { creationTimestamp: secondsAgo(DAY) },
+    status: { startTime: secondsAgo(DAY) },
+    container: { ready: false, restartCount: 4, state: {}, lastState: { terminated } },
+    seconds: 7,
+  });
+  const { downSeconds, failingSeconds } = await explained([pod]);
+  assert.ok(downSeconds > 60);
+  assert.equal(failingSeconds, downSeconds);
+});
+
 Deno.test("explain() names the finalizer that keeps a StatefulSet from replacing a pod", async () => {
   const ownerReferences = [{ kind: "StatefulSet", name: "web" }];
   const reasons = async (deletedSeconds: number) => {

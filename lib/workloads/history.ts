@@ -6,7 +6,10 @@ import {
   type Condition,
   conditionOf,
   containersOf,
+  type ContainerStatus,
+  type Metadata,
   type Pod,
+  podReady,
   restartCount,
 } from "$lib/kube/mod.ts";
 import { Workload_History as History } from "$proto/cluster/cluster_pb.ts";
@@ -25,10 +28,8 @@ export interface WorkloadTimes {
 
 /** The past of a pod that is not ready, or that could not be created. */
 export interface PodPast {
-  /** When it has begun to fail. For a container that keeps exiting, this is an early estimate. */
+  /** When it began to fail. For a crash loop, this is the time of the first crash. */
   readonly failingMs: number;
-  /** When it was last ready, or else when it was created. */
-  readonly unreadyMs: number;
   readonly hasWorked: boolean;
 }
 
@@ -50,7 +51,9 @@ function timeOf(text: string | undefined): number | undefined {
   return Number.isNaN(timeMs) ? undefined : timeMs;
 }
 
-export function workloadTimes({ metadata, status }: WorkloadObject): WorkloadTimes {
+export function workloadTimes(
+  { metadata, status }: { readonly metadata: Metadata } & Pick<WorkloadObject, "status">,
+): WorkloadTimes {
   const createdMs = timeOf(metadata.creationTimestamp) ?? 0;
   const edits = (metadata.managedFields ?? []).filter(({ subresource }) => !subresource);
   const find = (matches: (condition: Condition) => boolean) => status?.conditions?.find(matches);
@@ -64,37 +67,57 @@ export function workloadTimes({ metadata, status }: WorkloadObject): WorkloadTim
   };
 }
 
-export function podPast(pod: Pod): PodPast {
+/** @param backOffMs when the kubelet first delayed a restart, if an Event records that */
+export function podPast(pod: Pod, backOffMs = -Infinity): PodPast {
   const createdMs = timeOf(pod.metadata.creationTimestamp) ?? 0;
-  const unreadyMs = timeOf(conditionOf(pod, "Ready")?.lastTransitionTime) ?? createdMs;
+  const changedMs = timeOf(conditionOf(pod, "Ready")?.lastTransitionTime) ?? createdMs;
   const startedMs = timeOf(pod.status?.startTime) ?? Infinity;
-  const wasReady = unreadyMs > startedMs + FIRST_STATUS_MS;
+  const wasReady = changedMs > startedMs + FIRST_STATUS_MS || podReady(pod);
   // Without a readiness probe, a container that exits at each start is ready for a moment.
-  const loopMs = crashLoopStartMs(pod);
-  const hasWorked = wasReady && (loopMs === undefined || loopMs > startedMs + WORKING_MS);
-  const failingMs = hasWorked ? Math.min(unreadyMs, loopMs ?? Infinity) : createdMs;
-  return { failingMs, unreadyMs, hasWorked };
+  const loop = crashLoop(pod);
+  // Both times can be too early: the count and the Event may include unrelated restarts.
+  const firstCrashMs = loop ? Math.max(loop.startMs, backOffMs - loop.runMs) : Infinity;
+  // Without an Event that confirms the estimate, it takes a wider margin to say that a pod worked.
+  const isConfirmed = backOffMs > startedMs + 2 * WORKING_MS;
+  const workedUntilMs = (isConfirmed ? loop?.startMs : loop?.earliestMs) ?? Infinity;
+  const hasWorked = wasReady && (!loop || workedUntilMs > startedMs + WORKING_MS);
+  return { failingMs: hasWorked ? Math.min(changedMs, firstCrashMs) : createdMs, hasWorked };
+}
+
+interface CrashLoop {
+  readonly startMs: number;
+  /** The start if even the first restart was delayed. */
+  readonly earliestMs: number;
+  readonly runMs: number;
 }
 
 /**
- * Estimates when a container has begun to exit soon after each start. A pod records only the last
- * run, so this assumes that all restarts were like it.
+ * Estimates when a container began to exit soon after each start, erring on the early side. A pod
+ * records only the last run, so this assumes that all restarts were like it.
  */
-function crashLoopStartMs(pod: Pod): number | undefined {
-  const container = containersOf(pod).find(({ ready, state, lastState }) =>
-    !ready && (state?.terminated ?? lastState?.terminated)
-  );
-  const exit = container?.state?.terminated ?? container?.lastState?.terminated;
+export function crashLoop(pod: Pod): CrashLoop | undefined {
+  const exitOf = ({ state, lastState }: ContainerStatus) =>
+    state?.terminated ?? lastState?.terminated;
+  // A ready container that has terminated is an init container that has done its work.
+  const [exit] = containersOf(pod)
+    .filter(({ ready, state }) => !ready || podReady(pod) && state?.running)
+    .flatMap((container) => exitOf(container) ?? []);
   const finishedMs = timeOf(exit?.finishedAt);
   if (finishedMs === undefined) return undefined;
   // A container that could not be started has the start time 0.
   const runMs = finishedMs - (timeOf(exit?.startedAt) || finishedMs);
   if (runMs >= WORKING_MS) return undefined;
   const restarts = restartCount(pod);
-  const doublings = Math.min(restarts, Math.ceil(Math.log2(BACK_OFF_MS.last / BACK_OFF_MS.first)));
-  const pausesMs = BACK_OFF_MS.first * (2 ** doublings - 1) +
-    BACK_OFF_MS.last * (restarts - doublings);
-  return finishedMs - pausesMs - (restarts + 1) * (runMs + RESTART_MS);
+  const withoutPausesMs = finishedMs - (restarts + 1) * (runMs + RESTART_MS);
+  // The kubelet normally restarts a container at once after its first exit.
+  const startMs = withoutPausesMs - pausesMs(Math.max(0, restarts - 1));
+  return { startMs, earliestMs: withoutPausesMs - pausesMs(restarts), runMs };
+}
+
+/** Returns the total length of this many pauses in CrashLoopBackOff. */
+function pausesMs(count: number): number {
+  const doublings = Math.min(count, Math.ceil(Math.log2(BACK_OFF_MS.last / BACK_OFF_MS.first)));
+  return BACK_OFF_MS.first * (2 ** doublings - 1) + BACK_OFF_MS.last * (count - doublings);
 }
 
 /** Returns when the first of the pods has begun to fail. */

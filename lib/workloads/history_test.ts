@@ -80,3 +80,10 @@ for (
     );
   });
 }
+
+Deno.test("podPast() dates a crash loop by the kubelet's first back-off", () => {
+  // The pod worked for 150 s. The estimate alone cannot tell it from one that never worked.
+  const looping = pod(240, 10, exiting(4, 1));
+  assert.deepEqual(podPast(looping, at(89)), { failingMs: at(90), hasWorked: true });
+  assert.deepEqual(podPast(looping), { failingMs: at(240), hasWorked: false });
+});

@@ -1,6 +1,6 @@
 /**
  * Reads the Deployments, StatefulSets and DaemonSets of a cluster, and why their pods are not
- * ready. Trials, rollouts and `talosctl why` all use this.
+ * ready. Trials, rollouts and `talosctl why` all use this. Only `why` adds all other kinds.
  *
  * ```ts
  * import assert from "node:assert/strict";

@@ -18,6 +18,7 @@ import {
 import { messageOf } from "$lib/text/mod.ts";
 import {
   type Workload,
+  Workload_Symptom as Symptom,
   type Workloads,
   WorkloadSchema,
   type WorkloadsRequest,
@@ -27,10 +28,13 @@ import { ActingObjects } from "./changes.ts";
 import { droppedFields } from "./dropped_fields.ts";
 import { Evidence } from "./evidence.ts";
 import { exemptNamespaces } from "./exempt.ts";
-import { explain, toUnavailable, type Unavailable } from "./explain.ts";
+import { explain, toUnavailable } from "./explain.ts";
+import { controllerOf, Owners } from "./owners.ts";
 import { Scan } from "./scan.ts";
 import { references } from "./selection.ts";
 import { interleave, type SkippedObjects } from "./skipped.ts";
+import { Survey } from "./survey.ts";
+import type { Suspect } from "./suspect.ts";
 import {
   eachWorkload,
   hasUnavailableReplicas,
@@ -40,7 +44,7 @@ import {
   type WorkloadObject,
 } from "./workload.ts";
 
-type Kube = Pick<KubeClient, "list" | "listMetadata" | "find" | "text" | "create">;
+type Kube = Pick<KubeClient, "list" | "listMetadata" | "find" | "text" | "create" | "typeOf">;
 
 type Request = Partial<Omit<WorkloadsRequest, "$typeName">>;
 
@@ -65,15 +69,17 @@ const MAX_MEMORY = { all: 64 * 1024 * 1024, unavailable: 8 * 1024 * 1024 } as co
  */
 export async function readWorkloads(
   kube: Kube,
-  { restarts, reasons, admission, withExempt, changes = Changes.NEVER }: Request,
+  { restarts, reasons, admission, withExempt, allKinds, changes = Changes.NEVER }: Request,
   call: KubeCall,
-): Promise<WorkloadList & Pick<Workloads, "changes">> {
+): Promise<WorkloadList & Pick<Workloads, "changes" | "checked">> {
   const nowMs = Date.now();
   const exempt = await exemptNamespaces(kube, call);
-  const scan = new Scan(kube, call, { exempt: withExempt ? [] : exempt });
+  const options = { exempt: withExempt ? [] : exempt };
+  const scan = new Scan(kube, call, options);
   const { skipped } = scan;
+  const survey = allKinds && reasons ? await Survey.start(scan, options.exempt, nowMs) : undefined;
   const summaries = scan.collector<Workload>("workloads", MAX_MEMORY.all);
-  const details = new NamespaceShares<[Unavailable, Workload]>(
+  const details = new NamespaceShares<Suspect>(
     MAX_MEMORY.unavailable,
     (namespace) => skipped.add(namespace, `Namespace ${namespace}`, "too many workloads fail"),
   );
@@ -89,40 +95,55 @@ export async function readWorkloads(
       else Object.assign(workload, await tryPod(kube, object, call));
     }
     summaries.add(namespace, workload);
+    survey?.addWorkload(workload, object.spec.template);
     // A Deployment keeps its old pods while the new ones fail.
-    const canFail = hasUnavailableReplicas(workload) || workload.updating;
-    if (reasons && canFail) details.add(namespace, [toUnavailable(object), workload]);
+    const canFail = hasUnavailableReplicas(workload) || workload.updating ||
+      survey?.hasRecurringFailure(workload);
+    if (!reasons || !canFail) continue;
+    const controller = survey && controllerOf(object.metadata);
+    details.add(namespace, { workload, details: toUnavailable(object), controller });
   }
   const workloads = summaries.items();
-  const unavailable = details.items();
   if (restarts) await addRestarts(workloads, scan, nowMs);
+  const unavailable = details.items();
+  const suspects = [...unavailable, ...await survey?.findOthers(unavailable) ?? []];
   const late = AbortSignal.timeout(EXPLAIN_MS);
-  const signal = call.signal ? AbortSignal.any([call.signal, late]) : late;
+  const limited = { ...call, signal: call.signal ? AbortSignal.any([call.signal, late]) : late };
+  const evidence = new Evidence(kube, limited, skipped);
+  const owners = new Owners(kube, limited);
+  const explainOne = async (suspect: Suspect) => {
+    const { workload, details } = suspect;
+    if (survey) await survey.explain(suspect, evidence, owners);
+    else if (details) Object.assign(workload, await explain(details, workload, evidence, nowMs));
+  };
   const wantsChanges = changes === Changes.ALWAYS ||
-    changes === Changes.ON_FAILURE && unavailable.length > 0;
-  const namespaces = unavailable.map(([{ namespace }]) => namespace);
+    changes === Changes.ON_FAILURE && suspects.length > 0;
+  const namespaces = suspects.map(({ workload }) => workload.namespace);
   const [acting] = await Promise.all([
-    wantsChanges ? ActingObjects.read(kube, namespaces, { ...call, signal }, skipped) : undefined,
-    addReasons(unavailable, new Evidence(kube, { ...call, signal }, skipped), nowMs),
+    wantsChanges ? ActingObjects.read(kube, namespaces, limited, skipped) : undefined,
+    addReasons(suspects, explainOne, skipped),
   ]);
   call.signal?.throwIfAborted();
-  const explained = unavailable.filter(([, workload]) => workload.failing.length > 0);
+  const explained = suspects.filter(({ workload }) => workload.failing.length > 0);
   if (acting) addWebhooks(explained, acting);
-  const listed = withinAnswer(workloads, skipped);
-  const failing = explained.map(([{ pods }, workload]) => [listed.indexOf(workload), pods] as const)
-    .filter(([index]) => index >= 0);
+  const listed = withinAnswer([...workloads, ...survey?.failures() ?? []], skipped);
+  const failing = explained.flatMap(({ workload, details }) => {
+    const index = listed.indexOf(workload);
+    return details && index >= 0 ? [[index, details.pods] as const] : [];
+  });
   return {
     workloads: listed,
     skipped: skipped.list(exempt),
     changes: acting?.changes(failing, systemReferences, nowMs) ?? [],
+    checked: survey?.checked ?? [],
   };
 }
 
-function addWebhooks(explained: readonly [Unavailable, Workload][], acting: ActingObjects): void {
-  for (const [{ pods }, workload] of explained) {
+function addWebhooks(explained: readonly Suspect[], acting: ActingObjects): void {
+  for (const { workload, details } of explained) {
     const missing = workload.failing.find(({ name }) => name === "");
-    if (!missing) continue;
-    const configurations = acting.webhookConfigurations(pods, missing.reason);
+    if (!missing || !details) continue;
+    const configurations = acting.webhookConfigurations(details.pods, missing.reason);
     workload.webhookConfigurations = configurations.slice(0, MAX_WEBHOOKS);
   }
 }
@@ -145,36 +166,38 @@ async function addRestarts(
   }
 }
 
-/** Adds their failing pods to the workloads. The namespaces take turns. */
+/** Explains the suspects, a few at a time. The namespaces take turns. */
 async function addReasons(
-  unavailable: readonly (readonly [Unavailable, Workload])[],
-  evidence: Evidence,
-  nowMs: number,
+  suspects: readonly Suspect[],
+  explainOne: (suspect: Suspect) => Promise<void>,
+  skipped: SkippedObjects,
 ): Promise<void> {
-  const skip = (workload: Workload, why: string) => {
+  const skip = ({ workload }: Suspect, why: string) => {
     const { namespace, ready, wanted } = workload;
     const reason = `it has ${ready} of ${wanted} pods ready, which were not read: ${why}`;
-    evidence.skipped.add(namespace, workloadId(workload), reason);
+    skipped.add(namespace, workloadId(workload), reason);
   };
-  const ordered = interleave(unavailable, ([{ namespace }]) => namespace);
-  const queue = ordered.slice(0, MAX_EXPLAINED);
-  const running = new Set<Unavailable>();
+  const namespaceOf = ({ workload }: Suspect) => workload.namespace;
+  // The other symptoms are minor, so they must not displace a workload or change the exit status.
+  const isMinor = ({ workload }: Suspect) => workload.symptom !== Symptom.UNAVAILABLE;
+  const ordered = interleave(suspects.filter((one) => !isMinor(one)), namespaceOf);
+  const minor = interleave(suspects.filter(isMinor), namespaceOf);
+  const queue = [...ordered.slice(0, MAX_EXPLAINED), ...minor.slice(0, MAX_EXPLAINED)];
+  const running = new Set<Suspect>();
   await Promise.all(Array.from({ length: AT_ONCE }, async () => {
     while (queue.length > 0) {
       // Other namespaces go first, so that one with slow lists cannot occupy all workers.
-      const busy = [...running].map(({ namespace }) => namespace);
-      const index = Math.max(0, queue.findIndex(([{ namespace }]) => !busy.includes(namespace)));
-      const [object, workload] = queue.splice(index, 1)[0]!;
-      running.add(object);
-      try {
-        Object.assign(workload, await explain(object, workload, evidence, nowMs));
-      } catch (error) {
-        skip(workload, messageOf(error));
-      }
-      running.delete(object);
+      const busy = [...running].map(namespaceOf);
+      const index = Math.max(0, queue.findIndex((one) => !busy.includes(namespaceOf(one))));
+      const suspect = queue.splice(index, 1)[0]!;
+      running.add(suspect);
+      await explainOne(suspect).catch((error) => {
+        if (!isMinor(suspect)) skip(suspect, messageOf(error));
+      });
+      running.delete(suspect);
     }
   }));
-  for (const [, workload] of ordered.slice(MAX_EXPLAINED)) skip(workload, "too many others fail");
+  for (const suspect of ordered.slice(MAX_EXPLAINED)) skip(suspect, "too many others fail");
 }
 
 /** Returns the workloads that fit into the answer, in their order. The namespaces take turns. */

@@ -54,18 +54,27 @@ export class Scan {
    * Yields the objects of a type.
    *
    * @param terms more terms for the field selector
+   * @param labelSelector default: all objects
    * @throws {Error} if a page cannot be read; it names an unusually large namespace, if any
    */
   async *each<T extends Namespaced>(
     type: ResourceType,
     fields: Fields,
     terms: readonly string[] = [],
+    labelSelector?: string,
   ): AsyncGenerator<T, void> {
-    for await (const { items } of pages((page) => this.#readPage<T>(type, fields, terms, page))) {
+    const labels = labelSelector ? { labelSelector } : {};
+    const list = pages((page) => this.#readPage<T>(type, fields, terms, { ...labels, ...page }));
+    for await (const { items } of list) {
       for (const object of items) {
         if (!this.#excluded.has(object.metadata.namespace ?? "")) yield object;
       }
     }
+  }
+
+  /** Whether the lists leave out a namespace, or have done so from some point on. */
+  excludes(namespace: string): boolean {
+    return this.#excluded.has(namespace);
   }
 
   /** Returns a bounded list for what the caller keeps. `what` is a plural, such as "pods". */

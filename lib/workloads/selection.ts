@@ -7,6 +7,7 @@ import {
   selects,
   type Webhook,
 } from "$lib/kube/mod.ts";
+import type { PodTemplate } from "./workload.ts";
 
 /** What other objects can select the pods of a workload by. */
 export interface PodTraits {
@@ -24,6 +25,13 @@ export interface SelectingObject {
 }
 
 const MAX_REFERENCES = 50;
+const MAX_LABELS = 32;
+
+/** Returns the traits of a pod, or of the pods that are created from a template. */
+export function podTraits(namespace: string, { metadata, spec }: PodTemplate): PodTraits {
+  const labels = Object.fromEntries(Object.entries(metadata?.labels ?? {}).slice(0, MAX_LABELS));
+  return { namespace, labels, references: references(spec) };
+}
 
 export function references(spec: PodSpec = {}): string[] {
   const containers = [...spec.initContainers ?? [], ...spec.containers ?? []];

@@ -1,127 +1,155 @@
-/**
- * Follows a failed call of a pod to the Service that it has called. A pod that cannot reach its
- * database is often healthy itself, and advice to change it would be wrong.
- */
+/** Reads the Services of a cluster, and finds those that lack endpoints or an external address. */
 import {
   cutText,
-  type Endpoints,
-  ENDPOINTS_FIELDS,
-  type KubeCall,
-  type KubeClient,
+  type EndpointSlice,
+  IDENTITY_FIELDS,
   type KubeService,
-  NAME_FIELDS,
-  type Pod,
+  type Labels,
+  type Metadata,
   selectorText,
   selects,
   TYPES,
 } from "$lib/kube/mod.ts";
-import { NamespaceCache } from "./namespace_cache.ts";
+import { type Workload, Workload_Symptom as Symptom } from "$proto/cluster/cluster_pb.ts";
+import type { Scan } from "./scan.ts";
+import { failingObject, LEFTOVER_MS, STUCK_MS, type Suspect } from "./suspect.ts";
+import { workloadId } from "./workload.ts";
 
-export interface CallFault {
-  readonly text: string;
-  /** The name of the Service, if that is at fault and not the pod that has called it. */
-  readonly service?: string;
+/** A Service, with a summary of its EndpointSlices. */
+export interface ServiceState extends KubeService {
+  /** The number of endpoints, whether they are ready or not. */
+  endpoints: number;
+  /** Some of the ready endpoints. */
+  readonly targets: { readonly address: string; readonly tcpPorts: readonly number[] }[];
+  /** When its endpoints last changed, if they ever have. */
+  changedMs?: number;
+  /** Whether it selects pods that lack its named target port. They aren't counted as endpoints. */
+  lacksPort?: boolean;
 }
 
-/** How programs report that a name is unknown, and that nothing listens at an address. */
-const NOT_RESOLVED =
-  /no such host|bad address|(not|unable to|failed to) resolve|not known|ENOTFOUND|UnknownHost/i;
-const REFUSED = /refused/i;
+/** A Deployment, StatefulSet or DaemonSet, with the labels of its pods. */
+export interface LabeledWorkload extends Pick<Workload, "kind" | "namespace" | "name" | "wanted"> {
+  readonly labels: Labels;
+}
 
-const MAX_SERVICES = 250;
+const SERVICE_NAME = "kubernetes.io/service-name";
+const EDITS = { managedFields: { subresource: true, time: true } } as const;
 const SERVICE_FIELDS = {
-  metadata: NAME_FIELDS,
-  spec: { clusterIP: true, selector: true },
+  metadata: { ...IDENTITY_FIELDS, ...EDITS, ownerReferences: { kind: true } },
+  spec: { type: true, clusterIP: true, selector: true },
+  status: { loadBalancer: { ingress: { ip: true, hostname: true } } },
 } as const;
-/** How many pods of a Service are asked, and at how many ports. */
-const MAX_TRIED = 3;
-const CONNECT_MS = 1_000;
+const SLICE_FIELDS = {
+  metadata: { ...IDENTITY_FIELDS, ...EDITS, labels: { [SERVICE_NAME]: true } },
+  ports: { port: true, protocol: true },
+  endpoints: { addresses: true, conditions: { ready: true } },
+} as const;
+
+const MAX_MEMORY = 32 * 1024 * 1024;
+/** How many endpoints of a Service are kept, and how many ports of each. */
+const MAX_TARGETS = 3;
+
+export async function readServices(scan: Scan): Promise<ServiceState[]> {
+  const collector = scan.collector<ServiceState>("Services", MAX_MEMORY);
+  for await (const service of scan.each<KubeService>(TYPES.services, SERVICE_FIELDS)) {
+    collector.add(service.metadata.namespace, { ...service, endpoints: 0, targets: [] });
+  }
+  const services = collector.items();
+  const byName = new Map(services.map((one) => [hostOf(one.metadata), one]));
+  for await (const slice of scan.each<EndpointSlice>(TYPES.endpointSlices, SLICE_FIELDS)) {
+    const name = slice.metadata.labels?.[SERVICE_NAME] ?? "";
+    const service = byName.get(hostOf({ ...slice.metadata, name }));
+    if (service) addSlice(service, slice);
+  }
+  // A namespace that has hit a limit has Services whose endpoints weren't read.
+  return services.filter(({ metadata }) => !scan.excludes(metadata.namespace));
+}
+
+/** Returns `<name>.<namespace>`. */
+export function hostOf({ name, namespace }: Pick<Metadata, "name" | "namespace">): string {
+  return `${name}.${namespace}`;
+}
+
+function addSlice(service: ServiceState, { metadata, ports, endpoints }: EndpointSlice): void {
+  // The controller creates a placeholder for a Service without pods, and reuses it later.
+  if ((metadata.generation ?? 0) > 1) {
+    service.changedMs = Math.max(service.changedMs ?? 0, lastWriteMs(metadata));
+  }
+  if (!ports?.length && service.spec.clusterIP !== "None") {
+    service.lacksPort ||= Boolean(endpoints?.length);
+    return;
+  }
+  const tcpPorts = (ports ?? []).filter(({ protocol }) => protocol === "TCP")
+    .flatMap(({ port }) => port ?? []).slice(0, MAX_TARGETS);
+  for (const { addresses: [address] = [], conditions } of endpoints ?? []) {
+    service.endpoints++;
+    if (!address || conditions?.ready === false || service.targets.length >= MAX_TARGETS) continue;
+    service.targets.push({ address: cutText(address, 64), tcpPorts });
+  }
+}
+
+function lastWriteMs({ creationTimestamp, managedFields = [] }: Metadata): number {
+  const edits = managedFields.filter(({ subresource }) => !subresource).map(({ time }) => time);
+  return Math.max(...[creationTimestamp, ...edits].map((time) => Date.parse(time ?? "") || 0));
+}
+
+export function lacksAddress({ metadata, spec, status }: KubeService, nowMs: number): Suspect[] {
+  const sinceMs = lastWriteMs(metadata);
+  const isPending = spec.type === "LoadBalancer" && !status?.loadBalancer?.ingress?.length;
+  if (!isPending || metadata.deletionTimestamp || nowMs - sinceMs < STUCK_MS) return [];
+  const failure = { reason: "no load balancer controller has assigned an address", sinceMs };
+  const workload = failingObject("Service", metadata, Symptom.NO_ADDRESS, failure, nowMs);
+  return [{ workload, eventsOf: metadata.uid }];
+}
+
+/** Whether Kubernetes chooses the endpoints of a Service, and it finds none. */
+export function isEmpty({ spec, endpoints }: ServiceState): boolean {
+  return spec.selector !== undefined && spec.type !== "ExternalName" && endpoints === 0;
+}
+
+export function selectsLabels({ spec }: KubeService, labels: Labels | undefined): boolean {
+  return spec.selector !== undefined && selects({ matchLabels: spec.selector }, labels);
+}
 
 /**
- * Returns the Service that a message names by its address or as a host. Those of the pod itself do
- * not count, because their names are in the messages of its start.
+ * Whether an empty Service is a problem even if no pod is known to call it.
+ *
+ * @param workloads those in its namespace
  */
-export function calledService(
-  pod: Pod,
-  message: string,
-  services: readonly KubeService[],
-): KubeService | undefined {
-  const words = message.split(/[^\w.-]+/);
-  return services.find(({ metadata: { name, namespace }, spec: { clusterIP, selector } }) => {
-    if (!selector || selects({ matchLabels: selector }, pod.metadata.labels)) return false;
-    const asHost = new RegExp(`(//|@|['"]|lookup |host:? |ENOTFOUND )${name}([:/'"]| on |$)`);
-    const isAddress = (word: string) =>
-      word === clusterIP && word !== "None" || `${word}.`.startsWith(`${name}.${namespace}.`);
-    return asHost.test(message) || words.some(isAddress);
-  });
+export function shouldHaveEndpoints(
+  service: ServiceState,
+  workloads: readonly LabeledWorkload[],
+  nowMs: number,
+): boolean {
+  const { metadata, spec, changedMs } = service;
+  if (metadata.deletionTimestamp) return false;
+  if (service.lacksPort) return true;
+  // Such a workload is either scaled to zero or reported itself.
+  if (workloads.some(({ labels }) => selectsLabels(service, labels))) return false;
+  // Jobs and operators have Services whose pods come and go.
+  const mayBeIdle = spec.clusterIP === "None" || metadata.ownerReferences !== undefined;
+  const wasEdited = lastWriteMs(metadata) > Date.parse(metadata.creationTimestamp ?? "");
+  const hasLost = changedMs !== undefined && nowMs - changedMs < LEFTOVER_MS;
+  if (hasLost && (wasEdited || !mayBeIdle)) return true;
+  // Many Services never had pods. One that almost matches a workload has a wrong selector.
+  const isNearMiss = ({ name, labels, wanted }: LabeledWorkload) =>
+    wanted > 0 && (name === metadata.name ||
+      Object.entries(spec.selector ?? {}).some(([key, value]) => labels[key] === value));
+  return !mayBeIdle && workloads.some(isNearMiss);
 }
 
-/** Returns why a pod cannot resolve the names of Services, if its own spec is the reason. */
-export function dnsFault({ spec = {} }: Pod): string | undefined {
-  const { hostNetwork, dnsPolicy } = spec;
-  if (dnsPolicy === "Default") return "its dnsPolicy is Default instead of ClusterFirst";
-  if (!hostNetwork || dnsPolicy !== "ClusterFirst") return undefined;
-  return "it has hostNetwork, and its dnsPolicy is not ClusterFirstWithHostNet";
-}
-
-/** Silence does not count, because a NetworkPolicy can keep this node from the pod. */
-async function isRefused(hostname: string, port: number): Promise<boolean> {
-  try {
-    (await Deno.connect({ hostname, port, signal: AbortSignal.timeout(CONNECT_MS) })).close();
-    return false;
-  } catch (error) {
-    return error instanceof Deno.errors.ConnectionRefused;
-  }
-}
-
-/** The Services that one request has read. It looks only in the namespace of the failing pod. */
-export class CalledServices {
-  readonly #lists = new NamespaceCache((namespace) => this.#list(namespace));
-  readonly #faults = new Map<string, Promise<CallFault | undefined>>();
-
-  constructor(readonly kube: Pick<KubeClient, "list" | "find">, readonly call: KubeCall) {}
-
-  /** Returns why the call in a message of a pod has failed, or undefined if that is not known. */
-  async explain(pod: Pod, message: string): Promise<CallFault | undefined> {
-    const dns = NOT_RESOLVED.test(message) ? dnsFault(pod) : undefined;
-    if (dns === undefined && !REFUSED.test(message)) return undefined;
-    const { namespace = "" } = pod.metadata;
-    const service = calledService(pod, message, await this.#lists.get(namespace));
-    if (!service) return undefined;
-    if (dns !== undefined) return { text: `the pod does not use the cluster's DNS: ${dns}` };
-    const key = `${namespace}/${service.metadata.name}`;
-    const fault = this.#faults.get(key) ?? this.#findFault(service);
-    this.#faults.set(key, fault);
-    return await fault;
-  }
-
-  async #list(namespace: string): Promise<readonly KubeService[]> {
-    const select = { namespace, limit: `${MAX_SERVICES}` };
-    const call = { ...this.call, fields: SERVICE_FIELDS };
-    return (await this.kube.list<KubeService>(TYPES.services, select, call)).items;
-  }
-
-  async #findFault({ metadata, spec }: KubeService): Promise<CallFault | undefined> {
-    const { namespace, name } = metadata;
-    const subject = `the Service ${namespace}/${name}`;
-    const call = { ...this.call, fields: ENDPOINTS_FIELDS };
-    const { subsets = [] } = await this.kube.find<Endpoints>(TYPES.endpoints, metadata, call) ?? {};
-    if (subsets.length === 0) {
-      const labels = cutText(selectorText({ matchLabels: spec.selector ?? {} }));
-      return { text: `${subject} selects ${labels}, which no running pod has`, service: name };
-    }
-    const { addresses = [], ports = [] } = subsets.find((one) => one.addresses) ?? {};
-    // The workload of those pods is reported with its own reason.
-    if (addresses.length === 0) return { text: `${subject} has no ready pod` };
-    const tcp = ports.filter(({ protocol }) => protocol === "TCP").slice(0, MAX_TRIED);
-    for (const { port } of tcp) {
-      const tries = addresses.slice(0, MAX_TRIED).map(({ ip }) => isRefused(ip, port));
-      if ((await Promise.all(tries)).includes(false)) continue;
-      return {
-        text: `the pods of ${subject} do not listen on its targetPort ${port}`,
-        service: name,
-      };
-    }
-    return undefined;
-  }
+/** Returns the entry for an empty Service. `workloads` are those in its namespace. */
+export function emptyService(
+  service: ServiceState,
+  workloads: readonly LabeledWorkload[],
+  nowMs: number,
+): Workload {
+  const { metadata, spec: { selector = {} }, changedMs = lastWriteMs(metadata) } = service;
+  const selected = workloads.filter(({ labels }) => selectsLabels(service, labels));
+  const [idle] = selected.every(({ wanted }) => wanted === 0) ? selected : [];
+  let reason = `it selects ${selectorText({ matchLabels: selector })}, which no running pod has`;
+  if (service.lacksPort) reason = "its pods have no port with the name in its targetPort";
+  else if (idle) reason = `${workloadId(idle)} is scaled to zero`;
+  const failure = { reason, sinceMs: changedMs };
+  return failingObject("Service", metadata, Symptom.NO_ENDPOINTS, failure, nowMs);
 }

@@ -7,6 +7,7 @@ import {
   type LabelSelector,
   type MaybeTruncated,
   type Metadata,
+  type OwnerReference,
   type PodSpec,
   PROBE_NAME,
   PROBE_NAMESPACE,
@@ -60,6 +61,7 @@ const REVISIONS = ["deployment.kubernetes.io/revision", "deprecated.daemonset.te
 const FIELDS = {
   metadata: {
     ...IDENTITY_FIELDS,
+    ownerReferences: true,
     annotations: Object.fromEntries(REVISIONS.map((name) => [name, true] as const)),
     managedFields: { subresource: true, time: true },
   },
@@ -87,6 +89,11 @@ export async function* eachWorkload(scan: Scan): AsyncGenerator<WorkloadObject, 
       if (!deletionTimestamp && !isProbe) yield { ...object, kind: kind as keyof typeof KINDS };
     }
   }
+}
+
+/** Whether `eachWorkload()` yields the objects of this kind. */
+export function isWorkloadType({ apiVersion, kind }: OwnerReference): boolean {
+  return apiVersion === "apps/v1" && Object.hasOwn(KINDS, kind);
 }
 
 /** Returns a name such as `Deployment shop/web`. */

@@ -34,7 +34,13 @@ async function asMachined(): Promise<object> {
 }
 
 async function asWorkloads(): Promise<object> {
-  const request = { reasons: true, restarts: true, withExempt: true, changes: Changes.ALWAYS };
+  const request = {
+    allKinds: true,
+    reasons: true,
+    restarts: true,
+    withExempt: true,
+    changes: Changes.ALWAYS,
+  };
   const { workloads, skipped } = await readWorkloads(kube, request, { signal });
   await predictPlacement(kube, [], { signal });
   await readPorts(kube, { signal });

@@ -79,6 +79,7 @@ export const SAMPLES = {
     metadata: metadata("event"),
     involvedObject: { kind: "Pod", uid: "web-abc-1", name: "web-abc-1" },
     reason: "Unhealthy",
+    count: 2,
     message: "dial db.evil.svc:80: connection refused",
     lastTimestamp: TIME,
   },
@@ -89,6 +90,32 @@ export const SAMPLES = {
       ports: [{ port: 80, nodePort: 30080 }],
       selector: { app: "db" },
     },
+  },
+  endpointslices: {
+    metadata: {
+      ...metadata("db-1"),
+      generation: 2,
+      labels: { "kubernetes.io/service-name": "db" },
+    },
+    ports: [{ port: 80, protocol: "TCP" }],
+    endpoints: [{ addresses: ["10.244.0.1"], conditions: { ready: false } }],
+  },
+  jobs: {
+    metadata: {
+      ...metadata("backup-1"),
+      ownerReferences: [{
+        apiVersion: "batch/v1",
+        kind: "CronJob",
+        name: "backup",
+        controller: true,
+      }],
+    },
+    status: { conditions: [condition("Failed", "True")] },
+  },
+  persistentvolumeclaims: {
+    metadata: metadata("data"),
+    spec: { storageClassName: "local" },
+    status: { phase: "Pending" },
   },
   networkpolicies: {
     metadata: {

@@ -47,6 +47,7 @@ const workloads: Reader = async (kube) => {
     reasons: true,
     admission: true,
     withExempt: true,
+    allKinds: true,
     changes: Changes.ALWAYS,
   };
   const list = await readWorkloads(kube, request, { signal });
@@ -92,6 +93,9 @@ const READERS: Readonly<Record<Plural, readonly Reader[]>> = {
   pods: [workloads, ownPods],
   deployments: [workloads],
   events: [workloads],
+  endpointslices: [workloads],
+  jobs: [workloads],
+  persistentvolumeclaims: [workloads],
   services: [workloads, async (kube) => await remotePods(await probeContext(kube))],
   networkpolicies: [async (kube) => await hasPolicy(await probeContext(kube), SAMPLES.services)],
   namespaces: [async (kube) => await stuckNamespaces(await probeContext(kube))],

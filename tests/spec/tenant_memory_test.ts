@@ -103,6 +103,17 @@ const CASES: readonly Case[] = [
     },
     {
       role: "workloads",
+      what: "many failing Jobs, pods, claims and Services",
+      objects: [
+        evil("jobs", 10_000, { status: {} }),
+        evil("persistentvolumeclaims", 2_000, { status: {} }),
+        evil("services", 10_000, { spec: { type: "LoadBalancer", selector: { app: "a" } } }),
+        evilPods(2_000, { containers: CONTAINERS }, { labels: mapOf(100) }),
+      ],
+      isSkipped: true,
+    },
+    {
+      role: "workloads",
       what: "large pods, Events, Services, EndpointSlices and NetworkPolicies",
       objects: [
         evilDeployments(1, 1, TEMPLATE),
@@ -136,7 +147,10 @@ for (const { role, what, objects, isSkipped, isLong = false } of CASES) {
       assert.ok(success, new TextDecoder().decode(stderr).slice(0, 2_000));
       const { addedMib, seen, skipped } = JSON.parse(new TextDecoder().decode(stdout));
       assert.ok(addedMib <= ROLES[role].maxMib, `it grew by ${addedMib} MiB`);
-      assert.deepEqual(seen, [role === "machined" ? "pod shop/o0" : "Deployment shop/o0"]);
+      const expected = role === "machined"
+        ? ["pod shop/o0"]
+        : ["Deployment shop/o0", "Pod shop/o0"];
+      assert.deepEqual(seen, expected);
       // On a slow host, the tenant can also hit the limit on time.
       assert.ok(skipped.every((namespace: string) => namespace === "evil"));
       assert.ok(!isSkipped || skipped.length > 0);

@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file cluster/cluster.proto.
  */
 export const file_cluster_cluster: GenFile = /*@__PURE__*/
-  fileDesc("ChVjbHVzdGVyL2NsdXN0ZXIucHJvdG8SB2NsdXN0ZXIicQoSSGVhbHRoQ2hlY2tSZXF1ZXN0Ei8KDHdhaXRfdGltZW91dBgBIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIqCgxjbHVzdGVyX2luZm8YAiABKAsyFC5jbHVzdGVyLkNsdXN0ZXJJbmZvIlgKC0NsdXN0ZXJJbmZvEhsKE2NvbnRyb2xfcGxhbmVfbm9kZXMYASADKAkSFAoMd29ya2VyX25vZGVzGAIgAygJEhYKDmZvcmNlX2VuZHBvaW50GAMgASgJIkoKE0hlYWx0aENoZWNrUHJvZ3Jlc3MSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESDwoHbWVzc2FnZRgCIAEoCSIuCgtMb2NrUmVxdWVzdBIOCgZob2xkZXIYASABKAkSDwoHcmVsZWFzZRgCIAEoCCI6CgRMb2NrEiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEg4KBmhvbGRlchgCIAEoCSIvCgxMb2NrUmVzcG9uc2USHwoIbWVzc2FnZXMYASADKAsyDS5jbHVzdGVyLkxvY2siwwEKEFdvcmtsb2Fkc1JlcXVlc3QSEAoIcmVzdGFydHMYASABKAgSDwoHcmVhc29ucxgCIAEoCBIRCglhZG1pc3Npb24YAyABKAgSEwoLd2l0aF9leGVtcHQYBCABKAgSMgoHY2hhbmdlcxgFIAEoDjIhLmNsdXN0ZXIuV29ya2xvYWRzUmVxdWVzdC5DaGFuZ2VzIjAKB0NoYW5nZXMSCQoFTkVWRVIQABIOCgpPTl9GQUlMVVJFEAESCgoGQUxXQVlTEAIixQQKCFdvcmtsb2FkEgwKBGtpbmQYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEgwKBG5hbWUYAyABKAkSEAoIcmV2aXNpb24YBCABKAkSDgoGd2FudGVkGAUgASgNEg0KBXJlYWR5GAYgASgNEhAKCHVwZGF0aW5nGAcgASgIEhMKC2FnZV9zZWNvbmRzGAggASgNEhUKDXByb2JlX3NlY29uZHMYCSABKA0SIAoTcmVzdGFydF9hZ2Vfc2Vjb25kcxgKIAEoDUgAiAEBEiQKB2ZhaWxpbmcYCyADKAsyEy5jbHVzdGVyLkZhaWxpbmdQb2QSEwoLcmVhZHlfbm9kZXMYDCADKAkSEAoIYWRtaXR0ZWQYDSABKAgSDwoHcmVmdXNhbBgOIAEoCRIQCghjYW5fdW5kbxgPIAEoCBIqCgdoaXN0b3J5GBAgASgOMhkuY2x1c3Rlci5Xb3JrbG9hZC5IaXN0b3J5EhcKD2ZhaWxpbmdfc2Vjb25kcxgRIAEoDRIUCgxkb3duX3NlY29uZHMYEiABKA0SGAoQZXhjZWVkc19iYXNlbGluZRgTIAEoCBIeChZ3ZWJob29rX2NvbmZpZ3VyYXRpb25zGBQgAygJEhYKDmRyb3BwZWRfZmllbGRzGBUgAygJIkQKB0hpc3RvcnkSCwoHVU5LTk9XThAAEhAKDE5FVkVSX1dPUktFRBABEgsKB0NIQU5HRUQQAhINCglVTkNIQU5HRUQQA0IWChRfcmVzdGFydF9hZ2Vfc2Vjb25kcyK7AQoKRmFpbGluZ1BvZBIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkSDgoGcmVhc29uGAMgASgJEhMKC2FnZV9zZWNvbmRzGAQgASgNEhAKCHN0YXJ0aW5nGAUgASgIEhAKCHJlc3RhcnRzGAYgASgNEhAKCHJldHJ5aW5nGAcgASgIEg8KB3NlcnZpY2UYCCABKAkSDQoFdmFndWUYCSABKAgSFgoOZnJvbV9jb25kaXRpb24YCiABKAgipgEKCVdvcmtsb2FkcxIiCghtZXRhZGF0YRgBIAEoCzIQLmNvbW1vbi5NZXRhZGF0YRIkCgl3b3JrbG9hZHMYAiADKAsyES5jbHVzdGVyLldvcmtsb2FkEicKB3NraXBwZWQYAyADKAsyFi5jbHVzdGVyLlNraXBwZWRPYmplY3QSJgoHY2hhbmdlcxgEIAMoCzIVLmNsdXN0ZXIuT2JqZWN0Q2hhbmdlIoUBCgxPYmplY3RDaGFuZ2USDAoEa2luZBgBIAEoCRIRCgluYW1lc3BhY2UYAiABKAkSDAoEbmFtZRgDIAEoCRIPCgdtYW5hZ2VyGAQgASgJEhMKC2FnZV9zZWNvbmRzGAUgASgNEg8KB2NyZWF0ZWQYBiABKAgSDwoHc2VsZWN0cxgHIAMoDSJmCg1Ta2lwcGVkT2JqZWN0Eg4KBm9iamVjdBgBIAEoCRIOCgZyZWFzb24YAiABKAkSEQoJbmFtZXNwYWNlGAMgASgJEhIKCmluY29tcGxldGUYBCABKAgSDgoGZXhlbXB0GAUgASgIIjkKEVdvcmtsb2Fkc1Jlc3BvbnNlEiQKCG1lc3NhZ2VzGAEgAygLMhIuY2x1c3Rlci5Xb3JrbG9hZHMiNAoQUGxhY2VtZW50UmVxdWVzdBIgCgVlZGl0cxgBIAMoCzIRLmNsdXN0ZXIuTm9kZUVkaXQiOAoITm9kZUVkaXQSDAoEbm9kZRgBIAEoCRIOCgZsYWJlbHMYAiADKAkSDgoGdGFpbnRzGAMgAygJInQKD1BsYWNlbWVudEVmZmVjdBIQCgh3b3JrbG9hZBgBIAEoCRIUCgxldmljdGVkX2Zyb20YAiADKAkSEAoIc3RyYW5kZWQYAyABKAgSJwoHc2tpcHBlZBgEIAEoCzIWLmNsdXN0ZXIuU2tpcHBlZE9iamVjdCJaCglQbGFjZW1lbnQSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESKQoHZWZmZWN0cxgCIAMoCzIYLmNsdXN0ZXIuUGxhY2VtZW50RWZmZWN0IjkKEVBsYWNlbWVudFJlc3BvbnNlEiQKCG1lc3NhZ2VzGAEgAygLMhIuY2x1c3Rlci5QbGFjZW1lbnQiDgoMUG9ydHNSZXF1ZXN0IrICCg1QdWJsaXNoZWRQb3J0EikKBGtpbmQYASABKA4yGy5jbHVzdGVyLlB1Ymxpc2hlZFBvcnQuS2luZBINCgVvd25lchgCIAEoCRIRCgluYW1lc3BhY2UYAyABKAkSEAoIcHJvdG9jb2wYBCABKAkSDAoEcG9ydBgFIAEoDRIQCghyZXZpc2lvbhgGIAEoCRINCgVyZWFkeRgHIAEoCBINCgVsb2NhbBgIIAEoCBINCgVub2RlcxgJIAMoCRIRCglhZGRyZXNzZXMYCiADKAkSFQoNYmFsYW5jZXJfcG9ydBgLIAEoDRISCgpjcmFzaGVkX29uGAwgAygJIjcKBEtpbmQSDQoJTk9ERV9QT1JUEAASDQoJSE9TVF9QT1JUEAESEQoNTE9BRF9CQUxBTkNFUhACIowBCgVQb3J0cxIiCghtZXRhZGF0YRgBIAEoCzIQLmNvbW1vbi5NZXRhZGF0YRIlCgVwb3J0cxgCIAMoCzIWLmNsdXN0ZXIuUHVibGlzaGVkUG9ydBIPCgdvbWl0dGVkGAMgASgNEicKB3NraXBwZWQYBCADKAsyFi5jbHVzdGVyLlNraXBwZWRPYmplY3QiMQoNUG9ydHNSZXNwb25zZRIgCghtZXNzYWdlcxgBIAMoCzIOLmNsdXN0ZXIuUG9ydHMiagoQQ29uZGl0aW9uUmVxdWVzdBITCgthcGlfdmVyc2lvbhgBIAEoCRIMCgRraW5kGAIgASgJEhEKCW5hbWVzcGFjZRgDIAEoCRIMCgRuYW1lGAQgASgJEhIKCmV4cHJlc3Npb24YBSABKAkiPgoJQ29uZGl0aW9uEiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEg0KBWZhdWx0GAIgASgJIjkKEUNvbmRpdGlvblJlc3BvbnNlEiQKCG1lc3NhZ2VzGAEgAygLMhIuY2x1c3Rlci5Db25kaXRpb24iHQoNRm9yZ2V0UmVxdWVzdBIMCgRuYW1lGAEgASgJIhQKElRhbG9zQWRkb25zUmVxdWVzdCJnCgtUYWxvc0FkZG9ucxIiCghtZXRhZGF0YRgBIAEoCzIQLmNvbW1vbi5NZXRhZGF0YRINCgVuYW1lcxgCIAMoCRIQCghvYnN0YWNsZRgDIAEoCRITCgtpbnRlcnJ1cHRlZBgEIAEoCCI9ChNUYWxvc0FkZG9uc1Jlc3BvbnNlEiYKCG1lc3NhZ2VzGAEgAygLMhQuY2x1c3Rlci5UYWxvc0FkZG9ucyJ6Cg9UYWtlT3ZlclJlcXVlc3QSLQoFcGhhc2UYASABKA4yHi5jbHVzdGVyLlRha2VPdmVyUmVxdWVzdC5QaGFzZSI4CgVQaGFzZRILCgdBRFZBTkNFEAASCQoFQVBQTFkQARILCgdSRVNUT1JFEAISCgoGRklOSVNIEAMiXgoIVGFrZU92ZXISIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESDAoEa2VwdBgCIAMoCRIPCgd3YWl0aW5nGAMgASgJEg8KB2ZhaWx1cmUYBCABKAkiNwoQVGFrZU92ZXJSZXNwb25zZRIjCghtZXNzYWdlcxgBIAMoCzIRLmNsdXN0ZXIuVGFrZU92ZXIy2QQKDkNsdXN0ZXJTZXJ2aWNlEkoKC0hlYWx0aENoZWNrEhsuY2x1c3Rlci5IZWFsdGhDaGVja1JlcXVlc3QaHC5jbHVzdGVyLkhlYWx0aENoZWNrUHJvZ3Jlc3MwARIzCgRMb2NrEhQuY2x1c3Rlci5Mb2NrUmVxdWVzdBoVLmNsdXN0ZXIuTG9ja1Jlc3BvbnNlEkIKCVdvcmtsb2FkcxIZLmNsdXN0ZXIuV29ya2xvYWRzUmVxdWVzdBoaLmNsdXN0ZXIuV29ya2xvYWRzUmVzcG9uc2USQgoJUGxhY2VtZW50EhkuY2x1c3Rlci5QbGFjZW1lbnRSZXF1ZXN0GhouY2x1c3Rlci5QbGFjZW1lbnRSZXNwb25zZRI2CgVQb3J0cxIVLmNsdXN0ZXIuUG9ydHNSZXF1ZXN0GhYuY2x1c3Rlci5Qb3J0c1Jlc3BvbnNlEkIKCUNvbmRpdGlvbhIZLmNsdXN0ZXIuQ29uZGl0aW9uUmVxdWVzdBoaLmNsdXN0ZXIuQ29uZGl0aW9uUmVzcG9uc2USNwoGRm9yZ2V0EhYuY2x1c3Rlci5Gb3JnZXRSZXF1ZXN0GhUuY29tbW9uLkVtcHR5UmVzcG9uc2USSAoLVGFsb3NBZGRvbnMSGy5jbHVzdGVyLlRhbG9zQWRkb25zUmVxdWVzdBocLmNsdXN0ZXIuVGFsb3NBZGRvbnNSZXNwb25zZRI/CghUYWtlT3ZlchIYLmNsdXN0ZXIuVGFrZU92ZXJSZXF1ZXN0GhkuY2x1c3Rlci5UYWtlT3ZlclJlc3BvbnNlYgZwcm90bzM", [file_google_protobuf_duration, file_common_common]);
+  fileDesc("ChVjbHVzdGVyL2NsdXN0ZXIucHJvdG8SB2NsdXN0ZXIicQoSSGVhbHRoQ2hlY2tSZXF1ZXN0Ei8KDHdhaXRfdGltZW91dBgBIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIqCgxjbHVzdGVyX2luZm8YAiABKAsyFC5jbHVzdGVyLkNsdXN0ZXJJbmZvIlgKC0NsdXN0ZXJJbmZvEhsKE2NvbnRyb2xfcGxhbmVfbm9kZXMYASADKAkSFAoMd29ya2VyX25vZGVzGAIgAygJEhYKDmZvcmNlX2VuZHBvaW50GAMgASgJIkoKE0hlYWx0aENoZWNrUHJvZ3Jlc3MSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESDwoHbWVzc2FnZRgCIAEoCSIuCgtMb2NrUmVxdWVzdBIOCgZob2xkZXIYASABKAkSDwoHcmVsZWFzZRgCIAEoCCI6CgRMb2NrEiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEg4KBmhvbGRlchgCIAEoCSIvCgxMb2NrUmVzcG9uc2USHwoIbWVzc2FnZXMYASADKAsyDS5jbHVzdGVyLkxvY2si1gEKEFdvcmtsb2Fkc1JlcXVlc3QSEAoIcmVzdGFydHMYASABKAgSDwoHcmVhc29ucxgCIAEoCBIRCglhZG1pc3Npb24YAyABKAgSEwoLd2l0aF9leGVtcHQYBCABKAgSMgoHY2hhbmdlcxgFIAEoDjIhLmNsdXN0ZXIuV29ya2xvYWRzUmVxdWVzdC5DaGFuZ2VzEhEKCWFsbF9raW5kcxgGIAEoCCIwCgdDaGFuZ2VzEgkKBU5FVkVSEAASDgoKT05fRkFJTFVSRRABEgoKBkFMV0FZUxACIpwGCghXb3JrbG9hZBIMCgRraW5kGAEgASgJEhEKCW5hbWVzcGFjZRgCIAEoCRIMCgRuYW1lGAMgASgJEhAKCHJldmlzaW9uGAQgASgJEg4KBndhbnRlZBgFIAEoDRINCgVyZWFkeRgGIAEoDRIQCgh1cGRhdGluZxgHIAEoCBITCgthZ2Vfc2Vjb25kcxgIIAEoDRIVCg1wcm9iZV9zZWNvbmRzGAkgASgNEiAKE3Jlc3RhcnRfYWdlX3NlY29uZHMYCiABKA1IAIgBARIkCgdmYWlsaW5nGAsgAygLMhMuY2x1c3Rlci5GYWlsaW5nUG9kEhMKC3JlYWR5X25vZGVzGAwgAygJEhAKCGFkbWl0dGVkGA0gASgIEg8KB3JlZnVzYWwYDiABKAkSEAoIY2FuX3VuZG8YDyABKAgSKgoHaGlzdG9yeRgQIAEoDjIZLmNsdXN0ZXIuV29ya2xvYWQuSGlzdG9yeRIXCg9mYWlsaW5nX3NlY29uZHMYESABKA0SFAoMZG93bl9zZWNvbmRzGBIgASgNEhgKEGV4Y2VlZHNfYmFzZWxpbmUYEyABKAgSHgoWd2ViaG9va19jb25maWd1cmF0aW9ucxgUIAMoCRIWCg5kcm9wcGVkX2ZpZWxkcxgVIAMoCRIqCgdzeW1wdG9tGBYgASgOMhkuY2x1c3Rlci5Xb3JrbG9hZC5TeW1wdG9tEh0KBW93bmVyGBcgASgLMg4uY2x1c3Rlci5Pd25lciJECgdIaXN0b3J5EgsKB1VOS05PV04QABIQCgxORVZFUl9XT1JLRUQQARILCgdDSEFOR0VEEAISDQoJVU5DSEFOR0VEEAMiiQEKB1N5bXB0b20SDwoLVU5BVkFJTEFCTEUQABIPCgtSVU5fRkFJTElORxABEg4KClJVTl9GQUlMRUQQAhIPCgtURVJNSU5BVElORxADEhAKDE5PX0VORFBPSU5UUxAEEg4KCk5PX0FERFJFU1MQBRILCgdVTkJPVU5EEAYSDAoIV0FSTklOR1MQB0IWChRfcmVzdGFydF9hZ2Vfc2Vjb25kcyI1CgVPd25lchIMCgRraW5kGAEgASgJEgwKBG5hbWUYAiABKAkSEAoIcmVzb3VyY2UYAyABKAki8gEKCkZhaWxpbmdQb2QSDAoEbmFtZRgBIAEoCRIMCgRub2RlGAIgASgJEg4KBnJlYXNvbhgDIAEoCRITCgthZ2Vfc2Vjb25kcxgEIAEoDRIQCghzdGFydGluZxgFIAEoCBIQCghyZXN0YXJ0cxgGIAEoDRIQCghyZXRyeWluZxgHIAEoCBIPCgdzZXJ2aWNlGAggASgJEg0KBXZhZ3VlGAkgASgIEhYKDmZyb21fY29uZGl0aW9uGAogASgIEhEKCWNvbnRhaW5lchgLIAEoCRISCgpkZXBlbmRzX29uGAwgASgJEg4KBmV4aXRlZBgNIAEoCCK3AQoJV29ya2xvYWRzEiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEiQKCXdvcmtsb2FkcxgCIAMoCzIRLmNsdXN0ZXIuV29ya2xvYWQSJwoHc2tpcHBlZBgDIAMoCzIWLmNsdXN0ZXIuU2tpcHBlZE9iamVjdBImCgdjaGFuZ2VzGAQgAygLMhUuY2x1c3Rlci5PYmplY3RDaGFuZ2USDwoHY2hlY2tlZBgFIAMoCSKFAQoMT2JqZWN0Q2hhbmdlEgwKBGtpbmQYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEgwKBG5hbWUYAyABKAkSDwoHbWFuYWdlchgEIAEoCRITCgthZ2Vfc2Vjb25kcxgFIAEoDRIPCgdjcmVhdGVkGAYgASgIEg8KB3NlbGVjdHMYByADKA0iZgoNU2tpcHBlZE9iamVjdBIOCgZvYmplY3QYASABKAkSDgoGcmVhc29uGAIgASgJEhEKCW5hbWVzcGFjZRgDIAEoCRISCgppbmNvbXBsZXRlGAQgASgIEg4KBmV4ZW1wdBgFIAEoCCI5ChFXb3JrbG9hZHNSZXNwb25zZRIkCghtZXNzYWdlcxgBIAMoCzISLmNsdXN0ZXIuV29ya2xvYWRzIjQKEFBsYWNlbWVudFJlcXVlc3QSIAoFZWRpdHMYASADKAsyES5jbHVzdGVyLk5vZGVFZGl0IjgKCE5vZGVFZGl0EgwKBG5vZGUYASABKAkSDgoGbGFiZWxzGAIgAygJEg4KBnRhaW50cxgDIAMoCSJ0Cg9QbGFjZW1lbnRFZmZlY3QSEAoId29ya2xvYWQYASABKAkSFAoMZXZpY3RlZF9mcm9tGAIgAygJEhAKCHN0cmFuZGVkGAMgASgIEicKB3NraXBwZWQYBCABKAsyFi5jbHVzdGVyLlNraXBwZWRPYmplY3QiWgoJUGxhY2VtZW50EiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEikKB2VmZmVjdHMYAiADKAsyGC5jbHVzdGVyLlBsYWNlbWVudEVmZmVjdCI5ChFQbGFjZW1lbnRSZXNwb25zZRIkCghtZXNzYWdlcxgBIAMoCzISLmNsdXN0ZXIuUGxhY2VtZW50Ig4KDFBvcnRzUmVxdWVzdCKyAgoNUHVibGlzaGVkUG9ydBIpCgRraW5kGAEgASgOMhsuY2x1c3Rlci5QdWJsaXNoZWRQb3J0LktpbmQSDQoFb3duZXIYAiABKAkSEQoJbmFtZXNwYWNlGAMgASgJEhAKCHByb3RvY29sGAQgASgJEgwKBHBvcnQYBSABKA0SEAoIcmV2aXNpb24YBiABKAkSDQoFcmVhZHkYByABKAgSDQoFbG9jYWwYCCABKAgSDQoFbm9kZXMYCSADKAkSEQoJYWRkcmVzc2VzGAogAygJEhUKDWJhbGFuY2VyX3BvcnQYCyABKA0SEgoKY3Jhc2hlZF9vbhgMIAMoCSI3CgRLaW5kEg0KCU5PREVfUE9SVBAAEg0KCUhPU1RfUE9SVBABEhEKDUxPQURfQkFMQU5DRVIQAiKMAQoFUG9ydHMSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESJQoFcG9ydHMYAiADKAsyFi5jbHVzdGVyLlB1Ymxpc2hlZFBvcnQSDwoHb21pdHRlZBgDIAEoDRInCgdza2lwcGVkGAQgAygLMhYuY2x1c3Rlci5Ta2lwcGVkT2JqZWN0IjEKDVBvcnRzUmVzcG9uc2USIAoIbWVzc2FnZXMYASADKAsyDi5jbHVzdGVyLlBvcnRzImoKEENvbmRpdGlvblJlcXVlc3QSEwoLYXBpX3ZlcnNpb24YASABKAkSDAoEa2luZBgCIAEoCRIRCgluYW1lc3BhY2UYAyABKAkSDAoEbmFtZRgEIAEoCRISCgpleHByZXNzaW9uGAUgASgJIj4KCUNvbmRpdGlvbhIiCghtZXRhZGF0YRgBIAEoCzIQLmNvbW1vbi5NZXRhZGF0YRINCgVmYXVsdBgCIAEoCSI5ChFDb25kaXRpb25SZXNwb25zZRIkCghtZXNzYWdlcxgBIAMoCzISLmNsdXN0ZXIuQ29uZGl0aW9uIh0KDUZvcmdldFJlcXVlc3QSDAoEbmFtZRgBIAEoCSIUChJUYWxvc0FkZG9uc1JlcXVlc3QiZwoLVGFsb3NBZGRvbnMSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESDQoFbmFtZXMYAiADKAkSEAoIb2JzdGFjbGUYAyABKAkSEwoLaW50ZXJydXB0ZWQYBCABKAgiPQoTVGFsb3NBZGRvbnNSZXNwb25zZRImCghtZXNzYWdlcxgBIAMoCzIULmNsdXN0ZXIuVGFsb3NBZGRvbnMiegoPVGFrZU92ZXJSZXF1ZXN0Ei0KBXBoYXNlGAEgASgOMh4uY2x1c3Rlci5UYWtlT3ZlclJlcXVlc3QuUGhhc2UiOAoFUGhhc2USCwoHQURWQU5DRRAAEgkKBUFQUExZEAESCwoHUkVTVE9SRRACEgoKBkZJTklTSBADIl4KCFRha2VPdmVyEiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEgwKBGtlcHQYAiADKAkSDwoHd2FpdGluZxgDIAEoCRIPCgdmYWlsdXJlGAQgASgJIjcKEFRha2VPdmVyUmVzcG9uc2USIwoIbWVzc2FnZXMYASADKAsyES5jbHVzdGVyLlRha2VPdmVyMtkECg5DbHVzdGVyU2VydmljZRJKCgtIZWFsdGhDaGVjaxIbLmNsdXN0ZXIuSGVhbHRoQ2hlY2tSZXF1ZXN0GhwuY2x1c3Rlci5IZWFsdGhDaGVja1Byb2dyZXNzMAESMwoETG9jaxIULmNsdXN0ZXIuTG9ja1JlcXVlc3QaFS5jbHVzdGVyLkxvY2tSZXNwb25zZRJCCglXb3JrbG9hZHMSGS5jbHVzdGVyLldvcmtsb2Fkc1JlcXVlc3QaGi5jbHVzdGVyLldvcmtsb2Fkc1Jlc3BvbnNlEkIKCVBsYWNlbWVudBIZLmNsdXN0ZXIuUGxhY2VtZW50UmVxdWVzdBoaLmNsdXN0ZXIuUGxhY2VtZW50UmVzcG9uc2USNgoFUG9ydHMSFS5jbHVzdGVyLlBvcnRzUmVxdWVzdBoWLmNsdXN0ZXIuUG9ydHNSZXNwb25zZRJCCglDb25kaXRpb24SGS5jbHVzdGVyLkNvbmRpdGlvblJlcXVlc3QaGi5jbHVzdGVyLkNvbmRpdGlvblJlc3BvbnNlEjcKBkZvcmdldBIWLmNsdXN0ZXIuRm9yZ2V0UmVxdWVzdBoVLmNvbW1vbi5FbXB0eVJlc3BvbnNlEkgKC1RhbG9zQWRkb25zEhsuY2x1c3Rlci5UYWxvc0FkZG9uc1JlcXVlc3QaHC5jbHVzdGVyLlRhbG9zQWRkb25zUmVzcG9uc2USPwoIVGFrZU92ZXISGC5jbHVzdGVyLlRha2VPdmVyUmVxdWVzdBoZLmNsdXN0ZXIuVGFrZU92ZXJSZXNwb25zZWIGcHJvdG8z", [file_google_protobuf_duration, file_common_common]);
 
 /**
  * @generated from message cluster.HealthCheckRequest
@@ -191,6 +191,14 @@ export type WorkloadsRequest = Message<"cluster.WorkloadsRequest"> & {
    * @generated from field: cluster.WorkloadsRequest.Changes changes = 5;
    */
   changes: WorkloadsRequest_Changes;
+
+  /**
+   * Also returns the failing objects of all other kinds, and the pods that keep restarting although
+   * they are ready. Needs reasons. Since v0.6.0.
+   *
+   * @generated from field: bool all_kinds = 6;
+   */
+  allKinds: boolean;
 };
 
 /**
@@ -235,7 +243,7 @@ export const WorkloadsRequest_ChangesSchema: GenEnum<WorkloadsRequest_Changes> =
  */
 export type Workload = Message<"cluster.Workload"> & {
   /**
-   * "Deployment", "StatefulSet" or "DaemonSet".
+   * "Deployment", "StatefulSet" or "DaemonSet". With all_kinds, it can be any kind.
    *
    * @generated from field: string kind = 1;
    */
@@ -369,6 +377,20 @@ export type Workload = Message<"cluster.Workload"> & {
    * @generated from field: repeated string dropped_fields = 21;
    */
   droppedFields: string[];
+
+  /**
+   * What is wrong, if failing has entries. This and the next field need all_kinds.
+   *
+   * @generated from field: cluster.Workload.Symptom symptom = 22;
+   */
+  symptom: Workload_Symptom;
+
+  /**
+   * The object at the end of its chain of controllers, which can be the object itself.
+   *
+   * @generated from field: cluster.Owner owner = 23;
+   */
+  owner?: Owner | undefined;
 };
 
 /**
@@ -414,6 +436,95 @@ export enum Workload_History {
  */
 export const Workload_HistorySchema: GenEnum<Workload_History> = /*@__PURE__*/
   enumDesc(file_cluster_cluster, 7, 0);
+
+/**
+ * @generated from enum cluster.Workload.Symptom
+ */
+export enum Workload_Symptom {
+  /**
+   * A controller's long-running pods are missing, not ready, or keep restarting.
+   *
+   * @generated from enum value: UNAVAILABLE = 0;
+   */
+  UNAVAILABLE = 0,
+
+  /**
+   * An unfinished Job, another pod that runs to completion, or a pod without a controller.
+   *
+   * @generated from enum value: RUN_FAILING = 1;
+   */
+  RUN_FAILING = 1,
+
+  /**
+   * The same, but it has ended and won't be retried.
+   *
+   * @generated from enum value: RUN_FAILED = 2;
+   */
+  RUN_FAILED = 2,
+
+  /**
+   * The rest describe the object itself. Its only entry in failing has the reason.
+   *
+   * @generated from enum value: TERMINATING = 3;
+   */
+  TERMINATING = 3,
+
+  /**
+   * @generated from enum value: NO_ENDPOINTS = 4;
+   */
+  NO_ENDPOINTS = 4,
+
+  /**
+   * @generated from enum value: NO_ADDRESS = 5;
+   */
+  NO_ADDRESS = 5,
+
+  /**
+   * @generated from enum value: UNBOUND = 6;
+   */
+  UNBOUND = 6,
+
+  /**
+   * @generated from enum value: WARNINGS = 7;
+   */
+  WARNINGS = 7,
+}
+
+/**
+ * Describes the enum cluster.Workload.Symptom.
+ */
+export const Workload_SymptomSchema: GenEnum<Workload_Symptom> = /*@__PURE__*/
+  enumDesc(file_cluster_cluster, 7, 1);
+
+/**
+ * @generated from message cluster.Owner
+ */
+export type Owner = Message<"cluster.Owner"> & {
+  /**
+   * @generated from field: string kind = 1;
+   */
+  kind: string;
+
+  /**
+   * @generated from field: string name = 2;
+   */
+  name: string;
+
+  /**
+   * The type's name in kubectl, such as "clusters.postgresql.cnpg.io". Empty unless the object was
+   * found in the workload's namespace.
+   *
+   * @generated from field: string resource = 3;
+   */
+  resource: string;
+};
+
+/**
+ * Describes the message cluster.Owner.
+ * Use `create(OwnerSchema)` to create a new message.
+ */
+export const OwnerSchema: GenMessage<Owner> = /*@__PURE__*/
+  messageDesc(file_cluster_cluster, 8);
 
 /**
  * @generated from message cluster.FailingPod
@@ -485,6 +596,27 @@ export type FailingPod = Message<"cluster.FailingPod"> & {
    * @generated from field: bool from_condition = 10;
    */
   fromCondition: boolean;
+
+  /**
+   * The container whose log can say more, or empty. Since v0.6.0.
+   *
+   * @generated from field: string container = 11;
+   */
+  container: string;
+
+  /**
+   * Another failing object that the pod needs, such as "Service shop/db". Needs all_kinds.
+   *
+   * @generated from field: string depends_on = 12;
+   */
+  dependsOn: string;
+
+  /**
+   * Whether reason is about a container's exit. Since v0.6.0.
+   *
+   * @generated from field: bool exited = 13;
+   */
+  exited: boolean;
 };
 
 /**
@@ -492,7 +624,7 @@ export type FailingPod = Message<"cluster.FailingPod"> & {
  * Use `create(FailingPodSchema)` to create a new message.
  */
 export const FailingPodSchema: GenMessage<FailingPod> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 8);
+  messageDesc(file_cluster_cluster, 9);
 
 /**
  * @generated from message cluster.Workloads
@@ -517,6 +649,13 @@ export type Workloads = Message<"cluster.Workloads"> & {
    * @generated from field: repeated cluster.ObjectChange changes = 4;
    */
   changes: ObjectChange[];
+
+  /**
+   * The checks of all_kinds that have run: "allKinds", "restarts" and "warnings".
+   *
+   * @generated from field: repeated string checked = 5;
+   */
+  checked: string[];
 };
 
 /**
@@ -524,7 +663,7 @@ export type Workloads = Message<"cluster.Workloads"> & {
  * Use `create(WorkloadsSchema)` to create a new message.
  */
 export const WorkloadsSchema: GenMessage<Workloads> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 9);
+  messageDesc(file_cluster_cluster, 10);
 
 /**
  * The last edit of an object that acts on the pods of others. Its editor chooses name and manager.
@@ -581,7 +720,7 @@ export type ObjectChange = Message<"cluster.ObjectChange"> & {
  * Use `create(ObjectChangeSchema)` to create a new message.
  */
 export const ObjectChangeSchema: GenMessage<ObjectChange> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 10);
+  messageDesc(file_cluster_cluster, 11);
 
 /**
  * An object that was left out in whole or in part. A tenant or a worker can choose both texts.
@@ -629,7 +768,7 @@ export type SkippedObject = Message<"cluster.SkippedObject"> & {
  * Use `create(SkippedObjectSchema)` to create a new message.
  */
 export const SkippedObjectSchema: GenMessage<SkippedObject> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 11);
+  messageDesc(file_cluster_cluster, 12);
 
 /**
  * @generated from message cluster.WorkloadsResponse
@@ -646,7 +785,7 @@ export type WorkloadsResponse = Message<"cluster.WorkloadsResponse"> & {
  * Use `create(WorkloadsResponseSchema)` to create a new message.
  */
 export const WorkloadsResponseSchema: GenMessage<WorkloadsResponse> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 12);
+  messageDesc(file_cluster_cluster, 13);
 
 /**
  * @generated from message cluster.PlacementRequest
@@ -663,7 +802,7 @@ export type PlacementRequest = Message<"cluster.PlacementRequest"> & {
  * Use `create(PlacementRequestSchema)` to create a new message.
  */
 export const PlacementRequestSchema: GenMessage<PlacementRequest> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 13);
+  messageDesc(file_cluster_cluster, 14);
 
 /**
  * The labels and taints that a Node gets or loses.
@@ -696,7 +835,7 @@ export type NodeEdit = Message<"cluster.NodeEdit"> & {
  * Use `create(NodeEditSchema)` to create a new message.
  */
 export const NodeEditSchema: GenMessage<NodeEdit> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 14);
+  messageDesc(file_cluster_cluster, 15);
 
 /**
  * @generated from message cluster.PlacementEffect
@@ -736,7 +875,7 @@ export type PlacementEffect = Message<"cluster.PlacementEffect"> & {
  * Use `create(PlacementEffectSchema)` to create a new message.
  */
 export const PlacementEffectSchema: GenMessage<PlacementEffect> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 15);
+  messageDesc(file_cluster_cluster, 16);
 
 /**
  * @generated from message cluster.Placement
@@ -758,7 +897,7 @@ export type Placement = Message<"cluster.Placement"> & {
  * Use `create(PlacementSchema)` to create a new message.
  */
 export const PlacementSchema: GenMessage<Placement> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 16);
+  messageDesc(file_cluster_cluster, 17);
 
 /**
  * @generated from message cluster.PlacementResponse
@@ -775,7 +914,7 @@ export type PlacementResponse = Message<"cluster.PlacementResponse"> & {
  * Use `create(PlacementResponseSchema)` to create a new message.
  */
 export const PlacementResponseSchema: GenMessage<PlacementResponse> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 17);
+  messageDesc(file_cluster_cluster, 18);
 
 /**
  * @generated from message cluster.PortsRequest
@@ -788,7 +927,7 @@ export type PortsRequest = Message<"cluster.PortsRequest"> & {
  * Use `create(PortsRequestSchema)` to create a new message.
  */
 export const PortsRequestSchema: GenMessage<PortsRequest> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 18);
+  messageDesc(file_cluster_cluster, 19);
 
 /**
  * A port at which hosts outside of the cluster reach pods.
@@ -881,7 +1020,7 @@ export type PublishedPort = Message<"cluster.PublishedPort"> & {
  * Use `create(PublishedPortSchema)` to create a new message.
  */
 export const PublishedPortSchema: GenMessage<PublishedPort> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 19);
+  messageDesc(file_cluster_cluster, 20);
 
 /**
  * @generated from enum cluster.PublishedPort.Kind
@@ -909,7 +1048,7 @@ export enum PublishedPort_Kind {
  * Describes the enum cluster.PublishedPort.Kind.
  */
 export const PublishedPort_KindSchema: GenEnum<PublishedPort_Kind> = /*@__PURE__*/
-  enumDesc(file_cluster_cluster, 19, 0);
+  enumDesc(file_cluster_cluster, 20, 0);
 
 /**
  * @generated from message cluster.Ports
@@ -947,7 +1086,7 @@ export type Ports = Message<"cluster.Ports"> & {
  * Use `create(PortsSchema)` to create a new message.
  */
 export const PortsSchema: GenMessage<Ports> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 20);
+  messageDesc(file_cluster_cluster, 21);
 
 /**
  * @generated from message cluster.PortsResponse
@@ -964,7 +1103,7 @@ export type PortsResponse = Message<"cluster.PortsResponse"> & {
  * Use `create(PortsResponseSchema)` to create a new message.
  */
 export const PortsResponseSchema: GenMessage<PortsResponse> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 21);
+  messageDesc(file_cluster_cluster, 22);
 
 /**
  * @generated from message cluster.ConditionRequest
@@ -1007,7 +1146,7 @@ export type ConditionRequest = Message<"cluster.ConditionRequest"> & {
  * Use `create(ConditionRequestSchema)` to create a new message.
  */
 export const ConditionRequestSchema: GenMessage<ConditionRequest> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 22);
+  messageDesc(file_cluster_cluster, 23);
 
 /**
  * @generated from message cluster.Condition
@@ -1031,7 +1170,7 @@ export type Condition = Message<"cluster.Condition"> & {
  * Use `create(ConditionSchema)` to create a new message.
  */
 export const ConditionSchema: GenMessage<Condition> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 23);
+  messageDesc(file_cluster_cluster, 24);
 
 /**
  * @generated from message cluster.ConditionResponse
@@ -1048,7 +1187,7 @@ export type ConditionResponse = Message<"cluster.ConditionResponse"> & {
  * Use `create(ConditionResponseSchema)` to create a new message.
  */
 export const ConditionResponseSchema: GenMessage<ConditionResponse> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 24);
+  messageDesc(file_cluster_cluster, 25);
 
 /**
  * @generated from message cluster.ForgetRequest
@@ -1065,7 +1204,7 @@ export type ForgetRequest = Message<"cluster.ForgetRequest"> & {
  * Use `create(ForgetRequestSchema)` to create a new message.
  */
 export const ForgetRequestSchema: GenMessage<ForgetRequest> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 25);
+  messageDesc(file_cluster_cluster, 26);
 
 /**
  * @generated from message cluster.TalosAddonsRequest
@@ -1078,7 +1217,7 @@ export type TalosAddonsRequest = Message<"cluster.TalosAddonsRequest"> & {
  * Use `create(TalosAddonsRequestSchema)` to create a new message.
  */
 export const TalosAddonsRequestSchema: GenMessage<TalosAddonsRequest> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 26);
+  messageDesc(file_cluster_cluster, 27);
 
 /**
  * @generated from message cluster.TalosAddons
@@ -1116,7 +1255,7 @@ export type TalosAddons = Message<"cluster.TalosAddons"> & {
  * Use `create(TalosAddonsSchema)` to create a new message.
  */
 export const TalosAddonsSchema: GenMessage<TalosAddons> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 27);
+  messageDesc(file_cluster_cluster, 28);
 
 /**
  * @generated from message cluster.TalosAddonsResponse
@@ -1133,7 +1272,7 @@ export type TalosAddonsResponse = Message<"cluster.TalosAddonsResponse"> & {
  * Use `create(TalosAddonsResponseSchema)` to create a new message.
  */
 export const TalosAddonsResponseSchema: GenMessage<TalosAddonsResponse> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 28);
+  messageDesc(file_cluster_cluster, 29);
 
 /**
  * @generated from message cluster.TakeOverRequest
@@ -1150,7 +1289,7 @@ export type TakeOverRequest = Message<"cluster.TakeOverRequest"> & {
  * Use `create(TakeOverRequestSchema)` to create a new message.
  */
 export const TakeOverRequestSchema: GenMessage<TakeOverRequest> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 29);
+  messageDesc(file_cluster_cluster, 30);
 
 /**
  * @generated from enum cluster.TakeOverRequest.Phase
@@ -1189,7 +1328,7 @@ export enum TakeOverRequest_Phase {
  * Describes the enum cluster.TakeOverRequest.Phase.
  */
 export const TakeOverRequest_PhaseSchema: GenEnum<TakeOverRequest_Phase> = /*@__PURE__*/
-  enumDesc(file_cluster_cluster, 29, 0);
+  enumDesc(file_cluster_cluster, 30, 0);
 
 /**
  * @generated from message cluster.TakeOver
@@ -1227,7 +1366,7 @@ export type TakeOver = Message<"cluster.TakeOver"> & {
  * Use `create(TakeOverSchema)` to create a new message.
  */
 export const TakeOverSchema: GenMessage<TakeOver> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 30);
+  messageDesc(file_cluster_cluster, 31);
 
 /**
  * @generated from message cluster.TakeOverResponse
@@ -1244,7 +1383,7 @@ export type TakeOverResponse = Message<"cluster.TakeOverResponse"> & {
  * Use `create(TakeOverResponseSchema)` to create a new message.
  */
 export const TakeOverResponseSchema: GenMessage<TakeOverResponse> = /*@__PURE__*/
-  messageDesc(file_cluster_cluster, 31);
+  messageDesc(file_cluster_cluster, 32);
 
 /**
  * @generated from service cluster.ClusterService

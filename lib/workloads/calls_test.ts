@@ -1,13 +1,16 @@
 import assert from "node:assert/strict";
-import type { KubeService } from "$lib/kube/mod.ts";
-import { calledService, dnsFault } from "./services.ts";
+import { calledServices, dnsFault, indexServices } from "./calls.ts";
 import { testPod } from "./testing.ts";
 
-const POD = testPod({ metadata: { labels: { app: "web" } } });
-const SERVICES = ["web", "db"].map((name, at): KubeService => ({
-  metadata: { namespace: "shop", name },
-  spec: { clusterIP: `10.96.0.${at + 1}`, selector: { app: name } },
-}));
+const SERVICES = indexServices([["shop", "web"], ["shop", "db"], ["data", "pg"]].map((
+  [namespace = "", name = ""],
+  at,
+) => ({
+  metadata: { namespace, name },
+  spec: { clusterIP: `10.96.0.${at + 1}` },
+  endpoints: 0,
+  targets: [],
+})));
 
 for (
   const [message, expected] of [
@@ -19,17 +22,22 @@ for (
     ["Could not resolve host: db.shop.svc.cluster.local", "db"],
     ["Could not resolve host: db.example.com", undefined],
     ["container db exits with code 1: connection refused", undefined],
-    ['Get "http://web:80/": connection refused', undefined],
+    ["cannot reach db:5432", "db"],
+    ['secret "db" not found', undefined],
+    ["cannot reach pg:5432", undefined],
+    ["timeout for pg.data:5432", "pg"],
+    ["timeout for pg-0.pg.data.svc", "pg"],
+    ["can't connect to remote host (10.96.0.3): Connection refused", "pg"],
   ] as const
 ) {
-  Deno.test(`calledService() finds ${expected ?? "no Service"} in: ${message}`, () => {
-    assert.equal(calledService(POD, message, SERVICES)?.metadata.name, expected);
+  Deno.test(`calledServices() finds ${expected ?? "no Service"} in: ${message}`, () => {
+    assert.equal(calledServices("shop", message, SERVICES)[0]?.metadata.name, expected);
   });
 }
 
 Deno.test("dnsFault() blames only a policy that leads to the name servers of the node", () => {
   const fault = (hostNetwork: boolean, dnsPolicy: string) =>
-    dnsFault(testPod({ spec: { hostNetwork, dnsPolicy } }));
+    dnsFault(testPod({ spec: { hostNetwork, dnsPolicy } }), "no such host");
   assert.match(fault(true, "ClusterFirst") ?? "", /ClusterFirstWithHostNet/);
   assert.match(fault(false, "Default") ?? "", /Default/);
   assert.equal(fault(false, "ClusterFirst"), undefined);
