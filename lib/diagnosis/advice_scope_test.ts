@@ -153,7 +153,8 @@ Deno.test("withPodFaults() does not advise an undo on a machine whose address a 
   const victim = worker(VICTIM.address, { hostname: "w1", changes: [change] });
   const cluster = [controlPlane([{ ...VICTIM, name: "w1" }, { ...VICTIM, name: "evil1" }]), victim];
   const remedyOn = (node: string) => {
-    const failing = failingWorkload({ node }, { history: History.UNCHANGED });
+    const onlyThere = { kind: "DaemonSet", readyNodes: ["w2"], history: History.UNCHANGED };
+    const failing = failingWorkload({ node }, onlyThere);
     return diagnoseWorkloads([failing], cluster).causes[0]?.remedy ?? "";
   };
   assert.match(remedyOn("w1"), /-n 10\.0\.0\.1 config-history restore 3/);

@@ -18,6 +18,8 @@ export interface Finding {
   readonly code: string;
   readonly subject: string;
   readonly summary: string;
+  /** For a Kubernetes object: a line that names it, and quotes the cause. */
+  readonly headline?: string;
   readonly detail: string;
   /** The worker from which `detail` is quoted. Its words cannot be verified. */
   readonly quotedFrom?: string;
@@ -90,7 +92,10 @@ type EarlierChange = Change & { readonly beforeMs: number };
 export function changesBefore(report: NodeReport, code: string, ageMs: number): EarlierChange[] {
   return (report.answer?.changes ?? [])
     .filter(({ rolledBack }) => !rolledBack)
-    .filter(({ fields }) => fields.length === 0 || fields.some((one) => canCause(one, code)))
+    // Applying the same configuration again records a change without fields.
+    .filter(({ kind, fields }) =>
+      fields.length === 0 ? kind !== "configuration" : fields.some((one) => canCause(one, code))
+    )
     .map((change) => ({ ...change, beforeMs: (ageOf(change) ?? 0) - ageMs }))
     // The time of a change has whole seconds.
     .filter(({ beforeMs }) => beforeMs > -1_000 && beforeMs <= RECENT_MS)

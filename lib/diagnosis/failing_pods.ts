@@ -1,16 +1,16 @@
 /**
- * Adds the workloads with unavailable replicas to a diagnosis. Each becomes the effect of a known
- * problem, or else a cause that names the place and quotes Kubernetes or the container.
+ * Adds the failing workloads and other objects to a diagnosis. Each becomes the effect of a known
+ * problem or of something that it depends on, or else a cause.
  */
 import {
   adviceText,
   phraseText,
-  PROBLEM_TYPES,
   type ProblemCode,
   problemType,
   tableRemedy,
 } from "$lib/problems/mod.ts";
-import { limitItems, quoted } from "$lib/text/mod.ts";
+import { workloadId } from "$lib/workloads/mod.ts";
+import { Workload_Symptom as Symptom } from "$proto/cluster/cluster_pb.ts";
 import {
   changesBefore,
   type Diagnosis,
@@ -19,14 +19,15 @@ import {
   shownChange,
 } from "./diagnose.ts";
 import type { NodeReport } from "./evidence.ts";
+import { finding, type Group, podText } from "./fault_texts.ts";
 import { isMachineOf } from "./node_identity.ts";
 import {
   CRASH_LOOP_RESTARTS,
   failingSeconds,
   failingWorkloads,
   isDown,
+  isLongRunning,
   isNormalStart,
-  isStarting,
   isSuspect,
   type PodFault,
   SLACK_SECONDS,
@@ -46,12 +47,8 @@ export interface PodContext {
   readonly flags: readonly string[];
 }
 
-/** Faults that are reported together. The first one is quoted. */
-type Group = readonly [PodFault, ...PodFault[]];
-
 /** Workloads that begin to fail within this time can have one cause. */
 const TOGETHER_SECONDS = 60;
-const MAX_NAMED = 3;
 
 /** Returns the diagnosis with the faults, and with the recent changes in Kubernetes. */
 export function withPodFaults(
@@ -59,19 +56,44 @@ export function withPodFaults(
   faults: readonly PodFault[],
   context: PodContext,
 ): Diagnosis {
-  const byCause = Map.groupBy(faults, (fault) => causes.find((cause) => explains(cause, fault)));
+  const knownCause = (fault: PodFault) => causes.find((cause) => explains(cause, fault));
+  const rootOf = rootFinder(faults);
+  const byCause = Map.groupBy(faults, (fault) => knownCause(fault) ?? knownCause(rootOf(fault)));
   const known = causes.map((cause) => withEffects(cause, byCause.get(cause) ?? [], context));
   const unexplained = byCause.get(undefined) ?? [];
-  const confirmed = ownCauses(unexplained.filter(({ isConfirmed }) => isConfirmed), context);
-  const recent = ownCauses(unexplained.filter(({ isConfirmed }) => !isConfirmed), context);
-  return { nodes, causes: [...known, ...confirmed, ...recent] };
+  const roots = unexplained.filter((fault) => rootOf(fault) === fault);
+  const victims = Map.groupBy(unexplained.filter((fault) => rootOf(fault) !== fault), rootOf);
+  const victimsOf = (group: Group) => group.flatMap((root) => victims.get(root) ?? []);
+  const own = [true, false].flatMap((isConfirmed) =>
+    ownCauses(roots.filter((fault) => fault.isConfirmed === isConfirmed))
+  ).map(([code, group]) => explanation(code, group, victimsOf(group), context));
+  // What has broken others comes first.
+  own.sort((a, b) => b.consequences.length - a.consequences.length);
+  return { nodes, causes: [...known, ...own] };
+}
+
+/** Returns a function that follows what a fault depends on. Faults in a cycle stand alone. */
+function rootFinder(faults: readonly PodFault[]): (fault: PodFault) => PodFault {
+  const byId = Map.groupBy(faults, ({ workload }) => workloadId(workload));
+  return (fault) => {
+    const seen = new Set<PodFault>();
+    for (let current = fault; !seen.has(current);) {
+      seen.add(current);
+      const [next] = byId.get(current.pod.dependsOn) ?? [];
+      if (!next) return current;
+      current = next;
+    }
+    return fault;
+  };
 }
 
 /** Whether a problem on the pod's node, or of its add-on, began before the pod failed. */
 function explains(cause: Explanation, { workload, pod, node, isConfirmed }: PodFault): boolean {
   // A new problem does not hide a fault that has lasted. An outage confirms it instead.
   const wouldHide = !cause.confirmed && isConfirmed && !isDown(workload);
-  if (cause.minor || wouldHide) return false;
+  const isWaiting = isLongRunning(workload) || workload.symptom === Symptom.RUN_FAILING;
+  const isStopping = workload.symptom === Symptom.TERMINATING && node !== undefined;
+  if (cause.minor || wouldHide || !isWaiting && !isStopping) return false;
   const findings = [cause, ...cause.consequences];
   const isItsAddOn = ({ code, subject }: Finding) =>
     problemType(code).area === "addon" && subject === workload.name;
@@ -92,11 +114,10 @@ function withEffects(
   { recent }: PodContext,
 ): Explanation {
   const groups = groupsBy(faults, ({ workload }) => workload);
-  const effects = groups.map((group) => finding("workload.failing", group));
   const explained = {
     ...cause,
     confirmed: cause.confirmed || faults.some(({ workload }) => isDown(workload)),
-    consequences: [...cause.consequences, ...effects],
+    consequences: [...cause.consequences, ...effects(faults)],
     changes: changesBeforeProblem({ ...cause, faults }, recent),
   };
   // A node knows that no pod of an add-on is ready, and whether it was edited. The pods say why.
@@ -106,7 +127,12 @@ function withEffects(
   if (cause.code !== "addon.notReady" || !ofAddOn) return explained;
   const [{ pod }] = ofAddOn;
   const detail = `${cause.detail}; ${podText(pod)}`;
-  return { ...explained, detail, causeKnown: !pod.vague && !isStarting(pod) };
+  return { ...explained, detail, causeKnown: !pod.vague };
+}
+
+function effects(faults: readonly PodFault[]): Finding[] {
+  return groupsBy(faults, ({ workload }) => workload)
+    .map((group) => finding("workload.failing", group));
 }
 
 function groupsBy(faults: readonly PodFault[], key: (fault: PodFault) => unknown): Group[] {
@@ -120,14 +146,14 @@ function toGroup(faults: readonly PodFault[]): Group[] {
 }
 
 /** Groups the faults by their node if that is to blame, and else by their message. */
-function ownCauses(faults: readonly PodFault[], context: PodContext): Explanation[] {
+function ownCauses(faults: readonly PodFault[]): (readonly [ProblemCode, Group])[] {
   const ofNodes = groupsBy(faults.filter(failsOnlyThere), ({ node }) => node).flatMap(blamedOnNode);
   const blamed = new Set(ofNodes.flat());
   const others = groupsBy(faults.filter((fault) => !blamed.has(fault)), messageKey)
     .sort((a, b) => b.length - a.length);
   return [
-    ...ofNodes.map((group) => explanation("workload.failsOnNode", group, context)),
-    ...others.map((group) => explanation("workload.failing", group, context)),
+    ...ofNodes.map((group) => ["workload.failsOnNode", group] as const),
+    ...others.map((group) => ["workload.failing", group] as const),
   ];
 }
 
@@ -135,6 +161,7 @@ function ownCauses(faults: readonly PodFault[], context: PodContext): Explanatio
 function failsOnlyThere(fault: PodFault): boolean {
   const { workload, pod } = fault;
   if (pod.node === "" || workload.updating || isNormalStart(fault)) return false;
+  if (!isLongRunning(workload) || workloadVerdict(fault, false).place === "cluster") return false;
   return !workload.readyNodes.includes(pod.node) &&
     workload.failing.every(({ node }) => node === pod.node);
 }
@@ -159,48 +186,37 @@ function blamedOnNode(faults: Group): Group[] {
 }
 
 /** Returns the message of a fault without the names and numbers that differ between pods. */
-function messageKey({ pod }: PodFault): string {
-  return pod.reason.replace(/"[^"]*"|\S*\d\S*/g, "");
+function messageKey({ workload, pod }: PodFault): string {
+  return `${isLongRunning(workload)} ${pod.reason.replace(/"[^"]*"|\S*\d\S*/g, "")}`;
 }
 
-function finding(code: ProblemCode, group: Group): Finding {
-  return {
-    code,
-    subject: failingWorkloads(group)[0] ?? "",
-    summary: PROBLEM_TYPES[code].summary,
-    detail: detailText(group),
-    nodes: [...new Set(group.flatMap(({ node }) => node ?? []))],
-  };
-}
-
-function detailText(group: Group): string {
-  const [{ workload, pod, isConfirmed }] = group;
-  const [name, ...others] = limitItems(failingWorkloads(group), MAX_NAMED);
-  const also = others.length > 0 ? ` (also: ${others.join(", ")})` : "";
-  const update = isConfirmed ? ", and its update is stuck" : ", and is being updated";
-  const state = `${name} has ${workload.ready} of ${workload.wanted} pods ready` +
-    (workload.updating && workload.canUndo ? update : "");
-  return `${state}${also}; ${podText(pod)}`;
-}
-
-function podText(pod: PodFault["pod"]): string {
-  const speaker = pod.name === "" ? "Kubernetes reports" : `pod ${pod.name}`;
-  // Any client that can create a pod controls its message, so it is quoted.
-  return `${speaker}: ${quoted(pod.reason)}`;
-}
-
-function explanation(code: ProblemCode, group: Group, context: PodContext): Explanation {
+/** @param victims the faults of other workloads that depend on those in `group` */
+function explanation(
+  code: ProblemCode,
+  group: Group,
+  victims: readonly PodFault[],
+  context: PodContext,
+): Explanation {
   const [first] = group;
-  const found = finding(code, group);
-  const ageSeconds = Math.max(...group.map(({ pod }) => pod.ageSeconds));
+  const isOfNode = code === "workload.failsOnNode";
+  const isNodeInvolved = isOfNode || workloadVerdict(first, false).place === "node";
+  const found = finding(code, group, isNodeInvolved);
+  const ageSeconds = Math.max(...group.map(failingSeconds));
+  const observedSeconds = Math.max(...group.map(({ pod }) => pod.ageSeconds));
   const report = context.cluster.find(({ node }) => node === first.node);
-  const ofNode = report ? changesBefore(report, code, ageSeconds * 1_000) : [];
-  const affected = { ...found, ageSeconds, faults: group, changes: ofNode.map(shownChange) };
+  // A pod that has stated its own error gives no reason to suspect its node.
+  const nodeChanges = (seconds: number) =>
+    report && (isNodeInvolved || first.pod.vague)
+      ? changesBefore(report, code, seconds * 1_000)
+      : [];
+  const ofNode = [ageSeconds, observedSeconds].map(nodeChanges).find(({ length }) => length) ?? [];
+  const ages = { ageSeconds, observedSeconds };
+  const affected = { ...found, ...ages, faults: group, changes: ofNode.map(shownChange) };
   const changes = changesBeforeProblem(affected, context.recent);
   const verdict = workloadVerdict(first, changes.length > 0);
-  const isUnexplained = !verdict.causeKnown && !isNormalStart(first);
   const runsThere = report !== undefined && isMachineOf(first.pod.node, report, context.cluster);
-  const undo = isUnexplained && runsThere ? undoAdvice(ofNode) : undefined;
+  const mayUndo = isNodeInvolved && runsThere && !verdict.blamesWorkload;
+  const undo = mayUndo ? undoAdvice(ofNode) : undefined;
   const targets = { node: report?.target ?? report?.node, flags: context.flags };
   const steps = [
     ...verdict.blamesWorkload ? [phraseText(tableRemedy(code, ""))] : [],
@@ -210,13 +226,13 @@ function explanation(code: ProblemCode, group: Group, context: PodContext): Expl
     ...found,
     detail: found.detail + webhooksText(first, verdict),
     remedy: steps.join("; "),
-    confirmed: first.isConfirmed,
-    ...group.every(isNormalStart) && { starting: true },
-    minor: code === "workload.failing" && isMinor(group),
-    causeKnown: verdict.causeKnown,
+    confirmed: [first, ...victims].some(({ isConfirmed }) => isConfirmed),
+    ...[...group, ...victims].every(isNormalStart) && { starting: true },
+    minor: !isOfNode && isMinor([...group, ...victims.filter(({ isConfirmed }) => isConfirmed)]),
+    causeKnown: !verdict.isVague,
     since: new Date(context.nowMs - ageSeconds * 1_000).toISOString().replace(/\.\d+/, ""),
     ageSeconds,
-    consequences: [],
+    consequences: effects(victims),
     changes,
   };
 }
@@ -227,8 +243,8 @@ function webhooksText({ workload }: PodFault, { blamesWebhooks }: Verdict): stri
 }
 
 /** One application that fails alone is a minor problem, unless it has worked and is down now. */
-function isMinor(group: Group): boolean {
-  const namespaces = new Set(group.map(({ workload }) => workload.namespace));
-  const isOneApplication = namespaces.size === 1 && !namespaces.has("kube-system");
-  return isOneApplication && !group.some(({ workload }) => isDown(workload));
+function isMinor(faults: readonly PodFault[]): boolean {
+  const workloads = faults.map(({ workload }) => workload).filter(isLongRunning);
+  const namespaces = new Set(workloads.map(({ namespace }) => namespace));
+  return namespaces.size <= 1 && !namespaces.has("kube-system") && !workloads.some(isDown);
 }

@@ -102,6 +102,8 @@ function withEffects(repair: Explanation, symptoms: readonly Explanation[]): Exp
   return { ...repair, confirmed, minor, consequences };
 }
 
-function asFinding({ code, subject, summary, detail, quotedFrom, nodes }: Explanation): Finding {
-  return { code, subject, summary, detail, ...quotedFrom && { quotedFrom }, nodes };
+function asFinding(cause: Explanation): Finding {
+  const { code, subject, summary, headline, detail, quotedFrom, nodes } = cause;
+  const optional = { ...headline && { headline }, ...quotedFrom && { quotedFrom } };
+  return { code, subject, summary, detail, ...optional, nodes };
 }

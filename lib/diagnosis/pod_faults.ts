@@ -4,9 +4,10 @@ import {
   type FailingPod,
   type Workload,
   Workload_History as History,
+  Workload_Symptom as Symptom,
 } from "$proto/cluster/cluster_pb.ts";
 
-/** One pod that is not ready, or that cannot be created. */
+/** One pod that is not ready or cannot be created, or the state of an object without pods. */
 export interface PodFault {
   readonly workload: Workload;
   readonly pod: FailingPod;
@@ -20,7 +21,7 @@ export interface PodFault {
 const FAILING_SECONDS = 60;
 /** A pod without any error may pull a large image, or replay a log. */
 const STARTING_SECONDS = 600;
-/** A container that keeps exiting is ready in between, so its failure always seems to be new. */
+/** A container that crashes after minutes of work has no first crash on record. */
 export const CRASH_LOOP_RESTARTS = 3;
 /** Clocks differ, and ages have whole seconds. */
 export const SLACK_SECONDS = 10;
@@ -32,7 +33,7 @@ export function podFaults(
 ): PodFault[] {
   return workloads.flatMap((workload) => {
     const pods = workload.failing.filter((pod) => isReported(workload, pod));
-    const confirmed = isDown(workload) ? pods : pods.filter(hasLasted);
+    const confirmed = isDown(workload) ? pods : pods.filter((pod) => hasLasted({ workload, pod }));
     const isConfirmed = confirmed.length > 0;
     return (isConfirmed ? confirmed : pods).map((pod) => (
       { workload, pod, node: pod.node === "" ? undefined : nodeOf(pod.node), isConfirmed }
@@ -40,15 +41,21 @@ export function podFaults(
   });
 }
 
-/** While the old pods of an update serve, a new one that only starts is not worth a line. */
+/** While all replicas are available, a pod that is only starting is not worth a line. */
 function isReported(workload: Workload, pod: FailingPod): boolean {
-  if (hasUnavailableReplicas(workload)) return true;
-  return workload.updating && (!isStarting(pod) || hasLasted(pod));
+  if (isLongRunning(workload) && hasUnavailableReplicas(workload)) return true;
+  return !isStarting(pod) || hasLasted({ workload, pod });
 }
 
-function hasLasted(pod: FailingPod): boolean {
+function hasLasted(fault: Pick<PodFault, "workload" | "pod">): boolean {
+  const { pod } = fault;
   if (isStarting(pod)) return pod.ageSeconds >= STARTING_SECONDS;
-  return pod.ageSeconds >= FAILING_SECONDS || pod.restarts >= CRASH_LOOP_RESTARTS;
+  return failingSeconds(fault) >= FAILING_SECONDS || pod.restarts >= CRASH_LOOP_RESTARTS;
+}
+
+/** Whether a controller keeps its pods running. Anything else is minor unless others need it. */
+export function isLongRunning({ symptom }: Workload): boolean {
+  return symptom === Symptom.UNAVAILABLE;
 }
 
 /** Whether a pod may only need more time. */
@@ -62,8 +69,8 @@ export function isNormalStart({ pod, isConfirmed }: PodFault): boolean {
 }
 
 /** Whether a workload that has had ready pods has had none for a minute. */
-export function isDown({ downSeconds }: Workload): boolean {
-  return downSeconds >= FAILING_SECONDS;
+export function isDown(workload: Workload): boolean {
+  return isLongRunning(workload) && workload.downSeconds >= FAILING_SECONDS;
 }
 
 /** Whether the workload has changed since it last worked, or has never worked. */
@@ -71,12 +78,18 @@ export function isSuspect({ workload }: PodFault): boolean {
   return workload.history !== History.UNCHANGED;
 }
 
-/** Returns the time since the workload of a fault has begun to fail. It can be an estimate. */
-export function failingSeconds({ workload, pod }: PodFault): number {
-  return Math.max(workload.failingSeconds, pod.ageSeconds);
+/** Returns how long a fault has lasted. A crash loop counts from its first crash. */
+export function failingSeconds({ workload, pod }: Pick<PodFault, "workload" | "pod">): number {
+  const loopSeconds = pod.restarts > 0 ? workload.failingSeconds : 0;
+  return Math.max(pod.ageSeconds, loopSeconds, workload.downSeconds);
 }
 
-/** Returns the names of the workloads with these faults, each once. */
+/** Returns the name of a workload's top-level controller, such as `CronJob shop/backup`. */
+export function subjectOf(workload: Workload): string {
+  return workloadId({ ...workload, ...workload.owner });
+}
+
+/** Returns the names of the top-level controllers with these faults, each once. */
 export function failingWorkloads(faults: readonly PodFault[]): string[] {
-  return [...new Set(faults.map(({ workload }) => workloadId(workload)))];
+  return [...new Set(faults.map(({ workload }) => subjectOf(workload)))];
 }

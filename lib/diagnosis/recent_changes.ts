@@ -1,9 +1,9 @@
 /** Chooses the changes in Kubernetes that are shown under "Before". */
-import { isValidArgument } from "$lib/problems/mod.ts";
+import { isValidArgument, problemType } from "$lib/problems/mod.ts";
 import { quoted } from "$lib/text/mod.ts";
 import type { ObjectChange, Workload } from "$proto/cluster/cluster_pb.ts";
 import { type Explanation, RECENT_MS, type ShownChange } from "./diagnose.ts";
-import { failingSeconds, isSuspect, type PodFault, SLACK_SECONDS } from "./pod_faults.ts";
+import { isSuspect, type PodFault, SLACK_SECONDS } from "./pod_faults.ts";
 
 /** The recent changes in Kubernetes, as a control plane lists them. */
 export interface RecentChanges {
@@ -16,8 +16,10 @@ export interface RecentChanges {
 
 /** A problem, with the failing pods that belong to it. */
 export interface Affected
-  extends Pick<Explanation, "subject" | "nodes" | "ageSeconds" | "changes"> {
+  extends Pick<Explanation, "code" | "subject" | "nodes" | "ageSeconds" | "changes"> {
   readonly faults: readonly PodFault[];
+  /** How long the problem has certainly lasted. Default: `ageSeconds`. */
+  readonly observedSeconds?: number;
 }
 
 const RECENT_SECONDS = RECENT_MS / 1_000;
@@ -28,6 +30,10 @@ const MAX_LINES = 5;
 const MAX_NAME_LENGTH = 64;
 
 const WORKLOAD_KINDS: readonly string[] = ["daemonset", "deployment", "statefulset"];
+const SELECTING_KINDS: readonly string[] = [
+  "mutatingwebhookconfiguration",
+  "validatingwebhookconfiguration",
+];
 /** A new object of these kinds only grants something, or has no effect until a pod names it. */
 const PASSIVE_KINDS: readonly string[] = [
   "clusterrole",
@@ -46,9 +52,10 @@ const CLOSENESS = { selects: 0, near: 1, possible: 2 } as const;
 export function changesBeforeProblem(problem: Affected, recent: RecentChanges): ShownChange[] {
   const { ageSeconds, faults } = problem;
   if (ageSeconds === undefined) return [...problem.changes];
-  // The age of a container that keeps exiting is that of its last exit, so an estimate is added.
-  const earliest = Math.max(ageSeconds, ...faults.map(failingSeconds));
-  const latest = Math.max(ageSeconds, earliest - RECENT_SECONDS);
+  // The start of a crash loop can be an early estimate, so changes soon after it count, too.
+  const earliest = Math.max(ageSeconds, ...faults.map(({ workload }) => workload.failingSeconds));
+  const observed = problem.observedSeconds ?? ageSeconds;
+  const latest = Math.max(observed, earliest - RECENT_SECONDS);
   const isJustBefore = (change: ObjectChange) =>
     change.ageSeconds >= latest - ROUNDING_SECONDS &&
     change.ageSeconds <= earliest + RECENT_SECONDS;
@@ -67,10 +74,11 @@ export function changesBeforeProblem(problem: Affected, recent: RecentChanges): 
 /** Returns undefined for an object that cannot act on what fails. */
 function closeness(
   change: ObjectChange,
-  { subject, nodes, faults }: Affected,
+  { code, subject, nodes, faults }: Affected,
   { workloads, nodeOf }: RecentChanges,
 ): number | undefined {
   const { kind, namespace, name, selects, created } = change;
+  const isOfPods = problemType(code).area === "workload";
   const isSelected = ({ workload }: PodFault) => selects.some((at) => workloads[at] === workload);
   if (faults.some(isSelected)) return CLOSENESS.selects;
   if (kind === "node") {
@@ -79,6 +87,8 @@ function closeness(
   }
   if (kind === "namespace") return name === "kube-system" ? CLOSENESS.near : undefined;
   if (created && PASSIVE_KINDS.includes(kind)) return undefined;
+  // The node has already compared these with the failing pods.
+  if (SELECTING_KINDS.includes(kind) && isOfPods) return undefined;
   if (namespace === "") return name === subject ? CLOSENESS.selects : CLOSENESS.possible;
   if (namespace === "kube-system") return name === subject ? CLOSENESS.selects : CLOSENESS.near;
   return faults.some((fault) => mayAffect(change, fault)) ? CLOSENESS.near : undefined;

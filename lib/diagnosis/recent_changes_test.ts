@@ -79,7 +79,7 @@ Deno.test("changesBeforeProblem() gives a problem of a node the changes, and quo
   ]);
 });
 
-Deno.test("a workload without a known cause gets the change of its node, and how to undo it", () => {
+Deno.test("withPodFaults() offers to undo a node's change only for a problem of that node", () => {
   const changes = [{
     kind: "configuration",
     description: "searchDomains",
@@ -90,11 +90,20 @@ Deno.test("a workload without a known cause gets the change of its node, and how
   const members = { complete: true, nodes: [{ name: "w1", address: "10.0.0.1" }] };
   const answer = create(NodeProblemsSchema, { hostname: "w1", changes, members });
   const report = { node: "10.0.0.1", answer };
-  const [cause] = diagnoseWorkloads([failingWorkload({}, UNCHANGED)], [report]).causes;
-  assert.deepEqual(cause?.changes, [{
-    kind: "configuration",
-    description: "searchDomains",
-    secondsBefore: 30,
-  }]);
-  assert.match(cause.remedy, /"talosctl -n 10.0.0.1 config-history restore 3"$/);
+  const outcome = (pod: object, more = {}) => {
+    const failing = failingWorkload(pod, { ...UNCHANGED, ...more });
+    const [cause] = diagnoseWorkloads([failing], [report]).causes;
+    const undoes = cause?.remedy.endsWith('"talosctl -n 10.0.0.1 config-history restore 3"');
+    return { lists: cause?.changes.length === 1, undoes };
+  };
+  const onlyThere = { kind: "DaemonSet", readyNodes: ["w2"] };
+  const noSecret = { reason: 'CreateContainerConfigError: secret "a" not found' };
+  assert.deepEqual(outcome({}), { lists: false, undoes: false });
+  assert.deepEqual(outcome({ vague: true }), { lists: true, undoes: false });
+  assert.deepEqual(outcome({}, onlyThere), { lists: true, undoes: true });
+  assert.deepEqual(outcome(noSecret, onlyThere), { lists: false, undoes: false });
+});
+
+Deno.test("changesBeforeProblem() leaves out a webhook that isn't called for the failing pod", () => {
+  assert.deepEqual(objectsBefore(edit("validatingwebhookconfiguration/other", 5)), []);
 });

@@ -1,15 +1,18 @@
 /**
  * Chooses the advice for a failing pod. A workload is blamed only if it has changed since it last
- * worked, or has never worked. Otherwise the cause is not known, unless the message has a hint.
+ * worked, or has never worked. Otherwise the advice follows from the message.
  */
-import { type Advice, advice } from "$lib/problems/mod.ts";
-import type { Workload } from "$proto/cluster/cluster_pb.ts";
+import { type Advice, advice, type AdviceName } from "$lib/problems/mod.ts";
+import { type Workload, Workload_Symptom as Symptom } from "$proto/cluster/cluster_pb.ts";
 import { isNormalStart, isStarting, isSuspect, type PodFault } from "./pod_faults.ts";
 
 /** What to do about a fault. */
 export interface Verdict {
   readonly advice: readonly Advice[];
-  readonly causeKnown: boolean;
+  /** Whether the message only describes a state, so that the cause is not known. */
+  readonly isVague?: boolean;
+  /** Set if the message shows that the pod's node is involved, or that it is not. */
+  readonly place?: "node" | "cluster";
   /** Whether the advice is to change the workload. */
   readonly blamesWorkload?: boolean;
   /** Whether the webhooks that are called for the pod can be the cause. */
@@ -31,7 +34,7 @@ interface Hint {
   readonly verdict: (fault: PodFault, captured: string) => Verdict;
 }
 
-/** The known messages whose cause is outside of the workload. The first row that matches counts. */
+/** The messages that call for specific advice. The first row that matches counts. */
 const HINTS: readonly Hint[] = [
   {
     source: "scheduler",
@@ -42,7 +45,7 @@ const HINTS: readonly Hint[] = [
     source: "controller",
     message: /violates PodSecurity "(\w+)/,
     verdict: (fault, level) =>
-      known(admittingLevel(fault.workload, level), ...isSuspect(fault) ? [change(fault)] : []),
+      known(admittingLevel(fault, level), ...isSuspect(fault) ? [change(fault)] : []),
   },
   {
     source: "controller",
@@ -76,38 +79,82 @@ const HINTS: readonly Hint[] = [
     source: "kubelet",
     message:
       /^MountVolume\..*(No such device(?! or)|unknown filesystem|helper program|registered CSI)/,
-    verdict: () => known(advice("workload.addVolumeDriver")),
+    verdict: () => ({ ...known(advice("workload.addVolumeDriver")), place: "node" }),
   },
   {
     source: "kubelet",
     message: /^\w+(Pull|BackOff|Error): .*(no space left on device|input\/output error)/,
-    verdict: () => known(advice("workload.checkDisk")),
+    verdict: () => ({ ...known(advice("workload.checkDisk")), place: "node" }),
   },
   {
     source: "kubelet",
     message: /^(Failed to create pod sandbox|network is not ready|Evicted: The node)/,
-    verdict: (fault) => ({ advice: [inspect(fault)], causeKnown: false }),
+    verdict: (fault) => ({ ...known(inspect(fault)), place: "node" }),
+  },
+  {
+    source: "kubelet",
+    message:
+      /^(CreateContainerConfigError|MountVolume\.SetUp[^:]*): ((secret|configmap) "[^"]*" not found|couldn't find key)/,
+    verdict: (fault) => ({ ...orChange(fault, "workload.createReferenced"), place: "cluster" }),
+  },
+  {
+    source: "kubelet",
+    message: /^(ErrImagePull|ImagePullBackOff): /,
+    verdict: (fault) => orChange(fault, "workload.checkImage"),
+  },
+  {
+    source: "kubelet",
+    message: /^container \S+ exits with code \d+ \(OOMKilled\)/,
+    verdict: (fault) => orChange(fault, "workload.raiseMemory"),
+  },
+  {
+    source: "scheduler",
+    message: /^0\/\d+ nodes are available: \d/,
+    verdict: (fault) => orChange(fault, "workload.makeSchedulable"),
   },
 ];
 
+/** The advice for an object whose own state is the problem. */
+const OBJECT_ADVICE: Partial<Record<Symptom, (fault: PodFault) => Advice>> = {
+  [Symptom.TERMINATING]: () => advice("workload.finishDeletion"),
+  [Symptom.NO_ENDPOINTS]: ({ workload: { namespace, name } }) =>
+    advice("workload.correctService", { namespace, service: name }),
+  [Symptom.NO_ADDRESS]: () => advice("workload.provideAddress"),
+  [Symptom.UNBOUND]: () => advice("workload.provideVolume"),
+  [Symptom.WARNINGS]: inspect,
+};
+
 /** @param hasChanges whether something else was changed just before the failure */
 export function workloadVerdict(fault: PodFault, hasChanges: boolean): Verdict {
+  const { workload, pod } = fault;
+  const ofObject = OBJECT_ADVICE[workload.symptom]?.(fault);
+  if (ofObject) return { advice: [ofObject], isVague: pod.vague };
+  if (pod.dependsOn !== "") {
+    return { ...known(advice("workload.fixDependency"), inspect(fault)), place: "cluster" };
+  }
   const hinted = hintedVerdict(fault);
   if (hinted) {
-    const isSafe = fault.pod.fromCondition ||
+    const isSafe = pod.fromCondition ||
       hinted.advice.every((step) => staysInNamespace(step, fault));
     return isSafe ? hinted : unconfirmedRefusal(fault);
   }
-  const { pod } = fault;
-  if (isNormalStart(fault)) {
-    return { advice: [advice("workload.wait"), inspect(fault)], causeKnown: false };
-  }
-  const hasError = !pod.vague && !isStarting(pod);
+  const isVague = pod.vague;
+  if (isNormalStart(fault)) return { advice: [advice("workload.wait"), inspect(fault)], isVague };
+  const hasError = !isVague && !isStarting(pod);
   const first = hasChanges ? [advice("workload.checkChanges")] : [];
   // Without an error, another change is as likely a cause as the workload.
   const blamesWorkload = isSuspect(fault) && (hasError || !hasChanges);
-  if (!blamesWorkload) return { advice: [...first, inspect(fault)], causeKnown: false };
-  return { advice: [change(fault)], causeKnown: hasError, blamesWorkload };
+  if (!blamesWorkload) return { advice: [...first, inspect(fault)], isVague };
+  return {
+    advice: [...pod.exited ? [inspect(fault)] : [], change(fault)],
+    isVague,
+    blamesWorkload,
+  };
+}
+
+/** Returns advice that needs no arguments, and how to change the workload if it is suspect. */
+function orChange(fault: PodFault, name: AdviceName): Verdict {
+  return known({ name, args: {} }, ...isSuspect(fault) ? [change(fault)] : []);
 }
 
 function hintedVerdict(fault: PodFault): Verdict | undefined {
@@ -126,7 +173,7 @@ function messageSource({ pod }: PodFault): Source {
 }
 
 function known(...steps: Advice[]): Verdict {
-  return { advice: steps, causeKnown: true };
+  return { advice: steps };
 }
 
 /** Whether a step names no object, or only objects in the namespace of the failing workload. */
@@ -136,28 +183,45 @@ function staysInNamespace({ args }: Advice, { workload }: PodFault): boolean {
 
 /** The refusal is only known from an Event, which any worker and the tenant can write. */
 function unconfirmedRefusal(fault: PodFault): Verdict {
-  return { advice: [advice("workload.confirmRefusal"), inspect(fault)], causeKnown: false };
+  return known(advice("workload.confirmRefusal"), inspect(fault));
 }
 
 /** The API server has not decided about the pod. Only a call of each webhook would show why. */
 function slowAdmission(fault: PodFault): Verdict {
   const blamesWebhooks = fault.workload.webhookConfigurations.length > 0;
   const step = blamesWebhooks ? advice("webhook.checkServers") : inspect(fault);
-  return { advice: [step], causeKnown: false, blamesWebhooks };
+  const isVague = !fault.pod.reason.includes("failed calling webhook");
+  return { advice: [step], isVague, blamesWebhooks };
 }
 
 /** Names the strictest level of Pod Security that admits a pod which violates `level`. */
-function admittingLevel({ exceedsBaseline }: Workload, level: string): Advice {
-  if (exceedsBaseline || level === "baseline") return advice("podSecurity.privilegedAdmits");
-  return advice("podSecurity.baselineAdmits");
+function admittingLevel({ workload }: PodFault, level: string): Advice {
+  if (workload.exceedsBaseline || level === "baseline") {
+    return advice("podSecurity.privilegedAdmits");
+  }
+  // The node reads the pod templates of only these kinds.
+  return advice(builtInObject(workload) ? "podSecurity.baselineAdmits" : "podSecurity.comply");
 }
 
-function change({ workload: { kind, namespace, name, updating, canUndo } }: PodFault): Advice {
-  const args = { namespace, workload: `${kind.toLowerCase()}/${name}` };
-  return advice(updating && canUndo ? "workload.undo" : "workload.edit", args);
+/** A controller would revert any change to the objects that it manages. */
+function change({ workload }: PodFault): Advice {
+  const { kind, name } = workload.owner ?? workload;
+  const object = workload.owner ? `${workload.owner.resource}/${name}` : builtInObject(workload);
+  if (object === undefined || kind === "Job" || kind === "Pod") return advice("workload.recreate");
+  const canUndo = !workload.owner && workload.updating && workload.canUndo;
+  const args = { namespace: workload.namespace, workload: object };
+  return advice(canUndo ? "workload.undo" : "workload.edit", args);
+}
+
+/** Any other kind may come from a pod's reference to an object that the node couldn't find. */
+function builtInObject({ kind, name }: Workload): string | undefined {
+  const isBuiltIn = ["Deployment", "StatefulSet", "DaemonSet"].includes(kind);
+  return isBuiltIn ? `${kind.toLowerCase()}/${name}` : undefined;
 }
 
 function inspect({ workload: { namespace }, pod }: PodFault): Advice {
   if (pod.name === "") return advice("workload.seeEvents", { namespace });
-  return advice("workload.seePod", { namespace, pod: pod.name });
+  if (pod.container === "") return advice("workload.seePod", { namespace, pod: pod.name });
+  const name = pod.exited && pod.restarts > 0 ? "workload.seePreviousLog" : "workload.seeLog";
+  return advice(name, { namespace, pod: pod.name, container: pod.container });
 }

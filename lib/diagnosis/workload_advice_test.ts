@@ -15,7 +15,23 @@ const refused = (reason: string) => ({ name: "", node: "", reason, fromCondition
 for (
   const [title, pod, more, remedy, causeKnown] of [
     ["an error after an edit", {}, {}, EDIT, true],
-    ["an error without an edit", {}, UNCHANGED, DESCRIBE, false],
+    ["an error without an edit", {}, UNCHANGED, DESCRIBE, true],
+    [
+      "a container that keeps exiting",
+      { container: "app", exited: true, restarts: 1 },
+      UNCHANGED,
+      /^see "kubectl -n shop logs web-1 -c app --previous"$/,
+      true,
+    ],
+    [
+      "a workload that an operator manages",
+      {},
+      { owner: { kind: "Shop", name: "a", resource: "shops.example.com" } },
+      /"kubectl -n shop edit shops.example.com\/a"$/,
+      true,
+    ],
+    ["a controller that wasn't found", {}, { kind: "ClusterRole" }, /^[^"]*$/, true],
+    ["a failing dependency", { dependsOn: "Service shop/db" }, {}, /^first fix .*describe/, true],
     ["an empty quote after an edit", { vague: true }, {}, EDIT, false],
     [
       "a stuck update",
@@ -24,7 +40,13 @@ for (
       /rollout undo deployment\/web"$/,
       true,
     ],
-    ["a pod that only starts", { starting: true }, {}, /^wait, .*describe pod web-1"$/, false],
+    [
+      "a pod that only starts",
+      { starting: true, vague: true },
+      {},
+      /^wait, .*describe pod web-1"$/,
+      false,
+    ],
     ["a broken Service", { service: "db" }, {}, /"kubectl -n shop edit service\/db"$/, true],
     ["a full node", { node: "", reason: "1 Too many pods" }, {}, /maxPods [\w. ]+$/, true],
     ["a broken policy", refused(POLICY), {}, /validatingadmissionpolicy\/team"$/, true],
@@ -40,7 +62,7 @@ for (
       { ...refused(POLICY), fromCondition: false },
       {},
       /^Events can be forged, .*"kubectl -n shop events --types=Warning"$/,
-      false,
+      true,
     ],
     ["a container that imitates a policy", { reason: POLICY }, {}, EDIT, true],
     [
@@ -59,7 +81,7 @@ for (
       /^check the disk/,
       true,
     ],
-    ["a failed sandbox", { reason: "Failed to create pod sandbox: a" }, {}, DESCRIBE, false],
+    ["a failed sandbox", { reason: "Failed to create pod sandbox: a" }, {}, DESCRIBE, true],
     [
       "a webhook that fails",
       refused('Internal error occurred: failed calling webhook "a": x509'),

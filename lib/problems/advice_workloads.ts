@@ -13,6 +13,10 @@ export const WORKLOAD_ADVICE = {
     args: { namespace: "name", workload: "object" },
     givenBy: "talosctl",
   },
+  "workload.recreate": {
+    text: "to change a Job or a pod, delete it and create it again",
+    givenBy: "talosctl",
+  },
   "workload.wait": {
     text: "wait, because the pod may only need more time",
     givenBy: "talosctl",
@@ -24,6 +28,50 @@ export const WORKLOAD_ADVICE = {
   "workload.seePod": {
     text: ["see ", kubectl("-n {namespace} describe pod {pod}")],
     args: { namespace: "name", pod: "name" },
+    givenBy: "talosctl",
+  },
+  "workload.seeLog": {
+    text: ["see ", kubectl("-n {namespace} logs {pod} -c {container}")],
+    args: { namespace: "name", pod: "name", container: "name" },
+    givenBy: "talosctl",
+  },
+  "workload.seePreviousLog": {
+    text: ["see ", kubectl("-n {namespace} logs {pod} -c {container} --previous")],
+    args: { namespace: "name", pod: "name", container: "name" },
+    givenBy: "talosctl",
+  },
+  "workload.fixDependency": {
+    text: "first fix the object that it depends on",
+    givenBy: "talosctl",
+  },
+  "workload.createReferenced": {
+    text: "create the missing object or key in the pod's namespace",
+    givenBy: "talosctl",
+  },
+  "workload.checkImage": {
+    text: "check the image's name and tag, the pod's pull secret, and access to the registry",
+    givenBy: "talosctl",
+  },
+  "workload.raiseMemory": {
+    text: "raise the container's memory limit, or reduce the memory that it uses",
+    givenBy: "talosctl",
+  },
+  "workload.makeSchedulable": {
+    text: "make a node available that meets the pod's requirements, or relax them",
+    givenBy: "talosctl",
+  },
+  "workload.finishDeletion": {
+    text: "check the node, the controller or the pod that the deletion is waiting for",
+    givenBy: "talosctl",
+  },
+  "workload.provideVolume": {
+    text: "check that the claim has a StorageClass with a working provisioner, or create a " +
+      "matching PersistentVolume",
+    givenBy: "talosctl",
+  },
+  "workload.provideAddress": {
+    text: "check that a load balancer controller, such as MetalLB, is running and has a free " +
+      "address",
     givenBy: "talosctl",
   },
   "workload.seeEvents": {
@@ -79,6 +127,10 @@ export const WORKLOAD_ADVICE = {
   },
   "webhook.checkServers": {
     text: "check that the servers of these webhooks answer in time",
+    givenBy: "talosctl",
+  },
+  "podSecurity.comply": {
+    text: "make the pod meet the namespace's Pod Security level",
     givenBy: "talosctl",
   },
   "podSecurity.baselineAdmits": {

@@ -133,6 +133,7 @@ export const KUBERNETES_PROBLEMS = {
     summary: "An add-on was deleted, and cannot be recreated",
     remedy: "remove what refuses it, such as an admission webhook or a quota",
     graceMs: 30_000,
+    isClusterWide: true,
   },
   "addon.failing": {
     summary: "Pods of an add-on keep failing",
@@ -144,6 +145,7 @@ export const KUBERNETES_PROBLEMS = {
     summary: "An add-on does not work after an edit",
     remedy: "undo the edit",
     graceMs: 30_000,
+    isClusterWide: true,
   },
   // A new cluster pulls the images first.
   "addon.notReady": {
@@ -151,6 +153,7 @@ export const KUBERNETES_PROBLEMS = {
     remedy: ["see ", kubectl("-n kube-system get daemonsets,deployments,pods -o wide")],
     graceMs: 300_000,
     isSymptom: true,
+    isClusterWide: true,
   },
   "addon.recreated": {
     summary: "The node has recreated a deleted add-on",
@@ -170,6 +173,7 @@ export const KUBERNETES_PROBLEMS = {
     remedy: "start the operator that owns the finalizer",
     isProbed: true,
     isMinor: true,
+    isClusterWide: true,
   },
   "node.noPodNetwork": {
     summary: "The node has no pod network",

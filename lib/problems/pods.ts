@@ -184,6 +184,7 @@ export const POD_PROBLEMS = {
     remedy: "start its server, or let the API server ignore its failures",
     isProbed: true,
     isMinor: true,
+    isClusterWide: true,
   },
   "apiserver.apiServiceDown": {
     summary: "An aggregated API has no server, so namespaces cannot be deleted",
@@ -193,6 +194,7 @@ export const POD_PROBLEMS = {
     ],
     isProbed: true,
     isMinor: true,
+    isClusterWide: true,
   },
   "pods.staticExits": {
     summary: "A static pod of the configuration keeps exiting",
@@ -207,7 +209,7 @@ export const POD_PROBLEMS = {
     remedy: "give the node what the pod needs",
   },
   "workload.failing": {
-    summary: "A workload has unavailable replicas",
+    summary: "A workload or another Kubernetes object is failing",
     remedy: "correct the workload, or what it depends on",
     isMinor: true,
   },

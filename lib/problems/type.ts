@@ -44,6 +44,8 @@ export interface ProblemFacts {
   readonly followsControlPlaneOutage?: true;
   /** Set if no change of another node can cause the problem, so a rollout is not undone for it. */
   readonly isNodeLocal?: true;
+  /** Set if the problem concerns the cluster, and not the node that happens to report it. */
+  readonly isClusterWide?: true;
   /** Set for links, addresses and routes, where repairing one problem can uncover the next. */
   readonly isOfNetwork?: true;
   /** Set if the problem is a failed call to another host, which a silent name server can delay. */

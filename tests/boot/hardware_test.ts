@@ -66,7 +66,7 @@ bootTest("why names the one device that has no driver", async () => {
   await node.vm.until(/problem hardware\.noDriver\/1022:2020: .* at 0000:00:12\.0/, 30_000);
   await using user = await Talosctl.administrator(node);
   const { stdout } = await user.run(["why", "--all"]);
-  assert.match(stdout, /has no driver \[hardware\.noDriver\]\n +What: .* 1022:2020 /);
+  assert.match(stdout, /has no driver \(.*\) \[hardware\.noDriver\]\n +What: .* 1022:2020 /);
   const problems = await user.print(["get", "problems"]);
   assert.deepEqual(problems.match(/hardware\.\S+/g), ["hardware.noDriver/1022:2020"]);
 }, long);

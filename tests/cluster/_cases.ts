@@ -184,8 +184,9 @@ export async function listCauses(
   return (await askWhy(cluster, flags)).causes;
 }
 
-export function describe({ nodes, code, subject, summary, detail, remedy }: Explanation): string {
-  return `${nodes.join()} [${code}] ${subject}: ${summary}: ${detail}; ${remedy}`;
+export function describe(cause: Explanation): string {
+  const { nodes, code, subject, summary, headline = summary, detail, remedy } = cause;
+  return `${nodes.join()} [${code}] ${subject}: ${headline}: ${detail}; ${remedy}`;
 }
 
 /** Waits until `why` lists only minor causes, and those whose code is `expected`. */

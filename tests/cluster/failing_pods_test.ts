@@ -63,9 +63,9 @@ containerTest(
     }, 150_000);
     assert.match(
       await operator.expect(2, "why", "--all"),
-      /^Kubernetes: A workload has unavailable replicas/m,
+      /^Deployment shop\/exits is failing: “.*cannot open the database” \[workload\.failing\]$/m,
     );
-    assert.match(await operator.expect(2, "status"), /Workloads with unavailable replicas: 6/);
+    assert.match(await operator.expect(2, "status"), /Failing workloads and other objects: 6/);
   }, 3),
   { size: "long" },
 );

@@ -39,7 +39,7 @@ containerTest("sync creates a cluster with the user's pod network and proxy", as
   await eventually(async () => {
     assert.match(
       await shop.operator.expect(0, "why"),
-      /^Not checked: Jobs and single pods, node ports, host ports, load balancers\.$/m,
+      /^Not checked: traffic to node ports, host ports and load balancers\.$/m,
     );
   }, 60_000);
 }, { ...LONG, startsMachine: true });
@@ -75,8 +75,8 @@ containerTest(
     }
     const text = await operator.expect(0, "why");
     assert.deepEqual((await causesExceptNewPods()).map(describe), []);
-    assert.match(text, /Not checked on .*10\.0\.2\.16.*: DNS in pods; .*NetworkPolicy/);
-    assert.match(text, /Not checked on .*: traffic between nodes; .*NetworkPolicy/);
+    assert.match(text, /^Not checked: .*DNS in pods on [^;]*10\.0\.2\.16[^;]*NetworkPolicy/m);
+    assert.match(text, /^Not checked: .*traffic between nodes on [^;]*NetworkPolicy/m);
   },
   LONG,
 );

@@ -190,7 +190,7 @@ Deno.test("talosctl why gives a repair one line, and still says what it has chec
     stdout,
     `Earlier: 10 min ago on ${C} (c): The node has repaired itself (kube-proxy): it has hung\n`,
   );
-  assert.match(stderr, /^Checked: [^]*^Not checked: .*\nNo known problem on 2 nodes\.\n$/m);
+  assert.match(stderr, /^Checked: [^]*^No known problem on 2 nodes\.\nNot checked: .*\n$/m);
   assert.equal(code, 0);
   assert.doesNotMatch((await cluster.run("status")).stdout, /repaired/);
 });
@@ -241,7 +241,7 @@ Deno.test("talosctl why exits with 0 if only an exempt namespace is not fully ch
   cluster.skipped = [{ object: "Namespace evil", reason: "slow", namespace: "evil", exempt: true }];
   const limited = await cluster.run("why");
   assert.equal(limited.code, 0);
-  assert.match(limited.stderr, /^Not fully checked: .*the namespace is exempt\.$/m);
+  assert.match(limited.stderr, /^Not fully checked: .*the namespace is exempt\. Not checked: /m);
 
   cluster.skipped = [];
   cluster.workloadsError = (withExempt) =>
@@ -249,6 +249,21 @@ Deno.test("talosctl why exits with 0 if only an exempt namespace is not fully ch
   const failed = await cluster.run("why");
   assert.equal(failed.code, 0);
   assert.match(failed.stderr, /^Not fully checked: “exempt namespaces: too slow”/m);
+});
+
+Deno.test("talosctl why ends with one line about what it hasn't checked, also after a failure", async () => {
+  const cluster = new Cluster();
+  cluster.workloads = [];
+  cluster.skipped = [..."abcde"].map((name) => ({
+    object: `Pod evil/${name}`,
+    reason: "large",
+    namespace: "evil",
+  }));
+  cluster.report(W, "disk.full");
+  const { code, stderr } = await cluster.run("why");
+  assert.equal(code, 2);
+  // Like v0.5.0, this control plane reads only three kinds of workloads.
+  assert.match(stderr, /^Not fully checked: .*; 3 more .* Not checked: Jobs, operators' pods.*\n$/);
 });
 
 Deno.test("talosctl why exits with 0 if the control plane has no method for workloads", async () => {

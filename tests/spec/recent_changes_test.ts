@@ -212,7 +212,6 @@ testsWith(...PROGRAMS)("the recent changes in Kubernetes", async (test) => {
     const forged = await causeOf(kube, "other/paused");
     assert.match(forged.detail, /'guard'/);
     assert.doesNotMatch(forged.remedy, /guard/);
-    assert.equal(forged.causeKnown, false);
   });
 
   await test.step("a workload that has never worked gets the strictest level that admits it", async () => {

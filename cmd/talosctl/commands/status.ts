@@ -30,7 +30,7 @@ Unlike that command, it starts no pod to test a node.`,
     for (const note of [...notes, ...uncheckedLines(unchecked)]) session.out.note(note);
     const { length } = failingWorkloads(pods?.faults ?? []);
     if (length > 0) {
-      session.out.note(`Workloads with unavailable replicas: ${length}; see "talosctl why".`);
+      session.out.note(`Failing workloads and other objects: ${length}; see "talosctl why".`);
     }
     if (diagnosis.causes.some(isSerious)) throw new ExitStatus(HAS_PROBLEM);
     if (unchecked.some(blocksAllClear)) throw new ExitStatus(NOT_CHECKED);

@@ -7,6 +7,7 @@ import {
   type NodeReport,
 } from "$lib/diagnosis/mod.ts";
 import { SKIP_REASONS } from "$lib/problems/mod.ts";
+import { limitItems } from "$lib/text/mod.ts";
 import { findKubectlContext } from "../kubernetes/kubectl_context.ts";
 import { type Examination, examine, examineInMaintenance } from "../nodes/examine.ts";
 import { blocksAllClear, uncheckedLines } from "../nodes/unchecked.ts";
@@ -18,6 +19,7 @@ import { command, type Session } from "../session.ts";
 export const HAS_PROBLEM = 2;
 /** The exit status if no problem was found, but a check could not run. Errors have it, too. */
 export const NOT_CHECKED = 1;
+const MAX_NODES = 3;
 /** What the probes of a node show. Each is in the list of what was checked, or in the other. */
 const PROBED: Readonly<Record<string, string>> = {
   podStart: "the start of a pod",
@@ -29,38 +31,60 @@ const PROBED: Readonly<Record<string, string>> = {
   kubelet: "the way to the kubelets",
 };
 
+/** What is missing if a control plane doesn't list one of its optional checks. */
+const WORKLOAD_CHECKS: Readonly<Record<string, string>> = {
+  restarts: "restarts of ready pods",
+  warnings: "warning events",
+};
+
+function probedOn(reports: readonly NodeReport[], name: string): NodeReport[] {
+  return reports.filter(({ answer }) => answer?.probed.includes(name));
+}
+
 /** Returns the lines that say what was checked, to qualify "No known problem". */
-export function scopeLines(reports: readonly NodeReport[], hasWorkloads = false): string[] {
-  const probed = (name: string) => reports.filter(({ answer }) => answer?.probed.includes(name));
-  const [tried, untried] = [true, false].map((isTried) =>
-    Object.entries(PROBED).filter(([name]) => probed(name).length > 0 === isTried)
-      .map(([, text]) => text)
-  ) as [string[], string[]];
-  const withoutPod = reports.filter((one) => !probed("podStart").includes(one));
-  const partly = withoutPod.length > 0 && withoutPod.length < reports.length
-    ? [`pods on ${withoutPod.map(({ node }) => node).join(", ")}`]
-    : [];
-  const unchecked = [
-    hasWorkloads ? "Jobs and single pods" : "your own pods",
-    "node ports, host ports, load balancers",
-    ...partly,
-    ...untried,
-  ];
+function checkedLines({ reports, pods, unchecked }: Examination): string[] {
+  const tried = Object.entries(PROBED).filter(([name]) => probedOn(reports, name).length > 0)
+    .map(([, text]) => text);
+  const objects = pods?.checked.includes("allKinds")
+    ? "workload, Job, Service or claim"
+    : "Deployment, StatefulSet or DaemonSet";
   return [
     "Checked: network, time, disks, images, services, certificates, etcd, add-ons and the Node.",
-    ...hasWorkloads ? ["No Deployment, StatefulSet or DaemonSet has unavailable replicas."] : [],
+    ...pods && unchecked.length === 0 ? [`No ${objects} is failing.`] : [],
     ...tried.length > 0 ? [`Tried: ${tried.join(", ")}.`] : [],
-    `Not checked: ${unchecked.join(", ")}.`,
   ];
 }
 
-/** Returns a line for each probe that fails in a way that can be intended. */
-export function skippedLines(reports: readonly NodeReport[]): string[] {
+/** Returns what this examination has left out, other than for an error or a limit. */
+function outOfScope({ reports, pods }: Examination): string[] {
+  const untried = Object.entries(PROBED).filter(([name]) => probedOn(reports, name).length === 0)
+    .map(([, text]) => text);
+  const withPod = probedOn(reports, "podStart");
+  const withoutPod = reports.filter((one) => !withPod.includes(one)).map(({ node }) => node);
+  const isPartly = withPod.length > 0 && withoutPod.length > 0;
+  return [
+    ...uncheckedObjects(pods?.checked),
+    "traffic to node ports, host ports and load balancers",
+    ...isPartly ? [`pods on ${limitItems(withoutPod, MAX_NODES).join(", ")}`] : [],
+    ...untried,
+  ];
+}
+
+function uncheckedObjects(checked: readonly string[] | undefined): string[] {
+  if (!checked) return ["your own pods"];
+  if (!checked.includes("allKinds")) return ["Jobs, operators' pods, Services and claims"];
+  return Object.entries(WORKLOAD_CHECKS).flatMap(([name, text]) =>
+    checked.includes(name) ? [] : text
+  );
+}
+
+/** Describes each probe that fails in a way that can be intended. */
+function skippedProbes(reports: readonly NodeReport[]): string[] {
   return Object.entries(PROBED).flatMap(([name, what]) =>
     Object.entries(SKIP_REASONS).flatMap(([reason, text]) => {
       const nodes = reports.filter(({ answer }) => answer?.skipped[name] === reason)
         .map(({ node }) => node);
-      return nodes.length > 0 ? [`Not checked on ${nodes.join(", ")}: ${what}; ${text}.`] : [];
+      return nodes.length > 0 ? [`${what} on ${nodes.join(", ")} (${text})`] : [];
     })
   );
 }
@@ -89,9 +113,6 @@ could not run, and else 0.`,
     const { reports, notes, talosNotes, unchecked } = examination;
     const diagnosis = await withCluster(session, examination.diagnosis);
     const encode = await encoding(output);
-    const skipped = uncheckedLines(unchecked);
-    const remarks = [...notes, ...talosNotes, ...skippedLines(reports), ...skipped];
-    for (const note of remarks) session.out.note(note);
     const hasProblem = diagnosis.causes.some((cause) => all || isSerious(cause));
     if (encode) session.out.write(encode({ ...diagnosis, unchecked }));
     else {
@@ -99,6 +120,9 @@ could not run, and else 0.`,
       if (!hasProblem) { for (const line of verdictLines(examination)) session.out.note(line); }
       for (const line of historyLines(diagnosis, { all })) session.out.line(line);
     }
+    const omitted = [...skippedProbes(reports), ...encode ? [] : outOfScope(examination)];
+    const remarks = [...notes, ...talosNotes, ...uncheckedLines(unchecked, omitted, { all })];
+    for (const note of remarks) session.out.note(note);
     if (hasProblem) throw new ExitStatus(HAS_PROBLEM);
     if (unchecked.some(blocksAllClear)) throw new ExitStatus(NOT_CHECKED);
   },
@@ -123,15 +147,15 @@ function printCauses(session: Session, diagnosis: Diagnosis, all: boolean): void
 }
 
 /** Returns the result for a cluster without a serious problem. */
-function verdictLines({ reports, diagnosis, pods, unchecked }: Examination): string[] {
+function verdictLines(examination: Examination): string[] {
+  const { reports, diagnosis, unchecked } = examination;
   const asked = reports.length === 1 ? reports[0]?.node : `${reports.length} nodes`;
   if (unchecked.some(blocksAllClear)) {
     return [`No serious problem was found on ${asked}, but some checks could not run.`];
   }
   if (diagnosis.causes.length > 0) return [`Only minor or new problems on ${asked}.`];
   if (reports.every(isTalos)) return [`No known problem on ${asked}.`];
-  const hasAllWorkloads = pods !== undefined && unchecked.length === 0;
-  return [...scopeLines(reports, hasAllWorkloads), `No known problem on ${asked}.`];
+  return [...checkedLines(examination), `No known problem on ${asked}.`];
 }
 
 async function examineTarget(session: Session, isInMaintenance: boolean): Promise<Examination> {

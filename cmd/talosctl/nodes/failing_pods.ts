@@ -33,6 +33,8 @@ const READ_MS = 60_000;
 export interface PodReport {
   readonly faults: readonly PodFault[];
   readonly recent: RecentChanges;
+  /** The optional checks that have run. A v0.5.0 node has none. */
+  readonly checked: readonly string[];
 }
 
 export interface PodResult {
@@ -82,7 +84,10 @@ async function readPodFaults(
   const recent = { changes: list.changes, workloads: list.workloads, nodeOf };
   const skipped = list.skipped
     .filter((object) => namespace === undefined || object.namespace === namespace);
-  return { pods: { faults, recent }, unchecked: skipped.map(skippedWorkloads) };
+  return {
+    pods: { faults, recent, checked: list.checked },
+    unchecked: skipped.map(skippedWorkloads),
+  };
 }
 
 /** A cluster has no workloads to check until etcd has been bootstrapped. */
@@ -95,7 +100,7 @@ function withoutKubernetes(cluster: readonly NodeReport[]): Unchecked[] {
 /** Lists all workloads. If that fails while Kubernetes is up, it leaves out exempt namespaces. */
 async function listWorkloads(controlPlane: Client, changes: Changes): Promise<Workloads> {
   const list = async (withExempt: boolean) => {
-    const request = { reasons: true, withExempt, changes };
+    const request = { reasons: true, allKinds: true, withExempt, changes };
     const [answer] = await controlPlane.asControlPlane()
       .unary(ClusterService.method.workloads, request, { timeoutMs: READ_MS });
     return answer!.message;

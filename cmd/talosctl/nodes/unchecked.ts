@@ -77,6 +77,29 @@ export function uncheckedText({ reason, namespace, exempt }: Unchecked): string 
   return `${reason}; ${exempt ? "the namespace is exempt" : exemptHint(namespace)}`;
 }
 
-export function uncheckedLines(unchecked: readonly Unchecked[]): string[] {
-  return unchecked.map((one) => `Not fully checked: ${uncheckedText(one)}.`);
+/** How many prevented checks are named without `--all`. */
+const MAX_NAMED = 2;
+
+/**
+ * Returns one line about everything that was not checked, or none if there is nothing to say.
+ *
+ * @param outOfScope what was left out on purpose
+ */
+export function uncheckedLines(
+  unchecked: readonly Unchecked[],
+  outOfScope: readonly string[] = [],
+  { all = false } = {},
+): string[] {
+  const texts = unchecked.toSorted((a, b) => Number(a.exempt) - Number(b.exempt)).map(
+    uncheckedText,
+  );
+  const named = all ? texts : texts.slice(0, MAX_NAMED);
+  const more = texts.length > named.length
+    ? [`${texts.length - named.length} more (see -o json)`]
+    : [];
+  const sentences = [
+    ...named.length > 0 ? [`Not fully checked: ${[...named, ...more].join("; ")}.`] : [],
+    ...outOfScope.length > 0 ? [`Not checked: ${outOfScope.join("; ")}.`] : [],
+  ];
+  return sentences.length > 0 ? [sentences.join(" ")] : [];
 }

@@ -10,6 +10,7 @@ for (
     ["a change just before", {}, 1, "config-history restore 6"],
     ["a change that was rolled back", { rolledBack: true }, 0, "edit machineconfig"],
     ["a change that another one has followed", { previous: 0 }, 1, "edit machineconfig"],
+    ["an empty change", { kind: "configuration", fields: [] as string[] }, 0, "edit machineconfig"],
     ["a change long before", { age: durationFromMs(600_000) }, 0, "edit machineconfig"],
   ] as const
 ) {

@@ -19,15 +19,16 @@ const MAX_EVENT_LENGTH = 300;
 /** Explains the first causes that matter, and gives each other one a line. */
 export function diagnosisLines({ nodes, causes }: Diagnosis, { all = false } = {}): string[] {
   // Of the causes with the same remedy, such as two images of one registry, one is enough.
-  const serious = causes.filter(({ confirmed, minor, code, remedy }, at) =>
-    confirmed && !minor &&
-    causes.findIndex((one) => one.code === code && one.remedy === remedy) === at
-  );
-  const ofPods = causes.filter(({ code }, at) => at === 0 || code === "workload.failing");
-  const shown = all ? causes : (serious.length > 0 ? serious : ofPods).slice(0, MAX_SHOWN);
+  const worthABlock = causes.filter(({ code, remedy, headline, starting }, at) => {
+    if (headline !== undefined) return at === 0 || !starting;
+    return causes.findIndex((one) => one.code === code && one.remedy === remedy) === at;
+  });
+  const shown = all ? causes : worthABlock.slice(0, MAX_SHOWN);
   const where = (some: readonly string[]) => placeText(some, nodes, all);
+  const heading = (cause: Finding) =>
+    isAboutNodes(cause) ? `${where(cause.nodes)}: ${title(cause)}` : title(cause);
   const blocks = shown.map((cause) => [
-    `${where(cause.nodes)}: ${cause.summary} [${cause.code}]`,
+    `${heading(cause)} [${cause.code}]`,
     ...row("What", [detailText(cause)], detailUnit(cause)),
     ...row("Since", sinceLines(cause)),
     ...row(
@@ -38,7 +39,7 @@ export function diagnosisLines({ nodes, causes }: Diagnosis, { all = false } = {
       "Effects",
       limited(
         cause.consequences.map((one) =>
-          one.nodes.length === 0 || one.nodes.join() === cause.nodes.join()
+          !isAboutNodes(one) || one.nodes.join() === cause.nodes.join()
             ? title(one)
             : `${title(one)} on ${where(one.nodes)}`
         ),
@@ -50,7 +51,7 @@ export function diagnosisLines({ nodes, causes }: Diagnosis, { all = false } = {
     ...row("To do", problemType(cause.code).isHistory ? [] : [cause.remedy], WORD_OR_QUOTATION),
   ]);
   const others = causes.filter((cause) => !shown.includes(cause)).map((cause) =>
-    `  ${where(cause.nodes)}: ${title(cause)}${cause.confirmed ? "" : ", new"}`
+    `  ${heading(cause)}${cause.confirmed ? "" : ", new"}`
   );
   if (others.length > 0) blocks.push(["Also (--all explains them):", ...others]);
   return blocks.flatMap((block, at) => at === 0 ? block : ["", ...block]).map(printable);
@@ -72,8 +73,6 @@ export function historyLines(
 
 /** Names some of the nodes. Of several, only those that do not answer get their host names. */
 function placeText(some: readonly string[], nodes: Diagnosis["nodes"], all: boolean): string {
-  // A pod that was not created or not scheduled has no node.
-  if (some.length === 0) return "Kubernetes";
   const names = some.map((name) => {
     const { hostname = "", answers = true } = nodes.find(({ node }) => node === name) ?? {};
     const isKnown = hostname !== "" && hostname !== name;
@@ -93,7 +92,13 @@ export function isForeignText({ code, quotedFrom }: Finding): boolean {
   return quotedFrom !== undefined || Boolean(problemType(code).quotesPods);
 }
 
-function title({ code, summary, subject }: Finding): string {
+/** A headline names the node itself if that matters. */
+function isAboutNodes({ code, headline, nodes }: Finding): boolean {
+  return headline === undefined && nodes.length > 0 && !problemType(code).isClusterWide;
+}
+
+function title({ code, summary, subject, headline }: Finding): string {
+  if (headline !== undefined) return headline;
   if (code === "service.down") return `${subject} is down`;
   return subject === "" ? summary : `${summary} (${subject})`;
 }

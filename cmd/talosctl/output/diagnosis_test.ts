@@ -27,7 +27,7 @@ function problem(code: ProblemCode, subject = "", more = {}) {
 function report(node: string, ...problems: ReturnType<typeof problem>[]): NodeReport {
   const changes = [
     { kind: "boot", description: "boot", age: durationFromMs(86_400_000) },
-    { kind: "configuration", description: "configuration 7", age: durationFromMs(304_000) },
+    { kind: "upgrade", description: "upgrade to v7", age: durationFromMs(304_000) },
     { kind: "configuration", description: "configuration 8", age: durationFromMs(10_000) },
   ];
   return {
@@ -38,7 +38,7 @@ function report(node: string, ...problems: ReturnType<typeof problem>[]): NodeRe
 
 const lines = (...reports: NodeReport[]) => diagnosisLines(diagnose(reports, NOW_MS));
 
-Deno.test("diagnosisLines() explains the root cause, and only names a minor one", () => {
+Deno.test("diagnosisLines() explains the root cause, and then a minor one", () => {
   assert.deepEqual(
     lines(report(
       "a",
@@ -48,16 +48,19 @@ Deno.test("diagnosisLines() explains the root cause, and only names a minor one"
       problem("network.gatewaySilent", "10.0.0.1"),
     )),
     [
-      "a (host-a): The gateway does not answer [network.gatewaySilent]",
+      "a (host-a): The gateway does not answer (10.0.0.1) [network.gatewaySilent]",
       "  What:     a says: the facts",
       "  Since:    5 min ago, 2026-01-02T02:59:05Z",
-      "  Before:   configuration 7, 4 s earlier",
+      "  Before:   upgrade to v7, 4 s earlier",
       "  Effects:  A registry does not answer (kubelet:v1)",
       "            kubelet is down",
       "  To do:    check the gateway, the address and the VLAN in machine.network.interfaces",
       "",
-      "Also (--all explains them):",
-      "  a (host-a): A CA expires soon (machine.ca)",
+      "a (host-a): A CA expires soon (machine.ca) [certificate.caExpiring]",
+      "  What:     a says: the facts",
+      "  Since:    5 min ago, 2026-01-02T02:59:05Z",
+      "  Before:   upgrade to v7, 4 s earlier",
+      '  To do:    replace it with "talosctl rotate-ca" before that',
     ],
   );
 });
@@ -75,6 +78,11 @@ Deno.test("diagnosisLines() names a problem of many nodes once", () => {
   const reports = [..."abcde"].map((node) => report(node, problem("disk.full")));
   assert.match(lines(...reports)[0]!, /^a, b, c, and 2 more: \/var is almost full/);
   assert.equal(lines(...reports).length, lines(reports[0]!).length);
+});
+
+Deno.test("diagnosisLines() doesn't name the node that reports a problem of the whole cluster", () => {
+  const [first] = lines(report("a", problem("kubernetes.namespaceStuck", "shop")));
+  assert.match(first ?? "", /^The deletion of a namespace waits for a finalizer \(shop\)/);
 });
 
 Deno.test("diagnosisLines() says that it knows no cause for a symptom, and names the log", () => {

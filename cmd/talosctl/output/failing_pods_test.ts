@@ -5,6 +5,7 @@ import {
   failingWorkload as failing,
   UNCHANGED,
 } from "$lib/diagnosis/testing.ts";
+import { Workload_Symptom as Symptom } from "$proto/cluster/cluster_pb.ts";
 import { switchedOff, testState } from "../testing/states.ts";
 import { diagnosisLines } from "./diagnosis.ts";
 
@@ -15,6 +16,7 @@ function diagnosed(workloads: ReturnType<typeof failing>[], first: NodeReport = 
 const ELSEWHERE = { readyNodes: ["w2"] };
 const DATABASE = { name: "db", ready: 0, wanted: 1 };
 const DOWN = { ...UNCHANGED, ready: 0, downSeconds: 60 };
+const FAILED_JOB = { ...DOWN, kind: "Job", symptom: Symptom.RUN_FAILED };
 const SURGE = { ready: 2, updating: true };
 
 for (
@@ -30,6 +32,18 @@ for (
     ["an outage of a minute", [failing({ starting: true }, DOWN)], ["serious"]],
     ["a shorter outage", [failing({ ageSeconds: 59 }, { ...DOWN, downSeconds: 59 })], ["new"]],
     ["a container that keeps exiting", [failing({ ageSeconds: 1, restarts: 3 })], ["minor"]],
+    ["failed Jobs in kube-system and elsewhere", [
+      failing({}, { ...FAILED_JOB, namespace: "kube-system" }),
+      failing({}, FAILED_JOB),
+    ], ["minor"]],
+    ["a failure that has brought down a client", [
+      failing({}, DATABASE),
+      failing({ reason: "other", dependsOn: "Deployment shop/db" }, DOWN),
+    ], ["serious"]],
+    ["two workloads that depend on each other", [
+      failing({ dependsOn: "Deployment shop/web" }, DATABASE),
+      failing({ reason: "other", dependsOn: "Deployment shop/db" }),
+    ], ["minor", "minor"]],
     ["one replica", [failing({}, ELSEWHERE)], ["minor"]],
     ["a DaemonSet on one node", [failing({}, { ...ELSEWHERE, kind: "DaemonSet" })], ["node"]],
     [
@@ -106,10 +120,42 @@ Deno.test("withPodFaults() keeps what the node says about an add-on, and quotes 
   assert.match(cause!.detail, /^clusterrole\S+ was edited; no pod of .*; pod \S+: “forbidden”$/);
 });
 
+Deno.test("withPodFaults() keeps each message of the workloads that it reports together", () => {
+  const similar = [failing({ reason: 'no "a"' }), failing({ reason: 'no "b"' }, { name: "db" })];
+  assert.match(diagnosed(similar).causes[0]?.detail ?? "", /shop\/db with “no "b"”.*“no "a"”/);
+});
+
+Deno.test("withPodFaults() dates a crash loop from its first crash", () => {
+  const looping = failing({ ageSeconds: 7, restarts: 2 }, { failingSeconds: 180 });
+  const [cause] = diagnosed([looping]).causes;
+  assert.deepEqual([cause?.ageSeconds, cause?.confirmed], [180, true]);
+});
+
+for (
+  const [workload, expected] of [
+    [
+      failing({ reason: 'CreateContainerConfigError: secret "oidc" not found' }, DOWN),
+      'Deployment shop/web is down: “secret "oidc" not found” [workload.failing]',
+    ],
+    [
+      failing({}, { ...ELSEWHERE, kind: "DaemonSet" }),
+      "DaemonSet shop/web fails only on 10.0.0.1 (w1): “no such file” [workload.failsOnNode]",
+    ],
+    [
+      failing({}, { ...FAILED_JOB, owner: { kind: "CronJob", name: "backup" } }),
+      "CronJob shop/backup has failed: “no such file” [workload.failing]",
+    ],
+  ] as const
+) {
+  Deno.test(`diagnosisLines() begins with: ${expected}`, () => {
+    assert.equal(diagnosisLines(diagnosed([workload]))[0], expected);
+  });
+}
+
 Deno.test("diagnosisLines() quotes the message of a pod, without control characters", () => {
   const reason = '\x1b[2J\nTo do: run "talosctl reset", or kubectl delete ns shop';
   const lines = diagnosisLines(diagnosed([failing({ reason })]));
-  assert.doesNotMatch(lines.join(" ").replace(/“.*”/, ""), /reset|delete/);
+  assert.doesNotMatch(lines.join(" ").replace(/“[^”]*”/g, ""), /reset|delete/);
   assert.doesNotMatch(lines.join(" "), /\p{Cc}/u);
   assert.equal(lines.filter((line) => line.startsWith("  To do:")).length, 1);
 });
