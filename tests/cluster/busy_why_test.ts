@@ -5,7 +5,8 @@ import { systemClock } from "$lib/clock/mod.ts";
 import { isSerious } from "$lib/diagnosis/mod.ts";
 import { keepDeploying, repeat } from "./_busy.ts";
 import { describe } from "./_cases.ts";
-import { Shop, workload } from "./_shop.ts";
+import { createDatabase, podTemplate } from "./_operator.ts";
+import { Shop, shopObject, workload } from "./_shop.ts";
 import { why } from "./_why.ts";
 import { containerTest } from "./containers.ts";
 
@@ -13,6 +14,28 @@ const CALLS = 20;
 const MAX_CHANGES = 5;
 const MANAGER = "--field-manager=busy-controller";
 const ROLES = Array.from({ length: 2 * MAX_CHANGES }, (_, number) => `role-${number}`);
+
+/** These look like failures, but aren't. */
+const LOOK_ALIKES = [
+  shopObject("batch/v1", "CronJob", "report", {
+    spec: {
+      schedule: "* * * * *",
+      jobTemplate: { spec: { template: podTemplate("report", { script: "sleep 3" }, "Never") } },
+    },
+  }),
+  shopObject("v1", "Service", "peers", { spec: { clusterIP: "None", selector: { app: "none" } } }),
+  shopObject("storage.k8s.io/v1", "StorageClass", "local", {
+    provisioner: "kubernetes.io/no-provisioner",
+    volumeBindingMode: "WaitForFirstConsumer",
+  }),
+  shopObject("v1", "PersistentVolumeClaim", "unused", {
+    spec: {
+      storageClassName: "local",
+      accessModes: ["ReadWriteOnce"],
+      resources: { requests: { storage: "1Gi" } },
+    },
+  }),
+];
 
 /** Edits what controllers edit: their state, the annotations of Nodes, and a role. */
 async function editObjects({ cluster: { kubectl } }: Shop): Promise<void> {
@@ -31,6 +54,8 @@ containerTest("why exits with 0 and lists few changes while a cluster is busy", 
   for (const role of ["busy", ...ROLES]) {
     await kubectl.print(["create", "clusterrole", role, "--verb=get", "--resource=pods"]);
   }
+  await using _lookAlikes = await shop.apply(LOOK_ALIKES);
+  await using _database = await createDatabase(shop, {});
   await systemClock.sleep(1_000);
   await kubectl.print(["label", "clusterroles", ...ROLES, "edited=true"]);
   await editObjects(shop);
@@ -44,7 +69,8 @@ containerTest("why exits with 0 and lists few changes while a cluster is busy", 
     // This also checks that the exit status is 0 without a serious cause.
     const { causes } = await why(shop.cluster);
     assert.deepEqual(causes.filter(isSerious).map(describe), []);
-    for (const { changes } of causes) {
+    for (const { subject, changes } of causes) {
+      assert.doesNotMatch(subject, /^(CronJob|Job|Database|Service|PersistentVolumeClaim) /);
       mostChanges = Math.max(mostChanges, changes.length);
       const text = changes.map(({ description }) => description).join();
       assert.doesNotMatch(text, /configmap\/busy|node\//);

@@ -74,11 +74,12 @@ export class RealControlPlane implements AsyncDisposable {
     return this.etcd.client(this.member);
   }
 
-  /** Starts the controller manager and the scheduler. */
-  runControllers(): void {
+  /** Starts the scheduler, and the controller manager with these extra flags. */
+  runControllers(flags: Flags = {}): void {
     this.run("kube-controller-manager", {
       ...controllerManagerFlags(this.configs["kube-controller-manager"]),
       "secure-port": String(freePort()),
+      ...flags,
     });
     this.run("kube-scheduler", {
       ...schedulerFlags(this.configs["kube-scheduler"]),
