@@ -393,6 +393,75 @@ testUnless(withoutSops, "render decrypts with SOPS, and hides old and new values
   }
 });
 
+const CIPHERTEXT = "ENC[AES256_GCM,data:AAAA,iv:AAAA,tag:AAAA,type:str]";
+const SOPS_METADATA = `sops: {mac: "${CIPHERTEXT}", version: 3.9.0}\n`;
+
+/** Runs the command without a secrets file, and with a `sops` that leaves a trace. */
+async function renderWithoutSecrets(files: Record<string, string>, moreOfCluster = "") {
+  await using home = await folderWith({ ...files, "bin/sops": "#!/bin/sh\n: > sops-ran\n" });
+  await Deno.chmod("bin/sops", 0o755);
+  await Deno.remove("secrets.yaml");
+  await Deno.writeTextFile("topf.yaml", moreOfCluster, { append: true });
+  const before = await output("find", ["."]);
+  const result = await home.run(["render", "--without-secrets"], { PATH: `${Deno.cwd()}/bin` });
+  assert.equal(await output("find", ["."]), before);
+  return result;
+}
+
+Deno.test("render --without-secrets lists the files that it skips, and validates the rest", async () => {
+  const { code, stdout, stderr } = await renderWithoutSecrets(
+    {
+      "all/login.yaml": `machine: {env: {A: "${CIPHERTEXT}"}}\n${SOPS_METADATA}`,
+      "schematic.yaml": `customization: {extraKernelArgs: ["${CIPHERTEXT}"]}\n${SOPS_METADATA}`,
+      "worker/dns.yaml.tpl": "machine: {kubelet: {clusterDNS: [{{ .Data.dns }}]}}",
+      "worker/site.yaml.tpl": "machine: {nodeLabels: {site: {{ .Data.site }}}}",
+    },
+    `data: {site: a, dns: "${CIPHERTEXT}"}\nschematicId: "@schematic.yaml"\n` +
+      `requiredPatches: [all/secrets.yaml]\n${SOPS_METADATA}`,
+  );
+  assert.deepEqual([code, stderr], [0, ""]);
+  assert.deepEqual(stdout.trimEnd().split("\n"), [
+    "skipped all/secrets.yaml: it is in requiredPatches, but missing",
+    "skipped all/login.yaml: it is encrypted",
+    "skipped schematic.yaml: it is encrypted",
+    "skipped worker/dns.yaml.tpl: it uses encrypted data",
+    "control-plane-1 is valid",
+    "w is valid",
+  ]);
+});
+
+Deno.test("render --without-secrets fails only for errors that no skipped patch can fix", async () => {
+  const s3 = { endpoint: "https://s3.example", region: "a", bucket: "backups" };
+  const backup = { recipients: [`age1${"q".repeat(58)}`], s3 };
+  const login = { accessKeyId: CIPHERTEXT, secretAccessKey: CIPHERTEXT };
+  const files = {
+    "control-plane/backup.yaml": JSON.stringify({ cluster: { backup } }),
+    "control-plane/login.yaml": `cluster: {backup: {s3: ${
+      JSON.stringify(login)
+    }}}\n${SOPS_METADATA}`,
+  };
+  const incomplete = await renderWithoutSecrets(files);
+  assert.equal(incomplete.code, 0, incomplete.stderr);
+  assert.match(incomplete.stderr, /cannot fully validate control-plane-1 [^]*accessKeyId/);
+  assert.doesNotMatch(incomplete.stdout, /control-plane-1 is valid/);
+  for (const typo of ["machine: {kubelet: {clusterDNS: [a]}}", "machine: {kubelt: {}}"]) {
+    const invalid = await renderWithoutSecrets({ ...files, "control-plane/typo.yaml": typo });
+    assert.equal(invalid.code, 1);
+    assert.match(invalid.stderr, /typo\.yaml/);
+    assert.match(invalid.stdout, /skipped control-plane\/login\.yaml/);
+  }
+});
+
+Deno.test("render --without-secrets refuses --output, and encrypted cluster settings", async () => {
+  const { stderr } = await renderWithoutSecrets({}, `pause: ${CIPHERTEXT}\n${SOPS_METADATA}`);
+  assert.match(stderr, /pause is encrypted; encrypt only the values in data/);
+  await using home = await folderWith();
+  assert.match(
+    (await home.run("render --without-secrets -o -".split(" "))).stderr,
+    /writes nothing/,
+  );
+});
+
 Deno.test("render and gen config warn about a module that no release can have", async () => {
   await using home = await folderWith({
     "all/a.yaml": "machine: {kernel: {modules: [{name: drbd}]}}",

@@ -18,9 +18,17 @@ import { FILTER_FLAGS, FOLDER_FLAGS, RENDER_FLAGS } from "../folder/flags.ts";
 import { type GeneratedFolder, generateFolder } from "../folder/generate.ts";
 import { readGivenSchematic, readMachineFiles } from "../folder/import/input.ts";
 import { importFolder } from "../folder/import/mod.ts";
-import { openFolder, selectNodes } from "../folder/mod.ts";
+import {
+  type Folder,
+  type FolderNode,
+  openFolder,
+  type Rendered,
+  selectNodes,
+} from "../folder/mod.ts";
 import { readPlain } from "../folder/sops.ts";
+import { IncompleteError } from "../folder/without_secrets.ts";
 import { commandFor } from "../output/commands.ts";
+import type { Printer } from "../output/printer.ts";
 import { namedMachines } from "../serve/setup.ts";
 import { command, type Session } from "../session.ts";
 import { mergeContexts } from "../client/contexts.ts";
@@ -33,7 +41,8 @@ The files have secrets in plain text. "talosctl sync" does not need them.
 Examples:
   talosctl render                          # writes output/HOST.yaml
   talosctl render --nodes-filter cp1 -o -  # prints one file
-  talosctl render -o /dev/null             # only validates`,
+  talosctl render -o /dev/null             # only validates
+  talosctl render --without-secrets        # validates without the cluster's keys, as in CI`,
   flags: {
     ...RENDER_FLAGS,
     ...FILTER_FLAGS,
@@ -41,18 +50,36 @@ Examples:
       short: "o",
       shownFallback: '"output" in the folder',
     }),
+    withoutSecrets: flag.boolean(
+      "only validate, using throwaway secrets; skip encrypted patches and don't run SOPS",
+    ),
   },
   async run(flags, session: Session) {
     const { host, out } = session;
-    const folder = await openFolder(host, session.selection.subjectFolder(), flags.allowEnv);
-    const files = selectNodes(folder, flags.nodesFilter)
-      .map((node) => ({ name: node.host, node, ...folder.render(node) }));
+    const { withoutSecrets } = flags;
+    if (withoutSecrets && !["", "/dev/null"].includes(flags.output)) {
+      throw new UsageError("--without-secrets writes nothing, so it cannot be used with --output");
+    }
+    const skipped = withoutSecrets ? new Map<string, string>() : undefined;
+    const path = session.selection.subjectFolder();
+    const folder = await openFolder(host, path, flags.allowEnv, skipped);
+    let files: RenderedFile[];
+    try {
+      files = selectNodes(folder, flags.nodesFilter).flatMap((node) =>
+        renderFile(out, folder, node)
+      );
+    } finally {
+      // A skipped patch can also be the reason for an error.
+      for (const [file, reason] of skipped ?? []) out.line(`skipped ${file}: ${reason}`);
+    }
     const warnings = new Set([folder, ...files].flatMap((one) => one.warnings));
     for (const warning of folderWarnings(files, folder.nodes)) warnings.add(folder.redact(warning));
     for (const note of folder.notes) out.note(note);
     for (const warning of warnings) out.note(`warning: ${warning}`);
     const output = flags.output || join(dirname(folder.path), "output");
-    if (output === "/dev/null") return files.forEach(({ name }) => out.line(`${name} is valid`));
+    if (withoutSecrets || output === "/dev/null") {
+      return files.forEach(({ name }) => out.line(`${name} is valid`));
+    }
     if (isStdout(output)) {
       if (files.length === 1) return out.write(files[0]!.text);
       throw new UsageError("Cannot write several files to stdout: select one with --nodes-filter");
@@ -65,6 +92,21 @@ Examples:
     }
   },
 });
+
+type RenderedFile = Rendered & { readonly name: string; readonly node: FolderNode };
+
+/** Only warns about a node that may be invalid just because a patch was skipped. */
+function renderFile(out: Printer, folder: Folder, node: FolderNode): RenderedFile[] {
+  try {
+    return [{ name: node.host, node, ...folder.render(node) }];
+  } catch (error) {
+    if (!(error instanceof IncompleteError)) throw error;
+    out.note(
+      `warning: cannot fully validate ${node.host} without the skipped patches: ${error.message}`,
+    );
+    return [];
+  }
+}
 
 const GEN_CLUSTER_FLAGS = {
   age: flag.list("encrypt the secrets with SOPS for these public keys of age"),

@@ -10,7 +10,8 @@ import { messageOf, parseDuration } from "$lib/text/mod.ts";
 import { imagePrefix, parseRelease, VERSION } from "$lib/version/mod.ts";
 import { yamlValue } from "$lib/yaml_faults/mod.ts";
 import type { Host } from "../host.ts";
-import { type PlainFile, readPlain, redactor } from "./sops.ts";
+import { type FileReader, type PlainFile, readPlain, redactor } from "./sops.ts";
+import { requireReadableCluster } from "./without_secrets.ts";
 
 export const CLUSTER_FILE = "topf.yaml";
 
@@ -59,10 +60,14 @@ const SHARED_KEYS = ["data", "talosVersion", "schematicId", ...FACTORY_KEYS];
 const PROVIDERS = ["secretsProvider", "nodesProvider", "patchesProvider"];
 
 /** Reads topf.yaml, given its path or its folder's. It needs no secrets. */
-export async function readClusterFile(host: Host, given: string): Promise<ClusterFile> {
+export async function readClusterFile(
+  host: Host,
+  given: string,
+  read: FileReader = readPlain,
+): Promise<ClusterFile> {
   const isFolder = (await statIfPresent(given))?.isDirectory;
   const path = isFolder ? join(given, CLUSTER_FILE) : given;
-  if (await statIfPresent(path)) return parseClusterFile(await readPlain(host, path));
+  if (await statIfPresent(path)) return parseClusterFile(await read(host, path));
   throw new Error(
     `Cannot find "${path}": name the folder of the cluster with --folder, or create one with ` +
       '"talosctl gen cluster"',
@@ -74,7 +79,9 @@ export async function readClusterFile(host: Host, given: string): Promise<Cluste
  *
  * @throws {Error} that names the file and the field
  */
-export function parseClusterFile({ path, text, hidden }: PlainFile): ClusterFile {
+export function parseClusterFile(file: PlainFile): ClusterFile {
+  const { path, text, hidden } = file;
+  if (file.isEncrypted) requireReadableCluster(file);
   try {
     const document = parseDocument(text, { logLevel: "silent", merge: true });
     return { path, hidden, ...readCluster(yamlValue(document, text), dirname(path)) };

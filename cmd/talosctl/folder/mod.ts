@@ -4,7 +4,12 @@
  * @module
  */
 import { join } from "node:path";
-import { decodeSecrets, type SecretsBundle } from "$lib/config/mod.ts";
+import {
+  createSecrets,
+  decodeSecrets,
+  encodeSecrets,
+  type SecretsBundle,
+} from "$lib/config/mod.ts";
 import { statIfPresent } from "$lib/files/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { Host } from "../host.ts";
@@ -15,6 +20,7 @@ import { type Rendered, renderNode, type RenderOptions } from "./render.ts";
 import { readSchematics } from "./schematic_files.ts";
 import { hideOldValues, type PlainFile, readPlain, redactor, valuesIn } from "./sops.ts";
 import { TemplateSecrets } from "./template_secrets.ts";
+import { IncompleteError, readWithoutKeys } from "./without_secrets.ts";
 
 export { selectNodes } from "./cluster_file.ts";
 export { type ClusterFile, type FolderNode, readClusterFile, type Rendered, type RenderOptions };
@@ -55,18 +61,31 @@ export interface Folder extends ClusterFile {
 /**
  * Reads and decrypts a folder, given its path or its topf.yaml. It writes nothing. Templates can
  * read only the variables in `allowEnv`.
+ *
+ * @param skipped if set, the folder gets throwaway secrets and nothing is decrypted. Each file
+ *   that is left out for that reason is added to this map, with the reason
  */
 export async function openFolder(
   host: Host,
   given: string,
   allowEnv: readonly string[] = [],
+  skipped?: Map<string, string>,
 ): Promise<Folder> {
-  const file = await readClusterFile(host, given);
+  const reader = skipped ? readWithoutKeys : readPlain;
+  const read = async (path: string) => {
+    const one = await reader(host, path);
+    if (one.isEncrypted) skipped?.set(path, "it is encrypted");
+    return one;
+  };
+  const file = await readClusterFile(host, given, reader);
   const { nodes, secretsPath } = file;
-  const text = await readSecretsText(host, file);
+  const text = skipped
+    ? encodeSecrets(await createSecrets({ now: new Date() }))
+    : await readSecretsText(host, file);
   const secrets = decodeSecrets(text);
   const warnings = [...file.warnings];
-  const all = await readPatches(host, file, warnings);
+  await requirePatches(file, skipped);
+  const all = await readPatches(read, file, warnings);
   const hidden = [file, ...[...all.values()].flat()].flatMap((one) => one.hidden);
   const keys = [...valuesIn(text, secretsPath)]
     .flatMap(([key, value]) => /crt$/.test(key) ? [] : [value]);
@@ -74,7 +93,7 @@ export async function openFolder(
     env: new Map(allowEnv.map((name) => [name, host.env[name] ?? ""])),
     secrets: new TemplateSecrets(hidden),
   };
-  const schematics = await readSchematics(host, file, templates);
+  const schematics = await readSchematics(read, file, templates);
   const redact = growingRedactor(templates.secrets.hidden, keys);
   warnings.push(...schematics.warnings.map(redact));
   const folder: Folder = {
@@ -93,11 +112,20 @@ export async function openFolder(
     render(node, options = {}) {
       const patches = patchFolders(node).flatMap((name) => all.get(name) ?? []);
       try {
-        const sources = { ...file, secrets, patches, templates, schematic: schematics.of(node) };
+        const sources = {
+          ...file,
+          secrets,
+          patches,
+          templates,
+          skipped,
+          schematic: schematics.of(node),
+        };
         const rendered = renderNode(sources, node, options);
         return { ...rendered, warnings: rendered.warnings.map(redact) };
       } catch (error) {
-        throw new Error(`Cannot render ${node.host}: ${redact(messageOf(error))}`);
+        const reason = redact(messageOf(error));
+        if (error instanceof IncompleteError) throw new IncompleteError(reason);
+        throw new Error(`Cannot render ${node.host}: ${reason}`);
       }
     },
     credentials: (lifetimeMs = 60 * 60_000) => adminCredentials(secrets, lifetimeMs),
@@ -127,9 +155,9 @@ export function patchFolders({ role, host }: FolderNode): string[] {
 /** Matches folder names that users may wrongly expect to work, and that get a warning. */
 const MISSPELLED = /^(nodes|workers|control-planes|control_?planes?)$/;
 
-/** Returns the patches by their folder, and warns about patches that no node gets. */
-async function readPatches(host: Host, file: ClusterFile, warnings: string[]) {
-  const { nodes, patchesDir } = file;
+/** @param skipped if set, gets the missing patches, which git ignores, instead of an error */
+async function requirePatches(file: ClusterFile, skipped?: Map<string, string>): Promise<void> {
+  const { patchesDir } = file;
   // A missing directory is an error. Otherwise a typing mistake would remove all settings from all
   // nodes.
   if (!await statIfPresent(patchesDir)) {
@@ -137,15 +165,26 @@ async function readPatches(host: Host, file: ClusterFile, warnings: string[]) {
   }
   for (const path of file.requiredPatches.map((name) => join(patchesDir, name))) {
     if (await statIfPresent(path)) continue;
-    throw new Error(
-      `Cannot find "${path}": restore it, or remove it from requiredPatches in ${file.path}`,
-    );
+    if (!skipped) {
+      throw new Error(
+        `Cannot find "${path}": restore it, or remove it from requiredPatches in ${file.path}`,
+      );
+    }
+    skipped.set(path, "it is in requiredPatches, but missing");
   }
+}
+
+/** Returns the patches by their folder, and warns about patches that no node gets. */
+async function readPatches(
+  readFile: (path: string) => Promise<PlainFile>,
+  { nodes, patchesDir }: ClusterFile,
+  warnings: string[],
+) {
   const patches = new Map(nodes.flatMap(patchFolders).map((name) => [name, [] as PlainFile[]]));
   const read = async (path: string, into: PlainFile[]) => {
     if ((await Deno.stat(path)).isDirectory) {
       for (const name of await namesIn(path)) await read(join(path, name), into);
-    } else if (/\.ya?ml$/.test(path)) into.push(await readPlain(host, path));
+    } else if (/\.ya?ml$/.test(path)) into.push(await readFile(path));
     else if (/\.ya?ml\.tpl$/.test(path)) {
       into.push({ path, text: await Deno.readTextFile(path), hidden: [] });
     } else if (!path.endsWith(".md")) {

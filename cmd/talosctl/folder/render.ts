@@ -30,6 +30,7 @@ import { foldDocuments } from "./documents.ts";
 import type { Schematic } from "./schematic.ts";
 import type { PlainFile } from "./sops.ts";
 import { renderTemplate, type TemplateContext } from "./template.ts";
+import { IncompleteError, watchCiphertext } from "./without_secrets.ts";
 
 export interface RenderOptions {
   /** These images replace the ones that `kubernetesVersion` and the patches select. */
@@ -57,6 +58,8 @@ interface Sources extends ClusterFile {
   readonly patches: readonly PlainFile[];
   readonly templates: TemplateContext;
   readonly schematic?: Schematic | undefined;
+  /** Set for a folder that was read without its keys. It collects why patches were skipped. */
+  readonly skipped?: Map<string, string> | undefined;
 }
 
 type Operation = PatchOperation & { readonly file: string };
@@ -72,13 +75,9 @@ export function renderNode(folder: Sources, node: FolderNode, options: RenderOpt
     ...templateData(folder, node, kubernetesVersion),
     ...folder.schematic && { SchematicID: folder.schematic.id },
   };
-  const ofPatches = folder.patches.flatMap(({ path, text }) =>
-    inFile(
-      path,
-      () => readPatch(path.endsWith(".tpl") ? renderTemplate(text, data, folder.templates) : text),
-    )
-      .map((operation) => ({ ...operation, file: path }))
-  );
+  const patches = folder.patches.map((patch) => readOperations(patch, data, folder));
+  const ofPatches = patches.flatMap(({ isSkipped, operations }) => isSkipped ? [] : operations);
+  const ofSkipped = patches.flatMap(({ isSkipped, operations }) => isSkipped ? operations : []);
   // The schematic comes first, so that a patch can remove one of its entries for some nodes.
   const operations = [...schematicOperations(folder.schematic), ...ofPatches];
   const installImage = node.installer ?? options.installImage;
@@ -98,18 +97,22 @@ export function renderNode(folder: Sources, node: FolderNode, options: RenderOpt
     return named && value && named !== value ? { op: "add", path, value } as const : [];
   });
   if (otherImages.length > 0) parsed = parseConfig(patchSettings(text, otherImages));
-  const fileOf = (path: Path) => {
+  const fileOf = (path: Path, among: readonly Operation[] = operations) => {
     const origin = parsed.origins?.findLast((one) => isUnder(path, one.path));
-    if (origin) return lastSetter(operations, origin.key, origin.document.toJS());
-    if (path[0] !== "documents") return lastSetter(operations, path);
-    return lastSetter(operations, path.slice(2), documents[Number(path[1]) - 1]);
+    if (origin) return lastSetter(among, origin.key, origin.document.toJS());
+    if (path[0] !== "documents") return lastSetter(among, path);
+    return lastSetter(among, path.slice(2), documents[Number(path[1]) - 1]);
   };
   const placed = ({ path, message }: Finding) => (
     { path, message: [fileOf(path) ?? [], message].flat().join(": ") }
   );
   const { errors, warnings } = validateOnClient(parsed, { mode });
   const { config } = parsed;
-  if (!config || errors.length > 0) throw new Error(multierror(errors.map(placed)));
+  if (!config || errors.length > 0) {
+    const certain = errors.filter(({ path }) => fileOf(path, ofSkipped) === undefined);
+    if (certain.length > 0) throw new Error(multierror(certain.map(placed)));
+    throw new IncompleteError(multierror(errors.map(placed)));
+  }
   const image = fileOf(["machine", "install", "image"])
     ? config.machine.install?.image
     : node.installer;
@@ -122,6 +125,29 @@ export function renderNode(folder: Sources, node: FolderNode, options: RenderOpt
     warnings: [...placedNotes, ...warnings.map((warning) => placed(warning).message)],
     installer: image && !isOfTalos(image) ? image : undefined,
   };
+}
+
+/** Returns the operations of a patch. Those of a skipped one show only which fields it sets. */
+function readOperations(
+  { path, text, isEncrypted }: PlainFile,
+  data: Record<string, unknown>,
+  { templates, skipped }: Sources,
+): { readonly isSkipped: boolean; readonly operations: Operation[] } {
+  let isSkipped = isEncrypted === true;
+  const onCiphertext = () => {
+    isSkipped = true;
+    skipped?.set(path, "it uses encrypted data");
+  };
+  const values = skipped ? watchCiphertext(data, onCiphertext) : data;
+  const read = () =>
+    readPatch(path.endsWith(".tpl") ? renderTemplate(text, values, templates) : text);
+  try {
+    const operations = inFile(path, read).map((operation) => ({ ...operation, file: path }));
+    return { isSkipped, operations };
+  } catch (error) {
+    if (isSkipped) return { isSkipped, operations: [] };
+    throw error;
+  }
 }
 
 /** Returns the configuration to which a node's patches are applied. */

@@ -2,11 +2,10 @@
 import { dirname, isAbsolute, join, resolve } from "node:path";
 import { statIfPresent } from "$lib/files/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import type { Host } from "../host.ts";
 import type { ClusterFile, FolderNode } from "./cluster_file.ts";
 import { templateData } from "./render.ts";
 import { parseSchematic, type Schematic } from "./schematic.ts";
-import { readPlain } from "./sops.ts";
+import type { PlainFile } from "./sops.ts";
 import { renderTemplate, type TemplateContext } from "./template.ts";
 
 /** The usual name. Many folders have such a file, and only the hash of it in `schematicId`. */
@@ -21,13 +20,13 @@ export interface Schematics {
 
 /** Does not throw for a bad schematic, because commands that render no node have to work. */
 export async function readSchematics(
-  host: Host,
+  readFile: (path: string) => Promise<PlainFile>,
   folder: ClusterFile,
   templates: TemplateContext,
 ): Promise<Schematics> {
   const texts = new Map<string, Promise<string>>();
   const read = async (path: string, node: FolderNode): Promise<Schematic> => {
-    if (!texts.has(path)) texts.set(path, readSchematicText(host, path, templates));
+    if (!texts.has(path)) texts.set(path, readSchematicText(readFile, path, templates));
     const text = await texts.get(path)!;
     try {
       const data = templateData(folder, node);
@@ -60,14 +59,15 @@ export async function readSchematics(
 }
 
 async function readSchematicText(
-  host: Host,
+  readFile: (path: string) => Promise<PlainFile>,
   path: string,
   { secrets }: TemplateContext,
 ): Promise<string> {
   // Otherwise a typing mistake would remove all extensions from the nodes.
   if (!await statIfPresent(path)) throw new Error(`Cannot find "${path}": correct schematicId`);
   if (path.endsWith(".tpl")) return await Deno.readTextFile(path);
-  const { text, hidden } = await readPlain(host, path);
+  const { text, hidden, isEncrypted } = await readFile(path);
+  if (isEncrypted) return "{}";
   for (const value of hidden) secrets.hide(value);
   return text;
 }

@@ -12,7 +12,11 @@ export interface PlainFile {
   readonly path: string;
   readonly text: string;
   readonly hidden: readonly string[];
+  /** Set if the file was read without its key, so that its values are still ciphertext. */
+  readonly isEncrypted?: true;
 }
+
+export type FileReader = (host: Host, path: string) => Promise<PlainFile>;
 
 /**
  * Runs `sops` on a file, or on `input` in place of the file's content. Plain text passes only
@@ -75,13 +79,17 @@ export function valuesIn(text: string, file: string): Map<string, string> {
 const NEVER_HIDDEN =
   /^\d+\.(apiVersion|kind|\w+Version|nodes\.\d+\.(host|role)|machine\.files\.\d+\.(op|permissions))$/;
 
+export function isEncrypted(text: string, path: string): boolean {
+  return text.includes("sops") &&
+    valuesIn(text, path).keys().some((key) => /^\d+\.sops\./.test(key));
+}
+
 /** Reads a YAML file, and decrypts it if it has the key `sops`. */
 export async function readPlain(host: Host, path: string): Promise<PlainFile> {
   const stored = await readText(path);
   if (!/sops|ref\+|ENC\[/.test(stored)) return { path, text: stored, hidden: [] };
   const before = valuesIn(stored, path);
-  const isEncrypted = before.keys().some((key) => /^\d+\.sops\./.test(key));
-  const text = isEncrypted ? await sops(host, ["decrypt"], path) : stored;
+  const text = isEncrypted(stored, path) ? await sops(host, ["decrypt"], path) : stored;
   const hidden: string[] = [];
   for (const [key, value] of valuesIn(text, path)) {
     const fault = /\b(secret)?ref\+\w+:\/\//.test(value)
