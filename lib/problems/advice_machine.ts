@@ -43,6 +43,11 @@ export const MACHINE_ADVICE = {
     text: "check its name, and set it on the host if pods need it",
     givenBy: "anyNode",
   },
+  "sysctl.remove": {
+    text: "remove {sysctl} from this node's machine.sysctls",
+    args: { sysctl: "ownSetting" },
+    givenBy: "anyNode",
+  },
   "sysctl.raise": {
     text: `move pods to other nodes, or set {sysctl}: "{value}" in this node's machine.sysctls`,
     args: { sysctl: "ownSetting", value: "ownValue" },

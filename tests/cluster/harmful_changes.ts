@@ -31,6 +31,14 @@ export interface HarmfulChange extends Change {
 const RUNTIME = 'plugins."io.containerd.cri.v1.runtime"';
 
 const REPORTED: readonly HarmfulChange[] = [
+  // Guides for Multus, KubeVirt and libvirt recommend this.
+  {
+    title: "a sysctl with which bridged packets bypass kube-proxy",
+    code: "pods.noService",
+    node: WORKER,
+    field: "machine.sysctls",
+    value: { "net.bridge.bridge-nf-call-iptables": "0" },
+  },
   // https://github.com/ContainerSolutions/runbooks/issues/19
   {
     title: "a limit of pods that flannel and kube-proxy use up",

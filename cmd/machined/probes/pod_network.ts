@@ -1,6 +1,5 @@
 /** The probe of the traffic between the pods of different nodes. */
 import { isIP } from "node:net";
-import { sysctlPath } from "$ffi/kernel.ts";
 import { isInNetwork, parseCidr } from "$lib/codec/mod.ts";
 import { admits, firewallOf, isControlPlane } from "$lib/config/mod.ts";
 import { exists, readIfPresent } from "$lib/files/mod.ts";
@@ -115,11 +114,9 @@ async function lockedOutPods(
 }
 
 async function probeFlannel(context: ProbeContext, pod: Sender): Promise<ProbeResult> {
-  if (!context.isTrial) {
-    // The pings of a new pod would show neither of these.
-    const hidden = await strandedPods(context) ?? await bypassedFilter(context);
-    if (hidden) return hidden;
-  }
+  // Pings from a new pod would not show this.
+  const stranded = context.isTrial ? undefined : await strandedPods(context);
+  if (stranded) return stranded;
   const peers = sample(await context.peers(), MAX_PEERS);
   if (peers.length === 0) return await withoutPeers(context);
   const answering = await reached(pod, peers, SMALL_PING_BYTES);
@@ -201,22 +198,13 @@ async function strandedPods({ node, pods }: ProbeContext): Promise<ProbeResult> 
   );
 }
 
-const BRIDGE_FILTER = "net.bridge.bridge-nf-call-iptables";
-
-/** Without this sysctl, the answer of a Service's pod on the same node is not translated back. */
-async function bypassedFilter({ config }: ProbeContext): Promise<ProbeResult> {
-  if (config.cluster.proxy?.disabled || config.machine.sysctls?.[BRIDGE_FILTER]) return undefined;
-  if (await readIfPresent(sysctlPath(BRIDGE_FILTER)) !== "0\n") return undefined;
-  return failure(
-    "pods.noService",
-    `a program has turned off ${BRIDGE_FILTER}, so pods reach no Service's pod on this node`,
-    advice("podNetwork.restoreBridgeFilter"),
-  );
+async function flannelContainer({ machine, signal }: ProbeContext) {
+  const labels = { "io.kubernetes.container.name": "kube-flannel" };
+  return (await runningContainers(machine.containers.cri, signal, labels))[0];
 }
 
-async function tunnelFault({ machine, signal }: ProbeContext, detail: string) {
-  const labels = { "io.kubernetes.container.name": "kube-flannel" };
-  const [flannel] = await runningContainers(machine.containers.cri, signal, labels);
+async function tunnelFault(context: ProbeContext, detail: string) {
+  const flannel = await flannelContainer(context);
   const remedy = flannel
     ? advice("podNetwork.restartFlannel", { container: containerName(flannel) })
     : advice("podNetwork.awaitFlannel");
@@ -230,7 +218,8 @@ async function hasTunnelRoutes(): Promise<boolean> {
 /** Checks a tunnel that knows no other nodes: it may be damaged, or the node may be alone. */
 async function withoutPeers(context: ProbeContext): Promise<ProbeResult> {
   // Another pod network can have replaced flannel, and left its tunnel.
-  if ((context.config.cluster.network?.cni?.name ?? "flannel") !== "flannel") return undefined;
+  const isInstalled = (context.config.cluster.network?.cni?.name ?? "flannel") === "flannel";
+  if (!isInstalled && !await flannelContainer(context)) return undefined;
   if (await readIfPresent("/sys/class/net/flannel.1/operstate") === "down\n") {
     return await tunnelFault(context, "the tunnel flannel.1 is down");
   }

@@ -2,7 +2,7 @@
 import { pollUntil } from "$lib/clock/mod.ts";
 import { isControlPlane } from "$lib/config/mod.ts";
 import { nodeAddress } from "$lib/health/mod.ts";
-import { KubeError, PROBE_NAMESPACE, TYPES } from "$lib/kube/mod.ts";
+import { KubeError, type Pod, PROBE_NAMESPACE, TYPES } from "$lib/kube/mod.ts";
 import { type Advice, advice } from "$lib/problems/mod.ts";
 import { apiServerIps, clusterNetwork, localApiPort } from "../config/cluster_network.ts";
 import { containerName, findListener, isFrozen } from "../containers/running.ts";
@@ -102,10 +102,16 @@ async function hasLostProxy(context: ProbeContext): Promise<boolean> {
 
 /** Returns whether the configuration enables kube-proxy, but this node has no pod of it. */
 async function lacksProxyPod({ config, pods }: ProbeContext): Promise<boolean> {
-  if (config.cluster.proxy?.disabled) return false;
-  return !(await pods()).some(({ metadata }) =>
-    metadata.namespace === "kube-system" && metadata.labels?.["k8s-app"] === "kube-proxy"
-  );
+  return !config.cluster.proxy?.disabled && !(await pods()).some(isProxyPod);
+}
+
+function isProxyPod({ metadata }: Pod): boolean {
+  return metadata.namespace === "kube-system" && metadata.labels?.["k8s-app"] === "kube-proxy";
+}
+
+/** Returns whether kube-proxy runs on this node. Users can disable ours and deploy their own. */
+export async function runsProxy({ pods, signal }: ProbeContext): Promise<boolean> {
+  return await connects({ signal }, "127.0.0.1", HEALTH_PORT) || (await pods()).some(isProxyPod);
 }
 
 /** Says what is wrong with the proxy. It advises a restart only if its process is frozen. */

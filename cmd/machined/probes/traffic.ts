@@ -5,6 +5,7 @@ import { exists } from "$lib/files/mod.ts";
 import { type Endpoints, selectorText, TYPES } from "$lib/kube/mod.ts";
 import { advice, explaining, type ProblemCode } from "$lib/problems/mod.ts";
 import { POLICIES_NAME } from "../kubernetes/manifests/network_policies.ts";
+import { bypassedFilters } from "./bridge_filter.ts";
 import {
   failure,
   type PodNetwork,
@@ -87,7 +88,15 @@ export const egressProbe: Probe = fromPod(async (context, pod) => {
   return failure("pods.noEgress", detail);
 });
 
-export const serviceProbe: Probe = fromPod(async (context, pod) => {
+export async function serviceProbe(context: ProbeContext): Promise<ProbeResult> {
+  const called = await callApiService(context);
+  // This comes second, because the probe pod may be the one that creates the bridge.
+  const bypassed = await bypassedFilters(context);
+  if (bypassed.length > 0) return [...bypassed, ...called ?? []];
+  return called;
+}
+
+const callApiService: Probe = fromPod(async (context, pod) => {
   const { kube, config, signal } = context;
   const { spec } =
     await kube.find<Service>(TYPES.services, API_SERVICE, { signal, timeoutMs: READ_MS }) ?? {};
