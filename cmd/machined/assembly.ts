@@ -49,6 +49,7 @@ import {
 import { acceptedCas, hostNames, identityInputs } from "./identity/names.ts";
 import { ControlPlaneNames, resolvedEndpoints, trustdEndpoints } from "./identity/trust.ts";
 import { machineLog, machineLogs, Stage } from "./init/console.ts";
+import { recordProbeFailures } from "./kubernetes/kubelet/probe_log.ts";
 import type { EarlyHost } from "./init/host.ts";
 import { hostExtensions, layerReport } from "./init/extensions.ts";
 import { runningImage } from "./init/image.ts";
@@ -220,6 +221,7 @@ export async function assemble(
     metadata: cloud?.metadata,
     log,
     logs,
+    probeFailures: recordProbeFailures(logs),
     bootLogs,
     events,
     services,

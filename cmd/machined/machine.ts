@@ -6,6 +6,7 @@ import type { EventRing, Latest, LogStore, ServiceManager, Wake } from "$lib/ser
 import type { Setting, Settings } from "./settings/setting.ts";
 import type { ConfigStore } from "./config/store.ts";
 import type { Containers } from "./containers/containers.ts";
+import type { ProbeFailures } from "$lib/workloads/mod.ts";
 import type { BootLogs } from "./disk/boot_logs.ts";
 import type { Trimmer } from "./disk/trim.ts";
 import type { Volumes } from "./disk/volumes.ts";
@@ -35,6 +36,8 @@ export interface Machine {
   /** Writes a line to the kernel log and to the log of machined. */
   readonly log: (line: string) => void;
   readonly logs: LogStore;
+  /** The failed readiness and liveness probes of this node's pods. */
+  readonly probeFailures: ProbeFailures;
   /** The logs of this and earlier boots on STATE. */
   readonly bootLogs: BootLogs;
   readonly events: EventRing;

@@ -23,6 +23,8 @@ export type MachineStage =
 /** The stage of a machine, and what it still waits for. */
 export interface MachineStatusSpec {
   readonly stage: MachineStage;
+  /** Set while the node is being drained: the pods that it waits for, or an empty string. */
+  readonly drain?: string;
   readonly status: {
     readonly ready: boolean;
     readonly unmetConditions: readonly { readonly name: string; readonly reason: string }[];

@@ -58,7 +58,7 @@ export interface ConfigChangeSpec {
    * but cannot be undone. `replaced`: another change followed before the verdict.
    */
   readonly state: "staged" | "trial" | "kept" | "rolledBack" | "failed" | "replaced";
-  /** What the trial waits for, or why it failed. */
+  /** What the trial waits for, why it failed, or a warning about a change that was kept. */
   readonly detail: string;
   /** Set while all checks of the trial pass, and it only watches pods. */
   readonly watchesPods?: true;

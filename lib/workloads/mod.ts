@@ -16,6 +16,14 @@ export { exemptHint, exemptNamespaces, outsideTerms } from "./exempt.ts";
 export { admits, predictPlacement } from "./placement.ts";
 export { isSafeSysctl } from "./pod_security.ts";
 export { type PortList, readPorts } from "./ports.ts";
+export {
+  FLAPPING_MS,
+  MAX_EXTENDED_WATCH_MS,
+  PROBE_FIELDS,
+  type ProbeFailures,
+  probeKey,
+  probesPassingMs,
+} from "./probe_failures.ts";
 export { readWorkloads, type WorkloadList } from "./read.ts";
 export {
   READER_CALL_MS,

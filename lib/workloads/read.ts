@@ -30,6 +30,7 @@ import { Evidence } from "./evidence.ts";
 import { exemptNamespaces } from "./exempt.ts";
 import { explain, toUnavailable } from "./explain.ts";
 import { controllerOf, Owners } from "./owners.ts";
+import { addProbeFailures } from "./probe_failures.ts";
 import { Scan } from "./scan.ts";
 import { references } from "./selection.ts";
 import { interleave, type SkippedObjects } from "./skipped.ts";
@@ -56,6 +57,7 @@ const AT_ONCE = 4;
 const MAX_WEBHOOKS = 8;
 /** The time for all reasons. `talosctl why` waits 20 seconds for the answer. */
 const EXPLAIN_MS = 15_000;
+const PROBES_MS = 4_000;
 /** The size of all workloads in the answer. Clients accept messages of 4 MiB. */
 const MAX_ANSWER_BYTES = 3 * 1024 * 1024;
 /** The memory for the summaries of about 30,000 workloads, and for the details of failing ones. */
@@ -69,7 +71,7 @@ const MAX_MEMORY = { all: 64 * 1024 * 1024, unavailable: 8 * 1024 * 1024 } as co
  */
 export async function readWorkloads(
   kube: Kube,
-  { restarts, reasons, admission, withExempt, allKinds, changes = Changes.NEVER }: Request,
+  { restarts, probes, reasons, admission, withExempt, allKinds, changes = Changes.NEVER }: Request,
   call: KubeCall,
 ): Promise<WorkloadList & Pick<Workloads, "changes" | "checked">> {
   const nowMs = Date.now();
@@ -105,6 +107,12 @@ export async function readWorkloads(
   }
   const workloads = summaries.items();
   if (restarts) await addRestarts(workloads, scan, nowMs);
+  if (probes) {
+    // Events are only a hint, so a namespace with too many of them must not stop a rollout.
+    const signal = AbortSignal.any([AbortSignal.timeout(PROBES_MS), call.signal ?? []].flat());
+    const eventScan = new Scan(kube, { ...call, signal }, { exempt, slowMs: PROBES_MS / 4 });
+    await addProbeFailures(workloads, eventScan, nowMs).catch(() => {});
+  }
   const unavailable = details.items();
   const suspects = [...unavailable, ...await survey?.findOthers(unavailable) ?? []];
   const late = AbortSignal.timeout(EXPLAIN_MS);

@@ -21,7 +21,7 @@ const { text: FIRST, config: { machine } } = await testConfig();
 const NAMED = ["patch", "mc", "-p", "{cluster: {clusterName: other}}"];
 
 /** Starts a node whose trials fail with `cause`, or else pass. */
-async function setUp(cause?: string) {
+async function setUp(cause?: string, warning?: string) {
   const config = new ConfigStore();
   config.accept(FIRST, () => {});
   const changes = new ConfigChanges({
@@ -34,7 +34,7 @@ async function setUp(cause?: string) {
     power: { request: () => assert.fail("the node reboots") },
     judge: {
       baseline: () => Promise.resolve({ services: [] }),
-      verdict: () => systemClock.sleep(100).then(() => cause),
+      verdict: () => systemClock.sleep(100).then(() => ({ cause, warning })),
       untilApiIsUp: () => Promise.resolve(),
     },
   });
@@ -78,6 +78,13 @@ Deno.test("talosctl patch fails with the cause of a rollback, unless it skips th
   assert.match(stderr, /^the change was rolled back: etcd is down$/m);
   assert.equal((await it.run(...NAMED, "--skip-trial")).code, 0);
   assert.match(it.text() ?? "", /clusterName: other/);
+});
+
+Deno.test("talosctl patch prints the warning of a trial that has passed", async () => {
+  await using it = await setUp(undefined, "a probe is failing");
+  const { code, stderr } = await it.run(...NAMED);
+  assert.equal(code, 0, stderr);
+  assert.match(stderr, /: warning: a probe is failing$/m);
 });
 
 Deno.test("talosctl patch --dry-run lists the effects of a change", async () => {

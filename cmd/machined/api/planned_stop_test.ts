@@ -217,6 +217,15 @@ Deno.test("reboot() leaves the node cordoned after a refusal, until the hold exp
   await node.reach("uncordon");
 });
 
+Deno.test("upgrade() reports the pod that its drain is waiting for", async () => {
+  await using node = await makeNode();
+  await node.hold(60_000);
+  await node.client.upgrade({ image: "x" });
+  await eventually(() => assert.match(node.power.drainHold.progress ?? "", /^pod \S+ /));
+  await node.hold(0);
+  await eventually(() => assert.equal(node.power.drainHold.progress, undefined));
+});
+
 Deno.test("upgrade() with force ignores a budget although a client holds the drain", async () => {
   await using node = await makeNode();
   await node.hold(60_000);

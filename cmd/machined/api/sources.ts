@@ -58,6 +58,7 @@ export interface StatusFacts {
   readonly isOnTrial: boolean;
   /** The failing check in the trial of a configuration, if any. */
   readonly symptom?: string | undefined;
+  readonly drain?: string | undefined;
 }
 
 /**
@@ -65,7 +66,7 @@ export interface StatusFacts {
  * machine is `running` and ready.
  */
 export function machineStatus(facts: StatusFacts): MachineStatusSpec {
-  const { services, pods } = facts;
+  const { services, pods, drain } = facts;
   const stage = facts.activities.map((name) => STAGES[name ?? ""]).find(Boolean) ?? "running";
   if (facts.inMaintenance) {
     return { stage: "maintenance", status: { ready: true, unmetConditions: [] } };
@@ -76,7 +77,8 @@ export function machineStatus(facts: StatusFacts): MachineStatusSpec {
     release: facts.isOnTrial && "the new release is on trial",
     configuration: facts.symptom && `the new configuration is on trial: ${facts.symptom}`,
   }).flatMap(([name, reason]) => reason ? [{ name, reason }] : []);
-  return { stage, status: { ready: unmetConditions.length === 0, unmetConditions } };
+  const status = { ready: unmetConditions.length === 0, unmetConditions };
+  return { stage, status, ...drain !== undefined && { drain } };
 }
 
 async function statusFacts(machine: Machine): Promise<StatusFacts> {
@@ -92,6 +94,7 @@ async function statusFacts(machine: Machine): Promise<StatusFacts> {
     pods,
     isOnTrial: (await find(state, UpgradeStatus, NODE_UPGRADE))?.state === "trial",
     symptom: machine.config.pending.value?.symptom,
+    drain: power.drainHold.progress,
   };
 }
 

@@ -80,6 +80,8 @@ export interface RequiredPod {
   readonly restarts: number;
   /** Its DaemonSet and the revision of the template, if it belongs to one. */
   readonly daemonSet?: string | undefined;
+  /** Whether one of its probes was already failing from time to time. */
+  readonly isFlapping?: boolean | undefined;
 }
 
 /** A port of this node to which one of some hosts must be able to connect. */
@@ -155,7 +157,7 @@ export interface ApplyEvent extends Pick<ConfigChangeSpec, "time" | "fields"> {
 export type ConfigEvent =
   | ApplyEvent
   /** A client keeps the configuration on trial, or the node does. */
-  | { readonly kind: "confirm" | "pass" }
+  | { readonly kind: "confirm" | "pass"; readonly warning?: string }
   | { readonly kind: "fail"; readonly cause: string }
   /** The reboot for `tryOnReboot` was refused. */
   | { readonly kind: "unstage" }
@@ -181,7 +183,7 @@ export function advance(now: ConfigState, event: ConfigEvent): ConfigState | Ref
   switch (event.kind) {
     case "confirm":
     case "pass":
-      return now.trial ? keep(now) : nothingToConfirm(now);
+      return now.trial ? keep(now, event.warning) : nothingToConfirm(now);
     case "fail":
       return now.trial ? fail(now, now.trial, event.cause) : now;
     case "unstage":
@@ -299,10 +301,10 @@ function withStaged(now: ConfigState, before: string): ConfigState {
   return onReboot === now.running ? unstaged(now) : { ...now, onReboot };
 }
 
-function keep(now: ConfigState): ConfigState {
+function keep(now: ConfigState, warning?: string): ConfigState {
   const { trial } = now;
   const merged = needsConfirmation(trial) ? withStaged(now, trial.rollback) : now;
-  return { ...merged, trial: undefined, changes: concluded(merged.changes, "kept") };
+  return { ...merged, trial: undefined, changes: concluded(merged.changes, "kept", warning) };
 }
 
 function fail(now: ConfigState, trial: Trial, cause: string): ConfigState {

@@ -7,6 +7,8 @@
 export class DrainHold {
   /** Why the running drain waits: the pods that may not stop, and their budgets. Else empty. */
   refusal = "";
+  /** The pods that the running drain waits for, if any. Undefined if there is no drain. */
+  progress: string | undefined;
   #expiry: ReturnType<typeof setTimeout> | undefined;
   #onEnd: (() => void) | undefined;
 

@@ -62,6 +62,7 @@ export function cordonAndDrainNode(machine: Machine, order: DrainOrder = {}): Ta
         throw new DrainError(`${reason}${messageOf(error)}`, { cause: error });
       } finally {
         power.drainHold.refusal = "";
+        power.drainHold.progress = undefined;
       }
     },
   };
@@ -98,6 +99,7 @@ async function cordonAndDrain(machine: Machine, order: DrainOrder, signal: Abort
   const { host: { power: { drainHold } }, services, log } = machine;
   const { force, isReboot, onAllowed } = order;
   const startMs = systemClock.monotonic();
+  drainHold.progress = "";
   const contactMs = force || isReboot ? CONTACT_MS.optional : CONTACT_MS.required;
   using own = await cordonWithin(machine, contactMs, signal);
   if (await isOnlyNode(own, signal)) {
@@ -115,6 +117,7 @@ async function cordonAndDrain(machine: Machine, order: DrainOrder, signal: Abort
       drainHold.refusal = "";
       onAllowed?.();
     },
+    onRound: (waitingFor) => drainHold.progress = waitingFor,
     log,
     signal,
   });

@@ -82,8 +82,14 @@ export function joinedPods(
   earlier: PodBaseline | undefined,
 ): PodBaseline | undefined {
   if (!now || !earlier) return now ?? earlier;
+  const pods = new Map(earlier.pods.map((one) => [one.uid, one]));
+  for (const one of now.pods) {
+    // A probe that has failed since the earlier baseline may have failed because of that change.
+    const wasSteady = pods.has(one.uid) && !pods.get(one.uid)?.isFlapping;
+    pods.set(one.uid, wasSteady && one.isFlapping ? { ...one, isFlapping: false } : one);
+  }
   return {
-    pods: [...new Map([...earlier.pods, ...now.pods].map((one) => [one.uid, one])).values()],
+    pods: [...pods.values()],
     resources: [...new Set([...now.resources, ...earlier.resources])],
     watchMs: Math.max(now.watchMs, earlier.watchMs),
     ...now.unchecked !== undefined && { unchecked: now.unchecked },

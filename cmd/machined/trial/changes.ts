@@ -29,7 +29,7 @@ import {
   requestEvent,
 } from "./request.ts";
 import { StateKeeper } from "./state_keeper.ts";
-import type { TrialWait } from "./verdict.ts";
+import type { TrialWait, Verdict } from "./verdict.ts";
 import { TrialWatch } from "./watch.ts";
 
 const FOREVER = new AbortController().signal;
@@ -64,7 +64,7 @@ export class ConfigChanges {
     this.#keeper = new StateKeeper(deps, (state) => this.#watch.follow(state));
     this.#watch = new TrialWatch(deps, {
       onWait: (wait) => this.#reportWait(wait),
-      onEnd: (cause, outdated) => this.#queueVerdict(cause, outdated),
+      onEnd: (verdict, outdated) => this.#queueVerdict(verdict, outdated),
     });
   }
 
@@ -303,7 +303,7 @@ export class ConfigChanges {
       // If a release is on trial, it may be to blame. The configuration then stays on trial, and
       // the previous release tries it again.
       if (this.deps.releases?.onTrial) return;
-      return await this.#endTrial(`the boot failed: ${failure}`, { mayReboot: false });
+      return await this.#endTrial({ cause: `the boot failed: ${failure}` }, { mayReboot: false });
     }
     const baseline = onRebootTerms && !trial ? await this.#measureStaged() : undefined;
     // `advance()` refuses this event only while the node reboots.
@@ -340,19 +340,19 @@ export class ConfigChanges {
   }
 
   /** @param outdated is aborted if a request ahead in the queue has replaced or ended the trial */
-  #queueVerdict(failure: string | undefined, outdated: AbortSignal): void {
+  #queueVerdict(verdict: Verdict, outdated: AbortSignal): void {
     const ended = this.#queue.run(async () => {
-      if (!outdated.aborted) await this.#endTrial(failure, { mayReboot: true });
+      if (!outdated.aborted) await this.#endTrial(verdict, { mayReboot: true });
     });
     ended.catch((error) => this.deps.log(`Cannot end the trial: ${messageOf(error)}`));
   }
 
   /**
-   * Ends the trial: keeps the configuration if `failure` is undefined, and otherwise rolls it back.
-   * It does so even if STATE cannot be written.
+   * Ends the trial: keeps the configuration if it has passed, and otherwise rolls it back. It does
+   * so even if STATE cannot be written.
    */
   async #endTrial(
-    failure: string | undefined,
+    { cause: failure, warning = "" }: Verdict,
     { mayReboot }: { mayReboot: boolean },
   ): Promise<void> {
     const { power, log } = this.deps;
@@ -360,7 +360,9 @@ export class ConfigChanges {
     const now = this.#state;
     if (!now.trial) return;
     const cause = failure === undefined ? undefined : boundedCause(failure);
-    const event: ConfigEvent = cause === undefined ? { kind: "pass" } : { kind: "fail", cause };
+    const event: ConfigEvent = cause === undefined
+      ? { kind: "pass", warning }
+      : { kind: "fail", cause };
     // A failure of the other thread must not keep a bad configuration running.
     const next = await keeper.stateAfter(now, event).catch(() =>
       advance(now, event) as ConfigState
@@ -373,7 +375,7 @@ export class ConfigChanges {
     // A text that cannot be parsed now takes effect with a reboot.
     keeper.publish({ ...next, isRebooting: !parsed }, parsed);
 
-    if (cause === undefined) log("configuration kept: the node works as before");
+    if (cause === undefined) log(`configuration kept: ${warning || "the node works as before"}`);
     else if (now.trial.isLasting) log(`configuration failed, but cannot be undone: ${cause}`);
     else if (parsed) log(`configuration rolled back: ${cause}`);
     else if (mayReboot) {

@@ -307,7 +307,7 @@ Deno.test("ConfigChanges refuses a change whose trial could not read all pods", 
   const { changes } = nodeWith(text, {
     judge: {
       baseline: () => Promise.resolve({ services: [], userPods }),
-      verdict: () => Promise.resolve(undefined),
+      verdict: () => Promise.resolve({ cause: undefined }),
       untilApiIsUp: () => Promise.resolve(),
     },
   });

@@ -12,6 +12,7 @@ import { limitItems } from "$lib/text/mod.ts";
 import type { HealthyParts, Trial } from "../config/state.ts";
 import { ownNodeName } from "../identity/names.ts";
 import type { AddonHost } from "../kubernetes/manifests/host.ts";
+import { readsStaticPods } from "../probes/pod.ts";
 import type { Settings } from "../settings/setting.ts";
 import { covers, joined, joinedPods, limited } from "./baseline.ts";
 import { lockedOut } from "./connections.ts";
@@ -87,7 +88,7 @@ export class ConfigJudge implements Judge {
     { baseline, afterBoot }: Trial,
     onWait: (wait: TrialWait) => void,
     signal: AbortSignal,
-  ): Promise<string | undefined> {
+  ): Promise<Verdict> {
     const { machine, totalMs } = this;
     const isChecked = checksWorkloads(machine.config.running.value?.config);
     const all = isChecked ? baseline.userPods : undefined;
@@ -120,18 +121,27 @@ export class ConfigJudge implements Judge {
       watchMs: Math.max(staticPodsMs, afterBoot ? 0 : userPods?.watchMs ?? 0),
     }, signal);
     this.#undone = undefined;
-    if (verdict.cause === undefined) return undefined;
+    if (verdict.cause === undefined) {
+      return { cause: undefined, warning: verdict.warning ?? this.#probePodWarning(baseline) };
+    }
     this.#undone = { baseline, atMs: systemClock.monotonic() };
     // Add the new problems to the cause. They have details, such as a flag that was refused.
     await this.#refreshProblems();
     const added = (await currentProblems(machine.runtime.state, { unconfirmed: true }))
       .filter(({ id, type }) => type.failsTrial && !baseline.problems?.includes(id));
-    return fullCause(verdict, added, baseline.fields);
+    return { cause: fullCause(verdict, added, baseline.fields) };
   }
 
   /** The wait has a limit, so that a configuration that keeps apid from starting is rolled back. */
   untilApiIsUp(): Promise<void> {
     return this.machine.services.waitUp(["apid"], { timeoutMs: this.totalMs }).catch(() => {});
+  }
+
+  #probePodWarning({ probes }: HealthyParts): string | undefined {
+    const running = this.machine.config.running.value?.config;
+    if (!running || readsStaticPods(running) || !probes?.measured?.includes("podStart")) return;
+    return "the trial could not check that pods work, because the kubelet ignores the probe pod " +
+      "while machine.kubelet.extraArgs sets pod-manifest-path";
   }
 
   #undoneWithin(ms: number): HealthyParts | undefined {

@@ -8,6 +8,7 @@ import { healthyParts, missingFrom, type Regression } from "./health.ts";
 import { type CheckedMachine, nodeHealth } from "./measure.ts";
 import { failedProbe, probeBaseline, probeRegressions } from "./probing.ts";
 import { afterReboot, checksWorkloads, measurePods, podRegressions } from "./user_pods.ts";
+import { FAILING_PROBE } from "./verdict.ts";
 
 type TriedMachine = CheckedMachine & ProbedMachine & { readonly log: (line: string) => void };
 
@@ -61,7 +62,8 @@ export async function releaseFaults(
   if (faults.length > 0) return faults;
   const failed = before?.probes ? await probeFaults(machine, before.probes, signal) : [];
   if (failed.length > 0) return failed;
-  return (await podRegressions(machine, before?.userPods, signal)).map(({ text }) => text);
+  const lost = await podRegressions(machine, before?.userPods, signal);
+  return lost.filter(({ id }) => id !== FAILING_PROBE).map(({ text }) => text);
 }
 
 async function probeFaults(machine: TriedMachine, before: ProbeBaseline, signal: AbortSignal) {

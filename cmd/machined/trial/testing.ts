@@ -72,7 +72,7 @@ async function boot(directory: string, { image = "a", writesLeft = Infinity, sou
     power: { request: (_, origin) => void reboots.push(origin) },
     judge: {
       baseline: () => Promise.resolve({ services: ["trustd"] }),
-      verdict: () => new Promise((resolve) => open = resolve),
+      verdict: () => new Promise((resolve) => open = (cause) => resolve({ cause })),
       untilApiIsUp: () => api.promise,
     },
   });

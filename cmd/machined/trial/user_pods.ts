@@ -20,7 +20,11 @@ import { messageOf, quoted } from "$lib/text/mod.ts";
 import {
   exemptHint,
   exemptNamespaces,
+  FLAPPING_MS,
   interleave,
+  PROBE_FIELDS,
+  type ProbeFailures,
+  probesPassingMs,
   SkippedObjects,
   skippedTextWithHint,
 } from "$lib/workloads/mod.ts";
@@ -32,9 +36,11 @@ import { isAddonPod } from "../kubernetes/manifests/kube_proxy.ts";
 import { type KubeMachine, ownKube } from "../kubernetes/node/node.ts";
 import { listPods } from "../kubernetes/node/node_pods.ts";
 import type { Regression } from "./health.ts";
+import { FAILING_PROBE } from "./verdict.ts";
 
 type PodMachine = KubeMachine & {
   readonly containers: { readonly cri: Pick<Cri, "listContainers"> };
+  readonly probeFailures?: ProbeFailures;
 };
 
 /** The pods of this node at one moment, except those of exempt namespaces. */
@@ -45,6 +51,7 @@ export interface NodePods {
   /** The extended resources of which the node has at least one, such as `nvidia.com/gpu`. */
   readonly resources: readonly string[];
   readonly nowMs: number;
+  readonly probeFailures?: ProbeFailures | undefined;
   /** The namespaces whose pods are not all in `pods`. */
   readonly skipped?: readonly SkippedObject[];
 }
@@ -53,7 +60,7 @@ export interface NodePods {
 const READY_MS = 120_000;
 /** A container that has restarted during the trial has to run this long. */
 const RUNNING_MS = 15_000;
-/** The longest time for which a trial waits until the probes of pods could have failed. */
+/** The longest time for which a trial watches pods, unless one of their probes fails. */
 const MAX_WATCH_MS = 35_000;
 /** The kubelet needs about this long to report the result of a probe. */
 const REPORT_MS = 2_000;
@@ -62,11 +69,10 @@ const MAX_PODS = 250;
 /** The `k8s-app` labels of add-ons that have their own checks, like our flannel and kube-proxy. */
 const ADD_ONS = ["kube-dns", "kube-network-policies"];
 
-const PROBE_FIELDS = { periodSeconds: true, timeoutSeconds: true, failureThreshold: true } as const;
 const POD_FIELDS = podFields({
   restartPolicy: true,
   volumes: { hostPath: { path: true } },
-  containers: { readinessProbe: PROBE_FIELDS, livenessProbe: PROBE_FIELDS },
+  ...PROBE_FIELDS,
 });
 /** How long one large namespace may take. A check during the trial has only a few seconds. */
 const SLOW_MS = 2_000;
@@ -115,6 +121,7 @@ async function readNodePods(
     running: new Set(running.map(({ id }) => id)),
     resources,
     nowMs: Date.now(),
+    probeFailures: machine.probeFailures,
   };
 }
 
@@ -142,7 +149,8 @@ export function uncheckedPodsFault(baseline: PodBaseline | undefined): string | 
  * Returns what a trial requires. It leaves out Jobs, static pods, our add-ons, and pods that have
  * not been ready for two minutes or have restarted in the last ten.
  */
-export function podBaseline({ pods, resources, nowMs, skipped = [] }: NodePods): PodBaseline {
+export function podBaseline(node: NodePods): PodBaseline {
+  const { pods, resources, nowMs, probeFailures = new Map(), skipped = [] } = node;
   const candidates = pods.filter((pod) => isRequired(pod, nowMs));
   // The namespaces take turns, so that no tenant can push the others past the limit.
   const required = interleave(candidates, ({ metadata }) => metadata.namespace ?? "")
@@ -154,6 +162,7 @@ export function podBaseline({ pods, resources, nowMs, skipped = [] }: NodePods):
       generation: pod.metadata.generation ?? 0,
       restarts: restartCount(pod),
       daemonSet: daemonSetOf(pod),
+      ...probesPassingMs(pod, probeFailures, nowMs) < FLAPPING_MS && { isFlapping: true },
     })),
     resources,
     watchMs: slowest === 0 ? 0 : Math.min(slowest * 1_000 + REPORT_MS, MAX_WATCH_MS),
@@ -228,6 +237,15 @@ export function lostPods(baseline: PodBaseline, now: NodePods): PodLoss[] {
   });
 }
 
+/** Returns a required pod that is still ready, although a probe has started to fail. */
+export function findFailingProbe(baseline: PodBaseline, now: NodePods): Pod | undefined {
+  const { pods, probeFailures = new Map(), nowMs } = now;
+  return pods.find((pod) =>
+    probesPassingMs(pod, probeFailures, nowMs) === 0 &&
+    baseline.pods.some((one) => isSamePod(one, pod) && !one.isFlapping)
+  );
+}
+
 /** A DaemonSet replaces a failed pod, so its next pod with the same template counts, too. */
 function isSamePod({ uid, generation, daemonSet }: RequiredPod, pod: Pod): boolean {
   if (uid === pod.metadata.uid) return generation === (pod.metadata.generation ?? 0);
@@ -263,8 +281,14 @@ export async function podRegressions(
   // A required pod that isn't listed was deleted, unless its namespace wasn't read completely.
   const [skipped] = now.skipped ?? [];
   const isSeen = (one: RequiredPod) => now.pods.some((pod) => isSamePod(one, pod));
-  if (!skipped || baseline.pods.every(isSeen)) return missing;
-  return [...missing, unreadPods(skippedTextWithHint(skipped))];
+  if (skipped && !baseline.pods.every(isSeen)) {
+    return [...missing, unreadPods(skippedTextWithHint(skipped))];
+  }
+  const failing = findFailingProbe(baseline, now);
+  if (missing.length > 0 || !failing) return missing;
+  const { namespace, name } = failing.metadata;
+  const text = `pod ${namespace}/${name} is still ready, but one of its probes is failing`;
+  return [{ layer: "userPod", id: FAILING_PROBE, text }];
 }
 
 function unreadPods(reason: string): Regression {

@@ -1,7 +1,15 @@
 import assert from "node:assert/strict";
+import { probeKey } from "$lib/workloads/mod.ts";
 import { crashed, NOW_MS, type PodFields, secondsAgo, testPod } from "$lib/workloads/testing.ts";
 import { NODE_KUBECONFIG } from "../kubernetes/manifests/kube_proxy.ts";
-import { afterReboot, lostPods, type NodePods, podBaseline } from "./user_pods.ts";
+import { joinedPods } from "./baseline.ts";
+import {
+  afterReboot,
+  findFailingProbe,
+  lostPods,
+  type NodePods,
+  podBaseline,
+} from "./user_pods.ts";
 
 function node(fields: PodFields): NodePods {
   return { pods: [testPod(fields)], running: new Set(["c1"]), resources: [], nowMs: NOW_MS };
@@ -50,4 +58,32 @@ Deno.test("podBaseline() waits for the probes of pods, at most 35 seconds", () =
     podBaseline(node({ spec: { containers: [{ name: "a", readinessProbe: { periodSeconds } }] } }))
       .watchMs;
   assert.deepEqual([podBaseline(node({})).watchMs, watchMs(2), watchMs(60)], [0, 9_000, 35_000]);
+});
+
+/** Returns a node whose pod has a readiness probe every 30 seconds that failed this long ago. */
+function probedNode(failedSecondsAgo: number, fields: PodFields = {}): NodePods {
+  const probes = { readinessProbe: { periodSeconds: 30 }, livenessProbe: { periodSeconds: 300 } };
+  const key = probeKey("u1", "a", "Readiness");
+  return {
+    ...node({ spec: { containers: [{ name: "a", ...probes }] }, ...fields }),
+    probeFailures: new Map([[key, NOW_MS - failedSecondsAgo * 1_000]]),
+  };
+}
+
+const PROBE_CASES: readonly [title: string, before: NodePods, now: NodePods, isFound: boolean][] = [
+  ["has failed within its period", probedNode(900), probedNode(30), true],
+  ["has not failed again in its period", probedNode(900), probedNode(40), false],
+  ["was already flapping", probedNode(100), probedNode(1), false],
+  ["had failed only during startup", probedNode(125, { seconds: 121 }), probedNode(1), true],
+];
+
+for (const [title, before, now, isFound] of PROBE_CASES) {
+  Deno.test(`findFailingProbe() ${isFound ? "reports" : "ignores"} a probe that ${title}`, () => {
+    assert.equal(findFailingProbe(podBaseline(before), now) !== undefined, isFound);
+  });
+}
+
+Deno.test("joinedPods() does not treat failures during the earlier trial as flapping", () => {
+  const joined = joinedPods(podBaseline(probedNode(5)), podBaseline(probedNode(900)));
+  assert.ok(joined && findFailingProbe(joined, probedNode(1)));
 });

@@ -8,6 +8,7 @@
 import type { Clock } from "$lib/clock/mod.ts";
 import { problemTypeOfId } from "$lib/problems/mod.ts";
 import { formatDuration } from "$lib/text/mod.ts";
+import { MAX_EXTENDED_WATCH_MS } from "$lib/workloads/mod.ts";
 import { PULL_FAILED, type Regression, UNREADABLE } from "./health.ts";
 
 /** The limits of one trial. */
@@ -59,6 +60,8 @@ export interface Verdict {
   readonly cause: string | undefined;
   /** The regressions that `cause` describes. */
   readonly findings?: readonly Regression[];
+  /** Something that the user should check, although the trial has passed. */
+  readonly warning?: string | undefined;
 }
 
 /**
@@ -149,11 +152,13 @@ export function assess(
   { findings, atMs }: { readonly findings: readonly Regression[]; readonly atMs: number },
   limits: TrialLimits,
 ): TrialProgress | Verdict {
-  if (findings.length === 0) {
+  if (findings.every(({ id }) => id === FAILING_PROBE)) {
     const { cleanMs = atMs, hasWaited = false } = progress;
     const neededMs = CLEAN_MS[hasWaited || limits.changesNetwork ? "restarted" : "untouched"];
-    return atMs - cleanMs >= Math.max(neededMs, limits.watchMs ?? 0)
-      ? { cause: undefined }
+    const warning = findings[0]?.text;
+    const watchMs = warning ? MAX_EXTENDED_WATCH_MS : limits.watchMs ?? 0;
+    return atMs - cleanMs >= Math.max(neededMs, watchMs)
+      ? { cause: undefined, warning }
       : { ...progress, atMs, cleanMs, hasBlamed: false };
   }
   // Only the earliest layer is blamed, because the others can be its effects.
@@ -203,8 +208,11 @@ export function describeWait(
   { errors }: TrialProgress,
   { watchMs = 0 }: TrialLimits,
 ): TrialWait {
+  if (findings[0]?.id === FAILING_PROBE) {
+    return { reason: findings[0].text, isSymptom: false, isWatching: true };
+  }
   if (findings.length === 0) {
-    const reason = `the pods have to stay ready for ${formatDuration(watchMs)}`;
+    const reason = `the pods have to stay ready for at least ${formatDuration(watchMs)}`;
     const isWatching = watchMs > CLEAN_MS.restarted;
     return { reason: isWatching ? reason : "", isSymptom: false, isWatching };
   }
@@ -223,6 +231,8 @@ export function describeWait(
 
 /** The ID of the regression in which settings have not been applied yet. */
 export const PENDING = "pending";
+/** The ID of the regression that only extends the watch: a ready pod's probe is failing. */
+export const FAILING_PROBE = "failingProbe";
 
 /** The pause between two checks grows, because each asks the API server, which may be starting. */
 const PAUSE_MS = { first: 500, longest: 3_000, growth: 1 / 20 } as const;

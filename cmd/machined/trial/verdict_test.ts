@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { PULL_FAILED, type Regression, UNREADABLE } from "./health.ts";
-import { assess, type TrialLimits, type TrialProgress } from "./verdict.ts";
+import { assess, FAILING_PROBE, type TrialLimits, type TrialProgress } from "./verdict.ts";
 
 const LIVE = { totalMs: 600_000, afterBoot: false, changesNetwork: false, risksEndpoint: false };
 
@@ -16,6 +16,7 @@ const GATEWAY = finding("network", "gateway");
 const KUBELET = finding("service", "kubelet");
 const API_SERVER = finding("apiServer", "kube-apiserver");
 const ENDPOINT = finding("node", UNREADABLE);
+const SLOW_PROBE = finding("userPod", FAILING_PROBE);
 const DNS = finding("probe", "dns/");
 /**
  * Returns the regressions at second `s` of a program that exits every ten seconds, and seems to
@@ -114,6 +115,15 @@ const CASES: readonly (readonly [
     [92],
     { risksEndpoint: true },
   ],
+  ["watches a failing probe until it recovers", (s) => s > 20 && s < 60 ? [SLOW_PROBE] : [], [60], {
+    watchMs: 35_000,
+  }],
+  [
+    "fails when a pod turns unready after its probe has failed for a while",
+    (s) => s < 30 ? [] : [s < 90 ? SLOW_PROBE : finding("userPod", "web")],
+    [130, "web"],
+    { watchMs: 35_000 },
+  ],
   ["watches a new static pod for a while", () => [], [4], { watchMs: 4_000 }],
   ["fails when the Node stays not Ready", () => [finding("node", "ready")], [40, "ready"], {
     probeMs: 900,
@@ -134,3 +144,9 @@ for (const [title, findingsAt, [second, cause], limits] of CASES) {
     }
   });
 }
+
+Deno.test("assess() passes with a warning if a probe still fails after three minutes", () => {
+  const at = (atMs: number) => assess({ cleanMs: 0 }, { findings: [SLOW_PROBE], atMs }, LIVE);
+  assert.ok(!("cause" in at(179_000)));
+  assert.deepEqual(at(180_000), { cause: undefined, warning: SLOW_PROBE.text });
+});

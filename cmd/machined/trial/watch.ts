@@ -12,7 +12,7 @@ import {
   runningChange,
   type Trial,
 } from "../config/state.ts";
-import type { TrialWait } from "./verdict.ts";
+import type { TrialWait, Verdict } from "./verdict.ts";
 
 export interface BaselineOptions {
   /** The address of the host that has sent the change. */
@@ -27,12 +27,7 @@ export interface BaselineOptions {
 export interface Judge {
   /** Returns a baseline with what works now and is at risk from `plan`. */
   baseline(plan: readonly PlannedChange[], options: BaselineOptions): Promise<HealthyParts>;
-  /** Resolves with why the trial has failed, or with undefined if it has passed. */
-  verdict(
-    trial: Trial,
-    onWait: (wait: TrialWait) => void,
-    signal: AbortSignal,
-  ): Promise<string | undefined>;
+  verdict(trial: Trial, onWait: (wait: TrialWait) => void, signal: AbortSignal): Promise<Verdict>;
   /** Resolves when a client can confirm a configuration after a boot. */
   untilApiIsUp(): Promise<void>;
 }
@@ -45,11 +40,8 @@ export interface TrialWatchDeps extends PowerDeps {
 
 export interface TrialListener {
   onWait(wait: TrialWait): void;
-  /**
-   * Called when the trial ends. It has passed if `cause` is undefined. `outdated` is aborted when
-   * another trial replaces this one.
-   */
-  onEnd(cause: string | undefined, outdated: AbortSignal): void;
+  /** Called when the trial ends. `outdated` is aborted when another trial replaces this one. */
+  onEnd(verdict: Verdict, outdated: AbortSignal): void;
 }
 
 /** How often to check whether an upgrade or a reset, which delays a rollback, has ended. */
@@ -71,23 +63,24 @@ export class TrialWatch {
     this.#over.abort();
     if (!open) return;
     const { signal } = this.#over = new AbortController();
-    void this.#verdict(open, signal).catch((error) => `the checks failed: ${messageOf(error)}`)
-      .then((cause) => this.listener.onEnd(cause, signal));
+    void this.#verdict(open, signal)
+      .catch((error) => ({ cause: `the checks failed: ${messageOf(error)}` }))
+      .then((verdict) => this.listener.onEnd(verdict, signal));
   }
 
-  async #verdict(trial: Trial, signal: AbortSignal): Promise<string | undefined> {
+  async #verdict(trial: Trial, signal: AbortSignal): Promise<Verdict> {
     const { judge, clock, power } = this.deps;
     const onWait = (wait: TrialWait) => signal.aborted || this.listener.onWait(wait);
-    let cause: string | undefined = "it was not confirmed in time";
+    let verdict: Verdict = { cause: "it was not confirmed in time" };
     if (needsConfirmation(trial)) {
       if (trial.afterBoot) await judge?.untilApiIsUp();
       await sleepRunning(clock, trial.confirmMs, signal);
-    } else cause = await judge?.verdict(trial, onWait, signal);
+    } else verdict = await judge?.verdict(trial, onWait, signal) ?? { cause: undefined };
     // Delay the rollback during an upgrade or a reset. Those stop services on purpose, and usually
     // end with a reboot.
-    while (cause !== undefined && power.work !== undefined && !signal.aborted) {
+    while (verdict.cause !== undefined && power.work !== undefined && !signal.aborted) {
       await clock.sleep(WORK_CHECK_MS, signal);
     }
-    return cause;
+    return verdict;
   }
 }

@@ -334,7 +334,8 @@ function kubeletConfiguration(config: MachineConfig, platform: Platform): string
     cgroupRoot: "/",
     systemCgroups: "/system",
     kubeletCgroups: "/podruntime/kubelet",
-    logging: { format: "json" },
+    // Level 1 adds failed probes, which trials watch for, and little else.
+    logging: { format: "json", verbosity: 1 },
     ...reservedResources(extraArgs, own.cpuManagerPolicy),
     ...platformSettings(platform),
   }, own));

@@ -34,6 +34,8 @@ export interface DrainOptions {
   readonly decisionMs?: number;
   /** Is called after each round in which nothing was refused. */
   readonly onAllowed?: () => void;
+  /** Is called after each round, with the refusals or else a pod that is still terminating. */
+  readonly onRound?: (waitingFor: string) => void;
   readonly log: (line: string) => void;
   readonly signal: AbortSignal;
 }
@@ -89,6 +91,7 @@ export async function drain(kube: Pods, node: string, options: DrainOptions): Pr
     });
     if (!round) continue;
     respondedMs = systemClock.monotonic();
+    options.onRound?.(summary(round.refusals) || round.terminating);
     if (round.isMoving) movedMs = respondedMs;
     if (round.refusals.length === 0) {
       decideByMs = Infinity;
@@ -135,7 +138,7 @@ class Rounds {
   constructor(readonly kube: Pods, readonly node: string, readonly options: DrainOptions) {}
 
   /** Evicts the pods whose turn it is, and checks the budgets of the others. */
-  async next(): Promise<{ readonly refusals: string[]; readonly isMoving: boolean }> {
+  async next(): Promise<{ refusals: string[]; isMoving: boolean; terminating: string }> {
     const { evicts, log, signal } = this.options;
     const { pods, first } = await this.#list();
     const canLeave = (pod: KubeObject) => evicts && first.has(idOf(pod));
@@ -169,7 +172,8 @@ class Rounds {
         log(`evicted ${nameOf(pod)}`);
       }
     }
-    return { refusals, isMoving };
+    const terminating = leaving[0] ? `pod ${nameOf(leaving[0])} is terminating` : "";
+    return { refusals, isMoving, terminating };
   }
 
   /** Returns the remaining pods, and the IDs of the ones that may be evicted. */
