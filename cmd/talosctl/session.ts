@@ -18,6 +18,7 @@ import { addressesOfHosts, endpointsOfHosts, type FolderContext } from "./client
 import { Selection, type SelectionDeps } from "./client/selection.ts";
 import type { Host } from "./host.ts";
 import { NodesError } from "./client/errors.ts";
+import { Heartbeat } from "./output/heartbeat.ts";
 import { encoding, Printer } from "./output/printer.ts";
 import type { Target, TargetFlags } from "./client/target.ts";
 
@@ -33,6 +34,8 @@ export const LIST_OPTIONS = { timeoutMs: 60_000 };
 /** The context of a command: output, client and host. */
 export class Session {
   readonly out: Printer;
+  /** Repeats what a long-running command is waiting for. */
+  readonly heartbeat: Heartbeat;
   readonly selection: Selection;
   readonly target: TargetFlags;
   /** The value of `--folder`, or an empty string. */
@@ -53,6 +56,7 @@ export class Session {
   ) {
     this.out = new Printer(output, () => this.selection.named);
     const note = (line: string) => this.out.note(line);
+    this.heartbeat = new Heartbeat({ note });
     this.selection = source instanceof Selection
       ? source
       : new Selection({ flags: globals, given }, { host, note, readFolder: source });

@@ -11,6 +11,8 @@ export interface RequiredWorkload {
   readonly ready: number;
   /** Whether the API server has accepted a new pod of it in a dry run. */
   readonly isAdmitted?: boolean;
+  /** Whether a probe of one of its ready pods was already failing from time to time. */
+  readonly isFlapping?: boolean;
 }
 
 /** A workload whose pods have restarted in this time can fail at any moment by itself. */
@@ -31,6 +33,7 @@ export function requiredWorkloads(
     revision: workload.revision,
     ready: Math.min(workload.ready, workload.wanted),
     ...workload.admitted && { isAdmitted: true },
+    ...workload.probesPassingSeconds !== undefined && { isFlapping: true },
   }));
 }
 

@@ -147,7 +147,7 @@ export async function tryChange(cluster: ContainerCluster, change: Change): Prom
   if (code === 0) return { ...known, result: "kept", reason: lastLine };
   const rollback = /(?<=was )rolled back[^]*/.exec(stderr)?.[0];
   if (rollback) return { ...known, result: "rolled back", reason: rollback };
-  const errors = stderr.split("\n").filter((line) => !/warning|on trial/i.test(line));
+  const errors = stderr.split("\n").filter((line) => !/warning|on trial| \[\w+s\]$/i.test(line));
   return { ...known, result: "refused", reason: errors.join("\n") };
 }
 

@@ -1,5 +1,6 @@
 /** A cluster from a folder with a small application, which judges the runs that change it. */
 import assert from "node:assert/strict";
+import { systemClock } from "$lib/clock/mod.ts";
 import type { RunResult } from "../../cmd/talosctl/rollout/result.ts";
 import { TOOLS, toolsImage } from "../addons/images.ts";
 import { Operator } from "./_sync.ts";
@@ -47,6 +48,20 @@ export function workload(name: string, options: WorkloadOptions = {}): ShopObjec
     template: { metadata: { labels }, spec: pod },
   };
   return shopObject("apps/v1", kind, name, { spec });
+}
+
+/** A pod of `slowlyProbed()` fails its probe on a node that has this patch. */
+export const BREAKS_SLOW_PROBE = { machine: { sysctls: { "net.ipv4.tcp_retries2": "7" } } };
+
+/** Returns a DaemonSet whose readiness probe is as slow as Cilium's, unless `timing` differs. */
+export function slowlyProbed(name: string, timing: object = {}, script = "true"): ShopObject {
+  const command = ["sh", "-c", `${script} && test $(cat /proc/sys/net/ipv4/tcp_retries2) != 7`];
+  const readinessProbe = { exec: { command }, periodSeconds: 30, timeoutSeconds: 5, ...timing };
+  return workload(name, {
+    kind: "DaemonSet",
+    pod: { hostNetwork: true },
+    container: { readinessProbe },
+  });
 }
 
 export function shopObject(apiVersion: string, kind: string, name: string, rest = {}): ShopObject {
@@ -143,6 +158,11 @@ export class Shop implements AsyncDisposable {
         assert.equal(status.readyReplicas ?? status.numberReady, wanted, `${name} lacks pods`);
       }
     }, limitMs);
+  }
+
+  /** Waits until pods that have just become ready are old enough for a trial to require them. */
+  untilRequired(): Promise<void> {
+    return systemClock.sleep(120_000);
   }
 
   /** Waits until the pods of deleted workloads are gone, so that their files can be removed. */

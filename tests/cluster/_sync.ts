@@ -65,6 +65,14 @@ export class Operator {
     return { code, text: shortened.stderr, stdout: shortened.stdout };
   }
 
+  /** Returns the lines of the last command, each with the second at which it was printed. */
+  async lastLines(): Promise<{ readonly second: number; readonly text: string }[]> {
+    const log = await Deno.readTextFile(this.log);
+    const last = log.slice(log.lastIndexOf("$ talosctl"));
+    return [...last.matchAll(/^([\d.]+) s: (.*(?:\n(?![\d.]+ s: ).+)*)/gm)]
+      .map(([, second, text = ""]) => ({ second: Number(second), text }));
+  }
+
   /** Returns the output of a command that has to end with this status. */
   async expect(status: number, ...words: string[]): Promise<string> {
     const { code, text } = await this.run(words);

@@ -8,7 +8,16 @@ import {
   untilAnswering,
   workerFirewall,
 } from "./_published.ts";
-import { CALLS_WEB, type Shop, type ShopObject, shopObject, webServer, workload } from "./_shop.ts";
+import {
+  BREAKS_SLOW_PROBE,
+  CALLS_WEB,
+  type Shop,
+  type ShopObject,
+  shopObject,
+  slowlyProbed,
+  webServer,
+  workload,
+} from "./_shop.ts";
 
 export interface HarmfulRun {
   readonly title: string;
@@ -24,6 +33,10 @@ export interface HarmfulRun {
   readonly reachable?: readonly string[];
   /** A pattern that the cause has to match. */
   readonly cause?: RegExp;
+  /** Whether to wait until the trials of the nodes require the pods of `existing`. */
+  readonly isRequiredByTrial?: boolean;
+  /** The undo has to start within 20 seconds of the first line that matches. */
+  readonly undoesAfter?: RegExp;
   /** How often to run it in a row. Default: 1. */
   readonly times?: number;
   /** The number of control planes. Default: 1. */
@@ -240,6 +253,23 @@ export const HARMFUL_RUNS: readonly HarmfulRun[] = [
     existing: [nodePortService("web-public", 30080)],
     reachable: ["10.0.2.15:30080", "10.0.2.16:30080", "10.0.2.17:30080"],
     cause: /^Service shop\/web-public no longer answers at /,
+    // In a new cluster, the first lines add that the API server has only just started.
+    undoesAfter: /no longer answers(?!.*, and an API server)/,
+  },
+  {
+    title: "a sysctl that breaks a slow probe, which the first node sees",
+    folder: "worker",
+    patch: BREAKS_SLOW_PROBE,
+    existing: [slowlyProbed("slow")],
+    isRequiredByTrial: true,
+    cause: /^test-worker-1: the change was rolled back: pod shop\/slow-\w+ is no longer ready/,
+  },
+  {
+    title: "a sysctl that breaks a slow probe, which only the last check sees",
+    folder: "worker",
+    patch: BREAKS_SLOW_PROBE,
+    existing: [slowlyProbed("young")],
+    cause: /DaemonSet shop\/young has \d of 2 pods ready/,
   },
   {
     title: "the removal of a file that only the next container would miss",
@@ -298,12 +328,14 @@ export async function runHarmful(shop: Shop, row: HarmfulRun): Promise<void> {
     await using _objects = await shop.apply(existing);
     await shop.untilReady(existing);
     await untilAnswering(shop, reachable);
+    if (row.isRequiredByTrial) await shop.untilRequired();
     shop.operator.write(name, row.patch);
     for (let round = 1; round <= times; round++) {
       const startMs = performance.now();
       const { end, summary, cause, commands } = await shop.sync();
       const isRight = end !== "done" && (row.cause?.test(cause) ?? true);
       const line = report(isRight, title, `${end} after ${secondsSince(startMs)} s`, cause);
+      if (row.undoesAfter) await assertPromptUndo(shop, row.undoesAfter);
       if (end === "stopped") await shop.follow(commands);
       assert.ok(end !== "stopped" || summary === "nothing was changed", summary);
       assert.ok(isRight, line);
@@ -314,6 +346,13 @@ export async function runHarmful(shop: Shop, row: HarmfulRun): Promise<void> {
   await shop.untilGone(existing);
   // The folder is as before the row, and the nodes must get back to that without a flag.
   await shop.operator.sync();
+}
+
+async function assertPromptUndo({ operator }: Shop, symptom: RegExp): Promise<void> {
+  const lines = await operator.lastLines();
+  const secondOf = (pattern: RegExp) => lines.find(({ text }) => pattern.test(text))?.second ?? NaN;
+  const seconds = secondOf(/undoing the run/) - secondOf(symptom);
+  assert.ok(seconds < 20, `the undo started after ${seconds} s`);
 }
 
 /** Checks that a run finds a refusal by Pod Security at its first API server, and advises well. */

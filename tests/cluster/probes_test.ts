@@ -107,7 +107,9 @@ containerTest("the files of another cluster are refused in one line", async () =
   ) {
     const { code, stdout, stderr } = await cluster.user.run([...at(cluster, MASTER), ...args]);
     assert.match(stderr, line);
-    assert.deepEqual([code, stdout, stderr.trimEnd().split("\n").length], [1, "", 1], stderr);
+    // On a slow host, progress lines come first.
+    const lines = stderr.trimEnd().split("\n").filter((one) => !/ \[\d+s\]$/.test(one));
+    assert.deepEqual([code, stdout, lines.length], [1, "", 1], stderr);
   }
 });
 

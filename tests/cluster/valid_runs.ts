@@ -8,7 +8,7 @@ import {
   untilAnswering,
   workerFirewall,
 } from "./_published.ts";
-import { type Shop, type ShopObject, WORKERS } from "./_shop.ts";
+import { BREAKS_SLOW_PROBE, type Shop, type ShopObject, slowlyProbed, WORKERS } from "./_shop.ts";
 import { eventually } from "./containers.ts";
 
 export interface ValidRun {
@@ -27,6 +27,10 @@ export interface ValidRun {
   readonly meanwhile?: readonly string[];
   /** Patterns for the output of the run, which begins with its plan. */
   readonly prints?: readonly RegExp[];
+  /** A pattern that the output must not match. */
+  readonly omits?: RegExp;
+  /** Whether to wait until the trials of the nodes require the pods of `existing`. */
+  readonly isRequiredByTrial?: boolean;
 }
 
 const PUBLIC = nodePortService("web-public", 30080);
@@ -34,7 +38,25 @@ const FILE = { path: "/var/agent/agent.conf", op: "create", permissions: 0o644, 
 const FILE_USER = mounting("file-user", { path: FILE.path, type: "File" });
 const MOUNT = { source: "/var/agent", destination: "/var/agent", type: "bind", options: ["bind"] };
 
+/** With this timing, a pod stays ready for 20 minutes while its probe fails. */
+const TOLERANT = { periodSeconds: 2, failureThreshold: 600 };
+/** A script that succeeds the first time, and then fails every other time. */
+const FLAPS = "if rm /failed; then false; else touch /failed; fi";
+
 export const VALID_RUNS: readonly ValidRun[] = [
+  {
+    title: "a warning for a pod that stays ready although its probe keeps failing",
+    patch: BREAKS_SLOW_PROBE,
+    existing: [slowlyProbed("tolerant", TOLERANT)],
+    prints: [/warning: .*shop\/tolerant.* is still ready, but one of its probes is failing/],
+  },
+  {
+    title: "the usual watch for a pod whose probe was already flapping",
+    patch: { machine: { sysctls: { "net.ipv4.tcp_synack_retries": "4" } } },
+    existing: [slowlyProbed("flapping", TOLERANT, FLAPS)],
+    isRequiredByTrial: true,
+    omits: /probes is failing/,
+  },
   {
     title: "a firewall that keeps the ports of the application for the office or for all hosts",
     patch: workerFirewall(
@@ -108,6 +130,7 @@ export async function runValid(shop: Shop, row: ValidRun): Promise<void> {
     stack.use(await shop.apply(existing));
     await shop.untilReady(existing);
     await untilAnswering(shop, reachable);
+    if (row.isRequiredByTrial) await shop.untilRequired();
     if (row.isExempt) {
       await shop.kubectl("label", "namespace", "shop", "talos.dev/workload-check=false");
       stack.defer(async () => {
@@ -122,6 +145,7 @@ export async function runValid(shop: Shop, row: ValidRun): Promise<void> {
     assert.equal(end, "done", text);
     // With `-o json`, the plan is on the standard error, too.
     for (const pattern of prints) assert.match(text, pattern);
+    if (row.omits) assert.doesNotMatch(text, row.omits);
     await shop.works();
   }
   await shop.untilGone(existing);

@@ -31,14 +31,6 @@ let probedSinceMs = 0;
 
 Deno.test.afterAll(() => shop?.[Symbol.asyncDispose]());
 
-/** Returns the lines of the last command, each with the second at which it was printed. */
-async function lastLines(): Promise<{ readonly second: number; readonly text: string }[]> {
-  const log = await Deno.readTextFile(shop.operator.log);
-  const last = log.slice(log.lastIndexOf("$ talosctl"));
-  return [...last.matchAll(/^([\d.]+) s: (.*)$/gm)]
-    .map(([, second, text = ""]) => ({ second: Number(second), text }));
-}
-
 /** Puts both pods of CoreDNS on one node. */
 async function crowdDns(node: string): Promise<void> {
   const { kubectl, names } = shop.cluster;
@@ -65,8 +57,8 @@ containerTest("a sysctl watches the pods once, and prints a line every ten secon
   shop.operator.write(`node/${FIRST}/sysctl.yaml`, { machine: { sysctls } });
   const { end, text } = await shop.sync();
   assert.equal(end, "done", text);
-  const lines = await lastLines();
-  const watch = lines.find((line) => line.text.includes("have to stay ready for 22s"));
+  const lines = await shop.operator.lastLines();
+  const watch = lines.find((line) => line.text.includes("have to stay ready for at least 22s"));
   const watchedSeconds = lines.at(-1)!.second - (watch?.second ?? NaN);
   assert.ok(watchedSeconds >= 24.5 && watchedSeconds < 40, `${watchedSeconds} s`);
   const pauses = lines.slice(1).map(({ second }, at) => second - lines[at]!.second);

@@ -5,7 +5,7 @@ import { createSecrets, encodeSecrets, KUBERNETES_VERSION, parseConfig } from "$
 import type { Routes } from "$lib/grpc/mod.ts";
 import { namedExtensions } from "$lib/image/mod.ts";
 import { hoursMs, issueClientLeaf } from "$lib/pki/mod.ts";
-import { ExtensionStatus, MachineStatus, UpgradeStatus } from "$lib/resources/mod.ts";
+import { ConfigChange, ExtensionStatus, MachineStatus, UpgradeStatus } from "$lib/resources/mod.ts";
 import { APID_PORT } from "$lib/role/paths.ts";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
@@ -47,6 +47,8 @@ export class FakeNode {
   /** How often a budget still refuses: once for each request, or for each renewal of a hold. */
   refusals = 0;
   isHeld = false;
+  /** How many more times it reports that a configuration is on trial. */
+  trialPolls = 0;
   /** The requests to stop, with whether a client held the drain at that time. */
   readonly requests: string[] = [];
   #isDraining = false;
@@ -192,12 +194,13 @@ export class FakeReleases extends AsyncDisposableStack {
       controlPlane: true,
       ready: true,
     }));
+    const trial = node.trialPolls-- > 0 ? "configuration" : "";
     const isListing = this.listsNodes || this.events.length > 0;
     const members = { complete: true, controlPlanes: nodes.map(({ address }) => address), nodes };
     return {
       hostname: node.name,
       addresses: [node.address],
-      state: { machineType: "controlplane", version: node.version, etcd },
+      state: { machineType: "controlplane", version: node.version, etcd, trial },
       ...this.hasEtcd && isListing && { members },
     };
   }
@@ -240,6 +243,11 @@ export class FakeReleases extends AsyncDisposableStack {
             context,
           ),
         async *list({ type }) {
+          if (type === ConfigChange.type) {
+            return yield {
+              resource: { spec: { yaml: bytes("{number: 1, state: kept, fields: []}") } },
+            };
+          }
           const names = type === ExtensionStatus.type ? endpoint.extensions : ["i915", "nfsd"];
           for (const name of names) {
             const yaml = bytes(JSON.stringify({ metadata: { name }, added: true }));

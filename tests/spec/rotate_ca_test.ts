@@ -154,7 +154,10 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
   );
   const machineOnly = await run("--dry-run=false", "--kubernetes=false");
   assert.deepEqual([machineOnly.code, machineOnly.stderr], [0, DONE]);
-  assert.match(machineOnly.stdout, /credentials in other contexts: replace those of vpn\n/);
+  assert.match(
+    machineOnly.stdout,
+    /these contexts: vpn\n.*config remove vpn"\n.*config new new-talosconfig"\n.*config merge /,
+  );
   assert.match(machineOnly.stdout, /not replaced:\n[^]* - CA of etcd: .* with --kubernetes\n/);
   assert.deepEqual(config().cluster.ca, secrets.kubernetesCa);
   const done = await run("--dry-run=false", "--context", "test");

@@ -120,21 +120,42 @@ Deno.test("a run that a node has stopped names a workload that fails meanwhile",
   assert.match(stderr, LISTED);
 });
 
-Deno.test("an interrupted run names the workload that it waits for, and frees the lock", async () => {
-  await using cluster = await FakeReleases.start();
-  cluster.workloads = () => ({ workloads: [cluster.events.length > 0 ? BROKEN_AGENT : AGENT] });
+/** Runs `upgrade`, interrupts it at the first line that contains `text`, and returns its stderr. */
+async function interruptAt(cluster: FakeReleases, text: string): Promise<string> {
   let session: Session | undefined;
   let stderr = "";
   const output = {
     out() {},
-    err(text: string) {
-      stderr += text;
-      if (text.includes("waiting: DaemonSet")) session?.interrupt();
+    err(line: string) {
+      stderr += line;
+      if (line.includes(text)) session?.interrupt();
     },
   };
   const host = denoHost({ HOME: cluster.home.path, TALOSCONFIG: "config" }, output);
   const program = talosctl(output, host, (opened) => session = opened);
   assert.equal(await execute(program, UPGRADE.split(" "), output), 130);
-  assert.match(stderr, LISTED);
+  return stderr;
+}
+
+Deno.test("an interrupted run names the workload that it waits for, and frees the lock", async () => {
+  await using cluster = await FakeReleases.start();
+  cluster.workloads = () => ({ workloads: [cluster.events.length > 0 ? BROKEN_AGENT : AGENT] });
+  assert.match(await interruptAt(cluster, "waiting: DaemonSet"), LISTED);
   assert.equal(cluster.isLocked, false);
+});
+
+Deno.test("an interrupted run does not report a node that continues as failed", async () => {
+  await using cluster = await FakeReleases.start();
+  const stderr = await interruptAt(cluster, "the node does not answer");
+  assert.ok(stderr.includes(`  In progress when interrupted: ${cluster.a.address}\n`), stderr);
+  assert.doesNotMatch(stderr, /Failed/);
+});
+
+Deno.test("sync says once that it waits for a trial, and ends with the verdict", async () => {
+  await using cluster = await FakeReleases.start();
+  for (const node of cluster.nodes) node.versions.A = "v0.6.0";
+  cluster.b.trialPolls = 4;
+  const { stderr } = await cluster.home.run(["sync", "--yes"]);
+  assert.equal(stderr.match(/waiting for b, which has a configuration on trial$/gm)?.length, 1);
+  assert.match(stderr, /^Done: .*; b has kept the change that was on trial\.$/m);
 });

@@ -9,7 +9,6 @@ import { findTalosControlPlane } from "../client/talos_control_plane.ts";
 import { fileChunks } from "../files.ts";
 import { findKubectlContext } from "../kubernetes/kubectl_context.ts";
 import { findControlPlanes } from "../nodes/control_planes.ts";
-import { Heartbeat } from "../rollout/heartbeat.ts";
 import type { Session } from "../session.ts";
 import { lossLines } from "./losses.ts";
 import {
@@ -254,9 +253,9 @@ async function replaceCluster(
   const { session, client, members } = survey;
   const { out } = session;
   await confirmAndKeep(survey, present, source, options);
-  using heartbeat = new Heartbeat({ note: (line) => out.note(line), progress() {} });
+  using heartbeat = session.heartbeat;
   heartbeat.begin("restoring etcd");
-  const wait = { ...waitOptions(session, options), say: heartbeat.note };
+  const wait = { ...waitOptions(session, options), say: heartbeat.waiting };
   // Prefer a control plane with data as the first member, because it has the image of etcd.
   const first = survey.init ?? present[0]?.member ?? members[0]!;
   async function* parts() {

@@ -73,6 +73,11 @@ export class Client implements Disposable {
     readonly router?: () => Promise<Route>,
   ) {}
 
+  /** Names the nodes in a progress line. */
+  get label(): string {
+    return this.nodes.join(", ") || this.balancer.first;
+  }
+
   /** Returns a client for `node` alone, with the same connections and its own failures. */
   only(node: string): Client {
     return new Client(this.balancer, [node], this.signal);

@@ -17,6 +17,7 @@ import {
   type Talosconfig,
   useContext,
 } from "$lib/talosconfig/mod.ts";
+import { shellWord } from "$lib/text/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { configOf, rotateCa, secretsIn } from "../rotation/ca.ts";
 import type { Client } from "../client/client.ts";
@@ -153,15 +154,15 @@ A rotation that was interrupted continues when the command is started again with
     }
     if (secrets.ca.crt !== known?.ca.crt) await login.add(secrets);
     const say = (line: string) => out.text(out.withCluster(line));
-    const options = { dryRun, timeoutMs, signal, say };
+    const options = { dryRun, timeoutMs, signal, say: progressOf(session) };
     let isUnchanged = false;
     const rotate = async () => {
       for (const [label, keys] of Object.entries(groups)) {
         if (keys.length === 0) continue;
-        say(`replacing ${label}`);
+        options.say(`replacing ${label}`);
         const isChanged = await rotateCa({
           ...deps,
-          say,
+          say: options.say,
           controlPlanes: controlPlane,
           trusted: [target.ca ?? "", secrets.ca.crt].join("\n"),
           async saveCredentials(trusted) {
@@ -180,13 +181,14 @@ A rotation that was interrupted continues when the command is started again with
         }, { ...options, keys });
         isUnchanged ||= !isChanged;
       }
+      rollout?.heartbeat.begin("finishing the rotation");
       if (flags.kubernetes && !dryRun) await forgetFormerCas(deps, secrets, options);
       const tokens = {
         ...names.includes("machineToken") ? { machine: secrets.machineToken } : {},
         ...names.includes("bootstrapToken") ? { cluster: secrets.bootstrapToken } : {},
       };
       if (Object.keys(tokens).length > 0) {
-        say("replacing the tokens");
+        options.say("replacing the tokens");
         await replaceTokens(deps, tokens, options);
       }
       return "the nodes have the new secrets, and all that worked before works";
@@ -207,14 +209,12 @@ A rotation that was interrupted continues when the command is started again with
     // With --folder, the talosconfig has not been read yet, and may be invalid.
     const talosconfig = dryRun ? undefined : await session.talosconfig().catch(() => undefined);
     const stale = talosconfig ? contextsOfCa(talosconfig, target.ca, secrets.ca.crt) : [];
-    if (flags.talos && stale.length > 0) {
-      say(
-        `the nodes refuse the credentials in other contexts: replace those of ${stale.join(", ")}`,
-      );
-    }
     for (const line of notReplaced(names)) say(line);
     if (folder && !dryRun) {
       say(`now replace "${folder.secretsPath}" by "${path}"; if you use SOPS, encrypt it first`);
+    }
+    if (flags.talos && stale.length > 0) {
+      say(staleContextsAdvice(stale, await session.talosconfigPath(), controlPlane[0] ?? ""));
     }
     if (dryRun) {
       say("nothing was changed: use --dry-run=false to replace the CAs");
@@ -266,6 +266,24 @@ function contextsOfCa(config: Talosconfig, former: string | undefined, next: str
   });
 }
 
+function staleContextsAdvice(contexts: readonly string[], path: string, node: string): string {
+  const config = `talosctl --talosconfig ${shellWord(path)} config`;
+  return [
+    `the nodes no longer accept the credentials in these contexts: ${contexts.join(", ")}`,
+    ...contexts.map((name) => ` - remove ${name}: "${config} remove ${shellWord(name)}"`),
+    ` - create new credentials: "talosctl -n ${node} config new new-talosconfig"`,
+    ` - add them: "${config} merge new-talosconfig"`,
+  ].join("\n");
+}
+
+/** Returns a function that prints a progress line, which is repeated while nothing else happens. */
+function progressOf({ out, heartbeat }: Session): (line: string) => void {
+  return (line) => {
+    out.text(out.withCluster(line));
+    heartbeat.repeat(line);
+  };
+}
+
 /** @param endpoint replaces the address of Kubernetes in the kubeconfig, unless it is empty */
 function depsOf(
   login: Login,
@@ -287,8 +305,8 @@ function depsOf(
       });
       // The change may make the node refuse the credentials that have sent it.
       const read = () => login.call((client) => readChanges(client.only(node)));
-      const { out, signal } = login.session;
-      const say = (line: string) => out.text(out.withCluster(` > "${node}": ${line}`));
+      const { signal } = login.session;
+      const say = (line: string) => progressOf(login.session)(`${node}: ${line}`);
       if (reference) await awaitVerdict(reference, read, { timeoutMs, signal, say });
     },
     status: (node, section) => login.call((client) => statusOf(client.only(node), section)),

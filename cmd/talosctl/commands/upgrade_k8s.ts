@@ -65,8 +65,12 @@ Run the command again to continue an interrupted upgrade.`,
     const client = (await session.client()).withoutNodes();
     using access = new KubeAccess(client, endpoint || await localKubernetes(session));
     const kube = await access.client();
-    const say = (line: string) => session.out.text(session.out.withCluster(line));
-    const deps = upgradeDeps(client, kube, options.to, { say, warn: say });
+    const warn = (line: string) => session.out.text(session.out.withCluster(line));
+    const say = (line: string) => {
+      warn(line);
+      session.heartbeat.repeat(line);
+    };
+    const deps = upgradeDeps(client, kube, options.to, { say, warn });
     const backUp = (nodes: readonly string[]) => backUpFirst(client, nodes, deps.say);
     if (dryRun) {
       const members = await findMembers(() => client, []);

@@ -58,6 +58,7 @@ export async function awaitVerdict(
     return found.detail && `on trial, waiting: ${found.detail}`;
   }, { pollMs: POLL_MS, ...options, say });
   const { state, detail } = found!;
+  if (state === "kept" && detail) (options.warn ?? options.say)(`warning: ${detail}`);
   if (state === "replaced") options.say("another change has replaced this one before its verdict");
   if (state === "failed") throw new TrialError(`the change failed and cannot be undone: ${detail}`);
   if (state === "rolledBack") throw new TrialError(`the change was rolled back: ${detail}`);

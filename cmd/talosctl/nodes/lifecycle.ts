@@ -50,6 +50,7 @@ export async function upgradeAndWait(
   limit: WaitLimit,
 ): Promise<void> {
   const { followUpgrade, readReleaseSnapshot } = await import("./upgrade_wait.ts");
+  const { readDrain } = await import("./stop_wait.ts");
   const nodes = await watchNodes(client, async (newClient) => {
     try {
       return await readReleaseSnapshot(newClient());
@@ -60,11 +61,15 @@ export async function upgradeAndWait(
   });
   session.out.note(dataNote(order));
   session.out.note("waiting until the nodes have pulled and checked the image");
-  await sendUpgrade(session, client, order);
+  const send = () => sendUpgrade(session, client, order);
+  await session.heartbeat.during(client.label, "pulling and checking the image", send);
   await followNodes(
     { session, client, action: "upgrade", limit },
     nodes,
-    ({ before, look }, options) => followUpgrade(before, { ...options, look, staged: order.stage }),
+    ({ before, look, newClient }, options) => {
+      const drain = () => readDrain(newClient());
+      return followUpgrade(before, { ...options, look, drain, staged: order.stage });
+    },
   );
 }
 
@@ -95,7 +100,9 @@ export interface StopOrder extends Stop {
 /** Asks the nodes of `client` to stop, and returns when they have begun. */
 export async function startStop(session: Session, client: Client, order: StopOrder): Promise<void> {
   const { action, remark = "" } = order;
-  session.out.result(await order.send(client), `the ${action} has started${remark}`);
+  const reason = `waiting for the ${action} to start`;
+  const answers = await session.heartbeat.during(client.label, reason, () => order.send(client));
+  session.out.result(answers, `the ${action} has started${remark}`);
 }
 
 /** Stops the nodes of `client`, and waits until they have reached the end that `order` names. */
@@ -105,10 +112,15 @@ export async function stopAndWait(
   order: StopOrder,
   limit: WaitLimit,
 ): Promise<void> {
-  const { followStop, readBootState, resetFailure } = await import("./stop_wait.ts");
+  const { followStop, readBootState, resetFailure, showDrain } = await import("./stop_wait.ts");
   const { action } = order;
   const nodes = await watchNodes(client, readBootState);
-  await startStop(session, client, order);
+  // A node responds only once the disruption budgets allow its drain.
+  const started = new AbortController();
+  for (const { node, newClient } of nodes) {
+    void showDrain(newClient, (line) => session.heartbeat.progress(node, line), started.signal);
+  }
+  await startStop(session, client, order).finally(() => started.abort());
   await followNodes({ session, client, action, limit }, nodes, async (node, options) => {
     const ended = new AbortController();
     const watcher = node.newClient().withSignal(ended.signal);

@@ -364,7 +364,7 @@ export async function applyConfig(
   mode: ApplyMode,
   onAccepted = () => Promise.resolve(),
 ): Promise<NodeResult[]> {
-  const { out, signal } = session;
+  const { out, heartbeat, signal } = session;
   const { immediate, onReboot, skipTrial, allowReplacedSecrets, wait = true } = mode;
   const sent = { data: new TextEncoder().encode(text), allowReplacedSecrets };
   const auto = !immediate && !onReboot && !mode.reboot;
@@ -372,10 +372,15 @@ export async function applyConfig(
   const isInsecure = client.balancer.options.identity.accept !== undefined;
   const options = mode.promote || isInsecure ? {} : await sendOptions(text);
   if (options.controlPlanesOnly) await refuseWorkers(client);
+  const whileChecking = <T>(call: () => Promise<T>) =>
+    heartbeat.during(client.label, "checking the change, and what works before it", call);
   if (mode.dryRun) {
     const skipWorkloadCheck = Boolean(mode.skipWorkloadCheck || skipTrial || mode.try);
-    await check(client, out, { ...sent, immediate, onReboot, auto, skipWorkloadCheck }, options);
-  } else if (mode.try) await tryConfig(client, out, sent, mode.timeout, options).then(onAccepted);
+    const request = { ...sent, immediate, onReboot, auto, skipWorkloadCheck };
+    await whileChecking(() => check(client, out, request, options));
+  } else if (mode.try) {
+    await whileChecking(() => tryConfig(client, out, sent, mode.timeout, options)).then(onAccepted);
+  }
   if (mode.dryRun || mode.try) return [];
   // Talos 0.9 does not know the mode, and reboots.
   const request = {
@@ -386,10 +391,8 @@ export async function applyConfig(
     skipTrial,
     mode: auto ? Mode.AUTO : Mode.REBOOT,
   };
-  const answers = await client.unaryEach(
-    MachineService.method.applyConfiguration,
-    request,
-    options,
+  const answers = await whileChecking(() =>
+    client.unaryEach(MachineService.method.applyConfiguration, request, options)
   );
   await onAccepted();
   const addresses = await ownAddresses(text);
@@ -405,8 +408,10 @@ export async function applyConfig(
     if (message.mode === Mode.REBOOT) say("the node reboots to apply the change");
     if (!wait) return end("accepted");
     const read = followNode(session, { node, named, addresses, reference: message, say });
-    const waiting = { timeoutMs: VERDICT_MS, signal, say, onTrial: mode.onTrial };
-    const isKept = await awaitVerdict(message, read, waiting).catch(
+    const progress = (line: string) => heartbeat.progress(node, line);
+    const waiting = { timeoutMs: VERDICT_MS, signal, say: progress, onTrial: mode.onTrial };
+    const verdict = () => awaitVerdict(message, read, waiting);
+    const isKept = await heartbeat.during(node, "on trial", verdict).catch(
       (error) => {
         if (signal.aborted) say("stopped waiting: the node continues its trial");
         if (signal.aborted || answers.length === 1) throw error;

@@ -1,7 +1,8 @@
 /** `--wait` of `reboot`, `rollback`, `shutdown` and `reset`. */
 import { fromBinary } from "@bufbuild/protobuf";
-import { retry } from "$lib/clock/mod.ts";
+import { retry, systemClock } from "$lib/clock/mod.ts";
 import { MACHINE_STATUS, MachineStatus, type MachineStatusSpec } from "$lib/resources/mod.ts";
+import { logChanges, printable } from "$lib/text/mod.ts";
 import type { ReleaseSnapshot } from "$lib/upgrade/mod.ts";
 import { MachineService, SequenceEventSchema } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
@@ -51,6 +52,31 @@ export async function readBootState(newClient: () => Client): Promise<BootState>
   return { bootId, machine };
 }
 
+/** Returns a progress line if the node is being drained. A worker can send any value. */
+function drainLine(machine: BootState["machine"]): string | undefined {
+  if (typeof machine?.drain !== "string") return undefined;
+  return `the node is draining${machine.drain && `: ${printable(machine.drain)}`}`;
+}
+
+/** Returns a progress line if the node responds and is being drained. */
+export function readDrain(client: Client): Promise<string | undefined> {
+  return readMachineStatus(client).then(drainLine, () => undefined);
+}
+
+/** Reports the progress of a node's drain until `signal` is aborted. */
+export async function showDrain(
+  newClient: () => Client,
+  say: WaitOptions["say"],
+  signal: AbortSignal,
+): Promise<void> {
+  const report = logChanges(say);
+  while (!signal.aborted) {
+    await systemClock.sleep(POLL_MS, signal);
+    const line = await readDrain(newClient().withSignal(signal));
+    if (line && !signal.aborted) report(line);
+  }
+}
+
 /** A node counts as stopped after this many failed calls. One lost call does not prove it. */
 const MISSES = 2;
 
@@ -80,7 +106,7 @@ export async function followStop(
       : now.bootId !== before.bootId;
     if (!isNewBoot) {
       hasGivenUp = stage === "running";
-      return hasGivenUp ? undefined : `the node is ${stage}`;
+      return hasGivenUp ? undefined : drainLine(now.machine) ?? `the node is ${stage}`;
     }
     if (end !== "ready" || !status) return undefined;
     if (stage !== "running") return `the node is ${stage}`;

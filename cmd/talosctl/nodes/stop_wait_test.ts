@@ -31,3 +31,23 @@ Deno.test("followStop() does not take one lost call for a shutdown", () =>
 
 Deno.test("followStop() fails when the node gives up", () =>
   assert.rejects(follow("ready", state("a", "rebooting"), state("a", "running")), /cancelled/));
+
+Deno.test("followStop() says that the node is draining, and which pod it waits for", async () => {
+  const before = state("a", "rebooting");
+  const draining = (drain: string) => ({ ...before, machine: { ...before.machine!, drain } });
+  const states = [draining(""), draining("pod a/b is terminating"), before, state("b")];
+  const lines: string[] = [];
+  const say = (line: string) => void lines.push(line);
+  const options = { say, signal: new AbortController().signal, pollMs: 0, timeoutMs: 10_000 };
+  await followStop(
+    { action: "reboot", end: "booted" },
+    before,
+    async () => states.shift()!,
+    options,
+  );
+  assert.deepEqual(lines.slice(0, 3), [
+    "the node is draining",
+    "the node is draining: pod a/b is terminating",
+    "the node is rebooting",
+  ]);
+});

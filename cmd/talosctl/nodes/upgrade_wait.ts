@@ -17,6 +17,8 @@ export interface WaitOptions {
   readonly timeoutMs: number;
   readonly signal: AbortSignal;
   readonly say: (line: string) => void;
+  /** Prints a line that has to stay on the screen. Default: `say`. */
+  readonly warn?: (line: string) => void;
   readonly pollMs?: number;
   readonly clock?: Clock;
   readonly onTrial?: TrialListener | undefined;
@@ -54,6 +56,8 @@ export async function waitUntil(
 export interface FollowOptions extends WaitOptions {
   readonly look: () => Promise<ReleaseSnapshot>;
   readonly staged: boolean;
+  /** Describes the node's drain, if one is in progress. */
+  readonly drain?: () => Promise<string | undefined>;
 }
 
 /**
@@ -61,7 +65,7 @@ export interface FollowOptions extends WaitOptions {
  */
 export async function followUpgrade(
   before: ReleaseSnapshot,
-  { look, staged, ...options }: FollowOptions,
+  { look, staged, drain, ...options }: FollowOptions,
 ): Promise<void> {
   const missing = "the node does not answer";
   const boots = new Set([before.bootId]);
@@ -73,7 +77,7 @@ export async function followUpgrade(
     // A staged upgrade ends with the second reboot. From then on, a failure counts even if it
     // equals the previous one.
     end = upgradeProgress(before, now, staged && boots.size < 3);
-    return end.kind === "waiting" ? end.text : undefined;
+    return end.kind === "waiting" ? await drain?.() ?? end.text : undefined;
   }, options);
   const { kind, text }: UpgradeProgress = end;
   if (kind === "failed") throw new Error(text);

@@ -41,7 +41,7 @@ export function watchNodes<State>(
 
 /** Waits for all nodes that have accepted a request. Errors become failures of `client`. */
 export async function followNodes<State extends object>(
-  { session: { signal, out }, client, action, limit }: {
+  { session: { signal, out, heartbeat }, client, action, limit }: {
     session: Session;
     client: Client;
     action: string;
@@ -55,12 +55,13 @@ export async function followNodes<State extends object>(
   signal.addEventListener("abort", explain);
   await Promise.all(nodes.map(async ({ node, before, ...rest }) => {
     if (refused.has(node)) return;
-    const say = (line: string) => out.note(`${node}: ${line}`);
+    const say = (line: string) => heartbeat.progress(node, line);
     try {
       if (typeof before === "string") {
         throw new Error(`Cannot follow the ${action}, which has started: ${before}`);
       }
-      await follow({ node, before, ...rest }, { ...limit, say, signal });
+      const work = () => follow({ node, before, ...rest }, { ...limit, say, signal });
+      await heartbeat.during(node, `waiting for the ${action}`, work);
     } catch (error) {
       signal.throwIfAborted();
       client.failures.push({ node, reason: messageOf(error) });

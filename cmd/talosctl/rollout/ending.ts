@@ -2,8 +2,8 @@
 import { withoutQuotation } from "$lib/text/mod.ts";
 import { refusalText } from "../nodes/machine_configs.ts";
 import type { WaitOptions } from "../nodes/upgrade_wait.ts";
+import type { Heartbeat } from "../output/heartbeat.ts";
 import type { Gate } from "./gate.ts";
-import type { RunOutput } from "./heartbeat.ts";
 import type { ManifestUndo } from "./manifests.ts";
 import type { RunResult } from "./result.ts";
 import type { Intent, KeptChange } from "./spread.ts";
@@ -14,7 +14,8 @@ import { foreignProblem } from "./symptoms.ts";
 import { findEdit, lossAfterUndo, putBack, unstage } from "./undo.ts";
 import { restoreCommand, undoCommands } from "./undo_commands.ts";
 
-export interface EndingOptions extends RunOutput {
+export interface EndingOptions {
+  readonly heartbeat: Heartbeat;
   /** How to continue a stopped run, if its command must not be repeated for the same nodes. */
   readonly resumeAdvice?: string;
   /** The flags that select the cluster, for the commands that the run prints. */
@@ -57,6 +58,7 @@ export class Ending {
         `its own [${foreign.code}]; repair that, and run the command again`;
       return await this.stopped(summary, cause);
     }
+    this.deps.options.heartbeat.begin("undoing the run");
     await this.deps.manifests.beforeUndo();
     for (const step of started.toReversed()) {
       const obstacle = await this.#undo(step, cause);
@@ -100,13 +102,14 @@ export class Ending {
     if (step.kind === "takeover") {
       this.deps.gate.onChange();
       this.deps.warn(`undoing the run: ${withoutQuotation(cause)}`);
-      await step.undo((line) => this.deps.options.progress(host, line));
-      this.deps.options.progress(host, "Talos' objects are back", true);
+      await step.undo((line) => this.deps.options.heartbeat.progress(host, line));
+      this.deps.options.heartbeat.progress(host, "Talos' objects are back", true);
       this.deps.steps.set(step, "undone");
       return undefined;
     }
     if (step.kind !== "configure" || !member) return `a run does not undo "${action}"`;
     const { edit, onUndo, untilUndone } = step;
+    const { heartbeat } = this.deps.options;
     this.deps.gate.onChange();
     const editState = await findEdit(member, edit);
     if (editState === "replaced") return `another client has changed ${host} meanwhile`;
@@ -115,13 +118,16 @@ export class Ending {
     if (editState === "nowhere") await untilUndone?.();
     if (editState === "running") {
       if (edit.permanent !== undefined) return edit.permanent;
-      const say = (line: string) => this.deps.options.progress(host, line);
+      const say = (line: string) => heartbeat.progress(host, line);
       this.deps.warn(`undoing the run: ${withoutQuotation(cause)}`);
       await this.deps.awaitQuorum(step, say);
       say("putting back the previous configuration");
       const wait = { ...this.deps.wait, say, onSent: onUndo, untilUndone };
-      await putBack(() => this.#member(host)!, this.deps.members, edit, wait);
-      this.deps.options.progress(host, "has its previous configuration", true);
+      await putBack(() => this.#member(host)!, this.deps.members, edit, wait).catch((error) => {
+        if (wait.signal.aborted) this.deps.steps.set(step, "interrupted");
+        throw error;
+      });
+      heartbeat.progress(host, "has its previous configuration", true);
     }
     if (editState === "running" || !hasFailed) this.deps.steps.set(step, "undone");
     return undefined;

@@ -30,7 +30,7 @@ import {
   regressionFromEarlierRun,
 } from "./spread.ts";
 import { type Member, POLL_MS, readStates } from "./state.ts";
-import { symptomError, type SymptomTimes, track } from "./symptoms.ts";
+import { failingProbeText, symptomError, type SymptomTimes, track } from "./symptoms.ts";
 
 const MAX_PAUSE_MS = 20_000;
 /** A regression from an earlier run has to last this long to stop the next run. */
@@ -53,6 +53,8 @@ interface VerifyOptions {
   readonly isFinal?: boolean;
   /** The monotonic time until which a symptom can still appear. No check passes before it. */
   readonly notBeforeMs?: number;
+  /** The monotonic time until which to wait for a ready pod whose probe has started to fail. */
+  readonly probesDeadlineMs?: number;
   /** Whether to try the pod templates although the run has not ended. */
   readonly triesPods?: boolean;
 }
@@ -140,20 +142,19 @@ export class Gate {
    * waits to see whether one lasts, it keeps the states in the baseline up to date.
    */
   async regressionFromEarlierRun(intent: Intent): Promise<EarlierRegression | undefined> {
-    const { members, wait } = this.deps;
+    const { members, wait, waiting } = this.deps;
     const problems = () => newProblems([], this.baseline.states).causes;
     if (problems().length === 0 && !this.#measured.hadUnavailableReplicas) return undefined;
     const changes = await this.earlierChanges(intent);
     if (changes.length === 0) return undefined;
-    const report = logChanges(wait.say);
     const endMs = performance.now() + EARLIER_REGRESSION_MS;
     // This ends, because a problem is confirmed after its grace period at the latest.
     for (;;) {
       const workloads = await this.#suspectWorkloads();
       const regression = regressionFromEarlierRun(changes, problems(), workloads);
-      if (!regression) return undefined;
+      if (!regression) return void waiting("");
       if (regression.isConfirmed && performance.now() >= endMs) return regression;
-      report(`waiting to see whether this lasts: ${regression.text}`);
+      waiting(`waiting to see whether this lasts: ${regression.text}`);
       await systemClock.sleep(POLL_MS, wait.signal);
       const baseline = { ...this.baseline, states: await readStates(members()) };
       this.#measured = { ...this.#measured, baseline };
@@ -175,31 +176,45 @@ export class Gate {
   async verify(
     scope: CheckScope,
     say: WaitOptions["say"],
-    { isFinal = false, notBeforeMs = 0, triesPods = isFinal }: VerifyOptions = {},
+    { isFinal = false, notBeforeMs = 0, probesDeadlineMs, triesPods = isFinal }: VerifyOptions = {},
   ): Promise<void> {
-    const { timeoutMs, signal } = this.deps.wait;
+    const { timeoutMs, signal, say: note } = this.deps.wait;
+    // Steps can run in parallel, so this one must not end the reason of another.
+    let reason = "";
+    const waiting = (next: string) => {
+      if (next !== reason) this.deps.waiting(next);
+      reason = next;
+    };
     const watch = new SymptomWatch(this.deps, this.#measured, scope, isFinal, triesPods);
     if (isFinal) watch.acceptProbes(await this.#earlyProbes);
     const report = logChanges(say);
-    // The line about another node must not begin with the host of this step.
-    const reportOfOther = logChanges(this.deps.wait.say);
     // The progress line of a step already begins with its host.
     const prefix = isFinal ? "" : `${scope.hosts.join()}: `;
     const works = async () => {
       const isLateEnough = performance.now() >= notBeforeMs;
       await watch.check().finally(() => this.#broken = watch.broken);
-      const { symptom } = watch;
-      if (!symptom) return isLateEnough;
-      const print = isOfOtherHost(symptom, scope) ? reportOfOther : report;
-      print(`waiting: ${withoutPrefix(symptom.text, prefix)}`);
-      return false;
+      const { symptom, failingProbe } = watch;
+      if (symptom) {
+        const line = `waiting: ${withoutPrefix(symptom.text, prefix)}`;
+        // The line about another node must not begin with the host of this step.
+        const isOfStep = !isFinal && !isOfOtherHost(symptom, scope);
+        waiting(isOfStep ? "" : line);
+        if (isOfStep) report(line);
+        return false;
+      }
+      const isExtended = failingProbe !== undefined && performance.now() < (probesDeadlineMs ?? 0);
+      waiting(isExtended ? `waiting: ${failingProbe}` : "");
+      return isLateEnough && !isExtended;
     };
     const pauseMs = () => {
       const leftMs = Math.max(0, notBeforeMs - performance.now()) + TIMER_SLACK_MS;
-      return watch.symptom ? watch.pauseMs : Math.min(watch.pauseMs, leftMs);
+      return watch.symptom || watch.failingProbe ? watch.pauseMs : Math.min(watch.pauseMs, leftMs);
     };
     await pollUntil(works, { pauseMs, limitMs: timeoutMs, signal });
     if (watch.symptom) throw symptomError(`after ${formatDuration(timeoutMs)}`, watch.symptom);
+    if (watch.failingProbe && probesDeadlineMs !== undefined) {
+      note(`warning: ${watch.failingProbe}`);
+    }
   }
 }
 
@@ -209,6 +224,8 @@ class SymptomWatch {
   symptom: Symptom | undefined;
   /** All that did not work in the last check. */
   broken: readonly string[] | undefined;
+  /** Describes a ready pod whose probe has started to fail, according to the last check. */
+  failingProbe: string | undefined;
   /** The pause before the next check. */
   pauseMs = POLL_MS;
   #times: SymptomTimes = new Map();
@@ -244,6 +261,7 @@ class SymptomWatch {
     if (overdue) throw symptomError("since this change", overdue);
     this.#times = times;
     this.symptom = symptoms[0];
+    this.failingProbe = failingProbeText(this.measured.baseline.workloads, now.workloads);
   }
 
   async #observe(): Promise<Observation> {
@@ -269,6 +287,7 @@ class SymptomWatch {
       const { workloads, skipped } = await this.deps.cluster.workloads({
         reasons: true,
         restarts: this.isFinal,
+        probes: this.isFinal && this.measured.probeDelayMs > 0,
         admission: this.triesPods && checksAdmission,
       });
       return { workloads, skipped };

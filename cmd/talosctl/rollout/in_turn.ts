@@ -20,7 +20,7 @@ import { Rollout, type RolloutOptions, StopError } from "./rollout.ts";
 import { type Member, readStates } from "./state.ts";
 import type { DrainEffect, Step } from "./step.ts";
 
-export type RunOptions = Partial<Omit<RolloutOptions, "signal" | "note" | "progress" | "flags">>;
+export type RunOptions = Partial<Omit<RolloutOptions, "signal" | "heartbeat" | "flags">>;
 
 /**
  * Returns a rollout for these nodes and the rest of their cluster, once it has the lock.
@@ -39,14 +39,14 @@ export async function openRollout(
     timeoutMs: 30 * 60_000,
     ...options,
     signal: session.signal,
-    note: (line) => session.out.note(line),
-    progress: (host, line) => session.out.note(`${host}: ${line}`),
+    heartbeat: session.heartbeat,
     flags: session.selection.flags,
   });
   stack.use(rollout);
   rollout.heartbeat.begin("looking for the nodes of the cluster");
   members.push(...await findMembers(client, nodes));
   await findKubectlContext(session);
+  rollout.heartbeat.begin("reading the state of the nodes");
   await rollout.lock();
   stack.move();
   return rollout;

@@ -83,7 +83,7 @@ class TemplateCheck {
   async verify(member: Member): Promise<void> {
     const loss = await this.lossOn(member);
     if (loss === undefined) return;
-    if (this.force) return this.rollout.options.note(`warning: with this version, ${loss}`);
+    if (this.force) return this.rollout.heartbeat.note(`warning: with this version, ${loss}`);
     throw new Error(`with this version, ${loss}; change the template first, or add --force`);
   }
 }

@@ -39,6 +39,8 @@ export interface GateDeps {
   readonly members: () => readonly Member[];
   readonly cluster: ClusterCalls;
   readonly wait: WaitOptions;
+  /** Reports why the rollout is waiting. An empty string means that the wait is over. */
+  readonly waiting: (reason: string) => void;
   /** False with `--skip-workload-check`. */
   readonly checksWorkloads: boolean;
 }
@@ -141,7 +143,7 @@ async function readWorkloads(
     say(ONLY_TALOS_WARNING);
     return [];
   }
-  const request = { restarts: true, admission: checksAdmission };
+  const request = { restarts: true, probes: true, admission: checksAdmission };
   let list: WorkloadList;
   try {
     list = await retry(() => cluster.workloads(request), {

@@ -3,7 +3,8 @@
  * probes need to fail, so both can count from the moment at which the change is in effect.
  */
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
-import { changedFields, disruptsPods, type Step } from "./step.ts";
+import { MAX_EXTENDED_WATCH_MS } from "$lib/workloads/mod.ts";
+import { staysOnNode, type Step } from "./step.ts";
 
 /** The last probes of a run start this long before its wait ends. A node answers in 13 seconds. */
 const PROBES_MS = 15_000;
@@ -18,6 +19,8 @@ export interface EarlyProbes {
 export class Overlap {
   /** The monotonic time since which the changes of all finished steps are in effect. */
   inEffectMs = 0;
+  /** The longest time for which a trial has watched its pods. */
+  #longestWatchMs = 0;
   /** Since when the trial of a step has only been watching pods. */
   readonly #watchingSinceMs = new Map<Step, number>();
 
@@ -44,12 +47,14 @@ export class Overlap {
 
   /** A step that has not reported a trial counts from its end. */
   onDone(step: Step): void {
-    const sinceMs = this.#watchingSinceMs.get(step) ?? this.clock.monotonic();
+    const nowMs = this.clock.monotonic();
+    const sinceMs = this.#watchingSinceMs.get(step) ?? nowMs;
     this.inEffectMs = Math.max(this.inEffectMs, sinceMs);
+    this.#longestWatchMs = Math.max(this.#longestWatchMs, nowMs - sinceMs);
   }
-}
 
-/** A setting of the cluster, such as of kube-proxy, reaches other nodes during the trial. */
-function staysOnNode(step: Step): boolean {
-  return !disruptsPods(step) && changedFields(step).every((field) => field.startsWith("machine."));
+  /** Until when the last check may wait for a failing probe. A trial may already have done so. */
+  get probesDeadlineMs(): number {
+    return this.clock.monotonic() + MAX_EXTENDED_WATCH_MS - this.#longestWatchMs;
+  }
 }

@@ -1,4 +1,4 @@
-/** Tries the node ports and host ports of a cluster before a run, and again at its end. */
+/** Tries the node ports and host ports of a cluster before a run, and again after changes. */
 import { pollUntil, retry, systemClock } from "$lib/clock/mod.ts";
 import { firewallOf } from "$lib/config/mod.ts";
 import {
@@ -13,7 +13,7 @@ import {
 } from "$lib/rollout/ports.ts";
 import { isTalos } from "$lib/diagnosis/mod.ts";
 import { answers, type NodeState } from "$lib/rollout/state.ts";
-import { formatDuration, logChanges, quoted } from "$lib/text/mod.ts";
+import { quoted } from "$lib/text/mod.ts";
 import { skippedTextWithHint, workloadId } from "$lib/workloads/mod.ts";
 import type { Workload } from "$proto/cluster/cluster_pb.ts";
 import { type ConnectAttempt, InspectService } from "$proto/inspect/inspect_pb.ts";
@@ -26,7 +26,7 @@ import {
   uncheckedLines,
   unreadPortsError,
 } from "./port_texts.ts";
-import { POLL_MS, readStates } from "./state.ts";
+import { POLL_MS, readApiServerStartMs, readStates } from "./state.ts";
 import type { Step } from "./step.ts";
 
 /** A port that has answered. */
@@ -38,17 +38,18 @@ export interface OpenPort extends PortTarget {
 
 /** The waits of the check in milliseconds. */
 export interface PortTimes {
-  /** The pause before the second and last attempt at a port. */
-  readonly retryMs: number;
-  /** The same after pods or API servers have restarted. kube-proxy can need a minute to notice. */
-  readonly slowRetryMs: number;
+  /** How long a port may stay closed after the last thing that explains it has ended. */
+  readonly graceMs: number;
+  readonly pollMs: number;
   /** A new pod of kube-proxy is ready before it has written its rules. */
   readonly proxyStartMs: number;
 }
 
-const TIMES: PortTimes = { retryMs: 15_000, slowRetryMs: 90_000, proxyStartMs: 5_000 };
-/** How long to wait for the rolling update of a DaemonSet such as kube-proxy. */
+const TIMES: PortTimes = { graceMs: 12_000, pollMs: POLL_MS, proxyStartMs: 5_000 };
+/** The longest wait for a DaemonSet such as kube-proxy, or for an API server. */
 const UPDATE_MS = 3 * 60_000;
+/** After an API server has restarted, kube-proxy can take this long to watch it again. */
+const RECONNECT_MS = 90_000;
 const CALL_MS = 20_000;
 const READ_ATTEMPTS = 3;
 /** How many nodes are asked to connect, if the first ones cannot. */
@@ -58,8 +59,8 @@ export class PortCheck {
   #required: readonly OpenPort[] = [];
   /** The nodes before the run. */
   #states: readonly NodeState[] = [];
-  /** Whether the run can restart API servers, and give add-ons other settings. */
-  #changesCluster = false;
+  /** The DaemonSets in kube-system that were incomplete before the run, or that are stuck. */
+  #incomplete: readonly string[] = [];
   /** The last known revisions of the DaemonSets in kube-system, if the run can change them. */
   #revisions: ReadonlyMap<string, string> | undefined;
 
@@ -67,6 +68,7 @@ export class PortCheck {
     readonly deps: GateDeps,
     readonly times: PortTimes = TIMES,
     readonly currentStates: () => Promise<NodeState[]> = () => readStates(deps.members()),
+    readonly apiServerStartMs = readApiServerStartMs,
   ) {}
 
   /**
@@ -97,32 +99,54 @@ export class PortCheck {
 
     this.#states = states;
     this.#required = open.filter((port) => !isKeptForOthers(port, port.source, changed));
-    this.#changesCluster = plan.isBroad || fields.some((field) => field.startsWith("cluster."));
-    if (this.#required.length === 0 || !this.#changesCluster) return;
+    if (this.#required.length === 0) return;
     const daemonSets = await this.#readDaemonSets();
-    this.#revisions = daemonSets && revisionsOf(daemonSets);
+    this.#incomplete = daemonSets?.filter(isStarting).map(workloadId) ?? [];
+    const changesAddOns = plan.isBroad || fields.some((field) => field.startsWith("cluster."));
+    if (changesAddOns) this.#revisions = daemonSets && revisionsOf(daemonSets);
   }
 
   /**
-   * Connects to each required port, and once more to those that do not answer. Call it when the
+   * Connects to each required port, and keeps trying those that do not answer. Call it when the
    * rest of the cluster works.
    *
-   * @param isDisruptive whether pods had to move or to restart
-   * @throws {Error} if a port no longer answers
+   * @param host limits the check to the ports on this host
+   * @throws {Error} if a port no longer answers, and nothing that is still starting explains it
    */
-  async verify(isDisruptive: boolean): Promise<void> {
-    if (this.#required.length === 0) return;
-    const { say, signal } = this.deps.wait;
-    await this.#awaitAddOns();
-    const silent = await this.#findLost(this.#required);
-    if (silent.length === 0) return;
-    const isSlow = isDisruptive || this.#changesCluster;
-    const pauseMs = isSlow ? this.times.slowRetryMs : this.times.retryMs;
-    const [symptom] = lostPortsError(silent).message.split("\n");
-    say(`waiting ${formatDuration(pauseMs)} for a second attempt: ${symptom}`);
-    await systemClock.sleep(pauseMs, signal);
-    const lost = await this.#findLost(silent);
+  async verify(host?: string): Promise<void> {
+    let lost = this.#required.filter((port) => host === undefined || port.host === host);
+    if (lost.length === 0) return;
+    const { waiting, wait: { signal } } = this.deps;
+    const { graceMs, pollMs } = this.times;
+    if (host === undefined) await this.#awaitAddOns();
+    const isOpenOrExplained = async () => {
+      lost = await this.#findLost(lost);
+      if (lost.length === 0) return true;
+      const cause = await this.#findTemporaryCause();
+      const [symptom] = lostPortsError(lost).message.split("\n");
+      waiting(`waiting: ${symptom}${cause ? `, and ${cause}` : ""}`);
+      return cause !== undefined;
+    };
+    // The grace period starts again for as long as there is a temporary cause.
+    const grace = { pauseMs: pollMs, times: 1 + graceMs / pollMs, limitMs: graceMs, signal };
+    const isSettled = async () => !await pollUntil(isOpenOrExplained, grace) || lost.length === 0;
+    await pollUntil(isSettled, { pauseMs: pollMs, limitMs: UPDATE_MS, signal });
+    waiting("");
     if (lost.length > 0) throw lostPortsError(lost);
+  }
+
+  /** A port whose own pods are starting needs no cause here: `isStillRequired()` exempts it. */
+  async #findTemporaryCause(): Promise<string | undefined> {
+    const controlPlanes = this.deps.members().filter(({ isControlPlane }) => isControlPlane);
+    const [daemonSets, ...startTimes] = await Promise.all([
+      this.#readDaemonSets(),
+      ...controlPlanes.map(this.apiServerStartMs),
+    ]);
+    const starting = daemonSets?.filter(isStarting).map(workloadId)
+      .find((id) => !this.#incomplete.includes(id));
+    if (starting) return `${starting} is still starting`;
+    const hasRestarted = startTimes.some((ms) => Date.now() - ms < RECONNECT_MS);
+    return hasRestarted ? "an API server has just restarted" : undefined;
   }
 
   #readPorts() {
@@ -221,19 +245,19 @@ export class PortCheck {
   async #awaitAddOns(): Promise<void> {
     const known = this.#revisions;
     if (!known) return;
-    const { say, signal } = this.deps.wait;
-    const report = logChanges(say);
+    const { waiting, wait: { signal } } = this.deps;
     const isChanged = (workload: Workload) => known.get(workloadId(workload)) !== workload.revision;
     let daemonSets: Workload[] | undefined;
     await pollUntil(async () => {
       daemonSets = await this.#readDaemonSets() ?? daemonSets;
-      const busy = daemonSets?.filter(isChanged)
-        .find(({ updating, ready, wanted }) => updating || ready < wanted);
-      if (busy) report(`waiting: ${workloadId(busy)} replaces its pods`);
+      const busy = daemonSets?.filter(isChanged).find(isStarting);
+      waiting(busy ? `waiting: ${workloadId(busy)} replaces its pods` : "");
       return !busy;
     }, { pauseMs: POLL_MS, limitMs: UPDATE_MS, signal });
     if (!daemonSets?.some(isChanged)) return;
     this.#revisions = revisionsOf(daemonSets);
+    this.#incomplete = daemonSets.filter(isChanged).filter(isStarting).map(workloadId)
+      .concat(this.#incomplete);
     await systemClock.sleep(this.times.proxyStartMs, signal);
   }
 
@@ -242,6 +266,10 @@ export class PortCheck {
     return list?.workloads
       .filter(({ kind, namespace }) => kind === "DaemonSet" && namespace === "kube-system");
   }
+}
+
+function isStarting({ updating, ready, wanted }: Workload): boolean {
+  return updating || ready < wanted;
 }
 
 function revisionsOf(workloads: readonly Workload[]): Map<string, string> {

@@ -13,7 +13,7 @@ import { PortCheck } from "./ports.ts";
 import type { Step } from "./step.ts";
 
 const OPEN = withFirewall("accept");
-const TIMES = { retryMs: 1, slowRetryMs: 1, proxyStartMs: 1 };
+const TIMES = { graceMs: 20, pollMs: 1, proxyStartMs: 1 };
 
 function stateOf(name: string): NodeState {
   const { node, answer, listed } = testState(name);
@@ -32,6 +32,7 @@ class TestCluster {
   ports: PublishedPort[] = [testPort()];
   proxy = () => testWorkload({ kind: "DaemonSet", namespace: "kube-system", name: "kube-proxy" });
   isOpen = (_place: string) => true;
+  apiServerStartMs = NaN;
   /** Each is the host that has connected, and its target. */
   readonly attempts: string[] = [];
   readonly lines: string[] = [];
@@ -40,17 +41,18 @@ class TestCluster {
   constructor(checksWorkloads = true) {
     const { signal } = new AbortController();
     const deps = {
-      members: () =>
-        this.states.map((state) => ({ name: state.name, client: () => this.#client(state) })),
+      members: () => this.states.map((state) => ({ ...state, client: () => this.#client(state) })),
       cluster: {
         ports: () => Promise.resolve({ ports: this.ports, omitted: 0 }),
         workloads: () => Promise.resolve({ workloads: [this.proxy()] }),
       },
       wait: { signal, timeoutMs: 1_000, say: (line: string) => this.lines.push(line) },
+      waiting: (line: string) => line && this.lines.push(line),
       checksWorkloads,
     };
     const readStates = () => Promise.resolve(this.states);
-    this.check = new PortCheck(deps as unknown as GateDeps, TIMES, readStates);
+    const readStart = () => Promise.resolve(this.apiServerStartMs);
+    this.check = new PortCheck(deps as unknown as GateDeps, TIMES, readStates, readStart);
   }
 
   measure(after: MachineConfig = OPEN, field = "machine.sysctls.a"): Promise<void> {
@@ -81,28 +83,65 @@ Deno.test("PortCheck connects from another node before a run, and once at its en
   await cluster.measure();
   const round = ["c1 10.0.0.2:30080", "c1 10.0.0.3:30080", "w2 10.0.0.1:30080"];
   assert.deepEqual(cluster.attempts, round);
-  await cluster.check.verify(false);
+  await cluster.check.verify();
   assert.deepEqual(cluster.attempts, [...round, ...round]);
   assert.deepEqual(cluster.lines, []);
 });
 
-Deno.test("PortCheck fails after the third attempt at a port that has answered", async () => {
+Deno.test("PortCheck fails for a port that stays closed, and does not retry the others", async () => {
   const cluster = new TestCluster();
   await cluster.measure();
   cluster.isOpen = closesW2;
   await assert.rejects(
-    cluster.check.verify(false),
+    cluster.check.verify(),
     /Service shop\/web no longer answers at 10\.0\.0\.2:30080 \(w2\)\n.*--skip-workload-check/,
   );
-  assert.equal(cluster.attempts.filter((line) => line.endsWith("10.0.0.2:30080")).length, 3);
+  assert.equal(cluster.attempts.filter((line) => line.endsWith("10.0.0.3:30080")).length, 2);
 });
 
 Deno.test("PortCheck accepts a port that answers at the second attempt", async () => {
   const cluster = new TestCluster();
   await cluster.measure();
   cluster.isOpen = () => cluster.lines.length > 0;
-  await cluster.check.verify(true);
-  assert.match(cluster.lines.join(), /second attempt/);
+  await cluster.check.verify();
+  assert.match(cluster.lines.join(), /^waiting: Service shop\/web no longer answers/);
+});
+
+const TEMPORARY_CAUSES: Readonly<Record<string, (cluster: TestCluster) => void>> = {
+  "an API server has just restarted": (cluster) => cluster.apiServerStartMs = Date.now() - 60_000,
+  "DaemonSet kube-system/kube-proxy is still starting": (cluster) => {
+    const starting = { ...cluster.proxy(), ready: 1 };
+    cluster.proxy = () => starting;
+  },
+};
+
+/** Returns a cluster whose port on `w2` is closed for much longer than the grace period. */
+async function withSlowPort(): Promise<TestCluster> {
+  const cluster = new TestCluster();
+  await cluster.measure();
+  cluster.isOpen = (place) => closesW2(place) || cluster.attempts.length > 100;
+  return cluster;
+}
+
+for (const [cause, change] of Object.entries(TEMPORARY_CAUSES)) {
+  Deno.test(`PortCheck keeps trying a port while ${cause}`, async () => {
+    const cluster = await withSlowPort();
+    change(cluster);
+    await cluster.check.verify();
+    assert.ok(cluster.lines[0]?.endsWith(`, and ${cause}`), cluster.lines[0]);
+  });
+}
+
+Deno.test("PortCheck does not wait for an API server that restarted long ago", async () => {
+  const cluster = await withSlowPort();
+  cluster.apiServerStartMs = Date.now() - 91_000;
+  await assert.rejects(cluster.check.verify(), /no longer answers/);
+});
+
+Deno.test("PortCheck tries only the ports of the given host", async () => {
+  const cluster = await withSlowPort();
+  await cluster.check.verify("w3");
+  await assert.rejects(cluster.check.verify("w2"), /no longer answers/);
 });
 
 Deno.test("PortCheck refuses a firewall that closes a port, only if that answers", async () => {
@@ -111,7 +150,7 @@ Deno.test("PortCheck refuses a firewall that closes a port, only if that answers
   await assert.rejects(cluster.measure(closed), /would no longer answer[^]*add 30080 to a Network/);
   cluster.isOpen = closesW2;
   await cluster.measure(closed);
-  await cluster.check.verify(false);
+  await cluster.check.verify();
 });
 
 Deno.test("PortCheck requires a port with a rule only if that admits the node which tries it", async () => {
@@ -120,7 +159,7 @@ Deno.test("PortCheck requires a port with a rule only if that admits the node wh
     cluster.ports = [port];
     await cluster.measure(withFirewall("block", rule));
     cluster.isOpen = closesW2;
-    await cluster.check.verify(false);
+    await cluster.check.verify();
   };
   await verify("30080 192.168.1.0/24");
   await verify("443 0.0.0.0/0", testPort({ balancerPort: 443 }));
@@ -145,7 +184,7 @@ Deno.test("PortCheck requires a local port on the nodes where no pod has crashed
   await cluster.measure();
   assert.deepEqual(cluster.attempts, ["c1 10.0.0.2:30080"]);
   cluster.isOpen = closesW2;
-  await assert.rejects(cluster.check.verify(false), /no longer answers/);
+  await assert.rejects(cluster.check.verify(), /no longer answers/);
 });
 
 const EXCUSES: Readonly<Record<string, (cluster: TestCluster) => void>> = {
@@ -167,7 +206,7 @@ for (const [title, change] of Object.entries(EXCUSES)) {
     await cluster.measure();
     change(cluster);
     cluster.isOpen = closesW2;
-    await cluster.check.verify(false);
+    await cluster.check.verify();
   });
 }
 
@@ -221,6 +260,6 @@ Deno.test("PortCheck connects only when a changed kube-proxy has replaced its po
     if (!updating) cluster.isOpen = closesW2;
     return { ...changed, updating };
   };
-  await assert.rejects(cluster.check.verify(false), /no longer answers/);
+  await assert.rejects(cluster.check.verify(), /no longer answers/);
   assert.equal(cluster.lines[0], "waiting: DaemonSet kube-system/kube-proxy replaces its pods");
 });

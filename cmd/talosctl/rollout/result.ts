@@ -2,8 +2,11 @@
 import { limitItems } from "$lib/text/mod.ts";
 import type { Printer } from "../output/printer.ts";
 
-/** The outcome of one step. A step that has `failed` may have changed its node. */
-export type StepState = "done" | "undone" | "failed" | "notStarted";
+/**
+ * The outcome of one step. A step that has `failed` may have changed its node. After one that was
+ * `interrupted`, the node continues on its own.
+ */
+export type StepState = "done" | "undone" | "failed" | "interrupted" | "notStarted";
 
 export interface StepResult {
   readonly host: string;
@@ -33,6 +36,7 @@ const LABELS: Readonly<Record<StepState, string>> = {
   done: "Done",
   undone: "Put back",
   failed: "Failed",
+  interrupted: "In progress when interrupted",
   notStarted: "Not started",
 };
 

@@ -17,13 +17,13 @@ import { isDrainRefusal } from "../client/node_texts.ts";
 import { refusalText } from "../nodes/machine_configs.ts";
 import { type WaitOptions, waitUntil } from "../nodes/upgrade_wait.ts";
 import type { WaitLimit } from "../nodes/watch.ts";
+import type { Heartbeat } from "../output/heartbeat.ts";
 import { isPlacement } from "./change.ts";
 import { callFault, ClusterCalls } from "./cluster.ts";
 import { DrainWait } from "./drain_wait.ts";
 import { Ending, type EndingOptions } from "./ending.ts";
 import type { Pace } from "./flags.ts";
 import { Gate } from "./gate.ts";
-import { Heartbeat } from "./heartbeat.ts";
 import { ManifestUndo } from "./manifests.ts";
 import type { RunIntent } from "./measure.ts";
 import { Overlap } from "./overlap.ts";
@@ -31,7 +31,14 @@ import { PortCheck } from "./ports.ts";
 import { nodeCause, resultLines, type RunResult } from "./result.ts";
 import type { Intent } from "./spread.ts";
 import { type Member, readStates, RETURN_MS, turnFault } from "./state.ts";
-import { changedFields, changesApiServer, drainsNode, type Step, stopsEtcd } from "./step.ts";
+import {
+  changedFields,
+  changesApiServer,
+  drainsNode,
+  staysOnNode,
+  type Step,
+  stopsEtcd,
+} from "./step.ts";
 import { StepStates } from "./step_states.ts";
 import { REPORT_MS } from "./symptoms.ts";
 import { findEdit } from "./undo.ts";
@@ -60,7 +67,6 @@ export class StopError extends Error {
 const DRAIN_RETRY_MS = 15_000;
 
 export class Rollout implements AsyncDisposable {
-  readonly options: RolloutOptions;
   readonly heartbeat: Heartbeat;
   readonly cluster: ClusterCalls;
   readonly wait: WaitOptions;
@@ -76,11 +82,10 @@ export class Rollout implements AsyncDisposable {
   readonly #steps = new StepStates();
   readonly #ending: Ending;
 
-  constructor(readonly members: () => readonly Member[], options: RolloutOptions) {
+  constructor(readonly members: () => readonly Member[], readonly options: RolloutOptions) {
     const { timeoutMs, signal, skipWorkloadCheck } = options;
-    this.heartbeat = new Heartbeat(options);
-    const { note, progress } = this.heartbeat;
-    this.options = { ...options, note, progress };
+    this.heartbeat = options.heartbeat;
+    const { note, waiting } = this.heartbeat;
     this.wait = { timeoutMs, signal, say: note };
     this.limit = { timeoutMs, clock: this.#drainWait.clock };
     this.cluster = new ClusterCalls(members);
@@ -88,6 +93,7 @@ export class Rollout implements AsyncDisposable {
       members,
       cluster: this.cluster,
       wait: this.wait,
+      waiting,
       checksWorkloads: !skipWorkloadCheck,
     });
     this.#overlap = new Overlap(this.#gate);
@@ -104,7 +110,7 @@ export class Rollout implements AsyncDisposable {
       options: this.options,
       warn: this.#warn,
       awaitQuorum: (step, say) => this.#awaitQuorum(step, say),
-      verifyAll: () => this.#verifyAll(0),
+      verifyAll: () => this.#verifyAll(undefined),
     });
   }
 
@@ -113,13 +119,14 @@ export class Rollout implements AsyncDisposable {
    * continues, because it may be the repair.
    */
   async lock(): Promise<void> {
-    this.heartbeat.begin("waiting for the lock of the cluster");
+    let hasWaited = false;
     await waitUntil("the end of the other run", async () => {
       const holder = await this.#lock.take() ?? this.#lock.name;
       const isOwn = holder === this.#lock.name;
+      hasWaited ||= !isOwn;
       return isOwn ? undefined : `waiting for the lock of the cluster: ${holder} has it`;
-    }, this.wait);
-    this.heartbeat.begin("reading the state of the nodes");
+    }, { ...this.wait, say: this.heartbeat.waiting });
+    if (hasWaited) this.heartbeat.waiting("");
   }
 
   /**
@@ -137,7 +144,8 @@ export class Rollout implements AsyncDisposable {
     const intent: Intent = new Map([...plan.edits].map(([host, { fields }]) => [host, fields]));
     for (const step of plan.steps) this.#steps.announce(step);
     try {
-      this.heartbeat.begin("checking what works before the first change");
+      const hasChanges = plan.steps.length > 0 || plan.isBroad;
+      this.heartbeat.begin(`checking what works${hasChanges ? " before the first change" : ""}`);
       await this.#gate.measure(plan, plan.states);
       const refusal = await this.#checkEarlierRun(intent, plan.isBroad);
       if (refusal) return refusal;
@@ -150,7 +158,7 @@ export class Rollout implements AsyncDisposable {
       const cause = error instanceof NodesError ? error.message : refusalText(error);
       // An interrupt of the undo must not hide why the run has failed.
       const interruption = this.wait.signal.aborted ? "Interrupted." : `${cause}\nInterrupted.`;
-      this.heartbeat.begin("waiting for the cluster");
+      this.heartbeat.begin("checking what the failure has affected");
       try {
         const mayUndo = !(error instanceof StopError) && !this.options.neverUndoes;
         return await this.#ending.afterFailure(cause, intent, mayUndo);
@@ -164,7 +172,7 @@ export class Rollout implements AsyncDisposable {
         const { resumeAdvice = "run the command again to continue" } = this.options;
         if (this.#steps.started.length > 0) await this.#gate.findBrokenAfterInterrupt();
         const result = this.#ending.result("stopped", resumeAdvice, interruption);
-        for (const line of resultLines(result)) this.options.note(line);
+        for (const line of resultLines(result)) this.heartbeat.note(line);
         throw this.wait.signal.reason;
       }
     }
@@ -176,13 +184,13 @@ export class Rollout implements AsyncDisposable {
    * @throws {Error} that names the host
    */
   step(step: Step): Promise<void> {
-    return this.heartbeat.during(step.host, () => this.#step(step));
+    return this.heartbeat.during(step.host, "waiting for the node", () => this.#step(step));
   }
 
   async #step(step: Step): Promise<void> {
     const { host } = step;
     const drains = drainsNode(step);
-    const say = (line: string) => this.options.progress(host, line);
+    const say = (line: string) => this.heartbeat.progress(host, line);
     this.#steps.announce(step);
     this.#gate.onChange();
     await this.#awaitTurn(step, say).catch((error) => {
@@ -190,6 +198,7 @@ export class Rollout implements AsyncDisposable {
     });
     try {
       this.#steps.start(step);
+      this.heartbeat.update(host, "waiting for the node");
       const work = () => this.#manifests.follow(step, () => this.#runUntilDrained(step, say));
       const member = this.#member(host);
       if (drains && member) {
@@ -208,8 +217,12 @@ export class Rollout implements AsyncDisposable {
       // The first changed API server already shows whether the others would refuse pods.
       const triesPods = !!member?.isControlPlane && changesApiServer(step);
       if (triesPods) this.cluster.prefer(host);
+      this.heartbeat.update(host, "checking the cluster after this step");
       await this.#gate.verify(scope, say, { notBeforeMs, triesPods });
+      if (staysOnNode(step)) await this.#ports.verify(host);
     } catch (error) {
+      const isUnfinished = this.#steps.get(step) === "failed";
+      if (isUnfinished && this.wait.signal.aborted) this.#steps.set(step, "interrupted");
       const text = refusalText(error);
       // After the step, only the gate can fail. Its lines are ours.
       const isFromGate = this.#steps.get(step) === "done";
@@ -232,9 +245,13 @@ export class Rollout implements AsyncDisposable {
 
   /** Waits until a node that has joined the cluster works. */
   verifyNew(host: string): Promise<void> {
-    const say = (line: string) => this.options.progress(host, line);
+    const say = (line: string) => this.heartbeat.progress(host, line);
     const scope = { hosts: [host], isNew: true, isDisruptive: true };
-    return this.heartbeat.during(host, () => this.#gate.verify(scope, say));
+    return this.heartbeat.during(
+      host,
+      "checking the new node",
+      () => this.#gate.verify(scope, say),
+    );
   }
 
   /** Runs the check of the end of a run now, with its probes. */
@@ -317,8 +334,12 @@ export class Rollout implements AsyncDisposable {
     return await findEdit(member, edit).catch(() => undefined) === "staged";
   }
 
-  /** The check at the end of a run or of its undo. Only now do all nodes have the same settings. */
-  async #verifyAll(changedMs: number): Promise<void> {
+  /**
+   * The check at the end of a run or of its undo. Only now do all nodes have the same settings.
+   *
+   * @param changedMs when the last change took effect. Undefined for an undo, which needs no watch
+   */
+  async #verifyAll(changedMs: number | undefined): Promise<void> {
     const started = this.#steps.started;
     const movesPods = started.flatMap(changedFields).some(isPlacement);
     // The pods of DaemonSets follow a label within a second or two.
@@ -327,12 +348,14 @@ export class Rollout implements AsyncDisposable {
     if (hosts.length === 0) return;
     const scope = { hosts, isDisruptive: this.#steps.isDisruptive };
     this.heartbeat.begin("checking the cluster");
-    if (this.#gate.probeDelayMs > 0) this.options.note("checking the cluster");
-    await this.#gate.verify(scope, this.options.note, {
-      isFinal: true,
-      notBeforeMs: changedMs + delayMs,
-    });
-    await this.#ports.verify(scope.isDisruptive);
+    if (this.#gate.probeDelayMs > 0) this.heartbeat.note("checking the cluster");
+    const isUndo = changedMs === undefined;
+    // A port that a cluster setting has closed must not stay closed while the pods are watched.
+    if (!isUndo && !scope.isDisruptive && !started.every(staysOnNode)) await this.#ports.verify();
+    const { probesDeadlineMs } = this.#overlap;
+    const times = isUndo ? {} : { notBeforeMs: changedMs + delayMs, probesDeadlineMs };
+    await this.#gate.verify(scope, this.heartbeat.waiting, { isFinal: true, ...times });
+    await this.#ports.verify();
   }
 
   /** Returns the result of a run that must not start, because an earlier one has done harm. */

@@ -8,12 +8,16 @@ import {
   listFault,
   withoutForeignAddresses,
 } from "$lib/diagnosis/mod.ts";
+import type { Pod } from "$lib/kube/mod.ts";
+import { StaticPodStatus } from "$lib/resources/mod.ts";
 import type { NodeState } from "$lib/rollout/state.ts";
 import type { Client } from "../client/client.ts";
 import { failureOf } from "../client/errors.ts";
+import { listSpecs } from "../client/resources.ts";
 import { ask } from "../nodes/reports.ts";
 import { readMachineStatus } from "../nodes/stop_wait.ts";
 import { judgeTalosNodes } from "../nodes/talos_nodes.ts";
+import { ANSWER_MS } from "../nodes/upgrade_wait.ts";
 
 /** A node with its configurations. `after` is undefined if the run leaves it alone. */
 export interface PlannedNode {
@@ -65,6 +69,16 @@ export async function readStates(
 /** Returns the control planes that can serve our API, which excludes those that run Talos. */
 export function ownControlPlanes(members: readonly Member[]): Member[] {
   return members.filter((member) => member.isControlPlane && !isTalos(member));
+}
+
+/** Returns when a control plane's API server started, in milliseconds since 1970, or else NaN. */
+export async function readApiServerStartMs({ client }: Member): Promise<number> {
+  const pods = await listSpecs(client(), StaticPodStatus, { timeoutMs: ANSWER_MS }).catch(() => []);
+  const container = (pods as Pod["status"][]).flatMap((status) => status?.containerStatuses ?? [])
+    .find(({ name }) => name === "kube-apiserver");
+  if (!container) return NaN;
+  const startedAt = container.state?.running?.startedAt;
+  return startedAt === undefined ? Date.now() : Date.parse(startedAt);
 }
 
 /**

@@ -79,6 +79,11 @@ export function disruptsPods(step: Step): boolean {
   return step.kind === "rotate" || drainsNode(step);
 }
 
+/** A setting of the cluster, such as of kube-proxy, reaches other nodes during the trial. */
+export function staysOnNode(step: Step): boolean {
+  return !disruptsPods(step) && changedFields(step).every((field) => field.startsWith("machine."));
+}
+
 /** Whether a step leaves all that runs as it was. */
 export function hasNothingToUndo(step: Step): boolean {
   return step.kind === "configure" ? step.edit.before === step.edit.after : step.kind === "unstage";

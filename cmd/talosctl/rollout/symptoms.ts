@@ -4,10 +4,10 @@
  */
 import type { Explanation } from "$lib/diagnosis/mod.ts";
 import { problemType } from "$lib/problems/mod.ts";
-import { isPodSecurityRefusal } from "$lib/rollout/mod.ts";
+import { isPodSecurityRefusal, type RequiredWorkload } from "$lib/rollout/mod.ts";
 import { newProblems, type NodeState } from "$lib/rollout/state.ts";
 import type { Symptom } from "$lib/rollout/symptoms.ts";
-import { exemptHint } from "$lib/workloads/mod.ts";
+import { exemptHint, workloadId } from "$lib/workloads/mod.ts";
 import type { Workload } from "$proto/cluster/cluster_pb.ts";
 import { diagnosisLines } from "../output/diagnosis.ts";
 
@@ -74,7 +74,21 @@ export function foreignProblem(
   });
 }
 
-/** A probe of a pod needs this long at most to fail, as far as a run waits for it. */
+/** Describes a required workload whose pods are ready, although a probe has started to fail. */
+export function failingProbeText(
+  required: readonly RequiredWorkload[],
+  workloads: readonly Workload[],
+): string | undefined {
+  const failing = workloads.filter(({ probesPassingSeconds }) => probesPassingSeconds === 0)
+    .find((workload) => {
+      const was = required.find(({ id }) => id === workloadId(workload));
+      return was?.revision === workload.revision && !was.isFlapping;
+    });
+  return failing &&
+    `a pod of ${workloadId(failing)} is still ready, but one of its probes is failing`;
+}
+
+/** The longest time for which a run watches pods, unless one of their probes fails. */
 const MAX_PROBE_MS = 35_000;
 /** Kubernetes needs this long to count a pod as not ready, or to evict it after a taint. */
 export const REPORT_MS = 5_000;

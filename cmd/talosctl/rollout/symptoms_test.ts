@@ -4,7 +4,7 @@ import { findSymptoms, type Observation } from "$lib/rollout/symptoms.ts";
 import { testWorkload } from "$lib/workloads/testing.ts";
 import type { Workload } from "$proto/cluster/cluster_pb.ts";
 import { switchedOff, testState } from "../testing/states.ts";
-import { foreignProblem, probeDelayMs, symptomError, track } from "./symptoms.ts";
+import { failingProbeText, foreignProblem, probeDelayMs, symptomError, track } from "./symptoms.ts";
 
 const HEALTHY = [testState("w1"), testState("w2")];
 const BEFORE = { states: HEALTHY, workloads: requiredWorkloads([testWorkload()]) };
@@ -129,4 +129,14 @@ Deno.test("probeDelayMs() waits for the probes of the user, and not for those of
   const dns = testWorkload({ namespace: "kube-system", name: "coredns", probeSeconds: 60 });
   assert.equal(probeDelayMs([dns, testWorkload({ probeSeconds: 7 })], ["coredns"]), 12_000);
   assert.equal(probeDelayMs([dns], []), 35_000);
+});
+
+Deno.test("failingProbeText() names a workload unless it was flapping or has changed", () => {
+  const failing = testWorkload({ probesPassingSeconds: 0 });
+  const textAfter = (before: Workload, now = failing) =>
+    failingProbeText(requiredWorkloads([before]), [now]);
+  assert.match(textAfter(testWorkload()) ?? "", /Deployment shop\/web is still ready/);
+  assert.equal(textAfter(testWorkload(), testWorkload({ probesPassingSeconds: 3 })), undefined);
+  assert.equal(textAfter(testWorkload({ probesPassingSeconds: 60 })), undefined);
+  assert.equal(textAfter(testWorkload({ revision: "0" })), undefined);
 });

@@ -132,10 +132,11 @@ export function takeoverStep(rollout: Rollout, pending: PendingTakeover): Step {
     async run(say) {
       say(takeoverSummary(pending));
       const { kept } = await rollout.cluster.takeOver(Phase.APPLY);
-      for (const line of kept) rollout.options.note(`${TAKEOVER_HOST}: ${printable(line)}`);
+      for (const line of kept) rollout.heartbeat.note(`${TAKEOVER_HOST}: ${printable(line)}`);
       const fault = await awaitPods(rollout, say);
       if (fault !== undefined) throw new Error(printable(fault));
       // A later step, such as an upgrade, could make it too late to undo this one.
+      rollout.heartbeat.update(TAKEOVER_HOST, "checking the cluster");
       await rollout.verifyAll();
       if (pending.interrupted) await requireWorkingPods(rollout, say);
     },
@@ -143,7 +144,7 @@ export function takeoverStep(rollout: Rollout, pending: PendingTakeover): Step {
       await persist(rollout, Phase.RESTORE);
       // The check at the end of the undo decides whether the cluster works as before.
       const fault = await awaitPods(rollout, say);
-      if (fault !== undefined) rollout.options.note(`warning: ${printable(fault)}`);
+      if (fault !== undefined) rollout.heartbeat.note(`warning: ${printable(fault)}`);
       await persist(rollout, Phase.FINISH);
     },
   };
@@ -155,6 +156,6 @@ export async function finishTakeover(rollout: Rollout, { steps }: RunResult): Pr
   await persist(rollout, Phase.FINISH).catch((error) => {
     rollout.wait.signal.throwIfAborted();
     const reason = refusalText(error);
-    rollout.options.note(`warning: run the command again to finish the takeover: ${reason}`);
+    rollout.heartbeat.note(`warning: run the command again to finish the takeover: ${reason}`);
   });
 }

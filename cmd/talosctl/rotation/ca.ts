@@ -107,7 +107,7 @@ export async function rotateCa(deps: RotationDeps, options: RotationOptions): Pr
       }
     }
     if (!step) {
-      deps.say(isFirst ? " < nothing to do: no node accepts another CA" : " < done");
+      deps.say(isFirst ? "nothing to do: no node accepts another CA" : "done");
       return !isFirst;
     }
     if (!dryRun && step.kind === "remove" && keys.some((key) => key.section === "serviceAccount")) {
@@ -119,7 +119,7 @@ export async function rotateCa(deps: RotationDeps, options: RotationOptions): Pr
     for (const [node, patch] of step.patches) {
       const before = nodes.find((one) => one.node === node)!;
       const text = patchSettings(before.text, patch);
-      deps.say(` > "${node}": ${dryRun ? "would " : ""}${STEP_LABELS[step.kind]}`);
+      deps.say(`${node}: ${dryRun ? "would " : ""}${STEP_LABELS[step.kind]}`);
       if (dryRun) {
         planned.set(node, text);
         continue;
@@ -248,5 +248,5 @@ async function waitUntilCasUsed(
       if (found.waitingFor !== "") return `waiting for ${found.waitingFor}`;
     }
     return undefined;
-  }, { ...options, say: (line) => say(` > "${node}": ${line}`) });
+  }, { ...options, say: (line) => say(`${node}: ${line}`) });
 }

@@ -156,7 +156,7 @@ Deno.test("rotateCa() continues after a failure, and has nothing to do afterward
   assert.equal(before("remove the previous CA"), "login for new");
   const again: string[] = [];
   await rotateCa(cluster.deps(again), options);
-  assert.deepEqual(again, ["login for new", " < nothing to do: no node accepts another CA"]);
+  assert.deepEqual(again, ["login for new", "nothing to do: no node accepts another CA"]);
 });
 
 Deno.test("rotateCa() continues for a user who trusts only the new CA, while a control plane has the old one", async () => {
@@ -240,8 +240,8 @@ Deno.test("rotateCa() waits until a node uses its new CAs before it changes the 
     /Cannot confirm the new certificates of 10\.5\.0\.2 within .+: waiting for the kubelet/,
   );
   assert.deepEqual(log, [
-    ' > "10.5.0.2": accept the new CA',
-    ' > "10.5.0.2": waiting for the kubelet',
+    "10.5.0.2: accept the new CA",
+    "10.5.0.2: waiting for the kubelet",
   ]);
 });
 
@@ -333,11 +333,11 @@ Deno.test("rotateCa() replaces all keys of Kubernetes in three steps, and restar
       return deps.restartEtcd(node);
     },
   }, { ...OPTIONS, pollMs: 1, keys: KUBERNETES.map((name) => newKey(cluster.next, name)) });
-  assert.deepEqual(log.map((line) => line.replace(/^ > "10\.5\.0\.(\d)": (\w+).*/, "$2 $1")), [
+  assert.deepEqual(log.map((line) => line.replace(/^10\.5\.0\.(\d): (\w+).*/, "$2 $1")), [
     ...["accept 2", "restart etcd on 10.5.0.2", "accept 3", "restart etcd on 10.5.0.3"],
     ...["accept 4", "accept 5", "replace 2", "replace 3", "replace 4", "replace 5"],
     ...["renew 1", "remove 5", "remove 4"],
-    ...["remove 3", "restart etcd on 10.5.0.3", "remove 2", "restart etcd on 10.5.0.2", " < done"],
+    ...["remove 3", "restart etcd on 10.5.0.3", "remove 2", "restart etcd on 10.5.0.2", "done"],
   ]);
   for (const node of controlPlanes) {
     assert.deepEqual(secretsOf(cluster.config(node)), { ...cluster.next, ca: cluster.former.ca });

@@ -20,7 +20,7 @@ const CONFIG_MAPS = { apiVersion: "v1", plural: "configmaps", namespaced: true }
 
 /** The parts of a Kubernetes object that a rotation reads. */
 interface Stored {
-  readonly metadata: { name: string; namespace: string; creationTimestamp: string };
+  readonly metadata: { name: string; namespace: string; uid: string; creationTimestamp: string };
   readonly data?: Readonly<Record<string, string>>;
   readonly immutable?: boolean;
 }
@@ -38,6 +38,16 @@ export async function oldestPod(kube: KubeClient, now: Date): Promise<Date> {
   return new Date(oldestMs);
 }
 
+/** Returns `namespace/name` for the UID of each pod. */
+async function podNames(kube: KubeClient): Promise<Map<string, string>> {
+  const names = new Map<string, string>();
+  const fields = { metadata: { name: true, namespace: true, uid: true } } as const;
+  for await (const { metadata } of eachObject<Stored>(kube, TYPES.pods, {}, { fields })) {
+    names.set(metadata.uid, `${metadata.namespace}/${metadata.name}`);
+  }
+  return names;
+}
+
 /**
  * Gives all pods tokens of the new key for service accounts. A kubelet would renew them within an
  * hour, and does so at once when it starts.
@@ -51,12 +61,10 @@ export async function renewPodTokens(
   options: WaitOptions & { readonly reloadMs: number },
 ): Promise<void> {
   const { say, signal, reloadMs, clock = systemClock } = options;
-  const hasSecrets = await renewSecretTokens(withKube, former, {
-    ...options,
-    say: (line) => say(` > ${line}`),
-  });
+  const hasSecrets = await renewSecretTokens(withKube, former, options);
+  const names = await withKube(podNames).catch(() => undefined);
   for (const { node } of await configs()) {
-    const sayOfNode = (line: string) => say(` > "${node}": ${line}`);
+    const sayOfNode = (line: string) => say(`${node}: ${line}`);
     let restartedMs: number | undefined;
     await waitUntil(`the new tokens of the pods on ${node}`, async () => {
       const { podTokens = {} } = await status(node, "serviceAccount");
@@ -70,14 +78,13 @@ export async function renewPodTokens(
       // A tenant can keep any token in a volume of its pod.
       const hasRenewedOthers = Object.keys(podTokens).some((key) => !former.includes(key));
       const isOverdue = clock.monotonic() - (restartedMs ?? Infinity) >= RENEWAL_MS;
-      if (!hasRenewedOthers || !isOverdue) {
-        return `waiting for a new token in the pod with the UID ${pod}`;
-      }
-      sayOfNode(`warning: a pod keeps a token that will stop working; its UID is ${pod}`);
+      const name = names?.get(pod) ?? `with the UID ${pod}`;
+      if (!hasRenewedOthers || !isOverdue) return `waiting for a new token in the pod ${name}`;
+      sayOfNode(`warning: the pod ${name} keeps a token that will stop working`);
       return undefined;
     }, { ...options, say: sayOfNode });
   }
-  say(` > waiting ${formatDuration(reloadMs)} until the pods have read their new tokens`);
+  say(`waiting ${formatDuration(reloadMs)} until the pods have read their new tokens`);
   await clock.sleep(reloadMs, signal);
   signal.throwIfAborted();
 }
@@ -187,7 +194,7 @@ export async function replaceTokens(
   );
   const idOf = (token = "") => token.split(".")[0];
   for (const { node, config } of nodes) {
-    say(` > "${node}": ${dryRun ? "would " : ""}replace the tokens`);
+    say(`${node}: ${dryRun ? "would " : ""}replace the tokens`);
     if (dryRun) continue;
     const id = idOf(config.cluster.token);
     const place = { namespace: "kube-system", name: `bootstrap-token-${id}` };
@@ -200,9 +207,9 @@ export async function replaceTokens(
         // The control plane creates the Secret as long as it has the token.
         if (isRevoked) await withKube((kube) => kube.delete(SECRETS, place));
         return undefined;
-      }, { ...options, say: (line) => say(` > "${node}": ${line}`) });
+      }, { ...options, say: (line) => say(`${node}: ${line}`) });
     await (step?.(node, run) ?? run());
   }
-  say(nodes.length > 0 ? " < done" : " < nothing to do: all nodes have these tokens");
+  say(nodes.length > 0 ? "done" : "nothing to do: all nodes have these tokens");
   return nodes.length > 0;
 }

@@ -1,14 +1,18 @@
 import assert from "node:assert/strict";
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
+import { TYPES } from "$lib/kube/mod.ts";
 import { renewPodTokens, type TokenDeps } from "./tokens.ts";
 
 /** Renews the tokens of a node whose pods keep these, by the keys that have signed them. */
 async function renew(podTokens: Readonly<Record<string, string>>): Promise<string[]> {
+  const pods = [{ metadata: { namespace: "shop", name: "web", uid: "u1" } }];
+  const list = (type: unknown) =>
+    Promise.resolve({ metadata: {}, items: type === TYPES.pods ? pods : [] });
   const deps = {
     configs: () => Promise.resolve([{ node: "w1" }]),
     status: () => Promise.resolve({ podTokens }),
     restartKubelet: () => Promise.resolve(),
-    withKube: () => Promise.resolve([]),
+    withKube: (work: (kube: object) => unknown) => work({ list }),
   } as unknown as TokenDeps;
   let nowMs = 0;
   const sleep = async () => void (nowMs += 30_000);
@@ -21,7 +25,10 @@ async function renew(podTokens: Readonly<Record<string, string>>): Promise<strin
 }
 
 Deno.test("renewPodTokens() names a pod that keeps its old token, and continues", async () => {
-  assert.match((await renew({ old: "u1", new: "u2" })).join("\n"), /warning: .* its UID is u1/);
+  assert.match(
+    (await renew({ old: "u1", new: "u2" })).join("\n"),
+    /warning: the pod shop\/web keeps/,
+  );
 });
 
 Deno.test("renewPodTokens() fails if the kubelet renews no token at all", async () => {

@@ -12,7 +12,8 @@ export function changesKubernetes({ action }: Step): boolean {
 
 export async function runKubernetesStep(run: Run, { host: title, action }: Step): Promise<void> {
   const { nodes, rollout, kubernetes } = run;
-  const { timeoutMs, signal, skipWorkloadCheck, note, progress } = rollout.options;
+  const { timeoutMs, signal, skipWorkloadCheck } = rollout.options;
+  const { note, progress } = rollout.heartbeat;
   const to = parseKubernetesRelease(nodes.folder.kubernetesVersion);
   const isDowngrade = action === "downgrade-k8s";
   const force = isDowngrade && rollout.options.force === true;

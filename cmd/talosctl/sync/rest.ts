@@ -3,9 +3,9 @@ import { retry, systemClock } from "$lib/clock/mod.ts";
 import { hasQuorum, isTalos, isUntrusted } from "$lib/diagnosis/mod.ts";
 import { problemType } from "$lib/problems/mod.ts";
 import { answers } from "$lib/rollout/state.ts";
-import { logChanges } from "$lib/text/mod.ts";
 import { DialError } from "../client/endpoints.ts";
 import { RpcError } from "../client/errors.ts";
+import { readChanges } from "../nodes/config_verdict.ts";
 import type { Rollout } from "../rollout/rollout.ts";
 import { activity, heartbeatMs, POLL_MS, RETURN_MS } from "../rollout/state.ts";
 import type { Nodes } from "./nodes.ts";
@@ -41,36 +41,53 @@ export function isInTransit(node: NodeFacts, request: Request, runsEtcd: boolean
  * Returns the facts once no node is busy, and has the lock then. It waits for a trial or an upgrade
  * as long as for a step, and then three minutes for nodes that are in transit.
  *
+ * @returns also how the configuration trials that it has waited for have ended
  * @throws {Error} if a node stays busy
  */
 export async function surveyWhenIdle(
   nodes: Nodes,
   request: Request,
   rollout: Rollout,
-): Promise<Facts> {
-  const { timeoutMs, signal, say } = rollout.wait;
-  const report = logChanges(say);
+): Promise<{ readonly facts: Facts; readonly verdicts: readonly string[] }> {
+  const { wait: { timeoutMs, signal }, heartbeat } = rollout;
+  heartbeat.begin("reading the state of the nodes");
+  const onTrial = new Set<string>();
   const endMs = performance.now() + timeoutMs;
   let idleSinceMs: number | undefined;
   for (;;) {
     await rollout.lock();
     const facts = await surveyWithRetries(nodes, request);
     const isLate = performance.now() >= endMs;
+    for (const { name, answer } of facts.nodes) {
+      if (answer?.state?.trial === "configuration") onTrial.add(name);
+    }
     const busy = facts.nodes.find(activity);
     if (busy) {
       if (isLate) throw new Error(`${busy.name} still ${activity(busy)}`);
-      report(`waiting for ${busy.name}, which ${activity(busy)}`);
+      heartbeat.waiting(`waiting for ${busy.name}, which ${activity(busy)}`);
       idleSinceMs = undefined;
     } else {
       idleSinceMs ??= performance.now();
       const away = facts.nodes.find((node) => isInTransit(node, request, facts.runsEtcd));
-      if (!away || isLate || performance.now() - idleSinceMs >= RETURN_MS) return facts;
+      if (!away || isLate || performance.now() - idleSinceMs >= RETURN_MS) {
+        heartbeat.waiting("");
+        const verdicts = await Promise.all([...onTrial].map((name) => verdictOf(nodes, name)));
+        return { facts, verdicts: verdicts.flat() };
+      }
       const reason = away.fault ?? away.error ?? "it is not ready";
-      report(`waiting for ${away.name}, at most 3 minutes: ${reason}`);
+      heartbeat.waiting(`waiting for ${away.name}, at most 3 minutes: ${reason}`);
     }
     await systemClock.sleep(POLL_MS, signal);
     signal.throwIfAborted();
   }
+}
+
+/** Returns how the last configuration trial of a node has ended, if the node can tell. */
+async function verdictOf(nodes: Nodes, name: string): Promise<string[]> {
+  const changes = await readChanges(nodes.client(name)).catch(() => []);
+  const state = changes.findLast(({ state }) => state !== "staged")?.state;
+  if (state !== "kept" && state !== "rolledBack") return [];
+  return [`${name} has ${state === "kept" ? "kept" : "rolled back"} the change that was on trial`];
 }
 
 /** Repeats a survey that has failed, because a node can stop between two calls. */

@@ -9,6 +9,7 @@ import { localEndpoint } from "../cluster/state.ts";
 import { KubeAccess } from "../kubernetes/access.ts";
 import { readConfig, refusalText } from "../nodes/machine_configs.ts";
 import { waitUntil } from "../nodes/upgrade_wait.ts";
+import { Heartbeat } from "../output/heartbeat.ts";
 import type { ClusterCalls } from "../rollout/cluster.ts";
 import type { Pace } from "../rollout/flags.ts";
 import { forecast, type Overrides } from "../rollout/forecast.ts";
@@ -77,9 +78,11 @@ export async function sync(nodes: Nodes, request: Request, options: SyncOptions)
     timeoutMs: options.timeout,
     signal,
     flags: nodes.session.selection.flags,
-    note: progress.note,
-    isLive: progress.isLive,
-    progress: (host, line, hasEnded) => progress.set(host, line, hasEnded),
+    heartbeat: new Heartbeat({
+      note: progress.note,
+      isLive: progress.isLive,
+      progress: (host, line, hasEnded) => progress.set(host, line, hasEnded),
+    }),
   });
   const run = { nodes, rollout, progress, kubernetes };
   const result = await planAndRun(run, request, options).catch((error) => {
@@ -97,7 +100,7 @@ async function planAndRun(
   options: SyncOptions,
 ): Promise<RunResult> {
   const { folder, session: { out } } = nodes;
-  const facts = await surveyWhenIdle(nodes, request, rollout);
+  const { facts, verdicts } = await surveyWhenIdle(nodes, request, rollout);
   const plan = await planWithForecast(rollout.cluster, facts, request, options);
   for (const line of planLines(plan, out.withCluster)) out.text(folder.redact(line));
   if (plan.refusals.length > 0) return refusedRun(plan.refusals.join("\n"));
@@ -109,9 +112,8 @@ async function planAndRun(
       rollout.heartbeat.pause();
       await confirm(nodes);
     }
-    rollout.heartbeat.begin("saving a backup");
     await openLocalPorts(folder);
-    if (!options.skipBackup) await backUp(nodes, facts, progress);
+    if (!options.skipBackup) await backUp(nodes, facts, rollout.heartbeat);
   }
   const run = { nodes, facts, rollout, progress, kubernetes };
   const steps = new Map(
@@ -131,7 +133,8 @@ async function planAndRun(
   const result = await rollout.run(intent, async () => {
     await runSteps(run, plan.steps, steps, options.maxParallel);
     await finish(run, plan, request);
-    return summarize(plan, matchText(facts, request.selected.length < folder.nodes.length));
+    const match = matchText(facts, request.selected.length < folder.nodes.length);
+    return [summarize(plan, match), ...verdicts].join("; ");
   });
   await finishTakeover(rollout, result);
   return result;
@@ -153,7 +156,8 @@ export function matchText({ nodes }: Facts, isPartial: boolean): string {
   return `the ${isPartial ? "selected nodes" : "nodes"} match the folder${exception}`;
 }
 
-async function backUp(nodes: Nodes, facts: Facts, { note }: Progress): Promise<void> {
+async function backUp(nodes: Nodes, facts: Facts, heartbeat: Heartbeat): Promise<void> {
+  const { note } = heartbeat;
   const able = facts.nodes.filter((node) => hasQuorum(node) && node.running?.config.cluster.backup);
   if (able.length === 0) return;
   // Skip the backup if its settings change, so that a broken bucket cannot block its own repair.
@@ -161,6 +165,7 @@ async function backUp(nodes: Nodes, facts: Facts, { note }: Progress): Promise<v
     !isDeepStrictEqual(running?.config.cluster.backup, wanted?.config.cluster.backup)
   );
   if (isChanged) return note("no backup is taken first, because cluster.backup changes");
+  heartbeat.begin("saving a backup");
   const { backUpFirst } = await import("../backup/hooks.ts");
   await backUpFirst(nodes.controlPlanes(), able.map(({ node }) => node), note);
 }
@@ -210,16 +215,20 @@ async function runSteps(
     const { host, action } = step;
     try {
       if (changesKubernetes(step)) {
-        await rollout.heartbeat.during(host, () => runKubernetesStep(run, step));
+        await rollout.heartbeat.during(
+          host,
+          "checking the versions",
+          () => runKubernetesStep(run, step),
+        );
       } else await rollout.step(steps.get(step)!);
       // The nodes of a new cluster have problems until all steps are done.
       if (action === "add" && facts.runsEtcd) await awaitNew(run, host, true);
-      progress.set(host, RESULTS[action], true);
+      rollout.heartbeat.progress(host, RESULTS[action], true);
     } catch (error) {
       const end = rollout.wait.signal.aborted
         ? "the node continues on its own"
         : "the step has failed";
-      progress.set(host, end, true);
+      rollout.heartbeat.progress(host, end, true);
       throw error;
     }
   };
@@ -234,12 +243,12 @@ async function runSteps(
 
 /** Does what is left after the steps. @throws {StopError} if the cluster still differs */
 async function finish(run: Run, { steps, skipped }: Plan, request: Request): Promise<void> {
-  const { nodes, facts, progress } = run;
+  const { nodes, facts, rollout, progress } = run;
   const hasCluster = facts.runsEtcd || steps.some(({ action }) => action === "bootstrap");
   // Wait for all new hosts, including those that an interrupted run has already configured.
   for (const name of request.fresh.keys()) {
     await awaitNew(run, name, hasCluster);
-    progress.set(name, hasCluster ? "is in the cluster" : "is configured", true);
+    rollout.heartbeat.progress(name, hasCluster ? "is in the cluster" : "is configured", true);
   }
   await dismissRollbacks(run, request);
   if (skipped.length > 0) throw new StopError([...skipped, "These nodes were skipped."].join("\n"));
@@ -276,8 +285,8 @@ async function dismissRollbacks({ nodes, facts }: Run, { selected }: Request): P
  * @throws {StopError} if it does not
  */
 async function awaitNew(run: Run, name: string, hasCluster: boolean): Promise<void> {
-  const { nodes, facts: { nodes: all }, rollout, progress } = run;
-  const say = (line: string) => progress.set(name, line);
+  const { nodes, facts: { nodes: all }, rollout } = run;
+  const say = (line: string) => rollout.heartbeat.progress(name, line);
   // No Node is Ready until the user has installed the pod network.
   const lacksNetwork = !all.some(({ listed }) => listed?.ready) &&
     all.some(({ wanted }) => wanted?.config.cluster.network?.cni?.name === "none");

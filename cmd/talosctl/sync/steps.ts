@@ -1,5 +1,6 @@
 /** Turns the steps of a plan into those of a rollout. Each can be interrupted at any point. */
 import { MachineService } from "$proto/machine/machine_pb.ts";
+import { readDrain } from "../nodes/stop_wait.ts";
 import { followUpgrade, readReleaseSnapshot } from "../nodes/upgrade_wait.ts";
 import { describeEdit } from "../rollout/change.ts";
 import type { Step as RolloutStep, StepWork } from "../rollout/step.ts";
@@ -33,7 +34,7 @@ const WORK: Readonly<Record<NodeAction, (work: NodeWork) => Promise<void>>> = {
 
 /** Returns a step of the plan with what the rollout has to know about it. */
 export function rolloutStep(run: Run, { host, action, summary }: Step): RolloutStep {
-  const { nodes, facts, rollout, progress } = run;
+  const { nodes, facts, rollout } = run;
   if (action === "take-over" && facts.takeover) return takeoverStep(rollout, facts.takeover);
   const node = facts.nodes.find(({ name }) => name === host)!;
   const step: StepWork = {
@@ -41,9 +42,9 @@ export function rolloutStep(run: Run, { host, action, summary }: Step): RolloutS
     action,
     run(say, onTrial) {
       say(summary);
-      const note = (line: string) => progress.note(`${host}: ${line}`);
+      const note = (line: string) => rollout.heartbeat.note(`${host}: ${line}`);
       const { skipWorkloadCheck = false } = rollout.options;
-      const wait = { ...rollout.wait, ...rollout.limit, say, onTrial };
+      const wait = { ...rollout.wait, ...rollout.limit, say, warn: note, onTrial };
       return WORK[action as NodeAction]({ nodes, node, wait, note, skipWorkloadCheck });
     },
   };
@@ -86,5 +87,5 @@ async function upgrade(work: NodeWork, image: string): Promise<void> {
   const before = await look();
   const request = { image, preserve: true, skipWorkloadCheck };
   await client().unary(MachineService.method.upgrade, request, { timeoutMs: wait.timeoutMs });
-  await followUpgrade(before, { ...wait, look, staged: false });
+  await followUpgrade(before, { ...wait, look, staged: false, drain: () => readDrain(client()) });
 }
