@@ -58,9 +58,11 @@ export function startRecord(
       finishedAt: formatTime(now),
     };
   }
+  // The pool's schema has no field for the cause, which only staged upgrades need.
+  const { cause: _, ...saved } = before;
   return {
     ...record,
-    before,
+    before: saved,
     phase: "Requested",
     message: `requesting upgrade to ${version}`,
     deadline: formatTime(now + parseDurationMs(spec.timeout)),

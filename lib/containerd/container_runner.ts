@@ -60,9 +60,17 @@ export function containerRunner(options: ContainerRunnerOptions): Service["run"]
   };
 }
 
+/** A container has exited with a code other than 0. */
+export class ContainerExitError extends Error {
+  /** @param output its last output. Empty if it was killed. */
+  constructor(message: string, readonly output: string) {
+    super(message);
+  }
+}
+
 /**
  * Runs a container until it exits.
- * @throws {Error} with its last output, unless its exit code is 0
+ * @throws {ContainerExitError} with its last output, unless its exit code is 0
  */
 export async function runToCompletion(
   options: ContainerRunnerOptions,
@@ -70,7 +78,9 @@ export async function runToCompletion(
 ): Promise<void> {
   const end = await runContainer(options, signal, { preparing() {}, running() {}, stopping() {} });
   signal.throwIfAborted();
-  if (end.code !== 0) throw new Error(describeContainerEnd(options, end));
+  if (end.code === 0) return;
+  const output = end.code === KILLED ? "" : lastOutput(end.last).slice(": ".length);
+  throw new ContainerExitError(describeContainerEnd(options, end), output);
 }
 
 /** How a container has ended. */

@@ -22,6 +22,7 @@ export {
   ociSpec,
 } from "./oci_spec.ts";
 export {
+  ContainerExitError,
   containerRunner,
   type ContainerRunnerOptions,
   type OutputPipe,

@@ -211,14 +211,20 @@ export function selects(
  */
 export class KubeError extends Error {
   override readonly name = "KubeError";
+  /** The API server's own words, without the operation that failed. */
+  readonly detail: string;
+  /** The checks that `/readyz` reports as failed. */
+  readonly failedChecks: readonly string[];
 
   constructor(
     readonly status: number,
     readonly reason: string,
     message: string,
-    options?: ErrorOptions,
+    options: ErrorOptions & Partial<Pick<KubeError, "detail" | "failedChecks">> = {},
   ) {
     super(message, options);
+    this.detail = options.detail ?? message;
+    this.failedChecks = options.failedChecks ?? [];
   }
 }
 
@@ -228,10 +234,11 @@ export async function withKubeErrors<T>(what: string, call: () => Promise<T>): P
     return await call();
   } catch (error) {
     if (!(error instanceof HttpError)) throw error;
-    const { reason, message } = statusOf(error);
+    const { reason, message, failedChecks = [] } = statusOf(error);
     // An error can quote any value of an object, and a webhook or a kubelet can write it.
     const text = cutText(`Cannot ${what}: ${message}`);
-    throw new KubeError(error.status, reason, text, { cause: error });
+    const detail = cutText(message);
+    throw new KubeError(error.status, reason, text, { cause: error, detail, failedChecks });
   }
 }
 
@@ -240,7 +247,9 @@ export function hasReason(error: unknown, reason: string): boolean {
   return error instanceof KubeError && error.reason === reason;
 }
 
-function statusOf({ status, body }: HttpError): { reason: string; message: string } {
+function statusOf(
+  { status, body }: HttpError,
+): { reason: string; message: string; failedChecks?: string[] } {
   try {
     const { reason, message } = JSON.parse(body) as Record<string, unknown>;
     return {
@@ -251,7 +260,8 @@ function statusOf({ status, body }: HttpError): { reason: string; message: strin
     // /readyz lists dozens of checks, and marks those that fail.
     const failed = body.match(/(?<=^\[-\])\S+/gm);
     const text = failed ? `failed checks: ${failed.join(", ")}` : body;
-    return { reason: "", message: `status ${status} ${text.slice(0, 200)}`.trim() };
+    const message = `status ${status} ${text.slice(0, 200)}`.trim();
+    return { reason: "", message, failedChecks: failed ?? [] };
   }
 }
 

@@ -63,6 +63,8 @@ export interface UpgradeStatusSpec {
   readonly other: string;
   /** Which release failed and why. */
   readonly message: string;
+  /** Why the last upgrade failed. Unlike `message`, it stays the same after a reboot. */
+  readonly cause?: string | undefined;
 }
 
 /** ID of the only resource of this kind. Missing on a machine without an installation. */

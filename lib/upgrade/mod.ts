@@ -23,7 +23,7 @@ export const BOOT_ID_FILE = "/proc/sys/kernel/random/boot_id";
 
 /** The releases and the boot of a node at one moment. */
 export interface ReleaseSnapshot
-  extends Pick<UpgradeStatusSpec, "version" | "slot" | "state" | "message"> {
+  extends Pick<UpgradeStatusSpec, "version" | "slot" | "state" | "message" | "cause"> {
   /** Changes with each boot. */
   readonly bootId: string;
 }
@@ -38,8 +38,8 @@ export function parseReleaseSnapshot(
 ): ReleaseSnapshot {
   if (!yaml) throw new Error("Cannot read the node's releases: it has no UpgradeStatus resource");
   const spec = parse(new TextDecoder().decode(yaml)) as UpgradeStatusSpec;
-  const { version, slot, state, message } = spec;
-  return { version, slot, state, message, bootId: bootId.trim() };
+  const { version, slot, state, message, cause } = spec;
+  return { version, slot, state, message, ...cause && { cause }, bootId: bootId.trim() };
 }
 
 /** The progress of an upgrade, with a text for the user. */
@@ -70,14 +70,9 @@ export function upgradeProgress(
   }
   // After the first reboot of a staged upgrade, the message still reports the failure of the
   // previous upgrade.
-  const old = staged && causeOf(now.message) === causeOf(before.message);
+  const old = staged && before.message !== "" && now.cause === before.cause;
   if (now.bootId !== before.bootId && now.message !== "" && !old) {
     return { kind: "failed", text: now.message };
   }
   return { kind: "waiting", text: `${release} is still running` };
-}
-
-/** Returns the cause in a message. A node changes the text before it with the next reboot. */
-function causeOf(message: string): string {
-  return message.replace(/^.*? failed: /, "");
 }

@@ -45,12 +45,15 @@ for (
       name: "an older failure during a staged installation",
       want: "waiting",
       staged: true,
-      before: { ...BEFORE, state: "rolledBack", message: FAULT },
-      now: {
-        ...BEFORE,
-        message: "the last upgrade, to v2, failed: it did not come up",
-        bootId: "two",
-      },
+      before: { ...BEFORE, state: "rolledBack", message: FAULT, cause: "no start" },
+      now: { ...BEFORE, message: "in other words", cause: "no start", bootId: "two" },
+    },
+    {
+      name: "a new failure during a staged installation",
+      want: "failed",
+      staged: true,
+      before: { ...BEFORE, state: "rolledBack", message: FAULT, cause: "no start" },
+      now: { ...BEFORE, message: "no space", cause: "no space", bootId: "two" },
     },
   ] as Case[]
 ) {

@@ -256,7 +256,7 @@ async function tryPod(
     if (!(error instanceof KubeError) && !hasTimedOut) throw error;
     // A quota that is used up has room again when a pod is replaced.
     if (error.message.includes("exceeded quota")) return {};
-    return { refusal: shortRefusal(error.message) };
+    return { refusal: shortRefusal(error instanceof KubeError ? error.detail : error.message) };
   }
 }
 
@@ -265,7 +265,7 @@ const TRIED_POD = "talos-probe";
 
 /** Returns the reason in the error of a dry run, without the pod, which the user does not know. */
 export function shortRefusal(message: string): string {
-  const reason = message.replace(/^Cannot create in \S+ /, "")
+  const reason = message
     .replace(`pods "${TRIED_POD}" is forbidden: `, "")
     .replace(`Pod "${TRIED_POD}" is`, "the pod is");
   // Pod Security follows each violation with a long explanation in parentheses.

@@ -1,4 +1,5 @@
 /** Explains errors of etcd that do not name their cause. */
+import { ContainerExitError } from "$lib/containerd/mod.ts";
 import { type EtcdClient, listMembers } from "$lib/etcd/mod.ts";
 import { advice, type Problem, ProblemError } from "$lib/problems/mod.ts";
 import type { LogStore, Service } from "$lib/service/mod.ts";
@@ -61,7 +62,7 @@ const NODE_FAULT =
 /** Explains why a snapshot was not restored. */
 export function restoreProblem(error: unknown): Problem {
   const reason = messageOf(error);
-  const line = reason.replace(/^container \S+ exited with code \d+: (Error: )?/, "");
+  const line = error instanceof ContainerExitError ? error.output.replace(/^Error: /, "") : "";
   const problem = { code: "etcd.restoreFailed", subject: "" } as const;
   if (line.includes("snapshot missing hash")) {
     return {
@@ -72,7 +73,7 @@ export function restoreProblem(error: unknown): Problem {
   }
   const damage = line.includes("expected sha256")
     ? "its checksum is wrong"
-    : line !== reason && DAMAGED.test(line) && !NODE_FAULT.test(line) && line;
+    : DAMAGED.test(line) && !NODE_FAULT.test(line) && line;
   if (!damage) return { ...problem, detail: reason };
   const remedy = advice("etcd.otherSnapshot");
   return { ...problem, detail: `the snapshot is damaged (${damage})`, remedy };

@@ -5,6 +5,7 @@ import { TestEtcd, testsWith } from "$lib/etcd/testing.ts";
 import { problemText } from "$lib/problems/mod.ts";
 import { lastOutput, lastReason } from "$lib/service/mod.ts";
 import { DataDirectory } from "./data.ts";
+import { ContainerExitError } from "$lib/containerd/mod.ts";
 import { restoreProblem } from "./faults.ts";
 import { observeCluster } from "./replacement.ts";
 import { restoreContainer, restoredRevision } from "./restore.ts";
@@ -113,7 +114,7 @@ testWithEtcd("restoreProblem() explains why etcdutl refuses a file", async () =>
     await Deno.writeFile(`${cluster.directory}/snapshot`, file);
     const { code, text } = await restore(cluster, { skipHashCheck });
     const last = lastOutput(text.split("\n").reduce(lastReason));
-    const problem = restoreProblem(new Error(`container a exited with code ${code}${last}`));
+    const problem = restoreProblem(new ContainerExitError(`code ${code}${last}`, last.slice(2)));
     assert.equal(problem.code, "etcd.restoreFailed");
     return problemText(problem);
   };
@@ -132,6 +133,6 @@ testWithEtcd("restoreProblem() explains why etcdutl refuses a file", async () =>
       new Uint8Array(5),
     ]
   ) assert.match(await explain(file), /^the snapshot is damaged \(.+\); use another one/);
-  const full = new Error("container a exited with code 2: panic: no space left on device");
+  const full = new ContainerExitError("code 2", "panic: no space left on device");
   assert.doesNotMatch(restoreProblem(full).detail, /damaged/);
 });

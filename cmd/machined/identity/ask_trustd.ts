@@ -163,11 +163,10 @@ function verificationTime(crt: string, now: Date): Date {
   throw new ClockSkewError(`its clock is more than ${minutes} minutes ahead of this machine's`);
 }
 
-/** Errors for a host that doesn't exist, doesn't respond or isn't a control plane. */
-const UNREACHABLE =
-  /ECONN(REFUSED|RESET)|E(HOST|NET)UNREACH|getaddrinfo|no connection|closed the|connection broke/;
 const WRONG_NAME = /altnames/;
 const UNTRUSTED = /self.signed|issuer|unable to (get|verify)|signature/i;
+/** The runtime's other errors for a handshake with a host that does respond. */
+const TLS_FAULT = /certificate|alert|\bSSL|_SSL_|corrupt message/i;
 /** Talos passes on this error from Go's crypto/x509. */
 const WRONG_KEY_TYPE = /SignatureAlgorithm does not match/;
 
@@ -182,7 +181,7 @@ function causeOf(error: unknown): Cause {
   if (code !== Code.Unavailable) return "other";
   if (WRONG_NAME.test(rawMessage)) return "wrongName";
   if (UNTRUSTED.test(rawMessage)) return "untrusted";
-  return UNREACHABLE.test(rawMessage) ? "unreachable" : "other";
+  return TLS_FAULT.test(rawMessage) ? "other" : "unreachable";
 }
 
 /** Returns one error for all control planes, with the problem that is most useful to report. */

@@ -22,7 +22,7 @@ const ADMISSION_REMEDY = advice("apiserver.checkAdmission");
  * undefined if a policy or a quota may have refused the object on purpose.
  */
 export function refusalResult(message: string, isTrial: boolean, kind = "pod"): ProbeResult {
-  const detail = `a new ${kind} is refused: ${message.replace(/^Cannot create in \S+ /, "")}`;
+  const detail = `a new ${kind} is refused: ${message}`;
   if (/failed calling webhook/.test(message)) return failure("pods.notAdmitted", detail);
   if (!isTrial || /\bquota\b/.test(message)) return undefined;
   return failure("pods.notAdmitted", detail, ADMISSION_REMEDY).map(quotingError);
@@ -49,7 +49,7 @@ export async function admissionProbe(
     return failure("pods.notAdmitted", "a new pod gets no service account token", ADMISSION_REMEDY);
   } catch (error) {
     if (!(error instanceof KubeError)) throw error;
-    return refusalResult(error.message, isTrial);
+    return refusalResult(error.detail, isTrial);
   }
 }
 
@@ -101,7 +101,7 @@ export async function schedulingProbe(context: ProbeContext): Promise<ProbeResul
     }, { ...CONTROLLER_POLLS, signal });
   } catch (error) {
     if (!(error instanceof KubeError) || error.status === 503) throw error;
-    refusal = error.message;
+    refusal = error.detail;
   }
   if (refusal !== undefined) return refusalResult(refusal, isTrial);
   const limit = `within ${SCHEDULING_MS / 1_000} s`;

@@ -45,7 +45,7 @@ export async function newServiceProbe(context: ProbeContext): Promise<ProbeResul
     }, { signal });
   } catch (error) {
     if (!(error instanceof KubeError) || error.status === 503) throw error;
-    return refusalResult(error.message, false, "Service");
+    return refusalResult(error.detail, false, "Service");
   }
   const works = () => connects({ signal, limitMs: 300 }, clusterIp, port);
   if (await pollUntil(works, { pauseMs: 100, limitMs: NEW_SERVICE_MS, signal })) return [];

@@ -281,12 +281,14 @@ export class Releases {
     const slots = this.#slots;
     if (!slots) return;
     const entries = await slots.entries();
+    const record = message ? await slots.record() : undefined;
     const spec: UpgradeStatusSpec = {
       version: entryOf(entries, slots.running)?.version ?? "",
       slot: slotName(slots),
       state,
       other: entryOf(entries, otherSlot(slots.running))?.version ?? "",
       message,
+      ...record?.state === "failed" && { cause: hideLogins(record.cause ?? "") },
     };
     await put(this.#deps.state, UpgradeStatus, NODE_UPGRADE, spec);
   }

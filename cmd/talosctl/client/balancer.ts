@@ -8,7 +8,6 @@ import {
   type Endpoint,
   endpointName,
   type Identity,
-  NO_CERTIFICATE,
   parseEndpoint,
   refusalOf,
 } from "./endpoints.ts";
@@ -60,12 +59,9 @@ export class Connection implements Disposable {
   /** Returns why the node refuses this client, if it does. */
   async refusal(): Promise<string | undefined> {
     if (this.answered) return undefined;
-    const refusal = credentialFault(this.identity) ?? clientRefusal(this.endpoint, this.#fault) ??
-      await refusalOf(this.endpoint, this.identity, this.env);
-    // A node requires a certificate as soon as it has a configuration.
-    return this.identity.accept && refusal?.endsWith(NO_CERTIFICATE)
-      ? refusal.replace(NO_CERTIFICATE, "it is not in maintenance mode, omit --insecure")
-      : refusal;
+    const { endpoint, identity } = this;
+    return credentialFault(identity) ?? clientRefusal(endpoint, identity, this.#fault) ??
+      await refusalOf(endpoint, identity, this.env);
   }
 
   [Symbol.dispose](): void {

@@ -9,9 +9,6 @@ import { APID_PORT } from "$lib/role/paths.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { ProxyEnvironment } from "./proxy.ts";
 
-/** The reason why a node refuses a client without a certificate. */
-export const NO_CERTIFICATE = "it requires a client certificate, and this context has none";
-
 export interface Endpoint {
   readonly host: string;
   readonly port: number;
@@ -102,7 +99,7 @@ export async function dial(
       ms,
     );
     socket.once("error", (error) => {
-      fail(credentialFault(identity) ?? dialFailure(endpoint, error), error);
+      fail(credentialFault(identity) ?? dialFailure(endpoint, error, identity), error);
     });
     socket.once("secureConnect", () => {
       clearTimeout(timer);
@@ -190,7 +187,7 @@ export function credentialFault({ ca, cert, key }: Identity): string | undefined
 /** The port of the Kubernetes API, which users may give as an endpoint by mistake. */
 const KUBERNETES_PORT = 6443;
 
-export function dialFailure(endpoint: Endpoint, error: unknown): string {
+export function dialFailure(endpoint: Endpoint, error: unknown, identity: Identity = {}): string {
   const name = endpointName(endpoint);
   const { code = "", message = String(error) } = error as { code?: string; message?: string };
   const text = `${code} ${message}`;
@@ -202,7 +199,7 @@ export function dialFailure(endpoint: Endpoint, error: unknown): string {
     return `Cannot reach ${name}: no route to it`;
   }
   if (/ETIMEDOUT|timed out/i.test(text)) return `Cannot reach ${name}: connection timed out`;
-  const refusal = clientRefusal(endpoint, error);
+  const refusal = clientRefusal(endpoint, identity, error);
   if (refusal) return refusal;
   if (/NotValidForName|not valid for|ALTNAME|Hostname\/IP/i.test(text)) {
     return `Cannot trust ${name}: its certificate is not valid for "${endpoint.host}"`;
@@ -234,8 +231,19 @@ export function dialFailure(endpoint: Endpoint, error: unknown): string {
 const RENEWAL = 'follow "Issue a client certificate" in docs/recover.md, or if the cluster has a ' +
   'folder, run "talosctl gen talosconfig"';
 
+/** A node requires a client certificate as soon as it has a configuration. */
+function noCertificate({ accept }: Identity): string {
+  return accept
+    ? "it is not in maintenance mode, omit --insecure"
+    : "it requires a client certificate, and this context has none";
+}
+
 /** Describes the TLS alert of a node that refused this client's certificate, if `error` is one. */
-export function clientRefusal(endpoint: Endpoint, error: unknown): string | undefined {
+export function clientRefusal(
+  endpoint: Endpoint,
+  identity: Identity,
+  error: unknown,
+): string | undefined {
   const text = error instanceof Error
     ? `${error.message} ${String(error.cause ?? "")}`
     : String(error);
@@ -244,7 +252,7 @@ export function clientRefusal(endpoint: Endpoint, error: unknown): string | unde
       .exec(text)?.[1];
   if (!alert) return undefined;
   const why: Record<string, string> = {
-    CertificateRequired: NO_CERTIFICATE,
+    CertificateRequired: noCertificate(identity),
     UnknownCA: "it does not know the CA that signed this context's certificate",
     CertificateExpired: `this context's client certificate is expired; ${RENEWAL}`,
   };
@@ -275,7 +283,7 @@ export async function refusalOf(
         resolve(refusal);
       };
       const timer = setTimeout(() => end(undefined), PROBE_MS);
-      socket.on("error", (error) => end(clientRefusal(endpoint, error)));
+      socket.on("error", (error) => end(clientRefusal(endpoint, identity, error)));
       socket.on("close", () => end(closedFailure(endpoint, identity)));
       // A server that accepts a client sends its HTTP/2 settings at once.
       socket.on("data", () => end(undefined));
@@ -293,8 +301,9 @@ function closedFailure(endpoint: Endpoint, identity: Identity): string {
 }
 
 /** Returns what is wrong with the client certificate, as far as the client can know. */
-function certificateFault({ ca, cert }: Identity, now: Date): string | undefined {
-  if (!cert) return NO_CERTIFICATE;
+function certificateFault(identity: Identity, now: Date): string | undefined {
+  const { ca, cert } = identity;
+  if (!cert) return noCertificate(identity);
   const certificate = new X509Certificate(cert);
   if (now > new Date(certificate.validTo)) {
     return `this context's client certificate expired at ${certificate.validTo}; ${RENEWAL}`;

@@ -209,12 +209,12 @@ export function decodeSecrets(text: string): SecretsBundle {
     throw fault(path, "it is missing");
   };
   const keyAt = (path: string): string => {
+    const encoded = textAt(path);
     try {
-      const key = atob(textAt(path));
+      const key = atob(encoded);
       privateKey(key);
       return key;
-    } catch (error) {
-      if (error instanceof SyntaxError && error.message.includes(path)) throw error;
+    } catch {
       throw fault(path, "it is not a private key: PEM in base64");
     }
   };

@@ -1,7 +1,7 @@
 /** Finds out why the API server of this machine is not ready: it may be overloaded, or hang. */
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import { UnreachableError } from "$lib/http/mod.ts";
-import { quotable } from "$lib/kube/mod.ts";
+import { KubeError, quotable } from "$lib/kube/mod.ts";
 import { advice, type Problem } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { programContainer } from "./programs.ts";
@@ -25,8 +25,6 @@ const SLOW_READ_MS = 2_000;
 /** The control plane reads everything when it starts, and nobody should stop it for that. */
 const OWN_ACCOUNTS = /^system:(apiserver|kube-controller-manager|kube-scheduler)$/;
 const TEST_MS = 5_000;
-/** How `/readyz` reports that etcd does not answer the API server in time. */
-const LACKS_ETCD = /failed checks: .*\betcd\b/;
 
 /**
  * Returns the problem for an error of `/readyz`. It advises a restart only for a frozen process. A
@@ -42,7 +40,8 @@ export async function explainNotReady(
   const container = programContainer("kube-apiserver", node);
   const problem = { code: "apiserver.notReady", subject: "", detail } as const;
   const isSilent = error instanceof UnreachableError && error.isTimeout;
-  const lacksEtcd = LACKS_ETCD.test(detail);
+  const lacksEtcd = error instanceof KubeError &&
+    error.failedChecks.some((name) => name.split("-")[0] === "etcd");
   const seeLog = lacksEtcd
     ? advice("apiserver.checkEtcd")
     : advice("program.seeLog", { container });

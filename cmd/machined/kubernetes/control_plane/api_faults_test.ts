@@ -1,11 +1,12 @@
 import assert from "node:assert/strict";
 import { SecureHttp } from "$lib/http/mod.ts";
+import { KubeError } from "$lib/kube/mod.ts";
 import { createCa } from "$lib/pki/mod.ts";
 import { problemRemedy, problemText } from "$lib/problems/mod.ts";
 import { explainNotReady, findOverload } from "./api_faults.ts";
 
 const { signal } = new AbortController();
-const NO_ETCD = new Error("status 500 failed checks: etcd, etcd-readiness");
+const NO_ETCD = new KubeError(500, "", "not ready", { failedChecks: ["etcd", "etcd-readiness"] });
 
 /** Returns the table of Kubernetes 1.37 with this many requests of one account. */
 function requests(count: number): string {
