@@ -94,7 +94,6 @@ export {
   configuredMinor,
   downgradeFault,
   minorOfImage,
-  SKEW_WORDS,
   skewViolations,
   versionRecordName,
   versionViolations,
@@ -156,3 +155,11 @@ export { type LogEndpoint, logEndpoint } from "./validate/logging_rules.ts";
 export { isMapping } from "./edit/splice.ts";
 export { addressed, staticAddresses } from "./validate/network_rules.ts";
 export { type ProbeName, PROBES, probesOf } from "./schema/probes.ts";
+export {
+  applyOverrides,
+  type OverrideFlag,
+  type Overrides,
+  type PreflightResult,
+  refusal,
+  warning,
+} from "./preflight.ts";

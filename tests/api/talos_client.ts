@@ -33,6 +33,7 @@ import { machineStatus } from "../../cmd/machined/api/sources.ts";
 import { stateService } from "../../cmd/machined/api/state.ts";
 import { hostStorage } from "../../cmd/machined/api/storage.ts";
 import { testResources } from "../../cmd/machined/api/talos1/testing.ts";
+import { preflightChecks } from "../../cmd/machined/preflight/checks.ts";
 import { ConfigChanges } from "../../cmd/machined/trial/changes.ts";
 import { ConfigStore, SavedConfig } from "../../cmd/machined/config/store.ts";
 import { PowerRequests } from "../../cmd/machined/init/power.ts";
@@ -128,7 +129,7 @@ async function machine(stack: AsyncDisposableStack, text?: string) {
     power,
     log,
     clock: systemClock,
-    machineFault: async () => undefined,
+    checks: preflightChecks(),
     prepareState: async () => {},
   });
   const basic = machineService({

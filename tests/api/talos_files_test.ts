@@ -13,7 +13,7 @@ import {
 } from "$lib/config/mod.ts";
 import { talosSettings } from "$lib/config/support.ts";
 import { tempDir } from "$lib/files/mod.ts";
-import { secretKeyFault } from "../../cmd/machined/api/config_faults.ts";
+import { secretKeyFault } from "../../cmd/machined/preflight/membership.ts";
 import { secretsFault } from "../../cmd/machined/config/refusals.ts";
 import { rootKubernetes } from "../../cmd/machined/kubernetes/secrets/root_secrets.ts";
 import { encryptionConfig } from "../../cmd/machined/kubernetes/secrets/secret_files.ts";

@@ -36,6 +36,7 @@ const MACHINED_ORDER: Order = [
   ["release", "repair", "trial", "metrics", "logging"],
   ["machine.ts"],
   ["sequences"],
+  ["preflight"],
   ["api"],
 ];
 
@@ -46,7 +47,7 @@ const TALOSCTL_ORDER: Order = [
   ["session.ts"],
   ["folder"],
   ["nodes", "kubernetes"],
-  ["rollout"],
+  ["rollout", "preflight"],
   ["rotation", "backup", "sync", "serve", "support", "cluster", "dashboard"],
   ["commands"],
 ];

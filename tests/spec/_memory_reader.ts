@@ -8,8 +8,8 @@ import { drain } from "../../cmd/machined/kubernetes/node/drain.ts";
 import type { ProbeContext } from "../../cmd/machined/probes/context.ts";
 import { readProbedPods } from "../../cmd/machined/probes/node_pods.ts";
 import { hasPolicy } from "../../cmd/machined/probes/targets.ts";
-import { readNeeds } from "../../cmd/machined/trial/pod_needs.ts";
-import type { Removals } from "../../cmd/machined/trial/removals.ts";
+import { readNeeds } from "../../cmd/machined/preflight/pod_needs.ts";
+import type { Removals } from "../../cmd/machined/preflight/removals.ts";
 
 const [group, url = ""] = Deno.args;
 const { signal } = new AbortController();

@@ -11,6 +11,7 @@ import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
 import { configurationApi, configurationService } from "../../cmd/machined/api/config.ts";
+import { preflightChecks } from "../../cmd/machined/preflight/checks.ts";
 import { ConfigChanges } from "../../cmd/machined/trial/changes.ts";
 import { ConfigStore } from "../../cmd/machined/config/store.ts";
 import { testConfig } from "../../cmd/machined/testing.ts";
@@ -29,7 +30,7 @@ async function setUp(cause?: string, warning?: string) {
     savedConfig: config.saved,
     clock: systemClock,
     log: () => {},
-    machineFault: () => Promise.resolve(undefined),
+    checks: preflightChecks(),
     prepareState: () => Promise.resolve(),
     power: { request: () => assert.fail("the node reboots") },
     judge: {

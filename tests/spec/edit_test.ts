@@ -94,12 +94,13 @@ async function setUp(nodes: readonly string[] = [], pending?: string, onApply = 
       },
     });
     router.service(ConfigurationService, {
-      check({ data, immediate }, { requestHeader }) {
+      check({ data }, { requestHeader }) {
         const text = new TextDecoder().decode(data);
         const result = {
           diff: text === CONFIG ? "" : "@@ -1 +1 @@\n-abc\n+xyz\n",
-          refusal: immediate ? "" : "this node keeps nothing\ndiff: again",
-          warnings: ["configuration: old", "odd"],
+          refusal: text.includes("refused") ? "this node keeps nothing" : "",
+          warnings: ["old", "odd"],
+          valueWarnings: ["old"],
         };
         return { messages: metadata(requestHeader).map((of) => ({ ...of, ...result })) };
       },
@@ -119,8 +120,8 @@ async function setUp(nodes: readonly string[] = [], pending?: string, onApply = 
         applied.push({ node, text, immediate, onReboot });
         onApply();
         if (!text.includes("bad") && node !== "10.0.0.9") {
-          const warnings = immediate ? ["configuration: old", "odd"] : [];
-          return { messages: metadata(requestHeader).map((of) => ({ ...of, warnings })) };
+          const result = immediate ? { warnings: ["old", "odd"], valueWarnings: ["old"] } : {};
+          return { messages: metadata(requestHeader).map((of) => ({ ...of, ...result })) };
         }
         if (node === "") throw new ConnectError(NODE_ERROR, Code.InvalidArgument);
         const error = `rpc error: code = InvalidArgument desc = ${NODE_ERROR}`;
@@ -429,12 +430,11 @@ Deno.test("talosctl patch --dry-run shows the diff and the reason for a rejectio
   assert.deepEqual(fine, {
     code: 0,
     stdout: "10.0.0.2:\n@@ -1 +1 @@\n-abc\n+xyz\n",
-    stderr: "10.0.0.2: configuration: old\n10.0.0.2: odd\n",
+    stderr: "10.0.0.2: odd\n",
   });
-  const refused = await it.run(["patch", "mc", "--dry-run", "-p", PATCH]);
+  const refused = await it.run(["patch", "mc", "--dry-run", "-p", PATCH.replace("xyz", "refused")]);
   assert.equal(refused.code, 1);
   assert.match(refused.stderr, /\n10\.0\.0\.2: would be refused: this node keeps nothing\n$/);
-  assert.doesNotMatch(refused.stderr, /diff/);
   await Deno.writeTextFile("same.yaml", CONFIG);
   const same = await it.run(["apply-config", "--immediate", "--dry-run", "-f", "same.yaml"]);
   assert.deepEqual([same.code, same.stdout], [0, "10.0.0.2: no changes\n"]);

@@ -46,6 +46,7 @@ export class FakeNode {
   servesHold = true;
   /** How often a budget still refuses: once for each request, or for each renewal of a hold. */
   refusals = 0;
+  refusedDrains = 0;
   isHeld = false;
   /** How many more times it reports that a configuration is on trial. */
   trialPolls = 0;
@@ -75,7 +76,8 @@ export class FakeNode {
   rollback(): void {
     this.#noteRequest("rollback");
     if (this.refusals-- <= 0) return this.#switchRelease();
-    throw new ConnectError(`Cannot reboot: ${BUDGET}; use --force`, Code.FailedPrecondition);
+    this.refusedDrains++;
+    throw new ConnectError("the wording is not an interface", Code.FailedPrecondition);
   }
 
   upgrade(image: string): void {
@@ -277,7 +279,13 @@ export class FakeReleases extends AsyncDisposableStack {
             node.config = new TextDecoder().decode(data);
           }, context),
         holdDrain: ({ duration }, context) =>
-          reply((node) => ({ refusal: node.hold(durationMs(duration!)) }), context),
+          reply(
+            (node) => ({
+              refusal: node.hold(durationMs(duration!)),
+              refusedDrains: node.refusedDrains,
+            }),
+            context,
+          ),
         async *read(_, context) {
           yield* reply((node) => ({ bytes: bytes(`${node.bootId}\n`) }), context).messages;
         },

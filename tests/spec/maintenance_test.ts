@@ -21,6 +21,7 @@ import {
 import { NetworkService } from "$proto/network/network_pb.ts";
 import { StorageService } from "$proto/storage/storage_pb.ts";
 import { startMaintenance } from "../../cmd/apid/server.ts";
+import { preflightChecks } from "../../cmd/machined/preflight/checks.ts";
 import { ConfigChanges } from "../../cmd/machined/trial/changes.ts";
 import { maintenanceApi } from "../../cmd/machined/api/config.ts";
 import { maintenanceVersion } from "../../cmd/machined/api/machine_service.ts";
@@ -37,7 +38,7 @@ async function setUp({ prepareState = () => Promise.resolve(), otherSystem = "" 
     config,
     savedConfig: new SavedConfig(),
     power: { request: () => {} },
-    machineFault: () => Promise.resolve(undefined),
+    checks: preflightChecks(),
     prepareState,
     log: () => {},
     clock: systemClock,

@@ -47,7 +47,7 @@ export async function applyRequest(
   request: ApplyConfigurationRequest,
   context: HandlerContext,
 ): Promise<Response> {
-  const { data, dryRun, skipTrial, skipWorkloadCheck, allowReplacedSecrets } = request;
+  const { data, dryRun, skipTrial, skipWorkloadCheck, allowReplacedSecrets, omitDiff } = request;
   const mode = requestedMode(request);
   if (mode === "try") {
     if (skipTrial) throw invalid("Cannot try the configuration without a trial; set only one");
@@ -59,8 +59,8 @@ export async function applyRequest(
   // Clients of 1.x have no other way to confirm a trial.
   const endsTrial = request.mode !== Mode.REBOOT || isTalos1Client(context);
   const client = callOrigin(context).address;
-  const options = { dryRun, endsTrial, skipTrial, skipWorkloadCheck, allowReplacedSecrets, client };
-  const applied = await changes.apply(data, mode, options);
+  const flags = { dryRun, skipTrial, skipWorkloadCheck, allowReplacedSecrets, omitDiff };
+  const applied = await changes.apply(data, mode, { ...flags, endsTrial, client });
   const isJudged = applied.change?.state === "trial" || applied.change?.state === "staged";
   return responseOf(applied, dryRun, isJudged && !skipTrial ? ON_TRIAL : "");
 }
@@ -113,7 +113,7 @@ export function trialMs(timeout: Duration | undefined): number {
 
 function responseOf(applied: Applied, dryRun: boolean, condition = ""): Response {
   const [mode, effect] = EFFECTS[applied.mode];
-  const { change, effects, diff, warnings, isUnchanged } = applied;
+  const { change, effects, diff, isUnchanged } = applied;
   const wouldBe = `Dry run, nothing was changed. The configuration would be ${effect}${condition}.`;
   // Tools for Talos 1.x look for these words in the last line.
   const difference = isUnchanged ? "No changes." : diff;
@@ -121,5 +121,12 @@ function responseOf(applied: Applied, dryRun: boolean, condition = ""): Response
     ? [wouldBe, ...effects, difference].join("\n").trimEnd()
     : `The configuration is ${effect}${condition}.`;
   const reference = { change: change?.number ?? 0, changeTime: change?.time ?? "" };
-  return { messages: [{ mode, modeDetails, warnings: [...warnings], ...reference }] };
+  return { messages: [{ mode, modeDetails, ...warningFields(applied), ...reference }] };
+}
+
+/** Other clients know only `warnings`, so that field has both kinds. */
+export function warningFields(
+  { warnings, valueWarnings }: Applied,
+): { warnings: string[]; valueWarnings: string[] } {
+  return { warnings: [...valueWarnings, ...warnings], valueWarnings: [...valueWarnings] };
 }

@@ -5,6 +5,7 @@ import { tempDir } from "$lib/files/mod.ts";
 import { until } from "$lib/grpc/testing.ts";
 import { FakeClock } from "$lib/service/testing.ts";
 import { ApplyConfigurationRequest_Mode as Mode } from "$proto/machine/machine_pb.ts";
+import { preflightChecks } from "../preflight/checks.ts";
 import { ConfigChanges } from "../trial/changes.ts";
 import { ConfigStore, SavedConfig } from "../config/store.ts";
 import { testConfig, withRebootChange } from "../testing.ts";
@@ -29,7 +30,7 @@ async function node({ isConfigured = true } = {}) {
     config,
     savedConfig,
     clock,
-    machineFault: async () => undefined,
+    checks: preflightChecks(),
     prepareState: async () => void counts.prepared++,
     power: { request: () => void counts.reboots++ },
     log: () => {},

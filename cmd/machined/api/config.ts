@@ -30,7 +30,7 @@ import {
 import type { ConfigChanges } from "../trial/changes.ts";
 import { alreadyConfigured } from "../config/refusals.ts";
 import type { ConfigStore, RunningConfig } from "../config/store.ts";
-import { applyFirstRequest, applyRequest, modeOf, trialMs } from "./apply.ts";
+import { applyFirstRequest, applyRequest, modeOf, trialMs, warningFields } from "./apply.ts";
 import type { MachineApi } from "./handlers.ts";
 
 /** Applies a new configuration. */
@@ -49,22 +49,24 @@ export function configurationService(
 ): ServiceImpl<typeof ConfigurationService> {
   return {
     async check(request) {
-      const { data, auto, allowReplacedSecrets, skipWorkloadCheck, afterTakeover } = request;
+      const { data, auto, allowReplacedSecrets, skipTrial, skipWorkloadCheck, afterTakeover } =
+        request;
       const checked = await changes.check(data, auto ? "auto" : modeOf(request), {
         allowReplacedSecrets,
+        skipTrial,
         skipWorkloadCheck,
         afterTakeover,
       });
-      const { diff, refusal = "", warnings, effects, mode } = checked;
-      const lists = { warnings: [...warnings], effects: [...effects] };
+      const { diff, refusal = "", effects, mode } = checked;
+      const lists = { ...warningFields(checked), effects: [...effects] };
       return { messages: [{ diff, refusal, ...lists, reboots: mode === "reboot" }] };
     },
     async read({ change }) {
       return { messages: [{ data: new TextEncoder().encode(await changes.textOf(change)) }] };
     },
     async try({ data, timeout, allowReplacedSecrets }) {
-      await changes.try(data, trialMs(timeout), undefined, { allowReplacedSecrets });
-      return { messages: [{}] };
+      const tried = await changes.try(data, trialMs(timeout), undefined, { allowReplacedSecrets });
+      return { messages: [{ warnings: [...tried.warnings] }] };
     },
     async confirm() {
       await changes.confirm();

@@ -7,6 +7,8 @@ import { FakeClock } from "$lib/service/testing.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { ConfigStore, SavedConfig } from "../config/store.ts";
 import { NOOP_SAVED_CONFIG, testConfig, withRebootChange } from "../testing.ts";
+import { preflightChecks } from "../preflight/checks.ts";
+import { standInMachine } from "../preflight/testing.ts";
 import { ConfigChanges, type ConfigChangesDeps } from "../trial/changes.ts";
 import { configurationApi, configurationService, maintenanceApi } from "./config.ts";
 import { assertRpcError, clientOf, serve } from "./testing.ts";
@@ -15,12 +17,12 @@ const bytes = (text: string): Uint8Array => new TextEncoder().encode(text);
 
 function changesOf(
   deps:
-    & Omit<ConfigChangesDeps, "clock" | "savedConfig" | "machineFault" | "prepareState">
+    & Omit<ConfigChangesDeps, "clock" | "savedConfig" | "checks" | "prepareState">
     & Partial<ConfigChangesDeps>,
 ): ConfigChanges {
   return new ConfigChanges({
     savedConfig: new SavedConfig(),
-    machineFault: () => Promise.resolve(undefined),
+    checks: preflightChecks(),
     prepareState: () => Promise.resolve(),
     clock: systemClock,
     ...deps,
@@ -83,25 +85,18 @@ Deno.test("applyConfiguration() applies changes of the cluster section immediate
   assert.deepEqual(done, ["configuration replaced by API, in memory only"]);
 });
 
-Deno.test("applyConfiguration() refuses a configuration that the machine cannot be installed with", async () => {
+Deno.test("applyConfiguration() refuses a first configuration that the machine cannot use", async () => {
   const config = new ConfigStore();
-  const asked: boolean[] = [];
   const changes = changesOf({
     config,
     log: () => {},
     power: { request: () => {} },
-    machineFault: (_, fresh) => {
-      asked.push(fresh);
-      return Promise.resolve("Cannot install to /dev/vda: it is not blank");
-    },
+    checks: preflightChecks(standInMachine(config)),
   });
   const client = clientOf(configurationApi({ changes }));
-  const { text } = await testConfig();
-  await assert.rejects(client.applyConfiguration({ data: bytes(text) }), {
-    code: Code.FailedPrecondition,
-    rawMessage: "Cannot install to /dev/vda: it is not blank",
-  });
-  assert.deepEqual(asked, [true]);
+  const data = bytes(withRebootChange((await testConfig()).text));
+  const call = client.applyConfiguration({ data });
+  await assertRpcError(call, Code.FailedPrecondition, /^Cannot use machine\.disks: /);
   assert.equal(config.running.value, undefined);
 });
 
@@ -109,25 +104,25 @@ Deno.test("applyConfiguration() refuses a configuration that it cannot save, wit
   const config = new ConfigStore();
   const savedConfig = new SavedConfig();
   savedConfig.fail("Cannot open the STATE volume: no key opens it");
-  let machineFault: string | undefined = "Cannot install to /dev/vda: it is not blank";
   const changes = changesOf({
     config,
     savedConfig,
     log: () => {},
     power: { request: () => {} },
-    machineFault: () => Promise.resolve(machineFault),
+    checks: preflightChecks(standInMachine(config)),
   });
   const client = clientOf(configurationApi({ changes }));
-  const data = bytes((await testConfig()).text);
+  const { text } = await testConfig();
+  const data = bytes(text);
   const code = Code.FailedPrecondition;
   await assertRpcError(
-    client.applyConfiguration({ data }),
+    // The machine would refuse this configuration too.
+    client.applyConfiguration({ data: bytes(withRebootChange(text)) }),
     code,
     /^Cannot open the STATE volume: no key/,
   );
   assert.equal(config.running.value, undefined);
   config.accept(data, () => {});
-  machineFault = undefined;
   await assertRpcError(
     client.applyConfiguration({ data, onReboot: true }),
     code,
@@ -496,12 +491,13 @@ Deno.test("applyConfiguration() accepts an unknown extension only without a tria
     savedConfig: NOOP_SAVED_CONFIG,
     log: () => {},
     power: { request: () => {} },
-    extensionFault: () => "no such extension",
+    checks: preflightChecks(standInMachine(config)),
   });
-  const data = bytes(renamed(text));
-  await assert.rejects(changes.apply(data, "immediate"), /no such extension/);
-  await changes.apply(data, "immediate", { skipTrial: true });
-  assert.equal(config.running.value?.text, renamed(text));
+  const value = [{ image: "ghcr.io/siderolabs/unheard-of:v1" }];
+  const next = applyPatch(text, [{ op: "add", path: "/machine/install/extensions", value }]);
+  await assert.rejects(changes.apply(bytes(next), "immediate"), /has no extension "unheard-of"/);
+  await changes.apply(bytes(next), "immediate", { skipTrial: true });
+  assert.equal(config.running.value?.text, next);
 });
 
 Deno.test("applyConfiguration() refuses versions of Kubernetes in each mode, unless it skips the trial", async () => {
@@ -513,15 +509,16 @@ Deno.test("applyConfiguration() refuses versions of Kubernetes in each mode, unl
     savedConfig: NOOP_SAVED_CONFIG,
     log: () => {},
     power: { request: () => {} },
-    versionFault: () => Promise.resolve("too old"),
+    checks: preflightChecks(standInMachine(config)),
   });
-  const data = bytes(renamed(text));
-  const refusal = /versions of Kubernetes; --skip-trial .*\ntoo old/;
+  const next = text.replace(/kube-apiserver:v[\d.]+/, "kube-apiserver:v1.36.8");
+  const data = bytes(next);
+  const refusal = /versions of Kubernetes; --skip-trial .*\n.* is newer than the API server/;
   for (const mode of ["immediate", "onReboot", "reboot"] as const) {
     await assert.rejects(changes.apply(data, mode), refusal);
   }
   await assert.rejects(changes.try(data, 60_000), refusal);
   assert.match((await changes.check(data, "auto")).refusal ?? "", refusal);
   await changes.apply(data, "immediate", { skipTrial: true });
-  assert.equal(config.running.value?.text, renamed(text));
+  assert.equal(config.running.value?.text, next);
 });

@@ -104,7 +104,8 @@ export function lifecycleApi(
   return {
     holdDrain({ duration }) {
       power.drainHold.renew(duration ? Math.min(durationMs(duration), MAX_HOLD_MS) : 0);
-      return { messages: [{ refusal: power.drainHold.refusal }] };
+      const { refusal, refusedDrains } = power.drainHold;
+      return { messages: [{ refusal, refusedDrains }] };
     },
     async upgrade({ image, preserve: isRequested, stage, force, skipWorkloadCheck }, context) {
       const { signal, timeoutMs } = context;

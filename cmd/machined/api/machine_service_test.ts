@@ -5,6 +5,7 @@ import { unixTransport } from "$lib/grpc/mod.ts";
 import { EventRing, inProcess, LogStore, ServiceManager } from "$lib/service/mod.ts";
 import { MachineService, TaskEventSchema } from "$proto/machine/machine_pb.ts";
 import { fromBinary } from "@bufbuild/protobuf";
+import { preflightChecks } from "../preflight/checks.ts";
 import { ConfigChanges } from "../trial/changes.ts";
 import { ConfigStore, SavedConfig } from "../config/store.ts";
 import { machineService } from "./machine_service.ts";
@@ -31,7 +32,7 @@ const PARTS = {
     config: new ConfigStore(),
     savedConfig: new SavedConfig(),
     power: { request: () => {} },
-    machineFault: () => Promise.resolve(undefined),
+    checks: preflightChecks(),
     prepareState: () => Promise.resolve(),
     log: () => {},
     clock: systemClock,

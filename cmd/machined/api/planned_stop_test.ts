@@ -202,16 +202,17 @@ Deno.test("upgrade() is cancelled as soon as its client ends the hold", async ()
   await node.reach("report");
   assert.ok(nowMs - endMs < 60_000);
   assert.deepEqual(node.steps, ["cordon", "uncordon", "report"]);
-  // talosctl recognizes the refusal by these words.
   assert.match((await node.slots.record())?.cause ?? "", /^cancelled at \S+: pod \S+ may not stop/);
 });
 
 Deno.test("reboot() leaves the node cordoned after a refusal, until the hold expires", async () => {
   await using node = await makeNode();
   await node.hold(60_000);
-  // talosctl recognizes the refusal by these words.
   await assert.rejects(node.client.reboot({}), /Cannot reboot: pod \S+ may not stop/);
   await assert.rejects(node.client.reboot({}), BLOCKED);
+  // A rollout retries a step only if this count has risen.
+  const { messages } = await node.client.holdDrain({ duration: { seconds: 60n } });
+  assert.equal(messages[0]?.refusedDrains, 2);
   assert.deepEqual(node.steps, ["cordon"]);
   await node.hold(1);
   await node.reach("uncordon");

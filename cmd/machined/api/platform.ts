@@ -1,6 +1,5 @@
-/** Calls and settings that a platform cannot serve, each with the reason. */
+/** Calls that a platform cannot serve, each with the reason. */
 import type { ServiceImpl } from "@connectrpc/connect";
-import { configuredVolumes, type MachineConfig } from "$lib/config/mod.ts";
 import { BOOT_ID_FILE } from "$lib/upgrade/mod.ts";
 import type { MachineService } from "$proto/machine/machine_pb.ts";
 import { precondition } from "../config/refusals.ts";
@@ -41,17 +40,4 @@ export function ownBootId({ read }: MachineApi<"read">): MachineApi<"read"> {
       else yield* read(request, context);
     },
   };
-}
-
-/** Returns why the platform cannot store data where or how the configuration says, or undefined. */
-export function platformFault(platform: Platform, { machine }: MachineConfig): string | undefined {
-  const fault = featureFault(platform, "disks");
-  const { state, ephemeral } = machine.systemDiskEncryption ?? {};
-  const field = Object.entries({
-    disks: machine.disks?.length,
-    systemDiskEncryption: state || ephemeral,
-    volumes: configuredVolumes(machine).some(({ volumeType }) => volumeType !== "directory"),
-  }).find(([, isUsed]) => isUsed)?.[0];
-  if (fault === undefined || !field) return undefined;
-  return `Cannot use machine.${field}: ${fault}; remove it, or use a virtual machine`;
 }

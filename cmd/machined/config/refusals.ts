@@ -119,6 +119,10 @@ export function alreadyConfigured(): ConnectError {
   );
 }
 
+/** The API stays available after an upgrade has unmounted STATE, until the machine reboots. */
+export const STATE_CLOSED = "Cannot change the configuration: STATE is unmounted, because the " +
+  "node is about to reboot; try again when it is up";
+
 /** Returns the error for a request that the node cannot accept in its present state. */
 export function precondition(text: string): ConnectError {
   return new ConnectError(text, Code.FailedPrecondition);

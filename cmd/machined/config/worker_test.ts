@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { MAX_CONFIG_BYTES } from "$lib/config/mod.ts";
 import { systemClock } from "$lib/clock/mod.ts";
 import { NOOP_SAVED_CONFIG, testConfig } from "../testing.ts";
+import { preflightChecks } from "../preflight/checks.ts";
 import { ConfigChanges } from "../trial/changes.ts";
 import { advanceInWorker, readInWorker } from "./worker.ts";
 import { ConfigError, ConfigStore } from "./store.ts";
@@ -63,7 +64,7 @@ Deno.test("ConfigChanges adds an immediate change to a large configuration for t
   const changes = new ConfigChanges({
     config,
     savedConfig: NOOP_SAVED_CONFIG,
-    machineFault: () => Promise.resolve(undefined),
+    checks: preflightChecks(),
     prepareState: () => Promise.resolve(),
     advanceInWorker(request) {
       merges++;

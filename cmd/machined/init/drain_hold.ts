@@ -9,6 +9,8 @@ export class DrainHold {
   refusal = "";
   /** The pods that the running drain waits for, if any. Undefined if there is no drain. */
   progress: string | undefined;
+  /** How many drains have ended because an eviction was refused. Clients retry only those. */
+  refusedDrains = 0;
   #expiry: ReturnType<typeof setTimeout> | undefined;
   #onEnd: (() => void) | undefined;
 

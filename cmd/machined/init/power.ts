@@ -240,11 +240,17 @@ export function rebootWhenDrained(deps: PowerDeps, origin: string): Promise<void
   return whenDrained(deps, "reboot", { action: "reboot", remedy }, next);
 }
 
+/** Returns why `what` has to wait for other work, or undefined. */
+export function interruptionFault(
+  { power: { work } }: PowerDeps,
+  what: string,
+): string | undefined {
+  if (work === undefined) return undefined;
+  return `Cannot ${what}: this would interrupt the running ${work}; try again when it has ended`;
+}
+
 /** @throws {ConnectError} if `what` would interrupt other work */
-export function refuseDuringWork({ power: { work } }: PowerDeps, what: string): void {
-  if (work === undefined) return;
-  throw new ConnectError(
-    `Cannot ${what}: this would interrupt the running ${work}; try again when it has ended`,
-    Code.FailedPrecondition,
-  );
+export function refuseDuringWork(deps: PowerDeps, what: string): void {
+  const fault = interruptionFault(deps, what);
+  if (fault !== undefined) throw new ConnectError(fault, Code.FailedPrecondition);
 }

@@ -9,7 +9,7 @@ import type { ProbeContext } from "./context.ts";
 import { refusalResult } from "./control_plane.ts";
 import { Allowance } from "./on_request.ts";
 import { hasRoom, readsStaticPods, startError } from "./pod.ts";
-import { subnetProblems } from "./predictions.ts";
+import { subnetProblems } from "../preflight/predictions.ts";
 import { podStartProbe, pullRoute, samplesOf } from "./runtime.ts";
 import { canLimitTarget, limitsProbePod } from "./targets.ts";
 import { counts, dnsQuestion } from "./traffic.ts";

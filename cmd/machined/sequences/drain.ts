@@ -55,6 +55,7 @@ export function cordonAndDrainNode(machine: Machine, order: DrainOrder = {}): Ta
         if (continues) {
           return log(`Cannot drain the node, continuing: ${messageOf(error)}`);
         }
+        if (isRefused) power.drainHold.refusedDrains++;
         if (!power.requested) await undoCordon(machine, aborted);
         const reason = isRefused || signal.aborted
           ? ""

@@ -3,7 +3,7 @@ import { ConnectError } from "@connectrpc/connect";
 import { SerialQueue } from "$lib/clock/mod.ts";
 import { configDiff, type MachineConfig, planChange, trialFault } from "$lib/config/mod.ts";
 import { hideLogins, messageOf } from "$lib/text/mod.ts";
-import { invalid, precondition, refusing } from "../config/refusals.ts";
+import { invalid, precondition, refusing, STATE_CLOSED } from "../config/refusals.ts";
 import {
   advance,
   type ApplyMode,
@@ -17,16 +17,15 @@ import {
 } from "../config/state.ts";
 import type { RunningConfig } from "../config/store.ts";
 import { rebootWhenDrained, whenDrained } from "../init/power.ts";
-import { closedFault, podRefusal, trialRefusal } from "./admission.ts";
 import { probeWarnings } from "./probing.ts";
 import {
-  admit,
   type Applied,
   type ApplyOptions,
   readRequest,
   type Request,
   type RequestDeps,
   requestEvent,
+  runChecks,
 } from "./request.ts";
 import { StateKeeper } from "./state_keeper.ts";
 import type { TrialWait, Verdict } from "./verdict.ts";
@@ -76,7 +75,9 @@ export class ConfigChanges {
   apply(data: Uint8Array, mode: ApplyMode | "auto", options: ApplyOptions = {}): Promise<Applied> {
     return this.#queue.run(async () => {
       const request = await readRequest(this.deps, data, mode, options);
-      return await this.#apply(request);
+      const { warnings, refusal } = await runChecks(this.deps, this.#keeper, request);
+      if (refusal) throw refusal;
+      return await this.#apply(request, warnings);
     });
   }
 
@@ -84,18 +85,18 @@ export class ConfigChanges {
   check(
     data: Uint8Array,
     mode: ApplyMode | "auto",
-    options: Overrides & Pick<ApplyOptions, "skipWorkloadCheck" | "afterTakeover"> = {},
+    options: Omit<ApplyOptions, "dryRun"> = {},
   ): Promise<Applied & Partial<Refusal>> {
-    const dryRun = { ...options, dryRun: true, endsTrial: mode === "auto" };
+    const dryRun = { ...options, dryRun: true, omitDiff: true, endsTrial: mode === "auto" };
     return this.#queue.run(async () => {
       const request = await readRequest(this.deps, data, mode, dryRun);
+      const { warnings, refusal } = await runChecks(this.deps, this.#keeper, request);
       try {
-        return await this.#apply(request);
+        if (refusal) throw refusal;
+        return await this.#apply(request, warnings);
       } catch (error) {
         if (!(error instanceof ConnectError)) throw error;
-        const refusal = error.rawMessage;
-        const warnings = request.applied.warnings.filter((line) => !refusal.includes(line));
-        return { ...request.applied, warnings, refusal };
+        return { ...request.applied, warnings, refusal: error.rawMessage };
       }
     });
   }
@@ -114,9 +115,10 @@ export class ConfigChanges {
   ): Promise<Applied> {
     await this.#awaitVerdict();
     return await this.#queue.run(async () => {
-      const request = await readRequest(this.deps, data, "auto", { ...live, ...options });
-      await this.#try(request, ms, { mayReboot: !live });
-      return { ...request.applied, mode: "try" };
+      const tryOptions = { ...live, ...options, isTry: true };
+      const request = await readRequest(this.deps, data, "auto", tryOptions);
+      const warnings = await this.#try(request, ms, { mayReboot: !live });
+      return { ...request.applied, warnings, mode: "try" };
     });
   }
 
@@ -182,30 +184,19 @@ export class ConfigChanges {
     return this.deps.savedConfig.available ? "" : ", in memory only";
   }
 
-  async #apply(request: Request): Promise<Applied> {
+  async #apply(request: Request, preflightWarnings: readonly string[]): Promise<Applied> {
     const { deps } = this;
     const { running, next, mode, dryRun, applied } = request;
-    await admit(deps, this.#keeper, request);
+    const warnings = [...preflightWarnings];
     if (!running) {
       if (!dryRun) await this.#applyFirst(next);
-      return applied;
-    }
-    // Predicted problems do not block a staged change, because the machine can get a disk or
-    // another address before the reboot.
-    if (!request.skipTrial && mode !== "onReboot") {
-      const refusal = await trialRefusal(deps, running, request.expected);
-      if (refusal) throw refusal;
-    }
-    if (request.impact && !request.skipTrial && !request.skipWorkloadCheck) {
-      const refusal = podRefusal(request.impact);
-      if (refusal) throw refusal;
+      return { ...applied, warnings };
     }
 
     const hadStaged = this.#state.onReboot !== undefined;
     const event = await requestEvent(deps, this.#keeper, request, { kind: mode });
     const state = await this.#keeper.validStateAfter(this.#state, event);
     const leavesStaged = mode === "immediate" && state.onReboot !== undefined;
-    const warnings = [...applied.warnings];
     if (event.terms) warnings.push(...probeWarnings(event.terms.baseline, request.plan));
     if (leavesStaged) warnings.push(STAGED_NOTE);
     if (dryRun) return { ...applied, warnings };
@@ -227,7 +218,7 @@ export class ConfigChanges {
   async #applyFirst(next: RunningConfig): Promise<void> {
     const { config, savedConfig, prepareState, log } = this.deps;
     await refusing(() => prepareState(next.config));
-    if (savedConfig.isClosed) throw closedFault();
+    if (savedConfig.isClosed) throw precondition(STATE_CLOSED);
     // Save the original text: it has the comments, and each boot adds the values of the platform.
     if (savedConfig.available) await refusing(() => savedConfig.save(next.text));
     config.pending.set({ changes: this.#state.changes });
@@ -243,11 +234,12 @@ export class ConfigChanges {
     }
   }
 
+  /** Returns the warnings about the change. */
   async #try(
     request: Request,
     confirmMs: number,
     { mayReboot }: { mayReboot: boolean },
-  ): Promise<void> {
+  ): Promise<string[]> {
     const { running, next, mode } = request;
     if (!running) throw precondition("Cannot try the configuration: none is running yet");
     // The rollback of a trial that has begun with a reboot needs another reboot.
@@ -255,11 +247,14 @@ export class ConfigChanges {
     if (involvesReboot && !mayReboot) {
       throw invalid(TRIAL_REBOOTS + configDiff(running.config, next.config));
     }
-    await admit(this.deps, this.#keeper, request);
-    if (mode !== "reboot") return await this.#tryNow(request, confirmMs);
-    const fault = trialFault(running.config, next.config);
-    if (fault !== undefined) throw invalid(`Cannot try the configuration: ${fault}`);
-    await this.#tryAfterReboot(request, confirmMs);
+    const { warnings, refusal } = await runChecks(this.deps, this.#keeper, request);
+    if (refusal) throw refusal;
+    if (mode === "reboot") {
+      const fault = trialFault(running.config, next.config);
+      if (fault !== undefined) throw invalid(`Cannot try the configuration: ${fault}`);
+      await this.#tryAfterReboot(request, confirmMs);
+    } else await this.#tryNow(request, confirmMs);
+    return warnings;
   }
 
   async #tryNow(request: Request, confirmMs: number): Promise<void> {

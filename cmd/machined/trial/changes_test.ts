@@ -1,23 +1,24 @@
 import assert from "node:assert/strict";
-import { createSecrets, encodeConfig, type MachineConfig } from "$lib/config/mod.ts";
+import { applyPatch, createSecrets, encodeConfig, type MachineConfig } from "$lib/config/mod.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { hoursMs, issueServerLeaf, publicKeyPem, sans } from "$lib/pki/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
 import { NOOP_SAVED_CONFIG, testConfig, withRebootChange } from "../testing.ts";
+import { preflightChecks } from "../preflight/checks.ts";
+import { standInMachine } from "../preflight/testing.ts";
 import { ConfigChanges, type ConfigChangesDeps } from "./changes.ts";
 import { ConfigStore, SavedConfig } from "../config/store.ts";
 
 const bytes = (text: string): Uint8Array => new TextEncoder().encode(text);
 
 /** Returns a node that runs the configuration `text`. */
-function nodeWith(text: string, deps: Partial<ConfigChangesDeps> = {}) {
-  const config = new ConfigStore();
+function nodeWith(text: string, deps: Partial<ConfigChangesDeps> = {}, config = new ConfigStore()) {
   config.accept(text, () => {});
   const changes = new ConfigChanges({
     config,
     clock: new FakeClock(),
     savedConfig: NOOP_SAVED_CONFIG,
-    machineFault: () => Promise.resolve(undefined),
+    checks: preflightChecks(),
     prepareState: () => Promise.resolve(),
     power: { request: () => {} },
     log: () => {},
@@ -260,16 +261,15 @@ Deno.test("ConfigChanges.apply() refuses to make a worker a control plane withou
 Deno.test("ConfigChanges refuses a change whose trial would fail, also in a dry run", async () => {
   const { text } = await testConfig();
   const named = (name: string) => bytes(text.replace("clusterName: test", `clusterName: ${name}`));
-  const { changes, config } = nodeWith(text, {
-    predict: ({ cluster: { clusterName = "" } }) =>
-      Promise.resolve(
-        clusterName.startsWith("bad")
-          ? [{ code: "config.fileRefused", subject: "/a", detail: "no such file" }]
-          : clusterName === "minor"
-          ? [{ code: "config.invalidValue", subject: "b", detail: "not set" }]
-          : [],
-      ),
+  const config = new ConfigStore();
+  const machine = standInMachine(config, ({ cluster: { clusterName = "" } }) => {
+    if (clusterName.startsWith("bad")) {
+      return [{ code: "config.fileRefused", subject: "/a", detail: "no such file" }];
+    }
+    const minor = { code: "config.invalidValue", subject: "b", detail: "not set" } as const;
+    return clusterName === "minor" ? [minor] : [];
   });
+  const { changes } = nodeWith(text, { checks: preflightChecks(machine) }, config);
   const refusal = /would be rolled back.*--skip-trial.*\nno such file; correct .* machine.files/;
   for (const dryRun of [true, false]) {
     await assert.rejects(changes.apply(named("bad"), "auto", { dryRun }), refusal);
@@ -287,17 +287,29 @@ Deno.test("ConfigChanges refuses a change whose trial would fail, also in a dry 
 });
 
 Deno.test("ConfigChanges refuses a change that harms a pod, unless a flag allows it", async () => {
-  const { text } = await testConfig();
-  const impact = { harms: ["pod a/b mounts /var/c"], hint: "Add the flag.", warnings: [] };
-  const { changes } = nodeWith(text, { podImpact: () => Promise.resolve(impact) });
-  const next = bytes(withRebootChange(text, "etcd"));
-  const refusal = /Cannot apply the configuration: pod a\/b mounts \/var\/c\nAdd the flag\./;
+  const { text: plain } = await testConfig();
+  const volumes = [{ name: "v", hostPath: { path: "/var/c" } }];
+  const containers = [{ name: "a", image: "a", volumeMounts: [{ name: "v", mountPath: "/c" }] }];
+  const pod = {
+    apiVersion: "v1",
+    kind: "Pod",
+    metadata: { name: "b" },
+    spec: { volumes, containers },
+  };
+  const withPod = applyPatch(plain, [{ op: "add", path: "/machine/pods", value: [pod] }]);
+  const files = [{ path: "/var/c", op: "create", content: "c" }];
+  const text = applyPatch(withPod, [{ op: "add", path: "/machine/files", value: files }]);
+  const config = new ConfigStore();
+  const { changes } = nodeWith(text, { checks: preflightChecks(standInMachine(config)) }, config);
+  const next = bytes(withPod);
+  const refusal = /configuration: the static pod b mounts \/var\/c.*\n.* --skip-workload-check/;
   await assert.rejects(changes.apply(next, "auto"), refusal);
   await assert.rejects(changes.apply(next, "onReboot"), refusal);
   assert.match((await changes.check(next, "auto")).refusal ?? "", refusal);
   const allowed = await changes.check(next, "auto", { skipWorkloadCheck: true });
   assert.equal(allowed.refusal, undefined);
-  assert.ok(allowed.warnings.includes("pod a/b mounts /var/c"));
+  assert.match(allowed.warnings.join(), /^the static pod b mounts/);
+  assert.deepEqual((await changes.try(next, 60_000, { dryRun: true })).warnings, allowed.warnings);
   await changes.apply(next, "onReboot", { skipTrial: true });
 });
 

@@ -33,7 +33,7 @@ import {
 } from "../kubernetes/manifests/workloads.ts";
 import { ownKube } from "../kubernetes/node/node.ts";
 import type { ProbedMachine } from "../probes/context.ts";
-import { fieldsOf } from "./admission.ts";
+import { fieldsOf } from "./effects.ts";
 import { connectedPeers, neededConnections, peerEndpoints } from "./connections.ts";
 import { reachesGateway } from "./gateway.ts";
 import { type HealthDeps, healthyParts } from "./health.ts";

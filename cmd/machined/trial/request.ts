@@ -1,48 +1,41 @@
 /** Reads a configuration that a client has sent, and decides on the terms of its trial. */
+import type { ConnectError } from "@connectrpc/connect";
 import {
+  applyOverrides,
   configDiff,
-  type MachineConfig,
   multierror,
   needsReboot,
   planChange,
   type PlannedChange,
+  type PreflightResult,
 } from "$lib/config/mod.ts";
-import { type Problem, problemText } from "$lib/problems/mod.ts";
 import type { ConfigChangeSpec } from "$lib/resources/mod.ts";
-import {
-  alreadyConfigured,
-  boundedText,
-  invalid,
-  precondition,
-  refusing,
-} from "../config/refusals.ts";
+import { alreadyConfigured, invalid, precondition } from "../config/refusals.ts";
 import { type ApplyEvent, type ApplyMode, fallbackOf } from "../config/state.ts";
 import { ConfigError, type RunningConfig } from "../config/store.ts";
-import { refuseDuringWork } from "../init/power.ts";
-import type { AdmissionTerms } from "../kubernetes/manifests/host.ts";
-import {
-  type AdmissionDeps,
-  changeWarnings,
-  effectLines,
-  fieldsOf,
-  lastingPartOf,
-  refusalOf,
-} from "./admission.ts";
-import type { PodImpact } from "./pod_needs.ts";
+import { effectLines, fieldsOf, lastingPartOf } from "./effects.ts";
 import type { StateKeeper, StateKeeperDeps } from "./state_keeper.ts";
 import { checksWorkloads, uncheckedPodsFault } from "./user_pods.ts";
 import type { TrialWatchDeps } from "./watch.ts";
 
-export interface RequestDeps extends StateKeeperDeps, AdmissionDeps, TrialWatchDeps {
+export interface RequestDeps extends StateKeeperDeps, TrialWatchDeps {
   readonly config: StateKeeperDeps["config"];
-  readonly savedConfig: StateKeeperDeps["savedConfig"];
-  /** Returns a line for each Kubernetes object whose owner keeps a change from taking effect. */
-  readonly blockedByOwners?: (
-    running: MachineConfig,
-    next: MachineConfig,
-    terms: AdmissionTerms,
-  ) => Promise<readonly string[]>;
+  /** The list from `preflightChecks()`. */
+  readonly checks: readonly Check[];
+  /**
+   * Returns whether the next boot would load a configuration from `talos.config`. That one would
+   * replace a configuration with `persist: false`.
+   */
+  readonly hasSource?: () => Promise<boolean>;
+  /** While a release is on trial, a reboot returns to the previous one. */
+  readonly releases?: { readonly onTrial: boolean };
 }
+
+export type Check = (
+  request: Request,
+  deps: RequestDeps,
+  keeper: StateKeeper,
+) => readonly PreflightResult[] | Promise<readonly PreflightResult[]>;
 
 /** The result of applying a configuration. `diff` is empty except in a dry run. */
 export interface Applied {
@@ -52,7 +45,10 @@ export interface Applied {
   readonly isUnchanged?: boolean;
   /** One line for each effect: when a field is applied, or which program restarts. */
   readonly effects: readonly string[];
+  /** Warnings about the change. */
   readonly warnings: readonly string[];
+  /** Warnings about the configuration's values, whether they have changed or not. */
+  readonly valueWarnings: readonly string[];
   /** The change whose verdict the client can wait for. */
   readonly change?: ConfigChangeSpec | undefined;
 }
@@ -70,6 +66,10 @@ export interface ApplyOptions extends Pick<ApplyEvent, "endsTrial"> {
   readonly allowReplacedSecrets?: boolean;
   /** In a dry run, assume that the client takes over Talos' add-ons first. */
   readonly afterTakeover?: boolean;
+  /** Leave the diff out of a refusal. */
+  readonly omitDiff?: boolean;
+  /** The client decides whether to keep the change, so possible harm is only a warning. */
+  readonly isTry?: boolean;
   /** The address of the caller. */
   readonly client?: string;
 }
@@ -82,12 +82,8 @@ export interface Request extends ApplyOptions {
   readonly mode: ApplyMode;
   /** The fields in which `next` differs from `running`. */
   readonly plan: readonly PlannedChange[];
-  /** The problems that the configuration is certain to cause. */
-  readonly expected: readonly Problem[];
-  /** Undefined if the node has no configuration yet. */
-  readonly impact: PodImpact | undefined;
-  /** Why parts of the change would have no effect. */
-  readonly blocked: readonly string[];
+  /** Whether this configuration would install the machine. */
+  readonly isBlankMachine: boolean;
   /** The answer for the client, as far as it is known before the change. */
   readonly applied: Applied;
 }
@@ -106,24 +102,15 @@ export async function readRequest(
   const running = deps.config.running.value;
   if (options.first && running) throw alreadyConfigured();
 
-  const { next, warnings } = await parseNew(deps, data, options);
+  const { next, warnings: valueWarnings } = await parseNew(deps, data, options);
   const mode = wantedMode === "auto" ? automaticMode(running, next) : wantedMode;
   const plan = running ? planChange(running.config, next.config) : [];
-  if (running) warnings.push(...await changeWarnings(deps, next, { plan, mode }));
   const isBlankMachine = !running && !deps.savedConfig.available;
-  warnings.push(...await deps.machineWarnings?.(next, isBlankMachine) ?? []);
-  const expected = await deps.predict?.(next.config) ?? [];
-  warnings.push(...expected.map(problemText));
-  const impact = running && await deps.podImpact?.(running.config, next.config);
-  if (impact) warnings.push(...impact.harms, ...impact.warnings);
-  const terms = { isImmediate: mode === "immediate", afterTakeover: !!options.afterTakeover };
-  const blocked = running && await deps.blockedByOwners?.(running.config, next.config, terms) || [];
-  if (options.skipTrial) warnings.push(...blocked);
-
   const diff = running && options.dryRun ? configDiff(running.config, next.config) : "";
   const isUnchanged = running !== undefined && plan.length === 0 && diff === "";
-  const applied = { mode, diff, isUnchanged, effects: effectLines(plan, mode), warnings };
-  return { ...options, running, next, mode, plan, expected, impact, blocked, applied };
+  const effects = effectLines(plan, mode);
+  const applied = { mode, diff, isUnchanged, effects, warnings: [], valueWarnings };
+  return { ...options, running, next, mode, plan, isBlankMachine, applied };
 }
 
 async function parseNew({ config, log }: RequestDeps, data: Uint8Array, { dryRun }: ApplyOptions) {
@@ -143,32 +130,24 @@ function automaticMode(running: RunningConfig | undefined, next: RunningConfig):
   return running && !needsReboot(running.config, next.config) ? "immediate" : "reboot";
 }
 
-/** @throws {ConnectError} if the node does not accept the request in its present state */
-export async function admit(
+/** Runs the preflight checks until one of them refuses the request. */
+export async function runChecks(
   deps: RequestDeps,
   keeper: StateKeeper,
-  { running, next, mode, allowReplacedSecrets, skipTrial, blocked }: Request,
-): Promise<void> {
-  if (running && mode === "reboot") refuseDuringWork(deps, "apply the configuration");
-  if (running && !allowReplacedSecrets) {
-    const fault = await refusing(() => keeper.secrets.returnFault(keeper.current, next, mode));
-    if (fault !== undefined) throw invalid(fault);
+  request: Request,
+): Promise<{ readonly warnings: string[]; readonly refusal?: ConnectError }> {
+  const { skipTrial, skipWorkloadCheck, isTry } = request;
+  const flags = { skipTrial, skipWorkloadCheck: skipWorkloadCheck || skipTrial || isTry };
+  const warnings = new Set<string>();
+  for (const check of deps.checks) {
+    const found = applyOverrides(await check(request, deps, keeper), flags);
+    for (const line of found.warnings) warnings.add(line);
+    const [first] = found.refusals;
+    if (!first) continue;
+    const refusal = first.isInvalid ? invalid(first.message) : precondition(first.message);
+    return { warnings: [...warnings], refusal };
   }
-  const refusal = await refusalOf(deps, running, next, mode);
-  if (refusal) throw refusal;
-  // The undo of a run skips the trial, and has to bring back what the node had before.
-  if (!running || skipTrial) return;
-  const extensionFault = deps.extensionFault?.(running.config, next.config);
-  if (extensionFault !== undefined) throw invalid(extensionFault);
-  if (blocked.length > 0) {
-    const head = "Cannot apply the configuration: it would not take effect; --skip-trial saves " +
-      "it anyway";
-    throw precondition(boundedText([head, ...blocked].join("\n")));
-  }
-  const versionFault = await deps.versionFault?.(running.config, next.config);
-  if (versionFault === undefined) return;
-  const head = "Cannot use these versions of Kubernetes; --skip-trial applies them anyway";
-  throw precondition(`${head}\n${versionFault}`);
+  return { warnings: [...warnings] };
 }
 
 /**

@@ -2,7 +2,7 @@
 import { INLINE_CONFIG_BYTES } from "$lib/config/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { HistoryVolume } from "../config/history.ts";
-import { boundedText, precondition, refusing } from "../config/refusals.ts";
+import { boundedText, precondition, refusing, STATE_CLOSED } from "../config/refusals.ts";
 import {
   added,
   advance,
@@ -10,9 +10,8 @@ import {
   type ConfigState,
   type Refusal,
 } from "../config/state.ts";
-import type { ConfigStore, RunningConfig } from "../config/store.ts";
+import type { ConfigStore, RunningConfig, SavedConfig } from "../config/store.ts";
 import type { AdvanceRequest } from "../config/worker.ts";
-import { type AdmissionDeps, closedFault } from "./admission.ts";
 import { SecretGuard } from "./secrets.ts";
 
 export interface StateKeeperDeps {
@@ -20,7 +19,10 @@ export interface StateKeeperDeps {
     ConfigStore,
     "history" | "pending" | "readInBackground" | "replaced" | "running"
   >;
-  readonly savedConfig: HistoryVolume & AdmissionDeps["savedConfig"];
+  readonly savedConfig:
+    & HistoryVolume
+    & Pick<SavedConfig, "available">
+    & Partial<Pick<SavedConfig, "fault" | "isClosed">>;
   /** Runs `advance()` on another thread, for large texts. By default it runs on this thread. */
   readonly advanceInWorker?: (request: AdvanceRequest) => Promise<ConfigState | Refusal>;
   readonly log: (line: string) => void;
@@ -94,7 +96,7 @@ export class StateKeeper {
   /** Writes a state to STATE. @throws {ConnectError} if that fails */
   async save(next: ConfigState): Promise<void> {
     const { config, savedConfig, log } = this.deps;
-    if (savedConfig.isClosed) throw closedFault();
+    if (savedConfig.isClosed) throw precondition(STATE_CLOSED);
     const now = this.current;
     await refusing(() => this.secrets.record(now, next));
     await refusing(() => config.history.save(savedConfig, { now, next }, log));

@@ -10,6 +10,7 @@ import { type ConfigTaskDeps, loadConfig } from "../config/load.ts";
 import type { ApplyMode } from "../config/state.ts";
 import type { StateFileName } from "../config/state_volume.ts";
 import { ConfigStore, SavedConfig } from "../config/store.ts";
+import { preflightChecks } from "../preflight/checks.ts";
 import { ConfigChanges } from "./changes.ts";
 
 /** A volume on which all writes fail after the first `writesLeft`. */
@@ -67,7 +68,7 @@ async function boot(directory: string, { image = "a", writesLeft = Infinity, sou
     savedConfig,
     clock,
     log,
-    machineFault: () => Promise.resolve(undefined),
+    checks: preflightChecks(),
     prepareState: () => Promise.resolve(),
     power: { request: (_, origin) => void reboots.push(origin) },
     judge: {

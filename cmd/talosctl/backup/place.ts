@@ -8,7 +8,7 @@ import { type Client, makeClient } from "../client/client.ts";
 import { readText } from "../files.ts";
 import { type Folder, openFolder } from "../folder/mod.ts";
 import { findKubectlContext } from "../kubernetes/kubectl_context.ts";
-import { nodeConfigs } from "../nodes/machine_configs.ts";
+import { readConfig } from "../nodes/machine_configs.ts";
 import type { Session } from "../session.ts";
 
 type Environment = Readonly<Record<string, string | undefined>>;
@@ -37,12 +37,9 @@ export async function openBucket(
 
 /** Returns the configuration of the control plane that answers `client`. */
 export async function runningConfig(client: Client): Promise<MachineConfig> {
-  const [found] = await nodeConfigs(client.asControlPlane(), {
-    namespace: "",
-    type: "mc",
-    id: "v1alpha1",
-  }).catch((error) => client.explainTalos(error));
-  const { config } = parseConfig(found?.text ?? "");
+  const { text } = await readConfig(client.asControlPlane())
+    .catch((error) => client.explainTalos(error));
+  const { config } = parseConfig(text);
   if (!config) throw new Error("Cannot read the configuration of the node; use a newer talosctl");
   return config;
 }

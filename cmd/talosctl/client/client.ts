@@ -83,6 +83,21 @@ export class Client implements Disposable {
     return new Client(this.balancer, [node], this.signal);
   }
 
+  /** The selected nodes, or the endpoint's name if there are none. */
+  get nodeNames(): string[] {
+    return this.nodes.length > 0 ? [...new Set(this.nodes)] : [this.balancer.first];
+  }
+
+  /** Like `only()`. If no nodes are selected, `node` is just a name for the endpoint. */
+  forNode(node: string): Client {
+    return this.nodes.length > 0 ? this.only(node) : this.withoutNodes();
+  }
+
+  /** Whether this is a client for maintenance mode, which has no credentials. */
+  get isInsecure(): boolean {
+    return this.balancer.options.identity.accept !== undefined;
+  }
+
   /**
    * Returns a client for the endpoints themselves, which are control planes if they forward calls.
    */

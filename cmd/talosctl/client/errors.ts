@@ -1,7 +1,6 @@
 /** Errors of calls to one or several nodes. */
 import type { ConnectError } from "@connectrpc/connect";
 import { messageOf } from "$lib/text/mod.ts";
-import { splitRefusal } from "./node_texts.ts";
 import { STATUS_NAMES, type StatusName } from "$lib/grpc/status_names.ts";
 
 /** Failure of one node in a request to several. */
@@ -38,15 +37,9 @@ export class NodesError extends Error {
   }
 }
 
-/**
- * Counts several errors. The diff that a refusal can have comes first, so that it hides nothing.
- */
 function errorText(errors: readonly string[]): string {
-  const parts = errors.map(splitRefusal);
-  const diffs = new Set(parts.flatMap(({ diffs }) => diffs.map((text) => text.trimEnd())));
-  const lines = parts.map(({ reason }) => reason);
-  const counted = [`${lines.length} errors occurred:`, ...lines.map((line) => `\t* ${line}`)];
-  return [...diffs, ...lines.length === 1 ? lines : counted].join("\n");
+  const counted = [`${errors.length} errors occurred:`, ...errors.map((line) => `\t* ${line}`)];
+  return (errors.length === 1 ? errors : counted).join("\n");
 }
 
 export type { StatusName };
@@ -55,7 +48,7 @@ export type { StatusName };
 export class RpcError extends Error {
   override readonly name = "RpcError";
   constructor(readonly status: StatusName, readonly reason: string, options?: ErrorOptions) {
-    super(errorText([reason || status]), options);
+    super(reason || status, options);
   }
 }
 

@@ -15,15 +15,6 @@ Deno.test("NodesError has one plain line for one node, and counts several", () =
   ]);
 });
 
-Deno.test("the message of a refusal ends with its reason, after the diff", () => {
-  const reason = "needs a reboot\ndiff: @@\n-a\n+b\n";
-  assert.equal(new RpcError("InvalidArgument", reason).message, "diff: @@\n-a\n+b\nneeds a reboot");
-  assert.equal(
-    new NodesError([{ node: "a", reason }]).message,
-    "diff: @@\n-a\n+b\na: needs a reboot",
-  );
-});
-
 Deno.test("RpcError names the status if the node gives no reason", () => {
   assert.equal(new RpcError("Unavailable", "").message, "Unavailable");
 });

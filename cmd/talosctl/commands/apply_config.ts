@@ -1,20 +1,12 @@
 import { flag, UsageError } from "$lib/cli/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
-import {
-  applyConfig,
-  type ApplyMode,
-  chosenMode,
-  goesInTurn,
-  MODE_FLAGS,
-  noteResults,
-  PARALLEL,
-  refuseSharedIdentity,
-} from "../nodes/machine_configs.ts";
+import { chosenMode, MODE_FLAGS, PARALLEL } from "../nodes/machine_configs.ts";
 import { RpcError, type StatusName } from "../client/errors.ts";
 import { readText } from "../files.ts";
-import { CONFIG_RUN_FLAGS, refuseRolloutFlags } from "../rollout/flags.ts";
+import { CONFIG_RUN_FLAGS } from "../rollout/flags.ts";
 import { command, type Session } from "../session.ts";
+import { configureNodes, replaceWith } from "./_configure.ts";
 
 export const applyConfigCommand = command({
   description: `Apply a new configuration to a node
@@ -76,30 +68,12 @@ works again. If not, it returns to the previous configuration, and this command 
       throw new UsageError("no filename supplied for configuration: set --file flag");
     }
     const { patchedConfig } = await import("../patches.ts");
-    const { parseConfig } = await import("$lib/config/mod.ts");
-    const { validateOnClient } = await import("$lib/config/validate/on_client.ts");
     const file = await readText(flags.file);
     const text = await patchedConfig(file, flags.configPatch);
-    const parsed = parseConfig(new TextEncoder().encode(text));
-    // The node returns warnings only with --dry-run. Otherwise it logs them.
-    if (!flags.dryRun) {
-      const { warnings } = validateOnClient(parsed, { mode: "metal" });
-      for (const { message } of warnings) session.out.note(`warning: ${message}`);
-    }
     const client = flags.insecure
       ? await session.maintenanceClient(flags.certFingerprint)
       : await configuredClient(session, flags.certFingerprint);
-    refuseSharedIdentity(client.nodes, parsed);
-    const change = async (some: typeof client, { onTrial }: Pick<ApplyMode, "onTrial"> = {}) =>
-      noteResults(session.out, await applyConfig(session, some, text, { ...mode, onTrial }));
-    if (goesInTurn(client, flags.parallel, mode)) {
-      const { configureInTurn } = await import("../rollout/in_turn.ts");
-      const { localKubernetes } = await import("../cluster/state.ts");
-      const run = { mode, flags, kubernetesEndpoint: await localKubernetes(session) };
-      return await configureInTurn(session, client, run, () => text, change);
-    }
-    refuseRolloutFlags(session, Object.keys(CONFIG_RUN_FLAGS));
-    await change(client);
+    await configureNodes(session, client, replaceWith(session, text, mode), flags);
   },
   complete: (_session, args) =>
     Promise.resolve(args.length > 0 ? [] : [{ value: "machineconfig" }]),

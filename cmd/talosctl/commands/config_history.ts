@@ -5,14 +5,9 @@ import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import type { Client } from "../client/client.ts";
 import { reasonOf } from "../client/errors.ts";
 import { readChanges } from "../nodes/config_verdict.ts";
-import {
-  applyConfig,
-  chosenMode,
-  MODE_FLAGS,
-  nodeConfigs,
-  noteResults,
-} from "../nodes/machine_configs.ts";
+import { chosenMode, MODE_FLAGS, readConfig } from "../nodes/machine_configs.ts";
 import { command, type Session, tableCommand } from "../session.ts";
+import { configureAtOnce, replaceWith } from "./_configure.ts";
 
 const listCommand = tableCommand({
   summary: "List the last ten configurations, with the verdict of each",
@@ -51,7 +46,7 @@ const diffCommand = command({
   async run(_flags, session: Session, [from = "", to]) {
     const client = await session.oneNodeClient("config-history diff");
     const before = await textOf(client, from);
-    const after = to === undefined ? await runningText(client) : await textOf(client, to);
+    const after = to === undefined ? (await readConfig(client)).text : await textOf(client, to);
     session.out.line(configDiff(configOf(before), configOf(after)).trimEnd() || "no changes");
   },
 });
@@ -65,10 +60,8 @@ const restoreCommand = command({
   async run(flags, session: Session, [number = ""]) {
     const mode = chosenMode(flags);
     const client = await session.oneNodeClient("config-history restore", session.changingClient());
-    noteResults(
-      session.out,
-      await applyConfig(session, client, await textOf(client, number), mode),
-    );
+    const text = await textOf(client, number);
+    await configureAtOnce(session, client, replaceWith(session, text, mode));
   },
 });
 
@@ -88,11 +81,6 @@ async function textOf(client: Client, number: string): Promise<string> {
   }
   const [answer] = await client.unary(ConfigurationService.method.read, { change: Number(number) });
   return new TextDecoder().decode(answer?.message.data);
-}
-
-async function runningText(client: Client): Promise<string> {
-  const request = { namespace: "", type: "machineconfig", id: "v1alpha1" };
-  return (await nodeConfigs(client, request))[0]?.text ?? "";
 }
 
 function configOf(text: string): MachineConfig {

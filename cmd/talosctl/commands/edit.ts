@@ -1,25 +1,26 @@
 import { join } from "node:path";
 import { type Candidate, flag, UsageError } from "$lib/cli/mod.ts";
+import type { Client } from "../client/client.ts";
+import { DialError } from "../client/endpoints.ts";
+import { failureOf } from "../client/errors.ts";
 import { TrialError } from "../nodes/config_verdict.ts";
 import { readText, SECRET, writeWhole } from "../files.ts";
 import {
+  applyConfig,
   type ApplyMode,
-  type ChangeableConfig,
   chosenMode,
-  goesInTurn,
   MODE_FLAGS,
   type NodeConfig,
-  nodeConfigs,
   PARALLEL,
+  readConfig,
   refusalText,
-  refuseSharedIdentity,
   textToChange,
 } from "../nodes/machine_configs.ts";
-import type { TrialListener } from "../nodes/upgrade_wait.ts";
-import type { WaitLimit } from "../nodes/watch.ts";
-import { CONFIG_RUN_FLAGS, refuseRolloutFlags } from "../rollout/flags.ts";
+import type { NodeTexts } from "../preflight/checks.ts";
+import { CONFIG_RUN_FLAGS } from "../rollout/flags.ts";
 import { command, type Session } from "../session.ts";
 import { resourceIds } from "./_completion.ts";
+import { configureNodes } from "./_configure.ts";
 
 export const editCommand = command({
   description:
@@ -33,16 +34,43 @@ If the node refuses the configuration, the editor opens again with the reason in
     ...MODE_FLAGS,
   },
   async run({ namespace, ...flags }, session: Session, [type = "", id = ""]) {
+    requireMachineConfig(namespace, type, id);
     const mode = chosenMode(flags);
     const client = await session.changingClient();
-    for (const config of await nodeConfigs(client, { namespace, type, id })) {
-      await editOne(session, config, mode);
+    const { checkChange } = await import("../preflight/direct.ts");
+    // A dry run leaves the earlier nodes as they are, so their changes are checked again.
+    const unapplied: NodeTexts[] = [];
+    for (const name of client.nodeNames) {
+      const node = () => client.forNode(name);
+      await editOne(session, node, mode, async (before, after) => {
+        await checkChange(session, client, [...unapplied, { name, before, after }], mode);
+        await applyConfig(session, node(), after, mode);
+        if (mode.dryRun) unapplied.push({ name, before, after });
+      });
     }
   },
   complete: changeableNames,
 });
 
-async function editOne(session: Session, config: ChangeableConfig, mode: ApplyMode): Promise<void> {
+const MACHINE_CONFIG = /^(mcs?|machineconfigs?(\.config(\.talos(\.dev)?)?)?)$/i;
+
+/** @throws {Error} unless the arguments name the only resource that users can change */
+function requireMachineConfig(namespace: string, type: string, id: string): void {
+  const other = [
+    MACHINE_CONFIG.test(type) ? "" : type,
+    id === "v1alpha1" ? "" : id,
+    namespace === "config" ? "" : namespace,
+  ].find(Boolean);
+  if (other) throw new Error(`only the machineconfig resource can be changed, not "${other}"`);
+}
+
+async function editOne(
+  session: Session,
+  node: () => Client,
+  mode: ApplyMode,
+  apply: (running: string, text: string) => Promise<void>,
+): Promise<void> {
+  const config = await readConfig(node());
   const directory = await Deno.makeTempDir({ prefix: "talosctl-edit-" });
   const path = join(directory, `machineconfig-${config.node.replaceAll(/[^\w.-]/g, "_")}.yaml`);
   let unsaved = false;
@@ -57,7 +85,8 @@ async function editOne(session: Session, config: ChangeableConfig, mode: ApplyMo
       if (skipped !== undefined) return session.out.line(`Apply was skipped: ${skipped}.`);
       if (fault !== undefined && edited === text) throw new Error(fault);
       text = edited;
-      const now = await textToChange(await config.reread(), mode);
+      const running = await readConfig(node());
+      const now = await textToChange(running, mode);
       if (now !== before && now !== text) {
         throw new Error(
           `Cannot apply the text: the configuration of ${config.node} has changed since the editor was ` +
@@ -65,7 +94,7 @@ async function editOne(session: Session, config: ChangeableConfig, mode: ApplyMo
         );
       }
       try {
-        await config.change(text, mode, session);
+        await apply(running.text, text);
         unsaved = false;
         return;
       } catch (error) {
@@ -164,55 +193,47 @@ Lines that the patch does not change stay as they are, comments included.
     parallel: PARALLEL,
   },
   async run(
-    { namespace, patch, patchFile, parallel, ...flags },
+    { namespace, patch, patchFile, ...flags },
     session: Session,
     [type = "", id = ""],
   ) {
     if (patch.some(Boolean) === patchFile.some(Boolean)) {
       throw new UsageError("exactly one of the flags --patch and --patch-file has to be set");
     }
+    requireMachineConfig(namespace, type, id);
     const mode = chosenMode(flags);
-    const { applyPatch, parseConfig } = await import("$lib/config/mod.ts");
+    const { applyPatch } = await import("$lib/config/mod.ts");
     const { readPatches } = await import("../patches.ts");
     const named = patchFile.filter(Boolean).map((path) => `@${path}`);
     const steps = await readPatches([...patch, ...named]);
     const client = await session.changingClient();
-    const read = (some: typeof client) => nodeConfigs(some, { namespace, type, id });
-    const patchOne = async (config: ChangeableConfig, onTrial?: TrialListener) => {
+    const textOf = async (running: NodeConfig | undefined) => {
+      if (!running) throw new Error("Cannot patch a configuration that could not be read");
+      return applyPatch(await textToChange(running, mode), steps);
+    };
+    const patchOne = async (name: string, mode: ApplyMode) => {
+      // Read it again, to keep what other clients have changed since the checks.
+      const config = await readConfig(client.forNode(name));
       const before = await textToChange(config, mode);
       if (before !== config.text) {
         session.out.note(`${config.node}: patching the configuration saved for the next boot`);
       }
       const text = applyPatch(before, steps);
       if (text === before) return session.out.text("Apply was skipped: no changes detected.");
-      refuseSharedIdentity(client.nodes, parseConfig(text), parseConfig(before));
-      await config.change(text, { ...mode, onTrial }, session);
+      await applyConfig(session, client.forNode(name), text, mode);
       if (!mode.dryRun) session.out.text(`patched ${type} at the node ${config.node}`);
     };
-    if (goesInTurn(client, parallel, mode)) {
-      const { configureInTurn } = await import("../rollout/in_turn.ts");
-      const textOf = async (config: NodeConfig) => {
-        const before = await textToChange(config, mode);
-        const text = applyPatch(before, steps);
-        refuseSharedIdentity(client.nodes, parseConfig(text), parseConfig(before));
-        return text;
-      };
-      const change = async (one: typeof client, { onTrial }: WaitLimit) => {
-        for (const config of await read(one)) await patchOne(config, onTrial);
-      };
-      const { localKubernetes } = await import("../cluster/state.ts");
-      const run = { mode, flags, kubernetesEndpoint: await localKubernetes(session) };
-      return await configureInTurn(session, client, run, textOf, change);
-    }
-    refuseRolloutFlags(session, Object.keys(CONFIG_RUN_FLAGS));
-    const attempt = (config: ChangeableConfig) =>
-      patchOne(config).catch((error) => {
-        session.signal.throwIfAborted();
-        if (!config.named) throw error;
-        client.failures.push({ node: config.node, reason: refusalText(error) });
-      });
-    const configs = await read(client);
-    await (parallel ? Promise.all(configs.map(attempt)) : Array.fromAsync(configs, attempt));
+    const send = async (some: Client, mode: ApplyMode) => {
+      const attempt = (name: string) =>
+        patchOne(name, mode).catch((error) => {
+          if (error instanceof DialError || session.signal.aborted) throw error;
+          if (some.nodes.length === 0) throw error;
+          some.failures.push({ ...failureOf(name, error), node: name });
+        });
+      if (flags.parallel) await Promise.all(some.nodeNames.map(attempt));
+      else await Array.fromAsync(some.nodeNames, attempt);
+    };
+    await configureNodes(session, client, { mode, textOf, send }, flags);
   },
   complete: changeableNames,
 });

@@ -6,7 +6,6 @@ import {
   RecoverRequest_Source,
 } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
-import { failureOf } from "../client/errors.ts";
 import {
   startStop,
   startUpgrade,
@@ -152,8 +151,8 @@ configuration) and EPHEMERAL (/var). On a terminal, the command asks first unles
  */
 async function confirmErasure(session: Session, client: Client, what: string): Promise<void> {
   if (!session.host.interactive || session.target.nodes.length > 0) return;
-  const nodes = client.nodes.length > 0 ? client.nodes : [client.balancer.first];
-  if (await session.confirm(`this erases ${what} of ${nodes.join(", ")}: continue?`)) return;
+  const nodes = client.nodeNames.join(", ");
+  if (await session.confirm(`this erases ${what} of ${nodes}: continue?`)) return;
   throw new Error("Nothing was erased: select other nodes with --nodes");
 }
 
@@ -215,11 +214,7 @@ export const rebootCommand = command({
     await changeInTurn(session, client, {
       ...await readPace(flags),
       action: "reboot",
-      effect: {
-        kind: "drain",
-        stopsEtcd: true,
-        isDrainRefused: (error) => failureOf("", error).status === "FailedPrecondition",
-      },
+      effect: { kind: "drain", stopsEtcd: true },
       neverUndoes: true,
       skipWorkloadCheck,
       timeoutMs,

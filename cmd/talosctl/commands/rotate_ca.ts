@@ -27,7 +27,7 @@ import { readText, SECRET, writeWhole } from "../files.ts";
 import { KubeAccess } from "../kubernetes/access.ts";
 import { provenMembers } from "../nodes/control_planes.ts";
 import { awaitVerdict, readChanges } from "../nodes/config_verdict.ts";
-import { machineConfigOf, refusalText, SKIP_WORKLOAD_CHECK } from "../nodes/machine_configs.ts";
+import { readConfig, refusalText, SKIP_WORKLOAD_CHECK } from "../nodes/machine_configs.ts";
 import { encoding } from "../output/printer.ts";
 import { PACE_FLAGS, RESULT_OUTPUT } from "../rollout/flags.ts";
 import { openRollout } from "../rollout/in_turn.ts";
@@ -294,13 +294,13 @@ function depsOf(
     configs: () =>
       Promise.all(
         nodes.map((node) =>
-          login.callWithRetry(async (client) => ({ ...await machineConfigOf(client, node), node }))
+          login.callWithRetry(async (client) => ({ ...await readConfig(client.only(node)), node }))
             .catch((error) => Promise.reject(withRemedy(node, error)))
         ),
       ),
     async change(node, change) {
       const reference = await login.callWithRetry(async (client) => {
-        const config = await machineConfigOf(client, node);
+        const config = await readConfig(client.only(node));
         return await config.apply(change(config.text), { immediate: true, onReboot: false });
       });
       // The change may make the node refuse the credentials that have sent it.

@@ -15,8 +15,8 @@ const FLAGS = {
   remove: flag.list("nodes to remove from the cluster and to erase, by host, name or address"),
   downgrade: flag.boolean("allow a kubernetesVersion below the running one"),
   force: flag.boolean(
-    "continue although an earlier run may have done harm, a node gets the identity of another, " +
-      "or a downgrade of Kubernetes fails its checks",
+    "continue although an earlier run may have done harm, the change conflicts with another " +
+      "node, or a downgrade of Kubernetes fails its checks",
   ),
   skipWorkloadCheck: SKIP_WORKLOAD_CHECK,
 };
@@ -40,10 +40,9 @@ The exit status is 0 if nothing differs, 2 if something does, and 1 after an err
     withFolder(session, flags, async (nodes, request) => {
       const { survey } = await import("../sync/survey.ts");
       const { planLines } = await import("../sync/plan.ts");
-      const { matchText, planWithForecast } = await import("../sync/run.ts");
-      const { ClusterCalls } = await import("../rollout/cluster.ts");
+      const { checkedPlan, matchText } = await import("../sync/run.ts");
       const facts = await survey(nodes, request, true);
-      const plan = await planWithForecast(new ClusterCalls(nodes.members), facts, request, flags);
+      const plan = await checkedPlan(nodes, facts, request, flags);
       const { out } = session;
       const encode = await encoding(flags.output);
       const hide = (key: string, one: unknown) => {

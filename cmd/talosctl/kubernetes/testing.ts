@@ -32,11 +32,8 @@ export class Cluster implements UpgradeDeps {
   readonly lines: string[] = [];
   readonly applied: string[] = [];
   proxyImage = kubernetesImages("1.35.3").proxy;
-  kubeletWaitsForReboot = false;
   /** The address of a node that does not respond. */
   down = "";
-  /** A comment in the configurations that are saved for the next boot. */
-  pending = "";
   readonly pulled: string[] = [];
   readonly configs = new Map([
     ["10.0.0.1", CONFIG("controlplane")],
@@ -52,13 +49,9 @@ export class Cluster implements UpgradeDeps {
     if (node === this.down) return Promise.reject(new Error("no route to host"));
     return Promise.resolve({
       node,
-      named: true,
       text: this.configs.get(node) ?? "",
-      textOfNextBoot: () => Promise.resolve(`${this.pending}${this.configs.get(node) ?? ""}`),
-      apply: (text: string, mode: { immediate: boolean; onReboot: boolean }) => {
-        if (/kubelet/.test(text) && this.kubeletWaitsForReboot && mode.immediate) {
-          throw new Error("this config change can't be applied in immediate mode");
-        }
+      textOfNextBoot: () => Promise.resolve(this.configs.get(node) ?? ""),
+      apply: (text: string) => {
         const before = sectionsOf(this.configs.get(node) ?? "");
         const added = sectionsOf(text).filter((name) => !before.includes(name));
         this.applied.push(`${node} ${added.join()}`);

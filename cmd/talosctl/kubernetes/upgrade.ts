@@ -3,13 +3,12 @@ import { isControlPlaneNode, isNode, kubeReader, type Members } from "$lib/healt
 import { condition, type KubeClient, type KubeNode, podReady, TYPES } from "$lib/kube/mod.ts";
 import { type KubernetesRelease, releaseText } from "$lib/version/kubernetes.ts";
 import { CONTAINERD_NAMESPACES } from "$lib/role/paths.ts";
-import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { ImageNamespace, MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { isNotFound, type NodeFailure, NodesError } from "../client/errors.ts";
 import { readChanges } from "../nodes/config_verdict.ts";
-import { machineConfigOf, sendOptions } from "../nodes/machine_configs.ts";
-import { changeImage, type Component, CONTROL_PLANE, KUBELET, PROXY } from "./images.ts";
+import { checkConfig, readConfig } from "../nodes/machine_configs.ts";
+import { type Component, CONTROL_PLANE, KUBELET, PROXY } from "./images.ts";
 import { PULL_MS } from "../nodes/containers.ts";
 import { objectsOfNewKinds } from "./new_kinds.ts";
 import { type DaemonSet, proxyContainer, rollOutProxy } from "./proxy_rollout.ts";
@@ -18,7 +17,6 @@ import { removedApis } from "./removed_apis.ts";
 import { prepareUpgrade, silenceText, type UpgradeOptions } from "./upgrade_checks.ts";
 import { provenMembers } from "../nodes/control_planes.ts";
 import { waitUntil } from "../nodes/upgrade_wait.ts";
-import { needsReboot } from "../client/node_texts.ts";
 
 const PROXY_DAEMON_SET = { namespace: "kube-system", name: "kube-proxy" };
 
@@ -32,7 +30,7 @@ export function upgradeDeps(
   const reader = kubeReader(kube, signal);
   return {
     prove: (members) => provenMembers(client, members, "upgrade Kubernetes"),
-    config: (node) => machineConfigOf(client, node),
+    config: (node) => readConfig(client.only(node)),
     async isOnTrial(node) {
       const changes = await readChanges(client.only(node)).catch((error) => {
         if (!isNotFound(error)) throw error;
@@ -40,17 +38,11 @@ export function upgradeDeps(
       return changes?.some(({ state }) => state === "trial") ?? false;
     },
     async validate(node, text) {
-      const request = { data: new TextEncoder().encode(text), immediate: true };
-      const [answer] = await client.only(node)
-        .unary(ConfigurationService.method.check, request, await sendOptions(text));
-      return answer?.message.warnings ?? [];
+      const check = await checkConfig(client.only(node), text, { immediate: true });
+      if (check.isInvalid) throw new Error(check.refusal);
+      return check.valueWarnings;
     },
-    async refusal(node, text) {
-      const request = { data: new TextEncoder().encode(text), auto: true };
-      const [answer] = await client.only(node)
-        .unary(ConfigurationService.method.check, request, await sendOptions(text));
-      return answer?.message.refusal ?? "";
-    },
+    refusal: async (node, text) => (await checkConfig(client.only(node), text)).refusal,
     async kubeletImage(node) {
       const request = { namespace: CONTAINERD_NAMESPACES.system };
       const [answer] = await client.only(node).unary(MachineService.method.containers, request);
@@ -189,10 +181,7 @@ async function upgradeKubelet(
 ): Promise<void> {
   const version = `v${releaseText(options.to)}`;
   const say = (line: string): void => deps.say(` > "${node}": ${line}`);
-  if (!await patchKubelet(deps, options, node)) {
-    say(`the kubelet is replaced with the next reboot: "talosctl -n ${node} reboot"`);
-    return;
-  }
+  await patchImage(deps, options, KUBELET, node);
   if (options.dryRun) return;
   say("waiting for node update");
   await waitUntil(`the new kubelet on ${node}`, async () => {
@@ -208,22 +197,4 @@ async function upgradeKubelet(
     return "kubelet: waiting, control plane pods are not ready";
   }, { ...options, say });
   deps.say(` < "${node}": successfully updated`);
-}
-
-/** Changes the image of the kubelet. Returns false if the node must reboot for it. */
-async function patchKubelet(
-  deps: UpgradeDeps,
-  options: UpgradeOptions,
-  node: string,
-): Promise<boolean> {
-  try {
-    await patchImage(deps, options, KUBELET, node);
-    return true;
-  } catch (error) {
-    if (!needsReboot(String(error))) throw error;
-    const config = await deps.config(node);
-    const { text } = changeImage(await config.textOfNextBoot(), KUBELET, options.to);
-    await config.apply(text, { immediate: false, onReboot: true });
-    return false;
-  }
 }

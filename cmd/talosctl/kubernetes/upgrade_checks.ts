@@ -1,5 +1,4 @@
 /** What `upgrade-k8s` does before it changes anything: checks, and pulls of the new images. */
-import { SKEW_WORDS } from "$lib/config/mod.ts";
 import { isControlPlaneNode, isNode, type Members, membersOf } from "$lib/health/mod.ts";
 import { condition, type KubeNode, type Pod } from "$lib/kube/mod.ts";
 import {
@@ -20,7 +19,7 @@ export interface CheckDeps {
   config(node: string): Promise<NodeConfig>;
   /** Returns whether a node may still roll back its last change. */
   isOnTrial(node: string): Promise<boolean>;
-  /** Rejects if a node finds a configuration invalid. Returns its warnings. */
+  /** Rejects if a node finds a configuration invalid. Returns its warnings about values. */
   validate(node: string, text: string): Promise<readonly string[]>;
   /** Returns why a node would refuse a valid configuration, or an empty text. */
   refusal(node: string, text: string): Promise<string>;
@@ -102,8 +101,7 @@ export async function prepareNodes(
       .catch((error) => refuse(options, error));
     // Only the node knows for which kubelets its release has a digest.
     for (const line of warnings.filter((one) => one.includes("machine.kubelet.image"))) {
-      // The node compares with the API server of now, which the upgrade changes first.
-      if (!line.includes(SKEW_WORDS)) deps.warn(` > "${node}": warning: ${line}`);
+      deps.warn(` > "${node}": warning: ${line}`);
     }
   });
   await pullImages(deps, options, upgrades);

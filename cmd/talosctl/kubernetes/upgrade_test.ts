@@ -57,18 +57,6 @@ Deno.test("upgradeKubernetes() only reports changes in a dry run", async () => {
   );
 });
 
-Deno.test("upgradeKubernetes() saves the kubelet image for the next boot if the node cannot apply it at once", async () => {
-  const cluster = new Cluster();
-  cluster.kubeletWaitsForReboot = true;
-  cluster.pending = "# pending\n";
-  await upgradeKubernetes(cluster, OPTIONS);
-  assert.equal(
-    cluster.lines.at(-1),
-    ' > "10.0.0.4": the kubelet is replaced with the next reboot: "talosctl -n 10.0.0.4 reboot"',
-  );
-  assert.match((await cluster.config("10.0.0.3")).text, /^# pending\n[^]*kubelet:/);
-});
-
 Deno.test("upgradeKubernetes() changes nothing if a control plane is down", async () => {
   const cluster = new Cluster();
   cluster.down = "10.0.0.2";
@@ -261,7 +249,6 @@ Deno.test("upgradeKubernetes() prints a node's warnings about its new kubelet", 
   const warnings = [
     "machine.kubelet.image: no digest",
     "machine.time: another",
-    "machine.kubelet.image: Kubernetes 1.37 is newer than the API server, which has 1.36",
   ];
   cluster.validate = (node) => Promise.resolve(node === "10.0.0.3" ? warnings : []);
   await upgradeKubernetes(cluster, { ...OPTIONS, dryRun: true });

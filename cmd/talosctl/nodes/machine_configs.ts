@@ -1,39 +1,32 @@
+import { create } from "@bufbuild/protobuf";
 import { durationFromMs } from "@bufbuild/protobuf/wkt";
 import { flag, formatDuration, UsageError } from "$lib/cli/mod.ts";
 import type { ParsedConfig } from "$lib/config/mod.ts";
-import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
+import {
+  type Check,
+  CheckSchema,
+  ConfigurationService,
+} from "$proto/configuration/configuration_pb.ts";
 import {
   ApplyConfigurationRequest_Mode as Mode,
   MachineService,
 } from "$proto/machine/machine_pb.ts";
-import { type Resource, ResourceService } from "$proto/resource/resource_pb.ts";
+import { ResourceService } from "$proto/resource/resource_pb.ts";
 import type { CallOptions, Client } from "../client/client.ts";
 import { failureOf, isNotFound, type NodeFailure, NodesError, reasonOf } from "../client/errors.ts";
 import { awaitVerdict, type ChangeReference, followNode, readChanges } from "./config_verdict.ts";
 import type { Printer } from "../output/printer.ts";
-import { LIST_OPTIONS, type Session } from "../session.ts";
+import type { Session } from "../session.ts";
 import type { WaitOptions } from "./upgrade_wait.ts";
-import { isValueWarning, splitRefusal } from "../client/node_texts.ts";
 
-/** The only resource type that users can change. */
-const MACHINE_CONFIG = "machineconfigs.config.talos.dev";
+const RUNNING = { namespace: "", type: "machineconfig", id: "v1alpha1" };
 
 /** The configuration that a node saved for its next boot while another one runs. */
 const ON_REBOOT = { namespace: "", type: "pendingconfigs.config.talos.dev", id: "on-reboot" };
 
-/** The resources that a command works on. */
-export interface ResourceRequest {
-  readonly namespace: string;
-  readonly type: string;
-  /** Empty for all resources of the type. */
-  readonly id: string;
-}
-
 /** The configuration of a node, and a way to replace it. */
 export interface NodeConfig {
   readonly node: string;
-  /** Whether the user gave a list of nodes. */
-  readonly named: boolean;
   /** The text as submitted, including comments. */
   readonly text: string;
   /** Returns the text that the next boot uses: that of a pending configuration, or `text`. */
@@ -42,56 +35,28 @@ export interface NodeConfig {
   apply(text: string, time: ApplyTime, wait?: WaitOptions): Promise<ChangeReference | void>;
 }
 
-/** A configuration that can be changed with the flags of a command. */
-export interface ChangeableConfig extends NodeConfig {
-  /** Reads the configuration again. */
-  reread(): Promise<ChangeableConfig>;
-  change(text: string, mode: ApplyMode, session: Session): Promise<void>;
-}
-
-/** Reads the configurations of all selected nodes. @throws {Error} for other resource types */
-export async function nodeConfigs(
-  client: Client,
-  request: ResourceRequest,
-): Promise<ChangeableConfig[]> {
-  const found: ChangeableConfig[] = [];
-  const encoder = new TextEncoder();
-  for await (const { node, named, message } of answersTo(client, request)) {
-    const { definition, resource } = message;
-    if (definition && definition.metadata?.id.toLowerCase() !== MACHINE_CONFIG) {
-      throw new Error(`only the machineconfig resource can be changed, not "${request.type}"`);
-    }
-    if (!resource) continue;
-    // Each attempt collects its own failures.
-    const target = () => named ? client.only(node) : client;
-    const running = new TextDecoder().decode(resource.spec?.yaml);
-    found.push({
-      node,
-      named,
-      text: running,
-      async textOfNextBoot() {
-        return await pendingText(target()) ?? running;
-      },
-      async apply(text, { immediate, onReboot, skipWorkloadCheck = false }, wait) {
-        const request = { data: encoder.encode(text), immediate, onReboot, skipWorkloadCheck };
-        const [answer] = await target()
-          .unary(MachineService.method.applyConfiguration, request, await sendOptions(text));
-        if (answer && wait) await awaitVerdict(answer.message, () => readChanges(target()), wait);
-        return answer?.message;
-      },
-      async reread() {
-        const [now] = await nodeConfigs(target(), request);
-        if (!now) throw new Error(`Cannot read the machine configuration of ${node}: it has none`);
-        return now;
-      },
-      async change(text, mode, session) {
-        // With --dry-run, the node returns all warnings.
-        const onAccepted = () => noteNewWarnings(session.out, running, text);
-        await applyConfig(session, target(), text, mode, onAccepted);
-      },
-    });
-  }
-  return found;
+/** Reads the running configuration of the client's only node. @throws {Error} if it has none */
+export async function readConfig(client: Client): Promise<NodeConfig> {
+  const [answer] = await client.unary(ResourceService.method.get, RUNNING);
+  const yaml = answer?.message.resource?.spec?.yaml;
+  if (!answer || !yaml) throw new Error("Cannot read the machine configuration: the node has none");
+  const { node, named } = answer;
+  // Each attempt collects its own failures.
+  const target = () => named ? client.only(node) : client;
+  const running = new TextDecoder().decode(yaml);
+  return {
+    node,
+    text: running,
+    textOfNextBoot: async () => await pendingText(target()) ?? running,
+    async apply(text, { immediate, onReboot, skipWorkloadCheck = false }, wait) {
+      const data = new TextEncoder().encode(text);
+      const request = { data, immediate, onReboot, skipWorkloadCheck };
+      const [answer] = await target()
+        .unary(MachineService.method.applyConfiguration, request, await sendOptions(text));
+      if (answer && wait) await awaitVerdict(answer.message, () => readChanges(target()), wait);
+      return answer?.message;
+    },
+  };
 }
 
 /** Returns the options of a call with a configuration. That of a control plane has all keys. */
@@ -119,33 +84,6 @@ async function refuseWorkers(client: Client): Promise<void> {
   throw new NodesError(workers.map((one) => ({ ...one, reason: `${one.reason}; ${remedy}` })));
 }
 
-/** Prints the warnings about `after` that `before` does not have. */
-async function noteNewWarnings(out: Printer, before: string, after: string): Promise<void> {
-  const { parseConfig } = await import("$lib/config/mod.ts");
-  const { validateOnClient } = await import("$lib/config/validate/on_client.ts");
-  const warningsOf = (text: string) =>
-    validateOnClient(parseConfig(text), { mode: "metal" }).warnings.map(({ message }) => message);
-  const known = warningsOf(before);
-  for (const warning of warningsOf(after)) {
-    if (!known.includes(warning)) out.note(`warning: ${warning}`);
-  }
-}
-
-/** Reads the running configuration of the client's only node. @throws {Error} if it has none */
-export async function readConfig(client: Client): Promise<NodeConfig> {
-  const [config] = await nodeConfigs(client, { namespace: "", type: "mc", id: "v1alpha1" });
-  if (!config) throw new Error("Cannot read the machine configuration: the node has none");
-  return config;
-}
-
-/** Returns the configuration of a node. @throws {Error} if it has none */
-export async function machineConfigOf(client: Client, node: string): Promise<NodeConfig> {
-  const request = { namespace: "", type: "machineconfig", id: "v1alpha1" };
-  const [config] = await nodeConfigs(client.only(node), request);
-  if (!config) throw new Error(`Cannot read the machine configuration of ${node}: it has none`);
-  return config;
-}
-
 /**
  * Returns the configuration that a node saved for its next boot, or undefined if none is pending.
  */
@@ -159,24 +97,6 @@ async function pendingText(client: Client): Promise<string | undefined> {
     if (isNotFound(error)) return undefined;
     throw error;
   }
-}
-
-interface ResourceAnswer {
-  readonly node: string;
-  readonly named: boolean;
-  readonly message: {
-    readonly definition?: Resource | undefined;
-    readonly resource?: Resource | undefined;
-  };
-}
-
-async function* answersTo(
-  client: Client,
-  { namespace, type, id }: ResourceRequest,
-): AsyncGenerator<ResourceAnswer> {
-  if (id === "") {
-    yield* client.stream(ResourceService.method.list, { namespace, type }, LIST_OPTIONS);
-  } else yield* await client.unary(ResourceService.method.get, { namespace, type, id });
 }
 
 /** Returns the reason given by the node, without its name. */
@@ -205,6 +125,7 @@ export interface ApplyMode extends ApplyTime {
   /** Reboot even if the change does not need it. */
   readonly reboot: boolean;
   readonly skipTrial: boolean;
+  readonly force: boolean;
   readonly allowReplacedSecrets: boolean;
   /** Send the configuration of a control plane also to a node that has not proved to be one. */
   readonly promote?: boolean;
@@ -226,6 +147,9 @@ export const MODE_FLAGS = {
   ),
   skipTrial: flag.boolean("keep the change even if something stops working"),
   skipWorkloadCheck: SKIP_WORKLOAD_CHECK,
+  force: flag.boolean(
+    "continue although an earlier run may have done harm, or the change conflicts with another node",
+  ),
   allowReplacedSecrets: flag.boolean("accept keys, tokens and passphrases that were replaced"),
   promote: flag.boolean("give a worker the configuration of a control plane, with all keys"),
   wait: flag.undecided(
@@ -274,50 +198,16 @@ export async function textToChange(config: NodeConfig, mode: ApplyMode): Promise
   return mode.immediate || mode.try ? config.text : await config.textOfNextBoot();
 }
 
-/**
- * Refuses a configuration that gives several nodes the same host name or static address.
- *
- * @param before the configuration that it replaces. Values that it already has are accepted
- * @throws {UsageError} with the value
- */
-export function refuseSharedIdentity(
-  nodes: readonly string[],
-  next: ParsedConfig,
-  before?: ParsedConfig,
-): void {
-  if (new Set(nodes).size < 2) return;
-  const known = before ? identityOf(before) : [];
-  const shared = identityOf(next).find((value) => !known.includes(value));
-  if (shared === undefined) return;
-  throw new UsageError(
-    `Cannot change ${nodes.join(", ")} together: all of them would have the ${shared}. ` +
-      "Select one node with --nodes",
-  );
-}
-
 /** Interfaces whose addresses can be the same on several machines. */
 const LOCAL = /^(lo|dummy\d+)$/;
 
-/** Returns the host name and the static addresses in a configuration. */
-function identityOf(parsed: ParsedConfig): string[] {
-  const hostname = parsed.raw?.machine?.network?.hostname;
-  return [
-    ...hostname ? [`host name "${hostname}"`] : [],
-    ...staticAddresses(parsed.raw).map((address) => `address ${address}`),
-  ];
-}
-
-/** Returns the addresses of one machine in a configuration, with their prefix lengths. */
-export function staticAddresses(config: ParsedConfig["raw"]): string[] {
+/** Returns the addresses that belong to one machine, without their prefix lengths. */
+export function staticIps(config: ParsedConfig["raw"]): string[] {
   return (config?.machine?.network?.interfaces ?? [])
     .filter((device) => !device.ignore && !device.dummy && !LOCAL.test(device.interface))
     .flatMap((device) => [device, ...device.vlans ?? []])
-    .flatMap(({ cidr, addresses = [] }) => cidr ? [cidr, ...addresses] : addresses);
-}
-
-/** Returns the `staticAddresses()` without their prefix lengths. */
-export function staticIps(config: ParsedConfig["raw"]): string[] {
-  return staticAddresses(config).map((cidr) => cidr.replace(/\/.*/, ""));
+    .flatMap(({ cidr, addresses = [] }) => cidr ? [cidr, ...addresses] : addresses)
+    .map((cidr) => cidr.replace(/\/.*/, ""));
 }
 
 /** Returns the addresses at which a node can be found with this configuration. */
@@ -362,24 +252,21 @@ export async function applyConfig(
   client: Client,
   text: string,
   mode: ApplyMode,
-  onAccepted = () => Promise.resolve(),
 ): Promise<NodeResult[]> {
   const { out, heartbeat, signal } = session;
   const { immediate, onReboot, skipTrial, allowReplacedSecrets, wait = true } = mode;
   const sent = { data: new TextEncoder().encode(text), allowReplacedSecrets };
   const auto = !immediate && !onReboot && !mode.reboot;
   // A machine in maintenance mode has no role yet.
-  const isInsecure = client.balancer.options.identity.accept !== undefined;
+  const { isInsecure } = client;
   const options = mode.promote || isInsecure ? {} : await sendOptions(text);
   if (options.controlPlanesOnly) await refuseWorkers(client);
   const whileChecking = <T>(call: () => Promise<T>) =>
     heartbeat.during(client.label, "checking the change, and what works before it", call);
   if (mode.dryRun) {
-    const skipWorkloadCheck = Boolean(mode.skipWorkloadCheck || skipTrial || mode.try);
-    const request = { ...sent, immediate, onReboot, auto, skipWorkloadCheck };
-    await whileChecking(() => check(client, out, request, options));
+    await whileChecking(() => dryRun(client, out, checkRequest(text, mode), options));
   } else if (mode.try) {
-    await whileChecking(() => tryConfig(client, out, sent, mode.timeout, options)).then(onAccepted);
+    await whileChecking(() => tryConfig(client, out, sent, mode.timeout, options));
   }
   if (mode.dryRun || mode.try) return [];
   // Talos 0.9 does not know the mode, and reboots.
@@ -389,20 +276,19 @@ export async function applyConfig(
     immediate,
     onReboot,
     skipTrial,
+    omitDiff: true,
     mode: auto ? Mode.AUTO : Mode.REBOOT,
   };
   const answers = await whileChecking(() =>
     client.unaryEach(MachineService.method.applyConfiguration, request, options)
   );
-  await onAccepted();
   const addresses = await ownAddresses(text);
   const results: NodeResult[] = [];
   await Promise.all(answers.map(async ({ node, named, message }) => {
     const end = (state: string) =>
       void results.push({ node, result: `the configuration is ${state}` });
     const say = (line: string) => out.note(`${node}: ${line}`);
-    // Warnings about values do not depend on the change.
-    for (const line of message.warnings) if (!isValueWarning(line)) say(line);
+    changeWarnings(message).forEach(say);
     if (onReboot || message.mode === Mode.STAGED) return end("saved for the next boot");
     if (message.change === 0) return end("accepted");
     if (message.mode === Mode.REBOOT) say("the node reboots to apply the change");
@@ -433,7 +319,10 @@ async function tryConfig(
   options: CallOptions,
 ) {
   const request = { ...sent, timeout: durationFromMs(ms) };
-  await client.unaryEach(ConfigurationService.method.try, request, options);
+  const answers = await client.unaryEach(ConfigurationService.method.try, request, options);
+  for (const { node, message } of answers) {
+    for (const line of message.warnings) out.note(`${node}: ${line}`);
+  }
   out.note(`on trial for ${formatDuration(ms)}: keep it with 'talosctl apply-config --confirm'`);
   out.note(
     "if the change needs a reboot, the node reboots now, and the time starts when its API is up " +
@@ -441,22 +330,61 @@ async function tryConfig(
   );
 }
 
-async function check(
+/** Leaves out the warnings about values, because the preflight checks have shown the new ones. */
+export function changeWarnings(
+  { warnings, valueWarnings }: Pick<Check, "warnings" | "valueWarnings">,
+): string[] {
+  return warnings.filter((line) => !valueWarnings.includes(line));
+}
+
+type CheckMode = Partial<ApplyMode> & { readonly afterTakeover?: boolean };
+
+function checkRequest(text: string, mode: CheckMode) {
+  const { immediate = false, onReboot = false, skipTrial = false, reboot } = mode;
+  return {
+    data: new TextEncoder().encode(text),
+    immediate,
+    onReboot,
+    auto: !immediate && !onReboot && !reboot,
+    skipTrial,
+    skipWorkloadCheck: mode.skipWorkloadCheck || skipTrial,
+    allowReplacedSecrets: mode.allowReplacedSecrets ?? false,
+    afterTakeover: mode.afterTakeover ?? false,
+  };
+}
+
+/** Asks the client's only node what it would do with a configuration. */
+export async function checkConfig(
+  client: Client,
+  text: string,
+  mode: CheckMode = {},
+): Promise<Omit<Check, "$typeName"> & { readonly isInvalid: boolean }> {
+  try {
+    const [answer] = await client
+      .unary(ConfigurationService.method.check, checkRequest(text, mode), await sendOptions(text));
+    return { ...answer!.message, isInvalid: false };
+  } catch (error) {
+    const { status, reason } = failureOf("", error);
+    if (status !== "InvalidArgument") throw error;
+    return { ...create(CheckSchema, { refusal: reason }), isInvalid: true };
+  }
+}
+
+async function dryRun(
   client: Client,
   out: Printer,
-  request: ApplyTime & Sent & { readonly auto: boolean; readonly skipWorkloadCheck: boolean },
+  request: ReturnType<typeof checkRequest>,
   options: CallOptions,
 ): Promise<void> {
   const refusals: NodeFailure[] = [];
   const answers = await client.unary(ConfigurationService.method.check, request, options);
-  for (const { node, message: { diff, refusal, warnings, effects, reboots } } of answers) {
-    for (const warning of warnings) out.note(`${node}: ${warning}`);
+  for (const { node, message } of answers) {
+    const { diff, refusal, effects, reboots } = message;
+    for (const warning of changeWarnings(message)) out.note(`${node}: ${warning}`);
     out.line(diff === "" ? `${node}: no changes` : `${node}:\n${diff.trimEnd()}`);
     for (const line of effects) out.line(out.withCluster(line));
     if (reboots && !refusal) out.line("the node would reboot");
-    // The diff has been printed already.
-    const { reason } = splitRefusal(refusal);
-    if (reason) refusals.push({ node, reason: `would be refused: ${reason}` });
+    if (refusal) refusals.push({ node, reason: `would be refused: ${refusal}` });
   }
   if (refusals.length > 0) throw new NodesError(refusals);
 }

@@ -1,5 +1,6 @@
 /** Describes the change of one node's configuration for a rollout. */
 import {
+  currentConfig,
   formatPath,
   type MachineConfig,
   parseConfig,
@@ -22,13 +23,19 @@ export interface ConfigEdit {
   readonly permanent?: string | undefined;
 }
 
+/** Returns a configuration in the form that a node runs, or undefined if it cannot be parsed. */
+export function translatedConfig(text: string): MachineConfig | undefined {
+  const { config } = parseConfig(text, { own: true });
+  return config && currentConfig(config).config;
+}
+
 /** @param mode whether the user forbids a reboot, or asks for one */
 export function describeEdit(
   before: string,
   after: string,
   mode: { readonly immediate?: boolean; readonly reboot?: boolean } = {},
 ): ConfigEdit {
-  const [from, to] = [before, after].map((text) => parseConfig(text, { own: true }).config);
+  const [from, to] = [before, after].map(translatedConfig);
   if (!from || !to) {
     const permanent = "this talosctl cannot read the configuration";
     return { before, after, fields: [], reboots: !mode.immediate, stopsEtcd: true, permanent };

@@ -11,10 +11,6 @@ export const RESULT_OUTPUT = flag.string("print the result of the run as text, j
   choices: ["text", "json", "yaml"],
 });
 
-export const FORCE_RUN = flag.boolean(
-  "continue although an earlier run may have done harm, or a node gets the identity of another",
-);
-
 /** For the commands that can drain or reboot nodes. */
 export const PACE_FLAGS = {
   waitFor: flag.string("a file with waitFor: conditions that must hold before each node reboots"),
@@ -43,7 +39,7 @@ export async function readPace({ waitFor, pause }: Values<typeof PACE_FLAGS>): P
 }
 
 /** For `apply-config` and `patch`. */
-export const CONFIG_RUN_FLAGS = { ...PACE_FLAGS, force: FORCE_RUN, output: RESULT_OUTPUT } as const;
+export const CONFIG_RUN_FLAGS = { ...PACE_FLAGS, output: RESULT_OUTPUT } as const;
 
 /** @throws {UsageError} for a flag of a rollout, in a command that runs none */
 export function refuseRolloutFlags({ given }: Session, names: readonly string[]): void {

@@ -6,15 +6,16 @@ import type { Client } from "../client/client.ts";
 import { NodesError } from "../client/errors.ts";
 import { talosFailure } from "../client/talos.ts";
 import { KubeAccess } from "../kubernetes/access.ts";
-import { type ApplyMode, machineConfigOf, type NodeConfig } from "../nodes/machine_configs.ts";
+import { type ApplyMode, type NodeConfig, readConfig } from "../nodes/machine_configs.ts";
 import { ask, askCluster } from "../nodes/reports.ts";
 import type { WaitLimit } from "../nodes/watch.ts";
 import { encoding } from "../output/printer.ts";
 import { findKubectlContext } from "../kubernetes/kubectl_context.ts";
+import { preflight } from "../preflight/checks.ts";
+import { nodeRefusals } from "../preflight/direct.ts";
 import type { Session } from "../session.ts";
 import { type ConfigEdit, describeEdit } from "./change.ts";
 import { type CONFIG_RUN_FLAGS, readPace } from "./flags.ts";
-import { forecast } from "./forecast.ts";
 import { printResult, refusedRun } from "./result.ts";
 import { Rollout, type RolloutOptions, StopError } from "./rollout.ts";
 import { type Member, readStates } from "./state.ts";
@@ -55,6 +56,7 @@ export async function openRollout(
 /** Each node gets the configuration that `editOf` returns for it. */
 interface Configuring {
   readonly kind: "configure";
+  readonly mode: ApplyMode;
   editOf(node: string): Promise<ConfigEdit>;
 }
 
@@ -93,10 +95,15 @@ export async function changeInTurn(session: Session, client: Client, turns: Turn
       steps.push({ kind: "configure", edit, host, action, run });
     }
   }
-  const planned = states.map((state) => ({ state, ...edits.get(state.name)?.parsed }));
-  const { warnings, refusals } = await forecast(rollout.cluster, planned, turns);
-  for (const line of warnings) session.out.note(`warning: ${line}`);
-  if (refusals.length > 0) return printResult(session.out, refusedRun(refusals.join("\n")));
+  if (effect.kind === "configure") {
+    const texts = [...edits].map(([name, { before, after }]) => ({ name, before, after }));
+    const cluster = { client, calls: rollout.cluster, states: () => states };
+    const { warnings, refusals } = await preflight(texts, cluster, effect.mode);
+    for (const line of warnings) session.out.note(`warning: ${line}`);
+    // The last node must not refuse a change that the others already run.
+    refusals.push(...await nodeRefusals(client, texts, effect.mode));
+    if (refusals.length > 0) return printResult(session.out, refusedRun(refusals.join("\n")));
+  }
   const skipped = selected.filter((state) => !answers(state))
     .map(({ name, error }) => `${name}: skipped: ${error}`);
   const isBroad = effect.kind === "drain";
@@ -113,24 +120,26 @@ async function changeOne(client: Client, turns: Turns, limit: WaitLimit): Promis
   if (client.failures.length > 0) throw new NodesError(client.failures);
 }
 
-interface ConfigRun {
+/** How a command changes the configuration of each node. */
+export interface ConfigUpdate {
   readonly mode: ApplyMode;
-  readonly flags: Values<typeof CONFIG_RUN_FLAGS>;
-  /** Replaces the endpoint of Kubernetes, unless it is empty. */
-  readonly kubernetesEndpoint: string;
+  /** Returns a node's new text. `running` is undefined if the current one cannot be read. */
+  textOf(running: NodeConfig | undefined): Promise<string>;
+  /** Sends the change to the client's nodes, and waits for their verdicts. */
+  send(client: Client, mode: ApplyMode): Promise<void>;
 }
 
 /**
  * Like `changeInTurn()`, for `apply-config` and `patch`.
  *
- * @param textOf returns the new text for a node with this configuration
+ * @param kubernetesEndpoint replaces the Kubernetes endpoint, unless it is empty
  */
 export async function configureInTurn(
   session: Session,
   client: Client,
-  { mode, flags, kubernetesEndpoint }: ConfigRun,
-  textOf: (config: NodeConfig) => string | Promise<string>,
-  change: Turns["change"],
+  { mode, textOf, send }: ConfigUpdate,
+  flags: Values<typeof CONFIG_RUN_FLAGS>,
+  kubernetesEndpoint: string,
 ): Promise<void> {
   session.out.encode = await encoding(flags.output);
   using access = new KubeAccess(client.withoutNodes(), kubernetesEndpoint);
@@ -138,17 +147,18 @@ export async function configureInTurn(
     kubernetes: () => access.client(),
     ...await readPace(flags),
     action: "configure",
-    force: flags.force || mode.skipTrial,
+    force: mode.force || mode.skipTrial,
     skipWorkloadCheck: mode.skipWorkloadCheck || mode.skipTrial,
     neverUndoes: mode.skipTrial,
     effect: {
       kind: "configure",
+      mode,
       async editOf(node) {
-        const config = await machineConfigOf(client, node);
+        const config = await readConfig(client.only(node));
         return describeEdit(config.text, await textOf(config), mode);
       },
     },
-    change,
+    change: (node, { onTrial }) => send(node, { ...mode, onTrial }),
   });
 }
 

@@ -6,14 +6,13 @@
  * 3. After each step and at the end, the cluster has to work as it did at the start.
  * 4. If it does not, the run puts back the configurations that it has changed, the newest first.
  */
-import { retry, systemClock } from "$lib/clock/mod.ts";
+import { systemClock } from "$lib/clock/mod.ts";
 import { hasQuorum } from "$lib/diagnosis/mod.ts";
 import type { KubeClient } from "$lib/kube/mod.ts";
 import type { ClusterLock } from "$lib/rollout/mod.ts";
 import type { NodeState } from "$lib/rollout/state.ts";
 import { formatDuration, logChanges } from "$lib/text/mod.ts";
-import { failureOf, NodesError } from "../client/errors.ts";
-import { isDrainRefusal } from "../client/node_texts.ts";
+import { NodesError } from "../client/errors.ts";
 import { refusalText } from "../nodes/machine_configs.ts";
 import { type WaitOptions, waitUntil } from "../nodes/upgrade_wait.ts";
 import type { WaitLimit } from "../nodes/watch.ts";
@@ -41,7 +40,6 @@ import {
 } from "./step.ts";
 import { StepStates } from "./step_states.ts";
 import { REPORT_MS } from "./symptoms.ts";
-import { findEdit } from "./undo.ts";
 
 type Say = WaitOptions["say"];
 
@@ -62,9 +60,6 @@ export interface RolloutOptions extends Partial<Pace>, EndingOptions {
 export class StopError extends Error {
   override readonly name = "StopError";
 }
-
-/** The pause before a drain that a disruption budget has refused is tried again. */
-const DRAIN_RETRY_MS = 15_000;
 
 export class Rollout implements AsyncDisposable {
   readonly heartbeat: Heartbeat;
@@ -199,11 +194,17 @@ export class Rollout implements AsyncDisposable {
     try {
       this.#steps.start(step);
       this.heartbeat.update(host, "waiting for the node");
-      const work = () => this.#manifests.follow(step, () => this.#runUntilDrained(step, say));
+      const onTrial = (watchesPods: boolean) =>
+        this.#overlap.onTrial(step, watchesPods, this.#steps.isLast(step));
+      const work = () => step.run(say, onTrial);
       const member = this.#member(host);
-      if (drains && member) {
-        await this.#drainWait.during(member.client, { ...this.wait, say }, work);
-      } else await work();
+      await this.#manifests.follow(
+        step,
+        () =>
+          drains && member
+            ? this.#drainWait.during(member.client, { ...this.wait, say }, work)
+            : work(),
+      );
       this.#steps.set(step, "done");
       this.#overlap.onDone(step);
       if (step.kind === "membership") return;
@@ -296,42 +297,6 @@ export class Rollout implements AsyncDisposable {
       async () => turnFault(host, stopsEtcd(step), await readStates(controlPlanes())),
       { ...this.wait, timeoutMs: Math.min(this.wait.timeoutMs, RETURN_MS), say },
     );
-  }
-
-  /**
-   * Runs a step, and repeats it while a disruption budget refuses. A node has to answer a reboot
-   * within 40 seconds.
-   */
-  async #runUntilDrained(step: Step, say: Say): Promise<void> {
-    const { timeoutMs, signal } = this.wait;
-    const onTrial = (watchesPods: boolean) =>
-      this.#overlap.onTrial(step, watchesPods, this.#steps.isLast(step));
-    let isRefused = false;
-    await retry(async () => {
-      try {
-        await step.run(say, onTrial);
-      } catch (error) {
-        isRefused = await this.#isDrainRefused(step, error);
-        throw error;
-      }
-    }, {
-      isRetriable: () => isRefused,
-      onRetry: (error) => say(`trying again: ${refusalText(error)}`),
-      pauseMs: DRAIN_RETRY_MS,
-      limitMs: timeoutMs,
-      signal,
-    });
-  }
-
-  async #isDrainRefused(step: Step, error: unknown): Promise<boolean> {
-    if (step.kind === "drain" && step.isDrainRefused) return step.isDrainRefused(error);
-    const { reason, status } = failureOf(step.host, error);
-    if (step.kind !== "configure") return isDrainRefusal(reason);
-    const { host, edit } = step;
-    const member = this.#member(host);
-    if (!member || !edit.reboots || status !== "FailedPrecondition") return false;
-    // The node has saved the configuration, and has then refused the reboot for it.
-    return await findEdit(member, edit).catch(() => undefined) === "staged";
   }
 
   /**

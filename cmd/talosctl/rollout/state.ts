@@ -1,6 +1,5 @@
 /** Reads the state of the nodes of a run, and says what they are busy with. */
 import { durationMs } from "@bufbuild/protobuf/wkt";
-import type { MachineConfig } from "$lib/config/mod.ts";
 import {
   hasQuorum,
   isTalos,
@@ -18,13 +17,6 @@ import { ask } from "../nodes/reports.ts";
 import { readMachineStatus } from "../nodes/stop_wait.ts";
 import { judgeTalosNodes } from "../nodes/talos_nodes.ts";
 import { ANSWER_MS } from "../nodes/upgrade_wait.ts";
-
-/** A node with its configurations. `after` is undefined if the run leaves it alone. */
-export interface PlannedNode {
-  readonly state: NodeState;
-  readonly before?: MachineConfig | undefined;
-  readonly after?: MachineConfig | undefined;
-}
 
 export interface Member {
   /** The name by which the user knows the node. */

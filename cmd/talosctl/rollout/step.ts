@@ -51,8 +51,6 @@ export interface DrainEffect {
    * several nodes one at a time.
    */
   readonly undoArguments?: string;
-  /** Whether an error of `run` means that pods do not allow the drain yet. */
-  readonly isDrainRefused?: (error: unknown) => boolean;
 }
 
 /** Returns the fields of the configuration that a step changes. */

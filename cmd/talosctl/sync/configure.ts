@@ -5,7 +5,7 @@ import {
   MachineService,
 } from "$proto/machine/machine_pb.ts";
 import { awaitVerdict, type ChangeReference, followNode } from "../nodes/config_verdict.ts";
-import { ownAddresses, readConfig } from "../nodes/machine_configs.ts";
+import { changeWarnings, ownAddresses, readConfig } from "../nodes/machine_configs.ts";
 import type { NodeWork } from "./nodes.ts";
 
 /** Sends the configuration, and waits for the node's verdict. @throws {TrialError} */
@@ -23,7 +23,7 @@ export async function configure(work: NodeWork): Promise<void> {
   const controlPlanesOnly = isControlPlane(wanted!.config) && !isPromoted;
   const [answer] = await nodes.client(name)
     .unary(MachineService.method.applyConfiguration, request, { controlPlanesOnly });
-  const unseen = answer!.message.warnings.filter((line) => !change?.warnings.includes(line));
+  const unseen = changeWarnings(answer!.message).filter((line) => !change?.warnings.includes(line));
   for (const line of unseen) note(line);
   const newAddress = await followTrial(work, answer!.node, answer!.message);
   if (newAddress === undefined) return;

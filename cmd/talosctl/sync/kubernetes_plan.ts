@@ -1,11 +1,5 @@
 /** Plans the change of the version of Kubernetes. It has no side effects. */
-import {
-  addedViolations,
-  configuredMinor,
-  currentConfig,
-  type MachineConfig,
-  skewViolations,
-} from "$lib/config/mod.ts";
+import type { MachineConfig } from "$lib/config/mod.ts";
 import { hasQuorum, talosObstacle } from "$lib/diagnosis/mod.ts";
 import type { NodeState } from "$lib/rollout/state.ts";
 import { compareVersions, parseKubernetesRelease } from "$lib/version/kubernetes.ts";
@@ -15,7 +9,6 @@ import { downgradePathFault, pathFault } from "../kubernetes/images.ts";
 interface NodeVersions extends NodeState {
   readonly entry?: { readonly host: string } | undefined;
   readonly running?: { readonly config: MachineConfig };
-  readonly wanted?: { readonly config: MachineConfig };
   readonly kubernetes?: readonly string[];
   readonly pinned?: readonly string[];
   readonly downgradeRefusal?: string | undefined;
@@ -46,7 +39,7 @@ export function planKubernetes(
   const versions = nodes.flatMap(({ kubernetes = [] }) => kubernetes).sort(compareVersions);
   const oldest = versions[0];
   const newest = versions.at(-1);
-  if (!oldest || !newest) return { ...NOTHING, refusals: skewRefusals(nodes, request.selected) };
+  if (!oldest || !newest) return NOTHING;
 
   const refused = (fault: string) => [`kubernetesVersion ${to}: ${fault}`];
   const goesUp = compareVersions(oldest, to) < 0;
@@ -105,24 +98,4 @@ function downgradeObstacle(
   }
   const refusing = nodes.find(({ downgradeRefusal }) => downgradeRefusal);
   return refusing && `${head} cannot help: ${refusing.name}: ${refusing.downgradeRefusal}`;
-}
-
-/** Refuses patches after which a component is newer than the API server of any control plane. */
-function skewRefusals(nodes: readonly NodeVersions[], selected: readonly string[]): string[] {
-  const before = ({ running }: NodeVersions) => running?.config;
-  const after = (node: NodeVersions) =>
-    selected.includes(node.name) && node.wanted?.config || before(node);
-  const violationsIn = (configOf: typeof before) => {
-    const minors = nodes.filter(({ isControlPlane }) => isControlPlane)
-      .flatMap((node) => configOf(node) ?? [])
-      .flatMap((config) => configuredMinor(currentConfig(config).config, "apiServer") ?? []);
-    return nodes.map((node) => {
-      const config = configOf(node);
-      return config ? skewViolations(config, Math.min(...minors)) : [];
-    });
-  };
-  const known = violationsIn(before);
-  return violationsIn(after).flatMap((violations, at) =>
-    addedViolations(known[at]!, violations).map(({ message }) => `${nodes[at]!.name}: ${message}`)
-  );
 }

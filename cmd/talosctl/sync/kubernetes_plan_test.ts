@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { kubernetesImages, type MachineConfig } from "$lib/config/mod.ts";
 import { EtcdState, NodeProblemsSchema } from "$proto/inspect/inspect_pb.ts";
-import type { FolderNode, Rendered } from "../folder/mod.ts";
+import type { FolderNode } from "../folder/mod.ts";
 import { makePlan, type NodeFacts, type Request } from "./plan.ts";
 
 function configOf(name: string, version: string): MachineConfig {
@@ -55,15 +55,4 @@ Deno.test("makePlan() refuses a downgrade that is too far, partial, or refused b
   assert.match(plan(nodes, { ...DOWNGRADE, selected: ["cp"] }).refusal, /all nodes selected/);
   const refusing = [node("cp", { ...NEWER, downgradeRefusal: "too old" })];
   assert.match(plan(refusing, DOWNGRADE).refusal, /cp: too old/);
-});
-
-Deno.test("makePlan() refuses a patch that makes a kubelet newer than the API servers", () => {
-  const config = configOf("worker", "1.37.3");
-  const wanted = { config } as Rendered;
-  assert.match(
-    plan([node("cp"), node("worker", { wanted })]).refusal,
-    /^worker: machine\.kubelet\.image: Kubernetes 1\.37 is newer than the API server/,
-  );
-  const running = { text: "", config };
-  assert.equal(plan([node("cp"), node("worker", { wanted, running })]).refusal, "");
 });

@@ -6,7 +6,7 @@ import { answers, type NodeState } from "$lib/rollout/state.ts";
 import { quoted } from "$lib/text/mod.ts";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
-import { isValueWarning } from "../client/node_texts.ts";
+import { changeWarnings } from "../nodes/machine_configs.ts";
 import { localEndpoint } from "../cluster/state.ts";
 import { KubeAccess } from "../kubernetes/access.ts";
 import { followStop, readBootState, resetFailure } from "../nodes/stop_wait.ts";
@@ -23,9 +23,7 @@ export async function add({ nodes, node: { name, entry, wanted }, note }: NodeWo
   const request = { data: new TextEncoder().encode(wanted!.text) };
   const [answer] = await client
     .unary(MachineService.method.applyConfiguration, request, { timeoutMs: FIRST_CONFIG_MS });
-  // The plan has already shown the warnings about values.
-  const warnings = answer?.message.warnings.filter((line) => !isValueWarning(line)) ?? [];
-  for (const line of warnings) note(line);
+  for (const line of changeWarnings(answer!.message)) note(line);
   nodes.absent.delete(name);
 }
 

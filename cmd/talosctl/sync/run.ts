@@ -1,6 +1,7 @@
 /** The sequence of `talosctl sync`: lock, plan, ask, back up, and run the steps. */
 import { isDeepStrictEqual } from "node:util";
 import { UsageError } from "$lib/cli/mod.ts";
+import type { Overrides } from "$lib/config/mod.ts";
 import { hasQuorum, isTalos } from "$lib/diagnosis/mod.ts";
 import { answers, newProblems } from "$lib/rollout/state.ts";
 import { messageOf } from "$lib/text/mod.ts";
@@ -10,9 +11,9 @@ import { KubeAccess } from "../kubernetes/access.ts";
 import { readConfig, refusalText } from "../nodes/machine_configs.ts";
 import { waitUntil } from "../nodes/upgrade_wait.ts";
 import { Heartbeat } from "../output/heartbeat.ts";
-import type { ClusterCalls } from "../rollout/cluster.ts";
+import { preflight } from "../preflight/checks.ts";
+import { ClusterCalls } from "../rollout/cluster.ts";
 import type { Pace } from "../rollout/flags.ts";
-import { forecast, type Overrides } from "../rollout/forecast.ts";
 import { printResult, refusedRun, type RunResult } from "../rollout/result.ts";
 import { Rollout, StopError } from "../rollout/rollout.ts";
 import { readStates } from "../rollout/state.ts";
@@ -41,21 +42,23 @@ export interface SyncOptions extends Pace, Overrides {
   readonly timeout: number;
 }
 
-/** Returns the plan, with what its configurations do to pods and to the identity of nodes. */
-export async function planWithForecast(
-  cluster: ClusterCalls,
+/** Returns the plan, with the results of the preflight checks. */
+export async function checkedPlan(
+  nodes: Nodes,
   facts: Facts,
   request: Request,
   overrides: Overrides,
 ): Promise<Plan> {
   const plan = makePlan(facts, request);
   const staying = facts.nodes.filter((node) => node.fingerprint || !isLeaving(node, request));
-  const planned = staying.map((node) => ({
-    state: node,
-    before: node.running?.config,
-    after: node.change || node.fingerprint ? node.wanted?.config : undefined,
-  }));
-  const { warnings, refusals } = await forecast(cluster, planned, overrides);
+  const texts = staying.flatMap(({ name, running, wanted, change, fingerprint }) => {
+    if (!wanted || !change && !fingerprint) return [];
+    // The step for a new machine lists its warnings, each with the name of its patch.
+    return { name, before: running?.text, after: wanted.text, hasShownWarnings: !running };
+  });
+  const calls = new ClusterCalls(nodes.members);
+  const cluster = { client: nodes.controlPlanes(), calls, states: () => staying };
+  const { warnings, refusals } = await preflight(texts, cluster, overrides);
   plan.notes.push(...warnings.map((line) => `warning: ${line}`));
   plan.refusals.push(...refusals);
   return plan;
@@ -101,7 +104,7 @@ async function planAndRun(
 ): Promise<RunResult> {
   const { folder, session: { out } } = nodes;
   const { facts, verdicts } = await surveyWhenIdle(nodes, request, rollout);
-  const plan = await planWithForecast(rollout.cluster, facts, request, options);
+  const plan = await checkedPlan(nodes, facts, request, options);
   for (const line of planLines(plan, out.withCluster)) out.text(folder.redact(line));
   if (plan.refusals.length > 0) return refusedRun(plan.refusals.join("\n"));
   for (const { nodes, summary, code, confirmed } of newProblems([], facts.nodes).causes) {

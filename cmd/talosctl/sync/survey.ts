@@ -21,15 +21,14 @@ import {
 } from "$lib/diagnosis/mod.ts";
 import { answers, type NodeState } from "$lib/rollout/state.ts";
 import { compareVersions, imageRelease, parseKubernetesRelease } from "$lib/version/kubernetes.ts";
-import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { isUnproven } from "../client/control_plane.ts";
-import { failureOf, isNotFound } from "../client/errors.ts";
+import { isNotFound } from "../client/errors.ts";
 import { findTalosControlPlane } from "../client/talos_control_plane.ts";
 import { CONTROL_PLANE, downgradedConfig, KUBELET, PROXY } from "../kubernetes/images.ts";
 import type { Folder, FolderNode } from "../folder/mod.ts";
-import { readConfig, refusalText } from "../nodes/machine_configs.ts";
+import { changeWarnings, checkConfig, readConfig, refusalText } from "../nodes/machine_configs.ts";
 import { ask } from "../nodes/reports.ts";
 import { judgeTalosNodes, listEtcdMembers } from "../nodes/talos_nodes.ts";
 import { readReleaseSnapshot } from "../nodes/upgrade_wait.ts";
@@ -254,7 +253,7 @@ async function compare(
       readNodeExtensions(client),
       // A promoted worker is not asked to check its configuration, because that has the keys of the
       // cluster. Only `sync` sends them, after the user has seen the plan.
-      isPromoted ? PROMOTION : differs && checkConfig(client(), wanted, terms),
+      isPromoted ? PROMOTION : differs && checkNode(client(), wanted, terms),
       running === current ? undefined : checkDowngrade(client(), running, terms),
     ]);
     const diff = check
@@ -315,7 +314,7 @@ async function checkDowngrade(
   lowered: Running,
   terms: CheckTerms,
 ): Promise<string> {
-  const { refusal, isInvalid } = await checkConfig(client, lowered, terms);
+  const { refusal, isInvalid } = await checkNode(client, lowered, terms);
   return isInvalid ? `${refusal}\nchange that first, with the running version` : refusal;
 }
 
@@ -350,21 +349,8 @@ function render(
 }
 
 /** Returns what the node would do with a configuration. */
-async function checkConfig(
-  client: Client,
-  { text, config }: Running,
-  { skipWorkloadCheck = false, afterTakeover }: CheckTerms,
-) {
-  const data = new TextEncoder().encode(text);
-  const request = { data, auto: true, skipWorkloadCheck, afterTakeover };
-  try {
-    const options = { controlPlanesOnly: isControlPlane(config) };
-    const [answer] = await client.unary(ConfigurationService.method.check, request, options);
-    const { refusal, warnings, effects, reboots } = answer!.message;
-    return { refusal, warnings, effects, reboots, isInvalid: false };
-  } catch (error) {
-    const { status, reason } = failureOf("", error);
-    if (status !== "InvalidArgument") throw error;
-    return { refusal: reason, warnings: [], effects: [], reboots: false, isInvalid: true };
-  }
+async function checkNode(client: Client, { text }: Running, terms: CheckTerms) {
+  const check = await checkConfig(client, text, terms);
+  const { refusal, effects, reboots, isInvalid } = check;
+  return { refusal, warnings: changeWarnings(check), effects, reboots, isInvalid };
 }

@@ -42,9 +42,6 @@ export function downgradeFault(highest: number, wanted: number): string | undefi
     `that has stored; it can go back to 1.${highest - 1} at most`;
 }
 
-/** Each message of `skewViolations()` has these words. A node sends its warnings only as text. */
-export const SKEW_WORDS = "is newer than the API server";
-
 /** Returns the components of a node whose minor version is above that of an API server. */
 export function skewViolations(config: MachineConfig, apiServerMinor: number): Violation[] {
   const names = isControlPlane(config) ? FOLLOWERS : ["kubelet"] as const;
@@ -54,7 +51,7 @@ export function skewViolations(config: MachineConfig, apiServerMinor: number): V
     if (!isUsed || minor === undefined || minor <= apiServerMinor) return [];
     return violation(
       [name === "kubelet" ? "machine" : "cluster", name, "image"],
-      `Kubernetes 1.${minor} ${SKEW_WORDS}, which has 1.${apiServerMinor}; the API ` +
+      `Kubernetes 1.${minor} is newer than the API server, which has 1.${apiServerMinor}; the API ` +
         "servers go up first, and down last",
     );
   });

@@ -17,7 +17,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file configuration/configuration.proto.
  */
 export const file_configuration_configuration: GenFile = /*@__PURE__*/
-  fileDesc("CiFjb25maWd1cmF0aW9uL2NvbmZpZ3VyYXRpb24ucHJvdG8SDWNvbmZpZ3VyYXRpb24ipQEKDENoZWNrUmVxdWVzdBIMCgRkYXRhGAEgASgMEhEKCW9uX3JlYm9vdBgCIAEoCBIRCglpbW1lZGlhdGUYAyABKAgSDAoEYXV0bxgEIAEoCBIeChZhbGxvd19yZXBsYWNlZF9zZWNyZXRzGAUgASgIEhsKE3NraXBfd29ya2xvYWRfY2hlY2sYBiABKAgSFgoOYWZ0ZXJfdGFrZW92ZXIYCCABKAgifgoFQ2hlY2sSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESDAoEZGlmZhgCIAEoCRIPCgdyZWZ1c2FsGAMgASgJEhAKCHdhcm5pbmdzGAQgAygJEg8KB2VmZmVjdHMYBSADKAkSDwoHcmVib290cxgGIAEoCCI3Cg1DaGVja1Jlc3BvbnNlEiYKCG1lc3NhZ2VzGAEgAygLMhQuY29uZmlndXJhdGlvbi5DaGVjayJmCgpUcnlSZXF1ZXN0EgwKBGRhdGEYASABKAwSKgoHdGltZW91dBgCIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIeChZhbGxvd19yZXBsYWNlZF9zZWNyZXRzGAMgASgIIikKA1RyeRIiCghtZXRhZGF0YRgBIAEoCzIQLmNvbW1vbi5NZXRhZGF0YSIzCgtUcnlSZXNwb25zZRIkCghtZXNzYWdlcxgBIAMoCzISLmNvbmZpZ3VyYXRpb24uVHJ5Ii0KB0NvbmZpcm0SIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGEiOwoPQ29uZmlybVJlc3BvbnNlEigKCG1lc3NhZ2VzGAEgAygLMhYuY29uZmlndXJhdGlvbi5Db25maXJtIh0KC1JlYWRSZXF1ZXN0Eg4KBmNoYW5nZRgBIAEoDSI4CgRSZWFkEiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEgwKBGRhdGEYAiABKAwiNQoMUmVhZFJlc3BvbnNlEiUKCG1lc3NhZ2VzGAEgAygLMhMuY29uZmlndXJhdGlvbi5SZWFkMpwCChRDb25maWd1cmF0aW9uU2VydmljZRJCCgVDaGVjaxIbLmNvbmZpZ3VyYXRpb24uQ2hlY2tSZXF1ZXN0GhwuY29uZmlndXJhdGlvbi5DaGVja1Jlc3BvbnNlEjwKA1RyeRIZLmNvbmZpZ3VyYXRpb24uVHJ5UmVxdWVzdBoaLmNvbmZpZ3VyYXRpb24uVHJ5UmVzcG9uc2USQQoHQ29uZmlybRIWLmdvb2dsZS5wcm90b2J1Zi5FbXB0eRoeLmNvbmZpZ3VyYXRpb24uQ29uZmlybVJlc3BvbnNlEj8KBFJlYWQSGi5jb25maWd1cmF0aW9uLlJlYWRSZXF1ZXN0GhsuY29uZmlndXJhdGlvbi5SZWFkUmVzcG9uc2ViBnByb3RvMw", [file_google_protobuf_duration, file_google_protobuf_empty, file_common_common]);
+  fileDesc("CiFjb25maWd1cmF0aW9uL2NvbmZpZ3VyYXRpb24ucHJvdG8SDWNvbmZpZ3VyYXRpb24iuQEKDENoZWNrUmVxdWVzdBIMCgRkYXRhGAEgASgMEhEKCW9uX3JlYm9vdBgCIAEoCBIRCglpbW1lZGlhdGUYAyABKAgSDAoEYXV0bxgEIAEoCBIeChZhbGxvd19yZXBsYWNlZF9zZWNyZXRzGAUgASgIEhsKE3NraXBfd29ya2xvYWRfY2hlY2sYBiABKAgSEgoKc2tpcF90cmlhbBgHIAEoCBIWCg5hZnRlcl90YWtlb3ZlchgIIAEoCCKWAQoFQ2hlY2sSIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGESDAoEZGlmZhgCIAEoCRIPCgdyZWZ1c2FsGAMgASgJEhAKCHdhcm5pbmdzGAQgAygJEg8KB2VmZmVjdHMYBSADKAkSDwoHcmVib290cxgGIAEoCBIWCg52YWx1ZV93YXJuaW5ncxgHIAMoCSI3Cg1DaGVja1Jlc3BvbnNlEiYKCG1lc3NhZ2VzGAEgAygLMhQuY29uZmlndXJhdGlvbi5DaGVjayJmCgpUcnlSZXF1ZXN0EgwKBGRhdGEYASABKAwSKgoHdGltZW91dBgCIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIeChZhbGxvd19yZXBsYWNlZF9zZWNyZXRzGAMgASgIIjsKA1RyeRIiCghtZXRhZGF0YRgBIAEoCzIQLmNvbW1vbi5NZXRhZGF0YRIQCgh3YXJuaW5ncxgCIAMoCSIzCgtUcnlSZXNwb25zZRIkCghtZXNzYWdlcxgBIAMoCzISLmNvbmZpZ3VyYXRpb24uVHJ5Ii0KB0NvbmZpcm0SIgoIbWV0YWRhdGEYASABKAsyEC5jb21tb24uTWV0YWRhdGEiOwoPQ29uZmlybVJlc3BvbnNlEigKCG1lc3NhZ2VzGAEgAygLMhYuY29uZmlndXJhdGlvbi5Db25maXJtIh0KC1JlYWRSZXF1ZXN0Eg4KBmNoYW5nZRgBIAEoDSI4CgRSZWFkEiIKCG1ldGFkYXRhGAEgASgLMhAuY29tbW9uLk1ldGFkYXRhEgwKBGRhdGEYAiABKAwiNQoMUmVhZFJlc3BvbnNlEiUKCG1lc3NhZ2VzGAEgAygLMhMuY29uZmlndXJhdGlvbi5SZWFkMpwCChRDb25maWd1cmF0aW9uU2VydmljZRJCCgVDaGVjaxIbLmNvbmZpZ3VyYXRpb24uQ2hlY2tSZXF1ZXN0GhwuY29uZmlndXJhdGlvbi5DaGVja1Jlc3BvbnNlEjwKA1RyeRIZLmNvbmZpZ3VyYXRpb24uVHJ5UmVxdWVzdBoaLmNvbmZpZ3VyYXRpb24uVHJ5UmVzcG9uc2USQQoHQ29uZmlybRIWLmdvb2dsZS5wcm90b2J1Zi5FbXB0eRoeLmNvbmZpZ3VyYXRpb24uQ29uZmlybVJlc3BvbnNlEj8KBFJlYWQSGi5jb25maWd1cmF0aW9uLlJlYWRSZXF1ZXN0GhsuY29uZmlndXJhdGlvbi5SZWFkUmVzcG9uc2ViBnByb3RvMw", [file_google_protobuf_duration, file_google_protobuf_empty, file_common_common]);
 
 /**
  * @generated from message configuration.CheckRequest
@@ -58,6 +58,13 @@ export type CheckRequest = Message<"configuration.CheckRequest"> & {
    * @generated from field: bool skip_workload_check = 6;
    */
   skipWorkloadCheck: boolean;
+
+  /**
+   * Checks the change as if it were applied without a trial.
+   *
+   * @generated from field: bool skip_trial = 7;
+   */
+  skipTrial: boolean;
 
   /**
    * The client will take over Talos' add-ons first, if that is possible. Since v0.6.0.
@@ -113,6 +120,13 @@ export type Check = Message<"configuration.Check"> & {
    * @generated from field: bool reboots = 6;
    */
   reboots: boolean;
+
+  /**
+   * The entries of warnings that are about a value, rather than about the change.
+   *
+   * @generated from field: repeated string value_warnings = 7;
+   */
+  valueWarnings: string[];
 };
 
 /**
@@ -178,6 +192,13 @@ export type Try = Message<"configuration.Try"> & {
    * @generated from field: common.Metadata metadata = 1;
    */
   metadata?: Metadata | undefined;
+
+  /**
+   * Warnings about the change, without those about its values.
+   *
+   * @generated from field: repeated string warnings = 2;
+   */
+  warnings: string[];
 };
 
 /**

@@ -1,4 +1,4 @@
-/** Computes before a run which hosts a new firewall keeps from the published ports. */
+/** Checks which hosts a new firewall keeps from the published ports. */
 import { isIP } from "node:net";
 import { isDeepStrictEqual } from "node:util";
 import { formatIp, type IpPrefix, isInNetwork, parseIp } from "$lib/codec/mod.ts";
@@ -8,37 +8,37 @@ import {
   firewallOf,
   isClosed,
   type Port,
+  type PreflightResult,
   rulesFor,
+  warning,
 } from "$lib/config/mod.ts";
 import { type FirewallChange, firewallPort } from "$lib/rollout/ports.ts";
 import type { NodeState } from "$lib/rollout/state.ts";
 import { limitedList } from "$lib/text/mod.ts";
 import { type PublishedPort, PublishedPort_Kind as Kind } from "$proto/cluster/cluster_pb.ts";
-import { callFault, type ClusterCalls } from "./cluster.ts";
-import { balancerText } from "./port_texts.ts";
-import type { PlannedNode } from "./state.ts";
+import { balancerText } from "../rollout/port_texts.ts";
+import { type Change, type ClusterNode, listedMembers, MAX_NAMED } from "./change.ts";
 
 const MAX_LINES = 50;
-const MAX_NAMED = 5;
 
-/** Returns a warning for each published port to which hosts lose access. */
-export async function accessWarnings(
-  cluster: Pick<ClusterCalls, "ports">,
-  nodes: readonly PlannedNode[],
-): Promise<string[]> {
-  const changed = nodes.flatMap(({ state, before, after }) => {
-    if (!state.listed || !before || !after) return [];
-    const change = { before: firewallOf(before.machine), after: firewallOf(after.machine) };
-    const mayClose = change.after !== undefined && !isDeepStrictEqual(change.before, change.after);
-    return mayClose ? [{ state, change }] : [];
+/** Returns the old and the new firewall, if the new one may close ports. */
+function firewallChange(
+  { before, after }: Pick<ClusterNode, "before" | "after">,
+): FirewallChange | undefined {
+  if (!before || !after) return undefined;
+  const change = { before: firewallOf(before.machine), after: firewallOf(after.machine) };
+  return change.after && !isDeepStrictEqual(change.before, change.after) ? change : undefined;
+}
+
+/** Warns about each published port to which hosts lose access. */
+export async function checkPortAccess(input: Change): Promise<PreflightResult[]> {
+  if (!input.nodes.some(firewallChange)) return [];
+  const changed = (await listedMembers(input)).flatMap(({ state, ...configs }) => {
+    const change = firewallChange(configs);
+    return state.listed && change ? [{ state, change }] : [];
   });
   if (changed.length === 0) return [];
-  let ports: readonly PublishedPort[];
-  try {
-    ports = (await cluster.ports()).ports;
-  } catch (error) {
-    return [`cannot tell which ports of pods the firewall closes: ${callFault(error)}`];
-  }
+  const { ports } = await input.calls.ports();
   const lines = ports.flatMap((port) => {
     // A Service without pods needs its port later, on whichever node they start.
     const isOnAll = !port.local || port.nodes.length === 0;
@@ -52,8 +52,9 @@ export async function accessWarnings(
       lossText(who, port, limitedList(group.map(({ host }) => host), MAX_NAMED))
     );
   });
-  if (lines.length <= MAX_LINES) return lines;
-  return [...lines.slice(0, MAX_LINES), `the same goes for ${lines.length - MAX_LINES} more ports`];
+  const omitted = lines.splice(MAX_LINES).length;
+  if (omitted > 0) lines.push(`the same goes for ${omitted} more ports`);
+  return lines.map(warning);
 }
 
 function lossText(who: string, port: PublishedPort, hosts: string): string {

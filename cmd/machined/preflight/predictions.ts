@@ -1,20 +1,71 @@
-/** Finds changes that cannot work in the running cluster, before they are made. */
+/** Finds the problems that a configuration is certain to cause, before it is applied. */
+import { withTimeLimit } from "$lib/clock/mod.ts";
 import { canonicalIp, isInNetwork, parseCidr } from "$lib/codec/mod.ts";
-import { isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
+import {
+  isControlPlane,
+  type MachineConfig,
+  type PreflightResult,
+  refusal,
+  warning,
+} from "$lib/config/mod.ts";
 import { type KubeNode, TYPES } from "$lib/kube/mod.ts";
-import type { Problem } from "$lib/problems/mod.ts";
+import { type Problem, PROBLEM_TYPES, problemText } from "$lib/problems/mod.ts";
 import { TRUSTD_PORT } from "$lib/role/paths.ts";
+import { messageOf } from "$lib/text/mod.ts";
 import { apiServerIps, clusterNetwork, sharedAddressesOf } from "../config/cluster_network.ts";
+import { boundedText } from "../config/refusals.ts";
+import { blockFacts } from "../disk/block_devices.ts";
+import { newDiskProblems } from "../disk/user_disks.ts";
 import { ETCD_PEER_PORT } from "../etcd/data.ts";
 import { type KubeMachine, ownKube } from "../kubernetes/node/node.ts";
+import type { Machine } from "../machine.ts";
+import { connects } from "../probes/packets.ts";
+import { isOn } from "../probes/peers.ts";
+import type { Request } from "../trial/request.ts";
 import { lateHarm } from "./late_harm.ts";
-import { connects } from "./packets.ts";
-import { isOn } from "./peers.ts";
 
 const LIMIT_MS = 5_000;
+/** The timeout for all predictions, because an unresponsive disk must not prevent a change. */
+const PREDICT_MS = 10_000;
+
+/** Refuses a change that causes a new problem that would fail its trial, and warns of others. */
+export async function checkPredictions(
+  { running, next, mode, isTry }: Request,
+  machine: Machine,
+): Promise<PreflightResult[]> {
+  const expected = await predict(machine, next.config);
+  const serious = expected.filter(({ code }) => PROBLEM_TYPES[code].failsTrial);
+  // Before a staged change takes effect, the machine can still get a disk or another address.
+  const mayRefuse = running && !isTry && mode !== "onReboot" && serious.length > 0;
+  const known = mayRefuse ? await predict(machine, running.config) : serious;
+  const added = serious.filter(({ code, subject }) =>
+    !known.some((one) => one.code === code && one.subject === subject)
+  );
+  const warnings = expected.filter((one) => !added.includes(one)).map(problemText).map(warning);
+  if (added.length === 0) return warnings;
+  const lines = added.map(problemText);
+  const head =
+    "Cannot apply the configuration: it would be rolled back; --skip-trial keeps it anyway";
+  return [...warnings, refusal(boundedText([head, ...lines].join("\n")), "skipTrial", lines)];
+}
+
+function predict(machine: Machine, next: MachineConfig): Promise<Problem[]> {
+  const { config, host, settings, log } = machine;
+  const disks = host.platform.has.disks && next.machine.disks || [];
+  const known = config.running.value?.config.machine.disks ?? [];
+  const findProblems = async () => [
+    ...await settings.predict(next),
+    ...await clusterPredictions(machine, next),
+    ...await newDiskProblems(disks, known, () => blockFacts(log)),
+  ];
+  return withTimeLimit(findProblems(), PREDICT_MS, "no result after").catch((error) => {
+    log(`Cannot check the configuration in advance: ${messageOf(error)}`);
+    return [];
+  });
+}
 
 /** Returns the problems that `next` is certain to cause in the running cluster. */
-export async function clusterPredictions(
+async function clusterPredictions(
   machine: KubeMachine,
   next: MachineConfig,
 ): Promise<Problem[]> {

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import type { MachineConfig } from "$lib/config/mod.ts";
+import { applyOverrides, type MachineConfig } from "$lib/config/mod.ts";
 import type { KubeClient, PodSpec, ResourceType } from "$lib/kube/mod.ts";
 import { testPod } from "$lib/workloads/testing.ts";
 import { impactOn, readNeeds, staticNeeds } from "./pod_needs.ts";
@@ -31,8 +31,8 @@ async function impact(
   const removals = findRemovals(config(before), config(after));
   if (!removals) return "";
   const pods = await readNeeds(kube, "w1", removals, new AbortController().signal);
-  const { harms, warnings } = impactOn(pods, removals);
-  return [...harms, ...warnings.map((line) => `warning: ${line}`)].join()
+  return impactOn(pods, removals)
+    .flatMap(({ message, override }) => override?.warnings ?? `warning: ${message}`).join()
     .replace("pod shop/web-abc-1 ", "");
 }
 
@@ -81,7 +81,8 @@ Deno.test("staticNeeds() lists the paths of the static pods that a configuration
   const pods = [JSON.stringify({ metadata: { name: "a" }, spec: mounts("/var/agent/a.conf") })];
   const apiServer = { extraVolumes: [{ hostPath: "/var/agent/a.conf" }] };
   const next = config({ pods }, { apiServer });
-  assert.deepEqual(impactOn(staticNeeds(next), findRemovals(config(FILE), next)!).harms, [
+  const results = impactOn(staticNeeds(next), findRemovals(config(FILE), next)!);
+  assert.deepEqual(applyOverrides(results, { skipWorkloadCheck: true }).warnings, [
     "the static pod a mounts /var/agent/a.conf, which this change deletes",
     "the static pod kube-apiserver mounts /var/agent/a.conf, which this change deletes",
   ]);

@@ -1,5 +1,11 @@
 /** Reads what the pods of this node need, and objects to a change that takes it away. */
-import { isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
+import {
+  isControlPlane,
+  type MachineConfig,
+  type PreflightResult,
+  refusal,
+  warning,
+} from "$lib/config/mod.ts";
 import type { Cri } from "$lib/containerd/mod.ts";
 import {
   isOver,
@@ -13,10 +19,13 @@ import {
 import { limitItems, messageOf } from "$lib/text/mod.ts";
 import { exemptHint, exemptNamespaces, SkippedObjects, skippedText } from "$lib/workloads/mod.ts";
 import type { SkippedObject } from "$proto/cluster/cluster_pb.ts";
+import { boundedText } from "../config/refusals.ts";
 import { isStatic, readySandboxes } from "../containers/stop_pods.ts";
 import { type KubeMachine, ownKube } from "../kubernetes/node/node.ts";
 import { listPods } from "../kubernetes/node/node_pods.ts";
 import { MIRROR } from "../kubernetes/node/pod_specs.ts";
+import type { Request } from "../trial/request.ts";
+import { checksWorkloads } from "../trial/user_pods.ts";
 import {
   type Conflict,
   findConflict,
@@ -27,20 +36,10 @@ import {
   type UsedPath,
   usedPaths,
 } from "./removals.ts";
-import { checksWorkloads } from "./user_pods.ts";
-
-/** The effect of a change on the next start of the pods of a node. */
-export interface PodImpact {
-  /** One line for each pod that would lack something. */
-  readonly harms: readonly string[];
-  /** How to make the change in spite of the harms. */
-  readonly hint: string;
-  readonly warnings: readonly string[];
-}
-
-const NO_IMPACT: PodImpact = { harms: [], hint: "", warnings: [] };
 
 const READ_MS = 10_000;
+/** An API server that is down gets less time, because the change may be the repair. */
+const CONTACT_MS = 5_000;
 const MAX_NAMED = 5;
 /** Each claim needs two requests, so a namespace gets only this many. */
 const MAX_CLAIMS = 250;
@@ -72,20 +71,18 @@ type PodMachine = KubeMachine & {
 };
 
 /** Asks Kubernetes only if the change takes something away. Without an answer, it only warns. */
-export async function podImpact(
+export async function checkPodNeeds(
+  { running, next: { config: next } }: Request,
   machine: PodMachine,
-  running: MachineConfig,
-  next: MachineConfig,
-): Promise<PodImpact> {
-  const removals = findRemovals(running, next);
-  if (!removals || !checksWorkloads(next)) return NO_IMPACT;
+): Promise<PreflightResult[]> {
+  const removals = running && findRemovals(running.config, next);
+  if (!removals || !checksWorkloads(next)) return [];
   try {
     const skipped = new SkippedObjects();
     const pods = [...await ownNeeds(machine, removals, skipped), ...staticNeeds(next)];
     return impactOn(pods, removals, skipped.list());
   } catch (error) {
-    const warning = `cannot tell whether pods use what this change removes: ${messageOf(error)}`;
-    return { ...NO_IMPACT, warnings: [warning] };
+    return [warning(`cannot tell whether pods use what this change removes: ${messageOf(error)}`)];
   }
 }
 
@@ -99,6 +96,7 @@ async function ownNeeds(
   const sandboxes = await readySandboxes(machine.containers.cri, signal).catch(() => []);
   if (sandboxes.every(isStatic)) return [];
   using own = await ownKube(machine);
+  await own.kube.version({ signal, timeoutMs: CONTACT_MS });
   return await readNeeds(own.kube, own.node, removals, signal, skipped);
 }
 
@@ -107,7 +105,7 @@ export function impactOn(
   pods: readonly PodNeeds[],
   removals: Removals,
   skipped: readonly SkippedObject[] = [],
-): PodImpact {
+): PreflightResult[] {
   const conflicts = pods.flatMap((pod) => findConflict(removals, pod) ?? []);
   const certain = conflicts.filter(({ isCertain }) => isCertain);
   const lines = (some: readonly Conflict[]) =>
@@ -115,11 +113,12 @@ export function impactOn(
   const namespace = certain[0] ? certain[0].pod.namespace : skipped[0]?.namespace;
   const unchecked = skipped.map((one) => `not fully checked: ${skippedText(one)}`);
   const exemption = namespace === undefined ? "" : `; ${exemptHint(namespace)}`;
-  return {
-    harms: [...lines(certain), ...limitItems(unchecked, MAX_NAMED)],
-    hint: `If that is intended, add --skip-workload-check${exemption}.`,
-    warnings: lines(conflicts.filter(({ isCertain }) => !isCertain)),
-  };
+  const harms = [...lines(certain), ...limitItems(unchecked, MAX_NAMED)];
+  const warnings = lines(conflicts.filter(({ isCertain }) => !isCertain)).map(warning);
+  if (harms.length === 0) return warnings;
+  const hint = `If that is intended, add --skip-workload-check${exemption}.`;
+  const message = boundedText(`Cannot apply the configuration: ${[...harms, hint].join("\n")}`);
+  return [refusal(message, "skipWorkloadCheck", harms), ...warnings];
 }
 
 /**

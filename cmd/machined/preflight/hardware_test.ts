@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { type Documents, fileWith } from "$lib/config/documents/testing.ts";
 import { parseConfig } from "$lib/config/mod.ts";
 import type { SelectableDisk } from "../disk/disk_specs.ts";
-import { installDiskWarnings, unnamedCardWarnings } from "./config_warnings.ts";
+import { installDiskWarnings, unnamedCardWarnings } from "./hardware.ts";
 
 function fileOf(...documents: Documents) {
   const text = fileWith({ machine: { install: { disk: "/dev/sdz" } }, cluster: {} }, documents);

@@ -3,7 +3,8 @@ import { firewallOf, type MachineConfig } from "$lib/config/mod.ts";
 import { type PublishedPort, PublishedPort_Kind as Kind } from "$proto/cluster/cluster_pb.ts";
 import { testPort, withFirewall } from "../testing/ports.ts";
 import { testState } from "../testing/states.ts";
-import { accessWarnings, whoLosesAccess } from "./port_access.ts";
+import { checkPortAccess, whoLosesAccess } from "./port_access.ts";
+import { runCheck } from "./testing.ts";
 
 const OPEN = withFirewall("accept");
 const block = (...rules: string[]) => withFirewall("block", ...rules);
@@ -37,12 +38,13 @@ Deno.test("whoLosesAccess() names the hosts that only the old firewall admits", 
   assert.equal(who(OPEN, block("80 0.0.0.0/0"), true), "all hosts outside of 0.0.0.0/0");
 });
 
-function warnings(ports: PublishedPort[], after: MachineConfig) {
+async function warnings(ports: PublishedPort[], after: MachineConfig) {
   const nodes = ["w1", "w2"].map((name) => ({ state: testState(name), before: OPEN, after }));
-  return accessWarnings({ ports: () => Promise.resolve({ ports, omitted: 0 }) }, nodes);
+  const calls = { ports: () => Promise.resolve({ ports, omitted: 0 }) };
+  return (await runCheck(checkPortAccess, nodes, { calls })).warnings;
 }
 
-Deno.test("accessWarnings() names each port once, with the nodes on which it is open", async () => {
+Deno.test("checkPortAccess() names each port once, with the nodes on which it is open", async () => {
   const ports = [
     testPort(),
     testPort({ protocol: "udp" }),
@@ -56,7 +58,7 @@ Deno.test("accessWarnings() names each port once, with the nodes on which it is 
   ]);
 });
 
-Deno.test("accessWarnings() does not read the ports if no firewall changes", async () => {
+Deno.test("checkPortAccess() does not read the ports if no firewall changes", async () => {
   const nodes = [{ state: testState("w1"), before: block(), after: block() }];
-  assert.deepEqual(await accessWarnings({ ports: () => Promise.reject(new Error()) }, nodes), []);
+  assert.deepEqual((await runCheck(checkPortAccess, nodes)).warnings, []);
 });

@@ -6,7 +6,7 @@ import { renewCa } from "$lib/pki/testing.ts";
 import { testConfig } from "../testing.ts";
 import { checkOrigin } from "../etcd/data.ts";
 import type { Machine } from "../machine.ts";
-import { endpointPortFault, memberFault, workerFault } from "./config_faults.ts";
+import { endpointPortFault, memberFault, workerFault } from "./membership.ts";
 
 Deno.test("memberFault() refuses configurations with which the data of etcd would be lost", async () => {
   const { config } = await testConfig();

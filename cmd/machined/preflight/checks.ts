@@ -1,0 +1,170 @@
+/** The checks that a node runs on a valid configuration before it changes anything. */
+import {
+  closedApiFault,
+  encryptionFault,
+  isOtherCluster,
+  type OverrideFlag,
+  type PreflightResult,
+  refusal,
+  warning,
+} from "$lib/config/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
+import {
+  boundedText,
+  refusing,
+  secretsFault,
+  signingFault,
+  trustFault,
+} from "../config/refusals.ts";
+import { blockFacts } from "../disk/block_devices.ts";
+import { sameDiskFault } from "../disk/user_disks.ts";
+import { hostNames } from "../identity/names.ts";
+import { interruptionFault } from "../init/power.ts";
+import { blockedByOwners, openAddonCluster } from "../kubernetes/manifests/host.ts";
+import { ownKube } from "../kubernetes/node/node.ts";
+import { kubeletWarnings, versionFault } from "../kubernetes/version_guard.ts";
+import type { Machine } from "../machine.ts";
+import { unknownExtensionFault } from "../release/extensions.ts";
+import type { Check, Request, RequestDeps } from "../trial/request.ts";
+import type { StateKeeper } from "../trial/state_keeper.ts";
+import { addressFault, checkHardware, platformFault, storageFault } from "./hardware.ts";
+import { endpointPortFault, memberFault, workerFault } from "./membership.ts";
+import { checkPodNeeds } from "./pod_needs.ts";
+import { checkPredictions } from "./predictions.ts";
+import {
+  checkDisabledAddons,
+  checkNextBoot,
+  checkPersistence,
+  checkRollback,
+  modeFault,
+} from "./timing.ts";
+
+/**
+ * Returns the checks in the order in which they run. The first refusal ends the list, so checks
+ * that only warn come first, and those that may wait for Kubernetes come last.
+ *
+ * @param machine without one, the list has only the checks that need no real machine
+ */
+export function preflightChecks(machine?: Machine): Check[] {
+  const onMachine = (check: MachineCheck): Check => (request) =>
+    machine ? check(request, machine) : [];
+  return [
+    checkRollback,
+    checkDisabledAddons,
+    checkPersistence,
+    onMachine(checkHardware),
+    onMachine(checkKubeletSkew),
+    checkRunningWork,
+    checkReplacedSecrets,
+    checkStateVolume,
+    checkSameCluster,
+    onMachine(checkMachine),
+    checkSecrets,
+    (request) => invalid(modeFault(request)),
+    checkNextBoot,
+    onMachine(checkExtensions),
+    onMachine(checkObjectOwners),
+    onMachine(checkVersions),
+    onMachine(checkPredictions),
+    onMachine(checkPodNeeds),
+  ];
+}
+
+type MachineCheck = (request: Request, machine: Machine) => ReturnType<Check>;
+
+/** Refuses with the status FailedPrecondition if there is a fault. */
+function unmet(fault: string | undefined): PreflightResult[] {
+  return fault === undefined ? [] : [refusal(fault)];
+}
+
+/** Refuses with the status InvalidArgument if there is a fault. */
+function invalid(fault: string | undefined, flag?: OverrideFlag): PreflightResult[] {
+  return fault === undefined ? [] : [{ ...refusal(fault, flag), isInvalid: true }];
+}
+
+async function checkKubeletSkew({ running, next }: Request, machine: Machine) {
+  const warnings = await kubeletWarnings(running?.config, next.config, () => ownKube(machine));
+  return warnings.map(warning);
+}
+
+function checkRunningWork({ running, mode }: Request, deps: RequestDeps) {
+  if (!running || mode !== "reboot") return [];
+  return unmet(interruptionFault(deps, "apply the configuration"));
+}
+
+async function checkReplacedSecrets(request: Request, _deps: RequestDeps, keeper: StateKeeper) {
+  const { running, next, mode, allowReplacedSecrets } = request;
+  if (!running || allowReplacedSecrets) return [];
+  return invalid(await refusing(() => keeper.secrets.returnFault(keeper.current, next, mode)));
+}
+
+/** An unreadable STATE may hold a configuration, which anonymous clients must not replace. */
+function checkStateVolume({ running }: Request, { savedConfig }: RequestDeps) {
+  return running ? [] : unmet(savedConfig.fault);
+}
+
+function checkSameCluster({ running, next }: Request) {
+  if (!running || !isOtherCluster(running.config, next.config)) return [];
+  return invalid(
+    "this configuration is for another cluster: it has no CA and no token in common with the " +
+      "running one, as is also the case for a file from before 'talosctl rotate-ca'",
+  );
+}
+
+/** Refuses a configuration that this machine's disks, addresses or etcd member rule out. */
+async function checkMachine(request: Request, machine: Machine) {
+  const { host: { platform }, identity, log } = machine;
+  const running = request.running?.config;
+  const next = request.next.config;
+  const { disks = [], ca, token = "" } = next.machine;
+  const { addresses } = hostNames(running);
+  // The first configuration has no trial that could reopen the API.
+  const closedApi = running ? undefined : closedApiFault(next.machine);
+  return unmet(
+    platformFault(platform, next) ??
+      await workerFault(next, machine, addresses) ??
+      endpointPortFault(next, running, addresses) ??
+      await storageFault(request, machine) ??
+      await sameDiskFault(disks, () => blockFacts(log)) ??
+      await memberFault(next, machine) ??
+      await addressFault(next, machine) ??
+      (closedApi && `machine.network.firewall: ${closedApi}`) ??
+      (ca?.key ? undefined : await identity.tokenFault(token)),
+  );
+}
+
+async function checkSecrets({ running, next: { config: next } }: Request) {
+  const incomplete = await signingFault(next) ?? secretsFault(running?.config, next);
+  if (incomplete !== undefined || !running) return invalid(incomplete);
+  return invalid(trustFault(running.config, next) ?? encryptionFault(running.config, next));
+}
+
+/** `--skip-trial` overrides this, because a rollout's undo has to restore what the node had. */
+function checkExtensions({ running, next }: Request, { host }: Machine) {
+  if (!running) return [];
+  return invalid(unknownExtensionFault(next.config, running.config, host.extensions), "skipTrial");
+}
+
+/** Refuses a change to Kubernetes objects that another owner, such as Talos, would not allow. */
+async function checkObjectOwners(request: Request, machine: Machine) {
+  const { running, next, mode, afterTakeover = false } = request;
+  if (!running) return [];
+  const configs = { running: running.config, next: next.config };
+  const terms = { isImmediate: mode === "immediate", afterTakeover };
+  try {
+    const blocked = await blockedByOwners(() => openAddonCluster(machine), configs, terms);
+    if (blocked.length === 0) return [];
+    const head =
+      "Cannot apply the configuration: it would not take effect; --skip-trial saves it anyway";
+    return [refusal(boundedText([head, ...blocked].join("\n")), "skipTrial", blocked)];
+  } catch (error) {
+    return [warning(`cannot tell whether Kubernetes would take the change: ${messageOf(error)}`)];
+  }
+}
+
+async function checkVersions({ running, next }: Request, machine: Machine) {
+  const fault = running && await versionFault(running.config, next.config, () => ownKube(machine));
+  if (fault === undefined) return [];
+  const head = "Cannot use these versions of Kubernetes; --skip-trial applies them anyway";
+  return [refusal(`${head}\n${fault}`, "skipTrial")];
+}

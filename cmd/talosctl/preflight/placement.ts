@@ -1,0 +1,98 @@
+/** Checks what new labels and taints do to the cluster's pods. */
+import {
+  isControlPlane,
+  type MachineConfig,
+  type PreflightResult,
+  refusal,
+  taintOf,
+  warning,
+} from "$lib/config/mod.ts";
+import { hostOfNode, type NodeState } from "$lib/rollout/state.ts";
+import { limitedList } from "$lib/text/mod.ts";
+import { exemptHint, skippedTextWithHint } from "$lib/workloads/mod.ts";
+import type { PlacementEffect } from "$proto/cluster/cluster_pb.ts";
+import { failureOf } from "../client/errors.ts";
+import { type Change, type ClusterNode, listedMembers, MAX_NAMED } from "./change.ts";
+
+export async function checkPlacement(change: Change): Promise<PreflightResult[]> {
+  if (!change.nodes.some(nodeEdit)) return [];
+  const members = await listedMembers(change);
+  const edits = members.flatMap(({ state: { listed }, ...configs }) => {
+    const edit = nodeEdit(configs);
+    return listed && edit ? [{ node: listed.name, ...edit }] : [];
+  });
+  if (edits.length === 0) return [];
+  try {
+    return placementResults(await change.calls.placement(edits), members.map(({ state }) => state));
+  } catch (error) {
+    // A control plane gives this status only if its API server is ready, so there is no outage.
+    const { status, reason } = failureOf("", error);
+    if (status !== "Aborted") throw error;
+    return [unchecked(`pods: ${reason}`)];
+  }
+}
+
+function unchecked(subject: string): PreflightResult {
+  const text = `cannot tell what the labels and taints do to ${subject}`;
+  const hint = "to run without this check, add --skip-workload-check";
+  return refusal(`${text}; ${hint}`, "skipWorkloadCheck", [text]);
+}
+
+const ROLE_TAINT = "node-role.kubernetes.io/control-plane";
+
+/** Returns the taints of a configuration as `value:Effect`, by their keys. */
+function taintsOf(config: MachineConfig): Record<string, string> {
+  const taints = Object.entries(config.machine.nodeTaints ?? {}).map(taintOf)
+    .map(({ key, value = "", effect }) => [key, `${value}:${effect}`]);
+  const isReserved = isControlPlane(config) && !config.cluster.allowSchedulingOnMasters;
+  return Object.fromEntries([...isReserved ? [[ROLE_TAINT, ":NoSchedule"]] : [], ...taints]);
+}
+
+/** Returns `key=value` for each new value, and `key` for each that is removed. */
+function differences(
+  before: Readonly<Record<string, string>> = {},
+  after: Readonly<Record<string, string>> = {},
+): string[] {
+  return Object.keys({ ...before, ...after }).filter((key) => before[key] !== after[key])
+    .map((key) => after[key] === undefined ? key : `${key}=${after[key]}`);
+}
+
+/** Returns how a node's labels and taints change, if they do. */
+export function nodeEdit(
+  { before, after }: Pick<ClusterNode, "before" | "after">,
+): { labels: string[]; taints: string[] } | undefined {
+  if (!before || !after) return undefined;
+  const labels = differences(before.machine.nodeLabels, after.machine.nodeLabels);
+  const taints = differences(taintsOf(before), taintsOf(after));
+  return labels.length + taints.length > 0 ? { labels, taints } : undefined;
+}
+
+function listWorkloads(effects: readonly PlacementEffect[]): string {
+  return limitedList(effects.map(({ workload }) => workload), MAX_NAMED);
+}
+
+function placementResults(
+  effects: readonly PlacementEffect[],
+  states: readonly NodeState[],
+): PreflightResult[] {
+  const results: PreflightResult[] = [];
+  const evicted = effects.filter(({ evictedFrom }) => evictedFrom.length > 0);
+  if (evicted.length > 0) {
+    const places = evicted.flatMap(({ evictedFrom }) => evictedFrom);
+    const hosts = [...new Set(places)].map((node) => hostOfNode(node, states)).sort().join(", ");
+    const count = places.length === 1 ? "1 pod" : `${places.length} pods`;
+    const names = listWorkloads(evicted);
+    results.push(
+      warning(`this evicts ${count} from ${hosts}, in spite of disruption budgets: ${names}`),
+    );
+  }
+  const stranded = effects.filter(({ stranded }) => stranded);
+  if (stranded.length > 0) {
+    const names = listWorkloads(stranded);
+    const harm = `with the new labels and taints, no node is left for pods of ${names}`;
+    const hint = `if that is intended, add --skip-workload-check; ${exemptHint()}`;
+    results.push(refusal(`${harm}; ${hint}`, "skipWorkloadCheck", [harm]));
+  }
+  const skipped = effects.flatMap(({ skipped }) => skipped ?? []).slice(0, MAX_NAMED);
+  return [...results, ...skipped.map(skippedTextWithHint).map(unchecked)];
+}

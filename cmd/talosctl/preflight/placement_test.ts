@@ -1,0 +1,51 @@
+import assert from "node:assert/strict";
+import { create, type MessageInitShape } from "@bufbuild/protobuf";
+import { PlacementEffectSchema } from "$proto/cluster/cluster_pb.ts";
+import { RpcError } from "../client/errors.ts";
+import { testState } from "../testing/states.ts";
+import { checkPlacement, nodeEdit } from "./placement.ts";
+import { runCheck, workerConfig } from "./testing.ts";
+
+const before = workerConfig({ nodeLabels: { a: "1", b: "1" } });
+const after = workerConfig({ nodeLabels: { a: "2" }, nodeTaints: { gpu: "x:NoExecute" } });
+
+/** Runs the check against a control plane that responds with this effect or error. */
+function check(answer: MessageInitShape<typeof PlacementEffectSchema> | Error, skip = false) {
+  const placement = () =>
+    answer instanceof Error
+      ? Promise.reject(answer)
+      : Promise.resolve([create(PlacementEffectSchema, answer)]);
+  const nodes = [{ state: testState("w1"), before, after }];
+  return runCheck(checkPlacement, nodes, { calls: { placement }, skipWorkloadCheck: skip });
+}
+
+Deno.test("nodeEdit() lists the labels and taints that a node gets and loses", () => {
+  assert.deepEqual(nodeEdit({ before, after }), {
+    labels: ["a=2", "b"],
+    taints: ["gpu=x:NoExecute"],
+  });
+});
+
+Deno.test("checkPlacement() refuses a workload without a node, unless the flag is given", async () => {
+  const effect = { workload: "Deployment shop/web", evictedFrom: ["w1", "w1"], stranded: true };
+  const { warnings, refusals } = await check(effect);
+  assert.match(warnings.join(), /evicts 2 pods from w1/);
+  assert.match(
+    refusals.join(),
+    /no node is left for pods of Deployment shop\/web.*--skip-workload/,
+  );
+  assert.deepEqual((await check(effect, true)).refusals, []);
+});
+
+Deno.test("checkPlacement() refuses if a namespace could not be checked, except with the flag", async () => {
+  const skipped = { object: "Namespace evil", reason: "too large", namespace: "evil" };
+  assert.match((await check({ skipped })).refusals.join(), /exempt the namespace evil /);
+  const { warnings, refusals } = await check({ skipped }, true);
+  assert.deepEqual([warnings.length, refusals], [1, []]);
+});
+
+Deno.test("checkPlacement() refuses after an error only if the API server is ready", async () => {
+  const { refusals } = await check(new RpcError("Aborted", "too slow"));
+  assert.match(refusals.join(), /too slow; .* add --skip-workload-check/);
+  await assert.rejects(check(new RpcError("Unavailable", "it is down")), /it is down/);
+});

@@ -1,0 +1,24 @@
+/** Runs one preflight check on a change to made-up nodes. */
+import { applyOverrides, type MachineConfig, type Overrides } from "$lib/config/mod.ts";
+import type { Change, Check, ClusterNode } from "./change.ts";
+
+export function workerConfig(machine: object = {}): MachineConfig {
+  return { machine: { type: "worker", ...machine }, cluster: {} } as MachineConfig;
+}
+
+export async function runCheck(
+  check: Check,
+  cluster: readonly Omit<ClusterNode, "name">[],
+  { calls = {}, ...flags }: Overrides & { readonly calls?: Partial<Change["calls"]> } = {},
+): Promise<{ warnings: string[]; refusals: string[] }> {
+  const members = cluster.map((node) => ({ ...node, name: node.state.name }));
+  const results = await check({
+    nodes: members.flatMap(({ after, ...node }) => after ? { ...node, after } : []),
+    isLenient: false,
+    members: () => Promise.resolve(members),
+    membersWithConfigs: () => Promise.resolve(members),
+    calls: calls as Change["calls"],
+  });
+  const { warnings, refusals } = applyOverrides(results, flags);
+  return { warnings, refusals: refusals.map(({ message }) => message) };
+}
