@@ -18,7 +18,13 @@ import { covers, joined, joinedPods, limited } from "./baseline.ts";
 import { lockedOut } from "./connections.ts";
 import { findRegressions, type HealthDeps, type Regression, rollbackCause } from "./health.ts";
 import { ManifestEffect } from "./manifest_effect.ts";
-import { endpointOf, type MeasuredMachine, measureNode, nodeHealth } from "./measure.ts";
+import {
+  endpointOf,
+  type MeasuredMachine,
+  measureHealth,
+  measureNode,
+  nodeHealth,
+} from "./measure.ts";
 import { probesFor, Probing } from "./probing.ts";
 import { afterReboot, checksWorkloads, podRegressions } from "./user_pods.ts";
 import { PENDING, type TrialWait, untilVerdict, type Verdict } from "./verdict.ts";
@@ -75,8 +81,14 @@ export class ConfigJudge implements Judge {
       settleMs = await this.#waitForRecovery(known);
     }
     await this.#manifests.measure(plan, options.earlier !== undefined);
-    const probes = await this.#probing.baseline(covering, settleMs);
-    const now = await measureNode(this.machine, this.#health, plan, options.client);
+    const [probes, early] = await Promise.all([
+      this.#probing.baseline(covering, settleMs),
+      measureHealth(this.#health),
+    ]);
+    // Probes take time, so measure again after them. If none could run, don't wait a second time
+    // for an API server that is down.
+    const health = probes.measured?.length ? measureHealth(this.#health) : Promise.resolve(early);
+    const now = await measureNode(this.machine, health, plan, options.client);
     const baseline = joined({ ...now, probes }, known);
     if (options.skipWorkloadCheck) return { ...baseline, userPods: undefined };
     // The last trial can have made its pods restart, so these restarts do not exempt them.

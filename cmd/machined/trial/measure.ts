@@ -99,14 +99,19 @@ export function endpointOf({ config }: Pick<CheckedMachine, "config">): string {
   return config.running.value?.config.cluster.controlPlane.endpoint ?? "";
 }
 
+export function measureHealth(health: HealthDeps): Promise<HealthyParts> {
+  return healthyParts(health, AbortSignal.timeout(BASELINE_MS));
+}
+
 /**
  * Returns what works now and is at risk from a change, except for the probes.
  *
+ * @param health the result of `measureHealth()`
  * @param client the address of the host that has sent the change
  */
 export async function measureNode(
   machine: MeasuredMachine,
-  health: HealthDeps,
+  health: Promise<HealthyParts>,
   plan: readonly PlannedChange[],
   client: string | undefined,
 ): Promise<HealthyParts> {
@@ -117,7 +122,7 @@ export async function measureNode(
     plan.some(({ effect }) => effect.when === "reboot");
   const risksLockout = running && plan.some((change) => affectsFirewall(running, change));
   const [parts, hosts, connections, addons] = await Promise.all([
-    healthyParts(health, signal),
+    health,
     plan.some(affectsNetwork) ? measureHosts(machine, client) : {},
     risksLockout ? measureConnections(machine, running, client) : [],
     measureAddons(machine, changedWorkloads(plan), signal),
