@@ -10,7 +10,7 @@ import { removeTalosBinding } from "../../cmd/machined/kubernetes/approval/talos
 import { UserManifest } from "../../cmd/machined/kubernetes/manifests/apply.ts";
 import { blockedChanges } from "../../cmd/machined/kubernetes/manifests/blocked_changes.ts";
 import { bootstrapToken } from "../../cmd/machined/kubernetes/manifests/cluster.ts";
-import { type AddonHost, blockedByOwners } from "../../cmd/machined/kubernetes/manifests/host.ts";
+import { blockedByOwners } from "../../cmd/machined/kubernetes/manifests/host.ts";
 import {
   type AddonCluster,
   applyTakeover,
@@ -272,7 +272,7 @@ const CASES: Record<string, (cluster: TakeoverCluster) => Promise<void>> = {
   async "a trial fails when a new manifest conflicts with an existing object"(cluster) {
     await cluster.create(configMap("older", { a: "mine" }));
     await using world = new ControllerHarness([]);
-    const host = { runtime: { state: world.state } } as unknown as AddonHost;
+    const host = { runtime: { state: world.state }, config: { running: {} } } as never;
     const trial = new ManifestEffect(host, () => Promise.resolve(cluster.open()));
     const plan = [{ path: ["cluster", "extraManifests", 0] }] as unknown as PlannedChange[];
     await trial.measure(plan, false);
@@ -283,6 +283,28 @@ const CASES: Record<string, (cluster: TakeoverCluster) => Promise<void>> = {
     const [regression] = await check();
     assert.match(regression?.text ?? "", /^ConfigMap default\/older would keep its \.data\.a, /);
     assert.ok(regression?.isFinal);
+  },
+
+  async "a trial waits for the API server, and fails if Talos' add-on ignores the change"(cluster) {
+    const { config } = await testConfig();
+    const running = { value: { config } };
+    let isBusy = true;
+    const open = () =>
+      isBusy ? Promise.reject(new Error("timed out")) : Promise.resolve(cluster.open());
+    const trial = new ManifestEffect({ config: { running } } as never, open);
+    await trial.measure([], false);
+    const check = () => trial.regressions({ services: ["etcd"], node: "a" }, signal);
+    assert.deepEqual(await check(), []);
+    running.value = { config: { ...config, cluster: { ...config.cluster, ...NEW_IMAGE } } };
+    const [waiting] = await check();
+    assert.match(waiting?.text ?? "", /cannot be checked: timed out/);
+    assert.ok(!waiting?.isFinal);
+    isBusy = false;
+    const [regression] = await check();
+    assert.match(regression?.text ?? "", /\.image, because it still belongs to Talos/);
+    assert.ok(regression?.isFinal);
+    await run(cluster, applyTakeover);
+    assert.deepEqual(await check(), []);
   },
 };
 

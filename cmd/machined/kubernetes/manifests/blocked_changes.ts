@@ -137,7 +137,7 @@ export async function blockedChanges(
     if (sameValue(previous, object)) continue;
     const blocked = await retryRaces(signal, () => blockedChange(cluster, previous, object, signal))
       // The apply itself reports an object that the API server rejects.
-      .catch((error) => error instanceof KubeError ? undefined : Promise.reject(error));
+      .catch((error) => isRejection(error) ? undefined : Promise.reject(error));
     if (!blocked) continue;
     const addon = blocked.isTalos ? sharedAddonOf(object)?.name : undefined;
     if (addon) status ??= await takeoverStatus(cluster, signal);
@@ -145,6 +145,11 @@ export async function blockedChanges(
     if (!afterTakeover || takeover?.obstacle !== "") lines.push(explain(blocked, takeover));
   }
   return lines;
+}
+
+/** Whether the API server objects to the request, as opposed to being overloaded or unavailable. */
+function isRejection(error: unknown): boolean {
+  return error instanceof KubeError && error.status < 500 && error.status !== 429;
 }
 
 /** Returns the objects as a node applies them. If two have the same name, the last one wins. */

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
-import { missingChanges } from "./blocked_changes.ts";
+import { KubeError } from "$lib/kube/mod.ts";
+import { blockedChanges, missingChanges } from "./blocked_changes.ts";
 
 const container = (fields: object) => ({ containers: [{ name: "a", ...fields }] });
 
@@ -24,4 +25,14 @@ Deno.test("missingChanges() compares only the flags that a change adds or remove
 Deno.test("missingChanges() ignores defaults, omitted empty values and the status", () => {
   const after = { ports: [{ port: 80 }], paused: false, status: { ready: 1 } };
   assert.deepEqual(missingChanges({}, after, { ports: [{ port: 80, protocol: "TCP" }] }), []);
+});
+
+Deno.test("blockedChanges() throws if the API server is overloaded or unavailable", async () => {
+  const after = [{ apiVersion: "v1", kind: "ConfigMap", metadata: { name: "a" } }];
+  const withStatus = (status: number) => {
+    const kube = { typeOf: () => Promise.reject(new KubeError(status, "", "failed")) };
+    return blockedChanges({ kube } as never, { before: [], after }, new AbortController().signal);
+  };
+  for (const status of [429, 500, 503, 504]) await assert.rejects(withStatus(status), KubeError);
+  assert.deepEqual(await withStatus(422), []);
 });
