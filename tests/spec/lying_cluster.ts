@@ -45,6 +45,8 @@ export class Machine {
   says: Record<string, object | undefined> = {};
   /** All its calls fail with this status. */
   failsWith: Code | undefined;
+  /** Calls of these methods fail with the given status. */
+  failingMethods: Record<string, Code> = {};
 
   constructor(readonly name: string, public role: "control-plane" | "worker") {}
 
@@ -218,7 +220,8 @@ export class LyingCluster implements AsyncDisposable {
         const body = isUpload ? "" : Buffer.from(toBinary(method.input, request)).toString();
         const nodes = requestHeader.get("nodes") ?? "";
         machine.received.push({ method: method.name, nodes, body });
-        if (machine.failsWith) throw new ConnectError("go away", machine.failsWith);
+        const status = machine.failsWith ?? machine.failingMethods[method.name];
+        if (status) throw new ConnectError("go away", status);
       };
       if (method.methodKind === "server_streaming") {
         return async function* (request: never, context: HandlerContext) {

@@ -2,6 +2,7 @@
 // @isolated The Talos double uses node:http2.
 /** talosctl recognizes Talos nodes, judges them by Kubernetes and etcd, and never changes them. */
 import assert from "node:assert/strict";
+import { Code } from "@connectrpc/connect";
 import type { Diagnosis } from "$lib/diagnosis/mod.ts";
 import { createCa } from "$lib/pki/mod.ts";
 import type { NodeStatus } from "../../cmd/talosctl/output/status.ts";
@@ -175,6 +176,23 @@ Deno.test("plan never bootstraps a second cluster next to a Talos node", async (
   await cluster.setNodes([ours.first, talosWorker]);
   ours.first.says = { state: { etcd: 0, etcdCluster: undefined }, members: {} };
   assertRun(await ours.home.run(["plan"]), 2, /etcd is not bootstrapped: talos-w runs Talos/);
+});
+
+Deno.test("plan and sync say when they cannot check for a takeover", async () => {
+  await using cluster = await MixedCluster.start();
+  const { first, worker, home } = cluster.ours;
+  const unchecked = /cannot check for add-ons to take over from Talos: /;
+  await cluster.setNodes([first, worker]);
+  first.failingMethods = { TalosAddons: Code.FailedPrecondition };
+  assertRun(await home.run(["plan"]), 2, unchecked);
+  assertRun(await home.run(["sync", "--yes"]), 0, /no step is left, but sync cannot check for/);
+  // v0.5.0 doesn't have the method.
+  first.failingMethods = { TalosAddons: Code.Unimplemented };
+  assertRun(await home.run(["plan"]), 0, /Nothing to do/);
+  first.says = { members: { error: "timed out" } };
+  await Deno.mkdir("all");
+  await Deno.writeTextFile("all/a.yaml", "machine: {sysctls: {vm.swappiness: '1'}}");
+  assertRun(await home.run(["plan"]), 2, /from Talos: Kubernetes does not respond/);
 });
 
 Deno.test("a restore is refused for a Talos control plane, but not for a Talos worker", async () => {

@@ -9,6 +9,7 @@ import {
   TakeOverRequest_Phase as Phase,
   type TalosAddons,
 } from "$proto/cluster/cluster_pb.ts";
+import { failureOf } from "../client/errors.ts";
 import { refusalText } from "../nodes/machine_configs.ts";
 import { type WaitOptions, waitUntil } from "../nodes/upgrade_wait.ts";
 import type { ClusterCalls } from "./cluster.ts";
@@ -42,18 +43,26 @@ export function takeoverSummary({ names, interrupted }: PendingTakeover): string
     : `take over ${addons} from Talos`;
 }
 
-/** Returns undefined if there is nothing to take over, or if that isn't possible right now. */
+/**
+ * Returns undefined if there is nothing to take over, or if a Talos control plane remains.
+ *
+ * @throws {Error} if no control plane can tell
+ */
 export async function possibleTakeover(
   cluster: ClusterCalls,
 ): Promise<PendingTakeover | undefined> {
-  // Kubernetes may be down, and v0.5.0 doesn't have the method.
-  const status = await cluster.talosAddons().catch(() => undefined);
+  const status = await cluster.talosAddons().catch((error) => {
+    // Talos and v0.5.0 don't have the method.
+    if (failureOf("", error).status !== "Unimplemented") throw error;
+  });
   return status && status.names.length > 0 && status.obstacle === "" ? status : undefined;
 }
 
 /** @throws {Error} if the nodes would refuse a new kube-proxy halfway through an upgrade */
 export async function refuseBeforeTakeover(cluster: ClusterCalls): Promise<void> {
-  if (!(await possibleTakeover(cluster))?.names.includes("kube-proxy")) return;
+  // A downgrade may be the repair for an API server that is down.
+  const takeover = await possibleTakeover(cluster).catch(() => undefined);
+  if (!takeover?.names.includes("kube-proxy")) return;
   throw new Error(
     'Cannot change the Kubernetes version: kube-proxy still belongs to Talos; run "talosctl ' +
       'takeover" first',

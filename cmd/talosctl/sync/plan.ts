@@ -81,6 +81,8 @@ export interface Facts {
   readonly backup?: string | undefined;
   /** Set if Talos' add-ons can be taken over. */
   readonly takeover?: PendingTakeover | undefined;
+  /** Why it's unknown whether there is anything to take over. */
+  readonly takeoverFault?: string;
 }
 
 interface Details {
@@ -167,6 +169,11 @@ export function makePlan(facts: Facts, request: Request): Plan {
   );
   plan.refusals.push(...kubernetes.refusals);
   plan.pending.push(...kubernetes.pending);
+  if (facts.takeoverFault !== undefined) {
+    // If there are steps, they may be the repair for Kubernetes, and their run can still succeed.
+    const remarks = plan.steps.length > 0 ? plan.notes : plan.pending;
+    remarks.push(`sync cannot check for add-ons to take over from Talos: ${facts.takeoverFault}`);
+  }
   for (const name of request.remove) {
     if (facts.nodes.some((node) => isNamed(node, name))) continue;
     plan.notes.push(`${name}: nothing to remove, the cluster lists no such node`);
@@ -350,7 +357,7 @@ function bootstrapSteps({ nodes, runsEtcd, backup }: Facts, request: Request, pl
   if (talos) {
     plan.pending.push(
       `no etcd member was found, and etcd is not bootstrapped: ${talos.name} runs Talos, and may ` +
-        "belong to a running cluster",
+        'belong to a running cluster; if there is none, run "talosctl bootstrap" on a control plane',
     );
     return [];
   }
@@ -373,8 +380,8 @@ function removalSteps(node: NodeFacts, staying: readonly NodeFacts[], plan: Plan
   const { name } = node;
   if (isTalos(node)) {
     plan.refusals.push(
-      `${name} runs Talos ${node.talosVersion}; reset it with Talos' own talosctl, and then run ` +
-        "this command again",
+      `${name} runs Talos ${node.talosVersion}; reset it with Talos' own talosctl or switch ` +
+        "the machine off, and then run this command again",
     );
     return [];
   }

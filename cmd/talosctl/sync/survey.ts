@@ -66,7 +66,7 @@ export async function survey(nodes: Nodes, request: Request, isQuick = false): P
     Promise.all(folder.nodes.map((node) => compare(nodes, node, request))),
   ]);
   const members = await etcdMembers(nodes, states);
-  const takeover = await findTakeover(nodes, states);
+  const takeover = await findTakeover(nodes, states, compared.some(({ change }) => change));
   const listed = listedMembers(states);
   nodes.strays = findStrays(states, listed, members);
   const strays = (await readStrays(nodes, states))
@@ -116,7 +116,13 @@ export async function survey(nodes: Nodes, request: Request, isQuick = false): P
       !!folder.data.localCluster,
     )
     : undefined;
-  return { nodes: facts, runsEtcd, backup, takeover, kubernetesVersion: folder.kubernetesVersion };
+  return {
+    nodes: facts,
+    runsEtcd,
+    backup,
+    ...takeover,
+    kubernetesVersion: folder.kubernetesVersion,
+  };
 }
 
 /** Returns why a machine can't get its first configuration, or undefined if it can. */
@@ -142,12 +148,21 @@ async function etcdMembers(nodes: Nodes, states: readonly NodeState[]): Promise<
   return talos ? await listEtcdMembers(talos.client) : [];
 }
 
-function findTakeover(nodes: Nodes, states: readonly NodeState[]) {
-  // A plan that repairs Kubernetes must not wait for it.
-  if (!listedMembers(states)) return undefined;
+async function findTakeover(
+  nodes: Nodes,
+  states: readonly NodeState[],
+  hasChanges: boolean,
+): Promise<Pick<Facts, "takeover" | "takeoverFault">> {
   const working = states.filter((state) => hasQuorum(state) && !isTalos(state));
+  if (working.length === 0) return {};
+  // A plan that may repair Kubernetes must not wait for it.
+  if (hasChanges && !listedMembers(states)) return { takeoverFault: "Kubernetes does not respond" };
   const members = nodes.members().filter(({ name }) => working.some((one) => one.name === name));
-  return possibleTakeover(new ClusterCalls(() => members));
+  try {
+    return { takeover: await possibleTakeover(new ClusterCalls(() => members)) };
+  } catch (error) {
+    return { takeoverFault: refusalText(error) };
+  }
 }
 
 /** Talos doesn't tell us its API server's version, but upgrades it before the kubelet. */
