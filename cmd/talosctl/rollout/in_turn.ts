@@ -58,6 +58,8 @@ interface Configuring {
   readonly kind: "configure";
   readonly mode: ApplyMode;
   editOf(node: string): Promise<ConfigEdit>;
+  /** The text for every node, or undefined if it depends on the node's current one. */
+  readonly commonText: string | undefined;
 }
 
 export interface Turns extends RunOptions {
@@ -98,7 +100,11 @@ export async function changeInTurn(session: Session, client: Client, turns: Turn
   if (effect.kind === "configure") {
     const texts = [...edits].map(([name, { before, after }]) => ({ name, before, after }));
     const cluster = { client, calls: rollout.cluster, states: () => states };
-    const { warnings, refusals } = await preflight(texts, cluster, effect.mode);
+    // A file with one machine's name is also wrong for the others while that machine is down.
+    const { commonText: after } = effect;
+    const silent = selected.filter((state) => !answers(state));
+    const intended = [...texts, ...after ? silent.map(({ name }) => ({ name, after })) : []];
+    const { warnings, refusals } = await preflight(intended, cluster, effect.mode);
     for (const line of warnings) session.out.note(`warning: ${line}`);
     // The last node must not refuse a change that the others already run.
     refusals.push(...await nodeRefusals(client, texts, effect.mode));
@@ -153,6 +159,7 @@ export async function configureInTurn(
     effect: {
       kind: "configure",
       mode,
+      commonText: await textOf(undefined).catch(() => undefined),
       async editOf(node) {
         const config = await readConfig(client.only(node));
         return describeEdit(config.text, await textOf(config), mode);
