@@ -175,7 +175,11 @@ async function loadAuthority(ca: PemPair): Promise<Authority> {
   if (known) return known;
   const certificate = parseCertificate(ca.crt, "CA certificate");
   checkCa(certificate, ca.key);
-  const keyIdentifier = await x509.AuthorityKeyIdentifierExtension.create(certificate);
+  // OpenSSL only finds the issuer if this equals the CA's own identifier, and tools differ in how
+  // they compute that (RFC 5280, section 4.2.1.2).
+  const { keyId } = certificate.getExtension(x509.SubjectKeyIdentifierExtension) ??
+    await x509.SubjectKeyIdentifierExtension.create(certificate.publicKey);
+  const keyIdentifier = new x509.AuthorityKeyIdentifierExtension(keyId);
   const authority = { ...await signer(ca.key), certificate, keyIdentifier };
   authorities.set(ca, authority);
   return authority;

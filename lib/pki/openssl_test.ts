@@ -282,3 +282,20 @@ Deno.test({
     assert.deepEqual(await acceptedByOpenssl(checks), [hosts, hosts, [], hosts]);
   },
 });
+
+Deno.test({
+  name: "issueServerLeaf() names the CA by its own key identifier, however that was computed",
+  ignore,
+  async fn() {
+    await using dir = await Folder.make();
+    const key = await createKey("ecdsa-p256");
+    // Since Go 1.25, which Talos 1.12 uses, it is no longer the SHA-1 of the key.
+    const crt = await openssl([
+      ...["req", "-x509", "-new", "-key", await dir.put("ca.key", key), "-subj", "/O=kubernetes"],
+      ...["-addext", "subjectKeyIdentifier=0102030405", "-addext", "authorityKeyIdentifier=keyid"],
+    ]);
+    const issuance = { ca: { crt, key }, now: new Date(), lifetimeMs: hoursMs(1) };
+    const leaf = await issueServerLeaf({ ...issuance, sans: sans(["localhost"]) });
+    await openssl(["verify", "-CAfile", await dir.put("ca.crt", crt)], leaf.crt);
+  },
+});
