@@ -31,7 +31,7 @@ const PROBED: Readonly<Record<string, string>> = {
   kubelet: "the way to the kubelets",
 };
 
-/** What is missing if a control plane doesn't list one of its optional checks. */
+/** The subject to report as unchecked if a control plane omits one of its optional checks. */
 const WORKLOAD_CHECKS: Readonly<Record<string, string>> = {
   restarts: "restarts of ready pods",
   warnings: "warning events",

@@ -44,7 +44,7 @@ interface ApplyPlan {
   readonly kept: readonly string[];
 }
 
-/** What a plan was made from. The record of the apply needs it. */
+/** The inputs of a plan, which the apply then records. */
 interface PlanInputs {
   readonly wanted: KubeObject;
   readonly ownership: Ownership;

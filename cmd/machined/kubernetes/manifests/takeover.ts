@@ -35,7 +35,7 @@ export interface AddonCluster {
   readonly etcd: EtcdClient;
   readonly digestKey: string;
   readonly identify: IdentifyHost;
-  /** The objects of the node's own manifests, and of the user's. */
+  /** The objects in the system manifests, and those in the user's manifests. */
   readonly systemObjects: readonly KubeObject[];
   readonly userObjects: readonly KubeObject[];
 }
