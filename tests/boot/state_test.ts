@@ -281,7 +281,7 @@ bootTest(
     const args = ["patch", "mc", "-p", JSON.stringify({ machine: { disks } })];
     const immediate = await user.run([...args, "--immediate"]);
     assert.equal(immediate.code, 1);
-    assert.match(immediate.stderr, /applied in immediate mode\nneeds a reboot: machine\.disks/);
+    assert.match(immediate.stderr, /applied in immediate mode\ndiff: @@[^]*\/dev\/sdz/);
     for (const mode of [[], ["--on-reboot"]]) {
       const { code, stderr } = await user.run([...args, ...mode]);
       assert.equal(code, 1);

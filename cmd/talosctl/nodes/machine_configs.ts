@@ -276,7 +276,6 @@ export async function applyConfig(
     immediate,
     onReboot,
     skipTrial,
-    omitDiff: true,
     mode: auto ? Mode.AUTO : Mode.REBOOT,
   };
   const answers = await whileChecking(() =>
