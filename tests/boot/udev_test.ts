@@ -40,8 +40,9 @@ const DIFFERENCES: readonly { readonly reason: string; readonly lines: RegExp }[
     lines: /^(sas|sata-cd): only we have (S:)?disk\/by-path\/pci-[^-]+-scsi-0:0:0:0$/,
   },
   {
-    reason: "Linux doesn't read a SCSI-2 disk's IDs, and PID 1 sends no SCSI commands itself",
-    lines: /^scsi-2: only udev has (ID_SERIAL|(S:)?disk\/by-id\/)/,
+    reason: "Linux reads no IDs from a SCSI-2 disk or QEMU's CD-ROM (BLIST_SKIP_VPD_PAGES), and " +
+      "PID 1 sends no SCSI commands itself",
+    lines: /^scsi-(2|cd): only udev has (ID_SERIAL|(S:)?disk\/by-id\/)/,
   },
   {
     reason: "we replace a slash in a serial number, so that a disk cannot choose a directory",
