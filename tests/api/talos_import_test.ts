@@ -5,6 +5,7 @@ import { join } from "node:path";
 import { parse, parseAllDocuments } from "yaml";
 import { output, rootTest } from "$ffi/testing.ts";
 import { Home } from "../spec/spec.ts";
+import { assertDocumented } from "../support/doc_examples.ts";
 import { installClient, PROGRAM } from "./talos_client.ts";
 
 /** A file in `talos_clusters`. Its secret values contain the word SECRET. */
@@ -102,3 +103,13 @@ for (const name of [...Deno.readDirSync(CLUSTERS)].map(({ name }) => name).sort(
     await assertSecretsProtected();
   }, skip);
 }
+
+rootTest("docs/move.md shows the current output of gen cluster --import", async () => {
+  await using home = await Home.make();
+  const generate = [PROGRAM, "gen", "config", "demo", "https://10.0.0.5:6443"];
+  await output("unshare", ["--net", ...generate]);
+  const command = "gen cluster --import controlplane.yaml worker.yaml " +
+    "--control-planes cp1=10.0.0.5 --workers w1=10.0.0.6";
+  const { stdout, stderr } = await home.run(command.split(" "));
+  assertDocumented("import", `talosctl ${command}`, stdout + stderr);
+}, skip);

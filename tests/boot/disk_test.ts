@@ -11,6 +11,7 @@ import { formatWithMarker, markWiping, openBlockFile, readGpt } from "$lib/disk/
 import { bootTest } from "../support/boot_test_case.ts";
 import { diskSkipReason, openPartition, testFirmware } from "../support/disk_image.ts";
 import { BOOTED, sharedDiskNode } from "../support/disk_node.ts";
+import { assertDocumented } from "../support/doc_examples.ts";
 import { BOOT_MS, type Node, startNode } from "../support/node.ts";
 import { makeStateDisk } from "../support/disks.ts";
 
@@ -73,6 +74,8 @@ bootTest("a configuration turns the machine into a node with /var on EPHEMERAL",
   assert.match(mounts, /^\/dev\/vda4 \/var xfs rw,/m);
   assert.match(mounts, /^\/dev\/vdb1 \/var\/mnt\/small xfs rw,.*noatime/m);
   assert.match(await user.print(["mounts"]), / \/dev\/vdb2 .* \/var\/mnt\/rest$/m);
+  const volumes = await user.print(["get", "volumestatus"]);
+  assertDocumented("volumes", "talosctl get volumestatus", volumes);
   const cmdline = (await user.print(["read", "/proc/cmdline"])).trimEnd();
   const last = ` talos.platform=metal console=tty0 console=ttyS0 ${EMULATED_ARGUMENTS.join(" ")}`;
   assert.ok(cmdline.endsWith(last), cmdline);

@@ -1,21 +1,18 @@
 /** Checks the commands, configurations and links in the documentation. */
 import assert from "node:assert/strict";
 import { dirname, join } from "node:path";
+import { output } from "$ffi/testing.ts";
 import { applyPatch, parseConfig, parsePatch, validateConfig } from "$lib/config/mod.ts";
+import { ROOT } from "../../mkimage/paths.ts";
+import { assertDocumented, pagesIn } from "../support/doc_examples.ts";
 import { Home } from "./spec.ts";
-
-const ROOT = join(import.meta.dirname ?? ".", "..", "..");
-
-function pagesIn(folder: string): string[] {
-  const names = [...Deno.readDirSync(join(ROOT, folder))].map(({ name }) => name);
-  return names.filter((name) => name.endsWith(".md")).sort().map((name) => join(folder, name));
-}
 
 const WRITTEN_PAGES = [
   "README.md",
   "CHANGELOG.md",
   "CONTRIBUTING.md",
   "SECURITY.md",
+  "tests/README.md",
   ...pagesIn("docs"),
 ];
 const GENERATED_PAGES = pagesIn("docs/reference");
@@ -88,6 +85,42 @@ Deno.test("the files linked in docs/architecture.md define the functions and con
   for (const [, name = "", path = ""] of named) {
     assert.match(await readPage(path), new RegExp(`\\b(function|const|class) ${name}\\b`), path);
   }
+});
+
+Deno.test("every console block is an example that a test names", async () => {
+  const tests = await output("grep", ["-rlF", "assertDocumented", join(ROOT, "tests")]);
+  const code = tests.trim().split("\n").map((path) => Deno.readTextFileSync(path)).join("");
+  for (const page of WRITTEN_PAGES) {
+    const examples = (await readPage(page)).matchAll(/(?:<!-- example: (\S+) -->\s+)?```console/g);
+    for (const [, name] of examples) {
+      assert.ok(name, `${page} has a console block without an example comment`);
+      assert.ok(code.includes(`("${name}",`), `no test runs the example "${name}" in ${page}`);
+    }
+  }
+});
+
+Deno.test("the guides show the current output of the commands that work offline", async () => {
+  await using home = await Home.make();
+  const example = async (name: string, command: string) => {
+    const { stdout, stderr } = await home.run(command.split(" "));
+    const printed = (stdout + stderr).replaceAll(home.path, "/home/me");
+    assertDocumented(name, `talosctl ${command}`, printed);
+  };
+  const cluster = "demo https://10.0.0.5:6443";
+  const nodes = "--control-planes cp1=10.0.0.5 --workers w1=10.0.0.6";
+  await example("gen-cluster", `gen cluster ${cluster} ${nodes}`);
+
+  const extensions = ["amdgpu", "i915", "xe"].map((image) => ({ image }));
+  const graphics = { machine: { install: { extensions } } };
+  await Deno.mkdir("demo/worker", { recursive: true });
+  await Deno.writeTextFile("demo/worker/graphics.yaml", JSON.stringify(graphics));
+  await example("render-extensions", "render --folder demo");
+
+  await home.run(`gen config ${cluster}`.split(" "));
+  const mistake = "machine: {network: {interfaces: [{interface: eth0, cidr: 10.0.0.300/24}]}}";
+  const worker = await Deno.readTextFile("worker.yaml");
+  await Deno.writeTextFile("worker.yaml", applyPatch(worker, parsePatch(mistake)));
+  await example("validate", "validate --config worker.yaml --mode metal");
 });
 
 /** Network settings that a machine can have before a user applies an example. */

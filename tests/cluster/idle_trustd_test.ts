@@ -1,0 +1,44 @@
+/** Tests that a worker gets its certificates from a control plane whose trustd has exited. */
+// @size long
+import assert from "node:assert/strict";
+import { join } from "node:path";
+import { TRUSTD_IDLE_MS } from "../../cmd/machined/process/trustd.ts";
+import { ContainerCluster, containerTest, eventually } from "./containers.ts";
+
+const CONTROL_PLANE = "10.0.2.15";
+const WORKER = "10.0.2.16";
+/** A node renews its certificate halfway through its lifetime, so trustd exits before that. */
+const LIFETIME_SECONDS = 3 * TRUSTD_IDLE_MS / 1_000;
+
+containerTest("a worker joins and renews its certificate after trustd has exited", async () => {
+  await using cluster = await ContainerCluster.create({ workers: 1, kubernetes: false });
+  const isRunning = async () => /trustd/.test(await cluster.talosctl(CONTROL_PLANE, "processes"));
+  const untilIdle = () => eventually(async () => assert.ok(!await isRunning()));
+  const readFingerprint = async () => {
+    const connect = `openssl s_client -connect ${WORKER}:50000 2>/dev/null`;
+    const script = `${connect} | openssl x509 -noout -fingerprint`;
+    const { code, stdout } = await cluster.inNetwork(["sh", "-c", script]);
+    assert.equal(code, 0);
+    return stdout;
+  };
+  assert.ok(await isRunning());
+
+  await cluster.kill(WORKER);
+  await cluster.erase(WORKER);
+  const path = join(cluster.containers.directory, cluster.node(WORKER).name, "config.json");
+  const spec = JSON.parse(await Deno.readTextFile(path));
+  spec.process.args.push(`talos.api.certlife=${LIFETIME_SECONDS}`);
+  await Deno.writeTextFile(path, JSON.stringify(spec));
+  await untilIdle();
+
+  await cluster.start(WORKER);
+  await cluster.configure(WORKER);
+  await eventually(() => cluster.talosctl(WORKER, "version"));
+  const first = await readFingerprint();
+  assert.ok(await isRunning());
+
+  await untilIdle();
+  assert.equal(await readFingerprint(), first);
+  await eventually(async () => assert.notEqual(await readFingerprint(), first));
+  await cluster.talosctl(WORKER, "version");
+}, { size: "long", kubernetes: false });
