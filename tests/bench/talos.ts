@@ -2,7 +2,7 @@
  * Compares one of our control planes with one of Talos 1.12, in containers. Talos bootstraps a
  * cluster, our node joins it with the same configuration file, and both are then measured at the
  * same time. Only the systems' own daemons count. It takes about ten minutes, and needs root and
- * TALOS_ROOTFS; see CONTRIBUTING.md.
+ * TALOS_ROOTFS; see tests/README.md.
  *
  * ```sh
  * deno task bench talos

@@ -1,6 +1,6 @@
 /**
  * Follows docs/move.md with real Talos nodes: try one worker, replace the nodes one at a time, and
- * go back. Each test continues the previous one. It needs TALOS_ROOTFS; see CONTRIBUTING.md.
+ * go back. Each test continues the previous one. It needs TALOS_ROOTFS; see tests/README.md.
  */
 // @size long
 import assert from "node:assert/strict";

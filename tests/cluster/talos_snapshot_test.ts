@@ -1,6 +1,6 @@
 /**
  * Follows the snapshot route in docs/move.md, with a snapshot that real Talos wrote. Each test
- * continues the previous one. It needs TALOS_ROOTFS; see CONTRIBUTING.md.
+ * continues the previous one. It needs TALOS_ROOTFS; see tests/README.md.
  */
 // @size long
 import assert from "node:assert/strict";
