@@ -20,8 +20,17 @@ const OLD_KUBERNETES = KUBERNETES_VERSION.replace(/\d+$/, "0");
 const CONTROL_PLANE = "10.0.2.15";
 const WORKER = "10.0.2.16";
 
+/** Needs IPv6, and only runs on the node that a rollout changes last. */
+const AGENT = workload("agent", {
+  kind: "DaemonSet",
+  script: webServer("[::1]:8082"),
+  probe: 'timeout 2 wget -qO- "http://[::1]:8082/"',
+  pod: { hostNetwork: true, nodeSelector: { "kubernetes.io/hostname": "demo-worker-2" } },
+});
+
 const all = new AsyncDisposableStack();
 let shop: Shop;
+let agentIsRequired: Promise<void>;
 
 Deno.test.afterAll(() => all.disposeAsync());
 
@@ -50,6 +59,9 @@ containerTest("the guides show how sync creates a cluster", async () => {
   await example("sync-new", 0, "sync", "--yes", "--new", cluster.names.join());
   await cluster.fetchKubeconfig();
   await shop.open();
+  await shop.apply([AGENT]);
+  await shop.untilReady([AGENT]);
+  agentIsRequired = shop.untilRequired();
 }, { ...LONG, startsMachine: true });
 
 containerTest("the guides show the commands that inspect a cluster", async () => {
@@ -60,6 +72,19 @@ containerTest("the guides show the commands that inspect a cluster", async () =>
   await example("rotate-ca", 0, "rotate-ca");
   await example("upgrade-k8s", 0, "upgrade-k8s", "--to", KUBERNETES_VERSION, "--dry-run");
   await example("reader", 0, "-n", CONTROL_PLANE, "config", "new", "reader", "--roles=os:reader");
+}, LONG);
+
+containerTest("the guides show how why explains a failing Deployment", async () => {
+  await eventually(() => shop.operator.expect(0, "why"));
+  const secretKeyRef = { name: "database", key: "password" };
+  const env = [{ name: "PASSWORD", valueFrom: { secretKeyRef } }];
+  const checkout = workload("checkout", { container: { env } });
+  const deployment = await shop.apply([checkout]);
+  const why = () => shop.operator.run(["why"]);
+  await eventually(async () => assert.match((await why()).text, /checkout[^]*database/), 180_000);
+  await example("why", 0, "why");
+  await deployment[Symbol.asyncDispose]();
+  await shop.untilGone([checkout]);
 }, LONG);
 
 containerTest("the guides show a patch that is kept and one that is rolled back", async () => {
@@ -87,29 +112,10 @@ containerTest("the guides show a rollout that succeeds and two that are undone",
     await example("sync-rolled-back", 1, "sync", "--yes");
   }
 
-  // The agent only runs on workers, so the control plane node accepts the change.
-  const agent = workload("agent", {
-    kind: "DaemonSet",
-    script: webServer("[::1]:8082"),
-    probe: 'timeout 2 wget -qO- "http://[::1]:8082/"',
-    pod: { hostNetwork: true },
-  });
-  await using _agent = await shop.apply([agent]);
-  await shop.untilReady([agent]);
-  await shop.untilRequired();
+  await agentIsRequired;
   using _ = operator.write("all/ipv6.yaml", sysctls({ "net.ipv6.conf.all.disable_ipv6": "1" }));
   await example("sync-undone", 1, "sync", "--yes");
-  await shop.untilReady([agent]);
-}, LONG);
-
-containerTest("the guides show how why explains a failing Deployment", async () => {
-  await eventually(() => shop.operator.expect(0, "why"));
-  const secretKeyRef = { name: "database", key: "password" };
-  const env = [{ name: "PASSWORD", valueFrom: { secretKeyRef } }];
-  await using _ = await shop.apply([workload("checkout", { container: { env } })]);
-  const why = () => shop.operator.run(["why"]);
-  await eventually(async () => assert.match((await why()).text, /checkout[^]*database/), 180_000);
-  await example("why", 0, "why");
+  await shop.untilReady([AGENT]);
 }, LONG);
 
 containerTest("the guides show a backup", async () => {
