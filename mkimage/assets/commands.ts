@@ -53,13 +53,14 @@ export async function disk(args: string[]): Promise<void> {
   const board = values.board === undefined ? undefined : findBoard(values.board);
   if (board && (cloud || values["secure-boot-key"] !== undefined)) {
     const flag = cloud ? "--platform" : "--secure-boot-key";
-    throw new TypeError(`Cannot create disk for a board with ${flag}: leave out one of the two`);
+    throw new TypeError(`Cannot create disk: --board and ${flag} cannot be used together`);
   }
   const usual = board ? "raw.xz" : cloud?.format ?? "raw";
   const format = ALL_FORMATS.find((known) => known === (values.format ?? usual));
   if (!format) {
     throw new TypeError(
-      `Cannot create disk of format "${values.format}": it must be ${ALL_FORMATS.join(" or ")}`,
+      `Cannot create disk in format "${values.format}": the format must be ` +
+        `${ALL_FORMATS.join(" or ")}`,
     );
   }
   // VMware uses the size of the image, while clouds ask for one.

@@ -58,10 +58,10 @@ export async function buildControllerManager(
   { lock, cache, stamp, output, say }: ControllerManagerOptions,
 ): Promise<BuiltImage> {
   await using work = await tempDir("mkimage-controller-manager-");
-  say("program");
+  say("bundling the program");
   const program = join(work.path, "main.js");
   await bundle(join(ROOT, "cmd", "controller-manager", "main.ts"), program, stamp);
-  say("packages");
+  say("fetching packages");
   const get = finder(await fetchDebian(PACKAGES, lock, cache, join(work.path, "in"), () => {}));
   const directory = await unpackNpm(
     NODE_RUNTIMES[lock.arch.name],
@@ -80,7 +80,7 @@ export async function buildControllerManager(
   }
   await tree.write("/usr/share/doc/deno/copyright", DENO_LICENCE);
   await layOutNpmLicences(tree, await bundledPackages([program]));
-  say("layer");
+  say("creating the image layer");
   const layer = await tarLayer(tree);
   await removeTree(output);
   const layout = new OciLayout(output);

@@ -124,7 +124,7 @@ export async function buildDisk(options: DiskOptions): Promise<PartSize[]> {
   ];
   await using work = await tempDir("mkimage-disk-");
   const raw = format === "raw" ? output : join(work.path, "disk.raw");
-  say("partitions");
+  say("writing the partitions");
   const gpt = await partition(raw, release, sizeBytes, nodePartitions);
   const [first] = gpt.partitions;
   await makeFat(raw, files, {
@@ -138,7 +138,7 @@ export async function buildDisk(options: DiskOptions): Promise<PartSize[]> {
     await using disk = await openBlockFile(raw, { writable: true });
     await writeBootArea(disk, release.grub?.disk);
   }
-  if (format !== "raw") say(format);
+  if (format !== "raw") say(`converting to ${format}`);
   if (format === "qcow2") {
     await run("qemu-img", ["convert", "-f", "raw", "-O", "qcow2", "-c", raw, output]);
   }
@@ -181,8 +181,9 @@ function loaders({ arch, bootloader, bootloaderLicence, grub }: Release): FatFil
 function boardLoaders({ arch, manifest, boardFiles }: Release, board: Board): FatFiles {
   if (!boardFiles?.boards.includes(board)) {
     throw new Error(
-      `Cannot create disk for the board ${board.name}: the image is for ${arch.name} and has the ` +
-        `flavor ${manifest.flavor}; run "deno task image --arch arm64", and name its directory`,
+      `Cannot create disk for the ${board.name} board from this image (${arch.name}, ` +
+        `${manifest.flavor} flavor); run "deno task image --arch arm64" and pass that image's ` +
+        "directory",
     );
   }
   const { parts, licences } = boardFiles;

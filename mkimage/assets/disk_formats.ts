@@ -61,7 +61,7 @@ export async function buildDiskImage(
   await using work = await tempDir("mkimage-cloud-");
   const raw = join(work.path, "disk.raw");
   const parts = await buildDisk({ ...options, format: "raw", output: raw, sizeBytes });
-  options.say(format);
+  options.say(`converting to ${format}`);
   await convertDisk(raw, format, options.output);
   const name = basename(options.output);
   const { size } = await Deno.stat(options.output);

@@ -44,8 +44,8 @@ export async function buildInstaller(options: InstallerOptions): Promise<BuiltIm
   const { version } = release.manifest;
   if (!isSafe(version, OLDEST_SAFE)) {
     throw new Error(
-      `Cannot make an installer of ${version}: nodes accept only versions from ${OLDEST_SAFE} ` +
-        "on; build the image with such a --tag",
+      `Cannot build an installer for ${version}: nodes only accept ${OLDEST_SAFE} or later; ` +
+        "rebuild the image with a newer --tag",
     );
   }
   return await packInstaller(release, options);
@@ -60,7 +60,7 @@ export async function packInstaller(
   >,
 ): Promise<BuiltImage> {
   const { arch, manifest, grub, boardFiles } = release;
-  say("boot program");
+  say("building the EFI boot executable");
   const files = {
     [INSTALLER.bootProgram]: release.program(releaseArguments(release, extraArguments)),
     [bootloaderName(arch)]: release.bootloader,
@@ -71,7 +71,7 @@ export async function packInstaller(
   };
   const boards = boardFiles && { boards: boardFiles.boards.map(({ name }) => name) };
   const signed = new TextEncoder().encode(installerManifest({ ...manifest, ...boards }, files));
-  say("layer");
+  say("creating the image layer");
   await using work = await tempDir("mkimage-installer-");
   const tree = new Tree(work.path);
   const contents = {

@@ -29,7 +29,7 @@ const FILES = { esp: "/efi.img", grub: "/loader/grub.img" } as const;
 export async function buildIso(options: AssetOptions): Promise<PartSize[]> {
   const { output, say } = options;
   const release = await readRelease(options);
-  say("file system");
+  say("writing the ISO filesystem");
   await writeIso(output, release, releaseArguments(release, options.extraArguments));
   const { size: contentBytes } = await Deno.stat(output);
   return await diskSizes(release, { name: basename(output), output, contentBytes });

@@ -84,20 +84,23 @@ export async function readRelease(
   const manifest: ImageManifest = JSON.parse(manifestText);
   if (secureBoot && manifest.ownModules && manifest.moduleSigner !== fingerprintOf(secureBoot)) {
     throw new Error(
-      "Cannot sign this image for Secure Boot: the kernel would refuse its modules, which this " +
-        'key has not signed; give "deno task image" the same --secure-boot-key and ' +
-        "--secure-boot-cert",
+      "Cannot sign this image for Secure Boot: its kernel modules are not signed with this key, " +
+        "so the kernel would reject them; pass the same --secure-boot-key and --secure-boot-cert " +
+        'to "deno task image"',
     );
   }
   if (manifest.compression === "fast") {
-    say('warning: this image has fast compression; run "deno task image" before you publish it');
+    say(
+      'warning: this image was built with fast compression; run "deno task image" before you ' +
+        "publish it",
+    );
   }
   const arch = findArch(manifest.arch);
   const names = imageNames(arch);
   const part = (name: string) => Deno.readFile(join(image, name));
   const vmlinuz = await part(names.vmlinuz);
   const initramfs = await part(names.initramfs);
-  say("boot loader");
+  say("preparing the boot loader");
   await using work = await tempDir("mkimage-boot-");
   const packages = await fetchDebian(
     BOOT_PACKAGES,

@@ -121,6 +121,6 @@ Deno.test("readRelease() refuses a key for Secure Boot that has not signed the m
     const manifest = JSON.stringify({ ownModules: ["/a.ko"], moduleSigner });
     await Deno.writeTextFile(join(image.path, "manifest.json"), manifest);
     const options = { image: image.path, cache: "", say() {}, secureBoot };
-    await assert.rejects(readRelease(options), /which this key has not signed/);
+    await assert.rejects(readRelease(options), /modules are not signed with this key/);
   }
 });

@@ -164,7 +164,11 @@ async function buildComponent(
   const build = async () =>
     await readRecord(component, directory) ??
       await buildInto(directory, { component, recipe, title, say, events });
-  return await exclusively(lock, build, () => say(`${title}: waiting for another build of it`));
+  return await exclusively(
+    lock,
+    build,
+    () => say(`${title}: waiting for another process to finish building it`),
+  );
 }
 
 async function buildInto(

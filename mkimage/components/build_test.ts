@@ -43,7 +43,7 @@ test("buildComponents() builds once when two builds share a cache", async () => 
   assert.deepEqual(one, other);
   assert.deepEqual(logged.slice(0, 2).sort(), [
     "pause v3.10.1: building",
-    "pause v3.10.1: waiting for another build of it",
+    "pause v3.10.1: waiting for another process to finish building it",
   ]);
   assert.equal(logged.length, 3);
 });

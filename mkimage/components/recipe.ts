@@ -99,7 +99,7 @@ async function copyLicences(from: string, target: string): Promise<void> {
     isFile && LICENCE_FILE.test(name)
   );
   if (files.length === 0) {
-    throw new Error(`Cannot copy licence of "${from}": no licence file found`);
+    throw new Error(`Cannot copy the license of "${from}": no license file found`);
   }
   await Deno.mkdir(target, { recursive: true });
   for (const { name } of files) {

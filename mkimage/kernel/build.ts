@@ -61,7 +61,7 @@ export async function hardenedKernel(lock: Lock, cache: string, say: Say): Promi
     await keepResult(tree, directory);
   };
   if (!existsSync(directory)) {
-    const waiting = () => say("kernel: waiting for another build of it");
+    const waiting = () => say("kernel: waiting for another process to finish building it");
     await exclusively(join(cache, "locks", "kernel-build"), build, waiting);
   }
   return { name: KERNEL_SOURCE, ...locked, type: "deb", arch: lock.arch, directory };

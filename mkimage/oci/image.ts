@@ -235,5 +235,5 @@ export function splitImageName(text: string): ImageName {
   const match = /^([^/]+[.:][^/]*)\/([a-z0-9._\/-]+):([\w.-]+)$/.exec(text);
   const [, host, repository, tag] = match ?? [];
   if (host && repository && tag) return { host, repository, tag };
-  throw new TypeError(`Cannot use image "${text}": it is not of the form host/repository:tag`);
+  throw new TypeError(`Cannot use image "${text}": expected the format host/repository:tag`);
 }

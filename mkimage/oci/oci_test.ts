@@ -124,7 +124,7 @@ Deno.test("splitImageName() returns the parts of a name and rejects one without 
   });
   assert.equal(splitImageName("localhost:5000/one:v1").host, "localhost:5000");
   for (const name of ["one:v1", "library/one:v1", "a.io/one", "a.io/one@sha256:00"]) {
-    assert.throws(() => splitImageName(name), /not of the form host\/repository:tag/);
+    assert.throws(() => splitImageName(name), /expected the format host\/repository:tag/);
   }
 });
 
@@ -157,6 +157,6 @@ Deno.test("chooseRecipes() selects images by a substring of their name, includin
   assert.equal(names([":v1.35.4"]).length, 5);
   assert.throws(
     () => names(["nosuch"]),
-    /Cannot build images "nosuch": no image matches; the images are registry/,
+    /Cannot build images "nosuch": no image matches; available images are registry/,
   );
 });

@@ -160,6 +160,6 @@ export function chooseRecipes(parts: readonly string[]): readonly ImageRecipe[] 
   if (chosen.length > 0) return chosen;
   const known = all.map(({ name }) => name).join(", ");
   throw new TypeError(
-    `Cannot build images "${parts.join(" ")}": no image matches; the images are ${known}`,
+    `Cannot build images "${parts.join(" ")}": no image matches; available images are ${known}`,
   );
 }

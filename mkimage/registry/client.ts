@@ -30,10 +30,10 @@ export function httpClient(caCerts: string[]): Deno.HttpClient {
 export function registryUrl(text: string): string {
   // Other users can read the arguments of a process.
   if (text.includes("@")) {
-    throw new TypeError(`Cannot push to a URL with a user or a password: ${LOG_IN}`);
+    throw new TypeError(`Cannot push to a URL that contains credentials: ${LOG_IN}`);
   }
   if (/^https?:$/.test(URL.parse(text)?.protocol ?? "")) return text.replace(/\/+$/, "");
-  throw new TypeError(`Cannot push to "${text}": write a URL such as http://10.0.0.2:5000`);
+  throw new TypeError(`Cannot push to "${text}": expected a URL such as http://10.0.0.2:5000`);
 }
 
 /** Returns a client with the user's login for the registry. `caFile` has a CA to trust. */
@@ -170,9 +170,11 @@ export class RegistryClient implements Disposable {
     if (answer.status === status) return;
     const problem = `Cannot ${what}: ${this.endpoint}`;
     if (answer.status !== 401 && answer.status !== 403) {
-      throw new Error(`${problem} answered ${answer.status} ${text.trim()}`);
+      throw new Error(`${problem} responded with ${answer.status} ${text.trim()}`);
     }
-    const reason = this.#credentials ? "refuses the login or its rights" : "needs a login";
+    const reason = this.#credentials
+      ? "rejected the credentials, or they lack permission"
+      : "requires credentials";
     throw new Error(`${problem} ${reason} (status ${answer.status}); ${LOG_IN}`);
   }
 }
@@ -191,8 +193,9 @@ export async function fillRegistry(
     if (await client.digestOf(repository, tag) === manifest.digest) continue;
     if (manifest.mediaType !== MEDIA.index && await client.hasIndex(repository, tag)) {
       throw new Error(
-        `Cannot push ${name} for one architecture: machines of others may need the image that ` +
-          "the registry has; use --arch amd64,arm64 with mirror and release, or another tag",
+        `Cannot push ${name} for a single architecture: it would replace a multi-architecture ` +
+          "image that other machines may need; pass --arch amd64,arm64 to mirror or release, or " +
+          "use a different tag",
       );
     }
     say(`${name}: pushing`);

@@ -57,8 +57,8 @@ export async function findClusterImages(
   const impossible = rest.find(({ programs }) => !componentsOf(programs))?.name;
   if (impossible !== undefined) {
     throw new Error(
-      `Cannot get ${impossible}: ${faults.get(impossible)}; choose a version of Kubernetes that ` +
-        `can be compiled: ${COMPILED_KUBERNETES.join(", ")}`,
+      `Cannot get ${impossible}: ${faults.get(impossible)}; choose a Kubernetes version that can ` +
+        `be built from source: ${COMPILED_KUBERNETES.join(", ")}`,
     );
   }
   return {
@@ -89,9 +89,10 @@ export function compilingNote(
 ): string {
   const minutes = compilingMinutes({ toCompile }, cores);
   return [
-    `${toCompile.size} images of Kubernetes and its components cannot be pulled:`,
+    `${toCompile.size} Kubernetes and add-on images cannot be pulled:`,
     ...[...new Set(toCompile.values())].map((reason) => `  ${reason}`),
-    `They are compiled instead, once. This takes about ${minutes} minutes on ${cores} idle cores.`,
+    `They will be built from source. This is only needed once and takes about ${minutes} minutes ` +
+    `on ${cores} idle cores.`,
     "To pull them instead, set https_proxy, or add --registry-mirror registry.k8s.io=URL to " +
     '"deno task up".',
   ].join("\n");
@@ -224,7 +225,7 @@ export async function registry(args: string[]): Promise<void> {
   const lock = await readLock(findArch(values.arch));
   const { registry: { endpoint }, images: built } = await serveImages(lock, positionals);
   print(imageTable(built));
-  print(`${endpoint}, its CA in ${join(REGISTRY, "ca.crt")}`);
+  print(`${endpoint} (CA certificate: ${join(REGISTRY, "ca.crt")})`);
 }
 
 /** Serves images from a local registry, selected like in `images`. */
@@ -261,7 +262,7 @@ export async function mirror(args: string[]): Promise<void> {
     },
   });
   if (!values.to === !values.archive) {
-    throw new TypeError("Cannot mirror images: give either --to URL or --archive FILE");
+    throw new TypeError("Cannot mirror images: pass either --to URL or --archive FILE");
   }
   const endpoint = values.to && registryUrl(values.to);
   const work = await Deno.makeTempDir({ prefix: "mirror-" });

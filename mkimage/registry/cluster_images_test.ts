@@ -60,7 +60,7 @@ Deno.test("findClusterImages() refuses a version that it cannot pull or compile"
   const options = { mirrors, cache: scratch.path, ...UNPINNED };
   await assert.rejects(
     findClusterImages(options, clusterRecipes("1.36.1")),
-    /compiled: 1\.35\.4, /,
+    /built from source: 1\.35\.4, /,
   );
 });
 
@@ -74,7 +74,7 @@ Deno.test("compilingNote() lists each reason once, and estimates the build time 
 });
 
 Deno.test("mirror() and installer() refuse a registry without a scheme before they build images", async () => {
-  const message = /^Cannot push to "10.0.0.2:5000": write a URL such as/;
+  const message = /^Cannot push to "10.0.0.2:5000": expected a URL such as/;
   const to = ["--to", "10.0.0.2:5000"];
   // The image and the directory do not exist, so a missing URL check cannot start a long build.
   await assert.rejects(mirror(["no-such-image", ...to]), { message });

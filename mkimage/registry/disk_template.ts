@@ -81,7 +81,7 @@ export async function diskTemplate(options: DiskTemplateOptions): Promise<string
     const lock = join(cache, "locks", "disks");
     return await exclusively(lock, () => findOrCreate({ ...options, images }));
   } catch (error) {
-    say(`the machines unpack the images themselves, which is slower: ${messageOf(error)}`);
+    say(`each machine will unpack the images itself, which is slower: ${messageOf(error)}`);
     return undefined;
   }
 }
@@ -89,7 +89,7 @@ export async function diskTemplate(options: DiskTemplateOptions): Promise<string
 async function findOrCreate(options: DiskTemplateOptions): Promise<string> {
   const { cache, images, lock, say } = options;
   const components = chooseComponents(["containerd"]);
-  if (!await areBuilt(components, cache)) throw new Error("containerd is not compiled");
+  if (!await areBuilt(components, cache)) throw new Error("containerd has not been built");
   const [containerd] = (await buildComponents(components, cache, say))[0]!.programs;
   // The name of the file is a hash of everything that determines its content.
   const inputs = [
@@ -103,7 +103,7 @@ async function findOrCreate(options: DiskTemplateOptions): Promise<string> {
   const directory = join(cache, "disks");
   const path = join(directory, `${sha256(JSON.stringify(inputs)).slice(0, 16)}.raw`);
   if (!await exists(path)) {
-    say("unpacking the images, once for all machines");
+    say("unpacking the images onto a disk template for all machines");
     await Deno.mkdir(directory, { recursive: true });
     await create(path, containerd!.path, options);
   }
@@ -237,7 +237,7 @@ async function untilServing(root: string, over: AbortSignal): Promise<void> {
   const signal = AbortSignal.any([over, AbortSignal.timeout(START_MS)]);
   await retry(() => client.version.version({}, { signal }), { pauseMs: POLL_MS, signal }).catch(
     () => {
-      throw new Error("containerd does not start");
+      throw new Error("containerd did not start");
     },
   );
 }

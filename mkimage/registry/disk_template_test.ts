@@ -92,7 +92,7 @@ containerdTest(
     } finally {
       await stop();
     }
-    assert.deepEqual(logged, ["unpacking the images, once for all machines"]);
+    assert.deepEqual(logged, ["unpacking the images onto a disk template for all machines"]);
     assert.ok(disk);
     using file = await Deno.open(disk);
     const head = new Uint8Array(512);

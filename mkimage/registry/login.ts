@@ -53,7 +53,9 @@ async function readConfig(directory: string): Promise<DockerConfig> {
   } catch (error) {
     if (error instanceof Deno.errors.NotFound) return {};
     // The message of the parser quotes the file, which has passwords.
-    throw error instanceof SyntaxError ? new Error(`Cannot read ${path}: it is not JSON`) : error;
+    throw error instanceof SyntaxError
+      ? new Error(`Cannot read ${path}: it is not valid JSON`)
+      : error;
   }
 }
 
@@ -74,8 +76,8 @@ async function askHelper(
     return { username, password };
   } catch {
     throw new Error(
-      `Cannot log in to ${server}: ${program}, which Docker's config.json names, does not work; ` +
-        "repair it, or set REGISTRY_USERNAME and REGISTRY_PASSWORD",
+      `Cannot log in to ${server}: the credential helper ${program} from Docker's config.json ` +
+        "failed; fix it, or set REGISTRY_USERNAME and REGISTRY_PASSWORD",
     );
   }
 }
@@ -99,7 +101,7 @@ export async function authorize(
   const url = URL.parse(field("realm") ?? "");
   if (!/^bearer /i.test(challenge) || !url) return undefined;
   if (basic && registry.startsWith("https:") && url.protocol !== "https:") {
-    throw new Error(`Cannot log in at ${url.origin}: it would send the password without TLS`);
+    throw new Error(`Cannot log in at ${url.origin}: the password would be sent without TLS`);
   }
   url.searchParams.set("service", field("service") ?? "");
   for (const one of new Set([field("scope") ?? scope, scope])) {

@@ -35,11 +35,15 @@ async function checkLogin(url: string, directory: string): Promise<void> {
   const images = [await emptyImage(directory, "arm64"), await emptyImage(directory, "amd64")];
   const index = await combineImages("a.io/some/one:v1", images, join(directory, "both"));
   using anonymous = new RegistryClient(url);
-  await assert.rejects(fillRegistry(anonymous, [index], () => {}), /needs a login .*docker login/);
+  await assert.rejects(
+    fillRegistry(anonymous, [index], () => {}),
+    /requires credentials .*docker login/,
+  );
   using wrong = new RegistryClient(url, undefined, { ...ALICE, password: "guessed" });
   await assert.rejects(
     wrong.checkAccess("some/one"),
-    ({ message }: Error) => /refuses the login/.test(message) && !message.includes("guessed"),
+    ({ message }: Error) =>
+      /rejected the credentials/.test(message) && !message.includes("guessed"),
   );
   using client = new RegistryClient(url, undefined, ALICE);
   await client.checkAccess("some/one");
@@ -49,7 +53,7 @@ async function checkLogin(url: string, directory: string): Promise<void> {
     assert.equal(await client.digestOf("some/one", digest), digest);
   }
   const single = { ...images[0]!, name: index.name };
-  await assert.rejects(fillRegistry(client, [single], () => {}), /for one architecture/);
+  await assert.rejects(fillRegistry(client, [single], () => {}), /for a single architecture/);
 }
 
 Deno.test("RegistryClient pushes an index to a registry with htpasswd", { ignore }, async () => {
@@ -91,7 +95,10 @@ Deno.test("authorize() sends no password without TLS for a registry with TLS", a
   const headers = new Headers({ "www-authenticate": 'Bearer realm="http://127.0.0.1:1/token"' });
   const challenge = { url: "https://a.io/v2/", headers } as Response;
   using client = Deno.createHttpClient({});
-  await assert.rejects(authorize(challenge, "", ALICE, { client }), /password without TLS/);
+  await assert.rejects(
+    authorize(challenge, "", ALICE, { client }),
+    /password would be sent without TLS/,
+  );
 });
 
 Deno.test("findCredentials() reads the environment, a helper or Docker's config.json", async () => {
@@ -113,13 +120,13 @@ Deno.test("findCredentials() reads the environment, a helper or Docker's config.
   assert.deepEqual(await findCredentials("registry-1.docker.io", env), ALICE);
   assert.equal(await findCredentials("a.io", env), undefined);
   assert.deepEqual(await findCredentials("b.io", env), { username: "b.io", password: "s" });
-  await assert.rejects(findCredentials("c.io", env), /docker-credential-missing, .* does not work/);
+  await assert.rejects(findCredentials("c.io", env), /docker-credential-missing from .* failed/);
   const user = { ...env, REGISTRY_USERNAME: "bob" };
   await assert.rejects(findCredentials("a.io:5000", user), /set both/);
   const both = await findCredentials("a.io:5000", { ...user, REGISTRY_PASSWORD: "b" });
   assert.deepEqual(both, { username: "bob", password: "b" });
   await write("secret");
-  await assert.rejects(findCredentials("a.io", env), /config\.json: it is not JSON$/);
+  await assert.rejects(findCredentials("a.io", env), /config\.json: it is not valid JSON$/);
 });
 
 Deno.test("registryUrl() refuses a password, and does not repeat it", () => {

@@ -32,8 +32,8 @@ export async function checkDigests(
   if (!expected) return await pinAtFirstPull(key, digests.at(-1)!, cache);
   if (digests.some((digest) => expected.includes(digest))) return;
   throw new Error(
-    `Cannot use ${name}: its digest is ${digests[0]}, this release expects ${expected[0]}; ` +
-      "use a mirror with an unchanged copy for all platforms",
+    `Cannot use ${name}: its digest is ${digests[0]}, but this release expects ${expected[0]}; ` +
+      "use a mirror that has an unmodified copy of the multi-platform image",
   );
 }
 
@@ -46,8 +46,8 @@ async function pinAtFirstPull(name: string, digest: string, cache: string): Prom
     if (known === digest) return;
     if (known !== undefined) {
       throw new Error(
-        `${name} has changed: its digest is ${digest}, it was ${known} at the first pull; ` +
-          `if that is intended, remove the line from "${path}"`,
+        `${name} has changed: its digest is ${digest}, but it was ${known} when first pulled; if ` +
+          `this is expected, remove its line from "${path}"`,
       );
     }
     await writeAtomically(path, JSON.stringify({ ...locked, [name]: digest }, null, 2));

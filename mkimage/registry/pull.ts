@@ -99,7 +99,7 @@ export async function pullImages(
   clearInterval(report);
   // Another source of the images would need even more space.
   if ([...faults.values()].some((fault) => fault.includes(NO_SPACE))) {
-    throw new Error(`Cannot pull images: the disk of "${options.cache}" is full`);
+    throw new Error(`Cannot pull images: the disk that holds "${options.cache}" is full`);
   }
   return { images, faults };
 }
@@ -168,7 +168,7 @@ async function resolve(name: string, registries: Registries) {
   if (!INDEXES.includes(tagged.mediaType)) return { registry, repository, digests, ...tagged };
   const digest = manifestFor(registries.options.arch ?? HOST_ARCH, tagged.bytes, name);
   const own = await registry.manifest(repository, digest);
-  if (digestOf(own.bytes) !== digest) throw new Error(`${name}: its manifest is damaged`);
+  if (digestOf(own.bytes) !== digest) throw new Error(`${name}: its manifest is corrupt`);
   return { registry, repository, digests: [...digests, digest], ...own };
 }
 
@@ -264,7 +264,7 @@ class Registries {
       return registry;
     } catch (error) {
       const late = error instanceof DOMException && error.name === "TimeoutError";
-      const reason = late ? `no answer within ${answerMs / 1_000} s` : shortReason(error);
+      const reason = late ? `no response within ${answerMs / 1_000} s` : shortReason(error);
       throw new Error(`${new URL(url).host} cannot be reached (${reason})`, { cause: error });
     }
   }
@@ -308,7 +308,7 @@ class PublicRegistry {
       // Proxies and networks with a login page respond to all requests with a page of their own.
       if (!Array.isArray(manifests ?? layers)) {
         throw new PermanentError(
-          `${this.base}/${path}: the response is not a manifest, its type is "${given}"`,
+          `${this.base}/${path}: the response is not a manifest (its type is "${given}")`,
         );
       }
       return { bytes, mediaType: String(mediaType) };
@@ -335,7 +335,7 @@ class PublicRegistry {
         }
         await writer.close();
         const actual = `sha256:${hash.digest("hex")}`;
-        if (actual !== digest) throw new Error(`${digest} of ${repository} is damaged`);
+        if (actual !== digest) throw new Error(`${digest} of ${repository} is corrupt`);
         await Deno.rename(temporary, path);
       } finally {
         await Deno.remove(temporary).catch(() => {});
@@ -360,7 +360,7 @@ class PublicRegistry {
       await answer.body?.cancel();
       const scope = `repository:${repository}:pull`;
       const login = await authorize(answer, scope, undefined, { client, signal });
-      if (login === undefined) throw new PermanentError(`${repository} needs a login`);
+      if (login === undefined) throw new PermanentError(`${repository} requires credentials`);
       this.#logins.set(repository, login);
       answer = await ask();
     }

@@ -76,7 +76,7 @@ Deno.test("pullImages() rejects damaged content", async () => {
   const options = { mirrors, cache: scratch.path, say: () => {}, retryMs: 0 };
   const { images, faults } = await pullImages(["a.io/one:v1"], options);
   assert.equal(images.size, 0);
-  assert.match(faults.get("a.io/one:v1")!, /is damaged$/);
+  assert.match(faults.get("a.io/one:v1")!, /is corrupt$/);
 });
 
 Deno.test("pullImages() rejects a digest that names a file outside of the image", async () => {
@@ -132,7 +132,7 @@ Deno.test("pullImages() reports a timeout when a registry does not respond", asy
   const mirrors = { "a.io": [`http://127.0.0.1:${silent.addr.port}`] };
   const options = { mirrors, cache: scratch.path, say: () => {}, answerMs: 100 };
   const { faults } = await pullImages(["a.io/one:v1", "a.io/two:v1"], options);
-  assert.match(faults.get("a.io/two:v1")!, /cannot be reached \(no answer within 0\.1 s\)/);
+  assert.match(faults.get("a.io/two:v1")!, /cannot be reached \(no response within 0\.1 s\)/);
 });
 
 Deno.test("pullImages() waits for a registry whose first response takes six seconds", async () => {
@@ -176,7 +176,7 @@ Deno.test("pullImages() reports the URL and content type when it gets HTML inste
   });
   assert.match(
     faults.get("a.io/one:v1")!,
-    /^http:.*\/v2\/one\/manifests\/v1: the response is not a manifest, its type is "text\/html"$/,
+    /^http:.*\/v2\/one\/manifests\/v1: the response is not a manifest \(its type is "text\/html"\)$/,
   );
 });
 
@@ -207,7 +207,7 @@ Deno.test("pullImages() throws when the disk is full", async () => {
   const { rename } = Deno;
   Deno.rename = () => Promise.reject(new Error("No space left on device (os error 28)"));
   try {
-    await assert.rejects(pullImages(["a.io/one:v1"], options), /the disk of ".*" is full/);
+    await assert.rejects(pullImages(["a.io/one:v1"], options), /the disk that holds ".*" is full/);
   } finally {
     Deno.rename = rename;
   }

@@ -50,7 +50,7 @@ Deno.test({
       assert.equal(logged.length, 2);
 
       const foreign = await builtImage(join(scratch.path, "foreign"), "a.io/some/one:v1", "x");
-      await assert.rejects(fillRegistry(client, [foreign], () => {}), /answered 405/);
+      await assert.rejects(fillRegistry(client, [foreign], () => {}), /responded with 405/);
       assert.notEqual(await client.digestOf("some/one", "v1"), foreign.manifest.digest);
 
       using clientWithoutCa = new RegistryClient(endpoint);
@@ -156,7 +156,7 @@ Deno.test("localRegistry() throws an error with the port when another program us
   await using scratch = await tempDir();
   using other = Deno.listen({ hostname: "127.0.0.1", port: 0 });
   await Deno.writeTextFile(join(scratch.path, "port"), `${other.addr.port}\n`);
-  const message = `port ${other.addr.port} of 127.0.0.1 is in use; stop the program there.`;
+  const message = `port ${other.addr.port} on 127.0.0.1 is in use. Stop the process`;
   await assert.rejects(localRegistry(scratch.path), new RegExp(message));
 });
 

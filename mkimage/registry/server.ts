@@ -55,8 +55,9 @@ async function startOnce(directory: string): Promise<LocalRegistry> {
   }
   if (!isFree(port)) {
     throw new Error(
-      `Cannot start the registry: port ${port} of 127.0.0.1 is in use; stop the program there. Or remove ` +
-        `"${join(directory, "port")}" to use another port, which existing clusters do not know`,
+      `Cannot start the registry: port ${port} on 127.0.0.1 is in use. Stop the process that ` +
+        `uses it, or remove "${join(directory, "port")}" to pick a new port (existing clusters ` +
+        "will still use the old one)",
     );
   }
   await Deno.writeTextFile(config, settings);
@@ -65,7 +66,7 @@ async function startOnce(directory: string): Promise<LocalRegistry> {
   await pollUntil(isSettled, { pauseMs: POLL_MS, limitMs: START_MS });
   if (await answers(registry)) return registry;
   const log = await Deno.readTextFile(join(directory, "registry.log")).catch(() => "");
-  throw new Error(`Cannot start the registry: ${log.split("\n")[0] || "it gave no reason"}`);
+  throw new Error(`Cannot start the registry: ${log.split("\n")[0] || "its log is empty"}`);
 }
 
 /** Adds images to the registry whose files are in `directory`, unless it has them. */
@@ -152,7 +153,7 @@ async function startDetached(command: readonly string[], log: string): Promise<n
     stdin: "null",
     stderr: "null",
   }).output();
-  if (!success) throw new Error(`Cannot start ${command[0]}: sh ended with an error`);
+  if (!success) throw new Error(`Cannot start ${command[0]}: sh exited with an error`);
   return Number(new TextDecoder().decode(stdout));
 }
 

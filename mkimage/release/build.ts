@@ -32,5 +32,7 @@ export function orPortable<T>(
   what: string,
   say: ReleaseBuild["say"],
 ): Promise<T | undefined> {
-  return attempt.catch((error) => void say(`${what} will be portable: ${messageOf(error)}`));
+  return attempt.catch((error) =>
+    void say(`using a portable build for ${what} instead of compiling: ${messageOf(error)}`)
+  );
 }

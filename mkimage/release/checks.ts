@@ -40,14 +40,16 @@ export async function releaseKey(path: string | undefined, keyDirectory: string)
 export async function cleanCommit(root: string): Promise<string> {
   const git = (...args: string[]) => run("git", ["-C", root, ...args]);
   const commit = await git("rev-parse", "HEAD").catch((cause) => {
-    throw new Error(`Cannot release from ${root}: ${messageOf(cause)}; use a clone`, { cause });
+    throw new Error(`Cannot release from ${root}: ${messageOf(cause)}; run this in a Git clone`, {
+      cause,
+    });
   });
   const changes = (await git("status", "--porcelain", "--untracked-files=normal")).split("\n")
     .filter(Boolean).map((line) => line.slice(3));
   if (changes.length === 0) return commit.trim();
   throw new Error(
-    `Cannot release: the commit lacks changes of ${limitedList(changes, 3)}; ` +
-      "commit them, or use a new clone",
+    `Cannot release: there are uncommitted changes in ${limitedList(changes, 3)}; commit them, ` +
+      "or use a fresh clone",
   );
 }
 

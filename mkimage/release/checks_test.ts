@@ -29,7 +29,7 @@ Deno.test("cleanCommit() refuses changed and new files, but not ignored ones", a
   const root = scratch.path;
   const user = ["-c", "user.name=a", "-c", "user.email=a@example.com"];
   const git = (...args: string[]) => run("git", ["-C", root, ...user, ...args]);
-  await assert.rejects(cleanCommit(root), /use a clone/);
+  await assert.rejects(cleanCommit(root), /run this in a Git clone/);
   await git("init");
   await git("config", "status.showUntrackedFiles", "no");
   await Deno.writeTextFile(join(root, ".gitignore"), "ignored\n");
@@ -38,9 +38,9 @@ Deno.test("cleanCommit() refuses changed and new files, but not ignored ones", a
   await Deno.writeTextFile(join(root, "ignored"), "");
   assert.equal(await cleanCommit(root), (await git("rev-parse", "HEAD")).trim());
   await Deno.writeTextFile(join(root, "new.ts"), "");
-  await assert.rejects(cleanCommit(root), /lacks changes of new\.ts;/);
+  await assert.rejects(cleanCommit(root), /uncommitted changes in new\.ts;/);
   await Deno.writeTextFile(join(root, ".gitignore"), "ignored\nnew.ts\n");
-  await assert.rejects(cleanCommit(root), /lacks changes of \.gitignore;/);
+  await assert.rejects(cleanCommit(root), /uncommitted changes in \.gitignore;/);
 });
 
 Deno.test("requireEmpty() refuses a directory with files", async () => {

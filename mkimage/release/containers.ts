@@ -55,7 +55,7 @@ async function archived(
   make: (arch: Arch, layout: string) => Promise<BuiltImage>,
 ): Promise<BuiltImage> {
   const file = `${repository}.oci.tar`;
-  say(file);
+  say(`building ${file}`);
   const each: BuiltImage[] = [];
   for (const arch of archs) each.push(await make(arch, join(work, `${repository}-${arch.name}`)));
   const name = `${stamp.imagePrefix}/${repository}:${stamp.tag}`;
@@ -76,7 +76,7 @@ export async function releaseKubernetes(build: ReleaseBuild): Promise<BuiltImage
     await writeArchive([image], join(output, `kubelet-v${version}.oci.tar`));
     built.push(image);
     if (!isComplete) continue;
-    say(KUBERNETES_ARCHIVE);
+    say(`building ${KUBERNETES_ARCHIVE}`);
     const all = await imagesFor(archs, [], join(work, "kubernetes"));
     const others = all.filter(({ name }) => name !== found!.name);
     // An older cluster needs its etcd when it gets a new control plane, or restores a backup.
@@ -106,11 +106,16 @@ export async function pushOnce(
   };
   for (const { name, manifest: { digest } } of built) {
     if ((await digestOf(name) ?? digest) === digest) continue;
-    throw new Error(`Cannot push ${name}: the registry has another image there; use a new --tag`);
+    throw new Error(
+      `Cannot push ${name}: the registry already has a different image with this ` +
+        "tag; use a new --tag",
+    );
   }
   await fillRegistry(client, built, say);
   for (const { name, manifest: { digest } } of built) {
     if (await digestOf(name) === digest) continue;
-    throw new Error(`Cannot push ${name}: the registry does not serve it as ${digest}`);
+    throw new Error(
+      `Cannot push ${name}: the registry does not serve it with the expected digest ${digest}`,
+    );
   }
 }

@@ -23,7 +23,7 @@ Deno.test("pushOnce() pushes nothing if a tag has another image", { ignore }, as
   await pushOnce(client, [first], () => {});
   await pushOnce(client, [first], () => {});
   const changed = [await image("a.io/two:v1", "new"), await image("a.io/one:v1", "second")];
-  await assert.rejects(pushOnce(client, changed, () => {}), /has another image there/);
+  await assert.rejects(pushOnce(client, changed, () => {}), /already has a different image/);
   assert.equal(await client.digestOf("one", "v1"), first.manifest.digest);
   assert.equal(await client.digestOf("two", "v1"), undefined);
 });

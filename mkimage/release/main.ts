@@ -52,7 +52,7 @@ async function release(args: string[]): Promise<void> {
   const { tag, "previous-key": previousKey } = values;
   const key = await releaseKey(values.key, KEY_DIR);
   if (previousKey !== undefined && await usableKey(previousKey) === await publicKeyOf(key)) {
-    throw new TypeError("Cannot replace the key: --key and --previous-key are the same");
+    throw new TypeError("Cannot rotate the key: --key and --previous-key are the same");
   }
   checkTag(tag);
   const archs = parseArchs(values.arch);
@@ -90,7 +90,7 @@ async function release(args: string[]): Promise<void> {
     const built = await writeFiles(withKubelets(build, kubelets), commit, kubelets);
     await Deno.chmod(build.output, 0o755);
     await Deno.rename(build.output, output);
-    print(`The files of ${tag} are in ${output}`);
+    print(`The release files for ${tag} are in ${output}`);
     if (!client) return;
     // Several releases have the same tags of kubelets. Each needs its own before it is installed.
     await fillRegistry(client, kubelets, say);
@@ -101,7 +101,10 @@ async function release(args: string[]): Promise<void> {
     const isLoopback = /^(localhost|127\.[\d.]+|\[::1\])$/.test(hostname);
     const url = isLoopback ? `http://ADDRESS_OF_THIS_HOST:${port || 80}` : client.endpoint;
     const mirror = `${host}=${url}`;
-    print(`The registry has no TLS, so add to "talosctl gen config": --registry-mirror ${mirror}`);
+    print(
+      'The registry does not use TLS, so pass this to "talosctl gen config": ' +
+        `--registry-mirror ${mirror}`,
+    );
   } finally {
     await removeTree(build.output);
   }
@@ -126,10 +129,10 @@ async function writeFiles(
     Object.assign(programs, await releaseTalosctl(build));
   }
   if (await cleanCommit(ROOT) !== commit) {
-    throw new Error("Cannot release: the commit has changed during the build; start again");
+    throw new Error("Cannot release: the checked-out commit changed during the build; try again");
   }
 
-  say("checksums");
+  say("writing checksums");
   const publicKey = await publicKeyOf(key);
   await Deno.writeTextFile(join(output, "signing.pub"), publicKey);
   const images = [...built, ...kubelets].map(({ name, manifest }) => `${name}@${manifest.digest}`);
@@ -137,7 +140,7 @@ async function writeFiles(
   await Deno.writeTextFile(join(output, "release.json"), JSON.stringify(facts, null, 2) + "\n");
   await writeChecksums(output, key, previousKey);
 
-  say("verifying");
+  say("verifying the release");
   for (const image of built) {
     const repository = basename(splitImageName(image.name).repository);
     if (repository === "installer") await verifyInstaller(image, publicKey);
@@ -155,7 +158,7 @@ async function verify(args: string[]): Promise<void> {
   const { values, positionals } = parseOptions({ args, options, allowPositionals: true });
   const [directory = OPTIONS.output.default] = positionals;
   if (!values.key) {
-    throw new TypeError("Cannot verify without --key FILE: name a public key that you trust");
+    throw new TypeError("Cannot verify without --key FILE: pass a public key that you trust");
   }
   await verifyFiles(directory, await Deno.readTextFile(values.key), print);
 }

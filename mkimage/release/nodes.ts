@@ -22,10 +22,10 @@ export function builtImage({ work }: ReleaseBuild, arch: Arch): string {
 export async function releaseNodes(build: ReleaseBuild): Promise<Programs> {
   const programs: Programs = {};
   const { compiler, stamp, compression, key: privateKey, output, say } = build;
-  say("programs of the node");
+  say("bundling the node's programs");
   const bundles = await bundleNode(join(build.work, "node"), stamp);
   for (const arch of build.archs) {
-    say(`image for ${arch.name}`);
+    say(`building the image for ${arch.name}`);
     const image = builtImage(build, arch);
     const options: ImageOptions = {
       bundles,
@@ -58,12 +58,12 @@ async function writeBootAssets(build: ReleaseBuild, arch: Arch): Promise<void> {
   if (assets.has("pxe")) await writeNetworkBoot(image, arch, output);
   if (assets.has("iso")) {
     const file = `talos-${arch.name}.iso`;
-    say(file);
+    say(`building ${file}`);
     await mkimage("iso", image, "--output", join(output, file));
   }
   for (const { asset, file, flags, needsZstd } of diskAssets(arch)) {
     if (!assets.has(asset)) continue;
-    say(file);
+    say(`building ${file}`);
     const disk = needsZstd ? join(build.work, "disk") : join(output, file);
     await mkimage("disk", image, ...flags, "--output", disk);
     // A disk has only zeros and compressed data, so higher levels and xz would only take longer.

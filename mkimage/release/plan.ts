@@ -59,7 +59,7 @@ const ASSETS = [
 export function chooseAssets(names: readonly string[]): ReadonlySet<string> {
   const unknown = names.find((name) => !ASSETS.includes(name));
   if (unknown === undefined) return new Set(names.length > 0 ? names : ASSETS);
-  throw new TypeError(`Cannot release "${unknown}": the assets are ${ASSETS.join(", ")}`);
+  throw new TypeError(`Cannot release "${unknown}": valid assets are ${ASSETS.join(", ")}`);
 }
 
 /** @throws {TypeError} if nodes would refuse the version, or it cannot be the tag of an image */
@@ -89,7 +89,7 @@ export function parseDestination(text: string): Destination {
   const isPath = /^(\/[a-z0-9]+([._-]+[a-z0-9]+)*)*$/.test(path) && !url.search && !url.hash;
   if (!isPath || !/[.:]/.test(url.host)) {
     throw new TypeError(
-      `Cannot push to "${text}": write a host and a path in lower case, such as ghcr.io/example`,
+      `Cannot push to "${text}": expected a lowercase host and path, such as ghcr.io/example`,
     );
   }
   const endpoint = url.host === "docker.io" ? `https://${DOCKER_HUB.host}` : url.origin;

@@ -18,7 +18,10 @@ Deno.test("diskAssets() has the platforms and boards of each architecture", () =
 
 Deno.test("chooseAssets() lists the assets when a name is unknown", () => {
   assert.deepEqual([...chooseAssets(["iso", "aws"])], ["iso", "aws"]);
-  assert.throws(() => chooseAssets(["iso", "cd"]), /Cannot release "cd": the assets are .* iso, /);
+  assert.throws(
+    () => chooseAssets(["iso", "cd"]),
+    /Cannot release "cd": valid assets are .* iso, /,
+  );
 });
 
 Deno.test("checkTag() refuses versions that nodes or registries would refuse", () => {

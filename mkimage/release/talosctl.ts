@@ -33,7 +33,7 @@ export async function releaseTalosctl(build: ReleaseBuild): Promise<Programs> {
   const options = { script, tag: stamp.tag, lock: await readLock(), cache: CACHE };
   for (const target of TARGETS.filter(({ arch }) => archs.some(({ name }) => name === arch))) {
     const name = `talosctl-${target.os}-${target.arch}`;
-    say(name);
+    say(`building ${name}`);
     const path = join(output, name);
     const isCompiled = compiler &&
       await orPortable(writeCompiled(compiler, script, target, path), name, say);
@@ -77,7 +77,7 @@ async function tryOut({ stamp, work }: ReleaseBuild, program: string): Promise<v
 }
 
 async function writeManuals({ output, work, say }: ReleaseBuild, script: string): Promise<void> {
-  say("manual pages and completions");
+  say("generating man pages and shell completions");
   // The help shows defaults from the environment, which must not be those of this user.
   const env = { HOME: "~", DENO_DIR: join(work, "deno") };
   const talosctl = (...args: string[]) =>

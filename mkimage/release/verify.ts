@@ -18,7 +18,7 @@ export async function verifyFiles(
   const { files, absent, unknown } = release;
   for (const name of files.keys()) say(`ok  ${name}`);
   for (const name of unknown) say(`not part of the release  ${name}`);
-  say(`${files.size} of ${files.size + absent.length} files are here, and are genuine`);
+  say(`${files.size} of ${files.size + absent.length} files are present and verified`);
 }
 
 /** Checks that nodes which trust `publicKey` accept signature and files of an installer. */
@@ -39,10 +39,12 @@ export async function verifyInstaller(
       await Deno.readFile(path(IMAGE_NAMES.signature)),
       publicKey,
     );
-    if (!name.endsWith(`:${version}`)) throw new Error(`Cannot trust ${name}: it has ${version}`);
+    if (!name.endsWith(`:${version}`)) {
+      throw new Error(`Cannot trust ${name}: it contains version ${version}`);
+    }
     for (const part of parts) {
       if ((await hashFile(path(part.name))).sha256 === part.sha256) continue;
-      throw new Error(`Cannot trust ${name}: its ${part.name} is not the signed one`);
+      throw new Error(`Cannot trust ${name}: its ${part.name} does not match the signed manifest`);
     }
   }
 }

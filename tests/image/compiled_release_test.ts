@@ -42,7 +42,10 @@ if (Deno.env.get("TEST_SIZE") === "long") {
         "talosctl-darwin-amd64": "portable",
         "talosctl-windows-amd64": "portable",
       });
-      assert.match(said, /^talosctl-darwin-amd64 will be portable: DENORT_BIN is only for/m);
+      assert.match(
+        said,
+        /^using a portable build for talosctl-darwin-amd64 .*: DENORT_BIN is only for/m,
+      );
       assert.match(await run(talosctl, ["version", "--client"]), /\(compiled\)/);
     });
 
@@ -75,7 +78,10 @@ if (Deno.env.get("TEST_SIZE") === "long") {
     await t.step("has the portable node if there is no compiled one", async () => {
       const broken = { ...build, compiler: { ...compiler, denort: join(build.work, "absent") } };
       assert.deepEqual(await releaseNodes(broken), { "node-amd64": "portable" });
-      assert.match(said, /^node-amd64 will be portable: Cannot build a compiled image: /m);
+      assert.match(
+        said,
+        /^using a portable build for node-amd64 .*: Cannot build a compiled image: /m,
+      );
     });
   });
 }
