@@ -126,9 +126,9 @@ function environmentOf(subject: Subject): Cel.Environment {
 /** Returns why an expression cannot select a disk or a link, or undefined. */
 export function expressionFault(subject: Subject, expression: string): string | undefined {
   const { valid, type, error } = environmentOf(subject).check(expression);
-  if (valid) return type === "bool" ? undefined : `expected a condition, got a value of ${type}`;
+  if (valid) return type === "bool" ? undefined : `expected a boolean expression, got type ${type}`;
   const fields = error?.code === "no_such_key"
-    ? `; ${subject} has ${Object.keys(FIELDS[subject]).join(", ")}`
+    ? `; the fields of ${subject} are ${Object.keys(FIELDS[subject]).join(", ")}`
     : "";
   return `${firstLine(error)}${fields}`;
 }
@@ -180,7 +180,7 @@ export function objectExpressionFault(expression: string): string | undefined {
   if (!valid) return firstLine(error);
   return type === "bool" || type === "dyn"
     ? undefined
-    : `expected a condition, got a value of ${type}`;
+    : `expected a boolean expression, got type ${type}`;
 }
 
 /**
@@ -196,7 +196,7 @@ export function matchesObject(expression: string, object: object): boolean {
     const { code = "unknown_error" } = error as { code?: string };
     throw new Error(code.replaceAll("_", " "));
   }
-  if (typeof result !== "boolean") throw new Error("its result is not true or false");
+  if (typeof result !== "boolean") throw new Error("the result is not a boolean");
   return result;
 }
 

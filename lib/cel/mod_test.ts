@@ -45,10 +45,10 @@ Deno.test("matchesLink() compares hardware addresses as text", () => {
 Deno.test("expressionFault() refuses wrong syntax, names and types in one line", () => {
   const cases = {
     "disk.size >": /^Unexpected token.*$/,
-    "disk.colour == 'red'": /^No such key: colour; disk has dev_path, size, .*$/,
+    "disk.colour == 'red'": /^No such key: colour; the fields of disk are dev_path, size, .*$/,
     "link.driver == 'igb'": /^Unknown variable: link$/,
     "disk.size > 1 * GiB": /^no such overload: int \* uint$/,
-    "disk.size": /^expected a condition, got a value of uint$/,
+    "disk.size": /^expected a boolean expression, got type uint$/,
     [`${"(".repeat(10_000)}true${")".repeat(10_000)}`]: /^Exceeded maxDepth.*$/,
   };
   for (const [expression, expected] of Object.entries(cases)) {

@@ -58,7 +58,7 @@ function dropEmptyHosts({ machine: { network } }: Mutable<MachineConfig>, note: 
   for (const [i, { ip, aliases }] of hosts.entries()) {
     if (ip !== "" || aliases.length === 0) continue;
     const path = ["machine", "network", "extraHostEntries", i, "ip"];
-    note(path, `not set, ${shorten(aliases.join(", "))} has no address`);
+    note(path, `not set, so the entry for ${shorten(aliases.join(", "))} is ignored`);
   }
   network.extraHostEntries = hosts.filter(({ ip }) => ip !== "");
 }
@@ -120,10 +120,10 @@ export function obsoleteKubeletGates({ machine }: MachineConfig, version: string
   const { gates, lockedGates, minor } = programOptions("kubelet", version);
   return Object.entries(given).flatMap(([name, value]) => {
     const cause = gates.removed.has(name)
-      ? "no longer has this gate"
-      : lockedGates.has(`${name}=${!value}`) && `always sets it to ${!value}`;
+      ? "no longer has this feature gate"
+      : lockedGates.has(`${name}=${!value}`) && `locks it to ${!value}`;
     const path = ["machine", "kubelet", "extraConfig", "featureGates", name];
-    return cause ? violation(path, `ignored, because Kubernetes ${minor} ${cause}`) : [];
+    return cause ? violation(path, `ignored because Kubernetes ${minor} ${cause}`) : [];
   });
 }
 
@@ -142,13 +142,13 @@ function dropMaskSizes({ cluster }: Mutable<MachineConfig>, note: Note): void {
       ? family === 4
       : subnets.some((subnet) => subnet.includes(":") === (family === 6));
     const reason = !hasNetwork
-      ? `there is no pod network with IPv${family}`
+      ? `there is no IPv${family} pod subnet`
       : subnets.length < 2 && args["node-cidr-mask-size"] !== undefined
       ? "node-cidr-mask-size is set"
       : undefined;
     if (reason === undefined) continue;
     delete args[flag];
-    note(["cluster", "controllerManager", "extraArgs", flag], `ignored, because ${reason}`);
+    note(["cluster", "controllerManager", "extraArgs", flag], `ignored because ${reason}`);
   }
 }
 
@@ -181,7 +181,7 @@ function dropMissingFiles(config: Mutable<MachineConfig>, note: Note): void {
       if (other === undefined) continue;
       const fault = faultOf(flag) ?? `${other} cannot be used`;
       const isKept = PROTECTION.test(flag);
-      const effect = isKept ? "the program does not start" : "the setting is ignored";
+      const effect = isKept ? "the component will not start" : "this setting is ignored";
       note(["cluster", name, "extraArgs", flag], `${fault}; ${effect}`);
       if (!isKept) delete extraArgs[flag];
     }
@@ -217,7 +217,7 @@ function dropMountOptions({ machine: { kubelet } }: Mutable<MachineConfig>, note
     const others = given.filter((option) => !BIND_OPTION.test(option));
     if (others.length === 0) continue;
     const path = ["machine", "kubelet", "extraMounts", i, "options"];
-    note(path, `no effect for a directory: ${shorten(others.join(", "))}`);
+    note(path, `these options have no effect on a bind mount: ${shorten(others.join(", "))}`);
     mount.options = given.filter((option) => !others.includes(option));
   }
 }
@@ -233,7 +233,7 @@ function convertAuditPolicies({ machine }: Mutable<MachineConfig>, note: Note): 
     file.content = content;
     note(
       ["machine", "files", i, "content"],
-      "audit.k8s.io/v1 is used, the only version that Kubernetes supports",
+      "using audit.k8s.io/v1, the only audit policy version that Kubernetes supports",
     );
   }
 }
@@ -252,7 +252,7 @@ function moveContainerdSettings({ machine }: Mutable<MachineConfig>, note: Note)
     if (file.path !== CONTAINERD_CONFIG || file.op !== "append") continue;
     file.path = `/var/cri/conf.d/appended-${i}.toml`;
     file.op = "create";
-    note(["machine", "files", i, "path"], `${file.path} is used instead`);
+    note(["machine", "files", i, "path"], `the content is written to ${file.path} instead`);
   }
 }
 
@@ -266,7 +266,10 @@ function completeEndpoint({ cluster: { controlPlane } }: Mutable<MachineConfig>,
   const authority = endpoint.replace(/^http:\/\//i, "");
   const url = `https://${authority}`;
   if (authority.includes("://") || !URL.canParse(url)) return;
-  note(["cluster", "controlPlane", "endpoint"], `the API needs https, ${hideLogin(url)} is used`);
+  note(
+    ["cluster", "controlPlane", "endpoint"],
+    `the Kubernetes API requires https; using ${hideLogin(url)}`,
+  );
   controlPlane.endpoint = url;
 }
 
@@ -275,7 +278,7 @@ function convertSysctls({ machine: { sysctls = {} } }: Mutable<MachineConfig>, n
   for (const [name, value] of Object.entries(sysctls)) {
     if (!/^(true|yes|on|false|no|off)$/i.test(value)) continue;
     sysctls[name] = /^(true|yes|on)$/i.test(value) ? "1" : "0";
-    note(["machine", "sysctls", name], `${value} is replaced by ${sysctls[name]}`);
+    note(["machine", "sysctls", name], `using ${sysctls[name]} instead of ${value}`);
   }
 }
 
@@ -288,7 +291,7 @@ function renameLoopback({ machine: { network } }: Mutable<MachineConfig>, note: 
     const { interface: name, dummy, bond, wireguard, ignore } = device;
     if (name !== "lo0" || dummy || bond || wireguard || ignore) continue;
     device.interface = "lo";
-    note(["machine", "network", "interfaces", i, "interface"], "lo0 is replaced by lo");
+    note(["machine", "network", "interfaces", i, "interface"], "using lo instead of lo0");
   }
 }
 
@@ -309,7 +312,7 @@ function dropCertificates({ machine }: Mutable<MachineConfig>, note: Note): void
     delete tls.clientIdentity;
     if (isPair === undefined) continue;
     const path = ["machine", "registries", "config", host, "tls", "clientIdentity"];
-    note(path, "ignored, because the private key does not belong to the certificate");
+    note(path, "ignored because the private key does not match the certificate");
   }
 }
 
@@ -341,8 +344,9 @@ function completeRegistries({ machine }: Mutable<MachineConfig>, note: Note): vo
   const { mirrors = {}, config = {} } = registries;
   for (const url of Object.keys(config).filter((name) => DOCKER_HUB_URL.test(name))) {
     const other = Object.keys(config).find((name) => /(^|\.)docker\.io$/.test(name));
-    if (other) note(["machine", "registries", "config", url], `ignored; merge it into ${other}`);
-    else config["docker.io"] = config[url]!;
+    if (other) {
+      note(["machine", "registries", "config", url], `ignored; merge this entry into ${other}`);
+    } else config["docker.io"] = config[url]!;
     delete config[url];
   }
   for (const [host, mirror] of Object.entries(mirrors)) {
@@ -351,7 +355,11 @@ function completeRegistries({ machine }: Mutable<MachineConfig>, note: Note): vo
       if (!url) return endpoint;
       const path = ["machine", "registries", "mirrors", host, "endpoints", i];
       const address = endpoint.replace(/^.*@/, "");
-      note(path, `no scheme, https://${address} is used; write http:// if it has no TLS`);
+      note(
+        path,
+        `no scheme given, so https://${address} is used; add http:// if the mirror does ` +
+          "not use TLS",
+      );
       return `https://${endpoint}`;
     });
   }

@@ -40,16 +40,16 @@ export function endpointFault(url: string): string | undefined {
   const colons = raw.split(":").length - 1;
   // A list of endpoints has several colons too, but its fault is the comma.
   if (colons > 1 && !raw.includes(",") && !(raw.includes("[") && raw.includes("]"))) {
-    return "IPv6 addresses MUST be enclosed by square brackets";
+    return "put the IPv6 address in square brackets";
   }
   if (/[\s,<>"\\^`{|}]/.test(raw) || /\[|\]/.test(host)) {
-    return `parse ${JSON.stringify(url)}: invalid character in host name`;
+    return `the hostname in ${JSON.stringify(url)} contains an invalid character`;
   }
-  if (host === "") return "hostname must not be blank";
+  if (host === "") return "the URL has no hostname";
   if (port === "") return undefined;
-  if (!/^\d+$/.test(port)) return "port number must be numeric";
+  if (!/^\d+$/.test(port)) return "the port is not a number";
   const number = Number(port);
-  return number >= 1 && number <= 65535 ? undefined : "port number must be between 1 and 65535";
+  return number >= 1 && number <= 65535 ? undefined : "the port is out of range (1 to 65535)";
 }
 
 /**
@@ -85,12 +85,12 @@ export function parseRegistryMirror(spec: string): { host: string; url: string }
   const host = spec.slice(0, at);
   const url = spec.slice(at + 1);
   if (at < 1 || url === "") {
-    throw new TypeError(`invalid registry mirror spec: ${JSON.stringify(spec)}`);
+    throw new TypeError(`registry mirror ${JSON.stringify(spec)} must have the format HOST=URL`);
   }
   if (!url.includes("://")) {
     throw new TypeError(
-      `invalid registry mirror spec: ${JSON.stringify(spec)} has no scheme, ` +
-        `write ${host}=http://${url} or ${host}=https://${url}`,
+      `the URL in registry mirror ${JSON.stringify(spec)} has no scheme; write ` +
+        `${host}=http://${url} or ${host}=https://${url}`,
     );
   }
   return { host, url };

@@ -31,9 +31,9 @@ const REFUSED = [
   ],
   [
     "https://fd00::1:6443",
-    "invalid cluster endpoint: IPv6 addresses MUST be enclosed by square brackets",
+    "invalid cluster endpoint: put the IPv6 address in square brackets",
   ],
-  ["https://", "invalid cluster endpoint: hostname must not be blank"],
+  ["https://", "invalid cluster endpoint: the URL has no hostname"],
 ] as const;
 
 for (const [url, message] of REFUSED) {
@@ -51,15 +51,15 @@ for (
 const FAULTS: [string, string | undefined][] = [
   ["https://10.0.0.1:6443", undefined],
   ["10.0.0.1", undefined],
-  ["https://a:0", "port number must be between 1 and 65535"],
-  ["https://a:65536", "port number must be between 1 and 65535"],
-  ["https://a:x", "port number must be numeric"],
-  ["https://:6443", "hostname must not be blank"],
+  ["https://a:0", "the port is out of range (1 to 65535)"],
+  ["https://a:65536", "the port is out of range (1 to 65535)"],
+  ["https://a:x", "the port is not a number"],
+  ["https://:6443", "the URL has no hostname"],
   ["https://[::1]", undefined],
-  ["https://fd00::1", "IPv6 addresses MUST be enclosed by square brackets"],
-  ["https://::1", "IPv6 addresses MUST be enclosed by square brackets"],
-  ["https://a b:1", 'parse "https://a b:1": invalid character in host name'],
-  ["https://a:1,b:1", 'parse "https://a:1,b:1": invalid character in host name'],
+  ["https://fd00::1", "put the IPv6 address in square brackets"],
+  ["https://::1", "put the IPv6 address in square brackets"],
+  ["https://a b:1", 'the hostname in "https://a b:1" contains an invalid character'],
+  ["https://a:1,b:1", 'the hostname in "https://a:1,b:1" contains an invalid character'],
 ];
 for (const [url, want] of FAULTS) {
   Deno.test(`endpointFault() returns "${want ?? "nothing"}" for "${url}"`, () => {
@@ -86,11 +86,11 @@ Deno.test("parseRegistryMirror() accepts host=url only", () => {
     url: "http://10.0.0.1:5000?a=b",
   });
   for (const spec of ["docker.io", "=http://x", "docker.io=", ""]) {
-    const message = `invalid registry mirror spec: ${JSON.stringify(spec)}`;
+    const message = `registry mirror ${JSON.stringify(spec)} must have the format HOST=URL`;
     assert.throws(() => parseRegistryMirror(spec), { message });
   }
   assert.throws(() => parseRegistryMirror("docker.io=10.0.0.1:5000"), {
-    message: 'invalid registry mirror spec: "docker.io=10.0.0.1:5000" has no scheme, ' +
+    message: 'the URL in registry mirror "docker.io=10.0.0.1:5000" has no scheme; ' +
       "write docker.io=http://10.0.0.1:5000 or docker.io=https://10.0.0.1:5000",
   });
 });

@@ -78,7 +78,8 @@ export function isClosed(firewall: Firewall | undefined, port: Port): boolean {
 /** Returns what to do if a valid configuration closes the port of the API for every host. */
 export function closedApiFault(machine: Pick<MachineSection, "network">): string | undefined {
   if (!isClosed(firewallOf(machine), { protocol: "tcp", port: APID_PORT })) return undefined;
-  return `no host could connect to the API; admit your network to TCP port ${APID_PORT}`;
+  return "the firewall would block all access to the Talos API; add a rule that allows your " +
+    `network on TCP port ${APID_PORT}`;
 }
 
 export interface TunnelPeer {

@@ -26,7 +26,9 @@ const REFUSED: Readonly<Record<string, Parameters<typeof configWith>[0]>> = {
   NetworkRuleConfig: { end: "---\nkind: NetworkRuleConfig\nname: without apiVersion" },
   HCloudVIPConfig: { end: documentOf("HCloudVIPConfig") },
   SwapVolumeConfig: { end: documentOf("SwapVolumeConfig") },
-  "checks no signatures": { end: documentOf("ImageVerificationConfig", "rules: [{image: a}]") },
+  "does not verify the signatures": {
+    end: documentOf("ImageVerificationConfig", "rules: [{image: a}]"),
+  },
   FutureConfig: { end: documentOf("FutureConfig") },
   "merge this document": { end: "---\ncluster: {clusterName: a}" },
   seriel: { machine: "install: {disk: /dev/sda, diskSelector: {seriel: a}}" },

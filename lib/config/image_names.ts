@@ -85,13 +85,13 @@ export function replaceImages(config: Mutable<MachineConfig>, note: Note): void 
   const { install, kubelet } = config.machine;
   if (install?.image && TALOS_INSTALLER.test(install.image)) {
     install.image = IMAGES.installer;
-    const lacks = "name the extensions that it needs in machine.install.extensions";
+    const lacks = "list any extensions that you need in machine.install.extensions";
     note(["machine", "install", "image"], `replaced by "${install.image}"; ${lacks}`);
   } else if (install?.image && resemblesTalosInstaller(install.image)) {
     note(
       ["machine", "install", "image"],
-      `${JSON.stringify(install.image)} looks like an installer of Talos, which a node refuses; ` +
-        "remove the field to use this release's installer",
+      `${JSON.stringify(install.image)} looks like a Talos installer, which nodes reject; remove ` +
+        "the field to use this release's installer",
     );
   }
   if (kubelet?.image && effectiveKubelet(kubelet.image) !== kubelet.image) {
@@ -155,7 +155,7 @@ function noteUnknownDigest(image: string, note: Note): void {
   const known = digests.size > 0 ? `, or use ${[...digests.keys()].join(", ")}` : "";
   note(
     ["machine", "kubelet", "image"],
-    `this release knows no digest of ${JSON.stringify(image)}, so the node runs what the ` +
-      `registry serves; add "@sha256:..."${known}`,
+    `this release has no pinned digest for ${JSON.stringify(image)}, so the node will run ` +
+      `whatever the registry serves; add "@sha256:..."${known}`,
   );
 }

@@ -93,7 +93,7 @@ Deno.test("validateConfig() warns about a kubelet whose digest the release does 
   for (const kubelet of [{ image: "a.io/b/kubelet:v1.36.2" }, {}]) {
     assert.match(
       read({ kubelet }).warnings.join(),
-      /^machine\.kubelet\.image: .*no digest of "a\.io\/b\/kubelet:v1\.3.*v1\.36\.8/,
+      /^machine\.kubelet\.image: .*no pinned digest for "a\.io\/b\/kubelet:v1\.3.*v1\.36\.8/,
     );
   }
 });

@@ -95,7 +95,11 @@ export function parseConfig(
   if (errors.length > 0) return { text, errors, warnings: [] };
   const { document, missing } = findConfig(documents);
   if (!document) {
-    return { text, errors: [{ path: [], message: missing ?? "config not found" }], warnings: [] };
+    return {
+      text,
+      errors: [{ path: [], message: missing ?? "no machine configuration found" }],
+      warnings: [],
+    };
   }
   const read = (node: ObjectNode, one: Document, path: Path) => {
     const { aliases, unknown } = resolveAliases(one, lines);
@@ -137,7 +141,7 @@ function missingSections(raw: RawConfig, errors: readonly Finding[]): Finding[] 
   for (const section of ["machine", "cluster"] as const) {
     const known = errors.some((error) => error.path[0] === section);
     if (raw[section] === undefined && !known) {
-      findings.push({ path: [section], message: `${section} instructions are required` });
+      findings.push({ path: [section], message: `the configuration has no "${section}" section` });
     }
   }
   return findings;
@@ -307,9 +311,8 @@ class Reader {
     const hint = remedy ? `: ${remedy}` : meant ? ` (did you mean "${meant}"?)` : "";
     const isHidden = mayBeSecret(schema, key, !isNull(value));
     const message = isHidden
-      ? `unknown key in ${
-        formatPath(path) || "the document"
-      }; it is not shown, as it may be a secret`
+      ? `unknown key in ${formatPath(path) || "the document"} (not shown because it may be a ` +
+        "secret)"
       : `unknown key "${formatPath([...path, key])}"${hint}`;
     const place = encryptionPath(schema, path, key);
     if (place) return this.#error(place, yaml, message);
@@ -340,7 +343,7 @@ class Reader {
     for (const { key: keyNode, value } of yaml.items) {
       const key = keyText(isAlias(keyNode) ? this.#aliases.get(keyNode) : keyNode);
       if (key === undefined) {
-        this.#error(path, keyNode, `${formatPath(path)}: expected a string as key`);
+        this.#error(path, keyNode, `${formatPath(path)}: keys must be strings`);
       } else if (isMergeKey(keyNode)) {
         merged.push(value);
       } else if (entries.has(key)) {
@@ -387,7 +390,7 @@ class Reader {
     const before = this.#aliased;
     this.#aliased += count;
     if (this.#aliased <= MAX_ALIASED) return true;
-    if (before <= MAX_ALIASED) this.#error(path, yaml, "document contains excessive aliasing");
+    if (before <= MAX_ALIASED) this.#error(path, yaml, "the document uses too many YAML aliases");
     return false;
   }
 
@@ -451,7 +454,7 @@ function onlyPlaceOf(key: string): string | undefined {
 /** Returns how to correct a value in another format, such as a number or boolean in quotes. */
 function remedy(type: ScalarType, { text, plain }: ScalarText): string {
   if (!plain && type.read({ text, plain: true }) !== undefined) return "; remove the quotes";
-  if (type.name === "base64" && text.includes("-----BEGIN")) return "; encode the PEM in base64";
+  if (type.name === "base64" && text.includes("-----BEGIN")) return "; base64-encode the PEM data";
   const days = type.name === "duration" ? /^(\d+)d$/.exec(text)?.[1] : undefined;
   if (days !== undefined) return `; use ${24 * Number(days)}h`;
   if (type.name === "size" && text === "100%") return "; leave it out to use the rest of the disk";

@@ -48,7 +48,7 @@ Deno.test("parseConfig() reports mappings and lists that merge themselves", () =
   for (const merged of ["&a { <<: *a }", "{ <<: &a [*a, *a] }"]) {
     const { errors } = parseConfig(`machine:\n  sysctls: ${merged}\n${TAIL}`);
     assert.deepEqual(errors.map(({ message }) => message), [
-      "document contains excessive aliasing",
+      "the document uses too many YAML aliases",
     ]);
   }
 });

@@ -61,21 +61,21 @@ function hasOnlyOwnAuthorizers(value: unknown): boolean {
     value.every((item) => isRecord(item) && AUTHORIZERS.includes(String(item.type)));
 }
 
-const EVERY_COMPONENT = "not supported, all control planes run every component";
+const EVERY_COMPONENT = "not supported, every control plane node runs every component";
 const MOUNT = fixedAt(
   { secure: true, disableAccessTime: true },
-  "not supported, volumes have noatime, nosuid and nodev",
+  "not supported, volumes are always mounted with noatime, nosuid and nodev",
 );
 const OWN_ENCRYPTION = lacking("set encryption-provider-config in KubeAPIServerConfig.extraArgs");
 const LINK = { multicast: fixedAt(true, "not supported, it is always on") };
 const DHCP = {
-  clientIdentifier: fixedAt("mac", "not supported, it is the hardware address"),
-  duidRaw: lacking("not supported, the identifier is from the hardware address"),
+  clientIdentifier: fixedAt("mac", "not supported, the MAC address is always used"),
+  duidRaw: lacking("not supported, the DUID is derived from the MAC address"),
 };
 const UPKEEP = { scrub: disabledFeature("not supported") };
 const TRIM_STEPS = {
-  chunkDelay: lacking("not supported, the node pauses after each part that it trims"),
-  chunkSize: lacking("not supported, the node trims in parts of a few GiB"),
+  chunkDelay: lacking("not supported, the node pauses after each chunk that it trims"),
+  chunkSize: lacking("not supported, the node trims in chunks of a few GiB"),
   minLength: fixedAt(0, "not supported, all unused blocks are trimmed"),
 };
 const RESOURCES = fixedAt({ requests: {}, limits: {} }, "not supported");
@@ -86,7 +86,8 @@ const NO_PROVIDERS = {
   providers: [],
 };
 /** A login in `machine.registries` is no replacement: these providers exist for logins that end. */
-const PULL_SECRETS = "imagePullSecrets that a CronJob renews, as a login of ECR lasts 12 hours";
+const PULL_SECRETS =
+  "imagePullSecrets that a CronJob renews (ECR credentials expire after 12 hours)";
 
 type Fields = Readonly<Record<string, Unsupported>>;
 
@@ -101,7 +102,7 @@ export const UNSUPPORTED_FIELDS: Readonly<Record<string, Fields>> = {
     seccompProfiles: fixedAt([], "not supported"),
   },
   FeaturesConfig: {
-    apidCheckExtKeyUsage: fixedAt(true, "not needed, the usage of certificates is always checked"),
+    apidCheckExtKeyUsage: fixedAt(true, "not needed, extended key usage is always checked"),
     imageCache: fixedAt({ localEnabled: false }, "not supported, use machine.registries"),
     nodeAddressSortAlgorithm: lacking("not supported, use machine.kubelet.nodeIP.validSubnets"),
     rbac: fixedAt(true, "not needed, roles are always checked"),
@@ -112,7 +113,7 @@ export const UNSUPPORTED_FIELDS: Readonly<Record<string, Fields>> = {
     skipNodeRegistration: fixedAt(false, "set register-node in machine.kubelet.extraArgs"),
   },
   NetworkConfig: {
-    kubespan: disabledFeature("not supported, use an interface with wireguard"),
+    kubespan: disabledFeature("not supported, use a WireGuard interface"),
   },
   Device: {
     gateway: lacking("use routes: [{ network: 0.0.0.0/0, gateway: ADDRESS }]"),
@@ -122,17 +123,17 @@ export const UNSUPPORTED_FIELDS: Readonly<Record<string, Fields>> = {
   DHCPOptions: { duidv6: lacking("not supported") },
   VIP: {
     equinixMetal: lacking("not supported"),
-    hcloud: lacking("not supported, use a load balancer of Hetzner Cloud"),
+    hcloud: lacking("not supported, use a Hetzner Cloud load balancer"),
   },
   WireguardPeer: { presharedKey: lacking("not supported") },
   InstallConfig: {
-    legacyBIOSSupport: fixedAt(false, "not needed for a BIOS; the boot flag of the MBR is not set"),
+    legacyBIOSSupport: fixedAt(false, "not needed for BIOS boot; the MBR boot flag is not set"),
   },
   TimeConfig: { bootTimeout: BOOT_TIMEOUT },
   EncryptionConfig: {
     allowDiscards: fixedAt(false, "not supported, encrypted volumes are not trimmed"),
-    blockSize: fixedAt(512, "not supported, sectors have 512 bytes"),
-    keySize: fixedAt(512, "not supported, keys have 512 bits"),
+    blockSize: fixedAt(512, "not supported, sectors are always 512 bytes"),
+    keySize: fixedAt(512, "not supported, keys are always 512 bits"),
   },
   EncryptionKey: { kms: lacking("not supported, use tpm, static or nodeID") },
   ExistingVolumeConfigDocument: UPKEEP,
@@ -158,7 +159,7 @@ export const UNSUPPORTED_FIELDS: Readonly<Record<string, Fields>> = {
   },
   KubeFlannelCNIConfigDocument: {
     backendExtraConfig: fixedAt({}, "not supported"),
-    backendMTU: fixedAt(0, "not supported, flannel takes the MTU of the interface"),
+    backendMTU: fixedAt(0, "not supported, flannel uses the interface's MTU"),
     resources: RESOURCES,
   },
   KubeAPIServerConfigDocument: {
@@ -178,11 +179,11 @@ export const UNSUPPORTED_FIELDS: Readonly<Record<string, Fields>> = {
   SecurityProfileConfigDocument: {
     workloadIsolation: fixedAt(
       false,
-      "not supported, containerd and the kubelet can see all processes of the node",
+      "not supported, containerd and the kubelet can see all processes on the node",
     ),
   },
   UnattendedInstallConfigDocument: {
-    reboot: fixedAt(true, "not supported, the node always reboots after its installation"),
+    reboot: fixedAt(true, "not supported, the node always reboots after installation"),
   },
   Mount: { gidMappings: fixedAt([], "not supported"), uidMappings: fixedAt([], "not supported") },
   LinkConfigDocument: LINK,
@@ -199,7 +200,7 @@ export const UNSUPPORTED_FIELDS: Readonly<Record<string, Fields>> = {
   },
   LinkRoute: {
     table: {
-      ...fixedAt("main", "not supported, all routes are in the table main"),
+      ...fixedAt("main", "not supported, all routes are in the main table"),
       isEquivalent: (value) => String(value) === "254",
     },
   },
@@ -222,12 +223,13 @@ export const UNSUPPORTED_FIELDS: Readonly<Record<string, Fields>> = {
 /** Documents of Talos 1.x that are not supported. Their values lack `apiVersion` and `kind`. */
 export const UNSUPPORTED_DOCUMENTS: Fields = {
   EventSinkConfig: lacking("use machine.logging"),
-  ExternalVolumeConfig: lacking("use a volume of Kubernetes"),
-  HCloudVIPConfig: lacking("use a load balancer of Hetzner Cloud"),
+  ExternalVolumeConfig: lacking("use a Kubernetes volume"),
+  HCloudVIPConfig: lacking("use a Hetzner Cloud load balancer"),
   ImageCacheConfig: fixedAt({ local: { enabled: false } }, "use machine.registries"),
   ImageVerificationConfig: fixedAt(
     { rules: [] },
-    "the node checks no signatures of the images of pods, so remove it, and name images by digest",
+    "the node does not verify the signatures of pod images, so remove this document and pin " +
+      "images by digest",
   ),
   KubeCredentialProviderConfig: fixedAt({ configuration: NO_PROVIDERS }, `use ${PULL_SECRETS}`),
   KubeSpanConfig: disabledFeature("use a WireguardConfig"),

@@ -56,7 +56,7 @@ export function parseYaml(text: string, own: boolean = false): YamlStream {
   Error.stackTraceLimit = 0;
   try {
     if (!own && hasMoreLines(text, MAX_LINES)) {
-      throw new SyntaxError(`more than ${MAX_LINES} lines`);
+      throw new SyntaxError(`the file has more than ${MAX_LINES} lines`);
     }
     // The reader looks for duplicate keys: the parser's own check is quadratic.
     const composer = new Composer({ uniqueKeys: false, prettyErrors: false, logLevel: "silent" });
@@ -66,7 +66,7 @@ export function parseYaml(text: string, own: boolean = false): YamlStream {
   } catch (error) {
     if (!(error instanceof Error)) throw error;
     // The parser overflows the stack on deep nesting. A SyntaxError names one of our limits.
-    const reason = error instanceof SyntaxError ? error.message : "the parser cannot read it";
+    const reason = error instanceof SyntaxError ? error.message : "the file cannot be parsed";
     const message = error instanceof RangeError ? TOO_DEEP : reason;
     return { documents: [], lines, errors: [{ path: [], message: `yaml: ${message}` }] };
   } finally {
@@ -110,9 +110,9 @@ function* boundedTokens(
   let flow = 0;
   let run = 0;
   for (const token of new Lexer().lex(text)) {
-    if (++tokens > maxTokens) throw new SyntaxError(`more than ${maxTokens} tokens`);
+    if (++tokens > maxTokens) throw new SyntaxError(`the file has more than ${maxTokens} tokens`);
     if ((token === DOCUMENT || token === "---") && ++documents > MAX_DOCUMENTS) {
-      throw new SyntaxError(`more than ${MAX_DOCUMENTS} documents`);
+      throw new SyntaxError(`the file has more than ${MAX_DOCUMENTS} documents`);
     }
     if (token === "[" || token === "{") flow++;
     else if (token === "]" || token === "}") flow--;
@@ -198,14 +198,16 @@ export function findConfig(documents: readonly Document[]): {
     if (isMap(contents) && keys.includes("machine")) {
       return { document: Object.assign(document, { contents }) };
     }
-    if (keys.includes("current-context")) instead = ", this is a kubeconfig";
-    else if (keys.includes("contexts")) instead = ", this is a talosconfig";
+    if (keys.includes("current-context")) instead = " (this file is a kubeconfig)";
+    else if (keys.includes("contexts")) instead = " (this file is a talosconfig)";
     if (talos1Kind(document) !== undefined) continue;
     for (const key of ["kind", "version", "spec"]) {
-      if (!keys.includes(key)) return { missing: `missing ${key}${instead}` };
+      if (!keys.includes(key)) {
+        return { missing: `not a machine configuration: missing "${key}"${instead}` };
+      }
     }
   }
-  return { missing: `config not found${instead}` };
+  return { missing: `no machine configuration found${instead}` };
 }
 
 export const MAX_CONFIG_BYTES = 4 * 1024 * 1024;
@@ -222,7 +224,7 @@ export function configText(source: string | Uint8Array): string {
   const size = typeof source === "string" ? utf8Bytes(source) : source.byteLength;
   if (size > MAX_CONFIG_BYTES) {
     throw new SyntaxError(
-      `Cannot read config: ${size} bytes are more than the limit of ${MAX_CONFIG_BYTES}`,
+      `Cannot read config: its size, ${size} bytes, exceeds the limit of ${MAX_CONFIG_BYTES}`,
     );
   }
   const text = typeof source === "string" ? source.replace(/^\uFEFF/, "") : decode(source);
@@ -231,7 +233,9 @@ export function configText(source: string | Uint8Array): string {
   if (control) {
     const line = text.slice(0, control.index).split("\n").length;
     const code = control[0].charCodeAt(0).toString(16).padStart(4, "0");
-    throw new SyntaxError(`Cannot read config: line ${line} has the control character U+${code}`);
+    throw new SyntaxError(
+      `Cannot read config: line ${line} contains the control character U+${code}`,
+    );
   }
   return text;
 }
@@ -254,7 +258,7 @@ function decode(bytes: Uint8Array): string {
   try {
     return new TextDecoder(mark, { fatal: true }).decode(bytes);
   } catch (cause) {
-    throw new SyntaxError(`Cannot read config: not ${mark.toUpperCase()} text`, { cause });
+    throw new SyntaxError(`Cannot read config: not valid ${mark.toUpperCase()} text`, { cause });
   }
 }
 
@@ -278,8 +282,8 @@ export function configOfResource(text: string): string {
   if (!spec) return text;
   if (specs.length > 1) {
     throw new SyntaxError(
-      `Cannot read config: it has the configurations of ${specs.length} nodes, ` +
-        "save that of one node with --nodes",
+      `Cannot read config: the file contains the configurations of ${specs.length} nodes; use ` +
+        "--nodes to save only one",
     );
   }
   const { key, value } = spec;

@@ -19,17 +19,17 @@ for (const [name, bytes] of READ) {
 }
 
 const REFUSED: [string, string | Uint8Array, RegExp][] = [
-  ["bytes that are not UTF-8", new Uint8Array([0x61, 0xFF, 0x61]), /not UTF-8 text/],
+  ["bytes that are not UTF-8", new Uint8Array([0x61, 0xFF, 0x61]), /not valid UTF-8 text/],
   [
     "UTF-16 without a byte order mark",
     utf16("a: b", false),
-    /line 1 has the control character U\+0000/,
+    /line 1 contains the control character U\+0000/,
   ],
-  ["truncated UTF-16", utf16("\uFEFFab", false).slice(0, 5), /not UTF-16LE text/],
-  ["a NUL", "a: 1\nb: \0\n", /line 2 has the control character U\+0000/],
+  ["truncated UTF-16", utf16("\uFEFFab", false).slice(0, 5), /not valid UTF-16LE text/],
+  ["a NUL", "a: 1\nb: \0\n", /line 2 contains the control character U\+0000/],
   ["an escape sequence", "a: \x1B[31m", /U\+001b/],
-  ["more than the maximum size", "#".repeat(MAX_CONFIG_BYTES + 1), /4194305 bytes are more than/],
-  ["more bytes than the maximum size", "ü".repeat(MAX_CONFIG_BYTES / 2 + 1), /more than the limit/],
+  ["more than the maximum size", "#".repeat(MAX_CONFIG_BYTES + 1), /4194305 bytes, exceeds/],
+  ["more bytes than the maximum size", "ü".repeat(MAX_CONFIG_BYTES / 2 + 1), /exceeds the limit/],
 ];
 for (const [name, source, message] of REFUSED) {
   Deno.test(`configText() rejects ${name}`, () => {
@@ -71,6 +71,9 @@ Deno.test("configOfResource() changes no other text, and refuses the output of s
 
 Deno.test("parseYaml() limits the number of lines, unless own marks the text as written by encodeConfig()", () => {
   const text = `a: |\n${"\n".repeat(100_000)}`;
-  assert.deepEqual(parseYaml(text).errors, [{ path: [], message: "yaml: more than 100000 lines" }]);
+  assert.deepEqual(parseYaml(text).errors, [{
+    path: [],
+    message: "yaml: the file has more than 100000 lines",
+  }]);
   assert.deepEqual(parseYaml(text, true).errors, []);
 });

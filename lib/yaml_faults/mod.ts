@@ -9,32 +9,34 @@ import { type Document, type ErrorCode, isAlias, type ToJSOptions, visit } from 
 const QUOTE_IT = "put the value in single quotes";
 
 const REASONS: Readonly<Record<ErrorCode, string>> = {
-  ALIAS_PROPS: "an alias has an anchor or a tag",
-  BAD_ALIAS: `an alias or an anchor has no valid name; if * or & is text, ${QUOTE_IT}`,
-  BAD_COLLECTION_TYPE: "the tag does not fit its value",
-  BAD_DIRECTIVE: "the line begins with %, but is no valid directive",
-  BAD_DQ_ESCAPE: `a backslash begins no valid escape sequence; ${QUOTE_IT}`,
+  ALIAS_PROPS: "an alias cannot have an anchor or a tag",
+  BAD_ALIAS: `invalid alias or anchor name; for a literal * or &, ${QUOTE_IT}`,
+  BAD_COLLECTION_TYPE: "the tag does not match its value",
+  BAD_DIRECTIVE: "the line starts with % but is not a valid directive",
+  BAD_DQ_ESCAPE: `invalid backslash escape sequence; ${QUOTE_IT}`,
   BAD_INDENT: "the indentation is wrong, or a bracket is not closed",
   BAD_PROP_ORDER: "an anchor or a tag is in the wrong place",
-  BAD_SCALAR_START: `a value begins with a reserved character; ${QUOTE_IT}`,
-  BLOCK_AS_IMPLICIT_KEY: 'a key is indented too far, or a value without quotes contains ": "',
-  BLOCK_IN_FLOW: "a block is inside of brackets",
-  DUPLICATE_KEY: "a key is there twice",
-  IMPOSSIBLE: "the parser cannot go on",
-  KEY_OVER_1024_CHARS: "a key has more than 1024 characters",
-  MISSING_CHAR: "a colon, a comma, a dash, a space, or a closing quote or bracket is missing",
-  MULTILINE_IMPLICIT_KEY: "a key has several lines; check the colons and the indentation",
-  MULTIPLE_ANCHORS: "a value has several anchors",
+  BAD_SCALAR_START: `a value starts with a reserved character; ${QUOTE_IT}`,
+  BLOCK_AS_IMPLICIT_KEY: 'a key is indented too far, or an unquoted value contains ": "',
+  BLOCK_IN_FLOW: "block syntax is not allowed inside brackets",
+  DUPLICATE_KEY: "duplicate key",
+  IMPOSSIBLE: "internal parser error",
+  KEY_OVER_1024_CHARS: "a key is longer than 1024 characters",
+  MISSING_CHAR: "missing colon, comma, dash, space, closing quote or closing bracket",
+  MULTILINE_IMPLICIT_KEY: "a key spans multiple lines; check the colons and the indentation",
+  MULTIPLE_ANCHORS: "a value has multiple anchors",
   MULTIPLE_DOCS: "there is more than one document",
-  MULTIPLE_TAGS: "a value has several tags",
+  MULTIPLE_TAGS: "a value has multiple tags",
   NON_STRING_KEY: "a key is not a string",
-  RESOURCE_EXHAUSTION: "it is nested too deeply",
-  TAB_AS_INDENT: "the indentation has a tab; use spaces",
-  TAG_RESOLVE_FAILED: `the tag is unknown or does not fit its value; if ! is text, ${QUOTE_IT}`,
-  UNEXPECTED_TOKEN: "unexpected text; after | or >, a value begins on the next line",
+  RESOURCE_EXHAUSTION: "the document is nested too deeply",
+  TAB_AS_INDENT: "the indentation contains a tab; use spaces",
+  TAG_RESOLVE_FAILED:
+    `the tag is unknown or does not match its value; for a literal !, ${QUOTE_IT}`,
+  UNEXPECTED_TOKEN: "unexpected text; after | or >, the value must start on the next line",
 };
 
-export const UNKNOWN_ANCHOR = `an alias has no anchor; if * is text, ${QUOTE_IT}`;
+export const UNKNOWN_ANCHOR =
+  `an alias refers to an undefined anchor; for a literal *, ${QUOTE_IT}`;
 
 /** Returns what an error of the parser means, without its place. */
 export function yamlReason({ code }: { readonly code: ErrorCode }): string {
@@ -65,7 +67,9 @@ export function yamlValue(
   try {
     return document.toJS(options);
   } catch {
-    throw new SyntaxError(`${prefix}it has too many aliases, or << has no mapping`);
+    throw new SyntaxError(
+      `${prefix}the document has too many aliases, or a merge key (<<) does not refer to a mapping`,
+    );
   }
 }
 

@@ -102,7 +102,7 @@ bootTest(
       yaml.replace(PASSPHRASE, "x").replace("nodeID: {}", "static: {passphrase: y}"),
     );
     const refused = await user.run(["apply-config", "--on-reboot", "-f", other]);
-    assert.match(refused.stderr, /no key of the running configuration is left/);
+    assert.match(refused.stderr, /none of the current encryption keys would remain/);
   },
   { ...long, startsMachine: true },
 );

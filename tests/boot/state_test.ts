@@ -138,7 +138,7 @@ bootTest(
     const nonsense = await user.file("nonsense.yaml", "machine: {type: 7}\n");
     const refused = await user.run(applyInsecure("--file", nonsense));
     assert.equal(refused.code, 1);
-    assert.match(refused.stderr, /machine\.type|cluster instructions are required/);
+    assert.match(refused.stderr, /machine\.type|has no "cluster" section/);
     await user.print(applyInsecure("--cert-fingerprint", fingerprint, "--file", "config.yaml"));
     await node.ready();
     await node.vm.until(/(?<!re)boot sequence: done/, BOOT_MS);
@@ -187,7 +187,7 @@ bootTest("talosctl get mc -o yaml prints the configuration with its comments", a
   const text = await user.print(["get", "machineconfig", "-o", "yaml"]);
   assert.match(text, /^ {4}id: v1alpha1$/m);
   assert.equal(specOf(text), `${yaml.trimEnd()}\n`);
-  assert.match(text, /# The version of this file's format\./);
+  assert.match(text, /# The configuration format version\./);
   const json = JSON.parse(await user.print(["get", "mc", "v1alpha1", "-o", "json"]));
   assert.equal(json.spec.version, "v1alpha1");
 });
@@ -270,7 +270,7 @@ bootTest("talosctl edit applies the edited configuration and keeps its comments"
   await user.print(["edit", "machineconfig", "--immediate"], editor);
   const text = await running();
   assert.match(text, /clusterName: edited/);
-  assert.match(text, /# The version of this file's format\./);
+  assert.match(text, /# The configuration format version\./);
 });
 
 bootTest(
@@ -327,6 +327,6 @@ bootTest(
     assert.equal(accepted.code, 0, accepted.stderr);
     const refused = await apply(4 << 20);
     assert.equal(refused.code, 1);
-    assert.match(refused.stderr, /bytes are more than the limit of 4194304/);
+    assert.match(refused.stderr, /bytes, exceeds the limit of 4194304/);
   },
 );

@@ -89,7 +89,7 @@ const DOWNGRADE_STEPS = [
 testFrom(NEW, "plan and a node refuse an API server two minor versions lower", async (shop) => {
   const { cluster, operator } = shop;
   await cluster.kubectl.get("-n", "kube-system", "configmap", `talos-kubernetes-1.${MINOR}`);
-  const reason = new RegExp(`has run Kubernetes 1\\.${MINOR}, .* back to 1\\.${MINOR - 1} at most`);
+  const reason = new RegExp(`has run Kubernetes 1\\.${MINOR}, .* as far as 1\\.${MINOR - 1}`);
   setVersion(shop, TOO_OLD);
   assert.match(await operator.expect(1, "plan", "--downgrade"), reason);
   const patch = { cluster: { apiServer: { image: kubernetesImages(TOO_OLD).apiServer } } };

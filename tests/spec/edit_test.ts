@@ -334,7 +334,8 @@ Deno.test("talosctl patch keeps a concurrent change to the second node", async (
 testUnless(missing, "talosctl patch and edit print the warnings about new values", async () => {
   await using it = await setUp(["10.0.0.2"]);
   const registries = "{mirrors: {docker.io: {endpoints: ['10.0.0.7:5000']}}}";
-  const text = "no scheme, https://10.0.0.7:5000 is used; write http:// if it has no TLS";
+  const text =
+    "no scheme given, so https://10.0.0.7:5000 is used; add http:// if the mirror does not use TLS";
   const warning = `warning: machine.registries.mirrors["docker.io"].endpoints[0]: ${text}\n`;
   const patch = `{machine: {type: join, registries: ${registries}}, cluster: {}}`;
   const patched = await it.run(["patch", "mc", "-p", patch]);
@@ -476,7 +477,7 @@ Deno.test("talosctl apply-config and validate can parse the output of talosctl g
     });
     const { stderr } = await it.run(["validate", "-m", "metal", "-c", "saved"]);
     assert.match(stderr, /cluster/, "it complains about the missing section only");
-    assert.doesNotMatch(stderr, /missing kind/);
+    assert.doesNotMatch(stderr, /missing "kind"/);
   }
   const { stderr } = await it.run(["apply-config", "--immediate", "-f", "saved"]);
   assert.equal(stderr, "10.0.0.2: odd\n10.0.0.2: the configuration is accepted\n");

@@ -178,12 +178,16 @@ Deno.test("render gives each patch from a real cluster the right result", async 
       [mirrorDocument("overridePath: true"), 0, silent],
       [`machine: {udev: {rules: ['${rule}']}}`, 1, /LinkAliasConfig or a deviceSelector/],
       [gates("WatchListClient=true"), 0, silent],
-      [gates("InOrderInformers=false"), 0, /InOrderInformers is always true/],
+      [gates("InOrderInformers=false"), 0, /InOrderInformers is locked to true/],
       [selecting("siderolabs/nut-client") + service("nut-client"), 0, silent],
       [selecting("iscsi-tools") + service("iscsid"), 0, silent],
       [service("qemu-guest-agent"), 0, silent],
       [service("iscsid"), 0, /add iscsi-tools to machine.install.extensions/],
-      [selecting("nfsd") + service("nfsd"), 0, /used only by an image whose extensions have/],
+      [
+        selecting("nfsd") + service("nfsd"),
+        0,
+        /has no effect unless an extension in the image provides/,
+      ],
       [selecting("amdgpu", "i915", "xe", "iscsi-tools"), 0, /a.yaml: .* need about [\d.]+ MB/],
       [disk("/dev/disk/by-id/scsi-0QEMU_QEMU_HARDDISK_drive-scsi0"), 0, silent],
       [disk("/dev/nvme0n1"), 0, silent],
@@ -487,7 +491,10 @@ Deno.test("render and gen config warn about a module that no release can have", 
     "all/a.yaml": "machine: {kernel: {modules: [{name: drbd}]}}",
   });
   for (const line of ["render", "gen config a https://a:6443 --config-patch @all/a.yaml"]) {
-    assert.match((await home.run(line.split(" "))).stderr, /"drbd"; Debian has not signed it/);
+    assert.match(
+      (await home.run(line.split(" "))).stderr,
+      /"drbd"; Debian does not provide a signed build/,
+    );
   }
 });
 
@@ -566,7 +573,7 @@ Deno.test("render warns about an installer of Talos in the user's own registry",
     "worker/a.yaml": `machine: {install: {image: a.example/metal-installer/${"0".repeat(64)}:a}}`,
   });
   for (const index of [0, 1]) {
-    assert.match((await render(index)).warnings.join(), /looks like an installer of Talos/);
+    assert.match((await render(index)).warnings.join(), /looks like a Talos installer/);
   }
   assert.equal((await render(1)).installer, undefined);
 });

@@ -175,7 +175,7 @@ Deno.test("talosctl gen config names the patch that it cannot read", async () =>
   await Deno.writeTextFile("bad.yaml", "text");
   for (const [bad, name] of [["@bad.yaml", '"bad.yaml"'], ["text", "patch 2 of 2"]] as const) {
     const run = await home.run([...GEN_CONFIG, "--config-patch", "[]", "--config-patch", bad]);
-    assert.equal(run.stderr, `Cannot read patch: not a list of operations (in ${name})\n`);
+    assert.equal(run.stderr, `Cannot read patch: expected a list of operations (in ${name})\n`);
   }
 });
 
@@ -187,7 +187,7 @@ Deno.test("talosctl gen config prints each warning about the generated files onc
   const args = [...GEN_CONFIG, "--config-patch", JSON.stringify(patch)];
   const { code, stderr } = await home.run(args);
   assert.equal(code, 0);
-  assert.match(stderr, /^warning: .*no scheme, https:\/\/mirror:5000 is used.*\n$/);
+  assert.match(stderr, /^warning: .*no scheme given, so https:\/\/mirror:5000 is used.*\n$/);
 });
 
 Deno.test("each talosctl gen command overwrites its files only with --force", async () => {

@@ -209,8 +209,8 @@ Deno.test("Kubernetes and etcd get only flags that their versions have", async (
   };
   const { errors, warnings } = readConfig({ source: stringify(own), mode: "metal" });
   const messages = [...errors, ...warnings].map(({ message }) => message);
-  assert.ok(messages.some((message) => message.includes("the node sets it itself")));
-  assert.deepEqual(messages.filter((message) => !message.includes("the node sets it itself")), []);
+  assert.ok(messages.some((message) => message.includes("is managed by the node")));
+  assert.deepEqual(messages.filter((message) => !message.includes("is managed by the node")), []);
 });
 
 /** Returns the flags of a command line. */

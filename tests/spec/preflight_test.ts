@@ -118,7 +118,7 @@ const ROWS: readonly Row[] = [
   {
     title: "a value with a validation warning",
     patch: "machine: {registries: {mirrors: {docker.io: {endpoints: ['192.0.2.9:5000']}}}}",
-    answer: [/^warning: machine\.registries\.mirrors.*: no scheme, /],
+    answer: [/^warning: machine\.registries\.mirrors.*: no scheme given, /],
   },
   {
     title: "a sysctl that the node refuses",

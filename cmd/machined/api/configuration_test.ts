@@ -184,7 +184,7 @@ for (const mode of [{ immediate: true }, { onReboot: true }, {}]) {
     await assertRpcError(
       client.applyConfiguration({ data: bytes(bad), ...mode }),
       Code.InvalidArgument,
-      /^2 errors occurred:\n\t\* config\.yaml:\d+:\d+: machine\.install needs a disk [^\n]*\n\t\* .*"-x-" is an invalid/,
+      /^2 errors occurred:\n\t\* config\.yaml:\d+:\d+: machine\.install needs a disk [^\n]*\n\t\* .*"-x-" is not a valid/,
     );
     await assertRpcError(
       client.applyConfiguration({ data: bytes("a: [\n"), ...mode }),
@@ -194,7 +194,7 @@ for (const mode of [{ immediate: true }, { onReboot: true }, {}]) {
     await assertRpcError(
       client.applyConfiguration({ ...mode }),
       Code.InvalidArgument,
-      /^config\.yaml: config not found$/,
+      /^config\.yaml: no machine configuration found$/,
     );
     assert.equal(config.running.value, running);
     assert.deepEqual(done, []);
@@ -355,7 +355,7 @@ Deno.test("applyConfiguration() refuses on_reboot and invalid YAML in maintenanc
   await assertRpcError(
     client.applyConfiguration({ data: bytes("machine: {}") }),
     Code.InvalidArgument,
-    /cluster instructions are required/,
+    /has no "cluster" section/,
   );
   assert.equal(config.running.value, undefined);
 });
@@ -414,7 +414,7 @@ Deno.test("check() reports the changes and whether they would be accepted, but a
   await assertRpcError(
     configClient.check({ data: bytes("x: 1") }),
     Code.InvalidArgument,
-    /missing kind/,
+    /missing "kind"/,
   );
   assert.equal(config.running.value, running);
   assert.deepEqual(done, []);

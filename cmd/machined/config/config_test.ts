@@ -225,10 +225,10 @@ Deno.test("loadConfig() uses a saved configuration with persist: false if the ot
 });
 
 const DAMAGES: readonly [name: string, damage: (text: string) => string, reason: RegExp][] = [
-  ["that is truncated", (text) => text.slice(0, 700), /cluster instructions are required/],
-  ["that is empty", () => "", /config not found/],
+  ["that is truncated", (text) => text.slice(0, 700), /has no "cluster" section/],
+  ["that is empty", () => "", /no machine configuration found/],
   ["of another version", (text) => text.replace("v1alpha1", "v2"), /version/],
-  ["that is too large", () => "#".repeat((4 << 20) + 1), /4194305 bytes are more than the limit/],
+  ["that is too large", () => "#".repeat((4 << 20) + 1), /4194305 bytes, exceeds the limit/],
   ["that is not text", () => "\0\0\0", /config/],
 ];
 for (const [name, damage, reason] of DAMAGES) {

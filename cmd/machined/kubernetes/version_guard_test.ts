@@ -37,9 +37,9 @@ const RECORDED = kubeWith("talos-kubernetes-1.37");
 Deno.test("versionFault() refuses an API server two minor versions below the highest", async () => {
   assert.match(
     await versionFault(node("1.36.8"), node("1.35.4"), RECORDED) ?? "",
-    /has run Kubernetes 1\.37.*back to 1\.36 at most.*kube-system\/talos-kubernetes-1\.37/,
+    /has run Kubernetes 1\.37.*as far as 1\.36.*kube-system\/talos-kubernetes-1\.37/,
   );
-  assert.match(await versionFault(node("1.37.3"), node("1.35.4"), DOWN) ?? "", /1\.36 at most$/);
+  assert.match(await versionFault(node("1.37.3"), node("1.35.4"), DOWN) ?? "", /as far as 1\.36$/);
   assert.equal(await versionFault(node("1.37.3"), node("1.36.8"), RECORDED), undefined);
   assert.equal(await versionFault(node("1.36.8"), node("1.35.4"), kubeWith()), undefined);
   assert.equal(await versionFault(node("1.36.8"), node("1.35.4"), DOWN), undefined);
@@ -49,7 +49,7 @@ Deno.test("versionFault() refuses a component that becomes newer than the API se
   const skewed = node("1.36.8", { kubelet: "1.37.3" });
   assert.match(
     await versionFault(node("1.36.8"), skewed, DOWN) ?? "",
-    /^machine\.kubelet\.image: Kubernetes 1\.37 is newer than the API server, which has 1\.36/,
+    /^machine\.kubelet\.image: Kubernetes 1\.37 is newer than the API server \(1\.36\)/,
   );
   const serverFirst = node("1.37.3", { apiServer: "1.36.8" });
   assert.match(await versionFault(node("1.37.3"), serverFirst, DOWN) ?? "", /scheduler\.image/);
@@ -71,9 +71,9 @@ Deno.test("versionFault() refuses the values of emulated-version that break a cl
   const all = (value: string) => ({ apiServer: value, controllerManager: value, scheduler: value });
   assert.equal(await fault({ ...all("1.36"), scheduler: "kube=1.36" }), "");
   assert.equal(await fault({ apiServer: "1.37" }), "");
-  assert.match(await fault({ apiServer: "1.36" }), /scheduler.* acts as Kubernetes 1\.37/);
-  assert.match(await fault(all("1.36.2")), /exits with a patch version; use "1\.36"/);
-  assert.match(await fault(all("1.38")), /its image has only Kubernetes 1\.37/);
+  assert.match(await fault({ apiServer: "1.36" }), /scheduler.* runs as Kubernetes 1\.37/);
+  assert.match(await fault(all("1.36.2")), /includes a patch version; use "1\.36"/);
+  assert.match(await fault(all("1.38")), /its image is only Kubernetes 1\.37/);
 });
 
 Deno.test("kubeletWarnings() warns if a worker's kubelet passes the API server", async () => {

@@ -39,7 +39,10 @@ Deno.test("probeWarnings() reports probes that could not run, if the node has a 
     "the trial does not check that pods work: Kubernetes does not report this node as Ready",
   ]);
   const measured = probesFor(PROXY).filter((name) => name !== "dns");
-  assert.match(probeWarnings(parts({ measured }), PROXY).join(), /resolves a name.*from dns$/);
+  assert.match(
+    probeWarnings(parts({ measured }), PROXY).join(),
+    /resolves a cluster DNS name.*from dns$/,
+  );
   assert.deepEqual(
     probeWarnings(joined(parts({ measured }), parts({ measured: ["dns"] })), PROXY),
     [],

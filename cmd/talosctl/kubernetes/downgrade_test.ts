@@ -112,7 +112,7 @@ for (const [what, prepare, error] of REFUSALS) {
 
 Deno.test("changeKubernetes() does not go back by two minor versions, even with force", async () => {
   const options = { ...DOWN, to: parseKubernetesRelease("1.35.4"), force: true };
-  await assert.rejects(changeKubernetes(new NewCluster(), NODES, options), /back to 1\.36 at most/);
+  await assert.rejects(changeKubernetes(new NewCluster(), NODES, options), /as far as 1\.36/);
 });
 
 Deno.test("changeKubernetes() with force lowers the other nodes, and names a worker that is down", async () => {

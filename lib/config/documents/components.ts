@@ -43,7 +43,10 @@ const proxy = movedKind("KubeProxyConfig", under("cluster.proxy", "image", "mode
     const flag = PROXY_FLAGS.get(key);
     const items = [value].flat();
     if (!flag || items.some((item) => typeof item !== "string")) {
-      throw new DocumentError(["config", key], "not supported; set its flag in extraArgs");
+      throw new DocumentError(
+        ["config", key],
+        "not supported; set the equivalent flag in extraArgs",
+      );
     }
     move(draft, `cluster.proxy.extraArgs.${flag}`, items.join(), "config", key);
   }

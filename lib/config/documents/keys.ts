@@ -111,11 +111,14 @@ const etcdEncryption = documentKind("KubeEtcdEncryptionConfig", {
 }, (draft, { config }) => {
   const [{ resources = [], providers = [] } = {}, ...others] = config?.resources ?? [];
   if (others.length > 0 || resources.join() !== "secrets") {
-    throw new DocumentError(["config", "resources"], `list only secrets, ${OWN_FILE}`);
+    throw new DocumentError(
+      ["config", "resources"],
+      `only secrets can be encrypted here; list nothing else, ${OWN_FILE}`,
+    );
   }
   const place = ["config", "resources", 0, "providers"];
   if (!providers[0]?.aescbc && !providers[0]?.secretbox) {
-    throw new DocumentError(place, `begin with secretbox or aescbc, ${OWN_FILE}`);
+    throw new DocumentError(place, `make secretbox or aescbc the first provider, ${OWN_FILE}`);
   }
   for (const [i, one] of providers.entries()) {
     for (const type of ["aescbc", "secretbox"] as const) {
@@ -123,14 +126,18 @@ const etcdEncryption = documentKind("KubeEtcdEncryptionConfig", {
       const [key, ...more] = one[type].keys ?? [];
       const at = [...place, i, type, "keys"];
       if (key?.name !== KEY_NAMES[type] || more.length > 0) {
-        throw new DocumentError(at, `list one key with the name ${KEY_NAMES[type]}, ${OWN_FILE}`);
+        throw new DocumentError(at, `list exactly one key, named ${KEY_NAMES[type]}, ${OWN_FILE}`);
       }
       at.push(0, "secret");
       move(draft, `cluster.${type}EncryptionSecret`, required(key.secret, ...at), ...at);
     }
   }
   if (providers[0].secretbox && draft.config.cluster?.aescbcEncryptionSecret) {
-    draft.on.warn(place, "aescbc encrypts, and secretbox only decrypts; list aescbc first");
+    draft.on.warn(
+      place,
+      "when both are set, aescbc is used to encrypt and secretbox only to " +
+        "decrypt; list aescbc first",
+    );
   }
 });
 

@@ -61,7 +61,10 @@ export class DocumentError extends Error {
 
 /** Returns the error for a setting that two documents have. */
 export function alreadySet(path: Path, key: Path): DocumentError {
-  return new DocumentError(key, `${formatPath(path)} is already set; remove one of the two`);
+  return new DocumentError(
+    key,
+    `${formatPath(path)} is already set elsewhere in this file; remove one of the two settings`,
+  );
 }
 
 /** Returns a value that a document must have. @throws {DocumentError} */

@@ -80,7 +80,8 @@ const node = movedKind(
       if (taints[ROLE] === undefined) {
         if (allows === undefined) move(draft, "cluster.allowSchedulingOnControlPlanes", true);
       } else if (allows) {
-        const what = "cluster.allowSchedulingOnControlPlanes is true; remove one of the two";
+        const what =
+          "conflicts with cluster.allowSchedulingOnControlPlanes: true; remove one of them";
         throw new DocumentError(["taints", ROLE], what);
       }
       if (taints[ROLE] === "NoSchedule") Reflect.deleteProperty(taints, ROLE);
@@ -125,7 +126,8 @@ const externalManifest = documentKind(
     const { extraManifests = [], extraManifestHeaders: shared } = draft.config.cluster ?? {};
     // Otherwise one server would get the token for another.
     if ((extraManifests.length > 0 || shared) && !isDeepStrictEqual(headers, shared ?? {})) {
-      const what = "all manifests must have the same headers; use a KubeInlineManifestConfig";
+      const what = "all manifests must use the same headers; use a KubeInlineManifestConfig for " +
+        "any that cannot";
       throw new DocumentError(["headers"], what);
     }
     draft.add(["cluster", "extraManifests"], required(url, "url"), "url");

@@ -108,7 +108,7 @@ function newLink(draft: Draft, name = ""): Path {
 function unusedName({ links, config }: Draft, name: string): string {
   const isAlias = config.machine?.network?.linkAliases?.some((one) => one.name === name);
   if (!links.has(name) && !isAlias) return name;
-  throw new DocumentError(["name"], "another document has this name");
+  throw new DocumentError(["name"], "another document already uses this name");
 }
 
 /**
@@ -210,7 +210,9 @@ const vlan = documentKind("VLANConfig", {
   const vlanId = required(document.vlanID, "vlanID");
   if (vlanMode !== "802.1q") throw new DocumentError(["vlanMode"], "only 802.1q is supported");
   const above = linkAt(draft, parent, "parent");
-  if (above.includes("vlans")) throw new DocumentError(["parent"], "a VLAN cannot be a parent");
+  if (above.includes("vlans")) {
+    throw new DocumentError(["parent"], "a VLAN cannot be the parent of another VLAN");
+  }
   const path = draft.add([...above, "vlans"], { vlanId });
   if (name !== `${parent}.${vlanId}`) draft.set([...path, "name"], name, "name");
   draft.links.set(unusedName(draft, name), path);

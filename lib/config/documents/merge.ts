@@ -107,7 +107,7 @@ function lostEncryption({ documents, lines }: DocumentFile): Finding[] {
     contents.items.some(({ key }) => /encr/i.test(String(key)));
   return documents.filter(encrypts).slice(0, 1).map((document) => ({
     path: ["machine", "systemDiskEncryption"],
-    message: "VolumeConfig.encryption: not used, because a document has an error",
+    message: "VolumeConfig.encryption: not applied because a document has an error",
     isConsequence: true,
     ...locate(document, lines, []),
   }));
@@ -116,7 +116,9 @@ function lostEncryption({ documents, lines }: DocumentFile): Finding[] {
 function checkHeader({ kind: { kind, schema }, value }: Supported, seen: Set<string>): void {
   if (value.apiVersion !== "v1alpha1") throw new DocumentError(["apiVersion"], "expected v1alpha1");
   const id = `${kind} ${"name" in schema.fields ? required(value.name, "name") : ""}`;
-  if (seen.has(id)) throw new DocumentError([], "the file has this document twice; merge the two");
+  if (seen.has(id)) {
+    throw new DocumentError([], "this document appears twice in the file; merge the two");
+  }
   seen.add(id);
 }
 

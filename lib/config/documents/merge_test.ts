@@ -230,11 +230,11 @@ for (
     [["LinkConfig", { name: "eth1", up: false }], /up: false is not supported/],
     [["LinkConfig", { name: "eth1", routes: [{ table: 5 }] }], /"LinkConfig.routes\[0\].table"/],
     [["LinkConfig", { name: "eth1", mtu: "big" }], /LinkConfig.mtu: expected uint32/],
-    [["LinkConfig", { name: "eth0" }], /has this document twice/],
+    [["LinkConfig", { name: "eth0" }], /this document appears twice/],
     [["LinkConfig", { name: "eth1", apiVersion: "v2" }], /expected v1alpha1/],
-    [["BondConfig", { name: "eth0", links: ["eth1"] }], /another document has this name/],
+    [["BondConfig", { name: "eth0", links: ["eth1"] }], /another document already uses this name/],
     [["HostnameConfig", { hostname: "b" }], /machine.network.hostname is already set/],
-    [["HCloudVIPConfig", { name: "10.0.0.1" }], /not supported; use a load balancer/],
+    [["HCloudVIPConfig", { name: "10.0.0.1" }], /not supported; use a Hetzner Cloud load balancer/],
   ] as const
 ) {
   Deno.test(`parseConfig() uses no document if one has ${message}`, () => {
@@ -291,8 +291,8 @@ Deno.test("validateConfig() warns of a fourth name server, and of DHCPv6 without
   const text = file([["ResolverConfig", { nameservers }]], { network: { interfaces: [eth0] } });
   const warnings = validateConfig(parseConfig(text), MODE).warnings.map(({ message }) => message)
     .join("\n");
-  assert.match(warnings, /nameservers.*: 10\.0\.0\.4 is not used/);
-  assert.match(warnings, /dhcpOptions\.ipv6: not used without dhcp: true/);
+  assert.match(warnings, /nameservers.*: 10\.0\.0\.4 is ignored/);
+  assert.match(warnings, /dhcpOptions\.ipv6: ignored unless dhcp is true/);
 });
 
 Deno.test("currentConfig() uses a login under the URL of Docker Hub for docker.io", () => {
@@ -303,7 +303,7 @@ Deno.test("currentConfig() uses a login under the URL of Docker Hub for docker.i
   const { registries } = currentConfig(parsed.config!).config.machine;
   assert.deepEqual(registries?.config, { "docker.io": { auth } });
   const both = parseConfig(file([login], { registries })).config!;
-  assert.match(currentConfig(both).notes[0]?.message ?? "", /merge it into docker\.io/);
+  assert.match(currentConfig(both).notes[0]?.message ?? "", /merge this entry into docker\.io/);
 });
 
 Deno.test("parseConfig() keeps the routePriority of an address", () => {

@@ -194,13 +194,18 @@ const REFUSED: Readonly<Record<string, string>> = {
   "machine.kubelet.image is already set": "machine: {kubelet: {image: a}}",
   "kubePrism.enabled is already set": "machine: {features: {kubePrism: {enabled: false}}}",
   "cni.name is already set": "cluster: {network: {cni: {name: none}}}",
-  "allowSchedulingOnControlPlanes is true": "cluster: {allowSchedulingOnMasters: true}",
+  "allowSchedulingOnControlPlanes: true": "cluster: {allowSchedulingOnMasters: true}",
   "host-gw is not supported; use vxlan": patchOf("KubeFlannelCNI", { backendType: "host-gw" }),
   "Webhook is not supported": patchOf("KubeAuthorizer", { name: "a", type: "Webhook" }),
   "config.ipvs: not supported": patchOf("KubeProxy", { config: { ipvs: { strictARP: true } } }),
-  "with the name key2": patchOf("KubeEtcdEncryption", encryptedBy({ secretbox: key("key1") })),
-  "begin with secretbox": patchOf("KubeEtcdEncryption", encryptedBy({ identity: {} })),
-  "not together with": patchOf("KubeAPIServer", { extraArgs: { "anonymous-auth": true } }),
+  "named key2": patchOf("KubeEtcdEncryption", encryptedBy({ secretbox: key("key1") })),
+  "make secretbox or aescbc the first": patchOf(
+    "KubeEtcdEncryption",
+    encryptedBy({ identity: {} }),
+  ),
+  "cannot be used together with": patchOf("KubeAPIServer", {
+    extraArgs: { "anonymous-auth": true },
+  }),
   "cannot be repeated": patchOf("KubeAPIServer", { extraArgs: { "tls-sni-cert-key": ["a", "b"] } }),
   "install.diskSelector.match": patchOf("UnattendedInstall", { provisioning: disk("disk.a") }),
   "the same headers": `cluster: {extraManifests: ["${endpoint}"]}\n---\n` +

@@ -56,7 +56,7 @@ const watchdog = documentKind(
   { device: single(text), timeout: single(duration) },
   (draft, { device, timeout }) => {
     if (device && !/^\/dev\/watchdog0?$/.test(device)) {
-      draft.on.warn(["device"], "ignored, the node uses /dev/watchdog0 from the start of its boot");
+      draft.on.warn(["device"], "ignored because the node uses /dev/watchdog0 from early boot");
     }
     move(draft, "machine.watchdogTimeout", timeout || WATCHDOG_MS, "timeout");
   },

@@ -16,9 +16,14 @@ const system = documentKind(
   "VolumeConfig",
   { name: single(text), ...rawVolume.fields, trim: field(volumeTrim) },
   (draft, { name = "", provisioning, encryption, trim }) => {
-    if (name === "IMAGECACHE") return draft.on.warn(["name"], "ignored, there is no image cache");
+    if (name === "IMAGECACHE") {
+      return draft.on.warn(["name"], "ignored because the node has no image cache");
+    }
     if (name !== "EPHEMERAL" && name !== "STATE") {
-      throw new DocumentError(["name"], "expected EPHEMERAL or STATE; use a UserVolumeConfig");
+      throw new DocumentError(
+        ["name"],
+        "expected EPHEMERAL or STATE; for other volumes, use a UserVolumeConfig",
+      );
     }
     if (name === "EPHEMERAL") draft.set([...VOLUMES, "ephemeral"], provisioning, "provisioning");
     else if (Object.keys(provisioning ?? {}).length > 0) {
@@ -28,7 +33,7 @@ const system = documentKind(
     draft.set(path, unlessEmpty(encryption), "encryption");
     if (name === "EPHEMERAL") draft.set([...TRIM, "volumes", name], trim, "trim");
     else if (trim && trim.enabled !== false) {
-      draft.on.warn(["trim"], "ignored, STATE is not trimmed");
+      draft.on.warn(["trim"], "ignored because STATE is never trimmed");
     }
   },
 );

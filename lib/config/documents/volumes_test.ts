@@ -74,8 +74,8 @@ Deno.test("validateConfig() refuses a volume that a node could not create, at it
     [user("provisioning:\n  diskSelector: {match: disk.colour}")]: /^12 .*No such key: colour/,
     [user("provisioning: {diskSelector: {match: 'true'}, maxSize: 120%}")]: /^11 .*percentage/,
     [user("provisioning: {diskSelector: {match: 'true'}, minSize: 2G, maxSize: 1G}")]: /larger/,
-    [user(`${ANY_DISK}\nfilesystem: {type: zfs}`)]: /^12 .*expected xfs, ext4/,
-    [user(`${ANY_DISK}\nvolumeType: directory`)]: /a directory is a part of \/var/,
+    [user(`${ANY_DISK}\nfilesystem: {type: zfs}`)]: /^12 .*expected one of xfs, ext4/,
+    [user(`${ANY_DISK}\nvolumeType: directory`)]: /does not apply to a directory volume/,
     [user(`${ANY_DISK}\n${keys("{slot: 0}")}`)]: /slot 0 has no type/,
     [user(`${ANY_DISK}\n${keys("{slot: 0, tpm: {options: {pcrs: [11]}}}")}`)]: /change PCR 11/,
     [`UserVolumeConfig\nname: ../etc\n${ANY_DISK}`]: /expected a name/,
@@ -108,8 +108,11 @@ Deno.test("encryptionFault() refuses a change after which a user volume would no
   const nodeId = "{slot: 1, nodeID: {}}";
   assert.match(fault("", tpm) ?? "", /user\.data\.encryption: .* cannot be encrypted/);
   assert.match(fault(tpm, "") ?? "", /cannot be decrypted/);
-  assert.match(fault(tpm, nodeId) ?? "", /no key of the running configuration is left/);
-  assert.match(fault(nodeId, "{slot: 1, nodeID: {}, lockToState: true}") ?? "", /no key of/);
+  assert.match(fault(tpm, nodeId) ?? "", /none of the current encryption keys would remain/);
+  assert.match(
+    fault(nodeId, "{slot: 1, nodeID: {}, lockToState: true}") ?? "",
+    /none of the current/,
+  );
   assert.equal(fault(tpm, `${tpm}, ${nodeId}`), undefined);
 });
 

@@ -79,8 +79,8 @@ export function interfaceFault(
   const next = withNames(wanted, links);
   const hardware = present.filter((name) => HARDWARE.test(name)).toSorted();
   if (hardware.length > 0 && hardware.every((name) => isIgnored(name, next))) {
-    return "machine.network.interfaces: with ignore: true for all interfaces of this machine, it would have no " +
-      `address; it has ${hardware.join(", ")}`;
+    return `machine.network.interfaces: every interface on this machine (${hardware.join(", ")}) ` +
+      "has ignore: true, so the machine would have no address";
   }
   const isFound = (names: readonly string[]) => names.some((name) => present.includes(name));
   const isStatic = typeof current === "boolean"
@@ -88,8 +88,8 @@ export function interfaceFault(
     : isFound(staticInterfaces(withNames(current, links)));
   const names = staticInterfaces(next);
   if (!isStatic || names.length === 0 || isFound(names)) return undefined;
-  return `machine.network.interfaces: this machine has no interface ${names.join(", ")}, ` +
-    `so it would not get its static address; it has ${hardware.join(", ")}`;
+  return `machine.network.interfaces: this machine has no interface ${names.join(", ")}, so it ` +
+    `would not get its static address; its interfaces are ${hardware.join(", ")}`;
 }
 
 /** Replaces selectors by names. The text of a selector stands for an interface that is missing. */
@@ -158,10 +158,8 @@ function volumePresenceFault(current: MachineConfig, next: MachineConfig): strin
     before.some((old) => old.id === id && !old.encryption !== !encryption)
   );
   return changed && `${formatPath(changed.path)}.encryption: an existing volume cannot be ` +
-      `${
-        changed.encryption ? "encrypted" : "decrypted"
-      }: add a volume with another name, and copy ` +
-      "the data";
+      `${changed.encryption ? "encrypted" : "decrypted"}: add a volume with a different name and ` +
+      "copy the data to it";
 }
 
 /**
@@ -177,9 +175,9 @@ function keysFault(current: MachineConfig, next: MachineConfig): string | undefi
     )
   );
   return locked &&
-    `${formatPath(locked.path)}.keys: no key of the running configuration is left, ` +
-      "so the machine could not open the volume after a reboot: add the new keys, reboot, and " +
-      "remove the old ones afterwards";
+    `${formatPath(locked.path)}.keys: none of the current encryption keys would remain, so the ` +
+      "machine could not unlock the volume after a reboot: add the new keys, reboot, and then " +
+      "remove the old ones";
 }
 
 /**
@@ -201,11 +199,11 @@ export function trialFault(current: MachineConfig, next: MachineConfig): string 
   const change = planChange(current, next).find(({ lasting }) => lasting !== undefined);
   if (change) {
     const field = formatPath(change.path.slice(0, 2));
-    return `${field} cannot be changed on trial: ${change.lasting}, and cannot undo that`;
+    return `${field} cannot be changed on trial: ${change.lasting}, which cannot be undone`;
   }
   if (next.persist) return undefined;
-  return "a configuration with persist: false cannot be tried with a reboot: " +
-    "the node may read another one at each boot; set persist: true";
+  return "a configuration with persist: false cannot be put on trial across a reboot: the node " +
+    "may load a different one at each boot; set persist: true";
 }
 
 /** Returns a unified diff of two configurations in which secrets are hidden. */

@@ -47,7 +47,10 @@ Deno.test("interfaceFault() refuses configurations with which a machine would lo
   const bond = (...names: string[]) => (
     { interface: "bond0", bond: { interfaces: names, mode: "" } }
   );
-  assert.match(faultOf(address) ?? "", /has no interface ens18, .*; it has eth0, eth1$/);
+  assert.match(
+    faultOf(address) ?? "",
+    /has no interface ens18, .*; its interfaces are eth0, eth1$/,
+  );
   assert.match(faultOf({ vlans: [{ vlanId: 5, ...address }] }) ?? "", /has no interface ens18/);
   assert.match(faultOf({ ...bond("eno1", "eno2"), ...address }) ?? "", /no interface eno1, eno2/);
   assert.equal(faultOf({ dhcp: true }), undefined);
@@ -61,11 +64,15 @@ Deno.test("interfaceFault() refuses configurations with which a machine would lo
   assert.equal(first(false), undefined);
   // Without any interface, no client could correct the configuration.
   const ignored = ["eth0", "eth1"].map((name) => ({ interface: name, ignore: true }));
-  assert.match(faultOf(...ignored) ?? "", /ignore: true for all interfaces .*; it has eth0, eth1$/);
+  assert.match(faultOf(...ignored) ?? "", /every interface .* \(eth0, eth1\) has ignore: true/);
   assert.match(interfaceFault(false, withInterfaces(...ignored), ["eth0"]) ?? "", /ignore/);
   assert.equal(faultOf(ignored[0]!), undefined);
   for (const other of [{ interface: "wg0", wireguard: {} }, bond("eth2")]) {
-    assert.match(faultOf(...ignored, other) ?? "", /ignore: true for all/, other.interface);
+    assert.match(
+      faultOf(...ignored, other) ?? "",
+      /every interface .* has ignore: true/,
+      other.interface,
+    );
   }
   assert.equal(faultOf(...ignored, bond("eth0", "eth1")), undefined);
   assert.equal(

@@ -32,13 +32,13 @@ for (
       "requires that one of the old keys remains",
       config(A),
       config(B),
-      /no key of the running configuration/,
+      /none of the current encryption keys/,
     ],
     [
       "distinguishes a passphrase from a key derived from the machine's UUID",
       config(A),
       config(NODE),
-      /no key/,
+      /none of the current/,
     ],
     [
       "does not allow encrypting an existing volume",

@@ -50,18 +50,18 @@ export function parsePatch(text: string): PatchOperation[] {
   return filled.flatMap((document) => operationsOf(document, text));
 }
 
-const NO_PATCH = "Cannot read patch: not a list of operations";
+const NO_PATCH = "Cannot read patch: expected a list of operations";
 
 function operationsOf(document: Document, text: string): PatchOperation[] {
   const [cause] = document.errors;
   if (cause?.code === "DUPLICATE_KEY") {
     const line = cause.linePos?.[0].line;
     throw new SyntaxError(
-      `Cannot read patch: a key is there twice, at line ${line}; merge the two`,
+      `Cannot read patch: duplicate key at line ${line}; merge the two entries`,
     );
   }
   const fault = yamlFault(document, text);
-  if (fault) throw new SyntaxError(`Cannot read patch: neither JSON nor YAML: ${fault}`);
+  if (fault) throw new SyntaxError(`Cannot read patch: not valid JSON or YAML: ${fault}`);
   correctNumbers(document.contents);
   const patch = yamlValue(document, text, "Cannot read patch: ", { maxAliasCount: 1_000 });
   if (
@@ -277,7 +277,7 @@ class Values {
       return value;
     }
     if (this.#insideAlias > 0 && ++this.#aliased > MAX_ALIASED) {
-      throw new SyntaxError("Cannot patch config: document contains excessive aliasing");
+      throw new SyntaxError("Cannot patch config: the document uses too many YAML aliases");
     }
     if (isSeq(node)) return node.items.map((item) => this.of(item));
     if (isMap(node)) return this.#mapping(node);

@@ -58,8 +58,8 @@ const CASES: { name: string; patch: PatchOperation[]; want: string[] }[] = [
     name: "an item of a list in flow style",
     patch: [{ op: "add", path: "/machine/certSANs/-", value: "10.9.8.7" }],
     want: [
-      "-    certSANs: [] # Additional names and addresses in the certificate of the machine API.",
-      "+    certSANs: # Additional names and addresses in the certificate of the machine API.",
+      "-    certSANs: [] # Additional names and addresses in the Talos API certificate.",
+      "+    certSANs: # Additional names and addresses in the Talos API certificate.",
       "+        - 10.9.8.7",
     ],
   },
@@ -350,7 +350,7 @@ Deno.test("applyPatch() returns the same text when nothing changes", () => {
 
 for (
   const [text, message] of [
-    ["{a: 1}", /not a list/],
+    ["{a: 1}", /expected a list/],
     ["[1]", /operation 0 is not a mapping/],
     ['[{"op": "nope", "path": "/a"}]', /"op": "nope"/],
     ['[{"op": "add", "value": 1}]', /no "path"/],
@@ -359,10 +359,10 @@ for (
     ['[{"op": "merge", "path": "/machine", "value": {}}]', /merge only applies to the root/],
     [
       "machine: {type: join}\nmachine: {token: a}",
-      /a key is there twice, at line 2; merge the two$/,
+      /duplicate key at line 2; merge the two entries$/,
     ],
-    ['[{"op": "add", "path": "/a", "value": 1, "value": 2}]', /a key is there twice/],
-    ["- op: [", /neither JSON nor YAML: line 1, column \d+: /],
+    ['[{"op": "add", "path": "/a", "value": 1, "value": 2}]', /duplicate key/],
+    ["- op: [", /not valid JSON or YAML: line 1, column \d+: /],
   ] as const
 ) {
   Deno.test(`parsePatch() rejects ${text}`, () => {

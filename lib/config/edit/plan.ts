@@ -30,7 +30,9 @@ function* leaves(node: ObjectNode, above: Partial<PlannedChange> = {}): Generato
     const own = { path, ...(lasting === undefined ? {} : { lasting }) };
     if (field.node.kind === "object") yield* leaves(field.node, effect ? { ...own, effect } : own);
     else if (effect) yield { ...own, effect, field };
-    else throw new Error(`Cannot plan changes: ${formatPath(path)} has no effect in the schema`);
+    else {throw new Error(
+        `Cannot plan changes: ${formatPath(path)} has no "effect" property in the schema`,
+      );}
   }
 }
 

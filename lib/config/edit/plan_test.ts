@@ -36,7 +36,7 @@ Deno.test("fieldEffects() throws for a field that neither has nor inherits an ef
   const inner = object("Inner", "", { a: optional(scalar(text), { doc: "" }) });
   const schema = (about: object) => object("", "", { s: optional(inner, { doc: "", ...about }) });
   assert.deepEqual([...fieldEffects(schema({ effect: now() }))], [["s.a", { effect: now() }]]);
-  assert.throws(() => fieldEffects(schema({})), /s\.a has no effect/);
+  assert.throws(() => fieldEffects(schema({})), /s\.a has no "effect"/);
 });
 
 Deno.test("planChange() lists each changed value, list and map entry with its effect", () => {

@@ -96,5 +96,5 @@ export function kubernetesVersionFault(text: string): string | undefined {
   const minor = /^v?(\d+\.\d+)\.\d+(?:-[\w.-]+)?$/.exec(text)?.[1];
   if (minor === undefined) return `expected a version such as ${KUBERNETES_VERSION}`;
   if (SUPPORTED_KUBERNETES.includes(minor)) return undefined;
-  return `this release runs Kubernetes ${SUPPORTED_KUBERNETES.join(", ")}`;
+  return `this release supports Kubernetes ${SUPPORTED_KUBERNETES.join(", ")}`;
 }

@@ -33,7 +33,9 @@ export function contractOf(version?: string): ConfigContract {
   }
   const [, major, minor] = /^v?(\d+)\.(\d+)(?:\.\d+(?:-[0-9A-Za-z.-]+)?)?$/.exec(version) ?? [];
   if (major === undefined || minor === undefined) {
-    throw new TypeError(`invalid talos-version: error parsing version ${JSON.stringify(version)}`);
+    throw new TypeError(
+      `invalid talos-version ${JSON.stringify(version)}: expected a version such as v0.9`,
+    );
   }
   const recent = Number(major) > 0 || Number(minor) >= 9;
   const secretbox = Number(major) > 1 || (Number(major) === 1 && Number(minor) >= 3);
@@ -206,7 +208,7 @@ export function decodeSecrets(text: string): SecretsBundle {
   const textAt = (path: string): string => {
     const value = at(path);
     if (typeof value === "string" && value !== "") return value;
-    throw fault(path, "it is missing");
+    throw fault(path, "the value is missing");
   };
   const keyAt = (path: string): string => {
     const encoded = textAt(path);
@@ -215,7 +217,7 @@ export function decodeSecrets(text: string): SecretsBundle {
       privateKey(key);
       return key;
     } catch {
-      throw fault(path, "it is not a private key: PEM in base64");
+      throw fault(path, "not a base64-encoded PEM private key");
     }
   };
   const pairAt = (path: string): PemPair => {
@@ -225,9 +227,9 @@ export function decodeSecrets(text: string): SecretsBundle {
       const crt = atob(encoded);
       if (keyMatches(crt, key)) return { crt, key };
     } catch {
-      throw fault(`${path}.crt`, "it is not a certificate: PEM in base64");
+      throw fault(`${path}.crt`, "not a base64-encoded PEM certificate");
     }
-    throw fault(`${path}.key`, "it does not belong to the certificate");
+    throw fault(`${path}.key`, "the key does not match the certificate");
   };
   return {
     ca: pairAt("certs.os"),

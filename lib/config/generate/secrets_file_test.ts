@@ -13,12 +13,18 @@ Deno.test("decodeSecrets() names the wrong field, but not its value", async () =
   const text = encodeSecrets(secrets);
   const other = encodeSecrets({ ...secrets, ca: { ...secrets.ca, key: secrets.etcdCa.key } });
   const cases: [string, RegExp][] = [
-    ["", /"certs\.os\.key": it is missing/],
-    [text.replace(/ +secretbox.*\n/, ""), /"secrets\.secretboxencryptionsecret": it is missing/],
-    ["- 1", /"certs\.os\.key": it is missing/],
-    [text.replace(/trustdinfo:\n.*\n/, ""), /"trustdinfo\.token": it is missing/],
-    [text.replace(/(os:\n.*crt: )\w+/, "$1.."), /"certs\.os\.crt": it is not a certificate/],
-    [other, /"certs\.os\.key": it does not belong to the certificate/],
+    ["", /"certs\.os\.key": the value is missing/],
+    [
+      text.replace(/ +secretbox.*\n/, ""),
+      /"secrets\.secretboxencryptionsecret": the value is missing/,
+    ],
+    ["- 1", /"certs\.os\.key": the value is missing/],
+    [text.replace(/trustdinfo:\n.*\n/, ""), /"trustdinfo\.token": the value is missing/],
+    [
+      text.replace(/(os:\n.*crt: )\w+/, "$1.."),
+      /"certs\.os\.crt": not a base64-encoded PEM certificate/,
+    ],
+    [other, /"certs\.os\.key": the key does not match the certificate/],
     [`${text}\n  bad: [`, /^Cannot read secrets: .*$/],
   ];
   for (const [wrong, reason] of cases) {

@@ -61,7 +61,7 @@ Deno.test("contractOf() accepts releases only", () => {
   assert.deepEqual(contractOf(undefined), { ecdsaKeys: true, staticPods: true, secretbox: true });
   assert.deepEqual(contractOf("v0.9.3"), { ecdsaKeys: true, staticPods: true, secretbox: false });
   assert.deepEqual(contractOf("0.8"), { ecdsaKeys: false, staticPods: false, secretbox: false });
-  assert.throws(() => contractOf("latest"), /error parsing version "latest"/);
+  assert.throws(() => contractOf("latest"), /invalid talos-version "latest"/);
 });
 
 Deno.test("randomToken() returns different valid bootstrap tokens without modulo bias", () => {

@@ -38,8 +38,8 @@ export function versionRecordName(minor: number): string {
  */
 export function downgradeFault(highest: number, wanted: number): string | undefined {
   if (wanted >= highest - 1) return undefined;
-  return `the cluster has run Kubernetes 1.${highest}, and 1.${wanted} may be unable to read what ` +
-    `that has stored; it can go back to 1.${highest - 1} at most`;
+  return `the cluster has run Kubernetes 1.${highest}, and 1.${wanted} may be unable to read the ` +
+    `data that it stored; you can only downgrade as far as 1.${highest - 1}`;
 }
 
 /** Returns the components of a node whose minor version is above that of an API server. */
@@ -51,8 +51,8 @@ export function skewViolations(config: MachineConfig, apiServerMinor: number): V
     if (!isUsed || minor === undefined || minor <= apiServerMinor) return [];
     return violation(
       [name === "kubelet" ? "machine" : "cluster", name, "image"],
-      `Kubernetes 1.${minor} is newer than the API server, which has 1.${apiServerMinor}; the API ` +
-        "servers go up first, and down last",
+      `Kubernetes 1.${minor} is newer than the API server (1.${apiServerMinor}); API servers ` +
+        "must be upgraded first and downgraded last",
     );
   });
 }
@@ -106,12 +106,14 @@ function emulationViolations(config: MachineConfig): Violation[] {
 
 /** @param shared the minor version that the first component with the flag emulates */
 function emulationFault({ binary, minor, patch }: Emulation, shared: number): string | undefined {
-  if (patch !== 0) return `the program exits with a patch version; use "1.${minor}"`;
+  if (patch !== 0) {
+    return `the component will not start if this includes a patch version; use "1.${minor}"`;
+  }
   if (minor !== undefined && binary !== undefined && minor > binary) {
-    return `the program exits, because its image has only Kubernetes 1.${binary}`;
+    return `the component will not start because its image is only Kubernetes 1.${binary}`;
   }
   const effective = minor ?? binary ?? shared;
   if (effective === shared) return undefined;
-  return `this program acts as Kubernetes 1.${effective}, and another one as 1.${shared}; give ` +
+  return `this component runs as Kubernetes 1.${effective} but another runs as 1.${shared}; give ` +
     "the API server, the controller manager and the scheduler the same value";
 }

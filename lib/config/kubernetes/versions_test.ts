@@ -59,7 +59,7 @@ Deno.test("knownFlags refuses a feature gate that only a newer version has", () 
   const errors = (
     image: string,
   ) => [...knownFlags.check(configWith({ image, extraArgs }), { mode: "metal" })];
-  assert.match(errors("a/kubelet:v1.35.4")[0]!.message, /there is no feature gate/);
+  assert.match(errors("a/kubelet:v1.35.4")[0]!.message, /unknown feature gate/);
   assert.deepEqual(errors("a/kubelet:v1.37.0"), []);
 });
 

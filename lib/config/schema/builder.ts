@@ -389,20 +389,24 @@ export const EXAMPLE_PEM = {
 } as const;
 
 /** A certificate and its private key: PEM in memory, base64 in the file. */
-export const pemPair = object("PEMPair", "A certificate and its private key, PEM in base64.", {
-  crt: always(scalar(base64), { doc: "The certificate." }),
-  key: always(scalar(base64), {
-    doc: "The private key. Empty when only the certificate is known.",
-    secret: true,
-  }),
-});
+export const pemPair = object(
+  "PEMPair",
+  "A certificate and its private key, as base64-encoded PEM.",
+  {
+    crt: always(scalar(base64), { doc: "The certificate." }),
+    key: always(scalar(base64), {
+      doc: "The private key. Empty when only the certificate is known.",
+      secret: true,
+    }),
+  },
+);
 
 /** A certificate without its key: PEM in memory, base64 in the file. */
-export const pemCertificate = object("PEMCertificate", "A certificate, PEM in base64.", {
+export const pemCertificate = object("PEMCertificate", "A base64-encoded PEM certificate.", {
   crt: always(scalar(base64), { doc: "The certificate." }),
 });
 
 /** A private key without certificate: PEM in memory, base64 in the file. */
-export const pemKey = object("PEMKey", "A private key, PEM in base64.", {
+export const pemKey = object("PEMKey", "A base64-encoded PEM private key.", {
   key: always(scalar(base64), { doc: "The private key.", secret: true }),
 });

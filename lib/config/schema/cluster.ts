@@ -21,7 +21,7 @@ import { backup } from "./backup.ts";
 import { IMAGES, IMPLICIT_ETCD_IMAGE, IMPLICIT_IMAGE } from "../generate/images.ts";
 import { admissionPlugin, cloudProvider, freeForm, POD_FIELDS, subnets } from "./kubernetes.ts";
 
-const OBJECTS_STAY = "The objects of a removed one stay in Kubernetes.";
+const OBJECTS_STAY = "Removing a manifest does not delete its objects from Kubernetes.";
 
 const API_SERVER = "kube-apiserver";
 /** The static pods of a control plane. */
@@ -29,23 +29,24 @@ export const CONTROL_PLANE = [API_SERVER, "kube-controller-manager", "kube-sched
 
 const controlPlane = object("ControlPlaneConfig", "How to reach the control plane.", {
   endpoint: always(scalar(text), {
-    doc: "The URL of the Kubernetes API: an address or a name, and an optional port.",
+    doc: "The URL of the Kubernetes API, with an IP address or DNS name and an optional port.",
     examples: [{ value: "https://1.2.3.4:6443" }, { value: "https://cluster1.internal:6443" }],
     effect: now("kubelet", API_SERVER, "kube-proxy", "flannel"),
   }),
   localAPIServerPort: optional(scalar(int), {
     doc:
-      "The port of the API server.\nIt may differ from that of the endpoint behind a load balancer.",
+      "The port that the API server listens on.\nBehind a load balancer, it can differ from the " +
+      "endpoint's port.",
     default: "6443",
   }),
 });
 
-const flannel = object("FlannelCNIConfig", "flannel.", {
+const flannel = object("FlannelCNIConfig", "Settings for flannel.", {
   extraArgs: optional(list(scalar(text)), {
     doc: "Additional arguments, such as `--iface-can-reach=10.0.0.1` to choose the network.",
   }),
   kubeNetworkPoliciesEnabled: optional(scalar(bool), {
-    doc: "Enforces NetworkPolicy objects, with kube-network-policies on each node.",
+    doc: "Enforces NetworkPolicy objects by running kube-network-policies on each node.",
     default: "false",
     effect: now(),
   }),
@@ -53,21 +54,21 @@ const flannel = object("FlannelCNIConfig", "flannel.", {
 
 const cni = object("CNIConfig", "The pod network.", {
   name: always(scalar(word), {
-    doc: "The type of pod network. With `none`, install one after the bootstrap.\n" +
-      "To replace flannel in a running cluster, also run " +
-      "`kubectl -n kube-system delete daemonset kube-flannel`, and reboot each node.",
+    doc: "The CNI to deploy. With `none`, install your own after bootstrapping.\nTo replace " +
+      "flannel in a running cluster, also run `kubectl -n kube-system delete daemonset " +
+      "kube-flannel`, and reboot each node.",
     values: ["flannel", "custom", "none"],
     default: "flannel",
   }),
   urls: optional(list(scalar(text)), {
-    doc: "The manifests of a `custom` pod network.",
+    doc: "The manifest URLs for a `custom` CNI.",
   }),
-  flannel: optional(flannel, { doc: "Settings of flannel.", effect: now("flannel") }),
+  flannel: optional(flannel, { doc: "Settings for flannel.", effect: now("flannel") }),
 });
 
 const clusterNetwork = object(
   "ClusterNetworkConfig",
-  "The networks and the domain of the cluster.",
+  "The cluster's subnets, CNI and DNS domain.",
   {
     cni: optional(cni, {
       doc: "The pod network.",
@@ -77,7 +78,7 @@ const clusterNetwork = object(
       }],
     }),
     dnsDomain: always(scalar(text), {
-      doc: "The domain of the cluster's DNS names.",
+      doc: "The cluster's DNS domain.",
       default: "cluster.local",
       examples: [{ value: "cluster.local" }],
       effect: now("kubelet", API_SERVER),
@@ -90,7 +91,8 @@ const clusterNetwork = object(
     }),
     serviceSubnets: always(list(scalar(text)), {
       doc:
-        "The subnets for services.\nThe first address of each is that of the API, the tenth that of the DNS service.",
+        "The subnets for services.\nIn each subnet, the first address is used for the Kubernetes " +
+        "API and the tenth for cluster DNS.",
       default: "10.96.0.0/12",
       examples: [{ value: ["10.96.0.0/12"] }],
       effect: now("kubelet", API_SERVER, "kube-controller-manager"),
@@ -98,7 +100,7 @@ const clusterNetwork = object(
   },
 );
 
-const volumeMount = object("VolumeMount", "A host directory in a static pod.", {
+const volumeMount = object("VolumeMount", "A host directory mounted into a static pod.", {
   hostPath: always(scalar(text), { doc: "The directory on the machine." }),
   mountPath: always(scalar(text), { doc: "The directory in the pod." }),
   readonly: optional(scalar(bool), { doc: "Mounts the directory read-only.", default: "false" }),
@@ -115,7 +117,7 @@ function extraArgs(component: string, example: Readonly<Record<string, string>>)
 
 function image(component: string, name: string, fallback = name) {
   return optional(scalar(text), {
-    doc: `The image of ${component}.`,
+    doc: `The container image for ${component}.`,
     default: fallback,
     examples: [{ value: name }],
   });
@@ -123,7 +125,7 @@ function image(component: string, name: string, fallback = name) {
 
 function extraVolumes(component: string) {
   return optional(list(volumeMount), {
-    doc: `Additional directories in the pod of ${component}.`,
+    doc: `Additional host directories to mount for ${component}.`,
     examples: [{ value: VOLUMES }],
   });
 }
@@ -134,15 +136,15 @@ const apiServer = object("APIServerConfig", "The Kubernetes API server.", {
   extraVolumes: extraVolumes("the API server"),
   ...POD_FIELDS,
   admissionControl: optional(list(admissionPlugin), {
-    doc: "The configuration of admission plugins.\n" +
-      "Without an entry `PodSecurity`, all pods are admitted. If its configuration has no `kind`, " +
-      "it is merged with that of generated files.",
+    doc: "Admission plugin configuration.\nWithout a `PodSecurity` entry, all pods are admitted. " +
+      "If that entry's configuration has no `kind`, it is merged with the one that generated " +
+      "files use.",
     default: "none; generated files enforce `baseline`, except in `kube-system`",
     effect: now(API_SERVER),
   }),
   auditPolicy: freeForm({
-    doc: "The audit policy. The entries are in the log of the pod.",
-    default: "the metadata of all requests",
+    doc: "The audit policy. Audit events are written to the pod's log.",
+    default: "log the metadata of all requests",
     effect: now(API_SERVER),
   }),
   authentication: freeForm({
@@ -174,7 +176,7 @@ const scheduler = object("SchedulerConfig", "The scheduler.", {
   }),
 });
 
-const proxy = object("ProxyConfig", "kube-proxy.", {
+const proxy = object("ProxyConfig", "Settings for kube-proxy.", {
   disabled: optional(scalar(bool), {
     doc: "Disables kube-proxy.\n" +
       "In a running cluster, also run `kubectl -n kube-system delete daemonset kube-proxy`.",
@@ -182,19 +184,19 @@ const proxy = object("ProxyConfig", "kube-proxy.", {
   }),
   image: image("kube-proxy", IMAGES.proxy, IMPLICIT_IMAGE),
   mode: optional(scalar(word), {
-    doc: "The proxy mode of kube-proxy.",
+    doc: "The mode that kube-proxy runs in.",
     values: ["iptables", "ipvs", "nftables"],
     default: "nftables",
   }),
   extraArgs: extraArgs("kube-proxy", { "metrics-bind-address": "0.0.0.0:10249" }),
 });
 
-const etcd = object("EtcdConfig", "etcd.", {
+const etcd = object("EtcdConfig", "Settings for etcd.", {
   image: image("etcd", IMAGES.etcd, IMPLICIT_ETCD_IMAGE),
   ca: always(pemPair, {
-    doc:
-      "The CA for etcd's members and clients.\nFurther certificates in `crt` are accepted, too.\n" +
-      "etcd accepts a new CA after `talosctl service etcd restart`, which `rotate-ca` runs.",
+    doc: "The CA for etcd's members and clients.\nAny additional certificates in `crt` are also " +
+      "trusted.\netcd accepts a new CA after `talosctl service etcd restart`, which " +
+      "`rotate-ca` runs.",
     examples: [{ value: EXAMPLE_PEM }],
     effect: now(API_SERVER),
   }),
@@ -203,25 +205,28 @@ const etcd = object("EtcdConfig", "etcd.", {
     examples: [{ value: { "election-timeout": "5000" } }],
     effect: now("etcd"),
   }),
-  advertisedSubnets: subnets("The networks in which the members reach each other.", {
+  advertisedSubnets: subnets("The subnets that etcd members use to reach each other.", {
     default: "`listenSubnets`, or the first address",
     effect: now("etcd"),
   }),
-  listenSubnets: subnets("The networks in which etcd listens, besides its advertised address.", {
-    default: "`advertisedSubnets`, or all",
-    effect: now("etcd"),
-  }),
+  listenSubnets: subnets(
+    "The subnets that etcd listens on, in addition to its advertised address.",
+    {
+      default: "`advertisedSubnets`, or all",
+      effect: now("etcd"),
+    },
+  ),
 });
 
 const podCheckpointer = object(
   "PodCheckpointer",
   "The pod checkpointer. Not used since Talos 0.9.",
   {
-    image: optional(scalar(text), { doc: "The image of the pod checkpointer. Has no effect." }),
+    image: optional(scalar(text), { doc: "The pod checkpointer's image. Has no effect." }),
   },
 );
 
-const coreDns = object("CoreDNS", "The DNS service of the cluster.", {
+const coreDns = object("CoreDNS", "The cluster's DNS service.", {
   disabled: optional(scalar(bool), {
     doc: "Disables CoreDNS.\nIn a running cluster, also run " +
       "`kubectl -n kube-system delete deployment/coredns service/kube-dns`.",
@@ -232,15 +237,16 @@ const coreDns = object("CoreDNS", "The DNS service of the cluster.", {
 
 const adminKubeconfig = object("AdminKubeconfigConfig", "The administrator's kubeconfig.", {
   certLifetime: optional(scalar(duration), {
-    doc: "The validity of its certificate, as a Go duration such as `1h` or `8760h`.",
+    doc: "How long the kubeconfig's client certificate is valid, as a Go duration such as `1h` " +
+      "or `8760h`.",
     default: "8760h, one year",
   }),
 });
 
-const inlineManifest = object("InlineManifest", "A manifest in the configuration.", {
-  name: always(scalar(text), { doc: "The name of the manifest, different for each one." }),
+const inlineManifest = object("InlineManifest", "A manifest embedded in the configuration.", {
+  name: always(scalar(text), { doc: "A unique name for the manifest." }),
   contents: always(scalar(text), {
-    doc: "Kubernetes objects in YAML. Several are separated by `---`.",
+    doc: "Kubernetes objects in YAML. Separate multiple objects with `---`.",
     secret: true,
     restorable: true,
   }),
@@ -253,11 +259,11 @@ export const cluster = object("ClusterSection", "Settings for the whole cluster.
     effect: now(...CONTROL_PLANE),
   }),
   clusterName: optional(scalar(text), {
-    doc: "The name of the cluster. The context in the kubeconfig is `admin@<name>`.",
+    doc: "The cluster name. The kubeconfig context is named `admin@<name>`.",
     effect: now("kube-controller-manager", "kube-scheduler"),
   }),
   network: optional(clusterNetwork, {
-    doc: "The networks and the domain of the cluster.",
+    doc: "The cluster's subnets, CNI and DNS domain.",
     examples: [{
       value: {
         cni: { name: "flannel" },
@@ -269,7 +275,7 @@ export const cluster = object("ClusterSection", "Settings for the whole cluster.
     effect: now(),
   }),
   token: optional(scalar(text), {
-    doc: "The bootstrap token with which kubelets join the cluster: `[a-z0-9]{6}.[a-z0-9]{16}`.",
+    doc: "The bootstrap token that kubelets use to join the cluster: `[a-z0-9]{6}.[a-z0-9]{16}`.",
     examples: [{ value: "wlzjyw.bei2zfylhs2by0wd" }],
     secret: true,
     effect: now("kubelet"),
@@ -282,75 +288,79 @@ export const cluster = object("ClusterSection", "Settings for the whole cluster.
     effect: now(API_SERVER),
   }),
   secretboxEncryptionSecret: optional(scalar(text), {
-    doc: "The key that encrypts Secrets in etcd with secretbox: 32 bytes in base64.\n" +
-      "If both keys are set, this one only decrypts.",
+    doc: "The key that encrypts Secrets in etcd with secretbox: 32 bytes in base64.\nIf both " +
+      "keys are set, this one is only used to decrypt.",
     secret: true,
     effect: now(API_SERVER),
   }),
   ca: optional(pemPair, {
-    doc: "The CA of Kubernetes.",
+    doc: "The Kubernetes CA.",
     examples: [{ value: EXAMPLE_PEM }],
     effect: now("kubelet", ...CONTROL_PLANE),
   }),
   acceptedCAs: optional(list(pemCertificate), {
     doc:
-      "Further CAs whose certificates Kubernetes accepts.\n`talosctl rotate-ca` sets them while it replaces `ca`.",
+      "Additional CAs that Kubernetes trusts.\n`talosctl rotate-ca` sets them while it rotates " +
+      "`ca`.",
     examples: [{ value: [{ crt: EXAMPLE_PEM.crt }] }],
     effect: now("kubelet", ...CONTROL_PLANE),
   }),
   aggregatorCA: optional(pemPair, {
-    doc: "The CA of the front proxy, for API server extensions.\n" +
-      "Further certificates in `crt` are accepted, too.",
+    doc: "The front proxy CA, used for API server extensions.\nAny additional certificates in " +
+      "`crt` are also trusted.",
     examples: [{ value: EXAMPLE_PEM }],
     effect: now(API_SERVER),
   }),
   serviceAccount: optional(pemKey, {
-    doc: "The key that signs service account tokens.\n" +
-      "Tokens of the public keys that follow it in `key` are accepted, too.",
+    doc: "The key that signs service account tokens.\nAny public keys that follow it in `key` " +
+      "are also used to verify tokens.",
     examples: [{ value: { key: EXAMPLE_PEM.key } }],
     effect: now(API_SERVER, "kube-controller-manager"),
   }),
   apiServer: optional(apiServer, {
-    doc: "Settings of the Kubernetes API server.",
+    doc: "Settings for the Kubernetes API server.",
     examples: [{ value: { image: IMAGES.apiServer, certSANs: ["1.2.3.4", "4.5.6.7"] } }],
     effect: now(API_SERVER),
   }),
   controllerManager: optional(controllerManager, {
-    doc: "Settings of the controller manager.",
+    doc: "Settings for the controller manager.",
     examples: [{ value: { image: IMAGES.controllerManager } }],
     effect: now("kube-controller-manager"),
   }),
   proxy: optional(proxy, {
-    doc: "Settings of kube-proxy.",
+    doc: "Settings for kube-proxy.",
     examples: [{ value: { image: IMAGES.proxy, mode: "ipvs" } }],
     effect: now("kube-proxy"),
   }),
   scheduler: optional(scheduler, {
-    doc: "Settings of the scheduler.",
+    doc: "Settings for the scheduler.",
     examples: [{ value: { image: IMAGES.scheduler } }],
     effect: now("kube-scheduler"),
   }),
   etcd: optional(etcd, {
-    doc: "Settings of etcd.",
+    doc: "Settings for etcd.",
     examples: [{
       value: { image: IMAGES.etcd, ca: EXAMPLE_PEM, extraArgs: { "election-timeout": "5000" } },
     }],
     effect: REBOOT,
   }),
   backup: optional(backup, {
-    doc: "Saves etcd and the secrets to an S3 bucket on a schedule.",
+    doc: "Backs up etcd and the cluster's secrets to an S3 bucket on a schedule.",
     effect: now(),
   }),
   podCheckpointer: optional(podCheckpointer, {
-    doc: "Settings of the pod checkpointer. Has no effect, and is accepted for old files.",
+    doc: "Settings for the pod checkpointer. Has no effect, and is only accepted so that old " +
+      "files still load.",
     effect: now(),
   }),
   coreDNS: optional(coreDns, {
-    doc: "Settings of CoreDNS.",
+    doc: "Settings for CoreDNS.",
     examples: [{ value: { image: IMAGES.coreDns } }],
     effect: now("coredns"),
   }),
-  externalCloudProvider: optional(cloudProvider, { doc: "A cloud controller manager." }),
+  externalCloudProvider: optional(cloudProvider, {
+    doc: "Settings for an external cloud controller manager.",
+  }),
   extraManifests: optional(list(scalar(text)), {
     doc: "URLs of additional manifests.\nThey are applied at each boot and after each change. " +
       OBJECTS_STAY,
@@ -378,12 +388,12 @@ export const cluster = object("ClusterSection", "Settings for the whole cluster.
     effect: now(),
   }),
   adminKubeconfig: optional(adminKubeconfig, {
-    doc: "Settings of the administrator's kubeconfig.",
+    doc: "Settings for the administrator's kubeconfig.",
     examples: [{ value: { certLifetime: 3_600_000 } }],
     effect: now(),
   }),
   allowSchedulingOnControlPlanes: optional(scalar(bool), {
-    doc: "The name of `allowSchedulingOnMasters` in Talos 1.x. It takes precedence.",
+    doc: "The Talos 1.x name for `allowSchedulingOnMasters`. It takes precedence if both are set.",
     effect: now("kubelet"),
   }),
   allowSchedulingOnMasters: optional(scalar(bool), {

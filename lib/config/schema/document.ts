@@ -19,7 +19,7 @@ import { machine } from "./machine.ts";
 /** The v1alpha1 document: the source of its types, decoder, encoder and documentation. */
 export const document = object("MachineConfig", "The configuration of one machine.", {
   version: always(scalar(text), {
-    doc: "The version of this file's format.",
+    doc: "The configuration format version.",
     values: ["v1alpha1"],
     effect: REBOOT,
   }),
@@ -31,8 +31,9 @@ export const document = object("MachineConfig", "The configuration of one machin
   }),
   persist: always(scalar(bool), {
     doc:
-      "Whether the node keeps this configuration across reboots.\n`true` keeps the configuration on disk, `false` downloads it at every boot.",
-    default: "false; generated files say true",
+      "Whether the node keeps this configuration across reboots.\n`true` stores it on disk, and " +
+      "`false` downloads it at every boot.",
+    default: "false; generated files set it to true",
     effect: REBOOT,
   }),
   machine: optional(machine, {

@@ -26,34 +26,34 @@ function toggle(doc: string) {
   return optional(scalar(bool), { doc });
 }
 
-const rings = object("EthernetRings", "The ring buffers of a card, as in `ethtool -G`.", {
-  "rx": count("The entries of the receive ring."),
-  "tx": count("The entries of the transmit ring."),
-  "rx-mini": count("The entries of the receive ring for small frames."),
-  "rx-jumbo": count("The entries of the receive ring for jumbo frames."),
+const rings = object("EthernetRings", "A NIC's ring buffers, as set by `ethtool -G`.", {
+  "rx": count("The number of entries in the receive ring."),
+  "tx": count("The number of entries in the transmit ring."),
+  "rx-mini": count("The number of entries in the receive ring for small frames."),
+  "rx-jumbo": count("The number of entries in the receive ring for jumbo frames."),
   "rx-buf-len": count("The size of a receive buffer, in bytes."),
-  "cqe-size": count("The size of an event in the completion queue, in bytes."),
-  "tx-push": toggle("Whether the driver writes packets directly to the card."),
-  "rx-push": toggle("Whether the driver writes receive descriptors directly to the card."),
-  "tx-push-buf-len": count("The bytes of a packet that `tx-push` writes."),
-  "tcp-data-split": toggle("Whether the card puts TCP headers and data into separate buffers."),
+  "cqe-size": count("The size of a completion queue event, in bytes."),
+  "tx-push": toggle("Whether the driver writes packets directly to the NIC."),
+  "rx-push": toggle("Whether the driver writes receive descriptors directly to the NIC."),
+  "tx-push-buf-len": count("The maximum number of bytes per packet that `tx-push` writes."),
+  "tcp-data-split": toggle("Whether the NIC puts TCP headers and data into separate buffers."),
 });
 
-const channels = object("EthernetChannels", "The queues of a card, as in `ethtool -L`.", {
-  rx: count("The channels that only receive."),
-  tx: count("The channels that only transmit."),
-  other: count("The channels for other purposes."),
-  combined: count("The channels that receive and transmit."),
+const channels = object("EthernetChannels", "A NIC's queues, as set by `ethtool -L`.", {
+  rx: count("The number of receive-only channels."),
+  tx: count("The number of transmit-only channels."),
+  other: count("The number of channels for other purposes."),
+  combined: count("The number of channels that both receive and transmit."),
 });
 
-export const ethernet = object("Ethernet", "The settings of a network card.", {
+export const ethernet = object("Ethernet", "Settings for a NIC.", {
   features: optional(map("name", scalar(bool)), {
-    doc: "Offloads by their names in the kernel, such as `rx-gro` or `tx-tcp-segmentation`.",
+    doc: "Offloads to turn on or off, by kernel name, such as `rx-gro` or `tx-tcp-segmentation`.",
   }),
-  rings: optional(rings, { doc: "The sizes of its ring buffers." }),
-  channels: optional(channels, { doc: "The numbers of its queues." }),
+  rings: optional(rings, { doc: "Ring buffer sizes." }),
+  channels: optional(channels, { doc: "The number of queues of each type." }),
   wakeOnLan: optional(list(scalar(wakeMode)), {
-    doc: "The packets that start the machine. An empty list turns wake on LAN off.",
+    doc: "The packet types that wake the machine. An empty list disables Wake-on-LAN.",
     values: WAKE_MODES,
     keepsZero: true,
   }),

@@ -47,7 +47,9 @@ Deno.test("every example in the reference is valid", () => {
     const parsed = parseConfig(encodeConfig(configWith(example)));
     const { errors, warnings } = validateConfig(parsed, { mode: "metal" });
     // Certificates and keys are truncated on purpose.
-    const found = [...errors, ...warnings].filter(({ message }) => !message.includes("in PEM"));
+    const found = [...errors, ...warnings].filter(({ message }) =>
+      !message.includes("encoded PEM")
+    );
     // An example shows only some fields.
     const about = found.filter(({ path }) => isUnder(path, example.path))
       .filter(({ message }) => !message.includes("Pod Security is off"));

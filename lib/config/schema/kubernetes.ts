@@ -27,33 +27,33 @@ export function subnets(
   about: Partial<About> = {},
 ): Field<ListNode<ScalarNode<string>>, false> {
   return optional(list(scalar(text)), {
-    doc: `${doc}\nEach is a network or an address; \`!\` before it excludes it. ` +
-      "A shared address is never used.",
+    doc: `${doc}\nEach entry is a subnet or an IP address; prefix it with \`!\` to exclude it. ` +
+      "Virtual IPs are never used.",
     ...about,
   });
 }
 
-const KEPT = "The node keeps them, and removes those that you remove here.";
+const KEPT = "The node keeps them in sync: removing one here removes it from the Node.";
 
 /** Fields of the `machine` section. */
 export const NODE_FIELDS = {
   nodeLabels: optional(map("key", scalar(text)), {
-    doc: `Labels of the Kubernetes Node.\n${KEPT} ` +
-      "Kubernetes does not let a worker set some, such as `node-role.kubernetes.io/*`.",
+    doc: `Labels for the Kubernetes Node.\n${KEPT} Kubernetes does not allow workers to set ` +
+      "certain labels, such as `node-role.kubernetes.io/*`.",
     effect: now(),
   }),
   nodeAnnotations: optional(map("key", scalar(text)), {
-    doc: `Annotations of the Kubernetes Node.\n${KEPT}`,
+    doc: `Annotations for the Kubernetes Node.\n${KEPT}`,
     effect: now(),
   }),
   nodeTaints: optional(map("key", scalar(text)), {
-    doc: `Taints of the Kubernetes Node, as \`value:effect\` or \`effect\`.\n${KEPT}`,
+    doc: `Taints for the Kubernetes Node, as \`value:effect\` or \`effect\`.\n${KEPT}`,
     effect: now("kubelet"),
   }),
 };
 
-const nodeIp = object("KubeletNodeIPConfig", "The address of the Node.", {
-  validSubnets: subnets("The networks from which it is chosen, one address for each IP family.", {
+const nodeIp = object("KubeletNodeIPConfig", "How the node IP is chosen.", {
+  validSubnets: subnets("The subnets to choose the node IP from, one address per IP family.", {
     effect: now("kubelet", "kube-apiserver"),
   }),
 });
@@ -64,17 +64,17 @@ export const KUBELET_FIELDS = {
     doc: "Fields of the kubelet's `KubeletConfiguration`. Mappings are merged with the defaults.",
   }),
   clusterDNS: optional(list(scalar(text)), {
-    doc: "The name servers of pods.",
+    doc: "The DNS servers that pods use.",
     default: "the tenth address of each service subnet",
   }),
-  nodeIP: optional(nodeIp, { doc: "The address of the Node, for machines with several networks." }),
+  nodeIP: optional(nodeIp, { doc: "Selects the node IP on machines with several networks." }),
   defaultRuntimeSeccompProfileEnabled: optional(scalar(bool), {
-    doc: "Gives pods without a seccomp profile the profile `RuntimeDefault`.",
+    doc: "Applies the `RuntimeDefault` seccomp profile to pods that do not specify one.",
     default: "true",
   }),
 };
 
-const resources = object("ResourcesConfig", "The resources of a static pod.", {
+const resources = object("ResourcesConfig", "A static pod's resource requests and limits.", {
   requests: optional(map("resource", scalar(text)), { doc: "Requests, such as `cpu: 500m`." }),
   limits: optional(map("resource", scalar(text)), { doc: "Limits, such as `memory: 2Gi`." }),
 });
@@ -86,22 +86,27 @@ export const POD_FIELDS = {
     secret: true,
     restorable: true,
   }),
-  resources: optional(resources, { doc: "The CPU and memory of the pod." }),
+  resources: optional(resources, { doc: "The pod's CPU and memory requests and limits." }),
 };
 
 export const admissionPlugin = object("AdmissionPluginConfig", "An admission plugin.", {
-  name: optional(scalar(text), { doc: "The name of the plugin." }),
-  configuration: freeForm({ doc: "Its configuration." }),
+  name: optional(scalar(text), { doc: "The plugin name." }),
+  configuration: freeForm({ doc: "The plugin's configuration." }),
 });
 
-export const cloudProvider = object("ExternalCloudProviderConfig", "A cloud controller manager.", {
-  enabled: optional(scalar(bool), {
-    doc: "Sets `--cloud-provider=external`. New Nodes are tainted until it has initialized them.",
-    default: "false",
-    effect: now("kubelet", "kube-controller-manager"),
-  }),
-  manifests: optional(list(scalar(text)), {
-    doc: "The URLs of its manifests. They are applied if it is enabled.",
-    effect: now(),
-  }),
-});
+export const cloudProvider = object(
+  "ExternalCloudProviderConfig",
+  "An external cloud controller manager.",
+  {
+    enabled: optional(scalar(bool), {
+      doc: "Sets `--cloud-provider=external`. New Nodes are tainted until the cloud controller " +
+        "manager initializes them.",
+      default: "false",
+      effect: now("kubelet", "kube-controller-manager"),
+    }),
+    manifests: optional(list(scalar(text)), {
+      doc: "Manifest URLs to apply when `enabled` is true.",
+      effect: now(),
+    }),
+  },
+);

@@ -2,11 +2,11 @@ import { always, bool, list, map, object, optional, scalar, text, word } from ".
 
 const destination = object("LoggingDestination", "A server that receives logs.", {
   endpoint: always(scalar(text), {
-    doc: "The protocol, host and port of the server.",
+    doc: "The server's protocol, host and port.",
     examples: [{ value: "tcp://10.0.0.2:5140" }, { value: "udp://127.0.0.1:5140" }],
   }),
   format: optional(scalar(word), {
-    doc: "One JSON object for each line of a TCP stream, or for each UDP packet.",
+    doc: "The log format: one JSON object per line over TCP, or per packet over UDP.",
     values: ["json_lines"],
     default: "json_lines",
   }),
@@ -18,11 +18,13 @@ const destination = object("LoggingDestination", "A server that receives logs.",
     restorable: true,
   }),
   kernel: optional(scalar(bool), {
-    doc: "Sends the kernel log instead of the logs of services, as a `KmsgLogConfig` does.",
+    doc: "Sends the kernel log instead of service logs, as a `KmsgLogConfig` does.",
     default: "false",
   }),
 });
 
-export const logging = object("LoggingConfig", "Sending logs to servers.", {
-  destinations: optional(list(destination), { doc: "The servers. Each gets all lines." }),
+export const logging = object("LoggingConfig", "Log forwarding.", {
+  destinations: optional(list(destination), {
+    doc: "The servers to send logs to. Each one receives every line.",
+  }),
 });

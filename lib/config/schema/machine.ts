@@ -30,14 +30,14 @@ import { network } from "./network.ts";
 import { SERVICE_FIELDS } from "./services.ts";
 import { encryption, filesystemTrim, installDiskSelector, kernel, volumes } from "./storage.ts";
 
-const mirror = object("RegistryMirrorConfig", "The mirrors of a registry.", {
+const mirror = object("RegistryMirrorConfig", "Mirrors for a registry.", {
   endpoints: always(list(scalar(text)), {
-    doc: "The URLs of the mirrors in the order to try them.",
+    doc: "The mirror URLs, in the order they are tried.",
     examples: [{ value: ["https://registry.local", "https://ghcr.io/v2/"] }],
   }),
   overridePath: optional(scalar(bool), {
-    doc: "Confirms that the paths in `endpoints` are complete. A node never appends `/v2` to a " +
-      "path, but warns without this field, because Talos 1.x does.",
+    doc: "Confirms that the paths in `endpoints` are complete. The node never appends `/v2` to a " +
+      "path. Talos 1.x does, so validation warns unless this field is set.",
     default: "false",
   }),
   skipFallback: optional(scalar(bool), {
@@ -46,25 +46,25 @@ const mirror = object("RegistryMirrorConfig", "The mirrors of a registry.", {
   }),
 });
 
-const registryTls = object("RegistryTLSConfig", "The TLS settings of a registry.", {
+const registryTls = object("RegistryTLSConfig", "TLS settings for a registry.", {
   clientIdentity: optional(pemPair, {
     doc: "The client certificate and key for the registry.",
     examples: [{ value: EXAMPLE_PEM }],
   }),
   ca: optional(scalar(base64), {
-    doc: "An additional CA to trust: PEM in base64.",
+    doc: "An additional CA to trust, as base64-encoded PEM.",
   }),
   insecureSkipVerify: optional(scalar(bool), {
-    doc: "Accepts any certificate of the registry (not recommended).",
+    doc: "Skips verifying the registry's certificate (not recommended).",
     default: "false",
   }),
 });
 
 export const registryAuth = object("RegistryAuthConfig", "The credentials for a registry.", {
-  username: optional(scalar(text), { doc: "The user name." }),
+  username: optional(scalar(text), { doc: "The username." }),
   password: optional(scalar(text), { doc: "The password.", secret: true, restorable: true }),
   auth: optional(scalar(text), {
-    doc: "User name and password in one value, as in `.docker/config.json`.",
+    doc: "The username and password as a single value, as in `.docker/config.json`.",
     secret: true,
     restorable: true,
   }),
@@ -75,9 +75,9 @@ export const registryAuth = object("RegistryAuthConfig", "The credentials for a 
   }),
 });
 
-const registry = object("RegistryConfig", "The connection settings of a registry.", {
+const registry = object("RegistryConfig", "Connection settings for a registry.", {
   tls: optional(registryTls, {
-    doc: "The TLS settings of the registry.",
+    doc: "TLS settings for the registry.",
     examples: [{ value: { insecureSkipVerify: true } }],
   }),
   auth: optional(registryAuth, {
@@ -88,8 +88,8 @@ const registry = object("RegistryConfig", "The connection settings of a registry
 
 export const registries = object("RegistriesConfig", "Image registries.", {
   mirrors: optional(map("host", mirror), {
-    doc:
-      "Mirrors by registry.\nThe registry is the first part of an image's name, by default `docker.io`. `*` is for\nall registries without an entry.",
+    doc: "Mirrors by registry.\nThe registry is the first part of an image's name, by default " +
+      "`docker.io`. `*` matches\nevery registry that has no entry of its own.",
     examples: [{ value: { "ghcr.io": { endpoints: ["https://registry.local"] } } }],
   }),
   config: optional(map("host", registry), {
@@ -105,32 +105,37 @@ export const registries = object("RegistriesConfig", "Image registries.", {
   }),
 });
 
-const partition = object("DiskPartition", "A partition of an extra disk.", {
+const partition = object("DiskPartition", "A partition on an additional disk.", {
   size: optional(scalar(diskSize), {
     doc:
-      "The partition's size, in bytes or with a unit.\nThe last partition may omit it and then takes the rest of the disk.",
+      "The partition's size, in bytes or with a unit.\nThe last partition can omit it to use the " +
+      "rest of the disk.",
     examples: [
       { name: "With a unit", value: 100_000_000 },
       { name: "In bytes", value: 1_073_741_824 },
     ],
   }),
   mountpoint: optional(scalar(text), {
-    doc: "The mount point of the partition: a directory under `/var`.",
+    doc: "The partition's mount point: a directory under `/var`.",
   }),
 });
 
 export const disk = object("MachineDisk", "An additional disk to partition, format and mount.", {
-  device: optional(scalar(text), { doc: "The disk's device." }),
+  device: optional(scalar(text), { doc: "The disk's device path." }),
   partitions: optional(list(partition), {
     doc: "The partitions to create. A disk that already has partitions is not changed.",
   }),
 });
 
-const installExtension = object("InstallExtensionConfig", "An extension of the release.", {
-  image: always(scalar(text), {
-    doc: "The name of the extension. A registry before it and a tag after it are ignored.",
-  }),
-});
+const installExtension = object(
+  "InstallExtensionConfig",
+  "A system extension provided with the release.",
+  {
+    image: always(scalar(text), {
+      doc: "The extension name. Any registry prefix or tag is ignored.",
+    }),
+  },
+);
 
 export const install = object("InstallConfig", "How to install the system to a disk.", {
   disk: optional(scalar(text), {
@@ -146,18 +151,19 @@ export const install = object("InstallConfig", "How to install the system to a d
   }),
   image: optional(scalar(text), {
     doc: "The installer image, which contains the release to install.",
-    default: "the installer of the running release",
+    default: "the running release's installer",
     examples: [{ value: `${IMAGE_PREFIX}/installer:${VERSION}` }],
   }),
   extensions: optional(list(installExtension), {
-    doc: "The extensions of the release to add.\nA change takes effect with the next upgrade.",
+    doc: "The system extensions to install, from those provided with the release.\nA change " +
+      "takes effect with the next upgrade.",
   }),
   bootloader: optional(scalar(bool), {
     doc: "Whether to install a boot loader.",
     default: "false",
   }),
   wipe: always(scalar(bool), {
-    doc: "Whether to erase the whole disk before the installation.",
+    doc: "Whether to erase the whole disk before installing.",
     default: "false",
   }),
 });
@@ -168,22 +174,23 @@ export const file = object("MachineFile", "A file to write at boot.", {
     secret: true,
     restorable: true,
   }),
-  permissions: always(scalar(fileMode), { doc: "The permissions of the file in octal." }),
+  permissions: always(scalar(fileMode), { doc: "The file's permissions, in octal." }),
   path: always(scalar(text), {
-    doc:
-      "Where to write the file.\nA file outside of `/var` is stored in `/var/<path>` and mounted read-only over its path.\n" +
-      "`/etc/cri/conf.d/NAME.part` for containerd becomes `/var/cri/conf.d/NAME.toml`.",
+    doc: "Where to write the file.\nA file outside `/var` is stored in `/var/<path>` and mounted " +
+      "read-only over its path.\n`/etc/cri/conf.d/NAME.part` for containerd becomes " +
+      "`/var/cri/conf.d/NAME.toml`.",
   }),
   op: always(scalar(word), {
-    doc:
-      "The operation: `create` makes a new file (only under `/var` or in `/etc/kubernetes/manifests`), `overwrite` needs an existing one, and `append` creates a missing one.",
+    doc: "The operation: `create` makes a new file (only under `/var` or in " +
+      "`/etc/kubernetes/manifests`), `overwrite` requires the file to exist, and `append` " +
+      "creates it if it is missing.",
     values: ["create", "append", "overwrite"],
   }),
 });
 
 export const systemDiskEncryption = object(
   "SystemDiskEncryptionConfig",
-  "The encryption of the system partitions.",
+  "Encryption settings for the system partitions.",
   {
     state: optional(encryption, { doc: "The STATE partition, which contains this configuration." }),
     ephemeral: optional(encryption, { doc: "The EPHEMERAL partition, mounted at `/var`." }),
@@ -192,7 +199,7 @@ export const systemDiskEncryption = object(
 
 const mount = object("Mount", "A mount into a container, as in the OCI runtime specification.", {
   destination: always(scalar(text), { doc: "The directory in the container." }),
-  type: always(scalar(text), { doc: "The type of the mount, such as `bind`." }),
+  type: always(scalar(text), { doc: "The mount type, such as `bind`." }),
   source: always(scalar(text), {
     doc: "The directory on the machine. It is created with mode 0700 if it does not exist.",
   }),
@@ -210,7 +217,7 @@ const kubelet = object("KubeletConfig", "The kubelet.", {
     examples: [{ value: { "max-pods": "250" } }],
   }),
   extraMounts: optional(list(mount), {
-    doc: "Additional directories in the kubelet's container.",
+    doc: "Additional directories to mount into the kubelet's container.",
     examples: [{
       value: [{
         destination: "/var/lib/example",
@@ -228,74 +235,83 @@ const kubelet = object("KubeletConfig", "The kubelet.", {
   }),
 });
 
-const time = object("TimeConfig", "Time synchronisation.", {
+const time = object("TimeConfig", "Time synchronization.", {
   disabled: always(scalar(bool), {
-    doc: "Disables time synchronisation.",
+    doc: "Disables time synchronization.",
     default: "false",
     effect: now("timed"),
   }),
   servers: optional(list(scalar(text)), {
     doc: "The NTP servers. The machine follows the majority of them.",
-    default: "those of `ip=`, of DHCP or of the cloud, or else pool.ntp.org",
+    default: "the servers from `ip=`, DHCP or the cloud platform, otherwise pool.ntp.org",
   }),
 });
 
 const metrics = object("MetricsConfig", "Metrics for Prometheus.", {
   port: always(scalar(uint16), { doc: "The TCP port." }),
   address: optional(scalar(text), {
-    doc: "The address of this machine to listen on.",
+    doc: "The local address to listen on.",
     default: "all addresses",
   }),
 });
 
-const kubePrism = object("KubePrism", "The balancer for the Kubernetes API on each node.", {
-  enabled: optional(scalar(bool), {
-    doc: "Serves the API on `127.0.0.1`. Without it, the kubelet uses only the endpoint.",
-    default: "true",
-  }),
-  port: optional(scalar(uint16), { doc: "The TCP port.", default: "7445" }),
-});
+const kubePrism = object(
+  "KubePrism",
+  "A load balancer for the Kubernetes API that runs on each node.",
+  {
+    enabled: optional(scalar(bool), {
+      doc: "Serves the Kubernetes API on `127.0.0.1`. When disabled, the kubelet uses only the " +
+        "cluster endpoint.",
+      default: "true",
+    }),
+    port: optional(scalar(uint16), { doc: "The TCP port.", default: "7445" }),
+  },
+);
 
 export const hostDns = object("HostDNSConfig", "Names that the node resolves itself.", {
   enabled: optional(scalar(bool), {
-    doc: "Needed for `resolveMemberNames`. It gets a warning, because there is no DNS proxy.",
+    doc: "Required for `resolveMemberNames`. Enabling it causes a warning because the node has " +
+      "no DNS proxy.",
     default: "false",
   }),
   resolveMemberNames: optional(scalar(bool), {
-    doc: "Lets a control plane forward calls of the API to the names of Nodes.",
+    doc: "Lets a control plane node forward Talos API requests to other nodes by Node name.",
     default: "false",
   }),
 });
 
-const udev = object("UdevConfig", "The files of devices.", {
+const udev = object("UdevConfig", "Rules for device files.", {
   rules: optional(list(scalar(text)), {
     doc:
-      "Rules of udev that set `OWNER`, `GROUP`, `MODE`, `SYMLINK` or `ATTR`. Others are refused.",
+      "Rules in udev syntax that set `OWNER`, `GROUP`, `MODE`, `SYMLINK` or `ATTR`. Other rules " +
+      "are rejected.",
   }),
 });
 
-const features = object("FeaturesConfig", "Features of the node.", {
+const features = object("FeaturesConfig", "Optional node features.", {
   kubePrism: optional(kubePrism, {
-    doc: "A balancer on the node, to the endpoint and to all API servers.",
+    doc: "A local load balancer across the cluster endpoint and all API servers.",
     effect: now("kubelet", "kube-proxy", "flannel"),
   }),
   hostDNS: optional(hostDns, { doc: "Resolves the names of other nodes.", effect: now() }),
   stableHostname: optional(scalar(bool), {
-    doc: "Without a name from the configuration or DHCP, uses one that is not from the address.",
+    doc: "If neither the configuration nor DHCP provides a hostname, uses one that does not " +
+      "depend on the IP address.",
     default: "false",
     effect: now("kubelet", "etcd", ...CONTROL_PLANE),
   }),
   kubernetesTalosAPIAccess: optional(apiAccess, {
-    doc: "Lets pods call the machine API.",
+    doc: "Lets pods call the Talos API.",
     effect: now(),
   }),
   podMetadataAccess: optional(scalar(bool), {
-    doc: "Lets pods read the metadata of a cloud, and so the secrets in the user data.",
+    doc: "Lets pods read the cloud's metadata service, which exposes the secrets in the user data.",
     default: "false",
     effect: now(),
   }),
   workloadCheck: optional(scalar(bool), {
-    doc: "Rolls back a configuration or a release if pods that were ready on this node are not.",
+    doc: "Rolls back a configuration change or upgrade if pods that were ready on this node stop " +
+      "being ready.",
     default: "true",
     effect: now(),
   }),
@@ -312,40 +328,42 @@ function filesIn(...directories: string[]) {
 export const machine = object("MachineSection", "Settings for this machine.", {
   type: always(scalar(word), {
     doc:
-      "The machine's role in the cluster.\n`init` is a control plane that also bootstraps etcd, `controlplane` runs etcd and the Kubernetes\ncontrol plane, `join` (or `worker`) runs workloads only.",
+      "The machine's role in the cluster.\n`init` is a control plane node that also bootstraps " +
+      "etcd, `controlplane` runs etcd and the Kubernetes\ncontrol plane, and `join` (or " +
+      "`worker`) runs workloads only.",
     values: ["init", "controlplane", "join", "worker"],
     effect: REBOOT,
-    lasting: "the node gets another role in its cluster",
+    lasting: "the node changes its role in the cluster",
   }),
   token: always(scalar(text), {
-    doc: "The token with which a machine requests its certificate when it joins the cluster.",
+    doc: "The token that a machine uses to request its certificate when it joins the cluster.",
     examples: [{ value: "328hom.uqjzh6jnn2eie9oi" }],
     secret: true,
     effect: now(),
   }),
   ca: optional(pemPair, {
-    doc: "The CA of the machine API. Workers have its certificate without the key.",
+    doc: "The Talos API CA. Workers have only its certificate, not its key.",
     examples: [{ value: EXAMPLE_PEM }],
     effect: now(),
   }),
   acceptedCAs: optional(list(pemCertificate), {
-    doc:
-      "Further CAs whose certificates the machine API accepts.\n`talosctl rotate-ca` sets them while it replaces `ca`.",
+    doc: "Additional CAs that the Talos API trusts.\n`talosctl rotate-ca` sets them while it " +
+      "rotates `ca`.",
     examples: [{ value: [{ crt: EXAMPLE_PEM.crt }] }],
     effect: now(),
   }),
   certSANs: always(list(scalar(text)), {
-    doc: "Additional names and addresses in the certificate of the machine API.",
+    doc: "Additional names and addresses in the Talos API certificate.",
     examples: [{ value: ["10.0.0.10", "172.16.0.10", "192.168.0.10"] }],
     effect: now(),
   }),
   kubelet: optional(kubelet, {
-    doc: "Settings of the kubelet.",
+    doc: "Settings for the kubelet.",
     examples: [{ value: { extraArgs: { "max-pods": "250" } } }],
     effect: now("kubelet"),
   }),
   network: optional(network, {
-    doc: "The network of the machine.",
+    doc: "The machine's network settings.",
     examples: [{
       value: {
         hostname: "worker-1",
@@ -412,7 +430,7 @@ export const machine = object("MachineSection", "Settings for this machine.", {
     effect: now(),
   }),
   env: optional(map("name", scalar(text)), {
-    doc: "Environment variables of the system and all its services.",
+    doc: "Environment variables for the system and all its services.",
     values: ["http_proxy", "https_proxy", "no_proxy"],
     examples: [
       { value: { https_proxy: "http://proxy.example:3128" } },
@@ -426,7 +444,7 @@ export const machine = object("MachineSection", "Settings for this machine.", {
     },
   }),
   time: optional(time, {
-    doc: "Time synchronisation.",
+    doc: "Time synchronization.",
     examples: [{ value: { disabled: false, servers: ["time.cloudflare.com"] } }],
     effect: now(),
   }),
@@ -436,7 +454,8 @@ export const machine = object("MachineSection", "Settings for this machine.", {
     effect: now(),
   }),
   sysfs: optional(map("name", scalar(text)), {
-    doc: "Values for files in `/sys`, by names such as `kernel.mm.transparent_hugepage.enabled`.",
+    doc: "Values to write to files in `/sys`, keyed by names such as " +
+      "`kernel.mm.transparent_hugepage.enabled`.",
     effect: now(),
   }),
   registries: optional(registries, {
@@ -456,10 +475,13 @@ export const machine = object("MachineSection", "Settings for this machine.", {
   }),
   ...NODE_FIELDS,
   ...SERVICE_FIELDS,
-  udev: optional(udev, { doc: "Owners, modes, links and attributes of devices.", effect: now() }),
-  features: optional(features, { doc: "Features of the node." }),
+  udev: optional(udev, {
+    doc: "Sets device owners, permissions, symlinks and attributes.",
+    effect: now(),
+  }),
+  features: optional(features, { doc: "Optional node features." }),
   logging: optional(logging, {
-    doc: "Sends the logs of services to servers.",
+    doc: "Forwards service logs to remote servers.",
     effect: now(),
   }),
   metrics: optional(metrics, {
@@ -468,16 +490,16 @@ export const machine = object("MachineSection", "Settings for this machine.", {
     effect: now("metricsd"),
   }),
   systemDiskEncryption: optional(systemDiskEncryption, {
-    doc: "The encryption of the system partitions.",
+    doc: "Encryption settings for the system partitions.",
     examples: [{
       value: { ephemeral: { provider: "luks2", keys: [{ nodeID: {}, slot: 0 }] } },
     }],
     effect: REBOOT,
-    lasting: "the node replaces keys of its disk",
+    lasting: "the node replaces its disk encryption keys",
   }),
-  volumes: optional(volumes, { doc: "The size of `/var`, and further volumes." }),
+  volumes: optional(volumes, { doc: "The size of `/var`, and additional volumes." }),
   filesystemTrim: optional(filesystemTrim, {
-    doc: "Discards unused blocks at intervals. `FilesystemTrimConfig` sets it, too.",
+    doc: "Discards unused blocks periodically. Can also be set with a `FilesystemTrimConfig`.",
     effect: now(),
   }),
   kernel: optional(kernel, { doc: "Kernel modules.", effect: now() }),

@@ -24,43 +24,45 @@ import { firewall } from "./firewall.ts";
 /** `REPLACE-THIS-WITH-YOUR-OWN-KEY!!` in base64. */
 const EXAMPLE_KEY = "UkVQTEFDRS1USElTLVdJVEgtWU9VUi1PV04tS0VZISE=";
 
-const BOND_DOC = "See the kernel's documentation of the bonding driver.";
+const BOND_DOC = "See the kernel's bonding driver documentation.";
 
 function bondOption<N extends ReturnType<typeof scalar>>(node: N, kernelName: string) {
-  return optional(node, { doc: `The bonding driver's option \`${kernelName}\`.\n${BOND_DOC}` });
+  return optional(node, { doc: `The bonding driver's \`${kernelName}\` option.\n${BOND_DOC}` });
 }
 
 const deviceSelector = object(
   "DeviceSelector",
-  "Selects the interfaces for which all fields match. `*` in a value stands for any text.\n`talosctl get links -o yaml` shows the values.",
+  "Selects the interfaces that match all of these fields. `*` in a value is a wildcard.\n" +
+    "`talosctl get links -o yaml` shows the values.",
   {
     hardwareAddr: optional(scalar(text), {
-      doc: "The hardware (MAC) address. For a member of a bond, its own one.",
+      doc: "The MAC address. For a bond member, this is the member's own address.",
     }),
-    permanentAddr: optional(scalar(text), { doc: "The hardware address that the card came with." }),
+    permanentAddr: optional(scalar(text), { doc: "The NIC's permanent (factory) MAC address." }),
     pciID: optional(scalar(text), {
-      doc: "The IDs of the vendor and the model, such as `8086:1533`.",
+      doc: "The PCI vendor and device IDs, such as `8086:1533`.",
     }),
     driver: optional(scalar(text), { doc: "The driver, such as `igb` or `virtio_net`." }),
-    busPath: optional(scalar(text), { doc: "The place on the bus, such as `0000:01:00.0`." }),
+    busPath: optional(scalar(text), { doc: "The bus address, such as `0000:01:00.0`." }),
     physical: optional(scalar(bool), {
-      doc: "Whether to select hardware or virtual interfaces. VLANs are never selected.",
+      doc: "Whether to select physical (`true`) or virtual (`false`) interfaces. VLANs are never " +
+        "selected.",
       default: "true",
     }),
   },
 );
 
-export const bond = object("Bond", "Options of a bonded interface.", {
+export const bond = object("Bond", "Options for a bonded interface.", {
   interfaces: always(list(scalar(text)), {
     doc: "The interfaces in the bond.",
     examples: [{ value: ["eth0", "eth1"] }],
   }),
-  deviceSelectors: optional(list(deviceSelector), { doc: "Selects further members of the bond." }),
+  deviceSelectors: optional(list(deviceSelector), { doc: "Selects additional bond members." }),
   arpIPTarget: optional(list(scalar(text)), {
-    doc: `The bonding driver's option \`arp_ip_target\`.\n${BOND_DOC}`,
+    doc: `The bonding driver's \`arp_ip_target\` option.\n${BOND_DOC}`,
   }),
   mode: always(scalar(word), {
-    doc: `The bonding driver's option \`mode\`.\n${BOND_DOC}`,
+    doc: `The bonding driver's \`mode\` option.\n${BOND_DOC}`,
     values: BOND_MODES,
   }),
   xmitHashPolicy: bondOption(scalar(word), "xmit_hash_policy"),
@@ -89,29 +91,30 @@ export const bond = object("Bond", "Options of a bonded interface.", {
   peerNotifyDelay: bondOption(scalar(uint32), "peer_notify_delay"),
 });
 
-const bridge = object("Bridge", "Options of a bridge.", {
-  interfaces: always(list(scalar(text)), { doc: "The ports: cards, bonds or VLANs." }),
+const bridge = object("Bridge", "Options for a bridge.", {
+  interfaces: always(list(scalar(text)), { doc: "The bridge's ports: NICs, bonds or VLANs." }),
   stp: optional(
-    object("STP", "The spanning tree protocol of a bridge.", {
+    object("STP", "Spanning Tree Protocol (STP) settings for a bridge.", {
       enabled: optional(scalar(bool), {
-        doc: "Whether to use it. A port then forwards nothing for its first 30 seconds.",
+        doc:
+          "Whether to use STP. With STP, a port does not forward traffic for its first 30 seconds.",
         default: "true; false in `BridgeConfig`",
       }),
     }),
-    { doc: "The spanning tree protocol." },
+    { doc: "Spanning Tree Protocol settings." },
   ),
   vlan: optional(
-    object("BridgeVLAN", "The VLANs of a bridge.", {
+    object("BridgeVLAN", "VLAN settings for a bridge.", {
       vlanFiltering: optional(scalar(bool), {
         doc: "Whether each port passes only its own VLANs.",
         default: "false",
       }),
     }),
-    { doc: "The VLANs." },
+    { doc: "VLAN settings." },
   ),
 });
 
-const bridgePort = object("BridgePort", "The bridge of an interface.", {
+const bridgePort = object("BridgePort", "The bridge that an interface belongs to.", {
   master: always(scalar(text), { doc: "The bridge's interface name." }),
 });
 
@@ -121,15 +124,15 @@ const route = object("Route", "A route through an interface.", {
     examples: [{ value: "0.0.0.0/0" }],
   }),
   gateway: always(scalar(text), {
-    doc: "The gateway. Without one, the destination is on the link itself.",
+    doc: "The gateway. Without one, the destination is directly reachable on the link.",
     examples: [{ value: "10.5.0.1" }],
   }),
   metric: optional(scalar(uint32), {
     doc: "The metric. The route with the lowest metric is used.",
     default: "10",
   }),
-  source: optional(scalar(text), { doc: "The address of this machine from which to connect." }),
-  mtu: optional(scalar(uint32), { doc: "The MTU of the path.", default: "that of the interface" }),
+  source: optional(scalar(text), { doc: "The source address for traffic on this route." }),
+  mtu: optional(scalar(uint32), { doc: "The route's MTU.", default: "the interface's MTU" }),
 });
 
 const ROUTES = [{ network: "0.0.0.0/0", gateway: "10.5.0.1" }, {
@@ -137,7 +140,7 @@ const ROUTES = [{ network: "0.0.0.0/0", gateway: "10.5.0.1" }, {
   gateway: "10.2.0.1",
 }];
 
-const dhcpOptions = object("DHCPOptions", "The DHCP options of an interface.", {
+const dhcpOptions = object("DHCPOptions", "DHCP options for an interface.", {
   routeMetric: always(scalar(uint32), {
     doc: "The metric of routes from DHCPv4.",
     default: "1024",
@@ -147,42 +150,43 @@ const dhcpOptions = object("DHCPOptions", "The DHCP options of an interface.", {
     default: "true",
   }),
   ipv6: optional(scalar(bool), {
-    doc:
-      "Whether to use DHCPv6. It provides an address with a 128-bit prefix, name servers and search domains.\nRoutes come from router advertisements.",
+    doc: "Whether to use DHCPv6. It provides an address with a 128-bit prefix, DNS servers and " +
+      "search domains.\nRoutes come from router advertisements.",
     default: "false",
   }),
   ignoreHostname: optional(scalar(bool), {
-    doc: "Does not use the host name from DHCP.",
+    doc: "Ignores the hostname from DHCP.",
     default: "false",
   }),
 });
 
-const vip = object("VIP", "An address shared by the control plane nodes.", {
-  ip: optional(scalar(text), { doc: "The shared address." }),
+const vip = object("VIP", "A virtual IP shared by the control plane nodes.", {
+  ip: optional(scalar(text), { doc: "The virtual IP address." }),
 });
 
 const routePriorities = optional(map("address", scalar(uint32)), {
-  doc: "The metric of the route to the network of an address, spelled as in `addresses`.",
+  doc: "The metric of each address's subnet route. Write each key exactly as it appears in " +
+    "`addresses`.",
   default: "0 for IPv4, 256 for IPv6",
 });
 
 const vlan = object("Vlan", "A VLAN on an interface.", {
-  cidr: always(scalar(text), { doc: "The static address of the VLAN interface in CIDR notation." }),
+  cidr: always(scalar(text), { doc: "The VLAN interface's static address, in CIDR notation." }),
   addresses: optional(list(scalar(text)), {
-    doc: "Static addresses of the VLAN interface in CIDR notation, in addition to `cidr`.",
+    doc: "Static addresses for the VLAN interface in CIDR notation, in addition to `cidr`.",
   }),
   routePriorities,
   routes: always(list(route), { doc: "Routes through the VLAN interface." }),
   dhcp: always(scalar(bool), { doc: "Whether the VLAN interface gets its address by DHCP." }),
   vlanId: always(scalar(uint16), { doc: "The VLAN ID (802.1Q tag)." }),
-  name: optional(scalar(text), { doc: "The name of its interface.", default: "`<parent>.<id>`" }),
+  name: optional(scalar(text), { doc: "The VLAN interface's name.", default: "`<parent>.<id>`" }),
   mtu: optional(scalar(int), {
     doc: "The MTU of the VLAN interface.",
-    default: "that of the parent",
+    default: "the parent interface's MTU",
   }),
-  dhcpOptions: optional(dhcpOptions, { doc: "The DHCP options of the VLAN interface." }),
+  dhcpOptions: optional(dhcpOptions, { doc: "DHCP options for the VLAN interface." }),
   vip: optional(vip, {
-    doc: "An address of the VLAN interface that the control plane nodes share.",
+    doc: "A virtual IP on the VLAN interface, shared by the control plane nodes.",
   }),
 });
 
@@ -191,10 +195,10 @@ const wireguardPeer = object("WireguardPeer", "A peer of a WireGuard interface."
     doc: "The peer's public key.\nCreate it from the private key with `wg pubkey`.",
   }),
   endpoint: optional(scalar(text), {
-    doc: "The address of the peer: `<host>:<port>`. The default port is 51820.",
+    doc: "The peer's address: `<host>:<port>`. The default port is 51820.",
   }),
   persistentKeepaliveInterval: optional(scalar(duration), {
-    doc: "The interval of keepalive packets, as a Go duration such as `10s` or `1m30s`.",
+    doc: "The interval between keepalive packets, as a Go duration such as `10s` or `1m30s`.",
     default: "never",
   }),
   allowedIPs: optional(list(scalar(text)), {
@@ -202,35 +206,39 @@ const wireguardPeer = object("WireguardPeer", "A peer of a WireGuard interface."
   }),
 });
 
-export const wireguard = object("Wireguard", "Settings of a WireGuard interface.", {
+export const wireguard = object("Wireguard", "Settings for a WireGuard interface.", {
   privateKey: optional(scalar(key), {
-    doc: "The private key of the interface in base64.\nCreate one with `wg genkey`.",
+    doc: "The interface's base64-encoded private key.\nCreate one with `wg genkey`.",
     secret: true,
   }),
   listenPort: optional(scalar(int), { doc: "The UDP port to listen on." }),
-  firewallMark: optional(scalar(int), { doc: "The firewall mark of outgoing packets." }),
-  peers: optional(list(wireguardPeer), { doc: "The peers of the interface." }),
+  firewallMark: optional(scalar(int), { doc: "The firewall mark for outgoing packets." }),
+  peers: optional(list(wireguardPeer), { doc: "The interface's peers." }),
 });
 
 const PEER_NETWORK = ["192.168.1.0/24"];
 
 export const device = object("Device", "A network interface.", {
   interface: always(scalar(text), {
-    doc: "The name of the interface.\nFor a card, also an alias or a name such as `enp1s0`.",
+    doc: "The interface name.\nFor a physical NIC, this can also be an alias or a name such as " +
+      "`enp1s0`.",
     examples: [{ value: "eth0" }],
   }),
   deviceSelector: optional(deviceSelector, {
-    doc: "Selects interfaces by their hardware, instead of `interface`. Each gets these settings.",
+    doc: "Selects interfaces by their hardware, instead of by name. Every matching interface " +
+      "gets these settings.",
     examples: [{ value: { hardwareAddr: "52:54:00:00:00:21" } }],
   }),
   cidr: optional(scalar(text), {
     doc:
-      "The static address of the interface in CIDR notation.\nSet either this or `dhcp`, not both. `addresses` can be combined with `dhcp`.",
+      "The interface's static address, in CIDR notation.\nSet either this or `dhcp`, not both. " +
+      "`addresses` can be combined with `dhcp`.",
     examples: [{ value: "10.5.0.10/16" }],
   }),
   addresses: optional(list(scalar(text)), {
     doc:
-      "Static addresses of the interface in CIDR notation, in addition to `cidr`.\nAn address without a prefix length means only this address, /32 or /128.",
+      "Static addresses for the interface in CIDR notation, in addition to `cidr`.\nAn address " +
+      "without a prefix length is treated as /32 or /128.",
     examples: [{ value: ["10.5.0.11/16", "fd00::11/64"] }],
   }),
   routePriorities,
@@ -245,8 +253,8 @@ export const device = object("Device", "A network interface.", {
   bridge: optional(bridge, { doc: "Makes this interface a bridge." }),
   bridgePort: optional(bridgePort, { doc: "Makes this interface a port of a bridge." }),
   hardwareAddr: optional(scalar(text), {
-    doc: "The hardware address of a bond, a bridge or a dummy interface.",
-    default: "that of the first member, or a random one",
+    doc: "The MAC address of a bond, bridge or dummy interface.",
+    default: "the first member's address, or a random one",
   }),
   vlans: optional(list(vlan), {
     doc: "VLANs on this interface.",
@@ -256,21 +264,23 @@ export const device = object("Device", "A network interface.", {
   }),
   mtu: always(scalar(int), {
     doc: "The MTU of the interface and its VLANs.\nIt takes precedence over the MTU from DHCP.",
-    default: "0, which does not change it",
+    default: "0, which leaves the MTU unchanged",
   }),
   dhcp: optional(scalar(bool), {
-    doc:
-      "Whether the interface gets its address by DHCP.\nSet either this or `cidr`, not both. `false` disables DHCP.\nOther interfaces only have addresses that the kernel configures (IPv6 SLAAC).",
+    doc: "Whether the interface gets its address by DHCP.\nSet either this or `cidr`, not both. " +
+      "`false` disables DHCP.\nInterfaces with neither only get the addresses that the kernel " +
+      "configures (IPv6 SLAAC).",
     default: "true for physical interfaces and bonds that have neither `cidr` nor VLANs",
     examples: [{ value: true }],
   }),
   dhcpByDefault: optional(scalar(bool), {
     doc:
-      "With `false`, only `dhcp`, the kernel arguments or the platform turn DHCP on.\nDocuments such as `LinkConfig` set this.",
+      "If `false`, DHCP stays off unless `dhcp`, a kernel argument or the platform turns it on.\n" +
+      "Documents such as `LinkConfig` set this.",
     default: "true",
   }),
   ignore: optional(scalar(bool), {
-    doc: "Does not configure the interface.",
+    doc: "Leaves the interface unconfigured.",
     default: "false",
   }),
   dummy: optional(scalar(bool), {
@@ -311,21 +321,22 @@ export const device = object("Device", "A network interface.", {
     ],
   }),
   vip: optional(vip, {
-    doc: "An address shared by the control plane nodes. One of them, elected with etcd, has it.",
+    doc: "A virtual IP shared by the control plane nodes. The node elected through etcd holds it.",
     examples: [{ value: { ip: "172.16.199.55" } }],
   }),
 });
 
 const extraHost = object("ExtraHost", "An entry in `/etc/hosts`.", {
-  ip: always(scalar(text), { doc: "The address of the host." }),
-  aliases: always(list(scalar(text)), { doc: "The names of the host." }),
+  ip: always(scalar(text), { doc: "The host's IP address." }),
+  aliases: always(list(scalar(text)), { doc: "The host's names." }),
 });
 
-const linkAlias = object("LinkAlias", "A further name for the one card that a condition selects.", {
+const linkAlias = object("LinkAlias", "An alias for the single NIC that matches an expression.", {
   name: always(scalar(text), {
-    doc: "The name. With `%d`, it numbers several cards from 0, by their hardware addresses.",
+    doc:
+      "The alias. With `%d`, several NICs can match and are numbered from 0 in MAC address order.",
   }),
-  match: always(scalar(text), { doc: 'A condition in CEL, such as `link.driver == "igb"`.' }),
+  match: always(scalar(text), { doc: 'A CEL expression, such as `link.driver == "igb"`.' }),
 });
 
 /** Programs that restart when the machine loses its main address. */
@@ -342,9 +353,9 @@ function addressSources(interfaces: readonly object[] = []): object[] {
   }));
 }
 
-export const network = object("NetworkConfig", "The network of the machine.", {
+export const network = object("NetworkConfig", "The machine's network settings.", {
   hostname: optional(scalar(text), {
-    doc: "The host name. It takes precedence over names from all other sources.",
+    doc: "The hostname. It takes precedence over names from all other sources.",
     effect: now("kubelet", "etcd", ...CONTROL_PLANE),
   }),
   interfaces: optional(list(device), {
@@ -361,25 +372,25 @@ export const network = object("NetworkConfig", "The network of the machine.", {
     uses: Object.fromEntries(WITH_ADDRESS.map((name) => [name, addressSources])),
   }),
   linkAliases: optional(list(linkAlias), {
-    doc: "Further names for cards. `LinkAliasConfig` sets them, too.",
+    doc: "Aliases for NICs. Can also be set with a `LinkAliasConfig`.",
     effect: now(...WITH_ADDRESS),
   }),
   ethernet: optional(map("name", ethernet), {
-    doc:
-      "Offloads, rings, channels and wake on LAN, by the name of a card. `EthernetConfig` sets them, too.\nA value that is removed returns to what it was.",
+    doc: "Offloads, rings, channels and Wake-on-LAN, by NIC name. Can also be set with an " +
+      "`EthernetConfig`.\nRemoving a setting restores its original value.",
   }),
   nameservers: optional(list(scalar(text)), {
-    doc: "The name servers. The first three are used.",
+    doc: "The DNS servers. Only the first three are used.",
     default: "1.1.1.1 and 8.8.8.8, or their IPv6 addresses on machines without IPv4",
     examples: [{ value: ["8.8.8.8", "1.1.1.1"] }],
   }),
   searchDomains: optional(list(scalar(text)), {
-    doc: "Domains in which short names are looked up, before that of the host name.\n" +
-      "They replace those from DHCP, and an empty list removes those.",
+    doc: "DNS search domains, which are tried before the hostname's domain.\nThey replace the " +
+      "search domains from DHCP, and an empty list clears them.",
     keepsZero: true,
   }),
   disableSearchDomain: optional(scalar(bool), {
-    doc: "Does not search the domain of the host name, or those from DHCP.",
+    doc: "Leaves the hostname's domain and the domains from DHCP out of the DNS search list.",
     default: "false",
   }),
   extraHostEntries: optional(list(extraHost), {
@@ -389,6 +400,6 @@ export const network = object("NetworkConfig", "The network of the machine.", {
     }],
   }),
   firewall: optional(firewall, {
-    doc: "The firewall. `NetworkDefaultActionConfig` and `NetworkRuleConfig` set it, too.",
+    doc: "The firewall. Can also be set with `NetworkDefaultActionConfig` and `NetworkRuleConfig`.",
   }),
 });

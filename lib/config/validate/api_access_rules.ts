@@ -8,17 +8,21 @@ const PATH = ["machine", "features", "kubernetesTalosAPIAccess"] as const;
 export const apiAccess: Rule = {
   level: "warning",
   requirements: {
-    [`${PATH.join(".")}.enabled`]: "Has an effect only on control planes.",
-    [`${PATH.join(".")}.allowedRoles`]: `Of ${CLIENT_ROLES.join(", ")}.`,
+    [`${PATH.join(".")}.enabled`]: "Only takes effect on control plane nodes.",
+    [`${PATH.join(".")}.allowedRoles`]: `Any of ${CLIENT_ROLES.join(", ")}.`,
   },
   *check(config) {
     const { enabled, allowedRoles = [] } = config.machine.features?.kubernetesTalosAPIAccess ?? {};
     if (enabled && !isControlPlane(config)) {
-      yield violation([...PATH, "enabled"], "no effect on a worker; set it on the control planes");
+      yield violation(
+        [...PATH, "enabled"],
+        "has no effect on a worker; set it on the control plane nodes",
+      );
     }
     for (const [i, role] of allowedRoles.entries()) {
       if (CLIENT_ROLES.some((known) => known === role)) continue;
-      const what = `no pod gets "${shorten(role)}"; the roles are ${CLIENT_ROLES.join(", ")}`;
+      const what = `pods cannot be granted the role "${shorten(role)}"; valid roles are ` +
+        `${CLIENT_ROLES.join(", ")}`;
       yield violation([...PATH, "allowedRoles", i], what);
     }
   },

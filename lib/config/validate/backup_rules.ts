@@ -6,10 +6,10 @@ const PATH = ["cluster", "backup"];
 
 /** The pattern of each text in `s3`, and its description. */
 const S3 = {
-  endpoint: [/^https?:\/\/[^\s@?#]+$/, "a URL without a login, such as https://s3.example.com"],
+  endpoint: [/^https?:\/\/[^\s@?#]+$/, "a URL without credentials, such as https://s3.example.com"],
   region: [/^[\w.-]*$/, "a name such as us-east-1"],
-  bucket: [/^\w[\w.-]*$/, "only the name of the bucket, such as backups"],
-  prefix: [/^\/?(\w[\w.=-]*(\/|$))*$/, "a path of letters, digits and . _ = -"],
+  bucket: [/^\w[\w.-]*$/, "just the bucket name, such as backups"],
+  prefix: [/^\/?(\w[\w.=-]*(\/|$))*$/, "a path that contains only letters, digits and . _ = -"],
   accessKeyId: [/^[!-~]+$/, "set, without spaces"],
   secretAccessKey: [/./, "set"],
 } as const;
@@ -34,7 +34,7 @@ export const backup: Rule = {
     }
     // The value is not shown, because it may be the private key.
     if (recipients.length === 0 || !recipients.every((one) => /^age1[a-z0-9]{58,}$/.test(one))) {
-      const what = 'must list public keys of age, "age1..."; "age-keygen -y FILE" prints one';
+      const what = 'must list age public keys ("age1..."); to print one, run "age-keygen -y FILE"';
       yield violation([...PATH, "recipients"], what);
     }
     for (const [key, [pattern, text]] of Object.entries(S3)) {
@@ -48,9 +48,12 @@ export const backup: Rule = {
 
 export const workerBackup: Rule = {
   level: "warning",
-  requirements: { "cluster.backup": "Only on control planes." },
+  requirements: { "cluster.backup": "Only on control plane nodes." },
   *check(config) {
     if (!config.cluster.backup || isControlPlane(config)) return;
-    yield violation(PATH, "has no effect on a worker; give the access key only to control planes");
+    yield violation(
+      PATH,
+      "has no effect on a worker; give the access key only to control plane nodes",
+    );
   },
 };

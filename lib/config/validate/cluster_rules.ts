@@ -15,13 +15,18 @@ export const endpoint: Rule = {
     const path = ["cluster", "controlPlane", "endpoint"];
     const url = cluster.controlPlane.endpoint;
     if (url === "") {
-      yield { path, message: "cluster controlplane endpoint is required" };
+      yield {
+        path,
+        message: "cluster.controlPlane.endpoint must be set to the URL of the Kubernetes API",
+      };
       return;
     }
     const host = URL.parse(`https://${splitUrl(url).raw}`)?.hostname.replace(/^\[|\]$/g, "") ?? "";
     const fault = endpointFault(url) ??
-      (isAddress(host) || isDnsName(host) ? undefined : "invalid host name or address");
-    if (fault) yield { path, message: `invalid controlplane endpoint: ${fault}` };
+      (isAddress(host) || isDnsName(host)
+        ? undefined
+        : "the host is not a valid hostname or IP address");
+    if (fault) yield { path, message: `cluster.controlPlane.endpoint: ${fault}` };
   },
 };
 
@@ -45,8 +50,8 @@ export const cni: Rule = {
       }
     } else if (!CNI_NAMES.includes(cni.name ?? "")) {
       const message =
-        `unknown CNI name: use one of ${CNI_NAMES.join(", ")}; with none, you install a pod ` +
-        "network such as Cilium yourself";
+        `unknown CNI name: use one of ${CNI_NAMES.join(", ")}; choose none to install a CNI such ` +
+        "as Cilium yourself";
       yield { path: [...path, "name"], message };
     }
   },
@@ -56,8 +61,7 @@ export const cni: Rule = {
 export const networkPolicies: Rule = {
   level: "warning",
   requirements: {
-    "cluster.network.cni.flannel.kubeNetworkPoliciesEnabled":
-      "Only with the pod network `flannel`.",
+    "cluster.network.cni.flannel.kubeNetworkPoliciesEnabled": "Only applies to the `flannel` CNI.",
   },
   *check(config) {
     const cni = config.cluster.network?.cni;
@@ -65,8 +69,8 @@ export const networkPolicies: Rule = {
     if (cni.name !== "custom" && cni.name !== "none") return;
     yield {
       path: ["cluster", "network", "cni", "flannel", "kubeNetworkPoliciesEnabled"],
-      message: `kubeNetworkPoliciesEnabled has no effect with the pod network "${cni.name}"; ` +
-        "that network has to enforce the policies",
+      message: `kubeNetworkPoliciesEnabled has no effect when the CNI is "${cni.name}"; your CNI ` +
+        "has to enforce network policies itself",
     };
   },
 };
@@ -79,7 +83,10 @@ export const dnsDomain: Rule = {
     const domain = cluster.network?.dnsDomain ?? "";
     if (domain === "" || isDnsName(domain)) return;
     const path = ["cluster", "network", "dnsDomain"];
-    yield { path, message: `${JSON.stringify(domain)} is an invalid DNS name` };
+    yield {
+      path,
+      message: `${JSON.stringify(domain)} is not a valid DNS name for the cluster domain`,
+    };
   },
 };
 
@@ -101,7 +108,10 @@ export const subnets: Rule = {
       for (const [i, { text, family }] of networks.entries()) {
         if (!networks.slice(0, i).some((other) => other.family === family)) continue;
         const path = ["cluster", "network", field, i];
-        yield violation(path, `${text} is the second ${family} network`);
+        yield violation(
+          path,
+          `${text} is a second ${family} subnet; only one per IP family is allowed`,
+        );
       }
     }
   },
@@ -114,9 +124,9 @@ export const subnets: Rule = {
 export const overlappingSubnets: Rule = {
   level: "warning",
   requirements: {
-    "cluster.network.podSubnets": "Do not overlap `serviceSubnets`.",
-    "machine.network.interfaces[].cidr": "Not in the networks of pods and services.",
-    "machine.network.interfaces[].addresses": "Not in the networks of pods and services.",
+    "cluster.network.podSubnets": "Must not overlap `serviceSubnets`.",
+    "machine.network.interfaces[].cidr": "Must not overlap the pod or service subnets.",
+    "machine.network.interfaces[].addresses": "Must not overlap the pod or service subnets.",
   },
   *check({ machine, cluster }) {
     const { podSubnets = [], serviceSubnets = [] } = cluster.network ?? {};
@@ -126,7 +136,7 @@ export const overlappingSubnets: Rule = {
         isCidr(one) && overlap(one, cidr)
       );
       if (inner === undefined) continue;
-      const what = `${cidr} overlaps ${inner}, a network of the cluster; change one of them`;
+      const what = `${cidr} overlaps the pod or service subnet ${inner}; change one of them`;
       yield violation(path, what);
     }
     for (const [i, pods] of podSubnets.entries()) {
@@ -135,7 +145,7 @@ export const overlappingSubnets: Rule = {
       );
       if (services === undefined) continue;
       const path = ["cluster", "network", "podSubnets", i];
-      yield violation(path, `${pods} overlaps the service network ${services}`);
+      yield violation(path, `${pods} overlaps the service subnet ${services}`);
     }
   },
 };
@@ -152,7 +162,7 @@ export const nodeSubnets: Rule = {
     "cluster.network.podSubnets":
       "/24 or larger for IPv4 and /48 to /64 for IPv6, unless `node-cidr-mask-size` is set.",
     "cluster.controllerManager.extraArgs":
-      "No `node-cidr-mask-size` with two pod networks; there is one flag for each address family.",
+      "With two pod subnets, use the flag for each IP family instead of `node-cidr-mask-size`.",
   },
   *check(config) {
     if (!isControlPlane(config)) return;
@@ -169,7 +179,7 @@ export const nodeSubnets: Rule = {
     const common = flags.get("node-cidr-mask-size");
     if (common !== undefined && subnets.length > 1) {
       const path = ["cluster", "controllerManager", "extraArgs", "node-cidr-mask-size"];
-      const what = "not allowed with two pod networks; use node-cidr-mask-size-ipv4 and -ipv6";
+      const what = "not allowed with two pod subnets; use node-cidr-mask-size-ipv4 and -ipv6";
       yield violation(path, what);
       return;
     }
@@ -180,13 +190,14 @@ export const nodeSubnets: Rule = {
       const flag = `node-cidr-mask-size-ipv${family}`;
       const own = Number(common ?? flags.get(flag) ?? NODE_PREFIXES[family]);
       const what = prefix > own
-        ? `smaller than the /${own} of one node`
+        ? `smaller than the /${own} that each node gets`
         : family === 6 && own - prefix > MAX_NODE_BITS
         ? `too large to divide into one /${own} per node`
         : undefined;
       if (what === undefined) continue;
       const path = ["cluster", "network", "podSubnets", i];
-      const remedy = `use another network, or set ${flag} in cluster.controllerManager.extraArgs`;
+      const remedy =
+        `use a different subnet, or set ${flag} in cluster.controllerManager.extraArgs`;
       yield violation(path, `${subnet} is ${what}; ${remedy}`);
     }
   },
@@ -208,7 +219,7 @@ export const volumePaths: Rule = {
   requirements: Object.fromEntries(
     COMPONENTS.map((name) => [
       `cluster.${name}.extraVolumes[].mountPath`,
-      "Different for each volume.",
+      "Must be unique.",
     ]),
   ),
   *check({ cluster }) {
@@ -217,7 +228,7 @@ export const volumePaths: Rule = {
       for (const [i, { mountPath }] of (cluster[name]?.extraVolumes ?? []).entries()) {
         const path = ["cluster", name, "extraVolumes", i, "mountPath"];
         const place = mountPath.replace(/\/+$/, "");
-        if (taken.has(place)) yield violation(path, `${place} is used twice`);
+        if (taken.has(place)) yield violation(path, `more than one volume is mounted at ${place}`);
         taken.add(place);
       }
     }
@@ -227,12 +238,14 @@ export const volumePaths: Rule = {
 /** Manifests have different names, which identify them. */
 export const manifestNames: Rule = {
   level: "error",
-  requirements: { "cluster.inlineManifests[].name": "Different for each manifest." },
+  requirements: { "cluster.inlineManifests[].name": "Must be unique." },
   *check({ cluster }) {
     const taken = new Set<string>();
     for (const [i, { name }] of (cluster.inlineManifests ?? []).entries()) {
       const path = ["cluster", "inlineManifests", i, "name"];
-      if (taken.has(name)) yield violation(path, `${JSON.stringify(name)} is used twice`);
+      if (taken.has(name)) {
+        yield violation(path, `more than one manifest is named ${JSON.stringify(name)}`);
+      }
       taken.add(name);
     }
   },
@@ -242,14 +255,14 @@ export const manifestNames: Rule = {
 export const clusterSecrets: Rule = {
   level: "error",
   requirements: {
-    "cluster.token": "Of the form `[a-z0-9]{6}.[a-z0-9]{16}`.",
+    "cluster.token": "Must match `[a-z0-9]{6}.[a-z0-9]{16}`.",
     "cluster.aescbcEncryptionSecret": "32 bytes in base64.",
     "cluster.secretboxEncryptionSecret": "32 bytes in base64.",
   },
   *check({ cluster }) {
     const { token } = cluster;
     if (token && !/^[a-z0-9]{6}\.[a-z0-9]{16}$/.test(token)) {
-      const message = "cluster.token: expected the form [a-z0-9]{6}.[a-z0-9]{16}";
+      const message = "cluster.token: expected the format [a-z0-9]{6}.[a-z0-9]{16}";
       yield { path: ["cluster", "token"], message };
     }
     for (const name of ["aescbcEncryptionSecret", "secretboxEncryptionSecret"] as const) {
@@ -295,9 +308,9 @@ const STATIC_PODS_FLAG = "pod-manifest-path";
 export const extraArgs: Rule = {
   level: "error",
   requirements: {
-    "machine.kubelet.extraArgs": `None of ${[...KUBELET_FLAGS].join(", ")}, and no ` +
-      `${STATIC_PODS_FLAG} on control plane nodes.`,
-    "cluster.etcd.extraArgs": `None of ${[...ETCD_FLAGS].join(", ")}.`,
+    "machine.kubelet.extraArgs": `Must not include ${[...KUBELET_FLAGS].join(", ")}, or, on ` +
+      `control plane nodes, ${STATIC_PODS_FLAG}.`,
+    "cluster.etcd.extraArgs": `Must not include ${[...ETCD_FLAGS].join(", ")}.`,
   },
   *check(config) {
     const { machine, cluster } = config;
@@ -312,8 +325,8 @@ export const extraArgs: Rule = {
       for (const flag of Object.keys(flags)) {
         if (!taken.has(flag.replace(/^--?/, "").replaceAll("_", "-"))) continue;
         const field = [...path, "extraArgs"];
-        const message = `flag ${JSON.stringify(flag)} cannot be overridden: ` +
-          `the node sets it itself, remove it from ${field.join(".")}`;
+        const message = `flag ${JSON.stringify(flag)} cannot be overridden: it is managed by the ` +
+          `node; remove it from ${field.join(".")}`;
         yield { path: [...field, flag], message };
       }
     }

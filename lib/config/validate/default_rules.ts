@@ -20,15 +20,15 @@ export const defaults: Rule = {
   *check(config, { isTalos1 }) {
     for (const path of isTalos1 ? ON_BY_DEFAULT : []) {
       if (valueAt(config, path) !== undefined) continue;
-      yield violation(path, "not set, which means true here and false in Talos 1.x; set it");
+      yield violation(path, "defaults to true here but to false in Talos 1.x; set it explicitly");
     }
     if (!isControlPlane(config)) return;
     const plugins = config.cluster.apiServer?.admissionControl;
     if (!plugins) {
       yield violation(
         ADMISSION,
-        "not set, so Pod Security is off and each namespace admits privileged pods; " +
-          "to turn it on, set it to [{name: PodSecurity}]",
+        "not set, so Pod Security is off and privileged pods are allowed in every namespace; to " +
+          "turn it on, set it to [{name: PodSecurity}]",
       );
     }
     for (const [i, { name, configuration }] of (plugins ?? []).entries()) {

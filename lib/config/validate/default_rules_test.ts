@@ -42,7 +42,7 @@ Deno.test("validateConfig() warns if a file of Talos 1.x omits a field with anot
   const id = "cluster: {id: abc}";
   assert.match(
     warningsOf(FILES.join, id),
-    /^machine.kubelet.defaultRuntimeSeccomp.*\nmachine.features.kubePrism.enabled: not set/,
+    /^machine.kubelet.defaultRuntimeSeccomp.*\nmachine.features.kubePrism.enabled: defaults to/,
   );
   const both = `machine: {kubelet: {defaultRuntimeSeccompProfileEnabled: false},
     features: {kubePrism: {enabled: true}}}`;

@@ -29,7 +29,11 @@ function* invalidValues({ machine }: MachineConfig): Generator<Violation> {
   for (const [i, { portSelector: { ports, protocol }, ingress }] of rules.entries()) {
     const selector = ["rules", i, "portSelector"];
     if (!FIREWALL_PROTOCOLS.some((one) => one === protocol)) {
-      yield expected([...selector, "protocol"], protocol, FIREWALL_PROTOCOLS.join(", "));
+      yield expected(
+        [...selector, "protocol"],
+        protocol,
+        `one of ${FIREWALL_PROTOCOLS.join(", ")}`,
+      );
     }
     if (ports.length === 0 && !protocol.startsWith("icmp")) {
       yield violation([...FIREWALL, ...selector, "ports"], "required");
@@ -55,7 +59,7 @@ export const firewallApi: Rule = {
   level: "warning",
   requirements: {
     "machine.network.firewall.ingress":
-      "With `block`, rules open port 50000 and the `listenPort` of WireGuard.",
+      "With `block`, the rules must allow port 50000 and WireGuard's `listenPort`.",
   },
   *check(config) {
     if (!invalidValues(config).next().done) return;
@@ -69,8 +73,8 @@ export const firewallApi: Rule = {
       if (!isClosed(firewallOf(machine), { protocol: "udp", port: port! })) continue;
       yield violation(
         ["machine", "network", "interfaces", index, "wireguard", "listenPort"],
-        `the firewall closes UDP port ${port}, so no peer could connect to ${name}; ` +
-          "admit the peers to that port",
+        `the firewall blocks UDP port ${port}, so peers cannot connect to ${name}; add a rule ` +
+          "that allows them on that port",
       );
     }
   },

@@ -113,7 +113,7 @@ export function valueFault(
     return `expected true or false, got ${got}`;
   }
   if ((integer.has(flag) || flag === "v") && readInteger(value) === undefined) {
-    return `expected a whole number, got ${got}`;
+    return `expected an integer, got ${got}`;
   }
   if (number.has(flag) && (value.trim() === "" || !Number.isFinite(Number(value)))) {
     return `expected a number, got ${got}`;
@@ -132,7 +132,9 @@ export function valueFault(
   }
   const reachable = REACHABLE[program]?.[flag];
   if (reachable && value !== "" && !reachable.includes(value)) {
-    return `expected ${reachable.join(" or ")}, because the node itself connects to it, got ${got}`;
+    return `expected ${
+      reachable.join(" or ")
+    } so that the node can reach this component, got ${got}`;
   }
   return undefined;
 }
@@ -182,14 +184,14 @@ function checkNetwork(entry: string): ReturnType<EntryCheck> {
 function checkReservation(entry: string): ReturnType<EntryCheck> {
   const [, value = ""] = /^(?:cpu|memory|ephemeral-storage|pid)=(.*)$/.exec(entry) ?? [];
   if (QUANTITY.test(value)) return undefined;
-  const problem = `expected a form such as memory=500Mi, got ${JSON.stringify(shorten(entry))}`;
+  const problem = `expected an entry such as memory=500Mi, got ${JSON.stringify(shorten(entry))}`;
   return { isObsolete: false, problem };
 }
 
 function checkEviction(entry: string): ReturnType<EntryCheck> {
   const [, value = ""] = /^[\w.]+<([^<]+)$/.exec(entry) ?? [];
   if (QUANTITY.test(value) || /^\d+(\.\d+)?%$/.test(value)) return undefined;
-  const problem = `expected a form such as memory.available<100Mi, got ${JSON.stringify(entry)}`;
+  const problem = `expected an entry such as memory.available<100Mi, got ${JSON.stringify(entry)}`;
   return { isObsolete: false, problem };
 }
 
@@ -207,7 +209,7 @@ ttl ttl-after-finished
 function checkController(entry: string): ReturnType<EntryCheck> {
   const name = entry.replace(/^-/, "");
   if (entry === "*" || CONTROLLERS.has(name) || name.endsWith("-controller")) return undefined;
-  const problem = `there is no controller ${JSON.stringify(shorten(name))}` +
+  const problem = `unknown controller ${JSON.stringify(shorten(name))}` +
     closest(name, CONTROLLERS);
   return { isObsolete: false, problem };
 }
@@ -218,15 +220,16 @@ function checkController(entry: string): ReturnType<EntryCheck> {
  */
 function checkOrigin(entry: string): ReturnType<EntryCheck> {
   if (/\^|\/\//.test(entry) && /[$:]/.test(entry)) return undefined;
-  const problem = `${JSON.stringify(shorten(entry))} is ignored, because it matches a part of a ` +
-    "host name; use a form such as //example\\.com(:|$)";
+  const problem = `${JSON.stringify(shorten(entry))} is ignored because it also matches partial ` +
+    "hostnames; use a pattern such as //example\\.com(:|$)";
   return { isObsolete: true, problem };
 }
 
 function checkTaint(entry: string): ReturnType<EntryCheck> {
   if (/^[^:]+:(NoSchedule|PreferNoSchedule|NoExecute)$/.test(entry)) return undefined;
-  const problem = `${JSON.stringify(shorten(entry))} is not a taint; ` +
-    "use a form such as key=value:NoSchedule";
+  const problem = `${
+    JSON.stringify(shorten(entry))
+  } is not a valid taint; use the format key=value:NoSchedule`;
   return { isObsolete: false, problem };
 }
 
@@ -234,8 +237,8 @@ const AUTHORIZATION_MODES = ["AlwaysAllow", "AlwaysDeny", "ABAC", "Webhook", "RB
 
 function checkMode(entry: string): ReturnType<EntryCheck> {
   if (AUTHORIZATION_MODES.includes(entry)) return undefined;
-  const problem = `there is no authorization mode ${JSON.stringify(shorten(entry))}; ` +
-    `use ${AUTHORIZATION_MODES.join(", ")}`;
+  const problem = `unknown authorization mode ${JSON.stringify(shorten(entry))}; use one of ` +
+    `${AUTHORIZATION_MODES.join(", ")}`;
   return { isObsolete: false, problem };
 }
 
@@ -249,8 +252,8 @@ const CIPHERS = new RegExp(
 
 function checkCipher(entry: string): ReturnType<EntryCheck> {
   if (CIPHERS.test(entry)) return undefined;
-  const problem = `there is no cipher suite ${JSON.stringify(shorten(entry))}; ` +
-    "use names such as TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256";
+  const problem = `unknown cipher suite ${JSON.stringify(shorten(entry))}; use names such as ` +
+    "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256";
   return { isObsolete: false, problem };
 }
 
@@ -261,17 +264,21 @@ const KUBELET_LABELS =
 function checkLabel(entry: string): ReturnType<EntryCheck> {
   const [, key = "", value = ""] = /^([^=]*)=?(.*)$/s.exec(entry) ?? [];
   if (/^([\w.-]+\.)?(kubernetes|k8s)\.io\//.test(key) && !KUBELET_LABELS.test(key)) {
-    const problem = `a kubelet must not set the label ${key}; use "kubectl label node" instead`;
+    const problem =
+      `the kubelet is not allowed to set the label ${key}; use "kubectl label node" instead`;
     return { isObsolete: false, problem };
   }
   const name = /^([a-z0-9]([a-z0-9.-]*[a-z0-9])?\/)?[a-z0-9]([\w.-]{0,61}[a-z0-9])?$/i;
   if (!name.test(key)) {
-    return { isObsolete: false, problem: `${JSON.stringify(shorten(key))} is not a label` };
+    return {
+      isObsolete: false,
+      problem: `${JSON.stringify(shorten(key))} is not a valid label key`,
+    };
   }
   if (/^([a-z0-9]([\w.-]{0,61}[a-z0-9])?)?$/i.test(value)) return undefined;
   return {
     isObsolete: false,
-    problem: `${JSON.stringify(shorten(value))} is not a valid value of a label`,
+    problem: `${JSON.stringify(shorten(value))} is not a valid label value`,
   };
 }
 
@@ -289,11 +296,11 @@ function checkApiGroup(
   const isKnown = [...apiVersions].some((one) => one.startsWith(`${group}/`));
   if (!isKnown && !REMOVED_GROUPS.includes(group)) {
     const known = new Set([...apiVersions].map((one) => one.replace(/\/.*/, "")));
-    const what = `there is no API group ${JSON.stringify(shorten(group))}${closest(group, known)}`;
+    const what = `unknown API group ${JSON.stringify(shorten(group))}${closest(group, known)}`;
     return { isObsolete: false, problem: what };
   }
   const problem = `Kubernetes ${minor} no longer has the API ` +
-    `${isKnown ? `${group}/${version}` : group}, it is ignored`;
+    `${isKnown ? `${group}/${version}` : group}, so it is ignored`;
   return { isObsolete: true, problem };
 }
 
@@ -311,24 +318,26 @@ function checkGate(
   // A component can precede the name: "kube:Name=true".
   const [, name = "", value = ""] = /^(?:[\w-]+:)?([^=]*)=?(.*)$/.exec(entry) ?? [];
   if (gates.removed.has(name)) {
-    const problem = `Kubernetes ${minor} no longer has the feature gate ${name}, ` +
-      "it is ignored";
+    const problem = `Kubernetes ${minor} no longer has the feature gate ${name}, so it is ignored`;
     return { isObsolete: true, problem };
   }
   if (!gates.known.has(name)) {
     const near = closest(name, gates.known);
     return {
       isObsolete: false,
-      problem: `there is no feature gate ${JSON.stringify(name)}${near}`,
+      problem: `unknown feature gate ${JSON.stringify(name)}${near}`,
     };
   }
   const locked = ["true", "false"].find((fixed) => lockedGates.has(`${name}=${fixed}`));
   // A gate that had to be set in one version must not prevent the upgrade to the next.
   if (locked !== undefined && locked !== String(/^(t|true|1)$/i.test(value))) {
-    return { isObsolete: true, problem: `${name} is always ${locked}, the setting is ignored` };
+    return {
+      isObsolete: true,
+      problem: `${name} is locked to ${locked}, so this setting is ignored`,
+    };
   }
   if (/^(f|false|0)$/i.test(value) && NEEDED_GATES.has(name)) {
-    const problem = `other features need ${name}, the setting is ignored`;
+    const problem = `other features depend on ${name}, so this setting is ignored`;
     return { isObsolete: true, problem };
   }
   if (/^(true|false|t|f|1|0)$/i.test(value)) return undefined;
@@ -341,14 +350,14 @@ function checkPlugin(
 ): ReturnType<EntryCheck> {
   if (admissionPlugins.known.has(name)) return undefined;
   if (admissionPlugins.removed.has(name)) {
-    const problem = `Kubernetes ${minor} no longer has the admission plugin ` +
-      `${name}, it is ignored`;
+    const problem =
+      `Kubernetes ${minor} no longer has the admission plugin ${name}, so it is ignored`;
     return { isObsolete: true, problem };
   }
   const near = closest(name, admissionPlugins.known);
   return {
     isObsolete: false,
-    problem: `there is no admission plugin ${JSON.stringify(name)}${near}`,
+    problem: `unknown admission plugin ${JSON.stringify(name)}${near}`,
   };
 }
 

@@ -5,7 +5,7 @@ import { type Rule, violation } from "../finding.ts";
 import { isControlPlane } from "../schema/document.ts";
 
 export const NO_DNS_PROXY =
-  "there is no DNS proxy, the node and CoreDNS ask the name servers directly";
+  "the node has no DNS proxy, so it and CoreDNS query the DNS servers directly";
 
 const hostDns: Rule = {
   level: "warning",
@@ -23,8 +23,9 @@ const hostDns: Rule = {
     yield violation(
       [...path, "resolveMemberNames"],
       enabled
-        ? "ignored on a worker, which cannot list the Nodes; use machine.network.extraHostEntries"
-        : "ignored without enabled: true",
+        ? "ignored on a worker, because workers cannot list Nodes; use " +
+          "machine.network.extraHostEntries"
+        : "ignored unless hostDNS.enabled is true",
     );
   },
 };

@@ -16,7 +16,7 @@ Deno.test("HOST_RULES warn where resolveMemberNames has no effect", () => {
     `kind: ResolverConfig\nhostDNS: {enabled: ${enabled}, resolveMemberNames: true}`;
   assert.match(messages("controlplane", dns(true)), /^warning .*no DNS proxy.*$/);
   assert.match(messages("worker", dns(true)), /resolveMemberNames.*ignored on a worker/);
-  assert.match(messages("controlplane", dns(false)), /^warning .*without enabled/);
+  assert.match(messages("controlplane", dns(false)), /^warning .*unless hostDNS\.enabled/);
 });
 
 Deno.test("HOST_RULES refuse a rule of udev that runs a program", () => {

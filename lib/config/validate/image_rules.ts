@@ -18,20 +18,18 @@ function moduleFault(name: string, named: readonly string[]): string | undefined
   if (isInDefaultImage || extensions.some((extension) => named.includes(extension))) {
     return undefined;
   }
-  const missing = `the default image lacks the module "${name}"`;
+  const missing = `the default image does not include the module "${name}"`;
   if (extensions.length > 0) {
-    return `${missing}; add the extension ${extensions.join(" or ")} to machine.install.extensions`;
+    return `${missing}; add the ${extensions.join(" or ")} extension to machine.install.extensions`;
   }
   if (images.length > 0) {
-    const places = images.map((one) =>
-      one === "arm64" ? "the image for arm64" : `the flavor ${one}`
-    );
+    const places = images.map((one) => one === "arm64" ? "the arm64 image" : `the ${one} flavor`);
     return `${missing}; it is only in ${places.join(" and ")}`;
   }
   const remedy = OUT_OF_TREE.test(moduleName(name))
-    ? "Debian has not signed it, so remove it, or compile it in a build of your own"
-    : "remove it, or add it with an extension of your own if Debian's kernel has it";
-  return `no image of this system has the module "${name}"; ${remedy}`;
+    ? "Debian does not provide a signed build of it, so remove it or compile it into a custom image"
+    : "remove it or, if Debian's kernel has it, add it with a custom extension";
+  return `none of the standard images includes the module "${name}"; ${remedy}`;
 }
 
 const knownModules: Rule = {
@@ -52,11 +50,13 @@ const knownModules: Rule = {
 function extensionFault(name: string): string {
   const answer = extensionAnswer(name);
   if (!answer) {
-    return `no release has the extension "${name}"; use ${PROVIDED_EXTENSIONS.join(", ")}`;
+    return `unknown extension "${name}"; available extensions are ${
+      PROVIDED_EXTENSIONS.join(", ")
+    }`;
   }
   const text = answerText(name, answer);
-  if (answer.kind === "provided") return `${text}; name ${answer.by[0]} instead`;
-  if (answer.kind === "canBeMade") return `${text}; without such a build, remove this entry`;
+  if (answer.kind === "provided") return `${text}; use ${answer.by[0]} instead`;
+  if (answer.kind === "canBeMade") return `${text}; unless you use such a build, remove this entry`;
   return `${text}; remove this entry`;
 }
 

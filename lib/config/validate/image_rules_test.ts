@@ -16,22 +16,22 @@ function warnings(modules: string[], extensions: string[] = [], mode: Mode = "me
 }
 
 Deno.test("IMAGE_RULES name the extension of a module, unless the configuration has it", () => {
-  assert.match(warnings(["nfsd"]), /lacks the module "nfsd"; add the extension nfsd to/);
-  assert.match(warnings(["mei-me"]), /add the extension i915 or xe to/);
+  assert.match(warnings(["nfsd"]), /does not include the module "nfsd"; add the nfsd extension to/);
+  assert.match(warnings(["mei-me"]), /add the i915 or xe extension to/);
   assert.equal(warnings(["nbd", "nfsd", "mei-me"], ["siderolabs/nfsd:v1", "xe"]), "");
   assert.equal(warnings(["nfsd"], [], "container"), "");
 });
 
 Deno.test("IMAGE_RULES name the flavor or the architecture that alone has a module", () => {
-  assert.match(warnings(["btrfs"]), /it is only in the flavor hardened$/);
-  assert.match(warnings(["bcm2835_wdt"]), /it is only in the image for arm64/);
-  assert.match(warnings(["uvcvideo"]), /no image of this system has the module/);
+  assert.match(warnings(["btrfs"]), /it is only in the hardened flavor$/);
+  assert.match(warnings(["bcm2835_wdt"]), /it is only in the arm64 image/);
+  assert.match(warnings(["uvcvideo"]), /none of the standard images includes the module/);
 });
 
 Deno.test("IMAGE_RULES answer for each extension that is not provided", () => {
-  assert.match(warnings([], ["mei"]), /a part of i915 and of xe; name i915 instead/);
+  assert.match(warnings([], ["mei"]), /a part of i915 and of xe; use i915 instead/);
   assert.match(warnings([], ["thunderbolt"]), /is in the image.*; remove this entry/);
-  assert.match(warnings([], ["iscsi"]), /no release has the extension "iscsi"; use .*iscsi-tools/);
+  assert.match(warnings([], ["iscsi"]), /unknown extension "iscsi"; available .*iscsi-tools/);
 });
 
 Deno.test("IMAGE_RULES add up the sizes of the selected extensions", () => {

@@ -12,29 +12,29 @@ const EFFECTS = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
 
 function keyFault(key: string): string | undefined {
   const at = key.indexOf("/");
-  if (key.startsWith("talos.dev/owned-")) return "the node sets this key itself";
+  if (key.startsWith("talos.dev/owned-")) return "this key is managed by the node";
   return NAME.test(key.slice(at + 1)) && (at < 0 || DOMAIN.test(key.slice(0, at)))
     ? undefined
-    : `expected a key with an optional domain and "/", and ${NAME_FORMAT}`;
+    : `invalid key; expected an optional "domain/" prefix followed by ${NAME_FORMAT}`;
 }
 
 function valueFault(value = ""): string | undefined {
-  return value === "" || NAME.test(value) ? undefined : `expected a value with ${NAME_FORMAT}`;
+  return value === "" || NAME.test(value) ? undefined : `invalid value; expected ${NAME_FORMAT}`;
 }
 
 function taintFault(text: string): string | undefined {
   const { value, effect } = taintOf(["", text]);
   return EFFECTS.includes(effect)
     ? valueFault(value)
-    : `expected "value:effect" or "effect", with one of ${EFFECTS.join(", ")}`;
+    : `expected "value:effect" or "effect", where the effect is one of ${EFFECTS.join(", ")}`;
 }
 
 /** Kubernetes accepts the labels, annotations and taints. */
 export const nodeMetadata: Rule = {
   level: "error",
   requirements: {
-    "machine.nodeLabels": `Names and values have ${NAME_FORMAT}.`,
-    "machine.nodeAnnotations": `Names have ${NAME_FORMAT}.`,
+    "machine.nodeLabels": `Names and values may contain ${NAME_FORMAT}.`,
+    "machine.nodeAnnotations": `Names may contain ${NAME_FORMAT}.`,
     "machine.nodeTaints": `The effect is one of ${EFFECTS.join(", ")}.`,
   },
   *check({ machine }) {
@@ -60,7 +60,9 @@ const OWN_KUBELET_FIELDS = [
 /** `extraConfig` overrides nothing that the node sets itself. */
 export const kubeletConfig: Rule = {
   level: "error",
-  requirements: { "machine.kubelet.extraConfig": `None of ${OWN_KUBELET_FIELDS.join(", ")}.` },
+  requirements: {
+    "machine.kubelet.extraConfig": `Must not include ${OWN_KUBELET_FIELDS.join(", ")}.`,
+  },
   *check({ machine: { kubelet } }) {
     for (const key of Object.keys(kubelet?.extraConfig ?? {})) {
       if (!OWN_KUBELET_FIELDS.includes(key)) continue;
@@ -68,7 +70,7 @@ export const kubeletConfig: Rule = {
         ? "use machine.kubelet.defaultRuntimeSeccompProfileEnabled"
         : "remove it";
       const path = ["machine", "kubelet", "extraConfig", key];
-      yield violation(path, `the node sets this field itself; ${remedy}`);
+      yield violation(path, `this field is managed by the node; ${remedy}`);
     }
   },
 };
@@ -88,19 +90,24 @@ function* invalidItems(
 
 const isAddress = (text: string) => isIP(text) !== 0 && !text.includes("%");
 const isSubnet = (text: string) => [isCidr, isAddress].some((is) => is(text.replace(/^!/, "")));
-const SUBNET = "a network or an address";
+const SUBNET = "a subnet or an IP address";
 
 /** The lists that select addresses have networks. */
 export const addressLists: Rule = {
   level: "error",
   requirements: {
     "machine.kubelet.clusterDNS": "IP addresses.",
-    "machine.kubelet.nodeIP.validSubnets": "Networks or addresses.",
-    "cluster.etcd.advertisedSubnets": "Networks or addresses.",
-    "cluster.etcd.listenSubnets": "Networks or addresses.",
+    "machine.kubelet.nodeIP.validSubnets": "Subnets or IP addresses.",
+    "cluster.etcd.advertisedSubnets": "Subnets or IP addresses.",
+    "cluster.etcd.listenSubnets": "Subnets or IP addresses.",
   },
   *check({ machine: { kubelet }, cluster: { etcd } }) {
-    yield* invalidItems("machine.kubelet.clusterDNS", kubelet?.clusterDNS, isAddress, "an address");
+    yield* invalidItems(
+      "machine.kubelet.clusterDNS",
+      kubelet?.clusterDNS,
+      isAddress,
+      "an IP address",
+    );
     const { validSubnets } = kubelet?.nodeIP ?? {};
     yield* invalidItems("machine.kubelet.nodeIP.validSubnets", validSubnets, isSubnet, SUBNET);
     for (const field of ["advertisedSubnets", "listenSubnets"] as const) {
@@ -116,7 +123,7 @@ export const podResources: Rule = {
   level: "error",
   requirements: Object.fromEntries(COMPONENTS.map((name) => [
     `cluster.${name}.resources.requests`,
-    "Quantities of `cpu`, `memory` and `ephemeral-storage`, not above their limits.",
+    "Quantities of `cpu`, `memory` and `ephemeral-storage`. Requests must not exceed their limits.",
   ])),
   *check({ cluster }) {
     for (const name of COMPONENTS) {
@@ -127,7 +134,8 @@ export const podResources: Rule = {
             ? "expected cpu, memory or ephemeral-storage"
             : Number.isNaN(parseQuantity(value))
             ? "expected a quantity such as 500m or 2Gi"
-            : parseQuantity(value) > parseQuantity(limits[key] ?? "") && "it is above its limit";
+            : parseQuantity(value) > parseQuantity(limits[key] ?? "") &&
+              "the request exceeds the limit";
           if (fault) yield violation(["cluster", name, "resources", field, key], fault);
         }
       }
@@ -143,13 +151,15 @@ const API_SERVER: Path = ["cluster", "apiServer"];
 export const policies: Rule = {
   level: "error",
   requirements: {
-    "cluster.apiServer.admissionControl[].name": "Required, and different for each plugin.",
+    "cluster.apiServer.admissionControl[].name": "Required, and must be unique.",
     "cluster.apiServer.auditPolicy": "At least one rule, each with a `level`.",
   },
   *check({ cluster: { apiServer: { admissionControl = [], auditPolicy = {} } = {} } }) {
     const taken = new Set<string>();
     for (const [i, { name = "" }] of admissionControl.entries()) {
-      const fault = name === "" ? "required" : taken.has(name) && "used twice; merge the entries";
+      const fault = name === ""
+        ? "required"
+        : taken.has(name) && "this plugin is listed twice; merge the entries";
       if (fault) yield violation([...API_SERVER, "admissionControl", i, "name"], fault);
       taken.add(name);
     }
@@ -157,7 +167,10 @@ export const policies: Rule = {
     const hasRules = Array.isArray(rules) && rules.length > 0 &&
       rules.every((rule) => isMapping(rule) && typeof rule.level === "string");
     if (hasRules || Object.keys(auditPolicy).length === 0) return;
-    yield violation([...API_SERVER, "auditPolicy"], "expected rules, each with a level");
+    yield violation(
+      [...API_SERVER, "auditPolicy"],
+      "the policy needs at least one rule, and every rule needs a level",
+    );
   },
 };
 
@@ -174,8 +187,8 @@ export const authentication: Rule = {
       const isTaken = /^(oidc-|authentication-config$)/.test(flag) ||
         flag === "anonymous-auth" && authentication.anonymous;
       if (!isTaken) continue;
-      const what = "not together with cluster.apiServer.authentication or a " +
-        "KubeAuthenticationConfig; remove one of the two";
+      const what = "cannot be used together with cluster.apiServer.authentication or a " +
+        "KubeAuthenticationConfig; remove one of them";
       yield violation([...API_SERVER, "extraArgs", flag], what);
     }
   },

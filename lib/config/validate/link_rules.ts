@@ -7,7 +7,7 @@ const INTERFACES: Path = ["machine", "network", "interfaces"];
 /** The condition of an alias can be evaluated. */
 export const linkAliases: Rule = {
   level: "error",
-  requirements: { "machine.network.linkAliases[].match": "A condition about `link`." },
+  requirements: { "machine.network.linkAliases[].match": "A boolean CEL expression over `link`." },
   *check({ machine }) {
     for (const [i, { match }] of (machine.network?.linkAliases ?? []).entries()) {
       const fault = expressionFault("link", match);
@@ -20,9 +20,11 @@ export const linkAliases: Rule = {
 export const bridges: Rule = {
   level: "error",
   requirements: {
-    "machine.network.interfaces[].bridge": "Not together with `bond`, `dummy` or `wireguard`.",
-    "machine.network.interfaces[].bridge.interfaces": "Each in one bridge or bond only.",
-    "machine.network.interfaces[].bridgePort.master": "An interface with `bridge`.",
+    "machine.network.interfaces[].bridge":
+      "Cannot be combined with `bond`, `dummy` or `wireguard`.",
+    "machine.network.interfaces[].bridge.interfaces":
+      "An interface can belong to only one bridge or bond.",
+    "machine.network.interfaces[].bridgePort.master": "Must name an interface that sets `bridge`.",
     "machine.network.interfaces[].hardwareAddr": "Only with `bond`, `bridge` or `dummy`.",
   },
   *check({ machine }) {
@@ -34,18 +36,26 @@ export const bridges: Rule = {
       const { interface: name, bridge, bridgePort, bond, dummy, hardwareAddr } = device;
       const path = [...INTERFACES, i];
       const other = (["bond", "dummy", "wireguard"] as const).find((key) => device[key]);
-      if (bridge && other) yield violation([...path, "bridge"], `not together with ${other}`);
+      if (bridge && other) {
+        yield violation([...path, "bridge"], `cannot be used together with ${other}`);
+      }
       for (const [j, port] of (bridge?.interfaces ?? []).entries()) {
         const owner = taken.get(port) ?? name;
-        const what = port === name ? "the bridge itself" : `in ${owner}, too`;
+        const what = port === name
+          ? "the bridge itself and cannot be one of its ports"
+          : `already a member of ${owner}`;
         if (port !== name && owner === name) taken.set(port, name);
         else yield violation([...path, "bridge", "interfaces", j], `${port} is ${what}`);
       }
       if (bridgePort && !devices.some((one) => one.bridge && one.interface === bridgePort.master)) {
-        yield violation([...path, "bridgePort", "master"], "no interface of this name has bridge");
+        yield violation(
+          [...path, "bridgePort", "master"],
+          "no bridge with this name is configured",
+        );
       }
       if (hardwareAddr && !bridge && !bond && !dummy) {
-        const what = "only for a bond, a bridge or a dummy; to select a card, use deviceSelector";
+        const what = "can only be set on a bond, bridge or dummy interface; to select a NIC by " +
+          "MAC address, use deviceSelector";
         yield violation([...path, "hardwareAddr"], what);
       }
     }
@@ -56,7 +66,7 @@ export const bridges: Rule = {
 export const bridgePorts: Rule = {
   level: "warning",
   requirements: {
-    "machine.network.interfaces[].bridge.interfaces": "Without addresses of their own.",
+    "machine.network.interfaces[].bridge.interfaces": "Ports must not have their own addresses.",
   },
   *check({ machine }) {
     const devices = machine.network?.interfaces ?? [];
@@ -67,7 +77,10 @@ export const bridgePorts: Rule = {
       const { cidr, addresses, dhcp, vip, bridgePort } = device;
       const bridge = bridgePort?.master ?? bridgeOf.get(device.interface);
       if (bridge === undefined || !(cidr || addresses?.length || dhcp || vip)) continue;
-      yield violation([...INTERFACES, i], `a port of ${bridge}; set addresses, dhcp and vip there`);
+      yield violation(
+        [...INTERFACES, i],
+        `this interface is a port of ${bridge}; set addresses, dhcp and vip on the bridge instead`,
+      );
     }
   },
 };

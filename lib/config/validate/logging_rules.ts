@@ -31,9 +31,11 @@ export const logging: Rule = {
         path: ["machine", "logging", "destinations", i, ...key],
         message: `Cannot send logs: ${cause}`,
       });
-      if (i >= MAX_DESTINATIONS) yield fault(`too many servers; use at most ${MAX_DESTINATIONS}`);
+      if (i >= MAX_DESTINATIONS) {
+        yield fault(`too many destinations; use at most ${MAX_DESTINATIONS}`);
+      }
       if (!logEndpoint(endpoint)) {
-        yield fault("invalid endpoint; write tcp://HOST:PORT or udp://HOST:PORT", "endpoint");
+        yield fault("invalid endpoint; use tcp://HOST:PORT or udp://HOST:PORT", "endpoint");
       }
       if (format && format !== "json_lines") {
         yield fault("unknown format; use json_lines", "format");

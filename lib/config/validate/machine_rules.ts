@@ -20,7 +20,10 @@ export const version: Rule = {
   requirements: { "version": "`v1alpha1`." },
   *check(config) {
     if (config.version !== "v1alpha1") {
-      yield { path: ["version"], message: "invalid config version" };
+      yield {
+        path: ["version"],
+        message: "unsupported configuration version; set version to v1alpha1",
+      };
     }
   },
 };
@@ -29,9 +32,9 @@ export const version: Rule = {
 export const installDisk: Rule = {
   level: "error",
   requirements: {
-    "machine.install": "Required in mode `metal`.",
+    "machine.install": "Required in `metal` mode.",
     "machine.install.disk":
-      "Required in mode `metal` without `diskSelector`. Must exist on the machine.",
+      "Required in `metal` mode unless `diskSelector` is set. Must exist on the machine.",
   },
   *check({ machine }, { mode }) {
     if (mode !== "metal") return;
@@ -72,9 +75,8 @@ export const partitions: Rule = {
 export const mountpoints: Rule = {
   level: "error",
   requirements: {
-    "machine.disks[].device": "Required. Once per disk, and not the install disk.",
-    "machine.disks[].partitions[].mountpoint":
-      "A directory under `/var`, different for each partition.",
+    "machine.disks[].device": "Required. Must be unique, and must not be the install disk.",
+    "machine.disks[].partitions[].mountpoint": "A directory under `/var`. Must be unique.",
   },
   *check({ machine }) {
     const taken = new Set<string>();
@@ -84,11 +86,11 @@ export const mountpoints: Rule = {
       : plainPath(machine.install?.disk ?? "");
     for (const [i, { device, partitions }] of (machine.disks ?? []).entries()) {
       const fault = device === undefined
-        ? "required, the path of the disk"
+        ? "required; set it to the disk's device path"
         : device !== "" && plainPath(device) === installDisk
-        ? `${device} is the install disk; set another disk`
+        ? `${device} is the install disk; choose a different disk`
         : devices.has(plainPath(device))
-        ? `${device} has another entry; list all partitions there`
+        ? `${device} is listed twice; put all of its partitions in one entry`
         : undefined;
       if (fault !== undefined) {
         const path = ["machine", "disks", i, "device"];
@@ -101,7 +103,7 @@ export const mountpoints: Rule = {
         if (!/^\/var(\/(?!\.{1,2}(\/|$))[^/]+)+\/?$/.test(mountpoint)) {
           yield { path, message: `mountpoint ${name} is not a directory under /var` };
         } else if (taken.has(mountpoint.replace(/\/$/, ""))) {
-          yield { path, message: `mountpoint ${name} is used twice` };
+          yield { path, message: `mountpoint ${name} is used by more than one partition` };
         }
         taken.add(mountpoint.replace(/\/$/, ""));
       }
@@ -111,8 +113,8 @@ export const mountpoints: Rule = {
 
 const ENCRYPTION_REQUIREMENTS = {
   "keys": "At least one.",
-  "keys[]": "Has `static`, `nodeID` or `tpm`.",
-  "keys[].slot": "Different for each key.",
+  "keys[]": "Must set `static`, `nodeID` or `tpm`.",
+  "keys[].slot": "Must be unique.",
 } as const;
 
 /** Number of key slots in LUKS2. */
@@ -138,7 +140,7 @@ export const encryptionSupport: Rule = {
       }
       for (const [i, { slot }] of keys.entries()) {
         if (slot >= 0 && slot < KEY_SLOTS) continue;
-        const message = `key slot ${slot} is not one of 0 to ${KEY_SLOTS - 1}`;
+        const message = `key slot ${slot} is out of range; use 0 to ${KEY_SLOTS - 1}`;
         yield { path: [...path, "keys", i, "slot"], message };
       }
     }
@@ -194,7 +196,9 @@ export const encryptionProvider: Rule = {
     for (const { path, encryption: { provider } } of encryptedVolumes(machine)) {
       // The guide of 0.9 leaves it out.
       if (!provider || provider === "luks2") continue;
-      const message = `unknown encryption kind ${JSON.stringify(provider)}`;
+      const message = `encryption provider ${
+        JSON.stringify(provider)
+      } is not supported: use "luks2"`;
       yield { path: [...path, "provider"], message };
     }
   },
@@ -207,18 +211,23 @@ const RESERVED: readonly [directories: readonly string[], reason: string][] = [
     "the kernel provides these files; use machine.sysctls for parameters",
   ],
   [["/run", "/system", "/var/run"], "the system keeps its state there"],
-  [["/bin", "/sbin", "/lib", "/lib64"], "programs of the system cannot be replaced"],
-  [["/usr/bin", "/usr/sbin", "/usr/lib"], "programs of the system cannot be replaced"],
-  [["/var/lib/containerd", "/var/lib/etcd"], "only the program itself may write there"],
+  [["/bin", "/sbin", "/lib", "/lib64"], "system binaries and libraries cannot be replaced"],
+  [["/usr/bin", "/usr/sbin", "/usr/lib"], "system binaries and libraries cannot be replaced"],
+  [
+    ["/var/lib/containerd", "/var/lib/etcd"],
+    "only the service that owns this directory may write to it",
+  ],
 ];
 
 /** Returns what to do instead of creating a file outside of /var. */
 function otherPlace(path: string): string {
   if (path.startsWith(`${STATIC_PODS_DIR}/`)) {
-    return `; a static pod is ${STATIC_PODS_DIR}/NAME.yaml, and NAME must not start with ` +
-      '"talos-" or a dot';
+    return `; a static pod's path must be ${STATIC_PODS_DIR}/NAME.yaml, where NAME does not ` +
+      'start with "talos-" or a dot';
   }
-  if (/^\/etc\/cri\/conf\.d\//.test(path)) return "; use a file /var/cri/conf.d/NAME.toml";
+  if (/^\/etc\/cri\/conf\.d\//.test(path)) {
+    return "; put your settings in /var/cri/conf.d/NAME.toml instead";
+  }
   return /\/(ssl|pki|ca-certificates)\/|\.(crt|pem)$/.test(path)
     ? "; to trust a CA, append it to /etc/ssl/certs/ca-certificates.crt"
     : "";
@@ -240,15 +249,15 @@ function tomlFault(text: string): string | undefined {
 function pathFault(path: string, op: string): string | undefined {
   const name = JSON.stringify(path);
   const parts = path.split("/").filter((part) => part !== "" && part !== ".");
-  if (!path.startsWith("/")) return `path of file ${name} is not absolute`;
-  if (parts.includes("..")) return `path of file ${name} must not contain ".."`;
+  if (!path.startsWith("/")) return `file path ${name} is not absolute`;
+  if (parts.includes("..")) return `file path ${name} must not contain ".."`;
   const mayCreate = isStaticPodFile(path) || CONTAINERD_PARTS.test(plainPath(path));
   if (op === "create" && parts[0] !== "var" && !mayCreate) {
     return `new files can only be created under /var: ${name}${otherPlace(path)}`;
   }
   const directory = `/${parts.join("/")}/`;
   const reason = op === "overwrite" && directory === `${CONTAINERD_CONFIG}/`
-    ? "containerd needs its settings; use a file /var/cri/conf.d/NAME.toml"
+    ? "containerd depends on its contents; put your settings in /var/cri/conf.d/NAME.toml instead"
     : RESERVED.find(([names]) => names.some((name) => directory.startsWith(`${name}/`)))?.[1];
   return reason === undefined ? undefined : `file ${name} is not allowed: ${reason}`;
 }
@@ -269,16 +278,18 @@ export const files: Rule = {
   level: "error",
   requirements: {
     "machine.files[].op": "`create`, `append` or `overwrite`.",
-    "machine.files[].path": "Absolute; for `create` under `/var`, or in " +
-      `\`${STATIC_PODS_DIR}\`. Not in ` +
+    "machine.files[].path": "Must be absolute. With `create`, must be under `/var` or in " +
+      `\`${STATIC_PODS_DIR}\`. Must not be under ` +
       `${RESERVED.flatMap(([names]) => names.map((name) => `\`${name}\``)).join(", ")}.`,
-    "machine.files[].content": "Valid TOML in `/var/cri/conf.d/*.toml`.",
+    "machine.files[].content": "Must be valid TOML for `/var/cri/conf.d/*.toml`.",
   },
   *check({ machine }) {
     for (const [i, { op, path, content }] of (machine.files ?? []).entries()) {
       const name = JSON.stringify(path);
       if (!["create", "append", "overwrite"].includes(op)) {
-        const message = `unknown operation for file ${name}: ${JSON.stringify(op)}`;
+        const message = `file ${name} has an invalid op ${
+          JSON.stringify(op)
+        }; use create, append or overwrite`;
         yield { path: ["machine", "files", i, "op"], message };
       }
       const wrongPath = pathFault(path, op);
@@ -307,14 +318,14 @@ export const mountSources: Rule = {
   level: "error",
   requirements: {
     "machine.kubelet.extraMounts[].source": "An absolute path for type `bind`.",
-    "machine.kubelet.extraMounts[].type": "`bind` or a file system such as `tmpfs`.",
+    "machine.kubelet.extraMounts[].type": "`bind` or a filesystem type such as `tmpfs`.",
   },
   *check({ machine }) {
     for (const [i, mount] of (machine.kubelet?.extraMounts ?? []).entries()) {
       const isBind = isBindMount(mount);
       if (isBind ? mount.source.startsWith("/") : FILE_SYSTEMS.includes(mount.type)) continue;
       const field = isBind ? "source" : "type";
-      const expected = isBind ? "an absolute path" : "bind or a file system";
+      const expected = isBind ? "an absolute path" : "bind or a filesystem type";
       const given = JSON.stringify(shorten(mount[field]));
       const path = ["machine", "kubelet", "extraMounts", i, field];
       yield violation(path, `${given}: expected ${expected}`);
@@ -346,7 +357,7 @@ export const kubernetesImage: Rule = {
       "cluster.controllerManager.image",
       "cluster.proxy.image",
       "cluster.scheduler.image",
-    ].map((path) => [path, `A tag of Kubernetes ${SUPPORTED}, if it is a version.`]),
+    ].map((path) => [path, `If the tag is a version, it must be Kubernetes ${SUPPORTED}.`]),
   ),
   *check(config) {
     for (const { path, image } of kubernetesImagesOf(currentConfig(config).config)) {
@@ -355,8 +366,8 @@ export const kubernetesImage: Rule = {
       if (minor === undefined || SUPPORTED_KUBERNETES.includes(minor)) continue;
       const name = path.join(".");
       const quoted = JSON.stringify(image);
-      const message = `${name}: ${quoted} is Kubernetes ${minor}, supported is ${SUPPORTED}; ` +
-        `use a tag such as v${KUBERNETES_VERSION}`;
+      const message = `${name}: ${quoted} is Kubernetes ${minor}, but this release supports ` +
+        `${SUPPORTED}; use a tag such as v${KUBERNETES_VERSION}`;
       yield { path, message };
     }
   },
@@ -366,8 +377,7 @@ export const kubernetesImage: Rule = {
 export const olderSettings: Rule = {
   level: "warning",
   requirements: {
-    "machine.install.image":
-      "An installer of Talos is replaced by that of this release, with a warning.",
+    "machine.install.image": "A Talos installer is replaced with this release's installer.",
   },
   check: (config) => currentConfig(config).notes,
 };

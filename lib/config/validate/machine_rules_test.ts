@@ -18,11 +18,11 @@ function messagesOf(rule: Rule, op: string, path: string): string {
 
 for (
   const [op, path, message] of [
-    ["create", "/var/./lib/etcd/x", /only the program itself may write there/],
-    ["overwrite", "/./usr/bin/x", /programs of the system cannot be replaced/],
-    ["overwrite", "/etc/cri/./containerd.toml", /containerd needs its settings/],
+    ["create", "/var/./lib/etcd/x", /only the service that owns this directory/],
+    ["overwrite", "/./usr/bin/x", /system binaries and libraries cannot be replaced/],
+    ["overwrite", "/etc/cri/./containerd.toml", /containerd depends on its contents/],
     ["append", "/etc/cri/./containerd.toml", /is not valid TOML/],
-    ["create", "/var/../x", /^path of file "\/var\/\.\.\/x" must not contain "\.\."$/],
+    ["create", "/var/../x", /^file path "\/var\/\.\.\/x" must not contain "\.\."$/],
   ] as const
 ) {
   Deno.test(`files.check() rejects ${op} for ${path}`, () => {

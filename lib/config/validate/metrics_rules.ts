@@ -21,7 +21,8 @@ const USED_PORTS: Readonly<Record<string, readonly number[]>> = {
 export const metrics: Rule = {
   level: "error",
   requirements: {
-    "machine.metrics.port": "From 1024 to 65535, and not a port of the node or of Kubernetes.",
+    "machine.metrics.port":
+      "From 1024 to 65535. Must not be a port that the node or Kubernetes uses.",
     "machine.metrics.address": "An IP address.",
   },
   *check({ machine, cluster }) {
@@ -30,13 +31,17 @@ export const metrics: Rule = {
     const apiServer = cluster.controlPlane.localAPIServerPort || 6443;
     const [user] = Object.entries({ ...USED_PORTS, "kube-apiserver": [apiServer] })
       .find(([, ports]) => ports.includes(port)) ?? [];
-    const fault = port < 1024 ? "it is below 1024" : user && `${user} needs it`;
+    const fault = port < 1024
+      ? "ports below 1024 are not allowed"
+      : user && `it is used by ${user}`;
     if (fault) {
-      const message = `Cannot serve metrics on port ${port}: ${fault}; use another, such as 9101`;
+      const message =
+        `Cannot serve metrics on port ${port}: ${fault}; choose a different port, such as 9101`;
       yield { path: ["machine", "metrics", "port"], message };
     }
     if (address && isIP(address) === 0) {
-      const message = "Cannot serve metrics: the address is not an IP address; correct or omit it";
+      const message =
+        "Cannot serve metrics: machine.metrics.address is not an IP address; correct or remove it";
       yield { path: ["machine", "metrics", "address"], message };
     }
   },
@@ -45,7 +50,9 @@ export const metrics: Rule = {
 /** KubePrism has a port that no other program of the node needs. */
 export const kubePrism: Rule = {
   level: "error",
-  requirements: { "machine.features.kubePrism.port": "Not a port of the node or of Kubernetes." },
+  requirements: {
+    "machine.features.kubePrism.port": "Must not be a port that the node or Kubernetes uses.",
+  },
   *check(config) {
     const port = kubePrismPort(config);
     const [user] = Object.entries({
@@ -55,6 +62,6 @@ export const kubePrism: Rule = {
     }).find(([, ports]) => port !== undefined && ports.includes(port)) ?? [];
     if (user === undefined) return;
     const path = ["machine", "features", "kubePrism", "port"];
-    yield violation(path, `${user} needs port ${port}; use another`);
+    yield violation(path, `port ${port} is used by ${user}; choose a different port`);
   },
 };

@@ -73,8 +73,8 @@ const routeOrder: Rule = {
       if (!rival) continue;
       yield violation(
         [...path, "metric"],
-        `not set, which means ${METRIC.own} here and ${METRIC.talos} in Talos 1.x, where the ` +
-          `route of ${formatPath(rival.path)} with ${rival.metric} is used instead; set it`,
+        `defaults to ${METRIC.own} here but to ${METRIC.talos} in Talos 1.x, which would prefer ` +
+          `the route from ${formatPath(rival.path)} (metric ${rival.metric}); set it explicitly`,
       );
     }
   },
@@ -114,7 +114,7 @@ const impliedDhcp: Rule = {
       if (!isImplied || !isCardOrBond || device.vip) continue;
       yield violation(
         [...path, "dhcp"],
-        "not set, which means true here and false in Talos 1.x; set it",
+        "defaults to true here but to false in Talos 1.x; set it explicitly",
       );
     }
   },
@@ -152,8 +152,8 @@ const nodeAddress: Rule = {
     if (lowest === addresses[0]) return;
     yield violation(
       ["machine", "kubelet", "nodeIP", "validSubnets"],
-      "not set, so the Node has the first address of the first interface here, and the lowest " +
-        `address in Talos 1.x, ${lowest}; set it`,
+      "not set, so the node IP is the first address of the first interface, whereas Talos 1.x " +
+        `would use the lowest address (${lowest}); set it explicitly`,
     );
   },
 };

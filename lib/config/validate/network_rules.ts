@@ -39,11 +39,13 @@ export const vipOnWorker: Rule = {
 export const devices: Rule = {
   level: "error",
   requirements: {
-    "machine.network.interfaces[].interface": "Required without `deviceSelector`.",
+    "machine.network.interfaces[].interface": "Required unless `deviceSelector` is set.",
     "machine.network.interfaces[].deviceSelector":
-      "At least one field; not together with `interface`, `bond`, `bridge`, `dummy` or `wireguard`.",
-    "machine.network.interfaces[].dhcp": "Not together with `cidr`.",
-    "machine.network.interfaces[].cidr": "An address in CIDR notation; not together with `dhcp`.",
+      "Needs at least one field. Cannot be combined with `interface`, `bond`, `bridge`, `dummy` " +
+      "or `wireguard`.",
+    "machine.network.interfaces[].dhcp": "Cannot be combined with `cidr`.",
+    "machine.network.interfaces[].cidr":
+      "An address in CIDR notation. Cannot be combined with `dhcp`.",
     "machine.network.interfaces[].vip.ip": "An IP address that is not assigned to any machine.",
     "machine.network.interfaces[].vlans[].vip.ip":
       "An IP address that is not assigned to any machine.",
@@ -58,7 +60,8 @@ export const devices: Rule = {
 
 function* selectorViolations(device: Device, path: Path): Iterable<Violation> {
   const { deviceSelector, bond } = device;
-  const empty = "expected hardwareAddr, permanentAddr, pciID, driver, busPath or physical";
+  const empty =
+    "the selector is empty; set hardwareAddr, permanentAddr, pciID, driver, busPath or physical";
   for (const [i, selector] of (bond?.deviceSelectors ?? []).entries()) {
     if (isEmptySelector(selector)) yield violation([...path, "bond", "deviceSelectors", i], empty);
   }
@@ -66,7 +69,7 @@ function* selectorViolations(device: Device, path: Path): Iterable<Violation> {
   const other = (["interface", "bond", "bridge", "dummy", "wireguard"] as const).find((key) =>
     device[key]
   );
-  if (other) yield violation([...path, "deviceSelector"], `not together with ${other}`);
+  if (other) yield violation([...path, "deviceSelector"], `cannot be used together with ${other}`);
   else if (isEmptySelector(deviceSelector)) yield violation([...path, "deviceSelector"], empty);
 }
 
@@ -78,18 +81,15 @@ function labelOf({ interface: name, deviceSelector }: Device): string {
 function* deviceViolations(device: Device, path: Path): Iterable<Violation> {
   const name = JSON.stringify(labelOf(device));
   if (labelOf(device) === "") {
-    const message = "[networking.os.device.interface]: required config section";
-    yield { path: [...path, "interface"], message };
+    yield violation([...path, "interface"], "required unless deviceSelector is set");
   }
   if (device.dhcp && device.cidr) {
-    const message = `[networking.os.device] ${name}: invalid network device addressing method`;
-    yield { path: [...path, "dhcp"], message };
+    const what = `interface ${name} cannot have both dhcp and cidr; remove one of them`;
+    yield violation([...path, "dhcp"], what);
   }
   if (device.cidr && !isCidr(device.cidr)) {
-    const message = `[networking.os.device.CIDR] ${name}: invalid CIDR address: ${
-      shorten(device.cidr)
-    }`;
-    yield { path: [...path, "cidr"], message };
+    const given = JSON.stringify(shorten(device.cidr));
+    yield violation([...path, "cidr"], `${given} on interface ${name} is not a valid CIDR address`);
   }
   yield* vipViolations(device, path);
   for (const [i, vlan] of (device.vlans ?? []).entries()) {
@@ -107,10 +107,10 @@ function* vipViolations(
   const fault = !isAddress(ip)
     ? `${JSON.stringify(ip)} is not an IP address`
     : own.map(canonicalIp).includes(canonicalIp(ip))
-    ? `${ip} is an address of this machine, but must move between the control planes`
+    ? `${ip} is one of this machine's own addresses, but a virtual IP must be free to move ` +
+      "between control plane nodes"
     : undefined;
-  if (fault === undefined) return;
-  yield { path: [...path, "vip", "ip"], message: `[networking.os.device.vip] ${fault}` };
+  if (fault !== undefined) yield violation([...path, "vip", "ip"], fault);
 }
 
 /**
@@ -121,7 +121,7 @@ export const vipAddresses: Rule = {
   level: "warning",
   requirements: {
     "machine.network.interfaces[].vip": "Needs another address on the same interface.",
-    "machine.network.interfaces[].vip.ip": "In a network of the interface.",
+    "machine.network.interfaces[].vip.ip": "Must be in one of the interface's subnets.",
   },
   *check({ machine }) {
     const devices = machine.network?.interfaces ?? [];
@@ -133,7 +133,7 @@ export const vipAddresses: Rule = {
         // Skip /31 and /32: some clouds assign single addresses, not networks.
         .filter((one) => isIpv6(one.address) === isIpv6(ip) && isMultiHost(one));
       if (networks.length === 0 || networks.some((one) => isInNetwork(ip, one))) continue;
-      yield violation([...path, "vip", "ip"], `${ip} is not in a network of this interface`);
+      yield violation([...path, "vip", "ip"], `${ip} is not in any of this interface's subnets`);
     }
     for (const [i, device] of devices.entries()) {
       const { dhcp, vip, ignore } = device;
@@ -145,8 +145,8 @@ export const vipAddresses: Rule = {
       );
       if (hasAddress) continue;
       const what =
-        `${name} has no other address than the virtual IP; set dhcp: true, or addresses, ` +
-        "unless ip= or the platform gives it one";
+        `${name} has no address besides the virtual IP; set dhcp: true or add addresses, unless ` +
+        "it gets one from the ip= kernel argument or the platform";
       yield violation([...INTERFACES, i, "dhcp"], what);
     }
   },
@@ -194,11 +194,12 @@ function isMultiHost({ address, prefix }: IpPrefix): boolean {
 export const addressing: Rule = {
   level: "warning",
   requirements: {
-    "machine.network.interfaces[].cidr": "Not the address of the network itself.",
-    "machine.network.interfaces[].addresses": "Each on one interface only.",
+    "machine.network.interfaces[].cidr": "Must be a host address, not the network address.",
+    "machine.network.interfaces[].addresses": "An address can be on only one interface.",
     "machine.network.interfaces[].dhcpOptions": "With `ipv4: false`, DHCP needs `ipv6: true`.",
-    "machine.network.interfaces[].routes[].gateway": "Not an address of this machine.",
-    "machine.network.interfaces[].vlans[].mtu": "Not more than that of the interface.",
+    "machine.network.interfaces[].routes[].gateway":
+      "Must not be one of this machine's own addresses.",
+    "machine.network.interfaces[].vlans[].mtu": "Must not exceed the parent interface's MTU.",
   },
   *check({ machine }) {
     const devices = machine.network?.interfaces ?? [];
@@ -210,35 +211,44 @@ export const addressing: Rule = {
         const { address, prefix } = parseCidr(text);
         const other = taken.get(address);
         if (other !== undefined && other !== name) {
-          yield violation(place, `${other} has the address ${address}, too`);
+          yield violation(place, `${address} is also assigned to ${other}`);
         }
         taken.set(address, name);
         const isNetwork = isMultiHost({ address, prefix }) &&
           networkOf({ address, prefix }).address === address;
-        if (isNetwork) yield violation(place, `${text} is a network, not the address of a machine`);
+        if (isNetwork) yield violation(place, `${text} is a network address, not a host address`);
       }
       for (const text of Object.keys(entry.routePriorities ?? {})) {
         if (entry.addresses?.includes(text)) continue;
-        yield violation([...path, "routePriorities", text], "not used; list it in addresses");
+        yield violation(
+          [...path, "routePriorities", text],
+          "ignored because this address is not listed in addresses",
+        );
       }
       if (dhcp && dhcpOptions?.ipv4 === false && !dhcpOptions.ipv6) {
-        yield violation([...path, "dhcpOptions"], "DHCP is off for IPv4 and IPv6; set ipv6: true");
+        yield violation(
+          [...path, "dhcpOptions"],
+          "DHCP is disabled for both IPv4 and IPv6; set ipv6: true",
+        );
       }
       const isOff = (dhcp === false || staticAddresses(entry).length > 0) &&
         !entries.some((one) => one.name === name && one.dhcp);
       if (isOff && dhcpOptions?.ipv6) {
-        yield violation([...path, "dhcpOptions", "ipv6"], "not used without dhcp: true");
+        yield violation([...path, "dhcpOptions", "ipv6"], "ignored unless dhcp is true");
       }
     }
     const servers = machine.network?.nameservers ?? [];
     for (const server of [...new Set(servers)].filter(isAddress).slice(3)) {
       const path = ["machine", "network", "nameservers", servers.indexOf(server)];
-      yield violation(path, `${server} is not used: programs ask only three name servers`);
+      yield violation(
+        path,
+        `${server} is ignored because only the first three DNS servers are used`,
+      );
     }
     for (const { path, routes = [] } of entries) {
       for (const [j, { gateway }] of routes.entries()) {
         if (!isAddress(gateway) || !taken.has(canonicalIp(gateway))) continue;
-        const what = `${gateway} is an address of this machine, the route cannot be used`;
+        const what = `${gateway} is this machine's own address, so the route cannot be used`;
         yield violation([...path, "routes", j, "gateway"], what);
       }
     }
@@ -247,7 +257,8 @@ export const addressing: Rule = {
       const limit = mtu || members.find((one) => one.mtu > 0)?.mtu || DEFAULT_MTU;
       for (const [j, vlan] of vlans.entries()) {
         if (ignore || (vlan.mtu ?? 0) <= limit) continue;
-        const what = `${vlan.mtu} exceeds the MTU of ${name}, ${limit}; raise that, too`;
+        const what = `${vlan.mtu} exceeds the MTU of ${name} (${limit}); raise the parent ` +
+          "interface's MTU as well";
         yield violation([...INTERFACES, i, "vlans", j, "mtu"], what);
       }
     }
@@ -294,20 +305,17 @@ export const addresses: Rule = {
 
 function* routeViolations(device: Pick<Device, "routes">, path: Path): Iterable<Violation> {
   for (const [i, { network, gateway, source }] of (device.routes ?? []).entries()) {
-    const field = `networking.os.device.route[${i}]`;
     // Report the whole route, so that a node ignores it: dropping one field would change its
     // meaning.
     const route = [...path, "routes", i];
     if (!isCidr(network) && (network !== "" || gateway === "")) {
-      const message = `[${field}.Network] ${JSON.stringify(network)}: invalid network address`;
-      yield { path: route, message };
+      yield violation(route, `network ${JSON.stringify(network)} is not in valid CIDR notation`);
     }
     if (source) yield* address(source, [...route, "source"]);
     if (gateway !== "" && !isAddress(gateway)) {
-      const message = `[${field}.Gateway] ${JSON.stringify(gateway)}: invalid network address`;
-      yield { path: route, message };
+      yield violation(route, `gateway ${JSON.stringify(gateway)} is not an IP address`);
     } else if (gateway !== "" && isCidr(network) && isIpv6(network) !== isIpv6(gateway)) {
-      yield violation(route, `${network} and ${gateway} are not of the same address family`);
+      yield violation(route, `${network} and ${gateway} are in different IP families`);
     }
   }
 }
@@ -322,13 +330,16 @@ function* vlanViolations(device: Device, path: Path): Iterable<Violation> {
     yield* routeViolations(vlan, [...path, "vlans", i]);
     if (cidr !== "") yield* network(cidr, [...path, "vlans", i, "cidr"]);
     if (vlanId < 1 || vlanId > 4094) {
-      yield violation([...path, "vlans", i, "vlanId"], `${vlanId} is not a VLAN id`);
+      yield violation(
+        [...path, "vlans", i, "vlanId"],
+        `${vlanId} is not a valid VLAN ID; use 1 to 4094`,
+      );
     }
     const name = `${device.interface}.${vlanId}`;
     // The VLAN of a card with a name such as enx525400123456 is named after the kernel's name.
     const isOwn = !vlan.name && !/^en[opsxP]/.test(device.interface);
     if (isOwn && name.length > MAX_NAME_LENGTH && device.interface.length <= MAX_NAME_LENGTH) {
-      const what = `the interface ${name} would have more than ${MAX_NAME_LENGTH} characters`;
+      const what = `the interface name ${name} would be longer than ${MAX_NAME_LENGTH} characters`;
       yield violation([...path, "vlans", i, "vlanId"], what);
     }
   }
@@ -347,9 +358,10 @@ function* wireguardViolations(device: Device, path: Path): Iterable<Violation> {
 export const bonds: Rule = {
   level: "warning",
   requirements: {
-    "machine.network.interfaces[].bond": "Options that its mode does not have are ignored.",
+    "machine.network.interfaces[].bond":
+      "Options that the bond's mode does not support are ignored.",
     "machine.network.interfaces[].bond.interfaces":
-      "Each in one bond only, and without addresses of its own.",
+      "An interface can belong to only one bond, and must not have its own addresses.",
   },
   *check({ machine }) {
     const devices = machine.network?.interfaces ?? [];
@@ -358,20 +370,21 @@ export const bonds: Rule = {
       if (!bond || ignore) continue;
       const path = [...INTERFACES, i, "bond"];
       for (const [option, reason] of rejectedBondOptions(bond)) {
-        if (bond[option]) yield violation([...path, option], `${reason}, it is ignored`);
+        if (bond[option]) yield violation([...path, option], `${reason}, so it is ignored`);
       }
       if (bond.interfaces.length === 0 && !bond.deviceSelectors?.length) {
         yield violation([...path, "interfaces"], "expected at least one interface");
       }
       for (const [j, member] of bond.interfaces.entries()) {
         if (member === name) {
-          const what = `${member} is the name of the bond itself; name the bond bond0, for example`;
+          const what =
+            `${member} is the bond's own name; give the bond a different name, such as bond0`;
           yield violation([...path, "interfaces", j], what);
           continue;
         }
         const other = taken.get(member);
         if (other !== undefined && other !== name) {
-          yield violation([...path, "interfaces", j], `${member} is in ${other}, too`);
+          yield violation([...path, "interfaces", j], `${member} is already a member of ${other}`);
         }
         taken.set(member, name);
       }
@@ -382,7 +395,8 @@ export const bonds: Rule = {
       const bond = taken.get(name);
       const isUsed = cidr || addresses?.length || dhcp || vip || vlans?.length;
       if (bond === undefined || ignore || !isUsed) continue;
-      const what = `${name} belongs to ${bond}; set addresses, dhcp and vlans there`;
+      const what =
+        `${name} is a member of ${bond}; set addresses, dhcp and vlans on the bond instead`;
       yield violation([...INTERFACES, i, "interface"], what);
     }
   },
@@ -393,7 +407,7 @@ export const missingVlans: Rule = {
   level: "warning",
   requirements: {
     "machine.network.interfaces[].interface":
-      "An interface such as `eth0.5` needs `vlans` in the entry of `eth0`, too.",
+      "An interface such as `eth0.5` must also be listed under `vlans` in the entry for `eth0`.",
   },
   *check({ machine }) {
     const devices = machine.network?.interfaces ?? [];
@@ -405,8 +419,8 @@ export const missingVlans: Rule = {
       if (id === undefined || created.includes(name) || bond || wireguard || dummy || ignore) {
         continue;
       }
-      const what = `${name} needs vlans: [{ vlanId: ${id} }] in the entry of ${parent}, ` +
-        "or the kernel argument vlan";
+      const what = `${name} will only exist if you add vlans: [{ vlanId: ${id} }] to the entry ` +
+        `for ${parent}, or use the vlan kernel argument`;
       yield violation([...INTERFACES, i, "interface"], what);
     }
   },
@@ -428,16 +442,20 @@ export const wireguardKeys: Rule = {
       if (!wireguard) continue;
       const { privateKey, peers = [] } = wireguard;
       if (!privateKey || !isWireguardKey(privateKey)) {
-        const what = privateKey ? "not a WireGuard key" : "required, no peer accepts this machine";
+        const what = privateKey
+          ? "not a valid WireGuard key"
+          : "required; without it, no peer will accept this machine";
         yield violation([...path, "privateKey"], what);
       }
       for (const [j, { publicKey, allowedIPs = [] }] of peers.entries()) {
         if (allowedIPs.length === 0) {
-          const what = "without a network, nothing is sent to this peer";
+          const what = "empty, so no traffic is sent to this peer";
           yield violation([...path, "peers", j, "allowedIPs"], what);
         }
         if (publicKey && isWireguardKey(publicKey)) continue;
-        const what = publicKey ? "not a WireGuard key" : "required, the peer is ignored";
+        const what = publicKey
+          ? "not a valid WireGuard key"
+          : "required; without it, the peer is ignored";
         yield violation([...path, "peers", j, "publicKey"], what);
       }
     }

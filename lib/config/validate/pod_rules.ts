@@ -21,28 +21,28 @@ function podFault(pod: Pod, taken: Set<string>): string | undefined {
   const name = metadata?.name;
   const namespace = metadata?.namespace || "default";
   if (apiVersion !== "v1" || kind !== "Pod") {
-    return "it is not a Pod of apiVersion v1; put other objects in cluster.inlineManifests";
+    return "expected kind Pod and apiVersion v1; put other objects in cluster.inlineManifests";
   }
   if (typeof name !== "string" || !NAME.test(name)) {
-    return "metadata.name must be a DNS name in lower case, of at most 150 characters";
+    return "metadata.name must be a lowercase DNS name of at most 150 characters";
   }
   if (typeof namespace !== "string" || !NAMESPACE.test(namespace)) {
-    return "metadata.namespace must be a DNS label in lower case";
+    return "metadata.namespace must be a lowercase DNS label";
   }
   const id = `${namespace}/${name}`;
-  if (taken.has(id)) return `the node has another pod ${id}; choose another name`;
+  if (taken.has(id)) return `the node already has a pod named ${id}; choose a different name`;
   taken.add(id);
   return Array.isArray(spec?.containers) && spec.containers.length > 0
     ? undefined
-    : "spec.containers must list a container";
+    : "spec.containers must list at least one container";
 }
 
 /** Each entry of `machine.pods` is a pod with its own name, and the kubelet reads their files. */
 export const staticPods: Rule = {
   level: "error",
   requirements: {
-    "machine.pods": "Pods with a container and a name that no other static pod has. Not with " +
-      "the kubelet's flag `pod-manifest-path`.",
+    "machine.pods": "Each pod needs at least one container and a unique name. Cannot be combined " +
+      "with the kubelet's `pod-manifest-path` flag.",
   },
   *check({ machine: { pods = [], files = [], kubelet } }) {
     const taken = new Set(CONTROL_PLANE.map((name) => `kube-system/${name}`));
@@ -55,7 +55,7 @@ export const staticPods: Rule = {
     if (hasPods && kubelet?.extraArgs?.["pod-manifest-path"] !== undefined) {
       yield {
         path: ["machine", "kubelet", "extraArgs", "pod-manifest-path"],
-        message: "with pod-manifest-path the kubelet ignores the static pods of this " +
+        message: "pod-manifest-path makes the kubelet ignore the static pods in this " +
           "configuration; remove the flag",
       };
     }

@@ -24,19 +24,22 @@ Deno.test("validateConfig() accepts static pods in machine.pods and machine.file
 
 for (
   const [machine, message] of [
-    [`pods: [${POD}, ${POD}]`, /another pod default\/a/],
-    [`pods: [{ metadata: { name: kube-scheduler, namespace: kube-system } }]`, /another pod/],
+    [`pods: [${POD}, ${POD}]`, /already has a pod named default\/a/],
+    [
+      `pods: [{ metadata: { name: kube-scheduler, namespace: kube-system } }]`,
+      /already has a pod named/,
+    ],
     [`pods: [{ metadata: { name: ../a }, ${SPEC} }]`, /metadata\.name must/],
     [`pods: [{ metadata: { name: a, namespace: a/b }, ${SPEC} }]`, /metadata\.namespace must/],
-    ["pods: [{ kind: Deployment }]", /not a Pod/],
-    ["pods: [{ metadata: { name: a }, spec: null }]", /must list a container/],
+    ["pods: [{ kind: Deployment }]", /expected kind Pod/],
+    ["pods: [{ metadata: { name: a }, spec: null }]", /must list at least one container/],
     ["pods: [null]", /metadata\.name must/],
     ["pods: [text]", /expected a mapping/],
     ["pods: [&a { spec: [*a, *a] }]", /too deeply|alias/],
-    [`pods: [${POD}], kubelet: { extraArgs: { pod-manifest-path: /var/a } }`, /ignores the static/],
-    [file("talos-kube-apiserver.yaml"), /must not start with "talos-"/],
+    [`pods: [${POD}], kubelet: { extraArgs: { pod-manifest-path: /var/a } }`, /ignore the static/],
+    [file("talos-kube-apiserver.yaml"), /does not start with "talos-"/],
     [file(".hidden"), /or a dot/],
-    [file("below/a.yaml"), /a static pod is/],
+    [file("below/a.yaml"), /a static pod's path/],
   ] as const
 ) {
   Deno.test(`validateConfig() rejects ${machine}`, () => assert.match(errorsOf(machine), message));

@@ -52,9 +52,9 @@ export function checkArguments(
     const report = (into: Violation[], what: string) => void into.push(violation(place, what));
     const given = flag.replace(/^--?/, "").replaceAll("_", "-");
     const name = renamed(known, given);
-    if (name !== given) report(obsolete, `the flag is now called ${name}`);
+    if (name !== given) report(obsolete, `this flag has been renamed to ${name}`);
     if (removed.has(name)) {
-      report(obsolete, `${program} no longer has this flag, it is ignored`);
+      report(obsolete, `${program} no longer has this flag, so it is ignored`);
       continue;
     }
     if (!known.has(name)) {
@@ -62,24 +62,28 @@ export function checkArguments(
       continue;
     }
     if (name === "force-new-cluster") {
-      const remedy = 'use "talosctl bootstrap --recover-from" once';
-      report(obsolete, `ignored, because each start would remove all other members; ${remedy}`);
+      const remedy = 'to recover etcd, run "talosctl bootstrap --recover-from" once instead';
+      report(
+        obsolete,
+        `ignored because etcd would remove all other members every time it starts; ${remedy}`,
+      );
       continue;
     }
     if (name === "cloud-provider" && !["", "external"].includes(value)) {
       report(
         obsolete,
-        `Kubernetes no longer contains cloud providers, the setting is ignored; use "external"`,
+        "Kubernetes no longer has in-tree cloud providers, so this setting is ignored; use " +
+          '"external"',
       );
       continue;
     }
     if (name === "rotate-server-certificates" && /^(0|f|false)$/i.test(value)) {
-      report(obsolete, "ignored, because the cluster signs the certificates of all kubelets");
+      report(obsolete, "ignored because the cluster signs every kubelet's serving certificate");
       continue;
     }
     const only = onlyValue(name, options.minor);
     if (only !== undefined && value !== only) {
-      report(obsolete, `${program} only accepts ${only}, the setting is ignored`);
+      report(obsolete, `${program} only accepts ${only}, so this setting is ignored`);
       continue;
     }
     // Templates leave flags empty. The API server does not start if these two are empty, so keep
@@ -147,8 +151,8 @@ function dropPair({ small, large, times }: FlagPair, args: Record<string, string
   if (times === undefined ? low < high : times * low <= high) return [];
   const given = flags.map(([flag]) => flag).filter((flag) => args[flag] !== undefined);
   for (const flag of given) delete args[flag];
-  const relation = times === undefined ? "larger than" : `at least ${times} times as large as`;
-  const what = `${large[0]} (${to}) has to be ${relation} ${small[0]} (${from})`;
+  const relation = times === undefined ? "greater than" : `at least ${times} times`;
+  const what = `${large[0]} (${to}) must be ${relation} ${small[0]} (${from})`;
   return given.map((flag) => violation([...path, flag], what));
 }
 
@@ -166,7 +170,7 @@ function dropCiphers(program: Program, args: Record<string, string>, path: Path)
     return [];
   }
   delete args[flag];
-  const what = "HTTP/2 also needs TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256, add it";
+  const what = "HTTP/2 requires TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256; add it to the list";
   return [violation([...path, flag], what)];
 }
 
@@ -213,7 +217,7 @@ function dropIncomplete(
       // The program may lack the needed flag: for Webhook, the kubelet asks the API server and
       // needs no file.
       if (needed === "" || args[needed] || !flags.known.has(needed)) return true;
-      note(flag, `${entry} is ignored, because ${needed} is not set`);
+      note(flag, `${entry} is ignored because ${needed} is not set`);
       return false;
     });
     if (kept.length === 0) delete args[flag];
@@ -222,7 +226,7 @@ function dropIncomplete(
   const missing = OIDC_FLAGS.find((flag) => !args[flag]);
   for (const flag of Object.keys(args).filter((name) => name.startsWith("oidc-"))) {
     if (missing === undefined) break;
-    if (args[flag] !== "") note(flag, `ignored, because ${missing} is not set`);
+    if (args[flag] !== "") note(flag, `ignored because ${missing} is not set`);
     delete args[flag];
   }
   return notes;
@@ -266,13 +270,13 @@ export function fileFault(
     const kind = isWritten && volumes.some((one) => one.readonly)
       ? "writable directory"
       : "directory";
-    return `${value} is not in a ${kind} of extraVolumes`;
+    return `${value} is not in a ${kind} mounted by extraVolumes`;
   }
   const onHost = trimmed(volume.hostPath) + wanted.slice(trimmed(volume.mountPath).length);
   const file = files.find(({ path }) => plainPath(path) === onHost);
   // The programs do not run as root.
   if (file && (file.permissions & 0o004) === 0) {
-    return `the program cannot read ${file.path}, which needs permissions 0o644`;
+    return `the component cannot read ${file.path} without permissions 0o644`;
   }
   // A KMS provider without `apiVersion: v2` has version 1.
   const count = (pattern: RegExp) => file?.content.match(pattern)?.length ?? 0;
@@ -280,13 +284,13 @@ export function fileFault(
     flag === "encryption-provider-config" && !hasKmsV1 &&
     count(/^[\s-]*kms:/gm) > count(/\bapiVersion: *["']?v2\b/g)
   ) {
-    return `${value} has a KMS provider of version 1; set apiVersion: v2 for it, or the feature ` +
-      "gate KMSv1=true";
+    return `${value} uses a KMS v1 provider; give the provider apiVersion: v2, or set the ` +
+      "feature gate KMSv1=true";
   }
   const version = /\bkubescheduler\.config\.k8s\.io\/(v\w+)/.exec(file?.content ?? "")?.[1] ?? "v1";
   return version === "v1"
     ? undefined
-    : `Kubernetes no longer supports the version ${version} of ${value}; use v1`;
+    : `${value} uses API version ${version}, which Kubernetes no longer supports; use v1`;
 }
 
 /** Returns whether a path names a file in the directory that the node mounts for the audit log. */
@@ -350,7 +354,7 @@ export const knownFlags: Rule = {
   requirements: Object.fromEntries(
     PROGRAM_SECTIONS.map(({ program, path }) => [
       [...path, "extraArgs"].join("."),
-      `Flags of ${program}. Those of older versions are ignored with a warning.`,
+      `Must be valid ${program} flags. Flags that have been removed are ignored with a warning.`,
     ]),
   ),
   *check(config) {

@@ -31,28 +31,28 @@ Deno.test("checkArguments() leaves out a feature gate that is locked to one valu
     "1.35.4",
   );
   assert.deepEqual(accepted, {});
-  assert.match(obsolete[0]?.message ?? "", /SidecarContainers is always true/);
+  assert.match(obsolete[0]?.message ?? "", /SidecarContainers is locked to true/);
 });
 
 const REJECTED: readonly [program: Program, flag: string, value: string, says: RegExp][] = [
   ["kubelet", "rotate-server-certificates", "yes", /expected true or false, got "yes"/],
-  ["kubelet", "max-pods", "many", /expected a whole number/],
+  ["kubelet", "max-pods", "many", /expected an integer/],
   ["kube-apiserver", "request-timeout", "60", /expected a duration such as 30s/],
   ["kubelet", "feature-gate", "AllBeta=true", /did you mean "feature-gates"/],
   ["kube-apiserver", "leader-elect", "true", /no such flag/],
   ["kubelet", "node-labels", "a=b,node-role.kubernetes.io/worker=", /use "kubectl label node"/],
-  ["kubelet", "node-labels", "node role=a", /"node role" is not a label/],
-  ["kube-scheduler", "v", "debug", /expected a whole number/],
-  ["kubelet", "node-labels", 'role=""', /not a valid value of a label/],
+  ["kubelet", "node-labels", "node role=a", /"node role" is not a valid label key/],
+  ["kube-scheduler", "v", "debug", /expected an integer/],
+  ["kubelet", "node-labels", 'role=""', /not a valid label value/],
   ["kube-scheduler", "kube-api-qps", "abc", /expected a number, got "abc"/],
-  ["kube-apiserver", "audit-log-batch-max-size", "1k", /expected a whole number/],
+  ["kube-apiserver", "audit-log-batch-max-size", "1k", /expected an integer/],
   ["kube-apiserver", "bind-address", "eth0", /expected an IP address/],
-  ["kube-apiserver", "bind-address", "10.0.0.5", /expected 0\.0\.0\.0 or ::, .* got "10\.0\.0\.5"/],
+  ["kube-apiserver", "bind-address", "10.0.0.5", /expected 0\.0\.0\.0 or :: .* got "10\.0\.0\.5"/],
   ["kubelet", "healthz-bind-address", "10.0.0.5", /expected 0\.0\.0\.0 or :: or 127\.0\.0\.1/],
-  ["kubelet", "healthz-port", "0", /expected 10248, because the node itself connects to it/],
+  ["kubelet", "healthz-port", "0", /expected 10248 so that the node can reach this component/],
   ["kube-apiserver", "service-node-port-range", "30000:32767", /such as 30000-32767/],
-  ["kube-scheduler", "leader-elect-lease-duration", "8s", /\(8s\) has to be larger than .*\(10s\)/],
-  ["kube-scheduler", "leader-elect-retry-period", "10s", /has to be at least 1\.25 times/],
+  ["kube-scheduler", "leader-elect-lease-duration", "8s", /\(8s\) must be greater than .*\(10s\)/],
+  ["kube-scheduler", "leader-elect-retry-period", "10s", /must be at least 1\.25 times/],
   ["kube-proxy", "metrics-bind-address", ":10249", /such as 0\.0\.0\.0:10249, got ":10249"/],
   [
     "kube-proxy",
@@ -65,34 +65,34 @@ const REJECTED: readonly [program: Program, flag: string, value: string, says: R
   ["kubelet", "eviction-hard", "memory.available<1GB", /such as memory\.available<100Mi/],
   ["kubelet", "container-log-max-size", "10MB", /a size such as 10Mi/],
   ["kubelet", "node-ip", "10.0.0.0/8", /"10\.0\.0\.0\/8" is not an IP address/],
-  ["kubelet", "register-with-taints", "a=b:Never", /use a form such as key=value:NoSchedule/],
+  ["kubelet", "register-with-taints", "a=b:Never", /use the format key=value:NoSchedule/],
   ["kubelet", "cgroup-driver", "systemd", /expected cgroupfs, got "systemd"/],
   ["kube-apiserver", "tls-min-version", "TLS1.2", /expected VersionTLS10 or VersionTLS11 or /],
   ["kube-apiserver", "oidc-issuer-url", "http://dex", /expected an https:\/\/ URL/],
-  ["kube-apiserver", "authorization-mode", "rbac", /no authorization mode "rbac"; use /],
+  ["kube-apiserver", "authorization-mode", "rbac", /unknown authorization mode "rbac"; use /],
   ["kube-apiserver", "tls-cipher-suites", "ECDHE-RSA-AES128-GCM-SHA256", /use names such as TLS_/],
-  ["kubelet", "tls-cipher-suites", "TLS_RSA_WITH_AES_256_CBC_SHA384", /there is no cipher suite/],
+  ["kubelet", "tls-cipher-suites", "TLS_RSA_WITH_AES_256_CBC_SHA384", /unknown cipher suite/],
   [
     "kube-scheduler",
     "tls-cipher-suites",
     "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384",
-    /HTTP\/2 also needs TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256/,
+    /HTTP\/2 requires TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256/,
   ],
-  ["etcd", "cipher-suites", "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384", /HTTP\/2 also needs/],
-  ["kube-apiserver", "runtime-config", "rbac/v1=true", /there is no API group "rbac"/],
+  ["etcd", "cipher-suites", "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384", /HTTP\/2 requires/],
+  ["kube-apiserver", "runtime-config", "rbac/v1=true", /unknown API group "rbac"/],
   ["kubelet", "container-log-max-files", "1", /expected 2 or more, got "1"/],
   ["kubelet", "eviction-hard", "memory.available=1Gi", /such as memory\.available<100Mi/],
   [
     "kubelet",
     "feature-gates",
     "CPUCFSQuotaPeriod=true",
-    /there is no feature gate "CPUCFSQuotaPeriod"/,
+    /unknown feature gate "CPUCFSQuotaPeriod"/,
   ],
   ["kubelet", "authorization-mode", "RBAC", /expected AlwaysAllow or Webhook, got "RBAC"/],
   ["kubelet", "cpu-manager-policy", "Static", /expected none or static, got "Static"/],
-  ["kubelet", "image-gc-high-threshold", "75", /\(75\) has to be larger than image-gc-low/],
+  ["kubelet", "image-gc-high-threshold", "75", /\(75\) must be greater than image-gc-low/],
   ["etcd", "log-level", "warning", /expected debug or info or warn or /],
-  ["etcd", "heartbeat-interval", "500", /election-timeout \(1000\) has to be at least 5 times/],
+  ["etcd", "heartbeat-interval", "500", /election-timeout \(1000\) must be at least 5 times/],
   ["kubelet", "topology-manager-policy", "best_effort", /expected best-effort or none or /],
   ["kube-controller-manager", "controllers", "*,-nodeipan", /did you mean "nodeipam"/],
   ["kube-proxy", "proxy-mode", "userspace", /expected iptables or ipvs or nftables/],
@@ -151,7 +151,10 @@ Deno.test("fileFault() refuses KMS providers of version 1 unless the feature gat
     const files = [{ path: "/var/kms/a.yaml", permissions: 0o644, content }];
     return fileFault("encryption-provider-config", "/kms/a.yaml", volumes, files, hasKmsV1);
   };
-  assert.match(faultOf("", false) ?? "", /has a KMS provider of version 1; set apiVersion: v2/);
+  assert.match(
+    faultOf("", false) ?? "",
+    /uses a KMS v1 provider; give the provider apiVersion: v2/,
+  );
   assert.equal(faultOf("", true), undefined);
   assert.equal(faultOf("      apiVersion: v2\n", false), undefined);
 });
@@ -173,7 +176,7 @@ Deno.test("fileFault() requires a writable directory for the audit log", () => {
   const volume = { hostPath: "/var/log/audit", mountPath: "/audit" };
   const faultOf = (readonly: boolean) =>
     fileFault("audit-log-path", "/audit/kube.log", [{ ...volume, readonly }]);
-  assert.match(faultOf(true) ?? "", /is not in a writable directory of extraVolumes/);
+  assert.match(faultOf(true) ?? "", /is not in a writable directory mounted by extraVolumes/);
   assert.equal(faultOf(false), undefined);
 });
 
@@ -184,7 +187,10 @@ Deno.test("fileFault() checks the deepest of nested volumes, in any order", () =
     .map((path) => ({ path, permissions: 0o600, content: "" }));
   for (const volumes of [[outer, inner], [inner, outer]]) {
     const faultOf = (flag: string, path: string) => fileFault(flag, path, volumes, files);
-    assert.match(faultOf("audit-policy-file", "/a/b/x") ?? "", /cannot read \/var\/inner\/x,/);
+    assert.match(
+      faultOf("audit-policy-file", "/a/b/x") ?? "",
+      /cannot read \/var\/inner\/x without/,
+    );
     assert.match(faultOf("audit-log-path", "/a/b/log") ?? "", /is not in a writable directory/);
     assert.equal(faultOf("audit-log-path", "/a/log"), undefined);
   }
@@ -268,7 +274,7 @@ for (const [program, flag, name, value] of RENAMED) {
   Deno.test(`checkArguments() uses --${name} instead of --${flag} of ${program}`, () => {
     const { accepted, obsolete, unknown } = checkArguments(program, { [flag]: value }, []);
     assert.deepEqual([accepted, unknown], [{ [name]: value }, []]);
-    assert.match(obsolete[0]?.message ?? "", new RegExp(`is now called ${name}$`));
+    assert.match(obsolete[0]?.message ?? "", new RegExp(`has been renamed to ${name}$`));
   });
 }
 

@@ -99,7 +99,9 @@ function keepReachable(
     const path = originalPath(at, positions);
     const isLost = ["cidr", "addresses"].some((field) => isInvalid([...path, field]));
     if (!isLost || one.dhcp || one.cidr || one.addresses?.length) return one;
-    notes.push(violation([...path, "dhcp"], "DHCP is used, as no address is valid"));
+    notes.push(
+      violation([...path, "dhcp"], "falling back to DHCP because none of the addresses is valid"),
+    );
     return { ...one, dhcp: true };
   };
   const interfaces = network?.interfaces?.map((device, i): Device => {

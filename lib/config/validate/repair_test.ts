@@ -80,7 +80,7 @@ Deno.test("repairConfig() uses DHCP on VLANs, and on interfaces with VLANs, with
   assert.deepEqual(eth0?.vlans?.map(({ dhcp }) => dhcp), [true, false, false]);
   assert.match(
     invalid.map(({ message }) => message).join("\n"),
-    /interfaces\[0\]\.vlans\[0\]\.dhcp: DHCP is used/,
+    /interfaces\[0\]\.vlans\[0\]\.dhcp: falling back to DHCP/,
   );
 });
 

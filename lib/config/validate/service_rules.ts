@@ -15,7 +15,10 @@ export const unusedServiceSettings: Rule = {
   requirements: {},
   *check({ machine: { install, watchdogTimeout, extensionServices = {} } }) {
     if (watchdogTimeout && watchdogTimeout < MIN_WATCHDOG_S * 1_000) {
-      yield violation(["machine", "watchdogTimeout"], `too short, ${MIN_WATCHDOG_S}s is used`);
+      yield violation(
+        ["machine", "watchdogTimeout"],
+        `too short; using the minimum of ${MIN_WATCHDOG_S}s`,
+      );
     }
     const selected = [...BUILT_IN_EXTENSIONS, ...namedExtensions(install)];
     for (const [name, { environment = [] }] of Object.entries(extensionServices)) {
@@ -23,7 +26,10 @@ export const unusedServiceSettings: Rule = {
       const extension = SERVICE_EXTENSIONS.get(name);
       if (!extension || !selected.includes(extension)) {
         const remedy = extension ? `; add ${extension} to machine.install.extensions` : "";
-        yield violation(path, `used only by an image whose extensions have this service${remedy}`);
+        yield violation(
+          path,
+          `has no effect unless an extension in the image provides this service${remedy}`,
+        );
       }
       for (const [i, variable] of environment.entries()) {
         if (variable.indexOf("=") > 0) continue;

@@ -12,7 +12,7 @@ import {
 
 function* oneOf(path: Path, value: string | undefined, known: string[]): Iterable<Violation> {
   if (!value || known.includes(value)) return;
-  yield violation(path, `${JSON.stringify(shorten(value))}: expected ${known.join(", ")}`);
+  yield violation(path, `${JSON.stringify(shorten(value))}: expected one of ${known.join(", ")}`);
 }
 
 /** A partition name has at most 36 characters, including the prefix. */
@@ -24,7 +24,7 @@ export const volumes: Rule = {
   requirements: {
     "machine.install.diskSelector.type": "`ssd`, `hdd`, `nvme` or `sd`.",
     "machine.volumes.user.<name>.provisioning.diskSelector.match":
-      "Required, except for a directory.",
+      "Required, except for `directory` volumes.",
     "machine.volumes.raw.<name>.provisioning.diskSelector.match": "Required.",
   },
   *check({ machine }) {
@@ -44,13 +44,13 @@ export const volumes: Rule = {
       if (volume.isExisting && Object.hasOwn(machine.volumes?.user ?? {}, volume.name)) {
         yield violation(
           volume.path,
-          `a user volume uses ${volume.mountPoint}; choose another name`,
+          `${volume.mountPoint} is already used by a user volume; choose a different name`,
         );
       }
       if (taken.some((path) => path.startsWith(`${volume.mountPoint}/`))) {
         yield violation(
           volume.path,
-          `machine.disks uses ${volume.mountPoint}; choose another name`,
+          `${volume.mountPoint} is already used by machine.disks; choose a different name`,
         );
       }
     }
@@ -69,12 +69,19 @@ function* volumeViolations(volume: VolumeConfig): Iterable<Violation> {
   if (volumeType === "directory") {
     for (const key of ["provisioning", "filesystem", "encryption"] as const) {
       if (Object.keys(volume[key] ?? {}).length === 0) continue;
-      yield violation([...path, key], "a directory is a part of /var; remove this, or volumeType");
+      yield violation(
+        [...path, key],
+        "does not apply to a directory volume, which is stored on " +
+          "/var; remove this field or volumeType",
+      );
     }
   } else if (!provisioning?.diskSelector?.match) {
-    yield violation([...place, "diskSelector", "match"], "required, such as '!system_disk'");
+    yield violation([...place, "diskSelector", "match"], "required; for example, '!system_disk'");
   } else if (volumeType === "disk" && (provisioning.minSize || provisioning.maxSize)) {
-    yield violation(place, "a volume of the type disk has the size of its disk; remove the size");
+    yield violation(
+      place,
+      "a volume of type disk always uses the whole disk; remove minSize and maxSize",
+    );
   }
   yield* provisioningViolations(provisioning, place);
 }
@@ -83,7 +90,7 @@ function* discoveryViolations({ path, discovery }: VolumeConfig): Iterable<Viola
   const match = discovery?.volumeSelector?.match;
   const fault = match
     ? expressionFault("volume", match)
-    : `required, such as 'disk.serial == "S3Z9NB0K"'`;
+    : "required; for example, 'disk.serial == \"S3Z9NB0K\"'";
   if (fault) yield violation([...path, "discovery", "volumeSelector", "match"], fault);
 }
 
@@ -92,7 +99,7 @@ function* provisioningViolations(given: Provisioning | undefined, path: Path): I
   const fault = diskSelector?.match && expressionFault("disk", diskSelector.match);
   if (fault) yield violation([...path, "diskSelector", "match"], fault);
   if (minSize > (parseSizeLimit(maxSize)?.(Number.MAX_SAFE_INTEGER) ?? Infinity)) {
-    yield violation([...path, "minSize"], "it is larger than maxSize");
+    yield violation([...path, "minSize"], "must not be larger than maxSize");
   }
 }
 
@@ -106,7 +113,7 @@ const STABLE_PCRS = [0, 2, 3, 7];
 export const lastingKeys: Rule = {
   level: "error",
   requirements: {
-    "machine.systemDiskEncryption.state.keys[].lockToState": "Not for STATE.",
+    "machine.systemDiskEncryption.state.keys[].lockToState": "Not allowed for STATE.",
     "machine.systemDiskEncryption.state.keys[].tpm.options.pcrs": "Only 0, 2, 3 and 7.",
   },
   *check({ machine }) {
@@ -114,7 +121,10 @@ export const lastingKeys: Rule = {
       for (const [i, { tpm, lockToState }] of encryption.keys.entries()) {
         const key = [...path, "keys", i];
         if (lockToState && name === "state") {
-          yield violation([...key, "lockToState"], "STATE cannot be locked to itself; remove it");
+          yield violation(
+            [...key, "lockToState"],
+            "STATE cannot be locked to itself; remove this field",
+          );
         }
         const pcr = tpm?.options?.pcrs?.find((one) => !STABLE_PCRS.includes(one));
         if (pcr === undefined) continue;
@@ -135,7 +145,7 @@ export const kernelModules: Rule = {
     for (const [i, { name, parameters = [] }] of (machine.kernel?.modules ?? []).entries()) {
       const path = ["machine", "kernel", "modules", i];
       if (!/^[\w-]{1,64}$/.test(name)) {
-        yield violation([...path, "name"], "expected the name of a module, such as dm_crypt");
+        yield violation([...path, "name"], "expected a module name, such as dm_crypt");
       }
       for (const [j, parameter] of parameters.entries()) {
         if (/^\w[\w.-]*([= ][ -~]*)?$/.test(parameter)) continue;
@@ -157,7 +167,10 @@ export const ignoredVolumeOptions: Rule = {
     }
     for (const { path, filesystem } of configuredVolumes(machine)) {
       if (filesystem?.type !== "ext4" || !filesystem.projectQuotaSupport) continue;
-      yield violation([...path, "filesystem", "projectQuotaSupport"], "ignored, it needs xfs");
+      yield violation(
+        [...path, "filesystem", "projectQuotaSupport"],
+        "ignored because project quotas require xfs",
+      );
     }
   },
 };
@@ -177,8 +190,8 @@ export const specificSelectors: Rule = {
       if (!match || SPECIFIC_VARIABLE.test(match.replace(QUOTED, ""))) continue;
       yield violation(
         [...path, "discovery", "volumeSelector", "match"],
-        "any disk with this content matches, also the volume of a pod; add volume.uuid or " +
-          "disk.serial",
+        "this selector matches any disk with the same contents, even a pod's volume; also match " +
+          "on volume.uuid or disk.serial",
       );
     }
   },
@@ -197,7 +210,7 @@ export const wholeInstallDisk: Rule = {
     if (mode === "container" || !PARTITION.test(disk)) return;
     yield violation(
       ["machine", "install", "disk"],
-      `${disk} is a partition; name a whole disk, which the installation will erase`,
+      `${disk} is a partition; specify a whole disk (the installation will erase it)`,
     );
   },
 };

@@ -20,7 +20,7 @@ Deno.test("validateConfig() warns about a selector that any disk can match by it
     'volume.partition_label == "photos" && volume.name == "xfs"',
     'volume.label == "disk.serial"',
   ];
-  for (const match of weak) assert.match(warningsAbout(match), /add volume\.uuid/, match);
+  for (const match of weak) assert.match(warningsAbout(match), /also match on volume\.uuid/, match);
   const specific = [
     'volume.uuid == "0b1f"',
     'volume.partition_uuid == "0b1f"',

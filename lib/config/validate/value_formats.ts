@@ -42,14 +42,14 @@ function lower(requirement: string): string {
 }
 
 const HOST: Format = {
-  requirement: "A DNS name or an IP address, without scheme and port.",
+  requirement: "A DNS name or an IP address, without a scheme or port.",
   check(value) {
     if (isAddress(value) || isDnsName(value.replace(/^\*\./, ""))) return undefined;
     const { host } = splitUrl(value);
     const remedy = host !== value && (isAddress(host) || isDnsName(host))
       ? `; use ${JSON.stringify(host)}`
       : "";
-    return `expected a DNS name or an IP address, without scheme and port${remedy}`;
+    return `expected a DNS name or an IP address, without a scheme or port${remedy}`;
   },
 };
 
@@ -64,20 +64,20 @@ const HOST_OR_EMPTY: Format = {
 
 /** A registry as it appears in image names: `docker.io`, `10.0.0.1:5000`. */
 const REGISTRY: Format = {
-  requirement: "The host of a registry, with its port if it has one, or `*`.",
+  requirement: "A registry host with an optional port, or `*`.",
   check(value) {
     if (value === "*" || isAuthority(value)) return undefined;
     const { raw } = splitUrl(value);
     const remedy = isAuthority(raw) ? `; use ${JSON.stringify(raw)}` : "";
-    return `expected the host of a registry without scheme and path${remedy}`;
+    return `expected a registry host without a scheme or path${remedy}`;
   },
 };
 
 /** A registry in `machine.registries.config`. containerd has no settings for all registries. */
 const REGISTRY_HOST: Format = {
-  requirement: "The host of a registry, with its port if it has one.",
+  requirement: "A registry host with an optional port.",
   check(value, key) {
-    if (value === "*") return "not supported; add an entry for each registry";
+    if (value === "*") return "wildcards are not supported here; add an entry for each registry";
     return DOCKER_HUB_URL.test(value) ? undefined : REGISTRY.check(value, key);
   },
 };
@@ -106,7 +106,7 @@ const MANIFEST_URL: Format = {
   check(value, key) {
     const fault = URL_FORMAT.check(value, key);
     return fault && /^(file:|\/)/.test(value)
-      ? `${fault}; put the text of this file into cluster.inlineManifests`
+      ? `${fault}; put the file's contents in cluster.inlineManifests`
       : fault;
   },
 };
@@ -117,7 +117,7 @@ const PATH = format(
 );
 
 const IMAGE = format(
-  "The name of a container image, such as `registry.example/name:tag`.",
+  "A container image reference, such as `registry.example/name:tag`.",
   (value) =>
     value === "" ||
     /^[a-z0-9][\w.:-]*(\/[a-z0-9]+([._-]+[a-z0-9]+)*)*(:\w[\w.-]{0,127})?(@sha256:[0-9a-f]{64})?$/i
@@ -145,7 +145,7 @@ const SERVICE_SUBNET = format(
  * copies and digests are the user's choice, and are rejected.
  */
 const INSTALLER: Format = {
-  requirement: `${IMAGE.requirement} Not a copy of an installer of Talos.`,
+  requirement: `${IMAGE.requirement} Must not be a copy of a Talos installer.`,
   check: (value, key) =>
     FOREIGN_INSTALLER.test(value) && !TALOS_INSTALLER.test(value) &&
       effectiveInstaller(value) === value
@@ -153,9 +153,9 @@ const INSTALLER: Format = {
       : IMAGE.check(value, key),
 };
 
-const CERTIFICATE = format("A certificate in PEM, in base64.", isCertificate);
-const PRIVATE_KEY = format("A private key in PEM, in base64.", isPrivateKey);
-const SIGNING_KEYS = format("A private key in PEM, in base64.", (pem) => {
+const CERTIFICATE = format("A base64-encoded PEM certificate.", isCertificate);
+const PRIVATE_KEY = format("A base64-encoded PEM private key.", isPrivateKey);
+const SIGNING_KEYS = format("A base64-encoded PEM private key.", (pem) => {
   const [signing = "", ...accepted] = pem.split(/(?=-----BEGIN PUBLIC KEY-----)/);
   try {
     return isPrivateKey(signing) && accepted.every((one) => createPublicKey(one).type === "public");
@@ -188,7 +188,7 @@ export function isPrivateKey(pem: string): boolean {
 
 /** The kernel limits names of interfaces to 15 bytes (`IFNAMSIZ`). */
 const HARDWARE_ADDRESS = format(
-  "A hardware address with colons, such as `52:54:00:00:00:21` or `52:54:*`.",
+  "A colon-separated MAC address, such as `52:54:00:00:00:21` or `52:54:*`.",
   (value) =>
     value.includes("*")
       ? /^[\da-f:*]+$/i.test(value)
@@ -196,12 +196,12 @@ const HARDWARE_ADDRESS = format(
 );
 
 const MAC = format(
-  "A hardware address, such as `02:00:00:00:00:01`.",
+  "A MAC address, such as `02:00:00:00:00:01`.",
   (value) => value === "" || /^([0-9a-f]{2}:){5}[0-9a-f]{2}$/i.test(value),
 );
 
 const INTERFACE = format(
-  "The name of an interface: at most 15 characters, without `/`, `:` and spaces.",
+  "An interface name of at most 15 characters, without `/`, `:` or spaces.",
   (value) => value === "" || /^(?!\.{1,2}$)[^\s/:]{1,15}$/.test(value),
 );
 
@@ -212,15 +212,15 @@ const MTU = format(
 
 /** The format of a kernel argument. With other values, the installed system refuses to boot. */
 const KERNEL_ARGUMENT: Format = {
-  requirement: "One line. Not `pti=off` and no unknown `talos.platform`.",
+  requirement: "A single line. `pti=off` and unknown values of `talos.platform` are not allowed.",
   check(value) {
-    if (/[\r\n]/.test(value)) return "expected one line";
+    if (/[\r\n]/.test(value)) return "expected a single line";
     for (const argument of value.split(/\s+/)) {
       if (/^pti=(?!on$|auto$)/.test(argument)) {
-        return "the system only boots with pti=on; remove it";
+        return "the system only boots with pti=on; remove this argument";
       }
       const [, platform = "metal"] = /^talos\.platform=(.*)/.exec(argument) ?? [];
-      if (!PLATFORM_NAMES.includes(platform)) return "this platform is unknown; remove it";
+      if (!PLATFORM_NAMES.includes(platform)) return "unknown platform; remove this argument";
     }
     return undefined;
   },
@@ -264,13 +264,13 @@ export const FORMATS: Readonly<Record<string, Format>> = {
   "machine.certSANs[]": HOST_OR_EMPTY,
   "machine.disks[].device": PATH,
   "machine.env.<name>!": {
-    requirement: "Not empty and without `=`. Not `PATH`, which the programs need themselves.",
+    requirement: "Names must not be empty or contain `=`. `PATH` is reserved for the system.",
     check: (name) =>
       OWN_VARIABLES.includes(name)
         ? "this variable cannot be changed; remove it"
         : name !== "" && !name.includes("=")
         ? undefined
-        : "expected a name without =",
+        : 'expected a variable name without "="',
   },
   "machine.env.<name>": {
     requirement: "For `http_proxy` and `https_proxy`: the URL of a proxy.",
@@ -279,13 +279,11 @@ export const FORMATS: Readonly<Record<string, Format>> = {
       // A login may have any characters. The examples in the reference of 0.9 have the port PORT.
       const given = withoutLogin(value).replace(/:PORT(?=\/?$)/, "");
       const url = URL.parse(given.includes("://") ? given : `http://${given}`);
-      return url && /^(https?|socks5h?):$/.test(url.protocol)
-        ? undefined
-        : "expected the URL of a proxy";
+      return url && /^(https?|socks5h?):$/.test(url.protocol) ? undefined : "expected a proxy URL";
     },
   },
   "machine.install.disk": format(
-    "The path of a disk, such as `/dev/sda`.",
+    "A disk's device path, such as `/dev/sda`.",
     (value) => value === "" || value.startsWith("/"),
   ),
   "machine.install.extraKernelArgs[]": KERNEL_ARGUMENT,
@@ -293,14 +291,14 @@ export const FORMATS: Readonly<Record<string, Format>> = {
   "machine.kubelet.image": IMAGE,
   "machine.kubelet.extraMounts[].destination": PATH,
   "machine.network.hostname": format(
-    "A host name: at most 64 letters, digits, hyphens and dots.",
+    "A hostname of at most 64 letters, digits, hyphens and dots.",
     (value) =>
       value === "" ||
       (value.length <= 64 &&
         /^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$/i.test(value)),
   ),
   "machine.network.extraHostEntries[].aliases[]": format(
-    "A host name.",
+    "A hostname.",
     (value) => value === "" || isDnsName(value),
   ),
   "machine.network.interfaces[].addresses[]": STATIC_ADDRESS,
@@ -351,15 +349,15 @@ export const FORMATS: Readonly<Record<string, Format>> = {
   ),
   "machine.registries.mirrors.<host>!": REGISTRY,
   "machine.registries.mirrors.<host>.endpoints[]": format(
-    "The URL of a mirror. Without a scheme it means `https://`.",
+    "A mirror URL (the scheme defaults to `https://`).",
     (value) => mirrorUrl(value) !== undefined,
   ),
   "machine.sysctls.<name>!": format(
-    "The name of a kernel parameter, such as `net.ipv4.ip_forward`.",
+    "A sysctl name, such as `net.ipv4.ip_forward`.",
     (value) => /^[a-z0-9_][\w.:/*@-]*$/i.test(value) && !/(^|[./])\.\.?([./]|$)/.test(value),
   ),
   "machine.sysfs.<name>!": format(
-    "A path below `/sys` with dots or slashes, such as `kernel.mm.ksm.run`.",
+    "A path under `/sys`, separated by dots or slashes, such as `kernel.mm.ksm.run`.",
     (value) => /^[\w:@,+-]+([./][\w:@,+-]+)*$/.test(value),
   ),
   "machine.time.servers[]": HOST_OR_EMPTY,
@@ -378,14 +376,14 @@ export const FORMATS: Readonly<Record<string, Format>> = {
   "cluster.etcd.image": IMAGE,
   "cluster.extraManifests[]": MANIFEST_URL,
   "cluster.extraManifestHeaders.<header>!": format(
-    "The name of an HTTP header.",
+    "An HTTP header name.",
     (value) => /^[\w!#$%&'*+.^`|~-]+$/.test(value),
   ),
   "cluster.extraManifestHeaders.<header>": format(
-    "One line.",
+    "A single line.",
     (value) => !/[\r\n]/.test(value),
   ),
-  "cluster.inlineManifests[].name": format("A name.", (value) => value.trim() !== ""),
+  "cluster.inlineManifests[].name": format("A non-empty name.", (value) => value.trim() !== ""),
   "cluster.network.cni.urls[]": MANIFEST_URL,
   "cluster.network.podSubnets[]": CIDR,
   "cluster.network.serviceSubnets[]": SERVICE_SUBNET,

@@ -107,7 +107,7 @@ export const matchingKeys: Rule = {
   level: "error",
   requirements: Object.fromEntries(
     ["machine.ca", "cluster.ca", "cluster.aggregatorCA", "cluster.etcd.ca"]
-      .map((path) => [path, "The private key belongs to the certificate."]),
+      .map((path) => [path, "The private key must match the certificate."]),
   ),
   *check({ machine, cluster }) {
     const pairs: [Path, { readonly crt: string; readonly key: string } | undefined][] = [
@@ -124,7 +124,7 @@ export const matchingKeys: Rule = {
       const publicKey = createPublicKey(key).export({ type: "spki", format: "der" });
       const [, , certificate = ""] = pair.crt.split("-----");
       if (Buffer.from(certificate, "base64").includes(publicKey)) continue;
-      yield violation(path, "the private key does not belong to the certificate");
+      yield violation(path, "the private key does not match the certificate");
     }
   },
 };
@@ -148,42 +148,43 @@ const NETWORK_FILES: Readonly<Record<string, string>> = {
 export const withoutEffect: Rule = {
   level: "warning",
   requirements: {
-    "machine.type": "Without one, the machine is a worker.",
+    "machine.type": "If it is not set, the machine is a worker.",
     "machine.install.extraKernelArgs": "An invalid `ip=` is ignored.",
     "machine.install.bootloader": "`false` has no effect: a boot loader is always installed.",
     "machine.kubelet.extraConfig": "`shutdownGracePeriod` and related fields have no effect.",
     "machine.registries.mirrors.<host>.endpoints":
-      "A path contains `/v2`, unless `overridePath` is set.",
-    "machine.registries.config": "For a mirror with its own port, the host needs this port, too.",
+      "A path should contain `/v2`, unless `overridePath` is set.",
+    "machine.registries.config": "If a mirror's URL has a port, the host must include that port.",
     "machine.registries.config.<host>.auth.password": "Needs `username`.",
     "machine.registries.config.<host>.tls.clientIdentity": "Needs both `crt` and `key`.",
     "machine.files[].permissions": "Decimal numbers such as 644 are probably meant to be octal.",
     "machine.files[].path":
       "If listed, `/etc/hosts` and `/etc/resolv.conf` are not updated when the network changes.",
     "machine.files[].content":
-      "Registries for containerd belong in `machine.registries`, certificates are in PEM.",
-    "cluster.network.cni.urls": "No effect for other pod networks than `custom`.",
+      "containerd's registry settings belong in `machine.registries`. Certificates must be in " +
+      "PEM format.",
+    "cluster.network.cni.urls": "Has no effect unless the CNI is `custom`.",
   },
   *check({ machine, cluster }) {
     if (machine.type === "") {
-      yield violation(["machine", "type"], "not set, the machine is a worker");
+      yield violation(["machine", "type"], "not set, so the machine will be a worker");
     }
     for (const [i, { path: given, permissions, content }] of (machine.files ?? []).entries()) {
       const path = plainPath(given);
       const isForContainerd = path === CONTAINERD_CONFIG || CONTAINERD_SETTINGS.test(path) ||
         CONTAINERD_PARTS.test(path);
       if (isForContainerd && /^\s*\[.*\bregistry\b/m.test(content)) {
-        const what = "registries in this file have no effect; use machine.registries";
+        const what = "registry settings in this file have no effect; use machine.registries";
         yield violation(["machine", "files", i, "content"], what);
       }
       if (/^\/etc\/(ssl|pki)\//.test(path) && !content.includes("-----BEGIN ")) {
         yield violation(
           ["machine", "files", i, "content"],
-          "no effect, it has no certificate in PEM",
+          "has no effect because it contains no PEM certificate",
         );
       }
       if (path === LVM_CONFIG && !namedExtensions(machine.install).includes("lvm2")) {
-        const what = `without the extension lvm2, ${path} only affects pods that mount it`;
+        const what = `without the lvm2 extension, ${path} only affects pods that mount it`;
         yield violation(["machine", "files", i, "path"], what);
       }
       const field = Object.hasOwn(NETWORK_FILES, path) ? NETWORK_FILES[path] : undefined;
@@ -195,21 +196,22 @@ export const withoutEffect: Rule = {
       const octal = permissions.toString(8);
       yield violation(
         ["machine", "files", i, "permissions"],
-        `the decimal number ${permissions} means 0o${octal}; write 0o${permissions}`,
+        `${permissions} is read as a decimal number, which is mode 0o${octal}; write ` +
+          `0o${permissions}`,
       );
     }
     for (const [i, text] of (machine.install?.extraKernelArgs ?? []).entries()) {
       if (/^-\w/.test(text)) {
-        const what = "no effect, arguments can be added but not removed";
+        const what = "has no effect because kernel arguments can be added but not removed";
         yield violation(["machine", "install", "extraKernelArgs", i], what);
       }
       for (const fault of ipArguments(KernelCmdline.parse(text)).faults) {
-        yield violation(["machine", "install", "extraKernelArgs", i], `${fault}, it is ignored`);
+        yield violation(["machine", "install", "extraKernelArgs", i], `${fault}, so it is ignored`);
       }
     }
     for (const key of Object.keys(machine.kubelet?.extraConfig ?? {})) {
       if (!key.startsWith("shutdownGracePeriod")) continue;
-      const what = "no effect, the node gives each pod its terminationGracePeriodSeconds";
+      const what = "has no effect because the node honors each pod's terminationGracePeriodSeconds";
       yield violation(["machine", "kubelet", "extraConfig", key], what);
     }
     yield* pathsWithoutApi(machine.registries);
@@ -218,11 +220,11 @@ export const withoutEffect: Rule = {
     const { name, urls = [] } = cluster.network?.cni ?? {};
     if (name !== undefined && name !== "custom" && urls.length > 0) {
       const path = ["cluster", "network", "cni", "urls"];
-      yield violation(path, `no effect with the pod network ${name}; set name to custom`);
+      yield violation(path, `has no effect when the CNI is ${name}; set name to custom`);
     }
     if (machine.install?.bootloader === false) {
       const path = ["machine", "install", "bootloader"];
-      yield violation(path, "no effect, a boot loader is always installed");
+      yield violation(path, "has no effect because a boot loader is always installed");
     }
   },
 };
@@ -239,8 +241,9 @@ function* pathsWithoutApi(
     for (const [i, endpoint] of endpoints.entries()) {
       const { origin, pathname = "/" } = mirrorUrl(endpoint) ?? {};
       if (pathname === "/" || /\/v2(\/|$)/.test(pathname)) continue;
-      const what = "the path is used as it is, while Talos 1.x appends /v2; write " +
-        `${origin}${pathname.replace(/\/+$/, "")}/v2, or set overridePath: true if it is complete`;
+      const what = "the path is used as is, whereas Talos 1.x appends /v2; write " +
+        `${origin}${pathname.replace(/\/+$/, "")}/v2, or set overridePath: true if the path is ` +
+        "already complete";
       yield violation(["machine", "registries", "mirrors", host, "endpoints", i], what);
     }
   }
@@ -260,7 +263,8 @@ function* otherPorts(
     const other = entries.find(({ address }) => address === hostname);
     if (!other) continue;
     const what =
-      `no effect for the mirror ${host}, because the port is missing; add an entry for it`;
+      `does not apply to the mirror ${host} because the port is missing; add an entry that ` +
+      "includes the port";
     yield violation(["machine", "registries", "config", other.name], what);
   }
 }
@@ -272,11 +276,11 @@ function* incompleteCredentials(
   for (const [host, { auth, tls }] of Object.entries(config)) {
     const path = ["machine", "registries", "config", host];
     if (auth?.password && !auth.username && !auth.auth) {
-      yield violation([...path, "auth", "password"], "no effect without username");
+      yield violation([...path, "auth", "password"], "has no effect without username");
     }
     const { crt = "", key = "" } = tls?.clientIdentity ?? {};
     if ((crt === "") !== (key === "")) {
-      const what = `no effect without ${crt === "" ? "crt" : "key"}`;
+      const what = `has no effect without ${crt === "" ? "crt" : "key"}`;
       yield violation([...path, "tls", "clientIdentity"], what);
     }
   }

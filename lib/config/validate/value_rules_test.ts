@@ -25,7 +25,7 @@ Deno.test("formats.check() suggests inlineManifests for extraManifests that are 
   const config = { machine: {}, cluster } as unknown as MachineConfig;
   const messages = [...formats.check(config, { mode: "metal" })].map(({ message }) => message);
   assert.equal(messages.length, 2);
-  for (const message of messages) assert.match(message, /into cluster\.inlineManifests$/);
+  for (const message of messages) assert.match(message, /contents in cluster\.inlineManifests$/);
 });
 
 Deno.test("formats.check() refuses a copy of Talos' installer in another registry", () => {
@@ -41,7 +41,7 @@ Deno.test("withoutEffect.check() warns about lvm.conf unless the node has lvm2",
   const files = [{ op: "overwrite", path: "/etc/lvm/lvm.conf", content: "", permissions: 0o644 }];
   const config = { machine: { files }, cluster: {} } as unknown as MachineConfig;
   const [warning] = withoutEffect.check(config, { mode: "metal" });
-  assert.match(warning?.message ?? "", /without the extension lvm2/);
+  assert.match(warning?.message ?? "", /without the lvm2 extension/);
   const install = { extensions: [{ image: "lvm2" }] };
   const withLvm = { machine: { files, install }, cluster: {} } as unknown as MachineConfig;
   assert.deepEqual([...withoutEffect.check(withLvm, { mode: "metal" })], []);
