@@ -63,7 +63,8 @@ export async function fetchLocked(
     const { sha256 } = await hashFile(file);
     if (sha256 !== locked.sha256) {
       throw new Error(
-        `Cannot use ${name} ${locked.version}: its SHA-256 is ${sha256}, packages.lock.json expects ${locked.sha256}`,
+        `Cannot use ${name} ${locked.version}: its SHA-256 is ${sha256}, but packages.lock.json ` +
+          `expects ${locked.sha256}`,
       );
     }
     await Deno.rename(file, path);
@@ -138,7 +139,9 @@ export class DebianArchive implements Archive {
       return file;
     }
     const files = [...Deno.readDirSync(directory)].filter((file) => file.name.endsWith(".deb"));
-    if (!files[0]) throw new Error(`Cannot fetch ${name} ${version}: apt-get downloaded no file`);
+    if (!files[0]) {
+      throw new Error(`Cannot fetch ${name} ${version}: apt-get did not download anything`);
+    }
     return files[0].name;
   }
 
@@ -317,7 +320,7 @@ async function download(
     throw statusError(answer.status, `HTTP status ${answer.status}`);
   };
   // The URL at the start of the message names the server.
-  return await withRetries("it", attempt, times).catch((cause) => {
+  return await withRetries("the server", attempt, times).catch((cause) => {
     throw new Error(`Cannot download ${url}: ${messageOf(cause)}`, { cause });
   });
 }
@@ -328,7 +331,7 @@ export function parseStanza(name: string, text: string): Locked & { depends: str
   const version = field("Version");
   const sha256 = field("SHA256");
   if (!version || !sha256) {
-    throw new Error(`Cannot resolve ${name}: apt-cache shows no version or no hash`);
+    throw new Error(`Cannot resolve ${name}: apt-cache did not report a version and a hash`);
   }
   const depends = (field("Depends") ?? "").split(",")
     .map((entry) => entry.trim().split(/[ (]/)[0] ?? "")
@@ -351,7 +354,9 @@ export const NPM_ARCHIVE: Archive = {
         env: { npm_config_update_notifier: "false" },
       });
       const packed = JSON.parse(text) as { filename: string }[];
-      if (!packed[0]) throw new Error(`Cannot fetch ${name} ${version}: npm downloaded no file`);
+      if (!packed[0]) {
+        throw new Error(`Cannot fetch ${name} ${version}: npm did not download anything`);
+      }
       return packed[0].filename;
     } catch (cause) {
       const gone = cause instanceof ProgramError && /E404|ETARGET|No matching/.test(cause.stderr);

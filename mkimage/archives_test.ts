@@ -69,7 +69,7 @@ Deno.test("parseStanza() returns version, hash and dependencies", () => {
     sha256: "ab".repeat(32),
     depends: ["a", "b", "d"],
   });
-  assert.throws(() => parseStanza("x", ""), /apt-cache shows no version or no hash/);
+  assert.throws(() => parseStanza("x", ""), /apt-cache did not report a version and a hash/);
 });
 
 Deno.test("downloadSnapshot() downloads the amd64 file of a package version", async () => {
@@ -121,6 +121,6 @@ Deno.test("downloadSnapshot() times out when the server sends nothing", async ()
   const times = { silenceMs: 50, retryMs: 1 };
   await assert.rejects(
     downloadSnapshot("x", "1", scratch.path, { arch: ARCHS.amd64, snapshots: url, times }),
-    /Cannot download http:.*binfiles: it sent nothing for 0\.05 s$/,
+    /Cannot download http:.*binfiles: the server sent nothing for 0\.05 s$/,
   );
 });

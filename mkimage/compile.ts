@@ -71,7 +71,7 @@ async function makeCompiled(script: string, output: string): Promise<boolean> {
   try {
     await compileTalosctl(await findCompiler(lock, CACHE, work), script, compiled);
   } catch (error) {
-    say(`Cannot compile talosctl, so it is a portable file: ${messageOf(error)}`);
+    say(`Cannot compile talosctl, so using a portable build instead: ${messageOf(error)}`);
     return false;
   }
   await writeAtomically(output, await Deno.readFile(compiled), 0o755);

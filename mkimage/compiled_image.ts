@@ -37,7 +37,9 @@ export async function keepIfGood(
 ): Promise<void> {
   const { size } = await Deno.stat(join(candidate, IMAGE_NAMES.rootfs));
   if (size >= ROOTFS_LIMIT_BYTES) {
-    throw new Error(`${IMAGE_NAMES.rootfs} has ${size} bytes, the limit is ${ROOTFS_LIMIT_BYTES}`);
+    throw new Error(
+      `${IMAGE_NAMES.rootfs} is ${size} bytes, but the limit is ${ROOTFS_LIMIT_BYTES}`,
+    );
   }
   await checkNode(candidate, options);
   await Deno.mkdir(output, { recursive: true });

@@ -32,7 +32,7 @@ const CHECK_MS = 120_000;
  */
 export async function findCompiler(lock: Lock, cache: string, work: string): Promise<Compiler> {
   if (Deno.build.os !== "linux" || Deno.build.arch !== "x86_64") {
-    throw new Error("the result cannot be checked here; use Linux on amd64");
+    throw new Error("the compiled binary cannot be tested on this host; use Linux on amd64");
   }
   const denort = Deno.env.get("DENORT_BIN") || undefined;
   const directory = join(cache, "deno");
@@ -57,7 +57,7 @@ export async function downloadFault(
   const response = await fetch(`${server}/${file}`, { signal }).catch(() => undefined);
   await response?.body?.cancel();
   if (response?.ok) return undefined;
-  const answer = response ? `answers with status ${response.status}` : "does not answer";
+  const answer = response ? `responds with status ${response.status}` : "does not respond";
   return `${new URL(server).host} ${answer}; set DENORT_BIN to the path of denort ${DENO_VERSION}`;
 }
 
@@ -68,15 +68,15 @@ export async function compileTalosctl(
   output: string,
 ): Promise<void> {
   await compile(compiler, [bundle], output);
-  const remedy = `use the denort of Deno ${compiler.version}`;
+  const remedy = `use the denort binary from Deno ${compiler.version}`;
   const text = await run(output, ["version", "--client"], {
     env: { NO_COLOR: "1" },
     signal: AbortSignal.timeout(CHECK_MS),
   }).catch((cause) => {
-    throw new Error(`the result does not run (${messageOf(cause)}); ${remedy}`, { cause });
+    throw new Error(`the compiled binary does not run (${messageOf(cause)}); ${remedy}`, { cause });
   });
   if (!text.includes(`deno${compiler.version} (compiled)`)) {
-    throw new Error(`the result reports another runtime; ${remedy}`);
+    throw new Error(`the compiled binary reports a different runtime version; ${remedy}`);
   }
 }
 
@@ -90,10 +90,10 @@ export async function crossCompile(
   { os, arch }: ClientPlatform,
 ): Promise<void> {
   // Deno would use that file for every target.
-  if (compiler.denort) throw new Error("DENORT_BIN is only for Linux on amd64");
+  if (compiler.denort) throw new Error("DENORT_BIN only applies to Linux on amd64");
   const triple = `${ARCHS[arch].machine}-${SYSTEMS[os]}`;
   if (await downloadFault(compiler.directory, DOWNLOADS, triple)) {
-    throw new Error(`its denort cannot be downloaded from ${DOWNLOADS}`);
+    throw new Error(`the denort binary for this target cannot be downloaded from ${DOWNLOADS}`);
   }
   await compile(compiler, ["--target", triple, bundle], output);
 }

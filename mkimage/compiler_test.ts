@@ -18,14 +18,14 @@ Deno.test("downloadFault() accepts only a server that has the file", async () =>
   const url = `http://127.0.0.1:${server.addr.port}`;
   assert.equal(await downloadFault(scratch.path, url), undefined);
   const fault = await downloadFault(scratch.path, `${url}/other`);
-  assert.match(fault ?? "", /answers with status 403; set DENORT_BIN/);
+  assert.match(fault ?? "", /responds with status 403; set DENORT_BIN/);
 });
 
 Deno.test("downloadFault() gives up on a silent server, and needs none after a download", async () => {
   await using scratch = await tempDir();
   using listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
   const url = `http://127.0.0.1:${listener.addr.port}`;
-  assert.match(await downloadFault(scratch.path, url) ?? "", /does not answer; set DENORT_BIN/);
+  assert.match(await downloadFault(scratch.path, url) ?? "", /does not respond; set DENORT_BIN/);
   const path = join(scratch.path, "dl", FILE);
   await Deno.mkdir(dirname(path), { recursive: true });
   await Deno.writeTextFile(path, "");

@@ -117,8 +117,8 @@ export async function layOutFirmware(
         .find((path) => existsSync(path));
       if (source === undefined) {
         throw new Error(
-          `Cannot find the firmware ${file} of ${name}: no package has it; ` +
-            "add one to FIRMWARE_PACKAGES, or an exception to mkimage/drivers.ts",
+          `Cannot find the firmware ${file} for ${name}: no package provides it; add one to ` +
+            "FIRMWARE_PACKAGES, or an exception to mkimage/drivers.ts",
         );
       }
       await tree.copy(source, `/usr/lib/firmware/${file}`);

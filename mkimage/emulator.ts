@@ -74,12 +74,12 @@ export async function installEmulator(say: (line: string) => void): Promise<void
       lock: "qemu",
       isPresent: isUnpacked,
       async unpack(work) {
-        say("unpacking QEMU 10.0.2, which emulates faster than the QEMU of this host");
+        say("unpacking QEMU 10.0.2, which is faster at emulation than this host's QEMU");
         await unpackEmulator(work);
       },
     });
   } catch (error) {
-    say(`using the QEMU of this host, which emulates slower: ${messageOf(error)}`);
+    say(`using this host's QEMU, which is slower at emulation: ${messageOf(error)}`);
   }
 }
 

@@ -72,7 +72,7 @@ if [ ! -x "$dir/deno" ] || [ ! -r "$dir/${name}.js" ]; then
     mkdir "$new" || fail "the directory $new cannot be created"
     tail -c +${
       String(offset).padStart(5, "0")
-    } "$0" | tar -xzf - -C "$new" || fail "it cannot be unpacked into $dir"
+    } "$0" | tar -xzf - -C "$new" || fail "unpacking failed in $dir"
     mv -f "$new/deno" "$dir/deno"
     mv -f "$new/${name}.js" "$dir/${name}.js"
   ) || exit 1

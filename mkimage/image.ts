@@ -98,7 +98,7 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
   const { arch } = lock;
   const names = imageNames(arch);
   if (arch.name !== "amd64" && flavor === "hardened") {
-    throw new TypeError(`Cannot build the flavor hardened for ${arch.name}: use metal or cloud`);
+    throw new TypeError(`Cannot build the hardened flavor for ${arch.name}: use metal or cloud`);
   }
   await Deno.mkdir(output, { recursive: true });
   say("compiling containerd, runc and the node's other tools");

@@ -151,7 +151,7 @@ export async function withKernelTable(document: string, dist: string): Promise<s
   const start = document.indexOf(mark);
   const end = document.indexOf(END_MARK, start);
   if (start < 0 || end < 0) {
-    throw new Error(`Cannot update docs/hardened.md: it has no kernel table of ${flavor}`);
+    throw new Error(`Cannot update docs/hardened.md: it has no kernel table for ${flavor}`);
   }
   const shown = flavor === "hardened" ? ["not met", "at run time"] as const : undefined;
   const table = securityTable(kernel, compareConfig(config), shown);

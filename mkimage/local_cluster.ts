@@ -280,6 +280,6 @@ export function unchangedNote(
 ): string | undefined {
   const hasFlags = Object.keys(values).some((name) => !IDENTIFYING.includes(name));
   if (!hasFlags && !hasNewImage) return undefined;
-  return "The cluster existed already. It keeps the flags with which it was created, and running machines keep " +
-    `their image. To create it again, remove it first:\n\n  ${remove}\n`;
+  return "The cluster already exists. It keeps the flags that it was created with, and running " +
+    `machines keep their current image. To recreate it, remove it first:\n\n  ${remove}\n`;
 }

@@ -128,7 +128,7 @@ for (
   const what = [...args, ...hasNewImage ? ["a new image"] : []].join(" ");
   Deno.test(`unchangedNote() returns ${noted ? "a note" : "nothing"} for "${what}"`, () => {
     const note = unchangedNote(parseCreateFlags(args), hasNewImage, "down --name=a");
-    if (noted) assert.match(note ?? "", /existed already\..*remove it first:\n\n {2}down --name=a/);
+    if (noted) assert.match(note ?? "", /already exists\..*remove it first:\n\n {2}down --name=a/);
     else assert.equal(note, undefined);
   });
 }

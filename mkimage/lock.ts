@@ -99,7 +99,9 @@ export async function resolveDebian(
 async function kernelPackage(archives: Archives, metapackage: string): Promise<string> {
   const { depends } = await archives.debian.newest(metapackage);
   const kernel = depends.find((name) => /^linux-image-\d/.test(name));
-  if (!kernel) throw new Error(`Cannot resolve ${metapackage}: it depends on no kernel package`);
+  if (!kernel) {
+    throw new Error(`Cannot resolve ${metapackage}: it does not depend on a kernel package`);
+  }
   return kernel;
 }
 

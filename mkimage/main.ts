@@ -39,8 +39,8 @@ const USAGE = `Usage: deno run -A mkimage/main.ts <command>
   image, disk, iso, pxe, installer, controller-manager, components, kernel
          These are tasks as well: see "deno task NAME --help"
   images [NAME…] [--arch ARCH]
-         Create the container images of a cluster. A NAME selects all images that contain it, also
-         agnhost, kube-network-policies, the older etcd, and images of Kubernetes
+         Build a cluster's container images. NAME matches part of an image's name, including
+         agnhost, kube-network-policies, the older etcd, and the images for Kubernetes
          ${COMPILED_KUBERNETES.join(", ")}
   registry [NAME…] [--arch ARCH] | --stop
          Start a registry with these images for local nodes, or stop it
@@ -48,15 +48,15 @@ const USAGE = `Usage: deno run -A mkimage/main.ts <command>
          Copy these images to another registry or into a file
   lock   Select the newest packages and write packages.lock.json
   modules
-         Write down the names of the kernel modules of all images, for "talosctl validate"
+         Record the kernel module names in every image, for "talosctl validate"
   digests
-         Ask the public registries for the digests of the default images, and write them down
+         Look up the default images' digests in the public registries, and record them
   keygen DIR
          Create a signing key. Existing keys are never overwritten
   verify [DIR] [--key FILE]
-         Verify signature, hashes and content of a built image
+         Verify a built image's signature, hashes and contents
   security
-         Update the table of kernel options in docs/hardened.md for the flavor of the built image`;
+         Update the table of kernel options in docs/hardened.md for the built image's flavor`;
 
 const ARCH = { arch: { type: "string", default: HOST_ARCH.name } } as const;
 
@@ -87,8 +87,8 @@ async function image(args: string[]): Promise<void> {
   const secureBoot = await secureBootKey(values);
   if (secureBoot && !extensions.some(({ build }) => build)) {
     throw new TypeError(
-      "Cannot use --secure-boot-key: this image has no modules of your own to sign; " +
-        "give it only to disk, iso and installer",
+      "Cannot use --secure-boot-key: this image has no custom kernel modules to sign; pass the " +
+        "flag only to disk, iso and installer",
     );
   }
   await requireBuildHost();

@@ -79,7 +79,9 @@ async function licenceInSources({ name, licence, directory }: NpmPackage): Promi
     const notice = /^\/\/ Copyright.*\n(?:\/\/.*\n)*/m.exec(text)?.[0];
     if (notice) notices.add(notice);
   }
-  if (notices.size === 0) throw new Error(`Cannot copy the licence of ${name}: it has none`);
+  if (notices.size === 0) {
+    throw new Error(`Cannot copy the license of ${name}: no license file found`);
+  }
   const apache = licence.includes("Apache-2.0")
     ? [await Deno.readTextFile("/usr/share/common-licenses/Apache-2.0")]
     : [];

@@ -100,5 +100,5 @@ export async function checkPatchRelease({ name, version, published }: Part): Pro
   if (compareVersions(newest, version) > 0) {
     return { state: "behind", line: `behind  ${name} ${version}: ${newest} is out` };
   }
-  return { state: "newest", line: `ok  ${name} ${version} is the newest that its registry has` };
+  return { state: "newest", line: `ok  ${name} ${version} is the newest version in its registry` };
 }

@@ -58,7 +58,7 @@ Deno.test({
     for (const name of ["containerd", "Deno", "Go"]) {
       assert.match(printed, new RegExp(`^behind  ${name} [\\d.]+: [\\d.]+\\.99 is out$`, "m"));
     }
-    assert.match(printed, /^ok {2}runc [\d.]+ is the newest that its registry has$/m);
+    assert.match(printed, /^ok {2}runc [\d.]+ is the newest version in its registry$/m);
     assert.match(printed, /^Cannot find the patch releases of etcd .*404/ms);
     assert.equal(code, 1);
   },

@@ -72,7 +72,7 @@ Deno.test("portableFile() fails when it is truncated, and a complete one works a
   await Deno.truncate(path, whole.length - 100);
   const cut = await start(path, { HOME: scratch.path });
   assert.equal(cut.code, 1);
-  assert.match(cut.err, /Cannot start tool: it cannot be unpacked into/);
+  assert.match(cut.err, /Cannot start tool: unpacking failed in/);
   await Deno.writeFile(path, whole);
   assert.equal((await start(path, { HOME: scratch.path })).code, 0);
 });

@@ -195,7 +195,7 @@ export async function setUp(
   const emulates = purposes.some((purpose) => ["machine", "tests"].includes(purpose));
   if (emulates) await installEmulator(say);
   const lack = purposes.includes("tests") && await installCondaTools();
-  if (lack) say(`the tests of SOPS and backups will be skipped: this host ${lack}`);
+  if (lack) say(`the SOPS and backup tests will be skipped: this host ${lack}`);
 }
 
 /** Installs the missing packages. @throws {Error} with the command to run, if that needs root */
@@ -210,8 +210,8 @@ export async function installPackages(
   const disable = ["disable", "--now", ...services];
   if (!await isOnPath("apt-get")) {
     throw new Error(
-      "Cannot install packages: this host has no apt-get. Install what these Debian packages " +
-        `contain: ${missing.join(" ")}`,
+      "Cannot install packages: this host has no apt-get. Install the equivalents of these " +
+        `Debian packages: ${missing.join(" ")}`,
     );
   }
   if (Deno.uid() !== 0) {
@@ -234,7 +234,7 @@ export async function installPackages(
   if (services.length > 0) await run("systemctl", disable).catch(() => {});
   const still = await missingPackages(needed);
   if (still.length === 0) return;
-  throw new Error(`Cannot find ${still.join(", ")} after the installation`);
+  throw new Error(`Cannot find ${still.join(", ")} after installing`);
 }
 
 /** Returns the packages among `needed` that are not installed, without duplicates. */

@@ -141,7 +141,7 @@ function readMetadata(
   for (let at = start; at < end;) {
     const header = view.getUint16(at, true);
     if ((header & STORED.metadata) === 0) {
-      throw new TypeError("Cannot compress squashfs: its metadata is compressed already");
+      throw new TypeError("Cannot compress squashfs: its metadata is already compressed");
     }
     const bytes = header & ~STORED.metadata;
     parts.push(image.subarray(at + 2, at + 2 + bytes));

@@ -76,11 +76,14 @@ function series(name: string, version: string): string {
 /** Returns why a release series must not be shipped on a day (YYYY-MM-DD), or undefined. */
 export function supportFault(name: string, today: string): string | undefined {
   const support = SUPPORT[name];
-  if (!support) return `Cannot check ${name}: it has no row; add one to mkimage/support.ts`;
+  if (!support) {
+    return `Cannot check ${name}: it has no support end date; add a row to mkimage/support.ts`;
+  }
   const { until, source, endsWith } = support;
   if (today <= until) return undefined;
   if (endsWith === undefined) {
-    return `Cannot ship ${name}: its support ended on ${until}; move to a release in ${source}`;
+    return `Cannot ship ${name}: its support ended on ${until}; move to a supported release (see ` +
+      `${source})`;
   }
   return `Cannot ship ${name}: its support ends with ${endsWith}, which we expected by ${until}; ` +
     `see ${source}, and move to a newer release or correct the date in mkimage/support.ts`;

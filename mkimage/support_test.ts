@@ -15,5 +15,5 @@ Deno.test("supportFault() refuses a series from the day after its support", () =
 
 Deno.test("supportFault() says when a date is an estimate, or is missing", () => {
   assert.match(supportFault("Go 1.26", "2030-01-01")!, /release of 1\.28, which we expected by/);
-  assert.match(supportFault("Go 1.1", CHECKED_ON)!, /it has no row/);
+  assert.match(supportFault("Go 1.1", CHECKED_ON)!, /it has no support end date/);
 });

@@ -79,7 +79,7 @@ ${PUSH_FLAGS}`,
   --previous-key FILE  The private key that running nodes trust, if --key replaces it
   --tag TAG            The version. Default: ${VERSION}
   --to REGISTRY        Push the images there, and make them the defaults: ghcr.io/example, or a URL
-  --ca FILE            The CA of that registry
+  --ca FILE            That registry's CA certificate
   --no-push            Only use the names of that registry
   --output DIR         Default: dist/release
   --arch NAME,…        Default: ${Object.keys(ARCHS).join(",")}
@@ -90,7 +90,7 @@ ${PUSH_FLAGS}`,
 Registry credentials come from "docker login", or from REGISTRY_USERNAME and REGISTRY_PASSWORD.`,
   components: `[NAME…] [--arch amd64|arm64]
 
-Without names, builds the programs that this release's clusters run.`,
+Without names, builds the components that this release's clusters run.`,
   advisories: "[flags of osv-scanner scan source]",
   support: "",
   up: `[flags]
@@ -99,7 +99,7 @@ Without names, builds the programs that this release's clusters run.`,
   --skip-kubernetes             Start only the node
   --provisioner qemu|container  Default: qemu with KVM; without KVM, containers if you are root
   --extension NAME|FILE         Build an extension into the image (repeatable)
-  --masters N, --workers N      Default: one control plane and no workers
+  --masters N, --workers N      Default: one control plane node and no workers
   --name NAME                   Lets you run several clusters at once
 
 Other flags are passed on; "deno task talosctl cluster create --help" lists them.`,

@@ -171,10 +171,9 @@ export async function requireNamespaces(
     await attempt();
   } catch (cause) {
     throw new Error(
-      `Cannot build images as this user: ${messageOf(cause)}\n\n` +
-        "On Ubuntu, run this, then try again. It is valid until the next reboot:\n\n" +
-        "  sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0\n\n" +
-        "On other systems, try again as root.",
+      `Cannot build images as this user: ${messageOf(cause)}\n\nOn Ubuntu, run this, then try ` +
+        "again. The setting lasts until the next reboot:\n\n  sudo sysctl -w " +
+        "kernel.apparmor_restrict_unprivileged_userns=0\n\nOn other systems, try again as root.",
       { cause },
     );
   }

@@ -99,7 +99,7 @@ let lastLine = "";
 /** A program has failed, and its output has the reason. */
 class ExitError extends Error {
   constructor(readonly code: number) {
-    super(`The whole output is in ${LOG}`);
+    super(`The full output is in ${LOG}`);
   }
 }
 
@@ -174,7 +174,7 @@ async function installContainerTools(): Promise<boolean> {
     return true;
   } catch (error) {
     steps.note(
-      `Cannot install the programs for containers: ${messageOf(error)}`,
+      `Cannot install the tools for running nodes in containers: ${messageOf(error)}`,
     );
     return false;
   }
@@ -212,7 +212,7 @@ async function buildReason(): Promise<string | undefined> {
   if (oldest === undefined) return "there is no image in dist/";
   const names = wanted.map(({ name }) => name);
   if (names.length > 0 && `${names}` !== `${await builtExtensions(DIST)}`) {
-    return "the image has other extensions";
+    return "the image has different extensions";
   }
   const sources = [...SOURCES, ...wanted.map(({ file }) => file)];
   return await newestSource(sources) > oldest ? "the image is older than its sources" : undefined;
@@ -271,7 +271,7 @@ async function kubernetesFlags(
     steps.note("To pull it, set https_proxy or add --registry-mirror registry.k8s.io=URL.");
     const programs = images.rest.flatMap(({ programs }) => componentsOf(programs) ?? []);
     const minutes = compilingMinutes(images, 2);
-    const expected = `once, about ${minutes} to ${2 * minutes} minutes`;
+    const expected = `about ${minutes} to ${2 * minutes} minutes, first time only`;
     await steps.run(`Compiling Kubernetes ${version}`, expected, async () => {
       await setUp(["compile"], detail);
       // In one call, so that the progress covers all of them.

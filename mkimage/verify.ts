@@ -158,7 +158,8 @@ function checkInitramfs(
   if (extra) throw new ManifestError(`Cannot trust the initramfs: ${extra} is not signed`);
   if (layoutHash(entries) !== manifest.initramfsLayout) {
     throw new ManifestError(
-      "Cannot trust the initramfs: a link, a mode or a directory differs",
+      "Cannot trust the initramfs: a symlink, file mode or directory differs from the signed " +
+        "manifest",
     );
   }
 }

@@ -167,5 +167,8 @@ Deno.test("verifyImage() rejects a truncated image, another key, an unsigned fil
   await assert.rejects(verifyImage(second.path, undefined, quiet), /\/extra is not signed/);
   await using third = await tempDir();
   await makeImage(third.path, [{ type: "symlink", path: "/usr", target: "/evil" }]);
-  await assert.rejects(verifyImage(third.path, undefined, quiet), /a link, a mode or a directory/);
+  await assert.rejects(
+    verifyImage(third.path, undefined, quiet),
+    /a symlink, file mode or directory/,
+  );
 });

@@ -27,7 +27,7 @@ export function verityTree(
 ): VerityTree {
   if (data.length === 0 || data.length % BLOCK_BYTES !== 0) {
     throw new RangeError(
-      `Cannot hash image: ${data.length} bytes are not a multiple of the block size`,
+      `Cannot hash image: ${data.length} bytes is not a multiple of the block size`,
     );
   }
   const salt = Uint8Array.fromHex(options.saltHex);

@@ -1,3 +1,3 @@
-description: The driver and the firmware of AMD graphics
+description: Driver and firmware for AMD GPUs
 packages: [firmware-amd-graphics]
 modules: [amdgpu]

@@ -1,2 +1,2 @@
-description: The module binfmt_misc, with which pods register emulators for other processors
+description: The binfmt_misc module, which lets pods register emulators for other architectures
 modules: [binfmt_misc]

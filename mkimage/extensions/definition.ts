@@ -103,7 +103,7 @@ function pathIn(...directories: readonly string[]): Reader {
 }
 
 const TEXT = matching(/^/, "a string");
-const NAME = matching(/^[a-z0-9][a-z0-9-]{0,39}$/, "up to 40 lower-case letters, digits and -");
+const NAME = matching(/^[a-z0-9][a-z0-9-]{0,39}$/, "up to 40 lowercase letters, digits and -");
 const WORD = matching(/^\w[\w.+-]*$/, "a name");
 const IMAGE_PATH = pathIn("/usr/", "/etc/");
 const WRITABLE_PATH = pathIn("/var/", "/run/", "/sys/", "/proc/", "/dev/");
@@ -120,7 +120,7 @@ const FILE = mapping({
 function readFile(value: unknown, at: string): unknown {
   const file = FILE(typeof value === "string" ? { path: value } : value, at) as ExtensionFile;
   if (Object.keys(file).length <= 2) return file;
-  throw new TypeError(`${at} has more than one of content, link and from; remove the others`);
+  throw new TypeError(`${at} sets more than one of content, link and from; keep only one`);
 }
 
 const SERVICE = mapping({
@@ -162,10 +162,10 @@ const BUILD = mapping({
 function readBuild(value: unknown, at: string): ModuleBuild {
   const build = BUILD(value, at) as ModuleBuild;
   if ((build.from === undefined) === (build.package === undefined)) {
-    throw new TypeError(`${at} needs its sources in exactly one of from and package`);
+    throw new TypeError(`${at} must set exactly one of from and package`);
   }
   if (build.modules.length > 0) return build;
-  throw new TypeError(`${at}.modules is empty; name the files that the sources produce`);
+  throw new TypeError(`${at}.modules is empty; list the module files that the build produces`);
 }
 
 const EXTENSION = mapping({
@@ -228,7 +228,7 @@ export async function readExtensions(given: readonly string[]): Promise<Extensio
     if (onRequest.includes(name)) return join(ON_REQUEST, `${name}.yaml`);
     const known = [...provided, ...onRequest].join(", ");
     throw new TypeError(
-      `Cannot find the extension "${name}": use ${known} or the path of a YAML file`,
+      `Cannot find the extension "${name}": use one of ${known}, or the path of a YAML file`,
     );
   });
   const extensions = await Promise.all(

@@ -32,7 +32,7 @@ Deno.test("parseExtension() throws an error that names the invalid field", () =>
     "package: [a]": /package is unknown; use description, /,
     "packages: a": /packages is "a"; it must be a list/,
     "packages: [--force]": /packages\[0\] is "--force"/,
-    "build: {from: a, package: b, modules: [a.ko]}": /build needs its sources in exactly one of/,
+    "build: {from: a, package: b, modules: [a.ko]}": /build must set exactly one of/,
     "build: {from: a}": /build.modules is empty/,
     "build: {from: a, modules: [../a.ko]}": /build.modules\[0\] is "..\/a.ko"/,
     "files: [/sbin/a]": /files\[0\].path is "\/sbin\/a"; it must be a path in \/usr\/ or \/etc\//,
@@ -50,7 +50,10 @@ Deno.test("parseExtension() throws an error that names the invalid field", () =>
 });
 
 Deno.test("readExtensions() refuses an unknown name, and a duplicate service", async () => {
-  await assert.rejects(readExtensions(["drbd"]), /"drbd": use amd-ucode, .* or the path of a YAML/);
+  await assert.rejects(
+    readExtensions(["drbd"]),
+    /"drbd": use one of amd-ucode, .* or the path of a YAML/,
+  );
   await using scratch = await tempDir();
   const own = join(scratch.path, "own.yaml");
   await Deno.writeTextFile(own, "services: [{name: iscsid, command: [/usr/bin/a]}]");

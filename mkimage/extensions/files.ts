@@ -89,7 +89,9 @@ async function sourceOf(
 ): Promise<string> {
   if (from !== undefined) return resolve(dirname(definition), from);
   const source = await findInPackages(packages, path);
-  if (!source) throw new Error(`none of its packages has ${path}; correct "files" or "packages"`);
+  if (!source) {
+    throw new Error(`none of its packages contains ${path}; correct "files" or "packages"`);
+  }
   return source;
 }
 
@@ -114,7 +116,7 @@ async function addLink(tree: Tree, path: string, target: string): Promise<void> 
 }
 
 function replaces(path: string): Error {
-  return new Error(`the image has ${path} already; an extension can only add files`);
+  return new Error(`the image already contains ${path}; an extension can only add files`);
 }
 
 /** @throws {Error} if a parent is a link, through which the build would write to this host */

@@ -56,7 +56,7 @@ Deno.test("layOutFiles() accepts a file of the image only with the same content"
   await root.write("/etc/passwd", "root");
   await add({ path: "/etc/passwd", content: "root" });
   for (const change of [{ content: "other" }, { link: "group" }]) {
-    await assert.rejects(add({ path: "/etc/passwd", ...change }), /has \/etc\/passwd already/);
+    await assert.rejects(add({ path: "/etc/passwd", ...change }), /already contains \/etc\/passwd/);
   }
 });
 
@@ -64,7 +64,7 @@ Deno.test("layOutFiles() follows no link to the files of this host", async () =>
   await using scratch = await tempDir();
   const { unpacked, add } = await setUp(scratch);
   await unpacked.symlink("/etc/leak", "/etc/passwd");
-  await assert.rejects(add({ path: "/etc/leak" }), /none of its packages has \/etc\/leak/);
+  await assert.rejects(add({ path: "/etc/leak" }), /none of its packages contains \/etc\/leak/);
   const escape = add({ path: "/etc/out", link: scratch.path }, { path: "/etc/out/a", content: "" });
   await assert.rejects(escape, /\/etc\/out is not a directory in the image/);
 });

@@ -1,4 +1,4 @@
-description: The driver and the firmware of Intel graphics
+description: Driver and firmware for Intel GPUs
 architectures: [amd64]
 packages: [firmware-intel-graphics]
 # Newer cards load the firmware of their video encoder through the Management Engine.

@@ -178,7 +178,9 @@ async function refuseConflicts(layers: readonly LayerTree[]): Promise<void> {
       const other = known.get(path) ?? { name, content };
       known.set(path, other);
       if (other.content === content) continue;
-      throw new Error(`Cannot add the extension ${name}: ${other.name} has another ${path}`);
+      throw new Error(
+        `Cannot add the extension ${name}: ${other.name} provides a different ${path}`,
+      );
     }
   }
 }

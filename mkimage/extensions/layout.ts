@@ -18,8 +18,8 @@ export function refuseDrivers(extensions: readonly Extension[], kernelConfig: st
   const driver = extensions.find(({ modules }) => modules.length > 0);
   if (!driver || /^CONFIG_MODULES=y$/m.test(kernelConfig)) return;
   throw new Error(
-    `Cannot add the extension ${driver.name}: it has drivers, and the kernel of this flavor ` +
-      "loads no modules; leave it out, or use the flavor metal",
+    `Cannot add the extension ${driver.name}: it contains drivers, but this flavor's kernel ` +
+      "cannot load modules; leave it out, or use the metal flavor",
   );
 }
 
@@ -94,7 +94,7 @@ async function addDrivers(
 ): Promise<ModuleIndex> {
   const missing = names.map(moduleName)
     .find((name) => !kernel.files.has(name) && !kernel.builtin.has(name));
-  if (missing) throw new Error(`the kernel of this flavor has no module ${missing}`);
+  if (missing) throw new Error(`this flavor's kernel has no module ${missing}`);
   const { modules } = withCompressedFiles(kernel, await indexModules(kernel, names, []));
   for (const { firmware } of (await readModules(kernel, Object.keys(modules))).values()) {
     for (const path of firmware.map((file) => `/usr/lib/firmware/${file}`)) {
@@ -121,6 +121,6 @@ export const RELEASE_BYTES = Math.floor((NODE_PARTITIONS[0].sizeBytes - RESERVED
 export function sizeFault(sizeBytes: number): string | undefined {
   if (sizeBytes <= RELEASE_BYTES) return undefined;
   const [size, room] = [sizeBytes, RELEASE_BYTES].map((bytes) => (bytes / 1e6).toFixed(1));
-  return `Cannot add these extensions: the release has ${size} MB with them, and the EFI ` +
-    `partition has room for ${room} MB; leave some out, or build without --fast`;
+  return `Cannot add these extensions: they would make the release ${size} MB, but the EFI ` +
+    `partition only has room for ${room} MB; leave some out, or build without --fast`;
 }

@@ -1,4 +1,4 @@
-description: lvm and its commands, for TopoLVM and for Rook on logical volumes
+description: The LVM tools, for TopoLVM and for Rook on logical volumes
 packages:
   - lvm2
   - dmsetup

@@ -22,7 +22,7 @@ export async function layOutMicrocode(
       for (const file of names.sort()) files.push(await Deno.readFile(join(directory, file)));
     }
     if (files.length === 0) {
-      throw new Error(`Cannot add the extension ${name}: its packages have no microcode`);
+      throw new Error(`Cannot add the extension ${name}: its packages contain no microcode`);
     }
     if (microcode === "amd") await tree.write(`${DIRECTORY}/AuthenticAMD.bin`, concatBytes(files));
     else {

@@ -26,7 +26,7 @@ export async function unpackHeaders(
   work: string,
 ): Promise<Headers> {
   if (lock.arch.name !== HOST_ARCH.name) {
-    throw new Error(`its modules can be compiled only on a host with ${lock.arch.name}`);
+    throw new Error(`its modules can only be compiled on an ${lock.arch.name} host`);
   }
   // Debian's headers name the compiler of its kernel.
   await requireTools(["make", "gcc-12", "strip"]);
@@ -73,7 +73,7 @@ export async function compileModules(
   }
   for (const path of modules) {
     if (!await exists(join(cwd, path))) {
-      throw new Error(`its sources have not produced ${path}; correct build.modules`);
+      throw new Error(`the build did not produce ${path}; correct build.modules`);
     }
     await run("strip", ["--strip-debug", "-o", join(output, basename(path)), join(cwd, path)]);
   }

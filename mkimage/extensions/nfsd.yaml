@@ -1,2 +1,2 @@
-description: The NFS server of the kernel, for a pod that brings its programs
+description: The kernel NFS server, for pods that bring their own NFS tools
 modules: [nfsd]

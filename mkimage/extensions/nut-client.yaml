@@ -1,4 +1,4 @@
-description: Shuts the node down when a server of Network UPS Tools reports a low battery
+description: Shuts down the node when a Network UPS Tools server reports a low battery
 architectures: [amd64]
 packages: [nut-client, dash, libnspr4, libnss3, libsqlite3-0, libupsclient6]
 files:

@@ -1,2 +1,2 @@
-description: NVMe over RDMA, with the driver for ConnectX cards
+description: NVMe over RDMA, with the driver for ConnectX NICs
 modules: [nvme_rdma, mlx5_ib]

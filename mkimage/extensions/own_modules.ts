@@ -49,7 +49,7 @@ export async function withOwnModules(
     try {
       const taken = build.modules.map(nameOfFile)
         .find((module) => files.has(module) || kernel.builtin.has(module));
-      if (taken) throw new Error(`the kernel already has a module ${taken}; rename yours`);
+      if (taken) throw new Error(`the kernel already has a module named ${taken}; rename yours`);
       if (secureBoot) checkKey(secureBoot);
       headers ??= await unpackHeaders(release, options, work);
       const compiled = build.package === undefined
@@ -99,7 +99,7 @@ async function compilePackage(
   const directory = join(cache, "modules", key);
   await exclusively(join(cache, "locks", key), async () => {
     if (await exists(directory)) return;
-    say(`  compiling ${input.name}, once for each kernel; this can take half an hour`);
+    say(`  compiling ${input.name} (needed once per kernel); this can take half an hour`);
     const sources = await dkmsSources(input);
     const output = await makeWorkDirectory(dirname(directory), key);
     await compileModules(build, headers, { sources, output, work });
@@ -114,7 +114,7 @@ async function dkmsSources({ name, directory }: Input): Promise<string> {
   for (const entry of await Array.fromAsync(Deno.readDir(parent)).catch(() => [])) {
     if (await exists(join(parent, entry.name, "dkms.conf"))) return join(parent, entry.name);
   }
-  throw new Error(`${name} has no sources for dkms; correct build.package`);
+  throw new Error(`${name} contains no DKMS sources; correct build.package`);
 }
 
 /** Appends a signature. The kernel trusts the certificates of the firmware's database `db`. */

@@ -24,9 +24,8 @@ export async function lockExtensions(
   for (const { name, file, packages, architectures } of extensions) {
     if (!architectures.includes(arch)) {
       throw new Error(
-        `Cannot add the extension ${name} to an image for ${arch}: it is only for ${
-          architectures.join(", ")
-        }`,
+        `Cannot add the extension ${name} to an image for ${arch}: it only supports ` +
+          `${architectures.join(", ")}`,
       );
     }
     const names = packages.filter((name) => !lock.debian[name]).sort();
@@ -39,7 +38,7 @@ export async function lockExtensions(
       const { version, sha256, isContrib } = known[name] ?? debian[name] ?? await newest(name);
       if (debian[name] && debian[name].sha256 !== sha256) {
         throw new Error(
-          `Cannot use ${name} ${version} of ${path}: another extension has ` +
+          `Cannot use ${name} ${version} from ${path}: another extension uses ` +
             `${debian[name].version}; run with --update-lock`,
         );
       }

@@ -30,5 +30,5 @@ Deno.test("lockExtensions() has versions for each architecture, and rejects a wr
   for (const arch of Object.values(ARCHS)) {
     assert.equal((await locked(arch, "packages: [tool]"))["tool"]?.version, arch.name);
   }
-  await assert.rejects(locked(ARCHS.arm64, "architectures: [amd64]"), /is only for amd64/);
+  await assert.rejects(locked(ARCHS.arm64, "architectures: [amd64]"), /only supports amd64/);
 });

@@ -1,4 +1,4 @@
-description: Reports addresses to QEMU and Proxmox, and shuts down on their request
+description: Reports IP addresses to QEMU and Proxmox, and lets them shut down the node
 packages: [qemu-guest-agent, libglib2.0-0, libnuma1, libpcre2-8-0, libudev1, liburing2]
 files:
   - /usr/sbin/qemu-ga

@@ -1,4 +1,4 @@
-description: The driver and the firmware of Intel graphics from Lunar Lake and Battlemage on
+description: Driver and firmware for Intel GPUs (Lunar Lake, Battlemage and later)
 architectures: [amd64]
 packages: [firmware-intel-graphics]
 # The cards load the firmware of their video encoder through the Management Engine.

@@ -58,7 +58,10 @@ Deno.test("talosctl is compiled or portable, from the same bundle", async (t) =>
   await t.step("the build says in one line why it does not use the denort of another Deno", () => {
     const lines = messages.trim().split("\n").filter((line) => !line.startsWith(dist));
     assert.equal(lines.length, 1, messages);
-    assert.match(lines[0]!, /^Cannot compile talosctl, so it is a portable file: .* Deno 2\.9\.6$/);
+    assert.match(
+      lines[0]!,
+      /^Cannot compile talosctl, so using a portable build instead: .* Deno 2\.9\.6$/,
+    );
   });
   await t.step("the compiled talosctl runs", async () => {
     const home = await Deno.makeTempDir({ dir: scratch.path });

@@ -44,7 +44,7 @@ if (Deno.env.get("TEST_SIZE") === "long") {
       });
       assert.match(
         said,
-        /^using a portable build for talosctl-darwin-amd64 .*: DENORT_BIN is only for/m,
+        /^using a portable build for talosctl-darwin-amd64 .*: DENORT_BIN only applies to/m,
       );
       assert.match(await run(talosctl, ["version", "--client"]), /\(compiled\)/);
     });
