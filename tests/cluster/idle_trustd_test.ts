@@ -2,18 +2,23 @@
 // @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { systemClock } from "$lib/clock/mod.ts";
 import { TRUSTD_IDLE_MS } from "../../cmd/machined/process/trustd.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
 const CONTROL_PLANE = "10.0.2.15";
 const WORKER = "10.0.2.16";
-/** A node renews its certificate halfway through its lifetime, so trustd exits before that. */
-const LIFETIME_SECONDS = 3 * TRUSTD_IDLE_MS / 1_000;
+/** Nodes renew their certificates halfway through this time. */
+const LIFETIME_MS = 3 * TRUSTD_IDLE_MS;
+/**
+ * trustd also starts when its own certificate is renewed. The worker joins at about that time, so
+ * that trustd has exited again before the worker's renewal.
+ */
+const JOIN_MS = LIFETIME_MS / 2 + 20_000;
 
 containerTest("a worker joins and renews its certificate after trustd has exited", async () => {
   await using cluster = await ContainerCluster.create({ workers: 1, kubernetes: false });
   const isRunning = async () => /trustd/.test(await cluster.talosctl(CONTROL_PLANE, "processes"));
-  const untilIdle = () => eventually(async () => assert.ok(!await isRunning()));
   const readFingerprint = async () => {
     const connect = `openssl s_client -connect ${WORKER}:50000 2>/dev/null`;
     const script = `${connect} | openssl x509 -noout -fingerprint`;
@@ -21,15 +26,18 @@ containerTest("a worker joins and renews its certificate after trustd has exited
     assert.equal(code, 0);
     return stdout;
   };
-  assert.ok(await isRunning());
 
   await cluster.kill(WORKER);
   await cluster.erase(WORKER);
-  const path = join(cluster.containers.directory, cluster.node(WORKER).name, "config.json");
+  await cluster.kill(CONTROL_PLANE);
+  const path = join(cluster.containers.directory, cluster.node(CONTROL_PLANE).name, "config.json");
   const spec = JSON.parse(await Deno.readTextFile(path));
-  spec.process.args.push(`talos.api.certlife=${LIFETIME_SECONDS}`);
+  spec.process.args.push(`talos.api.certlife=${LIFETIME_MS / 1_000}`);
   await Deno.writeTextFile(path, JSON.stringify(spec));
-  await untilIdle();
+  await cluster.start(CONTROL_PLANE);
+  await eventually(async () => assert.ok(await isRunning()));
+  await systemClock.sleep(JOIN_MS);
+  assert.ok(!await isRunning());
 
   await cluster.start(WORKER);
   await cluster.configure(WORKER);
@@ -37,8 +45,9 @@ containerTest("a worker joins and renews its certificate after trustd has exited
   const first = await readFingerprint();
   assert.ok(await isRunning());
 
-  await untilIdle();
+  await systemClock.sleep(LIFETIME_MS / 2 - 20_000);
+  assert.ok(!await isRunning());
   assert.equal(await readFingerprint(), first);
-  await eventually(async () => assert.notEqual(await readFingerprint(), first));
+  await eventually(async () => assert.notEqual(await readFingerprint(), first), LIFETIME_MS / 4);
   await cluster.talosctl(WORKER, "version");
 }, { size: "long", kubernetes: false });
