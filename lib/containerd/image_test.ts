@@ -116,26 +116,27 @@ Deno.test("removeOldImages() keeps images that are needed or in use, and the two
 });
 
 const PULL_ERRORS = {
-  "registry.k8s.io/etcd:v9: not found": "check its name",
-  "no match for platform in manifest: not found": "processor",
-  "pull access denied, repository does not exist or may require authorization": "login",
+  "registry.k8s.io/etcd:v9: not found": "check the image name",
+  "no match for platform in manifest: not found": "CPU architecture",
+  "pull access denied, repository does not exist or may require authorization": "credentials",
   "unexpected status from HEAD request to https://r.test/v2/a/manifests/v1: 401 Unauthorized":
-    "login",
+    "credentials",
   'Head "https://r.test/v2/": dial tcp: lookup r.test on 10.0.0.1:53: no such host': "nameservers",
   'Head "https://r.test/v2/": tls: failed to verify certificate: x509: unknown authority': "CA",
   "x509: certificate has expired or is not yet valid: current time 2031-01-02T03:04:05Z is before 2032":
     "clock",
-  "x509: certificate is valid for a.test, not r.test": "use a name",
+  "x509: certificate is valid for a.test, not r.test": "by a hostname",
   "http: server gave HTTP response to HTTPS client": "http://",
   "unexpected status from GET request to https://r.test/v2/a/manifests/v1: 429 Too Many Requests":
-    "limits pulls",
+    "rate limit",
   "unexpected status from HEAD request to https://r.test/v2/a/manifests/v1: 500 Internal Server Error":
     "try again later",
-  'Head "https://r.test/v2/": Proxy Authentication Required': "proxy in",
-  "write /var/lib/containerd/ingest/1/data: no space left on device": "free space",
-  'Head "https://r.test/v2/": proxyconnect tcp: dial tcp 10.0.0.9:3128: i/o timeout': "proxy in",
+  'Head "https://r.test/v2/": Proxy Authentication Required': "proxy settings",
+  "write /var/lib/containerd/ingest/1/data: no space left on device": "free up space",
+  'Head "https://r.test/v2/": proxyconnect tcp: dial tcp 10.0.0.9:3128: i/o timeout':
+    "proxy settings",
   'Head "https://r.test/v2/": dial tcp 192.0.2.1:443: i/o timeout': "network",
-  "server is not initialized yet": "containerd does not run",
+  "server is not initialized yet": "containerd is not running",
 };
 
 for (const [reason, remedy] of Object.entries(PULL_ERRORS)) {

@@ -62,7 +62,7 @@ function assertConfined(remedy: string, title: string): void {
   const prose = remedy.replace(/"(talosctl|kubectl) [^"]*"/g, "");
   if (!IS_CHOSEN.test(prose)) return;
   const isAboutWorker = /this node's/.test(prose) || /"talosctl -n 10\.0\.0\.2 /.test(remedy);
-  assert.ok(isAboutWorker || prose.startsWith("keep the value"), `${title}: ${remedy}`);
+  assert.ok(isAboutWorker || prose.startsWith("keep the current value"), `${title}: ${remedy}`);
 }
 
 Deno.test("diagnose() lets a worker name nothing but its own in any row of advice", () => {
@@ -92,7 +92,7 @@ Deno.test("diagnose() prints the advice of an honest worker without a placeholde
       const given = { name, args: Object.fromEntries(keys.map((key) => [key, value])) };
       return remediesFor({ problems: [{ code: "node.pressure", advice: given }] });
     });
-    assert.ok(remedies.some((one) => !/NAME|shows the threads/.test(one)), name);
+    assert.ok(remedies.some((one) => !/NAME|each process's threads/.test(one)), name);
   }
 });
 
@@ -211,7 +211,7 @@ function assertInNamespace(remedy: string): void {
 Deno.test("workloadVerdict() stays in the namespace for any Event or message of a pod", () => {
   for (const { remedy } of MESSAGES.flatMap((message) => causesFor(message))) {
     assertInNamespace(remedy);
-    assert.doesNotMatch(remedy, /that the refusal names/);
+    assert.doesNotMatch(remedy, /named in the error/);
   }
 });
 

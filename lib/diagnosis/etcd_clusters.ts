@@ -45,8 +45,8 @@ export function clusterProblem(member: Member, cluster: readonly Member[]): Prob
   if (!own || hasStopped(member)) return undefined;
   const later = successors(member, cluster).map(({ node }) => node);
   if (later.length > 0) {
-    const detail = `${later.join(", ")} runs a restored etcd, but this control plane still runs ` +
-      "with the old data";
+    const detail = `etcd was restored on ${later.join(", ")}, but this control plane node is ` +
+      "still running with the old data";
     return { code: "etcd.replaced", subject: member.answer?.hostname ?? "", detail };
   }
   const serving = [member, ...cluster].filter((one) => clusterOf(one) && !isReplaced(one, cluster));
@@ -56,7 +56,7 @@ export function clusterProblem(member: Member, cluster: readonly Member[]): Prob
     const nodes = new Set(members.map(({ node }) => node));
     return `${[...nodes].sort().join(", ")} in ${id}`;
   });
-  const detail = `clients get different data, because etcd has ${groups.size} cluster IDs: ` +
+  const detail = `clients see inconsistent data, because etcd has ${groups.size} cluster IDs: ` +
     parts.sort().join("; ");
   return { code: "etcd.split", subject: "", detail };
 }
@@ -74,8 +74,9 @@ export function missingMajority(cluster: readonly Member[]): string | undefined 
   const running = new Set(controlPlanes.flatMap(({ answer }) => answer?.hostname ?? [])).size;
   const silent = controlPlanes.filter(({ answer }) => !answer).length;
   if (running === 0 || silent < running || !hasLostQuorum(cluster)) return undefined;
-  const verb = running === 1 ? "answers" : "answer";
-  return `etcd has lost its quorum: ${running} of ${running + silent} control planes ${verb}`;
+  const verb = running === 1 ? "is" : "are";
+  return `etcd has lost quorum: only ${running} of ${running + silent} control plane nodes ` +
+    `${verb} responding`;
 }
 
 /**
@@ -91,6 +92,6 @@ export function quorumProblem(member: Member, cluster: readonly Member[]): Probl
   const hasPeers = (members?.controlPlanes.length ?? 0) > 1 ||
     cluster.some((one) => one.answer?.hostname !== member.answer?.hostname && clusterOf(one));
   if (!hasPeers || !hasLostQuorum(cluster)) return undefined;
-  const detail = "etcd runs but does not answer, and no other member has a quorum";
+  const detail = "etcd is running but not responding, and no other member has quorum";
   return { code: "etcd.noQuorum", subject: "", detail, explains: [down] };
 }

@@ -20,7 +20,10 @@ function lost(node: string): NodeReport {
 
 Deno.test("diagnose() says once that the quorum is lost when two of three members are off", () => {
   const [cause, ...others] = diagnose([survivor("a"), lost("b"), lost("c")], 0).causes;
-  assert.match(cause?.detail ?? "", /etcd has lost its quorum: 1 of 3 control planes answers$/);
+  assert.match(
+    cause?.detail ?? "",
+    /etcd has lost quorum: only 1 of 3 control plane nodes is responding$/,
+  );
   assert.deepEqual(cause?.consequences.map(({ code }) => code), ["etcd.noQuorum"]);
   assert.deepEqual(others, []);
 });

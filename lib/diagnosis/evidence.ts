@@ -155,7 +155,9 @@ function asReported(problem: Problem, report: NodeReport, cluster: readonly Node
 const missedCluster: Rule = (_, { withQuorum }) =>
   withQuorum.length === 0 ? undefined : {
     ...asType("etcd.peersUnreachable"),
-    detail: `the node finds no etcd cluster, but etcd has a quorum on ${withQuorum.join(", ")}`,
+    detail: `the node cannot find the etcd cluster, but etcd has quorum on ${
+      withQuorum.join(", ")
+    }`,
     ...advising(advice("etcd.findCluster")),
   };
 
@@ -173,12 +175,12 @@ const probed: Rule = ({ detail, report: { probe } }) => {
   }
   if (!probe.steps.some(({ name }) => name === "mtu")) {
     return last.remedy
-      ? { detail: `it answers no ping; ${found}` }
+      ? { detail: `the node does not respond to ping; ${found}` }
       : { ...asType("node.apiUnreachable"), detail: `${detail}; ${found}` };
   }
   return {
     ...asType("node.apiUnreachable"),
-    detail: `${last.remedy ? "it answers pings of full size" : detail}; ${found}`,
+    detail: `${last.remedy ? "the node responds to full-size pings" : detail}; ${found}`,
     ...advising(last.remedy ? advice("node.openApiPort") : advice("node.seeConsole")),
   };
 };
@@ -193,17 +195,19 @@ const RULES: Partial<Record<ProblemCode, Rule>> = {
     return {
       ...asType("node.apiUnreachable"),
       ...found,
-      detail: `${detail}; its kubelet has reached Kubernetes ${age.seconds} s ago`,
+      detail: `${detail}; its kubelet last reported to Kubernetes ${age.seconds} s ago`,
       explains: [],
     };
   },
   // A kubelet registers only when it starts, so this does not end by itself.
   "node.notRegistered": ({ detail }, { wasListed }) =>
-    wasListed ? { detail: `${detail}: it was deleted`, isConfirmed: true } : undefined,
+    wasListed ? { detail: `${detail}: the Node object was deleted`, isConfirmed: true } : undefined,
   "etcd.noQuorum": (_, { withQuorum }) =>
     withQuorum.length === 0 ? undefined : {
       ...asType("etcd.peersUnreachable"),
-      detail: `this member is cut off; etcd has a quorum on ${withQuorum.join(", ")}`,
+      detail: `this member is isolated from the others; etcd has quorum on ${
+        withQuorum.join(", ")
+      }`,
       ...advising(advice("etcd.reconnect")),
     },
   "etcd.dataLost": missedCluster,
@@ -243,7 +247,7 @@ export function isOutOfReach(report: NodeReport, cluster: readonly NodeReport[])
 export function listFault(cluster: readonly NodeReport[]): string | undefined {
   if (listedMembers(cluster)) return undefined;
   const reason = cluster.map(({ answer }) => answer?.members?.error).find(Boolean);
-  const text = "Kubernetes has not listed the nodes";
+  const text = "Kubernetes did not return the node list";
   return reason ? `${text} (${quoted(reason)})` : text;
 }
 
@@ -289,7 +293,7 @@ export function withoutMixups(
       node: isOwn ? name : node,
       absence: {
         code: "node.addressTaken",
-        detail: `Kubernetes has the Node ${name} at ${node}, but ${owner.name} answers there`,
+        detail: `Kubernetes lists node ${name} at ${node}, but ${owner.name} responds there`,
       },
     }));
     return isOwn ? [report, ...displaced] : displaced;
@@ -314,8 +318,8 @@ function cordonProblems(report: NodeReport, cluster: readonly NodeReport[]) {
   const isLast = !own.tainted && members.nodes.every((one) => one.cordoned || one.tainted);
   const code = !own.cordoned ? "node.allTainted" : isLast ? "node.allCordoned" : "node.cordoned";
   const name = isOwnNodeName(own.name, report, cluster) ? own.name : undefined;
-  const detail = `Kubernetes puts no new pods on ${name ?? "this node"}${
-    code !== "node.cordoned" ? ", nor on any other node" : ""
+  const detail = `Kubernetes will not schedule new pods on ${name ?? "this node"}${
+    code !== "node.cordoned" ? " or any other node" : ""
   }`;
   const removals = own.taints.map((key) => `${key}-`).join(" ");
   const problem = {
@@ -327,7 +331,8 @@ function cordonProblems(report: NodeReport, cluster: readonly NodeReport[]) {
   };
   if (code !== "node.allTainted") return [problem];
   if (own.controlPlane && own.taints.includes(CONTROL_PLANE_TAINT)) {
-    const detail = "the cluster has no workers, and its control planes don't accept ordinary pods";
+    const detail =
+      "the cluster has no workers, and its control plane nodes don't accept regular pods";
     return [{ ...problem, detail, ...advising(advice("node.allowScheduling")) }];
   }
   if (removals === "" || name === undefined) return [problem];
@@ -352,7 +357,7 @@ function jointFailureText(report: NodeReport, cluster: readonly NodeReport[]): s
   });
   const names = new Set(together.map((other) => kubernetesNodeOf(other, cluster)?.name));
   if (names.size < 2) return "";
-  return `; ${names.size} nodes have lost contact with Kubernetes at the same time, so they ` +
+  return `; ${names.size} nodes lost contact with Kubernetes at the same time, so they ` +
     "probably share a cause, such as a switch, a firewall or a host";
 }
 

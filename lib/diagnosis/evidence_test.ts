@@ -55,7 +55,7 @@ Deno.test("diagnose() blames the way to the endpoint while Kubernetes answers el
   const own = plane("a", QUORUM, "endpoint.unreachable");
   assert.match(
     firstCause(own, plane("b", QUORUM, undefined, 0)).remedy,
-    /^Kubernetes answers on b,/,
+    /^Kubernetes is responding on b,/,
   );
   assert.match(firstCause(own, plane("b", QUORUM)).remedy, /control plane is running/);
 });

@@ -239,7 +239,7 @@ function explanation(
 
 function webhooksText({ workload }: PodFault, { blamesWebhooks }: Verdict): string {
   if (!blamesWebhooks) return "";
-  return `; its pods pass ${workload.webhookConfigurations.map(objectText).join(", ")}`;
+  return `; its pods are checked by ${workload.webhookConfigurations.map(objectText).join(", ")}`;
 }
 
 /** One application that fails alone is a minor problem, unless it has worked and is down now. */

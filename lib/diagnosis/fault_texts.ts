@@ -23,7 +23,7 @@ const STATES: Partial<Record<Symptom, string>> = {
   [Symptom.RUN_FAILED]: "has failed",
   [Symptom.TERMINATING]: "is stuck terminating",
   [Symptom.NO_ENDPOINTS]: "has no endpoints",
-  [Symptom.REFUSING]: "refuses connections",
+  [Symptom.REFUSING]: "is refusing connections",
   [Symptom.NO_ADDRESS]: "has no external address",
   [Symptom.UNBOUND]: "is not bound",
   [Symptom.WARNINGS]: "keeps getting warnings",
@@ -35,7 +35,7 @@ export function finding(code: ProblemCode, group: Group, namesNode = false): Fin
   const [subject = "", ...others] = failingWorkloads(group);
   const state = code === "workload.failsOnNode" ? "fails only" : stateText(first);
   const place = namesNode ? ` on ${first.node} (${first.pod.node})` : "";
-  const more = others.length > 0 ? `, like ${others.length} more` : "";
+  const more = others.length > 0 ? `, along with ${others.length} more` : "";
   return {
     code,
     subject,

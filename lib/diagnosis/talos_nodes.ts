@@ -58,13 +58,15 @@ export function talosProblems(
 ): Problem[] {
   if (!isTalos(report)) return [];
   const problems: Problem[] = [];
-  const start = `it runs Talos ${report.talosVersion}, and`;
+  const start = `the node runs Talos ${report.talosVersion}, and`;
   if (report.isEtcdMember && !hasQuorum(report)) {
-    const detail = `${start} its etcd member fails the health check`;
+    const detail = `${start} its etcd member is failing its health check`;
     problems.push({ code: "etcd.talosMemberUnhealthy", subject: "", detail });
   }
   if (listedMembers(cluster) && !listed?.ready) {
-    const detail = `${start} ${listed ? "its Node is not Ready" : "Kubernetes has no Node for it"}`;
+    const detail = `${start} ${
+      listed ? "its Node is not Ready" : "it is not registered in Kubernetes"
+    }`;
     problems.push({ code: "node.talosNotReady", subject: "", detail });
   }
   return problems;

@@ -44,7 +44,7 @@ for (
       "a pod that only starts",
       { starting: true, vague: true },
       {},
-      /^wait, .*describe pod web-1"$/,
+      /^wait: .*describe pod web-1"$/,
       false,
     ],
     ["a broken Service", { service: "db" }, {}, /"kubectl -n shop edit service\/db"$/, true],
@@ -61,7 +61,7 @@ for (
       "an Event that names a policy",
       { ...refused(POLICY), fromCondition: false },
       {},
-      /^Events can be forged, .*"kubectl -n shop events --types=Warning"$/,
+      /^this error .* can be forged: .*"kubectl -n shop events --types=Warning"$/,
       true,
     ],
     ["a container that imitates a policy", { reason: POLICY }, {}, EDIT, true],
@@ -69,10 +69,16 @@ for (
       "a refusal of an unchanged workload",
       refused('pods "a" is forbidden: no PriorityClass with name b was found'),
       UNCHANGED,
-      /^the workload is unchanged, .*events --types=Warning"$/,
+      /^the workload has not changed, .*events --types=Warning"$/,
       true,
     ],
-    ["a missing mount helper", { reason: MOUNT }, {}, /^the node lacks the driver[^"]*$/, true],
+    [
+      "a missing mount helper",
+      { reason: MOUNT },
+      {},
+      /^the node is missing the driver[^"]*$/,
+      true,
+    ],
     ["a container that imitates it", { reason: `container a exits: ${MOUNT}` }, {}, EDIT, true],
     [
       "a full disk",
@@ -93,21 +99,21 @@ for (
       "slow webhooks",
       refused("Timeout: request did not complete"),
       { webhookConfigurations: WEBHOOKS },
-      /^check that the servers of these webhooks/,
+      /^check that the servers behind these webhooks/,
       false,
     ],
     [
       "a stricter namespace",
       refused(RESTRICTED),
       UNCHANGED,
-      /^the level baseline would[^"]*$/,
+      /^the baseline level would[^"]*$/,
       true,
     ],
     [
       "a new privileged pod",
       refused(RESTRICTED),
       { exceedsBaseline: true },
-      /^only the level privileged [^"]* root on all nodes[^"]*"kubectl -n shop edit \S+"$/,
+      /^only the privileged level [^"]* root on every node[^"]*"kubectl -n shop edit \S+"$/,
       true,
     ],
   ] as const
@@ -122,7 +128,7 @@ for (
 Deno.test("workloadVerdict() does not blame a workload without an error after another change", () => {
   const change = { kind: "configmap", namespace: "kube-system", name: "coredns", ageSeconds: 130 };
   const [cause] = diagnoseWorkloads([failingWorkload({ vague: true })], [], [change]).causes;
-  assert.match(cause?.remedy ?? "", /^first check the changes.*describe pod web-1"$/);
+  assert.match(cause?.remedy ?? "", /^start by checking the changes.*describe pod web-1"$/);
 });
 
 Deno.test("the detail names the webhooks that are called for a pod whose creation times out", () => {

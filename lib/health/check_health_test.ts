@@ -97,7 +97,7 @@ const CASES: readonly (readonly [string, (cluster: HealthyCluster) => void])[] =
     },
   ],
   [
-    "all control plane components to be ready: no pod of kube-apiserver on cp-1",
+    "all control plane components to be ready: no kube-apiserver pod on cp-1",
     (c) => c.pods.shift(),
   ],
   [
@@ -127,7 +127,7 @@ const CASES: readonly (readonly [string, (cluster: HealthyCluster) => void])[] =
       c.pods[4] = { ...c.pods[4]!, status: { conditions } };
     },
   ],
-  ["coredns to report ready: it has no pods", (c) => c.pods.pop()],
+  ["coredns to report ready: no pods found", (c) => c.pods.pop()],
   [
     "all k8s nodes to report schedulable: worker-1 cordoned",
     (c) => c.nodes[1] = { ...c.nodes[1]!, spec: { unschedulable: true } },
@@ -160,7 +160,7 @@ Deno.test("checkHealth() does not accept a missing add-on that the configuration
       Object.assign(c.kube, { isWithoutDns: () => Promise.resolve(true) });
       c.enabledAddons = [addon];
     };
-    assert.equal(await verdict(remove), `waiting for ${check} to report ready: it has no pods`);
+    assert.equal(await verdict(remove), `waiting for ${check} to report ready: no pods found`);
   }
 });
 
@@ -190,7 +190,7 @@ Deno.test("checkHealth() yields each new reason once, and throws the last one af
   await assert.rejects(async () => {
     const options = { ...quick, timeoutMs: 7_000, checks: [check], clock };
     for await (const line of checkHealth(cluster, options)) lines.push(line);
-  }, /^Error: Cannot confirm health: waited 7 s, last for x: reason 2$/);
+  }, /^Error: Cannot confirm health: gave up after 7 s while waiting for x: reason 2$/);
   assert.deepEqual(
     lines,
     ["...", "reason 0", "reason 1", "reason 2"].map((r) => `waiting for x: ${r}`),
@@ -253,7 +253,8 @@ Deno.test("findMembers() reports failed services of the called node while Kubern
     'service "etcd" is not healthy: no leader; service "kubelet" is not registered';
   assert.deepEqual(lines, [
     "waiting for control plane nodes to register: ...",
-    `waiting for control plane nodes to register: ${serviceFaults}; Kubernetes has no such node`,
+    `waiting for control plane nodes to register: ${serviceFaults}; ` +
+    "no control plane node has registered yet",
     `waiting for control plane nodes to register: ${serviceFaults}; connection refused`,
     "waiting for control plane nodes to register: OK",
   ]);

@@ -108,7 +108,7 @@ async function controlPlaneFault({ members, kube }: Cluster): Promise<string | u
       const found = pods.filter(({ metadata, spec }) =>
         spec?.nodeName === name && metadata.labels?.["k8s-app"] === component
       );
-      if (found.length === 0) return `no pod of ${component} on ${name}`;
+      if (found.length === 0) return `no ${component} pod on ${name}`;
       if (found.some(podReady)) continue;
       return withReason(`${component} on ${name} is not ready`, found);
     }
@@ -141,7 +141,7 @@ async function dnsFault({ kube, addons }: Cluster): Promise<string | undefined> 
 }
 
 function podsFault(pods: readonly Pod[]): string | undefined {
-  if (pods.length === 0) return "it has no pods";
+  if (pods.length === 0) return "no pods found";
   const active = pods.filter((pod) => !hasEnded(pod));
   const waiting = active.length === 0 ? pods : active.filter((pod) => !podReady(pod));
   if (waiting.length === 0) return undefined;
@@ -241,8 +241,8 @@ export async function* waitFor(
       lastFault = fault;
       if (clock.monotonic() >= deadline) {
         throw new Error(
-          `Cannot confirm health: waited ${Math.round(timeoutMs / 1_000)} s, ` +
-            `last for ${one.name}: ${fault}`,
+          `Cannot confirm health: gave up after ${Math.round(timeoutMs / 1_000)} s ` +
+            `while waiting for ${one.name}: ${fault}`,
         );
       }
       await clock.sleep(Math.min(pollMs, deadline - clock.monotonic()), signal);
@@ -260,7 +260,7 @@ async function faultOf(awaited: WaitCondition, signal: AbortSignal): Promise<str
     signal.throwIfAborted();
     const text = messageOf(error);
     // A reason must fit on one line.
-    return text.replaceAll(/\s*\n\s*/g, " ").trim() || "it failed without a reason";
+    return text.replaceAll(/\s*\n\s*/g, " ").trim() || "the check failed without an error message";
   }
 }
 
@@ -292,7 +292,7 @@ export async function* findMembers(
       if (typeof answer === "string") return await withServiceProblems(answer, services);
       members = answer;
       if (members.controlPlane.length > 0) return undefined;
-      return await withServiceProblems("Kubernetes has no such node", services);
+      return await withServiceProblems("no control plane node has registered yet", services);
     },
   };
   yield* waitFor([check], options);

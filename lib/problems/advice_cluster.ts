@@ -14,77 +14,79 @@ export const CLUSTER_ADVICE = {
   },
   "config.undoEarlier": {
     text: [
-      "to undo that change, find the configuration before it with ",
+      "to undo that change, find the configuration that preceded it with " +
+      "",
       talosctl("config-history"),
     ],
     givenBy: "talosctl",
   },
   "etcd.findCluster": {
-    text: "the cluster has its data, so neither bootstrap nor restore it: check " +
+    text: "the cluster still has its data, so do not bootstrap or restore it: check " +
       "cluster.controlPlane.endpoint, and open TCP ports 2379 and 2380 between the control " +
-      "planes",
+      "plane nodes",
     givenBy: "talosctl",
   },
   "etcd.reconnect": {
-    text: "the cluster has its data, so restore nothing: open TCP port 2380 between this node " +
-      "and the other control planes, in both directions",
+    text: "the cluster still has its data, so do not restore it: open TCP port 2380 in both " +
+      "directions between this node and the other control plane nodes",
     givenBy: "talosctl",
   },
   "etcd.awaitQuorum": {
-    text: "do not bootstrap: the cluster exists on {nodes}, and this node joins when it has a " +
-      "quorum again",
+    text: "do not bootstrap: the cluster already exists on {nodes}, and this node will join once " +
+      "it regains quorum",
     args: { nodes: "nodes" },
     givenBy: "talosctl",
   },
   "etcd.keepData": {
-    text: "keep the data of this node until etcd on {nodes} has a quorum",
+    text: "do not erase this node's data until etcd on {nodes} has quorum",
     args: { nodes: "nodes" },
     givenBy: "talosctl",
   },
   "etcd.recover": {
     text: [
-      "if the control planes that do not answer are gone for good, or have new addresses, ",
+      "if the unreachable control plane nodes are permanently lost or have new addresses, " +
       "run ",
       talosctl("etcd recover", "none"),
     ],
     givenBy: "talosctl",
   },
   "node.checkWayFrom": {
-    text: "on {nodes}: check the name of the node, and the name servers, addresses and routes " +
-      "in machine.network",
+    text: "check that the node's name is correct, and check the DNS servers, addresses and " +
+      "routes in machine.network on {nodes}",
     args: { nodes: "nodes" },
     givenBy: "talosctl",
   },
   "node.openApiPort": {
-    text: "open TCP port 50000 of the node for the control planes; if the port is closed, the " +
-      "console of the node says why its API has not started",
+    text: "allow the control plane nodes to reach TCP port 50000 on this node; if nothing is " +
+      "listening on that port, the node's console shows why its API has not started",
     givenBy: "talosctl",
   },
   "node.seeConsole": {
-    text: "the network works, so the node is overloaded or its API hangs: see its console",
+    text: "the network is working, so the node is overloaded or its API is hung: check its console",
     givenBy: "talosctl",
   },
   "node.allowScheduling": {
-    text: "add a worker, or set cluster.allowSchedulingOnControlPlanes to true in each control " +
-      "plane's configuration",
+    text: "add a worker, or set cluster.allowSchedulingOnControlPlanes to true on every control " +
+      "plane node",
     givenBy: "talosctl",
   },
   "node.removeTaints": {
     text: [
-      "start the controller that has to remove the taint; if there is none, and the taint is ",
-      "not intended, run ",
+      "start the controller that is supposed to remove the taint; if there is none and the " +
+      "taint ",
+      "is unintended, run ",
       kubectl("taint node {node} {removals}"),
     ],
     args: { node: "name", removals: "taintRemovals" },
     givenBy: "talosctl",
   },
   "endpoint.seeRoutes": {
-    text: ["the node has no usable route to it: see ", talosctl("routes")],
+    text: ["the node has no usable route to the cluster endpoint: see ", talosctl("routes")],
     givenBy: "talosctl",
   },
   "endpoint.checkWay": {
-    text: "Kubernetes answers on {nodes}, so check cluster.controlPlane.endpoint of this node, " +
-      "and the firewalls and the load balancer on the way to it",
+    text: "Kubernetes is responding on {nodes}, so check this node's " +
+      "cluster.controlPlane.endpoint and any firewalls or load balancer in between",
     args: { nodes: "nodes" },
     givenBy: "talosctl",
   },

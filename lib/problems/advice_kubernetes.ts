@@ -3,7 +3,7 @@ import { kubectl, talosctl } from "./wording.ts";
 
 /** For an overloaded API server, whether it is still ready or not. */
 export const REDUCE_LOAD =
-  "stop or slow down the program that uses this account, or limit it with a FlowSchema";
+  "stop or slow down the client that uses this account, or throttle it with a FlowSchema";
 
 /** Advice about the programs of the control plane, add-ons and Nodes. */
 export const KUBERNETES_ADVICE = {
@@ -13,7 +13,7 @@ export const KUBERNETES_ADVICE = {
     givenBy: "controlPlane",
   },
   "program.correctFlag": {
-    text: ['correct "{flag}" in {field}; see ', talosctl("logs -k {container}")],
+    text: ['fix "{flag}" in {field}; see ', talosctl("logs -k {container}")],
     args: { flag: "word", field: "word", container: "ownContainer" },
     givenBy: "controlPlane",
   },
@@ -26,20 +26,22 @@ export const KUBERNETES_ADVICE = {
     text: [
       "see ",
       talosctl("logs -k {container}"),
-      ", and check {field}; after a restart of the API server, first wait two minutes",
+      ", and check {field}; if the API server " +
+      "just restarted, wait two minutes first",
     ],
     args: { container: "ownContainer", field: "word" },
     givenBy: "controlPlane",
     isCauseUnknown: true,
   },
   "port.takenByPod": {
-    text: "the pod {pod} has port {port}, and needs another one",
+    text: "pod {pod} is using port {port}; move that pod to a different port",
     args: { pod: "object", port: "number" },
     givenBy: "controlPlane",
   },
   "port.takenByWorkload": {
     text: [
-      "the pod {pod} has port {port}, and needs another one: run ",
+      "pod {pod} is using port {port}; move that pod to a different port with " +
+      "",
       kubectl("-n {namespace} edit {workload}"),
     ],
     args: { pod: "object", port: "number", namespace: "name", workload: "object" },
@@ -47,14 +49,15 @@ export const KUBERNETES_ADVICE = {
   },
   "apiserver.restoreRoles": {
     text: [
-      "an API server restores the default roles when it starts: run ",
+      "restart the API server, which restores the default RBAC roles at startup: run " +
+      "",
       talosctl("restart -k {container}"),
     ],
     args: { container: "ownContainer" },
     givenBy: "controlPlane",
   },
   "apiserver.checkEtcd": {
-    text: ["etcd does not answer it in time: see ", talosctl("logs etcd")],
+    text: ["etcd is responding too slowly to the API server: see ", talosctl("logs etcd")],
     givenBy: "controlPlane",
   },
   "apiserver.reduceLoad": {
@@ -66,12 +69,13 @@ export const KUBERNETES_ADVICE = {
     givenBy: "controlPlane",
   },
   "apiserver.correctAddress": {
-    text: "correct advertise-address in cluster.apiServer.extraArgs",
+    text: "fix advertise-address in cluster.apiServer.extraArgs",
     givenBy: "controlPlane",
   },
   "webhook.ignoreFailures": {
     text: [
-      "start its server; to admit requests without its checks until then, run ",
+      "start the webhook's server; to let requests bypass the webhook in the meantime, " +
+      "run ",
       kubectl(
         "patch {kind} {configuration} -p 'webhooks: [{name: {webhook}, failurePolicy: " +
           "Ignore}]'",
@@ -82,45 +86,50 @@ export const KUBERNETES_ADVICE = {
   },
   "namespace.removeFinalizer": {
     text: [
-      "wait for the operator that owns the finalizer, or start it; if it is gone for good, ",
-      "skip its cleanup by removing the finalizer with ",
+      "wait for the operator that owns the finalizer, or start it; if the operator was " +
+      "",
+      "uninstalled, skip its cleanup by removing the finalizer with ",
       kubectl("-n {namespace} edit {kinds}"),
     ],
     args: { namespace: "name", kinds: "kinds" },
     givenBy: "controlPlane",
   },
   "kubelet.checkConfig": {
-    text: "check machine.kubelet of {node}",
+    text: "check machine.kubelet on {node}",
     args: { node: "name" },
     givenBy: "controlPlane",
   },
   "kubelet.signCertificate": {
     text: [
-      "check machine.kubelet of {node}, whose serving certificate must come from the cluster; if ",
-      'it runs Talos, set rotate-server-certificates: "true" in machine.kubelet.extraArgs; ',
+      "check machine.kubelet on {node}: its serving certificate must be issued by the " +
+      "cluster; ",
+      'if that node runs Talos, set rotate-server-certificates: "true" in ',
+      "machine.kubelet.extraArgs; ",
       kubectl("get csr"),
-      " lists pending requests, and you must approve a Talos control plane's yourself",
+      " lists pending requests, and you must manually approve those from Talos control plane ",
+      "nodes",
     ],
     args: { node: "name" },
     givenBy: "controlPlane",
   },
   "kubelet.lowerThreshold": {
-    text: "the default thresholds would evict no pod: lower this one in machine.kubelet",
+    text: "lower this eviction threshold in machine.kubelet; the defaults would not evict any pods",
     givenBy: "anyNode",
   },
   "node.findDiskUse": {
-    text: [talosctl("usage /var"), " shows what needs the space"],
+    text: ["run ", talosctl("usage /var"), " to see what is using the space"],
     givenBy: "anyNode",
   },
   "node.findMemoryUse": {
-    text: [talosctl("stats -k"), " shows the memory of each container"],
+    text: ["run ", talosctl("stats -k"), " to see each container's memory usage"],
     givenBy: "anyNode",
   },
   "kubelet.rejoin": {
     text: [
       talosctl("logs machined", "controlPlane"),
-      " shows the reason; if two machines have this name, give one another ",
-      "machine.network.hostname; if its machine was replaced or has lost its key, run ",
+      " shows the reason; if two machines share " +
+      "this name, change machine.network.hostname on ",
+      "one of them; if the machine was replaced or lost its key, run ",
       kubectl("delete node {node}"),
     ],
     args: { node: "ownNode" },
@@ -142,12 +151,19 @@ export const KUBERNETES_ADVICE = {
     givenBy: "controlPlane",
   },
   "node.resolveConflict": {
-    text: ["remove it from the configuration, or run ", kubectl("{verb} node {node} {change}")],
+    text: [
+      "remove that key from the machine configuration, or run ",
+      kubectl(
+        "{verb} node " +
+          "{node} {change}",
+      ),
+    ],
     args: { verb: "metadataVerb", node: "name", change: "metadataChange" },
     givenBy: "controlPlane",
   },
   "addon.disable": {
-    text: 'to remove it, first set "{setting}: {value}" in {field} of each control plane',
+    text: 'to remove the add-on, first set "{setting}: {value}" in {field} on every control ' +
+      "plane node",
     args: { setting: "word", value: "word", field: "word" },
     givenBy: "controlPlane",
   },
@@ -157,13 +173,14 @@ export const KUBERNETES_ADVICE = {
     givenBy: "controlPlane",
   },
   "addon.freePort": {
-    text: "remove the pod that uses this port on that node",
+    text: "remove the pod that is using this port on that node",
     givenBy: "controlPlane",
   },
   "addon.clearLinks": {
     text: [
-      "remove the pod or the old pod network that uses this port on that node; to clear the ",
-      "links that it has left, run ",
+      "remove the pod or old pod network that is using this port on that node; to clear " +
+      "any ",
+      "leftover network interfaces, run ",
       talosctl("reboot", "namedNode"),
     ],
     args: { node: "name" },
@@ -181,9 +198,10 @@ export const KUBERNETES_ADVICE = {
   },
   "addon.recreate": {
     text: [
-      "correct it, or let the node create the original again: save yours with ",
+      "fix the object, or let the node recreate the original: save your version with " +
+      "",
       kubectl("-n kube-system get {object} -o yaml > edited.yaml"),
-      ", and run ",
+      ", then run ",
       kubectl("-n kube-system delete {object}"),
     ],
     args: { object: "object" },
@@ -191,9 +209,10 @@ export const KUBERNETES_ADVICE = {
   },
   "addon.recreateClusterWide": {
     text: [
-      "correct it, or let the node create the original again: save yours with ",
+      "fix the object, or let the node recreate the original: save your version with " +
+      "",
       kubectl("get {object} -o yaml > edited.yaml"),
-      ", and run ",
+      ", then run ",
       kubectl("delete {object}"),
     ],
     args: { object: "object" },

@@ -11,36 +11,39 @@ export const MACHINE_ADVICE = {
   // The service has not answered its health check.
   "service.busy": {
     text: [
-      "it may be busy: see ",
+      "the service may just be busy: see ",
       talosctl("logs {service}"),
-      "; the node restarts it by itself if its process stops working",
+      "; the node " +
+      "restarts it automatically if its process hangs",
     ],
     args: { service: "ownService" },
     givenBy: "anyNode",
   },
   "kubelet.correctFlag": {
-    text: ['correct "{flag}" in machine.kubelet.extraArgs with ', talosctl("edit machineconfig")],
+    text: ['fix "{flag}" in machine.kubelet.extraArgs with ', talosctl("edit machineconfig")],
     args: { flag: "ownSetting" },
     givenBy: "anyNode",
   },
   "volume.attachDisk": {
-    text: "attach that disk; to mount another filesystem, select it by volume.uuid",
+    text: "reattach the disk with that filesystem; to mount a different filesystem, select it by " +
+      "volume.uuid",
     givenBy: "anyNode",
   },
   "volume.compareSelector": {
     text: [
-      "compare its selector with ",
+      "compare the volume's selector with ",
       talosctl("get discoveredvolumes"),
-      "; it needs XFS, ext4 or FAT",
+      "; the " +
+      "filesystem must be XFS, ext4 or FAT",
     ],
     givenBy: "anyNode",
   },
   "volume.correctDevice": {
-    text: "correct the device",
+    text: "fix the device path",
     givenBy: "anyNode",
   },
   "sysctl.setOnHost": {
-    text: "check its name, and set it on the host if pods need it",
+    text: "check the sysctl's name, and set it on the container's host if pods need it",
     givenBy: "anyNode",
   },
   "sysctl.remove": {
@@ -54,79 +57,91 @@ export const MACHINE_ADVICE = {
     givenBy: "anyNode",
   },
   "kernel.outOfMemory": {
-    text: "raise the memory limit of the pod that was killed; if it has none, move pods to " +
+    text: "raise the memory limit of the pod that was killed; if it has no limit, move pods to " +
       "other nodes or add memory",
     givenBy: "anyNode",
   },
   "kernel.checkDisk": {
-    text: "check the cable or the storage server of that disk; if they work, replace the disk",
+    text: "check the disk's cable or storage server; if those are fine, replace the disk",
     givenBy: "anyNode",
   },
   "kernel.replacePart": {
-    text: "find the part in the event log of the machine's firmware, and replace it",
+    text: "identify the faulty part in the machine's firmware event log, and replace it",
     givenBy: "anyNode",
   },
   "starved.cpu": {
     text: [
+      "run ",
       talosctl("processes"),
-      " shows what uses the CPUs: limit or move those pods, or add CPUs",
+      " to see what is using the CPUs, then limit or move " +
+      "those pods, or add CPUs",
     ],
     givenBy: "anyNode",
   },
   "starved.steal": {
-    text: "move the machine to a host with less load, or choose a type with dedicated CPUs",
+    text: "move the virtual machine to a less busy host, or choose an instance type with " +
+      "dedicated CPUs",
     givenBy: "anyNode",
   },
   "starved.memory": {
     text: [
+      "run ",
       talosctl("processes --sort rss"),
-      " shows what uses the memory: limit or move those pods, or add memory",
+      " to see what is using the memory, then " +
+      "limit or move those pods, or add memory",
     ],
     givenBy: "anyNode",
   },
   "starved.io": {
-    text: "move the pods that read or write much, or use a faster disk",
+    text: "move I/O-heavy pods to other nodes, or use a faster disk",
     givenBy: "anyNode",
   },
   "starved.host": {
-    text: "reduce the load on the host of this container, or raise its limits",
+    text: "reduce the load on this container's host, or raise the container's resource limits",
     givenBy: "anyNode",
   },
   "repair.wait": {
-    text: "find the program or the fault that does the damage, and then wait for the end of " +
-      "that hour",
+    text: "find and stop whatever keeps causing the damage; the node will try again once the " +
+      "hour is up",
     givenBy: "anyNode",
   },
   "repair.restartContainer": {
     text: [
-      "find the program or the fault that does the damage, and then run ",
-      talosctl("restart -k {container}"),
+      "find and stop whatever keeps causing the damage, then run ",
+      talosctl(
+        "restart -k " +
+          "{container}",
+      ),
     ],
     args: { container: "ownContainer" },
     givenBy: "anyNode",
   },
   "repair.reboot": {
-    text: ["find the program or the fault that does the damage, and then run ", talosctl("reboot")],
+    text: ["find and stop whatever keeps causing the damage, then run ", talosctl("reboot")],
     givenBy: "anyNode",
   },
   "etcd.openPeerPort": {
-    text: "open it between the control planes, and check their clocks",
+    text: "open the etcd peer port between the control plane nodes, and check their clocks",
     givenBy: "controlPlane",
   },
   "etcd.skipHashCheck": {
     text: [
-      "if it is a copy of member/snap/db that passes ",
-      talosctl("etcd check-snapshot", "none"),
+      "if the file is a copy of member/snap/db and passes ",
+      talosctl(
+        "etcd " +
+          "check-snapshot",
+        "none",
+      ),
       ", add --recover-skip-hash-check",
     ],
     givenBy: "controlPlane",
   },
   "etcd.otherSnapshot": {
-    text: ["use another one that passes ", talosctl("etcd check-snapshot", "none")],
+    text: ["use a different snapshot that passes ", talosctl("etcd check-snapshot", "none")],
     givenBy: "controlPlane",
   },
   "etcd.rebootBeforeExpiry": {
-    text: "reboot this machine before that",
+    text: "reboot this node before the certificate expires",
     givenBy: "controlPlane",
   },
   "origin.checkGateway": {
@@ -135,37 +150,37 @@ export const MACHINE_ADVICE = {
     givenBy: "anyNode",
   },
   "origin.correctRoute": {
-    text: "start it, or correct the route {place}",
+    text: "bring the gateway back up, or fix the route {place}",
     args: { place: "place" },
     givenBy: "anyNode",
   },
   "origin.changeAddress": {
-    text: "change it there, or {place}",
+    text: "change the other host's address, or change this node's address {place}",
     args: { place: "place" },
     givenBy: "anyNode",
   },
   "origin.correctInterface": {
-    text: "correct its name {place}",
+    text: "fix the interface name {place}",
     args: { place: "place" },
     givenBy: "anyNode",
   },
   "dns.checkServerLog": {
-    text: "check that name server's log, rate limit, access rules and upstream servers, or set " +
-      "other name servers in machine.network.nameservers",
+    text: "check that DNS server's log, rate limit, access rules and upstream servers, or set " +
+      "different DNS servers in machine.network.nameservers",
     givenBy: "anyNode",
   },
   "origin.removeNameServer": {
-    text: "start it, or remove it {place}",
+    text: "bring the DNS server back up, or remove it from the list {place}",
     args: { place: "place" },
     givenBy: "anyNode",
   },
   "origin.checkNameServers": {
-    text: "check the gateway, and the name servers {place}",
+    text: "check the gateway, and the DNS servers set {place}",
     args: { place: "place" },
     givenBy: "anyNode",
   },
   "origin.correctValue": {
-    text: "correct it {place}",
+    text: "fix the setting {place}",
     args: { place: "place" },
     givenBy: "anyNode",
   },

@@ -80,7 +80,7 @@ Deno.test("adviceText() adds the flags and the node that a command needs", () =>
   );
   const rejoin = advice("kubelet.rejoin", { node: "a" });
   assert.match(adviceText(rejoin, targets), /-n c logs machined" shows.*"kubectl delete node a"$/);
-  assert.match(adviceText(rejoin), /^"talosctl logs machined" on a control plane shows/);
+  assert.match(adviceText(rejoin), /^"talosctl logs machined" on a control plane node shows/);
 });
 
 Deno.test("readAdvice() keeps only a known row, and the arguments of that row", () => {

@@ -14,15 +14,15 @@ export const WORKLOAD_ADVICE = {
     givenBy: "talosctl",
   },
   "workload.recreate": {
-    text: "to change a Job or a pod, delete it and create it again",
+    text: "to change a Job or a pod, delete and recreate it",
     givenBy: "talosctl",
   },
   "workload.wait": {
-    text: "wait, because the pod may only need more time",
+    text: "wait: the pod may just need more time",
     givenBy: "talosctl",
   },
   "workload.checkChanges": {
-    text: "first check the changes from before the failure",
+    text: "start by checking the changes made just before the failure",
     givenBy: "talosctl",
   },
   "workload.seePod": {
@@ -53,15 +53,16 @@ export const WORKLOAD_ADVICE = {
     givenBy: "talosctl",
   },
   "workload.raiseMemory": {
-    text: "raise the container's memory limit, or reduce the memory that it uses",
+    text: "raise the container's memory limit, or reduce its memory usage",
     givenBy: "talosctl",
   },
   "workload.makeSchedulable": {
-    text: "make a node available that meets the pod's requirements, or relax them",
+    text: "provide a node that meets the pod's scheduling requirements, or relax the requirements",
     givenBy: "talosctl",
   },
   "workload.lowerRequests": {
-    text: "lower the pod's requests if they are too high, or else free up or add capacity",
+    text: "lower the pod's resource requests if they are too high; otherwise free up or add " +
+      "capacity",
     givenBy: "talosctl",
   },
   "workload.uncordon": {
@@ -69,18 +70,18 @@ export const WORKLOAD_ADVICE = {
     givenBy: "talosctl",
   },
   "workload.removeConflict": {
-    text: "another pod holds the port, the node or the volume that this one needs, so move or " +
+    text: "another pod is holding the port, node or volume that this pod needs, so move or " +
       "remove one of them",
     givenBy: "talosctl",
   },
   "workload.stopOldPodFirst": {
-    text: "if the old pod holds what the new one needs, let it stop first: set the strategy to " +
-      "Recreate, or maxUnavailable to 1",
+    text: "if the old pod is holding something that the new pod needs, make it stop first: set " +
+      "the update strategy to Recreate, or maxUnavailable to 1",
     givenBy: "talosctl",
   },
   "workload.checkProbe": {
-    text: "the kubelet restarts the container when this probe fails, so check that the probe " +
-      "fits the application and that the application responds to it",
+    text: "the kubelet restarts the container when this probe fails, so check that the probe is " +
+      "configured correctly and that the application responds to it",
     givenBy: "talosctl",
   },
   "workload.releaseVolume": {
@@ -89,12 +90,12 @@ export const WORKLOAD_ADVICE = {
     givenBy: "talosctl",
   },
   "workload.correctTargetPort": {
-    text: ["correct its targetPort with ", kubectl("-n {namespace} edit service/{service}")],
+    text: ["fix the Service's targetPort with ", kubectl("-n {namespace} edit service/{service}")],
     args: { namespace: "name", service: "name" },
     givenBy: "talosctl",
   },
   "workload.finishDeletion": {
-    text: "check the node, the controller or the pod that the deletion is waiting for",
+    text: "check the node, controller or pod that is blocking the deletion",
     givenBy: "talosctl",
   },
   "workload.provideVolume": {
@@ -114,19 +115,22 @@ export const WORKLOAD_ADVICE = {
   },
   "workload.correctService": {
     text: [
-      "start the pods of the Service, or correct it with ",
-      kubectl("-n {namespace} edit service/{service}"),
+      "start the Service's pods, or fix the Service with ",
+      kubectl(
+        "-n {namespace} edit " +
+          "service/{service}",
+      ),
     ],
     args: { namespace: "name", service: "name" },
     givenBy: "talosctl",
   },
   "workload.correctRefusal": {
-    text: "the workload is unchanged, so look at the object or the rule that the refusal names",
+    text: "the workload has not changed, so check the object or policy named in the error",
     givenBy: "talosctl",
   },
   "workload.confirmRefusal": {
-    text: "Events can be forged, so before you change anything outside of the namespace, confirm " +
-      "the refusal by creating such a pod with --dry-run=server",
+    text: "this error comes from an Event, which can be forged: before changing anything outside " +
+      "the namespace, confirm it by creating a similar pod with --dry-run=server",
     givenBy: "talosctl",
   },
   "workload.makeRoom": {
@@ -134,48 +138,46 @@ export const WORKLOAD_ADVICE = {
     givenBy: "talosctl",
   },
   "workload.addVolumeDriver": {
-    text: "the node lacks the driver for this volume: install its extension, its kernel module " +
-      "or its CSI plugin",
+    text: "the node is missing the driver for this volume: install the system extension, kernel " +
+      "module or CSI plugin that provides it",
     givenBy: "talosctl",
   },
   "workload.checkDisk": {
-    text: "check the disk of the node that has /var",
+    text: "check the disk that holds /var on the node",
     givenBy: "talosctl",
   },
   "policy.correctExpression": {
-    text: [
-      "correct the expression of the policy with ",
-      kubectl("edit validatingadmissionpolicy/{policy}"),
-    ],
+    text: ["fix the policy's expression with ", kubectl("edit validatingadmissionpolicy/{policy}")],
     args: { policy: "name" },
     givenBy: "talosctl",
   },
   "webhook.correct": {
     text: [
-      "if the webhook's software was uninstalled, delete its configuration; otherwise repair its " +
-      "server, or correct its address or its caBundle with ",
+      "if the webhook's software was uninstalled, delete the webhook configuration; " +
+      "otherwise ",
+      "repair its server, or fix its address or caBundle with ",
       kubectl("edit {configuration}"),
     ],
     args: { configuration: "object" },
     givenBy: "talosctl",
   },
   "webhook.checkServers": {
-    text: "check that the servers of these webhooks answer in time",
+    text: "check that the servers behind these webhooks respond in time",
     givenBy: "talosctl",
   },
   "podSecurity.comply": {
-    text: "make the pod meet the namespace's Pod Security level",
+    text: "change the pod to comply with the namespace's Pod Security level",
     givenBy: "talosctl",
   },
   "podSecurity.baselineAdmits": {
-    text: "the level baseline would admit the pod: it allows root inside a container, but no " +
-      "access to the node",
+    text: "the baseline level would admit the pod: it allows running as root inside a container, " +
+      "but no access to the node",
     givenBy: "talosctl",
   },
   "podSecurity.privilegedAdmits": {
-    text: "only the level privileged would admit the pod: it gives root on all nodes to everyone " +
-      "who can create pods in the namespace, and the label pod-security.kubernetes.io/enforce " +
-      "sets it",
+    text: "only the privileged level would admit the pod; that level, set with the " +
+      "pod-security.kubernetes.io/enforce label, gives root on every node to anyone who can " +
+      "create pods in the namespace",
     givenBy: "talosctl",
   },
 } as const satisfies AdviceTable;

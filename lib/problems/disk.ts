@@ -14,64 +14,67 @@ const NO_DISK = [
 /** Problems of the volumes of the node itself. */
 export const DISK_PROBLEMS = {
   "disk.stateUnusable": {
-    summary: "The volume for the configuration cannot be used",
+    summary: "The STATE volume, which stores the configuration, cannot be used",
     remedy: "check the system disk and machine.systemDiskEncryption",
   },
   "disk.sharedKey": {
-    summary: "Anyone can derive the key of an encrypted volume",
-    remedy: "add a key tpm or static and reboot, then remove the key nodeID and reboot",
+    summary: "Anyone can derive a volume's encryption key",
+    remedy: "add a tpm or static key and reboot, then remove the nodeID key and reboot again",
     isMinor: true,
     isConfigurable: true,
   },
   "disk.failed": {
-    summary: "A volume of the node has failed",
+    summary: "One of the node's volumes has failed",
     remedy: "reboot the machine, and replace its disk if this happens again",
     explains: [...NO_DISK],
     warnsOn: "kubelet",
   },
   "disk.full": {
-    summary: "/var is almost full, so pods are evicted",
-    remedy: [talosctl("usage /var"), " shows what needs the space"],
+    summary: "/var is almost full, so pods are being evicted",
+    remedy: ["run ", talosctl("usage /var"), " to see what is using the space"],
     explains: [...NO_DISK],
     warnsOn: "kubelet",
   },
   "disk.stateFull": {
-    summary: "The volume for the configuration is almost full",
-    remedy: [talosctl("usage /system/state"), " shows what needs the space"],
+    summary: "The STATE volume, which stores the configuration, is almost full",
+    remedy: ["run ", talosctl("usage /system/state"), " to see what is using the space"],
     isMinor: true,
   },
   "volume.noDisk": {
-    summary: "A volume finds no disk",
+    summary: "No suitable disk was found for a volume",
     remedy: [
-      "compare its selector with ",
+      "compare the volume's disk selector with ",
       talosctl("get disks"),
-      "; it needs a blank disk, or free space",
+      "; the disk " +
+      "must be blank or have free space",
     ],
     // One file can be for several machines, and a disk can be attached later.
     isConfigurable: true,
   },
   "volume.failed": {
     summary: "A volume cannot be used",
-    remedy: "correct its configuration, or check its disk; its data is unchanged",
+    remedy: "fix the volume's configuration, or check its disk; its data has not been touched",
     failsTrial: true,
     isConfigurable: true,
   },
   "volume.unsupportedEncryption": {
     summary: "A volume was encrypted by another system, such as Talos, and cannot be opened",
-    remedy: "its data is unchanged; copy the data with the system that encrypted it, or convert " +
-      'a passphrase slot from another Linux system with "cryptsetup luksConvertKey --pbkdf pbkdf2"',
+    remedy: "the data has not been touched; copy it off using the system that encrypted it, or " +
+      'convert a passphrase slot from another Linux system with "cryptsetup luksConvertKey ' +
+      '--pbkdf pbkdf2"',
     failsTrial: true,
     isConfigurable: true,
   },
   "volume.inUse": {
-    summary: "A volume that was removed is still in use",
-    remedy: "stop the pods that use it",
+    summary: "A removed volume is still in use",
+    remedy: "stop the pods that are using the volume",
     isMinor: true,
   },
   "volume.notAsConfigured": {
-    summary: "/var does not have its configured size or disk",
-    remedy: "a reboot grows it into free space, but it never shrinks or moves: change the " +
-      "configuration back, or copy its data and reset EPHEMERAL, which erases the data of pods and etcd",
+    summary: "The size or disk of /var does not match the configuration",
+    remedy: "a reboot grows /var into free space, but never shrinks or moves it: change the " +
+      "configuration back, or back up /var and reset EPHEMERAL, which erases all pod and etcd " +
+      "data on the node",
     isMinor: true,
   },
 } as const satisfies ProblemTable;

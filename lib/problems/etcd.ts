@@ -3,20 +3,25 @@ import { talosctl } from "./wording.ts";
 
 export const ETCD_PROBLEMS = {
   "etcd.replaced": {
-    summary: "etcd was restored without this control plane",
+    summary: "etcd was restored without this control plane node",
     remedy: [
       "run ",
       talosctl("etcd rejoin"),
-      ", which saves the old data and joins the restored cluster",
+      " to save the old data and join the " +
+      "restored cluster",
     ],
     explains: ["etcd.noQuorum", "etcd.peersUnreachable", "apiserver.notReady"],
   },
   "etcd.split": {
-    summary: "The control planes belong to different etcd clusters",
+    summary: "The control plane nodes belong to different etcd clusters",
     remedy: [
-      "decide which cluster to keep, and for each control plane of the others run ",
-      talosctl("-n ADDRESS etcd rejoin", "none"),
-      ", which saves its data first",
+      "decide which cluster to keep, then run ",
+      talosctl(
+        "-n ADDRESS etcd " +
+          "rejoin",
+        "none",
+      ),
+      " for each control plane node that is not in it; the command saves that node's data first",
     ],
     explains: ["etcd.noQuorum", "etcd.peersUnreachable"],
   },
@@ -28,58 +33,63 @@ export const ETCD_PROBLEMS = {
     followsControlPlaneOutage: true,
   },
   "etcd.removed": {
-    summary: "The cluster has removed this etcd member",
+    summary: "This etcd member was removed from the cluster",
     remedy: [
-      "to join again, copy its data with ",
-      talosctl("copy /var - > var.tar.gz"),
+      "to rejoin, back up the node's data with ",
+      talosctl(
+        "copy /var - > " +
+          "var.tar.gz",
+      ),
       " and then erase /var with ",
       talosctl("reset --reboot --system-labels-to-wipe EPHEMERAL"),
     ],
   },
   "etcd.notBootstrapped": {
     summary: "No etcd cluster was found",
-    remedy: ["if the cluster is new, run ", talosctl("bootstrap"), " on one control plane"],
+    remedy: ["if this is a new cluster, run ", talosctl("bootstrap"), " on one control plane node"],
     graceMs: 10_000,
   },
   "etcd.dataLost": {
-    summary: "The etcd member has no data, and finds no cluster",
+    summary: "The etcd member has no data and cannot find a cluster to join",
     remedy: [
-      "this machine has lost the data of its cluster: start the other control planes, or if ",
-      "none has the data, restore a snapshot with ",
+      "this node has lost its etcd data: start the other control plane nodes, or if none " +
+      "of them ",
+      "has the data, restore a snapshot with ",
       talosctl("bootstrap --recover-from"),
     ],
     graceMs: 10_000,
     followsControlPlaneOutage: true,
   },
   "etcd.restoreFailed": {
-    summary: "etcd was not restored from the snapshot",
-    remedy: ["remove the cause, and run ", talosctl("bootstrap --recover-from"), " again"],
+    summary: "etcd could not be restored from the snapshot",
+    remedy: ["fix the cause, then run ", talosctl("bootstrap --recover-from"), " again"],
     explains: ["boot.failed"],
   },
   "etcd.otherCluster": {
-    summary: "The other control planes have other CAs",
-    remedy: "the control planes of a cluster need the same cluster.ca, cluster.etcd.ca and " +
-      "cluster.controlPlane.endpoint",
+    summary: "The other control plane nodes use different CAs",
+    remedy: "use the same cluster.ca, cluster.etcd.ca and cluster.controlPlane.endpoint on all " +
+      "control plane nodes",
     graceMs: 10_000,
     isConfigurable: true,
   },
   "etcd.peersUnreachable": {
-    summary: "The other etcd members do not answer",
-    remedy: "open the ports 2379 and 2380 between the control planes",
+    summary: "The other etcd members are unreachable",
+    remedy: "open ports 2379 and 2380 between the control plane nodes",
     graceMs: 30_000,
     followsControlPlaneOutage: true,
   },
   "etcd.joinRefused": {
-    summary: "The etcd member cannot join",
-    remedy: ["compare ", talosctl("etcd members"), " with the control planes"],
+    summary: "The etcd member cannot join the cluster",
+    remedy: ["check that ", talosctl("etcd members"), " matches your control plane nodes"],
     graceMs: 60_000,
   },
   "etcd.noQuorum": {
     summary: "The etcd member has no quorum",
     remedy: [
-      "more than half of the etcd members have to reach each other: start the other control ",
-      "planes, and open TCP port 2380 between them; only if half of them or more are gone ",
-      "for good, or all have new addresses, run ",
+      "more than half of the etcd members must be able to reach each other: start the " +
+      "other ",
+      "control plane nodes, and open TCP port 2380 between them; only if at least half are ",
+      "permanently lost, or all have new addresses, run ",
       talosctl("etcd recover", "none"),
     ],
     explains: ["backup.old"],
@@ -98,35 +108,42 @@ export const ETCD_PROBLEMS = {
     followsControlPlaneOutage: true,
   },
   "etcd.slow": {
-    summary: "etcd answers too slowly",
+    summary: "etcd is responding too slowly",
     remedy: [
-      "the disks or the network of the control planes may be too slow: see ",
+      "the control plane nodes' disks or network may be too slow: see " +
+      "",
       talosctl("logs etcd"),
     ],
     graceMs: 30_000,
     followsControlPlaneOutage: true,
   },
   "etcd.databaseFull": {
-    summary: "The database of etcd is full",
-    remedy: "wait for the repair, or remove its obstacle",
+    summary: "The etcd database is full",
+    remedy: "wait for the node to free up space automatically, or fix whatever is blocking that",
     explains: ["apiserver.notReady", "pod.restarting", "pod.exited/kube-apiserver"],
   },
   "etcd.restartNeeded": {
-    summary: "etcd runs with an earlier CA",
-    remedy: ["run ", talosctl("service etcd restart"), " on one control plane after the other"],
+    summary: "etcd is still using an old CA",
+    remedy: [
+      "run ",
+      talosctl("service etcd restart"),
+      " on each control plane node, one " +
+      "at a time",
+    ],
     isMinor: true,
   },
   "backup.failed": {
     summary: "Backups cannot be saved",
-    remedy: ["see ", talosctl("logs backup"), "; the node keeps trying"],
+    remedy: ["see ", talosctl("logs backup"), "; the node keeps retrying"],
     explains: ["cluster:backup.old"],
     isConfigurable: true,
   },
   "backup.old": {
-    summary: "The newest backup is older than two intervals",
+    summary: "The latest backup is more than two backup intervals old",
     remedy: [
-      "only the leader of etcd saves backups: give all control planes the same release and ",
-      "cluster.backup, and run ",
+      "only the etcd leader saves backups: make sure all control plane nodes have the " +
+      "same ",
+      "release and cluster.backup settings, then run ",
       talosctl("backup now"),
     ],
     graceMs: 60_000,

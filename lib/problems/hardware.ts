@@ -6,20 +6,21 @@ import { talosctl } from "./wording.ts";
  */
 export const HARDWARE_PROBLEMS = {
   "hardware.noDriver": {
-    summary: "A disk controller or network card has no driver",
-    remedy: "use another device or turn it off in the firmware, and report its ID",
+    summary: "A disk controller or network interface has no driver",
+    remedy: "use a different device or disable this one in the firmware, and file a bug report " +
+      "with its device ID",
     isMinor: true,
   },
   "hardware.driverFailed": {
-    summary: "A driver has not started its disk controller or network card",
-    remedy: [talosctl("dmesg"), " shows the messages of the driver"],
+    summary: "A driver failed to initialize a disk controller or network interface",
+    remedy: ["run ", talosctl("dmesg"), " to see the driver's messages"],
     // A device that was just attached has no driver for a moment.
     graceMs: 60_000,
     isMinor: true,
   },
   "node.starved": {
-    summary: "The node is starved of CPU time, memory or disk time",
-    remedy: "limit or move its pods, or give the machine more of what it lacks",
+    summary: "The node is under CPU, memory or I/O pressure",
+    remedy: "limit the node's pods or move them elsewhere, or give the machine more resources",
     explains: [
       "service.down",
       "etcd.slow",

@@ -4,31 +4,32 @@ import { talosctl } from "./wording.ts";
 /** Problems of the CAs, and of the certificate of the node's API. */
 export const IDENTITY_PROBLEMS = {
   "trustd.tokenRejected": {
-    summary: "The control planes reject machine.token",
-    remedy: "set the machine.token of the control planes",
+    summary: "The control plane rejects this node's machine.token",
+    remedy: "set machine.token to the value that the control plane nodes use",
     explains: ["service.down/apid"],
     graceMs: 30_000,
     failsTrial: true,
     isConfigurable: true,
   },
   "trustd.untrusted": {
-    summary: "The certificate of the control planes is not trusted",
-    remedy: "compare machine.ca and machine.certSANs with those of the control planes",
+    summary: "The node does not trust the control plane's certificate",
+    remedy: "check that machine.ca and machine.certSANs match the control plane nodes' " +
+      "configuration",
     explains: ["service.down/apid"],
     graceMs: 30_000,
     failsTrial: true,
     isConfigurable: true,
   },
   "trustd.unreachable": {
-    summary: "No control plane answers the request for an API certificate",
-    remedy: "check cluster.controlPlane.endpoint, and that port 50001 of the control planes is " +
-      "reachable there",
+    summary: "The node cannot reach the control plane to get its API certificate",
+    remedy: "check cluster.controlPlane.endpoint, and that the control plane nodes are reachable " +
+      "on port 50001 at that address",
     explains: ["service.down/apid"],
     graceMs: 60_000,
     followsControlPlaneOutage: true,
   },
   "certificate.notIssued": {
-    summary: "The certificate of the API cannot be issued",
+    summary: "The node's API certificate cannot be issued",
     remedy: "check machine.ca and machine.certSANs",
     explains: ["service.down/apid"],
     graceMs: 30_000,
@@ -37,7 +38,7 @@ export const IDENTITY_PROBLEMS = {
   },
   "certificate.caExpiring": {
     summary: "A CA expires soon",
-    remedy: ["replace it with ", talosctl("rotate-ca", "none"), " before that"],
+    remedy: ["rotate the CA with ", talosctl("rotate-ca", "none"), " before it expires"],
     isMinor: true,
     // Control planes have all CAs, and a worker must not be able to prompt a rotation.
     reportedBy: "controlPlane",

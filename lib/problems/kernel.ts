@@ -8,11 +8,11 @@ import { talosctl } from "./wording.ts";
 export const KERNEL_PROBLEMS = {
   "kernel.error": {
     summary: "The kernel has reported errors",
-    remedy: [talosctl("dmesg"), " shows the messages around them"],
+    remedy: ["run ", talosctl("dmesg"), " to see the errors in context"],
     isMinor: true,
   },
   "kernel.limit": {
-    summary: "The machine is at a limit of its kernel",
+    summary: "The node has reached a kernel limit",
     remedy: "raise the limit, or move pods to other nodes",
     isMinor: true,
   },

@@ -8,25 +8,31 @@ const NO_ENDPOINT = ["trustd.unreachable", "etcd.notBootstrapped", "etcd.dataLos
 /** Problems of the static pods, of the way to the API server, and of the Node. */
 export const KUBERNETES_PROBLEMS = {
   "pod.exited": {
-    summary: "A program of the control plane keeps exiting",
-    remedy: "correct its settings in the cluster section of the configuration",
+    summary: "A control plane component keeps exiting",
+    remedy: "fix the component's settings in the cluster section of the machine configuration",
     failsTrial: true,
     isConfigurable: true,
   },
   "pod.outOfMemory": {
-    summary: "A program of the control plane runs out of memory",
-    remedy: "raise resources.limits.memory if the configuration sets it for this program; " +
+    summary: "A control plane component is running out of memory",
+    remedy: "raise resources.limits.memory if the configuration sets it for this component; " +
       "otherwise give the machine more memory",
     isConfigurable: true,
   },
   "pod.noContainer": {
-    summary: "A program of the control plane does not start",
+    summary: "A control plane component is not starting",
     remedy: ["see ", talosctl("logs kubelet")],
     isSymptom: true,
   },
   "apiserver.notReady": {
-    summary: "The API server of this node is not ready",
-    remedy: [talosctl("containers -k"), " lists it, and ", talosctl("logs -k"), " shows its log"],
+    summary: "The API server on this node is not ready",
+    remedy: [
+      "find its container with ",
+      talosctl("containers -k"),
+      ", then read its log with " +
+      "",
+      talosctl("logs -k"),
+    ],
     explains: [
       "pod.restarting",
       "manifest.applyFailed",
@@ -37,18 +43,18 @@ export const KUBERNETES_PROBLEMS = {
     isSymptom: true,
   },
   "apiserver.overloaded": {
-    summary: "One account overloads the API server of this node",
+    summary: "A single account is overloading the API server on this node",
     remedy: REDUCE_LOAD,
     explains: ["apiserver.notReady"],
   },
   "pod.restarting": {
-    summary: "A program of the control plane restarts",
+    summary: "A control plane component is restarting",
     remedy: ["check etcd and the API server with ", talosctl("health", "none")],
     graceMs: 90_000,
     isSymptom: true,
   },
   "endpoint.unknownHost": {
-    summary: "The name of the cluster endpoint cannot be resolved",
+    summary: "The cluster endpoint's hostname cannot be resolved",
     remedy: "check cluster.controlPlane.endpoint and machine.network.nameservers",
     explains: [...NO_ENDPOINT],
     graceMs: 45_000,
@@ -56,7 +62,7 @@ export const KUBERNETES_PROBLEMS = {
     isConfigurable: true,
   },
   "endpoint.unreachable": {
-    summary: "No API server answers at the cluster endpoint",
+    summary: "No API server is responding at the cluster endpoint",
     remedy: "check that the control plane is running and that cluster.controlPlane.endpoint is " +
       "correct",
     explains: [...NO_ENDPOINT],
@@ -66,9 +72,9 @@ export const KUBERNETES_PROBLEMS = {
     followsControlPlaneOutage: true,
   },
   "endpoint.wrongName": {
-    summary: "The certificate of the API server lacks the endpoint",
-    remedy: "add the host in cluster.controlPlane.endpoint to cluster.apiServer.certSANs of the " +
-      "control planes, or correct the endpoint of this node",
+    summary: "The API server's certificate is not valid for the cluster endpoint",
+    remedy: "add the host from cluster.controlPlane.endpoint to cluster.apiServer.certSANs on " +
+      "the control plane nodes, or fix this node's endpoint",
     isConfigurable: true,
     explains: [...NO_ENDPOINT],
     graceMs: 45_000,
@@ -76,8 +82,8 @@ export const KUBERNETES_PROBLEMS = {
   },
   "endpoint.untrusted": {
     summary: "The cluster endpoint belongs to another cluster",
-    remedy: "cluster.ca and cluster.controlPlane.endpoint have to be those of the control plane's" +
-      " configuration",
+    remedy: "set cluster.ca and cluster.controlPlane.endpoint to the values that the control " +
+      "plane nodes use",
     explains: [...NO_ENDPOINT],
     graceMs: 30_000,
     failsTrial: true,
@@ -86,32 +92,34 @@ export const KUBERNETES_PROBLEMS = {
   // A new cluster creates the token after its API server has started.
   "kubelet.tokenRejected": {
     summary: "The API server rejects cluster.token",
-    remedy: "it has to be that of the control plane's configuration",
+    remedy: "set cluster.token to the value that the control plane nodes use",
     graceMs: 60_000,
     isConfigurable: true,
   },
   "kubelet.notApproved": {
-    summary: "No control plane approves the certificate of the kubelet",
+    summary: "The kubelet's certificate request has not been approved",
     remedy: [
       talosctl("logs machined", "controlPlane"),
-      " shows the reason; if two machines have this name, give one another ",
-      "machine.network.hostname; if you have replaced a machine, delete the old one's Node",
+      " shows the reason; if two machines " +
+      "share this name, change machine.network.hostname on ",
+      "one of them; if you replaced a machine, delete its old Node object",
     ],
     graceMs: 60_000,
   },
   "kubelet.certificateRejected": {
-    summary: "The API server rejects the certificate of the kubelet",
-    remedy: "compare cluster.ca with that of the control planes, and check the clocks",
+    summary: "The API server rejects the kubelet's certificate",
+    remedy: "check that cluster.ca is the same as on the control plane nodes, and check the " +
+      "nodes' clocks",
     graceMs: 45_000,
   },
   "node.notRegistered": {
-    summary: "Kubernetes does not have this node",
-    remedy: ["a kubelet registers only when it starts: run ", talosctl("service kubelet restart")],
+    summary: "The node is not registered in Kubernetes",
+    remedy: ["the kubelet only registers at startup: run ", talosctl("service kubelet restart")],
     graceMs: 60_000,
   },
   "manifest.fetchFailed": {
     summary: "A manifest cannot be fetched or read",
-    remedy: "check its URL and its content; it is in cluster.extraManifests, " +
+    remedy: "check the manifest's URL and content in cluster.extraManifests, " +
       "cluster.inlineManifests, cluster.network.cni or cluster.externalCloudProvider",
     explains: ["cluster:node.noPodNetwork"],
     graceMs: 30_000,
@@ -121,107 +129,105 @@ export const KUBERNETES_PROBLEMS = {
   "manifest.applyFailed": {
     summary: "A manifest cannot be applied",
     remedy: [
-      "correct it, or what refuses it; ",
+      "fix the manifest or whatever is rejecting it; list your manifests with " +
+      "",
       talosctl("get manifests --namespace extras"),
-      " lists yours",
     ],
     explains: ["cluster:node.noPodNetwork"],
     graceMs: 120_000,
     isConfigurable: true,
   },
   "addon.missing": {
-    summary: "An add-on was deleted, and cannot be recreated",
-    remedy: "remove what refuses it, such as an admission webhook or a quota",
+    summary: "An add-on was deleted and cannot be recreated",
+    remedy: "remove whatever is rejecting the add-on, such as an admission webhook or a quota",
     graceMs: 30_000,
     isClusterWide: true,
   },
   "addon.failing": {
-    summary: "Pods of an add-on keep failing",
+    summary: "An add-on's pods keep failing",
     remedy: ["see ", kubectl("-n kube-system get pods -o wide")],
     graceMs: 60_000,
   },
   // The pods of an add-on are replaced after each edit.
   "addon.edited": {
-    summary: "An add-on does not work after an edit",
+    summary: "An add-on stopped working after it was edited",
     remedy: "undo the edit",
     graceMs: 30_000,
     isClusterWide: true,
   },
   // A new cluster pulls the images first.
   "addon.notReady": {
-    summary: "An add-on has no ready pod",
+    summary: "An add-on has no ready pods",
     remedy: ["see ", kubectl("-n kube-system get daemonsets,deployments,pods -o wide")],
     graceMs: 300_000,
     isSymptom: true,
     isClusterWide: true,
   },
   "addon.recreated": {
-    summary: "The node has recreated a deleted add-on",
-    remedy: "to remove it, first disable it in the configuration of each control plane",
+    summary: "The node recreated a deleted add-on",
+    remedy: "to remove the add-on, first disable it in every control plane node's configuration",
     isMinor: true,
     isHistory: true,
     causedByFields: [],
   },
   "kubernetes.apiAccessFailed": {
     summary: "Pods cannot get a talosconfig",
-    remedy: "check the API server, and what can refuse the request, such as an admission webhook",
+    remedy: "check the API server and anything that could reject the request, such as an " +
+      "admission webhook",
     graceMs: 120_000,
     isMinor: true,
   },
   "kubernetes.namespaceStuck": {
     summary: "A namespace is stuck terminating",
-    remedy: "repair the API, the webhook or the operator that the deletion is waiting for",
+    remedy: "repair the API, webhook or operator that is blocking the deletion",
     isProbed: true,
     isMinor: true,
     isClusterWide: true,
   },
   "node.noPodNetwork": {
     summary: "The node has no pod network",
-    remedy: [
-      "install one, or check its pods with ",
-      kubectl("get pods -A -o wide"),
-    ],
+    remedy: ["install a CNI plugin, or check its pods with ", kubectl("get pods -A -o wide")],
     explains: ["addon.notReady/coredns"],
     graceMs: 90_000,
     unrelatedFields: UNRELATED_TO_POD_NETWORK,
   },
   "node.removed": {
-    summary: "The node was deleted from Kubernetes, and does not answer",
-    remedy:
-      "if it is still needed, check its power and its network; otherwise this ends in an hour",
+    summary: "The node was deleted from Kubernetes and is unreachable",
+    remedy: "if you still need the node, check its power and network connection; otherwise this " +
+      "notice goes away in an hour",
     isMinor: true,
     reportedBy: "talosctl",
     isNodeLocal: true,
   },
   "node.allCordoned": {
-    summary: "Every node that takes pods is cordoned",
-    remedy: ["unless it is being upgraded or rebooted, run ", kubectl("uncordon {subject}")],
+    summary: "Every node that can run workloads is cordoned",
+    remedy: ["unless the node is being upgraded or rebooted, run ", kubectl("uncordon {subject}")],
     reportedBy: "talosctl",
     blocksScheduling: true,
   },
   "node.allTainted": {
-    summary: "Every node has a taint, so only pods that tolerate it run",
-    remedy: ["if that is not intended, see the taints in ", kubectl("describe node {subject}")],
+    summary: "Every node is tainted, so only pods with a matching toleration can run",
+    remedy: ["if that is not intended, check the taints with ", kubectl("describe node {subject}")],
     isMinor: true,
     reportedBy: "talosctl",
     blocksScheduling: true,
   },
   "node.cordoned": {
     summary: "The node is cordoned",
-    remedy: ["when its maintenance is over, run ", kubectl("uncordon {subject}")],
+    remedy: ["once maintenance on the node is finished, run ", kubectl("uncordon {subject}")],
     isMinor: true,
     reportedBy: "talosctl",
   },
   "node.changeRefused": {
-    summary: "The node may not change a label, an annotation or a taint",
-    remedy: "if your configuration asks for this change, make it with kubectl as an " +
-      "administrator; labels and taints decide which pods the node gets",
+    summary: "The node is not allowed to change a label, annotation or taint",
+    remedy: "if this change is in your configuration, make it with kubectl as an administrator; " +
+      "labels and taints control which pods the node receives",
     graceMs: 15_000,
     isMinor: true,
   },
   "node.pressure": {
-    summary: "The node is short of a resource, so pods are evicted",
-    remedy: [talosctl("processes"), " shows the threads and the memory of each process"],
+    summary: "The node is low on resources, so pods are being evicted",
+    remedy: ["run ", talosctl("processes"), " to see each process's threads and memory usage"],
     isNodeLocal: true,
   },
   "node.talosNotReady": {

@@ -25,51 +25,54 @@ const NO_ADDRESS = ["dhcp.noAnswer", "network.noRoute", "network.noHostname"] as
 /** Problems of links, addresses, routes and names. */
 export const NETWORK_PROBLEMS = {
   "node.unreachable": {
-    summary: "The node does not answer",
-    remedy: "check its power and its network; its console shows the problems that it knows",
+    summary: "The node is unreachable",
+    remedy: "check the node's power and network connection; its console shows any problems that " +
+      "it has detected",
     reportedBy: "talosctl",
     blocksScheduling: true,
   },
   "node.apiUnreachable": {
-    summary: "The node runs, but its API does not answer",
-    remedy: "open TCP port 50000 of the node for the control planes, and check that packets of " +
-      "full size pass between them (MTU)",
+    summary: "The node is running, but its API is not responding",
+    remedy: "allow the control plane nodes to reach TCP port 50000 on this node, and check that " +
+      "full-size packets get through (MTU)",
     reportedBy: "talosctl",
   },
   "node.smallMtu": {
     summary: "Large packets do not reach the node",
-    remedy: "give all links between the nodes the same MTU, or set the smallest one as mtu in " +
-      "machine.network.interfaces",
+    remedy: "use the same MTU on all links between the nodes, or set mtu in " +
+      "machine.network.interfaces to the smallest one",
     reportedBy: "talosctl",
   },
   "node.addressTaken": {
-    summary: "Another node answers at the address of this one",
+    summary: "A different node is responding at this node's address",
     // A worker can give its Node any address, so the machine that answers there may be right.
-    remedy: "find out which of the two machines should have this address, and correct the other " +
-      "one's machine.network.interfaces, where it can be a vip, or the DHCP server; if both are " +
-      "one machine, delete the Node with its former name",
+    remedy: "decide which of the two machines should have this address, then fix the other one's " +
+      "machine.network.interfaces (including any vip) or the DHCP server; if they are the same " +
+      "machine, delete the Node object with its old name",
     reportedBy: "talosctl",
   },
   "node.untrusted": {
-    summary: "The node answers with a certificate that is not trusted",
+    summary: "The node presents an untrusted certificate",
     remedy: [
-      "if it was reset, ",
+      "if ",
       talosctl("why --insecure"),
-      " answers, and it needs its configuration; otherwise it belongs to another cluster, or ",
-      "a clock is wrong",
+      " works, the node was reset and needs its " +
+      "configuration; otherwise it belongs to another ",
+      "cluster, or a clock is wrong",
     ],
     reportedBy: "talosctl",
   },
   "network.noAdapter": {
-    summary: "The machine has no network adapter",
-    remedy: "check that the image has its driver, and that the configuration does not ignore it",
+    summary: "The machine has no network interface",
+    remedy: "check that the image includes a driver for the NIC, and that the configuration does " +
+      "not ignore the interface",
     explains: [...NO_ADDRESS],
     graceMs: 10_000,
     failsTrial: true,
   },
   "network.noInterface": {
     summary: "A configured interface does not exist",
-    remedy: "correct its name or selector in machine.network.interfaces",
+    remedy: "fix the interface name or selector in machine.network.interfaces",
     explains: [...NO_ADDRESS],
     graceMs: 10_000,
     isMinor: true,
@@ -77,37 +80,38 @@ export const NETWORK_PROBLEMS = {
   },
   "network.noCarrier": {
     summary: "An interface has no link",
-    remedy: "check the cable and the port of the switch",
+    remedy: "check the cable and the switch port",
     explains: [...NO_ADDRESS],
     graceMs: 10_000,
     isMinor: true,
   },
   "network.addressConflict": {
-    summary: "Another host uses an address of this node",
-    remedy: "change it there, or in machine.network.interfaces",
+    summary: "Another host is using one of this node's IP addresses",
+    remedy: "change the other host's address, or change this node's address in " +
+      "machine.network.interfaces",
     explains: ["network.gatewaySilent", ...OFFLINE],
     failsTrial: true,
     isConfigurable: true,
   },
   "network.changeRefused": {
-    summary: "The kernel refuses a network setting",
-    remedy: "correct it in machine.network.interfaces",
+    summary: "The kernel rejected a network setting",
+    remedy: "fix the setting in machine.network.interfaces",
     explains: ["network.noRoute"],
     graceMs: 10_000,
     failsTrial: true,
     isConfigurable: true,
   },
   "dhcp.noAnswer": {
-    summary: "No DHCP server answers",
-    remedy: "check the VLAN of the switch port, or set an address in machine.network.interfaces " +
-      "or with the kernel argument ip=",
+    summary: "No DHCP server is responding",
+    remedy: "check the switch port's VLAN, or set a static address in machine.network.interfaces " +
+      "or with the ip= kernel argument",
     explains: ["network.noRoute", "network.noHostname", ...OFFLINE],
     graceMs: SWITCH_MS,
     failsTrial: true,
     isConfigurable: true,
   },
   "network.gatewaySilent": {
-    summary: "The gateway does not answer",
+    summary: "The gateway is not responding",
     remedy: "check the gateway, the address and the VLAN in machine.network.interfaces",
     explains: [...OFFLINE],
     graceMs: SWITCH_MS,
@@ -115,8 +119,8 @@ export const NETWORK_PROBLEMS = {
     isConfigurable: true,
   },
   "network.routeSilent": {
-    summary: "The gateway of a further route does not answer",
-    remedy: "start it, or correct the route in machine.network.interfaces",
+    summary: "The gateway for an additional route is not responding",
+    remedy: "bring the gateway back up, or fix the route in machine.network.interfaces",
     explains: [],
     graceMs: SWITCH_MS,
     failsTrial: false,
@@ -124,15 +128,16 @@ export const NETWORK_PROBLEMS = {
     isConfigurable: true,
   },
   "network.noRoute": {
-    summary: "The node has no route to the service network",
-    remedy: "set a default route in machine.network.interfaces, or a router on the DHCP server",
+    summary: "The node has no route to the Service subnet",
+    remedy: "add a default route in machine.network.interfaces, or set the router option on the " +
+      "DHCP server",
     explains: [...OFFLINE],
     graceMs: SWITCH_MS,
     failsTrial: true,
     isConfigurable: true,
   },
   "network.noHostname": {
-    summary: "The node has no host name",
+    summary: "The node has no hostname",
     remedy: "set machine.network.hostname or an address in machine.network.interfaces, or start a" +
       " DHCP server",
     explains: ["service.down/kubelet", "service.down/etcd"],
@@ -140,28 +145,28 @@ export const NETWORK_PROBLEMS = {
     isConfigurable: true,
   },
   "dns.noAnswer": {
-    summary: "No name server answers",
-    remedy: "check machine.network.nameservers, and the gateway in machine.network.interfaces or " +
-      "from DHCP",
+    summary: "No DNS server is responding",
+    remedy: "check machine.network.nameservers, and the gateway set in " +
+      "machine.network.interfaces or by DHCP",
     explains: [...UNRESOLVED, TIMEOUTS],
     isMinor: true,
     isConfigurable: true,
   },
   "dns.stoppedAnswering": {
-    summary: "The name servers have stopped resolving names",
-    remedy: "start them or open the way to their port 53, or set others in " +
-      "machine.network.nameservers",
+    summary: "The DNS servers have stopped resolving names",
+    remedy: "make sure that the DNS servers are running and reachable on port 53, or set " +
+      "different ones in machine.network.nameservers",
     explains: [...UNRESOLVED, TIMEOUTS],
   },
   "dns.serverSilent": {
-    summary: "One of the name servers has failed",
-    remedy: "start it, or remove it from machine.network.nameservers",
+    summary: "One of the DNS servers has failed",
+    remedy: "bring the DNS server back up, or remove it from machine.network.nameservers",
     isMinor: true,
     isConfigurable: true,
   },
   "network.ignoredValue": {
-    summary: "The node ignores a network setting",
-    remedy: "correct it in machine.network, or on the DHCP server",
+    summary: "The node is ignoring a network setting",
+    remedy: "fix the setting in machine.network or on the DHCP server",
     graceMs: 10_000,
     isMinor: true,
     isConfigurable: true,

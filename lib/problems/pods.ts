@@ -5,16 +5,15 @@ import { kubectl, talosctl } from "./wording.ts";
 const CONTROLLERS_REMEDY = [
   "see ",
   kubectl("-n kube-system logs -l k8s-app=kube-controller-manager"),
-  ", and check cluster.controllerManager; after a restart of the API server, first wait ",
-  "two minutes",
+  ", and check cluster.controllerManager; if the API server just restarted, wait two minutes first",
 ];
 
 /** Why the failure of a probe does not count, as the end of "Not checked: …". */
 export const SKIP_REASONS = {
-  policy: "it fails, but a NetworkPolicy selects that path",
-  unknownPolicies: "it fails, but the node may not read whether a NetworkPolicy intends that",
-  neverWorked: "it fails, but has never worked there",
-  onlyPods: "it fails only for pods, which a policy of the pod network may intend",
+  policy: "the probe fails, but a NetworkPolicy applies to that traffic",
+  unknownPolicies: "the probe fails, but the node cannot check whether a NetworkPolicy blocks it",
+  neverWorked: "the probe fails, but it has never passed there",
+  onlyPods: "the probe fails only from pods, which may be due to a CNI network policy",
 } as const;
 
 export type SkipReason = keyof typeof SKIP_REASONS;
@@ -22,23 +21,24 @@ export type SkipReason = keyof typeof SKIP_REASONS;
 /** What the probes of a node find: something that the pods of users need does not work. */
 export const POD_PROBLEMS = {
   "pods.notStarting": {
-    summary: "New pods do not start on this node",
+    summary: "New pods are not starting on this node",
     remedy: [
       "see ",
       talosctl("logs kubelet"),
-      ", and check the settings of containerd in machine.files",
+      ", and check the containerd settings in " +
+      "machine.files",
     ],
     isProbed: true,
     unrelatedFields: UNRELATED_TO_POD_NETWORK,
   },
   "pods.noRoom": {
-    summary: "The kubelet refuses or evicts pods",
-    remedy: "check the limits and the reservations in machine.kubelet",
+    summary: "The kubelet is rejecting or evicting pods",
+    remedy: "check the limits and resource reservations in machine.kubelet",
     isProbed: true,
     isConfigurable: true,
   },
   "pods.noNetwork": {
-    summary: "Pods of this node reach no other node",
+    summary: "Pods on this node cannot reach other nodes",
     // A node sees only its own end of the tunnel, so it cannot tell these two causes apart.
     remedy: "check that flannel is ready on the other nodes; if it is, open UDP port 4789 " +
       "between the nodes, in both directions",
@@ -49,9 +49,9 @@ export const POD_PROBLEMS = {
   },
   "pods.transportBlocked": {
     summary: "Pods on different nodes can ping each other, but TCP or UDP is dropped",
-    remedy: "checksum offload often causes this on virtual machines: set the feature " +
-      "tx-checksum-ip-generic to false for the affected node's NIC in machine.network.ethernet; " +
-      "if that doesn't help, look for a packet filter on that node",
+    remedy: "checksum offload often causes this on virtual machines: set the " +
+      "tx-checksum-ip-generic feature to false for the affected node's NIC in " +
+      "machine.network.ethernet; if that doesn't help, look for a packet filter on that node",
     explains: ["pods.noDns", "cluster:pods.notAdmitted"],
     isProbed: true,
     probes: ["transport"],
@@ -61,8 +61,8 @@ export const POD_PROBLEMS = {
     unrelatedFields: UNRELATED_TO_POD_NETWORK,
   },
   "pods.unreachable": {
-    summary: "Running pods of this node have lost their network",
-    remedy: "check the links and the packet filter of this node",
+    summary: "Running pods on this node have lost network connectivity",
+    remedy: "check this node's network interfaces and packet filter rules",
     explains: ["cluster:pods.noDns", "cluster:pods.notAdmitted"],
     isProbed: true,
     isNodeLocal: true,
@@ -74,7 +74,8 @@ export const POD_PROBLEMS = {
     remedy: [
       "see ",
       kubectl("-n kube-system logs -l k8s-app=kube-network-policies"),
-      "; a node in a container needs a host whose kernel has nft_queue",
+      "; if the " +
+      "node runs in a container, the host kernel must support nft_queue",
     ],
     graceMs: 90_000,
     isMinor: true,
@@ -83,8 +84,8 @@ export const POD_PROBLEMS = {
   },
   // It is minor and explains nothing, because a measurement must never decide a rollout.
   "pods.packetLoss": {
-    summary: "Packets between nodes are lost or slow",
-    remedy: "check the links, the switches and the packet filters between these nodes",
+    summary: "There is packet loss or high latency between nodes",
+    remedy: "check the links, switches and packet filters between these nodes",
     isProbed: true,
     isMinor: true,
     isSymptom: true,
@@ -92,27 +93,32 @@ export const POD_PROBLEMS = {
     unrelatedFields: UNRELATED_TO_POD_NETWORK,
   },
   "pods.smallMtu": {
-    summary: "Large packets between pods are lost",
-    remedy: "give all links between the nodes the same MTU, or set the smallest one as mtu in " +
-      "machine.network.interfaces",
+    summary: "Large packets between pods are being dropped",
+    remedy: "use the same MTU on all links between the nodes, or set mtu in " +
+      "machine.network.interfaces to the smallest one",
     isProbed: true,
     isConfigurable: true,
     unrelatedFields: UNRELATED_TO_POD_NETWORK,
   },
   "pods.noService": {
-    summary: "Pods of this node cannot connect to a Service",
+    summary: "Pods on this node cannot connect to a Service",
     remedy: [
-      "check kube-proxy, or what replaces it, with ",
-      kubectl("-n kube-system get pods -o wide"),
+      "check kube-proxy or its replacement with ",
+      kubectl(
+        "-n kube-system get " +
+          "pods -o wide",
+      ),
     ],
     explains: ["pods.noDns", "pods.staleServices"],
     isProbed: true,
     unrelatedFields: UNRELATED_TO_POD_NETWORK,
   },
   "pods.noEgress": {
-    summary: "Pods of this node reach no host outside of the cluster",
+    summary: "Pods on this node cannot reach hosts outside the cluster",
     remedy: [
-      "remove the program that drops forwarded packets or changes the NAT rules, and run ",
+      "remove the software that is dropping forwarded packets or changing the NAT rules, " +
+      "then ",
+      "run ",
       talosctl("reboot"),
     ],
     isProbed: true,
@@ -120,7 +126,7 @@ export const POD_PROBLEMS = {
   },
   // kube-proxy reconnects slowly after a restart of the API server.
   "pods.staleServices": {
-    summary: "Changes of Services do not take effect on this node",
+    summary: "Changes to Services are not taking effect on this node",
     remedy: [
       "see ",
       kubectl("-n kube-system logs -l k8s-app=kube-proxy"),
@@ -132,17 +138,19 @@ export const POD_PROBLEMS = {
     unrelatedFields: UNRELATED_TO_POD_NETWORK,
   },
   "pods.noDns": {
-    summary: "Pods of this node cannot resolve names of the cluster",
+    summary: "Pods on this node cannot resolve cluster DNS names",
     remedy: ["see ", kubectl("-n kube-system logs -l k8s-app=kube-dns")],
     isProbed: true,
     followsWorkerProblem: true,
   },
   "pods.notAdmitted": {
-    summary: "The API server refuses new pods or Services",
+    summary: "The API server is rejecting new pods or Services",
     remedy: [
-      "repair the admission webhook; ",
-      kubectl("get mutatingwebhookconfigurations,validatingwebhookconfigurations"),
-      " lists all",
+      "repair the admission webhook; list all webhooks with ",
+      kubectl(
+        "get " +
+          "mutatingwebhookconfigurations,validatingwebhookconfigurations",
+      ),
     ],
     isProbed: true,
     reportedBy: "controlPlane",
@@ -152,7 +160,7 @@ export const POD_PROBLEMS = {
   },
   // Another control plane takes over after 15 seconds.
   "pods.notCreated": {
-    summary: "kube-controller-manager creates no pods",
+    summary: "kube-controller-manager is not creating pods",
     remedy: CONTROLLERS_REMEDY,
     explains: ["pods.noEndpoints"],
     graceMs: 20_000,
@@ -162,7 +170,7 @@ export const POD_PROBLEMS = {
     probes: ["scheduling"],
   },
   "pods.noEndpoints": {
-    summary: "kube-controller-manager does not update the endpoints of Services",
+    summary: "kube-controller-manager is not updating Service endpoints",
     remedy: CONTROLLERS_REMEDY,
     graceMs: 20_000,
     isProbed: true,
@@ -170,7 +178,7 @@ export const POD_PROBLEMS = {
     probes: ["endpointSlices"],
   },
   "pods.notScheduled": {
-    summary: "kube-scheduler assigns no pods to nodes",
+    summary: "kube-scheduler is not assigning pods to nodes",
     remedy: [
       "see ",
       kubectl("-n kube-system logs -l k8s-app=kube-scheduler"),
@@ -183,9 +191,9 @@ export const POD_PROBLEMS = {
     probes: ["scheduling"],
   },
   "kubelet.unreachable": {
-    summary: "The API server cannot use a kubelet, so logs and exec fail",
-    remedy:
-      "open TCP port 10250 of {subject} for the control planes, and check its machine.kubelet",
+    summary: "The API server cannot access a kubelet, so kubectl logs and exec fail",
+    remedy: "allow the control plane nodes to reach TCP port 10250 on {subject}, and check that " +
+      "node's machine.kubelet",
     isProbed: true,
     reportedBy: "controlPlane",
     followsWorkerProblem: true,
@@ -193,16 +201,17 @@ export const POD_PROBLEMS = {
   },
   // These two are normal while an add-on is installed.
   "apiserver.webhookDown": {
-    summary: "An admission webhook has no server, so its requests are refused",
-    remedy: "start its server, or let the API server ignore its failures",
+    summary: "An admission webhook is down, so the requests that it checks are rejected",
+    remedy: "start the webhook's server, or set its failurePolicy to Ignore",
     isProbed: true,
     isMinor: true,
     isClusterWide: true,
   },
   "apiserver.apiServiceDown": {
-    summary: "An aggregated API has no server, so namespaces cannot be deleted",
+    summary: "An aggregated API is unavailable, so namespaces cannot be deleted",
     remedy: [
-      "start its server; if you have removed that for good, run ",
+      "start the server behind this APIService; if you uninstalled it, run " +
+      "",
       kubectl("delete apiservice {subject}"),
     ],
     isProbed: true,
@@ -210,8 +219,8 @@ export const POD_PROBLEMS = {
     isClusterWide: true,
   },
   "pods.staticExits": {
-    summary: "A static pod of the configuration keeps exiting",
-    remedy: "correct or remove it in machine.pods",
+    summary: "A configured static pod keeps exiting",
+    remedy: "fix or remove the pod in machine.pods",
     isProbed: true,
     isMinor: true,
     isConfigurable: true,
@@ -219,11 +228,11 @@ export const POD_PROBLEMS = {
   // talosctl finds these two in the workloads that a control plane lists.
   "workload.failsOnNode": {
     summary: "Pods fail only on this node",
-    remedy: "give the node what the pod needs",
+    remedy: "check what the pod needs that this node is missing",
   },
   "workload.failing": {
     summary: "A workload or another Kubernetes object is failing",
-    remedy: "correct the workload, or what it depends on",
+    remedy: "fix the workload or whatever it depends on",
     isMinor: true,
   },
 } as const satisfies ProblemTable;

@@ -63,8 +63,8 @@ export function problemType(code: string): ProblemType {
   if (isProblemCode(code)) return PROBLEM_TYPES[code];
   return {
     ...areaFacts(code),
-    summary: "The node has a problem that this talosctl does not know",
-    remedy: "use a talosctl of the release of the node",
+    summary: "The node has a problem that this talosctl does not recognize",
+    remedy: "use the talosctl version that matches the node's release",
   };
 }
 

@@ -15,53 +15,66 @@ export const SERVICE_PROBLEMS = {
     failsTrial: true,
   },
   "service.hung": {
-    summary: "A service hangs",
-    remedy: ["wait until the node restarts it, or run ", talosctl("service {subject} restart")],
+    summary: "A service is hung",
+    remedy: [
+      "wait for the node to restart the service, or run ",
+      talosctl(
+        "service " +
+          "{subject} restart",
+      ),
+    ],
   },
   "service.restarted": {
-    summary: "The node has restarted a service that hung",
-    remedy: ["if this happens again, report it with the archive of ", talosctl("support")],
+    summary: "The node restarted a hung service",
+    remedy: [
+      "if this happens again, file a bug report and attach the archive from " +
+      "",
+      talosctl("support"),
+    ],
     isMinor: true,
     isHistory: true,
   },
   "node.damaged": {
-    summary: "The node has lost state that it can rebuild",
-    remedy: "wait: the node repairs this by itself within five minutes, or after a running trial",
+    summary: "The node has lost some runtime state, but can rebuild it",
+    remedy: "wait: the node repairs this automatically within five minutes, or after the current " +
+      "trial if there is one",
     graceMs: 30_000,
     isMinor: true,
     causedByFields: [],
   },
   "node.repaired": {
-    summary: "The node has repaired itself",
-    remedy: "nothing; if this happens again, look for a privileged pod that changes the node",
+    summary: "The node repaired itself",
+    remedy: "no action needed; if this happens again, look for a privileged pod that modifies " +
+      "the node",
     isMinor: true,
     isHistory: true,
     causedByFields: [],
   },
   "extension.failed": {
-    summary: "The service of an extension has failed",
+    summary: "An extension service has failed",
     remedy: ["see ", talosctl("logs {subject}"), ", or remove the extension"],
     // A trial fails if the service worked before it.
     isMinor: true,
   },
   "extension.missing": {
-    summary: "The node does not run an extension that it should have",
+    summary: "A required system extension is not installed on the node",
     remedy: [
-      "sync the folder of the cluster, or run ",
+      "sync the cluster folder, or run ",
       talosctl("upgrade"),
-      " with the installer of the running release in --image",
+      " with --image set to the " +
+      "running release's installer",
     ],
     // The configuration names an extension before the upgrade that adds it.
     isMinor: true,
     causedByFields: [],
   },
   "extension.unavailable": {
-    summary: "The configuration names an extension that this node cannot get",
-    remedy: "correct or remove it in machine.install.extensions",
+    summary: "A configured system extension is not available for this node",
+    remedy: "fix or remove the entry in machine.install.extensions",
     isMinor: true,
   },
   "boot.failed": {
-    summary: "The last sequence has failed",
+    summary: "The node's boot or another lifecycle operation failed",
     remedy: ["see ", talosctl("logs machined")],
   },
   "service.down": {
@@ -72,7 +85,7 @@ export const SERVICE_PROBLEMS = {
   },
   "logging.unreachable": {
     summary: "A log server cannot be reached",
-    remedy: "start it, or correct its address in machine.logging or KmsgLogConfig",
+    remedy: "bring the log server back up, or fix its address in machine.logging or KmsgLogConfig",
     graceMs: 10_000,
     // The server often runs in the cluster, and starts after the node.
     isMinor: true,

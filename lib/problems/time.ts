@@ -3,7 +3,7 @@ import { talosctl } from "./wording.ts";
 
 export const TIME_PROBLEMS = {
   "time.unknownServer": {
-    summary: "The name of the time server cannot be resolved",
+    summary: "The NTP server's hostname cannot be resolved",
     remedy: "check machine.time.servers and machine.network.nameservers",
     explains: ["time.wrongClock"],
     graceMs: 60_000,
@@ -11,35 +11,36 @@ export const TIME_PROBLEMS = {
     isConfigurable: true,
   },
   "time.noAnswer": {
-    summary: "No time server answers",
-    remedy: "check machine.time.servers, or else those of DHCP",
+    summary: "No NTP server is responding",
+    remedy: "check machine.time.servers or, if that is not set, the NTP servers provided by DHCP",
     explains: ["time.wrongClock"],
     graceMs: 60_000,
     isMinor: true,
     isConfigurable: true,
   },
   "time.noMajority": {
-    summary: "The time servers disagree",
-    remedy: "check machine.time.servers, or else those of DHCP",
+    summary: "The NTP servers disagree about the time",
+    remedy: "check machine.time.servers or, if that is not set, the NTP servers provided by DHCP",
     explains: ["time.wrongClock"],
     graceMs: 60_000,
     isMinor: true,
     isConfigurable: true,
   },
   "time.refused": {
-    summary: "The time server wants to set the clock back",
-    remedy: "if that time was wrong, boot once with the kernel argument talos.time.reset",
+    summary: "The NTP server reports a time before the last known good time",
+    remedy: "if the last known good time is wrong, boot once with the talos.time.reset kernel " +
+      "argument",
     explains: ["time.wrongClock"],
     isMinor: true,
   },
   "time.notSet": {
-    summary: "The clock is wrong, and cannot be set",
+    summary: "The clock is wrong and cannot be set",
     remedy: ["see ", talosctl("logs timed")],
     explains: ["time.wrongClock"],
   },
   "time.wrongClock": {
-    summary: "The clock is outside the validity of a certificate",
-    remedy: "check the clock",
+    summary: "The node's clock is outside a certificate's validity period",
+    remedy: "check that the node's date and time are correct",
     explains: [
       "service.down/etcd",
       "service.down/kubelet",

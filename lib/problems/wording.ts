@@ -164,5 +164,5 @@ function commandText({ program, words, target }: Command, targets: Targets): str
   const usesContext = program === "talosctl" && !words.includes("--insecure");
   const flags = [...usesContext ? targets.flags ?? [] : [], ...node ? ["-n", node] : []];
   const line = [program, ...flags.map(shellWord), ...words].join(" ");
-  return target === "controlPlane" && !node ? `"${line}" on a control plane` : `"${line}"`;
+  return target === "controlPlane" && !node ? `"${line}" on a control plane node` : `"${line}"`;
 }

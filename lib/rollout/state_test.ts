@@ -9,9 +9,9 @@ const CASES: readonly [title: string, MessageInitShape<typeof MembersSchema>, te
   [
     "why there is no list",
     { error: "connection refused" },
-    "Kubernetes has not listed the nodes (“connection refused”)",
+    "Kubernetes did not return the node list (“connection refused”)",
   ],
-  ["a missing list without a reason", {}, "Kubernetes has not listed the nodes"],
+  ["a missing list without a reason", {}, "Kubernetes did not return the node list"],
 ];
 
 for (const [title, members, text] of CASES) {

@@ -123,7 +123,7 @@ for (const [what, activity] of Object.entries(SLOW)) {
     await node.clock.advance(6 * MINUTE_MS);
     assert.deepEqual([node.it.kills, node.ids()], [[], ["service.down/etcd"]]);
     const remedy = problemRemedy(node.manager.problems()[0]!);
-    assert.match(remedy, /^it may be busy: see "talosctl logs etcd"; [^"]*$/);
+    assert.match(remedy, /^the service may just be busy: see "talosctl logs etcd"; [^"]*$/);
   });
 }
 

@@ -58,7 +58,7 @@ export function dnsFault({ spec = {} }: Pod, message: string): string | undefine
   if (!NOT_RESOLVED.test(message)) return undefined;
   if (dnsPolicy === "Default") return "its dnsPolicy is Default instead of ClusterFirst";
   if (!hostNetwork || dnsPolicy !== "ClusterFirst") return undefined;
-  return "it has hostNetwork, and its dnsPolicy is not ClusterFirstWithHostNet";
+  return "it uses hostNetwork, but its dnsPolicy is not ClusterFirstWithHostNet";
 }
 
 /** Returns a target port at which the ready pods of a Service refuse connections. */

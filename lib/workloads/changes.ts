@@ -179,7 +179,7 @@ export class ActingObjects {
     const tenants = [...new Set(namespaces)].filter((name) => name !== SYSTEM);
     const objects = new NamespaceShares<FoundObject>(
       MAX_MEMORY,
-      (namespace) => skipped.add(namespace, "the recent changes", "there are too many objects"),
+      (namespace) => skipped.add(namespace, "recent changes", "there are too many objects"),
     );
     const readKinds = async (namespace: string, kinds: Iterable<Kind>) => {
       for (const kind of kinds) {
@@ -189,7 +189,7 @@ export class ActingObjects {
         } catch (error) {
           // Older releases of Kubernetes lack some of the kinds.
           if (hasReason(error, "NotFound")) continue;
-          skipped.add(namespace, "the recent changes", messageOf(error));
+          skipped.add(namespace, "recent changes", messageOf(error));
         }
       }
     };

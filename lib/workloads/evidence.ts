@@ -114,7 +114,7 @@ export class Evidence {
         }
       }
     } catch (error) {
-      this.skipped.add(namespace, `the Events in ${namespace}`, messageOf(error));
+      this.skipped.add(namespace, `Events in ${namespace}`, messageOf(error));
     }
     return warnings;
   }

@@ -149,6 +149,8 @@ async function claimWarnings(pod: Pod, evidence: Evidence): Promise<string[]> {
 
 /** Says why an object that was deleted still exists. */
 export function terminatingReason({ finalizers = [] }: Metadata): string {
-  if (finalizers.length === 0) return "its node has not confirmed that it has stopped";
-  return quotable(`it stays Terminating until its finalizers are gone: ${finalizers.join(", ")}`);
+  if (finalizers.length === 0) return "its node has not confirmed that the pod has stopped";
+  return quotable(
+    `it will stay Terminating until these finalizers are removed: ${finalizers.join(", ")}`,
+  );
 }

@@ -66,7 +66,9 @@ Deno.test("explain() names the finalizer that keeps a StatefulSet from replacing
     const pod = testPod({ metadata: { ownerReferences, deletionTimestamp, finalizers: ["a/b"] } });
     return (await explained([pod], undefined, "StatefulSet")).failing.map(({ reason }) => reason);
   };
-  assert.deepEqual(await reasons(5), ["it stays Terminating until its finalizers are gone: a/b"]);
+  assert.deepEqual(await reasons(5), [
+    "it will stay Terminating until these finalizers are removed: a/b",
+  ]);
   assert.deepEqual(await reasons(-5), ["a pod is missing, and Kubernetes gives no reason"]);
 });
 

@@ -81,7 +81,7 @@ export async function predictPlacement(
   const namespaceOf = ({ workload }: PlacementEffect) => workload.split(/[ /]/)[1] ?? "";
   const all = interleave([...effects.values()], namespaceOf);
   for (const effect of all.slice(MAX_EFFECTS)) {
-    scan.skipped.addIncomplete(namespaceOf(effect), effect.workload, "too many are affected");
+    scan.skipped.addIncomplete(namespaceOf(effect), effect.workload, "too many affected workloads");
   }
   const unchecked = scan.skipped.list().map((skipped) =>
     create(PlacementEffectSchema, { skipped })

@@ -83,7 +83,7 @@ export async function readWorkloads(
   const summaries = scan.collector<Workload>("workloads", MAX_MEMORY.all);
   const details = new NamespaceShares<Suspect>(
     MAX_MEMORY.unavailable,
-    (namespace) => skipped.add(namespace, `Namespace ${namespace}`, "too many workloads fail"),
+    (namespace) => skipped.add(namespace, `Namespace ${namespace}`, "too many failing workloads"),
   );
   const systemReferences = new Set<string>();
   for await (const object of eachWorkload(scan)) {
@@ -182,7 +182,8 @@ async function addReasons(
 ): Promise<void> {
   const skip = ({ workload }: Suspect, why: string) => {
     const { namespace, ready, wanted } = workload;
-    const reason = `it has ${ready} of ${wanted} pods ready, which were not read: ${why}`;
+    const reason =
+      `it has ${ready} of ${wanted} pods ready, but its pods were not inspected: ${why}`;
     skipped.add(namespace, workloadId(workload), reason);
   };
   const namespaceOf = ({ workload }: Suspect) => workload.namespace;
@@ -205,7 +206,12 @@ async function addReasons(
       running.delete(suspect);
     }
   }));
-  for (const suspect of ordered.slice(MAX_EXPLAINED)) skip(suspect, "too many others fail");
+  for (const suspect of ordered.slice(MAX_EXPLAINED)) {
+    skip(
+      suspect,
+      "too many other workloads are failing",
+    );
+  }
 }
 
 /** Returns the workloads that fit into the answer, in their order. The namespaces take turns. */

@@ -81,7 +81,7 @@ export class Scan {
   collector<T>(what: string, maxBytes: number): NamespaceShares<T> {
     return new NamespaceShares(
       maxBytes,
-      (namespace) => this.#exclude(namespace, `its ${what} take too much memory`),
+      (namespace) => this.#exclude(namespace, `its ${what} take too much memory to check`),
     );
   }
 

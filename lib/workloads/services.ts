@@ -159,7 +159,7 @@ export function refusingService(
   nowMs: number,
 ): Workload {
   const { metadata, changedMs = 0 } = service;
-  const reason = `its pods declare other ports, and do not listen on its targetPort ${port}`;
+  const reason = `its pods declare different ports and are not listening on targetPort ${port}`;
   const failure = { reason, sinceMs: Math.max(changedMs, lastWriteMs(metadata)) };
   return failingObject("Service", metadata, Symptom.REFUSING, failure, nowMs);
 }
@@ -173,8 +173,8 @@ export function emptyService(
   const { metadata, spec: { selector = {} }, changedMs = lastWriteMs(metadata) } = service;
   const selected = workloads.filter(({ labels }) => selectsLabels(service, labels));
   const [idle] = selected.every(({ wanted }) => wanted === 0) ? selected : [];
-  let reason = `it selects ${selectorText({ matchLabels: selector })}, which no running pod has`;
-  if (service.lacksPort) reason = "its pods have no port with the name in its targetPort";
+  let reason = `no running pod matches its selector ${selectorText({ matchLabels: selector })}`;
+  if (service.lacksPort) reason = "its targetPort does not match any named port on its pods";
   else if (idle) reason = `${workloadId(idle)} is scaled to zero`;
   const failure = { reason, sinceMs: changedMs };
   return failingObject("Service", metadata, Symptom.NO_ENDPOINTS, failure, nowMs);

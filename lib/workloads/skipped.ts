@@ -30,7 +30,7 @@ const MAX_OF_NAMESPACE = 10;
 const MAX_NAMED = 100;
 const SYSTEM = "kube-system";
 
-export const TRUNCATED = "it is too large to be read completely";
+export const TRUNCATED = "it is too large to read in full";
 
 interface Entry {
   readonly namespace: string;
@@ -63,7 +63,7 @@ export class SkippedObjects {
   /** @param exempt the exempt namespaces, if the request has read them, too */
   list(exempt: readonly string[] = []): SkippedObject[] {
     const counted = [...this.#unnamed].map(([namespace, count]): Entry => (
-      { namespace, object: `${count} more objects in ${namespace}`, reason: "too many to name" }
+      { namespace, object: `${count} more objects in ${namespace}`, reason: "too many to list" }
     ));
     // `talosctl health` looks only at kube-system, so it must never be among the unnamed rest.
     const named = [...this.#named.values()].flat()
@@ -73,7 +73,7 @@ export class SkippedObjects {
     const rest = all.slice(MAX_NAMED);
     const summary = {
       object: "more objects",
-      reason: "too many to name",
+      reason: "too many to list",
       incomplete: rest.some(({ incomplete }) => incomplete),
       exempt: rest.every(({ exempt }) => exempt),
     };

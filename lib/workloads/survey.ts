@@ -212,7 +212,7 @@ export class Survey {
       if (!isLocal(service) || !service.spec.selector || !/refused/i.test(failure.reason)) continue;
       const port = await this.#closedPort(service);
       if (port === undefined) continue;
-      const text = `the pods of the Service ${namespace}/${name} do not listen on its targetPort`;
+      const text = `the pods behind Service ${namespace}/${name} are not listening on targetPort`;
       return { ...adding(`${text} ${port}`), service: name };
     }
     const missing = pod && missingService(failure.reason, this.#services);

@@ -55,7 +55,7 @@ Deno.test("clientHealth() reports that it found no control plane", async () => {
   await withClient(cluster, fakeKubeHandler(cluster), async (client) => {
     await assert.rejects(
       Array.fromAsync(healthOf(client, 0)),
-      /control plane nodes to register: Kubernetes has no such node/,
+      /control plane nodes to register: no control plane node has registered yet/,
     );
   });
 });

@@ -48,11 +48,11 @@ Deno.test("diagnosisLines() explains the root cause, and then a minor one", () =
       problem("network.gatewaySilent", "10.0.0.1"),
     )),
     [
-      "a (host-a): The gateway does not answer (10.0.0.1) [network.gatewaySilent]",
+      "a (host-a): The gateway is not responding (10.0.0.1) [network.gatewaySilent]",
       "  What:     a says: the facts",
       "  Since:    5 min ago, 2026-01-02T02:59:05Z",
       "  Before:   upgrade to v7, 4 s earlier",
-      "  Effects:  A registry does not answer (kubelet:v1)",
+      "  Effects:  A registry is unreachable (kubelet:v1)",
       "            kubelet is down",
       "  To do:    check the gateway, the address and the VLAN in machine.network.interfaces",
       "",
@@ -60,7 +60,7 @@ Deno.test("diagnosisLines() explains the root cause, and then a minor one", () =
       "  What:     a says: the facts",
       "  Since:    5 min ago, 2026-01-02T02:59:05Z",
       "  Before:   upgrade to v7, 4 s earlier",
-      '  To do:    replace it with "talosctl rotate-ca" before that',
+      '  To do:    rotate the CA with "talosctl rotate-ca" before it expires',
     ],
   );
 });
@@ -97,7 +97,7 @@ Deno.test("diagnosisLines() explains only one of the causes that have the same r
   const text = lines(report("a", problem("image.denied", "x"), problem("image.denied", "y")));
   assert.deepEqual(text.slice(-2), [
     "Also (--all explains them):",
-    "  a (host-a): A registry denies a pull (y)",
+    "  a (host-a): A registry denied access to an image (y)",
   ]);
 });
 

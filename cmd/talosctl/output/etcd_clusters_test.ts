@@ -44,7 +44,7 @@ Deno.test("diagnose() names the recovery for a silent control plane only without
   const silent = { node: "b", error: "no route to host", isControlPlane: true };
   const remedy = (etcd: EtcdState) =>
     diagnose([plane("a", ORIGINAL, etcd), silent], 0).causes[0]!.remedy;
-  assert.match(remedy(EtcdState.NO_QUORUM), /gone for good.* run "talosctl etcd recover"$/);
+  assert.match(remedy(EtcdState.NO_QUORUM), /permanently lost.* run "talosctl etcd recover"$/);
   assert.doesNotMatch(remedy(EtcdState.QUORUM), /recover/);
 });
 

@@ -15,7 +15,7 @@ Deno.test("statusRows() shows what Kubernetes knows about a node that does not a
   const rows = statusRows(nodeStatuses(reports, reports, diagnose(reports, 0)));
   assert.deepEqual(rows.slice(1).map((row) => row.join("|")), [
     "a|host-a|controlplane|v1|-|-|healthy|-|-",
-    "b|host-b|controlplane|v1|-|-|no quorum|-|The other etcd members do not answer",
-    "w|host-w|worker|-|v1.37.3|yes|-|-|The node does not answer",
+    "b|host-b|controlplane|v1|-|-|no quorum|-|The other etcd members are unreachable",
+    "w|host-w|worker|-|v1.37.3|yes|-|-|The node is unreachable",
   ]);
 });

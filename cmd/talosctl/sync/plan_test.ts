@@ -179,7 +179,7 @@ Deno.test("makePlan() refuses control planes that are in different etcd clusters
 
 Deno.test("makePlan() names the recovery only when the quorum is lost", () => {
   const survivor = node("c1", answer(EtcdState.NO_QUORUM));
-  assert.match(plan([survivor, silent("c2", DOWN)]).refusal, /gone for good.*etcd recover"$/);
+  assert.match(plan([survivor, silent("c2", DOWN)]).refusal, /permanently lost.*etcd recover"$/);
   assert.doesNotMatch(plan([node("c1"), silent("c2", DOWN)]).refusal, /recover/);
 });
 
