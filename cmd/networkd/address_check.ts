@@ -85,8 +85,8 @@ const END_MS = 40_000;
 
 /** Returns the problem that another host uses a static address. */
 export function conflictProblem(link: string, address: string, mac?: string): Problem {
-  const host = mac === undefined ? "another host" : `the host with hardware address ${mac}`;
-  const detail = `${link}: ${host} uses ${address}, too`;
+  const host = mac === undefined ? "another host" : `the host with MAC address ${mac}`;
+  const detail = `${link}: ${host} is also using ${address}`;
   return { code: "network.addressConflict", subject: address, detail };
 }
 

@@ -55,8 +55,8 @@ async function conflictsWith(macs: readonly string[], entry: object) {
 
 Deno.test("StaticAddressChecks reports once that another host uses a static address", async () => {
   const eth0 = { interface: "eth0", addresses: ["10.0.0.2/24", "fd00::2/64"] };
-  const line =
-    `eth0: the host with hardware address ${OTHER_MAC} uses 10.0.0.2, too; change it there, or ` +
+  const line = `eth0: the host with MAC address ${OTHER_MAC} is also using 10.0.0.2; ` +
+    "change the other host's address, or change this node's address " +
     "in machine.network.interfaces";
   assert.deepEqual(await conflictsWith(["52:54:00:00:00:02", OTHER_MAC], eth0), {
     log: [line],
@@ -121,7 +121,7 @@ Deno.test("Networkd reports a duplicate static IPv6 address, and adds it again",
   }
   const [put, remove] = ["put", "remove"].map((verb) => `${verb} address fd00::2/64 on link 2`);
   assert.deepEqual(changes, [put, remove, put]);
-  assert.ok(reported.has("eth0: another host uses fd00::2, too"));
+  assert.ok(reported.has("eth0: another host is also using fd00::2"));
 });
 
 rootTest(

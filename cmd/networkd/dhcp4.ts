@@ -92,7 +92,7 @@ export class Dhcp4Exchange implements Exchange {
         this.#claimed.set(mac, claimed.add(address));
         if (claimed.size < PROXY_ADDRESSES) return onConflict();
         const { log } = this.listener;
-        log(`using ${address}: the host with hardware address ${mac} responds for every address`);
+        log(`using ${address}: the host with MAC address ${mac} responds for every address`);
       },
     });
   }
@@ -293,7 +293,7 @@ export function leaseOf(
       ntp: ntp.filter(isHostAddress),
       unused: [
         ...unknown.map((code) => `DHCPv4 option ${code}`),
-        ...idle.filter((one) => !isRouted(one)).map((one) => `the router ${one} of DHCPv4`),
+        ...idle.filter((one) => !isRouted(one)).map((one) => `DHCPv4 router ${one}`),
       ],
     }),
   };

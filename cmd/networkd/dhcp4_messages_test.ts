@@ -104,7 +104,7 @@ Deno.test("leaseOf() reads all options, and derives the prefix from the class if
   };
   const times = { renewAtMs: 1_801_000, rebindAtMs: 3_151_000, expiresAtMs: 3_601_000 };
   assert.deepEqual(leaseOf(reply({ ...ACK, ...offeredOptions, domain: "cluster.test" }), 1_000), {
-    unused: ["the router 10.5.0.1 of DHCPv4"],
+    unused: ["DHCPv4 router 10.5.0.1"],
     ...OFFERED,
     prefix: 24,
     ...offeredOptions,
@@ -208,10 +208,10 @@ Deno.test("DhcpClient logs once why a server that offers an address does not ass
       kind === "discover" ? { type: "offer", xid, ...OFFERED } : response && { ...response, xid }
     );
   assert.deepEqual(await offering(), [
-    "eth0: DHCPv4 server 10.5.0.1 offers 10.5.0.50, but does not confirm it",
+    "eth0: DHCPv4 server 10.5.0.1 offered 10.5.0.50, but did not confirm it",
   ]);
   const refusal = { type: "refusal", server: OFFERED.server, reason: "in\nuse" } as const;
   assert.deepEqual(await offering(refusal), [
-    'eth0: DHCPv4 server 10.5.0.1 refuses 10.5.0.50: "in\\nuse"',
+    'eth0: DHCPv4 server 10.5.0.1 refused 10.5.0.50: "in\\nuse"',
   ]);
 });

@@ -171,9 +171,9 @@ function leaseOf(granted: Granted, server: string, message: Dhcp6Message, nowMs:
     ...filled({
       faults: [
         ...message.faults ?? [],
-        ...unusable.map((address) => `Cannot use ${address} as a name server`),
+        ...unusable.map((address) => `Cannot use ${address} as a DNS server`),
         ...[...ntp, ...sntp].filter((one) => !isServer(one))
-          .map((server) => `Cannot use ${JSON.stringify(server)} as a time server`),
+          .map((server) => `Cannot use ${JSON.stringify(server)} as an NTP server`),
       ],
       ntp: [...ntp, ...sntp].filter(isServer),
       unused: (message.unknown ?? []).map((code) => `DHCPv6 option ${code}`),

@@ -74,7 +74,7 @@ Deno.test("dhcp6Response() reads offers and leases with DNS servers and domains"
       renewAtMs: 101_000,
       rebindAtMs: 161_000,
       expiresAtMs: 301_000,
-      faults: ["Cannot use fe80::1 as a name server"],
+      faults: ["Cannot use fe80::1 as a DNS server"],
     },
   });
 });

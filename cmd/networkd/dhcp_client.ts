@@ -72,7 +72,7 @@ export class DhcpClient {
 
   /** Reports that another host uses the address. */
   conflict(address: string): void {
-    this.#log(`another host uses ${address}, which was assigned by ${this.#exchange.protocol}`);
+    this.#log(`another host is using ${address}, which was assigned by ${this.#exchange.protocol}`);
     this.#on({ type: "conflict" });
   }
 
@@ -136,8 +136,9 @@ export class DhcpClient {
         return this.deps.onLease(effect.lease);
       case "unanswered":
         this.#log(
-          `no response from a ${this.#exchange.protocol} server, still trying; check the VLAN of the switch ` +
-            "port, or set an address in machine.network.interfaces or with the kernel argument ip=",
+          `no response from a ${this.#exchange.protocol} server, still trying; check the switch ` +
+            "port's VLAN, or set a static address in machine.network.interfaces or with the ip= " +
+            "kernel argument",
         );
         return this.deps.onUnanswered();
       case "check":
@@ -176,13 +177,13 @@ export class DhcpClient {
 function failureOf(before: DhcpState, event: DhcpEvent, after: DhcpState): string | undefined {
   if (before.name === "requesting" && after.name === "selecting") {
     const { address, server } = before.offer;
-    return `${server} offers ${address}, but does not confirm it`;
+    return `${server} offered ${address}, but did not confirm it`;
   }
   const address = requestedAddress(before);
   if (address === undefined || after.name !== "idle") return undefined;
   if (event.type !== "response" || event.response.type !== "refusal") return undefined;
-  const { server = "without an address", reason } = event.response;
-  return `${server} refuses ${address}${reason === undefined ? "" : `: ${JSON.stringify(reason)}`}`;
+  const { server = "(address unknown)", reason } = event.response;
+  return `${server} refused ${address}${reason === undefined ? "" : `: ${JSON.stringify(reason)}`}`;
 }
 
 function requestedAddress(state: DhcpState): string | undefined {

@@ -60,6 +60,6 @@ Deno.test("DhcpClient logs once what to check if no server responds", async () =
   assert.equal(lines.length, 1);
   assert.match(
     lines[0] ?? "",
-    /^eth0: no response from a DHCPv4 server.* VLAN .*machine\.network\.interfaces/,
+    /^eth0: no response from a DHCPv4 server.* VLAN, .*machine\.network\.interfaces/,
   );
 });

@@ -22,7 +22,7 @@ const ONLY_IPV6 = {
 };
 
 rootTest(
-  "networkd declines a leased address that another host uses, and requests another one",
+  "networkd declines a leased address that another host is using, and requests another one",
   async () => {
     await using cable = await Cable.create();
     // Simulate a host that uses the address without the knowledge of the DHCP server.
@@ -31,7 +31,7 @@ rootTest(
     const networkd = await cable.networkd(BY_DEFAULT);
     await until(() => Promise.resolve(dnsmasq.log.includes("DHCPDECLINE")));
     assert.deepEqual(await cable.addresses(), []);
-    await until(() => Promise.resolve(/another host uses 10\.5\.0\.50/.test(networkd.log)));
+    await until(() => Promise.resolve(/another host is using 10\.5\.0\.50/.test(networkd.log)));
     await until(async () => (await cable.addresses()).length === 1);
     assert.ok(!(await cable.addresses()).includes("10.5.0.50/24"));
   },
@@ -75,14 +75,14 @@ rootTest("networkd is ready without a DHCP server, and uses one that starts late
 }, missing);
 
 rootTest(
-  "networkd declines an IPv6 address that another host uses, and requests another one",
+  "networkd declines an IPv6 address that another host is using, and requests another one",
   async () => {
     await using cable = await Cable.withIpv6();
     await cable.ipServer("address", "add", "fd05::50/128", "dev", "srv0", "nodad");
     const dnsmasq = await cable.dnsmasq(RANGE6, HOST6);
     const networkd = await cable.networkd(ONLY_IPV6);
     await until(() => Promise.resolve(dnsmasq.log.includes("DHCPDECLINE")));
-    await until(() => Promise.resolve(/another host uses fd05::50/.test(networkd.log)));
+    await until(() => Promise.resolve(/another host is using fd05::50/.test(networkd.log)));
     await until(async () => {
       const found = await cable.addresses("eth0", "inet6");
       return found.length === 1 && found[0] !== "fd05::50/128";

@@ -167,7 +167,9 @@ function mergeVirtual(
     };
   }
   if (former.kind !== entry.kind) {
-    faults.push(`${name}: configured as ${former.kind} and as ${entry.kind}, using ${former.kind}`);
+    faults.push(
+      `${name}: configured as both ${former.kind} and ${entry.kind}, using ${former.kind}`,
+    );
   }
   return former;
 }
@@ -251,12 +253,14 @@ function addressing(argument: IpArgument, first: string): InterfaceConfig[] {
 export function unusedFields({ client, gateway, autoconf = "" }: IpArgument): string[] {
   const isOff = /^(off|none)$/.test(autoconf);
   if (client !== undefined) {
-    return autoconf === "" || isOff ? [] : [`"${autoconf}" of ip= is not used: it has an address`];
+    return autoconf === "" || isOff ? [] : [
+      `"${autoconf}" in ip= is ignored: the argument sets a static address`,
+    ];
   }
   return [
-    ...gateway ? [`the gateway ${gateway} of ip= is not used: it has no address`] : [],
+    ...gateway ? [`gateway ${gateway} in ip= is ignored: the argument sets no address`] : [],
     ...isOff
-      ? [`"${autoconf}" of ip= is not used: end DHCP with talos.network.interface.ignore`]
+      ? [`"${autoconf}" in ip= is ignored: to disable DHCP, use talos.network.interface.ignore`]
       : [],
   ];
 }
@@ -278,7 +282,9 @@ function bondArgument(text: string, faults: string[]): InterfaceConfig {
     const option = OPTION_NAMES[key] ??
       key.replaceAll(/_([a-z])/g, (_, letter: string) => letter.toUpperCase()) as BondOption;
     if (value === "" || !BOND_OPTIONS.includes(option)) {
-      faults.push(`Cannot use ${JSON.stringify(word)} of kernel argument bond: unknown option`);
+      faults.push(
+        `Cannot use ${JSON.stringify(word)} in the bond= kernel argument: unknown option`,
+      );
     } else if (option === "primary") primary = value;
     // Commas separate options, so semicolons separate addresses.
     else if (option === "arpIPTarget") options.arpIPTarget = value.replaceAll(";", ",");
@@ -289,7 +295,8 @@ function bondArgument(text: string, faults: string[]): InterfaceConfig {
       if (names && !names.includes(name)) {
         const expected = names.join(", ");
         faults.push(
-          `Cannot use ${JSON.stringify(word)} of kernel argument bond: expected one of ${expected}`,
+          `Cannot use ${JSON.stringify(word)} in the bond= kernel argument: ` +
+            `expected one of ${expected}`,
         );
       } else options[option] = names || !/^\d+$/.test(value) ? name : Number(value);
     }

@@ -128,11 +128,11 @@ Deno.test("settingsOf() takes DHCP from an entry for a link that a document desc
 Deno.test("settingsOf() notes the fields of ip= that it does not use", () => {
   const notes = (cmdline: string) => settingsOf(sentSettings({ cmdline }), LINKS).notes.join();
   assert.equal(notes(ip("eth0")) + notes("ip=eth0:dhcp:9000") + notes("ip=dhcp"), "");
-  assert.match(notes("ip=::10.0.0.1:::eth0:dhcp"), /^the gateway 10\.0\.0\.1 of ip= is not used/);
-  assert.match(notes("ip=10.0.0.5:::24::eth0:dhcp"), /^"dhcp" of ip= is not used/);
+  assert.match(notes("ip=::10.0.0.1:::eth0:dhcp"), /^gateway 10\.0\.0\.1 in ip= is ignored/);
+  assert.match(notes("ip=10.0.0.5:::24::eth0:dhcp"), /^"dhcp" in ip= is ignored/);
   assert.match(
     notes("ip=eth1:off"),
-    /^"off" of ip= is not used.*talos\.network\.interface\.ignore/,
+    /^"off" in ip= is ignored.*talos\.network\.interface\.ignore/,
   );
 });
 

@@ -125,7 +125,7 @@ export function decideNames(
     address.includes(":") && lacksIpv4 ? DEFAULT_NAMESERVERS6 : DEFAULT_NAMESERVERS,
   ].map((list) => list.filter((server) => isAddress(server, faults)))
     .find((list) => list.length > 0) ?? [];
-  const used = limited("name server", nameservers, MAX_NAMESERVERS);
+  const used = limited("DNS server", nameservers, MAX_NAMESERVERS);
   return {
     hostname,
     ...(namedBy === undefined ? {} : { namedBy }),
@@ -180,7 +180,7 @@ function unusedOptions(plan: InterfacePlan, leases: Leases): string[] {
   return (leases.get(index) ?? []).flatMap((lease) => [
     ...(lease.unused ?? []).map((what) => `${name}: ${what} is not used`),
     ...lease.hostname === undefined || givesName(plan, lease) ? [] : [
-      `host name ${JSON.stringify(lease.hostname)} from DHCPv6 is not used: ${name} has DHCPv4`,
+      `hostname ${JSON.stringify(lease.hostname)} from DHCPv6 is not used: ${name} uses DHCPv4`,
     ],
   ]);
 }
@@ -250,7 +250,7 @@ function leasedHostName(
     const hostname = held.map((lease) => lease.hostname)
       .find((name) => name !== undefined && isLeasedName(name, faults));
     if (hostname !== undefined && isNamed) {
-      faults.push(`host name "${hostname}" from DHCP: not used before the next boot`);
+      faults.push(`hostname "${hostname}" from DHCP is not used until the next boot`);
       return undefined;
     }
     if (hostname !== undefined) return { hostname, index, isProvisional };
@@ -343,7 +343,7 @@ function isName(name: string, faults: string[], valid = LABEL): boolean {
   const good = name.length <= MAX_NAME_LENGTH &&
     name.split(".").every((label) => valid.test(label));
   if (!good) {
-    faults.push(`Cannot use name ${JSON.stringify(name)}: not a valid host or domain name`);
+    faults.push(`Cannot use name ${JSON.stringify(name)}: not a valid hostname or domain name`);
   }
   return good;
 }
@@ -354,7 +354,7 @@ function isName(name: string, faults: string[], valid = LABEL): boolean {
  */
 function isLeasedName(name: string, faults: string[]): boolean {
   if (!/^localhost6?(\.|$)/i.test(name)) return isName(name, faults);
-  faults.push(`Cannot use host name ${JSON.stringify(name)}: every machine has this name`);
+  faults.push(`Cannot use hostname ${JSON.stringify(name)}: it is not unique to this machine`);
   return false;
 }
 

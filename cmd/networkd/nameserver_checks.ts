@@ -77,10 +77,10 @@ export function nameserverProblems(
   const failed = [...states].flatMap(([subject, { last, hasResolved, failures }]): Problem[] => {
     const problem = { code: "dns.serverSilent", subject } as const;
     if ("error" in last) {
-      return [{ ...problem, detail: `Cannot query name server ${subject}: ${last.error}` }];
+      return [{ ...problem, detail: `Cannot query DNS server ${subject}: ${last.error}` }];
     }
     if (!hasResolved || failures < MIN_FAILURES) return [];
-    const detail = `name server ${subject} used to resolve names, but now returns ${last.status}`;
+    const detail = `DNS server ${subject} used to resolve names, but now returns ${last.status}`;
     return [{ ...problem, detail, remedy: advice("dns.checkServerLog") }];
   });
   if (failed.length === 0 || failed.length < states.size) return failed;

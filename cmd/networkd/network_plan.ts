@@ -59,7 +59,9 @@ export function networkPlan(
     }
     for (const { mtu = MIN_DHCP_MTU } of plan.mtu === undefined ? own : []) {
       if (mtu >= MIN_DHCP_MTU) continue;
-      faults.push(`${plan.link.name}: Cannot use MTU ${mtu} from DHCP: IPv4 needs ${MIN_DHCP_MTU}`);
+      faults.push(
+        `${plan.link.name}: Cannot use MTU ${mtu} from DHCP: IPv4 needs at least ${MIN_DHCP_MTU}`,
+      );
     }
     addresses.push(...plannedAddresses(plan, own, nowMs), ...sharedAddresses(plan, faults));
     routes.push(
@@ -125,11 +127,13 @@ function plannedLinks(
       if (given === undefined) return { index };
       const wanted = usesIpv6(plan) ? Math.max(given, MIN_IPV6_MTU) : given;
       if (wanted > given) {
-        faults.push(`${name}: Cannot use MTU ${given}: IPv6 needs ${MIN_IPV6_MTU}`);
+        faults.push(`${name}: Cannot use MTU ${given}: IPv6 needs at least ${MIN_IPV6_MTU}`);
       }
       const limit = inherited ?? parent?.mtu ?? Infinity;
       if (wanted > limit) {
-        faults.push(`${name}: Cannot use MTU ${wanted}: ${parent?.name} has ${limit}`);
+        faults.push(
+          `${name}: Cannot use MTU ${wanted}: its parent ${parent?.name} has MTU ${limit}`,
+        );
       }
       const mtu = Math.min(wanted, limit);
       mtus.set(index, mtu);

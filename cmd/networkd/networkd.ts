@@ -207,7 +207,9 @@ export class Networkd {
     for (const { index, name, mac } of after.links) {
       const former = now.links.find((link) => link.index === index)?.name ?? name;
       if (former !== name) {
-        const reason = isNumberedName(name) ? "the cards have changed" : "net.ifnames is 1";
+        const reason = isNumberedName(name)
+          ? "the machine's NICs have changed"
+          : "net.ifnames is 1";
         this.deps.log(`${former} (${mac}) is now ${name}: ${reason}`);
       }
     }

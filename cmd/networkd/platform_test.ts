@@ -42,7 +42,7 @@ Deno.test("settingsOf() uses the addresses of a cloud unless the configuration h
 Deno.test("settingsOf() leaves other cards to DHCP, and reports the missing card of a cloud", () => {
   const { methods, faults } = planned({ platform }, [LO, ETH0]);
   assert.deepEqual(methods, { eth0: "dhcp" });
-  assert.match(faults.join(), /0e:00:00:00:00:01.* of the metadata is missing/);
+  assert.match(faults.join(), /0e:00:00:00:00:01.* from the platform metadata was not found/);
 });
 
 Deno.test("decideNames() ranks the names of a cloud below kernel arguments, and above DHCP", () => {
@@ -68,7 +68,7 @@ Deno.test("settingsOf() reports unused settings of the metadata, with the platfo
     "network.ignoredValue/kernel",
   ]);
   assert.deepEqual(ignoredProblems(faults, origins).map(problemRemedy), [
-    "correct it in the metadata of the platform",
-    "correct it in the kernel arguments",
+    "fix the setting in the metadata of the platform",
+    "fix the setting in the kernel arguments",
   ]);
 });

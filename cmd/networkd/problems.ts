@@ -63,7 +63,7 @@ export function currentOrigins(
 export const NO_HOSTNAME: Problem = {
   code: "network.noHostname",
   subject: "",
-  detail: "no host name yet, so the kubelet and etcd wait",
+  detail: "the kubelet and etcd cannot start until the node has a hostname",
 };
 
 /** Returns one problem that lists all these lines, or no problem if there are none. */
@@ -82,8 +82,8 @@ export function linkProblems(settings: Settings, links: readonly Link[]): Proble
   const used = adapters.filter(({ name }) => !ignored.has(name));
   if (used.length === 0) {
     const why = adapters.length === 0
-      ? "no network adapter found, or no driver for it"
-      : "all network adapters are ignored";
+      ? "no network interface was found, or its driver is missing"
+      : "all network interfaces are configured to be ignored";
     return summarized("network.noAdapter", [`Cannot connect to a network: ${why}`]);
   }
   const names = settings.network.interfaces.filter(({ ignore }) => !ignore)
@@ -104,7 +104,7 @@ export function linkProblems(settings: Settings, links: readonly Link[]): Proble
       .map((name) => missing(name, adapters.map(namesOf).join(", "))),
     ...used.filter((link) => lacksCarrier(link) && (isOffline || names.includes(link.name)))
       .map(({ name }): Problem => (
-        { code: "network.noCarrier", subject: name, detail: `${name}: no connection` }
+        { code: "network.noCarrier", subject: name, detail: `${name}: no carrier` }
       )),
   ];
 }
@@ -146,7 +146,7 @@ export function dhcpProblems(
   ).map(({ link: { name, mac } }) => ({
     code: "dhcp.noAnswer",
     subject: name,
-    detail: `${name} (${mac}) has a link, but gets no lease`,
+    detail: `${name} (${mac}) has a link, but has not received a DHCP lease`,
   }));
 }
 
@@ -162,7 +162,7 @@ export function routeProblems(now: Omit<KernelNetwork, "tunnels">, services?: st
     : covers(routes, networkOf(parseCidr(services)));
   if (hasRoute || !hasAddress(now)) return [];
   const route = services === undefined ? "default route" : `route to ${services}`;
-  return summarized("network.noRoute", [`no ${route}, which Kubernetes services need`]);
+  return summarized("network.noRoute", [`no ${route}, which Kubernetes Services need`]);
 }
 
 function covers(routes: readonly Route[], network: IpPrefix): boolean {

@@ -28,13 +28,16 @@ Deno.test("linkProblems() names configured interfaces without a carrier, or all 
   const faults = (interfaces: object[], ...links: typeof ETH0[]) =>
     linkFaults(someSettings({ network: { interfaces } }), [LO, ...links]);
   const unplugged = { ...ETH0, flags: 0 };
-  const fault = "eth0: no connection";
+  const fault = "eth0: no carrier";
   assert.deepEqual(faults([], unplugged, ETH1), [], "an unused port");
   assert.deepEqual(faults([{ interface: "eth0", cidr: "10.0.0.2/24" }], unplugged, ETH1), [fault]);
   assert.deepEqual(faults([], unplugged), [fault]);
   assert.deepEqual(faults([{ interface: "eth0", ignore: true }], unplugged, ETH1), []);
-  assert.match(faults([{ interface: "eth0", ignore: true }], ETH0).join(), /are ignored/);
-  assert.match(faults([]).join(), /no network adapter/);
+  assert.match(
+    faults([{ interface: "eth0", ignore: true }], ETH0).join(),
+    /configured to be ignored/,
+  );
+  assert.match(faults([]).join(), /no network interface/);
   assert.deepEqual(linkProblems(someSettings({}), [LO]).map(problemId), ["network.noAdapter"]);
 });
 
@@ -63,7 +66,7 @@ Deno.test("routeProblems() accepts any routes that cover the service network", (
 });
 
 Deno.test("routeProblems() reports a service network without a usable route", () => {
-  const fault = "no route to 10.96.0.0/12, which Kubernetes services need";
+  const fault = "no route to 10.96.0.0/12, which Kubernetes Services need";
   for (const networks of [[], ["::/0"], ["128.0.0.0/1"], ["10.96.0.0/13", "10.104.0.0/14"]]) {
     assert.equal(routeFaults(to(...networks), "10.96.0.0/12"), fault, networks.join());
   }
@@ -135,8 +138,8 @@ rootTest(
       AbortSignal.timeout(60_000),
     );
     assert.deepEqual(problems.map(problemRemedy).toSorted(), [
+      "bring the gateway back up, or fix the route in machine.network.interfaces",
       "check the gateway and the address in the metadata of the platform",
-      "start it, or correct the route in machine.network.interfaces",
     ]);
     for (const address of ["10.5.0.8/24", "10.5.0.9/24"]) {
       await cable.ipServer("address", "add", address, "dev", "srv0");

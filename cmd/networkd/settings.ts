@@ -104,7 +104,7 @@ export function settingsOf(sent: NetworkdSettings, links: readonly Link[] = []):
   const { platform = {} } = sent;
   const provided = selectDevices(platform.interfaces ?? [], facts);
   const platformFaults = provided.unmatched.map((one) =>
-    `the card ${one} of the metadata is missing`
+    `interface ${one} from the platform metadata was not found`
   );
   const unused = (what: string) => `${what} in the metadata is not used`;
   platformFaults.push(...platform.ignored?.map(unused) ?? []);

@@ -301,7 +301,7 @@ Deno.test("networkPlan() limits the MTU of a VLAN to that of its parent, and rep
     const { links, faults } = networkPlan(undefined, interfaces, new Map(), 0);
     return [links.at(-1), faults];
   };
-  const faults = ["eth0.5: Cannot use MTU 9000: eth0 has 1500"];
+  const faults = ["eth0.5: Cannot use MTU 9000: its parent eth0 has MTU 1500"];
   assert.deepEqual(decided(0), [{ index: 9, mtu: 1500 }, faults]);
   assert.deepEqual(decided(9000), [{ index: 9, mtu: 9000 }, []]);
 });

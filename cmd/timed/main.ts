@@ -131,7 +131,7 @@ function timeApi(deps: TimeApiDeps): ServiceImpl<typeof TimeService> {
   const ask = async (server: string, signal: AbortSignal) => {
     if (pending >= MAX_QUERIES) {
       throw new ConnectError(
-        `Cannot query time server "${server}": ${pending} queries are pending, try again later`,
+        `Cannot query NTP server "${server}": ${pending} queries are pending, try again later`,
         Code.ResourceExhausted,
       );
     }
@@ -149,7 +149,7 @@ function timeApi(deps: TimeApiDeps): ServiceImpl<typeof TimeService> {
     timeCheck({ server }, { signal }) {
       if (server === "" || server.length > MAX_SERVER_LENGTH) {
         throw new ConnectError(
-          "Cannot check time: the server is missing or its name is too long",
+          "Cannot check time: the server name is missing or too long",
           Code.InvalidArgument,
         );
       }

@@ -42,7 +42,7 @@ export interface SntpOptions {
 export class RefusedError extends Error {
   override readonly name = "RefusedError";
   constructor(server: string, readonly code: string) {
-    super(`Cannot query time server "${server}": it refuses with "${code}"`);
+    super(`Cannot query NTP server "${server}": it refused the query with code "${code}"`);
   }
 }
 
@@ -63,8 +63,8 @@ export async function addressesOf(
     const found = await unlessAborted(lookup(server, { all: true }), ended);
     return found.map(({ address }) => address);
   } catch (error) {
-    const reason = isTimeout(error) ? "no name server answers" : messageOf(error);
-    const detail = `Cannot query time server "${server}": ${reason}`;
+    const reason = isTimeout(error) ? "no DNS server is responding" : messageOf(error);
+    const detail = `Cannot query NTP server "${server}": ${reason}`;
     const problem = { code: "time.unknownServer", subject: "", detail } as const;
     throw new Error(detail, { cause: new ProblemError(problem, { cause: error }) });
   }
@@ -98,7 +98,7 @@ export async function queryAddress(
   } catch (error) {
     if (error instanceof RefusedError) throw error;
     const at = server === address ? "" : ` at ${address}`;
-    throw new Error(`Cannot query time server "${server}"${at}: ${reasonOf(error)}`, {
+    throw new Error(`Cannot query NTP server "${server}"${at}: ${reasonOf(error)}`, {
       cause: error,
     });
   }
@@ -165,7 +165,7 @@ function measure(
     received,
   };
   const roundTrip = roundTripNs(times);
-  if (roundTrip < 0n) throw new SyntaxError("its timestamps contradict the local clock");
+  if (roundTrip < 0n) throw new SyntaxError("its timestamps are inconsistent with the local clock");
   return {
     server,
     address,
@@ -282,7 +282,7 @@ export class Sources {
       one.status === "rejected" ? [one.reason] : []
     );
     if (allowed.length === 0) {
-      errors.push(new Error(`Cannot query time server "${server}": it refused earlier queries`));
+      errors.push(new Error(`Cannot query NTP server "${server}": it refused earlier queries`));
     }
     return { measurements, errors };
   }

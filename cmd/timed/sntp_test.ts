@@ -31,7 +31,7 @@ Deno.test("querySntp() fails at its deadline when nothing responds", async () =>
   await using responder = await Responder.start({ alter: () => undefined });
   const begun = performance.now();
   await assert.rejects(ask(responder.port, "127.0.0.1", 300), {
-    message: 'Cannot query time server "127.0.0.1": it does not respond',
+    message: 'Cannot query NTP server "127.0.0.1": it does not respond',
   });
   assert.ok(performance.now() - begun < 30_000);
 });
@@ -41,13 +41,13 @@ Deno.test("querySntp() fails with the reason of an aborted signal", async () => 
   const signal = AbortSignal.abort(new Error("stopped"));
   const options = { deadlineMs: 300, nowNs, port: responder.port, signal };
   await assert.rejects(querySntp("127.0.0.1", options), {
-    message: 'Cannot query time server "127.0.0.1": stopped',
+    message: 'Cannot query NTP server "127.0.0.1": stopped',
   });
 });
 
 Deno.test("querySntp() fails for a name without an address", async () => {
   // A label of 64 characters is invalid, so no DNS query is sent.
-  await assert.rejects(ask(123, `${"x".repeat(64)}.invalid`), /Cannot query time server "xxx/);
+  await assert.rejects(ask(123, `${"x".repeat(64)}.invalid`), /Cannot query NTP server "xxx/);
 });
 
 Deno.test("querySntp() reports a refusal as RefusedError", async () => {
@@ -109,7 +109,7 @@ Deno.test("addressesOf() blames the name if it is unknown, or if no name server 
   for (
     const [name, options, reason] of [
       ["ntp..invalid", {}, /getaddrinfo/],
-      ["localhost", { signal: late }, /no name server answers$/],
+      ["localhost", { signal: late }, /no DNS server is responding$/],
     ] as const
   ) {
     const error = await addressesOf(name, { deadlineMs: 60_000, ...options }).catch((e) => e);

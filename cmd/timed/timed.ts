@@ -132,9 +132,7 @@ export class Timed {
       this.#last = this.#suspected = undefined;
       this.deps.log(
         `set the clock to ${dateOf(earliestNs)}, ` +
-          (isFromCas
-            ? "when the CAs of the configuration became valid"
-            : "the earliest possible time"),
+          (isFromCas ? "when the configured CAs became valid" : "the earliest possible time"),
       );
       // Otherwise, the clock would go back to this time with each reboot until a time server
       // responds.
@@ -152,8 +150,8 @@ export class Timed {
     const claimNs = this.deps.nowNs() + offsetNs;
     if (claimNs >= this.#notBeforeNs) return undefined;
     const earliest = dateOf(this.#notBeforeNs);
-    const detail = `Cannot use ${dateOf(claimNs)} of ${names(survivors)}: it is before ` +
-      `${earliest}, the last known correct time`;
+    const detail = `Cannot use time ${dateOf(claimNs)} from ${names(survivors)}: it is before ` +
+      `${earliest}, the last known good time`;
     return new ProblemError({ code: "time.refused", subject: "", detail });
   }
 
@@ -313,7 +311,7 @@ export class Timed {
       clock.markSynchronized(Math.min(Number(errorNs / 1_000n) + 1, 15_000_000));
     } catch (error) {
       log(messageOf(error));
-      const detail = `it is ${milliseconds(offsetNs)} ms behind ${names(survivors)}: ${
+      const detail = `the clock is ${milliseconds(offsetNs)} ms behind ${names(survivors)}: ${
         messageOf(error)
       }`;
       this.deps.onProblems?.([{ code: "time.notSet", subject: "", detail }]);

@@ -94,7 +94,7 @@ Deno.test("Timed refuses a server time before notBeforeMs, at the start and late
   assert.deepEqual(fixture.done, []);
   assert.match(
     fixture.logged.join("\n"),
-    /Cannot use 1970-04-08T.*before 1970-04-10T.*time\.reset/,
+    /Cannot use time 1970-04-08T.*before 1970-04-10T.*time\.reset/,
   );
   await fixture.timed.close();
 
@@ -248,7 +248,7 @@ Deno.test("Timed accepts the time of new servers at once, even if it is an hour 
 
 Deno.test("Timed is ready after its first attempt even if no server responds, and retries", async () => {
   const fixture = new Fixture();
-  fixture.answer = () => Promise.reject(new Error("Cannot query time server"));
+  fixture.answer = () => Promise.reject(new Error("Cannot query NTP server"));
   fixture.timed.configure({ servers: ["ntp.example"], ...ON });
   await flushMicrotasks();
   assert.equal(fixture.ready, 1);
@@ -258,7 +258,8 @@ Deno.test("Timed is ready after its first attempt even if no server responds, an
   assert.equal(fixture.logged.length, 2, "one line for each server");
   assert.ok(
     fixture.logged.includes(
-      "Cannot query time server; check machine.time.servers, or else those of DHCP",
+      "Cannot query NTP server; check machine.time.servers or, if that is not set, the " +
+        "NTP servers provided by DHCP",
     ),
     `${fixture.logged}`,
   );

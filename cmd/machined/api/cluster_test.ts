@@ -79,7 +79,7 @@ Deno.test("clusterService() fails with the reason when a given node does not bec
   cluster.services = [{ id: "etcd", state: "Preparing", healthy: undefined, message: "" }];
   const { error, lines } = await check(cluster, ["10.0.0.1"], 1_000);
   assert.ok(error instanceof ConnectError && error.code === Code.Unavailable);
-  assert.match(error.rawMessage, /last for etcd to be healthy: .*"etcd" is Preparing/);
+  assert.match(error.rawMessage, /while waiting for etcd to be healthy: .*"etcd" is Preparing/);
   assert.equal(lines[0], "waiting for etcd to be healthy: ...");
 });
 

@@ -126,7 +126,7 @@ Deno.test("applyConfiguration() refuses a configuration that it cannot save, wit
   await assertRpcError(
     client.applyConfiguration({ data, onReboot: true }),
     code,
-    /^Cannot keep the configuration for the next boot: Cannot open the STATE volume: no key/,
+    /^Cannot save the configuration for the next boot: Cannot open the STATE volume: no key/,
   );
 });
 
@@ -208,7 +208,7 @@ for (const mode of [{ onReboot: true }, {}]) {
     await assertRpcError(
       client.applyConfiguration({ data: bytes(otherHost(text)), ...mode }),
       Code.FailedPrecondition,
-      /^Cannot keep the configuration for the next boot: this node has no STATE volume/,
+      /^Cannot save the configuration for the next boot: this node has no STATE volume/,
     );
     assert.equal(config.running.value, running);
     assert.deepEqual(done, []);
@@ -251,7 +251,7 @@ Deno.test("applyConfiguration() refuses an immediate change that the next boot c
   await client.applyConfiguration({ data: small, onReboot: true });
   const extraArgs = { "node-cidr-mask-size": "23" };
   const data = patched("controllerManager", { extraArgs });
-  const reason = /would be invalid with this change; reboot first\n.*smaller than the \/23/;
+  const reason = /staged for the next boot invalid; reboot first\n.*smaller than the \/23/;
   await assertRpcError(
     client.applyConfiguration({ data, immediate: true }),
     Code.FailedPrecondition,
@@ -350,7 +350,7 @@ Deno.test("applyConfiguration() refuses on_reboot and invalid YAML in maintenanc
   await assertRpcError(
     client.applyConfiguration({ data: bytes(text), onReboot: true }),
     Code.InvalidArgument,
-    /in maintenance mode cannot defer a configuration/,
+    /in maintenance mode cannot stage a configuration/,
   );
   await assertRpcError(
     client.applyConfiguration({ data: bytes("machine: {}") }),
@@ -513,7 +513,7 @@ Deno.test("applyConfiguration() refuses versions of Kubernetes in each mode, unl
   });
   const next = text.replace(/kube-apiserver:v[\d.]+/, "kube-apiserver:v1.36.8");
   const data = bytes(next);
-  const refusal = /versions of Kubernetes; --skip-trial .*\n.* is newer than the API server/;
+  const refusal = /Kubernetes versions; --skip-trial .*\n.* is newer than the API server/;
   for (const mode of ["immediate", "onReboot", "reboot"] as const) {
     await assert.rejects(changes.apply(data, mode), refusal);
   }

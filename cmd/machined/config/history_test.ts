@@ -43,7 +43,7 @@ Deno.test("a change that fails after its reboot is rolled back by another one, a
   assert.deepEqual(tried.status(), [REBOOTS, "kept trial"]);
   assert.deepEqual(tried.config.pending.value?.trial?.baseline, { services: ["trustd"] });
   await tried.decide("etcd is down");
-  assert.deepEqual(tried.reboots, ["the failed trial of the configuration"]);
+  assert.deepEqual(tried.reboots, ["a failed configuration trial"]);
   await assert.rejects(tried.apply(LIVE), /the node reboots to start or to end a trial/);
   const later = await it.boot();
   assert.deepEqual(later.status(), [OLD, "kept rolledBack"]);
@@ -118,7 +118,7 @@ Deno.test("a change with skipTrial, or of comments only, is kept at once", async
 Deno.test("a rollback keeps the part of a change that cannot be undone", async () => {
   await using it = await machine();
   const { warnings, effects } = await (await it.boot()).apply(withRebootChange(OLD, "disks"));
-  assert.match(warnings.join(), /^machine\.disks: .* cannot be undone; .* keeps this part$/);
+  assert.match(warnings.join(), /^machine\.disks: .* cannot be undone; .* will keep this part$/);
   assert.deepEqual(effects, [
     "applied at the next boot: machine.network.hostname",
     "needs a reboot: machine.disks",
@@ -133,7 +133,10 @@ Deno.test("a change that cannot be undone at all stays although it fails", async
   await using it = await machine();
   const worker = named("other").replace("type: controlplane", "type: join");
   const { warnings } = await (await it.boot()).apply(worker);
-  assert.match(warnings.join(), /machine\.type: .* cannot be undone; .* nothing is rolled back/);
+  assert.match(
+    warnings.join(),
+    /machine\.type: .* cannot be undone; .* nothing will be rolled back/,
+  );
   const tried = await it.boot();
   await tried.decide("no kubelet");
   assert.deepEqual([tried.status(), tried.reboots], [[worker, "kept failed"], []]);

@@ -156,7 +156,7 @@ testWithContainerd(
     const message = fixture.messages.find((text) => /restarting in/.test(text))!;
     assert.match(
       message,
-      /Cannot pull image "registry\.test\/program:v2" of registry "registry\.test": .*not found; check its name/,
+      /Cannot pull image "registry\.test\/program:v2" of registry "registry\.test": .*not found; check the image name/,
     );
   },
 );

@@ -53,7 +53,7 @@ Deno.test("restartProblem() asks for a reboot if etcd runs with an old CA certif
   const next = await renewCa(ca, now) + ca.crt;
   const days = (count: number) => hoursMs(24 * count);
   assert.equal(restartWarning(ca.crt, next, days(39)), undefined);
-  assert.match(restartWarning(ca.crt, next, days(41)) ?? "", /1970-04-11T.*; reboot this machine/);
+  assert.match(restartWarning(ca.crt, next, days(41)) ?? "", /1970-04-11T.*; reboot this node/);
   assert.equal(restartWarning(ca.crt, ca.crt, days(41)), undefined);
   assert.equal(restartWarning(next, next, days(41)), undefined);
 });

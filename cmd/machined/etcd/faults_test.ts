@@ -43,14 +43,17 @@ Deno.test("runMember() names the port if etcd cannot reach the members that it j
     '{"msg":"discovery failed","error":"cannot fetch cluster info from peer urls: could not"}';
   assert.match(
     await errorAfter(line),
-    /^etcd.peersUnreachable: no other etcd member responds on port 2380; open it/,
+    /^etcd.peersUnreachable: no other etcd member responds on port 2380; open the etcd peer port/,
   );
 });
 
 Deno.test("readFault() distinguishes a lost majority from slow disks", () => {
   const error = new Error("request timed out");
   assert.match(readFault(error, "0").message, /^request timed out; more than half of the etcd/);
-  assert.match(readFault(error, "12").message, /^request timed out; the disks or the network/);
+  assert.match(
+    readFault(error, "12").message,
+    /^request timed out; the control plane nodes' disks or network/,
+  );
   assert.equal(problemIn(readFault(error, "12"))?.code, "etcd.slow");
 });
 

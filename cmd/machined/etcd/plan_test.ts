@@ -288,8 +288,8 @@ Deno.test("prepareMember() reports why it cannot join yet, and how to start a ne
   over.abort(new Error("stopped"));
   await assert.rejects(waiting, /stopped/);
   assert.deepEqual(lines, [
-    "Cannot join etcd yet: Cannot reach the control plane; if the cluster is new, run " +
-    '"talosctl bootstrap" on one control plane',
+    "Cannot join etcd yet: Cannot reach the control plane; if this is a new cluster, run " +
+    '"talosctl bootstrap" on one control plane node',
     "etcd.notBootstrapped",
   ]);
 });
@@ -302,7 +302,7 @@ for (
       "its clock is wrong",
       { others: new UnreachableError(CERTIFICATE) },
       "time.wrongClock",
-      /the clock$/,
+      /date and time are correct$/,
     ],
     [
       "it has another CA",
@@ -314,7 +314,7 @@ for (
       "a member does not respond",
       { isSilent: true },
       "etcd.peersUnreachable",
-      /; open the ports 2379 and 2380 between/,
+      /; open ports 2379 and 2380 between/,
     ],
   ] as const
 ) {
@@ -366,7 +366,7 @@ for (
     await Promise.all([
       assert.rejects(
         waiting,
-        /if the cluster is new, run "talosctl bootstrap" on one control plane$/,
+        /if this is a new cluster, run "talosctl bootstrap" on one control plane node$/,
       ),
       clock.advance(11 * 60_000),
     ]);
@@ -385,7 +385,7 @@ for (const newCluster of ["requested", "ifAlone", "never"] as const) {
     const clock = new FakeClock();
     const waiting = plan({ newCluster, wasMember: true, others: SILENT }, undefined, clock);
     await Promise.all([
-      assert.rejects(waiting, /start the other control planes, .* --recover-from"$/),
+      assert.rejects(waiting, /start the other control plane nodes, .* --recover-from"$/),
       clock.advance(11 * 60_000),
     ]);
     assert.equal(problemIn(await waiting.catch((error) => error))?.code, "etcd.dataLost");

@@ -132,7 +132,7 @@ testWithEtcd("restoreProblem() explains why etcdutl refuses a file", async () =>
       new Uint8Array(50_000),
       new Uint8Array(5),
     ]
-  ) assert.match(await explain(file), /^the snapshot is damaged \(.+\); use another one/);
+  ) assert.match(await explain(file), /^the snapshot is damaged \(.+\); use a different snapshot/);
   const full = new ContainerExitError("code 2", "panic: no space left on device");
   assert.doesNotMatch(restoreProblem(full).detail, /damaged/);
 });

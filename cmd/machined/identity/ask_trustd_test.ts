@@ -102,7 +102,7 @@ Deno.test("askTrustd() reports the endpoint if no control plane responds, but no
   const pki = await TestPki.create();
   await using server = await trustd(pki, { ca: pki.ca });
   const [closed, open] = [9, server.port].map((port) => ({ host: "127.0.0.1", port }));
-  const endpoint = /check cluster\.controlPlane\.endpoint, and that port 50001/;
+  const endpoint = /check cluster\.controlPlane\.endpoint, and that .* port 50001/;
   await assert.rejects(server.ask({ endpoints: [closed!] }), endpoint);
   await assert.rejects(
     server.ask({ endpoints: [closed!, open!], token: "former" }),

@@ -106,8 +106,8 @@ function checkStateVolume({ running }: Request, { savedConfig }: RequestDeps) {
 function checkSameCluster({ running, next }: Request) {
   if (!running || !isOtherCluster(running.config, next.config)) return [];
   return invalid(
-    "this configuration is for another cluster: it has no CA and no token in common with the " +
-      "running one, as is also the case for a file from before 'talosctl rotate-ca'",
+    "this configuration is for another cluster: it shares no CA or token with the running " +
+      "one; this also happens if the file predates 'talosctl rotate-ca'",
   );
 }
 
@@ -158,13 +158,13 @@ async function checkObjectOwners(request: Request, machine: Machine) {
       "Cannot apply the configuration: it would not take effect; --skip-trial saves it anyway";
     return [refusal(boundedText([head, ...blocked].join("\n")), "skipTrial", blocked)];
   } catch (error) {
-    return [warning(`cannot tell whether Kubernetes would take the change: ${messageOf(error)}`)];
+    return [warning(`cannot tell whether Kubernetes would accept the change: ${messageOf(error)}`)];
   }
 }
 
 async function checkVersions({ running, next }: Request, machine: Machine) {
   const fault = running && await versionFault(running.config, next.config, () => ownKube(machine));
   if (fault === undefined) return [];
-  const head = "Cannot use these versions of Kubernetes; --skip-trial applies them anyway";
+  const head = "Cannot use these Kubernetes versions; --skip-trial applies them anyway";
   return [refusal(`${head}\n${fault}`, "skipTrial")];
 }

@@ -48,8 +48,8 @@ export function unnamedCardWarnings(
     .flatMap((one) => [one.interface, ...(one.bond ?? one.bridge)?.interfaces ?? []]);
   return links.filter((link) => isPhysical(link) && link.linkState && !named.includes(link.name))
     .map(({ name }) =>
-      `no document names the card ${name}, so unlike in Talos it uses DHCP by default; ` +
-      "give it an empty LinkConfig to turn that off, or a DHCPv4Config to keep it"
+      `no document configures interface ${name}, so it defaults to DHCP, unlike in Talos; ` +
+      "add an empty LinkConfig to turn DHCP off, or a DHCPv4Config to keep it on"
     );
 }
 

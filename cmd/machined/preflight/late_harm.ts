@@ -66,8 +66,8 @@ const domain: Rule = (next, running) => {
   const isSafe = next.cluster.coreDNS?.disabled || clusterNetwork(next).dnsDomain === dnsDomain;
   return isSafe ? undefined : [
     "cluster.network.dnsDomain",
-    `running pods and other nodes would still look for names in ${dnsDomain}`,
-    "keep it, or change all nodes with --skip-trial and then restart all pods",
+    `running pods and other nodes would still look up names under ${dnsDomain}`,
+    "keep the current domain, or change all nodes with --skip-trial and then restart all pods",
   ];
 };
 
@@ -77,8 +77,9 @@ const gracePeriod: Rule = ({ machine, cluster }) => {
     4;
   return (parseDuration(period) ?? Infinity) > seconds * 1_000 ? undefined : [
     `${CONTROLLERS}.node-monitor-grace-period`,
-    `after ${period} healthy nodes would count as lost, because they report every ${seconds}s`,
-    `set at least ${2 * seconds}s`,
+    `healthy nodes would be marked NotReady after ${period}, because they only ` +
+    `report every ${seconds}s`,
+    `set it to at least ${2 * seconds}s`,
   ];
 };
 
@@ -88,7 +89,7 @@ const controllers: Rule = ({ cluster }) => {
   return off === undefined ? undefined : [
     `${CONTROLLERS}.controllers`,
     `"${off}" turns off a controller that workloads need`,
-    "remove it, unless another program does its work",
+    "remove that entry, unless another component replaces the controller",
   ];
 };
 
@@ -96,8 +97,8 @@ const quota: Rule = ({ cluster }) => {
   const bytes = Number(cluster.etcd?.extraArgs?.["quota-backend-bytes"]);
   return !(bytes > 0 && bytes < MIN_QUOTA_BYTES) ? undefined : [
     "cluster.etcd.extraArgs.quota-backend-bytes",
-    `with ${bytes} bytes etcd would soon refuse all writes`,
-    "give the size in bytes, such as 8589934592 for 8 GiB",
+    `with a quota of only ${bytes} bytes, etcd would soon reject all writes`,
+    "specify the size in bytes, such as 8589934592 for 8 GiB",
   ];
 };
 
@@ -108,7 +109,7 @@ const logs: Rule = ({ machine: { kubelet } }) => {
   return `${flag ?? kubelet?.extraConfig?.enableDebuggingHandlers}` !== "false" ? undefined : [
     `machine.kubelet.${flag ? "extraArgs" : "extraConfig"}`,
     "without debugging handlers, kubectl logs, exec and port-forward would fail",
-    "leave them enabled",
+    "leave the debugging handlers enabled",
   ];
 };
 

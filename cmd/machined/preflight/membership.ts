@@ -46,8 +46,8 @@ export function secretKeyFault(running: SecretKeys, next: SecretKeys): string | 
     ? ["aescbcEncryptionSecret"] as const
     : [];
   const changed = kept.find((name) => running[name] !== next[name]);
-  return changed && `cluster.${changed}: keep the value of the running configuration, because ` +
-      "Kubernetes could not read the Secrets in etcd with another one";
+  return changed && `cluster.${changed}: keep the value from the running configuration, because ` +
+      "Kubernetes could not decrypt the Secrets in etcd with a different key";
 }
 
 /** Returns why the member could not start with the CA in `next`, or would lose its peers. */
@@ -64,22 +64,22 @@ async function etcdCaFault(
     const names = sans(["localhost"]);
     await issueServerLeaf({ ca: after, sans: names, now: new Date(), lifetimeMs: hoursMs(1) });
   } catch (error) {
-    return `it cannot sign the certificate of etcd: ${messageOf(error)}`;
+    return `this CA cannot sign etcd's certificate: ${messageOf(error)}`;
   }
   const [signing] = acceptedKeys(running, "etcd");
   const [nextSigning, ...accepted] = acceptedKeys(next, "etcd");
   if (signing === nextSigning) return undefined;
   if (!await hasStartedWith(data, publicParts(after.crt)[0] ?? "")) {
-    return "etcd has not started with this CA, and would refuse its data or its peers; if the " +
-      "file is older than the last 'talosctl rotate-ca', take the CA from the running " +
-      "configuration; to replace the CA, use that command";
+    return "etcd has never run with this CA, and would reject its own data or its peers; if this " +
+      "file predates the last 'talosctl rotate-ca', copy the CA from the running " +
+      "configuration; to rotate the CA, use that command";
   }
   // A member that cannot start with the running CA has no peers to lose.
   if (!before || !signing || accepted.includes(signing)) return undefined;
   if (!await hasStartedWith(data, before.crt)) return undefined;
-  return "the other members can still have certificates of the present CA; keep its certificate " +
-    "after the new one in crt, or take the CA from the running configuration if the file is " +
-    "older than the last 'talosctl rotate-ca'";
+  return "other etcd members may still use certificates from the current CA; keep its " +
+    "certificate after the new one in crt, or copy the CA from the running configuration if " +
+    "this file predates the last 'talosctl rotate-ca'";
 }
 
 /** Returns the mount points of `machine.disks` that contain the data of etcd. */
@@ -108,8 +108,8 @@ export function endpointPortFault(
   if (isIP(host) === 0 || !own.includes(canonicalIp(host))) return undefined;
   if (!url || Number(url.port || HTTPS_PORT) === port) return undefined;
   url.port = String(port);
-  return `cluster.controlPlane.endpoint: ${host} is an address of this machine, whose API server listens on ` +
-    `port ${port}; use ${url.origin}`;
+  return `cluster.controlPlane.endpoint: ${host} is this machine's own address, and its ` +
+    `API server listens on port ${port}; use ${url.origin}`;
 }
 
 /**
@@ -126,12 +126,12 @@ export async function workerFault(
   if (isControlPlane(next) || running && !isControlPlane(running)) return undefined;
   const [host = ""] = endpointHost(next);
   if (isIP(host) !== 0 && addresses.map(canonicalIp).includes(canonicalIp(host))) {
-    return `Cannot make this machine a worker: ${host}, the endpoint of the control plane, is its ` +
-      "own address; apply the configuration of a control plane";
+    return `Cannot make this machine a worker: the control plane endpoint ${host} is its own ` +
+      "address; apply a control plane configuration instead";
   }
   if (!await hasEtcdMember(machine)) return undefined;
-  return "Cannot make this control plane a worker: it is a member of etcd; " +
+  return "Cannot make this control plane node a worker: it is an etcd member; " +
     `${COPY_VAR}, then run ` +
-    '"talosctl reset --reboot --system-labels-to-wipe STATE,EPHEMERAL", and apply the configuration ' +
-    "again with --insecure";
+    '"talosctl reset --reboot --system-labels-to-wipe STATE,EPHEMERAL", and apply the ' +
+    "configuration again with --insecure";
 }

@@ -49,15 +49,15 @@ Deno.test("memberFault() accepts another CA for etcd only in steps with which th
   const accepting = { ...a, crt: a.crt + b.crt };
   const issuing = { ...b, crt: b.crt + a.crt };
   await checkOrigin(data, a.crt);
-  assert.match(await fault(a, b), /^cluster\.etcd\.ca: etcd has not started with this CA/);
+  assert.match(await fault(a, b), /^cluster\.etcd\.ca: etcd has never run with this CA/);
   const expired = await renewCa(a, new Date(now.getTime() - hoursMs(100_000)));
-  assert.match(await fault(a, { ...a, crt: expired }), /cannot sign the certificate of etcd/);
+  assert.match(await fault(a, { ...a, crt: expired }), /cannot sign etcd's certificate/);
   assert.equal(await fault(a, { ...a, crt: await renewCa(a, now) }), "");
   assert.equal(await fault(b, a), "", "the repair of a member that has a foreign CA");
   assert.equal(await fault(a, accepting), "");
-  assert.match(await fault(accepting, issuing), /etcd has not started with this CA/);
+  assert.match(await fault(accepting, issuing), /etcd has never run with this CA/);
   await checkOrigin(data, accepting.crt);
-  assert.match(await fault(accepting, b), /other members can still have certificates/);
+  assert.match(await fault(accepting, b), /other etcd members may still use certificates/);
   assert.equal(await fault(accepting, issuing), "");
   assert.equal(await fault(issuing, b), "");
 });
@@ -106,7 +106,7 @@ Deno.test("workerFault() refuses a worker that is the endpoint of its own contro
   for (const endpoint of ["https://10.5.0.2:6443", "https://[fd00:0::2]:6443"]) {
     assert.match(
       await faultOf({ endpoint }) ?? "",
-      /its own address; apply the configuration of a/,
+      /its own address; apply a control plane configuration/,
     );
     assert.equal(await faultOf({ endpoint, type: "controlplane" }), undefined);
   }

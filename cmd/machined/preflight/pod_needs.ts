@@ -82,7 +82,9 @@ export async function checkPodNeeds(
     const pods = [...await ownNeeds(machine, removals, skipped), ...staticNeeds(next)];
     return impactOn(pods, removals, skipped.list());
   } catch (error) {
-    return [warning(`cannot tell whether pods use what this change removes: ${messageOf(error)}`)];
+    return [warning(
+      `cannot tell whether pods depend on anything that this change removes: ${messageOf(error)}`,
+    )];
   }
 }
 
@@ -182,8 +184,8 @@ async function readClaims(
       .flatMap(({ persistentVolumeClaim }) => persistentVolumeClaim?.claimName ?? []);
     const distinct = [...new Set(names)];
     const skip = (reason: string) =>
-      skipped.addIncomplete(namespace, `the claims in ${namespace}`, reason);
-    if (distinct.length > MAX_CLAIMS) skip(`pods on this node use more than ${MAX_CLAIMS}`);
+      skipped.addIncomplete(namespace, `PersistentVolumeClaims in ${namespace}`, reason);
+    if (distinct.length > MAX_CLAIMS) skip(`pods on this node use more than ${MAX_CLAIMS} claims`);
     for (const name of distinct.slice(0, MAX_CLAIMS)) {
       const path = await readClaim(kube, { namespace, name }, signal).catch((error) => {
         // A pod can name a claim that the node may not read, and that its kubelet can't use either.
@@ -214,7 +216,7 @@ async function readClaim(
 export function staticNeeds(config: MachineConfig): PodNeeds[] {
   const pods = (config.machine.pods ?? []).map((json): Partial<Pod> => JSON.parse(json));
   const own = pods.map(({ metadata, spec = {} }) => ({
-    name: `the static pod ${metadata?.name}`,
+    name: `static pod ${metadata?.name}`,
     paths: usedPaths(spec),
     sysctls: (spec.securityContext?.sysctls ?? []).map((sysctl) => sysctl.name),
   }));
@@ -226,7 +228,7 @@ export function staticNeeds(config: MachineConfig): PodNeeds[] {
     "kube-scheduler": scheduler,
   };
   const ofControlPlane = Object.entries(programs).map(([name, program]) => ({
-    name: `the static pod ${name}`,
+    name: `static pod ${name}`,
     paths: (program?.extraVolumes ?? []).map(({ hostPath }) => ({ path: hostPath })),
   }));
   return [...own, ...ofControlPlane];

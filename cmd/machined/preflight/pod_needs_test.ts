@@ -83,8 +83,8 @@ Deno.test("staticNeeds() lists the paths of the static pods that a configuration
   const next = config({ pods }, { apiServer });
   const results = impactOn(staticNeeds(next), findRemovals(config(FILE), next)!);
   assert.deepEqual(applyOverrides(results, { skipWorkloadCheck: true }).warnings, [
-    "the static pod a mounts /var/agent/a.conf, which this change deletes",
-    "the static pod kube-apiserver mounts /var/agent/a.conf, which this change deletes",
+    "static pod a mounts /var/agent/a.conf, which this change deletes",
+    "static pod kube-apiserver mounts /var/agent/a.conf, which this change deletes",
   ]);
 });
 

@@ -109,8 +109,8 @@ async function addressConflict(address: string, signal: AbortSignal): Promise<Pr
   return [{
     code: "network.addressConflict",
     subject: address,
-    detail: `the virtual IP ${address} belongs to a host that is not a control plane`,
-    remedy: "choose a free address as vip in machine.network.interfaces",
+    detail: `the virtual IP ${address} belongs to a host that is not a control plane node`,
+    remedy: "set vip to an unused address in machine.network.interfaces",
   }];
 }
 
@@ -128,7 +128,7 @@ export function subnetProblems(
   const problem = (field: string, what: string): Problem[] => [{
     code: "config.subnetInUse",
     subject: field,
-    detail: `cluster.network.${field} no longer has ${what}`,
+    detail: `cluster.network.${field} no longer includes ${what}`,
   }];
   const isAllocating =
     next.cluster.controllerManager?.extraArgs?.["allocate-node-cidrs"] !== "false";
@@ -136,13 +136,14 @@ export function subnetProblems(
     (spec?.podCIDRs ?? []).filter((subnet) => {
       const { address } = parseCidr(subnet);
       return isAllocating && has(before.podSubnets, address) && !has(after.podSubnets, address);
-    }).map((subnet) => `${subnet}, the subnet of the node ${name}`)
+    }).map((subnet) => `${subnet}, the pod subnet of node ${name}`)
   );
   const [api = ""] = apiServerIps(before);
   return [
     ...lost[0] === undefined ? [] : problem("podSubnets", lost[0]),
-    ...apiServerIps(after)[0] === api
-      ? []
-      : problem("serviceSubnets", `${api} as its first address, which pods use for the API server`),
+    ...apiServerIps(after)[0] === api ? [] : problem(
+      "serviceSubnets",
+      `${api} as its first address, which pods use to reach the API server`,
+    ),
   ];
 }

@@ -21,7 +21,8 @@ function isForReboot({ effect }: PlannedChange): boolean {
 /** Returns why the change cannot be applied in the requested mode, or undefined. */
 export function modeFault({ running, next, plan, mode, omitDiff }: Request): string | undefined {
   if (!running && mode === "onReboot") {
-    return "a node in maintenance mode cannot defer a configuration; remove --on-reboot";
+    return "a node in maintenance mode cannot stage a configuration for the next boot; remove " +
+      "--on-reboot";
   }
   if (!running || mode !== "immediate") return undefined;
   // Talos 0.9 accepts any change under `cluster` in immediate mode, so its clients expect that.
@@ -43,7 +44,7 @@ export async function checkNextBoot(
   if (mode === "reboot" && releases?.onTrial) {
     return [refusal(
       "Cannot reboot to apply the configuration: the new release is on trial, and the node would " +
-        "return to the previous release; wait until 'talosctl get upgradestatus' shows " +
+        "roll back to the previous release; wait until 'talosctl get upgradestatus' shows " +
         "permanent, or save the configuration for the next boot with --on-reboot",
     )];
   }
@@ -55,7 +56,7 @@ export async function checkNextBoot(
   if (savedConfig.available) return [];
   if (savedConfig.isClosed) return [refusal(STATE_CLOSED)];
   return [refusal(
-    `Cannot keep the configuration for the next boot: ${savedConfig.fault ?? NO_VOLUME}; ` +
+    `Cannot save the configuration for the next boot: ${savedConfig.fault ?? NO_VOLUME}; ` +
       "changes that need no reboot can be applied in immediate mode",
   )];
 }
@@ -67,10 +68,12 @@ export async function checkPersistence(
 ): Promise<PreflightResult[]> {
   if (!running || mode !== "immediate") return [];
   if (!available && !isClosed) {
-    return [warning(`the change is only in memory, and the next reboot loses it: ${fault}`)];
+    return [warning(`the change is only in memory and will be lost on reboot: ${fault}`)];
   }
   if (next.config.persist || !await hasSource?.()) return [];
-  return [warning("with persist: false, the next boot replaces this change from talos.config")];
+  return [warning(
+    "with persist: false, the next boot reloads talos.config and discards this change",
+  )];
 }
 
 /** Warns about the fields that the trial cannot protect. */
@@ -78,11 +81,13 @@ export function checkRollback({ plan, mode }: Request): PreflightResult[] {
   return plan.flatMap((change) => {
     const field = formatPath(change.path.slice(0, 2));
     if (change.lasting !== undefined) {
-      const stays = isSeparable(plan) ? "a rollback keeps this part" : "nothing is rolled back";
+      const stays = isSeparable(plan)
+        ? "the rollback will keep this part"
+        : "nothing will be rolled back";
       return `${field}: ${change.lasting}, which cannot be undone; if the change fails, ${stays}`;
     }
     const isLate = mode === "immediate" && isForReboot(change);
-    return isLate ? `${field}: the change takes effect with the next reboot, without a trial` : [];
+    return isLate ? `${field}: the change takes effect at the next reboot, without a trial` : [];
   }).map(warning);
 }
 
@@ -100,8 +105,8 @@ export function checkDisabledAddons({ next, plan }: Request): PreflightResult[] 
     const isSwitched = plan.some(({ path }) => isUnder(["cluster", name, "disabled"], path));
     if (!isSwitched || !next.config.cluster[name]?.disabled) return [];
     return warning(
-      `cluster.${name}.disabled: its pods keep running; once all control planes have this ` +
-        `setting, run 'kubectl -n kube-system delete ${objects}'`,
+      `cluster.${name}.disabled: its pods keep running; once all control plane nodes have ` +
+        `this setting, run 'kubectl -n kube-system delete ${objects}'`,
     );
   });
 }

@@ -61,6 +61,6 @@ export async function addressProbe({ node, signal }: ProbeContext): Promise<Prob
   }, { ...POLLS, signal });
   const [other] = senders.size === 0 ? [] : senders.difference(new Set(await harmlessMacs()));
   if (other === undefined) return [];
-  const detail = `${link.name}: the host with hardware address ${other} uses ${address}, too`;
+  const detail = `${link.name}: the host with MAC address ${other} is also using ${address}`;
   return [{ code: "network.addressConflict", subject: address, detail }];
 }

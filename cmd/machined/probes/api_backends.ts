@@ -77,7 +77,7 @@ async function advertisedAddress({ config, kube, signal }: ProbeContext): Promis
   if (!port || await persistently(() => connects({ signal }, address, port))) return [];
   return failure(
     "pods.noService",
-    `the Service kubernetes leads to ${address}, where no API server answers`,
+    `the kubernetes Service points to ${address}, where no API server is responding`,
     advice("apiserver.correctAddress"),
   );
 }
@@ -97,8 +97,8 @@ async function webhooks({ kube, signal }: ProbeContext): Promise<Problem[]> {
         problems.push({
           code: "apiserver.webhookDown",
           subject: name,
-          detail: `the webhook ${name} needs the Service ${service.namespace}/${service.name}, ` +
-            `which ${endpoints ? "has no ready pod" : "does not exist"}`,
+          detail: `webhook ${name} depends on Service ${service.namespace}/${service.name}, ` +
+            `which ${endpoints ? "has no ready pods" : "does not exist"}`,
           remedy: advice("webhook.ignoreFailures", {
             kind: type.plural,
             configuration: metadata.name,

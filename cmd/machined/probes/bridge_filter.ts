@@ -33,7 +33,7 @@ function describe({ config }: ProbeContext, sysctl: string): Problem {
   return {
     code: "pods.noService",
     subject: sysctl,
-    detail: `${isConfigured ? "the configuration" : "a program"} has turned off ${sysctl}, so ` +
+    detail: `${isConfigured ? "the configuration" : "a process"} has turned off ${sysctl}, so ` +
       "pods cannot reach a Service's pods on the same node",
     remedy: isConfigured
       ? advice("sysctl.remove", { sysctl })

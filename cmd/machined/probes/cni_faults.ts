@@ -16,7 +16,7 @@ export async function explainCniError(
   { node, pods }: Pick<ProbeContext, "node" | "pods">,
   error: string,
 ): Promise<ProbeResult> {
-  const detail = `a new pod does not start: ${error}`;
+  const detail = `a new pod fails to start: ${error}`;
   const use = error.includes(NO_ADDRESSES) ? addressUse(node, await pods()) : undefined;
   if (use) {
     const remedy = advice(use.isFull ? "cni.freeAddresses" : "cni.findCause");

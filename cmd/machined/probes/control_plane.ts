@@ -22,7 +22,7 @@ const ADMISSION_REMEDY = advice("apiserver.checkAdmission");
  * undefined if a policy or a quota may have refused the object on purpose.
  */
 export function refusalResult(message: string, isTrial: boolean, kind = "pod"): ProbeResult {
-  const detail = `a new ${kind} is refused: ${message}`;
+  const detail = `a new ${kind} was rejected: ${message}`;
   if (/failed calling webhook/.test(message)) return failure("pods.notAdmitted", detail);
   if (!isTrial || /\bquota\b/.test(message)) return undefined;
   return failure("pods.notAdmitted", detail, ADMISSION_REMEDY).map(quotingError);
@@ -46,7 +46,11 @@ export async function admissionProbe(
       { signal, dryRun: true },
     );
     if (admitted.spec.volumes || !isTrial) return [];
-    return failure("pods.notAdmitted", "a new pod gets no service account token", ADMISSION_REMEDY);
+    return failure(
+      "pods.notAdmitted",
+      "new pods do not get a service account token",
+      ADMISSION_REMEDY,
+    );
   } catch (error) {
     if (!(error instanceof KubeError)) throw error;
     return refusalResult(error.detail, isTrial);
@@ -106,20 +110,24 @@ export async function schedulingProbe(context: ProbeContext): Promise<ProbeResul
   if (refusal !== undefined) return refusalResult(refusal, isTrial);
   const limit = `within ${SCHEDULING_MS / 1_000} s`;
   if (!pod) {
-    return await idleProgram(context, "pods.notCreated", `a new Deployment gets no pod ${limit}`);
+    return await idleProgram(
+      context,
+      "pods.notCreated",
+      `no pod was created for a new Deployment ${limit}`,
+    );
   }
   const { status, message = "" } = decision() ?? {};
   if (!status) {
     return await idleProgram(
       context,
       "pods.notScheduled",
-      `no scheduler looks at a new pod ${limit}`,
+      `no scheduler picked up a new pod ${limit}`,
     );
   }
   // The scheduler works. It may have a good reason to leave the pod pending, so only a trial
   // reports that.
   if (status === "True" || !isTrial) return [];
-  return failure("pods.notScheduled", `a new pod gets no node: ${message}`);
+  return failure("pods.notScheduled", `a new pod cannot be scheduled: ${message}`);
 }
 
 /**
@@ -141,6 +149,6 @@ export async function endpointsProbe(context: ProbeContext): Promise<ProbeResult
   const hasSlice = async () =>
     (await kube.list(TYPES.endpointSlices, select, { signal })).items.length > 0;
   if (await pollUntil(hasSlice, { ...CONTROLLER_POLLS, signal })) return [];
-  const detail = `a new Service gets no EndpointSlice within ${SCHEDULING_MS / 1_000} s`;
+  const detail = `no EndpointSlice was created for a new Service within ${SCHEDULING_MS / 1_000} s`;
   return await idleProgram(context, "pods.noEndpoints", detail);
 }

@@ -65,7 +65,10 @@ Deno.test("podStartProbe() points to the CNI plugin or the registry that has fai
   assert.match(await remedyFor("network is not ready: reason:NetworkPluginNotReady"), /CNI/);
   const pull = 'failed to pull and unpack image "a.io/pause:3": failed to do request: Head "a.io"';
   assert.match(await remedyFor(`${pull}: dial tcp 10.0.0.1:443: i/o timeout`), /mirrors/);
-  assert.match(await remedyFor(`${pull}: x509: certificate signed by unknown authority`), /the CA/);
+  assert.match(
+    await remedyFor(`${pull}: x509: certificate signed by unknown authority`),
+    /the registry's CA/,
+  );
   assert.equal(await remedyFor("failed to create containerd task"), "");
 });
 

@@ -78,7 +78,7 @@ export async function findLostRight(
       .create<{ status: { allowed: boolean } }>(TYPES.accessReviews, {}, review, call);
     if (status.allowed) continue;
     return {
-      cause: `RBAC no longer lets ${user} ${verb} ${resource}`,
+      cause: `RBAC no longer allows ${user} to ${verb} ${resource}`,
       remedy: advice("apiserver.restoreRoles", {
         container: containerOf(context, "kube-apiserver"),
       }),
@@ -99,10 +99,12 @@ async function findCause(context: ProbeContext, code: IdleCode): Promise<Cause |
   // The leader works, and may be on another machine.
   if (lease && !hasExpired) return undefined;
   // The only control plane of a local cluster runs without leader election.
-  const leader = lease ? `no ${program} renews the lease of the leader` : `${program} has no lease`;
+  const leader = lease
+    ? `no ${program} is renewing the leader lease`
+    : `${program} has no leader lease`;
   const container = containerOf(context, program);
   if (await isProgramFrozen(context.machine.containers, program, signal)) {
-    const cause = `${leader}, and its process on this node has stopped working`;
+    const cause = `${leader}, and its process on this node is hung`;
     return { cause, remedy: advice("program.restart", { container }) };
   }
   const field = program === "kube-scheduler" ? "cluster.scheduler" : "cluster.controllerManager";

@@ -54,7 +54,7 @@ export async function kubeletProbe(context: ProbeContext): Promise<ProbeResult> 
       // The kubelet accepts connections but has not answered. Either it is only slow, or it hangs,
       // which its own node reports.
       if (!isTrial && isOpen && !isRefused) return [];
-      const reason = error instanceof KubeError ? error.message : "no answer in 5 s";
+      const reason = error instanceof KubeError ? error.message : "no response within 5 s";
       const problem = unreachable(name, reason);
       if (!isOpen) return [problem];
       const row = UNVERIFIED.test(reason) ? "kubelet.signCertificate" : "kubelet.checkConfig";
@@ -67,7 +67,7 @@ export async function kubeletProbe(context: ProbeContext): Promise<ProbeResult> 
 function unreachable(name: string, reason: string): Problem {
   const short = reason.replace(/^Cannot \S+ \S+ /, "")
     .replace(/error sending request for url \((\S+)\): client error \(\w+\)/, "$1");
-  const detail = `the kubelet of ${name} cannot be used: ${short}`;
+  const detail = `requests to the kubelet on ${name} fail: ${short}`;
   return { code: "kubelet.unreachable", subject: name, detail };
 }
 

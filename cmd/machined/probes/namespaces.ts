@@ -26,10 +26,15 @@ export function namespaceProblems(namespace: Namespace, nowMs: number): Problem[
   const { name, deletionTimestamp = "" } = namespace.metadata;
   if (nowMs - Date.parse(deletionTimestamp) < WAITING_MS) return [];
   const problem = { code: "kubernetes.namespaceStuck", subject: name } as const;
-  const deletion = `the namespace ${name} was deleted at ${deletionTimestamp}`;
+  const deletion = `namespace ${name} was deleted at ${deletionTimestamp}`;
   const failure = namespace.status?.conditions
     ?.find(({ type, status }) => type.endsWith("Failure") && status === "True");
-  if (failure) return [{ ...problem, detail: `${deletion}, but: ${failure.message}` }];
+  if (failure) {
+    return [{
+      ...problem,
+      detail: `${deletion}, but its cleanup is failing: ${failure.message}`,
+    }];
+  }
   const resources = namesIn(namespace, "NamespaceContentRemaining");
   const finalizers = namesIn(namespace, "NamespaceFinalizersRemaining");
   // Pods can take hours to end, and finalizers protect their volumes until then.
@@ -37,7 +42,7 @@ export function namespaceProblems(namespace: Namespace, nowMs: number): Problem[
   if (!isWaiting) return [];
   return [{
     ...problem,
-    detail: `${deletion}, but still has ${resources.join(", ")} with the finalizers ` +
+    detail: `${deletion}, but still contains ${resources.join(", ")} with finalizers ` +
       finalizers.join(", "),
     remedy: advice("namespace.removeFinalizer", { namespace: name, kinds: resources.join() }),
   }];

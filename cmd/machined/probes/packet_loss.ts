@@ -39,12 +39,13 @@ export function pathProblems(paths: readonly MeasuredPath[]): Problem[] {
   if (bad.length < 2 || bad.length < paths.length) {
     return bad.map((path) => ({ code, subject: path.node, detail: describePath(path) }));
   }
-  const detail = `the way to every node that was tried is bad: ${bad.map(describePath).join("; ")}`;
+  const detail = `the connection to every tested node is poor: ${bad.map(describePath).join("; ")}`;
   // The other nodes notice the same on their way to this one.
   return [{ code, subject: "", detail, explains: [`cluster:${code}`] }];
 }
 
 function describePath({ node, sent, lost, delayMs }: MeasuredPath): string {
   const percent = Math.round(100 * lost / sent);
-  return `${lost} of ${sent} pings to ${node} are lost (${percent}%), and replies take ${delayMs} ms`;
+  return `${lost} of ${sent} pings to ${node} were lost (${percent}%), and replies ` +
+    `took ${delayMs} ms`;
 }

@@ -56,8 +56,8 @@ async function checkMtu(
   names: readonly string[],
 ): Promise<ProbeResult> {
   if (!pod.mtu || (await reached(pod, answering, pod.mtu)).length > 0) return [];
-  const detail = `small packets of a pod reach ${listNames(names)}, but not those of its MTU, ` +
-    `${pod.mtu} bytes`;
+  const detail = `small packets from a pod reach ${listNames(names)}, but full-size packets ` +
+    `(MTU ${pod.mtu}) do not`;
   return failure("pods.smallMtu", detail);
 }
 
@@ -83,7 +83,7 @@ async function probePods(context: ProbeContext, pod: Sender): Promise<ProbeResul
   if (silent.length === 0) return undefined;
   // A worker cannot tell whether another node is off. The subject lets talosctl compare that.
   const subject = !context.isTrial && new Set(silent).size === 1 ? listNames(silent) : "";
-  const detail = `a pod gets no answer from the ready pods on ${listNames(silent)}`;
+  const detail = `a test pod cannot reach the ready pods on ${listNames(silent)}`;
   return [{ code: "pods.noNetwork", subject, detail, remedy: advice("podNetwork.openFirewalls") }];
 }
 
@@ -108,7 +108,7 @@ async function lockedOutPods(
     !isForwarded(address) && routeTo(address)?.index === card
   );
   if (!pod) return undefined;
-  const detail = `the firewall drops the packets of the pod ${pod.address} on ${pod.node}, whose ` +
+  const detail = `the firewall drops packets from pod ${pod.address} on ${pod.node}, whose ` +
     "address is not in cluster.network.podSubnets";
   return failure("pods.noNetwork", detail).map(quotingError);
 }
@@ -131,7 +131,7 @@ async function probeFlannel(context: ProbeContext, pod: Sender): Promise<ProbeRe
   const running = peers.filter((_, i) => areOn[i]);
   if (!running[0] || !await counts(context)) return undefined;
   const hosts = listNames(running.map(({ host }) => host));
-  const detail = `a pod gets no answer from the pod network of ${hosts}`;
+  const detail = `a test pod cannot reach the pod network on ${hosts}`;
   return await explainSilence(context, running[0], detail);
 }
 
@@ -144,7 +144,10 @@ async function explainSilence(
   detail: string,
 ): Promise<ProbeResult> {
   if (await ping({ signal: context.signal }, address, SMALL_PING_BYTES) === "answered") {
-    return ownFault(`${detail}, although this node does`, advice("podNetwork.restoreForwarding"));
+    return ownFault(
+      `${detail}, although the node itself can`,
+      advice("podNetwork.restoreForwarding"),
+    );
   }
   if (!address.includes(":") && !await hasTunnelRoutes()) {
     return await tunnelFault(context, `${detail}, because the node has no route through flannel.1`);
@@ -152,7 +155,7 @@ async function explainSilence(
   const route = routeTo(address);
   if (route && route.gateway !== address) {
     return ownFault(
-      `${detail}, because a route in table ${route.table} takes its packets past the tunnel`,
+      `${detail}, because a route in table ${route.table} makes its packets bypass the tunnel`,
       advice("podNetwork.excludeFromRoutes"),
     );
   }
@@ -160,13 +163,16 @@ async function explainSilence(
   if (node && isIP(override) && !await isOn(override, context.signal)) {
     const { name } = node.metadata;
     return ownFault(
-      `${detail}, because the tunnel to ${name} leads to ${override}, which does not answer`,
+      `${detail}, because the tunnel to ${name} points to ${override}, which is not responding`,
       isControlPlane(context.config)
         ? advice("podNetwork.removeOverride", { node: name })
         : advice("podNetwork.seeOverride", { node: name }),
     );
   }
-  return failure("pods.noNetwork", `${detail}, although the machine answers outside the tunnel`);
+  return failure(
+    "pods.noNetwork",
+    `${detail}, although the remote node responds outside the tunnel`,
+  );
 }
 
 /**
@@ -193,7 +199,7 @@ async function strandedPods({ node, pods }: ProbeContext): Promise<ProbeResult> 
   const ofFlannel = (pod: Pod) => exists(`/var/lib/cni/networks/cbr0/${pod.status?.podIP}`);
   if (!(await Promise.all(stranded.map(ofFlannel))).includes(true)) return undefined;
   return ownFault(
-    `the Node has the new subnet ${subnets.join(", ")}, but its pods have their old addresses`,
+    `the node's pod subnet is now ${subnets.join(", ")}, but its pods still have old addresses`,
     advice("podNetwork.renewAddresses"),
   );
 }
@@ -221,9 +227,9 @@ async function withoutPeers(context: ProbeContext): Promise<ProbeResult> {
   const isInstalled = (context.config.cluster.network?.cni?.name ?? "flannel") === "flannel";
   if (!isInstalled && !await flannelContainer(context)) return undefined;
   if (await readIfPresent("/sys/class/net/flannel.1/operstate") === "down\n") {
-    return await tunnelFault(context, "the tunnel flannel.1 is down");
+    return await tunnelFault(context, "the flannel.1 tunnel is down");
   }
   if (!await hasTunnelRoutes()) return undefined;
-  const detail = "the tunnel flannel.1 has routes, but no addresses of other nodes";
+  const detail = "the flannel.1 tunnel has routes, but no entries for the other nodes";
   return await tunnelFault(context, detail);
 }

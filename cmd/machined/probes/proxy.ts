@@ -48,7 +48,9 @@ export async function newServiceProbe(context: ProbeContext): Promise<ProbeResul
   }
   const works = () => connects({ signal, limitMs: 300 }, clusterIp, port);
   if (await pollUntil(works, { pauseMs: 100, limitMs: NEW_SERVICE_MS, signal })) return [];
-  const detail = `a new Service cannot be reached from this node after ${NEW_SERVICE_MS / 1_000} s`;
+  const detail = `a new Service is still unreachable from this node after ${
+    NEW_SERVICE_MS / 1_000
+  } s`;
   const lost = await findLostRight(context, config.cluster.proxy?.disabled ? [] : [PROXY_RIGHT]);
   if (lost) return failure("pods.staleServices", `${detail}: ${lost.cause}`, lost.remedy);
   if (context.isTrial) return failure("pods.staleServices", detail);
@@ -120,18 +122,18 @@ export async function examineProxy(
 ): Promise<{ readonly finding: string; readonly remedy: Advice }> {
   const health = knownHealth ?? await proxyHealth(context.signal);
   if (health === "absent" && await lacksProxyPod(context)) {
-    return { finding: "this node has no pod of kube-proxy", remedy: advice("proxy.schedule") };
+    return { finding: "this node has no kube-proxy pod", remedy: advice("proxy.schedule") };
   }
-  const finding = `the proxy for Services on this node ${HEALTH_TEXTS[health]}`;
+  const finding = `the Service proxy on this node ${HEALTH_TEXTS[health]}`;
   const frozen = health === "silent" ? await frozenProxy(context) : undefined;
   if (frozen === undefined) return { finding, remedy: advice("proxy.findCause") };
   return { finding, remedy: advice("proxy.restart", { container: frozen }) };
 }
 
 const HEALTH_TEXTS: Readonly<Record<ProxyHealth, string>> = {
-  absent: `does not listen on port ${HEALTH_PORT}`,
-  silent: "does not answer its health check",
-  failing: "cannot write its rules",
+  absent: `is not listening on port ${HEALTH_PORT}`,
+  silent: "is not responding to its health check",
+  failing: "cannot update its forwarding rules",
   healthy: "reports that it is healthy",
 };
 

@@ -26,11 +26,11 @@ export async function runningPodsProbe(context: ProbeContext): Promise<ProbeResu
   const silent = await withoutEnded(context, unanswered);
   if (silent.length === 0) return undefined;
   const names = silent.map(({ metadata }) => `${metadata.namespace}/${metadata.name}`).join(", ");
-  const detail = `${silent.length} of ${tried.length} running pods do not answer a ping from ` +
+  const detail = `${silent.length} of ${tried.length} running pods do not respond to ping from ` +
     `their node (${names})`;
   const detached = await countDetachedLinks();
   if (detached > 0) {
-    const cause = `the links of ${detached} pods are no longer in the bridge cni0`;
+    const cause = `${detached} pod interfaces are no longer attached to the cni0 bridge`;
     return failure("pods.unreachable", `${detail}: ${cause}`, advice("podNetwork.reattachPods"));
   }
   // A pod can ignore pings, and other pod networks have their own kinds of policies.

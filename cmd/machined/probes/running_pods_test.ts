@@ -41,7 +41,7 @@ rootTest("runningPodsProbe() names the pods that have lost their bridge", async 
       await probe([2], { sandboxes: [] })];`);
   assert.deepEqual([before, shielded, ended], [[], "no result", "no result"]);
   assert.equal(after.code, "pods.unreachable");
-  assert.match(after.detail, /^1 of 1 .*shop\/web-2.* no longer in the bridge cni0$/);
+  assert.match(after.detail, /^1 of 1 .*shop\/web-2.* no longer attached to the cni0 bridge$/);
   assert.deepEqual(after.remedy, { name: "podNetwork.reattachPods", args: {} });
 }, MISSING);
 

@@ -36,19 +36,19 @@ export async function podStartProbe(context: ProbeContext): Promise<ProbeResult>
   if (!state) return undefined;
   if (state.isRunning) return [];
   if (state.error) {
-    const detail = `a new pod does not start: ${state.error}`;
+    const detail = `a new pod fails to start: ${state.error}`;
     // A CNI plugin also fails while its agent restarts, so its errors count as silence.
     if (CNI_ERROR.test(state.error)) return await explainCniError(context, state.error);
     return failure("pods.notStarting", detail, pullRemedy(state.error)).map(quotingError);
   }
   const plugin = await hangingPlugin().catch(() => undefined);
   if (plugin) {
-    const detail = `a new pod does not start: the CNI plugin ${plugin} does not return`;
+    const detail = `a new pod fails to start: the CNI plugin ${plugin} is hung`;
     return failure("pods.notStarting", detail, advice("cni.resetFiles"));
   }
   // The pod may only be slow. Only a trial knows how fast this machine has started one before.
   if (!context.isTrial) return undefined;
-  return failure("pods.notStarting", "a new pod does not start, and the kubelet logs no error");
+  return failure("pods.notStarting", "a new pod fails to start, and the kubelet logs no error");
 }
 
 /**
@@ -68,18 +68,18 @@ export async function roomProbe(context: ProbeContext): Promise<ProbeResult> {
   // Each refused pod is a problem of its own, because those of an earlier change stay in the list.
   const refused = assigned.filter(isRejected)
     .map(({ metadata: { name, namespace }, status }): ProbeProblem => {
-      const detail = `the kubelet refuses the pod ${name}: ${quotable(status?.message ?? "")}; ` +
+      const detail = `the kubelet rejected pod ${name}: ${quotable(status?.message ?? "")}; ` +
         exemptHint(namespace);
       return { code: "pods.noRoom", subject: name, detail, certainty: "final" };
     });
   // With pods missing, the node as a whole (the empty subject) cannot be judged either.
   const unread = (await context.skippedPods?.() ?? []).flatMap((skipped) => {
-    const detail = `cannot check that all pods have room: ${skippedTextWithHint(skipped)}`;
+    const detail = `cannot check that all pods fit on the node: ${skippedTextWithHint(skipped)}`;
     return [`the namespace ${skipped.namespace}`, ""]
       .map((subject): ProbeProblem => ({ code: "pods.noRoom", subject, detail }));
   });
   if (!pressure) return [...refused, ...unread, ...limitProblems(node, assigned)];
-  const detail = `the kubelet evicts pods: ${pressure.message}`;
+  const detail = `the kubelet is evicting pods: ${pressure.message}`;
   return [{ code: "pods.noRoom", subject: "", detail, certainty: "final" }, ...refused];
 }
 
@@ -88,12 +88,12 @@ function limitProblems(node: KubeNode, assigned: readonly Pod[]): Problem[] {
   for (const resource of ["cpu", "memory"] as const) {
     const left = node.status?.allocatable?.[resource] ?? "";
     if (parseQuantity(left) < Math.max(Number.MIN_VALUE, requested(assigned, resource))) {
-      return failure("pods.noRoom", `the allocatable ${resource}, ${left}, is less than pods need`);
+      return failure("pods.noRoom", `allocatable ${resource} (${left}) is less than the pods need`);
     }
   }
   if (hasRoom(node, assigned)) return [];
   const limit = node.status?.allocatable?.pods;
-  return failure("pods.noRoom", `the node is full with its limit of ${limit} pods`);
+  return failure("pods.noRoom", `the node is at or near its limit of ${limit} pods`);
 }
 
 /** Returns the sum of the requests of all running pods, in processors or bytes. */
@@ -145,7 +145,9 @@ export function pullRoute({ machine }: MachineConfig, registry: string, error: s
   const proxies = Object.keys(machine.env ?? {}).filter((name) => /^https?_proxy$/i.test(name));
   const notes: string[] = [];
   if (endpoints.length > 0 && error.endsWith("not found")) {
-    notes.push(`that is the status 404, and its mirror is ${hideLogins(endpoints.join(", "))}`);
+    notes.push(
+      `the response was HTTP 404, and the registry's mirror is ${hideLogins(endpoints.join(", "))}`,
+    );
   }
   if (proxies.length > 0) notes.push(`machine.env sets ${proxies.join(" and ")}`);
   return notes.map((note) => `; ${note}`).join("");
@@ -218,7 +220,7 @@ export async function staticPodsProbe(
       const { status } = await cri.containerStatus({ containerId: ended.id }, { signal });
       if (!status?.exitCode) continue;
       const output = lastOutput(status.message || await lastError(status.logPath));
-      const detail = `the static pod ${subject} exits with code ${status.exitCode}${output}`;
+      const detail = `static pod ${subject} exits with code ${status.exitCode}${output}`;
       problems.push({ code: "pods.staticExits", subject, detail });
       break;
     }

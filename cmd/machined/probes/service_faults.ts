@@ -46,17 +46,21 @@ export async function explainServiceSilence(
 ): Promise<ServiceFault> {
   const targets = readyEndpoints(endpoints);
   const [first] = targets;
-  if (!first) return { finding: "it has no endpoint", remedy: advice("service.findSilence") };
+  if (!first) {
+    return {
+      finding: "the Service has no endpoints",
+      remedy: advice("service.findSilence"),
+    };
+  }
   const [isOpen, isOn] = await Promise.all([
     passesForAny(targets, ({ address, port }) => connects(origin, address, port)),
     answersPing(origin, targets),
   ]);
   if (isOpen) return { finding: "its endpoint accepts connections" };
-  const finding = `port ${first.port} of its endpoint ${first.address} accepts no connection ` +
-    "from this node";
+  const finding = `this node cannot connect to its endpoint ${first.address} on port ${first.port}`;
   if (!isOn) return { finding, remedy: advice("service.findSilence") };
   return {
-    finding: `${finding}, although that machine answers a ping`,
+    finding: `${finding}, although that host responds to ping`,
     remedy: advice("service.openEndpoint", first),
   };
 }
@@ -72,9 +76,15 @@ export async function explainDnsSilence(
     passesForAny(targets, async ({ address }) => !!await resolve(origin, address, name)),
     answersPing(origin, targets),
   ]);
-  if (answersQuery) return { finding: "its pods answer when they are asked directly" };
+  if (answersQuery) return { finding: "the DNS pods respond when queried directly" };
   if (!isOn) {
-    return { finding: "its pods answer no ping either", remedy: advice("service.findSilence") };
+    return {
+      finding: "the DNS pods do not respond to ping either",
+      remedy: advice("service.findSilence"),
+    };
   }
-  return { finding: "its pods answer a ping, but no query", remedy: advice("dns.openPort") };
+  return {
+    finding: "the DNS pods respond to ping, but not to queries",
+    remedy: advice("dns.openPort"),
+  };
 }

@@ -83,7 +83,7 @@ export const egressProbe: Probe = fromPod(async (context, pod) => {
   if (!await answers({ signal })) return undefined;
   if (await persistently(() => answers(pod))) return [];
   if (!await counts(context)) return undefined;
-  const detail = `the gateway ${address} answers this node, but not its pods`;
+  const detail = `the gateway ${address} responds to this node, but not to its pods`;
   return failure("pods.noEgress", detail);
 });
 
@@ -106,7 +106,7 @@ const callApiService: Probe = fromPod(async (context, pod) => {
   const isOptional = config.cluster.proxy?.disabled && !context.hasPassed && !context.isTrial;
   if (isOptional) return context.skip("neverWorked");
   if (!await counts(context)) return undefined;
-  const detail = `a pod cannot connect to the Service kubernetes at ${address}, port ${port}`;
+  const detail = `a test pod cannot connect to the kubernetes Service at ${address}, port ${port}`;
   if (!await connects({ signal }, address, port)) {
     if (context.isTrial) return failure("pods.noService", detail);
     const call = { signal, timeoutMs: READ_MS };
@@ -117,7 +117,7 @@ const callApiService: Probe = fromPod(async (context, pod) => {
   if (!await countsForPodsOnly(context)) return undefined;
   return failure(
     "pods.noService",
-    `${detail}, although this node can`,
+    `${detail}, although the node itself can`,
     advice("service.passPods"),
   );
 });
@@ -152,7 +152,7 @@ export function dnsService(server: string): Service["metadata"] {
 export const dnsProbe: Probe = fromPod(async (context, pod) => {
   const { kube, config, node, signal } = context;
   const { server, name } = dnsQuestion(pod.resolvConf);
-  if (server === undefined) return failure("pods.noDns", "a pod gets no name server");
+  if (server === undefined) return failure("pods.noDns", "pods have no DNS server configured");
   const isFound = (reply: { readonly answers: number } | undefined) => (reply?.answers ?? 0) > 0;
   const ask = (origin: Origin, at: string) =>
     persistently(() => resolve(origin, at, name), isFound);
@@ -166,13 +166,13 @@ export const dnsProbe: Probe = fromPod(async (context, pod) => {
   const isExpected = service || context.isTrial ||
     isControlPlane(config) && !config.cluster.coreDNS?.disabled;
   if (!isExpected) return undefined;
-  const detail = `a pod cannot resolve ${name}: ${server} ${
-    reply ? `answers ${reply.status}` : "does not answer"
+  const detail = `a test pod cannot resolve ${name}: ${server} ${
+    reply ? `returns ${reply.status}` : "does not respond"
   }`;
   if (!service) {
     return failure(
       "pods.noDns",
-      `${detail}, and there is no Service ${dns.name}`,
+      `${detail}, and the ${dns.name} Service does not exist`,
       advice("dns.awaitService"),
     );
   }
@@ -181,7 +181,7 @@ export const dnsProbe: Probe = fromPod(async (context, pod) => {
     const remedy = advice("dns.setClusterDns", { address: clusterIP });
     return failure(
       "pods.noDns",
-      `${detail}, but the Service ${dns.name} at ${clusterIP} does`,
+      `${detail}, but the ${dns.name} Service at ${clusterIP} resolves it`,
       remedy,
     );
   }
@@ -205,10 +205,10 @@ export const dnsProbe: Probe = fromPod(async (context, pod) => {
   }
   const hasOtherSelector = all.length === 0 && isControlPlane(config) &&
     !config.cluster.coreDNS?.disabled && selectorOf(service) !== DNS_SELECTOR;
-  const selection = hasOtherSelector ? `; it selects ${selectorOf(service)}` : "";
+  const selection = hasOtherSelector ? `; its selector is ${selectorOf(service)}` : "";
   return failure(
     "pods.noDns",
-    `${detail}, because the Service ${dns.name} has no ready pod${selection}`,
+    `${detail}, because the ${dns.name} Service has no ready pods${selection}`,
     hasOtherSelector
       ? advice("dns.restoreSelector", { service: dns.name })
       : advice("dns.compareSelector"),

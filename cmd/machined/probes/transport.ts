@@ -104,15 +104,17 @@ export function transportProblems(facts: TransportFacts): Problem[] | undefined 
       .map((path) => ({
         code,
         subject: path.node,
-        detail: `${symptom(path, [path.node])}; other nodes respond, so the fault is there`,
+        detail: `${
+          symptom(path, [path.node])
+        }; other nodes respond, so the problem is on that node`,
       }));
   }
   const nodes = [...new Set([...broken, ...compared.filter(isBroken)].map(({ node }) => node))];
   if (nodes.length === 1) {
-    const detail = `${symptom(first, nodes)}; the fault is on ${first.node} or on ${ownNode}`;
+    const detail = `${symptom(first, nodes)}; the problem is on ${first.node} or on ${ownNode}`;
     return [{ code, subject: "", detail }];
   }
-  const detail = `${symptom(first, nodes)}; every path from ${ownNode} fails, so the fault is ` +
+  const detail = `${symptom(first, nodes)}; every path from ${ownNode} fails, so the problem is ` +
     "probably on that node";
   const effects = [`cluster:${code}/${ownNode}`, "cluster:pods.noDns"];
   return [explaining({ code, subject: "", detail }, ...effects)];
@@ -120,7 +122,8 @@ export function transportProblems(facts: TransportFacts): Problem[] | undefined 
 
 function symptom({ tcp, udp }: Path, nodes: readonly string[]): string {
   const lost = [...tcp ? [] : ["TCP"], ...udp ? [] : ["UDP"]].join(" or ");
-  return `pods on ${nodes.toSorted().join(", ")} answer ping, but not ${lost} on port ${DNS_PORT}`;
+  return `pods on ${nodes.toSorted().join(", ")} respond to ping, but not to ${lost} ` +
+    `on port ${DNS_PORT}`;
 }
 
 export const transportProbe: Probe = fromPod(async (context, pod) => {

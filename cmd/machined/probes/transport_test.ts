@@ -49,11 +49,11 @@ for (const [title, problems = []] of Object.entries(NO_ALARM)) {
 Deno.test("transportProblems() blames the other node when a third one responds", () => {
   const [problem] = judge([{ ...working("a"), udp: false }], { compared: [working("b")] }) ?? [];
   assert.deepEqual([problem?.code, problem?.subject], ["pods.transportBlocked", "a"]);
-  assert.match(problem?.detail ?? "", /^pods on a answer ping, but not UDP /);
+  assert.match(problem?.detail ?? "", /^pods on a respond to ping, but not to UDP /);
 });
 
 Deno.test("transportProblems() names both ends when there is no third node", () => {
-  assert.match(judge([pingOnly("a")])?.[0]?.detail ?? "", /not TCP or UDP .* on a or on own$/);
+  assert.match(judge([pingOnly("a")])?.[0]?.detail ?? "", /not to TCP or UDP .* on a or on own$/);
 });
 
 Deno.test("diagnose() blames only the worker that drops TCP and UDP", () => {

@@ -72,7 +72,7 @@ export function addonDamage({ name, parts, explains }: Addon, deps: AddonDeps): 
     return [{
       subject: name,
       detail: lost[0].loss,
-      done: `restarted the pod ${pod}`,
+      done: `restarted pod ${pod}`,
       explains,
       remedy: advice("repair.restartContainer", { container: containerName(container) }),
       delayMs: DELAY_MS,

@@ -21,22 +21,22 @@ export function flannelAddon({ nodeAnnotations, hasNatTable, isStopped }: Flanne
     name: "kube-flannel",
     explains: damageSymptoms("kube-flannel"),
     parts: [{
-      loss: "the process of flannel is stopped",
+      loss: "the flannel process is stopped",
       isIntact: async ({ signal }, container) => !await isStopped(container, signal),
     }, {
-      loss: "the file /run/flannel/subnet.env is gone",
+      loss: "/run/flannel/subnet.env is missing",
       isIntact: () => exists("/run/flannel/subnet.env"),
     }, {
-      loss: "the CNI configuration of flannel is gone",
+      loss: "flannel's CNI configuration is missing",
       isIntact: hasCniConfig,
     }, {
-      loss: `the tunnel ${TUNNEL} is down`,
+      loss: `the ${TUNNEL} tunnel is down`,
       isIntact: isTunnelUp,
     }, {
-      loss: `the tunnel ${TUNNEL} has lost routes or addresses of other nodes`,
+      loss: `the ${TUNNEL} tunnel has lost routes or entries for other nodes`,
       isIntact: hasRouteForEachPeer,
     }, {
-      loss: "the Node has lost the annotations of flannel",
+      loss: "the Node has lost its flannel annotations",
       async isIntact() {
         const annotations = nodeAnnotations();
         return annotations && "flannel.alpha.coreos.com/backend-type" in annotations;
@@ -54,7 +54,7 @@ export const PROXY_ADDON: Addon = {
   name: "kube-proxy",
   explains: damageSymptoms("kube-proxy"),
   parts: [{
-    loss: "kube-proxy does not answer its health check",
+    loss: "kube-proxy is not responding to its health check",
     async isIntact({ problems, signal }) {
       // A restart would only add to the load.
       if (problems.some(({ code }) => code === "node.starved")) return undefined;

@@ -82,7 +82,7 @@ async function attempt(
   try {
     await damage.repair(signal);
     const count = earlier === 0 ? "" : ` (repair ${earlier + 1} within an hour)`;
-    return { subject, atMs, report: `${detail}, so the node has ${done}${count}` };
+    return { subject, atMs, report: `${detail}, so the node ${done}${count}` };
   } catch (error) {
     log(`Cannot repair ${subject}: ${messageOf(error)}`);
     return { subject, atMs };

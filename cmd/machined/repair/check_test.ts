@@ -43,7 +43,7 @@ Deno.test("repairCheck() repairs damage that has lasted, and reports that", asyn
   await node.wait(1_000);
   assert.equal(node.repairs, 1);
   const report = await node.problem("node.repaired");
-  assert.equal(report?.detail, "it is down, so the node has restarted it");
+  assert.equal(report?.detail, "it is down, so the node restarted it");
 });
 
 Deno.test("repairCheck() reports a second repair with its own time", async () => {

@@ -57,6 +57,6 @@ export function damageProblem(damage: Damage, decision: Decision): Problem {
   const { subject, detail, explains, remedy = advice("repair.wait") } = damage;
   const problem = { code: "node.damaged", subject, detail, explains } as const;
   if (decision !== "exhausted") return problem;
-  const limit = `the node has given up after ${REPAIR_LIMIT.times} repairs in an hour`;
+  const limit = `the node gave up after ${REPAIR_LIMIT.times} repairs in an hour`;
   return { ...problem, detail: `${detail}; ${limit}`, remedy };
 }

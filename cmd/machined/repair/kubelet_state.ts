@@ -31,7 +31,7 @@ export function damagedCheckpoints({ directory, listen }: CheckpointDeps): Damag
       if (!await exists(path)) continue;
       found.push({
         subject: name,
-        detail: `the kubelet cannot use its checkpoint ${path}`,
+        detail: `the kubelet cannot load its checkpoint file ${path}`,
         done: "removed that file",
         explains: damageSymptoms(name),
         remedy: advice("repair.reboot"),

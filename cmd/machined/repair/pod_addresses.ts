@@ -49,9 +49,9 @@ export function leakedAddresses({ directory, cri, isOwnNetwork }: AddressDeps): 
     if (!await isOwnNetwork(signal)) return [];
     return [{
       subject: "pod-addresses",
-      detail: `pods that no longer exist keep ${
+      detail: `deleted pods are keeping ${
         due.length || orphans.size
-      } of the addresses in use`,
+      } of the pod IP addresses in use`,
       done: "released them",
       explains: blocksPods ? ["pods.notStarting"] : [],
       delayMs: DELAY_MS,

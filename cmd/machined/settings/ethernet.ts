@@ -101,7 +101,7 @@ async function problemsIn(
     problems.push({
       code: "config.ethernetRefused",
       subject: `${name}.${group}`,
-      detail: `${group} of ${name}: ${faults.join("; ")}`,
+      detail: `${name} ${group}: ${faults.join("; ")}`,
       field: ["machine", "network", "ethernet", name, group],
     });
   }

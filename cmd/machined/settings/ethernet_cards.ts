@@ -59,7 +59,9 @@ export class EthernetCards {
       const { plan, originals } = history;
       // A failure is not a problem, because no change of the configuration could end it.
       await this.#queue.run(() => this.#write(plan, originals)).catch((error) =>
-        this.log(`${plan.name} keeps its values until a reboot: ${messageOf(error)}`)
+        this.log(
+          `${plan.name} keeps its current settings until the next reboot: ${messageOf(error)}`,
+        )
       );
     }
   }
@@ -133,7 +135,7 @@ function valueText(group: CardGroup, value = 0): string {
 }
 
 function dependencyFault(name: string, value: number): string {
-  return `${name} stays ${value ? "off" : "on"}, because it depends on another setting of the card`;
+  return `${name} stays ${value ? "off" : "on"}, because it depends on another NIC setting`;
 }
 
 /** Separates the values that a card may take from those that it cannot. */
@@ -153,13 +155,19 @@ function sortValues(
     } else if (known.isFixed && known.active !== value) {
       faults.push(`${name} is always ${valueText(group, known.active)} with this driver`);
     } else if (value > (known.max ?? Infinity)) {
-      faults.push(`${name} is ${value}, but the card has at most ${known.max}`);
+      faults.push(`${name} is ${value}, but the NIC supports at most ${known.max}`);
     } else {
       accepted.set(name, value);
     }
   }
   if (unknown.length === 0) return { accepted, faults };
   const choices = [...present].filter(([, { isFixed }]) => !isFixed).map(([name]) => name);
-  const others = choices.length > 0 ? `it has ${choices.join(", ")}` : "it has none";
-  return { accepted, faults: [...faults, `the card has no ${unknown.join(", ")}; ${others}`] };
+  const others = choices.length > 0 ? `available: ${choices.join(", ")}` : "none can be changed";
+  return {
+    accepted,
+    faults: [
+      ...faults,
+      `the NIC does not support ${unknown.join(", ")}; ${others}`,
+    ],
+  };
 }

@@ -87,12 +87,12 @@ rootTest(
     assert.equal(await node.value("features", "rx-gro"), 0);
     assert.match(
       predicted[0] ?? "",
-      /rx-lro is always off .*; the card has no tso; it has .*rx-gro/,
+      /rx-lro is always off .*; the NIC does not support tso; available: .*rx-gro/,
     );
     assert.deepEqual(predicted.slice(1), [
-      "channels of eth0: rx is 64, but the card has at most 4",
-      "rings of eth0: the card has no rx; it has none",
-      "wakeOnLan of eth0: the card has no magic; it has none",
+      "eth0 channels: rx is 64, but the NIC supports at most 4",
+      "eth0 rings: the NIC does not support rx; none can be changed",
+      "eth0 wakeOnLan: the NIC does not support magic; none can be changed",
     ]);
 
     const problems = await node.apply({ eth0, eth9: {} });
@@ -116,8 +116,11 @@ rootTest(
     const features = { "tx-scatter-gather": false, "tx-tcp-segmentation": true };
     const problems = await node.apply({ eth0: { features, channels: { rx: 0 } } });
     const details = problems.map(({ detail }) => detail).toSorted().join("\n");
-    assert.match(details, /^channels of eth0: Cannot set the channels: EINVAL \(.+\)\n/);
-    assert.match(details, /tx-tcp-segmentation stays off, because it depends on another setting/);
+    assert.match(details, /^eth0 channels: Cannot set the channels: EINVAL \(.+\)\n/);
+    assert.match(
+      details,
+      /tx-tcp-segmentation stays off, because it depends on another NIC setting/,
+    );
     await node.apply({});
     assert.equal(await node.value("features", "tx-tcp-segmentation"), 1);
   },

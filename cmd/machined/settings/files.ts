@@ -226,7 +226,7 @@ class UserFiles {
         }
       } catch {
         // The error of the parser would quote the content of a file.
-        report(`${name} is damaged`);
+        report(`${name} is corrupt`);
       }
     }
     return records;

@@ -29,7 +29,7 @@ export function modulesSetting(
     if (!modules) {
       const isLoaded = await exists(`${directory}/${name}`);
       if (isLoaded && parameters.length === 0) return;
-      throw new Error("a container shares the kernel of its host; load the module there");
+      throw new Error("a container shares its host's kernel; load the module on the host");
     }
     const isNew = await modules.loadWith(name, parameters.join(" "), signal);
     for (const parameter of parameters) {
@@ -48,8 +48,8 @@ export function modulesSetting(
     }
     await Deno.writeTextFile(path, value, { create: false }).catch((cause) => {
       throw new Error(
-        `it is loaded, and its parameter ${key} cannot be set now; reboot, or for a driver add ` +
-          `${name}.${key} to machine.install.extraKernelArgs and upgrade`,
+        `it is already loaded, and parameter ${key} cannot be changed at runtime; reboot, or ` +
+          `for a driver, add ${name}.${key} to machine.install.extraKernelArgs and upgrade`,
         { cause },
       );
     });

@@ -72,11 +72,11 @@ export function keepMachineId(
     async run() {
       if (uniqueUuid(host, readFirmware) !== undefined) return;
       const file = config.saved.file("machine-id-source");
-      const logError = (error: unknown) => log(`Cannot keep the machine ID: ${messageOf(error)}`);
+      const logError = (error: unknown) => log(`Cannot save the machine ID: ${messageOf(error)}`);
       const saved = await file.read().catch(logError);
       const source = saved || cardAddresses(runtime.network.value).join() || crypto.randomUUID();
       if (file.available && !saved) await file.write(source).catch(logError);
-      log("the machine has no UUID, or a placeholder: its IDs come from its network cards");
+      log("the machine's UUID is missing or a placeholder, so its IDs are based on MAC addresses");
       // In place, because the files are mounted.
       for (const [name, text] of Object.entries(await identityFiles(source))) {
         await Deno.writeTextFile(etcSource(name, etc), text);

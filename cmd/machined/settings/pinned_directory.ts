@@ -95,7 +95,11 @@ export async function readContent(
   if (!file) return undefined;
   const info = await file.stat();
   if (!info.isFile()) throw new Error("it is not a file");
-  if (info.size > MAX_BYTES) throw new Error(`it has ${info.size} bytes, more than ${MAX_BYTES}`);
+  if (info.size > MAX_BYTES) {
+    throw new Error(
+      `it is ${info.size} bytes, over the limit of ${MAX_BYTES}`,
+    );
+  }
   const bytes = new Uint8Array(await file.readFile());
   return { bytes, permissions: info.mode & 0o7777, uid: info.uid };
 }

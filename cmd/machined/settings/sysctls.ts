@@ -18,7 +18,7 @@ const SYSCTL_MODULES: Readonly<Record<string, string>> = {
   "sunrpc.": "sunrpc",
 };
 
-const NEEDS_MODULES = "the pod network and volumes need modules that are loaded later";
+const NEEDS_MODULES = "the pod network and volumes need to load kernel modules later";
 
 /** Sysctls for a text, whose present value can look like a number. */
 const TEXT_SYSCTL = /^\/kernel\/(hostname|domainname|core_pattern)$/;
@@ -156,7 +156,7 @@ function refused(name: string, detail: string): Problem {
 
 /** Fails no trial, so that the files for machines also work in containers. */
 function ofHost(name: string): Problem {
-  const detail = `sysctl "${name}" is not set: a container shares the kernel of its host`;
+  const detail = `sysctl "${name}" is ignored: a container shares its host's kernel`;
   const remedy = advice("sysctl.setOnHost");
   return { ...refused(name, detail), code: "config.invalidValue", remedy };
 }

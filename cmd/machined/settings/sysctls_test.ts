@@ -77,7 +77,7 @@ Deno.test("sysctlsSetting() loads the module of a sysctl, and refuses kernel.mod
   await using node = nodeWith(kernel);
   await node.apply({ sysctls: { "kernel.modules_disabled": "1", "net.ipv4.vs.conntrack": "1" } });
   assert.deepEqual([node.loaded[0], kernel["kernel.modules_disabled"]], ["ip_vs", "0"]);
-  assert.match((await node.problems())[0]!.detail, /modules that are loaded later$/);
+  assert.match((await node.problems())[0]!.detail, /load kernel modules later$/);
 });
 
 Deno.test("sysctlsSetting() accepts kernel.modules_disabled without modules", async () => {
@@ -112,7 +112,7 @@ Deno.test("sysctlsSetting() lists the sysctls of the host in a container, and fa
   assert.deepEqual(problems.map(({ field }) => field?.[2]).sort(), Object.keys(ofHost).sort());
   assert.deepEqual(problems.filter(({ code }) => PROBLEM_TYPES[code].failsTrial), []);
   assert.equal(kernel["net.core.somaxconn"], "5");
-  assert.match(String(await node.predict({ sysctls: { "vm.stat": "2" } })), /not set.*its host/);
+  assert.match(String(await node.predict({ sysctls: { "vm.stat": "2" } })), /is ignored.*its host/);
   await node.apply({ sysctls: { "net.core.somaxconn": "many" } });
   assert.deepEqual((await node.problems()).map(({ code }) => code), ["config.sysctlRefused"]);
 });
@@ -131,7 +131,7 @@ Deno.test("sysctlsSetting() predicts what the kernel refuses, and changes nothin
   assert.match(await predict("vm.swapiness", "1"), /no such sysctl$/);
   assert.match(await predict("vm.swappiness", "high"), /"high": expected a number$/);
   assert.match(await predict("vm.stat", "2"), /read-only$/);
-  assert.match(await predict("kernel.modules_disabled", "1"), /loaded later$/);
+  assert.match(await predict("kernel.modules_disabled", "1"), /modules later$/);
   assert.match(await predict("net.ipv4.conf.wg0.rp_filter", "1"), /no interface wg0$/);
   const network = { interfaces: [{ interface: "wg0", mtu: 0 }] };
   assert.match(await predict("net.ipv4.conf.wg0.rp_filtr", "1", { network }), /no such sysctl$/);

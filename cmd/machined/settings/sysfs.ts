@@ -26,7 +26,7 @@ const APPEAR = { pauseMs: 250, times: 12 } as const;
 const OF_HOST: Problem = {
   code: "config.invalidValue",
   subject: "machine.sysfs",
-  detail: "machine.sysfs is not set: a container shares the kernel of its host",
+  detail: "machine.sysfs is ignored: a container shares its host's kernel",
 };
 
 /** Sets the values in /sys. A file that is removed from them gets the value that it had before. */

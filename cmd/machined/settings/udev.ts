@@ -123,7 +123,10 @@ export function udevSetting({ values, events, hasKernel, sys = "/sys", dev = "/d
       if (links.has(link)) continue;
       const path = join(dev, link);
       if (await Deno.lstat(path).catch(unlessGone)) {
-        throw new Error(`Cannot link ${path}: it exists; use another name in machine.udev.rules`);
+        throw new Error(
+          `Cannot create symlink ${path}: it already exists; use another name in ` +
+            "machine.udev.rules",
+        );
       }
       await Deno.mkdir(dirname(path), { recursive: true });
       await Deno.symlink(relative(dirname(path), join(dev, name)), path);
@@ -137,7 +140,7 @@ export function udevSetting({ values, events, hasKernel, sys = "/sys", dev = "/d
     plan: ({ machine }) => ({ rules: machine.udev?.rules ?? [], events: events.value }),
     async apply({ rules }) {
       if (!hasKernel && rules.length > 0) {
-        const detail = "machine.udev.rules: the devices of a container belong to its host";
+        const detail = "machine.udev.rules is ignored: a container's devices belong to its host";
         return [{ code: "config.invalidValue", subject: "machine.udev", detail }];
       }
       const parsed = rules.flatMap(parseUdevRules);

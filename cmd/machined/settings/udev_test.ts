@@ -40,5 +40,5 @@ rootTest("udevSetting() applies rules to present and new devices, and undoes the
   assert.deepEqual([await access("renderD128"), await access("card0")], [[0, 0o600], [0, 0o666]]);
   await assert.rejects(access("gpu/128"), Deno.errors.NotFound);
   const [problem] = await node.state.list(ProblemResource);
-  assert.match(problem?.spec.detail ?? "", /renderD128: it exists/);
+  assert.match(problem?.spec.detail ?? "", /renderD128: it already exists/);
 });

@@ -135,7 +135,7 @@ async function readBefore(
   if (link !== undefined && (link !== store || onVar && file.op !== "create")) {
     const name = JSON.stringify(link.slice(root.length));
     throw new Error(
-      `Cannot ${file.op} "${file.path}": ${name} is a link, and a pod may have created it`,
+      `Cannot ${file.op} "${file.path}": ${name} is a symlink, which a pod may have created`,
     );
   }
   return onVar && link !== undefined ? undefined : await readExisting(root, file.path);

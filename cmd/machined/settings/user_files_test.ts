@@ -157,7 +157,7 @@ for (
     const target = link.endsWith("/list") ? "node/secret" : "node";
     await Deno.symlink(join(root.path, target), join(root.path, link));
     await assert.rejects(root.write(op, path, "text"), {
-      message: `Cannot ${op} "${path}": "${link}" is a link, and a pod may have created it`,
+      message: `Cannot ${op} "${path}": "${link}" is a symlink, which a pod may have created`,
     });
     const names = await Array.fromAsync(Deno.readDir(join(root.path, "node")), ({ name }) => name);
     assert.deepEqual(names, ["secret"]);

@@ -76,7 +76,7 @@ function joinedProbes(now = NO_PROBES, earlier = NO_PROBES): ProbeBaseline {
   };
 }
 
-/** Returns the pods of both baselines. For a pod that is in both, the restarts of `now` count. */
+/** Merges the pods from both baselines. If a pod is in both, `now` provides its restart count. */
 export function joinedPods(
   now: PodBaseline | undefined,
   earlier: PodBaseline | undefined,

@@ -41,7 +41,7 @@ Deno.test("probeWarnings() reports probes that could not run, if the node has a 
   const measured = probesFor(PROXY).filter((name) => name !== "dns");
   assert.match(
     probeWarnings(parts({ measured }), PROXY).join(),
-    /resolves a cluster DNS name.*from dns$/,
+    /resolves a cluster DNS name.*: dns$/,
   );
   assert.deepEqual(
     probeWarnings(joined(parts({ measured }), parts({ measured: ["dns"] })), PROXY),
@@ -53,7 +53,7 @@ Deno.test("probeWarnings() reports probes that could not run, if the node has a 
 Deno.test("probeWarnings() names an add-on whose new pods the trial does not check", () => {
   const measured = parts({ measured: probesFor(PROXY) });
   const unready = { ...measured, uncheckedWorkloads: ["kube-proxy"] };
-  const warning = "the trial does not check that the new pods of kube-proxy start: " +
+  const warning = "the trial does not check that new kube-proxy pods start: " +
     "not all of its pods are known to be ready and up to date";
   assert.deepEqual(probeWarnings(unready, PROXY), [warning]);
   const afterOtherChange = joined(unready, { ...measured, uncheckedWorkloads: [] });

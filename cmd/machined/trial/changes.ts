@@ -33,12 +33,12 @@ import { TrialWatch } from "./watch.ts";
 
 const FOREVER = new AbortController().signal;
 
-const STAGED_NOTE = "the changes that were staged earlier still take effect with the next reboot";
+const STAGED_NOTE = "changes that were staged earlier will still take effect at the next reboot";
 
 const TRIAL_REBOOTS = "Cannot try the configuration without a reboot: use another mode, or " +
-  "'apply-config --try' with the talosctl of this system, which reboots\ndiff: ";
+  "'apply-config --try' from this project's talosctl, which reboots the node\ndiff: ";
 
-/** Maximum length of the cause of a rollback, which may quote other programs. */
+/** Maximum length of a rollback reason, which may quote other programs' output. */
 const MAX_CAUSE_LENGTH = 2_000;
 /** How long `try()` waits for the verdict on the previous change. */
 const TRY_WAIT_MS = 30_000;
@@ -141,13 +141,13 @@ export class ConfigChanges {
     if (runningChange(changes)?.number === number) return running;
     const fault = (why: string) => invalid(`Cannot read configuration ${number}: ${why}`);
     if (!changes.some((change) => change.number === number)) {
-      throw fault("see 'talosctl config-history' for others");
+      throw fault("it is not in the history; see 'talosctl config-history'");
     }
     const text = await this.deps.config.history.text(this.deps.savedConfig, number);
     if (text !== undefined) return text;
     throw fault(
-      "the node no longer has its text; it erases each one with a key, token or passphrase that " +
-        "it does not use any more",
+      "the node no longer has it; old configurations are erased if they contain a key, token or " +
+        "passphrase that is no longer in use",
     );
   }
 
@@ -155,7 +155,7 @@ export class ConfigChanges {
    * Continues a trial from the previous boot, if any, and erases replaced secrets from the history.
    */
   async resume(): Promise<void> {
-    // The first value comes when the node has a configuration.
+    // The first value arrives once the node is configured.
     for await (const _ of this.deps.config.running.watch(FOREVER)) break;
     this.#watch.follow(this.#state);
     await this.#queue.run(() => this.#keeper.secrets.erase(this.#state));
@@ -179,7 +179,7 @@ export class ConfigChanges {
     return this.#keeper.current;
   }
 
-  /** The end of a line in the log, if the node cannot save its configuration. */
+  /** Log line suffix for a node that cannot save its configuration. */
   get #memoryNote(): string {
     return this.deps.savedConfig.available ? "" : ", in memory only";
   }
@@ -226,7 +226,7 @@ export class ConfigChanges {
     log(`configuration received by API${this.#memoryNote}`);
   }
 
-  /** Waits for a limited time until no trial runs that the node ends by itself. */
+  /** Waits, with a timeout, for an automatic trial to finish. */
   async #awaitVerdict(): Promise<void> {
     const limit = AbortSignal.timeout(TRY_WAIT_MS);
     for await (const { trial } of this.deps.config.pending.watch(limit)) {
@@ -241,8 +241,12 @@ export class ConfigChanges {
     { mayReboot }: { mayReboot: boolean },
   ): Promise<string[]> {
     const { running, next, mode } = request;
-    if (!running) throw precondition("Cannot try the configuration: none is running yet");
-    // The rollback of a trial that has begun with a reboot needs another reboot.
+    if (!running) {
+      throw precondition(
+        "Cannot try the configuration: the node is not configured yet",
+      );
+    }
+    // Rolling back a trial that started with a reboot takes another reboot.
     const involvesReboot = mode === "reboot" || this.#state.trial?.afterBoot;
     if (involvesReboot && !mayReboot) {
       throw invalid(TRIAL_REBOOTS + configDiff(running.config, next.config));
@@ -268,7 +272,7 @@ export class ConfigChanges {
     this.deps.log(`configuration applied on trial by API, ${end}`);
   }
 
-  /** A dry run never gets here, because only a trial without a reboot can be one. */
+  /** A dry run never gets here, because trials that reboot don't support dry runs. */
   async #tryAfterReboot(request: Request, confirmMs: number): Promise<void> {
     const { power, log } = this.deps;
     const keeper = this.#keeper;
@@ -278,7 +282,7 @@ export class ConfigChanges {
     });
     const state = await keeper.validStateAfter(this.#state, event);
     await keeper.commit(state, request.next);
-    log(`configuration for a trial of ${confirmMs / 1000} s after a reboot saved by API`);
+    log(`configuration saved by API, on trial for ${confirmMs / 1000} s after the reboot`);
     const blocked = { action: "try the configuration", remedy: "nothing was changed" };
     try {
       await whenDrained(this.deps, "reboot", blocked, () => {
@@ -309,7 +313,7 @@ export class ConfigChanges {
 
   /**
    * Measures a new baseline for a staged change, because what worked when it was staged may have
-   * been stopped on purpose since then. The client that has sent the change is no part of it.
+   * been stopped on purpose since then. The baseline omits the client that sent the change.
    */
   async #measureStaged(): Promise<HealthyParts | undefined> {
     const { onReboot = "", changes } = this.#state;
@@ -358,7 +362,7 @@ export class ConfigChanges {
     const event: ConfigEvent = cause === undefined
       ? { kind: "pass", warning }
       : { kind: "fail", cause };
-    // A failure of the other thread must not keep a bad configuration running.
+    // A worker thread failure must not keep a bad configuration running.
     const next = await keeper.stateAfter(now, event).catch(() =>
       advance(now, event) as ConfigState
     );
@@ -367,7 +371,7 @@ export class ConfigChanges {
     const parsed = next.isRebooting
       ? undefined
       : await keeper.parse(next.running).catch(() => undefined);
-    // A text that cannot be parsed now takes effect with a reboot.
+    // If the configuration cannot be parsed now, reboot to apply it.
     keeper.publish({ ...next, isRebooting: !parsed }, parsed);
 
     if (cause === undefined) log(`configuration kept: ${warning || "the node works as before"}`);
@@ -375,7 +379,7 @@ export class ConfigChanges {
     else if (parsed) log(`configuration rolled back: ${cause}`);
     else if (mayReboot) {
       log(`rebooting to roll back the configuration: ${cause}`);
-      power.request("reboot", "the failed trial of the configuration");
+      power.request("reboot", "a failed configuration trial");
     }
   }
 }

@@ -48,7 +48,7 @@ Deno.test("ConfigChanges refuses changes whose reboot would return to the releas
     power: { request: (_, origin) => void reboots.push(origin) },
   });
   const next = bytes(withRebootChange(text, "etcd"));
-  const refusal = /would return to the previous release.*--on-reboot/;
+  const refusal = /would roll back to the previous release.*--on-reboot/;
   await assert.rejects(changes.apply(next, "reboot"), refusal);
   await assert.rejects(changes.try(next, 60_000), refusal);
   assert.match((await changes.check(next, "reboot")).refusal ?? "", refusal);
@@ -88,7 +88,7 @@ Deno.test("ConfigChanges.check() warns about an immediate change that the next r
   const savedConfig = new SavedConfig();
   const { changes } = nodeWith(text, { savedConfig });
   const next = bytes(text.replace("clusterName: test", "clusterName: x"));
-  const lost = "the change is only in memory, and the next reboot loses it";
+  const lost = "the change is only in memory and will be lost on reboot";
   const { warnings } = await changes.check(next, "immediate");
   assert.deepEqual(warnings, [`${lost}: this node has no STATE volume`]);
   savedConfig.fail("no key opens it; restore META");
@@ -206,7 +206,7 @@ Deno.test("ConfigChanges.apply() warns that the next boot loses a change with pe
   const text = (await testConfig()).text.replace("persist: true", "persist: false");
   const { changes } = nodeWith(text, { hasSource: () => Promise.resolve(true) });
   const { warnings } = await changes.apply(bytes(`# changed\n${text}`), "auto");
-  assert.match(warnings.join(), /the next boot replaces this change/);
+  assert.match(warnings.join(), /the next boot reloads talos\.config and discards this change/);
 });
 
 Deno.test("ConfigChanges says once how to delete disabled add-ons", async () => {
@@ -230,7 +230,7 @@ Deno.test("ConfigChanges warns that changes of cluster.etcd need a reboot, and r
     log: (line) => done.push(line),
     power: { request: (action) => void done.push(action) },
   });
-  const note = "cluster.etcd: the change takes effect with the next reboot, without a trial";
+  const note = "cluster.etcd: the change takes effect at the next reboot, without a trial";
   assert.deepEqual((await changes.check(next, "immediate")).warnings, [note]);
   assert.deepEqual((await changes.check(next, "reboot")).warnings, []);
   assert.deepEqual((await changes.apply(next, "immediate")).warnings, [note]);
@@ -270,7 +270,7 @@ Deno.test("ConfigChanges refuses a change whose trial would fail, also in a dry 
     return clusterName === "minor" ? [minor] : [];
   });
   const { changes } = nodeWith(text, { checks: preflightChecks(machine) }, config);
-  const refusal = /would be rolled back.*--skip-trial.*\nno such file; correct .* machine.files/;
+  const refusal = /would be rolled back.*--skip-trial.*\nno such file; fix .* machine.files/;
   for (const dryRun of [true, false]) {
     await assert.rejects(changes.apply(named("bad"), "auto", { dryRun }), refusal);
   }
@@ -302,13 +302,13 @@ Deno.test("ConfigChanges refuses a change that harms a pod, unless a flag allows
   const config = new ConfigStore();
   const { changes } = nodeWith(text, { checks: preflightChecks(standInMachine(config)) }, config);
   const next = bytes(withPod);
-  const refusal = /configuration: the static pod b mounts \/var\/c.*\n.* --skip-workload-check/;
+  const refusal = /configuration: static pod b mounts \/var\/c.*\n.* --skip-workload-check/;
   await assert.rejects(changes.apply(next, "auto"), refusal);
   await assert.rejects(changes.apply(next, "onReboot"), refusal);
   assert.match((await changes.check(next, "auto")).refusal ?? "", refusal);
   const allowed = await changes.check(next, "auto", { skipWorkloadCheck: true });
   assert.equal(allowed.refusal, undefined);
-  assert.match(allowed.warnings.join(), /^the static pod b mounts/);
+  assert.match(allowed.warnings.join(), /^static pod b mounts/);
   assert.deepEqual((await changes.try(next, 60_000, { dryRun: true })).warnings, allowed.warnings);
   await changes.apply(next, "onReboot", { skipTrial: true });
 });

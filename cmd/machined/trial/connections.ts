@@ -33,7 +33,7 @@ import type { Regression } from "./health.ts";
 /** The other end of a connection to a port of this machine. */
 type Peer = Pick<SocketRow, "localport" | "remoteip">;
 
-/** What a node knows about other hosts before a change. */
+/** The other hosts that the node knows about before a change. */
 export interface KnownHosts {
   /** The address of the client. Another node may have forwarded its call. */
   readonly client: string | undefined;
@@ -137,7 +137,7 @@ export function neededConnections(config: MachineConfig, known: KnownHosts): Nee
     ...each("an etcd member", peersOf(ETCD_PEER_PORT), "etcd", tcp(ETCD_PEER_PORT)),
     ...each("a node", users, "the API server", tcp(apiServer)),
     ...each("a worker", isControlPlane(config) ? workers : [], "trustd", tcp(TRUSTD_PORT)),
-    ...one("the control planes", controlPlanes, "the kubelet", tcp(KUBELET_PORT)),
+    ...one("the control plane nodes", controlPlanes, "the kubelet", tcp(KUBELET_PORT)),
     ...(isControlPlane(config) ? each : one)("other nodes", hasFlannel ? nodes : [], "flannel", {
       protocol: "udp",
       port: FLANNEL_PORT,
@@ -190,9 +190,9 @@ export function lockedOut(
   return [...byPort].map(([port, all]) => {
     const { who, service } = all[0]!;
     const sources = [...new Set(all.flatMap((one) => one.sources))].slice(0, 5).join(", ");
-    const text = `the firewall locks ${who}${
+    const text = `the firewall blocks ${who}${
       sources && ` (${sources})`
-    } out of ${service} on ${port}`;
+    } from reaching ${service} on ${port}`;
     return { layer: "setting", id: `config.firewall/${port}`, text };
   });
 }

@@ -49,13 +49,13 @@ function causes(open: Record<string, string>, known = KNOWN, before = configWith
 
 Deno.test("lockedOut() names each port that the client or the cluster needs", () => {
   assert.deepEqual(causes(OPEN), []);
-  assert.deepEqual(causes({}).map((text) => text.replace("the firewall locks ", "")), [
-    `the host that sent the change (${ADMIN}) out of the API on TCP port 50000`,
-    `an etcd member (${PLANE}) out of etcd on TCP port 2380`,
-    `a node (${WORKER}) out of the API server on TCP port 6443`,
-    `a worker (${WORKER}) out of trustd on TCP port 50001`,
-    `the control planes (${PLANE}) out of the kubelet on TCP port 10250`,
-    `other nodes (${PLANE}, ${WORKER}) out of flannel on UDP port 4789`,
+  assert.deepEqual(causes({}).map((text) => text.replace("the firewall blocks ", "")), [
+    `the host that sent the change (${ADMIN}) from reaching the API on TCP port 50000`,
+    `an etcd member (${PLANE}) from reaching etcd on TCP port 2380`,
+    `a node (${WORKER}) from reaching the API server on TCP port 6443`,
+    `a worker (${WORKER}) from reaching trustd on TCP port 50001`,
+    `the control plane nodes (${PLANE}) from reaching the kubelet on TCP port 10250`,
+    `other nodes (${PLANE}, ${WORKER}) from reaching flannel on UDP port 4789`,
   ]);
 });
 
@@ -63,7 +63,7 @@ Deno.test("lockedOut() needs the control plane that forwarded a change, not its 
   const known = { ...KNOWN, peers: [peer(PLANE, 50000), peer("172.16.0.1", 50000)] };
   const before = configWith(undefined, "join");
   assert.deepEqual(causes({ ...OPEN, "tcp 50000": CLUSTER }, known, before), []);
-  assert.match(causes(OPEN, known, before).join(), /\(10\.0\.0\.2\) out of the API on/);
+  assert.match(causes(OPEN, known, before).join(), /\(10\.0\.0\.2\) from reaching the API on/);
 });
 
 Deno.test("neededConnections() leaves out what was closed, and flannel if it is not used", () => {
@@ -104,7 +104,7 @@ function tunnelCauses(
 
 Deno.test("lockedOut() names the port of WireGuard if it is closed for a peer", () => {
   const cause = (port: number, address = ` (${ENDPOINT})`) => [
-    `the firewall locks a WireGuard peer${address} out of wg0 on UDP port ${port}`,
+    `the firewall blocks a WireGuard peer${address} from reaching wg0 on UDP port ${port}`,
   ];
   const open = { "udp 51820": `${ENDPOINT}/32` };
   const other = { "udp 51820": CLUSTER };

@@ -3,9 +3,9 @@ import { UdpSocket } from "$ffi/udp.ts";
 import { systemClock } from "$lib/clock/mod.ts";
 import { type Gateway, listGateways, readRows } from "../probes/peers.ts";
 
-/** Time for a gateway to answer an ARP request. */
+/** How long to wait for a gateway's ARP reply. */
 const ARP_MS = 1_000;
-/** The flag of an ARP entry whose hardware address is known: ATF_COM in linux/if_arp.h. */
+/** Marks an ARP entry whose MAC address is known: ATF_COM in linux/if_arp.h. */
 const RESOLVED = 2;
 /** The port of the discard service (RFC 863), which ignores all packets. */
 const DISCARD_PORT = 9;
@@ -38,7 +38,7 @@ export async function reachesGateway(
   return await isFound();
 }
 
-/** Sends a packet that the gateway ignores, so that the kernel asks for its hardware address. */
+/** Sends a packet that the gateway ignores, so that the kernel resolves its MAC address. */
 function discard({ device, address }: Omit<Gateway, "isDefault">): void {
   try {
     using socket = new UdpSocket({ hostname: "0.0.0.0", port: 0 }, { device });

@@ -12,7 +12,7 @@ import { type ProgramFault, PROGRAMS } from "../kubernetes/control_plane/program
 import { isNodeReady, type OwnKube } from "../kubernetes/node/node.ts";
 import type { HostGroups } from "./hosts.ts";
 
-/** What the health checks read. Omitting an optional member skips its check. */
+/** Inputs to the health checks. Omitting an optional member skips its check. */
 export interface HealthDeps {
   readonly services: Pick<ServiceManager, "list">;
   readonly ownKube: (atEndpoint: boolean) => Promise<OwnKube>;
@@ -188,7 +188,7 @@ async function serviceFindings(
   }
   if (!before.services.includes("etcd") || found.some(({ id }) => id === "etcd")) return found;
   await checkEtcd?.(signal).catch((error) => {
-    found.push(finding("etcd", `etcd does not answer: ${messageOf(error)}`));
+    found.push(finding("etcd", `etcd is not responding: ${messageOf(error)}`));
   });
   return found;
 }
@@ -201,7 +201,7 @@ function serviceFinding({ id, state, health, events }: ServiceStatus): Regressio
   );
   const text = `service ${id} is ${state}${reason === "" ? "" : ` (${reason})`}`;
   const starting = `service ${id} is starting`;
-  const texts = { Preparing: starting, Running: starting, Stopping: `service ${id} restarts` };
+  const texts = { Preparing: starting, Running: starting, Stopping: `service ${id} is restarting` };
   const progress = texts[state as keyof typeof texts] ?? text;
   return { layer: "service", id, text, progress, attempt: exit && `${exit.atMs}` };
 }
@@ -251,8 +251,8 @@ async function nodeFindings(
     if (await isNodeReady(own.kube, node, { signal })) return [];
     return [{ layer: "node", id: "ready", text: `node "${node}" is not Ready` }];
   } catch (error) {
-    const text = `node "${node}" cannot be read: ${messageOf(error)}`;
-    return [{ layer: "node", id: UNREADABLE, text, progress: "Kubernetes has to answer" }];
+    const text = `cannot get node "${node}" from Kubernetes: ${messageOf(error)}`;
+    return [{ layer: "node", id: UNREADABLE, text, progress: "Kubernetes is not responding yet" }];
   }
 }
 

@@ -82,7 +82,7 @@ for (
       name: "reports that Kubernetes does not respond, and a missing service",
       deps: fakeDeps({ apid: true, kubelet: true }),
       record: { ...RECORD, services: ["etcd"] },
-      want: ["service etcd does not exist", 'node "a" cannot be read: no answer'],
+      want: ["service etcd does not exist", 'cannot get node "a" from Kubernetes: no answer'],
     },
   ]
 ) {
@@ -153,7 +153,7 @@ Deno.test("missingFrom() ignores a system service that was down before a change"
 Deno.test("missingFrom() asks etcd itself, although its service is healthy", async () => {
   const deps = { ...fakeDeps({ etcd: true }), checkEtcd: () => Promise.reject(new Error("late")) };
   assert.deepEqual(await missingFrom(deps, { services: ["etcd"] }, SIGNAL), [
-    "etcd does not answer: late",
+    "etcd is not responding: late",
   ]);
 });
 
@@ -165,7 +165,7 @@ Deno.test("missingFrom() requires the endpoint only if it answered before the ch
   };
   const missing = async (before: HealthDeps, after: HealthDeps) =>
     await missingFrom(after, await healthyParts(before, SIGNAL), SIGNAL);
-  assert.deepEqual(await missing(healthy, down), ['node "a" cannot be read: off']);
+  assert.deepEqual(await missing(healthy, down), ['cannot get node "a" from Kubernetes: off']);
   assert.deepEqual(await missing(down, down), []);
   assert.deepEqual(await missing(down, fakeDeps({ kubelet: true }, "False")), [
     'node "a" is not Ready',

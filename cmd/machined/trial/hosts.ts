@@ -6,24 +6,29 @@ import { canonicalIp } from "$lib/codec/mod.ts";
 import { type NetworkStatus, RESOLVERS } from "$lib/resources/mod.ts";
 import { APID_PORT } from "$lib/role/paths.ts";
 
-/** Groups of host addresses, by the name that messages use. One host of each group must answer. */
+/** Host addresses, grouped by role. At least one host in each group must respond. */
 export type HostGroups = Readonly<Record<string, readonly string[]>>;
 
 const CLIENT = "the host that sent the change";
 const CONTROL_PLANES = "the control planes";
 const NAME_SERVERS = "the name servers";
 const GATEWAYS = "the gateway";
+/** The names above are keys in saved baselines, so messages reword them here. */
+const LABELS: Readonly<Record<string, string>> = {
+  [CONTROL_PLANES]: "the control plane nodes",
+  [NAME_SERVERS]: "the DNS servers",
+};
 
-/** Time for a host to answer. */
+/** How long to wait for a host to respond. */
 const ANSWER_MS = 1_500;
 const POLL_MS = 20;
 const DNS_PORT = 53;
-/** Number of hosts of a group that are asked. */
+/** Maximum number of hosts to probe per group. */
 const MAX_HOSTS = 5;
 
 /**
- * Returns the current name servers and gateways. Unlike the hosts of the other groups, a change may
- * replace these.
+ * Returns the current DNS servers and gateways. Unlike the other groups, these can be replaced by
+ * the change itself.
  */
 function ofNetwork(network: NetworkStatus | undefined): HostGroups {
   const routes = Object.values(network?.routes ?? {}).filter(({ gateway }) => gateway);
@@ -37,7 +42,7 @@ function ofNetwork(network: NetworkStatus | undefined): HostGroups {
   };
 }
 
-/** Returns the hosts that answer now, in their groups. Groups without such a host are left out. */
+/** Returns the hosts that currently respond, by group. Omits groups in which none does. */
 export async function answeringHosts(
   { network, client, controlPlanes }: {
     readonly network: NetworkStatus | undefined;
@@ -62,7 +67,7 @@ export async function answeringHosts(
   return Object.fromEntries(found.filter(([role]) => role !== GATEWAYS || found.length === 1));
 }
 
-/** Returns a reason for each group of which no host answers any more. */
+/** Returns a message for each group whose hosts have all stopped responding. */
 export async function silentHosts(
   before: HostGroups,
   network: NetworkStatus | undefined,
@@ -72,13 +77,14 @@ export async function silentHosts(
   const reasons = await Promise.all(
     Object.entries(before).map(async ([role, known]) => {
       const addresses = (current[role] ?? known).slice(0, MAX_HOSTS);
-      // A machine can be its own name server. In any other group, an address of this machine means
+      // A machine can be its own DNS server. In any other group, an address of this machine means
       // that it has taken that address from the other host, which it can no longer reach.
       const results = await Promise.all(
         addresses.map((one) => isOwn(one) ? role === NAME_SERVERS : probe(one, portOf(role))),
       );
       if (results.includes(true)) return [];
-      return [`no answer from ${role} (${addresses.join(", ") || "none is configured"})`];
+      const listed = addresses.join(", ") || "none is configured";
+      return [`no response from ${LABELS[role] ?? role} (${listed})`];
     }),
   );
   return reasons.flatMap((some) => some);

@@ -31,8 +31,8 @@ Deno.test("silentHosts() needs one host of each group, and asks the new name ser
   const moved = network("203.0.113.1", "203.0.113.53");
   const probe = only("192.0.2.11", "192.0.2.53");
   assert.deepEqual(await silentHosts(before, moved, probe), [
-    "no answer from the host that sent the change (198.51.100.7)",
-    "no answer from the name servers (203.0.113.53)",
+    "no response from the host that sent the change (198.51.100.7)",
+    "no response from the DNS servers (203.0.113.53)",
   ]);
 });
 

@@ -1,4 +1,4 @@
-/** Judges the trials of configurations, by applying the health rule to a running node. */
+/** Decides the outcome of a configuration trial by running health checks on the node. */
 import { pollUntil, systemClock, unlessAborted } from "$lib/clock/mod.ts";
 import type { PlannedChange } from "$lib/config/mod.ts";
 import {
@@ -32,7 +32,7 @@ import type { BaselineOptions, Judge } from "./watch.ts";
 
 /** How long to wait for the controllers to pass a change on. Some also wait for other machines. */
 const CONTROLLERS_MS = 10_000;
-/** Time limit for the calls of one check, and for the check as a whole. */
+/** Timeouts for the API calls in one check, and for the whole check. */
 const CHECK_MS = { calls: 10_000, all: 20_000 } as const;
 /** Maximum number of changed fields that a message names. */
 const MAX_NAMED = 3;
@@ -40,7 +40,7 @@ const PROBLEMS_MS = 3_000;
 const POLL_MS = 100;
 /** For this long after a change, a failing probe may still be recovering from that change. */
 const SETTLE_MS = 75_000;
-/** Time for a new static pod to start and to exit. */
+/** How long a new static pod needs to start and, if it is broken, exit. */
 const STATIC_PODS_MS = 4_000;
 /**
  * For this long after a rollback, the baseline of the next change includes what worked before the
@@ -60,8 +60,8 @@ export class ConfigJudge implements Judge {
   readonly #probing: Probing;
   readonly #manifests: ManifestEffect;
   /**
-   * The baseline of the last change that was rolled back. Programs and pods need time to recover. A
-   * baseline from that time would require little, so the node would keep the same change next time.
+   * The last rolled-back change's baseline. Components and pods need time to recover, and a
+   * baseline measured meanwhile would be so weak that the same change would pass on a retry.
    */
   #undone: { readonly baseline: HealthyParts; readonly atMs: number } | undefined;
 
@@ -91,7 +91,7 @@ export class ConfigJudge implements Judge {
     const now = await measureNode(this.machine, health, plan, options.client);
     const baseline = joined({ ...now, probes }, known);
     if (options.skipWorkloadCheck) return { ...baseline, userPods: undefined };
-    // The last trial can have made its pods restart, so these restarts do not exempt them.
+    // The last trial may have caused these pods' restarts, so the restarts don't exempt them.
     const fromUndoneTrial = now.userPods && this.#undoneWithin(STABLE_SECONDS * 1_000)?.userPods;
     return { ...baseline, userPods: joinedPods(baseline.userPods, fromUndoneTrial) };
   }
@@ -108,7 +108,7 @@ export class ConfigJudge implements Judge {
     await using probes = this.#probing.begin(baseline.probes, afterBoot);
     await this.#waitForControllers(baseline, signal);
     // Each step runs only if those before it have passed. Probes start pods, and would only repeat
-    // what the checks of the node have found.
+    // what the node's health checks found.
     const check = async () => {
       const found = await this.#checkNode(baseline);
       if (found.length > 0) {
@@ -144,7 +144,7 @@ export class ConfigJudge implements Judge {
     return { cause: fullCause(verdict, added, baseline.fields) };
   }
 
-  /** The wait has a limit, so that a configuration that keeps apid from starting is rolled back. */
+  /** Times out, so that a configuration that keeps apid from starting is still rolled back. */
   untilApiIsUp(): Promise<void> {
     return this.machine.services.waitUp(["apid"], { timeoutMs: this.totalMs }).catch(() => {});
   }
@@ -152,7 +152,7 @@ export class ConfigJudge implements Judge {
   #probePodWarning({ probes }: HealthyParts): string | undefined {
     const running = this.machine.config.running.value?.config;
     if (!running || readsStaticPods(running) || !probes?.measured?.includes("podStart")) return;
-    return "the trial could not check that pods work, because the kubelet ignores the probe pod " +
+    return "the trial could not check that pods work, because the kubelet ignores the test pod " +
       "while machine.kubelet.extraArgs sets pod-manifest-path";
   }
 
@@ -168,7 +168,7 @@ export class ConfigJudge implements Judge {
     return SETTLE_MS - Math.abs(systemClock.now() - Math.max(0, ...times));
   }
 
-  /** Checks all that needs neither a probe nor the user's pods. */
+  /** Runs every check except the probes and the user's pods. */
   async #checkNode(baseline: HealthyParts): Promise<readonly Regression[]> {
     const isPending = this.machine.settings.pending().length > 0;
     const running = this.machine.config.running.value?.config;
@@ -181,12 +181,12 @@ export class ConfigJudge implements Judge {
     const work = findRegressions(this.#health, { ...baseline, ...renamed, ...moved }, calls);
     const found = await unlessAborted(work, AbortSignal.timeout(CHECK_MS.all))
       .catch((error): Regression[] => [{ layer: "service", id: "checks", text: `${error}` }]);
-    // Problems are all that is left, and they may have ended already, so check them again.
+    // Only problems remain, and they may already be resolved, so refresh them.
     if (found[0]?.layer === "problem") await this.#refreshProblems();
     // A pending setting may be waiting for the network or a service, whose regressions say more.
     if (found.length > 0 || !isPending) return found;
     const text = `not applied yet: ${this.machine.settings.pending().join(", ")}`;
-    return [{ layer: "setting", id: PENDING, text, progress: "the node applies the change" }];
+    return [{ layer: "setting", id: PENDING, text, progress: "the node is applying the change" }];
   }
 
   #refreshProblems(): Promise<void> {

@@ -35,7 +35,7 @@ export class ManifestEffect {
   #checkedConfig: MachineConfig | undefined;
   /** The objects before the change on trial. Undefined if it changes no manifest. */
   #before: readonly KubeObject[] | undefined;
-  /** The objects that have last passed the check. */
+  /** The objects that most recently passed the check. */
   #passed: readonly KubeObject[] | undefined;
 
   constructor(readonly host: Host, readonly open = openAddonCluster) {}
@@ -62,7 +62,7 @@ export class ManifestEffect {
       if (lines.length === 0) return [];
       return [{ ...regression, text: limitItems(lines, MAX_NAMED).join("; "), isFinal: true }];
     } catch (error) {
-      return [{ ...regression, text: `the manifests cannot be checked: ${messageOf(error)}` }];
+      return [{ ...regression, text: `cannot check the manifests: ${messageOf(error)}` }];
     }
   }
 

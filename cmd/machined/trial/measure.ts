@@ -91,9 +91,9 @@ export type MeasuredMachine = CheckedMachine & ProbedMachine & {
   readonly etcd: { readonly controlPlaneNames: { read(): Promise<readonly string[]> } };
 };
 
-/** Time limit for measuring the baseline before a change. It is short, because a client waits. */
+/** Timeout for measuring the baseline. It is short because a client is waiting. */
 const BASELINE_MS = 5_000;
-/** Time limit for reading the pods, which tenants can make large. */
+/** Timeout for listing pods. Tenants can make the list very large. */
 const PODS_MS = 20_000;
 
 export function endpointOf({ config }: Pick<CheckedMachine, "config">): string {
@@ -176,7 +176,7 @@ async function measureConnections(
   });
 }
 
-/** Divides add-ons by whether all their pods run as configured. Omits those without a manifest. */
+/** Splits add-ons by whether all their pods run as configured. Omits those without a manifest. */
 async function measureAddons(
   machine: CheckedMachine,
   names: readonly string[],

@@ -33,10 +33,10 @@ const COSTLY: readonly ProbeName[] = [
 
 /** If these probes fail before a change, they are not repeated, because waiting does not help. */
 const LASTING: readonly ProbeName[] = ["registries", "room", "staticPods"];
-/** These probes depend on a program that watches the API server, such as kube-proxy. */
+/** These probes depend on a component that watches the API server, such as kube-proxy. */
 const WATCHING: readonly ProbeName[] = ["service", "scheduling", "newService", "endpointSlices"];
 
-/** How many subjects a warning names. Each pod that the kubelet has rejected is one. */
+/** Maximum number of subjects in a warning. Each pod that the kubelet rejected is a subject. */
 const MAX_NAMED = 10;
 
 /** Returns the probes that cover a change. */
@@ -44,7 +44,7 @@ export function probesFor(plan: readonly PlannedChange[]): ProbeName[] {
   return [...new Set(plan.flatMap(({ path }) => probesOf(path) ?? []))];
 }
 
-/** Only the fields that change the API server or its etcd have the probe `admission`. */
+/** Only fields that affect the API server or etcd are covered by the `admission` probe. */
 function concernsApiServer(names: readonly string[]): boolean {
   return names.includes("admission");
 }
@@ -94,7 +94,7 @@ export function probeRegressions(
 
 export function failedProbe(name: string, error: unknown): Regression {
   const text = `cannot check that ${claim(name)}: ${messageOf(error)}`;
-  return { layer: "probe", id: `${name}/`, text, progress: "the probes have to pass" };
+  return { layer: "probe", id: `${name}/`, text, progress: "the probes have not passed yet" };
 }
 
 /**
@@ -111,16 +111,16 @@ function ranking({ code }: Problem) {
 
 /** The progress messages for probes that normally fail for a while after a good change. */
 const WAITING: Partial<Record<ProbeName, string>> = {
-  podStart: "a new pod has to start",
-  podNetwork: "pods have to reach another node",
-  transport: "pods have to reach another node over TCP and UDP",
-  egress: "pods have to reach the gateway",
-  service: "pods have to reach a Service",
-  newService: "kube-proxy has to serve a new Service",
-  dns: "pods have to resolve names",
-  kubelet: "the kubelet has to serve the API server",
-  endpointSlices: "a new Service has to get its endpoints",
-  scheduling: "a new pod has to be scheduled",
+  podStart: "the test pod has not started yet",
+  podNetwork: "pods cannot reach other nodes yet",
+  transport: "pods cannot reach other nodes over TCP and UDP yet",
+  egress: "pods cannot reach the gateway yet",
+  service: "pods cannot reach Services yet",
+  newService: "kube-proxy has not picked up a new Service yet",
+  dns: "pods cannot resolve DNS names yet",
+  kubelet: "the API server cannot reach the kubelet yet",
+  endpointSlices: "a new Service has no endpoints yet",
+  scheduling: "the test pod has not been scheduled yet",
 };
 
 /**
@@ -133,10 +133,11 @@ export function probeWarnings(baseline: HealthyParts, plan: readonly PlannedChan
     .map(([name, subjects]) => {
       const text = claim(name);
       const which = limitedList(subjects.filter((subject) => subject !== ""), MAX_NAMED);
-      return `the trial does not check that ${text}: this fails already${which && ` for ${which}`}`;
+      return `the trial does not check that ${text}: that check is already ` +
+        `failing${which && ` for ${which}`}`;
     });
   const addons = (baseline.uncheckedWorkloads ?? []).map((name) =>
-    `the trial does not check that the new pods of ${name} start: ` +
+    `the trial does not check that new ${name} pods start: ` +
     "not all of its pods are known to be ready and up to date"
   );
   const { omitted } = baseline.userPods ?? {};
@@ -151,7 +152,7 @@ function unmeasuredWarnings(baseline: HealthyParts, plan: readonly PlannedChange
   const what = unknown.length === 1 ? claim(unknown[0]!) : "pods work";
   const reason = baseline.node === undefined
     ? "Kubernetes does not report this node as Ready"
-    : `no result before the change from ${unknown.join(", ")}`;
+    : `these probes had no result before the change: ${unknown.join(", ")}`;
   return [`the trial does not check that ${what}: ${reason}`];
 }
 
@@ -206,7 +207,7 @@ export class Probing {
   /**
    * Starts the probes after a change.
    *
-   * @param afterBoot whether all errors count as silence, as they end when other pods have started
+   * @param afterBoot whether to treat errors like timeouts, since they stop once other pods start
    */
   begin(baseline: ProbeBaseline | undefined, afterBoot = false): TrialProbes {
     const names = Object.keys(baseline?.failing ?? {}) as ProbeName[];
@@ -247,7 +248,7 @@ export class Probing {
           old = undefined;
         }
         const found = await compare(names.filter((name) => !passed.includes(name)), pod);
-        // The kubelet tries the same pod again only after a long pause.
+        // The kubelet backs off for a long time before it retries the same pod.
         if (found.some(({ id, attempt }) => id === "podStart/" && attempt)) replacePod();
         return found;
       },
@@ -273,6 +274,6 @@ export class Probing {
 
   readonly #remove = async (pod: ProbePod | undefined): Promise<void> => {
     await pod?.[Symbol.asyncDispose]()
-      .catch((error) => this.#logFault(`Cannot remove the probe pod: ${messageOf(error)}`));
+      .catch((error) => this.#logFault(`Cannot remove the test pod: ${messageOf(error)}`));
   };
 }

@@ -62,5 +62,5 @@ Deno.test("Probing asks the API server of its own node to admit a pod, not KubeP
   const baseline = { failing: { admission: [] }, measured: ["admission"], slowestMs: 0 };
   await using probes = probing.begin(baseline);
   const [regression] = await probes.regressions(new AbortController().signal);
-  assert.match(regression?.text ?? "", /a new pod gets no service account token/);
+  assert.match(regression?.text ?? "", /new pods do not get a service account token/);
 });

@@ -1,4 +1,4 @@
-/** The trial of a new release: the checks of the node, its probes, and the pods of DaemonSets. */
+/** Checks a new release on trial: node health, probes and DaemonSet pods. */
 import type { ProbeName } from "$lib/config/mod.ts";
 import type { HealthyParts, ProbeBaseline } from "../config/state.ts";
 import type { ProbedMachine } from "../probes/context.ts";
@@ -42,9 +42,9 @@ export async function releaseBaseline(
   const passed = outcomes.filter(({ problems }) => problems.length === 0);
   const failures = outcomes.flatMap(({ problems }) => problems.map(({ detail }) => detail));
   for (const text of [...failures, ...errors.map(({ text }) => text)]) {
-    machine.log(`fails before the upgrade, so the new release need not repair it: ${text}`);
+    machine.log(`already failing before the upgrade, so the trial will ignore it: ${text}`);
   }
-  machine.log(`the new release has to pass these probes: ${listNames(passed) || "none"}`);
+  machine.log(`the new release must pass these probes: ${listNames(passed) || "none"}`);
   const isChecked = checksWorkloads(machine.config.running.value?.config);
   const pods = isChecked ? await measurePods(machine, signal) : undefined;
   const userPods = pods && afterReboot(pods);

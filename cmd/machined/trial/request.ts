@@ -43,7 +43,7 @@ export interface Applied {
   readonly diff: string;
   /** Whether the node already runs a configuration with the same values. */
   readonly isUnchanged?: boolean;
-  /** One line for each effect: when a field is applied, or which program restarts. */
+  /** One line for each effect: when a field is applied, or which component restarts. */
   readonly effects: readonly string[];
   /** Warnings about the change. */
   readonly warnings: readonly string[];
@@ -56,7 +56,7 @@ export interface Applied {
 export interface ApplyOptions extends Pick<ApplyEvent, "endsTrial"> {
   /** Fail if the node has a configuration. */
   readonly first?: boolean;
-  /** Make all checks, but change nothing. */
+  /** Run all checks, but change nothing. */
   readonly dryRun?: boolean;
   /** Keep the change even if something stops working. */
   readonly skipTrial?: boolean;
@@ -84,7 +84,7 @@ export interface Request extends ApplyOptions {
   readonly plan: readonly PlannedChange[];
   /** Whether this configuration would install the machine. */
   readonly isBlankMachine: boolean;
-  /** The answer for the client, as far as it is known before the change. */
+  /** The parts of the response that are known before the change is applied. */
   readonly applied: Applied;
 }
 

@@ -59,14 +59,14 @@ export class SecretGuard {
       credentialsOf(next.config),
     );
     if (fields.length === 0) return undefined;
-    return "Cannot apply the configuration: it has secrets that the node has replaced or removed, " +
-      `for example with 'talosctl rotate-ca': ${fields.join(", ")}; take them from the running ` +
-      "configuration, or if nobody else knows them, use 'apply-config --allow-replaced-secrets' " +
-      "with the talosctl of this system";
+    return "Cannot apply the configuration: it contains secrets that have since been rotated or " +
+      `removed, for example by 'talosctl rotate-ca': ${fields.join(", ")}; copy the current ` +
+      "values from the running configuration, or, if the old ones were never exposed, use " +
+      "'apply-config --allow-replaced-secrets' from this project's talosctl";
   }
 
   /**
-   * Remembers the secrets that `next` gives up, now or with the next boot. Call it before `next`
+   * Remembers the secrets that `next` drops, now or at the next boot. Call it before `next`
    * is saved: a power failure must not leave a change without this record.
    */
   async record(now: ConfigState, next: ConfigState): Promise<void> {
@@ -95,7 +95,7 @@ export class SecretGuard {
       const gone = before && await Promise.all(textsOf(before).map(isUnwanted));
       if (gone?.includes(true) ?? true) await config.history.erase(savedConfig, isUnwanted);
     } catch (error) {
-      log(`Cannot erase replaced secrets from the history: ${messageOf(error)}`);
+      log(`Cannot erase rotated secrets from the history: ${messageOf(error)}`);
     }
     for (const text of this.#parsed.keys()) if (!texts.includes(text)) this.#parsed.delete(text);
   }
@@ -161,8 +161,8 @@ function hasUnusedSecret({ credentials }: Holdings, used: readonly Holdings[]): 
 }
 
 /**
- * Returns whether a passphrase belongs to a volume that is no longer configured. The data of such a
- * volume stay on the disk, and only this passphrase can open them.
+ * Returns whether a passphrase belongs to a volume that is no longer configured. Such a volume's
+ * data stays on the disk, and only this passphrase can unlock it.
  */
 function opensRemovedVolume({ volume }: Credential, present: readonly Holdings[]): boolean {
   return volume !== undefined && !present.some(({ volumes }) => volumes.includes(volume));

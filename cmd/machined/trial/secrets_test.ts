@@ -9,7 +9,7 @@ import { machineWith } from "./testing.ts";
 const { text: FIRST, config: { machine, cluster } } = await testConfig();
 const { text: WORKER } = await testConfig("join");
 const next = await createSecrets({ now: new Date() });
-const REPLACED = /it has secrets that the node has replaced or removed/;
+const REPLACED = /it contains secrets that have since been rotated or removed/;
 const UNTRIED = { skipTrial: true };
 
 function changed(text: string, values: Record<string, unknown>): string {
@@ -63,7 +63,7 @@ Deno.test("a node refuses each configuration from before and during a rotation, 
   const later = await it.boot();
   for (const [i, text] of texts.slice(0, -1).entries()) {
     await assert.rejects(later.apply(text), /talosctl rotate-ca/, `configuration ${i + 1}`);
-    await assert.rejects(later.changes.textOf(i + 1), /no longer has its text/);
+    await assert.rejects(later.changes.textOf(i + 1), /no longer has it;/);
   }
   for (const mode of ["immediate", "onReboot", "reboot"] as const) {
     await assert.rejects(later.apply(texts.at(-2)!, mode), /rotate-ca': cluster\.token;/);
@@ -129,7 +129,7 @@ Deno.test("a node refuses a replaced passphrase, and has no fast hash of it", as
   await node.apply(withVolume("new", "other"), "auto", UNTRIED);
   await assert.rejects(
     node.apply(withVolume("other", "weak")),
-    /keys\[1\]\.static\.passphrase; take/,
+    /keys\[1\]\.static\.passphrase; copy/,
   );
   const [salt = ""] = (await Deno.readTextFile(join(it.directory, "replaced-secrets"))).split("\n");
   const fast = [createHash("sha256"), createHmac("sha256", salt)].map((one) =>
@@ -146,7 +146,7 @@ Deno.test("a node refuses a WireGuard key that was removed", async () => {
   await using it = await machineWith(text);
   const node = await it.boot();
   await node.apply(FIRST, "auto", UNTRIED);
-  await assert.rejects(node.apply(text), /wireguard\.privateKey; take/);
+  await assert.rejects(node.apply(text), /wireguard\.privateKey; copy/);
 });
 
 Deno.test("a node restores files, variables, logins and a removed volume from its history", async () => {

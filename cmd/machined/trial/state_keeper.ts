@@ -28,7 +28,7 @@ export interface StateKeeperDeps {
   readonly log: (line: string) => void;
 }
 
-/** It has no lock of its own. Its caller makes one change at a time. */
+/** Not safe for concurrent use: the caller must serialize changes. */
 export class StateKeeper {
   readonly secrets: SecretGuard;
 
@@ -55,7 +55,7 @@ export class StateKeeper {
   }
 
   /**
-   * Returns the state after an event, and changes nothing.
+   * Returns the state that an event would lead to, without side effects.
    *
    * @throws {ConnectError} if the event is refused
    */
@@ -80,8 +80,8 @@ export class StateKeeper {
     } catch (error) {
       throw precondition(
         boundedText(
-          "Cannot apply the configuration now: the one that is saved for the next boot would be " +
-            `invalid with this change; reboot first\n${messageOf(error)}`,
+          "Cannot apply the configuration now: this change would make the configuration that " +
+            `is staged for the next boot invalid; reboot first\n${messageOf(error)}`,
         ),
       );
     }

@@ -1,4 +1,4 @@
-/** The rule for the user's pods in a trial: those that were ready before have to be ready again. */
+/** Checks that the user's pods that were ready before a change are ready again after it. */
 import type { MachineConfig } from "$lib/config/mod.ts";
 import type { Cri } from "$lib/containerd/mod.ts";
 import {
@@ -44,24 +44,24 @@ type PodMachine = KubeMachine & {
   readonly probeFailures?: ProbeFailures;
 };
 
-/** The pods of this node at one moment, except those of exempt namespaces. */
+/** A snapshot of this node's pods, excluding exempt namespaces. */
 export interface NodePods {
   readonly pods: readonly Pod[];
   /** The IDs of the running containers. Kubernetes shows old ones until the kubelet reports. */
   readonly running: ReadonlySet<string>;
-  /** The extended resources of which the node has at least one, such as `nvidia.com/gpu`. */
+  /** The extended resources that the node has available, such as `nvidia.com/gpu`. */
   readonly resources: readonly string[];
   readonly nowMs: number;
   readonly probeFailures?: ProbeFailures | undefined;
-  /** The namespaces whose pods are not all in `pods`. */
+  /** Namespaces for which `pods` is incomplete. */
   readonly skipped?: readonly SkippedObject[];
 }
 
 /** A pod is required only if it has been ready for this long. */
 const READY_MS = 120_000;
-/** A container that has restarted during the trial has to run this long. */
+/** A container that has restarted during the trial must stay up for this long. */
 const RUNNING_MS = 15_000;
-/** The longest time for which a trial watches pods, unless one of their probes fails. */
+/** Maximum time that a trial watches pods, unless one of their probes fails. */
 const MAX_WATCH_MS = 35_000;
 /** The kubelet needs about this long to report the result of a probe. */
 const REPORT_MS = 2_000;
@@ -102,7 +102,7 @@ async function readNodePods(
     listPods(own.kube, own.node, signal, {
       fields: POD_FIELDS,
       terms: baseline ? [] : ["status.phase=Running"],
-      // What a truncated pod has lost may be the very reason to require it.
+      // Truncation may have dropped the fields that make this pod required.
       keep: (pod) => isNeeded(pod) || !baseline && pod.isTruncated ? pod : undefined,
       exempt,
       skipped,
@@ -136,20 +136,20 @@ export async function measurePods(
   try {
     return podBaseline(await readNodePods(machine, signal));
   } catch (error) {
-    machine.log(`cannot read the pods of this node: ${messageOf(error)}`);
+    machine.log(`cannot list the pods on this node: ${messageOf(error)}`);
     return { pods: [], resources: [], watchMs: 0, unchecked: messageOf(error) };
   }
 }
 
-/** Returns why a change must not start with this baseline: its trial would miss some pods. */
+/** Returns a reason to refuse the change if the baseline is missing some pods. */
 export function uncheckedPodsFault(baseline: PodBaseline | undefined): string | undefined {
   if (baseline?.unchecked === undefined) return undefined;
-  return `cannot check all pods of this node: ${baseline.unchecked}; to continue without this ` +
+  return `cannot check all pods on this node: ${baseline.unchecked}; to continue without this ` +
     "check, add --skip-workload-check";
 }
 
 /**
- * Returns what a trial requires. It leaves out Jobs, static pods, our add-ons, and pods that have
+ * Returns the pods that a trial requires. Omits Jobs, static pods, our add-ons, and pods that have
  * not been ready for two minutes or have restarted in the last ten.
  */
 export function podBaseline(node: NodePods): PodBaseline {
@@ -206,9 +206,9 @@ export function afterReboot(baseline: PodBaseline): PodBaseline {
 export interface PodLoss {
   readonly pod: Pod;
   readonly reason: string;
-  /** Whether the kubelet has ended the pod for good. */
+  /** Whether the kubelet has terminated the pod permanently. */
   readonly isFinal: boolean;
-  /** The number of the run that has ended with an exit, if the container has exited. */
+  /** The restart count, if a container has exited. Distinguishes one exit from the next. */
   readonly restarts?: number;
 }
 
@@ -236,7 +236,7 @@ export function lostPods(baseline: PodBaseline, now: NodePods): PodLoss[] {
     const isStale = containersOf(pod).some(({ state, containerID = "" }) =>
       state?.running && !now.running.has(containerID.replace(/^.*\/\//, ""))
     );
-    return isStale ? [{ pod, reason: "its containers do not run yet", isFinal: false }] : [];
+    return isStale ? [{ pod, reason: "its containers are not running yet", isFinal: false }] : [];
   });
 }
 
@@ -295,8 +295,8 @@ export async function podRegressions(
 }
 
 function unreadPods(reason: string): Regression {
-  const text = `the pods of this node cannot be read: ${reason}`;
-  return { layer: "node", id: "pods", text, progress: "Kubernetes has to answer" };
+  const text = `cannot list the pods on this node: ${reason}`;
+  return { layer: "node", id: "pods", text, progress: "Kubernetes is not responding yet" };
 }
 
 async function podRegression(loss: PodLoss, others: number): Promise<Regression> {
@@ -315,7 +315,7 @@ async function podRegression(loss: PodLoss, others: number): Promise<Regression>
   };
 }
 
-/** Returns the last error that an exited container has printed, as the end of a message. */
+/** Returns the last error that an exited container printed, as a message suffix. */
 async function outputOf(pod: Pod): Promise<string> {
   const { log, stage } = podFailure(pod);
   if (!log || stage !== "exit") return "";

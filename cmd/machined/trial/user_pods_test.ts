@@ -25,7 +25,12 @@ const CASES: readonly [title: string, before: PodFields, now: PodFields, reason?
   ["is no longer ready", {}, UNREADY, /is not ready/],
   ["is evicted", {}, EVICTED, /Evicted: no space/],
   ["has just restarted", {}, { container: crashed(3) }, /has restarted/],
-  ["is ready only in a stale status", {}, { container: { containerID: "x://c0" } }, /do not run/],
+  [
+    "is ready only in a stale status",
+    {},
+    { container: { containerID: "x://c0" } },
+    /are not running/,
+  ],
   ["a DaemonSet has replaced", { metadata: AGENT }, {
     ...UNREADY,
     metadata: { ...AGENT, uid: "u2" },

@@ -35,7 +35,7 @@ interface RepeatedError {
   readonly attempts: readonly string[];
 }
 
-/** What a trial has observed so far. Times are relative to its start. */
+/** A trial's observations so far. Times are relative to its start. */
 export interface TrialProgress {
   /** The time of the last check. */
   readonly atMs?: number;
@@ -214,7 +214,7 @@ export function describeWait(
     return { reason: findings[0].text, isSymptom: false, isWatching: true };
   }
   if (findings.length === 0) {
-    const reason = `the pods have to stay ready for at least ${formatDuration(watchMs)}`;
+    const reason = `checking that pods stay ready for at least ${formatDuration(watchMs)}`;
     const isWatching = watchMs > CLEAN_MS.restarted;
     return { reason: isWatching ? reason : "", isSymptom: false, isWatching };
   }

@@ -17,9 +17,9 @@ import type { TrialWait, Verdict } from "./verdict.ts";
 export interface BaselineOptions {
   /** The address of the host that has sent the change. */
   readonly client?: string | undefined;
-  /** The baseline of a trial that the change joins. All of it stays required. */
+  /** The baseline of a trial that is already running. Everything in it is still required. */
   readonly earlier?: HealthyParts | undefined;
-  /** Whether the user's pods need not stay ready. */
+  /** Whether to skip checking that the user's pods stay ready. */
   readonly skipWorkloadCheck?: boolean | undefined;
 }
 
@@ -64,7 +64,7 @@ export class TrialWatch {
     if (!open) return;
     const { signal } = this.#over = new AbortController();
     void this.#verdict(open, signal)
-      .catch((error) => ({ cause: `the checks failed: ${messageOf(error)}` }))
+      .catch((error) => ({ cause: `the health checks could not be run: ${messageOf(error)}` }))
       .then((verdict) => this.listener.onEnd(verdict, signal));
   }
 

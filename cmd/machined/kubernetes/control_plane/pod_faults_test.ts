@@ -137,7 +137,7 @@ Deno.test("PodFaults names the flag in the configuration that the error of a com
     status.message = message!;
     const fault = await pods.find() ?? "";
     assert.ok(
-      fault.includes(`${message}; correct "${flag}" in cluster.apiServer.extraArgs; see`),
+      fault.includes(`${message}; fix "${flag}" in cluster.apiServer.extraArgs; see`),
       fault,
     );
   }
@@ -171,8 +171,8 @@ Deno.test("PodFaults reports an image that cannot be pulled, and does not pull i
   it.pullFault = "not found";
   assert.equal(await pods.find(), undefined, "the kubelet may be pulling it");
   await clock.advance(MINUTE_MS);
-  const fault =
-    `kube-apiserver does not start: Cannot pull image "${IMAGE}": not found; check its name, and ` +
+  const fault = `kube-apiserver does not start: Cannot pull image "${IMAGE}": not found; ` +
+    "check the image name, and " +
     "the registry's mirrors in machine.registries";
   assert.deepEqual([await pods.find(), await pods.find(), it.pulls], [fault, fault, 1]);
   it.isPulled = true;

@@ -30,7 +30,7 @@ Deno.test("applyObjects() continues after an error, and reports it", async () =>
   };
   const objects = ["a", "b", "c"].map((name) => object("ConfigMap", name));
   const error = await applyNew(api, objects).catch((error: unknown) => error);
-  assert.match(`${error}`, /^ProblemError: b is not valid; correct it/);
+  assert.match(`${error}`, /^ProblemError: b is not valid; fix the manifest/);
   assert.deepEqual(tried, ["a", "b", "c"]);
   assert.equal(problemIn(error)?.code, "manifest.applyFailed");
   assert.ok(`${error}`.includes(`"talosctl get manifests --namespace ${UserManifest.namespace}"`));

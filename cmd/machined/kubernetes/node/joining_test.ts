@@ -168,7 +168,7 @@ Deno.test("withFlag() names the configured flag that the error of the kubelet me
   const error = new Error('container kubelet exited with code 1: bad --node-ip "10.9.0.1"');
   assert.equal(
     (withFlag(error, { machine }) as Error).message,
-    `${error.message}; correct "node-ip" in machine.kubelet.extraArgs with ` +
+    `${error.message}; fix "node-ip" in machine.kubelet.extraArgs with ` +
       '"talosctl edit machineconfig"',
   );
   assert.equal(withFlag(error, config), error);
