@@ -63,7 +63,7 @@ testUnless(
     assert.equal(earlier.length, 7);
     for (const [i, text] of earlier.entries()) {
       const { ok, output } = await apply(text, MODES[i % MODES.length]!);
-      assert.ok(!ok && /secrets that the node has replaced/.test(output), `${i}: ${output}`);
+      assert.ok(!ok && /secrets that have since been rotated/.test(output), `${i}: ${output}`);
     }
     assert.deepEqual(await nodes.other.state(), state);
   },

@@ -103,7 +103,10 @@ bootTest("the firewall closes a port from the boot until it is removed", async (
 
 bootTest("a rule that locks out the API is rolled back", async () => {
   const { stderr } = await send(base + documents(...DOCUMENTS, open([50000], "192.0.2.0/24")));
-  assert.match(stderr, /rolled back: the firewall locks .* \(192\.168\.40\.1\) out of the API/);
+  assert.match(
+    stderr,
+    /rolled back: the firewall blocks .* \(192\.168\.40\.1\) from reaching the API/,
+  );
 }, LONG);
 
 bootTest("a firewall that closes the port of WireGuard for a peer is rolled back", async () => {
@@ -119,7 +122,10 @@ bootTest("a firewall that closes the port of WireGuard for a peer is rolled back
     base + documents(...DOCUMENTS, tunnel, BLOCK, open([50000], NETWORK.net), ...rules);
   await apply(withRules(open([51820], NETWORK.net, "udp")));
   const { stderr } = await send(withRules());
-  assert.match(stderr, /rolled back: .* peer \(192\.168\.40\.53\) out of wg0 on UDP port 51820/);
+  assert.match(
+    stderr,
+    /rolled back: .* peer \(192\.168\.40\.53\) from reaching wg0 on UDP port 51820/,
+  );
 }, LONG);
 
 bootTest("a selector finds the card, and the machine gets its stable name", async () => {

@@ -195,7 +195,7 @@ const CASES: Readonly<
     network.serve({ http: { "GET http://169.254.169.254/hetzner/v1/metadata": "hostname: [" } });
     network.serveDhcp();
     await machine.start();
-    await machine.vm.until(/problem +The metadata of the platform is missing or damaged/, BOOT_MS);
+    await machine.vm.until(/problem +The platform metadata is missing or corrupt/, BOOT_MS);
     await using user = await Talosctl.make("context: ''\ncontexts: {}\n");
     const why = async () => {
       // This cloud also has no name server, and the newer of two minor problems comes first.

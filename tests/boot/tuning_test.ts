@@ -74,7 +74,7 @@ bootTest("a node sets and restores the values of its card, and trims /var", asyn
     /eth0: rings.rx is 4096, was 256/,
   );
   await patch(TOO_LARGE, "--skip-trial");
-  await shows(["get", "problems", "-o", "json"], /tx is 9000, but the card has at most 4096/);
+  await shows(["get", "problems", "-o", "json"], /tx is 9000, but the NIC supports at most 4096/);
   await patch(REMOVAL, "--skip-trial");
   await shows(
     LOG,

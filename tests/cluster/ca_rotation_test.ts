@@ -82,7 +82,7 @@ async function assertRefused(
     for (const [i, text] of texts.entries()) {
       const file = await cluster.user.file(`earlier-${node}`, text);
       const error = await apply(node, ["-f", file, "--mode", modes[i % modes.length]!]);
-      assert.match(error, /secrets that the node has replaced/, `${node}, file ${i}: ${error}`);
+      assert.match(error, /secrets that have since been rotated/, `${node}, file ${i}: ${error}`);
     }
     assert.ok(await savedConfig(node) === running, node);
   }));
@@ -268,7 +268,7 @@ containerTest(
     );
     for (const [node, [text = ""]] of earlier) {
       const restored = cluster.talosctl(node, "config-history", "restore", "7");
-      await assert.rejects(restored, /no longer has its text/);
+      await assert.rejects(restored, /no longer has it;/);
       const present = markersIn(await savedConfig(node));
       const replaced = markersIn(text).filter((one) => !present.includes(one));
       assert.equal(replaced.length, cluster.workers.includes(node) ? 2 : 7);

@@ -165,7 +165,7 @@ export const HARMFUL_RUNS: readonly HarmfulRun[] = [
         probe: "test -s /var/run/secrets/kubernetes.io/serviceaccount/token",
       }),
     ],
-    cause: /^test-master-1: .*a new pod gets no service account token/,
+    cause: /^test-master-1: .*new pods do not get a service account token/,
     masters: 3,
   },
   {

@@ -26,7 +26,7 @@ containerTest(
     const patch = JSON.stringify({ cluster: { apiServer: { extraArgs } } });
     const { ip } = shop.cluster.node("test-master-2");
     const text = await shop.operator.expect(1, "-n", ip, "patch", "mc", "-p", patch);
-    assert.match(text, /rolled back: .*a new pod gets no service account token/);
+    assert.match(text, /rolled back: .*new pods do not get a service account token/);
     await shop.operator.sync();
     await shop.works();
   }, 3),

@@ -60,7 +60,7 @@ containerTest("a node refuses other bytes for its kubelet, and obeys skipFallbac
   // The API answers before containerd does.
   await eventually(
     async () =>
-      assert.match(await pull(IMAGES.kubelet), /mirror of talos\.invalid in machine\.registries/),
+      assert.match(await pull(IMAGES.kubelet), /mirror for talos\.invalid in machine\.registries/),
     90_000,
   );
   for (const namespace of ["system", "cri"]) {

@@ -61,7 +61,7 @@ async function closesPort(cluster: ContainerCluster) {
 
 async function undoesLockOut(cluster: ContainerCluster) {
   const cause =
-    /locks the host that sent the change \(10\.0\.2\.2\) out of the API on TCP port 50000/;
+    /blocks the host that sent the change \(10\.0\.2\.2\) from reaching the API on TCP port 50000/;
   await assertRolledBack(cause, cluster, SECOND, [BLOCK, open([50000], "192.0.2.0/24")]);
   assert.match(await cluster.talosctl(SECOND, "get", "problems"), /config\.rolledBack/);
 }
@@ -207,8 +207,8 @@ containerTest("behind the firewall, new pods start and answer through their serv
 }, { size: "long" });
 
 containerTest("nodes undo rules that lock out each other, and name the port", async () => {
-  const forwarder = /\(10\.0\.2\.15\) out of the API on TCP port 50000.*kubelet.*flannel/;
+  const forwarder = /\(10\.0\.2\.15\) from reaching the API on TCP port 50000.*kubelet.*flannel/;
   await assertRolledBack(forwarder, kubernetes, SECOND, [BLOCK, open([50000], CLIENT)], FIRST);
-  const worker = /\(10\.0\.2\.16\) out of trustd on TCP port 50001/;
+  const worker = /\(10\.0\.2\.16\) from reaching trustd on TCP port 50001/;
   await assertRolledBack(worker, kubernetes, FIRST, [...ON_WORKERS, open([6443], NODES)]);
 }, { size: "long" });

@@ -118,7 +118,10 @@ containerTest("a control plane refuses to move the cluster to other subnets", as
   const change = { title: "", node: MASTER, field: "cluster.network", value };
   const { result, reason } = await tryChange(cluster, change);
   assert.equal(result, "refused");
-  assert.match(reason, /podSubnets no longer has 10\.244\.[^]*serviceSubnets no longer has 10\.96/);
+  assert.match(
+    reason,
+    /podSubnets no longer includes 10\.244\.[^]*serviceSubnets no longer includes 10\.96/,
+  );
 });
 
 for (const change of HARMFUL_CHANGES) {

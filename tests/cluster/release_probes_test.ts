@@ -32,12 +32,12 @@ containerTest("a release becomes permanent only when its pods reach another node
 
   const image = `${REPOSITORY}:${NEXT_TAG}`;
   await user.print(["--nodes", MACHINE.ip, "upgrade", "--preserve", "--image", image]);
-  const [required] = await vm.until(/has to pass these probes: .*\r?\n/, BOOT_MS);
+  const [required] = await vm.until(/must pass these probes: .*\r?\n/, BOOT_MS);
   assert.match(required, /podStart, podNetwork, service, dns/);
   {
     await using _rule = await dropPackets(cluster, MASTER, "udp dport 4789");
     const [line] = await vm.until(/on trial, waiting: .*pods\.noNetwork|now permanent/, UPGRADE_MS);
-    assert.match(line, /no answer from the pod network of 10\.0\.2\.15/);
+    assert.match(line, /cannot reach the pod network on 10\.0\.2\.15/);
   }
   await vm.until(/passed these probes: podStart, podNetwork[^]*now permanent/, BOOT_MS);
 }, { size: "long", unless: await diskSkipReason(), startsMachine: true });

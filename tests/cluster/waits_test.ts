@@ -58,7 +58,7 @@ containerTest("a sysctl watches the pods once, and prints a line every ten secon
   const { end, text } = await shop.sync();
   assert.equal(end, "done", text);
   const lines = await shop.operator.lastLines();
-  const watch = lines.find((line) => line.text.includes("have to stay ready for at least 22s"));
+  const watch = lines.find((line) => line.text.includes("pods stay ready for at least 22s"));
   const watchedSeconds = lines.at(-1)!.second - (watch?.second ?? NaN);
   assert.ok(watchedSeconds >= 24.5 && watchedSeconds < 40, `${watchedSeconds} s`);
   const pauses = lines.slice(1).map(({ second }, at) => second - lines[at]!.second);

@@ -130,7 +130,7 @@ Deno.test("talosctl config-history restore refuses each configuration with a rep
     const { stderr } = await it.run("config-history", "restore", number);
     assert.match(
       stderr,
-      number === "1" ? /no longer has its text/ : /machine\.acceptedCAs; take them/,
+      number === "1" ? /no longer has it;/ : /machine\.acceptedCAs; copy the current values/,
     );
   }
 });
@@ -142,7 +142,7 @@ Deno.test("talosctl brings back a replaced token only with --allow-replaced-secr
   for (const mode of ["--dry-run", "--try", "--immediate"]) {
     const { code, stderr } = await it.run(...back, mode);
     assert.equal(code, 1, mode);
-    assert.match(stderr, /has replaced .*: machine\.token; .* --allow-replaced-secrets/);
+    assert.match(stderr, /been rotated .*: machine\.token; .* --allow-replaced-secrets/);
   }
   assert.notEqual(it.text(), FIRST);
   for (const mode of ["--dry-run", "--immediate"]) {

@@ -210,7 +210,7 @@ const FAILURES: readonly Case[] = [
       await serve(namespace);
       await namespace.service("web", "other");
     },
-    says: /^Service NS\/web has no endpoints: “it selects app=other.* edit service\/web"$/,
+    says: /^Service NS\/web has no endpoints: “no running pod .* app=other.* edit service\/web"$/,
   },
   {
     title: "a new Service has a typo in its selector",
@@ -218,7 +218,7 @@ const FAILURES: readonly Case[] = [
       await deploy(namespace, ready());
       await namespace.service("app", "apq");
     },
-    says: /^Service NS\/app has no endpoints: “it selects app=apq/,
+    says: /^Service NS\/app has no endpoints: “no running pod matches its selector app=apq/,
   },
   {
     title: "a Service names a port that its pods lack",

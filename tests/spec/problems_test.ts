@@ -211,7 +211,7 @@ Deno.test("talosctl why gives a repair one line, and still says what it has chec
   const { code, stdout, stderr } = await cluster.run("why", "--all");
   assert.equal(
     stdout,
-    `Earlier: 10 min ago on ${C} (c): The node has repaired itself (kube-proxy): it has hung\n`,
+    `Earlier: 10 min ago on ${C} (c): The node repaired itself (kube-proxy): it has hung\n`,
   );
   assert.match(stderr, /^Checked: [^]*^No known problem on 2 nodes\.\nNot checked: .*\n$/m);
   assert.equal(code, 0);
@@ -302,7 +302,7 @@ Deno.test("talosctl why answers with a fresh repair, and gives no advice for its
     { code: "node.repaired", subject: "kube-proxy", age: { seconds: 5n }, confirmed: true },
   ];
   const { stdout } = await cluster.run("why");
-  assert.match(stdout, /^10.*\[node\.repaired\]\n[^]*Effects: +Changes of Services/);
+  assert.match(stdout, /^10.*\[node\.repaired\]\n[^]*Effects: +Changes to Services/);
   assert.doesNotMatch(stdout, /To do|Earlier/);
 });
 
@@ -324,8 +324,8 @@ Deno.test("talosctl why names the workers that do not answer, and says if they f
     return (await cluster.run("why")).stdout;
   };
   const together = await why(100n, 108n);
-  assert.match(together, /^10\.0\.0\.2 \(w0\), 10\.0\.0\.3 \(w1\): The node does not answer/);
-  assert.match(together, /2 nodes have lost contact with Kubernetes at the same time/);
+  assert.match(together, /^10\.0\.0\.2 \(w0\), 10\.0\.0\.3 \(w1\): The node is unreachable/);
+  assert.match(together, /2 nodes lost contact with Kubernetes at the same time/);
   assert.doesNotMatch(await why(100n, 900n), /same time/);
 });
 
@@ -337,11 +337,17 @@ Deno.test("talosctl why tells a machine that is off from a blocked port and a sm
   const tcp = { name: "tcp", detail: "port 50000 does not answer" };
   const cases: [Cluster["steps"], RegExp][] = [
     [undefined, /\[node\.unreachable\]\n {2}What: +“timed out”\n/],
-    [[ping, { ...tcp, remedy: "x" }], /\[node\.unreachable\]\n.*no ping[^]*check its power/],
-    [[ping, mtu, { ...tcp, remedy: "x" }], /\[node\.apiUnreachable\][^]*open TCP port 50000/],
+    [
+      [ping, { ...tcp, remedy: "x" }],
+      /\[node\.unreachable\]\n.*not respond to ping[^]*check the node's power/,
+    ],
+    [[ping, mtu, { ...tcp, remedy: "x" }], /\[node\.apiUnreachable\][^]*reach TCP port 50000/],
     [[ping, mtu, tcp], /\[node\.apiUnreachable\][^]*overloaded/],
     [[ping, { ...mtu, remedy: "x" }], /\[node\.smallMtu\]\n.*from c, packets of 1200 bytes/],
-    [[{ name: "name", remedy: "check the name" }], /\[node\.unreachable\][^]*on c: check the name/],
+    [
+      [{ name: "name", remedy: "check the name" }],
+      /\[node\.unreachable\][^]*name is correct[^]*machine\.network\s+on\s+c\b/,
+    ],
   ];
   for (const [steps, expected] of cases) {
     cluster.steps = steps;

@@ -224,7 +224,7 @@ testsWith(...PROGRAMS)("the recent changes in Kubernetes", async (test) => {
       const { remedy } = await causeOf(kube, "strict/app");
       assert.match(
         remedy,
-        /^the level baseline would admit .*"kubectl -n strict edit deployment\/app"$/,
+        /^the baseline level would admit .*"kubectl -n strict edit deployment\/app"$/,
       );
     }, WAIT);
   });

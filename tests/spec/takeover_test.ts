@@ -297,7 +297,7 @@ const CASES: Record<string, (cluster: TakeoverCluster) => Promise<void>> = {
     assert.deepEqual(await check(), []);
     running.value = { config: { ...config, cluster: { ...config.cluster, ...NEW_IMAGE } } };
     const [waiting] = await check();
-    assert.match(waiting?.text ?? "", /cannot be checked: timed out/);
+    assert.match(waiting?.text ?? "", /cannot check the manifests: timed out/);
     assert.ok(!waiting?.isFinal);
     isBusy = false;
     const [regression] = await check();

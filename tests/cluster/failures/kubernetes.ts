@@ -85,7 +85,7 @@ export const KUBERNETES_FAILURES: readonly Failure[] = [
     title: "the Service of the cluster's DNS selects no pod",
     cause: cause.selectNothing("service/kube-dns", "spec.selector"),
     repair: "command",
-    says: /selects .*tier-of-test/,
+    says: /its selector is .*tier-of-test/,
   },
   {
     title: "the Service of the cluster's DNS is deleted",
@@ -144,7 +144,7 @@ export const KUBERNETES_FAILURES: readonly Failure[] = [
     title: "the scheduler hangs",
     cause: cause.inTurn(electScheduler, cause.hang(MASTER, "kube-scheduler")),
     repair: "command",
-    says: /no kube-scheduler renews/,
+    says: /no kube-scheduler is renewing/,
   },
   {
     title: "the controller of endpoints has lost its rights",

@@ -57,7 +57,7 @@ export const NODE_FAILURES: readonly Failure[] = [
     cause: cause.ip("neighbour flush dev flannel.1 nud permanent"),
     node: WORKER,
     repair: "node",
-    says: /addresses of other nodes/,
+    says: /entries for (the )?other nodes/,
   },
   // https://github.com/flannel-io/flannel/issues/1450
   {
@@ -103,7 +103,7 @@ export const NODE_FAILURES: readonly Failure[] = [
     title: "a CNI plugin hangs",
     cause: cause.hangCniPlugin,
     code: "pods.notStarting",
-    says: /bin\/hangs does not return/,
+    says: /bin\/hangs is hung/,
     node: WORKER,
     repair: "command",
   },

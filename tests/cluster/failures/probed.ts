@@ -99,7 +99,7 @@ export const PROBED_FAILURES: readonly Failure[] = [
       showsNodeCondition,
     ),
     place: /^10\.0\.2\.16 \[/,
-    says: /answer ping, but not TCP or UDP.*checksum offload/,
+    says: /respond to ping, but not to TCP or UDP.*checksum offload/,
     isSerious: true,
     repair: "outside",
   },

@@ -222,7 +222,7 @@ export const REPORTED_FAILURES: readonly Failure[] = [
       })),
     ),
     place: /shop\/storage|namespace\W+shop/i,
-    says: /PodSecurity.*only the level privileged/,
+    says: /PodSecurity.*only the privileged level/,
     neverAdvises: /kubectl label/,
     repair: "command",
     edit: "/hostNetwork: true/d; s/- hostPath:/- emptyDir: {}/; \\,path: /var/log,,+1d",
