@@ -33,7 +33,7 @@ export async function readPatches(patches: readonly string[]): Promise<PatchOper
 /** Returns the configuration in the text of a file, with these patches. */
 export async function patchedConfig(text: string, patches: readonly string[]): Promise<string> {
   const config = configOfResource(text).replace(/^\n+/, "");
-  if (config === "") throw new Error("no configuration data read");
+  if (config === "") throw new Error("the configuration file is empty");
   const operations = await readPatches(patches);
   return operations.length === 0 ? config : applyPatch(config, operations);
 }

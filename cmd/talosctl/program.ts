@@ -277,7 +277,7 @@ const COMMANDS: readonly Entry<Session>[] = [
     ),
     listed(
       ["rotate-ca"],
-      "Rotate the machine API and Kubernetes certificate authorities",
+      "Rotate the Talos API and Kubernetes certificate authorities",
       async () => (await import("./commands/rotate_ca.ts")).rotateCaCommand,
     ),
     listed(

@@ -151,7 +151,11 @@ export class Session {
   async pinnedClient(fingerprints: readonly string[]): Promise<Client> {
     using usual = await this.#makeClient(1);
     const { nodes } = usual;
-    if (nodes.length > 1) throw new UsageError("--cert-fingerprint needs one node: set --nodes");
+    if (nodes.length > 1) {
+      throw new UsageError(
+        "--cert-fingerprint only works with a single node: select one with --nodes",
+      );
+    }
     const folder = await this.folder();
     const endpoints = folder ? endpointsOfHosts(folder, nodes) : nodes;
     const direct = nodes.length === 0 ? {} : { endpoints, nodes: [] };

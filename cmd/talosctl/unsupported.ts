@@ -1,10 +1,10 @@
 /** The commands and flags of `talosctl` 1.12 that ours lacks, and what to do instead. */
 
-const OMNI = "there is no Omni; select a cluster with --context";
-const DEBUG = 'use --wait, and after a failure "talosctl logs machined --boot -1"';
+const OMNI = "Omni is not available; select a cluster with --context";
+const DEBUG = 'use --wait, and run "talosctl logs machined --boot -1" if it fails';
 const MAINTENANCE =
-  "a node changes its disks only for clients with a certificate; configure it first";
-const COMMENTS = "leave it out, the configuration keeps the comments that it has";
+  "changing a node's disks requires a client certificate; configure the node first";
+const COMMENTS = "omit it; the configuration keeps its existing comments";
 
 /**
  * The alternatives by command, and then by the words that can follow it. `*` is any command, and
@@ -14,8 +14,8 @@ const ALTERNATIVES: Readonly<Record<string, Readonly<Record<string, string>>>> =
   "*": { "-c --cluster --siderov1-keys-dir": OMNI },
   "": {
     cgroups: 'use "talosctl stats", or "talosctl read" for the files in /sys/fs/cgroup',
-    conformance: 'run Sonobuoy or Hydrophone with the file of "talosctl kubeconfig"',
-    inject: "add a ServiceAccount of talos.dev to the manifest, and mount its Secret in the pod",
+    conformance: 'run Sonobuoy or Hydrophone with the kubeconfig from "talosctl kubeconfig"',
+    inject: "add a talos.dev ServiceAccount to the manifest, and mount its Secret in the pod",
     meta: 'change the configuration with "talosctl patch machineconfig"',
   },
   "cluster create": {
@@ -24,19 +24,20 @@ const ALTERNATIVES: Readonly<Record<string, Readonly<Record<string, string>>>> =
     "--controlplanes": "use --masters",
   },
   "cluster destroy": {
-    "-f --force": "leave it out, the command also removes a cluster that does not run",
+    "-f --force": "omit it; the command also removes clusters that are not running",
     "--save-cluster-logs-archive-path --save-support-archive-path": 'run "talosctl support" first',
   },
   "config remove": {
-    "--dry-run": 'it removes only the named context; see "talosctl config contexts"',
+    "--dry-run": "the command only removes the context that you name; " +
+      'see "talosctl config contexts"',
   },
   "etcd": { downgrade: 'restore an older snapshot with "talosctl bootstrap --recover-from"' },
   "gen": {
     secureboot: 'create an RSA key with openssl, and use "deno task iso --secure-boot-key"',
   },
   "gen config": {
-    "--with-cluster-discovery": "leave it out, the members are the Nodes of Kubernetes",
-    "--with-kubespan": "add an interface with wireguard by --config-patch",
+    "--with-cluster-discovery": "omit it; cluster members are discovered from the Kubernetes Nodes",
+    "--with-kubespan": "use --config-patch to add a WireGuard interface",
   },
   "gen secrets": {
     "-p --from-kubernetes-pki -t --kubernetes-bootstrap-token":
@@ -44,11 +45,11 @@ const ALTERNATIVES: Readonly<Record<string, Readonly<Record<string, string>>>> =
   },
   "image": {
     "cache-cert-gen cache-create cache-serve":
-      'fill a registry with "mkimage/main.ts mirror", and name it in machine.registries',
+      'populate a registry with "mkimage/main.ts mirror", and add it to machine.registries',
     "k8s-bundle default talos-bundle": 'use "talosctl images"',
   },
   "images": {
-    "k8s-bundle default talos-bundle": 'use "talosctl images" alone',
+    "k8s-bundle default talos-bundle": 'use "talosctl images" without a subcommand',
     "list ls l pull p cache-cert-gen cache-create cache-serve": 'use "talosctl image"',
   },
   "reboot": { "--debug": DEBUG },
@@ -58,8 +59,8 @@ const ALTERNATIVES: Readonly<Record<string, Readonly<Record<string, string>>>> =
     "--user-disks-to-wipe": 'run "talosctl wipe disk" before the reset',
   },
   "rotate-ca": {
-    "--control-plane-nodes --init-node --worker-nodes": "leave it out, the command finds all nodes",
-    "-o --output": "the command updates the file in --talosconfig",
+    "--control-plane-nodes --init-node --worker-nodes": "omit it; the command discovers all nodes",
+    "-o --output": "the command updates the --talosconfig file in place",
     "--with-docs --with-examples": COMMENTS,
   },
   "shutdown": { "--debug": DEBUG },
@@ -67,9 +68,9 @@ const ALTERNATIVES: Readonly<Record<string, Readonly<Record<string, string>>>> =
   "upgrade-k8s": {
     "--apiserver-image --controller-manager-image --kubelet-image --proxy-image --scheduler-image":
       "set the image in the configuration first; the upgrade changes only its tag",
-    "--pre-pull-images": "leave it out, the images are always pulled first",
+    "--pre-pull-images": "omit it; images are always pulled first",
     "--upgrade-kubelet":
-      "kubelets are always upgraded; to keep them, patch the other images yourself",
+      "kubelets are always upgraded; to keep their version, patch the other images manually",
     "--with-docs --with-examples": COMMENTS,
   },
   "wipe disk": { "-i --insecure": MAINTENANCE },
@@ -80,5 +81,5 @@ export function explain(command: string, word: string): string | undefined {
   const [, alternative] = Object.entries({ ...ALTERNATIVES[command], ...ALTERNATIVES["*"] })
     .find(([words]) => words.split(" ").includes(word)) ?? [];
   const name = `${command} ${word}`.trim();
-  return alternative && `"${name}" of Talos 1.x is not supported: ${alternative}`;
+  return alternative && `"${name}" from Talos 1.x is not supported: ${alternative}`;
 }

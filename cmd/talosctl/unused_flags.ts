@@ -40,7 +40,7 @@ const UNUSED: readonly Row[] = [
   [
     ["apply-config", "disks", "get", "version", "why"],
     ["endpoints"],
-    "with --insecure, which calls the node in --nodes",
+    "with --insecure, which connects directly to the node in --nodes",
     (flags) => flags.insecure && String(flags.endpoints) !== String(flags.nodes),
   ],
   [
@@ -64,20 +64,20 @@ const UNUSED: readonly Row[] = [
   [
     ["config add", "gen config", "machineconfig gen"],
     ["endpoints", "nodes"],
-    'here; use "talosctl config endpoint" and "talosctl config node"',
+    'on this command; use "talosctl config endpoint" and "talosctl config node"',
     () => true,
   ],
   [["cluster create"], ["folder"], "without --blank", (flags) => !flags.blank],
   [
     ["gen cluster", "gen talosconfig", "render"],
     ["context", "endpoints", "nodes"],
-    "here: the folder names the nodes",
+    "on this command, which gets the nodes from the cluster folder",
     () => true,
   ],
   [
     ["gen cluster"],
     ["kubernetesVersion", "vip", "vipInterface", "withSecrets"],
-    "with --import, which takes it from the files",
+    "with --import, which reads this setting from the imported files",
     (flags) => flags.import,
   ],
   [["gen cluster"], ["schematic"], "without --import", (flags) => !flags.import],
@@ -91,10 +91,10 @@ const UNUSED: readonly Row[] = [
   ],
   [["kubeconfig"], ["forceContextName"], "with --merge=false", (flags) => !flags.merge],
   [WITHOUT_FOLDER, ["folder"], "here", () => true],
-  [["render", "serve"], ["context", "talosconfig"], "here; use --folder", () => true],
+  [["render", "serve"], ["context", "talosconfig"], "on this command; use --folder", () => true],
   [["list"], ["humanize"], "without --long", (flags) => !flags.long],
   [["serve"], ["any", "boot-port", "mac"], "with --boot=false", (flags) => !flags.boot],
-  [["serve"], ["endpoints", "nodes"], "here; name machines with --mac", () => true],
+  [["serve"], ["endpoints", "nodes"], "on this command; select machines with --mac", () => true],
   [["netstat"], ["listening"], "with --all", (flags) => flags.all],
   [
     ["reboot", "reset", "shutdown", "upgrade"],
@@ -108,7 +108,7 @@ const UNUSED: readonly Row[] = [
 const NEVER_EMPTY: Readonly<Record<string, string>> = {
   certFingerprint: "trust any node",
   nodesFilter: "select all nodes",
-  roles: "create an administrator",
+  roles: "grant admin access",
   state: "use the clusters in ~/.talos/clusters",
   systemLabelsToWipe: "erase the whole system disk",
 };
@@ -141,13 +141,13 @@ export function unusedFlags(command: string, { flags, given }: Parsed): string[]
     const flag = `--${kebab(name)}`;
     if (String(value) === "") {
       const harm = NEVER_EMPTY[name];
-      if (harm) throw new UsageError(`${flag} is empty; leave it out to ${harm}`);
+      if (harm) throw new UsageError(`${flag} is empty; omit the flag if you want to ${harm}`);
       return isRefusedLater(command, name, flags)
         ? []
         : `${flag} has no effect because it is empty`;
     }
     if (Array.isArray(value) && value.includes("")) {
-      return `a value of ${flag} has no effect because it is empty`;
+      return `an empty value in ${flag} has no effect`;
     }
     const row = UNUSED.find(([commands, names, , when]) =>
       commands.includes(command) && names.includes(name) && value !== false && when(flags)

@@ -19,16 +19,16 @@ export class BucketError extends Error {
 
 /** The remedy for each error code of S3. */
 const REMEDIES: Readonly<Record<string, string>> = {
-  InvalidAccessKeyId: "correct the access key ID",
-  SignatureDoesNotMatch: "correct the secret access key",
-  AccessDenied: "check the access key, and its permissions for the bucket",
-  NoSuchBucket: "create the bucket, or correct its name",
+  InvalidAccessKeyId: "check the access key ID",
+  SignatureDoesNotMatch: "check the secret access key",
+  AccessDenied: "check the access key and its permissions on the bucket",
+  NoSuchBucket: "create the bucket, or check its name",
   NoSuchKey: "use another backup",
-  AuthorizationHeaderMalformed: "correct the region",
-  PermanentRedirect: "correct the endpoint and the region",
-  RequestTimeTooSkewed: "compare the clocks of this machine and of the S3 server",
+  AuthorizationHeaderMalformed: "check the region",
+  PermanentRedirect: "check the endpoint and the region",
+  RequestTimeTooSkewed: "check that the clocks on this machine and the S3 server are in sync",
 };
-const CHECK_SERVER = "check the S3 server, and that the endpoint is that of its API";
+const CHECK_SERVER = "check the S3 server, and that the endpoint points to its S3 API";
 
 /**
  * Uploads are sent in parts of this size. S3 refuses a body of unknown length, and Cloudflare R2
@@ -178,7 +178,7 @@ export class Bucket implements Disposable {
     return await retry(async () => {
       const late = new AbortController();
       const timer = setTimeout(
-        () => late.abort(new Error("no response in time")),
+        () => late.abort(new Error("timed out")),
         body?.length ? LIMIT_MS.upload : LIMIT_MS.small,
       );
       const signal = AbortSignal.any([this.signal, late.signal]);
@@ -188,8 +188,8 @@ export class Bucket implements Disposable {
         // changing.
         const reason = reasonOf(error).replace(/^.*client error \(\w+\): /, "");
         const remedy = /certificate/.test(reason)
-          ? "check the certificate of the S3 server, and that this machine trusts its CA"
-          : "check the endpoint, that the S3 server runs, and the network to it";
+          ? "check the S3 server's certificate, and that this machine trusts its CA"
+          : "check the endpoint, and that the S3 server is running and reachable";
         throw new BucketError(`Cannot ${verb} ${this}: ${reason}`, remedy);
       }).finally(() => clearTimeout(timer));
       if (response.ok) return response;
@@ -206,7 +206,7 @@ export class Bucket implements Disposable {
     const code = tag(answer, "Code");
     const reason = code
       ? printable(`${code}: ${tag(answer, "Message")}`).replace(/\.$/, "").slice(0, 300)
-      : `the response, with status ${status}, is not one of S3`;
+      : `the server did not return a valid S3 response (HTTP status ${status})`;
     const remedy = Object.hasOwn(REMEDIES, code) ? REMEDIES[code]! : CHECK_SERVER;
     return new BucketError(`Cannot ${verb} ${this}: ${reason}`, remedy, status);
   }

@@ -4,7 +4,7 @@ import { UsageError } from "./command.ts";
 
 /** Returns the error for a second occurrence of a flag that takes one value. */
 export function repeatedFlag(name: string): UsageError {
-  return new UsageError(`flag --${name} takes one value, but is given more than once`);
+  return new UsageError(`flag --${name} can only be given once`);
 }
 
 /**

@@ -11,7 +11,7 @@ Deno.test("parseOptions() refuses a repeated flag unless it is a list or a boole
   const { values } = parseOptions({ args, options });
   assert.deepEqual({ ...values }, { output: "a", extension: ["b", "c"], fast: true });
   assert.throws(() => parseOptions({ args: [...args, "-o", "d"], options }), {
-    message: "flag --output takes one value, but is given more than once",
+    message: "flag --output can only be given once",
   });
 });
 

@@ -131,7 +131,7 @@ function rewriteForCommander(
     if (found?.flag.kind === "bool") {
       const value = split < 0 || booleanValue(found.name, found.flag, token.slice(split + 1));
       if (assigned.get(found.name) === !value) {
-        throw new UsageError(`flag --${kebab(found.name)} is both true and false`);
+        throw new UsageError(`flag --${kebab(found.name)} is set to both true and false`);
       }
       assigned.set(found.name, value);
       continue;

@@ -71,7 +71,10 @@ Deno.test("parse() accepts = after combined short flags", () => {
   const short = { ...FLAGS, wait: flag.boolean("wait", { short: "w", fallback: true }) };
   const { flags: { follow, wait } } = parse(["-fw=false"], short, ANY);
   assert.deepEqual([follow, wait], [true, false]);
-  assert.throws(() => parse(["-w=false", "-fw"], short, ANY), /--wait is both true and false/);
+  assert.throws(
+    () => parse(["-w=false", "-fw"], short, ANY),
+    /--wait is set to both true and false/,
+  );
 });
 
 Deno.test("parse() accepts = between a short flag and its value", () => {
@@ -99,13 +102,13 @@ for (
   const [tokens, want] of [
     [["--folow"], /^unknown flag: --folow, did you mean "--follow"\?$/],
     [["--xyz=1"], /^unknown flag: --xyz$/],
-    [["--tail", "1", "--tail=2"], /^flag --tail takes one value, but is given more than once$/],
-    [["-m", "metal", "--mode", "cloud"], /^flag --mode takes one value/],
-    [["-fmmetal", "-m=metal"], /^flag --mode takes one value/],
-    [["--wait=false", "--wait"], /^flag --wait is both true and false$/],
-    [["--wait", "--wait=false"], /^flag --wait is both true and false$/],
-    [["-f=false", "--follow=true"], /^flag --follow is both true and false$/],
-    [["--no-reboot", "--no-reboot=0"], /^flag --no-reboot is both true and false$/],
+    [["--tail", "1", "--tail=2"], /^flag --tail can only be given once$/],
+    [["-m", "metal", "--mode", "cloud"], /^flag --mode can only be/],
+    [["-fmmetal", "-m=metal"], /^flag --mode can only be/],
+    [["--wait=false", "--wait"], /^flag --wait is set to both true and false$/],
+    [["--wait", "--wait=false"], /^flag --wait is set to both true and false$/],
+    [["-f=false", "--follow=true"], /^flag --follow is set to both true and false$/],
+    [["--no-reboot", "--no-reboot=0"], /^flag --no-reboot is set to both true and false$/],
     [["-x"], /^unknown shorthand flag: 'x' in -x$/],
     [["--tail"], /^flag needs an argument: --tail$/],
     [["--tail", "many"], /^invalid argument for flag --tail: "many" is not an integer$/],

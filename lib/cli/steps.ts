@@ -21,8 +21,7 @@ const REDRAW_MS = 1_000;
 const CLEAR_LINE = "\r\x1b[K";
 
 /** Lines of talosctl and mkimage that a user must see even if the step succeeds. */
-const NOTE =
-  /^(warning|accelerator: tcg|renamed|Cannot |interrupted|waiting for another|--\w|\S+ boots,)/i;
+const NOTE = /^(warning|accelerator: tcg|renamed|Cannot |interrupted|waiting for another|--\w)/i;
 
 /**
  * Returns a detail as progress. What follows "waiting for X:" is the last failed attempt, which is

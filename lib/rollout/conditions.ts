@@ -33,9 +33,9 @@ export function readConditions(value: unknown): WaitCondition[] {
   return value.map((entry, index) => {
     for (const [key, text] of Object.entries(entry ?? {})) {
       if (!KEYS.includes(key)) {
-        throw new Error(`unknown key waitFor[${index}].${key}; it has ${KEYS.join(", ")}`);
+        throw new Error(`unknown key waitFor[${index}].${key}; valid keys are ${KEYS.join(", ")}`);
       }
-      if (typeof text !== "string") throw new Error(`waitFor[${index}].${key}: expected a text`);
+      if (typeof text !== "string") throw new Error(`waitFor[${index}].${key}: expected a string`);
     }
     const fault = invalidField(entry ?? {});
     if (fault !== undefined) throw new Error(`waitFor[${index}].${fault}`);
@@ -48,7 +48,7 @@ function invalidField(condition: Partial<WaitCondition>): string | undefined {
   const { apiVersion = "", kind, expression } = condition;
   // It becomes a part of a URL, so nothing else may pass.
   if (!/^([a-z0-9][a-z0-9.-]*\/)?v[a-z0-9]+$/.test(apiVersion)) {
-    return `apiVersion is "${apiVersion}": expected one such as apps/v1`;
+    return `apiVersion is "${apiVersion}": expected a value such as apps/v1`;
   }
   if (!kind) return "kind is required";
   if (kind === "Secret") return "kind: Secrets cannot be used";
@@ -93,8 +93,8 @@ export async function conditionFault(
 function objectFault(expression: string, object: KubeObject): string | undefined {
   const what = describeObject(object);
   try {
-    return matchesObject(expression, object) ? undefined : `${what} does not meet ${expression}`;
+    return matchesObject(expression, object) ? undefined : `${what} does not satisfy ${expression}`;
   } catch (error) {
-    return `the expression ${expression} fails for ${what}: ${messageOf(error)}`;
+    return `cannot evaluate ${expression} for ${what}: ${messageOf(error)}`;
   }
 }

@@ -82,7 +82,7 @@ export function lossText(
   if (workload.ready >= needed) {
     return workload.refusal === ""
       ? `a pod of ${id} has just restarted`
-      : `${id} would get no new pod: ${quoted(workload.refusal)}`;
+      : `${id} cannot create new pods: ${quoted(workload.refusal)}`;
   }
   const head = `${id} has ${workload.ready} of ${needed} pods ready`;
   const pod = workload.failing.find(({ starting }) => !starting) ?? workload.failing[0];

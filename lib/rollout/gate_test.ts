@@ -12,7 +12,12 @@ const CASES: readonly [title: string, before: WorkloadFields, now: WorkloadField
     /1 of 2 pods ready; pod web-1 on w1: “no space”/,
   ],
   ["keeps restarting", {}, { restartAgeSeconds: 3 }, /has just restarted/],
-  ["would get no new pod", { admitted: true }, { refusal: "quota" }, /no new pod: “quota”/],
+  [
+    "cannot create new pods",
+    { admitted: true },
+    { refusal: "quota" },
+    /cannot create new pods: “quota”/,
+  ],
   ["was refused before", { refusal: "quota" }, { refusal: "quota" }],
   ["lacked that pod before", { ready: 1 }, { ready: 1 }],
   ["is scaled down", {}, { wanted: 1, ready: 1 }],

@@ -125,7 +125,7 @@ function podSymptoms(
   if (before.workloads.length === 0) return [];
   const toleranceMs = isDisruptive ? TOLERANCE_MS.startingPod : TOLERANCE_MS.problem;
   if (now.workloadsFault !== undefined) {
-    const text = "Kubernetes does not list the workloads";
+    const text = "cannot list the workloads in Kubernetes";
     return [{
       kind: "workloadsUnknown",
       key: "workloads",

@@ -180,7 +180,7 @@ Deno.test("credentials() names a part that is missing or not PEM", () => {
     message: 'Cannot use context "home": it has no key',
   });
   assert.throws(() => credentials("home", { ...noKey, key: "AAAA" }), {
-    message: 'Cannot use context "home": its key is not base64 of PEM',
+    message: 'Cannot use context "home": its key is not base64-encoded PEM',
   });
 });
 

@@ -48,7 +48,7 @@ export class Talosconfig {
    * @throws {SyntaxError} naming the invalid part
    */
   static parse(text: string): Talosconfig {
-    if (text.length > MAX_CHARS) fail(`it is over ${MAX_CHARS} characters`);
+    if (text.length > MAX_CHARS) fail(`it is longer than ${MAX_CHARS} characters`);
     // The library's check for duplicate keys is quadratic. checkKeys() is not.
     const document: Document = parseDocument(text, { uniqueKeys: false, logLevel: "error" });
     const fault = yamlFault(document, text);
@@ -203,7 +203,7 @@ export function credentials(name: string, context: Context): Credentials {
     if (!encoded) throw new Error(`Cannot use context "${name}": it has no ${key}`);
     const pem = Buffer.from(encoded, "base64").toString("utf8");
     if (!pem.includes("-----BEGIN ")) {
-      throw new Error(`Cannot use context "${name}": its ${key} is not base64 of PEM`);
+      throw new Error(`Cannot use context "${name}": its ${key} is not base64-encoded PEM`);
     }
     return pem;
   };
@@ -380,7 +380,7 @@ export function standalone(document: Document, root: unknown, what: string): Nod
   const copy = (node: unknown): unknown => {
     if (isAlias(node)) {
       if (++aliases > MAX_ALIASES) {
-        throw new RangeError(`Cannot merge ${what}: over ${MAX_ALIASES} aliases`);
+        throw new RangeError(`Cannot merge ${what}: it has more than ${MAX_ALIASES} YAML aliases`);
       }
       return copy(node.resolve(document));
     }

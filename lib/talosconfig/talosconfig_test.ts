@@ -61,7 +61,7 @@ const BAD: [string, RegExp][] = [
   ["context: a\ncontext: b\n", /key "context" is duplicated/],
   ["contexts: {a: {}, a: {}}\n", /key "a" is duplicated/],
   ["contexts: {a: {nodes: [x], nodes: []}}\n", /key "nodes" is duplicated/],
-  [`# ${"x".repeat(1 << 20)}`, /it is over 1048576 characters/],
+  [`# ${"x".repeat(1 << 20)}`, /it is longer than 1048576 characters/],
 ];
 for (const [text, message] of BAD) {
   Deno.test(`Talosconfig.parse() rejects ${JSON.stringify(text).slice(0, 40)}`, () => {

@@ -46,14 +46,17 @@ export function chooseBackup({ all, signed }: Listing, name: string, nowMs: numb
   const [found] = preferred;
   if (!found) return { found, warnings: [] };
   if (found.timeMs > nowMs + SKEW_MS) {
-    throw new Error(`${found.name} is dated in the future; name one of "talosctl backup list"`);
+    throw new Error(
+      `Backup ${found.name} is dated in the future; specify a backup from "talosctl backup list"`,
+    );
   }
   const warnings: string[] = [];
   const [ignored, ...more] = all.filter(({ timeMs }) => timeMs > found.timeMs);
   if (ignored) {
     const which = more.length > 0 ? `${ignored.name} and ${more.length} more` : ignored.name;
     warnings.push(
-      `ignoring ${which}, newer but not signed by this cluster; find out who can write to the bucket`,
+      `ignoring ${which} (newer, but not signed by this cluster); ` +
+        "check who has write access to the bucket",
     );
   }
   const earlier = preferred.find((one) =>
@@ -61,8 +64,8 @@ export function chooseBackup({ all, signed }: Listing, name: string, nowMs: numb
   );
   if (earlier) {
     warnings.push(
-      `etcd was bootstrapped or restored since ${earlier.name}. If that was a mistake, name that ` +
-        "backup instead",
+      `etcd was bootstrapped or restored after backup ${earlier.name} was taken. ` +
+        "If that was a mistake, specify that backup instead",
     );
   }
   return { found, warnings };

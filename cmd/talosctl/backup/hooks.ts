@@ -21,7 +21,7 @@ export async function backUp(
   for (const node of nodes) {
     try {
       const [saved] = await client.only(node).unary(MachineService.method.etcdBackup, {}, SAVE);
-      return `saved the backup ${saved!.message.name} (${humanBytes(saved!.message.size)})`;
+      return `saved backup ${saved!.message.name} (${humanBytes(saved!.message.size)})`;
     } catch (error) {
       client.signal.throwIfAborted();
       failures.push(failureOf(node, error));
@@ -42,7 +42,10 @@ export async function backUpFirst(
 ): Promise<void> {
   const line = await backUp(client, controlPlanes).catch((cause) => {
     if (!(cause instanceof NodesError)) throw cause;
-    throw new Error(`Cannot take a backup first (--skip-backup omits it): ${cause.message}`);
+    throw new Error(
+      "Cannot take a backup before the change (use --skip-backup to continue without one): " +
+        cause.message,
+    );
   });
   if (line) say(line);
 }

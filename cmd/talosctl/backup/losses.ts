@@ -38,18 +38,18 @@ export function lossLines(member: DatabaseContents, restored: DatabaseContents):
     .map(([key]) => key);
   const objects = [
     ...describe("lost", created),
-    ...describe("set back", changed),
-    ...describe("brought back", deleted),
+    ...describe("reverted", changed),
+    ...describe("recreated", deleted),
   ];
   if (!isSameHistory) {
     return objects.length === 0
       ? []
-      : ["has other data, because etcd was restored before", ...objects];
+      : ["has different data, because etcd was restored earlier", ...objects];
   }
   const count = member.revision - restored.revision;
-  const writes = `has newer data, with ${count} more ${count === 1n ? "write" : "writes"}`;
+  const writes = `has newer data (${count} more ${count === 1n ? "write" : "writes"})`;
   return objects.length === 0
-    ? [`${writes} to leases, events or other keys`]
+    ? [`${writes} in leases, events or other keys`]
     : [writes, ...objects];
 }
 

@@ -28,11 +28,11 @@ Deno.test("lossLines() names the objects that a restore loses, sets back and bri
   const lines = lossLines(member, database(BACKUP));
   assert.ok(!lines.join().includes("\x1b"));
   assert.deepEqual(lines.toSpliced(2, 1), [
-    "has newer data, with 20 more writes",
+    "has newer data (20 more writes)",
     "  lost: configmaps a/c1, a/c2, a/c3 and 1 more",
     "  lost: services a/web",
-    "  set back: nodes w",
-    "  brought back: clusterrolebindings admin",
+    "  reverted: nodes w",
+    "  recreated: clusterrolebindings admin",
   ]);
 });
 

@@ -81,8 +81,9 @@ export async function saveData(
   } catch (error) {
     signal.throwIfAborted();
     out.note(
-      `warning: ${node} gives no snapshot, so only its database file is copied. That lacks the ` +
-        `write-ahead log, and so can lack the last writes: ${failureOf(node, error).reason}`,
+      `warning: cannot take a snapshot on ${node}, so only its database file will be copied. The ` +
+        "copy has no write-ahead log, so the latest writes may be missing: " +
+        failureOf(node, error).reason,
     );
   }
   try {
@@ -90,7 +91,7 @@ export async function saveData(
     return { member, path, isSnapshot: false };
   } catch (error) {
     if (failureOf(node, error).status !== "NotFound") throw error;
-    out.note(`${node}: it has no database to save`);
+    out.note(`${node}: no etcd database to save`);
     return undefined;
   }
 }
@@ -114,8 +115,8 @@ export async function readSaved(
     return readContents(file, size);
   } catch (error) {
     out.note(
-      `warning: the data of ${addressOf(member)} is damaged, so it is not known whether it is ` +
-        `newer: ${messageOf(error)}`,
+      `warning: cannot tell whether ${addressOf(member)} has newer data, ` +
+        `because its etcd data is corrupted: ${messageOf(error)}`,
     );
     return undefined;
   }
@@ -128,8 +129,8 @@ export async function confirm(
   { yes }: ReplaceOptions,
 ): Promise<void> {
   if (yes) return;
-  if (!session.host.interactive) throw new UsageError(`${what}: confirm it with --yes`);
-  if (!await session.confirm(`${what}: continue?`)) throw new Error("Nothing was erased");
+  if (!session.host.interactive) throw new UsageError(`${what}; add --yes to confirm`);
+  if (!await session.confirm(`${what}. Continue?`)) throw new Error("Nothing was erased");
 }
 
 /**

@@ -29,7 +29,9 @@ export async function openBucket(
   const key = accessKeyId && { accessKeyId, secretAccessKey, sessionToken: env.AWS_SESSION_TOKEN };
   const access = { ...s3, endpoint, ...key };
   if (!access.secretAccessKey) {
-    throw new Error("Cannot use the bucket: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY");
+    throw new Error(
+      "No credentials for the backup bucket: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+    );
   }
   const ownCas = env.AWS_CA_BUNDLE ? [await readText(env.AWS_CA_BUNDLE)] : [];
   return new Bucket(access, { caCerts: [...publicCas(env), ...ownCas] }, signal);
@@ -40,7 +42,7 @@ export async function runningConfig(client: Client): Promise<MachineConfig> {
   const { text } = await readConfig(client.asControlPlane())
     .catch((error) => client.explainTalos(error));
   const { config } = parseConfig(text);
-  if (!config) throw new Error("Cannot read the configuration of the node; use a newer talosctl");
+  if (!config) throw new Error("Cannot parse the node's configuration; use a newer talosctl");
   return config;
 }
 
@@ -95,7 +97,7 @@ export class Place implements Disposable {
    */
   async secrets(changesNodes = false): Promise<Owner | undefined> {
     const folder = await this.folder();
-    if (folder) return { owner: "the folder", secrets: folder.secrets };
+    if (folder) return { owner: "the cluster folder", secrets: folder.secrets };
     if (this.flags.bucket && !changesNodes) return undefined;
     try {
       const client = await this.client();
@@ -127,12 +129,18 @@ export class Place implements Disposable {
         ? folder!.render(node).config
         : await runningConfig(client.withoutNodes());
       s3 = config.cluster.backup?.s3;
-      if (!s3) throw new Error(`cluster.backup is not set${folder ? " in the folder" : ""}`);
+      if (!s3) {
+        throw new Error(`cluster.backup is not set${folder ? " in the cluster folder" : ""}`);
+      }
     } catch (error) {
       signal.throwIfAborted();
-      throw new Error(`Cannot find the bucket (--bucket names one): ${messageOf(error)}`);
+      throw new Error(
+        `Cannot determine the backup bucket (specify it with --bucket): ${messageOf(error)}`,
+      );
     }
-    if (env.AWS_ACCESS_KEY_ID) out.note("using AWS_ACCESS_KEY_ID, not the key in cluster.backup");
+    if (env.AWS_ACCESS_KEY_ID) {
+      out.note("using AWS_ACCESS_KEY_ID instead of the access key in cluster.backup");
+    }
     const isLocal = client.balancer.first.startsWith("127.");
     return this.#opened.use(await openBucket(s3, env, signal, isLocal));
   }

@@ -23,8 +23,8 @@ import { askAgain, controlPlaneFault, Kubelets } from "./restore_wait.ts";
  * @throws {Error} unless exactly one other cluster has a quorum
  */
 export function clusterToJoin(node: NodeReport, cluster: readonly NodeReport[]): NodeReport[] {
-  const refuse = (why: string) => new Error(`Cannot move ${node.node} to another cluster: ${why}`);
-  if (!node.isProven) throw refuse(node.error ?? "it is not a control plane");
+  const refuse = (why: string) => new Error(`Cannot rejoin ${node.node} to etcd: ${why}`);
+  if (!node.isProven) throw refuse(node.error ?? "it is not a control plane node");
   const working = cluster.filter((one) => hasQuorum(one) && clusterOf(one));
   const others = working.filter((one) => clusterOf(one)?.id !== clusterOf(node)?.id);
   // Leave out a cluster that a restore has replaced, because it is about to stop.
@@ -32,13 +32,16 @@ export function clusterToJoin(node: NodeReport, cluster: readonly NodeReport[]):
   const ids = new Set(current.map((one) => clusterOf(one)?.id));
   if (ids.size === 1) return current;
   if (ids.size > 1) {
-    throw refuse(`${ids.size} others have a quorum; switch off the control planes of all but one`);
+    throw refuse(
+      `${ids.size} other etcd clusters have quorum; shut down the control plane nodes in all but ` +
+        "one of them",
+    );
   }
   throw refuse(
     working.length > 0
-      ? 'it already belongs to the cluster that has a quorum; "talosctl why" says what it needs'
-      : "no other control plane has a quorum; start them, name one with --endpoints, or run " +
-        '"talosctl etcd recover" if they are gone for good',
+      ? 'it is already in the etcd cluster that has quorum; run "talosctl why" to diagnose it'
+      : "no other control plane node has quorum; start the other nodes, specify one with " +
+        '--endpoints, or run "talosctl etcd recover" if they are permanently lost',
   );
 }
 
@@ -60,16 +63,20 @@ export async function rejoin(
   if (await hasData(client, node)) {
     // Do not ask if a restore has replaced this member: nobody uses its data, and it is saved.
     if (!isReplaced(node, reports)) {
-      await confirm(session, `this replaces etcd on ${wanted} with the data of ${names}`, options);
+      await confirm(
+        session,
+        `This will replace the etcd data on ${wanted} with the data from ${names}`,
+        options,
+      );
     }
     const saved = await saveData(session, client, node, savePath(session, node, options));
-    if (saved) session.out.note(`${wanted}: its present data is saved in "${saved.path}"`);
+    if (saved) session.out.note(`${wanted}: saved the current etcd data to "${saved.path}"`);
   }
   await eraseData(client, node, others, wait);
   await client.only(wanted).unary(MachineService.method.serviceRestart, { id: "etcd" });
 
   const target = clusterOf(others[0]!)!;
-  await waitUntil(`that ${wanted} has joined etcd`, async () => {
+  await waitUntil(`${wanted} to join etcd`, async () => {
     const [now = node] = await askAgain(client, [node]);
     if (!hasQuorum(now) || clusterOf(now)?.id !== target.id) return `${wanted} is joining etcd`;
     const fault = target.restoreRevision > 0 && controlPlaneFault(now, 0n);
@@ -77,6 +84,6 @@ export async function rejoin(
   }, wait);
   // The kubelet may have registered with the other cluster, so it is restarted in any case.
   const kubelets = new Kubelets(client, node, 0n);
-  await waitUntil(`that ${wanted} is Ready`, () => kubelets.fault([node]), wait);
-  return `${wanted} has joined the etcd cluster of ${names}`;
+  await waitUntil(`${wanted} to be Ready`, () => kubelets.fault([node]), wait);
+  return `${wanted} has joined the etcd cluster on ${names}`;
 }

@@ -85,8 +85,8 @@ export async function restoreBackup(
   const survey = await surveyCluster(place, { backup, allowOtherCas: options.allowOtherCas });
   if (survey.members.some(hasQuorum) && !options.force) {
     throw new Error(
-      "Cannot restore: etcd has a quorum, so the cluster has its data. To give up all changes " +
-        "since the backup, add --force",
+      "Cannot restore: etcd has quorum, so the cluster still has its data. " +
+        "To restore anyway and lose all changes since the backup, add --force",
     );
   }
   if (!options.skipUnreachable) refuseSilent(survey.silent);
@@ -100,7 +100,9 @@ export async function restoreBackup(
   };
   const present = await savePresent(survey, options);
   if (reportLosses(survey.session, present, source) && !survey.members.some(hasQuorum)) {
-    survey.session.out.note('to keep the data of the cluster, run "talosctl etcd recover" instead');
+    survey.session.out.note(
+      'to keep the cluster\'s current data, run "talosctl etcd recover" instead',
+    );
   }
   return await replaceCluster(survey, present, source, options);
 }
@@ -113,8 +115,8 @@ export async function recoverFromMember(place: Place, options: RecoverOptions): 
   const { session, members, silent } = survey;
   if (members.some(hasQuorum) && !options.force) {
     throw new Error(
-      'Cannot recover: etcd has a quorum, so the cluster works. "talosctl why" says what a control ' +
-        "plane without one needs. To start a new etcd cluster anyway, add --force",
+      "Cannot recover: etcd still has quorum. If a control plane node has lost contact with it, " +
+        'run "talosctl why" for advice. To start a new etcd cluster anyway, add --force',
     );
   }
   const candidates = members.filter((one) =>
@@ -128,22 +130,24 @@ export async function recoverFromMember(place: Place, options: RecoverOptions): 
   const newest = newestOf(present.filter(({ member }) => candidates.includes(member)));
   if (!newest?.contents) {
     throw new Error(
-      `Cannot recover: ${candidates.map(addressOf).join(", ")} has no usable data of etcd; start ` +
-        'another control plane, or run "talosctl backup restore"',
+      `Cannot recover: no usable etcd data on ${candidates.map(addressOf).join(", ")}; ` +
+        'start another control plane node, or run "talosctl backup restore"',
     );
   }
   const { member, path, contents, isSnapshot } = newest;
   session.out.note(
-    `${addressOf(member)}: its data has revision ${contents.revision}. If it was a follower, it ` +
-      "can lack the last writes that the cluster has acknowledged",
+    `${addressOf(member)}: etcd data is at revision ${contents.revision}. ` +
+      "If this member was a follower, the most recent acknowledged writes may be missing",
   );
   if (silent.length > 0) {
     const names = silent.map(({ node }) => node).join(", ");
-    session.out.note(`${names}: no answer; writes that only these control planes have are lost`);
+    session.out.note(
+      `${names}: not responding; any writes stored only on these control plane nodes will be lost`,
+    );
   }
   const flags = `--force --skip-unreachable${isSnapshot ? "" : " --skip-hash-check"}`;
   const source = {
-    name: `the data of ${addressOf(member)}`,
+    name: `the data on ${addressOf(member)}`,
     hasHash: isSnapshot,
     contents,
     howToRepeat: `run "talosctl backup restore ${shellWord(path)} ${flags}"`,
@@ -166,7 +170,9 @@ async function surveyCluster(
   const client = await place.client();
   const { nodes, reports } = await findControlPlanes(client).catch((error) => {
     if (!isUntrusted({ error: messageOf(error) })) throw error;
-    throw new Error(`Cannot log in to the control planes. ${IF_ERASED}.\n${messageOf(error)}`);
+    throw new Error(
+      `Cannot authenticate to the control plane nodes. ${IF_ERASED}.\n${messageOf(error)}`,
+    );
   });
   await refuseTalosControlPlanes(client, reports);
   await findKubectlContext(place.session);
@@ -199,18 +205,18 @@ async function refuseTalosControlPlanes(
     (await findTalosControlPlane(candidates))?.address;
   if (running === undefined) return;
   throw new Error(
-    `Cannot restore: the Talos control plane ${running} is still running, and would keep its own ` +
+    `Cannot restore: control plane node ${running} is still running Talos and would keep its own ` +
       "etcd data; shut it down or reset it with Talos' own talosctl first",
   );
 }
 
 function refuseSilent(silent: readonly NodeReport[]): void {
   if (silent.length === 0) return;
-  const names = silent.map(({ node, error = "it is no control plane" }) => `${node} (${error})`);
+  const names = silent.map(({ node, error = "not a control plane node" }) => `${node} (${error})`);
   const remedy = silent.some(isUntrusted) ? IF_ERASED : "Start them";
   throw new Error(
-    `Cannot restore: these control planes may have newer data: ${names.join(", ")}. ${remedy}. ` +
-      "If they are lost, add --skip-unreachable",
+    `Cannot restore: these control plane nodes may have newer data: ${names.join(", ")}. ` +
+      `${remedy}. If they are permanently lost, add --skip-unreachable`,
   );
 }
 
@@ -278,7 +284,9 @@ async function replaceCluster(
     };
     await client.only(addressOf(first)).unary(bootstrap, request, wait);
   } catch (error) {
-    out.note(`the restore is not complete, and etcd may be stopped: ${source.howToRepeat}`);
+    out.note(
+      `the restore did not finish, and etcd may be stopped; to retry, ${source.howToRepeat}`,
+    );
     throw error;
   }
   const expected = { before: survey.reports, above: replaced.highestRevision };
@@ -286,9 +294,9 @@ async function replaceCluster(
   const areNodesReady = await awaitRestore(client, expected, wait);
   heartbeat.begin("checking the cluster");
   const works = await checkRestored(client, wait);
-  if (!areNodesReady) return `etcd runs with ${source.name}, but see the warnings above`;
-  const restored = `the cluster is restored from ${source.name}`;
-  return works ? restored : `${restored}, but what is listed above does not work yet`;
+  if (!areNodesReady) return `etcd was restored from ${source.name}, but see the warnings above`;
+  const restored = `the cluster was restored from ${source.name}`;
+  return works ? restored : `${restored}, but the problems listed above remain`;
 }
 
 /**
@@ -304,7 +312,11 @@ async function confirmAndKeep(
   if (present.length === 0) return;
   const names = present.map(({ member }) => addressOf(member)).join(", ");
   try {
-    await confirm(session, `this replaces etcd on ${names} with ${source.name}`, options);
+    await confirm(
+      session,
+      `This will replace the etcd data on ${names} with ${source.name}`,
+      options,
+    );
   } catch (error) {
     for (const { path } of present) await Deno.remove(path);
     throw error;
@@ -313,7 +325,7 @@ async function confirmAndKeep(
     // Save the data again, because a cluster with a quorum has kept writing while the user read the
     // question.
     if (hasQuorum(member) && !options.yes) await saveData(session, client, member, path);
-    session.out.note(`${addressOf(member)}: its present data is saved in "${path}"`);
+    session.out.note(`${addressOf(member)}: saved the current etcd data to "${path}"`);
   }
 }
 

@@ -37,7 +37,7 @@ export async function checkRestored(client: Client, wait: WaitOptions): Promise<
   const broken = await untilSettled(client, wait).catch((error) => {
     // The restore itself has succeeded, and must not be repeated.
     wait.signal.throwIfAborted();
-    return [`the cluster cannot be checked: ${messageOf(error)}`];
+    return [`cannot check the cluster: ${messageOf(error)}`];
   });
   for (const line of brokenBlock(broken)) wait.say(line);
   return broken.length === 0;
@@ -105,7 +105,7 @@ export function findRemainders(now: Observation): Remainder[] {
   }));
   const unread = workloadsFault === undefined
     ? []
-    : [{ text: `the workloads cannot be read: ${quoted(workloadsFault)}`, mayHeal: true }];
+    : [{ text: `cannot list the workloads: ${quoted(workloadsFault)}`, mayHeal: true }];
   const unchecked = skipped.filter(({ incomplete }) => incomplete)
     .map((one) => ({ text: `not fully checked: ${skippedTextWithHint(one)}`, mayHeal: false }));
   return [...problems, ...unread, ...unchecked, ...pods];

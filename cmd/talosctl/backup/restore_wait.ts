@@ -30,12 +30,12 @@ const OWN_CHECK_MS = 20_000;
  */
 export function controlPlaneFault(report: NodeReport, above: bigint): string | undefined {
   const { etcdCluster, restore } = report.answer?.state ?? {};
-  if (!report.isProven) return "does not answer";
+  if (!report.isProven) return "is not responding";
   if (!hasQuorum(report)) return "has not joined etcd yet";
   if (!etcdCluster || !restore) return "has not joined etcd yet";
-  if (etcdCluster.restoreRevision <= above) return "is not a member of the restored etcd";
+  if (etcdCluster.restoreRevision <= above) return "is not a member of the restored etcd cluster";
   if (restore.pending) return `is not ready: ${restore.pending}`;
-  return restore.revision === etcdCluster.restoreRevision ? undefined : "waits for Kubernetes";
+  return restore.revision === etcdCluster.restoreRevision ? undefined : "is waiting for Kubernetes";
 }
 
 /**
@@ -47,7 +47,7 @@ export function controlPlaneFault(report: NodeReport, above: bigint): string | u
 export async function awaitOwnRestore(client: Client, wait: WaitOptions): Promise<void> {
   const [node = client.balancer.first] = client.nodes;
   let reportsState = true;
-  await waitUntil("that Kubernetes works", async () => {
+  await waitUntil("Kubernetes to start", async () => {
     const report = await ask(client.withSignal(wait.signal), node);
     if (report.status === "Unimplemented" || isTalos(report)) {
       reportsState = false;
@@ -63,7 +63,7 @@ export async function awaitOwnRestore(client: Client, wait: WaitOptions): Promis
 function rethrowAsRestored({ signal }: WaitOptions): (error: unknown) => never {
   return (error) => {
     signal.throwIfAborted();
-    throw new Error(`etcd is restored. ${messageOf(error)}; "talosctl why" names the cause`);
+    throw new Error(`etcd was restored. ${messageOf(error)}; run "talosctl why" to find the cause`);
   };
 }
 
@@ -82,30 +82,33 @@ export async function awaitRestore(
   const controlPlanes = expected.before.filter(({ isProven }) => isProven);
   const workers = expected.before.filter((one) => one.answer && !one.isProven && !isTalos(one));
   const talosWarnings = expected.before.filter(isTalos).map(({ node }) =>
-    `${node} runs Talos: restart its kubelet with Talos' own talosctl, so that it sees the restored data`
+    `${node} runs Talos: restart its kubelet with Talos' own talosctl so that it picks up the ` +
+    "restored data"
   );
   let revision = 0n;
-  await waitUntil("that the cluster works", async () => {
+  await waitUntil("the cluster to recover", async () => {
     const now = await askAgain(client, controlPlanes);
     const clusters = now.flatMap(({ answer }) => answer?.state?.etcdCluster ?? []);
     for (const report of now) {
       const fault = controlPlaneFault(report, expected.above);
       if (fault) return `${addressOf(report)} ${fault}`;
     }
-    if (new Set(clusters.map(({ id }) => id)).size > 1) return "there are several etcd clusters";
+    if (new Set(clusters.map(({ id }) => id)).size > 1) {
+      return "the control plane nodes are in different etcd clusters";
+    }
     revision = clusters[0]?.restoreRevision ?? 0n;
     return listedMembers(now) ? undefined : "waiting for Kubernetes";
   }, wait).catch(rethrowAsRestored(wait));
 
   const kubelets = new Kubelets(client, controlPlanes[0]!, revision);
-  await waitUntil("that the cluster works", () => kubelets.fault([...controlPlanes]), wait)
+  await waitUntil("the cluster to recover", () => kubelets.fault([...controlPlanes]), wait)
     .catch(rethrowAsRestored(wait));
   const shorter = { ...wait, timeoutMs: Math.min(wait.timeoutMs, WORKERS_MS) };
   const workerFault = await waitUntil("the workers", () => kubelets.fault(workers), shorter)
     .then(() => undefined, messageOf);
   wait.signal.throwIfAborted();
 
-  const warnings = workerFault ? [`${workerFault}; "talosctl why" names the cause`] : [];
+  const warnings = workerFault ? [`${workerFault}; run "talosctl why" to find the cause`] : [];
   const { reports } = await askCluster(client);
   for (const line of [...warnings, ...talosWarnings, ...remainingSteps(reports)]) {
     wait.say(`warning: ${line}`);
@@ -185,9 +188,13 @@ export function remainingSteps(reports: readonly NodeReport[]): string[] {
     return isOwnNodeName(name, report, reports) ? name : "NAME";
   }).join(" ");
   const silent = reports.filter(({ error }) => error).map(({ node, isControlPlane }) => {
-    const ifBack = isControlPlane ? ' If it returns, "talosctl why" says how it joins again.' : "";
-    return `${node} does not answer.${ifBack} If it is gone, remove it with "kubectl delete node"`;
+    const ifBack = isControlPlane
+      ? ' If it comes back, run "talosctl why" to see how to rejoin it.'
+      : "";
+    return `${node} is not responding.${ifBack} If it is permanently lost, ` +
+      'remove it with "kubectl delete node"';
   });
-  const erased = `erased workers join only after "kubectl delete node ${names}"`;
+  const erased = "workers that were erased cannot rejoin until you run " +
+    `"kubectl delete node ${names}"`;
   return taken.length > 0 ? [erased, ...silent] : silent;
 }

@@ -34,7 +34,7 @@ export async function saveSnapshot(
   const part = `${target}.${crypto.randomUUID()}.part`;
   const check = new SnapshotCheck();
   const old = await statIfPresent(path);
-  if (old && !old.isFile) throw new Error(`Cannot write "${path}": it is not a file`);
+  if (old && !old.isFile) throw new Error(`Cannot write "${path}": not a regular file`);
   try {
     await Deno.mkdir(dirname(path), { recursive: true });
     using file = await Deno.open(part, { write: true, createNew: true, mode: SECRET });

@@ -68,20 +68,23 @@ async function locate(place: Place, wanted: string, options: VerifyOptions): Pro
     const isPlain = name === wanted;
     const secrets = name + SUFFIX.secrets;
     if (!isPlain && !await statIfPresent(secrets)) {
-      throw new Error(`Cannot read "${secrets}": download it next to the snapshot`);
+      throw new Error(
+        `Cannot find "${secrets}": download it to the same directory as the snapshot`,
+      );
     }
     const kind = isPlain ? "snapshot" : "download";
     return { name, kind, read: (suffix) => fileChunks(name + suffix) };
   }
   const bucket = await place.bucket().catch((error) => {
-    if (wanted) out.note(`"${wanted}" is not a file, so it is taken for the name of a backup`);
+    if (wanted) out.note(`"${wanted}" is not a local file; treating it as a backup name`);
     throw error;
   });
   const all = await listBackups(bucket);
   const signed = await signedBy(bucket, (await place.secrets(options.changesNodes))?.secrets);
   const { found, warnings } = chooseBackup({ all, signed }, name, Date.now());
   if (!found) {
-    const which = name && ` "${name}", and no file has this name; see "talosctl backup list"`;
+    const which = name && ` named "${name}", and there is no such local file; ` +
+        'see "talosctl backup list"';
     throw new Error(`${bucket} has no backup${which}`);
   }
   for (const warning of warnings) out.note(`warning: ${warning}`);
@@ -90,14 +93,20 @@ async function locate(place: Place, wanted: string, options: VerifyOptions): Pro
 }
 
 async function decrypter(path: string): Promise<Decrypter> {
-  if (!path) throw new UsageError("--identity is required: the file with the private key of age");
+  if (!path) {
+    throw new UsageError(
+      "--identity is required: specify the age identity file that decrypts the backup",
+    );
+  }
   const keys = (await readText(path)).match(/^AGE-SECRET-KEY-\S+/gm) ?? [""];
   const age = new Decrypter();
   try {
     for (const key of keys) age.addIdentity(key);
   } catch {
     // Drop the error of the library, because it would quote the private key.
-    throw new Error(`"${path}" has no valid line AGE-SECRET-KEY-...; use the file of age-keygen`);
+    throw new Error(
+      `"${path}" has no valid AGE-SECRET-KEY-... line; use the identity file created by age-keygen`,
+    );
   }
   return age;
 }
@@ -110,13 +119,13 @@ async function unnamedFile(): Promise<Deno.FsFile> {
 }
 
 function damaged(name: string, why: string): Error {
-  return new Error(`${name} is cut or damaged: ${why}; use another one`);
+  return new Error(`${name} is truncated or corrupted: ${why}; use another backup`);
 }
 
 function forged(name: string, why: string): Error {
   return new Error(
-    `${name} is not what the cluster has saved: ${why}; use another backup, and find out who can ` +
-      "write to the bucket",
+    `${name} may have been tampered with: ${why}; use another backup, ` +
+      "and check who has write access to the bucket",
   );
 }
 
@@ -131,7 +140,9 @@ async function* decrypted(place: Place, source: Source, suffix: string, identity
     if (error instanceof BucketError) throw error;
     const { name } = source;
     if (!/no identity matched/.test(messageOf(error))) throw damaged(name, messageOf(error));
-    throw new Error(`Cannot decrypt ${name}: it is not encrypted for a key in "${identity}"`);
+    throw new Error(
+      `Cannot decrypt ${name}: it was not encrypted for any of the keys in "${identity}"`,
+    );
   }
 }
 
@@ -183,7 +194,9 @@ export async function verify(
   const source = await locate(place, wanted, options);
   const { name } = source;
   const isPlain = source.kind === "snapshot";
-  if (isPlain && identity) out.note(`--identity is used only for files *${SUFFIX.snapshot}`);
+  if (isPlain && identity) {
+    out.note(`ignoring --identity, which only applies to *${SUFFIX.snapshot} files`);
+  }
   const { secrets, statement } = isPlain ? {} : await readSecrets(place, source, options);
   const snapshot = isPlain ? source.read("") : decrypted(place, source, SUFFIX.snapshot, identity);
   using failed = new DisposableStack();
@@ -196,18 +209,20 @@ export async function verify(
     hash.update(chunk);
     if (statement && check.size > statement.size) throw forged(name, "its snapshot was replaced");
     await writeAll(file, chunk).catch((error) => {
-      throw new Error(`Cannot write to the temporary directory, TMPDIR: ${fileReason(error)}`);
+      throw new Error(`Cannot write to the temporary directory (TMPDIR): ${fileReason(error)}`);
     });
   }
   const { hasHash, size } = check;
-  if ((size % 512 > 0 || !isPlain) && check.fault()) throw damaged(name, "its checksum is wrong");
+  if ((size % 512 > 0 || !isPlain) && check.fault()) throw damaged(name, "checksum mismatch");
   if (statement && hash.digest("hex") !== statement.sha256) {
     throw forged(name, "its snapshot was replaced");
   }
   const found = checkDatabase(file, size);
   if ("fault" in found) throw damaged(name, found.fault);
   if (!hasHash && !skipHashCheck) {
-    throw new Error(`${name} has no checksum; for a copy of a database, add --skip-hash-check`);
+    throw new Error(
+      `${name} has no checksum; if it is a raw copy of the etcd database, add --skip-hash-check`,
+    );
   }
   async function* chunks(): Chunks {
     await file.seek(0, Deno.SeekMode.Start);
@@ -242,8 +257,9 @@ export async function refuseForeign(
   const key = keys.find((key) => secrets[key] && secrets[key] !== own[key]);
   if (key) {
     throw new Error(
-      `${name} belongs to another cluster, or is forged: ${owner} has another cluster.${key}; use ` +
-        "another backup, or install the nodes with the secrets of the cluster that saved this one",
+      `${name} is from another cluster or has been forged: ${owner} has a different ` +
+        `cluster.${key}; use another backup, or install the nodes with the secrets from the ` +
+        "cluster that took this one",
     );
   }
   if (allowOtherCas) return;
@@ -257,8 +273,8 @@ export async function refuseForeign(
   }
   if (!ca) return;
   throw new Error(
-    `${name} does not have the ${CAS[ca]} of ${owner}, so it may belong to another cluster; if ` +
-      "you have rotated the CAs since then, add --allow-other-cas",
+    `${name} does not contain the ${CAS[ca]} that ${owner} uses, so it may be from another ` +
+      "cluster; if you have rotated the CAs since it was taken, add --allow-other-cas",
   );
 }
 

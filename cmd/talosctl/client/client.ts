@@ -365,7 +365,7 @@ export class Client implements Disposable {
       sources.unshift((signal) => sendCall(route, nodes, { ...request, signal }));
     }
     if (sources.length > 1 && !(body instanceof Uint8Array)) {
-      throw new UsageError(`Cannot send ${method.name} to several nodes: select one with --nodes`);
+      throw new UsageError(`Cannot send ${method.name} to multiple nodes: select one with --nodes`);
     }
     yield* mergeStreams(sources, this.signal);
   }

@@ -156,7 +156,7 @@ Deno.test("Client times out if an endpoint accepts the connection but does not r
   const endpoint = `127.0.0.1:${(listener.addr as Deno.NetAddr).port}`;
   using client = clientOf(await testPki(), [endpoint], { dialMs: 200 });
   await assert.rejects(client.unary(method.version, {}), {
-    message: `Cannot reach ${endpoint}: no answer within 200ms`,
+    message: `Cannot reach ${endpoint}: no response within 200ms`,
   });
 });
 
@@ -251,8 +251,8 @@ Deno.test("Client reports why it does not trust the certificate of a node", asyn
   using withOtherCa = clientOf({ ca: other.ca, client: pki.client }, [node.endpoint]);
   await assert.rejects(withOtherCa.unary(method.version, {}), {
     message:
-      `Cannot trust ${node.endpoint}: its certificate is not signed by the CA of this context, or not ` +
-      `valid on ${new Date().toISOString().slice(0, 10)}, the date of this computer`,
+      `Cannot trust ${node.endpoint}: its certificate is not signed by this context's CA, or is ` +
+      `not valid on this computer's current date (${new Date().toISOString().slice(0, 10)})`,
   });
   const localhost = node.endpoint.replace("127.0.0.1", "localhost");
   using misnamed = clientOf(pki, [localhost]);
@@ -270,13 +270,16 @@ Deno.test("Client reports why a node rejects its certificate", async () => {
     const [client, want] of [
       [other.client, /: this context's client certificate is not signed by the cluster's CA$/],
       [pki.client, /: this context's client certificate expired at .*"talosctl gen talosconfig"$/],
-      [{ crt: "", key: "" }, /: it requires a client certificate, and this context has none$/],
+      [
+        { crt: "", key: "" },
+        /: the node requires a client certificate, and this context has none$/,
+      ],
     ] as const
   ) {
     using refused = clientOf({ ca: pki.ca, client }, [node.endpoint]);
     await assert.rejects(refused.unary(method.version, {}), (error: unknown) => {
       assert.ok(error instanceof RpcError);
-      assert.match(error.message, /^Cannot log in to 127\.0\.0\.1:\d+: /);
+      assert.match(error.message, /^Cannot authenticate to 127\.0\.0\.1:\d+: /);
       assert.match(error.message, want);
       return true;
     });
@@ -311,7 +314,7 @@ const INVALID: Record<string, (pki: TestPki) => { ca?: string; crt?: string; key
   "ca is not a certificate": ({ client }) => ({ ca: client.key }),
   "crt is not a certificate": ({ client }) => ({ crt: client.key, key: client.crt }),
   "key is not a private key": ({ client }) => ({ key: client.crt }),
-  "key does not belong to its crt": ({ ca }) => ({ key: ca.key }),
+  "key does not match its crt": ({ ca }) => ({ key: ca.key }),
 };
 for (const [fault, change] of Object.entries(INVALID)) {
   Deno.test(`Client reports that the context's ${fault}`, async () => {
@@ -330,7 +333,7 @@ Deno.test("maintenanceClient() reports that a node is not in maintenance mode", 
   await using node = await named(pki, "a");
   const { signal } = new AbortController();
   using client = maintenanceClient([node.endpoint], [], { dialMs: 60_000, signal });
-  const reason = "it is not in maintenance mode, omit --insecure";
-  const message = `Cannot log in to ${node.endpoint}: ${reason}`;
+  const reason = "the node is not in maintenance mode; omit --insecure";
+  const message = `Cannot authenticate to ${node.endpoint}: ${reason}`;
   await assert.rejects(client.unary(method.hostname, {}), { message });
 });

@@ -32,7 +32,7 @@ function endpoint(text: string, host: string, port: string | undefined): Endpoin
   // Without this check, a URL or a subnet would be reported as a name that does not resolve.
   const isHost = host !== "" && !/[\s/]/.test(host);
   if (!isHost || !Number.isInteger(number) || number < 1 || number > 65_535) {
-    throw new TypeError(`Cannot use endpoint "${text}": it is not a host or host:port`);
+    throw new TypeError(`Invalid endpoint "${text}": expected a host or host:port`);
   }
   return { host, port: number };
 }
@@ -95,7 +95,8 @@ export async function dial(
       reject(new DialError(message, { cause }));
     };
     const timer = setTimeout(
-      () => fail(`Cannot reach ${endpointName(endpoint)}: no answer within ${formatDuration(ms)}`),
+      () =>
+        fail(`Cannot reach ${endpointName(endpoint)}: no response within ${formatDuration(ms)}`),
       ms,
     );
     socket.once("error", (error) => {
@@ -106,9 +107,8 @@ export async function dial(
       const accept = identity.accept ?? identity.isPinned;
       if (accept && !accept(socket.getPeerCertificate().raw)) {
         return fail(
-          `Cannot trust ${
-            endpointName(endpoint)
-          }: its certificate has none of the pinned fingerprints`,
+          `Cannot trust ${endpointName(endpoint)}: its certificate does not match any of the ` +
+            "pinned fingerprints",
         );
       }
       socket.removeAllListeners("error");
@@ -155,8 +155,8 @@ async function dialProxy(
     signal = AbortSignal.timeout(ms);
     return await connectThrough(proxy, endpoint, signal) as net.Socket;
   } catch (error) {
-    const remedy = `to connect without it, add ${endpoint.host} to NO_PROXY`;
-    const reason = signal?.aborted ? `no answer within ${formatDuration(ms)}` : messageOf(error);
+    const remedy = `to bypass the proxy, add ${endpoint.host} to NO_PROXY`;
+    const reason = signal?.aborted ? `no response within ${formatDuration(ms)}` : messageOf(error);
     const message = `Cannot reach ${name} through ${through}: ${reason}; ${remedy}`;
     throw new DialError(message, { cause: error });
   }
@@ -181,7 +181,7 @@ export function credentialFault({ ca, cert, key }: Identity): string | undefined
   if (!isValid(() => new X509Certificate(cert))) return fault("crt is not a certificate");
   if (!isValid(() => createPrivateKey(key))) return fault("key is not a private key");
   const belongs = new X509Certificate(cert).checkPrivateKey(createPrivateKey(key));
-  return belongs ? undefined : fault("key does not belong to its crt");
+  return belongs ? undefined : fault("key does not match its crt");
 }
 
 /** The port of the Kubernetes API, which users may give as an endpoint by mistake. */
@@ -193,10 +193,10 @@ export function dialFailure(endpoint: Endpoint, error: unknown, identity: Identi
   const text = `${code} ${message}`;
   if (/ECONNREFUSED|refused/i.test(text)) return `Cannot reach ${name}: connection refused`;
   if (/ENOTFOUND|EAI_|lookup address|name resolution/i.test(text)) {
-    return `Cannot reach ${name}: the name does not resolve`;
+    return `Cannot reach ${name}: the hostname does not resolve`;
   }
   if (/EHOSTUNREACH|ENETUNREACH|unreachable/i.test(text)) {
-    return `Cannot reach ${name}: no route to it`;
+    return `Cannot reach ${name}: no route to host`;
   }
   if (/ETIMEDOUT|timed out/i.test(text)) return `Cannot reach ${name}: connection timed out`;
   const refusal = clientRefusal(endpoint, identity, error);
@@ -210,32 +210,35 @@ export function dialFailure(endpoint: Endpoint, error: unknown, identity: Identi
   if (
     /UnknownIssuer|BadSignature|SELF_SIGNED|UNABLE_TO|unknown issuer|invalid peer cert/i.test(text)
   ) {
-    const reason = "its certificate is not signed by the CA of this context";
+    const reason = "its certificate is not signed by this context's CA";
     if (endpoint.port === KUBERNETES_PORT) {
-      return `Cannot trust ${name}: ${reason}; port ${KUBERNETES_PORT} is that of Kubernetes, the API ` +
-        `of Talos has ${APID_PORT}`;
+      return `Cannot trust ${name}: ${reason}; port ${KUBERNETES_PORT} is the Kubernetes API, ` +
+        `and the Talos API is on port ${APID_PORT}`;
     }
     // The runtime reports an expired certificate in the same way.
     const today = new Date().toISOString().slice(0, 10);
-    return `Cannot trust ${name}: ${reason}, or not valid on ${today}, the date of this computer`;
+    return `Cannot trust ${name}: ${reason}, or is not valid on this computer's current date ` +
+      `(${today})`;
   }
   if (/ECONNRESET/.test(text)) {
-    return `Cannot reach ${name}: it closes the connection; if the machine is booting, try again later`;
+    return `Cannot reach ${name}: connection reset; if the machine is still booting, ` +
+      "try again later";
   }
   if (/WRONG_VERSION_NUMBER/.test(text)) {
-    return `Cannot connect to ${name}: it does not use TLS; the API of Talos has port ${APID_PORT}`;
+    return `Cannot connect to ${name}: the server does not use TLS; ` +
+      `the Talos API is on port ${APID_PORT}`;
   }
   return `Cannot connect to ${name}: ${message}`;
 }
 
-const RENEWAL = 'follow "Issue a client certificate" in docs/recover.md, or if the cluster has a ' +
-  'folder, run "talosctl gen talosconfig"';
+const RENEWAL = 'follow "Issue a client certificate" in docs/recover.md, ' +
+  'or run "talosctl gen talosconfig" if you have a cluster folder';
 
 /** A node requires a client certificate as soon as it has a configuration. */
 function noCertificate({ accept }: Identity): string {
   return accept
-    ? "it is not in maintenance mode, omit --insecure"
-    : "it requires a client certificate, and this context has none";
+    ? "the node is not in maintenance mode; omit --insecure"
+    : "the node requires a client certificate, and this context has none";
 }
 
 /** Describes the TLS alert of a node that refused this client's certificate, if `error` is one. */
@@ -253,12 +256,11 @@ export function clientRefusal(
   if (!alert) return undefined;
   const why: Record<string, string> = {
     CertificateRequired: noCertificate(identity),
-    UnknownCA: "it does not know the CA that signed this context's certificate",
-    CertificateExpired: `this context's client certificate is expired; ${RENEWAL}`,
+    UnknownCA: "the node does not trust the CA that signed this context's certificate",
+    CertificateExpired: `this context's client certificate has expired; ${RENEWAL}`,
   };
-  return `Cannot log in to ${endpointName(endpoint)}: ${
-    why[alert] ?? `it refused this context's client certificate (${alert})`
-  }`;
+  return `Cannot authenticate to ${endpointName(endpoint)}: ` +
+    `${why[alert] ?? `the node rejected this context's client certificate (${alert})`}`;
 }
 
 /** Time for a node to report that it refuses a client, in milliseconds. */
@@ -294,10 +296,9 @@ export async function refusalOf(
 }
 
 function closedFailure(endpoint: Endpoint, identity: Identity): string {
-  return `Cannot log in to ${endpointName(endpoint)}: ${
-    certificateFault(identity, new Date()) ??
-      "it closes the connection, most likely because it refuses this context's client certificate"
-  }`;
+  const reason = certificateFault(identity, new Date()) ??
+    "the node closed the connection, probably because it rejects this context's client certificate";
+  return `Cannot authenticate to ${endpointName(endpoint)}: ${reason}`;
 }
 
 /** Returns what is wrong with the client certificate, as far as the client can know. */
@@ -309,7 +310,7 @@ function certificateFault(identity: Identity, now: Date): string | undefined {
     return `this context's client certificate expired at ${certificate.validTo}; ${RENEWAL}`;
   }
   if (now < new Date(certificate.validFrom)) {
-    return `this context's client certificate is valid from ${certificate.validFrom} on`;
+    return `this context's client certificate is not valid until ${certificate.validFrom}`;
   }
   if (ca && !certificate.verify(new X509Certificate(ca).publicKey)) {
     return "this context's client certificate is not signed by the cluster's CA";

@@ -25,7 +25,7 @@ for (
   ]
 ) {
   Deno.test(`parseEndpoint() rejects "${text}"`, () => {
-    assert.throws(() => parseEndpoint(text), /^TypeError: Cannot use endpoint/);
+    assert.throws(() => parseEndpoint(text), /^TypeError: Invalid endpoint/);
   });
 }
 
@@ -48,17 +48,21 @@ Deno.test("dial() connects to an IPv6 address with a zone", async () => {
 Deno.test("dialFailure() suggests port 50000 for an untrusted endpoint on port 6443", () => {
   const failure = (port: number) =>
     dialFailure({ host: "10.0.0.1", port }, new Error("self signed: UnknownIssuer"));
-  assert.match(failure(6443), /not signed by the CA of this context; .* Talos has 50000$/);
+  assert.match(failure(6443), /not signed by this context's CA; .* is on port 50000$/);
   assert.match(
     failure(50000),
-    /not signed by the CA of this context, or not valid on \S+, the date of this computer$/,
+    /not signed by this context's CA, or is not valid on this computer's current date \(\S+\)$/,
   );
 });
 
 for (
   const [service, answer, reason] of [
-    ["closes the connection", "", /: it closes the connection; if the machine is booting/],
-    ["uses HTTP", "HTTP/1.1 400 Bad Request\r\n\r\n", /: it does not use TLS; .* port 50000$/],
+    ["closes the connection", "", /: connection reset; if the machine is still booting/],
+    [
+      "uses HTTP",
+      "HTTP/1.1 400 Bad Request\r\n\r\n",
+      /: the server does not use TLS; .* port 50000$/,
+    ],
   ] as const
 ) {
   Deno.test(`dial() explains the failure if the service ${service}`, async () => {

@@ -45,7 +45,7 @@ export async function proxyOf(
   if (direct) return undefined;
   const parsed = URL.parse(proxy);
   if (parsed && ["http:", ...SOCKS_PROTOCOLS].includes(parsed.protocol)) return parsed;
-  throw new Error("HTTPS_PROXY must be a URL with http:// or socks5://");
+  throw new Error("HTTPS_PROXY must be an http:// or socks5:// URL");
 }
 
 async function addressesOf(name: string): Promise<string[]> {
@@ -128,5 +128,5 @@ async function requestTunnel(connection: Deno.Conn, proxy: URL, server: string):
     answer += new TextDecoder("latin1").decode(buffer.subarray(0, size));
   }
   const [, status = "", reason = ""] = /^HTTP\/1\.\d (\d{3}) ?([^\r]*)/.exec(answer) ?? [];
-  if (!/^2/.test(status)) throw new Error(`it answered ${`${status} ${reason}`.trim()}`);
+  if (!/^2/.test(status)) throw new Error(`it responded with ${`${status} ${reason}`.trim()}`);
 }

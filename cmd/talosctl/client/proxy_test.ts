@@ -31,7 +31,7 @@ for (
 Deno.test("proxyOf() refuses a proxy that uses neither HTTP nor SOCKS5", async () => {
   await assert.rejects(
     proxyOf("10.0.0.5:50000", { HTTPS_PROXY: "socks4://10.8.0.3:1080" }),
-    /HTTPS_PROXY must be a URL with http:\/\/ or socks5:\/\//,
+    /HTTPS_PROXY must be an http:\/\/ or socks5:\/\/ URL/,
   );
 });
 
@@ -121,7 +121,7 @@ Deno.test("dial() sends an IPv6 address to a SOCKS5 proxy that needs no login", 
 
 for (
   const [scheme, answers, reason] of [
-    ["http", ["HTTP/1.1 403 Forbidden\r\n\r\n"], "it answered 403 Forbidden"],
+    ["http", ["HTTP/1.1 403 Forbidden\r\n\r\n"], "it responded with 403 Forbidden"],
     [
       "socks5",
       [SOCKS.noLogin, SOCKS.refused],
@@ -136,7 +136,7 @@ for (
       await assert.rejects(dial({ host: "10.0.0.5", port: 50_000 }, {}, 60_000, { HTTPS_PROXY }), {
         name: "DialError",
         message: `Cannot reach 10.0.0.5:50000 through the proxy ${host}: ${reason}; ` +
-          "to connect without it, add 10.0.0.5 to NO_PROXY",
+          "to bypass the proxy, add 10.0.0.5 to NO_PROXY",
       });
     });
   });
@@ -147,7 +147,7 @@ Deno.test("dial() times out and names the proxy when the proxy does not respond"
   const host = `127.0.0.1:${listener.addr.port}`;
   const endpoint = { host: "10.0.0.5", port: 50_000 };
   await assert.rejects(dial(endpoint, {}, 100, { HTTPS_PROXY: `http://${host}` }), {
-    message: `Cannot reach 10.0.0.5:50000 through the proxy ${host}: no answer within 100ms; ` +
-      "to connect without it, add 10.0.0.5 to NO_PROXY",
+    message: `Cannot reach 10.0.0.5:50000 through the proxy ${host}: no response within 100ms; ` +
+      "to bypass the proxy, add 10.0.0.5 to NO_PROXY",
   });
 });

@@ -15,7 +15,7 @@ import { talosVersionAt } from "./talos.ts";
 /** The status of a call whose endpoint was replaced after its route was chosen. */
 export const ENDPOINT_CHANGED: Status = {
   code: Code.Unavailable,
-  message: "Cannot send the call: another server now answers at the endpoint",
+  message: "Cannot send the request: a different server is now responding at this endpoint",
 };
 
 /** Returns the route to these nodes, or without nodes to the endpoint itself. */
@@ -41,9 +41,9 @@ export async function routeTo(
 
 /** Returns the failure of a `direct` node that talosctl could not connect to. */
 export function unreachableDirectly(node: string, error: Error): NodeFailure {
-  const reason = `${error.message}; no available endpoint can forward the call, because workers ` +
-    "and Talos nodes cannot prove to be control planes; use --endpoints with an address of that " +
-    "node that you can reach";
+  const reason = `${error.message}; no available endpoint can forward the request, because ` +
+    "workers and Talos nodes cannot be verified as control plane nodes; " +
+    "set --endpoints to an address at which you can reach this node directly";
   return { node, reason, status: "Unavailable", lacksRoute: true };
 }
 

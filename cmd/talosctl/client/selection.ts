@@ -160,7 +160,7 @@ export class Selection {
     const { statIfPresent } = await import("$lib/files/mod.ts");
     if (!file || await statIfPresent(path)) return path;
     throw new Error(
-      `Cannot find the talosconfig "${path}" that ${file.name} names: correct the path${remedy}`,
+      `Cannot find talosconfig "${path}" (set by ${file.name}): correct the path${remedy}`,
     );
   }
 
@@ -219,6 +219,6 @@ export class Selection {
 /** Returns a selector's value, or undefined if it is unset. @throws {UsageError} if it is empty */
 function requireValue(selector: Selector | undefined): string | undefined {
   if (selector?.value !== "") return selector?.value;
-  const remove = selector.name.startsWith("$") ? "unset it" : "leave it out";
+  const remove = selector.name.startsWith("$") ? "unset it" : "omit it";
   throw new UsageError(`${selector.name} is empty: give it a value, or ${remove}`);
 }

@@ -95,8 +95,8 @@ async function localError(
   if (cause instanceof RpcError || cause instanceof InterruptError) return cause;
   if (error.code === Code.DeadlineExceeded && timeoutMs !== undefined) {
     const node = endpointName(connection.endpoint);
-    const late = `no answer from ${node} within ${formatDuration(timeoutMs)}`;
-    return new RpcError("DeadlineExceeded", `Cannot finish the ${name} call: ${late}`);
+    const late = `no response from ${node} within ${formatDuration(timeoutMs)}`;
+    return new RpcError("DeadlineExceeded", `The ${name} request timed out: ${late}`);
   }
   const refusal = error.code === Code.Unavailable ? await connection.refusal() : undefined;
   if (refusal) return new RpcError("Unauthenticated", refusal, { cause: error });
@@ -109,7 +109,7 @@ function decode<O extends DescMessage>(type: O, bytes: Uint8Array): MessageShape
     // decoded.
     return fromBinary(type, bytes, { readUnknownFields: false });
   } catch (error) {
-    throw new RpcError("Internal", `Cannot read the answer: it is not a valid ${type.typeName}`, {
+    throw new RpcError("Internal", `Cannot decode the response: not a valid ${type.typeName}`, {
       cause: error,
     });
   }

@@ -58,7 +58,7 @@ async function prove(
     { timeoutMs: PROOF_MS },
   );
   if (!answer || !isAdministrator(answer.message, connection.identity.ca ?? "")) {
-    throw new Error("the node cannot issue an administrator's certificate");
+    throw new Error("the node cannot issue an admin certificate");
   }
   return { address: connection.endpoint.host, talosVersion, client };
 }

@@ -39,7 +39,7 @@ export function chosenContext(config: Talosconfig, name: string, path: string): 
   if (name === "" && !names.includes(current)) {
     const file = `--talosconfig ${shellWord(resolve(path))}`;
     const remedy = names.length === 0
-      ? `"${path}" has no contexts, create a cluster or merge a talosconfig first`
+      ? `"${path}" has no contexts; create a cluster or merge a talosconfig first`
       : `select one of ${names.join(", ")} with "talosctl ${file} config context"`;
     throw new Error(`the current context "${current}" does not exist: ${remedy}`);
   }
@@ -52,14 +52,14 @@ export function chosenContext(config: Talosconfig, name: string, path: string): 
 export function resolveTarget(config: Talosconfig, flags: TargetFlags, path: string): Target {
   if (flags.context === "" && config.names.length === 0) {
     throw new Error(
-      `no cluster is selected: "${path}" has no contexts; ` +
-        'use "--folder ." in a cluster\'s folder, create a cluster, or merge a talosconfig',
+      `no cluster is selected: "${path}" has no contexts; use "--folder ." in a cluster folder, ` +
+        "create a cluster, or merge a talosconfig",
     );
   }
   const context = chosenContext(config, flags.context, path);
   const endpoints = flags.endpoints.length > 0 ? flags.endpoints : context.endpoints;
   if (endpoints.length === 0) {
-    throw new UsageError("failed to determine endpoints: set them with the --endpoints flag");
+    throw new UsageError("no endpoints are configured: set them with --endpoints");
   }
   const nodes = flags.nodes.length > 0 ? flags.nodes : context.nodes;
   return {
@@ -74,7 +74,7 @@ export function resolveTarget(config: Talosconfig, flags: TargetFlags, path: str
 function pem(what: string, base64: string): string {
   const text = Buffer.from(base64, "base64").toString("utf8");
   if (text.includes("-----BEGIN ")) return text;
-  throw new Error(`Cannot use the context's ${what}: it is not PEM in base64`);
+  throw new Error(`Cannot use the context's ${what}: it is not base64-encoded PEM`);
 }
 
 /** @throws {UsageError} if there are several nodes */

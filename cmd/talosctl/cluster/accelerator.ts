@@ -43,7 +43,7 @@ export interface AcceleratorCheck {
 export async function chooseAccelerator(check: AcceleratorCheck): Promise<AcceleratorChoice> {
   const host = HOST_ARCH.name;
   const emulate = (reason: string): AcceleratorChoice => ({ accelerator: "tcg", reason });
-  if (host !== check.arch) return emulate(`this host is ${host}, the machines are ${check.arch}`);
+  if (host !== check.arch) return emulate(`this host is ${host}, but the VMs are ${check.arch}`);
   const accelerator = Deno.build.os === "darwin" ? "hvf" : "kvm";
   if (accelerator === "kvm") {
     const fault = await deviceFault(check.device ?? "/dev/kvm");
@@ -51,7 +51,7 @@ export async function chooseAccelerator(check: AcceleratorCheck): Promise<Accele
   }
   const { kernel } = check;
   if (kernel === undefined) {
-    return { accelerator, reason: "it is available; there is no kernel to test it with" };
+    return { accelerator, reason: "available, but there is no kernel to test it with" };
   }
   const key = await checkKey(accelerator, check);
   const known = await readResult(check.cacheDirectory, key);
@@ -62,8 +62,8 @@ export async function chooseAccelerator(check: AcceleratorCheck): Promise<Accele
   }
   const when = known ? " (checked earlier)" : "";
   return fault === undefined
-    ? { accelerator, reason: `a kernel boots with it${when}` }
-    : emulate(`${accelerator} does not work here: ${fault}${when}`);
+    ? { accelerator, reason: `a test kernel booted successfully${when}` }
+    : emulate(`${accelerator} does not work on this host: ${fault}${when}`);
 }
 
 /** Records that machines do not start with an accelerator, so that the next cluster avoids it. */
@@ -86,14 +86,14 @@ export async function kernelOf(source: BootSource, arch: ArchName): Promise<stri
 }
 
 async function deviceFault(device: string): Promise<string | undefined> {
-  if (Deno.build.os !== "linux") return `QEMU has no accelerator for ${Deno.build.os} here`;
+  if (Deno.build.os !== "linux") return `no QEMU accelerator is available on ${Deno.build.os}`;
   try {
     (await Deno.open(device, { read: true, write: true })).close();
     return undefined;
   } catch (error) {
     if (error instanceof Deno.errors.NotFound) return `${device} does not exist`;
     if (!(error instanceof Deno.errors.PermissionDenied)) return `${device} cannot be opened`;
-    return `you may not open ${device}; to change that: sudo usermod -aG kvm $USER, and log in again`;
+    return `no permission to open ${device}; run "sudo usermod -aG kvm $USER" and log in again`;
   }
 }
 
@@ -115,8 +115,8 @@ async function bootFault(
   const hasBooted = (output: string): boolean => output.includes("Linux version");
   const { stdout, stderr, timedOut } = await runWithLimit(program, args, firstLineMs, hasBooted);
   if (hasBooted(stdout)) return undefined;
-  if (timedOut) return `a kernel printed nothing within ${firstLineMs / 1_000} s`;
-  return `QEMU ended: ${stderr.trim().split("\n").at(-1) || "it gave no reason"}`;
+  if (timedOut) return `the test kernel printed nothing within ${firstLineMs / 1_000} s`;
+  return `QEMU exited: ${stderr.trim().split("\n").at(-1) || "no error message"}`;
 }
 
 /** Result of a check. Without a fault the accelerator works. */

@@ -41,7 +41,7 @@ testWithQemu(
   "chooseAccelerator() selects TCG when the kernel prints nothing, and caches the result",
   '[ "$1" = --version ] && exit\nsleep 60',
   async (check, starts) => {
-    const reason = "kvm does not work here: a kernel printed nothing within 2 s";
+    const reason = "kvm does not work on this host: the test kernel printed nothing within 2 s";
     assert.deepEqual(await chooseAccelerator(check), { accelerator: "tcg", reason });
     assert.deepEqual(await chooseAccelerator(check), {
       accelerator: "tcg",
@@ -55,7 +55,7 @@ testWithQemu(
   "chooseAccelerator() selects KVM when a kernel prints its first line",
   'echo "[    0.000000] Linux version 6.1.0"; sleep 60',
   async (check) => {
-    const choice = { accelerator: "kvm", reason: "a kernel boots with it" };
+    const choice = { accelerator: "kvm", reason: "a test kernel booted successfully" };
     assert.deepEqual(await chooseAccelerator({ ...check, firstLineMs: 60_000 }), choice);
   },
 );
@@ -64,7 +64,8 @@ testWithQemu(
   "chooseAccelerator() selects TCG and reports QEMU's error when QEMU exits",
   'echo "failed to initialize kvm: No such device" >&2; exit 1',
   async (check) => {
-    const reason = "kvm does not work here: QEMU ended: failed to initialize kvm: No such device";
+    const reason = "kvm does not work on this host: QEMU exited: failed to initialize kvm: " +
+      "No such device";
     const choice = await chooseAccelerator({ ...check, firstLineMs: 60_000 });
     assert.deepEqual(choice, { accelerator: "tcg", reason });
   },
@@ -106,7 +107,7 @@ testWithQemu(
   "chooseAccelerator() repeats a failed check after an hour",
   '[ "$1" = --version ] && exit\necho "Linux version 6.1.0"',
   async (check) => {
-    await rejectAccelerator("kvm", "a kernel printed nothing within 8 s", check);
+    await rejectAccelerator("kvm", "the test kernel printed nothing within 8 s", check);
     const anHourAgo = new Date(Date.now() - 3_601_000);
     await Deno.utime(join(check.cacheDirectory, "accelerator.json"), anHourAgo, anHourAgo);
     const { accelerator } = await chooseAccelerator({ ...check, firstLineMs: 60_000 });

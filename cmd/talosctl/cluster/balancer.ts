@@ -260,7 +260,7 @@ function healthOf(
         settle((response.statusCode ?? 500) < 500 ? "ready" : "unready");
       });
     });
-    const stop = (): void => void request.destroy(new Error("no answer in time"));
+    const stop = (): void => void request.destroy(new Error("timed out"));
     const settle = (health: TargetHealth): void => {
       clearTimeout(late);
       signal.removeEventListener("abort", stop);

@@ -78,12 +78,13 @@ export function chooseBoot(flags: BootFlags): Boot {
   const uefi = withUefi ?? (isImage || needsUuid);
   if (arch === "arm64" && source.kind === "pxe") {
     throw new UsageError(
-      "--pxe needs the iPXE of QEMU's network card, which is not for arm64: set --iso-path",
+      "--pxe needs QEMU's built-in iPXE ROM, which is not available for arm64: " +
+        "use --iso-path instead",
     );
   }
   if (arch === "arm64" && (isImage || needsUuid) && !uefi) {
     const user = isImage ? flag : "encryption";
-    throw new UsageError(`${user} needs UEFI on arm64: leave out --with-uefi=false`);
+    throw new UsageError(`${user} needs UEFI on arm64: remove --with-uefi=false`);
   }
   const bootloader = withBootloader ?? isImage;
   if (bootloader && !isImage) {
@@ -93,7 +94,8 @@ export function chooseBoot(flags: BootFlags): Boot {
   }
   if (!bootloader && source.kind === "disk") {
     throw new UsageError(
-      "--disk-image-path is a disk with a boot loader: leave out --with-bootloader=false",
+      "--disk-image-path always boots through the image's boot loader: " +
+        "remove --with-bootloader=false",
     );
   }
   return { source, configDelivery: configDelivery(flags, isImage), uefi, bootloader };
@@ -120,7 +122,7 @@ function sourceOf(flags: BootFlags): BootSource {
   ];
   if (images.length > 1) {
     const given = images.map(({ kind }) => SOURCE_FLAG[kind]).join(" and ");
-    throw new UsageError(`machines can start from one source only: set one of ${given}`);
+    throw new UsageError(`VMs can only have one boot source: set only one of ${given}`);
   }
   return images[0] ?? { kind: "kernel", kernel: flags.vmlinuzPath, initrd: flags.initrdPath };
 }
@@ -137,7 +139,7 @@ export async function checkSource(source: BootSource): Promise<void> {
 }
 
 function buildHint(task: string): string {
-  return `${task === "image" ? "build the image" : "make it"} with "deno task ${task}"`;
+  return `${task === "image" ? "build the image" : "build it"} with "deno task ${task}"`;
 }
 
 /** A file of a boot source. */
@@ -163,7 +165,7 @@ function requiredFiles(source: BootSource): RequiredFile[] {
       return [{ what: "disk image", path: source.path, task: "disk", flag }];
     case "pxe":
       return [{
-        what: "script for iPXE",
+        what: "iPXE script",
         path: join(source.directory, PXE_SCRIPT),
         task: "pxe",
         flag,
@@ -177,7 +179,7 @@ export async function checkDisk(
 ): Promise<void> {
   if (boot.bootloader && diskMib < MIN_DISK_MIB) {
     throw new Error(
-      `Cannot install to a disk of ${diskMib} MB: set --disk to ${MIN_DISK_MIB} or more`,
+      `Cannot install to a ${diskMib} MB disk: set --disk to ${MIN_DISK_MIB} or more`,
     );
   }
   const { source } = boot;
@@ -189,7 +191,7 @@ export async function checkDisk(
   const imageMib = Math.ceil(sizeBytes / 2 ** 20);
   if (imageMib <= diskMib) return;
   throw new Error(
-    `Cannot copy "${source.path}" to a disk of ${diskMib} MB: set --disk to ${imageMib} or more`,
+    `Cannot copy "${source.path}" to a ${diskMib} MB disk: set --disk to ${imageMib} or more`,
   );
 }
 

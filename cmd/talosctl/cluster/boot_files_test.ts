@@ -33,11 +33,11 @@ Deno.test("checkSource() says how to build a missing file and which flag names i
       ],
       [
         { kind: "iso", path: "no/cd" },
-        'Cannot find the CD "no/cd": make it with "deno task iso" or set --iso-path',
+        'Cannot find the CD "no/cd": build it with "deno task iso" or set --iso-path',
       ],
       [
         { kind: "pxe", directory: "no" },
-        'Cannot find the script for iPXE "no/boot.ipxe": make it with "deno task pxe" or set --pxe',
+        'Cannot find the iPXE script "no/boot.ipxe": build it with "deno task pxe" or set --pxe',
       ],
     ] as const
   ) await assert.rejects(checkSource(source), { message });
@@ -57,10 +57,10 @@ Deno.test("checkDisk() requires space for an installation and for the whole imag
     await Deno.truncate(path, 2000 * 2 ** 20);
     await check(2000);
     await assert.rejects(check(1999), {
-      message: `Cannot copy "${path}" to a disk of 1999 MB: set --disk to 2000 or more`,
+      message: `Cannot copy "${path}" to a 1999 MB disk: set --disk to 2000 or more`,
     });
     await assert.rejects(check(1000), {
-      message: "Cannot install to a disk of 1000 MB: set --disk to 1024 or more",
+      message: "Cannot install to a 1000 MB disk: set --disk to 1024 or more",
     });
     await check(100, { ...disk, source: { kind: "iso", path }, bootloader: false });
     await Deno.writeFile(path, new Uint8Array([0xfd, 0x37, 0x7a, 0x58, 0x5a, 0]));

@@ -45,19 +45,20 @@ for (
   const [flags, message] of [
     [
       { isoPath: "x", pxe: "y" },
-      "machines can start from one source only: set one of --iso-path and --pxe",
+      "VMs can only have one boot source: set only one of --iso-path and --pxe",
     ],
     [
       { arch: "arm64", isoPath: "x", withUefi: false },
-      "--iso-path needs UEFI on arm64: leave out --with-uefi=false",
+      "--iso-path needs UEFI on arm64: remove --with-uefi=false",
     ],
     [
       { arch: "arm64", encrypts: true, withUefi: false },
-      "encryption needs UEFI on arm64: leave out --with-uefi=false",
+      "encryption needs UEFI on arm64: remove --with-uefi=false",
     ],
     [
       { arch: "arm64", pxe: "x" },
-      "--pxe needs the iPXE of QEMU's network card, which is not for arm64: set --iso-path",
+      "--pxe needs QEMU's built-in iPXE ROM, which is not available for arm64: " +
+      "use --iso-path instead",
     ],
     [
       { withBootloader: true },
@@ -65,7 +66,8 @@ for (
     ],
     [
       { diskImagePath: "x", withBootloader: false },
-      "--disk-image-path is a disk with a boot loader: leave out --with-bootloader=false",
+      "--disk-image-path always boots through the image's boot loader: " +
+      "remove --with-bootloader=false",
     ],
   ] as const
 ) {

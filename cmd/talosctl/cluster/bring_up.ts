@@ -64,9 +64,9 @@ export async function bringUp(options: BringUp): Promise<void> {
     }
     if (!(error instanceof WaitError)) throw error;
     throw new WaitError(
-      `Cannot confirm that the cluster is healthy: ${error.message}\n` +
-        `The machines keep running: "${progress.command("health")}" continues to wait, ` +
-        `"${progress.command("destroy")}" removes them.`,
+      `Cannot confirm that the cluster is healthy: ${error.message}\nThe nodes are still ` +
+        `running. Run "${progress.command("health")}" to keep waiting, ` +
+        `or "${progress.command("destroy")}" to remove them.`,
       { cause: error },
     );
   }
@@ -126,14 +126,13 @@ async function mergeOnceServed(
     onConflict: () => Promise.resolve("rename"),
   }).catch((cause) => {
     throw new Error(
-      `Cannot merge the kubeconfig into "${kubeconfig}": ${messageOf(cause)}\n` +
-        `The cluster keeps running. Fix this, then run "${
-          progress.command("start")
-        }" to merge the kubeconfig.`,
+      `Cannot merge the kubeconfig into "${kubeconfig}": ${messageOf(cause)}\nThe cluster is ` +
+        `still running. Fix the error, then run "${progress.command("start")}" to merge the ` +
+        "kubeconfig.",
       { cause },
     );
   });
-  say(`Kubernetes answers: merged its kubeconfig into "${kubeconfig}"`);
+  say(`Kubernetes is up: merged its kubeconfig into "${kubeconfig}"`);
   for (const rename of renames) say(renameLine(rename));
   await onMerged({ path: kubeconfig, context });
 }

@@ -116,7 +116,7 @@ Deno.test("bringUp() bootstraps, waits until the cluster is healthy and merges t
       "waiting for etcd to be healthy: OK",
     ]);
     assert.ok(lines.includes("waiting for all k8s nodes to report schedulable: OK"));
-    assert.ok(lines.includes(`Kubernetes answers: merged its kubeconfig into "${path}"`));
+    assert.ok(lines.includes(`Kubernetes is up: merged its kubeconfig into "${path}"`));
     assert.match(await Deno.readTextFile(path), /current-context: admin@test\n/);
   });
 });
@@ -151,7 +151,7 @@ Deno.test("bringUp() prints the details of each node when Kubernetes does not st
   await withBringUp(cluster, { nodes, isTimedOut }, async ({ lines }, up) => {
     await assert.rejects(
       up,
-      /healthy: not ready within 5s; last: waiting for etcd to be healthy: /,
+      /healthy: not ready within 5s; last status: waiting for etcd to be healthy: /,
     );
     for (const { name } of nodes) assert.ok(lines.some((line) => line.includes(`${name}\n===`)));
   });
@@ -179,7 +179,7 @@ Deno.test("bringUp() waits for a healthy cluster even if the kubeconfig cannot b
     cluster.services = services;
     await assert.rejects(
       up,
-      /Cannot merge the kubeconfig into "\/dev\/null\/config": .*\nThe cluster keeps running/,
+      /Cannot merge the kubeconfig into "\/dev\/null\/config": .*\nThe cluster is still running/,
     );
     assert.ok(lines.includes("waiting for all k8s nodes to report schedulable: OK"));
   });

@@ -62,8 +62,8 @@ export async function createCluster(
   const { directory, name } = options;
   return await lockCluster(host, directory, () => provision(host, options), () => {
     throw new Error(
-      `Cannot create cluster "${name}": another process is creating or changing it; wait until ` +
-        "that has ended, or choose another --name",
+      `Cannot create cluster "${name}": another process is creating or changing it; ` +
+        "wait for that process to finish, or choose another --name",
     );
   });
 }
@@ -89,13 +89,13 @@ async function create(host: Host, options: CreateOptions): Promise<CreatedCluste
     if (!(error instanceof EmptyConsole)) throw error;
     await rejectAccelerator(accelerator, error.message, check);
     say(
-      `the first machine does not start with ${accelerator}: ${error.message}. ` +
-        "Creating the cluster again with tcg (slower)",
+      `the first VM failed to start with ${accelerator}: ${error.message}. ` +
+        "Recreating the cluster with tcg (slower)",
     );
     // Emulated machines need other kernel arguments, also in their configurations.
     await destroyCluster(directory, () => {});
     if (options.folder) {
-      throw new Error(`Cannot reuse "${options.folder}": remove it, and try again`);
+      throw new Error(`Cannot reuse cluster folder "${options.folder}": remove it and try again`);
     }
     return await createWith(host, options, { accelerator: "tcg", firmware });
   }
@@ -178,7 +178,7 @@ async function selectAccelerator(
   { accelerator }: CreateOptions,
   check: AcceleratorCheck,
 ): Promise<AcceleratorChoice> {
-  if (accelerator !== "auto") return { accelerator, reason: "chosen by --accelerator" };
+  if (accelerator !== "auto") return { accelerator, reason: "set by --accelerator" };
   return await chooseAccelerator(check);
 }
 
@@ -251,7 +251,7 @@ export async function configure(
   kernelArguments: readonly string[],
 ): Promise<Generated> {
   const { directory, inputDirectory, say } = options;
-  if (inputDirectory === undefined) say("generating PKI and tokens");
+  if (inputDirectory === undefined) say("generating certificates and tokens");
   const own = inputDirectory
     ? undefined
     : await generate(options, nodes, endpoint, kernelArguments);
@@ -333,7 +333,7 @@ async function startStage(
       : error;
   }
   if (until === "api") return tag;
-  if (isFirst) say(`the API answers: Talos ${tag}`);
+  if (isFirst) say(`the API is up: Talos ${tag}`);
   await bringUp({
     ...options,
     progress,
@@ -352,7 +352,8 @@ async function startStage(
 export async function refuseExisting(options: CreateOptions): Promise<void> {
   if (await findState(options.directory)) {
     throw new Error(
-      `Cannot create cluster "${options.name}": it exists, destroy it first or choose another --name`,
+      `Cannot create cluster "${options.name}": it already exists; ` +
+        "destroy it first or choose another --name",
     );
   }
 }

@@ -60,8 +60,8 @@ Deno.test({
       await assert.rejects(createCluster(host, options), /enough/);
       assert.deepEqual(lines.filter((line) => /^(starting|the first)/.test(line)), [
         "starting c-master-1 (kvm)",
-        "the first machine does not start with kvm: its console is still empty after 100ms. " +
-        "Creating the cluster again with tcg (slower)",
+        "the first VM failed to start with kvm: the console is still empty after 100ms. " +
+        "Recreating the cluster with tcg (slower)",
         "starting c-master-1 (tcg)",
       ]);
       assert.deepEqual(await Promise.all((await hanging)!.map(isRunning)), [false]);
@@ -72,7 +72,7 @@ Deno.test({
       // The context of the first attempt is gone, so the name is free again.
       assert.equal((await openTalosconfig(Deno, options.talosconfig)).current, "c");
       const result = await Deno.readTextFile(join(home, ".cache/talos/accelerator.json"));
-      assert.equal(JSON.parse(result).fault, "its console is still empty after 100ms");
+      assert.equal(JSON.parse(result).fault, "the console is still empty after 100ms");
     } finally {
       Deno.env.set("PATH", path);
       await destroyCluster(options.directory, () => {});

@@ -22,14 +22,18 @@ export async function destroyCluster(
   const state = await findState(directory).catch((error) => {
     if (!(error instanceof DamagedStateError)) throw error;
     say(
-      "the cluster's state is damaged: remove its contexts from talosconfig and kubeconfig yourself",
+      "the cluster's state file is corrupted: remove its contexts from your talosconfig and " +
+        "kubeconfig manually",
     );
     return undefined;
   });
   for (const process of state?.processes ?? []) await endProcess(process);
   await removeGroup(directory);
   await endUnrecorded(directory, state);
-  say(`stopped ${state?.nodes.map(({ name }) => name).join(", ") || "nothing that was recorded"}`);
+  say(
+    "stopped " +
+      `${state?.nodes.map(({ name }) => name).join(", ") || "the cluster (no nodes on record)"}`,
+  );
   if (state?.talosconfig) await removeContext(state.talosconfig);
   if (state?.kubeconfig) await removeKubeContext(state.kubeconfig);
   await Deno.remove(directory, { recursive: true });

@@ -97,7 +97,7 @@ for (const text of ["", '{"name":', "{}"]) {
       assert.equal((await ours.status).signal, "SIGTERM");
       assert.ok(await isRunning(await getProcessRef("qemu", bystander.pid)));
       await assert.rejects(Deno.stat(directory), Deno.errors.NotFound);
-      assert.match(lines[0]!, /state is damaged: .* contexts/);
+      assert.match(lines[0]!, /state file is corrupted: .* contexts/);
     } finally {
       await ours.stdin.close();
       bystander.kill("SIGKILL");

@@ -72,7 +72,9 @@ export async function convertDisk(
   const { success, stderr } = await qemuImg(["convert", "-f", format, "-O", "raw", from, to]);
   if (success) return;
   const reason = new TextDecoder().decode(stderr).trim().split("\n").at(-1);
-  throw new Error(`Cannot copy the disk "${from}": ${reason || "qemu-img gave no reason"}`);
+  throw new Error(
+    `Cannot copy the disk "${from}": ${reason || "qemu-img failed without an error message"}`,
+  );
 }
 
 async function qemuImg(args: string[]): Promise<Deno.CommandOutput> {
@@ -103,7 +105,9 @@ const MIB = 2 ** 20;
 export function parseUserDisk(text: string): UserDisk {
   const fault = (reason: string) => new UsageError(`cannot use --user-disk "${text}": ${reason}`);
   const words = text.split(":");
-  if (words.length % 2 !== 0) throw fault('write "<mount point>:<size>", e.g. /var/mnt/data:1GB');
+  if (words.length % 2 !== 0) {
+    throw fault('expected "<mount point>:<size>", e.g. /var/mnt/data:1GB');
+  }
   const partitions = [];
   for (let at = 0; at < words.length; at += 2) {
     const [mountpoint = "", written = ""] = words.slice(at, at + 2);
@@ -111,9 +115,9 @@ export function parseUserDisk(text: string): UserDisk {
       throw fault(`"${mountpoint}" is not a directory under /var`);
     }
     const size = parseByteSize(written);
-    if (size === undefined) throw fault(`"${written}" is not a size, write e.g. 500MB or 1GiB`);
+    if (size === undefined) throw fault(`"${written}" is not a valid size, such as 500MB or 1GiB`);
     if (size < MIN_XFS_BYTES) {
-      throw fault(`"${written}" is too small, XFS needs ${MIN_XFS_BYTES / MIB} MiB`);
+      throw fault(`"${written}" is too small; XFS needs at least ${MIN_XFS_BYTES / MIB} MiB`);
     }
     // Align partitions to whole MiB.
     partitions.push({ mountpoint, size: Math.ceil(size / MIB) * MIB });

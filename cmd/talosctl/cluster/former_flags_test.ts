@@ -10,8 +10,8 @@ function notes(...tokens: string[]): string[] {
 Deno.test("formerFlagNotes() lists flags of Talos 0.9 that have no effect", () => {
   assert.deepEqual(notes(), []);
   assert.deepEqual(notes("--cni-bundle-url=https://a/b", "-p", "80:80/tcp", "--ipv4"), [
-    "--cni-bundle-url has no effect on machines in QEMU",
-    "--exposed-ports has no effect on machines in QEMU",
+    "--cni-bundle-url has no effect on QEMU VMs",
+    "--exposed-ports has no effect on QEMU VMs",
   ]);
 });
 

@@ -167,8 +167,8 @@ export async function readGenerated(
     const cluster = parseConfig(text).config?.cluster;
     if (type !== "join" && cluster && !(cluster.aggregatorCA && cluster.serviceAccount)) {
       throw new Error(
-        `Cannot use "${path}": cluster.aggregatorCA or cluster.serviceAccount is not set, as in Talos 0.8; ` +
-          'run "talosctl gen config" without --talos-version',
+        `Cannot use "${path}": cluster.aggregatorCA or cluster.serviceAccount is missing, ` +
+          'as in a Talos 0.8 configuration; run "talosctl gen config" without --talos-version',
       );
     }
     configs.set(name, text);

@@ -99,7 +99,7 @@ export async function findFirmware(
   }
   const [debian, fedora] = HARDWARE[arch].firmwarePackages;
   throw new Error(
-    `Cannot find UEFI for virtual machines of ${arch}: install it (Debian: apt-get install ` +
-      `${debian}, Fedora: dnf install ${fedora}, macOS: it comes with brew install qemu)`,
+    `Cannot find UEFI firmware for ${arch} VMs: install it (Debian: apt-get install ${debian}, ` +
+      `Fedora: dnf install ${fedora}, macOS: included in brew install qemu)`,
   );
 }

@@ -75,7 +75,7 @@ async function fileResponse(
   answered: Map<string, string>,
 ): Promise<Response> {
   if (request.method !== "GET" && request.method !== "HEAD") {
-    return new Response("Only GET is answered", { status: 405 });
+    return new Response("Method not allowed", { status: 405 });
   }
   const { pathname } = new URL(request.url);
   const file = Object.hasOwn(files, pathname) ? files[pathname] : undefined;
@@ -85,7 +85,7 @@ async function fileResponse(
   if (basename(file) === NODE_FILES.config && !isHead) {
     const attempt = await currentAttempt(file);
     if (attempt === undefined || attempt === answered.get(file)) {
-      return new Response("The configuration is sent once per boot", { status: 403 });
+      return new Response("The configuration is only served once per boot", { status: 403 });
     }
     answered.set(file, attempt);
   }

@@ -66,7 +66,8 @@ export async function relaunchHostProcess(
   for (const port of Object.values(settings.ports ?? {})) {
     if (canListen("127.0.0.1", port)) continue;
     throw new Error(
-      `Cannot start the cluster: its port ${port} of 127.0.0.1 is in use; stop the program there`,
+      `Cannot start the cluster: port ${port} on 127.0.0.1 is in use; ` +
+        "stop the process that is using it",
     );
   }
   return (await launchHostProcess(host, directory, settings)).process;
@@ -193,7 +194,9 @@ async function run(
     throw new Error(`Cannot start ${what}: ${fault}`);
   }
   const pid = await readPid(join(directory, NODE_FILES.pid));
-  if (pid === undefined) throw new Error(`Cannot start ${what}: ${program} left no process id`);
+  if (pid === undefined) {
+    throw new Error(`Cannot start ${what}: ${program} did not write a PID file`);
+  }
   return await getProcessRef(role, pid);
 }
 

@@ -51,8 +51,8 @@ export class LoopbackAddresses implements Disposable {
       taken ??= `${address}:${port ?? RESERVATION_PORT}`;
     }
     throw new Error(
-      `Cannot create cluster: port ${taken ?? ""} is taken, and so is every other loopback ` +
-        "address; find the program with `ss -ltnp` and stop it, or destroy another local cluster",
+      `Cannot create cluster: ${taken ?? ""} is in use, and no other loopback address is free; ` +
+        "find the process with `ss -ltnp` and stop it, or destroy another local cluster",
     );
   }
 

@@ -117,7 +117,7 @@ export class Machines {
     const configured = { address: node.address, config };
     await sendConfiguration(configured, this.#watch(node, progress));
     await this.spec.record.configured(node);
-    this.spec.say(`${node.name} has its configuration`);
+    this.spec.say(`${node.name} is configured`);
   }
 
   async #awaitUser(node: NodeState, progress: StartProgress): Promise<void> {
@@ -125,7 +125,7 @@ export class Machines {
     if (this.spec.record.state.folder) return;
     const file = configFile(this.spec.record.directory, node);
     const flags = `--insecure --nodes ${node.address} --file ${shellWord(file)}`;
-    this.spec.say(`${node.name} waits for its configuration: talosctl apply-config ${flags}`);
+    this.spec.say(`${node.name} is waiting for its configuration: talosctl apply-config ${flags}`);
   }
 
   /** Returns the options of a wait for a machine, whose console then counts as progress. */

@@ -52,12 +52,12 @@ export function planNetwork(options: NetworkOptions): ClusterNetwork {
   const { address, prefix } = readNetwork(options.cidr);
   if (!Number.isInteger(mtu) || mtu < MTU.min || mtu > MTU.max) {
     throw new RangeError(
-      `Cannot use --mtu ${mtu}: it has to be between ${MTU.min} and ${MTU.max}`,
+      `Cannot use --mtu ${mtu}: it must be between ${MTU.min} and ${MTU.max}`,
     );
   }
   for (const server of nameservers) {
     if (isAddress(server)) continue;
-    throw new RangeError(`Cannot use --nameservers "${server}": it has to be an IP address`);
+    throw new RangeError(`Cannot use --nameservers "${server}": it must be an IP address`);
   }
   return {
     cidr: `${address}/${prefix}`,
@@ -77,21 +77,23 @@ function readNetwork(cidr: string): { readonly address: string; readonly prefix:
   try {
     network = networkOf(parseCidr(cidr));
   } catch {
-    throw refused(`it has to be an IPv4 network such as ${DEFAULT_NETWORK.cidr}`);
+    throw refused(`it must be an IPv4 network such as ${DEFAULT_NETWORK.cidr}`);
   }
   const { address, prefix } = network;
-  if (address.includes(":")) throw refused("local clusters have IPv4 networks only");
+  if (address.includes(":")) throw refused("local clusters only support IPv4");
   if (prefix < PREFIX.min || prefix > PREFIX.max) {
-    throw refused(`its prefix length has to be between ${PREFIX.min} and ${PREFIX.max}`);
+    throw refused(`the prefix length must be between ${PREFIX.min} and ${PREFIX.max}`);
   }
   const first = parseIp(address)[0] ?? 0;
   if (first === 0 || first === 127 || first >= 224) {
-    throw refused("machines cannot have its addresses");
+    throw refused("these addresses are reserved and cannot be assigned to nodes");
   }
   for (const [whose, inner] of Object.entries(KUBERNETES_NETWORKS)) {
     const other = parseCidr(inner);
     if (!isInNetwork(address, other) && !isInNetwork(other.address, network)) continue;
-    throw refused(`it overlaps ${inner}, which is for the ${whose} of Kubernetes; choose another`);
+    throw refused(
+      `it overlaps ${inner}, which Kubernetes uses for ${whose}; choose another subnet`,
+    );
   }
   return network;
 }
@@ -166,8 +168,8 @@ export function canListen(hostname: string, port: number): boolean {
     // Linux has all loopback addresses. macOS has only 127.0.0.1, and loses added ones when it
     // reboots.
     throw new Error(
-      `Cannot use ${hostname}: this host does not have the address; ` +
-        `on macOS, add it with "sudo ifconfig lo0 alias ${hostname}"`,
+      `Cannot use ${hostname}: this address is not assigned to this host; on macOS, ` +
+        `add it with "sudo ifconfig lo0 alias ${hostname}"`,
       { cause: error },
     );
   }

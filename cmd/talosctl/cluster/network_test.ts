@@ -22,21 +22,21 @@ Deno.test("planNetwork() uses the same addresses as QEMU by default", () => {
 });
 
 const REFUSED: readonly [Partial<NetworkOptions>, RegExp][] = [
-  [{ cidr: "10.5.0.0" }, /--cidr "10.5.0.0": it has to be an IPv4 network such as 10.0.2.0\/24/],
-  [{ cidr: "ten/24" }, /--cidr "ten\/24": it has to be/],
-  [{ cidr: "fd00::/64" }, /IPv4 networks only/],
-  [{ cidr: "10.5.0.0/27" }, /prefix length has to be between 8 and 26/],
-  [{ cidr: "10.0.0.0/7" }, /prefix length has to be between 8 and 26/],
-  [{ cidr: "127.0.5.0/24" }, /machines cannot have its addresses/],
-  [{ cidr: "224.0.0.0/24" }, /machines cannot have its addresses/],
-  [{ cidr: "10.244.3.0/24" }, /overlaps 10.244.0.0\/16, which is for the pods/],
+  [{ cidr: "10.5.0.0" }, /--cidr "10.5.0.0": it must be an IPv4 network such as 10.0.2.0\/24/],
+  [{ cidr: "ten/24" }, /--cidr "ten\/24": it must be/],
+  [{ cidr: "fd00::/64" }, /only support IPv4/],
+  [{ cidr: "10.5.0.0/27" }, /prefix length must be between 8 and 26/],
+  [{ cidr: "10.0.0.0/7" }, /prefix length must be between 8 and 26/],
+  [{ cidr: "127.0.5.0/24" }, /these addresses are reserved and cannot be assigned to nodes/],
+  [{ cidr: "224.0.0.0/24" }, /these addresses are reserved and cannot be assigned to nodes/],
+  [{ cidr: "10.244.3.0/24" }, /overlaps 10.244.0.0\/16, which Kubernetes uses for pods/],
   [{ cidr: "10.0.0.0/8" }, /overlaps 10.244.0.0\/16/],
-  [{ cidr: "10.100.0.0/16" }, /overlaps 10.96.0.0\/12, which is for the services/],
-  [{ mtu: 0 }, /--mtu 0: it has to be between 576 and 9000/],
+  [{ cidr: "10.100.0.0/16" }, /overlaps 10.96.0.0\/12, which Kubernetes uses for services/],
+  [{ mtu: 0 }, /--mtu 0: it must be between 576 and 9000/],
   [{ mtu: 65_536 }, /--mtu 65536/],
   [
     { nameservers: ["1.1.1.1", "dns.test"] },
-    /--nameservers "dns.test": it has to be an IP address/,
+    /--nameservers "dns.test": it must be an IP address/,
   ],
 ];
 

@@ -148,8 +148,9 @@ export function nextStage(
  */
 export function overloadWarning(controlPlanes: number, hostCpus: number): string | undefined {
   if (controlPlanes <= hostCpus) return undefined;
-  return `warning: ${controlPlanes} emulated control planes need a CPU each, but this host has ${hostCpus}, ` +
-    "so the cluster may never become healthy; use --masters 1, or a host with KVM";
+  return `warning: ${controlPlanes} emulated control plane nodes need one CPU each, but this ` +
+    `host has ${hostCpus}, so the cluster may never become healthy; use --masters 1, ` +
+    "or a host with KVM";
 }
 
 /**

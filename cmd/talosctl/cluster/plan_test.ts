@@ -116,7 +116,10 @@ for (
 }
 
 Deno.test("overloadWarning() warns only about several control planes with less than a CPU each", () => {
-  assert.match(overloadWarning(3, 2) ?? "", /3 emulated control planes .* host has 2.*--masters 1/);
+  assert.match(
+    overloadWarning(3, 2) ?? "",
+    /3 emulated control plane nodes .* host has 2.*--masters 1/,
+  );
   assert.equal(overloadWarning(3, 3), undefined);
   assert.equal(overloadWarning(1, 1), undefined);
 });

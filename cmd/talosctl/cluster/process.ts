@@ -12,7 +12,9 @@ export interface ProcessRef extends KnownProcess {
  */
 export async function getProcessRef(role: ProcessRef["role"], pid: number): Promise<ProcessRef> {
   const started = await startedAt(pid);
-  if (started === undefined) throw new Error(`Cannot follow ${role}: process ${pid} is gone`);
+  if (started === undefined) {
+    throw new Error(`Cannot track ${role}: process ${pid} has already exited`);
+  }
   return { role, pid, started };
 }
 

@@ -27,7 +27,7 @@ Deno.test("StartProgress stops when only numbers change, and reports the last re
   progress.note("etcd: Waiting 1 s");
   assert.equal(await after(50_000), undefined);
   progress.note("etcd: Waiting 51 s");
-  assert.equal(await after(60_000), "no progress for 1m0s; last: etcd: Waiting 51 s");
+  assert.equal(await after(60_000), "no progress for 1m0s; last status: etcd: Waiting 51 s");
 });
 
 Deno.test("StartProgress continues while a console has new lines", async () => {
@@ -49,7 +49,7 @@ Deno.test("StartProgress stops at the user's limit even while there are new line
   using _ = progress;
   await after(50_000);
   progress.note("kubelet: Preparing");
-  assert.equal(await after(90_000), "not ready within 1m30s; last: kubelet: Preparing");
+  assert.equal(await after(90_000), "not ready within 1m30s; last status: kubelet: Preparing");
 });
 
 Deno.test("StartProgress counts the time of earlier stages, and reports the whole limit", async () => {
@@ -94,7 +94,7 @@ Deno.test("inStages() starts the workers even if a control plane is not ready in
   const results = await inStages(() => stages.shift(), (line) => lines.push(line), start);
   assert.deepEqual(started, ["cp-1", "cp-2", "workers"]);
   assert.deepEqual(results, ["cp-1", "workers"]);
-  assert.deepEqual(lines, ["not ready\nStarting the other machines nevertheless."]);
+  assert.deepEqual(lines, ["not ready\nStarting the other nodes anyway."]);
 });
 
 Deno.test("inStages() throws the error of the last stage, and any other error at once", async () => {
@@ -121,12 +121,12 @@ Deno.test("StartProgress stops when QEMU has paused a machine", async () => {
   );
   for (let check = 0; check < 2; check++) await progress.check();
   assert.equal(progress.signal.aborted, false);
-  reasons.push("the disk of this host is full");
+  reasons.push("the host's disk is full");
   await progress.check();
   assert.ok(progress.signal.reason instanceof PausedError);
   assert.match(
     progress.signal.reason.message,
-    /cp-1, which is paused: the disk of this host is full/,
+    /cp-1 is paused: the host's disk is full/,
   );
 });
 

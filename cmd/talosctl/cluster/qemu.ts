@@ -192,9 +192,8 @@ function escapeCommas(value: string): string {
   return value.replaceAll(",", ",,");
 }
 
-const LONG_PATH =
-  "the path of the cluster's directory is too long: choose a shorter --name, or a " +
-  "shorter directory with --state, such as --state /var/tmp/clusters";
+const LONG_PATH = "the cluster's state directory path is too long: choose a shorter --name, " +
+  "or a shorter directory with --state, such as --state /var/tmp/clusters";
 /** Maximum length of the path of a UNIX socket in bytes, on macOS. Linux allows four more. */
 const MAX_SOCKET_PATH = 103;
 
@@ -209,17 +208,18 @@ export function checkSocketPath(path: string, os = Deno.build.os): void {
 export function qemuFault(stderr: string): string {
   if (/Could not set up host forwarding/i.test(stderr)) {
     const [, where] = /rule '?tcp:([\d.]+:\d+)/.exec(stderr) ?? [];
-    const port = where === undefined ? `one of ${NODE_PORTS.join(" and ")}` : where;
-    return `port ${port} is in use, stop the program there and create the cluster again`;
+    const port = where === undefined ? `${NODE_PORTS.join(" or ")}` : where;
+    return `port ${port} is in use; stop the process that is using it and create the cluster again`;
   }
   if (/Cannot allocate memory|cannot set up guest memory/i.test(stderr)) {
-    return "the host has too little free memory: lower --memory or close other programs";
+    return "the host does not have enough free memory: lower --memory or close other programs";
   }
   if (/No space left/i.test(stderr)) return "the disk is full: free some space and try again";
   // The switch needs this kind of network. The text depends on the version.
   if (/parameter.*'stream'|expects a netdev backend type/i.test(stderr)) {
-    return "this QEMU cannot connect several machines: install QEMU 7.2 or later, or create only one machine";
+    return "this QEMU version cannot network multiple VMs: install QEMU 7.2 or later, " +
+      "or create a single-node cluster";
   }
   if (/UNIX socket path .* is too long/i.test(stderr)) return LONG_PATH;
-  return stderr.trim().split("\n").at(-1) || "it gave no reason";
+  return stderr.trim().split("\n").at(-1) || "QEMU printed no error message";
 }

@@ -172,7 +172,8 @@ for (
   const [stderr, want] of [
     [
       "qemu-system-x86_64: -netdev user,…: Could not set up host forwarding rule 'tcp:127.0.0.2:6443-:6443'\n",
-      "port 127.0.0.2:6443 is in use, stop the program there and create the cluster again",
+      "port 127.0.0.2:6443 is in use; stop the process that is using it and create the cluster " +
+      "again",
     ],
     ["qemu: cannot set up guest memory 'pc.ram': Cannot allocate memory\n", /lower --memory/],
     ["qemu: -netdev stream,id=net: Invalid parameter 'stream'\n", /install QEMU 7\.2 or later/],
@@ -186,7 +187,7 @@ for (
       "warning: x\nqemu: could not load kernel '/x': bad\n",
       "qemu: could not load kernel '/x': bad",
     ],
-    ["", "it gave no reason"],
+    ["", "QEMU printed no error message"],
   ] as const
 ) {
   Deno.test(`qemuFault() explains "${stderr.slice(0, 40).trim()}"`, () => {

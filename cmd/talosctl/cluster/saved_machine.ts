@@ -58,7 +58,7 @@ export async function pauseReason(
   const { status } = (result ?? {}) as { readonly status?: string };
   // By default, QEMU reports all errors of disks to the machine, except a lack of space.
   if (status !== "io-error") return undefined;
-  return `the disk of this host is full; free some space, then run "${start}"`;
+  return `the host's disk is full; free some space, then run "${start}"`;
 }
 
 /** Waits for the message with this field and returns the field. Ignores events. */
@@ -76,7 +76,7 @@ function answer(socket: Socket, field: "QMP" | "return"): Promise<unknown> {
   };
   const onClose = () => reject(new Error("Cannot control QEMU: it closed the connection"));
   const timer = setTimeout(
-    () => reject(new Error(`Cannot control QEMU: no answer in ${ANSWER_MS / 1000} s`)),
+    () => reject(new Error(`Cannot control QEMU: no response within ${ANSWER_MS / 1000} s`)),
     ANSWER_MS,
   );
   socket.on("data", onData);
@@ -131,13 +131,15 @@ async function saveMemory(monitor: string, directory: string): Promise<void> {
       readonly "error-desc"?: string;
     };
     if (status === "failed" || status === "cancelled") {
-      throw new Error(`Cannot save the machine: ${why ?? status}; the disk may be full`);
+      throw new Error(`Cannot save the VM: ${why ?? status}; the disk may be full`);
     }
     return status === "completed";
-  }, "Cannot save the machine");
+  }, "Cannot save the VM");
   // QEMU does not report whether the compressed file was written completely.
   if (!await pollUntil(() => exists(state), { pauseMs: POLL_MS, limitMs: ANSWER_MS })) {
-    throw new Error("Cannot save the machine: zstd failed; install it, or free disk space");
+    throw new Error(
+      "Cannot save the VM: zstd failed; check that it is installed and that the disk is not full",
+    );
   }
 }
 
@@ -159,11 +161,11 @@ export async function waitUntilLoaded(
   isRunning: () => Promise<boolean> = () => Promise.resolve(true),
 ): Promise<void> {
   await poll(async () => {
-    if (!await isRunning()) throw new Error("Cannot restore the machine: QEMU rejects its state");
+    if (!await isRunning()) throw new Error("Cannot restore the VM: QEMU rejected the saved state");
     if (!await exists(monitor)) return false;
     const { status } = await monitorCommand(monitor, "query-status") as { readonly status: string };
     return status !== "inmigrate";
-  }, "Cannot restore the machine");
+  }, "Cannot restore the VM");
 }
 
 export function diskOf(directory: string, index: number): string {
@@ -172,7 +174,7 @@ export function diskOf(directory: string, index: number): string {
 
 async function poll(done: () => Promise<boolean>, failure: string): Promise<void> {
   if (await pollUntil(done, { pauseMs: POLL_MS, limitMs: TRANSFER_MS })) return;
-  throw new Error(`${failure}: it takes longer than ${TRANSFER_MS / 1000} s`);
+  throw new Error(`${failure}: timed out after ${TRANSFER_MS / 1000} s`);
 }
 
 /** Quotes a word for the shell. */

@@ -117,7 +117,7 @@ Deno.test("pauseReason() recognizes a machine that QEMU has paused because the h
     status = "io-error";
     assert.match(
       await pauseReason(path, "start") ?? "",
-      /^the disk of this host is full; free some space/,
+      /^the host's disk is full; free some space/,
     );
     assert.equal(await pauseReason(join(directory, "none.sock"), "start"), undefined);
   } finally {

@@ -330,7 +330,10 @@ Deno.test({
     const path = Deno.env.get("PATH") ?? "";
     Deno.env.set("PATH", `${home}:${path}`);
     try {
-      await assert.rejects(createCluster(host, options), /too little free memory: lower --memory/);
+      await assert.rejects(
+        createCluster(host, options),
+        /does not have enough free memory: lower --memory/,
+      );
       await assert.rejects(Deno.stat(options.directory), Deno.errors.NotFound);
       // After an interrupt before the first machine, createCluster() starts no machine.
       const signal = AbortSignal.abort(new Error("interrupted"));

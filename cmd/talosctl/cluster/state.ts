@@ -81,7 +81,7 @@ const NAME = /^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$/;
 export function clusterDirectory(stateRoot: string, name: string): string {
   if (NAME.test(name)) return join(stateRoot, name);
   throw new TypeError(
-    `Cannot use cluster name "${name}": it has to be lower-case letters, digits and dashes`,
+    `Cannot use cluster name "${name}": only lowercase letters, digits and dashes are allowed`,
   );
 }
 
@@ -106,8 +106,8 @@ export async function findState(directory: string): Promise<ClusterState | undef
   } catch (cause) {
     const flags = `--name ${basename(directory)} --state ${shellWord(dirname(resolve(directory)))}`;
     throw new DamagedStateError(
-      `Cannot read cluster state "${path}": it is damaged; ` +
-        `"talosctl cluster destroy ${flags}" removes the cluster`,
+      `Cannot read cluster state "${path}": the file is corrupted; ` +
+        `run "talosctl cluster destroy ${flags}" to remove the cluster`,
       { cause },
     );
   }

@@ -127,7 +127,7 @@ export async function startMachines(
       await step();
     } catch (error) {
       if (memoryOf(node) === undefined) throw error;
-      say(`${node.name} boots, because it cannot continue: ${messageOf(error)}`);
+      say(`Cannot resume ${node.name}, so booting it instead: ${messageOf(error)}`);
       const process = machines.get(node);
       if (process) await endProcess(process);
       await launch(node, []);
@@ -174,8 +174,8 @@ async function startNetwork(record: StateRecord, missing: readonly NodeState[]):
     for (const port of NODE_PORTS) {
       if (canListen(address, port)) continue;
       throw new Error(
-        `Cannot start cluster "${name}": ${address}:${port} is in use; stop the program there, ` +
-          "such as another local cluster",
+        `Cannot start cluster "${name}": ${address}:${port} is in use; ` +
+          "stop whatever is using it, such as another local cluster",
       );
     }
   }
@@ -209,7 +209,7 @@ async function untilReady(record: StateRecord, options: ReadyOptions): Promise<s
   const { nodes = record.state.nodes } = options;
   const { endpoint } = record.state;
   const [first] = nodes;
-  if (!first) throw new Error("Cannot wait for a cluster without machines");
+  if (!first) throw new Error("Cannot wait for a cluster that has no nodes");
   const target = targetOf(credentials, first.address);
   using progress = new StartProgress({ signal, limitMs, command: record.command });
   const consoles = nodes.map((node) => watchMachine(record, node, progress));
@@ -252,7 +252,7 @@ async function configure(
   const options = { qemu, progress, say, console, emptyConsoleMs: Infinity };
   await sendConfiguration({ address: node.address, config }, options);
   await record.configured(node);
-  say(`${node.name} has its configuration`);
+  say(`${node.name} is configured`);
 }
 
 /**
@@ -268,7 +268,7 @@ export async function startCluster(
 ): Promise<void> {
   const start = async (): Promise<void> => {
     const state = await findState(directory);
-    if (!state) throw new Error(`Cannot start the cluster in "${directory}": there is none`);
+    if (!state) throw new Error(`Cannot start the cluster: no cluster found in "${directory}"`);
     const record = new StateRecord(host, directory, state);
     if (state.containers) return await startContainers(record, options);
     const { nodes, talosconfig: place, unfinished } = state;
@@ -305,6 +305,6 @@ export async function startCluster(
     if (waits) await record.add({ unfinished: undefined });
   };
   await lockCluster(host, directory, start, () => {
-    options.say("waiting for another process that uses this cluster");
+    options.say("waiting for another process that is using this cluster");
   }, options.signal);
 }

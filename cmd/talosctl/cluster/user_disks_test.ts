@@ -15,11 +15,11 @@ Deno.test("parseUserDisk() parses mount points and sizes, rounded up to whole Mi
 Deno.test("parseUserDisk() names the invalid part and the expected format", () => {
   for (
     const [text, reason] of [
-      ["/var/mnt/a", /write "<mount point>:<size>"/],
-      ["/var/mnt/a:1GB:/var/mnt/b", /write "<mount point>:<size>"/],
+      ["/var/mnt/a", /expected "<mount point>:<size>"/],
+      ["/var/mnt/a:1GB:/var/mnt/b", /expected "<mount point>:<size>"/],
       ["/data:1GB", /"\/data" is not a directory under \/var/],
-      ["/var/mnt/a:big", /"big" is not a size/],
-      ["/var/mnt/a:10MB", /"10MB" is too small, XFS needs 64 MiB/],
+      ["/var/mnt/a:big", /"big" is not a valid size/],
+      ["/var/mnt/a:10MB", /"10MB" is too small; XFS needs at least 64 MiB/],
     ] as const
   ) assert.throws(() => parseUserDisk(text), reason);
 });

@@ -120,7 +120,7 @@ export class StartProgress implements Disposable {
   stoppedError(): Error {
     const hint = this.#memoryKills() === this.#earlierKills
       ? ""
-      : ", because this host ran out of memory: lower --memory or close other programs";
+      : " because this host ran out of memory: lower --memory or close other programs";
     return new Error(`the machine has stopped${hint}`);
   }
 
@@ -141,13 +141,15 @@ export class StartProgress implements Disposable {
       this.#consoles.set(machine, { ...console, length: end });
       const reason = end === from ? await console.paused() : undefined;
       if (reason !== undefined) {
-        this.#stop.abort(new PausedError(`Cannot continue ${machine}, which is paused: ${reason}`));
+        this.#stop.abort(
+          new PausedError(`Cannot continue, because ${machine} is paused: ${reason}`),
+        );
       }
     }
     const now = this.#clock.monotonic();
     const { limitMs, spentMs = 0, stallMs = Math.max(STALL_MS, (limitMs ?? 0) / 3) } =
       this.#options;
-    const last = this.#last === "" ? "" : `; last: ${this.#last}`;
+    const last = this.#last === "" ? "" : `; last status: ${this.#last}`;
     if (limitMs !== undefined && spentMs + now - this.#started >= limitMs) {
       this.#stop.abort(new WaitError(`not ready within ${formatDuration(limitMs)}${last}`));
     } else if (now - this.#changed >= stallMs) {
@@ -191,7 +193,7 @@ export async function inStages<S, T>(
     stage = next();
     if (failure === undefined) continue;
     if (stage === undefined || !(failure instanceof WaitError)) throw failure;
-    say(`${failure.message}\nStarting the other machines nevertheless.`);
+    say(`${failure.message}\nStarting the other nodes anyway.`);
   }
   return results;
 }
@@ -297,7 +299,7 @@ async function poll<T>(
     if (progress.interrupted) {
       const start = progress.command("start");
       const destroy = progress.command("destroy");
-      say(`interrupted: "${start}" continues the cluster, "${destroy}" removes it`);
+      say(`interrupted: run "${start}" to resume, or "${destroy}" to remove the cluster`);
       signal.throwIfAborted();
     }
     if (signal.aborted) {
@@ -319,7 +321,7 @@ async function poll<T>(
       const [line] = lastLines(console, 1);
       const limitMs = options.emptyConsoleMs * (line ? FIRMWARE_FACTOR : 1);
       if (!hasKernelOutput(console) && reportedMs - started >= limitMs) {
-        const state = line ? "no kernel has printed a line" : "its console is still empty";
+        const state = line ? "still no kernel output" : "the console is still empty";
         throw new EmptyConsole(`${state} after ${formatDuration(limitMs)}`);
       }
       const duration = formatDuration(roundSeconds(reportedMs - started));
@@ -338,13 +340,12 @@ function isRejection(error: unknown): boolean {
 async function failure(what: string, { console, progress }: WaitOptions): Promise<Error> {
   const lines = lastLines(await console(), CONSOLE_LINES);
   return new Error(
-    `Cannot reach the API of the new node: ${what}\n` +
+    `Cannot reach the new node's API: ${what}\n` +
       (lines.length === 0
         ? "The console is empty.\n"
-        : `The end of its console:\n${lines.map((line) => `  ${line}`).join("\n")}\n`) +
-      `Look at the whole console log, then run "${
-        progress.command("destroy")
-      }" and create it again.`,
+        : `Last lines of console output:\n${lines.map((line) => `  ${line}`).join("\n")}\n`) +
+      `Check the full console log, then run "${progress.command("destroy")}" and create the ` +
+      "cluster again.",
   );
 }
 

@@ -36,12 +36,12 @@ for (
     [
       "fails when the console stays empty",
       "\x1b[2J\x1b[01;01H",
-      /^its console is still empty after 100ms$/,
+      /^the console is still empty after 100ms$/,
     ],
     [
       "fails when the firmware starts no kernel",
       "BdsDxe: starting\r\n",
-      /^no kernel .* after 600ms$/,
+      /^still no kernel .* after 600ms$/,
     ],
     [
       "keeps waiting after a kernel has started",

@@ -56,7 +56,7 @@ Examples:
       : flags.file !== ""
       ? "--file"
       : flags.configPatch.length > 0 && "--config-patch";
-    if (action && other) throw new UsageError(`${action} and ${other} exclude each other`);
+    if (action && other) throw new UsageError(`${action} and ${other} cannot be used together`);
     if (flags.confirm) {
       const client = await configuredClient(session, flags.certFingerprint);
       const answers = await client.unary(ConfigurationService.method.confirm, {});
@@ -146,7 +146,7 @@ async function addToTalosconfig(session: Session, text: string, node: string) {
   const current = await mergeContexts(path, added, {
     say: (line) => void messages.push(line),
   });
-  messages.push(`the configuration was applied; "${path}" has the context "${current}"`);
+  messages.push(`the configuration was applied; added context "${current}" to "${path}"`);
   const undo = async () => {
     await changeTalosconfig(Deno, path, (config) => {
       const left = withoutContext(config, current);

@@ -53,7 +53,7 @@ const now = command({
     const { nodes } = session.given.has("nodes") ? client : await findControlPlanes(client);
     const line = await backUp(client, nodes);
     if (line) return session.out.line(line);
-    throw new Error(`Cannot save a backup: cluster.backup is not set on ${nodes.join(", ")}`);
+    throw new Error(`Cannot take a backup: cluster.backup is not set on ${nodes.join(", ")}`);
   },
 });
 
@@ -64,7 +64,7 @@ const list = tableCommand({
     const { out } = session;
     using place = await placeOf(session, flags);
     const { bucket, all } = await backupsIn(place);
-    if (all.length === 0) return out.note(`${bucket} has no backup`);
+    if (all.length === 0) return out.note(`${bucket} has no backups`);
     const { signedBy } = await import("../backup/choose.ts");
     const secrets = (await place.secrets())?.secrets;
     const signed = new Set((await signedBy(bucket, secrets)).map(({ name }) => name));
@@ -97,30 +97,38 @@ Examples:
   async run({ secretsOut: path, ...flags }, session: Session, [wanted = ""]) {
     const { refuseForeign, verify } = await import("../backup/verify.ts");
     if (path && !isStdout(path) && await statIfPresent(path)) {
-      throw new Error(`Cannot write "${path}": it already exists; name a new file`);
+      throw new Error(`Cannot write "${path}": it already exists; choose another file name`);
     }
     using place = await placeOf(session, flags);
     using backup = await verify(place, wanted, flags);
-    const intact = `${backup.name} is intact, with revision ${backup.revision}`;
+    const intact = `${backup.name} is intact (revision ${backup.revision})`;
     // A plain snapshot needs no node.
     const own = backup.secrets || await place.folder() ? await place.secrets() : undefined;
     if (own) await refuseForeign(backup, own.secrets, { ...flags, owner: own.owner });
     if (!backup.secrets) {
-      session.out.note("cannot tell who made it: a plain snapshot is not signed");
+      session.out.note(
+        "cannot verify where this snapshot came from, because plain snapshots are not signed",
+      );
     } else if (!own) {
       session.out.note(
-        "warning: cannot tell who made this backup, because there are no secrets to compare " +
-          "with. Everybody who can write to the bucket can have made it. If you have the " +
-          'cluster\'s folder, run the command there with "--folder ."',
+        "warning: cannot verify where this backup came from without the cluster's secrets. " +
+          "Anyone with write access to the bucket could have created it. " +
+          'If you have the cluster folder, run the command there with "--folder ."',
       );
     }
     if (!path) {
-      return session.out.line(own && backup.secrets ? `${intact}; this cluster saved it` : intact);
+      return session.out.line(
+        own && backup.secrets ? `${intact} and was taken by this cluster` : intact,
+      );
     }
-    if (!backup.secrets) throw new Error(`Cannot write "${path}": a plain snapshot has no secrets`);
+    if (!backup.secrets) {
+      throw new Error(
+        `Cannot write "${path}": a plain snapshot does not include the cluster's secrets`,
+      );
+    }
     const { encodeSecrets } = await import("$lib/config/mod.ts");
     await writeOutput(session, path, encodeSecrets(backup.secrets));
-    session.out.note(`${intact}; its secrets are in "${path}"`);
+    session.out.note(`${intact}; wrote its secrets to "${path}"`);
   },
   complete,
 });

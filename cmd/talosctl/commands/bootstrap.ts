@@ -41,8 +41,8 @@ checks Kubernetes on this node. To restore and check all control plane nodes, us
     const outlook = await checkStart(client, session);
     if (recoverFrom === "") {
       const answers = await client.unary(bootstrap, { force }, force ? REPAIR : {});
-      if (force) session.out.line("etcd runs with an empty cluster");
-      else session.out.result(answers, `${outlook}; "talosctl health" waits for it`);
+      if (force) session.out.line("etcd is running as a new, empty cluster");
+      else session.out.result(answers, `${outlook}; run "talosctl health" to wait for it`);
       return;
     }
     await client.upload(etcdRecover, chunksOf(recoverFrom));
@@ -50,7 +50,7 @@ checks Kubernetes on this node. To restore and check all control plane nodes, us
     const { awaitOwnRestore } = await import("../backup/restore_wait.ts");
     const say = (line: string) => session.out.note(line);
     await awaitOwnRestore(client, { timeoutMs: KUBERNETES_MS, signal: session.signal, say });
-    session.out.line(`etcd is restored from "${recoverFrom}"`);
+    session.out.line(`etcd was restored from "${recoverFrom}"`);
   },
 });
 
@@ -69,10 +69,10 @@ async function checkStart(client: Client, session: Session): Promise<string> {
   session.out.note(diagnosisLines(obstacles).join("\n"));
   if (obstacles.causes.some((cause) => cause.confirmed && isOfConfiguration(cause))) {
     throw new Error(
-      "Cannot bootstrap: etcd cannot start with this configuration; correct it, and try again",
+      "Cannot bootstrap: etcd cannot start with this configuration; fix it and try again",
     );
   }
-  return "the cluster starts only when this problem has ended";
+  return "the cluster will start once this problem is fixed";
 }
 
 async function* chunksOf(

@@ -109,7 +109,7 @@ const startCommand = command({
     const say = (line: string) => steps.detail(printableLines(line));
     const [title, expected] = state.suspended
       ? ["Resuming the cluster", "under a minute"]
-      : ["Starting the cluster", state.containers ? "about a minute" : "up to some minutes"];
+      : ["Starting the cluster", state.containers ? "about a minute" : "up to a few minutes"];
     const start = () => startCluster(host, directory, { wait, signal, limitMs: undefined, say });
     await steps.run(title, expected, start);
     const status = commandFor(namedCluster(state), "talosctl status");
@@ -122,8 +122,8 @@ async function whenUnused(session: Session, verb: string, work: () => Promise<vo
   const { name, directory } = selectedCluster(session);
   await lockCluster(session.host, directory, work, () => {
     session.out.note(
-      `waiting for another process that uses cluster "${name}"; interrupt it to ${verb} the ` +
-        "cluster now",
+      `waiting for another process that is using cluster "${name}"; ` +
+        `interrupt that process to ${verb} the cluster now`,
     );
   }, session.signal);
 }
@@ -136,5 +136,5 @@ async function existing(
   const { name, directory } = selectedCluster(session);
   const state = await findState(directory);
   if (state) return { name, directory, state };
-  throw new Error(`Cannot ${verb} cluster "${name}": there is none at "${directory}"`);
+  throw new Error(`Cannot ${verb} cluster "${name}": no cluster found in "${directory}"`);
 }

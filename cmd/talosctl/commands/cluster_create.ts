@@ -51,9 +51,9 @@ const UNSUPPORTED = {
 } as const;
 
 const ALTERNATIVES: Readonly<Record<keyof typeof UNSUPPORTED, string>> = {
-  initNodeAsEndpoint: "give the address with --endpoint",
-  ipv6: "the machines' network is IPv4",
-  wireguardCidr: "describe the interfaces with --config-patch",
+  initNodeAsEndpoint: "set the address with --endpoint",
+  ipv6: "local clusters only support IPv4",
+  wireguardCidr: "configure the interfaces with --config-patch",
 };
 
 /** Flags of `cluster create` in 0.9 that do not apply to QEMU machines. */
@@ -78,7 +78,7 @@ export function formerFlagNotes(flags: Values<typeof FORMER_FLAGS>): string[] {
   }
   return Object.keys(WITHOUT_EFFECT)
     .filter((name) => isSet(flags[name as keyof typeof WITHOUT_EFFECT]))
-    .map((name) => `--${kebab(name)} has no effect on machines in QEMU`);
+    .map((name) => `--${kebab(name)} has no effect on QEMU VMs`);
 }
 
 function isSet(value: boolean | string | readonly string[]): boolean {
@@ -152,7 +152,7 @@ const FLAGS = {
   ),
   skipKubeconfig: flag.boolean("don't add the cluster to your kubeconfig"),
   skipKubernetes: flag.boolean(
-    "don't start Kubernetes; only wait for the machine API",
+    "don't start Kubernetes; only wait for the Talos API",
   ),
   talosVersion: flag.string(
     "generate configurations that are compatible with this Talos version, such as v0.8",
@@ -201,7 +201,7 @@ export const clusterCreateCommand = command({
       session.out.note(`--${name} has no effect on containers, which share the host's resources`);
     }
     const excluded = flags.blank && NOT_BLANK.find((name) => flags[name]);
-    if (excluded) throw new UsageError(`--blank and --${kebab(excluded)} exclude each other`);
+    if (excluded) throw new UsageError(`--blank and --${kebab(excluded)} cannot be used together`);
     const network = clusterNetwork(flags);
     const { skipKubernetes, skipKubeconfig } = flags;
     const { name, directory } = selectedCluster(session);
@@ -261,23 +261,26 @@ export const clusterCreateCommand = command({
       say: (line) => out.note(line),
     }, containers?.createContainers);
     const { state, context, tag } = created;
-    if (tag !== "" && skipKubernetes) out.note(`the API answers: Talos ${tag}`);
+    if (tag !== "" && skipKubernetes) out.note(`the API is up: Talos ${tag}`);
     for (const node of state.nodes) {
       out.note(`console: ${join(directory, node.name, "console.log")}`);
     }
     const suggest = (line: string) => `try: ${commandFor(namedCluster(state), line)}`;
-    if (!state.folder) out.note(`context "${context}" is current, ${suggest("talosctl services")}`);
+    if (!state.folder) {
+      out.note(`switched to context "${context}"; ${suggest("talosctl services")}`);
+    }
     if (state.kubeconfig) {
       out.note(
-        `context "${state.kubeconfig.context}" of kubectl is current, ${
-          suggest("kubectl get nodes")
-        }`,
+        `switched kubectl to context "${state.kubeconfig.context}"; ` +
+          suggest("kubectl get nodes"),
       );
     }
     show(session, state);
     if (!state.folder) return;
     const { syncCommand } = await import("../cluster/blank.ts");
-    out.line(`\nthe nodes are blank; run: ${syncCommand(state.folder, state.nodes)}`);
+    out.line(
+      `\nthe nodes are waiting for a configuration; run: ${syncCommand(state.folder, state.nodes)}`,
+    );
   },
 });
 
@@ -341,8 +344,8 @@ async function printProvisioner(
 function checkCounts(masters: number, workers: number): void {
   if (masters >= 1 && workers >= 0 && masters + workers <= MAX_NODES) return;
   throw new UsageError(
-    `cannot create ${masters} masters and ${workers} workers: a cluster has at least one master, ` +
-      `and at most ${MAX_NODES} nodes`,
+    `cannot create ${masters} control plane nodes and ${workers} workers: ` +
+      `a cluster needs at least one control plane node, and can have at most ${MAX_NODES} nodes`,
   );
 }
 

@@ -43,8 +43,8 @@ const addCommand = command({
         return addContext(config, name, context);
       }
       throw new Error(
-        `Cannot add context "${name}": it exists with another key; choose another name, or use ` +
-          "--force to overwrite it",
+        `Cannot add context "${name}": it already exists with a different key; ` +
+          "choose another name, or use --force to overwrite it",
       );
     });
   },
@@ -60,7 +60,7 @@ async function readPem(path: string, type: "CERTIFICATE" | "PRIVATE KEY"): Promi
   const text = await readText(path);
   // The type of a key can have a prefix, such as "EC PRIVATE KEY".
   if (new RegExp(`-----BEGIN ([A-Z0-9]+ )?${type}-----`).test(text)) return text;
-  throw new Error(`Cannot use "${path}": it has no ${type.toLowerCase()} in PEM format`);
+  throw new Error(`Cannot use "${path}": it does not contain a PEM-encoded ${type.toLowerCase()}`);
 }
 
 const contextCommand = command({
@@ -90,7 +90,7 @@ const removeCommand = command({
       if (left.current !== config.current) {
         session.out.note(
           left.current === ""
-            ? "no context is left"
+            ? "no contexts remain"
             : `the current context is now "${left.current}"`,
         );
       }
@@ -223,12 +223,12 @@ give a path.`,
   },
   async run({ crtTtl, roles }, session: Session, [path = "talosconfig"]) {
     if (await statIfPresent(path)) {
-      throw new Error(`talosconfig file already exists: "${path}"`);
+      throw new Error(`Cannot write "${path}": it already exists; choose another file name`);
     }
     const client = await session.oneNodeClient("config new");
     const request = { roles: [...roles], crtTtl: durationFromMs(crtTtl) };
     const [answer] = await client.unary(MachineService.method.generateClientConfiguration, request);
-    if (!answer) throw new Error("Cannot create a client configuration: the node sent none");
+    if (!answer) throw new Error("Cannot create a talosconfig: the node sent an empty response");
     const created = Talosconfig.parse(new TextDecoder().decode(answer.message.talosconfig));
     const { endpoints } = await session.resolvedTarget();
     await saveTalosconfig(Deno, path, setEndpoints(created, endpoints));

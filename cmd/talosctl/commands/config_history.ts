@@ -79,7 +79,9 @@ export const configHistoryCommand: Command<Session> = {
 
 async function textOf(client: Client, number: string): Promise<string> {
   if (!/^\d{1,9}$/.test(number)) {
-    throw new UsageError(`"${number}" is not a number of 'talosctl config-history list'`);
+    throw new UsageError(
+      `"${number}" is not a configuration number; see 'talosctl config-history list'`,
+    );
   }
   const [answer] = await client.unary(ConfigurationService.method.read, { change: Number(number) });
   return new TextDecoder().decode(answer?.message.data);

@@ -64,9 +64,9 @@ Deno.test("config add refuses and names a file that lacks the expected certifica
   const add = (ca: string, crt: string, key: string) =>
     execute(program, ["config", "add", "a", "--ca", ca, "--crt", crt, "--key", key], output);
   assert.equal(await add(crt!, key!, crt!), 1);
-  assert.match(errors, /a\.key": it has no certificate in PEM format/);
+  assert.match(errors, /a\.key": it does not contain a PEM-encoded certificate/);
   assert.equal(await add(crt!, crt!, crt!), 1);
-  assert.match(errors, /a\.crt": it has no private key in PEM format/);
+  assert.match(errors, /a\.crt": it does not contain a PEM-encoded private key/);
   assert.equal(await add(crt!, crt!, key!), 0);
   await Deno.remove(home, { recursive: true });
 });

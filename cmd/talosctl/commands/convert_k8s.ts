@@ -38,8 +38,8 @@ reports which kind each node runs. To convert one, use talosctl 0.9.`,
     }
     if (selfHosted.length > 0) {
       throw new Error(
-        `Cannot convert the self-hosted control plane of ${selfHosted.join(", ")}: ` +
-          'run "talosctl convert-k8s" of Talos 0.9 before upgrading to this release',
+        `Cannot convert the self-hosted control plane on ${selfHosted.join(", ")}: ` +
+          'run "talosctl convert-k8s" from Talos 0.9 before upgrading to this release',
       );
     }
     session.out.line("nothing to convert: the control plane runs from static pods");

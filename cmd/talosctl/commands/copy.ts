@@ -96,7 +96,7 @@ export async function extractTarGz(
 /** @throws {unknown} the error, which names the remedy if the file already exists */
 function refuseExisting(path: string, error: unknown): never {
   if (!(error instanceof Deno.errors.AlreadyExists)) throw error;
-  const message = `Cannot extract "${path}": it already exists, use an empty directory`;
+  const message = `Cannot extract "${path}": it already exists; use an empty directory`;
   throw new Error(message, { cause: error });
 }
 

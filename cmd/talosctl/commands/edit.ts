@@ -91,8 +91,8 @@ async function editOne(
       const now = await textToChange(running, mode);
       if (now !== before && now !== text) {
         throw new Error(
-          `Cannot apply the text: the configuration of ${config.node} has changed since the editor was ` +
-            "opened. Run the command again, and repeat your changes",
+          `Cannot apply your edits: the configuration on ${config.node} changed while the editor ` +
+            "was open. Run the command again and redo your edits",
         );
       }
       try {
@@ -107,7 +107,7 @@ async function editOne(
       }
     }
   } finally {
-    if (unsaved) session.out.note(`your text is saved in "${path}"`);
+    if (unsaved) session.out.note(`your edits were saved to "${path}"`);
     else await Deno.remove(directory, { recursive: true });
   }
 }
@@ -134,7 +134,7 @@ async function openEditor(
   await writeWhole(path, header + text, SECRET);
   const code = await session.edit(editor, path);
   if (code === NOT_FOUND) {
-    throw new Error(`Cannot edit: there is no program "${editor}", set TALOS_EDITOR or EDITOR`);
+    throw new Error(`Cannot edit: editor "${editor}" not found; set TALOS_EDITOR or EDITOR`);
   }
   if (code !== 0) throw new Error(`Cannot edit: the editor "${editor}" exited with code ${code}`);
   return withoutHeader(await readText(path), header);
@@ -149,7 +149,9 @@ const END =
  */
 export function editorHeader(node: string, fault?: string): string {
   const lines = [`Editing the machine configuration of node ${node}`];
-  if (fault !== undefined) lines.push("It was not applied:", ...fault.trimEnd().split("\n"));
+  if (fault !== undefined) {
+    lines.push("Your changes were not applied:", ...fault.trimEnd().split("\n"));
+  }
   return `${lines.map((line) => `# ${line}`.trimEnd()).join("\n")}\n${END}\n`;
 }
 
@@ -202,7 +204,7 @@ Examples:
     [type = "", id = ""],
   ) {
     if (patch.some(Boolean) === patchFile.some(Boolean)) {
-      throw new UsageError("exactly one of the flags --patch and --patch-file has to be set");
+      throw new UsageError("specify exactly one of --patch and --patch-file");
     }
     requireMachineConfig(namespace, type, id);
     const mode = chosenMode(flags);
@@ -225,7 +227,7 @@ Examples:
       const text = applyPatch(before, steps);
       if (text === before) return session.out.text("Nothing to apply: no changes detected.");
       await applyConfig(session, client.forNode(name), text, mode);
-      if (!mode.dryRun) session.out.text(`patched ${type} at the node ${config.node}`);
+      if (!mode.dryRun) session.out.text(`patched ${type} on node ${config.node}`);
     };
     const send = async (some: Client, mode: ApplyMode) => {
       const attempt = (name: string) =>

@@ -184,14 +184,16 @@ from the same cluster, the one with the highest revision is the newest.`,
     const { hasHash } = check;
     using file = await Deno.open(path);
     const found = hasHash && check.fault()
-      ? { fault: "its checksum is wrong" }
+      ? { fault: "checksum mismatch" }
       : checkDatabase(file, check.size);
-    if ("fault" in found) throw new Error(`"${path}" is damaged: ${found.fault}; use another file`);
+    if ("fault" in found) {
+      throw new Error(`"${path}" is corrupted: ${found.fault}; use another file`);
+    }
     out.line(
       hasHash
-        ? `"${path}" is intact, with revision ${found.revision}`
-        : `"${path}" has an intact structure, with revision ${found.revision}. It has no ` +
-          "checksum: restore it with --recover-skip-hash-check",
+        ? `"${path}" is intact (revision ${found.revision})`
+        : `"${path}" has a valid structure (revision ${found.revision}) but no checksum; ` +
+          "restore it with --recover-skip-hash-check",
     );
   },
 });

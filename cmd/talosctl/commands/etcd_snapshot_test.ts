@@ -89,7 +89,7 @@ Deno.test("saveSnapshot() refuses a directory before it reads the snapshot", asy
     yield await Promise.reject(new Error("read"));
   })();
   await assert.rejects(saveSnapshot(folder, unread), {
-    message: `Cannot write "${folder}": it is not a file`,
+    message: `Cannot write "${folder}": not a regular file`,
   });
   await Deno.remove(folder, { recursive: true });
 });

@@ -62,7 +62,7 @@ Deno.test("extractTarGz() lets other users read only what they can read on the n
 Deno.test("extractTarGz() names the remedy for files that exist, and keeps them", async () => {
   const root = await Deno.makeTempDir();
   await Deno.writeTextFile(`${root}/f`, "mine");
-  const remedy = /f": it already exists, use an empty directory$/;
+  const remedy = /f": it already exists; use an empty directory$/;
   const file = gzipped([{ header: { name: "f", size: 1 }, body: "x" }]);
   await assert.rejects(extractTarGz(root, file), remedy);
   const link = gzipped([{ header: { name: "f", size: 0, type: "symlink", linkname: "/" } }]);

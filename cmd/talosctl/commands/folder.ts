@@ -82,7 +82,9 @@ Examples:
     }
     if (isStdout(output)) {
       if (files.length === 1) return out.write(files[0]!.text);
-      throw new UsageError("Cannot write several files to stdout: select one with --nodes-filter");
+      throw new UsageError(
+        "Cannot write multiple files to stdout: select one node with --nodes-filter",
+      );
     }
     const isNew = !await statIfPresent(output);
     if (isNew) await writeOutput(session, join(output, ".gitignore"), "*\n");
@@ -174,13 +176,13 @@ async function newCluster(flags: GenClusterFlags, session: Session, args: readon
   await writeFolder(session, directory, generated, flags.age);
   if (SCHEDULING_PATCH in generated.folder.patches) {
     out.note(
-      `the cluster has no workers, so ${SCHEDULING_PATCH} allows pods on the control planes`,
+      `the cluster has no workers, so ${SCHEDULING_PATCH} allows pods on the control plane nodes`,
     );
   }
   const hosts = generated.nodes.map(({ node }) => node.host);
   const next = withSecrets ? "plan" : `sync --new ${hosts}`;
   const line = commandFor({ folder: resolve(directory) }, `talosctl ${next}`);
-  out.note(`check the nodes and the disk, then run: ${line}`);
+  out.note(`review the nodes and the install disk, then run: ${line}`);
 }
 
 async function importCluster(flags: GenClusterFlags, session: Session, paths: readonly string[]) {
@@ -192,10 +194,10 @@ async function importCluster(flags: GenClusterFlags, session: Session, paths: re
   await refuseExistingPatches(directory);
   await writeFolder(session, directory, imported, flags.age);
   if (imported.warnings.length === 0) {
-    return out.note("every node renders to its imported settings");
+    return out.note("the cluster folder reproduces every node's imported settings");
   }
   out.note(
-    "every node renders to its imported settings, except for what won't carry over:",
+    "the cluster folder reproduces every node's imported settings, with these exceptions:",
   );
   for (const warning of imported.warnings) out.note(`  - ${warning}`);
 }
@@ -212,12 +214,15 @@ async function writeFolder(
   for (const path of paths) out.line(`created ${path}`);
   if (nodes.some(({ config }) => lacksMirror(config))) {
     const serve = commandFor({ folder: resolve(directory) }, "talosctl serve");
-    out.note(`the images below ${IMAGE_PREFIX} have no mirror yet: "${serve}" adds one`);
+    out.note(
+      `no registry mirror is configured for the ${IMAGE_PREFIX} images yet; ` +
+        `run "${serve}" to add one`,
+    );
   }
   if (age.length === 0) {
     const names = ["secrets.yaml", ...Object.keys(secretPatchFiles(folder))];
     const each = names.length > 1 ? " of each" : "";
-    out.note(`git ignores ${names.join(", ")}: keep a copy${each}, or encrypt it with SOPS`);
+    out.note(`git ignores ${names.join(", ")}: keep a backup copy${each}, or use SOPS encryption`);
   }
 }
 
@@ -252,6 +257,6 @@ export const genTalosconfigCommand = command({
       overwrite,
       say: (line) => out.note(line),
     });
-    out.line(`context "${name}" of ${path} is current`);
+    out.line(`switched to context "${name}" in ${path}`);
   },
 });

@@ -174,7 +174,11 @@ function addressSans(ip: string): ReturnType<typeof sans> {
 }
 
 function lifetimeMs(hours: number): number {
-  if (hours <= 0) throw new Error(`Cannot issue a certificate for ${hours} hours`);
+  if (hours <= 0) {
+    throw new Error(
+      `Cannot issue a certificate that is valid for ${hours} hours: --hours must be positive`,
+    );
+  }
   return hoursMs(hours);
 }
 

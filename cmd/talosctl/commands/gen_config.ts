@@ -156,7 +156,9 @@ async function outputPaths(
   flags: { output: string; outputDir: string; outputTypes: readonly string[] },
 ): Promise<Map<string, string>> {
   const { output, outputDir } = flags;
-  if (output && outputDir) throw new UsageError("--output and --output-dir exclude each other");
+  if (output && outputDir) {
+    throw new UsageError("--output and --output-dir cannot be used together");
+  }
   const types = flags.outputTypes.length > 0 ? flags.outputTypes : OUTPUT_TYPES;
   const path = output || outputDir || ".";
   const found = await statIfPresent(path);
@@ -164,7 +166,7 @@ async function outputPaths(
     return new Map([[types[0]!, output]]);
   }
   if (isStdout(output)) {
-    throw new UsageError("Cannot write several files to stdout: select one with --output-types");
+    throw new UsageError("Cannot write multiple files to stdout: select one with --output-types");
   }
   if (found && !found.isDirectory) {
     throw new Error(`Cannot write to "${path}": it is not a directory`);

@@ -86,7 +86,7 @@ is waiting for. Workloads outside kube-system are not checked.`,
     }
     let talosNotes: readonly string[] = [];
     const problems = {
-      name: "all nodes to report no problem",
+      name: "all nodes to report no problems",
       async fault() {
         const examination = await examine(client, EXAMINED);
         talosNotes = examination.talosNotes;

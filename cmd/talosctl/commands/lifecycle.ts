@@ -144,7 +144,7 @@ Examples:
       action: "reset",
       // Not "ready": a control plane without its data may need a bootstrap first.
       end: reboot && keepsConfig ? "booted" : "stopped",
-      remark: `, and ends with a ${reboot ? "reboot" : "shutdown"}`,
+      remark: ` and will end with a ${reboot ? "reboot" : "shutdown"}`,
       send: (nodes) => nodes.unaryEach(MachineService.method.reset, request),
     };
     await stopAtOnce(session, client, order, flags);
@@ -159,8 +159,8 @@ Examples:
 async function confirmErasure(session: Session, client: Client, what: string): Promise<void> {
   if (!session.host.interactive || session.target.nodes.length > 0) return;
   const nodes = client.nodeNames.join(", ");
-  if (await session.confirm(`this erases ${what} of ${nodes}: continue?`)) return;
-  throw new Error("Nothing was erased: select other nodes with --nodes");
+  if (await session.confirm(`This will erase ${what} on ${nodes}. Continue?`)) return;
+  throw new Error("Nothing was erased; use --nodes to select different nodes");
 }
 
 export const recoverCommand = command({

@@ -17,7 +17,7 @@ import { testRoutes } from "../testing/machine.ts";
 /** Nothing listens here, as on a node that reboots. */
 const REBOOTING = "127.0.0.1:1";
 
-const RESET = "the reset has started, and ends with a shutdown\n";
+const RESET = "the reset has started and will end with a shutdown\n";
 
 /** The answer that the user types on a terminal. Undefined without a terminal. */
 let answer: string | undefined;
@@ -127,9 +127,9 @@ Deno.test("talosctl reset asks on a terminal before it erases nodes that only th
     });
   });
   const target = { endpoints: [node.endpoint], nodes: ["10.0.0.2", "10.0.0.3"] };
-  const question = "this erases the system disk of 10.0.0.2, 10.0.0.3: continue? [y/N]\n";
+  const question = "This will erase the system disk on 10.0.0.2, 10.0.0.3. Continue? [y/N]\n";
   answer = "";
-  assert.match(await run(pki, target, "reset"), /^1 this erases .*\nNothing was erased: /);
+  assert.match(await run(pki, target, "reset"), /^1 This will erase .*\nNothing was erased; /);
   assert.equal(resets, 0);
   answer = "y";
   assert.equal(
@@ -173,7 +173,7 @@ Deno.test("talosctl apply-config does not send the configuration of one machine 
 
 Deno.test("talosctl refuses an empty --nodes, such as from an unset variable, even if the context has nodes", async () => {
   const pki = await testPki();
-  const refused = "1 --nodes is empty: give it a value, or leave it out\n";
+  const refused = "1 --nodes is empty: give it a value, or omit it\n";
   for (const flag of [["-n", ""], ["--nodes="]]) {
     const errors = await run(pki, { endpoints: [REBOOTING] }, ...flag, "reset");
     assert.equal(errors, `${refused}See "talosctl reset --help".\n`);

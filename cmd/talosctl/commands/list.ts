@@ -59,7 +59,7 @@ function fileType(letter: string): Type {
     case "L":
       return Type.SYMLINK;
     default:
-      throw new UsageError(`invalid file type: ${letter}`);
+      throw new UsageError(`unknown file type "${letter}": use f, d, l or L`);
   }
 }
 

@@ -14,10 +14,14 @@ export const BOOT_FLAG = flag.int(
 
 /** @throws {UsageError} if `--boot` is positive, or is combined with one of the `others` */
 export function checkBoot(boot: number, others: Readonly<Record<string, boolean>>): void {
-  if (boot > 0) throw new UsageError(`Cannot use --boot ${boot}: count backwards, as in --boot -1`);
+  if (boot > 0) {
+    throw new UsageError(
+      `Cannot use --boot ${boot}: earlier boots have negative numbers, such as --boot -1`,
+    );
+  }
   const [other] = Object.keys(others).filter((name) => others[name]);
   if (boot === 0 || other === undefined) return;
-  throw new UsageError(`Cannot use --${other} with --boot: it only works for the running boot`);
+  throw new UsageError(`Cannot use --${other} with --boot: it only applies to the current boot`);
 }
 
 export const logsCommand = command({

@@ -19,7 +19,9 @@ Examples:
     duration: flag.duration("stop capturing after this long"),
   },
   async run({ interface: name, output, promiscuous, bpfFilter, duration }, session: Session) {
-    if (output === "") throw new UsageError("name a file with --output, or - for stdout");
+    if (output === "") {
+      throw new UsageError("--output is required: specify a file, or - for stdout");
+    }
     const request = { interface: name, promiscuous, bpfFilter: parseFilter(bpfFilter) };
     const client = await session.oneNodeClient("pcap");
     const over = new AbortController();
@@ -50,6 +52,6 @@ function parseFilter(text: string): { op: number; jt: number; jf: number; k: num
     const numbers = /^\s*\{(.*)\},?\s*$/.exec(line)?.[1]?.split(",").map(Number) ?? [];
     const [op = 0, jt = 0, jf = 0, k = 0] = numbers;
     if (numbers.length === 4 && numbers.every((one) => one === one >>> 0)) return { op, jt, jf, k };
-    throw new UsageError(`Cannot read --bpf-filter: "${line}" is not a line of "tcpdump -dd"`);
+    throw new UsageError(`Cannot parse --bpf-filter: "${line}" is not valid "tcpdump -dd" output`);
   });
 }

@@ -39,8 +39,8 @@ Multiple nodes are rolled back one at a time, in the order given in --nodes.`,
       action: "rollback",
       effect: { kind: "drain", stopsEtcd: true },
       neverUndoes: true,
-      resumeAdvice: "to continue, name only the nodes that still have the unwanted release, " +
-        "because a second rollback reverts the first",
+      resumeAdvice: "to continue, select only the nodes that still run the unwanted release, " +
+        "because a second rollback undoes the first",
       skipWorkloadCheck,
       timeoutMs,
       change: (node, limit) => rollBackAndWait(session, node, limit),

@@ -7,7 +7,7 @@ import { SECRET_NAMES, SECRETS } from "../rotation/secrets.ts";
 import { command, type Session } from "../session.ts";
 
 export const rotateCaCommand = command({
-  description: `Rotate the machine API and Kubernetes certificate authorities
+  description: `Rotate the Talos API and Kubernetes certificate authorities
 
 The rotation has three phases: all nodes trust the new CAs, then switch to certificates signed by
 them, and finally stop trusting the old CAs. The service account key and the join tokens are
@@ -31,7 +31,7 @@ command again with the same secrets file to resume it.`,
     serviceAccount: flag.boolean("with --kubernetes, also rotate the service account key", {
       fallback: true,
     }),
-    talos: flag.boolean("rotate the machine API CA", { fallback: true }),
+    talos: flag.boolean("rotate the Talos API CA", { fallback: true }),
     tokenReload: flag.duration("time to let pods pick up their new service account tokens", {
       fallback: parseDurationMs("1m"),
     }),

@@ -81,7 +81,7 @@ async function warnOfObstacles(client: Client, session: Session, service: string
     flags: session.selection.flags,
   });
   if (obstacles.causes.length === 0) return;
-  session.out.note(`warning: ${service} cannot run while this problem lasts:`);
+  session.out.note(`warning: ${service} cannot run until this problem is fixed:`);
   session.out.note(diagnosisLines(obstacles).join("\n"));
 }
 

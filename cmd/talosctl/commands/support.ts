@@ -28,10 +28,13 @@ It covers the whole cluster unless you pass --nodes.`,
       verbose: flag.boolean("print each node's name as it is collected", { short: "v" }),
     },
     async run({ output, force, numWorkers, verbose }, session: Session) {
-      if (numWorkers < 1) throw new UsageError(`--num-workers is ${numWorkers}; set at least 1`);
+      if (numWorkers < 1) {
+        throw new UsageError(`--num-workers must be at least 1, but is ${numWorkers}`);
+      }
       if (/\.zip$/i.test(output)) {
         throw new UsageError(
-          `--output is "${output}", but the archive is no ZIP file; end the name in .tar.gz`,
+          `Cannot write "${output}": the support bundle is not a ZIP file; ` +
+            "use an --output name ending in .tar.gz",
         );
       }
       if (!force) await refuseToOverwrite([output]);
@@ -45,7 +48,7 @@ It covers the whole cluster unless you pass --nodes.`,
       const waiting = reports.values();
       await Promise.all(Array.from({ length: numWorkers }, async () => {
         for (const { node, report } of waiting) {
-          if (verbose) session.out.note(`reading ${node}`);
+          if (verbose) session.out.note(`collecting from ${node}`);
           const fault = await report.collect();
           if (fault !== undefined) faults.set(node, fault);
         }
@@ -67,7 +70,7 @@ It covers the whole cluster unless you pass --nodes.`,
       files.set("summary.txt", `${summary.join("\n")}\n`);
       await writeWhole(output, await archive(files, secrets), SECRET);
       session.out.line(
-        `Wrote "${output}" with ${nodes.length - faults.size} of ${nodes.length} nodes`,
+        `Wrote "${output}" with data from ${nodes.length - faults.size} of ${nodes.length} nodes`,
       );
     },
   });
@@ -87,8 +90,8 @@ async function chosenNodes(session: Session, client: Client): Promise<readonly s
 
 function configWarning({ errors }: NodeReport): string | undefined {
   const reason = errors.get("config");
-  return reason && `Cannot read the configuration: ${reason}; without it, only secrets of a ` +
-      "known form are removed from the logs";
+  return reason && `Cannot read the configuration: ${reason}; without it, ` +
+      "only secrets in a recognizable format are removed from the logs";
 }
 
 async function archive(files: ReadonlyMap<string, string>, secrets: Secrets): Promise<Uint8Array> {

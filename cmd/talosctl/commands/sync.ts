@@ -108,7 +108,11 @@ async function withFolder(
   const other = ["nodes", "endpoints", "context", "talosconfig"].find((name) =>
     session.given.has(name)
   );
-  if (other) throw new UsageError(`--${other} does not apply: use --folder and --nodes-filter`);
+  if (other) {
+    throw new UsageError(
+      `--${other} cannot be used with this command: use --folder and --nodes-filter instead`,
+    );
+  }
   const { openFolder, selectNodes } = await import("../folder/mod.ts");
   const { findKubectlContext } = await import("../kubernetes/kubectl_context.ts");
   const folder = await openFolder(session.host, session.selection.subjectFolder(), flags.allowEnv);
@@ -124,7 +128,7 @@ async function withFolder(
   }));
   for (const name of flags.promote) {
     if (folder.nodes.some(({ host, role }) => host === name && role === "control-plane")) continue;
-    throw new UsageError(`--promote: ${folder.path} has no control plane "${name}"`);
+    throw new UsageError(`--promote: ${folder.path} has no control plane node "${name}"`);
   }
   using nodes = new (await import("../sync/nodes.ts")).Nodes(session, folder);
   await nodes.logIn();

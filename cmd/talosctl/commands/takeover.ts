@@ -15,7 +15,7 @@ import { command, type Session } from "../session.ts";
 
 const NOTHING_TO_DO: RunResult = {
   end: "done",
-  summary: "nothing to do, no add-on belongs to Talos",
+  summary: "nothing to do; no add-ons are managed by Talos",
   cause: "",
   steps: [],
   commands: [],
@@ -23,8 +23,8 @@ const NOTHING_TO_DO: RunResult = {
 
 function refusal(obstacle: string): RunResult {
   return refusedRun(
-    `Cannot take over the add-ons: ${obstacle}; run this command again when every member in ` +
-      '"talosctl etcd members" is one of our control planes',
+    `Cannot take over the add-ons: ${obstacle}; run this command again once ` +
+      '"talosctl etcd members" lists only control plane nodes that run this OS',
   );
 }
 
@@ -52,7 +52,8 @@ restored. If the command is interrupted, run it again.`,
     if (status.obstacle !== "") return printResult(out, refusal(status.obstacle));
     if (dryRun) {
       for (const line of TAKEOVER_EFFECTS) out.note(`The takeover ${line}.`);
-      const summary = `nothing was changed; a real run would ${takeoverSummary(status)}`;
+      const summary = "nothing was changed; without --dry-run, this would " +
+        takeoverSummary(status);
       return printResult(out, { ...NOTHING_TO_DO, summary });
     }
     const options = { timeoutMs: timeout, skipWorkloadCheck };
@@ -64,7 +65,8 @@ restored. If the command is interrupted, run it again.`,
     const intent = { steps: [step], edits: new Map(), isBroad: true };
     const result = await rollout.run(intent, async () => {
       await rollout.step(step);
-      return "the add-ons follow the configuration, and all that worked before works";
+      return "the add-ons are now managed by the machine configuration, " +
+        "and the health checks passed";
     });
     await finishTakeover(rollout, result);
     printResult(out, result);

@@ -94,7 +94,7 @@ You can also downgrade by at most one minor version. The kubelets are then downg
     const result = await rollout.run(intent, async () => {
       const nodes = await clusterNodes(rollout.members());
       await changeKubernetes(changing, nodes, options).catch(stopAtSkippedNodes);
-      return `Kubernetes has version ${to}, and all that worked before works`;
+      return `Kubernetes is at version ${to}, and the health checks passed`;
     });
     printResult(session.out, result);
   },

@@ -15,7 +15,9 @@ export const versionCommand = tableCommand({
   async run({ client: clientOnly, insecure, json, short }, session: Session) {
     const { out } = session;
     const build = buildInfo();
-    if (json && (out.encode || short)) throw new UsageError("--json excludes --output and --short");
+    if (json && (out.encode || short)) {
+      throw new UsageError("--json cannot be used with --output or --short");
+    }
     if (json && clientOnly) return out.line(JSON.stringify({ version: clientFacts(build) }));
     if (out.encode) out.record([["NODE", ""], ...versionFields(clientFacts(build))]);
     else if (!json) {

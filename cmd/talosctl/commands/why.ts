@@ -22,13 +22,13 @@ export const NOT_CHECKED = 1;
 const MAX_NODES = 3;
 /** What the probes of a node show. Each is in the list of what was checked, or in the other. */
 const PROBED: Readonly<Record<string, string>> = {
-  podStart: "the start of a pod",
+  podStart: "pod startup",
   dns: "DNS in pods",
   service: "Services",
   podNetwork: "traffic between nodes",
   admission: "admission",
   scheduling: "scheduling",
-  kubelet: "the way to the kubelets",
+  kubelet: "connections to the kubelets",
 };
 
 /** The subject to report as unchecked if a control plane omits one of its optional checks. */
@@ -46,12 +46,12 @@ function checkedLines({ reports, pods, unchecked }: Examination): string[] {
   const tried = Object.entries(PROBED).filter(([name]) => probedOn(reports, name).length > 0)
     .map(([, text]) => text);
   const objects = pods?.checked.includes("allKinds")
-    ? "workload, Job, Service or claim"
+    ? "workload, Job, Service or PVC"
     : "Deployment, StatefulSet or DaemonSet";
   return [
     "Checked: network, time, disks, images, services, certificates, etcd, add-ons and the Node.",
     ...pods && unchecked.length === 0 ? [`No ${objects} is failing.`] : [],
-    ...tried.length > 0 ? [`Tried: ${tried.join(", ")}.`] : [],
+    ...tried.length > 0 ? [`Probed: ${tried.join(", ")}.`] : [],
   ];
 }
 
@@ -72,7 +72,7 @@ function outOfScope({ reports, pods }: Examination): string[] {
 
 function uncheckedObjects(checked: readonly string[] | undefined): string[] {
   if (!checked) return ["your own pods"];
-  if (!checked.includes("allKinds")) return ["Jobs, operators' pods, Services and claims"];
+  if (!checked.includes("allKinds")) return ["Jobs, operator-managed pods, Services and PVCs"];
   return Object.entries(WORKLOAD_CHECKS).flatMap(([name, text]) =>
     checked.includes(name) ? [] : text
   );
@@ -159,7 +159,7 @@ function verdictLines(examination: Examination): string[] {
   const { reports, diagnosis, unchecked } = examination;
   const asked = reports.length === 1 ? reports[0]?.node : `${reports.length} nodes`;
   if (unchecked.some(blocksAllClear)) {
-    return [`No serious problem was found on ${asked}, but some checks could not run.`];
+    return [`No serious problems found on ${asked}, but some checks could not run.`];
   }
   if (diagnosis.causes.length > 0) return [`Only minor or new problems on ${asked}.`];
   if (reports.every(isTalos)) return [`No known problem on ${asked}.`];

@@ -194,7 +194,7 @@ function identity(last: Sample | undefined, fault: string | undefined, nowMs: nu
   const status: Line = fault
     ? [label("FAULT"), span(fault, "bad")]
     : [label("UPTIME"), span(uptime(last, nowMs))];
-  if (!last) return [fault ? status : [span(" waiting for the first answer", "dim")]];
+  if (!last) return [fault ? status : [span(" waiting for data", "dim")]];
   const { system, processes } = last;
   const count = processes?.length ?? 0;
   return [

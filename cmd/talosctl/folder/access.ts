@@ -31,8 +31,8 @@ export async function readSecretsText(host: Host, file: ClusterFile): Promise<st
   const { secretsPath } = file;
   if (!await statIfPresent(secretsPath)) {
     throw new Error(
-      `Cannot find "${secretsPath}": restore it, or set secretsPath in ${file.path}; only for a ` +
-        'new cluster, create it with "talosctl gen secrets"',
+      `Cannot find "${secretsPath}": restore it, or set secretsPath in ${file.path}; ` +
+        'if this is a new cluster, create it with "talosctl gen secrets"',
     );
   }
   return (await readPlain(host, secretsPath)).text;

@@ -53,12 +53,15 @@ function endpointWarnings({ cluster }: MachineConfig, all: readonly FolderNode[]
   const owner = nodeAt(splitUrl(endpoint).host, all);
   if (!owner) return [];
   if (owner.role === "worker") {
-    return [`the endpoint ${endpoint} is the worker ${owner.host}, which runs no API server`];
+    return [
+      `the endpoint ${endpoint} points to worker ${owner.host}, which does not run an API server`,
+    ];
   }
   if (all.filter(({ role }) => role === "control-plane").length === 1) return [];
   return [
-    `the endpoint ${endpoint} is the control plane ${owner.host}, so the kubeconfig and new ` +
-    'nodes depend on one machine; use a load balancer or a virtual IP ("gen cluster --vip")',
+    `the endpoint ${endpoint} points to control plane node ${owner.host}, so the kubeconfig and ` +
+    "new nodes depend on that one machine; use a load balancer or a virtual IP " +
+    '("gen cluster --vip")',
   ];
 }
 
@@ -79,7 +82,7 @@ function endpointPortWarnings(
   if (!isDirect || used === listening) return [];
   return [
     `the endpoint ${endpoint} uses port ${used}, but the API server listens on port ` +
-    `${listening}; write that port in the endpoint`,
+    `${listening}; change the endpoint to use that port`,
   ];
 }
 
@@ -87,7 +90,7 @@ function quorumWarnings(all: readonly FolderNode[]): string[] {
   const count = all.filter(({ role }) => role === "control-plane").length;
   if (count === 0 || count % 2 === 1) return [];
   return [
-    `with ${count} control planes, etcd tolerates no more failures than with ${count - 1}, ` +
+    `with ${count} control plane nodes, etcd tolerates no more failures than with ${count - 1}, ` +
     `because it needs a majority; use ${count - 1} or ${count + 1}`,
   ];
 }
@@ -100,7 +103,8 @@ function subnetWarnings({ node, config }: ConfiguredNode): string[] {
   return [...podSubnets, ...serviceSubnets]
     .filter((subnet) => isCidr(subnet) && isInNetwork(ip, parseCidr(subnet)))
     .map((subnet) =>
-      `${node.host}: ${ip} overlaps ${subnet}, a network of the cluster; change one of them`
+      `${node.host}: ${ip} is inside the pod or service subnet ${subnet}; ` +
+      "change the address or the subnet"
     );
 }
 
@@ -109,9 +113,11 @@ function virtualIpWarnings(config: MachineConfig, all: readonly FolderNode[]): s
   const subnets = [...podSubnets, ...serviceSubnets].filter(isCidr);
   return linksOf(config).flatMap(({ vip }) => vip?.ip || []).flatMap((ip) => {
     const owner = nodeAt(ip, all);
-    if (owner) return `the virtual IP ${ip} is the address of ${owner.host}; choose an unused one`;
+    if (owner) {
+      return `the virtual IP ${ip} is already assigned to ${owner.host}; choose an unused address`;
+    }
     const subnet = subnets.find((subnet) => isInNetwork(ip, parseCidr(subnet)));
-    return subnet ? `the virtual IP ${ip} overlaps ${subnet}, a network of the cluster` : [];
+    return subnet ? `the virtual IP ${ip} is inside the pod or service subnet ${subnet}` : [];
   });
 }
 
@@ -123,13 +129,14 @@ function duplicateWarnings(rendered: readonly ConfiguredNode[]): string[] {
     // Nodes may share other addresses on purpose, such as one on a dummy interface.
     const claimed = new Set(ownAddresses(config).filter((address) => addresses.has(address)));
     const values = [...claimed].map((address) => `the address ${address}`);
-    if (hostname) values.push(`the host name ${hostname}`);
+    if (hostname) values.push(`the hostname ${hostname}`);
     return values.map((value) => ({ value, host: node.host }));
   });
   return [...Map.groupBy(claims, ({ value }) => value)]
     .filter(([, owners]) => owners.length > 1)
     .map(([value, owners]) =>
-      `${owners.map(({ host }) => host).join(" and ")} get ${value}; set it in node/HOST`
+      `${owners.map(({ host }) => host).join(" and ")} would share ${value}; ` +
+      "set it per node in node/HOST"
     );
 }
 

@@ -54,8 +54,8 @@ export interface ClusterFile extends Omit<PlainFile, "text"> {
 }
 
 const FACTORY_KEYS = ["factory", "platform", "secureboot"];
-const SECURE_BOOT_WARNING = "secureboot is ignored, and machines don't boot our images while " +
-  "Secure Boot is on; turn it off in the firmware, or make a build with your own keys";
+const SECURE_BOOT_WARNING = "secureboot is ignored, and this OS does not boot with Secure Boot " +
+  "enabled; disable it in the firmware, or build images signed with your own keys";
 const SHARED_KEYS = ["data", "talosVersion", "schematicId", ...FACTORY_KEYS];
 const PROVIDERS = ["secretsProvider", "nodesProvider", "patchesProvider"];
 
@@ -69,8 +69,8 @@ export async function readClusterFile(
   const path = isFolder ? join(given, CLUSTER_FILE) : given;
   if (await statIfPresent(path)) return parseClusterFile(await read(host, path));
   throw new Error(
-    `Cannot find "${path}": name the folder of the cluster with --folder, or create one with ` +
-      '"talosctl gen cluster"',
+    `Cannot find "${path}": specify the cluster folder with --folder, ` +
+      'or create one with "talosctl gen cluster"',
   );
 }
 
@@ -100,7 +100,7 @@ function readCluster(value: unknown, directory: string): Omit<ClusterFile, keyof
     warnings,
   );
   for (const key of PROVIDERS.filter((key) => cluster.fields[key])) {
-    throw new Error(`${key} is not supported; write its output to the folder`);
+    throw new Error(`${key} is not supported; save its output in the cluster folder instead`);
   }
   checkEndpoint(cluster.text("clusterEndpoint"));
   const version = cluster.text("kubernetesVersion");
@@ -114,12 +114,12 @@ function readCluster(value: unknown, directory: string): Omit<ClusterFile, keyof
     const node = readNode(section, cluster, warnings);
     for (const key of ["host", "ip"] as const) {
       const other = nodes.findIndex((other) => node[key] && other[key] === node[key]);
-      section.refuse(key, other >= 0 && `nodes[${other}] has it, too`);
+      section.refuse(key, other >= 0 && `already used by nodes[${other}]`);
     }
     nodes.push(node);
   }
   if (!nodes.some(({ role }) => role === "control-plane")) {
-    throw new Error("nodes: list at least one with host, ip and role: control-plane");
+    throw new Error("nodes: add at least one node with host, ip and role: control-plane");
   }
   const placed = (path: string) => isAbsolute(path) ? path : join(directory, path);
   return {
@@ -143,19 +143,22 @@ function readNode(node: Section, cluster: Section, warnings: Set<string>): Folde
   const ip = node.text("ip", "");
   const role = node.text("role");
   // The host is checked strictly, because it becomes the name of a file.
-  node.refuse("host", !/^\w[\w.:-]*$/.test(host) && "expected a host name");
+  node.refuse("host", !/^\w[\w.:-]*$/.test(host) && "expected a hostname");
   node.refuse("ip", ip && !isIP(ip) && "expected an IP address");
   node.refuse("role", !/^(control-plane|worker)$/.test(role) && "expected control-plane or worker");
   const schematicId = node.text("schematicId", cluster.text("schematicId", ""));
   const versioned = node.fields.talosVersion ? node : cluster;
   const talosVersion = versioned.text("talosVersion", "");
   const tag = talosVersion.replace(/^v?(?=.)/, "v");
-  versioned.refuse("talosVersion", tag && !parseRelease(tag) && `expected one such as ${VERSION}`);
+  versioned.refuse(
+    "talosVersion",
+    tag && !parseRelease(tag) && `expected a version such as ${VERSION}`,
+  );
   const isHash = schematicId !== "" && !schematicId.startsWith("@");
   const foreign = tag.startsWith("v1.")
-    ? `talosVersion ${tag} is a release of Talos, and not one of ours such as ${VERSION}`
-    : isHash && 'schematicId is an ID of the Image Factory of Talos, and not "@FILE"';
-  if (foreign) warnings.add(`${foreign}: the nodes keep their release`);
+    ? `talosVersion ${tag} is a Talos release, not a release of this OS (such as ${VERSION})`
+    : isHash && 'schematicId is a Talos Image Factory ID instead of "@FILE"';
+  if (foreign) warnings.add(`${foreign}, so the nodes will keep their current release`);
   return {
     host,
     address: ip || host,
@@ -177,12 +180,12 @@ class Section {
     this.fields = isMapping(value) ? value : {};
     const data = this.fields.data ?? {};
     const known = [...keys, ...SHARED_KEYS];
-    if (!isMapping(data)) throw new Error(`${place}data: expected keys with values`);
+    if (!isMapping(data)) throw new Error(`${place}data: expected a mapping`);
     this.data = data;
     for (const key of Object.keys(this.fields)) {
       if (key === "secureboot" && this.fields[key]) warnings.add(SECURE_BOOT_WARNING);
       else if (FACTORY_KEYS.includes(key)) {
-        warnings.add(`${key} is ignored: there is no Image Factory`);
+        warnings.add(`${key} is ignored, because this OS does not use the Image Factory`);
       }
       // Keys that start with `x-` or a dot are allowed, because users keep YAML anchors in them.
       if (known.includes(key) || /^(x-|\.)/.test(key)) continue;
@@ -198,7 +201,7 @@ class Section {
   text(key: string, fallback?: string): string {
     const value = this.fields[key] || fallback;
     if (value === undefined) throw new Error(`${this.place}${key} is required`);
-    if (typeof value === "object") throw new Error(`${this.place}${key}: expected one value`);
+    if (typeof value === "object") throw new Error(`${this.place}${key}: expected a single value`);
     return String(value);
   }
 

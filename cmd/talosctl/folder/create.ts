@@ -9,7 +9,7 @@ import { CLUSTER_FILE, parseClusterFile } from "./cluster_file.ts";
 import { sops } from "./sops.ts";
 
 const IGNORED =
-  `# These have secrets in plain text. Commit secrets.sops.yaml, which SOPS has encrypted.
+  `# These files contain unencrypted secrets. Commit secrets.sops.yaml, which SOPS encrypts.
 secrets.yaml
 new-secrets.yaml
 output/
@@ -77,7 +77,7 @@ export async function createFolder(
   }).map(([name, text]) => [join(directory, name), text] as const);
   for (const [path] of files.slice(1)) {
     if (!await statIfPresent(path)) continue;
-    throw new Error(`Cannot write "${path}": it exists; choose another --folder`);
+    throw new Error(`Cannot write "${path}": it already exists; choose another --folder`);
   }
   for (const [path, text] of files) await writeWhole(path, text, SECRET);
   return files.map(([path]) => path);
@@ -103,6 +103,6 @@ export async function refuseExistingPatches(directory: string): Promise<void> {
   for (const name of ["all", "control-plane", "worker", "node"]) {
     const path = join(directory, name);
     if (!await statIfPresent(path)) continue;
-    throw new Error(`Cannot write "${path}": it exists; choose another --folder`);
+    throw new Error(`Cannot write "${path}": it already exists; choose another --folder`);
   }
 }

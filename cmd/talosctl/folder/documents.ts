@@ -83,7 +83,7 @@ export function foldDocuments(
   const notes = ["KubeProxyConfig", "KubeCoreDNSConfig"].filter((id) => id in folded && !folded[id])
     .map((kind) => ({
       kind,
-      message: `deleting ${kind} leaves the defaults; set enabled: false to turn it off`,
+      message: `deleting ${kind} only restores its defaults; set enabled: false to disable it`,
     }));
   return { documents: Object.values(folded).filter(Boolean), main, notes };
 }

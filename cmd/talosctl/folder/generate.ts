@@ -61,8 +61,8 @@ export function generateFolder(options: ClusterOptions): GeneratedFolder {
   const vipOwner = nodeAt(options.vip, file.nodes);
   if (vipOwner) {
     throw new UsageError(
-      `--vip ${options.vip} is the address of ${vipOwner.host}: choose an unused one, and name ` +
-        "the machines with --control-planes",
+      `--vip ${options.vip} is already assigned to ${vipOwner.host}: choose an unused address, ` +
+        "and list the machines with --control-planes",
     );
   }
   const nodes = file.nodes.map((node) => ({ node, ...renderNewNode(file, folder, node) }));
@@ -75,8 +75,8 @@ export function generateFolder(options: ClusterOptions): GeneratedFolder {
   // For a node or the virtual IP, `folderWarnings()` has compared the ports.
   if (port === "" && endpointHost !== options.vip && !nodeAt(endpointHost, file.nodes)) {
     warnings.add(
-      `the endpoint ${options.clusterEndpoint} has no port, so clients use 443; add :6443 ` +
-        "unless a load balancer forwards port 443 to the API servers",
+      `the endpoint ${options.clusterEndpoint} has no port, so clients will use 443; ` +
+        "add :6443 unless a load balancer forwards port 443 to the API servers",
     );
   }
   if (options.vip && isIP(endpointHost) && endpointHost !== options.vip) {

@@ -188,7 +188,7 @@ async function readPatches(
     else if (/\.ya?ml\.tpl$/.test(path)) {
       into.push({ path, text: await Deno.readTextFile(path), hidden: [] });
     } else if (!path.endsWith(".md")) {
-      warnings.push(`${path} is not used: it is no .yaml or .yaml.tpl`);
+      warnings.push(`${path} is ignored: patch files must end in .yaml or .yaml.tpl`);
     }
   };
   const ofNodes = (await namesIn(join(patchesDir, "node"))).map((name) => `node/${name}`);
@@ -196,9 +196,11 @@ async function readPatches(
     const path = join(patchesDir, name);
     const into = patches.get(name);
     if (into) await read(path, into);
-    else if (ofNodes.includes(name)) warnings.push(`${path} is not used: no node has this host`);
+    else if (ofNodes.includes(name)) warnings.push(`${path} is ignored: no node has this hostname`);
     else if (MISSPELLED.test(name)) {
-      warnings.push(`${path} is not used: patches are in all, control-plane, worker and node/HOST`);
+      warnings.push(
+        `${path} is ignored: patches must be in all, control-plane, worker or node/HOST`,
+      );
     }
   }
   return patches;

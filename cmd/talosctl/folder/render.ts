@@ -222,7 +222,7 @@ function readPatch(text: string): PatchOperation[] {
     if (isMain || Array.isArray(value) || isDocument(value)) {
       return parsePatch(text.slice(start, end));
     }
-    throw new Error("expected the key machine or cluster, or apiVersion and kind");
+    throw new Error("expected a machine or cluster key, or apiVersion and kind");
   });
 }
 

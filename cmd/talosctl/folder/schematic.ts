@@ -24,12 +24,13 @@ export interface Schematic {
 
 /** The parts that are not used, with what replaces them. */
 const UNUSED: Readonly<Record<string, string>> = {
-  "overlay": "the installer recognizes a Raspberry Pi 4, and boards with U-Boot in their flash " +
-    "memory; no other board starts, and the options of an overlay have no replacement",
-  "customization.bootloader": "each disk gets systemd-boot for UEFI, and GRUB for a BIOS",
+  "overlay": "the installer detects the Raspberry Pi 4 and boards with U-Boot in flash memory; " +
+    "other boards do not boot, and overlay options have no equivalent",
+  "customization.bootloader": "every disk gets systemd-boot for UEFI and GRUB for BIOS",
   "customization.embeddedMachineConfiguration": "move these documents to a patch in all/",
-  "customization.meta": "set the network with a patch, or before that with the kernel argument ip=",
-  "customization.secureboot": "Secure Boot needs a build with keys of your own",
+  "customization.meta": "configure the network with a patch, or with the ip= kernel argument " +
+    "until the node is configured",
+  "customization.secureboot": "Secure Boot requires images signed with your own keys",
 };
 
 /** Drivers that can work on Talos without an extension, by the extension that they need here. */
@@ -77,7 +78,7 @@ export function parseSchematic(path: string, text: string): Schematic {
 function readSection(value: unknown, place: string, used: readonly string[]) {
   const fields = value ?? {};
   if (!isMapping(fields)) {
-    throw new Error(`${place.slice(0, -1) || "the file"}: expected keys with values`);
+    throw new Error(`${place.slice(0, -1) || "the file"}: expected a mapping`);
   }
   const warnings: string[] = [];
   for (const [key, item] of Object.entries(fields)) {
@@ -88,8 +89,8 @@ function readSection(value: unknown, place: string, used: readonly string[]) {
     if (similar) throw new Error(`unknown key ${place}${key}${similar}`);
     if (Object.hasOwn(PLACES, key)) throw new Error(`${place}${key} belongs in ${PLACES[key]}`);
     if (isEmpty(item)) continue;
-    const answer = Object.hasOwn(UNUSED, place + key) ? UNUSED[place + key] : "this key is unknown";
-    warnings.push(`${place}${key} is not used: ${answer}`);
+    const answer = Object.hasOwn(UNUSED, place + key) ? UNUSED[place + key] : "unknown key";
+    warnings.push(`${place}${key} is ignored: ${answer}`);
   }
   return { fields, warnings };
 }
@@ -115,8 +116,8 @@ function selectExtensions(names: readonly string[]) {
       const similar = didYouMean(name, PROVIDED_EXTENSIONS);
       if (similar) throw new Error(`unknown extension "${name}"${similar}`);
       warnings.push(
-        `the extension ${name} is unknown, and in no release; in a build of your own it can be ` +
-          "made if it needs only programs, and modules of Debian's kernel",
+        `the extension ${name} is unknown and not part of any release; you can add it to a ` +
+          "custom build if it only needs executables and Debian kernel modules",
       );
       continue;
     }

@@ -64,7 +64,9 @@ async function readSchematicText(
   { secrets }: TemplateContext,
 ): Promise<string> {
   // Otherwise a typing mistake would remove all extensions from the nodes.
-  if (!await statIfPresent(path)) throw new Error(`Cannot find "${path}": correct schematicId`);
+  if (!await statIfPresent(path)) {
+    throw new Error(`Cannot find "${path}": check the path in schematicId`);
+  }
   if (path.endsWith(".tpl")) return await Deno.readTextFile(path);
   const { text, hidden, isEncrypted } = await readFile(path);
   if (isEncrypted) return "{}";
@@ -80,8 +82,8 @@ async function unusedSchematicWarnings(
   const path = join(dirname(folder.path), USUAL_NAME);
   const isUsed = usedPaths.some((used) => resolve(used) === resolve(path));
   if (isUsed || !await statIfPresent(path)) return [];
-  const advice = `${path} is not used: for its extensions and extraKernelArgs, set schematicId: ` +
-    `"@${USUAL_NAME}" in ${folder.path}`;
+  const advice = `${path} is ignored: to use its extensions and extraKernelArgs, ` +
+    `set schematicId: "@${USUAL_NAME}" in ${folder.path}`;
   try {
     const { warnings, notes } = parseSchematic(path, await Deno.readTextFile(path));
     return [advice, ...notes, ...warnings];

@@ -38,7 +38,7 @@ Deno.test("parseSchematic() warns about each part that it does not use", () => {
     "s.yaml",
     "overlay: {name: rock64}\ncustomization: {meta: [{key: 10}], secureboot: {}, future: 1}",
   );
-  assert.deepEqual(warnings.map((line) => /\S+(?= is not used: \w)/.exec(line)?.[0]), [
+  assert.deepEqual(warnings.map((line) => /\S+(?= is ignored: \w)/.exec(line)?.[0]), [
     "overlay",
     "customization.meta",
     "customization.future",
@@ -50,7 +50,7 @@ Deno.test("parseSchematic() refuses typing mistakes, which would remove extensio
   for (
     const [text, error] of [
       ["customization: {systemExtentions: {}}", /did you mean "systemExtensions"/],
-      ["customization: {systemExtensions: [siderolabs/i915]}", /expected keys with values/],
+      ["customization: {systemExtensions: [siderolabs/i915]}", /expected a mapping/],
       ["customization: {extraKernelArgs: quiet}", /extraKernelArgs: expected a list/],
       ["customization: {officialExtensions: [siderolabs/i915]}", /belongs in/],
     ] as const

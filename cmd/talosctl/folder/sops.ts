@@ -58,7 +58,7 @@ function withoutQuotations(message: string): string {
   return message
     .replace(/(?<=Input string ).*(?= does not match)/s, REDACTED)
     .replace(/AGE-SECRET-KEY-\S+/gi, REDACTED)
-    .replace(/(?<=yaml: ).*/s, "it cannot read the text");
+    .replace(/(?<=yaml: ).*/s, "cannot parse the file");
 }
 
 /**
@@ -93,8 +93,9 @@ export async function readPlain(host: Host, path: string): Promise<PlainFile> {
   const hidden: string[] = [];
   for (const [key, value] of valuesIn(text, path)) {
     const fault = /\b(secret)?ref\+\w+:\/\//.test(value)
-      ? "is a ref+ value of vals, which is not supported; write the value, and encrypt it with SOPS"
-      : value.startsWith("ENC[AES") && 'is encrypted, but the file has lost its key "sops"';
+      ? "is a vals reference (ref+), which is not supported; " +
+        "write the value directly and encrypt it with SOPS"
+      : value.startsWith("ENC[AES") && 'is encrypted, but the file\'s "sops" key is missing';
     if (fault) throw new Error(`Cannot use "${path}": ${key.replace(/^\d+\./, "")} ${fault}`);
     if (value !== before.get(key) && !NEVER_HIDDEN.test(key)) hidden.push(value);
   }

@@ -36,12 +36,12 @@ function unexpected(token: string): Error {
 }
 
 function readVariable({ env, secrets }: TemplateContext, name: string): string {
-  if (!/^\w+$/.test(name)) throw new Error("expected the name of a variable");
+  if (!/^\w+$/.test(name)) throw new Error("expected an environment variable name");
   const value = env.get(name);
   if (value === undefined) {
     throw new Error(
-      `${name} is not allowed; if everybody who can change the folder may know its value, add ` +
-        `--allow-env ${name}`,
+      `templates are not allowed to read ${name}; if everyone who can edit the cluster folder ` +
+        `may see its value, add --allow-env ${name}`,
     );
   }
   secrets.hide(value);
@@ -107,7 +107,7 @@ class Compiler {
     this.place = ACTION.lastIndex = this.#next += all.length;
     if (!open) return text;
     const action = ACTION.exec(this.source);
-    if (!action) throw new Error("}} or a quote is missing");
+    if (!action) throw new Error("missing }} or closing quote");
     this.#next = ACTION.lastIndex;
     this.#tokens = action[1] === undefined ? [] : action[1].match(TOKEN) ?? ["}}"];
     return open === "{{" ? text : text.trimEnd();
@@ -218,7 +218,7 @@ class Compiler {
       keys.reduce((value, key) => {
         if (isMapping(value) && Object.hasOwn(value, key)) return value[key];
         const others = Object.keys(isMapping(value) ? value : {}).join(", ") || "none";
-        throw new Error(`${token}: there is no key "${key}"; it has ${others}`);
+        throw new Error(`${token}: there is no key "${key}"; available keys: ${others}`);
       }, inner ? inner(scope) : variable(scope, name || ".").value);
   }
 }

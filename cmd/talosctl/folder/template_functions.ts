@@ -55,7 +55,7 @@ function equal(a: unknown, b: unknown): boolean {
 function item(value: unknown, key: unknown): unknown {
   if (isMapping(value)) return childOf(value, text(key));
   if (number(key) in list(value)) return list(value)[number(key)];
-  throw new RangeError(`the list has no item ${key}`);
+  throw new RangeError(`list index ${key} is out of range`);
 }
 
 const VERBS: Readonly<Record<string, (value: unknown) => string>> = {
@@ -78,7 +78,7 @@ function printf(format: unknown, ...values: unknown[]): string {
     const value = print(values.shift(), VERBS[verb]);
     return flag === "-" ? value.padEnd(width) : value.padStart(width, flag || " ");
   });
-  if (values.length > 0) throw new TypeError("it has more values than the format");
+  if (values.length > 0) throw new TypeError("more values than format verbs");
   return result;
 }
 

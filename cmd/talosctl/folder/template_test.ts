@@ -142,7 +142,7 @@ Deno.test("renderTemplate() names the line and the cause of an error", () => {
   );
   assert.throws(
     () => render("\n{{ .m.c }}\n{{ 1 }}"),
-    /line 2: .m.c: there is no key "c"; it has b, a/,
+    /line 2: .m.c: there is no key "c"; available keys: b, a/,
   );
   assert.throws(() => render("{{ if 1 }}\n\n"), /line 1: end is missing/);
   assert.throws(() => render('{{ printf "%d" .s }}'), /printf: expected a number, got a string/);

@@ -69,7 +69,7 @@ export async function downgradeKubernetes(
   const { controlPlane, workers } = downgrade.members;
   await deps.backUp?.(controlPlane);
   for (const component of DOWNGRADE_ORDER) {
-    deps.say(`updating "${component.name}" to version "${releaseText(options.to)}"`);
+    deps.say(`downgrading ${component.name} to ${releaseText(options.to)}`);
     if (component === PROXY) {
       await lowerProxy(deps, options, downgrade);
       continue;

@@ -52,7 +52,7 @@ export async function prepareDowngrade(
   const controlPlane = nodes.filter((node) => node.isControlPlane).map(({ address }) => address);
   const workers = nodes.filter((node) => !node.isControlPlane).map(({ address }) => address);
   const upgrades = await readUpgrades(deps, options, { controlPlane, workers });
-  deps.say(`checking versions, flags and objects for "${releaseText(to)}"`);
+  deps.say(`checking versions, flags and objects for compatibility with ${releaseText(to)}`);
   // A kubelet can go back by any number of versions, but the data in etcd cannot.
   const from = newestApiServer(upgrades, controlPlane) ?? to;
   const fault = downgradePathFault(from, to);
@@ -64,8 +64,8 @@ export async function prepareDowngrade(
   const hasKubernetes = nodes.some(({ kubeletVersion }) => kubeletVersion !== undefined);
   if (!hasKubernetes) {
     deps.warn(
-      " > warning: Kubernetes does not answer, so its objects are not checked, and nodes that " +
-        "only it knows keep their kubelet",
+      " > warning: Kubernetes is not responding, so its objects cannot be checked, " +
+        "and nodes that are only known to Kubernetes will keep their current kubelet",
     );
   }
   const silent = nodes.filter(({ address }) => !upgrades.has(address));
@@ -75,7 +75,8 @@ export async function prepareDowngrade(
     ...[...upgrades].flatMap(([node, { lost }]) => lost.map((line) => `${node}: ${line}`)),
   ]);
   await prepareNodes(deps, options, upgrades);
-  const reason = "Cannot downgrade its kubelet: the node is down; run the command again later";
+  const reason = "Cannot downgrade the kubelet: the node is down; " +
+    "run the command again when it is back up";
   return {
     members: { controlPlane, workers: workers.filter((node) => upgrades.has(node)) },
     skipped: silent.filter((node) => mayBeAbove(node, to))
@@ -114,10 +115,14 @@ async function lostObjects(
   const old = `1.${options.to.minor}`;
   try {
     const lines = await fromKubernetes(deps, options, () => deps.objectsOfNewKinds(from));
-    return lines.map((line) => `${old} would ignore ${line}; save and delete them`);
+    return lines.map((line) =>
+      `Kubernetes ${old} would ignore ${line}; back them up and delete them`
+    );
   } catch (error) {
     options.signal.throwIfAborted();
-    return [`the objects of the kinds that ${old} lacks are unknown: ${messageOf(error)}`];
+    return [
+      `cannot check for objects that Kubernetes ${old} does not support: ${messageOf(error)}`,
+    ];
   }
 }
 
@@ -125,7 +130,7 @@ function newerKubelets(silent: readonly ClusterNode[], to: KubernetesRelease): s
   return silent
     .filter(({ kubeletVersion }) => (minorOfImage(`:${kubeletVersion}`) ?? Infinity) > to.minor)
     .map(({ address }) =>
-      `${address} is down, so its kubelet may stay newer than the API servers; start the node, ` +
+      `${address} is down, so its kubelet may end up newer than the API servers; start the node, ` +
       "or remove it from the cluster"
     );
 }
@@ -137,8 +142,8 @@ function mayBeAbove({ kubeletVersion }: ClusterNode, to: KubernetesRelease): boo
 function checkObstacles(deps: CheckDeps, { to, force }: UpgradeOptions, lines: string[]): void {
   if (lines.length > 0 && !force) {
     throw new Error(
-      `Cannot downgrade Kubernetes to ${releaseText(to)}; to go back in spite of this, add ` +
-        `--force\n${lines.map((line) => `\t* ${line}`).join("\n")}`,
+      `Cannot downgrade Kubernetes to ${releaseText(to)} because of these problems; ` +
+        `to downgrade anyway, add --force\n${lines.map((line) => `\t* ${line}`).join("\n")}`,
     );
   }
   for (const line of lines) deps.warn(` > warning: ${line}`);

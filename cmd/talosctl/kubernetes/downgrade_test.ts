@@ -70,7 +70,7 @@ Deno.test("changeKubernetes() goes down while Kubernetes does not answer", async
   const unlisted = NODES.map((node) => ({ ...node, kubeletVersion: undefined }));
   await changeKubernetes(cluster, unlisted, { ...DOWN, timeoutMs: 20 });
   assert.deepEqual(cluster.order, ORDER);
-  assert.match(cluster.lines.join("\n"), /warning: Kubernetes does not answer/);
+  assert.match(cluster.lines.join("\n"), /warning: Kubernetes is not responding/);
 });
 
 Deno.test("changeKubernetes() takes back only what an interrupted upgrade has raised", async () => {
@@ -85,11 +85,11 @@ Deno.test("changeKubernetes() takes back only what an interrupted upgrade has ra
 
 const REFUSALS: readonly [what: string, prepare: (cluster: Cluster) => void, error: RegExp][] = [
   ["there are objects of a new kind", (cluster) => {
-    cluster.objectsOfNewKinds = () => Promise.resolve(["objects of the kind DeviceTaintRule"]);
-  }, /--force\n\t\* 1\.36 would ignore objects of the kind DeviceTaintRule/],
+    cluster.objectsOfNewKinds = () => Promise.resolve(["DeviceTaintRule"]);
+  }, /--force\n\t\* 1\.36 would ignore DeviceTaintRule/],
   ["a worker with the newer kubelet is down", (cluster) => {
     cluster.down = "10.0.0.4";
-  }, /--force\n\t\* 10\.0\.0\.4 is down, so its kubelet may stay newer/],
+  }, /--force\n\t\* 10\.0\.0\.4 is down, so its kubelet may end up newer/],
   ["a control plane is down", (cluster) => {
     cluster.down = "10.0.0.2";
   }, /Cannot downgrade Kubernetes: no route to host/],
@@ -98,7 +98,7 @@ const REFUSALS: readonly [what: string, prepare: (cluster: Cluster) => void, err
   }, /Cannot downgrade Kubernetes: 10\.0\.0\.1: too old/],
   ["the running version is newer than this talosctl", (cluster) => {
     cluster.configure("10.0.0.1", "cluster", { apiServer: { image: "kube-apiserver:v1.99.0" } });
-  }, /this talosctl knows Kubernetes .*, but not 1\.99/],
+  }, /this talosctl supports Kubernetes .*, but not 1\.99/],
 ];
 
 for (const [what, prepare, error] of REFUSALS) {
@@ -120,7 +120,7 @@ Deno.test("changeKubernetes() with force lowers the other nodes, and names a wor
   cluster.down = "10.0.0.4";
   await assert.rejects(
     changeKubernetes(cluster, NODES, { ...DOWN, force: true }),
-    /10\.0\.0\.4: Cannot downgrade its kubelet/,
+    /10\.0\.0\.4: Cannot downgrade the kubelet/,
   );
   assert.deepEqual(cluster.order, ORDER.filter((step) => step !== "kubelet 4"));
 });

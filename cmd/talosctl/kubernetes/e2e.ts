@@ -32,7 +32,7 @@ export async function runE2eTests({ client, k8sEndpoint, say, pollMs }: E2eOptio
   const version = node?.status?.nodeInfo?.kubeletVersion;
   if (!version) throw new Error("Cannot run e2e tests: no node reports its Kubernetes version");
   const kube = await access.client();
-  say(`running e2e test "${E2E_FOCUS}" of Kubernetes ${version}`);
+  say(`running Kubernetes ${version} e2e test "${E2E_FOCUS}"`);
   await createObjects(kube, `registry.k8s.io/conformance:${version}`);
   const phase = await untilPodEnded(kube, client.signal, say, pollMs ?? E2E_POLL_MS);
   if (phase !== "Succeeded") {

@@ -74,7 +74,7 @@ function remoteMachineReader(of: (node: string) => Client): MachineReader {
         marks.push(...sequenceMarks(event));
         count++;
       }
-      if (count === 0) throw new Error(`Cannot read the events of ${node}: there are none`);
+      if (count === 0) throw new Error(`Cannot read events from ${node}: the node returned none`);
       return bootFinished(marks);
     },
   };

@@ -191,8 +191,8 @@ export function supportedVersion(text: string): string {
   const fault = kubernetesVersionFault(text);
   if (fault === undefined) return text.replace(/^v/, "");
   throw new TypeError(
-    `Cannot use Kubernetes version "${text}": ${fault}; ` +
-      `without --kubernetes-version, it is ${KUBERNETES_VERSION}`,
+    `Cannot use Kubernetes version "${text}": ${fault}; omit --kubernetes-version to use ` +
+      KUBERNETES_VERSION,
   );
 }
 
@@ -208,12 +208,16 @@ export function pathFault(
   const minor = ({ major, minor }: KubernetesRelease): string => `${major}.${minor}`;
   const path = `unsupported upgrade path "${releaseText(from)}" -> "${releaseText(to)}"`;
   if (!supported.includes(minor(to))) {
-    return `${path}: this release runs Kubernetes ${supported.join(", ")}`;
+    return `${path}: this release supports Kubernetes ${supported.join(", ")}`;
   }
   const step = to.major === from.major ? to.minor - from.minor : to.major - from.major > 0 ? 2 : -1;
-  if (step < 0) return `${path}: it has to be downgraded first, so its node must answer`;
+  if (step < 0) {
+    return `${path}: this component must be downgraded first, ` +
+      "which requires its node to be reachable";
+  }
   if (step <= 1) return undefined;
-  return `${path}: upgrade to ${from.major}.${from.minor + 1} first, minor releases go one by one`;
+  return `${path}: upgrade to ${from.major}.${from.minor + 1} first; ` +
+    "minor versions cannot be skipped";
 }
 
 /** Returns why the API servers cannot go back from one release to another, or undefined. */
@@ -224,5 +228,5 @@ export function downgradePathFault(
   const unknown = [from, to].map(({ major, minor }) => `${major}.${minor}`)
     .find((version) => !SUPPORTED_KUBERNETES.includes(version));
   if (unknown === undefined) return downgradeFault(from.minor, to.minor);
-  return `this talosctl knows Kubernetes ${SUPPORTED_KUBERNETES.join(", ")}, but not ${unknown}`;
+  return `this talosctl supports Kubernetes ${SUPPORTED_KUBERNETES.join(", ")}, but not ${unknown}`;
 }

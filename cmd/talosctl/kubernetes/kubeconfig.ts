@@ -56,7 +56,7 @@ async function download(client: Client, timeoutMs: number): Promise<string> {
     throw new Error(`Cannot read the kubeconfig: the response is ${state}`, { cause });
   });
   const found = entries.find(({ header }) => header.name === "kubeconfig")?.data;
-  if (!found) throw new Error("Cannot read the kubeconfig: it is missing in the archive");
+  if (!found) throw new Error("Cannot read the kubeconfig: it is missing from the archive");
   return checkedKubeconfig(new TextDecoder().decode(found));
 }
 

@@ -35,7 +35,7 @@ export async function objectsOfNewKinds(
       const { namespace, name } = metadata;
       names.push(quoted(namespace ? `${namespace}/${name}` : name));
     }
-    if (names.length > 0) lines.push(`objects of the kind ${kind}: ${names.join(", ")}`);
+    if (names.length > 0) lines.push(`${kind} objects: ${names.join(", ")}`);
   }
   return lines;
 }

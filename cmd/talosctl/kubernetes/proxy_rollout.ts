@@ -38,7 +38,9 @@ export async function rollOutProxy(
     return down.length > 0 ? undefined : fault;
   }, { ...options, say: (line) => deps.say(` > kube-proxy: ${line}`) });
   if (down.length > 0) {
-    return deps.say(` < kube-proxy: Kubernetes updates it once ${quoted(down)} are ready`);
+    return deps.say(
+      ` < kube-proxy: Kubernetes will finish updating it once ${quoted(down)} are ready`,
+    );
   }
   deps.say(" < kube-proxy: successfully updated");
 }
@@ -53,7 +55,9 @@ export async function proxyImage(
     return proxyContainer(await retry(() => deps.proxy(), attempts))?.image;
   } catch (error) {
     signal.throwIfAborted();
-    deps.warn(` > warning: the pods of kube-proxy may keep their version: ${messageOf(error)}`);
+    deps.warn(
+      ` > warning: the kube-proxy pods may stay on their current version: ${messageOf(error)}`,
+    );
     return undefined;
   }
 }
@@ -86,13 +90,13 @@ export interface DaemonSet {
 /** Returns why a DaemonSet is not rolled out, or undefined if it is. */
 export function rolloutFault(set: DaemonSet | undefined, image: string): string | undefined {
   if (proxyContainer(set)?.image !== image) {
-    return `waiting, its template does not have "${image}" yet`;
+    return `waiting for the DaemonSet to use "${image}"`;
   }
   const { observedGeneration = 0, desiredNumberScheduled: wanted = 0 } = set?.status ?? {};
   if (observedGeneration < (set?.metadata.generation ?? 0)) {
-    return "waiting, its controller has not processed the change yet";
+    return "waiting for the DaemonSet controller to process the change";
   }
   const { updatedNumberScheduled: updated = 0, numberReady: ready = 0 } = set?.status ?? {};
-  if (updated < wanted) return `waiting, ${updated} of ${wanted} pods are updated`;
-  return ready < wanted ? `waiting, ${ready} of ${wanted} pods are ready` : undefined;
+  if (updated < wanted) return `waiting: ${updated} of ${wanted} pods are updated`;
+  return ready < wanted ? `waiting: ${ready} of ${wanted} pods are ready` : undefined;
 }

@@ -29,7 +29,8 @@ export async function removedApis(
       if (items.length === 0) continue;
       const names = [...items.map(nameOf), ...metadata.continue ? ["..."] : []].join(", ");
       found.push(
-        `${type.plural} of ${apiVersion} can no longer be read (${names}); save and delete them`,
+        `${type.plural} in ${apiVersion} will no longer be readable (${names}); ` +
+          "back them up and delete them",
       );
     }
   }
@@ -47,8 +48,8 @@ function requestedApis(
   const lines = series.flatMap(({ group, version, resource, removed_release: removed = "" }) => {
     const [major, minor = Infinity] = removed.split(".").map(Number);
     if (major !== to.major || minor > to.minor) return [];
-    return `${resource} of ${group}/${version} are removed in ${removed}, but were requested ` +
-      "since the API server started; update their clients, then use --force";
+    return `${resource} in ${group}/${version} are removed in ${removed}, but clients have ` +
+      "requested them since the API server started; update those clients, then use --force";
   });
   // Each subresource has its own series.
   return [...new Set(lines)];

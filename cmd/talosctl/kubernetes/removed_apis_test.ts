@@ -28,8 +28,8 @@ Deno.test("removedApis() names stored objects that have no other version", async
     "resource.k8s.io/v1alpha3": { devicetaintrules: ["e"] },
   });
   assert.deepEqual(found, [
-    "workloads of scheduling.k8s.io/v1alpha2 can no longer be read (a/b, a/c); " +
-    "save and delete them",
+    "workloads in scheduling.k8s.io/v1alpha2 will no longer be readable (a/b, a/c); " +
+    "back them up and delete them",
   ]);
 });
 
@@ -40,5 +40,5 @@ Deno.test("removedApis() names each requested API once, if the new version lacks
     ));
   const found = await findings({}, series);
   assert.equal(found.length, 1);
-  assert.match(found[0]!, /^a of g\/v1beta1 are removed in 1\.37, but were requested/);
+  assert.match(found[0]!, /^a in g\/v1beta1 are removed in 1\.37, but clients have requested/);
 });

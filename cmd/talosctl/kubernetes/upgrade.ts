@@ -99,7 +99,7 @@ export async function upgradeKubernetes(deps: UpgradeDeps, options: UpgradeOptio
   const members = await prepareUpgrade(deps, options);
   await deps.backUp?.(members.controlPlane);
   for (const component of CONTROL_PLANE) {
-    deps.say(`updating "${component.name}" to version "${releaseText(options.to)}"`);
+    deps.say(`upgrading ${component.name} to ${releaseText(options.to)}`);
     for (const node of members.controlPlane) {
       const work = () => upgradePod(deps, options, component, node);
       await asStep(deps, options, { node, component }, work);
@@ -125,8 +125,8 @@ async function upgradePod(
       spec?.nodeName === name && metadata.labels?.["k8s-app"] === component.name
     );
     const pod = found.find(({ spec }) => spec?.containers?.[0]?.image === after);
-    if (!pod) return `${component.name}: waiting, pod does not run "${after}" yet`;
-    return podReady(pod) ? undefined : `${component.name}: waiting, pod is not ready`;
+    if (!pod) return `${component.name}: waiting for the pod to run "${after}"`;
+    return podReady(pod) ? undefined : `${component.name}: waiting for the pod to be ready`;
   }, { ...options, say });
   deps.say(` < "${node}": successfully updated`);
 }
@@ -143,8 +143,8 @@ async function upgradeProxy(
   members: Members,
 ): Promise<void> {
   const found = await deps.proxy();
-  if (!found) return deps.say("kube-proxy skipped: it is disabled");
-  deps.say(`updating daemonset "kube-proxy" to version "${releaseText(options.to)}"`);
+  if (!found) return deps.say("skipping kube-proxy, which is disabled");
+  deps.say(`upgrading the kube-proxy DaemonSet to ${releaseText(options.to)}`);
   const previousProxy = proxyContainer(found)?.image;
   let image = "";
   // The configuration also determines the manifest that is applied after a reboot.
@@ -162,7 +162,7 @@ async function upgradeKubelets(
   options: UpgradeOptions,
   members: Members,
 ): Promise<void> {
-  deps.say(`updating kubelet to version "${releaseText(options.to)}"`);
+  deps.say(`upgrading the kubelets to ${releaseText(options.to)}`);
   const skipped: NodeFailure[] = [];
   for (const node of [...members.controlPlane, ...members.workers]) {
     const say = (line: string): void => deps.say(` > "${node}": ${line}`);
@@ -171,7 +171,7 @@ async function upgradeKubelets(
     } catch (error) {
       options.signal.throwIfAborted();
       // The other nodes do not depend on it.
-      say("skipped, run the command again when the node is up");
+      say("skipped; run the command again when the node is back up");
       const reason = await silenceText(deps, node, error);
       skipped.push({ node, reason: `Cannot upgrade Kubernetes: ${reason}` });
       continue;
@@ -196,14 +196,16 @@ async function upgradeKubelet(
   await waitUntil(`the new kubelet on ${node}`, async () => {
     const found = nodeAt(await deps.nodes(), node);
     const running = found?.status?.nodeInfo?.kubeletVersion ?? "nothing";
-    if (running !== version) return `kubelet: waiting, node runs ${running}`;
+    if (running !== version) {
+      return `kubelet: waiting for the new version (currently running ${running})`;
+    }
     const ready = condition(found?.status?.conditions, "Ready");
-    if (!ready) return "kubelet: waiting, node is not ready";
+    if (!ready) return "kubelet: waiting for the node to be ready";
     // The kubelet of another minor version restarts all static pods.
     const pods = (await deps.pods()).filter(({ spec }) => spec?.nodeName === found?.metadata.name);
     const expected = members.controlPlane.includes(node) ? CONTROL_PLANE.length : 0;
     if (pods.filter(podReady).length >= expected) return undefined;
-    return "kubelet: waiting, control plane pods are not ready";
+    return "kubelet: waiting for the control plane pods to be ready";
   }, { ...options, say });
   deps.say(` < "${node}": successfully updated`);
 }

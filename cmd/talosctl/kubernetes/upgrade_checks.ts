@@ -78,12 +78,12 @@ export async function prepareUpgrade(deps: CheckDeps, options: UpgradeOptions): 
   const nodes = await fromKubernetes(deps, options, () => deps.nodes());
   const members = await deps.prove(membersOf(nodes));
   if (members.controlPlane.length === 0) {
-    throw new Error("Cannot upgrade Kubernetes: it has no control plane nodes");
+    throw new Error("Cannot upgrade Kubernetes: no control plane nodes found");
   }
-  deps.say(`discovered control plane nodes ${quoted(members.controlPlane)}`);
-  if (members.workers.length > 0) deps.say(`discovered worker nodes ${quoted(members.workers)}`);
+  deps.say(`control plane nodes: ${quoted(members.controlPlane)}`);
+  if (members.workers.length > 0) deps.say(`worker nodes: ${quoted(members.workers)}`);
   const upgrades = await readUpgrades(deps, options, members);
-  deps.say(`checking versions, flags and APIs for "${releaseText(to)}"`);
+  deps.say(`checking versions, flags and APIs for compatibility with ${releaseText(to)}`);
   // A worker can create pods with the labels of the control plane, but only on itself.
   const workers = nodes.filter((one) => !isControlPlaneNode(one)).map(({ metadata }) =>
     metadata.name
@@ -112,7 +112,7 @@ export async function prepareNodes(
     }
   });
   await pullImages(deps, options, upgrades);
-  if (options.dryRun) deps.say("a dry run does not test whether these images exist");
+  if (options.dryRun) deps.say("a dry run does not check whether these images exist");
 }
 
 /** Formats names like `%q` of Go. */
@@ -139,10 +139,10 @@ export async function silenceText(
   }
   const { name } = node.metadata;
   const member = isControlPlaneNode(node)
-    ? `"talosctl etcd remove-member ${name}" on another control plane, and `
+    ? `"talosctl etcd remove-member ${name}" on another control plane node, and `
     : "";
-  return `${refusalText(error)}; start the machine of the Node ${name}, or if it is gone for ` +
-    `good, run ${member}"kubectl delete node ${name}"`;
+  return `${refusalText(error)}; start node ${name}, or if it is permanently lost, ` +
+    `run ${member}"kubectl delete node ${name}"`;
 }
 
 /** Repeats a read until the API server answers. */
@@ -152,7 +152,7 @@ export async function fromKubernetes<T>(
   read: () => Promise<T>,
 ): Promise<T> {
   let result: T | undefined;
-  await waitUntil("that Kubernetes answers", async () => void (result = await read()), {
+  await waitUntil("Kubernetes to respond", async () => void (result = await read()), {
     ...options,
     timeoutMs: Math.min(options.timeoutMs, API_MS),
     say: (line) => deps.say(` > waiting for Kubernetes: ${line}`),
@@ -202,8 +202,11 @@ export async function readUpgrades(
     if (!await read()) return;
     if (!options.dryRun) {
       await waitUntil(
-        "the previous change",
-        async () => await deps.isOnTrial(node) ? "waiting, its last change is on trial" : undefined,
+        "the previous change to finish",
+        async () =>
+          await deps.isOnTrial(node)
+            ? "waiting for the previous change to finish its trial"
+            : undefined,
         { ...options, say },
       );
     }
@@ -253,12 +256,12 @@ export function checkDigests(deps: CheckDeps, options: UpgradeOptions, upgrades:
       : "the API servers first and the kubelets last";
     refuse(
       options,
-      `that would remove digests from images; set all images to ${releaseText(to)} yourself, ` +
-        `${order}, or continue without digests with --force\n` +
+      "this would remove the pinned digests from these images; update all images to " +
+        `${releaseText(to)} manually (${order}), or add --force to continue without digests\n` +
         pinned.map((line) => `\t* ${line}`).join("\n"),
     );
   }
-  for (const line of pinned) deps.warn(` > warning: ${line} loses its digest`);
+  for (const line of pinned) deps.warn(` > warning: ${line} will no longer be pinned to a digest`);
 }
 
 /** Refuses an upgrade after which settings or APIs that are in use would be gone. */
@@ -280,8 +283,8 @@ async function checkLosses(
   ];
   if (losses.length > 0 && !force) {
     throw new Error(
-      `Cannot upgrade Kubernetes: the cluster uses APIs or settings that ${releaseText(to)} ` +
-        "no longer has; remove them, or upgrade without them with --force\n" +
+      `Cannot upgrade Kubernetes: the cluster uses APIs or settings that ${releaseText(to)} no ` +
+        "longer supports; remove them, or add --force to upgrade anyway\n" +
         losses.map((line) => `\t* ${line}`).join("\n"),
     );
   }
@@ -293,7 +296,7 @@ async function pullImages(
   options: UpgradeOptions,
   upgrades: Upgrades,
 ): Promise<void> {
-  deps.say(`pulling the images of version "${releaseText(options.to)}"`);
+  deps.say(`pulling the images for ${releaseText(options.to)}`);
   // Workers run the kube-proxy of the control planes.
   const [proxy] = [...upgrades.values()].flatMap(({ images }) => images.get(PROXY) ?? []);
   await onNodes(upgrades.keys(), options, async (node) => {

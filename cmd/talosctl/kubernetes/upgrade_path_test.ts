@@ -11,9 +11,9 @@ for (
     ["v1.35.4", "1.35.3", undefined],
     ["1.34.9", "1.35.0", undefined],
     ["1.33.1", "1.35.0", /"1.33.1" -> "1.35.0": upgrade to 1.34 first/],
-    ["1.35.0", "1.34.9", /has to be downgraded first/],
-    ["1.35.0", "2.0.0", /this release runs Kubernetes 1.34, 1.35/],
-    ["1.35.0", "1.36.0", /this release runs Kubernetes 1.34, 1.35/],
+    ["1.35.0", "1.34.9", /this component must be downgraded first/],
+    ["1.35.0", "2.0.0", /this release supports Kubernetes 1.34, 1.35/],
+    ["1.35.0", "1.36.0", /this release supports Kubernetes 1.34, 1.35/],
   ] as const
 ) {
   Deno.test(`pathFault() checks ${from} -> ${to}`, () => {

@@ -61,11 +61,11 @@ export async function awaitKubelet(
   image: string,
 ): Promise<void> {
   const say = (line: string): void => deps.say(` > "${node}": ${line}`);
-  await waitUntil(`the kubelet "${image}" on ${node}`, async () => {
+  await waitUntil(`kubelet "${image}" on ${node}`, async () => {
     const running = await deps.kubeletImage(node);
     // The node can add a digest, or replace the registry.
     const isRunning = running !== undefined && imageRelease(running) === imageRelease(image);
-    return isRunning ? undefined : `kubelet: waiting, node does not run "${image}" yet`;
+    return isRunning ? undefined : `kubelet: waiting for the node to run "${image}"`;
   }, { ...options, say });
 }
 
@@ -81,7 +81,7 @@ export async function patchImage(
   const change = changeImage(config.text, component, to);
   const where = `${component.section.join(".")}.image`;
   if (change.before === change.after) {
-    deps.say(` > "${node}": ${where} is "${change.after}" already`);
+    deps.say(` > "${node}": ${where} is already "${change.after}"`);
   } else if (dryRun) {
     const before = change.before === "" ? "the default" : `"${change.before}"`;
     deps.say(` > "${node}": would change ${where} from ${before} to "${change.after}"`);
@@ -89,7 +89,7 @@ export async function patchImage(
     const say = (line: string) => deps.say(` > "${node}": ${line}`);
     const how = { immediate: true, onReboot: false, ...skipWorkloadCheck && { skipWorkloadCheck } };
     await config.apply(change.text, how, { ...wait, say });
-    deps.say(` > "${node}": machine configuration patched`);
+    deps.say(` > "${node}": updated the image in the machine configuration`);
   }
   return change;
 }

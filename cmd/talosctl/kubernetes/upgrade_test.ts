@@ -22,16 +22,16 @@ Deno.test("upgradeKubernetes() upgrades by component and node", async () => {
   ]);
   assert.equal(cluster.proxyImage, "registry.k8s.io/kube-proxy:v1.35.4");
   assert.deepEqual(cluster.lines.slice(0, 10), [
-    'discovered control plane nodes ["10.0.0.1" "10.0.0.2"]',
-    'discovered worker nodes ["10.0.0.3" "10.0.0.4"]',
-    'checking versions, flags and APIs for "1.35.4"',
-    'pulling the images of version "1.35.4"',
-    'updating "kube-apiserver" to version "1.35.4"',
+    'control plane nodes: ["10.0.0.1" "10.0.0.2"]',
+    'worker nodes: ["10.0.0.3" "10.0.0.4"]',
+    "checking versions, flags and APIs for compatibility with 1.35.4",
+    "pulling the images for 1.35.4",
+    "upgrading kube-apiserver to 1.35.4",
     ' > "10.0.0.1": starting update',
-    ' > "10.0.0.1": machine configuration patched',
+    ' > "10.0.0.1": updated the image in the machine configuration',
     ' > "10.0.0.1": waiting for kube-apiserver pod update',
-    ' > "10.0.0.1": kube-apiserver: waiting, pod does not run ' +
-    '"registry.k8s.io/kube-apiserver:v1.35.4" yet',
+    ' > "10.0.0.1": kube-apiserver: waiting for the pod to run ' +
+    '"registry.k8s.io/kube-apiserver:v1.35.4"',
     ' < "10.0.0.1": successfully updated',
   ]);
   assert.equal(cluster.lines.at(-1), ' < "10.0.0.4": successfully updated');
@@ -76,7 +76,9 @@ Deno.test("upgradeKubernetes() upgrades the other nodes if a worker is down, and
   );
   assert.equal(cluster.lines.at(-1), ' < "10.0.0.4": successfully updated');
   assert.ok(
-    cluster.lines.includes(' < kube-proxy: Kubernetes updates it once ["worker-1"] are ready'),
+    cluster.lines.includes(
+      ' < kube-proxy: Kubernetes will finish updating it once ["worker-1"] are ready',
+    ),
   );
 });
 
@@ -126,14 +128,18 @@ const REFUSALS: readonly [what: string, prepare: (cluster: Cluster) => void, err
   }, /kubelet on worker-2: .* upgrade to 1\.35 first/],
   ["a configured version would be downgraded", (cluster) => {
     cluster.configure("10.0.0.2", "cluster", { proxy: { image: "kube-proxy:v1.37.0" } });
-  }, / on 10\.0\.0\.2: .* has to be downgraded first/],
+  }, / on 10\.0\.0\.2: .* this component must be downgraded first/],
   ["a removed API is in use", (cluster) => {
     cluster.removedApis = () => Promise.resolve(["workloads"]);
-  }, /--force\n\t\* workloads$/],
-  ["an image would lose its digest", (cluster) => {
-    const image = `a.io/kubelet:v1.35.3@sha256:${"ab".repeat(32)}`;
-    cluster.configure("10.0.0.3", "machine", { kubelet: { image } });
-  }, /remove digests[^]*--force\n\t\* 10\.0\.0\.3: machine\.kubelet\.image: "a\.io\S+@sha256:abab/],
+  }, /--force to upgrade anyway\n\t\* workloads$/],
+  [
+    "an image would lose its digest",
+    (cluster) => {
+      const image = `a.io/kubelet:v1.35.3@sha256:${"ab".repeat(32)}`;
+      cluster.configure("10.0.0.3", "machine", { kubelet: { image } });
+    },
+    /pinned digests.*--force .*\n\t\* 10\.0\.0\.3: machine\.kubelet\.image: "a\.io\S+@sha256:abab/,
+  ],
   ["a setting would be ignored", (cluster) => {
     const extraArgs = { "runtime-config": "scheduling.k8s.io/v1alpha1=true" };
     cluster.configure("10.0.0.2", "cluster", { apiServer: { extraArgs } });
@@ -181,7 +187,7 @@ Deno.test("upgradeKubernetes() waits for the static pods that a new kubelet rest
   cluster.pods = async () => (await pods()).slice(cluster.applied.length > 8 ? 1 : 0);
   await assert.rejects(
     upgradeKubernetes(cluster, { ...OPTIONS, timeoutMs: 500 }),
-    /the new kubelet on 10\.0\.0\.1 .* control plane pods are not ready/,
+    /the new kubelet on 10\.0\.0\.1 .* control plane pods to be ready/,
   );
 });
 
@@ -194,7 +200,7 @@ Deno.test("upgradeKubernetes() fails with the last reason after its timeout", as
   stuck.pods = () => Promise.resolve(old);
   await assert.rejects(
     upgradeKubernetes(stuck, { ...OPTIONS, timeoutMs: 20 }),
-    /Cannot confirm the new kube-apiserver on 10.0.0.1 within .+: kube-apiserver: waiting/,
+    /Timed out after .+ waiting for the new kube-apiserver on 10.0.0.1: kube-apiserver: waiting/,
   );
 });
 
@@ -204,9 +210,9 @@ Deno.test("rolloutFault() checks image, generation, updated and ready pods in th
     spec: { template: { spec: { containers: [{ name: "p", image }] } } },
     status: { desiredNumberScheduled: 2, ...status },
   });
-  assert.match(rolloutFault(undefined, "new") ?? "", /does not have/);
-  assert.match(rolloutFault(set({}, "old"), "new") ?? "", /does not have/);
-  assert.match(rolloutFault(set({ observedGeneration: 1 }), "new") ?? "", /not processed/);
+  assert.match(rolloutFault(undefined, "new") ?? "", /DaemonSet to use/);
+  assert.match(rolloutFault(set({}, "old"), "new") ?? "", /DaemonSet to use/);
+  assert.match(rolloutFault(set({ observedGeneration: 1 }), "new") ?? "", /controller to process/);
   const updated = { observedGeneration: 2, updatedNumberScheduled: 1 };
   assert.match(rolloutFault(set(updated), "new") ?? "", /1 of 2 pods are updated/);
   const ready = { ...updated, updatedNumberScheduled: 2, numberReady: 1 };
@@ -241,7 +247,7 @@ Deno.test("upgrade-k8s finds Kubernetes when the context selects a worker first"
   const args = ["upgrade-k8s", "--from", "1.35.3", "--to", "1.35.4"];
   await execute(talosctl(output, denoHost({ HOME: folder, TALOSCONFIG }, output)), args, output);
   await Deno.remove(folder, { recursive: true });
-  assert.match(errors, /^Cannot upgrade Kubernetes: it has no control plane nodes/);
+  assert.match(errors, /^Cannot upgrade Kubernetes: no control plane nodes found/);
 });
 
 Deno.test("upgradeKubernetes() prints a node's warnings about its new kubelet", async () => {

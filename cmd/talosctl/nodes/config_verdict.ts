@@ -49,9 +49,9 @@ export async function awaitVerdict(
   if (reference.change === 0) return false;
   let found: ConfigChangeSpec | undefined;
   const say = (line: string) => line === "" || options.say(line);
-  await waitUntil("the change", async () => {
+  await waitUntil("the change to finish", async () => {
     found = findChange(await read().catch(() => []), reference);
-    if (!found) return "waiting for the node to answer";
+    if (!found) return "waiting for the node to respond";
     if (found.state === "staged") return "waiting for the reboot";
     if (found.state !== "trial") return undefined;
     options.onTrial?.(found.watchesPods === true);
@@ -59,8 +59,12 @@ export async function awaitVerdict(
   }, { pollMs: POLL_MS, ...options, say });
   const { state, detail } = found!;
   if (state === "kept" && detail) (options.warn ?? options.say)(`warning: ${detail}`);
-  if (state === "replaced") options.say("another change has replaced this one before its verdict");
-  if (state === "failed") throw new TrialError(`the change failed and cannot be undone: ${detail}`);
+  if (state === "replaced") {
+    options.say("this change was superseded by another one before its trial finished");
+  }
+  if (state === "failed") {
+    throw new TrialError(`the change failed and cannot be rolled back: ${detail}`);
+  }
   if (state === "rolledBack") throw new TrialError(`the change was rolled back: ${detail}`);
   return state !== "replaced";
 }
@@ -83,7 +87,7 @@ export function followNode(
   const readAt = async (nodes: readonly string[], endpoint?: string) => {
     using client = await session.separateClient(nodes, endpoint);
     const changes = await readChanges(client);
-    if (!findChange(changes, reference)) throw new Error("another node has answered");
+    if (!findChange(changes, reference)) throw new Error("a different node responded");
     return changes;
   };
   const elsewhere = addresses.filter((address) => address !== node && isIP(address) !== 0);
@@ -103,7 +107,7 @@ export function followNode(
     const hadMoved = isMoved;
     isMoved = false;
     const { address, changes } = await search();
-    if (!hadMoved) say(`the node answers at ${address}`);
+    if (!hadMoved) say(`the node is now reachable at ${address}`);
     onAnswer?.(address);
     isMoved = true;
     return changes;

@@ -23,7 +23,7 @@ Deno.test("awaitVerdict() reports each step until the node has kept the change",
   const waiting = { detail: "etcd" };
   assert.deepEqual(
     await follow([{ state: "staged" }, "silence", {}, waiting, waiting, { state: "kept" }]),
-    ["waiting for the reboot", "waiting for the node to answer", "on trial, waiting: etcd"],
+    ["waiting for the reboot", "waiting for the node to respond", "on trial, waiting: etcd"],
   );
 });
 
@@ -36,7 +36,7 @@ Deno.test("awaitVerdict() ignores the change with the same number on another nod
 });
 
 Deno.test("awaitVerdict() fails for a change that has failed and stays", async () => {
-  await assert.rejects(follow([{ state: "failed", detail: "why" }]), /cannot be undone: why$/);
+  await assert.rejects(follow([{ state: "failed", detail: "why" }]), /cannot be rolled back: why$/);
 });
 
 Deno.test("awaitVerdict() does not wait for a node of a release without trials", async () => {

@@ -27,7 +27,7 @@ export async function findControlPlanes(
   const talos = reports.find((one) => isTalos(one) && one.isControlPlane) ?? reports.find(isTalos);
   if (talos?.talosVersion) throw new NodesError([talosFailure(talos.node, talos.talosVersion)]);
   const why = reports[0]?.error ?? "the endpoint is a worker";
-  throw new Error(`Cannot reach a control plane that has its configuration: ${why}`);
+  throw new Error(`Cannot reach a configured control plane node: ${why}`);
 }
 
 /**

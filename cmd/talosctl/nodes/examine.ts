@@ -53,7 +53,7 @@ export async function examine(client: Client, options: ExamineOptions): Promise<
   const { reports, others = [] } = asked;
   const unjudged = unjudgedNodes(reports, [...reports, ...others]);
   const talosNotes = reports.filter(isTalos).map(({ node, talosVersion }) =>
-    `${node} runs Talos ${talosVersion}, so it is checked only through Kubernetes and etcd.`
+    `${node} runs Talos ${talosVersion}, so it can only be checked through Kubernetes and etcd.`
   );
   return {
     ...asked,

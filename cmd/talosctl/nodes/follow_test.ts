@@ -48,7 +48,7 @@ Deno.test("followUpgrade() reports each change once until the release is confirm
   const printed: string[] = [];
   await follow([BEFORE, BEFORE, undefined, undefined, trial, AFTER], { printed });
   assert.deepEqual(printed, [
-    ...["v1 in slot A is still running", "the node does not answer", "v2 in slot B is on trial"],
+    ...["v1 in slot A is still running", "the node is not responding", "v2 in slot B is on trial"],
     "v2 in slot B is permanent",
   ]);
 });
@@ -76,7 +76,7 @@ Deno.test("followUpgrade() reports a repeated failure of a staged upgrade only a
 
 Deno.test("followUpgrade() gives up after its timeout", async () => {
   await assert.rejects(follow([BEFORE, undefined]), {
-    message: /^Cannot confirm the end of the upgrade within 1m0s: the node does not answer$/,
+    message: /^Timed out after 1m0s waiting for the upgrade to finish: the node is not responding$/,
   });
 });
 

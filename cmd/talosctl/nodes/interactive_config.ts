@@ -50,20 +50,20 @@ export async function nodeFacts(client: Client, node: string): Promise<FormFacts
 /** Returns the form for the first machine of a cluster. */
 export function installerForm({ node, disks, interfaces }: FormFacts): Form {
   const custom = (values: Values) => values.cni === "custom";
-  return makeForm(`Configuration of ${node}`, [
+  return makeForm(`Configure ${node}`, [
     choice("type", "Machine type", Object.keys(TYPES)),
     text("cluster", "Cluster name", "", required),
-    text("endpoint", "Control plane endpoint", `https://${hostOf(node)}:6443`, endpointFault),
+    text("endpoint", "Kubernetes API URL", `https://${hostOf(node)}:6443`, endpointFault),
     text("kubernetes", "Kubernetes version", KUBERNETES_VERSION, kubernetesVersionFault),
-    choice("schedule", "Pods on control planes", ["no", "yes"]),
+    choice("schedule", "Pods on control plane", ["no", "yes"]),
     disks.length > 0
       ? choice("disk", "Install disk", disks.map(diskText))
       : text("disk", "Install disk", "", required),
     text("image", "Install image", IMAGES.installer, required),
-    text("hostname", "Host name", ""),
+    text("hostname", "Hostname", ""),
     text("domain", "DNS domain", "cluster.local", required),
-    choice("cni", "Network of pods", ["flannel", "custom"]),
-    { ...text("cniUrl", "Its manifest (URL)", "", required), shown: custom },
+    choice("cni", "Pod network (CNI)", ["flannel", "custom"]),
+    { ...text("cniUrl", "CNI manifest URL", "", required), shown: custom },
     ...interfaces.flatMap(({ name }) => interfaceFields(name)),
   ]);
 }
@@ -71,8 +71,8 @@ export function installerForm({ node, disks, interfaces }: FormFacts): Form {
 function interfaceFields(name: string): Field[] {
   const fixed = (values: Values) => values[`${name} address by`] === "static";
   return [
-    choice(`${name} address by`, `${name}: address by`, ADDRESSING),
-    { ...text(`${name} cidr`, `${name}: address/bits`, "", required), shown: fixed },
+    choice(`${name} address by`, `${name}: addressing`, ADDRESSING),
+    { ...text(`${name} cidr`, `${name}: address (CIDR)`, "", required), shown: fixed },
     { ...text(`${name} gateway`, `${name}: gateway`, ""), shown: fixed },
   ];
 }
@@ -143,7 +143,7 @@ function choice(name: string, label: string, choices: readonly string[]): Field 
 }
 
 function required(value: string): string | undefined {
-  return value.trim() === "" ? "a value is needed" : undefined;
+  return value.trim() === "" ? "a value is required" : undefined;
 }
 
 function endpointFault(value: string): string | undefined {

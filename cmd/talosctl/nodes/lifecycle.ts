@@ -60,9 +60,9 @@ export async function upgradeAndWait(
     }
   });
   session.out.note(dataNote(order));
-  session.out.note("waiting until the nodes have pulled and checked the image");
+  session.out.note("waiting for the nodes to pull and verify the image");
   const send = () => sendUpgrade(session, client, order);
-  await session.heartbeat.during(client.label, "pulling and checking the image", send);
+  await session.heartbeat.during(client.label, "pulling and verifying the image", send);
   await followNodes(
     { session, client, action: "upgrade", limit },
     nodes,
@@ -75,7 +75,7 @@ export async function upgradeAndWait(
 
 function dataNote({ preserve }: UpgradeOrder): string {
   if (preserve) return "preserving data on the nodes";
-  return "wiping EPHEMERAL of the nodes; control planes leave etcd";
+  return "wiping EPHEMERAL on the nodes; control plane nodes will leave etcd";
 }
 
 async function sendUpgrade({ out }: Session, client: Client, order: UpgradeOrder): Promise<void> {

@@ -79,8 +79,8 @@ async function refuseWorkers(client: Client): Promise<void> {
   if (workers.length === 0) return;
   const talos = workers.filter(({ talosVersion }) => talosVersion !== undefined);
   if (talos.length > 0) throw new NodesError(talos);
-  const remedy = "this configuration has the keys of the cluster; to make the node a control " +
-    "plane, add --promote";
+  const remedy = "this configuration contains the cluster's private keys; " +
+    "to make the node a control plane node, add --promote";
   throw new NodesError(workers.map((one) => ({ ...one, reason: `${one.reason}; ${remedy}` })));
 }
 
@@ -186,14 +186,18 @@ export function chosenMode(
   const onReboot = flags.onReboot || mode === "staged";
   const tries = flags.try || mode === "try";
   // With --try the node reboots for some changes, which --immediate rules out.
-  if (tries && immediate) throw new UsageError("--try and --immediate exclude each other");
-  if (tries && onReboot) throw new UsageError("--try and --on-reboot exclude each other");
-  if (tries && flags.dryRun) throw new UsageError("--try and --dry-run exclude each other");
-  if (tries && flags.skipTrial) throw new UsageError("--try and --skip-trial exclude each other");
-  if (immediate && onReboot) throw new UsageError("--immediate and --on-reboot exclude each other");
+  if (tries && immediate) throw new UsageError("--try and --immediate cannot be used together");
+  if (tries && onReboot) throw new UsageError("--try and --on-reboot cannot be used together");
+  if (tries && flags.dryRun) throw new UsageError("--try and --dry-run cannot be used together");
+  if (tries && flags.skipTrial) {
+    throw new UsageError("--try and --skip-trial cannot be used together");
+  }
+  if (immediate && onReboot) {
+    throw new UsageError("--immediate and --on-reboot cannot be used together");
+  }
   if ((mode === "reboot" || mode === "auto") && (immediate || onReboot || tries)) {
     const other = immediate ? "--immediate" : onReboot ? "--on-reboot" : "--try";
-    throw new UsageError(`--mode ${mode} and ${other} exclude each other`);
+    throw new UsageError(`--mode ${mode} and ${other} cannot be used together`);
   }
   return { ...flags, immediate, onReboot, try: tries, reboot: mode === "reboot" };
 }
@@ -233,7 +237,9 @@ export function goesInTurn(client: Client, parallel: boolean, mode: Partial<Appl
   if (parallel || new Set(client.nodes).size < 2 || mode.dryRun || mode.onReboot) return false;
   if (mode.wait !== false && !mode.try) return true;
   const given = mode.try ? "--try" : "--wait=false";
-  throw new UsageError(`${given} would change all nodes at once: add --parallel, or name one node`);
+  throw new UsageError(
+    `${given} would change all nodes at once: add --parallel, or select a single node`,
+  );
 }
 
 interface NodeResult {
@@ -270,7 +276,7 @@ export async function applyConfig(
   const options = mode.promote || isInsecure ? {} : await sendOptions(text);
   if (options.controlPlanesOnly) await refuseWorkers(client);
   const whileChecking = <T>(call: () => Promise<T>) =>
-    heartbeat.during(client.label, "checking the change, and what works before it", call);
+    heartbeat.during(client.label, "checking the change and the node's current health", call);
   if (mode.dryRun) {
     await whileChecking(() => dryRun(client, out, checkRequest(text, mode), options));
   } else if (mode.try) {
@@ -298,7 +304,7 @@ export async function applyConfig(
     changeWarnings(message).forEach(say);
     if (onReboot || message.mode === Mode.STAGED) return end("saved for the next boot");
     if (message.change === 0) return end("accepted");
-    if (message.mode === Mode.REBOOT) say("the node reboots to apply the change");
+    if (message.mode === Mode.REBOOT) say("the node is rebooting to apply the change");
     if (!wait) return end("accepted");
     const read = followNode(session, { node, named, addresses, reference: message, say });
     const progress = (line: string) => heartbeat.progress(node, line);
@@ -306,7 +312,7 @@ export async function applyConfig(
     const verdict = () => awaitVerdict(message, read, waiting);
     const isKept = await heartbeat.during(node, "on trial", verdict).catch(
       (error) => {
-        if (signal.aborted) say("stopped waiting: the node continues its trial");
+        if (signal.aborted) say("stopped waiting; the trial continues on the node");
         if (signal.aborted || answers.length === 1) throw error;
         client.failures.push({ node, reason: reasonOf(error) });
       },
@@ -330,10 +336,13 @@ async function tryConfig(
   for (const { node, message } of answers) {
     for (const line of message.warnings) out.note(`${node}: ${line}`);
   }
-  out.note(`on trial for ${formatDuration(ms)}: keep it with 'talosctl apply-config --confirm'`);
   out.note(
-    "if the change needs a reboot, the node reboots now, and the time starts when its API is up " +
-      "again; if its address changes, confirm with --endpoints and --nodes",
+    `on trial for ${formatDuration(ms)}: to keep the change, run 'talosctl apply-config --confirm'`,
+  );
+  out.note(
+    "if the change needs a reboot, the node reboots now and the timer starts once its API is " +
+      "back up; if its address changes, pass the new one in --endpoints and --nodes when you " +
+      "confirm",
   );
 }
 

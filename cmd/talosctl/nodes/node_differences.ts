@@ -46,6 +46,7 @@ export async function withDifferences(
   const hasOtherRelease = healthy.answer?.state?.version !== failing.answer.state?.version;
   const differences = [...hasOtherRelease ? ["its release"] : [], ...fields.slice(0, MAX_FIELDS)];
   if (differences.length === 0) return cause;
-  const text = `it differs from ${healthy.node}, where the pods work, in ${differences.join(", ")}`;
+  const text = `this node differs from ${healthy.node}, where the pods work, ` +
+    `in ${differences.join(", ")}`;
   return { ...cause, remedy: `${text}: ${cause.remedy}` };
 }

@@ -185,7 +185,7 @@ export async function askCluster(
   const reports = await judgeTalosNodes(withRoles, (one) => clientOf(client, one));
   const notes = members?.complete
     ? []
-    : [`${listFault([first])}, so workers may be missing; name them with --nodes.`];
+    : [`${listFault([first])}, so workers may be missing; specify them with --nodes.`];
   return { reports, notes: [...notes, ...roleNotes(reports)] };
 }
 
@@ -201,8 +201,9 @@ function isSameMachine(a: NodeReport, b: NodeReport): boolean {
 
 function roleNotes(reports: readonly NodeReport[]): string[] {
   return reports.filter(({ hasFalseRole }) => hasFalseRole).map(({ node }) =>
-    `warning: ${node} says that it is a control plane, but has not proved it, so it counts as a ` +
-    "worker. If it is a control plane, use it as the endpoint; otherwise it may be compromised."
+    `warning: ${node} claims to be a control plane node, but this could not be verified, so it ` +
+    "is treated as a worker. If it is a control plane node, use it as the endpoint; " +
+    "otherwise it may be compromised."
   );
 }
 
@@ -218,7 +219,7 @@ async function askRemoved(
   const [report] = listens ? await askEach(client, [address]).catch(() => []) : [];
   if (report?.answer) return [report];
   if (!age || durationMs(age) > REMOVED_MS) return [];
-  const detail = `Kubernetes had the Node ${name} at this address`;
+  const detail = `Node ${name} used to be registered in Kubernetes at this address`;
   return [{ node: address, absence: { code: "node.removed", detail } }];
 }
 
@@ -233,7 +234,7 @@ export async function ask(
 ): Promise<NodeReport & { readonly hasNoEndpoint?: boolean }> {
   try {
     const { reply, isProven } = await askWithProof(client, request);
-    if (!reply) return { node, error: "no answer" };
+    if (!reply) return { node, error: "no response" };
     const name = reply.named ? node : reply.node;
     if (isProven) return { node: name, answer: reply.message, isProven };
     const hasFalseRole = claimsControlPlane(reply);

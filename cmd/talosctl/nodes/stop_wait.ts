@@ -19,9 +19,9 @@ import {
 
 /** The states in which a wait can end, with their messages. */
 const ENDS = {
-  stopped: "the API of the node no longer answers",
+  stopped: "the node's API has stopped responding",
   booted: "the node has rebooted",
-  ready: "the node has rebooted, and is ready",
+  ready: "the node has rebooted and is ready",
 } as const;
 
 export interface Stop {
@@ -95,11 +95,13 @@ export async function followStop(
   let misses = 0;
   let wasAway = false;
   let hasGivenUp = false;
-  await waitUntil(`the end of the ${action}`, async () => {
+  await waitUntil(`the ${action} to finish`, async () => {
     const now = await look().catch(() => undefined);
     misses = now ? 0 : misses + 1;
     wasAway ||= !now || now.machine?.stage === "booting";
-    if (!now) return end === "stopped" && misses >= MISSES ? undefined : "the node does not answer";
+    if (!now) {
+      return end === "stopped" && misses >= MISSES ? undefined : "the node is not responding";
+    }
     const { stage = "stopping", status } = now.machine ?? {};
     const isNewBoot = now.bootId === undefined
       ? wasAway && ["booting", "running", undefined].includes(now.machine?.stage)
@@ -114,7 +116,7 @@ export async function followStop(
   }, options);
   options.signal.throwIfAborted();
   if (!hasGivenUp) return options.say(ENDS[end]);
-  throw new Error(`the node has cancelled the ${action}; see "talosctl logs machined"`);
+  throw new Error(`the node canceled the ${action}; see "talosctl logs machined"`);
 }
 
 export interface RollbackState extends BootState {
@@ -144,7 +146,7 @@ export async function followRollback(
   const running = `${release.version} in slot ${release.slot}`;
   if (release.slot !== before.release.slot) return options.say(`${running} is running`);
   const cause = release.message || 'see "talosctl logs machined"';
-  throw new Error(`the node has started ${running} again: ${cause}`);
+  throw new Error(`the node booted ${running} again: ${cause}`);
 }
 
 /** How far back to read events, to cover the time since the node has accepted the reset. */
@@ -161,7 +163,7 @@ export async function resetFailure(client: Client): Promise<Error | undefined> {
     for await (const { message: { data } } of events) {
       if (!data?.typeUrl.endsWith(SequenceEventSchema.typeName)) continue;
       const { sequence, error } = fromBinary(SequenceEventSchema, data.value);
-      if (sequence === "reset" && error) return new Error(`the reset has failed: ${error.message}`);
+      if (sequence === "reset" && error) return new Error(`the reset failed: ${error.message}`);
     }
   } catch {
     // The stream breaks when the node stops.

@@ -30,7 +30,7 @@ Deno.test("followStop() does not take one lost call for a shutdown", () =>
   follow("stopped", state("a", "shutting down"), null, state("a", "shutting down"), null, null));
 
 Deno.test("followStop() fails when the node gives up", () =>
-  assert.rejects(follow("ready", state("a", "rebooting"), state("a", "running")), /cancelled/));
+  assert.rejects(follow("ready", state("a", "rebooting"), state("a", "running")), /canceled/));
 
 Deno.test("followStop() says that the node is draining, and which pod it waits for", async () => {
   const before = state("a", "rebooting");

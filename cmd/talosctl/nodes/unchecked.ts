@@ -37,7 +37,7 @@ export function skippedWorkloads(skipped: SkippedObject): Unchecked {
 export function preventedProbes(reports: readonly NodeReport[]): Unchecked[] {
   return reports.flatMap(({ node, answer }) =>
     Object.entries(answer?.probeErrors ?? {}).map(([name, error]): Unchecked => {
-      const reason = `the probe ${printable(name)} on ${node} could not finish: ${quoted(error)}`;
+      const reason = `the ${printable(name)} probe on ${node} could not finish: ${quoted(error)}`;
       return { check: "probe", reason, ...DEFAULTS, node };
     })
   );
@@ -56,15 +56,17 @@ export function unjudgedNodes(
 
 function unjudgedReason(report: NodeReport, cluster: readonly NodeReport[]): string | undefined {
   const { node, talosVersion, isEtcdMember, error = "" } = report;
-  if (isOutOfReach(report, cluster)) return `${node} is Ready in Kubernetes, but: ${quoted(error)}`;
+  if (isOutOfReach(report, cluster)) {
+    return `${node} is Ready in Kubernetes, but its API is unreachable: ${quoted(error)}`;
+  }
   if (!isTalos(report)) return undefined;
   const start = `${node} runs Talos ${talosVersion}, and`;
   if (listedMembers(cluster)) {
-    return isEtcdMember === undefined ? `${start} etcd has not listed its members` : undefined;
+    return isEtcdMember === undefined ? `${start} the etcd member list is unavailable` : undefined;
   }
   if (cluster.some(({ answer }) => answer?.members)) return `${start} ${listFault(cluster)}`;
-  return `${start} no control plane has listed the nodes; set --endpoints to a control plane, ` +
-    "and use the role os:admin if it runs Talos";
+  return `${start} no control plane node returned the node list; ` +
+    "set --endpoints to a control plane node, and use the os:admin role if that node runs Talos";
 }
 
 /** Whether the command cannot claim that everything works. */

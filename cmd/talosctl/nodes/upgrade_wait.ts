@@ -49,7 +49,7 @@ export async function waitUntil(
     return false;
   };
   if (await pollUntil(isReached, { pauseMs: pollMs, limitMs: timeoutMs, signal, clock })) return;
-  throw new Error(`Cannot confirm ${what} within ${formatDuration(timeoutMs)}: ${reason}`);
+  throw new Error(`Timed out after ${formatDuration(timeoutMs)} waiting for ${what}: ${reason}`);
 }
 
 /** Options for following an upgrade. `look` throws if the node does not respond. */
@@ -67,10 +67,10 @@ export async function followUpgrade(
   before: ReleaseSnapshot,
   { look, staged, drain, ...options }: FollowOptions,
 ): Promise<void> {
-  const missing = "the node does not answer";
+  const missing = "the node is not responding";
   const boots = new Set([before.bootId]);
   let end: UpgradeProgress = { kind: "waiting", text: missing };
-  await waitUntil("the end of the upgrade", async () => {
+  await waitUntil("the upgrade to finish", async () => {
     const now = await look().catch(() => undefined);
     if (!now) return missing;
     boots.add(now.bootId);

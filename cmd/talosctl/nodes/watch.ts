@@ -51,14 +51,14 @@ export async function followNodes<State extends object>(
   follow: (node: Watched<State>, options: WaitOptions) => Promise<void>,
 ): Promise<void> {
   const refused = new Set(client.failures.map(({ node }) => node));
-  const explain = () => out.note(`stopped waiting: the nodes continue their ${action}`);
+  const explain = () => out.note(`stopped waiting; the ${action} continues on the nodes`);
   signal.addEventListener("abort", explain);
   await Promise.all(nodes.map(async ({ node, before, ...rest }) => {
     if (refused.has(node)) return;
     const say = (line: string) => heartbeat.progress(node, line);
     try {
       if (typeof before === "string") {
-        throw new Error(`Cannot follow the ${action}, which has started: ${before}`);
+        throw new Error(`The ${action} has started, but its progress cannot be tracked: ${before}`);
       }
       const work = () => follow({ node, before, ...rest }, { ...limit, say, signal });
       await heartbeat.during(node, `waiting for the ${action}`, work);

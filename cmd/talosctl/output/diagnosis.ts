@@ -32,7 +32,7 @@ export function diagnosisLines({ nodes, causes }: Diagnosis, { all = false } = {
     ...row("What", [detailText(cause)], detailUnit(cause)),
     ...row("Since", sinceLines(cause)),
     ...row(
-      "Before",
+      "Changes",
       cause.changes.map((one) => `${one.description}, ${span(one.secondsBefore)} earlier`),
     ),
     ...row(
@@ -46,14 +46,14 @@ export function diagnosisLines({ nodes, causes }: Diagnosis, { all = false } = {
         all,
       ),
     ),
-    ...row("Cause", cause.causeKnown ? [] : ["not known"]),
+    ...row("Cause", cause.causeKnown ? [] : ["unknown"]),
     ...row("Hint", cause.hint === undefined ? [] : [cause.hint]),
     ...row("To do", problemType(cause.code).isHistory ? [] : [cause.remedy], WORD_OR_QUOTATION),
   ]);
   const others = causes.filter((cause) => !shown.includes(cause)).map((cause) =>
     `  ${heading(cause)}${cause.confirmed ? "" : ", new"}`
   );
-  if (others.length > 0) blocks.push(["Also (--all explains them):", ...others]);
+  if (others.length > 0) blocks.push(["Other problems (use --all for details):", ...others]);
   return blocks.flatMap((block, at) => at === 0 ? block : ["", ...block]).map(printable);
 }
 
@@ -106,7 +106,8 @@ function title({ code, summary, subject, headline }: Finding): string {
 function sinceLines({ since, ageSeconds = 0, confirmed }: Explanation): string[] {
   if (since === undefined) return [];
   return [
-    `${span(ageSeconds)} ago, ${since}${confirmed ? "" : "; it is new, and may end by itself"}`,
+    `${span(ageSeconds)} ago, ` +
+    `${since}${confirmed ? "" : "; this is new and may resolve on its own"}`,
   ];
 }
 

@@ -51,7 +51,7 @@ Deno.test("diagnosisLines() explains the root cause, and then a minor one", () =
       "a (host-a): The gateway is not responding (10.0.0.1) [network.gatewaySilent]",
       "  What:     a says: the facts",
       "  Since:    5 min ago, 2026-01-02T02:59:05Z",
-      "  Before:   upgrade to v7, 4 s earlier",
+      "  Changes:  upgrade to v7, 4 s earlier",
       "  Effects:  A registry is unreachable (kubelet:v1)",
       "            kubelet is down",
       "  To do:    check the gateway, the address and the VLAN in machine.network.interfaces",
@@ -59,7 +59,7 @@ Deno.test("diagnosisLines() explains the root cause, and then a minor one", () =
       "a (host-a): A CA expires soon (machine.ca) [certificate.caExpiring]",
       "  What:     a says: the facts",
       "  Since:    5 min ago, 2026-01-02T02:59:05Z",
-      "  Before:   upgrade to v7, 4 s earlier",
+      "  Changes:  upgrade to v7, 4 s earlier",
       '  To do:    rotate the CA with "talosctl rotate-ca" before it expires',
     ],
   );
@@ -87,7 +87,7 @@ Deno.test("diagnosisLines() doesn't name the node that reports a problem of the 
 
 Deno.test("diagnosisLines() says that it knows no cause for a symptom, and names the log", () => {
   assert.deepEqual(lines(report("a", problem("service.down", "cri"))).slice(-2), [
-    "  Cause:    not known",
+    "  Cause:    unknown",
     '  To do:    see "talosctl -n a logs cri"',
   ]);
   assert.deepEqual(lines(report("a")), []);
@@ -96,7 +96,7 @@ Deno.test("diagnosisLines() says that it knows no cause for a symptom, and names
 Deno.test("diagnosisLines() explains only one of the causes that have the same remedy", () => {
   const text = lines(report("a", problem("image.denied", "x"), problem("image.denied", "y")));
   assert.deepEqual(text.slice(-2), [
-    "Also (--all explains them):",
+    "Other problems (use --all for details):",
     "  a (host-a): A registry denied access to an image (y)",
   ]);
 });

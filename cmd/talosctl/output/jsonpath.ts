@@ -19,8 +19,8 @@ export function compileTemplate(template: string): Select {
     return sequence([...template.match(PART)!], false);
   } catch (error) {
     throw new UsageError(
-      `Cannot read the template "${template}" of --output: ${messageOf(error)}; ` +
-        "write one such as jsonpath='{.metadata.id}'",
+      `Cannot parse the --output template "${template}": ${messageOf(error)}; ` +
+        "a valid example is jsonpath='{.metadata.id}'",
     );
   }
 }
@@ -30,7 +30,7 @@ function sequence(parts: string[], inRange: boolean): Select {
   const steps: Select[] = [];
   while (parts.length > 0) {
     const part = parts.shift()!;
-    if (part === "{") throw new SyntaxError("a brace is not closed");
+    if (part === "{") throw new SyntaxError("unclosed brace");
     const action = part.startsWith("{") ? part.slice(1, -1).trim() : JSON.stringify(part);
     if (action === "end" && inRange) break;
     if (/^["']/.test(action)) {

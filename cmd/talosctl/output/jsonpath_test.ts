@@ -17,6 +17,6 @@ Deno.test("compileTemplate() reads the syntax of kubectl", () => {
 
 Deno.test("compileTemplate() refuses an invalid template", () => {
   for (const template of ["", "{.a", "{end}", "{.a[}"]) {
-    assert.throws(() => compileTemplate(template), /Cannot read the template/, template);
+    assert.throws(() => compileTemplate(template), /Cannot parse the --output template/, template);
   }
 });

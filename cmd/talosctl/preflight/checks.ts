@@ -22,13 +22,13 @@ import { checkVersionSkew } from "./versions.ts";
 
 /** Each check, with the question that remains unanswered if it can't run. */
 const CHECKS: readonly (readonly [check: Check, question: string])[] = [
-  [checkSharedIdentity, "whether several nodes get the same name or address"],
-  [checkTakenIdentity, "whether another node has the new name or address"],
-  [checkRenames, "whether a Node gets another name"],
+  [checkSharedIdentity, "whether multiple nodes would get the same name or address"],
+  [checkTakenIdentity, "whether another node already has the new name or address"],
+  [checkRenames, "whether a Node would be renamed"],
   [checkVersionSkew, "whether the Kubernetes versions are compatible"],
-  [checkPlacement, "what the labels and taints do to pods"],
-  [checkPortAccess, "which ports of pods the firewall closes"],
-  [checkRemovedAddresses, "whether another node keeps the removed addresses"],
+  [checkPlacement, "how the labels and taints would affect pods"],
+  [checkPortAccess, "which pod ports the firewall would block"],
+  [checkRemovedAddresses, "whether another node still has the removed addresses"],
   [checkContainerd, "whether the containerd settings change"],
 ];
 
@@ -67,7 +67,7 @@ export async function preflight(
       results.push(...await check(change));
     } catch (error) {
       cluster.client.signal.throwIfAborted();
-      results.push(warning(`cannot tell ${question}: ${callFault(error)}`));
+      results.push(warning(`cannot check ${question}: ${callFault(error)}`));
     }
   }
   const overrides = { force: flags.force, skipWorkloadCheck: flags.skipWorkloadCheck || isLenient };

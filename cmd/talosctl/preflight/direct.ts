@@ -95,7 +95,9 @@ function nodeListFault(
   named: readonly NodeState[],
   reports: readonly NodeReport[],
 ): string | undefined {
-  if (!reports.some(({ isProven }) => isProven)) return "no control plane responds as an endpoint";
+  if (!reports.some(({ isProven }) => isProven)) {
+    return "none of the endpoints is a reachable control plane node";
+  }
   const unknown = named.find(({ answer, listed }) => !answer && !listed);
-  return listFault(reports) ?? (unknown && `${unknown.name} does not respond in time`);
+  return listFault(reports) ?? (unknown && `${unknown.name} did not respond in time`);
 }

@@ -53,7 +53,7 @@ function taken(node: ClusterNode, members: readonly ClusterNode[]): string[] {
     const owner = members.find((other) => other !== node && currentIdentity(other).includes(value));
     // If the owner gets the same value in this change, checkSharedIdentity() has said so.
     if (!owner || identityOf(owner.after).includes(value)) return [];
-    return `${node.name} would get the ${value} of ${owner.name}`;
+    return `${node.name} would get the ${value}, which ${owner.name} already has`;
   });
 }
 
@@ -68,8 +68,8 @@ function mixupFault(
   const owner = members
     .find(({ name }) => name !== state.name && name.toLowerCase().split(".")[0] === present);
   return owner &&
-    `${state.name}: ${state.node} is the node ${owner.name}, which has its own entry, so the ` +
-      "address in the folder seems wrong";
+    `${state.name}: ${state.node} belongs to node ${owner.name}, which has its own entry, ` +
+      "so the address in the cluster folder is probably wrong";
 }
 
 function newName({ before, after }: Pick<ClusterNode, "before" | "after">): string | undefined {
@@ -86,9 +86,9 @@ export async function checkRenames(change: Change): Promise<PreflightResult[]> {
     if (!listed || !name || name === listed.name || mixupFault(node, members)) return [];
     const oldName = isOwnNode(listed, node.state) ? listed.name : "NAME";
     return warning(
-      `${node.name} becomes the new Node ${name}, and its pods stop without a drain; first run ` +
-        `"kubectl drain ${oldName} --ignore-daemonsets", and afterwards ` +
-        `"kubectl delete node ${oldName}"`,
+      `${node.name} will register as a new Node named ${name}, and its pods will stop without ` +
+        `being drained; run "kubectl drain ${oldName} --ignore-daemonsets" first, ` +
+        `and "kubectl delete node ${oldName}" afterward`,
     );
   });
 }

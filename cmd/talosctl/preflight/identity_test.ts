@@ -58,7 +58,7 @@ Deno.test("checkTakenIdentity() says which machine has the address if two entrie
   );
   const nodes = [entry("w1", "w2"), entry("w2", "w1")];
   const { refusals } = await runCheck(checkTakenIdentity, nodes);
-  assert.match(refusals[0] ?? "", /^w1: 10\.0\.0\.2 is the node w2, which has its own entry/);
+  assert.match(refusals[0] ?? "", /^w1: 10\.0\.0\.2 belongs to node w2, which has its own entry/);
   assert.deepEqual([refusals.length, (await runCheck(checkRenames, nodes)).warnings], [2, []]);
 });
 

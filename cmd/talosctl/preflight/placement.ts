@@ -33,8 +33,8 @@ export async function checkPlacement(change: Change): Promise<PreflightResult[]>
 }
 
 function unchecked(subject: string): PreflightResult {
-  const text = `cannot tell what the labels and taints do to ${subject}`;
-  const hint = "to run without this check, add --skip-workload-check";
+  const text = `cannot check how the labels and taints would affect ${subject}`;
+  const hint = "to skip this check, add --skip-workload-check";
   return refusal(`${text}; ${hint}`, "skipWorkloadCheck", [text]);
 }
 
@@ -83,13 +83,13 @@ function placementResults(
     const count = places.length === 1 ? "1 pod" : `${places.length} pods`;
     const names = listWorkloads(evicted);
     results.push(
-      warning(`this evicts ${count} from ${hosts}, in spite of disruption budgets: ${names}`),
+      warning(`this will evict ${count} from ${hosts}, ignoring PodDisruptionBudgets: ${names}`),
     );
   }
   const stranded = effects.filter(({ stranded }) => stranded);
   if (stranded.length > 0) {
     const names = listWorkloads(stranded);
-    const harm = `with the new labels and taints, no node is left for pods of ${names}`;
+    const harm = `with the new labels and taints, no node could run the pods for ${names}`;
     const hint = `if that is intended, add --skip-workload-check; ${exemptHint()}`;
     results.push(refusal(`${harm}; ${hint}`, "skipWorkloadCheck", [harm]));
   }

@@ -32,7 +32,7 @@ Deno.test("checkPlacement() refuses a workload without a node, unless the flag i
   assert.match(warnings.join(), /evicts 2 pods from w1/);
   assert.match(
     refusals.join(),
-    /no node is left for pods of Deployment shop\/web.*--skip-workload/,
+    /no node could run the pods for Deployment shop\/web.*--skip-workload/,
   );
   assert.deepEqual((await check(effect, true)).refusals, []);
 });

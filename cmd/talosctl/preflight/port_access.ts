@@ -53,18 +53,18 @@ export async function checkPortAccess(input: Change): Promise<PreflightResult[]>
     );
   });
   const omitted = lines.splice(MAX_LINES).length;
-  if (omitted > 0) lines.push(`the same goes for ${omitted} more ports`);
+  if (omitted > 0) lines.push(`${omitted} more ports are also affected`);
   return lines.map(warning);
 }
 
 function lossText(who: string, port: PublishedPort, hosts: string): string {
   const protocol = port.protocol.toUpperCase();
   if (port.kind === Kind.LOAD_BALANCER) {
-    return `${who} lose access to ${protocol} ${balancerText(port)}, if packets arrive with ` +
-      `that address on ${hosts}`;
+    return `${who} will lose access to ${protocol} ${balancerText(port)} if its traffic reaches ` +
+      `${hosts} with that destination address`;
   }
   const kind = port.kind === Kind.NODE_PORT ? "node port" : "host port";
-  return `${who} lose access to ${protocol} ${kind} ${port.port} of ${port.owner} on ${hosts}`;
+  return `${who} will lose access to ${protocol} ${kind} ${port.port} (${port.owner}) on ${hosts}`;
 }
 
 /** Whether other hosts can reach a node over IPv6. Each link has a link-local address. */
@@ -103,7 +103,7 @@ export function whoLosesAccess(
     const sources = containing(old.subnets, others);
     const kept = next.subnets.filter((subnet) => containing([subnet], others).length === 0)
       .filter(({ address }) => sources.length === 0 || containing(sources, [address]).length > 0);
-    const outside = kept.length > 0 ? ` outside of ${networkList(kept)}` : "";
+    const outside = kept.length > 0 ? ` outside ${networkList(kept)}` : "";
     parts.unshift(`${hostsIn(sources)}${outside}`);
   }
   return parts.join(", and ");

@@ -11,7 +11,7 @@ const block = (...rules: string[]) => withFirewall("block", ...rules);
 
 const CASES: readonly [before: MachineConfig, after: MachineConfig, who: string | undefined][] = [
   [OPEN, block(), "all hosts"],
-  [OPEN, block("80 10.0.0.0/24"), "all hosts outside of 10.0.0.0/24"],
+  [OPEN, block("80 10.0.0.0/24"), "all hosts outside 10.0.0.0/24"],
   [OPEN, block("80 0.0.0.0/0"), undefined],
   [OPEN, block("80 0.0.0.0/1 128.0.0.0/1"), undefined],
   [OPEN, block("80 0.0.0.0/0-10.0.0.1/32"), "hosts in 10.0.0.1/32"],
@@ -19,12 +19,12 @@ const CASES: readonly [before: MachineConfig, after: MachineConfig, who: string 
   [
     OPEN,
     withFirewall("accept", "80 10.0.0.0/8", "80 10.1.0.0/16"),
-    "all hosts outside of 10.1.0.0/16",
+    "all hosts outside 10.1.0.0/16",
   ],
   [block("80 10.0.0.0/24"), block(), "hosts in 10.0.0.0/24"],
   [block("80 10.0.0.0/24"), block("80 10.0.0.0/8"), undefined],
   [block("80 10.0.0.0/24 10.9.0.0/24"), block("80 10.0.0.0/24"), "hosts in 10.9.0.0/24"],
-  [block("80 10.0.0.0/8"), block("80 10.0.0.0/24"), "hosts in 10.0.0.0/8 outside of 10.0.0.0/24"],
+  [block("80 10.0.0.0/8"), block("80 10.0.0.0/24"), "hosts in 10.0.0.0/8 outside 10.0.0.0/24"],
   [block(), block("81 10.0.0.0/24"), undefined],
 ];
 
@@ -35,7 +35,7 @@ function who(before: MachineConfig, after: MachineConfig, withIpv6 = false) {
 
 Deno.test("whoLosesAccess() names the hosts that only the old firewall admits", () => {
   assert.deepEqual(CASES.map(([before, after]) => who(before, after)), CASES.map((row) => row[2]));
-  assert.equal(who(OPEN, block("80 0.0.0.0/0"), true), "all hosts outside of 0.0.0.0/0");
+  assert.equal(who(OPEN, block("80 0.0.0.0/0"), true), "all hosts outside 0.0.0.0/0");
 });
 
 async function warnings(ports: PublishedPort[], after: MachineConfig) {
@@ -52,9 +52,10 @@ Deno.test("checkPortAccess() names each port once, with the nodes on which it is
     testPort({ port: 30443 }),
   ];
   assert.deepEqual(await warnings(ports, block("30080 10.0.0.0/24", "30443 0.0.0.0/0")), [
-    "all hosts outside of 10.0.0.0/24 lose access to TCP node port 30080 of Service shop/web on w1, w2",
-    "all hosts lose access to UDP node port 30080 of Service shop/web on w1, w2",
-    "all hosts lose access to TCP host port 81 of Pod a/b on w2",
+    "all hosts outside 10.0.0.0/24 will lose access to TCP node port 30080 of Service shop/web " +
+    "on w1, w2",
+    "all hosts will lose access to UDP node port 30080 (Service shop/web) on w1, w2",
+    "all hosts will lose access to TCP host port 81 (Pod a/b) on w2",
   ]);
 });
 

@@ -25,8 +25,8 @@ export async function checkRemovedAddresses(change: Change): Promise<PreflightRe
   return [...lost.difference(kept)].map((address) => {
     const owners = change.nodes.filter((node) => lostAddresses(node).includes(address));
     return warning(
-      `this removes the address ${address} from the configuration of ${nameList(owners)}; ` +
-        "no check can see which clients still connect to it",
+      `this removes the address ${address} from ${nameList(owners)}; ` +
+        "the health checks cannot detect clients that still connect to it",
     );
   });
 }
@@ -38,8 +38,9 @@ export function checkContainerd({ nodes }: Change): PreflightResult[] {
   );
   if (changed.length === 0) return [];
   return [warning(
-    `only new pods get the new settings of containerd on ${nameList(changed)}, so no check can ` +
-      "see what they do to yours; restart one of your pods there afterwards",
+    `the new containerd settings on ${nameList(changed)} only apply to new pods, so the health ` +
+      "checks cannot tell how they affect your workloads; restart one of your pods there " +
+      "afterward to test them",
   )];
 }
 

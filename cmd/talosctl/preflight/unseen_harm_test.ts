@@ -43,5 +43,5 @@ Deno.test("checkContainerd() names the nodes with new containerd settings", asyn
     [file(settings, "a = 1"), file(settings, "a = 2")],
     [file(settings, "a = 1"), file(settings, "a = 1")],
   );
-  assert.match(lines.join(), /^only new pods get the new settings of containerd on n2, so /);
+  assert.match(lines.join(), /^the new containerd settings on n2, so /);
 });

@@ -37,7 +37,7 @@ export function describeEdit(
 ): ConfigEdit {
   const [from, to] = [before, after].map(translatedConfig);
   if (!from || !to) {
-    const permanent = "this talosctl cannot read the configuration";
+    const permanent = "this talosctl cannot parse the configuration";
     return { before, after, fields: [], reboots: !mode.immediate, stopsEtcd: true, permanent };
   }
   const plan = planChange(from, to);
@@ -71,7 +71,7 @@ const SECRET = new RegExp(String.raw`^(machine|cluster)\.(${SECRET_FIELDS.join("
 function permanentPart(plan: readonly PlannedChange[]): string | undefined {
   for (const { path, lasting } of plan) {
     const field = formatPath(path);
-    if (lasting !== undefined) return `${field} cannot be undone`;
+    if (lasting !== undefined) return `the change to ${field} is irreversible`;
     if (SECRET.test(field)) return `${field} is a key or a token`;
   }
   return undefined;

@@ -107,7 +107,7 @@ export class ClusterCalls {
 
   /** @throws the error of the first control plane, if none answers */
   async #ask<T>(call: (client: Client) => Promise<T>): Promise<T> {
-    if (this.hasOnlyTalos) throw new RpcError("Unimplemented", "all control planes run Talos");
+    if (this.hasOnlyTalos) throw new RpcError("Unimplemented", "all control plane nodes run Talos");
     const isPreferred = ({ name }: Member) => Number(name === this.#preferred);
     const errors: unknown[] = [];
     for (const member of this.#controlPlanes().sort((a, b) => isPreferred(b) - isPreferred(a))) {
@@ -120,12 +120,12 @@ export class ClusterCalls {
         errors.push(error);
       }
     }
-    throw errors[0] ?? new Error("no control plane is known");
+    throw errors[0] ?? new Error("no control plane nodes found");
   }
 }
 
 /** Returns why a call of `ClusterCalls` has failed. Talos does not implement these methods. */
 export function callFault(error: unknown): string {
   const { status, reason } = failureOf("", error);
-  return status === "Unimplemented" ? "the control planes do not support this check" : reason;
+  return status === "Unimplemented" ? "the control plane nodes do not support this check" : reason;
 }

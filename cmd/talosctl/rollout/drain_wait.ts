@@ -87,7 +87,7 @@ async function retryRefused(
     });
   await retry(attempt, {
     isRetriable: () => isRefused,
-    onRetry: (error) => say(`trying again: ${failureOf("", error).reason}`),
+    onRetry: (error) => say(`retrying: ${failureOf("", error).reason}`),
     pauseMs: RETRY_MS,
     limitMs: timeoutMs,
     signal,

@@ -45,7 +45,8 @@ export class Ending {
     const started = this.deps.steps.started;
     if (started.length === 0) return this.result("stopped", "nothing was changed", cause);
     if (!mayUndo) {
-      const { resumeAdvice = "the nodes that are done keep the change" } = this.deps.options;
+      const { resumeAdvice = "the nodes that were already updated keep the change" } =
+        this.deps.options;
       return await this.stopped(resumeAdvice, cause);
     }
     const states = await readStates(this.deps.members());
@@ -54,15 +55,17 @@ export class Ending {
     // A takeover changes pods on every node, and its undo needs only one control plane.
     const isTakeover = started.at(-1)?.kind === "takeover";
     if (foreign && !isTakeover) {
-      const summary = `nothing was undone, because ${foreign.nodes.join(", ")} has a problem of ` +
-        `its own [${foreign.code}]; repair that, and run the command again`;
+      const summary = `nothing was undone, because ${foreign.nodes.join(", ")} has an unrelated ` +
+        `problem [${foreign.code}]; fix it and run the command again`;
       return await this.stopped(summary, cause);
     }
-    this.deps.options.heartbeat.begin("undoing the run");
+    this.deps.options.heartbeat.begin("undoing the rollout");
     await this.deps.manifests.beforeUndo();
     for (const step of started.toReversed()) {
       const obstacle = await this.#undo(step, cause);
-      if (obstacle !== undefined) return await this.stopped(`not undone: ${obstacle}`, cause);
+      if (obstacle !== undefined) {
+        return await this.stopped(`the rollout could not be undone: ${obstacle}`, cause);
+      }
     }
     return await this.#finishUndo(cause, intent);
   }
@@ -71,7 +74,7 @@ export class Ending {
   async #finishUndo(failureCause: string, intent: Intent): Promise<RunResult> {
     const left = await this.deps.manifests.undo();
     const cause = [failureCause, ...left.lines].join("\n");
-    const restored = "the nodes have their configurations from before the run";
+    const restored = "the nodes are back on their previous configurations";
     try {
       await this.deps.verifyAll();
       const loss = await lossAfterUndo(this.deps.steps.started);
@@ -81,14 +84,18 @@ export class Ending {
       const earlier = await this.deps.gate.earlierChanges(intent);
       const commands = earlier.flatMap((change) => this.restoreCommand(change));
       commands.push(...left.commands);
-      const summary = `${restored}, but the cluster does not work as before; see "talosctl why"`;
+      const summary = `${restored}, but the cluster has not recovered; see "talosctl why"`;
       return this.result("stopped", summary, `${cause}\n${refusalText(failure)}`, commands);
     }
     if (left.needsUser) {
-      const summary = `${restored}, but some Kubernetes objects are not as they were before`;
+      const summary = `${restored}, but some Kubernetes objects could not be restored`;
       return this.result("stopped", summary, cause, left.commands);
     }
-    return this.result("undone", "the nodes are as before the run, and the cluster works", cause);
+    return this.result(
+      "undone",
+      "the nodes are back in their previous state, and the cluster is working",
+      cause,
+    );
   }
 
   /** Reverts one step. Returns why that is not possible, or undefined. */
@@ -101,33 +108,35 @@ export class Ending {
     if (hasFailed && undoArguments(step) !== undefined) return undefined;
     if (step.kind === "takeover") {
       this.deps.gate.onChange();
-      this.deps.warn(`undoing the run: ${withoutQuotation(cause)}`);
+      this.deps.warn(`undoing the rollout: ${withoutQuotation(cause)}`);
       await step.undo((line) => this.deps.options.heartbeat.progress(host, line));
-      this.deps.options.heartbeat.progress(host, "Talos' objects are back", true);
+      this.deps.options.heartbeat.progress(host, "restored the original Talos objects", true);
       this.deps.steps.set(step, "undone");
       return undefined;
     }
-    if (step.kind !== "configure" || !member) return `a run does not undo "${action}"`;
+    if (step.kind !== "configure" || !member) {
+      return `the "${action}" step cannot be undone automatically`;
+    }
     const { edit, onUndo, untilUndone } = step;
     const { heartbeat } = this.deps.options;
     this.deps.gate.onChange();
     const editState = await findEdit(member, edit);
-    if (editState === "replaced") return `another client has changed ${host} meanwhile`;
+    if (editState === "replaced") return `another client has changed ${host} in the meantime`;
     if (editState === "staged") await unstage(member);
     // The node has rolled the change back by itself.
     if (editState === "nowhere") await untilUndone?.();
     if (editState === "running") {
       if (edit.permanent !== undefined) return edit.permanent;
       const say = (line: string) => heartbeat.progress(host, line);
-      this.deps.warn(`undoing the run: ${withoutQuotation(cause)}`);
+      this.deps.warn(`undoing the rollout: ${withoutQuotation(cause)}`);
       await this.deps.awaitQuorum(step, say);
-      say("putting back the previous configuration");
+      say("restoring the previous configuration");
       const wait = { ...this.deps.wait, say, onSent: onUndo, untilUndone };
       await putBack(() => this.#member(host)!, this.deps.members, edit, wait).catch((error) => {
         if (wait.signal.aborted) this.deps.steps.set(step, "interrupted");
         throw error;
       });
-      heartbeat.progress(host, "has its previous configuration", true);
+      heartbeat.progress(host, "previous configuration restored", true);
     }
     if (editState === "running" || !hasFailed) this.deps.steps.set(step, "undone");
     return undefined;

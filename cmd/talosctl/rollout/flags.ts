@@ -33,7 +33,7 @@ export async function readPace({ waitFor, pause }: Values<typeof PACE_FLAGS>): P
   const { readConditions } = await import("$lib/rollout/mod.ts");
   try {
     const conditions = readConditions(parse(text)?.waitFor);
-    if (conditions.length === 0) throw new Error("it has no list waitFor");
+    if (conditions.length === 0) throw new Error("the file has no waitFor list");
     return { waitFor: conditions, pauseMs: pause };
   } catch (error) {
     throw new Error(`Cannot use "${waitFor}": ${messageOf(error)}`);
@@ -48,5 +48,5 @@ export function refuseRolloutFlags({ given }: Session, names: readonly string[])
   const name = names.find((one) => given.has(one));
   if (name === undefined) return;
   const written = name.replace(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`);
-  throw new UsageError(`--${written} applies only when several nodes are changed one at a time`);
+  throw new UsageError(`--${written} only applies when multiple nodes are changed one at a time`);
 }

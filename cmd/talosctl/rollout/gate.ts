@@ -154,7 +154,7 @@ export class Gate {
       const regression = regressionFromEarlierRun(changes, problems(), workloads);
       if (!regression) return void waiting("");
       if (regression.isConfirmed && performance.now() >= endMs) return regression;
-      waiting(`waiting to see whether this lasts: ${regression.text}`);
+      waiting(`waiting to see whether this problem persists: ${regression.text}`);
       await systemClock.sleep(POLL_MS, wait.signal);
       const baseline = { ...this.baseline, states: await readStates(members()) };
       this.#measured = { ...this.#measured, baseline };

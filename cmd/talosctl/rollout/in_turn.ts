@@ -44,10 +44,10 @@ export async function openRollout(
     flags: session.selection.flags,
   });
   stack.use(rollout);
-  rollout.heartbeat.begin("looking for the nodes of the cluster");
+  rollout.heartbeat.begin("discovering the cluster's nodes");
   members.push(...await findMembers(client, nodes));
   await findKubectlContext(session);
-  rollout.heartbeat.begin("reading the state of the nodes");
+  rollout.heartbeat.begin("reading node status");
   await rollout.lock();
   stack.move();
   return rollout;
@@ -116,7 +116,7 @@ export async function changeInTurn(session: Session, client: Client, turns: Turn
   const result = await rollout.run({ steps, edits, states, isBroad }, async () => {
     for (const step of steps) await rollout.step(step);
     if (skipped.length > 0) throw new StopError(skipped.join("\n"));
-    return `${steps.length} nodes, and all that worked before works`;
+    return `${steps.length} nodes completed, and the health checks passed`;
   });
   printResult(session.out, result);
 }

@@ -84,7 +84,7 @@ class TemplateCheck {
     const loss = await this.lossOn(member);
     if (loss === undefined) return;
     if (this.force) return this.rollout.heartbeat.note(`warning: with this version, ${loss}`);
-    throw new Error(`with this version, ${loss}; change the template first, or add --force`);
+    throw new Error(`with this version, ${loss}; update the pod template first, or add --force`);
   }
 }
 

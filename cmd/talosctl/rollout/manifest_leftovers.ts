@@ -20,12 +20,12 @@ const WAIT_MS = 30_000;
 const RESTORE_MS = 15_000;
 
 const DESCRIPTIONS: readonly (readonly [readonly ObjectState[], string])[] = [
-  [["created", "data"], "The manifests created these objects, which are still there"],
-  [["owner"], "The manifests created these objects, which now own older objects or volumes"],
-  [["changed"], "These objects existed before the rollout, and have changed or been deleted"],
+  [["created", "data"], "These objects were created by the manifests and still exist"],
+  [["owner"], "These objects were created by the manifests and now own older objects or volumes"],
+  [["changed"], "These objects existed before the rollout and have been changed or deleted"],
   [["foreign"], "These objects are new, but were kept because someone else may have created them"],
   [["unknown"], "These objects could not be compared with their state before the rollout"],
-  [["unchanged"], "These objects existed before the rollout, and are unchanged"],
+  [["unchanged"], "These objects existed before the rollout and are unchanged"],
 ];
 
 /** The objects of manifests that an undo has not removed or restored. */

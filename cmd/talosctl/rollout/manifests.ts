@@ -111,8 +111,8 @@ export class ManifestUndo {
     } catch (error) {
       signal.throwIfAborted();
       say(
-        "warning: cannot reach the Kubernetes API, so an undo would not delete the objects of new " +
-          `manifests: ${quoted(messageOf(error))}`,
+        "warning: cannot reach the Kubernetes API, so undoing the rollout would not delete " +
+          `objects created by new manifests: ${quoted(messageOf(error))}`,
       );
     }
     await this.#capture(signal);
@@ -133,7 +133,7 @@ export class ManifestUndo {
     const { kubernetes, signal } = this.deps;
     if (!kubernetes) return unknown("This command has no access to Kubernetes");
     if (this.#readFault !== undefined) {
-      return unknown(`Cannot read the manifests of the run: ${quoted(this.#readFault)}`);
+      return unknown(`Cannot read the rollout's manifests: ${quoted(this.#readFault)}`);
     }
     if (changed.length === 0 && !this.#source) return NO_LEFTOVERS;
     const change = { previous: this.#before.objects(), changed, snapshot: this.#source?.snapshot };

@@ -32,7 +32,7 @@ const TEMPORARY: readonly StatusName[] = ["Unavailable", "ResourceExhausted", "A
 const READ_ATTEMPTS = 5;
 
 export const ONLY_TALOS_WARNING =
-  "warning: your workloads are not checked, because all control planes run Talos";
+  "warning: your workloads will not be checked, because all control plane nodes run Talos";
 
 /** How the checks of a run reach the cluster. */
 export interface GateDeps {
@@ -158,18 +158,18 @@ async function readWorkloads(
     const isApiServerReady = failureOf("", error).status === "Aborted";
     if (isApiServerReady || hasKubernetes && await listsNodes(members())) {
       throw new Error(
-        `Cannot measure your workloads: ${callFault(error)}; to run without this check, add ` +
-          `--skip-workload-check; ${exemptHint()}`,
+        `Cannot check your workloads: ${callFault(error)}; to skip this check, ` +
+          `add --skip-workload-check; ${exemptHint()}`,
       );
     }
-    say("warning: this run does not check your workloads, because Kubernetes does not answer");
+    say("warning: your workloads will not be checked, because Kubernetes is not responding");
     return [];
   }
   const incomplete = list.skipped.find(({ incomplete }) => incomplete);
   if (incomplete) {
     throw new Error(
-      `Cannot measure all of your workloads: ${skippedTextWithHint(incomplete)}; to run without ` +
-        "this check, add --skip-workload-check",
+      `Cannot check all of your workloads: ${skippedTextWithHint(incomplete)}; ` +
+        "to skip this check, add --skip-workload-check",
     );
   }
   for (const object of list.skipped) say(`warning: not fully checked: ${skippedText(object)}`);

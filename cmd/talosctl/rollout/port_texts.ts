@@ -25,41 +25,45 @@ export function uncheckedLines(
   const add = (what: string, names: readonly string[]) => {
     if (names.length > 0) lines.push(`not checked: ${what}: ${limitedList(names, MAX_NAMED)}`);
   };
-  add("the addresses of load balancers", balancers.map(balancerText));
+  add("load balancer addresses", balancers.map(balancerText));
   add("UDP ports", udp.map(portText));
-  if (!hasOtherNode) add("TCP ports, which only another node can try", untried.map(portText));
-  else if (targets.length === MAX_TRIED_PORTS) {
+  if (!hasOtherNode) {
+    add("TCP ports, which can only be probed from another node", untried.map(portText));
+  } else if (targets.length === MAX_TRIED_PORTS) {
     add(`TCP ports beyond the first ${MAX_TRIED_PORTS}`, untried.map(portText));
   } else {
     const crashed = untried.filter(({ crashedOn }) => crashedOn.length > 0);
-    add("TCP ports whose pods have crashed lately", crashed.map(portText));
+    add("TCP ports whose pods crashed recently", crashed.map(portText));
   }
-  if (omitted > 0) lines.push(`not checked: ${omitted} further ports`);
+  if (omitted > 0) lines.push(`not checked: ${omitted} more ports`);
   return lines;
 }
 
 function portText({ port, owner }: PublishedPort): string {
-  return `${port} of ${owner}`;
+  return `${port} (${owner})`;
 }
 
 /** Returns the addresses of a load balancer with its port, and the name of its Service. */
 export function balancerText({ addresses, port, owner }: PublishedPort): string {
-  return `${addresses.map((address) => hostAndPort(address, port)).join(" and ")} of ${owner}`;
+  return `${addresses.map((address) => hostAndPort(address, port)).join(" and ")} (${owner})`;
 }
 
 /** Returns the error for ports that answer now, and that a new firewall closes. */
 export function closedPortsError(targets: readonly PortTarget[]): Error {
   const numbers = [...new Set(targets.map(({ port }) => port.port))].join(", ");
   return new Error([
-    ...ownerLines(targets, "would no longer answer"),
-    `The new firewall admits no host there; add ${numbers} to a NetworkRuleConfig for TCP.`,
+    ...ownerLines(targets, "would no longer be reachable"),
+    "The new firewall rules block all hosts from these ports; " +
+    `add ${numbers} to a TCP NetworkRuleConfig.`,
     skipHint(targets),
   ].join("\n"));
 }
 
 /** Returns the error for ports that have answered before the run. Its first line is a summary. */
 export function lostPortsError(targets: readonly PortTarget[]): Error {
-  return new Error([...ownerLines(targets, "no longer answers"), skipHint(targets)].join("\n"));
+  return new Error(
+    [...ownerLines(targets, "is no longer reachable"), skipHint(targets)].join("\n"),
+  );
 }
 
 function ownerLines(targets: readonly PortTarget[], verb: string): string[] {
@@ -76,7 +80,7 @@ function skipHint([first]: readonly PortTarget[]): string {
 /** Returns the error for a rollout that cannot find out which ports have to keep responding. */
 export function unreadPortsError(reason: string): Error {
   return new Error(
-    `Cannot check node ports and host ports: ${reason}; to run without this check, add ` +
-      "--skip-workload-check",
+    `Cannot check node ports and host ports: ${reason}; to skip this check, ` +
+      "add --skip-workload-check",
   );
 }

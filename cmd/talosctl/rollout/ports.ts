@@ -233,7 +233,7 @@ export class PortCheck {
       signal.throwIfAborted();
       const { status, reason } = failureOf("", error);
       const cause = status === "Unimplemented" ? "it does not support this check" : quoted(reason);
-      say(`warning: ${from} cannot try the ports of other nodes: ${cause}`);
+      say(`warning: cannot probe other nodes' ports from ${from}: ${cause}`);
       return undefined;
     }
   }
@@ -251,7 +251,7 @@ export class PortCheck {
     await pollUntil(async () => {
       daemonSets = await this.#readDaemonSets() ?? daemonSets;
       const busy = daemonSets?.filter(isChanged).find(isStarting);
-      waiting(busy ? `waiting: ${workloadId(busy)} replaces its pods` : "");
+      waiting(busy ? `waiting: ${workloadId(busy)} is replacing its pods` : "");
       return !busy;
     }, { pauseMs: POLL_MS, limitMs: UPDATE_MS, signal });
     if (!daemonSets?.some(isChanged)) return;

@@ -94,7 +94,7 @@ Deno.test("PortCheck fails for a port that stays closed, and does not retry the 
   cluster.isOpen = closesW2;
   await assert.rejects(
     cluster.check.verify(),
-    /Service shop\/web no longer answers at 10\.0\.0\.2:30080 \(w2\)\n.*--skip-workload-check/,
+    /Service shop\/web is no longer reachable at 10\.0\.0\.2:30080 \(w2\)\n.*--skip-workload-check/,
   );
   assert.equal(cluster.attempts.filter((line) => line.endsWith("10.0.0.3:30080")).length, 2);
 });
@@ -104,7 +104,7 @@ Deno.test("PortCheck accepts a port that answers at the second attempt", async (
   await cluster.measure();
   cluster.isOpen = () => cluster.lines.length > 0;
   await cluster.check.verify();
-  assert.match(cluster.lines.join(), /^waiting: Service shop\/web no longer answers/);
+  assert.match(cluster.lines.join(), /^waiting: Service shop\/web is no longer reachable/);
 });
 
 const TEMPORARY_CAUSES: Readonly<Record<string, (cluster: TestCluster) => void>> = {
@@ -135,19 +135,22 @@ for (const [cause, change] of Object.entries(TEMPORARY_CAUSES)) {
 Deno.test("PortCheck does not wait for an API server that restarted long ago", async () => {
   const cluster = await withSlowPort();
   cluster.apiServerStartMs = Date.now() - 91_000;
-  await assert.rejects(cluster.check.verify(), /no longer answers/);
+  await assert.rejects(cluster.check.verify(), /is no longer reachable/);
 });
 
 Deno.test("PortCheck tries only the ports of the given host", async () => {
   const cluster = await withSlowPort();
   await cluster.check.verify("w3");
-  await assert.rejects(cluster.check.verify("w2"), /no longer answers/);
+  await assert.rejects(cluster.check.verify("w2"), /is no longer reachable/);
 });
 
 Deno.test("PortCheck refuses a firewall that closes a port, only if that answers", async () => {
   const cluster = new TestCluster();
   const closed = withFirewall("block");
-  await assert.rejects(cluster.measure(closed), /would no longer answer[^]*add 30080 to a Network/);
+  await assert.rejects(
+    cluster.measure(closed),
+    /would no longer be reachable[^]*add 30080 to a Network/,
+  );
   cluster.isOpen = closesW2;
   await cluster.measure(closed);
   await cluster.check.verify();
@@ -163,7 +166,7 @@ Deno.test("PortCheck requires a port with a rule only if that admits the node wh
   };
   await verify("30080 192.168.1.0/24");
   await verify("443 0.0.0.0/0", testPort({ balancerPort: 443 }));
-  await assert.rejects(verify("30080 0.0.0.0/0"), /no longer answers/);
+  await assert.rejects(verify("30080 0.0.0.0/0"), /is no longer reachable/);
 });
 
 Deno.test("PortCheck names the port of a pod that has crashed, and refuses to close it", async () => {
@@ -173,9 +176,9 @@ Deno.test("PortCheck names the port of a pod that has crashed, and refuses to cl
   assert.deepEqual(cluster.attempts, []);
   assert.match(
     cluster.lines.join(),
-    /not checked: TCP ports whose pods have crashed lately: 30080/,
+    /not checked: TCP ports whose pods crashed recently: 30080/,
   );
-  await assert.rejects(cluster.measure(withFirewall("block")), /would no longer answer/);
+  await assert.rejects(cluster.measure(withFirewall("block")), /would no longer be reachable/);
 });
 
 Deno.test("PortCheck requires a local port on the nodes where no pod has crashed", async () => {
@@ -184,7 +187,7 @@ Deno.test("PortCheck requires a local port on the nodes where no pod has crashed
   await cluster.measure();
   assert.deepEqual(cluster.attempts, ["c1 10.0.0.2:30080"]);
   cluster.isOpen = closesW2;
-  await assert.rejects(cluster.check.verify(), /no longer answers/);
+  await assert.rejects(cluster.check.verify(), /is no longer reachable/);
 });
 
 const EXCUSES: Readonly<Record<string, (cluster: TestCluster) => void>> = {
@@ -220,7 +223,7 @@ Deno.test("PortCheck tries a local port only where its pod is, and lists the oth
   await cluster.measure();
   assert.deepEqual(cluster.attempts, ["c1 10.0.0.3:30080"]);
   assert.deepEqual(cluster.lines, [
-    "not checked: the addresses of load balancers: 192.0.2.1:80 of Service shop/web",
+    "not checked: load balancer addresses: 192.0.2.1:80 (Service shop/web)",
     "not checked: UDP ports: 30053 of Service shop/web",
   ]);
 });
@@ -238,7 +241,10 @@ Deno.test("PortCheck connects to nothing on a single node, or with --skip-worklo
   const single = new TestCluster();
   single.states = [stateOf("w2")];
   await single.measure(withFirewall("block"));
-  assert.match(single.lines.join(), /not checked: TCP ports, which only another node can try/);
+  assert.match(
+    single.lines.join(),
+    /not checked: TCP ports, which can only be probed from another node/,
+  );
   const skipping = new TestCluster(false);
   await skipping.measure(withFirewall("block"));
   assert.deepEqual([...single.attempts, ...skipping.attempts], []);
@@ -260,6 +266,6 @@ Deno.test("PortCheck connects only when a changed kube-proxy has replaced its po
     if (!updating) cluster.isOpen = closesW2;
     return { ...changed, updating };
   };
-  await assert.rejects(cluster.check.verify(), /no longer answers/);
-  assert.equal(cluster.lines[0], "waiting: DaemonSet kube-system/kube-proxy replaces its pods");
+  await assert.rejects(cluster.check.verify(), /is no longer reachable/);
+  assert.equal(cluster.lines[0], "waiting: DaemonSet kube-system/kube-proxy is replacing its pods");
 });

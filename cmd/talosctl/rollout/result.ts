@@ -34,7 +34,7 @@ export interface RunResult {
 
 const LABELS: Readonly<Record<StepState, string>> = {
   done: "Done",
-  undone: "Put back",
+  undone: "Rolled back",
   failed: "Failed",
   interrupted: "In progress when interrupted",
   notStarted: "Not started",
@@ -66,7 +66,7 @@ const MAX_BROKEN = 5;
 export function brokenBlock(broken: readonly string[]): string[] {
   if (broken.length === 0) return [];
   const lines = limitItems(broken, MAX_BROKEN).map((line) => `  ${line}`);
-  return ['Not working now ("talosctl why" explains it):', ...lines];
+  return ['Currently failing (run "talosctl why" for details):', ...lines];
 }
 
 /**

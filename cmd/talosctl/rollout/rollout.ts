@@ -117,11 +117,11 @@ export class Rollout implements AsyncDisposable {
    */
   async lock(): Promise<void> {
     let hasWaited = false;
-    await waitUntil("the end of the other run", async () => {
+    await waitUntil("another rollout to finish", async () => {
       const holder = await this.#lock.take() ?? this.#lock.name;
       const isOwn = holder === this.#lock.name;
       hasWaited ||= !isOwn;
-      return isOwn ? undefined : `waiting for the lock of the cluster: ${holder} has it`;
+      return isOwn ? undefined : `waiting for the cluster lock, held by ${holder}`;
     }, { ...this.wait, say: this.heartbeat.waiting });
     if (hasWaited) this.heartbeat.waiting("");
   }
@@ -142,7 +142,9 @@ export class Rollout implements AsyncDisposable {
     for (const step of plan.steps) this.#steps.announce(step);
     try {
       const hasChanges = plan.steps.length > 0 || plan.isBroad;
-      this.heartbeat.begin(`checking what works${hasChanges ? " before the first change" : ""}`);
+      this.heartbeat.begin(
+        `checking the cluster's health${hasChanges ? " before the first change" : ""}`,
+      );
       await this.#gate.measure(plan, plan.states);
       const refusal = await this.#checkEarlierRun(intent, plan.isBroad);
       if (refusal) return refusal;
@@ -155,14 +157,14 @@ export class Rollout implements AsyncDisposable {
       const cause = error instanceof NodesError ? error.message : refusalText(error);
       // An interrupt of the undo must not hide why the run has failed.
       const interruption = this.wait.signal.aborted ? "Interrupted." : `${cause}\nInterrupted.`;
-      this.heartbeat.begin("checking what the failure has affected");
+      this.heartbeat.begin("checking what the failure affected");
       try {
         const mayUndo = !(error instanceof StopError) && !this.options.neverUndoes;
         return await this.#ending.afterFailure(cause, intent, mayUndo);
       } catch (failure) {
         if (!this.wait.signal.aborted) {
           return await this.#ending.stopped(
-            "the undo has failed",
+            "the rollout could not be undone",
             `${cause}\n${refusalText(failure)}`,
           );
         }
@@ -276,16 +278,19 @@ export class Rollout implements AsyncDisposable {
     const holder = await this.#lock.take();
     signal.throwIfAborted();
     if (holder === this.#lock.name) return;
-    if (holder) throw new Error(`Cannot continue: ${holder} has taken the lock of the cluster`);
+    if (holder) throw new Error(`Cannot continue: the cluster lock is now held by ${holder}`);
     if (this.#gate.baseline.states.some(hasQuorum)) {
-      this.#warn("warning: no control plane grants the lock of the cluster; start no second run");
+      this.#warn(
+        "warning: cannot acquire the cluster lock from any control plane node; " +
+          "do not start another rollout until this one finishes",
+      );
     }
   }
 
   async #conditionFault(): Promise<string | undefined> {
     for (const condition of this.options.waitFor ?? []) {
       const fault = await this.cluster.conditionFault(condition).catch(callFault);
-      if (fault !== undefined) return `waiting for waitFor: ${fault}`;
+      if (fault !== undefined) return `waiting for a waitFor condition: ${fault}`;
     }
     return undefined;
   }
@@ -296,7 +301,7 @@ export class Rollout implements AsyncDisposable {
     if (!this.#member(host)?.isControlPlane) return;
     const controlPlanes = () => this.members().filter(({ isControlPlane }) => isControlPlane);
     await waitUntil(
-      "that the other control planes work",
+      "the other control plane nodes to be healthy",
       async () => turnFault(host, stopsEtcd(step), await readStates(controlPlanes())),
       { ...this.wait, timeoutMs: Math.min(this.wait.timeoutMs, RETURN_MS), say },
     );
@@ -336,9 +341,8 @@ export class Rollout implements AsyncDisposable {
     const fields = [...new Set(regression.suspects.flatMap((one) => one.fields))].slice(0, 3).join(
       ", ",
     );
-    const cause =
-      `${regression.text}\nThis has begun after ${hosts} got a change of ${fields}. If ` +
-      "that change is not the cause, add --force.";
+    const cause = `${regression.text}\nThis started after ${fields} changed on ${hosts}. ` +
+      "If that change is not the cause, add --force.";
     const summary = "an earlier run may have broken the cluster, so nothing was changed";
     const commands = regression.suspects.flatMap((change) => this.#ending.restoreCommand(change));
     return this.#ending.result("stopped", summary, cause, commands);

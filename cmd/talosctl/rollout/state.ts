@@ -105,7 +105,7 @@ export function turnFault(
   if (!states.some((one) => one.name === name && hasQuorum(one))) return undefined;
   for (const other of states.filter((one) => one.isControlPlane && one.name !== name)) {
     const fault = activity(other) ?? (stops && !hasQuorum(other) && "is down");
-    if (fault) return `the control plane ${other.name} ${fault}`;
+    if (fault) return `control plane node ${other.name} ${fault}`;
   }
   return undefined;
 }

@@ -32,9 +32,9 @@ function detailLines(symptom: Symptom): string[] {
 }
 
 function podSecurityHint(namespace: string): string {
-  return `To admit these pods, first give the namespace ${namespace} the label ` +
-    "pod-security.kubernetes.io/enforce with a level that they meet, or add it to the exemptions " +
-    "in cluster.apiServer.admissionControl.";
+  return `To allow these pods, first label the namespace ${namespace} with a ` +
+    "pod-security.kubernetes.io/enforce level that they meet, " +
+    "or add it to the exemptions in cluster.apiServer.admissionControl.";
 }
 
 function skipHint(namespace?: string): string {

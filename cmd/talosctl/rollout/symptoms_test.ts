@@ -54,7 +54,7 @@ Deno.test("symptomError() advises the label of the namespace after a refusal by 
   const now = { states: HEALTHY, workloads: [testWorkload({ refusal: POD_SECURITY })] };
   const [symptom] = findSymptoms(before, now, { hosts: [], isDisruptive: false });
   const { message } = symptomError("now", symptom!);
-  assert.match(message, /namespace shop the label pod-security\.kubernetes\.io\/enforce/);
+  assert.match(message, /namespace shop with a pod-security\.kubernetes\.io\/enforce/);
   assert.doesNotMatch(message, /--skip-workload-check/);
 });
 
@@ -80,7 +80,7 @@ const CASES: readonly [
   ["a failing pod on another node", lacksPod(false), false, /web-1 on w2/, 60],
   ["a starting pod", lacksPod(true), false, /web-1/, 600],
   ["a failing pod after a drain", lacksPod(false), true, /web-1/, 600],
-  ["unreadable workloads", { workloadsFault: "timeout" }, false, /does not list/, 90],
+  ["unreadable workloads", { workloadsFault: "timeout" }, false, /cannot list/, 90],
   [
     "a new problem",
     { states: [testState("w1"), testState("w2", "pods.noRoom")] },

@@ -22,8 +22,8 @@ import type { Step } from "./step.ts";
 export const TAKEOVER_HOST = "add-ons";
 export const TAKEOVER_ACTION = "take-over";
 export const TAKEOVER_EFFECTS: readonly string[] = [
-  "restarts their pods, one node at a time, and keeps the edits that were made with kubectl",
-  "saves Talos' objects first, and puts them back if the cluster stops working",
+  "restarts the add-ons' pods one node at a time, and keeps any edits made with kubectl",
+  "saves the original Talos objects first, and restores them if the cluster stops working",
 ];
 
 /** How long a rolling update may make no progress, with and without a failing pod. */
@@ -64,8 +64,8 @@ export async function refuseBeforeTakeover(cluster: ClusterCalls): Promise<void>
   const takeover = await possibleTakeover(cluster).catch(() => undefined);
   if (!takeover?.names.includes("kube-proxy")) return;
   throw new Error(
-    'Cannot change the Kubernetes version: kube-proxy still belongs to Talos; run "talosctl ' +
-      'takeover" first',
+    "Cannot change the Kubernetes version: kube-proxy is still managed by Talos; " +
+      'run "talosctl takeover" first',
   );
 }
 
@@ -112,7 +112,7 @@ async function awaitPods(rollout: Rollout, say: WaitOptions["say"]): Promise<str
 async function requireWorkingPods(rollout: Rollout, say: WaitOptions["say"]): Promise<void> {
   const members = rollout.members();
   const probed = members.filter(({ isControlPlane }) => isControlPlane).map(({ name }) => name);
-  await waitUntil("that the add-ons work", async () => {
+  await waitUntil("the add-ons to be healthy", async () => {
     const { causes } = newProblems([], await readStates(members, probed));
     const problem = causes.find(({ code }) => {
       const { area, isMinor } = problemType(code);

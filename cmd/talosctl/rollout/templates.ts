@@ -36,7 +36,7 @@ export function droppedFieldsText(
     const was = earlier.get(workloadId(workload));
     if (was && !was.admitted) return [];
     const field = workload.droppedFields.find((path) => !was?.droppedFields.includes(path));
-    return field === undefined ? [] : `${workloadId(workload)} would lack ${quoted(field)}`;
+    return field === undefined ? [] : `${workloadId(workload)} would lose ${quoted(field)}`;
   });
   return losses.length === 0 ? undefined : `new pods of ${limitedList(losses, MAX_NAMED)}`;
 }

@@ -56,7 +56,7 @@ export async function putBack(
   await member().client()
     .unary(MachineService.method.applyConfiguration, request, await sendOptions(edit.before));
   wait.onSent?.();
-  await waitUntil("the previous configuration", async () => {
+  await waitUntil("the previous configuration to be restored", async () => {
     const config = await readConfig(member().client()).catch(() => undefined);
     return config?.text === edit.before ? undefined : "waiting for the node";
   }, wait);

@@ -62,8 +62,8 @@ export interface RotationOptions {
 }
 
 const STEP_LABELS: Readonly<Record<RotationStep["kind"], string>> = {
-  accept: "accept the new CA",
-  issue: "replace the certificates",
+  accept: "trust the new CA",
+  issue: "reissue the certificates",
   remove: "remove the previous CA",
 };
 
@@ -91,8 +91,8 @@ export async function rotateCa(deps: RotationDeps, options: RotationOptions): Pr
     const impostor = controlPlanes.find(({ node }) => !deps.controlPlanes.includes(node));
     if (impostor) {
       throw new Error(
-        `Cannot replace the CA: ${impostor.node} has the configuration of a control plane, but ` +
-          "Kubernetes lists it as a worker",
+        `Cannot rotate the CA: ${impostor.node} has a control plane configuration, ` +
+          "but Kubernetes lists it as a worker",
       );
     }
     requireKeys(deps.trusted, controlPlanes);
@@ -107,7 +107,7 @@ export async function rotateCa(deps: RotationDeps, options: RotationOptions): Pr
       }
     }
     if (!step) {
-      deps.say(isFirst ? "nothing to do: no node accepts another CA" : "done");
+      deps.say(isFirst ? "nothing to do: no node trusts any other CA" : "done");
       return !isFirst;
     }
     if (!dryRun && step.kind === "remove" && keys.some((key) => key.section === "serviceAccount")) {
@@ -149,8 +149,8 @@ async function changeNode(
     if (found === stateOf(after.config)) return now;
     if (found === stateOf(before.config)) return patchSettings(now, patch);
     throw new Error(
-      `Cannot replace the CA: another client has changed the CAs of ${node}. ` +
-        "If that is another rotation, wait until it ends; then run the command again",
+      `Cannot rotate the CA: another client has changed the CAs on ${node}. ` +
+        "If another rotation is in progress, wait for it to finish, then run the command again",
     );
   });
   await waitUntilCasUsed(deps, after, options);
@@ -213,15 +213,15 @@ function requireKeys(
   const impostor = controlPlanes.find(({ config }) => !hasKeyOf([...known, ...accepted], config));
   if (!impostor) return;
   throw new Error(
-    `Cannot replace the CA: ${impostor.node} claims to be a control plane, but does not have the ` +
-      "key of the CA in your talosconfig",
+    `Cannot rotate the CA: ${impostor.node} claims to be a control plane node, ` +
+      "but does not have the private key for the CA in your talosconfig",
   );
 }
 
 /** Parses the configuration of a node. @throws {Error} if it is invalid */
 export function configOf(node: string, text: string): MachineConfig {
   const { config } = parseConfig(text);
-  if (!config) throw new Error(`Cannot read the machine configuration of ${node}: it is invalid`);
+  if (!config) throw new Error(`Cannot parse the machine configuration on ${node}: it is invalid`);
   return config;
 }
 
@@ -235,7 +235,7 @@ async function waitUntilCasUsed(
     // The API server depends on etcd.
     .toSorted((a, b) => Number(b === "etcd") - Number(a === "etcd"));
   let isRestarted = false;
-  await waitUntil(`the new certificates of ${node}`, async () => {
+  await waitUntil(`the new certificates on ${node}`, async () => {
     for (const section of sections) {
       const { issuing, accepted } = casOf(node, config, section);
       const wanted = issuing && [...new Set([issuing, ...accepted].map(fingerprintOf))].join();

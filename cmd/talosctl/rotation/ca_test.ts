@@ -152,11 +152,11 @@ Deno.test("rotateCa() continues after a failure, and has nothing to do afterward
   // Users need new credentials before nodes get new certificates, and before nodes refuse the old
   // ones.
   const before = (text: string) => log[log.findIndex((line) => line.includes(text)) - 1];
-  assert.equal(before("replace the certificates"), "login for both");
+  assert.equal(before("reissue the certificates"), "login for both");
   assert.equal(before("remove the previous CA"), "login for new");
   const again: string[] = [];
   await rotateCa(cluster.deps(again), options);
-  assert.deepEqual(again, ["login for new", "nothing to do: no node accepts another CA"]);
+  assert.deepEqual(again, ["login for new", "nothing to do: no node trusts any other CA"]);
 });
 
 Deno.test("rotateCa() continues for a user who trusts only the new CA, while a control plane has the old one", async () => {
@@ -203,7 +203,7 @@ Deno.test("rotateCa() stops when another rotation runs, and nodes still trust ea
   const options = { ...OPTIONS, keys: [{ section: "machine", to: cluster.next.ca }] } as const;
   await assert.rejects(
     rotateCa(deps, options),
-    /another client has changed the CAs of 10\.5\.0\.3/,
+    /another client has changed the CAs on 10\.5\.0\.3/,
   );
   assert.equal(cluster.config("10.5.0.3").machine.acceptedCAs?.[0]?.crt, other.ca.crt);
   assert.ok(cluster.trustEachOther("machine"));
@@ -237,10 +237,10 @@ Deno.test("rotateCa() waits until a node uses its new CAs before it changes the 
   } as const;
   await assert.rejects(
     rotateCa({ ...deps, status }, { ...options, timeoutMs: 20, pollMs: 5 }),
-    /Cannot confirm the new certificates of 10\.5\.0\.2 within .+: waiting for the kubelet/,
+    /Timed out after .+ waiting for the new certificates on 10\.5\.0\.2: waiting for the kubelet/,
   );
   assert.deepEqual(log, [
-    "10.5.0.2: accept the new CA",
+    "10.5.0.2: trust the new CA",
     "10.5.0.2: waiting for the kubelet",
   ]);
 });
@@ -253,7 +253,7 @@ Deno.test("rotateCa() gives no key to a worker that claims to be a control plane
       ...OPTIONS,
       keys: [{ section: "machine", to: cluster.next.ca }],
     }),
-    /10\.5\.0\.4 has the configuration of a control plane, but Kubernetes lists it as a worker/,
+    /10\.5\.0\.4 has a control plane configuration, but Kubernetes lists it as a worker/,
   );
 });
 
@@ -274,7 +274,7 @@ Deno.test("rotateCa() gives no key to a listed control plane without the key of 
         ...OPTIONS,
         keys: [{ section, to: cluster.to(section) }],
       }),
-      /10\.5\.0\.4 claims to be a control plane, but does not have the key/,
+      /10\.5\.0\.4 claims to be a control plane node, but does not have the private key/,
     );
   }
 });

@@ -91,10 +91,8 @@ export class Login implements Disposable {
 export function withRemedy(node: string, error: unknown): unknown {
   if (!(error instanceof NodesError) || !isWithoutResponse(error)) return error;
   return new Error(
-    `Cannot replace the CA: ${
-      refusalText(error)
-    }. Start ${node}, or remove its Node object if it is ` +
-      "lost, and run the command again",
+    `Cannot rotate the CA: ${refusalText(error)}. Start ${node}, ` +
+      "or delete its Node object if it is permanently lost, then run the command again",
     { cause: error },
   );
 }

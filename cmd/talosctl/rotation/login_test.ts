@@ -7,7 +7,7 @@ Deno.test("withRemedy() explains how to rotate without a lost node", () => {
     new NodesError([{ node: "10.0.0.4", reason: "no route", status }]);
   assert.match(
     String(withRemedy("10.0.0.4", failure("Unavailable"))),
-    /: no route\. Start 10\.0\.0\.4, or remove its Node object if it is lost/,
+    /: no route\. Start 10\.0\.0\.4, or delete its Node object if it is permanently lost/,
   );
   const denied = failure("PermissionDenied");
   assert.equal(withRemedy("10.0.0.4", denied), denied);

@@ -79,7 +79,7 @@ export async function requireQuorum(
   restarting?: string,
 ): Promise<void> {
   const { etcdStatus, etcdMemberList } = MachineService.method;
-  const fault = (why: string) => new Error(`Cannot replace the CA of etcd: ${why}`);
+  const fault = (why: string) => new Error(`Cannot rotate the etcd CA: ${why}`);
   for (const node of controlPlanes.filter((node) => node !== restarting)) {
     const [status, list] = await login.call(async (client) =>
       [
@@ -87,15 +87,17 @@ export async function requireQuorum(
         (await client.only(node).unary(etcdMemberList, { queryLocal: true }))[0]?.message.members,
       ] as const
     ).catch((error) => {
-      throw fault(`its member on ${node} does not respond: ${refusalText(error)}`);
+      throw fault(`the etcd member on ${node} is not responding: ${refusalText(error)}`);
     });
     if (!status?.leader || status.isLearner) {
-      throw fault(`its member on ${node} is not healthy; see "talosctl -n ${node} service etcd"`);
+      throw fault(
+        `the etcd member on ${node} is not healthy; see "talosctl -n ${node} service etcd"`,
+      );
     }
     if (list?.length === controlPlanes.length) continue;
     throw fault(
-      `it has the members ${list?.join(", ")}, but Kubernetes lists ${controlPlanes.length} ` +
-        'control planes; remove lost members with "talosctl etcd remove-member"',
+      `the etcd members are ${list?.join(", ")}, but Kubernetes lists ${controlPlanes.length} ` +
+        'control plane nodes; remove lost members with "talosctl etcd remove-member"',
     );
   }
 }

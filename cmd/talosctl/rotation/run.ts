@@ -59,10 +59,10 @@ export async function runRotation(session: Session, request: RotationRequest): P
   const endpoint = request.endpoint || await localKubernetes(session);
   const { controlPlane, workers } = await login.call(async (client) => {
     using kube = new KubeAccess(client.withoutNodes(), endpoint);
-    return await provenMembers(client, membersOf(await kube.reader.nodes()), "replace the CAs");
+    return await provenMembers(client, membersOf(await kube.reader.nodes()), "rotate the CAs");
   });
   if (controlPlane.length === 0) {
-    throw new Error("Cannot replace the CAs: Kubernetes has no control plane nodes");
+    throw new Error("Cannot rotate the CAs: Kubernetes lists no control plane nodes");
   }
   const nodes = [...controlPlane, ...workers];
   const pace = { timeoutMs, pauseMs, skipWorkloadCheck, neverUndoes: true };
@@ -81,13 +81,13 @@ export async function runRotation(session: Session, request: RotationRequest): P
     isUnchanged = !await replaceKeys(rotation, secrets, folder ? undefined : context);
     rollout?.heartbeat.begin("finishing the rotation");
     await finish(rotation, secrets);
-    return "the nodes have the new secrets, and all that worked before works";
+    return "the nodes are using the new secrets, and the health checks passed";
   };
   const result = await rollout?.run({ steps: [], edits: new Map(), isBroad: true }, rotate);
   if (!result) await rotate();
   else if (result.end !== "done") {
-    const summary = `the rotation is not complete: run the command again with the file "${path}" ` +
-      "to continue";
+    const summary = "the rotation did not finish; to resume it, run the command again with the " +
+      `same secrets file, "${path}"`;
     return printResult(session.out, { ...result, summary });
   }
   await printNextSteps(rotation, secrets, { isUnchanged, secretsPath: folder?.secretsPath });
@@ -113,7 +113,7 @@ async function prepareSecrets(
   const keyOf = (one: typeof present) =>
     one.aescbcEncryptionSecret || one.secretboxEncryptionSecret;
   if (known && keyOf(known) !== keyOf(present)) {
-    throw new Error(`Cannot use "${path}": it has the secrets of another cluster`);
+    throw new Error(`Cannot use "${path}": it contains another cluster's secrets`);
   }
   const now = new Date();
   const includesKubernetes = names.includes("cluster");
@@ -129,8 +129,8 @@ async function prepareSecrets(
   );
   if (replaced) {
     throw new Error(
-      `Cannot use "${path}": the nodes have a newer ${SECRETS[replaced].label}. ` +
-        "To replace that one, set a new file with --with-secrets",
+      `Cannot use "${path}": the nodes already have a newer ${SECRETS[replaced].label}. ` +
+        "To rotate it again, specify a new file with --with-secrets",
     );
   }
   if (next !== file && !dryRun) {
@@ -146,8 +146,8 @@ function keyGroups(secrets: SecretsBundle, names: readonly SecretName[]) {
   const keysOf = (sections: readonly KeyName[]) =>
     sections.filter((name) => names.includes(name)).map((name) => newKey(secrets, name));
   return {
-    "the CA of the machine API": keysOf(["machine"]),
-    "the CAs of Kubernetes": keysOf(["cluster", "etcd", "aggregator", "serviceAccount"]),
+    "the Talos API CA": keysOf(["machine"]),
+    "the Kubernetes CAs": keysOf(["cluster", "etcd", "aggregator", "serviceAccount"]),
   };
 }
 
@@ -171,7 +171,7 @@ async function replaceKeys(
   let areAllChanged = true;
   for (const [label, keys] of Object.entries(keyGroups(secrets, names))) {
     if (keys.length === 0) continue;
-    options.say(`replacing ${label}`);
+    options.say(`rotating ${label}`);
     const isChanged = await rotateCa({
       ...deps,
       say: options.say,
@@ -204,7 +204,7 @@ async function finish(rotation: Rotation, secrets: SecretsBundle): Promise<void>
     ...names.includes("bootstrapToken") ? { cluster: secrets.bootstrapToken } : {},
   };
   if (Object.keys(tokens).length === 0) return;
-  options.say("replacing the tokens");
+  options.say("rotating the tokens");
   await replaceTokens(deps, tokens, options);
 }
 
@@ -218,13 +218,14 @@ async function printNextSteps(
   const say = (line: string) => out.text(out.withCluster(line));
   if (isUnchanged) {
     say(
-      `the nodes have the CAs in "${path}": to create new ones, set a new file with --with-secrets`,
+      `the nodes already use the CAs in "${path}"; to generate new ones, ` +
+        "specify a new file with --with-secrets",
     );
   }
   for (const line of notReplaced(names)) say(line);
-  if (dryRun) return say("nothing was changed: use --dry-run=false to replace the CAs");
+  if (dryRun) return say("nothing was changed: use --dry-run=false to rotate the CAs");
   if (secretsPath !== undefined) {
-    say(`now replace "${secretsPath}" by "${path}"; if you use SOPS, encrypt it first`);
+    say(`now replace "${secretsPath}" with "${path}"; if you use SOPS, encrypt the new file first`);
   }
   // With --folder, the talosconfig hasn't been read yet and may be invalid.
   const talosconfig = await session.talosconfig().catch(() => undefined);
@@ -233,6 +234,6 @@ async function printNextSteps(
     say(staleContextsAdvice(stale, await session.talosconfigPath(), controlPlane[0] ?? ""));
   }
   if (names.includes("cluster")) {
-    say(`replace your kubeconfig: ${out.command("talosctl kubeconfig --force")}`);
+    say(`update your kubeconfig: ${out.command("talosctl kubeconfig --force")}`);
   }
 }

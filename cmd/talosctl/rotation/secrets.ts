@@ -113,11 +113,11 @@ export async function secretsFile(
 
 /** Each secret's display name, and the flags that must all be set to replace it. */
 export const SECRETS = {
-  machine: { label: "CA of the machine API", flags: ["talos"] },
-  cluster: { label: "CA of Kubernetes", flags: ["kubernetes"] },
-  etcd: { label: "CA of etcd", flags: ["kubernetes"] },
-  aggregator: { label: "CA of the aggregator", flags: ["kubernetes"] },
-  serviceAccount: { label: "key of service accounts", flags: ["kubernetes", "serviceAccount"] },
+  machine: { label: "Talos API CA", flags: ["talos"] },
+  cluster: { label: "Kubernetes CA", flags: ["kubernetes"] },
+  etcd: { label: "etcd CA", flags: ["kubernetes"] },
+  aggregator: { label: "aggregator CA", flags: ["kubernetes"] },
+  serviceAccount: { label: "service account key", flags: ["kubernetes", "serviceAccount"] },
   machineToken: { label: "machine.token", flags: ["talos", "tokens"] },
   bootstrapToken: { label: "cluster.token", flags: ["kubernetes", "tokens"] },
 } as const satisfies Record<SecretName, unknown>;
@@ -127,14 +127,14 @@ export const SECRET_NAMES = Object.keys(SECRETS) as SecretName[];
 /** Returns the lines that list the secrets left unchanged by rotating `names`. */
 export function notReplaced(names: readonly SecretName[]): string[] {
   return [
-    "not replaced:",
+    "not rotated:",
     ...SECRET_NAMES.filter((name) => !names.includes(name)).map((name) => {
       const { label, flags } = SECRETS[name];
       const options = flags.map((one) => `--${one.replace("Account", "-account")}`);
       return ` - ${label}: run the command with ${options.join(" ")}`;
     }),
-    " - the encryption key: it gives no access, but decrypts the Secrets in snapshots " +
-    'of etcd; see "Replace the encryption key" in docs/secrets.md',
+    " - the encryption key: it grants no access, but can decrypt the Secrets in etcd snapshots; " +
+    'see "Replace the encryption key" in docs/secrets.md',
     " - secrets that you added, such as disk passphrases, WireGuard keys and registry passwords: " +
     'change them with "talosctl edit machineconfig"',
   ];

@@ -34,7 +34,7 @@ export function newKey(secrets: SecretsBundle, section: KeyName): NewKey {
     serviceAccount: key === undefined ? undefined : { crt: publicKeyPem(key), key },
   }[section];
   if (to) return { section, to };
-  throw new Error(`Cannot replace ${KEY_FIELDS[section].path}: the secrets file does not have it`);
+  throw new Error(`Cannot rotate ${KEY_FIELDS[section].path}: it is missing from the secrets file`);
 }
 
 /** Returns whether workers have a CA, too. The configuration has `acceptedCAs` for these. */

@@ -66,11 +66,11 @@ export async function renewPodTokens(
   for (const { node } of await configs()) {
     const sayOfNode = (line: string) => say(`${node}: ${line}`);
     let restartedMs: number | undefined;
-    await waitUntil(`the new tokens of the pods on ${node}`, async () => {
+    await waitUntil(`the pods on ${node} to get new tokens`, async () => {
       const { podTokens = {} } = await status(node, "serviceAccount");
       const pod = former.map((key) => podTokens[key]).find((uid) => uid !== undefined);
       if (restartedMs === undefined && (pod !== undefined || hasSecrets)) {
-        sayOfNode("restart the kubelet, which renews the tokens of its pods");
+        sayOfNode("restarting the kubelet to renew its pods' tokens");
         await restartKubelet(node);
         restartedMs = clock.monotonic();
       }
@@ -78,13 +78,13 @@ export async function renewPodTokens(
       // A tenant can keep any token in a volume of its pod.
       const hasRenewedOthers = Object.keys(podTokens).some((key) => !former.includes(key));
       const isOverdue = clock.monotonic() - (restartedMs ?? Infinity) >= RENEWAL_MS;
-      const name = names?.get(pod) ?? `with the UID ${pod}`;
-      if (!hasRenewedOthers || !isOverdue) return `waiting for a new token in the pod ${name}`;
-      sayOfNode(`warning: the pod ${name} keeps a token that will stop working`);
+      const name = names?.get(pod) ?? `with UID ${pod}`;
+      if (!hasRenewedOthers || !isOverdue) return `waiting for pod ${name} to get a new token`;
+      sayOfNode(`warning: pod ${name} still has an old token, which will stop working`);
       return undefined;
     }, { ...options, say: sayOfNode });
   }
-  say(`waiting ${formatDuration(reloadMs)} until the pods have read their new tokens`);
+  say(`waiting ${formatDuration(reloadMs)} for the pods to reload their tokens`);
   await clock.sleep(reloadMs, signal);
   signal.throwIfAborted();
 }
@@ -103,17 +103,19 @@ export async function renewSecretTokens(
   const skipped = new Set<string>();
   const skip = (secret: string, reason: string) => {
     skipped.add(secret);
-    say(`warning: the Secret ${secret} has no new token; create it again: ${reason}`);
+    say(`warning: Secret ${secret} did not get a new token and must be recreated: ${reason}`);
   };
   let clearedMs: number | undefined;
-  await waitUntil("the new tokens in Secrets", async () => {
+  await waitUntil("Secrets to get new tokens", async () => {
     const waiting = await withKube((kube) => clearSecretTokens(kube, former, skipped, skip));
     if (waiting.length === 0) return undefined;
     clearedMs ??= clock.monotonic();
     if (clock.monotonic() - clearedMs < RENEWAL_MS) {
-      return `waiting for a new token in the Secret ${waiting[0]}`;
+      return `waiting for Secret ${waiting[0]} to get a new token`;
     }
-    for (const secret of waiting) skip(secret, `none has come in ${formatDuration(RENEWAL_MS)}`);
+    for (const secret of waiting) {
+      skip(secret, `no token was issued within ${formatDuration(RENEWAL_MS)}`);
+    }
     return undefined;
   }, options);
   return clearedMs !== undefined;
@@ -160,7 +162,7 @@ export async function forgetFormerCas(
   const place = { namespace: "kube-system", name: "extension-apiserver-authentication" };
   const present = keyFingerprints(kubernetesCa.crt + (aggregatorCa?.crt ?? ""));
   await waitUntil(
-    `the removal of the previous CAs from ${place.name}`,
+    `the previous CAs to be removed from ${place.name}`,
     () =>
       withKube(async (kube) => {
         const { data = {} } = await kube.find<Stored>(CONFIG_MAPS, place, { isWhole: true }) ?? {};
@@ -194,13 +196,13 @@ export async function replaceTokens(
   );
   const idOf = (token = "") => token.split(".")[0];
   for (const { node, config } of nodes) {
-    say(`${node}: ${dryRun ? "would " : ""}replace the tokens`);
+    say(`${node}: ${dryRun ? "would " : ""}rotate the tokens`);
     if (dryRun) continue;
     const id = idOf(config.cluster.token);
     const place = { namespace: "kube-system", name: `bootstrap-token-${id}` };
     const isRevoked = tokens.cluster && isControlPlane(config) && id !== idOf(tokens.cluster);
     const run = () =>
-      waitUntil(`the new tokens of ${node}`, async () => {
+      waitUntil(`the new tokens on ${node}`, async () => {
         // First, because a command that is started again finds the name only in the configuration.
         if (isRevoked) await withKube((kube) => kube.delete(SECRETS, place));
         await change(node, (text) => applyPatch(text, patch));
@@ -210,6 +212,6 @@ export async function replaceTokens(
       }, { ...options, say: (line) => say(`${node}: ${line}`) });
     await (step?.(node, run) ?? run());
   }
-  say(nodes.length > 0 ? "done" : "nothing to do: all nodes have these tokens");
+  say(nodes.length > 0 ? "done" : "nothing to do: all nodes already have these tokens");
   return nodes.length > 0;
 }

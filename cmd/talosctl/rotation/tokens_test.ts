@@ -27,10 +27,10 @@ async function renew(podTokens: Readonly<Record<string, string>>): Promise<strin
 Deno.test("renewPodTokens() names a pod that keeps its old token, and continues", async () => {
   assert.match(
     (await renew({ old: "u1", new: "u2" })).join("\n"),
-    /warning: the pod shop\/web keeps/,
+    /warning: pod shop\/web still has/,
   );
 });
 
 Deno.test("renewPodTokens() fails if the kubelet renews no token at all", async () => {
-  await assert.rejects(renew({ old: "u1" }), /Cannot confirm the new tokens of the pods on w1/);
+  await assert.rejects(renew({ old: "u1" }), /Timed out .* the pods on w1 to get new tokens/);
 });

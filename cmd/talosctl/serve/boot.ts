@@ -26,14 +26,14 @@ export function nextFile(
   release: CheckedRelease,
   { firmware, runsScripts }: Omit<PxeClient, "uuid">,
 ): string {
-  if (!firmware) throw new Error("its firmware is not supported; switch it to BIOS or 64-bit UEFI");
+  if (!firmware) throw new Error("unsupported firmware; switch the machine to BIOS or 64-bit UEFI");
   const arch = firmware === "arm64" ? "arm64" : "amd64";
   const [script] = [`boot-${arch}.ipxe`, `vmlinuz-${arch}`, `initramfs-${arch}.xz`].map((name) =>
     release.file(name)
   );
   if (runsScripts) return script!.name;
   if (firmware !== "arm64") return release.file(IPXE_FILES[firmware]).name;
-  throw new Error("a release has no iPXE for arm64; start it from talos-arm64.iso");
+  throw new Error("releases do not include iPXE for arm64; boot the machine from talos-arm64.iso");
 }
 
 /** Returns the boot file to offer to a machine, or undefined if it must get no answer. */

@@ -92,7 +92,7 @@ function parseKeyFile(text: string, path: string): PemPair {
     // The message below covers each kind of damage.
   }
   throw new Error(
-    `Cannot use "${path}": it is not a key of serve with its certificate; restore it, or delete ` +
-      "it and give the nodes the new patch",
+    `Cannot use "${path}": it does not contain a valid registry key and certificate; ` +
+      "restore the file, or delete it and apply the new patch to the nodes",
   );
 }

@@ -43,11 +43,14 @@ const MAX_MACHINES = 500;
 const STUCK: Partial<Record<State, readonly [number, string]>> = {
   offered: [
     2,
-    "check that Secure Boot is off, that a DHCP server gives it an address and no boot " +
-    "file, and that the firewall of this computer allows the ports above",
+    "check that Secure Boot is off, that your DHCP server gives the machine an address but no " +
+    "boot file, and that this computer's firewall allows the ports listed above",
   ],
-  loading: [2, "see its console"],
-  booting: [5, "see its console, and check that this computer reaches its TCP port 50000"],
+  loading: [2, "check the machine's console"],
+  booting: [
+    5,
+    "check the machine's console, and that this computer can reach it on TCP port 50000",
+  ],
 };
 
 export class Machines {
@@ -74,10 +77,15 @@ export class Machines {
       (one.mac === mac || one.cards?.includes(mac))
     );
     if (installed) {
-      const detail = "no answer, so that it starts from its disk; if that is empty, restart serve";
+      const detail = "boot request ignored so that the machine boots from disk; " +
+        "if its disk is empty, restart serve";
       this.show(installed.mac, installed.state!, detail);
     } else if (!this.isNamed(mac)) {
-      this.show(mac, "ignored", "not named; to boot it, add it to data.macAddr or --mac");
+      this.show(
+        mac,
+        "ignored",
+        "unknown MAC address; to boot this machine, add it to data.macAddr or --mac",
+      );
     }
     return !installed && this.isNamed(mac);
   }
@@ -137,9 +145,9 @@ export class Machines {
     machine.address = address;
     if (answer === "configured") {
       const more = state === "booting"
-        ? "; if it was installed before, reboot it to use its disk"
+        ? "; if it was installed earlier, reboot it to boot from disk"
         : "";
-      return this.show(mac, "configured", `the node at ${address} has a configuration${more}`);
+      return this.show(mac, "configured", `the node at ${address} is already configured${more}`);
     }
     machine.cards = answer.macs;
     const { host, ip = address } = this.named.get(mac) ?? {};
@@ -147,7 +155,7 @@ export class Machines {
       ? ""
       : ip === address
       ? `; run "talosctl sync --new ${host}"`
-      : `; it has ${address}, but topf.yaml says ${ip}: correct one of them`;
+      : `; its address is ${address}, but topf.yaml says ${ip}: correct one of them`;
     this.show(mac, "waiting", `${answer.disks.join(", ") || "no disk"}${next}`);
   }
 

@@ -110,7 +110,8 @@ export async function serveProxyDhcp(
     if (request.relayIp === ANY) await send(sender, packet, CLIENT, BROADCAST);
     else await send(sender, packet, SERVER, request.relayIp);
   }
-  const failed = (error: Error) => warn(`Cannot answer a network boot: ${error.message}`);
+  const failed = (error: Error) =>
+    warn(`Cannot respond to a network boot request: ${error.message}`);
   discovery.on("message", (bytes, peer) => answer(SERVER, bytes, peer).catch(failed));
   direct.on("message", (bytes, peer) => answer(PXE_PORT, bytes, peer).catch(failed));
   return sockets.move();

@@ -27,7 +27,7 @@ export async function serve(
   const { port, bootPort, boot } = flags;
   for (const [flag, value] of Object.entries({ "--port": port, "--boot-port": bootPort })) {
     if (value < 1 || value > 65535) {
-      throw new UsageError(`${flag} is ${value}: expected 1 to 65535`);
+      throw new UsageError(`${flag} must be between 1 and 65535, but is ${value}`);
     }
   }
   if (boot && port === bootPort) {
@@ -46,13 +46,16 @@ export async function serve(
   const note = logChanges((line) => out.note(`warning: ${line}`));
   const warn = (error: unknown) => note(messageOf(error));
   const key = await trustedKey(directory, flags.key);
-  out.note(`checking the signature and the files in ${directory}`);
+  out.note(`verifying the signature and files in ${directory}`);
   using release = await unlessAborted(openRelease(directory, key), signal);
   const { images, hosts, handle } = await releaseRegistry(release, warn);
   const server = { release, machines, warn, url: `http://${address}:${bootPort}` };
   const identity = await serveIdentity(host, cluster, address);
   if (identity.created) {
-    out.note(`created ${identity.created}: nodes know the registry by this key, so keep it secret`);
+    out.note(
+      `created ${identity.created}: this key identifies the registry to the nodes, ` +
+        "so keep it secret",
+    );
   }
   const poll = () => unlessAborted(machines.poll((node) => askNode(node, signal)), signal);
 
@@ -67,34 +70,40 @@ export async function serve(
     : undefined;
   await using _boot = boot
     ? await serveBoot(server, address).catch(
-      portError("UDP", "serve only images with --boot=false"),
+      portError("UDP", "use --boot=false to serve only images"),
     )
     : undefined;
 
-  if (release.unknown.length > 0) warn(`not signed, so not served: ${release.unknown.join(", ")}`);
+  if (release.unknown.length > 0) {
+    warn(`not serving these unsigned files: ${release.unknown.join(", ")}`);
+  }
   const lacking = neededImages(cluster).filter((name) => !images.includes(name)).join(", ");
   if (lacking) {
-    warn(`nodes need another registry for images that are not in ${directory}: ${lacking}`);
+    warn(
+      `these images are not in ${directory}, so nodes must pull them from another registry: ` +
+        lacking,
+    );
   }
   if (hosts.length > 0) {
     const patch = mirrorPatch(hosts, `${address}:${port}`, identity.ca);
     if (cluster && flags.writePatch) {
       const path = await savePatch(cluster, patch);
       if (path) {
-        out.note(`wrote ${path}: "talosctl sync" gives the nodes this registry as a mirror`);
+        out.note(
+          `wrote ${path}: run "talosctl sync" to make the nodes use this registry as a mirror`,
+        );
       }
-    } else out.note(`nodes use the registry with this patch of their configuration:\n\n${patch}`);
+    } else out.note(`to make nodes use this registry, apply this configuration patch:\n\n${patch}`);
   }
   out.note(
-    `serving the images at https://${address}:${port} until Ctrl-C; ` +
-      "a node needs them again if its /var is erased",
+    `serving images at https://${address}:${port} (press Ctrl-C to stop); ` +
+      "a node will need them again if its /var is erased",
   );
   const whom = flags.any ? "all machines" : [...machines.named.keys()].join(", ");
   if (boot) {
     out.note(
-      `network boot (UDP 67, 69, 4011, TCP ${bootPort}) for ${
-        whom || "no machine yet; those that ask are listed"
-      }`,
+      `network boot (UDP 67, 69, 4011, TCP ${bootPort}) enabled for ` +
+        `${whom || "no machines yet; boot requests will be listed below"}`,
     );
   }
 
@@ -105,7 +114,7 @@ export async function serve(
           flags.mac,
           (await readClusterFile(host, selection.subjectFolder())).nodes,
         );
-        out.note(`read ${cluster?.path} again`);
+        out.note(`reloaded ${cluster?.path}`);
       }
     } catch (error) {
       warn(error);
@@ -146,8 +155,8 @@ function neededImages(cluster: ClusterFile | undefined): string[] {
 function portError(protocol: string, otherwise: string) {
   return (cause: Error & { code?: string; port?: number }): never => {
     const reason = {
-      EACCES: "it needs root; use sudo",
-      EADDRINUSE: "another program uses it; stop that",
+      EACCES: "this requires root; use sudo",
+      EADDRINUSE: "another process is using it; stop that process",
     }[cause.code ?? ""];
     if (!reason) throw cause;
     throw new Error(`Cannot listen on ${protocol} port ${cause.port}: ${reason}, or ${otherwise}`);

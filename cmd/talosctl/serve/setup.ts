@@ -20,9 +20,9 @@ export function namedMachines(macs: readonly string[], nodes: readonly FolderNod
     for (const value of node ? [node.data.macAddr || []].flat() : macs.filter(Boolean)) {
       const mac = `${value}`.toLowerCase().replace(/[:.-]/g, "").replace(/..(?=.)/g, "$&:");
       const fault = !/^(:?[0-9a-f]{2}){6}$/.test(mac)
-        ? "expected a hardware address such as 52:54:00:12:34:56"
-        : named.get(mac) && `${named.get(mac)!.host} has it, too`;
-      const field = node ? `data.macAddr of ${node.host}` : "--mac";
+        ? "expected a MAC address such as 52:54:00:12:34:56"
+        : named.get(mac) && `already used by ${named.get(mac)!.host}`;
+      const field = node ? `data.macAddr for ${node.host}` : "--mac";
       if (fault) throw new UsageError(`${field} is ${JSON.stringify(value)}: ${fault}`);
       named.set(mac, node);
     }
@@ -48,8 +48,8 @@ export function ownAddress(
   const [first, second] = near.length > 0 ? near : outer;
   if (!given && first && !second) return first.address;
   const fault = given
-    ? `${given} is not an IPv4 address of this computer`
-    : "Cannot tell the network of the machines";
+    ? `${given} is not one of this computer's IPv4 addresses`
+    : "Cannot determine which network the machines are on";
   const choices = outer.map(({ address, name }) => `${address} (${name})`).join(" or ");
   throw new UsageError(
     `${fault}: ${choices ? `set --address to ${choices}` : "connect this computer to a network"}`,
@@ -75,7 +75,7 @@ export function mirrorPatch(hosts: readonly string[], server: string, ca: string
 export async function savePatch(cluster: ClusterFile, patch: string): Promise<string | undefined> {
   const path = join(cluster.patchesDir, "all", "00-serve.yaml");
   const text =
-    `# "talosctl serve" overwrites this file, unless it has --write-patch=false.\n${patch}`;
+    `# "talosctl serve" overwrites this file unless you pass --write-patch=false.\n${patch}`;
   if (await Deno.readTextFile(path).catch(() => "") === text) return undefined;
   await writeWhole(path, text, 0o644);
   await giveToOwner(cluster, [dirname(path), path]);

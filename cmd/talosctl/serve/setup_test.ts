@@ -10,7 +10,7 @@ Deno.test("namedMachines() reads each notation, and names a wrong or repeated ad
   assert.deepEqual([...named.keys()], ["52:54:00:aa:00:01", "52:54:00:aa:00:02"]);
   assert.throws(() => namedMachines(["52:54"]), /--mac is "52:54": expected/);
   const twice = ["a", "b"].map((host) => node(host, "525400aa0002"));
-  assert.throws(() => namedMachines([], twice), /data.macAddr of b .*: a has it, too/);
+  assert.throws(() => namedMachines([], twice), /data.macAddr for b .*: already used by a/);
 });
 
 Deno.test("ownAddress() prefers the network of the nodes, and does not guess", () => {
@@ -19,5 +19,5 @@ Deno.test("ownAddress() prefers the network of the nodes, and does not guess", (
   );
   assert.equal(ownAddress("", [node("a")], links), "10.0.0.2");
   assert.throws(() => ownAddress("", [], links), /--address to 172.17.0.1 \(eth\) or 10.0.0.2/);
-  assert.throws(() => ownAddress("10.0.0.3", [node("a")], links), /not an IPv4 address of this/);
+  assert.throws(() => ownAddress("10.0.0.3", [node("a")], links), /not one of this/);
 });

@@ -152,7 +152,7 @@ export class NodeReport {
     await this.#ask(name, async (client) => {
       for await (const { message } of read(client)) {
         text += decoder.decode(message.bytes, { stream: true });
-        if (text.length > MAX_FILE_LENGTH) throw new Error("the log is too long, and was cut");
+        if (text.length > MAX_FILE_LENGTH) throw new Error("the log is too long and was truncated");
       }
     });
     // The start of a secret at the end of a broken stream would not be recognized.

@@ -13,7 +13,7 @@ export async function configure(work: NodeWork): Promise<void> {
   const { nodes, node: { name, running, wanted, change, isPromoted }, note } = work;
   const { text } = await readConfig(nodes.client(name));
   if (text !== running!.text && text !== wanted!.text) {
-    throw new Error("its configuration has changed since the plan; run the command again");
+    throw new Error("the configuration has changed since the plan was made; run the command again");
   }
   const request = {
     data: new TextEncoder().encode(wanted!.text),
@@ -28,7 +28,7 @@ export async function configure(work: NodeWork): Promise<void> {
   const newAddress = await followTrial(work, answer!.node, answer!.message);
   if (newAddress === undefined) return;
   nodes.moved.set(name, newAddress);
-  note(`it has a new address; set "ip: ${newAddress}" in ${nodes.folder.path}`);
+  note(`the node has a new address; set "ip: ${newAddress}" in ${nodes.folder.path}`);
 }
 
 /**
@@ -55,6 +55,6 @@ async function followTrial(
   });
   const isKept = await awaitVerdict(reference, read, wait);
   const hadTrial = reference.change !== 0;
-  if (hadTrial && !isKept) throw new Error("another client has changed the node meanwhile");
+  if (hadTrial && !isKept) throw new Error("another client has changed the node in the meantime");
   return newAddress;
 }

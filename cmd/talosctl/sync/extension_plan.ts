@@ -46,9 +46,9 @@ export function planExtensions(
     const { add, unavailable } = wantedChanges(wanted, extensions);
     const missing = [...add, ...unavailable];
     if (missing.length === 0) return {};
-    const reason = "a container, or a machine that does not run from its disk, has only those " +
-      "that are built into its image";
-    return { notes: [`does not get ${extensionList(missing)}: ${reason}`] };
+    const reason = "containers and machines that do not boot from disk can only use the " +
+      "extensions built into their image";
+    return { notes: [`cannot install ${extensionList(missing)}: ${reason}`] };
   }
   const version = wantedRelease ?? release.version;
   const isUpgraded = version !== release.version;
@@ -56,7 +56,7 @@ export function planExtensions(
   const changes = wantedChanges(wanted, next);
   const summary = changeSummary(changes);
   const effects = [
-    `installs ${installerFor(wanted, version)} again, on trial`,
+    `reinstalls ${installerFor(wanted, version)}, on trial`,
     "replaces the release that a rollback would return to",
   ];
   const named = namedExtensions(wanted.config.machine.install);
@@ -98,15 +98,15 @@ function upgradeWarnings(
   const named = namedExtensions(wanted.config.machine.install);
   return lost.map((name) => {
     const consequence = named.includes(name)
-      ? "the node lacks it until a later step adds it"
-      : "the node loses it; name it in machine.install.extensions";
-    return `the extension ${name} is built into the running image; unless the new image has it ` +
-      `built in, too, ${consequence}`;
+      ? "it will be missing until a later step adds it"
+      : "the node will lose it; add it to machine.install.extensions";
+    return `the extension ${name} is built into the running image; ` +
+      `unless it is also built into the new image, ${consequence}`;
   });
 }
 
 /** No upgrade would add these extensions, so they are not pending, and `plan` can exit with 0. */
 function unavailableNotes(names: readonly string[], release: string): string[] {
   if (names.length === 0) return [];
-  return [`does not get ${extensionList(names)}: its image of ${release} has no such extension`];
+  return [`cannot install ${extensionList(names)}: not available in this node's ${release} image`];
 }

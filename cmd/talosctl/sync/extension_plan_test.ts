@@ -28,12 +28,12 @@ Deno.test("planExtensions() adds and removes in one step, and leaves built-in ex
     undefined,
   );
   assert.equal(change?.summary, "add the extension i915, and remove the extension xe");
-  assert.equal(change.effects[0], `installs ${IMAGE} again, on trial`);
+  assert.equal(change.effects[0], `reinstalls ${IMAGE}, on trial`);
 });
 
 Deno.test("planExtensions() keeps the running release when a pool has upgraded the node", () => {
   const { change } = planExtensions(facts(["i915"], "v0.5.3"), undefined);
-  assert.equal(change?.effects[0], "installs example.com:5000/installer:v0.5.3 again, on trial");
+  assert.equal(change?.effects[0], "reinstalls example.com:5000/installer:v0.5.3, on trial");
 });
 
 Deno.test("planExtensions() has no step if the planned upgrade adds the extensions", () => {
@@ -45,17 +45,20 @@ Deno.test("planExtensions() has no step if the planned upgrade adds the extensio
 Deno.test("planExtensions() warns if an upgrade may drop an extension of a build of one's own", () => {
   const extensions = { ...CURRENT, builtIn: ["iscsi-tools", "qemu-guest-agent"] };
   const { upgradeWarnings } = planExtensions(facts([], "v0.5.0", { extensions }), "v0.6.0");
-  assert.match(upgradeWarnings!.join("\n"), /^the extension iscsi-tools .* the node loses it.*$/);
+  assert.match(
+    upgradeWarnings!.join("\n"),
+    /^the extension iscsi-tools .* the node will lose it.*$/,
+  );
 });
 
 Deno.test("planExtensions() has only a note for a container, and for a name that no release has", () => {
   const extensions = { ...CURRENT, available: [] };
   const container = facts(["i915"], "", { extensions, release: undefined });
   const { notes, ...rest } = planExtensions(container, undefined);
-  assert.match(notes!.join(), /^does not get the extension i915: a container/);
+  assert.match(notes!.join(), /^cannot install the extension i915: containers/);
   assert.deepEqual(rest, {});
   const foreign = planExtensions(facts(["gvisor"], "v0.5.0"), undefined);
-  assert.match(foreign.notes!.join(), /^does not get the extension gvisor/);
+  assert.match(foreign.notes!.join(), /^cannot install the extension gvisor/);
 });
 
 Deno.test("planExtensions() warns at each step that installs extensions that don't fit", () => {

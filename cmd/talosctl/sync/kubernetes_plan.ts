@@ -51,13 +51,13 @@ export function planKubernetes(
     (goesUp ? pathFault(parseKubernetesRelease(oldest), parseKubernetesRelease(to)) : undefined);
   if (fault !== undefined) return { ...NOTHING, refusals: refused(fault) };
   if (!goesDown && (!runsEtcd || isPartial)) {
-    const reason = "its upgrade needs etcd, and all nodes selected";
-    return { ...NOTHING, pending: [`Kubernetes stays at ${oldest}: ${reason}`] };
+    const reason = "upgrading requires etcd to be running and all nodes to be selected";
+    return { ...NOTHING, pending: [`Kubernetes will stay at ${oldest}: ${reason}`] };
   }
 
   // A folder can simply be out of date, so `--yes` is not enough.
   const needsFlag = goesDown && !request.downgrade;
-  const choice = `the cluster runs ${newest}; set that version, or add --downgrade to go back`;
+  const choice = `the cluster runs ${newest}; set that version, or add --downgrade to downgrade it`;
   return {
     downgrade: goesDown ? [versionStep("downgrade", newest, to)] : [],
     upgrade: goesUp ? [versionStep("upgrade", oldest, to)] : [],
@@ -71,13 +71,13 @@ function versionStep(verb: "upgrade" | "downgrade", from: string, to: string): V
     action: `${verb}-k8s`,
     host: "Kubernetes",
     summary: `${verb} from ${from} to ${to}`,
-    effects: ["restarts: all its components"],
+    effects: ["restarts: all Kubernetes components"],
   };
 }
 
 function pinnedFault(nodes: readonly NodeVersions[]): string | undefined {
   const [pinned] = nodes.flatMap(({ pinned = [] }) => pinned);
-  return pinned && `a patch sets the image ${pinned}; give it this version, too`;
+  return pinned && `a patch sets the image ${pinned}; update it to the same version`;
 }
 
 /** Returns why not even `--downgrade` can take the cluster from `newest` to `to`. */
@@ -92,10 +92,11 @@ function downgradeObstacle(
     .sort(compareVersions).at(-1) ?? to;
   const head = `the cluster runs ${newest}, and --downgrade`;
   const fault = downgradePathFault(parseKubernetesRelease(from), parseKubernetesRelease(to));
-  if (fault !== undefined) return `${head} cannot help: ${fault}`;
+  if (fault !== undefined) return `${head} is not possible: ${fault}`;
   if (isPartial || !controlPlanes.every(hasQuorum)) {
-    return `${head} needs etcd on each control plane, and all nodes selected`;
+    return `${head} requires a working etcd member on every control plane node, ` +
+      "and all nodes to be selected";
   }
   const refusing = nodes.find(({ downgradeRefusal }) => downgradeRefusal);
-  return refusing && `${head} cannot help: ${refusing.name}: ${refusing.downgradeRefusal}`;
+  return refusing && `${head} is not possible: ${refusing.name}: ${refusing.downgradeRefusal}`;
 }

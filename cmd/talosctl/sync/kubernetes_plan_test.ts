@@ -52,7 +52,7 @@ Deno.test("makePlan() lowers Kubernetes before the configurations, and only with
 Deno.test("makePlan() refuses a downgrade that is too far, partial, or refused by a node", () => {
   const nodes = [node("cp", NEWER), node("worker", NEWER)];
   assert.match(plan(nodes, DOWNGRADE, "1.35.4").refusal, /can only downgrade as far as 1\.36/);
-  assert.match(plan(nodes, { ...DOWNGRADE, selected: ["cp"] }).refusal, /all nodes selected/);
+  assert.match(plan(nodes, { ...DOWNGRADE, selected: ["cp"] }).refusal, /all nodes to be selected/);
   const refusing = [node("cp", { ...NEWER, downgradeRefusal: "too old" })];
   assert.match(plan(refusing, DOWNGRADE).refusal, /cp: too old/);
 });

@@ -29,7 +29,7 @@ export async function add({ nodes, node: { name, entry, wanted }, note }: NodeWo
 
 /** Starts etcd on one control plane, once it is certain that no other one has a cluster. */
 export async function bootstrap({ nodes, node, wait }: NodeWork): Promise<void> {
-  await waitUntil("the bootstrap", async () => {
+  await waitUntil("etcd to be bootstrapped", async () => {
     const states = await readStates(nodes.members().filter((one) => one.isControlPlane));
     if (states.some(hasQuorum)) return undefined;
     if (states.some(({ answer }) => answer?.state?.etcd)) return "waiting for etcd";
@@ -46,7 +46,7 @@ function awaitsBootstrap({ answer }: NodeState): boolean {
 }
 
 function lateReason(state: NodeState): string {
-  if (!answers(state)) return `waiting for ${state.name} to answer`;
+  if (!answers(state)) return `waiting for ${state.name} to respond`;
   const problem = diagnose([state], Date.now()).causes.find(isSerious);
   const cause = problem ? `: ${problem.summary}: ${quoted(problem.detail)}` : "";
   return `waiting for ${state.name} to start${cause}`;

@@ -116,7 +116,7 @@ export interface Plan {
 /** A kubelet counts as running if its Lease is younger than this. It renews it every 10 seconds. */
 const ALIVE_MS = 20_000;
 const RESTORE = '"talosctl backup restore --identity FILE"';
-const NEW_SECRETS = 'after "talosctl rotate-ca", put the new secrets into the folder';
+const NEW_SECRETS = 'if you ran "talosctl rotate-ca", copy the new secrets into the cluster folder';
 
 export function makePlan(facts: Facts, request: Request): Plan {
   const plan: Plan = { steps: [], refusals: [], skipped: [], pending: [], notes: [] };
@@ -137,7 +137,7 @@ export function makePlan(facts: Facts, request: Request): Plan {
   const setExtensions = (node: NodeFacts) => extensionSteps(node, plan);
   const add = (isControlPlane: boolean) =>
     chosen.filter((node) => node.fingerprint && !!node.isControlPlane === isControlPlane).map((n) =>
-      step("add", n, `configure the new machine at ${n.node}, with the key ${n.fingerprint}`, {
+      step("add", n, `configure the new machine at ${n.node}, with fingerprint ${n.fingerprint}`, {
         warnings: n.wanted?.warnings ?? [],
         effects: installEffects(n.wanted?.config),
       })
@@ -176,7 +176,7 @@ export function makePlan(facts: Facts, request: Request): Plan {
   }
   for (const name of request.remove) {
     if (facts.nodes.some((node) => isNamed(node, name))) continue;
-    plan.notes.push(`${name}: nothing to remove, the cluster lists no such node`);
+    plan.notes.push(`${name}: nothing to remove; the cluster has no such node`);
   }
   return plan;
 }
@@ -229,8 +229,9 @@ function checkSecrets(nodes: readonly NodeFacts[], { fresh }: Request, plan: Pla
     untrusted.length > nodes.length / 2;
   if (isOtherCluster) {
     plan.refusals.push(
-      "The folder or its secrets are wrong or out of date: no node has a certificate from them. " +
-        "Only if the machines are new, add --new HOST=FINGERPRINT for each, as its console shows it",
+      "The cluster folder or its secrets are wrong or out of date: no node has a certificate " +
+        "issued by its CA. Only if these are new machines, add --new HOST=FINGERPRINT for each, " +
+        "using the fingerprint on its console",
     );
     return untrusted;
   }
@@ -239,7 +240,8 @@ function checkSecrets(nodes: readonly NodeFacts[], { fresh }: Request, plan: Pla
   const hosts = differing.map(({ name }) => name).join(", ");
   const secrets = [...new Set(differing.flatMap(({ otherSecrets = [] }) => otherSecrets))];
   plan.refusals.push(
-    `${hosts}: the folder has other secrets (${secrets.join(", ")}); ${NEW_SECRETS}`,
+    `${hosts}: the secrets in the cluster folder do not match (${secrets.join(", ")}); ` +
+      NEW_SECRETS,
   );
   return differing;
 }
@@ -248,29 +250,36 @@ function checkNode(node: NodeFacts, facts: Facts, request: Request, plan: Plan):
   if (isTalos(node)) return checkTalosNode(node, request, plan);
   const { name, error = "" } = node;
   const refuse = (reason: string) => void plan.refusals.push(`${name}: ${reason}`);
-  if (activity(node)) plan.pending.push(`${name} ${activity(node)}; sync waits for the result`);
+  if (activity(node)) {
+    plan.pending.push(`${name} ${activity(node)}; sync will wait for it to finish`);
+  }
   if (!node.entry) {
     plan.pending.push(
-      `${name} (${node.node}) is not in the folder: add it, or use --remove ${name}`,
+      `${name} (${node.node}) is not in the cluster folder: add it, or use --remove ${name}`,
     );
   }
   const matters = node.isControlPlane && isInCluster(node);
   if (!request.selected.includes(name) && !matters) return;
   if (isReplaced(node, facts.nodes)) {
-    return refuse(`etcd was restored without it; run "talosctl -n ${node.node} etcd rejoin"`);
+    return refuse(
+      `etcd was restored without this node; run "talosctl -n ${node.node} etcd rejoin"`,
+    );
   }
   if (node.fault) return refuse(node.fault);
   if (request.fresh.get(name) && node.running) {
-    plan.notes.push(`${name} already has its configuration, so its fingerprint no longer applies`);
+    plan.notes.push(`${name} is already configured, so its fingerprint no longer applies`);
   }
   if (node.fingerprint) {
     if (!isInCluster(node) || isLeaving(node, request)) return;
-    return refuse(`the cluster still has this node; if that machine is gone, add --remove ${name}`);
+    return refuse(
+      "a node with this name is still in the cluster; if the old machine is gone, " +
+        `add --remove ${name}`,
+    );
   }
   if (node.entry && isUntrusted(node)) {
     return refuse(
-      `${node.node} has no valid certificate of this cluster; if it is a new machine, add --new ` +
-        `${name}=FINGERPRINT, as its console shows it; ${NEW_SECRETS}`,
+      `${node.node} does not have a valid certificate for this cluster; if it is a new machine, ` +
+        `add --new ${name}=FINGERPRINT, using the fingerprint on its console; ${NEW_SECRETS}`,
     );
   }
   if (!answers(node) && (!node.isControlPlane || request.fresh.has(name))) {
@@ -282,17 +291,22 @@ function checkNode(node: NodeFacts, facts: Facts, request: Request, plan: Plan):
   const mayRepair = answers(node) && !facts.nodes.some(hasQuorum) &&
     facts.nodes.some((one) => one.isControlPlane && one.change);
   if (!isDown || mayRepair) return;
-  const removal = facts.nodes.some(hasQuorum) ? `; if it is lost, use --remove ${name}` : "";
-  refuse(`the control plane is down: ${error || 'its etcd fails, see "talosctl why"'}${removal}`);
+  const removal = facts.nodes.some(hasQuorum)
+    ? `; if it is permanently lost, use --remove ${name}`
+    : "";
+  refuse(
+    "the control plane node is down: " +
+      `${error || 'etcd is failing on it; see "talosctl why"'}${removal}`,
+  );
 }
 
 function checkTalosNode(node: NodeFacts, { fresh, promote = [] }: Request, plan: Plan): void {
   const { name } = node;
   const runs = `${name} runs Talos ${node.talosVersion}`;
-  plan.notes.push(`${runs}, so sync does not change it`);
-  if (!node.entry) plan.pending.push(`${name} (${node.node}) is not in the folder: add it`);
+  plan.notes.push(`${runs}, so sync will not change it`);
+  if (!node.entry) plan.pending.push(`${name} (${node.node}) is not in the cluster folder: add it`);
   if (fresh.has(name) || promote.includes(name)) {
-    plan.refusals.push(`${runs}; reset it with Talos' own talosctl, and boot our image first`);
+    plan.refusals.push(`${runs}; reset it with Talos' own talosctl and boot it into this OS first`);
   }
   if (node.isEtcdMember && !hasQuorum(node)) {
     plan.pending.push(`${name}: its etcd member is unhealthy; see "talosctl why"`);
@@ -312,8 +326,8 @@ function upgradeSteps(node: NodeFacts, plan: Plan): Step[] {
   const from = node.release?.version ?? node.answer?.state?.version ?? "";
   if (image === undefined || to === from || image.endsWith(`:${from}`)) return [];
   if (to === undefined) {
-    const why = node.release?.slot ? `${image} names no version` : "it has no installed release";
-    plan.notes.push(`${node.name} stays at ${from}: ${why}`);
+    const why = node.release?.slot ? `${image} has no version tag` : "it has no installed release";
+    plan.notes.push(`${node.name} will stay at ${from}: ${why}`);
     return [];
   }
   const verb = compareVersions(to, from.split("-")[0]!) < 0 ? "downgrade" : "upgrade";
@@ -342,10 +356,13 @@ function configureSteps(node: NodeFacts, plan: Plan): Step[] {
   if (!node.change) return [];
   const { refusal, isInvalid, ...details } = node.change;
   if (isInvalid && ![undefined, node.release?.version].includes(wantedRelease(node))) {
-    details.warnings = [`it can be checked only after the upgrade; this release says: ${refusal}`];
+    details.warnings = [
+      "this change can only be validated after the upgrade; the running release reports: " +
+      refusal,
+    ];
   } else if (refusal) plan.refusals.push(`${node.name}: ${refusal}`);
   const summary = node.isPromoted
-    ? "make the worker a control plane, and give it all keys of the cluster"
+    ? "promote the worker to a control plane node and give it all cluster keys"
     : "change the configuration";
   return [step("configure", node, summary, details)];
 }
@@ -356,8 +373,9 @@ function bootstrapSteps({ nodes, runsEtcd, backup }: Facts, request: Request, pl
   const talos = nodes.find(isTalos);
   if (talos) {
     plan.pending.push(
-      `no etcd member was found, and etcd is not bootstrapped: ${talos.name} runs Talos, and may ` +
-        'belong to a running cluster; if there is none, run "talosctl bootstrap" on a control plane',
+      `no etcd members found, but not bootstrapping etcd: ${talos.name} runs Talos and may ` +
+        'belong to a running cluster; if it does not, run "talosctl bootstrap" on a control ' +
+        "plane node",
     );
     return [];
   }
@@ -367,12 +385,13 @@ function bootstrapSteps({ nodes, runsEtcd, backup }: Facts, request: Request, pl
     (node.isControlPlane || request.selected.includes(node.name))
   );
   const obstacle = backup
-    ? `the bucket has the backup ${backup}; restore it with ${RESTORE}`
+    ? `the bucket contains the backup ${backup}; restore it with ${RESTORE}`
     : former
-    ? `${former.name} was in a cluster; if no control plane has its data, run ${RESTORE}`
-    : unknown && `${unknown.name} does not answer, and may have been in a cluster`;
+    ? `${former.name} used to be in a cluster; if no control plane node still has its etcd data, ` +
+      `run ${RESTORE}`
+    : unknown && `${unknown.name} is not responding, and may have been part of a cluster`;
   if (!obstacle) return [step("bootstrap", first, "bootstrap a new cluster")];
-  plan.pending.push(`etcd does not run, and is not bootstrapped: ${obstacle}`);
+  plan.pending.push(`etcd is not running, and sync will not bootstrap it: ${obstacle}`);
   return [];
 }
 
@@ -380,25 +399,27 @@ function removalSteps(node: NodeFacts, staying: readonly NodeFacts[], plan: Plan
   const { name } = node;
   if (isTalos(node)) {
     plan.refusals.push(
-      `${name} runs Talos ${node.talosVersion}; reset it with Talos' own talosctl or switch ` +
-        "the machine off, and then run this command again",
+      `${name} runs Talos ${node.talosVersion}; reset it with Talos' own talosctl or power it ` +
+        "off, then run this command again",
     );
     return [];
   }
   const hasCluster = staying.some((one) => one.entry && hasQuorum(one));
-  if (node.entry && !node.fingerprint) plan.notes.push(`${name}: delete it from the folder, too`);
+  if (node.entry && !node.fingerprint) {
+    plan.notes.push(`${name}: remember to delete it from the cluster folder too`);
+  }
   if (!answers(node) && !isInCluster(node) && (hasCluster || node.fingerprint)) return [];
   const fault = !hasCluster
-    ? "no other control plane of the folder has a quorum"
+    ? "no other control plane node in the cluster folder has etcd quorum"
     : !answers(node) && heartbeatMs(node) < ALIVE_MS &&
-      "its API does not answer, but its kubelet still runs; switch the machine off";
+      "its API is not responding, but its kubelet is still running; power off the machine";
   if (fault) plan.refusals.push(`${name}: Cannot remove the node: ${fault}`);
   const erase = "erase STATE and EPHEMERAL, and shut it down";
   if (answers(node) && (!node.isControlPlane || hasQuorum(node))) {
     return [step("remove", node, `drain the node, remove it from the cluster, ${erase}`)];
   }
-  const rest = answers(node) ? `, ${erase}` : "; its disk is not erased";
-  return [step("evict", node, `remove the node that is down from the cluster${rest}`)];
+  const rest = answers(node) ? `, ${erase}` : "; its disk will not be erased";
+  return [step("evict", node, `remove the failed node from the cluster${rest}`)];
 }
 
 /**
@@ -415,9 +436,9 @@ export function planLines(
     ({ host, summary, diff, effects = [], warnings = [], reboots }, at) => {
       const same = steps.slice(0, at).find((one) => changed(one.diff) === changed(diff));
       const details = [
-        ...!diff ? [] : same ? [`the same difference as on ${same.host}`] : [diff.trimEnd()],
+        ...!diff ? [] : same ? [`same changes as on ${same.host}`] : [diff.trimEnd()],
         ...effects.map(withCluster),
-        ...reboots ? ["the node reboots"] : [],
+        ...reboots ? ["the node will reboot"] : [],
         ...warnings.map((line) => `warning: ${withCluster(line)}`),
       ];
       return [`${at + 1}. ${host}: ${summary}`, ...details.map((one) => one.replace(/^/gm, "   "))];

@@ -68,13 +68,13 @@ Deno.test("makePlan() orders releases, configurations, new machines, Kubernetes 
     "upgrade w1, upgrade c1, upgrade w2, configure w1, configure c1, configure w2, add c3, " +
       "upgrade-k8s Kubernetes, remove c2",
   );
-  assert.equal(text.match(/the same difference as on w1/g)?.length, 2);
+  assert.equal(text.match(/same changes as on w1/g)?.length, 2);
 });
 
 Deno.test("makePlan() refuses a control plane that is down, unless it is removed or repaired first", () => {
   const others = [node("c1", { change }), node("w1", { change })];
   const nodes = [...others, silent("c2", DOWN)];
-  assert.match(plan(nodes).refusal, /^c2: the control plane is down: no route/);
+  assert.match(plan(nodes).refusal, /^c2: the control plane node is down: no route/);
   const removal = plan(nodes, { remove: ["c2"] });
   assert.deepEqual([removal.refusal, removal.order], ["", "evict c2, configure w1, configure c1"]);
   const repair = plan([...others, node("c2", { change, ...answer(EtcdState.NO_QUORUM) })]);
@@ -106,7 +106,7 @@ Deno.test("makePlan() replaces an erased machine once, and never one whose kubel
   assert.equal(plan(erased, both).order, "evict c2, add c2");
   assert.equal(plan([node("c1"), node("c2")], both).order, "");
   const impostor = silent("c2", { ...BLANK, ...listed(3n) });
-  assert.match(plan([node("c1"), impostor], both).refusal, /kubelet still runs/);
+  assert.match(plan([node("c1"), impostor], both).refusal, /kubelet is still running/);
   assert.match(plan([node("c1")], { remove: ["c1"] }).refusal, /no other control plane/);
 });
 
@@ -114,10 +114,13 @@ Deno.test("makePlan() blames the folder in one line only if no node has its cert
   const foreign = (name: string) => silent(name, { error: "invalid peer certificate" });
   const { refusals } = plan(["c1", "c2", "w1"].map(foreign), { runsEtcd: false });
   assert.equal(refusals.length, 1);
-  assert.match(refusals.join(), /^The folder or its secrets are wrong/);
+  assert.match(refusals.join(), /^The cluster folder or its secrets are wrong/);
   assert.match(plan([node("c1"), foreign("w1"), foreign("w2")]).refusal, /^w1: .*--new w1=/);
   const outdated = ["c1", "c2"].map((name) => node(name, { otherSecrets: ["etcdCa"] }));
-  assert.match(plan(outdated).refusal, /^c1, c2: the folder has other secrets \(etcdCa\);/);
+  assert.match(
+    plan(outdated).refusal,
+    /^c1, c2: the secrets in the cluster folder do not match \(etcdCa\);/,
+  );
 });
 
 Deno.test("makePlan() refuses old secrets, and what the wanted release refuses", () => {
@@ -126,7 +129,7 @@ Deno.test("makePlan() refuses old secrets, and what the wanted release refuses",
   assert.equal(plan([node("c1", invalid)]).refusal, "c1: unknown key");
   const later = plan([node("c1", { ...invalid, ...OUTDATED })]);
   assert.equal(later.refusal, "");
-  assert.match(later.text, /only after the upgrade/);
+  assert.match(later.text, /validated after the upgrade/);
 });
 
 Deno.test("makePlan() only reports a trial, and a node that the folder lacks", () => {
@@ -135,7 +138,7 @@ Deno.test("makePlan() only reports a trial, and a node that the folder lacks", (
     node("w1", { entry: undefined }),
   ]);
   assert.equal(order, "");
-  assert.match(text, /^c1 has a release on trial.*\nw1 .* is not in the folder/);
+  assert.match(text, /^c1 has a release on trial.*\nw1 .* is not in the cluster folder/);
 });
 
 Deno.test("batches() joins only workers, and not the first one", () => {

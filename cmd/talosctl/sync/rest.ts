@@ -50,7 +50,7 @@ export async function surveyWhenIdle(
   rollout: Rollout,
 ): Promise<{ readonly facts: Facts; readonly verdicts: readonly string[] }> {
   const { wait: { timeoutMs, signal }, heartbeat } = rollout;
-  heartbeat.begin("reading the state of the nodes");
+  heartbeat.begin("reading node status");
   const onTrial = new Set<string>();
   const endMs = performance.now() + timeoutMs;
   let idleSinceMs: number | undefined;
@@ -63,7 +63,7 @@ export async function surveyWhenIdle(
     }
     const busy = facts.nodes.find(activity);
     if (busy) {
-      if (isLate) throw new Error(`${busy.name} still ${activity(busy)}`);
+      if (isLate) throw new Error(`timed out waiting for ${busy.name}, which ${activity(busy)}`);
       heartbeat.waiting(`waiting for ${busy.name}, which ${activity(busy)}`);
       idleSinceMs = undefined;
     } else {
@@ -75,7 +75,7 @@ export async function surveyWhenIdle(
         return { facts, verdicts: verdicts.flat() };
       }
       const reason = away.fault ?? away.error ?? "it is not ready";
-      heartbeat.waiting(`waiting for ${away.name}, at most 3 minutes: ${reason}`);
+      heartbeat.waiting(`waiting up to 3 minutes for ${away.name}: ${reason}`);
     }
     await systemClock.sleep(POLL_MS, signal);
     signal.throwIfAborted();
@@ -87,7 +87,7 @@ async function verdictOf(nodes: Nodes, name: string): Promise<string[]> {
   const changes = await readChanges(nodes.client(name)).catch(() => []);
   const state = changes.findLast(({ state }) => state !== "staged")?.state;
   if (state !== "kept" && state !== "rolledBack") return [];
-  return [`${name} has ${state === "kept" ? "kept" : "rolled back"} the change that was on trial`];
+  return [`${name} ${state === "kept" ? "kept" : "rolled back"} the change that was on trial`];
 }
 
 /** Repeats a survey that has failed, because a node can stop between two calls. */

@@ -144,19 +144,23 @@ async function planAndRun(
 }
 
 async function confirm({ session }: Nodes): Promise<void> {
-  if (!session.host.interactive) throw new UsageError("Cannot ask without a terminal: add --yes");
-  if (!await session.confirm("Run this plan?")) throw new Error("The plan was not accepted.");
+  if (!session.host.interactive) {
+    throw new UsageError("Cannot ask for confirmation without a terminal: add --yes");
+  }
+  if (!await session.confirm("Apply this plan?")) {
+    throw new Error("Canceled; the plan was not applied.");
+  }
 }
 
 function summarize({ steps, pending }: Plan, match: string): string {
-  if (pending.length > 0) return `no step is left, but ${pending.join("; and ")}`;
-  return `${steps.length === 0 ? "nothing to do, " : ""}${match}`;
+  if (pending.length > 0) return `no steps remain, but ${pending.join("; and ")}`;
+  return `${steps.length === 0 ? "nothing to do; " : ""}${match}`;
 }
 
 /** Says which nodes match the folder. Talos nodes are never compared with it. */
 export function matchText({ nodes }: Facts, isPartial: boolean): string {
-  const exception = nodes.some(isTalos) ? ", except that Talos nodes were not compared" : "";
-  return `the ${isPartial ? "selected nodes" : "nodes"} match the folder${exception}`;
+  const exception = nodes.some(isTalos) ? " (Talos nodes were not compared)" : "";
+  return `the ${isPartial ? "selected nodes" : "nodes"} match the cluster folder${exception}`;
 }
 
 async function backUp(nodes: Nodes, facts: Facts, heartbeat: Heartbeat): Promise<void> {
@@ -167,8 +171,8 @@ async function backUp(nodes: Nodes, facts: Facts, heartbeat: Heartbeat): Promise
   const isChanged = able.some(({ running, wanted }) =>
     !isDeepStrictEqual(running?.config.cluster.backup, wanted?.config.cluster.backup)
   );
-  if (isChanged) return note("no backup is taken first, because cluster.backup changes");
-  heartbeat.begin("saving a backup");
+  if (isChanged) return note("skipping the backup, because this rollout changes cluster.backup");
+  heartbeat.begin("taking a backup");
   const { backUpFirst } = await import("../backup/hooks.ts");
   await backUpFirst(nodes.controlPlanes(), able.map(({ node }) => node), note);
 }
@@ -193,17 +197,17 @@ export function batches(steps: readonly Step[], workers: readonly string[], max:
 
 /** The last line of a step that is done. */
 const RESULTS: Readonly<Record<Step["action"], string>> = {
-  unstage: "has no staged change any more",
-  upgrade: "runs the new release",
-  configure: "has the new configuration",
-  "set-extensions": "has the extensions of the folder",
-  add: "has its first configuration",
-  bootstrap: "has started etcd",
-  "upgrade-k8s": "runs the version of the folder",
-  "downgrade-k8s": "runs the version of the folder",
+  unstage: "staged change discarded",
+  upgrade: "running the new release",
+  configure: "configuration applied",
+  "set-extensions": "extensions updated",
+  add: "initial configuration applied",
+  bootstrap: "etcd bootstrapped",
+  "upgrade-k8s": "upgrade complete",
+  "downgrade-k8s": "downgrade complete",
   "take-over": "taken over from Talos",
-  remove: "has left the cluster",
-  evict: "is no longer in the cluster",
+  remove: "left the cluster",
+  evict: "removed from the cluster",
 };
 
 /** Runs the steps of a plan. Those that run together all end before the first error is thrown. */
@@ -229,8 +233,8 @@ async function runSteps(
       rollout.heartbeat.progress(host, RESULTS[action], true);
     } catch (error) {
       const end = rollout.wait.signal.aborted
-        ? "the node continues on its own"
-        : "the step has failed";
+        ? "interrupted; the step continues on the node"
+        : "the step failed";
       rollout.heartbeat.progress(host, end, true);
       throw error;
     }
@@ -251,7 +255,7 @@ async function finish(run: Run, { steps, skipped }: Plan, request: Request): Pro
   // Wait for all new hosts, including those that an interrupted run has already configured.
   for (const name of request.fresh.keys()) {
     await awaitNew(run, name, hasCluster);
-    rollout.heartbeat.progress(name, hasCluster ? "is in the cluster" : "is configured", true);
+    rollout.heartbeat.progress(name, hasCluster ? "joined the cluster" : "configured", true);
   }
   await dismissRollbacks(run, request);
   if (skipped.length > 0) throw new StopError([...skipped, "These nodes were skipped."].join("\n"));
@@ -260,10 +264,12 @@ async function finish(run: Run, { steps, skipped }: Plan, request: Request): Pro
   const hasRest = steps.some(({ action }) => action === "upgrade-k8s") &&
     (await survey(nodes, { ...request, fresh: new Map() })).nodes.some(({ change }) => change);
   if (hasRest) {
-    throw new StopError("Kubernetes is upgraded. Run the command again for other changes.");
+    throw new StopError(
+      "Kubernetes was upgraded. Run the command again to apply the remaining changes.",
+    );
   }
   if (hasCluster && !facts.runsEtcd) {
-    progress.note('For access to Kubernetes, run "talosctl kubeconfig".');
+    progress.note('To access Kubernetes, run "talosctl kubeconfig".');
   }
 }
 
@@ -297,13 +303,13 @@ async function awaitNew(run: Run, name: string, hasCluster: boolean): Promise<vo
     const state = (await readStates(nodes.members())).find((one) => one.name === name)!;
     // Only control planes must answer. A worker may need Kubernetes to find the control planes,
     // which sign its certificate.
-    if (state.isControlPlane && !answers(state)) return "waiting for the node to answer";
+    if (state.isControlPlane && !answers(state)) return "waiting for the node to respond";
     if (!hasCluster || state.listed) return undefined;
     return state.listFault ?? "waiting for the Node to register";
   };
   try {
     if (hasCluster && !lacksNetwork) await rollout.verifyNew(name);
-    else await waitUntil("the start of the node", startFault, { ...rollout.wait, say });
+    else await waitUntil("the node to start", startFault, { ...rollout.wait, say });
   } catch (error) {
     throw new StopError(`${name}: ${refusalText(error)}`);
   }

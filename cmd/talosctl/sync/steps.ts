@@ -73,7 +73,7 @@ async function setExtensions(work: NodeWork): Promise<void> {
   // After an upgrade in this run, the plan has only predicted what the node has.
   const changes = wantedChanges(node.wanted!, await readNodeExtensions(client));
   if (changes.unavailable.length > 0) {
-    note(`its release does not have ${extensionList(changes.unavailable)}`);
+    note(`the node's release does not include ${extensionList(changes.unavailable)}`);
   }
   if (changeSummary(changes) === "") return;
   const { version } = await readReleaseSnapshot(client());

@@ -55,7 +55,7 @@ export function withoutOtherMachine(state: NodeState, listed: Members | undefine
   // A control plane that etcd has removed is still the machine of the Node with its name.
   const isForeign = isProven && !isControlPlane && state.answer?.hostname !== name.split(".")[0];
   if (!isForeign && !listed?.nodes.some(isOwner)) return state;
-  return { name, node, isControlPlane, error: `another node answers at ${node}` };
+  return { name, node, isControlPlane, error: `a different node is responding at ${node}` };
 }
 
 /**

@@ -43,7 +43,7 @@ import { findStrays, memberOf, withoutOtherMachine } from "./strays.ts";
 /** Stands in for the dry run on a worker that is being promoted to a control plane. */
 const PROMOTION = {
   refusal: "",
-  warnings: ["the node checks this configuration only when it gets it, and cannot roll it back"],
+  warnings: ["the node cannot validate this configuration in advance, and cannot roll it back"],
   effects: [],
   reboots: true,
   isInvalid: false,
@@ -156,7 +156,7 @@ async function findBackup({ folder, session }: Nodes, facts: readonly NodeFacts[
 
 /** Returns why a machine can't get its first configuration, or undefined if it can. */
 function maintenanceFault({ error, answer, talosVersion }: NodeReport): string | undefined {
-  if (talosVersion) return `it runs Talos ${talosVersion}; boot it from our image first`;
+  if (talosVersion) return `it runs Talos ${talosVersion}; boot it into this OS first`;
   return answer?.state?.machineType ? "it is being installed" : error;
 }
 
@@ -194,7 +194,9 @@ async function findTakeover(
   const working = states.filter((state) => hasQuorum(state) && !isTalos(state));
   if (working.length === 0) return {};
   // The pending changes may be what fixes Kubernetes, so don't wait for it to respond.
-  if (hasChanges && !listedMembers(states)) return { takeoverFault: "Kubernetes does not respond" };
+  if (hasChanges && !listedMembers(states)) {
+    return { takeoverFault: "Kubernetes is not responding" };
+  }
   const members = nodes.members().filter(({ name }) => working.some((one) => one.name === name));
   try {
     return { takeover: await possibleTakeover(new ClusterCalls(() => members)) };
@@ -243,18 +245,19 @@ function identityFault(
   // Accept the node only if it already matches the folder, as it does when `sync` is run again.
   const lacksRole = role === "control-plane" && !isProven;
   if (fresh.get(host) && (differs || lacksRole)) {
-    return `the machine at ${address} is not the one in maintenance mode with the given ` +
-      "fingerprint: a configured node of the cluster answers there; check the address, or if " +
-      `that is the right node, leave ${host} out of --new`;
+    return `the machine at ${address} is an already configured cluster node, not the one in ` +
+      "maintenance mode with the given fingerprint; check the address, " +
+      `or if this is the right node, remove ${host} from --new`;
   }
   if (!lacksRole || promote.includes(host)) return undefined;
-  return `the folder makes it a control plane, but a worker answers at ${address}; if you trust ` +
-    `that machine with all keys of the cluster, add --promote ${host}`;
+  return `the cluster folder lists it as a control plane node, but ${address} is a worker; ` +
+    `if you trust that machine with all cluster keys, add --promote ${host}`;
 }
 
 function demotionFault({ host }: FolderNode): string {
-  return "the folder makes it a worker, but it is a control plane with the keys of the cluster; " +
-    `erase it with "sync --remove ${host}", switch it on, and add it with "sync --new ${host}"`;
+  return "the cluster folder lists it as a worker, but it is a control plane node that holds the " +
+    `cluster keys; erase it with "sync --remove ${host}", power it on, ` +
+    `and add it back with "sync --new ${host}"`;
 }
 
 async function compare(nodes: Nodes, entry: FolderNode, request: Request): Promise<Comparison> {
@@ -333,7 +336,7 @@ interface CheckTerms extends Pick<Request, "skipWorkloadCheck"> {
 
 function parseRunning(text: string): Running {
   const { config, errors } = parseConfig(text, { own: true });
-  if (!config) throw new Error(`Cannot read its configuration: ${errors[0]?.message}`);
+  if (!config) throw new Error(`Cannot parse the node's configuration: ${errors[0]?.message}`);
   return { text, config };
 }
 
@@ -363,7 +366,9 @@ async function checkDowngrade(
   terms: CheckTerms,
 ): Promise<string> {
   const { refusal, isInvalid } = await checkNode(client, lowered, terms);
-  return isInvalid ? `${refusal}\nchange that first, with the running version` : refusal;
+  return isInvalid
+    ? `${refusal}\nfix this first, while still on the current Kubernetes version`
+    : refusal;
 }
 
 /**

@@ -20,9 +20,15 @@ export async function addContainer(
 ): Promise<string> {
   const { directory, state: { containers, endpoint, folder, name, nodes } } = record;
   const refusal = (why: string) => new Error(`Cannot add a node to cluster "${name}": ${why}`);
-  if (!containers) throw refusal("only clusters of --provisioner container can grow");
-  if (!endpoint) throw refusal("only its one node can reach its endpoint; create it with --blank");
-  if (nodes.length >= MAX_NODES) throw refusal(`it has the maximum of ${MAX_NODES} nodes`);
+  if (!containers) {
+    throw refusal("nodes can only be added to clusters created with --provisioner container");
+  }
+  if (!endpoint) {
+    throw refusal(
+      "its Kubernetes endpoint is only reachable from its single node; recreate it with --blank",
+    );
+  }
+  if (nodes.length >= MAX_NODES) throw refusal(`it already has the maximum of ${MAX_NODES} nodes`);
   if (!await new Containers(directory, record.state).process()) {
     throw refusal(`it is not running; run "${record.command("start")}"`);
   }
@@ -40,7 +46,7 @@ export async function addContainer(
   await createVolumes(directory, node, true);
   await record.add({ nodes: [...nodes, node], hasBlankNodes: true });
   await startBlank(record, [node], options);
-  const waits = `${node.name} (${node.ip}) is blank`;
+  const waits = `${node.name} (${node.ip}) is waiting for a configuration`;
   if (!folder) return `${waits}; run: talosctl apply-config --insecure -n ${node.address} -f FILE`;
   const path = join(folder, CLUSTER_FILE);
   const file = parseDocument(await Deno.readTextFile(path).catch(() => ""));
@@ -49,5 +55,5 @@ export async function addContainer(
   }
   file.addIn(["nodes"], folderEntry(node));
   await writeWhole(path, file.toString({ lineWidth: 0 }), SECRET);
-  return `${waits}, and listed in ${path}; run: ${syncCommand(folder, [node])}`;
+  return `${waits} and was added to ${path}; run: ${syncCommand(folder, [node])}`;
 }

@@ -64,7 +64,9 @@ export async function removeGroup(directory: string): Promise<void> {
   const isEmpty = async () =>
     !(await Deno.readTextFile(join(group, "cgroup.events"))).includes("populated 1");
   if (!await pollUntil(isEmpty, { pauseMs: POLL_MS, limitMs: END_MS })) {
-    throw new Error(`Cannot end the processes in "${group}": they survive SIGKILL; try again`);
+    throw new Error(
+      `Cannot stop the processes in "${group}": they are still running after SIGKILL; try again`,
+    );
   }
   await removeTree(group);
 }

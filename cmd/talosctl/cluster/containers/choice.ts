@@ -23,12 +23,14 @@ export async function chooseProvisioner(facts: ChoiceFacts): Promise<Provisioner
   if (hostFault === undefined) {
     return {
       provisioner: "container",
-      note: "No hardware acceleration: using containers; --provisioner qemu emulates machines.",
+      note: "No hardware acceleration, so using containers. For emulated VMs, " +
+        "use --provisioner qemu.",
     };
   }
   return {
     provisioner: "qemu",
-    note: `No hardware acceleration: emulating machines, which is slow, because ${hostFault}.`,
+    note: "No hardware acceleration, so using emulated VMs, which are slow. " +
+      `Containers are not an option: ${hostFault}.`,
   };
 }
 

@@ -26,14 +26,14 @@ Deno.test("hostFault() names what the host lacks, and how to get it", () => {
     read: (path: string) => path.endsWith(end) ? text : FILES[path],
   });
   const cases: [Partial<HostFacts>, RegExp][] = [
-    [{ system: "darwin" }, /need Linux;/],
+    [{ system: "darwin" }, /need a Linux/],
     [{ release: "5.4.0-1" }, /need Linux 5\.14 or later/],
     [{ uid: 1000 }, /need root; .* sudo/],
     [{ hasProgram: (name) => name !== "ip" }, /^ip is missing; .*apt-get install iproute2/],
     [file("mounts", "cgroup2 /sys/fs/cgroup cgroup2 ro 0 0\n"), /cgroup v2 is not mounted/],
-    [file("max_user_namespaces", "0\n"), /user namespaces are off/],
-    [file("status", "CapEff:\t00000000a80425fb\n"), /in an unprivileged container/],
-    [file("uid_map", "0 100000 65536\n"), /in an unprivileged container/],
+    [file("max_user_namespaces", "0\n"), /user namespaces are disabled/],
+    [file("status", "CapEff:\t00000000a80425fb\n"), /inside an unprivileged container/],
+    [file("uid_map", "0 100000 65536\n"), /inside an unprivileged container/],
     [file("iptables"), /modprobe br_netfilter/],
   ];
   for (const [facts, reason] of cases) {
@@ -80,13 +80,13 @@ Deno.test("chooseProvisioner() takes containers instead of emulated machines, if
   };
   const chosen = await chooseProvisioner(facts);
   assert.equal(chosen.provisioner, "container");
-  assert.match(chosen.note ?? "", /using containers; --provisioner qemu/);
+  assert.match(chosen.note ?? "", /using containers\. For emulated VMs, use --provisioner qemu/);
   for (const other of [{ needsMachines: true }, { isEmulated: async () => false }]) {
     assert.deepEqual(await chooseProvisioner({ ...facts, ...other }), { provisioner: "qemu" });
   }
   const slow = await chooseProvisioner({ ...facts, hostFault: "containers need root" });
   assert.equal(slow.provisioner, "qemu");
-  assert.match(slow.note ?? "", /emulating machines, .* because containers need root/);
+  assert.match(slow.note ?? "", /using emulated VMs, .*: containers need root/);
 });
 
 Deno.test("parentGroup() returns the nearest group that passes on controllers, or the own", () => {

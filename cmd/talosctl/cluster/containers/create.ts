@@ -18,7 +18,9 @@ import { requireHost, startBlank, startNodes } from "./start.ts";
 export async function createContainers(host: Host, given: CreateOptions): Promise<CreatedCluster> {
   const options = { ...given, isNative: true, network: { ...given.network, withoutDhcp: true } };
   const { boot, directory, name, until } = options;
-  if (boot.source.kind !== "kernel") throw new TypeError("Cannot start containers from a medium");
+  if (boot.source.kind !== "kernel") {
+    throw new TypeError("Cannot start containers from a boot image");
+  }
   await refuseExisting(options);
   requireHost(`create cluster "${name}"`, needsKubernetes(until), directory);
   // An interrupted command may have left files, but no state.

@@ -59,7 +59,7 @@ export function hostFault(
   { kubernetes, directory }: { readonly kubernetes: boolean; readonly directory?: string },
   { system, release, uid, hasProgram, read }: HostFacts = thisHost(),
 ): string | undefined {
-  if (system !== "linux") return "containers need Linux; use such a host";
+  if (system !== "linux") return "containers need a Linux host";
   const [major = 0, minor = 0] = release.split(".").map((part) => parseInt(part));
   if ((major - OLDEST_LINUX[0] || minor - OLDEST_LINUX[1]) < 0) {
     return `containers need Linux ${OLDEST_LINUX.join(".")} or later; update the kernel`;
@@ -68,17 +68,17 @@ export function hostFault(
   const capabilities = /^CapEff:\s*(\w+)/m.exec(read("/proc/self/status") ?? "")?.[1] ?? "0";
   const hasAllUsers = /^\s*0\s+0\s+4294967295\s*$/.test(read("/proc/self/uid_map") ?? "");
   if (!hasAllUsers || !(BigInt(`0x${capabilities}`) & CAP_SYS_ADMIN)) {
-    return "containers cannot run in an unprivileged container; run the command on its host";
+    return "the nodes cannot run inside an unprivileged container; run the command on the host";
   }
   for (const [name, source] of Object.entries(PROGRAMS)) {
     if (!hasProgram(name)) return `${name} is missing; install it (apt-get install ${source})`;
   }
   const mounts = read("/proc/self/mounts") ?? "";
   if (!/ cgroup2 rw/.test(mounts)) {
-    return "cgroup v2 is not mounted writable; boot with systemd.unified_cgroup_hierarchy=1";
+    return "cgroup v2 is not mounted read-write; boot with systemd.unified_cgroup_hierarchy=1";
   }
   if (!Number(read("/proc/sys/user/max_user_namespaces"))) {
-    return 'user namespaces are off; run "sysctl user.max_user_namespaces=1000"';
+    return 'user namespaces are disabled; run "sysctl user.max_user_namespaces=1000"';
   }
   if (kubernetes && read("/proc/sys/net/bridge/bridge-nf-call-iptables") === undefined) {
     return 'the pod network needs a kernel module; run "modprobe br_netfilter"';
@@ -86,7 +86,8 @@ export function hostFault(
   const holder = parseMounts(mounts)
     .findLast(({ target }) => `${directory}/`.startsWith(target.replace(/\/?$/, "/")));
   if (kubernetes && holder?.type === "overlay") {
-    return `pods cannot run on the overlay filesystem of ${directory}; choose another with --state`;
+    return `${directory} is on an overlay filesystem, where pods cannot run; ` +
+      "choose another directory with --state";
   }
   return undefined;
 }
@@ -104,8 +105,8 @@ export function limitWarnings(nodes: number, { read }: HostFacts = thisHost()): 
     const limit = Number(read(`/proc/sys/${name.replaceAll(".", "/")}`) ?? Infinity);
     const needed = nodes * perNode;
     if (limit >= needed) return [];
-    return `warning: all nodes share the host's ${name} of ${limit}, so pods may not start; ` +
-      `run "sysctl ${name}=${4 * needed}"`;
+    return `warning: all nodes share the host's ${name} limit of ${limit}, ` +
+      `so pods may fail to start; run "sysctl ${name}=${4 * needed}"`;
   });
 }
 
@@ -113,5 +114,7 @@ export function limitWarnings(nodes: number, { read }: HostFacts = thisHost()): 
 export async function run(program: string, ...args: readonly string[]): Promise<string> {
   const { success, stdout, stderr } = await runWithLimit(program, args, RUN_MS);
   if (success) return stdout;
-  throw new Error(`Cannot run "${[program, ...args].join(" ")}": ${stderr.trim() || "it failed"}`);
+  throw new Error(
+    `Cannot run "${[program, ...args].join(" ")}": ${stderr.trim() || "no error message"}`,
+  );
 }

@@ -100,7 +100,7 @@ export class Containers {
     if (pid > 0) return await this.#record(await getProcessRef("network", pid));
     await removeGroup(directory);
     const reason = lastLines(await Deno.readTextFile(join(directory, NETWORK_LOG)), 3).join("; ");
-    throw new Error(`Cannot create the network of the cluster: ${reason || "no answer in time"}`);
+    throw new Error(`Cannot create the cluster network: ${reason || "timed out"}`);
   }
 
   /** Tells the network of new nodes in the state, and of the servers that `configs` name. */
@@ -112,7 +112,8 @@ export class Containers {
       // The real path can be too long for a socket.
       if (await requestUpdate(`/proc/${network.pid}/cwd/${name}`)) continue;
       throw new Error(
-        `Cannot change the network of cluster "${this.state.name}": stop and start it`,
+        `Cannot update the network for cluster "${this.state.name}": ` +
+          "stop the cluster and start it again",
       );
     }
   }

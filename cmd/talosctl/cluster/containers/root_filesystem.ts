@@ -26,8 +26,8 @@ export async function unpackImage(source: string, directory: string): Promise<vo
     Deno.readFile(join(source, name)).catch((cause) => {
       if (!(cause instanceof Deno.errors.NotFound)) throw cause;
       throw new Error(
-        `Cannot find "${join(source, name)}": build the image with "deno task image", or set ` +
-          "--initrd-path to a file next to it",
+        `Cannot find "${join(source, name)}": build the image with "deno task image", ` +
+          "or set --initrd-path to an initramfs in the same directory as that file",
         { cause },
       );
     });
@@ -41,7 +41,8 @@ export async function unpackImage(source: string, directory: string): Promise<vo
   const bytes = await read(SQUASHFS);
   if (createHash("sha256").update(bytes).digest("hex") !== findPart(manifest, SQUASHFS).sha256) {
     throw new ManifestError(
-      `Cannot trust ${SQUASHFS}: its SHA-256 is not that in manifest.json; get the image again`,
+      `Cannot verify ${SQUASHFS}: its SHA-256 does not match manifest.json; ` +
+        "download or build the image again",
     );
   }
   const root = join(directory, UNPACKED.root);

@@ -129,7 +129,8 @@ export async function startContainers(
   requireHost(`start cluster "${name}"`, hasKubernetes, directory);
   if (!place) {
     throw new Error(
-      `Cannot start cluster "${name}": it is incomplete; run "${record.command("destroy")}"`,
+      `Cannot start cluster "${name}": it was not fully created; ` +
+        `run "${record.command("destroy")}"`,
     );
   }
   const config = await openTalosconfig(Deno, place.path);

@@ -12,7 +12,9 @@ import type { GivenSchematic } from "./installer.ts";
 /** Reads machine configurations. A directory stands for the YAML files in it. */
 export async function readMachineFiles(host: Host, paths: readonly string[]): Promise<PlainFile[]> {
   if (paths.some((path) => path.startsWith("https://"))) {
-    throw new UsageError("--import takes only files, which have the cluster's name and endpoint");
+    throw new UsageError(
+      "--import only takes files; the cluster name and endpoint are read from them",
+    );
   }
   const files: PlainFile[] = [];
   for (const path of paths) {

@@ -48,11 +48,13 @@ export function withOurInstaller(text: string, schematic: Schematic | undefined)
   const image = parseConfig(text).config?.machine.install?.image;
   if (!image || !isTalosInstaller(image)) return { text, warnings: [] };
   const id = factoryId(text);
-  const warnings = [`machine.install.image: Talos' installer is replaced by "${IMAGES.installer}"`];
+  const warnings = [
+    `machine.install.image: replaced the Talos installer with "${IMAGES.installer}"`,
+  ];
   if (/installer-secureboot/.test(image)) {
     warnings.push(
-      "Secure Boot: machines don't boot our images while it is on; turn it off in the firmware, " +
-        "or make a build with your own keys",
+      "Secure Boot: this OS does not boot with it enabled; disable it in the firmware, " +
+        "or build images signed with your own keys",
     );
   }
   if (schematic) {
@@ -60,9 +62,9 @@ export function withOurInstaller(text: string, schematic: Schematic | undefined)
   } else if (id) {
     const factory = hideLogin(image).split("/")[0];
     warnings.push(
-      "extensions and kernel arguments: the Image Factory ID hides them; save the schematic from " +
-        `https://${factory}/schematics/${id}, and import again with --schematic ` +
-        'FILE, or set schematicId: "@FILE" in topf.yaml',
+      "extensions and kernel arguments: these cannot be read from the Image Factory ID; download " +
+        `the schematic from https://${factory}/schematics/${id}, ` +
+        'then import again with --schematic FILE or set schematicId: "@FILE" in topf.yaml',
     );
   }
   const value = { machine: { install: { image: IMAGES.installer, ...schematic?.install } } };

@@ -38,8 +38,8 @@ export const IMAGE_FIELDS = [
 
 /** Validation says nothing about these, because every file that Talos generates has them. */
 const WITHOUT_EFFECT: Readonly<Record<string, string>> = {
-  "cluster.discovery.enabled": "no effect, there is no discovery service",
-  "machine.features.diskQuotaSupport": "no effect, there are no project quotas",
+  "cluster.discovery.enabled": "has no effect, because there is no discovery service",
+  "machine.features.diskQuotaSupport": "has no effect, because project quotas are not supported",
 };
 
 /** Talos 1.14 has documents for these settings. A folder generates them in the main document. */
@@ -80,8 +80,8 @@ function refuseUnsupportedKubernetes(path: string, config: MachineConfig): void 
     const fault = kubernetesVersionFault(version);
     if (!fault) continue;
     throw new Error(
-      `Cannot import "${path}": it has images of Kubernetes ${version}, but ${fault}; upgrade ` +
-        "Kubernetes with Talos first, and then import up-to-date files",
+      `Cannot import "${path}": it uses Kubernetes ${version} images, but ${fault}; ` +
+        "upgrade Kubernetes with Talos first, then import the updated files",
     );
   }
 }
@@ -131,16 +131,18 @@ function withGeneratedValues(
   }
   const { type, install } = config.machine;
   if (type === "init") {
-    warnings.push('machine.type: init is replaced by controlplane, because "sync" bootstraps etcd');
+    warnings.push(
+      'machine.type: changed from init to controlplane, because "sync" bootstraps etcd',
+    );
   }
   if (!install?.disk && !(install && hasDiskSelector(install))) {
     changes["machine.install.disk"] = installDisk;
-    warnings.push(`machine.install.disk: not set, so the folder uses ${installDisk}`);
+    warnings.push(`machine.install.disk: not set, so the cluster folder uses ${installDisk}`);
   }
   // Keeping this secret would give every folder a second file to protect, for no benefit.
   if (parseConfig(text).document?.hasIn(["cluster", "secret"])) {
     changes["cluster.secret"] = { $patch: "delete" };
-    warnings.push("cluster.secret: only Talos' discovery service uses it (removed)");
+    warnings.push("cluster.secret: only used by the Talos discovery service (removed)");
   }
   const patch = Object.entries(changes).map(([field, value]) =>
     ({ op: "merge", path: "", value: nested(field, value) }) as const
@@ -156,5 +158,8 @@ function refuseErrors(path: string, errors: readonly Finding[], notes: readonly 
   if (errors.length === 0) return;
   const causes = errors.filter(({ isConsequence }) => !isConsequence).map(({ message }) => message);
   const lines = [...causes, ...notes].map((line) => `\n  - ${line}`);
-  throw new Error(`Cannot import "${path}"; fix a copy of it, and import that:${lines.join("")}`);
+  throw new Error(
+    `Cannot import "${path}"; fix these errors in a copy of the file and import the ` +
+      `copy:${lines.join("")}`,
+  );
 }

@@ -105,15 +105,19 @@ function clusterOf(files: readonly MachineFile[]) {
   const [first] = controlPlanes;
   if (!first) {
     throw new Error(
-      "Cannot import only workers: add a control plane's file, which has the secrets",
+      "Cannot import worker files alone: add a control plane node's file, " +
+        "which contains the cluster secrets",
     );
   }
   const { clusterName, controlPlane } = first.config.cluster;
   const [kubernetesVersion] = controlPlanes
     .flatMap(({ config }) => kubernetesVersions(config).slice(0, 1)).sort(compareVersions);
   if (!clusterName || !kubernetesVersion) {
-    const field = clusterName ? "cluster.apiServer.image with a version" : "cluster.clusterName";
-    throw new Error(`Cannot import "${first.path}": it needs ${field}; add that to a copy of it`);
+    const field = clusterName ? "a versioned cluster.apiServer.image" : "cluster.clusterName";
+    throw new Error(
+      `Cannot import "${first.path}": it needs ${field}; add it to a copy of the file and import ` +
+        "the copy",
+    );
   }
   try {
     // Decoding checks the keys, as every command does when it opens the folder.
@@ -133,8 +137,9 @@ function renderAndCompare(folder: NewFolder, imported: readonly ImportedNode[]) 
     const fields = differences(file, rendered);
     if (fields.length === 0) return { node, config: rendered.config };
     throw new Error(
-      `Cannot import "${file.path}": patches cannot reproduce ${fields.join(", ")}; remove that ` +
-        "from a copy of the file, import the copy, and add it to the folder by hand",
+      `Cannot import "${file.path}": patches cannot reproduce ${fields.join(", ")}; remove these ` +
+        "settings from a copy of the file, import the copy, and add them to the cluster folder " +
+        "manually",
     );
   });
 }
@@ -172,8 +177,8 @@ function isSameInAnyOrder(a: unknown, b: unknown): boolean {
 
 /** Returns each warning once, with the hosts that it is about unless that is all of them. */
 function groupedWarnings(nodes: readonly ImportedNode[]): string[] {
-  const noAddress = "the file has no address; unless DNS resolves the host, set its ip in " +
-    "topf.yaml, with one entry for each machine";
+  const noAddress = "the file has no IP address; unless the hostname resolves in DNS, " +
+    "set ip in topf.yaml, with one entry per machine";
   const all = nodes.flatMap(({ entry: { host, ip }, file }) =>
     [...new Set(file.warnings), ...ip ? [] : [noAddress]].map((text) => ({ host, text }))
   );

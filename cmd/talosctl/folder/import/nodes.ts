@@ -38,7 +38,8 @@ export function refuseOtherClusters(files: readonly MachineFile[]): void {
     if (!first || !other) continue;
     throw new Error(
       `Cannot import "${first.path}" and "${other.path}" together: ${field} differs, so they are ` +
-        "from different clusters or one is out of date; import the current files of one cluster",
+        "from different clusters or one is out of date; import the current files from a single " +
+        "cluster",
     );
   }
 }
@@ -93,8 +94,8 @@ function sharedFile(
     : generic;
   if (only && others.length === 0) return only.file;
   const remedy = ofRole.length > 0
-    ? `use one of the names ${ofRole.map(({ entry }) => entry.host).join(", ")}`
-    : "import such a file, too";
+    ? `use one of these hostnames: ${ofRole.map(({ entry }) => entry.host).join(", ")}`
+    : "include a file for that role in the import";
   throw new UsageError(`Cannot tell which ${role} file ${host} uses: ${remedy}`);
 }
 
@@ -105,8 +106,8 @@ function refuseDuplicates(nodes: readonly ImportedNode[]): void {
       const first = nodes.find(({ entry }) => entry[key] === value);
       if (value === undefined || !first || first === node) continue;
       throw new Error(
-        `Cannot import "${first.file.path}" and "${node.file.path}": both describe the machine ` +
-          `${value}; give each machine once`,
+        `Cannot import "${first.file.path}" and "${node.file.path}": ` +
+          `both describe the machine ${value}; import each machine only once`,
       );
     }
   }
