@@ -54,14 +54,14 @@ for (const [firmware, firstFile, givesUp] of FIRMWARE) {
       {
         await using other = await network.machine(firmware, "52:54:00:aa:bb:02");
         await other.prints(givesUp, STEP_MS);
-        await serve.prints(/bb:02 .* ignored +not named/);
+        await serve.prints(/bb:02 .* ignored +unknown MAC address/);
         assert.doesNotMatch(serve.log, /bb:02 .* offered/);
       }
       await serve.prints(new RegExp(`offered +${firstFile}`));
       await serve.prints(/cp1 +10.5.0.5 +waiting +\/dev\/sda 13 GB/, STEP_MS);
       // It would wait for Kubernetes, whose images this release lacks.
       await using _sync = network.talosctl("sync", "--new", "cp1", "--yes");
-      await serve.prints(/no answer, so that it starts from its disk/, STEP_MS);
+      await serve.prints(/boot request ignored so that the machine boots from disk/, STEP_MS);
       await machine.prints(/machined starts[^]*machined starts/, STEP_MS);
       const cmdline = await eventually(async () => {
         await using read = network.talosctl("read", "/proc/cmdline");

@@ -134,7 +134,7 @@ bootTest(
       applyInsecure("--cert-fingerprint", "AAAA", "--file", "config.yaml"),
     );
     assert.equal(wrong.code, 1);
-    assert.match(wrong.stderr, /none of the pinned fingerprints/);
+    assert.match(wrong.stderr, /does not match any of the pinned fingerprints/);
     const nonsense = await user.file("nonsense.yaml", "machine: {type: 7}\n");
     const refused = await user.run(applyInsecure("--file", nonsense));
     assert.equal(refused.code, 1);
@@ -251,7 +251,7 @@ bootTest("a patch changes one line immediately, and the controllers react to it"
   const before = (await running()).split("\n");
   const patch = ["patch", "mc", "--immediate"];
   const output = await user.print([...patch, ...patchOf("/cluster/clusterName", "patched")]);
-  assert.equal(output, `patched mc at the node ${node.address}\n`);
+  assert.equal(output, `patched mc on node ${node.address}\n`);
   const changed = (await running()).split("\n").filter((line, i) => line !== before[i]);
   assert.deepEqual(changed.map((line) => line.replace(/ #.*/, "").trim()), [
     "clusterName: patched",

@@ -31,7 +31,7 @@ bootTest("sync upgrades the release, and then the configuration", async () => {
   machine = all.use(await startDiskNode(path, options));
   machine.images[NEXT_TAG] = await installerWithLayers(NEXT_TAG, join(path, NEXT_TAG));
   const plan = await syncMachine(machine, { image });
-  assert.match(plan, /^1\. vm: upgrade from .*\n +the node reboots\n2\. vm: change the conf/);
+  assert.match(plan, /^1\. vm: upgrade from .*\n +the node will reboot\n2\. vm: change the conf/);
   await assertPermanent(machine, NEXT_TAG, "B");
   await assertLacksIscsi();
 }, NEEDS);

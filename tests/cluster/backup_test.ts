@@ -60,10 +60,10 @@ containerTest("the folder, the bucket and the key bring back an erased cluster",
 
   await step("only the leader saves, and others on request", async () => {
     assert.equal((await listBackups(bucket)).length, 1);
-    await talosctl(0, /saved the backup/, "backup", "now");
+    await talosctl(0, /saved backup/, "backup", "now");
     await talosctl(0, /^NAME.*\n.*\n.*\n$/, "-n", first, "backup", "list");
     await talosctl(0, /is intact/, "backup", "verify", "--identity", key);
-    await talosctl(0, /saved the backup[^]*updating/, "upgrade-k8s");
+    await talosctl(0, /saved backup[^]*upgrading/, "upgrade-k8s");
   });
 
   await step("a wrong key is rolled back", async () => {
@@ -81,9 +81,9 @@ containerTest("the folder, the bucket and the key bring back an erased cluster",
     const { stdout } = await cluster.inNetwork(["curl", "-s", "--noproxy", "*", url]);
     assert.match(stdout, /code="backup\.failed"[^]*\ntalos_backup_time_seconds \d{10}/);
     await talosctl(0, /./, ...patch({ machine: { nodeLabels: { a: "b" } } }));
-    await talosctl(1, /Cannot take a backup first/, "sync", "--yes");
+    await talosctl(1, /Cannot take a backup before the change/, "sync", "--yes");
   });
-  await step("sync saves first", () => talosctl(0, /saved the backup/, "sync", "--yes"));
+  await step("sync saves first", () => talosctl(0, /saved backup/, "sync", "--yes"));
 
   await step("bad backups are refused, and nothing is erased", async () => {
     const members = await cluster.members();
@@ -103,8 +103,8 @@ containerTest("the folder, the bucket and the key bring back an erased cluster",
     };
     await refuse(/it is a copy of/, snapshot, secrets);
     await refuse(/is not signed/, snapshot, foreign);
-    await talosctl(1, /has a quorum/, ...restore, "--yes");
-    await talosctl(1, /confirm it with --yes/, ...restore, "--force");
+    await talosctl(1, /has quorum/, ...restore, "--yes");
+    await talosctl(1, /add --yes to confirm/, ...restore, "--force");
     assert.deepEqual(await cluster.members(), members);
   });
 
@@ -115,7 +115,7 @@ containerTest("the folder, the bucket and the key bring back an erased cluster",
     const volume = join(cluster.path(first, "var"), "volume");
     await Deno.writeTextFile(volume, "");
     const args = ["-n", first, "backup", "restore", "own.db", "--force", "--yes", "--timeout=4m"];
-    await talosctl(0, /(present data is saved[^]*){3}is restored/, ...args);
+    await talosctl(0, /(saved the current etcd data[^]*){3}was restored/, ...args);
     assert.equal(await kubectl.print(["get", "secrets", "-o", "name"]), "secret/kept\n");
     assert.ok(await exists(volume));
   });
@@ -135,7 +135,7 @@ containerTest("the folder, the bucket and the key bring back an erased cluster",
     await saving;
     assert.deepEqual(await listBackups(bucket), before);
     await talosctl(1, /--skip-unreachable/, ...restore, "--force", "--yes");
-    await talosctl(0, /saved the backup .* MB/, "backup", "now");
+    await talosctl(0, /saved backup .* MB/, "backup", "now");
   });
 
   await step("two commands bring back erased control planes", async () => {
@@ -143,7 +143,7 @@ containerTest("the folder, the bucket and the key bring back an erased cluster",
     for (const node of masters) await cluster.erase(node).then(() => cluster.start(node));
     const hosts = masters.map((node) => cluster.node(node).name).join();
     await talosctl(0, /backup restore/, "sync", "--yes", "--new", hosts);
-    await talosctl(0, /the cluster is restored/, ...restore);
+    await talosctl(0, /the cluster was restored/, ...restore);
     assert.equal(atob(await secret()), "survives");
     assert.deepEqual(await cluster.readyNodes(), cluster.names);
     assert.equal((await cluster.members()).size, 3);

@@ -225,7 +225,7 @@ containerTest("rotate-ca replaces every key, and no pod is refused by the API se
     assert.equal(failures, 0, `of ${writes} writes to etcd`);
   }
   await noting;
-  assert.match(await rotation, /not replaced:\n - the encryption key/);
+  assert.match(await rotation, /not rotated:\n - the encryption key/);
   assert.match(await rotate("first.yaml"), /(nothing to do[^]*){3}/);
   await untilResolved("first");
   // The API server reads the logs from the kubelets of all nodes.

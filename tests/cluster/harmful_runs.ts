@@ -72,7 +72,7 @@ export const HARMFUL_RUNS: readonly HarmfulRun[] = [
     title: "a taint that evicts all pods",
     folder: "all",
     patch: { machine: { nodeTaints: { dedicated: "storage:NoExecute" } } },
-    cause: /no node is left for .*shop\/web.*--skip-workload-check/,
+    cause: /no node could run the pods for .*shop\/web.*--skip-workload-check/,
     times: 3,
   },
   {
@@ -111,7 +111,7 @@ export const HARMFUL_RUNS: readonly HarmfulRun[] = [
     folder: "worker",
     patch: { machine: { nodeLabels: { "topology.kubernetes.io/zone": "zone-a" } } },
     existing: [spreadOverZones("quorum")],
-    cause: /no node is left for pods of Deployment shop\/quorum/,
+    cause: /no node could run the pods for Deployment shop\/quorum/,
   },
   {
     title: "a firewall that closes each replica of a service on the hosts",
@@ -236,7 +236,7 @@ export const HARMFUL_RUNS: readonly HarmfulRun[] = [
     patch: workerFirewall(),
     existing: [nodePortService("web-public", 30080)],
     reachable: ["10.0.2.16:30080", "10.0.2.17:30080"],
-    cause: /^Service shop\/web-public would no longer answer at 10\.0\.2\.16:30080 [^]*NetworkRule/,
+    cause: /^Service shop\/web-public would no longer .* at 10\.0\.2\.16:30080 [^]*NetworkRule/,
   },
   {
     title: "a firewall for workers that lacks a host port",
@@ -244,7 +244,7 @@ export const HARMFUL_RUNS: readonly HarmfulRun[] = [
     patch: workerFirewall(),
     existing: [HOST_PORT_SERVER],
     reachable: ["10.0.2.16:8085", "10.0.2.17:8085"],
-    cause: /^DaemonSet shop\/edge-proxy would no longer answer at 10\.0\.2\.16:8085 /,
+    cause: /^DaemonSet shop\/edge-proxy would no longer be reachable at 10\.0\.2\.16:8085 /,
   },
   {
     title: "a setting of kube-proxy that closes node ports which no pod calls",
@@ -252,9 +252,9 @@ export const HARMFUL_RUNS: readonly HarmfulRun[] = [
     patch: { cluster: { proxy: { extraArgs: { "nodeport-addresses": "192.168.0.0/16" } } } },
     existing: [nodePortService("web-public", 30080)],
     reachable: ["10.0.2.15:30080", "10.0.2.16:30080", "10.0.2.17:30080"],
-    cause: /^Service shop\/web-public no longer answers at /,
+    cause: /^Service shop\/web-public is no longer reachable at /,
     // In a new cluster, the first lines add that the API server has only just started.
-    undoesAfter: /no longer answers(?!.*, and an API server)/,
+    undoesAfter: /is no longer reachable(?!.*, and an API server)/,
   },
   {
     title: "a sysctl that breaks a slow probe, which the first node sees",
@@ -351,7 +351,7 @@ export async function runHarmful(shop: Shop, row: HarmfulRun): Promise<void> {
 async function assertPromptUndo({ operator }: Shop, symptom: RegExp): Promise<void> {
   const lines = await operator.lastLines();
   const secondOf = (pattern: RegExp) => lines.find(({ text }) => pattern.test(text))?.second ?? NaN;
-  const seconds = secondOf(/undoing the run/) - secondOf(symptom);
+  const seconds = secondOf(/undoing the rollout/) - secondOf(symptom);
   assert.ok(seconds < 20, `the undo started after ${seconds} s`);
 }
 
@@ -368,7 +368,10 @@ export async function refuseRestricted(shop: Shop): Promise<void> {
   const { end, cause, steps, text } = await shop.sync();
   assert.equal(end, "undone", text);
   assert.equal(steps.filter(({ state }) => state !== "notStarted").length, 1);
-  assert.match(cause, /shop\/\w+ would get no new pod: “violates PodSecurity[^…]*”\n.* the label /);
+  assert.match(
+    cause,
+    /shop\/\w+ cannot create new pods: “violates PodSecurity[^…]*”\n.* with a pod-security/,
+  );
   assert.doesNotMatch(text, /talos-probe/);
   await shop.works();
 }

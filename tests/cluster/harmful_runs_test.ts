@@ -41,7 +41,7 @@ containerTest(
     const { operator } = shop;
     const kills = operator.kills;
     for (let attempt = 0; attempt < 3 && operator.kills === kills; attempt++) {
-      await operator.run(["sync", "--yes"], 0, /undoing the run/);
+      await operator.run(["sync", "--yes"], 0, /undoing the rollout/);
     }
     assert.equal(operator.kills, kills + 1);
     const { end, steps, commands, text } = await shop.sync();

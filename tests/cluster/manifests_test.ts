@@ -59,7 +59,7 @@ async function checkStopped(shop: Shop): Promise<void> {
   setManifests(shop, [...INSTALLED, configMap("older", { b: "1" }), QUOTA]);
   const { end, cause, commands, text } = await shop.sync();
   assert.deepEqual([end, commands], ["stopped", []], text);
-  assert.match(cause, /have changed or been deleted: ConfigMap shop\/older$/);
+  assert.match(cause, /have been changed or deleted: ConfigMap shop\/older$/);
   assert.equal(await shop.kubectl("get", "configmap", "older", "-o", "jsonpath={.data.a}"), "1");
   assert.equal(await shop.kubectl("get", "resourcequotas", "-o", "name"), "");
 }

@@ -247,7 +247,7 @@ containerTest("a snapshot restores the cluster after all control planes lost /va
   await eventually(async () =>
     assert.match(await cluster.talosctl(MASTERS[2], "get", "problems"), /etcd\.restoreFailed/)
   );
-  assert.match(await restore(snapshot), /etcd is restored/);
+  assert.match(await restore(snapshot), /etcd was restored/);
   await assertComplete();
   // The snapshot says that all nodes are Ready. A new lease shows that a kubelet has returned.
   const restoredAt = Date.now();

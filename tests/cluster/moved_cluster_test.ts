@@ -46,7 +46,7 @@ containerTest(
 
     assert.match(
       await talosctl(0, "etcd", "recover", "--yes", "--timeout=5m"),
-      /cluster is restored/,
+      /cluster was restored/,
     );
     const { program, kubeconfig } = cluster.kubectl;
     const kubectl = [program, "--kubeconfig", kubeconfig, "--server", `https://${VIP}:6443`];

@@ -37,14 +37,14 @@ containerTest("patch refuses a taint that strands a Deployment, also in a dry ru
   await cluster.kubectl.print(["rollout", "status", "deployment/pinned", "--timeout=2m"]);
   for (const flags of [["--dry-run"], []]) {
     const { code, stderr } = await patchWorker({ nodeTaints: { a: "b:NoExecute" } }, ...flags);
-    assert.match(stderr, /no node is left for pods of .*Deployment default\/pinned/);
+    assert.match(stderr, /no node could run the pods for .*Deployment default\/pinned/);
     assert.equal(code, 1);
   }
 }, { size: "long", startsMachine: true });
 
 containerTest("patch refuses the control plane's host name for a worker", async () => {
   const { code, stderr } = await patchWorker({ network: { hostname: cluster.node(MASTER).name } });
-  assert.match(stderr, /would get the name \S+ of 10\.0\.2\.15; .* --force/);
+  assert.match(stderr, /would get the name \S+, which 10\.0\.2\.15 already has; .* --force/);
   assert.equal(code, 1);
 }, { size: "long" });
 
@@ -67,7 +67,7 @@ containerTest("a worker takes a patch within 15 s while the control plane is sil
     });
     say(`${field}: ${verdict.seconds} s`);
     assert.equal(verdict.result, "kept", verdict.output);
-    assert.match(verdict.output, /cannot tell wh|the trial does not check/);
+    assert.match(verdict.output, /cannot check (whether|which|how)|the trial does not check/);
     assert.ok(verdict.seconds <= 15, `${verdict.seconds} s\n${verdict.output}`);
   }
 }, { size: "long" });

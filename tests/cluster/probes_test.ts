@@ -101,7 +101,7 @@ containerTest("the files of another cluster are refused in one line", async () =
   await cluster.user.print(["gen", "config", "other", `https://${MASTER}:6443`, "-o", other]);
   for (
     const [args, line] of [
-      [["why", "--talosconfig", `${other}/talosconfig`], /not signed by the CA/],
+      [["why", "--talosconfig", `${other}/talosconfig`], /not signed by this context's CA/],
       [["apply-config", "-f", `${other}/controlplane.yaml`], /is for another cluster/],
     ] as const
   ) {

@@ -150,7 +150,7 @@ function writeFirewall(without?: keyof typeof RULES): Disposable {
 
 containerTest("sync refuses a firewall that blocks the speakers of MetalLB", async () => {
   using _firewall = writeFirewall("membersTcp");
-  const refusal = /DaemonSet metallb-system\/speaker would no longer answer at \S+:7946/;
+  const refusal = /DaemonSet metallb-system\/speaker would no longer be reachable at \S+:7946/;
   assert.match(await operator.expect(1, ...SYNC), refusal);
 }, NEEDS);
 
@@ -158,20 +158,23 @@ containerTest("sync refuses a firewall that blocks the node port of Spegel", asy
   using _firewall = writeFirewall("nodePorts");
   assert.match(
     await operator.expect(1, ...SYNC),
-    /Service spegel\/registry would no longer answer/,
+    /Service spegel\/registry would no longer be reachable/,
   );
 }, NEEDS);
 
 containerTest("plan warns about a firewall that blocks UDP between the speakers", async () => {
   using _firewall = writeFirewall("membersUdp");
-  assert.match(await operator.expect(2, "plan"), /all hosts lose access to UDP host port 7946/);
+  assert.match(
+    await operator.expect(2, "plan"),
+    /all hosts will lose access to UDP host port 7946/,
+  );
 }, NEEDS);
 
 containerTest("plan warns about a firewall that blocks the load balancer", async () => {
   using _firewall = writeFirewall("balancer");
   assert.match(
     await operator.expect(2, "plan"),
-    /all hosts lose access to .*5432.* bank\/postgres/,
+    /all hosts will lose access to .*5432.* bank\/postgres/,
   );
 }, NEEDS);
 

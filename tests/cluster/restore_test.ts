@@ -132,10 +132,10 @@ containerTest(
 
       const restore = ["backup", "restore", "backup.db", "--force"];
       const question = await talosctl(1, ...restore);
-      assert.match(question, new RegExp(`lost: configmaps default/later-${round}[^]*with --yes`));
+      assert.match(question, new RegExp(`lost: configmaps default/later-${round}[^]*add --yes`));
       assert.match(
         await talosctl(0, ...restore, "--yes"),
-        /the cluster is restored from backup.db\n$/,
+        /the cluster was restored from backup.db\n$/,
       );
 
       assert.deepEqual(await watch, []);
@@ -198,8 +198,9 @@ async function returnAndRejoin(survivor: string, ...old: string[]): Promise<void
     old.length,
   );
   for (const command of printedCommands(why, "etcd rejoin")) {
-    const [, saved = ""] = /is saved in "(.*)"[^]*has joined/.exec(await talosctl(0, ...command)) ??
-      [];
+    const [, saved = ""] =
+      /etcd data to "(.*)"[^]*has joined/.exec(await talosctl(0, ...command)) ??
+        [];
     assert.match(await talosctl(0, "etcd", "check-snapshot", saved), /is intact/);
   }
   assert.equal((await cluster.members()).size, 3);
@@ -235,8 +236,8 @@ containerTest(
     assert.match(older, /lost: configmaps .* more\n[^]*"talosctl etcd recover" instead/);
 
     const text = await talosctl(0, ...commands[0]!, "--yes");
-    assert.match(text, /follower[^]*the cluster is restored from the data of 10.0.2.17\n$/);
-    assert.doesNotMatch(text, /gives no snapshot/);
+    assert.match(text, /follower[^]*the cluster was restored from the data on 10.0.2.17\n$/);
+    assert.doesNotMatch(text, /cannot take a snapshot/);
     const { items } = await cluster.kubectl.get("configmaps", "-s", (await apiAccess(THIRD)).url);
     const stored = items.map(({ metadata }: { metadata: { name: string } }) => metadata.name);
     assert.deepEqual(required.filter((name) => !stored.includes(name)), []);

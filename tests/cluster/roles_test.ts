@@ -20,7 +20,7 @@ containerTest("a worker counts as a control plane only after sync --promote", as
   assert.deepEqual(await roles(`${worker},${first}`), ["controlplane", "worker"]);
   const members = ["-e", first, "-n", cluster.workers[0]!, "etcd", "members"];
   assert.match(await operator.expect(1, ...members), /it has a worker's certificate/);
-  assert.match(await operator.expect(0, "upgrade-k8s", "--dry-run"), /discovered worker nodes/);
+  assert.match(await operator.expect(0, "upgrade-k8s", "--dry-run"), /worker nodes:/);
   await operator.expect(0, "rotate-ca");
 
   const file = await Deno.readTextFile(join(cluster.folder, "topf.yaml"));

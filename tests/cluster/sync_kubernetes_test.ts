@@ -60,7 +60,7 @@ containerTest(
     await cluster.erase(MASTER);
     await cluster.start(MASTER);
     const text = await operator.sync(["--new", MASTER]);
-    assert.match(text, /not bootstrapped: test-worker-1 was in a cluster; .*backup restore/);
+    assert.match(text, /not bootstrap it: test-worker-1 used to be in a cluster; .*backup restore/);
     await operator.expect(2, "plan");
   },
   LONG,

@@ -108,7 +108,7 @@ containerTest(
       2,
       2,
     ]);
-    assert.match(await Deno.readTextFile(operator.log), /waiting for the lock of the cluster/);
+    assert.match(await Deno.readTextFile(operator.log), /waiting for the cluster lock, held by/);
   },
   LONG,
 );
@@ -136,7 +136,7 @@ containerTest("after ten kills, no acknowledged write is lost", async () => {
 
 containerTest("a control plane that is down stops a plan, unless --remove names it", async () => {
   await cluster.kill(SECOND);
-  assert.match(await operator.expect(1, "plan"), /test-master-2: the control plane is down/);
+  assert.match(await operator.expect(1, "plan"), /test-master-2: the control plane node is down/);
   await operator.sync(["--remove", SECOND]);
   unlist(SECOND);
   assert.deepEqual(await cluster.memberNames(), [THIRD, "test-master-4"]);

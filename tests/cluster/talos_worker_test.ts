@@ -97,11 +97,11 @@ test("why and a trial raise no false alarm on a worker with Talos' permissions",
   await eventually(async () => {
     const { code, stdout, stderr } = await onNode(WORKER, "why", "--all");
     assert.equal(code, 0, stdout + stderr);
-    assert.match(stderr, /Tried: the start of a pod, DNS in pods, Services, traffic between nodes/);
+    assert.match(stderr, /Probed: pod startup, DNS in pods, Services, traffic between nodes/);
   }, LIMIT_MS);
   const { code, stderr } = await patchWorker("/machine/kubelet/extraArgs", { "max-pods": "100" });
   assert.equal(code, 0, stderr);
-  assert.doesNotMatch(stderr, /does not check/);
+  assert.doesNotMatch(stderr, /does not check|will not be checked/);
   const binding = await cluster.kubectl.run(["get", "clusterrolebinding", "system-node-probes"]);
   assert.match(binding.stderr, /NotFound/);
 });

@@ -147,7 +147,7 @@ tenantTest("a restore ends, and logs the Secret that it cannot change", async (s
   const snapshot = `${operator.temporary}/backup.db`;
   await operator.expect(0, "-n", ip, "etcd", "snapshot", snapshot);
   const restore = ["backup", "restore", snapshot, "--force", "--yes", "--timeout=5m"];
-  assert.match(await operator.expect(0, ...restore), /the cluster is restored/);
+  assert.match(await operator.expect(0, ...restore), /the cluster was restored/);
   const log = await cluster.talosctl(CONTROL_PLANE, "logs", "controller-runtime");
   assert.match(log, new RegExp(`the Secret ${TENANT}/token keeps a token that no longer works`));
   await eventually(() => shop.works(), 180_000);

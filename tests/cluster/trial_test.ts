@@ -80,7 +80,7 @@ containerTest("nodes keep a valid address and gateway, and talosctl follows", as
     // The resolver is another address of the router.
     assertKept(second, eth0(staticAddress(`${second}/24`, "10.0.2.3"))),
   ]);
-  assert.match(moved, /the node answers at 10\.0\.2\.115/);
+  assert.match(moved, /the node is now reachable at 10\.0\.2\.115/);
   await assertKept(first, eth0(staticAddress(`${first}/24`)), "10.0.2.115");
 }, NEEDS);
 

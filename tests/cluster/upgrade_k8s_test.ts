@@ -113,7 +113,7 @@ containerTest(`a cluster starts with Kubernetes ${PATCH[0]}`, async () => {
 
 containerTest("upgrade-k8s replaces one component after the other", async () => {
   const output = await upgrade(PATCH);
-  const order = [...output.matchAll(/^updating (?:daemonset )?"?([\w-]+)"? to version/gm)];
+  const order = [...output.matchAll(/^upgrading (?:the )?([\w-]+?)s?(?: DaemonSet)? to /gm)];
   assert.deepEqual(order.map(([, name]) => name), COMPONENTS.map(({ name }) => name));
   const created = await assertVersion(PATCH[1]);
   assert.deepEqual(created, created.toSorted());
@@ -228,7 +228,9 @@ containerTest(
 );
 
 containerTest(`upgrade-k8s reaches ${SECOND} although it is killed three times`, async () => {
-  for (const killAt of [/on trial, waiting/, /^updating daemonset/, /waiting for node update/]) {
+  for (
+    const killAt of [/on trial, waiting/, /^upgrading the kube-proxy/, /waiting for node update/]
+  ) {
     await upgrade([FIRST, SECOND], { killAt });
   }
   await upgrade([FIRST, SECOND]);
@@ -265,7 +267,7 @@ containerTest(
     assert.deepEqual(await containerIds(), containers);
     const output = await upgrade([KUBERNETES_VERSION, KUBERNETES_VERSION]);
     assert.equal(output.match(/ already$/gm)?.length, 4 + cluster.names.length, output);
-    assert.doesNotMatch(output, /patched|": pulling/);
+    assert.doesNotMatch(output, /updated the image|": pulling/);
   },
   { size: "every" },
 );

@@ -70,9 +70,9 @@ export const VALID_RUNS: readonly ValidRun[] = [
     ],
     reachable: ["10.0.2.16:30080", "10.0.2.16:8085"],
     prints: [
-      /hosts outside of 192\.168\.1\.0\/24 lose access to TCP node port 30080 of Service shop\/web-/,
-      /all hosts lose access to UDP node port 30053 of Service shop\/web-udp on test-worker-1, /,
-      /not checked: the addresses of load balancers: 203\.0\.113\.80:80 of Service shop\/web-/,
+      /hosts outside 192\.168\.1\.0\/24 will lose .* TCP node port 30080 \(Service shop\/web-/,
+      /all hosts will lose .* UDP node port 30053 \(Service shop\/web-udp\) on test-worker-1, /,
+      /not checked: load balancer addresses: 203\.0\.113\.80:80 \(Service shop\/web-/,
     ],
   },
   {
@@ -83,7 +83,7 @@ export const VALID_RUNS: readonly ValidRun[] = [
     reachable: ["10.0.2.16:30080"],
     flags: ["--skip-workload-check"],
     prints: [
-      /all hosts lose access to TCP node port 30080/,
+      /all hosts will lose access to TCP node port 30080/,
       /warning: pod shop\/file-user-\w+ mounts/,
     ],
   },

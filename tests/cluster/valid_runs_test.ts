@@ -92,7 +92,7 @@ containerTest(
     await setState("healthy");
     const { end, text } = await run;
     assert.equal(end, "done", text);
-    assert.match(text, /waitFor: ConfigMap shop\/storage does not meet/);
+    assert.match(text, /waitFor: ConfigMap shop\/storage does not satisfy/);
     assert.doesNotMatch(text, /degraded/);
     assert.equal(fewestReady, 1);
     await shop.works([database]);
@@ -245,7 +245,7 @@ containerTest(
       return { other };
     };
     const upgrade = await (await afterSync("upgrade", "upgrade-k8s")).other;
-    assert.match(upgrade.text, /waiting for the lock of the cluster[^]*^Done/m);
+    assert.match(upgrade.text, /waiting for the cluster lock, held by[^]*^Done/m);
     const secrets = join(cluster.user.home, "new-secrets.yaml");
     const words = ["rotate-ca", "--dry-run=false", "--with-secrets", secrets];
     const { other } = await afterSync("rotation", ...words);
@@ -256,7 +256,7 @@ containerTest(
     await cluster.kill(WORKERS[1]);
     const { end, text } = await other;
     assert.equal(end, "stopped", text);
-    assert.match(text, /waiting for the lock of the cluster[^]*node\.unreachable/);
+    assert.match(text, /waiting for the cluster lock, held by[^]*node\.unreachable/);
   }, 3),
   LONG,
 );

@@ -90,7 +90,7 @@ containerTest(
     const text = await operator.expect(0, "etcd", "recover", "--force", "--yes");
     assert.match(
       text,
-      /^Not working now[^]*Deployment shop\/probed has 0 of 1[^]*does not work yet/m,
+      /^Currently failing[^]*Deployment shop\/probed has 0 of 1[^]*problems listed above remain/m,
     );
     await untilDnsIsSpread(cluster);
     await cluster.start(FIRST);

@@ -104,7 +104,7 @@ testFrom(NEW, "sync refuses a downgrade while there is an object of a new kind",
   setVersion(shop, LOWER_MINOR);
   const { end, summary, cause } = await shop.sync("--downgrade");
   assert.deepEqual([end, summary], ["stopped", "nothing was changed"]);
-  assert.deepEqual(cause.match(/kind \w+: .\w+/g), ["kind DeviceTaintRule: “broken"]);
+  assert.deepEqual(cause.match(/\w+ objects: .\w+/g), ["DeviceTaintRule objects: “broken"]);
 });
 
 testFrom(NEW, "a downgrade is undone if new pods would lack a field", async (shop) => {
@@ -117,7 +117,7 @@ testFrom(NEW, "a downgrade is undone if new pods would lack a field", async (sho
   setVersion(shop, LOWER_MINOR);
   const result = await shop.sync("--downgrade");
   assert.equal(result.end, "undone", result.text);
-  assert.match(result.cause, /Deployment shop\/trusting would lack .*clusterTrustBundle/);
+  assert.match(result.cause, /Deployment shop\/trusting would lose .*clusterTrustBundle/);
   await eventually(() => assertVersion(shop, NEW), 30_000);
 });
 
@@ -149,7 +149,7 @@ testFrom(LOWER_PATCH, "sync goes back by a minor version although it is killed",
   setVersion(shop, LOWER_MINOR);
   const { operator } = shop;
   const kills = operator.kills;
-  await operator.run(["sync", "--yes", "--downgrade"], 1_000, /updating "kube-scheduler"/);
+  await operator.run(["sync", "--yes", "--downgrade"], 1_000, /downgrading kube-scheduler/);
   assert.equal(operator.kills, kills + 1);
   await operator.sync(["--downgrade"]);
   await assertVersion(shop, LOWER_MINOR);
@@ -192,7 +192,7 @@ testFrom(LOWER_MINOR, "an upgrade is undone if a workload would get no new pod",
   setVersion(shop, NEW);
   const result = await shop.sync();
   assert.equal(result.end, "undone", result.text);
-  assert.match(result.cause, /Deployment shop\/web would get no new pod/);
+  assert.match(result.cause, /Deployment shop\/web cannot create new pods/);
   assert.deepEqual(stepsOf(result), [`upgrade kube-apiserver on ${MASTER}`]);
   await eventually(() => assertVersion(shop, LOWER_MINOR), 30_000);
 });

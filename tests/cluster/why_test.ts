@@ -71,7 +71,7 @@ containerTest(
     assert.equal(code, 2);
     assert.match(
       stdout,
-      /\[image\.certificateExpired\]\n[^]*Before: +boot, [^]*Effects: +\w+ is down\n/,
+      /\[image\.certificateExpired\]\n[^]*Changes: +boot, [^]*Effects: +\w+ is down\n/,
     );
     assert.match(
       await cluster.console(NODE),

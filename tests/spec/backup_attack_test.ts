@@ -113,8 +113,8 @@ test("backups in a bucket to which others can write", async (t) => {
 
   await t.step("backup verify says when it cannot tell who made a backup", async () => {
     const { code, stdout, stderr } = await talosctl("verify", "-i", "key");
-    assert.match(stderr, /cannot tell who made this backup/);
-    assert.doesNotMatch(stdout, /this cluster saved it/);
+    assert.match(stderr, /cannot verify where this backup came from/);
+    assert.doesNotMatch(stdout, /taken by this cluster/);
     assert.equal(code, 0);
     assert.match((await talosctl("list")).stdout, /kB +unknown\n$/);
   });
@@ -146,15 +146,15 @@ test("backups in a bucket to which others can write", async (t) => {
     const sha256 = createHash("sha256").update(hostile).digest("hex");
     const statement = { name: newer, size: hostile.length, sha256 };
     await forge(newer, withStatement(encodeSecrets(foreign), statement));
-    await refused(/or is forged/, "verify", newer, "--allow-other-cas");
-    await refused(/or is forged/, "verify", newer, "--secrets-out", "out.yaml");
+    await refused(/or has been forged/, "verify", newer, "--allow-other-cas");
+    await refused(/or has been forged/, "verify", newer, "--secrets-out", "out.yaml");
   });
 
   await t.step("backup verify takes the newest backup that the cluster has signed", async () => {
     await plant(nameAt(99), signingKey(foreign)!);
     const { stdout, stderr } = await talosctl("verify", "-i", "key");
-    assert.match(stdout, new RegExp(`^${real} is intact.*; this cluster saved it`));
-    assert.match(stderr, /ignoring .* and 1 more, newer but not signed by this cluster/);
+    assert.match(stdout, new RegExp(`^${real} is intact.* and was taken by this cluster`));
+    assert.match(stderr, /ignoring .* and 1 more \(newer, but not signed by this cluster/);
     assert.match((await talosctl("list")).stdout, /SIGNED\n.* yes\n.* no\n.* no\n$/);
   });
 

@@ -164,27 +164,33 @@ test("backups in a bucket", async (t) => {
       new RegExp(`^NAME[^]*\n${name} .* kB +unknown\n$`),
     );
     const { stderr } = await talosctl("verify", "-i", "key", "--secrets-out", "secrets.yaml");
-    assert.match(stderr, /bootstrapped or restored since 0+bb[^]* is intact, with revision 2/);
+    assert.match(stderr, /bootstrapped or restored after backup 0+bb[^]* is intact \(revision 2/);
     assert.equal(await Deno.readTextFile("secrets.yaml"), encodeSecrets(secrets));
     assert.equal((await Deno.stat("secrets.yaml")).mode! & 0o777, 0o600);
     await refused(/already exists/, "verify", "-i", "key", "--secrets-out", "secrets.yaml");
-    await refused(/has no backup "other"/, "verify", "other");
+    await refused(/has no backup named "other"/, "verify", "other");
     await refused(/--identity is required/, "verify");
-    await refused(/no valid line/, "verify", "-i", "secrets.yaml");
+    await refused(/no valid AGE-SECRET-KEY/, "verify", "-i", "secrets.yaml");
     await ageKey("wrong");
-    await refused(/not encrypted for a key in "wrong"/, "verify", "-i", "wrong");
+    await refused(/not encrypted for any of the keys in "wrong"/, "verify", "-i", "wrong");
   });
 
   await t.step("backup restore refuses cut and damaged files before it calls a node", async () => {
     selector = ["--talosconfig=config"];
-    await refused(/download it next to/, "verify", `own${SUFFIX.snapshot}`, "-i", "key");
+    await refused(
+      /download it to the same directory/,
+      "verify",
+      `own${SUFFIX.snapshot}`,
+      "-i",
+      "key",
+    );
     await Deno.writeFile(`own${SUFFIX.secrets}`, await read(name + SUFFIX.secrets));
     for (const path of [`own${SUFFIX.snapshot}`, "own.db"]) {
       const good = await Deno.readFile(path);
       const cuts = [0, 100, good.length >> 1, -1].map((end) => good.subarray(0, end));
       for (const bad of [...cuts, good.with(-99, good.at(-99)! ^ 1)]) {
         await Deno.writeFile(path, bad);
-        await refused(/is cut or damaged/, "restore", path, "-i", "key");
+        await refused(/is truncated or corrupted/, "restore", path, "-i", "key");
       }
       await Deno.writeFile(path, good);
       assert.equal((await talosctl("verify", path, "-i", "key")).code, 0);
@@ -199,13 +205,16 @@ test("backups in a bucket", async (t) => {
     const file = { clusterName: "a", clusterEndpoint: "https://127.0.0.1:6443", nodes };
     await Deno.writeTextFile("topf.yaml", JSON.stringify({ ...file, kubernetesVersion: "1.37.3" }));
     selector = ["--folder", "."];
-    assert.match((await talosctl("verify", "own.db")).stderr, /^cannot tell who made it/);
+    assert.match(
+      (await talosctl("verify", "own.db")).stderr,
+      /^cannot verify where this snapshot came from/,
+    );
     const other = await createSecrets({ now: new Date() });
     await Deno.writeTextFile("secrets.yaml", encodeSecrets(other));
-    await refused(/belongs to another cluster/, "verify", "-i", "key", "--allow-other-cas");
-    await refused(/does not have the cluster\.ca/, "verify", "own.db");
+    await refused(/is from another cluster/, "verify", "-i", "key", "--allow-other-cas");
+    await refused(/does not contain the cluster\.ca/, "verify", "own.db");
     await Deno.writeTextFile("secrets.yaml", encodeSecrets({ ...secrets, ca: other.ca }));
-    await refused(/does not have the machine\.ca/, "verify", "-i", "key");
+    await refused(/does not contain the machine\.ca/, "verify", "-i", "key");
     assert.equal((await talosctl("verify", "-i", "key", "--allow-other-cas")).code, 0);
   });
 
@@ -286,10 +295,10 @@ test("backups in a bucket", async (t) => {
       assert.match(await restore(await testPki()), /If they were erased, .*sync --new/);
       assert.match(await restore(pki), /may have newer data: 10\.0\.0\.9/);
       const text = await restore(pki, "--skip-unreachable");
-      assert.match(text, /"kubectl delete node w"\n.*10\.0\.0\.9 does not answer/);
+      assert.match(text, /"kubectl delete node w"\n.*10\.0\.0\.9 is not responding/);
       assert.equal(calls.join(), "check,read,upload,erase,bootstrap");
-      assert.match(text, /gives no snapshot/);
-      const [, saved = ""] = /is saved in "(.*)"/.exec(text)!;
+      assert.match(text, /cannot take a snapshot/);
+      const [, saved = ""] = /etcd data to "(.*)"/.exec(text)!;
       assert.deepEqual(await Deno.readFile(saved), await Deno.readFile("copy.db"));
     },
   );

@@ -68,7 +68,7 @@ rootTest("talosctl pcap writes the selected packets to a private file", async ()
   const content = await Deno.readTextFile(file);
   assert.deepEqual([content.includes("selected"), content.includes("other")], [true, false]);
   assert.equal((await Deno.stat(file)).mode! & 0o777, 0o600);
-  assert.match(await pcap("-o", file, "--bpf-filter", "port 53"), /not a line of "tcpdump -dd"/);
+  assert.match(await pcap("-o", file, "--bpf-filter", "port 53"), /not valid "tcpdump -dd" output/);
   assert.match(await pcap("-o", file, "--bpf-filter", "{ 0x20, 0, 0, 0 }"), /^1 .*and the filter/);
 });
 
@@ -94,5 +94,8 @@ Deno.test("talosctl takes the last --talosconfig and the last --context", async 
 });
 
 Deno.test("talosctl support refuses the name of a ZIP file", async () => {
-  assert.match(await run(() => {}, "support", "-O", "a.zip"), /no ZIP file; end the name in/);
+  assert.match(
+    await run(() => {}, "support", "-O", "a.zip"),
+    /not a ZIP file; use an --output name ending in/,
+  );
 });

@@ -163,7 +163,7 @@ Deno.test("render lets templates read only the variables of --allow-env", async 
   const spell = '{{ fail (env "KEY" | splitList "" | toRawJson) }}';
   assert.match(
     await render(spell, "--allow-env=SITE"),
-    /env: KEY is not allowed; .*--allow-env KEY/,
+    /env: templates are not allowed to read KEY; .*--allow-env KEY/,
   );
   assert.match(await render(spell, "--allow-env=KEY"), /fail: \*+\n$/);
   assert.equal(

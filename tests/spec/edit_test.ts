@@ -184,7 +184,7 @@ testUnless(missing, "talosctl edit reopens the editor with the error as a commen
   );
   assert.deepEqual(run, { code: 0, stdout: "", stderr: "" });
   const second = await it.seen(2);
-  assert.ok(second.includes(`\n# It was not applied:\n# ${NODE_ERROR}\n`), second);
+  assert.ok(second.includes(`\n# Your changes were not applied:\n# ${NODE_ERROR}\n`), second);
   assert.ok(second.endsWith(CONFIG.replace("abc", "bad")), "continues with the edited text");
   assert.deepEqual(it.applied.map(({ node, text }) => [node, text]), [
     ["10.0.0.2", CONFIG.replace("abc", "bad")],
@@ -226,7 +226,7 @@ testUnless(
     const run = await it.run(["edit", "mc"], `sed -i 's/abc/bad/' "$1"`, "true");
     assert.equal(run.code, 1);
     assert.ok(run.stderr.includes(NODE_ERROR), run.stderr);
-    const path = /your text is saved in "(.*)"/.exec(run.stderr)?.[1] ?? "";
+    const path = /your edits were saved to "(.*)"/.exec(run.stderr)?.[1] ?? "";
     assert.ok((await Deno.readTextFile(path)).endsWith(CONFIG.replace("abc", "bad")));
     await Deno.remove(dirname(path), { recursive: true });
     assert.equal(it.applied.length, 1);
@@ -238,8 +238,8 @@ testUnless(missing, "talosctl edit keeps a change that another client made meanw
   const concurrentEdit = `sed 's/# ours/# theirs/' "$1" > ${it.home.at("concurrent.yaml")}`;
   const run = await it.run(["edit", "mc", "v1alpha1"], `${concurrentEdit}; ${REPLACE}`);
   assert.equal(run.code, 1);
-  assert.match(run.stderr, /configuration of 127\.0\.0\.1 has changed since the editor was opened/);
-  const path = /your text is saved in "(.*)"/.exec(run.stderr)?.[1] ?? "";
+  assert.match(run.stderr, /configuration on 127\.0\.0\.1 changed while the editor was open/);
+  const path = /your edits were saved to "(.*)"/.exec(run.stderr)?.[1] ?? "";
   assert.ok((await Deno.readTextFile(path)).endsWith(CHANGED));
   await Deno.remove(dirname(path), { recursive: true });
   assert.deepEqual(it.applied, []);
@@ -280,7 +280,7 @@ testUnless(missing, "talosctl edit names the variables to set if there is no edi
   const run = await it.run(["edit", "mc"], "exit 127");
   assert.match(
     run.stderr,
-    /^Cannot edit: there is no program "sh .*", set TALOS_EDITOR or EDITOR\n$/,
+    /^Cannot edit: editor "sh .*" not found; set TALOS_EDITOR or EDITOR\n$/,
   );
 });
 
@@ -307,8 +307,9 @@ testUnless(missing, "talosctl patch changes only the affected line on every node
   const run = await it.run(["patch", "mc", "--immediate", "-p", PATCH]);
   assert.deepEqual(run, {
     code: 0,
-    stdout: "patched mc at the node 10.0.0.2\npatched mc at the node 10.0.0.3\n",
-    stderr: "10.0.0.2: odd\n10.0.0.3: odd\nDone: 2 nodes, and all that worked before works.\n",
+    stdout: "patched mc on node 10.0.0.2\npatched mc on node 10.0.0.3\n",
+    stderr: "10.0.0.2: odd\n10.0.0.3: odd\nDone: 2 nodes completed, " +
+      "and the health checks passed.\n",
   });
   assert.deepEqual(
     it.applied,
@@ -382,7 +383,7 @@ testUnless(
     const args = ["patch", "machineconfig", "v1alpha1", "--on-reboot", "--patch-file", "p.yaml"];
     const run = await it.run(args);
     assert.equal(run.code, 1);
-    assert.equal(run.stdout, "patched machineconfig at the node 10.0.0.3\n");
+    assert.equal(run.stdout, "patched machineconfig on node 10.0.0.3\n");
     assert.match(
       run.stderr,
       new RegExp(`^10\\.0\\.0\\.9: ${NODE_ERROR}\n`),
@@ -405,7 +406,7 @@ testUnless(
       const usage = await it.run(["patch", "mc", ...flags]);
       assert.match(
         usage.stderr,
-        /^exactly one of the flags --patch and --patch-file has to be set/,
+        /^specify exactly one of --patch and --patch-file/,
       );
     }
     assert.deepEqual(it.applied, []);
@@ -446,7 +447,7 @@ Deno.test("talosctl patch --try applies a change on trial, and apply-config --co
   await using it = await setUp(["10.0.0.2"]);
   const run = await it.run(["patch", "mc", "--try", "--timeout", "90s", "-p", PATCH]);
   assert.equal(run.code, 0);
-  assert.match(run.stderr, /keep it with 'talosctl apply-config --confirm'/);
+  assert.match(run.stderr, /to keep the change, run 'talosctl apply-config --confirm'/);
   assert.deepEqual(await it.run(["apply-config", "--confirm"]), {
     code: 0,
     stdout: "",
@@ -454,9 +455,9 @@ Deno.test("talosctl patch --try applies a change on trial, and apply-config --co
   });
   assert.deepEqual([it.applied, it.tried], [[], ["tried for 90 s", "confirmed"]]);
   for (
-    const [flag, says] of [["--on-reboot", /--on-reboot exclude/], [
+    const [flag, says] of [["--on-reboot", /--on-reboot cannot be used together/], [
       "--dry-run",
-      /exclude/,
+      /cannot be used together/,
     ]] as const
   ) {
     const invalid = await it.run(["patch", "mc", "--try", flag, "-p", PATCH]);

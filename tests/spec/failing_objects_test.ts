@@ -442,7 +442,7 @@ testsWith(...PROGRAMS)("the failing objects of a cluster", async (test) => {
       const text = diagnosisLines({ nodes: [], causes: own }).join(" ").replace(/\s+/g, " ")
         .replaceAll(`case${at}`, "NS");
       assert.match(text, says ?? /^$/);
-      assert.doesNotMatch(text, /not known/);
+      assert.doesNotMatch(text, /Cause: +unknown/);
       assert.equal(own.length, says ? 1 : 0);
       if (expectsSerious !== "either") assert.equal(own.some(isSerious), expectsSerious);
     };

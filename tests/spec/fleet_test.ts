@@ -358,7 +358,10 @@ testsWith("etcd", "kube-apiserver")(
       nodes[0]!.refuses = false;
       await holds({ apiVersion: "v1", kind: "Pod", expression: "true" }, /cannot list .*pods/);
       const expression = "'storage' in object.metadata.labels";
-      await holds({ apiVersion: "v1", kind: "Node", name: "node-2", expression }, /does not meet/);
+      await holds(
+        { apiVersion: "v1", kind: "Node", name: "node-2", expression },
+        /does not satisfy/,
+      );
       assert.equal(versions(), "v2.0.0 v2.1.0 v2.0.0 v2.0.0");
       const metadata = { labels: { storage: "healthy" } };
       await admin.patch(TYPES.nodes, { name: "node-2" }, { metadata });

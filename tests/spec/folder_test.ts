@@ -56,7 +56,7 @@ Deno.test("gen cluster and render keep secrets out of git, and never replace the
   const stdout = "wrote output/control-plane-1.yaml\nwrote output/w.yaml\n";
   assert.deepEqual(await home.run(["render"]), { code: 0, stdout, stderr: "" });
   assert.equal((await Deno.stat("output/w.yaml")).mode! & 0o777, 0o600);
-  assert.match((await home.run(GEN)).stderr, /"topf.yaml": it exists/);
+  assert.match((await home.run(GEN)).stderr, /"topf.yaml": it already exists/);
   await home.run(["render", "-o", "other"]);
   assert.equal(await Deno.readTextFile("other/w.yaml"), await Deno.readTextFile("output/w.yaml"));
   await output("git", ["init", "-q"]);
@@ -86,9 +86,9 @@ Deno.test("gen cluster writes nothing that render or serve would refuse", async 
     const [flags, message] of [
       ["--install-disk sda", /nothing was written: .*all\/00-install.yaml: .*sda/s],
       [`${THREE} --vip 192.0.2`, /nothing was written: .*00-vip.yaml/s],
-      [`${THREE} --vip 192.0.2.2`, /is the address of b/],
-      ["--vip 192.0.2.1", /name the machines with --control-planes/],
-      ["--workers w=192.0.2.2=52:54", /macAddr of w is "52:54"/],
+      [`${THREE} --vip 192.0.2.2`, /is already assigned to b/],
+      ["--vip 192.0.2.1", /list the machines with --control-planes/],
+      ["--workers w=192.0.2.2=52:54", /macAddr for w is "52:54"/],
     ] as const
   ) {
     const { code, stderr } = await home.run(
@@ -102,14 +102,17 @@ Deno.test("gen cluster writes nothing that render or serve would refuse", async 
 Deno.test("gen cluster and render warn about the folder as a whole", async () => {
   for (
     const [words, warning] of [
-      [`https://192.0.2.1:6443 ${THREE}`, /is the control plane a, so .* one machine/],
-      [`https://B:6443 ${THREE}`, /is the control plane b/],
-      [`https://192.0.2.9:6443 ${THREE} --workers w=192.0.2.9`, /is the worker w/],
+      [`https://192.0.2.1:6443 ${THREE}`, /points to control plane node a, so .* one machine/],
+      [`https://B:6443 ${THREE}`, /points to control plane node b/],
+      [`https://192.0.2.9:6443 ${THREE} --workers w=192.0.2.9`, /points to worker w/],
       [
         "https://k8s.example:6443 --control-planes a=10.96.0.5",
         /a: 10.96.0.5 overlaps 10.96.0.0\/12/,
       ],
-      ["https://k8s.example:6443 --control-planes a=192.0.2.1,b=192.0.2.2", /2 control planes/],
+      [
+        "https://k8s.example:6443 --control-planes a=192.0.2.1,b=192.0.2.2",
+        /2 control plane nodes/,
+      ],
       ["https://192.0.2.1", /uses port 443, but the API server listens on port 6443/],
       [`https://192.0.2.9:8443 ${THREE} --vip 192.0.2.9`, /uses port 8443, but/],
       ["https://192.0.2.1:6443 --install-disk /dev/sda1", /00-install.yaml: .* is a partition/],
@@ -131,7 +134,7 @@ Deno.test("gen cluster warns about an endpoint without a port before it writes a
   await write({ "given.yaml": SECRETS, "demo/topf.yaml": "" });
   const generate = async (words: string) =>
     (await home.run(`${GEN_WITH_SECRETS} ${THREE} ${words}`.split(" "))).stderr;
-  assert.match(await generate("https://k8s.example"), /has no port.*it exists/s);
+  assert.match(await generate("https://k8s.example"), /has no port.*it already exists/s);
   assert.doesNotMatch(await generate("https://k8s.example:443 -o other"), /warning/);
 });
 
@@ -211,9 +214,9 @@ Deno.test("render warns about a name or an address that two nodes get", async ()
       "machine: {network: {interfaces: [{interface: eth0, vip: {ip: 192.0.2.2}}]}}",
   });
   const { stderr } = await home.run(["render"]);
-  assert.match(stderr, /control-plane-1 and w get the host name one/);
-  assert.match(stderr, /control-plane-1 and w get the address 192.0.2.1/);
-  assert.match(stderr, /virtual IP 192.0.2.2 is the address of w/);
+  assert.match(stderr, /control-plane-1 and w would share the hostname one/);
+  assert.match(stderr, /control-plane-1 and w would share the address 192.0.2.1/);
+  assert.match(stderr, /virtual IP 192.0.2.2 is already assigned to w/);
 });
 
 Deno.test("gen cluster --vip gives only the control planes a virtual IP", async () => {
@@ -222,7 +225,7 @@ Deno.test("gen cluster --vip gives only the control planes a virtual IP", async 
     `gen cluster demo https://192.0.2.10:6443 -o . --vip 192.0.2.10 ${THREE} --workers w`;
   const { stderr } = await home.run(line.split(" "));
   assert.doesNotMatch(stderr, /warning/);
-  assert.match(stderr, /talos.invalid have no mirror yet: "talosctl serve" adds one/);
+  assert.match(stderr, /talos.invalid images yet; run "talosctl serve" to add one/);
   const interfaces = async (index: number) =>
     (await render(index)).config.machine.network?.interfaces;
   assert.equal((await interfaces(2))?.[0]?.vip?.ip, "192.0.2.10");
@@ -241,7 +244,10 @@ Deno.test("gen cluster allows pods on the control planes only in a new cluster w
     await write({ "given.yaml": SECRETS });
     const line = `gen cluster demo https://k8s.example:6443 -o . ${flags}`;
     const { stderr } = await home.run(line.split(" "));
-    assert.equal(/no workers, so \S+ allows pods on the control planes/.test(stderr), isAllowed);
+    assert.equal(
+      /no workers, so \S+ allows pods on the control plane nodes/.test(stderr),
+      isAllowed,
+    );
     assert.equal(
       (await render(2)).text.includes("allowSchedulingOnControlPlanes: true"),
       isAllowed,
@@ -281,7 +287,7 @@ Deno.test("render applies patches in order, skips empty ones and reports unused 
   assert.deepEqual((await render(1)).config.machine.certSANs, ["n0", "n1", "n2", "n3"]);
   assert.match(
     (await home.run(["render"])).stderr,
-    /all\/c.txt is not used.*\n.*node\/x is not used/,
+    /all\/c.txt is ignored.*\n.*node\/x is ignored/,
   );
 });
 
@@ -293,15 +299,19 @@ Deno.test("render names the file and the field of an error, and writes nothing",
       ["topf.yaml", `${topf}secretsProvider: x`, /secretsProvider is not supported/],
       ["topf.yaml", `${topf}patchDir: x`, /unknown key patchDir.*patchesDir/s],
       ["topf.yaml", `${topf}patchesDir: x`, /Cannot find patchesDir "x"/],
-      ["topf.yaml", `${topf}data: {a: "ref+vault://a"}`, /data.a is a ref\+ value/],
-      ["topf.yaml", topf.replace("2.2", "2.1"), /nodes\[1\].ip is "192.0.2.1": nodes\[0\] has it/],
-      ["topf.yaml", topf.replace("host: w", "host: ../w"), /expected a host name/],
+      ["topf.yaml", `${topf}data: {a: "ref+vault://a"}`, /data.a is a vals reference \(ref\+\)/],
+      [
+        "topf.yaml",
+        topf.replace("2.2", "2.1"),
+        /nodes\[1\].ip is "192.0.2.1": already used by nodes\[0\]/,
+      ],
+      ["topf.yaml", topf.replace("host: w", "host: ../w"), /expected a hostname/],
       ["worker/a.yaml", "machine: {sysctl: {a: b}}", /w: worker\/a.yaml: .*sysctl/],
       ["worker/a.yaml", "machine: {kubelet: {clusterDNS: [x]}}", /a.yaml: .*clusterDNS/],
       ["worker/a.yaml", documents({ Kubelet: "clusterDNS: [x]" }), /a.yaml: .*clusterDNS/],
       ["worker/a.yaml", documents({ Kubelet: "x: 1" }), /a.yaml: .*KubeletConfig/],
       ["worker/a.yaml", "[{op: remove, path: /x}]", /a.yaml: remove \/x/],
-      ["worker/a.yaml", "machin: {}", /a.yaml: expected the key machine/],
+      ["worker/a.yaml", "machin: {}", /a.yaml: expected a machine/],
       ["all/a.yaml.tpl", "\n{{ .Data.x }}", /a.yaml.tpl: line 2: .Data.x/],
     ] as const
   ) {
@@ -356,7 +366,7 @@ Deno.test("render takes the release from a patch or talosVersion, but never one 
   for (const other of ["talosVersion: 1.12.7", "$&\nschematicId: abc"]) {
     await write({ "topf.yaml": topf.replace(/talosVersion.*/, other) });
     assert.equal((await render(0)).installer, undefined);
-    assert.match((await home.run(["render"])).stderr, /^warning: .*keep their release\n$/);
+    assert.match((await home.run(["render"])).stderr, /^warning: .*keep their current release\n$/);
   }
 });
 
@@ -366,7 +376,7 @@ Deno.test("render warns that machines with Secure Boot don't boot our images", a
   await write({ "topf.yaml": `${topf}\nsecureboot: true\n` });
   assert.match(
     (await home.run(["render"])).stderr,
-    /don't boot our images while Secure Boot is on/,
+    /this OS does not boot with Secure Boot enabled/,
   );
 });
 
@@ -553,7 +563,10 @@ Deno.test("render takes a node's own schematic, and lets a patch remove an exten
 Deno.test("render refuses a missing schematic, and a kernel argument that a patch may not have", async () => {
   await using home = await folderWith();
   await useSchematic("s.yaml");
-  assert.match((await home.run(["render"])).stderr, /Cannot find "s.yaml": correct schematicId/);
+  assert.match(
+    (await home.run(["render"])).stderr,
+    /Cannot find "s.yaml": check the path in schematicId/,
+  );
   assert.equal((await home.run(["gen", "talosconfig"])).code, 0);
   await write({ "s.yaml": "customization: {extraKernelArgs: [pti=off]}" });
   const { code, stderr } = await home.run(["render"]);
@@ -564,7 +577,7 @@ Deno.test("render refuses a missing schematic, and a kernel argument that a patc
 Deno.test("render says how to use a schematic.yaml that no node names", async () => {
   await using home = await folderWith({ "schematic.yaml": schematic("i915") });
   assert.deepEqual(await extensionsOf(0), []);
-  assert.match((await home.run(["render"])).stderr, /not used: .* schematicId: "@schematic.yaml"/);
+  assert.match((await home.run(["render"])).stderr, /ignored: .* schematicId: "@schematic.yaml"/);
 });
 
 Deno.test("render warns about an installer of Talos in the user's own registry", async () => {

@@ -94,7 +94,7 @@ Deno.test("talosctl why builds no command from a tenant's workload, and grants i
     cluster.workloads = [testWorkload({ ready: 1, failing, ...written })];
     const { text, codes, remedies } = await why(cluster);
     assert.deepEqual(codes, ["workload.failing"]);
-    assert.match(text, /Before: .*MARKER/);
+    assert.match(text, /Changes: .*MARKER/);
     assert.doesNotMatch(text.replace(QUOTATIONS, "") + remedies, /MARKER|enforce=/);
   }
 });

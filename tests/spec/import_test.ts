@@ -128,7 +128,7 @@ Deno.test("gen cluster --import takes missing names and addresses from the flags
     "cp.yaml": controlPlane("machine: {network: {hostname: main}}"),
   };
   const flags = ["--control-planes", "main=192.0.2.11", "--workers", "w1=192.0.2.21,192.0.2.22"];
-  assert.match(await imported(home, files, ...flags), /- nas: the file has no address/);
+  assert.match(await imported(home, files, ...flags), /- nas: the file has no IP address/);
   assert.deepEqual((await clusterFile()).nodes, [
     { host: "main", ip: "192.0.2.11", role: "control-plane" },
     { host: "w1", ip: "192.0.2.21", role: "worker" },
@@ -150,7 +150,7 @@ Deno.test("gen cluster --import ends with a list of the settings that it removed
     document("LinkConfig", "name: eth0, routes: [{gateway: 192.0.2.1, table: '100'}]"),
   );
   const stderr = await imported(home, { "cp.yaml": text });
-  const [, list = ""] = stderr.split("won't carry over:\n");
+  const [, list = ""] = stderr.split("with these exceptions:\n");
   assert.match(list, /^( {2}- .*\n)+$/);
   assert.deepEqual([...list.matchAll(/\(removed (.*)\)$/gm)].map(([, what]) => what).sort(), [
     "SideroLinkConfig",
@@ -159,7 +159,7 @@ Deno.test("gen cluster --import ends with a list of the settings that it removed
     "machine.network.kubespan",
     "routes[0] from LinkConfig eth0",
   ]);
-  assert.match(list, /machine.type: init is replaced/);
+  assert.match(list, /machine.type: changed from init/);
   const config = await rendered(home, "cp");
   assert.equal(config.machine.type, "controlplane");
   assert.deepEqual(config.cluster.apiServer?.extraArgs, { "event-ttl": "2h" });
@@ -180,7 +180,7 @@ Deno.test("gen cluster --import asks for each schematic, and uses those that it 
   assert.match(stderr, /- cp: s.yaml: .*drbd/);
   const { extensions, extraKernelArgs } = (await rendered(home, "cp")).machine.install!;
   assert.deepEqual([extensions, extraKernelArgs], [[{ image: "iscsi-tools" }], ["quiet"]]);
-  assert.match((await home.run(["render", "--folder", "demo"])).stderr, /schematicId is an ID/);
+  assert.match((await home.run(["render", "--folder", "demo"])).stderr, /schematicId is a Talos/);
 });
 
 Deno.test("gen cluster --import reads the documents of Talos 1.14", async () => {
@@ -260,7 +260,7 @@ const REFUSED: [reason: string, files: Record<string, string>, message: RegExp][
     { "b.yaml": controlPlane("cluster: {clusterName: other}") },
     /cluster.clusterName differs/,
   ],
-  ["files without a control plane", { "cp.yaml": worker() }, /Cannot import only workers/],
+  ["files without a control plane", { "cp.yaml": worker() }, /Cannot import worker files alone/],
   ["two files for one machine", { "a.yaml": worker(named), "b.yaml": worker(named) }, /both/],
   ["a patch", { "patch.yaml": named }, /"patch.yaml": it is not a complete machine configuration/],
   [
@@ -297,7 +297,7 @@ for (const name of ["topf.yaml", "secrets.yaml", "worker/own.yaml"]) {
     await using home = await Home.make();
     await write({ [`demo/${name}`]: "mine" });
     const { stderr } = await tryImport(home, { "cp.yaml": controlPlane() });
-    assert.match(stderr, /it exists; choose another --folder/);
+    assert.match(stderr, /it already exists; choose another --folder/);
     assert.deepEqual(await filesWith(""), [`demo/${name}`]);
     assert.deepEqual(await filesWith("mine"), [`demo/${name}`]);
   });

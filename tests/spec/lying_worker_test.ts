@@ -56,7 +56,7 @@ Deno.test("talosctl gives the same results with a lying worker", async () => {
         command,
         code,
         stdout,
-        stderr: stderr.replace(/^warning: .* proved .*\n/m, ""),
+        stderr: stderr.replace(/^warning: .* not be verified.*\n/m, ""),
       });
     }
     found.push(await cluster.home.run(["plan"]));
@@ -70,7 +70,7 @@ Deno.test("talosctl gives the same results with a lying worker", async () => {
   cluster.lie();
   assert.deepEqual(await results([first]), honest);
   assert.deepEqual(await results([worker, first]), honest);
-  assert.match((await cluster.run([first], "why")).stderr, /says that it is a control plane/);
+  assert.match((await cluster.run([first], "why")).stderr, /claims to be a control plane/);
 });
 
 Deno.test("findControlPlanes() needs no etcd and only os:reader", async () => {
@@ -172,12 +172,12 @@ Deno.test("talosctl plan and sync give a worker the keys only with --promote", a
   worker.role = "control-plane";
   await cluster.writeFolder();
   const cases: [string, number, RegExp][] = [
-    ["plan", 1, /a worker answers at .* --promote w$/m],
+    ["plan", 1, /is a worker; .* --promote w$/m],
     ["plan --new w", 1, /--promote w$/m],
     ["sync --yes", 1, /--promote w\nStopped: nothing was changed/],
     [`plan --new w=${WRONG_KEY}`, 1, /not the one .* with the given fingerprint/],
     [`sync --yes --new w=${WRONG_KEY} --promote w`, 1, /not the one .* with the given fingerprint/],
-    ["plan --promote w", 2, /1\. w: make the worker a control plane/],
+    ["plan --promote w", 2, /1\. w: promote the worker to a control plane/],
   ];
   for (const [command, status, expected] of cases) {
     const { code, stdout, stderr } = await home.run(command.split(" "));
@@ -204,7 +204,7 @@ Deno.test("talosctl checks a fingerprint also for a node with a certificate of t
   await Deno.writeTextFile("w.yaml", worker.config);
   const apply = (key: string) =>
     cluster.run([first], `apply-config -f w.yaml -n ${worker.address} --cert-fingerprint ${key}`);
-  assert.match((await apply(WRONG_KEY)).stderr, /none of the pinned fingerprints/);
+  assert.match((await apply(WRONG_KEY)).stderr, /does not match any of the pinned fingerprints/);
   assert.deepEqual(worker.takeMethods(), []);
   const socket = await dial(parseEndpoint(worker.address), { accept: () => true }, 10_000);
   const key = keyFingerprint(socket.getPeerCertificate().raw);
@@ -220,8 +220,8 @@ Deno.test("talosctl sync --remove of a worker spares the control plane whose add
   await cluster.writeFolder([first]);
   cluster.nodes.reverse()[0]!.address = second.address;
   const { stdout } = await home.run(["plan", "--remove", worker.name]);
-  assert.match(stdout, /^1\. w: remove the node that is down .*its disk is not erased$/m);
-  assert.match(stdout, /^cp2 .* is not in the folder/m);
+  assert.match(stdout, /^1\. w: remove the failed node .*its disk will not be erased$/m);
+  assert.match(stdout, /^cp2 .* is not in the cluster folder/m);
 });
 
 Deno.test("talosctl takes the lock at a control plane when it changes nodes in turn", async () => {

@@ -109,7 +109,7 @@ Deno.test("talosctl apply-config --insecure sends a file to the node with that f
   const args = ["apply-config", "--insecure", "-n", it.node, "-f", "c.yaml"];
   const wrong = await it.home.run([...args, "--cert-fingerprint", "AAAA"]);
   assert.equal(wrong.code, 1);
-  assert.match(wrong.stderr, /none of the pinned fingerprints/);
+  assert.match(wrong.stderr, /does not match any of the pinned fingerprints/);
   assert.equal(it.running(), undefined);
   const right = await it.home.run([...args, "--cert-fingerprint", it.fingerprint]);
   assert.deepEqual(right, {
@@ -177,7 +177,7 @@ Deno.test("talosctl apply-config --interactive asks for each field and updates t
   const args = ["apply-config", "--insecure", "--interactive", "-n", it.node];
   const run = await it.home.run(args, {}, { screen: () => screen });
   assert.equal(run.code, 0, `${run.stderr}\n${screen.drawn.at(-1)}`);
-  assert.match(screen.drawn[1] ?? "", /Cluster name: a value is needed/);
+  assert.match(screen.drawn[1] ?? "", /Cluster name: a value is required/);
   assert.match(screen.drawn[0] ?? "", /\/dev\/sda {2}8\.0 GB {2}SLOW/);
   const { machine, cluster } = it.running()!.config;
   assert.equal(cluster.clusterName, "mine");

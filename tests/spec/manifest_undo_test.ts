@@ -116,7 +116,7 @@ const CASES: Record<string, (cluster: ManifestCluster) => Promise<void>> = {
     await cluster.patch(store(1), { metadata: { finalizers: ["example.com/operator"] } });
     const { text, needsUser } = await undoRollout(cluster, { changed: [store(2)] });
     assert.deepEqual((await cluster.read(store(1)))?.["spec"], { size: 2, engine: "a" });
-    assert.match(text, /have changed or been deleted: Store older$/);
+    assert.match(text, /have been changed or deleted: Store older$/);
     assert.equal(needsUser, true);
   },
 
@@ -156,7 +156,7 @@ const CASES: Record<string, (cluster: ManifestCluster) => Promise<void>> = {
     const during = () => cluster.delete(wanted).then(() => cluster.applyOnNode(wanted));
     const { said, text, needsUser } = await undoRollout(cluster, { changed: [wanted], during });
     assert.deepEqual([said, needsUser], [[], true]);
-    assert.match(text, /have changed or been deleted: ConfigMap default\/replaced$/);
+    assert.match(text, /have been changed or deleted: ConfigMap default\/replaced$/);
   },
 
   async "an object that the previous manifest cannot restore is named"(cluster) {
@@ -168,7 +168,7 @@ const CASES: Record<string, (cluster: ManifestCluster) => Promise<void>> = {
       await cluster.patch(changed[0]!, { data: { a: "edited" } });
     };
     const { text, needsUser } = await undoRollout(cluster, { previous, changed, during });
-    assert.match(text, /have changed or been deleted: ConfigMap default\/frozen$/);
+    assert.match(text, /have been changed or deleted: ConfigMap default\/frozen$/);
     assert.equal(needsUser, true);
   },
 

@@ -47,8 +47,8 @@ Deno.test("talosctl bootstrap fails with the cause if the configuration stops et
 
 const NORMAL = /^\S+ the cluster is starting.*\n$/;
 const ACCEPTED: readonly (readonly [string, Cause, RegExp])[] = [
-  ["bootstrap", { code: "image.unreachable" }, /the facts.*starts only when/s],
-  ["bootstrap", { code: "config.noAddress", confirmed: false }, /the facts.*starts only when/s],
+  ["bootstrap", { code: "image.unreachable" }, /the facts.*will start once/s],
+  ["bootstrap", { code: "config.noAddress", confirmed: false }, /the facts.*will start once/s],
   ["bootstrap", { code: "etcd.notBootstrapped" }, NORMAL],
   ["bootstrap", { code: "node.starved" }, NORMAL],
   ["bootstrap", { code: "dhcp.noAnswer", confirmed: false }, NORMAL],

@@ -34,12 +34,14 @@ const linkConfig = (address: string) =>
   document("LinkConfig", `name: eth0, addresses: [{address: ${address}}]`);
 
 const TAINT = "machine: {nodeTaints: {dedicated: 'storage:NoExecute'}}";
-const EVICTS = /^warning: this evicts 1 pod from w1, .*: Deployment shop\/web$/;
-const STRANDS = /^refused: .* no node is left for pods of Deployment shop\/web; .*--skip-workload/;
-const CONTAINERD = /^warning: only new pods get the new settings of containerd on w1(, w2)?, /;
-const LOSES_PORT = /^warning: all hosts lose access to TCP node port 30080 .* on w1(, w2)?$/;
-const RENAMED = /^warning: w1 becomes the new Node \w+, /;
-const TAKES_ADDRESS = /^refused: w1 would get the address 192\.0\.2\.7 of w2; .* add --force$/;
+const EVICTS = /^warning: this will evict 1 pod from w1, .*: Deployment shop\/web$/;
+const STRANDS =
+  /^refused: .* no node could run the pods for Deployment shop\/web; .*--skip-workload/;
+const CONTAINERD = /^warning: the new containerd settings on w1(, w2)?, /;
+const LOSES_PORT = /^warning: all hosts will lose access to TCP node port 30080 .* on w1(, w2)?$/;
+const RENAMED = /^warning: w1 will register as a new Node named \w+, /;
+const TAKES_ADDRESS =
+  /^refused: w1 would get the address 192\.0\.2\.7, which w2 already has; .* add --force$/;
 const LOW_LIMIT = "machine: {sysctls: {fs.file-max: '100'}}";
 
 const ROWS: readonly Row[] = [
@@ -49,20 +51,20 @@ const ROWS: readonly Row[] = [
     title: "that taint with --skip-workload-check",
     patch: TAINT,
     flags: ["--skip-workload-check"],
-    answer: [EVICTS, /^warning: .* no node is left for pods of Deployment shop\/web$/],
+    answer: [EVICTS, /^warning: .* no node could run the pods for Deployment shop\/web$/],
   },
   {
     title: "a taint that strands a Deployment only if both workers get it",
     patch: "machine: {nodeTaints: {dedicated: 'storage:NoSchedule'}}",
     targets: [["w1", "w2"]],
-    answer: [/^refused: .* no node is left for pods of Deployment shop\/api; /],
+    answer: [/^refused: .* no node could run the pods for Deployment shop\/api; /],
   },
   ...["allowSchedulingOnMasters", "allowSchedulingOnControlPlanes"].map((field): Row => ({
     title: `${field}: false`,
     base: { cp: `cluster: {${field}: true}` },
     patch: `cluster: {${field}: false}`,
     targets: [["cp"]],
-    answer: [/^refused: .* no node is left for pods of Deployment shop\/db; /],
+    answer: [/^refused: .* no node could run the pods for Deployment shop\/db; /],
   })),
   { title: "containerd settings", patch: file("/var/cri/conf.d/my.toml"), answer: [CONTAINERD] },
   {
@@ -88,7 +90,10 @@ const ROWS: readonly Row[] = [
       title: `another node's ${spelling}`,
       patch: named("w2"),
       targets: [["w1"]],
-      answer: [RENAMED, /^refused: w1 would get the name w2 of w2; .* add --force$/],
+      answer: [
+        RENAMED,
+        /^refused: w1 would get the name w2, which w2 already has; .* add --force$/,
+      ],
     },
   ]),
   {
@@ -96,7 +101,7 @@ const ROWS: readonly Row[] = [
     patch: "machine: {network: {hostname: w2}}",
     targets: [["w1"]],
     flags: ["--force"],
-    answer: [RENAMED, /^warning: w1 would get the name w2 of w2$/],
+    answer: [RENAMED, /^warning: w1 would get the name w2, which w2 already has$/],
   },
   ...[
     ["interfaces", (address: string) => eth0(`addresses: [${address}]`)] as const,
@@ -113,7 +118,7 @@ const ROWS: readonly Row[] = [
     base: { cp: document("Layer2VIPConfig", "name: 192.0.2.50, link: eth0") },
     patch: document("Layer2VIPConfig", "name: 192.0.2.50, $patch: delete"),
     targets: [["cp"]],
-    answer: [/^warning: this removes the address 192\.0\.2\.50 from the configuration of cp; /],
+    answer: [/^warning: this removes the address 192\.0\.2\.50 from cp; /],
   },
   {
     title: "a value with a validation warning",
@@ -130,14 +135,18 @@ const ROWS: readonly Row[] = [
     patch: "cluster: {proxy: {disabled: true}}",
     targets: [["cp"]],
     // The simulated nodes have no Kubernetes to ask about the add-on's owner.
-    answer: [/^warning: cluster\.proxy\.disabled: its pods keep /, /^warning: cannot tell whether/],
+    answer: [
+      /^warning: cluster\.proxy\.disabled: its pods keep /,
+      /^warning: cannot check whether/,
+    ],
   },
 ];
 
 /** The messages of all checks in the table. Each pattern ends where the message does. */
 const MESSAGE = new RegExp(
-  "(this evicts|with the new labels|only new pods|all hosts|\\S+ becomes the|\\S+ would (get|all)|" +
-    "this removes|cannot tell|machine\\.registries\\S+ no|cluster\\.proxy\\S+ its|Cannot apply).*",
+  "(this will evict|with the new labels|the new containerd|all hosts|\\S+ will register as|" +
+    "\\S+ would (get|all)|" +
+    "this removes|cannot check|machine\\.registries\\S+ no|cluster\\.proxy\\S+ its|Cannot apply).*",
 );
 
 /** Returns the distinct warnings and refusals of a command, with host names for addresses. */
@@ -222,7 +231,11 @@ Deno.test("patch only warns with --skip-trial, --try and --on-reboot", async () 
     for (const flags of ["--skip-trial", "--skip-trial --dry-run", "--try", "--on-reboot"]) {
       const { code, stderr } = await run([...patchArgs(patch, cluster.w1), ...flags.split(" ")]);
       assert.equal(code, 0, `${flags}: ${stderr}`);
-      assert.match(stderr, /no node is left|only 100 open files|would get the name/, flags);
+      assert.match(
+        stderr,
+        /no node could run the pods|only 100 open files|would get the name/,
+        flags,
+      );
     }
   }
 });
@@ -258,7 +271,7 @@ Deno.test("patch warns and continues if the caller may not read what a check nee
       if (method === denied) throw new ConnectError("not authorized", Code.PermissionDenied);
     };
     const { code, stderr, changed } = await run(patchArgs(TAINT, cluster.w1));
-    assert.match(stderr, /^warning: cannot tell what the labels and taints do to pods: /);
+    assert.match(stderr, /^warning: cannot check how the labels and taints would affect pods: /);
     assert.deepEqual([code, changed], [0, [cluster.w1]]);
   }
 });
@@ -297,7 +310,10 @@ for (const [title, begin] of Object.entries(OUTAGES)) {
       const startMs = performance.now();
       const { code, stderr, changed } = await run([...patchArgs(patch, w1), "-e", endpoints]);
       assert.deepEqual([code, changed], [0, [w1]], stderr);
-      assert.match(stderr, /^warning: cannot tell what the labels .*: no control plane responds/m);
+      assert.match(
+        stderr,
+        /^warning: cannot check how the labels .*: none of the endpoints is a reachable/m,
+      );
       assert.ok(performance.now() - startMs < 15_000, endpoints);
     }
   });

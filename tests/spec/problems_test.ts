@@ -161,13 +161,13 @@ Deno.test("talosctl why shows a workload at once, and exits with 2 after a minut
   };
   failFor(1);
   const early = await cluster.run("why");
-  assert.match(early.stdout, /shop\/web has 0 of 2 pods ready[^]*it is new/);
+  assert.match(early.stdout, /shop\/web has 0 of 2 pods ready[^]*this is new/);
   assert.deepEqual([early.code, (await cluster.run("status")).code], [0, 0]);
   failFor(60);
   const { code, stdout } = await cluster.run("why");
   assert.match(
     stdout,
-    /Before: +clusterrole\/dns was edited by “helm”, 14 s earlier\n +Cause: +not known/,
+    /Changes: +clusterrole\/dns was edited by “helm”, 14 s earlier\n +Cause: +unknown/,
   );
   assert.deepEqual([code, (await cluster.run("status")).code], [2, 2]);
 });
@@ -246,7 +246,7 @@ Deno.test("why, status and health fail if the workloads cannot be read", async (
 Deno.test("why, status and health fail if an error has prevented a probe", async () => {
   const cluster = new Cluster();
   cluster.answers[W]!.probeErrors = { dns: "no response in time" };
-  await assertUnchecked(cluster, /the probe dns on 10\.0\.0\.2 could not finish/);
+  await assertUnchecked(cluster, /the dns probe on 10\.0\.0\.2 could not finish/);
 });
 
 for (const namespace of ["evil", "kube-system"]) {
@@ -286,7 +286,10 @@ Deno.test("talosctl why ends with one line about what it hasn't checked, also af
   const { code, stderr } = await cluster.run("why");
   assert.equal(code, 2);
   // Like v0.5.0, this control plane reads only three kinds of workloads.
-  assert.match(stderr, /^Not fully checked: .*; 3 more .* Not checked: Jobs, operators' pods.*\n$/);
+  assert.match(
+    stderr,
+    /^Not fully checked: .*; 3 more .* Not checked: Jobs, operator-managed pods.*\n$/,
+  );
 });
 
 Deno.test("talosctl why exits with 0 if the control plane has no method for workloads", async () => {

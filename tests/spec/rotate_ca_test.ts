@@ -36,7 +36,7 @@ const NODE = {
 };
 const OTHER = { ca: "not base64!", endpoints: ["10.6.0.2"], nodes: [] };
 
-const DONE = "Done: the nodes have the new secrets, and all that worked before works.\n";
+const DONE = "Done: the nodes are using the new secrets, and the health checks passed.\n";
 
 Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the context", async () => {
   const now = new Date();
@@ -134,7 +134,7 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
   members = ["master-1"];
   const dry = await run();
   assert.deepEqual([dry.code, dry.stderr], [0, ""]);
-  assert.match(dry.stdout, /would accept the new CA\n[^]*would remove the previous CA\n/);
+  assert.match(dry.stdout, /would trust the new CA\n[^]*would remove the previous CA\n/);
   assert.deepEqual([await Deno.readTextFile("talosconfig"), config().machine.ca], [
     before,
     secrets.ca,
@@ -150,7 +150,7 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
   assert.equal(refusal.code, 1);
   assert.match(
     refusal.stderr,
-    /on trial[^]*run the command again with the file "new-secrets\.yaml"/,
+    /on trial[^]*run the command again with the same secrets file, "new-secrets\.yaml"/,
   );
   const machineOnly = await run("--dry-run=false", "--kubernetes=false");
   assert.deepEqual([machineOnly.code, machineOnly.stderr], [0, DONE]);
@@ -158,7 +158,7 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
     machineOnly.stdout,
     /these contexts: vpn\n.*config remove vpn"\n.*config new new-talosconfig"\n.*config merge /,
   );
-  assert.match(machineOnly.stdout, /not replaced:\n[^]* - CA of etcd: .* with --kubernetes\n/);
+  assert.match(machineOnly.stdout, /not rotated:\n[^]* - etcd CA: .* with --kubernetes\n/);
   assert.deepEqual(config().cluster.ca, secrets.kubernetesCa);
   const done = await run("--dry-run=false", "--context", "test");
   assert.deepEqual([done.code, done.stderr], [0, DONE]);
@@ -170,7 +170,7 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
   assert.deepEqual(secretsOf(config()), next);
   assert.notEqual(next.etcdCa.key, secrets.etcdCa.key);
   assert.notEqual(next.machineToken, secrets.machineToken);
-  assert.match(done.stdout, /not replaced:\n - the encryption key: /);
+  assert.match(done.stdout, /not rotated:\n - the encryption key: /);
   const trusted = (saved: Talosconfig) => credentials("test", saved.select("test")).ca;
   assert.equal(
     trusted(Talosconfig.parse(talosconfigDuringRotation)),
@@ -186,7 +186,7 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
   assert.deepEqual([again.code, again.stderr], [0, DONE]);
   assert.match(
     again.stdout,
-    /nothing to do[^]*nothing to do[^]*set a new file with --with-secrets/,
+    /nothing to do[^]*nothing to do[^]*specify a new file with --with-secrets/,
   );
   await Deno.writeTextFile("talosconfig", before);
 
@@ -209,5 +209,5 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
   await Deno.remove("new-secrets.yaml");
   const refused = await run();
   assert.equal(refused.code, 1, refused.stdout);
-  assert.match(refused.stderr, /its certificate is not signed by the CA of this context/);
+  assert.match(refused.stderr, /its certificate is not signed by this context's CA/);
 });

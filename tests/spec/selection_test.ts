@@ -226,7 +226,7 @@ Deno.test("backup restore reports a wrong selector before it reads the backup", 
   const args = ["backup", "restore", "--bucket", "s3://backups"];
   const { called, stderr } = await clusters.run(args, { TALOSCONFIG: "typo" });
   assert.deepEqual(called, []);
-  assert.match(stderr, /^Cannot find the talosconfig "typo"/);
+  assert.match(stderr, /^Cannot find talosconfig "typo"/);
 });
 
 Deno.test("an empty --nodes or --endpoints calls no node", async () => {

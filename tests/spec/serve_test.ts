@@ -85,7 +85,7 @@ rootTest(
         assert.deepEqual([mac, file, yourIp], [MACHINE.mac, "snponly.efi", "0.0.0.0"]);
         assert.deepEqual([options, raw.get(97)], [{ type: answered, serverId: COMPUTER }, UUID]);
       }
-      await serve.prints(/52:54:00:aa:bb:02 .* ignored +not named/);
+      await serve.prints(/52:54:00:aa:bb:02 .* ignored +unknown MAC address/);
     });
     await t.step("with the file for the firmware", async () => {
       assert.equal(
@@ -137,12 +137,12 @@ rootTest(
     await t.step("a port is in use, or needs root", async () => {
       const [command, env] = user.commandLine([...args, "--port=5082", "--boot-port=5083"]);
       await using second = network.start(command, env);
-      await second.prints(/Cannot listen on UDP port 4011: another program uses it/);
+      await second.prints(/Cannot listen on UDP port 4011: another process is using it/);
       await using third = network.start(
         ["setpriv", "--bounding-set=-net_bind_service", ...command],
         env,
       );
-      await third.prints(/Cannot listen on UDP port 67: it needs root; use sudo/);
+      await third.prints(/Cannot listen on UDP port 67: this requires root; use sudo/);
       assert.deepEqual([(await second.child.status).code, (await third.child.status).code], [1, 1]);
     });
     await t.step("it also runs on the host of the DHCP server", async () => {
@@ -177,7 +177,7 @@ Deno.test("serve refuses a changed release before it opens its port", async () =
     assert.match(stderr, pattern);
     assert.equal(code, 1);
   }
-  await refuses(/Cannot listen on TCP port \d+: another program uses it; .* --port\n$/);
+  await refuses(/Cannot listen on TCP port \d+: another process is using it; .* --port\n$/);
   await Deno.writeTextFile(join(release, "vmlinuz-amd64"), "kernal");
   await refuses(/Cannot trust vmlinuz-amd64/);
   await signedFolder(release);

@@ -57,11 +57,16 @@ Deno.test("talosctl sync makes no call to a false server in maintenance mode", a
     return stdout;
   };
   await fails(/its secrets are wrong.* --new HOST=FINGERPRINT/, "--yes");
-  await fails(/none of the pinned fingerprints/, "--yes", "--new", `cp=${"A".repeat(43)}=`);
+  await fails(
+    /does not match any of the pinned fingerprints/,
+    "--yes",
+    "--new",
+    `cp=${"A".repeat(43)}=`,
+  );
   await fails(/the fingerprint is empty/, "--yes", "--new", "cp=");
-  await fails(/--nodes does not apply/, "--yes", "--new", "cp", "--nodes", ip);
+  await fails(/--nodes cannot be used with this command/, "--yes", "--new", "cp", "--nodes", ip);
   assert.deepEqual(calls, []);
-  const key = /with the key (\S+)/.exec(await fails(/add --yes/, "--new", "cp"))?.[1];
+  const key = /with fingerprint (\S+)/.exec(await fails(/add --yes/, "--new", "cp"))?.[1];
   assert.deepEqual(calls, ["problems"]);
   await fails(/cp: received\n[^]*Stopped/, "--yes", "--new", `cp=${key}`);
 });

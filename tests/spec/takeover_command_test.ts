@@ -130,11 +130,14 @@ testsWith("etcd", "kube-apiserver", "kube-controller-manager")(
 
     const { config } = cluster;
     cluster.config = { ...config, flannelImage: BROKEN_IMAGE };
-    assert.match(await takeover(1), /kube-flannel on \w+: .*404[^]*Put back: add-ons\nUndone: /);
+    assert.match(await takeover(1), /kube-flannel on \w+: .*404[^]*Rolled back: add-ons\nUndone: /);
     await allRun(true)();
 
     cluster.config = config;
-    assert.match(await takeover(0), /^Done: the add-ons follow the configuration/m);
+    assert.match(
+      await takeover(0),
+      /^Done: the add-ons are now managed by the machine configuration/m,
+    );
     await allRun(false)();
     assert.match(await takeover(0), /^Done: nothing to do/m);
   },

@@ -75,7 +75,7 @@ Deno.test("why, status, health and plan pass at each stage of a migration", asyn
       assertRun(await run("health --wait-timeout 0s"), 0, RUNS_TALOS);
     }
     const plan = await ours.home.run(["plan"]);
-    assertRun(plan, 0, /talos-w runs Talos v1\.12\.6, so sync does not change it/);
+    assertRun(plan, 0, /talos-w runs Talos v1\.12\.6, so sync will not change it/);
     assertRun(await ours.home.run(["sync", "--yes"]), 0, /Talos nodes were not compared/);
   }
   assertUnchanged(cluster);
@@ -112,7 +112,7 @@ Deno.test("why says that it cannot check a Ready node that it has no route to", 
   const { ours, talosControlPlane } = cluster;
   await cluster.setNodes([talosControlPlane, new Machine("private", "worker")]);
   const why = await ours.run([talosControlPlane], "why");
-  assertRun(why, 1, /Not fully checked: \S+ is Ready in Kubernetes.*use --endpoints/);
+  assertRun(why, 1, /Not fully checked: \S+ is Ready in Kubernetes.*set --endpoints/);
   assert.equal(why.stdout, "");
 });
 
@@ -144,7 +144,7 @@ Deno.test("other commands say to use Talos' own client, and send Talos no change
       }
     }
   }
-  assertRun(await ours.run([talosControlPlane], "backup now"), 0, /saved the backup of-cp/);
+  assertRun(await ours.run([talosControlPlane], "backup now"), 0, /saved backup of-cp/);
   assertRun(await ours.run([talosControlPlane], "backup list"), 1, USE_TALOS);
   const both = `reboot -n ${ours.worker.address},${talosWorker.address}`;
   assertRun(await ours.run([ours.first], both), 1, USE_TALOS);
@@ -175,7 +175,7 @@ Deno.test("plan never bootstraps a second cluster next to a Talos node", async (
   const { ours, talosWorker } = cluster;
   await cluster.setNodes([ours.first, talosWorker]);
   ours.first.says = { state: { etcd: 0, etcdCluster: undefined }, members: {} };
-  assertRun(await ours.home.run(["plan"]), 2, /etcd is not bootstrapped: talos-w runs Talos/);
+  assertRun(await ours.home.run(["plan"]), 2, /not bootstrapping etcd: talos-w runs Talos/);
 });
 
 Deno.test("plan and sync say when they cannot check for a takeover", async () => {
@@ -185,23 +185,23 @@ Deno.test("plan and sync say when they cannot check for a takeover", async () =>
   await cluster.setNodes([first, worker]);
   first.failingMethods = { TalosAddons: Code.FailedPrecondition };
   assertRun(await home.run(["plan"]), 2, unchecked);
-  assertRun(await home.run(["sync", "--yes"]), 0, /no step is left, but sync cannot check for/);
+  assertRun(await home.run(["sync", "--yes"]), 0, /no steps remain, but sync cannot check for/);
   // v0.5.0 doesn't have the method.
   first.failingMethods = { TalosAddons: Code.Unimplemented };
   assertRun(await home.run(["plan"]), 0, /Nothing to do/);
   first.says = { members: { error: "timed out" } };
   await Deno.mkdir("all");
   await Deno.writeTextFile("all/a.yaml", "machine: {sysctls: {vm.swappiness: '1'}}");
-  assertRun(await home.run(["plan"]), 2, /from Talos: Kubernetes does not respond/);
+  assertRun(await home.run(["plan"]), 2, /from Talos: Kubernetes is not responding/);
 });
 
 Deno.test("a restore is refused for a Talos control plane, but not for a Talos worker", async () => {
   await using cluster = await MixedCluster.start();
   const { ours, talosControlPlane, talosWorker } = cluster;
   const recover = () => ours.run([ours.first], "etcd recover");
-  assertRun(await recover(), 1, new RegExp(`Talos control plane ${talosControlPlane.address} is`));
+  assertRun(await recover(), 1, new RegExp(`control plane node ${talosControlPlane.address} is`));
   await cluster.setNodes([ours.first, ours.second, talosWorker]);
-  assertRun(await recover(), 1, /Cannot recover: etcd has a quorum/);
+  assertRun(await recover(), 1, /Cannot recover: etcd still has quorum/);
 });
 
 Deno.test("a Talos node counts for quorum only as an etcd member", async () => {
@@ -215,7 +215,7 @@ Deno.test("a Talos node counts for quorum only as an etcd member", async () => {
   ours.unhealthy = [talosWorker];
   assert.equal(await faultOfFirst(), undefined);
   ours.unhealthy = [talosControlPlane];
-  assert.equal(await faultOfFirst(), `the control plane ${talosControlPlane.address} is down`);
+  assert.equal(await faultOfFirst(), `control plane node ${talosControlPlane.address} is down`);
   // It keeps its label and its running etcd service after it has left.
   ours.members = [ours.first, ours.second];
   ours.unhealthy = [];
@@ -251,7 +251,7 @@ Deno.test("a rollout of our nodes passes if all control planes run Talos", async
   await Deno.mkdir("all");
   await Deno.writeTextFile("all/a.yaml", "machine: {sysctls: {vm.swappiness: '1'}}");
   const sync = await ours.home.run(["sync", "--yes"]);
-  assertRun(sync, 0, /workloads are not checked, because all control planes run Talos/);
+  assertRun(sync, 0, /workloads will not be checked, because all control plane nodes run Talos/);
   assert.ok(ours.worker.takeMethods().includes("ApplyConfiguration"));
   assertRun(await ours.run([talosControlPlane], `reboot -n ${ours.worker.address}`), 0, /./);
   assertUnchanged(cluster);

@@ -117,7 +117,7 @@ testsWith("etcd", "kube-apiserver")("the objects of a hostile tenant", async (te
       return fromBinary(output, response).messages[0]!.fault;
     };
     assert.equal(await faultOf(1_000_001), "");
-    assert.match(await faultOf(1), /^Pod evil\/on-worker-1 does not meet/);
+    assert.match(await faultOf(1), /^Pod evil\/on-worker-1 does not satisfy/);
   });
 
   await test.step("it leaves out an exempt namespace, unless it is asked for it", async () => {
@@ -163,8 +163,9 @@ testsWith("etcd", "kube-apiserver")("the objects of a hostile tenant", async (te
     const former = Uint8Array.fromBase64("b".repeat(43)).toBase64();
     assert.ok(await renewSecretTokens((work) => work(kube), [former], options));
     assert.deepEqual(lines.filter((line) => line.startsWith("warning")), [
-      "warning: the Secret evil/token has no new token; create it again: it is immutable",
-      "warning: the Secret evil/empty has no new token; create it again: none has come in 2m0s",
+      "warning: Secret evil/token did not get a new token and must be recreated: it is immutable",
+      "warning: Secret evil/empty did not get a new token and must be recreated: " +
+      "no token was issued within 2m0s",
     ]);
   });
 });

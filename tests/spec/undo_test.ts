@@ -35,7 +35,7 @@ async function checkNewKinds(plane: RealControlPlane, kube: KubeClient): Promise
   const rule = object("resource.k8s.io/v1", "DeviceTaintRule", "broken", { spec: { taint } });
   await kube.apply(rule, MANAGER);
   assert.deepEqual(await objectsOfNewKinds(kube, release), [
-    "objects of the kind DeviceTaintRule: “broken”",
+    "DeviceTaintRule objects: “broken”",
   ]);
 }
 
@@ -58,7 +58,7 @@ async function checkTemplates(plane: RealControlPlane, kube: KubeClient): Promis
   await plane.withoutApi(() => Promise.resolve(), { "emulated-version": "1.36" });
   assert.equal(
     droppedFieldsText(before, await tryPods()),
-    "new pods of Deployment default/trusting would lack " +
+    "new pods of Deployment default/trusting would lose " +
       "“volumes[ca].projected.sources[0].clusterTrustBundle”",
   );
 }

@@ -14,7 +14,10 @@ for (
     ["patch mc -p [] --timeout 1m", "--timeout has no effect without --try"],
     ["edit mc --timeout 1m", "--timeout has no effect without --try"],
     ["config-history restore 1 --timeout 1m", "--timeout has no effect without --try"],
-    ["disks -i -e a", "--endpoints has no effect with --insecure, which calls the node in --nodes"],
+    [
+      "disks -i -e a",
+      "--endpoints has no effect with --insecure, which connects directly to the node in --nodes",
+    ],
     [
       "bootstrap --recover-skip-hash-check",
       "--recover-skip-hash-check has no effect without --recover-from",
@@ -28,7 +31,8 @@ for (
     ["convert-k8s --endpoint a", "--endpoint has no effect because nothing is converted"],
     [
       "config add a -e b --ca c --crt d --key e",
-      '--endpoints has no effect here; use "talosctl config endpoint" and "talosctl config node"',
+      '--endpoints has no effect on this command; use "talosctl config endpoint" and ' +
+      '"talosctl config node"',
     ],
     [
       "gen secrets --from-controlplane-config a --talos-version v0.8",
@@ -41,7 +45,7 @@ for (
     ["gen config a b --with-secrets=", "--with-secrets has no effect because it is empty"],
     [
       "gen config a b --config-patch= --config-patch []",
-      "a value of --config-patch has no effect because it is empty",
+      "an empty value in --config-patch has no effect",
     ],
     ["config contexts --context=", "--context has no effect because it is empty"],
   ] as const
@@ -64,22 +68,25 @@ Deno.test("talosctl does not warn of flags that are used", async () => {
 
 for (
   const [command, wanted] of [
-    ["apply-config --confirm --dry-run", "--confirm and --dry-run exclude each other"],
-    ["apply-config --confirm -f a", "--confirm and --file exclude each other"],
-    ["apply-config -i --interactive -f a", "--interactive and --file exclude each other"],
-    ["patch mc -p [] --immediate --on-reboot", "--immediate and --on-reboot exclude each other"],
+    ["apply-config --confirm --dry-run", "--confirm and --dry-run cannot be used together"],
+    ["apply-config --confirm -f a", "--confirm and --file cannot be used together"],
+    ["apply-config -i --interactive -f a", "--interactive and --file cannot be used together"],
+    [
+      "patch mc -p [] --immediate --on-reboot",
+      "--immediate and --on-reboot cannot be used together",
+    ],
     [
       "patch mc -p [] --immediate --mode reboot",
-      "--mode reboot and --immediate exclude each other",
+      "--mode reboot and --immediate cannot be used together",
     ],
-    ["edit mc --mode auto --on-reboot", "--mode auto and --on-reboot exclude each other"],
+    ["edit mc --mode auto --on-reboot", "--mode auto and --on-reboot cannot be used together"],
     [
       "reset --system-labels-to-wipe=",
-      "--system-labels-to-wipe is empty; leave it out to erase the whole system disk",
+      "--system-labels-to-wipe is empty; omit the flag if you want to erase the whole system disk",
     ],
     [
       "apply-config -i --cert-fingerprint=",
-      "--cert-fingerprint is empty; leave it out to trust any node",
+      "--cert-fingerprint is empty; omit the flag if you want to trust any node",
     ],
   ] as const
 ) {

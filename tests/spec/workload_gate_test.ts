@@ -36,7 +36,7 @@ Deno.test("a run needs no flag if Kubernetes goes down while it measures", async
   };
   const { code, stderr } = await cluster.run(UPGRADE);
   assert.equal(code, 0, stderr);
-  assert.match(stderr, /does not check your workloads, because Kubernetes does not answer/);
+  assert.match(stderr, /your workloads will not be checked, because Kubernetes is not responding/);
 });
 
 Deno.test("a run also stops if Kubernetes is up, but lists neither Nodes nor workloads", async () => {
@@ -47,7 +47,7 @@ Deno.test("a run also stops if Kubernetes is up, but lists neither Nodes nor wor
   };
   const { code, stderr } = await cluster.run(UPGRADE);
   assert.equal(code, 1);
-  assert.match(stderr, /Cannot measure your workloads/);
+  assert.match(stderr, /Cannot check your workloads/);
 });
 
 const TOO_MANY = {
@@ -96,13 +96,16 @@ Deno.test("a run is not done if a node port no longer answers at its end", async
   cluster.isOpen = (target) => target !== address || cluster.events.length === 0;
   const { code, stderr } = await cluster.run(UPGRADE);
   assert.equal(code, 1, stderr);
-  assert.ok(stderr.includes(`\nService shop/web no longer answers at ${address}:30080\n`), stderr);
+  assert.ok(
+    stderr.includes(`\nService shop/web is no longer reachable at ${address}:30080\n`),
+    stderr,
+  );
   assert.match(stderr, /^Stopped: /m);
 });
 
 const AGENT = { kind: "DaemonSet", namespace: "infra", name: "agent", wanted: 3, ready: 3 };
 const BROKEN_AGENT = { ...AGENT, ready: 2, failing: [{ name: "agent-x", reason: "no file" }] };
-const LISTED = /^Not working now .*\n {2}DaemonSet infra\/agent has 2 of 3 .*“no file”\n/m;
+const LISTED = /^Currently failing .*\n {2}DaemonSet infra\/agent has 2 of 3 .*“no file”\n/m;
 
 Deno.test("a run that is done names a workload that was broken before it", async () => {
   await using cluster = await FakeReleases.start();
@@ -146,7 +149,7 @@ Deno.test("an interrupted run names the workload that it waits for, and frees th
 
 Deno.test("an interrupted run does not report a node that continues as failed", async () => {
   await using cluster = await FakeReleases.start();
-  const stderr = await interruptAt(cluster, "the node does not answer");
+  const stderr = await interruptAt(cluster, "the node is not responding");
   assert.ok(stderr.includes(`  In progress when interrupted: ${cluster.a.address}\n`), stderr);
   assert.doesNotMatch(stderr, /Failed/);
 });
