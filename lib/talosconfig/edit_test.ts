@@ -144,7 +144,10 @@ Deno.test("mergeTalosconfig() resolves YAML aliases and rejects more than 100 of
     bomb += `x${i}: &x${i} [${Array(9).fill(`*x${i - 1}`).join(", ")}]\n`;
   }
   const loop = Talosconfig.parse("contexts:\n  a: &a\n    other: *a\n");
-  assert.throws(() => mergeTalosconfig(base, loop), /over 100 aliases/);
+  assert.throws(() => mergeTalosconfig(base, loop), /more than 100 YAML aliases/);
   const many = Talosconfig.parse(`${bomb}contexts:\n  a:\n    other: *x19\n`);
-  assert.throws(() => mergeTalosconfig(base, many), /Cannot merge context "a": over 100 aliases/);
+  assert.throws(
+    () => mergeTalosconfig(base, many),
+    /Cannot merge context "a": .* 100 YAML aliases/,
+  );
 });

@@ -67,7 +67,7 @@ containerTest("a worker takes a patch within 15 s while the control plane is sil
     });
     say(`${field}: ${verdict.seconds} s`);
     assert.equal(verdict.result, "kept", verdict.output);
-    assert.match(verdict.output, /cannot check (whether|which|how)|the trial does not check/);
+    assert.match(verdict.output, /cannot (tell|check) (wh|how)|the trial does not check/);
     assert.ok(verdict.seconds <= 15, `${verdict.seconds} s\n${verdict.output}`);
   }
 }, { size: "long" });

@@ -211,7 +211,7 @@ containerTest(
     await kubectl.apply(GANG);
     try {
       const error = String(await upgrade([FIRST, SECOND]).catch((error) => error));
-      assert.match(error, /workloads of scheduling\.k8s\.io\/v1alpha1 .* \(default\/gang\)/);
+      assert.match(error, /workloads in scheduling\.k8s\.io\/v1alpha1 .* \(default\/gang\)/);
       assert.match(error, /10\.0\.2\.15: cluster\.apiServer\.extraArgs\.runtime-config: /);
     } finally {
       await kubectl.print(["delete", "workloads.scheduling.k8s.io", "gang"]);
@@ -240,7 +240,7 @@ containerTest(`upgrade-k8s reaches ${SECOND} although it is killed three times`,
 containerTest("upgrade-k8s refuses a removed flag and a requested API", async () => {
   await cluster.kubectl.get("servicecidrs.v1beta1.networking.k8s.io");
   const error = String(await upgrade([SECOND, THIRD]).catch((error) => error));
-  assert.match(error, /servicecidrs of networking\.k8s\.io\/v1beta1 are removed in 1\.37/);
+  assert.match(error, /servicecidrs in networking\.k8s\.io\/v1beta1 are removed in 1\.37/);
   assert.match(error, /10\.0\.2\.16: machine\.kubelet\.extraArgs\.boot-id-file: /);
 }, LONG);
 

@@ -107,7 +107,7 @@ Deno.test("gen cluster and render warn about the folder as a whole", async () =>
       [`https://192.0.2.9:6443 ${THREE} --workers w=192.0.2.9`, /points to worker w/],
       [
         "https://k8s.example:6443 --control-planes a=10.96.0.5",
-        /a: 10.96.0.5 overlaps 10.96.0.0\/12/,
+        /a: 10.96.0.5 is inside .* 10.96.0.0\/12/,
       ],
       [
         "https://k8s.example:6443 --control-planes a=192.0.2.1,b=192.0.2.2",
@@ -116,7 +116,10 @@ Deno.test("gen cluster and render warn about the folder as a whole", async () =>
       ["https://192.0.2.1", /uses port 443, but the API server listens on port 6443/],
       [`https://192.0.2.9:8443 ${THREE} --vip 192.0.2.9`, /uses port 8443, but/],
       ["https://192.0.2.1:6443 --install-disk /dev/sda1", /00-install.yaml: .* is a partition/],
-      ["https://192.0.2.1:6443 --workers w=10.244.1.1", /w: 10.244.1.1 overlaps 10.244.0.0\/16/],
+      [
+        "https://192.0.2.1:6443 --workers w=10.244.1.1",
+        /w: 10.244.1.1 is inside .* 10.244.0.0\/16/,
+      ],
     ] as const
   ) {
     await using home = await Home.make();

@@ -266,7 +266,7 @@ const REFUSED: [reason: string, files: Record<string, string>, message: RegExp][
   [
     "a Kubernetes version that this release lacks",
     { "w.yaml": worker("machine: {kubelet: {image: 'ghcr.io/siderolabs/kubelet:v1.33.5'}}") },
-    /Kubernetes 1.33.5, .* upgrade Kubernetes with Talos first/,
+    /Kubernetes 1.33.5 images, .* upgrade Kubernetes with Talos first/,
   ],
   [
     "disk encryption that would be lost",

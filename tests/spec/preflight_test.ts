@@ -37,7 +37,7 @@ const TAINT = "machine: {nodeTaints: {dedicated: 'storage:NoExecute'}}";
 const EVICTS = /^warning: this will evict 1 pod from w1, .*: Deployment shop\/web$/;
 const STRANDS =
   /^refused: .* no node could run the pods for Deployment shop\/web; .*--skip-workload/;
-const CONTAINERD = /^warning: the new containerd settings on w1(, w2)?, /;
+const CONTAINERD = /^warning: the new containerd settings on w1(, w2)? only /;
 const LOSES_PORT = /^warning: all hosts will lose access to TCP node port 30080 .* on w1(, w2)?$/;
 const RENAMED = /^warning: w1 will register as a new Node named \w+, /;
 const TAKES_ADDRESS =
@@ -137,7 +137,7 @@ const ROWS: readonly Row[] = [
     // The simulated nodes have no Kubernetes to ask about the add-on's owner.
     answer: [
       /^warning: cluster\.proxy\.disabled: its pods keep /,
-      /^warning: cannot check whether/,
+      /^warning: cannot tell whether/,
     ],
   },
 ];
@@ -145,8 +145,8 @@ const ROWS: readonly Row[] = [
 /** The messages of all checks in the table. Each pattern ends where the message does. */
 const MESSAGE = new RegExp(
   "(this will evict|with the new labels|the new containerd|all hosts|\\S+ will register as|" +
-    "\\S+ would (get|all)|" +
-    "this removes|cannot check|machine\\.registries\\S+ no|cluster\\.proxy\\S+ its|Cannot apply).*",
+    "\\S+ would (get|all)|this removes|cannot (tell|check)|" +
+    "machine\\.registries\\S+ no|cluster\\.proxy\\S+ its|Cannot apply).*",
 );
 
 /** Returns the distinct warnings and refusals of a command, with host names for addresses. */

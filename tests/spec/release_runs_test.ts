@@ -40,7 +40,7 @@ Deno.test("talosctl rollback stops at a node that starts the same release again"
   cluster.b.canSwitch = false;
   const { code, stderr } = await cluster.run("rollback");
   assert.equal(code, 1);
-  assert.match(stderr, /started v0\.5\.0 in slot A again: the other release does not come up/);
+  assert.match(stderr, /booted v0\.5\.0 in slot A again: the other release does not come up/);
   assert.match(stderr, /Stopped: .* a second rollback undoes the first/);
   assert.deepEqual(cluster.c.requests, []);
 });

@@ -130,7 +130,7 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
   const run = (...args: string[]) =>
     home.run(["rotate-ca", "--token-reload=0s", ...args], { TALOSCONFIG: home.at("talosconfig") });
 
-  assert.match((await run()).stderr, /members master-1, lost, but Kubernetes lists 1 control/);
+  assert.match((await run()).stderr, /members are master-1, lost, but Kubernetes lists 1 control/);
   members = ["master-1"];
   const dry = await run();
   assert.deepEqual([dry.code, dry.stderr], [0, ""]);
@@ -201,7 +201,7 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
   await Deno.writeTextFile("topf.yaml", JSON.stringify(topf));
   const ofFolder = await run("--dry-run=false", "--folder", ".", "--endpoints", node.endpoint);
   assert.ok(ofFolder.code === 0 && ofFolder.stderr.endsWith(DONE), ofFolder.stderr);
-  assert.match(ofFolder.stdout, /now replace "secrets.yaml" by "new-secrets.yaml"/);
+  assert.match(ofFolder.stdout, /now replace "secrets.yaml" with "new-secrets.yaml"/);
   assert.notDeepEqual(config().machine.ca, next.ca);
   assert.equal(trusted(Talosconfig.parse(await Deno.readTextFile("talosconfig"))), secrets.ca.crt);
   await Deno.writeTextFile("talosconfig", before);

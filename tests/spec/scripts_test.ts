@@ -100,7 +100,7 @@ Deno.test("talosctl reboot waits with --timeout, also for an operator", async ()
     },
   });
   await run(home, "reboot --mode powercycle");
-  assert.match(await run(home, "reboot --timeout 0s", 1), /within 0s: the node is rebooting\n$/);
+  assert.match(await run(home, "reboot --timeout 0s", 1), /after 0s .*: the node is rebooting\n$/);
 });
 
 Deno.test("talosctl reset --wait fails with the error of the sequence", async () => {

@@ -131,7 +131,7 @@ rootTest(
     });
     await t.step("a machine can be added while it runs", async () => {
       await Deno.rename(await user.file("new", topf(`[${OTHER}]`)), join(user.home, "topf.yaml"));
-      await serve.prints(/read topf.yaml again/);
+      await serve.prints(/reloaded topf.yaml/);
       assert.equal((await ask(67, request(OTHER, 0))).mac, OTHER);
     });
     await t.step("a port is in use, or needs root", async () => {

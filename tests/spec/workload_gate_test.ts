@@ -160,5 +160,5 @@ Deno.test("sync says once that it waits for a trial, and ends with the verdict",
   cluster.b.trialPolls = 4;
   const { stderr } = await cluster.home.run(["sync", "--yes"]);
   assert.equal(stderr.match(/waiting for b, which has a configuration on trial$/gm)?.length, 1);
-  assert.match(stderr, /^Done: .*; b has kept the change that was on trial\.$/m);
+  assert.match(stderr, /^Done: .*; b kept the change that was on trial\.$/m);
 });

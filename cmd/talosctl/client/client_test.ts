@@ -269,7 +269,10 @@ Deno.test("Client reports why a node rejects its certificate", async () => {
   for (
     const [client, want] of [
       [other.client, /: this context's client certificate is not signed by the cluster's CA$/],
-      [pki.client, /: this context's client certificate expired at .*"talosctl gen talosconfig"$/],
+      [
+        pki.client,
+        /: this context's client certificate expired at .*"talosctl gen talosconfig" if /,
+      ],
       [
         { crt: "", key: "" },
         /: the node requires a client certificate, and this context has none$/,

@@ -48,7 +48,7 @@ Deno.test({
       signal: AbortSignal.any([user.signal, AbortSignal.timeout(120_000)]),
       say(line) {
         lines.push(line.replace(/ at 127[\d.]+/, ""));
-        if (line.includes("does not start")) {
+        if (line.includes("failed to start")) {
           hanging = findState(options.directory).then((state) => state?.processes);
         }
         if (line.endsWith("(tcg)")) user.abort(new Error("enough"));

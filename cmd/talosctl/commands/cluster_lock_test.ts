@@ -31,7 +31,7 @@ for (const verb of ["stop", "destroy"]) {
       await Deno.stat(`${directory}/state.json`);
     }, () => assert.fail("it is not locked"));
     assert.equal(await running, 0);
-    assert.match(printed, verb === "stop" ? /"c" is not running/ : /stopped nothing/);
+    assert.match(printed, verb === "stop" ? /"c" is not running/ : /no nodes on record/);
     await Deno.remove(home, { recursive: true });
   });
 }

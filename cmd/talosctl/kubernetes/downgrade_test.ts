@@ -86,7 +86,7 @@ Deno.test("changeKubernetes() takes back only what an interrupted upgrade has ra
 const REFUSALS: readonly [what: string, prepare: (cluster: Cluster) => void, error: RegExp][] = [
   ["there are objects of a new kind", (cluster) => {
     cluster.objectsOfNewKinds = () => Promise.resolve(["DeviceTaintRule"]);
-  }, /--force\n\t\* 1\.36 would ignore DeviceTaintRule/],
+  }, /--force\n\t\* Kubernetes 1\.36 would ignore DeviceTaintRule/],
   ["a worker with the newer kubelet is down", (cluster) => {
     cluster.down = "10.0.0.4";
   }, /--force\n\t\* 10\.0\.0\.4 is down, so its kubelet may end up newer/],

@@ -187,7 +187,7 @@ Deno.test("upgradeKubernetes() waits for the static pods that a new kubelet rest
   cluster.pods = async () => (await pods()).slice(cluster.applied.length > 8 ? 1 : 0);
   await assert.rejects(
     upgradeKubernetes(cluster, { ...OPTIONS, timeoutMs: 500 }),
-    /the new kubelet on 10\.0\.0\.1 .* control plane pods to be ready/,
+    /the new kubelet on 10\.0\.0\.1: .* control plane pods to be ready/,
   );
 });
 

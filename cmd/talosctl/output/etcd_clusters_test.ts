@@ -55,7 +55,10 @@ Deno.test("clusterToJoin() accepts only one other cluster that works and is not 
   assert.throws(() => clusterToJoin(restored, [old, restored]), /already in/);
   assert.throws(() => clusterToJoin(old, [old, plane("c", ORIGINAL)]), /already in/);
   assert.throws(() => clusterToJoin(old, [plane("a", RESTORED, EtcdState.NO_QUORUM)]), /no other/);
-  assert.throws(() => clusterToJoin(old, [restored, plane("c", RESTORED_ELSEWHERE)]), /2 others/);
+  assert.throws(
+    () => clusterToJoin(old, [restored, plane("c", RESTORED_ELSEWHERE)]),
+    /2 other etcd clusters/,
+  );
   assert.throws(() => clusterToJoin({ node: "w" }, [restored]), /not a control plane/);
 });
 

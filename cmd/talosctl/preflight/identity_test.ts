@@ -46,9 +46,9 @@ function changeFirst(network: object) {
 Deno.test("checkTakenIdentity() refuses another node's name or address without --force", async () => {
   const refusals = async (network: object, force = false) =>
     (await runCheck(checkTakenIdentity, changeFirst(network), { force })).refusals.join();
-  assert.match(await refusals({ hostname: "W2.corp" }), /name w2 of w2; .*--force/);
+  assert.match(await refusals({ hostname: "W2.corp" }), /name w2, which w2 already has; .*--force/);
   const interfaces = [{ interface: "eth0", cidr: "10.0.0.2/24" }];
-  assert.match(await refusals({ interfaces }), /address 10\.0\.0\.2 of w2/);
+  assert.match(await refusals({ interfaces }), /address 10\.0\.0\.2, which w2 already has/);
   assert.equal(await refusals({ hostname: "w2" }, true), "");
 });
 
@@ -72,5 +72,8 @@ Deno.test("checkRenames() warns about a new name, but not about the current one"
 Deno.test("checkRenames() does not advise deleting a Node that a worker only claims", async () => {
   const state = { ...testState("w1"), listed: testState("w2").listed };
   const nodes = [{ state, before: workerConfig(), after: named("new") }];
-  assert.match((await runCheck(checkRenames, nodes)).warnings.join(), /delete node NAME"$/);
+  assert.match(
+    (await runCheck(checkRenames, nodes)).warnings.join(),
+    /delete node NAME" afterward$/,
+  );
 });

@@ -29,7 +29,7 @@ Deno.test("nodeEdit() lists the labels and taints that a node gets and loses", (
 Deno.test("checkPlacement() refuses a workload without a node, unless the flag is given", async () => {
   const effect = { workload: "Deployment shop/web", evictedFrom: ["w1", "w1"], stranded: true };
   const { warnings, refusals } = await check(effect);
-  assert.match(warnings.join(), /evicts 2 pods from w1/);
+  assert.match(warnings.join(), /will evict 2 pods from w1/);
   assert.match(
     refusals.join(),
     /no node could run the pods for Deployment shop\/web.*--skip-workload/,

@@ -52,7 +52,7 @@ Deno.test("checkPortAccess() names each port once, with the nodes on which it is
     testPort({ port: 30443 }),
   ];
   assert.deepEqual(await warnings(ports, block("30080 10.0.0.0/24", "30443 0.0.0.0/0")), [
-    "all hosts outside 10.0.0.0/24 will lose access to TCP node port 30080 of Service shop/web " +
+    "all hosts outside 10.0.0.0/24 will lose access to TCP node port 30080 (Service shop/web) " +
     "on w1, w2",
     "all hosts will lose access to UDP node port 30080 (Service shop/web) on w1, w2",
     "all hosts will lose access to TCP host port 81 (Pod a/b) on w2",

@@ -23,7 +23,7 @@ Deno.test("checkRemovedAddresses() names an address that no node keeps", async (
   const moved = eth0({ vip: { ip: "10.0.0.110" } });
   assert.match(
     (await warnings(checkRemovedAddresses, [old, moved], [old, moved])).join(),
-    /^[^,]* 10\.0\.0\.100 .* of n1, n2; /,
+    /^[^,]* 10\.0\.0\.100 from n1, n2; /,
   );
   assert.deepEqual(await warnings(checkRemovedAddresses, [old, moved], [old]), []);
   const second = eth0({ addresses: ["10.0.0.1/24", "10.0.0.80/24"] });
@@ -43,5 +43,5 @@ Deno.test("checkContainerd() names the nodes with new containerd settings", asyn
     [file(settings, "a = 1"), file(settings, "a = 2")],
     [file(settings, "a = 1"), file(settings, "a = 1")],
   );
-  assert.match(lines.join(), /^the new containerd settings on n2, so /);
+  assert.match(lines.join(), /^the new containerd settings on n2 only /);
 });

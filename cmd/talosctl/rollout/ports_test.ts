@@ -149,7 +149,7 @@ Deno.test("PortCheck refuses a firewall that closes a port, only if that answers
   const closed = withFirewall("block");
   await assert.rejects(
     cluster.measure(closed),
-    /would no longer be reachable[^]*add 30080 to a Network/,
+    /would no longer be reachable[^]*add 30080 to a TCP Network/,
   );
   cluster.isOpen = closesW2;
   await cluster.measure(closed);
@@ -224,7 +224,7 @@ Deno.test("PortCheck tries a local port only where its pod is, and lists the oth
   assert.deepEqual(cluster.attempts, ["c1 10.0.0.3:30080"]);
   assert.deepEqual(cluster.lines, [
     "not checked: load balancer addresses: 192.0.2.1:80 (Service shop/web)",
-    "not checked: UDP ports: 30053 of Service shop/web",
+    "not checked: UDP ports: 30053 (Service shop/web)",
   ]);
 });
 
@@ -234,7 +234,7 @@ Deno.test("PortCheck tries 20 ports on the changed node, and first one that gets
   await assert.rejects(cluster.measure(withFirewall("accept", "30024")), /at 10\.0\.0\.2:30024/);
   assert.equal(cluster.attempts.length, 20);
   assert.deepEqual(cluster.attempts.filter((line) => !line.includes("10.0.0.2:")), []);
-  assert.match(cluster.lines.join(), /not checked: TCP ports beyond the first 20: 30019 of/);
+  assert.match(cluster.lines.join(), /not checked: TCP ports beyond the first 20: 30019 \(/);
 });
 
 Deno.test("PortCheck connects to nothing on a single node, or with --skip-workload-check", async () => {

@@ -334,8 +334,8 @@ Deno.test("rotateCa() replaces all keys of Kubernetes in three steps, and restar
     },
   }, { ...OPTIONS, pollMs: 1, keys: KUBERNETES.map((name) => newKey(cluster.next, name)) });
   assert.deepEqual(log.map((line) => line.replace(/^10\.5\.0\.(\d): (\w+).*/, "$2 $1")), [
-    ...["accept 2", "restart etcd on 10.5.0.2", "accept 3", "restart etcd on 10.5.0.3"],
-    ...["accept 4", "accept 5", "replace 2", "replace 3", "replace 4", "replace 5"],
+    ...["trust 2", "restart etcd on 10.5.0.2", "trust 3", "restart etcd on 10.5.0.3"],
+    ...["trust 4", "trust 5", "reissue 2", "reissue 3", "reissue 4", "reissue 5"],
     ...["renew 1", "remove 5", "remove 4"],
     ...["remove 3", "restart etcd on 10.5.0.3", "remove 2", "restart etcd on 10.5.0.2", "done"],
   ]);

@@ -150,7 +150,7 @@ Deno.test("batches() joins only workers, and not the first one", () => {
 
 Deno.test("turnFault() lets no control plane stop while another one is down or on trial", () => {
   const states = [node("c1"), silent("c2", DOWN)];
-  assert.equal(turnFault("c1", true, states), "the control plane c2 is down");
+  assert.equal(turnFault("c1", true, states), "control plane node c2 is down");
   assert.equal(turnFault("c1", false, states), undefined);
   const onTrial = node("c2", answer(EtcdState.QUORUM, "configuration"));
   assert.match(turnFault("c1", false, [node("c1"), onTrial])!, /on trial/);
