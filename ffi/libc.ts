@@ -8,7 +8,7 @@ const encoder = new TextEncoder();
 
 /** Returns `text` as NUL-terminated bytes. @throws {TypeError} when `text` contains a NUL. */
 export function cString(text: string): Uint8Array<ArrayBuffer> {
-  if (text.includes("\0")) throw new TypeError(`Cannot pass text to C: it contains a NUL byte`);
+  if (text.includes("\0")) throw new TypeError("Cannot pass string to C: it contains a NUL byte");
   return encoder.encode(`${text}\0`);
 }
 

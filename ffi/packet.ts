@@ -185,7 +185,7 @@ function linkAddress(ifindex: number, protocol: number, to?: Uint8Array): Uint8A
   view.setInt32(SOCKADDR_LL.ifindex, ifindex, true);
   if (to) {
     if (to.length > 8) {
-      throw new RangeError(`Cannot send packet: the hardware address has ${to.length} bytes`);
+      throw new RangeError(`Cannot send packet: the MAC address has ${to.length} bytes`);
     }
     bytes[SOCKADDR_LL.addressLength] = to.length;
     bytes.set(to, SOCKADDR_LL.address);

@@ -99,7 +99,7 @@ export class Clients {
     // Connections to the unix socket never have a client. TLS connections lose theirs when they
     // end.
     const hasEnded = !client && socket instanceof TLSSocket;
-    const fault = hasEnded ? "the connection has ended" : client && faultOf(client);
+    const fault = hasEnded ? "the connection was closed" : client && faultOf(client);
     if (fault !== undefined) return refusalOf(fault);
     const origin = originOf(client?.origin ?? LOCAL_ORIGIN, headers);
     const policy = METHODS.get(headers[":path"] ?? "");
@@ -166,11 +166,15 @@ function originOf(sender: CallOrigin, headers: HeaderFields): CallOrigin {
 /** Returns the status for a method without an entry in METHODS, which every new method needs. */
 function unknownMethod(service: string, method: string): Status {
   if (service === "cosi.resource.State" && ["Create", "Update", "Destroy"].includes(method)) {
-    const message = "Cannot change a resource: they are read-only; change the configuration";
+    const message =
+      "Cannot change a resource: resources are read-only; change the machine configuration instead";
     return { code: Code.PermissionDenied, message };
   }
   if (!backendOf(service)) {
-    return { code: Code.Unimplemented, message: `service ${service} is not defined` };
+    return {
+      code: Code.Unimplemented,
+      message: `this node does not serve the gRPC service ${service}`,
+    };
   }
   return {
     code: Code.Unimplemented,

@@ -86,7 +86,7 @@ Deno.test("startApid() says which role is missing, also in its log", async () =>
     await using raw = await as(await withRoles(cluster, "os:reader"));
     assert.deepEqual((await raw.call(REBOOT, EMPTY)).status, {
       code: Code.PermissionDenied,
-      message: "Reboot requires os:operator, this certificate has os:reader",
+      message: "Reboot requires os:operator, but this certificate has os:reader",
     });
     const [line = ""] = cluster.nodes[0]!.log;
     assert.match(
@@ -160,7 +160,7 @@ Deno.test("startApid() keeps the calls of a client when a CA is added, and ends 
     nodes[0]!.apid.renew(await other.server());
     const { status } = await answer;
     assert.equal(status?.code, Code.Unauthenticated);
-    assert.match(status.message, /not signed by our CA/);
+    assert.match(status.message, /not signed by this node's CA/);
     assert.equal((await raw.call(VERSION, EMPTY)).status?.code, Code.Unauthenticated);
   });
 });

@@ -111,7 +111,7 @@ class FanOut implements OpenCall {
       // The client can still send after the call has ended, for example at its deadline.
       this.#ended.signal.throwIfAborted();
       if (this.held > requestBytes) {
-        const state = `it is over the limit of ${requestBytes} bytes`;
+        const state = `it exceeds the limit of ${requestBytes} bytes`;
         throw new ConnectError(`Cannot read request: ${state}`, Code.ResourceExhausted);
       }
       const pushed = splitter.push(chunk);
@@ -120,7 +120,10 @@ class FanOut implements OpenCall {
     }
     this.waitingSince = undefined;
     if (splitter.heldBytes === 0) return concatBytes(frames);
-    throw new ConnectError("Cannot read request: it ends inside a message", Code.InvalidArgument);
+    throw new ConnectError(
+      "Cannot read request: the last message is truncated",
+      Code.InvalidArgument,
+    );
   }
 
   /**
@@ -176,7 +179,7 @@ class FanOut implements OpenCall {
         this.#hold(message.length);
         reply = message;
       }
-      if (!reply) throw new SyntaxError("Cannot read reply: it is missing");
+      if (!reply) throw new SyntaxError("Cannot read reply: the node sent no message");
       return withHostname(reply, hostnameField(name));
     } catch (error) {
       return replyOf(nodeFailure(name, statusOf(error)));
@@ -250,7 +253,8 @@ export class ByteBudget {
   get exceeded(): Status {
     return {
       code: Code.ResourceExhausted,
-      message: `Cannot finish call: all calls together need over ${this.bytes} bytes of memory`,
+      message: `Cannot finish call: concurrent calls exceed the memory limit of ${this.bytes} ` +
+        "bytes",
     };
   }
 
@@ -379,7 +383,7 @@ function checkComplete(message: Uint8Array): void {
 function readTag(bytes: Uint8Array, at: number): { value: number; end: number } {
   const tag = readVarint(bytes, at);
   if (tag.value <= 0xffffffff) return tag;
-  throw new SyntaxError("Cannot read reply: a tag is over 32 bits");
+  throw new SyntaxError("Cannot read reply: a tag is longer than 32 bits");
 }
 
 function skipField(bytes: Uint8Array, at: number, wireType: number): number {
@@ -404,9 +408,9 @@ function readVarint(bytes: Uint8Array, at: number): { value: number; end: number
     value += (byte & 0x7f) * 2 ** shift;
     if (byte < 0x80) return { value, end: at };
   }
-  throw new SyntaxError("Cannot read reply: a varint is over ten bytes");
+  throw new SyntaxError("Cannot read reply: a varint is longer than ten bytes");
 }
 
 function truncated(): SyntaxError {
-  return new SyntaxError("Cannot read reply: it ends inside a field");
+  return new SyntaxError("Cannot read reply: the last field is truncated");
 }

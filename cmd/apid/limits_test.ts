@@ -30,7 +30,7 @@ Deno.test("startApid() refuses a fan-out call that needs too much memory, and fr
       assert.equal(status?.code, Code.ResourceExhausted);
       assert.equal(
         status.message,
-        "Cannot finish call: all calls together need over 3000 bytes of memory",
+        "Cannot finish call: concurrent calls exceed the memory limit of 3000 bytes",
       );
       length = 500;
       for (let calls = 0; calls < 5; calls++) assert.equal((await call()).status?.code, 0);

@@ -58,7 +58,7 @@ export async function main(args: string[]): Promise<void> {
     } catch (error) {
       // Without an API, only a restart of the process can help.
       if (listener.port === undefined) throw error;
-      log(`identity not renewed, the previous one stays in use: ${messageOf(error)}`);
+      log(`cannot renew the identity, still using the previous one: ${messageOf(error)}`);
     }
   }
   await listener.close();

@@ -57,7 +57,7 @@ Deno.test("apid runs as a process, renews its certificate and handles a killed b
     await until("refused", () => apid.log.includes("Cannot read settings"));
     const { ca, key } = await pki.server();
     await apid.line({ mode: "node", identity: { ca, cert: "damaged", key } });
-    await until("refused", () => apid.log.includes("identity not renewed"));
+    await until("refused", () => apid.log.includes("cannot renew the identity"));
     assert.equal(await tag(raw), String(first.pid));
     stream.close(8);
     assert.doesNotMatch(apid.log, /PRIVATE KEY/);

@@ -73,7 +73,8 @@ export function proxy(options: ProxyOptions): OnStream {
       const call = { stream, headers, request, origin, budget };
       if (nodes === undefined) return toNode(call, node, options);
       if (node === "") return toNodes(call, nodeNames(nodes), options);
-      const message = 'Cannot choose a node: the call has the headers "node" and "nodes"; send one';
+      const message =
+        'Cannot choose a node: the "node" and "nodes" headers cannot be used together';
       return answerStatus(stream, { code: Code.InvalidArgument, message });
     }
     const channel = options.router.channelOf(request.service);
@@ -106,11 +107,12 @@ function toNodes(call: NodesCall, names: readonly string[], options: ProxyOption
   if (names.length === 0 || names.length > MAX_NODES) {
     return answerStatus(stream, {
       code: Code.InvalidArgument,
-      message: `Cannot call ${names.length} nodes: one to ${MAX_NODES} may be named`,
+      message: `Cannot call ${names.length} nodes: specify between 1 and ${MAX_NODES} nodes`,
     });
   }
   if (names.length > 1 && headers[":path"] === "/machine.MachineService/Bootstrap") {
-    const message = "Cannot bootstrap several nodes: each would start a cluster; name only one";
+    const message =
+      "Cannot bootstrap several nodes: each would start its own cluster; specify only one node";
     return answerStatus(stream, { code: Code.InvalidArgument, message });
   }
   fanOut(stream, {
@@ -141,7 +143,7 @@ function channelTo(
     const { forwards, isSelf } = policy();
     if (forwards && address.port !== nodePort() && !hasRole(roles, ["os:admin"])) {
       // The errors of other ports would show what else runs in the network of this node.
-      const message = `Cannot call "${name}": only os:admin may choose the port of a node`;
+      const message = `Cannot call "${name}": specifying a node's port requires the os:admin role`;
       return { code: Code.PermissionDenied, message };
     }
     if (forwards) return peers.channelTo(address);
@@ -151,8 +153,8 @@ function channelTo(
     return {
       // Only clients of Talos 1.x send this header.
       code: call.headers.runtime ? Code.PermissionDenied : Code.FailedPrecondition,
-      message: `Cannot call "${name}": the endpoint is a worker, which forwards no calls; ` +
-        "use a control plane node as endpoint",
+      message: `Cannot call "${name}": the endpoint is a worker, which does not forward calls; ` +
+        "use a control plane node as the endpoint",
     };
   } catch (error) {
     if (!(error instanceof SyntaxError)) throw error;

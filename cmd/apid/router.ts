@@ -33,7 +33,7 @@ function dialTimed(socket: string): Dial {
   const dial = dialUnix(socket);
   return (ms) =>
     dial(ms).catch((cause) => {
-      const hint = "it does not run in a container, or if machine.time.disabled is set";
+      const hint = "it does not run in containers or when machine.time.disabled is set";
       throw new Error(`${messageOf(cause)}; ${hint}`, { cause });
     });
 }
@@ -54,7 +54,10 @@ export class Router {
   channelOf(service: string): Channel | Status {
     const backend = backendOf(service);
     if (backend) return this.#channels[backend];
-    return { code: Code.Unimplemented, message: `service ${service} is not defined` };
+    return {
+      code: Code.Unimplemented,
+      message: `this node does not serve the gRPC service ${service}`,
+    };
   }
 
   /** Closes all connections and ends the calls on them. */

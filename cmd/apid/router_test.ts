@@ -82,7 +82,7 @@ Deno.test("startRouter() returns Unimplemented for a service without a route", a
     assert.equal(headers[":status"], 200);
     assert.deepEqual(status, {
       code: Code.Unimplemented,
-      message: "service health.Health is not defined",
+      message: "this node does not serve the gRPC service health.Health",
     });
   });
 });

@@ -186,8 +186,8 @@ export async function startMaintenance(options: MaintenanceOptions): Promise<Api
       if (node !== "" && !isEndpoint(node, { stream, headers })) {
         return answerStatus(stream, {
           code: Code.InvalidArgument,
-          message: `Cannot call "${node.slice(0, 100)}": the endpoint is in maintenance mode, ` +
-            "and forwards no calls; use the same address for the node and the endpoint",
+          message: `Cannot call "${node.slice(0, 100)}": the endpoint is in maintenance mode and ` +
+            "does not forward calls; use the same address for the node and the endpoint",
         });
       }
       const origin = originHeaders({ roles: [], address, fingerprint: "" });

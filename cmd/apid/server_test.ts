@@ -252,7 +252,7 @@ Deno.test("startApid() rejects clients without a valid certificate and logs thei
     const foreign = await (await TestPki.create()).client();
     const refusals: [string, Partial<Identity>, RegExp][] = [
       ["no certificate", { ca }, /no certificate/],
-      ["another CA", { ...foreign, ca }, /client certificate: .*not from our CA/],
+      ["another CA", { ...foreign, ca }, /client certificate: .*not signed by this node's CA/],
       ["expired", await pki.client(-48 * HOUR_MS, -24 * HOUR_MS), /client certificate: expired/],
       [
         "not yet valid",

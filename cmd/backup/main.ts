@@ -65,7 +65,7 @@ export async function runJob(job: BackupJob, log: (line: string) => void): Promi
     if (kind === "requested") return { ...found, newest };
     // A failed deletion is only logged, because a bucket may forbid deletion on purpose.
     await removeBefore(bucket, job.folder, oldestKeptMs(job.settings, newest, scheduled))
-      .catch((error) => log(`old backups stay: ${error.detail ?? error}`));
+      .catch((error) => log(`cannot delete old backups: ${error.detail ?? error}`));
     return { newest, scheduledMs: newest.timeMs };
   } catch (error) {
     if (!(error instanceof BucketError)) return { ...found, fault: { detail: messageOf(error) } };
@@ -86,7 +86,10 @@ function encrypter(recipients: readonly string[]): Encrypter {
       age.addRecipient(recipient);
     } catch {
       const field = `cluster.backup.recipients[${recipients.indexOf(recipient)}]`;
-      throw new BucketError(`${field} is not a valid key`, 'copy it from "age-keygen -y FILE"');
+      throw new BucketError(
+        `${field} is not a valid key`,
+        'copy the public key from the output of "age-keygen -y FILE"',
+      );
     }
   }
   return age;

@@ -57,8 +57,8 @@ export class Gates {
     const holder = await this.lock.take();
     if (holder === this.lock.name) return undefined;
     const message = holder === undefined
-      ? "no control plane grants the lock of the cluster"
-      : `${holder} has the lock of the cluster`;
+      ? "cannot acquire the cluster lock from any control plane node"
+      : `the cluster lock is held by ${holder}`;
     return { reason: "WaitingForLock", message };
   }
 

@@ -90,7 +90,7 @@ Deno.test("Gates wait for the lock of another run, and then take it", async () =
   state.holder = "process 7";
   assert.equal(
     (await gates.obstacle(SPEC, signal))?.message,
-    "process 7 has the lock of the cluster",
+    "the cluster lock is held by process 7",
   );
   state.holder = "";
   assert.equal(await gates.obstacle(SPEC, signal), undefined);

@@ -69,10 +69,13 @@ export function machineFault(
   nodes: Iterable<MemberFacts>,
 ): string | undefined {
   if (bootId !== reported) {
-    return `${address} is the address of another machine, or the kubelet has not reported the last reboot`;
+    return `${address} belongs to another machine, or the kubelet has not reported the last ` +
+      "reboot yet";
   }
   const copy = [...nodes].find((other) => other.name !== name && other.bootId === bootId);
-  return copy && `${copy.name} reports the same boot ID; delete the Node that is not genuine`;
+  return copy &&
+    `${copy.name} reports the same boot ID; delete whichever Node object does not belong to this ` +
+      "machine";
 }
 
 /** The nodes of a pool, and those that other pools select too. */

@@ -163,7 +163,7 @@ function choose(
       start,
       state: {
         reason: "WaitingForControlPlane",
-        message: "a control plane node of another pool is being upgraded",
+        message: "a control plane node in another pool is being upgraded",
       },
     };
 }

@@ -122,7 +122,8 @@ function upgrading(record: NodeRecord, observation: Observation, options: StepOp
   }
   if (snapshot.version !== record.version) {
     const message =
-      `runs ${snapshot.version} instead of ${record.version}: ${record.image} contains another release`;
+      `runs ${snapshot.version} instead of ${record.version}: ${record.image} contains a ` +
+      "different release";
     return failed(record, "WrongVersion", message, options.now);
   }
   return settling({ ...record, phase: "Settling" }, observation, options);

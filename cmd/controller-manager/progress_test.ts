@@ -14,7 +14,7 @@ const STARTED = startRecord({ name: "one", address: "10.0.0.1" }, {
   spec: SPEC,
   now: START,
 });
-const ACCEPTED: Answer = { kind: "accepted", message: "Upgrade request received" };
+const ACCEPTED: Answer = { kind: "accepted", message: "Upgrade accepted" };
 const AFTER: ReleaseSnapshot = { ...BEFORE, version: "v2.0.0", slot: "B", bootId: "two" };
 const FAULT = "v2.0.0 was tried and failed: it did not come up";
 const UNREACHABLE: Observation = { fault: "no route to host" };
@@ -51,7 +51,7 @@ Deno.test("step() tracks a node across its reboot until it has been healthy for 
     phases.push(`${record.phase}: ${record.message}`);
   }
   assert.deepEqual(phases, [
-    "Upgrading: Upgrade request received",
+    "Upgrading: Upgrade accepted",
     "Upgrading: v1.0.0 in slot A is still running",
     "Upgrading: does not respond: no route to host",
     "Upgrading: v2.0.0 in slot B is on trial",
@@ -205,7 +205,7 @@ Deno.test("step() finishes once for any observations, and only succeeds with the
 });
 
 Deno.test("step() fails an upgrade that the node has cancelled without a reboot", () => {
-  const message = "the last upgrade, to v2.0.0, failed: cancelled: pod apps/a may not stop";
+  const message = "the last upgrade, to v2.0.0, failed: canceled: cannot evict pod apps/a";
   const record = after([{ answer: ACCEPTED }, { snapshot: { ...BEFORE, message } }]);
   assert.deepEqual([record.phase, record.reason, record.message], ["Failed", "Refused", message]);
 });

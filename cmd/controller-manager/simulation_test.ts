@@ -52,7 +52,7 @@ function observe(machine: Machine, random: () => number): Observation {
   if (age === 1) {
     return fate === "refuses"
       ? { answer: { kind: "refused", message: "no such image" } }
-      : { answer: { kind: "accepted", message: "Upgrade request received" } };
+      : { answer: { kind: "accepted", message: "Upgrade accepted" } };
   }
   if (age < 3) return { snapshot: BEFORE };
   if (age < 5 || fate === "never answers" || random() < 0.1) return { fault: "no route to host" };

@@ -14,7 +14,7 @@ import type { MemberFacts } from "./members.ts";
 import { failureMessage, handledRetry, isUpToDate, type PoolState } from "./plan.ts";
 import { formatTime, inProgress } from "./progress.ts";
 
-const HOW_TO_CONTINUE = `to continue, change the spec or the annotation ${RETRY_ANNOTATION}`;
+const HOW_TO_CONTINUE = `to continue, change the pool's spec or its ${RETRY_ANNOTATION} annotation`;
 
 export interface StatusParts {
   readonly pool: Pool;

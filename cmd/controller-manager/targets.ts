@@ -125,7 +125,9 @@ export async function listTags(
         answer = await get(url);
       }
       const text = await readBounded(answer);
-      if (!answer.ok) throw new Error(`it answered ${answer.status} ${text.trim().slice(0, 200)}`);
+      if (!answer.ok) {
+        throw new Error(`the registry returned ${answer.status} ${text.trim().slice(0, 200)}`);
+      }
       tags.push(...tagsOf(text));
       url = nextPage(answer.headers.get("link"), url, endpoint);
     }
@@ -161,7 +163,7 @@ async function anonymousLogin(
   );
   const realm = parts.get("realm") ?? "";
   if (!/^Bearer /i.test(challenge) || !URL.canParse(realm)) {
-    throw new Error("it does not support anonymous tokens");
+    throw new Error("the registry does not support anonymous tokens");
   }
   const url = new URL(realm);
   if (url.protocol !== "https:") throw new Error(`its token server "${realm}" does not use https`);
@@ -171,7 +173,7 @@ async function anonymousLogin(
   }
   const answer = await get(url);
   const text = await readBounded(answer);
-  if (!answer.ok) throw new Error(`${url.origin} refused a token: ${answer.status}`);
+  if (!answer.ok) throw new Error(`${url.origin} refused to issue a token: ${answer.status}`);
   const { token, access_token: other } = JSON.parse(text) as Record<string, unknown>;
   const found = token ?? other;
   if (typeof found !== "string") throw new Error(`${url.origin} sent no token`);
@@ -190,7 +192,7 @@ function nextPage(link: string | null, current: URL, endpoint: string): URL | un
   const url = new URL(next, current);
   // Other hosts must not get the token.
   if (url.origin !== new URL(endpoint).origin) {
-    throw new Error(`its next page is on another host: ${url.origin}`);
+    throw new Error(`the next page of the list is on another host: ${url.origin}`);
   }
   return url;
 }

@@ -160,12 +160,12 @@ for (
   const [what, answer, want] of [
     [
       ...["has no such repository", () => new Response("NAME_UNKNOWN", { status: 404 })],
-      /Cannot list the tags of "ghcr\.io\/a\/installer" at https:\/\/127.*: it answered 404 NAME_UNK/,
+      /tags of "ghcr\.io\/a\/installer" at https:\/\/127.*: the registry returned 404 NAME_UNK/,
     ],
     [
       "requires a password",
       () => new Response("", { status: 401, headers: { "www-authenticate": 'Basic realm="x"' } }),
-      /it does not support anonymous tokens/,
+      /the registry does not support anonymous tokens/,
     ],
     [
       "has a token server without https",
@@ -181,7 +181,7 @@ for (
         const link = '<https://127.0.0.2/v2/a>; rel="next"';
         return Response.json({ tags: ["v1"] }, { headers: { link } });
       },
-      /its next page is on another host: https:\/\/127\.0\.0\.2/,
+      /the next page of the list is on another host: https:\/\/127\.0\.0\.2/,
     ],
     [
       "has too many pages",

@@ -87,7 +87,7 @@ export async function loadEarlyModules(cmdline: KernelCmdline, uefi: boolean): P
     const name = nameOfFile(file);
     if (isBlacklisted(cmdline, name)) return;
     await loadFile(`${DIRECTORY}/${file}`, PARAMETERS[name])
-      .catch((error) => log(`kernel module ${name} was refused: ${messageOf(error)}`));
+      .catch((error) => log(`cannot load kernel module ${name}: ${messageOf(error)}`));
   };
   const order: string[] = JSON.parse(await Deno.readTextFile(`${DIRECTORY}/order.json`));
   const others = order.findIndex((file) => !/watchdog|i6300esb/.test(file));
@@ -120,7 +120,7 @@ async function findWatchdog(load: (file: string) => Promise<void>): Promise<void
     for (const needed of loadOrder(index, [name])) {
       await load(index.modules[needed]!.file.replace(/.*\//, ""));
     }
-    if (armWatchdog()) return log(`the watchdog of ${name} covers the boot`);
+    if (armWatchdog()) return log(`the ${name} watchdog is guarding the boot`);
     present = scan();
   }
 }

@@ -37,8 +37,8 @@ export async function mountLayers(
       mounted.push(name);
     } catch (error) {
       const isChanged = error instanceof ChangedBlockError;
-      refused[name] = isChanged ? "its file differs from the signed one" : messageOf(error);
-      log(`the extension ${name} is left out: ${refused[name]}`);
+      refused[name] = isChanged ? "its file does not match the signed release" : messageOf(error);
+      log(`skipping extension ${name}: ${refused[name]}`);
     }
   }
   if (mounted.length === 0) return { root: rootfs, report: { mounted, refused } };
@@ -88,7 +88,7 @@ async function hasVirtioSerial(): Promise<boolean> {
 
 async function mountLayer(name: string, { sizeBytes, verity }: Layer, file: string): Promise<void> {
   const { size } = await Deno.stat(file);
-  if (size !== sizeBytes) throw new Error(`its file has ${size} bytes instead of ${sizeBytes}`);
+  if (size !== sizeBytes) throw new Error(`its file is ${size} bytes, expected ${sizeBytes}`);
   using loop = attachLoop(file, { readOnly: true, autoclear: true });
   const target = `${LAYERS}/${name}`;
   const options = { name: `ext-${name}`, title: "layer", target, checksAll: true };

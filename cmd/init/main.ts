@@ -27,9 +27,9 @@ const NEW_ROOT = "/root";
 /** Minutes until the next attempt when no release starts, because the cause may be temporary. */
 const WAIT_MINUTES = 15;
 const NO_RELEASE_STARTS =
-  "boot stopped: no release on this disk starts, after three attempts with one slot and one with " +
-  `the other; trying again in ${WAIT_MINUTES} minutes or after a power cycle. ` +
-  'Boot from other media, and run "talosctl upgrade --force", which keeps all data';
+  "boot stopped: no release on this disk can start (tried one slot three times and the other " +
+  `once); retrying in ${WAIT_MINUTES} minutes or after a power cycle. To repair the disk, boot ` +
+  'from other media and run "talosctl upgrade --force", which keeps all data';
 
 /** Boots from the initramfs into the image. Does not return. */
 export async function main(): Promise<void> {
@@ -75,8 +75,10 @@ export function countBootAttempt(cmdline: KernelCmdline, uefi: boolean): StartPl
     const number = bootloader.countStart();
     const plan = planStart(number, slot);
     if (plan.kind === "stay") return plan.kind;
-    if (number > 1) log(`boot attempt ${number}: the earlier ones ended before the release was up`);
-    if (plan.nextSlot) log(`slot ${plan.nextSlot.toUpperCase()} is next if this attempt fails`);
+    if (number > 1) log(`boot attempt ${number}: earlier attempts ended before the release was up`);
+    if (plan.nextSlot) {
+      log(`slot ${plan.nextSlot.toUpperCase()} will be tried next if this attempt fails`);
+    }
     return plan.kind;
   } catch (error) {
     log(`cannot count boot attempts: ${messageOf(error)}`);
@@ -100,7 +102,7 @@ const DISK_HANGS = "the disk did not respond within";
 async function logLastFailure(cmdline: KernelCmdline): Promise<void> {
   try {
     const failure = await withTimeLimit(bootloaderOf(cmdline).readFailure(), DISK_MS, DISK_HANGS);
-    if (failure) log(`last failure before this start: ${failure}`);
+    if (failure) log(`last failure before this boot: ${failure}`);
   } catch (error) {
     log(`cannot read the last failure: ${messageOf(error)}`);
   }

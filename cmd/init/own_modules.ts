@@ -25,10 +25,10 @@ export async function loadOwnModules(paths: readonly string[], deps: OwnModuleDe
     const name = nameOfFile(path);
     if (isBlacklisted(cmdline, name)) continue;
     await load(path).catch((error) =>
-      log(`kernel module ${name} was refused: ${messageOf(error)}`)
+      log(`cannot load kernel module ${name}: ${messageOf(error)}`)
     );
   }
   await Deno.writeTextFile(sigEnforce, "Y", { create: false }).catch((cause) => {
-    throw new Error(`Cannot forbid unsigned modules: ${messageOf(cause)}`, { cause });
+    throw new Error(`Cannot block unsigned kernel modules: ${messageOf(cause)}`, { cause });
   });
 }

@@ -17,9 +17,9 @@ Deno.test("loadOwnModules() enforces signatures after the last module, also if o
     log: (line: string) => void events.push(line),
     sigEnforce,
   };
-  await assert.rejects(loadOwnModules([], deps), /Cannot forbid unsigned modules/);
+  await assert.rejects(loadOwnModules([], deps), /Cannot block unsigned kernel modules/);
   await Deno.writeTextFile(sigEnforce, "N");
   await loadOwnModules(["/a.ko", "/b.ko", "/c.ko"], deps);
-  assert.deepEqual(events, ["kernel module a was refused: no such device", "/b.ko size=2 with N"]);
+  assert.deepEqual(events, ["cannot load kernel module a: no such device", "/b.ko size=2 with N"]);
   assert.equal(await Deno.readTextFile(sigEnforce), "Y");
 });

@@ -52,7 +52,8 @@ async function attachImage(
   const { size } = await Deno.stat(path);
   if (size !== expected) {
     throw new ManifestError(
-      `Cannot open rootfs.sqsh: it has ${size} bytes instead of ${expected}, download the image again`,
+      `Cannot open rootfs.sqsh: it is ${size} bytes, expected ${expected}; download the image ` +
+        "again",
     );
   }
   return openPart("loop device", () => attachLoop(path, { readOnly: true, autoclear: true }));

@@ -49,7 +49,7 @@ async function readAllBlocks(device: string): Promise<void> {
     while (await file.read(buffer) !== null);
   } catch (cause) {
     throw new ChangedBlockError(
-      "Cannot trust the image or one of its extensions: a block differs from the signed one; " +
+      "Cannot verify the image or one of its extensions: a block does not match its signed hash; " +
         "download the image again",
       { cause },
     );
@@ -62,6 +62,6 @@ export function openPart<T>(name: string, open: () => T): T {
     return open();
   } catch (cause) {
     const reason = messageOf(cause);
-    throw new Error(`Cannot open the ${name} of the image: ${reason}`, { cause });
+    throw new Error(`Cannot open the image's ${name}: ${reason}`, { cause });
   }
 }

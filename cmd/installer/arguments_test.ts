@@ -30,8 +30,8 @@ for (
   const [args, message] of [
     [[], /Cannot run "": the commands are install, upgrade, repair/],
     [["remove", "--disk", "/dev/vda"], /Cannot run "remove"/],
-    [["install"], /Cannot install: --disk must be a path below \/dev, not ""/],
-    [["install", "--disk", "vda"], /--disk must be a path below \/dev, not "vda"/],
+    [["install"], /Cannot install: --disk must be a path under \/dev, not ""/],
+    [["install", "--disk", "vda"], /--disk must be a path under \/dev, not "vda"/],
     [["upgrade", "--disk", "/dev/vda", "--running", "c"], /--running must be a or b, not "c"/],
     [["install", "--disk", "/dev/vda", "--board", "rock64"], /"rock64": it must be rpi_4 or /],
     [["install", "--force"], /--force/],

@@ -95,7 +95,7 @@ export function readArguments(args: readonly string[]): InstallRequest {
   }
   const { disk, running, wipe, source, platform, board, config, console } = values;
   if (!disk?.startsWith("/dev/")) {
-    throw new TypeError(`Cannot ${command}: --disk must be a path below /dev, not "${disk ?? ""}"`);
+    throw new TypeError(`Cannot ${command}: --disk must be a path under /dev, not "${disk ?? ""}"`);
   }
   const slot = SLOTS.find((slot) => slot === running);
   if (!slot) throw new TypeError(`Cannot ${command}: --running must be a or b, not "${running}"`);
@@ -149,7 +149,7 @@ export async function installRelease(request: InstallRequest, deps: InstallerDep
     await finishInstallation(disk, gpt);
   } else if (request.command === "repair") {
     deps.log(
-      `formatting the EFI partition of ${request.disk}, and writing ${release.version} to it`,
+      `formatting the EFI partition of ${request.disk} and writing ${release.version} to it`,
     );
     await makeBootable(disk, await espOf(disk, request), request, release, deps);
   } else {
@@ -206,7 +206,9 @@ async function releaseOf(request: InstallRequest): Promise<NewRelease> {
 async function findLayer(directory: string, name: string): Promise<NewLayer> {
   const source = join(directory, layerFile(name));
   const { size } = await stat(source).catch((cause) => {
-    throw new Error(`Cannot add the extension ${name}: the installer does not have it`, { cause });
+    throw new Error(`Cannot add the extension ${name}: the installer image does not include it`, {
+      cause,
+    });
   });
   return { name, source, sizeBytes: size };
 }

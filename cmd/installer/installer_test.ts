@@ -328,7 +328,7 @@ testUnless(
     }
     await assert.rejects(fixture.run("install", "--wipe"), {
       message:
-        /^Cannot install to \/dev\/vda: Cannot lay out the disk: it has 300 MiB and the partitions .* need \d+ MiB$/,
+        /^Cannot install to \/dev\/vda: Cannot partition the disk: it has 300 MiB, but the partitions .* need \d+ MiB$/,
     });
     const bytes = await Deno.readFile(fixture.disk);
     assert.deepEqual(bytes.slice(0, data.length), data);

@@ -84,7 +84,7 @@ export async function run(
     finish: (action) => finishSequence(machine, action),
     async endTrial(ending) {
       if (ending.kind === "requested") {
-        return await machine.releases.end(`${ending.action} before the end of its trial`);
+        return await machine.releases.end(`${ending.action} before the trial ended`);
       }
       await machine.releases.end(ending.error.message);
       await machine.config.beforeStop(ending.error.message);
@@ -110,7 +110,7 @@ function useFirmware(
   listenForPowerButton(host.power, { poller: host.poller, clock: systemClock, log });
   const bootloader = ownBootloader();
   const resetStarts = () =>
-    attempt("reset the number of failed starts", log, () => bootloader?.resetStarts());
+    attempt("reset the failed boot counter", log, () => bootloader?.resetStarts());
   let resetting: Promise<void> | undefined;
   // Maintenance mode can last for hours, and the user can switch the machine off meanwhile.
   setTimeout(resetStarts, COUNTS_AS_STARTED_MS);
@@ -121,7 +121,7 @@ function useFirmware(
       // Try again, now that all drivers are loaded.
       watchdog ??= feed();
       if (watchdog !== undefined) return;
-      log("no hardware watchdog: this machine does not restart by itself if it hangs");
+      log("no hardware watchdog: this machine will not restart automatically if it hangs");
     },
     async saveFailure(failure, options) {
       // A reboot can follow at once.
@@ -160,11 +160,13 @@ export interface LifeDeps {
 export async function runUntilRequest(deps: LifeDeps): Promise<Ending> {
   const ending = await untilEnding(deps);
   await withTimeLimit(deps.endTrial(ending), Math.min(deps.finishMs, RECORD_MS), NOT_FINISHED)
-    .catch((error: unknown) => deps.log(`Cannot record why the machine ends: ${messageOf(error)}`));
+    .catch((error: unknown) =>
+      deps.log(`Cannot record why the machine is stopping: ${messageOf(error)}`)
+    );
   return ending;
 }
 
-const NOT_FINISHED = "not finished after";
+const NOT_FINISHED = "timed out after";
 /** Longest time limit for saving why the machine ends. */
 const RECORD_MS = 60_000;
 
@@ -178,7 +180,7 @@ async function untilEnding(deps: LifeDeps): Promise<Ending> {
       const { work, workLeftMs } = deps.power;
       const ended = Promise.race([request, deps.power.workEnded()]);
       await withTimeLimit(ended, workLeftMs, NOT_FINISHED)
-        .catch(() => deps.log(`the ${work} hangs: no longer waiting for it`));
+        .catch(() => deps.log(`the ${work} is stuck: no longer waiting for it`));
     }
     // A request interrupts the start, which then fails as well. The request has priority.
     if (!deps.power.requested) {

@@ -124,7 +124,7 @@ Deno.test("runUntilRequest() returns even if the reboot sequence and endTrial() 
   const log = (line: string) => void logged.push(line);
   const ending = await runUntilRequest({ ...deps, endTrial: hang, finishMs: 10, log });
   assert.deepEqual(ending, { kind: "requested", action: "reboot" });
-  assert.equal(logged.filter((line) => line.endsWith("not finished after 0.01 s")).length, 2);
+  assert.equal(logged.filter((line) => line.endsWith("timed out after 0.01 s")).length, 2);
 });
 
 Deno.test("runUntilRequest() waits for the end of a reset that makes the start fail", async () => {

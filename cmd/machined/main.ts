@@ -46,7 +46,7 @@ export async function main(
   let log = (line: string): void => kernel(`[talos] ${line}`);
   guardProcess((line) => log(line));
   // On a slow machine the next line follows after many seconds.
-  log("machined starts");
+  log("machined is starting");
   const restoreWatchdog = has.firmware ? extendWatchdog() : undefined;
   let cmdline = new KernelCmdline([]);
   try {

@@ -179,7 +179,7 @@ export function readerController(
           await pass.put(InvalidSetting, formatPath(field) || "-", spec);
         }
         const confirmed = new Map(all.filter((one) => one.isConfirmed).map((one) => [one.id, one]));
-        for (const id of logged) if (!confirmed.has(id)) log(`problem ${id} has ended`);
+        for (const id of logged) if (!confirmed.has(id)) log(`problem ${id} is resolved`);
         for (const [id, one] of confirmed) {
           if (!logged.has(id)) log(`problem ${id}: ${problemText(one)}`);
         }

@@ -98,7 +98,7 @@ export function nodeRuntime(deps: NodeRuntimeDeps): NodeRuntime {
       const background = {
         "publishing the configuration": publishConfig(config.running, state, signal),
         "running the controllers": controllers.run(signal),
-        "reading the state of the network": followNetwork(signal),
+        "reading the network status": followNetwork(signal),
       };
       for (const [name, work] of Object.entries(background)) {
         work.catch((error) => log(`${name} failed: ${messageOf(error)}`));

@@ -353,7 +353,7 @@ Deno.test("dialHealth() with close fails unless the server reacts to the connect
   // It listens, but accepts nothing yet.
   using listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
   const check = dialHealth({ host: "127.0.0.1", port: listener.addr.port }, "close");
-  await assert.rejects(check(AbortSignal.timeout(300)), /in time/);
+  await assert.rejects(check(AbortSignal.timeout(300)), /timed out/);
   const checked = check(AbortSignal.timeout(60_000));
   for (let count = 0; count < 2; count++) (await listener.accept()).close();
   await checked;

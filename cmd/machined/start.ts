@@ -25,7 +25,7 @@ export async function startMachine({ machine, parts }: Assembly): Promise<Consol
   await machine.releases.readLastFailure();
   await runtime.start(FOREVER);
   pullAhead({ state: runtime.state, images: hostPodImages(containers), log }, FOREVER)
-    .catch((error) => log(`Cannot pull images ahead: ${messageOf(error)}`));
+    .catch((error) => log(`Cannot pre-pull images: ${messageOf(error)}`));
   return showConsolePage(machine, parts);
 }
 

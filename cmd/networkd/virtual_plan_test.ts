@@ -106,7 +106,7 @@ Deno.test("virtualChanges() omits and reports bond options that the kernel would
   );
   const lacp = created({ mode: "802.3ad", lacpRate: "fast", packetsPerSlave: 0, primary: "eth1" });
   assert.deepEqual(lacp.bond, { mode: "802.3ad", lacpRate: "fast" });
-  assert.equal(lacp.faults, "bond0: bond.primary is ignored: not possible in mode 802.3ad");
+  assert.equal(lacp.faults, "bond0: bond.primary is ignored: not supported in mode 802.3ad");
   const wrong = created({ mode: "802.3ad", resendIgmp: 300, adUserPortKey: 1023, lpInterval: 0 });
   assert.deepEqual(wrong.bond, { mode: "802.3ad", adUserPortKey: 1023 });
   assert.equal(wrong.faults, "bond0: bond.resendIgmp is ignored: 300 is not between 0 and 255");

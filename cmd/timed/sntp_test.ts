@@ -78,7 +78,7 @@ Deno.test("querySntp() rejects a server that is not synchronized", async () => {
     return answer;
   };
   await using responder = await Responder.start({ alter: spoil });
-  await assert.rejects(ask(responder.port), /server is not synchronised/);
+  await assert.rejects(ask(responder.port), /server is not synchronized/);
 });
 
 Deno.test("Sources finds servers of the default pool that a machine without IPv4 can reach", async () => {

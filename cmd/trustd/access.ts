@@ -44,7 +44,7 @@ export class AccessControl {
         code: Code.Unauthenticated,
         message: token === undefined
           ? 'Cannot authenticate: the "token" header is missing'
-          : "Cannot authenticate: the token is not machine.token of this cluster",
+          : "Cannot authenticate: the token does not match this cluster's machine.token",
       };
     }
     if (!this.#calls.take(peer)) return tooMany("calls from this address");

@@ -40,7 +40,7 @@ export function securityApi(deps: SecurityDeps): ServiceImpl<typeof SecurityServ
       log(
         `signed certificate for ${[...sans.ips, ...sans.dns].join(", ")}, valid until ` +
           `${notAfter.toISOString()}` +
-          (withheld.length === 0 ? "" : `; left out reserved names: ${withheld.join(", ")}`),
+          (withheld.length === 0 ? "" : `; omitted reserved names: ${withheld.join(", ")}`),
       );
       const text = new TextEncoder();
       return { ca: text.encode(acceptedCas), crt: text.encode(crt) };
@@ -88,14 +88,14 @@ function grantOf(requested: Pick<CsrInfo, "subject" | "sans">, reserved: Reserve
   const [organization] = requested.subject.organization ?? [];
   if (organization !== undefined) {
     throw new ConnectError(
-      `Cannot sign request: it names the organization "${shown(organization)}", ` +
-        "which nodes may not have",
+      "Cannot sign request: node certificates cannot have an organization, but it asks for " +
+        `"${shown(organization)}"`,
       Code.PermissionDenied,
     );
   }
   const count = requested.sans.ips.length + requested.sans.dns.length;
   if (count === 0 || count > MAX_NAMES) {
-    throw invalid(`it has ${count} names, 1 to ${MAX_NAMES} are allowed`);
+    throw invalid(`it has ${count} names, but must have between 1 and ${MAX_NAMES}`);
   }
   const wildcard = requested.sans.dns.find((name) => name.includes("*"));
   if (wildcard !== undefined) throw invalid(`the wildcard "${shown(wildcard)}" is not allowed`);
@@ -108,7 +108,7 @@ function grantOf(requested: Pick<CsrInfo, "subject" | "sans">, reserved: Reserve
   const names = [...granted.dns, ...granted.ips];
   if (names.length === 0) {
     throw new ConnectError(
-      "Cannot sign request: all of its names are reserved for control planes and services",
+      "Cannot sign request: all of its names are reserved for control plane nodes and Services",
       Code.PermissionDenied,
     );
   }
@@ -217,10 +217,10 @@ export class PkiFiles {
     const { exchange } = this.options;
     if (path.startsWith(`${exchange}/`) && NAME.test(path.slice(exchange.length + 1))) return path;
     const allowed = action === "read"
-      ? "and the CA certificates of the cluster can be read"
+      ? "and the cluster's CA certificates can be read"
       : "can be written";
     throw new ConnectError(
-      `Cannot ${action} "${shown(path)}": only public PKI files below ${exchange} ${allowed}`,
+      `Cannot ${action} "${shown(path)}": only public PKI files under ${exchange} ${allowed}`,
       Code.PermissionDenied,
     );
   }
@@ -232,7 +232,9 @@ function contentFault(data: Uint8Array): string | undefined {
     const blocks = decodePem(new TextDecoder("utf-8", { fatal: true }).decode(data));
     const secret = blocks.find(({ label }) => !PUBLIC.has(label));
     if (blocks.length === 0) return "it is not PEM";
-    return secret === undefined ? undefined : "it contains more than certificates and public keys";
+    return secret === undefined
+      ? undefined
+      : "it contains something other than certificates and public keys";
   } catch {
     return "it is not PEM";
   }

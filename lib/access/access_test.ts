@@ -92,11 +92,11 @@ Deno.test("rolesOfOrganizations() ignores an empty organization", () => {
 Deno.test("roleFault() names the method, the missing role and the roles of the client", () => {
   assert.equal(
     roleFault("Reboot", ["os:operator"], ["os:reader"]),
-    "Reboot requires os:operator, this certificate has os:reader",
+    "Reboot requires os:operator, but this certificate has os:reader",
   );
   assert.equal(
     roleFault("EtcdStatus", ["os:reader", "os:etcd:backup"], []),
-    "EtcdStatus requires os:reader or os:etcd:backup, this certificate has no role",
+    "EtcdStatus requires os:reader or os:etcd:backup, but this certificate has no role",
   );
   assert.equal(roleFault("Reboot", ["os:operator"], ["os:reader", "os:admin"]), undefined);
 });

@@ -53,7 +53,7 @@ export function roleFault(
 ): string | undefined {
   if (hasRole(roles, needed)) return undefined;
   const has = roles.length === 0 ? "no role" : roles.join(", ");
-  return `${what} requires ${needed.join(" or ")}, this certificate has ${has}`;
+  return `${what} requires ${needed.join(" or ")}, but this certificate has ${has}`;
 }
 
 /** The client that a call is made for. */

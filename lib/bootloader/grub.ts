@@ -107,7 +107,9 @@ export class Grub implements Bootloader {
     const partition = this.partition();
     if (this.#disk || partition === undefined) return this.#disk?.path;
     const found = (await this.disks()).map(async (path) => {
-      if (!await startsWithPartition(path, partition)) throw new Error(`${path} is another disk`);
+      if (!await startsWithPartition(path, partition)) {
+        throw new Error(`${path} is a different disk`);
+      }
       return path;
     });
     return await Promise.any(found).catch(() => undefined);

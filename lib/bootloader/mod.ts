@@ -259,14 +259,14 @@ export function planRollback(entries: readonly SlotEntry[], running: Slot): Boot
   if (!entry) {
     const label = slot.toUpperCase();
     throw new SlotError(
-      `Cannot roll back: slot ${label} holds no release, ` +
-        `${running.toUpperCase()} is the only one on the disk`,
+      `Cannot roll back: slot ${label} is empty; the only release on the disk is in slot ` +
+        `${running.toUpperCase()}`,
     );
   }
   if (entry.triesLeft === 0) {
     throw new SlotError(
-      `Cannot roll back to ${entry.version} in slot ${slot.toUpperCase()}: it did not come up when ` +
-        "it was tried, upgrade to another release instead",
+      `Cannot roll back to ${entry.version} in slot ${slot.toUpperCase()}: it failed to come up ` +
+        "when it was last tried; upgrade to another release instead",
     );
   }
   return [writeEntry({ ...entry, generation: nextGeneration(entries) })];

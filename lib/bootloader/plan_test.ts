@@ -68,12 +68,12 @@ Deno.test("planRollback() gives the other release the highest generation and cha
 });
 
 Deno.test("planRollback() throws when there is no other release or it failed to boot", () => {
-  const expected = /^Cannot roll back: slot B holds no release/;
+  const expected = /^Cannot roll back: slot B is empty/;
   assert.throws(() => planRollback([OLD], "a"), (error: Error) => {
     return error instanceof SlotError && expected.test(error.message);
   });
   const failed = { ...NEW, triesLeft: 0, triesDone: 1 };
-  assert.throws(() => planRollback([OLD, failed], "a"), /v2 in slot B: it did not come up/);
+  assert.throws(() => planRollback([OLD, failed], "a"), /v2 in slot B: it failed to come up/);
 });
 
 Deno.test("planConfirm() removes the boot counter from the running release's entry, if it has one", () => {

@@ -54,7 +54,9 @@ export function decodeUdpPacket(bytes: Uint8Array): UdpPacket & { readonly check
   }
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
   const size = view.getUint16(2);
-  if ((bytes[0] ?? 0) >> 4 !== 4) throw new SyntaxError("Cannot read IPv4 packet: other version");
+  if ((bytes[0] ?? 0) >> 4 !== 4) {
+    throw new SyntaxError("Cannot read IPv4 packet: wrong IP version");
+  }
   if (size < headerSize + UDP_HEADER_SIZE || size > bytes.length) {
     throw new RangeError(`Cannot read IPv4 packet: length ${size} of ${bytes.length} bytes`);
   }

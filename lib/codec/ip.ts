@@ -175,7 +175,7 @@ export function formatMac(bytes: Uint8Array): string {
  */
 export function parseMac(text: string): Uint8Array<ArrayBuffer> {
   if (!/^([0-9a-f]{2}:){5}[0-9a-f]{2}$/i.test(text)) {
-    throw new SyntaxError(`Cannot read hardware address: ${JSON.stringify(text)}`);
+    throw new SyntaxError(`Cannot read MAC address: ${JSON.stringify(text)}`);
   }
   return Uint8Array.from(text.split(":"), (byte) => parseInt(byte, 16));
 }

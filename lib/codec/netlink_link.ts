@@ -320,7 +320,7 @@ export function rejectedBondOptions(
     const { modes, range: [min, max] = [0, Infinity] }: Option = OPTIONS[name];
     const value = options[name];
     if (value === undefined || value === "") continue;
-    if (modes && !modes.includes(mode)) rejected.set(name, `not possible in mode ${mode}`);
+    if (modes && !modes.includes(mode)) rejected.set(name, `not supported in mode ${mode}`);
     else if (typeof value === "number" && (value < min || value > max)) {
       rejected.set(name, `${value} is not between ${min} and ${max}`);
     }
@@ -328,14 +328,14 @@ export function rejectedBondOptions(
   const { miimon, arpInterval, arpValidate } = options;
   const hasInterval = Boolean(arpInterval) && !rejected.has("arpInterval");
   const usesArp = hasInterval && !miimon;
-  if (hasInterval && !usesArp) rejected.set("arpInterval", "not possible together with miimon");
+  if (hasInterval && !usesArp) rejected.set("arpInterval", "cannot be used together with miimon");
   if (!usesArp && arpValidate && arpValidate !== "none" && !rejected.has("arpValidate")) {
-    rejected.set("arpValidate", "only possible with arpInterval, and without miimon");
+    rejected.set("arpValidate", "requires arpInterval, and cannot be used with miimon");
   }
   // The driver rejects these delays without miimon, even if they are 0.
   for (const name of ["updelay", "downdelay", "peerNotifyDelay"] as const) {
     if (options[name] !== undefined && (usesArp || miimon === 0)) {
-      rejected.set(name, "not possible without miimon");
+      rejected.set(name, "requires miimon");
     }
   }
   return rejected;

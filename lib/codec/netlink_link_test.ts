@@ -99,7 +99,7 @@ Deno.test("encodeNewLink() names an invalid bond option and its possible values"
   assert.throws(make({ lacpRate: "quick" }), /lacpRate "quick": it is not one of slow, fast/);
   assert.throws(make({ numPeerNotif: 256 }), /numPeerNotif 256: it is not a number below 256/);
   assert.throws(make({ miimon: "often" }), /miimon "often"/);
-  assert.throws(make({ adActorSystem: "me" }), /hardware address: "me"/);
+  assert.throws(make({ adActorSystem: "me" }), /MAC address: "me"/);
 });
 
 Deno.test("encodeLinkChange() and encodeLinkRemoval() write the same as ip link set and del", () => {

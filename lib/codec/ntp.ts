@@ -99,8 +99,8 @@ export function ntpReplyFault(reply: NtpReply, nonce: bigint): string | undefine
   const kiss = kissCode(reply);
   if (kiss !== undefined) return `server rejects requests with "${kiss}"`;
   const state = stateCode(reply);
-  if (state) return `server is not synchronised: ${state}`;
-  if (state !== undefined || reply.leap === UNSYNCHRONISED) return "server is not synchronised";
+  if (state) return `server is not synchronized: ${state}`;
+  if (state !== undefined || reply.leap === UNSYNCHRONISED) return "server is not synchronized";
   if (reply.stratum > MAX_STRATUM) return `stratum is ${reply.stratum}`;
   if (reply.receive === 0n || reply.transmit === 0n) return "a timestamp is missing";
   if (reply.rootDelayMs / 2 + reply.rootDispersionMs > MAX_ROOT_DISTANCE_MS) {

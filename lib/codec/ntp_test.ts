@@ -63,7 +63,7 @@ Deno.test("ntpReplyFault() accepts a valid reply and names the problem of others
   assert.equal(fault({}), undefined);
   assert.equal(fault({ 0: 0x23 }), "mode is 3");
   assert.equal(fault({ 0: 0x3c }), "version is 7");
-  assert.equal(fault({ 0: 0xe4 }), "server is not synchronised");
+  assert.equal(fault({ 0: 0xe4 }), "server is not synchronized");
   assert.equal(fault({ 24: 0xff }), "it is for another request");
   assert.equal(fault({ 1: 16 }), "stratum is 16");
   assert.equal(fault({ 9: 10 }), undefined, "a Windows server claims an error of 10 s");
@@ -80,10 +80,10 @@ Deno.test("kissCode() returns why a server rejects requests", () => {
   // A server that is starting should be asked again. ntpd sends INIT, chrony nothing.
   const starting = { 0: 0xe4, 1: 0, 12: 73, 13: 78, 14: 73, 15: 84 };
   assert.equal(kissCode(decodeNtpReply(reply(starting))), undefined);
-  assert.equal(fault(starting), "server is not synchronised: INIT");
+  assert.equal(fault(starting), "server is not synchronized: INIT");
   const silent = { ...starting, 12: 0, 13: 0, 14: 0, 15: 0 };
   assert.equal(kissCode(decodeNtpReply(reply(silent))), undefined);
-  assert.equal(fault(silent), "server is not synchronised");
+  assert.equal(fault(silent), "server is not synchronized");
   // A reply to another request must not stop this client.
   assert.equal(fault({ ...changes, 24: 0xff }), "it is for another request");
 });

@@ -154,7 +154,7 @@ async function runTask(
   exit.catch(() => {});
   try {
     await containerd.tasks.start({ containerId: id });
-    report.running(`Container ${id} started with PID ${pid}`, pid);
+    report.running(`Started container ${id} (PID ${pid})`, pid);
     const stopping = stopWhenAsked(options, pid, report, { signal, ended: ended.signal });
     return await Promise.race([exit, stopping]);
   } finally {
@@ -369,6 +369,6 @@ async function logLines(
   try {
     for await (const line of textLines(readable)) log(line);
   } catch (error) {
-    log(`Cannot read the output of the container: ${error}`);
+    log(`Cannot read the container's output: ${error}`);
   }
 }

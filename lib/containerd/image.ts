@@ -87,7 +87,7 @@ export async function pullImage(
   } catch (error) {
     // A pull that the node has cancelled says nothing about the registry.
     if (signal.aborted && signal.reason?.name !== "TimeoutError") throw signal.reason;
-    const what = `Cannot pull image "${name}" of registry "${registry}"`;
+    const what = `Cannot pull image "${name}" from registry "${registry}"`;
     throw new ProblemError(pullProblem(name, what, error), { cause: error });
   }
 }
@@ -235,7 +235,7 @@ export function configIn(manifest: string): string {
 export function imageConfig(document: string): { diffIds: string[]; process: ImageProcess } {
   const config: unknown = JSON.parse(document);
   const diffIds = strings(field(field(config, "rootfs"), "diff_ids"));
-  if (diffIds.length === 0) throw new Error("Cannot use image: its config names no layers");
+  if (diffIds.length === 0) throw new Error("Cannot use image: its config lists no layers");
   const run = field(config, "config");
   const env = strings(field(run, "Env"));
   const cwd = field(run, "WorkingDir");

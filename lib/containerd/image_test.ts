@@ -50,7 +50,7 @@ Deno.test("imageConfig() returns layers and process, with defaults for missing v
   };
   const { process } = imageConfig(JSON.stringify(config));
   assert.deepEqual(process, { env: ["A=1", "PATH=/x"], cwd: "/w" });
-  assert.throws(() => imageConfig("{}"), /names no layers/);
+  assert.throws(() => imageConfig("{}"), /lists no layers/);
 });
 
 Deno.test("chainId() returns the digest of one layer, and a hash over several", async () => {

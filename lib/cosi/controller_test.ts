@@ -153,7 +153,7 @@ Deno.test("Controller that wakes itself continuously is slowed down and blocks n
     fastestMs = Math.min(fastestMs, performance.now() - before);
   }
   assert.ok(fastestMs < 200, `${fastestMs} ms`);
-  await waitFor(() => world.lines.includes("test.Spinner: runs too often, slowing it down"));
+  await waitFor(() => world.lines.includes("test.Spinner: running too often, throttling it"));
 });
 
 Deno.test("Controller that hangs cannot write after its pass was abandoned", async () => {
@@ -172,7 +172,7 @@ Deno.test("Controller is not restarted while two of its abandoned runs hang", as
   const hanging: (() => void)[] = [];
   const subject = controller(() => new Promise<void>((resolve) => hanging.push(resolve)));
   await using world = new ControllerHarness(subject, { passLimitMs: 20 });
-  await waitFor(() => world.lines.some((line) => line.endsWith("end of 2 runs that hang")));
+  await waitFor(() => world.lines.some((line) => line.endsWith("2 stuck runs")));
   await new Promise((resolve) => setTimeout(resolve, 200));
   assert.equal(hanging.length, 2);
   hanging[0]!();

@@ -135,7 +135,7 @@ class Runner {
 
   constructor(readonly controller: Controller, readonly deps: RunnerDeps) {
     this.#backoff = new Backoff(deps.backoff);
-    const onThrottle = () => this.#log("runs too often, slowing it down");
+    const onThrottle = () => this.#log("running too often, throttling it");
     this.#trigger = new PassTrigger({ clock: deps.clock, pace: deps.pace, onThrottle });
   }
 
@@ -176,7 +176,7 @@ class Runner {
       });
       try {
         await run.execute(signal);
-        if (!signal.aborted) this.#log("returned and is not restarted");
+        if (!signal.aborted) this.#log("returned and will not be restarted");
         return;
       } catch (error) {
         if (signal.aborted) return;
@@ -188,7 +188,7 @@ class Runner {
         this.#hanging.add(ended);
         await this.deps.clock.sleep(waitMs, signal);
         if (this.#hanging.size >= MAX_HANGING) {
-          this.#log(`waiting for the end of ${MAX_HANGING} runs that hang`);
+          this.#log(`waiting for ${MAX_HANGING} stuck runs to finish`);
           await Promise.race([aborted(signal), ...this.#hanging]);
         }
         this.#trigger.request();

@@ -303,7 +303,8 @@ class History {
     if (behind > this.#capacity) {
       throw new StateError(
         "overrun",
-        `Cannot continue watching: ${behind} changes were not read, ${this.#capacity} are kept`,
+        `Cannot continue watching: the reader is ${behind} changes behind, but only ` +
+          `${this.#capacity} are kept`,
       );
     }
     return this.#events[position % this.#capacity] as ResourceEvent;

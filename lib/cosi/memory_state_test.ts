@@ -72,7 +72,8 @@ Deno.test("MemoryState limits the memory for a watcher that does not read 100,00
   await assert.rejects(slow.next(), (error) => {
     return isStateError(error, "overrun") &&
       (error as Error).message ===
-        `Cannot continue watching: 100000 changes were not read, ${WATCH_HISTORY} are kept`;
+        "Cannot continue watching: the reader is 100000 changes behind, but only " +
+          `${WATCH_HISTORY} are kept`;
   });
   stop.abort();
   await reading;

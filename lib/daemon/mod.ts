@@ -174,7 +174,7 @@ export function readHealthLine(path: string, signal: AbortSignal): Promise<Healt
         reject(error);
       }
     });
-    signal.addEventListener("abort", () => fail(new Error("no answer in time")), { once: true });
+    signal.addEventListener("abort", () => fail(new Error("no response in time")), { once: true });
   });
 }
 
@@ -182,7 +182,7 @@ function parseHealth(text: string): HealthState {
   const value: unknown = JSON.parse(text);
   const { ready, serving, problems } = (value ?? {}) as Partial<HealthState>;
   if (typeof ready !== "boolean" || typeof serving !== "boolean") {
-    throw new SyntaxError("Cannot read health: the line lacks ready or serving");
+    throw new SyntaxError("Cannot read health: the line is missing ready or serving");
   }
   return { ready, serving, problems: readProblems(problems).slice(0, MAX_PROBLEMS) };
 }

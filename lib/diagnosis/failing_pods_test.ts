@@ -108,11 +108,14 @@ Deno.test("withPodFaults() lists pods as effects of a problem of their node, unl
 
 Deno.test("withPodFaults() keeps what the node says about an add-on, and quotes its pod", () => {
   const report = testState("w1", "addon.notReady");
-  const detail = "clusterrole/system:coredns was edited; no pod of coredns is ready";
+  const detail = "clusterrole/system:coredns was edited; no coredns pod is ready";
   Object.assign(report.answer!.problems[0]!, { subject: "coredns", detail });
   const coreDns = failing({ reason: "forbidden" }, { namespace: "kube-system", name: "coredns" });
   const [cause] = diagnosed([coreDns], report).causes;
-  assert.match(cause!.detail, /^clusterrole\S+ was edited; no pod of .*; pod \S+: “forbidden”$/);
+  assert.match(
+    cause!.detail,
+    /^clusterrole\S+ was edited; no coredns pod .*; pod \S+: “forbidden”$/,
+  );
 });
 
 Deno.test("withPodFaults() keeps each message of the workloads that it reports together", () => {

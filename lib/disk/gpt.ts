@@ -96,7 +96,7 @@ export interface GptBytes {
  */
 export function encodeGpt(gpt: Gpt): GptBytes {
   const fault = partitionFault(gpt.partitions, usableSectors(gpt));
-  if (fault !== undefined) throw new RangeError(`Cannot make a partition table: ${fault}`);
+  if (fault !== undefined) throw new RangeError(`Cannot create a partition table: ${fault}`);
   const { sectorBytes, sectors } = gpt;
   const table = entrySectors(sectorBytes);
   const entries = encodeEntries(gpt.partitions);
@@ -134,11 +134,13 @@ function encodeEntries(partitions: readonly GptPartition[]): Uint8Array<ArrayBuf
   const view = new DataView(bytes.buffer);
   for (const { number, type, id, name, firstSector, lastSector, attributes } of partitions) {
     if (!Number.isInteger(number) || number < 1 || number > ENTRY_COUNT) {
-      throw new RangeError(`Cannot make a partition table: it has no partition ${number}`);
+      throw new RangeError(
+        `Cannot create a partition table: ${number} is not a valid partition number`,
+      );
     }
     if (name.length > ENTRY.nameUnits) {
       throw new RangeError(
-        `Cannot make a partition table: "${name}" has more than ${ENTRY.nameUnits} characters`,
+        `Cannot create a partition table: "${name}" has more than ${ENTRY.nameUnits} characters`,
       );
     }
     const at = (number - 1) * ENTRY.size;
@@ -245,7 +247,7 @@ export function planGpt(
   if (next > end) {
     const mib = (sectors: number) => Math.ceil(sectors / step);
     throw new RangeError(
-      `Cannot lay out the disk: it has ${mib(disk.sectors)} MiB and the partitions ` +
+      `Cannot partition the disk: it has ${mib(disk.sectors)} MiB, but the partitions ` +
         `${plans.map(({ name }) => name).join(", ")} need ${mib(next) + 1} MiB`,
     );
   }

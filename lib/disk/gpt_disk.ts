@@ -50,15 +50,15 @@ export async function readGpt(disk: BlockFile): Promise<GptReading | undefined> 
   const primary = await readCopy(disk, 1);
   if (typeof primary !== "string") {
     const backup = await readCopy(disk, primary.alternate);
-    if (typeof backup === "string") return { gpt: primary.gpt, fault: `its backup: ${backup}` };
-    const moved = primary.alternate !== last && "its backup is not in the disk's last sector";
+    if (typeof backup === "string") return { gpt: primary.gpt, fault: `backup table: ${backup}` };
+    const moved = primary.alternate !== last && "the backup table is not in the disk's last sector";
     return { gpt: primary.gpt, ...(moved ? { fault: moved } : {}) };
   }
   const backup = await readCopy(disk, last);
-  if (typeof backup !== "string") return { gpt: backup.gpt, fault: `its first copy: ${primary}` };
+  if (typeof backup !== "string") return { gpt: backup.gpt, fault: `primary table: ${primary}` };
   if (primary === NO_TABLE && backup === NO_TABLE && !await isProtected(disk)) return undefined;
   throw new GptError(
-    `Cannot read the partition table of ${disk.name}: first copy: ${primary}; backup: ${backup}`,
+    `Cannot read the partition table of ${disk.name}: primary: ${primary}; backup: ${backup}`,
   );
 }
 
@@ -115,7 +115,7 @@ async function parseCopy(disk: BlockFile, own: number): Promise<Copy | string> {
   const entryBytes = view.getUint32(HEADER.entrySize, true);
   if (count > MAX_ENTRIES) return `${count} partitions, more than ${MAX_ENTRIES}`;
   if (entryBytes < ENTRY.size || entryBytes > MAX_ENTRY_BYTES || entryBytes % 8 !== 0) {
-    return `entries of ${entryBytes} bytes`;
+    return `invalid entry size of ${entryBytes} bytes`;
   }
   const length = count * entryBytes;
   if (start < 2 || start * disk.sectorBytes + length > disk.sizeBytes) {
@@ -123,7 +123,7 @@ async function parseCopy(disk: BlockFile, own: number): Promise<Copy | string> {
   }
   const entries = await disk.read(start * disk.sectorBytes, length);
   if (crc32(entries) !== view.getUint32(HEADER.entriesChecksum, true)) {
-    return "wrong checksum of the entries";
+    return "wrong checksum for the partition entries";
   }
   const partitions = decodeEntries(entries, entryBytes);
   const usable = {
@@ -145,14 +145,14 @@ function headerFault(header: Uint8Array<ArrayBuffer>, own: number): string | und
   const revision = view.getUint32(HEADER.revision, true);
   if (revision !== GPT_REVISION) return `unknown revision 0x${revision.toString(16)}`;
   const size = view.getUint32(HEADER.headerSize, true);
-  if (size < HEADER.size || size > header.length) return `a header of ${size} bytes`;
+  if (size < HEADER.size || size > header.length) return `invalid header size of ${size} bytes`;
   const checked = header.slice(0, size);
   new DataView(checked.buffer).setUint32(HEADER.checksum, 0, true);
   if (crc32(checked) !== view.getUint32(HEADER.checksum, true)) {
-    return "wrong checksum of the header";
+    return "wrong header checksum";
   }
   const place = sector(view, HEADER.own);
-  return place === own ? undefined : `a header of sector ${place} in sector ${own}`;
+  return place === own ? undefined : `the header in sector ${own} claims to be in sector ${place}`;
 }
 
 function decodeEntries(bytes: Uint8Array<ArrayBuffer>, entryBytes: number): GptPartition[] {

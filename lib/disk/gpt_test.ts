@@ -130,7 +130,7 @@ Deno.test("readGpt() uses the backup and reports why when the first copy is dama
     damaged.bytes[at]! ^= 1;
     const reading = await readGpt(damaged);
     assert.deepEqual(reading?.gpt, TABLE);
-    assert.match(reading?.fault ?? "", /^its first copy: /);
+    assert.match(reading?.fault ?? "", /^primary table: /);
   }
 });
 
@@ -139,7 +139,7 @@ Deno.test("readGpt() reports a damaged backup", async () => {
   damaged.bytes[damaged.sizeBytes - 500]! ^= 1;
   const reading = await readGpt(damaged);
   assert.deepEqual(reading?.gpt, TABLE);
-  assert.equal(reading?.fault, "its backup: wrong checksum of the header");
+  assert.equal(reading?.fault, "backup table: wrong header checksum");
 });
 
 Deno.test("readGpt() uses the other copy when a sector is unreadable", async () => {
@@ -152,9 +152,9 @@ Deno.test("readGpt() uses the other copy when a sector is unreadable", async () 
         : whole.read(offset, length),
   });
   const last = DISK.sectors - 1;
-  for (const [sector, name] of [[1, "first copy"], [5, "first copy"], [last, "backup"]] as const) {
+  for (const [sector, name] of [[1, "primary"], [5, "primary"], [last, "backup"]] as const) {
     const reading = await readGpt(failingAt(sector));
-    assert.deepEqual(reading, { gpt: TABLE, fault: `its ${name}: I/O error` });
+    assert.deepEqual(reading, { gpt: TABLE, fault: `${name} table: I/O error` });
   }
   await assert.rejects(readGpt(failingAt(1, last)), GptError);
   whole.bytes.fill(0);
@@ -169,10 +169,10 @@ Deno.test("readGpt() rejects invalid values with correct checksums, naming the d
       [HEADER.entrySize, 0xffff_ff80, "entries of 4294967168 bytes"],
       [HEADER.entries + 4, 0xffff_ffff, "which are not on the disk"],
       [HEADER.entries, 1, "entries at sector 1,"],
-      [HEADER.headerSize, 0xffff_ffff, "a header of 4294967295 bytes"],
-      [HEADER.headerSize, 3, "a header of 3 bytes"],
+      [HEADER.headerSize, 0xffff_ffff, "invalid header size of 4294967295 bytes"],
+      [HEADER.headerSize, 3, "invalid header size of 3 bytes"],
       [HEADER.revision, 0x20000, "unknown revision 0x20000"],
-      [HEADER.own, 9, "a header of sector 9"],
+      [HEADER.own, 9, "claims to be in sector 9"],
       [HEADER.lastUsable, 3000, "is outside of the usable sectors 34 to 3000"],
     ] as const
   ) {
@@ -180,7 +180,7 @@ Deno.test("readGpt() rejects invalid values with correct checksums, naming the d
     for (const sector of [1, DISK.sectors - 1]) change(odd.bytes, sector, at, value);
     await assert.rejects(readGpt(odd), (error) => {
       assert.ok(error instanceof GptError);
-      assert.match(error.message, /^Cannot read the partition table of \/dev\/test: first copy: /);
+      assert.match(error.message, /^Cannot read the partition table of \/dev\/test: primary: /);
       assert.ok(error.message.includes(says), error.message);
       return true;
     });
@@ -260,14 +260,14 @@ Deno.test("encodeGpt() rejects names that are too long and invalid numbers", () 
   const [first] = TABLE.partitions;
   const one = (more: object) => ({ ...TABLE, partitions: [{ ...first!, ...more }] });
   assert.throws(() => encodeGpt(one({ name: "x".repeat(37) })), /more than 36 characters/);
-  assert.throws(() => encodeGpt(one({ number: 129 })), /it has no partition 129/);
+  assert.throws(() => encodeGpt(one({ number: 129 })), /129 is not a valid partition number/);
   assert.throws(() => encodeGpt(one({ type: "linux" })), /Cannot read "linux" as a GUID/);
 });
 
 Deno.test("planGpt() throws with the required size when the disk is too small", () => {
   assert.throws(
     () => planGpt({ ...DISK, sectors: 4096 }, PLANS),
-    /it has 2 MiB and the partitions EFI, EPHEMERAL need 5 MiB/,
+    /it has 2 MiB, but the partitions EFI, EPHEMERAL need 5 MiB/,
   );
   const least = planGpt({ ...DISK, sectors: 5 * 2048 }, PLANS);
   assert.equal(least.partitions[1]?.lastSector, 4 * 2048 - 1);
@@ -278,7 +278,7 @@ Deno.test("readGpt() reports that a disk was enlarged, and writeGpt() repairs th
   const larger = memoryDisk(2 * bytes.length);
   larger.bytes.set(bytes);
   const reading = await readGpt(larger);
-  assert.equal(reading?.fault, "its backup is not in the disk's last sector");
+  assert.equal(reading?.fault, "the backup table is not in the disk's last sector");
   assert.equal(reading?.gpt.sectors, 2 * DISK.sectors);
   await writeGpt(larger, reading!.gpt);
   const repaired = await readGpt(larger);

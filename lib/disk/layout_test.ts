@@ -14,8 +14,8 @@ Deno.test("userGpt() gives each partition its size and the last one the remainin
 });
 
 Deno.test("userGpt() reports the required size when a disk is too small", () => {
-  assert.throws(() => userGpt(DISK, [2000 * MIB, 0]), /it has 1024 MiB and .* need 2003 MiB/);
-  assert.throws(() => userGpt(DISK, [1000 * MIB, 0]), /partition 2 would have 22 MiB.* 64 MiB/);
+  assert.throws(() => userGpt(DISK, [2000 * MIB, 0]), /it has 1024 MiB, but .* need 2003 MiB/);
+  assert.throws(() => userGpt(DISK, [1000 * MIB, 0]), /partition 2 would be 22 MiB.* 64 MiB/);
 });
 
 for (

@@ -68,7 +68,7 @@ export async function writeMeta(device: BlockFile, values: MetaValues): Promise<
   const capacity = copyBytes(device);
   if (next.length > capacity) {
     throw new RangeError(
-      `Cannot write META: ${next.length} bytes are more than the available ${capacity}`,
+      `Cannot write META: ${next.length} bytes are needed, but only ${capacity} are available`,
     );
   }
   // A removed value may be a key, so overwrite what a shorter copy would leave of it.

@@ -144,7 +144,7 @@ Deno.test("writeMeta() rejects values that are too large and keeps the old ones"
   const disk = await written(OLD);
   await assert.rejects(
     writeMeta(disk, values({ 1: "x".repeat(HALF) })),
-    /Cannot write META: 8250 bytes are more than the available 8192/,
+    /Cannot write META: 8250 bytes are needed, but only 8192 are available/,
   );
   assert.deepEqual(texts((await readMeta(disk)).values), OLD);
   await assert.rejects(writeMeta(disk, values({ 0: "" })), /0 is not a valid number/);

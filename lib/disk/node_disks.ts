@@ -105,7 +105,7 @@ export function userGpt(
     const bytes = (lastSector - firstSector + 1) * sectorBytes;
     if (bytes >= MIN_XFS_BYTES) continue;
     throw new RangeError(
-      `partition ${number} would have ${bytes >> 20} MiB, but a filesystem needs ` +
+      `partition ${number} would be ${bytes >> 20} MiB, but a filesystem needs ` +
         `${MIN_XFS_BYTES >> 20} MiB: increase its size`,
     );
   }
@@ -374,9 +374,9 @@ export async function targetFault(disk: BlockFile, wipe: boolean): Promise<strin
   if (await isErasedByTalos(disk)) return undefined;
   const talos = await findTalosOnDisk(disk);
   if (talos !== undefined) {
-    return `it holds ${talos}; set machine.install.disk to another disk, or ` +
-      `${copyDevice("DISK")} and then erase the whole disk: reset the machine with Talos' own ` +
-      "client, or set machine.install.wipe to true";
+    return `it contains ${talos}; set machine.install.disk to another disk, or ` +
+      `${copyDevice("DISK")} and then erase the whole disk, either by resetting the machine with ` +
+      "Talos' own client or by setting machine.install.wipe to true";
   }
   return "it is not blank; set machine.install.disk to another disk, or " +
     `${copyDevice("DISK")} and set machine.install.wipe to true to erase it`;

@@ -103,12 +103,12 @@ test("targetFault() refuses a disk that holds Talos, unless it may be wiped", as
   });
   assert.match(
     await targetFault(made.disk, false) ?? "",
-    /^it holds Talos v1\.12\.6; .*"dd if=.* reset .* set machine\.install\.wipe to true$/,
+    /^it contains Talos v1\.12\.6; .*"dd if=.* resetting .* machine\.install\.wipe to true$/,
   );
   assert.equal(await targetFault(made.disk, true), undefined);
   await using writable = await openBlockFile(made.path, { writable: true });
   await writable.write(0, new Uint8Array(1024));
-  assert.match(await targetFault(made.disk, false) ?? "", /^it holds Talos/, "a damaged table");
+  assert.match(await targetFault(made.disk, false) ?? "", /^it contains Talos/, "a damaged table");
 });
 
 test("targetFault() accepts a disk after the reset of any Talos release", async () => {

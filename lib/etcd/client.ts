@@ -279,7 +279,10 @@ export async function withMutex<T>(
     const waiting = { signal: signal ? AbortSignal.any([signal, late]) : late };
     await lock(etcd, request, { ...waiting, timeoutMs: 2 * waitMs }).catch((cause) => {
       if (signal?.aborted || !late.aborted || cause instanceof EtcdError) throw cause;
-      throw new Error(`Cannot lock "${name}": not free within ${waitMs / 1000} s`, { cause });
+      throw new Error(
+        `Cannot lock "${name}": still held by another client after ${waitMs / 1000} s`,
+        { cause },
+      );
     });
     lost.signal.throwIfAborted();
     return await work(signal ? AbortSignal.any([signal, lost.signal]) : lost.signal);
@@ -346,7 +349,7 @@ async function keepAlive(
     // For an expired lease, etcd responds without a TTL.
     const isExpired = answer !== undefined && answer.result?.TTL === undefined;
     if (isExpired || performance.now() >= expiresAtMs) {
-      lost.abort(new Error("Cannot continue: the lease of the mutex has expired"));
+      lost.abort(new Error("Cannot continue: the lock's lease has expired"));
     }
   }
 }

@@ -134,10 +134,10 @@ class Database {
     this.#pageSize = first?.readUint32LE(META.pageSize) ?? 4096;
     const [meta] = [first, this.#meta(this.#pageSize)].filter((one) => one !== undefined)
       .toSorted((a, b) => numberAt(b, META.id) - numberAt(a, META.id));
-    if (!meta) throw new Damage("it is not a database of etcd");
+    if (!meta) throw new Damage("it is not an etcd database");
     const pages = numberAt(meta, META.pages);
     if (pages * this.#pageSize > size) {
-      throw new Damage(`it ends after ${size} of ${pages * this.#pageSize} bytes`);
+      throw new Damage(`it is truncated after ${size} of ${pages * this.#pageSize} bytes`);
     }
     this.root = numberAt(meta, META.root);
     this.#used = new Uint8Array(pages).fill(1, 0, 2);
@@ -170,7 +170,7 @@ class Database {
     const count = page.readUint16LE(10);
     const isLeaf = type === PAGE_TYPE.leaf;
     if (!isLeaf && (type !== PAGE_TYPE.branch || count === 0) || depth > MAX_DEPTH) {
-      throw new Damage(`${name} is not a part of a tree`);
+      throw new Damage(`${name} is not a valid tree page`);
     }
     const elements = Array.from({ length: count }, (_, i) => elementOf(page, i, isLeaf));
     for (const [i, { child, ...entry }] of elements.entries()) {
@@ -214,7 +214,7 @@ class Database {
     this.file.seekSync(offset, Deno.SeekMode.Start);
     for (let done = 0; done < length;) {
       const count = this.file.readSync(bytes.subarray(done));
-      if (!count) throw new Damage("it has become shorter during the check");
+      if (!count) throw new Damage("the file shrank during the check");
       done += count;
     }
     return bytes;

@@ -77,7 +77,10 @@ testWithEtcd(
     assert.ok(first && second);
     await withMutex(first, { name }, async () => {
       const late = withMutex(second, { name, waitMs: 300 }, () => Promise.resolve());
-      await assert.rejects(late, /Cannot lock "talos:v1:testMutex": not free within 0.3 s/);
+      await assert.rejects(
+        late,
+        /Cannot lock "talos:v1:testMutex": still held by another client after 0.3 s/,
+      );
       // `waitMs` limits the total wait, not the wait at each endpoint.
       using tenEndpoints = cluster.client(...new Array<typeof member>(10).fill(member));
       const begunMs = performance.now();
@@ -99,7 +102,7 @@ testWithEtcd("withMutex() aborts the work when the lease expires", async () => {
   await withMutex(etcd, { name: "m", ttlSeconds: 6 }, async (signal) => {
     await member.stop();
     await new Promise<void>((resolve) => signal.addEventListener("abort", () => resolve()));
-    assert.match(String(signal.reason), /lease of the mutex has expired/);
+    assert.match(String(signal.reason), /lock's lease has expired/);
   });
 });
 

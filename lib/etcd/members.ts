@@ -93,7 +93,7 @@ export function memberNamed(members: readonly Member[], name: string): Member {
   if (found && others.length > 0) {
     const urls = [found, ...others].flatMap(({ peerUrls }) => peerUrls).join(", ");
     throw new Error(
-      `Cannot find etcd member "${name}": several have this name; use one of ${urls}`,
+      `Cannot identify etcd member "${name}": several members have this name; use one of ${urls}`,
     );
   }
   if (found) return found;

@@ -78,6 +78,9 @@ Deno.test("memberNamed() refuses a name that two members have, and lists their U
   const members = ["1", "2"].map((id) => (
     { id, name: "a", peerUrls: [`https://10.5.0.${id}:2380`], clientUrls: [], learner: false }
   ));
-  assert.throws(() => memberNamed(members, "a"), /several have this name; .*0\.1:.*0\.2:2380$/);
+  assert.throws(
+    () => memberNamed(members, "a"),
+    /several members have this name; .*0\.1:.*0\.2:2380$/,
+  );
   assert.equal(memberNamed(members, "https://10.5.0.2:2380").id, "2");
 });

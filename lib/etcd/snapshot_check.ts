@@ -36,6 +36,6 @@ export class SnapshotCheck {
   fault(): string | undefined {
     if (this.size === 0) return "the node sent nothing";
     if (this.#hash.digest().equals(this.#tail)) return undefined;
-    return "its checksum is wrong, take it again";
+    return "its checksum is wrong; take a new snapshot";
   }
 }

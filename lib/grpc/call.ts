@@ -180,7 +180,7 @@ export function responseFault(headers: HeaderFields, server: string): Status | u
 /** Returns the status of a call whose stream ended without one. */
 export function closedStatus(stream: Http2Stream, server: string): Status {
   if (stream.session.destroyed) {
-    return { code: Code.Unavailable, message: `Cannot call ${server}: the connection broke` };
+    return { code: Code.Unavailable, message: `Cannot call ${server}: the connection was lost` };
   }
   if (stream.errorCode !== undefined) return statusOfReset(stream.errorCode, server);
   return { code: Code.Internal, message: `Cannot call ${server}: it sent no status` };
@@ -199,7 +199,7 @@ const compressedReply: Status = {
 function aborted(reason: unknown): ConnectError {
   if (reason instanceof ConnectError) return reason;
   const timeout = reason instanceof Error && reason.name === "TimeoutError";
-  const message = reason instanceof Error ? reason.message : "the call was cancelled";
+  const message = reason instanceof Error ? reason.message : "the call was canceled";
   const code = timeout ? Code.DeadlineExceeded : Code.Canceled;
   return new ConnectError(message, code, undefined, undefined, reason);
 }
@@ -308,7 +308,7 @@ export function transport(channel: Channel, options: TransportOptions = {}): Ses
       const { messages, ...received } = start(method, request, header, rest);
       const [message, ...more] = await Array.fromAsync(messages);
       if (message === undefined || more.length > 0) {
-        throw new ConnectError("Cannot read reply: it is not exactly one message", Code.Internal);
+        throw new ConnectError("Cannot read reply: expected exactly one message", Code.Internal);
       }
       return { stream: false, service: method.parent, method, ...received, message };
     },

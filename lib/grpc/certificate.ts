@@ -35,7 +35,7 @@ export function clientCertificateFault(
   if (Date.parse(certificate.validFrom) > nowMs) {
     return `client certificate: not valid before ${certificate.validFrom}`;
   }
-  if (!signedByAny(certificate, caPem)) return "client certificate: not signed by our CA";
+  if (!signedByAny(certificate, caPem)) return "client certificate: not signed by this node's CA";
   if (!isForClients(der)) return "client certificate: not for client authentication";
   return undefined;
 }
@@ -122,7 +122,7 @@ function* elements(der: Uint8Array): Generator<{ tag: number; body: Uint8Array }
       let bytes = length & 0x7f;
       for (length = 0; bytes > 0; bytes--) length = length * 256 + byteAt(der, at++);
     }
-    if (at + length > der.length) throw new RangeError("Cannot read DER: an element is cut short");
+    if (at + length > der.length) throw new RangeError("Cannot read DER: an element is truncated");
     yield { tag, body: der.subarray(at, at + length) };
     at += length;
   }

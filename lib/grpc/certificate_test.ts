@@ -34,14 +34,14 @@ Deno.test("clientCertificateFault() accepts a certificate of the second CA after
   assert.equal(clientCertificateFault(der(await pki.client()), bundle, Date.now()), undefined);
   assert.match(
     clientCertificateFault(der(await pki.client()), former.crt, Date.now()) ?? "",
-    /not signed by our CA/,
+    /not signed by this node's CA/,
   );
 });
 
 Deno.test("clientCertificateFault() returns the reason for a rejection", async () => {
   assert.match(fault(der(await pki.client(-48 * HOUR_MS, -24 * HOUR_MS))) ?? "", /expired on/);
   assert.match(fault(der(await pki.client(24 * HOUR_MS, 48 * HOUR_MS))) ?? "", /not valid before/);
-  assert.match(fault(der(await other.client())) ?? "", /not signed by our CA/);
+  assert.match(fault(der(await other.client())) ?? "", /not signed by this node's CA/);
   assert.match(fault(der(await pki.leaf(["serverAuth"]))) ?? "", /not for client/);
   assert.match(fault(Uint8Array.of(1, 2, 3)) ?? "", /unreadable/);
 });

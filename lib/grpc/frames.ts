@@ -159,7 +159,7 @@ function badFlag(flag: number): Status {
 function tooLarge(length: number, limit: number): Status {
   return {
     code: Code.ResourceExhausted,
-    message: `Cannot accept message: ${length} bytes are over the limit of ${limit}`,
+    message: `Cannot accept message: its size of ${length} bytes exceeds the limit of ${limit}`,
   };
 }
 
@@ -174,8 +174,8 @@ export function inflate(
 ): Promise<Uint8Array> {
   if (encoding !== "gzip") {
     const [text, code] = encoding === undefined || encoding === "identity"
-      ? ["Cannot read request: it is compressed but names no encoding", Code.Internal]
-      : [`Cannot read request: encoding "${encoding}" is not known`, Code.Unimplemented];
+      ? ["Cannot read request: it is compressed but specifies no encoding", Code.Internal]
+      : [`Cannot read request: unknown encoding "${encoding}"`, Code.Unimplemented];
     return Promise.reject(new ConnectError(text, code, { "grpc-accept-encoding": "gzip" }));
   }
   return new Promise((resolve, reject) => {
@@ -185,7 +185,7 @@ export function inflate(
       reject(
         tooLarge
           ? new ConnectError(
-            `Cannot accept message: it has more than ${limitBytes} bytes when it is decompressed`,
+            `Cannot accept message: it exceeds ${limitBytes} bytes when decompressed`,
             Code.ResourceExhausted,
           )
           : new ConnectError("Cannot read request: it is not gzip", Code.Internal),

@@ -28,7 +28,7 @@ export const CONTROL_PLANE_ORGANIZATIONS: readonly string[] = [IMPERSONATOR, CHE
 /** The status of a call that was not sent, because it is only for control planes. */
 export const NOT_A_CONTROL_PLANE: Status = {
   code: Code.FailedPrecondition,
-  message: "Cannot use this node as a control plane: it has a worker's certificate",
+  message: "Cannot use this node as a control plane node: it has a worker's certificate",
 };
 
 /** The server of a connection. It means something only if TLS has verified the certificate. */

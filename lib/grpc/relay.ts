@@ -159,5 +159,5 @@ class Relay implements OpenCall {
 
 const cutShort: Status = {
   code: Code.InvalidArgument,
-  message: "Cannot read request: it ends inside a message",
+  message: "Cannot read request: the last message is truncated",
 };

@@ -207,7 +207,7 @@ export class CallRegistry {
     if (this.#calls.size >= this.#limits.maxCalls && !this.#makeRoom(call)) {
       return {
         code: Code.ResourceExhausted,
-        message: `Cannot accept call: ${this.#limits.maxCalls} calls are open`,
+        message: `Cannot accept call: ${this.#limits.maxCalls} calls are already open`,
       };
     }
     this.#now = performance.now();
@@ -235,7 +235,10 @@ export class CallRegistry {
     clearInterval(this.#check);
     clearTimeout(this.#timer);
     for (const call of [...this.#calls.keys()]) {
-      call.fail({ code: Code.Unavailable, message: "Cannot finish call: the server stops" });
+      call.fail({
+        code: Code.Unavailable,
+        message: "Cannot finish call: the server is shutting down",
+      });
     }
   }
 
@@ -264,7 +267,8 @@ export class CallRegistry {
     const call = candidates.find(({ waitingSince }) => waitingSince !== undefined) ?? larger?.[0];
     call?.fail({
       code: Code.ResourceExhausted,
-      message: "Cannot finish call: too many calls are open, and another client needs one",
+      message: "Cannot finish call: too many calls are open, so this one was dropped to make " +
+        "room for another client",
     });
     return call !== undefined;
   }
@@ -325,6 +329,6 @@ function socketOf({ stream }: Pick<OpenCall, "stream">): Socket {
 export function deadlineExceeded(ms: number | undefined): Status {
   return {
     code: Code.DeadlineExceeded,
-    message: `Cannot finish call: its deadline of ${ms} ms passed`,
+    message: `Cannot finish call: its deadline of ${ms} ms was exceeded`,
   };
 }

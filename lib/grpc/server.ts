@@ -148,8 +148,8 @@ function secureContext({ ca, cert, key }: Identity): tls.SecureContextOptions {
 function refusal(error: Error, socket: tls.TLSSocket): string {
   const code: unknown = socket.authorizationError;
   if (!code) return error.message;
-  return "client certificate: expired, not valid yet, not from our CA, or not for client " +
-    `authentication (${String(code)})`;
+  return "client certificate: expired, not valid yet, not signed by this node's CA, or not for " +
+    `client authentication (${String(code)})`;
 }
 
 /**

@@ -260,7 +260,7 @@ const BATCH_BYTES = 16 * 1024;
 
 const notOneMessage: Status = {
   code: Code.InvalidArgument,
-  message: "Cannot read request: it is not exactly one message",
+  message: "Cannot read request: expected exactly one message",
 };
 
 /**
@@ -419,5 +419,8 @@ export async function* requestFrames(
     yield* frames;
   }
   if (splitter.heldBytes === 0) return;
-  throw new ConnectError("Cannot read request: it ends inside a message", Code.InvalidArgument);
+  throw new ConnectError(
+    "Cannot read request: the last message is truncated",
+    Code.InvalidArgument,
+  );
 }

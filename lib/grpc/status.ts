@@ -103,7 +103,7 @@ export function statusOfReset(rstCode: number, server: string): Status {
 
 /** Returns the gRPC status of an HTTP response without gRPC, by the table in its specification. */
 export function statusOfHttp(httpStatus: number, server: string): Status {
-  const message = `Cannot call ${server}: it answered HTTP ${httpStatus} instead of gRPC`;
+  const message = `Cannot call ${server}: it responded with HTTP ${httpStatus} instead of gRPC`;
   switch (httpStatus) {
     case 400:
       return { code: Code.Internal, message };

@@ -17,8 +17,8 @@ export function unknownFieldsFault(schema: DescMessage, bytes: Uint8Array): stri
     if (parts.add(part).size === MAX_NAMED) break;
   }
   if (parts.size === 0) return undefined;
-  return `Cannot accept the request: this node does not know ${[...parts].join(", ")}; nothing ` +
-    "was changed, leave out the option that sets it";
+  return `Cannot accept the request: this node does not support ${[...parts].join(", ")}; ` +
+    "nothing was changed; retry without the option that sets it";
 }
 
 function* unknownParts(schema: DescMessage, bytes: Uint8Array): Generator<string> {

@@ -29,7 +29,7 @@ for (
 ) {
   Deno.test(`unknownFieldsFault() names ${what}`, () => {
     const fault = unknownFieldsFault(schema, Uint8Array.from(bytes));
-    assert.ok(fault?.includes(`does not know ${named}`), fault);
+    assert.ok(fault?.includes(`does not support ${named}`), fault);
   });
 }
 
@@ -61,7 +61,7 @@ Deno.test("serveUnix() refuses unknown fields for all privileged methods, and fo
       const path = `/${parent.typeName}/${name}`;
       const { status } = await raw.call(path, frameOf(Uint8Array.from(FIELD_99)));
       assert.equal(status?.code, isPrivileged(path) ? Code.InvalidArgument : 0, path);
-      if (isPrivileged(path)) assert.match(status.message, /does not know field 99 of/);
+      if (isPrivileged(path)) assert.match(status.message, /does not support field 99 of/);
     }
   } finally {
     await server.close();

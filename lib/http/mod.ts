@@ -253,7 +253,7 @@ function withDates(message: string): string {
   return message.replace(
     OUTSIDE_VALIDITY,
     (_, now: string, side: string, limit: string) =>
-      `: it is not valid ${side} ${date(limit)}, and the clock of this machine has the date ` +
+      `: it is not valid ${side} ${date(limit)}, and this machine's date is ` +
       `${date(now).slice(0, 10)}`,
   );
 }

@@ -243,7 +243,7 @@ function check(name: string, value: OutgoingFields[string]): void {
   const bad = typeof value === "string"
     ? BAD_VALUE.test(value)
     : value.some((one) => BAD_VALUE.test(one));
-  if (bad) throw new TypeError(`Cannot send header "${name}": its value has a line end`);
+  if (bad) throw new TypeError(`Cannot send header "${name}": its value contains a line break`);
 }
 
 function keyOf(name: string, value: string): string {

@@ -176,7 +176,7 @@ Deno.test("FieldCollector stores no more than its limit", () => {
 Deno.test("HeaderEncoder rejects a line end in a field that had a valid value before", () => {
   const encoder = new HeaderEncoder();
   encoder.block({ "x-a": "1" });
-  assert.throws(() => encoder.block({ "x-a": "1\n2" }), /its value has a line end/);
+  assert.throws(() => encoder.block({ "x-a": "1\n2" }), /its value contains a line break/);
 });
 
 Deno.test("FieldCollector treats the names of Object's properties like other names", () => {

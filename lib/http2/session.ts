@@ -133,7 +133,7 @@ export class Http2Session extends Emitter<SessionEvents> implements FrameHandler
    * @throws {Error} when the session is closed
    */
   request(fields: OutgoingFields): Http2Stream {
-    if (this.closed) throw new Error("the connection takes no new calls");
+    if (this.closed) throw new Error("the connection is not accepting new calls");
     const stream = new Http2Stream(this, this.#peerWindow, this.#limits.windowBytes);
     this.#unopened.push({ stream, fields });
     this.#open();
@@ -202,7 +202,7 @@ export class Http2Session extends Emitter<SessionEvents> implements FrameHandler
   #holdBack(): void {
     if (this.role === "server") this.socket.pause();
     else if (this.#out.waiting > MAX_WAITING_BYTES) {
-      throw new Http2Error("ENHANCE_YOUR_CALM", "the peer reads no answers");
+      throw new Http2Error("ENHANCE_YOUR_CALM", "the peer is not reading responses");
     }
   }
 

@@ -196,7 +196,7 @@ Deno.test("Http2Session finishes open streams after close() and rejects new ones
   while (open.length === 0) await new Promise((resolve) => setTimeout(resolve, 5));
   for (const session of server.sessions) session.close();
   await new Promise<void>((resolve) => client.once("goaway", () => resolve()));
-  assert.throws(() => client.request(REQUEST), /no new calls/);
+  assert.throws(() => client.request(REQUEST), /not accepting new calls/);
   open[0]?.respond({ ":status": "200" }, { ended: true });
   await closed(stream);
   assert.equal(stream.errorCode, undefined);

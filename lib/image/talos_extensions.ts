@@ -13,17 +13,17 @@ export type ExtensionAnswer =
 const ON_REQUEST = "load its module with machine.kernel.modules";
 
 const IN_IMAGE: Readonly<Record<string, string>> = {
-  "amazon-ena": "it has the driver that comes with Linux",
+  "amazon-ena": "it uses the driver that comes with Linux",
   "bnx2-bnx2x": "",
-  "chelsio-drivers": "it has the drivers for T4 and later cards",
+  "chelsio-drivers": "it includes the drivers for T4 and later NICs",
   "glibc": "",
-  "gpio-pinctrl": "the kernel has the drivers for Intel's pins built in",
+  "gpio-pinctrl": "the Intel pin control drivers are built into the kernel",
   "intel-ice-firmware": "",
   "joydev": ON_REQUEST,
   "nfsrahead": 'set the read-ahead with the rule SUBSYSTEM=="bdi", ATTR{read_ahead_kb}="4096" in ' +
     "machine.udev.rules, which also applies to disks",
   "qlogic-firmware": "",
-  "realtek-firmware": "it has the firmware for Ethernet, and none for Wi-Fi",
+  "realtek-firmware": "it includes the firmware for Ethernet, but not for Wi-Fi",
   "thunderbolt": "load thunderbolt and thunderbolt_net with machine.kernel.modules",
   "uhid": ON_REQUEST,
   "uinput": ON_REQUEST,
@@ -36,11 +36,11 @@ const PROVIDED_BY: Readonly<Record<string, readonly [string, ...string[]]>> = {
   "mei": ["i915", "xe"],
 };
 
-const ofPackage = (name: string) => `from Debian's package ${name}`;
-const ofModule = (name: string) => `from the module ${name} of Debian's kernel`;
-const OF_PROGRAMS = "from the programs of its makers";
-const OR_POD = `${OF_PROGRAMS}, but it is simpler to run these in a pod with hostNetwork`;
-const RUNTIME = "with an entry in the configuration of containerd";
+const ofPackage = (name: string) => `from the Debian package ${name}`;
+const ofModule = (name: string) => `from the ${name} module in Debian's kernel`;
+const OF_PROGRAMS = "from the upstream binaries";
+const OR_POD = `${OF_PROGRAMS}, but it is simpler to run them in a pod with hostNetwork`;
+const RUNTIME = "with an entry in containerd's configuration";
 
 const CAN_BE_MADE: Readonly<Record<string, string>> = {
   "beszel-agent": OR_POD,
@@ -48,14 +48,14 @@ const CAN_BE_MADE: Readonly<Record<string, string>> = {
   "bluetooth-usb-drivers": ofModule("btusb"),
   "btrfs": `${ofModule("btrfs")}, for pods that mount such volumes themselves`,
   "cachefilesd": ofPackage("cachefilesd"),
-  "chelsio-firmware": `${ofPackage("firmware-misc-nonfree")}; without it, cards use their own`,
+  "chelsio-firmware": `${ofPackage("firmware-misc-nonfree")}; without it, NICs use their own`,
   "cloudflared": OR_POD,
   "crun": `${ofPackage("crun")}, ${RUNTIME}`,
   "ctr": ofPackage("containerd"),
   "dvb-cx23885": ofModule("cx23885"),
   "dvb-m88ds3103": ofModule("m88ds3103"),
   "frr": ofPackage("frr"),
-  "fuse3": `${ofPackage("fuse3")}; the image has the module fuse`,
+  "fuse3": `${ofPackage("fuse3")}; the image includes the fuse module`,
   "gvisor": `${OF_PROGRAMS}, ${RUNTIME}`,
   "gvisor-debug": `${OF_PROGRAMS}, ${RUNTIME}`,
   "hello-world-service": OF_PROGRAMS,
@@ -70,16 +70,18 @@ const CAN_BE_MADE: Readonly<Record<string, string>> = {
   "nebula": ofPackage("nebula"),
   "netbird": OR_POD,
   "newt": OR_POD,
-  "nfs-server": `${ofPackage("nfs-kernel-server")}, but it is simpler to run that in a pod, with ` +
-    "the extension nfsd",
-  "nfs-utils": "from Debian's packages rpcbind and nfs-common; NFSv4, and NFSv3 with nolock, " +
-    "need no extension",
+  "nfs-server":
+    `${ofPackage("nfs-kernel-server")}, but it is simpler to run the server in a pod, with the ` +
+    "nfsd extension",
+  "nfs-utils":
+    "from the Debian packages rpcbind and nfs-common; NFSv4, and NFSv3 with nolock, need no " +
+    "extension",
   "nvme-cli": `${ofPackage("nvme-cli")}; the image has the modules for NVMe over TCP`,
   "openconnect": ofPackage("openconnect"),
   "panfrost": `${ofModule("panfrost")} for arm64`,
   "spin": `${OF_PROGRAMS}, ${RUNTIME}`,
   "tailscale": OR_POD,
-  "trident-iscsi-tools": "from Debian's packages lsscsi, coreutils and procps",
+  "trident-iscsi-tools": "from the Debian packages lsscsi, coreutils and procps",
   "usb-audio-drivers": ofModule("snd_usb_audio"),
   "usb-modem-drivers": ofModule("qmi_wwan"),
   "v4l-uvc-drivers": ofModule("uvcvideo"),
@@ -103,8 +105,8 @@ const IMPOSSIBLE: readonly (readonly [RegExp, string])[] = [
   [/^(amd-npu|qaic|rockchip-rknn)$/, "Debian's kernel does not have its driver"],
   [/^kata-containers(-|$)/, "the boot partition has no room for its virtual machine"],
   [/-credential-provider(-|$)/, "the kubelet cannot run credential providers"],
-  [/-snapshotter$/, "the service of an extension cannot mount filesystems"],
-  [/^metal-agent$/, "it needs the agent mode of Talos"],
+  [/-snapshotter$/, "extension services cannot mount filesystems"],
+  [/^metal-agent$/, "it needs Talos' agent mode"],
   [/^revpi-firmware$/, "there is no image for this board"],
 ];
 
@@ -130,10 +132,11 @@ export function answerText(name: string, answer: ExtensionAnswer): string {
       return `${subject} is in the image${answer.detail ? `: ${answer.detail}` : ""}`;
     case "provided":
       if (answer.by.includes(name)) return `${subject} is provided`;
-      return `${subject} is provided as a part of ${answer.by.join(" and of ")}`;
+      return `${subject} is provided as part of ${answer.by.join(" and ")}`;
     case "canBeMade":
-      return `${subject} is in no release; in a build of your own it can be made ${answer.detail}`;
+      return `${subject} is not included in any release; in a custom build, you can create it ` +
+        `${answer.detail}`;
     case "impossible":
-      return `${subject} is impossible here: ${answer.detail}`;
+      return `${subject} is not supported: ${answer.detail}`;
   }
 }

@@ -38,7 +38,7 @@ export function withArguments(
     } catch (error) {
       if (given === "" || !INVALID_VALUE.includes((error as { code?: string }).code)) throw error;
       const isNew = await load(path, parameters);
-      log(`kernel module ${name} rejects its kernel arguments, and runs without them`);
+      log(`kernel module ${name} rejected its kernel arguments and was loaded without them`);
       return isNew;
     }
   };

@@ -139,7 +139,7 @@ function plainText(where: string, value: unknown): string {
 }
 
 function refusal(cause: string): Error {
-  return new Error(`Cannot use the kubeconfig of the node: ${cause}`);
+  return new Error(`Cannot use the node's kubeconfig: ${cause}`);
 }
 
 /**
@@ -346,7 +346,7 @@ function text(value: unknown, what: string): string {
 function pem(from: Plain, key: string): string {
   const plain = Buffer.from(text(from[key], key), "base64").toString("utf8");
   if (plain.includes("-----BEGIN ")) return plain;
-  throw new Error(`Cannot use kubeconfig: its ${key} is not base64 of PEM`);
+  throw new Error(`Cannot use kubeconfig: its ${key} is not base64-encoded PEM`);
 }
 
 /** Replaces the URL of all clusters in a kubeconfig. */

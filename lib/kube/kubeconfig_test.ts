@@ -123,7 +123,7 @@ for (
   Deno.test(`mergeKubeconfig() and checkedKubeconfig() refuse ${where.split(/.*\W\*/).pop()} from a node`, async () => {
     const refusal = {
       name: "Error",
-      message: new RegExp(`^Cannot use the kubeconfig of the node: .*${where}`),
+      message: new RegExp(`^Cannot use the node's kubeconfig: .*${where}`),
     };
     const added = nodeKubeconfig("c").replace(from, () => to);
     assert.throws(() => checkedKubeconfig(added), refusal);
@@ -223,7 +223,7 @@ Deno.test("accessOf() returns the URL and credentials of the current context, an
       [nodeKubeconfig("c").replace(/client-key-data.*/, ""), /no client-key-data/],
       [
         nodeKubeconfig("c").replace(/client-key-data.*/, "client-key-data: eA=="),
-        /not base64 of PEM/,
+        /not base64-encoded PEM/,
       ],
     ] as const
   ) assert.throws(() => accessOf(text), { message });

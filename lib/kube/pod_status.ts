@@ -148,7 +148,7 @@ export function podFailure(pod: Pod): PodFailure {
   const scheduled = conditionOf(pod, "PodScheduled");
   if (!pod.spec?.nodeName || scheduled?.status === "False") {
     const reason = scheduled?.message?.replace(NO_PREEMPTION, "");
-    return failedAt("scheduling", reason ?? "no scheduler has looked at it");
+    return failedAt("scheduling", reason ?? "no scheduler has processed it yet");
   }
   for (const container of containersOf(pod).filter(({ ready }) => !ready)) {
     const failure = containerFailure(pod, container);
@@ -217,12 +217,12 @@ function readinessFailure(pod: Pod): PodFailure {
   const init = initContainerStatuses.find(({ ready, state }) => !ready && state?.running);
   if (init && phase === "Pending") {
     const log = { container: init.name, isPrevious: false };
-    return { stage, reason: `init container ${init.name} still runs`, isStarting: true, log };
+    return { stage, reason: `init container ${init.name} is still running`, isStarting: true, log };
   }
   const ready = conditionOf(pod, "Ready");
   const unready = containerStatuses.find(({ ready }) => !ready);
   if (!unready && phase === "Running") {
-    const reason = quotable(ready?.message ?? "its node does not report");
+    const reason = quotable(ready?.message ?? "its node is not reporting status");
     return { stage, reason, isStarting: true };
   }
   const startedMs = Date.parse(unready?.state?.running?.startedAt ?? "");
@@ -232,7 +232,7 @@ function readinessFailure(pod: Pod): PodFailure {
   const unreadyMs = Date.parse(ready?.lastTransitionTime ?? "");
   return {
     stage,
-    reason: `container ${unready.name} runs, but is not ready`,
+    reason: `container ${unready.name} is running, but is not ready`,
     isStarting: unreadyMs < startedMs + START_MS && lastCrash(pod, unready) === undefined,
     log: { container: unready.name, isPrevious: false },
   };

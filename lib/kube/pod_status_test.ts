@@ -9,7 +9,7 @@ const waiting = (reason: string, message = "") => ({
 
 const FAILURES: readonly [PodFields, reason: string, isStarting: boolean][] = [
   [{ status: { reason: "Evicted", message: "no space" } }, "Evicted: no space", false],
-  [{ spec: { nodeName: "" } }, "no scheduler has looked at it", false],
+  [{ spec: { nodeName: "" } }, "no scheduler has processed it yet", false],
   [{ container: waiting("ErrImagePull", "not found") }, "ErrImagePull: not found", false],
   [{ container: waiting("ContainerCreating") }, "its containers have not started", true],
   [
@@ -17,8 +17,8 @@ const FAILURES: readonly [PodFields, reason: string, isStarting: boolean][] = [
     "container web exits with code 1 (OOMKilled)",
     false,
   ],
-  [{ container: { ready: false } }, "container web runs, but is not ready", true],
-  [{ container: { ready: false }, seconds: 5 }, "container web runs, but is not ready", false],
+  [{ container: { ready: false } }, "container web is running, but is not ready", true],
+  [{ container: { ready: false }, seconds: 5 }, "container web is running, but is not ready", false],
 ];
 
 for (const [fields, reason, isStarting] of FAILURES) {

@@ -136,14 +136,14 @@ async function readCopy(
   if (device.sizeBytes < 2 * HEADER_BYTES) return "the device is too small for one";
   const binary = await device.read(start, BINARY_BYTES);
   const view = new DataView(binary.buffer, binary.byteOffset);
-  if (text(binary, 0, 6) !== MAGICS[index]) return "there is none";
+  if (text(binary, 0, 6) !== MAGICS[index]) return "no header found";
   if (view.getUint16(AT.version) !== 2) return `version ${view.getUint16(AT.version)}, not 2`;
   const size = Number(view.getBigUint64(AT.size));
   if (size < HEADER_BYTES || size > MAX_HEADER_BYTES || start + size > device.sizeBytes) {
-    return `a size of ${size} bytes`;
+    return `invalid size of ${size} bytes`;
   }
   if (size !== HEADER_BYTES) return `a size of ${size} bytes, not ${HEADER_BYTES}`;
-  if (Number(view.getBigUint64(AT.offset)) !== start) return "it belongs to another position";
+  if (Number(view.getBigUint64(AT.offset)) !== start) return "its offset is wrong";
   if (text(binary, AT.algorithm, LENGTH.algorithm) !== "sha256") {
     return "its checksum is not SHA-256";
   }

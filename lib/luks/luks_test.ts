@@ -95,7 +95,7 @@ test(
     assert.equal(dataBytes(header, 64 * MIB), 48 * MIB);
     await assert.rejects(openLuks(device, [key(0, "no")]), (error: Error) => {
       assert.ok(error instanceof WrongKeyError);
-      assert.match(error.message, /^no key of the configuration opens \S+$/);
+      assert.match(error.message, /^none of the configured keys can unlock \S+$/);
       return true;
     });
   },
@@ -187,7 +187,7 @@ Deno.test("readHeader() names the device and both faults when no copy is valid",
   const disk = memoryDisk(MIB);
   await assert.rejects(
     readHeader(disk),
-    /header of \/dev\/test: there is none; copy 2: there is none/,
+    /header of \/dev\/test: no header found; copy 2: no header found/,
   );
 });
 

@@ -155,7 +155,7 @@ export async function openLuks(device: Device, keys: readonly Key[]): Promise<Op
     }
   }
   const more = skipped.length > 0 ? `; not tried: ${[...new Set(skipped)].join(", ")}` : "";
-  throw new WrongKeyError(`no key of the configuration opens ${device.name}${more}`);
+  throw new WrongKeyError(`none of the configured keys can unlock ${device.name}${more}`);
 }
 
 /**
@@ -297,7 +297,7 @@ async function withKey(
   oldSlots: Metadata["keyslots"] = {},
 ): Promise<Header> {
   if (slot < 0 || slot >= MAX_SLOTS) {
-    throw new RangeError(`Cannot use key slot ${slot}: LUKS2 has 0 to ${MAX_SLOTS - 1}`);
+    throw new RangeError(`Cannot use key slot ${slot}: LUKS2 only has slots 0 to ${MAX_SLOTS - 1}`);
   }
   const iterations = token ? DIGEST_ITERATIONS : kdf.iterations;
   const { keyslots, digests } = header.metadata;

@@ -168,7 +168,7 @@ export async function verifyCertificate(requirements: CertificateRequirements): 
     throw new CertificateError(fault, `Cannot accept certificate "${subject}": ${reason}`);
   };
   const ca = await findSigner(requirements) ??
-    fail("unknownAuthority", "none of the CAs signed it");
+    fail("unknownAuthority", "it is not signed by any trusted CA");
   if (!ca.getExtension(x509.BasicConstraintsExtension)?.ca) {
     fail("notCa", `"${ca.subject}", which signed it, is not a CA`);
   }

@@ -206,7 +206,7 @@ function checkCa(ca: x509.X509Certificate, key: string): void {
   const spki = keySpki(key);
   const known = new Uint8Array(ca.publicKey.rawData);
   if (spki.length !== known.length || spki.some((byte, i) => byte !== known[i])) {
-    throw new TypeError(`Cannot sign with "${ca.subject}": the key does not belong to it`);
+    throw new TypeError(`Cannot sign with "${ca.subject}": the key does not match the certificate`);
   }
 }
 
@@ -317,6 +317,8 @@ function parseCsr(der: Uint8Array<ArrayBuffer>): x509.Pkcs10CertificateRequest {
   try {
     return new x509.Pkcs10CertificateRequest(der);
   } catch (cause) {
-    throw new SyntaxError("Cannot read certificate request: the PEM body is not one", { cause });
+    throw new SyntaxError("Cannot read certificate request: the PEM body is not a valid request", {
+      cause,
+    });
   }
 }

@@ -204,7 +204,8 @@ function algorithms(key: KeyObject): Algorithms {
       const name = "RSASSA-PKCS1-v1_5";
       if ((details?.modulusLength ?? 0) < 2048) {
         throw new RangeError(
-          `Cannot use key: RSA with ${details?.modulusLength} bits is under 2048`,
+          `Cannot use key: the RSA key has ${details?.modulusLength} bits, but at least 2048 are ` +
+            "required",
         );
       }
       return { key: { name, hash: "SHA-256" }, signature: { name, hash: "SHA-256" } };

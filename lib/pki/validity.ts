@@ -26,7 +26,9 @@ export function hoursMs(hours: number): number {
  */
 export function validity(now: Date, lifetimeMs: number): Validity {
   if (!(lifetimeMs >= SECOND_MS)) {
-    throw new RangeError(`Cannot choose validity: a lifetime of ${lifetimeMs} ms is under 1 s`);
+    throw new RangeError(
+      `Cannot set the certificate's validity: a lifetime of ${lifetimeMs} ms is less than 1 s`,
+    );
   }
   const backdateMs = Math.min(MAX_BACKDATE_MS, lifetimeMs * 2 / 3);
   return {

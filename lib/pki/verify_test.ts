@@ -51,8 +51,8 @@ Deno.test("verifyCertificate() reports why it rejects a certificate", async () =
   const cases: [CertificateError["fault"], CertificateRequirements, RegExp][] = [
     ["expired", { ...good, now: later(25) }, /"O=os:admin": it expired at 2026-01-03T03:04:05/],
     ["notYetValid", { ...good, now: later(-17) }, /it is not valid before 2026-01-01T11:04:05/],
-    ["unknownAuthority", { ...good, ca: other.ca.crt }, /none of the CAs signed it/],
-    ["unknownAuthority", { ...good, ca: server.crt }, /none of the CAs signed it/],
+    ["unknownAuthority", { ...good, ca: other.ca.crt }, /it is not signed by any trusted CA/],
+    ["unknownAuthority", { ...good, ca: server.crt }, /it is not signed by any trusted CA/],
     [
       "notCa",
       { ...good, crt: child.toString("pem"), ca: server.crt },
@@ -87,7 +87,7 @@ Deno.test("issueClientLeaf() rejects an issuer that is not a CA, and a wrong CA 
     message: 'Cannot sign with "CN=node-a": its certificate is not a CA',
   });
   await assert.rejects(issueClientLeaf({ ...request, ca: { crt: ca.crt, key: client.key } }), {
-    message: 'Cannot sign with "O=talos": the key does not belong to it',
+    message: 'Cannot sign with "O=talos": the key does not match the certificate',
   });
   assert.equal(keyMatches(ca.crt, ca.key), true);
   assert.equal(keyMatches(ca.crt, client.key), false);

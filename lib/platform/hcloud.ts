@@ -17,7 +17,7 @@ export const HCLOUD: Cloud = {
     const zone = text(meta["availability-zone"]);
     const hasDhcp = text(meta["public-ipv4"]) !== "";
     // The list has only IPv6 servers, which would hide those of DHCP from pods without IPv6.
-    const notes = network.nameservers?.map((server) => `the name server ${server}`) ?? [];
+    const notes = network.nameservers?.map((server) => `the DNS server ${server}`) ?? [];
     return {
       network: {
         ...network,

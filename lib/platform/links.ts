@@ -95,12 +95,16 @@ export function networkOf(
   const find = (id: string) => {
     const link = links.find((one) => one.id === id);
     if (link) return link;
-    throw new SyntaxError(`Cannot read the network: it has no link "${id.slice(0, 40)}"`);
+    throw new SyntaxError(
+      `Cannot read the network configuration: it has no link "${id.slice(0, 40)}"`,
+    );
   };
   for (const { vlan, bridge } of links) {
     bridge?.members.forEach(find);
     if (vlan && find(vlan.parent).vlan) {
-      throw new SyntaxError("Cannot read the network: a VLAN on a VLAN is not supported");
+      throw new SyntaxError(
+        "Cannot read the network configuration: a VLAN on a VLAN is not supported",
+      );
     }
   }
   const all = [...links.flatMap(({ addressing }) => addressing), ...more];
@@ -203,7 +207,9 @@ function bondOf(members: readonly Link[], given: Fields): Bond {
   const word = text(options.get("mode") ?? 0);
   const mode = BOND_MODES.find((known, number) => [known, `${number}`].includes(word));
   if (!mode) {
-    throw new SyntaxError(`Cannot read the network: "${word.slice(0, 40)}" is not a bond mode`);
+    throw new SyntaxError(
+      `Cannot read the network configuration: "${word.slice(0, 40)}" is not a bond mode`,
+    );
   }
   return {
     interfaces: members.filter(({ selector }) => !selector).map(nameOf),

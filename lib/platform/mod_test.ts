@@ -93,7 +93,7 @@ Deno.test("configIn() removes base64 and gzip, also in layers", async () => {
 });
 
 Deno.test("configIn() refuses data for cloud-init, and damaged or huge compressed data", async () => {
-  await assert.rejects(configIn(bytesOf("#cloud-config\nusers: []")), /is for cloud-init/);
+  await assert.rejects(configIn(bytesOf("#cloud-config\nusers: []")), /is a cloud-init file/);
   const huge = gzipSync(new Uint8Array(MAX_CONFIG_BYTES + 1));
   for (const data of [gzipSync(CONFIG).subarray(0, 20), huge]) {
     await assert.rejects(configIn(data), /Cannot decompress/);
@@ -113,7 +113,7 @@ Deno.test("the platform nocloud names its web server, but not the path, in facts
   const { servers } = await cloudOf("nocloud").facts(offerIo(offer));
   assert.deepEqual(servers, [{ address: "10.8.0.1", port: 8000 }]);
   await assert.rejects(cloudOf("nocloud").facts(offerIo({ ...offer, http: {} })), {
-    message: "Cannot read meta-data from 10.8.0.1:8000: the server answers 404",
+    message: "Cannot read meta-data from 10.8.0.1:8000: the server returned HTTP 404",
   });
 });
 

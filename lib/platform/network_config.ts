@@ -115,7 +115,9 @@ function linkOfVersion1(entry: Fields): Link {
 
 function unsupported(what: string, type: unknown): Error {
   const name = text(type).slice(0, 40);
-  return new SyntaxError(`Cannot read the network: the ${what} type "${name}" is not supported`);
+  return new SyntaxError(
+    `Cannot read the network configuration: the ${what} type "${name}" is not supported`,
+  );
 }
 
 /** Reads a subnet of version 1, or a network of OpenStack, which has almost the same fields. */

@@ -277,7 +277,7 @@ export function offerIo(offer: Offer, posted?: string[]): PlatformIo {
     async http(url, options) {
       const response = await serve(new Request(url, options));
       if (response.status === 404) return undefined;
-      if (!response.ok) throw new Error(`the server answers ${response.status}`);
+      if (!response.ok) throw new Error(`the server returned HTTP ${response.status}`);
       return await response.bytes();
     },
     volume: async (label, names) =>

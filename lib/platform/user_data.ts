@@ -46,6 +46,8 @@ export async function configIn(userData: Uint8Array | undefined): Promise<Uint8A
   const bytes = await unpack(userData ?? new Uint8Array());
   const text = decode(bytes);
   if (text === "") throw new SyntaxError("the machine has no user data");
-  if (text.startsWith("#cloud-config")) throw new SyntaxError("the user data is for cloud-init");
+  if (text.startsWith("#cloud-config")) {
+    throw new SyntaxError("the user data is a cloud-init file, not a machine configuration");
+  }
   return bytes;
 }

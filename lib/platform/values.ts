@@ -47,7 +47,7 @@ export function list(value: unknown): readonly unknown[] {
 /** Returns a scalar as text. An absent one is empty. */
 export function text(value: unknown): string {
   if (typeof value !== "object" || value === null) return String(value ?? "").trim();
-  throw new SyntaxError("Cannot read the metadata: expected a text, found a list or a mapping");
+  throw new SyntaxError("Cannot read the metadata: expected a string, found a list or a mapping");
 }
 
 /** Returns the texts of a list that are not empty. */
@@ -80,7 +80,7 @@ export async function fetchExisting(
 ): Promise<Uint8Array> {
   const bytes = await io.http(url, options);
   if (bytes) return bytes;
-  throw new Error(`Cannot read ${documentName(url)}: the server answers 404`);
+  throw new Error(`Cannot read ${documentName(url)}: the server returned HTTP 404`);
 }
 
 /** Names a URL in messages, without the middle of its path, which can be a secret. */

@@ -247,11 +247,11 @@ const specSchema = (repository: string): Schema => ({
       maxLength: 64,
     }),
     channel: text(
-      "Instead of a version: the newest tag of the repository. stable ignores pre-releases, latest " +
-        "includes them. Nodes with a newer release are not changed.",
+      "Use instead of version to follow the repository's newest tag. stable ignores " +
+        "pre-releases, latest includes them. Nodes with a newer release are not changed.",
       { enum: CHANNELS },
     ),
-    registry: text("Registry with the tags of the channel. Default: the host of the repository.", {
+    registry: text("Registry to query for the channel's tags. Default: the repository's host.", {
       pattern: "^https://[^/]+$",
       maxLength: 255,
     }),
@@ -261,8 +261,8 @@ const specSchema = (repository: string): Schema => ({
       default: repository,
     }),
     nodeSelector: {
-      description: "Nodes of the pool. Default: those whose label " +
-        "v1alpha1.upgrade.talos.dev/pool is the name of the pool.",
+      description: "Selects the pool's nodes. Default: nodes whose " +
+        "v1alpha1.upgrade.talos.dev/pool label is the pool's name.",
       ...object({
         matchLabels: { type: "object", additionalProperties: { type: "string" } },
         matchExpressions: list(object({
@@ -281,7 +281,7 @@ const specSchema = (repository: string): Schema => ({
       default: DEFAULT.concurrency,
     },
     window: {
-      description: "When upgrades may start, in UTC. Running upgrades are completed.",
+      description: "When upgrades may start, in UTC. Upgrades in progress are allowed to finish.",
       ...object({
         days: list(text("", { enum: DAYS }), { maxItems: DAYS.length }),
         start: text("HH:MM", { pattern: "^([01][0-9]|2[0-3]):[0-5][0-9]$" }),
@@ -289,27 +289,30 @@ const specSchema = (repository: string): Schema => ({
       }, ["start", "duration"]),
     },
     paused: {
-      description: "Start no upgrades. Running ones are completed.",
+      description: "Do not start new upgrades. Upgrades in progress are allowed to finish.",
       type: "boolean",
       default: DEFAULT.paused,
     },
     preserve: {
-      description: "Keep the EPHEMERAL partition, including the data of etcd.",
+      description: "Keep the EPHEMERAL partition, including etcd's data.",
       type: "boolean",
       default: DEFAULT.preserve,
     },
-    checkInterval: duration("Interval for checking the channel.", DEFAULT.checkInterval),
-    timeout: duration("Maximum time until a node is healthy again.", DEFAULT.timeout),
+    checkInterval: duration("How often to check the channel.", DEFAULT.checkInterval),
+    timeout: duration("How long to wait for a node to become healthy again.", DEFAULT.timeout),
     waitFor: {
-      description: "Conditions that have to hold before each upgrade starts. The service account " +
-        "of the controller manager needs the right to list these objects.",
+      description: "Conditions that must hold before each upgrade starts. The controller " +
+        "manager's service account needs permission to list these objects.",
       ...list(
         object({
           apiVersion: text(""),
           kind: text("Any kind except Secret.", { maxLength: 63 }),
           namespace: text("Default: all namespaces."),
           name: text("Default: all objects."),
-          expression: text("CEL. It has to be true for each object, in the variable object."),
+          expression: text(
+            "A CEL expression that must be true for each object, which is available as the " +
+              "variable object.",
+          ),
         }, ["apiVersion", "kind", "expression"]),
         {
           maxItems: MAX_CONDITIONS,
@@ -330,7 +333,7 @@ const specSchema = (repository: string): Schema => ({
           default: DEFAULT.healthChecks.node,
         },
         services: {
-          description: "No service of the node is unhealthy.",
+          description: "None of the node's services is unhealthy.",
           type: "boolean",
           default: DEFAULT.healthChecks.services,
         },
@@ -339,7 +342,7 @@ const specSchema = (repository: string): Schema => ({
           type: "boolean",
           default: DEFAULT.healthChecks.workloads,
         },
-        settle: duration("Time for which all conditions must hold.", DEFAULT.healthChecks.settle),
+        settle: duration("How long all conditions must hold.", DEFAULT.healthChecks.settle),
       }),
     },
   }),

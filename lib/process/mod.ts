@@ -65,7 +65,9 @@ export async function endProcess(process: KnownProcess, graceMs = GRACE_MS): Pro
     const hasEnded = async () => !await isRunning(process);
     if (await pollUntil(hasEnded, { pauseMs: POLL_MS, limitMs: graceMs })) return;
   }
-  throw new Error(`Cannot end ${process.role}: process ${process.pid} survives SIGKILL`);
+  throw new Error(
+    `Cannot stop ${process.role}: process ${process.pid} is still running after SIGKILL`,
+  );
 }
 
 async function signalProcess(process: KnownProcess, signal: Deno.Signal): Promise<boolean> {

@@ -26,7 +26,9 @@ export class CheckedFile implements Content {
       reuseBlock(block);
     }
     if (hash.digest("hex") === sha256) return checked;
-    throw new Error(`Cannot trust ${name}: its SHA-256 is not the signed one; download it again`);
+    throw new Error(
+      `Cannot trust ${name}: its SHA-256 does not match the signed checksum; download it again`,
+    );
   }
 
   /**

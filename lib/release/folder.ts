@@ -34,20 +34,23 @@ export async function trustedKey(directory: string, path: string | undefined): P
     const key = releaseSigningKey();
     if (key) return key;
     throw new Error(
-      `Cannot verify ${directory}: this talosctl is not from a release, so it has no key; name ` +
-        "the publisher's public key with --key FILE",
+      `Cannot verify ${directory}: this talosctl is not a release build, so it has no built-in ` +
+        "key; specify the publisher's public key with --key FILE",
     );
   }
   try {
     const folder = await Deno.realPath(directory).catch(() => undefined);
     if (folder && (await Deno.realPath(path).catch(() => "")).startsWith(folder + sep)) {
-      throw new Error("any user who can change the release can change a key in its folder");
+      throw new Error(
+        "the key is inside the release directory, so anyone who can change the release can also " +
+          "change the key",
+      );
     }
     const key = await Deno.readTextFile(path);
     await importSigningKey(key).catch(() => Promise.reject("it is not a public Ed25519 key"));
     return key;
   } catch (cause) {
-    const remedy = "name the signing.pub that you got from the publisher in another way";
+    const remedy = "use a signing.pub that you got from the publisher through a separate channel";
     throw new Error(`Cannot use --key ${path}: ${messageOf(cause)}; ${remedy}`, { cause });
   }
 }
@@ -66,7 +69,7 @@ export async function releaseFileNames(directory: string): Promise<string[]> {
  */
 export async function openRelease(directory: string, publicKey: string): Promise<CheckedRelease> {
   const present = await releaseFileNames(directory).catch((cause) => {
-    const remedy = "name the folder with the files of a release";
+    const remedy = "specify the directory that contains the release files";
     throw new Error(`Cannot verify ${directory}: ${messageOf(cause)}; ${remedy}`, { cause });
   });
   const expected = await signedList(directory, publicKey);
@@ -77,7 +80,9 @@ export async function openRelease(directory: string, publicKey: string): Promise
     files.set(name, await CheckedFile.check(name, file, expected.get(name)!));
   }
   if (files.size === 0) {
-    throw new Error(`Cannot verify ${directory}: it has none of the files in ${CHECKSUMS}`);
+    throw new Error(
+      `Cannot verify ${directory}: it contains none of the files listed in ${CHECKSUMS}`,
+    );
   }
   return Object.assign(opened.move(), {
     files,
@@ -86,7 +91,7 @@ export async function openRelease(directory: string, publicKey: string): Promise
     file(name: string) {
       if (files.has(name)) return files.get(name)!;
       const cause = expected.has(name)
-        ? `it is not in ${directory}; download it, too`
+        ? `it is not in ${directory}; download it too`
         : "the release was built without it; use a complete release";
       throw new Error(`Cannot serve ${name}: ${cause}`);
     },
@@ -103,7 +108,7 @@ async function signedList(directory: string, publicKey: string): Promise<Map<str
   const bytes = await read(CHECKSUMS);
   const signatures = (await Promise.all(SIGNATURES.map(read))).filter((one) => one !== undefined);
   if (!bytes || signatures.length === 0) {
-    throw new Error(`Cannot verify ${directory}: download ${CHECKSUMS} and ${SIGNATURES[0]}, too`);
+    throw new Error(`Cannot verify ${directory}: also download ${CHECKSUMS} and ${SIGNATURES[0]}`);
   }
   const key = await importSigningKey(publicKey);
   for (const signature of signatures) {
@@ -112,7 +117,7 @@ async function signedList(directory: string, publicKey: string): Promise<Map<str
     return new Map(lines.map(([, hash = "", name = ""]) => [name, hash]));
   }
   throw new Error(
-    `Cannot trust ${CHECKSUMS}: it was changed, or signed with another key; download the ` +
+    `Cannot trust ${CHECKSUMS}: it was modified or signed with a different key; download the ` +
       "release again from its publisher",
   );
 }

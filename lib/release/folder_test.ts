@@ -15,8 +15,8 @@ Deno.test("openRelease() refuses a changed byte, also if it was signed again", a
   await Deno.writeFile(join(folder.path, "kernel"), changed);
   await assert.rejects(openRelease(folder.path, key), /Cannot trust kernel: its SHA-256/);
   await signedFolder(folder.path);
-  await assert.rejects(openRelease(folder.path, key), /signed with another key/);
-  await assert.rejects(openRelease(join(folder.path, "kernel"), key), /name the folder/);
+  await assert.rejects(openRelease(folder.path, key), /signed with a different key/);
+  await assert.rejects(openRelease(join(folder.path, "kernel"), key), /specify the directory/);
 });
 
 Deno.test("openRelease() offers only the signed files", async () => {
@@ -25,7 +25,7 @@ Deno.test("openRelease() offers only the signed files", async () => {
   await Deno.rename(join(folder.path, "one"), join(folder.path, "two"));
   using release = await openRelease(folder.path, key);
   assert.equal((await release.file("empty").bytes()).length, 0);
-  assert.throws(() => release.file("one"), /download it, too/);
+  assert.throws(() => release.file("one"), /download it too/);
   assert.throws(() => release.file("two"), /built without it/);
 });
 
@@ -34,9 +34,9 @@ Deno.test("trustedKey() takes the key of the flag or of the build, never the fol
   const folder = join(work.path, "release");
   const path = join(work.path, "release.pub");
   const key = await signedFolder(folder);
-  await assert.rejects(trustedKey(folder, undefined), /it has no key; .* --key FILE/);
+  await assert.rejects(trustedKey(folder, undefined), /it has no built-in key; .* --key FILE/);
   await Deno.symlink(join(folder, "signing.pub"), path);
-  await assert.rejects(trustedKey(folder, path), /can change a key in its folder/);
+  await assert.rejects(trustedKey(folder, path), /inside the release directory/);
   await Deno.remove(path);
   await Deno.writeTextFile(path, "text");
   await assert.rejects(trustedKey(folder, path), /release.pub: it is not a public Ed25519 key;/);

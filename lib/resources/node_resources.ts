@@ -34,9 +34,9 @@ export const NAMESPACES: Readonly<Record<string, NamespaceSpec>> = {
   extras: { description: "Additional Kubernetes manifests." },
   network: { description: "Networking resources." },
   cluster: { description: "The cluster and its members." },
-  k8s: { description: "This machine in Kubernetes." },
-  etcd: { description: "This machine in etcd." },
-  hardware: { description: "The hardware of this machine." },
+  k8s: { description: "This node's Kubernetes state." },
+  etcd: { description: "This node's etcd membership." },
+  hardware: { description: "This machine's hardware." },
   kubespan: { description: "Always empty: this system has no KubeSpan." },
   secrets: { description: "Keys, certificates and tokens." },
 };

@@ -123,7 +123,7 @@ export class EventRing {
       if (behind > this.#capacity) {
         const where = last ? ` after event ${last}` : "";
         throw new OverrunError(
-          `Cannot continue watching events: ${behind} were published unread${where}, ` +
+          `Cannot continue watching events: the reader is ${behind} events behind${where}, but ` +
             `only ${this.#capacity} are kept`,
         );
       }

@@ -71,7 +71,7 @@ Deno.test("EventRing.watch() throws to a reader that fell behind instead of skip
     assert.ok(error instanceof OverrunError);
     assert.match(
       error.message,
-      /1001 were published unread after event \w{20}, only 1000 are kept/,
+      /1001 events behind after event \w{20}, but only 1000 are kept/,
     );
     return true;
   });

@@ -71,5 +71,5 @@ export function shouldKill(
 /** Describes the evidence that the process is hung, or returns undefined if it isn't clear yet. */
 export function stallEvidence({ kind, checks }: Stall): string | undefined {
   if (kind === "stopped") return "its process was stopped by a signal";
-  return checks >= LIMITS.idle.checks ? "its process has stopped working" : undefined;
+  return checks >= LIMITS.idle.checks ? "its process is hung" : undefined;
 }

@@ -109,7 +109,7 @@ export class ServiceManager {
     const stopped = supervisor.stop();
     // Queue the start before waiting, so that a shutdown in the meantime can cancel it.
     supervisor.start();
-    await this.#limited(id, stopped, "; it starts again when it has ended");
+    await this.#limited(id, stopped, "; it will start again once it has stopped");
   }
 
   /** Like `restart()`, but never starts a service that a shutdown has stopped in the meantime. */
@@ -122,7 +122,7 @@ export class ServiceManager {
     const { service, supervisor, record } = this.#get("restart", id);
     const isWanted = supervisor.isStarted || record.state === "Skipped";
     if (!isWanted || !service.isOutdated?.()) return false;
-    this.#options.log?.(`restarting ${id}, because its settings have changed`);
+    this.#options.log?.(`restarting ${id} because its settings have changed`);
     await this.restart(id);
     return true;
   }
@@ -206,7 +206,7 @@ export class ServiceManager {
       if (!late || options.signal?.aborted) throw error;
       const missing = ids.filter((id) => !this.status(id)?.up).map((id) => this.#describe(id));
       throw new Error(
-        `Cannot wait for services: not up after ${options.timeoutMs} ms: ${missing.join(", ")}`,
+        `Services are still not up after ${options.timeoutMs} ms: ${missing.join(", ")}`,
       );
     } finally {
       over.abort();

@@ -207,7 +207,7 @@ Deno.test("ServiceManager.restart() rejects after the stop timeout, and starts t
   manager.load({ id: "slow", run });
   manager.start();
   await manager.waitUp(["slow"]);
-  const failed = assert.rejects(manager.restart("slow"), /30000 ms; it starts again when it/);
+  const failed = assert.rejects(manager.restart("slow"), /30000 ms; it will start again once it/);
   await clock.advance(31_000);
   await failed;
   assert.equal(starts, 1);
@@ -282,7 +282,7 @@ Deno.test("ServiceManager reports a service as up after its first successful hea
   assert.equal(manager.status("apid")?.up, true);
   assert.deepEqual(
     manager.status("apid")?.events.slice(-2).map((event) => event.message),
-    ["Health check failed: refused", "Health check successful"],
+    ["Unhealthy: refused", "Health check passed"],
   );
   await manager.stop();
   assert.equal(manager.status("apid")?.health.unknown, true);
@@ -304,7 +304,7 @@ Deno.test("ServiceManager removes credentials of URLs from states, health messag
   await clock.advance(11_000);
   await manager.stop();
   const text = JSON.stringify([manager.list(), lines]);
-  assert.match(text, /Health check failed: .*a\.test\/b/);
+  assert.match(text, /Unhealthy: .*a\.test\/b/);
   assert.doesNotMatch(text, /word|abc/);
 });
 
@@ -325,7 +325,7 @@ Deno.test("ServiceManager reports a new warning of a healthy service once", asyn
   const messages = manager.status("apid")?.events.map((event) => event.message) ?? [];
   assert.deepEqual(messages.filter((message) => message.startsWith("Health check")), [
     "Health check warning: almost full",
-    "Health check successful",
+    "Health check passed",
   ]);
   await manager.stop();
 });

@@ -67,7 +67,7 @@ async function runProcess<Spec>(
 ): Promise<void> {
   const clock = options.clock ?? systemClock;
   const child = await options.launcher.launch(options.spec, options.listenFd);
-  report.running(`Process ${options.name} started with PID ${child.pid}`, child.pid);
+  report.running(`Started process ${options.name} (PID ${child.pid})`, child.pid);
   const ended = new AbortController();
   const drained = new AbortController();
   let last = "";

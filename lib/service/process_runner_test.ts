@@ -63,7 +63,7 @@ Deno.test("processRunner() restarts a process that was killed, and reports the s
   await eventually(() => lines().length >= 3);
   await manager.stop();
   assert.equal(new Set(lines()).size, lines().length, "each time another process");
-  assert.match(messages()[1]!, /^Running: Process \/bin\/job started with PID \d+$/);
+  assert.match(messages()[1]!, /^Running: Started process \/bin\/job \(PID \d+\)$/);
   assert.match(
     messages()[2]!,
     /^Waiting: .*\/bin\/job was terminated by SIGKILL; .*dmesg.* memory ran out, restarting/,
@@ -95,7 +95,7 @@ Deno.test("processRunner() stops with SIGTERM and lets the process exit by itsel
   await manager.stop();
   assert.deepEqual(lines(), ["up", "bye"]);
   assert.match(messages().at(-2)!, /^Stopping: Sending SIGTERM to process \/bin\/job \(PID \d+\)$/);
-  assert.equal(messages().at(-1), "Finished: Service finished successfully");
+  assert.equal(messages().at(-1), "Finished: Service exited normally");
 });
 
 Deno.test("processRunner() kills a process that ignores SIGTERM after the grace time", async () => {

@@ -125,7 +125,7 @@ export class ServiceRecord {
   /** Records that the process is killed because it hangs. */
   noteHang(detail: string): void {
     this.#hangs = { count: this.hangs + 1, lastMs: this.options.clock.monotonic(), detail };
-    this.set("Stopping", `Sending SIGKILL, because ${detail}`);
+    this.set("Stopping", `Sending SIGKILL because ${detail}`);
   }
 
   /** Returns the problems of a service that is up, or else that it is down, and why. */
@@ -190,8 +190,8 @@ export class ServiceRecord {
     this.#health = { unknown: false, healthy, lastMessage: message, lastChangeMs };
     this.#report(problems);
     if (!changed && !isNewWarning) return;
-    if (!healthy) this.#add(`Health check failed: ${message}`);
-    else this.#add(message === "" ? "Health check successful" : `Health check warning: ${message}`);
+    if (!healthy) this.#add(`Unhealthy: ${message}`);
+    else this.#add(message === "" ? "Health check passed" : `Health check warning: ${message}`);
   }
 
   #report(problems: readonly Problem[]): void {

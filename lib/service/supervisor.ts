@@ -113,7 +113,7 @@ export class Supervisor {
     const stall = activity && nextStall(undefined, activity, clock.monotonic());
     if (!stall) return [];
     const subject = this.#service.id;
-    const down: Problem = { code: "service.down", subject, detail: `${subject} does not answer` };
+    const down: Problem = { code: "service.down", subject, detail: `${subject} is not responding` };
     const evidence = stallEvidence(stall);
     return evidence ? [explaining(hungProblem(subject, evidence), problemId(down)), down] : [down];
   }
@@ -142,7 +142,7 @@ export class Supervisor {
     }
     if (stop.aborted) record.failure = undefined;
     if (fault) record.set("Failed", fault);
-    else record.set("Finished", "Service finished successfully");
+    else record.set("Finished", "Service exited normally");
   }
 
   /** Waits for this time, for retry() or for the stop, whichever is first. */
@@ -289,7 +289,7 @@ export class Supervisor {
 }
 
 function hungProblem(id: string, evidence: string): Problem {
-  return { code: "service.hung", subject: id, detail: `${id} does not answer, and ${evidence}` };
+  return { code: "service.hung", subject: id, detail: `${id} is not responding, and ${evidence}` };
 }
 
 function isAbort(error: unknown): boolean {

@@ -196,11 +196,11 @@ export function limitedLog(
 }
 
 /** Advice that precedes any advice to erase `/var` of a node that has mounted it. */
-export const COPY_VAR = 'copy its data with "talosctl copy /var - > var.tar.gz"';
+export const COPY_VAR = 'copy the data in /var with "talosctl copy /var - > var.tar.gz"';
 
 /** Returns the advice that precedes any advice to erase a device that the node cannot read. */
 export function copyDevice(path: string): string {
-  return `copy it from another system with "dd if=${path} of=copy.img"`;
+  return `copy the device from another system with "dd if=${path} of=copy.img"`;
 }
 
 /**

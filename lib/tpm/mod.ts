@@ -48,7 +48,7 @@ const RETRY = { times: 50, ms: 100 } as const;
 /** The response codes that users can act on, without the number of their parameter. */
 const REASONS: Readonly<Record<number, string>> = {
   0x08e: "its owner hierarchy has a password; clear the TPM in the firmware settings",
-  0x09d: "the state of Secure Boot or of the firmware has changed since the key was sealed",
+  0x09d: "the Secure Boot or firmware state has changed since the key was sealed",
   0x09f: "the key was sealed by another TPM, or this one was cleared",
   0x0a2: "its owner hierarchy has a password; clear the TPM in the firmware settings",
 };
@@ -88,7 +88,7 @@ async function run(
     if (code === 0) return response.subarray(HEADER_BYTES);
     if (!TRY_AGAIN.includes(code) || attempt >= RETRY.times) {
       const reason = REASONS[code & 0xbf];
-      throw new Error(reason ?? `TPM2_${name} has failed with the code 0x${code.toString(16)}`);
+      throw new Error(reason ?? `TPM2_${name} failed with code 0x${code.toString(16)}`);
     }
     await new Promise((resolve) => setTimeout(resolve, RETRY.ms));
   }
@@ -143,7 +143,7 @@ async function checkBank(tpm: Tpm, pcrs: readonly number[]): Promise<void> {
   const wanted = selection(pcrs);
   const read = (await run(tpm, "PCR_Read", {}, wanted)).subarray(4, 4 + wanted.length);
   if (pcrs.length === 0 || read.equals(wanted)) return;
-  throw new Error("it has no registers for SHA-256; enable this bank in the firmware settings");
+  throw new Error("the TPM has no SHA-256 PCR bank; enable it in the firmware settings");
 }
 
 /**
@@ -189,7 +189,7 @@ export function tpmOn(stream: Pick<Deno.FsFile, "read" | "write">): Tpm {
     await stream.write(command);
     const response = new Uint8Array(RESPONSE_BYTES);
     const length = await stream.read(response) ?? 0;
-    if (length < HEADER_BYTES) throw new Error("it has not answered");
+    if (length < HEADER_BYTES) throw new Error("the TPM did not respond");
     return response.subarray(0, length);
   };
 }

@@ -27,7 +27,7 @@ tpmTest("unseal() returns the secret after a restart until its register changes"
     assert.deepEqual(await unseal(tpm, sealed), SECRET);
   }
   await extendPcr(tpm, 7);
-  await assert.rejects(unseal(tpm, sealed), /the state of Secure Boot .* has changed/);
+  await assert.rejects(unseal(tpm, sealed), /the Secure Boot or firmware state has changed/);
   await assert.rejects(unseal(tpm, { ...sealed, pcrs: [] }), /has changed/);
 });
 
@@ -45,5 +45,5 @@ tpmTest("seal() refuses a TPM whose registers for SHA-256 are disabled", async (
     await using tpm = await startTpm(directory);
     await keepBank(tpm, "sha384");
   }
-  await assert.rejects(sealIn(directory, [7]), /no registers for SHA-256/);
+  await assert.rejects(sealIn(directory, [7]), /no SHA-256 PCR bank/);
 });

@@ -124,7 +124,7 @@ function parseRule(line: string): UdevRule {
 
 function checkAttribute(name: string, value: string): void {
   if (!/^\w[\w.:-]*(\/\w[\w.:-]*)*$/.test(name)) {
-    throw new SyntaxError(`ATTR{${name}}: expected a file of the device, such as queue/scheduler`);
+    throw new SyntaxError(`ATTR{${name}}: expected a device attribute, such as queue/scheduler`);
   }
   if (/[%$]/.test(value)) {
     throw new SyntaxError(`ATTR{${name}}="${value}": expected a fixed value, without % and $`);
@@ -139,7 +139,10 @@ function assign(rule: UdevRule, assignment: string, value: string): void {
     if (!holds) throw new SyntaxError(`${assignment}"${value}": expected ${what}`);
   };
   if (assignment === "OWNER=" || assignment === "GROUP=") {
-    expect(/^(\d{1,9}|root)$/.test(value), "a number, because a node has no such names");
+    expect(
+      /^(\d{1,9}|root)$/.test(value),
+      "a numeric ID, because nodes have no user or group names",
+    );
     rule.sets[assignment === "OWNER=" ? "uid" : "gid"] = Number(value) || 0;
   } else if (assignment === "MODE=") {
     expect(/^0?[0-7]{3}$/.test(value), "a mode such as 0660");

@@ -40,11 +40,11 @@ Deno.test("parseUdevRules() refuses what a node would not do", () => {
   for (
     const [part, message] of Object.entries({
       'RUN+="/bin/sh"': /RUN\+= is not supported/,
-      'ATTR{a/../../b}="1"': /expected a file of the device/,
+      'ATTR{a/../../b}="1"': /expected a device attribute/,
       'ATTR{a}="%k"': /expected a fixed value/,
       'ENV{ID_SERIAL}=="a"': /ID_SERIAL\}== is not supported/,
       'ACTION=="remove"': /use ACTION=="add"/,
-      'GROUP="video"': /expected a number/,
+      'GROUP="video"': /expected a numeric ID/,
       'MODE="4755"': /expected a mode/,
       'SYMLINK+="a/../../etc/hosts"': /a new name/,
       'SYMLINK+="%n../etc/hosts"': /a new name/,

@@ -59,7 +59,7 @@ export function upgradeProgress(
 ): UpgradeProgress {
   // A machine that repairs its disk runs from another boot medium until it reboots.
   if (now.slot === "") {
-    return { kind: "waiting", text: "the machine does not run from its disk yet" };
+    return { kind: "waiting", text: "the machine has not booted from its disk yet" };
   }
   const release = `${now.version} in slot ${now.slot}`;
   if (now.state === "trial") return { kind: "waiting", text: `${release} is on trial` };

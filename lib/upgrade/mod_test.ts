@@ -64,6 +64,6 @@ for (
 
 Deno.test("upgradeProgress() says that a machine does not run from its disk yet", () => {
   const started = { ...BEFORE, version: "", slot: "" };
-  const text = "the machine does not run from its disk yet";
+  const text = "the machine has not booted from its disk yet";
   assert.deepEqual(upgradeProgress(started, started, false), { kind: "waiting", text });
 });

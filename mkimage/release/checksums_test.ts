@@ -36,14 +36,14 @@ Deno.test("openRelease() accepts either key, and names the files it cannot check
   const expected = { verified: ["one", "signing.pub"], absent: ["two"], unknown: ["three"] };
   assert.deepEqual(await verify(), expected);
   assert.deepEqual(await verify(previous), expected);
-  await assert.rejects(verify(await makeKeys(scratch.path)), /signed with another key/);
+  await assert.rejects(verify(await makeKeys(scratch.path)), /signed with a different key/);
 });
 
 Deno.test("openRelease() refuses a directory without files or without a list", async () => {
   await using scratch = await tempDir();
   const { directory, verify } = await smallRelease(scratch);
   for (const name of ["one", "signing.pub"]) await Deno.remove(join(directory, name));
-  await assert.rejects(verify(), /has none of the files/);
+  await assert.rejects(verify(), /contains none of the files/);
   await Deno.remove(join(directory, "sha256sum.txt"));
   await assert.rejects(verify(), /download sha256sum\.txt and/);
 });

@@ -180,7 +180,7 @@ def unknown(args, api, report):
     """Unknown methods and services must return a gRPC status, not a transport error."""
     wanted = [(f"/{service}/Nonsense", "UNIMPLEMENTED", "Nonsense") for service in SERVICES]
     nonsense = "nonsense.NonsenseService"
-    wanted.append((f"/{nonsense}/Disks", "UNIMPLEMENTED", f"service {nonsense} is not defined"))
+    wanted.append((f"/{nonsense}/Disks", "UNIMPLEMENTED", f"this node does not serve the gRPC service {nonsense}"))
     wanted.append(("/nonsense", "UNIMPLEMENTED", ""))
     with channel_of(args) as channel:
         for path, code, text in wanted:

@@ -200,7 +200,7 @@ Deno.test("a worker joins, serves its API through the control plane and cannot c
   });
   const [own, other] = await versions(throughWorker, "127.0.0.12,127.0.0.11") as string[][];
   assert.deepEqual(own, ["127.0.0.12", "127.0.0.12", undefined]);
-  assert.match(String(other?.[2]), /the endpoint is a worker, which forwards no calls/);
+  assert.match(String(other?.[2]), /the endpoint is a worker, which does not forward calls/);
 
   // A stolen certificate of the worker gives no access to other nodes.
   await using thief = await RawClient.connect({
@@ -283,14 +283,17 @@ Deno.test("a worker with a wrong token or a wrong CA cannot join, and logs which
   });
   for (
     const [config, reason] of [
-      [withMachine({ token: "aaaaaa.aaaaaaaaaaaaaaaa" }), /token is not machine\.token of this/],
+      [
+        withMachine({ token: "aaaaaa.aaaaaaaaaaaaaaaa" }),
+        /token does not match this cluster's machine\.token/,
+      ],
       [
         foreignWorker,
-        /check that machine\.ca of this machine, or cluster\.ca if that is empty, is the one of/,
+        /check that this node's machine\.ca, or cluster\.ca if that is empty, matches/,
       ],
       [
         asTalos09(foreignWorker),
-        /or cluster\.ca if that is empty, is the one of its control plane, and that today/,
+        /or cluster\.ca if that is empty, matches the control plane's, and that today/,
       ],
       [withMachine({ token: "" }), /machine\.token is not set/],
       [
@@ -306,6 +309,6 @@ Deno.test("a worker with a wrong token or a wrong CA cannot join, and logs which
     assert.equal(node.identity.current.value, undefined);
   }
   const trustdLog = trustd.lines.join("\n");
-  assert.match(trustdLog, /refused 127\.0\.0\.1\d*: Cannot authenticate: the token is not/);
+  assert.match(trustdLog, /refused 127\.0\.0\.1\d*: Cannot authenticate: the token does not match/);
   assert.ok(!trustdLog.includes(controlPlane.machine.token ?? ""), "a token is never logged");
 });

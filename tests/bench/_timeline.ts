@@ -2,8 +2,8 @@
 const ENDS = [
   ["kernel", /Run \/init as init process/],
   ["early stage", /\[talos\] image /],
-  ["machined", /\[talos\] initialize sequence: \d+ phase/],
-  ["network", /service\[networkd\]\(Running\): Health check successful/],
+  ["machined", /\[talos\] initialize sequence: starting/],
+  ["network", /service\[networkd\]\(Running\): Health check passed/],
   ["configuration", /\[talos\] task loadConfig .*: done/],
   ["certificate", /\[talos\] API certificate issued/],
 ] as const;

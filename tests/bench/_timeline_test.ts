@@ -6,7 +6,7 @@ Deno.test("stageDurations() returns the duration of each boot stage and omits mi
     "[    0.000000] Linux version",
     "[    4.500000] Run /init as init process",
     "[    6.000000] [talos] image v0.1.0, root hash ab",
-    "[    9.250000] [talos] initialize sequence: 8 phase(s)",
+    "[    9.250000] [talos] initialize sequence: starting, phases: 8",
     "[   12.250000] [talos] task loadConfig (1/1): done, 1s",
   ].join("\r\n");
   assert.deepEqual(stageDurations(console), {

@@ -29,7 +29,7 @@ declareTest("U-Boot with a disk for UEFI refuses upgrades until the ISO converts
   images[TAG] = await renamedInstaller(TAG, join(scratch.path, "next"), undefined, image);
   const upgrade = ["upgrade", "--force", "--image", `${REPOSITORY}:${TAG}`];
   await node.ready(EVENT_MS);
-  assert.match((await user.run(upgrade)).stderr, /Cannot upgrade: this disk was made for UEFI/);
+  assert.match((await user.run(upgrade)).stderr, /Cannot upgrade: this disk was set up for UEFI/);
 
   // U-Boot tries USB first. This build has no driver for xHCI.
   await node.vm.monitor("device_add", { driver: "usb-storage", id: "stick", drive: "iso" });

@@ -134,7 +134,7 @@ bootTest(
 );
 
 bootTest("a blank disk is used for /var, and the console reports it", async () => {
-  await node.vm.until(/\/dev\/vda is blank: creating the volume of \/var/, BOOT_MS);
+  await node.vm.until(/\/dev\/vda is blank: creating the \/var volume/, BOOT_MS);
   await node.vm.until(/\/var is on \/dev\/vda/, BOOT_MS);
   await node.vm.until(/(?<!re)boot sequence: done/, BOOT_MS);
   const mounts = await read("/proc/mounts");

@@ -14,7 +14,7 @@ import { upgraded } from "../support/upgraded.ts";
 import { assertVarDataKept, stopWritingVarData, withVarData } from "../support/var_data.ts";
 
 const long = { unless: await diskSkipReason(), size: "long" } as const;
-const REFUSED = /boot stopped: Cannot open the root filesystem of the image/g;
+const REFUSED = /boot stopped: Cannot open the image's root filesystem/g;
 const CHUNK_BYTES = 64 << 20;
 /** Time in which the machine must not reboot. It is longer than the watchdog's timeout. */
 const NO_REBOOT_MS = 90_000;
@@ -85,8 +85,8 @@ bootTest(
     await damage(found[1]!);
     const from = await machine.consoleOffset();
     await user.print(["reboot"]);
-    await node.vm.until(/slot A is next if this attempt fails/, UPGRADE_MS, from);
-    await node.vm.until(/v0\.6\.2 does not come up: .*; v0\.6\.0 runs instead/, BOOT_MS, from);
+    await node.vm.until(/slot A will be tried next if this attempt fails/, UPGRADE_MS, from);
+    await node.vm.until(/v0\.6\.2 failed to boot: .*; v0\.6\.0 is running instead/, BOOT_MS, from);
     await node.vm.until(BOOTED, BOOT_MS, from);
     assert.equal((await node.vm.console()).slice(from).match(REFUSED)?.length, 3);
     await node.ready();
@@ -95,7 +95,7 @@ bootTest(
     await assertVarDataKept(user);
     assert.match(
       message!,
-      /^v0\.6\.2 does not come up: it failed during startup 3 times in a row; last reported failure: Cannot open the root/,
+      /^v0\.6\.2 failed to boot: it failed during startup 3 times in a row; last reported failure: Cannot open the image's root/,
     );
   },
   { ...long, startsMachine: true },
@@ -121,13 +121,13 @@ bootTest(
     const from = await machine.consoleOffset();
     await user.print(["reboot"]);
     await node.vm.until(
-      /no release on this disk starts, .* trying again in/,
+      /no release on this disk can start .* retrying in/,
       UPGRADE_MS,
       from,
     );
     const shown = (await node.vm.console()).slice(from);
     assert.equal(shown.match(REFUSED)?.length, 4);
-    assert.match(shown, /last failure before this start: Cannot open the root filesystem/);
+    assert.match(shown, /last failure before this boot: Cannot open the image's root filesystem/);
     const waitOffset = await machine.consoleOffset();
     await new Promise((resolve) => setTimeout(resolve, NO_REBOOT_MS));
     assert.doesNotMatch(

@@ -54,7 +54,7 @@ bootTest(
         const console = await vm.console();
         assert.match(
           console,
-          /\/dev\/vda3 is partially formatted: creating the volume/,
+          /\/dev\/vda3 is partially formatted: creating the (\S+ )?volume/,
         );
       },
     });
@@ -68,8 +68,8 @@ bootTest(
 
 bootTest("a configuration turns the machine into a node with /var on EPHEMERAL", async () => {
   const { node, user } = machine;
-  assert.match(await node.vm.console(), /\/dev\/vda: EPHEMERAL has 2\d{3} MB now/);
-  assert.match(await node.vm.console(), /\/dev\/vda4 is blank: creating the volume of \/var/);
+  assert.match(await node.vm.console(), /\/dev\/vda: EPHEMERAL is now 2\d{3} MB/);
+  assert.match(await node.vm.console(), /\/dev\/vda4 is blank: creating the \/var volume/);
   const mounts = await user.print(["read", "/proc/mounts"]);
   assert.match(mounts, /^\/dev\/vda4 \/var xfs rw,/m);
   assert.match(mounts, /^\/dev\/vdb1 \/var\/mnt\/small xfs rw,.*noatime/m);
@@ -101,12 +101,15 @@ bootTest(
     await later.vm.until(BOOTED, BOOT_MS);
     const console = await later.vm.console();
     assert.match(console, /\/dev\/vda4: wiping was interrupted, continuing/);
-    assert.match(console, /\/dev\/vda4 is wiped[\s\S]*\/dev\/vda4 is blank: creating the volume/);
-    assert.match(console, /\/dev\/vdc: ignored, it is labelled STATE/);
+    assert.match(
+      console,
+      /\/dev\/vda4 is wiped[\s\S]*\/dev\/vda4 is blank: creating the (\S+ )?volume/,
+    );
+    assert.match(console, /\/dev\/vdc: ignored, it is labeled STATE/);
     assert.match(console, /\/system\/state is on \/dev\/vda3/);
     assert.match(console, /\/var\/mnt\/rest is on \/dev\/vdb2/);
     assert.doesNotMatch(console, /\/dev\/vdb.*: creating the filesystem/);
-    assert.doesNotMatch(console, /maintenance mode|\/dev\/vda3 .*: creating the volume/);
+    assert.doesNotMatch(console, /maintenance mode|\/dev\/vda3 .*: creating the (\S+ )?volume/);
   },
   { unless },
 );

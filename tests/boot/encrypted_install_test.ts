@@ -99,7 +99,7 @@ bootTest(
     const rollback = await consoleOffset();
     await user.print(["rollback"]);
     await assertRunsRelease(tag, "A", rollback);
-    assert.doesNotMatch((await node.vm.console()).slice(upgrade), /creating the volume/);
+    assert.doesNotMatch((await node.vm.console()).slice(upgrade), /creating the (\S+ )?volume/);
   },
   long,
 );

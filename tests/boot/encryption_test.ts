@@ -80,7 +80,10 @@ bootTest(
     user = await Talosctl.administrator(node);
     // Later configurations do not write the file.
     await user.file("config.yaml", node.identity.config);
-    await node.vm.until(/maintenance mode: talos\.config names no configuration/, BOOT_MS);
+    await node.vm.until(
+      /maintenance mode: talos\.config does not point to a configuration/,
+      BOOT_MS,
+    );
     const insecure = ["--insecure", "--nodes", node.address];
     // The console shows maintenance mode before apid has started.
     await until(async () => void await user.print(["disks", ...insecure]), EVENT_MS, node.vm);
@@ -163,7 +166,7 @@ bootTest("a later boot opens both volumes without formatting them, and has the d
   for (const place of ["/var", "/system/state"]) {
     assert.match(console, new RegExp(`${place} is on /dev/dm-\\d+`));
   }
-  assert.doesNotMatch(console, /creating (the volume|its filesystem)|maintenance mode/);
+  assert.doesNotMatch(console, /creating (the (\S+ )?volume|its filesystem)|maintenance mode/);
   await node.ready();
   await assertVarDataKept(user);
 }, long);

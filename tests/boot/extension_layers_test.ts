@@ -120,16 +120,16 @@ bootTest("a disk image adds the extensions of its first configuration by itself"
   assert.match(programs, /fstrim/);
   assert.doesNotMatch(programs, /iscsiadm/);
   assert.match(await print("get", "availableextensions"), / iscsi-tools /);
-  await untilWhySays(/the extension .?"gvisor.?", but this release does not have it/);
+  await untilWhySays(/the extension .?"gvisor.?", but this release does not include it/);
 }, { ...long, startsMachine: true });
 
 bootTest("a patch and an upgrade add a service and a driver", async () => {
   await assert.rejects(selectExtensions("iscsi-tool"), /no extension "iscsi-tool"/);
   const modules = [{ op: "add", path: "/machine/kernel", value: { modules: [{ name: "i915" }] } }];
   await print("patch", "mc", "--patch", JSON.stringify(modules));
-  await untilWhySays(/it is in the extension i915, which this node does not run/);
+  await untilWhySays(/it is part of the extension i915, which is not installed/);
   await selectExtensions("ghcr.io/siderolabs/iscsi-tools:v0.2.0", "i915");
-  await untilWhySays(/names the extension iscsi-tools, which this node does not run/);
+  await untilWhySays(/lists the extension iscsi-tools, but it is not installed/);
   await restart(["upgrade", "--image", installer]);
   await assertRuns("A", "permanent", "i915", "iscsi-tools");
   await untilIscsidRuns(machine.user, machine.node.vm);
@@ -157,7 +157,7 @@ function upgradeWith(damage: () => Promise<unknown>): Promise<void> {
 bootTest("a deleted file of an extension ends the upgrade in the old slot", async () => {
   await upgradeWith(() => mtools("mdel", layerPath("a", "i915")));
   const message = await assertRuns("B", "rolledBack", "util-linux-tools");
-  assert.match(message, /the extension i915 is missing: the boot loader has not found its file/);
+  assert.match(message, /the extension i915 is missing: the boot loader did not find its file/);
 }, long);
 
 bootTest("one changed byte in an extension ends the upgrade in the old slot", async () => {
@@ -172,11 +172,11 @@ bootTest("one changed byte in an extension ends the upgrade in the old slot", as
     await mtools("mdel", layerPath("b", "util-linux-tools"));
   });
   const message = await assertRuns("B", "rolledBack");
-  assert.match(message, /the extension iscsi-tools is missing: its file differs from the signed/);
+  assert.match(message, /the extension iscsi-tools is missing: its file does not match the signed/);
 }, long);
 
 bootTest("a permanent release runs without an extension whose file is gone", async () => {
   assert.doesNotMatch(await print("list", "/usr/sbin"), /fstrim/);
   await selectExtensions("util-linux-tools");
-  await untilWhySays(/names the extension util-linux-tools, which this node does not run/);
+  await untilWhySays(/lists the extension util-linux-tools, but it is not installed/);
 }, long);

@@ -42,7 +42,7 @@ bootTest(
     await Deno.writeFile(path, bytes);
     await assert.rejects(verifyImage(scratch.path, undefined, () => {}), /Cannot trust initramfs/);
     await using node = await startNode({ image: scratch.path, arguments: ["panic=0"] });
-    await node.vm.until(/boot stopped: Cannot trust the image or one of its extensions/, EVENT_MS);
+    await node.vm.until(/boot stopped: Cannot verify the image or one of its extensions/, EVENT_MS);
   },
   needs,
 );

@@ -53,7 +53,7 @@ async function assertRollsBack(
   const failure = await node.vm.until(console, BOOT_MS, from);
   const after = from + failure.index;
   const message = `${tag} was tried and failed: ${cause}`;
-  const reported = await node.vm.until(/was tried and failed: .*; v\S+ runs again/, BOOT_MS, after);
+  const reported = await node.vm.until(/was tried and failed: .*; v\S+ is running again/, BOOT_MS, after);
   assert.ok(reported[0].includes(cause) && reported[0].includes(detail), reported[0]);
   await node.vm.until(BOOTED, BOOT_MS, after);
   await node.ready(EVENT_MS);
@@ -66,7 +66,7 @@ async function assertRollsBack(
     assert.match(events.text, /upgrade +error: rolled back to v\S+: v\S+ was tried/);
   await until(() => Promise.resolve(assertRollbackEvent()), EVENT_MS);
   const { stderr } = await user.run(["rollback"]);
-  assert.ok(stderr.includes(`Cannot roll back to ${tag} in slot B: it did not come up`), stderr);
+  assert.ok(stderr.includes(`Cannot roll back to ${tag} in slot B: it failed to come up`), stderr);
 }
 
 bootTest("a release whose kernel panics is tried once, rolled back and reported", async () => {

@@ -30,7 +30,11 @@ async function booted(from: number): Promise<void> {
 
 /** Waits until the service has started a new process after console offset `from` and is healthy. */
 async function untilRestarted(id: string, from: number): Promise<void> {
-  await node.vm.until(new RegExp(`service\\[${id}\\].*started with PID`), EVENT_MS, from);
+  await node.vm.until(
+    new RegExp(`service\\[${id}\\].*Started (process|container) `),
+    EVENT_MS,
+    from,
+  );
   await until(
     async () => {
       const services = (await node.machine.serviceList({})).messages[0]?.services ?? [];

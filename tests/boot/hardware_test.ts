@@ -44,7 +44,7 @@ bootTest("a node boots although a module rejects its kernel argument", async () 
   });
   await node.vm.until(BOOTED, BOOT_MS);
   await node.ready();
-  assert.match(await node.vm.console(), /module virtio_blk rejects its kernel arguments/);
+  assert.match(await node.vm.console(), /module virtio_blk rejected its kernel arguments/);
   assert.equal(await read("/sys/module/virtio_blk/initstate"), "live");
 }, { ...long, startsMachine: true });
 
@@ -72,7 +72,7 @@ bootTest("why names the one device that has no driver", async () => {
 }, long);
 
 bootTest("the watchdog of the chipset runs before the image is opened", async () => {
-  assert.match(await node.vm.console(), /watchdog of iTCO_wdt covers the boot[^]*root hash/);
+  assert.match(await node.vm.console(), /iTCO_wdt watchdog is guarding the boot[^]*root hash/);
   assert.equal(await read("/sys/class/watchdog/watchdog0/identity"), "iTCO_wdt");
   assert.equal(await read("/sys/class/watchdog/watchdog0/state"), "active");
   assert.equal(await read("/sys/class/watchdog/watchdog0/timeout"), "300");

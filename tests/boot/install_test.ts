@@ -76,12 +76,12 @@ bootTest("an upgrade to a missing image and a rollback to an empty slot are reje
   const { node, user, tag } = machine;
   const { code, stderr } = await user.run(["upgrade", "--image", `${REPOSITORY}:none`]);
   assert.equal(code, 1);
-  assert.match(stderr, /error validating installer image "installers\.test\/installer:none": /);
+  assert.match(stderr, /Cannot use installer image "installers\.test\/installer:none": /);
   const { code: rollbackCode, stderr: rollbackError } = await user.run(["rollback"]);
   assert.equal(rollbackCode, 1);
   assert.match(
     rollbackError,
-    /Cannot roll back: slot B holds no release/,
+    /Cannot roll back: slot B is empty/,
   );
   assert.equal((await node.machine.version({}, CALL)).messages[0]?.version?.tag, tag);
 }, { unless });
@@ -93,7 +93,7 @@ bootTest(
     images[NEXT_TAG] = await installerOf(await nextImage(), join(directory, "next"));
     const from = await consoleBytes();
     const table = await user.print(["upgrade", "--image", `${REPOSITORY}:${NEXT_TAG}`]);
-    assert.match(table, /Upgrade request received/);
+    assert.match(table, /Upgrade accepted/);
     await node.vm.until(
       new RegExp(`installer: ${NEXT_TAG} is installed on /dev/vda`),
       UPGRADE_MS,

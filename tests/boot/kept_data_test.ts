@@ -101,7 +101,11 @@ bootTest(
     await user.print(["reset", "--graceful=false", "--reboot"]);
     await node.vm.until(/\/dev\/vda is wiped/, BOOT_MS, from);
     await using blockFile = await openBlockFile(machine.disk);
-    await node.vm.until(/maintenance mode: talos\.config names no configuration/, BOOT_MS, from);
+    await node.vm.until(
+      /maintenance mode: talos\.config does not point to a configuration/,
+      BOOT_MS,
+      from,
+    );
     assert.equal(await readGpt(blockFile), undefined);
   },
   long,

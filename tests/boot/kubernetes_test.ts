@@ -137,7 +137,7 @@ releaseTest("the boot steps run in the documented order", async () => {
     const steps of [
       [
         ["the kubelet runs", await eventTime("kubelet", /^Running/)],
-        ["etcd is healthy", await eventTime("etcd", /Health check successful/)],
+        ["etcd is healthy", await eventTime("etcd", /Health check passed/)],
         apiServer,
         ["kube-scheduler is started", modified["talos-kube-scheduler.yaml"]!],
         ["the join token is created", Date.parse(tokens[0].metadata.creationTimestamp)],
@@ -387,7 +387,7 @@ releaseTest("a pod mounts a blank disk as an ext4 volume, and an NFS volume", as
 releaseTest("a second bootstrap is rejected", async () => {
   const { code, stderr } = await cluster.talosctl.run(["bootstrap"]);
   assert.equal(code, 1);
-  assert.match(stderr, /the data directory of etcd has a member/);
+  assert.match(stderr, /this node already has etcd data/);
 });
 
 releaseTest(

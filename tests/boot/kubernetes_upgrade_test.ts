@@ -191,7 +191,7 @@ clusterTest(
     const from = (await machine.node.vm.console()).length;
     await talosctl.print(["upgrade", "--image", NEXT, "--preserve"]);
     // The API server stops seconds after the node is cordoned.
-    await cluster.node.vm.until(RegExp(`node "${NODE_NAME}" is the only one`), BOOT_MS, from);
+    await cluster.node.vm.until(RegExp(`node "${NODE_NAME}" is the only node`), BOOT_MS, from);
     await cluster.node.vm.until(
       new RegExp(`installer: ${NEXT_TAG} is installed on /dev/vda`),
       CLUSTER_MS,

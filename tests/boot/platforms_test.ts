@@ -213,7 +213,7 @@ const CASES: Readonly<
     await run(localds, ["-H", MACHINE.hostname, "-N", "network", "seed.iso", "user"], { cwd });
     await machine.start([join(cwd, "seed.iso")]);
     await machine.vm.until(/slot B is healthy and now permanent/, UPGRADE_MS);
-    await machine.vm.until(/ext-iscsid.*[Hh]ealth check successful/, EVENT_MS);
+    await machine.vm.until(/ext-iscsid.*[Hh]ealth check passed/, EVENT_MS);
     await machine.answersAt(MACHINE.address);
   }],
   "openstack": ["a config drive, and boots again without any metadata", async (machine) => {
@@ -224,7 +224,7 @@ const CASES: Readonly<
     await machine.vm[Symbol.asyncDispose]();
     await machine.start();
     await machine.answersAt(MACHINE.publicAddress);
-    await machine.vm.until(/the node uses the metadata of an earlier boot/, EVENT_MS);
+    await machine.vm.until(/the node is using metadata from an earlier boot/, EVENT_MS);
   }],
   // QEMU has no guestinfo.
   "vmware": ["an OVF environment on a CD", async (machine) => {

@@ -99,6 +99,6 @@ bootTest("a node with Secure Boot rejects a release that its firmware would not 
   const image = `${REPOSITORY}:v0.6.3`;
   const { code, stderr } = await user.run(["upgrade", "--image", image]);
   assert.equal(code, 1);
-  assert.match(stderr, /boot\.efi cannot be started with Secure Boot: it is not signed/);
+  assert.match(stderr, /boot\.efi cannot boot with Secure Boot: it is not signed/);
   assert.match(await user.print(["get", "upgradestatus"]), / A +permanent/);
 }, long);

@@ -62,7 +62,7 @@ for (const [firmware, firstFile, givesUp] of FIRMWARE) {
       // It would wait for Kubernetes, whose images this release lacks.
       await using _sync = network.talosctl("sync", "--new", "cp1", "--yes");
       await serve.prints(/boot request ignored so that the machine boots from disk/, STEP_MS);
-      await machine.prints(/machined starts[^]*machined starts/, STEP_MS);
+      await machine.prints(/machined is starting[^]*machined is starting/, STEP_MS);
       const cmdline = await eventually(async () => {
         await using read = network.talosctl("read", "/proc/cmdline");
         return (await read.child.status).success && await read.end() && read.log;

@@ -180,7 +180,10 @@ bootTest("talosctl get prints a definition as YAML and rejects an ambiguous alia
   ) assert.ok(text.includes(part), `${part}\nis not in\n${text}`);
   const { code, stderr } = await user.run(["get", "sps"]);
   assert.equal(code, 1);
-  assert.match(stderr, /"sps" is ambiguous: .*staticpods.*staticpodstatuses/i);
+  assert.match(
+    stderr,
+    /"sps" matches several resource types; use one of: .*staticpods.*staticpodstatuses/i,
+  );
 });
 
 bootTest("talosctl get mc -o yaml prints the configuration with its comments", async () => {
@@ -312,7 +315,10 @@ bootTest("a configuration on trial is rolled back unless it is confirmed", async
   await user.print(["patch", "mc", "--try", "--timeout", "10m", ...tried]);
   await user.print(["apply-config", "--confirm"]);
   // No configuration is on trial any more.
-  assert.match((await user.run(["apply-config", "--confirm"])).stderr, /none is being tried/);
+  assert.match(
+    (await user.run(["apply-config", "--confirm"])).stderr,
+    /no configuration is on trial/,
+  );
   assert.match(await running(), /clusterName: tried/);
 });
 

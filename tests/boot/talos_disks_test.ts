@@ -147,7 +147,7 @@ bootTest("a fetched configuration does not install over Talos, with a BIOS", asy
   await node.vm.until(/\/var: no disk found, using memory/, BOOT_MS);
   await eventually(async () => {
     const invalid = await user.print(["get", "invalidsettings"]);
-    assert.match(invalid, /machine\.install\.disk .*it holds Talos v1\.12\.6/);
+    assert.match(invalid, /machine\.install\.disk .*it contains Talos v1\.12\.6/);
   }, node);
   await user.print(["shutdown"]);
   await node.vm.off(EVENT_MS);
@@ -157,8 +157,8 @@ bootTest("a fetched configuration does not install over Talos, with a BIOS", asy
 bootTest("the ISO names Talos' disks, refuses to install, and changes no byte", async () => {
   machine = await startCdNode(directory, { disks: disks() });
   const { node, user } = machine;
-  await node.vm.until(/disks +\/dev\/vda holds Talos v1\.12\.6 /, EVENT_MS);
-  assert.match(await node.vm.console(), /\/dev\/vdd holds Talos and is not used as the system/);
+  await node.vm.until(/disks +\/dev\/vda contains Talos v1\.12\.6 /, EVENT_MS);
+  assert.match(await node.vm.console(), /\/dev\/vdd contains Talos and is not used as the system/);
   const insecure = ["--insecure", "--nodes", node.address];
   await eventually(async () => {
     const table = await user.print(["disks", ...insecure]);
@@ -170,7 +170,10 @@ bootTest("the ISO names Talos' disks, refuses to install, and changes no byte", 
   assert.notEqual(byLink, config);
   for (const file of [configFile, await user.file("link.yaml", byLink)]) {
     const { stderr } = await user.run(["apply-config", ...insecure, "--file", file]);
-    assert.match(stderr, /Cannot install to \/dev\/vda: it holds Talos v1\.12\.6; .*install\.wipe/);
+    assert.match(
+      stderr,
+      /Cannot install to \/dev\/vda: it contains Talos v1\.12\.6; .*install\.wipe/,
+    );
   }
   assert.deepEqual(await checksums(), original);
 }, { ...long, startsMachine: true });
@@ -180,7 +183,7 @@ bootTest("after Talos' reset, the same file installs, and volumes keep their fil
   const from = (await node.vm.console()).length;
   await resetLikeTalos(pathOf("system"), "1.12");
   await node.vm.monitor("system_reset");
-  await node.vm.until(/maintenance mode: talos\.config names no/, BOOT_MS, from);
+  await node.vm.until(/maintenance mode: talos\.config does not point to/, BOOT_MS, from);
   const insecure = ["--insecure", "--nodes", node.address];
   await eventually(() => user.print(["disks", ...insecure]));
   await user.print(["apply-config", ...insecure, "--file", configFile]);
@@ -199,7 +202,7 @@ bootTest(
     await eventually(async () => {
       const { stdout } = await user.run(["why", "--all"]);
       assert.match(stdout, /u-secret: cannot decrypt \/dev\/vdb1: its key slots use argon2id/);
-      assert.match(stdout, /u-new: \/dev\/vdd holds Talos/);
+      assert.match(stdout, /u-new: \/dev\/vdd contains Talos/);
     });
     await user.print(["shutdown"]);
     await node.vm.off(EVENT_MS);

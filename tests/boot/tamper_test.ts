@@ -70,19 +70,19 @@ bootTest("a truncated root filesystem stops the boot", () =>
   assertBootStops(async (directory) => {
     const image = await Deno.readFile(`${DIST}rootfs.sqsh`);
     return await withFile(directory, "/rootfs.sqsh", image.slice(0, image.length - 4096));
-  }, /boot stopped: Cannot open rootfs\.sqsh: it has \d+ bytes instead of \d+/));
+  }, /boot stopped: Cannot open rootfs\.sqsh: it is \d+ bytes, expected \d+/));
 
 bootTest("a modified superblock stops the boot", () =>
   assertBootStops(
     (directory) => withFlippedRootfs(directory, [8]),
-    /boot stopped: Cannot open the root filesystem of the image/,
+    /boot stopped: Cannot open the image's root filesystem/,
   ), { size: "long" });
 
 bootTest("a modified hash tree stops the boot", async () => {
   const offset = treeOffset(await builtManifest());
   await assertBootStops(
     (directory) => withFlippedRootfs(directory, [offset]),
-    /boot stopped: Cannot open the root filesystem of the image/,
+    /boot stopped: Cannot open the image's root filesystem/,
   );
 });
 
@@ -117,7 +117,7 @@ bootTest("dm-verity returns no data from a disk image that is modified at run ti
 
 bootTest("a command line without the KSPP arguments stops the boot and lists them", async () => {
   await using node = await startNode({ arguments: ["pti=off", "panic=0"] });
-  await node.vm.until(/Cannot boot: the kernel command line lacks pti=on/, BOOT_MS);
+  await node.vm.until(/Cannot boot: the kernel command line is missing pti=on/, BOOT_MS);
   await node.vm.until(/panic=0: the machine stays up after the failure/, EVENT_MS);
   // The machine waits, and still responds to its power button.
   await node.vm.monitor("system_powerdown");

@@ -85,7 +85,7 @@ bootTest("a node sets and restores the values of its card, and trims /var", asyn
   await writeOldData(data);
   const before = await usedBytes(data);
   await patch(TRIM, "--skip-trial");
-  await shows(LOG, /\/var is trimmed/);
+  await shows(LOG, /trimmed \/var/);
   const freed = before - await usedBytes(data);
   assert.ok(freed > OLD_DATA.bytes / 2, `${freed} bytes were freed`);
 }, { size: "long", unless: lacksProgram("mkfs.xfs") });

@@ -134,7 +134,10 @@ bootTest("a reboot keeps the configuration, the host name and /var", async () =>
   await node.vm.until(/reboot sequence: done/, BOOT_MS, from);
   await node.vm.until(BOOTED, BOOT_MS, from);
   assert.deepEqual(await persistentState(), before);
-  assert.doesNotMatch((await node.vm.console()).slice(from), /creating the volume|installer:/);
+  assert.doesNotMatch(
+    (await node.vm.console()).slice(from),
+    /creating the (\S+ )?volume|installer:/,
+  );
 }, long);
 
 bootTest(

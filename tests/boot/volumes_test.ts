@@ -196,7 +196,7 @@ bootTest("the volumes open after an upgrade and after a rollback", async () => {
   await assertRuns(`${tag} +A`, rollback);
   assert.doesNotMatch(
     (await vm.console()).slice(upgrade),
-    /creating the volume|MB now|Cannot close luks2-u-/,
+    /creating the (\S+ )?volume|is now \d+ MB|Cannot close luks2-u-/,
   );
 }, long);
 

@@ -233,7 +233,7 @@ export class ContainerCluster extends ClusterClients implements AsyncDisposable 
 
   /** Returns how often a node has started. */
   async boots(node: string): Promise<number> {
-    return (await this.console(node)).split("machined starts").length - 1;
+    return (await this.console(node)).split("machined is starting").length - 1;
   }
 
   /** Returns the path of the configuration with which a node was created. */

@@ -134,8 +134,8 @@ containerTest("commands that need a machine say so", async () => {
         "Cannot upgrade: a container has no disks",
       ],
       [["rollback"], "Cannot roll back: a container has no disks"],
-      [["dmesg"], "a container shares the kernel of its host"],
-      [["time"], "Cannot reach timed: .* does not run in a container"],
+      [["dmesg"], "a container shares its host's kernel"],
+      [["time"], "Cannot reach timed: .* does not run in containers"],
       [
         ["patch", "machineconfig", "-p", disk],
         "Cannot use machine.disks: a container has no disks",

@@ -75,7 +75,7 @@ containerTest("the virtual IP address leaves a control plane whose API server fa
   };
   await setFlags({ "authentication-token-webhook-config-file": "/missing" });
   await eventually(async () => assert.notEqual(await vipHolder(), holder));
-  assert.match(await cluster.console(holder), /released, because the API server of this machine/);
+  assert.match(await cluster.console(holder), /released because this node's API server/);
   await setFlags({});
 });
 
@@ -86,7 +86,10 @@ containerTest("a blank machine says why it does not get the name of a Node", asy
   await cluster.configure(WORKER);
   const remedy = new RegExp(`kubectl delete node ${nameOf(WORKER)}`);
   await eventually(async () => {
-    assert.match(await cluster.talosctl(MASTERS[1], "logs", "machined"), /a Node "\S+" exists/);
+    assert.match(
+      await cluster.talosctl(MASTERS[1], "logs", "machined"),
+      /a Node "\S+" already exists/,
+    );
     assert.match(await cluster.talosctl(WORKER, "service", "kubelet"), remedy);
   });
   await cluster.kubectl.print(["delete", "node", nameOf(WORKER)]);

@@ -161,15 +161,15 @@ async function bootWith(config: string): Promise<void> {
 }
 
 containerTest(
-  "etcd rejects the data of another cluster, and recovers with its own CA",
+  "etcd rejects the data from another cluster, and recovers with its own CA",
   async () => {
     const { etcdCa: { crt, key } } = await createSecrets({ now: new Date() });
     const value = { crt: btoa(crt), key: btoa(key) };
     await bootWith(
       applyPatch(await firstConfig(), [{ op: "add", path: "/cluster/etcd/ca", value }]),
     );
-    await assertEtcdFails(/contains data of another cluster, .*cluster\.etcd\.ca: /);
-    await assert.rejects(talosctl("bootstrap"), /data directory of etcd has a member/);
+    await assertEtcdFails(/contains data from another cluster .*cluster\.etcd\.ca; /);
+    await assert.rejects(talosctl("bootstrap"), /this node already has etcd data/);
     await bootWith(await firstConfig());
     await assertRecovers();
   },

@@ -67,7 +67,7 @@ export async function changeAndUndo(
 ): Promise<void> {
   const quiet = rows.filter(({ set }) => restartsOf(base, withValues(base, set)).length === 0);
   const others = rows.filter((row) => !quiet.includes(row));
-  const boots = async () => (await node.console()).split("machined starts").length;
+  const boots = async () => (await node.console()).split("machined is starting").length;
   const bootsBefore = await boots();
   let running = base;
   const faults: string[] = [];

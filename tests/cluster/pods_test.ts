@@ -159,7 +159,7 @@ containerTest(
   async () => {
     await assert.rejects(
       cluster.talosctl(WORKER, "reboot"),
-      /pod kube-system\/database-0 may not stop: disruption budget database needs 1 .*--force/,
+      /cannot evict pod kube-system\/database-0: disruption budget database needs 1 .*--force/,
     );
     await untilDatabase(0);
   },

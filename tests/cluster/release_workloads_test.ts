@@ -65,7 +65,7 @@ containerTest("a release is rolled back when the pod of a DaemonSet stays unread
   const [line] = await vm.until(/on trial, waiting: pod shop\/driver|now permanent/, UPGRADE_MS);
   assert.notEqual(line, "now permanent");
   const readStatus = async () => JSON.parse(await talosctl("get", "upgradestatus", "-o", "json"));
-  await vm.until(/machined starts/, UPGRADE_MS, (await vm.console()).length);
+  await vm.until(/machined is starting/, UPGRADE_MS, (await vm.console()).length);
   await eventually(async () => assert.equal((await readStatus()).spec.state, "rolledBack"));
   const { version, message } = (await readStatus()).spec;
   assert.equal(version, VERSION);

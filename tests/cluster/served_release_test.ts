@@ -85,8 +85,8 @@ containerTest("nodes reboot without serve, and the kubelet removes only other im
   assert.ok(await workerHas(IMAGES.coreDns));
   await runDnsOnWorker(1);
   await cluster.talosctl(MASTER, "health");
-  const lastBoot = (await cluster.console(MASTER)).split("machined starts").at(-1)!;
-  assert.doesNotMatch(lastBoot, /Cannot pull/);
+  const lastBoot = (await cluster.console(MASTER)).split("machined is starting").at(-1)!;
+  assert.doesNotMatch(lastBoot, /Cannot (pre-)?pull/);
 }, LONG);
 
 containerTest("the kubelet removes an image that the configuration has replaced", async () => {

@@ -52,7 +52,7 @@ containerTest("talosctl 1.12 changes only the node that it names, and only as as
 
   await client(`reset -n ${UNUSED} --graceful=false --timeout 5s`);
   const onlyUserDisks = "--graceful=false --wipe-mode user-disks --user-disks-to-wipe /dev/sdb";
-  assert.match(await client(`reset -n ${WORKER} ${onlyUserDisks}`), /does not know field 4/);
+  assert.match(await client(`reset -n ${WORKER} ${onlyUserDisks}`), /does not support field 4/);
   assert.match(await apply(next, "--dry-run --mode reboot"), /Dry run/);
   assert.match(await apply(next + UNSUPPORTED, "--mode auto"), /is not supported/);
   assert.equal(await saved(WORKER), first);

@@ -123,7 +123,7 @@ tenantTest("a run waits for the application's budget, with the node cordoned", a
   await shop.kubectl("patch", "pdb", "web", "-p", '{"spec":{"maxUnavailable":1}}');
   const { end, text } = await run;
   assert.equal(end, "done", text);
-  assert.match(text, /pod shop\/web-\S+ may not stop: disruption budget web/);
+  assert.match(text, /cannot evict pod shop\/web-\S+: disruption budget web/);
   assert.equal(await cluster.boots(node), boots + 1);
   await shop.works();
 });
@@ -134,7 +134,7 @@ tenantTest("a node uncordons itself when the run that holds its drain is killed"
   const path = "jsonpath={.items[0].status.hostIP}";
   const first = await shop.kubectl("get", "pods", "-l", "app=web", "-o", path);
   const nodes = [first, ...addresses.filter((address) => address !== first)].join();
-  await shop.operator.run(["-n", nodes, "reboot"], 0, /may not stop/);
+  await shop.operator.run(["-n", nodes, "reboot"], 0, /cannot evict pod/);
   const cordoned = () =>
     shop.kubectl("get", "nodes", "-o", "jsonpath={.items[*].spec.unschedulable}");
   assert.equal(await cordoned(), "true");
@@ -149,6 +149,9 @@ tenantTest("a restore ends, and logs the Secret that it cannot change", async (s
   const restore = ["backup", "restore", snapshot, "--force", "--yes", "--timeout=5m"];
   assert.match(await operator.expect(0, ...restore), /the cluster was restored/);
   const log = await cluster.talosctl(CONTROL_PLANE, "logs", "controller-runtime");
-  assert.match(log, new RegExp(`the Secret ${TENANT}/token keeps a token that no longer works`));
+  assert.match(
+    log,
+    new RegExp(`the Secret ${TENANT}/token still contains a token that no longer works`),
+  );
   await eventually(() => shop.works(), 180_000);
 });

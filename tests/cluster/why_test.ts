@@ -57,7 +57,7 @@ containerTest(
     assert.equal(probed.code, 2, probed.stderr);
     assert.match(
       probed.stdout,
-      /mtu +ok +packets of 1500 bytes pass\n.* tcp +ok .*\n.* tls +FAILED /,
+      /mtu +ok +packets of 1500 bytes get through\n.* tcp +ok .*\n.* tls +FAILED /,
     );
 
     const reader = `${cluster.user.home}/reader`;

@@ -54,7 +54,7 @@ if (Deno.env.get("TEST_SIZE") === "long") {
       const args = ["serve", folder, "--address", "127.0.0.1", "--boot=false"];
       const serve = () => run(talosctl, args, { signal: AbortSignal.timeout(60_000) });
       await signedFolder(folder, { file: "one" });
-      await assert.rejects(serve(), { stderr: /signed with another key/ });
+      await assert.rejects(serve(), { stderr: /signed with a different key/ });
       await writeChecksums(folder, build.key);
       await Deno.writeTextFile(join(folder, "file"), "One");
       await assert.rejects(serve(), { stderr: /Cannot trust file: its SHA-256/ });

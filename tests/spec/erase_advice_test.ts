@@ -5,7 +5,7 @@ import { join } from "node:path";
 const ROOT = join(import.meta.dirname ?? ".", "..", "..");
 /** Commands and phrases with which a message tells the user to erase something. */
 const ERASES =
-  /talosctl(\("| )reset|--graceful=false|reset the machine|wipefs|mkfs\.xfs -f -L|wipe (it|the)\b|install\.wipe to/;
+  /talosctl(\("| )reset|--graceful=false|reset the (machine|node)|wipefs|mkfs\.xfs -f -L|wipe (it|the)\b|install\.wipe to/;
 const COPIES = /COPY_VAR|copyDevice\(|talosctl(\("| )copy|etcd snapshot/;
 /** Texts that are the help of a command, or report what the user has asked for. */
 const EXEMPT = ["cmd/talosctl/commands/lifecycle.ts", "cmd/talosctl/program.ts"];

@@ -24,7 +24,7 @@ import {
 import { freeAddress } from "../support/node.ts";
 import { Home, type Run } from "./spec.ts";
 
-export const BUDGET = "pod apps/database-0 may not stop: disruption budget database needs 1 pod";
+export const BUDGET = "cannot evict pod apps/database-0: disruption budget database needs 1 pod";
 /** A node that reboots fails this many calls, and then needs as many until its etcd works. */
 const BOOT_CALLS = 4;
 
@@ -107,7 +107,7 @@ export class FakeNode {
   #cancelUpgrade(): void {
     this.refusals--;
     const time = new Date(this.requests.length).toISOString();
-    this.message = `the last upgrade, to v0.6.0, failed: cancelled at ${time}: ${BUDGET}`;
+    this.message = `the last upgrade, to v0.6.0, failed: canceled at ${time}: ${BUDGET}`;
   }
 
   #switchRelease(): void {

@@ -96,14 +96,14 @@ export class FleetNode implements AsyncDisposable {
           }
           if (this.refuses) {
             throw new ConnectError(
-              `error validating installer image "${image}": not found`,
+              `Cannot use installer image "${image}": not found`,
               Code.FailedPrecondition,
             );
           }
           this.#busy = true;
           await this.pulled;
           this.#upgrading = this.#upgrade(image.slice(image.lastIndexOf(":") + 1));
-          return { messages: [{ ack: "Upgrade request received" }] };
+          return { messages: [{ ack: "Upgrade accepted" }] };
         },
         read: async function* (this: FleetNode) {
           yield { bytes: text(`${this.#bootId}\n`) };

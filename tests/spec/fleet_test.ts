@@ -342,7 +342,7 @@ testsWith("etcd", "kube-apiserver")(
       assert.equal(versions(), "v2.0.0 v2.1.0 v2.0.0 v2.0.0");
       const record = status.nodes.find(({ phase }) => phase === "Failed");
       assert.deepEqual([record?.name, record?.reason], ["node-1", "Refused"]);
-      assert.match(record?.message ?? "", /^error validating installer image/);
+      assert.match(record?.message ?? "", /^Cannot use installer image/);
     });
 
     await test.step("a pool holds while a waitFor is false or cannot be read", async () => {

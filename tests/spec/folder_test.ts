@@ -547,7 +547,7 @@ Deno.test("render gives two nodes different extensions from one template", async
   assert.deepEqual(stderr.match(/^.* is \w+/gm), [
     "s.yaml.tpl: the extension iscsi-tools is provided",
     "s.yaml.tpl: the extension i915 is provided",
-    "warning: s.yaml.tpl: the extension drbd is impossible",
+    "warning: s.yaml.tpl: the extension drbd is not supported",
   ]);
 });
 

@@ -281,7 +281,7 @@ Deno.test("maintenance mode rejects ApplyConfiguration and GenerateConfiguration
   );
   for (const { status, messages } of [await replaced, generated]) {
     assert.equal(status?.code, Code.FailedPrecondition, status?.message);
-    assert.match(status.message, /this node has a configuration/);
+    assert.match(status.message, /this node is already configured/);
     assert.deepEqual(messages, []);
   }
   assert.equal(it.running()?.text, text);

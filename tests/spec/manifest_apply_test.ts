@@ -213,7 +213,7 @@ const CASES: Record<string, (cluster: ManifestCluster) => Promise<void>> = {
     const before = await cluster.read(first);
     const lines = await cluster.applyOnNode(deployment("sidecar"));
     assert.deepEqual(await cluster.read(first), before);
-    assert.match(lines.join(), /stays as it is: .*\[name="side"\]\.args$/);
+    assert.match(lines.join(), /was not updated: .*\[name="side"\]\.args$/);
   },
 
   async "a field with two names keeps a user's value"(cluster) {
@@ -238,7 +238,8 @@ const CASES: Record<string, (cluster: ManifestCluster) => Promise<void>> = {
     const recreate = { spec: { strategy: { type: "Recreate", rollingUpdate: null } } };
     await cluster.create(deployment("recreated", {}, recreate.spec));
     assert.deepEqual(await cluster.applyOnNode(deployment("recreated", {}, { strategy })), [
-      "Deployment default/recreated stays as it is: other clients have changed .spec.strategy.type",
+      "Deployment default/recreated was not updated: other clients have changed " +
+      ".spec.strategy.type",
     ]);
   },
 };

@@ -336,8 +336,8 @@ Deno.test("talosctl why tells a machine that is off from a blocked port and a sm
   const cluster = new Cluster();
   delete cluster.answers[W];
   const ping = { name: "ping" };
-  const mtu = { name: "mtu", detail: "packets of 1200 bytes pass" };
-  const tcp = { name: "tcp", detail: "port 50000 does not answer" };
+  const mtu = { name: "mtu", detail: "packets of 1200 bytes get through" };
+  const tcp = { name: "tcp", detail: "port 50000 does not respond" };
   const cases: [Cluster["steps"], RegExp][] = [
     [undefined, /\[node\.unreachable\]\n {2}What: +“timed out”\n/],
     [

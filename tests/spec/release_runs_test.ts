@@ -100,7 +100,7 @@ for (const [name, upgrade] of Object.entries(UPGRADES)) {
     cluster.b.refusals = Infinity;
     const { code, stderr } = await upgrade(cluster, ["--timeout", "3s"]);
     assert.equal(code, 1);
-    assert.match(stderr, /cancelled at \S+ pod apps\/database-0 may not stop[^]*Stopped/);
+    assert.match(stderr, /canceled at \S+ cannot evict pod apps\/database-0[^]*Stopped/);
     assert.deepEqual(cluster.b.requests, ["upgrade, held"]);
     assert.ok(!cluster.b.isHeld);
     assert.deepEqual(cluster.c.requests, []);

@@ -181,5 +181,5 @@ Deno.test("serve refuses a changed release before it opens its port", async () =
   await Deno.writeTextFile(join(release, "vmlinuz-amd64"), "kernal");
   await refuses(/Cannot trust vmlinuz-amd64/);
   await signedFolder(release);
-  await refuses(/signed with another key/);
+  await refuses(/signed with a different key/);
 });

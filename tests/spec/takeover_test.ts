@@ -105,7 +105,7 @@ const CASES: Record<string, (cluster: TakeoverCluster) => Promise<void>> = {
       await assert.rejects(run(cluster, applyTakeover), /runs Talos/);
       assert.match(await removeBinding() ?? "", /runs Talos/);
       cluster.otherMembers = "unknown";
-      assert.match(await removeBinding() ?? "", /may run Talos/);
+      assert.match(await removeBinding() ?? "", /may be running Talos/);
       assert.ok(await cluster.read(binding));
     }
     assert.equal(await removeBinding(), undefined);

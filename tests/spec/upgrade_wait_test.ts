@@ -43,7 +43,7 @@ async function upgrade(state: typeof RUNNING, nodes: readonly string[]): Promise
         if (targetNodes(requestHeader).includes(LOST_NODE)) {
           throw new ConnectError("the connection broke", Code.Unavailable);
         }
-        const ack = { ack: "Upgrade request received" };
+        const ack = { ack: "Upgrade accepted" };
         return {
           messages: responsesPerNode(requestHeader, ack).map((answer) => {
             const hostname = "metadata" in answer ? answer.metadata.hostname : "";
@@ -76,7 +76,7 @@ Deno.test("talosctl upgrade --wait reports the state of the release until it is 
   const permanent = { ...RUNNING, version: "v2", slot: "B" };
   const { code, stdout, stderr } = await upgrade(permanent, [NODE]);
   assert.equal(code, 0, stderr);
-  assert.match(stdout, /Upgrade request received/);
+  assert.match(stdout, /Upgrade accepted/);
   assert.match(
     stderr,
     /10\.0\.0\.1: v1 in slot A is still running\n10\.0\.0\.1: v2 in slot B is permanent/,
@@ -111,7 +111,7 @@ Deno.test("talosctl upgrade --wait names the node whose connection broke, and wa
   const permanent = { ...RUNNING, version: "v2", slot: "B" };
   const { code, stdout, stderr } = await upgrade(permanent, [NODE, LOST_NODE]);
   assert.equal(code, 1);
-  assert.match(stdout, /^10\.0\.0\.1 +Upgrade request received/m);
+  assert.match(stdout, /^10\.0\.0\.1 +Upgrade accepted/m);
   assert.match(stderr, /10\.0\.0\.1: v2 in slot B is permanent/);
   assert.match(stderr, /^10\.0\.0\.3: .*the connection broke/m);
 });

@@ -92,7 +92,7 @@ export async function startCdNode(
   );
   const user = started.use(await Talosctl.administrator(node));
   const file = await user.file("config.yaml", config);
-  await node.vm.until(/maintenance mode: talos\.config names no configuration/, BOOT_MS);
+  await node.vm.until(/maintenance mode: talos\.config /, BOOT_MS);
   const all = started.move();
   return {
     node,

@@ -134,7 +134,7 @@ export async function startDiskNode(
   const user = started.use(await Talosctl.administrator(node));
   if (!saved) {
     await user.file("config.yaml", node.identity.config);
-    await node.vm.until(/maintenance mode: talos\.config names no configuration/, BOOT_MS);
+    await node.vm.until(/maintenance mode: talos\.config /, BOOT_MS);
     const insecure = ["--insecure", "--nodes", node.address];
     // The console has that line before apid has started.
     await until(async () => void await user.print(["disks", ...insecure]), EVENT_MS, node.vm);

@@ -39,7 +39,8 @@ const EFFECTS: Readonly<Record<Applied["mode"], readonly [Mode, string]>> = {
   try: [Mode.TRY, "applied without a reboot"],
 };
 
-const ON_TRIAL = "; the node then checks it, and 'talosctl get configchanges' shows the verdict";
+const ON_TRIAL =
+  "; the node then runs health checks, and 'talosctl get configchanges' shows the result";
 
 /** Serves a request to a node that has a configuration. */
 export async function applyRequest(
@@ -50,7 +51,9 @@ export async function applyRequest(
   const { data, dryRun, skipTrial, skipWorkloadCheck, allowReplacedSecrets } = request;
   const mode = requestedMode(request);
   if (mode === "try") {
-    if (skipTrial) throw invalid("Cannot try the configuration without a trial; set only one");
+    if (skipTrial) {
+      throw invalid("Cannot use try mode and also skip the trial; choose one of the two");
+    }
     const ms = trialMs(request.tryModeTimeout);
     const end = `, and rolled back after ${ms / 1000} s unless it is applied in another mode`;
     const tried = await changes.try(data, ms, { dryRun }, { allowReplacedSecrets });
@@ -75,7 +78,7 @@ export async function applyFirstRequest(
   if (mode === "try" || request.mode === Mode.NO_REBOOT) {
     throw invalid(
       `Cannot apply the first configuration in mode ${Mode[request.mode]}: it may install the ` +
-        "system and reboot, which cannot be undone; use the mode auto",
+        "system and reboot, which cannot be undone; use auto mode",
     );
   }
   const applied = await changes.apply(data, mode, { dryRun, first: true });
@@ -99,7 +102,7 @@ function requestedMode(request: ApplyConfigurationRequest): ApplyMode | "auto" |
   if (byMode === "reboot") return byFlags;
   if (byFlags === "reboot" || byFlags === byMode) return byMode;
   throw invalid(
-    `Cannot apply the configuration: mode ${Mode[request.mode]} contradicts on_reboot or ` +
+    `Cannot apply the configuration: mode ${Mode[request.mode]} conflicts with on_reboot or ` +
       "immediate; set only one of them",
   );
 }
@@ -108,7 +111,9 @@ function requestedMode(request: ApplyConfigurationRequest): ApplyMode | "auto" |
 export function trialMs(timeout: Duration | undefined): number {
   const ms = timeout === undefined ? TRY_MS : durationMs(timeout);
   if (ms >= 1_000 && ms <= MAX_TRY_MS) return ms;
-  throw invalid(`Cannot try the configuration for ${ms} ms: 1 second to 1 day are allowed`);
+  throw invalid(
+    `Cannot try the configuration for ${ms} ms: the timeout must be between 1 second and 1 day`,
+  );
 }
 
 function responseOf(applied: Applied, dryRun: boolean, condition = ""): Response {

@@ -53,14 +53,14 @@ export function bootstrapApi(deps: BootstrapApiDeps): MachineApi<"bootstrap" | "
         await deps.beforeJoining(controlPlanes);
         await deps.services.stop("etcd");
         await deps.data.wipe();
-        deps.log("etcd is stopped and its data is erased, for a restore");
+        deps.log("stopped etcd and erased its data to prepare for a restore");
       }
       return { messages: [{ hadData }] };
     },
     async bootstrap(request, { signal }) {
       const { recoverEtcd, force } = request;
       const wanted = restoreRequest(request);
-      if (running) throw refusal("it is in progress", Code.AlreadyExists);
+      if (running) throw refusal("another bootstrap is in progress", Code.AlreadyExists);
       running = true;
       try {
         await refuseBootstrap(deps, { recoverEtcd, force, signal });
@@ -122,7 +122,7 @@ async function refuseBootstrap(
   if (!hasEtcd()) throw refusal("the node is still booting, try again", Code.FailedPrecondition);
   if (await data.holdsMember()) {
     throw refusal(
-      "the cluster is already bootstrapped: the data directory of etcd has a member",
+      "the cluster is already bootstrapped: this node already has etcd data",
       Code.AlreadyExists,
     );
   }
@@ -132,26 +132,27 @@ async function refuseBootstrap(
   const existing = await findCluster(access, hosts, signal, { needsMajority: recoverEtcd });
   if (existing !== undefined) {
     throw refusal(
-      `the cluster is already bootstrapped: etcd is running at ${existing}. This node joins it when a ` +
-        "majority of its members responds. If they are lost, restore etcd from a snapshot",
+      `the cluster is already bootstrapped: etcd is running at ${existing}. This node will join ` +
+        "once a majority of the members respond. If they are permanently lost, restore etcd from " +
+        "a snapshot",
       Code.AlreadyExists,
     );
   }
   if (recoverEtcd && !await snapshotFile.exists()) {
-    throw refusal("there is no snapshot, upload one first", Code.FailedPrecondition);
+    throw refusal("there is no snapshot on this node; upload one first", Code.FailedPrecondition);
   }
   if (recoverEtcd || force) return;
   if (await deps.wasMember()) throw refusal(WAS_MEMBER, Code.FailedPrecondition);
   if (await access.endpointAnswers(signal)) throw refusal(ENDPOINT_USED, Code.FailedPrecondition);
 }
 
-const WAS_MEMBER = "this node was part of a cluster, and has lost its data. Start the other " +
-  "control planes: it joins them by itself. If none has the data, restore a snapshot with " +
-  '"talosctl bootstrap --recover-from FILE". To give up all data and start an empty cluster, run ' +
-  '"talosctl bootstrap --force"';
+const WAS_MEMBER = "this node was part of a cluster but has lost its data. Start the other " +
+  "control plane nodes, and it will rejoin automatically. If none of them has the data, restore " +
+  'a snapshot with "talosctl bootstrap --recover-from FILE". To discard all data and start an ' +
+  'empty cluster, run "talosctl bootstrap --force"';
 const ENDPOINT_USED = "an API server already responds at cluster.controlPlane.endpoint. This " +
-  'node joins that cluster by itself, and "talosctl logs etcd" shows what prevents it. To start ' +
-  'a separate cluster, change the endpoint, or run "talosctl bootstrap --force"';
+  'node will join that cluster automatically; if it doesn\'t, see "talosctl logs etcd". To start ' +
+  'a separate cluster, change the endpoint or run "talosctl bootstrap --force"';
 
 function refusal(why: string, code: Code): ConnectError {
   return new ConnectError(`Cannot bootstrap: ${why}`, code);

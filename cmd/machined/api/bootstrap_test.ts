@@ -112,7 +112,7 @@ Deno.test("bootstrapApi() fails if etcd keeps exiting after a restore or with fo
       health: { check: () => Promise.reject(new Error("down")) },
     });
     await using node = await setUp({ services });
-    const failure = /etcd does not start: .*panic: page 7/;
+    const failure = /etcd failed to start: .*panic: page 7/;
     await assertRpcError(node.client.bootstrap(request), Code.FailedPrecondition, failure)
       .finally(() => services.stop());
   }
@@ -125,7 +125,7 @@ Deno.test("bootstrapApi() refuses a second bootstrap and keeps the data of the m
   await assertRpcError(
     node.client.bootstrap({}),
     Code.AlreadyExists,
-    /data directory of etcd has a member/,
+    /this node already has etcd data/,
   );
   assert.equal(await Deno.readTextFile(`${node.data.path}/member/wal/0.wal`), "all there is");
   assert.deepEqual(node.starts, [false]);

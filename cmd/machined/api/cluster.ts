@@ -98,7 +98,7 @@ export function lockApi(
   return {
     async lock({ holder, release }, { signal }) {
       if (holder === "" || holder.length > 400) {
-        throw new ConnectError("holder must have 1 to 400 characters", Code.InvalidArgument);
+        throw new ConnectError("holder must be 1 to 400 characters long", Code.InvalidArgument);
       }
       try {
         using etcd = await access.local();
@@ -292,7 +292,8 @@ async function adminKubeconfig({ state, config, clock }: KubeconfigDeps): Promis
   const root = await find(state, RootSecrets, ROOT_K8S) as RootKubernetesSpec | undefined;
   if (!root) {
     throw new ConnectError(
-      "Cannot make a kubeconfig: this node does not have the cluster's CA, ask a control plane node",
+      "Cannot generate a kubeconfig: this node does not have the cluster's CA; use a control " +
+        "plane node",
       Code.FailedPrecondition,
     );
   }

@@ -89,7 +89,7 @@ export function generateApi(
     async generateClientConfiguration({ roles, crtTtl }) {
       const { secrets: { ca }, clusterName } = clusterOf(config.running.value);
       const lifetimeMs = crtTtl ? durationMs(crtTtl) : CLIENT_CERT_MS;
-      if (!(lifetimeMs > 0)) throw invalid("crt_ttl is not positive");
+      if (!(lifetimeMs > 0)) throw invalid("crt_ttl must be positive");
       if (roles.length === 0 || !roles.every((role) => CLIENT_ROLES.some((one) => one === role))) {
         throw invalid(`roles must be one or more of ${CLIENT_ROLES.join(", ")}`);
       }
@@ -130,7 +130,7 @@ export function maintenanceApi(
       if (config.running.value) throw alreadyConfigured();
       const kind = kindOf(request);
       if (kind === "join") {
-        throw invalid("a node in maintenance mode has no cluster that another could join");
+        throw invalid("this node is in maintenance mode, so there is no cluster to join");
       }
       const secrets = await rejectInvalid(() => createSecrets({ now: timeOf(request) }));
       return await generate(request, kind, { secrets, clusterName: "" });
@@ -172,7 +172,7 @@ function timeOf({ overrideTime }: GenerateConfigurationRequest): Date {
 function clusterOf(running: RunningConfig | undefined): Cluster {
   if (!running) {
     throw new ConnectError(
-      "Cannot generate a configuration: this node has none itself",
+      "Cannot generate a configuration: this node is not configured yet",
       Code.FailedPrecondition,
     );
   }
@@ -194,11 +194,11 @@ function clusterOf(running: RunningConfig | undefined): Cluster {
 
 function kindOf({ configVersion, machineConfig }: GenerateConfigurationRequest): ConfigKind {
   if (configVersion !== "v1alpha1") {
-    throw invalid(`config version ${JSON.stringify(configVersion)} is not known`);
+    throw invalid(`unknown config version ${JSON.stringify(configVersion)}`);
   }
   const kind = KINDS[machineConfig?.type ?? MachineType.TYPE_UNKNOWN];
   if (kind === undefined) {
-    throw invalid("machine_config.type is not one of init, controlplane, join");
+    throw invalid("machine_config.type must be init, controlplane or join");
   }
   return kind;
 }

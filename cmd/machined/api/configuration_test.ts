@@ -431,7 +431,11 @@ Deno.test("try() rolls back a configuration unless it is confirmed in time", asy
   assert.equal(config.running.value?.config.cluster.clusterName, "other");
   await clock.advance(1_000);
   assert.deepEqual(config.running.value, running);
-  await assertRpcError(configClient.confirm({}), Code.FailedPrecondition, /none is being tried/);
+  await assertRpcError(
+    configClient.confirm({}),
+    Code.FailedPrecondition,
+    /no configuration is on trial/,
+  );
   await configClient.try(short);
   // A second trial replaces the first one.
   await configClient.try({
@@ -476,7 +480,7 @@ Deno.test("try() refuses changes that need a reboot without STATE, and invalid t
     await assertRpcError(
       configClient.try({ data: bytes(renamed(text)), timeout: durationFromMs(ms) }),
       Code.InvalidArgument,
-      /1 second to 1 day/,
+      /between 1 second and 1 day/,
     );
   }
   assert.equal(config.running.value, running);

@@ -74,7 +74,7 @@ export async function findContainer(
   id: string,
 ): Promise<ContainerEntry> {
   const entry = (await listContainers(deps, scope)).find((candidate) => candidate.id === id);
-  if (!entry) throw new ConnectError(`container "${id}" not found`, Code.NotFound);
+  if (!entry) throw new ConnectError(`there is no container "${id}" on this node`, Code.NotFound);
   return entry;
 }
 

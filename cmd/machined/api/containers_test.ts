@@ -80,7 +80,7 @@ Deno.test("containersApi() kills only the given container", async () => {
   await assertRpcError(
     client.restart({ ...SYSTEM, id: "nobody" }),
     Code.NotFound,
-    /container "nobody" not found/,
+    /there is no container "nobody"/,
   );
 });
 
@@ -101,6 +101,6 @@ Deno.test("logsApi() returns NotFound for a container without a log", async () =
   await assertRpcError(
     collect(client.logs({ ...PODS, id: POD, tailLines: -1 })),
     Code.NotFound,
-    /keeps no log/,
+    /has no log/,
   );
 });

@@ -87,7 +87,7 @@ Deno.test(
     assert.deepEqual([device.entries.size, device.errors], [0, []]);
     const self = await copy(`/proc/self/task/${Deno.pid}`);
     assert.ok(
-      self.errors.some((error) => /mem of proc is not readable/.test(error)),
+      self.errors.some((error) => /proc file mem is not readable/.test(error)),
       self.errors[0],
     );
     assert.ok([...self.entries.keys()].some((name) => name === "status"), "the rest is there");

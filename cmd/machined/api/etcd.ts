@@ -73,7 +73,7 @@ export function etcdApi(deps: EtcdApiDeps): EtcdApi {
   let isReadingDisk = false;
   async function* readDisk(signal: AbortSignal) {
     if (isReadingDisk) {
-      const message = "Cannot copy the data of etcd: another copy is in progress, try again";
+      const message = "Cannot copy etcd's data: another copy is in progress, try again";
       throw new ConnectError(message, Code.FailedPrecondition);
     }
     isReadingDisk = true;
@@ -208,7 +208,7 @@ const ANSWER_MS = 5_000;
  * member that is only slow.
  */
 function requireAdmin(context: Pick<HandlerContext, "requestHeader">): void {
-  const denied = roleFault("A snapshot from the disk", ["os:admin"], callOrigin(context).roles);
+  const denied = roleFault("Taking a snapshot from disk", ["os:admin"], callOrigin(context).roles);
   if (denied !== undefined) throw new ConnectError(denied, Code.PermissionDenied);
 }
 
@@ -260,7 +260,7 @@ function findMember(members: readonly Member[], name: string): Member {
 export function refuseWorker({ isControlPlane }: Pick<EtcdApiDeps, "isControlPlane">): void {
   if (isControlPlane()) return;
   throw new ConnectError(
-    "Cannot query etcd: it does not run on workers, ask a control plane node",
+    "Cannot query etcd: it does not run on workers; use a control plane node",
     Code.FailedPrecondition,
   );
 }
@@ -274,7 +274,8 @@ async function apiError({ data }: EtcdApiDeps, cause: unknown): Promise<ConnectE
     return new ConnectError(message, Code.Unavailable, undefined, undefined, cause);
   }
   return new ConnectError(
-    "Cannot query etcd: it has not started on this node, which waits for a bootstrap or to join",
+    "Cannot query etcd: it has not started because this node is waiting to be bootstrapped or to " +
+      "join the cluster",
     Code.FailedPrecondition,
     undefined,
     undefined,

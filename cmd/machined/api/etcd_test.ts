@@ -140,7 +140,7 @@ testWithEtcd("etcdApi() on a worker refers to the control planes", async () => {
   await using node = await setUp({ worker: true });
   const { client } = node;
   for (const call of [() => client.etcdMemberList({}), () => client.etcdLeaveCluster({})]) {
-    await assertRpcError(call(), Code.FailedPrecondition, /ask a control plane node/);
+    await assertRpcError(call(), Code.FailedPrecondition, /use a control plane node/);
   }
 });
 
@@ -152,7 +152,7 @@ testWithEtcd("etcdApi() on a node without a member explains what is missing", as
   await assertRpcError(
     node.client.etcdStatus({}),
     Code.FailedPrecondition,
-    /waits for a bootstrap/,
+    /waiting to be bootstrapped/,
   );
   await assertRpcError(
     node.client.etcdRecover((async function* () {})()),

@@ -160,7 +160,7 @@ export function copyApi({ calls }: FilesDeps): MachineApi<"copy"> {
       // Without a path, walk() would visit the whole filesystem.
       const root = absolutePath("copy", rootPath);
       if (copies >= MAX_COPIES) {
-        const state = `${MAX_COPIES} copies are running`;
+        const state = `${MAX_COPIES} copies are already running`;
         throw new ConnectError(`Cannot copy "${rootPath}": ${state}`, Code.ResourceExhausted);
       }
       copies++;
@@ -262,7 +262,7 @@ async function readWhole(path: string, chunks: AsyncIterable<Uint8Array>): Promi
   for await (const chunk of chunks) {
     size += chunk.length;
     if (size > MAX_UNSIZED_BYTES) {
-      const state = `it has no size and more than ${MAX_UNSIZED_BYTES} bytes`;
+      const state = `its size is unknown and exceeds ${MAX_UNSIZED_BYTES} bytes`;
       throw new ConnectError(`Cannot copy "${path}": ${state}`, Code.OutOfRange);
     }
     parts.push(chunk);
@@ -288,7 +288,7 @@ async function fill(
       await writer.write(part);
       if (left === 0) break;
     }
-    if (left > 0) fault = new Error(`it became ${left} bytes shorter`);
+    if (left > 0) fault = new Error(`the file shrank by ${left} bytes`);
   } catch (error) {
     fault = error;
   }

@@ -180,13 +180,13 @@ for (
       what: "an unknown config version",
       request: { ...REQUEST, configVersion: "v2" },
       code: Code.InvalidArgument,
-      says: /config version "v2" is not known/,
+      says: /unknown config version "v2"/,
     },
     {
       what: "a request without a machine type",
       request: { ...REQUEST, machineConfig: {} },
       code: Code.InvalidArgument,
-      says: /machine_config\.type is not one of/,
+      says: /machine_config\.type must be init/,
     },
     {
       what: "a request without an endpoint",

@@ -17,7 +17,7 @@ export function imagesApi(
     if (namespace === ImageNamespace.NS_CRI) return containers.pods;
     if (namespace === ImageNamespace.NS_SYSTEM) return containers.containerd;
     throw new ConnectError(
-      "Cannot use images: name the namespace cri or system",
+      "Cannot access images: the namespace must be cri or system",
       Code.InvalidArgument,
     );
   };

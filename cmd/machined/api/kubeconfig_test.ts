@@ -41,7 +41,7 @@ Deno.test("kubeconfigApi() on a node without the CA refers to the control planes
   const deps = { state: new MemoryState(), config: new ConfigStore(), clock: { now: () => 0 } };
   await assert.rejects(collect(clientOf(kubeconfigApi(deps)).kubeconfig({})), (error) => {
     assert.ok(error instanceof ConnectError && error.code === Code.FailedPrecondition);
-    assert.match(error.rawMessage, /ask a control plane node/);
+    assert.match(error.rawMessage, /use a control plane node/);
     return true;
   });
 });

@@ -45,7 +45,7 @@ export function powerApi(
     if (force && power.hurry?.(work, "API")) return { messages: [{}] };
     refuseDuringWork({ power }, action);
     const request = () => power.request(work, "API");
-    const remedy = `'talosctl ${work} --force' ignores disruption budgets`;
+    const remedy = `'talosctl ${work} --force' ignores PodDisruptionBudgets`;
     if (force) request();
     else await whenDrained({ power }, work, { action, remedy }, request);
     return { messages: [{}] };
@@ -93,11 +93,11 @@ export function lifecycleApi(
     }
   };
   const refuseWhileBusy = (what: string, sequence: string | undefined) => {
-    const work = power.work ?? sequence ?? (power.requested ? "a reboot or shutdown" : undefined);
+    const work = power.work ?? sequence ?? (power.requested ? "reboot or shutdown" : undefined);
     if (work === undefined) return;
     // Unavailable makes clients retry.
     throw new ConnectError(
-      `Cannot ${what}: the machine is busy with ${work}, try again later`,
+      `Cannot ${what}: the node is busy with another operation (${work}), try again later`,
       Code.Unavailable,
     );
   };
@@ -119,14 +119,14 @@ export function lifecycleApi(
           deps.log(`repair of ${disk} requested by API: image "${image}", keeps all data`);
           const installer = await fetchInstaller(deps, image, signal);
           runUntilReboot(deps, deps.sequences.repair({ disk, installer }), {});
-          return { messages: [{ ack: "Upgrade request received" }] };
+          return { messages: [{ ack: "Upgrade accepted" }] };
         }
         const slots = slotsOf(deps, "upgrade", force ? "" : REPAIR_HINT);
         if (deps.fallbackFault) throw precondition(`Cannot upgrade: ${deps.fallbackFault}`);
         if (deps.releases.onTrial) {
           throw precondition(
-            "Cannot upgrade: the running release is on trial, and the upgrade would replace the last one that " +
-              "worked; reboot to return to that one",
+            "Cannot upgrade: the running release is still on trial, and upgrading would " +
+              "overwrite the last working release; reboot to roll back to that release",
           );
         }
         const fault = preserve ? undefined : deps.resetFault(["EPHEMERAL"]);
@@ -135,7 +135,7 @@ export function lifecycleApi(
         deps.log(`upgrade requested by API: image "${image}", ${effect} EPHEMERAL`);
         const request = { slots, image, preserve, stage, force, skipWorkloadCheck };
         await startUpgrade(deps, { ...request, signal, timeoutMs });
-        return { messages: [{ ack: "Upgrade request received" }] };
+        return { messages: [{ ack: "Upgrade accepted" }] };
       });
     },
     async rollback() {
@@ -166,34 +166,37 @@ export function lifecycleApi(
     async reset({ graceful, reboot, systemPartitionsToWipe }, { signal }) {
       refuseDuringWork(deps, "reset");
       if (power.requested) {
-        throw precondition("Cannot reset: the machine is rebooting or shutting down");
+        throw precondition("Cannot reset: the node is rebooting or shutting down");
       }
       const labels = systemPartitionsToWipe.filter(({ wipe }) => wipe).map(({ label }) => label);
       // An empty list means the whole disk, but a request with partitions must not erase all of it.
       if (labels.length === 0 && systemPartitionsToWipe.length > 0) {
         throw new ConnectError(
-          "Cannot reset: `wipe` is false for all partitions; to erase something, " +
-            `${COPY_VAR}, and then set it for at least one, or name no partitions to erase the ` +
-            "whole disk",
+          "Cannot reset: `wipe` is false for every partition; to erase data from the node, first " +
+            `${COPY_VAR}, then set \`wipe\` for at least one partition, or list no partitions to ` +
+            "erase the whole disk",
           Code.InvalidArgument,
         );
       }
       const unknown = labels.find((label) => !RESET_LABELS.some((known) => known === label));
       if (unknown !== undefined) {
-        throw new ConnectError(`label "${unknown}" is not supported`, Code.InvalidArgument);
+        throw new ConnectError(
+          `Cannot reset: unknown partition "${unknown}"; use one of ${RESET_LABELS.join(", ")}`,
+          Code.InvalidArgument,
+        );
       }
       const fault = deps.resetFault(labels);
       if (fault !== undefined) throw precondition(fault);
       refuseDuringConfigTrial(deps, "reset");
       return await exclusively("reset", async () => {
         if (graceful) await refusing(() => deps.checkLeave(signal));
-        else deps.log("reset is not graceful: the health of etcd is not checked");
+        else deps.log("reset is not graceful: skipping the etcd health check");
         deps.log(`reset requested by API: ${labels.join(", ") || "the whole disk"}`);
         const start = () =>
           runUntilReboot(deps, deps.sequences.reset({ graceful, reboot, labels }), {
             unlocked: true,
           });
-        const remedy = `to reset the machine anyway, ${COPY_VAR} and use --graceful=false`;
+        const remedy = `to reset the node anyway, ${COPY_VAR} and use --graceful=false`;
         if (graceful) await whenDrained(deps, "reset", { action: "reset", remedy }, start);
         else start();
         return { messages: [{}] };
@@ -206,20 +209,20 @@ export function lifecycleApi(
 function refuseDuringConfigTrial({ config }: LifecycleDeps, what: string): void {
   if (!config.rebootsUnlessConfirmed) return;
   throw precondition(
-    `Cannot ${what}: the node reboots at the end of the trial of its configuration; keep it with ` +
-      "'talosctl apply-config --confirm', or wait until it is rolled back",
+    `Cannot ${what}: a configuration is on trial, and the node will reboot when the trial ends; ` +
+      "keep it with 'talosctl apply-config --confirm', or wait until it is rolled back",
   );
 }
 
 const REPAIR_HINT =
-  "; if the disk does not start, 'talosctl upgrade --force' writes its boot partition again, " +
-  "and keeps all data";
+  "; if the disk does not boot, 'talosctl upgrade --force' rewrites its boot partition and keeps " +
+  "all data";
 
 function slotsOf({ releases }: LifecycleDeps, what: string, hint = ""): Slots {
   if (releases.slots) return releases.slots;
   throw precondition(
-    `Cannot ${what}: this machine was not started from an installed release; put its disk first in the ` +
-      `boot order of the firmware, and reboot${hint}`,
+    `Cannot ${what}: this machine did not boot from an installed release; put its disk first in ` +
+      `the firmware's boot order and reboot${hint}`,
   );
 }
 
@@ -256,8 +259,8 @@ async function checkLeave(machine: Machine, signal: AbortSignal): Promise<void> 
   const isStarting = sequencer.running !== undefined && services.find("etcd") === undefined;
   if (running && isControlPlane(running) && isStarting) {
     throw new Error(
-      "Cannot reset: the node is still starting, and does not know yet whether it is a member of etcd; try " +
-        `again later, or ${copyDevice("/dev/disk/by-partlabel/EPHEMERAL")} and use ` +
+      "Cannot reset: the node is still starting and does not know yet whether it is an etcd " +
+        `member; try again later, or ${copyDevice("/dev/disk/by-partlabel/EPHEMERAL")} and use ` +
         "--graceful=false to reset it without leaving etcd",
     );
   }
@@ -270,7 +273,7 @@ async function checkLeave(machine: Machine, signal: AbortSignal): Promise<void> 
     await checkQuorum(client, { at, preserve: true, what: "a reset" }, signal);
   } catch (cause) {
     throw new Error(
-      `${messageOf(cause)}; to reset the machine anyway, ${COPY_VAR} and use --graceful=false`,
+      `${messageOf(cause)}; to reset the node anyway, ${COPY_VAR} and use --graceful=false`,
       { cause },
     );
   }

@@ -83,7 +83,7 @@ Deno.test("upgrade() verifies the given image, then runs the sequence with the l
   await using disk = await TestDisk.make();
   const { done, orders, client } = setUp(disk.booted("a"));
   const { messages } = await client.upgrade({ image: "registry/installer:v2.0.0", preserve: true });
-  assert.equal(messages[0]?.ack, "Upgrade request received");
+  assert.equal(messages[0]?.ack, "Upgrade accepted");
   assert.deepEqual(done, ["fetch registry/installer:v2.0.0", "upgrade"]);
   const [order] = orders as [UpgradeOrder & LeaveOrder];
   assert.deepEqual([order.preserve, order.healthyParts], [true, { services: ["kubelet"] }]);
@@ -153,13 +153,13 @@ Deno.test("upgrade() runs no sequence if the image is refused", async () => {
   await using disk = await TestDisk.make();
   const { done, client } = setUp(disk.booted("a"), {
     installer: {
-      fetch: () => Promise.reject(new Error('error validating installer image "x": corrupt')),
+      fetch: () => Promise.reject(new Error('Cannot use installer image "x": corrupt')),
       forget: async () => {},
     },
   });
   await assert.rejects(
     client.upgrade({ image: "x" }),
-    refused(/^error validating installer image/),
+    refused(/^Cannot use installer image/),
   );
   assert.deepEqual(done, []);
 });
@@ -180,7 +180,8 @@ Deno.test("upgrade() is refused if etcd would lose its quorum, unless it is forc
 
 Deno.test("upgrade() and rollback() are refused on a machine that was not started from a slot", async () => {
   const { client } = setUp(undefined);
-  const message = /was not started from an installed release; put its disk first in the boot order/;
+  const message =
+    /did not boot from an installed release; put its disk first in the firmware's boot order/;
   await assert.rejects(client.upgrade({ image: "x" }), refused(message));
   await assert.rejects(client.rollback({}), refused(message));
 });
@@ -188,7 +189,7 @@ Deno.test("upgrade() and rollback() are refused on a machine that was not starte
 Deno.test("upgrade() with force repairs the disk of a machine that was started from other media", async () => {
   const systemDisk = async () => "/dev/vda";
   const { done, client } = setUp(undefined, { systemDisk });
-  await assert.rejects(client.upgrade({}), refused(/if the disk does not start, .*--force/));
+  await assert.rejects(client.upgrade({}), refused(/if the disk does not boot, .*--force/));
   assert.deepEqual(done, []);
   await client.upgrade({ image: "x", force: true });
   assert.deepEqual(done, ["fetch x", "repair /dev/vda with x"]);
@@ -204,7 +205,7 @@ Deno.test("upgrade() does not replace the last release that worked while the run
   const { done, client } = setUp(undefined, {
     releases: { slots: disk.booted("b"), onTrial: true },
   });
-  await assert.rejects(client.upgrade({ image: "x", force: true }), refused(/is on trial/));
+  await assert.rejects(client.upgrade({ image: "x", force: true }), refused(/is still on trial/));
   assert.deepEqual(done, []);
 });
 
@@ -219,7 +220,7 @@ Deno.test("upgrade() and reset() are refused while an unconfirmed configuration 
   await using disk = await TestDisk.make();
   const config = { rebootsUnlessConfirmed: true };
   const { done, client } = setUp(disk.booted("a"), { config });
-  const message = /reboots at the end of the trial of its configuration; keep it with/;
+  const message = /will reboot when the trial ends; keep it with/;
   await assert.rejects(client.upgrade({ image: "x" }), refused(message));
   await assert.rejects(client.reset({ graceful: false }), refused(message));
   assert.deepEqual(done, []);
@@ -235,7 +236,10 @@ Deno.test("reset() and upgrade() are not interrupted by a reboot or by each othe
     await assert.rejects(machine.reboot({}), refused(message));
     await assert.rejects(machine.shutdown({}), refused(message));
     await assert.rejects(client.reset({}), refused(message));
-    const busy = refused(new RegExp(`the machine is busy with ${work}`), Code.Unavailable);
+    const busy = refused(
+      new RegExp(`the node is busy with another operation \\(${work}\\)`),
+      Code.Unavailable,
+    );
     await assert.rejects(client.upgrade({}), busy);
     await assert.rejects(client.rollback({}), busy);
     assert.equal(orders.length, 1);
@@ -249,7 +253,7 @@ Deno.test("reset() is refused when the machine reboots, and a refused reset does
   });
   await assert.rejects(client.reset({ graceful: true }), refused(/not healthy/));
   await clientOf(powerApi({ power })).reboot({});
-  await assert.rejects(client.reset({}), refused(/the machine is rebooting or shutting down$/));
+  await assert.rejects(client.reset({}), refused(/the node is rebooting or shutting down$/));
   assert.deepEqual(orders, []);
 });
 
@@ -257,7 +261,7 @@ Deno.test("upgrade() is refused while a sequence runs", async () => {
   await using disk = await TestDisk.make();
   const sequencer = { running: "boot", run: () => Promise.resolve() };
   const { client } = setUp(disk.booted("a"), { sequencer });
-  const busy = refused(/the machine is busy with/, Code.Unavailable);
+  const busy = refused(/the node is busy with/, Code.Unavailable);
   await assert.rejects(client.upgrade({ image: "x" }), busy);
 });
 
@@ -390,7 +394,7 @@ Deno.test("rollback() selects the other release and reboots, or fails if there i
   await using one = await TestDisk.make();
   await assert.rejects(
     setUp(one.booted("a")).client.rollback({}),
-    refused(/slot B holds no release/),
+    refused(/slot B is empty/),
   );
   await using two = await TestDisk.make({ upgraded: true });
   const { done, client } = setUp(two.booted("b"));
@@ -402,7 +406,10 @@ Deno.test("rollback() interrupts a boot that hangs, but not a staged upgrade", a
   await using disk = await TestDisk.make({ upgraded: true });
   const busyWith = (running: string) => ({ sequencer: { running, run: () => Promise.resolve() } });
   const staged = setUp(disk.booted("b"), busyWith("install"));
-  const busy = refused(/the machine is busy with install, try again later$/, Code.Unavailable);
+  const busy = refused(
+    /the node is busy with another operation \(install\), try again later$/,
+    Code.Unavailable,
+  );
   await assert.rejects(staged.client.rollback({}), busy);
   const { done, client } = setUp(disk.booted("b"), busyWith("boot"));
   await client.rollback({});
@@ -428,7 +435,7 @@ Deno.test("reset() accepts only the labels of system partitions", async () => {
   const spec = (label: string, wipe = true) => ({ label, wipe });
   await assert.rejects(
     client.reset({ systemPartitionsToWipe: [spec("DATA")] }),
-    refused(/^label "DATA" is not supported$/, Code.InvalidArgument),
+    refused(/^Cannot reset: unknown partition "DATA"; use one of /, Code.InvalidArgument),
   );
   await client.reset({ systemPartitionsToWipe: [spec("EPHEMERAL"), spec("STATE", false)] });
   await assert.rejects(client.reset({ graceful: true }), refused(/interrupt the running reset/));
@@ -448,7 +455,7 @@ Deno.test("reset() with partitions that all have `wipe: false` does not erase th
   const { orders, client } = setUp(undefined);
   await assert.rejects(
     client.reset({ systemPartitionsToWipe: [{ label: "EPHEMERAL", wipe: false }] }),
-    refused(/`wipe` is false for all partitions/, Code.InvalidArgument),
+    refused(/`wipe` is false for every partition/, Code.InvalidArgument),
   );
   assert.deepEqual(orders, []);
   await client.reset({});

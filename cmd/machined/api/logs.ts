@@ -32,7 +32,7 @@ export function logsApi({ logs, bootLogs, isService, inventory }: LogsDeps): Mac
       }
       if (namespace !== SYSTEM_NAMESPACE && id !== "kubelet") {
         const entry = await findContainer({ inventory }, { namespace, driver }, id);
-        if (!entry.logPath) throw new ConnectError(`container "${id}" keeps no log`, Code.NotFound);
+        if (!entry.logPath) throw new ConnectError(`container "${id}" has no log`, Code.NotFound);
         const range = { lines: tailLines, follow };
         for await (const bytes of readLogFile(await entry.logPath(), range, signal)) {
           yield { bytes };

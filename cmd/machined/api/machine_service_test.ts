@@ -201,7 +201,7 @@ Deno.test(
     await assertRpcError(
       client.serviceStart({ id: "x" }),
       Code.NotFound,
-      /^service "x" is not defined$/,
+      /^there is no service "x" on this node$/,
     );
   },
 );
@@ -286,7 +286,11 @@ Deno.test("machineService() returns NotFound for an unknown log or container", l
     Code.NotFound,
     /^log "nosuch" was not registered$/,
   );
-  await assertRpcError(logs("k8s.io", "pod"), Code.NotFound, /^container "pod" not found$/);
+  await assertRpcError(
+    logs("k8s.io", "pod"),
+    Code.NotFound,
+    /^there is no container "pod" on this node$/,
+  );
   await assertRpcError(
     logs("k8s.io", "kubelet"),
     Code.NotFound,
@@ -365,7 +369,7 @@ Deno.test(
       while (!(await events.next()).done);
     }, (error) => {
       assert.equal((error as ConnectError).code, Code.DataLoss);
-      assert.match((error as ConnectError).rawMessage, /published unread after event/);
+      assert.match((error as ConnectError).rawMessage, /events behind after event/);
       return true;
     });
     disconnect.abort();

@@ -67,7 +67,10 @@ async function checkOpened(
   const real = await calls.run(what, () => readlink(`/proc/self/fd/${handle.fd}`));
   mustBeReadable(path, real, stats, mounts);
   if (stats.dev !== before.dev || stats.ino !== before.ino) {
-    throw new ConnectError(`Cannot ${what}: it was replaced meanwhile`, Code.Aborted);
+    throw new ConnectError(
+      `Cannot ${what}: the file was just replaced`,
+      Code.Aborted,
+    );
   }
   return new OpenFile({ calls, path, handle, stats, unsized: isUnsized(real, mounts) });
 }
@@ -213,7 +216,7 @@ export class BlockingCalls {
         // Otherwise, the queue would grow while a filesystem hangs.
         const place = this.#waiting.indexOf(begin);
         if (place >= 0) this.#waiting.splice(place, 1);
-        const state = `no answer within ${deadlineMs} ms`;
+        const state = `no response within ${deadlineMs} ms`;
         reject(new ConnectError(`Cannot ${what}: ${state}`, Code.DeadlineExceeded));
       });
       this.#enter(begin);
@@ -239,8 +242,8 @@ export class BlockingCalls {
 /** The status code and message for each errno. */
 const SYSTEM_ERRORS: Record<string, [Code, string]> = {
   ENOENT: [Code.NotFound, "no such file or directory"],
-  ENOTDIR: [Code.NotFound, "a part of the path is not a directory"],
-  ENAMETOOLONG: [Code.InvalidArgument, "the path or a part of it is too long"],
+  ENOTDIR: [Code.NotFound, "a component of the path is not a directory"],
+  ENAMETOOLONG: [Code.InvalidArgument, "the path or one of its components is too long"],
   ELOOP: [Code.InvalidArgument, "too many symbolic links"],
   EACCES: [Code.PermissionDenied, "permission denied"],
   EPERM: [Code.PermissionDenied, "operation not permitted"],
@@ -280,12 +283,13 @@ export function refusal(path: string, mounts: readonly MountInfo[]): string | un
   const mount = mountOf(path, mounts);
   if (!mount) return undefined;
   if (REFUSED_FILESYSTEMS.has(mount.type)) {
-    return `files of ${mount.type} are not readable through the API`;
+    return `files on ${mount.type} are not readable through the API`;
   }
   if (mount.type !== "proc") return undefined;
   const inside = join(mount.root, path.slice(mount.target.length)).replace(/\/$/, "");
   if (!REFUSED_PROC_FILES.some((pattern) => pattern.test(inside))) return undefined;
-  return `${inside.slice(inside.lastIndexOf("/") + 1)} of proc is not readable through the API`;
+  return `the proc file ${inside.slice(inside.lastIndexOf("/") + 1)} is not readable through the ` +
+    "API";
 }
 
 /** Returns whether the size from stat(2) is meaningless for the file at `path`. */
@@ -306,7 +310,7 @@ export function absolutePath(operation: string, path: string): string {
     );
   };
   if (!path.startsWith("/")) throw refuse("the path must be absolute");
-  if (path.includes("\0")) throw refuse("the path has a zero byte");
+  if (path.includes("\0")) throw refuse("the path contains a NUL byte");
   if (new TextEncoder().encode(path).length >= MAX_PATH_BYTES) throw refuse("the path is too long");
   const plain = normalize(path);
   return plain.length > 1 && plain.endsWith("/") ? plain.slice(0, -1) : plain;

@@ -27,7 +27,7 @@ systemClock.sleep = (ms, signal) =>
 const DATABASE = {
   metadata: { name: "database-0", namespace: "apps", ownerReferences: [{ kind: "StatefulSet" }] },
 };
-const BLOCKED = /pod apps\/database-0 may not stop: its budget; .*--(force|graceful=false)/;
+const BLOCKED = /cannot evict pod apps\/database-0: its budget; .*--(force|graceful=false)/;
 
 /** A control plane with one pod. Its sequences end after the drain. */
 async function makeNode(
@@ -170,7 +170,10 @@ Deno.test("a node without an API server reboots, and upgrades only with force", 
   await using node = await makeNode({ isApiUp: false });
   await node.client.upgrade({ image: "x" });
   await until("ended", () => node.power.work === undefined);
-  assert.match((await node.slots.record())?.cause ?? "", /budgets cannot be checked: connection/);
+  assert.match(
+    (await node.slots.record())?.cause ?? "",
+    /cannot check PodDisruptionBudgets: connection/,
+  );
   await node.client.reboot({});
   await node.reach("reboot");
   await using other = await makeNode({ isApiUp: false });
@@ -185,7 +188,7 @@ Deno.test("upgrade() waits for a budget as long as a client holds the drain", as
   await node.client.upgrade({ image: "x" });
   await until("15 minutes", () => nowMs - startMs > 15 * 60_000 || node.power.work === undefined);
   assert.deepEqual(node.steps, ["cordon"]);
-  assert.equal(await node.hold(60_000), "pod apps/database-0 may not stop: its budget");
+  assert.equal(await node.hold(60_000), "cannot evict pod apps/database-0: its budget");
   node.allow();
   await node.reach("upgrade");
   assert.deepEqual(node.steps, ["cordon", "evict", "upgrade"]);
@@ -202,13 +205,13 @@ Deno.test("upgrade() is cancelled as soon as its client ends the hold", async ()
   await node.reach("report");
   assert.ok(nowMs - endMs < 60_000);
   assert.deepEqual(node.steps, ["cordon", "uncordon", "report"]);
-  assert.match((await node.slots.record())?.cause ?? "", /^cancelled at \S+: pod \S+ may not stop/);
+  assert.match((await node.slots.record())?.cause ?? "", /^canceled at \S+: cannot evict pod \S+/);
 });
 
 Deno.test("reboot() leaves the node cordoned after a refusal, until the hold expires", async () => {
   await using node = await makeNode();
   await node.hold(60_000);
-  await assert.rejects(node.client.reboot({}), /Cannot reboot: pod \S+ may not stop/);
+  await assert.rejects(node.client.reboot({}), /Cannot reboot: cannot evict pod \S+/);
   await assert.rejects(node.client.reboot({}), BLOCKED);
   // A rollout retries a step only if this count has risen.
   const { messages } = await node.client.holdDrain({ duration: { seconds: 60n } });

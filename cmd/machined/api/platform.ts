@@ -6,7 +6,7 @@ import { precondition } from "../config/refusals.ts";
 import { featureFault, type Platform } from "../process/platform.ts";
 import type { MachineApi } from "./handlers.ts";
 
-const NEW_IMAGE = "create the cluster again from the other image";
+const NEW_IMAGE = "recreate the cluster from the image you want to run";
 
 /** For each method: the feature that it needs, what it does, and the remedy. */
 const METHODS = {

@@ -43,9 +43,8 @@ export function parseTarget(text: string): ProbeTarget {
     (isUrl ? /^https?:$/.test(url.protocol) : url.pathname + url.search + url.hash === "");
   if (!isValid) {
     throw new ConnectError(
-      `Cannot probe "${
-        hideLogins(text)
-      }": give HOST, HOST:PORT, or a URL with http or https and without a login`,
+      `Cannot probe "${hideLogins(text)}": expected HOST, HOST:PORT, or an http or https URL ` +
+        "without credentials",
       Code.InvalidArgument,
     );
   }
@@ -104,10 +103,10 @@ async function* steps(
       return yield {
         name: "name",
         detail,
-        remedy: "check the name, and machine.network.nameservers",
+        remedy: "check the name and machine.network.nameservers",
       };
     }
-    yield { name: "name", detail: `${host} is ${address}` };
+    yield { name: "name", detail: `${host} resolves to ${address}` };
   }
   yield routeStep(address);
   yield* pingSteps(address, target, signal);
@@ -158,13 +157,13 @@ async function* pingSteps(
   const startMs = performance.now();
   let passing: number = PACKET_BYTES.least;
   if (await pingRepeatedly(address, passing, LIMIT_MS.ping, signal) !== "answered") {
-    const remedy = "the host is off, or pings are dropped; add a port to test TCP";
+    const remedy = "the host is down or pings are blocked; add a port to test TCP";
     return yield port === undefined
-      ? { name: "ping", detail: "no answer", remedy }
-      : { name: "ping", detail: "no answer, so the MTU is not tested" };
+      ? { name: "ping", detail: "no response", remedy }
+      : { name: "ping", detail: "no response, so the MTU was not tested" };
   }
   const answerMs = Math.ceil(performance.now() - startMs);
-  yield { name: "ping", detail: `answers within ${answerMs} ms` };
+  yield { name: "ping", detail: `responds within ${answerMs} ms` };
   const limitMs = Math.min(LIMIT_MS.largePing + 2 * answerMs, LIMIT_MS.ping);
   let failing = { bytes: PACKET_BYTES.most + 1, isLost: false };
   while (failing.bytes - passing > 1) {
@@ -173,15 +172,16 @@ async function* pingSteps(
     if (result === "answered") passing = bytes;
     else failing = { bytes, isLost: result === "lost" };
   }
-  const detail = `packets of ${passing} bytes pass`;
+  const detail = `packets of ${passing} bytes get through`;
   if (!failing.isLost) return yield { name: "mtu", detail };
   yield {
     name: "mtu",
-    detail: `${detail}, and larger ones are lost without notice`,
+    detail: `${detail}, but larger ones are silently dropped`,
     // Many web servers drop large pings, and the request shows whether that matters.
-    ...url
-      ? {}
-      : { remedy: "give all links on the way the same MTU, unless the host only limits pings" },
+    ...url ? {} : {
+      remedy: "set the same MTU on all links along the path, unless the host only limits ping " +
+        "sizes",
+    },
   };
 }
 
@@ -194,18 +194,18 @@ async function tcpStep(address: string, port: number, signal: AbortSignal): Prom
   } catch (error) {
     if (signal.aborted) {
       return step(
-        `port ${port} does not answer`,
-        "a firewall drops the packets, or the host is off",
+        `port ${port} does not respond`,
+        "a firewall is dropping the packets, or the host is down",
       );
     }
     return codeOf(error) === "ECONNREFUSED"
       ? step(
         `port ${port} is closed`,
-        "nothing listens there, or a firewall rejects the connection",
+        "nothing is listening on that port, or a firewall rejects the connection",
       )
       : step(
         `port ${port} cannot be reached: ${codeOf(error)}`,
-        "check that the host is on, and the routers on the way",
+        "check that the host is up, and check the routers along the path",
       );
   } finally {
     socket.destroy();
@@ -213,11 +213,10 @@ async function tcpStep(address: string, port: number, signal: AbortSignal): Prom
 }
 
 const TLS_REMEDIES: Partial<Record<UnreachableCause, string>> = {
-  untrusted:
-    "the node does not trust this CA by default; a registry gets one in machine.registries, " +
-    "and Kubernetes has its own",
-  wrongName: "use a name that the certificate has, or add this one to it",
-  outsideValidity: "renew the certificate, or correct the clock of the node",
+  untrusted: "the node does not trust this CA by default; for a registry, add the CA in " +
+    "machine.registries (Kubernetes uses its own CA)",
+  wrongName: "use a name that the certificate covers, or add this name to the certificate",
+  outsideValidity: "renew the certificate, or correct the node's clock",
 };
 
 async function* httpSteps(
@@ -244,7 +243,7 @@ async function* httpSteps(
       : {
         name: "http",
         detail,
-        remedy: "check the scheme and the port of the URL, and the server",
+        remedy: "check the URL's scheme and port, and check the server",
       };
   }
   if (url.protocol === "https:") yield { name: "tls", detail: "the certificate is valid" };

@@ -203,7 +203,7 @@ async function clusterMembers(
     const saved = await controlPlaneNames.read().catch(() => []);
     return {
       controlPlanes: saved.filter((name) => isIP(name) !== 0),
-      error: signal.aborted ? "the API server did not answer in time" : messageOf(error),
+      error: signal.aborted ? "the API server did not respond in time" : messageOf(error),
     };
   }
 }

@@ -60,7 +60,7 @@ Deno.test(
     assert.equal((await read(`${dir.path}/sub/../link`)).text, "content");
     assert.equal((await read(`/proc/self/root${dir.path}/link`)).text, "content");
     await refuses(`${dir.path}/zero`, Code.InvalidArgument, /is a device, not a regular file/);
-    await refuses(`${dir.path}/kmsg`, Code.InvalidArgument, /kmsg of proc is not readable/);
+    await refuses(`${dir.path}/kmsg`, Code.InvalidArgument, /proc file kmsg is not readable/);
     await refuses(`${dir.path}/loop`, Code.InvalidArgument, /too many symbolic links/);
   },
 );
@@ -97,7 +97,7 @@ for (
   // Only kcore depends on the configuration of the kernel.
   const missing = lacksPath(path === "/proc/kcore" ? path : "/proc");
   testUnless(missing, `readApi() refuses ${path} by name`, async () => {
-    await refuses(path, Code.InvalidArgument, /of proc is not readable through the API/);
+    await refuses(path, Code.InvalidArgument, /proc file \S+ is not readable through the API/);
   });
 }
 
@@ -111,7 +111,7 @@ Deno.test("readApi() refuses tracefs at any mount point", {
       await refuses(
         `${dir.path}/${name}`,
         Code.InvalidArgument,
-        /files of tracefs are not readable/,
+        /files on tracefs are not readable/,
       );
     }
   } finally {
@@ -128,9 +128,9 @@ Deno.test("readApi() refuses files of procfs at other mount points, including bi
   await run("mount", "-t", "proc", "proc", `${dir.path}/proc`);
   await run("mount", "--bind", "/proc/kmsg", `${dir.path}/innocent`);
   try {
-    await refuses(`${dir.path}/proc/kmsg`, Code.InvalidArgument, /kmsg of proc/);
-    await refuses(`${dir.path}/proc/1/mem`, Code.InvalidArgument, /mem of proc/);
-    await refuses(`${dir.path}/innocent`, Code.InvalidArgument, /kmsg of proc/);
+    await refuses(`${dir.path}/proc/kmsg`, Code.InvalidArgument, /proc file kmsg/);
+    await refuses(`${dir.path}/proc/1/mem`, Code.InvalidArgument, /proc file mem/);
+    await refuses(`${dir.path}/innocent`, Code.InvalidArgument, /proc file kmsg/);
   } finally {
     await run("umount", `${dir.path}/innocent`);
     await run("umount", `${dir.path}/proc`);
@@ -142,7 +142,7 @@ for (
     { path: "", code: Code.InvalidArgument, message: /the path must be absolute/ },
     { path: "etc/hostname", code: Code.InvalidArgument, message: /must be absolute/ },
     { path: "../etc/hostname", code: Code.InvalidArgument, message: /must be absolute/ },
-    { path: "/etc/host\0name", code: Code.InvalidArgument, message: /has a zero byte/ },
+    { path: "/etc/host\0name", code: Code.InvalidArgument, message: /contains a NUL byte/ },
     { path: "/" + "x/".repeat(2048), code: Code.InvalidArgument, message: /the path is too long/ },
     { path: "/" + "x".repeat(300), code: Code.InvalidArgument, message: /too long/ },
     { path: "/nosuch", code: Code.NotFound, message: /^Cannot read "\/nosuch": no such file or/ },

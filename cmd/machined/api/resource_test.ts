@@ -118,8 +118,9 @@ Deno.test("resourceService lets only administrators read sensitive resources", a
   const headers = { "talos-role": "os:operator" };
   const denied = (error: unknown) =>
     error instanceof ConnectError && error.code === Code.PermissionDenied &&
-    error.rawMessage === "Reading MachineConfigs.config.talos.dev requires os:admin, " +
-        "this certificate has os:operator";
+    error.rawMessage ===
+      "Reading MachineConfigs.config.talos.dev requires os:admin, but this certificate has " +
+        "os:operator";
   await assert.rejects(node.client.get(request, { headers }), denied);
   await assert.rejects(drain(node.client.list(request, { headers })), denied);
   await assert.rejects(drain(node.client.watch(request, { headers })), denied);
@@ -133,8 +134,8 @@ for (
     [
       { type: "sps", id: "a" },
       Code.InvalidArgument,
-      'resource type "sps" is ambiguous: ' +
-      "[staticpods.kubernetes.talos.dev staticpodstatuses.kubernetes.talos.dev]",
+      '"sps" matches several resource types; use one of: staticpods.kubernetes.talos.dev ' +
+      "staticpodstatuses.kubernetes.talos.dev",
     ],
     [
       { type: "svc", id: "a", namespace: "x" },

@@ -127,7 +127,7 @@ function targetOf(catalog: Catalog, request: { type: string; namespace: string }
   if (found.kind === "ambiguous") {
     const ids = found.types.map((type) => definitionId({ type })).join(" ");
     throw new ConnectError(
-      `resource type ${JSON.stringify(request.type)} is ambiguous: [${ids}]`,
+      `${JSON.stringify(request.type)} matches several resource types; use one of: ${ids}`,
       Code.InvalidArgument,
     );
   }

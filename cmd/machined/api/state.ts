@@ -59,8 +59,8 @@ export function stateService(resources: Talos1Resources): ServiceImpl<typeof Sta
     const { catalog } = resources;
     if (catalog.resolve(request.type).kind === "unknown") {
       // The code of Talos 1.x. Its dashboard and its health checks continue only after this one.
-      const message = `Cannot read ${JSON.stringify(request.type)}: this node has no such type ` +
-        'of resources; "talosctl get rd" lists the types';
+      const message = `Cannot read ${JSON.stringify(request.type)}: this node has no such ` +
+        'resource type; "talosctl get rd" lists the types';
       throw new ConnectError(message, Code.PermissionDenied);
     }
     return { ...readableTarget(catalog, request, context), ...resources.open(isAdmin(context)) };

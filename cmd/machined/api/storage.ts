@@ -47,7 +47,7 @@ const SCAN_MS = 5_000;
 export function storageService(storage: Storage): ServiceImpl<typeof StorageService> {
   return {
     async disks() {
-      const devices = await withTimeLimit(storage.devices(), SCAN_MS, "no scan within")
+      const devices = await withTimeLimit(storage.devices(), SCAN_MS, "disk scan timed out after")
         .catch(() => []);
       const disks = Object.entries(await storage.disks()).map(([name, disk]) => ({
         size: BigInt(disk.size),
@@ -92,8 +92,8 @@ export function storageService(storage: Storage): ServiceImpl<typeof StorageServ
 function unused(name: string, devices: readonly BlockDevice[]) {
   const device = devices.find((one) => one.name === name);
   if (!device) {
-    const message = `Cannot wipe "${name}": there is no such disk or partition; use a name such ` +
-      'as sdb, from "talosctl get disks"';
+    const message = `Cannot wipe "${name}": there is no such disk or partition; use a name from ` +
+      '"talosctl get disks", such as sdb';
     throw new ConnectError(message, Code.NotFound);
   }
   const partitions = devices.filter(({ disk }) => disk === name);
@@ -104,14 +104,15 @@ function unused(name: string, devices: readonly BlockDevice[]) {
     related.some(({ isSystemDisk, volumeName }) => isSystemDisk || volumeName !== undefined)
   ) {
     throw precondition(
-      `Cannot wipe ${name}: it belongs to the system; to erase the node, ${COPY_VAR} and then ` +
-        'run "talosctl reset"',
+      `Cannot wipe ${name}: it holds system data; to erase the node, ${COPY_VAR} and then run ` +
+        '"talosctl reset"',
     );
   }
   if (device.readOnly) throw precondition(`Cannot wipe ${name}: it is read-only`);
   if (isBusy(`/dev/${name}`)) {
     throw precondition(
-      `Cannot wipe ${name}: it is in use; remove it from the configuration or its pod`,
+      `Cannot wipe ${name}: it is in use; remove it from the configuration or from the pod that ` +
+        "uses it",
     );
   }
   return { device, partitions };
@@ -121,8 +122,8 @@ async function dropper(device: BlockDevice): Promise<() => Promise<void>> {
   const remove = await partitionRemover(device);
   if (remove) return remove;
   throw precondition(
-    `Cannot drop ${device.name}: it is not the partition of a user volume or raw volume on a ` +
-      "disk of this node; leave out --drop-partition",
+    `Cannot drop ${device.name}: it is not a user volume or raw volume partition on this node; ` +
+      "omit --drop-partition",
   );
 }
 

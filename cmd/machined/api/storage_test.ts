@@ -71,7 +71,7 @@ rootTest("storageService() wipes a disk only if nothing uses it", async () => {
     return [bytes[0], bytes[sizeBytes / 2], bytes.at(-1)];
   };
   for (const other of ["system", "system1", "other", "other1"]) {
-    await assertRpcError(wipe([name, other]), Code.FailedPrecondition, /belongs to the system/);
+    await assertRpcError(wipe([name, other]), Code.FailedPrecondition, /holds system data/);
   }
   await assertRpcError(wipe([name, "../null"]), Code.NotFound, /no such disk/);
   {
@@ -99,7 +99,11 @@ rootTest("storageService() drops only the partition of a volume, beside one in u
   const drop = (device: string) =>
     createClient(StorageService, transport)
       .blockDeviceWipe({ devices: [{ device, dropPartition: true }] });
-  await assertRpcError(drop(`${disk}p1`), Code.FailedPrecondition, /not the partition of a user/);
+  await assertRpcError(
+    drop(`${disk}p1`),
+    Code.FailedPrecondition,
+    /not a user volume or raw volume partition/,
+  );
   using _user = Fd.open(`${path}p1`, O.RDONLY | O.EXCL);
   await drop(`${disk}p2`);
   assert.deepEqual(await partitionsOf(disk), [`${disk}p1`]);

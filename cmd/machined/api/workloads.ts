@@ -20,7 +20,7 @@ export function workloadsApi(
   ): Promise<MessageShape<O>> {
     const running = machine.config.running.value?.config;
     if (!running || !isControlPlane(running)) {
-      throw precondition("Cannot read Kubernetes: this node is not a control plane");
+      throw precondition("Cannot read Kubernetes objects: this node is not a control plane node");
     }
     try {
       const response = await machine.workloadReader.call(name, toBinary(input, request), signal);
@@ -34,7 +34,7 @@ export function workloadsApi(
     async workloads(request, context) {
       // A dry run of each workload calls all admission webhooks.
       if (request.admission && !hasRole(callOrigin(context).roles, ["os:operator"])) {
-        const message = "Cannot try the admission of pods: that needs the role os:operator";
+        const message = "Cannot test pod admission: this requires the os:operator role";
         throw new ConnectError(message, Code.PermissionDenied);
       }
       return await forward("workloads", method.workloads, request, context.signal);

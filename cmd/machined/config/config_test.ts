@@ -190,7 +190,7 @@ for (const cmdline of ["", "talos.config=none", "talos.config=http://h/c.yaml"])
     await machine.task.run(NEVER);
     assert.equal(machine.config.running.value?.text, `# saved\n${text}`);
     assert.deepEqual(machine.asked, []);
-    assert.match(machine.log.at(-1)!, /^configuration in ".*config\.yaml" on \/dev\/vdb$/);
+    assert.match(machine.log.at(-1)!, /^using the configuration in ".*config\.yaml" on \/dev\/vdb$/);
   });
 }
 

@@ -42,8 +42,8 @@ const RECORD = "changes.json";
  */
 const MAX_RECORD_BYTES = 3 * MAX_CONFIG_BYTES;
 
-const RESTARTED = "the machine restarted before the change was confirmed";
-const INTERRUPTED = "the machine restarted during the trial, after a power failure, crash or hang";
+const RESTARTED = "the node restarted before the change was confirmed";
+const INTERRUPTED = "the node restarted during the trial, after a power failure, crash or hang";
 
 /** Returns what the next boot has to know. `saved` is the present text of `config.yaml`. */
 export function recordOf(state: ConfigState, saved: string, image: string): ChangeRecord {

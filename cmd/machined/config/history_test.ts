@@ -44,7 +44,7 @@ Deno.test("a change that fails after its reboot is rolled back by another one, a
   assert.deepEqual(tried.config.pending.value?.trial?.baseline, { services: ["trustd"] });
   await tried.decide("etcd is down");
   assert.deepEqual(tried.reboots, ["a failed configuration trial"]);
-  await assert.rejects(tried.apply(LIVE), /the node reboots to start or to end a trial/);
+  await assert.rejects(tried.apply(LIVE), /the node is rebooting to start or end a trial/);
   const later = await it.boot();
   assert.deepEqual(later.status(), [OLD, "kept rolledBack"]);
   assert.ok(later.lines.includes("configuration rolled back: etcd is down"));
@@ -190,7 +190,7 @@ async function trying() {
   const node = await it.boot();
   await node.changes.try(bytes(REBOOTS), TRY_MS);
   assert.deepEqual(node.reboots, ["API"]);
-  await assert.rejects(node.apply(REBOOTS, "onReboot"), /the node reboots to start/);
+  await assert.rejects(node.apply(REBOOTS, "onReboot"), /the node is rebooting to start/);
   return it;
 }
 
@@ -215,7 +215,7 @@ Deno.test("try() with a reboot rolls back when the time is over, also after a se
   tried.apiIsUp();
   await tried.changes.try(bytes(named("b", REBOOTS)), TRY_MS);
   await tried.clock.advance(TRY_MS);
-  await assert.rejects(tried.changes.confirm(), /the node reboots/);
+  await assert.rejects(tried.changes.confirm(), /the node is rebooting/);
   assert.equal(tried.reboots.length, 1);
   const later = await it.boot();
   assert.deepEqual(later.status(), [OLD, "kept rolledBack rolledBack"]);
@@ -227,7 +227,7 @@ Deno.test("try() with a reboot rolls back after any further restart", async () =
   await (await it.boot()).changes.stop();
   const later = await it.boot();
   assert.deepEqual(later.status(), [OLD, "kept rolledBack"]);
-  assert.match(later.config.pending.value?.rolledBack ?? "", /^the machine restarted before/);
+  assert.match(later.config.pending.value?.rolledBack ?? "", /^the node restarted before/);
 });
 
 Deno.test("try() refuses a new machine.type, and a reboot while a configuration is staged", async () => {
@@ -236,6 +236,9 @@ Deno.test("try() refuses a new machine.type, and a reboot while a configuration 
   const worker = bytes(OLD.replace("type: controlplane", "type: join"));
   await assert.rejects(changes.try(worker, TRY_MS), /machine\.type cannot be changed on trial/);
   await apply(`# next\n${OLD}`, "onReboot");
-  await assert.rejects(changes.try(bytes(REBOOTS), TRY_MS), /another one is saved for the next/);
+  await assert.rejects(
+    changes.try(bytes(REBOOTS), TRY_MS),
+    /another configuration is already staged for the next/,
+  );
   assert.deepEqual(reboots, []);
 });

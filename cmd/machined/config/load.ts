@@ -82,12 +82,12 @@ export function loadConfig(machine: ConfigTaskDeps): Task {
       const saved = await resumeChanges(machine);
       const isOnTrial = config.pending.value?.trial !== undefined;
       if (saved && (saved.config.persist || isOnTrial || from === undefined)) {
-        log(`configuration in ${savedConfig.place}`);
+        log(`using the configuration in ${savedConfig.place}`);
         config.running.set(saved);
         return;
       }
       if (from === undefined) {
-        const reason = "talos.config names no configuration";
+        const reason = "talos.config does not point to a configuration";
         machine.userData?.refuse(reason);
         return await waitInMaintenanceMode(machine, reason, signal);
       }
@@ -122,8 +122,8 @@ async function refuseReplaced(
   const fields = await config.replaced.returning(savedConfig, present, next);
   if (fields.length === 0) return;
   throw new Error(
-    `Cannot use the fetched configuration: it has replaced secrets in ${fields.join(", ")}; ` +
-      "update it at its source",
+    `Cannot use the fetched configuration: the secrets in ${fields.join(", ")} have since been ` +
+      "rotated; update the configuration at its source",
   );
 }
 
@@ -220,8 +220,8 @@ async function readSaved(
       : messageOf(cause);
     throw new SavedConfigError(
       `Cannot use the saved configuration ${savedConfig.place}: ${reason}; boot the release that ` +
-        "saved it, or repair or remove the file from another system: without it this machine takes " +
-        "the configuration that talos.config names, or waits for one",
+        "saved it, or repair or remove the file from another system. Without the file, this " +
+        "machine uses the configuration from talos.config or waits for one",
       { cause },
     );
   }
@@ -235,7 +235,8 @@ async function readSaved(
 async function resumeChanges(machine: ConfigTaskDeps): Promise<RunningConfig | undefined> {
   const { config, savedConfig, log } = machine;
   const { history } = config;
-  const logError = (error: unknown) => log(`Cannot use the history: ${messageOf(error)}`);
+  const logError = (error: unknown) =>
+    log(`Cannot use the configuration history: ${messageOf(error)}`);
   const record = await history.read(savedConfig).catch(logError) ?? undefined;
   let found: RunningConfig | undefined;
   let state: ConfigState;
@@ -267,8 +268,9 @@ async function resumeChanges(machine: ConfigTaskDeps): Promise<RunningConfig | u
 
 function trialTerms({ confirmMs }: Trial): string {
   return confirmMs === undefined
-    ? "it is kept when the node works as before"
-    : `a reboot rolls it back ${confirmMs / 1000} s after the API is up unless it is confirmed`;
+    ? "it will be kept if the node works as before"
+    : `unless it is confirmed within ${confirmMs / 1000} s of the API starting, the node ` +
+      "reboots to roll it back";
 }
 
 /**
@@ -310,7 +312,7 @@ async function waitInMaintenanceMode(
   }
   await waitForFirst(config.running.watch(signal));
   signal.throwIfAborted();
-  log("maintenance mode is over: a configuration was applied");
+  log("leaving maintenance mode: a configuration was applied");
   // apid switches to the normal API. Without a certificate for it, no API may stay open.
   await identity.refresh();
   identity.closeMaintenance();

@@ -29,8 +29,8 @@ export async function signingFault(config: MachineConfig): Promise<string | unde
   if (!ca?.key) {
     // A control plane signs for workers.
     return isControlPlane(config)
-      ? "machine.ca.key is not set, but a control plane signs the certificates of the API with it; " +
-        "take it from the configuration of another control plane"
+      ? "machine.ca.key is not set, but a control plane node needs it to sign API " +
+        "certificates; copy it from another control plane node's configuration"
       : undefined;
   }
   const names = sans(["localhost"]);
@@ -40,7 +40,7 @@ export async function signingFault(config: MachineConfig): Promise<string | unde
   } catch (error) {
     // The clock of a new machine may be wrong.
     if (error instanceof OutsideValidityError) return undefined;
-    return `machine.ca cannot sign the certificate of the API: ${messageOf(error)}`;
+    return `machine.ca cannot sign the API certificate: ${messageOf(error)}`;
   }
 }
 
@@ -81,8 +81,8 @@ export function secretsFault(
   const missing = needed.filter(([, read]) => !read(next) && !(hasSameRole && !read(running)))
     .map(([path]) => path);
   if (missing.length === 0) return undefined;
-  return `secrets of the cluster are not set: ${missing.join(", ")}; take them from the ` +
-    'configuration of a control plane, or for a new cluster from "talosctl gen config"';
+  return `cluster secrets are missing: ${missing.join(", ")}; copy them from a control plane ` +
+    'node\'s configuration, or run "talosctl gen config" for a new cluster';
 }
 
 /**
@@ -98,9 +98,9 @@ export function trustFault(running: MachineConfig, next: MachineConfig): string 
     const after = acceptedKeys(next, name as KeyName);
     if (before.length === 0 || after.some((key) => before.includes(key))) continue;
     return `${path}: the running configuration accepts none of these keys, so the node would ` +
-      "lose its connection to the cluster: if the file is older than the last " +
-      "'talosctl rotate-ca', take the value from the running configuration; to replace it, " +
-      `also list the present one in ${acceptedIn}`;
+      "lose its connection to the cluster. If the file predates the last 'talosctl rotate-ca', " +
+      "copy the value from the running configuration; to rotate it, also list the current one in " +
+      `${acceptedIn}`;
   }
   return undefined;
 }
@@ -115,13 +115,13 @@ export function invalid(text: string): ConnectError {
  */
 export function alreadyConfigured(): ConnectError {
   return precondition(
-    "Cannot configure the node without a client certificate: this node has a configuration",
+    "Cannot configure the node without a client certificate: this node is already configured",
   );
 }
 
 /** The API stays available after an upgrade has unmounted STATE, until the machine reboots. */
-export const STATE_CLOSED = "Cannot change the configuration: STATE is unmounted, because the " +
-  "node is about to reboot; try again when it is up";
+export const STATE_CLOSED = "Cannot change the configuration: STATE is unmounted because the " +
+  "node is about to reboot; try again when it is back up";
 
 /** Returns the error for a request that the node cannot accept in its present state. */
 export function precondition(text: string): ConnectError {

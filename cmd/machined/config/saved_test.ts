@@ -21,11 +21,11 @@ Deno.test("SavedConfig saves nothing without a volume", () =>
   withVolume(async (saved, directory) => {
     assert.equal(saved.available, false);
     assert.equal(await saved.read(), undefined);
-    await assert.rejects(saved.save("a: 1\n"), /no volume is mounted/);
+    await assert.rejects(saved.save("a: 1\n"), /STATE volume is not mounted/);
     await saved.open("/dev/vdb");
     await saved.save("a: 1\n");
     saved.close();
-    await assert.rejects(saved.save("a: 2\n"), /no volume is mounted/);
+    await assert.rejects(saved.save("a: 2\n"), /STATE volume is not mounted/);
     assert.equal(await Deno.readTextFile(join(directory, "config.yaml")), "a: 1\n");
   }));
 
@@ -34,7 +34,7 @@ Deno.test("SavedConfig saves nothing on a volume with an error until it is opene
     await saved.open("/dev/vdb");
     saved.fail("no key opens it");
     assert.deepEqual([saved.available, saved.fault], [false, "no key opens it"]);
-    await assert.rejects(saved.save("a: 1\n"), /no volume is mounted/);
+    await assert.rejects(saved.save("a: 1\n"), /STATE volume is not mounted/);
     await saved.open("/dev/vdb");
     assert.deepEqual([saved.available, saved.fault], [true, undefined]);
   }));
@@ -54,7 +54,7 @@ Deno.test("SavedConfig returns the saved text, which only root can read", () =>
 
 Deno.test("SavedConfig saves other files beside the configuration, which only root can read", () =>
   withVolume(async (saved, directory) => {
-    await assert.rejects(saved.saveFile("time", "x"), /no volume is mounted/);
+    await assert.rejects(saved.saveFile("time", "x"), /STATE volume is not mounted/);
     await saved.open("/dev/vdb");
     assert.equal(await saved.readFile("time", 10), undefined);
     await saved.saveFile("time", "ü");
@@ -80,7 +80,7 @@ Deno.test("SavedConfig keeps the old configuration if it cannot save a new one",
     await saved.save("old: 1\n");
     await assert.rejects(
       saved.save("ü".repeat(MAX_CONFIG_BYTES / 2 + 1)),
-      /^Error: Cannot save the configuration in ".*config\.yaml" on \/dev\/vdb, .*: 4194306 bytes/,
+      /^Error: Cannot save the configuration in ".*config\.yaml" on \/dev\/vdb .*: its size of 4194306 bytes/,
     );
     assert.equal(text(await saved.read()), "old: 1\n");
   }));
@@ -117,7 +117,7 @@ for (
           assert.throws(() => fill(target), { code: "ENOSPC" });
           await assert.rejects(
             saved.save(`new: ${"x".repeat(MAX_CONFIG_BYTES / 2)}\n`),
-            /the previous one is kept: .*; free some space on the volume and apply it again$/,
+            /\(the previous one is kept\): .*; free some space on the volume and apply .* again$/,
           );
           assert.equal(text(await saved.read()), "old: 1\n");
           assert.deepEqual(names(target).toSorted(), ["config.yaml", "filling"]);

@@ -57,12 +57,12 @@ Deno.test("fetchConfig() fails after 70 s with the URL and the reason, and logs 
   };
   await serve(() => new Response("", { status: 404 }), async (url) => {
     await assert.rejects(fetchConfig(url, deps({ clock, log }), NEVER), (error: Error) => {
-      assert.match(error.message, /config\.yaml": the server answers 404/);
+      assert.match(error.message, /config\.yaml": the server returned HTTP 404/);
       return true;
     });
     assert.ok(nowMs > 60_000 && nowMs <= 70_000, String(nowMs));
     assert.deepEqual(lines, [
-      "configuration not fetched yet, trying again: the server answers 404",
+      "configuration not fetched yet, trying again: the server returned HTTP 404",
     ]);
   });
 });

@@ -45,7 +45,9 @@ export async function fetchConfig(
 ): Promise<Uint8Array<ArrayBuffer>> {
   const target = withUuid(url, deps.uuid);
   if (URL.parse(target)?.searchParams.get("uuid") === "") {
-    deps.log("uuid in talos.config stays empty: the machine has no UUID, or a placeholder");
+    deps.log(
+      "leaving uuid in talos.config empty: the machine's UUID is missing or is a placeholder",
+    );
   }
   const logFault = logChanges(deps.log);
   signal.throwIfAborted();
@@ -86,7 +88,7 @@ async function fetchOnce(
   });
   if (!response.ok) {
     await response.body?.cancel();
-    throw new Error(`the server answers ${response.status}`);
+    throw new Error(`the server returned HTTP ${response.status}`);
   }
   return await readConfigBytes(response.body);
 }
@@ -193,12 +195,12 @@ export async function readConfigVolume(
     const found = await findVolume(volumes, LABEL);
     if (found && deps.hasRun && !isCd(found)) {
       throw new Error(
-        `Cannot use the configuration on ${found.path}: a pod could have written that volume; ` +
-          "put it on a CD",
+        `Cannot use the configuration on ${found.path}: a pod could have written to that volume; ` +
+          "put the configuration on a CD",
       );
     }
     if (found) {
-      log(`configuration on ${found.path}, a volume of type ${found.type}`);
+      log(`found the configuration on ${found.path}, a volume of type ${found.type}`);
       return await readFrom(found, volumes);
     }
     if (clock.monotonic() + SEARCH_STEP_MS > deadline) {
@@ -232,7 +234,7 @@ export async function findVolume(volumes: Volumes, label: string): Promise<Found
   if (others.length === 0) return volume;
   const paths = [volume!, ...others].map(({ path }) => path).join(" and ");
   throw new Error(
-    `Cannot read the configuration: ${paths} are both labelled "${label}"; detach all but one`,
+    `Cannot read the configuration: ${paths} have the same label "${label}"; detach all but one`,
   );
 }
 

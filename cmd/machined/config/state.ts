@@ -176,8 +176,8 @@ export const HISTORY_LENGTH = 10;
 export function advance(now: ConfigState, event: ConfigEvent): ConfigState | Refusal {
   if (now.isRebooting) {
     return {
-      refusal: "Cannot change the configuration: the node reboots to start or to end a trial; " +
-        "try again when it is up",
+      refusal: "Cannot change the configuration: the node is rebooting to start or end a trial; " +
+        "try again when it is back up",
     };
   }
   switch (event.kind) {
@@ -226,7 +226,7 @@ export function runningChange(changes: PendingConfigs["changes"]): ConfigChangeS
 
 function nothingToConfirm({ rolledBack }: ConfigState): Refusal {
   const last = rolledBack === undefined ? "" : `; the last one was rolled back: ${rolledBack}`;
-  return { refusal: `Cannot confirm the configuration: none is being tried${last}` };
+  return { refusal: `Cannot confirm the configuration: no configuration is on trial${last}` };
 }
 
 function apply(before: ConfigState, event: ApplyEvent): ConfigState | Refusal {
@@ -237,8 +237,8 @@ function apply(before: ConfigState, event: ApplyEvent): ConfigState | Refusal {
   if (isTry && now.trial && !needsConfirmation(now.trial)) {
     // The end of the time would also undo the earlier change.
     return {
-      refusal: "Cannot try the configuration: the node still checks the previous change; try " +
-        "again when 'talosctl config-history' shows its verdict",
+      refusal: "Cannot try the configuration: the node is still checking the previous change; " +
+        "try again when 'talosctl config-history' shows the result",
     };
   }
   if (!isTry && needsConfirmation(now.trial)) {
@@ -253,8 +253,8 @@ function apply(before: ConfigState, event: ApplyEvent): ConfigState | Refusal {
   }
   if (event.kind === "tryOnReboot" && now.onReboot !== undefined) {
     return {
-      refusal: "Cannot try the configuration: it needs a reboot, and another one is saved for " +
-        "the next boot; reboot first",
+      refusal: "Cannot try the configuration: it needs a reboot, and another configuration is " +
+        "already staged for the next boot; reboot first",
     };
   }
   return event.kind === "immediate" || event.kind === "try" ? run(now, event) : stage(now, event);

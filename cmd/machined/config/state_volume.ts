@@ -122,7 +122,7 @@ export class StateVolume {
         return bytes ? new TextDecoder().decode(bytes) : undefined;
       },
       async write(text) {
-        if (!isMounted()) throw new Error(`Cannot write ${path}: no volume is mounted`);
+        if (!isMounted()) throw new Error(`Cannot write ${path}: the STATE volume is not mounted`);
         await writeFileDurable(path, text);
       },
       remove: () => Deno.remove(path).catch(ignoreAbsent),

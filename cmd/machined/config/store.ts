@@ -268,7 +268,9 @@ export class SavedConfig extends StateVolume {
 
   /** Saves another file like the configuration. @throws {Error} if that fails */
   async saveFile(name: StateFileName, text: string): Promise<void> {
-    if (!this.available) throw new Error("Cannot save the configuration: no volume is mounted");
+    if (!this.available) {
+      throw new Error("Cannot save the configuration: the STATE volume is not mounted");
+    }
     await this.file(name).write(text).catch((cause) => {
       throw this.#saveError(cause);
     });
@@ -281,13 +283,15 @@ export class SavedConfig extends StateVolume {
 
   /** Saves `text` durably and atomically. @throws {Error} if that fails; the old text stays then */
   async save(text: string): Promise<void> {
-    if (!this.available) throw new Error("Cannot save the configuration: no volume is mounted");
+    if (!this.available) {
+      throw new Error("Cannot save the configuration: the STATE volume is not mounted");
+    }
     const bytes = new TextEncoder().encode(text);
     try {
       // A text can grow when it is converted from UTF-16 to UTF-8.
       if (bytes.length > MAX_CONFIG_BYTES) {
         throw new RangeError(
-          `${bytes.length} bytes are more than the limit of ${MAX_CONFIG_BYTES}`,
+          `its size of ${bytes.length} bytes exceeds the limit of ${MAX_CONFIG_BYTES}`,
         );
       }
       await writeFileDurable(this.#path, bytes);
@@ -299,9 +303,11 @@ export class SavedConfig extends StateVolume {
   }
 
   #saveError(cause: unknown): Error {
-    const remedy = isFull(cause) ? "; free some space on the volume and apply it again" : "";
+    const remedy = isFull(cause)
+      ? "; free some space on the volume and apply the configuration again"
+      : "";
     return new Error(
-      `Cannot save the configuration in ${this.place}, the previous one is kept: ` +
+      `Cannot save the configuration in ${this.place} (the previous one is kept): ` +
         `${messageOf(cause)}${remedy}`,
       { cause },
     );

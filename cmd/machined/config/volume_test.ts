@@ -55,7 +55,7 @@ Deno.test("readConfigVolume() waits for the labelled volume and reads its file",
   const { deps, log } = setUp("version: v1alpha1\n");
   const bytes = await readConfigVolume(deps, NEVER);
   assert.equal(new TextDecoder().decode(bytes), "version: v1alpha1\n");
-  assert.deepEqual(log, ["configuration on /dev/sr1, a volume of type iso9660"]);
+  assert.deepEqual(log, ["found the configuration on /dev/sr1, a volume of type iso9660"]);
 });
 
 Deno.test("readConfigVolume() fails after the time limit and names the label", async () => {
@@ -108,7 +108,7 @@ for (
       const [first, second] = devices.map(({ path }) => path);
       await assert.rejects(
         read,
-        new RegExp(`${first} and ${second} are both labelled "metal-iso"`),
+        new RegExp(`${first} and ${second} have the same label "metal-iso"`),
       );
     } else {
       await read;
@@ -152,5 +152,5 @@ Deno.test("findVolume() does not prefer a read-only disk, which can be the volum
     list: () => Promise.resolve(devices),
     head: () => Promise.resolve(isoHead("cidata")),
   };
-  await assert.rejects(findVolume(volumes, "cidata"), /are both labelled/);
+  await assert.rejects(findVolume(volumes, "cidata"), /have the same label/);
 });

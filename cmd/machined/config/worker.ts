@@ -29,7 +29,7 @@ export async function readInWorker(
   workerUrl: string,
   limitMs = LIMIT_MS,
 ): Promise<Reading> {
-  const message = `Cannot read config: it takes more than ${limitMs / 1000} s`;
+  const message = `Cannot read config: parsing timed out after ${limitMs / 1000} s`;
   return await runWorker<Reading>(CONFIG_WORKER, request, workerUrl, limitMs) ??
     { text: "", errors: [{ path: [], message }], warnings: [], invalid: [] };
 }
@@ -50,8 +50,8 @@ export async function advanceInWorker(
     limitMs,
   ) ?? {
     refusal:
-      "Cannot apply the configuration now: combining it with the one that is saved for the " +
-      `next boot takes more than ${limitMs / 1000} s; reboot first`,
+      "Cannot apply the configuration now: merging it with the one staged for the next boot " +
+      `timed out after ${limitMs / 1000} s; reboot first`,
   };
 }
 
@@ -72,7 +72,7 @@ export function runWorker<T>(
     worker.once("error", reject);
     worker.once("exit", () => {
       clearTimeout(timer);
-      reject(new Error(`Cannot run worker "${name}": it ended without a result`));
+      reject(new Error(`Cannot run worker "${name}": it exited without a result`));
     });
   }).finally(() => worker.terminate());
 }

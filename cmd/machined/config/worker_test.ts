@@ -30,7 +30,7 @@ Deno.test("readInWorker() fails if parsing takes too much time", async () => {
   const source = "]".repeat(3 << 20);
   const { errors } = await readInWorker({ source, mode: "metal" }, PROGRAM, 1);
   assert.deepEqual(errors.map(({ message }) => message), [
-    "Cannot read config: it takes more than 0.001 s",
+    "Cannot read config: parsing timed out after 0.001 s",
   ]);
 });
 
@@ -90,5 +90,5 @@ Deno.test("advanceInWorker() refuses a change if merging takes too much time", a
   const text = await large(1_000_000);
   const request = { now: { running: text, changes: [] }, event: { kind: "confirm" } } as const;
   const answer = await advanceInWorker(request, PROGRAM, 1);
-  assert.match("refusal" in answer ? answer.refusal : "", /takes more than 0.001 s; reboot first/);
+  assert.match("refusal" in answer ? answer.refusal : "", /timed out after 0.001 s; reboot first/);
 });

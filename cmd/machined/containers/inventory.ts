@@ -123,7 +123,7 @@ async function terminate({ tasks }: Containerd, id: string): Promise<void> {
 
 async function logPath(cri: Cri, containerId: string): Promise<string> {
   const path = (await cri.containerStatus({ containerId })).status?.logPath;
-  if (!path) throw new ConnectError(`container "${containerId}" keeps no log`, Code.NotFound);
+  if (!path) throw new ConnectError(`container "${containerId}" has no log`, Code.NotFound);
   return path;
 }
 
@@ -296,7 +296,9 @@ async function openLog(path: string): Promise<FileHandle> {
     throw error;
   }
   await file.close();
-  throw new Error(`Cannot read log "${path}": it is not a file, or below a symbolic link`);
+  throw new Error(
+    `Cannot read log "${path}": it is not a regular file, or its path contains a symbolic link`,
+  );
 }
 
 /** Opens the new file at `path` if `file` was rotated. */

@@ -66,7 +66,7 @@ Deno.test("readLogFile() follows no symbolic links to other files", async () => 
   await Deno.symlink(secret.path, log.path);
   await assert.rejects(read(log.path, -1));
   await Deno.symlink(secret.path.replace("/0.log", ""), `${directory}/pod`);
-  await assert.rejects(read(`${directory}/pod/0.log`, -1), /below a symbolic link/);
+  await assert.rejects(read(`${directory}/pod/0.log`, -1), /contains a symbolic link/);
 });
 
 Deno.test("readLogFile() ignores a symbolic link that replaces a followed log", async () => {

@@ -113,12 +113,12 @@ testWithContainerd(
     await fixture.until(() => fixture.lines.includes("up"));
     assert.match(fixture.lines[0]!, /^Image registry\.test\/program:v1 is sha256:[0-9a-f]{64}$/);
     assert.equal(fixture.lines[1], "mode wait uid 50 greeting spec");
-    const running = /^Running: Container job started with PID \d+$/;
+    const running = /^Running: Started container job \(PID \d+\)$/;
     await fixture.until(() => running.test(fixture.messages.at(-1) ?? ""));
     await fixture.manager.stop();
     assert.equal(fixture.lines.at(-1), "bye");
     assert.match(fixture.messages.at(-2)!, /^Stopping: Sending SIGTERM to container job/);
-    assert.equal(fixture.messages.at(-1), "Finished: Service finished successfully");
+    assert.equal(fixture.messages.at(-1), "Finished: Service exited normally");
     assert.deepEqual(await fixture.tasks(), []);
     assert.deepEqual((await fixture.containerd.containers.list({})).containers, []);
   },
@@ -156,7 +156,7 @@ testWithContainerd(
     const message = fixture.messages.find((text) => /restarting in/.test(text))!;
     assert.match(
       message,
-      /Cannot pull image "registry\.test\/program:v2" of registry "registry\.test": .*not found; check the image name/,
+      /Cannot pull image "registry\.test\/program:v2" from registry "registry\.test": .*not found; check the image name/,
     );
   },
 );
@@ -251,7 +251,7 @@ testWithContainerd(
       await pullImage(fixture.containerd, "private.test/program:v1", source, signal);
     };
     try {
-      await assert.rejects(pull("wrong"), /of registry "private\.test": .*(401|authorization)/i);
+      await assert.rejects(pull("wrong"), /from registry "private\.test": .*(401|authorization)/i);
       await pull(secret);
     } finally {
       await registry.close();

@@ -301,7 +301,7 @@ async function get(
       request.destroy();
     });
     const stop = () =>
-      void request.destroy(new Error("Cannot finish preStop: no response in time"));
+      void request.destroy(new Error("Cannot finish preStop: the request timed out"));
     signal.addEventListener("abort", stop);
     if (signal.aborted) stop();
     request.on("error", reject).on("close", () => signal.removeEventListener("abort", stop));

@@ -157,7 +157,7 @@ Deno.test("stopPods() stops a container whose preStop hook does not respond", as
   await stop();
   late.resolve(new Response());
   assert.ok(
-    lines.includes("pod default/web: Cannot finish preStop: no response in time"),
+    lines.includes("pod default/web: Cannot finish preStop: the request timed out"),
     `${lines}`,
   );
   assert.ok(calls.includes("container web-a in 2 s"), `${calls}`);

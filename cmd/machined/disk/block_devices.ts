@@ -74,7 +74,7 @@ export function markTalosDisks(devices: readonly BlockDevice[]): Promise<BlockDe
 /** Returns one sentence for each disk that holds Talos. */
 export function describeTalosDisks(devices: readonly BlockDevice[]): string[] {
   return devices.filter(({ talos }) => talos !== undefined)
-    .map(({ name, talos }) => `/dev/${name} holds ${talos} and is not used as the system disk`)
+    .map(({ name, talos }) => `/dev/${name} contains ${talos} and is not used as the system disk`)
     .toSorted();
 }
 
@@ -204,7 +204,7 @@ export async function isAny(
   check: (name: string) => Promise<boolean>,
 ): Promise<boolean> {
   const found = names.map(async (name) => {
-    if (!await check(name)) throw new Error(`${name} is another device`);
+    if (!await check(name)) throw new Error(`${name} is a different device`);
   });
   return await Promise.any(found).then(() => true, () => false);
 }
@@ -278,14 +278,14 @@ export async function readDisk<T>(
   read: () => Promise<T>,
   limitMs = READ_LIMIT_MS,
 ): Promise<T> {
-  if ((hanging.get(path) ?? 0) >= limitMs) throw new Error("an earlier read has not ended");
+  if ((hanging.get(path) ?? 0) >= limitMs) throw new Error("an earlier read is still pending");
   let ended = false;
   const reading = limitReads(read).finally(() => {
     ended = true;
     hanging.delete(path);
   });
   try {
-    return await withTimeLimit(reading, limitMs, "it did not answer in");
+    return await withTimeLimit(reading, limitMs, "the disk did not respond within");
   } finally {
     if (!ended) hanging.set(path, Math.max(limitMs, hanging.get(path) ?? 0));
   }

@@ -17,8 +17,8 @@ Deno.test("readDisk() does not read a disk again while an earlier read hangs", a
     reads++;
     return answer.promise;
   };
-  await assert.rejects(readDisk("/dev/sda", read, 1), /it did not answer in 0\.001 s/);
-  await assert.rejects(readDisk("/dev/sda", read, 1), /an earlier read has not ended/);
+  await assert.rejects(readDisk("/dev/sda", read, 1), /the disk did not respond within 0\.001 s/);
+  await assert.rejects(readDisk("/dev/sda", read, 1), /an earlier read is still pending/);
   assert.equal(reads, 1);
   assert.equal(await readDisk("/dev/sdb", () => Promise.resolve("other")), "other");
   answer.resolve("late");
@@ -36,7 +36,7 @@ Deno.test("readDisk() returns a result that arrived while the event loop was blo
 Deno.test("readDisk() gives a disk more time although a read with a shorter limit hangs", async () => {
   const answer = Promise.withResolvers<string>();
   const read = () => answer.promise;
-  await assert.rejects(readDisk("/dev/sdd", read, 1), /it did not answer/);
+  await assert.rejects(readDisk("/dev/sdd", read, 1), /the disk did not respond/);
   const patient = readDisk("/dev/sdd", read, 60_000);
   answer.resolve("slow");
   assert.equal(await patient, "slow");
@@ -50,7 +50,7 @@ Deno.test("openAndRead() does not wait for a disk that never answers", async () 
   const ended = Promise.withResolvers<void>();
   const open = () => openBlockFile(path).finally(ended.resolve);
   const read = openAndRead("/dev/sde", open, () => Promise.resolve("data"), 1);
-  await assert.rejects(read, /it did not answer in 0\.001 s/);
+  await assert.rejects(read, /the disk did not respond within 0\.001 s/);
   (await Deno.open(path, { write: true })).close();
   await ended.promise;
   await Deno.remove(directory, { recursive: true });

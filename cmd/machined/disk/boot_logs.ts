@@ -118,7 +118,7 @@ export class BootLogs {
    */
   async read(id: string, boot: number, signal: AbortSignal): Promise<LogBuffer> {
     if (this.#reads >= MAX_READS) {
-      const cause = "too many calls wait for the disk";
+      const cause = "too many calls are waiting for the disk";
       throw new ConnectError(`Cannot read the log: ${cause}; try again`, Code.Unavailable);
     }
     this.#reads++;
@@ -138,7 +138,7 @@ export class BootLogs {
   }
 
   async #saveInTime(): Promise<void> {
-    await withTimeLimit(this.save(), DISK_MS, "Cannot save the logs: no response of the disk in")
+    await withTimeLimit(this.save(), DISK_MS, "Cannot save the logs: the disk timed out after")
       .catch((error) => this.deps.log(messageOf(error)));
   }
 
@@ -243,7 +243,7 @@ export class BootLogs {
     const files = await entriesIn(join(this.#root, `${number}`));
     const ids = new Set(files.map(({ name }) => name.replace(/\.log(\.1)?$/, "")));
     if (!ids.has(id) && crash.length === 0) {
-      throw refusal(`its logs are ${[...ids].sort().join(", ") || "empty"}`);
+      throw refusal(`available logs: ${[...ids].sort().join(", ") || "none"}`);
     }
     const saved = await this.#readFiles(number, id);
     return [...saved, ...unsavedLines(saved, crash)];

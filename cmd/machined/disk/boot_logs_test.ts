@@ -54,7 +54,11 @@ Deno.test("BootLogs keeps the logs of four earlier boots, for root alone", async
   assert.equal(await read("machined@-1", 1), "last 11\n");
   assert.match(await read("kernel@-4"), /^kern: +info: \[\S+\]: kernel 8\n$/);
   await assertRpcError(read("machined@-5"), Code.NotFound, /the oldest boot .* is -4$/);
-  await assertRpcError(read("../10/machined@-1"), Code.NotFound, /logs are kernel, machined$/);
+  await assertRpcError(
+    read("../10/machined@-1"),
+    Code.NotFound,
+    /available logs: kernel, machined$/,
+  );
   assert.equal((await Deno.stat(`${state.path}/logs/11/machined.log`)).mode! & 0o777, 0o600);
   assert.equal((await Deno.stat(`${state.path}/logs`)).mode! & 0o777, 0o700);
 });
@@ -123,7 +127,11 @@ Deno.test("BootLogs refuses further readers while the disk does not respond", as
   const { bootLogs, read } = boot(state.path, { freeBytes: () => new Promise(() => {}) });
   void bootLogs.save();
   for (let i = 0; i < 64; i++) await assert.rejects(bootLogs.read("a", -1, AbortSignal.abort()));
-  await assertRpcError(read("etcd@-1"), Code.Unavailable, /too many calls wait for the disk/);
+  await assertRpcError(
+    read("etcd@-1"),
+    Code.Unavailable,
+    /too many calls are waiting for the disk/,
+  );
 });
 
 Deno.test("bootLogsController() saves new lines by itself", async () => {

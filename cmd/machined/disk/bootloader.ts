@@ -81,9 +81,9 @@ export function ownBoard(): string | undefined {
 /** Returns why this machine would not return from a new release that fails, or undefined. */
 export function fallbackFault(bootloader = own, board = boards.detected): string | undefined {
   if (bootloader?.name !== "systemd-boot" || board === undefined) return undefined;
-  return "this disk was made for UEFI, and U-Boot would try a release that fails forever; start " +
-    "the machine from the ISO, where 'talosctl upgrade --force' converts the disk and keeps " +
-    `all data, or write the image of 'mkimage disk --board ${board}' to it`;
+  return "this disk was set up for UEFI, so U-Boot would retry a failing release forever; boot " +
+    "the machine from the ISO and run 'talosctl upgrade --force', which converts the disk and " +
+    `keeps all data, or write an image from 'mkimage disk --board ${board}' to the disk`;
 }
 
 /** Time limit for the disk, because a disk that hangs must not prevent a start or a reboot. */

@@ -42,7 +42,10 @@ Deno.test("chooseBootloader() returns GRUB for a board without systemd-boot", as
   assert.equal(fallbackFault(choose(true), "rpi_4"), undefined);
   variables.write(VARIABLES.selected, Buffer.from("slot-a.conf\0", "utf16le"));
   assert.equal(choose(true)?.name, "systemd-boot");
-  assert.match(fallbackFault(choose(true), "rpi_4") ?? "", /fails forever; .* --board rpi_4/);
+  assert.match(
+    fallbackFault(choose(true), "rpi_4") ?? "",
+    /failing release forever; .* --board rpi_4/,
+  );
   assert.equal(fallbackFault(choose(true)), undefined);
 });
 

@@ -42,7 +42,7 @@ export function collectCrashRecords(
     },
   };
   return handleFailure(task, (error) => {
-    deps.log(`Cannot read the kernel's records of a crash: ${messageOf(error)}`);
+    deps.log(`Cannot read the kernel's crash records: ${messageOf(error)}`);
   });
 }
 

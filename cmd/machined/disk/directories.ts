@@ -6,7 +6,7 @@ import type { Task } from "../init/sequencer.ts";
 const DIRECTORIES: Readonly<Record<string, string>> = { EPHEMERAL: "/var", STATE: STATE_DIRECTORY };
 
 export function openStateDirectory(saved: Pick<SavedConfig, "open">): Task {
-  return { name: "openStateDirectory", run: () => saved.open("a directory of the host") };
+  return { name: "openStateDirectory", run: () => saved.open("a host directory") };
 }
 
 /**

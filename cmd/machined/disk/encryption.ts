@@ -116,7 +116,7 @@ async function unlock(
   const volume = await openLuks(partition, keys).catch((cause) => {
     throw fault === undefined ? cause : new Error(`${messageOf(cause)}: ${fault}`, { cause });
   });
-  if (fault !== undefined) deps.log(`${partition.name} is opened with another key: ${fault}`);
+  if (fault !== undefined) deps.log(`${partition.name} was unlocked with another key: ${fault}`);
   const opens = (key: Key) => openLuks(partition, [key]).then(() => true, () => false);
   return { volume, existing: { keys, opens } };
 }
@@ -136,7 +136,9 @@ async function unlockAndSync(
   if (keepKeys) return volume;
   // A broken TPM must not lock a volume that another key has opened.
   const wanted = await keysOf(encryption, label, deps, existing)
-    .catch((error) => deps.log(`${partition.name} keeps its keys: ${messageOf(error)}`));
+    .catch((error) =>
+      deps.log(`the encryption keys of ${partition.name} were not updated: ${messageOf(error)}`)
+    );
   if (!wanted) return volume;
   return { ...volume, header: await syncKeys(partition, volume, wanted, deps.iterations) };
 }
@@ -163,9 +165,10 @@ export async function changeKeys(
     );
     await syncKeys(partition, volume, await keysOf(next, label, deps, existing), deps.iterations);
   } catch (cause) {
-    throw new Error(`Cannot change the keys of /dev/${device.name}: ${messageOf(cause)}`, {
-      cause,
-    });
+    throw new Error(
+      `Cannot change the encryption keys of /dev/${device.name}: ${messageOf(cause)}`,
+      { cause },
+    );
   }
 }
 

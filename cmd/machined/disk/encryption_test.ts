@@ -102,8 +102,8 @@ Deno.test("openEncrypted() reports the field and device of a wrong key, but not 
   await open(disk, SECRET);
   const wrong = { provider: "luks2", keys: [{ slot: 0, static: { passphrase: "hidden" } }] };
   await assert.rejects(open(disk, wrong), {
-    message: "Cannot open /dev/vda4 with machine.systemDiskEncryption.ephemeral: " +
-      "no key of the configuration opens /dev/test",
+    message: "Cannot open /dev/vda4 with machine.systemDiskEncryption.ephemeral: none of the " +
+      "configured keys can unlock /dev/test",
   });
 });
 
@@ -113,7 +113,7 @@ Deno.test("openEncrypted() adds the configured keys and removes others", async (
   const node = { slot: 1, nodeID: {} };
   await open(disk, { ...SECRET, keys: [...SECRET.keys, node] });
   await open(disk, { ...SECRET, keys: [node] });
-  await assert.rejects(open(disk, SECRET), /no key of the configuration/);
+  await assert.rejects(open(disk, SECRET), /none of the configured keys/);
 });
 
 Deno.test("keysOf() derives a key from the label and the UUID of the machine, if that is unique", async () => {
@@ -122,7 +122,7 @@ Deno.test("keysOf() derives a key from the label and the UUID of the machine, if
   assert.equal(new TextDecoder().decode(key!.passphrase), `${UUID}EPHEMERAL`);
   assert.equal(key!.slot, 2);
   const zeros = withId("00000000-0000-0000-0000-000000000001");
-  await assert.rejects(keysOf(encryption, "EPHEMERAL", zeros), /is not unique; use static$/);
+  await assert.rejects(keysOf(encryption, "EPHEMERAL", zeros), /is not unique; use a static key$/);
 });
 
 const OTHER = { provider: "luks2", keys: [{ slot: 0, static: { passphrase: "other" } }] };
@@ -141,7 +141,7 @@ Deno.test("changeKeys() uses the first keys that open the volume, and sets the n
   await open(disk, SECRET);
   const change = { label: "EPHEMERAL", current: [OTHER, SECRET], next: OTHER };
   await changeKeys(await deviceOf(disk), change, kernelWith(disk).deps);
-  await assert.rejects(open(disk, SECRET, { keepKeys: true }), /no key of the configuration/);
+  await assert.rejects(open(disk, SECRET, { keepKeys: true }), /none of the configured keys/);
   await open(disk, OTHER, { keepKeys: true });
   // An interrupted change can be repeated.
   await changeKeys(await deviceOf(disk), change, kernelWith(disk).deps);
@@ -154,7 +154,10 @@ Deno.test("changeKeys() changes nothing if no key opens the volume, and does not
   const change = { label: "EPHEMERAL", current: [OTHER], next: OTHER };
   await assert.rejects(
     async () => changeKeys(await deviceOf(disk), change, kernelWith(disk).deps),
-    { message: "Cannot change the keys of /dev/vda4: no key of the configuration opens /dev/test" },
+    {
+      message: "Cannot change the encryption keys of /dev/vda4: none of the configured keys can " +
+        "unlock /dev/test",
+    },
   );
   await open(disk, SECRET, { keepKeys: true });
 });
@@ -183,8 +186,8 @@ Deno.test("openEncrypted() needs the secret on STATE for a key with lockToState"
   const state = (secret: string) => ({ sources: { stateSecret: () => Promise.resolve(secret) } });
   await open(disk, locked, state("a"));
   await open(disk, locked, state("a"));
-  await assert.rejects(open(disk, locked, state("b")), /no key of the configuration/);
-  await assert.rejects(open(disk, NODE_ID), /no key of the configuration/);
+  await assert.rejects(open(disk, locked, state("b")), /none of the configured keys/);
+  await assert.rejects(open(disk, NODE_ID), /none of the configured keys/);
 });
 
 Deno.test("openEncrypted() locks an existing key when it gets lockToState", async () => {
@@ -192,7 +195,7 @@ Deno.test("openEncrypted() locks an existing key when it gets lockToState", asyn
   await open(disk, NODE_ID);
   const locked = { ...SECRET, keys: [{ slot: 7, nodeID: {}, lockToState: true }] };
   await open(disk, locked, { sources: { stateSecret: () => Promise.resolve("a") } });
-  await assert.rejects(open(disk, NODE_ID), /no key of the configuration/);
+  await assert.rejects(open(disk, NODE_ID), /none of the configured keys/);
   await open(disk, locked, { sources: { stateSecret: () => Promise.resolve("a") } });
 });
 
@@ -212,11 +215,11 @@ Deno.test("openEncrypted() makes no new key from a placeholder UUID", async () =
   assert.equal(disk.writes.length, 0);
   await open(disk, SECRET);
   const { lines } = await open(disk, BOTH, PLACEHOLDER);
-  assert.match(lines.join("\n"), /keeps its keys: .* is not unique/);
+  assert.match(lines.join("\n"), /were not updated: .* is not unique/);
   const change = { label: "EPHEMERAL", current: [BOTH], next: BOTH };
   const { deps } = kernelWith(disk, PLACEHOLDER);
   await assert.rejects(changeKeys(await deviceOf(disk), change, deps), /is not unique/);
-  await assert.rejects(open(disk, NODE_ID, PLACEHOLDER), /no key of the configuration/);
+  await assert.rejects(open(disk, NODE_ID, PLACEHOLDER), /none of the configured keys/);
 });
 
 Deno.test("openEncrypted() opens a volume with the key of a placeholder UUID, and can replace it", async () => {
@@ -226,7 +229,7 @@ Deno.test("openEncrypted() opens a volume with the key of a placeholder UUID, an
   await open(disk, BOTH, PLACEHOLDER);
   await open(disk, NODE_ID, { ...PLACEHOLDER, keepKeys: true });
   await open(disk, SECRET, PLACEHOLDER);
-  await assert.rejects(open(disk, NODE_ID, PLACEHOLDER), /no key of the configuration/);
+  await assert.rejects(open(disk, NODE_ID, PLACEHOLDER), /none of the configured keys/);
 });
 
 Deno.test("changeKeys() adds a key next to that of a placeholder UUID", async () => {
@@ -284,8 +287,8 @@ testUnless(noSwtpm, "openEncrypted() replaces a key of the TPM if another key op
   const disk = memoryDisk(80 * MIB);
   await open(disk, both, before);
   const broken = { sources: { openTpm: () => Promise.reject(new Error("it is broken")) } };
-  assert.match((await open(disk, both, broken)).lines.join(), /keeps its keys: .*it is broken/);
-  await assert.rejects(open(disk, TPM, { sources: { openTpm } }), /state of Secure Boot/);
+  assert.match((await open(disk, both, broken)).lines.join(), /were not updated: .*it is broken/);
+  await assert.rejects(open(disk, TPM, { sources: { openTpm } }), /Secure Boot or firmware state/);
   await open(disk, both, { sources: { openTpm } });
   await open(disk, TPM, { sources: { openTpm }, keepKeys: true });
   assert.equal(Object.keys((await readHeader(disk)).metadata.tokens).length, 1);

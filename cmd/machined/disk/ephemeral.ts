@@ -57,7 +57,7 @@ export function mountEphemeralPartition(deps: VarDeps): Task {
       const path = `/dev/${volume.device.name}`;
       if (volume.format) {
         const state = volume.device.blank ? "is blank" : FORMAT_INTERRUPTED;
-        log(`${path} ${state}: creating the volume of /var`);
+        log(`${path} ${state}: creating the /var volume`);
       }
       const device = await prepareVolume(volume, deps, signal);
       const source = `/dev/${device.name}`;
@@ -92,15 +92,15 @@ async function prepareVolume(
   if (encryption) {
     if (!format && device.luksLabel === undefined) {
       throw new Error(
-        `Cannot use /dev/${device.name} for /var: it is not encrypted, and ` +
-          `machine.systemDiskEncryption.ephemeral requires it; ${reset}`,
+        `Cannot use /dev/${device.name} for /var: it is not encrypted, but ` +
+          `machine.systemDiskEncryption.ephemeral requires encryption; ${reset}`,
       );
     }
     return await deps.openEncrypted(device, { label: EPHEMERAL, format, encryption }, signal);
   }
   if (!format && device.luksLabel !== undefined) {
     throw new Error(
-      `Cannot use /dev/${device.name} for /var: it is encrypted, and ` +
+      `Cannot use /dev/${device.name} for /var: it is encrypted, but ` +
         `machine.systemDiskEncryption.ephemeral has no key; ${reset}`,
     );
   }
@@ -208,9 +208,8 @@ export function reserveSpace(
         if (availableBytes >= ENOUGH_BYTES) return await fill(path);
         const left = Math.floor(availableBytes / 2 ** 20);
         log(
-          `/var is nearly full, ${left} MiB are left: free some space, or ${COPY_VAR} ` +
-            "and wipe it with " +
-            `"talosctl reset --reboot --system-labels-to-wipe EPHEMERAL"`,
+          `/var is nearly full (${left} MiB left): free some space, or ${COPY_VAR} and wipe it ` +
+            'with "talosctl reset --reboot --system-labels-to-wipe EPHEMERAL"',
         );
       } catch (error) {
         await Deno.remove(path).catch(() => {});
@@ -252,7 +251,7 @@ export function verifyDisk(deps: VerifyDiskDeps): Task {
         if (busy.length === 0) return;
         if (!isLogged) log(`${busy.join(", ")} in use: ${await mountsOf(deps, busy)}`);
         if (clock.monotonic() >= deadline) {
-          throw new Error(`${busy.join(", ")} in use after ${FREE_MS / 60_000} minutes`);
+          throw new Error(`${busy.join(", ")} still in use after ${FREE_MS / 60_000} minutes`);
         }
         await clock.sleep(RETRY_MS, signal);
         signal.throwIfAborted();

@@ -112,7 +112,9 @@ async function untilAttached(
     await clock.sleep(APPEAR.ms, signal);
     signal.throwIfAborted();
   }
-  throw new Error("Cannot mount /var: it is on another disk, which is missing; attach that disk");
+  throw new Error(
+    "Cannot mount /var: it is on a separate disk, which is missing; attach that disk",
+  );
 }
 
 function placeOn(disk: VolumeDisk | undefined): Place {
@@ -141,8 +143,8 @@ async function move(
   if (!device.blank && device.unfinished?.work !== "wipe") {
     const path = `/dev/${device.name}`;
     throw new Error(
-      `${path} has the data of an earlier installation; ${copyDevice(path)}, and then ` +
-        `run "talosctl wipe disk ${device.name}"`,
+      `${path} contains data from an earlier installation; ${copyDevice(path)}, and then run ` +
+        `"talosctl wipe disk ${device.name}"`,
     );
   }
   await using file = await open(device);
@@ -161,9 +163,9 @@ export function ephemeralDifference(
   wanted: Provisioning,
   { disk, sizeBytes }: { readonly disk: VolumeDisk; readonly sizeBytes: number },
 ): string | undefined {
-  const size = `/var has ${prettySize(sizeBytes)}`;
+  const size = `/var is ${prettySize(sizeBytes)}`;
   if (wanted.diskSelector?.match && !isSelected(wanted, disk)) {
-    return `/var is on ${disk.spec.dev_path}, which its selector does not match`;
+    return `/var is on ${disk.spec.dev_path}, which does not match its disk selector`;
   }
   if (sizeBytes > sizeLimit(wanted)(disk.spec.size)) return `${size}, more than maxSize`;
   // The filesystem needs a part of its partition for itself.
@@ -178,5 +180,6 @@ export async function ephemeralFault(
   // It is not known yet which disk becomes the system disk.
   const fits = (disk: SelectableDisk) => [true, false].some((is) => matchesDisk(match!, disk, is));
   if (!match || (await list()).some(fits)) return undefined;
-  return 'Cannot create /var: no disk matches the selector of EPHEMERAL; see "talosctl get disks"';
+  return "Cannot create /var: no disk matches the EPHEMERAL disk selector; see " +
+    '"talosctl get disks"';
 }

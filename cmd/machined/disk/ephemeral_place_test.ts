@@ -101,13 +101,13 @@ rootTest(
     await assert.rejects(boot([system], wanted), /no disk matches its selector/);
     const moved = await boot(both, wanted);
     assert.deepEqual([moved.disk, moved.mib, moved.blank], [second.spec.id, 148, true]);
-    await assert.rejects(boot([system], wanted), /on another disk, which is missing/);
+    await assert.rejects(boot([system], wanted), /on a separate disk, which is missing/);
     const home = await boot(both, {});
     assert.deepEqual([home.disk, home.mib, home.blank], [system.spec.id, 195, true]);
     {
       await using file = await moved.open();
       await file.write(0, Uint8Array.of(1));
-      await assert.rejects(boot(both, wanted), /has the data of an earlier installation/);
+      await assert.rejects(boot(both, wanted), /contains data from an earlier installation/);
       await markWiping(file);
       assert.equal((await boot(both, wanted)).blank, true);
       await file.write(0, Uint8Array.of(1));
@@ -156,9 +156,9 @@ Deno.test("ephemeralDifference() and ephemeralFault() compare settings and disks
     ephemeralDifference(wanted, { disk: { spec, isSystem: true }, sizeBytes: 10e9 });
   const nvme = { diskSelector: { match: "disk.transport == 'nvme'" } };
   assert.equal(differs({ minSize: 10e9, maxSize: "60%" }), undefined);
-  assert.equal(differs({ maxSize: "6GiB" }), "/var has 10 GB, more than maxSize");
-  assert.equal(differs({ minSize: 15e9 }), "/var has 10 GB, less than minSize");
-  assert.match(differs(nvme) ?? "", /is on \/dev\/sda, which its selector does not match/);
+  assert.equal(differs({ maxSize: "6GiB" }), "/var is 10 GB, more than maxSize");
+  assert.equal(differs({ minSize: 15e9 }), "/var is 10 GB, less than minSize");
+  assert.match(differs(nvme) ?? "", /is on \/dev\/sda, which does not match its disk selector/);
   assert.match(await ephemeralFault(nvme, async () => [spec]) ?? "", /no disk matches/);
   assert.equal(
     await ephemeralFault({ diskSelector: { match: "system_disk" } }, async () => [spec]),

@@ -104,7 +104,7 @@ export function selectExisting(
     throw new ProblemError({
       code: "volume.noDisk",
       subject: id,
-      detail: `${id}: its selector does not find the filesystem ${uuid}, which it had before`,
+      detail: `${id}: its selector no longer matches the filesystem ${uuid}, which it used before`,
       remedy: advice("volume.attachDisk"),
     });
   }

@@ -53,7 +53,7 @@ export function hostKeys(volume: StateVolume): KeySources {
     machineId: () =>
       Deno.readTextFile(MACHINE_ID).then(
         (text) => text.trim(),
-        ifAbsent("the key nodeID cannot be used: this machine has no UUID; use static"),
+        ifAbsent("the nodeID key cannot be used: this machine has no UUID; use a static key"),
       ),
     async openTpm() {
       const file = await Deno.open(TPM_DEVICE, { read: true, write: true })
@@ -63,7 +63,7 @@ export function hostKeys(volume: StateVolume): KeySources {
     hasSecureBoot: () => readEfiVariable(SECURE_BOOT)?.[0] === 1,
     async stateSecret() {
       const file = volume.file("volume-secret");
-      if (!file.available) throw new Error("lockToState needs a STATE volume; remove it");
+      if (!file.available) throw new Error("lockToState needs a STATE volume; remove lockToState");
       const known = await file.read();
       if (known) return known;
       const secret = randomSecret().toHex();
@@ -100,7 +100,7 @@ async function requireUniqueId(sources: KeySources): Promise<void> {
   const id = await sources.machineId();
   if (isUnique(id)) return;
   throw new Error(
-    `the key nodeID cannot be used: the machine's UUID "${id}" is not unique; use static`,
+    `the nodeID key cannot be used: the machine's UUID "${id}" is not unique; use a static key`,
   );
 }
 
@@ -127,7 +127,7 @@ export async function existingKeys(
       const passphrase = await passphraseOf((await unseal(tpm, token)).toHex(), token, sources);
       found.push({ slot: Number(token.keyslots[0]), passphrase, token });
     } catch (error) {
-      fault = `the TPM does not return its key: ${messageOf(error)}`;
+      fault = `the TPM cannot unseal the key: ${messageOf(error)}`;
     }
   }
   for (const key of keys) {
@@ -199,7 +199,7 @@ async function sealedKey(key: EncryptionKey, sources: KeySources): Promise<Key> 
     const secret = (await unseal(tpm, sealed)).toHex();
     return { slot, passphrase: await passphraseOf(secret, key, sources), token };
   } catch (cause) {
-    throw new Error(`the key tpm cannot be used: ${messageOf(cause)}`, { cause });
+    throw new Error(`the tpm key cannot be used: ${messageOf(cause)}`, { cause });
   }
 }
 
@@ -248,7 +248,7 @@ export async function sharedKeyProblems(
   return volumes.map(({ name, path }) => ({
     code: "disk.sharedKey",
     subject: name,
-    detail: `${formatPath(path)} has a key nodeID, and the UUID of this machine is not unique`,
+    detail: `${formatPath(path)} has a nodeID key, but this machine's UUID is not unique`,
   }));
 }
 

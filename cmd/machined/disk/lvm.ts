@@ -41,7 +41,7 @@ export function activateLogicalVolumes(
           const found = await openAndRead(`/dev/${disk}`, open, readPhysicalVolume);
           if (found) disks.push(found);
         } catch (error) {
-          log(`Cannot look for LVM on /dev/${device.name}: ${messageOf(error)}`);
+          log(`Cannot scan /dev/${device.name} for LVM: ${messageOf(error)}`);
         }
       }
       if (disks.length > 0 && await exists(LVM)) {
@@ -79,7 +79,7 @@ async function activateWithLvm(
   const spec = { path: LVM, args: ["vgchange", "--activate", "ay", "--devices", devices] };
   const finished = runProgram(programs, spec, signal, (line) => log(`lvm: ${line.trim()}`));
   // The boot continues without killing lvm, which could leave a device suspended.
-  await withTimeLimit(finished, LVM_TIMEOUT_MS, "lvm has not finished after")
+  await withTimeLimit(finished, LVM_TIMEOUT_MS, "lvm timed out after")
     .catch((error) => log(`Cannot activate all LVM volumes: ${messageOf(error)}`));
 }
 

@@ -47,8 +47,8 @@ export function refuseUnusable(label: string, devices: readonly BlockDevice[]): 
 
 /** Returns how to repair the filesystem of a volume. */
 export function repairHint(label: string, path: string): string {
-  return `${copyDevice(path)}, and then repair it with "xfs_repair ${path}", or format it again ` +
-    `with "mkfs.xfs -f -L ${label} ${path}", which erases its data`;
+  return `${copyDevice(path)}, and then repair it with "xfs_repair ${path}", or reformat it with ` +
+    `"mkfs.xfs -f -L ${label} ${path}", which erases its data`;
 }
 
 /** System calls that resize disks in use. Implemented by `$ffi/mount.ts`. */
@@ -76,14 +76,15 @@ export function preparePartitions(deps: PartitionDeps): Task {
         const { name, disk, foreignVolume, unfinished, volumeName, isSystemDisk } = device;
         if (foreignVolume !== undefined) {
           deps.log(
-            `/dev/${name}: ignored, it is labelled ${foreignVolume} but does not belong to this node`,
+            `/dev/${name}: ignored, it is labeled ${foreignVolume} but does not belong to this ` +
+              "node",
           );
         }
         // A foreign disk could also contain a reset marker, and erasing it would delay the boot.
         const own = volumeName !== undefined || isSystemDisk;
         if (own && unfinished?.work === "wipe") await finishWiping(deps, device, signal);
         if (unfinished?.work === "install" && volumeName === undefined) {
-          deps.log(`/dev/${disk}: an installation was interrupted, the next one starts over`);
+          deps.log(`/dev/${disk}: an installation was interrupted; the next one will start over`);
         }
       }
       const disk = systemDisk(devices);

@@ -62,7 +62,7 @@ Deno.test("preparePartitions() reports an interrupted installation", async () =>
   assert.deepEqual([done, disk.writes], [[], []]);
   assert.match(
     lines[0]!,
-    /^\/dev\/vda: an installation was interrupted, the next one starts over$/,
+    /^\/dev\/vda: an installation was interrupted; the next one will start over$/,
   );
 });
 
@@ -71,7 +71,7 @@ Deno.test("preparePartitions() restores a damaged table from its other copy", as
   disk.bytes.fill(0, 512, 1024);
   const { lines } = await run(disk);
   assert.deepEqual(lines, [
-    "/dev/vda: restoring the partition table from its other copy: its first copy: not found",
+    "/dev/vda: restoring the partition table from its other copy: primary table: not found",
   ]);
   assert.equal((await readGpt(disk))?.fault, undefined);
 });
@@ -96,8 +96,8 @@ Deno.test("preparePartitions() reports foreign disks and leaves them alone", asy
     { name: "sdd", ...PLAIN, talos: "Talos v1.12.6" },
   ]);
   assert.deepEqual(lines, [
-    "/dev/sdd holds Talos v1.12.6 and is not used as the system disk",
-    "/dev/sdb: ignored, it is labelled STATE but does not belong to this node",
+    "/dev/sdd contains Talos v1.12.6 and is not used as the system disk",
+    "/dev/sdb: ignored, it is labeled STATE but does not belong to this node",
   ]);
   assert.deepEqual(done, []);
 });

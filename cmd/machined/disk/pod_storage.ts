@@ -92,6 +92,6 @@ export async function releaseVirtualDevices(log: (line: string) => void): Promis
     }
     await removeUnusedDmDevices();
   };
-  await withTimeLimit(release(), RELEASE_TIMEOUT_MS, "its storage has not responded for")
+  await withTimeLimit(release(), RELEASE_TIMEOUT_MS, "its storage did not respond within")
     .catch(logError);
 }

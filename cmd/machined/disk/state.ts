@@ -65,7 +65,7 @@ export function mountStatePartition(deps: StateDeps): Task {
       await modules.load(["xfs"], signal);
       if (volume.format) {
         const why = volume.device.blank ? "is blank" : FORMAT_INTERRUPTED;
-        log(`${path} ${why}: creating the volume of STATE`);
+        log(`${path} ${why}: creating the STATE volume`);
         await deps.format(volume.device, STATE, signal);
       }
       const encrypted = !volume.format && volume.device.luksLabel !== undefined;
@@ -140,14 +140,14 @@ export interface StateFacts {
 export function planState({ wanted, encrypted, stored, hasConfig }: StateFacts): StatePlan {
   const field = "machine.systemDiskEncryption.state";
   if (!wanted) {
-    if (encrypted) return { kind: "leave", why: `STATE is encrypted, and ${field} has no key` };
+    if (encrypted) return { kind: "leave", why: `STATE is encrypted, but ${field} has no key` };
     return { kind: stored.length > 0 ? "forget" : "nothing" };
   }
   if (encrypted) return { kind: isDeepStrictEqual(stored, [wanted]) ? "nothing" : "changeKeys" };
   if (!hasConfig) return { kind: "encrypt" };
   return {
     kind: "leave",
-    why: `STATE is not encrypted, and ${field} requires it: to encrypt the machine, ` +
+    why: `STATE is not encrypted, but ${field} requires encryption; to encrypt the node, ` +
       `${COPY_VAR} and reset it`,
   };
 }
@@ -179,11 +179,10 @@ async function openState(
   } catch (cause) {
     const tried = known.length > 0 ? "tried the keys in META" : "META has no key; tried nodeID";
     throw new Error(
-      `Cannot open the STATE volume: ${tried}: ${messageOf(cause)}; its data is unchanged: ` +
-        "restore the UUID, the TPM and the META partition that this machine had, or " +
-        `${copyDevice(`/dev/${device.name}`)} and format it there with ` +
-        `"mkfs.xfs -f -L ${STATE} /dev/${device.name}", which ` +
-        "loses the saved configuration",
+      `Cannot open the STATE volume: ${tried}: ${messageOf(cause)}; its data is unchanged. ` +
+        "Restore this machine's original UUID, TPM and META partition, or " +
+        `${copyDevice(`/dev/${device.name}`)} and format it there with "mkfs.xfs -f -L ${STATE} ` +
+        `/dev/${device.name}", which erases the saved configuration`,
       { cause },
     );
   }
@@ -254,8 +253,8 @@ export async function prepareState(
   if (!wanted) return await meta?.write("stateEncryption", undefined);
   if (!meta && !wanted.keys.some(({ nodeID }) => nodeID)) {
     throw new Error(
-      "Cannot encrypt STATE: this machine has no META partition for the passphrase; use a key " +
-        "of machine.systemDiskEncryption.state with nodeID",
+      "Cannot encrypt STATE: this machine has no META partition to store the passphrase; use a " +
+        "nodeID key in machine.systemDiskEncryption.state",
     );
   }
   const known = stored.length > 0 ? stored : [NODE_ID];

@@ -54,7 +54,7 @@ Deno.test("mountStatePartition() repeats an interrupted format, and logs that", 
   const { done, lines, end } = run([{ ...DISK, xfsLabel: "STATE", unfinished }]);
   await end;
   assert.deepEqual(done, ["module xfs", "format vdb STATE", ...MOUNTED]);
-  assert.match(lines[0]!, /^\/dev\/vdb is partially formatted: creating the volume of STATE$/);
+  assert.match(lines[0]!, /^\/dev\/vdb is partially formatted: creating the STATE volume$/);
 });
 
 Deno.test("mountStatePartition() opens and mounts an encrypted volume", async () => {

@@ -51,8 +51,8 @@ export function refuseInstalled(devices: readonly BlockDevice[]): void {
   const disk = systemDisk(devices);
   if (!disk) return;
   throw new Error(
-    `Cannot install: the system disk ${disk.path} has appeared too late to read its configuration; ` +
-      "rebooting to use it",
+    `Cannot install: the system disk ${disk.path} appeared too late for its configuration to be ` +
+      "read; rebooting to use it",
   );
 }
 
@@ -62,12 +62,12 @@ const CLASS = "/sys/class/block";
 export async function targetDiskFault(path: string, wipe: boolean): Promise<string | undefined> {
   const fault = await diskFault(path);
   if (fault !== undefined) return fault;
-  if (isBusy(path)) return "it, or a partition of it, is in use";
+  if (isBusy(path)) return "the disk or one of its partitions is in use";
   await using disk = await openWholeDisk(path);
   if (ownBootloader()?.name === "GRUB" && disk.sectorBytes !== BIOS_SECTOR_BYTES) {
-    const sectors = `a disk with sectors of ${disk.sectorBytes} bytes`;
-    if (ownBoard() !== undefined) return `a board cannot start ${sectors}; use another one`;
-    return `a BIOS cannot start ${sectors}; use UEFI`;
+    const sectors = `a disk with ${disk.sectorBytes}-byte sectors`;
+    if (ownBoard() !== undefined) return `this board cannot boot from ${sectors}; use another disk`;
+    return `a BIOS cannot boot from ${sectors}; use UEFI`;
   }
   return await targetFault(disk, wipe);
 }
@@ -75,7 +75,7 @@ export async function targetDiskFault(path: string, wipe: boolean): Promise<stri
 /** Returns why `path` is not a writable disk, or undefined. */
 export async function diskFault(path: string): Promise<string | undefined> {
   const info = await Deno.stat(path).catch(() => undefined);
-  if (!info) return 'there is no such disk; "talosctl disks" shows those of this machine';
+  if (!info) return 'there is no such disk; "talosctl disks" lists this machine\'s disks';
   if (!info.isBlockDevice) return "it is not a disk";
   const name = basename(await Deno.realPath(path));
   if (await exists(`${CLASS}/${name}/partition`)) {
@@ -152,7 +152,7 @@ export function awaitSystemDisk(
       for (let waitedMs = 0; !await hasSystemDisk(facts); waitedMs += POLL_MS) {
         if (waitedMs === 0) log("waiting for the system disk");
         if (waitedMs >= APPEAR_MS) {
-          const fault = `the kernel has not found it within ${APPEAR_MS / 1_000} s`;
+          const fault = `the kernel did not find it within ${APPEAR_MS / 1_000} s`;
           if (isSameId(facts.startedFrom, facts.recorded?.efiPartition)) {
             throw new Error(
               `Cannot use the system disk: ${fault}; check the storage mode in the firmware settings`,

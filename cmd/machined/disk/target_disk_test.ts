@@ -41,7 +41,7 @@ rootTest("targetDiskFault() refuses a disk with data, unless it may be erased", 
 
 rootTest("targetDiskFault() reports the minimum size", async () => {
   const fault = await faultOf({ mib: 300, wipe: true });
-  assert.match(fault ?? "", /it has 300 MiB and the partitions EFI, .* need \d+ MiB$/);
+  assert.match(fault ?? "", /it has 300 MiB, but the partitions EFI, .* need \d+ MiB$/);
 });
 
 rootTest("targetDiskFault() refuses a read-only disk", async () => {
@@ -50,6 +50,6 @@ rootTest("targetDiskFault() refuses a read-only disk", async () => {
 
 Deno.test("targetDiskFault() refuses paths that are not disks", async () => {
   const missing = await targetDiskFault("/dev/no-such-disk", false);
-  assert.equal(missing, 'there is no such disk; "talosctl disks" shows those of this machine');
+  assert.equal(missing, 'there is no such disk; "talosctl disks" lists this machine\'s disks');
   assert.equal(await targetDiskFault("/dev/null", false), "it is not a disk");
 });

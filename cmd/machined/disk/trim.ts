@@ -90,7 +90,7 @@ export class Trimmer {
   /** Ends trimming for this boot, and waits for the current step. */
   async stop(): Promise<void> {
     this.#isStopped = true;
-    await withTimeLimit(this.#step, STOP_MS, "a filesystem is still trimmed after")
+    await withTimeLimit(this.#step, STOP_MS, "a filesystem is still being trimmed after")
       .catch((error) => this.deps.log(messageOf(error)));
   }
 
@@ -106,7 +106,7 @@ export class Trimmer {
     const waitMs = run.dueMs - this.deps.clock.now();
     if (waitMs > 0) return Math.min(waitMs, MAX_WAIT_MS);
     const step = this.#trimPart(mountPoint, run).catch((error) => {
-      this.deps.log(`${mountPoint} is not trimmed: ${failureText(error)}`);
+      this.deps.log(`Cannot trim ${mountPoint}: ${failureText(error)}`);
       return undefined;
     });
     this.#step = step;
@@ -145,7 +145,7 @@ export class Trimmer {
     const trimmedBytes = run.trimmedBytes +
       await trimRange(mountPoint, run.startBytes, lengthBytes);
     if (!isLast) return { ...run, startBytes: endBytes, trimmedBytes };
-    this.deps.log(`${mountPoint} is trimmed: ${prettySize(trimmedBytes)} are unused`);
+    this.deps.log(`trimmed ${mountPoint}: ${prettySize(trimmedBytes)} unused`);
     return undefined;
   }
 }

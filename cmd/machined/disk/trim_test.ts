@@ -77,7 +77,7 @@ for (const [type, options] of [["xfs", "-qK"], ["ext4", "-qEnodiscard"]] as cons
         await step();
         assert.equal(lines.length, 0);
         await step();
-        assert.match(lines.join("\n"), /^\S+mounted is trimmed: 5\.\d GB are unused$/);
+        assert.match(lines.join("\n"), /^trimmed \S+mounted: 5\.\d GB unused$/);
         assert.ok(await usedMib() < before - 24, `${await usedMib()} of ${before} MiB are used`);
         assert.equal(await Deno.readTextFile(join(mountPoint, "kept")), "kept");
         assert.equal(await step(), HOUR_MS);

@@ -135,13 +135,16 @@ export async function unmountAll(
   for (const { target, source } of parseMounts(await mounts()).toReversed()) {
     if (!wanted(target, source)) continue;
     if (running >= MAX_HANGING) {
-      log(`${target} and earlier mounts stay mounted: ${running} disks or servers do not respond`);
+      log(
+        `leaving ${target} and earlier mounts in place: ${running} disks or servers are not ` +
+          "responding",
+      );
       return;
     }
     running++;
     try {
       const unmounted = (async () => await mounter.unmount(target))().finally(() => running--);
-      await withTimeLimit(unmounted, limitMs, "its disk or server has not answered for");
+      await withTimeLimit(unmounted, limitMs, "its disk or server did not respond within");
     } catch (error) {
       log(`Cannot unmount ${target}: ${messageOf(error)}`);
     }
@@ -160,7 +163,7 @@ export async function removeLeftovers(
   for (const group of ["kubepods", "podruntime"]) {
     await Deno.writeTextFile(`${cgroups}/${group}/cgroup.kill`, "1").catch((error) => {
       if (!(error instanceof Deno.errors.NotFound)) {
-        deps.log(`Cannot end ${group}: ${messageOf(error)}`);
+        deps.log(`Cannot kill the processes in ${group}: ${messageOf(error)}`);
       }
     });
   }

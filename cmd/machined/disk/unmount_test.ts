@@ -22,7 +22,7 @@ Deno.test("unmountAll() continues with the other mounts when a server does not a
   assert.deepEqual([...asked].sort(), targets);
   assert.match(
     lines[0]!,
-    /^Cannot unmount \/\w+: its disk or server has not answered for 0\.01 s$/,
+    /^Cannot unmount \/\w+: its disk or server did not respond within 0\.01 s$/,
   );
 });
 
@@ -44,7 +44,7 @@ Deno.test("unmountAll() leaves the rest mounted when many servers do not answer"
   assert.equal(asked, MAX_HANGING);
   assert.equal(
     lines.at(-1),
-    "/var/29 and earlier mounts stay mounted: 10 disks or servers do not respond",
+    "leaving /var/29 and earlier mounts in place: 10 disks or servers are not responding",
   );
 });
 

@@ -178,7 +178,7 @@ export class UserDiskPlaces {
       if (device === undefined) missing.add(`machine.disks[${i}]`);
       if (device === undefined || device === disk.device) return disk;
       log(
-        `machine.disks[${i}].device: the kernel calls the disk ${device} now, not ${disk.device}`,
+        `machine.disks[${i}].device: the disk ${disk.device} is now named ${device}`,
       );
       return { ...disk, device };
     });
@@ -207,7 +207,7 @@ export class UserDiskPlaces {
       const text = formatKnown(removed.length === 0 ? next : { ...next, [REMOVED]: removed });
       if (text !== formatKnown(known)) await this.#file.write(text);
     } catch (error) {
-      log(`Cannot remember the disks of machine.disks: ${messageOf(error)}`);
+      log(`Cannot record which disks machine.disks uses: ${messageOf(error)}`);
     }
   }
 
@@ -221,7 +221,7 @@ export class UserDiskPlaces {
       const entries = Object.entries(value ?? {}).filter(([, ids]) => Array.isArray(ids));
       return Object.fromEntries(entries.map(([key, texts]) => [key, parseDisks(texts)]));
     } catch (error) {
-      this.deps.log(`Cannot read which disks machine.disks names: ${messageOf(error)}`);
+      this.deps.log(`Cannot read which disks machine.disks used before: ${messageOf(error)}`);
       return {};
     }
   }

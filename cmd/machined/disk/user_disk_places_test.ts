@@ -86,7 +86,7 @@ Deno.test("UserDiskPlaces finds the disks again when the kernel has swapped thei
   assert.deepEqual(await node.boot(BOTH, SWAPPED), ["/dev/nvme2n1", "/dev/nvme1n1"]);
   assert.match(
     node.log[0]!,
-    /^machine\.disks\[0\]\.device: .* \/dev\/nvme2n1 now, not \/dev\/nvme1n1$/,
+    /^machine\.disks\[0\]\.device: the disk \/dev\/nvme1n1 is now named \/dev\/nvme2n1$/,
   );
   assert.deepEqual(await node.boot(BOTH, FIRST), ["/dev/nvme1n1", "/dev/nvme2n1"]);
 });

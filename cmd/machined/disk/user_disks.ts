@@ -281,7 +281,8 @@ async function mountPointsOf(
     // An invalid mount point was left out.
     if (!target) return [];
     const fault = diskError ??
-      `${disk.device} has no partition ${i + 1}; a disk that has partitions is not changed`;
+      `${disk.device} has no partition ${i + 1}; a disk that already has partitions is never ` +
+        "repartitioned";
     const partition = partitions.find(({ number }) => number === i + 1) ?? { fault };
     const place = [...entry, "partitions", i];
     return [{ field: formatPath(place), place, target, partition }];
@@ -304,13 +305,13 @@ async function partitionsOf(
   const given = disk.device ?? "";
   if (deps.missing?.has(field)) {
     throw new Error(
-      "the disk is missing, and another one with data has its name now; to use that one, name it by a " +
-        "link in /dev/disk/by-id",
+      "the disk is missing, and its name now belongs to another disk that contains data; to use " +
+        "that disk, specify its link in /dev/disk/by-id",
     );
   }
   if (CONTENT_LINKS.test(normalize(given))) {
     throw new Error(
-      "a pod can give its own disk the same label or UUID; use a link in /dev/disk/by-id",
+      "a pod could give its own disk the same label or UUID; use a link in /dev/disk/by-id",
     );
   }
   const fault = await diskFault(given);
@@ -345,8 +346,8 @@ async function readPartitionTable(
   if (!reading) return undefined;
   const { gpt, fault } = reading;
   const talos = await findTalosOnDisk(disk);
-  if (talos !== undefined) throw new Error(`it holds ${talos}; set another disk`);
-  if (isNodeGpt(gpt)) throw new Error("it is a disk of the system; set another disk");
+  if (talos !== undefined) throw new Error(`it contains ${talos}; choose another disk`);
+  if (isNodeGpt(gpt)) throw new Error("it is a system disk; choose another disk");
   if (fault !== undefined && isUserGpt(gpt)) {
     deps.log(`${disk.name}: restoring the partition table: ${fault}`);
     await writeGpt(disk, gpt);
@@ -369,9 +370,9 @@ async function createPartitions(
     deps.log(`${disk.name}: wiping was interrupted, continuing`);
     await wipeWithMarker(disk, (from, to) => zeroDevice(disk.name, { from, to }));
   } else if (!blank || isBusy(disk.name)) {
-    const why = blank ? "it is in use" : "it is not blank, and has no partitions";
+    const why = blank ? "it is in use" : "it has no partitions but is not blank";
     throw new Error(
-      `${why}; set another disk, or ${copyDevice(disk.name)} and erase it there with ` +
+      `${why}; choose another disk, or ${copyDevice(disk.name)} and erase it there with ` +
         `"wipefs -a ${disk.name}" and "blkdiscard -z ${disk.name}"`,
     );
   }
@@ -396,14 +397,14 @@ async function mountPartition(
   await makeDirectory(target);
   if (step === "format") {
     const state = device.blank ? "is blank" : FORMAT_INTERRUPTED;
-    log(`${path} ${state}: creating the filesystem of ${target}`);
+    log(`${path} ${state}: creating the filesystem for ${target}`);
     await format(device, name, signal);
   }
   const hidden = await findFile(target).catch(() => undefined);
   if (hidden !== undefined) {
     log(
-      `${path} hides files such as ${JSON.stringify(hidden)}; to reach them, mount the disk ` +
-        "at another directory",
+      `mounting ${path} hides existing files such as ${JSON.stringify(hidden)}; to access them, ` +
+        "mount the disk at another directory",
     );
   }
   const flags = MS.NOATIME | MS.NOSUID | MS.NODEV;
@@ -436,7 +437,9 @@ export async function makeDirectory(target: string): Promise<void> {
     await Deno.mkdir(path, { recursive: true, mode: DIRECTORY_MODE });
     const real = await Deno.realPath(path);
     if (real !== path) {
-      throw new Error(`mountpoint leads to ${real}: remove the link in ${dirname(path)}`);
+      throw new Error(
+        `mountpoint resolves to ${real}: remove the symbolic link in ${dirname(path)}`,
+      );
     }
   }
 }

@@ -149,7 +149,7 @@ rootTest("mountDisks() logs that a disk hides files at its mount point", async (
   await Deno.mkdir(`${bench.directory}/0/pvc`, { recursive: true });
   await Deno.writeTextFile(`${bench.directory}/0/pvc/table`, "data");
   await bench.mount(bench.disk(0));
-  assert.match(bench.lines.join("\n"), /hides files such as ".*\/0\/pvc\/table"/);
+  assert.match(bench.lines.join("\n"), /hides existing files such as ".*\/0\/pvc\/table"/);
 }, missing);
 
 rootTest(
@@ -173,7 +173,7 @@ rootTest(
     }
     await bench.mount(bench.disk(0));
     const logged = bench.lines.join("\n");
-    assert.match(logged, /restoring the partition table: its first copy: not found/);
+    assert.match(logged, /restoring the partition table: primary table: not found/);
     assert.match(logged, /is partially formatted: creating the filesystem/);
     assert.match(logged, / is on /);
   },
@@ -187,7 +187,7 @@ rootTest(
     assert.deepEqual(await bench.mount(bench.disk(0)), {});
     assert.match(
       bench.lines[0]!,
-      /^Cannot mount machine\.disks\[0\]\.partitions\[0\] at \S+: machine\.disks\[0\]\.device: \/dev\/loop\d+: it is not blank.*set another disk/,
+      /^Cannot mount machine\.disks\[0\]\.partitions\[0\] at \S+: machine\.disks\[0\]\.device: \/dev\/loop\d+: it has no partitions but is not blank.*choose another disk/,
     );
     const head = (await Deno.readFile(bench.file)).subarray(0, 15);
     assert.equal(new TextDecoder().decode(head), "somebody's data");
@@ -200,7 +200,7 @@ rootTest("mountDisks() refuses a Talos disk image that has not booted yet", asyn
   await using bench = await Bench.make(70);
   await partitionImage(bench.file, [["EFI", 2], ["BIOS", 1], ["BOOT", 64], ["META", 1]]);
   assert.deepEqual(await bench.mount(bench.disk(0)), {});
-  assert.match(bench.lines[0]!, /: it holds Talos; set another disk$/);
+  assert.match(bench.lines[0]!, /: it contains Talos; choose another disk$/);
 }, missing);
 
 rootTest(
@@ -282,7 +282,7 @@ Deno.test("mountDisks() does not use a disk that has the name of a missing one",
   }
   assert.match(
     lines.join("\n"),
-    /the disk is missing, and another one with data has its name/,
+    /the disk is missing, and its name now belongs to another disk/,
   );
   assert.deepEqual(mounted, [`tmpfs ${mountpoint}`]);
 });
@@ -305,7 +305,10 @@ Deno.test("mountDisks() refuses links with names that a pod can give to its own 
   for (const link of [...links, "by-id/lvm-pv-uuid-1"]) {
     const disk = { device: `/dev//disk/${link}`, partitions: [{ mountpoint: "relative" }] };
     const lines = await refusalOf(disk);
-    assert.match(lines[0] ?? "", /a pod can give its own disk the same label or UUID; use a link/);
+    assert.match(
+      lines[0] ?? "",
+      /a pod could give its own disk the same label or UUID; use a link/,
+    );
   }
 });
 
@@ -382,7 +385,7 @@ rootTest("mountDisks() does not follow a symbolic link at a mount point", async 
   await using bench = await Bench.make(256);
   await Deno.symlink("/etc", `${bench.directory}/0`);
   await bench.mount(bench.disk(0));
-  assert.match(bench.lines.join("\n"), /mountpoint leads to \/etc: remove the link/);
+  assert.match(bench.lines.join("\n"), /mountpoint resolves to \/etc: remove the symbolic link/);
   assert.doesNotMatch(await Deno.readTextFile("/proc/mounts"), / \/etc (xfs|tmpfs)/);
 }, missing);
 
@@ -394,7 +397,8 @@ Deno.test("mountDisks() creates no directory at the target of a symbolic link", 
     const partitions = [{ mountpoint: `${directory}/link/a/b` }];
     const lines = await refusalOf({ device: "/dev/no-such-disk", partitions });
     assert.deepEqual(await Array.fromAsync(Deno.readDir(`${directory}/other`)), []);
-    const fault = `mountpoint leads to ${directory}/other: remove the link in ${directory}`;
+    const fault =
+      `mountpoint resolves to ${directory}/other: remove the symbolic link in ${directory}`;
     assert.ok(lines.at(-1)?.endsWith(fault), lines.join("\n"));
   } finally {
     await Deno.remove(directory, { recursive: true });
@@ -430,7 +434,7 @@ rootTest("mountDisks() does not change a disk that is read-only or in use", asyn
   await output("blockdev", ["--setrw", bench.path]);
   using _held = Fd.open(bench.path, O.RDWR | O.EXCL);
   await bench.mount(bench.disk(0));
-  assert.match(bench.lines[0]!, /: it is in use; set another disk/);
+  assert.match(bench.lines[0]!, /: it is in use; choose another disk/);
 }, missing);
 
 Deno.test("unmountUserDisks() unmounts only the disks and the mounts inside them", async () => {

@@ -90,7 +90,7 @@ Deno.test("mountEphemeralPartition() refuses a volume whose encryption does not 
   const clear = { ...DISK, blank: false, xfsLabel: "EPHEMERAL" };
   await assert.rejects(run([clear], ENCRYPTION), /\/dev\/vda for \/var: it is not encrypted/);
   const encrypted = { ...DISK, blank: false, luksLabel: "EPHEMERAL" };
-  await assert.rejects(run([encrypted]), /it is encrypted, and machine\.\S+ has no key/);
+  await assert.rejects(run([encrypted]), /it is encrypted, but machine\.\S+ has no key/);
 });
 
 Deno.test("mountEphemeralPartition() grows the filesystem only after the mount has finished", async () => {

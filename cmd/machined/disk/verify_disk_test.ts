@@ -42,7 +42,7 @@ Deno.test("verifyDisk() retries unmounting, and logs the mounts once", async () 
 Deno.test("verifyDisk() fails and names the device that is still in use after three minutes", async () => {
   const { deps } = setup(Infinity);
   await assert.rejects(Promise.resolve(verifyDisk(deps).run(SIGNAL)), {
-    message: "/dev/vda4 in use after 3 minutes",
+    message: "/dev/vda4 still in use after 3 minutes",
   });
   assert.equal(deps.clock.monotonic(), 3 * 60_000);
 });

@@ -87,7 +87,7 @@ export function readVolumeDisks(
     const isSystem = device.isSystemDisk === true;
     try {
       const table = await openAndRead(path, () => openWholeDisk(path), readTable, READ_MS);
-      const otherData = device.talos ? `holds ${device.talos}` : "has other data";
+      const otherData = device.talos ? `contains ${device.talos}` : "contains other data";
       const fault = spec.readonly
         ? "is read-only"
         : table.content === "other" && !(isSystem && isNodeGpt(table.gpt))
@@ -163,7 +163,10 @@ export function placeVolume(
     : named.filter(({ disk }) => selected.includes(disk));
   if (own.length === 1) return own[0]!;
   if (named.length > 0) {
-    throw new Error(`a partition ${name} is on ${paths}; select exactly one disk that has it`);
+    throw new Error(
+      `found a partition named ${name} on ${paths}; the selector must match exactly one disk ` +
+        "that has this partition",
+    );
   }
   if (knownId) {
     throw new Error(
@@ -224,7 +227,7 @@ export async function usePlace(
     // Old data in the free space would be taken for the content of the volume.
     if (!before || isBlank) await clearEnds(partitionFile(disk, gpt, partition));
     await writeGpt(disk, withPartition(gpt, partition));
-    log(`${spec.dev_path}: ${name} has ${Math.floor(lengthBytes / 1e6)} MB now`);
+    log(`${spec.dev_path}: ${name} is now ${Math.floor(lengthBytes / 1e6)} MB`);
   }
   const device = partitionDevice(spec.id, number);
   const [start, length] = await Promise.all(
@@ -234,8 +237,9 @@ export async function usePlace(
   );
   const extent = { number, startBytes, lengthBytes };
   if (start === 0) addPartition(spec.dev_path, extent);
-  else if (start !== startBytes) throw new Error(`the kernel has another /dev/${device}; reboot`);
-  else if (length !== lengthBytes) resizePartition(spec.dev_path, extent);
+  else if (start !== startBytes) {
+    throw new Error(`the kernel still has a different /dev/${device}; reboot the node`);
+  } else if (length !== lengthBytes) resizePartition(spec.dev_path, extent);
   await waitForPartitions(spec.dev_path, { partitions: [partition] });
   return (await blockDevice(device))!;
 }

@@ -183,7 +183,7 @@ export class Volumes {
       this.#open.set(id, { ...open, isReady: false });
       const close = this.deps().closeEncrypted ?? closeEncrypted;
       if (encryption && !close(id, () => {})) {
-        problems.push({ code: "volume.inUse", subject: id, detail: `${id} is still decrypted` });
+        problems.push({ code: "volume.inUse", subject: id, detail: `${id} is still unlocked` });
         continue;
       }
       if (encryption) await Deno.remove(mapperPath(id)).catch(ignoreAbsent);
@@ -253,7 +253,9 @@ export class Volumes {
     const [disk, ...others] = disks;
     if (!disk) throw noDisk(id, []);
     const paths = disks.map(({ spec }) => spec.dev_path).join(" and ");
-    if (others.length > 0) throw noDisk(id, [`its selector matches ${paths}, not one disk`]);
+    if (others.length > 0) {
+      throw noDisk(id, [`its selector must match one disk, but matches ${paths}`]);
+    }
     const isTaken = [...this.#open.values()].some(({ device }) => device.name === disk.spec.id);
     if (disk.isSystem || isTaken || !disk.table || disk.table.gpt.partitions.length > 0) {
       throw noDisk(id, [`${paths} ${disk.fault ?? "has other volumes"}`]);
@@ -313,8 +315,10 @@ async function prepare(
   };
   if (!format && luksLabel !== undefined) await refuseUnsupportedEncryption(id, device);
   if (!format && !encryption !== (luksLabel === undefined)) {
-    const state = encryption ? "is not encrypted" : "is encrypted, and the volume has no key";
-    throw new Error(`${path} ${state}; restore its configuration, or use another name`);
+    const state = encryption ? "is not encrypted" : "is encrypted, but the volume has no key";
+    throw new Error(
+      `${path} ${state}; restore the volume's previous configuration, or use another volume name`,
+    );
   }
   if (!encryption) {
     if (format) await make(device);
@@ -324,7 +328,7 @@ async function prepare(
   const options = { label: id, format, encryption, field };
   const plain = await openEncrypted(device, options, { ...deps.encryption, format: make }, signal);
   await Deno.symlink(`../${plain.name}`, mapperPath(id))
-    .catch((error) => deps.log(`Cannot create the link of ${id}: ${messageOf(error)}`));
+    .catch((error) => deps.log(`Cannot create the device link for ${id}: ${messageOf(error)}`));
   return plain;
 }
 
@@ -375,5 +379,7 @@ async function writeRecord({ deps, known }: Pass): Promise<void> {
   if (!deps.record.available) return;
   // A full STATE must not keep the volumes from working.
   await deps.record.write(JSON.stringify(Object.fromEntries(known)))
-    .catch((error) => deps.log(`Cannot remember the partitions of volumes: ${messageOf(error)}`));
+    .catch((error) =>
+      deps.log(`Cannot record which partitions the volumes use: ${messageOf(error)}`)
+    );
 }

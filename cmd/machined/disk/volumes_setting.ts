@@ -134,7 +134,7 @@ export function closeVolumes(
   return {
     name: "closeVolumes",
     run: () =>
-      withTimeLimit(machine.volumes.stop(), CLOSE_MS, "the volumes are not closed after")
+      withTimeLimit(machine.volumes.stop(), CLOSE_MS, "closing the volumes timed out after")
         .catch((error) => machine.log(messageOf(error))),
   };
 }

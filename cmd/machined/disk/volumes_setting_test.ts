@@ -32,7 +32,7 @@ Deno.test({
     assert.deepEqual(await problemsOf(on("nvme")), [{
       code: "volume.notAsConfigured",
       subject: "EPHEMERAL",
-      detail: "/var is on /dev/vdb, which its selector does not match",
+      detail: "/var is on /dev/vdb, which does not match its disk selector",
     }]);
   },
 });

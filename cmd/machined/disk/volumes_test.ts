@@ -194,7 +194,7 @@ rootTest("Volumes does not replace a volume whose disk is missing or not selecte
   assert.deepEqual(await bench.apply(elsewhere), []);
   assert.equal(await read(volume), "kept");
   await bench.apply();
-  assert.match((await bench.apply(elsewhere)).join(), /a partition u-data is on/);
+  assert.match((await bench.apply(elsewhere)).join(), /a partition named u-data on/);
   assert.deepEqual(await partitionsOf(spare.spec.id), []);
 }, missing);
 
@@ -231,7 +231,7 @@ rootTest("Volumes formats a whole disk only if the selector matches no other", a
   const own = await bench.disk("own", 120);
   const other = await bench.disk("other", 120);
   const volume = bench.volume("all", {}, { volumeType: "disk" });
-  assert.match((await bench.apply(volume)).join(), /not one disk/);
+  assert.match((await bench.apply(volume)).join(), /must match one disk/);
   bench.detached.add(other);
   assert.deepEqual(await bench.apply(volume), []);
   await write(volume);
@@ -267,10 +267,13 @@ rootTest(
     await write(withKeys());
     assert.deepEqual(await bench.apply(withKeys("a", "b")), []);
     await bench.reboot();
-    assert.match((await bench.apply(withKeys("c"))).join(), /no key of the configuration opens/);
+    assert.match(
+      (await bench.apply(withKeys("c"))).join(),
+      /none of the configured keys can unlock/,
+    );
     assert.match(
       (await bench.apply(bench.volume(name))).join(),
-      /is encrypted, and the volume has/,
+      /is encrypted, but the volume has/,
     );
     assert.deepEqual(await bench.apply(withKeys("b")), []);
     assert.equal(await read(withKeys()), "kept");
@@ -288,7 +291,7 @@ rootTest("Volumes reports a removed encrypted volume until its device can be clo
   assert.deepEqual(await bench.apply(raw), []);
   const whileBusy = await bench.apply();
   isBusy = false;
-  assert.deepEqual(whileBusy, [`volume.inUse ${raw.id} is still decrypted`]);
+  assert.deepEqual(whileBusy, [`volume.inUse ${raw.id} is still unlocked`]);
   assert.deepEqual(await bench.apply(), []);
 }, missing ?? lacksPath("/dev/mapper"));
 
@@ -346,7 +349,7 @@ rootTest("Volumes mounts no other filesystem with the label of an existing volum
 
   bench.detached.add(own);
   await bench.reboot();
-  assert.match((await bench.apply(volume)).join(), /^volume.noDisk .* which it had before/);
+  assert.match((await bench.apply(volume)).join(), /^volume.noDisk .* which it used before/);
   assert.doesNotMatch(await mountOf(volume) ?? "", /ext4$/);
 
   // Only the administrator can choose another filesystem.

@@ -34,8 +34,8 @@ const PERIOD_MS = { etcd: 10_000, failing: 20_000, healthy: 5 * 60_000 } as cons
 const LIMIT_MS = { save: 60 * 60_000, look: 60_000 } as const;
 
 const NO_SIGNING_KEY = {
-  detail: "the cluster has no key with which it could sign backups",
-  remedy: "give all control planes the same cluster.secretboxEncryptionSecret",
+  detail: "the cluster has no key to sign backups with",
+  remedy: "set the same cluster.secretboxEncryptionSecret on all control plane nodes",
 };
 
 /** Returns `cluster.backup` with its defaults, if this machine uses it. */
@@ -203,11 +203,13 @@ export class Backups {
     ]);
     try {
       const [status, [line]] = await unlessAborted(ended, AbortSignal.any([signal, limit]));
-      return line ? JSON.parse(line) : { fault: { detail: `its process ${describeEnd(status)}` } };
+      return line
+        ? JSON.parse(line)
+        : { fault: { detail: `the backup process ${describeEnd(status)}` } };
     } catch (error) {
       child.kill("SIGKILL");
       signal.throwIfAborted();
-      return { fault: { detail: limit.aborted ? "it has not ended in time" : messageOf(error) } };
+      return { fault: { detail: limit.aborted ? "the backup timed out" : messageOf(error) } };
     }
   }
 }

@@ -195,8 +195,8 @@ type MemberData = Pick<DataDirectory, "path" | "holdsMember">;
 export async function checkOrigin(data: MemberData, ca: string): Promise<void> {
   if (!await hasStartedWith(data, ca)) {
     throw new Error(
-      `${data.path} contains data of another cluster, with another cluster.etcd.ca: apply a ` +
-        `configuration with the CA of that cluster, or ${COPY_VAR} and then erase /var with ` +
+      `${data.path} contains data from another cluster with a different cluster.etcd.ca; apply a ` +
+        `configuration with that cluster's CA, or ${COPY_VAR} and then erase /var with ` +
         '"talosctl reset --graceful=false --reboot --system-labels-to-wipe EPHEMERAL"',
     );
   }

@@ -40,7 +40,7 @@ export async function* snapshotFromDisk(
     const onLine = (line: string) => line.includes(READY) && ready.abort();
     const over = AbortSignal.any([signal, ready.signal, AbortSignal.timeout(START_MS)]);
     await run(replayContainer(copy), onLine, over);
-    if (!ready.signal.aborted) throw new Error("Cannot read the write-ahead log of etcd in time");
+    if (!ready.signal.aborted) throw new Error("Timed out reading etcd's write-ahead log");
     const hash = createHash("sha256");
     const database = await Deno.open(join(copy, "member", "snap", "db"));
     for await (const chunk of database.readable) {

@@ -13,7 +13,7 @@ const CAUSES: readonly (readonly [RegExp, Problem])[] = [
   [/permanently removed from the cluster/, {
     code: "etcd.removed",
     subject: "",
-    detail: "the cluster has removed this member",
+    detail: "this etcd member was removed from the cluster",
   }],
   [/cannot fetch cluster info from peer urls/, {
     code: "etcd.peersUnreachable",
@@ -109,5 +109,5 @@ export async function oldAddressNote(
   );
   const urls = members.find(({ id }) => id === memberId)?.peerUrls;
   if (!urls || addresses.some((address) => urls.includes(peerUrl(address)))) return undefined;
-  return `this machine has a new address, but etcd still has the old one, ${urls.join(", ")}`;
+  return `this node has a new address, but etcd still has the old one, ${urls.join(", ")}`;
 }

@@ -34,7 +34,7 @@ Deno.test("runMember() reports that the cluster has removed the member", async (
       '{"msg":"server error","error":"the member has been permanently removed from the cluster"}',
       '{"msg":"stopped remote peer"}',
     ),
-    /^etcd.removed: the cluster has removed this member; .* "talosctl reset .* EPHEMERAL"$/,
+    /^etcd.removed: this etcd member was removed .* "talosctl reset .* EPHEMERAL"$/,
   );
 });
 

@@ -40,7 +40,7 @@ export function etcdFlagsSetting(deps: EtcdFlagsDeps): Setting<ReturnType<typeof
       if (services.status("etcd")?.state !== "Running") return;
       const isWanted = () => isDeepStrictEqual(flagsOf(config.running.value?.config), flags);
       const restart = async () => {
-        log("restarting etcd, because its flags have changed");
+        log("restarting etcd because its flags have changed");
         await services.restartIfRunning("etcd");
         const isOver = () => services.status("etcd")?.up === true || !isWanted();
         await pollUntil(isOver, { pauseMs: RETRY_MS / 4, limitMs: START_MS, signal });
@@ -50,7 +50,7 @@ export function etcdFlagsSetting(deps: EtcdFlagsDeps): Setting<ReturnType<typeof
       const logWait = logChanges(log);
       await retry(() => inTurn(access, restart, signal), {
         isRetriable: isWanted,
-        onRetry: (error) => logWait(`etcd waits with its restart: ${messageOf(error)}`),
+        onRetry: (error) => logWait(`waiting to restart etcd: ${messageOf(error)}`),
         pauseMs: RETRY_MS,
         limitMs: TURN_MS,
         signal,

@@ -249,7 +249,7 @@ testWithEtcd(
     const twin = { ...identityOf("s"), name: "q" };
     await assert.rejects(
       joinCluster(etcd, access, twin, machines.signal),
-      /another machine is a member under the name "q", at https:.*machine\.network\.hostname/,
+      /another etcd member, at https:.* is already named "q".*machine\.network\.hostname/,
     );
     assert.deepEqual(await members(machines, "p"), ["p", "q", "r"]);
     const { id } = memberNamed(await listMembers(etcd), "q");

@@ -77,11 +77,11 @@ export async function prepareMember(input: PrepareInput, signal: AbortSignal): P
   if (newCluster === "requested" || newCluster === "forced") {
     const other = await findOther(input, signal);
     if (other === undefined) return { state: "new", initialCluster: alone };
-    log(`no new cluster is started, because etcd is running at ${other}: joining it`);
+    log(`etcd is already running at ${other}: joining it instead of starting a new cluster`);
   }
   if (newCluster === "ifAlone" && await isAlone(input, signal)) {
     log(
-      "no other etcd member was found through the control plane's endpoint: starting a new cluster",
+      "no other etcd member was found through the control plane endpoint: starting a new cluster",
     );
     return { state: "new", initialCluster: alone };
   }
@@ -100,7 +100,7 @@ async function findOther(
   const found = await findCluster(signal);
   const waitMs = found === undefined ? START_MS * await countPreceding(signal) : 0;
   if (waitMs === 0) return found;
-  log(`waiting ${waitMs / 1000} s in case another control plane was bootstrapped, too`);
+  log(`waiting ${waitMs / 1000} s in case another control plane node was also bootstrapped`);
   const endMs = clock.monotonic() + waitMs;
   while (clock.monotonic() < endMs) {
     await clock.sleep(SEARCH_PERIOD_MS, signal);
@@ -130,7 +130,7 @@ async function finishLeaving(
     // If all control planes lost power, the others won't respond until this one has started.
     return log(`Cannot check whether the cluster has removed this member: ${messageOf(error)}`);
   }
-  log("the cluster has removed this member: erasing its data, and joining again");
+  log("this etcd member was removed from the cluster: erasing its data and rejoining");
   await data.wipe();
 }
 
@@ -169,7 +169,7 @@ async function joinUntilDone(
     let isFound = false;
     try {
       const others = await access.others(signal);
-      if (others.length === 0) throw new Error("the control plane has no other member");
+      if (others.length === 0) throw new Error("no other control plane node was found");
       isFound = true;
       using etcd = await access.at(others);
       return await joinCluster(etcd, access, identity, signal);
@@ -219,18 +219,18 @@ export async function joinCluster(
     if (await isAlive(known, access, signal)) {
       throw new Error(
         known.name === identity.name
-          ? `another machine is a member under the name "${known.name}", at ` +
-            `${known.peerUrls.join(", ")}: give this one another machine.network.hostname`
-          : `the member "${known.name}" had the address of this machine, and has not reported ` +
+          ? `another etcd member, at ${known.peerUrls.join(", ")}, is already named ` +
+            `"${known.name}": give this node a different machine.network.hostname`
+          : `the member "${known.name}" used to have this node's address and has not reported ` +
             "its new one yet",
       );
     }
     // It could be a powered-off machine, which would lose its data if we removed it.
     if (known.name !== identity.name) {
       throw new Error(
-        `the member "${known.name}" has the address of this machine, and does not respond: give this ` +
-          `machine another address, or run "talosctl etcd remove-member ${known.name}" if the ` +
-          "other one is lost",
+        `the member "${known.name}" has this node's address and does not respond: give this node ` +
+          `another address, or run "talosctl etcd remove-member ${known.name}" if that member is ` +
+          "permanently lost",
       );
     }
     await removeMember(etcd, known.id, { signal });
@@ -324,8 +324,8 @@ export async function promote(etcd: EtcdClient, id: string, signal: AbortSignal)
     if (error instanceof EtcdError && error.code === FAILED_PRECONDITION) {
       if (error.message.includes("can only promote a learner member")) return;
       throw new Error(
-        "it is a learner that is not in sync with the leader yet; if that continues, open port " +
-          `${ETCD_PEER_PORT} between the control planes`,
+        "this member is a learner that has not caught up with the leader yet; if this persists, " +
+          `open port ${ETCD_PEER_PORT} between the control plane nodes`,
         { cause: error },
       );
     }
@@ -402,16 +402,16 @@ export function memberIdentity(
   const { advertised, listen } = etcdAddresses(config, addresses);
   if (advertised?.length === 0 || listen?.length === 0) {
     throw new Error(
-      "Cannot start etcd: this machine has no address in the subnets of cluster.etcd",
+      "Cannot start etcd: this node has no address in the subnets set in cluster.etcd",
     );
   }
   const [url = ""] = (extraArgs["initial-advertise-peer-urls"] ?? "").split(",");
   const chosen = URL.parse(url)?.hostname.replace(/^\[|\]$/g, "") ?? "";
   const address = isIP(chosen) === 0 ? advertised?.[0] ?? primaryAddress(addresses) : chosen;
   if (address === undefined) {
-    throw new Error("Cannot start etcd: this machine has no address that others can reach");
+    throw new Error("Cannot start etcd: this node has no address that other nodes can reach");
   }
-  if (hostname === UNNAMED) throw new Error("Cannot start etcd: this machine has no host name yet");
+  if (hostname === UNNAMED) throw new Error("Cannot start etcd: this node has no hostname yet");
   const own = addresses.filter((one) => one === address || listen?.includes(one));
   return { name: hostname, address, ...listen ? { listen: own } : {} };
 }

@@ -30,7 +30,7 @@ Deno.test("checkOrigin() refuses data that was written with another CA", () =>
     await check(ca(1));
     await assert.rejects(
       check(ca(2)),
-      /etcd contains data of another cluster.*talosctl copy.*talosctl reset/,
+      /etcd contains data from another cluster.*talosctl copy.*talosctl reset/,
     );
     await check(ca(1));
   }));

@@ -212,7 +212,7 @@ Deno.test("joinCluster() does not remove a running member that had the address o
   }]);
   const access = { at: () => Promise.resolve(client) };
   const joined = joinCluster(client, access, identity, new AbortController().signal);
-  await assert.rejects(joined, /the member "b" had the address of this machine/);
+  await assert.rejects(joined, /the member "b" used to have this node's address/);
   assert.deepEqual(calls, ["cluster/member/list", "maintenance/status"]);
 });
 
@@ -297,7 +297,12 @@ Deno.test("prepareMember() reports why it cannot join yet, and how to start a ne
 const CERTIFICATE = "invalid peer certificate: certificate expired: it is not valid after 2026";
 for (
   const [what, more, code, remedy] of [
-    ["a member with its name runs", {}, "etcd.joinRefused", /another machine\.network\.hostname$/],
+    [
+      "a member with its name runs",
+      {},
+      "etcd.joinRefused",
+      /a different machine\.network\.hostname$/,
+    ],
     [
       "its clock is wrong",
       { others: new UnreachableError(CERTIFICATE) },

@@ -177,8 +177,8 @@ export function reportQuorumLoss(
   },
 ): void {
   if (members > TOO_FEW) return;
-  const message = `etcd has ${members} member(s): the cluster is without a quorum until this ` +
-    "machine is back";
+  const message =
+    `etcd has ${members} member(s): the cluster will have no quorum until this node is back`;
   log(message);
   events.publish(ServiceStateEventSchema, {
     service: "etcd",

@@ -56,7 +56,7 @@ testWithEtcd(
     );
     await assert.rejects(
       acquireUpgradeLock(etcd, nothing, { signal, waitMs: 300 }),
-      /^Error: failed to acquire upgrade lock: .*not free within 0\.3 s/,
+      /^Error: failed to acquire upgrade lock: .*still held by another client after 0\.3 s/,
     );
     lock.release();
     const refusal = () => Promise.reject(new Error("too few members"));

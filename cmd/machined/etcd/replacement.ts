@@ -55,8 +55,8 @@ export async function findReplacement(
 
 /** Returns the problem to report for a control plane whose member has been replaced. */
 export function replacedProblem(hostname: string, { peer }: Replacement): Problem {
-  const detail = `${peer} runs a restored etcd, so this control plane has stopped its API server ` +
-    "and its etcd member; it has kept the old data";
+  const detail = `etcd was restored on ${peer}, so this node has stopped its API server and its ` +
+    "etcd member; the old data is kept";
   return { code: "etcd.replaced", subject: hostname, detail };
 }
 
@@ -99,11 +99,11 @@ export function replacementController(
         if (service.healthy && !isKnownReplaced) {
           await observeCluster(deps.access, limit())
             .then((cluster) => deps.clusterRecord.save(cluster))
-            .catch((error) => logFault(`Cannot record the members of etcd: ${messageOf(error)}`));
+            .catch((error) => logFault(`Cannot record the etcd members: ${messageOf(error)}`));
         }
         const replacement = await findReplacement(deps, limit());
         if (!replacement) continue;
-        rt.log(`${replacement.peer} runs a restored etcd: stopping this member`);
+        rt.log(`etcd was restored on ${replacement.peer}: stopping this member`);
         await deps.restartEtcd();
       }
     },

@@ -70,6 +70,6 @@ testsWith("etcd", "etcdutl")("findReplacement() believes only a restored peer", 
     await restored.stop();
     const problem = replacedProblem("old", (await find())!);
     assert.deepEqual([problem.code, problem.subject], ["etcd.replaced", "old"]);
-    assert.match(problem.detail, /^restored runs a restored etcd/);
+    assert.match(problem.detail, /^etcd was restored on restored/);
   });
 });

@@ -124,7 +124,7 @@ export function etcdService(deps: EtcdServiceDeps): Service {
       await reportAddress(etcd, addresses, signal);
       reported = addresses.join();
     } catch (error) {
-      log(`Cannot report the address of this member yet: ${messageOf(error)}`);
+      log(`Cannot report this member's address yet: ${messageOf(error)}`);
     }
   };
   return {
@@ -389,11 +389,11 @@ export function restartProblem(
   const about = { code: "etcd.restartNeeded", subject: "" } as const;
   const keysOf = (pem: string) => keyFingerprints(pem).toSorted().join();
   if (next && keysOf(ca) !== keysOf(next)) {
-    return { ...about, detail: "etcd reads the new CAs in cluster.etcd.ca when it starts" };
+    return { ...about, detail: "etcd must restart to load the new CAs in cluster.etcd.ca" };
   }
   const { notAfter } = inspectCertificate(ca);
   if (ca === next || notAfter.getTime() - nowMs > CA_WARNING_MS) return undefined;
-  const detail = "etcd still uses the previous certificate of cluster.etcd.ca, which expires at " +
+  const detail = "etcd still uses the previous cluster.etcd.ca certificate, which expires at " +
     notAfter.toISOString();
   return { ...about, detail, remedy: advice("etcd.rebootBeforeExpiry") };
 }

@@ -32,7 +32,7 @@ const CHECK_MS = 10_000;
 const MAX_FAILED_CHECKS = 2;
 /** Delay until this machine tries to get the address again after that. */
 const ABSENT_RETRY_MS = 60_000;
-const ABSENT = "no connected interface of this machine has it";
+const ABSENT = "it is not configured on any connected interface of this node";
 
 /**
  * Name of the lock whose holder has the address. Talos 0.9 uses the same name.
@@ -105,11 +105,11 @@ export class SharedAddresses {
           const fault = await this.#apiFault(lost) ?? await this.#hold(address, lost);
           if (lost.aborted) return;
           retryMs = fault === ABSENT ? ABSENT_RETRY_MS : CHECK_MS;
-          throw new Error(`released, because ${fault}`);
+          throw new Error(`released because ${fault}`);
         }, signal);
         logFault("");
       } catch (error) {
-        if (!signal.aborted) logFault(`shared address ${address}: ${messageOf(error)}`);
+        if (!signal.aborted) logFault(`virtual IP ${address}: ${messageOf(error)}`);
       }
       await clock.sleep(retryMs, signal);
     }
@@ -118,7 +118,7 @@ export class SharedAddresses {
   /** Keeps the address until the lock is lost, or until the checks fail. Returns why they did. */
   async #hold(address: string, lost: AbortSignal): Promise<string | undefined> {
     if (lost.aborted) return undefined;
-    this.deps.log(`shared address ${address} was added to this machine`);
+    this.deps.log(`virtual IP ${address} was added to this node`);
     this.held.set([...this.held.value ?? [], address]);
     const { clock, isPresent } = this.deps;
     let fault: string | undefined;
@@ -129,7 +129,7 @@ export class SharedAddresses {
       failed = fault === undefined ? 0 : failed + 1;
     }
     this.held.set((this.held.value ?? []).filter((held) => held !== address));
-    this.deps.log(`shared address ${address} was removed from this machine`);
+    this.deps.log(`virtual IP ${address} was removed from this node`);
     return fault;
   }
 
@@ -139,6 +139,6 @@ export class SharedAddresses {
    */
   async #apiFault(signal: AbortSignal): Promise<string | undefined> {
     const host = await this.deps.findBetter(signal);
-    return host && `the API server of this machine is not ready, but the one at ${host} is`;
+    return host && `this node's API server is not ready, but the one at ${host} is`;
   }
 }

@@ -112,7 +112,7 @@ Deno.test("SharedAddresses releases an address and backs off if no connected int
         return Promise.resolve();
       },
     },
-    log: (line) => /no connected interface/.test(line) && released.resolve(line),
+    log: (line) => /not configured on any connected interface/.test(line) && released.resolve(line),
   });
   addresses.want(["10.0.0.1"]);
   await released.promise;
@@ -135,8 +135,8 @@ Deno.test("SharedAddresses leaves an address to others while only their API serv
   await settle();
   await clock.advance(60_000);
   assert.deepEqual(logged, [
-    "shared address 10.0.0.1: released, because the API server of this machine is not ready, " +
-    "but the one at 10.0.0.3 is",
+    "virtual IP 10.0.0.1: released because this node's API server is not ready, but the one " +
+    "at 10.0.0.3 is",
   ]);
   better = undefined;
   await clock.advance(60_000);

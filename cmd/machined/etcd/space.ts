@@ -60,16 +60,15 @@ export function nextStep({ databases, ownId, availableBytes }: SpaceFacts): Spac
   if (memberId !== ownId) return { obstacle: `${memberName} has to defragment its database first` };
   if (usedBytes > quotaBytes * DATA_SHARE) {
     return {
-      obstacle: `the data needs ${mib(usedBytes)} of ${mib(quotaBytes)}: delete objects, such as ` +
-        "events, or increase quota-backend-bytes in cluster.etcd.extraArgs",
+      obstacle: `the data takes up ${mib(usedBytes)} of the ${mib(quotaBytes)} quota: delete ` +
+        "objects, such as events, or increase quota-backend-bytes in cluster.etcd.extraArgs",
     };
   }
   const neededBytes = usedBytes + SPARE_BYTES;
   if (availableBytes >= neededBytes) return "defragment";
   return {
-    obstacle: `the defragmentation needs ${mib(neededBytes)} of free space on /var, which has ${
-      mib(availableBytes)
-    }`,
+    obstacle: `defragmentation needs ${mib(neededBytes)} of free space on /var, but only ` +
+      `${mib(availableBytes)} is available`,
   };
 }
 
@@ -174,8 +173,8 @@ export class SpaceRepair {
       };
     } catch (cause) {
       throw new Error(
-        `waiting for the member ${memberName}, which does not respond: if it is lost, remove it ` +
-          'with "talosctl etcd remove-member"',
+        `waiting for the member ${memberName}, which does not respond: if it is permanently ` +
+          'lost, remove it with "talosctl etcd remove-member"',
         { cause },
       );
     }

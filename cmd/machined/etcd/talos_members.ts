@@ -66,7 +66,7 @@ export async function findTalosMember(
   const talos = checked.find(({ system }) => system === "talos");
   if (talos) return `the etcd member ${talos.name} runs Talos`;
   const silent = checked.find(({ system }) => system === "unknown");
-  return silent && `the etcd member ${silent.name} does not respond and may run Talos`;
+  return silent && `the etcd member ${silent.name} does not respond and may be running Talos`;
 }
 
 function hostOf({ peerUrls: [url = ""] }: Member): string {

@@ -121,7 +121,7 @@ testWithEtcd(
       // refused.
       const asked = await Promise.allSettled(NAMES.map((name) => upgrade(name)));
       const refused = asked.filter((one) => one.status === "rejected").map(({ reason }) => reason);
-      for (const reason of refused) assert.match(String(reason), /is unhealthy|not free|lease/);
+      for (const reason of refused) assert.match(String(reason), /is unhealthy|still held|lease/);
       refusals += refused.length;
       for (const name of NAMES) await three.cluster.healthy(three.member(name));
     }

@@ -15,7 +15,7 @@ export function keepAddressOrder(volume: StateVolume, log: (line: string) => voi
       const file = volume.file("address-order");
       if (!file.available || existsSync(file.path)) return;
       await file.write("origin")
-        .catch((error) => log(`Cannot save the order of addresses: ${messageOf(error)}`));
+        .catch((error) => log(`Cannot save the address order: ${messageOf(error)}`));
     },
   };
 }

@@ -164,7 +164,7 @@ Deno.test("ApiIdentity fails if the key does not match the CA", async () => {
   const other = await createCa({ kind: "ed25519", subject: {}, now: new Date(START) });
   inputs.value = { ...inputs.value!, signer: { kind: "self", key: other.key } };
   await assert.rejects(identity.refresh(), {
-    message: 'Cannot sign with "O=talos": the key does not belong to it',
+    message: 'Cannot sign with "O=talos": the key does not match the certificate',
   });
   await identity.update(new AbortController().signal);
   assert.equal(identity.problem?.code, "certificate.notIssued");
@@ -319,7 +319,7 @@ Deno.test("ApiIdentity.tokenFault() reports a new token only if the control plan
   responses.push(refuse, refuse);
   assert.match(
     await identity.tokenFault("new") ?? "",
-    /on the control planes first: new is refused/,
+    /on the control plane nodes first: new is refused/,
   );
   // At the first attempt, trustd still expects the previous token.
   responses.push(refuse, sign);

@@ -119,8 +119,8 @@ function keyKinds(cas: string): Set<KeyKind> {
 }
 
 function missing(field: string): string {
-  return `Cannot ask the control plane for a certificate: ${field} is not set; take it from the ` +
-    "configuration of a control plane, and leave machine.ca.key empty";
+  return `Cannot request a certificate from the control plane: ${field} is not set; copy it from ` +
+    "a control plane node's configuration, and leave machine.ca.key empty";
 }
 
 /** Asks one trustd to sign the request `csr` for `key`, and verifies the certificate. */
@@ -140,7 +140,7 @@ async function requestSignature(
     const crt = new TextDecoder().decode(answer.crt);
     const ca = known || new TextDecoder().decode(answer.ca);
     await verifyCertificate({ crt, ca, now: verificationTime(crt, now()), usage: "serverAuth" });
-    if (!keyMatches(crt, key)) throw new Error("it signed the certificate for another key");
+    if (!keyMatches(crt, key)) throw new Error("the certificate it signed is for a different key");
     return { crt, ca };
   } finally {
     transport.close();
@@ -187,7 +187,7 @@ function causeOf(error: unknown): Cause {
 /** Returns one error for all control planes, with the problem that is most useful to report. */
 function combinedError(failures: ReadonlyMap<TrustdAddress, Failure>, now: Date): Error {
   const reasons = [...failures].map(([{ host }, failure]) => `${host}: ${reasonOf(failure, now)}`);
-  const why = reasons.join("; ") || "no control plane is known";
+  const why = reasons.join("; ") || "no control plane node is known";
   const detail = `Cannot get a certificate from the control plane: ${why}`;
   const causes = [...failures.values()].map(({ cause }) => cause);
   const problem = (code: ProblemCode) => new ProblemError({ code, subject: "", detail });
@@ -207,8 +207,10 @@ function combinedError(failures: ReadonlyMap<TrustdAddress, Failure>, now: Date)
  * an expired certificate like one from another CA, so this machine's date is shown, too.
  */
 function reasonOf({ cause, message }: Failure, now: Date): string {
-  if (cause === "wrongName") return `${message} (add it to machine.certSANs of the control planes)`;
+  if (cause === "wrongName") {
+    return `${message} (add it to machine.certSANs on the control plane nodes)`;
+  }
   if (cause !== "untrusted") return message;
-  return `${message} (check that machine.ca of this machine, or cluster.ca if that is empty, is ` +
-    `the one of its control plane, and that today is ${now.toISOString().slice(0, 10)})`;
+  return `${message} (check that this node's machine.ca, or cluster.ca if that is empty, matches ` +
+    `the control plane's, and that today's date is ${now.toISOString().slice(0, 10)})`;
 }

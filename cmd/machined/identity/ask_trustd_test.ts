@@ -84,7 +84,7 @@ Deno.test("askTrustd() sends the token to no server of another CA", async () => 
   const other = await TestPki.create();
   await using server = await trustd(pki, { ca: pki.ca });
   for (const cas of [{ ca: other.ca.crt }, { ca: "", clusterCa: other.ca.crt }]) {
-    await assert.rejects(server.ask(cas), /check that machine\.ca of this machine/);
+    await assert.rejects(server.ask(cas), /check that this node's machine\.ca/);
   }
   await assert.rejects(server.ask({ ca: "" }), /machine\.ca\.crt is not set/);
   assert.deepEqual(server.tokens, []);
@@ -95,7 +95,10 @@ Deno.test("askTrustd() reports the date of the machine if the certificate of tru
   const other = await TestPki.create();
   await using server = await trustd(pki, { ca: pki.ca });
   const now = () => new Date("2031-02-03T04:05:06Z");
-  await assert.rejects(server.ask({ ca: other.ca.crt, now }), /and that today is 2031-02-03\)$/);
+  await assert.rejects(
+    server.ask({ ca: other.ca.crt, now }),
+    /and that today's date is 2031-02-03\)$/,
+  );
 });
 
 Deno.test("askTrustd() reports the endpoint if no control plane responds, but not if one refuses the token", async () => {
@@ -119,8 +122,11 @@ Deno.test("askTrustd() refuses a certificate of another CA, for another key or o
   };
   for (
     const [answer, reason] of [
-      [{ ca: other.ca }, /none of the CAs signed it/],
-      [{ ca: pki.ca, crt: await leaf("serverAuth") }, /it signed the certificate for another key/],
+      [{ ca: other.ca }, /it is not signed by any trusted CA/],
+      [
+        { ca: pki.ca, crt: await leaf("serverAuth") },
+        /the certificate it signed is for a different key/,
+      ],
       [{ ca: pki.ca, crt: await leaf("clientAuth") }, /it is for clientAuth, not for serverAuth/],
     ] as const
   ) {

@@ -167,7 +167,7 @@ export class ApiIdentity {
     if (await ask() === undefined) return undefined;
     await clock.sleep(TRUSTD_UPDATE_MS);
     const fault = await ask();
-    return fault && `machine.token: change it on the control planes first: ${fault}`;
+    return fault && `machine.token: change it on the control plane nodes first: ${fault}`;
   }
 
   /** Renews the certificate, and retries after errors, until the signal is aborted. */
@@ -323,6 +323,8 @@ export class ApiIdentity {
     this.#fingerprint = fingerprint;
     const hosts = this.#deps.inputs()?.hosts;
     this.current.set({ mode: "node", identity: { ca, cert: crt, key, hosts } });
-    log(`API certificate from before the reboot is used, valid until ${notAfter.toISOString()}`);
+    log(
+      `reusing the API certificate from before the reboot, valid until ${notAfter.toISOString()}`,
+    );
   }
 }

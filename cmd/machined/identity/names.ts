@@ -9,8 +9,8 @@ import type { IdentityInputs, Signer } from "./certificate.ts";
 export const UNNAMED = "(none)";
 
 /** The message of services that need the host name. */
-export const WAITING_FOR_NAME = "Waiting for a host name from machine.network.hostname or from " +
-  'DHCP: see "talosctl logs networkd"';
+export const WAITING_FOR_NAME =
+  'Waiting for a hostname from machine.network.hostname or from DHCP: see "talosctl logs networkd"';
 
 /** The current names and addresses of the machine. */
 export interface HostNames {

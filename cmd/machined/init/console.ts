@@ -232,16 +232,16 @@ export function maintenanceHint(
 ): string[] {
   const address = addresses.find((one) => !one.startsWith("fe80:"));
   if (address === undefined || fingerprint === undefined) {
-    return ["This machine waits for an IP address, and then for its configuration."];
+    return ["This machine is waiting for an IP address, and then for its configuration."];
   }
   return [
-    "This machine waits for its configuration:",
+    "This machine is waiting for its configuration:",
     "",
     `talosctl apply-config --insecure --nodes ${address} \\`,
     `  --cert-fingerprint '${fingerprint}' \\`,
     "  --file controlplane.yaml",
     "",
-    "or with --interactive instead of --file, which asks for each field.",
+    "Or use --interactive instead of --file to be prompted for each field.",
   ];
 }
 

@@ -90,7 +90,7 @@ Deno.test("consolePage() shows the command that configures a machine in maintena
     command,
   );
   const early = consolePage({ ...waits, addresses: ["fe80::1"] }).join("\n");
-  assert.match(early, /waits for an IP address, and then/);
+  assert.match(early, /is waiting for an IP address, and then/);
 });
 
 Deno.test("ConsolePage.refresh() writes only after a change", () => {

@@ -41,17 +41,17 @@ export async function driverProblems(
     if (await read("physfn/uevent") !== "" || /^\w/.test(await read("driver_override"))) continue;
     const drivers = await modules.driversOf(field("MODALIAS"));
     if (drivers.some(({ isBlacklisted }) => isBlacklisted)) continue;
-    const kind = isCard ? "network card" : "disk controller";
+    const kind = isCard ? "network interface" : "disk controller";
     const id = field("PCI_ID").toLowerCase();
     const device = `the ${kind} ${id} at ${name}`;
     const names = drivers.map((driver) => driver.name).join(" or ");
     const missing = await modules.hasModules()
       ? "the image has no driver for"
-      : "no built-in driver has started";
+      : "no built-in driver has initialized";
     problems.push({
       code: names ? "hardware.driverFailed" : "hardware.noDriver",
       subject: id,
-      detail: names ? `${names} has not started ${device}` : `${missing} ${device}`,
+      detail: names ? `the ${names} driver failed to initialize ${device}` : `${missing} ${device}`,
       explains: isCard ? ["network.noAdapter"] : [],
     });
   }

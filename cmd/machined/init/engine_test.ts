@@ -29,8 +29,8 @@ Deno.test("Sequencer logs sequences, phases and tasks with their numbers and dur
   const { lines, sequencer } = setup();
   await sequencer.run(single("boot", () => {}));
   assert.deepEqual(lines, [
-    "boot sequence: 1 phase(s)",
-    "phase only (1/1): 1 tasks(s)",
+    "boot sequence: starting, phases: 1",
+    "phase only (1/1): starting, tasks: 1",
     "task work (1/1): starting",
     "task work (1/1): done, 500ms",
     "phase only (1/1): done, 1.5s",

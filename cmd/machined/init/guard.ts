@@ -118,7 +118,7 @@ export function feedWatchdog(
       if (seconds !== watchdog.timeout) watchdog.setTimeout(seconds);
       watchdog.feed();
     } catch (error) {
-      log(`Cannot set the timeout of the hardware watchdog: ${describeError(error)}`);
+      log(`Cannot set the hardware watchdog timeout: ${describeError(error)}`);
     }
   };
   feed();

@@ -152,13 +152,13 @@ export function enforceKsppRequirements(
     run() {
       const missing = missingArguments(deps.cmdline);
       if (missing.length > 0) {
-        throw new Error(`Cannot boot: the kernel command line lacks ${missing.join(" and ")}`);
+        throw new Error(`Cannot boot: the kernel command line is missing ${missing.join(" and ")}`);
       }
       writeSysctls({ ...EARLY_SYSCTLS, ...KSPP_SYSCTLS }, deps);
       try {
         deps.refuseUnsignedModules();
       } catch (error) {
-        deps.log(`Cannot refuse unsigned kernel modules: ${messageOf(error)}`);
+        deps.log(`Cannot block unsigned kernel modules: ${messageOf(error)}`);
       }
     },
   };

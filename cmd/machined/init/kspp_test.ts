@@ -48,7 +48,7 @@ Deno.test("enforceKsppRequirements() fails before it changes a sysctl if a kerne
     refuseUnsignedModules: assert.fail,
     log: () => {},
   });
-  assert.throws(() => task.run(SIGNAL), /command line lacks slab_nomerge/);
+  assert.throws(() => task.run(SIGNAL), /command line is missing slab_nomerge/);
   assert.deepEqual(sysctls.written, []);
 });
 
@@ -72,7 +72,7 @@ Deno.test("enforceKsppRequirements() logs the error and continues if it cannot e
     },
     log: (line) => void lines.push(line),
   }).run(SIGNAL);
-  assert.deepEqual(lines, ["Cannot refuse unsigned kernel modules: no such parameter"]);
+  assert.deepEqual(lines, ["Cannot block unsigned kernel modules: no such parameter"]);
 });
 
 Deno.test("writeRequiredSysctls() sets fs.file-max to the maximum", () => {

@@ -36,7 +36,7 @@ export function kernelLoader(cmdline: KernelCmdline, log: (line: string) => void
     async loadModule(path, parameters) {
       // The kernel would notice this only after it has read the file and checked its signature.
       if (readKernelFile(`/sys/module/${nameOfFile(path)}/initstate`) === "live") return false;
-      return await withTimeLimit(load(path, parameters), LOAD_MS, "it has not started after");
+      return await withTimeLimit(load(path, parameters), LOAD_MS, "loading timed out after");
     },
   };
 }
@@ -157,13 +157,13 @@ export class KernelModules {
     const extensions = this.#absent.get(name);
     if (extensions) {
       throw new Error(
-        `it is in the extension ${extensions.join(" or ")}, which this node does not run; add ` +
-          "that to machine.install.extensions, and upgrade",
+        `it is part of the extension ${extensions.join(" or ")}, which is not installed on this ` +
+          "node; add the extension to machine.install.extensions and upgrade the node",
       );
     }
     const builtIn = await Deno.readTextFile(`${this.#directory}/modules.builtin`);
     if (moduleName(builtIn).includes(`/${name}.ko\n`)) return false;
-    throw new Error("this system does not have it, and cannot load the modules of Talos");
+    throw new Error("this system does not include it, and cannot load modules built for Talos");
   }
 
   async #read(): Promise<ModuleIndex> {
@@ -192,7 +192,7 @@ export class KernelModules {
         await this.#loader.loadModule(file);
       } catch (error) {
         const reason = messageOf(error);
-        this.#log(`kernel module ${name} was refused: ${reason}`);
+        this.#log(`cannot load kernel module ${name}: ${reason}`);
       }
     }
   }

@@ -27,7 +27,7 @@ Deno.test("KernelModules.load() loads dependencies first, skips built-in modules
   });
   await modules.load(["isofs", "sr-mod", "vfat"], new AbortController().signal);
   assert.deepEqual(loaded, ["cdrom.ko", "sr_mod.ko"]);
-  assert.deepEqual(log, ["kernel module isofs was refused: EPERM"]);
+  assert.deepEqual(log, ["cannot load kernel module isofs: EPERM"]);
 });
 
 function showDisk(uevent: string): void {
@@ -162,6 +162,6 @@ Deno.test("KernelModules has only the modules of the extensions that are mounted
   assert.deepEqual((await modules.driversOf("pci:card")).map(({ name }) => name), ["i915"]);
   await assert.rejects(
     modules.loadWith("amdgpu", "", new AbortController().signal),
-    /it is in the extension amdgpu, which this node does not run/,
+    /it is part of the extension amdgpu, which is not installed/,
   );
 });

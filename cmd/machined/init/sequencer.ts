@@ -134,7 +134,7 @@ export class Sequencer {
       (!needs || this.#has[needs]) && (!without || !this.#has[without])
     );
     const start = this.#now();
-    this.#log(`${name} sequence: ${phases.length} phase(s)`);
+    this.#log(`${name} sequence: starting, phases: ${phases.length}`);
     this.#report({ kind: "sequence", name, action: "START" });
     try {
       for (const [i, phase] of phases.entries()) {
@@ -154,7 +154,7 @@ export class Sequencer {
     abort.signal.throwIfAborted();
     const { name, tasks } = phase;
     const start = this.#now();
-    this.#log(`phase ${name} (${position}): ${tasks.length} tasks(s)`);
+    this.#log(`phase ${name} (${position}): starting, tasks: ${tasks.length}`);
     this.#report({ kind: "phase", name, action: "START" });
     try {
       // A failing task aborts the other tasks of the phase.

@@ -49,7 +49,7 @@ async function endProcesses(deps: EndingDeps): Promise<void> {
   const deadline = clock.monotonic() + TERM_GRACE_MS;
   while (deps.others() > 0 && clock.monotonic() < deadline) await clock.sleep(50);
   if (deps.others() > 0) {
-    deps.log(`${deps.others()} processes ignore SIGTERM: killing them`);
+    deps.log(`${deps.others()} processes ignored SIGTERM: killing them`);
     deps.killAll("SIGKILL");
     await clock.sleep(200);
   }

@@ -86,7 +86,7 @@ class ReaderProcess {
     this.#stdin = this.#child.then(({ stdin }) => stdin!.getWriter());
     this.#stopWhenIdle();
     Promise.all([this.#stdin, this.#receive(log)])
-      .catch((error) => this.#stop(`has failed: ${error}`));
+      .catch((error) => this.#stop(`failed: ${error}`));
   }
 
   get isRunning(): boolean {
@@ -99,7 +99,7 @@ class ReaderProcess {
     clearTimeout(this.#idleTimer);
     const { killMs } = this.times;
     const limit = setTimeout(
-      () => this.#stop(`has not answered in ${formatDuration(killMs)}`),
+      () => this.#stop(`did not respond within ${formatDuration(killMs)}`),
       killMs,
     );
     // The limit outlasts a cancelled call, because the process may hang in it.
@@ -154,7 +154,7 @@ class ReaderProcess {
   #failure(id: number): ReaderAnswer {
     return {
       id,
-      error: `Cannot read the objects of Kubernetes: the process for that ${this.#end}`,
+      error: `Cannot read Kubernetes objects: the reader process ${this.#end}`,
     };
   }
 }

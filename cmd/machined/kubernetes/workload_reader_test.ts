@@ -44,13 +44,13 @@ Deno.test("WorkloadReader kills a process that hangs, also if its caller has giv
   const { call, children } = echoReader({ killMs: 1_000, idleMs: 60_000 });
   await assert.rejects(call("hang", AbortSignal.timeout(100)), { name: "TimeoutError" });
   assert.equal((await children[0]!.status).signal, "SIGKILL");
-  await assert.rejects(call("hang"), /the process for that has not answered in 1s$/);
+  await assert.rejects(call("hang"), /the reader process did not respond within 1s$/);
   await children[1]!.status;
 });
 
 Deno.test("WorkloadReader says how its process has ended, and starts another one", async () => {
   const { call, children } = echoReader({});
-  await assert.rejects(call("exit"), /the process for that exited with code 3$/);
+  await assert.rejects(call("exit"), /the reader process exited with code 3$/);
   assert.equal(await call("next"), "next");
   await children[1]!.status;
 });

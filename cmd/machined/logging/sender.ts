@@ -70,7 +70,11 @@ export class Sender {
         while (!signal.aborted) {
           if (batch.length === 0) batch = await this.#nextBatch(signal);
           if (batch.length > 0) {
-            await withTimeLimit(link.send(batch), STEP_MS, "it has read nothing for");
+            await withTimeLimit(
+              link.send(batch),
+              STEP_MS,
+              "the server has not accepted any data for",
+            );
           }
           batch = [];
           this.#setFault(undefined);
@@ -129,7 +133,7 @@ async function tcpLink({ hostname, port }: LogEndpoint): Promise<Link> {
   connection.read(new Uint8Array(1)).then(close, close);
   return {
     async send(messages) {
-      if (isClosed) throw new Error("it has closed the connection");
+      if (isClosed) throw new Error("the server closed the connection");
       const bytes = new TextEncoder().encode(`${messages.join("\n")}\n`);
       for (let done = 0; done < bytes.length;) done += await connection.write(bytes.subarray(done));
     },
@@ -142,7 +146,7 @@ const ADDRESS_MS = 60_000;
 
 async function udpLink({ hostname, port }: LogEndpoint): Promise<Link> {
   const resolve = async (family: number) => ({
-    ...await withTimeLimit(lookup(hostname, { family }), STEP_MS, "no address within"),
+    ...await withTimeLimit(lookup(hostname, { family }), STEP_MS, "the DNS lookup timed out after"),
     atMs: systemClock.monotonic(),
   });
   let to = await resolve(0);

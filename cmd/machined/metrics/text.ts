@@ -45,12 +45,12 @@ export function metricsText(facts: MetricValues): string {
     gauge("problems", "The number of problems.", [[{}, problems.length]]),
     gauge(
       "problem_start_time_seconds",
-      "When a present problem started.",
+      "When an active problem started.",
       listed.map(({ code, subject, sinceMs }) => [{ code, subject }, seconds(sinceMs)]),
     ),
     gauge(
       "service_up",
-      "Whether a service is healthy, or is not needed.",
+      "Whether a service is healthy or not needed.",
       services.map(({ id, up }) => [{ service: id }, Number(up)]),
     ),
     gauge(
@@ -65,7 +65,7 @@ export function metricsText(facts: MetricValues): string {
     ),
     gauge(
       "upgrade_state",
-      "Whether the last upgrade has this state.",
+      "Whether the last upgrade is in this state.",
       upgrade ? UPGRADE_STATES.map((state) => [{ state }, Number(state === upgrade.state)]) : [],
     ),
     gauge(

@@ -85,7 +85,7 @@ export function platformIo(deps: IoDeps, { signal, acceptsDisk }: Attempt): Plat
         using socket = connectVsock(GUEST_RPC);
         return await callGuestRpc(socket, command, deps.poller, limit());
       } catch (cause) {
-        throw new Error(`Cannot reach the guestinfo of VMware: ${reasonOf(cause)}`, { cause });
+        throw new Error(`Cannot access VMware guestinfo: ${reasonOf(cause)}`, { cause });
       }
     },
   };
@@ -102,7 +102,7 @@ async function request(
     if (response.ok) return await readBounded(response.body);
     await response.body?.cancel();
     if (response.status === 404) return undefined;
-    throw new Error(`the server answers ${response.status}`);
+    throw new Error(`the server returned HTTP ${response.status}`);
   } catch (cause) {
     const reason = reasonOf(cause).replace(/ for url \(\S+\)?/, "");
     throw new Error(`Cannot read ${documentName(url)}: ${reason}`, { cause });

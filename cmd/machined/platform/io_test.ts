@@ -40,7 +40,7 @@ Deno.test("platformIo() tells 404 from errors, which do not show the whole URL",
   const get = (status: number) =>
     ioOf(poller).http(`http://127.0.0.1:${server.addr.port}/secret/${status}`);
   assert.deepEqual([await get(200), await get(404)], [bytesOf("a"), undefined]);
-  await assert.rejects(get(429), /read 429 from 127\.0\.0\.1:\d+: the server answers 429$/);
+  await assert.rejects(get(429), /read 429 from 127\.0\.0\.1:\d+: the server returned HTTP 429$/);
   await server.shutdown();
   await assert.rejects(get(200), ({ message }: Error) => /^(?!.*secret).*refused/i.test(message));
 });

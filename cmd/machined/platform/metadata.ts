@@ -68,10 +68,10 @@ export class Metadata implements UserDataSource {
     this.#known = await this.#readSaved();
     this.#hasRun = await saved.read().then((bytes) => bytes !== undefined, () => true);
     facts.set(this.#known?.facts ?? { network: cloud.firstNetwork ?? {} });
-    if (this.#hasRun && this.#known?.isFinal) return log("using the metadata of the first boot");
+    if (this.#hasRun && this.#known?.isFinal) return log("using the metadata from the first boot");
     const mark = this.#hasRun ? false : await this.deps.meta?.()?.read("ignoresDisks");
     this.#ignoresDisks = mark === true;
-    if (mark) log("after this reset, volumes with metadata are read only from CDs");
+    if (mark) log("since the last reset, metadata volumes are read only from CDs");
     const limitMs = this.#known && this.#hasRun ? WAIT_MS.saved : WAIT_MS.first;
     await this.#refresh(signal, limitMs);
   }
@@ -80,7 +80,7 @@ export class Metadata implements UserDataSource {
     // Without its name and its network, a new node would join the cluster as another one.
     const fault = this.#faults.get("platform.noMetadata");
     if (fault !== undefined) throw new Error(fault);
-    if (this.#mayBeForged()) throw new Error("Cannot use the user data: pods can write it");
+    if (this.#mayBeForged()) throw new Error("Cannot use the user data: pods can modify it");
     const attempt = { signal, acceptsDisk: () => !this.#hasRun && !this.#ignoresDisks };
     const limitMs = this.#hasRun ? WAIT_MS.saved : this.#report === "later" ? WAIT_MS.first : 0;
     return await configIn(
@@ -174,7 +174,7 @@ export class Metadata implements UserDataSource {
   async #refresh(signal: AbortSignal, limitMs: number): Promise<void> {
     const { cloud, facts, running, log } = this.deps;
     if (this.#mayBeForged()) {
-      log(`the metadata of ${cloud.name} is not read again, because pods can write it`);
+      log(`not rereading the ${cloud.name} metadata because pods can modify it`);
       return this.#setFault("platform.noMetadata", undefined);
     }
     let isFinal = false;
@@ -186,11 +186,11 @@ export class Metadata implements UserDataSource {
       this.#known = { platform: cloud.name, facts: read, isFinal };
       facts.set(read);
       this.#setFault("platform.noMetadata", undefined);
-      log(`metadata of ${cloud.name}: host name ${read.network.hostname || "not set"}`);
+      log(`${cloud.name} metadata: hostname ${read.network.hostname || "not set"}`);
       await this.#save();
     } catch (error) {
       signal.throwIfAborted();
-      const state = this.#known ? "; the node uses the metadata of an earlier boot" : "";
+      const state = this.#known ? "; the node is using metadata from an earlier boot" : "";
       this.#setFault("platform.noMetadata", messageOf(error) + state);
     }
   }

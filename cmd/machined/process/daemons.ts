@@ -417,7 +417,7 @@ export function dialHealth(
         socket.off("error", fail).on("error", succeed).once("end", succeed).resume().end();
       });
       socket.once("error", fail);
-      signal.addEventListener("abort", () => fail(new Error("no connection in time")), {
+      signal.addEventListener("abort", () => fail(new Error("the connection timed out")), {
         once: true,
       });
     });

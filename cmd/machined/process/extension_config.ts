@@ -61,8 +61,8 @@ export class ExtensionConfig {
       this.service.reads.some((one) => `${path}/`.startsWith(`${one}/`));
     if (isOwn && await Deno.realPath(root + path).catch(() => "") === root + path) return;
     throw new Error(
-      `Cannot use the mountPath ${JSON.stringify(path)}: add this file in /etc or /usr to ` +
-        "the files of the extension, and to the reads of its service",
+      `Cannot use the mountPath ${JSON.stringify(path)}: the file must be under /etc or /usr, be ` +
+        'part of the extension, and be listed in the service\'s "reads"',
     );
   }
 }

@@ -65,7 +65,7 @@ export function extensionService(definition: ExtensionService, deps: ExtensionDe
       const over = new AbortController();
       await Promise.race([running, aborted(AbortSignal.any([signal, over.signal]))])
         .finally(() => over.abort());
-      await withTimeLimit(running, STOP_MS, "the process has not ended after")
+      await withTimeLimit(running, STOP_MS, "the process is still running after")
         .catch((error) => log(messageOf(error)));
     },
     health: { initialDelayMs: START_MS, periodMs: 3_600_000, check: () => Promise.resolve() },

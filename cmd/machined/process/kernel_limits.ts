@@ -43,7 +43,7 @@ function neighbours(version: 4 | 6, table: string): Limit {
     },
     failures: {
       file: `net/stat/${table}`,
-      what: "neighbour entries refused",
+      what: "neighbor entries refused",
       count: (text) => total(text, "table_fulls"),
     },
   };
@@ -59,7 +59,7 @@ const LIMITS: readonly Limit[] = [
     },
     failures: {
       file: "net/stat/nf_conntrack",
-      what: "connections dropped from a full table",
+      what: "connections dropped because the conntrack table was full",
       // A race between two packets counts as both a drop and a failed insertion.
       count: (text) =>
         total(text, "early_drop") + total(text, "drop") - total(text, "insert_failed"),
@@ -87,7 +87,7 @@ const LIMITS: readonly Limit[] = [
     subject: "memory",
     failures: {
       file: "vmstat",
-      what: "processes killed for lack of memory",
+      what: "processes OOM-killed",
       count: (text) => Number(/^oom_kill (\d+)$/m.exec(text)?.[1]),
     },
     remedy: advice("kernel.outOfMemory"),
@@ -130,7 +130,7 @@ export function kernelLimitCheck(
     const rise = rises.get(subject);
     if (!rise || nowMs - rise.atMs >= RECENT_MS) return [];
     const minutes = Math.floor((nowMs - rise.atMs) / 60_000);
-    return [`${failures.what}: ${rise.count} since the boot, last ${minutes} min ago`];
+    return [`${failures.what}: ${rise.count} since boot, most recently ${minutes} min ago`];
   }
 
   async function examine(limit: Limit): Promise<Problem[]> {

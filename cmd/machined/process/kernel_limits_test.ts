@@ -50,8 +50,11 @@ Deno.test("kernelLimitCheck() reports a counter for an hour after it has risen",
     "net/stat/arp_cache": "entries table_fulls\n01 01\n01 02",
     vmstat: "pgfault 9\noom_kill 2",
   });
-  assert.match(found, /connections.*: 11 since.*\n.*refused: 3 since.*\n.*memory: 2 since/);
+  assert.match(found, /connections.*: 11 since.*\n.*refused: 3 since.*\n.*OOM-killed: 2 since/);
   proc.nowMs = 3_600_000;
   assert.equal(await proc.problemsWith({}), "");
-  assert.match(await proc.problemsWith({ vmstat: "oom_kill 3" }), /3 since the boot, last 0 min/);
+  assert.match(
+    await proc.problemsWith({ vmstat: "oom_kill 3" }),
+    /3 since boot, most recently 0 min/,
+  );
 });

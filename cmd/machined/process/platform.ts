@@ -50,7 +50,7 @@ const NEEDED_CONTROLLERS = ["cpu", "memory", "pids"];
 export function containerPlatform({ uidMap, controllers, oomScore }: ContainerFacts): Platform {
   if (/^\s*\d+\s+0\s/m.test(uidMap)) {
     throw new Error(
-      "Cannot run in this container: it has the root user of the host; use a user namespace",
+      "Cannot run in this container: its root user is the host's root user; use a user namespace",
     );
   }
   const offered = controllers.trim().split(" ");
@@ -84,11 +84,11 @@ export function machinePlatform(cmdline: KernelCmdline): Platform {
 
 /** The reason for a refusal, for each feature that a platform can lack. */
 const LACKS: Readonly<Record<Feature, string>> = {
-  kernel: "a container shares the kernel of its host",
+  kernel: "a container shares its host's kernel",
   disks: "a container has no disks",
   firmware: "a container has no firmware",
-  clock: "a container uses the clock of its host",
-  limits: "the host gives this container no cgroup controllers",
+  clock: "a container uses its host's clock",
+  limits: "the host does not delegate any cgroup controllers to this container",
 };
 
 /** Returns why something that needs `feature` is refused, or undefined if the platform has it. */

@@ -24,7 +24,7 @@ Deno.test("containerPlatform() has limits only with the controllers cpu, memory 
 
 Deno.test("containerPlatform() refuses a container that has the root user of the host", () => {
   for (const uidMap of ["         0          0 4294967295\n", "0 1000 1\n1 0 1\n"]) {
-    assert.throws(() => containerPlatform({ ...FACTS, uidMap }), /root user of the host/);
+    assert.throws(() => containerPlatform({ ...FACTS, uidMap }), /the host's root user/);
   }
 });
 

@@ -13,22 +13,22 @@ import type { Platform } from "./platform.ts";
 const SHORTAGES = {
   cpu: {
     limit: 80,
-    what: "programs wait for a CPU",
+    what: "processes are waiting for CPU",
     remedy: advice("starved.cpu"),
   },
   steal: {
     limit: 40,
-    what: "the hypervisor gives the CPUs to other machines",
+    what: "the hypervisor is giving the CPUs to other VMs",
     remedy: advice("starved.steal"),
   },
   memory: {
     limit: 20,
-    what: "all programs wait for memory",
+    what: "all processes are stalled on memory",
     remedy: advice("starved.memory"),
   },
   io: {
     limit: 50,
-    what: "all programs wait for a disk",
+    what: "all processes are stalled on disk I/O",
     remedy: advice("starved.io"),
   },
 } as const;

@@ -45,7 +45,7 @@ Deno.test("starvationCheck() reports a lasting lack of CPU time, memory or disk 
   files["/proc/pressure/cpu"] = stalls(93.4, 0);
   files["/proc/pressure/memory"] = files["/proc/pressure/io"] = stalls(90, 70);
   assert.deepEqual(await subjects(), ["cpu", "memory", "io"]);
-  assert.equal((await find())[0]?.detail, "programs wait for a CPU 93% of the time");
+  assert.equal((await find())[0]?.detail, "processes are waiting for CPU 93% of the time");
 });
 
 Deno.test("starvationCheck() reports a short lack only if it explains what has no other cause", async () => {

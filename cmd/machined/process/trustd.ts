@@ -18,7 +18,7 @@ import { type Config, dialHealth, HEALTH_TIMES, type RoleRunner, runRole } from 
 export const TRUSTD_IDLE_MS = 120_000;
 /** The number under which a process inherits the socket. */
 const LISTEN_FD = 3;
-const IDLE_MESSAGE = "idle: the process has exited, and starts again when a client connects";
+const IDLE_MESSAGE = "idle: the process has exited and will start again when a client connects";
 
 /** The process also starts with the service and for new settings, so that a trial tests it. */
 export function trustdService(
@@ -39,7 +39,9 @@ export function trustdService(
     async prepare() {
       const { ca, token } = config.running.value?.config.machine ?? {};
       if (ca?.crt && ca.key && token) return;
-      throw new Error("Cannot start trustd: machine.ca with its key, or machine.token, is not set");
+      throw new Error(
+        "Cannot start trustd: machine.ca.crt, machine.ca.key and machine.token must all be set",
+      );
     },
     async run(signal, report) {
       using socket = listenTcp(allInterfaces(), port);

@@ -40,7 +40,7 @@ export function selectLayers(
   const invalid = invalidValue(config, FIELD) ??
     config?.invalid?.find(({ path }) => isUnder(path, FIELD.split(".")))?.message;
   if (invalid !== undefined && nodeExtensions(host, true).added.length > 0) {
-    throw new Error(`the extensions of the node are unknown: ${invalid}; correct ${FIELD}`);
+    throw new Error(`cannot tell which extensions the node needs: ${invalid}; correct ${FIELD}`);
   }
   const named = namedExtensions(config?.config.machine.install);
   const offered = [...extensions, ...provided].map(({ name }) => name);
@@ -48,8 +48,8 @@ export function selectLayers(
     .filter((name) => namesInRelease(host).includes(name));
   if (lost.length > 0) {
     throw new Error(
-      `its release ${version} does not have the extension ${lost.join(", ")}; use another ` +
-        `installer, or remove the name from ${FIELD}`,
+      `its release ${version} does not include the extension ${lost.join(", ")}; use another ` +
+        `installer image, or remove the extension from ${FIELD}`,
     );
   }
   const selected = provided.filter(({ name, isBuiltIn }) => !isBuiltIn && named.includes(name));
@@ -60,8 +60,8 @@ export function selectLayers(
   );
   if (selected.length === 0 || sizeBytes <= slotBytes) return names;
   throw new Error(
-    `its release has ${megabytes(sizeBytes)} with the extensions ${names.join(", ")}, and a slot ` +
-      `has room for ${megabytes(slotBytes)}; remove one from ${FIELD}`,
+    `its release needs ${megabytes(sizeBytes)} with the extensions ${names.join(", ")}, but a ` +
+      `boot slot only has room for ${megabytes(slotBytes)}; remove an extension from ${FIELD}`,
   );
 }
 
@@ -85,7 +85,7 @@ export function unknownExtensionFault(
     .find((name) => !known.includes(name) && !saved.includes(name));
   if (unknown === undefined) return undefined;
   return `Cannot use ${FIELD}: this release has no extension ${JSON.stringify(unknown)}; ` +
-    `it has ${known.join(", ")}`;
+    `available: ${known.join(", ")}`;
 }
 
 /** Returns a problem for each extension that should be running but isn't. */
@@ -103,23 +103,23 @@ export function extensionProblems(
   const { add, unavailable } = extensionChanges(named, nodeExtensions(host, hasSlots));
   const whyNot = (name: string) =>
     namesInRelease(host).includes(name)
-      ? "only a machine that has started from its disk can add it"
-      : "this release does not have it";
+      ? "it can only be added on a machine that booted from its disk"
+      : "this release does not include it";
   return [
     ...Object.entries(host.refused).map(([name, reason]): Problem => ({
       code: "extension.missing",
       subject: name,
-      detail: `the boot has left out the extension ${name}: ${reason}`,
+      detail: `the extension ${name} was skipped at boot: ${reason}`,
     })),
     ...add.map((name): Problem => ({
       code: "extension.missing",
       subject: name,
-      detail: `the configuration names the extension ${name}, which this node does not run`,
+      detail: `the configuration lists the extension ${name}, but it is not installed on this node`,
     })),
     ...unavailable.map((name): Problem => ({
       code: "extension.unavailable",
       subject: isExtensionName(name) ? name : "-",
-      detail: `the configuration names the extension ${JSON.stringify(name)}, but ${whyNot(name)}`,
+      detail: `the configuration lists the extension ${JSON.stringify(name)}, but ${whyNot(name)}`,
     })),
   ];
 }
@@ -144,7 +144,7 @@ export function requireExtensions(
       const isRunning = (name: string) => extensions.running.some((found) => found.name === name);
       const name = [...Object.keys(extensions.refused), ...wanted].find((name) => !isRunning(name));
       if (name === undefined) return;
-      const reason = extensions.refused[name] ?? "the boot loader has not found its file";
+      const reason = extensions.refused[name] ?? "the boot loader did not find its file";
       throw new Error(`the extension ${name} is missing: ${reason}`);
     },
   };

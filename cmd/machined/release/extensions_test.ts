@@ -70,7 +70,7 @@ Deno.test("selectLayers() refuses a release that lacks a named extension of the 
   assert.deepEqual(selectLayers(OLD_RELEASE, naming("iscsi-tools"), host()), []);
   assert.throws(
     () => selectLayers(OLD_RELEASE, naming("iscsi-tools", "i915"), host()),
-    /v0\.4\.0 does not have the extension i915;/,
+    /v0\.4\.0 does not include the extension i915;/,
   );
 });
 
@@ -78,7 +78,7 @@ Deno.test("selectLayers() refuses extensions that do not fit the slot", () => {
   assert.equal(selectLayers(RELEASE, naming("amdgpu", "iscsi-tools"), host()).length, 2);
   assert.throws(
     () => selectLayers(RELEASE, naming("amdgpu", "i915"), host()),
-    /has 177\.0 MB with the extensions amdgpu, i915, and a slot has room for 176\.0 MB/,
+    /needs 177\.0 MB with the extensions amdgpu, i915, but a boot slot only has room for 176\.0 MB/,
   );
 });
 
@@ -107,7 +107,7 @@ Deno.test("extensionProblems() tells the extensions that an upgrade adds from th
     "extension.unavailable/gvisor",
   ]);
   const [problem] = extensionProblems(configOf("i915"), host(), false);
-  assert.match(problem?.detail ?? "", /only a machine that has started from its disk/);
+  assert.match(problem?.detail ?? "", /only be added on a machine that booted from its disk/);
 });
 
 Deno.test("requireExtensions() fails only a release on trial that lacks an extension", async () => {
@@ -120,7 +120,7 @@ Deno.test("requireExtensions() fails only a release on trial that lacks an exten
       .run(new AbortController().signal);
   await boot(true, { mounted: ["i915"] });
   await boot(false, { refused: { i915: "changed" } });
-  await assert.rejects(boot(true, {}), /extension i915 is missing: the boot loader has not found/);
+  await assert.rejects(boot(true, {}), /extension i915 is missing: the boot loader did not find/);
   await assert.rejects(
     boot(true, { mounted: ["i915"], refused: { "qemu-guest-agent": "changed" } }),
     /extension qemu-guest-agent is missing: changed/,

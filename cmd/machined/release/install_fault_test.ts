@@ -11,7 +11,7 @@ Deno.test("argumentsFault() returns the field and the remedy, but only with Secu
   assert.equal(await argumentsFault(undefined, { hasSecureBoot: yes }), undefined);
   assert.match(
     await argumentsFault(install, { hasSecureBoot: yes }) ?? "",
-    /machine\.install\.extraKernelArgs: with Secure Boot .* mkimage installer --extra-kernel-arg/,
+    /machine\.install\.extraKernelArgs: with Secure Boot, .*mkimage installer --extra-kernel-arg/,
   );
 });
 
@@ -36,8 +36,8 @@ for (
       disk: "/dev/vda",
       startsDisks: () => false,
       fault: undefined,
-      want: "Cannot install to /dev/vda: the hypervisor loads the kernel of this machine, so it " +
-        "would not start from that disk",
+      want: "Cannot install to /dev/vda: the hypervisor loads this machine's kernel directly, so " +
+        "it would not boot from that disk",
     },
     {
       name: "an unusable disk",

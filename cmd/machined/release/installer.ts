@@ -55,9 +55,9 @@ export async function argumentsFault(
   { hasSecureBoot }: Pick<InstallFaultDeps, "hasSecureBoot">,
 ): Promise<string | undefined> {
   if (!install?.extraKernelArgs?.length || !await hasSecureBoot()) return undefined;
-  return "Cannot use machine.install.extraKernelArgs: with Secure Boot the kernel's arguments are " +
-    "signed with the release; leave them out, and create an installer with a key of your own by " +
-    "mkimage installer --extra-kernel-arg";
+  return "Cannot use machine.install.extraKernelArgs: with Secure Boot, kernel arguments are " +
+    "signed as part of the release; remove them, and build an installer signed with your own key " +
+    'using "mkimage installer --extra-kernel-arg"';
 }
 
 /** Returns why the machine cannot be installed, or undefined. */
@@ -69,7 +69,7 @@ export async function installationFault(
   if (!disk) return undefined;
   const fault = deps.startsDisks()
     ? await deps.diskFault(disk, wipe)
-    : "the hypervisor loads the kernel of this machine, so it would not start from that disk";
+    : "the hypervisor loads this machine's kernel directly, so it would not boot from that disk";
   return fault === undefined ? undefined : `Cannot install to ${disk}: ${fault}`;
 }
 
@@ -184,12 +184,13 @@ export class Installer {
       isPulled = true;
       const { version, layers } = await this.#extract(unpacked, signal);
       this.deps.log(
-        `installer ${reference} (${unpacked.digest}) contains ${version}, its signature is valid`,
+        `installer ${reference} (${unpacked.digest}) contains ${version} and its signature is ` +
+          "valid",
       );
       return { reference, digest: unpacked.digest, version, ...layers.length > 0 && { layers } };
     } catch (cause) {
       await this.forget();
-      const message = `error validating installer image "${reference}": ${messageOf(cause)}`;
+      const message = `Cannot use installer image "${reference}": ${messageOf(cause)}`;
       throw isPulled ? new UntrustedImageError(message, { cause }) : new Error(message, { cause });
     } finally {
       // The image is in memory, and has the layers of all extensions.

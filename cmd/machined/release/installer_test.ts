@@ -158,12 +158,12 @@ containerdTest(
     const changed = { ...files, "usr/install/installer.js": encode("Program") };
     await withInstaller(changed, key, async (installer, containerd) => {
       await assert.rejects(installer.fetch("registry.test/installer:v1", SIGNAL), {
-        message: 'error validating installer image "registry.test/installer:v1": its release is ' +
-          "corrupt: installer.js has another SHA-256 than the signed one",
+        message: 'Cannot use installer image "registry.test/installer:v1": its release is ' +
+          "corrupt: installer.js does not match its signed SHA-256",
       });
       await assert.rejects(
         installer.fetch("registry.test/installer:missing", SIGNAL),
-        /^Error: error validating installer image "registry\.test\/installer:missing": Cannot pull/,
+        /^Error: Cannot use installer image "registry\.test\/installer:missing": Cannot pull/,
       );
       assert.deepEqual((await containerd.images.list({})).images, []);
     });

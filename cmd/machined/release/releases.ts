@@ -107,7 +107,7 @@ export class Releases {
   async readLastFailure(): Promise<string | undefined> {
     if (this.#lastFailure !== undefined) return this.#lastFailure;
     const failure = this.#lastFailure = await readFailure(this.#deps.log);
-    if (failure !== undefined) this.#deps.log(`last failure before this start: ${failure}`);
+    if (failure !== undefined) this.#deps.log(`last failure before this boot: ${failure}`);
     return failure;
   }
 
@@ -151,13 +151,16 @@ export class Releases {
     if (bootState.kind === "trial") {
       const slot = slotName(slots);
       log(
-        `${version} in slot ${slot} is on trial: the machine rolls back unless it becomes healthy`,
+        `${version} in slot ${slot} is on trial: the node will roll back unless it becomes healthy`,
       );
       this.#startTrial(version);
     }
     const message = hideLogins(failureOf(bootState));
     if (message) {
-      log(`${message}; ${version} runs ${bootState.kind === "rolledBack" ? "again" : "instead"}`);
+      log(
+        `${message}; ${version} is running ` +
+          `${bootState.kind === "rolledBack" ? "again" : "instead"}`,
+      );
       events.publish(SequenceEventSchema, {
         sequence: "upgrade",
         action: SequenceEvent_Action.STOP,
@@ -306,7 +309,7 @@ function failureOf(bootState: BootState): string {
     case "rolledBack":
       return `${bootState.version} was tried and failed: ${bootState.cause}`;
     case "fallback":
-      return `${bootState.version} does not come up: ${bootState.cause}; the next boot tries it ` +
+      return `${bootState.version} failed to boot: ${bootState.cause}; the next boot will try it ` +
         "again; upgrade to replace it";
     default:
       return "";

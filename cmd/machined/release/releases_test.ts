@@ -210,8 +210,10 @@ Deno.test("Releases does not interrupt a reset at the end of a trial", async () 
   await releases.open(fixture.disk.booted("b"));
   await checked.promise;
   assert.equal(releases.overdue, false);
-  await releases.end("reboot before the end of its trial");
-  assert.ok(fixture.logged.some((line) => line.includes("has failed: reboot before the end")));
+  await releases.end("reboot before the trial ended");
+  assert.ok(
+    fixture.logged.some((line) => line.includes("has failed: reboot before the trial ended")),
+  );
 });
 
 Deno.test("Releases ends the trial although a reset was requested and refused meanwhile", async () => {
@@ -286,9 +288,9 @@ Deno.test("Releases reports which release does not start when the other one runs
   assert.deepEqual([state, version, other], ["rolledBack", "v1.0.0", "v2.0.0"]);
   assert.match(
     message,
-    /^v2.0.0 does not come up: it failed during startup 3 times in a row; .*upgrade/,
+    /^v2.0.0 failed to boot: it failed during startup 3 times in a row; .*upgrade/,
   );
-  assert.ok(fixture.logged.some((line) => line.endsWith("; v1.0.0 runs instead")));
+  assert.ok(fixture.logged.some((line) => line.endsWith("; v1.0.0 is running instead")));
 });
 
 Deno.test("trialMs() returns ten minutes, or the time in the kernel arguments up to an hour", () => {

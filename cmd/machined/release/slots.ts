@@ -99,7 +99,8 @@ export class Slots {
     const isTrial = record?.state === "trying" && record.slot === this.running;
     if (other && !isTrial && !isSafe(other.version, oldestSafe)) {
       throw new SlotError(
-        `Cannot roll back: ${other.version} has known security holes; upgrade to ${oldestSafe} or newer`,
+        `Cannot roll back: ${other.version} has known security vulnerabilities; upgrade to ` +
+          `${oldestSafe} or newer`,
       );
     }
     const steps = planRollback(entries, this.running);

@@ -78,7 +78,7 @@ Deno.test("Slots roll back to the other release without reporting a failure", as
   await disk.count();
   assert.equal(await disk.booted("b").rollback(NEVER), "v1.0.0");
   assert.deepEqual(await disk.booted("a").bootState(), { kind: "permanent" });
-  await assert.rejects(disk.booted("a").rollback(NEVER), /v2.0.0 in slot B: it did not come up/);
+  await assert.rejects(disk.booted("a").rollback(NEVER), /v2.0.0 in slot B: it failed to come up/);
 });
 
 Deno.test("Slots.rollback() has no effect if it is aborted while the disk does not respond", async () => {
@@ -116,7 +116,8 @@ Deno.test("Slots store the oldest safe release and refuse to roll back to an old
   await slots.saveOldestSafe();
   assert.equal(await slots.oldestSafe(), "v3.0.0");
   await assert.rejects(slots.rollback(NEVER), {
-    message: "Cannot roll back: v0.1.1 has known security holes; upgrade to v3.0.0 or newer",
+    message: "Cannot roll back: v0.1.1 has known security vulnerabilities; upgrade to v3.0.0 or " +
+      "newer",
   });
   await disk.meta.write("oldestSafe", "v0.0.9");
   await slots.saveOldestSafe();
@@ -126,7 +127,10 @@ Deno.test("Slots store the oldest safe release and refuse to roll back to an old
 Deno.test("Slots roll back to a release without a version only during a trial", async () => {
   await using disk = await TestDisk.make({ first: "dev", upgraded: true });
   const slots = disk.booted("b");
-  await assert.rejects(slots.rollback(NEVER), /Cannot roll back: dev has known security holes/);
+  await assert.rejects(
+    slots.rollback(NEVER),
+    /Cannot roll back: dev has known security vulnerabilities/,
+  );
   await slots.saveRecord(RECORD);
   assert.equal(await slots.rollback(NEVER), "dev");
 });

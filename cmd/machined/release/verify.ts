@@ -71,11 +71,12 @@ export async function verifyRelease(
   const manifest = await verifySignature(bytes, signature, key);
   const built = (manifest as { arch?: unknown }).arch;
   if (built !== architecture) {
-    throw new Error(`its release is for ${String(built)}, this machine is ${architecture}`);
+    throw new Error(`its release is for ${String(built)}, but this machine is ${architecture}`);
   }
   if (oldestSafe !== undefined && !isSafe(manifest.version, oldestSafe)) {
     throw new Error(
-      `its release ${manifest.version} has known security holes: install ${oldestSafe} or newer`,
+      `its release ${manifest.version} has known security vulnerabilities; install ${oldestSafe} ` +
+        "or newer",
     );
   }
   // The firmware starts these, so with Secure Boot it must accept their signatures.
@@ -103,12 +104,12 @@ function boardParts(
   board: string,
   hasSecureBoot: boolean,
 ): string[] {
-  if (hasSecureBoot) throw new Error("boards cannot start with Secure Boot; turn it off in U-Boot");
+  if (hasSecureBoot) throw new Error("boards cannot boot with Secure Boot; turn it off in U-Boot");
   if (!boards.includes(board)) {
     const others = boards.length > 0 ? `, only on ${boards.join(", ")}` : "";
     throw new Error(
       `its release ${version} cannot run on the board ${board}${others}; use a release of the ` +
-        "flavor metal, or check the kernel argument talos.board",
+        "metal flavor, or check the talos.board kernel argument",
     );
   }
   const names = parts.map(({ name }) => name);
@@ -136,7 +137,7 @@ export function versionFault(
   }
   if (digest !== "" || !isOlder(version, running)) return undefined;
   return `it contains ${version}, which is older than the running ${running}; to downgrade, ` +
-    `name the image with the tag ${version} or with its digest`;
+    `specify the image by the tag ${version} or by its digest`;
 }
 
 /** Returns the paths in an installer image that the signature covers. Not all of them exist. */
@@ -223,14 +224,14 @@ async function checkSigners(
   const { offset, length } = signaturesIn(head);
   if (length > SIGNATURES_BYTES) {
     throw new Error(
-      `the signatures of its ${name} have ${length} bytes, the limit is ${SIGNATURES_BYTES}`,
+      `the signatures of its ${name} are ${length} bytes, but the limit is ${SIGNATURES_BYTES}`,
     );
   }
   const fault = secureBootFault(signersIn(await file.read(offset, length)), firmware);
   if (fault === undefined) return;
   throw new Error(
-    `its ${name} cannot be started with Secure Boot: ${fault}; create an installer with such ` +
-      "a key: mkimage installer --secure-boot-key --secure-boot-cert",
+    `its ${name} cannot boot with Secure Boot: ${fault}; create an installer signed with a ` +
+      "trusted key: mkimage installer --secure-boot-key --secure-boot-cert",
   );
 }
 
@@ -244,9 +245,9 @@ async function verifySignature(
   } catch (cause) {
     if (!(cause instanceof ManifestError)) throw cause;
     throw new Error(
-      `its release is not trusted: ${cause.message}; this machine accepts releases ` +
-        `signed with the key of ${await fingerprint(key)}; use such an installer, or replace the ` +
-        "key with one that was made with --previous-key",
+      `its release is not trusted: ${cause.message}; this machine only accepts releases signed ` +
+        `by the key with fingerprint ${await fingerprint(key)}; use an installer signed with ` +
+        "that key, or rotate the key using an installer built with --previous-key",
       { cause },
     );
   }
@@ -261,7 +262,7 @@ async function fingerprint(pem: string): Promise<string> {
 
 async function checkPart(directory: string, part: Part, needed: boolean): Promise<void> {
   const { name, sizeBytes, sha256 } = part;
-  if (!/^[\w.-]+$/.test(name)) throw new Error(`its manifest names a file "${name}"`);
+  if (!/^[\w.-]+$/.test(name)) throw new Error(`its manifest lists an invalid file name "${name}"`);
   const path = join(directory, name);
   if (!await isFile(path)) {
     // The manifest also lists the contents of other files, such as the root filesystem.
@@ -271,12 +272,12 @@ async function checkPart(directory: string, part: Part, needed: boolean): Promis
   using file = await Deno.open(path);
   const { size } = await file.stat();
   if (size !== sizeBytes) {
-    throw new Error(`its release is corrupt: ${name} has ${size} bytes instead of ${sizeBytes}`);
+    throw new Error(`its release is corrupt: ${name} is ${size} bytes, expected ${sizeBytes}`);
   }
   const hash = createHash("sha256");
   for await (const chunk of file.readable) hash.update(chunk);
   if (hash.digest("hex") !== sha256) {
-    throw new Error(`its release is corrupt: ${name} has another SHA-256 than the signed one`);
+    throw new Error(`its release is corrupt: ${name} does not match its signed SHA-256`);
   }
 }
 
@@ -292,7 +293,7 @@ async function missingReleaseFault(install: string, architecture: string): Promi
   }
   return others.length === 0
     ? `it is not an installer: it has no release in ${INSTALLER.directory}`
-    : `its release is for ${others.sort().join(", ")}, this machine is ${architecture}`;
+    : `its release is for ${others.sort().join(", ")}, but this machine is ${architecture}`;
 }
 
 async function readSmall(
@@ -303,7 +304,7 @@ async function readSmall(
   if (!await isFile(path)) return undefined;
   const { size } = await Deno.stat(path);
   if (size > MANIFEST_BYTES) {
-    throw new Error(`its ${name} has ${size} bytes, the limit is ${MANIFEST_BYTES}`);
+    throw new Error(`its ${name} is ${size} bytes, but the limit is ${MANIFEST_BYTES}`);
   }
   return await Deno.readFile(path);
 }

@@ -122,12 +122,12 @@ const REFUSALS: readonly {
   {
     name: "a release of another architecture",
     corrupt: (image) => Deno.rename(image.path("amd64"), image.path("arm64")),
-    message: /^its release is for arm64, this machine is amd64$/,
+    message: /^its release is for arm64, but this machine is amd64$/,
   },
   {
     name: "a manifest of another architecture",
     corrupt: (image) => image.sign({ arch: "arm64" }),
-    message: /^its release is for arm64, this machine is amd64$/,
+    message: /^its release is for arm64, but this machine is amd64$/,
   },
   {
     name: "a release that is not signed",
@@ -141,22 +141,22 @@ const REFUSALS: readonly {
       await image.write("amd64/manifest.json", text.replace("v2", "v3"));
     },
     message:
-      /^its release is not trusted: .*; this machine accepts releases .* SHA-256 [0-9a-f]{64}; use /,
+      /^its release is not trusted: .*; this machine only accepts .* SHA-256 [0-9a-f]{64}; use /,
   },
   {
     name: "a boot program with one changed byte",
     corrupt: (image) => image.write("amd64/boot.efi", "bood"),
-    message: /^its release is corrupt: boot\.efi has another SHA-256 than the signed one$/,
+    message: /^its release is corrupt: boot\.efi does not match its signed SHA-256$/,
   },
   {
     name: "a truncated boot program",
     corrupt: (image) => image.write("amd64/boot.efi", "boo"),
-    message: /^its release is corrupt: boot\.efi has 3 bytes instead of 4$/,
+    message: /^its release is corrupt: boot\.efi is 3 bytes, expected 4$/,
   },
   {
     name: "an installer that was replaced",
     corrupt: (image) => image.write("installer.js", "Program"),
-    message: /^its release is corrupt: installer\.js has another SHA-256/,
+    message: /^its release is corrupt: installer\.js does not match its signed SHA-256/,
   },
   {
     name: "an installer that the signed manifest does not list",
@@ -182,7 +182,7 @@ const REFUSALS: readonly {
       await Deno.rename(image.path("amd64"), image.path("other"));
       await Deno.symlink("other", image.path("amd64"));
     },
-    message: /^its release is for other, this machine is amd64$/,
+    message: /^its release is for other, but this machine is amd64$/,
   },
   {
     name: "a symbolic link at a mount point of the container",
@@ -228,8 +228,8 @@ Deno.test("verifyRelease() refuses a release signed with another key, and names 
   await assert.rejects(
     image.verify(other.key),
     new RegExp(
-      "signature does not match this image's signing key; this machine accepts releases " +
-        `signed with the key of SHA-256 ${hash}; use such an installer, .* --previous-key$`,
+      "signature does not match this image's signing key; this machine only accepts releases " +
+        `signed by the key with fingerprint SHA-256 ${hash}; use an installer .* --previous-key$`,
     ),
   );
 });
@@ -244,7 +244,7 @@ Deno.test("verifyRelease() refuses releases that are older than oldestSafe, or h
   for (const version of ["v0.3.1", "v0.3.2-beta.1", "dev"]) {
     await image.sign({ version });
     await assert.rejects(verifyRelease(image.root, expectation), {
-      message: `its release ${version} has known security holes: install v0.3.2 or newer`,
+      message: `its release ${version} has known security vulnerabilities; install v0.3.2 or newer`,
     });
   }
 });
@@ -276,7 +276,7 @@ Deno.test("verifyRelease() refuses an unsigned boot program only when Secure Boo
   await image.sign();
   await assert.rejects(
     verifyRelease(image.root, { ...expectation, firmware }),
-    /^Error: its boot\.efi cannot be started with Secure Boot: it is not signed, but .* trusts no certificate/,
+    /^Error: its boot\.efi cannot boot with Secure Boot: it is not signed, but .* trusts no certificate/,
   );
   await verifyRelease(image.root, expectation);
 });

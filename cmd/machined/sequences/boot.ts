@@ -125,7 +125,7 @@ export function delayVarFailure(
  */
 export function setupUserDisks(log: (line: string) => void, root?: string): Task {
   return handleFailure(setupVarDirectory(root), (error) => {
-    log(`Cannot create the directories of /var on machine.disks: ${messageOf(error)}`);
+    log(`Cannot create the /var directories for machine.disks: ${messageOf(error)}`);
   });
 }
 
@@ -205,7 +205,7 @@ async function waitForOptionalService(
     await services.waitUp([id], { timeoutMs, signal });
   } catch (error) {
     signal.throwIfAborted();
-    log(`the boot continues without ${id}: ${messageOf(error)}`);
+    log(`continuing to boot without ${id}: ${messageOf(error)}`);
   }
 }
 

@@ -65,12 +65,12 @@ const RESTART_MS = 7;
 
 Deno.test("bootSequence() continues although udevd never starts", async () => {
   const [line] = await logOf("udevd", "udevd");
-  assert.match(line!, /^the boot continues without udevd: .*its settings are missing/);
+  assert.match(line!, /^continuing to boot without udevd: .*its settings are missing/);
 });
 
 Deno.test("bootSequence() continues although trustd never starts", async () => {
   const [line] = await logOf("startEverything", "trustd");
-  assert.match(line!, /^the boot continues without trustd: .*its settings are missing/);
+  assert.match(line!, /^continuing to boot without trustd: .*its settings are missing/);
 });
 
 Deno.test("bootSequence() waits for udevd when it takes two minutes to start", async () => {
@@ -117,5 +117,5 @@ Deno.test("setupUserDisks() logs that it cannot create a directory, and the boot
   await setupUserDisks((line) => void lines.push(line), root.path).run(
     new AbortController().signal,
   );
-  assert.match(lines.join(), /^Cannot create the directories of \/var on machine\.disks: /);
+  assert.match(lines.join(), /^Cannot create the \/var directories for machine\.disks: /);
 });

@@ -34,7 +34,7 @@ function bootstrapEtcd({ services, data, bootstrap, force = false, restore }: Bo
       // Checked again here, so that the data of an existing member is never removed.
       if (await data.holdsMember()) {
         services.start("etcd");
-        throw new Error("Cannot bootstrap etcd: its data directory has a member");
+        throw new Error("Cannot bootstrap etcd: this node already has etcd data");
       }
       await data.wipe();
       try {
@@ -65,6 +65,6 @@ async function failOnExits(services: BootstrapDeps["services"], signal: AbortSig
     await systemClock.sleep(POLL_MS, signal);
     signal.throwIfAborted();
     const exit = services.problems().find((one) => problemId(one) === "service.exited/etcd");
-    if (exit) throw new Error(`etcd does not start: ${problemText(exit)}`);
+    if (exit) throw new Error(`etcd failed to start: ${problemText(exit)}`);
   }
 }

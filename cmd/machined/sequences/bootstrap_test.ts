@@ -26,7 +26,7 @@ async function run(holdsMember: boolean, restore: () => Promise<void>) {
 Deno.test("bootstrapSequence() keeps the data of a member that has joined since the request", async () => {
   assert.deepEqual(await run(true, () => assert.fail("it restores a snapshot")), {
     steps: ["stop etcd", "start etcd"],
-    error: "Cannot bootstrap etcd: its data directory has a member",
+    error: "Cannot bootstrap etcd: this node already has etcd data",
     requested: false,
   });
 });

@@ -30,7 +30,7 @@ export function deleteNode(machine: Deleting, limitMs: number = RETRY_MS.reset):
       try {
         // etcd refuses a control plane that has the name of another one, whose Node must stay.
         if (!isWorker(machine) && !await hasEtcdMember(machine)) {
-          return machine.log("node not deleted: this control plane is not a member of etcd");
+          return machine.log("node not deleted: this control plane node is not an etcd member");
         }
         // A kubelet that has only just started would register the Node again.
         await machine.services.stop("kubelet").catch((error) => machine.log(messageOf(error)));

@@ -57,9 +57,7 @@ export function cordonAndDrainNode(machine: Machine, order: DrainOrder = {}): Ta
         }
         if (isRefused) power.drainHold.refusedDrains++;
         if (!power.requested) await undoCordon(machine, aborted);
-        const reason = isRefused || signal.aborted
-          ? ""
-          : "the disruption budgets cannot be checked: ";
+        const reason = isRefused || signal.aborted ? "" : "cannot check PodDisruptionBudgets: ";
         throw new DrainError(`${reason}${messageOf(error)}`, { cause: error });
       } finally {
         power.drainHold.refusal = "";
@@ -104,7 +102,9 @@ async function cordonAndDrain(machine: Machine, order: DrainOrder, signal: Abort
   const contactMs = force || isReboot ? CONTACT_MS.optional : CONTACT_MS.required;
   using own = await cordonWithin(machine, contactMs, signal);
   if (await isOnlyNode(own, signal)) {
-    return log(`node "${own.node}" is the only one: its pods stop in spite of disruption budgets`);
+    return log(
+      `node "${own.node}" is the only node: stopping its pods regardless of PodDisruptionBudgets`,
+    );
   }
   await drain(own.kube, own.node, {
     evicts: services.status("kubelet")?.state === "Running",

@@ -53,7 +53,7 @@ export async function installSequence(machine: Machine): Promise<Sequence | unde
   if (!running || !wanted) return undefined;
   if (config.saved.available) return await extensionSequence(machine, wanted);
   if (!wanted.disk && !hasDiskSelector(wanted)) return undefined;
-  const skip = (fault: string) => void log(`${fault}; the machine runs from memory`);
+  const skip = (fault: string) => void log(`${fault}; the machine keeps running from memory`);
   const problem = invalidValue(running, "machine.systemDiskEncryption") ??
     await keyFault(running.config.machine, undefined, hostKeys(config.saved));
   if (problem) return skip(`Cannot install without the configured encryption: ${problem}`);
@@ -108,7 +108,7 @@ async function extensionSequence(
   const { add } = extensionChanges(named, nodeExtensions(host.extensions, true));
   if (add.length === 0 || !await isFirstAttempt(config.saved, releases.slots)) return undefined;
   const image = installerOfRelease(effectiveInstaller(wanted.image), host.version);
-  log(`upgrading to ${image}, to add the extensions ${add.join(", ")}`);
+  log(`upgrading to ${image} to add the extensions ${add.join(", ")}`);
   const disks = nodeDisks(machine);
   return stagedSequence(machine, { image, preserve: true, healthyParts: { services: [] } }, [
     { name: "encryptState", tasks: [reportStateFault(encryptState(disks), disks)] },

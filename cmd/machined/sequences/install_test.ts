@@ -116,13 +116,13 @@ async function withExtension(
 
 Deno.test("installSequence() saves a first configuration, and then adds its extensions", async () => {
   const expected = [
-    "upgrading to registry:5000/installer:v1, to add the extensions i915",
+    "upgrading to registry:5000/installer:v1 to add the extensions i915",
     ...["encryptState", "saveConfig", "certificates", "containerd", "install", "reboot"],
   ];
   assert.deepEqual(await withExtension({ written: false }), expected);
   assert.deepEqual(await withExtension({ written: true, text: "saved" }), expected);
   const [line] = await withExtension({ written: false }, { image: "a/installer:v1@sha256:0" });
-  assert.match(line!, /to a\/installer:v1@sha256:0,/);
+  assert.match(line!, /to a\/installer:v1@sha256:0 /);
 });
 
 Deno.test("installSequence() adds no extensions at a later boot, or after a failure", async () => {

@@ -76,16 +76,16 @@ export function leaveEtcd(machine: Machine): Task {
       const limit = AbortSignal.any([signal, AbortSignal.timeout(LEAVE_MS)]);
       try {
         await leave({ ...etcd, services, hostname: () => Deno.hostname() }, limit);
-        log("this machine has left the etcd cluster");
+        log("this node has left the etcd cluster");
       } catch (error) {
         if (error instanceof LastMemberError) {
-          return log(`${error.message}; continuing, although this ends the cluster`);
+          return log(`${error.message}; continuing, although this destroys the cluster`);
         }
         // etcd does not start any more after "talosctl etcd remove-member".
         const wasRemoved = error instanceof UnreachableError &&
           await isRemoved(etcd.access, hostNames(config.running.value?.config), limit);
         if (!wasRemoved) throw error;
-        log("this machine was already removed from the etcd cluster");
+        log("this node was already removed from the etcd cluster");
       }
     },
   };

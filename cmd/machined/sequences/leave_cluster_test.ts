@@ -48,13 +48,13 @@ Deno.test("leaveEtcd() fails if etcd does not respond, so that no sequence erase
 
 Deno.test("leaveEtcd() continues if the local etcd is down and the member was already removed", async () => {
   assert.deepEqual(await run(unreachable, clientOf("b", "c")), [
-    "this machine was already removed from the etcd cluster",
+    "this node was already removed from the etcd cluster",
   ]);
 });
 
 Deno.test("leaveEtcd() continues on the last member, and logs that this ends the cluster", async () => {
   const [line] = await run(async () => clientOf(Deno.hostname()));
-  assert.match(line!, /is its only member; continuing, although this ends the cluster$/);
+  assert.match(line!, /is its only member; continuing, although this destroys the cluster$/);
 });
 
 Deno.test("leaveEtcd() releases the shared addresses before it calls etcd", async () => {

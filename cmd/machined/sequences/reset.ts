@@ -82,7 +82,7 @@ function resetSystemDisk({ log }: Pick<Machine, "log">): Task {
     async run(signal) {
       const devices = await blockDevices(log);
       if (ownBoard() === undefined) return await wipeDevices(nodeDevices(devices), { log, signal });
-      log("keeping the EFI partition, without which this board cannot start");
+      log("keeping the EFI partition, which this board needs to boot");
       const partitions = boardDevices(devices);
       await wipeDevices(partitions, { log, signal, partitionMs: WHOLE_PARTITION_MS });
       for (const partition of partitions) await (await partitionRemover(partition))?.();
@@ -120,22 +120,22 @@ export function resetFault(
   uuid = machineUuid(),
 ): string | undefined {
   if (labels.includes("EFI") && !PARTITIONS.every((label) => labels.includes(label))) {
-    return "Cannot erase EFI alone: the machine would not start from its disk any more; leave out EFI, or " +
-      `${COPY_VAR} and name no partitions to erase the whole disk`;
+    return "Cannot erase EFI alone: the machine would no longer boot from its disk; omit EFI, or " +
+      `${COPY_VAR} and list no partitions to erase the whole disk`;
   }
   const usesUuid = config?.machine.systemDiskEncryption?.ephemeral?.keys.some((key) => key.nodeID);
   const staysConfigured = labels.includes("EPHEMERAL") && !labels.includes("STATE");
   if (staysConfigured && usesUuid && uuid !== undefined && isPlaceholderUuid(uuid)) {
-    return "Cannot erase EPHEMERAL: its key nodeID cannot be made again, because the machine's " +
-      "UUID is not unique; add a key tpm or static to machine.systemDiskEncryption.ephemeral and " +
-      "reboot, then remove the key nodeID and reboot";
+    return "Cannot erase EPHEMERAL: its nodeID key cannot be recreated because the machine's " +
+      "UUID is not unique; add a tpm or static key to machine.systemDiskEncryption.ephemeral and " +
+      "reboot, then remove the nodeID key and reboot again";
   }
   const keys = config?.machine.systemDiskEncryption?.state?.keys ?? [];
   const isNeeded = keys.length > 0 && keys.every(({ nodeID }) => !nodeID);
   if (!isNeeded || !labels.includes("META") || labels.includes("STATE")) return undefined;
-  return "Cannot erase META: it has the only key of STATE, which contains the configuration; add a key " +
-    "with nodeID to machine.systemDiskEncryption.state and reboot, or copy the configuration " +
-    'with "talosctl get machineconfig -o yaml" and erase STATE, too';
+  return "Cannot erase META: it holds the only encryption key for STATE, which contains the " +
+    "configuration; add a nodeID key to machine.systemDiskEncryption.state and reboot, or save " +
+    'the configuration with "talosctl get machineconfig -o yaml" and erase STATE too';
 }
 
 /** Returns the node's devices for these volumes. A read-only one cannot be wiped. */

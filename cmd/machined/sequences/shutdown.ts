@@ -129,7 +129,7 @@ export function stopAllPods(machine: Machine): Task {
     name: "stopAllPods",
     async run(signal) {
       // Otherwise the trial of a configuration would blame it for what stops now.
-      await withTimeLimit(machine.config.beforeStop(), TRIAL_MS, "the trial is not saved after")
+      await withTimeLimit(machine.config.beforeStop(), TRIAL_MS, "saving the trial timed out after")
         .catch((error) => log(messageOf(error)));
       const within = (ms: number) => AbortSignal.any([signal, AbortSignal.timeout(ms)]);
       const hasPods = () => services.status("cri")?.state === "Running";
@@ -154,7 +154,7 @@ export function stopAllPods(machine: Machine): Task {
         });
       } catch (error) {
         signal.throwIfAborted();
-        log(`pods are not stopped: ${messageOf(error)}`);
+        log(`pods were not stopped: ${messageOf(error)}`);
       }
     },
   };

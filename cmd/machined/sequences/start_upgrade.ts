@@ -107,7 +107,7 @@ export async function startUpgrade(deps: UpgradeDeps, request: UpgradeRequest): 
   const release = () => lock?.release();
   try {
     const waitMs = Math.max(MIN_LOCK_WAIT_MS, (timeoutMs() ?? LOCK_WAIT_MS) - RESPONSE_MS);
-    if (force) deps.log("upgrade is forced: no check of etcd's health, no upgrade lock");
+    if (force) deps.log("upgrade is forced: skipping the etcd health check and the upgrade lock");
     else lock = await refusing(() => deps.acquireUpgradeLock({ preserve, signal, waitMs }));
     const measured = await deps.healthyParts(signal);
     const healthyParts = request.skipWorkloadCheck
@@ -120,8 +120,8 @@ export async function startUpgrade(deps: UpgradeDeps, request: UpgradeRequest): 
       if (!isCancelled(error)) return await record(error);
       // With the time, clients can tell this attempt from an earlier one with the same cause.
       await record(
-        `cancelled at ${new Date().toISOString()}: ${messageOf(error.cause)}; ` +
-          "'talosctl upgrade --force' ignores disruption budgets",
+        `canceled at ${new Date().toISOString()}: ${messageOf(error.cause)}; ` +
+          "'talosctl upgrade --force' ignores PodDisruptionBudgets",
       );
       await deps.releases.reportFailedUpgrade?.();
       await deps.installer.forget();
@@ -219,7 +219,7 @@ export function runUntilReboot(
   deps.sequencer.run(sequence, options).catch(async (error) => {
     try {
       // A disk that does not respond would block the reboot forever.
-      await withTimeLimit(undo(error), deps.undoMs ?? UNDO_MS, "not finished after");
+      await withTimeLimit(undo(error), deps.undoMs ?? UNDO_MS, "timed out after");
     } catch (fault) {
       deps.log(`Cannot undo ${sequence.name}: ${messageOf(fault)}`);
     }

@@ -181,7 +181,7 @@ export function upgradeStaged(
     name: "install",
     async run(signal) {
       const { releases: { slots }, version: from } = machine;
-      if (!slots) throw new Error("Cannot upgrade: this machine was not started from its disk");
+      if (!slots) throw new Error("Cannot upgrade: this machine did not boot from its disk");
       const installer = await fetchWithRetries(machine, image, pausesMs, signal)
         .catch(async (error) => {
           const slot = otherSlot(slots.running);

@@ -95,7 +95,7 @@ Deno.test("upgradeStaged() fetches and installs the image, and fails on a machin
   assert.equal((await slots.entries()).length, 2);
   assert.equal((await slots.record())?.state, "trying");
   const { machine: withoutSlots } = machine(() => disk.upgrade("v2.0.0"));
-  await assert.rejects(staged(withoutSlots), /was not started from its disk/);
+  await assert.rejects(staged(withoutSlots), /did not boot from its disk/);
 });
 
 Deno.test("upgradeStaged() retries the registry, and records the error", async () => {

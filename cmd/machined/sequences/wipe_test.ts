@@ -66,9 +66,9 @@ Deno.test("boardDevices() returns all partitions of the system disk except EFI",
 Deno.test("resetFault() refuses to erase EFI unless all partitions are erased", () => {
   assert.match(
     resetFault(["EFI"], undefined) ?? "",
-    /leave out EFI, or copy .* name no partitions/,
+    /omit EFI, or copy .* list no partitions/,
   );
-  assert.match(resetFault(["EFI", "STATE", "EPHEMERAL"], undefined) ?? "", /would not start/);
+  assert.match(resetFault(["EFI", "STATE", "EPHEMERAL"], undefined) ?? "", /would no longer boot/);
   assert.equal(resetFault(["EFI", "BOOT", "META", "STATE", "EPHEMERAL"], undefined), undefined);
   assert.equal(resetFault(["BOOT"], undefined), undefined);
 });
@@ -83,7 +83,10 @@ Deno.test("resetFault() refuses to erase META if it has the only key of STATE", 
     },
   });
   const fixed = { slot: 0, static: { passphrase: "x" } };
-  assert.match(resetFault(["META", "EPHEMERAL"], withKeys(fixed)) ?? "", /only key of STATE/);
+  assert.match(
+    resetFault(["META", "EPHEMERAL"], withKeys(fixed)) ?? "",
+    /only encryption key for STATE/,
+  );
   for (const labels of [["META", "STATE"], ["EPHEMERAL"], []]) {
     assert.equal(resetFault(labels, withKeys(fixed)), undefined);
   }

@@ -36,7 +36,10 @@ Deno.test("modulesSetting() loads modules with parameters, and reports failures"
       "config.moduleRefused/zfs",
       "config.moduleRefused/nvme",
     ]);
-    assert.match(problems.map(({ detail }) => detail).join(), /does not have it.*parameter fixed/);
+    assert.match(
+      problems.map(({ detail }) => detail).join(),
+      /does not include it.*parameter fixed/,
+    );
   }
   assert.deepEqual([...loaded], [["nvme", ""], ["dm_mod", ""], ["dm_crypt", "a=1 b=2"]]);
   assert.equal(await Deno.readTextFile(`${directory}/nvme/parameters/io_timeout`), "255");

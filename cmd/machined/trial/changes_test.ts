@@ -70,7 +70,7 @@ Deno.test("ConfigChanges refuses changes that an upgrade would lose, because STA
   await changes.try(named("b"), 60_000);
   const before = config.pending.value;
   savedConfig.close();
-  const refusal = /STATE is unmounted.*; try again when it is up/;
+  const refusal = /STATE is unmounted.*; try again when it is back up/;
   await assert.rejects(changes.confirm(), refusal);
   assert.deepEqual(config.pending.value, before);
   config.pending.set({ changes: [] });
@@ -160,7 +160,7 @@ Deno.test("ConfigChanges.apply() refuses a machine.ca that cannot sign the certi
   for (const wrong of [leaf, { ...ca, key: "" }, { crt: "not a certificate", key: "not a key" }]) {
     const data = bytes(encodeConfig({ ...rest, machine: { ...machine, ca: wrong } }));
     for (const mode of ["immediate", "onReboot", "reboot"] as const) {
-      const reason = /machine\.ca.* signs? the certificates? of the API/;
+      const reason = /machine\.ca.* sign (the )?API certificate/;
       await assert.rejects(changes.apply(data, mode), reason);
     }
   }
@@ -183,7 +183,7 @@ Deno.test("ConfigChanges.apply() refuses a configuration without a secret that t
       const next = structuredClone(config) as unknown as Record<string, Record<string, unknown>>;
       delete next[section]![field];
       const data = bytes(encodeConfig(next as unknown as MachineConfig));
-      const reason = new RegExp(`not set: ${path.replace(".", "\\.")}.*; take them from`);
+      const reason = new RegExp(`missing: ${path.replace(".", "\\.")}.*; copy them from`);
       await assert.rejects(changes.apply(data, "onReboot"), reason);
     }
   }
@@ -255,7 +255,7 @@ Deno.test("ConfigChanges.apply() refuses to make a worker a control plane withou
   const { changes } = nodeWith((await testConfig("join")).text);
   const { config: { cluster: { aggregatorCA: _, ...cluster }, ...rest } } = await testConfig();
   const next = bytes(encodeConfig({ ...rest, cluster }));
-  await assert.rejects(changes.apply(next, "onReboot"), /not set: cluster\.aggregatorCA/);
+  await assert.rejects(changes.apply(next, "onReboot"), /missing: cluster\.aggregatorCA/);
 });
 
 Deno.test("ConfigChanges refuses a change whose trial would fail, also in a dry run", async () => {

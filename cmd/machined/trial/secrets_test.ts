@@ -179,7 +179,7 @@ Deno.test("a boot with persist: false does not take a replaced secret from its s
   assert.equal(later.status()[0], rotated);
   assert.match(
     later.lines.join("\n"),
-    /replaced secrets in machine\.token; update it at its source/,
+    /secrets in machine\.token have since been rotated; update the configuration at its source/,
   );
   assert.equal((await it.boot({ source: `${rotated}# new\n` })).status()[0], `${rotated}# new\n`);
 });

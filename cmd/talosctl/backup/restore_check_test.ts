@@ -3,7 +3,12 @@ import { testWorkload } from "$lib/workloads/testing.ts";
 import { switchedOff, testState } from "$lib/rollout/testing.ts";
 import { findRemainders } from "./restore_check.ts";
 
-const ON_LOST_NODE = { name: "a", node: "w2", reason: "its node does not report", starting: true };
+const ON_LOST_NODE = {
+  name: "a",
+  node: "w2",
+  reason: "its node is not reporting status",
+  starting: true,
+};
 
 Deno.test("findRemainders() waits for DNS, and only names a workload that is on a lost node", () => {
   const states = [testState("w1", "pods.noDns"), switchedOff("w2")];

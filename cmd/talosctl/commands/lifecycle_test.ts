@@ -95,7 +95,7 @@ Deno.test("talosctl upgrade --force --wait follows the repair of a machine that 
     testRoutes(router, {
       upgrade(_request, { requestHeader }) {
         isRepaired = true;
-        return { messages: responsesPerNode(requestHeader, { ack: "Upgrade request received" }) };
+        return { messages: responsesPerNode(requestHeader, { ack: "Upgrade accepted" }) };
       },
       async *read() {
         yield { bytes: new TextEncoder().encode("boot-2\n") };
@@ -196,7 +196,7 @@ Deno.test("talosctl upgrade --parallel calls each control plane through its own 
         },
         upgrade(_request, { requestHeader }) {
           calls.set(targetNodes(requestHeader).join(), own);
-          return { messages: responsesPerNode(requestHeader, { ack: "Upgrade request received" }) };
+          return { messages: responsesPerNode(requestHeader, { ack: "Upgrade accepted" }) };
         },
       });
     })

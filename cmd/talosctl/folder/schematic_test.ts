@@ -17,7 +17,10 @@ Deno.test("parseSchematic() selects only provided extensions, and answers for ea
     "intel-ucode is in the image",
     "iscsi-tools is provided",
   ]);
-  assert.match(warnings.join("\n"), /nvme-cli .* can be made.*\n.*drbd is impossible.*\n.*unknown/);
+  assert.match(
+    warnings.join("\n"),
+    /nvme-cli .* you can create it.*\n.*drbd is not supported.*\n.*unknown/,
+  );
 });
 
 Deno.test("parseSchematic() names the storage extensions that the schematic doesn't select", () => {

@@ -61,7 +61,7 @@ export const machine: Partial<ServiceImpl<typeof MachineService>> = {
           events: {
             events: [
               { msg: "Starting service", state: "Preparing", ts: ago(90 * SECOND_MS) },
-              { msg: "Health check successful", state: "Running", ts: ago(61 * SECOND_MS) },
+              { msg: "Health check passed", state: "Running", ts: ago(61 * SECOND_MS) },
             ],
           },
         },

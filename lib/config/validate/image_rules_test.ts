@@ -29,7 +29,7 @@ Deno.test("IMAGE_RULES name the flavor or the architecture that alone has a modu
 });
 
 Deno.test("IMAGE_RULES answer for each extension that is not provided", () => {
-  assert.match(warnings([], ["mei"]), /a part of i915 and of xe; use i915 instead/);
+  assert.match(warnings([], ["mei"]), /part of i915 and xe; use i915 instead/);
   assert.match(warnings([], ["thunderbolt"]), /is in the image.*; remove this entry/);
   assert.match(warnings([], ["iscsi"]), /unknown extension "iscsi"; available .*iscsi-tools/);
 });

@@ -30,7 +30,8 @@ async function smbios({ host, root }: TypeSources) {
 function bySlot<T extends object>(parts: readonly T[], slot: (part: T) => string): Specs {
   if (parts.length === 0) {
     throw precondition(
-      'Cannot list the hardware: no SMBIOS table has it; use "talosctl dashboard"',
+      "Cannot list the hardware: it is not described in the SMBIOS tables; use " +
+        '"talosctl dashboard"',
     );
   }
   const ids = parts.map((part) => slot(part).replaceAll(" ", "-") || "UNKNOWN");

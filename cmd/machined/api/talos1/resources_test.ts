@@ -75,7 +75,11 @@ Deno.test("Talos1Resources shows the hardware in /sys and /proc", linux, async (
 Deno.test("Talos1Resources answers with an empty list only for a feature that is missing", async () => {
   const { list } = await setUp();
   assert.deepEqual(await list("kubespanpeerstatuses"), {});
-  await assertRpcError(list("NfTablesChains.net.talos.dev"), Code.PermissionDenied, /no such type/);
+  await assertRpcError(
+    list("NfTablesChains.net.talos.dev"),
+    Code.PermissionDenied,
+    /no such resource type/,
+  );
   await assertRpcError(list("cpus"), Code.FailedPrecondition, /SMBIOS/);
 });
 

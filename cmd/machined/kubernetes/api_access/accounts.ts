@@ -114,15 +114,16 @@ export function accountFault(
     return `Namespace is not allowed: ${namespace}; add it to ${FIELD}.allowedKubernetesNamespaces`;
   }
   // A certificate without a role would be that of an administrator of 0.9.
-  if (!spec?.roles?.length) return "Roles not found; name at least one in spec.roles";
+  if (!spec?.roles?.length) return "Roles not found; list at least one in spec.roles";
   const refused = spec.roles.filter((role) =>
     !allowed.roles.includes(role) || !CLIENT_ROLES.some((known) => known === role)
   );
   if (refused.length > 0) {
-    return `Roles not allowed: ${refused.join(", ")}; compare them with ${FIELD}.allowedRoles`;
+    return `Roles not allowed: ${refused.join(", ")}; check ${FIELD}.allowedRoles`;
   }
   if (secret && !isIssued(secret)) {
-    return `Secret ${name} already exists and belongs to something else; rename one of the two`;
+    return `Secret ${name} already exists and was not created for this ServiceAccount; rename ` +
+      "one of the two";
   }
   return undefined;
 }

@@ -100,7 +100,7 @@ Deno.test("KubeletApprovalController approves requests with the bootstrap token,
   assert.equal(lines[0], "certificate request csr-deleted not approved: not found");
   assert.match(
     lines[2] ?? "",
-    /^certificate request csr-running not approved: a Node "running" exists/,
+    /^certificate request csr-running not approved: a Node "running" already exists/,
   );
 });
 
@@ -179,7 +179,10 @@ Deno.test("KubeletApprovalController refuses the address of an API server that n
   await using world = new ControllerHarness(controller);
   await world.put(Endpoint, KUBERNETES_ENDPOINT, { addresses: ["192.168.7.1"] });
   await putControlPlane(world);
-  assert.match(await logged.promise, /not approved: another node has the address 192\.168\.7\.1/);
+  assert.match(
+    await logged.promise,
+    /not approved: another node also has the address 192\.168\.7\.1/,
+  );
 });
 
 Deno.test("KubeletApprovalController reserves the name of a control plane for an hour after its Node was deleted", async () => {
@@ -209,7 +212,7 @@ Deno.test("KubeletApprovalController reserves the name of a control plane for an
   await putControlPlane(world);
   await approval.promise;
   assert.deepEqual(approved, ["csr-master-9"]);
-  assert.match(lines[0] ?? "", /"master-9" was a control plane less than 60 minutes ago$/);
+  assert.match(lines[0] ?? "", /"master-9" was a control plane node less than 60 minutes ago$/);
 });
 
 Deno.test("KubeletApprovalController logs why it cannot review requests only after repeated failures", async () => {

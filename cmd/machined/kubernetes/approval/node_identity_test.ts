@@ -73,7 +73,7 @@ testsWith("etcd", "kube-apiserver")(
       { clock: { ...systemClock, sleep } },
     );
     await putControlPlane(world);
-    assert.match(await logged(0), /not approved: a Node "worker-1" exists/);
+    assert.match(await logged(0), /not approved: a Node "worker-1" already exists/);
 
     const subject = { commonName: `system:node:${NAME}`, organization: ["system:nodes"] };
     const leaf = { ca, subject, sans: NO_SANS, now: new Date(), lifetimeMs: 3_600_000 };

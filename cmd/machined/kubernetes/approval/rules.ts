@@ -113,16 +113,17 @@ export async function approvalFault(
   const isForKubelet = commonName.startsWith(NODE_USER) && NODE_NAME.test(name) &&
     organization.join() === "system:nodes" && csr?.sans.ips.length === 0 &&
     csr.sans.dns.length === 0 && isFor("client auth", spec.usages);
-  if (!isForKubelet) return "it is not for the client certificate of a kubelet";
+  if (!isForKubelet) return "it is not a request for a kubelet client certificate";
   const node = nodes.find(({ metadata }) => metadata.name === name);
   if (controlPlanes.includes(name) || (node && isControlPlaneNode(node))) {
-    return `"${name}" is a control plane`;
+    return `"${name}" is a control plane node`;
   }
   if (!node && formerControlPlanes.includes(name)) {
-    return `"${name}" was a control plane less than ${FORMER_MS / 60_000} minutes ago`;
+    return `"${name}" was a control plane node less than ${FORMER_MS / 60_000} minutes ago`;
   }
   if (node) {
-    return `a Node "${name}" exists, and nothing proves that the request comes from its machine`;
+    return `a Node "${name}" already exists, and nothing proves that the request comes from that ` +
+      "node";
   }
   const pod = await findPod(name);
   return pod === undefined ? undefined : `the pod ${pod} is still bound to "${name}"`;
@@ -147,12 +148,14 @@ export async function servingFault(
   const { commonName = "", organization = [] } = csr?.subject ?? {};
   const isOwn = commonName.startsWith(NODE_USER) && spec.username === commonName &&
     organization.join() === "system:nodes" && isFor("server auth", spec.usages);
-  if (!csr || !isOwn) return "it is not for the API of the kubelet that sent it";
+  if (!csr || !isOwn) {
+    return "it is not a request for the sending kubelet's own serving certificate";
+  }
   const name = commonName.slice(NODE_USER.length);
   const node = nodes.find(({ metadata }) => metadata.name === name);
   if (!node) return `there is no node "${name}"`;
   // The sender could be a worker that took this name before the control plane joined.
-  if (isControlPlaneNode(node)) return "control planes sign the certificates of their own kubelets";
+  if (isControlPlaneNode(node)) return "control plane nodes sign their own kubelet certificates";
   let wanted: string[];
   try {
     wanted = listOf(requestedSans(csr.sans));
@@ -173,12 +176,13 @@ export async function servingFault(
     if (address.startsWith("*.")) return `the wildcard ${address} is not allowed`;
     if (!own.has(address)) return `node "${name}" does not have the address ${address}`;
     if (others.has(address)) {
-      return `another node has the address ${address}, too; if that machine is gone, delete its Node`;
+      return `another node also has the address ${address}; if that machine is gone, delete its ` +
+        "Node";
     }
     // certSANs can contain wildcards.
     if (api.some((name) => covers(name, address)) || isService(address, apiServer.dnsDomain)) {
-      return `${address} is an address of the API server or of a service; if it is in ` +
-        "cluster.apiServer.certSANs, remove it there";
+      return `${address} belongs to the API server or a Service; if it is listed in ` +
+        "cluster.apiServer.certSANs, remove it from that list";
     }
   }
   return undefined;

@@ -20,10 +20,10 @@ Deno.test("approvalFault() accepts only unused names, not that of a lost node or
   const { new: free, ...others } = faults;
   assert.equal(free, undefined);
   for (const name of ["reset", "running", "unready", "restarting"]) {
-    assert.match(others[name] ?? "", new RegExp(`^a Node "${name}" exists`));
+    assert.match(others[name] ?? "", new RegExp(`^a Node "${name}" already exists`));
   }
   for (const name of ["master-1", "master-2"]) {
-    assert.equal(others[name], `"${name}" is a control plane`);
+    assert.equal(others[name], `"${name}" is a control plane node`);
   }
   // Any worker can request any name.
   assert.doesNotMatch(Object.values(others).join(), /delete|kubectl/);
@@ -47,7 +47,7 @@ Deno.test("approvalFault() refuses requests that are not for the client certific
   for (const request of requests) {
     const state = { ...NO_PODS, nodes: [], controlPlanes: [] };
     const fault = await approvalFault(request, state);
-    assert.equal(fault, "it is not for the client certificate of a kubelet");
+    assert.equal(fault, "it is not a request for a kubelet client certificate");
   }
 });
 
@@ -58,7 +58,7 @@ Deno.test("approvalFault() refuses a request with more than one PEM block, of wh
   const request = btoa(` ${atob(free.spec.request)}${atob(taken.spec.request)}`);
   const state = { ...NO_PODS, nodes: NODES, controlPlanes: [] };
   const fault = await approvalFault({ spec: { ...free.spec, request } }, state);
-  assert.equal(fault, "it is not for the client certificate of a kubelet");
+  assert.equal(fault, "it is not a request for a kubelet client certificate");
 });
 
 Deno.test("servingFault() accepts only addresses that no other node, service or API server has", async () => {
@@ -92,17 +92,17 @@ Deno.test("servingFault() accepts only addresses that no other node, service or 
   for (const ip of ["10.5.0.8", "10.5.0.7"]) {
     assert.match(
       await fault("worker", { ips: [ip], dns: [] }) ?? "",
-      /another node has the address/,
+      /another node also has the address/,
     );
   }
-  assert.match(await fault("worker", { ips: [], dns: ["reset"] }) ?? "", /another node has/);
+  assert.match(await fault("worker", { ips: [], dns: ["reset"] }) ?? "", /another node also has/);
   for (const ip of ["10.5.0.1", "10.96.0.1"]) {
-    assert.match(await fault("worker", { ips: [ip], dns: [] }) ?? "", /address of the API server/);
+    assert.match(await fault("worker", { ips: [ip], dns: [] }) ?? "", /belongs to the API server/);
   }
   for (const name of ["kubernetes", "a.b.svc", "api.k8s.example.com"]) {
     assert.match(
       await fault("worker", { ips: [], dns: [name] }) ?? "",
-      /address of the API server/,
+      /belongs to the API server/,
     );
   }
   assert.equal(
@@ -124,13 +124,13 @@ Deno.test("servingFault() accepts only addresses that no other node, service or 
   ) {
     assert.match(
       await fault("worker", own, spec) ?? "",
-      /not for the API of the kubelet that sent/,
+      /not a request for the sending kubelet's own/,
     );
   }
   // Another machine can have a certificate for this name, from before the control plane joined.
   assert.match(
     await fault("master-1", { ips: ["10.5.0.8"], dns: [] }) ?? "",
-    /^control planes sign the certificates of their own kubelets$/,
+    /^control plane nodes sign their own kubelet certificates$/,
   );
 });
 
@@ -155,6 +155,6 @@ Deno.test("servingFault() accepts the address of a lost node, but not that of a 
     node("old", "Unknown", HOUR_MS, CONTROL_PLANE_LABELS),
   ];
   for (const other of others) {
-    assert.match(await fault(other) ?? "", /^another node has the address 10\.5\.0\.3, too; if/);
+    assert.match(await fault(other) ?? "", /^another node also has the address 10\.5\.0\.3; if/);
   }
 });

@@ -50,7 +50,7 @@ export async function explainNotReady(
   const signal = AbortSignal.any([stopped, AbortSignal.timeout(TEST_MS)]);
   if (isSilent && await tests.isFrozen(signal).catch(() => false)) {
     const remedy = advice("program.restart", { container });
-    return { ...problem, detail: `${detail}, and its process has stopped working`, remedy };
+    return { ...problem, detail: `${detail}, and its process is hung`, remedy };
   }
   const load = describeOverload(await listRequests(tests.readRequests, signal));
   if (load === undefined) return { ...problem, remedy: seeLog };
@@ -118,6 +118,7 @@ function describeOverload(requests: readonly ApiRequest[]): string | undefined {
   const byUser = Map.groupBy(ofClients, ({ user }) => user);
   const [user = "", own = []] = [...byUser].toSorted((a, b) => b[1].length - a[1].length)[0] ?? [];
   if (user === "" || own.length < MANY_REQUESTS) return undefined;
-  return `it is overloaded with ${requests.length} requests at once, ${own.length} of them from ` +
+  return `the API server is overloaded with ${requests.length} concurrent requests, ` +
+    `${own.length} of them from ` +
     quotable(user);
 }

@@ -35,7 +35,7 @@ async function timeout(): Promise<unknown> {
 Deno.test("explainNotReady() names the account that overloads the API server", async () => {
   for (const error of [NO_ETCD, await timeout()]) {
     const problem = await explain(error, { count: 199 });
-    assert.match(problem.detail, /200 requests at once, 199 of them from system:\w+:shop:app$/);
+    assert.match(problem.detail, /200 concurrent requests, 199 of them from system:\w+:shop:app$/);
     assert.doesNotMatch(problemRemedy(problem), /restart/);
   }
 });

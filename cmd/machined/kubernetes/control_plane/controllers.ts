@@ -219,7 +219,7 @@ export class ControlPlaneStaticPodController implements Controller {
     }, (error: unknown) => {
       this.#images.delete(image);
       this.#pullErrors.set(image, error);
-      rt.log(`Cannot pull ${image}, the pod keeps its previous image: ${messageOf(error)}`);
+      rt.log(`Cannot pull ${image}, so the pod keeps its previous image: ${messageOf(error)}`);
     });
   }
 

@@ -154,7 +154,7 @@ testWithControlPlane(
       const config = { ...plane.configs["system-manifests"], coreDNSImage: "example.org/dns:2" };
       const changed = systemManifests(config, root)["11-core-dns"] as unknown as KubeObject[];
       assert.deepEqual(await applyToCluster(changed, target, signal), [
-        "Deployment kube-system/coredns: kept the changes of other clients to .spec.replicas, " +
+        "Deployment kube-system/coredns: kept other clients' changes to .spec.replicas, " +
         '.spec.template.spec.containers[name="coredns"].args',
       ]);
       const updated = await kube.find(TYPES.deployments, place);
@@ -226,7 +226,10 @@ testWithControlPlane(
       await assert.rejects(logsIn("former"), /does not accept cluster.token/);
       const cleared = await kube.find(TYPES.secrets, { ...KUBE_SYSTEM, name: "old-key" });
       assert.equal(cleared?.["data"], undefined);
-      assert.match(lines.join("\n"), /^the Secret kube-system\/immutable keeps a token [^\n]+$/);
+      assert.match(
+        lines.join("\n"),
+        /^the Secret kube-system\/immutable still contains a token [^\n]+$/,
+      );
       const login = { url: plane.api.url, ca: root.acceptedCAs, token: "" };
       await assert.rejects(verifyApiServer(kube, login, 1e15, signal), /from before the restore/);
     });
@@ -291,7 +294,7 @@ testWithControlPlane(
         host: "10.5.0.9",
       });
       assert.deepEqual((await find(stolen))?.status, {});
-      assert.match(lines.join("\n"), /not approved: 10.96.0.1 is an address of the API server/);
+      assert.match(lines.join("\n"), /not approved: 10.96.0.1 belongs to the API server/);
     });
 
     await test.step("etcd members are found at the addresses of the API servers", async () => {

@@ -35,7 +35,7 @@ export class ControlPlaneSwitch {
     const pods = await state.list(StaticPod);
     this.isOff.set(true);
     if (pods.length === 0) return;
-    log("stopping the pods of the control plane, because this machine is not a member of etcd");
+    log("stopping the control plane pods because this node is not an etcd member");
     try {
       await pollUntil(async () => (await state.list(StaticPod)).length === 0, REMOVAL);
       // The kubelet deletes no pod until it has reached an API server once.
@@ -47,7 +47,7 @@ export class ControlPlaneSwitch {
       });
       await stopPods(cri, { only, limitMs: GRACE_MS, log, signal });
     } catch (error) {
-      log(`Cannot stop the pods of the control plane: ${messageOf(error)}`);
+      log(`Cannot stop the control plane pods: ${messageOf(error)}`);
     }
   }
 

@@ -68,7 +68,10 @@ export async function programFault(
   { name, config }: { readonly name: string; readonly config: MachineConfig },
   signal: AbortSignal,
 ): Promise<ProgramFault | undefined> {
-  const pulling = (image: string) => ({ text: `${name} waits for ${image}`, isPulling: true });
+  const pulling = (image: string) => ({
+    text: `${name} is waiting for the image ${image}`,
+    isPulling: true,
+  });
   try {
     if (name === "kubelet") {
       const image = pinnedKubelet(configuredImages(config).kubelet);

@@ -28,7 +28,7 @@ for (
       { others: ["1"], containerState: EXITED },
       "is starting",
     ],
-    ["waits for a new image", { image: "old" }, `waits for ${SETTINGS.image}`],
+    ["waits for a new image", { image: "old" }, `is waiting for the image ${SETTINGS.image}`],
   ] as const
 ) {
   Deno.test(`programFault() ${what}, although an API server is ready`, async () => {

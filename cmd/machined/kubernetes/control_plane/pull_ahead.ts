@@ -76,7 +76,7 @@ export async function pullAhead(
     try {
       if (!await images.has(image)) await images.pull(image, signal);
     } catch (error) {
-      log(`Cannot pull ${image} ahead of its pod: ${messageOf(error)}`);
+      log(`Cannot pre-pull ${image}: ${messageOf(error)}`);
     }
   };
   const config = (await find(state, MachineConfigResource, ACTIVE_CONFIG))?.config;

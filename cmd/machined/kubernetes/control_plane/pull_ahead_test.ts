@@ -47,7 +47,7 @@ Deno.test("pullAhead() pulls missing images in the order of the pods, most of th
     IMAGES.coreDns,
   ]);
   assert.deepEqual(lines, [
-    `Cannot pull ${IMAGES.apiServer} ahead of its pod: no route to host`,
+    `Cannot pre-pull ${IMAGES.apiServer}: no route to host`,
   ]);
 });
 

@@ -60,7 +60,7 @@ export function stalePodController({ cri, restartKubelet, clock }: StalePodDeps)
             if (current.length > 0) only.push(...stale.map((sandbox) => sandbox.id));
             else if (clock.monotonic() >= change.restartAtMs) {
               change.restartAtMs = Infinity;
-              log(`restarting the kubelet, because it has not replaced ${id}`);
+              log(`restarting the kubelet because it has not replaced ${id}`);
               await restartKubelet();
             }
           }
@@ -69,7 +69,7 @@ export function stalePodController({ cri, restartKubelet, clock }: StalePodDeps)
           }
         } catch (error) {
           pass.requeueAfter(POLL_MS);
-          logFault(`Cannot replace the old pods of the control plane: ${messageOf(error)}`);
+          logFault(`Cannot replace the old control plane pods: ${messageOf(error)}`);
         }
       }
     },

@@ -186,7 +186,7 @@ export async function untilServingCertificateIsNew(
       if (await ensure()) return true;
       logFault("");
     } catch (error) {
-      logFault(`Cannot renew the certificate of the kubelet's API: ${messageOf(error)}`);
+      logFault(`Cannot renew the kubelet's serving certificate: ${messageOf(error)}`);
     }
   }
 }
@@ -328,9 +328,9 @@ async function requestCertificate(
     if (!certificate) continue;
     const crt = atob(certificate);
     if (await isSignedByCurrentCa(crt, ca)) return crt + tlsKey(key);
-    throw new Error(`the previous CA signed certificate request ${name}`);
+    throw new Error(`certificate request ${name} was signed by the previous CA`);
   }
-  throw new Error(`certificate request ${name} got no certificate within ${MAX_CHECKS} s`);
+  throw new Error(`certificate request ${name} was not signed within ${MAX_CHECKS} s`);
 }
 
 interface Wanted {

@@ -97,7 +97,7 @@ export class KubeletImages {
       this.#saved = reference;
     } catch (error) {
       // The kubelet also runs when the disk is full.
-      this.deps.log(`Cannot record the image of the kubelet: ${messageOf(error)}`);
+      this.deps.log(`Cannot record the kubelet image: ${messageOf(error)}`);
     }
   }
 

@@ -10,7 +10,7 @@ Deno.test("waitForHostName() waits until the machine has a name", async () => {
   const reported: string[] = [];
   const report = { preparing: (message: string) => void reported.push(message) };
   const named = waitForHostName(deps, signal, report).then(() => name);
-  assert.match(reported.join(), /^Waiting for a host name .* see "talosctl logs networkd"$/);
+  assert.match(reported.join(), /^Waiting for a hostname .* see "talosctl logs networkd"$/);
   setTimeout(() => name = "node-a.example.test", 10);
   assert.equal(await named, "node-a.example.test");
 });

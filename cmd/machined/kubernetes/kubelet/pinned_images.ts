@@ -62,7 +62,7 @@ export function pinnedImagesController(pods: Containerd): Controller {
         if (!config || !(await pass.find(Service, "cri"))?.healthy) continue;
         pass.pollAfter(POLL_MS);
         await pin(pods, config, rt.signal)
-          .catch((error) => logFault(`Cannot pin the images of Kubernetes: ${messageOf(error)}`));
+          .catch((error) => logFault(`Cannot pin the Kubernetes images: ${messageOf(error)}`));
       }
     },
   };

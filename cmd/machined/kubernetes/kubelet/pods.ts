@@ -236,7 +236,7 @@ export class KubeletStaticPodController implements Controller {
   async #followAddress(address: string, rt: ControllerRuntime): Promise<void> {
     const isReplaced = await this.deps.address?.isReplaced(address) ?? false;
     if (!isReplaced || address === this.#nodeAddress) return;
-    rt.log(`this machine now has the address ${address}: restarting the API server`);
+    rt.log(`this node's address changed to ${address}: restarting the API server`);
     this.#nodeAddress = address;
     rt.wake();
   }

@@ -55,7 +55,7 @@ export function kubeletSysctlController(deps: KubeletSysctlDeps): Controller {
           try {
             if ((await deps.read(name)).trim() !== KUBELET_SYSCTLS[name]) continue;
             deps.write(name, value);
-            deps.log(`sysctl ${name} is ${value} again: the kubelet had changed it`);
+            deps.log(`restored sysctl ${name} to ${value} because the kubelet had changed it`);
           } catch (error) {
             faults.push(messageOf(error));
           }

@@ -170,7 +170,7 @@ export function editProblems(
   const symptom = rootCauses(known.filter(({ code }) => code !== "addon.edited"))
     .find(({ root }) => explains.includes(`cluster:${root.code}`))?.root;
   if (!symptom) return [];
-  const detail = `the pods of ${name} are ready, but ${symptom.detail}`;
+  const detail = `the ${name} pods are ready, but ${symptom.detail}`;
   return [withEdit({ code: "addon.edited", subject: name, detail, explains }, edit)];
 }
 
@@ -204,7 +204,9 @@ export function podProblems(name: string, pods: readonly Pod[]): Problem[] {
   const [first] = failing;
   if (first) {
     const { spec } = first.pod;
-    const more = failing.length > 1 ? `; ${failing.length} of its ${pods.length} pods fail` : "";
+    const more = failing.length > 1
+      ? `; ${failing.length} of its ${pods.length} pods are failing`
+      : "";
     const remedy = failureAdvice(name, first.pod, first.reason);
     const detail = `${name} on ${spec?.nodeName}: ${first.reason}${more}`;
     return [{ code: "addon.failing", subject: name, detail, remedy, explains }];
@@ -213,7 +215,7 @@ export function podProblems(name: string, pods: readonly Pod[]): Problem[] {
   const [node, ...otherNodes] = new Set(pods.map(({ spec }) => spec?.nodeName));
   const isOnOneNode = pods.length > 1 && node !== undefined && otherNodes.length === 0;
   const place = isOnOneNode ? `; all are on ${node}` : "";
-  const detail = pods.length === 0 ? `${name} has no pods` : `no pod of ${name} is ready${place}`;
+  const detail = pods.length === 0 ? `${name} has no pods` : `no ${name} pod is ready${place}`;
   return [{ code: "addon.notReady", subject: name, detail, explains }];
 }
 

@@ -340,7 +340,7 @@ export async function fetchText(
       signal: AbortSignal.any([signal, deadline]),
       ...(client ? { client } : {}),
     });
-    if (!response.ok) throw new Error(`the server answered ${response.status}`);
+    if (!response.ok) throw new Error(`the server returned HTTP ${response.status}`);
     const chunks: Uint8Array<ArrayBuffer>[] = [];
     let size = 0;
     for await (const chunk of response.body ?? []) {

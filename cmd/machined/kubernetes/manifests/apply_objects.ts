@@ -245,7 +245,7 @@ export async function applyObjects(
     const current = currentObject(object);
     if (!current) {
       kept.push(
-        `${describeObject(object)} is skipped: Kubernetes no longer has ${object.apiVersion} ` +
+        `${describeObject(object)} was skipped: Kubernetes no longer serves ${object.apiVersion} ` +
           `${object.kind}; use a newer manifest`,
       );
       continue;
@@ -258,14 +258,14 @@ export async function applyObjects(
       });
       if (fields.length > 0) {
         kept.push(
-          `${describeObject(object)}: kept the changes of other clients to ${fieldList(fields)}`,
+          `${describeObject(object)}: kept other clients' changes to ${fieldList(fields)}`,
         );
       }
     } catch (error) {
       signal.throwIfAborted();
       const reason = messageOf(error);
       if (!(error instanceof BlockedError)) faults.push(reason);
-      else kept.push(`${describeObject(object)} stays as it is: ${reason}`);
+      else kept.push(`${describeObject(object)} was not updated: ${reason}`);
     }
   }
   if (faults.length === 0) return kept;

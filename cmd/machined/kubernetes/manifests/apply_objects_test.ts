@@ -68,7 +68,7 @@ Deno.test("applyObjects() uses the current versions of kinds, and leaves out rem
     ["example.org/v1beta1", "Role"],
   ].map(([apiVersion = "", kind = ""]) => ({ apiVersion, kind, metadata: { name: "x" } }));
   const [line = "", ...others] = await applyNew(api, objects);
-  assert.match(line, /^PodSecurityPolicy x is skipped: .* policy\/v1beta1 PodSecurityPolicy; use/);
+  assert.match(line, /^PodSecurityPolicy x was skipped: .* policy\/v1beta1 PodSecurityPolicy; use/);
   assert.deepEqual(others, []);
   assert.deepEqual(applied, [
     "policy/v1 PodDisruptionBudget",

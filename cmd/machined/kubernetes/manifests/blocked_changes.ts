@@ -113,7 +113,7 @@ function explain({ object, fields, isTalos }: BlockedChange, takeover?: Takeover
     return `${subject}, because it still belongs to Talos; run "talosctl takeover" first`;
   }
   return `${subject}, because it belongs to Talos and ${takeover.obstacle}; make the change with ` +
-    'Talos\' own client first, or run "talosctl takeover" once no Talos control plane is left';
+    'Talos\' own client first, or run "talosctl takeover" once no control plane node runs Talos';
 }
 
 /**

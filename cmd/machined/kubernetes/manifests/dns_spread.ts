@@ -144,8 +144,8 @@ async function remove(kube: Kube, move: DnsMove, pod: Pod, signal: AbortSignal):
 }
 
 const REASONS: Readonly<Record<DnsMove["kind"], string>> = {
-  spread: "all pods of CoreDNS are on this node",
-  lostNode: "this node is not Ready, and CoreDNS has no ready pod",
+  spread: "all CoreDNS pods are on that node",
+  lostNode: "that node is not Ready, and CoreDNS has no ready pod",
 };
 
 /** Runs on each control plane while the configuration enables CoreDNS. */
@@ -193,7 +193,7 @@ export function dnsSpreadController(clock: Pick<Clock, "monotonic">): Controller
         const signal = AbortSignal.any([rt.signal, AbortSignal.timeout(CALLS_MS)]);
         // An error would itself become a problem. Other checks report the API server.
         await moveIfNeeded(connection.to(target.api), target, { signal, log })
-          .catch((error) => logFault(`waiting to check the pods of CoreDNS: ${messageOf(error)}`));
+          .catch((error) => logFault(`waiting to check the CoreDNS pods: ${messageOf(error)}`));
       }
     },
   };

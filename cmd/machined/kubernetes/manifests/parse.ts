@@ -36,7 +36,7 @@ export async function readManifest(
   if (text.length <= INLINE_LENGTH) return parseManifest(text, where);
   const request: ManifestRequest = { text, where };
   const reply = await runWorker<ManifestReply>(MANIFEST_WORKER, request, workerUrl, LIMIT_MS) ??
-    { fault: `Cannot read manifest "${where}": it takes more than ${LIMIT_MS / 1000} s` };
+    { fault: `Cannot read manifest "${where}": parsing timed out after ${LIMIT_MS / 1000} s` };
   if ("fault" in reply) throw new SyntaxError(reply.fault);
   return reply;
 }

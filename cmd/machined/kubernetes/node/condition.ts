@@ -69,7 +69,7 @@ export class NodeCondition {
             this.#shownCode.set(code);
           } catch (error) {
             // An error would itself become a problem. Other checks report the API server.
-            logReason(`waiting to update the condition of the Node: ${messageOf(error)}`);
+            logReason(`waiting to update the Node's condition: ${messageOf(error)}`);
             pass.pollAfter(RETRY_MS);
           }
         }
@@ -98,7 +98,7 @@ function describeProblem({ code, type, sinceMs }: CurrentProblem, nowMs: number)
     type: PROBLEM_CONDITION,
     status: "True",
     reason: code,
-    message: `${type.summary}. "talosctl why" explains it.`,
+    message: `${type.summary}. Run "talosctl why" for details.`,
     lastTransitionTime: new Date(sinceMs).toISOString(),
     lastHeartbeatTime: new Date(nowMs).toISOString(),
   };

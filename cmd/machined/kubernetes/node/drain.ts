@@ -162,9 +162,9 @@ class Rounds {
         this.#unchangeable.add(idOf(pod));
         // Another round follows, because it may have kept others from their turn.
         isMoving = true;
-        log(`pod ${nameOf(pod)} is too large to be evicted, and stops with the node`);
+        log(`pod ${nameOf(pod)} is too large to evict and will stop with the node`);
       } else if (refusal !== undefined) {
-        refusals.push(`pod ${nameOf(pod)} may not stop: ${cutText(refusal, MAX_REFUSAL_LENGTH)}`);
+        refusals.push(`cannot evict pod ${nameOf(pod)}: ${cutText(refusal, MAX_REFUSAL_LENGTH)}`);
       } else if (dryRun) {
         this.#allowed.add(idOf(pod));
       } else {
@@ -216,7 +216,7 @@ class Rounds {
       const endMs = Date.parse(String(pod.metadata["deletionTimestamp"]));
       if (systemClock.now() > endMs + CLEANUP_MS) {
         this.#deadlines.set(idOf(pod), -Infinity);
-        this.options.log(`not waiting for pod ${nameOf(pod)}, which should have ended already`);
+        this.options.log(`not waiting for pod ${nameOf(pod)}, which should have terminated by now`);
       }
     }
   }
@@ -295,7 +295,9 @@ async function evict(
     }, { signal });
   } catch (error) {
     // A webhook can hang for this pod alone.
-    if (error instanceof UnreachableError && error.isTimeout) return "its eviction gets no answer";
+    if (error instanceof UnreachableError && error.isTimeout) {
+      return "the eviction request timed out";
+    }
     if (!(error instanceof KubeError)) throw error;
     if (!hasReason(error, "NotFound")) return budgetOf(error) ?? error.message;
   }

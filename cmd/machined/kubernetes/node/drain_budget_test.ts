@@ -55,7 +55,7 @@ testsWith("etcd", "kube-apiserver")(
 
     await allow(0);
     const reasons = ["bare", "database"].map((name) =>
-      `pod kube-system/${name} may not stop: disruption budget of-${name} needs 1 healthy pods ` +
+      `cannot evict pod kube-system/${name}: disruption budget of-${name} needs 1 healthy pods ` +
       "and has 1 currently"
     );
     await assert.rejects(drain(kubelet, NODE, options), new DrainError(reasons.join("; ")));

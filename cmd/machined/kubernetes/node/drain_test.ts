@@ -116,7 +116,7 @@ for (const owner of ["StatefulSet", "DaemonSet", undefined]) {
   Deno.test(`drain() fails if a budget protects a pod of ${owner ?? "no controller"}`, async () => {
     const { steps, run } = fakeNode([pod("a", owner)], { a: Infinity });
     const onAllowed = () => assert.fail("allowed");
-    const refusal = new DrainError("pod apps/a may not stop: budget");
+    const refusal = new DrainError("cannot evict pod apps/a: budget");
     await assert.rejects(run({ toleranceMs: 20, onAllowed }), refusal);
     await assert.rejects(run({ decisionMs: 20, onAllowed }), refusal);
     assert.deepEqual(steps, []);
@@ -150,7 +150,7 @@ Deno.test("drain() does not wait for a pod that should have ended long before it
     log: (line) => lines.push(line),
     signal: AbortSignal.timeout(5_000),
   });
-  assert.deepEqual(lines, ["not waiting for pod apps/stuck, which should have ended already"]);
+  assert.deepEqual(lines, ["not waiting for pod apps/stuck, which should have terminated by now"]);
 });
 
 Deno.test("uncordon() only uncordons a node that cordon() has cordoned", async () => {

@@ -38,7 +38,7 @@ const RESOURCES: Readonly<Record<string, Resource>> = {
     },
   },
   MemoryPressure: {
-    name: "the memory",
+    name: "memory",
     defaults: { "memory.available": "100Mi" },
     async measure({ meminfo }) {
       const text = await meminfo() ?? "";
@@ -75,8 +75,10 @@ export async function withMeasurement(
   const reached = configured ?? byDefault;
   // The condition lasts five minutes longer than the shortage, and inodes can cause it, too.
   if (!reached) return { ...problem, detail: measured };
-  const origin = configured ? "machine.kubelet sets" : "the kubelet has";
-  const detail = `${measured}, and ${origin} the threshold ${reached.signal}<${reached.value}`;
+  const origin = configured
+    ? "machine.kubelet sets the eviction threshold"
+    : "the kubelet's default eviction threshold is";
+  const detail = `${measured}, and ${origin} ${reached.signal}<${reached.value}`;
   if (byDefault) return { ...problem, detail };
   return { ...problem, detail, remedy: advice("kubelet.lowerThreshold") };
 }

@@ -19,8 +19,8 @@ Deno.test("withMeasurement() blames a configured threshold if the node has enoug
   const disk = await explain("DiskPressure", 600, { extraConfig });
   assert.equal(
     disk.detail,
-    "pressure: /var has 600 of 1000 MiB free (60%), and machine.kubelet sets the threshold " +
-      "nodefs.available<95%",
+    "pressure: /var has 600 of 1000 MiB free (60%), and machine.kubelet sets the eviction " +
+      "threshold nodefs.available<95%",
   );
   assert.deepEqual(disk.remedy, advice("kubelet.lowerThreshold"));
   const extraArgs = { "eviction-soft": "nodefs.available<1%,memory.available<1Gi" };
@@ -34,7 +34,7 @@ Deno.test("withMeasurement() does not blame the configuration for a real shortag
   assert.equal((await explain("DiskPressure", 30, { extraConfig })).remedy, undefined);
   assert.match(
     (await explain("DiskPressure", 30)).detail,
-    /kubelet has the threshold nodefs\S+10%/,
+    /kubelet's default eviction threshold is nodefs\S+10%/,
   );
   assert.match((await explain("DiskPressure", 600)).detail, /free \(60%\)$/);
 });

@@ -50,7 +50,7 @@ export function joiningCheck(deps: JoiningDeps): ProblemCheck {
     overdue() {
       const waitedMs = performance.now() - (request?.sentMs ?? Infinity);
       if (!request || waitedMs < LATE_MS) return undefined;
-      const detail = `"${request.url}" has not answered for ${Math.round(waitedMs / 1_000)} s`;
+      const detail = `"${request.url}" has not responded for ${Math.round(waitedMs / 1_000)} s`;
       return { code: "endpoint.unreachable", subject: "", detail };
     },
     async find(pass, signal) {
@@ -132,7 +132,7 @@ export async function joiningProblems(
     return [{
       code: "kubelet.notApproved",
       subject: "",
-      detail: `the kubelet has no certificate, probably because a Node "${name}" exists`,
+      detail: `the kubelet has no certificate, probably because a Node "${name}" already exists`,
       remedy: advice("kubelet.rejoin", { node: name }),
     }];
   } catch (error) {
@@ -144,12 +144,12 @@ export async function joiningProblems(
     const server = `the API server at "${http.url}"`;
     if (status === 401) {
       return token === undefined
-        ? problem("kubelet.certificateRejected", `${server} answers 401 Unauthorized`)
-        : problem("kubelet.tokenRejected", `${server} does not know cluster.token`);
+        ? problem("kubelet.certificateRejected", `${server} returns 401 Unauthorized`)
+        : problem("kubelet.tokenRejected", `${server} does not accept cluster.token`);
     }
     // A kubelet that has just been renamed may not read the Node with its new name.
     if (token === undefined && (status === 403 || status === 404)) {
-      return problem("node.notRegistered", `${server} has no Node "${name}" of this kubelet`);
+      return problem("node.notRegistered", `${server} has no Node "${name}" for this kubelet`);
     }
     return problem("endpoint.unreachable", messageOf(error));
   }

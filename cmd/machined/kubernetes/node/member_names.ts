@@ -69,7 +69,7 @@ export function memberNamesController({ ownKube, members, log }: {
           if (!isDeepStrictEqual(next, members.value ?? [])) members.set(next);
         } catch (error) {
           // The names stay, because they help to repair Kubernetes.
-          report(`waiting for Kubernetes to list the names of the members: ${messageOf(error)}`);
+          report(`waiting for Kubernetes to list the node names: ${messageOf(error)}`);
         }
         if (isOn) pass.requeueAfter(PERIOD_MS);
       }

@@ -125,7 +125,7 @@ function conflictProblem(name: string, node: KubeObject, change: NodeChange): Pr
   return {
     code: "node.changeRefused",
     subject: change.key,
-    detail: `someone else has set ${change.key} to ${JSON.stringify(present)}`,
+    detail: `another client has set ${change.key} to ${JSON.stringify(present)}`,
     remedy: advice("node.resolveConflict", kubectlArguments(name, change)),
   };
 }

@@ -33,7 +33,7 @@ export async function ownKube({ config, etcd }: KubeMachine, atEndpoint = false)
 async function asKubelet(url: string): Promise<KubeClient> {
   const target = await kubeletTarget();
   if (target) return new KubeClient({ ...target, url });
-  throw new Error("Cannot use Kubernetes: the kubelet has not joined it yet");
+  throw new Error("Cannot use Kubernetes: the kubelet has not joined the cluster yet");
 }
 
 /** Returns whether the node exists and is Ready. */

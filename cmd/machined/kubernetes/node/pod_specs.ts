@@ -79,7 +79,7 @@ export function podSpecController(specs: PodSpecs, isKubeletUp: () => boolean): 
         pass.pollAfter(REFRESH_MS);
         if (!isKubeletUp()) continue;
         await specs.refresh(rt.signal)
-          .catch((error) => logFault(`Cannot read the priorities of pods: ${messageOf(error)}`));
+          .catch((error) => logFault(`Cannot read pod priorities: ${messageOf(error)}`));
       }
     },
   };

@@ -134,7 +134,10 @@ async function clearAccountTokens(
       if (!(error instanceof KubeError)) throw error;
       if (hasReason(error, "NotFound")) continue;
       const secret = `the Secret ${namespace}/${name}`;
-      log(`${secret} keeps a token that no longer works; create it again: ${error.message}`);
+      log(
+        `${secret} still contains a token that no longer works; recreate the Secret: ` +
+          `${error.message}`,
+      );
     }
   }
 }

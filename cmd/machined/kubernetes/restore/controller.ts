@@ -26,7 +26,7 @@ export interface RestoreDeps {
 const FIRST_ANSWER_MS = 5_000;
 const PERIOD_MS = 30_000;
 const CALL_MS = 10_000;
-const NO_ANSWER = "no API server has answered since the restore";
+const NO_ANSWER = "no API server has responded since the restore";
 
 /** Follows the restores of etcd, and tells clients how far this node is with the last one. */
 export class RestoreController {
@@ -90,7 +90,7 @@ export class RestoreController {
     // the old one from the backup, so a control plane also counts the restore of its own etcd.
     const kubeletRevision = this.#kubeletRevision ?? Math.max(announced, own);
     if (announced > kubeletRevision) {
-      deps.log("restarting the kubelet, because etcd was restored");
+      deps.log("restarting the kubelet because etcd was restored");
       await deps.restartKubelet();
     }
     if (own > this.#verifiedRevision) await this.#verify(config, own, deps, signal);

@@ -57,7 +57,7 @@ Deno.test("RestoreController is pending on a control plane until it has passed i
   await using node = await startNode("controlplane");
   // Another control plane answers before this one has joined etcd.
   await node.see(10);
-  assert.match(node.controller.progress(10).pending, /no API server has answered/);
+  assert.match(node.controller.progress(10).pending, /no API server has responded/);
   node.ownRestore = 10;
   node.fault = "kube-scheduler is starting";
   await node.see(10);

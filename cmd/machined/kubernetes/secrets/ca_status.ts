@@ -83,7 +83,7 @@ export async function machineCas(
   // A worker of 0.9 has no CA in its configuration and learns it from trustd.
   const cas = acceptedCas(machine) || (identity?.ca ?? "");
   return await statusOf(cas, identity?.cert, {
-    "the certificate of the machine API": identity === undefined,
+    "the Talos API certificate": identity === undefined,
     "apid": identity?.ca !== cas,
   });
 }
@@ -98,7 +98,7 @@ export async function kubernetesCas(
   const cas = acceptedCas(config.cluster);
   const kubelet = await kubeletTarget(read);
   const waiting: Record<string, boolean> = {
-    "the certificate of the kubelet": kubelet === undefined,
+    "the kubelet's certificate": kubelet === undefined,
     "the kubelet": kubelet?.ca !== cas,
   };
   if (isControlPlane(config)) {
@@ -208,7 +208,7 @@ async function statusOf(
   return {
     signedBy,
     accepted,
-    waitingFor: first ?? (isOld ? "a certificate of the present CA" : ""),
+    waitingFor: first ?? (isOld ? "a certificate from the current CA" : ""),
   };
 }
 

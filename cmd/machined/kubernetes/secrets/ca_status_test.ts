@@ -50,14 +50,14 @@ Deno.test("machineCas() waits until apid accepts the CAs, and has a certificate 
   assert.deepEqual(await machineCas(next, undefined), {
     signedBy: "",
     accepted,
-    waitingFor: "the certificate of the machine API",
+    waitingFor: "the Talos API certificate",
   });
   const ca = acceptedCas(next.machine);
   assert.equal((await statusWith(former.machine.crt, former.machine)).waitingFor, "apid");
   assert.deepEqual(await statusWith(ca, former.machine), {
     signedBy: accepted[1],
     accepted,
-    waitingFor: "a certificate of the present CA",
+    waitingFor: "a certificate from the current CA",
   });
   assert.deepEqual(await statusWith(ca, to), { signedBy: accepted[0], accepted, waitingFor: "" });
 });
@@ -103,7 +103,7 @@ Deno.test("kubernetesCas() waits for the kubelet, and on control planes for new 
       conditions: [{ type: "Ready", status: "True" }],
       containerStatuses: [{ state: { running: { startedAt: new Date(ms).toISOString() } } }],
     });
-  assert.equal(await waitingFor(), "the certificate of the kubelet");
+  assert.equal(await waitingFor(), "the kubelet's certificate");
   await kubeconfig(former.cluster.crt, former.cluster);
   assert.equal(await waitingFor(), "the kubelet");
   await kubeconfig(ca, former.cluster);
@@ -117,7 +117,7 @@ Deno.test("kubernetesCas() waits for the kubelet, and on control planes for new 
   for (const component of components) start(component, writtenMs - 300);
   assert.equal(await waitingFor(), "kube-apiserver");
   isServing = true;
-  assert.equal(await waitingFor(), "a certificate of the present CA");
+  assert.equal(await waitingFor(), "a certificate from the current CA");
   await kubeconfig(ca, to);
   assert.equal(await waitingFor(), "");
   // The scheduler does not restart for a new key of service accounts.
@@ -150,6 +150,6 @@ Deno.test("controlPlaneKeys() waits until etcd has restarted with its CAs, and i
   const both = former.crt + to.crt;
   assert.equal(await waitingFor(former.crt, former, true), ETCD_RESTART);
   assert.equal(await waitingFor(both, former, false), "etcd");
-  assert.equal(await waitingFor(both, former, true), "a certificate of the present CA");
+  assert.equal(await waitingFor(both, former, true), "a certificate from the current CA");
   assert.equal(await waitingFor(both, to, true), "");
 });
