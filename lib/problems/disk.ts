@@ -19,7 +19,8 @@ export const DISK_PROBLEMS = {
   },
   "disk.sharedKey": {
     summary: "Anyone can derive a volume's encryption key",
-    remedy: "add a tpm or static key and reboot, then remove the nodeID key and reboot again",
+    remedy: "add a tpm key (or a static key, except for STATE) and reboot, then remove the " +
+      "nodeID key and reboot again",
     isMinor: true,
     isConfigurable: true,
   },

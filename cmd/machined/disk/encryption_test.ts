@@ -122,7 +122,7 @@ Deno.test("keysOf() derives a key from the label and the UUID of the machine, if
   assert.equal(new TextDecoder().decode(key!.passphrase), `${UUID}EPHEMERAL`);
   assert.equal(key!.slot, 2);
   const zeros = withId("00000000-0000-0000-0000-000000000001");
-  await assert.rejects(keysOf(encryption, "EPHEMERAL", zeros), /is not unique; use a static key$/);
+  await assert.rejects(keysOf(encryption, "EPHEMERAL", zeros), /is not unique; use a tpm key/);
 });
 
 const OTHER = { provider: "luks2", keys: [{ slot: 0, static: { passphrase: "other" } }] };

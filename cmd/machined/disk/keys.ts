@@ -100,7 +100,8 @@ async function requireUniqueId(sources: KeySources): Promise<void> {
   const id = await sources.machineId();
   if (isUnique(id)) return;
   throw new Error(
-    `the nodeID key cannot be used: the machine's UUID "${id}" is not unique; use a static key`,
+    `the nodeID key cannot be used: the machine's UUID "${id}" is not unique; ` +
+      "use a tpm key, or a static key for any volume except STATE",
   );
 }
 

@@ -125,7 +125,7 @@ Examples:
       "erase only the system partitions with these labels",
       { examples: ["EFI", "META", "STATE", "EPHEMERAL"] },
     ),
-    wipeMode: flag.string("all or system-disk; neither erases any other disk", {
+    wipeMode: flag.string("all or system-disk; neither erases user volumes on other disks", {
       choices: ["all", "system-disk", "user-disks"],
     }),
     ...waitFlags("the node is down, or is back up if it reboots and keeps STATE"),

@@ -11,7 +11,7 @@ import { sops } from "./sops.ts";
 const IGNORED =
   `# These files contain unencrypted secrets. Commit secrets.sops.yaml, which SOPS encrypts.
 secrets.yaml
-new-secrets.yaml
+new-secrets*.yaml
 output/
 talosconfig
 kubeconfig

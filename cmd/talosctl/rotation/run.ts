@@ -130,7 +130,7 @@ async function prepareSecrets(
   if (replaced) {
     throw new Error(
       `Cannot use "${path}": the nodes already have a newer ${SECRETS[replaced].label}. ` +
-        "To rotate it again, specify a new file with --with-secrets",
+        "To rotate it again, specify a new file with --with-secrets, such as new-secrets-2.yaml",
     );
   }
   if (next !== file && !dryRun) {
@@ -219,7 +219,7 @@ async function printNextSteps(
   if (isUnchanged) {
     say(
       `the nodes already use the CAs in "${path}"; to generate new ones, ` +
-        "specify a new file with --with-secrets",
+        "specify a new file with --with-secrets, such as new-secrets-2.yaml",
     );
   }
   for (const line of notReplaced(names)) say(line);

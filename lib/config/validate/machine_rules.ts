@@ -179,7 +179,7 @@ function* encryptionViolations(config: Encryption, name: string, path: Path): It
     taken.add(key.slot);
     if (!key.nodeID && !key.static && !key.tpm) {
       const message = `the encryption key in slot ${key.slot} has no type; ` +
-        "set nodeID: {} or static";
+        "set tpm: {}, nodeID: {} or static";
       yield { path: [...path, "keys", i], message };
     }
   }
