@@ -105,7 +105,7 @@ function fitting(
 /** Takes over the terminal until disposed. @throws {Error} if there is none */
 function openScreen(write: (text: string) => void): Screen {
   if (!Deno.stdin.isTerminal() || !Deno.stdout.isTerminal()) {
-    throw new Error("This command is interactive: stdin and stdout must be a terminal");
+    throw new Error("This command is interactive and requires a terminal for stdin and stdout");
   }
   Deno.stdin.setRaw(true);
   write(ENTER);

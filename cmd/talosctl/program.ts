@@ -121,7 +121,7 @@ const COMMANDS: readonly Entry<Session>[] = [
     ),
     listed(
       ["logs"],
-      "Print the logs of a service or container",
+      "Print a service's or container's logs",
       async () => (await import("./commands/logs.ts")).logsCommand,
     ),
     listed(

@@ -4,7 +4,7 @@ const OMNI = "Omni is not available; select a cluster with --context";
 const DEBUG = 'use --wait, and run "talosctl logs machined --boot -1" if it fails';
 const MAINTENANCE =
   "changing a node's disks requires a client certificate; configure the node first";
-const COMMENTS = "omit it; the configuration keeps its existing comments";
+const COMMENTS = "omit the flag; the configuration keeps its existing comments";
 
 /**
  * The alternatives by command, and then by the words that can follow it. `*` is any command, and
@@ -24,7 +24,7 @@ const ALTERNATIVES: Readonly<Record<string, Readonly<Record<string, string>>>> =
     "--controlplanes": "use --masters",
   },
   "cluster destroy": {
-    "-f --force": "omit it; the command also removes clusters that are not running",
+    "-f --force": "omit the flag; the command also removes clusters that are not running",
     "--save-cluster-logs-archive-path --save-support-archive-path": 'run "talosctl support" first',
   },
   "config remove": {
@@ -36,7 +36,7 @@ const ALTERNATIVES: Readonly<Record<string, Readonly<Record<string, string>>>> =
     secureboot: 'create an RSA key with openssl, and use "deno task iso --secure-boot-key"',
   },
   "gen config": {
-    "--with-cluster-discovery": "omit it; cluster members are discovered from the Kubernetes Nodes",
+    "--with-cluster-discovery": "omit the flag; cluster members are discovered through Kubernetes",
     "--with-kubespan": "use --config-patch to add a WireGuard interface",
   },
   "gen secrets": {
@@ -59,7 +59,8 @@ const ALTERNATIVES: Readonly<Record<string, Readonly<Record<string, string>>>> =
     "--user-disks-to-wipe": 'run "talosctl wipe disk" before the reset',
   },
   "rotate-ca": {
-    "--control-plane-nodes --init-node --worker-nodes": "omit it; the command discovers all nodes",
+    "--control-plane-nodes --init-node --worker-nodes":
+      "omit the flag; the command discovers all nodes",
     "-o --output": "the command updates the --talosconfig file in place",
     "--with-docs --with-examples": COMMENTS,
   },
@@ -68,9 +69,9 @@ const ALTERNATIVES: Readonly<Record<string, Readonly<Record<string, string>>>> =
   "upgrade-k8s": {
     "--apiserver-image --controller-manager-image --kubelet-image --proxy-image --scheduler-image":
       "set the image in the configuration first; the upgrade changes only its tag",
-    "--pre-pull-images": "omit it; images are always pulled first",
+    "--pre-pull-images": "omit the flag; images are always pulled first",
     "--upgrade-kubelet":
-      "kubelets are always upgraded; to keep their version, patch the other images manually",
+      "kubelets are always upgraded; to skip them, patch the other components' images manually",
     "--with-docs --with-examples": COMMENTS,
   },
   "wipe disk": { "-i --insecure": MAINTENANCE },

@@ -82,7 +82,7 @@ const UNUSED: readonly Row[] = [
   ],
   [["gen cluster"], ["schematic"], "without --import", (flags) => !flags.import],
   [["gen cluster"], ["vipInterface"], "without --vip", (flags) => !flags.vip],
-  [["convert-k8s"], ["endpoint"], "because nothing is converted", () => true],
+  [["convert-k8s"], ["endpoint"], "because this command no longer converts anything", () => true],
   [
     ["gen secrets"],
     ["talosVersion"],

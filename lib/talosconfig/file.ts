@@ -193,7 +193,7 @@ export async function talosconfigPath(
   const [first] = places;
   if (first === undefined) {
     throw new Error(
-      "Cannot find talosconfig: none of TALOSCONFIG, XDG_CONFIG_HOME and HOME is set",
+      "Cannot find talosconfig: TALOSCONFIG, XDG_CONFIG_HOME and HOME are all unset",
     );
   }
   if (places.length === 1 && !SUDO_USER) return first;

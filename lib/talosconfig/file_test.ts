@@ -79,7 +79,7 @@ Deno.test("openTalosconfig() names an invalid file and does not change it", () =
     const path = `${dir}/config`;
     await Deno.writeTextFile(path, "- x\n");
     await assert.rejects(openTalosconfig(Deno, path), {
-      message: `Cannot read talosconfig: it is not a mapping (in "${path}")`,
+      message: `Cannot read talosconfig: the file is not a YAML mapping (in "${path}")`,
     });
     assert.equal(await Deno.readTextFile(path), "- x\n");
   }));
@@ -177,10 +177,10 @@ Deno.test("credentials() returns the PEM texts that were given to contextOf()", 
 Deno.test("credentials() names a part that is missing or not PEM", () => {
   const { key: _, ...noKey } = contextOf(PEM);
   assert.throws(() => credentials("home", noKey), {
-    message: 'Cannot use context "home": it has no key',
+    message: 'Cannot use context "home": its "key" field is missing',
   });
   assert.throws(() => credentials("home", { ...noKey, key: "AAAA" }), {
-    message: 'Cannot use context "home": its key is not base64-encoded PEM',
+    message: 'Cannot use context "home": its "key" field is not base64-encoded PEM',
   });
 });
 
@@ -225,7 +225,7 @@ for (const [name, flag, env, contents, want] of CASES) {
 }
 
 Deno.test("talosconfigPath() names the environment variables when none of them is set", async () => {
-  const message = /none of TALOSCONFIG, XDG_CONFIG_HOME and/;
+  const message = /TALOSCONFIG, XDG_CONFIG_HOME and HOME are all unset/;
   await assert.rejects(talosconfigPath(Deno, undefined, {}), message);
 });
 

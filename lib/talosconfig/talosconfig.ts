@@ -48,7 +48,7 @@ export class Talosconfig {
    * @throws {SyntaxError} naming the invalid part
    */
   static parse(text: string): Talosconfig {
-    if (text.length > MAX_CHARS) fail(`it is longer than ${MAX_CHARS} characters`);
+    if (text.length > MAX_CHARS) fail(`the file is larger than ${MAX_CHARS >> 20} MiB`);
     // The library's check for duplicate keys is quadratic. checkKeys() is not.
     const document: Document = parseDocument(text, { uniqueKeys: false, logLevel: "error" });
     const fault = yamlFault(document, text);
@@ -56,9 +56,9 @@ export class Talosconfig {
     if (document.contents === null || isEmptyScalar(document.contents)) {
       document.contents = document.createNode({ context: "", contexts: {} });
     }
-    if (!isMap(document.contents)) fail("it is not a mapping");
+    if (!isMap(document.contents)) fail("the file is not a YAML mapping");
     const other = otherKind(document.contents);
-    if (other) fail(`it is ${other}`);
+    if (other) fail(`the file looks like ${other}`);
     const contexts = member(document, document.contents, "contexts");
     if (contexts !== undefined && !isMap(contexts) && !isEmptyScalar(contexts)) {
       fail("contexts is not a mapping");
@@ -159,7 +159,7 @@ function checkKeys(map: unknown): void {
   const seen = new Set<string>();
   for (const { key } of isMap(map) ? map.items : []) {
     const text = keyText(key);
-    if (seen.has(text)) fail(`key ${JSON.stringify(text)} is duplicated`);
+    if (seen.has(text)) fail(`duplicate key ${JSON.stringify(text)}`);
     seen.add(text);
   }
 }
@@ -168,7 +168,7 @@ function texts(document: Document, node: unknown, where: string): string[] {
   if (node === undefined || isEmptyScalar(node)) return [];
   if (!isSeq(node)) return fail(`${where} is not a list`);
   return node.items.map((item) =>
-    scalarText(isAlias(item) ? item.resolve(document) : item, `an entry of ${where}`)
+    scalarText(isAlias(item) ? item.resolve(document) : item, `an entry in ${where}`)
   );
 }
 
@@ -200,10 +200,10 @@ export interface Credentials {
 export function credentials(name: string, context: Context): Credentials {
   const part = (key: "ca" | "crt" | "key"): string => {
     const encoded = context[key];
-    if (!encoded) throw new Error(`Cannot use context "${name}": it has no ${key}`);
+    if (!encoded) throw new Error(`Cannot use context "${name}": its "${key}" field is missing`);
     const pem = Buffer.from(encoded, "base64").toString("utf8");
     if (!pem.includes("-----BEGIN ")) {
-      throw new Error(`Cannot use context "${name}": its ${key} is not base64-encoded PEM`);
+      throw new Error(`Cannot use context "${name}": its "${key}" field is not base64-encoded PEM`);
     }
     return pem;
   };
@@ -380,7 +380,7 @@ export function standalone(document: Document, root: unknown, what: string): Nod
   const copy = (node: unknown): unknown => {
     if (isAlias(node)) {
       if (++aliases > MAX_ALIASES) {
-        throw new RangeError(`Cannot merge ${what}: it has more than ${MAX_ALIASES} YAML aliases`);
+        throw new RangeError(`Cannot merge ${what}: it uses more than ${MAX_ALIASES} YAML aliases`);
       }
       return copy(node.resolve(document));
     }

@@ -48,20 +48,20 @@ Deno.test("Talosconfig.select() names a missing context", () => {
 });
 
 const BAD: [string, RegExp][] = [
-  ["- a\n", /Cannot read talosconfig: it is not a mapping/],
-  ["apiVersion: v1\ncontexts: []\ncurrent-context: a\n", /it is a kubeconfig/],
-  ["version: v1alpha1\nmachine: {}\n", /it is a machine configuration/],
-  ["certs: {}\n", /it is another kind of YAML file/],
+  ["- a\n", /Cannot read talosconfig: the file is not a YAML mapping/],
+  ["apiVersion: v1\ncontexts: []\ncurrent-context: a\n", /the file looks like a kubeconfig/],
+  ["version: v1alpha1\nmachine: {}\n", /the file looks like a machine configuration/],
+  ["certs: {}\n", /the file looks like another kind of YAML file/],
   ["contexts: [a]\n", /contexts is not a mapping/],
   ["contexts: {a: b}\n", /context "a" is not a mapping/],
   ["contexts: {a: {endpoints: x}}\n", /contexts\.a\.endpoints is not a list/],
-  ["contexts: {a: {nodes: [[x]]}}\n", /an entry of contexts\.a\.nodes is not a string/],
+  ["contexts: {a: {nodes: [[x]]}}\n", /an entry in contexts\.a\.nodes is not a string/],
   ["contexts: {a: {ca: {}}}\n", /contexts\.a\.ca is not a string/],
   ["context: [\n", /Cannot read talosconfig: line 2, column 1: /],
-  ["context: a\ncontext: b\n", /key "context" is duplicated/],
-  ["contexts: {a: {}, a: {}}\n", /key "a" is duplicated/],
-  ["contexts: {a: {nodes: [x], nodes: []}}\n", /key "nodes" is duplicated/],
-  [`# ${"x".repeat(1 << 20)}`, /it is longer than 1048576 characters/],
+  ["context: a\ncontext: b\n", /duplicate key "context"/],
+  ["contexts: {a: {}, a: {}}\n", /duplicate key "a"/],
+  ["contexts: {a: {nodes: [x], nodes: []}}\n", /duplicate key "nodes"/],
+  [`# ${"x".repeat(1 << 20)}`, /the file is larger than 1 MiB/],
 ];
 for (const [text, message] of BAD) {
   Deno.test(`Talosconfig.parse() rejects ${JSON.stringify(text).slice(0, 40)}`, () => {

@@ -65,7 +65,7 @@ containerTest(
       await operator.expect(2, "why", "--all"),
       /^Deployment shop\/exits is failing: “.*cannot open the database” \[workload\.failing\]$/m,
     );
-    assert.match(await operator.expect(2, "status"), /Failing workloads and other objects: 6/);
+    assert.match(await operator.expect(2, "status"), /\b6 workloads or other objects are failing/);
   }, 3),
   { size: "long" },
 );

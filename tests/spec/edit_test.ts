@@ -171,7 +171,7 @@ testUnless(missing, "talosctl edit applies the saved text without its header", a
   const run = await it.run(["edit", "machineconfig", "--immediate"], REPLACE);
   assert.deepEqual(run, { code: 0, stdout: "", stderr: "127.0.0.1: odd\n" });
   assert.deepEqual(it.applied, [{ node: "", text: CHANGED, immediate: true, onReboot: false }]);
-  assert.match(await it.seen(1), /^# Editing the machine configuration of node 127\.0\.0\.1\n/);
+  assert.match(await it.seen(1), /^# Editing the machine configuration for node 127\.0\.0\.1\n/);
   assert.equal((await Deno.readTextFile(it.home.at("mode"))).trim(), "600");
 });
 
@@ -359,7 +359,10 @@ testUnless(missing, "talosctl patch and edit change a pending configuration", as
   assert.equal(it.applied.at(-1)?.text, CHANGED);
   await it.run(["edit", "mc", "--on-reboot"], REPLACE);
   assert.equal(it.applied.at(-1)?.text, next.replace("abc", "xyz"));
-  assert.match(await it.seen(1), /^# Editing .* of node 10\.0\.0\.2 for the next boot\n/);
+  assert.match(
+    await it.seen(1),
+    /^# Editing .* for node 10\.0\.0\.2 \(saved for the next boot\)\n/,
+  );
 });
 
 Deno.test("talosctl patch --mode selects when a change is applied, as in later Talos versions", async () => {
@@ -451,7 +454,7 @@ Deno.test("talosctl patch --try applies a change on trial, and apply-config --co
   assert.deepEqual(await it.run(["apply-config", "--confirm"]), {
     code: 0,
     stdout: "",
-    stderr: "10.0.0.2: the configuration is confirmed\n",
+    stderr: "10.0.0.2: the configuration change was confirmed\n",
   });
   assert.deepEqual([it.applied, it.tried], [[], ["tried for 90 s", "confirmed"]]);
   for (

@@ -88,7 +88,7 @@ Deno.test("gen cluster writes nothing that render or serve would refuse", async 
       [`${THREE} --vip 192.0.2`, /nothing was written: .*00-vip.yaml/s],
       [`${THREE} --vip 192.0.2.2`, /is already assigned to b/],
       ["--vip 192.0.2.1", /list the machines with --control-planes/],
-      ["--workers w=192.0.2.2=52:54", /macAddr for w is "52:54"/],
+      ["--workers w=192.0.2.2=52:54", /"52:54" in data.macAddr for w/],
     ] as const
   ) {
     const { code, stderr } = await home.run(
@@ -495,7 +495,7 @@ Deno.test("render --without-secrets refuses --output, and encrypted cluster sett
   await using home = await folderWith();
   assert.match(
     (await home.run("render --without-secrets -o -".split(" "))).stderr,
-    /writes nothing/,
+    /writes no files/,
   );
 });
 

@@ -213,7 +213,7 @@ Deno.test("talosctl why gives a repair one line, and still says what it has chec
     stdout,
     `Earlier: 10 min ago on ${C} (c): The node repaired itself (kube-proxy): it has hung\n`,
   );
-  assert.match(stderr, /^Checked: [^]*^No known problem on 2 nodes\.\nNot checked: .*\n$/m);
+  assert.match(stderr, /^Checked: [^]*^No problems found on 2 nodes\.\nNot checked: .*\n$/m);
   assert.equal(code, 0);
   assert.doesNotMatch((await cluster.run("status")).stdout, /repaired/);
 });
@@ -224,7 +224,7 @@ async function assertUnchecked(cluster: Cluster, reason: RegExp, namespace = "")
     const { code, stderr } = await cluster.run(command);
     assert.equal(code, 1, stderr);
     assert.match(stderr, new RegExp(`^Not fully checked: .*${reason.source}`, "m"));
-    assert.doesNotMatch(stderr, /No known problem|Only minor/);
+    assert.doesNotMatch(stderr, /No problems found|Only minor/);
     const json = await cluster.run(command, "-o", "json");
     const [unchecked] = JSON.parse(json.stdout.replace(/^}\n[^]*/m, "}")).unchecked;
     assert.deepEqual([json.code, unchecked.namespace, unchecked.exempt], [1, namespace, false]);

@@ -137,7 +137,7 @@ rootTest(
     await t.step("a port is in use, or needs root", async () => {
       const [command, env] = user.commandLine([...args, "--port=5082", "--boot-port=5083"]);
       await using second = network.start(command, env);
-      await second.prints(/Cannot listen on UDP port 4011: another process is using it/);
+      await second.prints(/Cannot listen on UDP port 4011: the port is in use/);
       await using third = network.start(
         ["setpriv", "--bounding-set=-net_bind_service", ...command],
         env,
@@ -177,7 +177,7 @@ Deno.test("serve refuses a changed release before it opens its port", async () =
     assert.match(stderr, pattern);
     assert.equal(code, 1);
   }
-  await refuses(/Cannot listen on TCP port \d+: another process is using it; .* --port\n$/);
+  await refuses(/Cannot listen on TCP port \d+: the port is in use; .* --port\n$/);
   await Deno.writeTextFile(join(release, "vmlinuz-amd64"), "kernal");
   await refuses(/Cannot trust vmlinuz-amd64/);
   await signedFolder(release);

@@ -30,7 +30,7 @@ Deno.test("why and apply-config work on our worker if the endpoint runs Talos", 
   await using mixed = await startMixedCluster();
   const { worker } = mixed.cluster;
   const why = await mixed.run(`why -n ${worker.address}`);
-  assert.match(why.stderr, new RegExp(`No known problem on ${worker.address}`));
+  assert.match(why.stderr, new RegExp(`No problems found on ${worker.address}`));
   assert.equal(why.code, 0);
   await Deno.writeTextFile("worker.yaml", worker.config);
   await mixed.run(`apply-config -f worker.yaml --wait=false -n ${worker.address}`);

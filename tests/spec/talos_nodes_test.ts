@@ -67,8 +67,10 @@ Deno.test("why, status, health and plan pass at each stage of a migration", asyn
     });
     for (const endpoint of [talosControlPlane, first].filter((one) => machines.includes(one))) {
       const run = (args: string) => ours.run([endpoint], args);
-      assertRun(await run("why"), 0, new RegExp(`No known problem on ${machines.length} nodes`));
-      for (const { address } of machines) assertRun(await run(`why -n ${address}`), 0, /No known/);
+      assertRun(await run("why"), 0, new RegExp(`No problems found on ${machines.length} nodes`));
+      for (const { address } of machines) {
+        assertRun(await run(`why -n ${address}`), 0, /No problems found/);
+      }
       assertRun(await run(`why -n ${talosWorker.address}`), 0, RUNS_TALOS);
       assert.deepEqual(await statusOf(cluster, endpoint), rows.toSorted());
       if (ours.members.length === 1) continue;

@@ -28,7 +28,10 @@ for (
     ],
     ["netstat --all --listening", "--listening has no effect with --all"],
     ["list --humanize", "--humanize has no effect without --long"],
-    ["convert-k8s --endpoint a", "--endpoint has no effect because nothing is converted"],
+    [
+      "convert-k8s --endpoint a",
+      "--endpoint has no effect because this command no longer converts anything",
+    ],
     [
       "config add a -e b --ca c --crt d --key e",
       '--endpoints has no effect on this command; use "talosctl config endpoint" and ' +

@@ -60,7 +60,7 @@ export async function chooseAccelerator(check: AcceleratorCheck): Promise<Accele
   if (!known && !fault?.includes("terminating on signal")) {
     await recordResult(check.cacheDirectory, { key, ...fault ? { fault } : {} });
   }
-  const when = known ? " (checked earlier)" : "";
+  const when = known ? " (cached result)" : "";
   return fault === undefined
     ? { accelerator, reason: `a test kernel booted successfully${when}` }
     : emulate(`${accelerator} does not work on this host: ${fault}${when}`);
@@ -92,8 +92,8 @@ async function deviceFault(device: string): Promise<string | undefined> {
     return undefined;
   } catch (error) {
     if (error instanceof Deno.errors.NotFound) return `${device} does not exist`;
-    if (!(error instanceof Deno.errors.PermissionDenied)) return `${device} cannot be opened`;
-    return `no permission to open ${device}; run "sudo usermod -aG kvm $USER" and log in again`;
+    if (!(error instanceof Deno.errors.PermissionDenied)) return `cannot open ${device}`;
+    return `permission denied for ${device}; run "sudo usermod -aG kvm $USER" and log in again`;
   }
 }
 

@@ -45,7 +45,7 @@ testWithQemu(
     assert.deepEqual(await chooseAccelerator(check), { accelerator: "tcg", reason });
     assert.deepEqual(await chooseAccelerator(check), {
       accelerator: "tcg",
-      reason: `${reason} (checked earlier)`,
+      reason: `${reason} (cached result)`,
     });
     assert.equal(await starts(), 1);
   },

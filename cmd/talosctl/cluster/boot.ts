@@ -122,7 +122,7 @@ function sourceOf(flags: BootFlags): BootSource {
   ];
   if (images.length > 1) {
     const given = images.map(({ kind }) => SOURCE_FLAG[kind]).join(" and ");
-    throw new UsageError(`VMs can only have one boot source: set only one of ${given}`);
+    throw new UsageError(`VMs need a single boot source: set only one of ${given}`);
   }
   return images[0] ?? { kind: "kernel", kernel: flags.vmlinuzPath, initrd: flags.initrdPath };
 }
@@ -179,7 +179,7 @@ export async function checkDisk(
 ): Promise<void> {
   if (boot.bootloader && diskMib < MIN_DISK_MIB) {
     throw new Error(
-      `Cannot install to a ${diskMib} MB disk: set --disk to ${MIN_DISK_MIB} or more`,
+      `Cannot install to a ${diskMib} MiB disk: set --disk to ${MIN_DISK_MIB} or more`,
     );
   }
   const { source } = boot;
@@ -191,7 +191,7 @@ export async function checkDisk(
   const imageMib = Math.ceil(sizeBytes / 2 ** 20);
   if (imageMib <= diskMib) return;
   throw new Error(
-    `Cannot copy "${source.path}" to a ${diskMib} MB disk: set --disk to ${imageMib} or more`,
+    `Cannot copy "${source.path}" to a ${diskMib} MiB disk: set --disk to ${imageMib} or more`,
   );
 }
 

@@ -57,10 +57,10 @@ Deno.test("checkDisk() requires space for an installation and for the whole imag
     await Deno.truncate(path, 2000 * 2 ** 20);
     await check(2000);
     await assert.rejects(check(1999), {
-      message: `Cannot copy "${path}" to a 1999 MB disk: set --disk to 2000 or more`,
+      message: `Cannot copy "${path}" to a 1999 MiB disk: set --disk to 2000 or more`,
     });
     await assert.rejects(check(1000), {
-      message: "Cannot install to a 1000 MB disk: set --disk to 1024 or more",
+      message: "Cannot install to a 1000 MiB disk: set --disk to 1024 or more",
     });
     await check(100, { ...disk, source: { kind: "iso", path }, bootloader: false });
     await Deno.writeFile(path, new Uint8Array([0xfd, 0x37, 0x7a, 0x58, 0x5a, 0]));

@@ -45,7 +45,7 @@ for (
   const [flags, message] of [
     [
       { isoPath: "x", pxe: "y" },
-      "VMs can only have one boot source: set only one of --iso-path and --pxe",
+      "VMs need a single boot source: set only one of --iso-path and --pxe",
     ],
     [
       { arch: "arm64", isoPath: "x", withUefi: false },

@@ -22,7 +22,7 @@ export async function destroyCluster(
   const state = await findState(directory).catch((error) => {
     if (!(error instanceof DamagedStateError)) throw error;
     say(
-      "the cluster's state file is corrupted: remove its contexts from your talosconfig and " +
+      "the state file is corrupted: remove the cluster's contexts from your talosconfig and " +
         "kubeconfig manually",
     );
     return undefined;

@@ -115,7 +115,7 @@ export function parseUserDisk(text: string): UserDisk {
       throw fault(`"${mountpoint}" is not a directory under /var`);
     }
     const size = parseByteSize(written);
-    if (size === undefined) throw fault(`"${written}" is not a valid size, such as 500MB or 1GiB`);
+    if (size === undefined) throw fault(`"${written}" is not a valid size (e.g. 500MB or 1GiB)`);
     if (size < MIN_XFS_BYTES) {
       throw fault(`"${written}" is too small; XFS needs at least ${MIN_XFS_BYTES / MIB} MiB`);
     }

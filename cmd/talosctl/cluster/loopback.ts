@@ -51,7 +51,9 @@ export class LoopbackAddresses implements Disposable {
       taken ??= `${address}:${port ?? RESERVATION_PORT}`;
     }
     throw new Error(
-      `Cannot create cluster: ${taken ?? ""} is in use, and no other loopback address is free; ` +
+      `Cannot create the cluster: ${
+        taken ?? ""
+      } is in use, and no other loopback address is free; ` +
         "find the process with `ss -ltnp` and stop it, or destroy another local cluster",
     );
   }

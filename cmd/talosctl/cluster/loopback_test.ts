@@ -71,7 +71,7 @@ Deno.test("reserve() leaves out the addresses of stopped clusters", { ignore }, 
 Deno.test("reserve() says in one line which port is in use and what to do", async () => {
   using addresses = await withoutNeighbors();
   assert.throws(() => addresses.reserve(() => false), {
-    message: /^Cannot create cluster: 127\.0\.0\.1:50000 is in use.*`ss -ltnp`.*$/,
+    message: /^Cannot create the cluster: 127\.0\.0\.1:50000 is in use.*`ss -ltnp`.*$/,
   });
 });
 

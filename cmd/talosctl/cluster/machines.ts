@@ -125,7 +125,9 @@ export class Machines {
     if (this.spec.record.state.folder) return;
     const file = configFile(this.spec.record.directory, node);
     const flags = `--insecure --nodes ${node.address} --file ${shellWord(file)}`;
-    this.spec.say(`${node.name} is waiting for its configuration: talosctl apply-config ${flags}`);
+    this.spec.say(
+      `${node.name} is waiting for a configuration; run: talosctl apply-config ${flags}`,
+    );
   }
 
   /** Returns the options of a wait for a machine, whose console then counts as progress. */

@@ -168,7 +168,7 @@ export function canListen(hostname: string, port: number): boolean {
     // Linux has all loopback addresses. macOS has only 127.0.0.1, and loses added ones when it
     // reboots.
     throw new Error(
-      `Cannot use ${hostname}: this address is not assigned to this host; on macOS, ` +
+      `Cannot use ${hostname}: the address is not assigned to this host; on macOS, ` +
         `add it with "sudo ifconfig lo0 alias ${hostname}"`,
       { cause: error },
     );

@@ -217,9 +217,9 @@ export function qemuFault(stderr: string): string {
   if (/No space left/i.test(stderr)) return "the disk is full: free some space and try again";
   // The switch needs this kind of network. The text depends on the version.
   if (/parameter.*'stream'|expects a netdev backend type/i.test(stderr)) {
-    return "this QEMU version cannot network multiple VMs: install QEMU 7.2 or later, " +
+    return "this QEMU version cannot connect VMs to each other: install QEMU 7.2 or later, " +
       "or create a single-node cluster";
   }
   if (/UNIX socket path .* is too long/i.test(stderr)) return LONG_PATH;
-  return stderr.trim().split("\n").at(-1) || "QEMU printed no error message";
+  return stderr.trim().split("\n").at(-1) || "QEMU failed without an error message";
 }

@@ -187,7 +187,7 @@ for (
       "warning: x\nqemu: could not load kernel '/x': bad\n",
       "qemu: could not load kernel '/x': bad",
     ],
-    ["", "QEMU printed no error message"],
+    ["", "QEMU failed without an error message"],
   ] as const
 ) {
   Deno.test(`qemuFault() explains "${stderr.slice(0, 40).trim()}"`, () => {

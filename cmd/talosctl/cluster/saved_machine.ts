@@ -74,7 +74,7 @@ function answer(socket: Socket, field: "QMP" | "return"): Promise<unknown> {
       if (field in message) resolve(message[field]);
     }
   };
-  const onClose = () => reject(new Error("Cannot control QEMU: it closed the connection"));
+  const onClose = () => reject(new Error("Cannot control QEMU: the connection was closed"));
   const timer = setTimeout(
     () => reject(new Error(`Cannot control QEMU: no response within ${ANSWER_MS / 1000} s`)),
     ANSWER_MS,
@@ -174,7 +174,7 @@ export function diskOf(directory: string, index: number): string {
 
 async function poll(done: () => Promise<boolean>, failure: string): Promise<void> {
   if (await pollUntil(done, { pauseMs: POLL_MS, limitMs: TRANSFER_MS })) return;
-  throw new Error(`${failure}: timed out after ${TRANSFER_MS / 1000} s`);
+  throw new Error(`${failure}: timed out after ${TRANSFER_MS / 60_000} minutes`);
 }
 
 /** Quotes a word for the shell. */

@@ -102,7 +102,7 @@ export async function findState(directory: string): Promise<ClusterState | undef
   try {
     const state = JSON.parse(text) as ClusterState;
     if (Array.isArray(state.nodes) && Array.isArray(state.processes)) return state;
-    throw new TypeError("it lists no nodes or processes");
+    throw new TypeError("it does not list any nodes or processes");
   } catch (cause) {
     const flags = `--name ${basename(directory)} --state ${shellWord(dirname(resolve(directory)))}`;
     throw new DamagedStateError(

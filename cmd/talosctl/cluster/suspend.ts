@@ -127,7 +127,7 @@ export async function startMachines(
       await step();
     } catch (error) {
       if (memoryOf(node) === undefined) throw error;
-      say(`Cannot resume ${node.name}, so booting it instead: ${messageOf(error)}`);
+      say(`Cannot resume ${node.name} (${messageOf(error)}); booting it instead`);
       const process = machines.get(node);
       if (process) await endProcess(process);
       await launch(node, []);
@@ -305,6 +305,6 @@ export async function startCluster(
     if (waits) await record.add({ unfinished: undefined });
   };
   await lockCluster(host, directory, start, () => {
-    options.say("waiting for another process that is using this cluster");
+    options.say("waiting for another process to finish using this cluster");
   }, options.signal);
 }

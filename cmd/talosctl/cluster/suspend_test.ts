@@ -178,7 +178,7 @@ Deno.test({
     await Deno.writeTextFile(memory, "damaged");
     await cluster.start();
     await cluster.count();
-    assert.match(cluster.lines.join(), /^Cannot resume c-master-1, so booting it instead: /);
+    assert.match(cluster.lines.join(), /^Cannot resume c-master-1 \(.*\); booting it instead/);
   },
 });
 

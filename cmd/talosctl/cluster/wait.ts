@@ -142,7 +142,7 @@ export class StartProgress implements Disposable {
       const reason = end === from ? await console.paused() : undefined;
       if (reason !== undefined) {
         this.#stop.abort(
-          new PausedError(`Cannot continue, because ${machine} is paused: ${reason}`),
+          new PausedError(`Cannot continue because ${machine} is paused: ${reason}`),
         );
       }
     }
@@ -325,7 +325,8 @@ async function poll<T>(
         throw new EmptyConsole(`${state} after ${formatDuration(limitMs)}`);
       }
       const duration = formatDuration(roundSeconds(reportedMs - started));
-      say(`waiting for ${what}: ${duration}: ${line ?? "the console is empty"}`);
+      const last = line ? `last console line: ${line}` : "the console is empty";
+      say(`waiting for ${what}: ${duration} elapsed; ${last}`);
     }
     await systemClock.sleep(POLL_MS, signal);
   }

@@ -42,7 +42,7 @@ export async function configureAtOnce(
       const { status, reason } = failureOf(name, error);
       // For other errors, sending the change reports the cause.
       if (status === "PermissionDenied") {
-        session.out.note(`warning: cannot check ${name}: ${reason}`);
+        session.out.note(`warning: cannot run the preflight checks for ${name}: ${reason}`);
       }
       return undefined;
     });

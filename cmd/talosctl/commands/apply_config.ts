@@ -60,7 +60,7 @@ Examples:
     if (flags.confirm) {
       const client = await configuredClient(session, flags.certFingerprint);
       const answers = await client.unary(ConfigurationService.method.confirm, {});
-      return session.out.result(answers, "the configuration is confirmed");
+      return session.out.result(answers, "the configuration change was confirmed");
     }
     if (flags.interactive && !flags.insecure) {
       throw new UsageError(

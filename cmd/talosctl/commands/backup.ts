@@ -64,7 +64,7 @@ const list = tableCommand({
     const { out } = session;
     using place = await placeOf(session, flags);
     const { bucket, all } = await backupsIn(place);
-    if (all.length === 0) return out.note(`${bucket} has no backups`);
+    if (all.length === 0) return out.note(`no backups found in ${bucket}`);
     const { signedBy } = await import("../backup/choose.ts");
     const secrets = (await place.secrets())?.secrets;
     const signed = new Set((await signedBy(bucket, secrets)).map(({ name }) => name));
@@ -107,7 +107,7 @@ Examples:
     if (own) await refuseForeign(backup, own.secrets, { ...flags, owner: own.owner });
     if (!backup.secrets) {
       session.out.note(
-        "cannot verify where this snapshot came from, because plain snapshots are not signed",
+        "cannot verify where this snapshot came from because plain snapshots are not signed",
       );
     } else if (!own) {
       session.out.note(

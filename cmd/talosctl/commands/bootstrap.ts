@@ -29,7 +29,7 @@ With --recover-from, etcd starts from a file saved by 'talosctl etcd snapshot', 
 checks Kubernetes on this node. To restore and check all control plane nodes, use
 'talosctl backup restore' instead.`,
   flags: {
-    force: flag.boolean("create a new etcd cluster even if the node knows of an existing one"),
+    force: flag.boolean("create a new etcd cluster even if the node already knows about one"),
     recoverFrom: flag.string("snapshot file to load into the new etcd cluster"),
     recoverSkipHashCheck: flag.boolean(
       "accept a raw copy of the etcd database, which has no checksum",
@@ -42,7 +42,10 @@ checks Kubernetes on this node. To restore and check all control plane nodes, us
     if (recoverFrom === "") {
       const answers = await client.unary(bootstrap, { force }, force ? REPAIR : {});
       if (force) session.out.line("etcd is running as a new, empty cluster");
-      else session.out.result(answers, `${outlook}; run "talosctl health" to wait for it`);
+      else {session.out.result(
+          answers,
+          `${outlook}; run "talosctl health" to wait until it is ready`,
+        );}
       return;
     }
     await client.upload(etcdRecover, chunksOf(recoverFrom));
@@ -69,7 +72,7 @@ async function checkStart(client: Client, session: Session): Promise<string> {
   session.out.note(diagnosisLines(obstacles).join("\n"));
   if (obstacles.causes.some((cause) => cause.confirmed && isOfConfiguration(cause))) {
     throw new Error(
-      "Cannot bootstrap: etcd cannot start with this configuration; fix it and try again",
+      "Cannot bootstrap: etcd cannot start with this configuration; fix the problem and try again",
     );
   }
   return "the cluster will start once this problem is fixed";

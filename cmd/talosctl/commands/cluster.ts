@@ -122,7 +122,7 @@ async function whenUnused(session: Session, verb: string, work: () => Promise<vo
   const { name, directory } = selectedCluster(session);
   await lockCluster(session.host, directory, work, () => {
     session.out.note(
-      `waiting for another process that is using cluster "${name}"; ` +
+      `waiting for another process to finish using cluster "${name}"; ` +
         `interrupt that process to ${verb} the cluster now`,
     );
   }, session.signal);

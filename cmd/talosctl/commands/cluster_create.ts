@@ -177,7 +177,7 @@ const FLAGS = {
   ),
   withDebug: flag.boolean("copy all service logs to each node's console"),
   withInitNode: flag.boolean(
-    "give the first node the init type, so that it bootstraps etcd by itself",
+    "give the first node the init type, so that it bootstraps etcd automatically",
   ),
   withUefi: flag.undecided(
     "boot the VMs with UEFI instead of BIOS",
@@ -344,7 +344,7 @@ async function printProvisioner(
 function checkCounts(masters: number, workers: number): void {
   if (masters >= 1 && workers >= 0 && masters + workers <= MAX_NODES) return;
   throw new UsageError(
-    `cannot create ${masters} control plane nodes and ${workers} workers: ` +
+    `cannot use --masters ${masters} with --workers ${workers}: ` +
       `a cluster needs at least one control plane node, and can have at most ${MAX_NODES} nodes`,
   );
 }

@@ -27,7 +27,7 @@ for (const verb of ["stop", "destroy"]) {
     await lockCluster(host, directory, async () => {
       running = execute(talosctl(output, host), ["cluster", verb, "--name", "c"], output);
       await Promise.race([waits.promise, running]);
-      assert.match(printed, /^waiting for another process that is using cluster "c"; .*\n$/);
+      assert.match(printed, /^waiting for another process to finish using cluster "c"; .*\n$/);
       await Deno.stat(`${directory}/state.json`);
     }, () => assert.fail("it is not locked"));
     assert.equal(await running, 0);

@@ -53,8 +53,8 @@ With one number, compares that configuration with the running one. Secrets are r
 });
 
 const restoreCommand = command({
-  summary: "Reapply an earlier configuration",
-  description: `Reapply an earlier configuration
+  summary: "Reapply a previous configuration",
+  description: `Reapply a previous configuration
 
 Like any other change, it is checked first and rolled back if it breaks something.`,
   args: exactly("<number>"),
@@ -89,6 +89,6 @@ async function textOf(client: Client, number: string): Promise<string> {
 
 function configOf(text: string): MachineConfig {
   const { config } = parseConfig(text);
-  if (!config) throw new Error("Cannot read the configuration: it has invalid values");
+  if (!config) throw new Error("Cannot read the configuration: it contains invalid values");
   return config;
 }

@@ -29,8 +29,8 @@ export const configInfoCommand = command({
     if (encode) return session.out.write(encode(info));
     session.out.table([
       ["Current context:", context],
-      ["Nodes:", nodes.join(", ") || "not defined"],
-      ["Endpoints:", endpoints.join(", ") || "not defined"],
+      ["Nodes:", nodes.join(", ") || "not set"],
+      ["Endpoints:", endpoints.join(", ") || "not set"],
       ...crt ? [["Roles:", info.roles.join(", ")]] : [],
       ...crt ? [["Certificate expires:", `${info.certTTL} (${info.certNotAfter})`]] : [],
     ], 1);

@@ -104,7 +104,7 @@ function refuseExisting(path: string, error: unknown): never {
 export function insidePath(root: string, name: string): string {
   const path = normalize(join(root, name));
   if (path === root || path.startsWith(join(root, sep))) return path;
-  throw new Error(`Cannot extract "${name}": it is outside of the target directory`);
+  throw new Error(`Cannot extract "${name}": it is outside the target directory`);
 }
 
 /**

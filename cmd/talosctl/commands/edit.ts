@@ -78,7 +78,9 @@ async function editOne(
   let unsaved = false;
   try {
     const before = await textToChange(config, mode);
-    const subject = before === config.text ? config.node : `${config.node} for the next boot`;
+    const subject = before === config.text
+      ? config.node
+      : `${config.node} (saved for the next boot)`;
     let text = before;
     for (let fault: string | undefined;;) {
       const edited = await openEditor(session, path, editorHeader(subject, fault), text);
@@ -148,7 +150,7 @@ const END =
  * before.
  */
 export function editorHeader(node: string, fault?: string): string {
-  const lines = [`Editing the machine configuration of node ${node}`];
+  const lines = [`Editing the machine configuration for node ${node}`];
   if (fault !== undefined) {
     lines.push("Your changes were not applied:", ...fault.trimEnd().split("\n"));
   }
@@ -214,7 +216,9 @@ Examples:
     const steps = await readPatches([...patch, ...named]);
     const client = await session.changingClient();
     const textOf = async (running: NodeConfig | undefined) => {
-      if (!running) throw new Error("Cannot patch a configuration that could not be read");
+      if (!running) {
+        throw new Error("Cannot apply the patch: the node's configuration could not be read");
+      }
       return applyPatch(await textToChange(running, mode), steps);
     };
     const patchOne = async (name: string, mode: ApplyMode) => {

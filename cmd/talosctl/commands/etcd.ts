@@ -25,7 +25,7 @@ const membersCommand = tableCommand({
 });
 
 const leaveCommand = command({
-  summary: "Take nodes out of the etcd cluster and erase their etcd data",
+  summary: "Remove nodes from the etcd cluster and erase their etcd data",
   async run(_flags, session: Session) {
     const client = await session.changingClient();
     // The last two members must not leave at the same time, because the cluster could lose its
@@ -35,7 +35,7 @@ const leaveCommand = command({
 });
 
 const forfeitCommand = command({
-  summary: "Hand etcd leadership over to another member",
+  summary: "Transfer etcd leadership to another member",
   async run(_flags, session: Session) {
     await (await session.changingClient()).unary(MachineService.method.etcdForfeitLeadership, {});
   },
@@ -45,7 +45,7 @@ const removeCommand = command({
   summary: "Remove a failed member from etcd",
   description: `Remove a failed member from etcd
 
-This is for a member that cannot leave by itself, because its node is down or cut off from etcd.
+This is for a member that cannot leave on its own because its node is down or cut off from etcd.
 Run it on a healthy control plane node. For a working member, use 'talosctl etcd leave', which also
 stops etcd and erases its data.`,
   args: exactly("<hostname>"),

@@ -27,7 +27,7 @@ export const eventsCommand = tableCommand({
       "start with this many recent events, or -1 for all of them",
     ),
     duration: flag.duration(
-      "start with the events from this long ago, such as 10m",
+      "include past events newer than this duration, such as 10m",
     ),
     since: flag.string("start after the event with this ID"),
   },

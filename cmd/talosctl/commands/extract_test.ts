@@ -99,7 +99,7 @@ Deno.test("extractTarGz() fails for an incomplete archive", async () => {
 
 for (const name of ["../x", "a/../../x", "/../x", "../rx"]) {
   Deno.test(`insidePath() rejects "${name}", which is outside of the target`, () => {
-    assert.throws(() => insidePath("/r", name), /outside of the target/);
+    assert.throws(() => insidePath("/r", name), /outside the target/);
   });
 }
 

@@ -58,7 +58,7 @@ Examples:
     const { host, out } = session;
     const { withoutSecrets } = flags;
     if (withoutSecrets && !["", "/dev/null"].includes(flags.output)) {
-      throw new UsageError("--without-secrets writes nothing, so it cannot be used with --output");
+      throw new UsageError("--output cannot be used with --without-secrets, which writes no files");
     }
     const skipped = withoutSecrets ? new Map<string, string>() : undefined;
     const path = session.selection.subjectFolder();
@@ -221,8 +221,8 @@ async function writeFolder(
   }
   if (age.length === 0) {
     const names = ["secrets.yaml", ...Object.keys(secretPatchFiles(folder))];
-    const each = names.length > 1 ? " of each" : "";
-    out.note(`git ignores ${names.join(", ")}: keep a backup copy${each}, or use SOPS encryption`);
+    const them = names.length > 1 ? "them" : "it";
+    out.note(`git will not track ${names.join(", ")}: back ${them} up, or use SOPS encryption`);
   }
 }
 

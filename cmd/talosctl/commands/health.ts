@@ -27,7 +27,7 @@ const EXAMINED: ExamineOptions = { nodes: [], probes: true, workloads: "kube-sys
 export const healthCommand = command({
   description: `Wait until the cluster is healthy
 
-Waits until every health check passes and 'talosctl why' finds no serious problem, and shows what it
+Waits until every health check passes and 'talosctl why' finds no serious problems. Shows what it
 is waiting for. Workloads outside kube-system are not checked.`,
   flags: {
     ...MEMBER_FLAGS,

@@ -58,7 +58,7 @@ nodes are upgraded one at a time.
 Examples:
   talosctl upgrade --nodes 10.0.0.5 --image ${imagePrefix()}/installer:v0.6.0`,
   flags: {
-    image: flag.string("installer image of the new release", { short: "i" }),
+    image: flag.string("installer image for the new release", { short: "i" }),
     preserve: flag.boolean("keep the EPHEMERAL partition (/var), including the etcd data", {
       short: "p",
       fallback: true,
@@ -144,7 +144,7 @@ Examples:
       action: "reset",
       // Not "ready": a control plane without its data may need a bootstrap first.
       end: reboot && keepsConfig ? "booted" : "stopped",
-      remark: ` and will end with a ${reboot ? "reboot" : "shutdown"}`,
+      remark: `; the node will ${reboot ? "reboot" : "shut down"} when it finishes`,
       send: (nodes) => nodes.unaryEach(MachineService.method.reset, request),
     };
     await stopAtOnce(session, client, order, flags);

@@ -17,7 +17,7 @@ import { testRoutes } from "../testing/machine.ts";
 /** Nothing listens here, as on a node that reboots. */
 const REBOOTING = "127.0.0.1:1";
 
-const RESET = "the reset has started and will end with a shutdown\n";
+const RESET = "the reset has started; the node will shut down when it finishes\n";
 
 /** The answer that the user types on a terminal. Undefined without a terminal. */
 let answer: string | undefined;

@@ -9,19 +9,21 @@ import { containerScope } from "../nodes/containers.ts";
 
 /** The flag `--boot`. */
 export const BOOT_FLAG = flag.int(
-  "show logs from an earlier boot: -1 for the previous one, -2 for the one before that",
+  "show logs from a previous boot: -1 for the last one, -2 for the one before that",
 );
 
 /** @throws {UsageError} if `--boot` is positive, or is combined with one of the `others` */
 export function checkBoot(boot: number, others: Readonly<Record<string, boolean>>): void {
   if (boot > 0) {
     throw new UsageError(
-      `Cannot use --boot ${boot}: earlier boots have negative numbers, such as --boot -1`,
+      `Cannot use --boot ${boot}: use a negative number for a previous boot, such as --boot -1`,
     );
   }
   const [other] = Object.keys(others).filter((name) => others[name]);
   if (boot === 0 || other === undefined) return;
-  throw new UsageError(`Cannot use --${other} with --boot: it only applies to the current boot`);
+  throw new UsageError(
+    `--${other} only applies to the current boot, so it cannot be used with --boot`,
+  );
 }
 
 export const logsCommand = command({

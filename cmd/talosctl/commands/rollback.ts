@@ -39,7 +39,7 @@ Multiple nodes are rolled back one at a time, in the order given in --nodes.`,
       action: "rollback",
       effect: { kind: "drain", stopsEtcd: true },
       neverUndoes: true,
-      resumeAdvice: "to continue, select only the nodes that still run the unwanted release, " +
+      resumeAdvice: "to continue, select only the nodes that have not been rolled back yet, " +
         "because a second rollback undoes the first",
       skipWorkloadCheck,
       timeoutMs,

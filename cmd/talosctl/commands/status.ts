@@ -12,7 +12,7 @@ export const statusCommand = tableCommand({
 Prints one row for each node in the cluster, or in --nodes if given. This works even while
 Kubernetes is down.
 
-Run 'talosctl why' to have the problems explained. Both commands use the same exit statuses, but
+Run 'talosctl why' for details on each problem. Both commands use the same exit statuses, but
 this one never starts a test pod, and always exits with status 2 if it reports "no quorum".`,
   async run(_flags, session: Session) {
     const client = await session.clusterClient();
@@ -32,7 +32,10 @@ this one never starts a test pod, and always exits with status 2 if it reports "
     for (const note of [...notes, ...uncheckedLines(unchecked)]) session.out.note(note);
     const { length } = failingWorkloads(pods?.faults ?? []);
     if (length > 0) {
-      session.out.note(`Failing workloads and other objects: ${length}; see "talosctl why".`);
+      const failing = length === 1
+        ? "1 workload or other object is"
+        : `${length} workloads or other objects are`;
+      session.out.note(`${failing} failing; see "talosctl why".`);
     }
     const lacksQuorum = nodes.some(({ etcd }) => etcd === "no quorum");
     if (lacksQuorum || diagnosis.causes.some(isSerious)) throw new ExitStatus(HAS_PROBLEM);

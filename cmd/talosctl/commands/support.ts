@@ -25,11 +25,11 @@ It covers the whole cluster unless you pass --nodes.`,
         short: "w",
         fallback: 8,
       }),
-      verbose: flag.boolean("print each node's name as it is collected", { short: "v" }),
+      verbose: flag.boolean("print each node's name while collecting its data", { short: "v" }),
     },
     async run({ output, force, numWorkers, verbose }, session: Session) {
       if (numWorkers < 1) {
-        throw new UsageError(`--num-workers must be at least 1, but is ${numWorkers}`);
+        throw new UsageError(`--num-workers must be at least 1 (got ${numWorkers})`);
       }
       if (/\.zip$/i.test(output)) {
         throw new UsageError(
@@ -90,7 +90,7 @@ async function chosenNodes(session: Session, client: Client): Promise<readonly s
 
 function configWarning({ errors }: NodeReport): string | undefined {
   const reason = errors.get("config");
-  return reason && `Cannot read the configuration: ${reason}; without it, ` +
+  return reason && `Cannot read the configuration: ${reason}; as a result, ` +
       "only secrets in a recognizable format are removed from the logs";
 }
 

@@ -15,7 +15,7 @@ const FLAGS = {
   remove: flag.list("nodes to remove from the cluster and erase, by host, node name or address"),
   downgrade: flag.boolean("allow a kubernetesVersion older than the running one"),
   force: flag.boolean(
-    "continue even if an earlier rollout may have broken the cluster, the change conflicts " +
+    "continue even if a previous rollout may have broken the cluster, the change conflicts " +
       "with another node, or a Kubernetes downgrade fails its checks",
   ),
   skipWorkloadCheck: SKIP_WORKLOAD_CHECK,
@@ -123,12 +123,14 @@ async function withFolder(
     const [host = "", fingerprint] = text.split(/=(.*)/);
     if (fingerprint === "") throw new UsageError(`--new ${text}: the fingerprint is empty`);
     if (selected.includes(host)) return [host, fingerprint ?? ""];
-    const where = flags.nodesFilter ? "--nodes-filter selects" : `${folder.path} has`;
-    throw new UsageError(`--new: ${where} no host "${host}"${didYouMean(host, selected)}`);
+    const where = flags.nodesFilter ? "selected by --nodes-filter" : `listed in ${folder.path}`;
+    throw new UsageError(`--new: host "${host}" is not ${where}${didYouMean(host, selected)}`);
   }));
   for (const name of flags.promote) {
     if (folder.nodes.some(({ host, role }) => host === name && role === "control-plane")) continue;
-    throw new UsageError(`--promote: ${folder.path} has no control plane node "${name}"`);
+    throw new UsageError(
+      `--promote: "${name}" is not listed as a control plane node in ${folder.path}`,
+    );
   }
   using nodes = new (await import("../sync/nodes.ts")).Nodes(session, folder);
   await nodes.logIn();

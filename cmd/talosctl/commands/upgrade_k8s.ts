@@ -35,7 +35,7 @@ You can also downgrade by at most one minor version. The kubelets are then downg
       "continue even if the new version removes APIs, flags or fields that are in use, or " +
         "images would lose their pinned digests",
     ),
-    from: flag.string("Kubernetes version that the cluster runs now", {
+    from: flag.string("Kubernetes version that the cluster is currently running", {
       shownFallback: "detected automatically",
     }),
     output: RESULT_OUTPUT,
@@ -94,7 +94,7 @@ You can also downgrade by at most one minor version. The kubelets are then downg
     const result = await rollout.run(intent, async () => {
       const nodes = await clusterNodes(rollout.members());
       await changeKubernetes(changing, nodes, options).catch(stopAtSkippedNodes);
-      return `Kubernetes is at version ${to}, and the health checks passed`;
+      return `Kubernetes is now at version ${to}, and the health checks passed`;
     });
     printResult(session.out, result);
   },

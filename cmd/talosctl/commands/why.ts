@@ -41,16 +41,16 @@ function probedOn(reports: readonly NodeReport[], name: string): NodeReport[] {
   return reports.filter(({ answer }) => answer?.probed.includes(name));
 }
 
-/** Returns the lines that say what was checked, to qualify "No known problem". */
+/** Returns the lines that say what was checked, to qualify "No problems found". */
 function checkedLines({ reports, pods, unchecked }: Examination): string[] {
   const tried = Object.entries(PROBED).filter(([name]) => probedOn(reports, name).length > 0)
     .map(([, text]) => text);
   const objects = pods?.checked.includes("allKinds")
-    ? "workload, Job, Service or PVC"
-    : "Deployment, StatefulSet or DaemonSet";
+    ? "workloads, Jobs, Services or PVCs"
+    : "Deployments, StatefulSets or DaemonSets";
   return [
-    "Checked: network, time, disks, images, services, certificates, etcd, add-ons and the Node.",
-    ...pods && unchecked.length === 0 ? [`No ${objects} is failing.`] : [],
+    "Checked: network, time, disks, images, services, certificates, etcd, add-ons and node status.",
+    ...pods && unchecked.length === 0 ? [`No ${objects} are failing.`] : [],
     ...tried.length > 0 ? [`Probed: ${tried.join(", ")}.`] : [],
   ];
 }
@@ -99,7 +99,7 @@ The exit status is 2 if there is a serious problem, 1 on error or if a check cou
 otherwise. Problems that are minor or have only just appeared don't count as serious.`,
   flags: {
     all: flag.boolean(
-      "explain every cause, and exit with status 2 for minor and new problems too",
+      "explain every cause, and exit with status 2 even for minor or new problems",
       {
         short: "a",
       },
@@ -161,9 +161,9 @@ function verdictLines(examination: Examination): string[] {
   if (unchecked.some(blocksAllClear)) {
     return [`No serious problems found on ${asked}, but some checks could not run.`];
   }
-  if (diagnosis.causes.length > 0) return [`Only minor or new problems on ${asked}.`];
-  if (reports.every(isTalos)) return [`No known problem on ${asked}.`];
-  return [...checkedLines(examination), `No known problem on ${asked}.`];
+  if (diagnosis.causes.length > 0) return [`Only minor or new problems found on ${asked}.`];
+  if (reports.every(isTalos)) return [`No problems found on ${asked}.`];
+  return [...checkedLines(examination), `No problems found on ${asked}.`];
 }
 
 async function examineTarget(session: Session, isInMaintenance: boolean): Promise<Examination> {

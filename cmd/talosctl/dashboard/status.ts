@@ -30,6 +30,6 @@ export function statusLines(nodes: readonly NodeStatus[], { columns, rows }: Siz
   const lines = text().map((line, at) => [span(` ${line}`, styles[at])]);
   const hidden = nodes.length - shown.length;
   return hidden > 0
-    ? [...lines, [span(` and ${hidden} more (the status command lists them all)`, "dim")]]
+    ? [...lines, [span(` and ${hidden} more (see "talosctl status")`, "dim")]]
     : lines;
 }

@@ -51,7 +51,7 @@ export function diagnosisLines({ nodes, causes }: Diagnosis, { all = false } = {
     ...row("To do", problemType(cause.code).isHistory ? [] : [cause.remedy], WORD_OR_QUOTATION),
   ]);
   const others = causes.filter((cause) => !shown.includes(cause)).map((cause) =>
-    `  ${heading(cause)}${cause.confirmed ? "" : ", new"}`
+    `  ${heading(cause)}${cause.confirmed ? "" : " (new)"}`
   );
   if (others.length > 0) blocks.push(["Other problems (use --all for details):", ...others]);
   return blocks.flatMap((block, at) => at === 0 ? block : ["", ...block]).map(printable);

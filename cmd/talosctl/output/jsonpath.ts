@@ -20,7 +20,7 @@ export function compileTemplate(template: string): Select {
   } catch (error) {
     throw new UsageError(
       `Cannot parse the --output template "${template}": ${messageOf(error)}; ` +
-        "a valid example is jsonpath='{.metadata.id}'",
+        "use a template such as jsonpath='{.metadata.id}'",
     );
   }
 }

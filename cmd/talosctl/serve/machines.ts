@@ -78,13 +78,13 @@ export class Machines {
     );
     if (installed) {
       const detail = "boot request ignored so that the machine boots from disk; " +
-        "if its disk is empty, restart serve";
+        "if the disk is empty, restart 'talosctl serve'";
       this.show(installed.mac, installed.state!, detail);
     } else if (!this.isNamed(mac)) {
       this.show(
         mac,
         "ignored",
-        "unknown MAC address; to boot this machine, add it to data.macAddr or --mac",
+        "unknown MAC address; to boot this machine, add the address to data.macAddr or --mac",
       );
     }
     return !installed && this.isNamed(mac);
@@ -145,7 +145,7 @@ export class Machines {
     machine.address = address;
     if (answer === "configured") {
       const more = state === "booting"
-        ? "; if it was installed earlier, reboot it to boot from disk"
+        ? "; if it is already installed, restart it so that it boots from disk"
         : "";
       return this.show(mac, "configured", `the node at ${address} is already configured${more}`);
     }
@@ -155,8 +155,8 @@ export class Machines {
       ? ""
       : ip === address
       ? `; run "talosctl sync --new ${host}"`
-      : `; its address is ${address}, but topf.yaml says ${ip}: correct one of them`;
-    this.show(mac, "waiting", `${answer.disks.join(", ") || "no disk"}${next}`);
+      : `; the machine is at ${address}, but topf.yaml lists ${ip}: make the addresses match`;
+    this.show(mac, "waiting", `${answer.disks.join(", ") || "no disks found"}${next}`);
   }
 
   #addresses({ mac, address }: Machine): string[] {

@@ -49,7 +49,7 @@ Deno.test("Machines does not advise sync when another machine has the address", 
   machines.locate(MAC, "10.0.0.9");
   await poll({ "10.0.0.9": WAITING });
   assert.equal(lines.length, 1);
-  assert.match(lines[0]!, /its address is 10.0.0.9, but topf.yaml says 10.0.0.5/);
+  assert.match(lines[0]!, /the machine is at 10.0.0.9, but topf.yaml lists 10.0.0.5/);
 });
 
 Deno.test("Machines says once that a machine is stuck", async () => {

@@ -27,7 +27,7 @@ export async function serve(
   const { port, bootPort, boot } = flags;
   for (const [flag, value] of Object.entries({ "--port": port, "--boot-port": bootPort })) {
     if (value < 1 || value > 65535) {
-      throw new UsageError(`${flag} must be between 1 and 65535, but is ${value}`);
+      throw new UsageError(`${flag} must be between 1 and 65535 (got ${value})`);
     }
   }
   if (boot && port === bootPort) {
@@ -62,11 +62,11 @@ export async function serve(
   using _registry = await serveHttp(address, port, (request, peer) => {
     if (request.url.includes("/installer/blobs/")) machines.pullsInstaller(peer);
     return handle(request);
-  }, identity.tls).catch(portError("TCP", "choose another with --port"));
+  }, identity.tls).catch(portError("TCP", "choose another port with --port"));
   // Firmware cannot check a certificate, so the kernel is served on a second port without TLS.
   using _kernel = boot
     ? await serveHttp(address, bootPort, (request, peer) => bootResponse(server, request, peer))
-      .catch(portError("TCP", "choose another with --boot-port"))
+      .catch(portError("TCP", "choose another port with --boot-port"))
     : undefined;
   await using _boot = boot
     ? await serveBoot(server, address).catch(
@@ -97,7 +97,7 @@ export async function serve(
   }
   out.note(
     `serving images at https://${address}:${port} (press Ctrl-C to stop); ` +
-      "a node will need them again if its /var is erased",
+      "a node will need these images again if its /var is erased",
   );
   const whom = flags.any ? "all machines" : [...machines.named.keys()].join(", ");
   if (boot) {
@@ -156,7 +156,7 @@ function portError(protocol: string, otherwise: string) {
   return (cause: Error & { code?: string; port?: number }): never => {
     const reason = {
       EACCES: "this requires root; use sudo",
-      EADDRINUSE: "another process is using it; stop that process",
+      EADDRINUSE: "the port is in use; stop the process that is using it",
     }[cause.code ?? ""];
     if (!reason) throw cause;
     throw new Error(`Cannot listen on ${protocol} port ${cause.port}: ${reason}, or ${otherwise}`);

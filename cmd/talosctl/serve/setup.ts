@@ -23,7 +23,9 @@ export function namedMachines(macs: readonly string[], nodes: readonly FolderNod
         ? "expected a MAC address such as 52:54:00:12:34:56"
         : named.get(mac) && `already used by ${named.get(mac)!.host}`;
       const field = node ? `data.macAddr for ${node.host}` : "--mac";
-      if (fault) throw new UsageError(`${field} is ${JSON.stringify(value)}: ${fault}`);
+      if (fault) {
+        throw new UsageError(`invalid value ${JSON.stringify(value)} in ${field}: ${fault}`);
+      }
       named.set(mac, node);
     }
   }

@@ -8,9 +8,9 @@ const node = (host: string, macAddr?: unknown) =>
 Deno.test("namedMachines() reads each notation, and names a wrong or repeated address", () => {
   const named = namedMachines(["52-54-00-AA-00-01"], [node("a", ["5254.00aa.0002"]), node("b")]);
   assert.deepEqual([...named.keys()], ["52:54:00:aa:00:01", "52:54:00:aa:00:02"]);
-  assert.throws(() => namedMachines(["52:54"]), /--mac is "52:54": expected/);
+  assert.throws(() => namedMachines(["52:54"]), /invalid value "52:54" in --mac: expected/);
   const twice = ["a", "b"].map((host) => node(host, "525400aa0002"));
-  assert.throws(() => namedMachines([], twice), /data.macAddr for b .*: already used by a/);
+  assert.throws(() => namedMachines([], twice), /data.macAddr for b: already used by a/);
 });
 
 Deno.test("ownAddress() prefers the network of the nodes, and does not guess", () => {

@@ -82,7 +82,9 @@ export class NodeReport {
           const { metadata, spec } = message.resource ?? {};
           if (!metadata) continue;
           const text = this.deps.secrets.addConfig(new TextDecoder().decode(spec?.yaml));
-          if (text === undefined) throw new Error("this talosctl cannot parse the configuration");
+          if (text === undefined) {
+            throw new Error("this version of talosctl cannot parse the configuration");
+          }
           this.#add(`config/${fileName(metadata.id)}.yaml`, text);
         }
       });

@@ -25,7 +25,7 @@ export async function addContainer(
   }
   if (!endpoint) {
     throw refusal(
-      "its Kubernetes endpoint is only reachable from its single node; recreate it with --blank",
+      "other nodes could not reach its Kubernetes endpoint; recreate the cluster with --blank",
     );
   }
   if (nodes.length >= MAX_NODES) throw refusal(`it already has the maximum of ${MAX_NODES} nodes`);

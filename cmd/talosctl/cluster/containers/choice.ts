@@ -23,13 +23,13 @@ export async function chooseProvisioner(facts: ChoiceFacts): Promise<Provisioner
   if (hostFault === undefined) {
     return {
       provisioner: "container",
-      note: "No hardware acceleration, so using containers. For emulated VMs, " +
+      note: "Using containers because hardware acceleration is unavailable. For emulated VMs, " +
         "use --provisioner qemu.",
     };
   }
   return {
     provisioner: "qemu",
-    note: "No hardware acceleration, so using emulated VMs, which are slow. " +
+    note: "Using slow, emulated VMs because hardware acceleration is unavailable. " +
       `Containers are not an option: ${hostFault}.`,
   };
 }

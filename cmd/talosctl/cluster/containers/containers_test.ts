@@ -28,7 +28,7 @@ Deno.test("hostFault() names what the host lacks, and how to get it", () => {
   const cases: [Partial<HostFacts>, RegExp][] = [
     [{ system: "darwin" }, /need a Linux/],
     [{ release: "5.4.0-1" }, /need Linux 5\.14 or later/],
-    [{ uid: 1000 }, /need root; .* sudo/],
+    [{ uid: 1000 }, /require root privileges; .* sudo/],
     [{ hasProgram: (name) => name !== "ip" }, /^ip is missing; .*apt-get install iproute2/],
     [file("mounts", "cgroup2 /sys/fs/cgroup cgroup2 ro 0 0\n"), /cgroup v2 is not mounted/],
     [file("max_user_namespaces", "0\n"), /user namespaces are disabled/],
@@ -80,13 +80,16 @@ Deno.test("chooseProvisioner() takes containers instead of emulated machines, if
   };
   const chosen = await chooseProvisioner(facts);
   assert.equal(chosen.provisioner, "container");
-  assert.match(chosen.note ?? "", /using containers\. For emulated VMs, use --provisioner qemu/);
+  assert.match(
+    chosen.note ?? "",
+    /Using containers .*\. For emulated VMs, use --provisioner qemu/,
+  );
   for (const other of [{ needsMachines: true }, { isEmulated: async () => false }]) {
     assert.deepEqual(await chooseProvisioner({ ...facts, ...other }), { provisioner: "qemu" });
   }
   const slow = await chooseProvisioner({ ...facts, hostFault: "containers need root" });
   assert.equal(slow.provisioner, "qemu");
-  assert.match(slow.note ?? "", /using emulated VMs, .*: containers need root/);
+  assert.match(slow.note ?? "", /Using slow, emulated VMs .*: containers need root/);
 });
 
 Deno.test("parentGroup() returns the nearest group that passes on controllers, or the own", () => {

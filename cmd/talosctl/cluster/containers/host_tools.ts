@@ -64,7 +64,7 @@ export function hostFault(
   if ((major - OLDEST_LINUX[0] || minor - OLDEST_LINUX[1]) < 0) {
     return `containers need Linux ${OLDEST_LINUX.join(".")} or later; update the kernel`;
   }
-  if (uid !== 0) return "containers need root; run the command with sudo";
+  if (uid !== 0) return "containers require root privileges; run the command with sudo";
   const capabilities = /^CapEff:\s*(\w+)/m.exec(read("/proc/self/status") ?? "")?.[1] ?? "0";
   const hasAllUsers = /^\s*0\s+0\s+4294967295\s*$/.test(read("/proc/self/uid_map") ?? "");
   if (!hasAllUsers || !(BigInt(`0x${capabilities}`) & CAP_SYS_ADMIN)) {

@@ -58,7 +58,9 @@ export class Containers {
   readonly #network: ClusterNetwork;
 
   constructor(directory: string, readonly state: ClusterState) {
-    if (!state.containers) throw new TypeError(`Cannot use "${directory}": it has no containers`);
+    if (!state.containers) {
+      throw new TypeError(`Cannot use "${directory}": it is not a container cluster`);
+    }
     this.directory = resolve(directory);
     this.#network = state.containers.network;
   }

@@ -42,7 +42,7 @@ export async function unpackImage(source: string, directory: string): Promise<vo
   if (createHash("sha256").update(bytes).digest("hex") !== findPart(manifest, SQUASHFS).sha256) {
     throw new ManifestError(
       `Cannot verify ${SQUASHFS}: its SHA-256 does not match manifest.json; ` +
-        "download or build the image again",
+        "re-download or rebuild the image",
     );
   }
   const root = join(directory, UNPACKED.root);
