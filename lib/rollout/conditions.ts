@@ -71,7 +71,7 @@ export async function conditionFault(
   if (invalid !== undefined) return invalid;
   try {
     const type = await kube.typeOf(apiVersion, kind, call);
-    if (!type) return `the API server has no kind ${kind} in ${apiVersion}`;
+    if (!type) return `the API server does not serve the kind ${kind} in ${apiVersion}`;
     const select = {
       ...namespace && { namespace },
       ...name && { fieldSelector: `metadata.name=${name}` },

@@ -18,7 +18,7 @@ Deno.test("conditionFault() requires an expression of all objects, and a named o
   assert.equal(await faultOf({ expression: "object.status.state != ''" }), undefined);
   assert.equal(await faultOf({ expression: "false" }, []), undefined);
   assert.equal(await faultOf({ name: "data" }, []), "Volume data does not exist");
-  assert.match(`${await faultOf({ kind: "Volum" })}`, /has no kind Volum/);
+  assert.match(`${await faultOf({ kind: "Volum" })}`, /does not serve the kind Volum/);
   assert.match(`${await faultOf({ kind: "Secret" })}`, /Secrets cannot be used/);
 });
 

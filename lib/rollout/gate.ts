@@ -81,7 +81,7 @@ export function lossText(
   const id = workloadId(workload);
   if (workload.ready >= needed) {
     return workload.refusal === ""
-      ? `a pod of ${id} has just restarted`
+      ? `a pod in ${id} has just restarted`
       : `${id} cannot create new pods: ${quoted(workload.refusal)}`;
   }
   const head = `${id} has ${workload.ready} of ${needed} pods ready`;

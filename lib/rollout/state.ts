@@ -35,7 +35,7 @@ const MAX_REASONS_LENGTH = 200;
 /** The conditions of a working node. Each key is the message for an unmet condition. */
 const CONDITIONS: Readonly<Record<string, (state: NodeState) => unknown>> = {
   "the node is not responding": answers,
-  "its etcd member is not healthy yet": (state) => !state.isControlPlane || hasQuorum(state),
+  "the etcd member is not healthy yet": (state) => !state.isControlPlane || hasQuorum(state),
   [NOT_READY]: ({ machine }) => machine?.status?.ready,
   [NOT_REGISTERED]: ({ listed }) => listed,
   "the Node is not Ready": ({ listed }) => listed?.ready,

@@ -202,7 +202,7 @@ containerTest("a control plane and a worker leave with a reset, and join again",
 containerTest("upgrade-k8s replaces each component on three control planes in turn", async () => {
   const output = await cluster.talosctl(FIRST, "upgrade-k8s", "--wait-timeout", "5m");
   const inTurn = CONTROL_PLANE.flatMap(({ name }) => MASTERS.map(() => name));
-  assert.deepEqual(output.match(/[\w-]+(?= pod update$)/gm), inTurn, output);
+  assert.deepEqual(output.match(/[\w-]+(?= pod to be updated$)/gm), inTurn, output);
   const tags = (images: string) => images.match(/(?<=:v)[\d.]+/g);
   for (const component of [...CONTROL_PLANE, PROXY]) {
     const images = await cluster.kubectl.print([

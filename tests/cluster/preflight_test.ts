@@ -44,7 +44,7 @@ containerTest("patch refuses a taint that strands a Deployment, also in a dry ru
 
 containerTest("patch refuses the control plane's host name for a worker", async () => {
   const { code, stderr } = await patchWorker({ network: { hostname: cluster.node(MASTER).name } });
-  assert.match(stderr, /would get the name \S+, which 10\.0\.2\.15 already has; .* --force/);
+  assert.match(stderr, /would get the name \S+, which 10\.0\.2\.15 already uses; .* --force/);
   assert.equal(code, 1);
 }, { size: "long" });
 

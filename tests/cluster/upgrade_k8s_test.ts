@@ -229,7 +229,7 @@ containerTest(
 
 containerTest(`upgrade-k8s reaches ${SECOND} although it is killed three times`, async () => {
   for (
-    const killAt of [/on trial, waiting/, /^upgrading the kube-proxy/, /waiting for node update/]
+    const killAt of [/on trial, waiting/, /^upgrading the kube-proxy/, /the kubelet to be updated/]
   ) {
     await upgrade([FIRST, SECOND], { killAt });
   }
@@ -240,7 +240,7 @@ containerTest(`upgrade-k8s reaches ${SECOND} although it is killed three times`,
 containerTest("upgrade-k8s refuses a removed flag and a requested API", async () => {
   await cluster.kubectl.get("servicecidrs.v1beta1.networking.k8s.io");
   const error = String(await upgrade([SECOND, THIRD]).catch((error) => error));
-  assert.match(error, /servicecidrs in networking\.k8s\.io\/v1beta1 are removed in 1\.37/);
+  assert.match(error, /servicecidrs in networking\.k8s\.io\/v1beta1 will be removed in 1\.37/);
   assert.match(error, /10\.0\.2\.16: machine\.kubelet\.extraArgs\.boot-id-file: /);
 }, LONG);
 

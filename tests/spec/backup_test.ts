@@ -170,7 +170,7 @@ test("backups in a bucket", async (t) => {
     await refused(/already exists/, "verify", "-i", "key", "--secrets-out", "secrets.yaml");
     await refused(/has no backup named "other"/, "verify", "other");
     await refused(/--identity is required/, "verify");
-    await refused(/no valid AGE-SECRET-KEY/, "verify", "-i", "secrets.yaml");
+    await refused(/not contain a valid AGE-SECRET-KEY/, "verify", "-i", "secrets.yaml");
     await ageKey("wrong");
     await refused(/not encrypted for any of the keys in "wrong"/, "verify", "-i", "wrong");
   });
@@ -292,7 +292,7 @@ test("backups in a bucket", async (t) => {
           ...flags,
         )).stderr;
       };
-      assert.match(await restore(await testPki()), /If they were erased, .*sync --new/);
+      assert.match(await restore(await testPki()), /If they were wiped, .*sync --new/);
       assert.match(await restore(pki), /may have newer data: 10\.0\.0\.9/);
       const text = await restore(pki, "--skip-unreachable");
       assert.match(text, /"kubectl delete node w"\n.*10\.0\.0\.9 is not responding/);

@@ -308,7 +308,7 @@ testUnless(missing, "talosctl patch changes only the affected line on every node
   assert.deepEqual(run, {
     code: 0,
     stdout: "patched mc on node 10.0.0.2\npatched mc on node 10.0.0.3\n",
-    stderr: "10.0.0.2: odd\n10.0.0.3: odd\nDone: 2 nodes completed, " +
+    stderr: "10.0.0.2: odd\n10.0.0.3: odd\nDone: finished on 2 nodes, " +
       "and the health checks passed.\n",
   });
   assert.deepEqual(
@@ -439,7 +439,10 @@ Deno.test("talosctl patch --dry-run shows the diff and the reason for a rejectio
   });
   const refused = await it.run(["patch", "mc", "--dry-run", "-p", PATCH.replace("xyz", "refused")]);
   assert.equal(refused.code, 1);
-  assert.match(refused.stderr, /\n10\.0\.0\.2: would be refused: this node keeps nothing\n$/);
+  assert.match(
+    refused.stderr,
+    /\n10\.0\.0\.2: the change would be rejected: this node keeps nothing\n$/,
+  );
   await Deno.writeTextFile("same.yaml", CONFIG);
   const same = await it.run(["apply-config", "--immediate", "--dry-run", "-f", "same.yaml"]);
   assert.deepEqual([same.code, same.stdout], [0, "10.0.0.2: no changes\n"]);
@@ -450,7 +453,7 @@ Deno.test("talosctl patch --try applies a change on trial, and apply-config --co
   await using it = await setUp(["10.0.0.2"]);
   const run = await it.run(["patch", "mc", "--try", "--timeout", "90s", "-p", PATCH]);
   assert.equal(run.code, 0);
-  assert.match(run.stderr, /to keep the change, run 'talosctl apply-config --confirm'/);
+  assert.match(run.stderr, /unless you run 'talosctl apply-config --confirm'/);
   assert.deepEqual(await it.run(["apply-config", "--confirm"]), {
     code: 0,
     stdout: "",

@@ -458,7 +458,7 @@ Deno.test("render --without-secrets lists the files that it skips, and validates
   );
   assert.deepEqual([code, stderr], [0, ""]);
   assert.deepEqual(stdout.trimEnd().split("\n"), [
-    "skipped all/secrets.yaml: it is in requiredPatches, but missing",
+    "skipped all/secrets.yaml: it is listed in requiredPatches but does not exist",
     "skipped all/login.yaml: it is encrypted",
     "skipped schematic.yaml: it is encrypted",
     "skipped worker/dns.yaml.tpl: it uses encrypted data",

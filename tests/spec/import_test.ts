@@ -128,7 +128,7 @@ Deno.test("gen cluster --import takes missing names and addresses from the flags
     "cp.yaml": controlPlane("machine: {network: {hostname: main}}"),
   };
   const flags = ["--control-planes", "main=192.0.2.11", "--workers", "w1=192.0.2.21,192.0.2.22"];
-  assert.match(await imported(home, files, ...flags), /- nas: the file has no IP address/);
+  assert.match(await imported(home, files, ...flags), /- nas: the file does not set an IP address/);
   assert.deepEqual((await clusterFile()).nodes, [
     { host: "main", ip: "192.0.2.11", role: "control-plane" },
     { host: "w1", ip: "192.0.2.21", role: "worker" },

@@ -175,8 +175,8 @@ Deno.test("talosctl plan and sync give a worker the keys only with --promote", a
     ["plan", 1, /is a worker; .* --promote w$/m],
     ["plan --new w", 1, /--promote w$/m],
     ["sync --yes", 1, /--promote w\nStopped: nothing was changed/],
-    [`plan --new w=${WRONG_KEY}`, 1, /not the one .* with the given fingerprint/],
-    [`sync --yes --new w=${WRONG_KEY} --promote w`, 1, /not the one .* with the given fingerprint/],
+    [`plan --new w=${WRONG_KEY}`, 1, /not the machine .* given fingerprint/],
+    [`sync --yes --new w=${WRONG_KEY} --promote w`, 1, /not the machine .* given fingerprint/],
     ["plan --promote w", 2, /1\. w: promote the worker to a control plane/],
   ];
   for (const [command, status, expected] of cases) {

@@ -34,14 +34,14 @@ const linkConfig = (address: string) =>
   document("LinkConfig", `name: eth0, addresses: [{address: ${address}}]`);
 
 const TAINT = "machine: {nodeTaints: {dedicated: 'storage:NoExecute'}}";
-const EVICTS = /^warning: this will evict 1 pod from w1, .*: Deployment shop\/web$/;
+const EVICTS = /^warning: this change will evict 1 pod from w1, .*: Deployment shop\/web$/;
 const STRANDS =
   /^refused: .* no node could run the pods for Deployment shop\/web; .*--skip-workload/;
 const CONTAINERD = /^warning: the new containerd settings on w1(, w2)? only /;
 const LOSES_PORT = /^warning: all hosts will lose access to TCP node port 30080 .* on w1(, w2)?$/;
 const RENAMED = /^warning: w1 will register as a new Node named \w+, /;
 const TAKES_ADDRESS =
-  /^refused: w1 would get the address 192\.0\.2\.7, which w2 already has; .* add --force$/;
+  /^refused: w1 would get the address 192\.0\.2\.7, which w2 already uses; .* add --force$/;
 const LOW_LIMIT = "machine: {sysctls: {fs.file-max: '100'}}";
 
 const ROWS: readonly Row[] = [
@@ -92,7 +92,7 @@ const ROWS: readonly Row[] = [
       targets: [["w1"]],
       answer: [
         RENAMED,
-        /^refused: w1 would get the name w2, which w2 already has; .* add --force$/,
+        /^refused: w1 would get the name w2, which w2 already uses; .* add --force$/,
       ],
     },
   ]),
@@ -101,7 +101,7 @@ const ROWS: readonly Row[] = [
     patch: "machine: {network: {hostname: w2}}",
     targets: [["w1"]],
     flags: ["--force"],
-    answer: [RENAMED, /^warning: w1 would get the name w2, which w2 already has$/],
+    answer: [RENAMED, /^warning: w1 would get the name w2, which w2 already uses$/],
   },
   ...[
     ["interfaces", (address: string) => eth0(`addresses: [${address}]`)] as const,
@@ -118,7 +118,7 @@ const ROWS: readonly Row[] = [
     base: { cp: document("Layer2VIPConfig", "name: 192.0.2.50, link: eth0") },
     patch: document("Layer2VIPConfig", "name: 192.0.2.50, $patch: delete"),
     targets: [["cp"]],
-    answer: [/^warning: this removes the address 192\.0\.2\.50 from cp; /],
+    answer: [/^warning: this change removes the address 192\.0\.2\.50 from cp; /],
   },
   {
     title: "a value with a validation warning",
@@ -144,8 +144,9 @@ const ROWS: readonly Row[] = [
 
 /** The messages of all checks in the table. Each pattern ends where the message does. */
 const MESSAGE = new RegExp(
-  "(this will evict|with the new labels|the new containerd|all hosts|\\S+ will register as|" +
-    "\\S+ would (get|all)|this removes|cannot (tell|check)|" +
+  "(this change will evict|with the new labels|the new containerd|all hosts|" +
+    "\\S+ will register as|" +
+    "\\S+ would (get|share)|this change removes|cannot (tell|check)|" +
     "machine\\.registries\\S+ no|cluster\\.proxy\\S+ its|Cannot apply).*",
 );
 
@@ -247,7 +248,7 @@ Deno.test("patch gives several nodes one name or address only with --force", asy
     const args = patchArgs(patch, cluster.w1, cluster.w2);
     for (const flags of [[], ["--dry-run"], ["--on-reboot"], ["--skip-trial"], ["--parallel"]]) {
       const { code, stderr, changed } = await run([...args, ...flags]);
-      assert.match(stderr, /would all have the (name x|address 192\.0\.2\.7); .* add --force/);
+      assert.match(stderr, /would share the (name x|address 192\.0\.2\.7); .* add --force/);
       assert.deepEqual([code, changed], [1, []]);
     }
     assert.equal((await run([...args, "--force"])).changed.length, 2);

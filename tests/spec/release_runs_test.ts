@@ -27,10 +27,10 @@ Deno.test("talosctl rollback waits for the reboot of each node when etcd is down
   const { code, stderr } = await cluster.run("rollback");
   assert.equal(code, 0, stderr);
   assert.deepEqual(
-    stderr.match(/\S+: (the rollback has started|v0\.6\.0 in slot B is running)/g),
+    stderr.match(/\S+: (the rollback has started|the node is running v0\.6\.0 in slot B)/g),
     cluster.nodes.flatMap(({ address }) => [
       `${address}: the rollback has started`,
-      `${address}: v0.6.0 in slot B is running`,
+      `${address}: the node is running v0.6.0 in slot B`,
     ]),
   );
 });
@@ -40,7 +40,10 @@ Deno.test("talosctl rollback stops at a node that starts the same release again"
   cluster.b.canSwitch = false;
   const { code, stderr } = await cluster.run("rollback");
   assert.equal(code, 1);
-  assert.match(stderr, /booted v0\.5\.0 in slot A again: the other release does not come up/);
+  assert.match(
+    stderr,
+    /running v0\.5\.0 in slot A after the reboot: the other release does not come up/,
+  );
   assert.match(stderr, /Stopped: .* a second rollback undoes the first/);
   assert.deepEqual(cluster.c.requests, []);
 });
@@ -51,7 +54,10 @@ Deno.test("talosctl rollback of one node returns at once, unless it is told to w
   const { stderr } = await cluster.run(`rollback -n ${b.address}`);
   assert.equal(stderr, `${b.address}: the rollback has started\n`);
   assert.deepEqual(b.requests, ["rollback"]);
-  assert.match((await cluster.run(`rollback --wait -n ${c.address}`)).stderr, /slot B is running/);
+  assert.match(
+    (await cluster.run(`rollback --wait -n ${c.address}`)).stderr,
+    /is running \S+ in slot B/,
+  );
 });
 
 Deno.test("talosctl rollback asks again while a budget refuses, and holds the drain", async () => {

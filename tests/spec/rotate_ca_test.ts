@@ -158,7 +158,7 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
     machineOnly.stdout,
     /these contexts: vpn\n.*config remove vpn"\n.*config new new-talosconfig"\n.*config merge /,
   );
-  assert.match(machineOnly.stdout, /not rotated:\n[^]* - etcd CA: .* with --kubernetes\n/);
+  assert.match(machineOnly.stdout, /not rotated:\n[^]* - etcd CA: .* use --kubernetes\n/);
   assert.deepEqual(config().cluster.ca, secrets.kubernetesCa);
   const done = await run("--dry-run=false", "--context", "test");
   assert.deepEqual([done.code, done.stderr], [0, DONE]);

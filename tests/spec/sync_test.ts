@@ -66,7 +66,7 @@ Deno.test("talosctl sync makes no call to a false server in maintenance mode", a
   await fails(/the fingerprint is empty/, "--yes", "--new", "cp=");
   await fails(/--nodes cannot be used with this command/, "--yes", "--new", "cp", "--nodes", ip);
   assert.deepEqual(calls, []);
-  const key = /with fingerprint (\S+)/.exec(await fails(/add --yes/, "--new", "cp"))?.[1];
+  const key = /\(fingerprint (\S+)\)/.exec(await fails(/add --yes/, "--new", "cp"))?.[1];
   assert.deepEqual(calls, ["problems"]);
   await fails(/cp: received\n[^]*Stopped/, "--yes", "--new", `cp=${key}`);
 });

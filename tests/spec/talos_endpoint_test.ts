@@ -61,7 +61,7 @@ Deno.test("talosctl suggests --endpoints for a node that it cannot reach directl
     [[first.address, first.name], [worker.address, worker.name]],
   );
   const reasonOf = (node: string) => client.failures.find((one) => one.node === node)?.reason ?? "";
-  assert.match(reasonOf(missing), /set --endpoints to an address at which you can reach/);
+  assert.match(reasonOf(missing), /set --endpoints to an address where you can reach/);
   assert.equal(reasonOf(second.address), "go away");
 });
 

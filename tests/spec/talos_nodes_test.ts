@@ -14,7 +14,7 @@ import { MixedCluster } from "./mixed_cluster.ts";
 import type { Run } from "./spec.ts";
 
 const RUNS_TALOS = /runs Talos v1\.12\.6/;
-const USE_TALOS = /runs Talos v1\.12\.6; use Talos' own talosctl for this/;
+const USE_TALOS = /runs Talos v1\.12\.6; use Talos' own talosctl instead/;
 const CHANGES = /^(Apply|Check|Try|Re(boot|set)|Upgrade|Shutdown|ServiceRe|Etcd(?!MemberList))/;
 
 function assertRun(run: Run, code: number, pattern: RegExp): void {
@@ -177,7 +177,7 @@ Deno.test("plan never bootstraps a second cluster next to a Talos node", async (
   const { ours, talosWorker } = cluster;
   await cluster.setNodes([ours.first, talosWorker]);
   ours.first.says = { state: { etcd: 0, etcdCluster: undefined }, members: {} };
-  assertRun(await ours.home.run(["plan"]), 2, /not bootstrapping etcd: talos-w runs Talos/);
+  assertRun(await ours.home.run(["plan"]), 2, /not bootstrap etcd: talos-w runs Talos/);
 });
 
 Deno.test("plan and sync say when they cannot check for a takeover", async () => {

@@ -58,7 +58,7 @@ async function checkTemplates(plane: RealControlPlane, kube: KubeClient): Promis
   await plane.withoutApi(() => Promise.resolve(), { "emulated-version": "1.36" });
   assert.equal(
     droppedFieldsText(before, await tryPods()),
-    "new pods of Deployment default/trusting would lose " +
+    "new pods in Deployment default/trusting would lose " +
       "“volumes[ca].projected.sources[0].clusterTrustBundle”",
   );
 }

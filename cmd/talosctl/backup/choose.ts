@@ -65,7 +65,7 @@ export function chooseBackup({ all, signed }: Listing, name: string, nowMs: numb
   if (earlier) {
     warnings.push(
       `etcd was bootstrapped or restored after backup ${earlier.name} was taken. ` +
-        "If that was a mistake, specify that backup instead",
+        "If that was unintended, specify that backup instead",
     );
   }
   return { found, warnings };

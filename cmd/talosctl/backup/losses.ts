@@ -44,7 +44,7 @@ export function lossLines(member: DatabaseContents, restored: DatabaseContents):
   if (!isSameHistory) {
     return objects.length === 0
       ? []
-      : ["has different data, because etcd was restored earlier", ...objects];
+      : ["has different data, because etcd was previously restored", ...objects];
   }
   const count = member.revision - restored.revision;
   const writes = `has newer data (${count} more ${count === 1n ? "write" : "writes"})`;

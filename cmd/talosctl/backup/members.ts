@@ -116,7 +116,7 @@ export async function readSaved(
   } catch (error) {
     out.note(
       `warning: cannot tell whether ${addressOf(member)} has newer data, ` +
-        `because its etcd data is corrupted: ${messageOf(error)}`,
+        `because its etcd database is corrupted: ${messageOf(error)}`,
     );
     return undefined;
   }
@@ -130,7 +130,7 @@ export async function confirm(
 ): Promise<void> {
   if (yes) return;
   if (!session.host.interactive) throw new UsageError(`${what}; add --yes to confirm`);
-  if (!await session.confirm(`${what}. Continue?`)) throw new Error("Nothing was erased");
+  if (!await session.confirm(`${what}. Continue?`)) throw new Error("Canceled; nothing was erased");
 }
 
 /**

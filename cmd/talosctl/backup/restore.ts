@@ -74,7 +74,7 @@ interface Source {
   chunks(): AsyncIterable<Uint8Array>;
 }
 
-const IF_ERASED = 'If they were erased, first run "talosctl sync --new HOST,HOST" or apply-config';
+const IF_ERASED = 'If they were wiped, first run "talosctl sync --new HOST,HOST" or apply-config';
 
 /** Restores a backup, and returns the line that reports the result. */
 export async function restoreBackup(
@@ -142,7 +142,7 @@ export async function recoverFromMember(place: Place, options: RecoverOptions): 
   if (silent.length > 0) {
     const names = silent.map(({ node }) => node).join(", ");
     session.out.note(
-      `${names}: not responding; any writes stored only on these control plane nodes will be lost`,
+      `any writes stored only on these unreachable control plane nodes will be lost: ${names}`,
     );
   }
   const flags = `--force --skip-unreachable${isSnapshot ? "" : " --skip-hash-check"}`;

@@ -189,12 +189,12 @@ export function remainingSteps(reports: readonly NodeReport[]): string[] {
   }).join(" ");
   const silent = reports.filter(({ error }) => error).map(({ node, isControlPlane }) => {
     const ifBack = isControlPlane
-      ? ' If it comes back, run "talosctl why" to see how to rejoin it.'
+      ? ' If it comes back, run "talosctl why" for the steps to rejoin etcd.'
       : "";
     return `${node} is not responding.${ifBack} If it is permanently lost, ` +
       'remove it with "kubectl delete node"';
   });
-  const erased = "workers that were erased cannot rejoin until you run " +
+  const erased = "workers that were wiped cannot rejoin until you run " +
     `"kubectl delete node ${names}"`;
   return taken.length > 0 ? [erased, ...silent] : silent;
 }

@@ -83,7 +83,7 @@ async function locate(place: Place, wanted: string, options: VerifyOptions): Pro
   const signed = await signedBy(bucket, (await place.secrets(options.changesNodes))?.secrets);
   const { found, warnings } = chooseBackup({ all, signed }, name, Date.now());
   if (!found) {
-    const which = name && ` named "${name}", and there is no such local file; ` +
+    const which = name && ` named "${name}", and no local file has that name; ` +
         'see "talosctl backup list"';
     throw new Error(`${bucket} has no backup${which}`);
   }
@@ -105,7 +105,8 @@ async function decrypter(path: string): Promise<Decrypter> {
   } catch {
     // Drop the error of the library, because it would quote the private key.
     throw new Error(
-      `"${path}" has no valid AGE-SECRET-KEY-... line; use the identity file created by age-keygen`,
+      `"${path}" does not contain a valid AGE-SECRET-KEY-... line; ` +
+        "use the identity file created by age-keygen",
     );
   }
   return age;
@@ -164,7 +165,7 @@ async function readSecrets(place: Place, source: Source, options: VerifyOptions)
   const statement = readStatement(bytes.toString());
   if (!statement) throw forged(name, "it is not signed");
   if (isRenamed(source, statement)) throw forged(name, `it is a copy of ${statement.name}`);
-  if (source.kind === "download") out.note(`"${name}" was saved as ${statement.name}`);
+  if (source.kind === "download") out.note(`"${name}" was originally saved as ${statement.name}`);
   return { secrets, statement };
 }
 
@@ -259,7 +260,7 @@ export async function refuseForeign(
     throw new Error(
       `${name} is from another cluster or has been forged: ${owner} has a different ` +
         `cluster.${key}; use another backup, or install the nodes with the secrets from the ` +
-        "cluster that took this one",
+        "cluster that created this backup",
     );
   }
   if (allowOtherCas) return;

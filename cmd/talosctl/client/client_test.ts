@@ -314,10 +314,10 @@ async function closedPort(): Promise<string> {
 }
 
 const INVALID: Record<string, (pki: TestPki) => { ca?: string; crt?: string; key?: string }> = {
-  "ca is not a certificate": ({ client }) => ({ ca: client.key }),
-  "crt is not a certificate": ({ client }) => ({ crt: client.key, key: client.crt }),
-  "key is not a private key": ({ client }) => ({ key: client.crt }),
-  "key does not match its crt": ({ ca }) => ({ key: ca.key }),
+  '"ca" field is not a valid certificate': ({ client }) => ({ ca: client.key }),
+  '"crt" field is not a valid certificate': ({ client }) => ({ crt: client.key, key: client.crt }),
+  '"key" field is not a valid private key': ({ client }) => ({ key: client.crt }),
+  "private key does not match its certificate": ({ ca }) => ({ key: ca.key }),
 };
 for (const [fault, change] of Object.entries(INVALID)) {
   Deno.test(`Client reports that the context's ${fault}`, async () => {

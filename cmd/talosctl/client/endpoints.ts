@@ -176,12 +176,16 @@ export function credentialFault({ ca, cert, key }: Identity): string | undefined
     }
   };
   const fault = (what: string) => `Cannot use this context: its ${what}; merge a new talosconfig`;
-  if (ca && !isValid(() => new X509Certificate(ca))) return fault("ca is not a certificate");
+  if (ca && !isValid(() => new X509Certificate(ca))) {
+    return fault('"ca" field is not a valid certificate');
+  }
   if (!cert || !key) return undefined;
-  if (!isValid(() => new X509Certificate(cert))) return fault("crt is not a certificate");
-  if (!isValid(() => createPrivateKey(key))) return fault("key is not a private key");
+  if (!isValid(() => new X509Certificate(cert))) {
+    return fault('"crt" field is not a valid certificate');
+  }
+  if (!isValid(() => createPrivateKey(key))) return fault('"key" field is not a valid private key');
   const belongs = new X509Certificate(cert).checkPrivateKey(createPrivateKey(key));
-  return belongs ? undefined : fault("key does not match its crt");
+  return belongs ? undefined : fault("private key does not match its certificate");
 }
 
 /** The port of the Kubernetes API, which users may give as an endpoint by mistake. */
@@ -205,7 +209,7 @@ export function dialFailure(endpoint: Endpoint, error: unknown, identity: Identi
     return `Cannot trust ${name}: its certificate is not valid for "${endpoint.host}"`;
   }
   if (/Expired|NotValidYet/i.test(text)) {
-    return `Cannot trust ${name}: its certificate is expired or not yet valid`;
+    return `Cannot trust ${name}: its certificate has expired or is not yet valid`;
   }
   if (
     /UnknownIssuer|BadSignature|SELF_SIGNED|UNABLE_TO|unknown issuer|invalid peer cert/i.test(text)
@@ -297,7 +301,8 @@ export async function refusalOf(
 
 function closedFailure(endpoint: Endpoint, identity: Identity): string {
   const reason = certificateFault(identity, new Date()) ??
-    "the node closed the connection, probably because it rejects this context's client certificate";
+    "the node closed the connection, probably because it rejected this context's " +
+      "client certificate";
   return `Cannot authenticate to ${endpointName(endpoint)}: ${reason}`;
 }
 

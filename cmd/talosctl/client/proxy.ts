@@ -123,10 +123,12 @@ async function requestTunnel(connection: Deno.Conn, proxy: URL, server: string):
   while (!answer.includes("\r\n\r\n")) {
     const size = await connection.read(buffer);
     if (size === null || answer.length > MAX_HEADER_BYTES) {
-      throw new Error("it is not an HTTP proxy");
+      throw new Error("the server is not an HTTP proxy");
     }
     answer += new TextDecoder("latin1").decode(buffer.subarray(0, size));
   }
   const [, status = "", reason = ""] = /^HTTP\/1\.\d (\d{3}) ?([^\r]*)/.exec(answer) ?? [];
-  if (!/^2/.test(status)) throw new Error(`it responded with ${`${status} ${reason}`.trim()}`);
+  if (!/^2/.test(status)) {
+    throw new Error(`the proxy responded with ${`${status} ${reason}`.trim()}`);
+  }
 }

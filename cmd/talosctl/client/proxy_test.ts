@@ -121,7 +121,7 @@ Deno.test("dial() sends an IPv6 address to a SOCKS5 proxy that needs no login", 
 
 for (
   const [scheme, answers, reason] of [
-    ["http", ["HTTP/1.1 403 Forbidden\r\n\r\n"], "it responded with 403 Forbidden"],
+    ["http", ["HTTP/1.1 403 Forbidden\r\n\r\n"], "the proxy responded with 403 Forbidden"],
     [
       "socks5",
       [SOCKS.noLogin, SOCKS.refused],

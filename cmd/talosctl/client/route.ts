@@ -43,7 +43,7 @@ export async function routeTo(
 export function unreachableDirectly(node: string, error: Error): NodeFailure {
   const reason = `${error.message}; no available endpoint can forward the request, because ` +
     "workers and Talos nodes cannot be verified as control plane nodes; " +
-    "set --endpoints to an address at which you can reach this node directly";
+    "set --endpoints to an address where you can reach this node directly";
   return { node, reason, status: "Unavailable", lacksRoute: true };
 }
 

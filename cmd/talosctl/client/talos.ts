@@ -49,7 +49,7 @@ export function talosFailure(
   talosVersion: string,
   status: NodeFailure["status"] = "Unimplemented",
 ): NodeFailure {
-  const reason = `runs Talos ${talosVersion}; use Talos' own talosctl for this`;
+  const reason = `the node runs Talos ${talosVersion}; use Talos' own talosctl instead`;
   return { node, reason, status, talosVersion };
 }
 

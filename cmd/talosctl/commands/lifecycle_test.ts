@@ -164,7 +164,7 @@ Deno.test("talosctl apply-config does not send the configuration of one machine 
   const file = await Deno.makeTempFile();
   await Deno.writeTextFile(file, "machine: {network: {hostname: master-1}}\ncluster: {}\n");
   const apply = ["apply-config", "--file", file];
-  assert.match(await run(pki, target, ...apply), /would all have the name master-1/);
+  assert.match(await run(pki, target, ...apply), /would share the name master-1/);
   assert.deepEqual(changed, []);
   await run(pki, target, "-n", "10.0.0.2", ...apply);
   assert.deepEqual(changed, ["10.0.0.2"]);

@@ -32,7 +32,7 @@ export async function readSecretsText(host: Host, file: ClusterFile): Promise<st
   if (!await statIfPresent(secretsPath)) {
     throw new Error(
       `Cannot find "${secretsPath}": restore it, or set secretsPath in ${file.path}; ` +
-        'if this is a new cluster, create it with "talosctl gen secrets"',
+        'for a new cluster, create the file with "talosctl gen secrets"',
     );
   }
   return (await readPlain(host, secretsPath)).text;

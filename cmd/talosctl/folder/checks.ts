@@ -136,7 +136,7 @@ function duplicateWarnings(rendered: readonly ConfiguredNode[]): string[] {
     .filter(([, owners]) => owners.length > 1)
     .map(([value, owners]) =>
       `${owners.map(({ host }) => host).join(" and ")} would share ${value}; ` +
-      "set it per node in node/HOST"
+      "give each node its own value with a patch in node/HOST"
     );
 }
 

@@ -214,7 +214,7 @@ class Section {
 
 /** Returns the nodes that `--nodes-filter` selects. @throws {UsageError} if there is none */
 export function selectNodes({ nodes }: Pick<ClusterFile, "nodes">, filter: string): FolderNode[] {
-  let fault = `it matches none of ${nodes.map(({ host }) => host).join(", ")}`;
+  let fault = `the filter matches none of ${nodes.map(({ host }) => host).join(", ")}`;
   try {
     const selected = nodes.filter(({ host }) => new RegExp(filter).test(host));
     if (selected.length > 0) return selected;

@@ -125,7 +125,7 @@ function patches(
   }
   if (isNew && schedulesOnControlPlanes(workers)) {
     texts[SCHEDULING_PATCH] =
-      "# Once you have workers, delete this file to keep new pods off the control planes.\n" +
+      "# Once you have workers, delete this file to keep new pods off the control plane nodes.\n" +
       stringify({ cluster: { allowSchedulingOnControlPlanes: true } });
   }
   if (vip) {

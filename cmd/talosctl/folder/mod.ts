@@ -170,7 +170,7 @@ async function requirePatches(file: ClusterFile, skipped?: Map<string, string>):
         `Cannot find "${path}": restore it, or remove it from requiredPatches in ${file.path}`,
       );
     }
-    skipped.set(path, "it is in requiredPatches, but missing");
+    skipped.set(path, "it is listed in requiredPatches but does not exist");
   }
 }
 

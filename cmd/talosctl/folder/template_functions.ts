@@ -74,7 +74,7 @@ function printf(format: unknown, ...values: unknown[]): string {
   const result = text(format).replace(/%([0-]?)(\d*)(.?)/g, (all, flag, width, verb) => {
     if (verb === "%") return verb;
     if (!VERBS[verb]) throw new TypeError(`${all} is not supported; use %s, %d, %x, %q or %v`);
-    if (isNil(values[0])) throw new TypeError(`${all} has no value`);
+    if (isNil(values[0])) throw new TypeError(`missing argument for ${all}`);
     const value = print(values.shift(), VERBS[verb]);
     return flag === "-" ? value.padEnd(width) : value.padStart(width, flag || " ");
   });

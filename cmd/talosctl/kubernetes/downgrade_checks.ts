@@ -65,7 +65,7 @@ export async function prepareDowngrade(
   if (!hasKubernetes) {
     deps.warn(
       " > warning: Kubernetes is not responding, so its objects cannot be checked, " +
-        "and nodes that are only known to Kubernetes will keep their current kubelet",
+        "and any nodes that can only be discovered through it will keep their current kubelet",
     );
   }
   const silent = nodes.filter(({ address }) => !upgrades.has(address));

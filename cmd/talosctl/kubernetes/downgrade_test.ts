@@ -98,7 +98,7 @@ const REFUSALS: readonly [what: string, prepare: (cluster: Cluster) => void, err
   }, /Cannot downgrade Kubernetes: 10\.0\.0\.1: too old/],
   ["the running version is newer than this talosctl", (cluster) => {
     cluster.configure("10.0.0.1", "cluster", { apiServer: { image: "kube-apiserver:v1.99.0" } });
-  }, /this talosctl supports Kubernetes .*, but not 1\.99/],
+  }, /this version of talosctl supports Kubernetes .*, but not 1\.99/],
 ];
 
 for (const [what, prepare, error] of REFUSALS) {

@@ -228,5 +228,6 @@ export function downgradePathFault(
   const unknown = [from, to].map(({ major, minor }) => `${major}.${minor}`)
     .find((version) => !SUPPORTED_KUBERNETES.includes(version));
   if (unknown === undefined) return downgradeFault(from.minor, to.minor);
-  return `this talosctl supports Kubernetes ${SUPPORTED_KUBERNETES.join(", ")}, but not ${unknown}`;
+  return "this version of talosctl supports Kubernetes " +
+    `${SUPPORTED_KUBERNETES.join(", ")}, but not ${unknown}`;
 }

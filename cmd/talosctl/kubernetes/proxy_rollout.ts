@@ -3,7 +3,7 @@ import { retry } from "$lib/clock/mod.ts";
 import { condition } from "$lib/kube/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { POLL_MS, waitUntil } from "../nodes/upgrade_wait.ts";
-import { type CheckDeps, quoted, type UpgradeOptions } from "./upgrade_checks.ts";
+import type { CheckDeps, UpgradeOptions } from "./upgrade_checks.ts";
 
 /** How long Kubernetes may be silent before a way back continues without it. */
 const SILENCE_MS = 60_000;
@@ -39,7 +39,7 @@ export async function rollOutProxy(
   }, { ...options, say: (line) => deps.say(` > kube-proxy: ${line}`) });
   if (down.length > 0) {
     return deps.say(
-      ` < kube-proxy: Kubernetes will finish updating it once ${quoted(down)} are ready`,
+      ` < kube-proxy: the update will finish once these nodes are ready: ${down.join(", ")}`,
     );
   }
   deps.say(" < kube-proxy: successfully updated");

@@ -48,7 +48,7 @@ function requestedApis(
   const lines = series.flatMap(({ group, version, resource, removed_release: removed = "" }) => {
     const [major, minor = Infinity] = removed.split(".").map(Number);
     if (major !== to.major || minor > to.minor) return [];
-    return `${resource} in ${group}/${version} are removed in ${removed}, but clients have ` +
+    return `${resource} in ${group}/${version} will be removed in ${removed}, but clients have ` +
       "requested them since the API server started; update those clients, then use --force";
   });
   // Each subresource has its own series.

@@ -40,5 +40,5 @@ Deno.test("removedApis() names each requested API once, if the new version lacks
     ));
   const found = await findings({}, series);
   assert.equal(found.length, 1);
-  assert.match(found[0]!, /^a in g\/v1beta1 are removed in 1\.37, but clients have requested/);
+  assert.match(found[0]!, /^a in g\/v1beta1 will be removed in 1\.37, but clients have requested/);
 });

@@ -118,7 +118,7 @@ async function upgradePod(
   const { after } = await patchImage(deps, options, component, node);
   if (options.dryRun) return;
   const say = (line: string): void => deps.say(` > "${node}": ${line}`);
-  say(`waiting for ${component.name} pod update`);
+  say(`waiting for the ${component.name} pod to be updated`);
   await waitUntil(`the new ${component.name} on ${node}`, async () => {
     const name = nodeAt(await deps.nodes(), node)?.metadata.name ?? node;
     const found = (await deps.pods()).filter(({ metadata, spec }) =>
@@ -192,12 +192,12 @@ async function upgradeKubelet(
   const say = (line: string): void => deps.say(` > "${node}": ${line}`);
   await patchImage(deps, options, KUBELET, node);
   if (options.dryRun) return;
-  say("waiting for node update");
+  say("waiting for the kubelet to be updated");
   await waitUntil(`the new kubelet on ${node}`, async () => {
     const found = nodeAt(await deps.nodes(), node);
-    const running = found?.status?.nodeInfo?.kubeletVersion ?? "nothing";
+    const running = found?.status?.nodeInfo?.kubeletVersion ?? "unknown";
     if (running !== version) {
-      return `kubelet: waiting for the new version (currently running ${running})`;
+      return `kubelet: waiting for the new version (current version: ${running})`;
     }
     const ready = condition(found?.status?.conditions, "Ready");
     if (!ready) return "kubelet: waiting for the node to be ready";

@@ -80,8 +80,8 @@ export async function prepareUpgrade(deps: CheckDeps, options: UpgradeOptions): 
   if (members.controlPlane.length === 0) {
     throw new Error("Cannot upgrade Kubernetes: no control plane nodes found");
   }
-  deps.say(`control plane nodes: ${quoted(members.controlPlane)}`);
-  if (members.workers.length > 0) deps.say(`worker nodes: ${quoted(members.workers)}`);
+  deps.say(`control plane nodes: ${members.controlPlane.join(", ")}`);
+  if (members.workers.length > 0) deps.say(`worker nodes: ${members.workers.join(", ")}`);
   const upgrades = await readUpgrades(deps, options, members);
   deps.say(`checking versions, flags and APIs for compatibility with ${releaseText(to)}`);
   // A worker can create pods with the labels of the control plane, but only on itself.
@@ -113,11 +113,6 @@ export async function prepareNodes(
   });
   await pullImages(deps, options, upgrades);
   if (options.dryRun) deps.say("a dry run does not check whether these images exist");
-}
-
-/** Formats names like `%q` of Go. */
-export function quoted(names: readonly string[]): string {
-  return `[${names.map((name) => `"${name}"`).join(" ")}]`;
 }
 
 function refuse({ isDowngrade }: UpgradeOptions, error: unknown): never {
@@ -256,7 +251,7 @@ export function checkDigests(deps: CheckDeps, options: UpgradeOptions, upgrades:
       : "the API servers first and the kubelets last";
     refuse(
       options,
-      "this would remove the pinned digests from these images; update all images to " +
+      "the images below would lose their pinned digests; update all images to " +
         `${releaseText(to)} manually (${order}), or add --force to continue without digests\n` +
         pinned.map((line) => `\t* ${line}`).join("\n"),
     );

@@ -22,8 +22,8 @@ Deno.test("upgradeKubernetes() upgrades by component and node", async () => {
   ]);
   assert.equal(cluster.proxyImage, "registry.k8s.io/kube-proxy:v1.35.4");
   assert.deepEqual(cluster.lines.slice(0, 10), [
-    'control plane nodes: ["10.0.0.1" "10.0.0.2"]',
-    'worker nodes: ["10.0.0.3" "10.0.0.4"]',
+    "control plane nodes: 10.0.0.1, 10.0.0.2",
+    "worker nodes: 10.0.0.3, 10.0.0.4",
     "checking versions, flags and APIs for compatibility with 1.35.4",
     "pulling the images for 1.35.4",
     "upgrading kube-apiserver to 1.35.4",
@@ -77,7 +77,7 @@ Deno.test("upgradeKubernetes() upgrades the other nodes if a worker is down, and
   assert.equal(cluster.lines.at(-1), ' < "10.0.0.4": successfully updated');
   assert.ok(
     cluster.lines.includes(
-      ' < kube-proxy: Kubernetes will finish updating it once ["worker-1"] are ready',
+      " < kube-proxy: the update will finish once these nodes are ready: worker-1",
     ),
   );
 });

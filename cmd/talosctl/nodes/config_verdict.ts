@@ -60,7 +60,7 @@ export async function awaitVerdict(
   const { state, detail } = found!;
   if (state === "kept" && detail) (options.warn ?? options.say)(`warning: ${detail}`);
   if (state === "replaced") {
-    options.say("this change was superseded by another one before its trial finished");
+    options.say("another change replaced this one before its health checks finished");
   }
   if (state === "failed") {
     throw new TrialError(`the change failed and cannot be rolled back: ${detail}`);

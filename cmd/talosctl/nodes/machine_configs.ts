@@ -39,7 +39,9 @@ export interface NodeConfig {
 export async function readConfig(client: Client): Promise<NodeConfig> {
   const [answer] = await client.unary(ResourceService.method.get, RUNNING);
   const yaml = answer?.message.resource?.spec?.yaml;
-  if (!answer || !yaml) throw new Error("Cannot read the machine configuration: the node has none");
+  if (!answer || !yaml) {
+    throw new Error("Cannot read the machine configuration: the node is not configured");
+  }
   const { node, named } = answer;
   // Each attempt collects its own failures.
   const target = () => named ? client.only(node) : client;
@@ -148,7 +150,7 @@ export const MODE_FLAGS = {
   skipTrial: flag.boolean("don't roll the change back, even if it breaks something"),
   skipWorkloadCheck: SKIP_WORKLOAD_CHECK,
   force: flag.boolean(
-    "continue even if an earlier rollout may have broken the cluster, or the change " +
+    "continue even if a previous rollout may have broken the cluster, or the change " +
       "conflicts with another node",
   ),
   allowReplacedSecrets: flag.boolean(
@@ -312,7 +314,7 @@ export async function applyConfig(
     const verdict = () => awaitVerdict(message, read, waiting);
     const isKept = await heartbeat.during(node, "on trial", verdict).catch(
       (error) => {
-        if (signal.aborted) say("stopped waiting; the trial continues on the node");
+        if (signal.aborted) say("stopped waiting; the node is still checking the change");
         if (signal.aborted || answers.length === 1) throw error;
         client.failures.push({ node, reason: reasonOf(error) });
       },
@@ -337,7 +339,8 @@ async function tryConfig(
     for (const line of message.warnings) out.note(`${node}: ${line}`);
   }
   out.note(
-    `on trial for ${formatDuration(ms)}: to keep the change, run 'talosctl apply-config --confirm'`,
+    `the change was applied temporarily and will be rolled back in ${formatDuration(ms)} ` +
+      "unless you run 'talosctl apply-config --confirm'",
   );
   out.note(
     "if the change needs a reboot, the node reboots now and the timer starts once its API is " +
@@ -404,7 +407,7 @@ async function dryRun(
     out.line(diff === "" ? `${node}: no changes` : `${node}:\n${diff.trimEnd()}`);
     for (const line of effects) out.line(out.withCluster(line));
     if (reboots && !refusal) out.line("the node would reboot");
-    if (refusal) refusals.push({ node, reason: `would be refused: ${refusal}` });
+    if (refusal) refusals.push({ node, reason: `the change would be rejected: ${refusal}` });
   }
   if (refusals.length > 0) throw new NodesError(refusals);
 }

@@ -46,7 +46,7 @@ export async function withDifferences(
   const hasOtherRelease = healthy.answer?.state?.version !== failing.answer.state?.version;
   const differences = [...hasOtherRelease ? ["its release"] : [], ...fields.slice(0, MAX_FIELDS)];
   if (differences.length === 0) return cause;
-  const text = `this node differs from ${healthy.node}, where the pods work, ` +
+  const text = `the pods work on ${healthy.node}, which differs from this node ` +
     `in ${differences.join(", ")}`;
-  return { ...cause, remedy: `${text}: ${cause.remedy}` };
+  return { ...cause, remedy: `${text}; ${cause.remedy}` };
 }

@@ -144,9 +144,9 @@ export async function followRollback(
   const { timeoutMs: limitMs, signal } = options;
   const { release } = await retry(look, { pauseMs: POLL_MS, limitMs, signal });
   const running = `${release.version} in slot ${release.slot}`;
-  if (release.slot !== before.release.slot) return options.say(`${running} is running`);
+  if (release.slot !== before.release.slot) return options.say(`the node is running ${running}`);
   const cause = release.message || 'see "talosctl logs machined"';
-  throw new Error(`the node booted ${running} again: ${cause}`);
+  throw new Error(`the node is still running ${running} after the reboot: ${cause}`);
 }
 
 /** How far back to read events, to cover the time since the node has accepted the reset. */

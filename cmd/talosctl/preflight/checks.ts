@@ -23,13 +23,13 @@ import { checkVersionSkew } from "./versions.ts";
 /** Each check, with the question that remains unanswered if it can't run. */
 const CHECKS: readonly (readonly [check: Check, question: string])[] = [
   [checkSharedIdentity, "whether multiple nodes would get the same name or address"],
-  [checkTakenIdentity, "whether another node already has the new name or address"],
+  [checkTakenIdentity, "whether another node already uses the new name or address"],
   [checkRenames, "whether a Node would be renamed"],
   [checkVersionSkew, "whether the Kubernetes versions are compatible"],
   [checkPlacement, "how the labels and taints would affect pods"],
-  [checkPortAccess, "which pod ports the firewall would block"],
-  [checkRemovedAddresses, "whether another node still has the removed addresses"],
-  [checkContainerd, "whether the containerd settings change"],
+  [checkPortAccess, "which node ports and host ports the firewall would block"],
+  [checkRemovedAddresses, "whether this change removes an IP address that clients may still use"],
+  [checkContainerd, "whether the containerd settings would change"],
 ];
 
 /**

@@ -25,7 +25,7 @@ function newIdentity({ before, after }: Pick<ClusterNode, "before" | "after">): 
 export function checkSharedIdentity({ nodes }: Change): PreflightResult[] {
   return [...new Set(nodes.flatMap(newIdentity))].flatMap((value) => {
     const owners = nodes.filter(({ after }) => identityOf(after).includes(value));
-    return owners.length > 1 ? needsForce(`${nameList(owners)} would all have the ${value}`) : [];
+    return owners.length > 1 ? needsForce(`${nameList(owners)} would share the ${value}`) : [];
   });
 }
 
@@ -53,7 +53,7 @@ function taken(node: ClusterNode, members: readonly ClusterNode[]): string[] {
     const owner = members.find((other) => other !== node && currentIdentity(other).includes(value));
     // If the owner gets the same value in this change, checkSharedIdentity() has said so.
     if (!owner || identityOf(owner.after).includes(value)) return [];
-    return `${node.name} would get the ${value}, which ${owner.name} already has`;
+    return `${node.name} would get the ${value}, which ${owner.name} already uses`;
   });
 }
 
@@ -68,8 +68,8 @@ function mixupFault(
   const owner = members
     .find(({ name }) => name !== state.name && name.toLowerCase().split(".")[0] === present);
   return owner &&
-    `${state.name}: ${state.node} belongs to node ${owner.name}, which has its own entry, ` +
-      "so the address in the cluster folder is probably wrong";
+    `${state.name}: ${state.node} belongs to node ${owner.name}, which is listed separately ` +
+      "in the cluster folder, so this address is probably wrong";
 }
 
 function newName({ before, after }: Pick<ClusterNode, "before" | "after">): string | undefined {

@@ -22,7 +22,7 @@ Deno.test("checkSharedIdentity() refuses a new host name or static address for s
   ] as const;
   for (const [network, value] of cases) {
     assert.deepEqual(await shared(network), [
-      `w1, w2 would all have the ${value}; if that is intended, add --force`,
+      `w1, w2 would share the ${value}; if that is intended, add --force`,
     ]);
     assert.deepEqual(await shared(network, workerConfig({ network })), []);
   }
@@ -46,9 +46,12 @@ function changeFirst(network: object) {
 Deno.test("checkTakenIdentity() refuses another node's name or address without --force", async () => {
   const refusals = async (network: object, force = false) =>
     (await runCheck(checkTakenIdentity, changeFirst(network), { force })).refusals.join();
-  assert.match(await refusals({ hostname: "W2.corp" }), /name w2, which w2 already has; .*--force/);
+  assert.match(
+    await refusals({ hostname: "W2.corp" }),
+    /name w2, which w2 already uses; .*--force/,
+  );
   const interfaces = [{ interface: "eth0", cidr: "10.0.0.2/24" }];
-  assert.match(await refusals({ interfaces }), /address 10\.0\.0\.2, which w2 already has/);
+  assert.match(await refusals({ interfaces }), /address 10\.0\.0\.2, which w2 already uses/);
   assert.equal(await refusals({ hostname: "w2" }, true), "");
 });
 
@@ -58,7 +61,10 @@ Deno.test("checkTakenIdentity() says which machine has the address if two entrie
   );
   const nodes = [entry("w1", "w2"), entry("w2", "w1")];
   const { refusals } = await runCheck(checkTakenIdentity, nodes);
-  assert.match(refusals[0] ?? "", /^w1: 10\.0\.0\.2 belongs to node w2, which has its own entry/);
+  assert.match(
+    refusals[0] ?? "",
+    /^w1: 10\.0\.0\.2 belongs to node w2, which is listed separately/,
+  );
   assert.deepEqual([refusals.length, (await runCheck(checkRenames, nodes)).warnings], [2, []]);
 });
 

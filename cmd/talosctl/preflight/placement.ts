@@ -83,7 +83,9 @@ function placementResults(
     const count = places.length === 1 ? "1 pod" : `${places.length} pods`;
     const names = listWorkloads(evicted);
     results.push(
-      warning(`this will evict ${count} from ${hosts}, ignoring PodDisruptionBudgets: ${names}`),
+      warning(
+        `this change will evict ${count} from ${hosts}, ignoring PodDisruptionBudgets: ${names}`,
+      ),
     );
   }
   const stranded = effects.filter(({ stranded }) => stranded);

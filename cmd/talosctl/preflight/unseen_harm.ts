@@ -25,8 +25,8 @@ export async function checkRemovedAddresses(change: Change): Promise<PreflightRe
   return [...lost.difference(kept)].map((address) => {
     const owners = change.nodes.filter((node) => lostAddresses(node).includes(address));
     return warning(
-      `this removes the address ${address} from ${nameList(owners)}; ` +
-        "the health checks cannot detect clients that still connect to it",
+      `this change removes the address ${address} from ${nameList(owners)}; ` +
+        "the health checks cannot tell whether any clients still use that address",
     );
   });
 }
@@ -39,8 +39,8 @@ export function checkContainerd({ nodes }: Change): PreflightResult[] {
   if (changed.length === 0) return [];
   return [warning(
     `the new containerd settings on ${nameList(changed)} only apply to new pods, so the health ` +
-      "checks cannot tell how they affect your workloads; restart one of your pods there " +
-      "afterward to test them",
+      "checks cannot tell how they affect your workloads; to test the settings, restart one of " +
+      "your pods there afterward",
   )];
 }
 

@@ -37,7 +37,7 @@ export function describeEdit(
 ): ConfigEdit {
   const [from, to] = [before, after].map(translatedConfig);
   if (!from || !to) {
-    const permanent = "this talosctl cannot parse the configuration";
+    const permanent = "this version of talosctl cannot parse the configuration";
     return { before, after, fields: [], reboots: !mode.immediate, stopsEtcd: true, permanent };
   }
   const plan = planChange(from, to);

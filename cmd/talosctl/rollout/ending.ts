@@ -45,7 +45,7 @@ export class Ending {
     const started = this.deps.steps.started;
     if (started.length === 0) return this.result("stopped", "nothing was changed", cause);
     if (!mayUndo) {
-      const { resumeAdvice = "the nodes that were already updated keep the change" } =
+      const { resumeAdvice = "the change remains on the nodes that were already updated" } =
         this.deps.options;
       return await this.stopped(resumeAdvice, cause);
     }
@@ -121,7 +121,7 @@ export class Ending {
     const { heartbeat } = this.deps.options;
     this.deps.gate.onChange();
     const editState = await findEdit(member, edit);
-    if (editState === "replaced") return `another client has changed ${host} in the meantime`;
+    if (editState === "replaced") return `another client changed ${host} during the rollout`;
     if (editState === "staged") await unstage(member);
     // The node has rolled the change back by itself.
     if (editState === "nowhere") await untilUndone?.();

@@ -33,7 +33,7 @@ export async function readPace({ waitFor, pause }: Values<typeof PACE_FLAGS>): P
   const { readConditions } = await import("$lib/rollout/mod.ts");
   try {
     const conditions = readConditions(parse(text)?.waitFor);
-    if (conditions.length === 0) throw new Error("the file has no waitFor list");
+    if (conditions.length === 0) throw new Error("the file does not contain a waitFor list");
     return { waitFor: conditions, pauseMs: pause };
   } catch (error) {
     throw new Error(`Cannot use "${waitFor}": ${messageOf(error)}`);

@@ -116,7 +116,7 @@ export async function changeInTurn(session: Session, client: Client, turns: Turn
   const result = await rollout.run({ steps, edits, states, isBroad }, async () => {
     for (const step of steps) await rollout.step(step);
     if (skipped.length > 0) throw new StopError(skipped.join("\n"));
-    return `${steps.length} nodes completed, and the health checks passed`;
+    return `finished on ${steps.length} nodes, and the health checks passed`;
   });
   printResult(session.out, result);
 }

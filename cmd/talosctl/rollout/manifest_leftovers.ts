@@ -21,7 +21,10 @@ const RESTORE_MS = 15_000;
 
 const DESCRIPTIONS: readonly (readonly [readonly ObjectState[], string])[] = [
   [["created", "data"], "These objects were created by the manifests and still exist"],
-  [["owner"], "These objects were created by the manifests and now own older objects or volumes"],
+  [
+    ["owner"],
+    "These objects were created by the manifests and now own existing objects or volumes",
+  ],
   [["changed"], "These objects existed before the rollout and have been changed or deleted"],
   [["foreign"], "These objects are new, but were kept because someone else may have created them"],
   [["unknown"], "These objects could not be compared with their state before the rollout"],

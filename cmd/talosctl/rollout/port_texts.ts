@@ -53,8 +53,8 @@ export function closedPortsError(targets: readonly PortTarget[]): Error {
   const numbers = [...new Set(targets.map(({ port }) => port.port))].join(", ");
   return new Error([
     ...ownerLines(targets, "would no longer be reachable"),
-    "The new firewall rules block all hosts from these ports; " +
-    `add ${numbers} to a TCP NetworkRuleConfig.`,
+    "The new firewall rules block all access to these ports; " +
+    `allow ${numbers} in a TCP NetworkRuleConfig.`,
     skipHint(targets),
   ].join("\n"));
 }

@@ -225,14 +225,16 @@ export class PortCheck {
     const member = members().find(({ name }) => name === from);
     const request = { targets: targets.map(({ address, port }) => ({ address, port: port.port })) };
     try {
-      if (!member) throw new Error("it has left the cluster");
+      if (!member) throw new Error("the node has left the cluster");
       const [answer] = await member.client()
         .unary(InspectService.method.connect, request, { timeoutMs: CALL_MS });
       return answer?.message.attempts;
     } catch (error) {
       signal.throwIfAborted();
       const { status, reason } = failureOf("", error);
-      const cause = status === "Unimplemented" ? "it does not support this check" : quoted(reason);
+      const cause = status === "Unimplemented"
+        ? "the node does not support this check"
+        : quoted(reason);
       say(`warning: cannot probe other nodes' ports from ${from}: ${cause}`);
       return undefined;
     }

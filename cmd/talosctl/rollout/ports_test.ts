@@ -149,7 +149,7 @@ Deno.test("PortCheck refuses a firewall that closes a port, only if that answers
   const closed = withFirewall("block");
   await assert.rejects(
     cluster.measure(closed),
-    /would no longer be reachable[^]*add 30080 to a TCP Network/,
+    /would no longer be reachable[^]*allow 30080 in a TCP Network/,
   );
   cluster.isOpen = closesW2;
   await cluster.measure(closed);

@@ -343,7 +343,7 @@ export class Rollout implements AsyncDisposable {
     );
     const cause = `${regression.text}\nThis started after ${fields} changed on ${hosts}. ` +
       "If that change is not the cause, add --force.";
-    const summary = "an earlier run may have broken the cluster, so nothing was changed";
+    const summary = "a previous rollout may have broken the cluster, so nothing was changed";
     const commands = regression.suspects.flatMap((change) => this.#ending.restoreCommand(change));
     return this.#ending.result("stopped", summary, cause, commands);
   }

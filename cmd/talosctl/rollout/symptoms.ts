@@ -85,7 +85,7 @@ export function failingProbeText(
       return was?.revision === workload.revision && !was.isFlapping;
     });
   return failing &&
-    `a pod of ${workloadId(failing)} is still ready, but one of its probes is failing`;
+    `a pod in ${workloadId(failing)} is still ready, but one of its probes is failing`;
 }
 
 /** The longest that a rollout watches pods, unless one of their probes is failing. */

@@ -105,7 +105,7 @@ async function awaitPods(rollout: Rollout, say: WaitOptions["say"]): Promise<str
     return fault !== undefined;
   };
   const isInTime = await pollUntil(hasEnded, { pauseMs: ADVANCE_MS, limitMs: timeoutMs, signal });
-  return isInTime ? fault : `not finished within ${formatDuration(timeoutMs)}: ${waiting}`;
+  return isInTime ? fault : `did not finish within ${formatDuration(timeoutMs)}: ${waiting}`;
 }
 
 /** This run's baseline already includes any harm from the interrupted one, so it can't show it. */

@@ -38,5 +38,5 @@ export function droppedFieldsText(
     const field = workload.droppedFields.find((path) => !was?.droppedFields.includes(path));
     return field === undefined ? [] : `${workloadId(workload)} would lose ${quoted(field)}`;
   });
-  return losses.length === 0 ? undefined : `new pods of ${limitedList(losses, MAX_NAMED)}`;
+  return losses.length === 0 ? undefined : `new pods in ${limitedList(losses, MAX_NAMED)}`;
 }

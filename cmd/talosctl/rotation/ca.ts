@@ -61,10 +61,10 @@ export interface RotationOptions {
   readonly pollMs?: number;
 }
 
-const STEP_LABELS: Readonly<Record<RotationStep["kind"], string>> = {
-  accept: "trust the new CA",
-  issue: "reissue the certificates",
-  remove: "remove the previous CA",
+const STEP_LABELS: Readonly<Record<RotationStep["kind"], { planned: string; running: string }>> = {
+  accept: { planned: "would trust the new CA", running: "trusting the new CA" },
+  issue: { planned: "would reissue the certificates", running: "reissuing the certificates" },
+  remove: { planned: "would remove the previous CA", running: "removing the previous CA" },
 };
 
 interface ParsedNode {
@@ -119,7 +119,7 @@ export async function rotateCa(deps: RotationDeps, options: RotationOptions): Pr
     for (const [node, patch] of step.patches) {
       const before = nodes.find((one) => one.node === node)!;
       const text = patchSettings(before.text, patch);
-      deps.say(`${node}: ${dryRun ? "would " : ""}${STEP_LABELS[step.kind]}`);
+      deps.say(`${node}: ${STEP_LABELS[step.kind][dryRun ? "planned" : "running"]}`);
       if (dryRun) {
         planned.set(node, text);
         continue;
@@ -221,7 +221,7 @@ function requireKeys(
 /** Parses the configuration of a node. @throws {Error} if it is invalid */
 export function configOf(node: string, text: string): MachineConfig {
   const { config } = parseConfig(text);
-  if (!config) throw new Error(`Cannot parse the machine configuration on ${node}: it is invalid`);
+  if (!config) throw new Error(`The machine configuration on ${node} is invalid`);
   return config;
 }
 

@@ -152,8 +152,8 @@ Deno.test("rotateCa() continues after a failure, and has nothing to do afterward
   // Users need new credentials before nodes get new certificates, and before nodes refuse the old
   // ones.
   const before = (text: string) => log[log.findIndex((line) => line.includes(text)) - 1];
-  assert.equal(before("reissue the certificates"), "login for both");
-  assert.equal(before("remove the previous CA"), "login for new");
+  assert.equal(before("reissuing the certificates"), "login for both");
+  assert.equal(before("removing the previous CA"), "login for new");
   const again: string[] = [];
   await rotateCa(cluster.deps(again), options);
   assert.deepEqual(again, ["login for new", "nothing to do: no node trusts any other CA"]);
@@ -240,7 +240,7 @@ Deno.test("rotateCa() waits until a node uses its new CAs before it changes the 
     /Timed out after .+ waiting for the new certificates on 10\.5\.0\.2: waiting for the kubelet/,
   );
   assert.deepEqual(log, [
-    "10.5.0.2: trust the new CA",
+    "10.5.0.2: trusting the new CA",
     "10.5.0.2: waiting for the kubelet",
   ]);
 });
@@ -334,10 +334,11 @@ Deno.test("rotateCa() replaces all keys of Kubernetes in three steps, and restar
     },
   }, { ...OPTIONS, pollMs: 1, keys: KUBERNETES.map((name) => newKey(cluster.next, name)) });
   assert.deepEqual(log.map((line) => line.replace(/^10\.5\.0\.(\d): (\w+).*/, "$2 $1")), [
-    ...["trust 2", "restart etcd on 10.5.0.2", "trust 3", "restart etcd on 10.5.0.3"],
-    ...["trust 4", "trust 5", "reissue 2", "reissue 3", "reissue 4", "reissue 5"],
-    ...["renew 1", "remove 5", "remove 4"],
-    ...["remove 3", "restart etcd on 10.5.0.3", "remove 2", "restart etcd on 10.5.0.2", "done"],
+    ...["trusting 2", "restart etcd on 10.5.0.2", "trusting 3", "restart etcd on 10.5.0.3"],
+    ...["trusting 4", "trusting 5", "reissuing 2", "reissuing 3", "reissuing 4", "reissuing 5"],
+    ...["renew 1", "removing 5", "removing 4"],
+    ...["removing 3", "restart etcd on 10.5.0.3", "removing 2", "restart etcd on 10.5.0.2"],
+    "done",
   ]);
   for (const node of controlPlanes) {
     assert.deepEqual(secretsOf(cluster.config(node)), { ...cluster.next, ca: cluster.former.ca });

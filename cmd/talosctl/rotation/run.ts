@@ -223,7 +223,7 @@ async function printNextSteps(
     );
   }
   for (const line of notReplaced(names)) say(line);
-  if (dryRun) return say("nothing was changed: use --dry-run=false to rotate the CAs");
+  if (dryRun) return say("dry run: nothing was changed; use --dry-run=false to rotate the CAs");
   if (secretsPath !== undefined) {
     say(`now replace "${secretsPath}" with "${path}"; if you use SOPS, encrypt the new file first`);
   }

@@ -131,7 +131,7 @@ export function notReplaced(names: readonly SecretName[]): string[] {
     ...SECRET_NAMES.filter((name) => !names.includes(name)).map((name) => {
       const { label, flags } = SECRETS[name];
       const options = flags.map((one) => `--${one.replace("Account", "-account")}`);
-      return ` - ${label}: run the command with ${options.join(" ")}`;
+      return ` - ${label}: to rotate it, use ${options.join(" ")}`;
     }),
     " - the encryption key: it grants no access, but can decrypt the Secrets in etcd snapshots; " +
     'see "Replace the encryption key" in docs/secrets.md',

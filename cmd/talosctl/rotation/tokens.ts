@@ -196,7 +196,7 @@ export async function replaceTokens(
   );
   const idOf = (token = "") => token.split(".")[0];
   for (const { node, config } of nodes) {
-    say(`${node}: ${dryRun ? "would " : ""}rotate the tokens`);
+    say(`${node}: ${dryRun ? "would rotate" : "rotating"} the tokens`);
     if (dryRun) continue;
     const id = idOf(config.cluster.token);
     const place = { namespace: "kube-system", name: `bootstrap-token-${id}` };

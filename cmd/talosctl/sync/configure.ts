@@ -55,6 +55,6 @@ async function followTrial(
   });
   const isKept = await awaitVerdict(reference, read, wait);
   const hadTrial = reference.change !== 0;
-  if (hadTrial && !isKept) throw new Error("another client has changed the node in the meantime");
+  if (hadTrial && !isKept) throw new Error("another client changed the node during this step");
   return newAddress;
 }

@@ -56,8 +56,8 @@ export function planExtensions(
   const changes = wantedChanges(wanted, next);
   const summary = changeSummary(changes);
   const effects = [
-    `reinstalls ${installerFor(wanted, version)}, on trial`,
-    "replaces the release that a rollback would return to",
+    `reinstalls ${installerFor(wanted, version)} and rolls back if the health checks fail`,
+    "overwrites the previous release, which is kept for rollbacks",
   ];
   const named = namedExtensions(wanted.config.machine.install);
   const warnings = sizeWarnings(named.filter((name) => next.available.includes(name)));
@@ -98,8 +98,8 @@ function upgradeWarnings(
   const named = namedExtensions(wanted.config.machine.install);
   return lost.map((name) => {
     const consequence = named.includes(name)
-      ? "it will be missing until a later step adds it"
-      : "the node will lose it; add it to machine.install.extensions";
+      ? "it will be unavailable until a later step reinstalls it"
+      : "the node will lose it; to keep it, add it to machine.install.extensions";
     return `the extension ${name} is built into the running image; ` +
       `unless it is also built into the new image, ${consequence}`;
   });

@@ -28,12 +28,15 @@ Deno.test("planExtensions() adds and removes in one step, and leaves built-in ex
     undefined,
   );
   assert.equal(change?.summary, "add the extension i915, and remove the extension xe");
-  assert.equal(change.effects[0], `reinstalls ${IMAGE}, on trial`);
+  assert.equal(change.effects[0], `reinstalls ${IMAGE} and rolls back if the health checks fail`);
 });
 
 Deno.test("planExtensions() keeps the running release when a pool has upgraded the node", () => {
   const { change } = planExtensions(facts(["i915"], "v0.5.3"), undefined);
-  assert.equal(change?.effects[0], "reinstalls example.com:5000/installer:v0.5.3, on trial");
+  assert.equal(
+    change?.effects[0],
+    "reinstalls example.com:5000/installer:v0.5.3 and rolls back if the health checks fail",
+  );
 });
 
 Deno.test("planExtensions() has no step if the planned upgrade adds the extensions", () => {

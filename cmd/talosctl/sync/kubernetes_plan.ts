@@ -51,13 +51,14 @@ export function planKubernetes(
     (goesUp ? pathFault(parseKubernetesRelease(oldest), parseKubernetesRelease(to)) : undefined);
   if (fault !== undefined) return { ...NOTHING, refusals: refused(fault) };
   if (!goesDown && (!runsEtcd || isPartial)) {
-    const reason = "upgrading requires etcd to be running and all nodes to be selected";
+    const reason = "an upgrade requires etcd to be running and all nodes to be selected";
     return { ...NOTHING, pending: [`Kubernetes will stay at ${oldest}: ${reason}`] };
   }
 
   // A folder can simply be out of date, so `--yes` is not enough.
   const needsFlag = goesDown && !request.downgrade;
-  const choice = `the cluster runs ${newest}; set that version, or add --downgrade to downgrade it`;
+  const choice =
+    `the cluster runs ${newest}; set that version, or add --downgrade to downgrade the cluster`;
   return {
     downgrade: goesDown ? [versionStep("downgrade", newest, to)] : [],
     upgrade: goesUp ? [versionStep("upgrade", oldest, to)] : [],
@@ -77,7 +78,7 @@ function versionStep(verb: "upgrade" | "downgrade", from: string, to: string): V
 
 function pinnedFault(nodes: readonly NodeVersions[]): string | undefined {
   const [pinned] = nodes.flatMap(({ pinned = [] }) => pinned);
-  return pinned && `a patch sets the image ${pinned}; update it to the same version`;
+  return pinned && `a patch pins the image ${pinned}; update the patch to this version`;
 }
 
 /** Returns why not even `--downgrade` can take the cluster from `newest` to `to`. */
@@ -90,7 +91,7 @@ function downgradeObstacle(
   const controlPlanes = nodes.filter(({ isControlPlane, running }) => isControlPlane && running);
   const from = controlPlanes.flatMap(({ kubernetes = [] }) => kubernetes)
     .sort(compareVersions).at(-1) ?? to;
-  const head = `the cluster runs ${newest}, and --downgrade`;
+  const head = `the cluster runs ${newest}, and downgrading`;
   const fault = downgradePathFault(parseKubernetesRelease(from), parseKubernetesRelease(to));
   if (fault !== undefined) return `${head} is not possible: ${fault}`;
   if (isPartial || !controlPlanes.every(hasQuorum)) {

@@ -137,7 +137,7 @@ export function makePlan(facts: Facts, request: Request): Plan {
   const setExtensions = (node: NodeFacts) => extensionSteps(node, plan);
   const add = (isControlPlane: boolean) =>
     chosen.filter((node) => node.fingerprint && !!node.isControlPlane === isControlPlane).map((n) =>
-      step("add", n, `configure the new machine at ${n.node}, with fingerprint ${n.fingerprint}`, {
+      step("add", n, `configure the new machine at ${n.node} (fingerprint ${n.fingerprint})`, {
         warnings: n.wanted?.warnings ?? [],
         effects: installEffects(n.wanted?.config),
       })
@@ -230,8 +230,8 @@ function checkSecrets(nodes: readonly NodeFacts[], { fresh }: Request, plan: Pla
   if (isOtherCluster) {
     plan.refusals.push(
       "The cluster folder or its secrets are wrong or out of date: no node has a certificate " +
-        "issued by its CA. Only if these are new machines, add --new HOST=FINGERPRINT for each, " +
-        "using the fingerprint on its console",
+        "issued by the folder's CA. If you are sure that these are new machines, add " +
+        "--new HOST=FINGERPRINT for each one, using the fingerprint shown on its console",
     );
     return untrusted;
   }
@@ -240,8 +240,8 @@ function checkSecrets(nodes: readonly NodeFacts[], { fresh }: Request, plan: Pla
   const hosts = differing.map(({ name }) => name).join(", ");
   const secrets = [...new Set(differing.flatMap(({ otherSecrets = [] }) => otherSecrets))];
   plan.refusals.push(
-    `${hosts}: the secrets in the cluster folder do not match (${secrets.join(", ")}); ` +
-      NEW_SECRETS,
+    `${hosts}: the deployed secrets differ from those in the cluster folder ` +
+      `(${secrets.join(", ")}); ${NEW_SECRETS}`,
   );
   return differing;
 }
@@ -279,7 +279,8 @@ function checkNode(node: NodeFacts, facts: Facts, request: Request, plan: Plan):
   if (node.entry && isUntrusted(node)) {
     return refuse(
       `${node.node} does not have a valid certificate for this cluster; if it is a new machine, ` +
-        `add --new ${name}=FINGERPRINT, using the fingerprint on its console; ${NEW_SECRETS}`,
+        `add --new ${name}=FINGERPRINT, using the fingerprint shown on its console; ` +
+        NEW_SECRETS,
     );
   }
   if (!answers(node) && (!node.isControlPlane || request.fresh.has(name))) {
@@ -296,7 +297,7 @@ function checkNode(node: NodeFacts, facts: Facts, request: Request, plan: Plan):
     : "";
   refuse(
     "the control plane node is down: " +
-      `${error || 'etcd is failing on it; see "talosctl why"'}${removal}`,
+      `${error || 'its etcd member is failing; see "talosctl why"'}${removal}`,
   );
 }
 
@@ -309,7 +310,7 @@ function checkTalosNode(node: NodeFacts, { fresh, promote = [] }: Request, plan:
     plan.refusals.push(`${runs}; reset it with Talos' own talosctl and boot it into this OS first`);
   }
   if (node.isEtcdMember && !hasQuorum(node)) {
-    plan.pending.push(`${name}: its etcd member is unhealthy; see "talosctl why"`);
+    plan.pending.push(`the etcd member on ${name} is unhealthy; see "talosctl why"`);
   }
 }
 
@@ -326,7 +327,9 @@ function upgradeSteps(node: NodeFacts, plan: Plan): Step[] {
   const from = node.release?.version ?? node.answer?.state?.version ?? "";
   if (image === undefined || to === from || image.endsWith(`:${from}`)) return [];
   if (to === undefined) {
-    const why = node.release?.slot ? `${image} has no version tag` : "it has no installed release";
+    const why = node.release?.slot
+      ? `${image} has no version tag`
+      : "the node is not running a release installed on disk";
     plan.notes.push(`${node.name} will stay at ${from}: ${why}`);
     return [];
   }
@@ -373,9 +376,9 @@ function bootstrapSteps({ nodes, runsEtcd, backup }: Facts, request: Request, pl
   const talos = nodes.find(isTalos);
   if (talos) {
     plan.pending.push(
-      `no etcd members found, but not bootstrapping etcd: ${talos.name} runs Talos and may ` +
-        'belong to a running cluster; if it does not, run "talosctl bootstrap" on a control ' +
-        "plane node",
+      `no etcd members were found, but sync will not bootstrap etcd: ${talos.name} runs Talos ` +
+        'and may belong to a running cluster; if it does not, run "talosctl bootstrap" on a ' +
+        "control plane node",
     );
     return [];
   }

@@ -119,7 +119,7 @@ Deno.test("makePlan() blames the folder in one line only if no node has its cert
   const outdated = ["c1", "c2"].map((name) => node(name, { otherSecrets: ["etcdCa"] }));
   assert.match(
     plan(outdated).refusal,
-    /^c1, c2: the secrets in the cluster folder do not match \(etcdCa\);/,
+    /^c1, c2: the deployed secrets differ from those in the cluster folder \(etcdCa\);/,
   );
 });
 

@@ -74,7 +74,7 @@ export async function surveyWhenIdle(
         const verdicts = await Promise.all([...onTrial].map((name) => verdictOf(nodes, name)));
         return { facts, verdicts: verdicts.flat() };
       }
-      const reason = away.fault ?? away.error ?? "it is not ready";
+      const reason = away.fault ?? away.error ?? "the node is not ready";
       heartbeat.waiting(`waiting up to 3 minutes for ${away.name}: ${reason}`);
     }
     await systemClock.sleep(POLL_MS, signal);

@@ -258,7 +258,9 @@ async function finish(run: Run, { steps, skipped }: Plan, request: Request): Pro
     rollout.heartbeat.progress(name, hasCluster ? "joined the cluster" : "configured", true);
   }
   await dismissRollbacks(run, request);
-  if (skipped.length > 0) throw new StopError([...skipped, "These nodes were skipped."].join("\n"));
+  if (skipped.length > 0) {
+    throw new StopError([...skipped, "The nodes listed above were skipped."].join("\n"));
+  }
   // An upgrade of Kubernetes changes only the tags of images. Differences remain if the folder also
   // names other registries.
   const hasRest = steps.some(({ action }) => action === "upgrade-k8s") &&

@@ -43,7 +43,7 @@ import { findStrays, memberOf, withoutOtherMachine } from "./strays.ts";
 /** Stands in for the dry run on a worker that is being promoted to a control plane. */
 const PROMOTION = {
   refusal: "",
-  warnings: ["the node cannot validate this configuration in advance, and cannot roll it back"],
+  warnings: ["the node can neither validate this configuration in advance nor roll it back"],
   effects: [],
   reboots: true,
   isInvalid: false,
@@ -156,8 +156,8 @@ async function findBackup({ folder, session }: Nodes, facts: readonly NodeFacts[
 
 /** Returns why a machine can't get its first configuration, or undefined if it can. */
 function maintenanceFault({ error, answer, talosVersion }: NodeReport): string | undefined {
-  if (talosVersion) return `it runs Talos ${talosVersion}; boot it into this OS first`;
-  return answer?.state?.machineType ? "it is being installed" : error;
+  if (talosVersion) return `the machine runs Talos ${talosVersion}; boot it into this OS first`;
+  return answer?.state?.machineType ? "installation is already in progress" : error;
 }
 
 /** Finds and reads the cluster's nodes that aren't in the folder. */
@@ -245,18 +245,18 @@ function identityFault(
   // Accept the node only if it already matches the folder, as it does when `sync` is run again.
   const lacksRole = role === "control-plane" && !isProven;
   if (fresh.get(host) && (differs || lacksRole)) {
-    return `the machine at ${address} is an already configured cluster node, not the one in ` +
+    return `the machine at ${address} is already a configured cluster node, not the machine in ` +
       "maintenance mode with the given fingerprint; check the address, " +
       `or if this is the right node, remove ${host} from --new`;
   }
   if (!lacksRole || promote.includes(host)) return undefined;
-  return `the cluster folder lists it as a control plane node, but ${address} is a worker; ` +
+  return `the cluster folder lists a control plane node, but ${address} is a worker; ` +
     `if you trust that machine with all cluster keys, add --promote ${host}`;
 }
 
 function demotionFault({ host }: FolderNode): string {
-  return "the cluster folder lists it as a worker, but it is a control plane node that holds the " +
-    `cluster keys; erase it with "sync --remove ${host}", power it on, ` +
+  return "the cluster folder lists this node as a worker, but it is a control plane node and " +
+    `holds the cluster keys; wipe it with "sync --remove ${host}", power it on, ` +
     `and add it back with "sync --new ${host}"`;
 }
 
@@ -366,9 +366,7 @@ async function checkDowngrade(
   terms: CheckTerms,
 ): Promise<string> {
   const { refusal, isInvalid } = await checkNode(client, lowered, terms);
-  return isInvalid
-    ? `${refusal}\nfix this first, while still on the current Kubernetes version`
-    : refusal;
+  return isInvalid ? `${refusal}\nfix this before changing the Kubernetes version` : refusal;
 }
 
 /**

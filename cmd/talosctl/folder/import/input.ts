@@ -27,7 +27,9 @@ export async function readMachineFiles(host: Host, paths: readonly string[]): Pr
 
 async function yamlFilesIn(directory: string): Promise<string[]> {
   const names = (await namesIn(directory)).filter((name) => /\.ya?ml$/.test(name));
-  if (names.length === 0) throw new Error(`Cannot import "${directory}": it has no .yaml files`);
+  if (names.length === 0) {
+    throw new Error(`Cannot import "${directory}": it does not contain any .yaml files`);
+  }
   return names.map((name) => join(directory, name));
 }
 

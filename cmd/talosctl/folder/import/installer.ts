@@ -35,7 +35,7 @@ export function matchSchematics(
     if (id === undefined || others.length > 0) {
       const reason = unmatched.length > 0
         ? `use --schematic ID=FILE with one of these IDs: ${unmatched.join(", ")}`
-        : "no file has an Image Factory ID that still needs a schematic";
+        : "none of the imported files has an Image Factory ID that still needs a schematic";
       throw new UsageError(`Cannot use the schematic "${schematic.path}": ${reason}`);
     }
     matched.set(id, schematic);
@@ -53,7 +53,7 @@ export function withOurInstaller(text: string, schematic: Schematic | undefined)
   ];
   if (/installer-secureboot/.test(image)) {
     warnings.push(
-      "Secure Boot: this OS does not boot with it enabled; disable it in the firmware, " +
+      "this OS does not boot with Secure Boot enabled; disable it in the firmware, " +
         "or build images signed with your own keys",
     );
   }
@@ -62,7 +62,7 @@ export function withOurInstaller(text: string, schematic: Schematic | undefined)
   } else if (id) {
     const factory = hideLogin(image).split("/")[0];
     warnings.push(
-      "extensions and kernel arguments: these cannot be read from the Image Factory ID; download " +
+      "extensions and kernel arguments cannot be read from the Image Factory ID; download " +
         `the schematic from https://${factory}/schematics/${id}, ` +
         'then import again with --schematic FILE or set schematicId: "@FILE" in topf.yaml',
     );

@@ -115,8 +115,8 @@ function clusterOf(files: readonly MachineFile[]) {
   if (!clusterName || !kubernetesVersion) {
     const field = clusterName ? "a versioned cluster.apiServer.image" : "cluster.clusterName";
     throw new Error(
-      `Cannot import "${first.path}": it needs ${field}; add it to a copy of the file and import ` +
-        "the copy",
+      `Cannot import "${first.path}": ${field} is required; add it to a copy of the file and ` +
+        "import the copy",
     );
   }
   try {
@@ -177,7 +177,7 @@ function isSameInAnyOrder(a: unknown, b: unknown): boolean {
 
 /** Returns each warning once, with the hosts that it is about unless that is all of them. */
 function groupedWarnings(nodes: readonly ImportedNode[]): string[] {
-  const noAddress = "the file has no IP address; unless the hostname resolves in DNS, " +
+  const noAddress = "the file does not set an IP address; unless the hostname resolves in DNS, " +
     "set ip in topf.yaml, with one entry per machine";
   const all = nodes.flatMap(({ entry: { host, ip }, file }) =>
     [...new Set(file.warnings), ...ip ? [] : [noAddress]].map((text) => ({ host, text }))
