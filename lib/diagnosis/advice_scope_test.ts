@@ -92,7 +92,7 @@ Deno.test("diagnose() prints the advice of an honest worker without a placeholde
       const given = { name, args: Object.fromEntries(keys.map((key) => [key, value])) };
       return remediesFor({ problems: [{ code: "node.pressure", advice: given }] });
     });
-    assert.ok(remedies.some((one) => !/NAME|each process's threads/.test(one)), name);
+    assert.ok(remedies.some((one) => !/NAME|each process's thread/.test(one)), name);
   }
 });
 

@@ -54,7 +54,7 @@ export function clusterProblem(member: Member, cluster: readonly Member[]): Prob
   if (groups.size < 2) return undefined;
   const parts = [...groups].map(([id, members]) => {
     const nodes = new Set(members.map(({ node }) => node));
-    return `${[...nodes].sort().join(", ")} in ${id}`;
+    return `${[...nodes].sort().join(", ")} in cluster ${id}`;
   });
   const detail = `clients see inconsistent data, because etcd has ${groups.size} cluster IDs: ` +
     parts.sort().join("; ");

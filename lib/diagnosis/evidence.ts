@@ -168,7 +168,7 @@ const missedCluster: Rule = (_, { withQuorum }) =>
 const probed: Rule = ({ detail, report: { probe } }) => {
   const last = probe?.steps.at(-1);
   if (!probe || !last) return undefined;
-  const found = `from ${probe.from}, ${last.detail}`;
+  const found = `checked from ${probe.from}: ${last.detail}`;
   if (last.name === "mtu") return { ...asType("node.smallMtu"), detail: found };
   if (last.name !== "tcp") {
     return { detail: found, ...advising(advice("node.checkWayFrom", { nodes: probe.from })) };

@@ -26,7 +26,7 @@ const STATES: Partial<Record<Symptom, string>> = {
   [Symptom.REFUSING]: "is refusing connections",
   [Symptom.NO_ADDRESS]: "has no external address",
   [Symptom.UNBOUND]: "is not bound",
-  [Symptom.WARNINGS]: "keeps getting warnings",
+  [Symptom.WARNINGS]: "has recurring warning events",
 };
 
 /** @param namesNode whether the node of the first fault belongs in the headline */
@@ -95,7 +95,7 @@ function detailText(group: Group): string {
   const state = isLongRunning(workload)
     ? `has ${workload.ready} of ${workload.wanted} pods ready`
     : STATES[workload.symptom] ?? "is failing";
-  const also = others.length > 0 ? ` (also: ${others.join(", ")})` : "";
+  const also = others.length > 0 ? ` (also affected: ${others.join(", ")})` : "";
   const isUpdate = workload.updating && workload.canUndo;
   return `${name}${owner} ${state}${isUpdate ? update : ""}${also}; ${podText(pod)}`;
 }
@@ -103,7 +103,7 @@ function detailText(group: Group): string {
 export function podText({ name, reason, restarts, dependsOn }: PodFault["pod"]): string {
   const speaker = name === "" ? "Kubernetes reports" : `pod ${name}`;
   const count = restarts > 0 ? `; restarts: ${restarts}` : "";
-  const needs = dependsOn === "" ? "" : `; it depends on ${dependsOn}`;
+  const needs = dependsOn === "" ? "" : `; the pod depends on ${dependsOn}`;
   // Any client that can create a pod controls its message, so it is quoted.
   return `${speaker}: ${quoted(reason)}${count}${needs}`;
 }

@@ -78,6 +78,6 @@ export function talosObstacle(
 ): string | undefined {
   const texts = nodes.filter(isTalos).map((one) => `${one.name} runs Talos ${one.talosVersion}`);
   if (texts.length === 0) return undefined;
-  return `${texts.join(", ")}, and this talosctl never changes a Talos node; replace or remove ` +
+  return `${texts.join(", ")}, and this talosctl does not modify Talos nodes; replace or remove ` +
     "all Talos nodes first";
 }

@@ -31,7 +31,13 @@ for (
       true,
     ],
     ["a controller that wasn't found", {}, { kind: "ClusterRole" }, /^[^"]*$/, true],
-    ["a failing dependency", { dependsOn: "Service shop/db" }, {}, /^first fix .*describe/, true],
+    [
+      "a failing dependency",
+      { dependsOn: "Service shop/db" },
+      {},
+      /^fix the failing dep.*describe/,
+      true,
+    ],
     ["an empty quote after an edit", { vague: true }, {}, EDIT, false],
     [
       "a stuck update",
@@ -113,7 +119,7 @@ for (
       "a new privileged pod",
       refused(RESTRICTED),
       { exceedsBaseline: true },
-      /^only the privileged level [^"]* root on every node[^"]*"kubectl -n shop edit \S+"$/,
+      /^only the privileged level [^"]* root access on every node[^"]*"kubectl -n shop edit \S+"$/,
       true,
     ],
   ] as const

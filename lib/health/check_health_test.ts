@@ -190,7 +190,7 @@ Deno.test("checkHealth() yields each new reason once, and throws the last one af
   await assert.rejects(async () => {
     const options = { ...quick, timeoutMs: 7_000, checks: [check], clock };
     for await (const line of checkHealth(cluster, options)) lines.push(line);
-  }, /^Error: Cannot confirm health: gave up after 7 s while waiting for x: reason 2$/);
+  }, /^Error: Cannot confirm health: gave up after 7s while waiting for x: reason 2$/);
   assert.deepEqual(
     lines,
     ["...", "reason 0", "reason 1", "reason 2"].map((r) => `waiting for x: ${r}`),

@@ -10,7 +10,7 @@ import {
   podFailure,
   podReady,
 } from "$lib/kube/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
+import { formatDuration, messageOf } from "$lib/text/mod.ts";
 import type { Cluster, KubeReader, ServiceState } from "./cluster.ts";
 
 export interface Check {
@@ -241,7 +241,7 @@ export async function* waitFor(
       lastFault = fault;
       if (clock.monotonic() >= deadline) {
         throw new Error(
-          `Cannot confirm health: gave up after ${Math.round(timeoutMs / 1_000)} s ` +
+          `Cannot confirm health: gave up after ${formatDuration(timeoutMs)} ` +
             `while waiting for ${one.name}: ${fault}`,
         );
       }

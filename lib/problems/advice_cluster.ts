@@ -33,7 +33,7 @@ export const CLUSTER_ADVICE = {
   },
   "etcd.awaitQuorum": {
     text: "do not bootstrap: the cluster already exists on {nodes}, and this node will join once " +
-      "it regains quorum",
+      "the cluster regains quorum",
     args: { nodes: "nodes" },
     givenBy: "talosctl",
   },
@@ -58,7 +58,7 @@ export const CLUSTER_ADVICE = {
   },
   "node.openApiPort": {
     text: "allow the control plane nodes to reach TCP port 50000 on this node; if nothing is " +
-      "listening on that port, the node's console shows why its API has not started",
+      "listening on that port, check the node's console to see why its API has not started",
     givenBy: "talosctl",
   },
   "node.seeConsole": {

@@ -26,8 +26,7 @@ export const KUBERNETES_ADVICE = {
     text: [
       "see ",
       talosctl("logs -k {container}"),
-      ", and check {field}; if the API server " +
-      "just restarted, wait two minutes first",
+      ", and check {field}; if the API server has just restarted, wait two minutes first",
     ],
     args: { container: "ownContainer", field: "word" },
     givenBy: "controlPlane",
@@ -57,7 +56,7 @@ export const KUBERNETES_ADVICE = {
     givenBy: "controlPlane",
   },
   "apiserver.checkEtcd": {
-    text: ["etcd is responding too slowly to the API server: see ", talosctl("logs etcd")],
+    text: ["check whether etcd is slow or failing: see ", talosctl("logs etcd")],
     givenBy: "controlPlane",
   },
   "apiserver.reduceLoad": {
@@ -74,8 +73,7 @@ export const KUBERNETES_ADVICE = {
   },
   "webhook.ignoreFailures": {
     text: [
-      "start the webhook's server; to let requests bypass the webhook in the meantime, " +
-      "run ",
+      "start the webhook server; to let requests bypass the webhook in the meantime, run ",
       kubectl(
         "patch {kind} {configuration} -p 'webhooks: [{name: {webhook}, failurePolicy: " +
           "Ignore}]'",
@@ -101,19 +99,19 @@ export const KUBERNETES_ADVICE = {
   },
   "kubelet.signCertificate": {
     text: [
-      "check machine.kubelet on {node}: its serving certificate must be issued by the " +
+      "check machine.kubelet on {node}: the kubelet's serving certificate must be issued by the " +
       "cluster; ",
       'if that node runs Talos, set rotate-server-certificates: "true" in ',
-      "machine.kubelet.extraArgs; ",
+      "machine.kubelet.extraArgs; list pending requests with ",
       kubectl("get csr"),
-      " lists pending requests, and you must manually approve those from Talos control plane ",
-      "nodes",
+      ", and manually approve any from Talos control plane nodes",
     ],
     args: { node: "name" },
     givenBy: "controlPlane",
   },
   "kubelet.lowerThreshold": {
-    text: "lower this eviction threshold in machine.kubelet; the defaults would not evict any pods",
+    text: "lower this eviction threshold in machine.kubelet; with the default thresholds, no " +
+      "pods would be evicted",
     givenBy: "anyNode",
   },
   "node.findDiskUse": {
@@ -173,13 +171,13 @@ export const KUBERNETES_ADVICE = {
     givenBy: "controlPlane",
   },
   "addon.freePort": {
-    text: "remove the pod that is using this port on that node",
+    text: "remove the pod that is using the port on the affected node",
     givenBy: "controlPlane",
   },
   "addon.clearLinks": {
     text: [
-      "remove the pod or old pod network that is using this port on that node; to clear " +
-      "any ",
+      "remove the pod or previous CNI plugin that is using the port on the affected node; to " +
+      "clear any ",
       "leftover network interfaces, run ",
       talosctl("reboot", "namedNode"),
     ],

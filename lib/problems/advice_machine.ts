@@ -13,8 +13,7 @@ export const MACHINE_ADVICE = {
     text: [
       "the service may just be busy: see ",
       talosctl("logs {service}"),
-      "; the node " +
-      "restarts it automatically if its process hangs",
+      "; the node restarts the service automatically if it hangs",
     ],
     args: { service: "ownService" },
     givenBy: "anyNode",
@@ -25,8 +24,8 @@ export const MACHINE_ADVICE = {
     givenBy: "anyNode",
   },
   "volume.attachDisk": {
-    text: "reattach the disk with that filesystem; to mount a different filesystem, select it by " +
-      "volume.uuid",
+    text: "reattach the disk that contains the filesystem; to mount a different filesystem, " +
+      "select it by volume.uuid",
     givenBy: "anyNode",
   },
   "volume.compareSelector": {
@@ -43,7 +42,7 @@ export const MACHINE_ADVICE = {
     givenBy: "anyNode",
   },
   "sysctl.setOnHost": {
-    text: "check the sysctl's name, and set it on the container's host if pods need it",
+    text: "check the sysctl name; if pods need this sysctl, set it on the container's host",
     givenBy: "anyNode",
   },
   "sysctl.remove": {

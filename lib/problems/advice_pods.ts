@@ -5,7 +5,7 @@ import { kubectl, talosctl } from "./wording.ts";
 export const POD_ADVICE = {
   "dns.setClusterDns": {
     text: "set this node's machine.kubelet.clusterDNS to {address}, or start the DNS server that " +
-      "it points to now",
+      "is currently configured there",
     args: { address: "ownValue" },
     givenBy: "anyNode",
   },
@@ -55,8 +55,8 @@ export const POD_ADVICE = {
   },
   "dns.openPort": {
     text: [
-      "allow UDP port 53 to the cluster DNS pods in your firewalls; if it is already " +
-      "allowed, ",
+      "allow traffic to the cluster DNS pods on UDP port 53 in your firewalls; if that is " +
+      "already allowed, ",
       "see ",
       kubectl("-n kube-system logs -l k8s-app=kube-dns"),
     ],
@@ -98,7 +98,7 @@ export const POD_ADVICE = {
   },
   "proxy.findCause": {
     text: [
-      "check the log of kube-proxy or its replacement: ",
+      "check the logs for kube-proxy or its replacement with ",
       kubectl(
         "-n kube-system logs -l " +
           "k8s-app=kube-proxy",
@@ -151,7 +151,7 @@ export const POD_ADVICE = {
   },
   "podNetwork.restartFlannel": {
     text: [
-      "restart flannel so that it sets up its tunnel again: run ",
+      "restart flannel to recreate its tunnel: run ",
       talosctl(
         "restart -k " +
           "{container}",
@@ -198,7 +198,7 @@ export const POD_ADVICE = {
   },
   "podNetwork.openFirewalls": {
     text: "allow your pod network's traffic, or its tunnel traffic, through the firewalls " +
-      "between the nodes, unless one of its own network policies is blocking this traffic",
+      "between the nodes, unless one of the CNI's own network policies is blocking the traffic",
     givenBy: "anyNode",
     isCauseUnknown: true,
   },

@@ -41,7 +41,7 @@ export const WORKLOAD_ADVICE = {
     givenBy: "talosctl",
   },
   "workload.fixDependency": {
-    text: "first fix the object that it depends on",
+    text: "fix the failing dependency first",
     givenBy: "talosctl",
   },
   "workload.createReferenced": {
@@ -71,12 +71,12 @@ export const WORKLOAD_ADVICE = {
   },
   "workload.removeConflict": {
     text: "another pod is holding the port, node or volume that this pod needs, so move or " +
-      "remove one of them",
+      "remove one of the two pods",
     givenBy: "talosctl",
   },
   "workload.stopOldPodFirst": {
-    text: "if the old pod is holding something that the new pod needs, make it stop first: set " +
-      "the update strategy to Recreate, or maxUnavailable to 1",
+    text: "if the old pod is holding something that the new pod needs, have the old pod stop " +
+      "first: set the update strategy to Recreate, or set maxUnavailable to 1",
     givenBy: "talosctl",
   },
   "workload.checkProbe": {
@@ -86,7 +86,7 @@ export const WORKLOAD_ADVICE = {
   },
   "workload.releaseVolume": {
     text: "if the PersistentVolume is Released and this claim should get its data, remove the " +
-      "volume's spec.claimRef, which keeps the data; otherwise use another volume",
+      "volume's spec.claimRef (the data is preserved); otherwise use another volume",
     givenBy: "talosctl",
   },
   "workload.correctTargetPort": {
@@ -130,7 +130,7 @@ export const WORKLOAD_ADVICE = {
   },
   "workload.confirmRefusal": {
     text: "this error comes from an Event, which can be forged: before changing anything outside " +
-      "the namespace, confirm it by creating a similar pod with --dry-run=server",
+      "the namespace, confirm the error by creating a similar pod with --dry-run=server",
     givenBy: "talosctl",
   },
   "workload.makeRoom": {
@@ -153,9 +153,9 @@ export const WORKLOAD_ADVICE = {
   },
   "webhook.correct": {
     text: [
-      "if the webhook's software was uninstalled, delete the webhook configuration; " +
+      "if the software behind the webhook was uninstalled, delete the webhook configuration; " +
       "otherwise ",
-      "repair its server, or fix its address or caBundle with ",
+      "repair the webhook server, or fix the webhook's address or caBundle with ",
       kubectl("edit {configuration}"),
     ],
     args: { configuration: "object" },
@@ -170,14 +170,14 @@ export const WORKLOAD_ADVICE = {
     givenBy: "talosctl",
   },
   "podSecurity.baselineAdmits": {
-    text: "the baseline level would admit the pod: it allows running as root inside a container, " +
-      "but no access to the node",
+    text: "the baseline level would admit the pod; that level allows running as root inside a " +
+      "container, but does not allow access to the node",
     givenBy: "talosctl",
   },
   "podSecurity.privilegedAdmits": {
     text: "only the privileged level would admit the pod; that level, set with the " +
-      "pod-security.kubernetes.io/enforce label, gives root on every node to anyone who can " +
-      "create pods in the namespace",
+      "pod-security.kubernetes.io/enforce label, gives root access on every node to anyone who " +
+      "can create pods in the namespace",
     givenBy: "talosctl",
   },
 } as const satisfies AdviceTable;

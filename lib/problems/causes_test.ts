@@ -50,7 +50,7 @@ Deno.test("rootCauses() explains a timeout by a silent name server, unless it ha
   const dns = seen("dns.noAnswer", [...PROBLEM_TYPES["dns.noAnswer"].explains]);
   for (
     const [code, detail, roots] of [
-      ["image.unreachable", "no image can be pulled from hub.lan: deadline of 8000 ms passed", 1],
+      ["image.unreachable", "images cannot be pulled from hub.lan: deadline of 8000 ms passed", 1],
       ["backup.failed", "https://s3.lan/b: timed out", 1],
       ["image.unreachable", "https://hub.lan/v2/: dial tcp 10.0.0.9:443: i/o timeout", 2],
       ["endpoint.unreachable", "https://10.0.0.5:6443: timed out", 2],

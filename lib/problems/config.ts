@@ -47,7 +47,11 @@ export const CONFIG_PROBLEMS = {
   },
   "config.diskRefused": {
     summary: "A configured disk cannot be used",
-    remedy: ["compare the configuration with ", talosctl("disks"), ", then fix it and reboot"],
+    remedy: [
+      "compare the configuration with ",
+      talosctl("disks"),
+      ", then fix the configuration and reboot",
+    ],
     failsTrial: true,
     isConfigurable: true,
   },

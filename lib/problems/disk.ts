@@ -54,14 +54,14 @@ export const DISK_PROBLEMS = {
   },
   "volume.failed": {
     summary: "A volume cannot be used",
-    remedy: "fix the volume's configuration, or check its disk; its data has not been touched",
+    remedy: "fix the volume's configuration, or check its disk; the data has not been touched",
     failsTrial: true,
     isConfigurable: true,
   },
   "volume.unsupportedEncryption": {
     summary: "A volume was encrypted by another system, such as Talos, and cannot be opened",
     remedy: "the data has not been touched; copy it off using the system that encrypted it, or " +
-      'convert a passphrase slot from another Linux system with "cryptsetup luksConvertKey ' +
+      'boot another Linux system and convert a passphrase slot with "cryptsetup luksConvertKey ' +
       '--pbkdf pbkdf2"',
     failsTrial: true,
     isConfigurable: true,
@@ -73,9 +73,9 @@ export const DISK_PROBLEMS = {
   },
   "volume.notAsConfigured": {
     summary: "The size or disk of /var does not match the configuration",
-    remedy: "a reboot grows /var into free space, but never shrinks or moves it: change the " +
-      "configuration back, or back up /var and reset EPHEMERAL, which erases all pod and etcd " +
-      "data on the node",
+    remedy: "a reboot grows /var into free space, but never shrinks or moves it: restore the " +
+      "previous configuration, or back up /var and reset EPHEMERAL, which erases all pod and " +
+      "etcd data on the node",
     isMinor: true,
   },
 } as const satisfies ProblemTable;

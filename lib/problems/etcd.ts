@@ -21,7 +21,7 @@ export const ETCD_PROBLEMS = {
           "rejoin",
         "none",
       ),
-      " for each control plane node that is not in it; the command saves that node's data first",
+      " for each control plane node outside that cluster; the command saves the node's data first",
     ],
     explains: ["etcd.noQuorum", "etcd.peersUnreachable"],
   },
@@ -88,8 +88,8 @@ export const ETCD_PROBLEMS = {
     remedy: [
       "more than half of the etcd members must be able to reach each other: start the " +
       "other ",
-      "control plane nodes, and open TCP port 2380 between them; only if at least half are ",
-      "permanently lost, or all have new addresses, run ",
+      "control plane nodes, and open TCP port 2380 between them; as a last resort, and only ",
+      "if at least half of the members are permanently lost or all have new addresses, run ",
       talosctl("etcd recover", "none"),
     ],
     explains: ["backup.old"],
@@ -100,7 +100,7 @@ export const ETCD_PROBLEMS = {
     summary: "etcd is stalling",
     remedy: [
       "etcd waits for its disk on every write: move other I/O off that disk, or use a faster one; ",
-      "on a virtual machine, check whether the host pauses it; see ",
+      "on a virtual machine, check whether the host is pausing the VM; see ",
       talosctl("logs etcd"),
     ],
     graceMs: 30_000,
@@ -119,7 +119,8 @@ export const ETCD_PROBLEMS = {
   },
   "etcd.databaseFull": {
     summary: "The etcd database is full",
-    remedy: "wait for the node to free up space automatically, or fix whatever is blocking that",
+    remedy:
+      "wait for the node to free up space automatically, or fix whatever is preventing the cleanup",
     explains: ["apiserver.notReady", "pod.restarting", "pod.exited/kube-apiserver"],
   },
   "etcd.restartNeeded": {

@@ -20,7 +20,8 @@ export const HARDWARE_PROBLEMS = {
   },
   "node.starved": {
     summary: "The node is under CPU, memory or I/O pressure",
-    remedy: "limit the node's pods or move them elsewhere, or give the machine more resources",
+    remedy: "set resource limits on the node's pods or move them elsewhere, or give the machine " +
+      "more resources",
     explains: [
       "service.down",
       "etcd.slow",

@@ -4,7 +4,7 @@ import { talosctl } from "./wording.ts";
 /** Problems of the CAs, and of the certificate of the node's API. */
 export const IDENTITY_PROBLEMS = {
   "trustd.tokenRejected": {
-    summary: "The control plane rejects this node's machine.token",
+    summary: "The control plane is rejecting this node's machine.token",
     remedy: "set machine.token to the value that the control plane nodes use",
     explains: ["service.down/apid"],
     graceMs: 30_000,

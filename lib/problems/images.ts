@@ -37,8 +37,8 @@ export const IMAGE_PROBLEMS = {
   },
   "image.noTls": {
     summary: "A registry does not support TLS",
-    remedy: 'enable TLS on the registry, or, only if you trust the network, give it an "http://" ' +
-      "URL in machine.registries.mirrors",
+    remedy: "enable TLS on the registry, or, only if you trust the network, give the registry an " +
+      '"http://" URL in machine.registries.mirrors',
     isConfigurable: true,
   },
   "image.rateLimited": {

@@ -27,7 +27,7 @@ export const KUBERNETES_PROBLEMS = {
   "apiserver.notReady": {
     summary: "The API server on this node is not ready",
     remedy: [
-      "find its container with ",
+      "find the API server's container with ",
       talosctl("containers -k"),
       ", then read its log with " +
       "",
@@ -91,7 +91,7 @@ export const KUBERNETES_PROBLEMS = {
   },
   // A new cluster creates the token after its API server has started.
   "kubelet.tokenRejected": {
-    summary: "The API server rejects cluster.token",
+    summary: "The API server is rejecting cluster.token",
     remedy: "set cluster.token to the value that the control plane nodes use",
     graceMs: 60_000,
     isConfigurable: true,
@@ -107,7 +107,7 @@ export const KUBERNETES_PROBLEMS = {
     graceMs: 60_000,
   },
   "kubelet.certificateRejected": {
-    summary: "The API server rejects the kubelet's certificate",
+    summary: "The API server is rejecting the kubelet's certificate",
     remedy: "check that cluster.ca is the same as on the control plane nodes, and check the " +
       "nodes' clocks",
     graceMs: 45_000,
@@ -119,7 +119,7 @@ export const KUBERNETES_PROBLEMS = {
   },
   "manifest.fetchFailed": {
     summary: "A manifest cannot be fetched or read",
-    remedy: "check the manifest's URL and content in cluster.extraManifests, " +
+    remedy: "check the manifest's URL and contents in cluster.extraManifests, " +
       "cluster.inlineManifests, cluster.network.cni or cluster.externalCloudProvider",
     explains: ["cluster:node.noPodNetwork"],
     graceMs: 30_000,
@@ -227,7 +227,7 @@ export const KUBERNETES_PROBLEMS = {
   },
   "node.pressure": {
     summary: "The node is low on resources, so pods are being evicted",
-    remedy: ["run ", talosctl("processes"), " to see each process's threads and memory usage"],
+    remedy: ["run ", talosctl("processes"), " to see each process's thread count and memory usage"],
     isNodeLocal: true,
   },
   "node.talosNotReady": {

@@ -26,8 +26,8 @@ const NO_ADDRESS = ["dhcp.noAnswer", "network.noRoute", "network.noHostname"] as
 export const NETWORK_PROBLEMS = {
   "node.unreachable": {
     summary: "The node is unreachable",
-    remedy: "check the node's power and network connection; its console shows any problems that " +
-      "it has detected",
+    remedy: "check the node's power and network connection; look at its console for any problems " +
+      "that the node has detected",
     reportedBy: "talosctl",
     blocksScheduling: true,
   },
@@ -40,7 +40,7 @@ export const NETWORK_PROBLEMS = {
   "node.smallMtu": {
     summary: "Large packets do not reach the node",
     remedy: "use the same MTU on all links between the nodes, or set mtu in " +
-      "machine.network.interfaces to the smallest one",
+      "machine.network.interfaces to the smallest MTU on the path",
     reportedBy: "talosctl",
   },
   "node.addressTaken": {
@@ -56,8 +56,8 @@ export const NETWORK_PROBLEMS = {
     remedy: [
       "if ",
       talosctl("why --insecure"),
-      " works, the node was reset and needs its " +
-      "configuration; otherwise it belongs to another ",
+      " works, the node was reset and needs its configuration; otherwise the node belongs to " +
+      "another ",
       "cluster, or a clock is wrong",
     ],
     reportedBy: "talosctl",

@@ -5,14 +5,16 @@ import { kubectl, talosctl } from "./wording.ts";
 const CONTROLLERS_REMEDY = [
   "see ",
   kubectl("-n kube-system logs -l k8s-app=kube-controller-manager"),
-  ", and check cluster.controllerManager; if the API server just restarted, wait two minutes first",
+  ", and check cluster.controllerManager; if the API server has just restarted, wait two minutes " +
+  "first",
 ];
 
 /** Why the failure of a probe does not count, as the end of "Not checked: …". */
 export const SKIP_REASONS = {
   policy: "the probe fails, but a NetworkPolicy applies to that traffic",
-  unknownPolicies: "the probe fails, but the node cannot check whether a NetworkPolicy blocks it",
-  neverWorked: "the probe fails, but it has never passed there",
+  unknownPolicies:
+    "the probe fails, but the node cannot check whether a NetworkPolicy is blocking the traffic",
+  neverWorked: "the probe fails, but it has never passed on that node",
   onlyPods: "the probe fails only from pods, which may be due to a CNI network policy",
 } as const;
 
@@ -95,7 +97,7 @@ export const POD_PROBLEMS = {
   "pods.smallMtu": {
     summary: "Large packets between pods are being dropped",
     remedy: "use the same MTU on all links between the nodes, or set mtu in " +
-      "machine.network.interfaces to the smallest one",
+      "machine.network.interfaces to the smallest MTU on the path",
     isProbed: true,
     isConfigurable: true,
     unrelatedFields: UNRELATED_TO_POD_NETWORK,
@@ -202,7 +204,7 @@ export const POD_PROBLEMS = {
   // These two are normal while an add-on is installed.
   "apiserver.webhookDown": {
     summary: "An admission webhook is down, so the requests that it checks are rejected",
-    remedy: "start the webhook's server, or set its failurePolicy to Ignore",
+    remedy: "start the webhook server, or set the webhook's failurePolicy to Ignore",
     isProbed: true,
     isMinor: true,
     isClusterWide: true,
@@ -210,8 +212,7 @@ export const POD_PROBLEMS = {
   "apiserver.apiServiceDown": {
     summary: "An aggregated API is unavailable, so namespaces cannot be deleted",
     remedy: [
-      "start the server behind this APIService; if you uninstalled it, run " +
-      "",
+      "start the server behind this APIService; if you uninstalled that server, run ",
       kubectl("delete apiservice {subject}"),
     ],
     isProbed: true,
@@ -228,7 +229,7 @@ export const POD_PROBLEMS = {
   // talosctl finds these two in the workloads that a control plane lists.
   "workload.failsOnNode": {
     summary: "Pods fail only on this node",
-    remedy: "check what the pod needs that this node is missing",
+    remedy: "check whether this node is missing something that the pod needs",
   },
   "workload.failing": {
     summary: "A workload or another Kubernetes object is failing",

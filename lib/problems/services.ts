@@ -74,7 +74,7 @@ export const SERVICE_PROBLEMS = {
     isMinor: true,
   },
   "boot.failed": {
-    summary: "The node's boot or another lifecycle operation failed",
+    summary: "The boot sequence or another lifecycle operation failed",
     remedy: ["see ", talosctl("logs machined")],
   },
   "service.down": {

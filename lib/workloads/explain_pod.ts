@@ -113,7 +113,7 @@ function relevantSettings({ spec = {} }: Pod, { stage, reason, exit }: PodFailur
   const containers = [...spec.initContainers ?? [], ...spec.containers ?? []];
   if (exit?.reason === "OOMKilled") {
     const limit = containers.find(({ name }) => name === exit.container)?.resources?.limits?.memory;
-    return limit ? [`its memory limit is ${limit}`] : [];
+    return limit ? [`the container's memory limit is ${limit}`] : [];
   }
   if (stage !== "scheduling") return [];
   const requests = containers.flatMap(({ name, resources }) =>
@@ -128,7 +128,9 @@ function relevantSettings({ spec = {} }: Pod, { stage, reason, exit }: PodFailur
   return [
     ...requests,
     ...reason.includes("free ports") ? hostPorts : [],
-    ...selector && reason.includes("affinity/selector") ? [`its nodeSelector is ${selector}`] : [],
+    ...selector && reason.includes("affinity/selector")
+      ? [`the pod's nodeSelector is ${selector}`]
+      : [],
   ];
 }
 
@@ -149,8 +151,8 @@ async function claimWarnings(pod: Pod, evidence: Evidence): Promise<string[]> {
 
 /** Says why an object that was deleted still exists. */
 export function terminatingReason({ finalizers = [] }: Metadata): string {
-  if (finalizers.length === 0) return "its node has not confirmed that the pod has stopped";
+  if (finalizers.length === 0) return "the node has not confirmed that the pod has stopped";
   return quotable(
-    `it will stay Terminating until these finalizers are removed: ${finalizers.join(", ")}`,
+    `deletion is blocked until these finalizers are removed: ${finalizers.join(", ")}`,
   );
 }

@@ -67,7 +67,7 @@ Deno.test("explain() names the finalizer that keeps a StatefulSet from replacing
     return (await explained([pod], undefined, "StatefulSet")).failing.map(({ reason }) => reason);
   };
   assert.deepEqual(await reasons(5), [
-    "it will stay Terminating until these finalizers are removed: a/b",
+    "deletion is blocked until these finalizers are removed: a/b",
   ]);
   assert.deepEqual(await reasons(-5), ["a pod is missing, and Kubernetes gives no reason"]);
 });

@@ -182,8 +182,7 @@ async function addReasons(
 ): Promise<void> {
   const skip = ({ workload }: Suspect, why: string) => {
     const { namespace, ready, wanted } = workload;
-    const reason =
-      `it has ${ready} of ${wanted} pods ready, but its pods were not inspected: ${why}`;
+    const reason = `${ready} of ${wanted} pods are ready, but the pods were not inspected: ${why}`;
     skipped.add(namespace, workloadId(workload), reason);
   };
   const namespaceOf = ({ workload }: Suspect) => workload.namespace;

@@ -159,7 +159,8 @@ export function refusingService(
   nowMs: number,
 ): Workload {
   const { metadata, changedMs = 0 } = service;
-  const reason = `its pods declare different ports and are not listening on targetPort ${port}`;
+  const reason =
+    `the Service's pods declare different ports and are not listening on targetPort ${port}`;
   const failure = { reason, sinceMs: Math.max(changedMs, lastWriteMs(metadata)) };
   return failingObject("Service", metadata, Symptom.REFUSING, failure, nowMs);
 }
@@ -173,8 +174,8 @@ export function emptyService(
   const { metadata, spec: { selector = {} }, changedMs = lastWriteMs(metadata) } = service;
   const selected = workloads.filter(({ labels }) => selectsLabels(service, labels));
   const [idle] = selected.every(({ wanted }) => wanted === 0) ? selected : [];
-  let reason = `no running pod matches its selector ${selectorText({ matchLabels: selector })}`;
-  if (service.lacksPort) reason = "its targetPort does not match any named port on its pods";
+  let reason = `no running pod matches the selector ${selectorText({ matchLabels: selector })}`;
+  if (service.lacksPort) reason = "targetPort does not match any named port on the Service's pods";
   else if (idle) reason = `${workloadId(idle)} is scaled to zero`;
   const failure = { reason, sinceMs: changedMs };
   return failingObject("Service", metadata, Symptom.NO_ENDPOINTS, failure, nowMs);

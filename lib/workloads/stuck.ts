@@ -40,7 +40,7 @@ export async function stuckClaims(scan: Scan, nowMs: number): Promise<Suspect[]>
       const hasConsumer = metadata.annotations?.[SELECTED_NODE] !== undefined;
       if (!hasConsumer && delayedClasses.includes(storageClassName)) continue;
       const starting = nowMs - sinceMs < STUCK_MS;
-      const failure = { reason: "no volume is bound to it", vague: true, starting, sinceMs };
+      const failure = { reason: "no volume is bound to the claim", vague: true, starting, sinceMs };
       const workload = failingObject(CLAIM, metadata, Symptom.UNBOUND, failure, nowMs);
       suspects.add(namespace, { workload, eventsOf: uid });
     }

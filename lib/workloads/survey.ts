@@ -223,7 +223,7 @@ export class Survey {
     }
     // An installation can create the Service a moment after the pod.
     const starting = failure.starting && failure.ageSeconds * 1_000 < STUCK_MS;
-    return { ...adding(`there is no Service ${missing.namespace}/${missing.name}`), starting };
+    return { ...adding(`Service ${missing.namespace}/${missing.name} does not exist`), starting };
   }
 
   /** Returns the failing workload behind a Service, or else reports the Service if it is empty. */

@@ -63,7 +63,7 @@ faultTest("a change for the next boot survives an immediate power failure", asyn
   const from = (await node.vm.console()).length;
   await node.vm.monitor("system_reset");
   await booted("on-reboot", from);
-  await node.vm.until(/configuration kept: the node works as before/, BOOT_MS, from);
+  await node.vm.until(/configuration kept: the health checks passed/, BOOT_MS, from);
   assert.equal(await user.print(["read", STORED_CONFIG]), named("on-reboot"));
 }, { startsMachine: true });
 

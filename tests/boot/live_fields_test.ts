@@ -54,7 +54,7 @@ bootTest("a machine undoes the move to a wrong VLAN, and keeps a further VLAN", 
     dhcp: false,
     vlans: [{ vlanId: 100, cidr: "10.0.2.15/24", routes }],
   });
-  assert.match(wrong.stderr, /the change was rolled back: no default gateway responds/);
+  assert.match(wrong.stderr, /the change was rolled back: no default gateway is responding/);
   const valid = await setEth0({ dhcp: true, vlans: [{ vlanId: 100, cidr: "10.0.100.15/24" }] });
   assert.equal(valid.code, 0, valid.stderr);
   assert.match(await user.print(["get", "addresses"]), /eth0\.100\/10\.0\.100\.15\/24/);

@@ -268,7 +268,7 @@ containerTest(
     );
     for (const [node, [text = ""]] of earlier) {
       const restored = cluster.talosctl(node, "config-history", "restore", "7");
-      await assert.rejects(restored, /no longer has it;/);
+      await assert.rejects(restored, /no longer stored on the node;/);
       const present = markersIn(await savedConfig(node));
       const replaced = markersIn(text).filter((one) => !present.includes(one));
       assert.equal(replaced.length, cluster.workers.includes(node) ? 2 : 7);

@@ -157,7 +157,10 @@ containerTest("why advises no restore for one etcd member that is cut off", asyn
       const found = causes.map(({ code, nodes }) => `${code} ${nodes}`);
       assert.ok(found.includes(`etcd.peersUnreachable ${cut}`), JSON.stringify(causes));
       assert.ok(found.includes(`node.apiUnreachable ${WORKER}`), JSON.stringify(causes));
-      assert.match(JSON.stringify(causes), /responds to full-size pings; from \S+ port 50000/);
+      assert.match(
+        JSON.stringify(causes),
+        /responds to full-size pings; checked from \S+ port 50000/,
+      );
       assert.doesNotMatch(causes.map(({ remedy }) => remedy).join(), /snapshot|bootstrap|reset/);
     });
   }

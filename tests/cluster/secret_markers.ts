@@ -122,7 +122,7 @@ export async function searchMarkers(cluster: ContainerCluster): Promise<void> {
   for (const [name, text] of ofAdmin) outputs.set(name, text.replaceAll(`${MARKER}manifest`, ""));
   assert.deepEqual(leaks(outputs, markersIn(refused)), []);
   // The search would also pass if the calls had failed.
-  assert.match(outputs.get("log machined")!, /configuration replaced by API/);
+  assert.match(outputs.get("log machined")!, /configuration replaced via the API/);
   assert.match(outputs.get("Problems")!, /Cannot fetch manifest/);
   assert.match(outputs.get("State Services.v1alpha1.talos.dev")!, /networkd/);
 }

@@ -175,6 +175,6 @@ containerTest("a node reboots again to undo a wrong address that came with a reb
   const boots = await cluster.boots(node);
   assert.equal((await send(node, eth0(staticAddress("10.0.9.15/24")), "reboot")).code, 0);
   await eventually(async () => assert.equal(await cluster.boots(node), boots + 2));
-  assert.match((await lastChange(node)).detail, /no default gateway responds/);
+  assert.match((await lastChange(node)).detail, /no default gateway is responding/);
   assert.equal(await saved(node), before);
 }, LONG);

@@ -114,7 +114,7 @@ export const VALID_RUNS: readonly ValidRun[] = [
     patch: {},
     existing: [mounting("directory-user", { path: "/var/agent", type: "Directory" })],
     prints: [
-      /warning: pod shop\/directory-user-\w+ mounts the directory of \/var\/agent\/agent\.conf/,
+      /warning: pod shop\/directory-user-\w+ mounts the directory containing \S+\/agent\.conf/,
     ],
   },
 ];

@@ -130,7 +130,9 @@ Deno.test("talosctl config-history restore refuses each configuration with a rep
     const { stderr } = await it.run("config-history", "restore", number);
     assert.match(
       stderr,
-      number === "1" ? /no longer has it;/ : /machine\.acceptedCAs; copy the current values/,
+      number === "1"
+        ? /no longer stored on the node;/
+        : /machine\.acceptedCAs; copy the current values/,
     );
   }
 });

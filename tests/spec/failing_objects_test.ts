@@ -124,7 +124,7 @@ const FAILURES: readonly Case[] = [
   {
     title: "a container is killed for its memory",
     create: (namespace) => deploy(namespace, crashing({ reason: "OOMKilled", exitCode: 137 })),
-    says: /^Deployment NS\/app is down: “.*OOMKilled\); its memory limit is 64Mi” .* To do: raise/,
+    says: /^Deployment NS\/app is down: “.*OOMKilled\); .* memory limit is 64Mi” .* To do: raise/,
     isSerious: true,
   },
   {
@@ -180,7 +180,7 @@ const FAILURES: readonly Case[] = [
     title: "an application calls a Service that doesn't exist",
     create: (namespace) =>
       deploy(namespace, crashing({ message: `waiting for pg.${namespace.name}.svc:5432` })),
-    says: /^Deployment NS\/app is down: “.*; there is no Service NS\/pg”/,
+    says: /^Deployment NS\/app is down: “.*; Service NS\/pg does not exist”/,
     isSerious: true,
   },
   {
@@ -218,7 +218,7 @@ const FAILURES: readonly Case[] = [
       await deploy(namespace, ready());
       await namespace.service("app", "apq");
     },
-    says: /^Service NS\/app has no endpoints: “no running pod matches its selector app=apq/,
+    says: /^Service NS\/app has no endpoints: “no running pod matches the selector app=apq/,
   },
   {
     title: "a Service names a port that its pods lack",
@@ -277,7 +277,7 @@ const FAILURES: readonly Case[] = [
       const metadata = { ownerReferences: [await database(namespace)] };
       await namespace.workload("pool", { kind: "ReplicaSet", metadata });
     },
-    says: /^Cluster NS\/pg keeps getting warnings: .*violates PodSecurity/,
+    says: /^Cluster NS\/pg has recurring warning events: .*violates PodSecurity/,
   },
   {
     title: "a pod without a controller crashes",

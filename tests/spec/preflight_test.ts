@@ -128,7 +128,7 @@ const ROWS: readonly Row[] = [
   {
     title: "a sysctl that the node refuses",
     patch: LOW_LIMIT,
-    answer: [/^refused: .*it would be rolled back; --skip-trial keeps it anyway$/],
+    answer: [/^refused: .*it would be rolled back; use --skip-trial to apply it anyway$/],
   },
   {
     title: "a field about which the node warns",
@@ -136,7 +136,7 @@ const ROWS: readonly Row[] = [
     targets: [["cp"]],
     // The simulated nodes have no Kubernetes to ask about the add-on's owner.
     answer: [
-      /^warning: cluster\.proxy\.disabled: its pods keep /,
+      /^warning: cluster\.proxy\.disabled: the add-on's existing pods keep /,
       /^warning: cannot tell whether/,
     ],
   },
@@ -147,7 +147,7 @@ const MESSAGE = new RegExp(
   "(this change will evict|with the new labels|the new containerd|all hosts|" +
     "\\S+ will register as|" +
     "\\S+ would (get|share)|this change removes|cannot (tell|check)|" +
-    "machine\\.registries\\S+ no|cluster\\.proxy\\S+ its|Cannot apply).*",
+    "machine\\.registries\\S+ no|cluster\\.proxy\\S+ the|Cannot apply).*",
 );
 
 /** Returns the distinct warnings and refusals of a command, with host names for addresses. */
@@ -155,7 +155,7 @@ function answerOf(cluster: SimulatedCluster, { stdout, stderr }: Run): string[] 
   const named = cluster.nodes
     .reduce((text, { address, name }) => text.replaceAll(address, name), stdout + stderr);
   const messages = named.split("\n").flatMap((line) => MESSAGE.exec(line)?.[0] ?? []);
-  const isRefusal = (message: string) => /; if that is intended|keeps it anyway/.test(message);
+  const isRefusal = (message: string) => /; if that is intended|use --skip-trial/.test(message);
   return [...new Set(messages)].map((one) => `${isRefusal(one) ? "refused" : "warning"}: ${one}`);
 }
 

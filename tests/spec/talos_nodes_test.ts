@@ -157,7 +157,7 @@ Deno.test("other commands say to use Talos' own client, and send Talos no change
 Deno.test("rotate-ca, a Kubernetes upgrade and sync refuse to involve a Talos node", async () => {
   await using cluster = await MixedCluster.start();
   const { ours, talosControlPlane, talosWorker } = cluster;
-  const namesWorker = new RegExp(`${talosWorker.address} runs Talos v1.12.6.*never changes`);
+  const namesWorker = new RegExp(`${talosWorker.address} runs Talos v1.12.6.*does not modify`);
   for (const command of ["rotate-ca", "upgrade-k8s", "upgrade-k8s --dry-run"]) {
     assertRun(await ours.run([talosControlPlane], command), 1, namesWorker);
   }

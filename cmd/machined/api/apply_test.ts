@@ -124,7 +124,7 @@ Deno.test("applyRequest() warns that staged changes remain after an immediate on
   await using it = await node();
   await it.apply(NEEDS_REBOOT, { mode: Mode.STAGED });
   const { warnings } = await it.apply(FIRST, { mode: Mode.AUTO });
-  assert.match(warnings.join(), /staged earlier will still take effect/);
+  assert.match(warnings.join(), /previously staged changes will still take effect/);
 });
 
 Deno.test("applyFirstRequest() changes nothing in a dry run, or in a mode that it cannot serve", async () => {

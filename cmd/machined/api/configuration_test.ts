@@ -82,7 +82,7 @@ Deno.test("applyConfiguration() applies changes of the cluster section immediate
   assert.equal(answer.messages.length, 1);
   assert.equal(config.running.value?.text, next);
   assert.equal(config.running.value?.config.cluster.clusterName, "other");
-  assert.deepEqual(done, ["configuration replaced by API, in memory only"]);
+  assert.deepEqual(done, ["configuration replaced via the API, in memory only"]);
 });
 
 Deno.test("applyConfiguration() refuses a first configuration that the machine cannot use", async () => {
@@ -221,7 +221,7 @@ for (const mode of [{ onReboot: true }, {}]) {
     assert.equal(config.running.value, running);
     assert.deepEqual(done, [
       `kept ${next.length} characters`,
-      "configuration for the next boot saved by API",
+      "configuration for the next boot saved via the API",
       ...(mode.onReboot ? [] : ["reboot by API"]),
     ]);
   });
@@ -236,11 +236,14 @@ Deno.test("applyConfiguration() adds an immediate change to the configuration fo
   assert.match(onReboot, /hostname: x/);
   assert.match(onReboot, /clusterName: other/);
   assert.equal(done.at(-2), `kept ${onReboot.length} characters`);
-  assert.match(done.at(-1) ?? "", /replaced by API, more changes follow at the next boot$/);
+  assert.match(
+    done.at(-1) ?? "",
+    /via the API; the remaining changes take effect at the next boot$/,
+  );
   // A whole configuration replaces the one for the next boot.
   await client.applyConfiguration({ data: bytes(text), onReboot: true });
   assert.equal(config.pending.value?.onReboot, text);
-  assert.match(done.at(-1) ?? "", /saved by API, replacing the previous one$/);
+  assert.match(done.at(-1) ?? "", /saved via the API, replacing the previous one$/);
 });
 
 Deno.test("applyConfiguration() refuses an immediate change that the next boot could not use", async () => {
@@ -251,7 +254,7 @@ Deno.test("applyConfiguration() refuses an immediate change that the next boot c
   await client.applyConfiguration({ data: small, onReboot: true });
   const extraArgs = { "node-cidr-mask-size": "23" };
   const data = patched("controllerManager", { extraArgs });
-  const reason = /staged for the next boot invalid; reboot first\n.*smaller than the \/23/;
+  const reason = /invalidate .* staged for the next boot; reboot first\n.*smaller than the \/23/;
   await assertRpcError(
     client.applyConfiguration({ data, immediate: true }),
     Code.FailedPrecondition,
@@ -323,7 +326,7 @@ for (const mode of [{}, { immediate: true }]) {
     const client = clientOf(configurationApi({ changes }));
     await client.applyConfiguration({ data: bytes(text), ...mode });
     assert.equal(config.running.value?.text, text);
-    assert.deepEqual(done, ["configuration received by API, in memory only"]);
+    assert.deepEqual(done, ["configuration received via the API, in memory only"]);
   });
 }
 
@@ -446,12 +449,12 @@ Deno.test("try() rolls back a configuration unless it is confirmed in time", asy
   await clock.advance(2_000);
   assert.equal(config.running.value?.config.cluster.clusterName, "third");
   assert.deepEqual(done, [
-    "configuration applied on trial by API, rolled back in 1 s unless confirmed",
+    "configuration applied on trial via the API; it will be rolled back in 1s unless confirmed",
     "configuration rolled back: it was not confirmed in time",
-    "configuration applied on trial by API, rolled back in 1 s unless confirmed",
-    "configuration applied on trial by API, rolled back in 1 s unless confirmed",
+    "configuration applied on trial via the API; it will be rolled back in 1s unless confirmed",
+    "configuration applied on trial via the API; it will be rolled back in 1s unless confirmed",
     `kept ${text.length + 1} characters`,
-    "configuration confirmed by API",
+    "configuration confirmed via the API",
   ]);
 });
 
@@ -517,7 +520,7 @@ Deno.test("applyConfiguration() refuses versions of Kubernetes in each mode, unl
   });
   const next = text.replace(/kube-apiserver:v[\d.]+/, "kube-apiserver:v1.36.8");
   const data = bytes(next);
-  const refusal = /Kubernetes versions; --skip-trial .*\n.* is newer than the API server/;
+  const refusal = /Kubernetes versions; use --skip-trial .*\n.* is newer than the API server/;
   for (const mode of ["immediate", "onReboot", "reboot"] as const) {
     await assert.rejects(changes.apply(data, mode), refusal);
   }

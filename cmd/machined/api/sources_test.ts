@@ -17,7 +17,7 @@ for (
     [{ activities: ["initialize"], inMaintenance: true, services: ["cri"] }, "maintenance", []],
     [{ activities: ["boot"], services: ["etcd"] }, "booting", ["services"]],
     [{ pods: ["kube-scheduler"], isOnTrial: true }, "running", ["staticPods", "release"]],
-    [{ symptom: "no default gateway responds" }, "running", ["configuration"]],
+    [{ symptom: "no default gateway is responding" }, "running", ["configuration"]],
   ] as const
 ) {
   Deno.test(`machineStatus() is ${stage} for ${JSON.stringify(facts)}`, () => {

@@ -118,7 +118,10 @@ Deno.test("a change with skipTrial, or of comments only, is kept at once", async
 Deno.test("a rollback keeps the part of a change that cannot be undone", async () => {
   await using it = await machine();
   const { warnings, effects } = await (await it.boot()).apply(withRebootChange(OLD, "disks"));
-  assert.match(warnings.join(), /^machine\.disks: .* cannot be undone; .* will keep this part$/);
+  assert.match(
+    warnings.join(),
+    /^machine\.disks: .* cannot be undone; .* part will not be rolled back$/,
+  );
   assert.deepEqual(effects, [
     "applied at the next boot: machine.network.hostname",
     "needs a reboot: machine.disks",

@@ -60,7 +60,7 @@ Deno.test("consolePage() shows the first problem with its remedy, and names the 
     ],
   });
   assert.deepEqual(lines.slice(6, -1), [
-    "  problem      The control plane rejects this node's machine.token",
+    "  problem      The control plane is rejecting this node's machine.token",
     "               10.0.0.1: wrong token",
     "  to do        set machine.token to the value that the control plane nodes use",
     "  also         An interface has no link (eth1)",

@@ -106,8 +106,8 @@ function checkStateVolume({ running }: Request, { savedConfig }: RequestDeps) {
 function checkSameCluster({ running, next }: Request) {
   if (!running || !isOtherCluster(running.config, next.config)) return [];
   return invalid(
-    "this configuration is for another cluster: it shares no CA or token with the running " +
-      "one; this also happens if the file predates 'talosctl rotate-ca'",
+    "this configuration is for another cluster: none of its CAs or tokens match the running " +
+      "configuration; this can also happen if the file predates 'talosctl rotate-ca'",
   );
 }
 
@@ -155,7 +155,8 @@ async function checkObjectOwners(request: Request, machine: Machine) {
     const blocked = await blockedByOwners(() => openAddonCluster(machine), configs, terms);
     if (blocked.length === 0) return [];
     const head =
-      "Cannot apply the configuration: it would not take effect; --skip-trial saves it anyway";
+      "Cannot apply the configuration: it would not take effect; use --skip-trial to save it " +
+      "anyway";
     return [refusal(boundedText([head, ...blocked].join("\n")), "skipTrial", blocked)];
   } catch (error) {
     return [warning(`cannot tell whether Kubernetes would accept the change: ${messageOf(error)}`)];
@@ -165,6 +166,6 @@ async function checkObjectOwners(request: Request, machine: Machine) {
 async function checkVersions({ running, next }: Request, machine: Machine) {
   const fault = running && await versionFault(running.config, next.config, () => ownKube(machine));
   if (fault === undefined) return [];
-  const head = "Cannot use these Kubernetes versions; --skip-trial applies them anyway";
+  const head = "Cannot use these Kubernetes versions; use --skip-trial to apply them anyway";
   return [refusal(`${head}\n${fault}`, "skipTrial")];
 }

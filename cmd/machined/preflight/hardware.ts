@@ -75,7 +75,7 @@ export function platformFault(platform: Platform, { machine }: MachineConfig): s
     volumes: configuredVolumes(machine).some(({ volumeType }) => volumeType !== "directory"),
   }).find(([, isUsed]) => isUsed)?.[0];
   if (fault === undefined || !field) return undefined;
-  return `Cannot use machine.${field}: ${fault}; remove it, or use a virtual machine`;
+  return `Cannot use machine.${field}: ${fault}; remove the setting, or use a virtual machine`;
 }
 
 /** Returns why this machine cannot be installed or create its volumes, or undefined. */

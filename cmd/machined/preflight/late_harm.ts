@@ -79,7 +79,7 @@ const gracePeriod: Rule = ({ machine, cluster }) => {
     `${CONTROLLERS}.node-monitor-grace-period`,
     `healthy nodes would be marked NotReady after ${period}, because they only ` +
     `report every ${seconds}s`,
-    `set it to at least ${2 * seconds}s`,
+    `set the grace period to at least ${2 * seconds}s`,
   ];
 };
 
@@ -135,7 +135,7 @@ const sysctls = Object.entries(MIN_SYSCTLS).map(
     return !(count > 0 && count < minimum) ? undefined : [
       `machine.sysctls.${name}`,
       `"${value}" allows only ${count} ${what}, so the node would fail under load`,
-      `allow at least ${minimum}`,
+      `raise the limit to at least ${minimum}`,
     ];
   },
 );

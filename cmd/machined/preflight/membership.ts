@@ -24,7 +24,7 @@ export async function memberFault(
   const running = machine.config.running.value?.config;
   if (!running || !isControlPlane(next) || !await hasEtcdMember(machine)) return undefined;
   if (etcdMounts(running).join() !== etcdMounts(next).join()) {
-    return `machine.disks: etcd would no longer find its data in ${ETCD_DATA_DIR}: first ` +
+    return `machine.disks: etcd would no longer find its data in ${ETCD_DATA_DIR}; first ` +
       `${COPY_VAR}, and then run "talosctl etcd leave" or reset the machine`;
   }
   const fault = await etcdCaFault(running, next, machine.etcd.data);
@@ -47,7 +47,7 @@ export function secretKeyFault(running: SecretKeys, next: SecretKeys): string | 
     : [];
   const changed = kept.find((name) => running[name] !== next[name]);
   return changed && `cluster.${changed}: keep the value from the running configuration, because ` +
-      "Kubernetes could not decrypt the Secrets in etcd with a different key";
+      "Kubernetes would not be able to decrypt the Secrets in etcd with a different key";
 }
 
 /** Returns why the member could not start with the CA in `next`, or would lose its peers. */
@@ -77,8 +77,8 @@ async function etcdCaFault(
   // A member that cannot start with the running CA has no peers to lose.
   if (!before || !signing || accepted.includes(signing)) return undefined;
   if (!await hasStartedWith(data, before.crt)) return undefined;
-  return "other etcd members may still use certificates from the current CA; keep its " +
-    "certificate after the new one in crt, or copy the CA from the running configuration if " +
+  return "other etcd members may still use certificates from the current CA; keep the current " +
+    "CA's certificate after the new one in crt, or copy the CA from the running configuration if " +
     "this file predates the last 'talosctl rotate-ca'";
 }
 
@@ -126,8 +126,8 @@ export async function workerFault(
   if (isControlPlane(next) || running && !isControlPlane(running)) return undefined;
   const [host = ""] = endpointHost(next);
   if (isIP(host) !== 0 && addresses.map(canonicalIp).includes(canonicalIp(host))) {
-    return `Cannot make this machine a worker: the control plane endpoint ${host} is its own ` +
-      "address; apply a control plane configuration instead";
+    return `Cannot make this machine a worker: the control plane endpoint ${host} is the ` +
+      "machine's own address; apply a control plane configuration instead";
   }
   if (!await hasEtcdMember(machine)) return undefined;
   return "Cannot make this control plane node a worker: it is an etcd member; " +

@@ -106,7 +106,7 @@ Deno.test("workerFault() refuses a worker that is the endpoint of its own contro
   for (const endpoint of ["https://10.5.0.2:6443", "https://[fd00:0::2]:6443"]) {
     assert.match(
       await faultOf({ endpoint }) ?? "",
-      /its own address; apply a control plane configuration/,
+      /machine's own address; apply a control plane configuration/,
     );
     assert.equal(await faultOf({ endpoint, type: "controlplane" }), undefined);
   }

@@ -63,7 +63,10 @@ Deno.test("impactOn() has no harm for a file that stays, or whose directory is m
   assert.equal(await impact(file("/etc/hosts", "append"), {}, mounts("/etc/hosts")), "");
   assert.equal(await impact(FILE, {}, { volumes: pod.volumes ?? [] }), "");
   assert.equal(await impact(FILE, {}, mounts("/var")), "");
-  assert.match(await impact(FILE, {}, mounts("/var/agent")), /^warning: mounts the directory of/);
+  assert.match(
+    await impact(FILE, {}, mounts("/var/agent")),
+    /^warning: mounts the directory containing/,
+  );
 });
 
 Deno.test("readNeeds() leaves out exempt, ended and static pods", async () => {

@@ -45,7 +45,7 @@ export async function checkPredictions(
   if (added.length === 0) return warnings;
   const lines = added.map(problemText);
   const head =
-    "Cannot apply the configuration: it would be rolled back; --skip-trial keeps it anyway";
+    "Cannot apply the configuration: it would be rolled back; use --skip-trial to apply it anyway";
   return [...warnings, refusal(boundedText([head, ...lines].join("\n")), "skipTrial", lines)];
 }
 
@@ -58,7 +58,7 @@ function predict(machine: Machine, next: MachineConfig): Promise<Problem[]> {
     ...await clusterPredictions(machine, next),
     ...await newDiskProblems(disks, known, () => blockFacts(log)),
   ];
-  return withTimeLimit(findProblems(), PREDICT_MS, "no result after").catch((error) => {
+  return withTimeLimit(findProblems(), PREDICT_MS, "timed out after").catch((error) => {
     log(`Cannot check the configuration in advance: ${messageOf(error)}`);
     return [];
   });

@@ -171,7 +171,7 @@ export function findConflict(removals: Removals, pod: PodNeeds): Conflict | unde
     dirname(dirname(file)) !== "/" && pod.paths.some(({ path }) => path === dirname(file))
   );
   if (file === undefined) return undefined;
-  const doubt = `mounts the directory of ${file}, and this change deletes that file`;
+  const doubt = `mounts the directory containing ${file}, a file that this change deletes`;
   return { pod, text: doubt, isCertain: false };
 }
 

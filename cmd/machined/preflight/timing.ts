@@ -44,8 +44,8 @@ export async function checkNextBoot(
   if (mode === "reboot" && releases?.onTrial) {
     return [refusal(
       "Cannot reboot to apply the configuration: the new release is on trial, and the node would " +
-        "roll back to the previous release; wait until 'talosctl get upgradestatus' shows " +
-        "permanent, or save the configuration for the next boot with --on-reboot",
+        "roll back to the previous release; wait until 'talosctl get upgradestatus' shows the " +
+        "release as permanent, or save the configuration for the next boot with --on-reboot",
     )];
   }
   if (!next.config.persist && await hasSource?.()) {
@@ -56,8 +56,8 @@ export async function checkNextBoot(
   if (savedConfig.available) return [];
   if (savedConfig.isClosed) return [refusal(STATE_CLOSED)];
   return [refusal(
-    `Cannot save the configuration for the next boot: ${savedConfig.fault ?? NO_VOLUME}; ` +
-      "changes that need no reboot can be applied in immediate mode",
+    `Cannot save the configuration for the next boot: ${savedConfig.fault ?? NO_VOLUME}; use ` +
+      "immediate mode for changes that do not need a reboot",
   )];
 }
 
@@ -82,7 +82,7 @@ export function checkRollback({ plan, mode }: Request): PreflightResult[] {
     const field = formatPath(change.path.slice(0, 2));
     if (change.lasting !== undefined) {
       const stays = isSeparable(plan)
-        ? "the rollback will keep this part"
+        ? "this part will not be rolled back"
         : "nothing will be rolled back";
       return `${field}: ${change.lasting}, which cannot be undone; if the change fails, ${stays}`;
     }
@@ -105,8 +105,8 @@ export function checkDisabledAddons({ next, plan }: Request): PreflightResult[] 
     const isSwitched = plan.some(({ path }) => isUnder(["cluster", name, "disabled"], path));
     if (!isSwitched || !next.config.cluster[name]?.disabled) return [];
     return warning(
-      `cluster.${name}.disabled: its pods keep running; once all control plane nodes have ` +
-        `this setting, run 'kubectl -n kube-system delete ${objects}'`,
+      `cluster.${name}.disabled: the add-on's existing pods keep running; once all control ` +
+        `plane nodes have this setting, run 'kubectl -n kube-system delete ${objects}'`,
     );
   });
 }

@@ -34,7 +34,7 @@ function describe({ config }: ProbeContext, sysctl: string): Problem {
     code: "pods.noService",
     subject: sysctl,
     detail: `${isConfigured ? "the configuration" : "a process"} has turned off ${sysctl}, so ` +
-      "pods cannot reach a Service's pods on the same node",
+      "pods cannot reach Service endpoints on the same node",
     remedy: isConfigured
       ? advice("sysctl.remove", { sysctl })
       : advice("podNetwork.restoreBridgeFilter"),

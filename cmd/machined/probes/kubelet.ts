@@ -67,7 +67,7 @@ export async function kubeletProbe(context: ProbeContext): Promise<ProbeResult> 
 function unreachable(name: string, reason: string): Problem {
   const short = reason.replace(/^Cannot \S+ \S+ /, "")
     .replace(/error sending request for url \((\S+)\): client error \(\w+\)/, "$1");
-  const detail = `requests to the kubelet on ${name} fail: ${short}`;
+  const detail = `requests to the kubelet on ${name} are failing: ${short}`;
   return { code: "kubelet.unreachable", subject: name, detail };
 }
 
@@ -90,7 +90,7 @@ export async function checkOwnKubelet(
     // Status 403 proves that the kubelet has accepted the client certificate and has asked the API
     // server for the client's permissions.
     if (status === 200 || status === 403) return [];
-    return [unreachable(node.metadata.name, `it responds with HTTP ${status}`)];
+    return [unreachable(node.metadata.name, `the kubelet returned HTTP ${status}`)];
   } catch (error) {
     return [unreachable(node.metadata.name, messageOf(error))];
   }

@@ -39,7 +39,9 @@ export function pathProblems(paths: readonly MeasuredPath[]): Problem[] {
   if (bad.length < 2 || bad.length < paths.length) {
     return bad.map((path) => ({ code, subject: path.node, detail: describePath(path) }));
   }
-  const detail = `the connection to every tested node is poor: ${bad.map(describePath).join("; ")}`;
+  const detail = `connectivity to every tested node is degraded: ${
+    bad.map(describePath).join("; ")
+  }`;
   // The other nodes notice the same on their way to this one.
   return [{ code, subject: "", detail, explains: [`cluster:${code}`] }];
 }

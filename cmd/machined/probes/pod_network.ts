@@ -108,7 +108,7 @@ async function lockedOutPods(
     !isForwarded(address) && routeTo(address)?.index === card
   );
   if (!pod) return undefined;
-  const detail = `the firewall drops packets from pod ${pod.address} on ${pod.node}, whose ` +
+  const detail = `the firewall is dropping packets from pod ${pod.address} on ${pod.node}, whose ` +
     "address is not in cluster.network.podSubnets";
   return failure("pods.noNetwork", detail).map(quotingError);
 }
@@ -199,7 +199,8 @@ async function strandedPods({ node, pods }: ProbeContext): Promise<ProbeResult> 
   const ofFlannel = (pod: Pod) => exists(`/var/lib/cni/networks/cbr0/${pod.status?.podIP}`);
   if (!(await Promise.all(stranded.map(ofFlannel))).includes(true)) return undefined;
   return ownFault(
-    `the node's pod subnet is now ${subnets.join(", ")}, but its pods still have old addresses`,
+    `the node's pod subnet is now ${subnets.join(", ")}, but its pods still use addresses from ` +
+      "the previous subnet",
     advice("podNetwork.renewAddresses"),
   );
 }

@@ -48,7 +48,10 @@ export async function podStartProbe(context: ProbeContext): Promise<ProbeResult>
   }
   // The pod may only be slow. Only a trial knows how fast this machine has started one before.
   if (!context.isTrial) return undefined;
-  return failure("pods.notStarting", "a new pod fails to start, and the kubelet logs no error");
+  return failure(
+    "pods.notStarting",
+    "a new pod fails to start, and the kubelet has not logged an error",
+  );
 }
 
 /**
@@ -175,7 +178,7 @@ export async function registriesProbe(
         });
         return [];
       } catch (error) {
-        const problem = pullProblem(registry, `no image can be pulled from ${registry}`, error);
+        const problem = pullProblem(registry, `images cannot be pulled from ${registry}`, error);
         // Only repetitions and digests are removed. The URL and the status show what is wrong.
         const detail = problem.detail
           .replace(/failed to pull and unpack .*?(request|image): (?=Head|\S+@)/, "")

@@ -56,8 +56,9 @@ export async function explainServiceSilence(
     passesForAny(targets, ({ address, port }) => connects(origin, address, port)),
     answersPing(origin, targets),
   ]);
-  if (isOpen) return { finding: "its endpoint accepts connections" };
-  const finding = `this node cannot connect to its endpoint ${first.address} on port ${first.port}`;
+  if (isOpen) return { finding: "the Service's endpoint accepts connections" };
+  const finding =
+    `this node cannot connect to the Service's endpoint ${first.address} on port ${first.port}`;
   if (!isOn) return { finding, remedy: advice("service.findSilence") };
   return {
     finding: `${finding}, although that host responds to ping`,

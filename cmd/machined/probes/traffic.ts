@@ -181,7 +181,7 @@ export const dnsProbe: Probe = fromPod(async (context, pod) => {
     const remedy = advice("dns.setClusterDns", { address: clusterIP });
     return failure(
       "pods.noDns",
-      `${detail}, but the ${dns.name} Service at ${clusterIP} resolves it`,
+      `${detail}, but the ${dns.name} Service at ${clusterIP} can resolve the name`,
       remedy,
     );
   }

@@ -49,10 +49,10 @@ export function leakedAddresses({ directory, cri, isOwnNetwork }: AddressDeps): 
     if (!await isOwnNetwork(signal)) return [];
     return [{
       subject: "pod-addresses",
-      detail: `deleted pods are keeping ${
+      detail: `deleted pods are still holding ${
         due.length || orphans.size
-      } of the pod IP addresses in use`,
-      done: "released them",
+      } of the node's pod IP addresses`,
+      done: "released the addresses",
       explains: blocksPods ? ["pods.notStarting"] : [],
       delayMs: DELAY_MS,
       sinceMs: Math.min(...orphans.values().map(({ sinceMs }) => sinceMs)),

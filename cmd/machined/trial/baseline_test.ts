@@ -54,7 +54,7 @@ Deno.test("probeWarnings() names an add-on whose new pods the trial does not che
   const measured = parts({ measured: probesFor(PROXY) });
   const unready = { ...measured, uncheckedWorkloads: ["kube-proxy"] };
   const warning = "the trial does not check that new kube-proxy pods start: " +
-    "not all of its pods are known to be ready and up to date";
+    "not all of the existing pods are known to be ready and up to date";
   assert.deepEqual(probeWarnings(unready, PROXY), [warning]);
   const afterOtherChange = joined(unready, { ...measured, uncheckedWorkloads: [] });
   assert.deepEqual(probeWarnings(afterOtherChange, PROXY), [warning]);

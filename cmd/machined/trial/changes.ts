@@ -2,7 +2,7 @@
 import { ConnectError } from "@connectrpc/connect";
 import { SerialQueue } from "$lib/clock/mod.ts";
 import { configDiff, type MachineConfig, planChange, trialFault } from "$lib/config/mod.ts";
-import { hideLogins, messageOf } from "$lib/text/mod.ts";
+import { formatDuration, hideLogins, messageOf } from "$lib/text/mod.ts";
 import { invalid, precondition, refusing, STATE_CLOSED } from "../config/refusals.ts";
 import {
   advance,
@@ -33,7 +33,7 @@ import { TrialWatch } from "./watch.ts";
 
 const FOREVER = new AbortController().signal;
 
-const STAGED_NOTE = "changes that were staged earlier will still take effect at the next reboot";
+const STAGED_NOTE = "previously staged changes will still take effect at the next reboot";
 
 const TRIAL_REBOOTS = "Cannot try the configuration without a reboot: use another mode, or " +
   "'apply-config --try' from this project's talosctl, which reboots the node\ndiff: ";
@@ -127,7 +127,7 @@ export class ConfigChanges {
     return this.#queue.run(async () => {
       const next = await this.#keeper.validStateAfter(this.#state, { kind: "confirm" });
       await this.#keeper.commit(next);
-      this.deps.log(`configuration confirmed by API${this.#memoryNote}`);
+      this.deps.log(`configuration confirmed via the API${this.#memoryNote}`);
     });
   }
 
@@ -146,8 +146,8 @@ export class ConfigChanges {
     const text = await this.deps.config.history.text(this.deps.savedConfig, number);
     if (text !== undefined) return text;
     throw fault(
-      "the node no longer has it; old configurations are erased if they contain a key, token or " +
-        "passphrase that is no longer in use",
+      "it is no longer stored on the node; old configurations are erased if they contain a key, " +
+        "token or passphrase that is no longer in use",
     );
   }
 
@@ -203,12 +203,12 @@ export class ConfigChanges {
 
     await this.#keeper.commit(state, next);
     if (mode === "immediate") {
-      const more = leavesStaged ? ", more changes follow at the next boot" : "";
-      deps.log(`configuration replaced by API${this.#memoryNote}${more}`);
+      const more = leavesStaged ? "; the remaining changes take effect at the next boot" : "";
+      deps.log(`configuration replaced via the API${this.#memoryNote}${more}`);
       return { ...applied, warnings, change: runningChange(state.changes) };
     }
     const replacing = hadStaged ? ", replacing the previous one" : "";
-    deps.log(`configuration for the next boot saved by API${replacing}`);
+    deps.log(`configuration for the next boot saved via the API${replacing}`);
     if (mode === "reboot") await rebootWhenDrained(deps, "API");
     const staged = state.changes.find((change) => change.state === "staged");
     return { ...applied, warnings, change: staged ?? runningChange(state.changes) };
@@ -223,7 +223,7 @@ export class ConfigChanges {
     if (savedConfig.available) await refusing(() => savedConfig.save(next.text));
     config.pending.set({ changes: this.#state.changes });
     config.running.set(next);
-    log(`configuration received by API${this.#memoryNote}`);
+    log(`configuration received via the API${this.#memoryNote}`);
   }
 
   /** Waits, with a timeout, for an automatic trial to finish. */
@@ -268,8 +268,8 @@ export class ConfigChanges {
     await this.#keeper.validStateAfter(state, { kind: "confirm" });
     if (request.dryRun) return;
     await this.#keeper.commit(state, request.next);
-    const end = `rolled back in ${confirmMs / 1000} s unless confirmed`;
-    this.deps.log(`configuration applied on trial by API, ${end}`);
+    const end = `it will be rolled back in ${formatDuration(confirmMs)} unless confirmed`;
+    this.deps.log(`configuration applied on trial via the API; ${end}`);
   }
 
   /** A dry run never gets here, because trials that reboot don't support dry runs. */
@@ -282,7 +282,8 @@ export class ConfigChanges {
     });
     const state = await keeper.validStateAfter(this.#state, event);
     await keeper.commit(state, request.next);
-    log(`configuration saved by API, on trial for ${confirmMs / 1000} s after the reboot`);
+    const duration = formatDuration(confirmMs);
+    log(`configuration saved via the API; it will be on trial for ${duration} after the reboot`);
     const blocked = { action: "try the configuration", remedy: "nothing was changed" };
     try {
       await whenDrained(this.deps, "reboot", blocked, () => {
@@ -374,9 +375,10 @@ export class ConfigChanges {
     // If the configuration cannot be parsed now, reboot to apply it.
     keeper.publish({ ...next, isRebooting: !parsed }, parsed);
 
-    if (cause === undefined) log(`configuration kept: ${warning || "the node works as before"}`);
-    else if (now.trial.isLasting) log(`configuration failed, but cannot be undone: ${cause}`);
-    else if (parsed) log(`configuration rolled back: ${cause}`);
+    if (cause === undefined) log(`configuration kept: ${warning || "the health checks passed"}`);
+    else if (now.trial.isLasting) {
+      log(`configuration failed its trial, but cannot be rolled back: ${cause}`);
+    } else if (parsed) log(`configuration rolled back: ${cause}`);
     else if (mayReboot) {
       log(`rebooting to roll back the configuration: ${cause}`);
       power.request("reboot", "a failed configuration trial");

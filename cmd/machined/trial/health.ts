@@ -162,7 +162,7 @@ async function networkFindings(deps: HealthDeps, before: HealthyParts): Promise<
     !before.gateway || deps.reachesGateway(),
     deps.silentHosts?.(before.hosts ?? {}),
   ]);
-  return [...hasGateway ? [] : ["no default gateway responds"], ...silent]
+  return [...hasGateway ? [] : ["no default gateway is responding"], ...silent]
     .map((text) => ({ layer: "network", id: text, text }));
 }
 

@@ -76,7 +76,7 @@ for (
       name: "reports that the gateway does not respond, although all services are up",
       deps: fakeDeps({ apid: true, kubelet: true }, "True"),
       record: { ...RECORD, gateway: true },
-      want: ["no default gateway responds"],
+      want: ["no default gateway is responding"],
     },
     {
       name: "reports that Kubernetes does not respond, and a missing service",

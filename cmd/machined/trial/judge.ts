@@ -153,7 +153,7 @@ export class ConfigJudge implements Judge {
     const running = this.machine.config.running.value?.config;
     if (!running || readsStaticPods(running) || !probes?.measured?.includes("podStart")) return;
     return "the trial could not check that pods work, because the kubelet ignores the test pod " +
-      "while machine.kubelet.extraArgs sets pod-manifest-path";
+      "when pod-manifest-path is set in machine.kubelet.extraArgs";
   }
 
   #undoneWithin(ms: number): HealthyParts | undefined {

@@ -137,11 +137,13 @@ export function probeWarnings(baseline: HealthyParts, plan: readonly PlannedChan
         `failing${which && ` for ${which}`}`;
     });
   const addons = (baseline.uncheckedWorkloads ?? []).map((name) =>
-    `the trial does not check that new ${name} pods start: ` +
-    "not all of its pods are known to be ready and up to date"
+    `the trial does not check that new ${name} pods start: not all of the existing pods are ` +
+    "known to be ready and up to date"
   );
   const { omitted } = baseline.userPods ?? {};
-  const pods = omitted ? [`the trial does not check ${omitted} pods: this node has too many`] : [];
+  const pods = omitted
+    ? [`the trial skips ${omitted} of this node's pods: there are too many to check`]
+    : [];
   return [...failing, ...addons, ...pods, ...unmeasuredWarnings(baseline, plan)];
 }
 

@@ -71,7 +71,7 @@ async function probeFaults(machine: TriedMachine, before: ProbeBaseline, signal:
   const { outcomes, errors } = await probe(machine, PROBES.filter((one) => one in failing), signal);
   const found = [...probeRegressions(before, outcomes), ...errors];
   if (found.length === 0) {
-    machine.log(`the release has passed these probes: ${listNames(outcomes) || "none applies"}`);
+    machine.log(`the release has passed these probes: ${listNames(outcomes) || "none applicable"}`);
   }
   return found.map(({ text }) => text);
 }

@@ -63,7 +63,7 @@ Deno.test("a node refuses each configuration from before and during a rotation, 
   const later = await it.boot();
   for (const [i, text] of texts.slice(0, -1).entries()) {
     await assert.rejects(later.apply(text), /talosctl rotate-ca/, `configuration ${i + 1}`);
-    await assert.rejects(later.changes.textOf(i + 1), /no longer has it;/);
+    await assert.rejects(later.changes.textOf(i + 1), /no longer stored on the node;/);
   }
   for (const mode of ["immediate", "onReboot", "reboot"] as const) {
     await assert.rejects(later.apply(texts.at(-2)!, mode), /rotate-ca': cluster\.token;/);

@@ -80,8 +80,8 @@ export class StateKeeper {
     } catch (error) {
       throw precondition(
         boundedText(
-          "Cannot apply the configuration now: this change would make the configuration that " +
-            `is staged for the next boot invalid; reboot first\n${messageOf(error)}`,
+          "Cannot apply the configuration now: this change would invalidate the configuration " +
+            `that is staged for the next boot; reboot first\n${messageOf(error)}`,
         ),
       );
     }

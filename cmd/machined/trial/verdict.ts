@@ -181,7 +181,11 @@ export function assess(
   if (final.length > 0) return failed(final);
   if (blamed.some((one) => isRepeated(one) || isOverdue(one))) return failed(blamed);
   if (atMs >= limits.totalMs) {
-    return { cause: `not healthy within ${formatDuration(limits.totalMs)}: ${textOf(findings)}` };
+    return {
+      cause: `the node did not become healthy within ${formatDuration(limits.totalMs)}: ${
+        textOf(findings)
+      }`,
+    };
   }
   const hasWaited = progress.hasWaited || findings.some(({ layer }) => layer !== "setting");
   return { atMs, hasWaited, hasApiRestarted, hasBlamed: blamed.length > 0, blamedMs, errors };

@@ -36,7 +36,7 @@ const CASES: readonly (readonly [
   ["passes when a slow program has started", (s) => s < 500 ? [KUBELET] : [], [502]],
   ["fails when a program never starts", () => [KUBELET], [
     600,
-    "not healthy within 10m0s: kubelet",
+    "the node did not become healthy within 10m0s: kubelet",
   ]],
   ["outlasts a switch that blocks its port", (s) => s < 35 ? [GATEWAY] : [], [37]],
   ["blames the network, and not what follows from it", () => [GATEWAY, KUBELET], [40, "gateway"]],

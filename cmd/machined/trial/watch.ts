@@ -64,7 +64,11 @@ export class TrialWatch {
     if (!open) return;
     const { signal } = this.#over = new AbortController();
     void this.#verdict(open, signal)
-      .catch((error) => ({ cause: `the health checks could not be run: ${messageOf(error)}` }))
+      .catch((error) => ({
+        cause: error instanceof Error && error.name === "TimeoutError"
+          ? "the health checks timed out"
+          : `the health checks could not be run: ${messageOf(error)}`,
+      }))
       .then((verdict) => this.listener.onEnd(verdict, signal));
   }
 

@@ -176,7 +176,7 @@ Deno.test("makePlan() refuses control planes that are in different etcd clusters
   assert.match(plan([restored, old]).refusal, /^c2: etcd was restored .*-n c2 etcd rejoin"$/);
   assert.match(
     plan([inCluster("c1", { id: "3" }), old]).refusal,
-    /2 cluster IDs: c1 in 3; c2 in 1/,
+    /2 cluster IDs: c1 in cluster 3; c2 in cluster 1/,
   );
 });
 

@@ -56,7 +56,7 @@ export const MEASURED_FAILURES: readonly Failure[] = [
     title: "the control plane drops the worker's connections to the API server",
     code: "pods.noService",
     cause: cause.drop(MASTER, "input", `ip saddr ${WORKER} tcp dport 6443`),
-    says: /^(?!.*restart -k).*its endpoint 10\.0\.2\.15 on port 6443/s,
+    says: /^(?!.*restart -k).*Service's endpoint 10\.0\.2\.15 on port 6443/s,
     node: WORKER,
     repair: "outside",
   },

@@ -127,7 +127,7 @@ export const NODE_FAILURES: readonly Failure[] = [
     says: /deleted|disappeared|missing|not registered|no Node|does not exist/i,
     node: WORKER,
     repair: "command",
-    laterAdvice: /old addresses/,
+    laterAdvice: /addresses from the previous subnet/,
   },
   // https://github.com/k3s-io/k3s/issues/5885
   {

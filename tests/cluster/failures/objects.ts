@@ -79,7 +79,7 @@ export const OBJECT_FAILURES: readonly Failure[] = [
       "-n shop set selector service/web app=wbe",
       "-n shop set selector service/web app=web",
     ),
-    says: /Service shop\/web has no endpoints: “no running pod matches its selector app=wbe/,
+    says: /Service shop\/web has no endpoints: “no running pod matches the selector app=wbe/,
     before: /^service\/web in shop was edited/,
     countsAtOnce: true,
     repair: "command",
