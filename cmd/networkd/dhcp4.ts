@@ -92,7 +92,7 @@ export class Dhcp4Exchange implements Exchange {
         this.#claimed.set(mac, claimed.add(address));
         if (claimed.size < PROXY_ADDRESSES) return onConflict();
         const { log } = this.listener;
-        log(`using ${address}: the host with MAC address ${mac} responds for every address`);
+        log(`using ${address} despite an ARP reply from ${mac}, which appears to be an ARP proxy`);
       },
     });
   }

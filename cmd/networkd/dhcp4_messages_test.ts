@@ -149,7 +149,7 @@ Deno.test("networkPlan() uses a lease with malformed options, and reports them",
   const leases = new Map([[2, [{ ...LEASE, faults: ["Cannot read DHCP option dns: 5 bytes"] }]]]);
   const { addresses, faults } = planned({}, undefined, leases).plan;
   assert.ok(addresses.some(({ address }) => address === LEASE.address));
-  assert.deepEqual(faults, ["eth0: Cannot read DHCP option dns: 5 bytes; it is ignored"]);
+  assert.deepEqual(faults, ["eth0: Cannot read DHCP option dns: 5 bytes; ignoring this value"]);
 });
 
 Deno.test("Dhcp4Exchange.check() closes its socket when disposed, even if the link cannot send", async () => {

@@ -1,5 +1,5 @@
 import type { Link } from "$lib/codec/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
+import { formatDuration, messageOf } from "$lib/text/mod.ts";
 import {
   advance,
   type DhcpEffect,
@@ -116,7 +116,8 @@ export class DhcpClient {
     this.#failure = undefined;
     const { address, prefix, server, expiresAtMs } = state.lease;
     const seconds = Math.round((expiresAtMs - this.deps.nowMs()) / 1_000);
-    this.#log(`leased ${address}/${prefix} from ${server} for ${seconds} s`);
+    const term = seconds === Infinity ? "indefinitely" : `for ${formatDuration(seconds * 1_000)}`;
+    this.#log(`leased ${address}/${prefix} from ${server} ${term}`);
   }
 
   #schedule(): void {

@@ -90,7 +90,7 @@ Deno.test("decideNames() searches the domains of all leases, and notes what it l
   ]);
   const { names } = planned({}, [LO, ETH0, ETH1], leases);
   assert.deepEqual([names.domain, names.searchDomains], ["a.test", ["a.test", "b.test"]]);
-  assert.deepEqual(names.notes, ["DNS server 10.5.0.4 is not used: the limit is 3"]);
+  assert.deepEqual(names.notes, ["DNS server 10.5.0.4 is ignored: the limit is 3"]);
 });
 
 Deno.test("decideNames() takes no name from DHCPv6 if DHCPv4 may arrive before or after it", () => {
@@ -98,5 +98,5 @@ Deno.test("decideNames() takes no name from DHCPv6 if DHCPv4 may arrive before o
   const some = eth({ dhcp: true, dhcpOptions: { ipv6: true } });
   const { names } = planned(some, [LO, ETH0], new Map([[ETH0.index, [LEASE, six]]]));
   assert.equal(names.hostname, "talos-10-5-0-50");
-  assert.deepEqual(names.notes, ['hostname "six" from DHCPv6 is not used: eth0 uses DHCPv4']);
+  assert.deepEqual(names.notes, ['hostname "six" from DHCPv6 is ignored: eth0 uses DHCPv4']);
 });

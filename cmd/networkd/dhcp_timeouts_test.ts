@@ -48,7 +48,7 @@ rootTest(
     const networkd = await cable.networkd(BY_DEFAULT);
     await until(async () => (await cable.addresses()).length === 1);
     assert.equal(dnsmasq.log.match(/DHCPDECLINE/g)?.length, 2);
-    assert.match(networkd.log, /responds for every address/);
+    assert.match(networkd.log, /appears to be an ARP proxy/);
   },
   missing,
 );

@@ -133,7 +133,7 @@ export class GatewayChecks {
 
 function problemOf({ address, link, own, isMain }: Gateway): Problem {
   const protocol = address.includes(":") ? "neighbor discovery" : "ARP";
-  const detail = `gateway ${address} does not respond to ${protocol} on ${link}, which has ` +
+  const detail = `gateway ${address} is not responding to ${protocol} on ${link}, which has ` +
     (own.join(", ") || "no address");
   return {
     code: isMain ? "network.gatewaySilent" : "network.routeSilent",

@@ -258,7 +258,9 @@ export function unusedFields({ client, gateway, autoconf = "" }: IpArgument): st
     ];
   }
   return [
-    ...gateway ? [`gateway ${gateway} in ip= is ignored: the argument sets no address`] : [],
+    ...gateway
+      ? [`gateway ${gateway} in ip= is ignored: the argument does not set an address`]
+      : [],
     ...isOff
       ? [`"${autoconf}" in ip= is ignored: to disable DHCP, use talos.network.interface.ignore`]
       : [],

@@ -107,7 +107,7 @@ export function decideNames(
   const limited = (what: string, all: readonly string[], limit: number) => {
     const unique = [...new Set(all)];
     notes.push(
-      ...unique.splice(limit).map((one) => `${what} ${one} is not used: the limit is ${limit}`),
+      ...unique.splice(limit).map((one) => `${what} ${one} is ignored: the limit is ${limit}`),
     );
     return unique;
   };
@@ -178,9 +178,9 @@ function givesName(plan: InterfacePlan, { address }: Lease): boolean {
 function unusedOptions(plan: InterfacePlan, leases: Leases): string[] {
   const { name, index } = plan.link;
   return (leases.get(index) ?? []).flatMap((lease) => [
-    ...(lease.unused ?? []).map((what) => `${name}: ${what} is not used`),
+    ...(lease.unused ?? []).map((what) => `${name}: ${what} is ignored`),
     ...lease.hostname === undefined || givesName(plan, lease) ? [] : [
-      `hostname ${JSON.stringify(lease.hostname)} from DHCPv6 is not used: ${name} uses DHCPv4`,
+      `hostname ${JSON.stringify(lease.hostname)} from DHCPv6 is ignored: ${name} uses DHCPv4`,
     ],
   ]);
 }
@@ -250,7 +250,7 @@ function leasedHostName(
     const hostname = held.map((lease) => lease.hostname)
       .find((name) => name !== undefined && isLeasedName(name, faults));
     if (hostname !== undefined && isNamed) {
-      faults.push(`hostname "${hostname}" from DHCP is not used until the next boot`);
+      faults.push(`hostname "${hostname}" from DHCP will not be used until the next boot`);
       return undefined;
     }
     if (hostname !== undefined) return { hostname, index, isProvisional };

@@ -55,7 +55,7 @@ export function networkPlan(
   for (const plan of interfaces) {
     const own = leasesOf(plan, leases);
     for (const fault of own.flatMap((lease) => lease.faults ?? [])) {
-      faults.push(`${plan.link.name}: ${fault}; it is ignored`);
+      faults.push(`${plan.link.name}: ${fault}; ignoring this value`);
     }
     for (const { mtu = MIN_DHCP_MTU } of plan.mtu === undefined ? own : []) {
       if (mtu >= MIN_DHCP_MTU) continue;
@@ -270,7 +270,7 @@ function staticRoute(index: number, route: RouteConfig, own: readonly IpPrefix[]
   const to = networkOf(parseCidr(network));
   if (gateway !== "" && gateway.includes(":") !== to.address.includes(":")) {
     throw new SyntaxError(
-      `Cannot route ${network} through ${gateway}: one is IPv4, the other IPv6`,
+      `Cannot route ${network} through ${gateway}: the IP families do not match`,
     );
   }
   const rest = { metric: route.metric ?? STATIC_METRIC, protocol: RTPROT.STATIC };

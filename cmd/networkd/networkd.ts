@@ -330,7 +330,7 @@ export class Networkd {
       if (this.#try(() => this.deps.kernel.change(change))) this.#remember(change);
       else if (fallback && this.#try(() => this.deps.kernel.change(fallback))) {
         this.#logOnce([
-          `${fallback.link.name}: created with its mode only, without its other options`,
+          `${fallback.link.name}: created the bond without any options except its mode`,
         ]);
         // Record the bond with all its options, so that later passes do not replace it.
         this.#remember(change);

@@ -61,8 +61,8 @@ Deno.test("settingsOf() reports unused settings of the metadata, with the platfo
     cmdline: "ip=10.0.0.256::::::off",
     platform: { ignored: ["a: routing-policy"], notes: ["a: set-name"] },
   });
-  assert.equal(faults[0], "a: routing-policy in the metadata is not used");
-  assert.deepEqual(notes, ["a: set-name in the metadata is not used"]);
+  assert.equal(faults[0], "a: routing-policy in the metadata is ignored");
+  assert.deepEqual(notes, ["a: set-name in the metadata is ignored"]);
   assert.deepEqual(ignoredProblems(faults, origins).map(problemId), [
     "network.ignoredValue/platform",
     "network.ignoredValue/kernel",

@@ -162,7 +162,7 @@ export function routeProblems(now: Omit<KernelNetwork, "tunnels">, services?: st
     : covers(routes, networkOf(parseCidr(services)));
   if (hasRoute || !hasAddress(now)) return [];
   const route = services === undefined ? "default route" : `route to ${services}`;
-  return summarized("network.noRoute", [`no ${route}, which Kubernetes Services need`]);
+  return summarized("network.noRoute", [`there is no ${route}; Kubernetes Services require one`]);
 }
 
 function covers(routes: readonly Route[], network: IpPrefix): boolean {

@@ -66,12 +66,12 @@ Deno.test("routeProblems() accepts any routes that cover the service network", (
 });
 
 Deno.test("routeProblems() reports a service network without a usable route", () => {
-  const fault = "no route to 10.96.0.0/12, which Kubernetes Services need";
+  const fault = "there is no route to 10.96.0.0/12; Kubernetes Services require one";
   for (const networks of [[], ["::/0"], ["128.0.0.0/1"], ["10.96.0.0/13", "10.104.0.0/14"]]) {
     assert.equal(routeFaults(to(...networks), "10.96.0.0/12"), fault, networks.join());
   }
   assert.equal(routeFaults(to("0.0.0.0/0"), "10.96.0.0/12", 1), fault, "its link has no carrier");
-  assert.match(routeFaults([]), /^no default route/);
+  assert.match(routeFaults([]), /^there is no default route/);
 });
 
 Deno.test("dhcpProblems() ignores an unconfigured adapter if another one has an address", () => {

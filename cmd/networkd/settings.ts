@@ -106,7 +106,7 @@ export function settingsOf(sent: NetworkdSettings, links: readonly Link[] = []):
   const platformFaults = provided.unmatched.map((one) =>
     `interface ${one} from the platform metadata was not found`
   );
-  const unused = (what: string) => `${what} in the metadata is not used`;
+  const unused = (what: string) => `${what} in the metadata is ignored`;
   platformFaults.push(...platform.ignored?.map(unused) ?? []);
   const bootFaults: string[] = [];
   const ignored = ignoredInterfaces(cmdline).flatMap((given) => {

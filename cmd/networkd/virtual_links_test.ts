@@ -158,7 +158,7 @@ rootTest(
     assert.deepEqual(await cable.addresses("bond0"), ["10.5.0.77/24"]);
     assert.equal((await linksOf(cable)).get("eth0")?.master, "bond0");
     assert.match(networkd.log, /Cannot add bond bond0: E\w+/);
-    assert.match(networkd.log, /bond0: created with its mode only/);
+    assert.match(networkd.log, /bond0: created the bond without any options except its mode/);
   },
   lacking("veth", "bond"),
 );

@@ -97,7 +97,9 @@ function changesOfLink(
   const held = byName.get(link.name);
   if (!held) return [{ type: "addLink", link }];
   if (held.alias !== LINK_ALIAS && held.kind !== link.kind) {
-    faults.push(`Cannot create ${link.kind} ${link.name}: another interface has this name`);
+    faults.push(
+      `Cannot create ${link.kind} ${link.name}: an interface with this name already exists`,
+    );
     return [];
   }
   const former = made.get(link.name);
@@ -162,7 +164,7 @@ function newLink(
     }
     case "vlan": {
       if (virtual.id < 1 || virtual.id > MAX_VLAN_ID) {
-        faults.push(`Cannot create VLAN ${name}: the ID must be from 1 to ${MAX_VLAN_ID}`);
+        faults.push(`Cannot create VLAN ${name}: the ID must be between 1 and ${MAX_VLAN_ID}`);
         return undefined;
       }
       const parent = byName.get(virtual.parent)?.index;

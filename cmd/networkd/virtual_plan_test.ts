@@ -169,10 +169,12 @@ Deno.test("virtualChanges() keeps a bond whose options the kernel rounded", () =
 Deno.test("virtualChanges() never replaces an interface of another type", () => {
   const { descriptions, faults } = changed([{ interface: "eth0", dummy: true }]);
   assert.deepEqual(descriptions, []);
-  assert.deepEqual(faults, ["Cannot create dummy eth0: another interface has this name"]);
+  assert.deepEqual(faults, [
+    "Cannot create dummy eth0: an interface with this name already exists",
+  ]);
   const wrong = changed([{ interface: "eth0", vlans: [{ vlanId: 4095 }] }]);
   assert.deepEqual([wrong.descriptions, wrong.faults], [[], [
-    "Cannot create VLAN eth0.4095: the ID must be from 1 to 4094",
+    "Cannot create VLAN eth0.4095: the ID must be between 1 and 4094",
   ]]);
 });
 

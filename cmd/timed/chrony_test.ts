@@ -114,5 +114,8 @@ rootTest("Timed follows three chronyd servers and outvotes one that is an hour o
     console.log(JSON.stringify({ done, log }));
     Deno.exit(0);`);
   assert.deepEqual(done, ["small", "right"]);
-  assert.match(log.join("\n"), /127\.0\.0\.4 \(127\.0\.0\.4\): ignored, 3[56]\d{5}\.\d+ ms off/);
+  assert.match(
+    log.join("\n"),
+    /ignoring 127\.0\.0\.4 \(127\.0\.0\.4\): its time is off by (5[89]m|1h[01]m)/,
+  );
 }, missing);

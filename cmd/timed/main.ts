@@ -131,7 +131,8 @@ function timeApi(deps: TimeApiDeps): ServiceImpl<typeof TimeService> {
   const ask = async (server: string, signal: AbortSignal) => {
     if (pending >= MAX_QUERIES) {
       throw new ConnectError(
-        `Cannot query NTP server "${server}": ${pending} queries are pending, try again later`,
+        `Cannot query NTP server "${server}": ${pending} queries are already pending; ` +
+          "try again later",
         Code.ResourceExhausted,
       );
     }
@@ -149,7 +150,7 @@ function timeApi(deps: TimeApiDeps): ServiceImpl<typeof TimeService> {
     timeCheck({ server }, { signal }) {
       if (server === "" || server.length > MAX_SERVER_LENGTH) {
         throw new ConnectError(
-          "Cannot check time: the server name is missing or too long",
+          `Cannot check the time: the NTP server name is ${server === "" ? "empty" : "too long"}`,
           Code.InvalidArgument,
         );
       }

@@ -157,7 +157,7 @@ Deno.test({
     });
     assert.match(
       stderr,
-      /"127\.0\.0\.1": it does not respond; check machine\.time\.servers .* by DHCP\n[^]*Cannot adjtimex: EPERM/,
+      /"127\.0\.0\.1": the request timed out; check machine\.time\.servers .* by DHCP\n[^]*Cannot adjtimex: EPERM/,
       "logs the missing response, then tries to set the clock",
     );
   },

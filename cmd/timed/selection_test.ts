@@ -240,7 +240,10 @@ Deno.test("Sources reports an error when every server refuses", async () => {
   await fixture.query();
   const { measurements, errors } = await fixture.query();
   assert.deepEqual([fixture.asked, measurements], [[], []]);
-  assert.match(String(errors[0]), /Cannot query NTP server "pool": it refused earlier queries/);
+  assert.match(
+    String(errors[0]),
+    /Cannot query NTP server "pool": the server refused previous queries/,
+  );
 });
 
 Deno.test("agree() follows a server with a large root distance only if there is no better one", () => {

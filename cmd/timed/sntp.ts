@@ -42,7 +42,7 @@ export interface SntpOptions {
 export class RefusedError extends Error {
   override readonly name = "RefusedError";
   constructor(server: string, readonly code: string) {
-    super(`Cannot query NTP server "${server}": it refused the query with code "${code}"`);
+    super(`Cannot query NTP server "${server}": the server refused the query with code "${code}"`);
   }
 }
 
@@ -165,7 +165,9 @@ function measure(
     received,
   };
   const roundTrip = roundTripNs(times);
-  if (roundTrip < 0n) throw new SyntaxError("its timestamps are inconsistent with the local clock");
+  if (roundTrip < 0n) {
+    throw new SyntaxError("the response's timestamps are inconsistent with the local clock");
+  }
   return {
     server,
     address,
@@ -182,7 +184,7 @@ function isTimeout(error: unknown): boolean {
 }
 
 function reasonOf(error: unknown): string {
-  return isTimeout(error) ? "it does not respond" : messageOf(error);
+  return isTimeout(error) ? "the request timed out" : messageOf(error);
 }
 
 export interface SourcesDeps {
@@ -282,7 +284,9 @@ export class Sources {
       one.status === "rejected" ? [one.reason] : []
     );
     if (allowed.length === 0) {
-      errors.push(new Error(`Cannot query NTP server "${server}": it refused earlier queries`));
+      errors.push(
+        new Error(`Cannot query NTP server "${server}": the server refused previous queries`),
+      );
     }
     return { measurements, errors };
   }

@@ -31,7 +31,7 @@ Deno.test("querySntp() fails at its deadline when nothing responds", async () =>
   await using responder = await Responder.start({ alter: () => undefined });
   const begun = performance.now();
   await assert.rejects(ask(responder.port, "127.0.0.1", 300), {
-    message: 'Cannot query NTP server "127.0.0.1": it does not respond',
+    message: 'Cannot query NTP server "127.0.0.1": the request timed out',
   });
   assert.ok(performance.now() - begun < 30_000);
 });
@@ -69,7 +69,7 @@ Deno.test("querySntp() ignores a response to another request", async () => {
     return answer;
   };
   await using responder = await Responder.start({ alter: spoil });
-  await assert.rejects(ask(responder.port, "127.0.0.1", 300), /it does not respond/);
+  await assert.rejects(ask(responder.port, "127.0.0.1", 300), /the request timed out/);
 });
 
 Deno.test("querySntp() rejects a server that is not synchronized", async () => {

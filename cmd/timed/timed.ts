@@ -2,7 +2,7 @@
 import { systemClock } from "$lib/clock/mod.ts";
 import type { TimedSettings } from "$lib/daemon/mod.ts";
 import { type Problem, ProblemError, problemIn, problemText } from "$lib/problems/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
+import { formatDuration, messageOf } from "$lib/text/mod.ts";
 import { agree, type Agreement, ClockFilter } from "./selection.ts";
 import { type Measurement, POOL, Sources, type SourcesDeps } from "./sntp.ts";
 import {
@@ -205,7 +205,7 @@ export class Timed {
       if (missed > 0n) {
         try {
           this.#step(missed);
-          this.deps.log(`the machine was suspended: step by ${milliseconds(missed)} ms`);
+          this.deps.log(`the machine was suspended; advanced the clock by ${duration(missed)}`);
           // The next response of the servers will not fit the earlier ones.
           this.#last = this.#suspected = undefined;
           this.#pause.abort();
@@ -266,12 +266,12 @@ export class Timed {
     if (this.#suspected) {
       const { jumpNs } = this.#suspected;
       this.deps.log(
-        `${names(agreement.survivors)}: time jumped by ${milliseconds(jumpNs)} ms, checking again`,
+        `${names(agreement.survivors)}: time jumped by ${duration(jumpNs)}, rechecking`,
       );
       return jumpRetryMs(this.#suspected);
     }
     for (const { server, address, offsetNs } of agreement.rejected) {
-      this.deps.log(`${server} (${address}): ignored, ${milliseconds(offsetNs)} ms off`);
+      this.deps.log(`ignoring ${server} (${address}): its time is off by ${duration(offsetNs)}`);
     }
     const first = this.#last === undefined;
     if (this.#correct(agreement, first)) {
@@ -311,9 +311,8 @@ export class Timed {
       clock.markSynchronized(Math.min(Number(errorNs / 1_000n) + 1, 15_000_000));
     } catch (error) {
       log(messageOf(error));
-      const detail = `the clock is ${milliseconds(offsetNs)} ms behind ${names(survivors)}: ${
-        messageOf(error)
-      }`;
+      const detail = `the clock is off by ${duration(offsetNs)} according to ` +
+        `${names(survivors)}: ${messageOf(error)}`;
       this.deps.onProblems?.([{ code: "time.notSet", subject: "", detail }]);
       return false;
     }
@@ -334,16 +333,20 @@ function names(measurements: readonly Measurement[]): string {
 
 function disagreement(measurements: readonly Measurement[]): Error {
   const offsets = measurements.map(({ server, address, offsetNs }) =>
-    `${server} (${address}) ${milliseconds(offsetNs)} ms`
+    `${server} (${address}) has offset ${duration(offsetNs)}`
   );
-  const detail = `Cannot determine the time: no majority among ${
-    offsets.join(", ") || "no servers"
-  }`;
+  const detail = offsets.length > 0
+    ? `Cannot determine the time because the NTP servers disagree: ${offsets.join(", ")}`
+    : "Cannot determine the time: no NTP server is available";
   return new ProblemError({ code: "time.noMajority", subject: "", detail });
 }
 
 function dateOf(ns: bigint): string {
   return new Date(Number(ns / 1_000_000n)).toISOString();
+}
+
+function duration(ns: bigint): string {
+  return formatDuration(Number(ns / 1_000_000n));
 }
 
 function milliseconds(ns: bigint): string {

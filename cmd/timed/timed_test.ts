@@ -322,7 +322,10 @@ Deno.test("Timed ignores one of four servers that is an hour off, and logs it", 
   fixture.timed.configure(FOUR);
   await flushMicrotasks();
   assert.deepEqual(fixture.done, ["slew 4000", "right to 10001 us", "hardware"]);
-  assert.ok(fixture.logged.includes("c (c): ignored, 3600000.000 ms off"), fixture.logged.join());
+  assert.ok(
+    fixture.logged.includes("ignoring c (c): its time is off by 1h0m0s"),
+    fixture.logged.join(),
+  );
   await fixture.timed.close();
 });
 
@@ -337,7 +340,7 @@ Deno.test("Timed does not set the clock while two servers contradict each other"
   assert.deepEqual([fixture.done, fixture.ready], [[], 1]);
   assert.match(
     fixture.logged.join(),
-    /no majority among a \(a\) 0\.000 ms, b \(b\) 3600000\.000 ms/,
+    /servers disagree: a \(a\) has offset 0s, b \(b\) has offset 1h0m0s/,
   );
   await fixture.timed.close();
 });

@@ -128,7 +128,7 @@ export function expressionFault(subject: Subject, expression: string): string | 
   const { valid, type, error } = environmentOf(subject).check(expression);
   if (valid) return type === "bool" ? undefined : `expected a boolean expression, got type ${type}`;
   const fields = error?.code === "no_such_key"
-    ? `; the fields of ${subject} are ${Object.keys(FIELDS[subject]).join(", ")}`
+    ? `; available ${subject} fields are ${Object.keys(FIELDS[subject]).join(", ")}`
     : "";
   return `${firstLine(error)}${fields}`;
 }

@@ -45,7 +45,7 @@ Deno.test("matchesLink() compares hardware addresses as text", () => {
 Deno.test("expressionFault() refuses wrong syntax, names and types in one line", () => {
   const cases = {
     "disk.size >": /^Unexpected token.*$/,
-    "disk.colour == 'red'": /^No such key: colour; the fields of disk are dev_path, size, .*$/,
+    "disk.colour == 'red'": /^No such key: colour; available disk fields are dev_path, size, .*$/,
     "link.driver == 'igb'": /^Unknown variable: link$/,
     "disk.size > 1 * GiB": /^no such overload: int \* uint$/,
     "disk.size": /^expected a boolean expression, got type uint$/,

@@ -121,7 +121,7 @@ export function obsoleteKubeletGates({ machine }: MachineConfig, version: string
   return Object.entries(given).flatMap(([name, value]) => {
     const cause = gates.removed.has(name)
       ? "no longer has this feature gate"
-      : lockedGates.has(`${name}=${!value}`) && `locks it to ${!value}`;
+      : lockedGates.has(`${name}=${!value}`) && `locks this feature gate to ${!value}`;
     const path = ["machine", "kubelet", "extraConfig", "featureGates", name];
     return cause ? violation(path, `ignored because Kubernetes ${minor} ${cause}`) : [];
   });
@@ -252,7 +252,7 @@ function moveContainerdSettings({ machine }: Mutable<MachineConfig>, note: Note)
     if (file.path !== CONTAINERD_CONFIG || file.op !== "append") continue;
     file.path = `/var/cri/conf.d/appended-${i}.toml`;
     file.op = "create";
-    note(["machine", "files", i, "path"], `the content is written to ${file.path} instead`);
+    note(["machine", "files", i, "path"], `the contents will be written to ${file.path} instead`);
   }
 }
 
@@ -367,6 +367,9 @@ function completeRegistries({ machine }: Mutable<MachineConfig>, note: Note): vo
   if (former && !mirrors[KUBERNETES_REGISTRY]) {
     mirrors[KUBERNETES_REGISTRY] = structuredClone(former);
     const path = ["machine", "registries", "mirrors", FORMER_KUBERNETES_REGISTRY];
-    note(path, `also used for ${KUBERNETES_REGISTRY}, which has replaced this registry`);
+    note(
+      path,
+      `this mirror is also used for ${KUBERNETES_REGISTRY}, which has replaced this registry`,
+    );
   }
 }

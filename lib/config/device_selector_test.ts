@@ -81,7 +81,7 @@ Deno.test("interfaceFault() refuses to move a static address to a selector that 
   const fault = (driver: string) =>
     interfaceFault(on("r8169"), on(driver), LINKS.map(({ name }) => name), LINKS);
   assert.equal(fault("ixgbe"), undefined);
-  assert.match(fault("igb") ?? "", /this machine has no interface {driver: igb}/);
+  assert.match(fault("igb") ?? "", /cannot find {driver: igb}/);
 });
 
 Deno.test("selectDevices() names a VLAN after eth0 if the new name of its card is too long", () => {

@@ -89,7 +89,7 @@ export function parseRegistryMirror(spec: string): { host: string; url: string }
   }
   if (!url.includes("://")) {
     throw new TypeError(
-      `the URL in registry mirror ${JSON.stringify(spec)} has no scheme; write ` +
+      `the URL in registry mirror ${JSON.stringify(spec)} has no scheme; use ` +
         `${host}=http://${url} or ${host}=https://${url}`,
     );
   }

@@ -160,7 +160,7 @@ Deno.test("parseConfig() rejects 32 MiB of comments by their size", () => {
   const comments = `machine: {}\n${"# comment\n".repeat(3_355_443)}`;
   const started = process.cpuUsage();
   const { errors } = parseConfig(comments);
-  assert.match(errors[0]?.message ?? "", /exceeds the limit of 4194304/);
+  assert.match(errors[0]?.message ?? "", /larger than 4 MiB/);
   const { user } = process.cpuUsage(started);
   assert.ok(user < 1_000_000, `${user} µs`);
   assert.throws(() => configText(new Uint8Array(MAX_CONFIG_BYTES + 1)));

@@ -26,11 +26,11 @@ const REFUSED: Readonly<Record<string, Parameters<typeof configWith>[0]>> = {
   NetworkRuleConfig: { end: "---\nkind: NetworkRuleConfig\nname: without apiVersion" },
   HCloudVIPConfig: { end: documentOf("HCloudVIPConfig") },
   SwapVolumeConfig: { end: documentOf("SwapVolumeConfig") },
-  "does not verify the signatures": {
+  "does not verify pod image signatures": {
     end: documentOf("ImageVerificationConfig", "rules: [{image: a}]"),
   },
   FutureConfig: { end: documentOf("FutureConfig") },
-  "merge this document": { end: "---\ncluster: {clusterName: a}" },
+  "merge the two documents": { end: "---\ncluster: {clusterName: a}" },
   seriel: { machine: "install: {disk: /dev/sda, diskSelector: {seriel: a}}" },
   diks: { machine: "install: {disk: /dev/sda, diks: /dev/sdb}" },
   siez: { machine: "disks: [{device: /dev/sdb, partitions: [{mountpoint: /var/a, siez: 1GB}]}]" },

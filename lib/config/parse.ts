@@ -457,7 +457,7 @@ function remedy(type: ScalarType, { text, plain }: ScalarText): string {
   if (type.name === "base64" && text.includes("-----BEGIN")) return "; base64-encode the PEM data";
   const days = type.name === "duration" ? /^(\d+)d$/.exec(text)?.[1] : undefined;
   if (days !== undefined) return `; use ${24 * Number(days)}h`;
-  if (type.name === "size" && text === "100%") return "; leave it out to use the rest of the disk";
+  if (type.name === "size" && text === "100%") return "; omit the size to use the rest of the disk";
   const isWithoutUnit = type.name === "duration" && /^\d+$/.test(text);
   return isWithoutUnit ? `; add a unit, such as ${text}s` : "";
 }

@@ -119,7 +119,7 @@ cluster: {}
   const remedies = errors.map(({ message }) => /; (.*)/.exec(message)?.[1]);
   assert.deepEqual(remedies, [
     "put it in square brackets",
-    "leave it out to use the rest of the disk",
+    "omit the size to use the rest of the disk",
   ]);
 });
 

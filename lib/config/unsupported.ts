@@ -67,7 +67,7 @@ const MOUNT = fixedAt(
   "not supported, volumes are always mounted with noatime, nosuid and nodev",
 );
 const OWN_ENCRYPTION = lacking("set encryption-provider-config in KubeAPIServerConfig.extraArgs");
-const LINK = { multicast: fixedAt(true, "not supported, it is always on") };
+const LINK = { multicast: fixedAt(true, "not supported, multicast is always on") };
 const DHCP = {
   clientIdentifier: fixedAt("mac", "not supported, the MAC address is always used"),
   duidRaw: lacking("not supported, the DUID is derived from the MAC address"),
@@ -87,7 +87,7 @@ const NO_PROVIDERS = {
 };
 /** A login in `machine.registries` is no replacement: these providers exist for logins that end. */
 const PULL_SECRETS =
-  "imagePullSecrets that a CronJob renews (ECR credentials expire after 12 hours)";
+  "imagePullSecrets renewed by a CronJob (ECR credentials expire after 12 hours)";
 
 type Fields = Readonly<Record<string, Unsupported>>;
 
@@ -119,7 +119,7 @@ export const UNSUPPORTED_FIELDS: Readonly<Record<string, Fields>> = {
     gateway: lacking("use routes: [{ network: 0.0.0.0/0, gateway: ADDRESS }]"),
     nameservers: lacking("use machine.network.nameservers"),
   },
-  Route: { destination: lacking("use network") },
+  Route: { destination: lacking('use "network" instead') },
   DHCPOptions: { duidv6: lacking("not supported") },
   VIP: {
     equinixMetal: lacking("not supported"),
@@ -193,7 +193,7 @@ export const UNSUPPORTED_FIELDS: Readonly<Record<string, Fields>> = {
   WireguardConfigDocument: LINK,
   BondConfigDocument: {
     ...LINK,
-    adLACPActive: fixedAt("on", "not supported, it is always on"),
+    adLACPActive: fixedAt("on", "not supported, LACP is always active"),
     // This is the default of the kernel.
     missedMax: fixedAt(2, "not supported"),
     nsIp6Targets: fixedAt([], "not supported, use miimon or arpIpTargets"),
@@ -228,10 +228,10 @@ export const UNSUPPORTED_DOCUMENTS: Fields = {
   ImageCacheConfig: fixedAt({ local: { enabled: false } }, "use machine.registries"),
   ImageVerificationConfig: fixedAt(
     { rules: [] },
-    "the node does not verify the signatures of pod images, so remove this document and pin " +
+    "the node does not verify pod image signatures, so remove this document and pin " +
       "images by digest",
   ),
   KubeCredentialProviderConfig: fixedAt({ configuration: NO_PROVIDERS }, `use ${PULL_SECRETS}`),
   KubeSpanConfig: disabledFeature("use a WireguardConfig"),
-  ZswapConfig: lacking("the node has no swap"),
+  ZswapConfig: lacking("the node does not use swap"),
 };

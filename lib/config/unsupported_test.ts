@@ -94,5 +94,5 @@ Deno.test("parseConfig() advises no fixed login in place of a credential provide
     supportFor("machine.kubelet.credentialProviderConfig", configuration).note,
     supportFor("KubeCredentialProviderConfig", { configuration }).note,
   ];
-  for (const note of notes) assert.match(note, /use imagePullSecrets that a CronJob renews/);
+  for (const note of notes) assert.match(note, /use imagePullSecrets renewed by a CronJob/);
 });

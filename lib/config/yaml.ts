@@ -224,7 +224,7 @@ export function configText(source: string | Uint8Array): string {
   const size = typeof source === "string" ? utf8Bytes(source) : source.byteLength;
   if (size > MAX_CONFIG_BYTES) {
     throw new SyntaxError(
-      `Cannot read config: its size, ${size} bytes, exceeds the limit of ${MAX_CONFIG_BYTES}`,
+      `Cannot read config: the file is larger than ${MAX_CONFIG_BYTES >> 20} MiB`,
     );
   }
   const text = typeof source === "string" ? source.replace(/^\uFEFF/, "") : decode(source);
@@ -282,8 +282,8 @@ export function configOfResource(text: string): string {
   if (!spec) return text;
   if (specs.length > 1) {
     throw new SyntaxError(
-      `Cannot read config: the file contains the configurations of ${specs.length} nodes; use ` +
-        "--nodes to save only one",
+      `Cannot read config: the file contains the configurations of ${specs.length} nodes; ` +
+        "export it again with a single node in --nodes",
     );
   }
   const { key, value } = spec;

@@ -28,8 +28,8 @@ const REFUSED: [string, string | Uint8Array, RegExp][] = [
   ["truncated UTF-16", utf16("\uFEFFab", false).slice(0, 5), /not valid UTF-16LE text/],
   ["a NUL", "a: 1\nb: \0\n", /line 2 contains the control character U\+0000/],
   ["an escape sequence", "a: \x1B[31m", /U\+001b/],
-  ["more than the maximum size", "#".repeat(MAX_CONFIG_BYTES + 1), /4194305 bytes, exceeds/],
-  ["more bytes than the maximum size", "ü".repeat(MAX_CONFIG_BYTES / 2 + 1), /exceeds the limit/],
+  ["more than the maximum size", "#".repeat(MAX_CONFIG_BYTES + 1), /larger than 4 MiB/],
+  ["more bytes than the maximum size", "ü".repeat(MAX_CONFIG_BYTES / 2 + 1), /larger than 4 MiB/],
 ];
 for (const [name, source, message] of REFUSED) {
   Deno.test(`configText() rejects ${name}`, () => {

@@ -27,6 +27,10 @@ export function extensionSizeWarning(names: readonly string[]): string | undefin
   const totalMb = selected.reduce((sum, [, sizeMb]) => sum + sizeMb, 0);
   if (totalMb <= ROOM_MB) return undefined;
   const sizes = selected.map(([name, sizeMb]) => `${name} (${sizeMb.toFixed(1)} MB)`);
-  return `the extensions need about ${totalMb.toFixed(1)} MB, but the default image has room for ` +
-    `${ROOM_MB} MB, so a node would refuse to install them; remove some of ${sizes.join(", ")}`;
+  return `the extensions need about ${
+    totalMb.toFixed(1)
+  } MB, but the default image only has room for ` +
+    `${ROOM_MB} MB, so a node would refuse to install them; remove one or more of these: ${
+      sizes.join(", ")
+    }`;
 }

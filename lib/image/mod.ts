@@ -73,7 +73,7 @@ export async function verifyManifest(
   const publicKey = await importSigningKey(key);
   if (signature.length !== 64) {
     throw new ManifestError(
-      `Cannot trust manifest.json: its signature has ${signature.length} bytes instead of 64`,
+      `Cannot trust manifest.json: its signature is ${signature.length} bytes long instead of 64`,
     );
   }
   if (!await crypto.subtle.verify("Ed25519", publicKey, signature, bytes)) {
@@ -110,7 +110,7 @@ export function parseManifest(text: string): Manifest {
   try {
     value = JSON.parse(text);
   } catch (cause) {
-    throw new ManifestError("Cannot read manifest.json: it is not JSON", { cause });
+    throw new ManifestError("Cannot read manifest.json: invalid JSON", { cause });
   }
   const manifest = value as Manifest;
   need(typeof value === "object" && value !== null, "manifest", "an object");
@@ -123,7 +123,7 @@ export function parseManifest(text: string): Manifest {
   need(/^[0-9a-f]{64}$/.test(verity.rootHash ?? ""), "verity.rootHash", "64 hex digits");
   need(/^([0-9a-f]{2})*$/.test(verity.salt ?? "x"), "verity.salt", "hex digits");
   need(verity.blockSizeBytes === 4096, "verity.blockSizeBytes", "4096");
-  need(Number.isSafeInteger(verity.dataBlocks), "verity.dataBlocks", "a whole number");
+  need(Number.isSafeInteger(verity.dataBlocks), "verity.dataBlocks", "an integer");
   need(Array.isArray(manifest.parts), "parts", "a list");
   return manifest;
 }

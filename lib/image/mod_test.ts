@@ -52,7 +52,10 @@ Deno.test("verifyManifest() rejects another key, a truncated signature and an in
   const { bytes, signature, pem } = await signed();
   const other = await signed();
   await assert.rejects(verifyManifest(bytes, signature, other.pem), /does not match this image's/);
-  await assert.rejects(verifyManifest(bytes, signature.slice(1), pem), /63 bytes instead of 64/);
+  await assert.rejects(
+    verifyManifest(bytes, signature.slice(1), pem),
+    /63 bytes long instead of 64/,
+  );
   await assert.rejects(verifyManifest(bytes, signature, "hello"), /not a PEM public key/);
 });
 
@@ -61,7 +64,7 @@ Deno.test("parseManifest() names an invalid field", () => {
   assert.throws(() => parseManifest(JSON.stringify(bad)), /"verity.rootHash" is not 64 hex/);
   const other = JSON.stringify({ ...MANIFEST, layout: "flat" });
   assert.throws(() => parseManifest(other), /"layout" is not portable or compiled/);
-  assert.throws(() => parseManifest("{"), /not JSON/);
+  assert.throws(() => parseManifest("{"), /invalid JSON/);
   assert.throws(() => parseManifest("null"), /"manifest" is not an object/);
 });
 

@@ -13,7 +13,7 @@ export type ExtensionAnswer =
 const ON_REQUEST = "load its module with machine.kernel.modules";
 
 const IN_IMAGE: Readonly<Record<string, string>> = {
-  "amazon-ena": "it uses the driver that comes with Linux",
+  "amazon-ena": "the image uses the in-tree Linux driver",
   "bnx2-bnx2x": "",
   "chelsio-drivers": "it includes the drivers for T4 and later NICs",
   "glibc": "",
@@ -48,7 +48,9 @@ const CAN_BE_MADE: Readonly<Record<string, string>> = {
   "bluetooth-usb-drivers": ofModule("btusb"),
   "btrfs": `${ofModule("btrfs")}, for pods that mount such volumes themselves`,
   "cachefilesd": ofPackage("cachefilesd"),
-  "chelsio-firmware": `${ofPackage("firmware-misc-nonfree")}; without it, NICs use their own`,
+  "chelsio-firmware": `${
+    ofPackage("firmware-misc-nonfree")
+  }; without it, the NICs use their onboard firmware`,
   "cloudflared": OR_POD,
   "crun": `${ofPackage("crun")}, ${RUNTIME}`,
   "ctr": ofPackage("containerd"),
@@ -64,7 +66,7 @@ const CAN_BE_MADE: Readonly<Record<string, string>> = {
   "intel-npu": ofModule("intel_vpu"),
   "lldpd": ofPackage("lldpd"),
   "mdadm": `${ofPackage("mdadm")}, but the node does not assemble arrays when it boots`,
-  "mellanox-mstflint": `${ofPackage("mstflint")}, without its module`,
+  "mellanox-mstflint": `${ofPackage("mstflint")}, but without its kernel module`,
   "msr": ofModule("msr"),
   "multipath-tools": ofPackage("multipath-tools"),
   "nebula": ofPackage("nebula"),
@@ -74,9 +76,9 @@ const CAN_BE_MADE: Readonly<Record<string, string>> = {
     `${ofPackage("nfs-kernel-server")}, but it is simpler to run the server in a pod, with the ` +
     "nfsd extension",
   "nfs-utils":
-    "from the Debian packages rpcbind and nfs-common; NFSv4, and NFSv3 with nolock, need no " +
-    "extension",
-  "nvme-cli": `${ofPackage("nvme-cli")}; the image has the modules for NVMe over TCP`,
+    "from the Debian packages rpcbind and nfs-common; no extension is needed for NFSv4, or for " +
+    "NFSv3 with nolock",
+  "nvme-cli": `${ofPackage("nvme-cli")}; the image includes the modules for NVMe over TCP`,
   "openconnect": ofPackage("openconnect"),
   "panfrost": `${ofModule("panfrost")} for arm64`,
   "spin": `${OF_PROGRAMS}, ${RUNTIME}`,
@@ -102,8 +104,8 @@ const IMPOSSIBLE: readonly (readonly [RegExp, string])[] = [
   [/^(drbd|gasket-driver|hailort.*|tenstorrent|xdma-driver)$/, UNSIGNED],
   [/^(amneziawg|px-fuse|realtek-r8127)$/, UNSIGNED],
   [/^(nonfree-kmod-)?nvidia(-|$)/, "it needs NVIDIA's driver, which Debian has not signed"],
-  [/^(amd-npu|qaic|rockchip-rknn)$/, "Debian's kernel does not have its driver"],
-  [/^kata-containers(-|$)/, "the boot partition has no room for its virtual machine"],
+  [/^(amd-npu|qaic|rockchip-rknn)$/, "Debian's kernel does not include the driver"],
+  [/^kata-containers(-|$)/, "the boot partition is too small for the Kata VM image"],
   [/-credential-provider(-|$)/, "the kubelet cannot run credential providers"],
   [/-snapshotter$/, "extension services cannot mount filesystems"],
   [/^metal-agent$/, "it needs Talos' agent mode"],
@@ -126,12 +128,12 @@ export function extensionAnswer(name: string): ExtensionAnswer | undefined {
 
 /** Returns an answer as a sentence. */
 export function answerText(name: string, answer: ExtensionAnswer): string {
-  const subject = `the extension ${name}`;
+  const subject = `the ${name} extension`;
   switch (answer.kind) {
     case "inImage":
-      return `${subject} is in the image${answer.detail ? `: ${answer.detail}` : ""}`;
+      return `${subject} is already part of the image${answer.detail ? `: ${answer.detail}` : ""}`;
     case "provided":
-      if (answer.by.includes(name)) return `${subject} is provided`;
+      if (answer.by.includes(name)) return `${subject} is available`;
       return `${subject} is provided as part of ${answer.by.join(" and ")}`;
     case "canBeMade":
       return `${subject} is not included in any release; in a custom build, you can create it ` +

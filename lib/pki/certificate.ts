@@ -170,7 +170,7 @@ export async function verifyCertificate(requirements: CertificateRequirements): 
   const ca = await findSigner(requirements) ??
     fail("unknownAuthority", "it is not signed by any trusted CA");
   if (!ca.getExtension(x509.BasicConstraintsExtension)?.ca) {
-    fail("notCa", `"${ca.subject}", which signed it, is not a CA`);
+    fail("notCa", `its issuer "${ca.subject}" is not a CA`);
   }
   for (const [what, { notBefore, notAfter }] of [["it", leaf], ["its CA", ca]] as const) {
     if (requirements.now < notBefore) {
@@ -181,10 +181,10 @@ export async function verifyCertificate(requirements: CertificateRequirements): 
     }
   }
   if (requirements.usage && leaf.usages.length && !leaf.usages.includes(requirements.usage)) {
-    fail("usage", `it is for ${leaf.usages.join(", ")}, not for ${requirements.usage}`);
+    fail("usage", `it is valid for ${leaf.usages.join(", ")}, not for ${requirements.usage}`);
   }
   if (requirements.host !== undefined && !covers(leaf.sans, requirements.host)) {
-    const names = [...leaf.sans.ips, ...leaf.sans.dns].join(", ") || "no name";
+    const names = [...leaf.sans.ips, ...leaf.sans.dns].join(", ") || "no names";
     fail("name", `it is valid for ${names}, not for "${requirements.host}"`);
   }
 }

@@ -300,11 +300,11 @@ export async function readCsr(pem: string): Promise<CsrInfo> {
   }
   // Go programs use the last common name, others the first, so a check could approve the wrong one.
   if (csr.subjectName.getField("CN").length > 1) {
-    throw new SyntaxError("Cannot use certificate request: it has several common names");
+    throw new SyntaxError("Cannot use certificate request: it contains multiple common names");
   }
   // Programs in Go read the extensions in all of these attributes, others only those in the first.
   if (csr.getAttributes(EXTENSION_REQUEST_OID).flatMap(({ values }) => values).length > 1) {
-    throw new SyntaxError("Cannot use certificate request: it has several lists of extensions");
+    throw new SyntaxError("Cannot use certificate request: it contains multiple extension lists");
   }
   return {
     subject: subjectOf(csr.subjectName),

@@ -150,7 +150,7 @@ export function decodePem(text: string): PemBlock[] {
     if (!last) break;
     const [label = ""] = first.slice(1);
     if (label !== last[1]) {
-      throw new SyntaxError(`Cannot read PEM block "${label}": it ends with "${last[1]}"`);
+      throw new SyntaxError(`Cannot read PEM block "${label}": its END line says "${last[1]}"`);
     }
     blocks.push({ label, der: decodeBody(label, text.slice(begin.lastIndex, last.index)) });
     begin.lastIndex = end.lastIndex;
@@ -173,9 +173,7 @@ export function pemBlock(text: string, what: string, labels: readonly string[]):
   if (found) return found;
   const have = blocks.map(({ label }) => `"${label}"`).join(", ");
   throw new SyntaxError(
-    `Cannot read ${what}: ${
-      have ? `the PEM text contains ${have}` : "the text contains no PEM block"
-    }`,
+    `Cannot read ${what}: ${have ? `the PEM text contains ${have}` : "no PEM block found"}`,
   );
 }
 

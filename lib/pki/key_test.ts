@@ -36,7 +36,7 @@ Deno.test("decodePem() rejects invalid base64 and a wrong END line", () => {
   const bad = "-----BEGIN A-----\n*?\n-----END A-----\n";
   assert.throws(() => decodePem(bad), /Cannot read PEM block "A": its body is not base64/);
   const mixed = "-----BEGIN A-----\nAQ==\n-----END B-----\n";
-  assert.throws(() => decodePem(mixed), /Cannot read PEM block "A": it ends with "B"/);
+  assert.throws(() => decodePem(mixed), /Cannot read PEM block "A": its END line says "B"/);
 });
 
 Deno.test("privateKey() reads an Ed25519 key with either label, and tlsKey() writes the common one", async () => {
@@ -55,7 +55,7 @@ Deno.test("inspectCertificate(), privateKey() and readCsr() say what is wrong wi
     message: 'Cannot read certificate: the PEM text contains "ED25519 PRIVATE KEY"',
   });
   assert.throws(() => privateKey("nothing"), {
-    message: "Cannot read private key: the text contains no PEM block",
+    message: "Cannot read private key: no PEM block found",
   });
   const junk = encodePem("CERTIFICATE", new Uint8Array([48, 3, 1, 2, 3]));
   assert.throws(() => inspectCertificate(junk), {

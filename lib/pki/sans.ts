@@ -57,7 +57,7 @@ function canonicalDnsName(name: string, shown = name): string {
 
 function unusable(name: string): RangeError {
   return new RangeError(
-    `Cannot use name ${JSON.stringify(name)} in a certificate: not an address or a DNS name`,
+    `Cannot use name ${JSON.stringify(name)} in a certificate: not an IP address or DNS name`,
   );
 }
 

@@ -56,9 +56,9 @@ Deno.test("verifyCertificate() reports why it rejects a certificate", async () =
     [
       "notCa",
       { ...good, crt: child.toString("pem"), ca: server.crt },
-      /"CN=node-a", which signed it, is not a CA/,
+      /its issuer "CN=node-a" is not a CA/,
     ],
-    ["usage", { ...good, usage: "serverAuth" }, /it is for clientAuth, not for serverAuth/],
+    ["usage", { ...good, usage: "serverAuth" }, /it is valid for clientAuth, not for serverAuth/],
     ["name", { ...good, host: "10.0.0.9" }, /it is valid for 127\.0\.0\.1, not for "10\.0\.0\.9"/],
   ];
   for (const [fault, requirements, message] of cases) {
@@ -175,7 +175,7 @@ Deno.test("readCsr() rejects a request with several common names", async () => {
   });
   const pem = encodePem("CERTIFICATE REQUEST", new Uint8Array(csr.rawData));
   await assert.rejects(readCsr(pem), {
-    message: "Cannot use certificate request: it has several common names",
+    message: "Cannot use certificate request: it contains multiple common names",
   });
 });
 
@@ -193,7 +193,7 @@ Deno.test("readCsr() rejects a request with several lists of extensions", async 
     });
     const pem = encodePem("CERTIFICATE REQUEST", new Uint8Array(csr.rawData));
     await assert.rejects(readCsr(pem), {
-      message: "Cannot use certificate request: it has several lists of extensions",
+      message: "Cannot use certificate request: it contains multiple extension lists",
     });
   }
 });

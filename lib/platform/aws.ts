@@ -46,7 +46,7 @@ async function openSession(io: PlatformIo): Promise<HttpOptions> {
   const headers = { "X-aws-ec2-metadata-token-ttl-seconds": "300" };
   const token = await fetchExisting(io, `${LATEST}/api/token`, { method: "PUT", headers });
   if (!/^[!-~]+$/.test(decode(token))) {
-    throw new SyntaxError("Cannot read the token: it is invalid");
+    throw new SyntaxError("The metadata service returned an invalid token");
   }
   return { headers: { "X-aws-ec2-metadata-token": decode(token) } };
 }

@@ -66,7 +66,7 @@ export const AZURE: Cloud = {
     if (data !== "") return new TextEncoder().encode(data);
     if (environment) return undefined;
     // The drive may appear later.
-    throw new Error("Cannot find user data, or a CD with custom data");
+    throw new Error("Cannot find user data or a CD with custom data");
   },
   // Azure fails the deployment of a machine that does not report within 20 minutes.
   async reportReady(io) {

@@ -35,5 +35,5 @@ export function decodeRpcPacket(packet: Uint8Array): string | undefined {
     }
     at = end;
   }
-  throw new SyntaxError("Cannot read VMware's reply: it has no payload");
+  throw new SyntaxError("Cannot read VMware's reply: the payload is missing");
 }

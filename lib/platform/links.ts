@@ -96,14 +96,14 @@ export function networkOf(
     const link = links.find((one) => one.id === id);
     if (link) return link;
     throw new SyntaxError(
-      `Cannot read the network configuration: it has no link "${id.slice(0, 40)}"`,
+      `Cannot read the network configuration: link "${id.slice(0, 40)}" is not defined`,
     );
   };
   for (const { vlan, bridge } of links) {
     bridge?.members.forEach(find);
     if (vlan && find(vlan.parent).vlan) {
       throw new SyntaxError(
-        "Cannot read the network configuration: a VLAN on a VLAN is not supported",
+        "Cannot read the network configuration: nested VLANs are not supported",
       );
     }
   }
@@ -208,7 +208,7 @@ function bondOf(members: readonly Link[], given: Fields): Bond {
   const mode = BOND_MODES.find((known, number) => [known, `${number}`].includes(word));
   if (!mode) {
     throw new SyntaxError(
-      `Cannot read the network configuration: "${word.slice(0, 40)}" is not a bond mode`,
+      `Cannot read the network configuration: "${word.slice(0, 40)}" is not a valid bond mode`,
     );
   }
   return {

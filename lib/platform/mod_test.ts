@@ -156,7 +156,7 @@ Deno.test("encodeRpcPacket() writes the fields of open-vm-tools, and decodeRpcPa
   );
   assert.equal(decodeRpcPacket(packet), "1 a");
   assert.equal(decodeRpcPacket(packet.subarray(0, -1)), undefined);
-  assert.throws(() => decodeRpcPacket(new Uint8Array(4)), /no payload/);
+  assert.throws(() => decodeRpcPacket(new Uint8Array(4)), /payload is missing/);
 });
 
 Deno.test("the platforms aws and gcp derive their region from the zone", async () => {

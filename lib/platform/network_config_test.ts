@@ -63,8 +63,8 @@ Deno.test("readNetworkConfig() refuses a network that it would get wrong", () =>
     "{version: 2, ethernets: {a: {addresses: [10.0.0.256/24]}}}": /10\.0\.0\.256/,
     "{version: 2, ethernets: {a: {gateway4: router}}}": /router/,
     "{version: 2, ethernets: [a]}": /expected a mapping/,
-    "{version: 2, vlans: {v: {link: a, id: 1}}}": /no link "a"/,
-    "{version: 2, bonds: {b: {parameters: {mode: fast}}}}": /"fast" is not a bond mode/,
+    "{version: 2, vlans: {v: {link: a, id: 1}}}": /link "a" is not defined/,
+    "{version: 2, bonds: {b: {parameters: {mode: fast}}}}": /"fast" is not a valid bond mode/,
     "{version: 1, config: [{type: infiniband}]}": /"infiniband" is not supported/,
   };
   for (const [text, message] of Object.entries(refused)) {

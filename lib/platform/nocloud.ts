@@ -34,7 +34,7 @@ async function seedOptions(io: PlatformIo) {
   const option = (keys: string) => new RegExp(`;(?:${keys})=([^;]+)`).exec(word)?.[1];
   const url = option("s|seedfrom");
   if (url !== undefined && !/^https?:$/.test(URL.parse(url)?.protocol ?? "")) {
-    throw new SyntaxError('Cannot use "ds=nocloud": its option "s" is not an HTTP URL');
+    throw new SyntaxError('Cannot use "ds=nocloud": the "s" option is not an HTTP URL');
   }
   return { url: url?.replace(/\/?$/, "/"), hostname: option("h|local-hostname") };
 }
@@ -47,8 +47,10 @@ async function readSeed(
   if (url === undefined) {
     const files = await io.volume("cidata", ["meta-data", ...names]);
     if (files?.["meta-data"]) return files;
-    if (files) throw new SyntaxError('Cannot read the volume "cidata": it has no file meta-data');
-    throw new Error('Cannot find a volume "cidata", or "ds=nocloud;s=URL" in the serial number');
+    if (files) {
+      throw new SyntaxError('Cannot read the "cidata" volume: the meta-data file is missing');
+    }
+    throw new Error('Cannot find a "cidata" volume, or "ds=nocloud;s=URL" in the serial number');
   }
   const files: Record<string, Uint8Array> = {};
   for (const name of names) {

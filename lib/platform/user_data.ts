@@ -31,7 +31,7 @@ async function decompress(bytes: Uint8Array): Promise<Uint8Array> {
     return await promisify(gunzip)(bytes, { maxOutputLength: MAX_CONFIG_BYTES });
   } catch (cause) {
     throw new SyntaxError(
-      `Cannot decompress the data: it is damaged, or larger than ${MAX_CONFIG_BYTES} bytes`,
+      `Cannot decompress the data: it is corrupt or larger than ${MAX_CONFIG_BYTES >> 20} MiB`,
       { cause },
     );
   }

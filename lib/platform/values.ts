@@ -18,16 +18,16 @@ export function decode(bytes: Uint8Array | undefined): string {
 export function parseFields(name: string, bytes: Uint8Array | undefined): Fields {
   const damaged = (reason: string) => new SyntaxError(`Cannot read ${name}: ${reason}`);
   if (bytes && bytes.length > MAX_DOCUMENT_BYTES) {
-    throw damaged(`it is larger than ${MAX_DOCUMENT_BYTES} bytes`);
+    throw damaged(`the document is larger than ${MAX_DOCUMENT_BYTES >> 10} KiB`);
   }
   let value: unknown;
   try {
     value = parse(decode(bytes), { merge: true, uniqueKeys: false, logLevel: "error" }) ?? {};
   } catch (error) {
     const line = (error as { linePos?: { line: number }[] }).linePos?.[0]?.line;
-    throw damaged(`it is neither YAML nor JSON${line ? ` (line ${line})` : ""}`);
+    throw damaged(`not valid YAML or JSON${line ? ` (line ${line})` : ""}`);
   }
-  if (typeof value !== "object" || Array.isArray(value)) throw damaged("it is not a mapping");
+  if (typeof value !== "object" || Array.isArray(value)) throw damaged("expected a mapping");
   return value as Fields;
 }
 
@@ -35,7 +35,9 @@ export function parseFields(name: string, bytes: Uint8Array | undefined): Fields
 export function fields(value: unknown): Fields {
   if (value === undefined || value === null) return {};
   if (typeof value === "object" && !Array.isArray(value)) return value as Fields;
-  throw new SyntaxError("Cannot read the metadata: expected a mapping, found another value");
+  throw new SyntaxError(
+    "Cannot read the metadata: expected a mapping, found a different type",
+  );
 }
 
 /** Returns a list. A single value is a list with one item. */

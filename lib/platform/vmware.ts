@@ -38,7 +38,7 @@ export const VMWARE: Cloud = {
     // An environment on a CD needs privileges, and the hypervisor may not be reachable then.
     if (await io.cd("ovf-env.xml") && !await isReachable(io)) return;
     const [refused] = await erase(io, CONFIG_KEYS);
-    if (refused) throw new Error(`Cannot erase guestinfo.${refused}: VMware refuses to change it`);
+    if (refused) throw new Error(`Cannot erase guestinfo.${refused}: VMware rejected the change`);
   },
   async eraseChanges(io, trusted) {
     if (!await isReachable(io)) return;

@@ -45,8 +45,8 @@ export class CheckedFile implements Content {
       (after && before!.copy().update(block).digest("hex") === after.copy().digest("hex"));
     if (isSame) return block.subarray(at % BLOCK_BYTES);
     throw new Error(
-      `Cannot serve ${this.name}: it has changed since it was checked; download it again, and ` +
-        "restart this command",
+      `Cannot serve ${this.name}: the file has changed since it was verified; download it ` +
+        "again and restart this command",
     );
   }
 

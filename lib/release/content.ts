@@ -30,7 +30,9 @@ export function readBlock(file: Deno.FsFile, at: number): Uint8Array {
 function* blocks(content: Content, at: number, end: number): Generator<Uint8Array> {
   while (at < end) {
     const block = content.read(at).subarray(0, end - at);
-    if (block.length === 0) throw new RangeError(`Cannot read at offset ${at}: the file has ended`);
+    if (block.length === 0) {
+      throw new RangeError(`Cannot read at offset ${at}: unexpected end of file`);
+    }
     at += block.length;
     yield block;
   }

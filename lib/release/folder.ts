@@ -47,7 +47,7 @@ export async function trustedKey(directory: string, path: string | undefined): P
       );
     }
     const key = await Deno.readTextFile(path);
-    await importSigningKey(key).catch(() => Promise.reject("it is not a public Ed25519 key"));
+    await importSigningKey(key).catch(() => Promise.reject("not an Ed25519 public key"));
     return key;
   } catch (cause) {
     const remedy = "use a signing.pub that you got from the publisher through a separate channel";
@@ -91,8 +91,8 @@ export async function openRelease(directory: string, publicKey: string): Promise
     file(name: string) {
       if (files.has(name)) return files.get(name)!;
       const cause = expected.has(name)
-        ? `it is not in ${directory}; download it too`
-        : "the release was built without it; use a complete release";
+        ? `the file is missing from ${directory}; download it into that directory`
+        : "the release was built without this file; use a complete release";
       throw new Error(`Cannot serve ${name}: ${cause}`);
     },
   });
@@ -108,7 +108,11 @@ async function signedList(directory: string, publicKey: string): Promise<Map<str
   const bytes = await read(CHECKSUMS);
   const signatures = (await Promise.all(SIGNATURES.map(read))).filter((one) => one !== undefined);
   if (!bytes || signatures.length === 0) {
-    throw new Error(`Cannot verify ${directory}: also download ${CHECKSUMS} and ${SIGNATURES[0]}`);
+    throw new Error(
+      `Cannot verify ${directory}: ${CHECKSUMS} and ${
+        SIGNATURES[0]
+      } are both required; download them into that directory`,
+    );
   }
   const key = await importSigningKey(publicKey);
   for (const signature of signatures) {

@@ -25,8 +25,8 @@ Deno.test("openRelease() offers only the signed files", async () => {
   await Deno.rename(join(folder.path, "one"), join(folder.path, "two"));
   using release = await openRelease(folder.path, key);
   assert.equal((await release.file("empty").bytes()).length, 0);
-  assert.throws(() => release.file("one"), /download it too/);
-  assert.throws(() => release.file("two"), /built without it/);
+  assert.throws(() => release.file("one"), /download it into that directory/);
+  assert.throws(() => release.file("two"), /built without this file/);
 });
 
 Deno.test("trustedKey() takes the key of the flag or of the build, never the folder's", async () => {
@@ -39,7 +39,7 @@ Deno.test("trustedKey() takes the key of the flag or of the build, never the fol
   await assert.rejects(trustedKey(folder, path), /inside the release directory/);
   await Deno.remove(path);
   await Deno.writeTextFile(path, "text");
-  await assert.rejects(trustedKey(folder, path), /release.pub: it is not a public Ed25519 key;/);
+  await assert.rejects(trustedKey(folder, path), /release.pub: not an Ed25519 public key;/);
   await Deno.writeTextFile(path, key);
   Reflect.set(globalThis, "BUILD", { signingKey: "built in" });
   using _ = { [Symbol.dispose]: () => void Reflect.deleteProperty(globalThis, "BUILD") };
@@ -73,7 +73,7 @@ Deno.test("fileResponse() sends ranges, and no block that changed after the chec
   for (const content of [changed, kernel.slice(0, 9)]) {
     await Deno.writeFile(path, content);
     await assert.rejects(get(""), TypeError);
-    assert.match(errors.pop()!.message, /^Cannot serve kernel: it has changed/);
+    assert.match(errors.pop()!.message, /^Cannot serve kernel: the file has changed/);
     assert.throws(() => release.file("kernel").read(BLOCK_BYTES, true), /has changed/);
   }
   await Deno.writeFile(path, kernel);

@@ -36,7 +36,9 @@ export function parseReleaseSnapshot(
   yaml: Uint8Array | undefined,
   bootId: string,
 ): ReleaseSnapshot {
-  if (!yaml) throw new Error("Cannot read the node's releases: it has no UpgradeStatus resource");
+  if (!yaml) {
+    throw new Error("Cannot read the node's releases: the UpgradeStatus resource is missing");
+  }
   const spec = parse(new TextDecoder().decode(yaml)) as UpgradeStatusSpec;
   const { version, slot, state, message, cause } = spec;
   return { version, slot, state, message, ...cause && { cause }, bootId: bootId.trim() };

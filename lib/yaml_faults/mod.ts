@@ -11,7 +11,7 @@ const QUOTE_IT = "put the value in single quotes";
 const REASONS: Readonly<Record<ErrorCode, string>> = {
   ALIAS_PROPS: "an alias cannot have an anchor or a tag",
   BAD_ALIAS: `invalid alias or anchor name; for a literal * or &, ${QUOTE_IT}`,
-  BAD_COLLECTION_TYPE: "the tag does not match its value",
+  BAD_COLLECTION_TYPE: "the YAML tag does not match the value's type",
   BAD_DIRECTIVE: "the line starts with % but is not a valid directive",
   BAD_DQ_ESCAPE: `invalid backslash escape sequence; ${QUOTE_IT}`,
   BAD_INDENT: "the indentation is wrong, or a bracket is not closed",

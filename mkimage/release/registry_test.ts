@@ -72,6 +72,6 @@ Deno.test("releaseRegistry()", async (t) => {
     await Deno.writeFile(join(folder.path, "one.oci.tar"), randomBytes(800_000));
     assert.equal((await ask("some/one/manifests/v1")).status, 500);
     await assert.rejects(ask(`some/one/blobs/sha256:${sha256(layer)}`));
-    assert.match(errors[1]!.message, /^Cannot serve one.oci.tar: it has changed/);
+    assert.match(errors[1]!.message, /^Cannot serve one.oci.tar: the file has changed/);
   });
 });

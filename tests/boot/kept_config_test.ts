@@ -108,7 +108,7 @@ faultTest("a power failure rolls back a change on trial that needed a reboot", a
   await node.vm.monitor("system_reset");
   await booted(name, from);
   const { stderr } = await user.run(["apply-config", "--confirm"]);
-  assert.match(stderr, /the last one was rolled back: the node restarted before/);
+  assert.match(stderr, /the last change was rolled back: the node restarted before/);
 }, { startsMachine: true });
 
 faultTest(

@@ -224,7 +224,7 @@ const CASES: Readonly<
     await machine.vm[Symbol.asyncDispose]();
     await machine.start();
     await machine.answersAt(MACHINE.publicAddress);
-    await machine.vm.until(/the node is using metadata from an earlier boot/, EVENT_MS);
+    await machine.vm.until(/the node is using metadata from a previous boot/, EVENT_MS);
   }],
   // QEMU has no guestinfo.
   "vmware": ["an OVF environment on a CD", async (machine) => {

@@ -333,6 +333,6 @@ bootTest(
     assert.equal(accepted.code, 0, accepted.stderr);
     const refused = await apply(4 << 20);
     assert.equal(refused.code, 1);
-    assert.match(refused.stderr, /bytes, exceeds the limit of 4194304/);
+    assert.match(refused.stderr, /the file is larger than 4 MiB/);
   },
 );

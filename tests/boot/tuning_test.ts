@@ -69,17 +69,20 @@ bootTest("a node sets and restores the values of its card, and trims /var", asyn
   await patch(ETHERNET);
   await shows(
     LOG,
-    /eth0: features.tx-tcp-segmentation is off, was on/,
-    /eth0: features.rx-gro is off, was on/,
-    /eth0: rings.rx is 4096, was 256/,
+    /eth0: changed features.tx-tcp-segmentation from on to off/,
+    /eth0: changed features.rx-gro from on to off/,
+    /eth0: changed rings.rx from 256 to 4096/,
   );
   await patch(TOO_LARGE, "--skip-trial");
-  await shows(["get", "problems", "-o", "json"], /tx is 9000, but the NIC supports at most 4096/);
+  await shows(
+    ["get", "problems", "-o", "json"],
+    /tx is set to 9000, but the NIC supports at most 4096/,
+  );
   await patch(REMOVAL, "--skip-trial");
   await shows(
     LOG,
-    /eth0: features.rx-gro is on, was off/,
-    /eth0: rings.rx is 256, was 4096/,
+    /eth0: changed features.rx-gro from off to on/,
+    /eth0: changed rings.rx from 4096 to 256/,
   );
 
   await writeOldData(data);

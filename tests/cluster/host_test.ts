@@ -116,7 +116,7 @@ containerTest("a node keeps what its dry run accepts, and lists a sysctl of the 
       { files: overwrite("/etc/none"), sysctls: { "net.core.somaxconn": "many" } },
       "--dry-run",
     ),
-    /would be rolled back.*expected a number.*no such file/s,
+    /would be rolled back.*expected a number.*the file does not exist/s,
   );
   const sysctls = { "fs.inotify.max_user_watches": "524288", "net.core.rmem_max": "7500000" };
   await patch({ files: overwrite("/etc/nfsmount.conf"), sysctls });

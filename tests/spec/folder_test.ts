@@ -176,7 +176,11 @@ Deno.test("render gives each patch from a real cluster the right result", async 
   for (
     const [patch, code, message] of [
       [documents({ Bond: `${bond}, primary: enp2s0` }), 0, silent],
-      [documents({ Bond: `${bond}, primary: enp3s0` }), 1, /primary: "enp3s0" is not in links/],
+      [
+        documents({ Bond: `${bond}, primary: enp3s0` }),
+        1,
+        /primary: "enp3s0" is not listed in links/,
+      ],
       [mirror(""), 0, /write https:\/\/mirror.example.com\/repository\/hub\/v2,/],
       [mirror("overridePath: false"), 0, /hub\/v2,/],
       [mirror("overridePath: true"), 0, silent],
@@ -544,10 +548,10 @@ Deno.test("render gives two nodes different extensions from one template", async
   assert.deepEqual(config.machine.install?.extraKernelArgs, ["host=w", "quiet"]);
   assert.equal(installer, IMAGES.installer);
   const { stderr } = await home.run(["render"]);
-  assert.deepEqual(stderr.match(/^.* is \w+/gm), [
-    "s.yaml.tpl: the extension iscsi-tools is provided",
-    "s.yaml.tpl: the extension i915 is provided",
-    "warning: s.yaml.tpl: the extension drbd is not supported",
+  assert.deepEqual(stderr.match(/^.* is (?:not )?\w+/gm), [
+    "s.yaml.tpl: the iscsi-tools extension is available",
+    "s.yaml.tpl: the i915 extension is available",
+    "warning: s.yaml.tpl: the drbd extension is not supported",
   ]);
 });
 

@@ -41,7 +41,9 @@ export function nthAddress(subnet: string, n: number): string {
   const free = bytes.length * 8 - prefix;
   if (free < 31 && n >= 2 ** free) {
     throw new RangeError(
-      `Cannot use the address at offset ${n} in "${subnet}": the subnet size is only ${2 ** free}`,
+      `Cannot use the address at offset ${n} in "${subnet}": the subnet is too small (size ${
+        2 ** free
+      })`,
     );
   }
   let carry = n;

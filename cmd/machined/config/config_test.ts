@@ -190,7 +190,10 @@ for (const cmdline of ["", "talos.config=none", "talos.config=http://h/c.yaml"])
     await machine.task.run(NEVER);
     assert.equal(machine.config.running.value?.text, `# saved\n${text}`);
     assert.deepEqual(machine.asked, []);
-    assert.match(machine.log.at(-1)!, /^using the configuration in ".*config\.yaml" on \/dev\/vdb$/);
+    assert.match(
+      machine.log.at(-1)!,
+      /^using the configuration in ".*config\.yaml" on \/dev\/vdb$/,
+    );
   });
 }
 
@@ -228,7 +231,7 @@ const DAMAGES: readonly [name: string, damage: (text: string) => string, reason:
   ["that is truncated", (text) => text.slice(0, 700), /has no "cluster" section/],
   ["that is empty", () => "", /no machine configuration found/],
   ["of another version", (text) => text.replace("v1alpha1", "v2"), /version/],
-  ["that is too large", () => "#".repeat((4 << 20) + 1), /4194305 bytes, exceeds the limit/],
+  ["that is too large", () => "#".repeat((4 << 20) + 1), /larger than 4 MiB/],
   ["that is not text", () => "\0\0\0", /config/],
 ];
 for (const [name, damage, reason] of DAMAGES) {
@@ -243,7 +246,10 @@ for (const [name, damage, reason] of DAMAGES) {
         /^Cannot use the saved configuration ".*config\.yaml" on \/dev\/vdb: /,
       );
       assert.match(error.message, reason);
-      assert.match(error.message, /boot the release that saved it, or repair or remove the file/);
+      assert.match(
+        error.message,
+        /boot the release that saved it, or boot a rescue system to repair/,
+      );
       return true;
     });
     assert.equal(machine.config.running.value, undefined);

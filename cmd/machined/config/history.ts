@@ -149,7 +149,7 @@ export class ConfigHistory {
     const record: Partial<ChangeRecord> | null = JSON.parse(text);
     const isWhole = Array.isArray(record?.changes) && Array.isArray(record.digests) &&
       (!record.trial || typeof record.trial.rollback === "string");
-    if (!isWhole) throw new Error(`${RECORD} is damaged`);
+    if (!isWhole) throw new Error(`${RECORD} is corrupt`);
     return record as ChangeRecord;
   }
 

@@ -2,7 +2,7 @@
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import { type KernelCmdline, talosConfigUrl } from "$lib/cmdline/mod.ts";
 import { credentialsOf } from "$lib/config/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
+import { formatDuration, messageOf } from "$lib/text/mod.ts";
 import { abandoned, type HistoryVolume, stateAtBoot } from "./history.ts";
 import { added, type ConfigState, restated, textOfNextBoot, type Trial } from "./state.ts";
 import {
@@ -220,7 +220,7 @@ async function readSaved(
       : messageOf(cause);
     throw new SavedConfigError(
       `Cannot use the saved configuration ${savedConfig.place}: ${reason}; boot the release that ` +
-        "saved it, or repair or remove the file from another system. Without the file, this " +
+        "saved it, or boot a rescue system to repair or remove the file. Without it, this " +
         "machine uses the configuration from talos.config or waits for one",
       { cause },
     );
@@ -268,9 +268,9 @@ async function resumeChanges(machine: ConfigTaskDeps): Promise<RunningConfig | u
 
 function trialTerms({ confirmMs }: Trial): string {
   return confirmMs === undefined
-    ? "it will be kept if the node works as before"
-    : `unless it is confirmed within ${confirmMs / 1000} s of the API starting, the node ` +
-      "reboots to roll it back";
+    ? "the change will be kept if the health checks pass"
+    : "the node will reboot and roll back unless the change is confirmed within " +
+      `${formatDuration(confirmMs)} of the API starting`;
 }
 
 /**

@@ -99,7 +99,7 @@ export function trustFault(running: MachineConfig, next: MachineConfig): string 
     if (before.length === 0 || after.some((key) => before.includes(key))) continue;
     return `${path}: the running configuration accepts none of these keys, so the node would ` +
       "lose its connection to the cluster. If the file predates the last 'talosctl rotate-ca', " +
-      "copy the value from the running configuration; to rotate it, also list the current one in " +
+      "copy the value from the running configuration; to rotate, also list the current value in " +
       `${acceptedIn}`;
   }
   return undefined;

@@ -80,7 +80,7 @@ Deno.test("SavedConfig keeps the old configuration if it cannot save a new one",
     await saved.save("old: 1\n");
     await assert.rejects(
       saved.save("ü".repeat(MAX_CONFIG_BYTES / 2 + 1)),
-      /^Error: Cannot save the configuration in ".*config\.yaml" on \/dev\/vdb .*: its size of 4194306 bytes/,
+      /^Error: Cannot save the configuration in ".*config\.yaml" on \/dev\/vdb .*: the new configuration is larger than 4 MiB/,
     );
     assert.equal(text(await saved.read()), "old: 1\n");
   }));

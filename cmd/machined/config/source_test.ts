@@ -74,7 +74,7 @@ Deno.test("fetchConfig() refuses a too large response without retrying", async (
     return new Response(new Uint8Array(MAX_CONFIG_BYTES + 1));
   };
   await serve(large, async (url) => {
-    await assert.rejects(fetchConfig(url, deps(), NEVER), /larger than 4194304 bytes/);
+    await assert.rejects(fetchConfig(url, deps(), NEVER), /larger than 4 MiB/);
   });
   assert.equal(calls, 1);
 });
@@ -84,7 +84,7 @@ Deno.test("fetchConfig() refuses a small response that is too large when it is d
   const packed = await new Response(zeros.pipeThrough(new CompressionStream("gzip"))).bytes();
   assert.ok(packed.length < 10_000);
   await serve(() => new Response(packed), async (url) => {
-    await assert.rejects(fetchConfig(url, deps(), NEVER), /larger than 4194304 bytes/);
+    await assert.rejects(fetchConfig(url, deps(), NEVER), /larger than 4 MiB/);
   });
 });
 

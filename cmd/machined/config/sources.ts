@@ -112,7 +112,7 @@ export async function readBounded(
   for await (const chunk of stream ?? []) {
     size += chunk.length;
     if (size > MAX_CONFIG_BYTES) {
-      throw new RefusedError(`it is larger than ${MAX_CONFIG_BYTES} bytes`);
+      throw new RefusedError(`the data is larger than ${MAX_CONFIG_BYTES >> 20} MiB`);
     }
     chunks.push(chunk);
   }
@@ -200,7 +200,7 @@ export async function readConfigVolume(
       );
     }
     if (found) {
-      log(`found the configuration on ${found.path}, a volume of type ${found.type}`);
+      log(`found the configuration on ${found.path} (${found.type})`);
       return await readFrom(found, volumes);
     }
     if (clock.monotonic() + SEARCH_STEP_MS > deadline) {

@@ -225,7 +225,7 @@ export function runningChange(changes: PendingConfigs["changes"]): ConfigChangeS
 }
 
 function nothingToConfirm({ rolledBack }: ConfigState): Refusal {
-  const last = rolledBack === undefined ? "" : `; the last one was rolled back: ${rolledBack}`;
+  const last = rolledBack === undefined ? "" : `; the last change was rolled back: ${rolledBack}`;
   return { refusal: `Cannot confirm the configuration: no configuration is on trial${last}` };
 }
 
@@ -245,7 +245,8 @@ function apply(before: ConfigState, event: ApplyEvent): ConfigState | Refusal {
     // A client that patches the running configuration would also save the unconfirmed change.
     if (!event.endsTrial) {
       return {
-        refusal: "Cannot change the configuration: another one is on trial; keep it with " +
+        refusal:
+          "Cannot change the configuration: a previous change is still on trial; keep it with " +
           "'talosctl apply-config --confirm', or wait until it is rolled back",
       };
     }
@@ -253,7 +254,7 @@ function apply(before: ConfigState, event: ApplyEvent): ConfigState | Refusal {
   }
   if (event.kind === "tryOnReboot" && now.onReboot !== undefined) {
     return {
-      refusal: "Cannot try the configuration: it needs a reboot, and another configuration is " +
+      refusal: "Cannot try the configuration: it requires a reboot, but another configuration is " +
         "already staged for the next boot; reboot first",
     };
   }

@@ -169,8 +169,8 @@ Deno.test("advance() keeps accepted changes and drops unconfirmed ones, for any 
 Deno.test("advance() refuses to confirm a trial that was rolled back, with the cause", () => {
   assert.deepEqual(advance({ ...START, rolledBack: "why" }, { kind: "confirm" }), {
     refusal:
-      "Cannot confirm the configuration: no configuration is on trial; the last one was rolled " +
-      "back: why",
+      "Cannot confirm the configuration: no configuration is on trial; the last change was " +
+      "rolled back: why",
   });
 });
 

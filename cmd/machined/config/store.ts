@@ -291,7 +291,7 @@ export class SavedConfig extends StateVolume {
       // A text can grow when it is converted from UTF-16 to UTF-8.
       if (bytes.length > MAX_CONFIG_BYTES) {
         throw new RangeError(
-          `its size of ${bytes.length} bytes exceeds the limit of ${MAX_CONFIG_BYTES}`,
+          `the new configuration is larger than ${MAX_CONFIG_BYTES >> 20} MiB`,
         );
       }
       await writeFileDurable(this.#path, bytes);

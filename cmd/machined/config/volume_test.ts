@@ -55,7 +55,7 @@ Deno.test("readConfigVolume() waits for the labelled volume and reads its file",
   const { deps, log } = setUp("version: v1alpha1\n");
   const bytes = await readConfigVolume(deps, NEVER);
   assert.equal(new TextDecoder().decode(bytes), "version: v1alpha1\n");
-  assert.deepEqual(log, ["found the configuration on /dev/sr1, a volume of type iso9660"]);
+  assert.deepEqual(log, ["found the configuration on /dev/sr1 (iso9660)"]);
 });
 
 Deno.test("readConfigVolume() fails after the time limit and names the label", async () => {

@@ -72,7 +72,7 @@ export function runWorker<T>(
     worker.once("error", reject);
     worker.once("exit", () => {
       clearTimeout(timer);
-      reject(new Error(`Cannot run worker "${name}": it exited without a result`));
+      reject(new Error(`Worker "${name}" exited without a result`));
     });
   }).finally(() => worker.terminate());
 }

@@ -50,7 +50,7 @@ Deno.test("ConfigStore uses a worker only for large configurations, and refuses 
   const huge = new Uint8Array(MAX_CONFIG_BYTES + 1);
   await assert.rejects(store.readInBackground(huge, () => {}), (error: Error) => {
     assert.ok(error instanceof ConfigError);
-    assert.match(error.message, /4194305 bytes, exceeds the limit/);
+    assert.match(error.message, /larger than 4 MiB/);
     return true;
   });
   assert.deepEqual(sizes, [big.length]);

@@ -127,7 +127,10 @@ Deno.test("askTrustd() refuses a certificate of another CA, for another key or o
         { ca: pki.ca, crt: await leaf("serverAuth") },
         /the certificate it signed is for a different key/,
       ],
-      [{ ca: pki.ca, crt: await leaf("clientAuth") }, /it is for clientAuth, not for serverAuth/],
+      [
+        { ca: pki.ca, crt: await leaf("clientAuth") },
+        /it is valid for clientAuth, not for serverAuth/,
+      ],
     ] as const
   ) {
     await using server = await trustd(pki, answer);

@@ -73,7 +73,7 @@ Deno.test("versionFault() refuses the values of emulated-version that break a cl
   assert.equal(await fault({ apiServer: "1.37" }), "");
   assert.match(await fault({ apiServer: "1.36" }), /scheduler.* runs as Kubernetes 1\.37/);
   assert.match(await fault(all("1.36.2")), /includes a patch version; use "1\.36"/);
-  assert.match(await fault(all("1.38")), /its image is only Kubernetes 1\.37/);
+  assert.match(await fault(all("1.38")), /its image \(Kubernetes 1\.37\) is older/);
 });
 
 Deno.test("kubeletWarnings() warns if a worker's kubelet passes the API server", async () => {

@@ -128,7 +128,7 @@ export async function callGuestRpc(
     const reply = decodeRpcPacket(packet);
     if (reply !== undefined) return reply.startsWith("1") ? reply.slice(2) : undefined;
   }
-  throw new Error(`the reply is larger than ${MAX_CONFIG_BYTES} bytes`);
+  throw new Error(`the reply is larger than ${MAX_CONFIG_BYTES >> 20} MiB`);
 }
 
 /** Returns the serial number in SMBIOS, in which hypervisors pass `ds=nocloud`. Empty if none. */

@@ -71,7 +71,7 @@ export class Metadata implements UserDataSource {
     if (this.#hasRun && this.#known?.isFinal) return log("using the metadata from the first boot");
     const mark = this.#hasRun ? false : await this.deps.meta?.()?.read("ignoresDisks");
     this.#ignoresDisks = mark === true;
-    if (mark) log("since the last reset, metadata volumes are read only from CDs");
+    if (mark) log("ignoring metadata volumes other than CDs because this machine was reset");
     const limitMs = this.#known && this.#hasRun ? WAIT_MS.saved : WAIT_MS.first;
     await this.#refresh(signal, limitMs);
   }
@@ -190,7 +190,7 @@ export class Metadata implements UserDataSource {
       await this.#save();
     } catch (error) {
       signal.throwIfAborted();
-      const state = this.#known ? "; the node is using metadata from an earlier boot" : "";
+      const state = this.#known ? "; the node is using metadata from a previous boot" : "";
       this.#setFault("platform.noMetadata", messageOf(error) + state);
     }
   }
@@ -238,7 +238,7 @@ export class Metadata implements UserDataSource {
       return;
     }
     await saved.saveFile(FILE, text).catch((error) =>
-      log(`metadata not saved: ${messageOf(error)}`)
+      log(`Cannot save the metadata: ${messageOf(error)}`)
     );
   }
 }

@@ -120,7 +120,10 @@ Deno.test("Metadata configures a new machine, and a later boot needs no metadata
   await later.done;
   assert.equal(later.config.running.value?.text, text);
   assert.equal(JSON.stringify(later.facts.value), JSON.stringify(first.facts.value));
-  assert.match(await later.problem("platform.noMetadata"), /returned HTTP 404; .* an earlier boot$/);
+  assert.match(
+    await later.problem("platform.noMetadata"),
+    /returned HTTP 404; .* a previous boot$/,
+  );
   assert.deepEqual(await later.world.until(PlatformMetadata, PLATFORM_METADATA), {
     platform: "openstack",
     hostname: "node-7.nova",
@@ -137,7 +140,7 @@ Deno.test("Metadata keeps a new machine in maintenance mode until its metadata i
   const url = "GET http://169.254.169.254/hetzner/v1/metadata";
   const cases = [
     [undefined, /metadata from 169\.254\.169\.254: the server returned HTTP 404$/],
-    ["a: [", /neither YAML nor JSON/],
+    ["a: [", /not valid YAML or JSON/],
     ["{instance-id: 1, public-ipv4: 'no name'}", /no name/],
   ] as const;
   for (const [body, reason] of cases) {

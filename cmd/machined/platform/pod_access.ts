@@ -75,7 +75,7 @@ export function userDataSetting(
     async apply(isKept, _previous, signal) {
       if (isKept || !cloud.eraseUserData) return;
       if (await saved.read()) return await cloud.eraseUserData(io(signal));
-      throw new Error("Cannot hide the user data from pods: the configuration is not saved");
+      throw new Error("Cannot hide the user data from pods: the configuration has not been saved");
     },
   };
 }

@@ -126,7 +126,7 @@ Deno.test("userDataSetting() erases guestinfo only if it is saved, and not for p
   }));
   world.settings.start();
   await world.apply({});
-  assert.match((await currentProblems(world.state))[0]?.detail ?? "", /is not saved/);
+  assert.match((await currentProblems(world.state))[0]?.detail ?? "", /has not been saved/);
   state.config = bytesOf("saved");
   await world.apply({ features: { podMetadataAccess: true } });
   assert.equal(guestinfo.userdata, "secret");

@@ -112,7 +112,7 @@ function missingCard(name: string): Problem {
   return {
     code: "config.ethernetRefused",
     subject: name,
-    detail: `this machine has no interface ${name}`,
+    detail: `this machine has no interface named ${name}`,
     field: ["machine", "network", "ethernet", name],
   };
 }

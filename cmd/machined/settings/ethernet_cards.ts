@@ -120,7 +120,9 @@ export class EthernetCards {
     const after = await this.ethtool.read(index, group);
     const text = (values: CardValues, name: string) => valueText(group, values.get(name)?.active);
     for (const [name] of changes) {
-      this.log(`${plan.name}: ${group}.${name} is ${text(after, name)}, was ${text(before, name)}`);
+      this.log(
+        `${plan.name}: changed ${group}.${name} from ${text(before, name)} to ${text(after, name)}`,
+      );
     }
   }
 }
@@ -135,7 +137,9 @@ function valueText(group: CardGroup, value = 0): string {
 }
 
 function dependencyFault(name: string, value: number): string {
-  return `${name} stays ${value ? "off" : "on"}, because it depends on another NIC setting`;
+  return `${name} cannot be turned ${
+    value ? "on" : "off"
+  } because it depends on another NIC setting`;
 }
 
 /** Separates the values that a card may take from those that it cannot. */
@@ -155,14 +159,16 @@ function sortValues(
     } else if (known.isFixed && known.active !== value) {
       faults.push(`${name} is always ${valueText(group, known.active)} with this driver`);
     } else if (value > (known.max ?? Infinity)) {
-      faults.push(`${name} is ${value}, but the NIC supports at most ${known.max}`);
+      faults.push(`${name} is set to ${value}, but the NIC supports at most ${known.max}`);
     } else {
       accepted.set(name, value);
     }
   }
   if (unknown.length === 0) return { accepted, faults };
   const choices = [...present].filter(([, { isFixed }]) => !isFixed).map(([name]) => name);
-  const others = choices.length > 0 ? `available: ${choices.join(", ")}` : "none can be changed";
+  const others = choices.length > 0
+    ? `available: ${choices.join(", ")}`
+    : "it has no adjustable settings of this kind";
   return {
     accepted,
     faults: [

@@ -60,7 +60,10 @@ rootTest(
     assert.deepEqual(await node.apply({ eno1: { features, channels, wakeOnLan: [] } }), []);
     assert.deepEqual(await node.queues(), ["rx-0", "rx-1", "tx-0", "tx-1", "tx-2"]);
     assert.equal(await node.value("features", "tx-tcp-segmentation"), 0);
-    assert.ok(node.lines.includes("eno1: features.rx-gro is on, was off"), node.lines.join("\n"));
+    assert.ok(
+      node.lines.includes("eno1: changed features.rx-gro from off to on"),
+      node.lines.join("\n"),
+    );
 
     await node.apply({ eth0: { features: { "rx-gro": true }, channels: { rx: 3, tx: 2 } } });
     assert.equal(await node.value("features", "tx-tcp-segmentation"), 1);
@@ -90,9 +93,9 @@ rootTest(
       /rx-lro is always off .*; the NIC does not support tso; available: .*rx-gro/,
     );
     assert.deepEqual(predicted.slice(1), [
-      "eth0 channels: rx is 64, but the NIC supports at most 4",
-      "eth0 rings: the NIC does not support rx; none can be changed",
-      "eth0 wakeOnLan: the NIC does not support magic; none can be changed",
+      "eth0 channels: rx is set to 64, but the NIC supports at most 4",
+      "eth0 rings: the NIC does not support rx; it has no adjustable settings of this kind",
+      "eth0 wakeOnLan: the NIC does not support magic; it has no adjustable settings of this kind",
     ]);
 
     const problems = await node.apply({ eth0, eth9: {} });
@@ -102,7 +105,7 @@ rootTest(
     );
     assert.deepEqual(
       new Set(problems.map(({ detail }) => detail)),
-      new Set([...predicted, "this machine has no interface eth9"]),
+      new Set([...predicted, "this machine has no interface named eth9"]),
     );
     assert.equal(await node.value("features", "rx-gro"), 1);
   },
@@ -119,7 +122,7 @@ rootTest(
     assert.match(details, /^eth0 channels: Cannot set the channels: EINVAL \(.+\)\n/);
     assert.match(
       details,
-      /tx-tcp-segmentation stays off, because it depends on another NIC setting/,
+      /tx-tcp-segmentation cannot be turned on because it depends on another NIC setting/,
     );
     await node.apply({});
     assert.equal(await node.value("features", "tx-tcp-segmentation"), 1);

@@ -97,7 +97,7 @@ class UserFiles {
       this.#written.delete(path);
       // Not a problem: it would roll back each attempt to remove the entry.
       await this.#undo(path).then(
-        () => this.deps.log(`${path}: no longer in machine.files`),
+        () => this.deps.log(`${path} is no longer in machine.files`),
         (error) => this.deps.log(`Cannot restore "${path}": ${messageOf(error)}`),
       );
     }

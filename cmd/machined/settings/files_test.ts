@@ -92,7 +92,7 @@ Deno.test("filesSetting() reports an entry that fails, and leaves a later file t
   assert.deepEqual(await apply(entry("create", "/var/a", ""), entry("overwrite", "/var/b", "")), [{
     code: "config.fileRefused",
     subject: "/var/b",
-    detail: 'Cannot overwrite "/var/b": there is no such file',
+    detail: 'Cannot overwrite "/var/b": the file does not exist',
     field: ["machine", "files", 1],
   }]);
   await Deno.writeTextFile(join(root.path, "var/b"), "of a pod");
@@ -154,7 +154,7 @@ Deno.test("filesSetting() predicts each entry that it then refuses, and writes n
   const files = [...wrong, ...right];
   // /var is not mounted in maintenance mode.
   assert.deepEqual(await node.predict({ files }), [
-    'Cannot overwrite "/etc/none": there is no such file',
+    'Cannot overwrite "/etc/none": the file does not exist',
   ]);
   node.settings.start();
   await node.apply({});

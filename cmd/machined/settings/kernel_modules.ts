@@ -48,8 +48,8 @@ export function modulesSetting(
     }
     await Deno.writeTextFile(path, value, { create: false }).catch((cause) => {
       throw new Error(
-        `it is already loaded, and parameter ${key} cannot be changed at runtime; reboot, or ` +
-          `for a driver, add ${name}.${key} to machine.install.extraKernelArgs and upgrade`,
+        `parameter ${key} cannot be changed while the module is loaded; reboot or, if the ` +
+          `module is a driver, add ${name}.${key} to machine.install.extraKernelArgs and upgrade`,
         { cause },
       );
     });

@@ -42,7 +42,7 @@ export function networkSetting(
       const limit = AbortSignal.any([signal, AbortSignal.timeout(NETWORKD_MS)]);
       for await (const reported of status.watch(limit)) if (reported.revision === revision) return;
       throw new Error(
-        'Cannot change the network: networkd does not respond; see "talosctl logs networkd"',
+        'Cannot change the network: networkd is not responding; see "talosctl logs networkd"',
       );
     },
   };

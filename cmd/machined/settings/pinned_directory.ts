@@ -94,10 +94,10 @@ export async function readContent(
   await using file = await open(path, O_RDONLY | O_NONBLOCK | flags).catch(unlessAbsent);
   if (!file) return undefined;
   const info = await file.stat();
-  if (!info.isFile()) throw new Error("it is not a file");
+  if (!info.isFile()) throw new Error("not a regular file");
   if (info.size > MAX_BYTES) {
     throw new Error(
-      `it is ${info.size} bytes, over the limit of ${MAX_BYTES}`,
+      `the file is larger than ${MAX_BYTES >> 20} MiB`,
     );
   }
   const bytes = new Uint8Array(await file.readFile());

@@ -59,7 +59,7 @@ export function sysctlsSetting(deps: SysctlDeps): Setting<readonly Sysctl[]> {
       if (original !== undefined && sysctls.exists(name)) sysctls.write(name, original);
     } catch (error) {
       // Not a problem: it would roll back each attempt to remove the sysctl.
-      log(`${messageOf(error)}; it keeps its value until the next reboot`);
+      log(`${messageOf(error)}; the current value remains until the next reboot`);
     }
   }
 
@@ -164,7 +164,7 @@ function ofHost(name: string): Problem {
 /** Returns why the kernel will refuse a value for a sysctl that it has, if that is certain. */
 function valueFault(sysctls: ReadableSysctls, name: string, value: string): string | undefined {
   if (disablesModules(name, value)) return NEEDS_MODULES;
-  if (!sysctls.isWritable(name)) return "it is read-only";
+  if (!sysctls.isWritable(name)) return "this sysctl is read-only";
   const isNumeric = /^-?\d+(\s+-?\d+)*$/.test(sysctls.read(name) ?? "") &&
     !TEXT_SYSCTL.test(keyOf(name));
   // Lists of ports and masks of CPUs can look like one number, too.
@@ -183,7 +183,7 @@ function nameFault(
   if (!link || !sysctls.exists(keyOf(name).slice(1).replace(`/${link}/`, "/lo/"))) {
     return "the kernel has no such sysctl";
   }
-  return keepsFields(next, running, "network") ? `there is no interface ${link}` : undefined;
+  return keepsFields(next, running, "network") ? `interface ${link} does not exist` : undefined;
 }
 
 function disablesModules(name: string, value: string): boolean {

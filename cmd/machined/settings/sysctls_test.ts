@@ -69,7 +69,7 @@ Deno.test("sysctlsSetting() only logs a value that it cannot restore", async () 
   await node.apply({ sysctls: { "kernel.once": "1" } });
   await node.apply({});
   assert.deepEqual(await node.problems(), []);
-  assert.match(node.lines.join(), /kernel\.once; it keeps its value until the next reboot$/);
+  assert.match(node.lines.join(), /kernel\.once; the current value remains until the next reboot$/);
 });
 
 Deno.test("sysctlsSetting() loads the module of a sysctl, and refuses kernel.modules_disabled", async () => {
@@ -132,7 +132,7 @@ Deno.test("sysctlsSetting() predicts what the kernel refuses, and changes nothin
   assert.match(await predict("vm.swappiness", "high"), /"high": expected a number$/);
   assert.match(await predict("vm.stat", "2"), /read-only$/);
   assert.match(await predict("kernel.modules_disabled", "1"), /modules later$/);
-  assert.match(await predict("net.ipv4.conf.wg0.rp_filter", "1"), /no interface wg0$/);
+  assert.match(await predict("net.ipv4.conf.wg0.rp_filter", "1"), /interface wg0 does not exist$/);
   const network = { interfaces: [{ interface: "wg0", mtu: 0 }] };
   assert.match(await predict("net.ipv4.conf.wg0.rp_filtr", "1", { network }), /no such sysctl$/);
   assert.equal(await predict("net.ipv4.conf.wg0.rp_filter", "1", { network }), "");

@@ -85,7 +85,11 @@ export class SysfsValues {
     const other = this.#written.findLast((one) => one.inode === inode);
     // A failure is not a problem, which would roll back each attempt to remove the value.
     await write(path, other?.value ?? currentChoice(original)).catch((error) =>
-      this.log(`Cannot restore ${path}: ${messageOf(error)}; it keeps its value until a reboot`)
+      this.log(
+        `Cannot restore ${path}: ${
+          messageOf(error)
+        }; the current value remains until the next reboot`,
+      )
     );
   }
 }

@@ -108,7 +108,7 @@ export async function writeUserFile(
   const bytes = bytesOf(file, before?.bytes, later);
   if (!before && file.op === "append") {
     if (!onVar) await createTarget(path, file.path);
-    log(`${file.path}: created, because there was no file to append to`);
+    log(`created ${file.path} because there was no file to append to`);
   }
   const permissions = file.permissions || before?.permissions || DEFAULT_PERMISSIONS;
   await using parent = await PinnedDirectory.open(root, dirname(store.slice(root.length)), 0o755);
@@ -135,7 +135,7 @@ async function readBefore(
   if (link !== undefined && (link !== store || onVar && file.op !== "create")) {
     const name = JSON.stringify(link.slice(root.length));
     throw new Error(
-      `Cannot ${file.op} "${file.path}": ${name} is a symlink, which a pod may have created`,
+      `Cannot write "${file.path}": ${name} is a symlink, which a pod may have created`,
     );
   }
   return onVar && link !== undefined ? undefined : await readExisting(root, file.path);
@@ -149,7 +149,8 @@ export async function checkUserFile(file: UserFile, root = ""): Promise<void> {
   if (file.op === "append" && (isOnVar(file.path) || isWritable(dirname(join(root, file.path))))) {
     return;
   }
-  throw new Error(`Cannot ${file.op} "${file.path}": there is no such file`);
+  const verb = file.op === "append" ? "append to" : file.op;
+  throw new Error(`Cannot ${verb} "${file.path}": the file does not exist`);
 }
 
 function isWritable(directory: string): boolean {
@@ -168,7 +169,7 @@ async function createTarget(path: string, name: string): Promise<void> {
   try {
     await Deno.writeFile(path, new Uint8Array(), { createNew: true });
   } catch (cause) {
-    throw new Error(`Cannot append "${name}": there is no such file`, { cause });
+    throw new Error(`Cannot append to "${name}": the file does not exist`, { cause });
   }
 }
 
@@ -218,7 +219,7 @@ export function bytesOf(
   const isForContainerd = !isAppended && CONTAINERD_SETTINGS.test(path);
   const own = encoder.encode(isForContainerd ? containerdSettings(content) : content);
   if (op === "overwrite" && !before) {
-    throw new Error(`Cannot ${op} "${path}": there is no such file`);
+    throw new Error(`Cannot overwrite "${path}": the file does not exist`);
   }
   if (!isAppended) return own;
   // An earlier boot may have appended the text already, and some of the later ones after it.

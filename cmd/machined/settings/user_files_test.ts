@@ -128,10 +128,9 @@ Deno.test("writeUserFile() appends to a file only once, even after several boots
 
 Deno.test("writeUserFile() creates a missing file that it should append to", async () => {
   await using root = await Root.make({ "/tmp/other": "" });
-  const reason = "created, because there was no file to append to";
   for (let boot = 0; boot < 2; boot++) await root.write("append", "/var/app/list", "b\n");
   assert.equal(await root.read("/var/app/list"), "b\n");
-  assert.deepEqual(root.lines, [`/var/app/list: ${reason}`]);
+  assert.deepEqual(root.lines, ["created /var/app/list because there was no file to append to"]);
   // The example in the documentation of 0.9. The bind mount needs a file in the directory.
   await root.write("append", "/tmp/file.txt", "text");
   assert.equal(await root.read("/tmp/file.txt"), "");
@@ -157,7 +156,7 @@ for (
     const target = link.endsWith("/list") ? "node/secret" : "node";
     await Deno.symlink(join(root.path, target), join(root.path, link));
     await assert.rejects(root.write(op, path, "text"), {
-      message: `Cannot ${op} "${path}": "${link}" is a symlink, which a pod may have created`,
+      message: `Cannot write "${path}": "${link}" is a symlink, which a pod may have created`,
     });
     const names = await Array.fromAsync(Deno.readDir(join(root.path, "node")), ({ name }) => name);
     assert.deepEqual(names, ["secret"]);
@@ -181,14 +180,14 @@ for (
     {
       op: "overwrite",
       path: "/etc/none",
-      reason: 'Cannot overwrite "/etc/none": there is no such',
+      reason: 'Cannot overwrite "/etc/none": the file does not exist',
     },
     {
       op: "append",
       path: "/no/such/file",
-      reason: 'Cannot append "/no/such/file": there is no such file',
+      reason: 'Cannot append to "/no/such/file": the file does not exist',
     },
-    { op: "create", path: "/var/lib", reason: 'Cannot write "/var/lib": it is not a file' },
+    { op: "create", path: "/var/lib", reason: 'Cannot write "/var/lib": not a regular file' },
   ] as const
 ) {
   Deno.test(`writeUserFile() refuses to ${op} ${path}, with the reason`, async () => {

@@ -12,14 +12,17 @@ Deno.test("parseSchematic() selects only provided extensions, and answers for ea
     ...["thunderbolt", "intel-ucode", "iscsi-tools", "nvme-cli", "drbd", "brand-new"],
   );
   assert.deepEqual(install, { extensions: [{ image: "iscsi-tools" }] });
-  assert.deepEqual(notes.join("\n").match(/\S+ is (in the image|provided)/g), [
-    "thunderbolt is in the image",
-    "intel-ucode is in the image",
-    "iscsi-tools is provided",
-  ]);
+  assert.deepEqual(
+    notes.join("\n").match(/\S+ extension is (already part of the image|available)/g),
+    [
+      "thunderbolt extension is already part of the image",
+      "intel-ucode extension is already part of the image",
+      "iscsi-tools extension is available",
+    ],
+  );
   assert.match(
     warnings.join("\n"),
-    /nvme-cli .* you can create it.*\n.*drbd is not supported.*\n.*unknown/,
+    /nvme-cli .* you can create it.*\n.*drbd extension is not supported.*\n.*unknown/,
   );
 });
 

@@ -113,7 +113,7 @@ const etcdEncryption = documentKind("KubeEtcdEncryptionConfig", {
   if (others.length > 0 || resources.join() !== "secrets") {
     throw new DocumentError(
       ["config", "resources"],
-      `only secrets can be encrypted here; list nothing else, ${OWN_FILE}`,
+      `only secrets can be encrypted here; remove the other resources, ${OWN_FILE}`,
     );
   }
   const place = ["config", "resources", 0, "providers"];

@@ -127,7 +127,7 @@ const externalManifest = documentKind(
     // Otherwise one server would get the token for another.
     if ((extraManifests.length > 0 || shared) && !isDeepStrictEqual(headers, shared ?? {})) {
       const what = "all manifests must use the same headers; use a KubeInlineManifestConfig for " +
-        "any that cannot";
+        "any manifest that needs different ones";
       throw new DocumentError(["headers"], what);
     }
     draft.add(["cluster", "extraManifests"], required(url, "url"), "url");

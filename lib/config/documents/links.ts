@@ -177,7 +177,10 @@ const bond = documentKind("BondConfig", {
   draft.set([...path, "bond", "interfaces"], required(document.links, "links"), "links");
   const { primary } = document;
   if (primary && !document.links?.includes(primary)) {
-    throw new DocumentError(["primary"], `"${shorten(primary)}" is not in links; use one of them`);
+    throw new DocumentError(
+      ["primary"],
+      `"${shorten(primary)}" is not listed in links; choose one of the bond's links`,
+    );
   }
   draft.set([...path, "bond", "primary"], primary, "primary");
   for (const [key, name] of BOND_OPTIONS) {

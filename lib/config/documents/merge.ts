@@ -152,7 +152,7 @@ function otherDocument(
   index: number,
 ): [keyof Findings, Path, string] {
   if (typeof kind !== "string") {
-    const message = "only the first configuration in a file is used; merge this document into it";
+    const message = "only the first configuration in a file is used; merge the two documents";
     return ["unsupported", ["documents", index], message];
   }
   const name = `document ${JSON.stringify(shorten(kind))}`;
@@ -162,6 +162,6 @@ function otherDocument(
   if (mayIgnoreDocument(kind)) {
     return ["warnings", ["documents", index], `${name} is ignored${remedy}`];
   }
-  const message = `${name} is not supported${remedy || "; remove it to run without it"}`;
+  const message = `${name} is not supported${remedy || "; remove it to continue"}`;
   return ["unsupported", ["documents", index], message];
 }

@@ -56,7 +56,10 @@ const watchdog = documentKind(
   { device: single(text), timeout: single(duration) },
   (draft, { device, timeout }) => {
     if (device && !/^\/dev\/watchdog0?$/.test(device)) {
-      draft.on.warn(["device"], "ignored because the node uses /dev/watchdog0 from early boot");
+      draft.on.warn(
+        ["device"],
+        "ignored because the node always opens /dev/watchdog0 early in the boot process",
+      );
     }
     move(draft, "machine.watchdogTimeout", timeout || WATCHDOG_MS, "timeout");
   },

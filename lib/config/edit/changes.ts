@@ -88,8 +88,8 @@ export function interfaceFault(
     : isFound(staticInterfaces(withNames(current, links)));
   const names = staticInterfaces(next);
   if (!isStatic || names.length === 0 || isFound(names)) return undefined;
-  return `machine.network.interfaces: this machine has no interface ${names.join(", ")}, so it ` +
-    `would not get its static address; its interfaces are ${hardware.join(", ")}`;
+  return `machine.network.interfaces: cannot find ${names.join(", ")}, so this machine would ` +
+    `not get its static address; available interfaces are ${hardware.join(", ")}`;
 }
 
 /** Replaces selectors by names. The text of a selector stands for an interface that is missing. */
@@ -148,8 +148,8 @@ function presenceFault(
   const [before, after] = configs.map(({ machine }) => machine.systemDiskEncryption?.[partition]);
   if (!before === !after) return undefined;
   return `machine.systemDiskEncryption.${partition}: an existing volume cannot be ` +
-    `${after ? "encrypted" : "decrypted"}: ${COPY_VAR}, reset the machine, and apply this in ` +
-    "maintenance mode";
+    `${after ? "encrypted" : "decrypted"}; ${COPY_VAR}, reset the machine, and apply this ` +
+    "configuration in maintenance mode";
 }
 
 function volumePresenceFault(current: MachineConfig, next: MachineConfig): string | undefined {
@@ -158,7 +158,7 @@ function volumePresenceFault(current: MachineConfig, next: MachineConfig): strin
     before.some((old) => old.id === id && !old.encryption !== !encryption)
   );
   return changed && `${formatPath(changed.path)}.encryption: an existing volume cannot be ` +
-      `${changed.encryption ? "encrypted" : "decrypted"}: add a volume with a different name and ` +
+      `${changed.encryption ? "encrypted" : "decrypted"}; add a volume with a different name and ` +
       "copy the data to it";
 }
 
@@ -176,7 +176,7 @@ function keysFault(current: MachineConfig, next: MachineConfig): string | undefi
   );
   return locked &&
     `${formatPath(locked.path)}.keys: none of the current encryption keys would remain, so the ` +
-      "machine could not unlock the volume after a reboot: add the new keys, reboot, and then " +
+      "machine could not unlock the volume after a reboot; add the new keys, reboot, and then " +
       "remove the old ones";
 }
 

@@ -49,10 +49,10 @@ Deno.test("interfaceFault() refuses configurations with which a machine would lo
   );
   assert.match(
     faultOf(address) ?? "",
-    /has no interface ens18, .*; its interfaces are eth0, eth1$/,
+    /cannot find ens18, .*; available interfaces are eth0, eth1$/,
   );
-  assert.match(faultOf({ vlans: [{ vlanId: 5, ...address }] }) ?? "", /has no interface ens18/);
-  assert.match(faultOf({ ...bond("eno1", "eno2"), ...address }) ?? "", /no interface eno1, eno2/);
+  assert.match(faultOf({ vlans: [{ vlanId: 5, ...address }] }) ?? "", /cannot find ens18/);
+  assert.match(faultOf({ ...bond("eno1", "eno2"), ...address }) ?? "", /cannot find eno1, eno2/);
   assert.equal(faultOf({ dhcp: true }), undefined);
   assert.equal(faultOf(address, { interface: "eth1" }), undefined);
   assert.equal(faultOf({ ...bond("eth0", "eth2"), ...address }), undefined);
@@ -60,7 +60,7 @@ Deno.test("interfaceFault() refuses configurations with which a machine would lo
   assert.equal(interfaceFault(CONFIG, withInterfaces(address), ["eth0"]), undefined);
   const first = (hasStatic: boolean) =>
     interfaceFault(hasStatic, withInterfaces(address), ["eth0"]);
-  assert.match(first(true) ?? "", /has no interface ens18/);
+  assert.match(first(true) ?? "", /cannot find ens18/);
   assert.equal(first(false), undefined);
   // Without any interface, no client could correct the configuration.
   const ignored = ["eth0", "eth1"].map((name) => ({ interface: name, ignore: true }));

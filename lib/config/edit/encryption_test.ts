@@ -44,13 +44,13 @@ for (
       "does not allow encrypting an existing volume",
       config(),
       config(A),
-      /cannot be encrypted: copy .*, reset the machine/,
+      /cannot be encrypted; copy .*, reset the machine/,
     ],
     [
       "does not allow decrypting an existing volume",
       config(A),
       config(),
-      /cannot be decrypted: copy .*, reset the machine/,
+      /cannot be decrypted; copy .*, reset the machine/,
     ],
     [
       "does not allow encrypting an existing STATE",

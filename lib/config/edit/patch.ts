@@ -79,15 +79,21 @@ function checkOperation(operation: unknown, i: number): PatchOperation {
   if (typeof operation !== "object" || operation === null) throw fault("is not a mapping");
   const { op, path, from } = operation as Record<string, unknown>;
   if (typeof op !== "string" || !OPERATIONS.includes(op)) {
-    throw fault(`has "op": ${JSON.stringify(op)}, expected one of ${OPERATIONS.join(", ")}`);
+    throw fault(
+      `has an invalid "op" (${JSON.stringify(op)}); expected one of ${OPERATIONS.join(", ")}`,
+    );
   }
-  if (typeof path !== "string" || !/^(\/|$)/.test(path)) throw fault('has no "path"');
+  if (typeof path !== "string" || !/^(\/|$)/.test(path)) {
+    throw fault('needs a "path" that starts with "/"');
+  }
   if (op === "merge" && path !== "" && path !== "/") {
     throw fault(`has "path": ${JSON.stringify(path)}, but merge only applies to the root`);
   }
-  if ((op === "move" || op === "copy") && typeof from !== "string") throw fault('has no "from"');
+  if ((op === "move" || op === "copy") && typeof from !== "string") {
+    throw fault('is missing "from"');
+  }
   if (["add", "replace", "test", "merge"].includes(op) && !Object.hasOwn(operation, "value")) {
-    throw fault('has no "value"');
+    throw fault('is missing "value"');
   }
   return operation as PatchOperation;
 }

@@ -353,9 +353,9 @@ for (
     ["{a: 1}", /expected a list/],
     ["[1]", /operation 0 is not a mapping/],
     ['[{"op": "nope", "path": "/a"}]', /"op": "nope"/],
-    ['[{"op": "add", "value": 1}]', /no "path"/],
-    ['[{"op": "add", "path": "/a"}]', /no "value"/],
-    ['[{"op": "move", "path": "/a"}]', /no "from"/],
+    ['[{"op": "add", "value": 1}]', /needs a "path"/],
+    ['[{"op": "add", "path": "/a"}]', /missing "value"/],
+    ['[{"op": "move", "path": "/a"}]', /missing "from"/],
     ['[{"op": "merge", "path": "/machine", "value": {}}]', /merge only applies to the root/],
     [
       "machine: {type: join}\nmachine: {token: a}",

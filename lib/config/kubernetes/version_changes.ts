@@ -38,8 +38,8 @@ export function versionRecordName(minor: number): string {
  */
 export function downgradeFault(highest: number, wanted: number): string | undefined {
   if (wanted >= highest - 1) return undefined;
-  return `the cluster has run Kubernetes 1.${highest}, and 1.${wanted} may be unable to read the ` +
-    `data that it stored; you can only downgrade as far as 1.${highest - 1}`;
+  return `the cluster has run Kubernetes 1.${highest}, and 1.${wanted} may be unable to read ` +
+    `data written by that version; you can only downgrade as far as 1.${highest - 1}`;
 }
 
 /** Returns the components of a node whose minor version is above that of an API server. */
@@ -107,10 +107,11 @@ function emulationViolations(config: MachineConfig): Violation[] {
 /** @param shared the minor version that the first component with the flag emulates */
 function emulationFault({ binary, minor, patch }: Emulation, shared: number): string | undefined {
   if (patch !== 0) {
-    return `the component will not start if this includes a patch version; use "1.${minor}"`;
+    return `the component will not start if this flag includes a patch version; use "1.${minor}"`;
   }
   if (minor !== undefined && binary !== undefined && minor > binary) {
-    return `the component will not start because its image is only Kubernetes 1.${binary}`;
+    return `the component will not start because its image (Kubernetes 1.${binary}) is older ` +
+      "than this version";
   }
   const effective = minor ?? binary ?? shared;
   if (effective === shared) return undefined;

@@ -110,7 +110,7 @@ export const subnets: Rule = {
         const path = ["cluster", "network", field, i];
         yield violation(
           path,
-          `${text} is a second ${family} subnet; only one per IP family is allowed`,
+          `${text} is the second ${family} subnet in the list; only one per IP family is allowed`,
         );
       }
     }

@@ -5,7 +5,7 @@ import { type Rule, violation } from "../finding.ts";
 import { isControlPlane } from "../schema/document.ts";
 
 export const NO_DNS_PROXY =
-  "the node has no DNS proxy, so it and CoreDNS query the DNS servers directly";
+  "the node has no DNS proxy, so both the node and CoreDNS query the DNS servers directly";
 
 const hostDns: Rule = {
   level: "warning",

@@ -24,11 +24,12 @@ function moduleFault(name: string, named: readonly string[]): string | undefined
   }
   if (images.length > 0) {
     const places = images.map((one) => one === "arm64" ? "the arm64 image" : `the ${one} flavor`);
-    return `${missing}; it is only in ${places.join(" and ")}`;
+    return `${missing}; it is only available in ${places.join(" and ")}`;
   }
   const remedy = OUT_OF_TREE.test(moduleName(name))
-    ? "Debian does not provide a signed build of it, so remove it or compile it into a custom image"
-    : "remove it or, if Debian's kernel has it, add it with a custom extension";
+    ? "Debian does not provide a signed build of this module, so remove it or compile it " +
+      "into a custom image"
+    : "remove the entry, or add the module with a custom extension if Debian's kernel provides it";
   return `none of the standard images includes the module "${name}"; ${remedy}`;
 }
 

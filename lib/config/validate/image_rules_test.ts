@@ -23,20 +23,23 @@ Deno.test("IMAGE_RULES name the extension of a module, unless the configuration 
 });
 
 Deno.test("IMAGE_RULES name the flavor or the architecture that alone has a module", () => {
-  assert.match(warnings(["btrfs"]), /it is only in the hardened flavor$/);
-  assert.match(warnings(["bcm2835_wdt"]), /it is only in the arm64 image/);
+  assert.match(warnings(["btrfs"]), /it is only available in the hardened flavor$/);
+  assert.match(warnings(["bcm2835_wdt"]), /it is only available in the arm64 image/);
   assert.match(warnings(["uvcvideo"]), /none of the standard images includes the module/);
 });
 
 Deno.test("IMAGE_RULES answer for each extension that is not provided", () => {
   assert.match(warnings([], ["mei"]), /part of i915 and xe; use i915 instead/);
-  assert.match(warnings([], ["thunderbolt"]), /is in the image.*; remove this entry/);
+  assert.match(warnings([], ["thunderbolt"]), /is already part of the image.*; remove this entry/);
   assert.match(warnings([], ["iscsi"]), /unknown extension "iscsi"; available .*iscsi-tools/);
 });
 
 Deno.test("IMAGE_RULES add up the sizes of the selected extensions", () => {
   const tooMany = ["amdgpu", "siderolabs/i915:v1", "xe", "iscsi-tools", "nut-client"];
-  assert.match(warnings([], tooMany), /need about [\d.]+ MB, .* remove some of amdgpu \(/);
+  assert.match(
+    warnings([], tooMany),
+    /need about [\d.]+ MB, .* remove one or more of these: amdgpu \(/,
+  );
   assert.equal(warnings([], tooMany, "container"), "");
   assert.equal(warnings([], ["amdgpu", "amdgpu:v1", "amd-ucode", "iscsi-tools"]), "");
   assert.equal(warnings([], PROVIDED_EXTENSIONS.filter((name) => name !== "amdgpu")), "");

@@ -64,7 +64,7 @@ export const partitions: Rule = {
         if (size) continue;
         const device = JSON.stringify(disk.device ?? "");
         const message =
-          `a partition on ${device} has no size; only the last one can take the remaining space`;
+          `a partition on ${device} has no size; only the last partition can omit its size`;
         yield { path: ["machine", "disks", i, "partitions", j, "size"], message };
       }
     }
@@ -179,7 +179,7 @@ function* encryptionViolations(config: Encryption, name: string, path: Path): It
     taken.add(key.slot);
     if (!key.nodeID && !key.static && !key.tpm) {
       const message = `the encryption key in slot ${key.slot} has no type; ` +
-        "set tpm: {}, nodeID: {} or static";
+        "set tpm: {}, nodeID: {} or static.passphrase";
       yield { path: [...path, "keys", i], message };
     }
   }
@@ -208,7 +208,7 @@ export const encryptionProvider: Rule = {
 const RESERVED: readonly [directories: readonly string[], reason: string][] = [
   [
     ["/dev", "/proc", "/sys"],
-    "the kernel provides these files; use machine.sysctls for parameters",
+    "the kernel provides these files; use machine.sysctls to set kernel parameters",
   ],
   [["/run", "/system", "/var/run"], "the system keeps its state there"],
   [["/bin", "/sbin", "/lib", "/lib64"], "system binaries and libraries cannot be replaced"],
@@ -253,7 +253,7 @@ function pathFault(path: string, op: string): string | undefined {
   if (parts.includes("..")) return `file path ${name} must not contain ".."`;
   const mayCreate = isStaticPodFile(path) || CONTAINERD_PARTS.test(plainPath(path));
   if (op === "create" && parts[0] !== "var" && !mayCreate) {
-    return `new files can only be created under /var: ${name}${otherPlace(path)}`;
+    return `cannot create ${name}: new files can only be created under /var${otherPlace(path)}`;
   }
   const directory = `/${parts.join("/")}/`;
   const reason = op === "overwrite" && directory === `${CONTAINERD_CONFIG}/`

@@ -33,7 +33,7 @@ export const metrics: Rule = {
       .find(([, ports]) => ports.includes(port)) ?? [];
     const fault = port < 1024
       ? "ports below 1024 are not allowed"
-      : user && `it is used by ${user}`;
+      : user && `the port is used by ${user}`;
     if (fault) {
       const message =
         `Cannot serve metrics on port ${port}: ${fault}; choose a different port, such as 9101`;

@@ -146,7 +146,7 @@ export const vipAddresses: Rule = {
       if (hasAddress) continue;
       const what =
         `${name} has no address besides the virtual IP; set dhcp: true or add addresses, unless ` +
-        "it gets one from the ip= kernel argument or the platform";
+        "the ip= kernel argument or the platform provides an address";
       yield violation([...INTERFACES, i, "dhcp"], what);
     }
   },
@@ -309,7 +309,7 @@ function* routeViolations(device: Pick<Device, "routes">, path: Path): Iterable<
     // meaning.
     const route = [...path, "routes", i];
     if (!isCidr(network) && (network !== "" || gateway === "")) {
-      yield violation(route, `network ${JSON.stringify(network)} is not in valid CIDR notation`);
+      yield violation(route, `network ${JSON.stringify(network)} is not valid CIDR notation`);
     }
     if (source) yield* address(source, [...route, "source"]);
     if (gateway !== "" && !isAddress(gateway)) {

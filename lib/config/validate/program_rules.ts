@@ -276,7 +276,7 @@ export function fileFault(
   const file = files.find(({ path }) => plainPath(path) === onHost);
   // The programs do not run as root.
   if (file && (file.permissions & 0o004) === 0) {
-    return `the component cannot read ${file.path} without permissions 0o644`;
+    return `the component cannot read ${file.path} unless its permissions are set to 0o644`;
   }
   // A KMS provider without `apiVersion: v2` has version 1.
   const count = (pattern: RegExp) => file?.content.match(pattern)?.length ?? 0;
@@ -284,7 +284,7 @@ export function fileFault(
     flag === "encryption-provider-config" && !hasKmsV1 &&
     count(/^[\s-]*kms:/gm) > count(/\bapiVersion: *["']?v2\b/g)
   ) {
-    return `${value} uses a KMS v1 provider; give the provider apiVersion: v2, or set the ` +
+    return `${value} uses a KMS v1 provider; set apiVersion: v2 on the provider, or set the ` +
       "feature gate KMSv1=true";
   }
   const version = /\bkubescheduler\.config\.k8s\.io\/(v\w+)/.exec(file?.content ?? "")?.[1] ?? "v1";

@@ -153,7 +153,7 @@ Deno.test("fileFault() refuses KMS providers of version 1 unless the feature gat
   };
   assert.match(
     faultOf("", false) ?? "",
-    /uses a KMS v1 provider; give the provider apiVersion: v2/,
+    /uses a KMS v1 provider; set apiVersion: v2 on the provider/,
   );
   assert.equal(faultOf("", true), undefined);
   assert.equal(faultOf("      apiVersion: v2\n", false), undefined);

@@ -134,7 +134,7 @@ function withDefault(finding: Finding, config: MachineConfig): Finding {
   }
   return used === undefined
     ? finding
-    : { ...finding, message: `${finding.message}; the default is used: ${used}` };
+    : { ...finding, message: `${finding.message}; using the default: ${used}` };
 }
 
 const PARTITION = /^machine\.disks\.\d+\.partitions\.\d+$/;

@@ -108,7 +108,7 @@ cluster:
   assert.deepEqual(
     invalid.map(({ path, message }) => [
       path.slice(2).join("."),
-      /the default is used: (.*)/.exec(message)?.[1],
+      /using the default: (.*)/.exec(message)?.[1],
     ]),
     [["cni.name", "flannel"], ["nameservers.1", undefined], [
       "podSubnets.0",

@@ -72,7 +72,7 @@ function* volumeViolations(volume: VolumeConfig): Iterable<Violation> {
       yield violation(
         [...path, key],
         "does not apply to a directory volume, which is stored on " +
-          "/var; remove this field or volumeType",
+          "/var; remove this field or change volumeType",
       );
     }
   } else if (!provisioning?.diskSelector?.match) {
@@ -130,7 +130,8 @@ export const lastingKeys: Rule = {
         if (pcr === undefined) continue;
         yield violation(
           [...key, "tpm", "options", "pcrs"],
-          `an upgrade can change PCR ${pcr}, which would lock the disk; use 0, 2, 3 or 7`,
+          `an upgrade can change PCR ${pcr}, which would prevent the disk from unlocking; ` +
+            "use 0, 2, 3 or 7",
         );
       }
     }

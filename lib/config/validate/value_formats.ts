@@ -112,7 +112,7 @@ const MANIFEST_URL: Format = {
 };
 
 const PATH = format(
-  "An absolute path without `..`.",
+  'An absolute path that does not contain "..".',
   (value) => value.startsWith("/") && !value.split("/").includes(".."),
 );
 

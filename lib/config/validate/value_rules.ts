@@ -180,7 +180,7 @@ export const withoutEffect: Rule = {
       if (/^\/etc\/(ssl|pki)\//.test(path) && !content.includes("-----BEGIN ")) {
         yield violation(
           ["machine", "files", i, "content"],
-          "has no effect because it contains no PEM certificate",
+          "has no effect because it does not contain a PEM certificate",
         );
       }
       if (path === LVM_CONFIG && !namedExtensions(machine.install).includes("lvm2")) {
@@ -196,7 +196,7 @@ export const withoutEffect: Rule = {
       const octal = permissions.toString(8);
       yield violation(
         ["machine", "files", i, "permissions"],
-        `${permissions} is read as a decimal number, which is mode 0o${octal}; write ` +
+        `${permissions} is read as a decimal number, which is mode 0o${octal}; use ` +
           `0o${permissions}`,
       );
     }
@@ -241,7 +241,7 @@ function* pathsWithoutApi(
     for (const [i, endpoint] of endpoints.entries()) {
       const { origin, pathname = "/" } = mirrorUrl(endpoint) ?? {};
       if (pathname === "/" || /\/v2(\/|$)/.test(pathname)) continue;
-      const what = "the path is used as is, whereas Talos 1.x appends /v2; write " +
+      const what = "the path is used as is, whereas Talos 1.x appends /v2; use " +
         `${origin}${pathname.replace(/\/+$/, "")}/v2, or set overridePath: true if the path is ` +
         "already complete";
       yield violation(["machine", "registries", "mirrors", host, "endpoints", i], what);
