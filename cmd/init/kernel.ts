@@ -120,7 +120,7 @@ async function findWatchdog(load: (file: string) => Promise<void>): Promise<void
     for (const needed of loadOrder(index, [name])) {
       await load(index.modules[needed]!.file.replace(/.*\//, ""));
     }
-    if (armWatchdog()) return log(`the ${name} watchdog is guarding the boot`);
+    if (armWatchdog()) return log(`the ${name} watchdog is active during boot`);
     present = scan();
   }
 }

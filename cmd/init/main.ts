@@ -75,7 +75,7 @@ export function countBootAttempt(cmdline: KernelCmdline, uefi: boolean): StartPl
     const number = bootloader.countStart();
     const plan = planStart(number, slot);
     if (plan.kind === "stay") return plan.kind;
-    if (number > 1) log(`boot attempt ${number}: earlier attempts ended before the release was up`);
+    if (number > 1) log(`boot attempt ${number}: previous attempts did not finish booting`);
     if (plan.nextSlot) {
       log(`slot ${plan.nextSlot.toUpperCase()} will be tried next if this attempt fails`);
     }

@@ -28,7 +28,7 @@ Deno.test("readArguments() keeps a configuration URL in the kernel arguments for
 
 for (
   const [args, message] of [
-    [[], /Cannot run "": the commands are install, upgrade, repair/],
+    [[], /Cannot run "": expected one of install, upgrade, repair/],
     [["remove", "--disk", "/dev/vda"], /Cannot run "remove"/],
     [["install"], /Cannot install: --disk must be a path under \/dev, not ""/],
     [["install", "--disk", "vda"], /--disk must be a path under \/dev, not "vda"/],

@@ -90,7 +90,7 @@ export function readArguments(args: readonly string[]): InstallRequest {
   const command = COMMANDS.find((known) => known === positionals[0]);
   if (positionals.length !== 1 || command === undefined) {
     throw new TypeError(
-      `Cannot run "${positionals.join(" ")}": the commands are ${COMMANDS.join(", ")}`,
+      `Cannot run "${positionals.join(" ")}": expected one of ${COMMANDS.join(", ")}`,
     );
   }
   const { disk, running, wipe, source, platform, board, config, console } = values;

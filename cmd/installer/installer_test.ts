@@ -214,7 +214,7 @@ testUnless(
     assert.equal(await fixture.file("/EFI/slots/b.efi"), "boot program of v2.0.0");
     assert.match(await fixture.file("/loader/entries/slot-b+1.conf"), /^version 2$/m);
     assert.equal(fixture.logged.at(-1), "v2.0.0 is installed on /dev/vda");
-    assert.match(fixture.logged.join(), /has only [\d.]+ GB, .* at least 10 GB/);
+    assert.match(fixture.logged.join(), /is only [\d.]+ GB, .* at least 10 GB/);
   },
 );
 

@@ -39,7 +39,7 @@ async function open(path: string, { unused }: { readonly unused: boolean }) {
   const info = await Deno.stat(path).catch(() => undefined);
   if (!info?.isBlockDevice) throw new Error("no such block device");
   if (Number(await Deno.readTextFile(`/sys/class/block/${basename(path)}/ro`)) === 1) {
-    throw new Error("it is read-only");
+    throw new Error("the disk is read-only");
   }
   if (unused && isBusy(path)) throw new Error("the disk or one of its partitions is in use");
   return await openWholeDisk(path, { writable: true });

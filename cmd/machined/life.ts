@@ -84,7 +84,7 @@ export async function run(
     finish: (action) => finishSequence(machine, action),
     async endTrial(ending) {
       if (ending.kind === "requested") {
-        return await machine.releases.end(`${ending.action} before the trial ended`);
+        return await machine.releases.end(`a ${ending.action} was requested during the trial`);
       }
       await machine.releases.end(ending.error.message);
       await machine.config.beforeStop(ending.error.message);
@@ -186,7 +186,7 @@ async function untilEnding(deps: LifeDeps): Promise<Ending> {
     if (!deps.power.requested) {
       await deps.saveFailure(outcome.message, { ofStart: true });
       if (!deps.staysAfterFailure) return { kind: "failed", error: outcome };
-      deps.log("panic=0: the machine stays up after the failure");
+      deps.log("not rebooting after the failure because panic=0 is set");
     }
     return await finish(deps, await request);
   }
@@ -234,7 +234,7 @@ async function finish(deps: LifeDeps, request: PowerRequest): Promise<Ending> {
     await limitFinish(run, deps);
   } catch (error) {
     const reason = messageOf(error);
-    deps.log(`${request.action} continues after an error: ${reason}`);
+    deps.log(`continuing with the ${request.action} despite an error: ${reason}`);
     // Do not overwrite the first failure, which may have caused this one.
     if (request.failure === undefined) {
       await deps.saveFailure(`${request.action} failed: ${reason}`);

@@ -138,7 +138,10 @@ export function stageSource(
     changes: [identity.current],
     problems: () => [
       ...nodeProblem("boot.failed", stage.lastError),
-      ...nodeProblem("config.missing", identity.inMaintenance ? "maintenance mode" : undefined),
+      ...nodeProblem(
+        "config.missing",
+        identity.inMaintenance ? "the node is in maintenance mode" : undefined,
+      ),
     ],
   };
 }

@@ -40,7 +40,7 @@ function listen({ address, port }: MetricsdSettings): Deno.TcpListener {
   try {
     return Deno.listen({ hostname, port });
   } catch (error) {
-    const remedy = "change machine.metrics";
+    const remedy = "check the settings in machine.metrics";
     log(`Cannot listen on port ${port} of ${hostname}: ${messageOf(error)}; ${remedy}`);
     Deno.exit(1);
   }

@@ -32,7 +32,7 @@ export async function dispatch(loader: ModuleLoader): Promise<void> {
   const role = ROLES.find((known) => known === name);
   if (!role) {
     throw new TypeError(
-      `Cannot start "${name ?? ""}": the roles are ${ROLES.join(", ")}`,
+      `Cannot start "${name ?? ""}": expected one of ${ROLES.join(", ")}`,
     );
   }
   const module = await loader.role(role);

@@ -30,7 +30,7 @@ const OPTIONAL_TAG = 0xa0;
  * @throws {SyntaxError} when it is not an EFI program
  */
 export function signaturesIn(head: Uint8Array<ArrayBuffer>): Extent {
-  const { view, optional } = peHeaders(head, "read the signatures of a boot program");
+  const { view, optional } = peHeaders(head, "read the boot image's signatures");
   if (optional + OPTIONAL.certificates + 8 > head.length) return { offset: 0, length: 0 };
   return {
     offset: view.getUint32(optional + OPTIONAL.certificates, true),
@@ -49,7 +49,7 @@ export function signersIn(signatures: Uint8Array<ArrayBuffer>): X509Certificate[
     const length = view.getUint32(at, true);
     if (length <= SIGNATURE.headerBytes || at + length > signatures.length) {
       throw new SyntaxError(
-        "Cannot read the signatures of a boot program: a signature is truncated",
+        "Cannot read the boot image's signatures: a signature is truncated",
       );
     }
     if (view.getUint16(at + SIGNATURE.kind, true) === SIGNATURE.pkcs7) {
@@ -144,7 +144,7 @@ export function readSignatureDatabase(value: Uint8Array<ArrayBuffer>): Signature
     const length = cut ? 0 : view.getUint32(at + LIST.length, true);
     const entryBytes = cut ? 0 : view.getUint32(at + LIST.entry, true);
     if (length < LIST.headerBytes || at + length > value.length || entryBytes <= OWNER_BYTES) {
-      throw new SyntaxError("Cannot read firmware's signature database: a list is truncated");
+      throw new SyntaxError("Cannot read the firmware's signature database: a list is truncated");
     }
     const kind = value.subarray(at, at + LIST.length).toHex();
     const end = at + length;

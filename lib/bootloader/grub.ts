@@ -108,7 +108,7 @@ export class Grub implements Bootloader {
     if (this.#disk || partition === undefined) return this.#disk?.path;
     const found = (await this.disks()).map(async (path) => {
       if (!await startsWithPartition(path, partition)) {
-        throw new Error(`${path} is a different disk`);
+        throw new Error(`${path} now refers to a different disk`);
       }
       return path;
     });

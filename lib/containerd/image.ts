@@ -55,7 +55,8 @@ export async function ensureImage(
   }
   if (image.digest !== undefined && digest !== image.digest) {
     throw new Error(
-      `Cannot use image "${name}": expected ${image.digest}, got ${digest}; its tag was changed, try again`,
+      `Cannot use image "${name}": expected ${image.digest}, got ${digest}; the tag has ` +
+        "changed, so try again",
     );
   }
   return await unpackedImage(containerd, name, digest, source, signal);

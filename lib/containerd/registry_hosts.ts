@@ -89,7 +89,7 @@ export function registryHosts(
         endpoints.set(addressOf(url), url);
       } else {
         const place = `machine.registries.mirrors "${mirror?.name}"`;
-        faults.push(`${place}: endpoint ${i} is not a URL, ignored`);
+        faults.push(`${place}: endpoint ${i} is not a URL and is ignored`);
       }
     }
     const server = mirror?.value.skipFallback

@@ -32,7 +32,10 @@ Deno.test("readHealthLine() fails without a server, and without a response in ti
     await assert.rejects(readHealthLine(path, timeoutSignal()), /ENOENT/);
     const silent = createServer(() => {});
     await new Promise<void>((resolve) => silent.listen(path, resolve));
-    await assert.rejects(readHealthLine(path, AbortSignal.timeout(50)), /no response in time/);
+    await assert.rejects(
+      readHealthLine(path, AbortSignal.timeout(50)),
+      /timed out waiting for a response/,
+    );
     silent.close();
   });
 });

@@ -162,7 +162,7 @@ export function readHealthLine(path: string, signal: AbortSignal): Promise<Healt
     socket.on("data", (chunk: string) => {
       text += chunk;
       if (text.length > MAX_HEALTH_BYTES) {
-        fail(new Error("Cannot read health: the line is too long"));
+        fail(new Error("Cannot read the health status: the response is too long"));
       }
     });
     socket.once("error", fail);
@@ -174,7 +174,9 @@ export function readHealthLine(path: string, signal: AbortSignal): Promise<Healt
         reject(error);
       }
     });
-    signal.addEventListener("abort", () => fail(new Error("no response in time")), { once: true });
+    signal.addEventListener("abort", () => fail(new Error("timed out waiting for a response")), {
+      once: true,
+    });
   });
 }
 
@@ -182,7 +184,7 @@ function parseHealth(text: string): HealthState {
   const value: unknown = JSON.parse(text);
   const { ready, serving, problems } = (value ?? {}) as Partial<HealthState>;
   if (typeof ready !== "boolean" || typeof serving !== "boolean") {
-    throw new SyntaxError("Cannot read health: the line is missing ready or serving");
+    throw new SyntaxError('Cannot read the health status: "ready" or "serving" is missing');
   }
   return { ready, serving, problems: readProblems(problems).slice(0, MAX_PROBLEMS) };
 }
@@ -273,7 +275,9 @@ async function* values<T>(
       value = read(JSON.parse(line));
     } catch (error) {
       onFault(
-        error instanceof SyntaxError ? "Cannot read value: it is not JSON" : messageOf(error),
+        error instanceof SyntaxError
+          ? "Cannot read the value: it is not valid JSON"
+          : messageOf(error),
       );
       continue;
     }

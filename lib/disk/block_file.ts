@@ -60,7 +60,9 @@ async function readAt(
   for (let done = 0; done < length;) {
     const { bytesRead } = await file.read(bytes, done, length - done, offset + done);
     if (bytesRead === 0) {
-      throw new Error(`Cannot read ${length} bytes at offset ${offset} of ${name}: beyond its end`);
+      throw new Error(
+        `Cannot read ${length} bytes at offset ${offset} of ${name}: past the end of the device`,
+      );
     }
     done += bytesRead;
   }

@@ -105,7 +105,7 @@ async function readCopy(disk: BlockFile, own: number): Promise<Copy | string> {
 
 async function parseCopy(disk: BlockFile, own: number): Promise<Copy | string> {
   const sectors = Math.floor(disk.sizeBytes / disk.sectorBytes);
-  if (own < 1 || own >= sectors) return `sector ${own} is not on the disk`;
+  if (own < 1 || own >= sectors) return `sector ${own} is outside the disk`;
   const header = await disk.read(own * disk.sectorBytes, disk.sectorBytes);
   const fault = headerFault(header, own);
   if (fault !== undefined) return fault;
@@ -113,17 +113,17 @@ async function parseCopy(disk: BlockFile, own: number): Promise<Copy | string> {
   const start = sector(view, HEADER.entries);
   const count = view.getUint32(HEADER.entryCount, true);
   const entryBytes = view.getUint32(HEADER.entrySize, true);
-  if (count > MAX_ENTRIES) return `${count} partitions, more than ${MAX_ENTRIES}`;
+  if (count > MAX_ENTRIES) return `too many partitions (${count}, the limit is ${MAX_ENTRIES})`;
   if (entryBytes < ENTRY.size || entryBytes > MAX_ENTRY_BYTES || entryBytes % 8 !== 0) {
     return `invalid entry size of ${entryBytes} bytes`;
   }
   const length = count * entryBytes;
   if (start < 2 || start * disk.sectorBytes + length > disk.sizeBytes) {
-    return `entries at sector ${start}, which are not on the disk`;
+    return `the partition entries at sector ${start} are outside the disk`;
   }
   const entries = await disk.read(start * disk.sectorBytes, length);
   if (crc32(entries) !== view.getUint32(HEADER.entriesChecksum, true)) {
-    return "wrong checksum for the partition entries";
+    return "checksum mismatch in the partition entries";
   }
   const partitions = decodeEntries(entries, entryBytes);
   const usable = {
@@ -149,7 +149,7 @@ function headerFault(header: Uint8Array<ArrayBuffer>, own: number): string | und
   const checked = header.slice(0, size);
   new DataView(checked.buffer).setUint32(HEADER.checksum, 0, true);
   if (crc32(checked) !== view.getUint32(HEADER.checksum, true)) {
-    return "wrong header checksum";
+    return "header checksum mismatch";
   }
   const place = sector(view, HEADER.own);
   return place === own ? undefined : `the header in sector ${own} claims to be in sector ${place}`;

@@ -139,7 +139,7 @@ Deno.test("readGpt() reports a damaged backup", async () => {
   damaged.bytes[damaged.sizeBytes - 500]! ^= 1;
   const reading = await readGpt(damaged);
   assert.deepEqual(reading?.gpt, TABLE);
-  assert.equal(reading?.fault, "backup table: wrong header checksum");
+  assert.equal(reading?.fault, "backup table: header checksum mismatch");
 });
 
 Deno.test("readGpt() uses the other copy when a sector is unreadable", async () => {
@@ -164,10 +164,10 @@ Deno.test("readGpt() uses the other copy when a sector is unreadable", async () 
 Deno.test("readGpt() rejects invalid values with correct checksums, naming the disk", async () => {
   for (
     const [at, value, says] of [
-      [HEADER.entryCount, 0xffff_ffff, "4294967295 partitions, more than 1024"],
+      [HEADER.entryCount, 0xffff_ffff, "too many partitions (4294967295, the limit is 1024)"],
       [HEADER.entrySize, 0, "entries of 0 bytes"],
       [HEADER.entrySize, 0xffff_ff80, "entries of 4294967168 bytes"],
-      [HEADER.entries + 4, 0xffff_ffff, "which are not on the disk"],
+      [HEADER.entries + 4, 0xffff_ffff, "are outside the disk"],
       [HEADER.entries, 1, "entries at sector 1,"],
       [HEADER.headerSize, 0xffff_ffff, "invalid header size of 4294967295 bytes"],
       [HEADER.headerSize, 3, "invalid header size of 3 bytes"],

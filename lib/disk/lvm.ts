@@ -220,7 +220,7 @@ export function planLvm(disks: readonly PhysicalVolume[]): LvmPlan {
       const paths = pathsOf(values, disks);
       const entries = sectionsOf(values, "logical_volumes");
       if (entries.length > MAX_VOLUMES) {
-        throw new Error(`it has ${entries.length} volumes, more than ${MAX_VOLUMES}`);
+        throw new Error(`it has ${entries.length} volumes, but the limit is ${MAX_VOLUMES}`);
       }
       const group = { name, values, origins: originsOf(entries) };
       for (const [volume, entry] of entries) {
@@ -272,7 +272,7 @@ function planVolume(
 ): LogicalVolume {
   if (!NAME.test(group.name) || !NAME.test(name)) throw new Error("its name is not valid");
   const status = [...listOf(volume, "status"), ...listOf(volume, "flags")];
-  if (status.includes("ACTIVATION_SKIP")) throw new Error("it is marked to be skipped");
+  if (status.includes("ACTIVATION_SKIP")) throw new Error("its activation skip flag is set");
   if (group.origins.has(name)) {
     throw new Error("it has snapshots, which are not supported");
   }
@@ -287,7 +287,7 @@ function planVolume(
       const places: string[] = [];
       for (let i = 0; i < stripes.length; i += 2) {
         const disk = paths.get(String(stripes[i]));
-        if (!disk) throw new Error(`the disk "${stripes[i]}" is not in its group`);
+        if (!disk) throw new Error(`the disk "${stripes[i]}" is not in the volume group`);
         places.push(`${disk.path} ${disk.firstSector + Number(stripes[i + 1]) * extent}`);
       }
       const isStriped = places.length > 1;
@@ -349,7 +349,7 @@ function listOf(section: Section, name: string): readonly (string | number)[] {
 
 function numberOf(section: Section, name: string): number {
   const value = section[name];
-  if (typeof value !== "number") throw new Error(`its metadata has no ${name}`);
+  if (typeof value !== "number") throw new Error(`its metadata is missing ${name}`);
   return value;
 }
 

@@ -147,7 +147,7 @@ Deno.test("planLvm() scans 100 volumes at most 1,000 times in total", () => {
 
 Deno.test("planLvm() refuses a group with too many volumes", () => {
   assert.deepEqual(planLvm([groupOf(2_001)]).faults, [
-    "Cannot activate LVM group data: it has 2001 volumes, more than 2000",
+    "Cannot activate LVM group data: it has 2001 volumes, but the limit is 2000",
   ]);
 });
 

@@ -115,7 +115,7 @@ export function encodeMeta({ generation, values }: Copy): Uint8Array<ArrayBuffer
   let at: number = HEADER.size;
   for (const [number, value] of parts) {
     if (!Number.isInteger(number) || number < 1 || number > 0xffff) {
-      throw new RangeError(`Cannot write META: ${number} is not a valid number for a value`);
+      throw new RangeError(`Cannot write META: ${number} is not a valid key`);
     }
     view.setUint16(at, number);
     view.setUint32(at + 2, value.length);
@@ -133,16 +133,16 @@ export function encodeMeta({ generation, values }: Copy): Uint8Array<ArrayBuffer
 export function decodeMeta(bytes: Uint8Array): Copy | string | undefined {
   const header = bytes.subarray(0, HEADER.size);
   if (header.every((byte) => byte === 0)) return undefined;
-  if (header.length < HEADER.size) return "it is truncated";
+  if (header.length < HEADER.size) return "truncated header";
   if (new TextDecoder("latin1").decode(header.subarray(0, MAGIC.length)) !== MAGIC) {
-    return "it has an unknown format";
+    return "unknown format";
   }
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
   const end = HEADER.size + view.getUint32(HEADER.payloadBytes);
-  if (end > bytes.length) return `its size would be ${end} bytes`;
+  if (end > bytes.length) return `invalid size of ${end} bytes`;
   const copy = bytes.subarray(0, end);
   const stored = copy.subarray(HEADER.checksum, HEADER.size);
-  if (checksum(copy).some((byte, i) => byte !== stored[i])) return "wrong checksum";
+  if (checksum(copy).some((byte, i) => byte !== stored[i])) return "checksum mismatch";
   const values = new Map<number, Uint8Array>();
   for (let at: number = HEADER.size; at < end;) {
     if (at + VALUE_HEADER_BYTES > end) return "a value is truncated";

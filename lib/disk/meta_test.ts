@@ -116,8 +116,8 @@ Deno.test("readMeta() names the disk and both faults when no copy is valid", asy
   assert.equal(read.size, 0);
   assert.equal(
     fault,
-    "Cannot read all of META on /dev/test: first copy: wrong checksum; " +
-      "second copy: it has an unknown format",
+    "Cannot read all of META on /dev/test: first copy: checksum mismatch; " +
+      "second copy: unknown format",
   );
   await writeMeta(disk, values(NEW));
   assert.deepEqual(await readMeta(disk), { values: values(NEW) });
@@ -147,7 +147,7 @@ Deno.test("writeMeta() rejects values that are too large and keeps the old ones"
     /Cannot write META: 8250 bytes are needed, but only 8192 are available/,
   );
   assert.deepEqual(texts((await readMeta(disk)).values), OLD);
-  await assert.rejects(writeMeta(disk, values({ 0: "" })), /0 is not a valid number/);
+  await assert.rejects(writeMeta(disk, values({ 0: "" })), /0 is not a valid key/);
 });
 
 Deno.test("decodeMeta() never returns wrong values for truncated or damaged bytes", () => {

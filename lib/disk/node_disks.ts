@@ -105,8 +105,8 @@ export function userGpt(
     const bytes = (lastSector - firstSector + 1) * sectorBytes;
     if (bytes >= MIN_XFS_BYTES) continue;
     throw new RangeError(
-      `partition ${number} would be ${bytes >> 20} MiB, but a filesystem needs ` +
-        `${MIN_XFS_BYTES >> 20} MiB: increase its size`,
+      `partition ${number} would be ${bytes >> 20} MiB, but a filesystem needs at least ` +
+        `${MIN_XFS_BYTES >> 20} MiB; increase the partition size`,
     );
   }
   return gpt;
@@ -134,9 +134,9 @@ export function userPartitionStep(name: string, found: Probe): UserPartitionStep
   if (blank && USER_PARTITION.test(name)) return "format";
   return {
     fault: blank
-      ? "it is blank, but this node did not create it: format it with XFS, or " +
+      ? "it is blank, but this node did not create it; format it with XFS, or " +
         `${copyDevice("DISK")} and wipe the whole disk`
-      : `it has no XFS filesystem: configure another disk, or ${copyDevice("DISK")} and wipe the ` +
+      : `it has no XFS filesystem; configure another disk, or ${copyDevice("DISK")} and wipe the ` +
         "whole disk",
   };
 }
@@ -340,7 +340,9 @@ function isInterrupted(partitions: readonly (Probe & { readonly volumeName?: str
 function partitionOf(disk: BlockFile, gpt: Gpt, label: NodePartition): BlockFile {
   const place = gpt.partitions.find(({ name }) => name === label);
   if (!place) {
-    throw new RangeError(`Cannot install to ${disk.name}: no partition ${label} in its new table`);
+    throw new RangeError(
+      `Cannot install to ${disk.name}: the new partition table has no ${label} partition`,
+    );
   }
   return partitionFile(disk, gpt, place);
 }
@@ -379,7 +381,7 @@ export async function targetFault(disk: BlockFile, wipe: boolean): Promise<strin
       "Talos' own client or by setting machine.install.wipe to true";
   }
   return "it is not blank; set machine.install.disk to another disk, or " +
-    `${copyDevice("DISK")} and set machine.install.wipe to true to erase it`;
+    `${copyDevice("DISK")} and set machine.install.wipe to true to erase the disk`;
 }
 
 /** The system disk size that docs/install.md recommends. */
@@ -389,7 +391,7 @@ const RECOMMENDED_GB = 10;
 export function smallDiskWarning(path: string, sizeBytes: number): string | undefined {
   const gigabytes = Math.floor(sizeBytes / 1e8) / 10;
   if (gigabytes >= RECOMMENDED_GB) return undefined;
-  return `the install disk ${path} has only ${gigabytes} GB, so images and logs can fill /var; ` +
+  return `the install disk ${path} is only ${gigabytes} GB, so images and logs may fill /var; ` +
     `use a disk of at least ${RECOMMENDED_GB} GB`;
 }
 

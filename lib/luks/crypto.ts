@@ -34,7 +34,7 @@ function ecb(direction: "encrypt" | "decrypt", key: Uint8Array): Ecb {
 
 function transform(bytes: Uint8Array, key: Uint8Array, cipher: Ecb): Uint8Array<ArrayBuffer> {
   if (bytes.length % SECTOR !== 0) {
-    throw new RangeError(`${bytes.length} bytes are not whole sectors`);
+    throw new RangeError(`${bytes.length} bytes is not a multiple of the sector size`);
   }
   const tweaks = tweaksOf(bytes.length / SECTOR, key.subarray(key.length / 2));
   return xor(cipher(xor(bytes, tweaks)), tweaks);

@@ -116,7 +116,9 @@ export async function readHeader(device: Pick<Device, "name" | "read" | "sizeByt
   const valid = copies.filter((copy) => typeof copy !== "string");
   valid.sort((a, b) => a.sequence < b.sequence ? 1 : -1);
   if (valid[0]) return valid[0];
-  throw new Error(`Cannot read the LUKS2 header of ${device.name}: ${copies.join("; copy 2: ")}`);
+  const [first, second] = copies;
+  const reason = first === second ? first : `primary copy: ${first}; secondary copy: ${second}`;
+  throw new Error(`Cannot read the LUKS2 header of ${device.name}: ${reason}`);
 }
 
 /** Writes both copies. After a power failure at least one copy is valid. */
@@ -133,25 +135,25 @@ async function readCopy(
   index: 0 | 1,
 ): Promise<Header | string> {
   const start = index * HEADER_BYTES;
-  if (device.sizeBytes < 2 * HEADER_BYTES) return "the device is too small for one";
+  if (device.sizeBytes < 2 * HEADER_BYTES) return "the device is too small";
   const binary = await device.read(start, BINARY_BYTES);
   const view = new DataView(binary.buffer, binary.byteOffset);
   if (text(binary, 0, 6) !== MAGICS[index]) return "no header found";
-  if (view.getUint16(AT.version) !== 2) return `version ${view.getUint16(AT.version)}, not 2`;
+  if (view.getUint16(AT.version) !== 2) return `unsupported version ${view.getUint16(AT.version)}`;
   const size = Number(view.getBigUint64(AT.size));
   if (size < HEADER_BYTES || size > MAX_HEADER_BYTES || start + size > device.sizeBytes) {
     return `invalid size of ${size} bytes`;
   }
-  if (size !== HEADER_BYTES) return `a size of ${size} bytes, not ${HEADER_BYTES}`;
-  if (Number(view.getBigUint64(AT.offset)) !== start) return "its offset is wrong";
+  if (size !== HEADER_BYTES) return `unsupported size of ${size} bytes, expected ${HEADER_BYTES}`;
+  if (Number(view.getBigUint64(AT.offset)) !== start) return "invalid header offset";
   if (text(binary, AT.algorithm, LENGTH.algorithm) !== "sha256") {
-    return "its checksum is not SHA-256";
+    return "unsupported checksum algorithm, expected SHA-256";
   }
   const bytes = await device.read(start, size);
   const checksum = bytes.slice(AT.checksum, AT.checksum + 32);
   bytes.fill(0, AT.checksum, AT.checksum + LENGTH.checksum);
   if (createHash("sha256").update(bytes).digest("hex") !== checksum.toHex()) {
-    return "wrong checksum";
+    return "checksum mismatch";
   }
   try {
     return {
@@ -161,7 +163,7 @@ async function readCopy(
       metadata: JSON.parse(new TextDecoder().decode(untilNul(bytes.subarray(BINARY_BYTES)))),
     };
   } catch {
-    return "its JSON is invalid";
+    return "invalid JSON metadata";
   }
 }
 
@@ -184,7 +186,7 @@ function encodeCopy({ sequence, label, uuid, metadata }: Header, index: 0 | 1): 
   const json = new TextEncoder().encode(JSON.stringify(metadata));
   if (json.length >= HEADER_BYTES - BINARY_BYTES) {
     throw new RangeError(
-      `Cannot write a LUKS2 header: its JSON part of ${json.length} bytes is too large`,
+      `Cannot write a LUKS2 header: the JSON metadata is too large (${json.length} bytes)`,
     );
   }
   bytes.set(json, BINARY_BYTES);

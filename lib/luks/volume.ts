@@ -154,7 +154,9 @@ export async function openLuks(device: Device, keys: readonly Key[]): Promise<Op
       if (volumeKey) return { header, volumeKey, by: { ...key, slot: Number(slot) } };
     }
   }
-  const more = skipped.length > 0 ? `; not tried: ${[...new Set(skipped)].join(", ")}` : "";
+  const more = skipped.length > 0
+    ? `; skipped unsupported key slots: ${[...new Set(skipped)].join(", ")}`
+    : "";
   throw new WrongKeyError(`none of the configured keys can unlock ${device.name}${more}`);
 }
 
@@ -259,7 +261,7 @@ function keyslotFault({ type, af, area, kdf, key_size }: Keyslot): string | unde
   if (type !== "luks2") return type;
   if (kdf.type !== "pbkdf2" || kdf.hash !== "sha256") return `${kdf.type} ${kdf.hash ?? ""}`.trim();
   if (af.type !== "luks1" || af.hash !== "sha256" || af.stripes !== STRIPES) {
-    return "unsupported anti-forensic (AF) parameters";
+    return "nonstandard anti-forensic (AF) parameters";
   }
   if (area.encryption !== CIPHER || key_size !== KEY_BYTES) return area.encryption;
   return undefined;

@@ -1,5 +1,6 @@
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
 import { explaining, type Problem } from "$lib/problems/mod.ts";
+import { formatDuration } from "$lib/text/mod.ts";
 import { ServiceStateEventSchema } from "$proto/machine/machine_pb.ts";
 import type { EventRing } from "./events.ts";
 import type { ProcessControl } from "./hang.ts";
@@ -109,7 +110,7 @@ export class ServiceManager {
     const stopped = supervisor.stop();
     // Queue the start before waiting, so that a shutdown in the meantime can cancel it.
     supervisor.start();
-    await this.#limited(id, stopped, "; it will start again once it has stopped");
+    await this.#limited(id, stopped, "; it will be restarted once it stops");
   }
 
   /** Like `restart()`, but never starts a service that a shutdown has stopped in the meantime. */
@@ -206,7 +207,8 @@ export class ServiceManager {
       if (!late || options.signal?.aborted) throw error;
       const missing = ids.filter((id) => !this.status(id)?.up).map((id) => this.#describe(id));
       throw new Error(
-        `Services are still not up after ${options.timeoutMs} ms: ${missing.join(", ")}`,
+        `Services are still not up after ${formatDuration(options.timeoutMs ?? 0)}: ` +
+          missing.join(", "),
       );
     } finally {
       over.abort();
@@ -234,7 +236,8 @@ export class ServiceManager {
     const over = new AbortController();
     const late = this.#clock.sleep(limitMs, over.signal).then(() => {
       if (over.signal.aborted) return;
-      throw new Error(`Cannot stop service "${id}": still running after ${limitMs} ms${suffix}`);
+      const limit = formatDuration(limitMs);
+      throw new Error(`Cannot stop service "${id}": still running after ${limit}${suffix}`);
     });
     try {
       await Promise.race([stopped, late]);

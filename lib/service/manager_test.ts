@@ -207,7 +207,7 @@ Deno.test("ServiceManager.restart() rejects after the stop timeout, and starts t
   manager.load({ id: "slow", run });
   manager.start();
   await manager.waitUp(["slow"]);
-  const failed = assert.rejects(manager.restart("slow"), /30000 ms; it will start again once it/);
+  const failed = assert.rejects(manager.restart("slow"), /30s; it will be restarted once it/);
   await clock.advance(31_000);
   await failed;
   assert.equal(starts, 1);
@@ -366,7 +366,7 @@ Deno.test("ServiceManager times out a hanging health check and starts no second 
   }));
   manager.start();
   await clock.advance(1_500);
-  assert.equal(manager.status("apid")?.health.lastMessage, "no response within 500 ms");
+  assert.equal(manager.status("apid")?.health.lastMessage, "no response within 500ms");
   await clock.advance(60_000);
   assert.equal(running, 1);
   await manager.stop();
@@ -392,7 +392,7 @@ Deno.test("ServiceManager.waitUp() names the services that are not up after the 
   manager.start();
   const failed = assert.rejects(
     manager.waitUp(["apid"], { timeoutMs: 2_000 }),
-    /not up after 2000 ms: apid \(Waiting: Waiting for service "missing" to be "up"\)/,
+    /not up after 2s: apid \(Waiting: Waiting for service "missing" to be "up"\)/,
   );
   await clock.advance(2_000);
   await failed;
@@ -410,7 +410,7 @@ Deno.test("ServiceManager.stop() times out for a service that ignores its signal
   await manager.waitUp(["stuck"]);
   const failed = assert.rejects(
     manager.stop(),
-    /Cannot stop service "stuck": still running after 30000 ms/,
+    /Cannot stop service "stuck": still running after 30s/,
   );
   await clock.advance(61_000);
   await failed;

@@ -142,7 +142,7 @@ function messageIn(line: string): string {
 /** Describes an exit status in words. */
 export function describeEnd(status: ProcessStatus): string {
   if (!status.signal) return `exited with code ${status.code}`;
-  const hint = status.signal === "SIGKILL" ? '; "talosctl dmesg" shows whether memory ran out' : "";
+  const hint = status.signal === "SIGKILL" ? '; check "talosctl dmesg" for an OOM kill' : "";
   return `was terminated by ${status.signal}${hint}`;
 }
 

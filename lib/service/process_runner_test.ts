@@ -66,7 +66,7 @@ Deno.test("processRunner() restarts a process that was killed, and reports the s
   assert.match(messages()[1]!, /^Running: Started process \/bin\/job \(PID \d+\)$/);
   assert.match(
     messages()[2]!,
-    /^Waiting: .*\/bin\/job was terminated by SIGKILL; .*dmesg.* memory ran out, restarting/,
+    /^Waiting: .*\/bin\/job was terminated by SIGKILL; .*dmesg.* OOM kill, restarting/,
   );
 });
 

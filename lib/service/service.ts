@@ -1,6 +1,6 @@
 import { type Clock, pollPause, sleepRunning } from "$lib/clock/mod.ts";
 import { type Problem, problemIn } from "$lib/problems/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
+import { formatDuration, messageOf } from "$lib/text/mod.ts";
 
 /** The states of a service, in the order of the API's enum. */
 export const SERVICE_STATES = [
@@ -90,7 +90,7 @@ export class SkipService extends Error {
 /** Returns a `run` for a service inside this process. */
 export function inProcess(body: (signal: AbortSignal) => Promise<void>): Service["run"] {
   return (signal, report) => {
-    report.running("Service started in process");
+    report.running("Service started in-process");
     return body(signal);
   };
 }
@@ -125,7 +125,7 @@ export class HealthWatch {
     while (!signal.aborted) {
       let isHealthy = false;
       // Wait for a check that ignores its timeout instead of starting more of them.
-      if (hanging) await onResult(unanswered("an earlier check is still running"));
+      if (hanging) await onResult(unanswered("the previous check is still running"));
       else {
         const { pending, ...result } = await checkOnce(health, { clock, signal, timeoutMs });
         if (signal.aborted) break;
@@ -203,7 +203,7 @@ async function checkOnce(
   const over = AbortSignal.any([signal, answered.signal]);
   const late = sleepRunning(clock, timeoutMs, over).then(() => {
     deadline.abort(new Error("deadline exceeded"));
-    return { ...unanswered(`no response within ${timeoutMs} ms`), pending };
+    return { ...unanswered(`no response within ${formatDuration(timeoutMs)}`), pending };
   });
   const checked = Promise.resolve().then(() => health.check(deadline.signal)).then(
     (found): CheckResult => ({

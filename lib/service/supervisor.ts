@@ -194,8 +194,8 @@ export class Supervisor {
       if (stopped) return undefined;
       if (this.#wasKilled) return "Service was killed";
       this.#failedRunning = this.#hasRun;
-      record.failure = problemIn(error) ?? this.#unexplained(messageOf(error));
-      return `${step}: ${messageOf(error)}`;
+      record.failure = problemIn(error) ?? this.#unexplained(failureText(error));
+      return `${step}: ${failureText(error)}`;
     }
   }
 
@@ -222,7 +222,7 @@ export class Supervisor {
     if (!process?.stall || process !== this.#process || record.state !== "Running") return;
     if (!shouldKill(process.stall, clock.monotonic(), record.hangs)) return;
     process.isKilled = true;
-    record.noteHang(`${id} hung: ${evidence}`);
+    record.noteHang(`${id} stopped responding: ${evidence}`);
     processes?.kill(process.pid);
   }
 
@@ -288,8 +288,16 @@ export class Supervisor {
   }
 }
 
+/** Rewords the errors of file operations, such as `File exists (os error 17): open '/tmp/x'`. */
+function failureText(error: unknown): string {
+  const message = messageOf(error);
+  const [, reason, call, path] = /^([^:]+) \(os error \d+\): (\w+) '([^']+)'$/.exec(message) ?? [];
+  if (reason === undefined) return message;
+  return `Cannot ${call === "writefile" ? "write" : "access"} ${path}: ${reason.toLowerCase()}`;
+}
+
 function hungProblem(id: string, evidence: string): Problem {
-  return { code: "service.hung", subject: id, detail: `${id} is not responding, and ${evidence}` };
+  return { code: "service.hung", subject: id, detail: `${id} is not responding: ${evidence}` };
 }
 
 function isAbort(error: unknown): boolean {

@@ -200,7 +200,7 @@ export const COPY_VAR = 'copy the data in /var with "talosctl copy /var - > var.
 
 /** Returns the advice that precedes any advice to erase a device that the node cannot read. */
 export function copyDevice(path: string): string {
-  return `copy the device from another system with "dd if=${path} of=copy.img"`;
+  return `back up the device from a rescue system with "dd if=${path} of=copy.img"`;
 }
 
 /**

@@ -47,10 +47,10 @@ const TRY_AGAIN = [0x908, 0x90a, 0x922];
 const RETRY = { times: 50, ms: 100 } as const;
 /** The response codes that users can act on, without the number of their parameter. */
 const REASONS: Readonly<Record<number, string>> = {
-  0x08e: "its owner hierarchy has a password; clear the TPM in the firmware settings",
+  0x08e: "the TPM has an owner password; clear the TPM in the firmware settings",
   0x09d: "the Secure Boot or firmware state has changed since the key was sealed",
-  0x09f: "the key was sealed by another TPM, or this one was cleared",
-  0x0a2: "its owner hierarchy has a password; clear the TPM in the firmware settings",
+  0x09f: "the key was sealed by another TPM, or this TPM has been cleared",
+  0x0a2: "the TPM has an owner password; clear the TPM in the firmware settings",
 };
 
 const u16 = (value: number) => Uint8Array.of(value >> 8, value);

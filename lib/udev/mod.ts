@@ -127,7 +127,7 @@ function checkAttribute(name: string, value: string): void {
     throw new SyntaxError(`ATTR{${name}}: expected a device attribute, such as queue/scheduler`);
   }
   if (/[%$]/.test(value)) {
-    throw new SyntaxError(`ATTR{${name}}="${value}": expected a fixed value, without % and $`);
+    throw new SyntaxError(`ATTR{${name}}="${value}": expected a fixed value, without % or $`);
   }
 }
 

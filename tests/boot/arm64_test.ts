@@ -99,7 +99,7 @@ declareTest("etcd is healthy on arm64 after the bootstrap", async () => {
 declareTest("an arm64 machine falls back from a release that panics, and says so", async () => {
   installers[BAD_TAG] = await brokenInstaller("panic", BAD_TAG, join(directory, "bad"), image);
   await machine.user.print(["upgrade", "--image", `${REPOSITORY}:${BAD_TAG}`]);
-  await machine.untilConsole(/Kernel panic - not syncing[^]*was tried and failed/, BOOT_MS);
+  await machine.untilConsole(/Kernel panic - not syncing[^]*failed its trial/, BOOT_MS);
   const { input } = await machine.untilPrints(
     ["get", "upgradestatus", "-o", "json"],
     /./,
@@ -107,7 +107,7 @@ declareTest("an arm64 machine falls back from a release that panics, and says so
   );
   const { spec } = JSON.parse(input);
   assert.equal(spec.state, "rolledBack");
-  assert.ok(spec.message.startsWith(`${BAD_TAG} was tried and failed: it did not come up`), input);
+  assert.ok(spec.message.startsWith(`${BAD_TAG} failed its trial: it did not come up`), input);
   await untilHealthy("etcd");
   await untilHealthy("kubelet");
 }, needs);

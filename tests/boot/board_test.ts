@@ -70,7 +70,7 @@ declareTest("a board falls back from a release whose kernel panics, and says so"
   machine.images[tag] = await brokenInstaller("panic", tag, join(directory, "bad"), image);
   const { state, slot, message } = await upgrade(tag, /Starting slot b.*Kernel panic/s);
   assert.deepEqual([state, slot], ["rolledBack", "A"]);
-  assert.match(message!, /^v0\.6\.2 was tried and failed: it did not come up/);
+  assert.match(message!, /^v0\.6\.2 failed its trial: it did not come up/);
 }, needs);
 
 declareTest("an upgrade keeps the firmware, GRUB and the kernel arguments of a board", async () => {
@@ -89,7 +89,7 @@ declareTest("a board starts in maintenance mode after a reset of the whole disk"
   const { node, user } = machine;
   const from = await machine.consoleOffset();
   await user.print(["reset", "--graceful=false", "--reboot"]);
-  const restarted = /vda4 is wiped\r?\n.*Starting slot [ab].*maintenance mode: talos\.config/s;
+  const restarted = /wiped \S*vda4\r?\n.*Starting slot [ab].*maintenance mode: talos\.config/s;
   await node.vm.until(restarted, BOOT_MS, from);
   assert.ok((await readStartFiles()).every((text, i) => text === startFiles[i]));
 }, needs);

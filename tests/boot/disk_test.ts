@@ -100,12 +100,12 @@ bootTest(
     });
     await later.vm.until(BOOTED, BOOT_MS);
     const console = await later.vm.console();
-    assert.match(console, /\/dev\/vda4: wiping was interrupted, continuing/);
+    assert.match(console, /\/dev\/vda4: resuming an interrupted wipe/);
     assert.match(
       console,
-      /\/dev\/vda4 is wiped[\s\S]*\/dev\/vda4 is blank: creating the (\S+ )?volume/,
+      /wiped \/dev\/vda4[\s\S]*\/dev\/vda4 is blank: creating the (\S+ )?volume/,
     );
-    assert.match(console, /\/dev\/vdc: ignored, it is labeled STATE/);
+    assert.match(console, /ignoring \/dev\/vdc: it is labeled STATE/);
     assert.match(console, /\/system\/state is on \/dev\/vda3/);
     assert.match(console, /\/var\/mnt\/rest is on \/dev\/vdb2/);
     assert.doesNotMatch(console, /\/dev\/vdb.*: creating the filesystem/);

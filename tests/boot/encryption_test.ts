@@ -118,7 +118,7 @@ bootTest(
     const next = encrypted(yaml, NEXT_STATE_KEYS);
     const from = (await node.vm.console()).length;
     await user.print(["apply-config", "-f", await user.file("next.yaml", next)]);
-    await node.vm.until(/the keys of STATE on \/dev\/vda3 now match the config/, BOOT_MS, from);
+    await node.vm.until(/keys for STATE on \/dev\/vda3 now match the config/, BOOT_MS, from);
     await node.vm.until(BOOTED, BOOT_MS, from);
     await node.ready();
     assert.equal(await user.print(["read", "/system/state/config.yaml"]), next);

@@ -124,7 +124,7 @@ bootTest("a disk image adds the extensions of its first configuration by itself"
 }, { ...long, startsMachine: true });
 
 bootTest("a patch and an upgrade add a service and a driver", async () => {
-  await assert.rejects(selectExtensions("iscsi-tool"), /no extension "iscsi-tool"/);
+  await assert.rejects(selectExtensions("iscsi-tool"), /include the extension "iscsi-tool"/);
   const modules = [{ op: "add", path: "/machine/kernel", value: { modules: [{ name: "i915" }] } }];
   await print("patch", "mc", "--patch", JSON.stringify(modules));
   await untilWhySays(/it is part of the extension i915, which is not installed/);

@@ -67,7 +67,7 @@ bootTest("an upgrade removes the extensions, and a rollback restores them", asyn
   await assertExtensions();
   assert.match(
     await user.print(["logs", "ext-qemu-guest-agent"]),
-    /this machine has no \/dev\/vir/,
+    /\/dev\/vir\S+ does not exist on this machine/,
   );
 
   await upgraded(machine, scratch.path, { tag: NEXT_TAG, slot: "B" });

@@ -13,7 +13,7 @@ import { BOOTED, type DiskNode, sharedDiskNode } from "../support/disk_node.ts";
 import { REPOSITORY } from "../support/installers.ts";
 import { BOOT_MS, EVENT_MS, until } from "../support/node.ts";
 
-const NO_REASON = "it did not come up: it failed to start without reporting a reason";
+const NO_REASON = "it did not come up and did not report a reason";
 const unless = await diskSkipReason();
 
 let directory: string;
@@ -52,8 +52,12 @@ async function assertRollsBack(
   await user.print(["upgrade", "--image", `${REPOSITORY}:${tag}`]);
   const failure = await node.vm.until(console, BOOT_MS, from);
   const after = from + failure.index;
-  const message = `${tag} was tried and failed: ${cause}`;
-  const reported = await node.vm.until(/was tried and failed: .*; v\S+ is running again/, BOOT_MS, after);
+  const message = `${tag} failed its trial: ${cause}`;
+  const reported = await node.vm.until(
+    /failed its trial: .*; v\S+ is running again/,
+    BOOT_MS,
+    after,
+  );
   assert.ok(reported[0].includes(cause) && reported[0].includes(detail), reported[0]);
   await node.vm.until(BOOTED, BOOT_MS, after);
   await node.ready(EVENT_MS);
@@ -63,7 +67,7 @@ async function assertRollsBack(
   assert.ok(spec.message.startsWith(message) && spec.message.includes(detail), spec.message);
   await using events = user.follow(["events", "--tail", "-1"]);
   const assertRollbackEvent = () =>
-    assert.match(events.text, /upgrade +error: rolled back to v\S+: v\S+ was tried/);
+    assert.match(events.text, /upgrade +error: rolled back to v\S+: v\S+ failed its trial/);
   await until(() => Promise.resolve(assertRollbackEvent()), EVENT_MS);
   const { stderr } = await user.run(["rollback"]);
   assert.ok(stderr.includes(`Cannot roll back to ${tag} in slot B: it failed to come up`), stderr);

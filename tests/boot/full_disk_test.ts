@@ -66,7 +66,7 @@ faultTest(
     const from = (await node.vm.console()).length;
     await node.vm.monitor("system_reset");
     await node.vm.until(BOOTED, BOOT_MS, from);
-    await node.vm.until(/\/var is nearly full \(\d+ MiB left\): free some space/, EVENT_MS, from);
+    await node.vm.until(/\/var is nearly full \(\d+ MiB left\); free some space/, EVENT_MS, from);
     await until(async () => assert.ok(await isHealthy("cri")), EVENT_MS, node.vm);
     assert.equal(await user.print(["read", CONFIG]), named(FIRST_NAME));
     const mounts = await user.print(["read", "/proc/mounts"]);

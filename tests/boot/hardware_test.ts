@@ -72,7 +72,7 @@ bootTest("why names the one device that has no driver", async () => {
 }, long);
 
 bootTest("the watchdog of the chipset runs before the image is opened", async () => {
-  assert.match(await node.vm.console(), /iTCO_wdt watchdog is guarding the boot[^]*root hash/);
+  assert.match(await node.vm.console(), /iTCO_wdt watchdog is active during boot[^]*root hash/);
   assert.equal(await read("/sys/class/watchdog/watchdog0/identity"), "iTCO_wdt");
   assert.equal(await read("/sys/class/watchdog/watchdog0/state"), "active");
   assert.equal(await read("/sys/class/watchdog/watchdog0/timeout"), "300");

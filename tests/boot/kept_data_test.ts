@@ -99,7 +99,7 @@ bootTest(
     const { node, user } = machine;
     const from = await machine.consoleOffset();
     await user.print(["reset", "--graceful=false", "--reboot"]);
-    await node.vm.until(/\/dev\/vda is wiped/, BOOT_MS, from);
+    await node.vm.until(/wiped \/dev\/vda\b/, BOOT_MS, from);
     await using blockFile = await openBlockFile(machine.disk);
     await node.vm.until(
       /maintenance mode: talos\.config does not point to a configuration/,

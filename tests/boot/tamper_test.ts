@@ -118,7 +118,7 @@ bootTest("dm-verity returns no data from a disk image that is modified at run ti
 bootTest("a command line without the KSPP arguments stops the boot and lists them", async () => {
   await using node = await startNode({ arguments: ["pti=off", "panic=0"] });
   await node.vm.until(/Cannot boot: the kernel command line is missing pti=on/, BOOT_MS);
-  await node.vm.until(/panic=0: the machine stays up after the failure/, EVENT_MS);
+  await node.vm.until(/not rebooting after the failure because panic=0/, EVENT_MS);
   // The machine waits, and still responds to its power button.
   await node.vm.monitor("system_powerdown");
   await node.vm.until(/shutdown requested by power button/, EVENT_MS);

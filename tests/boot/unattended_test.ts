@@ -148,7 +148,7 @@ bootTest(
     const before = fetches;
     const labels = ["--system-labels-to-wipe", "STATE"];
     await user.print(["reset", "--graceful=false", "--reboot", ...labels]);
-    await node.vm.until(/\/dev\/vda3 is wiped/, BOOT_MS, from);
+    await node.vm.until(/wiped \/dev\/vda3/, BOOT_MS, from);
     await node.vm.until(BOOTED, BOOT_MS, from);
     // A slow machine may download it more than once.
     assert.ok(fetches > before);

@@ -210,6 +210,6 @@ bootTest("the disk does not open with another TPM, and the first disk is unchang
     args: await newTpm(started, join(directory, "another")),
     memoryMib: 2048,
   });
-  await other.vm.until(/Cannot open the STATE volume: .*sealed by another TPM/, BOOT_MS);
+  await other.vm.until(/Cannot open the STATE volume with .*sealed by another TPM/, BOOT_MS);
   assert.equal(await run("cksum", [diskPath("other")]), otherData);
 }, long);

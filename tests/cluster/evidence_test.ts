@@ -16,7 +16,10 @@ Deno.test.afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 containerTest("logs --boot -1 shows the last lines before a power failure", async () => {
   cluster = await ContainerCluster.create({ name: "evidence", workers: 1, kubernetes: false });
-  await assert.rejects(cluster.talosctl(MASTER, "logs", "apid", "--boot", "-1"), /no earlier boot/);
+  await assert.rejects(
+    cluster.talosctl(MASTER, "logs", "apid", "--boot", "-1"),
+    /no logs were saved/,
+  );
   const saved = join(cluster.path(MASTER, "state"), "logs/1/machined.log");
   await eventually(async () => assert.match(await Deno.readTextFile(saved), /boot sequence: done/));
   const before = await cluster.talosctl(MASTER, "logs", "machined", "--tail", "1000");

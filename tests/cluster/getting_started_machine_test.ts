@@ -87,7 +87,10 @@ step("upgrade ends when the new release is permanent", async () => {
 step("upgrade fails when the node returns to its old release", async () => {
   const directory = join(vm.directory, BROKEN_TAG);
   installers[BROKEN_TAG] = await brokenInstaller("panic", BROKEN_TAG, directory);
-  await assert.rejects(upgrade(BROKEN_TAG), /gave 1:.*rolled back to v\S+ v0\.6\.2 was tried/s);
+  await assert.rejects(
+    upgrade(BROKEN_TAG),
+    /gave 1:.*rolled back to v\S+ v0\.6\.2 failed its trial/s,
+  );
 });
 
 step("etcd snapshot and reset", async () => {

@@ -36,7 +36,7 @@ containerTest("a release becomes permanent only when its pods reach another node
   assert.match(required, /podStart, podNetwork, service, dns/);
   {
     await using _rule = await dropPackets(cluster, MASTER, "udp dport 4789");
-    const [line] = await vm.until(/on trial, waiting: .*pods\.noNetwork|now permanent/, UPGRADE_MS);
+    const [line] = await vm.until(/not healthy yet: .*pods\.noNetwork|now permanent/, UPGRADE_MS);
     assert.match(line, /cannot reach the pod network on 10\.0\.2\.15/);
   }
   await vm.until(/passed these probes: podStart, podNetwork[^]*now permanent/, BOOT_MS);

@@ -62,7 +62,7 @@ containerTest("a release is rolled back when the pod of a DaemonSet stays unread
 
   const talosctl = (...args: string[]) => cluster.user.print(["--nodes", MACHINE.ip, ...args]);
   await talosctl("upgrade", "--preserve", "--image", `${REPOSITORY}:${NEXT_TAG}`);
-  const [line] = await vm.until(/on trial, waiting: pod shop\/driver|now permanent/, UPGRADE_MS);
+  const [line] = await vm.until(/not healthy yet: pod shop\/driver|now permanent/, UPGRADE_MS);
   assert.notEqual(line, "now permanent");
   const readStatus = async () => JSON.parse(await talosctl("get", "upgradestatus", "-o", "json"));
   await vm.until(/machined is starting/, UPGRADE_MS, (await vm.console()).length);

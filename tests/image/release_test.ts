@@ -113,7 +113,7 @@ if (Deno.env.get("TEST_SIZE") === "long") {
         for (const [architecture, root] of Object.entries(images.roots)) {
           const verify = async (path: string) =>
             await verifyRelease(root, { key: await publicKeyOf(path), architecture });
-          await assert.rejects(verify(other), /its release is not trusted/);
+          await assert.rejects(verify(other), /the release is not trusted/);
           assert.equal((await verify(trusted)).version, TAG);
           // The release command has checked that this initramfs has the new key.
           const initramfs = await Deno.readFile(join(files, `initramfs-${architecture}.xz`));

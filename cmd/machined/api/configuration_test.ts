@@ -502,7 +502,10 @@ Deno.test("applyConfiguration() accepts an unknown extension only without a tria
   });
   const value = [{ image: "ghcr.io/siderolabs/unheard-of:v1" }];
   const next = applyPatch(text, [{ op: "add", path: "/machine/install/extensions", value }]);
-  await assert.rejects(changes.apply(bytes(next), "immediate"), /has no extension "unheard-of"/);
+  await assert.rejects(
+    changes.apply(bytes(next), "immediate"),
+    /include the extension "unheard-of"/,
+  );
   await changes.apply(bytes(next), "immediate", { skipTrial: true });
   assert.equal(config.running.value?.text, next);
 });

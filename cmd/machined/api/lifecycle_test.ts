@@ -175,7 +175,7 @@ Deno.test("upgrade() is refused if etcd would lose its quorum, unless it is forc
   assert.ok(!logged.some((line) => /forced/.test(line)));
   await client.upgrade({ image: "x", force: true });
   assert.equal(done.at(-1), "upgrade");
-  assert.ok(logged.some((line) => /^upgrade is forced/.test(line)));
+  assert.ok(logged.some((line) => /^forced upgrade/.test(line)));
 });
 
 Deno.test("upgrade() and rollback() are refused on a machine that was not started from a slot", async () => {

@@ -198,7 +198,7 @@ function containerdHealth(id: string, socket: string): ServiceHealthCheck["check
     throw new ProblemError({
       code: "service.hung",
       subject: id,
-      detail: `${id} cannot accept new connections because its socket ${socket} is gone`,
+      detail: `${id} cannot accept new connections because its socket ${socket} no longer exists`,
       remedy: advice("service.restart", { service: id }),
       explains: id === "cri" ? ["service.exited/kubelet", "service.down/kubelet"] : [],
     });

@@ -38,6 +38,6 @@ Deno.test("preStopOf() returns undefined for a container without a hook", () => 
 
 Deno.test("preStopOf() throws for a port that the container does not have", () => {
   assert.throws(() => hookOf('{"httpGet":{"port":"admin"}}'), {
-    message: 'Cannot run preStop: the container has no port "admin"',
+    message: 'Cannot run the preStop hook: the container has no port "admin"',
   });
 });

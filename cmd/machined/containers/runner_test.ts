@@ -198,7 +198,7 @@ testWithContainerd(
     assert.notEqual(next, pid);
     assert.match(
       fixture.messages.join("\n"),
-      /container job was terminated by SIGKILL; "talosctl dmesg" shows whether memory ran out/,
+      /container job was terminated by SIGKILL; check "talosctl dmesg" for an OOM kill/,
     );
   },
 );

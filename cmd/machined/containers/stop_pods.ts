@@ -123,7 +123,7 @@ async function podOf(
     return { sandbox, onHostNetwork, ip: onHostNetwork ? "127.0.0.1" : status?.network?.ip ?? "" };
   } catch (error) {
     signal.throwIfAborted();
-    log(`Cannot read the network of pod ${nameOf(sandbox)}: ${messageOf(error)}`);
+    log(`Cannot read the network status of pod ${nameOf(sandbox)}: ${messageOf(error)}`);
     return { sandbox, onHostNetwork: false, ip: "" };
   }
 }
@@ -253,7 +253,7 @@ function portOf({ port = "" }: HttpGet, annotation = "[]"): number {
   const ports = JSON.parse(annotation) as { name?: string; containerPort: number }[];
   const found = ports.find(({ name }) => name === port);
   if (found) return found.containerPort;
-  throw new Error(`Cannot run preStop: the container has no port ${JSON.stringify(port)}`);
+  throw new Error(`Cannot run the preStop hook: the container has no port ${JSON.stringify(port)}`);
 }
 
 /** Runs the hook for at most `limitMs`. @throws {Error} if it fails */
@@ -275,7 +275,7 @@ async function runPreStop(
     cmd: [...handler.command],
     timeout: BigInt(Math.max(1, Math.floor(limitMs / 1_000))),
   }, { signal, timeoutMs: limitMs + 5_000 });
-  if (exitCode !== 0) throw new Error(`Cannot finish preStop: it exited with code ${exitCode}`);
+  if (exitCode !== 0) throw new Error(`the preStop hook exited with code ${exitCode}`);
 }
 
 /** Maximum number of redirects, as in Go programs such as the kubelet. */
@@ -300,8 +300,7 @@ async function get(
       resolve(response);
       request.destroy();
     });
-    const stop = () =>
-      void request.destroy(new Error("Cannot finish preStop: the request timed out"));
+    const stop = () => void request.destroy(new Error("the preStop hook's HTTP request timed out"));
     signal.addEventListener("abort", stop);
     if (signal.aborted) stop();
     request.on("error", reject).on("close", () => signal.removeEventListener("abort", stop));

@@ -80,7 +80,7 @@ function setUp(fail?: string, hook: object = { exec: { command: ["/bin/drain"] }
 Deno.test("stopPods() stops pods with their own network first, after the preStop hook and within the grace period", async () => {
   const { calls, lines, stop } = setUp();
   await stop();
-  assert.ok(lines.includes("pod default/web: Cannot finish preStop: it exited with code 1"));
+  assert.ok(lines.includes("pod default/web: the preStop hook exited with code 1"));
   assert.deepEqual(calls, [
     "/bin/drain in web-a within 5 s",
     "container web-b in 60 s",
@@ -102,7 +102,9 @@ Deno.test("stopPods() stops all pods even if the status of one cannot be read", 
   const { calls, lines, stop } = setUp("web");
   await stop();
   assert.ok(
-    lines.some((line) => /^Cannot read the network of pod default\/web: .*no shim/.test(line)),
+    lines.some((line) =>
+      /^Cannot read the network status of pod default\/web: .*no shim/.test(line)
+    ),
   );
   assert.deepEqual(calls.filter((call) => call.startsWith("pod")), ["pod web", "pod net"]);
 });
@@ -157,7 +159,7 @@ Deno.test("stopPods() stops a container whose preStop hook does not respond", as
   await stop();
   late.resolve(new Response());
   assert.ok(
-    lines.includes("pod default/web: Cannot finish preStop: the request timed out"),
+    lines.includes("pod default/web: the preStop hook's HTTP request timed out"),
     `${lines}`,
   );
   assert.ok(calls.includes("container web-a in 2 s"), `${calls}`);

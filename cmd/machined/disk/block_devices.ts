@@ -204,7 +204,7 @@ export async function isAny(
   check: (name: string) => Promise<boolean>,
 ): Promise<boolean> {
   const found = names.map(async (name) => {
-    if (!await check(name)) throw new Error(`${name} is a different device`);
+    if (!await check(name)) throw new Error(`${name} now refers to a different device`);
   });
   return await Promise.any(found).then(() => true, () => false);
 }
@@ -278,7 +278,7 @@ export async function readDisk<T>(
   read: () => Promise<T>,
   limitMs = READ_LIMIT_MS,
 ): Promise<T> {
-  if ((hanging.get(path) ?? 0) >= limitMs) throw new Error("an earlier read is still pending");
+  if ((hanging.get(path) ?? 0) >= limitMs) throw new Error("a previous read is still pending");
   let ended = false;
   const reading = limitReads(read).finally(() => {
     ended = true;
@@ -370,7 +370,7 @@ function readDevice<T>(name: string, read: (blockFile: BlockFile) => Promise<T>)
 
 function readHead(name: string, log: (line: string) => void): Promise<Uint8Array | undefined> {
   return readDevice(name, (file) => file.read(0, Math.min(FILESYSTEM_HEAD_BYTES, file.sizeBytes)))
-    .catch((error) => void log(`Cannot read the content of ${name}: ${messageOf(error)}`));
+    .catch((error) => void log(`Cannot read the contents of ${name}: ${messageOf(error)}`));
 }
 
 /** Reads a partition table. The result describes a partition, or the disk if it gets no number. */

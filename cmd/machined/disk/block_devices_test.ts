@@ -18,7 +18,7 @@ Deno.test("readDisk() does not read a disk again while an earlier read hangs", a
     return answer.promise;
   };
   await assert.rejects(readDisk("/dev/sda", read, 1), /the disk did not respond within 0\.001 s/);
-  await assert.rejects(readDisk("/dev/sda", read, 1), /an earlier read is still pending/);
+  await assert.rejects(readDisk("/dev/sda", read, 1), /a previous read is still pending/);
   assert.equal(reads, 1);
   assert.equal(await readDisk("/dev/sdb", () => Promise.resolve("other")), "other");
   answer.resolve("late");

@@ -118,7 +118,7 @@ export class BootLogs {
    */
   async read(id: string, boot: number, signal: AbortSignal): Promise<LogBuffer> {
     if (this.#reads >= MAX_READS) {
-      const cause = "too many calls are waiting for the disk";
+      const cause = "too many requests are waiting for the disk";
       throw new ConnectError(`Cannot read the log: ${cause}; try again`, Code.Unavailable);
     }
     this.#reads++;
@@ -233,12 +233,12 @@ export class BootLogs {
     const number = boots.at(boot);
     const crash = id === KERNEL_LOG && boot === -1 ? this.#crash : [];
     const refusal = (cause: string) =>
-      new ConnectError(`Cannot read the log "${id}" of boot ${boot}: ${cause}`, Code.NotFound);
+      new ConnectError(`Cannot read the log "${id}" from boot ${boot}: ${cause}`, Code.NotFound);
     if (number === undefined) {
       if (crash.length > 0) return crash;
       if (!this.#isOpen) throw refusal("logs are saved on STATE, which is not mounted");
       const oldest = `the oldest boot with saved logs is -${boots.length}`;
-      throw refusal(boots.length > 0 ? oldest : "no earlier boot has saved logs");
+      throw refusal(boots.length > 0 ? oldest : "no logs were saved from previous boots");
     }
     const files = await entriesIn(join(this.#root, `${number}`));
     const ids = new Set(files.map(({ name }) => name.replace(/\.log(\.1)?$/, "")));

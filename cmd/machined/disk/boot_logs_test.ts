@@ -130,7 +130,7 @@ Deno.test("BootLogs refuses further readers while the disk does not respond", as
   await assertRpcError(
     read("etcd@-1"),
     Code.Unavailable,
-    /too many calls are waiting for the disk/,
+    /too many requests are waiting for the disk/,
   );
 });
 

@@ -57,7 +57,7 @@ export async function moveCrashRecords(directory: string, deps: CrashDeps): Prom
   const lines = crashLines(records);
   if (lines.length > 0) {
     await deps.bootLogs.addCrash(lines);
-    deps.log('the kernel crashed before this boot: see "talosctl dmesg --boot -1"');
+    deps.log('the kernel crashed before this boot; see "talosctl dmesg --boot -1"');
   }
   for (const path of paths) await Deno.remove(path);
 }

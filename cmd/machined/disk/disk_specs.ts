@@ -157,7 +157,7 @@ export async function selectInstallDisk(
   const present = disks.map(({ dev_path, pretty_size }) => `${dev_path} (${pretty_size})`);
   return {
     fault: "Cannot install: no disk matches machine.install.diskSelector; this machine has " +
-      `${present.join(", ") || "no disk"}; see "talosctl get disks" for details`,
+      `${present.join(", ") || "no disks"}; see "talosctl get disks" for details`,
   };
 }
 

@@ -116,7 +116,9 @@ async function unlock(
   const volume = await openLuks(partition, keys).catch((cause) => {
     throw fault === undefined ? cause : new Error(`${messageOf(cause)}: ${fault}`, { cause });
   });
-  if (fault !== undefined) deps.log(`${partition.name} was unlocked with another key: ${fault}`);
+  if (fault !== undefined) {
+    deps.log(`${partition.name} was unlocked with a fallback key because ${fault}`);
+  }
   const opens = (key: Key) => openLuks(partition, [key]).then(() => true, () => false);
   return { volume, existing: { keys, opens } };
 }

@@ -51,7 +51,7 @@ export function mountEphemeralPartition(deps: VarDeps): Task {
         // A whole virtual disk can contain an interrupted installation, which does not need a
         // repair.
         refuseUnusable(EPHEMERAL, devices.filter(({ disk }) => disk !== undefined));
-        log("/var: no disk found, using memory; its data is lost on reboot");
+        log("/var: no disk found, using memory instead; the data will be lost on reboot");
         return;
       }
       const path = `/dev/${volume.device.name}`;
@@ -88,7 +88,7 @@ async function prepareVolume(
   const encryption = deps.encryption();
   const reset = `apply the previous configuration, or ${
     copyDevice(`/dev/${device.name}`)
-  } and wipe it`;
+  } and then wipe the device`;
   if (encryption) {
     if (!format && device.luksLabel === undefined) {
       throw new Error(
@@ -208,7 +208,7 @@ export function reserveSpace(
         if (availableBytes >= ENOUGH_BYTES) return await fill(path);
         const left = Math.floor(availableBytes / 2 ** 20);
         log(
-          `/var is nearly full (${left} MiB left): free some space, or ${COPY_VAR} and wipe it ` +
+          `/var is nearly full (${left} MiB left); free some space, or ${COPY_VAR} and wipe /var ` +
             'with "talosctl reset --reboot --system-labels-to-wipe EPHEMERAL"',
         );
       } catch (error) {
@@ -249,9 +249,13 @@ export function verifyDisk(deps: VerifyDiskDeps): Task {
       for (let isLogged = false;; isLogged = true) {
         const busy = devices.filter((path) => isBusy(path));
         if (busy.length === 0) return;
-        if (!isLogged) log(`${busy.join(", ")} in use: ${await mountsOf(deps, busy)}`);
+        if (!isLogged) {
+          log(`waiting for ${busy.join(", ")} to be released: ${await mountsOf(deps, busy)}`);
+        }
         if (clock.monotonic() >= deadline) {
-          throw new Error(`${busy.join(", ")} still in use after ${FREE_MS / 60_000} minutes`);
+          throw new Error(
+            `Cannot release ${busy.join(", ")}: still in use after ${FREE_MS / 60_000} minutes`,
+          );
         }
         await clock.sleep(RETRY_MS, signal);
         signal.throwIfAborted();

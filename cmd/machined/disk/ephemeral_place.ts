@@ -143,7 +143,7 @@ async function move(
   if (!device.blank && device.unfinished?.work !== "wipe") {
     const path = `/dev/${device.name}`;
     throw new Error(
-      `${path} contains data from an earlier installation; ${copyDevice(path)}, and then run ` +
+      `${path} contains data from a previous installation; ${copyDevice(path)}, and then run ` +
         `"talosctl wipe disk ${device.name}"`,
     );
   }
@@ -167,9 +167,9 @@ export function ephemeralDifference(
   if (wanted.diskSelector?.match && !isSelected(wanted, disk)) {
     return `/var is on ${disk.spec.dev_path}, which does not match its disk selector`;
   }
-  if (sizeBytes > sizeLimit(wanted)(disk.spec.size)) return `${size}, more than maxSize`;
+  if (sizeBytes > sizeLimit(wanted)(disk.spec.size)) return `${size}, which exceeds maxSize`;
   // The filesystem needs a part of its partition for itself.
-  return sizeBytes < (wanted.minSize ?? 0) * 0.9 ? `${size}, less than minSize` : undefined;
+  return sizeBytes < (wanted.minSize ?? 0) * 0.9 ? `${size}, which is below minSize` : undefined;
 }
 
 /** Returns why a new machine could not create /var: its selector matches none of the disks. */

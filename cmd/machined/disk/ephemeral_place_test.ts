@@ -107,7 +107,7 @@ rootTest(
     {
       await using file = await moved.open();
       await file.write(0, Uint8Array.of(1));
-      await assert.rejects(boot(both, wanted), /contains data from an earlier installation/);
+      await assert.rejects(boot(both, wanted), /contains data from a previous installation/);
       await markWiping(file);
       assert.equal((await boot(both, wanted)).blank, true);
       await file.write(0, Uint8Array.of(1));
@@ -130,7 +130,7 @@ rootTest(
     {
       await using second = await attachImage(file, "second");
       await output("partx", ["--add", second.spec.dev_path]);
-      await assert.rejects(boot([system, second], wanted), /earlier installation.*wipe disk loop/);
+      await assert.rejects(boot([system, second], wanted), /previous installation.*wipe disk loop/);
     }
     await resetLikeTalos(file, "1.12");
     await using second = await attachImage(file, "second");
@@ -156,8 +156,8 @@ Deno.test("ephemeralDifference() and ephemeralFault() compare settings and disks
     ephemeralDifference(wanted, { disk: { spec, isSystem: true }, sizeBytes: 10e9 });
   const nvme = { diskSelector: { match: "disk.transport == 'nvme'" } };
   assert.equal(differs({ minSize: 10e9, maxSize: "60%" }), undefined);
-  assert.equal(differs({ maxSize: "6GiB" }), "/var is 10 GB, more than maxSize");
-  assert.equal(differs({ minSize: 15e9 }), "/var is 10 GB, less than minSize");
+  assert.equal(differs({ maxSize: "6GiB" }), "/var is 10 GB, which exceeds maxSize");
+  assert.equal(differs({ minSize: 15e9 }), "/var is 10 GB, which is below minSize");
   assert.match(differs(nvme) ?? "", /is on \/dev\/sda, which does not match its disk selector/);
   assert.match(await ephemeralFault(nvme, async () => [spec]) ?? "", /no disk matches/);
   assert.equal(

@@ -97,19 +97,19 @@ export function selectExisting(
   if (usable.length > 1) {
     const paths = usable.map(({ device }) => `/dev/${device.name}`).join(" and ");
     const field = uuid === undefined ? "volume.uuid" : "disk.serial";
-    throw new Error(`its selector matches ${paths}; select one of them by ${field}`);
+    throw new Error(`the selector matches ${paths}; use ${field} to select one of them`);
   }
   if (usable[0]) return usable[0];
   if (uuid !== undefined) {
     throw new ProblemError({
       code: "volume.noDisk",
       subject: id,
-      detail: `${id}: its selector no longer matches the filesystem ${uuid}, which it used before`,
+      detail: `${id}: the selector no longer matches the previously used filesystem ${uuid}`,
       remedy: advice("volume.attachDisk"),
     });
   }
   const reasons = selected.map(({ volume }) =>
-    `${volume.dev_path} has ${volume.name || "no known filesystem"}`
+    `${volume.dev_path} contains ${volume.name || "no recognized filesystem"}`
   );
   throw new ProblemError({
     code: "volume.noDisk",

@@ -63,7 +63,9 @@ export function hostKeys(volume: StateVolume): KeySources {
     hasSecureBoot: () => readEfiVariable(SECURE_BOOT)?.[0] === 1,
     async stateSecret() {
       const file = volume.file("volume-secret");
-      if (!file.available) throw new Error("lockToState needs a STATE volume; remove lockToState");
+      if (!file.available) {
+        throw new Error("lockToState requires a STATE volume; remove lockToState");
+      }
       const known = await file.read();
       if (known) return known;
       const secret = randomSecret().toHex();
@@ -249,7 +251,7 @@ export async function sharedKeyProblems(
   return volumes.map(({ name, path }) => ({
     code: "disk.sharedKey",
     subject: name,
-    detail: `${formatPath(path)} has a nodeID key, but this machine's UUID is not unique`,
+    detail: `${formatPath(path)} uses a nodeID key, but this machine's UUID is not unique`,
   }));
 }
 

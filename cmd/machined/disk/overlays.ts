@@ -58,7 +58,9 @@ export function mountOverlayFilesystems({ mounter, log, root = "" }: OverlayDeps
         mounter.bindMount(`${root}${OPT_STORE}`, `${root}/opt`);
       } catch (error) {
         // A full disk must not stop the boot.
-        log(`Cannot keep /opt on /var: ${messageOf(error)}; it is read-only until the next boot`);
+        log(
+          `Cannot store /opt on /var: ${messageOf(error)}; /opt is read-only until the next boot`,
+        );
         targets = OVERLAYS.filter((target) => target !== CONTAINERD_PROGRAMS);
       }
       for (const target of targets) {

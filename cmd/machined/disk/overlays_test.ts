@@ -83,7 +83,7 @@ rootTest("mountOverlayFilesystems() leaves /opt read-only if it cannot write to 
   await node.boot({ isVarWritable: false });
   await assert.rejects(node.write("/opt/data/file", ""), /Read-only/);
   await node.write("/opt/cni/bin/flannel", "");
-  assert.match(node.lines.join(), /^Cannot keep \/opt on \/var: /);
+  assert.match(node.lines.join(), /^Cannot store \/opt on \/var: /);
 });
 
 Deno.test("unmountOverlayFilesystems() unmounts /opt after the mounts in it", async () => {

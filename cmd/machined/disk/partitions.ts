@@ -47,8 +47,8 @@ export function refuseUnusable(label: string, devices: readonly BlockDevice[]): 
 
 /** Returns how to repair the filesystem of a volume. */
 export function repairHint(label: string, path: string): string {
-  return `${copyDevice(path)}, and then repair it with "xfs_repair ${path}", or reformat it with ` +
-    `"mkfs.xfs -f -L ${label} ${path}", which erases its data`;
+  return `${copyDevice(path)}, and then repair the device with "xfs_repair ${path}", or reformat ` +
+    `it with "mkfs.xfs -f -L ${label} ${path}", which erases its data`;
 }
 
 /** System calls that resize disks in use. Implemented by `$ffi/mount.ts`. */
@@ -76,7 +76,7 @@ export function preparePartitions(deps: PartitionDeps): Task {
         const { name, disk, foreignVolume, unfinished, volumeName, isSystemDisk } = device;
         if (foreignVolume !== undefined) {
           deps.log(
-            `/dev/${name}: ignored, it is labeled ${foreignVolume} but does not belong to this ` +
+            `ignoring /dev/${name}: it is labeled ${foreignVolume} but does not belong to this ` +
               "node",
           );
         }
@@ -104,12 +104,12 @@ async function finishWiping(
   device: BlockDevice,
   signal: AbortSignal,
 ): Promise<void> {
-  log(`/dev/${device.name}: wiping was interrupted, continuing`);
+  log(`/dev/${device.name}: resuming an interrupted wipe`);
   try {
     await wipe([device], { log, signal });
   } catch (error) {
     signal.throwIfAborted();
-    log(`/dev/${device.name}: not wiped: ${messageOf(error)}`);
+    log(`Cannot wipe /dev/${device.name}: ${messageOf(error)}`);
   }
 }
 
@@ -208,8 +208,8 @@ export async function wipeDevices(
       if (one.disk === undefined) await zeroDevice(device.name, range, signal);
       else isComplete = await zeroPartition(device.name, range, signal);
     });
-    const part = `: its headers, its keys, and as much data as ${partitionMs / 1_000} s allowed`;
-    log(`${device.name} is wiped${isComplete ? "" : part}`);
+    const part = ` (headers, keys, and as much data as possible in ${partitionMs / 1_000} s)`;
+    log(`wiped ${device.name}${isComplete ? "" : part}`);
   }
 }
 

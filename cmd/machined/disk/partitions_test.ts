@@ -50,9 +50,9 @@ Deno.test("preparePartitions() finishes interrupted wiping, and does not stop th
   const devices = [...NODE, partition("SPARE", { unfinished: { work: "wipe" } })];
   const { lines, done } = await run(disk, devices);
   assert.deepEqual(done, ["wipes vda-SPARE"]);
-  assert.match(lines[0]!, /^\/dev\/vda-SPARE: wiping was interrupted, continuing$/);
+  assert.match(lines[0]!, /^\/dev\/vda-SPARE: resuming an interrupted wipe$/);
   const failed = await run(disk, devices, true);
-  assert.match(failed.lines[1]!, /^\/dev\/vda-SPARE: not wiped: Input\/output error$/);
+  assert.match(failed.lines[1]!, /^Cannot wipe \/dev\/vda-SPARE: Input\/output error$/);
 });
 
 Deno.test("preparePartitions() reports an interrupted installation", async () => {
@@ -97,7 +97,7 @@ Deno.test("preparePartitions() reports foreign disks and leaves them alone", asy
   ]);
   assert.deepEqual(lines, [
     "/dev/sdd contains Talos v1.12.6 and is not used as the system disk",
-    "/dev/sdb: ignored, it is labeled STATE but does not belong to this node",
+    "ignoring /dev/sdb: it is labeled STATE but does not belong to this node",
   ]);
   assert.deepEqual(done, []);
 });

@@ -36,7 +36,7 @@ Deno.test("reserveSpace() reserves nothing on a nearly full disk, and logs how t
   assert.equal(bytes, undefined);
   assert.match(
     lines.join(),
-    /nearly full \(100 MiB left\): free some space, or .*reset --reboot .*EPHEMERAL/,
+    /nearly full \(100 MiB left\); free some space, or .*reset --reboot .*EPHEMERAL/,
   );
 });
 

@@ -58,7 +58,9 @@ export function mountStatePartition(deps: StateDeps): Task {
       const volume = chooseVolume(STATE, devices);
       if (!volume) {
         refuseUnusable(STATE, devices);
-        log("STATE: no volume found, keeping the configuration in memory; it is lost on reboot");
+        log(
+          "STATE: no volume found, keeping the configuration in memory; it will be lost on reboot",
+        );
         return;
       }
       const path = `/dev/${volume.device.name}`;
@@ -148,7 +150,7 @@ export function planState({ wanted, encrypted, stored, hasConfig }: StateFacts):
   return {
     kind: "leave",
     why: `STATE is not encrypted, but ${field} requires encryption; to encrypt the node, ` +
-      `${COPY_VAR} and reset it`,
+      `${COPY_VAR} and then reset the node`,
   };
 }
 
@@ -177,12 +179,12 @@ async function openState(
       return openEncrypted(device, volume, deps, signal);
     });
   } catch (cause) {
-    const tried = known.length > 0 ? "tried the keys in META" : "META has no key; tried nodeID";
+    const tried = known.length > 0 ? "the keys in META" : "the nodeID key (META holds no key)";
     throw new Error(
-      `Cannot open the STATE volume: ${tried}: ${messageOf(cause)}; its data is unchanged. ` +
+      `Cannot open the STATE volume with ${tried}: ${messageOf(cause)}. No data was changed. ` +
         "Restore this machine's original UUID, TPM and META partition, or " +
-        `${copyDevice(`/dev/${device.name}`)} and format it there with "mkfs.xfs -f -L ${STATE} ` +
-        `/dev/${device.name}", which erases the saved configuration`,
+        `${copyDevice(`/dev/${device.name}`)} and reformat the device with ` +
+        `"mkfs.xfs -f -L ${STATE} /dev/${device.name}", which erases the saved configuration`,
       { cause },
     );
   }
@@ -220,7 +222,7 @@ export function reportStateFault(
     const reason = messageOf(error);
     const isSaved = await savedConfig.read().catch(() => undefined) !== undefined;
     if (!isSaved) savedConfig.fail(savedConfig.fault ?? reason);
-    const problem = isSaved ? reason : `${reason}; the configuration is not saved`;
+    const problem = isSaved ? reason : `${reason}; the configuration was not saved`;
     config.refuseDisk(["machine", "systemDiskEncryption", "state"], problem);
   });
 }
@@ -274,7 +276,7 @@ export async function prepareState(
   await meta?.write("stateEncryption", both);
   await changeKeys(device, { label: STATE, current: both, next: wanted }, encryption);
   await meta?.write("stateEncryption", [wanted]);
-  log(`the keys of STATE on /dev/${device.name} now match the configuration`);
+  log(`the encryption keys for STATE on /dev/${device.name} now match the configuration`);
 }
 
 /** Removes the keys of an erased volume from META. */

@@ -129,7 +129,7 @@ Deno.test("encryptState() fails if the configured encryption is invalid, so that
 
 for (
   const [what, text, problem] of [
-    ["saves nothing unencrypted", "", "no UUID; the configuration is not saved"],
+    ["saves nothing unencrypted", "", "no UUID; the configuration was not saved"],
     ["still uses a volume that has a configuration", "version: v1alpha1\n", "no UUID"],
   ] as const
 ) {

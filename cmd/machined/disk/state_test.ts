@@ -72,7 +72,7 @@ Deno.test("mountStatePartition() continues without a volume, and logs that", asy
     const { done, lines, end } = run([device]);
     await end;
     assert.deepEqual(done, []);
-    assert.match(lines[0]!, /^STATE: no volume found, .* is lost on reboot$/);
+    assert.match(lines[0]!, /^STATE: no volume found, .* will be lost on reboot$/);
   }
 });
 

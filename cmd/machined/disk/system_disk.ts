@@ -67,7 +67,7 @@ export async function targetDiskFault(path: string, wipe: boolean): Promise<stri
   if (ownBootloader()?.name === "GRUB" && disk.sectorBytes !== BIOS_SECTOR_BYTES) {
     const sectors = `a disk with ${disk.sectorBytes}-byte sectors`;
     if (ownBoard() !== undefined) return `this board cannot boot from ${sectors}; use another disk`;
-    return `a BIOS cannot boot from ${sectors}; use UEFI`;
+    return `BIOS firmware cannot boot from ${sectors}; use UEFI`;
   }
   return await targetFault(disk, wipe);
 }
@@ -75,7 +75,7 @@ export async function targetDiskFault(path: string, wipe: boolean): Promise<stri
 /** Returns why `path` is not a writable disk, or undefined. */
 export async function diskFault(path: string): Promise<string | undefined> {
   const info = await Deno.stat(path).catch(() => undefined);
-  if (!info) return 'there is no such disk; "talosctl disks" lists this machine\'s disks';
+  if (!info) return 'there is no such disk; run "talosctl disks" to list the available disks';
   if (!info.isBlockDevice) return "it is not a disk";
   const name = basename(await Deno.realPath(path));
   if (await exists(`${CLASS}/${name}/partition`)) {
@@ -152,7 +152,7 @@ export function awaitSystemDisk(
       for (let waitedMs = 0; !await hasSystemDisk(facts); waitedMs += POLL_MS) {
         if (waitedMs === 0) log("waiting for the system disk");
         if (waitedMs >= APPEAR_MS) {
-          const fault = `the kernel did not find it within ${APPEAR_MS / 1_000} s`;
+          const fault = `the kernel did not detect the disk within ${APPEAR_MS / 1_000} s`;
           if (isSameId(facts.startedFrom, facts.recorded?.efiPartition)) {
             throw new Error(
               `Cannot use the system disk: ${fault}; check the storage mode in the firmware settings`,

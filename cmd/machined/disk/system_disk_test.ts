@@ -132,7 +132,7 @@ for (
       slot: true,
       recorded: ID,
       appearsAt: Infinity,
-    }, "Cannot use the system disk: the kernel did not find it within 60 s"],
+    }, "Cannot use the system disk: the kernel did not detect the disk within 60 s"],
     ["does not wait on a new machine started from a CD", { slot: false, appearsAt: Infinity }, 0],
   ] as readonly [
     string,
@@ -174,6 +174,9 @@ Deno.test("isNamedByFirmware() finds the partition, or the recorded disk without
 Deno.test("refuseInstalled() refuses to install a machine whose system disk appeared late", () => {
   const devices = (startedFrom: string) =>
     assignVolumes(DISK, { uefi: true, startedFrom, recorded: null });
-  assert.throws(() => refuseInstalled(devices(ID)), /^Error: Cannot install: .* \/dev\/vda appeared/);
+  assert.throws(
+    () => refuseInstalled(devices(ID)),
+    /^Error: Cannot install: .* \/dev\/vda appeared/,
+  );
   refuseInstalled(devices("another"));
 });

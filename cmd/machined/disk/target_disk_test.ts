@@ -50,6 +50,6 @@ rootTest("targetDiskFault() refuses a read-only disk", async () => {
 
 Deno.test("targetDiskFault() refuses paths that are not disks", async () => {
   const missing = await targetDiskFault("/dev/no-such-disk", false);
-  assert.equal(missing, 'there is no such disk; "talosctl disks" lists this machine\'s disks');
+  assert.equal(missing, 'there is no such disk; run "talosctl disks" to list the available disks');
   assert.equal(await targetDiskFault("/dev/null", false), "it is not a disk");
 });

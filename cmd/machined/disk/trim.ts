@@ -164,6 +164,6 @@ async function isWritableDisk(mountPoint: string): Promise<boolean> {
 
 function failureText(error: unknown): string {
   return isSyscallError(error, "EOPNOTSUPP", "ENOTSUP")
-    ? "it is encrypted, or its disk cannot discard blocks"
+    ? "the volume is encrypted, or its disk does not support discard"
     : messageOf(error);
 }

@@ -221,7 +221,7 @@ export class UserDiskPlaces {
       const entries = Object.entries(value ?? {}).filter(([, ids]) => Array.isArray(ids));
       return Object.fromEntries(entries.map(([key, texts]) => [key, parseDisks(texts)]));
     } catch (error) {
-      this.deps.log(`Cannot read which disks machine.disks used before: ${messageOf(error)}`);
+      this.deps.log(`Cannot read which disks machine.disks previously used: ${messageOf(error)}`);
       return {};
     }
   }

@@ -205,7 +205,7 @@ export async function newDiskProblems(
 
 /** Returns the reason to refuse a disk that `entry` uses already. */
 function sameDiskReason(entry: string): string {
-  return `it is the same disk as in ${entry}; list all partitions there`;
+  return `this disk is already listed in ${entry}; list all of its partitions in that entry`;
 }
 
 /**
@@ -326,7 +326,9 @@ async function partitionsOf(
   await using file = await openWholeDisk(path, { writable: true });
   let gpt = await readPartitionTable(file, deps);
   if (!gpt && deps.incomplete?.has(field)) {
-    throw new Error(`it is not partitioned yet, because ${field} has invalid values; correct them`);
+    throw new Error(
+      `the disk was not partitioned because ${field} contains invalid values; fix them`,
+    );
   }
   gpt ??= await createPartitions(file, disk, deps);
   const partitions: Partition[] = [];
@@ -367,12 +369,12 @@ async function createPartitions(
 ): Promise<Gpt> {
   const { blank, unfinished } = await probe(disk);
   if (unfinished?.work === "wipe" && !isBusy(disk.name)) {
-    deps.log(`${disk.name}: wiping was interrupted, continuing`);
+    deps.log(`${disk.name}: resuming an interrupted wipe`);
     await wipeWithMarker(disk, (from, to) => zeroDevice(disk.name, { from, to }));
   } else if (!blank || isBusy(disk.name)) {
     const why = blank ? "it is in use" : "it has no partitions but is not blank";
     throw new Error(
-      `${why}; choose another disk, or ${copyDevice(disk.name)} and erase it there with ` +
+      `${why}; choose another disk, or ${copyDevice(disk.name)} and erase the disk with ` +
         `"wipefs -a ${disk.name}" and "blkdiscard -z ${disk.name}"`,
     );
   }
@@ -404,7 +406,7 @@ async function mountPartition(
   if (hidden !== undefined) {
     log(
       `mounting ${path} hides existing files such as ${JSON.stringify(hidden)}; to access them, ` +
-        "mount the disk at another directory",
+        "use a different mount point",
     );
   }
   const flags = MS.NOATIME | MS.NOSUID | MS.NODEV;

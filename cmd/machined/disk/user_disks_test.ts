@@ -212,7 +212,7 @@ rootTest(
     await bench.mount(disk);
     assert.match(
       bench.lines.join("\n"),
-      /not partitioned yet, because machine\.disks\[0\] has invalid values/,
+      /not partitioned because machine\.disks\[0\] contains invalid values/,
     );
     await bench.unmount();
     bench.incomplete.clear();
@@ -355,7 +355,7 @@ rootTest("mountDisks() refuses a second entry for the same disk by another name"
   assert.match(logged, /\/0 is on \/dev\/loop\d+p1$/m);
   assert.match(
     logged,
-    /^Cannot mount machine\.disks\[1\]\.partitions\[0\] at .* the same disk as in machine\.disks\[0\]; list/m,
+    /^Cannot mount machine\.disks\[1\]\.partitions\[0\] at .* already listed in machine\.disks\[0\]; list/m,
   );
   assert.equal(logged.match(/creating the filesystem/g)?.length, 1);
   await assert.rejects(Deno.writeTextFile(`${bench.directory}/1/file`, ""), /ead-only/);
@@ -375,8 +375,8 @@ Deno.test("sameDiskFault() finds two names of one disk, and reads the disks only
   assert.equal(await faultOf("/dev/disk/by-id/ata-sda", "/dev/disk/by-id/ata-sdb"), undefined);
   assert.equal(
     await faultOf("/dev/sdb", "/dev/sda", "/dev/disk/by-id/ata-sdb"),
-    "machine.disks[2].device: /dev/disk/by-id/ata-sdb: it is the same disk as in " +
-      "machine.disks[0]; list all partitions there",
+    "machine.disks[2].device: /dev/disk/by-id/ata-sdb: this disk is already listed in " +
+      "machine.disks[0]; list all of its partitions in that entry",
   );
   assert.equal(reads, 2);
 });

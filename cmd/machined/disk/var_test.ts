@@ -69,7 +69,7 @@ Deno.test("mountEphemeralPartition() creates no unencrypted volume if the encryp
 Deno.test("mountEphemeralPartition() keeps /var in memory without a disk, and logs that", async () => {
   const { done, lines } = await run([{ ...DISK, blank: false }]);
   assert.deepEqual(done, []);
-  assert.match(lines[0]!, /using memory; its data is lost on reboot/);
+  assert.match(lines[0]!, /using memory instead; the data will be lost on reboot/);
 });
 
 Deno.test("mountEphemeralPartition() refuses a partition of the system disk that it cannot read", async () => {

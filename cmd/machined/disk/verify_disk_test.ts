@@ -36,13 +36,13 @@ Deno.test("verifyDisk() retries unmounting, and logs the mounts once", async () 
   const { deps, logged, unmounts } = setup(3);
   await verifyDisk(deps).run(SIGNAL);
   assert.equal(unmounts(), 3);
-  assert.deepEqual(logged, ["/dev/vda4 in use: /dev/vda4 at /var"]);
+  assert.deepEqual(logged, ["waiting for /dev/vda4 to be released: /dev/vda4 at /var"]);
 });
 
 Deno.test("verifyDisk() fails and names the device that is still in use after three minutes", async () => {
   const { deps } = setup(Infinity);
   await assert.rejects(Promise.resolve(verifyDisk(deps).run(SIGNAL)), {
-    message: "/dev/vda4 still in use after 3 minutes",
+    message: "Cannot release /dev/vda4: still in use after 3 minutes",
   });
   assert.equal(deps.clock.monotonic(), 3 * 60_000);
 });

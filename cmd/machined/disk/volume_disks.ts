@@ -81,7 +81,9 @@ export function readVolumeDisks(
 ): Promise<VolumeDisk[]> {
   return Promise.all(specs.map(async (spec): Promise<VolumeDisk> => {
     const device = devices.find(({ name }) => name === spec.id);
-    if (!device) return { spec, isSystem: false, fault: "is in machine.disks, or cannot be read" };
+    if (!device) {
+      return { spec, isSystem: false, fault: "is listed in machine.disks or is unreadable" };
+    }
     if (device.volumeName) return { spec, isSystem: true, fault: `is ${device.volumeName}` };
     const path = spec.dev_path;
     const isSystem = device.isSystemDisk === true;
@@ -170,8 +172,8 @@ export function placeVolume(
   }
   if (knownId) {
     throw new Error(
-      "its partition is missing; attach its disk, or remove the volume from the configuration " +
-        "and add it again to get an empty one",
+      "the volume's partition is missing; attach its disk, or remove the volume from the " +
+        "configuration and re-add it to create an empty volume",
     );
   }
   const reasons: string[] = [];
@@ -238,7 +240,7 @@ export async function usePlace(
   const extent = { number, startBytes, lengthBytes };
   if (start === 0) addPartition(spec.dev_path, extent);
   else if (start !== startBytes) {
-    throw new Error(`the kernel still has a different /dev/${device}; reboot the node`);
+    throw new Error(`the kernel is still using the old layout for /dev/${device}; reboot the node`);
   } else if (length !== lengthBytes) resizePartition(spec.dev_path, extent);
   await waitForPartitions(spec.dev_path, { partitions: [partition] });
   return (await blockDevice(device))!;

@@ -188,7 +188,7 @@ export class Volumes {
       }
       if (encryption) await Deno.remove(mapperPath(id)).catch(ignoreAbsent);
       this.#open.delete(id);
-      this.deps().log(`${id} is closed; its data stays on /dev/${open.device.name}`);
+      this.deps().log(`${id} is closed; its data remains on /dev/${open.device.name}`);
     }
     return problems;
   }
@@ -197,7 +197,9 @@ export class Volumes {
     const { id, mountPoint: target, encryption, provisioning } = volume;
     const before = this.#open.get(id);
     if (volume.fault !== undefined) throw new Error(volume.fault);
-    if (before && !staysOpen(before.config, volume)) throw new Error("a pod still uses it");
+    if (before && !staysOpen(before.config, volume)) {
+      throw new Error("the volume is still in use by a pod");
+    }
     if (volume.isExisting) return void await this.#mountExisting(volume, pass);
     if (volume.volumeType === "directory") return void await makeDirectory(target!);
     if (before?.isReady && isDeepStrictEqual(before.config, volume)) return;
@@ -254,11 +256,11 @@ export class Volumes {
     if (!disk) throw noDisk(id, []);
     const paths = disks.map(({ spec }) => spec.dev_path).join(" and ");
     if (others.length > 0) {
-      throw noDisk(id, [`its selector must match one disk, but matches ${paths}`]);
+      throw noDisk(id, [`the selector must match exactly one disk, but it matches ${paths}`]);
     }
     const isTaken = [...this.#open.values()].some(({ device }) => device.name === disk.spec.id);
     if (disk.isSystem || isTaken || !disk.table || disk.table.gpt.partitions.length > 0) {
-      throw noDisk(id, [`${paths} ${disk.fault ?? "has other volumes"}`]);
+      throw noDisk(id, [`${paths} ${disk.fault ?? "already contains other volumes"}`]);
     }
     return { device: (await blockDevice(disk.spec.id))!, mayFormat: true };
   }
@@ -305,7 +307,7 @@ async function prepare(
   const isInterrupted = unfinished?.work === "wipe" ||
     unfinished?.work === "format" && unfinished.label === filesystemLabel(id);
   const format = mayFormat && (blank || isInterrupted) && !isBusy(path);
-  if (format) deps.log(`${path} has no data: creating the volume ${id}`);
+  if (format) deps.log(`${path} contains no data: creating the volume ${id}`);
   if (format && isInterrupted) {
     await using file = await deps.encryption.openDevice(device);
     await clearEnds(file);
@@ -351,8 +353,9 @@ async function mount(
   const source = `/dev/${device.name}`;
   const found = await filesystemOn(device);
   if (found !== type) {
-    const remedy = `correct filesystem.type or the selector, or ${copyDevice(source)} and wipe it`;
-    throw new Error(`${source} has ${found ?? "unknown content"}, not ${type}; ${remedy}`);
+    const remedy = `fix filesystem.type or the selector, or ${copyDevice(source)} and then ` +
+      "wipe the device";
+    throw new Error(`${source} contains ${found ?? "unrecognized data"}, not ${type}; ${remedy}`);
   }
   await makeDirectory(target);
   signal.throwIfAborted();

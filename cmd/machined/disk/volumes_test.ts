@@ -146,7 +146,7 @@ rootTest(
     assert.deepEqual(await bench.apply(), []);
     assert.equal(await mountOf(first), undefined);
     const asExt4 = { ...first, filesystem: { type: "ext4" } };
-    assert.match((await bench.apply(asExt4)).join(), /^volume.failed .*has xfs, not ext4/);
+    assert.match((await bench.apply(asExt4)).join(), /^volume.failed .*contains xfs, not ext4/);
     assert.deepEqual(await bench.apply(first), []);
     assert.equal(await read(first), "kept");
   },
@@ -188,7 +188,10 @@ rootTest("Volumes does not replace a volume whose disk is missing or not selecte
   await write(volume);
   await bench.reboot();
   bench.detached.add(own);
-  assert.match((await bench.apply(volume)).join(), /^volume.failed .*its partition is missing/);
+  assert.match(
+    (await bench.apply(volume)).join(),
+    /^volume.failed .*volume's partition is missing/,
+  );
   bench.detached.clear();
   const elsewhere = bench.volume("data", { diskSelector: { match: "disk.serial == 'spare'" } });
   assert.deepEqual(await bench.apply(elsewhere), []);
@@ -231,7 +234,7 @@ rootTest("Volumes formats a whole disk only if the selector matches no other", a
   const own = await bench.disk("own", 120);
   const other = await bench.disk("other", 120);
   const volume = bench.volume("all", {}, { volumeType: "disk" });
-  assert.match((await bench.apply(volume)).join(), /must match one disk/);
+  assert.match((await bench.apply(volume)).join(), /must match exactly one disk, but/);
   bench.detached.add(other);
   assert.deepEqual(await bench.apply(volume), []);
   await write(volume);
@@ -349,7 +352,7 @@ rootTest("Volumes mounts no other filesystem with the label of an existing volum
 
   bench.detached.add(own);
   await bench.reboot();
-  assert.match((await bench.apply(volume)).join(), /^volume.noDisk .* which it used before/);
+  assert.match((await bench.apply(volume)).join(), /^volume.noDisk .* previously used filesystem/);
   assert.doesNotMatch(await mountOf(volume) ?? "", /ext4$/);
 
   // Only the administrator can choose another filesystem.

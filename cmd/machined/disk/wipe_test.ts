@@ -37,7 +37,7 @@ rootTest(
       const lines: string[] = [];
       const { signal } = new AbortController();
       await wipeDevices(devices(paths), { log: (line) => lines.push(line), signal });
-      assert.deepEqual(lines, paths.map((path) => `${path} is wiped`));
+      assert.deepEqual(lines, paths.map((path) => `wiped ${path}`));
       for (const path of paths) {
         assert.ok((await Deno.readFile(path)).every((byte) => byte === 0));
       }
@@ -71,7 +71,7 @@ for (
       assert.equal((await probe(device)).blank, true);
       assert.deepEqual(await device.read(100 << 20, 4096), new Uint8Array(4096));
       assert.deepEqual(await device.read(MIDDLE, 4096), new Uint8Array(4096).fill(want));
-      assert.match(lines[0]!, disk ? / is wiped: its headers, its keys, and / : / is wiped$/);
+      assert.match(lines[0]!, disk ? /^wiped \S+ \(headers, keys, and / : /^wiped \S+$/);
     } finally {
       await Deno.remove(path);
     }

@@ -69,7 +69,7 @@ export function machineLogs(
       }
       const excess = isDebug() ? 0 : ++lines - MAX_LINES_PER_MINUTE;
       if (excess > 1) return;
-      const text = excess === 1 ? 'too many lines, see "talosctl logs networkd"' : line;
+      const text = excess === 1 ? 'too many lines; see "talosctl logs networkd"' : line;
       try {
         record(`[${id}] ${text.slice(0, MAX_RECORD)}`);
       } catch {

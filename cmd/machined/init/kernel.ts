@@ -186,7 +186,7 @@ function writeSysctls(
 ): void {
   for (const [name, value] of Object.entries(values)) {
     if (deps.sysctls.exists(name)) deps.sysctls.write(name, value);
-    else deps.log(`sysctl ${name} is not known to this kernel`);
+    else deps.log(`sysctl ${name} does not exist in this kernel`);
   }
 }
 

@@ -59,7 +59,7 @@ Deno.test("enforceKsppRequirements() logs a sysctl that the kernel does not know
   const log = (line: string) => void lines.push(line);
   enforceKsppRequirements({ cmdline, sysctls, refuseUnsignedModules() {}, log }).run(SIGNAL);
   assert.ok(sysctls.written.includes("kernel.kptr_restrict"));
-  assert.deepEqual(lines, ["sysctl dev.tty.legacy_tiocsti is not known to this kernel"]);
+  assert.deepEqual(lines, ["sysctl dev.tty.legacy_tiocsti does not exist in this kernel"]);
 });
 
 Deno.test("enforceKsppRequirements() logs the error and continues if it cannot enforce module signatures", () => {

@@ -163,7 +163,9 @@ export class KernelModules {
     }
     const builtIn = await Deno.readTextFile(`${this.#directory}/modules.builtin`);
     if (moduleName(builtIn).includes(`/${name}.ko\n`)) return false;
-    throw new Error("this system does not include it, and cannot load modules built for Talos");
+    throw new Error(
+      "this release does not include the module and cannot load modules built for Talos",
+    );
   }
 
   async #read(): Promise<ModuleIndex> {

@@ -234,8 +234,8 @@ export async function whenDrained(
 
 /** Reboots into a change that is saved already. @throws {ConnectError} as `whenDrained` */
 export function rebootWhenDrained(deps: PowerDeps, origin: string): Promise<void> {
-  const remedy = "the change takes effect at the next reboot; 'talosctl reboot --force' ignores " +
-    "PodDisruptionBudgets";
+  const remedy = "the change takes effect at the next reboot; use 'talosctl reboot --force' to " +
+    "ignore PodDisruptionBudgets";
   const next = () => deps.power.request("reboot", origin);
   return whenDrained(deps, "reboot", { action: "reboot", remedy }, next);
 }
@@ -246,7 +246,7 @@ export function interruptionFault(
   what: string,
 ): string | undefined {
   if (work === undefined) return undefined;
-  return `Cannot ${what}: this would interrupt the running ${work}; try again when it has finished`;
+  return `Cannot ${what}: this would interrupt the running ${work}; try again after it finishes`;
 }
 
 /** @throws {ConnectError} if `what` would interrupt other work */

@@ -29,6 +29,6 @@ Deno.test("installDiskWarnings() names the size of a small disk, and the recomme
       fileOf().config,
       () => Promise.resolve([{ dev_path: "/dev/sdz", size } as SelectableDisk]),
     );
-  assert.match((await warnings(2 ** 30)).join(), /sdz has only 1 GB.* 10 GB/);
+  assert.match((await warnings(2 ** 30)).join(), /sdz is only 1 GB.* 10 GB/);
   assert.deepEqual(await warnings(10e9), []);
 });

@@ -57,8 +57,8 @@ export function extensionService(definition: ExtensionService, deps: ExtensionDe
       await config.prepare().catch(fail);
       const missing = await claimDevices(definition).catch(fail);
       if (missing === undefined) return await makeDirectories(definition).catch(fail);
-      log(`not started, because this machine has no ${missing}`);
-      throw new SkipService(`this machine has no ${missing}`);
+      log(`not started because ${missing} does not exist on this machine`);
+      throw new SkipService(`${missing} does not exist on this machine`);
     },
     async run(signal, report) {
       const running = run(signal, report).catch(fail);

@@ -65,7 +65,7 @@ function groupText({ newest, count, lastMs }: Group, nowMs: number): string {
   // Pods choose the names of processes and files, which the kernel quotes.
   const text = quoted(newest.slice(0, MAX_MESSAGE_LENGTH));
   const minutes = Math.floor((nowMs - lastMs) / 60_000);
-  return `${text} (${count === 1 ? "once," : `${count} times, last`} ${minutes} min ago)`;
+  return `${text} (${count === 1 ? "once," : `${count} times, most recently`} ${minutes} min ago)`;
 }
 
 function toProblems(groups: readonly Group[], nowMs: number): Problem[] {

@@ -45,9 +45,9 @@ Deno.test("kernelErrorCheck() counts equal messages, and forgets them after a da
   await kernel.problems();
   kernel.nowMs = 120_000;
   assert.deepEqual(await kernel.problems(), [
-    "kernel.error/disk: “I/O error, dev vdb, sector 160 op 0xa” (2 times, last 2 min ago)",
+    "kernel.error/disk: “I/O error, dev vdb, sector 160 op 0xa” (2 times, most recently 2 min ago)",
     "kernel.error/hardware: “mce: [Hardware Error]: events logged” (once, 2 min ago)",
-    "kernel.error/memory: “Out of memory: Killed process 812 (node) total-vm:2kB” (2 times, last 2 min ago)",
+    "kernel.error/memory: “Out of memory: Killed process 812 (node) total-vm:2kB” (2 times, most recently 2 min ago)",
   ]);
   kernel.nowMs = 24 * 3_600_000;
   assert.deepEqual(await kernel.problems(), []);

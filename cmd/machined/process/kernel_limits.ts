@@ -139,7 +139,7 @@ export function kernelLimitCheck(
     const used = usage ? usage.used(await read(usage.file)) : 0;
     const sysctl = await lowestSysctl(usage?.sysctls ?? [], read);
     if (sysctl && used >= ALMOST_FULL * sysctl.value) {
-      facts.unshift(`${used} of ${sysctl.value} ${subject}`);
+      facts.unshift(`${used} of ${sysctl.value} ${subject} in use`);
     }
     if (facts.length === 0) return [];
     const remedy = sysctl

@@ -18,7 +18,7 @@ import { type Config, dialHealth, HEALTH_TIMES, type RoleRunner, runRole } from 
 export const TRUSTD_IDLE_MS = 120_000;
 /** The number under which a process inherits the socket. */
 const LISTEN_FD = 3;
-const IDLE_MESSAGE = "idle: the process has exited and will start again when a client connects";
+const IDLE_MESSAGE = "idle: the process has exited and will restart when a client connects";
 
 /** The process also starts with the service and for new settings, so that a trial tests it. */
 export function trustdService(

@@ -40,7 +40,7 @@ export function selectLayers(
   const invalid = invalidValue(config, FIELD) ??
     config?.invalid?.find(({ path }) => isUnder(path, FIELD.split(".")))?.message;
   if (invalid !== undefined && nodeExtensions(host, true).added.length > 0) {
-    throw new Error(`cannot tell which extensions the node needs: ${invalid}; correct ${FIELD}`);
+    throw new Error(`cannot determine which extensions the node needs: ${invalid}; fix ${FIELD}`);
   }
   const named = namedExtensions(config?.config.machine.install);
   const offered = [...extensions, ...provided].map(({ name }) => name);
@@ -48,7 +48,7 @@ export function selectLayers(
     .filter((name) => namesInRelease(host).includes(name));
   if (lost.length > 0) {
     throw new Error(
-      `its release ${version} does not include the extension ${lost.join(", ")}; use another ` +
+      `release ${version} does not include the extension ${lost.join(", ")}; use another ` +
         `installer image, or remove the extension from ${FIELD}`,
     );
   }
@@ -60,7 +60,7 @@ export function selectLayers(
   );
   if (selected.length === 0 || sizeBytes <= slotBytes) return names;
   throw new Error(
-    `its release needs ${megabytes(sizeBytes)} with the extensions ${names.join(", ")}, but a ` +
+    `the release needs ${megabytes(sizeBytes)} with the extensions ${names.join(", ")}, but a ` +
       `boot slot only has room for ${megabytes(slotBytes)}; remove an extension from ${FIELD}`,
   );
 }
@@ -84,8 +84,8 @@ export function unknownExtensionFault(
   const unknown = namedExtensions(next.machine.install)
     .find((name) => !known.includes(name) && !saved.includes(name));
   if (unknown === undefined) return undefined;
-  return `Cannot use ${FIELD}: this release has no extension ${JSON.stringify(unknown)}; ` +
-    `available: ${known.join(", ")}`;
+  return `Cannot use ${FIELD}: this release does not include the extension ` +
+    `${JSON.stringify(unknown)}; available: ${known.join(", ")}`;
 }
 
 /** Returns a problem for each extension that should be running but isn't. */

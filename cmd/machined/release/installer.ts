@@ -184,8 +184,8 @@ export class Installer {
       isPulled = true;
       const { version, layers } = await this.#extract(unpacked, signal);
       this.deps.log(
-        `installer ${reference} (${unpacked.digest}) contains ${version} and its signature is ` +
-          "valid",
+        `installer ${reference} (${unpacked.digest}) contains ${version} and has a valid ` +
+          "signature",
       );
       return { reference, digest: unpacked.digest, version, ...layers.length > 0 && { layers } };
     } catch (cause) {

@@ -158,7 +158,7 @@ containerdTest(
     const changed = { ...files, "usr/install/installer.js": encode("Program") };
     await withInstaller(changed, key, async (installer, containerd) => {
       await assert.rejects(installer.fetch("registry.test/installer:v1", SIGNAL), {
-        message: 'Cannot use installer image "registry.test/installer:v1": its release is ' +
+        message: 'Cannot use installer image "registry.test/installer:v1": the release is ' +
           "corrupt: installer.js does not match its signed SHA-256",
       });
       await assert.rejects(

@@ -191,7 +191,7 @@ export class Releases {
     while (!over.aborted) {
       const faults = this.#faults = await missing(record, over);
       if (faults.length === 0) break;
-      logFaults(`on trial, waiting: ${faults.join("; ")}`);
+      logFaults(`the release on trial is not healthy yet: ${faults.join("; ")}`);
       await clock.sleep(backoff.next(), over);
     }
     over.throwIfAborted();
@@ -307,10 +307,10 @@ function failedUpgradeOf(record: UpgradeRecord | undefined): string {
 function failureOf(bootState: BootState): string {
   switch (bootState.kind) {
     case "rolledBack":
-      return `${bootState.version} was tried and failed: ${bootState.cause}`;
+      return `${bootState.version} failed its trial: ${bootState.cause}`;
     case "fallback":
-      return `${bootState.version} failed to boot: ${bootState.cause}; the next boot will try it ` +
-        "again; upgrade to replace it";
+      return `${bootState.version} failed to boot: ${bootState.cause}; the next boot will retry ` +
+        "that release unless you upgrade to replace it";
     default:
       return "";
   }

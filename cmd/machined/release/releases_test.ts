@@ -90,7 +90,7 @@ Deno.test("Releases makes a healthy release permanent, and then records the olde
     other: "v1.0.0",
     message: "",
   });
-  assert.ok(fixture.logged.includes("on trial, waiting: kubelet is not up"));
+  assert.ok(fixture.logged.includes("the release on trial is not healthy yet: kubelet is not up"));
   assert.equal((await fixture.disk.booted("b").record())?.state, "done");
   assert.equal(await fixture.disk.meta.read("oldestSafe"), OLDEST_SAFE);
 });
@@ -106,7 +106,7 @@ Deno.test("Releases rolls back an unhealthy release after the timeout, and repor
   assert.equal((await again.open(fixture.disk.booted("a"))).kind, "rolledBack");
   const { state, version, message } = await fixture.status();
   assert.deepEqual([state, version], ["rolledBack", "v1.0.0"]);
-  assert.match(message, /^v2.0.0 was tried and failed: not healthy within 5 s: kubelet is not up$/);
+  assert.match(message, /^v2.0.0 failed its trial: not healthy within 5 s: kubelet is not up$/);
   const events = fixture.events.watch({ tailEvents: -1 }, FOREVER);
   const { value } = await events.next();
   await events.return();
@@ -114,7 +114,7 @@ Deno.test("Releases rolls back an unhealthy release after the timeout, and repor
   assert.equal(sequence, "upgrade");
   assert.match(
     error?.message ?? "",
-    /^rolled back to v1.0.0: v2.0.0 was tried and failed: not healthy/,
+    /^rolled back to v1.0.0: v2.0.0 failed its trial: not healthy/,
   );
 });
 
@@ -157,7 +157,7 @@ Deno.test("Releases records why a machine rebooted during the trial", async () =
   await fixture.releases().open(fixture.disk.booted("a"));
   assert.match(
     (await fixture.status()).message,
-    /^v2.0.0 was tried and failed: task "mountState" failed$/,
+    /^v2.0.0 failed its trial: task "mountState" failed$/,
   );
 });
 
@@ -210,9 +210,11 @@ Deno.test("Releases does not interrupt a reset at the end of a trial", async () 
   await releases.open(fixture.disk.booted("b"));
   await checked.promise;
   assert.equal(releases.overdue, false);
-  await releases.end("reboot before the trial ended");
+  await releases.end("a reboot was requested during the trial");
   assert.ok(
-    fixture.logged.some((line) => line.includes("has failed: reboot before the trial ended")),
+    fixture.logged.some((line) =>
+      line.includes("has failed: a reboot was requested during the trial")
+    ),
   );
 });
 

@@ -283,7 +283,7 @@ function rollbackCause(entry: SlotEntry | undefined, report: string): string {
   // An entry without a boot counter still belongs to the earlier release in this slot.
   if (entry?.triesLeft === undefined) return "it was only partially written";
   if (entry.triesLeft !== 0) return "the boot loader did not start it";
-  return `it did not come up${report || ": it failed to start without reporting a reason"}`;
+  return `it did not come up${report || " and did not report a reason"}`;
 }
 
 /** Parses a record. Returns undefined if it is incomplete, as those of other releases can be. */

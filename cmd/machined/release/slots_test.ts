@@ -66,7 +66,7 @@ Deno.test("Slots report a release that crashed, and one that was never started",
   assert.deepEqual(await unrelated.bootState(), {
     kind: "rolledBack",
     version: "v2.0.0",
-    cause: "it did not come up: it failed to start without reporting a reason",
+    cause: "it did not come up and did not report a reason",
   });
   await Deno.remove(`${disk.esp}/loader/entries/slot-b+0-1.conf`);
   assert.equal(await causeOf(), "it was only partially written");

@@ -67,15 +67,15 @@ export async function verifyRelease(
   const bytes = await read("manifest.json");
   if (!bytes) throw new Error(await missingReleaseFault(install, architecture));
   const signature = await read("manifest.json.sig");
-  if (!signature) throw new Error("its release is not signed: manifest.json.sig is missing");
+  if (!signature) throw new Error("the release is not signed: manifest.json.sig is missing");
   const manifest = await verifySignature(bytes, signature, key);
   const built = (manifest as { arch?: unknown }).arch;
   if (built !== architecture) {
-    throw new Error(`its release is for ${String(built)}, but this machine is ${architecture}`);
+    throw new Error(`the release is for ${String(built)}, but this machine is ${architecture}`);
   }
   if (oldestSafe !== undefined && !isSafe(manifest.version, oldestSafe)) {
     throw new Error(
-      `its release ${manifest.version} has known security vulnerabilities; install ${oldestSafe} ` +
+      `release ${manifest.version} has known security vulnerabilities; install ${oldestSafe} ` +
         "or newer",
     );
   }
@@ -104,11 +104,13 @@ function boardParts(
   board: string,
   hasSecureBoot: boolean,
 ): string[] {
-  if (hasSecureBoot) throw new Error("boards cannot boot with Secure Boot; turn it off in U-Boot");
+  if (hasSecureBoot) {
+    throw new Error("Secure Boot is not supported on this board; turn it off in U-Boot");
+  }
   if (!boards.includes(board)) {
-    const others = boards.length > 0 ? `, only on ${boards.join(", ")}` : "";
+    const others = boards.length > 0 ? ` (supported boards: ${boards.join(", ")})` : "";
     throw new Error(
-      `its release ${version} cannot run on the board ${board}${others}; use a release of the ` +
+      `release ${version} cannot run on the board ${board}${others}; use a release of the ` +
         "metal flavor, or check the talos.board kernel argument",
     );
   }
@@ -158,7 +160,7 @@ async function refuseUnsigned(
     else if (!isFile || !(signed.has(path) || path.startsWith(LICENCES))) {
       throw new Error(
         `it contains ${JSON.stringify(path)}, which is not signed; the image was changed ` +
-          "after it was built, check the registry and its mirrors",
+          "after it was built, so check the registry and its mirrors",
       );
     }
   }
@@ -185,7 +187,7 @@ export async function copyRelease(
     if (!isUnused(basename(path)) && await isFile(join(root, path))) paths.push(path);
   }
   const missing = layers.find((name) => !paths.some((path) => basename(path) === name));
-  if (missing !== undefined) throw new Error(`its release is incomplete: ${missing} is missing`);
+  if (missing !== undefined) throw new Error(`the release is incomplete: ${missing} is missing`);
   for (const path of paths) {
     const copy = join(target, path);
     await Deno.mkdir(dirname(copy), { recursive: true, mode: 0o700 });
@@ -245,7 +247,7 @@ async function verifySignature(
   } catch (cause) {
     if (!(cause instanceof ManifestError)) throw cause;
     throw new Error(
-      `its release is not trusted: ${cause.message}; this machine only accepts releases signed ` +
+      `the release is not trusted: ${cause.message}; this machine only accepts releases signed ` +
         `by the key with fingerprint ${await fingerprint(key)}; use an installer signed with ` +
         "that key, or rotate the key using an installer built with --previous-key",
       { cause },
@@ -267,17 +269,17 @@ async function checkPart(directory: string, part: Part, needed: boolean): Promis
   if (!await isFile(path)) {
     // The manifest also lists the contents of other files, such as the root filesystem.
     if (!needed) return;
-    throw new Error(`its release is incomplete: ${name} is missing`);
+    throw new Error(`the release is incomplete: ${name} is missing`);
   }
   using file = await Deno.open(path);
   const { size } = await file.stat();
   if (size !== sizeBytes) {
-    throw new Error(`its release is corrupt: ${name} is ${size} bytes, expected ${sizeBytes}`);
+    throw new Error(`the release is corrupt: ${name} is ${size} bytes, expected ${sizeBytes}`);
   }
   const hash = createHash("sha256");
   for await (const chunk of file.readable) hash.update(chunk);
   if (hash.digest("hex") !== sha256) {
-    throw new Error(`its release is corrupt: ${name} does not match its signed SHA-256`);
+    throw new Error(`the release is corrupt: ${name} does not match its signed SHA-256`);
   }
 }
 
@@ -289,11 +291,11 @@ async function missingReleaseFault(install: string, architecture: string): Promi
       if (isDirectory) others.push(name);
     }
   } catch {
-    return `it is not an installer: it has no ${INSTALLER.directory}`;
+    return `it is not an installer: it does not contain ${INSTALLER.directory}`;
   }
   return others.length === 0
-    ? `it is not an installer: it has no release in ${INSTALLER.directory}`
-    : `its release is for ${others.sort().join(", ")}, but this machine is ${architecture}`;
+    ? `it is not an installer: there is no release in ${INSTALLER.directory}`
+    : `the release is for ${others.sort().join(", ")}, but this machine is ${architecture}`;
 }
 
 async function readSmall(

@@ -92,12 +92,12 @@ Deno.test("verifyRelease() refuses a release without the board or its files", as
   await using image = await Image.make();
   const verify = (board: string) =>
     verifyRelease(image.root, { key: image.key, architecture: "amd64", board });
-  await assert.rejects(verify("rpi_4"), /its release v2 cannot run on the board rpi_4; /);
+  await assert.rejects(verify("rpi_4"), /release v2 cannot run on the board rpi_4; /);
   const files = ["amd64/grubaa64.efi", "amd64/rpi_4-start4.elf"];
   for (const name of files) await image.write(name, name);
   await image.sign({ boards: ["rpi_4"], parts: (names) => [...names, ...files] });
   await verify("rpi_4");
-  await assert.rejects(verify("rock64"), /on the board rock64, only on rpi_4; /);
+  await assert.rejects(verify("rock64"), /on the board rock64 \(supported boards: rpi_4\); /);
   for (const name of files.toReversed()) {
     await Deno.remove(image.path(name));
     await assert.rejects(verify("rpi_4"), RegExp(`${name.slice("amd64/".length)} is missing`));
@@ -117,22 +117,22 @@ const REFUSALS: readonly {
   {
     name: "an image without releases",
     corrupt: (image) => Deno.remove(join(image.root, "usr"), { recursive: true }),
-    message: /^it is not an installer: it has no \/usr\/install$/,
+    message: /^it is not an installer: it does not contain \/usr\/install$/,
   },
   {
     name: "a release of another architecture",
     corrupt: (image) => Deno.rename(image.path("amd64"), image.path("arm64")),
-    message: /^its release is for arm64, but this machine is amd64$/,
+    message: /^the release is for arm64, but this machine is amd64$/,
   },
   {
     name: "a manifest of another architecture",
     corrupt: (image) => image.sign({ arch: "arm64" }),
-    message: /^its release is for arm64, but this machine is amd64$/,
+    message: /^the release is for arm64, but this machine is amd64$/,
   },
   {
     name: "a release that is not signed",
     corrupt: (image) => Deno.remove(image.path("amd64/manifest.json.sig")),
-    message: /^its release is not signed: manifest\.json\.sig is missing$/,
+    message: /^the release is not signed: manifest\.json\.sig is missing$/,
   },
   {
     name: "a manifest that was changed after it was signed",
@@ -141,22 +141,22 @@ const REFUSALS: readonly {
       await image.write("amd64/manifest.json", text.replace("v2", "v3"));
     },
     message:
-      /^its release is not trusted: .*; this machine only accepts .* SHA-256 [0-9a-f]{64}; use /,
+      /^the release is not trusted: .*; this machine only accepts .* SHA-256 [0-9a-f]{64}; use /,
   },
   {
     name: "a boot program with one changed byte",
     corrupt: (image) => image.write("amd64/boot.efi", "bood"),
-    message: /^its release is corrupt: boot\.efi does not match its signed SHA-256$/,
+    message: /^the release is corrupt: boot\.efi does not match its signed SHA-256$/,
   },
   {
     name: "a truncated boot program",
     corrupt: (image) => image.write("amd64/boot.efi", "boo"),
-    message: /^its release is corrupt: boot\.efi is 3 bytes, expected 4$/,
+    message: /^the release is corrupt: boot\.efi is 3 bytes, expected 4$/,
   },
   {
     name: "an installer that was replaced",
     corrupt: (image) => image.write("installer.js", "Program"),
-    message: /^its release is corrupt: installer\.js does not match its signed SHA-256/,
+    message: /^the release is corrupt: installer\.js does not match its signed SHA-256/,
   },
   {
     name: "an installer that the signed manifest does not list",
@@ -166,7 +166,7 @@ const REFUSALS: readonly {
   {
     name: "a missing boot program",
     corrupt: (image) => Deno.remove(image.path("amd64/boot.efi")),
-    message: /^its release is incomplete: boot\.efi is missing$/,
+    message: /^the release is incomplete: boot\.efi is missing$/,
   },
   {
     name: "a symbolic link instead of a file",
@@ -174,7 +174,7 @@ const REFUSALS: readonly {
       await Deno.rename(image.path("installer.js"), image.path("other.js"));
       await Deno.symlink("other.js", image.path("installer.js"));
     },
-    message: /^its release is incomplete: installer\.js is missing$/,
+    message: /^the release is incomplete: installer\.js is missing$/,
   },
   {
     name: "a symbolic link instead of the release's directory",
@@ -182,7 +182,7 @@ const REFUSALS: readonly {
       await Deno.rename(image.path("amd64"), image.path("other"));
       await Deno.symlink("other", image.path("amd64"));
     },
-    message: /^its release is for other, but this machine is amd64$/,
+    message: /^the release is for other, but this machine is amd64$/,
   },
   {
     name: "a symbolic link at a mount point of the container",
@@ -244,7 +244,7 @@ Deno.test("verifyRelease() refuses releases that are older than oldestSafe, or h
   for (const version of ["v0.3.1", "v0.3.2-beta.1", "dev"]) {
     await image.sign({ version });
     await assert.rejects(verifyRelease(image.root, expectation), {
-      message: `its release ${version} has known security vulnerabilities; install v0.3.2 or newer`,
+      message: `release ${version} has known security vulnerabilities; install v0.3.2 or newer`,
     });
   }
 });
@@ -314,5 +314,5 @@ Deno.test("copyRelease() copies only the selected layers, and refuses a missing 
   const copied = files.map(({ name }) => name).filter((name) => name.startsWith("ext-"));
   assert.deepEqual(copied, ["ext-i915.raw"]);
   await Deno.remove(image.path("amd64/ext-i915.raw"));
-  await assert.rejects(copy, /its release is incomplete: ext-i915\.raw is missing/);
+  await assert.rejects(copy, /the release is incomplete: ext-i915\.raw is missing/);
 });

@@ -37,7 +37,7 @@ export function deleteNode(machine: Deleting, limitMs: number = RETRY_MS.reset):
         await deleteWithin(machine, limitMs, signal);
       } catch (error) {
         signal.throwIfAborted();
-        machine.log(`Cannot delete the node, continuing: ${messageOf(error)}`);
+        machine.log(`Cannot delete the Node object, continuing anyway: ${messageOf(error)}`);
       }
     },
   };
@@ -53,7 +53,7 @@ async function deleteWithin(machine: Deleting, limitMs: number, signal: AbortSig
     using own = await ownKube(machine);
     hasCredentials = true;
     await own.kube.delete(TYPES.nodes, { name: own.node }, { signal, timeoutMs: DELETE_MS });
-    machine.log(`node "${own.node}" is deleted`);
+    machine.log(`node "${own.node}" was deleted`);
   }, { pauseMs: (failures) => 250 * failures, limitMs, signal, isRetriable, onRetry });
 }
 

@@ -41,7 +41,9 @@ export function cordonAndDrainNode(machine: Machine, order: DrainOrder = {}): Ta
     name: "cordonAndDrainNode",
     async run(aborted) {
       const { host: { power }, log } = machine;
-      if (!await runsWorkload(machine, aborted)) return log("node not drained: it runs no pods");
+      if (!await runsWorkload(machine, aborted)) {
+        return log("skipping the drain: the node is not running any pods");
+      }
       const signal = AbortSignal.any([aborted, power.hurried]);
       try {
         await power.waitForPods(() => cordonAndDrain(machine, order, signal), "drain");
@@ -53,7 +55,7 @@ export function cordonAndDrainNode(machine: Machine, order: DrainOrder = {}): Ta
           ? order.isReboot
           : order.force || order.isReboot && !isRefused;
         if (continues) {
-          return log(`Cannot drain the node, continuing: ${messageOf(error)}`);
+          return log(`Cannot drain the node, continuing anyway: ${messageOf(error)}`);
         }
         if (isRefused) power.drainHold.refusedDrains++;
         if (!power.requested) await undoCordon(machine, aborted);

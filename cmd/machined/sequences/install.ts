@@ -53,7 +53,7 @@ export async function installSequence(machine: Machine): Promise<Sequence | unde
   if (!running || !wanted) return undefined;
   if (config.saved.available) return await extensionSequence(machine, wanted);
   if (!wanted.disk && !hasDiskSelector(wanted)) return undefined;
-  const skip = (fault: string) => void log(`${fault}; the machine keeps running from memory`);
+  const skip = (fault: string) => void log(`${fault}; the machine will keep running from memory`);
   const problem = invalidValue(running, "machine.systemDiskEncryption") ??
     await keyFault(running.config.machine, undefined, hostKeys(config.saved));
   if (problem) return skip(`Cannot install without the configured encryption: ${problem}`);
@@ -200,7 +200,7 @@ export async function retryUntilOnline<T>(
   signal: AbortSignal,
 ): Promise<T> {
   const logFault = logChanges(log);
-  const prefix = `network is not up yet, trying again for ${OFFLINE_MS / 60_000} minutes`;
+  const prefix = `network is not up yet, retrying for up to ${OFFLINE_MS / 60_000} minutes`;
   return await retry(attempt, {
     isRetriable: (error) => OFFLINE.test(messageOf(error)),
     onRetry: (error) => logFault(`${prefix}: ${messageOf(error)}`),
@@ -227,7 +227,9 @@ export function install(
     name: "install",
     async run(signal) {
       const wanted = config.running.value?.config.machine.install;
-      if (!wanted) throw new Error("Cannot install: the configuration has no machine.install");
+      if (!wanted) {
+        throw new Error("Cannot install: machine.install is missing from the configuration");
+      }
       await refuseUnsignedArguments(wanted);
       const image = wanted.image ?? IMAGES.installer;
       const verified = await retryUntilOnline(

@@ -79,7 +79,7 @@ export function leaveEtcd(machine: Machine): Task {
         log("this node has left the etcd cluster");
       } catch (error) {
         if (error instanceof LastMemberError) {
-          return log(`${error.message}; continuing, although this destroys the cluster`);
+          return log(`${error.message}; continuing even though this destroys the cluster`);
         }
         // etcd does not start any more after "talosctl etcd remove-member".
         const wasRemoved = error instanceof UnreachableError &&

@@ -54,7 +54,7 @@ Deno.test("leaveEtcd() continues if the local etcd is down and the member was al
 
 Deno.test("leaveEtcd() continues on the last member, and logs that this ends the cluster", async () => {
   const [line] = await run(async () => clientOf(Deno.hostname()));
-  assert.match(line!, /is its only member; continuing, although this destroys the cluster$/);
+  assert.match(line!, /is its only member; continuing even though this destroys the cluster$/);
 });
 
 Deno.test("leaveEtcd() releases the shared addresses before it calls etcd", async () => {

@@ -121,7 +121,7 @@ export function resetFault(
 ): string | undefined {
   if (labels.includes("EFI") && !PARTITIONS.every((label) => labels.includes(label))) {
     return "Cannot erase EFI alone: the machine would no longer boot from its disk; omit EFI, or " +
-      `${COPY_VAR} and list no partitions to erase the whole disk`;
+      `${COPY_VAR} and then omit the partition list to erase the whole disk`;
   }
   const usesUuid = config?.machine.systemDiskEncryption?.ephemeral?.keys.some((key) => key.nodeID);
   const staysConfigured = labels.includes("EPHEMERAL") && !labels.includes("STATE");

@@ -90,7 +90,7 @@ export async function fetchInstaller(
   await installer.forget();
   throw precondition(
     `Cannot upgrade: machine.install.image is ${found.version}, older than the running ` +
-      `${version}; set the image with --image`,
+      `${version}; use --image to specify a different image`,
   );
 }
 
@@ -107,7 +107,7 @@ export async function startUpgrade(deps: UpgradeDeps, request: UpgradeRequest): 
   const release = () => lock?.release();
   try {
     const waitMs = Math.max(MIN_LOCK_WAIT_MS, (timeoutMs() ?? LOCK_WAIT_MS) - RESPONSE_MS);
-    if (force) deps.log("upgrade is forced: skipping the etcd health check and the upgrade lock");
+    if (force) deps.log("forced upgrade: skipping the etcd health check and the upgrade lock");
     else lock = await refusing(() => deps.acquireUpgradeLock({ preserve, signal, waitMs }));
     const measured = await deps.healthyParts(signal);
     const healthyParts = request.skipWorkloadCheck
@@ -121,7 +121,7 @@ export async function startUpgrade(deps: UpgradeDeps, request: UpgradeRequest): 
       // With the time, clients can tell this attempt from an earlier one with the same cause.
       await record(
         `canceled at ${new Date().toISOString()}: ${messageOf(error.cause)}; ` +
-          "'talosctl upgrade --force' ignores PodDisruptionBudgets",
+          "use 'talosctl upgrade --force' to ignore PodDisruptionBudgets",
       );
       await deps.releases.reportFailedUpgrade?.();
       await deps.installer.forget();
@@ -189,7 +189,7 @@ async function acquireLockAgain(
   { preserve, signal }: { readonly preserve: boolean; readonly signal: AbortSignal },
 ): Promise<UpgradeLock | undefined> {
   const endMs = performance.now() + LOCK_AGAIN_MS;
-  log("the upgrade lock was lost: waiting for it again");
+  log("lost the upgrade lock; waiting to reacquire it");
   return await retry(
     () => acquireUpgradeLock({ preserve, signal, waitMs: endMs - performance.now() }),
     {

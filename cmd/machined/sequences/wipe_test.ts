@@ -66,7 +66,7 @@ Deno.test("boardDevices() returns all partitions of the system disk except EFI",
 Deno.test("resetFault() refuses to erase EFI unless all partitions are erased", () => {
   assert.match(
     resetFault(["EFI"], undefined) ?? "",
-    /omit EFI, or copy .* list no partitions/,
+    /omit EFI, or copy .* omit the partition list/,
   );
   assert.match(resetFault(["EFI", "STATE", "EPHEMERAL"], undefined) ?? "", /would no longer boot/);
   assert.equal(resetFault(["EFI", "BOOT", "META", "STATE", "EPHEMERAL"], undefined), undefined);

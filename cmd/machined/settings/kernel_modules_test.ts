@@ -38,7 +38,7 @@ Deno.test("modulesSetting() loads modules with parameters, and reports failures"
     ]);
     assert.match(
       problems.map(({ detail }) => detail).join(),
-      /does not include it.*parameter fixed/,
+      /does not include the module.*parameter fixed/,
     );
   }
   assert.deepEqual([...loaded], [["nvme", ""], ["dm_mod", ""], ["dm_crypt", "a=1 b=2"]]);
