@@ -112,7 +112,7 @@ function toNodes(call: NodesCall, names: readonly string[], options: ProxyOption
   }
   if (names.length > 1 && headers[":path"] === "/machine.MachineService/Bootstrap") {
     const message =
-      "Cannot bootstrap several nodes: each would start its own cluster; specify only one node";
+      "Cannot bootstrap multiple nodes: each would start its own cluster; specify only one node";
     return answerStatus(stream, { code: Code.InvalidArgument, message });
   }
   fanOut(stream, {
@@ -207,7 +207,7 @@ export function nodeAddress(name: string, defaultPort: number): NodeAddress {
   const host = match?.[1] ?? match?.[2];
   const port = match?.[3] === undefined ? defaultPort : Number(match[3]);
   if (!host || port < 1 || port > 65535 || (match?.[1] !== undefined && !net.isIPv6(host))) {
-    throw new SyntaxError(`Cannot read node address: "${name.slice(0, 100)}"`);
+    throw new SyntaxError(`Invalid node address: "${name.slice(0, 100)}"`);
   }
   return { name, host, port };
 }

@@ -33,7 +33,7 @@ function dialTimed(socket: string): Dial {
   const dial = dialUnix(socket);
   return (ms) =>
     dial(ms).catch((cause) => {
-      const hint = "it does not run in containers or when machine.time.disabled is set";
+      const hint = "timed does not run in containers or when machine.time.disabled is set";
       throw new Error(`${messageOf(cause)}; ${hint}`, { cause });
     });
 }

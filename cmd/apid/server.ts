@@ -177,7 +177,7 @@ export async function startMaintenance(options: MaintenanceOptions): Promise<Api
       if (!METHODS.get(path)?.maintenance || "code" in channel) {
         return answerStatus(stream, {
           code: Code.Unimplemented,
-          message: `Cannot call ${path.slice(1)}: this node is in maintenance mode, ` +
+          message: `Cannot call ${path.slice(1)}: this node is in maintenance mode; ` +
             "apply a configuration first",
         });
       }

@@ -363,7 +363,7 @@ export class Manager {
 function kubeFault({ version }: NodeRecord, facts: MemberFacts | undefined): string | undefined {
   if (!facts) return "the node is not registered in Kubernetes";
   if (facts.version !== version) {
-    return `its kubelet still reports ${facts.version || "no release"}`;
+    return `the kubelet still reports ${facts.version || "an unknown release"}`;
   }
   if (!facts.ready) return "the node is not Ready";
   return facts.schedulable ? undefined : "the node is cordoned";

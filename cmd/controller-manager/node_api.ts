@@ -199,7 +199,7 @@ async function withApiErrors<T>(call: () => Promise<T>): Promise<T> {
 
 /** Removes the status code and varying numbers, so that the same error always has the same text. */
 function apiError(error: unknown): Error {
-  const text = ConnectError.from(error).rawMessage.replace(/ within [\d.]+ ms/, " in time");
+  const text = ConnectError.from(error).rawMessage.replace(/ within \d[\d.hm]* ?m?s/, " in time");
   return new Error(text, { cause: error });
 }
 
@@ -232,7 +232,10 @@ export class UpgradeCalls {
   answerTo(record: NodeRecord): Answer | undefined {
     const call = this.#calls.get(keyOf(record));
     if (!call) {
-      return { kind: "unclear", message: "requested before the controller manager restarted" };
+      return {
+        kind: "unclear",
+        message: "the upgrade was requested before the controller manager restarted",
+      };
     }
     const { answer, answeredMs } = call;
     const early = this.clock.monotonic() - answeredMs < RETRY_MS;

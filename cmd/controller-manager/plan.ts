@@ -97,7 +97,7 @@ export function plan(situation: PlanInput): Plan {
   );
   if (contested.length > 0) {
     return busy ??
-      none("Contested", `nodes are also selected by other pools: ${contested.join(", ")}`);
+      none("Contested", `some nodes are also selected by other pools: ${contested.join(", ")}`);
   }
   if (target === undefined) {
     return busy ?? none("Unresolved", "the desired release is not known yet");
@@ -109,17 +109,17 @@ export function plan(situation: PlanInput): Plan {
     return busy ??
       (members.length === 0
         ? none("Empty", "no nodes in the pool")
-        : none("UpToDate", `all nodes run ${target}`));
+        : none("UpToDate", `all nodes are running ${target}`));
   }
   const foreign = due.filter(({ version }) => version === "");
   if (foreign.length > 0) {
-    return busy ?? none("NotTalos", `nodes do not report a Talos release: ${names(foreign)}`);
+    return busy ?? none("NotTalos", `these nodes do not report a Talos release: ${names(foreign)}`);
   }
   if (spec.paused) return busy ?? none("Paused", `${due.length} nodes pending`);
   const opens = nextOpening(spec.window, now);
   if (opens !== now) {
     const when = opens === undefined ? "never" : formatTime(opens);
-    return busy ?? none("OutsideWindow", `${due.length} nodes pending, the window opens ${when}`);
+    return busy ?? none("OutsideWindow", `${due.length} nodes pending; the window opens ${when}`);
   }
   return choose(due, running, busy, situation);
 }

@@ -52,7 +52,7 @@ export function startRecord(
     return {
       ...record,
       phase: "Upgraded",
-      message: `already runs ${version}`,
+      message: `already running ${version}`,
       deadline: formatTime(now),
       requests: 0,
       finishedAt: formatTime(now),
@@ -110,7 +110,7 @@ function requested(record: NodeRecord, observation: Observation, options: StepOp
 
 function upgrading(record: NodeRecord, observation: Observation, options: StepOptions): NodeRecord {
   const { snapshot, fault } = observation;
-  if (!snapshot) return { ...record, message: `does not respond: ${fault}` };
+  if (!snapshot) return { ...record, message: `the node is not responding: ${fault}` };
   const { kind, text } = upgradeProgress(record.before ?? snapshot, snapshot, false);
   if (kind === "waiting") return { ...record, message: text };
   if (kind === "failed") {
@@ -121,9 +121,8 @@ function upgrading(record: NodeRecord, observation: Observation, options: StepOp
     return failed(record, reason, text, options.now);
   }
   if (snapshot.version !== record.version) {
-    const message =
-      `runs ${snapshot.version} instead of ${record.version}: ${record.image} contains a ` +
-      "different release";
+    const message = `the node is running ${snapshot.version} instead of ${record.version}: ` +
+      `${record.image} contains a different release`;
     return failed(record, "WrongVersion", message, options.now);
   }
   return settling({ ...record, phase: "Settling" }, observation, options);
@@ -132,7 +131,7 @@ function upgrading(record: NodeRecord, observation: Observation, options: StepOp
 function settling(record: NodeRecord, observation: Observation, options: StepOptions): NodeRecord {
   const { healthySince, ...unsettled } = record;
   if (!observation.snapshot) {
-    return { ...unsettled, message: `does not respond: ${observation.fault}` };
+    return { ...unsettled, message: `the node is not responding: ${observation.fault}` };
   }
   if (observation.snapshot.version !== record.version) {
     const message = observation.snapshot.message ||
@@ -144,9 +143,9 @@ function settling(record: NodeRecord, observation: Observation, options: StepOpt
   const isPast = healthySince !== undefined && Date.parse(healthySince) <= options.now;
   const since = isPast ? healthySince : formatTime(options.now);
   if (options.now - Date.parse(since) >= options.settleMs) {
-    return finished(unsettled, "Upgraded", `runs ${record.version}`, options.now);
+    return finished(unsettled, "Upgraded", `running ${record.version}`, options.now);
   }
-  return { ...record, healthySince: since, message: "healthy, waiting for it to settle" };
+  return { ...record, healthySince: since, message: "healthy; waiting for the node to settle" };
 }
 
 function overdue(

@@ -53,12 +53,12 @@ Deno.test("step() tracks a node across its reboot until it has been healthy for 
   assert.deepEqual(phases, [
     "Upgrading: Upgrade accepted",
     "Upgrading: v1.0.0 in slot A is still running",
-    "Upgrading: does not respond: no route to host",
+    "Upgrading: the node is not responding: no route to host",
     "Upgrading: v2.0.0 in slot B is on trial",
     "Settling: not Ready",
-    "Settling: healthy, waiting for it to settle",
-    "Upgraded: runs v2.0.0",
-    "Upgraded: runs v2.0.0",
+    "Settling: healthy; waiting for the node to settle",
+    "Upgraded: running v2.0.0",
+    "Upgraded: running v2.0.0",
   ]);
   assert.equal(record.finishedAt, "2026-01-05T12:07:00Z");
 });
@@ -87,7 +87,7 @@ for (
       ...["boots another release", [{ answer: ACCEPTED }, {
         snapshot: { ...AFTER, version: "v1.9.0" },
       }]],
-      ...["WrongVersion", /runs v1.9.0 instead of v2.0.0/],
+      ...["WrongVersion", /running v1.9.0 instead of v2.0.0/],
     ],
     [
       ...["rolls back while it settles", [{ answer: ACCEPTED }, {
@@ -173,7 +173,7 @@ Deno.test("startRecord() requests nothing from a node that runs the release", ()
     spec: SPEC,
     now: START,
   });
-  assert.deepEqual([record.phase, record.message], ["Upgraded", "already runs v1.0.0"]);
+  assert.deepEqual([record.phase, record.message], ["Upgraded", "already running v1.0.0"]);
 });
 
 Deno.test("step() finishes once for any observations, and only succeeds with the new release", () => {

@@ -121,7 +121,11 @@ export function eventsBetween(
     if (old?.phase === record.phase) return [];
     const { name, version, phase, image } = record;
     if (phase === "Upgraded") {
-      return [{ type: "Normal", reason: "NodeUpgraded", message: `${name} runs ${version}` }];
+      return [{
+        type: "Normal",
+        reason: "NodeUpgraded",
+        message: `${name} is now running ${version}`,
+      }];
     }
     if (phase === "Failed") {
       const line = logLine(name);

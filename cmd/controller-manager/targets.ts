@@ -57,7 +57,8 @@ export class Targets {
     const tag = newestTag(channel, tags);
     if (tag !== undefined) return tag;
     throw new Error(
-      `Cannot resolve channel "${channel}": none of the ${tags.length} tags of "${repository}" is a release` +
+      `Cannot resolve channel "${channel}": none of the ${tags.length} tags in ` +
+        `"${repository}" is a release` +
         (channel === "stable" ? ' (use channel "latest" to include prereleases)' : ""),
     );
   }
@@ -126,7 +127,7 @@ export async function listTags(
       }
       const text = await readBounded(answer);
       if (!answer.ok) {
-        throw new Error(`the registry returned ${answer.status} ${text.trim().slice(0, 200)}`);
+        throw new Error(`the registry returned HTTP ${answer.status} ${text.trim().slice(0, 200)}`);
       }
       tags.push(...tagsOf(text));
       url = nextPage(answer.headers.get("link"), url, endpoint);
@@ -166,17 +167,17 @@ async function anonymousLogin(
     throw new Error("the registry does not support anonymous tokens");
   }
   const url = new URL(realm);
-  if (url.protocol !== "https:") throw new Error(`its token server "${realm}" does not use https`);
+  if (url.protocol !== "https:") throw new Error(`the token server "${realm}" does not use https`);
   for (const name of ["service", "scope"]) {
     const value = parts.get(name);
     if (value !== undefined) url.searchParams.set(name, value);
   }
   const answer = await get(url);
   const text = await readBounded(answer);
-  if (!answer.ok) throw new Error(`${url.origin} refused to issue a token: ${answer.status}`);
+  if (!answer.ok) throw new Error(`${url.origin} refused to issue a token (HTTP ${answer.status})`);
   const { token, access_token: other } = JSON.parse(text) as Record<string, unknown>;
   const found = token ?? other;
-  if (typeof found !== "string") throw new Error(`${url.origin} sent no token`);
+  if (typeof found !== "string") throw new Error(`${url.origin} did not return a token`);
   return `Bearer ${found}`;
 }
 

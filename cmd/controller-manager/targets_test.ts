@@ -82,7 +82,7 @@ Deno.test("Targets reports a channel without a release", async () => {
   assert.equal(version, undefined);
   assert.match(
     fault ?? "",
-    /^Cannot resolve channel "stable": none of the 2 tags of "talos\.invalid\/installer" is a/,
+    /^Cannot resolve channel "stable": none of the 2 tags in "talos\.invalid\/installer" is a/,
   );
 });
 
@@ -160,7 +160,7 @@ for (
   const [what, answer, want] of [
     [
       ...["has no such repository", () => new Response("NAME_UNKNOWN", { status: 404 })],
-      /tags of "ghcr\.io\/a\/installer" at https:\/\/127.*: the registry returned 404 NAME_UNK/,
+      /tags of "ghcr\.io\/a\/installer" at https:\/\/127.*: the registry returned HTTP 404 NAME/,
     ],
     [
       "requires a password",

@@ -132,7 +132,7 @@ Deno.test("resourceControllers() logs an error for a missing secret, and continu
   await until(it.runtime.state, MachineType, MACHINE_TYPE, timeout, (t) => t === "controlplane");
   await until(it.runtime.state, EtcdSecrets, ETCD_SECRETS, timeout);
   const log = new TextDecoder().decode(it.logs.tail(CONTROLLER_LOG));
-  assert.match(log, /secrets\.RootController: failed, retrying in \d+ ms: missing cluster\.aggre/);
+  assert.match(log, /secrets\.RootController: failed, retrying in \S+s: missing cluster\.aggre/);
   it.config.accept(text, () => {});
   await until(it.runtime.state, KubernetesSecrets, K8S_CERTS, timeout);
 });

@@ -39,7 +39,7 @@ export class AccessControl {
   refusal(peer: string, token: string | undefined): Status | undefined {
     if (token === undefined || !sameToken(token, this.deps.token())) {
       // Counts wrong tokens only: nodes with the right one may share the address or network.
-      if (!this.#guesses.take(networkOf(peer))) return tooMany("wrong tokens from this address");
+      if (!this.#guesses.take(networkOf(peer))) return tooMany("invalid tokens from this address");
       return {
         code: Code.Unauthenticated,
         message: token === undefined
@@ -57,7 +57,7 @@ export class AccessControl {
 function tooMany(what: string): Status {
   return {
     code: Code.ResourceExhausted,
-    message: `Cannot accept call: too many ${what}, try again in a minute`,
+    message: `Cannot accept call: too many ${what}; try again in a minute`,
   };
 }
 

@@ -88,14 +88,14 @@ function grantOf(requested: Pick<CsrInfo, "subject" | "sans">, reserved: Reserve
   const [organization] = requested.subject.organization ?? [];
   if (organization !== undefined) {
     throw new ConnectError(
-      "Cannot sign request: node certificates cannot have an organization, but it asks for " +
-        `"${shown(organization)}"`,
+      "Cannot sign request: node certificates cannot have an organization, but the request " +
+        `specifies "${shown(organization)}"`,
       Code.PermissionDenied,
     );
   }
   const count = requested.sans.ips.length + requested.sans.dns.length;
   if (count === 0 || count > MAX_NAMES) {
-    throw invalid(`it has ${count} names, but must have between 1 and ${MAX_NAMES}`);
+    throw invalid(`expected between 1 and ${MAX_NAMES} names, got ${count}`);
   }
   const wildcard = requested.sans.dns.find((name) => name.includes("*"));
   if (wildcard !== undefined) throw invalid(`the wildcard "${shown(wildcard)}" is not allowed`);
@@ -108,7 +108,7 @@ function grantOf(requested: Pick<CsrInfo, "subject" | "sans">, reserved: Reserve
   const names = [...granted.dns, ...granted.ips];
   if (names.length === 0) {
     throw new ConnectError(
-      "Cannot sign request: all of its names are reserved for control plane nodes and Services",
+      "Cannot sign request: all requested names are reserved for control plane nodes and Services",
       Code.PermissionDenied,
     );
   }
@@ -198,7 +198,7 @@ export class PkiFiles {
     const isNew = files.every(({ name }) => !file.endsWith(`/${name}`));
     if (files.length >= MAX_FILES && isNew) {
       throw new ConnectError(
-        `Cannot write "${path}": the limit of ${MAX_FILES} files is reached`,
+        `Cannot write "${path}": the limit of ${MAX_FILES} files has been reached`,
         Code.ResourceExhausted,
       );
     }
@@ -227,15 +227,15 @@ export class PkiFiles {
 }
 
 function contentFault(data: Uint8Array): string | undefined {
-  if (data.length > MAX_FILE_BYTES) return `it is larger than ${MAX_FILE_BYTES} bytes`;
+  if (data.length > MAX_FILE_BYTES) return `the file is larger than ${MAX_FILE_BYTES / 1024} KiB`;
   try {
     const blocks = decodePem(new TextDecoder("utf-8", { fatal: true }).decode(data));
     const secret = blocks.find(({ label }) => !PUBLIC.has(label));
-    if (blocks.length === 0) return "it is not PEM";
+    if (blocks.length === 0) return "the file is not PEM-encoded";
     return secret === undefined
       ? undefined
-      : "it contains something other than certificates and public keys";
+      : "the file contains something other than certificates and public keys";
   } catch {
-    return "it is not PEM";
+    return "the file is not PEM-encoded";
   }
 }

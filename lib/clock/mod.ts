@@ -99,7 +99,7 @@ function partsOf(ms: number): number {
 export function cancellableTimeout(ms: number): Disposable & { readonly signal: AbortSignal } {
   const late = new AbortController();
   const timer = setTimeout(() => {
-    late.abort(new DOMException("The operation was aborted due to timeout", "TimeoutError"));
+    late.abort(new DOMException("the operation timed out", "TimeoutError"));
   }, ms);
   return { signal: late.signal, [Symbol.dispose]: () => clearTimeout(timer) };
 }

@@ -1,4 +1,5 @@
 import { aborted, type Clock } from "$lib/clock/mod.ts";
+import { formatDuration } from "$lib/text/mod.ts";
 import {
   checkFinalizer,
   checkRead,
@@ -134,7 +135,7 @@ export class Run implements ControllerRuntime {
     while (this.#pass && !this.signal.aborted) {
       const leftMs = this.#passStartedMs + passLimitMs - clock.monotonic();
       if (leftMs <= 0) {
-        const fault = `the pass took longer than ${passLimitMs} ms`;
+        const fault = `the pass took longer than ${formatDuration(passLimitMs)}`;
         this.#stuck.reject(new Error(`Cannot reconcile: ${fault}`));
         break;
       }

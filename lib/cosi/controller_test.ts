@@ -67,7 +67,7 @@ Deno.test("Controller that throws keeps its outputs, is retried and then continu
   assert.ok(await world.find(Out, "first"), "a failed pass drops nothing");
   await world.until(Out, "first", (spec) => spec === undefined);
   assert.equal(world.lines.length, 3);
-  assert.match(world.lines[0]!, /^test\.Controller: failed, retrying in \d+ ms: Cannot do it: not/);
+  assert.match(world.lines[0]!, /^test\.Controller: failed, retrying in \S+s: Cannot do it: not/);
   assert.equal(world.engine.failures("test.Controller"), 0);
   assert.equal(world.engine.errors().size, 0);
 });
@@ -153,7 +153,7 @@ Deno.test("Controller that wakes itself continuously is slowed down and blocks n
     fastestMs = Math.min(fastestMs, performance.now() - before);
   }
   assert.ok(fastestMs < 200, `${fastestMs} ms`);
-  await waitFor(() => world.lines.includes("test.Spinner: running too often, throttling it"));
+  await waitFor(() => world.lines.includes("test.Spinner: running too often; throttling"));
 });
 
 Deno.test("Controller that hangs cannot write after its pass was abandoned", async () => {

@@ -1,5 +1,5 @@
 import { aborted, Backoff, type BackoffOptions, type Clock, systemClock } from "$lib/clock/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
+import { formatDuration, messageOf } from "$lib/text/mod.ts";
 import { Run } from "./_reconcile.ts";
 import { type Controller, Dependencies, type DependencyEdge } from "./controller.ts";
 import { type PaceLimits, PassTrigger } from "./pace.ts";
@@ -135,7 +135,7 @@ class Runner {
 
   constructor(readonly controller: Controller, readonly deps: RunnerDeps) {
     this.#backoff = new Backoff(deps.backoff);
-    const onThrottle = () => this.#log("running too often, throttling it");
+    const onThrottle = () => this.#log("running too often; throttling");
     this.#trigger = new PassTrigger({ clock: deps.clock, pace: deps.pace, onThrottle });
   }
 
@@ -183,7 +183,7 @@ class Runner {
         const waitMs = this.#backoff.next();
         this.error = error;
         this.deps.onErrors();
-        this.#log(`failed, retrying in ${Math.round(waitMs)} ms: ${messageOf(error)}`);
+        this.#log(`failed, retrying in ${formatDuration(Math.round(waitMs))}: ${messageOf(error)}`);
         const ended = run.ended.finally(() => this.#hanging.delete(ended));
         this.#hanging.add(ended);
         await this.deps.clock.sleep(waitMs, signal);

@@ -41,7 +41,7 @@ export function checkDatabase(file: File, size: number): { revision: bigint } | 
       buckets.set(key.toString(), last);
     }
     const missing = BUCKETS.find((name) => !buckets.has(name));
-    if (missing) throw new Damage(`it has no bucket "${missing}"`);
+    if (missing) throw new Damage(`bucket "${missing}" is missing`);
     return { revision: buckets.get("key")?.readBigUint64BE() ?? 1n };
   } catch (error) {
     if (error instanceof Damage) return { fault: error.message };
@@ -134,10 +134,10 @@ class Database {
     this.#pageSize = first?.readUint32LE(META.pageSize) ?? 4096;
     const [meta] = [first, this.#meta(this.#pageSize)].filter((one) => one !== undefined)
       .toSorted((a, b) => numberAt(b, META.id) - numberAt(a, META.id));
-    if (!meta) throw new Damage("it is not an etcd database");
+    if (!meta) throw new Damage("the file is not an etcd database");
     const pages = numberAt(meta, META.pages);
     if (pages * this.#pageSize > size) {
-      throw new Damage(`it is truncated after ${size} of ${pages * this.#pageSize} bytes`);
+      throw new Damage(`the file is truncated after ${size} of ${pages * this.#pageSize} bytes`);
     }
     this.root = numberAt(meta, META.root);
     this.#used = new Uint8Array(pages).fill(1, 0, 2);
@@ -153,7 +153,7 @@ class Database {
     for (const { key, value, isBucket } of this.entries(this.root)) {
       if (isBucket && key.toString() === name) return value;
     }
-    throw new Damage(`it has no bucket "${name}"`);
+    throw new Damage(`bucket "${name}" is missing`);
   }
 
   /** Yields the entries of a bucket. A small bucket has its only page inside its value. */
@@ -191,7 +191,7 @@ class Database {
     const page = this.#read(id * this.#pageSize, this.#pageSize);
     const end = id + 1 + page.readUint32LE(12);
     if (numberAt(page, 0) !== id || end > this.#used.length) {
-      throw new Damage(`page ${id} has a wrong header`);
+      throw new Damage(`page ${id} has an invalid header`);
     }
     if (this.#used.subarray(id, end).includes(1)) throw new Damage(`page ${id} is used twice`);
     this.#used.fill(1, id, end);

@@ -35,8 +35,8 @@ testsWith("etcd")("the files of etcd are read, and their damage is found", async
   }
   assert.deepEqual(check(await Deno.readFile(`${cluster.directory}/a/member/snap/db`)), intact);
 
-  assert.match(faultOf(full.subarray(0, 20 * PAGE)), /^it is truncated after 81920 of/);
-  assert.match(faultOf(full.slice().fill(0, 2 * PAGE)), /wrong header/);
+  assert.match(faultOf(full.subarray(0, 20 * PAGE)), /^the file is truncated after 81920 of/);
+  assert.match(faultOf(full.slice().fill(0, 2 * PAGE)), /invalid header/);
   assert.match(faultOf(new TextEncoder().encode("machine: {}")), /not an etcd database/);
   // A copy that began before the writes, and ended after them.
   const torn = full.slice();

@@ -202,9 +202,9 @@ export async function forfeitLeadership(
   const next = await Promise.any(others.map(async (member) => {
     using client = await at(member.clientUrls);
     if (await isRunning(client, { ...call, id: member.id })) return member;
-    throw new Error(`"${member.name}" does not respond`);
+    throw new Error(`"${member.name}" is not responding`);
   })).catch((cause) => {
-    throw new Error("Cannot forfeit leadership: no other voting member responds", { cause });
+    throw new Error("Cannot forfeit leadership: no other voting member is responding", { cause });
   });
   await etcd.call("maintenance/transfer-leadership", { targetID: next.id }, call);
   return next.name;

@@ -34,8 +34,8 @@ export class SnapshotCheck {
 
   /** Returns why the snapshot is invalid, or undefined if it is valid. */
   fault(): string | undefined {
-    if (this.size === 0) return "the node sent nothing";
+    if (this.size === 0) return "the node did not send any data";
     if (this.#hash.digest().equals(this.#tail)) return undefined;
-    return "its checksum is wrong; take a new snapshot";
+    return "checksum mismatch; take a new snapshot";
   }
 }

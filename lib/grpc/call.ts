@@ -183,7 +183,10 @@ export function closedStatus(stream: Http2Stream, server: string): Status {
     return { code: Code.Unavailable, message: `Cannot call ${server}: the connection was lost` };
   }
   if (stream.errorCode !== undefined) return statusOfReset(stream.errorCode, server);
-  return { code: Code.Internal, message: `Cannot call ${server}: it sent no status` };
+  return {
+    code: Code.Internal,
+    message: `Cannot call ${server}: the server did not return a status`,
+  };
 }
 
 /** Returns the status of a call whose target cannot be reached. */
@@ -193,7 +196,7 @@ export function unreachable(server: string, error: unknown): Status {
 
 const compressedReply: Status = {
   code: Code.Internal,
-  message: "Cannot read reply: it is compressed, which was not requested",
+  message: "Cannot read reply: it is compressed, but compression was not requested",
 };
 
 function aborted(reason: unknown): ConnectError {

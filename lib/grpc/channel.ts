@@ -5,6 +5,7 @@ import { setInterval } from "node:timers";
 import * as tls from "node:tls";
 import { hostAndPort } from "$lib/codec/ip.ts";
 import { Http2Session, type Http2Stream, type OutgoingFields } from "$lib/http2/mod.ts";
+import { formatDuration } from "$lib/text/mod.ts";
 import { keyFingerprint } from "./certificate.ts";
 
 /** Opens a connection. Rejects when that takes longer than `ms` milliseconds. */
@@ -222,11 +223,11 @@ export function dialTls({ host, port, address, identity, pin }: TlsTarget): Dial
 
 function pinFault(socket: tls.TLSSocket, pin: string): string | undefined {
   const { raw } = socket.getPeerCertificate(false);
-  if (!raw) return "the server sent no certificate";
+  if (!raw) return "the server did not present a certificate";
   const seen = keyFingerprint(raw);
   return seen === pin
     ? undefined
-    : `the server's key has the fingerprint ${seen}, not the pinned one`;
+    : `the server's key fingerprint ${seen} does not match the pinned fingerprint`;
 }
 
 /**
@@ -261,7 +262,7 @@ function whenReady<T extends Duplex>(
       resolve(socket);
     };
     const timer = setTimeout(
-      () => failed(new Error(`no connection to ${where} within ${ms} ms`)),
+      () => failed(new Error(`could not connect to ${where} within ${formatDuration(ms)}`)),
       leftMs,
     );
     socket.once("error", failed);

@@ -3,6 +3,7 @@ import * as net from "node:net";
 import { setImmediate } from "node:timers";
 import type * as tls from "node:tls";
 import { ERROR_CODE, type HeaderFields, Http2Session, type Http2Stream } from "$lib/http2/mod.ts";
+import { formatDuration } from "$lib/text/mod.ts";
 import { limitTlsInput } from "./tls_input.ts";
 
 /** Handles a request. Called when its headers have arrived, before any of its body is read. */
@@ -346,7 +347,7 @@ export class Connections {
     const [largest = []] = networks.sort((a, b) => sizeOf(b) - sizeOf(a));
     const [victim] = largest.toSorted((a, b) => b.waitingBytes - a.waitingBytes);
     if (!victim) return;
-    this.#drop(victim, "the client reads too slowly, or sends too much");
+    this.#drop(victim, "the client is reading too slowly or sending too much data");
     // Frees the waiting bytes now, because the socket closes later.
     victim.session?.destroy();
   }
@@ -367,7 +368,7 @@ export class Connections {
       // An incomplete header block does not count as a call.
       const waitsSince = mustCall ? since : session?.blockSince ?? now;
       if (now - waitsSince > firstCallMs) {
-        this.#drop(connection, `no call within ${firstCallMs} ms`);
+        this.#drop(connection, `no call received within ${formatDuration(firstCallMs)}`);
       } else if (now - connection.activeAt > idleMs) session?.close();
     }
   }

@@ -153,7 +153,7 @@ Deno.test("serveStreams() counts an unfinished header block towards waitingBytes
   await until("dropped", () => reasons.length > 0);
   socket.destroy();
   await server.close();
-  assert.deepEqual(reasons, ["the client reads too slowly, or sends too much"]);
+  assert.deepEqual(reasons, ["the client is reading too slowly or sending too much data"]);
 });
 
 Deno.test("serveStreams() reports a failed handshake, but not a test of its port", async () => {

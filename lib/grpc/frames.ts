@@ -188,7 +188,7 @@ export function inflate(
             `Cannot accept message: it exceeds ${limitBytes} bytes when decompressed`,
             Code.ResourceExhausted,
           )
-          : new ConnectError("Cannot read request: it is not gzip", Code.Internal),
+          : new ConnectError("Cannot read request: invalid gzip data", Code.Internal),
       );
     });
   });

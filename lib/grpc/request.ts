@@ -6,6 +6,7 @@ import { Code } from "@connectrpc/connect";
 import type { Socket } from "node:net";
 import { METHODS } from "$lib/access/mod.ts";
 import type { HeaderFields, Http2Stream } from "$lib/http2/mod.ts";
+import { formatDuration } from "$lib/text/mod.ts";
 import { networkOf } from "./connections.ts";
 import { answerHttp, answerStatus, type Status } from "./status.ts";
 
@@ -303,7 +304,9 @@ export class CallRegistry {
       if (call.waitingSince === undefined || call.waitingSince > before) continue;
       call.fail({
         code: Code.DeadlineExceeded,
-        message: `Cannot read request: no data arrived for ${this.#limits.stallMs} ms`,
+        message: `Cannot read request: no data received for ${
+          formatDuration(this.#limits.stallMs)
+        }`,
       });
     }
   }
@@ -329,6 +332,6 @@ function socketOf({ stream }: Pick<OpenCall, "stream">): Socket {
 export function deadlineExceeded(ms: number | undefined): Status {
   return {
     code: Code.DeadlineExceeded,
-    message: `Cannot finish call: its deadline of ${ms} ms was exceeded`,
+    message: `Cannot finish call: the deadline of ${formatDuration(Math.ceil(ms))} was exceeded`,
   };
 }

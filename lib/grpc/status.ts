@@ -83,9 +83,15 @@ export function readStatus(trailers: Readonly<Record<string, unknown>>): Status 
 export function statusOfReset(rstCode: number, server: string): Status {
   switch (rstCode) {
     case ERROR_CODE.REFUSED_STREAM:
-      return { code: Code.Unavailable, message: `Cannot call ${server}: it refused the stream` };
+      return {
+        code: Code.Unavailable,
+        message: `Cannot call ${server}: the server refused the stream`,
+      };
     case ERROR_CODE.CANCEL:
-      return { code: Code.Canceled, message: `Cannot call ${server}: it canceled the stream` };
+      return {
+        code: Code.Canceled,
+        message: `Cannot call ${server}: the server canceled the stream`,
+      };
     case ERROR_CODE.ENHANCE_YOUR_CALM:
       return {
         code: Code.ResourceExhausted,
@@ -96,14 +102,15 @@ export function statusOfReset(rstCode: number, server: string): Status {
     default:
       return {
         code: Code.Internal,
-        message: `Cannot call ${server}: stream reset with ${rstCode}`,
+        message: `Cannot call ${server}: the stream was reset with code ${rstCode}`,
       };
   }
 }
 
 /** Returns the gRPC status of an HTTP response without gRPC, by the table in its specification. */
 export function statusOfHttp(httpStatus: number, server: string): Status {
-  const message = `Cannot call ${server}: it responded with HTTP ${httpStatus} instead of gRPC`;
+  const message =
+    `Cannot call ${server}: the server responded with HTTP ${httpStatus} instead of gRPC`;
   switch (httpStatus) {
     case 400:
       return { code: Code.Internal, message };

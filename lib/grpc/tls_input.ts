@@ -78,7 +78,7 @@ export function limitTlsInput(tcp: net.Socket, owner: TlsInputOwner): boolean {
       const before = decrypted;
       decrypted = layer.getBytesRead();
       unchecked = 0;
-      if (decrypted === before) owner.drop("the client sends TLS records without data");
+      if (decrypted === before) owner.drop("the client is sending empty TLS records");
     }
   };
   layer.receive = (chunk) => {

@@ -18,7 +18,7 @@ export function unknownFieldsFault(schema: DescMessage, bytes: Uint8Array): stri
   }
   if (parts.size === 0) return undefined;
   return `Cannot accept the request: this node does not support ${[...parts].join(", ")}; ` +
-    "nothing was changed; retry without the option that sets it";
+    "nothing was changed; retry without the corresponding option";
 }
 
 function* unknownParts(schema: DescMessage, bytes: Uint8Array): Generator<string> {

@@ -15,6 +15,7 @@
  */
 import { cancellableTimeout } from "$lib/clock/mod.ts";
 import { tlsKey } from "$lib/pki/mod.ts";
+import { formatDuration } from "$lib/text/mod.ts";
 
 /** A server and the credentials for it. */
 export interface SecureTarget {
@@ -297,7 +298,7 @@ export async function readBounded(response: Response): Promise<string> {
   for await (const chunk of response.body) {
     size += chunk.length;
     if (size > MAX_ANSWER_BYTES) {
-      throw new Error(`the response is larger than ${MAX_ANSWER_BYTES} bytes`);
+      throw new Error(`the response is larger than ${MAX_ANSWER_BYTES / 2 ** 20} MiB`);
     }
     chunks.push(chunk);
   }
@@ -347,7 +348,7 @@ class RestartableTimeout {
   set(ms: number): void {
     this.clear();
     if (ms === Infinity) return;
-    const late = () => this.target.abort(new Error(`no data for ${ms} ms`));
+    const late = () => this.target.abort(new Error(`no data received for ${formatDuration(ms)}`));
     this.#timer = setTimeout(late, ms);
   }
 

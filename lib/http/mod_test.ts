@@ -28,7 +28,7 @@ Deno.test("SecureHttp.lines() times out waiting for headers and for lines", asyn
     using http = new SecureHttp({ url: `http://127.0.0.1:${server.addr.port}` });
     const lines = http.lines("GET", "/", { timeoutMs: 200, idleMs: 100 });
     await assert.rejects(lines.next(), {
-      message: /Cannot reach .*: no data for [12]00 ms/,
+      message: /Cannot reach .*: no data received for [12]00ms/,
     });
   }
 });

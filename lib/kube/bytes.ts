@@ -47,7 +47,7 @@ export class ByteBuffer implements Disposable {
   /** @throws {Error} if the content gets larger than any Kubernetes object */
   append(bytes: Uint8Array): void {
     const length = this.#length + bytes.length;
-    if (length > MAX_BYTES) throw new Error(`an object is larger than ${MAX_BYTES} bytes`);
+    if (length > MAX_BYTES) throw new Error(`an object is larger than ${MAX_BYTES / 2 ** 20} MiB`);
     if (length > this.#buffer.byteLength) {
       this.#buffer = this.#buffer.transfer(Math.ceil(1.5 * length));
     }

@@ -118,13 +118,13 @@ export class KubeClient implements Disposable {
   /** Returns the version of the API server, such as `v1.37.3`. */
   async version(call: KubeCall = {}): Promise<string> {
     const read = () => this.#object<{ readonly gitVersion: string }>("GET", "/version", call);
-    return (await withKubeErrors("read the version of the API server", read)).gitVersion;
+    return (await withKubeErrors("read the API server's version", read)).gitVersion;
   }
 
   /** Returns the labels of each series of one of the API server's metrics. */
   async metric(name: string, call: KubeCall = {}): Promise<Record<string, string>[]> {
     const series: Record<string, string>[] = [];
-    await withKubeErrors("read the metrics of the API server", async () => {
+    await withKubeErrors("read the API server's metrics", async () => {
       const lines = this.#http.lines("GET", "/metrics", { ...call, idleMs: TIMEOUT_MS });
       for await (const line of lines) {
         if (!line.startsWith(`${name}{`)) continue;
@@ -250,7 +250,9 @@ export class KubeClient implements Disposable {
     const type = await this.#discovery.find(apiVersion, kind, call.signal);
     const what = `apply ${describeObject(object)}`;
     if (!type) {
-      throw new Error(`Cannot ${what}: the API server has no kind "${kind}" in "${apiVersion}"`);
+      throw new Error(
+        `Cannot ${what}: the API server does not recognize kind "${kind}" in "${apiVersion}"`,
+      );
     }
     const { name, namespace } = metadata;
     const path = objectPath(type, namespace === undefined ? { name } : { name, namespace });
@@ -280,7 +282,7 @@ export class KubeClient implements Disposable {
     const path = objectPath(type, place) + query({ dryRun: dryRun ? "All" : undefined });
     const body = JSON.stringify(object);
     return await withKubeErrors(
-      `create in ${path}`,
+      `create an object in ${path}`,
       () => this.#object<T>("POST", path, { ...call, headers: JSON_TYPE, body }),
     );
   }
@@ -435,7 +437,7 @@ class Discovery {
     const types = new Map<string, ResourceType>();
     try {
       const { resources } = await withKubeErrors(
-        `list the kinds of "${apiVersion}"`,
+        `list the kinds in "${apiVersion}"`,
         () => this.http.json<ResourceList>("GET", groupPath(apiVersion), signal ? { signal } : {}),
       );
       for (const { name, kind, namespaced } of resources) {

@@ -25,7 +25,7 @@ Deno.test("KubeConnection keeps its connection until the target changes", async 
     const ready = (changes = {}) => connection.to({ ...target, ...changes }).ready();
     await ready();
     status = 500;
-    await assert.rejects(ready(), /^KubeError: .*status 500 failed checks: etcd, log$/);
+    await assert.rejects(ready(), /^KubeError: .*HTTP 500 \(failed checks: etcd, log\)$/);
     status = 200;
     await ready();
     assert.equal(connections, 1);

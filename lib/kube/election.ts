@@ -125,7 +125,7 @@ export class Election {
       return undefined;
     } catch (error) {
       if (hasReason(error, "Conflict") || hasReason(error, "AlreadyExists")) {
-        return `waiting for lease "${name}", another candidate has just acquired it`;
+        return `waiting for lease "${name}", which another candidate has just acquired`;
       }
       throw error;
     }

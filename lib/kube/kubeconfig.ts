@@ -335,7 +335,7 @@ function named(file: Plain, list: string, name: string, key: string): Plain {
   const entries = Array.isArray(file[list]) ? file[list] as Plain[] : [];
   const found = entries.find((entry) => entry?.name === name)?.[key];
   if (typeof found === "object" && found !== null) return found as Plain;
-  throw new Error(`Cannot use kubeconfig: it has no ${key} "${name}"`);
+  throw new Error(`Cannot use kubeconfig: ${key} "${name}" was not found`);
 }
 
 function text(value: unknown, what: string): string {

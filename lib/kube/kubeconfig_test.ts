@@ -219,7 +219,7 @@ Deno.test("accessOf() returns the URL and credentials of the current context, an
   for (
     const [text, message] of [
       [nodeKubeconfig("c").replace(/current-context.*/, ""), /no current-context/],
-      [nodeKubeconfig("c").replace("cluster: c", "cluster: d"), /no cluster "d"/],
+      [nodeKubeconfig("c").replace("cluster: c", "cluster: d"), /cluster "d" was not found/],
       [nodeKubeconfig("c").replace(/client-key-data.*/, ""), /no client-key-data/],
       [
         nodeKubeconfig("c").replace(/client-key-data.*/, "client-key-data: eA=="),

@@ -70,5 +70,8 @@ Deno.test("KubeClient.text() reads only the start of an endless answer or error"
   });
   using kube = new KubeClient({ url: `http://127.0.0.1:${server.addr.port}` });
   assert.equal((await kube.text(TYPES.nodes, { name: "text" })).length, 512 * 1024);
-  await assert.rejects(kube.text(TYPES.nodes, { name: "error" }), /^KubeError: .* status 500 a+$/);
+  await assert.rejects(
+    kube.text(TYPES.nodes, { name: "error" }),
+    /^KubeError: .* HTTP 500 \(a+\)$/,
+  );
 });

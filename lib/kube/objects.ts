@@ -37,7 +37,7 @@ export function describeObject({ kind, metadata }: KubeObject): string {
  * @throws {SyntaxError} naming a missing part
  */
 export function kubeObject(value: unknown, where: string): KubeObject {
-  const invalid = (what: string) => new SyntaxError(`Cannot read object of ${where}: ${what}`);
+  const invalid = (what: string) => new SyntaxError(`Cannot read an object in ${where}: ${what}`);
   if (typeof value !== "object" || value === null || Array.isArray(value)) {
     throw invalid("it is not a mapping");
   }
@@ -46,7 +46,7 @@ export function kubeObject(value: unknown, where: string): KubeObject {
   if (typeof kind !== "string" || kind === "") throw invalid('"kind" is missing');
   const name = (metadata as { name?: unknown } | undefined)?.name;
   if (typeof name !== "string" || name === "") {
-    throw invalid(`"metadata.name" of ${kind} is missing`);
+    throw invalid(`the ${kind} is missing "metadata.name"`);
   }
   return value as KubeObject;
 }
@@ -254,13 +254,13 @@ function statusOf(
     const { reason, message } = JSON.parse(body) as Record<string, unknown>;
     return {
       reason: typeof reason === "string" ? reason : "",
-      message: typeof message === "string" ? message : `status ${status}`,
+      message: typeof message === "string" ? message : `HTTP ${status}`,
     };
   } catch {
     // /readyz lists dozens of checks, and marks those that fail.
     const failed = body.match(/(?<=^\[-\])\S+/gm);
-    const text = failed ? `failed checks: ${failed.join(", ")}` : body;
-    const message = `status ${status} ${text.slice(0, 200)}`.trim();
+    const text = (failed ? `failed checks: ${failed.join(", ")}` : body).slice(0, 200).trim();
+    const message = `HTTP ${status}${text && ` (${text})`}`;
     return { reason: "", message, failedChecks: failed ?? [] };
   }
 }

@@ -148,7 +148,7 @@ export function podFailure(pod: Pod): PodFailure {
   const scheduled = conditionOf(pod, "PodScheduled");
   if (!pod.spec?.nodeName || scheduled?.status === "False") {
     const reason = scheduled?.message?.replace(NO_PREEMPTION, "");
-    return failedAt("scheduling", reason ?? "no scheduler has processed it yet");
+    return failedAt("scheduling", reason ?? "no scheduler has picked up the pod yet");
   }
   for (const container of containersOf(pod).filter(({ ready }) => !ready)) {
     const failure = containerFailure(pod, container);
@@ -222,17 +222,17 @@ function readinessFailure(pod: Pod): PodFailure {
   const ready = conditionOf(pod, "Ready");
   const unready = containerStatuses.find(({ ready }) => !ready);
   if (!unready && phase === "Running") {
-    const reason = quotable(ready?.message ?? "its node is not reporting status");
+    const reason = quotable(ready?.message ?? "the pod's node is not reporting status");
     return { stage, reason, isStarting: true };
   }
   const startedMs = Date.parse(unready?.state?.running?.startedAt ?? "");
   if (!unready || Number.isNaN(startedMs)) {
-    return { stage, reason: "its containers have not started", isStarting: true };
+    return { stage, reason: "the pod's containers have not started", isStarting: true };
   }
   const unreadyMs = Date.parse(ready?.lastTransitionTime ?? "");
   return {
     stage,
-    reason: `container ${unready.name} is running, but is not ready`,
+    reason: `container ${unready.name} is running but not ready`,
     isStarting: unreadyMs < startedMs + START_MS && lastCrash(pod, unready) === undefined,
     log: { container: unready.name, isPrevious: false },
   };

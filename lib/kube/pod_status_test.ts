@@ -9,16 +9,16 @@ const waiting = (reason: string, message = "") => ({
 
 const FAILURES: readonly [PodFields, reason: string, isStarting: boolean][] = [
   [{ status: { reason: "Evicted", message: "no space" } }, "Evicted: no space", false],
-  [{ spec: { nodeName: "" } }, "no scheduler has processed it yet", false],
+  [{ spec: { nodeName: "" } }, "no scheduler has picked up the pod yet", false],
   [{ container: waiting("ErrImagePull", "not found") }, "ErrImagePull: not found", false],
-  [{ container: waiting("ContainerCreating") }, "its containers have not started", true],
+  [{ container: waiting("ContainerCreating") }, "the pod's containers have not started", true],
   [
     { container: { ...waiting("CrashLoopBackOff"), ...crashed(5, { reason: "OOMKilled" }) } },
     "container web exits with code 1 (OOMKilled)",
     false,
   ],
-  [{ container: { ready: false } }, "container web is running, but is not ready", true],
-  [{ container: { ready: false }, seconds: 5 }, "container web is running, but is not ready", false],
+  [{ container: { ready: false } }, "container web is running but not ready", true],
+  [{ container: { ready: false }, seconds: 5 }, "container web is running but not ready", false],
 ];
 
 for (const [fields, reason, isStarting] of FAILURES) {

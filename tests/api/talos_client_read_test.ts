@@ -153,6 +153,6 @@ clientTest("pcap shows the packets that its filter selects", async (nodes) => {
   }
   assert.match(
     (await nodes.talosctl(`pcap --interface eth9 ${NODE}`)).output,
-    /no interface "eth9"/,
+    /interface "eth9" does not exist/,
   );
 });

@@ -96,7 +96,7 @@ testUnless(missing, "talosctl 1.12: the node rolls back apply-config --mode try"
   await seen.next();
   const tried = seen.next();
   const command = "apply-config --mode try --timeout 1s --nodes 127.0.0.2";
-  assert.match((await nodes.talosctl(command, LIVE)).output, /rolled back after 1 s/);
+  assert.match((await nodes.talosctl(command, LIVE)).output, /rolled back after 1s/);
   assert.equal((await tried).value?.text, LIVE);
   await seen.return();
   await until("rolled back", () => running.value?.text === first?.text);

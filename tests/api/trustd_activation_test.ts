@@ -150,7 +150,7 @@ Deno.test("trustd keeps its rate limits while a caller keeps guessing", linux, a
   await using node = await startService();
   await eventually(() => node.askCertificate());
   const guess = () => node.askCertificate("wrong").then(() => "signed", String);
-  await eventually(async () => /too many wrong tokens/.test(await guess()));
+  await eventually(async () => /too many invalid tokens/.test(await guess()));
   const { launches } = node.program;
   for (let guesses = 0; guesses < 10; guesses++) {
     await systemClock.sleep(PAUSE_MS);

@@ -49,7 +49,7 @@ containerTest("the controller manager runs from its manifests and reconciles poo
   await assertPoolCondition(
     { version: VERSION },
     "UpToDate",
-    new RegExp(`^all nodes run ${VERSION}$`),
+    new RegExp(`^all nodes are running ${VERSION}$`),
   );
   // The manager lists the tags over TLS. Its own repository serves as the channel, because it has
   // release tags.
@@ -58,7 +58,7 @@ containerTest("the controller manager runs from its manifests and reconciles poo
   await assertPoolCondition(
     { channel: "stable", repository, registry: mirror },
     "UpToDate",
-    /^all nodes run v/,
+    /^all nodes are running v/,
   );
   // A container cannot be upgraded and has no UpgradeStatus resource.
   await assertPoolCondition(

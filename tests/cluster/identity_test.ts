@@ -88,7 +88,7 @@ containerTest("a blank machine says why it does not get the name of a Node", asy
   await eventually(async () => {
     assert.match(
       await cluster.talosctl(MASTERS[1], "logs", "machined"),
-      /a Node "\S+" already exists/,
+      /Node (named )?"\S+" already exists/,
     );
     assert.match(await cluster.talosctl(WORKER, "service", "kubelet"), remedy);
   });

@@ -49,7 +49,7 @@ test("a node refuses subnets in which it has no address", WORKER, async () => {
   const wrong = set("/machine/kubelet/nodeIP", { validSubnets: ["192.0.2.0/24"] });
   await assert.rejects(
     patch(WORKER, [wrong]),
-    /would be rolled back.*validSubnets matches none of/s,
+    /would be rolled back.*validSubnets does not match any of/s,
   );
 });
 

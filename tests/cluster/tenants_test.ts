@@ -151,7 +151,7 @@ tenantTest("a restore ends, and logs the Secret that it cannot change", async (s
   const log = await cluster.talosctl(CONTROL_PLANE, "logs", "controller-runtime");
   assert.match(
     log,
-    new RegExp(`the Secret ${TENANT}/token still contains a token that no longer works`),
+    new RegExp(`Secret ${TENANT}/token still contains a token that no longer works`),
   );
   await eventually(() => shop.works(), 180_000);
 });

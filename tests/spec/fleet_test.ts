@@ -324,7 +324,7 @@ testsWith("etcd", "kube-apiserver")(
       assert.equal(versions(), "v2.0.0 v2.0.0 v2.0.0 v2.0.0");
       assert.equal(status.retry, "1");
       assert.deepEqual(nodes.map(({ asked }) => asked.length), [1, 1, 2, 2]);
-      assert.equal(ready(status)?.message, "all nodes run v2.0.0");
+      assert.equal(ready(status)?.message, "all nodes are running v2.0.0");
     });
 
     await test.step("a channel selects the newest release, and a rejected upgrade stops the pool", async () => {

@@ -101,7 +101,10 @@ const CASES: Record<string, (cluster: TakeoverCluster) => Promise<void>> = {
       run(cluster, ({ kube, identify }) => removeTalosBinding(kube, target, identify, signal));
     {
       await using _ = await otherMember(cluster);
-      assert.match(await refusal(cluster, NEW_IMAGE, true), /coredns"\]\.image, .* runs Talos; /);
+      assert.match(
+        await refusal(cluster, NEW_IMAGE, true),
+        /coredns"\]\.image in .* runs Talos; /,
+      );
       await assert.rejects(run(cluster, applyTakeover), /runs Talos/);
       assert.match(await removeBinding() ?? "", /runs Talos/);
       cluster.otherMembers = "unknown";
@@ -122,7 +125,7 @@ const CASES: Record<string, (cluster: TakeoverCluster) => Promise<void>> = {
 
   async "before the takeover, only changes that Talos' objects lack are refused"(cluster) {
     assert.match(await refusal(cluster, NEW_IMAGE), /run "talosctl takeover" first$/);
-    assert.match(await refusal(cluster, NEW_FLAG), /^DaemonSet kube-system\/kube-proxy .*command/);
+    assert.match(await refusal(cluster, NEW_FLAG), /command in DaemonSet kube-system\/kube-proxy /);
     assert.equal(await refusal(cluster, NEW_FLAG, true), "");
     for (
       const settings of [
@@ -195,7 +198,10 @@ const CASES: Record<string, (cluster: TakeoverCluster) => Promise<void>> = {
     assert.equal(await cluster.field("ConfigMap", "coredns", ".data.Corefile"), "mine");
     const proxy = `${POD}.containers[name="kube-proxy"]`;
     assert.ok(await cluster.field("DaemonSet", "kube-proxy", `${proxy}.env[name="POD_IP"]`));
-    assert.match(await refusal(cluster, NEW_FLAG), /command, because another client has edited/);
+    assert.match(
+      await refusal(cluster, NEW_FLAG),
+      /command in .* because another client has edited/,
+    );
     assert.equal(await refusal(cluster, NEW_IMAGE), "");
   },
 
@@ -261,12 +267,12 @@ const CASES: Record<string, (cluster: TakeoverCluster) => Promise<void>> = {
     await cluster.applyOnNode(first);
     await cluster.patch(first, { stringData: { a: "rotated" } });
     assert.equal(await blocked(first, secret("held", { a: "1", b: "2" })), "");
-    assert.match(await blocked(first, secret("held", { a: "2", b: "1" })), /keep its \.data\.a, /);
+    assert.match(await blocked(first, secret("held", { a: "2", b: "1" })), /change \.data\.a in /);
     assert.equal(await blocked(first, secret("held", { a: "rotated", b: "1" })), "");
     const inline = configMap("inline", { a: "1", b: "1" });
     await cluster.createLikeTalos(inline);
     const line = await blocked(inline, configMap("inline", { a: "1", c: "1" }));
-    assert.match(line, /\.data\.b, \.data\.c, because Talos created it; /);
+    assert.match(line, /\.data\.b, \.data\.c in .* because Talos created the object; /);
   },
 
   async "a trial fails when a new manifest conflicts with an existing object"(cluster) {
@@ -281,7 +287,7 @@ const CASES: Record<string, (cluster: TakeoverCluster) => Promise<void>> = {
     assert.deepEqual(await check(), []);
     await world.put(UserManifest, "fits", [configMap("older", { a: "1" })]);
     const [regression] = await check();
-    assert.match(regression?.text ?? "", /^ConfigMap default\/older would keep its \.data\.a, /);
+    assert.match(regression?.text ?? "", /^cannot change \.data\.a in ConfigMap default\/older /);
     assert.ok(regression?.isFinal);
   },
 
@@ -301,7 +307,7 @@ const CASES: Record<string, (cluster: TakeoverCluster) => Promise<void>> = {
     assert.ok(!waiting?.isFinal);
     isBusy = false;
     const [regression] = await check();
-    assert.match(regression?.text ?? "", /\.image, because it still belongs to Talos/);
+    assert.match(regression?.text ?? "", /\.image in .* because Talos still manages the object/);
     assert.ok(regression?.isFinal);
     await run(cluster, applyTakeover);
     assert.deepEqual(await check(), []);

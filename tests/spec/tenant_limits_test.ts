@@ -37,7 +37,7 @@ Deno.test("drain() fails and names the namespace if pods that stay fill its list
   await using server = new FakeApiServer([pods("evil", 1_200, { metadata: BULKY })]);
   const error = await drain(server.kube, "w1", DRAIN).catch((error) => error);
   assert.ok(error instanceof DrainError);
-  assert.match(error.message, /^the namespace evil has too many pods on this node/);
+  assert.match(error.message, /^namespace evil has too many pods on this node/);
 });
 
 Deno.test("Scan stops reading a namespace that is large and slow, but not a small slow one", async () => {

@@ -145,7 +145,7 @@ testsWith("etcd", "kube-apiserver")("the objects of a hostile tenant", async (te
     const options = { evicts: true, toleranceMs: 0, onAllowed, log, signal: over.signal };
     await assert.rejects(drain(kube, NODE, options), /allowed$/);
     assert.deepEqual(lines, [
-      "pod evil/full is too large to evict and will stop with the node",
+      "pod evil/full is too large to evict and will be stopped when the node shuts down",
       "evicted evil/on-worker-1",
     ]);
     assert.ok((await kube.find<KubeObject>(TYPES.pods, place))?.metadata["deletionTimestamp"]);

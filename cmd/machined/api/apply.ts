@@ -5,6 +5,7 @@ import type { MessageInitShape } from "@bufbuild/protobuf";
 import { type Duration, durationMs } from "@bufbuild/protobuf/wkt";
 import type { HandlerContext } from "@connectrpc/connect";
 import { callOrigin } from "$lib/access/mod.ts";
+import { formatDuration } from "$lib/text/mod.ts";
 import {
   type ApplyConfigurationRequest,
   ApplyConfigurationRequest_Mode as Mode,
@@ -52,10 +53,11 @@ export async function applyRequest(
   const mode = requestedMode(request);
   if (mode === "try") {
     if (skipTrial) {
-      throw invalid("Cannot use try mode and also skip the trial; choose one of the two");
+      throw invalid("Cannot skip the trial in try mode; use one option or the other");
     }
     const ms = trialMs(request.tryModeTimeout);
-    const end = `, and rolled back after ${ms / 1000} s unless it is applied in another mode`;
+    const end = `, and rolled back after ${formatDuration(ms)} unless you reapply it in ` +
+      "another mode";
     const tried = await changes.try(data, ms, { dryRun }, { allowReplacedSecrets });
     return responseOf(tried, dryRun, end);
   }
@@ -77,8 +79,8 @@ export async function applyFirstRequest(
   const mode = requestedMode(request);
   if (mode === "try" || request.mode === Mode.NO_REBOOT) {
     throw invalid(
-      `Cannot apply the first configuration in mode ${Mode[request.mode]}: it may install the ` +
-        "system and reboot, which cannot be undone; use auto mode",
+      `Cannot apply the first configuration in ${Mode[request.mode]} mode: the node may install ` +
+        "the system and reboot, which cannot be undone; use auto mode",
     );
   }
   const applied = await changes.apply(data, mode, { dryRun, first: true });
@@ -112,14 +114,15 @@ export function trialMs(timeout: Duration | undefined): number {
   const ms = timeout === undefined ? TRY_MS : durationMs(timeout);
   if (ms >= 1_000 && ms <= MAX_TRY_MS) return ms;
   throw invalid(
-    `Cannot try the configuration for ${ms} ms: the timeout must be between 1 second and 1 day`,
+    `Cannot try the configuration for ${formatDuration(ms)}: the timeout must be between ` +
+      "1 second and 24 hours",
   );
 }
 
 function responseOf(applied: Applied, dryRun: boolean, condition = ""): Response {
   const [mode, effect] = EFFECTS[applied.mode];
   const { change, effects, diff, isUnchanged } = applied;
-  const wouldBe = `Dry run, nothing was changed. The configuration would be ${effect}${condition}.`;
+  const wouldBe = `Dry run: nothing was changed. The configuration would be ${effect}${condition}.`;
   // Tools for Talos 1.x look for these words in the last line.
   const difference = isUnchanged ? "No changes." : diff;
   const modeDetails = dryRun

@@ -39,12 +39,15 @@ export function bootstrapApi(deps: BootstrapApiDeps): MachineApi<"bootstrap" | "
     async etcdErase({ confirm, controlPlanes }) {
       refuseWorker(deps);
       if (controlPlanes.length > MAX_LISTED || !controlPlanes.every((one) => isIP(one) !== 0)) {
-        const message = `control_planes must be at most ${MAX_LISTED} IP addresses`;
+        const message = `control_planes must list at most ${MAX_LISTED} IP addresses`;
         throw new ConnectError(message, Code.InvalidArgument);
       }
       if (running || !deps.hasEtcd()) {
         const why = running ? "a bootstrap is in progress" : "the node is still booting";
-        throw new ConnectError(`Cannot erase etcd: ${why}, try again`, Code.FailedPrecondition);
+        throw new ConnectError(
+          `Cannot erase etcd: ${why}; try again later`,
+          Code.FailedPrecondition,
+        );
       }
       const hadData = await deps.data.holdsMember();
       if (confirm) {
@@ -98,7 +101,7 @@ function restoreRequest(request: BootstrapRequest): RestoreRequest {
   const { recoverSkipHashCheck: skipHashCheck, replacedClusters, highestRevision } = request;
   const areIds = replacedClusters.every((id) => /^\d{1,20}$/.test(id));
   if (replacedClusters.length > MAX_LISTED || !areIds) {
-    const why = `replaced_clusters must be at most ${MAX_LISTED} decimal numbers`;
+    const why = `replaced_clusters must list at most ${MAX_LISTED} decimal numbers`;
     throw refusal(why, Code.InvalidArgument);
   }
   if (highestRevision > MAX_REVISION) {
@@ -119,7 +122,9 @@ async function refuseBootstrap(
       Code.FailedPrecondition,
     );
   }
-  if (!hasEtcd()) throw refusal("the node is still booting, try again", Code.FailedPrecondition);
+  if (!hasEtcd()) {
+    throw refusal("the node is still booting; try again later", Code.FailedPrecondition);
+  }
   if (await data.holdsMember()) {
     throw refusal(
       "the cluster is already bootstrapped: this node already has etcd data",
@@ -133,8 +138,8 @@ async function refuseBootstrap(
   if (existing !== undefined) {
     throw refusal(
       `the cluster is already bootstrapped: etcd is running at ${existing}. This node will join ` +
-        "once a majority of the members respond. If they are permanently lost, restore etcd from " +
-        "a snapshot",
+        "once a majority of the members respond. If those members are permanently lost, restore " +
+        "etcd from a snapshot",
       Code.AlreadyExists,
     );
   }

@@ -38,7 +38,8 @@ export function captureApi(
       const link = new Map(Object.entries(links())).get(request.interface) ??
         Object.values(links()).find(({ altNames }) => altNames?.includes(request.interface));
       if (!link) {
-        const message = `Cannot capture packets: there is no interface "${request.interface}"; ` +
+        const message =
+          `Cannot capture packets: interface "${request.interface}" does not exist; ` +
           'see "talosctl get links"';
         throw new ConnectError(message, Code.NotFound);
       }

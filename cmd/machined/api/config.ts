@@ -130,7 +130,7 @@ export function maintenanceApi(
       if (config.running.value) throw alreadyConfigured();
       const kind = kindOf(request);
       if (kind === "join") {
-        throw invalid("this node is in maintenance mode, so there is no cluster to join");
+        throw invalid("this node is in maintenance mode and is not part of a cluster yet");
       }
       const secrets = await rejectInvalid(() => createSecrets({ now: timeOf(request) }));
       return await generate(request, kind, { secrets, clusterName: "" });

@@ -483,7 +483,7 @@ Deno.test("try() refuses changes that need a reboot without STATE, and invalid t
     await assertRpcError(
       configClient.try({ data: bytes(renamed(text)), timeout: durationFromMs(ms) }),
       Code.InvalidArgument,
-      /between 1 second and 1 day/,
+      /between 1 second and 24 hours/,
     );
   }
   assert.equal(config.running.value, running);

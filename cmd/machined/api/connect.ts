@@ -27,7 +27,7 @@ export async function connectToEach(
   cancelled: AbortSignal,
 ): Promise<Attempt[]> {
   if (targets.length > MAX_TRIED_PORTS) {
-    throw invalid(`Cannot connect to ${targets.length} ports: the limit is ${MAX_TRIED_PORTS}`);
+    throw invalid(`Cannot connect to ${targets.length} ports: the maximum is ${MAX_TRIED_PORTS}`);
   }
   if (!targets.every(({ address, port }) => isIP(address) && port > 0 && port <= 0xffff)) {
     throw invalid("Cannot connect: each target needs an IP address and a port");

@@ -18,5 +18,5 @@ Deno.test("connectToEach() says which ports answer, and sends them no data", asy
 Deno.test("connectToEach() refuses names, and more than 20 targets", async () => {
   await assert.rejects(connectToEach([{ address: "localhost", port: 1 }], signal), /IP address/);
   const many = Array.from({ length: 21 }, () => ({ address: "127.0.0.1", port: 1 }));
-  await assert.rejects(connectToEach(many, signal), /the limit is 20/);
+  await assert.rejects(connectToEach(many, signal), /the maximum is 20/);
 });

@@ -50,7 +50,8 @@ export async function listContainers(
 ): Promise<readonly ContainerEntry[]> {
   if (driver === ContainerDriver.CRI && namespace !== CONTAINERD_NAMESPACES.pods) {
     throw new ConnectError(
-      `Cannot use the CRI driver in namespace "${namespace}": it only sees Kubernetes containers`,
+      `Cannot use the CRI driver in namespace "${namespace}": CRI only manages ` +
+        "Kubernetes containers",
       Code.InvalidArgument,
     );
   }
@@ -74,7 +75,7 @@ export async function findContainer(
   id: string,
 ): Promise<ContainerEntry> {
   const entry = (await listContainers(deps, scope)).find((candidate) => candidate.id === id);
-  if (!entry) throw new ConnectError(`there is no container "${id}" on this node`, Code.NotFound);
+  if (!entry) throw new ConnectError(`container "${id}" was not found on this node`, Code.NotFound);
   return entry;
 }
 

@@ -80,7 +80,7 @@ Deno.test("containersApi() kills only the given container", async () => {
   await assertRpcError(
     client.restart({ ...SYSTEM, id: "nobody" }),
     Code.NotFound,
-    /there is no container "nobody"/,
+    /container "nobody" was not found/,
   );
 });
 

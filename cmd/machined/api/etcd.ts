@@ -73,7 +73,7 @@ export function etcdApi(deps: EtcdApiDeps): EtcdApi {
   let isReadingDisk = false;
   async function* readDisk(signal: AbortSignal) {
     if (isReadingDisk) {
-      const message = "Cannot copy etcd's data: another copy is in progress, try again";
+      const message = "Cannot copy etcd's data: another copy is in progress; try again later";
       throw new ConnectError(message, Code.FailedPrecondition);
     }
     isReadingDisk = true;
@@ -260,7 +260,7 @@ function findMember(members: readonly Member[], name: string): Member {
 export function refuseWorker({ isControlPlane }: Pick<EtcdApiDeps, "isControlPlane">): void {
   if (isControlPlane()) return;
   throw new ConnectError(
-    "Cannot query etcd: it does not run on workers; use a control plane node",
+    "Cannot query etcd on a worker; select a control plane node",
     Code.FailedPrecondition,
   );
 }
@@ -274,7 +274,7 @@ async function apiError({ data }: EtcdApiDeps, cause: unknown): Promise<ConnectE
     return new ConnectError(message, Code.Unavailable, undefined, undefined, cause);
   }
   return new ConnectError(
-    "Cannot query etcd: it has not started because this node is waiting to be bootstrapped or to " +
+    "etcd is not running yet: this node is waiting to be bootstrapped or to " +
       "join the cluster",
     Code.FailedPrecondition,
     undefined,

@@ -262,7 +262,9 @@ async function readWhole(path: string, chunks: AsyncIterable<Uint8Array>): Promi
   for await (const chunk of chunks) {
     size += chunk.length;
     if (size > MAX_UNSIZED_BYTES) {
-      const state = `its size is unknown and exceeds ${MAX_UNSIZED_BYTES} bytes`;
+      const state = `the file does not report its size and is larger than ${
+        MAX_UNSIZED_BYTES / 2 ** 20
+      } MiB`;
       throw new ConnectError(`Cannot copy "${path}": ${state}`, Code.OutOfRange);
     }
     parts.push(chunk);

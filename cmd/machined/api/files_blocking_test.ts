@@ -10,7 +10,7 @@ function assertTimesOut(promise: Promise<unknown>): Promise<void> {
   return assert.rejects(promise, (error) => {
     assert.ok(error instanceof ConnectError);
     assert.equal(error.code, Code.DeadlineExceeded);
-    assert.equal(error.rawMessage, 'Cannot read "/x": no response within 30 ms');
+    assert.equal(error.rawMessage, 'Cannot read "/x": no response within 30ms');
     return true;
   });
 }

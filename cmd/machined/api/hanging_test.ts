@@ -55,7 +55,7 @@ Deno.test(
     await assertTimesOut(collect(stuck.read({ path })));
     await assertTimesOut(Array.fromAsync(stuck.list({ root: hang.path })));
     const [usage] = await Array.fromAsync(stuck.diskUsage({ paths: [path] }));
-    assert.match(usage?.error ?? "", /no response within 300 ms/);
+    assert.match(usage?.error ?? "", /no response within 300ms/);
     await Promise.all(
       Array.from({ length: 40 }, () => assertTimesOut(collect(stuck.read({ path })))),
     );

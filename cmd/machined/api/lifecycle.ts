@@ -45,7 +45,7 @@ export function powerApi(
     if (force && power.hurry?.(work, "API")) return { messages: [{}] };
     refuseDuringWork({ power }, action);
     const request = () => power.request(work, "API");
-    const remedy = `'talosctl ${work} --force' ignores PodDisruptionBudgets`;
+    const remedy = `use 'talosctl ${work} --force' to ignore PodDisruptionBudgets`;
     if (force) request();
     else await whenDrained({ power }, work, { action, remedy }, request);
     return { messages: [{}] };
@@ -97,7 +97,7 @@ export function lifecycleApi(
     if (work === undefined) return;
     // Unavailable makes clients retry.
     throw new ConnectError(
-      `Cannot ${what}: the node is busy with another operation (${work}), try again later`,
+      `Cannot ${what}: the node is busy with another operation (${work}); try again later`,
       Code.Unavailable,
     );
   };
@@ -116,7 +116,9 @@ export function lifecycleApi(
         refuseDuringConfigTrial(deps, "upgrade");
         const disk = force && !deps.releases.slots ? await deps.systemDisk() : undefined;
         if (disk !== undefined) {
-          deps.log(`repair of ${disk} requested by API: image "${image}", keeps all data`);
+          deps.log(
+            `repair of ${disk} requested via the API: image "${image}", preserving all data`,
+          );
           const installer = await fetchInstaller(deps, image, signal);
           runUntilReboot(deps, deps.sequences.repair({ disk, installer }), {});
           return { messages: [{ ack: "Upgrade accepted" }] };
@@ -131,8 +133,8 @@ export function lifecycleApi(
         }
         const fault = preserve ? undefined : deps.resetFault(["EPHEMERAL"]);
         if (fault !== undefined) throw precondition(fault);
-        const effect = preserve ? "keeps" : "wipes";
-        deps.log(`upgrade requested by API: image "${image}", ${effect} EPHEMERAL`);
+        const effect = preserve ? "preserving" : "wiping";
+        deps.log(`upgrade requested via the API: image "${image}", ${effect} EPHEMERAL`);
         const request = { slots, image, preserve, stage, force, skipWorkloadCheck };
         await startUpgrade(deps, { ...request, signal, timeoutMs });
         return { messages: [{ ack: "Upgrade accepted" }] };
@@ -153,7 +155,7 @@ export function lifecycleApi(
             deps.undoMs ?? UNDO_MS,
             "Cannot roll back: the disk did not respond within",
           );
-          deps.log(`rollback to ${version} requested by API`);
+          deps.log(`rollback to ${version} requested via the API`);
         } catch (error) {
           // The disk may respond later. The next reboot must not start the other release then.
           ended.abort();
@@ -191,7 +193,7 @@ export function lifecycleApi(
       return await exclusively("reset", async () => {
         if (graceful) await refusing(() => deps.checkLeave(signal));
         else deps.log("reset is not graceful: skipping the etcd health check");
-        deps.log(`reset requested by API: ${labels.join(", ") || "the whole disk"}`);
+        deps.log(`reset requested via the API: wiping ${labels.join(", ") || "the whole disk"}`);
         const start = () =>
           runUntilReboot(deps, deps.sequences.reset({ graceful, reboot, labels }), {
             unlocked: true,
@@ -210,13 +212,13 @@ function refuseDuringConfigTrial({ config }: LifecycleDeps, what: string): void 
   if (!config.rebootsUnlessConfirmed) return;
   throw precondition(
     `Cannot ${what}: a configuration is on trial, and the node will reboot when the trial ends; ` +
-      "keep it with 'talosctl apply-config --confirm', or wait until it is rolled back",
+      "confirm the configuration with 'talosctl apply-config --confirm', or wait for the rollback",
   );
 }
 
 const REPAIR_HINT =
-  "; if the disk does not boot, 'talosctl upgrade --force' rewrites its boot partition and keeps " +
-  "all data";
+  "; if the disk does not boot, run 'talosctl upgrade --force' to rewrite its boot partition " +
+  "without losing any data";
 
 function slotsOf({ releases }: LifecycleDeps, what: string, hint = ""): Slots {
   if (releases.slots) return releases.slots;
@@ -259,9 +261,9 @@ async function checkLeave(machine: Machine, signal: AbortSignal): Promise<void> 
   const isStarting = sequencer.running !== undefined && services.find("etcd") === undefined;
   if (running && isControlPlane(running) && isStarting) {
     throw new Error(
-      "Cannot reset: the node is still starting and does not know yet whether it is an etcd " +
+      "Cannot reset: the node is still starting and does not yet know whether it is an etcd " +
         `member; try again later, or ${copyDevice("/dev/disk/by-partlabel/EPHEMERAL")} and use ` +
-        "--graceful=false to reset it without leaving etcd",
+        "--graceful=false to reset the node without leaving etcd",
     );
   }
   if (!await hasEtcdMember(machine)) return;

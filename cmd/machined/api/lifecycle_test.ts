@@ -220,7 +220,7 @@ Deno.test("upgrade() and reset() are refused while an unconfirmed configuration 
   await using disk = await TestDisk.make();
   const config = { rebootsUnlessConfirmed: true };
   const { done, client } = setUp(disk.booted("a"), { config });
-  const message = /will reboot when the trial ends; keep it with/;
+  const message = /will reboot when the trial ends; confirm the configuration with/;
   await assert.rejects(client.upgrade({ image: "x" }), refused(message));
   await assert.rejects(client.reset({ graceful: false }), refused(message));
   assert.deepEqual(done, []);
@@ -407,7 +407,7 @@ Deno.test("rollback() interrupts a boot that hangs, but not a staged upgrade", a
   const busyWith = (running: string) => ({ sequencer: { running, run: () => Promise.resolve() } });
   const staged = setUp(disk.booted("b"), busyWith("install"));
   const busy = refused(
-    /the node is busy with another operation \(install\), try again later$/,
+    /the node is busy with another operation \(install\); try again later$/,
     Code.Unavailable,
   );
   await assert.rejects(staged.client.rollback({}), busy);

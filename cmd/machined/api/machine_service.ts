@@ -109,7 +109,7 @@ export function maintenanceVersion({ version }: MachineApi<"version">): MachineA
     version(request, context) {
       if (isTalos1Client(context)) return version(request, context);
       const message = "Cannot call machine.MachineService/Version: this node is in maintenance " +
-        "mode, apply a configuration first";
+        "mode; apply a configuration first";
       throw new ConnectError(message, Code.Unimplemented);
     },
   };

@@ -191,17 +191,17 @@ Deno.test(
     await assertRpcError(
       client.serviceRestart({ id: "machined" }),
       Code.FailedPrecondition,
-      /^Cannot restart service "machined": the API does not allow this$/,
+      /^Cannot restart service "machined": this operation is not allowed through the API$/,
     );
     await assertRpcError(
       client.serviceStop({ id: "timed" }),
       Code.FailedPrecondition,
-      /^Cannot stop service "timed": the API does not allow this$/,
+      /^Cannot stop service "timed": this operation is not allowed through the API$/,
     );
     await assertRpcError(
       client.serviceStart({ id: "x" }),
       Code.NotFound,
-      /^there is no service "x" on this node$/,
+      /^service "x" does not exist on this node$/,
     );
   },
 );
@@ -289,7 +289,7 @@ Deno.test("machineService() returns NotFound for an unknown log or container", l
   await assertRpcError(
     logs("k8s.io", "pod"),
     Code.NotFound,
-    /^there is no container "pod" on this node$/,
+    /^container "pod" was not found on this node$/,
   );
   await assertRpcError(
     logs("k8s.io", "kubelet"),

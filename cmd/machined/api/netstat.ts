@@ -57,7 +57,7 @@ async function readTable({ readProc }: ProcReader, path: string): Promise<string
 }
 
 function tooMany(): ConnectError {
-  const message = "Cannot list sockets: there are too many; select one protocol or one pod";
+  const message = "Cannot list sockets: too many results; filter by protocol or pod";
   return new ConnectError(message, Code.ResourceExhausted);
 }
 

@@ -5,6 +5,7 @@ import { type FileHandle, lstat, open, readFile, readlink, realpath } from "node
 import { join, normalize } from "node:path/posix";
 import { afterRunning } from "$lib/clock/mod.ts";
 import { type MountInfo, mountOf, parseMountinfo } from "$lib/procfs/mod.ts";
+import { formatDuration } from "$lib/text/mod.ts";
 
 const CHUNK_BYTES = 64 * 1024;
 
@@ -216,7 +217,7 @@ export class BlockingCalls {
         // Otherwise, the queue would grow while a filesystem hangs.
         const place = this.#waiting.indexOf(begin);
         if (place >= 0) this.#waiting.splice(place, 1);
-        const state = `no response within ${deadlineMs} ms`;
+        const state = `no response within ${formatDuration(deadlineMs)}`;
         reject(new ConnectError(`Cannot ${what}: ${state}`, Code.DeadlineExceeded));
       });
       this.#enter(begin);
@@ -250,8 +251,8 @@ const SYSTEM_ERRORS: Record<string, [Code, string]> = {
   EISDIR: [Code.InvalidArgument, "it is a directory"],
   EIO: [Code.DataLoss, "input/output error"],
   EINVAL: [Code.InvalidArgument, "invalid argument"],
-  EAGAIN: [Code.Unavailable, "it has no data to read"],
-  ENXIO: [Code.Unavailable, "its device does not exist"],
+  EAGAIN: [Code.Unavailable, "no data is available to read"],
+  ENXIO: [Code.Unavailable, "no such device"],
   ESTALE: [Code.Unavailable, "stale file handle"],
 };
 

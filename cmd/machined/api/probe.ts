@@ -163,7 +163,7 @@ async function* pingSteps(
       : { name: "ping", detail: "no response, so the MTU was not tested" };
   }
   const answerMs = Math.ceil(performance.now() - startMs);
-  yield { name: "ping", detail: `responds within ${answerMs} ms` };
+  yield { name: "ping", detail: `responded in ${answerMs} ms` };
   const limitMs = Math.min(LIMIT_MS.largePing + 2 * answerMs, LIMIT_MS.ping);
   let failing = { bytes: PACKET_BYTES.most + 1, isLost: false };
   while (failing.bytes - passing > 1) {
@@ -179,8 +179,8 @@ async function* pingSteps(
     detail: `${detail}, but larger ones are silently dropped`,
     // Many web servers drop large pings, and the request shows whether that matters.
     ...url ? {} : {
-      remedy: "set the same MTU on all links along the path, unless the host only limits ping " +
-        "sizes",
+      remedy: "set the same MTU on all links along the path; ignore this if the host just blocks " +
+        "large pings",
     },
   };
 }
@@ -201,7 +201,7 @@ async function tcpStep(address: string, port: number, signal: AbortSignal): Prom
     return codeOf(error) === "ECONNREFUSED"
       ? step(
         `port ${port} is closed`,
-        "nothing is listening on that port, or a firewall rejects the connection",
+        "nothing is listening on that port, or a firewall is rejecting the connection",
       )
       : step(
         `port ${port} cannot be reached: ${codeOf(error)}`,

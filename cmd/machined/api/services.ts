@@ -60,10 +60,12 @@ function checkAllowed(
   permission: (service: Service) => boolean | undefined,
 ): void {
   const service = services.find(id);
-  if (!service) throw new ConnectError(`there is no service "${id}" on this node`, Code.NotFound);
+  if (!service) {
+    throw new ConnectError(`service "${id}" does not exist on this node`, Code.NotFound);
+  }
   if (permission(service)) return;
   throw new ConnectError(
-    `Cannot ${operation} service "${id}": the API does not allow this`,
+    `Cannot ${operation} service "${id}": this operation is not allowed through the API`,
     Code.FailedPrecondition,
   );
 }

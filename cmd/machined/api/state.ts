@@ -60,7 +60,7 @@ export function stateService(resources: Talos1Resources): ServiceImpl<typeof Sta
     if (catalog.resolve(request.type).kind === "unknown") {
       // The code of Talos 1.x. Its dashboard and its health checks continue only after this one.
       const message = `Cannot read ${JSON.stringify(request.type)}: this node has no such ` +
-        'resource type; "talosctl get rd" lists the types';
+        'resource type; run "talosctl get rd" to list the types';
       throw new ConnectError(message, Code.PermissionDenied);
     }
     return { ...readableTarget(catalog, request, context), ...resources.open(isAdmin(context)) };

@@ -111,8 +111,8 @@ function unused(name: string, devices: readonly BlockDevice[]) {
   if (device.readOnly) throw precondition(`Cannot wipe ${name}: it is read-only`);
   if (isBusy(`/dev/${name}`)) {
     throw precondition(
-      `Cannot wipe ${name}: it is in use; remove it from the configuration or from the pod that ` +
-        "uses it",
+      `Cannot wipe ${name}: the device is in use; remove it from the configuration or from ` +
+        "the pod that uses it",
     );
   }
   return { device, partitions };

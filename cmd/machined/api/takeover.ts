@@ -49,6 +49,6 @@ async function runPhase(cluster: AddonCluster, phase: Phase) {
       await finishTakeover(cluster, signal);
       return {};
     default:
-      throw invalid(`Cannot take over the add-ons: this release has no phase ${phase}`);
+      throw invalid(`Cannot take over the add-ons: this release does not support phase ${phase}`);
   }
 }

@@ -140,7 +140,9 @@ export class Backups {
     const problems: Problem[] = fault ? [{ code: "backup.failed", subject: "", ...fault }] : [];
     if (clock.now() < lastMs + oldMs) return problems;
     const detail =
-      `${newest ? `the newest signed backup is ${newest.name}` : "no signed backup is known"}` +
+      `${
+        newest ? `the newest signed backup is ${newest.name}` : "no signed backup has been found"
+      }` +
       `, and cluster.backup.interval is ${formatDuration(settings.interval)}`;
     return [...problems, { code: "backup.old", subject: "", detail }];
   }

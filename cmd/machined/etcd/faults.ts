@@ -18,7 +18,7 @@ const CAUSES: readonly (readonly [RegExp, Problem])[] = [
   [/cannot fetch cluster info from peer urls/, {
     code: "etcd.peersUnreachable",
     subject: "",
-    detail: `no other etcd member responds on port ${ETCD_PEER_PORT}`,
+    detail: `no other etcd member is responding on port ${ETCD_PEER_PORT}`,
     remedy: advice("etcd.openPeerPort"),
   }],
 ];
@@ -72,7 +72,7 @@ export function restoreProblem(error: unknown): Problem {
     };
   }
   const damage = line.includes("expected sha256")
-    ? "its checksum is wrong"
+    ? "checksum mismatch"
     : DAMAGED.test(line) && !NODE_FAULT.test(line) && line;
   if (!damage) return { ...problem, detail: reason };
   const remedy = advice("etcd.otherSnapshot");
@@ -109,5 +109,5 @@ export async function oldAddressNote(
   );
   const urls = members.find(({ id }) => id === memberId)?.peerUrls;
   if (!urls || addresses.some((address) => urls.includes(peerUrl(address)))) return undefined;
-  return `this node has a new address, but etcd still has the old one, ${urls.join(", ")}`;
+  return `this node has a new address, but etcd still lists the old one (${urls.join(", ")})`;
 }

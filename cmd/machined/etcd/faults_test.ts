@@ -43,7 +43,7 @@ Deno.test("runMember() names the port if etcd cannot reach the members that it j
     '{"msg":"discovery failed","error":"cannot fetch cluster info from peer urls: could not"}';
   assert.match(
     await errorAfter(line),
-    /^etcd.peersUnreachable: no other etcd member responds on port 2380; open the etcd peer port/,
+    /^etcd.peersUnreachable: no other etcd member is responding on port 2380; open the etcd/,
   );
 });
 
@@ -80,6 +80,6 @@ testsWith("etcd")(
     const error = await checkMember(access, signal, ["10.5.0.7"]).catch((error: unknown) => error);
     await earlier;
     assert.deepEqual([problemIn(error)?.code, signal.aborted], ["etcd.noQuorum", false]);
-    assert.match(String(error), /etcd still has the old one, https?:.*etcd recover/);
+    assert.match(String(error), /etcd still lists the old one \(https?:.*etcd recover/);
   },
 );

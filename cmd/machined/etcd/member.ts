@@ -81,7 +81,7 @@ export async function prepareMember(input: PrepareInput, signal: AbortSignal): P
   }
   if (newCluster === "ifAlone" && await isAlone(input, signal)) {
     log(
-      "no other etcd member was found through the control plane endpoint: starting a new cluster",
+      "no other etcd members were found through the control plane endpoint: starting a new cluster",
     );
     return { state: "new", initialCluster: alone };
   }
@@ -169,7 +169,7 @@ async function joinUntilDone(
     let isFound = false;
     try {
       const others = await access.others(signal);
-      if (others.length === 0) throw new Error("no other control plane node was found");
+      if (others.length === 0) throw new Error("no other control plane nodes were found");
       isFound = true;
       using etcd = await access.at(others);
       return await joinCluster(etcd, access, identity, signal);
@@ -221,15 +221,16 @@ export async function joinCluster(
         known.name === identity.name
           ? `another etcd member, at ${known.peerUrls.join(", ")}, is already named ` +
             `"${known.name}": give this node a different machine.network.hostname`
-          : `the member "${known.name}" used to have this node's address and has not reported ` +
+          : `etcd member "${known.name}" used to have this node's address and has not reported ` +
             "its new one yet",
       );
     }
     // It could be a powered-off machine, which would lose its data if we removed it.
     if (known.name !== identity.name) {
       throw new Error(
-        `the member "${known.name}" has this node's address and does not respond: give this node ` +
-          `another address, or run "talosctl etcd remove-member ${known.name}" if that member is ` +
+        `etcd member "${known.name}" is registered at this node's address and is not responding; ` +
+          "give this node a different address, or run " +
+          `"talosctl etcd remove-member ${known.name}" if that member is ` +
           "permanently lost",
       );
     }
@@ -251,8 +252,8 @@ async function addLearner(
   } catch (cause) {
     if (!(cause instanceof EtcdError)) throw cause;
     throw new Error(
-      `${cause.message}; members join one at a time, and only while all others respond: remove ` +
-        'lost ones with "talosctl etcd remove-member"',
+      `${cause.message}; members join one at a time, and only while all others are reachable; ` +
+        'remove any lost members with "talosctl etcd remove-member"',
       { cause },
     );
   }

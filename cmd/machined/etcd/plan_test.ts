@@ -212,7 +212,7 @@ Deno.test("joinCluster() does not remove a running member that had the address o
   }]);
   const access = { at: () => Promise.resolve(client) };
   const joined = joinCluster(client, access, identity, new AbortController().signal);
-  await assert.rejects(joined, /the member "b" used to have this node's address/);
+  await assert.rejects(joined, /etcd member "b" used to have this node's address/);
   assert.deepEqual(calls, ["cluster/member/list", "maintenance/status"]);
 });
 
@@ -225,7 +225,7 @@ Deno.test("joinCluster() does not remove a member that is switched off and has t
   }], true);
   const access = { at: () => Promise.resolve(client) };
   const joined = joinCluster(client, access, identity, new AbortController().signal);
-  await assert.rejects(joined, /another address, or run "talosctl etcd remove-member b"/);
+  await assert.rejects(joined, /different address, or run "talosctl etcd remove-member b"/);
   assert.deepEqual(calls, ["cluster/member/list", "maintenance/status"]);
 });
 

@@ -49,7 +49,7 @@ export function sizeFault(count: number, preserve: boolean): string | undefined 
       "upgrade with --preserve";
   }
   return count === 2
-    ? "etcd has only two members, too few to erase one safely; upgrade with --preserve"
+    ? "etcd has only two members, so neither can be erased safely; upgrade with --preserve"
     : undefined;
 }
 
@@ -177,8 +177,8 @@ export function reportQuorumLoss(
   },
 ): void {
   if (members > TOO_FEW) return;
-  const message =
-    `etcd has ${members} member(s): the cluster will have no quorum until this node is back`;
+  const message = `etcd has only ${members} member${members === 1 ? "" : "s"}, so the cluster ` +
+    "will lose quorum until this node is back";
   log(message);
   events.publish(ServiceStateEventSchema, {
     service: "etcd",

@@ -14,7 +14,7 @@ for (const members of [1, 2]) {
     await stream.return();
     const { service, message } = fromBinary(ServiceStateEventSchema, value!.value);
     assert.equal(service, "etcd");
-    assert.match(message, new RegExp(`^etcd has ${members} member.*no quorum until`));
+    assert.match(message, new RegExp(`^etcd has only ${members} member.*lose quorum until`));
     assert.deepEqual(logged, [message]);
   });
 }

@@ -56,7 +56,7 @@ export async function findReplacement(
 /** Returns the problem to report for a control plane whose member has been replaced. */
 export function replacedProblem(hostname: string, { peer }: Replacement): Problem {
   const detail = `etcd was restored on ${peer}, so this node has stopped its API server and its ` +
-    "etcd member; the old data is kept";
+    "etcd member; the old data has been preserved";
   return { code: "etcd.replaced", subject: hostname, detail };
 }
 

@@ -119,7 +119,7 @@ testWithEtcd("restoreProblem() explains why etcdutl refuses a file", async () =>
     return problemText(problem);
   };
   assert.match(await explain(copy, false), /no checksum.*add --recover-skip-hash-check$/);
-  assert.match(await explain(bytes.slice().fill(1, -1), false), /damaged \(its checksum is wrong/);
+  assert.match(await explain(bytes.slice().fill(1, -1), false), /damaged \(checksum mismatch/);
   const renamed = Buffer.from(
     Buffer.from(copy).toString("latin1").replaceAll("key", "kez"),
     "latin1",

@@ -191,7 +191,7 @@ export function etcdService(deps: EtcdServiceDeps): Service {
       id: "etcd",
       image: () => etcdImage(machine),
       spec() {
-        if (!prepared) throw new Error("Cannot start etcd: its preparation has not finished");
+        if (!prepared) throw new Error("Cannot start etcd: setup has not finished");
         const extra = etcdConfig(machine)?.extraArgs ?? {};
         const env = environment();
         return {

@@ -76,7 +76,7 @@ function mib(bytes: number): string {
   return `${Math.ceil(bytes / 2 ** 20)} MiB`;
 }
 
-const IN_PROGRESS = "compacting and defragmenting it";
+const IN_PROGRESS = "compaction and defragmentation are in progress";
 /** Timeout for compacting or defragmenting a database of some gigabytes on a slow disk. */
 const REPAIR_MS = 10 * 60_000;
 const RESPONSE_MS = 5_000;
@@ -120,8 +120,8 @@ export class SpaceRepair {
       return undefined;
     }
     if (!this.#running) void this.#continue();
-    const detail =
-      `alarm ${NO_SPACE}, etcd refuses writes because its database is full: ${this.#progress}`;
+    const detail = `etcd is rejecting writes because its database is full (alarm ${NO_SPACE}); ` +
+      this.#progress;
     return { code: "etcd.databaseFull", subject: "", detail };
   }
 
@@ -173,7 +173,7 @@ export class SpaceRepair {
       };
     } catch (cause) {
       throw new Error(
-        `waiting for the member ${memberName}, which does not respond: if it is permanently ` +
+        `waiting for member ${memberName}, which is not responding; if it is permanently ` +
           'lost, remove it with "talosctl etcd remove-member"',
         { cause },
       );

@@ -102,7 +102,7 @@ testWithEtcd("SpaceRepair makes etcd writable again after its database was full"
   const signal = AbortSignal.timeout(60_000);
   const problem = await repair.check(signal);
   assert.equal(problem?.code, "etcd.databaseFull");
-  assert.match(problem.detail, /^alarm NOSPACE, etcd refuses writes/);
+  assert.match(problem.detail, /^etcd is rejecting writes .*alarm NOSPACE/);
   while (await repair.check(signal) !== undefined) await systemClock.sleep(100, signal);
   for (let count = 0; count < 5; count++) await writeKey(etcd, "big", text);
 });

@@ -60,7 +60,7 @@ export function stallProblems(stalls: readonly SlowRead[], nowMs: number): Probl
   const totalMs = times.reduce((sum, ms) => sum + ms);
   if (stalls.length >= RECURRING.count && totalMs >= RECURRING.totalMs) {
     const detail = `etcd stalled ${stalls.length} times within two minutes: reads took up to ` +
-      `${seconds(Math.max(...times))}, and ${seconds(totalMs / times.length)} on average`;
+      `${seconds(Math.max(...times))} (${seconds(totalMs / times.length)} on average)`;
     return [explaining({ ...problem, detail }, ...EFFECTS)];
   }
   if (last.tookMs < STALL_MS.long || nowMs - last.endMs >= SINGLE_MS) return [];

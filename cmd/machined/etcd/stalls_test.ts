@@ -68,7 +68,7 @@ function withReads(seconds: number[], isUp = true) {
 Deno.test("EtcdStalls reports the latency that it measured while the probes ran", async () => {
   const { stalls, drained } = withReads([0, 7, 0, 6, 0, 6.5]);
   await stalls.sampleDuring(drained);
-  assert.match(stalls.problems[0]?.detail ?? "", /3 times.* up to 7\.0 s, and 6\.5 s on average/);
+  assert.match(stalls.problems[0]?.detail ?? "", /3 times.* up to 7\.0 s \(6\.5 s on average/);
 });
 
 Deno.test("EtcdStalls ignores a lost quorum and a member that is starting", async () => {

@@ -64,9 +64,9 @@ export async function findTalosMember(
     return { name: memberLabel(member), system };
   }));
   const talos = checked.find(({ system }) => system === "talos");
-  if (talos) return `the etcd member ${talos.name} runs Talos`;
+  if (talos) return `etcd member ${talos.name} runs Talos`;
   const silent = checked.find(({ system }) => system === "unknown");
-  return silent && `the etcd member ${silent.name} does not respond and may be running Talos`;
+  return silent && `etcd member ${silent.name} is not responding and may be running Talos`;
 }
 
 function hostOf({ peerUrls: [url = ""] }: Member): string {

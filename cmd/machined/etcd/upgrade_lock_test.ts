@@ -162,7 +162,8 @@ testWithEtcd(
       Promise.resolve(cluster.client(...endpoints.map((clientUrl) => ({ clientUrl }))));
     const signal = minutes(2);
     await assert.rejects(checkQuorum(etcd, { at, preserve: false }, signal), {
-      message: "etcd has only two members, too few to erase one safely; upgrade with --preserve",
+      message:
+        "etcd has only two members, so neither can be erased safely; upgrade with --preserve",
     });
     await retryUntilAccepted(() => checkQuorum(etcd, { at, preserve: true }, signal));
   },

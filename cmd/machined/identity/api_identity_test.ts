@@ -319,7 +319,7 @@ Deno.test("ApiIdentity.tokenFault() reports a new token only if the control plan
   responses.push(refuse, refuse);
   assert.match(
     await identity.tokenFault("new") ?? "",
-    /on the control plane nodes first: new is refused/,
+    /on the control plane nodes first \(new is refused/,
   );
   // At the first attempt, trustd still expects the previous token.
   responses.push(refuse, sign);

@@ -140,7 +140,7 @@ async function requestSignature(
     const crt = new TextDecoder().decode(answer.crt);
     const ca = known || new TextDecoder().decode(answer.ca);
     await verifyCertificate({ crt, ca, now: verificationTime(crt, now()), usage: "serverAuth" });
-    if (!keyMatches(crt, key)) throw new Error("the certificate it signed is for a different key");
+    if (!keyMatches(crt, key)) throw new Error("the issued certificate is for a different key");
     return { crt, ca };
   } finally {
     transport.close();
@@ -187,7 +187,7 @@ function causeOf(error: unknown): Cause {
 /** Returns one error for all control planes, with the problem that is most useful to report. */
 function combinedError(failures: ReadonlyMap<TrustdAddress, Failure>, now: Date): Error {
   const reasons = [...failures].map(([{ host }, failure]) => `${host}: ${reasonOf(failure, now)}`);
-  const why = reasons.join("; ") || "no control plane node is known";
+  const why = reasons.join("; ") || "no control plane nodes were found";
   const detail = `Cannot get a certificate from the control plane: ${why}`;
   const causes = [...failures.values()].map(({ cause }) => cause);
   const problem = (code: ProblemCode) => new ProblemError({ code, subject: "", detail });
@@ -208,7 +208,7 @@ function combinedError(failures: ReadonlyMap<TrustdAddress, Failure>, now: Date)
  */
 function reasonOf({ cause, message }: Failure, now: Date): string {
   if (cause === "wrongName") {
-    return `${message} (add it to machine.certSANs on the control plane nodes)`;
+    return `${message} (add this address to machine.certSANs on the control plane nodes)`;
   }
   if (cause !== "untrusted") return message;
   return `${message} (check that this node's machine.ca, or cluster.ca if that is empty, matches ` +

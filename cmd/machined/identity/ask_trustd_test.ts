@@ -125,7 +125,7 @@ Deno.test("askTrustd() refuses a certificate of another CA, for another key or o
       [{ ca: other.ca }, /it is not signed by any trusted CA/],
       [
         { ca: pki.ca, crt: await leaf("serverAuth") },
-        /the certificate it signed is for a different key/,
+        /the issued certificate is for a different key/,
       ],
       [
         { ca: pki.ca, crt: await leaf("clientAuth") },

@@ -71,7 +71,7 @@ export class SavedCertificate {
       return JSON.parse(text);
     } catch {
       // The error of the parser would quote the key.
-      throw new SyntaxError(`Cannot read "${this.#file.path}": it is not JSON`);
+      throw new SyntaxError(`Cannot read "${this.#file.path}": the file is not valid JSON`);
     }
   }
 
@@ -167,7 +167,7 @@ export class ApiIdentity {
     if (await ask() === undefined) return undefined;
     await clock.sleep(TRUSTD_UPDATE_MS);
     const fault = await ask();
-    return fault && `machine.token: change it on the control plane nodes first: ${fault}`;
+    return fault && `machine.token: change the token on the control plane nodes first (${fault})`;
   }
 
   /** Renews the certificate, and retries after errors, until the signal is aborted. */

@@ -74,7 +74,8 @@ export function subnetProblems(config: MachineConfig, addresses: readonly string
   }).filter(([, isWrong]) => isWrong).map(([subject]) => ({
     code: "config.noAddress",
     subject,
-    detail: `${subject} matches none of ${addresses.join(", ") || "the addresses"}`,
+    detail: `${subject} does not match any of this node's addresses` +
+      (addresses.length > 0 ? ` (${addresses.join(", ")})` : ""),
   }));
 }
 

@@ -20,7 +20,7 @@ for (const size of [1, 31, 32, 33, 1_000, 5_000]) {
     assert.deepEqual([whole.fault(), whole.size], [undefined, SNAPSHOT.length]);
     const cut = new SnapshotCheck();
     for await (const piece of pieces(SNAPSHOT.slice(0, -1), size)) cut.push(piece);
-    assert.match(cut.fault() ?? "", /checksum is wrong/);
+    assert.match(cut.fault() ?? "", /checksum mismatch/);
   });
 }
 
@@ -30,7 +30,7 @@ Deno.test("saveSnapshot() keeps the previous snapshot if the new one is incomple
   assert.equal(await saveSnapshot(path, pieces(SNAPSHOT, 100)), SNAPSHOT.length);
   assert.equal((await Deno.stat(path)).mode! & 0o777, 0o600);
   const cut = pieces(SNAPSHOT.slice(0, 500), 100);
-  await assert.rejects(saveSnapshot(path, cut), /Cannot save snapshot: its checksum/);
+  await assert.rejects(saveSnapshot(path, cut), /Cannot save snapshot: checksum mismatch/);
   const broken = (async function* () {
     yield SNAPSHOT.slice(0, 10);
     throw new RangeError("the connection broke");

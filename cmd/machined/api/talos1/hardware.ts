@@ -30,7 +30,7 @@ async function smbios({ host, root }: TypeSources) {
 function bySlot<T extends object>(parts: readonly T[], slot: (part: T) => string): Specs {
   if (parts.length === 0) {
     throw precondition(
-      "Cannot list the hardware: it is not described in the SMBIOS tables; use " +
+      "Cannot list the hardware: the SMBIOS tables do not describe it; use " +
         '"talosctl dashboard"',
     );
   }

@@ -111,10 +111,10 @@ export function accountFault(
   allowed: Pick<Issuer, "roles" | "namespaces">,
 ): string | undefined {
   if (!allowed.namespaces.includes(namespace)) {
-    return `Namespace is not allowed: ${namespace}; add it to ${FIELD}.allowedKubernetesNamespaces`;
+    return `Namespace ${namespace} is not allowed; add it to ${FIELD}.allowedKubernetesNamespaces`;
   }
   // A certificate without a role would be that of an administrator of 0.9.
-  if (!spec?.roles?.length) return "Roles not found; list at least one in spec.roles";
+  if (!spec?.roles?.length) return "No roles specified; list at least one in spec.roles";
   const refused = spec.roles.filter((role) =>
     !allowed.roles.includes(role) || !CLIENT_ROLES.some((known) => known === role)
   );
@@ -123,7 +123,7 @@ export function accountFault(
   }
   if (secret && !isIssued(secret)) {
     return `Secret ${name} already exists and was not created for this ServiceAccount; rename ` +
-      "one of the two";
+      "the Secret or the ServiceAccount";
   }
   return undefined;
 }

@@ -81,8 +81,8 @@ testWithApiServer("ApiAccessController keeps the Secrets of allowed accounts", a
     const cases = [
       ["admin", ["os:reader", "os:admin"], "kube-system", /^Roles not allowed: os:admin;/],
       ["node", ["os:impersonator"], "kube-system", /^Roles not allowed/],
-      ["none", [], "kube-system", /^Roles not found/],
-      ["elsewhere", ["os:reader"], "default", /^Namespace is not allowed: default/],
+      ["none", [], "kube-system", /^No roles specified/],
+      ["elsewhere", ["os:reader"], "default", /^Namespace default is not allowed/],
       ["taken", ["os:reader"], "kube-system", /already exists/],
     ] as const;
     for (const [name, roles, namespace] of cases) await ask(name, [...roles], namespace);

@@ -79,7 +79,7 @@ const PAUSE_MS = 1_000;
 const MAX_REVIEWED = 50;
 /** Maximum length of a request as JSON. Those of kubelets have 3 KB. */
 const MAX_LENGTH = 64 * 1024;
-const TOO_LARGE = `it is larger than ${MAX_LENGTH} bytes`;
+const TOO_LARGE = `the request is larger than ${MAX_LENGTH / 1024} KiB`;
 /**
  * Consecutive failures before one is logged. The API server often does not respond while the
  * cluster starts.
@@ -245,7 +245,7 @@ export class KubeletApprovalController implements Controller {
       type: "Approved",
       status: "True",
       reason: "ValidNode",
-      message: "Approved by a Talos control plane",
+      message: "Approved by a Talos control plane node",
       lastUpdateTime: new Date(this.deps.clock.now()).toISOString(),
     };
     // With `resourceVersion`, the patch fails if another request with the same name has replaced

@@ -100,7 +100,7 @@ Deno.test("KubeletApprovalController approves requests with the bootstrap token,
   assert.equal(lines[0], "certificate request csr-deleted not approved: not found");
   assert.match(
     lines[2] ?? "",
-    /^certificate request csr-running not approved: a Node "running" already exists/,
+    /^certificate request csr-running not approved: Node "running" already exists/,
   );
 });
 
@@ -134,7 +134,7 @@ Deno.test("KubeletApprovalController lets a node join while another user sends m
   assert.equal(read.length, 51);
   const isLarge = (name: string) => Number(name.slice("csr-".length)) < 10;
   assert.equal(
-    lines.filter((line) => line.endsWith("not approved: it is larger than 65536 bytes")).length,
+    lines.filter((line) => line.endsWith("not approved: the request is larger than 64 KiB")).length,
     read.filter(isLarge).length,
   );
 });
@@ -181,7 +181,7 @@ Deno.test("KubeletApprovalController refuses the address of an API server that n
   await putControlPlane(world);
   assert.match(
     await logged.promise,
-    /not approved: another node also has the address 192\.168\.7\.1/,
+    /not approved: another node also uses the address 192\.168\.7\.1/,
   );
 });
 

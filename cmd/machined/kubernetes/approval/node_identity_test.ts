@@ -73,7 +73,7 @@ testsWith("etcd", "kube-apiserver")(
       { clock: { ...systemClock, sleep } },
     );
     await putControlPlane(world);
-    assert.match(await logged(0), /not approved: a Node "worker-1" already exists/);
+    assert.match(await logged(0), /not approved: Node "worker-1" already exists/);
 
     const subject = { commonName: `system:node:${NAME}`, organization: ["system:nodes"] };
     const leaf = { ca, subject, sans: NO_SANS, now: new Date(), lifetimeMs: 3_600_000 };
@@ -83,7 +83,7 @@ testsWith("etcd", "kube-apiserver")(
     await kube.delete(TYPES.pods, POD);
     await eventually(() => kubelet.delete(TYPES.nodes, { name: NAME }), WAIT);
     await assert.rejects(kubelet.delete(TYPES.nodes, { name: "other" }), /not allowed to modify/);
-    assert.match(await logged(1), /not approved: the pod kube-system\/agent is still bound/);
+    assert.match(await logged(1), /not approved: pod kube-system\/agent is still bound/);
 
     using http = new SecureHttp(plane.api);
     await http.text("DELETE", "/api/v1/namespaces/kube-system/pods/agent?gracePeriodSeconds=0");

@@ -113,7 +113,7 @@ export async function approvalFault(
   const isForKubelet = commonName.startsWith(NODE_USER) && NODE_NAME.test(name) &&
     organization.join() === "system:nodes" && csr?.sans.ips.length === 0 &&
     csr.sans.dns.length === 0 && isFor("client auth", spec.usages);
-  if (!isForKubelet) return "it is not a request for a kubelet client certificate";
+  if (!isForKubelet) return "the request is not for a kubelet client certificate";
   const node = nodes.find(({ metadata }) => metadata.name === name);
   if (controlPlanes.includes(name) || (node && isControlPlaneNode(node))) {
     return `"${name}" is a control plane node`;
@@ -122,11 +122,11 @@ export async function approvalFault(
     return `"${name}" was a control plane node less than ${FORMER_MS / 60_000} minutes ago`;
   }
   if (node) {
-    return `a Node "${name}" already exists, and nothing proves that the request comes from that ` +
-      "node";
+    return `Node "${name}" already exists, and the request cannot be verified as coming ` +
+      "from that node";
   }
   const pod = await findPod(name);
-  return pod === undefined ? undefined : `the pod ${pod} is still bound to "${name}"`;
+  return pod === undefined ? undefined : `pod ${pod} is still bound to "${name}"`;
 }
 
 /**
@@ -149,11 +149,11 @@ export async function servingFault(
   const isOwn = commonName.startsWith(NODE_USER) && spec.username === commonName &&
     organization.join() === "system:nodes" && isFor("server auth", spec.usages);
   if (!csr || !isOwn) {
-    return "it is not a request for the sending kubelet's own serving certificate";
+    return "the request is not for the requesting kubelet's own serving certificate";
   }
   const name = commonName.slice(NODE_USER.length);
   const node = nodes.find(({ metadata }) => metadata.name === name);
-  if (!node) return `there is no node "${name}"`;
+  if (!node) return `node "${name}" does not exist`;
   // The sender could be a worker that took this name before the control plane joined.
   if (isControlPlaneNode(node)) return "control plane nodes sign their own kubelet certificates";
   let wanted: string[];
@@ -162,7 +162,7 @@ export async function servingFault(
   } catch (error) {
     return messageOf(error);
   }
-  if (wanted.length === 0) return "it has no addresses";
+  if (wanted.length === 0) return "the request does not list any addresses";
   const own = canonical(addressesOf(node));
   // A replacement machine often reuses its predecessor's address while the old Node still exists.
   const present = nodes.filter((other) =>
@@ -176,7 +176,7 @@ export async function servingFault(
     if (address.startsWith("*.")) return `the wildcard ${address} is not allowed`;
     if (!own.has(address)) return `node "${name}" does not have the address ${address}`;
     if (others.has(address)) {
-      return `another node also has the address ${address}; if that machine is gone, delete its ` +
+      return `another node also uses the address ${address}; if that machine is gone, delete its ` +
         "Node";
     }
     // certSANs can contain wildcards.
@@ -223,7 +223,7 @@ function canonical(names: readonly string[]): ReadonlySet<string> {
 async function requestIn(base64: string): Promise<CsrInfo> {
   const text = atob(base64);
   if (decodePem(text).map(({ label, der }) => encodePem(label, der))[0] !== text) {
-    throw new SyntaxError("Cannot use certificate request: it is not exactly one PEM block");
+    throw new SyntaxError("Cannot use the certificate request: expected exactly one PEM block");
   }
   return await readCsr(text);
 }

@@ -20,7 +20,7 @@ Deno.test("approvalFault() accepts only unused names, not that of a lost node or
   const { new: free, ...others } = faults;
   assert.equal(free, undefined);
   for (const name of ["reset", "running", "unready", "restarting"]) {
-    assert.match(others[name] ?? "", new RegExp(`^a Node "${name}" already exists`));
+    assert.match(others[name] ?? "", new RegExp(`^Node "${name}" already exists`));
   }
   for (const name of ["master-1", "master-2"]) {
     assert.equal(others[name], `"${name}" is a control plane node`);
@@ -47,7 +47,7 @@ Deno.test("approvalFault() refuses requests that are not for the client certific
   for (const request of requests) {
     const state = { ...NO_PODS, nodes: [], controlPlanes: [] };
     const fault = await approvalFault(request, state);
-    assert.equal(fault, "it is not a request for a kubelet client certificate");
+    assert.equal(fault, "the request is not for a kubelet client certificate");
   }
 });
 
@@ -58,7 +58,7 @@ Deno.test("approvalFault() refuses a request with more than one PEM block, of wh
   const request = btoa(` ${atob(free.spec.request)}${atob(taken.spec.request)}`);
   const state = { ...NO_PODS, nodes: NODES, controlPlanes: [] };
   const fault = await approvalFault({ spec: { ...free.spec, request } }, state);
-  assert.equal(fault, "it is not a request for a kubelet client certificate");
+  assert.equal(fault, "the request is not for a kubelet client certificate");
 });
 
 Deno.test("servingFault() accepts only addresses that no other node, service or API server has", async () => {
@@ -92,10 +92,10 @@ Deno.test("servingFault() accepts only addresses that no other node, service or 
   for (const ip of ["10.5.0.8", "10.5.0.7"]) {
     assert.match(
       await fault("worker", { ips: [ip], dns: [] }) ?? "",
-      /another node also has the address/,
+      /another node also uses the address/,
     );
   }
-  assert.match(await fault("worker", { ips: [], dns: ["reset"] }) ?? "", /another node also has/);
+  assert.match(await fault("worker", { ips: [], dns: ["reset"] }) ?? "", /another node also uses/);
   for (const ip of ["10.5.0.1", "10.96.0.1"]) {
     assert.match(await fault("worker", { ips: [ip], dns: [] }) ?? "", /belongs to the API server/);
   }
@@ -113,8 +113,11 @@ Deno.test("servingFault() accepts only addresses that no other node, service or 
     await fault("worker", { ips: ["10.5.0.51"], dns: [] }) ?? "",
     /node "worker" does not have the address 10.5.0.51/,
   );
-  assert.equal(await fault("worker", { ips: [], dns: [] }), "it has no addresses");
-  assert.match(await fault("absent", own) ?? "", /there is no node "absent"/);
+  assert.equal(
+    await fault("worker", { ips: [], dns: [] }),
+    "the request does not list any addresses",
+  );
+  assert.match(await fault("absent", own) ?? "", /node "absent" does not exist/);
   for (
     const spec of [
       { username: "system:node:other" },
@@ -124,7 +127,7 @@ Deno.test("servingFault() accepts only addresses that no other node, service or 
   ) {
     assert.match(
       await fault("worker", own, spec) ?? "",
-      /not a request for the sending kubelet's own/,
+      /not for the requesting kubelet's own/,
     );
   }
   // Another machine can have a certificate for this name, from before the control plane joined.
@@ -155,6 +158,6 @@ Deno.test("servingFault() accepts the address of a lost node, but not that of a 
     node("old", "Unknown", HOUR_MS, CONTROL_PLANE_LABELS),
   ];
   for (const other of others) {
-    assert.match(await fault(other) ?? "", /^another node also has the address 10\.5\.0\.3; if/);
+    assert.match(await fault(other) ?? "", /^another node also uses the address 10\.5\.0\.3; if/);
   }
 });

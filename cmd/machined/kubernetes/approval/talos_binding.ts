@@ -63,7 +63,7 @@ export function talosBindingController(identify: IdentifyHost): Controller {
             pass.pollAfter(PERIOD_MS.absent);
             continue;
           }
-          log(`keeping the ClusterRoleBinding ${BINDING.name}, because ${member}`);
+          log(`keeping ClusterRoleBinding ${BINDING.name} because ${member}`);
         } catch (error) {
           // Throwing would make this a problem. Other checks report the API server and etcd.
           if (++failures === LOGGED_FAILURE) {

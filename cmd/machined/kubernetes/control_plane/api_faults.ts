@@ -50,7 +50,7 @@ export async function explainNotReady(
   const signal = AbortSignal.any([stopped, AbortSignal.timeout(TEST_MS)]);
   if (isSilent && await tests.isFrozen(signal).catch(() => false)) {
     const remedy = advice("program.restart", { container });
-    return { ...problem, detail: `${detail}, and its process is hung`, remedy };
+    return { ...problem, detail: `${detail}; the API server process is hung`, remedy };
   }
   const load = describeOverload(await listRequests(tests.readRequests, signal));
   if (load === undefined) return { ...problem, remedy: seeLog };

@@ -228,7 +228,7 @@ testWithControlPlane(
       assert.equal(cleared?.["data"], undefined);
       assert.match(
         lines.join("\n"),
-        /^the Secret kube-system\/immutable still contains a token [^\n]+$/,
+        /^Secret kube-system\/immutable still contains a token [^\n]+$/,
       );
       const login = { url: plane.api.url, ca: root.acceptedCAs, token: "" };
       await assert.rejects(verifyApiServer(kube, login, 1e15, signal), /from before the restore/);

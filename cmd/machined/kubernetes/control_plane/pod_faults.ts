@@ -206,7 +206,7 @@ export class PodFaults {
         await images.pullImage({ image: { image } }, { signal, timeoutMs: 2 * PULL_MS });
       }
     } catch (error) {
-      const what = `${id} cannot start: Cannot pull image "${image}"`;
+      const what = `Cannot pull image "${image}" for ${id}`;
       if (!signal.aborted) problem = pullProblem(image, what, error);
     }
     this.#pulls.set(image, { atMs: clock.monotonic(), problem });

@@ -171,7 +171,7 @@ Deno.test("PodFaults reports an image that cannot be pulled, and does not pull i
   it.pullFault = "not found";
   assert.equal(await pods.find(), undefined, "the kubelet may be pulling it");
   await clock.advance(MINUTE_MS);
-  const fault = `kube-apiserver cannot start: Cannot pull image "${IMAGE}": not found; ` +
+  const fault = `Cannot pull image "${IMAGE}" for kube-apiserver: not found; ` +
     "check the image name, and " +
     "the registry's mirrors in machine.registries";
   assert.deepEqual([await pods.find(), await pods.find(), it.pulls], [fault, fault, 1]);

@@ -87,7 +87,7 @@ export async function programFault(
         ? deps.checkApiServer(settings.localPort, signal)
         : dialProbe(pod, signal);
     if (isRunning && await serves().then(() => true, () => false)) return undefined;
-    if (exit) return { text: `${name} exits with code ${exit.code}`, exit: exit.id };
+    if (exit) return { text: `${name} exited with code ${exit.code}`, exit: exit.id };
     return { text: `${name} is ${isRunning ? "not ready" : "starting"}` };
   } catch (error) {
     return { text: `${name} cannot be checked: ${messageOf(error)}` };

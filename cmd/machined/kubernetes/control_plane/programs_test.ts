@@ -21,7 +21,7 @@ for (
     ["accepts the current pod", {}, undefined],
     ["does not accept the pod with the previous settings", { version: "1" }, "is starting"],
     ["waits until a container has run for some seconds", { ageMs: 0 }, "is starting"],
-    ["reports an exit", { containerState: EXITED }, "exits with code 1"],
+    ["reports an exit", { containerState: EXITED }, "exited with code 1"],
     ["waits until the previous pod has stopped", { others: ["1"] }, "is starting"],
     [
       "ignores an exit beside the previous pod",

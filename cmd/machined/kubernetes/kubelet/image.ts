@@ -84,7 +84,7 @@ export class KubeletImages {
       pull = this.#pull = this.#start(configured);
       await systemClock.sleep(FIRST_PULL_MS, AbortSignal.any([pull.tried.signal, signal]));
       if (pull.done.signal.aborted) return { reference: configured, outdated: NEVER };
-      log(`${configured} is not on this node yet: the kubelet runs ${last} until it is pulled`);
+      log(`the kubelet will keep running ${last} until ${configured} has been pulled`);
     }
     return { reference: last, outdated: pull.done.signal };
   }

@@ -32,7 +32,7 @@ Deno.test("KubeletImages lets the kubelet run with its last image until the new 
   assert.equal((await images.choose("kubelet:2")).reference, "kubelet:2");
   assert.deepEqual(lines, [
     "the registry does not respond",
-    "kubelet:2 is not on this node yet: the kubelet runs kubelet:1 until it is pulled",
+    "the kubelet will keep running kubelet:1 until kubelet:2 has been pulled",
   ]);
   const third = await images.choose("kubelet:3");
   assert.equal(third.reference, "kubelet:3", "an image that can be pulled is used at once");

@@ -204,9 +204,7 @@ export function podProblems(name: string, pods: readonly Pod[]): Problem[] {
   const [first] = failing;
   if (first) {
     const { spec } = first.pod;
-    const more = failing.length > 1
-      ? `; ${failing.length} of its ${pods.length} pods are failing`
-      : "";
+    const more = failing.length > 1 ? `; ${failing.length} of ${pods.length} pods are failing` : "";
     const remedy = failureAdvice(name, first.pod, first.reason);
     const detail = `${name} on ${spec?.nodeName}: ${first.reason}${more}`;
     return [{ code: "addon.failing", subject: name, detail, remedy, explains }];
@@ -214,7 +212,7 @@ export function podProblems(name: string, pods: readonly Pod[]): Problem[] {
   if (pods.some(podReady)) return [];
   const [node, ...otherNodes] = new Set(pods.map(({ spec }) => spec?.nodeName));
   const isOnOneNode = pods.length > 1 && node !== undefined && otherNodes.length === 0;
-  const place = isOnOneNode ? `; all are on ${node}` : "";
+  const place = isOnOneNode ? `; all of the pods are on ${node}` : "";
   const detail = pods.length === 0 ? `${name} has no pods` : `no ${name} pod is ready${place}`;
   return [{ code: "addon.notReady", subject: name, detail, explains }];
 }

@@ -69,7 +69,10 @@ Deno.test("podProblems() ignores the exit of a pod that has ended and was replac
 Deno.test("podProblems() reports an add-on without a ready pod", () => {
   assert.deepEqual(found(), ["addon.notReady: kube-flannel has no pods"]);
   assert.deepEqual(found(pod("a", false)), ["addon.notReady: no kube-flannel pod is ready"]);
-  assert.match(found(pod("a", false), pod("a", false)).join(), /is ready; all are on a$/);
+  assert.match(
+    found(pod("a", false), pod("a", false)).join(),
+    /is ready; all of the pods are on a$/,
+  );
 });
 
 Deno.test("editProblems() blames an edit only for a failure of that add-on without a cause", () => {

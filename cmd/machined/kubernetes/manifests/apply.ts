@@ -345,7 +345,7 @@ export async function fetchText(
     let size = 0;
     for await (const chunk of response.body ?? []) {
       size += chunk.length;
-      if (size > MAX_BYTES) throw new Error(`it is larger than ${MAX_BYTES} bytes`);
+      if (size > MAX_BYTES) throw new Error(`the file is larger than ${MAX_BYTES / 2 ** 20} MiB`);
       chunks.push(chunk);
     }
     return await new Blob(chunks).text();

@@ -104,15 +104,16 @@ async function blockedChange(
 }
 
 function explain({ object, fields, isTalos }: BlockedChange, takeover?: TakeoverStatus): string {
-  const subject = `${printable(describeObject(object))} would keep its ${fieldList(fields)}`;
+  const subject = `cannot change ${fieldList(fields)} in ${printable(describeObject(object))}`;
   const byHand = "make the same change with kubectl first, or delete the object so that the " +
     "node recreates it";
-  if (!isTalos) return `${subject}, because another client has edited it; ${byHand}`;
-  if (!takeover) return `${subject}, because Talos created it; ${byHand}`;
+  if (!isTalos) return `${subject} because another client has edited the object; ${byHand}`;
+  if (!takeover) return `${subject} because Talos created the object; ${byHand}`;
   if (takeover.obstacle === "") {
-    return `${subject}, because it still belongs to Talos; run "talosctl takeover" first`;
+    return `${subject} because Talos still manages the object; run "talosctl takeover" first`;
   }
-  return `${subject}, because it belongs to Talos and ${takeover.obstacle}; make the change with ` +
+  return `${subject} because Talos manages the object and ${takeover.obstacle}; ` +
+    "make the change with " +
     'Talos\' own client first, or run "talosctl takeover" once no control plane node runs Talos';
 }
 

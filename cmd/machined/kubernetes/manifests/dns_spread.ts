@@ -144,8 +144,8 @@ async function remove(kube: Kube, move: DnsMove, pod: Pod, signal: AbortSignal):
 }
 
 const REASONS: Readonly<Record<DnsMove["kind"], string>> = {
-  spread: "all CoreDNS pods are on that node",
-  lostNode: "that node is not Ready, and CoreDNS has no ready pod",
+  spread: "all CoreDNS pods were on that node",
+  lostNode: "that node is not Ready, and no CoreDNS pods are ready",
 };
 
 /** Runs on each control plane while the configuration enables CoreDNS. */
@@ -174,7 +174,7 @@ export function dnsSpreadController(clock: Pick<Clock, "monotonic">): Controller
     }
     for (const pod of move.pods) {
       await remove(kube, move, pod, signal);
-      log(`removed the pod ${pod.metadata.name} from ${pod.spec?.nodeName}: ${REASONS[move.kind]}`);
+      log(`removed pod ${pod.metadata.name} from ${pod.spec?.nodeName}: ${REASONS[move.kind]}`);
     }
   }
 

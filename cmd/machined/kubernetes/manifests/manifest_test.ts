@@ -209,7 +209,7 @@ const MAP = "apiVersion: v1\nkind: ConfigMap\nmetadata: { name: a }\ndata: ";
 
 for (
   const [name, text, message] of [
-    ["too many values", `${MAP}[${"a,".repeat(200_000)}]`, /it has too many values/],
+    ["too many values", `${MAP}[${"a,".repeat(200_000)}]`, /the file contains too many values/],
     ["a value of 4 MB", `${MAP}"${"a".repeat(4_000_000)}"`, /a value that is too large/],
     [
       "a small text that aliases make large",
@@ -218,7 +218,7 @@ for (
     ],
     ["a scalar", "just text", /document 1: it is not a mapping/],
     ["no kind", "apiVersion: v1", /"kind" is missing/],
-    ["no name", "apiVersion: v1\nkind: Pod", /"metadata.name" of Pod is missing/],
+    ["no name", "apiVersion: v1\nkind: Pod", /the Pod is missing "metadata.name"/],
     ["broken YAML", "a: [", /Cannot read manifest "x"/],
     [
       "broken YAML, and keeps its text out of the error",

@@ -117,7 +117,7 @@ function* boundedTokens(text: string, where: string): Generator<CST.Token, void>
     const isLarge = lexeme.length > MAX_OBJECT_LENGTH;
     if (++total > MAX_TOKENS || total - start > MAX_DOCUMENT_TOKENS || isLarge) {
       throw new SyntaxError(
-        `Cannot read manifest "${where}": it has ${
+        `Cannot read manifest "${where}": the file contains ${
           isLarge ? "a value that is too large" : "too many values"
         }`,
       );

@@ -74,7 +74,7 @@ function transferredEntries(wanted: KubeObject, live: KubeObject): ManagedFields
 
 async function typeOf(api: Api, object: KubeObject, signal: AbortSignal): Promise<ResourceType> {
   const type = await api.typeOf(object.apiVersion, object.kind, { signal });
-  if (!type) throw new Error(`The API server has no kind ${object.kind}`);
+  if (!type) throw new Error(`The API server does not recognize kind ${object.kind}`);
   return type;
 }
 

@@ -115,8 +115,8 @@ function summary(refusals: readonly string[]): string {
 }
 
 function overflowRefusal(namespace: string): string {
-  const subject = namespace === "" ? "some namespaces have" : `the namespace ${namespace} has`;
-  return `${subject} too many pods on this node to list them all; delete some of them`;
+  const subject = namespace === "" ? "some namespaces have" : `namespace ${namespace} has`;
+  return `${subject} too many pods on this node to list; delete some of the pods`;
 }
 
 /** Goes through the pods of a node repeatedly. */
@@ -162,7 +162,9 @@ class Rounds {
         this.#unchangeable.add(idOf(pod));
         // Another round follows, because it may have kept others from their turn.
         isMoving = true;
-        log(`pod ${nameOf(pod)} is too large to evict and will stop with the node`);
+        log(
+          `pod ${nameOf(pod)} is too large to evict and will be stopped when the node shuts down`,
+        );
       } else if (refusal !== undefined) {
         refusals.push(`cannot evict pod ${nameOf(pod)}: ${cutText(refusal, MAX_REFUSAL_LENGTH)}`);
       } else if (dryRun) {

@@ -76,7 +76,7 @@ export async function withMeasurement(
   // The condition lasts five minutes longer than the shortage, and inodes can cause it, too.
   if (!reached) return { ...problem, detail: measured };
   const origin = configured
-    ? "machine.kubelet sets the eviction threshold"
+    ? "machine.kubelet sets the eviction threshold to"
     : "the kubelet's default eviction threshold is";
   const detail = `${measured}, and ${origin} ${reached.signal}<${reached.value}`;
   if (byDefault) return { ...problem, detail };

@@ -20,7 +20,7 @@ Deno.test("withMeasurement() blames a configured threshold if the node has enoug
   assert.equal(
     disk.detail,
     "pressure: /var has 600 of 1000 MiB free (60%), and machine.kubelet sets the eviction " +
-      "threshold nodefs.available<95%",
+      "threshold to nodefs.available<95%",
   );
   assert.deepEqual(disk.remedy, advice("kubelet.lowerThreshold"));
   const extraArgs = { "eviction-soft": "nodefs.available<1%,memory.available<1Gi" };

@@ -132,7 +132,8 @@ export async function joiningProblems(
     return [{
       code: "kubelet.notApproved",
       subject: "",
-      detail: `the kubelet has no certificate, probably because a Node "${name}" already exists`,
+      detail:
+        `the kubelet has no certificate, probably because a Node named "${name}" already exists`,
       remedy: advice("kubelet.rejoin", { node: name }),
     }];
   } catch (error) {
@@ -149,7 +150,7 @@ export async function joiningProblems(
     }
     // A kubelet that has just been renamed may not read the Node with its new name.
     if (token === undefined && (status === 403 || status === 404)) {
-      return problem("node.notRegistered", `${server} has no Node "${name}" for this kubelet`);
+      return problem("node.notRegistered", `Node "${name}" is not registered with ${server}`);
     }
     return problem("endpoint.unreachable", messageOf(error));
   }

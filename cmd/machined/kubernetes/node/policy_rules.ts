@@ -114,9 +114,9 @@ export function policyRulesController(
           abandonedAtMs = state === "abandoned" ? abandonedAtMs ?? clock.monotonic() : undefined;
           if (clock.monotonic() - (abandonedAtMs ?? Infinity) < REPLACEMENT_MS) continue;
           await rules.removeTable(signal);
-          rt.log(`removed the rules of ${POLICIES_NAME}, which no longer runs on this node`);
+          rt.log(`removed the ${POLICIES_NAME} rules because it no longer runs on this node`);
         } catch (error) {
-          logFault(`Cannot check the rules of ${POLICIES_NAME}: ${messageOf(error)}`);
+          logFault(`Cannot check the ${POLICIES_NAME} rules: ${messageOf(error)}`);
           pass.pollAfter(POLL_MS.unused);
         }
       }

@@ -133,7 +133,7 @@ async function clearAccountTokens(
     } catch (error) {
       if (!(error instanceof KubeError)) throw error;
       if (hasReason(error, "NotFound")) continue;
-      const secret = `the Secret ${namespace}/${name}`;
+      const secret = `Secret ${namespace}/${name}`;
       log(
         `${secret} still contains a token that no longer works; recreate the Secret: ` +
           `${error.message}`,
