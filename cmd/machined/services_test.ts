@@ -319,7 +319,7 @@ Deno.test("networkdService() restarts a killed daemon with the same settings", l
     const message = manager.status("networkd")!.events.findLast((e) =>
       e.state === "Running"
     )!.message;
-    const pid = Number(/PID (\d+)$/.exec(message)?.[1]);
+    const pid = Number(/PID (\d+)\)$/.exec(message)?.[1]);
     assert.ok(pid > 1);
     if (starts < 3) Deno.kill(pid, "SIGKILL");
   }

@@ -165,8 +165,8 @@ Deno.test("readGpt() rejects invalid values with correct checksums, naming the d
   for (
     const [at, value, says] of [
       [HEADER.entryCount, 0xffff_ffff, "too many partitions (4294967295, the limit is 1024)"],
-      [HEADER.entrySize, 0, "entries of 0 bytes"],
-      [HEADER.entrySize, 0xffff_ff80, "entries of 4294967168 bytes"],
+      [HEADER.entrySize, 0, "invalid entry size of 0 bytes"],
+      [HEADER.entrySize, 0xffff_ff80, "invalid entry size of 4294967168 bytes"],
       [HEADER.entries + 4, 0xffff_ffff, "are outside the disk"],
       [HEADER.entries, 1, "entries at sector 1,"],
       [HEADER.headerSize, 0xffff_ffff, "invalid header size of 4294967295 bytes"],

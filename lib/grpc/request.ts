@@ -330,8 +330,9 @@ function socketOf({ stream }: Pick<OpenCall, "stream">): Socket {
 
 /** Returns the status of a call that took longer than `ms` milliseconds. */
 export function deadlineExceeded(ms: number | undefined): Status {
+  const deadline = ms === undefined ? "deadline" : `deadline of ${formatDuration(Math.ceil(ms))}`;
   return {
     code: Code.DeadlineExceeded,
-    message: `Cannot finish call: the deadline of ${formatDuration(Math.ceil(ms))} was exceeded`,
+    message: `Cannot finish call: the ${deadline} was exceeded`,
   };
 }

@@ -18,7 +18,11 @@ const FAILURES: readonly [PodFields, reason: string, isStarting: boolean][] = [
     false,
   ],
   [{ container: { ready: false } }, "container web is running but not ready", true],
-  [{ container: { ready: false }, seconds: 5 }, "container web is running but not ready", false],
+  [
+    { container: { ready: false }, seconds: 5 },
+    "container web is running but not ready",
+    false,
+  ],
 ];
 
 for (const [fields, reason, isStarting] of FAILURES) {

@@ -131,7 +131,7 @@ Deno.test(
     const { entries, errors } = await copyDuring(dir.path, shrink);
     assert.equal(entries.get("a-shrinks")?.data?.length, size);
     assert.deepEqual(entries.get("b-last")?.data, new Uint8Array(1_000).fill(2));
-    assert.match(errors.join(), /Cannot copy all of ".*a-shrinks": .*shorter/);
+    assert.match(errors.join(), /Cannot copy all of ".*a-shrinks": .*shrank/);
   },
 );
 

@@ -38,7 +38,10 @@ Deno.test("nextStep() does not defragment without disk space, or if the data its
     assert.match(obstacle, /needs 1280 MiB of free space on \/var/);
   }
   const large = { ...DATABASE, usedBytes: 1.9 * GIB };
-  assert.match(obstacleOf(stepOf(large, [])), /needs 1946 MiB of 2048 MiB: delete objects/);
+  assert.match(
+    obstacleOf(stepOf(large, [])),
+    /takes up 1946 MiB of the 2048 MiB quota: delete objects/,
+  );
 });
 
 /** A member whose data needs its whole quota. Adds the method of each call to `calls`. */

@@ -45,7 +45,7 @@ Deno.test("driverProblems() names the disk controllers and cards that should hav
     "hardware.driverFailed: the ixgbe driver failed to initialize the network interface " +
     "8086:10fb at failed",
     "hardware.noDriver: the image has no driver for the disk controller 9005:0503 at raid",
-    "hardware.noDriver: the image has no driver for the network card 19ee:4000 at card",
+    "hardware.noDriver: the image has no driver for the network interface 19ee:4000 at card",
   ]);
   assert.deepEqual(await driverProblems(modules, `${folder.path}/missing`), []);
 });
@@ -64,6 +64,6 @@ Deno.test("driverProblems() does not claim that a built-in driver is missing", a
   });
   await modules.loadDrivers(new AbortController().signal);
   assert.deepEqual((await driverProblems(modules, directory)).map(({ detail }) => detail), [
-    "no built-in driver has initialized the network card 8086:10fb at card",
+    "no built-in driver has initialized the network interface 8086:10fb at card",
   ]);
 });
