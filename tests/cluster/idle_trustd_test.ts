@@ -29,12 +29,12 @@ containerTest("a worker joins and renews its certificate after trustd has exited
 
   await cluster.kill(WORKER);
   await cluster.erase(WORKER);
-  await cluster.kill(CONTROL_PLANE);
   const path = join(cluster.containers.directory, cluster.node(CONTROL_PLANE).name, "config.json");
   const spec = JSON.parse(await Deno.readTextFile(path));
   spec.process.args.push(`talos.api.certlife=${LIFETIME_MS / 1_000}`);
   await Deno.writeTextFile(path, JSON.stringify(spec));
-  await cluster.start(CONTROL_PLANE);
+  await cluster.talosctl(CONTROL_PLANE, "reboot");
+  await eventually(async () => assert.equal(await cluster.boots(CONTROL_PLANE), 2));
   await eventually(async () => assert.ok(await isRunning()));
   await systemClock.sleep(JOIN_MS);
   assert.ok(!await isRunning());
