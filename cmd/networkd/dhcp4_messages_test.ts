@@ -208,7 +208,7 @@ Deno.test("DhcpClient logs once why a server that offers an address does not ass
       kind === "discover" ? { type: "offer", xid, ...OFFERED } : response && { ...response, xid }
     );
   assert.deepEqual(await offering(), [
-    "eth0: DHCPv4 server 10.5.0.1 offered 10.5.0.50, but did not confirm it",
+    "eth0: DHCPv4 server 10.5.0.1 offered 10.5.0.50, but did not acknowledge the request",
   ]);
   const refusal = { type: "refusal", server: OFFERED.server, reason: "in\nuse" } as const;
   assert.deepEqual(await offering(refusal), [

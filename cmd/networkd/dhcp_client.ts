@@ -178,7 +178,7 @@ export class DhcpClient {
 function failureOf(before: DhcpState, event: DhcpEvent, after: DhcpState): string | undefined {
   if (before.name === "requesting" && after.name === "selecting") {
     const { address, server } = before.offer;
-    return `${server} offered ${address}, but did not confirm it`;
+    return `${server} offered ${address}, but did not acknowledge the request`;
   }
   const address = requestedAddress(before);
   if (address === undefined || after.name !== "idle") return undefined;

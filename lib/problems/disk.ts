@@ -72,10 +72,10 @@ export const DISK_PROBLEMS = {
     isMinor: true,
   },
   "volume.notAsConfigured": {
-    summary: "The size or disk of /var does not match the configuration",
-    remedy: "a reboot grows /var into free space, but never shrinks or moves it: restore the " +
-      "previous configuration, or back up /var and reset EPHEMERAL, which erases all pod and " +
-      "etcd data on the node",
+    summary: "The size or location of /var does not match the configuration",
+    remedy: "if /var is too small, reboot to grow it into free space; it cannot shrink or move, " +
+      "so otherwise restore the previous configuration, or back up /var and reset EPHEMERAL, " +
+      "which erases all pod and etcd data on the node",
     isMinor: true,
   },
 } as const satisfies ProblemTable;

@@ -131,14 +131,14 @@ containerTest("commands that need a machine say so", async () => {
     const [args, reason] of [
       [
         ["upgrade", "--image", "example.org/installer:v1"],
-        "Cannot upgrade: a container has no disks",
+        "Cannot upgrade: this node is a container and has no disks",
       ],
-      [["rollback"], "Cannot roll back: a container has no disks"],
-      [["dmesg"], "a container shares its host's kernel"],
+      [["rollback"], "Cannot roll back: this node is a container and has no disks"],
+      [["dmesg"], "this node is a container and shares its host's kernel"],
       [["time"], "Cannot reach timed: .* does not run in containers"],
       [
         ["patch", "machineconfig", "-p", disk],
-        "Cannot use machine.disks: a container has no disks",
+        "Cannot use machine.disks: this node is a container and has no disks",
       ],
     ] as const
   ) {

@@ -383,7 +383,7 @@ Deno.test("render warns that machines with Secure Boot don't boot our images", a
   await write({ "topf.yaml": `${topf}\nsecureboot: true\n` });
   assert.match(
     (await home.run(["render"])).stderr,
-    /this OS does not boot with Secure Boot enabled/,
+    /release images are not signed for Secure Boot/,
   );
 });
 

@@ -211,8 +211,9 @@ export function lifecycleApi(
 function refuseDuringConfigTrial({ config }: LifecycleDeps, what: string): void {
   if (!config.rebootsUnlessConfirmed) return;
   throw precondition(
-    `Cannot ${what}: a configuration is on trial, and the node will reboot when the trial ends; ` +
-      "confirm the configuration with 'talosctl apply-config --confirm', or wait for the rollback",
+    `Cannot ${what}: a configuration change is awaiting confirmation, and rolling it back ` +
+      "would reboot the node; confirm the change with 'talosctl apply-config --confirm', " +
+      "or wait for the rollback",
   );
 }
 

@@ -220,7 +220,7 @@ Deno.test("upgrade() and reset() are refused while an unconfirmed configuration 
   await using disk = await TestDisk.make();
   const config = { rebootsUnlessConfirmed: true };
   const { done, client } = setUp(disk.booted("a"), { config });
-  const message = /will reboot when the trial ends; confirm the configuration with/;
+  const message = /would reboot the node; confirm the change with/;
   await assert.rejects(client.upgrade({ image: "x" }), refused(message));
   await assert.rejects(client.reset({ graceful: false }), refused(message));
   assert.deepEqual(done, []);

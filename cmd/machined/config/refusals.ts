@@ -97,10 +97,10 @@ export function trustFault(running: MachineConfig, next: MachineConfig): string 
     const before = acceptedKeys(running, name as KeyName);
     const after = acceptedKeys(next, name as KeyName);
     if (before.length === 0 || after.some((key) => before.includes(key))) continue;
-    return `${path}: the running configuration accepts none of these keys, so the node would ` +
-      "lose its connection to the cluster. If the file predates the last 'talosctl rotate-ca', " +
-      "copy the value from the running configuration; to rotate, also list the current value in " +
-      `${acceptedIn}`;
+    return `${path} shares no key with the running configuration, so the node would lose its ` +
+      "connection to the cluster. If the file predates the last 'talosctl rotate-ca', copy the " +
+      "value from the running configuration. To rotate it on purpose, keep the current value by " +
+      `adding it to ${acceptedIn}`;
   }
   return undefined;
 }

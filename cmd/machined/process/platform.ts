@@ -84,10 +84,10 @@ export function machinePlatform(cmdline: KernelCmdline): Platform {
 
 /** The reason for a refusal, for each feature that a platform can lack. */
 const LACKS: Readonly<Record<Feature, string>> = {
-  kernel: "a container shares its host's kernel",
-  disks: "a container has no disks",
-  firmware: "a container has no firmware",
-  clock: "a container uses its host's clock",
+  kernel: "this node is a container and shares its host's kernel",
+  disks: "this node is a container and has no disks",
+  firmware: "this node is a container and has no firmware",
+  clock: "this node is a container and uses its host's clock",
   limits: "the host does not delegate any cgroup controllers to this container",
 };
 

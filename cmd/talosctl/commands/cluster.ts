@@ -59,7 +59,7 @@ export const clusterCommand = group<Session>({
 });
 
 const addCommand = command({
-  summary: "Add an unconfigured node to a container cluster and its cluster folder",
+  summary: "Add an unconfigured node to a local container cluster",
   flags: {
     role: flag.string("node role: control-plane or worker", {
       fallback: "worker",

@@ -54,8 +54,8 @@ export interface ClusterFile extends Omit<PlainFile, "text"> {
 }
 
 const FACTORY_KEYS = ["factory", "platform", "secureboot"];
-const SECURE_BOOT_WARNING = "secureboot is ignored, and this OS does not boot with Secure Boot " +
-  "enabled; disable it in the firmware, or build images signed with your own keys";
+const SECURE_BOOT_WARNING = "the secureboot setting is ignored; release images are not signed " +
+  "for Secure Boot, so disable it in the firmware, or build images signed with your own keys";
 const SHARED_KEYS = ["data", "talosVersion", "schematicId", ...FACTORY_KEYS];
 const PROVIDERS = ["secretsProvider", "nodesProvider", "patchesProvider"];
 

@@ -27,18 +27,18 @@ export const logging: Rule = {
   },
   *check({ machine }) {
     for (const [i, { endpoint, format }] of (machine.logging?.destinations ?? []).entries()) {
-      const fault = (cause: string, ...key: string[]) => ({
+      const fault = (message: string, ...key: string[]) => ({
         path: ["machine", "logging", "destinations", i, ...key],
-        message: `Cannot send logs: ${cause}`,
+        message,
       });
       if (i >= MAX_DESTINATIONS) {
-        yield fault(`too many destinations; use at most ${MAX_DESTINATIONS}`);
+        yield fault(`too many log destinations; use at most ${MAX_DESTINATIONS}`);
       }
       if (!logEndpoint(endpoint)) {
-        yield fault("invalid endpoint; use tcp://HOST:PORT or udp://HOST:PORT", "endpoint");
+        yield fault("invalid log endpoint; use tcp://HOST:PORT or udp://HOST:PORT", "endpoint");
       }
       if (format && format !== "json_lines") {
-        yield fault("unknown format; use json_lines", "format");
+        yield fault("unknown log format; use json_lines", "format");
       }
     }
   },
