@@ -90,7 +90,7 @@ containerTest(
     const { result, reason, output } = await tryChange(cluster, change);
     assert.equal(result, "kept", output);
     assert.match(reason, /kept|patched/);
-    assert.doesNotMatch(output, /failed|exits|error|.{200}/);
+    assert.doesNotMatch(output, /failed|exit(s|ed)|error|.{200}/);
     assert.deepEqual(await programs(), before);
     assert.doesNotMatch(await cluster.talosctl(MASTER, "logs", "apid"), /socket hang up/);
   },

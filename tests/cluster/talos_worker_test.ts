@@ -101,7 +101,7 @@ test("why and a trial raise no false alarm on a worker with Talos' permissions",
   }, LIMIT_MS);
   const { code, stderr } = await patchWorker("/machine/kubelet/extraArgs", { "max-pods": "100" });
   assert.equal(code, 0, stderr);
-  assert.doesNotMatch(stderr, /does not check|will not be checked/);
+  assert.doesNotMatch(stderr, /does not check|the trial skips|will not be checked/);
   const binding = await cluster.kubectl.run(["get", "clusterrolebinding", "system-node-probes"]);
   assert.match(binding.stderr, /NotFound/);
 });

@@ -266,7 +266,7 @@ containerTest(
     assert.deepEqual(await cluster.readMarker(), marker);
     assert.deepEqual(await containerIds(), containers);
     const output = await upgrade([KUBERNETES_VERSION, KUBERNETES_VERSION]);
-    assert.equal(output.match(/ already$/gm)?.length, 4 + cluster.names.length, output);
+    assert.equal(output.match(/ is already "\S+"$/gm)?.length, 4 + cluster.names.length, output);
     assert.doesNotMatch(output, /updated the image|": pulling/);
   },
   { size: "every" },

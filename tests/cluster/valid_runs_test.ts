@@ -92,7 +92,7 @@ containerTest(
     await setState("healthy");
     const { end, text } = await run;
     assert.equal(end, "done", text);
-    assert.match(text, /waitFor: ConfigMap shop\/storage does not satisfy/);
+    assert.match(text, /waitFor condition: ConfigMap shop\/storage does not satisfy/);
     assert.doesNotMatch(text, /degraded/);
     assert.equal(fewestReady, 1);
     await shop.works([database]);

@@ -133,7 +133,7 @@ export const NODE_FAILURES: readonly Failure[] = [
   {
     title: "all addresses for pods have leaked",
     cause: cause.leakPodAddresses,
-    says: /no (free )?(IP )?address|addresses .*(used up|exhausted|in use)/i,
+    says: /no (free )?(IP )?address|still holding \d+ of the node's pod IP addresses/i,
     node: WORKER,
     repair: "node",
     recoveryMs: 420_000,
