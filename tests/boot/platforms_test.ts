@@ -201,7 +201,7 @@ const CASES: Readonly<
       // This cloud also has no name server, and the newer of two minor problems comes first.
       const { stdout, stderr } = await user.run(["why", "--all", "-i", "--nodes", MACHINE.address]);
       assert.doesNotMatch(stdout, /service\.down|is down/);
-      assert.match(stdout + stderr, /neither\s+YAML\s+nor\s+JSON/);
+      assert.match(stdout + stderr, /not\s+valid\s+YAML\s+or\s+JSON/);
     };
     await until(why, EVENT_MS, machine.vm, 2_000);
     network.offer = OFFERS.hcloud!(USER_DATA);
