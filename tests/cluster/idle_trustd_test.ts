@@ -9,12 +9,12 @@ import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 const CONTROL_PLANE = "10.0.2.15";
 const WORKER = "10.0.2.16";
 /** Nodes renew their certificates halfway through this time. */
-const LIFETIME_MS = 3 * TRUSTD_IDLE_MS;
+const LIFETIME_MS = 4 * TRUSTD_IDLE_MS;
 /**
- * trustd also starts when its own certificate is renewed. The worker joins at about that time, so
+ * trustd also starts when its own certificate is renewed. The worker joins just before that, so
  * that trustd has exited again before the worker's renewal.
  */
-const JOIN_MS = LIFETIME_MS / 2 + 20_000;
+const JOIN_MS = LIFETIME_MS / 2 - 20_000;
 
 containerTest("a worker joins and renews its certificate after trustd has exited", async () => {
   await using cluster = await ContainerCluster.create({ workers: 1, kubernetes: false });
