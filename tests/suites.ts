@@ -49,7 +49,7 @@ const OWN_TESTS = [
   "tests/faults",
   "tests/powercut",
   ...["run", "selection", "sizes", "results", "record", "record_age", "status"].map(ownTest),
-  ...["built_image", "generated"].map(ownTest),
+  ...["built_image", "generated", "doc_examples"].map(ownTest),
 ];
 
 export const SUITES: readonly Suite[] = [

@@ -269,7 +269,7 @@ export function leaseOf(
   const unusable = [...isLocal ? [] : routers, ...dns, ...ntp].filter((one) => !isHostAddress(one));
   const faults = [
     ...malformed,
-    ...unusable.map((address) => `Cannot use ${address} as a router or server`),
+    ...unusable.map((address) => `Cannot use ${address} as a gateway, DNS server or NTP server`),
   ];
   const [router, ...others] = routers.filter(isHostAddress);
   const routes = options.routes ?? withDefault(options.furtherRoutes, router);

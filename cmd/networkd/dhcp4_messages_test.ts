@@ -129,8 +129,8 @@ Deno.test("leaseOf() ignores and reports invalid addresses of routers and name s
   const lease = leaseOf(reply({ ...ACK, prefix: 0, routers, dns: ["127.0.0.1", "10.5.0.1"] }), 0);
   assert.deepEqual([lease?.prefix, lease?.routers, lease?.dns], [8, ["10.5.0.1"], ["10.5.0.1"]]);
   assert.deepEqual(lease?.faults, [
-    "Cannot use 0.0.0.0 as a router or server",
-    "Cannot use 127.0.0.1 as a router or server",
+    "Cannot use 0.0.0.0 as a gateway, DNS server or NTP server",
+    "Cannot use 127.0.0.1 as a gateway, DNS server or NTP server",
   ]);
 });
 

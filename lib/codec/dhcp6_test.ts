@@ -81,7 +81,7 @@ const FAULTS: { name: string; options: number[]; message: RegExp }[] = [
   {
     name: "a label beyond its option",
     options: [0, 24, 0, 2, 9, 97],
-    message: /domains: label of 9/,
+    message: /domains: a label of 9/,
   },
   { name: "a pointer in a name", options: [0, 24, 0, 2, 0xc0, 0], message: /label of 192/ },
   { name: "a status of one byte", options: [0, 13, 0, 1, 0], message: /status: 1 of 2/ },

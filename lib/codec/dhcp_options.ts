@@ -27,7 +27,8 @@ export function readDomains(bytes: Uint8Array, what: string): string[] {
       } else if (size <= MAX_LABEL && size <= bytes.length - at && labels.length < MAX_LABELS) {
         labels.push(new TextDecoder().decode(bytes.subarray(at, at += size)));
       } else {
-        throw new RangeError(`Cannot read ${what}: label of ${size} in ${bytes.length - at} bytes`);
+        const reason = `a label of ${size} bytes is too long (${bytes.length - at} bytes remain)`;
+        throw new RangeError(`Cannot read ${what}: ${reason}`);
       }
     }
     if (labels.length > 0) names.push(labels.join("."));

@@ -236,7 +236,7 @@ const CAUSES: readonly (readonly [RegExp, UnreachableCause])[] = [
 /** Returns a short reason why a call got no response. */
 export function reasonOf(error: unknown): string {
   if (!(error instanceof Error)) return String(error);
-  if (error.name === "TimeoutError") return "no response in time";
+  if (error.name === "TimeoutError") return "the server did not respond in time";
   const cause = error.cause instanceof Error ? error.cause.message : error.message;
   return shorten(withDates(cause));
 }

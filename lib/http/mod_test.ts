@@ -57,7 +57,7 @@ Deno.test("SecureHttp uses the timeout of its constructor by default, and connec
     assert.equal(await http.text("GET", "/", { timeoutMs: 30_000 }), "ok");
     // As if the server had lost its power: it neither responds nor closes the connection.
     for (const socket of sockets) socket.unpipe().pause();
-    await assert.rejects(http.text("GET", "/"), { message: /no response in time/ });
+    await assert.rejects(http.text("GET", "/"), { message: /the server did not respond in time/ });
     assert.equal(await http.text("GET", "/", { timeoutMs: 30_000 }), "ok");
   }
   for (const socket of sockets) socket.destroy();

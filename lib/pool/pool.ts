@@ -338,7 +338,8 @@ const specSchema = (repository: string): Schema => ({
           default: DEFAULT.healthChecks.services,
         },
         workloads: {
-          description: "The workloads that were ready before the upgrade are ready again.",
+          description:
+            "Wait for the workloads that were ready before the upgrade to be ready again.",
           type: "boolean",
           default: DEFAULT.healthChecks.workloads,
         },

@@ -71,7 +71,7 @@ const REPLACED: readonly (readonly [RegExp, string])[] = [
     "deviceSelector; for other devices, use SYMLINK+=",
   ],
   [/^SYSCTL\{[^}]*\}="/, "use machine.sysctls"],
-  [/^RUN\b[^"]*"(\S*\/)?ethtool /, "set features, rings and channels in an EthernetConfig"],
+  [/^RUN\b[^"]*"(\S*\/)?ethtool /, "instead of running ethtool, use an EthernetConfig document"],
   [/^RUN\b[^"]*"(\S*\/)?(modprobe|kmod load) /, "use machine.kernel.modules"],
 ];
 

@@ -351,7 +351,7 @@ async function readPartitionTable(
   if (talos !== undefined) throw new Error(`it contains ${talos}; choose another disk`);
   if (isNodeGpt(gpt)) throw new Error("it is a system disk; choose another disk");
   if (fault !== undefined && isUserGpt(gpt)) {
-    deps.log(`${disk.name}: restoring the partition table: ${fault}`);
+    deps.log(`${disk.name}: restoring the partition table from its other copy: ${fault}`);
     await writeGpt(disk, gpt);
     await deps.showPartitions(disk.name, gpt);
   }

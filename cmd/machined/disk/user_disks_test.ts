@@ -173,7 +173,10 @@ rootTest(
     }
     await bench.mount(bench.disk(0));
     const logged = bench.lines.join("\n");
-    assert.match(logged, /restoring the partition table: primary table: not found/);
+    assert.match(
+      logged,
+      /restoring the partition table from its other copy: primary table: not found/,
+    );
     assert.match(logged, /is partially formatted: creating the filesystem/);
     assert.match(logged, / is on /);
   },

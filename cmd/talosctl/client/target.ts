@@ -40,7 +40,7 @@ export function chosenContext(config: Talosconfig, name: string, path: string): 
     const file = `--talosconfig ${shellWord(resolve(path))}`;
     const remedy = names.length === 0
       ? `"${path}" has no contexts; create a cluster or merge a talosconfig first`
-      : `select one of ${names.join(", ")} with "talosctl ${file} config context"`;
+      : `select one with "talosctl ${file} config context NAME" (available: ${names.join(", ")})`;
     throw new Error(`the current context "${current}" does not exist: ${remedy}`);
   }
   return config.select(name);

@@ -114,7 +114,7 @@ const FLAGS = {
   encryptEphemeral: flag.boolean("encrypt the EPHEMERAL partition (/var)"),
   encryptState: flag.boolean("encrypt the STATE partition, which holds the configuration"),
   endpoint: flag.string("Kubernetes API URL to put in the machine configurations"),
-  folder: flag.string("where --blank writes the cluster folder", {
+  folder: flag.string("with --blank, the path of the cluster folder to create", {
     shownFallback: "the cluster name",
   }),
   initrdPath: flag.string("initramfs to boot the VMs with", { fallback: BUILT.initramfs }),

@@ -194,10 +194,10 @@ async function importCluster(flags: GenClusterFlags, session: Session, paths: re
   await refuseExistingPatches(directory);
   await writeFolder(session, directory, imported, flags.age);
   if (imported.warnings.length === 0) {
-    return out.note("the cluster folder reproduces every node's imported settings");
+    return out.note("all settings were imported");
   }
   out.note(
-    "the cluster folder reproduces every node's imported settings, with these exceptions:",
+    "all settings were imported, with these exceptions:",
   );
   for (const warning of imported.warnings) out.note(`  - ${warning}`);
 }

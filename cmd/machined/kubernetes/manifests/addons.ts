@@ -147,7 +147,7 @@ function recreated(name: string, what: string): Problem {
   return {
     code: "addon.recreated",
     subject: name,
-    detail: `the configuration enables ${name}, so the node has recreated ${what}`,
+    detail: `${what} was missing, although the configuration enables ${name}`,
     remedy: advice("addon.disable", { setting, value, field }),
   };
 }
