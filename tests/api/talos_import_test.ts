@@ -110,6 +110,7 @@ rootTest("docs/move.md shows the current output of gen cluster --import", async 
   await output("unshare", ["--net", ...generate]);
   const command = "gen cluster --import controlplane.yaml worker.yaml " +
     "--control-planes cp1=10.0.0.5 --workers w1=10.0.0.6";
-  const { stdout, stderr } = await home.run(command.split(" "));
-  assertDocumented("import", `talosctl ${command}`, stdout + stderr);
+  const { stdout, stderr } = await home.runVerbatim(command.split(" "));
+  const printed = (stdout + stderr).replaceAll(home.path, "/home/me");
+  assertDocumented("import", `talosctl ${command}`, printed);
 }, skip);

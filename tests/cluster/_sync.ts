@@ -30,7 +30,7 @@ export class Operator {
     words: readonly string[],
     killMs?: number,
     killAt = /^1\. /m,
-  ): Promise<{ code: number; text: string; stdout: string }> {
+  ): Promise<{ code: number; text: string; stdout: string; verbatim: string }> {
     const [[program = "", ...args], env] = this.cluster.user.commandLine(words);
     const child = new Deno.Command(program, {
       args,
@@ -62,7 +62,7 @@ export class Operator {
     if (signal) this.kills++;
     record(signal ? `kill ${this.kills}` : `exit status ${code}`);
     const shortened = withoutImplicitFlags(words, { stdout, stderr: text });
-    return { code, text: shortened.stderr, stdout: shortened.stdout };
+    return { code, text: shortened.stderr, stdout: shortened.stdout, verbatim: text };
   }
 
   /** Returns the lines of the last command, each with the second at which it was printed. */

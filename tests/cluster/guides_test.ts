@@ -37,9 +37,9 @@ Deno.test.afterAll(() => all.disposeAsync());
 /** Runs talosctl in the cluster folder. The examples name that /home/me/demo. */
 async function example(name: string, status: number, ...args: string[]): Promise<void> {
   const { folder, user } = shop.cluster;
-  const output = (await shop.operator.expect(status, ...args))
-    .replaceAll(folder, "/home/me/demo")
-    .replaceAll(user.home, "/home/me");
+  const { code, verbatim } = await shop.operator.run(args);
+  assert.equal(code, status, verbatim);
+  const output = verbatim.replaceAll(folder, "/home/me/demo").replaceAll(user.home, "/home/me");
   assertDocumented(name, ["talosctl", ...args].map(shellWord).join(" "), output);
 }
 

@@ -102,7 +102,7 @@ Deno.test("every console block is an example that a test names", async () => {
 Deno.test("the guides show the current output of the commands that work offline", async () => {
   await using home = await Home.make();
   const example = async (name: string, command: string) => {
-    const { stdout, stderr } = await home.run(command.split(" "));
+    const { stdout, stderr } = await home.runVerbatim(command.split(" "));
     const printed = (stdout + stderr).replaceAll(home.path, "/home/me");
     assertDocumented(name, `talosctl ${command}`, printed);
   };
