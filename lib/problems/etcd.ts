@@ -7,8 +7,7 @@ export const ETCD_PROBLEMS = {
     remedy: [
       "run ",
       talosctl("etcd rejoin"),
-      " to save the old data and join the " +
-      "restored cluster",
+      " to save the old data and join the restored cluster",
     ],
     explains: ["etcd.noQuorum", "etcd.peersUnreachable", "apiserver.notReady"],
   },
@@ -16,11 +15,7 @@ export const ETCD_PROBLEMS = {
     summary: "The control plane nodes belong to different etcd clusters",
     remedy: [
       "decide which cluster to keep, then run ",
-      talosctl(
-        "-n ADDRESS etcd " +
-          "rejoin",
-        "none",
-      ),
+      talosctl("-n ADDRESS etcd rejoin", "none"),
       " for each control plane node outside that cluster; the command saves the node's data first",
     ],
     explains: ["etcd.noQuorum", "etcd.peersUnreachable"],
@@ -36,10 +31,7 @@ export const ETCD_PROBLEMS = {
     summary: "This etcd member was removed from the cluster",
     remedy: [
       "to rejoin, back up the node's data with ",
-      talosctl(
-        "copy /var - > " +
-          "var.tar.gz",
-      ),
+      talosctl("copy /var - > var.tar.gz"),
       " and then erase /var with ",
       talosctl("reset --reboot --system-labels-to-wipe EPHEMERAL"),
     ],
@@ -52,8 +44,7 @@ export const ETCD_PROBLEMS = {
   "etcd.dataLost": {
     summary: "The etcd member has no data and cannot find a cluster to join",
     remedy: [
-      "this node has lost its etcd data: start the other control plane nodes, or if none " +
-      "of them ",
+      "this node has lost its etcd data: start the other control plane nodes, or if none of them ",
       "has the data, restore a snapshot with ",
       talosctl("bootstrap --recover-from"),
     ],
@@ -86,8 +77,7 @@ export const ETCD_PROBLEMS = {
   "etcd.noQuorum": {
     summary: "The etcd member has no quorum",
     remedy: [
-      "more than half of the etcd members must be able to reach each other: start the " +
-      "other ",
+      "more than half of the etcd members must be able to reach each other: start the other ",
       "control plane nodes, and open TCP port 2380 between them; as a last resort, and only ",
       "if at least half of the members are permanently lost or all have new addresses, run ",
       talosctl("etcd recover", "none"),
@@ -110,8 +100,7 @@ export const ETCD_PROBLEMS = {
   "etcd.slow": {
     summary: "etcd is responding too slowly",
     remedy: [
-      "the control plane nodes' disks or network may be too slow: see " +
-      "",
+      "the control plane nodes' disks or network may be too slow: see ",
       talosctl("logs etcd"),
     ],
     graceMs: 30_000,
@@ -128,8 +117,7 @@ export const ETCD_PROBLEMS = {
     remedy: [
       "run ",
       talosctl("service etcd restart"),
-      " on each control plane node, one " +
-      "at a time",
+      " on each control plane node, one at a time",
     ],
     isMinor: true,
   },
@@ -142,8 +130,7 @@ export const ETCD_PROBLEMS = {
   "backup.old": {
     summary: "The latest backup is more than two backup intervals old",
     remedy: [
-      "only the etcd leader saves backups: make sure all control plane nodes have the " +
-      "same ",
+      "only the etcd leader saves backups: make sure all control plane nodes have the same ",
       "release and cluster.backup settings, then run ",
       talosctl("backup now"),
     ],

@@ -20,6 +20,7 @@ import {
   type NodeReport,
 } from "$lib/diagnosis/mod.ts";
 import { answers, type NodeState } from "$lib/rollout/state.ts";
+import { COPY_VAR } from "$lib/text/mod.ts";
 import { compareVersions, imageRelease, parseKubernetesRelease } from "$lib/version/kubernetes.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
@@ -256,8 +257,8 @@ function identityFault(
 
 function demotionFault({ host }: FolderNode): string {
   return "the cluster folder lists this node as a worker, but it is a control plane node and " +
-    `holds the cluster keys; wipe it with "sync --remove ${host}", power it on, ` +
-    `and add it back with "sync --new ${host}"`;
+    `holds the cluster keys; ${COPY_VAR}, then wipe it with "sync --remove ${host}", ` +
+    `power it on, and add it back with "sync --new ${host}"`;
 }
 
 async function compare(nodes: Nodes, entry: FolderNode, request: Request): Promise<Comparison> {
