@@ -53,7 +53,7 @@ Deno.test("layOutFirmware() copies the files that modules need, and throws for a
   const to = new Tree(join(scratch.path, "to"));
   await assert.rejects(
     layOutFirmware(to, parts, [from.root]),
-    /firmware example\/card.bin of card/,
+    /firmware example\/card.bin for card/,
   );
   for (const name of ["example/card.bin", "example/other.bin", "cxgb4/t6fw.bin"]) {
     await from.write(`/lib/firmware/${name}`, name);

@@ -38,7 +38,7 @@ Deno.test("configSource() lists and logs the invalid values of the running confi
   await world.until(InvalidSetting, id, isGone);
   assert.deepEqual(log.map((line) => line.replace(/: .*/, "")), [
     `problem config.invalidValue/${id}`,
-    `problem config.invalidValue/${id} has ended`,
+    `problem config.invalidValue/${id} is resolved`,
   ]);
 });
 
@@ -75,7 +75,10 @@ Deno.test("serviceSource() reports a service that cannot be prepared", async () 
   services.start();
   const problem = await world.until(ProblemResource, "service.startFailed/a");
   await services.stop();
-  assert.match(problem?.detail ?? "", /^No such file or directory/);
+  assert.match(
+    problem?.detail ?? "",
+    /^Cannot access \S+\/missing\/data: no such file or directory$/,
+  );
 });
 
 Deno.test("serviceSource() reports that timed is down only if there is a configuration", () => {

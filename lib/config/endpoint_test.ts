@@ -91,7 +91,7 @@ Deno.test("parseRegistryMirror() accepts host=url only", () => {
   }
   assert.throws(() => parseRegistryMirror("docker.io=10.0.0.1:5000"), {
     message: 'the URL in registry mirror "docker.io=10.0.0.1:5000" has no scheme; ' +
-      "write docker.io=http://10.0.0.1:5000 or docker.io=https://10.0.0.1:5000",
+      "use docker.io=http://10.0.0.1:5000 or docker.io=https://10.0.0.1:5000",
   });
 });
 

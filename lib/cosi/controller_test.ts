@@ -100,14 +100,14 @@ Deno.test("Controller that always throws or hangs is retried with growing delays
     await new Promise((resolve) => setTimeout(resolve, 25));
   }
   const waits = world.lines.filter((line) => line.startsWith("test.Throws: failed"))
-    .map((line) => Number(/in (\d+) ms/.exec(line)?.[1]));
+    .map((line) => Number(/in (\d+)ms/.exec(line)?.[1]));
   assert.deepEqual(waits.slice(0, 6), [20, 40, 80, 160, 160, 160].slice(0, waits.length));
   await waitFor(() => tries >= 4);
   const elapsedMs = performance.now() - startMs;
   assert.ok(tries <= 5 + elapsedMs / 160, `${tries} tries in ${elapsedMs} ms`);
   assert.equal(String(world.engine.errors().get("test.Throws")), "Error: thrown at once");
   assert.ok(world.lines.some((line) => /^test\.Rejects: failed.*: not even/.test(line)));
-  assert.ok(world.lines.some((line) => /^test\.Hangs: failed.*longer than 100 ms/.test(line)));
+  assert.ok(world.lines.some((line) => /^test\.Hangs: failed.*longer than 100ms/.test(line)));
 });
 
 Deno.test("Controller that wakes itself continuously is slowed down and blocks no other", async () => {
@@ -172,7 +172,7 @@ Deno.test("Controller is not restarted while two of its abandoned runs hang", as
   const hanging: (() => void)[] = [];
   const subject = controller(() => new Promise<void>((resolve) => hanging.push(resolve)));
   await using world = new ControllerHarness(subject, { passLimitMs: 20 });
-  await waitFor(() => world.lines.some((line) => line.endsWith("2 stuck runs")));
+  await waitFor(() => world.lines.some((line) => line.endsWith("2 stuck runs to finish")));
   await new Promise((resolve) => setTimeout(resolve, 200));
   assert.equal(hanging.length, 2);
   hanging[0]!();

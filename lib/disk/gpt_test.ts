@@ -168,7 +168,7 @@ Deno.test("readGpt() rejects invalid values with correct checksums, naming the d
       [HEADER.entrySize, 0, "invalid entry size of 0 bytes"],
       [HEADER.entrySize, 0xffff_ff80, "invalid entry size of 4294967168 bytes"],
       [HEADER.entries + 4, 0xffff_ffff, "are outside the disk"],
-      [HEADER.entries, 1, "entries at sector 1,"],
+      [HEADER.entries, 1, "entries at sector 1 are"],
       [HEADER.headerSize, 0xffff_ffff, "invalid header size of 4294967295 bytes"],
       [HEADER.headerSize, 3, "invalid header size of 3 bytes"],
       [HEADER.revision, 0x20000, "unknown revision 0x20000"],

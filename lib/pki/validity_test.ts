@@ -35,7 +35,7 @@ Deno.test("validityWithin() limits a certificate to its CA, and rejects a CA tha
   }
   assert.throws(
     () => within(new Date("1970-01-01T00:00:05Z")),
-    /^OutsideValidityError: Cannot issue a certificate on 1970-01-01: .*; check the clock$/,
+    /^OutsideValidityError: Cannot issue a certificate on 1970-01-01: .*; check .* time are correct$/,
   );
 });
 

@@ -45,7 +45,7 @@ Deno.test("openRelease() refuses a directory without files or without a list", a
   for (const name of ["one", "signing.pub"]) await Deno.remove(join(directory, name));
   await assert.rejects(verify(), /contains none of the files/);
   await Deno.remove(join(directory, "sha256sum.txt"));
-  await assert.rejects(verify(), /download sha256sum\.txt and/);
+  await assert.rejects(verify(), /sha256sum\.txt and \S+ are both required; download them/);
 });
 
 Deno.test("openRelease() and the commands in docs/install.md notice changes", async () => {

@@ -288,7 +288,7 @@ testUnless(missing, "talosctl edit edits one node after the other", async () => 
   await using it = await setUp(["10.0.0.2", "10.0.0.3"]);
   assert.equal((await it.run(["edit", "mc"], REPLACE, REPLACE)).code, 0);
   assert.deepEqual(it.applied.map(({ node }) => node), ["10.0.0.2", "10.0.0.3"]);
-  assert.match(await it.seen(2), /of node 10\.0\.0\.3\n/);
+  assert.match(await it.seen(2), /for node 10\.0\.0\.3\n/);
 });
 
 for (const name of ["edit", "patch"]) {

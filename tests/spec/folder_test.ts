@@ -181,7 +181,7 @@ Deno.test("render gives each patch from a real cluster the right result", async 
         1,
         /primary: "enp3s0" is not listed in links/,
       ],
-      [mirror(""), 0, /write https:\/\/mirror.example.com\/repository\/hub\/v2,/],
+      [mirror(""), 0, /use https:\/\/mirror.example.com\/repository\/hub\/v2,/],
       [mirror("overridePath: false"), 0, /hub\/v2,/],
       [mirror("overridePath: true"), 0, silent],
       [mirrorDocument(""), 0, silent],

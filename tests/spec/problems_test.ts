@@ -346,7 +346,7 @@ Deno.test("talosctl why tells a machine that is off from a blocked port and a sm
     ],
     [[ping, mtu, { ...tcp, remedy: "x" }], /\[node\.apiUnreachable\][^]*reach TCP port 50000/],
     [[ping, mtu, tcp], /\[node\.apiUnreachable\][^]*overloaded/],
-    [[ping, { ...mtu, remedy: "x" }], /\[node\.smallMtu\]\n.*from c, packets of 1200 bytes/],
+    [[ping, { ...mtu, remedy: "x" }], /\[node\.smallMtu\]\n.*from c: packets of 1200 bytes/],
     [
       [{ name: "name", remedy: "check the name" }],
       /\[node\.unreachable\][^]*name is correct[^]*machine\.network\s+on\s+c\b/,

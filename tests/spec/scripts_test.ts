@@ -89,7 +89,7 @@ Deno.test("talosctl validate warns about a module that the default image lacks",
   );
   const text = await run(home, "validate --strict -m metal -c worker.yaml", 1);
   assert.deepEqual(text.match(/module "\S+"/g), ['module "i915"', 'module "zfs"']);
-  assert.match(text, /module "i915".*extension "?i915/);
+  assert.match(text, /module "i915".*add the i915 extension/);
 });
 
 Deno.test("talosctl reboot waits with --timeout, also for an operator", async () => {

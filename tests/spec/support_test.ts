@@ -102,7 +102,7 @@ Deno.test("support removes every secret of the cluster, in every encoding", asyn
 Deno.test("support names what is missing, and does not overwrite an archive", async () => {
   const { code, stdout, stderr, files, again } = await support(undefined, {}, `a,${DEAD_NODE}`);
   assert.equal(code, 0, stderr);
-  assert.equal(stdout, 'Wrote "support.tar.gz" with 1 of 2 nodes\n');
+  assert.equal(stdout, 'Wrote "support.tar.gz" with data from 1 of 2 nodes\n');
   assert.match(stderr, /^warning: a: Cannot read the configuration: not authorized; as a result/);
   assert.match(files!.get("summary.txt")!, /\n {2}disks\.txt: [^]*\n10\.0\.0\.9: no response: /);
   assert.match(files!.get("a/services.txt")!, /udevd +Running/);

@@ -140,7 +140,7 @@ testWithEtcd("etcdApi() on a worker refers to the control planes", async () => {
   await using node = await setUp({ worker: true });
   const { client } = node;
   for (const call of [() => client.etcdMemberList({}), () => client.etcdLeaveCluster({})]) {
-    await assertRpcError(call(), Code.FailedPrecondition, /use a control plane node/);
+    await assertRpcError(call(), Code.FailedPrecondition, /select a control plane node/);
   }
 });
 

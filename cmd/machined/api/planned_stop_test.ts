@@ -225,7 +225,9 @@ Deno.test("upgrade() reports the pod that its drain is waiting for", async () =>
   await using node = await makeNode();
   await node.hold(60_000);
   await node.client.upgrade({ image: "x" });
-  await eventually(() => assert.match(node.power.drainHold.progress ?? "", /^pod \S+ /));
+  await eventually(() =>
+    assert.match(node.power.drainHold.progress ?? "", /^cannot evict pod \S+: /)
+  );
   await node.hold(0);
   await eventually(() => assert.equal(node.power.drainHold.progress, undefined));
 });

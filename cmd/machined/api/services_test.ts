@@ -28,12 +28,12 @@ Deno.test("servicesApi() accepts a start or stop that has no effect", async () =
   const client = clientOf(servicesApi({ services }));
   const [stopped] = (await client.serviceStop({ id: "kubelet" })).messages;
   assert.equal(stopped?.resp, 'Service "kubelet" stopped');
-  await assert.rejects(client.serviceStart({ id: "kubelet" }), /Cannot start .* does not allow/);
+  await assert.rejects(client.serviceStart({ id: "kubelet" }), /Cannot start .* is not allowed/);
   services.start();
   await services.waitUp(["kubelet"]);
   const [started] = (await client.serviceStart({ id: "kubelet" })).messages;
   assert.equal(started?.resp, 'Service "kubelet" started');
-  await assert.rejects(client.serviceStop({ id: "kubelet" }), /Cannot stop .* does not allow/);
+  await assert.rejects(client.serviceStop({ id: "kubelet" }), /Cannot stop .* is not allowed/);
   await services.stop();
 });
 
@@ -46,7 +46,7 @@ Deno.test("servicesApi() restarts any service while it fails its health check", 
   const client = clientOf(servicesApi({ services }));
   services.start();
   await clock.advance(2_000);
-  await assert.rejects(client.serviceRestart({ id: "trustd" }), /Cannot restart .* does not allow/);
+  await assert.rejects(client.serviceRestart({ id: "trustd" }), /Cannot restart .* is not allowed/);
   answers = false;
   await clock.advance(6_000);
   const [restarted] = (await client.serviceRestart({ id: "trustd" })).messages;

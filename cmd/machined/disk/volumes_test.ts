@@ -311,7 +311,7 @@ rootTest("Volumes mounts exactly one existing filesystem, and never formats", as
   const before = await checksum(blank);
   assert.match(
     (await bench.apply(existing("true"))).join(),
-    /^volume.noDisk .*no known filesystem/,
+    /^volume.noDisk .*no recognized filesystem/,
   );
   for (const serial of ["a", "b"]) {
     await output("mke2fs", ["-qt", "ext4", (await bench.disk(serial, 16)).spec.dev_path]);

@@ -77,7 +77,10 @@ Deno.test("SpaceRepair compacts only once during repeated health checks", async 
   const count = (method: string) => calls.filter((one) => one === method).length;
   while (count("cluster/member/list") < 3) {
     signal.throwIfAborted();
-    assert.match((await repair.check(signal))?.detail ?? "", /^alarm NOSPACE/);
+    assert.match(
+      (await repair.check(signal))?.detail ?? "",
+      /^etcd is rejecting writes .*alarm NOSPACE/,
+    );
     await systemClock.sleep(1);
   }
   assert.equal(count("kv/compaction"), 1);

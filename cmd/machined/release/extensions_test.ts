@@ -87,7 +87,7 @@ Deno.test("selectLayers() refuses an invalid list only if the node could lose an
   assert.deepEqual(selectLayers(RELEASE, config, host()), []);
   assert.throws(
     () => selectLayers(RELEASE, config, host({ mounted: ["i915"] })),
-    /correct machine\.install\.extensions/,
+    /fix machine\.install\.extensions/,
   );
 });
 

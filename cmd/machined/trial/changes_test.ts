@@ -104,8 +104,11 @@ Deno.test("ConfigChanges.apply() refuses a configuration from before the CAs wer
   const { changes } = nodeWith(worker({ ca: { crt, key: "" } }));
   const apply = (more: Partial<MachineConfig["machine"]>) =>
     changes.apply(bytes(worker(more)), "onReboot");
-  await assert.rejects(apply({}), /machine\.ca: .* 'talosctl rotate-ca'/);
-  await assert.rejects(apply({ ca: { crt: "not a certificate", key: "" } }), /machine\.ca: /);
+  await assert.rejects(apply({}), /machine\.ca shares no key .* 'talosctl rotate-ca'/);
+  await assert.rejects(
+    apply({ ca: { crt: "not a certificate", key: "" } }),
+    /machine\.ca shares no key/,
+  );
   await apply({ acceptedCAs: [{ crt }] });
   await apply({ ca: { crt, key: "" } });
 });
@@ -140,7 +143,7 @@ Deno.test("ConfigChanges refuses the file from before the rotation of any one ke
       encodeConfig({ ...rest, cluster: { ...cluster, ...more } })
     );
     const { config, changes } = nodeWith(rotated!);
-    const reason = new RegExp(`${path}: .* 'talosctl rotate-ca'`);
+    const reason = new RegExp(`${path} shares no key .* 'talosctl rotate-ca'`);
     for (const mode of ["immediate", "onReboot", "reboot"] as const) {
       await assert.rejects(changes.apply(bytes(text), mode), reason);
       assert.match((await changes.check(bytes(text), mode)).refusal ?? "", reason);

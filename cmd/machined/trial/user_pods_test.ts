@@ -22,7 +22,7 @@ const FLANNEL = { namespace: "kube-system", labels: { "k8s-app": "flannel" } };
 const OUR_VOLUMES = { volumes: [{ name: "kubeprism", hostPath: { path: NODE_KUBECONFIG } }] };
 
 const CASES: readonly [title: string, before: PodFields, now: PodFields, reason?: RegExp][] = [
-  ["is no longer ready", {}, UNREADY, /is not ready/],
+  ["is no longer ready", {}, UNREADY, /is running but not ready/],
   ["is evicted", {}, EVICTED, /Evicted: no space/],
   ["has just restarted", {}, { container: crashed(3) }, /has restarted/],
   [
@@ -35,7 +35,7 @@ const CASES: readonly [title: string, before: PodFields, now: PodFields, reason?
     ...UNREADY,
     metadata: { ...AGENT, uid: "u2" },
   }, /./],
-  ["runs Talos' flannel", { metadata: FLANNEL }, UNREADY, /is not ready/],
+  ["runs Talos' flannel", { metadata: FLANNEL }, UNREADY, /is running but not ready/],
   ["runs our flannel", { metadata: FLANNEL, spec: OUR_VOLUMES }, UNREADY],
   ["has restarted once and runs again", {}, { container: crashed(60) }],
   ["is drained", {}, { ...UNREADY, metadata: { deletionTimestamp: secondsAgo(1) } }],

@@ -45,7 +45,7 @@ for (
   const [text, reason] of [
     ["1.35", /"1\.35": expected a version such as/],
     ["latest", /"latest": expected a version such as/],
-    ["1.20.6", /"1\.20\.6": this release runs Kubernetes 1\.35/],
+    ["1.20.6", /"1\.20\.6": this release supports Kubernetes 1\.35/],
   ] as const
 ) {
   Deno.test(`gen config rejects --kubernetes-version ${text} before it writes files`, async () => {

@@ -29,7 +29,7 @@ Deno.test("upgradeKubernetes() upgrades by component and node", async () => {
     "upgrading kube-apiserver to 1.35.4",
     ' > "10.0.0.1": starting update',
     ' > "10.0.0.1": updated the image in the machine configuration',
-    ' > "10.0.0.1": waiting for kube-apiserver pod update',
+    ' > "10.0.0.1": waiting for the kube-apiserver pod to be updated',
     ' > "10.0.0.1": kube-apiserver: waiting for the pod to run ' +
     '"registry.k8s.io/kube-apiserver:v1.35.4"',
     ' < "10.0.0.1": successfully updated',

@@ -95,5 +95,5 @@ Deno.test("installerForm() accepts only versions of Kubernetes that the node can
   const faultOf = (value: string) => field?.kind === "text" ? field.fault?.(value) : "no field";
   assert.equal(faultOf(field?.value ?? ""), undefined);
   assert.match(faultOf("1.35") ?? "", /expected a version such as/);
-  assert.match(faultOf("1.20.6") ?? "", /this release runs Kubernetes/);
+  assert.match(faultOf("1.20.6") ?? "", /this release supports Kubernetes/);
 });

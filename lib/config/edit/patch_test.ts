@@ -352,7 +352,7 @@ for (
   const [text, message] of [
     ["{a: 1}", /expected a list/],
     ["[1]", /operation 0 is not a mapping/],
-    ['[{"op": "nope", "path": "/a"}]', /"op": "nope"/],
+    ['[{"op": "nope", "path": "/a"}]', /invalid "op" \("nope"\)/],
     ['[{"op": "add", "value": 1}]', /needs a "path"/],
     ['[{"op": "add", "path": "/a"}]', /missing "value"/],
     ['[{"op": "move", "path": "/a"}]', /missing "from"/],

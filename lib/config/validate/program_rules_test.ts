@@ -189,7 +189,7 @@ Deno.test("fileFault() checks the deepest of nested volumes, in any order", () =
     const faultOf = (flag: string, path: string) => fileFault(flag, path, volumes, files);
     assert.match(
       faultOf("audit-policy-file", "/a/b/x") ?? "",
-      /cannot read \/var\/inner\/x without/,
+      /cannot read \/var\/inner\/x unless its permissions/,
     );
     assert.match(faultOf("audit-log-path", "/a/b/log") ?? "", /is not in a writable directory/);
     assert.equal(faultOf("audit-log-path", "/a/log"), undefined);
