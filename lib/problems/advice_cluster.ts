@@ -14,8 +14,7 @@ export const CLUSTER_ADVICE = {
   },
   "config.undoEarlier": {
     text: [
-      "to undo that change, find the configuration that preceded it with " +
-      "",
+      "to undo that change, find the configuration that preceded it with ",
       talosctl("config-history"),
     ],
     givenBy: "talosctl",

@@ -39,8 +39,7 @@ export const KUBERNETES_ADVICE = {
   },
   "port.takenByWorkload": {
     text: [
-      "pod {pod} is using port {port}; move that pod to a different port with " +
-      "",
+      "pod {pod} is using port {port}; move that pod to a different port with ",
       kubectl("-n {namespace} edit {workload}"),
     ],
     args: { pod: "object", port: "number", namespace: "name", workload: "object" },
@@ -48,8 +47,7 @@ export const KUBERNETES_ADVICE = {
   },
   "apiserver.restoreRoles": {
     text: [
-      "restart the API server, which restores the default RBAC roles at startup: run " +
-      "",
+      "restart the API server, which restores the default RBAC roles at startup: run ",
       talosctl("restart -k {container}"),
     ],
     args: { container: "ownContainer" },
@@ -75,8 +73,7 @@ export const KUBERNETES_ADVICE = {
     text: [
       "start the webhook server; to let requests bypass the webhook in the meantime, run ",
       kubectl(
-        "patch {kind} {configuration} -p 'webhooks: [{name: {webhook}, failurePolicy: " +
-          "Ignore}]'",
+        "patch {kind} {configuration} -p 'webhooks: [{name: {webhook}, failurePolicy: Ignore}]'",
       ),
     ],
     args: { kind: "name", configuration: "name", webhook: "name" },
@@ -84,8 +81,7 @@ export const KUBERNETES_ADVICE = {
   },
   "namespace.removeFinalizer": {
     text: [
-      "wait for the operator that owns the finalizer, or start it; if the operator was " +
-      "",
+      "wait for the operator that owns the finalizer, or start it; if the operator was ",
       "uninstalled, skip its cleanup by removing the finalizer with ",
       kubectl("-n {namespace} edit {kinds}"),
     ],
@@ -151,10 +147,7 @@ export const KUBERNETES_ADVICE = {
   "node.resolveConflict": {
     text: [
       "remove that key from the machine configuration, or run ",
-      kubectl(
-        "{verb} node " +
-          "{node} {change}",
-      ),
+      kubectl("{verb} node {node} {change}"),
     ],
     args: { verb: "metadataVerb", node: "name", change: "metadataChange" },
     givenBy: "controlPlane",
@@ -196,8 +189,7 @@ export const KUBERNETES_ADVICE = {
   },
   "addon.recreate": {
     text: [
-      "fix the object, or let the node recreate the original: save your version with " +
-      "",
+      "fix the object, or let the node recreate the original: save your version with ",
       kubectl("-n kube-system get {object} -o yaml > edited.yaml"),
       ", then run ",
       kubectl("-n kube-system delete {object}"),
@@ -207,8 +199,7 @@ export const KUBERNETES_ADVICE = {
   },
   "addon.recreateClusterWide": {
     text: [
-      "fix the object, or let the node recreate the original: save your version with " +
-      "",
+      "fix the object, or let the node recreate the original: save your version with ",
       kubectl("get {object} -o yaml > edited.yaml"),
       ", then run ",
       kubectl("delete {object}"),

@@ -107,10 +107,7 @@ export const MACHINE_ADVICE = {
   "repair.restartContainer": {
     text: [
       "find and stop whatever keeps causing the damage, then run ",
-      talosctl(
-        "restart -k " +
-          "{container}",
-      ),
+      talosctl("restart -k {container}"),
     ],
     args: { container: "ownContainer" },
     givenBy: "anyNode",

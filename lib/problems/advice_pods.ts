@@ -25,8 +25,7 @@ export const POD_ADVICE = {
   },
   "dns.editCorefile": {
     text: [
-      "the Corefile's kubernetes plugin must serve cluster.network.dnsDomain: fix it with " +
-      "",
+      "the Corefile's kubernetes plugin must serve cluster.network.dnsDomain: fix it with ",
       kubectl("-n kube-system edit configmap coredns"),
       "; the edit takes effect within two minutes",
     ],
@@ -35,20 +34,14 @@ export const POD_ADVICE = {
   "dns.compareSelector": {
     text: [
       "compare the Service's selector with the pods in ",
-      kubectl(
-        "-n kube-system get pods " +
-          "-l k8s-app=kube-dns",
-      ),
+      kubectl("-n kube-system get pods -l k8s-app=kube-dns"),
     ],
     givenBy: "anyNode",
   },
   "dns.restoreSelector": {
     text: [
       "to point the Service back at CoreDNS, run ",
-      kubectl(
-        "-n kube-system set selector " +
-          "service {service} k8s-app=kube-dns",
-      ),
+      kubectl("-n kube-system set selector service {service} k8s-app=kube-dns"),
     ],
     args: { service: "name" },
     givenBy: "controlPlane",
@@ -75,8 +68,7 @@ export const POD_ADVICE = {
   },
   "service.findSilence": {
     text: [
-      "check the Service's endpoints and the nodes they run on; list them with " +
-      "",
+      "check the Service's endpoints and the nodes they run on; list them with ",
       kubectl("get endpointslices -A"),
     ],
     givenBy: "anyNode",
@@ -99,18 +91,14 @@ export const POD_ADVICE = {
   "proxy.findCause": {
     text: [
       "check the logs for kube-proxy or its replacement with ",
-      kubectl(
-        "-n kube-system logs -l " +
-          "k8s-app=kube-proxy",
-      ),
+      kubectl("-n kube-system logs -l k8s-app=kube-proxy"),
     ],
     givenBy: "anyNode",
     isCauseUnknown: true,
   },
   "cni.resetFiles": {
     text: [
-      "a CNI plugin file is corrupt or left over from a removed pod network: run " +
-      "",
+      "a CNI plugin file is corrupt or left over from a removed pod network: run ",
       talosctl("reboot"),
       ", which resets /etc/cni and /opt/cni/bin; the reboot first waits a few minutes for pods ",
       "that cannot terminate",
@@ -133,8 +121,7 @@ export const POD_ADVICE = {
   },
   "pods.findSilence": {
     text: [
-      "check this node's packet filter rules, and check its network interfaces with " +
-      "",
+      "check this node's packet filter rules, and check its network interfaces with ",
       talosctl("get links"),
     ],
     givenBy: "anyNode",
@@ -152,10 +139,7 @@ export const POD_ADVICE = {
   "podNetwork.restartFlannel": {
     text: [
       "restart flannel to recreate its tunnel: run ",
-      talosctl(
-        "restart -k " +
-          "{container}",
-      ),
+      talosctl("restart -k {container}"),
     ],
     args: { container: "ownContainer" },
     givenBy: "anyNode",
@@ -172,8 +156,7 @@ export const POD_ADVICE = {
     text: [
       "that address comes from a Node annotation; to remove it, run ",
       kubectl(
-        "annotate node {node} flannel.alpha.coreos.com/public-ip-overwrite- && kubectl " +
-          "-n kube-system delete pod -l k8s-app=flannel --field-selector spec.nodeName={node}",
+        "annotate node {node} flannel.alpha.coreos.com/public-ip-overwrite- && kubectl -n kube-system delete pod -l k8s-app=flannel --field-selector spec.nodeName={node}",
       ),
     ],
     args: { node: "name" },

@@ -116,10 +116,7 @@ export const WORKLOAD_ADVICE = {
   "workload.correctService": {
     text: [
       "start the Service's pods, or fix the Service with ",
-      kubectl(
-        "-n {namespace} edit " +
-          "service/{service}",
-      ),
+      kubectl("-n {namespace} edit service/{service}"),
     ],
     args: { namespace: "name", service: "name" },
     givenBy: "talosctl",

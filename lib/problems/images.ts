@@ -84,8 +84,7 @@ export const IMAGE_PROBLEMS = {
   "image.noRuntime": {
     summary: "Images cannot be pulled because containerd is not running",
     remedy: [
-      "containerd is not running: wait for the node to finish booting, or see " +
-      "",
+      "containerd is not running: wait for the node to finish booting, or see ",
       talosctl("services"),
     ],
     registryMayWork: true,

@@ -29,8 +29,7 @@ export const KUBERNETES_PROBLEMS = {
     remedy: [
       "find the API server's container with ",
       talosctl("containers -k"),
-      ", then read its log with " +
-      "",
+      ", then read its log with ",
       talosctl("logs -k"),
     ],
     explains: [
@@ -129,8 +128,7 @@ export const KUBERNETES_PROBLEMS = {
   "manifest.applyFailed": {
     summary: "A manifest cannot be applied",
     remedy: [
-      "fix the manifest or whatever is rejecting it; list your manifests with " +
-      "",
+      "fix the manifest or whatever is rejecting it; list your manifests with ",
       talosctl("get manifests --namespace extras"),
     ],
     explains: ["cluster:node.noPodNetwork"],

@@ -106,10 +106,7 @@ export const POD_PROBLEMS = {
     summary: "Pods on this node cannot connect to a Service",
     remedy: [
       "check kube-proxy or its replacement with ",
-      kubectl(
-        "-n kube-system get " +
-          "pods -o wide",
-      ),
+      kubectl("-n kube-system get pods -o wide"),
     ],
     explains: ["pods.noDns", "pods.staleServices"],
     isProbed: true,
@@ -149,10 +146,7 @@ export const POD_PROBLEMS = {
     summary: "The API server is rejecting new pods or Services",
     remedy: [
       "repair the admission webhook; list all webhooks with ",
-      kubectl(
-        "get " +
-          "mutatingwebhookconfigurations,validatingwebhookconfigurations",
-      ),
+      kubectl("get mutatingwebhookconfigurations,validatingwebhookconfigurations"),
     ],
     isProbed: true,
     reportedBy: "controlPlane",

@@ -18,17 +18,13 @@ export const SERVICE_PROBLEMS = {
     summary: "A service is hung",
     remedy: [
       "wait for the node to restart the service, or run ",
-      talosctl(
-        "service " +
-          "{subject} restart",
-      ),
+      talosctl("service {subject} restart"),
     ],
   },
   "service.restarted": {
     summary: "The node restarted a hung service",
     remedy: [
-      "if this happens again, file a bug report and attach the archive from " +
-      "",
+      "if this happens again, file a bug report and attach the archive from ",
       talosctl("support"),
     ],
     isMinor: true,
