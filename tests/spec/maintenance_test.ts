@@ -209,7 +209,7 @@ Deno.test("talosctl apply-config --interactive shows the node's errors and can b
   const args = ["apply-config", "--insecure", "--interactive", "-n", it.node];
   const run = await it.home.run(args, {}, { screen: () => screen });
   assert.deepEqual([run.code, run.stderr], [0, "nothing was applied\n"]);
-  assert.match(screen.drawn.at(-1) ?? "", /"-x-" is not a valid DNS name/);
+  assert.match(screen.drawn.at(-1) ?? "", /"-x-" cannot be the cluster domain/);
   assert.equal(it.running(), undefined);
 });
 

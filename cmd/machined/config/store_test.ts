@@ -44,7 +44,7 @@ Deno.test("ConfigStore reports all errors with their positions, and keeps the ol
       all,
       /config\.yaml: machine\.install must be set in "metal" mode|config\.yaml:\d+:\d+: machine\.install/,
     );
-    assert.match(all, /config\.yaml:\d+:\d+: "-x-" is not a valid DNS name/);
+    assert.match(all, /config\.yaml:\d+:\d+: "-x-" cannot be the cluster domain/);
     assert.equal(error.findings.length, 3);
     assert.ok(!error.message.includes("\n"), "one line, for the kernel log");
     return true;

@@ -126,7 +126,7 @@ async function upgradePod(
     );
     const pod = found.find(({ spec }) => spec?.containers?.[0]?.image === after);
     if (!pod) return `${component.name}: waiting for the pod to run "${after}"`;
-    return podReady(pod) ? undefined : `${component.name}: waiting for the pod to be ready`;
+    return podReady(pod) ? undefined : `${component.name}: waiting for its pod to become ready`;
   }, { ...options, say });
   deps.say(` < "${node}": successfully updated`);
 }
@@ -200,7 +200,7 @@ async function upgradeKubelet(
       return `kubelet: waiting for the new version (current version: ${running})`;
     }
     const ready = condition(found?.status?.conditions, "Ready");
-    if (!ready) return "kubelet: waiting for the node to be ready";
+    if (!ready) return "kubelet: waiting for the Node to become Ready";
     // The kubelet of another minor version restarts all static pods.
     const pods = (await deps.pods()).filter(({ spec }) => spec?.nodeName === found?.metadata.name);
     const expected = members.controlPlane.includes(node) ? CONTROL_PLANE.length : 0;

@@ -34,8 +34,7 @@ const controlPlane = object("ControlPlaneConfig", "How to reach the control plan
     effect: now("kubelet", API_SERVER, "kube-proxy", "flannel"),
   }),
   localAPIServerPort: optional(scalar(int), {
-    doc:
-      "The port that the API server listens on.\nBehind a load balancer, it can differ from the " +
+    doc: "The API server's listening port.\nBehind a load balancer, it can differ from the " +
       "endpoint's port.",
     default: "6443",
   }),

@@ -174,7 +174,7 @@ export const file = object("MachineFile", "A file to write at boot.", {
     secret: true,
     restorable: true,
   }),
-  permissions: always(scalar(fileMode), { doc: "The file's permissions, in octal." }),
+  permissions: always(scalar(fileMode), { doc: "The file mode, as an octal number." }),
   path: always(scalar(text), {
     doc: "Where to write the file.\nA file outside `/var` is stored in `/var/<path>` and mounted " +
       "read-only over its path.\n`/etc/cri/conf.d/NAME.part` for containerd becomes " +

@@ -85,7 +85,7 @@ export const dnsDomain: Rule = {
     const path = ["cluster", "network", "dnsDomain"];
     yield {
       path,
-      message: `${JSON.stringify(domain)} is not a valid DNS name for the cluster domain`,
+      message: `${JSON.stringify(domain)} cannot be the cluster domain: it is not a DNS name`,
     };
   },
 };
