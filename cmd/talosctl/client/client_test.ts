@@ -317,7 +317,7 @@ const INVALID: Record<string, (pki: TestPki) => { ca?: string; crt?: string; key
   '"ca" field is not a valid certificate': ({ client }) => ({ ca: client.key }),
   '"crt" field is not a valid certificate': ({ client }) => ({ crt: client.key, key: client.crt }),
   '"key" field is not a valid private key': ({ client }) => ({ key: client.crt }),
-  "private key does not match its certificate": ({ ca }) => ({ key: ca.key }),
+  '"key" field does not match its "crt" field': ({ ca }) => ({ key: ca.key }),
 };
 for (const [fault, change] of Object.entries(INVALID)) {
   Deno.test(`Client reports that the context's ${fault}`, async () => {

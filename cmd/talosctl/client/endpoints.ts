@@ -185,7 +185,8 @@ export function credentialFault({ ca, cert, key }: Identity): string | undefined
   }
   if (!isValid(() => createPrivateKey(key))) return fault('"key" field is not a valid private key');
   const belongs = new X509Certificate(cert).checkPrivateKey(createPrivateKey(key));
-  return belongs ? undefined : fault("private key does not match its certificate");
+  // Avoid the word "certificate", which isUntrusted() takes as a sign of a wiped or foreign node.
+  return belongs ? undefined : fault('"key" field does not match its "crt" field');
 }
 
 /** The port of the Kubernetes API, which users may give as an endpoint by mistake. */

@@ -20,7 +20,6 @@ import {
   type NodeReport,
 } from "$lib/diagnosis/mod.ts";
 import { answers, type NodeState } from "$lib/rollout/state.ts";
-import { COPY_VAR } from "$lib/text/mod.ts";
 import { compareVersions, imageRelease, parseKubernetesRelease } from "$lib/version/kubernetes.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
@@ -255,9 +254,11 @@ function identityFault(
     `if you trust that machine with all cluster keys, add --promote ${host}`;
 }
 
-function demotionFault({ host }: FolderNode): string {
+function demotionFault({ host, address }: FolderNode): string {
   return "the cluster folder lists this node as a worker, but it is a control plane node and " +
-    `holds the cluster keys; ${COPY_VAR}, then wipe it with "sync --remove ${host}", ` +
+    "holds the cluster keys; copy the data in /var with " +
+    `"talosctl copy -n ${address} /var - > var.tar.gz", ` +
+    `then wipe it with "sync --remove ${host}", ` +
     `power it on, and add it back with "sync --new ${host}"`;
 }
 
