@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { fromBinary } from "@bufbuild/protobuf";
 import { aborted } from "$lib/clock/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { ServiceStateEvent_Action, ServiceStateEventSchema } from "$proto/machine/machine_pb.ts";
 import { EventRing } from "./events.ts";
 import { ServiceManager, type ServiceManagerOptions } from "./manager.ts";
@@ -245,6 +246,28 @@ Deno.test("ServiceManager leaves a service with restart: never Failed or Finishe
   );
   assert.equal(manager.status("good")?.state, "Finished");
   await manager.stop();
+});
+
+Deno.test("ServiceManager rewords a failed file operation, and keeps other system errors", async () => {
+  await using directory = await tempDir();
+  const path = `${directory.path}/missing/data`;
+  const refused = "Connection refused (os error 111)";
+  for (
+    const [prepare, expected] of [
+      [() => Deno.writeTextFile(path, ""), `Cannot write ${path}: no such file or directory`],
+      [() => Deno.mkdir(path), `Cannot access ${path}: no such file or directory`],
+      [() => Promise.reject(new Error(refused)), refused],
+    ] as const
+  ) {
+    const { manager } = setup();
+    manager.load({ id: "a", restart: "never", prepare, run: inProcess(aborted) });
+    manager.start();
+    while (manager.status("a")?.state !== "Failed") await settle();
+    assert.equal(manager.status("a")?.events.at(-1)?.message, `Preparation failed: ${expected}`);
+    const problem = manager.problems().find(({ code }) => code === "service.startFailed");
+    assert.equal(problem?.detail, expected);
+    await manager.stop();
+  }
 });
 
 Deno.test("ServiceManager treats a skipped service as up and does not retry it", async () => {

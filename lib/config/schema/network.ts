@@ -268,8 +268,8 @@ export const device = object("Device", "A network interface.", {
   }),
   dhcp: optional(scalar(bool), {
     doc: "Whether the interface gets its address by DHCP.\nSet either this or `cidr`, not both. " +
-      "`false` disables DHCP.\nInterfaces with neither only get the addresses that the kernel " +
-      "configures (IPv6 SLAAC).",
+      "`false` disables DHCP.\nWithout DHCP or a static address, an interface only gets the " +
+      "addresses that the kernel configures (IPv6 SLAAC).",
     default: "true for physical interfaces and bonds that have neither `cidr` nor VLANs",
     examples: [{ value: true }],
   }),
