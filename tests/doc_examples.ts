@@ -18,8 +18,9 @@ const TIMING_DEPENDENT = /\bwaiting\b| \[(\d+[hms])+\]$/;
 /** Values that change between runs: keys, the suffixes of pod names, and numbers with units. */
 const VARIABLE = /[\w+/]{43}=|(?:-[bcdfghj-np-tv-z2-9]{5,10})+\b|\b[0-9a-f]{7,}\b|(\d+[hms]?)+/g;
 
+/** Also drops the dashes before a value, because a hexadecimal ID can look like a pod suffix. */
 function normalize(line: string): string {
-  return line.replaceAll(VARIABLE, "#").replaceAll(/\s+/g, " ").trim();
+  return line.replaceAll(VARIABLE, "#").replaceAll(/[-#]*#/g, "#").replaceAll(/\s+/g, " ").trim();
 }
 
 /** Returns the first line of `example` that `actual` doesn't have at that point, if any. */
