@@ -184,7 +184,7 @@ for (const mode of [{ immediate: true }, { onReboot: true }, {}]) {
     await assertRpcError(
       client.applyConfiguration({ data: bytes(bad), ...mode }),
       Code.InvalidArgument,
-      /^2 errors occurred:\n\t\* config\.yaml:\d+:\d+: machine\.install needs a disk [^\n]*\n\t\* .*"-x-" is not a valid/,
+      /^2 errors occurred:\n\t\* config\.yaml:\d+:\d+: machine\.install needs a disk [^\n]*\n\t\* .*"-x-" cannot be the cluster domain/,
     );
     await assertRpcError(
       client.applyConfiguration({ data: bytes("a: [\n"), ...mode }),

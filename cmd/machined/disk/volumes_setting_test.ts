@@ -42,6 +42,6 @@ Deno.test({
   ignore: Deno.build.os !== "linux",
   async fn() {
     const problems = await problemsOf({ minSize: 2 ** 49 });
-    assert.match(problems.map(problemText).join(), /below minSize; a reboot grows .* erases/);
+    assert.match(problems.map(problemText).join(), /below minSize; .*reboot to grow it .* erases/);
   },
 });
