@@ -54,9 +54,6 @@ export interface Command {
  *
  * The baseline compiler is off, because its machine code takes 8 MB, mostly for the boot. The other
  * compilers keep their thresholds: higher ones slowed the first thousands of API calls by a third.
- *
- * Short builtin calls are off: on overlayfs, as in a container, they give each process a private
- * 2 MiB copy of V8's builtins.
  */
 export const V8_FLAGS: readonly string[] = [
   "--max-semi-space-size=1",
@@ -64,7 +61,6 @@ export const V8_FLAGS: readonly string[] = [
   "--disallow-code-generation-from-strings",
   "--expose-gc",
   "--no-sparkplug",
-  "--no-short-builtin-calls",
 ];
 
 /** The flags that some roles add or replace. A compiled program has only `V8_FLAGS`. */
