@@ -3,6 +3,7 @@
  * namespaces as our own nodes, and the mounts that Talos' Docker provisioner would give it.
  */
 import { join } from "node:path";
+import { NODE_FILES } from "$lib/role/mod.ts";
 import { run } from "../../cmd/talosctl/cluster/containers/host_tools.ts";
 import { BRIDGE, SCRATCH } from "../../cmd/talosctl/cluster/containers/network_process.ts";
 import type { NodeSpec } from "../../cmd/talosctl/cluster/containers/node_spec.ts";
@@ -14,6 +15,8 @@ import { fetchBusybox } from "../bench/_busybox.ts";
 const ROOTFS = Deno.env.get("TALOS_ROOTFS");
 /** Where the nodes find their root filesystem. A node's root user can't enter the host's home. */
 const MOUNTED_ROOT = `${SCRATCH}/talos`;
+/** The mounts of our nodes that a Talos node has no use for. */
+const OUR_MOUNTS: readonly string[] = ["/run/image", NODE_FILES.runtime, NODE_FILES.compiled];
 const OWNER = `${NODE_IDS.first}:${NODE_IDS.first}`;
 /** Talos runs kube-scheduler as user 65536, one more than our nodes have. */
 const ID_MAPPINGS = [{ containerID: 0, hostID: NODE_IDS.first, size: NODE_IDS.count + 1 }];
@@ -133,7 +136,10 @@ export class TalosNodes {
         args: ["/sbin/init"],
         env: [path, "PLATFORM=container", `USERDATA=${btoa(config)}`],
       },
-      mounts: [...spec.mounts.filter(({ destination }) => destination !== "/run/image"), ...binds],
+      mounts: [
+        ...spec.mounts.filter(({ destination }) => !OUR_MOUNTS.includes(destination)),
+        ...binds,
+      ],
       linux: { ...spec.linux, uidMappings: ID_MAPPINGS, gidMappings: ID_MAPPINGS },
       hooks: { createContainer: [{ path: "/bin/sh", args: ["sh", "-c", network], env: [path] }] },
     }));

@@ -78,6 +78,9 @@ export function nodeSpec(
       mount("tmpfs", "/tmp", "nodev", "mode=1777", "size=64M"),
       mount("tmpfs", "/system", "nodev", "mode=0711"),
       bind(join(directory, UNPACKED.image), "/run/image", "ro"),
+      // V8 maps its builtins from the executable a second time. It can't on overlayfs, where each
+      // daemon would get a private copy instead.
+      bind(join(directory, UNPACKED.root, path), path, "ro"),
       ...Object.entries(VOLUMES).map(([to, name]) =>
         bind(join(directory, node.name, name), to, "rw")
       ),
