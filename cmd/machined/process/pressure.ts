@@ -38,6 +38,12 @@ type Shortage = keyof typeof SHORTAGES;
 /** The shares of time that each shortage has cost. They are 0 if the kernel does not tell. */
 export type Pressure = Readonly<Record<Shortage, StallAverages>>;
 
+/**
+ * The share of a steady value that the kernel's 5-minute average reaches in five minutes, 1 - 1/e
+ * (kernel/sched/psi.c). A node at 86% would take over 13 minutes to reach the full limit of 80%.
+ */
+const AFTER_FIVE_MINUTES = 0.63;
+
 /** The steal time is measured over at least this time. */
 const STEAL_MS = 20_000;
 
@@ -88,7 +94,7 @@ export function isOverloaded(pressure: Pressure): boolean {
 
 /**
  * Returns the check. A minute of starvation counts if it explains a problem that has no other
- * cause. Otherwise it takes several minutes, because a boot or a batch job also uses all there is.
+ * cause. Otherwise it takes about five minutes, because a boot or a batch job also uses all there is.
  */
 export function starvationCheck(
   { platform, state, read = pressureReader(platform) }: {
@@ -113,7 +119,7 @@ export function starvationCheck(
       const recent = reached(pressure, "avg60");
       if (recent.length === 0) return [];
       // A container also waits for the other programs of its host, which is normal on a laptop.
-      const lasting = platform.has.kernel ? reached(pressure, "avg300") : [];
+      const lasting = platform.has.kernel ? reached(pressure, "avg300", AFTER_FIVE_MINUTES) : [];
       const names = await hasSymptom() ? recent : recent.filter((name) => lasting.includes(name));
       return names.map((subject): Problem => {
         const { what, remedy } = SHORTAGES[subject];

@@ -48,6 +48,13 @@ Deno.test("starvationCheck() reports a lasting lack of CPU time, memory or disk 
   assert.equal((await find())[0]?.detail, "processes are waiting for CPU 93% of the time");
 });
 
+Deno.test("starvationCheck() reports pressure just above the limit after five minutes", async () => {
+  const after = (minutes: number) =>
+    node(METAL, { "/proc/pressure/cpu": stalls(86, 0, 1 - Math.exp(-minutes / 5)) }).subjects();
+  assert.deepEqual(await after(3), []);
+  assert.deepEqual(await after(5), ["cpu"]);
+});
+
 Deno.test("starvationCheck() reports a short lack only if it explains what has no other cause", async () => {
   const { add, subjects } = node(METAL, { "/proc/pressure/cpu": stalls(95, 0, 0.3) });
   await add({ code: "service.down", subject: "etcd" });
