@@ -57,10 +57,23 @@ export function forward(
   path: string,
   route: (called: string) => Destination,
 ): void {
-  acceptAll(Deno.listen(listen), async (client) => {
+  acceptAll(listenOn(listen), async (client) => {
     using relay = await open(path, route(client.localAddr.hostname));
     await copyBothWays(tuned(client), relay);
   });
+}
+
+/** Like `Deno.listen`, whose error doesn't include the address. */
+function listenOn({ hostname, port }: Destination): Deno.TcpListener {
+  try {
+    return Deno.listen({ hostname, port });
+  } catch (error) {
+    if (!(error instanceof Deno.errors.AddrInUse)) throw error;
+    throw new Error(
+      `${hostname}:${port} is in use; try again, or find its process with \`ss -tnap\``,
+      { cause: error },
+    );
+  }
 }
 
 /** Asks the process of a relay to read its settings again. Returns whether it has. */
