@@ -34,7 +34,7 @@ export function clusterEnvironment(config: MachineConfig | undefined): Environme
   return Object.fromEntries(entries.filter(([name]) => !PROXY_VARIABLE.test(name)));
 }
 
-/** Returns the names and networks of the cluster, and those that this machine is connected to. */
+/** Returns the cluster's names and subnets, and this machine's static subnets (not DHCP's). */
 function clusterHosts(config: MachineConfig): string[] {
   const { podSubnets, serviceSubnets, dnsDomain } = clusterNetwork(config);
   const endpoint = URL.parse(config.cluster.controlPlane.endpoint)?.hostname ?? "";
