@@ -1,5 +1,5 @@
 /**
- * Writes the table of docs/status.md from the record and from the files that CI runs.
+ * Writes the table and the totals of docs/status.md from the record and from the files that CI runs.
  *
  *     deno run -A tests/status.ts
  *
@@ -12,6 +12,7 @@ import { allFiles, startsNodes, type Suite, SUITES } from "./suites.ts";
 
 const OLD = "old: ";
 const TABLE = /(?<=<!-- deno-fmt-ignore -->\n)(\|.*\n)+/;
+const TOTALS = /(?<=^- \*\*Tests outside CI:\*\* ).*/m;
 
 /** Returns the subject of a test file: the first clause of its first comment. */
 export function subject(source: string): string {
@@ -58,7 +59,15 @@ async function rowsOf(
   return rows;
 }
 
-/** Returns the page with a new table. The text around the table is written by hand. */
+/** Counts the results in the table. A failure counts as failed even if it is old. */
+function totals(rows: readonly string[][]): string {
+  const cells = rows.flatMap(([_feature, _test, ...results]) => results);
+  const count = (pattern: RegExp) => cells.filter((cell) => pattern.test(cell)).length;
+  return `${count(/^passed/)} passed, ${count(/^old: passed/)} passed before the test last ` +
+    `changed, ${count(/failed/)} failed, ${count(/^not run/)} not run.`;
+}
+
+/** Returns the page with a new table and new totals. The rest is written by hand. */
 export async function statusDocs(record?: string): Promise<Record<string, string>> {
   const runs = parseRecord(record ?? await Deno.readTextFile(RECORD));
   const page = await Deno.readTextFile(STATUS);
@@ -68,7 +77,7 @@ export async function statusDocs(record?: string): Promise<Record<string, string
   const table = [header, header.map(() => "---"), ...rows]
     .map((cells) => `| ${cells.join(" | ")} |\n`).join("");
   if (!TABLE.test(page)) throw new Error(`Cannot update ${STATUS}: it has no table`);
-  return { [STATUS]: page.replace(TABLE, () => table) };
+  return { [STATUS]: page.replace(TABLE, () => table).replace(TOTALS, totals(rows)) };
 }
 
 export async function writeStatus(): Promise<void> {

@@ -31,6 +31,8 @@ Deno.test("statusDocs() shows CI, the recorded run, whether that is old, or that
   );
   assert.equal(cells("boot/tamper"), "| not run | not run |");
   assert.equal(cells("boot/secure_boot"), "|  | not run |");
+  assert.match(page, /outside CI:\*\* 1 passed, 0 passed before .*, 0 failed, \d{3} not run\./);
   const changed = (await statusDocs(JSON.stringify({ ...run, sources: "other" })))[STATUS]!;
   assert.match(changed, /\| CI \| old: passed, 1 skipped, 2026-01-02,/);
+  assert.match(changed, /outside CI:\*\* 0 passed, 1 passed before /);
 });
