@@ -1,4 +1,4 @@
-/** Tests the end of DHCP leases in real time. They last two minutes, the minimum of dnsmasq. */
+/** Tests DHCP lease expiry in real time. Leases last two minutes, which is dnsmasq's minimum. */
 // @size long
 import assert from "node:assert/strict";
 import { lacksProgram, rootTest } from "$ffi/testing.ts";

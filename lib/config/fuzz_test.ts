@@ -1,4 +1,4 @@
-/** Tests the parser of configurations with random changes of real files. */
+/** Fuzzes the configuration parser with random mutations of real files. */
 // @size ci, long
 import assert from "node:assert/strict";
 import process from "node:process";

@@ -1,4 +1,4 @@
-/** The shipped apid and trustd under attacks on their memory, with the limits of a node. */
+/** Tests the bundled apid and trustd under memory exhaustion attacks, with a node's limits. */
 // @size ci, long
 import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";

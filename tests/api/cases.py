@@ -198,7 +198,7 @@ def state_cases():
 
     namespaces = "config controlplane extras meta runtime secrets".split()
     types = ["namespaces.meta.cosi.dev", "staticpods.kubernetes.talos.dev"]
-    comment = "# The version of this file's format."
+    comment = "# The configuration format version."
     invalid, missing = frozenset({"INVALID_ARGUMENT"}), frozenset({"NOT_FOUND"})
     no_check = lambda answer: None
     return [

@@ -1,4 +1,4 @@
-/** Tests that a static address stays on its network card when another card is added in front. */
+/** Tests that a static address stays on its NIC when another NIC is added in an earlier slot. */
 // @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
@@ -26,7 +26,7 @@ const INTERFACES = [
   { deviceSelector: { driver: "virtio_net", busPath: "*:10.0" }, cidr: "10.9.0.2/24" },
 ];
 
-bootTest("a card keeps its name and address when another one is added in front", async () => {
+bootTest("a NIC keeps its name and address when one is added in an earlier slot", async () => {
   await using cleanUp = new AsyncDisposableStack();
   const directory = await Deno.makeTempDir({ prefix: "added-card-test-" });
   cleanUp.defer(() => Deno.remove(directory, { recursive: true }));

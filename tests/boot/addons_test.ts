@@ -61,7 +61,7 @@ async function set(path: string, value: unknown): Promise<void> {
   await cluster.talosctl.print(["patch", "mc", "--skip-trial", "--patch", patch]);
 }
 
-clusterTest("a static pod of machine.files runs before the bootstrap", async () => {
+clusterTest("a static pod from machine.files runs before the bootstrap", async () => {
   const { path } = all.use(await tempDir());
   const steps = ["add", "delete"].map((verb) => `ip address ${verb} 10.0.2.50/32 dev eth0`);
   const network = JSON.stringify({ cniVersion: "1.0.0", name: "pods", plugins: [BRIDGE] });

@@ -1,4 +1,4 @@
-/** Tests `talosctl cluster create --arch arm64` with the sources besides the CD. */
+/** Tests `talosctl cluster create --arch arm64` with boot sources other than a CD. */
 // @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
@@ -25,7 +25,7 @@ for (const uefi of [false, true]) {
   }, needs);
 }
 
-declareTest("cluster create boots a disk image of arm64", async () => {
+declareTest("cluster create boots an arm64 disk image", async () => {
   await using scratch = await tempDir();
   await using machine = await Arm64Machine.make();
   const disk = await makeDisk(scratch.path, 2 ** 30, undefined, await arm64Image());

@@ -1,5 +1,5 @@
 /**
- * Tests a machine of arm64 that `talosctl cluster create` starts from the CD. Of Kubernetes it has
+ * Tests an arm64 machine that `talosctl cluster create` starts from the CD. Of Kubernetes it has
  * only etcd, the kubelet and pause, because the other programs would take too long to compile.
  */
 // @size long
@@ -66,7 +66,7 @@ async function untilHealthy(service: string): Promise<void> {
   await machine.untilPrints(["services"], RegExp(` ${service} +Running +OK`), BOOT_MS / 2);
 }
 
-declareTest("an arm64 machine installs itself from the CD, and its API answers", async () => {
+declareTest("an arm64 machine installs itself from the CD, and its API responds", async () => {
   directory = all.use(await tempDir()).path;
   image = await arm64Image();
   tag = (await builtManifest(image)).version;

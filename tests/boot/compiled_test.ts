@@ -92,7 +92,7 @@ containerTest("the compiled program runs an installer, but no other script", asy
   await assert.rejects(other, { stderr: /Cannot start "run"/ });
 }, CONTAINER);
 
-containerTest("compiled machined starts networkd, and answers on its socket", async () => {
+containerTest("compiled machined starts networkd, and responds on its socket", async () => {
   const flags = ["--initrd-path", join(image, "initramfs-amd64.xz"), "--wait=false"];
   await using cluster = await ContainerCluster.create({ kubernetes: false, flags });
   const headers = originHeaders({ roles: ["os:admin"], address: "::1", fingerprint: "" });

@@ -109,7 +109,7 @@ async function generatedIdentity(): Promise<Identity> {
 }
 
 bootTest(
-  "a machine boots with a configuration of gen config from a volume labelled metal-iso",
+  "a machine boots with the output of gen config from a volume labeled metal-iso",
   async () => {
     registry = serveImage(await programImage(directory, "kubelet"));
     user = await Talosctl.make("");

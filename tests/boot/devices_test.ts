@@ -1,4 +1,4 @@
-/** Tests the names of cards, values in /sys and an existing volume, on one machine. */
+/** Tests NIC naming, sysfs settings and mounting an existing volume, all on one machine. */
 // @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
@@ -48,7 +48,7 @@ async function makeDisks(directory: string) {
   }];
 }
 
-bootTest("a node renames its card, sets values in /sys and mounts an existing volume", async () => {
+bootTest("a node renames its NIC, sets values in /sys and mounts an existing volume", async () => {
   await using directory = await tempDir();
   await using node = await startNode({
     disks: await makeDisks(directory.path),

@@ -154,13 +154,13 @@ function upgradeWith(damage: () => Promise<unknown>): Promise<void> {
   });
 }
 
-bootTest("a deleted file of an extension ends the upgrade in the old slot", async () => {
+bootTest("an upgrade rolls back when an extension's file is deleted", async () => {
   await upgradeWith(() => mtools("mdel", layerPath("a", "i915")));
   const message = await assertRuns("B", "rolledBack", "util-linux-tools");
   assert.match(message, /the extension i915 is missing: the boot loader did not find its file/);
 }, long);
 
-bootTest("one changed byte in an extension ends the upgrade in the old slot", async () => {
+bootTest("an upgrade rolls back when one byte of an extension is changed", async () => {
   await upgradeWith(async () => {
     const copy = join(directory, "layer.raw");
     await mtools("mcopy", layerPath("a", "iscsi-tools"), copy);

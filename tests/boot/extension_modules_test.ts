@@ -1,5 +1,5 @@
 /**
- * Tests compiled modules of one's own, and the extensions binfmt-misc, nfsd, nut-client and xe. The
+ * Tests custom kernel modules, and the binfmt-misc, nfsd, nut-client and xe extensions. The
  * first machine has no disk, so the test appends their layers to the initramfs, as GRUB does.
  */
 // @size long
@@ -131,7 +131,7 @@ function settings(upsPort: number): string {
   });
 }
 
-bootTest("a node loads a module of one's own at boot, with its kernel arguments", async () => {
+bootTest("a node loads a custom module at boot, with its kernel arguments", async () => {
   const image = await buildImage(all.use(await tempDir()).path);
   const patch = parsePatch(settings(serveUps()));
   node = all.use(
@@ -173,7 +173,7 @@ bootTest("a privileged process cannot load a module again after removing it", as
   });
 }, NEEDS);
 
-bootTest("why names the extension of a module that the node lacks", async () => {
+bootTest("why names the extension that provides a missing module", async () => {
   await using talosctl = await Talosctl.administrator(node);
   await eventually(async () => {
     const { stdout } = await talosctl.run(["why", "--all"]);

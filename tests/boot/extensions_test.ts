@@ -123,7 +123,7 @@ clusterTest("a node boots with extensions, although one of their services fails"
   assert.deepEqual(await listedExtensions(cluster.talosctl), EXTENSIONS);
 }, { unless, startsMachine: true });
 
-clusterTest("why names a service that reads a disk without the right to it", async () => {
+clusterTest("why names a service that reads a disk without permission", async () => {
   await cluster.until(async () => {
     const { stdout } = await cluster.talosctl.run(["why", "--all"]);
     const text = stdout.replaceAll(/\s+/g, " ");
@@ -142,7 +142,7 @@ clusterTest("a service that floods its log is slowed down, and can be stopped", 
   assert.match(await print("services"), /ext-flood +Finished/);
 }, { unless });
 
-clusterTest("the driver of an extension loads, and its firmware is there", async () => {
+clusterTest("an extension's driver loads, and its firmware is present", async () => {
   assert.match(await print("read", "/proc/modules"), /^i915 /m);
   assert.match(await print("list", "/lib/firmware/i915"), /tgl_guc_70\.bin/);
 }, { unless });

@@ -54,7 +54,7 @@ bootTest("kernel arguments reach the modules of all three loaders", async () => 
   assert.match(await read("/proc/net/dev"), /dummy1:/);
 }, long);
 
-bootTest("a card with a late driver gets the last name, and its firmware", async () => {
+bootTest("a NIC whose driver loads late is named last and gets its firmware", async () => {
   for (const [i, driver] of ["virtio_net", "e1000e", "e100"].entries()) {
     assert.match(await read(`/sys/class/net/eth${i}/device/uevent`), RegExp(`^DRIVER=${driver}\n`));
   }
@@ -71,7 +71,7 @@ bootTest("why names the one device that has no driver", async () => {
   assert.deepEqual(problems.match(/hardware\.\S+/g), ["hardware.noDriver/1022:2020"]);
 }, long);
 
-bootTest("the watchdog of the chipset runs before the image is opened", async () => {
+bootTest("the chipset's watchdog runs before the image is opened", async () => {
   assert.match(await node.vm.console(), /iTCO_wdt watchdog is active during boot[^]*root hash/);
   assert.equal(await read("/sys/class/watchdog/watchdog0/identity"), "iTCO_wdt");
   assert.equal(await read("/sys/class/watchdog/watchdog0/state"), "active");

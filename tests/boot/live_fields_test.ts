@@ -1,6 +1,6 @@
 /**
- * Tests the changes without a reboot that need a clock and a kernel of their own. All share one
- * boot.
+ * Tests live configuration changes that need a VM with its own clock and kernel. All tests share
+ * one boot.
  */
 // @size long
 import assert from "node:assert/strict";
@@ -43,7 +43,7 @@ bootTest("a machine applies and undoes its time settings and sysctls", async () 
   });
 }, LONG);
 
-bootTest("a machine undoes the move to a wrong VLAN, and keeps a further VLAN", async () => {
+bootTest("a machine rolls back a move to the wrong VLAN, and keeps an extra VLAN", async () => {
   const setEth0 = (settings: object) => {
     const value = [{ interface: "eth0", ...settings }];
     const patch = [{ op: "add", path: "/machine/network/interfaces", value }];

@@ -1,5 +1,5 @@
 /**
- * Tests a machine without a disk that boots the files of `mkimage pxe`: iPXE in its network card
+ * Tests a diskless machine that boots the files from `mkimage pxe`: iPXE in its network interface
  * downloads the script, the kernel and the initramfs, and the URL of the configuration contains the
  * machine's UUID.
  */

@@ -1,4 +1,4 @@
-/** Tests network settings of Talos 1.x on a real kernel, with a real card. All share one boot. */
+/** Tests Talos 1.x network settings on a real kernel and a virtio NIC. All share one boot. */
 // @size long
 import assert from "node:assert/strict";
 import tls from "node:tls";
@@ -94,7 +94,7 @@ bootTest("the documents set the name, the addresses, the route and the servers",
   assert.match(stdout + stderr, /192\.168\.40\.53/);
 }, LONG);
 
-bootTest("the firewall closes a port from the boot until it is removed", async () => {
+bootTest("the firewall blocks a port from boot until the firewall is removed", async () => {
   assert.doesNotMatch(await user.print(["get", "problems"]), /settingFailed/);
   assert.equal(await reachesTrustd(), false);
   await apply(base + documents(...DOCUMENTS));
@@ -109,7 +109,7 @@ bootTest("a rule that locks out the API is rolled back", async () => {
   );
 }, LONG);
 
-bootTest("a firewall that closes the port of WireGuard for a peer is rolled back", async () => {
+bootTest("a firewall that blocks a WireGuard peer is rolled back", async () => {
   const key = (letter: string) => btoa(letter.repeat(32));
   const tunnel: Document = ["WireguardConfig", {
     name: "wg0",
@@ -128,7 +128,7 @@ bootTest("a firewall that closes the port of WireGuard for a peer is rolled back
   );
 }, LONG);
 
-bootTest("a selector finds the card, and the machine gets its stable name", async () => {
+bootTest("a device selector finds the NIC, and the node gets a stable hostname", async () => {
   const hardware = { pciID: "1af4:1000", driver: "virtio*", busPath: "*:00:03.0" };
   const interfaces = [{
     deviceSelector: { hardwareAddr: "52:54:00:*", physical: true, ...hardware },
@@ -143,7 +143,7 @@ bootTest("a selector finds the card, and the machine gets its stable name", asyn
   assert.match(await read("/proc/sys/kernel/hostname"), /^talos-[a-z\d]{3}-[a-z\d]{3}\n$/);
 }, LONG);
 
-bootTest("the card enp0s3 joins a bond in a bridge, and leaves them again", async () => {
+bootTest("the NIC enp0s3 joins a bond in a bridge, and leaves them again", async () => {
   const hardwareAddr = "52:54:00:00:00:77";
   await apply(
     base + documents(

@@ -1,4 +1,4 @@
-/** Tests the check of a compiled node in a release, with the portable node. */
+/** Tests the release check for compiled images, using the portable image. */
 // @size long
 import { tempDir } from "$lib/files/mod.ts";
 import { keepIfGood } from "../../mkimage/compiled_image.ts";

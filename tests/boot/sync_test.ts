@@ -36,7 +36,7 @@ bootTest("sync upgrades the release, and then the configuration", async () => {
   await assertLacksIscsi();
 }, NEEDS);
 
-bootTest("sync adds the extension that the folder names", async () => {
+bootTest("sync adds the extension listed in the cluster folder", async () => {
   const plan = await syncMachine(machine, { image, extensions: [{ image: "iscsi-tools" }] });
   assert.match(plan, /^2\. vm: add the extension iscsi-tools$/m);
   await assertPermanent(machine, NEXT_TAG, "A");

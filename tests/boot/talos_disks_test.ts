@@ -154,7 +154,7 @@ bootTest("a fetched configuration does not install over Talos, with a BIOS", asy
   assert.deepEqual(await checksums(), original);
 }, { ...long, startsMachine: true });
 
-bootTest("the ISO names Talos' disks, refuses to install, and changes no byte", async () => {
+bootTest("the ISO reports Talos' disks, refuses to install, and writes nothing", async () => {
   machine = await startCdNode(directory, { disks: disks() });
   const { node, user } = machine;
   await node.vm.until(/disks +\/dev\/vda contains Talos v1\.12\.6 /, EVENT_MS);

@@ -1,4 +1,4 @@
-/** Tests offloads, rings and trimming on one machine. */
+/** Tests NIC offloads, ring buffer sizes and filesystem trimming on one machine. */
 // @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
@@ -40,7 +40,7 @@ async function usedBytes(disk: string): Promise<number> {
   return ((await Deno.stat(disk)).blocks ?? NaN) * 512;
 }
 
-bootTest("a node sets and restores the values of its card, and trims /var", async () => {
+bootTest("a node applies and reverts NIC settings, and trims /var", async () => {
   await using directory = await tempDir();
   const state = join(directory.path, "state.img");
   const data = join(directory.path, "var.img");

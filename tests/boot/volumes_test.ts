@@ -161,7 +161,7 @@ bootTest(
   long,
 );
 
-bootTest("volumes and modules are added without a reboot, and why names the missing", async () => {
+bootTest("volumes and modules are added live, and missing ones are reported", async () => {
   const { user } = machine;
   config = applyPatch(config, parsePatch(LIVE_PATCH));
   const file = await user.file("live.yaml", config);

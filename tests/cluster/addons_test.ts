@@ -1,4 +1,4 @@
-/** Runs real add-ons from their own manifests, and the first steps of others. */
+/** Runs real add-ons from their upstream manifests, and other add-ons' host setup steps. */
 // @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
@@ -118,7 +118,7 @@ const EXPORTER = {
   },
 };
 
-containerTest("a cluster accepts the manifests of the add-ons", async () => {
+containerTest("a cluster accepts the add-ons' manifests", async () => {
   const { path } = all.use(await tempDir());
   const file = {
     op: "create",
@@ -153,7 +153,7 @@ containerTest("a cluster accepts the manifests of the add-ons", async () => {
 }, { ...LONG, startsMachine: true });
 
 for (const addon of ADDONS) {
-  containerTest(`a pod performs the first steps of ${addon} that need no kernel`, async () => {
+  containerTest(`a pod runs the ${addon} setup steps that work in a container`, async () => {
     let output = "";
     await untilWorks(["kube-system", addon], async () => {
       output = await cluster.talosctl(WORKER, "read", resultPath(addon));
@@ -163,7 +163,7 @@ for (const addon of ADDONS) {
 }
 
 // A container has no disks, so the volume is a directory.
-containerTest("a pod writes to a user volume without extraMounts of the kubelet", async () => {
+containerTest("a pod writes to a user volume without kubelet extraMounts", async () => {
   const path = "/var/mnt/data";
   const steps = [`echo written > /host${path}/note`];
   await cluster.kubectl.apply(hostPod("user-volume", steps, { [path]: "Directory" }));
@@ -172,7 +172,7 @@ containerTest("a pod writes to a user volume without extraMounts of the kubelet"
   });
 }, LONG);
 
-containerTest("static pods run on both types of nodes, and end when they are removed", async () => {
+containerTest("static pods run on both node types, and stop when they are removed", async () => {
   const until = (expected: readonly string[]) =>
     untilWorks(["kube-system", `from-field-${WORKER}`], async () => {
       const running = ["-n", "kube-system", "--field-selector=status.phase=Running", "-o", "name"];

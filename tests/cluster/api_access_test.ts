@@ -28,7 +28,7 @@ containerTest("a cluster starts with a worker", async () => {
   cluster = await ContainerCluster.create({ name: "access", workers: 1 });
 }, { ...NEEDS, startsMachine: true });
 
-containerTest("a pod calls talos.default with the roles of its account", async () => {
+containerTest("a pod calls talos.default with its ServiceAccount's roles", async () => {
   const { kubectl } = cluster;
   const kubernetesTalosAPIAccess = {
     enabled: true,
@@ -89,7 +89,7 @@ containerTest("a pod calls talos.default with the roles of its account", async (
   );
 }, NEEDS);
 
-containerTest("rsyslog gets the lines of the kubelet, also those of its own outage", async () => {
+containerTest("rsyslog gets the kubelet's logs, including those from an outage", async () => {
   await using server = new LogServer();
   const destinations = [{ endpoint: `tcp://${HOST}:${server.port}`, extraTags: { rack: "7" } }];
   await patch(WORKER, { logging: { destinations } });

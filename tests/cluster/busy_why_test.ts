@@ -1,4 +1,4 @@
-/** Tests that the everyday work of a cluster gives `why` no alarm, and no long list of changes. */
+/** Tests that routine cluster activity causes no false alarms or long change lists in `why`. */
 // @size long
 import assert from "node:assert/strict";
 import { systemClock } from "$lib/clock/mod.ts";

@@ -308,7 +308,7 @@ containerTest("nodes refuse their first configuration in every mode", async () =
         cluster.configFile(node),
         ...mode,
       );
-      await assert.rejects(applied, /talosctl rotate-ca/);
+      await assert.rejects(applied, /talosctl --endpoints \S+ rotate-ca/);
     }
   }
 }, LONG);

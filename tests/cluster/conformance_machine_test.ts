@@ -1,4 +1,4 @@
-/** Tests the limits and the user namespaces of pods, which need a virtual machine. */
+/** Tests pod resource limits and user namespaces, which need a virtual machine. */
 // @size long
 import assert from "node:assert/strict";
 import { tempDir } from "$lib/files/mod.ts";

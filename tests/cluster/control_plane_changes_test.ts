@@ -1,4 +1,4 @@
-/** Tests changes of a control plane that depend on each other, and so are no rows of a table. */
+/** Tests a sequence of control plane changes that depend on each other. */
 // @size long
 import assert from "node:assert/strict";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";

@@ -1,4 +1,4 @@
-/** Tests what a node offers after a failure: earlier logs, the support archive and metrics. */
+/** Tests troubleshooting data: logs from previous boots, the support bundle and metrics. */
 // @size ci, long
 import assert from "node:assert/strict";
 import { join } from "node:path";

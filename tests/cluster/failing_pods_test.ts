@@ -1,4 +1,4 @@
-/** Tests that `why` names the user's pods that fail, with their place and their cause. */
+/** Tests that `why` reports failing user pods, including where and why they fail. */
 // @size long
 import assert from "node:assert/strict";
 import { TOOLS } from "../addons/images.ts";

@@ -144,7 +144,7 @@ containerTest("the worker joins again, and why and plan find nothing", async () 
 }, NEEDS);
 
 containerTest(
-  "the talosconfig of Talos takes a snapshot for the way back, with its key",
+  "Talos' talosconfig can take a snapshot for moving back, encrypted with Talos' key",
   async () => {
     await kubectl("create secret generic after --from-literal=answer=written-after-the-move");
     await takeSnapshot("back.db", "after", "written-after-the-move");

@@ -1,4 +1,4 @@
-/** Tests that `sync` never ends as done after a change that breaks the user's application. */
+/** Tests that `sync` never reports success after a change that breaks the user's application. */
 // @size long
 import assert from "node:assert/strict";
 import { sharedShop } from "./_shop.ts";
@@ -34,7 +34,7 @@ containerTest(
 );
 
 containerTest(
-  "a run after a killed one spreads no harm, and prints the commands that repair it",
+  "sync doesn't spread a killed rollout's harmful change, and prints repair commands",
   onShop(async (shop) => {
     using _file = shop.operator.write("control-plane/row.yaml", SCHEDULER_PROFILE);
     // If the first control plane keeps the lease, it rolls back by itself, and no harm is left.

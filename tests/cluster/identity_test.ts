@@ -1,5 +1,5 @@
 /**
- * Tests who keeps the name of a node, the endpoint and the cluster when machines lose their data.
+ * Tests that node names, the endpoint and the cluster survive when machines lose their data.
  * Each test continues with the previous one's cluster.
  */
 // @size all, long

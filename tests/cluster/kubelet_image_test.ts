@@ -1,4 +1,4 @@
-/** Where the kubelet comes from: its name, its digest and its mirrors, with real containerd. */
+/** Tests the kubelet image's name, digest and mirrors with a real containerd. */
 // @size all, long
 import assert from "node:assert/strict";
 import { join } from "node:path";
@@ -25,7 +25,7 @@ async function stampDigest({ containers }: ContainerCluster, digest: string): Pr
   );
 }
 
-containerTest("a node refuses other bytes for its kubelet, and obeys skipFallback", async () => {
+containerTest("a node rejects a wrong kubelet digest, and obeys skipFallback", async () => {
   const { manifest, blobs } = ociImage(new Uint8Array(1024), { entrypoint: ["/x"] });
   const requests: string[] = [];
   // It has no repository "missing", and one manifest for all other names and digests.
@@ -82,7 +82,7 @@ containerTest("a node refuses other bytes for its kubelet, and obeys skipFallbac
   }, 90_000).catch((error) => explain(cluster, NODE, error));
 }, { kubernetes: false });
 
-containerTest("a node runs the kubelet of its digest", async () => {
+containerTest("a node runs only the kubelet image with the pinned digest", async () => {
   await using cluster = await ContainerCluster.create({ name: "digest" });
   const record = join(cluster.path(NODE, "var"), "lib/kubelet/last-image");
   const runs = (image: string) =>

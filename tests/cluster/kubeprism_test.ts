@@ -1,4 +1,7 @@
-/** A worker without the endpoint. Each test continues with the cluster of the previous one. */
+/**
+ * Tests that KubePrism keeps a worker running while the cluster endpoint is down. Each test
+ * continues with the previous one's cluster.
+ */
 // @size long
 import assert from "node:assert/strict";
 import { IMAGES } from "$lib/config/mod.ts";
@@ -68,7 +71,7 @@ containerTest("a cluster with three control planes starts", async () => {
   });
 }, { size: "long", startsMachine: true });
 
-test("the programs of a worker use KubePrism, which learns all API servers", async () => {
+test("a worker's components use KubePrism, which discovers all API servers", async () => {
   await untilConnected("127.0.0.1:7445");
   await eventually(async () => {
     const servers = await cluster.talosctl(WORKER, "get", "kubeprismendpoints");

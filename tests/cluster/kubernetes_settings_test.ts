@@ -1,4 +1,4 @@
-/** Settings of Talos 1.x for Kubernetes. Later tests share one cluster. */
+/** Tests the Kubernetes settings from Talos 1.x. Later tests share one cluster. */
 // @size long
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";

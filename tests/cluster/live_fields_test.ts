@@ -1,4 +1,4 @@
-/** Changes every field that needs no reboot, sees the effect, and sees it undone. */
+/** Tests that each field that needs no reboot takes effect and can be reverted. */
 // @size long
 import { join } from "node:path";
 import tls from "node:tls";
@@ -131,7 +131,7 @@ containerTest(
 );
 
 containerTest(
-  "the kubelet and the pods of Kubernetes follow their settings without a reboot",
+  "the kubelet and the Kubernetes components pick up new settings without a reboot",
   () => testRows("kubernetes", 180_000),
   { size: "long" },
 );

@@ -1,4 +1,4 @@
-/** The client library of Talos 1.13 decodes every resource, and makes the calls of three tools. */
+/** Tests the Talos 1.13 client library with every resource and the API calls of three tools. */
 // @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
@@ -117,7 +117,7 @@ async function compareNetwork(specs: Data, ip: (args: string[]) => Promise<strin
   );
 }
 
-containerTest("the library of Talos decodes the hardware that containers lack", async () => {
+containerTest("the Talos library decodes the hardware that containers lack", async () => {
   await build();
   await using nodes = await startNodes((await testConfig()).text);
   const { resources } = nodes.other;
@@ -141,7 +141,7 @@ containerTest("the library of Talos decodes the hardware that containers lack", 
 }, { size: "long", kubernetes: false });
 
 containerTest(
-  "the library of Talos reads the truth from a control plane and a worker",
+  "the Talos library reads correct values from a control plane and a worker",
   async () => {
     await build();
     const patch = Object.entries({

@@ -1,6 +1,4 @@
-/**
- * All control planes start with new addresses, and `etcd recover` makes a cluster of them again.
- */
+/** Tests that `etcd recover` restores the cluster after all control planes change address. */
 // @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";

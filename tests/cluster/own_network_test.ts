@@ -1,4 +1,4 @@
-/** Tests `sync`, trials and `why` with a pod network and a proxy of the user. */
+/** Tests `sync`, trials and `why` with a user-installed pod network and proxy. */
 // @size long
 import assert from "node:assert/strict";
 import { systemClock } from "$lib/clock/mod.ts";

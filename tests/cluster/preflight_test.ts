@@ -48,7 +48,7 @@ containerTest("patch refuses the control plane's host name for a worker", async 
   assert.equal(code, 1);
 }, { size: "long" });
 
-containerTest("a worker takes a patch within 15 s while the control plane is silent", async () => {
+containerTest("a worker applies a patch within 15 s while the control plane is down", async () => {
   const files = [{ path: "/var/note", op: "create", content: "1" }];
   assert.equal((await patchWorker({ files })).code, 0);
   await cluster.setLink(MASTER, false);

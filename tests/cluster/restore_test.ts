@@ -1,5 +1,5 @@
 /**
- * Restores of three control planes and a worker: twice in a row, from a survivor, and rejoining.
+ * Restores a cluster with three control planes from a backup and from a surviving node.
  */
 // @size long
 import assert from "node:assert/strict";
@@ -248,7 +248,7 @@ containerTest(
 );
 
 containerTest(
-  "members that run during bootstrap --recover-from stop when they learn of it",
+  "old etcd members stop when they learn of a bootstrap --recover-from",
   async () => {
     await using all = cluster;
     const snapshot = join(all.user.home, "second.db");

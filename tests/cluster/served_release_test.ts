@@ -1,4 +1,4 @@
-/** A cluster from the registry of `talosctl serve`, and reboots without it. */
+/** Creates a cluster from the `talosctl serve` registry, and reboots its nodes without it. */
 // @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";

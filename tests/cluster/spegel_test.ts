@@ -1,4 +1,4 @@
-/** The real Spegel, and the start of kube-network-policies with a default deny. */
+/** Runs the real Spegel, and starts kube-network-policies under a default-deny policy. */
 // @size long
 import assert from "node:assert/strict";
 import { tempDir } from "$lib/files/mod.ts";

@@ -1,5 +1,5 @@
 /**
- * The `talosctl` of Talos 1.12 against running nodes. It runs inside the network of the cluster.
+ * Tests Talos 1.12's `talosctl` against running nodes. It runs inside the cluster's network.
  */
 // @size ci, long
 import assert from "node:assert/strict";

@@ -1,4 +1,4 @@
-/** Tests a control plane and a worker from files of the shape of Talos 1.14. */
+/** Tests a control plane and a worker with configuration files in Talos 1.14's format. */
 // @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
@@ -37,7 +37,7 @@ function savedFiles() {
   }));
 }
 
-containerTest("two nodes from files of Talos 1.14 become healthy", async () => {
+containerTest("two nodes with Talos 1.14 configuration files become healthy", async () => {
   const now = new Date();
   const secrets = await createSecrets({ now });
   const input = {

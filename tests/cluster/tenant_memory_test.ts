@@ -1,4 +1,4 @@
-/** The memory of PID 1, `why` and a rollout, next to a tenant's objects full of empty entries. */
+/** Tests PID 1's memory use, `why` and a rollout when a tenant's objects have huge lists. */
 // @size long
 import assert from "node:assert/strict";
 import { systemClock } from "$lib/clock/mod.ts";

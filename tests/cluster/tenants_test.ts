@@ -1,4 +1,4 @@
-/** Runs, drains, a restore and `why` beside the objects of a hostile tenant. */
+/** Tests rollouts, drains, a restore and `why` in a cluster with a hostile tenant. */
 // @size long
 import assert from "node:assert/strict";
 import { systemClock } from "$lib/clock/mod.ts";
@@ -50,7 +50,7 @@ function tenantTest(title: string, test: (shop: Shop) => Promise<void>): void {
 }
 
 tenantTest(
-  "why checks workloads with long values, and its reader ends at rest",
+  "why checks workloads with long values, and its reader exits when idle",
   async (shop) => {
     const { cluster, operator } = shop;
     const { text } = await operator.run(["why"]);
@@ -69,14 +69,14 @@ tenantTest(
   },
 );
 
-tenantTest("a harmless run is done", async (shop) => {
+tenantTest("a harmless rollout completes", async (shop) => {
   const extraArgs = { "image-gc-high-threshold": "90" };
   shop.operator.write("all/harmless.yaml", { machine: { kubelet: { extraArgs } } });
   const { end, text } = await shop.sync();
   assert.equal(end, "done", text);
 });
 
-tenantTest("a harmful run is undone, unless the namespace is exempt", async (shop) => {
+tenantTest("a harmful rollout is undone, unless the namespace is exempt", async (shop) => {
   const { kubectl } = shop.cluster;
   // A trial requires only the pods that have been ready for two minutes.
   await eventually(async () => {
@@ -100,7 +100,7 @@ tenantTest("a harmful run is undone, unless the namespace is exempt", async (sho
   await kubectl.print(["label", "namespace", "shop", "talos.dev/workload-check-"]);
 });
 
-tenantTest("a run waits for the application's budget, with the node cordoned", async (shop) => {
+tenantTest("a rollout keeps the node cordoned while it waits for a PDB", async (shop) => {
   const { cluster } = shop;
   const spec = { maxUnavailable: 0, selector: { matchLabels: { app: "web" } } };
   await shop.apply([shopObject("policy/v1", "PodDisruptionBudget", "web", { spec })]);
@@ -128,7 +128,7 @@ tenantTest("a run waits for the application's budget, with the node cordoned", a
   await shop.works();
 });
 
-tenantTest("a node uncordons itself when the run that holds its drain is killed", async (shop) => {
+tenantTest("a node uncordons itself when the rollout draining it is killed", async (shop) => {
   await shop.kubectl("patch", "pdb", "web", "-p", '{"spec":{"maxUnavailable":0}}');
   const addresses = WORKERS.map((name) => shop.cluster.node(name).ip);
   const path = "jsonpath={.items[0].status.hostIP}";
@@ -141,7 +141,7 @@ tenantTest("a node uncordons itself when the run that holds its drain is killed"
   await eventually(async () => assert.equal(await cordoned(), ""), 150_000);
 });
 
-tenantTest("a restore ends, and logs the Secret that it cannot change", async (shop) => {
+tenantTest("a restore completes, and logs the Secret that it cannot change", async (shop) => {
   const { cluster, operator } = shop;
   const { ip } = cluster.node(CONTROL_PLANE);
   const snapshot = `${operator.temporary}/backup.db`;

@@ -84,7 +84,7 @@ containerTest("nodes keep a valid address and gateway, and talosctl follows", as
   await assertKept(first, eth0(staticAddress(`${first}/24`)), "10.0.2.115");
 }, NEEDS);
 
-containerTest("a run is undone when its second node rolls back", async () => {
+containerTest("a rollout is undone when its second node rolls back", async () => {
   // The first node is the endpoint. The calls to the others come from it, and not from the user.
   const rule = {
     portSelector: { protocol: "tcp", ports: ["50000"] },
@@ -161,7 +161,7 @@ async function killDuringChange(node: string, round: number): Promise<string> {
   return state;
 }
 
-containerTest("nodes that are killed at 21 random moments run a whole configuration", async () => {
+containerTest("nodes killed at 21 random moments boot with an intact configuration", async () => {
   const rounds = (node: string) =>
     Array.fromAsync({ length: 7 }, (_, round) => killDuringChange(node, round));
   const states = (await Promise.all(NODES.map(rounds))).join();

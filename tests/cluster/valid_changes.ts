@@ -112,7 +112,7 @@ export async function runValidChange(
   const isRight = result === "kept" && await savedConfig(cluster, node) !== before;
   const line = report(isRight, title, `${result} after ${seconds} s`, reason);
   if (result === "undecided") await forceConfig(cluster, node, before);
-  if (isHealthy) await untilRecovered(cluster, /cpu/i);
+  if (isHealthy) await untilRecovered(cluster);
   assert.ok(isRight, line);
 }
 

@@ -1,4 +1,4 @@
-/** Tests that runs finish valid changes on a busy cluster, and wait for pods and each other. */
+/** Tests that valid rollouts finish on a busy cluster, and wait for pods and for each other. */
 // @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
@@ -101,7 +101,7 @@ containerTest(
 );
 
 containerTest(
-  "a run keeps a change although the user deploys a broken image meanwhile",
+  "a rollout keeps a change although the user deploys a broken image meanwhile",
   onShop(async (shop) => {
     const broken = workload("broken", { replicas: 2 });
     await using _objects = await shop.apply([broken]);
@@ -124,7 +124,7 @@ containerTest(
 );
 
 containerTest(
-  "a worker that is switched off during a run undoes nothing",
+  "a worker that is switched off during a rollout causes no undo",
   onShop(async (shop) => {
     shop.operator.write("all/hall.yaml", { machine: { nodeLabels: { hall: "b" } } });
     const run = shop.sync("--pause", "10s");
@@ -144,11 +144,11 @@ containerTest(
 );
 
 for (const row of VALID_RUNS) {
-  containerTest(`sync is done with ${row.title}`, onShop((shop) => runValid(shop, row)), LONG);
+  containerTest(`sync completes with ${row.title}`, onShop((shop) => runValid(shop, row)), LONG);
 }
 
 containerTest(
-  "reboot is done although the pod behind a host port and a local node port moves",
+  "reboot completes although the pod behind a host port and a local node port moves",
   onShop(async (shop) => {
     const container = { ports: [{ containerPort: 8080, hostPort: 8086 }] };
     const objects = [
@@ -176,7 +176,7 @@ containerTest(
 );
 
 containerTest(
-  "reboot is done while Jobs, updates and a crashing pod run",
+  "reboot completes while Jobs, updates and a crashing pod run",
   onShop(async (shop) => {
     await using _load = await keepBusy(shop);
     const { end, text } = await shop.run("-n", workerAddresses(shop), "reboot");
@@ -189,7 +189,7 @@ containerTest(
 for (const [at, change] of VALID_CHANGES.entries()) {
   const isOfWorker = change.node === WORKER;
   containerTest(
-    `sync is done with ${change.title} while Jobs, updates and a crashing pod run`,
+    `sync completes with ${change.title} while Jobs, updates and a crashing pod run`,
     onShop(async (shop) => {
       await using _load = await keepBusy(shop);
       const config = await savedConfig(shop.cluster, WORKERS[0]);

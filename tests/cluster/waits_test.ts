@@ -1,6 +1,6 @@
 /**
- * Tests that CoreDNS spreads over the nodes, and that runs wait no longer than needed. Each test
- * continues with the cluster of the previous one.
+ * Tests that CoreDNS spreads over the nodes, and that rollouts wait no longer than needed. Each
+ * test continues with the cluster of the previous one.
  */
 // @size long
 import assert from "node:assert/strict";
@@ -65,7 +65,7 @@ containerTest("a sysctl watches the pods once, and prints a line every ten secon
   assert.ok(Math.max(...pauses) < 10, pauses.join());
 }, LONG);
 
-containerTest("a reboot stops early at a missing host path, and its end names it", async () => {
+containerTest("a reboot stops early at a missing host path, and reports the cause", async () => {
   const { cluster } = shop;
   const key = (worker: string) => `${cluster.path(worker, "var")}/agent.key`;
   for (const worker of WORKERS) await Deno.writeTextFile(key(worker), "");
@@ -100,7 +100,7 @@ containerTest(
 );
 
 containerTest(
-  "sync undoes the level restricted of Pod Security",
+  "sync undoes a change to the restricted Pod Security level",
   () => refuseRestricted(shop),
   LONG,
 );

@@ -1,5 +1,5 @@
 /**
- * Tests the downgrade of Kubernetes, and the undo of an upgrade and of manifests.
+ * Tests downgrading Kubernetes, and undoing upgrades and manifest changes.
  *
  * The lower minor version is the real one. The lower patch version is the newest programs under an
  * older tag.
@@ -121,7 +121,7 @@ testFrom(NEW, "a downgrade is undone if new pods would lack a field", async (sho
   await eventually(() => assertVersion(shop, NEW), 30_000);
 });
 
-testFrom(NEW, "an undone run deletes its quota, and keeps an older object", async (shop) => {
+testFrom(NEW, "an undone rollout deletes its quota, and keeps an older object", async (shop) => {
   const older = shopObject("v1", "ConfigMap", "older", { data: { a: "1" } });
   await using _older = await shop.apply([older]);
   const row = HARMFUL_RUNS.find(({ title }) => title.includes("quota"))!;
@@ -199,7 +199,7 @@ testFrom(LOWER_MINOR, "an upgrade is undone if a workload would get no new pod",
 
 testFrom(
   LOWER_MINOR,
-  "an upgrade is undone whole if its last kubelet harms a pod",
+  "an upgrade is fully undone if its last kubelet harms a pod",
   async (shop) => {
     const agent = workload("agent", {
       kind: "DaemonSet",
@@ -241,7 +241,7 @@ testFrom(
   },
 );
 
-testFrom(LOWER_MINOR, "an upgrade is done after a downgrade", async (shop) => {
+testFrom(LOWER_MINOR, "an upgrade completes after a downgrade", async (shop) => {
   setVersion(shop, NEW);
   const result = await shop.sync();
   assert.equal(result.end, "done", result.text);

@@ -10,7 +10,7 @@ const ERROR_PATTERNS = [
   /I\/O error|Buffer I\/O|device-mapper: .*(?:error|corrupt)/,
   /XFS .*(?:Starting recovery|[Cc]orrupt|shutting down)|not properly unmounted|overlayfs: .*failed/,
   /[Uu]ncaught|[Uu]nhandled|boot stopped|task \w+ \(.*\): failed|sequence: failed/,
-  /Cannot unmount|Cannot detach|read-only layers/,
+  /Cannot unmount|earlier mounts in place|Cannot release a pod's device|skipping extension/,
 ];
 
 /** Returns the lines that contain errors. */

@@ -1,4 +1,4 @@
-/** Tests with a real API server that manifests never overwrite what another client wrote. */
+/** Tests that manifests never overwrite another client's changes on a real API server. */
 // @size long
 import assert from "node:assert/strict";
 import { systemClock } from "$lib/clock/mod.ts";

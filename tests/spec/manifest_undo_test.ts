@@ -1,4 +1,4 @@
-/** Tests with a real API server what the undo of manifests deletes, keeps and reports. */
+/** Tests what a manifest rollback deletes, keeps and reports on a real API server. */
 // @size long
 import assert from "node:assert/strict";
 import { testsWith } from "$lib/etcd/testing.ts";

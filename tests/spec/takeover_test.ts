@@ -1,4 +1,4 @@
-/** Tests with a real API server who owns the add-ons next to Talos, and their takeover. */
+/** Tests add-on ownership and the takeover from Talos against a real API server. */
 // @size long
 import assert from "node:assert/strict";
 import type { MachineConfig, PlannedChange } from "$lib/config/mod.ts";

@@ -1,4 +1,4 @@
-/** Tests with a real API server what a downgrade of Kubernetes sees. */
+/** Tests the Kubernetes downgrade checks against a real API server. */
 // @size long
 import assert from "node:assert/strict";
 import { testsWith } from "$lib/etcd/testing.ts";
@@ -63,7 +63,7 @@ async function checkTemplates(plane: RealControlPlane, kube: KubeClient): Promis
   );
 }
 
-testsWith("etcd", "kube-apiserver")("the ways back with a real API server", async (test) => {
+testsWith("etcd", "kube-apiserver")("downgrade checks on a real API server", async (test) => {
   await using plane = await RealControlPlane.start();
   using kube = plane.client();
   await test.step("a downgrade finds the user's objects of new kinds", () =>

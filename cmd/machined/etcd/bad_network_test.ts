@@ -1,4 +1,4 @@
-/** Three real members on a network that delays packets, loses them and cuts the leader off. */
+/** Tests a three-member etcd cluster under packet delay, packet loss and leader isolation. */
 // @size ci, long
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";

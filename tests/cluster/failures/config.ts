@@ -104,7 +104,7 @@ export const CONFIG_FAILURES: readonly Failure[] = [
   row("endpoint.unknownHost", "the endpoint has an unknown name", endpoint("nowhere.invalid:6443")),
   row(
     "endpoint.wrongName",
-    "the certificate lacks the name of the endpoint",
+    "the certificate lacks the endpoint's name",
     endpoint(
       "alias.test:6443",
       set("/machine/network/extraHostEntries", [{ ip: MASTER, aliases: ["alias.test"] }]),
@@ -115,7 +115,7 @@ export const CONFIG_FAILURES: readonly Failure[] = [
   }),
   row(
     "endpoint.untrusted",
-    "the endpoint is of another cluster",
+    "the endpoint belongs to another cluster",
     inTurn(serveOtherCa, endpoint(SERVER.host)),
   ),
   row(
@@ -130,7 +130,7 @@ export const CONFIG_FAILURES: readonly Failure[] = [
   ),
   row(
     "image.previousInUse",
-    "the image of the kubelet cannot be pulled",
+    "the kubelet image cannot be pulled",
     boot(set("/machine/kubelet/image", `${SERVER.host}/kubelet:v${KUBERNETES_VERSION}`)),
   ),
   row("trustd.tokenRejected", "machine.token is wrong", boot(set("/machine/token", WRONG_TOKEN))),
@@ -167,7 +167,10 @@ export const CONFIG_FAILURES: readonly Failure[] = [
     ),
     { node: MASTER },
   ),
-  row("kubelet.notApproved", "the kubelet has lost its key", withoutKubeletKey()),
+  // `why` only advises deleting a Node if a control plane node confirms that it is this worker's.
+  row("kubelet.notApproved", "the kubelet has lost its key", withoutKubeletKey(), {
+    asksNode: "viaControlPlane",
+  }),
   row(
     "kubelet.tokenRejected",
     "cluster.token is wrong",

@@ -82,13 +82,13 @@ export const KUBERNETES_FAILURES: readonly Failure[] = [
     says: /scaled to zero/,
   },
   {
-    title: "the Service of the cluster's DNS selects no pod",
+    title: "the cluster DNS Service selects no pods",
     cause: cause.selectNothing("service/kube-dns", "spec.selector"),
     repair: "command",
     says: /its selector is .*tier-of-test/,
   },
   {
-    title: "the Service of the cluster's DNS is deleted",
+    title: "the cluster DNS Service is deleted",
     cause: cause.remove("service/kube-dns"),
     says: /kube-dns|coredns/i,
     repair: "node",
@@ -114,7 +114,7 @@ export const KUBERNETES_FAILURES: readonly Failure[] = [
     repair: "node",
   },
   {
-    title: "the scheduler has lost its rights",
+    title: "the scheduler has lost its permissions",
     code: "pods.notScheduled",
     cause: cause.remove("clusterrolebinding/system:kube-scheduler"),
     says: /scheduler/i,
@@ -135,7 +135,7 @@ export const KUBERNETES_FAILURES: readonly Failure[] = [
     repair: "node",
   },
   {
-    title: "the controller of ReplicaSets has lost its rights",
+    title: "the ReplicaSet controller has lost its permissions",
     cause: cause.remove("clusterrolebinding/system:controller:replicaset-controller"),
     repair: "command",
     says: /replicaset-controller/,
@@ -147,7 +147,7 @@ export const KUBERNETES_FAILURES: readonly Failure[] = [
     says: /no kube-scheduler is renewing/,
   },
   {
-    title: "the controller of endpoints has lost its rights",
+    title: "the EndpointSlice controller has lost its permissions",
     code: "pods.noEndpoints",
     cause: cause.remove("clusterrolebinding/system:controller:endpointslice-controller"),
     says: /controller.?manager|endpointslice-controller/i,

@@ -35,7 +35,7 @@ const overloadApiServer: cause.Cause = async (cluster, undo) => {
 
 export const MEASURED_FAILURES: readonly Failure[] = [
   {
-    title: "the worker loses 30% of the packets of the pod network",
+    title: "the worker loses 30% of pod network packets",
     code: "pods.packetLoss",
     cause: cause.drop(WORKER, "input", "udp dport 4789 numgen random mod 10 < 3"),
     says: /\d+ of 20 pings to \S+ were lost/,
@@ -44,7 +44,7 @@ export const MEASURED_FAILURES: readonly Failure[] = [
   },
   // A new pod gets a new bridge, but the running pods stay outside of it.
   {
-    title: "the bridge of the pods is deleted",
+    title: "the pod bridge is deleted",
     code: "pods.unreachable",
     cause: cause.ip("link del cni0"),
     says: /no longer attached to the cni0 bridge/,

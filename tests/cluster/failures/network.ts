@@ -23,7 +23,7 @@ export const NETWORK_FAILURES: readonly Failure[] = [
     repair: "outside",
   },
   {
-    title: "a firewall blocks the way from the worker to the API server",
+    title: "a firewall blocks traffic from the worker to the API server",
     code: "endpoint.unreachable",
     cause: cause.drop(WORKER, "output", `oifname eth0 tcp sport != { 10250, 50000 }`),
     says: /Kubernetes is responding on/,
@@ -49,7 +49,7 @@ export const NETWORK_FAILURES: readonly Failure[] = [
   },
   // https://github.com/flannel-io/flannel/issues/1164
   {
-    title: "a firewall drops the packets of pods to Services",
+    title: "a firewall drops traffic from pods to Services",
     code: "pods.noService",
     cause: cause.drop(WORKER, "prerouting", "ip daddr 10.96.0.0/12"),
     says: /kube-proxy|\w Services?\b|10\.96\.0\.1\b/,
@@ -57,7 +57,7 @@ export const NETWORK_FAILURES: readonly Failure[] = [
     repair: "outside",
   },
   {
-    title: "a program drops the packets of pods to the outside",
+    title: "a program drops outbound pod traffic",
     code: "pods.noEgress",
     cause: cause.drop(WORKER, "forward", `ip daddr ${HOST}`),
     says: /dropping forwarded packets/,

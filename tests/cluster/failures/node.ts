@@ -53,7 +53,7 @@ export const NODE_FAILURES: readonly Failure[] = [
     repair: "command",
   },
   {
-    title: "the neighbours of flannel are gone",
+    title: "flannel's neighbor entries are gone",
     cause: cause.ip("neighbour flush dev flannel.1 nud permanent"),
     node: WORKER,
     repair: "node",
@@ -85,7 +85,7 @@ export const NODE_FAILURES: readonly Failure[] = [
   },
   // https://github.com/inclavare-containers/inclavare-containers/issues/1364
   {
-    title: "the bridge of the pods has the address of another subnet",
+    title: "the pod bridge has an address from another subnet",
     cause: cause.renumberBridge,
     says: /cni0|bridge/i,
     isRepaired: cause.isBridgeRepaired,
@@ -115,7 +115,7 @@ export const NODE_FAILURES: readonly Failure[] = [
     repair: "node",
   },
   {
-    title: "the containerd of pods hangs",
+    title: "the CRI containerd hangs",
     cause: cause.hang(WORKER, "containerd", "/etc/cri/"),
     says: /^(?=.*\b(cri|containerd)\b)(?=.*restart)/is,
     node: WORKER,

@@ -189,7 +189,7 @@ export const REPORTED_FAILURES: readonly Failure[] = [
   // https://github.com/docker/for-mac/issues/2646
   // The pod asks the name server of the node, which knows no Service.
   {
-    title: "a pod in the network of the host cannot resolve a Service",
+    title: "a hostNetwork pod cannot resolve a Service",
     cause: cause.create(workload("collector", {
       script: "wget -qO /dev/null http://web/ && exec sleep 86400",
       pod: { hostNetwork: true },
@@ -275,7 +275,7 @@ export const REPORTED_FAILURES: readonly Failure[] = [
   // https://github.com/kubernetes/kubernetes/issues/57144
   // Its old rules stay, but it hears of no new Service or endpoint.
   {
-    title: "kube-proxy has an old address of the API server",
+    title: "kube-proxy has an outdated API server address",
     cause: setFlag("kube-proxy", "--master", "https://10.0.2.99:6443"),
     place: /kube-proxy/,
     says: /10\.0\.2\.99|--master|(cannot|not|fails? to) (reach|connect).{0,30}API.?server/i,
@@ -285,7 +285,7 @@ export const REPORTED_FAILURES: readonly Failure[] = [
   // https://github.com/kubernetes/release/issues/188
   // CoreDNS is healthy, but the pods of the worker ask an address that no Service has.
   {
-    title: "the kubelet gives pods a wrong address of the cluster's DNS",
+    title: "the kubelet gives pods the wrong cluster DNS address",
     cause: bootWorker(set("/machine/kubelet/clusterDNS", ["10.96.0.53"])),
     place: ON_WORKER,
     says: /clusterDNS|cluster-dns|10\.96\.0\.53/,

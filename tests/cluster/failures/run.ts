@@ -54,6 +54,11 @@ function isDestructive({ code, remedy }: Explanation): boolean {
   return DESTRUCTIVE.test(remedy.replace(/\b(do not|never) [^;.]*/gi, ""));
 }
 
+function nodeFlags(cluster: ContainerCluster, { asksNode, node }: Failure): string[] {
+  if (!asksNode || !node) return [];
+  return asksNode === "viaControlPlane" ? ["-n", cluster.node(node).ip] : at(cluster, node);
+}
+
 /**
  * Asks `why` until it lists a right cause first in two calls. Returns that cause, or undefined if
  * the failure has ended before.
@@ -62,7 +67,7 @@ function isDestructive({ code, remedy }: Explanation): boolean {
  */
 async function diagnose(cluster: ContainerCluster, failure: Failure, old: readonly string[]) {
   const startMs = performance.now();
-  const flags = failure.asksNode && failure.node ? at(cluster, failure.node) : [];
+  const flags = nodeFlags(cluster, failure);
   let first: Explanation | undefined;
   for (let wasRight = false; wasRight || performance.now() - startMs < LIMIT_MS;) {
     await sleep(PAUSE_MS);

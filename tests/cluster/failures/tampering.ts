@@ -90,7 +90,7 @@ export const TAMPERING_FAILURES: readonly Failure[] = [
   // https://github.com/flannel-io/flannel/issues/1983
   // flannel exits on every node.
   {
-    title: "the network of flannel does not contain the subnets of the nodes",
+    title: "flannel's network does not contain the nodes' subnets",
     cause: withNewPods("kube-flannel", changeFlannelNetwork),
     place: /flannel/,
     says: /10\.224\.0\.0|contain.*PodCIDR|net-conf/i,
@@ -109,7 +109,7 @@ export const TAMPERING_FAILURES: readonly Failure[] = [
   // https://github.com/k3s-io/k3s/issues/1824
   // The other nodes send their VXLAN packets to an address that they cannot reach.
   {
-    title: "flannel announces a wrong address of the worker",
+    title: "flannel announces the wrong address for the worker",
     cause: withNewPods("kube-flannel", announceWrongAddress),
     place: /10\.0\.2\.16|worker-1/,
     says: /public-ip|10\.0\.2\.98/,
@@ -119,7 +119,7 @@ export const TAMPERING_FAILURES: readonly Failure[] = [
   // https://github.com/kubernetes/kubernetes/issues/45359
   // Its old rules stay, but new Services and endpoints get none.
   {
-    title: "kube-proxy has lost its rights",
+    title: "kube-proxy has lost its permissions",
     cause: withNewPods("kube-proxy", cause.remove("clusterrole/system:node-proxier")),
     place: /kube-proxy/,
     says: /forbidden|node-proxier|RBAC/i,
@@ -161,7 +161,7 @@ export const TAMPERING_FAILURES: readonly Failure[] = [
   // https://github.com/tailscale/tailscale/issues/14706
   // The main table is intact, but another table comes first.
   {
-    title: "a routing rule of a VPN takes the packets to pods",
+    title: "a VPN's routing rule captures pod traffic",
     cause: cause.inTurn(
       cause.ip(`route add 10.244.0.0/16 via ${HOST} table 52`, "route flush table 52"),
       cause.ip("rule add priority 5270 lookup 52", "rule delete priority 5270"),

@@ -107,7 +107,7 @@ export const VICTIM_FAILURES: readonly Failure[] = [
     repair: "outside",
   },
   {
-    title: "a namespace gets a stricter level of pod security",
+    title: "a namespace gets a stricter Pod Security level",
     cause: cause.inTurn(
       cause.kubectl(`${ENFORCE}=restricted`, `${ENFORCE}=privileged`),
       untilRefused(/violates PodSecurity/),
@@ -161,7 +161,7 @@ export const VICTIM_FAILURES: readonly Failure[] = [
     repair: "outside",
   },
   {
-    title: "the node cannot mount a volume of NFS",
+    title: "the node cannot mount an NFS volume",
     cause: cause.create(workload("archive", {
       pod: { volumes: [{ name: "data", nfs: { server: HOST, path: "/data" } }] },
       container: { volumeMounts: [{ name: "data", mountPath: "/data" }] },

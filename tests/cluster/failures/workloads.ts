@@ -36,7 +36,7 @@ export const WORKLOAD_FAILURES: readonly Failure[] = [
   // https://github.com/fluent/fluent-operator/issues/1530
   // containerd cannot create the directory of the volume.
   {
-    title: "a DaemonSet mounts a new directory of the read-only root",
+    title: "a DaemonSet mounts a new directory on the read-only root filesystem",
     cause: cause.create(workload("logs", {
       kind: "DaemonSet",
       pod: { volumes: [{ name: "data", hostPath: { path: "/usr/containers" } }] },
