@@ -182,15 +182,16 @@ export class RegistryClient implements Disposable {
 /**
  * Pushes images that are missing in a registry or differ there. Repositories have the same names as
  * in the public registries, so that nodes can use this registry as a mirror.
+ *
+ * @throws {Error} before it pushes anything, if an image would replace a multi-architecture one
  */
 export async function fillRegistry(
   client: RegistryClient,
   images: readonly BuiltImage[],
   say: (line: string) => void,
 ): Promise<void> {
-  for (const { name, layout, manifest } of images) {
+  for (const { name, manifest } of images) {
     const { repository, tag } = splitImageName(name);
-    if (await client.digestOf(repository, tag) === manifest.digest) continue;
     if (manifest.mediaType !== MEDIA.index && await client.hasIndex(repository, tag)) {
       throw new Error(
         `Cannot push ${name} for a single architecture: it would replace a multi-architecture ` +
@@ -198,6 +199,10 @@ export async function fillRegistry(
           "use a different tag",
       );
     }
+  }
+  for (const { name, layout, manifest } of images) {
+    const { repository, tag } = splitImageName(name);
+    if (await client.digestOf(repository, tag) === manifest.digest) continue;
     say(`${name}: pushing`);
     await client.push(layout, manifest, { repository, tag });
   }

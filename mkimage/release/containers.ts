@@ -94,10 +94,17 @@ export function withKubelets(build: ReleaseBuild, images: readonly BuiltImage[])
   return { ...build, stamp: { ...build.stamp, kubelets } };
 }
 
-/** Pushes images. @throws {Error} before the first one, if a tag would change its meaning */
-export async function pushOnce(
+export interface ReleaseImages {
+  /** Tagged with the release's version. These tags never move. */
+  readonly built: readonly BuiltImage[];
+  /** Tagged with a Kubernetes version. Releases share these tags, so each release moves them. */
+  readonly kubelets: readonly BuiltImage[];
+}
+
+/** Pushes a release. @throws {Error} before it pushes anything, if the release's tag is taken */
+export async function pushRelease(
   client: RegistryClient,
-  built: readonly BuiltImage[],
+  { built, kubelets }: ReleaseImages,
   say: (line: string) => void,
 ): Promise<void> {
   const digestOf = (name: string) => {
@@ -111,7 +118,8 @@ export async function pushOnce(
         "tag; use a new --tag",
     );
   }
-  await fillRegistry(client, built, say);
+  // The kubelets come first, because a node needs its kubelet as soon as it can be installed.
+  await fillRegistry(client, [...kubelets, ...built], say);
   for (const { name, manifest: { digest } } of built) {
     if (await digestOf(name) === digest) continue;
     throw new Error(

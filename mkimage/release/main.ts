@@ -21,12 +21,12 @@ import { splitImageName } from "../oci/image.ts";
 import { parseArchs } from "../oci/platforms.ts";
 import { print, progress } from "../output.ts";
 import { CACHE, DIST, KEY_DIR, ROOT } from "../paths.ts";
-import { fillRegistry, openRegistry } from "../registry/client.ts";
+import { openRegistry } from "../registry/client.ts";
 import { setUp } from "../setup.ts";
 import { orPortable, type Programs, type ReleaseBuild } from "./build.ts";
 import { cleanCommit, releaseKey, requireEmpty, usableKey } from "./checks.ts";
 import { writeChecksums } from "./checksums.ts";
-import { pushOnce, releaseContainers, releaseKubernetes, withKubelets } from "./containers.ts";
+import { pushRelease, releaseContainers, releaseKubernetes, withKubelets } from "./containers.ts";
 import { releaseNodes } from "./nodes.ts";
 import { checkTag, chooseAssets, IMAGE_ASSETS, parseDestination } from "./plan.ts";
 import { releaseTalosctl } from "./talosctl.ts";
@@ -92,9 +92,7 @@ async function release(args: string[]): Promise<void> {
     await Deno.rename(build.output, output);
     print(`The release files for ${tag} are in ${output}`);
     if (!client) return;
-    // Several releases have the same tags of kubelets. Each needs its own before it is installed.
-    await fillRegistry(client, kubelets, say);
-    await pushOnce(client, built, say);
+    await pushRelease(client, { built, kubelets }, say);
     for (const { name } of [...built, ...kubelets]) print(`Pushed ${name}`);
     if (!client.endpoint.startsWith("http:")) return;
     const { host, hostname, port } = new URL(client.endpoint);
