@@ -12,18 +12,18 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    # The tests take about an hour, after a runner without a cache has compiled Kubernetes.
+    timeout-minutes: 150
     steps:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
         with:
           persist-credentials: false
       - name: Check the workflows
         run: go run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
+      - uses: ./.github/actions/prepare
       - name: Run the gate and the tests
         # The tests start containers in user namespaces, and need root for loop devices.
-        run: |
-          sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
-          sudo env "PATH=$PATH" .ci/run
+        run: sudo env "PATH=$PATH" .ci/run
 
   # Shows whether the node works with the real denort. If not, a release has the portable node.
   compiled:
@@ -34,6 +34,8 @@ jobs:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
         with:
           persist-credentials: false
+      - name: Free disk space
+        run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
       - name: Build the compiled node, boot it, and call it with the compiled talosctl
         run: |
           sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0

@@ -38,14 +38,11 @@ jobs:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
         with:
           persist-credentials: false
-      - name: Free disk space
-        run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
+      - uses: ./.github/actions/prepare
       - name: Run the suite
         shell: bash
         run: |
-          sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
           deno() { sudo env "PATH=$PATH" npx -y deno@2.9.6 "$@"; }
-          deno task setup
           deno task conformance | tee -a "$GITHUB_STEP_SUMMARY"
 
   test:
@@ -76,19 +73,11 @@ jobs:
           persist-credentials: false
           # One test builds the previous release from its commit.
           fetch-depth: 0
-      - name: Free disk space
-        run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
-      - name: Install micromamba, with which the tests get the client of Talos 1.12
-        run: |
-          "$CONDA/bin/conda" create --yes --prefix "$RUNNER_TEMP/mamba" \
-            --override-channels --channel conda-forge micromamba
-          sudo ln -s "$RUNNER_TEMP/mamba/bin/micromamba" /usr/local/bin/
+      - uses: ./.github/actions/prepare
       - name: Run the tests
         # The tests start containers in user namespaces, and need root for loop devices.
         run: |
-          sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
           deno() { sudo env "PATH=$PATH" CI=true npx -y deno@2.9.6 "$@"; }
-          deno task setup
           deno task setup cross arm64-tests
           deno task test --record ${{ matrix.part }}
       - name: Show the results

@@ -17,7 +17,9 @@ jobs:
   build:
     needs: ci
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    # There is no cache. Images that cannot be pulled are compiled for both architectures, and the
+    # compiled node is checked without KVM, which may take an hour to fail.
+    timeout-minutes: 300
     environment: release
     permissions:
       contents: read
@@ -57,12 +59,14 @@ jobs:
           for _ in $(seq 60); do test -S "$RUNNER_TEMP/signer/socket" || sleep 1; done
           test -S "$RUNNER_TEMP/signer/socket"
       - name: Build and verify
+        # The cross compiler comes first, because an arm64 image that cannot be pulled needs it.
         run: |
           mkdir "$RUNNER_TEMP/output"
           docker run --rm --volume "$RUNNER_TEMP/deno:/usr/local/bin/deno:ro" \
             --volume "$RUNNER_TEMP/signer:/signer:ro" --volume "$PWD:/checkout:ro" \
             --volume "$RUNNER_TEMP/output:/output" "$BUILDER" \
-            sh -c 'cp -r /checkout /src && cd /src && deno task release "$@"' sh \
+            sh -c 'cp -r /checkout /src && cd /src && deno task setup cross &&
+              deno task release "$@"' sh \
             --key /signer/socket --tag "$GITHUB_REF_NAME" --output /output/release \
             --to "ghcr.io/${GITHUB_REPOSITORY_OWNER,,}" --no-push
       - name: Stop the signer, and list what it has signed
@@ -75,7 +79,7 @@ jobs:
           name: release
           path: ${{ runner.temp }}/output/release
           compression-level: 0
-          retention-days: 1
+          retention-days: 7
 
   # This job can write, and runs no code of the repository or of the build.
   publish:
@@ -96,8 +100,11 @@ jobs:
         run: |
           printenv GH_TOKEN | skopeo login ghcr.io --username "$GITHUB_ACTOR" --password-stdin
           prefix="ghcr.io/${GITHUB_REPOSITORY_OWNER,,}"
-          if skopeo inspect --raw "docker://$prefix/installer:$GITHUB_REF_NAME" > /dev/null; then
-            echo "Cannot push $GITHUB_REF_NAME: the registry has this release; use a new tag"
+          # The same installer is accepted, so that this job can be rerun after a later step fails.
+          built=$(skopeo inspect --raw oci-archive:release/installer.oci.tar)
+          if pushed=$(skopeo inspect --raw "docker://$prefix/installer:$GITHUB_REF_NAME") &&
+            [ "$pushed" != "$built" ]; then
+            echo "Cannot push $GITHUB_REF_NAME: the registry has a different build; use a new tag"
             exit 1
           fi
           push() { skopeo copy --all --preserve-digests "oci-archive:$1" "docker://$prefix/$2"; }
