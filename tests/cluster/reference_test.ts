@@ -32,6 +32,7 @@ import { diskSkipReason } from "../support/disk_image.ts";
 import { NEXT_TAG, REGISTRY, REPOSITORY, serveInstallers } from "../support/installers.ts";
 import { allow, describe } from "./_cases.ts";
 import { Ledger } from "./_ledger.ts";
+import { logNodeReadiness } from "./_node_readiness.ts";
 import { workerFirewall } from "./_published.ts";
 import { Operator } from "./_sync.ts";
 import { HOST, set, why } from "./_why.ts";
@@ -79,6 +80,7 @@ async function untilRolledOut(...namespaces: string[]): Promise<void> {
 
 /** Runs a command that has to end as done. Then checks the rows, the policy and `why`. */
 async function maintain(...words: string[]): Promise<void> {
+  await using _readiness = await logNodeReadiness(cluster);
   assert.match(await operator.expect(0, ...words), /^Done: /m);
   await assertAllIsWell();
 }
