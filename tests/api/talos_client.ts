@@ -1,5 +1,6 @@
 /** The `talosctl` of Talos 1.12, and nodes on loopback addresses for it to call. */
 import { join } from "node:path";
+import { Code, ConnectError } from "@connectrpc/connect";
 import { Fd } from "$ffi/fd.ts";
 import { FdPoller } from "$ffi/poller.ts";
 import { enterNamespace, output, unshareThread } from "$ffi/testing.ts";
@@ -8,6 +9,7 @@ import { systemClock } from "$lib/clock/mod.ts";
 import { MemoryState, put } from "$lib/cosi/mod.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { type Routes, serveUnix } from "$lib/grpc/mod.ts";
+import { until } from "$lib/grpc/testing.ts";
 import {
   ACTIVE_CONFIG,
   Disk,
@@ -25,7 +27,8 @@ import { backendsAt, TestCluster } from "../../cmd/apid/testing.ts";
 import { captureApi } from "../../cmd/machined/api/capture.ts";
 import { ComputedKinds } from "../../cmd/machined/api/computed.ts";
 import { maintenanceApi } from "../../cmd/machined/api/config.ts";
-import { withActors } from "../../cmd/machined/api/events.ts";
+import { eventsApi, withActors } from "../../cmd/machined/api/events.ts";
+import type { MachineApi } from "../../cmd/machined/api/handlers.ts";
 import { lifecycleApi } from "../../cmd/machined/api/lifecycle.ts";
 import { machineService, maintenanceVersion } from "../../cmd/machined/api/machine_service.ts";
 import { ownBootId } from "../../cmd/machined/api/platform.ts";
@@ -84,6 +87,32 @@ async function resourcesOf(folder: string, activity: () => string | undefined) {
     { kind: Disk, periodMs: 50, specs: hostStorage(() => {}, join(folder, "sys/block")).disks },
   ]);
   return { state, catalog, computed, root: folder };
+}
+
+/** Returns an `Events` handler that can become unavailable, as it does during a reboot. */
+function interruptible({ events }: MachineApi<"events">) {
+  let outage = new AbortController();
+  let hasRefused = false;
+  const handlers: MachineApi<"events"> = {
+    async *events(request, context) {
+      const down = outage.signal;
+      const signal = AbortSignal.any([context.signal, down]);
+      if (down.aborted) hasRefused = true;
+      else yield* events(request, { ...context, requestHeader: context.requestHeader, signal });
+      throw new ConnectError("the node is down", Code.Unavailable);
+    },
+  };
+  /**
+   * Breaks all event streams, and stays down until the client has tried to reconnect. Only after
+   * such a failure does the client ask for past events, which include the current status.
+   */
+  const interrupt = async () => {
+    hasRefused = false;
+    outage.abort();
+    await until("reconnecting", () => hasRefused, 30_000);
+    outage = new AbortController();
+  };
+  return { handlers, interrupt };
 }
 
 /**
@@ -173,12 +202,19 @@ async function machine(stack: AsyncDisposableStack, text?: string) {
   });
   const links = () => ({ lo: { index: 1, type: "loopback" } });
   let boot = ownBootId(basic);
+  const stream = interruptible(eventsApi({ events, resources }));
   const handlers = {
     ...basic,
     ...lifecycle,
+    ...stream.handlers,
     ...withActors({ ...basic, ...lifecycle }, events),
     ...captureApi({ poller: stack.use(new FdPoller()), links }),
     read: ((...args) => boot.read(...args)) as typeof boot.read,
+  };
+  /** Goes down for a requested reboot, and starts to boot. */
+  const restarts = async () => {
+    await stream.interrupt();
+    done.push("boot");
   };
   /** Ends a requested reboot. */
   const boots = () => {
@@ -193,7 +229,7 @@ async function machine(stack: AsyncDisposableStack, text?: string) {
     saved: new TextDecoder().decode(await savedConfig.read()),
     done,
   });
-  return { handlers, maintenance, routes, resources, boots, config, done, state };
+  return { handlers, maintenance, routes, resources, restarts, boots, config, done, state };
 }
 
 /**

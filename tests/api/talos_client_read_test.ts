@@ -122,11 +122,11 @@ clientTest("dashboard shows the summary of the node", async (nodes) => {
 
 for (const command of ["reboot", "upgrade --image registry.invalid/installer:v2.0.0"]) {
   clientTest(`${command} ends when the node runs again`, async (nodes) => {
-    const { done, resources: { state }, boots } = nodes.other;
+    const { done, resources: { state }, restarts, boots } = nodes.other;
     let hasEnded = false;
     const running = nodes.talosctl(`${command} ${NODE}`).finally(() => hasEnded = true);
     await until("requested", () => done.length > 0 || hasEnded, 30_000);
-    done.push("boot");
+    await restarts();
     const signal = AbortSignal.timeout(30_000);
     await untilSpec(state, MachineStatus, "machine", signal, (spec) => spec?.stage === "booting");
     assert.equal(hasEnded, false);
