@@ -320,7 +320,10 @@ export async function startNodes(text: string) {
         signal,
       } as const;
       const { success, stdout, stderr } = await new Deno.Command(PROGRAM, options).output();
-      return { ok: success, output: await new Blob([stdout, stderr]).text() };
+      const output = await new Blob([stdout, stderr]).text();
+      // The client can exit with status 0 when it's terminated.
+      if (signal.aborted) throw new Error(`talosctl ${command} timed out: ${output}`);
+      return { ok: success, output };
     },
     [Symbol.asyncDispose]: () => resources.disposeAsync(),
   };
