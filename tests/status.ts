@@ -1,5 +1,5 @@
 /**
- * Writes the table and the totals of docs/status.md from the record and from the files that CI runs.
+ * Writes docs/status.md's table and totals from the record and from the files that CI runs.
  *
  *     deno run -A tests/status.ts
  *

@@ -94,7 +94,7 @@ export function isOverloaded(pressure: Pressure): boolean {
 
 /**
  * Returns the check. A minute of starvation counts if it explains a problem that has no other
- * cause. Otherwise it takes about five minutes, because a boot or a batch job also uses all there is.
+ * cause. Otherwise it takes about five minutes, because a boot or a batch job causes pressure too.
  */
 export function starvationCheck(
   { platform, state, read = pressureReader(platform) }: {
