@@ -9,7 +9,7 @@ import type { ContainerCluster } from "./containers.ts";
 /** A kubelet updates its status every 10 seconds, so this sees each status that it reports. */
 const POLL_MS = 3_000;
 const TIMEOUT = "--request-timeout=10s";
-/** What kubectl prints once the CA in its kubeconfig has been rotated. */
+/** kubectl's errors after the CA in its kubeconfig has been rotated. */
 const STALE_CREDENTIALS = /must be logged in|x509/;
 
 interface Condition {

@@ -110,7 +110,7 @@ containerTest(
       code: "pods.noNetwork",
       says: /firewalls between the nodes/,
       node: WORKER,
-      asksNode: true,
+      asksNode: "directly",
       repair: "outside",
     }),
   LONG,

@@ -15,7 +15,7 @@ import { fetchBusybox } from "../bench/_busybox.ts";
 const ROOTFS = Deno.env.get("TALOS_ROOTFS");
 /** Where the nodes find their root filesystem. A node's root user can't enter the host's home. */
 const MOUNTED_ROOT = `${SCRATCH}/talos`;
-/** The mounts of our nodes that a Talos node has no use for. */
+/** Mount points that only our own nodes need. */
 const OUR_MOUNTS: readonly string[] = ["/run/image", NODE_FILES.runtime, NODE_FILES.compiled];
 const OWNER = `${NODE_IDS.first}:${NODE_IDS.first}`;
 /** Talos runs kube-scheduler as user 65536, one more than our nodes have. */

@@ -72,7 +72,7 @@ function row(code: ProblemCode, title: string, cause: Cause, more?: Partial<Fail
     code,
     says: /^/,
     node: WORKER,
-    asksNode: true,
+    asksNode: "directly",
     repair: "command",
     ...more,
   };

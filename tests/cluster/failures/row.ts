@@ -22,8 +22,8 @@ export interface Failure {
   readonly isSerious?: true;
   /** Whether a workload counts while it is marked as new. By default, the row waits for more. */
   readonly countsAtOnce?: true;
-  /** Whether to ask only `node`. `true` asks it directly, because the cluster may not reach it. */
-  readonly asksNode?: true | "viaControlPlane";
+  /** Whether to ask only `node`. Ask it directly if the cluster may not reach it. */
+  readonly asksNode?: "directly" | "viaControlPlane";
   /**
    * What repairs it: the node, the last command of the advice, or a person outside of the cluster,
    * for whom the test undoes the cause.
