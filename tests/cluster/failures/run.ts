@@ -107,6 +107,8 @@ export async function followAdvice(
   await user.file("talosctl", script(talosctl), 0o700);
   const { success, stderr } = await new Deno.Command("sh", {
     args: ["-c", command],
+    // A command such as `talosctl support` writes a file.
+    cwd: user.home,
     env: {
       ...env,
       PATH: [user.home, dirname(kubectl.program), Deno.env.get("PATH")].join(":"),
