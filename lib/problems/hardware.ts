@@ -24,6 +24,7 @@ export const HARDWARE_PROBLEMS = {
       "more resources",
     explains: [
       "service.down",
+      "etcd.stalling",
       "etcd.slow",
       "apiserver.notReady",
       "pod.restarting",

@@ -64,6 +64,13 @@ Deno.test("starvationCheck() reports a short lack only if it explains what has n
   assert.deepEqual(await subjects(), ["cpu"]);
 });
 
+Deno.test("starvationCheck() reports a short lack when etcd stalls", async () => {
+  const { add, subjects } = node(METAL, { "/proc/pressure/cpu": stalls(95, 0, 0.3) });
+  await add({ code: "apiserver.notReady", subject: "" });
+  await add({ code: "etcd.stalling", subject: "", explains: ["apiserver.notReady"] });
+  assert.deepEqual(await subjects(), ["cpu"]);
+});
+
 Deno.test("starvationCheck() reports the time that the hypervisor has taken since its last run", async () => {
   const stat = (ticks: number) => `cpu 1 0 1 1 0 0 0 ${ticks} 0 0\ncpu0 1\ncpu1 1\n`;
   const files = { "/proc/stat": stat(900_000) };
@@ -93,6 +100,7 @@ Deno.test("rootCauses() puts node.starved first only if it explains something", 
     )[0]?.root.code;
   assert.equal(first("node.starved", "node.notRegistered"), "node.notRegistered");
   assert.equal(first("etcd.slow", "apiserver.notReady", "node.starved"), "node.starved");
+  assert.equal(first("etcd.stalling", "node.starved"), "node.starved");
 });
 
 Deno.test("isOverloaded() is true well before the node is starved", async () => {
