@@ -88,7 +88,8 @@ const HINTS: readonly Hint[] = [
   },
   {
     source: "kubelet",
-    message: /^(Failed to create pod sandbox|network is not ready|Evicted: The node)/,
+    message:
+      /^(Failed to create pod sandbox|network is not ready|Evicted: (Pod was rejected: )?The node)/,
     verdict: (fault) => ({ ...known(inspect(fault)), place: "node" }),
   },
   {

@@ -93,6 +93,13 @@ for (
       /^check the disk/,
       true,
     ],
+    [
+      "a node under pressure that rejects the pod",
+      { reason: "Evicted: Pod was rejected: The node had condition: [DiskPressure]." },
+      {},
+      DESCRIBE,
+      true,
+    ],
     ["a failed sandbox", { reason: "Failed to create pod sandbox: a" }, {}, DESCRIBE, true],
     [
       "a webhook that fails",

@@ -185,6 +185,8 @@ const LOOP_RESTARTS = 3;
 /** A failure after a longer run isn't treated as part of a loop. */
 const LOOP_RUN_MS = 600_000;
 const LOOP_SLACK_MS = 10_000;
+/** A kubelet under pressure evicts pods. After a restart, it also rejects the ones that it ran. */
+const NODE_PRESSURE = /^(Pod was rejected: )?The node/;
 
 /**
  * Returns a failure that is likely to happen again, although the pod or its replacement is running
@@ -197,7 +199,7 @@ export function recurringFailure(pod: Pod, nowMs: number): PodFailure | undefine
   };
   const { reason, message = "", startTime } = pod.status ?? {};
   // A node under pressure reports that itself. Other evictions enforce the pod's own limits.
-  if (reason === "Evicted" && !message.startsWith("The node")) {
+  if (reason === "Evicted" && !NODE_PRESSURE.test(message)) {
     const evictedAt = conditionOf(pod, "Ready")?.lastTransitionTime;
     return mayRecur(startTime, evictedAt) ? podFailure(pod) : undefined;
   }

@@ -77,4 +77,5 @@ Deno.test("recurringFailure() reports a recent eviction, unless the node was und
     undefined,
     undefined,
   ]);
+  assert.equal(reason("Pod was rejected: The node had condition: [DiskPressure]. ", 10), undefined);
 });
