@@ -42,6 +42,16 @@ async function booted(tag: string, from: number): Promise<void> {
   );
 }
 
+/**
+ * Waits for `success` on the console after offset `from`. Fails as soon as the installation or
+ * upgrade does, because waiting for the timeout would take half of the time that CI has.
+ */
+async function untilInstalled(success: RegExp, from = 0): Promise<void> {
+  const outcome = new RegExp(`${success.source}|(install|upgrade) sequence: failed: .*\\r?\\n`);
+  const [line] = await machine.node.vm.until(outcome, UPGRADE_MS, from);
+  assert.match(line, success, line);
+}
+
 async function consoleBytes(): Promise<number> {
   return (await machine.node.vm.console()).length;
 }
@@ -56,7 +66,7 @@ bootTest(
     });
     const { node, user, tag } = machine;
     await machine.configure();
-    await node.vm.until(/reboot requested by installation/, UPGRADE_MS);
+    await untilInstalled(/reboot requested by installation/);
     const text = await node.vm.console();
     assert.match(text, new RegExp(`installer: ${tag} is installed on /dev/vda`));
     assert.match(text, /configuration saved in "\/system\/state\/config\.yaml" on \/dev\/vda3/);
@@ -94,11 +104,7 @@ bootTest(
     const from = await consoleBytes();
     const table = await user.print(["upgrade", "--image", `${REPOSITORY}:${NEXT_TAG}`]);
     assert.match(table, /Upgrade accepted/);
-    await node.vm.until(
-      new RegExp(`installer: ${NEXT_TAG} is installed on /dev/vda`),
-      UPGRADE_MS,
-      from,
-    );
+    await untilInstalled(new RegExp(`installer: ${NEXT_TAG} is installed on /dev/vda`), from);
     await booted(NEXT_TAG, from);
     await node.vm.until(/slot B is healthy and now permanent/, BOOT_MS, from);
     const status = await user.print(["get", "upgradestatus"]);
