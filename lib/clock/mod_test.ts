@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { aborted, afterRunning, cancellableTimeout, unlessAborted } from "./mod.ts";
+import { pauseProcess } from "./testing.ts";
 
 Deno.test("unlessAborted() causes no unhandled rejection when the promise rejects after the abort", async () => {
   const late = Promise.withResolvers<void>();
@@ -14,7 +15,7 @@ Deno.test("afterRunning() does not count a pause of the process, and can be canc
   afterRunning(5, () => calls.push("canceled"))();
   const ended = new Promise<void>((resolve) => afterRunning(10, resolve));
   setTimeout(() => calls.push("result"), 20);
-  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 50);
+  pauseProcess(50);
   await ended.then(() => calls.push("limit"));
   assert.deepEqual(calls, ["result", "limit"]);
 });

@@ -29,3 +29,8 @@ export function eventually<T>(
     return result;
   }, { limitMs, pauseMs, clock: REAL_TIME });
 }
+
+/** Blocks the event loop for `ms` milliseconds, as if the process were paused. */
+export function pauseProcess(ms: number): void {
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
+}

@@ -3,12 +3,16 @@ import * as net from "node:net";
 import type { Duplex } from "node:stream";
 import { setInterval } from "node:timers";
 import * as tls from "node:tls";
+import { afterRunning } from "$lib/clock/mod.ts";
 import { hostAndPort } from "$lib/codec/ip.ts";
 import { Http2Session, type Http2Stream, type OutgoingFields } from "$lib/http2/mod.ts";
 import { formatDuration } from "$lib/text/mod.ts";
 import { keyFingerprint } from "./certificate.ts";
 
-/** Opens a connection. Rejects when that takes longer than `ms` milliseconds. */
+/**
+ * Opens a connection. Rejects when that takes longer than `ms` milliseconds, not counting a pause
+ * of this process.
+ */
 export type Dial = (ms: number) => Promise<Duplex>;
 
 /** Timeouts of a channel in milliseconds. */
@@ -146,13 +150,13 @@ export class Channel {
     if (performance.now() - this.#answeredAt < pingAfterMs) return;
     this.#pinging = true;
     const { receiveCount } = session;
-    const lost = setTimeout(() => {
+    const cancelTimeout = afterRunning(pongMs, () => {
       this.#pinging = false;
       // If the output is read slowly, for example by `less`, other data arrives before the answer.
       if (session.receiveCount === receiveCount) session.destroy();
-    }, pongMs);
+    });
     session.ping((error) => {
-      clearTimeout(lost);
+      cancelTimeout();
       this.#pinging = false;
       if (!error) this.#answeredAt = performance.now();
     });
@@ -181,7 +185,10 @@ export interface TlsTarget {
 }
 
 export function dialUnix(path: string): Dial {
-  return (ms) => whenReady(net.connect(path), "connect", path, ms);
+  return async (ms) => {
+    using attempt = new DialAttempt(path, ms);
+    return await attempt.whenReady(net.connect(path), "connect");
+  };
 }
 
 /**
@@ -191,9 +198,9 @@ export function dialUnix(path: string): Dial {
 export function dialTls({ host, port, address, identity, pin }: TlsTarget): Dial {
   const where = hostAndPort(host, port);
   return async (ms) => {
-    const start = performance.now();
+    using attempt = new DialAttempt(where, ms);
     // In two steps: the runtime leaks 8 KB for each tls.connect() that fails to connect.
-    const tcp = await whenReady(net.connect({ host: address ?? host, port }), "connect", where, ms);
+    const tcp = await attempt.whenReady(net.connect({ host: address ?? host, port }), "connect");
     // Otherwise the last part of each uploaded message waits up to 40 ms for an acknowledgement.
     tcp.setNoDelay(true);
     const { ca, cert, key } = identity();
@@ -209,8 +216,7 @@ export function dialTls({ host, port, address, identity, pin }: TlsTarget): Dial
       minVersion: "TLSv1.3",
       rejectUnauthorized: ca !== undefined && pin === undefined,
     });
-    const leftMs = Math.max(0, ms - (performance.now() - start));
-    await whenReady(socket, "secureConnect", where, ms, leftMs);
+    await attempt.whenReady(socket, "secureConnect");
     const fault = pin === undefined ? undefined : pinFault(socket, pin);
     if (fault !== undefined) {
       socket.destroy();
@@ -230,43 +236,46 @@ function pinFault(socket: tls.TLSSocket, pin: string): string | undefined {
     : `the server's key fingerprint ${seen} does not match the pinned fingerprint`;
 }
 
-/**
- * Resolves when `socket` emits `event`. Rejects when it fails or closes, and after `leftMs`, the
- * rest of the limit of `ms` for the whole connection.
- */
-function whenReady<T extends Duplex>(
-  socket: T,
-  event: string,
-  where: string,
-  ms: number,
-  leftMs = ms,
-): Promise<T> {
-  return new Promise((resolve, reject) => {
-    const settle = (): void => {
-      clearTimeout(timer);
-      // In TLS 1.3 a refusal can follow before the caller listens, and an uncaught error ends the
-      // process.
-      socket.on("error", () => {});
-      socket.off("error", failed);
-      socket.off("close", closed);
-      socket.off(event, connected);
-    };
-    const failed = (error: Error): void => {
-      settle();
-      socket.destroy();
-      reject(error);
-    };
-    const closed = (): void => failed(new Error(`${where} closed the connection`));
-    const connected = (): void => {
-      settle();
-      resolve(socket);
-    };
-    const timer = setTimeout(
-      () => failed(new Error(`could not connect to ${where} within ${formatDuration(ms)}`)),
-      leftMs,
-    );
-    socket.once("error", failed);
-    socket.once("close", closed);
-    socket.once(event, connected);
-  });
+/** The steps of opening one connection, which share a timeout. */
+class DialAttempt implements Disposable {
+  readonly #cancelTimeout: () => void;
+  #failStep: ((error: Error) => void) | undefined;
+
+  constructor(readonly where: string, ms: number) {
+    this.#cancelTimeout = afterRunning(ms, () => {
+      this.#failStep?.(new Error(`could not connect to ${where} within ${formatDuration(ms)}`));
+    });
+  }
+
+  /** Resolves when `socket` emits `event`. Rejects when it fails or closes, and at the timeout. */
+  whenReady<T extends Duplex>(socket: T, event: string): Promise<T> {
+    return new Promise((resolve, reject) => {
+      const settle = (): void => {
+        // In TLS 1.3 a refusal can follow before the caller listens, and an uncaught error ends the
+        // process.
+        socket.on("error", () => {});
+        socket.off("error", failed);
+        socket.off("close", closed);
+        socket.off(event, connected);
+      };
+      const failed = (error: Error): void => {
+        settle();
+        socket.destroy();
+        reject(error);
+      };
+      const closed = (): void => failed(new Error(`${this.where} closed the connection`));
+      const connected = (): void => {
+        settle();
+        resolve(socket);
+      };
+      this.#failStep = failed;
+      socket.once("error", failed);
+      socket.once("close", closed);
+      socket.once(event, connected);
+    });
+  }
+
+  [Symbol.dispose](): void {
+    this.#cancelTimeout();
+  }
 }

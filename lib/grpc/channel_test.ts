@@ -2,6 +2,7 @@
 import assert from "node:assert/strict";
 import * as http2 from "node:http2";
 import * as net from "node:net";
+import { pauseProcess } from "$lib/clock/testing.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { Channel, dialUnix } from "./channel.ts";
 import { http2Backend, until } from "./testing.ts";
@@ -119,6 +120,23 @@ Deno.test("Channel keeps a connection that receives other data before the answer
   await new Promise((resolve) => server.close(resolve));
 });
 
+Deno.test("Channel keeps a connection when this process pauses during a ping", async () => {
+  await using folder = await tempDir();
+  const path = `${folder.path}/b.sock`;
+  const server = await http2Backend(path, () => {});
+  const upstream = new Channel("b", dialUnix(path), { pingAfterMs: 50, pongMs: 500 });
+  const session = await upstream.connect();
+  pauseProcess(60);
+  // A ping is due, so this request sends one.
+  upstream.request(session, REQUEST).on("error", () => {});
+  pauseProcess(600);
+  await new Promise((resolve) => setTimeout(resolve, 600));
+  const { destroyed } = session;
+  upstream.close();
+  await server.close();
+  assert.equal(destroyed, false);
+});
+
 Deno.test("Channel.retire() lets open calls finish on the old session", async () => {
   await using folder = await tempDir();
   const path = `${folder.path}/b.sock`;
@@ -146,4 +164,13 @@ Deno.test("Channel.retire() lets open calls finish on the old session", async ()
 
 Deno.test("dialUnix() fails if the socket does not exist", async () => {
   await assert.rejects(dialUnix("/no/such/socket")(1_000), /ENOENT/);
+});
+
+Deno.test("dialUnix() connects when this process pauses for longer than the timeout", async () => {
+  await using folder = await tempDir();
+  const path = `${folder.path}/b.sock`;
+  using _listener = Deno.listen({ transport: "unix", path });
+  const connecting = dialUnix(path)(500);
+  pauseProcess(600);
+  (await connecting).destroy();
 });

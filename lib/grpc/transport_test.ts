@@ -10,6 +10,7 @@ import {
   createClient,
 } from "@connectrpc/connect";
 import { create } from "@bufbuild/protobuf";
+import { pauseProcess } from "$lib/clock/testing.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { MachineService, VersionResponseSchema } from "$proto/machine/machine_pb.ts";
 import { serveStreams } from "./server.ts";
@@ -151,6 +152,23 @@ Deno.test("dialTls() leaves no uncaught error when a server refuses the client",
       const socket = await dial(60_000);
       await new Promise((resolve) => socket.on("close", resolve).resume());
     }
+  });
+});
+
+Deno.test("dialTls() connects when this process pauses for longer than the timeout", async () => {
+  const options = (port: number) => ({ host: "127.0.0.1", port, ...client });
+  await overTls(options, async (_tag, _machine, port) => {
+    const connecting = dialTls({ host: "127.0.0.1", port, identity: () => client })(1_000);
+    pauseProcess(1_100);
+    (await connecting).destroy();
+  });
+});
+
+Deno.test("dialTls() times out when the server never starts the handshake", async () => {
+  using listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
+  const { port } = listener.addr;
+  await assert.rejects(dialTls({ host: "127.0.0.1", port, identity: () => client })(200), {
+    message: `could not connect to 127.0.0.1:${port} within 200ms`,
   });
 });
 

@@ -4,6 +4,7 @@ import * as net from "node:net";
 import { Duplex } from "node:stream";
 import * as tls from "node:tls";
 import { formatDuration } from "$lib/cli/mod.ts";
+import { afterRunning } from "$lib/clock/mod.ts";
 import { hostAndPort } from "$lib/codec/ip.ts";
 import { APID_PORT } from "$lib/role/paths.ts";
 import { messageOf } from "$lib/text/mod.ts";
@@ -90,20 +91,18 @@ export async function dial(
       ...(identity.accept ? { rejectUnauthorized: false } : {}),
     });
     const fail = (message: string, cause?: unknown): void => {
-      clearTimeout(timer);
+      cancelTimeout();
       socket.destroy();
       reject(new DialError(message, { cause }));
     };
-    const timer = setTimeout(
-      () =>
-        fail(`Cannot reach ${endpointName(endpoint)}: no response within ${formatDuration(ms)}`),
-      ms,
-    );
+    const cancelTimeout = afterRunning(ms, () => {
+      fail(`Cannot reach ${endpointName(endpoint)}: no response within ${formatDuration(ms)}`);
+    });
     socket.once("error", (error) => {
       fail(credentialFault(identity) ?? dialFailure(endpoint, error, identity), error);
     });
     socket.once("secureConnect", () => {
-      clearTimeout(timer);
+      cancelTimeout();
       const accept = identity.accept ?? identity.isPinned;
       if (accept && !accept(socket.getPeerCertificate().raw)) {
         return fail(

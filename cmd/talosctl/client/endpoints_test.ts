@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { pauseProcess } from "$lib/clock/testing.ts";
 import { TestNode, testPki } from "../testing/cluster.ts";
 import { dial, dialFailure, endpointName, parseEndpoint } from "./endpoints.ts";
 
@@ -43,6 +44,14 @@ Deno.test("dial() connects to an IPv6 address with a zone", async () => {
     name: "DialError",
     message: "Cannot reach [::1%1]:1: connection refused",
   });
+});
+
+Deno.test("dial() connects when this process pauses for longer than the timeout", async () => {
+  await using node = await TestNode.start(await testPki(), () => {});
+  const endpoint = { host: "127.0.0.1", port: node.server.port };
+  const connecting = dial(endpoint, { accept: () => true }, 1_000);
+  pauseProcess(1_100);
+  (await connecting).destroy();
 });
 
 Deno.test("dialFailure() suggests port 50000 for an untrusted endpoint on port 6443", () => {
