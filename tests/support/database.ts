@@ -20,6 +20,13 @@ const VOLUMES = [
 const ORDER = { name: "order", path: "/var/lib/stop-order", subPath: undefined };
 
 /**
+ * By default, Kubernetes evicts pods from a node that is not ready for five minutes. An emulated
+ * machine can take longer to reboot, and an eviction would count as another stop.
+ */
+const TOLERATIONS = ["not-ready", "unreachable"]
+  .map((name) => ({ key: `node.kubernetes.io/${name}`, operator: "Exists", effect: "NoExecute" }));
+
+/**
  * Returns a container that runs `onStart`, and `onStop` after SIGTERM. Flannel's image has a shell.
  */
 function container(name: string, onStart: string, onStop: string, volumes = VOLUMES.slice(0, 0)) {
@@ -42,6 +49,7 @@ export function databaseObjects(node: string): readonly unknown[] {
     hostNetwork: true,
     nodeSelector: { "kubernetes.io/hostname": node },
     terminationGracePeriodSeconds: 600,
+    tolerations: TOLERATIONS,
     volumes: [ORDER, ...volumes]
       .map(({ name, path }) => ({ name, hostPath: { path, type: "DirectoryOrCreate" } })),
   });
