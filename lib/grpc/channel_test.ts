@@ -128,7 +128,7 @@ Deno.test("Channel keeps a connection when this process pauses during a ping", a
   const session = await upstream.connect();
   pauseProcess(60);
   // A ping is due, so this request sends one.
-  upstream.request(session, REQUEST).on("error", () => {});
+  upstream.request(session, REQUEST);
   pauseProcess(600);
   await new Promise((resolve) => setTimeout(resolve, 600));
   const { destroyed } = session;
