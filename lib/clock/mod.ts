@@ -93,15 +93,16 @@ function partsOf(ms: number): number {
 }
 
 /**
- * Like `AbortSignal.timeout()`, but disposing of the result cancels the timer. Use it for frequent
- * calls: otherwise each one wakes up the process again at its timeout, long after it has finished.
+ * Like `AbortSignal.timeout()`, but counts time as `sleepRunning` does, and disposing of the result
+ * cancels the timer. Use it for frequent calls: otherwise each one wakes up the process again at
+ * its timeout, long after it has finished.
  */
 export function cancellableTimeout(ms: number): Disposable & { readonly signal: AbortSignal } {
   const late = new AbortController();
-  const timer = setTimeout(() => {
+  const cancel = afterRunning(ms, () => {
     late.abort(new DOMException("the operation timed out", "TimeoutError"));
-  }, ms);
-  return { signal: late.signal, [Symbol.dispose]: () => clearTimeout(timer) };
+  });
+  return { signal: late.signal, [Symbol.dispose]: cancel };
 }
 
 /** Resolves once `signal` is aborted. */

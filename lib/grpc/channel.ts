@@ -10,8 +10,8 @@ import { formatDuration } from "$lib/text/mod.ts";
 import { keyFingerprint } from "./certificate.ts";
 
 /**
- * Opens a connection. Rejects when that takes longer than `ms` milliseconds, not counting a pause
- * of this process.
+ * Opens a connection. Rejects when that takes longer than `ms` milliseconds. If this process
+ * pauses, each pause uses up at most a fifth of that time.
  */
 export type Dial = (ms: number) => Promise<Duplex>;
 

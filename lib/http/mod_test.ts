@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import * as net from "node:net";
+import { pauseProcess } from "$lib/clock/testing.ts";
 import { hoursMs, sans, selfSignedServer, tlsKey } from "$lib/pki/mod.ts";
 import { SecureHttp } from "./mod.ts";
 
@@ -31,6 +32,14 @@ Deno.test("SecureHttp.lines() times out waiting for headers and for lines", asyn
       message: /Cannot reach .*: no data received for [12]00ms/,
     });
   }
+});
+
+Deno.test("SecureHttp.text() succeeds when this process pauses past the timeout", async () => {
+  await using server = lateLine(0, true);
+  using http = new SecureHttp({ url: `http://127.0.0.1:${server.addr.port}` });
+  const text = http.text("GET", "/", { timeoutMs: 1_000 });
+  pauseProcess(1_100);
+  assert.equal(await text, "late\n");
 });
 
 Deno.test("SecureHttp uses the timeout of its constructor by default, and connects again after it", async () => {

@@ -4,7 +4,7 @@ import * as net from "node:net";
 import { Duplex } from "node:stream";
 import * as tls from "node:tls";
 import { formatDuration } from "$lib/cli/mod.ts";
-import { afterRunning } from "$lib/clock/mod.ts";
+import { afterRunning, cancellableTimeout } from "$lib/clock/mod.ts";
 import { hostAndPort } from "$lib/codec/ip.ts";
 import { APID_PORT } from "$lib/role/paths.ts";
 import { messageOf } from "$lib/text/mod.ts";
@@ -124,12 +124,9 @@ export async function dial(
  */
 async function dialZoned(endpoint: Endpoint, ms: number): Promise<net.Socket> {
   const { host: hostname, port } = endpoint;
+  using timeout = cancellableTimeout(ms);
   try {
-    const { readable, writable } = await Deno.connect({
-      hostname,
-      port,
-      signal: AbortSignal.timeout(ms),
-    });
+    const { readable, writable } = await Deno.connect({ hostname, port, signal: timeout.signal });
     // TLS needs only a duplex stream, though the types require a socket.
     return Duplex.fromWeb({ readable, writable }) as net.Socket;
   } catch (error) {
@@ -151,7 +148,8 @@ async function dialProxy(
     const proxy = await proxyOf(name, env);
     if (!proxy) return undefined;
     through = `the proxy ${proxy.host}`;
-    signal = AbortSignal.timeout(ms);
+    using timeout = cancellableTimeout(ms);
+    signal = timeout.signal;
     return await connectThrough(proxy, endpoint, signal) as net.Socket;
   } catch (error) {
     const remedy = `to bypass the proxy, add ${endpoint.host} to NO_PROXY`;

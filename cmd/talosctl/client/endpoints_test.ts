@@ -46,13 +46,14 @@ Deno.test("dial() connects to an IPv6 address with a zone", async () => {
   });
 });
 
-Deno.test("dial() connects when this process pauses for longer than the timeout", async () => {
-  await using node = await TestNode.start(await testPki(), () => {});
-  const endpoint = { host: "127.0.0.1", port: node.server.port };
-  const connecting = dial(endpoint, { accept: () => true }, 1_000);
-  pauseProcess(1_100);
-  (await connecting).destroy();
-});
+for (const host of ["127.0.0.1", "::1%1"]) {
+  Deno.test(`dial() connects to ${host} when this process pauses past the timeout`, async () => {
+    await using node = await TestNode.start(await testPki(), () => {}, "::");
+    const connecting = dial({ host, port: node.server.port }, { accept: () => true }, 1_000);
+    pauseProcess(1_100);
+    (await connecting).destroy();
+  });
+}
 
 Deno.test("dialFailure() suggests port 50000 for an untrusted endpoint on port 6443", () => {
   const failure = (port: number) =>

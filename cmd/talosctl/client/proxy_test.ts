@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { once } from "node:events";
+import { pauseProcess } from "$lib/clock/testing.ts";
 import { hoursMs, issueServerLeaf, sans, tlsKey } from "$lib/pki/mod.ts";
 import { testPki } from "../testing/cluster.ts";
 import { dial } from "./endpoints.ts";
@@ -150,4 +151,15 @@ Deno.test("dial() times out and names the proxy when the proxy does not respond"
     message: `Cannot reach 10.0.0.5:50000 through the proxy ${host}: no response within 100ms; ` +
       "to bypass the proxy, add 10.0.0.5 to NO_PROXY",
   });
+});
+
+Deno.test("dial() reads the proxy's response when this process pauses past the timeout", async () => {
+  using listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
+  const env = { HTTPS_PROXY: `http://127.0.0.1:${listener.addr.port}` };
+  const connecting = dial({ host: "10.0.0.5", port: 50_000 }, {}, 1_000, env);
+  const rejected = assert.rejects(connecting, /the proxy responded with 403/);
+  using client = await listener.accept();
+  await client.write(Buffer.from("HTTP/1.1 403 Forbidden\r\n\r\n"));
+  pauseProcess(1_100);
+  await rejected;
 });

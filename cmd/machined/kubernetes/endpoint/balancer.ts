@@ -1,7 +1,7 @@
 /** Forwards TCP connections from a loopback port to an API server that works. */
 import * as net from "node:net";
 import * as tls from "node:tls";
-import { cancellableTimeout, systemClock, unlessAborted } from "$lib/clock/mod.ts";
+import { afterRunning, cancellableTimeout, systemClock, unlessAborted } from "$lib/clock/mod.ts";
 
 /** `silent` also stands for a server whose certificate clients would refuse. */
 export type ServerHealth = "ready" | "unknown" | "unready" | "silent";
@@ -255,7 +255,7 @@ async function healthOf(address: string, ca: string, limitMs: number): Promise<S
   const { hostname: host, port } = placeOf(address);
   const { promise, resolve } = Promise.withResolvers<ServerHealth>();
   const silent = () => resolve("silent");
-  const late = setTimeout(silent, limitMs);
+  const cancelTimeout = afterRunning(limitMs, silent);
   let secure: tls.TLSSocket | undefined;
   // In two steps, because the runtime leaks memory for each tls.connect() that fails to connect.
   const socket = net.connect({ host, port }).on("error", silent).once("connect", () => {
@@ -269,7 +269,7 @@ async function healthOf(address: string, ca: string, limitMs: number): Promise<S
     });
   });
   return await promise.finally(() => {
-    clearTimeout(late);
+    cancelTimeout();
     secure?.destroy();
     socket.destroy();
   });

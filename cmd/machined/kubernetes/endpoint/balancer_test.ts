@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { connect } from "node:net";
-import { eventually } from "$lib/clock/testing.ts";
+import { eventually, pauseProcess } from "$lib/clock/testing.ts";
 import { createCa, hoursMs, issueServerLeaf, type PemPair, sans, tlsKey } from "$lib/pki/mod.ts";
 import { Balancer } from "./balancer.ts";
 
@@ -84,6 +84,15 @@ Deno.test("Balancer avoids servers that are not ready or belong to another clust
   await balancer.check(CA.crt);
   assert.deepEqual(balancer.servers.map(({ health }) => health), ["unready", "silent", "ready"]);
   assert.equal(await call(balancer), "ready");
+});
+
+Deno.test("Balancer finds a server ready when this process pauses during the check", async () => {
+  await using a = await server("a");
+  using balancer = balancerOf(a.address);
+  const checked = balancer.check(CA.crt);
+  pauseProcess(1_600);
+  await checked;
+  assert.deepEqual(balancer.servers.map(({ health }) => health), ["ready"]);
 });
 
 Deno.test("Balancer disconnects a silent server only if another is ready", async () => {
