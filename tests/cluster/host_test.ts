@@ -6,6 +6,8 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { isRunning, startedAt } from "$lib/process/mod.ts";
 import { findGroup } from "../../cmd/talosctl/cluster/containers/cgroup.ts";
+import { run } from "../../cmd/talosctl/cluster/containers/host_tools.ts";
+import { linkOf } from "../../cmd/talosctl/cluster/containers/node_spec.ts";
 import { NODE_IDS } from "../../cmd/talosctl/cluster/containers/root_filesystem.ts";
 import { canListen } from "../../cmd/talosctl/cluster/network.ts";
 import { DIST } from "../../mkimage/paths.ts";
@@ -163,6 +165,24 @@ containerTest("reboot and shutdown keep the data and the identity of a node", as
   );
   assert.equal(await cluster.talosctl(WORKER, "read", "/etc/machine-id"), id);
   assert.deepEqual([await cluster.boots(MASTER), await cluster.boots(WORKER)], [1, 3]);
+}, BARE);
+
+containerTest("a killed node leaves the network even if its namespace still exists", async () => {
+  const [program = "", ...args] = await cluster.containers.runc("state", cluster.node(WORKER).name);
+  const { pid } = JSON.parse(await run(program, ...args));
+  const network = await cluster.containers.process();
+  // Keeps the namespace alive, as a connection that the kernel is still closing does.
+  using _namespace = await Deno.open(`/proc/${network!.pid}/root/proc/${pid}/ns/net`);
+  const hasLink = async () => {
+    const { stdout } = await cluster.inNetwork(["ip", "-brief", "link"]);
+    return stdout.includes(linkOf(cluster.node(WORKER)));
+  };
+  assert.equal(await hasLink(), true);
+  await cluster.kill(WORKER);
+  const hasLinkWhileOff = await hasLink();
+  await cluster.start(WORKER);
+  await eventually(() => cluster.talosctl(WORKER, "version"));
+  assert.equal(hasLinkWhileOff, false);
 }, BARE);
 
 containerTest("reset empties /var and STATE, and the node takes a new configuration", async () => {

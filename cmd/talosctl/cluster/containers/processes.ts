@@ -37,10 +37,14 @@ const POLL_MS = 100;
  * Runs a node until it powers off. In a PID namespace, reboot(2) ends PID 1 with SIGHUP for a
  * restart, which runc reports as 129. The node's root gets only those files of its control group
  * that delegation needs.
+ *
+ * The link is deleted on exit because the kernel can keep the node's network namespace for minutes.
+ * Until then, the node would still respond to ARP and ping on all its addresses.
  */
 const NODE_SCRIPT = `
 cd "$1" && exec >>${NODE_FILES.console} 2>&1 || exit
 name=$2 link=$3 mac=$4 mtu=$5 group=/sys/fs/cgroup/$2
+trap 'ip link delete "$link" 2>/dev/null' EXIT
 while :; do
   ip link delete "$link" 2>/dev/null
   ip link add "$link" mtu "$mtu" master ${BRIDGE} up \\
