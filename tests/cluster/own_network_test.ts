@@ -2,24 +2,32 @@
 // @size long
 import assert from "node:assert/strict";
 import { systemClock } from "$lib/clock/mod.ts";
+import { parseConfig } from "$lib/config/mod.ts";
+import { EtcdClient, listMembers } from "$lib/etcd/mod.ts";
+import { inspectCertificate } from "$lib/pki/mod.ts";
 import { keepDeploying } from "./_busy.ts";
 import {
   allow,
   describe,
   listCauses,
   MASTER,
+  savedConfig,
   tryChange,
   untilRecovered,
   WORKER,
 } from "./_cases.ts";
 import { OWN_NETWORK } from "./_own_network.ts";
-import { Shop } from "./_shop.ts";
+import { Shop, workload } from "./_shop.ts";
 import { containerTest, eventually } from "./containers.ts";
+import { clientOf, urlOf } from "./credentials.ts";
 import * as cause from "./failures/causes.ts";
 import { runFailure } from "./failures/run.ts";
 
 const LONG = { size: "long" } as const;
 const SECOND_WORKER = "10.0.2.17";
+/** The address that the pod network gives the control plane while a pod runs there. */
+const POD_GATEWAY = "10.32.15.1";
+const KUBELET_CERTIFICATE = "/var/lib/kubelet/pki/kubelet-server.crt";
 const BETWEEN_PODS = "iifname eth0 ip saddr 10.32.0.0/16 ip daddr 10.32.0.0/16";
 
 let shop: Shop;
@@ -43,6 +51,26 @@ containerTest("sync creates a cluster with the user's pod network and proxy", as
     );
   }, 60_000);
 }, { ...LONG, startsMachine: true });
+
+containerTest("etcd keeps its address after the pod network adds one to the node", async () => {
+  const { cluster } = shop;
+  await shop.apply([workload("resident", { pod: { nodeName: cluster.node(MASTER).name } })]);
+  // The node checks this certificate once a minute, and then restarts the kubelet.
+  await eventually(async () => {
+    const { sans } = inspectCertificate(
+      await cluster.talosctl(MASTER, "read", KUBELET_CERTIFICATE),
+    );
+    assert.ok(sans.ips.includes(POD_GATEWAY));
+  }, 120_000);
+  await cluster.talosctl(MASTER, "service", "etcd", "restart");
+  await untilRecovered(cluster);
+  const { ca } = parseConfig(await savedConfig(cluster, MASTER)).config!.cluster.etcd!;
+  const endpoints = [urlOf(cluster, MASTER, 2379)];
+  using etcd = new EtcdClient({ endpoints, ca: ca.crt, client: await clientOf(ca) });
+  const [member] = await listMembers(etcd, {});
+  assert.deepEqual(member?.peerUrls, [`https://${MASTER}:2380`]);
+  assert.deepEqual(member.clientUrls, [`https://${MASTER}:2379`]);
+}, LONG);
 
 containerTest(
   "why confirms no problem in twenty calls while Jobs and rolling updates run",

@@ -141,8 +141,9 @@ export function ownAddresses(
     /^(eth|en|bond|ib)/.test(name) ||
     distance(name) === 0 && entries.some((entry) => entry.name === name);
   const written = entries.flatMap(staticAddresses).map(([, text]) => parseCidr(text).address);
+  // The kernel lists interfaces by index, so a CNI's can precede a newer bond or card.
   const ordered = [...Map.groupBy(own, ({ name }) => name)]
-    .toSorted(([a], [b]) => distance(a) - distance(b))
+    .toSorted(([a], [b]) => distance(a) - distance(b) || Number(isCard(b)) - Number(isCard(a)))
     .flatMap(([, some]) => inFixedOrder(some, written));
   const { podSubnets, serviceSubnets } = config
     ? clusterNetwork(config)
@@ -151,9 +152,10 @@ export function ownAddresses(
   const virtualIps = sharedAddressesOf(config).map((ip) => `${ip}/${ip.includes(":") ? 128 : 32}`);
   const clusterNetworks = [...podSubnets, ...serviceSubnets, ...virtualIps];
   // The default service network is large: a network card of the machine may have an address in it.
-  return ordered.flatMap(({ name, address }) =>
+  const found = ordered.flatMap(({ name, address }) =>
     reachable([address], isCard(name) ? virtualIps : clusterNetworks)
   );
+  return [...new Set(found)];
 }
 
 /**

@@ -64,6 +64,19 @@ Deno.test("ownAddresses() judges an interface by its kind and not by its name", 
   assert.equal(found, "10.100.0.5 10.2.0.1 10.1.0.1");
 });
 
+Deno.test("ownAddresses() lists the machine's interfaces before older ones of a CNI", async () => {
+  const entries = [{ interface: "br0", bridge: { interfaces: ["eth0"] } }];
+  for (const own of ["eth1", "bond0", "br0"]) {
+    const found = await addressesWith(entries, "cilium_host 10.32.0.1", `${own} 192.168.1.5`);
+    assert.equal(found, "192.168.1.5 10.32.0.1");
+  }
+});
+
+Deno.test("ownAddresses() lists an address once, however many pod links have it", async () => {
+  const found = await addressesWith([], "eth0 10.0.0.5", "veth1 10.32.0.1", "veth2 10.32.0.1");
+  assert.equal(found, "10.0.0.5 10.32.0.1");
+});
+
 Deno.test("hostNames() notices new addresses and a new configuration", async () => {
   const { config } = await testConfig("controlplane");
   const interfaces = [{ interface: "eth0", mtu: 0, vip: { ip: "10.0.0.5" } }];
