@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
 import { IMAGES, parsePatch, type PatchOperation } from "$lib/config/mod.ts";
-import { at, explain, set, why } from "./_why.ts";
+import { explain, set, why } from "./_why.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
 const FIRST = "10.0.2.15";
@@ -88,7 +88,8 @@ test("a control plane sets and removes labels, annotations and taints", FIRST, a
 test("a worker gets its labels and its taint, and says how to set its role", WORKER, async () => {
   await patch(WORKER, "node");
   await patch(WORKER, [set("/machine/nodeLabels/node-role.kubernetes.io~1worker", "")]);
-  const causes = async () => (await why(cluster, ...at(cluster, WORKER))).causes;
+  // The advice names the worker's Node only if a control plane confirms the name.
+  const causes = async () => (await why(cluster, "-n", WORKER)).causes;
   await soon(async () => {
     const { metadata, spec } = await nodeOf(WORKER);
     assert.equal(metadata.labels["example.com/storage"], "nvme");
