@@ -1,8 +1,9 @@
 /** Tests the firewall, bridges and selectors. Each node has its own case, so that they overlap. */
 // @size ci, long
 import assert from "node:assert/strict";
+import { isOver, type Pod } from "$lib/kube/mod.ts";
 import { parseSockets } from "$lib/procfs/mod.ts";
-import { untilDnsIsSpread } from "./_dns.ts";
+import { DNS_PODS, untilDnsIsSpread } from "./_dns.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 import { BLOCK, type Document, documents, open } from "./documents.ts";
 import { neighbor, pod, type Sender } from "./paths.ts";
@@ -141,9 +142,10 @@ containerTest(
     await system("expose deployment coredns --name=published --type=NodePort --port=9153");
     const nodePort = await system("get service published -o jsonpath={.spec.ports[0].nodePort}");
     await untilDnsIsSpread(kubernetes);
-    const dns = await system("get pods -l k8s-app=kube-dns -o jsonpath={.items[*].status.podIP}");
+    // The pod that moved to the worker keeps responding at its old address for a few seconds.
+    const { items }: { items: Pod[] } = await kubectl.get(...DNS_PODS);
     const inCluster = ["10.96.0.1:443", "10.96.0.10:53", `${SECOND}:${nodePort.trim()}`]
-      .concat(dns.trim().split(" ").map((address) => `${address}:53`));
+      .concat(items.filter((one) => !isOver(one)).map(({ status }) => `${status?.podIP}:53`));
     for (const sender of Object.values(senders)) {
       await eventually(
         async () => assert.deepEqual(await sender.reached(inCluster), inCluster),
