@@ -30,7 +30,7 @@ export function isOwnNode(listed: KubernetesNode, sender: Sender): boolean {
 export function isOwnNodeName(name: string, sender: Sender, cluster: readonly Sender[]): boolean {
   const nodes = listedMembers(cluster)?.nodes ?? [];
   const listed = nodes.find((one) => one.name === name);
-  // An address can be any word, so a worker can have talosctl call it by another Node's name.
+  // A name can look like an address, so a worker can have talosctl call it by another Node's name.
   const isBorrowed = nodes.some((one) => one !== listed && one.address === name);
   return listed !== undefined && !isBorrowed && isOwnNode(listed, sender);
 }

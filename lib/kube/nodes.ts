@@ -1,4 +1,5 @@
 /** Reads roles and addresses from Node objects. */
+import { isIP } from "node:net";
 import type { KubeNode } from "./types.ts";
 
 /** A cluster's nodes, by address or name. */
@@ -20,8 +21,8 @@ export function isControlPlaneNode({ metadata }: KubeNode): boolean {
 /** Returns a node's InternalIP address, or an empty string. */
 export function nodeAddress({ status }: KubeNode): string {
   const address = status?.addresses?.find(({ type }) => type === "InternalIP")?.address ?? "";
-  // The node controls this string. If it had a comma, a call would go to several nodes.
-  return /^\w[\w.:-]*$/.test(address) ? address : "";
+  // The node controls this string. A name, a port or a zone could disguise another node's address.
+  return isIP(address) !== 0 && !address.includes("%") ? address : "";
 }
 
 /** Whether `member` is the node's name or one of its addresses. */
