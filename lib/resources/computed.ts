@@ -20,6 +20,9 @@ export type MachineStage =
   | "resetting"
   | "upgrading";
 
+/** The phase of the reset sequence whose events tell clients that the erase has succeeded. */
+export const ERASED_PHASE = "erased";
+
 /** The stage of a machine, and what it still waits for. */
 export interface MachineStatusSpec {
   readonly stage: MachineStage;

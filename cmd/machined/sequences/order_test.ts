@@ -60,6 +60,15 @@ Deno.test("resetSequence() leaves etcd before it wipes the disk, and only if it 
   assert.deepEqual(reset(true, ["STATE"]), ["leave", "verifyDisk", "resetSpec", "forgetStateKeys"]);
 });
 
+Deno.test("resetSequence() reports an erase before it stops the API, except for a whole disk", () => {
+  const reset = (...labels: string[]) =>
+    resetSequence(MACHINE, { graceful: false, reboot: false, labels }).phases
+      .filter(({ name, without }) => /^(reset.*|erased|stopEverything)$/.test(name) && !without)
+      .map(({ name }) => name);
+  assert.deepEqual(reset("STATE"), ["resetSpec", "erased", "stopEverything"]);
+  assert.deepEqual(reset().slice(0, 2), ["stopEverything", "reset"]);
+});
+
 Deno.test("resetSequence() deletes the Node before it leaves etcd, if it is graceful and erases STATE", () => {
   const reset = (graceful: boolean, ...labels: string[]) =>
     resetSequence(MACHINE, { graceful, reboot: true, labels }).phases.map(({ name }) => name)

@@ -2,6 +2,7 @@
 import type { MachineConfig } from "$lib/config/mod.ts";
 import type { BlockDevice } from "$lib/disk/mod.ts";
 import { isPlaceholderUuid } from "$lib/platform/mod.ts";
+import { ERASED_PHASE } from "$lib/resources/mod.ts";
 import { COPY_VAR } from "$lib/text/mod.ts";
 import { blockDevices } from "../disk/block_devices.ts";
 import { ownBoard } from "../disk/bootloader.ts";
@@ -23,6 +24,7 @@ import {
   requestPower,
   stopAllPods,
   stopAllServices,
+  stopDiskServices,
   unmountPhases,
   waitForResponses,
 } from "./shutdown.ts";
@@ -36,7 +38,11 @@ export interface ResetOrder {
   readonly labels: readonly string[];
 }
 
-/** Returns the sequence that resets the machine, then reboots or shuts down. */
+/**
+ * Returns the sequence that resets the machine, then reboots or shuts down. The API keeps running
+ * during the erase, so that clients learn whether it has worked. The exception is a whole disk:
+ * overwriting it can take hours, which is longer than clients wait for the API to stop.
+ */
 export function resetSequence(
   machine: Machine,
   { graceful, reboot, labels }: ResetOrder,
@@ -44,6 +50,7 @@ export function resetSequence(
   const disks = nodeDisks(machine);
   // With STATE the machine keeps the kubelet's key, and returns to its Node with its labels.
   const losesKey = labels.length === 0 || labels.includes("STATE");
+  const stopEverything = { name: "stopEverything", tasks: [stopAllServices(machine)] };
   return {
     name: "reset",
     phases: [
@@ -56,7 +63,8 @@ export function resetSequence(
         ]
         : []),
       { name: "cleanup", tasks: [stopAllPods(machine)] },
-      { name: "stopEverything", tasks: [stopAllServices(machine)] },
+      { name: "stopServices", tasks: [stopDiskServices(machine)] },
+      ...(labels.length === 0 ? [{ ...stopEverything, needs: "disks" } as const] : []),
       ...unmountPhases(machine),
       ...metadataPhases(losesKey ? machine.metadata : undefined, "prepareReset"),
       { ...verifyPhase(disks), needs: "disks" },
@@ -67,6 +75,8 @@ export function resetSequence(
       ...(labels.includes("STATE")
         ? [{ name: "forgetStateKeys", needs: "disks", tasks: [forgetStateKeys(disks)] } as const]
         : []),
+      { name: ERASED_PHASE, tasks: [waitForResponses()] },
+      stopEverything,
       { name: "end", tasks: [requestPower(reboot ? "reboot" : "shutdown", machine.host, "reset")] },
     ],
   };

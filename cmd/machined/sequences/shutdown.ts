@@ -178,9 +178,9 @@ const ON_VAR: readonly string[] = ["kubelet", "etcd", "cri"];
 /**
  * Stops the services that use the system disk. The API and the system containerd continue to run.
  */
-export function stopServicesForUpgrade({ services }: Pick<Machine, "services">): Task {
+export function stopDiskServices({ services }: Pick<Machine, "services">): Task {
   return {
-    name: "stopServicesForUpgrade",
+    name: "stopDiskServices",
     run() {
       const ids = services.list().map(({ id }) => id);
       return services.stop(...ids.filter((id) => ON_VAR.includes(id) || isExtensionService(id)));
