@@ -3,7 +3,13 @@
  */
 import { Code } from "@connectrpc/connect";
 import * as net from "node:net";
-import { type CallOrigin, hasRole, ROLE_HEADER } from "$lib/access/mod.ts";
+import {
+  type CallOrigin,
+  hasRole,
+  LOCAL_ADDRESS_HEADER,
+  NO_VIRTUAL_IP_HEADER,
+  ROLE_HEADER,
+} from "$lib/access/mod.ts";
 import type { ApidIdentity } from "$lib/daemon/mod.ts";
 import type { HeaderFields, Http2Session, Http2Stream, OutgoingFields } from "$lib/http2/mod.ts";
 import {
@@ -67,6 +73,8 @@ export function proxy(options: ProxyOptions): OnStream {
     if (!request) return;
     const origin = options.authorize(stream, headers, request);
     if ("code" in origin) return answerStatus(stream, origin);
+    // Each hop overwrites the address, so machined gets the one at which its own node was called.
+    if (NO_VIRTUAL_IP_HEADER in headers) headers[LOCAL_ADDRESS_HEADER] = localAddressOf(stream);
     // An empty `node` means this node.
     const { node = "", nodes, proxyfrom } = headers;
     if (proxyfrom === undefined && (node !== "" || nodes !== undefined)) {
@@ -220,16 +228,21 @@ export function isEndpoint(
   name: string,
   { stream, headers }: Pick<NodesCall, "stream" | "headers">,
 ): boolean {
-  const { localAddress = "" } = stream.session.socket as net.Socket;
   try {
     const dialed = nodeAddress(headers[":authority"] ?? "", APID_PORT);
     const { host, port } = nodeAddress(name, dialed.port);
-    const isOwn = [dialed.host, localAddress.replace(/^::ffff:/, "")].includes(host);
+    const isOwn = [dialed.host, localAddressOf(stream)].includes(host);
     return isOwn && port === dialed.port;
   } catch (error) {
     if (error instanceof SyntaxError) return false;
     throw error;
   }
+}
+
+/** Returns the IP address at which a call has arrived, or an empty string on the unix socket. */
+function localAddressOf(stream: Http2Stream): string {
+  const { localAddress = "" } = stream.session.socket as net.Socket;
+  return localAddress.replace(/^::ffff:/, "");
 }
 
 export interface PeerOptions {

@@ -9,6 +9,7 @@
 import { ACCESS_ROLES, type AccessRole } from "./roles.ts";
 
 export { type Backend, backendOf, isPrivileged, METHOD_ROLES, METHODS } from "./methods.ts";
+export * from "./recipient.ts";
 export type { AccessRole };
 
 /** The roles that a client certificate can be created with. Only nodes are impersonators. */

@@ -118,6 +118,7 @@ export {
   type MachineSection,
   type MachineType,
   machineType,
+  nodeName,
   type RawConfig,
 } from "./schema/document.ts";
 export { parseConfig, type ParsedConfig, type ParseOptions } from "./parse.ts";

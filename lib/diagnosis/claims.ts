@@ -53,6 +53,7 @@ export function asWorkerAnswer(answer: NodeProblems): NodeProblems {
     // A node without a configuration has no type.
     machineType: answer.state.machineType === "" ? "" : "worker",
     version: word(answer.state.version),
+    nodeName: word(answer.state.nodeName),
     trial: word(answer.state.trial),
     ...answer.state.restore && { restore: { revision: answer.state.restore.revision } },
   });

@@ -16,7 +16,7 @@ import { hideLogins, limitItems, messageOf } from "$lib/text/mod.ts";
 import { buildInfo } from "$lib/version/mod.ts";
 import { EtcdState, type InspectService, type MembersSchema } from "$proto/inspect/inspect_pb.ts";
 import { currentTrial } from "../config/change_status.ts";
-import { hostNames } from "../identity/names.ts";
+import { hostNames, ownNodeName } from "../identity/names.ts";
 import { findOverload } from "../kubernetes/control_plane/api_faults.ts";
 import { enabledAddons } from "../kubernetes/control_plane/config.ts";
 import { ApiReadiness } from "../kubernetes/endpoint/api_readiness.ts";
@@ -125,6 +125,7 @@ export function problemsApi(
       const cluster = await etcd.clusterRecord.current().catch(() => undefined);
       const own = {
         machineType: running ? controlPlane ? "controlplane" : "worker" : "",
+        nodeName: running ? ownNodeName(running) : "",
         version: buildInfo().tag,
         etcd: member,
         trial: await currentTrial(state),

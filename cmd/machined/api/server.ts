@@ -40,6 +40,7 @@ import { limitedRoutes } from "./limits.ts";
 import { machineService, maintenanceVersion } from "./machine_service.ts";
 import { ownBootId, unavailableApi } from "./platform.ts";
 import { problemsApi } from "./problems.ts";
+import { recipientRoutes } from "./recipient.ts";
 import { pollingRoutes } from "./rest.ts";
 import { inspectService, resourceService } from "./resources.ts";
 import { nodeSources } from "./sources.ts";
@@ -48,9 +49,10 @@ import { hostStorage, NO_STORAGE, storageService } from "./storage.ts";
 import { definitionSource, Talos1Resources } from "./talos1/resources.ts";
 import { takeoverApi } from "./takeover.ts";
 import { workloadsApi } from "./workloads.ts";
+import { sharedAddressesOf } from "../config/cluster_network.ts";
 import { blockFacts } from "../disk/block_devices.ts";
 import { nodeInventory, usageOf } from "../containers/inventory.ts";
-import { hostNames } from "../identity/names.ts";
+import { hostNames, ownNodeName } from "../identity/names.ts";
 import { kernelLogSource } from "../process/kmsg.ts";
 import { HEALTH_TIMES } from "../process/daemons.ts";
 import { parseTarget, probe, refuseProbe } from "./probe.ts";
@@ -106,13 +108,21 @@ export function nodeApiService(machine: Machine, warning: () => Promise<string>)
     { cmdline: host.cmdline, releases: machine.releases },
     () => config.running.value?.config,
   );
+  const recipient = () => {
+    const running = config.running.value?.config;
+    return running && {
+      nodeName: ownNodeName(running),
+      addresses: names().addresses,
+      virtualIps: sharedAddressesOf(running),
+    };
+  };
   return machinedService({
     handlers,
-    audit: (routes) =>
-      pollingRoutes(
-        auditedRoutes(hidingRoutes(routes, urls), audit, (type) => talos1.hasSecrets(type)),
-        systemPolls,
-      ),
+    audit(routes) {
+      const guarded = recipientRoutes(hidingRoutes(routes, urls), recipient);
+      const audited = auditedRoutes(guarded, audit, (type) => talos1.hasSecrets(type));
+      return pollingRoutes(audited, systemPolls);
+    },
     more(router) {
       router.service(ResourceService, resourceService(resources, talos1));
       router.service(State, stateService(talos1));

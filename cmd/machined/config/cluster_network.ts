@@ -62,12 +62,6 @@ export function sharedAddressesOf(config: MachineConfig | undefined): string[] {
   return virtualIps(interfaces.filter(({ ignore }) => !ignore));
 }
 
-/** Returns the Kubernetes name of a node: its host name, with the domain only if configured. */
-export function nodeName(config: MachineConfig, hostname: string): string {
-  const name = hostname.toLowerCase();
-  return config.machine.kubelet?.registerWithFQDN ? name : name.replace(/\..*$/, "");
-}
-
 /** Returns the links that networkd reports, for `selectDevices()` and `kernelName()`. */
 export function namedLinks(
   network: NetworkStatus | undefined,

@@ -1,8 +1,14 @@
 /** The names and addresses of this machine. */
 import { isInNetwork, parseCidr } from "$lib/codec/mod.ts";
-import { addressed, isControlPlane, type MachineConfig, staticAddresses } from "$lib/config/mod.ts";
+import {
+  addressed,
+  isControlPlane,
+  type MachineConfig,
+  nodeName,
+  staticAddresses,
+} from "$lib/config/mod.ts";
 import { sortCas } from "$lib/pki/mod.ts";
-import { clusterNetwork, nodeName, sharedAddressesOf } from "../config/cluster_network.ts";
+import { clusterNetwork, sharedAddressesOf } from "../config/cluster_network.ts";
 import type { IdentityInputs, Signer } from "./certificate.ts";
 
 /** The host name or domain name that the kernel reports if none is set. */

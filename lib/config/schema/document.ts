@@ -121,3 +121,9 @@ export function localApiPort({ cluster: { controlPlane, apiServer } }: MachineCo
   const flag = Number(apiServer?.extraArgs?.["secure-port"]);
   return flag || (controlPlane.localAPIServerPort ?? 6443);
 }
+
+/** Returns the Kubernetes name of a node: its host name, with the domain only if configured. */
+export function nodeName(config: MachineConfig, hostname: string): string {
+  const name = hostname.toLowerCase();
+  return config.machine.kubelet?.registerWithFQDN ? name : name.replace(/\..*$/, "");
+}

@@ -7,6 +7,7 @@ import {
   isControlPlane,
   kubePrismUrl,
   type MachineConfig,
+  nodeName,
   pinnedKubelet,
 } from "$lib/config/mod.ts";
 import type { ContainerMount, ContainerSpec } from "$lib/containerd/mod.ts";
@@ -15,7 +16,7 @@ import { CONTAINERD_SOCKETS, NFS_CONFIG, ON_HOST, STATIC_PODS_DIR } from "$lib/r
 import { base64 } from "$lib/text/mod.ts";
 import { programEnvironment } from "../../settings/environment.ts";
 import { filesUnder, type UserFile } from "../../settings/user_files.ts";
-import { clusterNetwork, dnsServiceIps, nodeName } from "../../config/cluster_network.ts";
+import { clusterNetwork, dnsServiceIps } from "../../config/cluster_network.ts";
 import { KUBELET_KUBECONFIG } from "../../etcd/access.ts";
 import { acceptedCas } from "../../identity/names.ts";
 import { METAL, type Platform } from "../../process/platform.ts";

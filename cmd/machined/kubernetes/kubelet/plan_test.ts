@@ -4,10 +4,10 @@ import {
   createSecrets,
   generateConfigs,
   type MachineConfig,
+  nodeName,
   parseConfig,
 } from "$lib/config/mod.ts";
 import { ociSpec } from "$lib/containerd/mod.ts";
-import { nodeName } from "../../config/cluster_network.ts";
 import { testConfig } from "../../testing.ts";
 import { METAL } from "../../process/platform.ts";
 import { kubeletPlan, nodeIp } from "./plan.ts";

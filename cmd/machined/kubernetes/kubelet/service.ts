@@ -2,7 +2,7 @@
 import { dirname } from "node:path/posix";
 import { isDeepStrictEqual } from "node:util";
 import { systemClock } from "$lib/clock/mod.ts";
-import { configuredEtcd, isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
+import { configuredEtcd, isControlPlane, type MachineConfig, nodeName } from "$lib/config/mod.ts";
 import {
   type ContainerSpec,
   ensureImage,
@@ -17,7 +17,6 @@ import { advice, ProblemError } from "$lib/problems/mod.ts";
 import type { LogStore, RunReport, Service } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { ConfigStore, RunningConfig } from "../../config/store.ts";
-import { nodeName } from "../../config/cluster_network.ts";
 import { hostNames, UNNAMED, WAITING_FOR_NAME } from "../../identity/names.ts";
 import { nodeAddresses } from "../../identity/subnets.ts";
 import { type ContainerHost, runContainer } from "../../containers/containers.ts";
