@@ -74,7 +74,7 @@ export function talosctl(
 }
 
 async function readFolder(host: Host, path: string): Promise<FolderContext> {
-  return await (await import("./folder/access.ts")).readFolderContext(host, path);
+  return await (await import("./folder/context.ts")).readFolderContext(host, path);
 }
 
 type Load = () => Promise<Command<Session>>;

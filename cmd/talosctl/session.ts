@@ -13,8 +13,13 @@ import {
 } from "$lib/cli/mod.ts";
 import { unlessAborted } from "$lib/clock/mod.ts";
 import type { Talosconfig } from "$lib/talosconfig/mod.ts";
-import type { Client } from "./client/client.ts";
-import { addressesOfHosts, endpointsOfHosts, type FolderContext } from "./client/folder_target.ts";
+import type { Client, ClientOptions } from "./client/client.ts";
+import {
+  addressesOfHosts,
+  endpointsOfHosts,
+  expectedNames,
+  type FolderContext,
+} from "./client/folder_target.ts";
 import { Selection, type SelectionDeps } from "./client/selection.ts";
 import type { Host } from "./host.ts";
 import { NodesError } from "./client/errors.ts";
@@ -138,9 +143,16 @@ export class Session {
   /**
    * Like client(), for commands that change a node. If no nodes are selected, calls only the first
    * endpoint. Otherwise, a command that is repeated while that node reboots would change another
-   * node.
+   * node. If a folder's host is selected, other machines at its address refuse the change.
    */
   async changingClient(): Promise<Client> {
+    const folder = await this.folder();
+    const names = folder && await expectedNames(folder, this.selection.targetFlags);
+    return this.#client ??= await this.#makeClient(1, {}, { expectedNames: names });
+  }
+
+  /** Like changingClient(), to undo a change. That may have renamed the node, so any name fits. */
+  async undoingClient(): Promise<Client> {
     return this.#client ??= await this.#makeClient(1);
   }
 
@@ -159,7 +171,7 @@ export class Session {
     const folder = await this.folder();
     const endpoints = folder ? endpointsOfHosts(folder, nodes) : nodes;
     const direct = nodes.length === 0 ? {} : { endpoints, nodes: [] };
-    return this.#client ??= await this.#makeClient(1, direct, fingerprints);
+    return this.#client ??= await this.#makeClient(1, direct, { fingerprints });
   }
 
   /**
@@ -220,7 +232,7 @@ export class Session {
   async #makeClient(
     maxEndpoints = Infinity,
     other: Partial<Target> = {},
-    fingerprints?: readonly string[],
+    checks: Pick<ClientOptions, "fingerprints" | "expectedNames"> = {},
   ): Promise<Client> {
     const [selected, { makeClient }] = await Promise.all([
       this.resolvedTarget(),
@@ -234,7 +246,7 @@ export class Session {
       dialMs: DIAL_MS,
       signal: this.signal,
       env: this.host.env,
-      fingerprints,
+      ...checks,
       onStreamFailure: ({ node, reason }) => this.out.note(`${node}: ${reason}`),
     });
   }

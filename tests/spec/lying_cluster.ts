@@ -7,6 +7,7 @@ import { CONTROL_PLANE_ORGANIZATIONS, type Routes, serveUnix } from "$lib/grpc/m
 import { hoursMs, issueClientLeaf, issueServerLeaf, sans, tlsKey } from "$lib/pki/mod.ts";
 import { MachineStatus } from "$lib/resources/mod.ts";
 import { APID_PORT } from "$lib/role/paths.ts";
+import { BOOT_ID_FILE } from "$lib/upgrade/mod.ts";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { EtcdState, InspectService } from "$proto/inspect/inspect_pb.ts";
@@ -14,6 +15,7 @@ import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
 import { startApid } from "../../cmd/apid/server.ts";
 import { backendsAt } from "../../cmd/apid/testing.ts";
+import { recipientRoutes } from "../../cmd/machined/api/recipient.ts";
 import { openFolder } from "../../cmd/talosctl/folder/mod.ts";
 import { denoHost } from "../../cmd/talosctl/host.ts";
 import { TestNode, type TestPki, testTalosconfig } from "../../cmd/talosctl/testing/cluster.ts";
@@ -45,10 +47,18 @@ export class Machine {
   says: Record<string, object | undefined> = {};
   /** All its calls fail with this status. */
   failsWith: Code | undefined;
+  /** After a call of this method, it is unavailable. */
+  stopsAfter: string | undefined;
   /** Calls of these methods fail with the given status. */
   failingMethods: Record<string, Code> = {};
 
-  constructor(readonly name: string, public role: "control-plane" | "worker") {}
+  /** The name that it compares with requests. Changing it doesn't change its other responses. */
+  nodeName: string;
+  virtualIps: string[] = [];
+
+  constructor(readonly name: string, public role: "control-plane" | "worker") {
+    this.nodeName = name;
+  }
 
   /**
    * Returns the methods that it has received since the last call. It omits `Version`, with which
@@ -163,7 +173,11 @@ export class LyingCluster implements AsyncDisposable {
       this.nodes.filter((one) => one.controlPlane === isControlPlane).map((one) => one.address);
     const roles = { controlPlanes: addresses(true), workers: addresses(false) };
     const restoreRevision = this.#restoreRevision;
-    const common = { version: "v1", restore: { revision: restoreRevision } };
+    const common = {
+      version: "v1",
+      nodeName: machine.name,
+      restore: { revision: restoreRevision },
+    };
     const etcd = { etcd: EtcdState.QUORUM, etcdCluster: { id: "1", restoreRevision } };
     const own = machine === this.worker ? { state: { machineType: "worker", ...common } } : {
       state: { machineType: "controlplane", ...common, ...etcd },
@@ -222,11 +236,14 @@ export class LyingCluster implements AsyncDisposable {
         machine.received.push({ method: method.name, nodes, body });
         const status = machine.failsWith ?? machine.failingMethods[method.name];
         if (status) throw new ConnectError("go away", status);
+        if (method.name === machine.stopsAfter) machine.failsWith = Code.Unavailable;
       };
       if (method.methodKind === "server_streaming") {
-        return async function* (request: never, context: HandlerContext) {
-          record(request, context);
-          yield* [];
+        return async function* (request: { path?: string }, context: HandlerContext) {
+          record(request as never, context);
+          if (request.path === BOOT_ID_FILE) {
+            yield { bytes: Buffer.from(`boot of ${machine.name}`) };
+          }
         };
       }
       return (request: never, context: HandlerContext) => {
@@ -234,12 +251,17 @@ export class LyingCluster implements AsyncDisposable {
         return { messages: [this.#reply(machine, method.name, request)] };
       };
     };
-    return (router) => {
+    const routes: Routes = (router) => {
       for (const service of SERVICES) {
         const methods = service.methods.map((method) => [method.localName, handler(method)]);
         router.service(service, Object.fromEntries(methods));
       }
     };
+    return recipientRoutes(routes, () => ({
+      nodeName: machine.nodeName,
+      addresses: [machine.address],
+      virtualIps: machine.virtualIps,
+    }));
   }
 
   [Symbol.asyncDispose](): Promise<void> {

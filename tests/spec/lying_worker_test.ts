@@ -220,7 +220,7 @@ Deno.test("talosctl sync --remove of a worker spares the control plane whose add
   await cluster.writeFolder([first]);
   cluster.nodes.reverse()[0]!.address = second.address;
   const { stdout } = await home.run(["plan", "--remove", worker.name]);
-  assert.match(stdout, /^1\. w: remove the failed node .*its disk will not be erased$/m);
+  assert.match(stdout, /^1\. w: remove the failed node .*its disk will not be erased, because/m);
   assert.match(stdout, /^cp2 .* is not in the cluster folder/m);
 });
 

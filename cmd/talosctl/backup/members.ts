@@ -35,6 +35,17 @@ export function addressOf({ target, node }: NodeReport): string {
   return target ?? node;
 }
 
+/** Returns the name and the address of a node, for a question before it's erased. */
+export function describeNode(member: NodeReport): string {
+  const name = member.answer?.state?.nodeName;
+  return name ? `${name} (${addressOf(member)})` : addressOf(member);
+}
+
+/** Returns a client whose changes only the machine that sent this report accepts. */
+export function changing(client: Client, member: NodeReport): Client {
+  return client.only(addressOf(member)).expecting(member.answer?.state?.nodeName);
+}
+
 export function waitOptions({ out, signal }: Session, { timeout }: ReplaceOptions): WaitOptions {
   return { timeoutMs: timeout, signal, say: (line) => out.note(line) };
 }
@@ -148,5 +159,5 @@ export async function eraseData(
     const address = addressOf(one);
     return isIP(address) === 0 ? one.answer?.addresses.slice(0, 1) ?? [] : [address];
   });
-  await client.only(addressOf(member)).unary(etcdErase, { confirm: true, controlPlanes }, wait);
+  await changing(client, member).unary(etcdErase, { confirm: true, controlPlanes }, wait);
 }

@@ -8,6 +8,7 @@ import { waitUntil } from "../nodes/upgrade_wait.ts";
 import {
   addressOf,
   confirm,
+  describeNode,
   eraseData,
   hasData,
   type ReplaceOptions,
@@ -65,7 +66,7 @@ export async function rejoin(
     if (!isReplaced(node, reports)) {
       await confirm(
         session,
-        `This will replace the etcd data on ${wanted} with the data from ${names}`,
+        `This will replace the etcd data on ${describeNode(node)} with the data from ${names}`,
         options,
       );
     }

@@ -13,7 +13,9 @@ import type { Session } from "../session.ts";
 import { lossLines } from "./losses.ts";
 import {
   addressOf,
+  changing,
   confirm,
+  describeNode,
   eraseData,
   hasData,
   readSaved,
@@ -268,21 +270,23 @@ async function replaceCluster(
     for await (const bytes of source.chunks()) yield { bytes };
   }
   out.note(`${addressOf(first)}: uploading the snapshot`);
-  await client.only(addressOf(first)).upload(etcdRecover, parts());
+  await changing(client, first).upload(etcdRecover, parts());
+  // The question and the upload can have taken long. Erase either all members, or none.
+  for (const member of members) await changing(client, member).confirmNames();
   const replaced = replacedBy(members, present, source);
   try {
     out.note(`${members.map(addressOf).join(", ")}: restoring etcd`);
     // Erase all members before any starts again, because it would otherwise join the old ones.
     for (const member of members) await eraseData(client, member, members, wait);
     for (const member of members.filter((one) => one !== first)) {
-      await client.only(addressOf(member)).unary(serviceRestart, { id: "etcd" });
+      await changing(client, member).unary(serviceRestart, { id: "etcd" });
     }
     const request = {
       recoverEtcd: true,
       recoverSkipHashCheck: !source.hasHash,
       ...replaced,
     };
-    await client.only(addressOf(first)).unary(bootstrap, request, wait);
+    await changing(client, first).unary(bootstrap, request, wait);
   } catch (error) {
     out.note(
       `the restore did not finish, and etcd may be stopped; to retry, ${source.howToRepeat}`,
@@ -310,7 +314,7 @@ async function confirmAndKeep(
   options: ReplaceOptions,
 ): Promise<void> {
   if (present.length === 0) return;
-  const names = present.map(({ member }) => addressOf(member)).join(", ");
+  const names = present.map(({ member }) => describeNode(member)).join(", ");
   try {
     await confirm(
       session,

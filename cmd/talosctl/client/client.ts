@@ -9,6 +9,7 @@ import {
   toBinary,
 } from "@bufbuild/protobuf";
 import type { DescMessage, DescMethod } from "@bufbuild/protobuf";
+import { EXPECTED_NODE_HEADER } from "$lib/access/recipient.ts";
 import { UsageError } from "$lib/cli/mod.ts";
 import { unlessAborted } from "$lib/clock/mod.ts";
 import { type CallRequest, controlPlaneFault, frameOf, keyFingerprint } from "$lib/grpc/mod.ts";
@@ -17,6 +18,7 @@ import { isForControlPlanes, routeToControlPlanes } from "./control_plane.ts";
 import { DialError, type Identity, parseEndpoint } from "./endpoints.ts";
 import { failureOf, forwardedFailure, type NodeFailure, NodesError, RpcError } from "./errors.ts";
 import type { ProxyEnvironment } from "./proxy.ts";
+import { changesOneNode, ENDPOINT, type ExpectedNames, recipientHeaders } from "./recipient.ts";
 import { routeTo, unreachableDirectly } from "./route.ts";
 import { mergeStreams, type Reply, type Request, type Route, sendCall } from "./send.ts";
 import { changesNode, talosFailure, talosVersionOf, VERSION_MS, versionMethod } from "./talos.ts";
@@ -59,6 +61,11 @@ export interface CallOptions {
   readonly controlPlanesOnly?: boolean;
 }
 
+/** How a client differs from the one that it is derived from. */
+type Differences = Partial<
+  Pick<Client, "nodes" | "signal" | "onStreamFailure" | "router" | "expectedNames">
+>;
+
 /** Typed calls to the nodes of a session. */
 export class Client implements Disposable {
   /** Nodes that failed. The session reports them after the command. */
@@ -71,7 +78,37 @@ export class Client implements Disposable {
     readonly onStreamFailure?: ClientOptions["onStreamFailure"],
     /** Chooses the route of each call. Default: by its method and its nodes. */
     readonly router?: () => Promise<Route>,
+    readonly expectedNames: ExpectedNames = new Map(),
   ) {}
+
+  /** Returns a client with the same connections and expected names, and with its own failures. */
+  #derive({ nodes = this.nodes, signal = this.signal, ...rest }: Differences): Client {
+    const { onStreamFailure, router, expectedNames = this.expectedNames } = rest;
+    return new Client(this.balancer, nodes, signal, onStreamFailure, router, expectedNames);
+  }
+
+  /**
+   * Returns a client whose changes are accepted only by the machine with this Node name, or by any
+   * machine if it is undefined. Use it for a single node.
+   */
+  expecting(name: string | undefined): Client {
+    const [node = ENDPOINT] = this.nodes;
+    const expectedNames = new Map(name ? [[node, name]] : []);
+    return this.#derive({ router: this.router, expectedNames });
+  }
+
+  /**
+   * Asks the machines whether they have the expected names, before a step that harms them but is
+   * sent elsewhere.
+   *
+   * @throws {Error} if one is another machine, or doesn't respond
+   */
+  async confirmNames(): Promise<void> {
+    for (const [node, name] of this.expectedNames) {
+      const headers = { [EXPECTED_NODE_HEADER]: name };
+      await this.forNode(node).unary(await versionMethod(), {}, { headers });
+    }
+  }
 
   /** Names the nodes in a progress line. */
   get label(): string {
@@ -80,7 +117,7 @@ export class Client implements Disposable {
 
   /** Returns a client for `node` alone, with the same connections and its own failures. */
   only(node: string): Client {
-    return new Client(this.balancer, [node], this.signal);
+    return this.#derive({ nodes: [node] });
   }
 
   /** The selected nodes, or the endpoint's name if there are none. */
@@ -102,7 +139,7 @@ export class Client implements Disposable {
    * Returns a client for the endpoints themselves, which are control planes if they forward calls.
    */
   withoutNodes(): Client {
-    return new Client(this.balancer, [], this.signal);
+    return this.#derive({ nodes: [] });
   }
 
   /**
@@ -111,13 +148,13 @@ export class Client implements Disposable {
    */
   withSignal(signal: AbortSignal): Client {
     const either = AbortSignal.any([this.signal, signal]);
-    return new Client(this.balancer, this.nodes, either, undefined, this.router);
+    return this.#derive({ signal: either, router: this.router });
   }
 
   /** Returns a client for the same nodes that still works after an interrupt, to clean up. */
   uninterrupted(): Client {
     const { signal } = new AbortController();
-    return new Client(this.balancer, this.nodes, signal, undefined, this.router);
+    return this.#derive({ signal, router: this.router });
   }
 
   /**
@@ -126,7 +163,7 @@ export class Client implements Disposable {
    */
   asControlPlane(): Client {
     const router = () => routeToControlPlanes(this.balancer, this.nodes, this.signal);
-    return new Client(this.balancer, this.nodes, this.signal, this.onStreamFailure, router);
+    return this.#derive({ onStreamFailure: this.onStreamFailure, router });
   }
 
   /**
@@ -152,7 +189,7 @@ export class Client implements Disposable {
   /** Returns the version of each node that runs Talos. Without nodes, it asks the endpoint. */
   async #talosVersions(nodes: readonly string[], route?: Route): Promise<Map<string, string>> {
     const router = route && (() => Promise.resolve(route));
-    const answers = await new Client(this.balancer, nodes, this.signal, undefined, router)
+    const answers = await this.#derive({ nodes, router })
       .unary(await versionMethod(), {}, { timeoutMs: VERSION_MS }).catch(() => []);
     const versions = new Map<string, string>();
     for (const { node, named, message } of answers) {
@@ -230,7 +267,7 @@ export class Client implements Disposable {
   #through(connection: Connection | undefined, nodes: readonly string[]): Client {
     const router = connection &&
       (() => Promise.resolve({ connection, peerFault: controlPlaneFault }));
-    return new Client(this.balancer, nodes, this.signal, undefined, router);
+    return this.#derive({ nodes, router });
   }
 
   /** Sends a stream of requests, and returns the responses like unary(). @throws {NodesError} */
@@ -252,9 +289,9 @@ export class Client implements Disposable {
     replies: AsyncIterable<Reply<MessageShape<O>>>,
   ): Promise<Answer<ElementOf<O>>[]> {
     const answers: Answer<ElementOf<O>>[] = [];
-    let hasDirectReply = false;
+    let replyCount = 0;
     for await (const reply of replies) {
-      hasDirectReply ||= reply.isDirect ?? false;
+      replyCount++;
       const { messages } = reply.message as unknown as { messages: ElementOf<O>[] };
       for (const element of messages) {
         const answer = this.#answerOf({ ...reply, message: element });
@@ -262,8 +299,8 @@ export class Client implements Disposable {
       }
     }
     if (answers.length === 0 && this.failures.length > 0) throw new NodesError(this.failures);
-    if (!hasDirectReply) return answers;
-    // An endpoint keeps the order of the nodes, but direct connections respond in any order.
+    if (replyCount < 2) return answers;
+    // An endpoint keeps the order of the nodes, but separate calls end in any order.
     const position = ({ node }: Answer<unknown>) => this.nodes.indexOf(node);
     return answers.toSorted((a, b) => position(a) - position(b));
   }
@@ -358,12 +395,23 @@ export class Client implements Disposable {
     const accepted = this.nodes.filter((node) => !refused.some((one) => one.node === node));
     const direct = accepted.filter((node) => route.direct?.includes(node));
     const nodes = accepted.filter((node) => !direct.includes(node));
-    const sources = [...new Set(direct)].map((node) => (signal: AbortSignal) =>
-      this.#sendDirectly(node, { ...request, signal }, route.directFault)
-    );
-    if (nodes.length > 0 || this.nodes.length === 0) {
-      sources.unshift((signal) => sendCall(route, nodes, { ...request, signal }));
-    }
+    const requestFor = (node: string, signal: AbortSignal) => {
+      const recipient = recipientHeaders(method, this.expectedNames.get(node));
+      return { ...request, headers: { ...request.headers, ...recipient }, signal };
+    };
+    // An endpoint forwards the same headers to all nodes, so each expected name needs its own call.
+    const isChange = changesOneNode(method);
+    const groups = this.nodes.length === 0
+      ? [[]]
+      : Map.groupBy(nodes, (node) => isChange && this.expectedNames.get(node)).values();
+    const sources = [
+      ...[...groups].map((group) => (signal: AbortSignal) =>
+        sendCall(route, group, requestFor(group[0] ?? ENDPOINT, signal))
+      ),
+      ...[...new Set(direct)].map((node) => (signal: AbortSignal) =>
+        this.#sendDirectly(node, requestFor(node, signal), route.directFault)
+      ),
+    ];
     if (sources.length > 1 && !(body instanceof Uint8Array)) {
       throw new UsageError(`Cannot send ${method.name} to multiple nodes: select one with --nodes`);
     }
@@ -431,6 +479,7 @@ export interface ClientOptions {
   readonly env?: ProxyEnvironment;
   /** The endpoints need one of these keys, besides a certificate of the cluster. */
   readonly fingerprints?: readonly string[] | undefined;
+  readonly expectedNames?: ExpectedNames | undefined;
   /** Called when a node fails in a stream that is followed, because that stream may never end. */
   readonly onStreamFailure?: (failure: NodeFailure) => void;
 }
@@ -457,7 +506,8 @@ export function makeClient(
     dialMs: options.dialMs,
     env: options.env,
   });
-  return new Client(balancer, target.nodes, options.signal, options.onStreamFailure);
+  const { signal, onStreamFailure, expectedNames } = options;
+  return new Client(balancer, target.nodes, signal, onStreamFailure, undefined, expectedNames);
 }
 
 /**

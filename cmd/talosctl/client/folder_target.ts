@@ -1,4 +1,6 @@
 /** Lets the folder of a cluster take the place of a context in the talosconfig. */
+import { isIP } from "node:net";
+import { ENDPOINT, type ExpectedNames } from "./recipient.ts";
 import type { Target, TargetFlags } from "./target.ts";
 
 /** The facts of a folder that a command needs to call its nodes. */
@@ -11,6 +13,8 @@ export interface FolderContext {
   readonly nodes: readonly ContextNode[];
   /** `data` of topf.yaml. */
   readonly data: Readonly<Record<string, unknown>>;
+  /** Returns the Node name that each host's configuration sets, if any. Reads the patches. */
+  nodeNames(hosts: readonly string[]): Promise<(string | undefined)[]>;
 }
 
 interface ContextNode {
@@ -31,6 +35,25 @@ export function folderTarget(folder: FolderContext, flags: TargetFlags): Target 
     ? endpointsOfHosts(folder, flags.endpoints)
     : controlPlanes.map(({ endpoint }) => endpoint);
   return { ...folder.credentials, endpoints, nodes: addressesOfHosts(folder, flags.nodes) };
+}
+
+/**
+ * Returns the Node names of the hosts that a change is for. An address selects whichever machine
+ * has it, and so gets no name.
+ */
+export async function expectedNames(
+  folder: FolderContext,
+  { nodes, endpoints }: TargetFlags,
+): Promise<ExpectedNames> {
+  const endpoint = endpoints[0] ?? folder.nodes.find((one) => one.isControlPlane)?.host;
+  const selected = nodes.length > 0 ? nodes : [endpoint];
+  const named = folder.nodes.filter(({ host }) => selected.includes(host) && isIP(host) === 0);
+  if (named.length === 0) return new Map();
+  const names = await folder.nodeNames(named.map(({ host }) => host));
+  return new Map(named.flatMap(({ address }, index) => {
+    const name = names[index];
+    return name ? [[nodes.length > 0 ? address : ENDPOINT, name]] : [];
+  }));
 }
 
 /** Replaces the hosts of the folder by their addresses. Other names stay as they are. */

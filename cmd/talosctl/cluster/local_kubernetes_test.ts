@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { tempDir } from "$lib/files/mod.ts";
-import { readFolderContext } from "../folder/access.ts";
+import { readFolderContext } from "../folder/context.ts";
 import { denoHost } from "../host.ts";
 import { Session } from "../session.ts";
 import { localKubernetes, saveState } from "./state.ts";

@@ -61,7 +61,7 @@ Like any other change, it is checked first and rolled back if it breaks somethin
   flags: MODE_FLAGS,
   async run(flags, session: Session, [number = ""]) {
     const mode = chosenMode(flags);
-    const client = await session.oneNodeClient("config-history restore", session.changingClient());
+    const client = await session.oneNodeClient("config-history restore", session.undoingClient());
     const text = await textOf(client, number);
     await configureAtOnce(session, client, replaceWith(session, text, mode));
   },

@@ -25,7 +25,7 @@ Multiple nodes are rolled back one at a time, in the order given in --nodes.`,
   },
   async run(flags, session: Session) {
     const { wait, timeout: timeoutMs, parallel, skipWorkloadCheck } = flags;
-    const client = await session.changingClient();
+    const client = await session.undoingClient();
     if (!goesInTurn(client, parallel, { wait })) {
       refuseRolloutFlags(session, [...Object.keys(PACE_FLAGS), "output"]);
       const waits = wait ?? session.given.has("timeout");

@@ -1,30 +1,10 @@
 /** The secrets and the addresses with which talosctl calls the nodes of a folder. */
-import { CLIENT_CERT_MS } from "$lib/access/mod.ts";
-import { createClientIdentity, decodeSecrets, type SecretsBundle } from "$lib/config/mod.ts";
+import { createClientIdentity, type SecretsBundle } from "$lib/config/mod.ts";
 import { statIfPresent } from "$lib/files/mod.ts";
 import type { FolderContext } from "../client/folder_target.ts";
 import type { Host } from "../host.ts";
-import { type ClusterFile, type FolderNode, readClusterFile } from "./cluster_file.ts";
+import type { ClusterFile, FolderNode } from "./cluster_file.ts";
 import { readPlain } from "./sops.ts";
-
-/** Reads no patches, so that a mistake in one does not keep the user from asking the nodes. */
-export async function readFolderContext(host: Host, path: string): Promise<FolderContext> {
-  const file = await readClusterFile(host, path);
-  const secrets = decodeSecrets(await readSecretsText(host, file));
-  return {
-    secretsPath: file.secretsPath,
-    // A command such as `dashboard` can run for days, and connects again meanwhile.
-    credentials: await adminCredentials(secrets, CLIENT_CERT_MS),
-    kubernetesCa: secrets.kubernetesCa.crt,
-    data: file.data,
-    nodes: file.nodes.map((node) => ({
-      host: node.host,
-      address: node.address,
-      endpoint: nodeEndpoint(file, node),
-      isControlPlane: node.role === "control-plane",
-    })),
-  };
-}
 
 /** Returns the file of secrets in plain text. */
 export async function readSecretsText(host: Host, file: ClusterFile): Promise<string> {

@@ -120,23 +120,14 @@ export async function stopAndWait(
   order: StopOrder,
   limit: WaitLimit,
 ): Promise<void> {
-  const { followStop, readBootState, resetFailure } = await import("./stop_wait.ts");
+  const { followStop, readBootState } = await import("./stop_wait.ts");
+  const { ERASE_UNCONFIRMED, followReset } = await import("./reset_wait.ts");
   const { action } = order;
   const nodes = await watchNodes(client, readBootState);
   await startStop(session, client, order);
   await followNodes({ session, client, action, limit }, nodes, async (node, options) => {
-    const ended = new AbortController();
-    const watcher = node.newClient().withSignal(ended.signal);
-    if (action === "reset") {
-      // A reset that fails ends the wait with its error.
-      resetFailure(watcher).then((error) => {
-        if (error) ended.abort(error);
-      });
-    }
-    try {
-      await followStop(order, node.before, node.look, { ...options, signal: watcher.signal });
-    } finally {
-      ended.abort();
-    }
+    if (action !== "reset") return await followStop(order, node.before, node.look, options);
+    const isErased = await followReset(order.end, node.before, node.newClient, options);
+    if (!isErased) options.say(ERASE_UNCONFIRMED);
   });
 }

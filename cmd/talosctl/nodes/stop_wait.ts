@@ -1,10 +1,8 @@
 /** `--wait` of `reboot`, `rollback`, `shutdown` and `reset`. */
-import { fromBinary } from "@bufbuild/protobuf";
 import { retry, systemClock } from "$lib/clock/mod.ts";
 import { MACHINE_STATUS, MachineStatus, type MachineStatusSpec } from "$lib/resources/mod.ts";
 import { logChanges, printable } from "$lib/text/mod.ts";
 import type { ReleaseSnapshot } from "$lib/upgrade/mod.ts";
-import { MachineService, SequenceEventSchema } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { failureOf, isNotFound } from "../client/errors.ts";
 import { getSpec } from "../client/resources.ts";
@@ -147,26 +145,4 @@ export async function followRollback(
   if (release.slot !== before.release.slot) return options.say(`the node is running ${running}`);
   const cause = release.message || 'see "talosctl logs machined"';
   throw new Error(`the node is still running ${running} after the reboot: ${cause}`);
-}
-
-/** How far back to read events, to cover the time since the node has accepted the reset. */
-const PAST_SECONDS = 10;
-
-/**
- * Returns the error of a reset, or undefined when the events end. A node reboots after such an
- * error, which would look like success.
- */
-export async function resetFailure(client: Client): Promise<Error | undefined> {
-  const request = { tailSeconds: PAST_SECONDS };
-  try {
-    const events = client.stream(MachineService.method.events, request, { follow: true });
-    for await (const { message: { data } } of events) {
-      if (!data?.typeUrl.endsWith(SequenceEventSchema.typeName)) continue;
-      const { sequence, error } = fromBinary(SequenceEventSchema, data.value);
-      if (sequence === "reset" && error) return new Error(`the reset failed: ${error.message}`);
-    }
-  } catch {
-    // The stream breaks when the node stops.
-  }
-  return undefined;
 }

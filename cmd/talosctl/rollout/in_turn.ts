@@ -201,6 +201,7 @@ export async function findMembers(
     isControlPlane: answer && !talosVersion
       ? !!isProven
       : reports.some((one) => one.node === node && one.isControlPlane),
-    client: () => client().only(target),
+    // A rollout's undo must also reach a node that the change has renamed.
+    client: () => client().only(target).expecting(undefined),
   }));
 }

@@ -4,6 +4,7 @@ import {
   ApplyConfigurationRequest_Mode as Mode,
   MachineService,
 } from "$proto/machine/machine_pb.ts";
+import { nodeNameIn } from "../folder/node_names.ts";
 import { awaitVerdict, type ChangeReference, followNode } from "../nodes/config_verdict.ts";
 import { changeWarnings, ownAddresses, readConfig } from "../nodes/machine_configs.ts";
 import type { NodeWork } from "./nodes.ts";
@@ -21,11 +22,12 @@ export async function configure(work: NodeWork): Promise<void> {
     skipWorkloadCheck: work.skipWorkloadCheck,
   };
   const controlPlanesOnly = isControlPlane(wanted!.config) && !isPromoted;
-  const [answer] = await nodes.client(name)
+  const [answer] = await nodes.changing(name)
     .unary(MachineService.method.applyConfiguration, request, { controlPlanesOnly });
   const unseen = changeWarnings(answer!.message).filter((line) => !change?.warnings.includes(line));
   for (const line of unseen) note(line);
   const newAddress = await followTrial(work, answer!.node, answer!.message);
+  nodes.nodeNames.set(name, nodeNameIn(wanted!.config));
   if (newAddress === undefined) return;
   nodes.moved.set(name, newAddress);
   note(`the node has a new address; set "ip: ${newAddress}" in ${nodes.folder.path}`);

@@ -9,7 +9,8 @@ import { MachineService } from "$proto/machine/machine_pb.ts";
 import { changeWarnings } from "../nodes/machine_configs.ts";
 import { localEndpoint } from "../cluster/state.ts";
 import { KubeAccess } from "../kubernetes/access.ts";
-import { followStop, readBootState, resetFailure } from "../nodes/stop_wait.ts";
+import { ERASE_UNCONFIRMED, followReset } from "../nodes/reset_wait.ts";
+import { readBootState } from "../nodes/stop_wait.ts";
 import { waitUntil } from "../nodes/upgrade_wait.ts";
 import { POLL_MS, readStates, RETURN_MS } from "../rollout/state.ts";
 import type { NodeWork } from "./nodes.ts";
@@ -35,7 +36,7 @@ export async function bootstrap({ nodes, node, wait }: NodeWork): Promise<void> 
     if (states.some(({ answer }) => answer?.state?.etcd)) return "waiting for etcd";
     const late = states.find((state) => !awaitsBootstrap(state));
     if (late) return lateReason(late);
-    await nodes.client(node.name).unary(MachineService.method.bootstrap, {});
+    await nodes.changing(node.name).unary(MachineService.method.bootstrap, {});
     return "waiting for etcd";
   }, wait);
 }
@@ -53,39 +54,35 @@ function lateReason(state: NodeState): string {
 }
 
 /** Drains a working node, lets it leave the cluster, and erases it. */
-export async function remove(work: NodeWork): Promise<void> {
-  await reset(work, { graceful: true });
-  await deleteNode(work);
+export function remove(work: NodeWork): Promise<void> {
+  return erase(work, { graceful: true });
 }
 
 /** Removes a node that cannot leave by itself, and erases it if it answers. */
 export async function evict(work: NodeWork): Promise<void> {
-  const { nodes, node, node: { memberId } } = work;
-  nodes.absent.add(node.name);
+  const { nodes, node, node: { name, memberId } } = work;
+  if (answers(node)) await nodes.changing(name).confirmNames();
+  nodes.absent.add(name);
   if (memberId) {
     await nodes.controlPlanes().unary(MachineService.method.etcdRemoveMemberByID, { memberId });
   }
-  if (answers(node)) await reset(work, { graceful: false });
-  await deleteNode(work);
+  if (answers(node)) await erase(work, { graceful: false });
+  else await deleteNode(work);
 }
 
-async function reset({ nodes, node: { name }, wait }: NodeWork, how: { graceful: boolean }) {
-  const look = () => readBootState(() => nodes.client(name));
-  const before = await look();
+/** Resets a node and deletes its Node. @throws {Error} unless it confirms that it was erased */
+async function erase(work: NodeWork, { graceful }: { graceful: boolean }): Promise<void> {
+  const { nodes, node: { name }, wait } = work;
+  const client = () => nodes.client(name);
+  const before = await readBootState(client);
   // Wipe only these partitions, because overwriting the whole disk can take hours.
   const systemPartitionsToWipe = ["STATE", "EPHEMERAL"].map((label) => ({ label, wipe: true }));
-  await nodes.client(name).unary(MachineService.method.reset, { ...how, systemPartitionsToWipe });
+  await nodes.changing(name)
+    .unary(MachineService.method.reset, { graceful, systemPartitionsToWipe });
   nodes.absent.add(name);
-  // A failed reset also ends with a silent node, so its events end the wait with their error.
-  const over = new AbortController();
-  const watcher = nodes.client(name).withSignal(over.signal);
-  resetFailure(watcher).then((error) => error && over.abort(error));
-  try {
-    const stop = { action: "reset", end: "stopped" } as const;
-    await followStop(stop, before, look, { ...wait, signal: watcher.signal });
-  } finally {
-    over.abort();
-  }
+  const isErased = await followReset("stopped", before, client, wait);
+  await deleteNode(work);
+  if (!isErased) throw new Error(`${ERASE_UNCONFIRMED}; check the machine's console`);
 }
 
 /**

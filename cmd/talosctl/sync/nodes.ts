@@ -50,6 +50,8 @@ export class Nodes implements Disposable {
   readonly moved = new Map<string, string>();
   /** The key fingerprint of each new host: the one from `--new`, or else the first one seen. */
   readonly fingerprints = new Map<string, string>();
+  /** The Node name that each host has to confirm before it's changed, if one is known. */
+  readonly nodeNames = new Map<string, string | undefined>();
   /** The version of each host that runs Talos. */
   readonly talosVersions = new Map<string, string>();
   readonly #identity: Identity = {};
@@ -84,6 +86,11 @@ export class Nodes implements Disposable {
     if (node && !this.moved.has(name)) return this.#shared([this.endpoint(node)]);
     const stray = this.strays.find((one) => one.name === name);
     return this.controlPlanes().only(this.moved.get(name) ?? stray?.address ?? name);
+  }
+
+  /** Like `client()`, for changes. Any other machine at the host's address refuses them. */
+  changing(name: string): Client {
+    return this.client(name).expecting(this.nodeNames.get(name));
   }
 
   /** Returns a client for the first control plane that answers. */

@@ -2,6 +2,7 @@
  * Turns the facts about the nodes into the steps of a plan. It has no side effects, and needs no
  * record of past runs.
  */
+import { isExpectedNode } from "$lib/access/mod.ts";
 import {
   clusterProblem,
   hasLostQuorum,
@@ -13,11 +14,12 @@ import {
 import { advice, adviceText, problemText } from "$lib/problems/mod.ts";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import type { NodeExtensions } from "$lib/image/mod.ts";
-import { answers, type NodeState } from "$lib/rollout/state.ts";
+import { answers } from "$lib/rollout/state.ts";
 import type { ReleaseSnapshot } from "$lib/upgrade/mod.ts";
 import { compareVersions } from "$lib/version/kubernetes.ts";
 import type { FolderNode, Rendered } from "../folder/mod.ts";
-import { activity, heartbeatMs } from "../rollout/state.ts";
+import { nodeNameIn } from "../folder/node_names.ts";
+import { activity } from "../rollout/state.ts";
 import {
   type PendingTakeover,
   TAKEOVER_ACTION,
@@ -26,7 +28,9 @@ import {
   takeoverSummary,
 } from "../rollout/takeover.ts";
 import { type ExtensionPlan, installEffects, planExtensions } from "./extension_plan.ts";
+import type { Identified } from "./identity.ts";
 import { planKubernetes } from "./kubernetes_plan.ts";
+import { isInCluster, leavingNodes, nodesCalled, planRemoval } from "./removal_plan.ts";
 
 export interface Request {
   /** The hosts that `--nodes-filter` selects. */
@@ -42,7 +46,7 @@ export interface Request {
   readonly downgrade?: boolean;
 }
 
-export interface NodeFacts extends NodeState {
+export interface NodeFacts extends Identified {
   /** The node's entry in the folder. Undefined if the folder lacks the node. */
   readonly entry?: FolderNode | undefined;
   /** Why the node could not be compared with the folder. */
@@ -113,14 +117,12 @@ export interface Plan {
   readonly notes: string[];
 }
 
-/** A kubelet counts as running if its Lease is younger than this. It renews it every 10 seconds. */
-const ALIVE_MS = 20_000;
 const RESTORE = '"talosctl backup restore --identity FILE"';
 const NEW_SECRETS = 'if you ran "talosctl rotate-ca", copy the new secrets into the cluster folder';
 
 export function makePlan(facts: Facts, request: Request): Plan {
   const plan: Plan = { steps: [], refusals: [], skipped: [], pending: [], notes: [] };
-  const leaving = facts.nodes.filter((node) => isLeaving(node, request));
+  const leaving = leavingNodes(facts.nodes, request);
   const staying = facts.nodes.filter((node) => node.fingerprint || !leaving.includes(node));
   const chosen = staying.filter(({ name }) => request.selected.includes(name));
   const [canary, ...workers] = chosen.filter((node) => node.running && !node.isControlPlane)
@@ -169,13 +171,14 @@ export function makePlan(facts: Facts, request: Request): Plan {
   );
   plan.refusals.push(...kubernetes.refusals);
   plan.pending.push(...kubernetes.pending);
+  plan.notes.push(...unnamedNotes(facts, plan.steps));
   if (facts.takeoverFault !== undefined) {
     // If there are steps, they may be the repair for Kubernetes, and their run can still succeed.
     const remarks = plan.steps.length > 0 ? plan.notes : plan.pending;
     remarks.push(`sync cannot check for add-ons to take over from Talos: ${facts.takeoverFault}`);
   }
   for (const name of request.remove) {
-    if (facts.nodes.some((node) => isNamed(node, name))) continue;
+    if (nodesCalled(name, facts.nodes).length > 0) continue;
     plan.notes.push(`${name}: nothing to remove; the cluster has no such node`);
   }
   return plan;
@@ -193,23 +196,6 @@ function takeoverSteps({ takeover, nodes }: Facts, { selected }: Request, plan: 
   }
   plan.pending.push(`a sync without --nodes-filter will ${summary}`);
   return [];
-}
-
-function isNamed({ name, node, listed }: NodeFacts, given: string): boolean {
-  return [name, node, listed?.name].includes(given);
-}
-
-/**
- * Returns whether a node is to be removed. If it is also in `--new`, only the old machine is
- * removed, so that a repeated run spares the new one.
- */
-export function isLeaving(node: NodeFacts, { remove, fresh }: Request): boolean {
-  return remove.some((name) => isNamed(node, name)) &&
-    (!fresh.has(node.name) || node.fingerprint !== undefined);
-}
-
-export function isInCluster({ listed, memberId }: NodeFacts): boolean {
-  return listed !== undefined || memberId !== undefined;
 }
 
 /** Adds the refusals and the advice that are about etcd as a whole. */
@@ -253,11 +239,7 @@ function checkNode(node: NodeFacts, facts: Facts, request: Request, plan: Plan):
   if (activity(node)) {
     plan.pending.push(`${name} ${activity(node)}; sync will wait for it to finish`);
   }
-  if (!node.entry) {
-    plan.pending.push(
-      `${name} (${node.node}) is not in the cluster folder: add it, or use --remove ${name}`,
-    );
-  }
+  if (!node.entry) plan.pending.push(strayRemark(node));
   const matters = node.isControlPlane && isInCluster(node);
   if (!request.selected.includes(name) && !matters) return;
   if (isReplaced(node, facts.nodes)) {
@@ -265,12 +247,18 @@ function checkNode(node: NodeFacts, facts: Facts, request: Request, plan: Plan):
       `etcd was restored without this node; run "talosctl -n ${node.node} etcd rejoin"`,
     );
   }
+  if (node.otherMachine) {
+    const correction = node.entry ? "correct its ip in the cluster folder" : "correct its address";
+    const reason = `${error}; ${correction}, or if it is permanently lost, use --remove ${name}`;
+    if (node.isControlPlane || request.fresh.has(name)) return refuse(reason);
+    return void plan.skipped.push(`${name}: ${reason}`);
+  }
   if (node.fault) return refuse(node.fault);
   if (request.fresh.get(name) && node.running) {
     plan.notes.push(`${name} is already configured, so its fingerprint no longer applies`);
   }
   if (node.fingerprint) {
-    if (!isInCluster(node) || isLeaving(node, request)) return;
+    if (!isInCluster(node) || leavingNodes(facts.nodes, request).includes(node)) return;
     return refuse(
       "a node with this name is still in the cluster; if the old machine is gone, " +
         `add --remove ${name}`,
@@ -299,6 +287,15 @@ function checkNode(node: NodeFacts, facts: Facts, request: Request, plan: Plan):
     "the control plane node is down: " +
       `${error || 'its etcd member is failing; see "talosctl why"'}${removal}`,
   );
+}
+
+function strayRemark({ name, node, otherMachine }: NodeFacts): string {
+  if (otherMachine) {
+    return `${name} is not in the cluster folder, and its address ${node} belongs to ` +
+      `${otherMachine}: use --remove ${name} to remove it without erasing any machine`;
+  }
+  const address = node || "no IP address";
+  return `${name} (${address}) is not in the cluster folder: add it, or use --remove ${name}`;
 }
 
 function checkTalosNode(node: NodeFacts, { fresh, promote = [] }: Request, plan: Plan): void {
@@ -367,7 +364,14 @@ function configureSteps(node: NodeFacts, plan: Plan): Step[] {
   const summary = node.isPromoted
     ? "promote the worker to a control plane node and give it all cluster keys"
     : "change the configuration";
-  return [step("configure", node, summary, details)];
+  return [step("configure", node, summary + renameRemark(node), details)];
+}
+
+function renameRemark({ node, nodeName, wanted }: NodeFacts): string {
+  if (!nodeName || !wanted) return "";
+  const next = nodeNameIn(wanted.config);
+  if (!next || isExpectedNode(nodeName, next)) return "";
+  return `, and rename the machine at ${node} from ${nodeName} to ${next}`;
 }
 
 function bootstrapSteps({ nodes, runsEtcd, backup }: Facts, request: Request, plan: Plan): Step[] {
@@ -399,30 +403,23 @@ function bootstrapSteps({ nodes, runsEtcd, backup }: Facts, request: Request, pl
 }
 
 function removalSteps(node: NodeFacts, staying: readonly NodeFacts[], plan: Plan): Step[] {
-  const { name } = node;
-  if (isTalos(node)) {
-    plan.refusals.push(
-      `${name} runs Talos ${node.talosVersion}; reset it with Talos' own talosctl or power it ` +
-        "off, then run this command again",
-    );
-    return [];
-  }
-  const hasCluster = staying.some((one) => one.entry && hasQuorum(one));
-  if (node.entry && !node.fingerprint) {
-    plan.notes.push(`${name}: remember to delete it from the cluster folder too`);
-  }
-  if (!answers(node) && !isInCluster(node) && (hasCluster || node.fingerprint)) return [];
-  const fault = !hasCluster
-    ? "no other control plane node in the cluster folder has etcd quorum"
-    : !answers(node) && heartbeatMs(node) < ALIVE_MS &&
-      "its API is not responding, but its kubelet is still running; power off the machine";
-  if (fault) plan.refusals.push(`${name}: Cannot remove the node: ${fault}`);
-  const erase = "erase STATE and EPHEMERAL, and shut it down";
-  if (answers(node) && (!node.isControlPlane || hasQuorum(node))) {
-    return [step("remove", node, `drain the node, remove it from the cluster, ${erase}`)];
-  }
-  const rest = answers(node) ? `, ${erase}` : "; its disk will not be erased";
-  return [step("evict", node, `remove the failed node from the cluster${rest}`)];
+  const { step, refusal, notes } = planRemoval(node, staying);
+  if (refusal) plan.refusals.push(refusal);
+  plan.notes.push(...notes);
+  return step ? [{ action: step.action, host: node.name, summary: step.summary }] : [];
+}
+
+/** Says which of the machines that the plan changes can't confirm who they are. */
+function unnamedNotes({ nodes }: Facts, steps: readonly Step[]): string[] {
+  const unnamed = nodes.filter((node) =>
+    answers(node) && node.nodeName === undefined && steps.some(({ host }) => host === node.name)
+  );
+  if (unnamed.length === 0) return [];
+  const hosts = unnamed.map(({ name, node }) => `${name} (${node})`).join(", ");
+  return [
+    `the cluster folder sets no hostname for ${hosts}, so sync cannot confirm that it reaches ` +
+    "the right machine; set machine.network.hostname to enable this check",
+  ];
 }
 
 /**

@@ -9,7 +9,8 @@ import { readChanges } from "../nodes/config_verdict.ts";
 import type { Rollout } from "../rollout/rollout.ts";
 import { activity, heartbeatMs, POLL_MS, RETURN_MS } from "../rollout/state.ts";
 import type { Nodes } from "./nodes.ts";
-import { type Facts, isLeaving, type NodeFacts, type Request } from "./plan.ts";
+import type { Facts, NodeFacts, Request } from "./plan.ts";
+import { leavingNodes } from "./removal_plan.ts";
 import { survey } from "./survey.ts";
 
 /** A node whose kubelet has been silent for ten minutes is not just rebooting. */
@@ -18,16 +19,19 @@ const GONE_MS = 10 * 60_000;
 const OFF_MS = 30_000;
 
 /** Whether a node seems to be in a reboot or a shutdown, so that a plan for it would be wrong. */
-export function isInTransit(node: NodeFacts, request: Request, runsEtcd: boolean): boolean {
+export function isInTransit(node: NodeFacts, request: Request, facts: Facts): boolean {
   if (isTalos(node)) return false;
-  if (isLeaving(node, request)) return !answers(node) && heartbeatMs(node) < OFF_MS;
+  if (leavingNodes(facts.nodes, request).includes(node)) {
+    return !answers(node) && heartbeatMs(node) < OFF_MS;
+  }
   const isMember = node.memberId !== undefined;
   const matters = isMember || request.selected.includes(node.name);
-  const isOtherMachine = node.isWrongMachine || node.isPromoted || node.fingerprint;
+  const isOtherMachine = node.otherMachine || node.isWrongMachine || node.isPromoted ||
+    node.fingerprint;
   if (!matters || isOtherMachine || heartbeatMs(node) > GONE_MS) return false;
   if (node.error) return !isUntrusted(node.fault ? { error: node.fault } : node);
   // Without etcd, no node becomes ready.
-  if (!runsEtcd) return false;
+  if (!facts.runsEtcd) return false;
   // A node with a confirmed problem is not merely starting, and its change can be the repair.
   // The kernel also reports errors on nodes that work.
   const isBroken = node.answer?.problems
@@ -68,7 +72,7 @@ export async function surveyWhenIdle(
       idleSinceMs = undefined;
     } else {
       idleSinceMs ??= performance.now();
-      const away = facts.nodes.find((node) => isInTransit(node, request, facts.runsEtcd));
+      const away = facts.nodes.find((node) => isInTransit(node, request, facts));
       if (!away || isLate || performance.now() - idleSinceMs >= RETURN_MS) {
         heartbeat.waiting("");
         const verdicts = await Promise.all([...onTrial].map((name) => verdictOf(nodes, name)));

@@ -21,16 +21,9 @@ import type { Step as RolloutStep } from "../rollout/step.ts";
 import { finishTakeover } from "../rollout/takeover.ts";
 import { changesKubernetes, runKubernetesStep } from "./kubernetes.ts";
 import type { Nodes, Run } from "./nodes.ts";
-import {
-  type Facts,
-  isLeaving,
-  makePlan,
-  type Plan,
-  planLines,
-  type Request,
-  type Step,
-} from "./plan.ts";
+import { type Facts, makePlan, type Plan, planLines, type Request, type Step } from "./plan.ts";
 import { Progress } from "./progress.ts";
+import { leavingNodes } from "./removal_plan.ts";
 import { surveyWhenIdle } from "./rest.ts";
 import { rolloutStep } from "./steps.ts";
 import { survey } from "./survey.ts";
@@ -50,7 +43,8 @@ export async function checkedPlan(
   overrides: Overrides,
 ): Promise<Plan> {
   const plan = makePlan(facts, request);
-  const staying = facts.nodes.filter((node) => node.fingerprint || !isLeaving(node, request));
+  const leaving = leavingNodes(facts.nodes, request);
+  const staying = facts.nodes.filter((node) => node.fingerprint || !leaving.includes(node));
   const texts = staying.flatMap(({ name, running, wanted, change, fingerprint }) => {
     if (!wanted || !change && !fingerprint) return [];
     // The step for a new machine lists its warnings, each with the name of its patch.

@@ -22,7 +22,7 @@ import type { Step } from "./plan.ts";
 type NodeAction = Exclude<Step["action"], "upgrade-k8s" | "downgrade-k8s" | "take-over">;
 
 const WORK: Readonly<Record<NodeAction, (work: NodeWork) => Promise<void>>> = {
-  unstage: ({ nodes, node }) => unstage({ client: () => nodes.client(node.name) }),
+  unstage: ({ nodes, node }) => unstage({ client: () => nodes.changing(node.name) }),
   upgrade: (work) => upgrade(work, work.node.wanted!.installer!),
   configure,
   "set-extensions": setExtensions,
@@ -86,6 +86,8 @@ async function upgrade(work: NodeWork, image: string): Promise<void> {
   const look = () => readReleaseSnapshot(client());
   const before = await look();
   const request = { image, preserve: true, skipWorkloadCheck };
-  await client().unary(MachineService.method.upgrade, request, { timeoutMs: wait.timeoutMs });
+  await nodes.changing(node.name).unary(MachineService.method.upgrade, request, {
+    timeoutMs: wait.timeoutMs,
+  });
   await followUpgrade(before, { ...wait, look, staged: false, drain: () => readDrain(client()) });
 }

@@ -1,70 +1,67 @@
 /**
  * Matches the Nodes of Kubernetes and the members of etcd with the machines of a folder. Those
- * without a match are strays. A worker chooses the address of its Node, so an address alone never
- * proves that it is an etcd member.
+ * without a match are strays. A worker chooses the address of its Node, and addresses get reused,
+ * so an address only counts when no name decides.
  */
-import type { EtcdMember } from "$lib/diagnosis/mod.ts";
-import type { NodeState } from "$lib/rollout/state.ts";
-import type { KubernetesNode, Members } from "$proto/inspect/inspect_pb.ts";
+import { type EtcdMember, isNamed } from "$lib/diagnosis/mod.ts";
+import type { KubernetesNode } from "$proto/inspect/inspect_pb.ts";
 import type { Member } from "../rollout/state.ts";
+import type { Identified } from "./identity.ts";
 
 type Stray = Omit<Member, "client">;
 
-/** Returns the Nodes and the members of etcd that belong to none of `states`. */
+/** Returns the Nodes and the members of etcd that belong to none of the folder's `entries`. */
 export function findStrays(
-  states: readonly NodeState[],
-  listed: Members | undefined,
+  entries: readonly Identified[],
+  nodes: readonly KubernetesNode[],
   members: readonly EtcdMember[],
 ): Stray[] {
-  const isKnown = ({ name, address }: Omit<EtcdMember, "id">) =>
-    states.some((state) => state.name === name || isAt(state, address));
-  const nodes = (listed?.nodes ?? []).filter((node) =>
-    !isKnown(node) && !states.some((state) => state.listed?.name === node.name)
+  // In a plan, the name of a host always refers to its entry.
+  const isHost = (name: string) => entries.some((entry) => entry.name === name);
+  const withNode = nodes
+    .filter(({ name }) => !isHost(name) && !entries.some(({ listed }) => listed?.name === name))
+    .map((listed) => ({ name: listed.name, node: listed.address, listed }));
+  const machines = [...entries, ...withNode];
+  const withoutNode = members.filter((member) =>
+    !ownerOf(member, machines) && !machines.some(({ name }) => name === member.name)
   );
-  const withNode = nodes.map((node) => ({
-    name: node.name,
-    address: node.address,
-    isControlPlane: members.some((member) => isNodeOf(node, member)),
-  }));
-  const withoutNode = members
-    .filter((member) => !isKnown(member) && !nodes.some((node) => isNodeOf(node, member)))
-    .map(({ name, address }) => ({ name, address, isControlPlane: true }));
-  return [...withNode, ...withoutNode];
+  return [
+    ...withNode.map((machine) => ({
+      name: machine.name,
+      address: machine.node,
+      isControlPlane: memberOf(machine, machines, members) !== undefined,
+    })),
+    ...withoutNode.map(({ name, address }) => ({ name, address, isControlPlane: true })),
+  ];
 }
 
-/** Returns the etcd member of a machine, whose Node is `node`. */
+/** Returns the etcd member of one of `machines`. No member belongs to more than one of them. */
 export function memberOf(
-  state: NodeState,
-  node: KubernetesNode | undefined,
+  machine: Identified,
+  machines: readonly Identified[],
   members: readonly EtcdMember[],
 ): EtcdMember | undefined {
-  const mayBeMember = state.isControlPlane || state.isProven;
-  return members.find((member) =>
-    mayBeMember && isAt(state, member.address) || node && isNodeOf(node, member)
-  );
+  return members.find((member) => ownerOf(member, machines) === machine);
 }
 
-/**
- * Treats a stray node as silent if another machine answers at its address, so that the wrong
- * machine is never erased.
- */
-export function withoutOtherMachine(state: NodeState, listed: Members | undefined): NodeState {
-  const { name, node, isControlPlane = false, isProven } = state;
-  const isOwner = (one: KubernetesNode) =>
-    one.name !== name && one.address === node && one.name === state.answer?.hostname;
-  // A control plane that etcd has removed is still the machine of the Node with its name.
-  const isForeign = isProven && !isControlPlane && state.answer?.hostname !== name.split(".")[0];
-  if (!isForeign && !listed?.nodes.some(isOwner)) return state;
-  return { name, node, isControlPlane, error: `a different node is responding at ${node}` };
+/** The signs that an etcd member belongs to a machine, the most reliable one first. */
+const SIGNS: readonly ((machine: Identified, member: EtcdMember) => boolean | undefined)[] = [
+  (machine, { name, address }) =>
+    machine.answer?.hostname === name && provesAddress(machine, address),
+  ({ listed }, { name }) => listed?.controlPlane && isNamed(listed, { hostname: name }),
+  ({ isControlPlane, nodeName }, { name }) => isControlPlane && nodeName === name.toLowerCase(),
+  (machine, { address }) => provesAddress(machine, address),
+  ({ isControlPlane, listed, node, otherMachine }, { address }) =>
+    !otherMachine && (isControlPlane || listed?.controlPlane) && node === address,
+  // Any worker can register a Node with an unused name.
+  ({ listed }, { name }) => listed?.name === name,
+];
+
+function ownerOf(member: EtcdMember, machines: readonly Identified[]): Identified | undefined {
+  return SIGNS.flatMap((sign) => machines.filter((machine) => sign(machine, member)))[0];
 }
 
-/**
- * Returns whether a node has an address. Only a control plane's own list of addresses is trusted.
- */
-function isAt({ node, answer, isProven }: NodeState, address: string): boolean {
-  return node === address || isProven === true && !!answer?.addresses.includes(address);
-}
-
-function isNodeOf(node: KubernetesNode, member: EtcdMember): boolean {
-  return node.name === member.name || node.controlPlane && node.address === member.address;
+/** Returns whether a machine has an address. Only a control plane is trusted to say so. */
+function provesAddress({ node, answer, isProven }: Identified, address: string): boolean {
+  return isProven === true && [node, ...answer?.addresses ?? []].includes(address);
 }

@@ -15,7 +15,6 @@ import {
   hasQuorum,
   isTalos,
   isUntrusted,
-  kubernetesNodeOf,
   listedMembers,
   type NodeReport,
 } from "$lib/diagnosis/mod.ts";
@@ -28,17 +27,19 @@ import { isNotFound } from "../client/errors.ts";
 import { findTalosControlPlane } from "../client/talos_control_plane.ts";
 import { CONTROL_PLANE, downgradedConfig, KUBELET, PROXY } from "../kubernetes/images.ts";
 import type { Folder, FolderNode, RenderOptions } from "../folder/mod.ts";
+import { configuredNodeName } from "../folder/node_names.ts";
 import { changeWarnings, checkConfig, readConfig, refusalText } from "../nodes/machine_configs.ts";
 import { ask } from "../nodes/reports.ts";
 import { judgeTalosNodes, listEtcdMembers } from "../nodes/talos_nodes.ts";
 import { readReleaseSnapshot } from "../nodes/upgrade_wait.ts";
 import { readNodeExtensions } from "./extensions.ts";
+import { type Identified, identifyEntry, identifyStray } from "./identity.ts";
 import type { Nodes } from "./nodes.ts";
 import type { Facts, NodeFacts, Request } from "./plan.ts";
 import { ClusterCalls } from "../rollout/cluster.ts";
 import { readStates } from "../rollout/state.ts";
 import { possibleTakeover } from "../rollout/takeover.ts";
-import { findStrays, memberOf, withoutOtherMachine } from "./strays.ts";
+import { findStrays, memberOf } from "./strays.ts";
 
 /** Stands in for the dry run on a worker that is being promoted to a control plane. */
 const PROMOTION = {
@@ -49,6 +50,8 @@ const PROMOTION = {
   isInvalid: false,
 };
 
+const NO_ADDRESS = "Kubernetes lists no IP address for it";
+
 /** How a node's configuration compares with the folder. */
 interface Comparison extends Partial<NodeFacts> {
   /** The API server's version. Like `etcdImage`, it is only set for a proven control plane. */
@@ -58,7 +61,7 @@ interface Comparison extends Partial<NodeFacts> {
 
 /** A node with its state. Nodes that aren't in the folder have no entry or comparison. */
 interface SurveyedNode {
-  readonly state: NodeState;
+  readonly state: Identified;
   readonly entry?: FolderNode;
   readonly comparison?: Comparison;
 }
@@ -72,24 +75,24 @@ interface SurveyedNode {
  */
 export async function survey(nodes: Nodes, request: Request, isQuick = false): Promise<Facts> {
   const { folder, session } = nodes;
-  const inFolder = await surveyFolder(nodes, request, isQuick);
-  const states = inFolder.map(({ state }) => state);
+  // `states` has what the machines have reported, even those at the address of another node.
+  const { inFolder, states } = await surveyFolder(nodes, request, isQuick);
   const members = await etcdMembers(nodes, states);
   const hasChanges = inFolder.some(({ comparison }) => comparison?.change);
   const takeover = await findTakeover(nodes, states, hasChanges);
-  const all = [...inFolder, ...await surveyStrays(nodes, states, members)];
+  const all = [...inFolder, ...await surveyStrays(nodes, inFolder, states, members)];
+  const machines = all.map(({ state }) => state);
   nodes.talosVersions.clear();
-  for (const { state } of all) {
-    if (state.talosVersion) nodes.talosVersions.set(state.name, state.talosVersion);
+  for (const { name, nodeName, otherMachine, talosVersion } of machines) {
+    nodes.nodeNames.set(name, nodeName);
+    if (talosVersion) nodes.talosVersions.set(name, talosVersion);
+    if (otherMachine) nodes.absent.add(name);
   }
   const runsEtcd = states.some(({ answer, isEtcdMember }) => answer?.state?.etcd || isEtcdMember);
   const versions = runningVersions(folder, inFolder);
   const facts = await Promise.all(all.map(async ({ state, entry, comparison }) => {
-    // A new machine can take over the name of a node at another address.
-    const byName = kubernetesNodeOf({ node: state.name }, states);
-    const listed = entry ? kubernetesNodeOf(state, states) ?? byName : byName;
-    const memberId = memberOf(state, listed, members)?.id;
-    const known: NodeFacts = { ...state, entry, listed, memberId };
+    const memberId = memberOf(state, machines, members)?.id;
+    const known: NodeFacts = { ...state, entry, memberId };
     if (isTalos(state)) return known;
     if (answers(state)) {
       const wasInCluster = !runsEtcd && await hasClusterData(() => nodes.client(state.name));
@@ -109,15 +112,23 @@ async function surveyFolder(
   nodes: Nodes,
   request: Request,
   isQuick: boolean,
-): Promise<SurveyedNode[]> {
+): Promise<{ inFolder: SurveyedNode[]; states: NodeState[] }> {
+  const { folder } = nodes;
   nodes.strays = [];
   nodes.absent.clear();
   const reading = readStates(nodes.members());
+  const names = new Map(folder.nodes.map((one) => [one.host, configuredNodeName(folder, one)]));
   if (!isQuick) await reading;
-  return await Promise.all(nodes.folder.nodes.map(async (entry, index) => {
-    const [states, comparison] = await Promise.all([reading, compare(nodes, entry, request)]);
-    return { entry, state: states[index]!, comparison };
+  const inFolder = await Promise.all(folder.nodes.map(async (entry, index) => {
+    const identified = reading
+      .then((states) => identifyEntry(states[index]!, states, names, request.remove));
+    const [state, comparison] = await Promise.all([
+      identified,
+      compare(nodes, entry, request, identified),
+    ]);
+    return { entry, state, comparison };
   }));
+  return { inFolder, states: await reading };
 }
 
 /** New machines join with the versions that already run: no kubelet may outrun an API server. */
@@ -163,18 +174,22 @@ function maintenanceFault({ error, answer, talosVersion }: NodeReport): string |
 /** Finds and reads the cluster's nodes that aren't in the folder. */
 async function surveyStrays(
   nodes: Nodes,
+  inFolder: readonly SurveyedNode[],
   states: readonly NodeState[],
   members: readonly EtcdMember[],
 ): Promise<SurveyedNode[]> {
-  const listed = listedMembers(states);
-  nodes.strays = findStrays(states, listed, members);
+  const entries = inFolder.map(({ state }) => state);
+  nodes.strays = findStrays(entries, listedMembers(states)?.nodes ?? [], members);
+  const unreachable = nodes.strays.filter(({ address }) => address === "")
+    .map(({ name, isControlPlane }) => ({ name, node: "", isControlPlane, error: NO_ADDRESS }));
+  for (const { name } of unreachable) nodes.absent.add(name);
   let strays = await readStates(nodes.members().slice(states.length));
   if (strays.some(isTalos)) {
     // A Talos node's role and health are partly inferred from what the other nodes report.
     const all = await judgeTalosNodes([...states, ...strays], ({ name }) => nodes.client(name));
     strays = all.slice(states.length);
   }
-  return strays.map((state) => ({ state: withoutOtherMachine(state, listed) }));
+  return [...strays, ...unreachable].map((state) => ({ state: identifyStray(state, states) }));
 }
 
 /** Returns etcd's members, preferably according to one of our control planes. */
@@ -262,10 +277,19 @@ function demotionFault({ host, address }: FolderNode): string {
     `power it on, and add it back with "sync --new ${host}"`;
 }
 
-async function compare(nodes: Nodes, entry: FolderNode, request: Request): Promise<Comparison> {
+async function compare(
+  nodes: Nodes,
+  entry: FolderNode,
+  request: Request,
+  identified: Promise<Identified>,
+): Promise<Comparison> {
   const client = () => nodes.client(entry.host);
   try {
     const { text, textOfNextBoot, isProven } = await readWithProof(client);
+    // Even a dry run would hand the configuration to the other machine.
+    const { otherMachine, nodeName } = await identified;
+    if (otherMachine) return {};
+    const checking = () => client().expecting(nodeName);
     const current = parseRunning(text);
     const runsControlPlane = isProven && isControlPlane(current.config);
     const { running, ...rendered } = renderAfterDowngrade(
@@ -301,7 +325,7 @@ async function compare(nodes: Nodes, entry: FolderNode, request: Request): Promi
       if (!isPromoted && !differs) return undefined;
       // No dry run on a worker that is being promoted: the configuration contains the cluster's
       // keys, which only `sync` may send, after the user has seen the plan.
-      const check = isPromoted ? PROMOTION : await checkNode(client(), wanted, terms);
+      const check = isPromoted ? PROMOTION : await checkNode(checking(), wanted, terms);
       const diff = configDiff(config, wanted.config);
       return { ...check, diff: nodes.folder.redactDiff(diff, config.machine.files) };
     };
@@ -311,7 +335,7 @@ async function compare(nodes: Nodes, entry: FolderNode, request: Request): Promi
         .catch((error) => isNotFound(error) ? undefined : Promise.reject(error)),
       readNodeExtensions(client),
       findChange(),
-      running === current ? undefined : checkDowngrade(client(), running, terms),
+      running === current ? undefined : checkDowngrade(checking(), running, terms),
     ]);
     const isStaged = nextBoot !== text;
     return {
