@@ -64,7 +64,7 @@ export class Session {
     this.heartbeat = new Heartbeat({ note });
     this.selection = source instanceof Selection
       ? source
-      : new Selection({ flags: globals, given }, { host, note, readFolder: source });
+      : new Selection(globals, { host, note, readFolder: source });
     this.target = { ...this.selection.targetFlags, nodes: globals.nodes as string[] ?? [] };
     this.folderFlag = String(globals.folder ?? "");
   }

@@ -1,8 +1,5 @@
-/**
- * Flags that a command accepts but would not use, as in scripts for Talos 0.9 or with an unset
- * variable.
- */
-import { kebab, type Parsed, UsageError } from "$lib/cli/mod.ts";
+/** Flags that a command accepts but would not use, as in scripts for Talos 0.9. */
+import { kebab, type Parsed } from "$lib/cli/mod.ts";
 
 type Flags = Parsed["flags"];
 
@@ -104,54 +101,17 @@ const UNUSED: readonly Row[] = [
   ],
 ];
 
-/** What happens without each of these flags. That must not follow from an unset variable. */
-const NEVER_EMPTY: Readonly<Record<string, string>> = {
-  certFingerprint: "trust any node",
-  nodesFilter: "select all nodes",
-  roles: "grant admin access",
-  state: "use the clusters in ~/.talos/clusters",
-  systemLabelsToWipe: "erase the whole system disk",
-};
-
-/** The commands that read or change an existing context, which `--context` selects. */
-const ON_CONTEXT = ["config endpoint", "config info", "config node"];
-const ON_TALOSCONFIG = [...ON_CONTEXT, "config context", "config contexts", "config remove"];
-
-/** Whether a flag selects the cluster or its nodes, so that `Selection` refuses an empty value. */
-function isRefusedLater(command: string, name: string, flags: Flags): boolean {
-  if (name === "nodes") return true;
-  if (name === "context" && ON_CONTEXT.includes(command)) return true;
-  if (name === "talosconfig" && ON_TALOSCONFIG.includes(command)) return true;
-  const callsNoCluster = [...WITHOUT_FOLDER, "cluster create", "gen cluster"].includes(command);
-  if (callsNoCluster || flags.insecure || flags.client) return false;
-  if (name === "folder") return true;
-  if (["gen talosconfig", "render", "serve"].includes(command)) return false;
-  return name === "endpoints" || (["context", "talosconfig"].includes(name) && !flags.folder);
-}
-
 /**
  * Returns a warning for each given flag that has no effect.
  *
  * @param command its names after that of the program, such as `gen config`
- * @throws {UsageError} if that would do harm
  */
 export function unusedFlags(command: string, { flags, given }: Parsed): string[] {
   return [...given].flatMap((name) => {
     const value = flags[name];
-    const flag = `--${kebab(name)}`;
-    if (String(value) === "") {
-      const harm = NEVER_EMPTY[name];
-      if (harm) throw new UsageError(`${flag} is empty; omit the flag if you want to ${harm}`);
-      return isRefusedLater(command, name, flags)
-        ? []
-        : `${flag} has no effect because it is empty`;
-    }
-    if (Array.isArray(value) && value.includes("")) {
-      return `an empty value in ${flag} has no effect`;
-    }
     const row = UNUSED.find(([commands, names, , when]) =>
       commands.includes(command) && names.includes(name) && value !== false && when(flags)
     );
-    return row ? `${flag} has no effect ${row[2]}` : [];
+    return row ? `--${kebab(name)} has no effect ${row[2]}` : [];
   });
 }

@@ -15,6 +15,8 @@ export interface Flag<T> {
   readonly hidden: boolean;
   /** Whether the flag can be repeated, so that a user can override the value of an alias. */
   readonly lastWins?: boolean;
+  /** Whether an empty value has a meaning. By default, it is refused as an unset variable. */
+  readonly allowsEmpty?: boolean;
   /** The accepted values, if limited. */
   readonly choices?: readonly string[];
   /** Values that completion suggests. Others are accepted too. */
@@ -42,6 +44,7 @@ export interface FlagOptions<T> {
   readonly required?: boolean;
   readonly hidden?: boolean;
   readonly lastWins?: boolean;
+  readonly allowsEmpty?: boolean;
   readonly choices?: readonly string[];
   readonly examples?: readonly string[];
   readonly shownFallback?: string;
@@ -61,6 +64,7 @@ function make<T>(
     required: options.required ?? false,
     hidden: options.hidden ?? false,
     ...(options.lastWins ? { lastWins: true } : {}),
+    ...(options.allowsEmpty ? { allowsEmpty: true } : {}),
     ...(options.short === undefined ? {} : { short: options.short }),
     ...(options.choices === undefined ? {} : { choices: options.choices }),
     ...(options.examples === undefined ? {} : { examples: options.examples }),
@@ -142,6 +146,8 @@ export interface Arguments {
   readonly usage: string;
   readonly min: number;
   readonly max: number;
+  /** Whether an empty argument has a meaning. By default, it is refused as an unset variable. */
+  readonly allowsEmpty?: boolean;
 }
 
 /** A suggestion of shell completion with its description. */

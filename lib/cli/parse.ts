@@ -5,6 +5,7 @@ import {
   type Flag,
   type Flags,
   kebab,
+  splitList,
   UnknownWordError,
   UsageError,
 } from "./command.ts";
@@ -19,7 +20,7 @@ export interface Parsed {
 }
 
 /**
- * Parses `tokens`. Checks required flags and the number of arguments unless help is requested.
+ * Parses `tokens`. Checks required flags and the arguments unless help is requested.
  * @throws {UsageError} with the message for the user
  */
 export function parse(tokens: readonly string[], flags: Flags, args: Arguments): Parsed {
@@ -42,6 +43,7 @@ export function parse(tokens: readonly string[], flags: Flags, args: Arguments):
   if (!help) {
     checkRequired(flags, given);
     checkCount(commander.args, args, tokens);
+    checkNotEmpty(commander.args, args);
   }
   return { flags: values, args: commander.args, given, help };
 }
@@ -79,10 +81,18 @@ function optionFor(name: string, flag: Flag<unknown>): Option {
     option.argParser((raw: string, previous: unknown) => {
       const isRepeated = previous !== undefined && !Array.isArray(previous);
       if (isRepeated && !flag.lastWins) throw repeatedFlag(kebab(name));
+      if (isEmpty(flag, raw) && !flag.allowsEmpty) {
+        throw new UsageError(`--${kebab(name)} is empty: give it a value, or omit it`);
+      }
       return parseValue(flag, raw, previous);
     });
   }
   return option;
+}
+
+/** A list such as `"$FIRST,$SECOND"` is also empty if it has only commas. */
+function isEmpty({ kind }: Flag<unknown>, raw: string): boolean {
+  return kind === "strings" ? splitList(raw).length === 0 : raw.trim() === "";
 }
 
 function parseValue(flag: Flag<unknown>, raw: string, previous: unknown): unknown {
@@ -176,6 +186,12 @@ function checkCount(
     words[max] ?? "",
     `accepts ${accepted} arg(s), received ${count}${wanted}${hint}`,
   );
+}
+
+function checkNotEmpty(words: readonly string[], { usage, allowsEmpty }: Arguments): void {
+  const index = words.findIndex((word) => word.trim() === "");
+  if (index < 0 || allowsEmpty) return;
+  throw new UsageError(`argument ${index + 1} is empty; expected ${usage}`);
 }
 
 /**

@@ -94,6 +94,12 @@ Deno.test("parse() accepts a flag whose name starts with no-", () => {
   assert.equal(read("--no-reboot").flags.noReboot, true);
 });
 
+Deno.test("parse() accepts empty values with allowsEmpty", () => {
+  const disk = flag.string("disk", { fallback: "sda", allowsEmpty: true });
+  const { flags, args } = parse(["--disk=", ""], { disk }, { ...ANY, allowsEmpty: true });
+  assert.deepEqual([flags.disk, args], ["", [""]]);
+});
+
 Deno.test("parse() accepts a negative number as a value", () => {
   assert.equal(read("--tail", "-1").flags.tail, -1);
 });
@@ -109,6 +115,13 @@ for (
     [["--wait", "--wait=false"], /^flag --wait is set to both true and false$/],
     [["-f=false", "--follow=true"], /^flag --follow is set to both true and false$/],
     [["--no-reboot", "--no-reboot=0"], /^flag --no-reboot is set to both true and false$/],
+    [["--mode="], /^--mode is empty: give it a value, or omit it$/],
+    [["--mode", ""], /^--mode is empty/],
+    [["--tail", " "], /^--tail is empty/],
+    [["-n="], /^--nodes is empty/],
+    [["-n", ","], /^--nodes is empty/],
+    [["-n", "a", "-fn", ""], /^--nodes is empty/],
+    [["a", ""], /^argument 2 is empty/],
     [["-x"], /^unknown shorthand flag: 'x' in -x$/],
     [["--tail"], /^flag needs an argument: --tail$/],
     [["--tail", "many"], /^invalid argument for flag --tail: "many" is not an integer$/],

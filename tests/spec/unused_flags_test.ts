@@ -45,12 +45,6 @@ for (
       "cluster create --masters 0 -i a --dns-domain b",
       "--dns-domain has no effect with --input-dir; use --config-patch",
     ],
-    ["gen config a b --with-secrets=", "--with-secrets has no effect because it is empty"],
-    [
-      "gen config a b --config-patch= --config-patch []",
-      "an empty value in --config-patch has no effect",
-    ],
-    ["config contexts --context=", "--context has no effect because it is empty"],
   ] as const
 ) {
   Deno.test(`talosctl ${command} warns of the unused flag`, async () => {
@@ -83,17 +77,24 @@ for (
       "--mode reboot and --immediate cannot be used together",
     ],
     ["edit mc --mode auto --on-reboot", "--mode auto and --on-reboot cannot be used together"],
-    [
-      "reset --system-labels-to-wipe=",
-      "--system-labels-to-wipe is empty; omit the flag if you want to erase the whole system disk",
-    ],
-    [
-      "apply-config -i --cert-fingerprint=",
-      "--cert-fingerprint is empty; omit the flag if you want to trust any node",
-    ],
+    ["bootstrap --recover-from=", "--recover-from is empty: give it a value, or omit it"],
+    ["backup restore ", "argument 1 is empty; expected [<backup>|<file>]"],
   ] as const
 ) {
   Deno.test(`talosctl refuses ${command}`, async () => {
     assert.equal(await firstLine(command), wanted);
   });
 }
+
+Deno.test("gen config accepts an empty --install-disk if a patch selects the disk", async () => {
+  await using home = await Home.make();
+  const patch = "machine: {install: {diskSelector: {size: '>= 10GB'}}}";
+  const command = "gen config a https://a:6443 -t worker -o - --install-disk=".split(" ");
+  const { code, stdout, stderr } = await home.run([...command, "--config-patch", patch]);
+  assert.equal(code, 0, stderr);
+  assert.doesNotMatch(stdout, /^ +disk: \/dev/m);
+});
+
+Deno.test("health accepts an empty --worker-nodes", async () => {
+  assert.doesNotMatch(await firstLine("health --worker-nodes="), /--worker-nodes/);
+});

@@ -16,7 +16,7 @@ import { clusterFlags, type NamedCluster } from "../output/commands.ts";
 import { type FolderContext, folderTarget } from "./folder_target.ts";
 import type { Target, TargetFlags } from "./target.ts";
 
-/** A flag or an environment variable that is set, possibly to an empty string. */
+/** A flag or an environment variable that is set. Only a variable can be empty. */
 interface Selector {
   /** Its name in messages, such as `--folder` or `$TALOSCONFIG`. */
   readonly name: string;
@@ -46,10 +46,10 @@ export class Selection {
   #talosconfigPath: Promise<string> | undefined;
 
   constructor(
-    private readonly parsed: Pick<Parsed, "flags" | "given">,
+    private readonly globals: Parsed["flags"],
     private readonly deps: SelectionDeps,
   ) {
-    const { context, endpoints, nodes } = parsed.flags;
+    const { context, endpoints, nodes } = globals;
     this.targetFlags = {
       context: String(context ?? ""),
       endpoints: endpoints as readonly string[] ?? [],
@@ -80,7 +80,7 @@ export class Selection {
   /**
    * Returns the folder path for commands that operate on a folder, such as `sync`.
    *
-   * @throws {UsageError} if the flag or variable is set but empty
+   * @throws {UsageError} if the variable is set but empty
    */
   subjectFolder(): string {
     const path = requireValue(this.#folderSelector()) ?? ".";
@@ -92,16 +92,16 @@ export class Selection {
    * Returns the path of the folder that provides the nodes and credentials, or undefined if the
    * command uses a talosconfig.
    *
-   * @throws {UsageError} if the flag or variable is set but empty, or if the flags conflict
+   * @throws {UsageError} if the variable is set but empty, or if the flags conflict
    */
   folderPath(): string | undefined {
-    const folder = requireValue(this.#flag("folder"));
+    const folder = this.#flag("folder")?.value;
     const others = [this.#flag("talosconfig"), this.#flag("context")];
     if (folder === undefined) {
       const usesTalosconfig = [...others, this.#variable("TALOSCONFIG")].some(Boolean);
       return usesTalosconfig ? undefined : requireValue(this.#variable("TOPFCONFIG"));
     }
-    const other = others.find((one) => one?.value);
+    const other = others.find(Boolean);
     if (other) throw new UsageError(`--folder and ${other.name} cannot be used together`);
     return folder;
   }
@@ -151,7 +151,7 @@ export class Selection {
    * Returns the talosconfig path for a command that reads its contexts.
    *
    * @param remedy additional advice for when the file is missing
-   * @throws {Error} if the flag or variable is empty, or points to a missing file
+   * @throws {Error} if the variable is empty, or the selected file is missing
    */
   async existingTalosconfigPath(remedy = ""): Promise<string> {
     const file = this.#talosconfigSelector();
@@ -170,25 +170,17 @@ export class Selection {
     return await openTalosconfig(Deno, await this.existingTalosconfigPath());
   }
 
-  /** Returns `--context`, or an empty string if it is unset. @throws {UsageError} if it is empty */
-  contextFlag(): string {
-    return requireValue(this.#flag("context")) ?? "";
-  }
-
   async #choose(): Promise<Chosen> {
-    requireValue(this.#flag("endpoints"));
-    requireValue(this.#flag("nodes"));
     const folder = await this.folder();
     if (folder) return { target: folderTarget(folder, this.targetFlags), context: "" };
 
-    const contextFlag = this.contextFlag();
     const path = await this.existingTalosconfigPath(
       ', or use "--folder ." instead to select the cluster folder in the current directory',
     );
     const config = await this.talosconfig();
     const { resolveTarget } = await import("./target.ts");
     const target = resolveTarget(config, this.targetFlags, path);
-    const context = contextFlag || config.current;
+    const context = this.targetFlags.context || config.current;
     // A variable may have been set for this command only, and the current context can change before
     // a printed command is pasted. So printed commands rely on neither.
     const talosconfig = this.#talosconfigSelector() && resolve(path);
@@ -205,9 +197,8 @@ export class Selection {
   }
 
   #flag(name: string): Selector | undefined {
-    const value = String(this.parsed.flags[name] ?? "");
-    const isSet = value !== "" || this.parsed.given.has(name);
-    return isSet ? { name: `--${name}`, value } : undefined;
+    const value = String(this.globals[name] ?? "");
+    return value === "" ? undefined : { name: `--${name}`, value };
   }
 
   #variable(name: string): Selector | undefined {
@@ -219,6 +210,5 @@ export class Selection {
 /** Returns a selector's value, or undefined if it is unset. @throws {UsageError} if it is empty */
 function requireValue(selector: Selector | undefined): string | undefined {
   if (selector?.value !== "") return selector?.value;
-  const remove = selector.name.startsWith("$") ? "unset it" : "omit it";
-  throw new UsageError(`${selector.name} is empty: give it a value, or ${remove}`);
+  throw new UsageError(`${selector.name} is empty: give it a value, or unset it`);
 }

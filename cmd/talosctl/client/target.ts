@@ -88,7 +88,8 @@ export function requireOneNode(command: string, nodes: readonly string[]): void 
 export const MEMBER_FLAGS = {
   initNode: flag.string("address of the init node, if the cluster has one"),
   controlPlaneNodes: flag.list("control plane node addresses"),
-  workerNodes: flag.list("worker node addresses"),
+  // A script's list is empty if the cluster has no workers.
+  workerNodes: flag.list("worker node addresses", { allowsEmpty: true }),
 };
 
 /** Returns the nodes given by the flags. */

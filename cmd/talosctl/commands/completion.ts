@@ -33,7 +33,7 @@ const COMPLETION_MS = 3_000;
 export function completeCommand(talosctl: MakeProgram): Command<Session> {
   return command({
     summary: "Print completions for the last word on a command line",
-    args: { usage: "-- <word>...", min: 0, max: Infinity },
+    args: { usage: "-- <word>...", min: 0, max: Infinity, allowsEmpty: true },
     async run(_flags, session: Session, words) {
       const host = { ...session.host, isCompleting: true };
       const program = talosctl({ out: () => {}, err: () => {} }, host);

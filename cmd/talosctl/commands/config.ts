@@ -112,7 +112,7 @@ const endpointCommand = command({
   description: `Choose which endpoints the current context connects to
 
 Pass an empty string ("") to clear the list.`,
-  args: { usage: "<endpoint>...", min: 1, max: Infinity },
+  args: { usage: "<endpoint>...", min: 1, max: Infinity, allowsEmpty: true },
   complete: knownNodes,
   run: (_flags, session: Session, endpoints) =>
     editContext(session, (config) => setEndpoints(config, endpoints.flatMap(splitList))),
@@ -123,7 +123,7 @@ const nodeCommand = command({
   description: `Choose which nodes the current context targets by default
 
 Pass an empty string ("") to clear the list.`,
-  args: { usage: "<node>...", min: 1, max: Infinity },
+  args: { usage: "<node>...", min: 1, max: Infinity, allowsEmpty: true },
   complete: knownNodes,
   run: (_flags, session: Session, nodes) =>
     editContext(session, (config) => setNodes(config, nodes.flatMap(splitList))),
@@ -177,7 +177,7 @@ function editContext(
   session: Session,
   change: (config: Talosconfig) => Talosconfig,
 ): Promise<void> {
-  const context = session.selection.contextFlag();
+  const context = session.selection.targetFlags.context;
   return edit(session, (config, path) => {
     chosenContext(config, context, path);
     if (context === "" || context === config.current) return change(config);

@@ -20,7 +20,7 @@ export const configInfoCommand = command({
   async run({ output }, session: Session) {
     const config = await session.talosconfig();
     const path = await session.talosconfigPath();
-    const contextFlag = session.selection.contextFlag();
+    const contextFlag = session.selection.targetFlags.context;
     const { nodes, endpoints, crt } = chosenContext(config, contextFlag, path);
     const context = contextFlag || config.current;
     // The keys and the labels are those of Talos 1.12.

@@ -47,7 +47,7 @@ Deno.test("config context and config remove refuse an empty name, such as that o
   for (const command of ["context", "remove"]) {
     errors = "";
     assert.equal(await execute(program, ["config", command, ""], output), 1, command);
-    assert.equal(errors, 'the talosconfig has no context ""\n');
+    assert.match(errors, /^argument 1 is empty; expected <context>\n/);
   }
   assert.equal(await Deno.readTextFile(path), text);
   await Deno.remove(path);

@@ -55,7 +55,11 @@ Examples:
     configPatchWorker: flag.repeated("like --config-patch, but only for worker nodes"),
     dnsDomain: flag.string("DNS domain for Kubernetes Services", { fallback: "cluster.local" }),
     force: flag.boolean("overwrite existing files", { short: "f" }),
-    installDisk: flag.string("disk for the operating system", { fallback: "/dev/sda" }),
+    installDisk: flag.string("disk for the operating system", {
+      fallback: "/dev/sda",
+      // Scripts for Talos clear the disk when a patch adds a diskSelector.
+      allowsEmpty: true,
+    }),
     installImage: flag.string("installer image to put in the machine configurations", {
       fallback: IMAGES.installer,
     }),
@@ -89,8 +93,6 @@ Examples:
     withSecrets: flag.string("reuse the secrets in this file from 'talosctl gen secrets'"),
   },
   async run(flags, session: Session, [clusterName = "", endpoint = ""]) {
-    // kubectl refuses contexts without the name of a cluster.
-    if (clusterName === "") throw new UsageError("the cluster name is empty");
     checkEndpoint(endpoint);
     const mirrors = registryMirrors(flags.registryMirror);
     const kubernetes = flags.kubernetesVersion === ""

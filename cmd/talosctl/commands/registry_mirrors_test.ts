@@ -21,7 +21,7 @@ Deno.test("gen config refuses an empty cluster name, such as that of an unset va
   const program = talosctl(output, denoHost({ HOME: directory }, output));
   const args = ["gen", "config", "", "https://10.0.0.1:6443", "--output-dir", directory];
   assert.equal(await execute(program, args, output), 1);
-  assert.match(errors, /^the cluster name is empty\n/);
+  assert.match(errors, /^argument 1 is empty; expected <cluster-name> /);
   assert.deepEqual(await Array.fromAsync(Deno.readDir(directory)), []);
   await Deno.remove(directory, { recursive: true });
 });
