@@ -51,6 +51,7 @@ export {
   withoutField,
 } from "./managed_fields.ts";
 export { Mirror, type MirrorOptions } from "./mirror.ts";
+export { listNodeSummaries } from "./node_summaries.ts";
 export { isControlPlaneNode, isNode, type Members, membersOf, nodeAddress } from "./nodes.ts";
 export {
   describeObject,

@@ -9,7 +9,7 @@ export interface Members {
 }
 
 /** The current and the legacy label for control plane nodes. */
-const CONTROL_PLANE_LABELS = [
+export const CONTROL_PLANE_LABELS = [
   "node-role.kubernetes.io/control-plane",
   "node-role.kubernetes.io/master",
 ] as const;

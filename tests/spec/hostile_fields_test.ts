@@ -9,6 +9,7 @@ import {
   KubeClient,
   type KubeNode,
   type KubeObject,
+  listNodeSummaries,
   membersOf,
   type Metadata,
   nodeAddress,
@@ -85,9 +86,9 @@ const nodes: Reader = async (kube) => {
   for (const node of listed) {
     nodeAddress(node);
     condition(node.status?.conditions, "Ready");
-    addressesOf(node);
     claimedNames(node as KubeObject);
   }
+  for (const node of await listNodeSummaries(kube, { signal })) addressesOf(node);
   await grantTaints(kube, signal);
 };
 

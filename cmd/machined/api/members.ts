@@ -1,6 +1,6 @@
 /** The members of the cluster: the Nodes of Kubernetes, or else those that were last seen. */
 import { isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
-import { isControlPlaneNode, type KubeNode, TYPES } from "$lib/kube/mod.ts";
+import { isControlPlaneNode, type KubeNode, listNodeSummaries } from "$lib/kube/mod.ts";
 import type { MemberSpec } from "$lib/resources/mod.ts";
 import { hostNames, ownNodeName } from "../identity/names.ts";
 import type { KnownNodes } from "../kubernetes/approval/known_nodes.ts";
@@ -8,8 +8,6 @@ import { ownKube } from "../kubernetes/node/node.ts";
 import type { Machine } from "../machine.ts";
 
 const KUBERNETES_MS = 10_000;
-/** A Node has about 10 KiB, and a page of the list is in the memory of PID 1. */
-const PAGE_SIZE = "100";
 
 export async function members(
   machine: Machine,
@@ -65,20 +63,7 @@ function nodeMember(node: KubeNode): MemberSpec {
   };
 }
 
-/** Returns the Nodes without their large fields. */
 async function listNodes(machine: Machine): Promise<KubeNode[]> {
   using client = await ownKube(machine);
-  const call = { signal: AbortSignal.timeout(KUBERNETES_MS) };
-  const nodes: KubeNode[] = [];
-  let next = "";
-  do {
-    const query = { limit: PAGE_SIZE, continue: next };
-    const page = await client.kube.list<KubeNode>(TYPES.nodes, query, call);
-    for (const { metadata: { name, labels = {} }, status } of page.items) {
-      const { addresses = [], nodeInfo = {} } = status ?? {};
-      nodes.push({ metadata: { name, labels }, status: { addresses, nodeInfo } });
-    }
-    next = page.metadata.continue ?? "";
-  } while (next !== "");
-  return nodes;
+  return await listNodeSummaries(client.kube, { signal: AbortSignal.timeout(KUBERNETES_MS) });
 }

@@ -12,6 +12,7 @@ import {
   type KubeClient,
   KubeConnection,
   type KubeObject,
+  listNodeSummaries,
   NAME_FIELDS,
   pages,
   TYPES,
@@ -180,7 +181,7 @@ export class KubeletApprovalController implements Controller {
     const isListDue = clock.monotonic() - this.#nodesListedAt >= IDLE_PERIOD_MS ||
       this.#expectsNode(addresses);
     if (requests.length === 0 && !isListDue) return unapproved === 0;
-    const nodes = await listNodes(api, call);
+    const nodes = await listNodeSummaries(api, call);
     const formerControlPlanes = this.#remember(await controlPlanes.read());
     const controlPlaneNodes = nodes.filter(isControlPlaneNode);
     this.#listedControlPlanes = controlPlaneNodes.length;
@@ -325,13 +326,6 @@ async function untilRequested(
     // The next review reports errors of the API server.
     await systemClock.sleep(PERIOD_MS, signal);
   }
-}
-
-async function listNodes(api: Api, call: KubeCall): Promise<KnownNode[]> {
-  const nodes: KnownNode[] = [];
-  const list = pages((page) => api.list<KnownNode>(TYPES.nodes, page, call));
-  for await (const { items } of list) nodes.push(...items);
-  return nodes;
 }
 
 /** Returns a pod that is bound to a node name, as `namespace/name`. */

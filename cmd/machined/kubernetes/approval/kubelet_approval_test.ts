@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { systemClock } from "$lib/clock/mod.ts";
-import type { KubeEvent } from "$lib/kube/mod.ts";
+import { type KubeEvent, memorySize, readList } from "$lib/kube/mod.ts";
 import { Endpoint, KUBERNETES_ENDPOINT } from "$lib/resources/mod.ts";
 import { putControlPlane } from "../../testing.ts";
-import { HOUR_MS, NODES, NOW, requestOf } from "../testing/approval.ts";
+import { HOUR_MS, node, NODES, NOW, requestOf } from "../testing/approval.ts";
 import { KubeletApprovalController, type KubeletApprovalDeps } from "./kubelet_approval.ts";
 import type { KnownNode, SigningRequest } from "./rules.ts";
 
@@ -32,9 +32,9 @@ function apiServer(requests: SigningRequest[], nodes: readonly KnownNode[]) {
       read.push(name);
       return Promise.resolve(requests.find(({ metadata }) => metadata.name === name) as never);
     },
-    list: (type) => {
+    list: (type, _select, call) => {
       const items = type.plural === "nodes" ? nodes : [];
-      return Promise.resolve({ items: items as never, metadata: { resourceVersion: "1" } });
+      return readList([new TextEncoder().encode(JSON.stringify({ items }))], call);
     },
     patch: (_type, { name = "", subresource }, patch) => {
       if (name === "csr-deleted") return Promise.reject(new Error("not found"));
@@ -258,4 +258,38 @@ Deno.test("KubeletApprovalController saves a control plane whose Node appears af
   await world.put(Endpoint, KUBERNETES_ENDPOINT, { addresses: ["10.5.0.8"] });
   await putControlPlane(world);
   assert.ok((await saved.promise).includes("10.5.0.8"));
+});
+
+Deno.test("KubeletApprovalController keeps little of a Node that a worker has padded", async () => {
+  const padding = "x".repeat(300);
+  const many = <T>(make: (index: number) => T) => Array.from({ length: 500 }, (_, at) => make(at));
+  const map = Object.fromEntries(many((index) => [`key-${index}`, padding]));
+  const { metadata, status } = node("padded", "True", HOUR_MS);
+  const padded = {
+    metadata: { ...metadata, labels: map, annotations: map },
+    status: {
+      addresses: [...status!.addresses!, ...many(() => ({ type: "Hostname", address: padding }))],
+      conditions: [...status!.conditions!, ...many(() => ({ type: "Ready", status: padding }))],
+      images: many(() => ({ names: [padding] })),
+    },
+  };
+  const listed = Promise.withResolvers<readonly KnownNode[]>();
+  const controller = new KubeletApprovalController({
+    open: () => apiServer([], [padded]).api,
+    controlPlanes: NO_NAMES,
+    knownNodes: {
+      update(nodes) {
+        listed.resolve(nodes);
+        return Promise.resolve([]);
+      },
+    },
+    clock: CLOCK,
+    log: () => {},
+  });
+  await using world = new ControllerHarness(controller, { clock: STOPPED });
+  await putControlPlane(world);
+  const [kept] = await listed.promise;
+  assert.ok(memorySize(kept) < 2_000, `${memorySize(kept)} bytes`);
+  assert.deepEqual(kept?.status?.addresses, status?.addresses);
+  assert.deepEqual(kept?.status?.conditions, status?.conditions);
 });

@@ -61,8 +61,6 @@ export const GONE_MS = 5 * 60_000;
  * approval itself.
  */
 export const FORMER_MS = 60 * 60_000;
-/** The most addresses to read from one Node. A compromised node could report thousands. */
-const MAX_ADDRESSES = 64;
 
 /**
  * Returns whether a request is undecided and needs our approval. Kubernetes itself approves client
@@ -230,6 +228,6 @@ async function requestIn(base64: string): Promise<CsrInfo> {
 
 /** Returns a node's name and reported addresses. */
 export function addressesOf({ metadata, status }: KnownNode): string[] {
-  const addresses = (status?.addresses ?? []).slice(0, MAX_ADDRESSES);
+  const addresses = status?.addresses ?? [];
   return [metadata.name, ...addresses.map(({ address }) => address)];
 }
