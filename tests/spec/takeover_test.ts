@@ -37,14 +37,21 @@ async function run<T>(
   return await phase(opened, signal);
 }
 
+/**
+ * etcd derives a member's ID from its peer URL and the current second, and refuses the ID of a
+ * removed member. So each member gets its own port.
+ */
+let nextPeerPort = 2380;
+
 /** Adds an etcd member until the disposal. */
 async function otherMember({ plane }: TakeoverCluster): Promise<AsyncDisposable> {
   using etcd = plane.etcdClient();
-  const { members } = await addMember(etcd, "https://127.0.0.9:2380", { learner: true });
+  const peerUrl = `https://127.0.0.9:${nextPeerPort++}`;
+  const { member } = await addMember(etcd, peerUrl, { learner: true });
   return {
     async [Symbol.asyncDispose]() {
       using etcd = plane.etcdClient();
-      await removeMember(etcd, members.find(({ learner }) => learner)!.id);
+      await removeMember(etcd, member.id);
     },
   };
 }
