@@ -4,6 +4,7 @@
 import assert from "node:assert/strict";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { shortenSleeps } from "$lib/clock/testing.ts";
+import { kubernetesImages } from "$lib/config/mod.ts";
 import { APID_PORT } from "$lib/role/paths.ts";
 import { SimulatedCluster, type SimulatedNode } from "./preflight_cluster.ts";
 import type { Run } from "./spec.ts";
@@ -253,6 +254,20 @@ Deno.test("patch gives several nodes one name or address only with --force", asy
     }
     assert.equal((await run([...args, "--force"])).changed.length, 2);
   }
+});
+
+Deno.test("patch upgrades a kubelet past the API server only with --force", async () => {
+  await using cluster = await SimulatedCluster.start();
+  const { kubelet, apiServer } = kubernetesImages("1.36.8");
+  await cluster.render("0-old.yaml", `machine: {kubelet: {image: '${kubelet}'}}`, cluster.nodes);
+  const base = { cp: `cluster: {apiServer: {image: '${apiServer}'}}` };
+  const patch = `machine: {kubelet: {image: '${kubernetesImages("1.37.3").kubelet}'}}`;
+  const run = await prepare(cluster, { base, patch }, ["w1"]);
+  const args = patchArgs(patch, cluster.w1);
+  const { code, stderr, changed } = await run(args);
+  assert.match(stderr, /Kubernetes 1\.37 is newer than the API server \(1\.36\).* add --force/);
+  assert.deepEqual([code, changed], [1, []]);
+  assert.deepEqual((await run([...args, "--force"])).changed, [cluster.w1]);
 });
 
 Deno.test("patch changes no node if the last one would refuse", async () => {
