@@ -1,12 +1,14 @@
 /** A real API server with add-ons like those that Talos creates, and a control plane of ours. */
+import { eventually } from "$lib/clock/testing.ts";
 import { deleteKey } from "$lib/etcd/mod.ts";
-import { fieldAt, type KubeObject, withoutField } from "$lib/kube/mod.ts";
+import { fieldAt, KubeClient, type KubeObject, withoutField } from "$lib/kube/mod.ts";
 import type { SystemManifestsConfig } from "$lib/resources/mod.ts";
 import type { MemberSystem } from "../../cmd/machined/etcd/talos_members.ts";
 import { addonObjects } from "../../cmd/machined/kubernetes/manifests/cluster.ts";
 import type { AddonCluster } from "../../cmd/machined/kubernetes/manifests/takeover.ts";
 import { ManifestCluster } from "./manifest_cluster.ts";
 
+const NAMESPACE = "kube-system";
 const POD = ".spec.template.spec";
 
 type Container = Record<string, unknown> & { readonly name: string };
@@ -45,6 +47,11 @@ export class TakeoverCluster extends ManifestCluster {
     return addonObjects(this.config);
   }
 
+  /** Our objects that Talos has too. It has no admission policy for flannel. */
+  get shared(): KubeObject[] {
+    return this.ours.filter(({ kind }) => !kind.startsWith("ValidatingAdmission"));
+  }
+
   /** Returns one of our objects. */
   object(kind: string, name: string): KubeObject {
     return this.ours.find((one) => one.kind === kind && one.metadata.name === name)!;
@@ -70,8 +77,7 @@ export class TakeoverCluster extends ManifestCluster {
     this.userObjects = [];
     using etcd = this.plane.etcdClient();
     await deleteKey(etcd, "talos:v1:addonTakeover");
-    const known = this.ours.filter(({ kind }) => !kind.startsWith("ValidatingAdmission"));
-    for (const object of known) await this.createLikeTalos(talosVariant(object));
+    for (const object of this.shared) await this.createLikeTalos(talosVariant(object));
   }
 
   /** Replaces all add-ons with those of Talos 1.13, which uses server-side apply. */
@@ -86,7 +92,7 @@ export class TakeoverCluster extends ManifestCluster {
     }
   }
 
-  /** Returns the add-ons' objects, without what Kubernetes changes with each write. */
+  /** Returns the shared objects, without what Kubernetes changes with each write. */
   async copies(): Promise<unknown[]> {
     const maintained = [
       ".status",
@@ -94,8 +100,29 @@ export class TakeoverCluster extends ManifestCluster {
       ".metadata.generation",
       ".metadata.annotations.deprecated.daemonset.template.generation",
     ];
-    const objects = await Promise.all(this.ours.map((one) => this.read(one)));
+    const objects = await Promise.all(this.shared.map((one) => this.read(one)));
     return objects.map((object) => object && maintained.reduce(withoutField, object));
+  }
+
+  /** Returns a client with the token that Kubernetes gives to flannel's pod on a node. */
+  async flannelClient(nodeName: string): Promise<KubeClient> {
+    const name = `flannel-${nodeName}`;
+    const containers = [{ name: "kube-flannel", image: "talos/kube-flannel" }];
+    const spec = { nodeName, serviceAccountName: "flannel", containers };
+    const pod = { apiVersion: "v1", kind: "Pod", metadata: { name, namespace: NAMESPACE }, spec };
+    // The API server's cache may not have the service account yet.
+    await eventually(() => this.create(pod));
+    const { status } = await this.kube.create<{ status: { token: string } }>(
+      { apiVersion: "v1", plural: "serviceaccounts", namespaced: true },
+      { namespace: NAMESPACE, name: "flannel", subresource: "token" },
+      {
+        apiVersion: "authentication.k8s.io/v1",
+        kind: "TokenRequest",
+        spec: { boundObjectRef: { apiVersion: "v1", kind: "Pod", name } },
+      },
+    );
+    const { client: _, ...server } = this.plane.api;
+    return new KubeClient({ ...server, token: () => Promise.resolve(status.token) });
   }
 
   async field(kind: string, name: string, path: string): Promise<unknown> {

@@ -1,11 +1,12 @@
 /** Tests add-on ownership and the takeover from Talos against a real API server. */
 // @size long
 import assert from "node:assert/strict";
+import { eventually } from "$lib/clock/testing.ts";
 import type { MachineConfig, PlannedChange } from "$lib/config/mod.ts";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { addMember, removeMember } from "$lib/etcd/mod.ts";
 import { testsWith } from "$lib/etcd/testing.ts";
-import { belongsToTalos, fieldAt, type KubeObject } from "$lib/kube/mod.ts";
+import { belongsToTalos, fieldAt, type KubeObject, TYPES } from "$lib/kube/mod.ts";
 import { removeTalosBinding } from "../../cmd/machined/kubernetes/approval/talos_binding.ts";
 import { UserManifest } from "../../cmd/machined/kubernetes/manifests/apply.ts";
 import { blockedChanges } from "../../cmd/machined/kubernetes/manifests/blocked_changes.ts";
@@ -78,9 +79,37 @@ async function talosOwned(cluster: TakeoverCluster): Promise<string[]> {
 const NEW_IMAGE = { coreDNS: { image: "example.org/dns:2" } };
 const NEW_FLAG = { proxy: { extraArgs: { v: "3" } } };
 
+/** The only two changes that flannel 0.13 to 0.28 makes, both to the status of its own Node. */
+const FLANNEL_PATCHES = [
+  { metadata: { annotations: { "flannel.alpha.coreos.com/backend-type": "vxlan" } } },
+  { status: { conditions: [{ type: "NetworkUnavailable", status: "False" }] } },
+];
+
 const CASES: Record<string, (cluster: TakeoverCluster) => Promise<void>> = {
-  async "a node neither changes Talos' add-ons nor adds objects to them"(cluster) {
-    const read = () => Promise.all(cluster.ours.map((one) => cluster.read(one)));
+  async "before the takeover, Talos' flannel can update its Node but not label it"(cluster) {
+    const metadata = { labels: { "kubernetes.io/os": "linux" } };
+    for (const name of ["own", "other"]) {
+      await cluster.create(object("v1", "Node", name, { metadata }));
+    }
+    using flannel = await cluster.flannelClient("own");
+    const patch = (name: string, change: object) =>
+      flannel.patch(TYPES.nodes, { name, subresource: "status" }, change, { kind: "strategic" });
+    const setRole = () => {
+      const labels = { "node-role.kubernetes.io/control-plane": crypto.randomUUID() };
+      return patch("own", { metadata: { labels } });
+    };
+    // The API server takes a moment to notice that roles and policies have changed.
+    await eventually(setRole);
+    await cluster.applyOnNode(...cluster.ours);
+    await eventually(() => assert.rejects(setRole, /flannel may not change the labels/));
+    for (const change of FLANNEL_PATCHES) {
+      await patch("own", change);
+      await assert.rejects(patch("other", change), /flannel may only change its own node/);
+    }
+  },
+
+  async "a node doesn't change Talos' add-ons"(cluster) {
+    const read = () => Promise.all(cluster.shared.map((one) => cluster.read(one)));
     const before = await read();
     assert.deepEqual(await cluster.applyOnNode(...cluster.ours), []);
     assert.deepEqual(await read(), before);

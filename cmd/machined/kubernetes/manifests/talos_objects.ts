@@ -34,9 +34,11 @@ const SHARED_ADDONS: readonly SharedAddon[] = [
   },
 ];
 
-/** A user's object of another kind, such as a PodDisruptionBudget, can have an add-on's name. */
-const ADDON_KINDS =
-  /^(DaemonSet|Deployment|Service(Account)?|ConfigMap|(ClusterRole|ValidatingAdmissionPolicy)(Binding)?)$/;
+/**
+ * A user's object of another kind, such as a PodDisruptionBudget, can have an add-on's name. Talos
+ * has no admission policy for flannel, so ours isn't shared and applies before the takeover.
+ */
+const ADDON_KINDS = /^(DaemonSet|Deployment|Service(Account)?|ConfigMap|ClusterRole(Binding)?)$/;
 
 /** The Services in which Talos 1.x and 0.9 have the IPv6 address of a dual-stack cluster's DNS. */
 const TALOS_DNS_SERVICES = ["kube-dns", "kube-dnsv6"];
