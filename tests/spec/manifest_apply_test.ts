@@ -1,5 +1,5 @@
 /** Tests that manifests never overwrite another client's changes on a real API server. */
-// @size long
+// @size ci
 import assert from "node:assert/strict";
 import { systemClock } from "$lib/clock/mod.ts";
 import { testsWith } from "$lib/etcd/testing.ts";

@@ -1,5 +1,5 @@
 /** Tests what a manifest rollback deletes, keeps and reports on a real API server. */
-// @size long
+// @size ci
 import assert from "node:assert/strict";
 import { testsWith } from "$lib/etcd/testing.ts";
 import { CREATED_ANNOTATION, type KubeObject } from "$lib/kube/mod.ts";

@@ -1,5 +1,5 @@
 /** Tests add-on ownership and the takeover from Talos against a real API server. */
-// @size long
+// @size ci
 import assert from "node:assert/strict";
 import { eventually } from "$lib/clock/testing.ts";
 import type { MachineConfig, PlannedChange } from "$lib/config/mod.ts";

@@ -1,5 +1,5 @@
 /** Tests the Kubernetes downgrade checks against a real API server. */
-// @size long
+// @size ci
 import assert from "node:assert/strict";
 import { testsWith } from "$lib/etcd/testing.ts";
 import { type KubeClient, type KubeObject, TYPES } from "$lib/kube/mod.ts";
