@@ -1,7 +1,6 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { tempDir } from "$lib/files/mod.ts";
-import { ROOT } from "./paths.ts";
 import { aptGet, lockHolder } from "./setup.ts";
 import { isOnPath } from "./tools.ts";
 
@@ -79,36 +78,3 @@ for (
     assert.equal(lockHolder(stderr), want);
   });
 }
-
-/** A script in place of apt-get. Its `install` creates the programs of two purposes. */
-const APT = `#!/bin/sh
-case "$*" in *install*) for name in qemu-system-x86_64 qemu-img zstd docker-registry; do
-  printf '#!/bin/sh\\necho version 99.0' >"\${0%/*}/$name"; chmod +x "\${0%/*}/$name"
-done;; esac
-`;
-
-Deno.test({
-  name: "setup installs missing packages, and disables the service of the registry" +
-    (Deno.uid() === 0 ? "" : " (needs root)"),
-  ignore: Deno.uid() !== 0,
-  async fn() {
-    await using scratch = await tempDir();
-    const bin = join(scratch.path, "bin");
-    await Deno.mkdir(bin);
-    await Deno.writeTextFile(join(bin, "apt-get"), APT, { mode: 0o755 });
-    await Deno.writeTextFile(join(bin, "dpkg-query"), "#!/bin/sh\nexit 1\n", { mode: 0o755 });
-    await Deno.symlink("/bin/chmod", join(bin, "chmod"));
-    const calls = join(scratch.path, "systemctl");
-    const systemctl = `#!/bin/sh\necho "$*" >>'${calls}'\n`;
-    await Deno.writeTextFile(join(bin, "systemctl"), systemctl, { mode: 0o755 });
-    const { code, stderr } = await new Deno.Command(Deno.execPath(), {
-      args: ["run", "-A", join(ROOT, "mkimage", "setup.ts"), "machine", "registry"],
-      env: { PATH: bin, MKIMAGE_CACHE: join(scratch.path, "cache") },
-    }).output();
-    const output = new TextDecoder().decode(stderr);
-    assert.match(output, /^setup: installing .*zstd/m);
-    assert.match(output, /^setup: this host has what it needs for machine, registry$/m);
-    assert.equal(await Deno.readTextFile(calls), "disable --now docker-registry\n");
-    assert.equal(code, 0);
-  },
-});

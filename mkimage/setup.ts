@@ -2,16 +2,19 @@
  * Installs missing programs: Debian packages, which requires root, and pinned versions of Go and
  * QEMU if those of the host are unsuitable. Without root it prints the command to run.
  *
+ * No package listed here, and none of their dependencies, may start or enable a service. Programs
+ * from such packages belong in `TEST_PROGRAMS`, which are only unpacked.
+ *
  * @module
  */
 import { join } from "node:path";
 import { ARCHS, HOST_ARCH } from "$lib/arch/mod.ts";
-import { exists } from "$lib/files/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { installCondaTools } from "./conda.ts";
 import { installEmulator } from "./emulator.ts";
 import { hashFile } from "./files.ts";
 import { CACHE } from "./paths.ts";
+import { unpackTestPrograms } from "./test_programs.ts";
 import {
   findGo,
   GO,
@@ -57,9 +60,6 @@ const MACHINE: readonly Requirement[] = [
   { probe: "zstd", package: "zstd" },
 ];
 
-/** Packages whose service of the same name would occupy a port on all interfaces of this host. */
-const UNWANTED_SERVICES: readonly string[] = ["docker-registry", "prometheus"];
-
 /** What nodes as containers need, and a minimal system may lack. */
 export const CONTAINERS: readonly Requirement[] = [
   { probe: "ip", package: "iproute2" },
@@ -101,23 +101,19 @@ const TESTS: readonly Requirement[] = [
   { probe: "openssl", package: "openssl" },
   { probe: "ip", package: "iproute2" },
   { probe: "nft", package: "nftables" },
+  // nft and tftp look up the names of protocols and services.
+  { probe: "/etc/protocols", package: "netbase" },
   { probe: "dnsmasq", package: "dnsmasq-base" },
   { probe: "tftp", package: "tftp-hpa" },
-  { probe: "wg", package: "wireguard-tools" },
-  { probe: "chronyd", package: "chrony" },
   { probe: `${LIBRARIES}/faketime/libfaketime.so.1`, package: "libfaketime" },
-  { probe: "udevadm", package: "udev" },
   { probe: "python3", package: "python3" },
   { probe: "/usr/lib/python3/dist-packages/pip", package: "python3-pip" },
   { probe: "/usr/share/doc/python3-venv", package: "python3-venv" },
   { probe: "dot", package: "graphviz" },
   { probe: "genisoimage", package: "genisoimage" },
   { probe: "mkfs.xfs", package: "xfsprogs" },
-  { probe: "promtool", package: "prometheus" },
-  { probe: "rsyslogd", package: "rsyslog" },
   { probe: "git", package: "git" },
   { probe: "sgdisk", package: "gdisk" },
-  { probe: "skopeo", package: "skopeo" },
   { probe: "swtpm", package: "swtpm" },
   { probe: "sbverify", package: "sbsigntool" },
   UEFI[HOST_ARCH.name],
@@ -141,13 +137,12 @@ const ARM64_TESTS: readonly Requirement[] = [
 ];
 
 /**
- * Requirements by purpose: local machines, tests that push images, building the image, creating
- * disks and CDs of it, machines that boot from them, compiling Kubernetes, tests, building for the
- * other architecture, and tests with arm64 machines.
+ * Requirements by purpose: local machines, building the image, creating disks and CDs of it,
+ * machines that boot from them, compiling Kubernetes, tests, building for the other architecture,
+ * and tests with arm64 machines.
  */
-const REQUIREMENTS = {
+export const REQUIREMENTS = {
   machine: MACHINE,
-  registry: [{ probe: "docker-registry", package: "docker-registry" }],
   image: IMAGE,
   media: MEDIA,
   uefi: [UEFI[HOST_ARCH.name]],
@@ -194,7 +189,9 @@ export async function setUp(
   if (needsGo) await installGo(say);
   const emulates = purposes.some((purpose) => ["machine", "tests"].includes(purpose));
   if (emulates) await installEmulator(say);
-  const lack = purposes.includes("tests") && await installCondaTools();
+  if (!purposes.includes("tests")) return;
+  await unpackTestPrograms(say);
+  const lack = await installCondaTools();
   if (lack) say(`the SOPS and backup tests will be skipped: this host ${lack}`);
 }
 
@@ -206,8 +203,6 @@ export async function installPackages(
   const missing = await missingPackages(needed);
   if (missing.length === 0) return;
   const install = ["install", "-y", "--no-install-recommends", ...missing];
-  const services = missing.filter((name) => UNWANTED_SERVICES.includes(name));
-  const disable = ["disable", "--now", ...services];
   if (!await isOnPath("apt-get")) {
     throw new Error(
       "Cannot install packages: this host has no apt-get. Install the equivalents of these " +
@@ -217,8 +212,7 @@ export async function installPackages(
   if (Deno.uid() !== 0) {
     throw new Error(
       "Cannot install packages without root. Run this, then try again:\n\n" +
-        `  sudo apt-get update && sudo apt-get ${install.join(" ")}\n` +
-        (services.length > 0 ? `  sudo systemctl ${disable.join(" ")}\n` : ""),
+        `  sudo apt-get update && sudo apt-get ${install.join(" ")}\n`,
     );
   }
   say(`installing ${missing.join(", ")}`);
@@ -230,8 +224,6 @@ export async function installPackages(
     const reasons = [(cause as Error).message, stale].filter((text) => text !== "");
     throw new Error(`Cannot install ${missing.join(", ")}: ${reasons.join("; ")}`, { cause });
   }
-  // Fails in containers, where no service was started.
-  if (services.length > 0) await run("systemctl", disable).catch(() => {});
   const still = await missingPackages(needed);
   if (still.length === 0) return;
   throw new Error(`Cannot find ${still.join(", ")} after installing`);
@@ -241,14 +233,9 @@ export async function installPackages(
 async function missingPackages(needed: readonly Requirement[]): Promise<string[]> {
   const missing = new Set<string>();
   for (const { probe, package: name } of needed) {
-    if (!await isPresent(probe) && !await isInstalled(name)) missing.add(name);
+    if (!await isOnPath(probe) && !await isInstalled(name)) missing.add(name);
   }
   return [...missing];
-}
-
-async function isPresent(probe: string): Promise<boolean> {
-  if (!probe.startsWith("/")) return await isOnPath(probe);
-  return await exists(probe);
 }
 
 /**

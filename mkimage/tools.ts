@@ -1,7 +1,8 @@
 /** Runs programs on this host: those that builds need, and the Go toolchain. */
-import { basename, delimiter, dirname, join } from "node:path";
+import { basename, delimiter, dirname, isAbsolute, join } from "node:path";
 import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { exclusively } from "$lib/files/host_cache.ts";
+import { exists } from "$lib/files/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { makeWorkDirectory } from "./files.ts";
 import { CACHE } from "./paths.ts";
@@ -68,6 +69,17 @@ async function readLines(
 
 function lastLines(text: string): string {
   return text.trim().split("\n").slice(-5).join("; ");
+}
+
+/** Returns the packages that apt would install and remove. It changes nothing and needs no root. */
+export async function simulateInstall(
+  packages: readonly string[],
+  options: readonly string[] = [],
+): Promise<{ installs: string[]; removals: string[] }> {
+  const install = ["install", "--simulate", "--no-install-recommends", ...packages];
+  const plan = await run("apt-get", [...options, ...install]);
+  const names = (pattern: RegExp) => [...plan.matchAll(pattern)].map(([, name = ""]) => name);
+  return { installs: names(/^Inst (\S+)/gm), removals: names(/^(?:Remv|Purg) (\S+)/gm) };
 }
 
 /** Programs that a build needs on the host, with their Debian packages. */
@@ -179,8 +191,12 @@ export async function requireNamespaces(
   }
 }
 
-/** Returns whether `program` is in a directory of PATH or in one of Debian's sbin directories. */
+/**
+ * Returns whether `program` is in a directory of PATH or in one of Debian's sbin directories. An
+ * absolute path only has to exist.
+ */
 export async function isOnPath(program: string): Promise<boolean> {
+  if (isAbsolute(program)) return await exists(program);
   const path = `${Deno.env.get("PATH") ?? ""}:/usr/sbin:/sbin`;
   for (const directory of path.split(":")) {
     try {

@@ -1,11 +1,13 @@
 import assert from "node:assert/strict";
 import { lacksProgram, rootTest } from "$ffi/testing.ts";
+import { testProgram } from "$lib/files/test_programs.ts";
 import { Cable, lacksLinks, until } from "./testing/namespaces.ts";
 import { membersOf } from "./interface_config.ts";
 import type { Change } from "./reconcile.ts";
 import { eth, LO, nic, planned, someSettings, testNetworkd } from "./testing.ts";
 import { LINK_ALIAS } from "./virtual_plan.ts";
 
+const WG = testProgram("wg");
 const missing = Deno.uid() === 0 &&
   lacksProgram("ip", "dnsmasq", "setpriv", "nsenter", "unshare", "hostname");
 const lacking = (...kinds: string[]) => missing || (Deno.uid() === 0 && lacksLinks(...kinds));
@@ -180,8 +182,8 @@ rootTest("networkd removes links of a crashed run and no others", async () => {
 
 /** Creates a key pair with wg. */
 async function keys(cable: Cable): Promise<{ secret: string; shared: string }> {
-  const secret = (await cable.atServer("wg", "genkey")).trim();
-  const shared = (await cable.atServer("sh", "-c", `echo ${secret} | wg pubkey`)).trim();
+  const secret = (await cable.atServer(WG, "genkey")).trim();
+  const shared = (await cable.atServer("sh", "-c", `echo ${secret} | "${WG}" pubkey`)).trim();
   return { secret, shared };
 }
 
@@ -193,10 +195,10 @@ rootTest("networkd configures a WireGuard link that completes a handshake with w
   await cable.ipServer("link", "add", "wg0", "type", "wireguard");
   const file = await Deno.makeTempFile();
   await Deno.writeTextFile(file, server.secret);
-  await cable.atServer("wg", "set", "wg0", "private-key", file);
+  await cable.atServer(WG, "set", "wg0", "private-key", file);
   await Deno.remove(file);
   const peer = ["peer", own.shared, "allowed-ips", "10.9.0.2/32"];
-  await cable.atServer("wg", "set", "wg0", "listen-port", "51820", ...peer);
+  await cable.atServer(WG, "set", "wg0", "listen-port", "51820", ...peer);
   await cable.ipServer("link", "set", "wg0", "up");
   const peers = [{
     publicKey: server.shared,
@@ -209,10 +211,10 @@ rootTest("networkd configures a WireGuard link that completes a handshake with w
   const networkd = await cable.networkd(settings(ETH0, wg0));
   await until(() => networkd.isReady());
   await until(async () => {
-    const handshakes = await cable.atServer("wg", "show", "wg0", "latest-handshakes");
+    const handshakes = await cable.atServer(WG, "show", "wg0", "latest-handshakes");
     return Number(handshakes.trim().split("\t")[1]) > 0;
   });
-  const shown = async (field: string) => (await cable.atNode("wg", "show", "wg0", field)).trim();
+  const shown = async (field: string) => (await cable.atNode(WG, "show", "wg0", field)).trim();
   assert.equal(await shown("private-key"), own.secret);
   assert.deepEqual([await shown("listen-port"), await shown("fwmark")], ["51821", "0x7"]);
   const allowed = await shown("allowed-ips");
@@ -226,7 +228,7 @@ rootTest("networkd configures a WireGuard link that completes a handshake with w
   assert.ok(!networkd.log.includes(own.secret));
   await networkd.line(settings(ETH0));
   await until(async () => !(await linksOf(cable)).has("wg0"));
-}, lacking("veth", "wireguard") || lacksProgram("wg"));
+}, lacking("veth", "wireguard") || lacksProgram(WG));
 
 Deno.test("settingsOf() accepts names such as enp1s0 in kernel arguments", () => {
   const cards = [0, 1, 2, 3].map((i) => nic(2 + i, `eth${i}`, { altNames: [`enp${i}s0`] }));

@@ -1,9 +1,11 @@
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
 import { inOwnProcess, lacksProgram, output, rootTest } from "$ffi/testing.ts";
+import { testProgram } from "$lib/files/test_programs.ts";
 
 const root = fileURLToPath(new URL("../../", import.meta.url));
-const missing = lacksProgram("ip", "chronyd");
+const CHRONYD = testProgram("chronyd");
+const missing = lacksProgram("ip", CHRONYD);
 
 /**
  * chronyd instances on loopback addresses of a network namespace. They serve the host's clock
@@ -31,7 +33,7 @@ class ChronyServers implements AsyncDisposable {
     ];
     await Deno.writeTextFile(`${dir}/chrony.conf`, lines.join("\n"));
     // -x: do not adjust the clock; -d: stay in the foreground and log to stderr.
-    const chronyd = ["chronyd", "-x", "-d", "-u", "root", "-f", `${dir}/chrony.conf`];
+    const chronyd = [CHRONYD, "-x", "-d", "-u", "root", "-f", `${dir}/chrony.conf`];
     this.#children.push(
       new Deno.Command("ip", {
         args: ["netns", "exec", this.namespace, ...chronyd],

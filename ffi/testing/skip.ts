@@ -6,7 +6,9 @@
 /** The function of a test. */
 export type Body = (t: Deno.TestContext) => void | Promise<void>;
 
+/** Returns whether a program exists, given its name or its absolute path. */
 export function hasProgram(name: string): boolean {
+  if (name.startsWith("/")) return exists(name);
   const path = `${Deno.env.get("PATH") ?? ""}:/usr/sbin:/sbin`;
   return path.split(":").some((dir) => dir !== "" && exists(`${dir}/${name}`));
 }

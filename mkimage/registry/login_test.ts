@@ -11,9 +11,9 @@ import { sha256 } from "../files.ts";
 import { isOnPath } from "../tools.ts";
 import { fillRegistry, RegistryClient, registryUrl } from "./client.ts";
 import { authorize, findCredentials } from "./login.ts";
-import { ALICE, htpasswd, privateRegistry } from "./testing.ts";
+import { ALICE, DOCKER_REGISTRY, htpasswd, privateRegistry } from "./testing.ts";
 
-const ignore = !await isOnPath("docker-registry");
+const ignore = !await isOnPath(DOCKER_REGISTRY);
 const ALICE_BASE64 = base64(`${ALICE.username}:${ALICE.password}`);
 
 /** Returns an image without layers. */

@@ -1,8 +1,10 @@
 import { join } from "node:path";
 import { HOST_ARCH } from "$lib/arch/mod.ts";
+import { testProgram } from "$lib/files/test_programs.ts";
 import { json, MEDIA, ociImage, splitImageName } from "../oci/image.ts";
 
 const TOKEN = "t0ken";
+export const DOCKER_REGISTRY = testProgram("docker-registry");
 
 /** Content of a public registry, by path. */
 type Parts = Map<string, { type: string; bytes: Uint8Array<ArrayBuffer> }>;
@@ -105,7 +107,7 @@ export async function privateRegistry(
   const config = join(directory, "registry.json");
   await Deno.writeFile(config, json({ version: 0.1, storage, http, auth }));
   const streams = { stdout: "null", stderr: "null" } as const;
-  const child = new Deno.Command("docker-registry", { args: ["serve", config], ...streams })
+  const child = new Deno.Command(DOCKER_REGISTRY, { args: ["serve", config], ...streams })
     .spawn();
   let hasEnded = false;
   child.status.then(() => hasEnded = true);

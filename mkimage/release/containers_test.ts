@@ -4,11 +4,11 @@ import { tempDir } from "$lib/files/mod.ts";
 import { ociImage, OciLayout } from "../oci/image.ts";
 import { combineImages } from "../oci/platforms.ts";
 import { RegistryClient } from "../registry/client.ts";
-import { ALICE, htpasswd, privateRegistry } from "../registry/testing.ts";
+import { ALICE, DOCKER_REGISTRY, htpasswd, privateRegistry } from "../registry/testing.ts";
 import { isOnPath } from "../tools.ts";
 import { pushRelease, type ReleaseImages } from "./containers.ts";
 
-const ignore = !await isOnPath("docker-registry");
+const ignore = !await isOnPath(DOCKER_REGISTRY);
 
 Deno.test("pushRelease()", { ignore }, async (t) => {
   await using scratch = await tempDir();

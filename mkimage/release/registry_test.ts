@@ -3,6 +3,7 @@ import { randomBytes } from "node:crypto";
 import { join } from "node:path";
 import { ARCHS } from "$lib/arch/mod.ts";
 import { tempDir } from "$lib/files/mod.ts";
+import { testProgram } from "$lib/files/test_programs.ts";
 import { openRelease, releaseRegistry } from "$lib/release/mod.ts";
 import { signedFolder } from "$lib/release/testing.ts";
 import { sha256 } from "../files.ts";
@@ -57,13 +58,14 @@ Deno.test("releaseRegistry()", async (t) => {
       assert.equal((await ask(path)).status, 404, path);
     }
   });
+  const skopeo = testProgram("skopeo");
   await t.step({
     name: "lets skopeo copy all architectures",
-    ignore: !await isOnPath("skopeo"),
+    ignore: !await isOnPath(skopeo),
     async fn() {
       const copy = join(work.path, "copy");
       const flags = ["--insecure-policy", "--all", "--src-tls-verify=false"];
-      await run("skopeo", ["copy", ...flags, `docker://${host}/both:v2`, `dir:${copy}`]);
+      await run(skopeo, ["copy", ...flags, `docker://${host}/both:v2`, `dir:${copy}`]);
       assert.deepEqual(await Deno.readFile(join(copy, sha256(layer))), layer);
     },
   });

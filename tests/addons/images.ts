@@ -1,6 +1,7 @@
 /** Container images of add-ons and tools for long tests, under their public names. */
 import { basename, join } from "node:path";
 import { HOST_ARCH } from "$lib/arch/mod.ts";
+import { unpackedFile } from "$lib/files/test_programs.ts";
 import { Tree } from "../../mkimage/files.ts";
 import type { BuiltImage } from "../../mkimage/oci/build.ts";
 import { type ImageSettings, ociImage, OciLayout, tarLayer } from "../../mkimage/oci/image.ts";
@@ -16,8 +17,10 @@ export const LOCAL_PATH_IMAGE = "docker.io/rancher/local-path-provisioner:v0.0.3
 const METRICS_SERVER = "gcr.io/k8s-staging-metrics-server/metrics-server:master";
 export const NODE_EXPORTER = "quay.io/prometheus/node-exporter:debian";
 
+/** The executable itself, because its launcher script wouldn't work in an image. */
+const UDEVADM = unpackedFile("udevadm", "bin/udevadm") ?? "udevadm";
 /** Add-ons bring these programs, which busybox lacks or only imitates. */
-export const HOST_TOOLS = ["modprobe", "ip", "nsenter", "lsblk", "udevadm"] as const;
+export const HOST_TOOLS = ["modprobe", "ip", "nsenter", "lsblk", UDEVADM] as const;
 
 /** Returns an image with busybox and the `HOST_TOOLS` of this host. */
 export function toolsImage(directory: string): Promise<BuiltImage> {
@@ -81,7 +84,7 @@ export async function addBusybox(tree: Tree, work: string): Promise<void> {
 }
 
 async function addHostTool(tree: Tree, name: string): Promise<void> {
-  await addProgram(tree, (await run("sh", ["-c", `command -v ${name}`])).trim());
+  await addProgram(tree, (await run("sh", ["-c", `command -v "${name}"`])).trim());
 }
 
 /** Copies a program to /usr/bin, with the libraries of this host. */

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { lacksProgram } from "$ffi/testing/skip.ts";
 import { IMAGES } from "$lib/config/mod.ts";
-import { LogServer } from "../../cmd/machined/logging/testing.ts";
+import { LogServer, RSYSLOGD } from "../../cmd/machined/logging/testing.ts";
 import { installClient, PROGRAM } from "../api/talos_client.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
@@ -14,7 +14,7 @@ const HOST = "10.0.2.2";
 /** The client needs this program, but no library. */
 const LOADER = "/lib64/ld-linux-x86-64.so.2";
 const LIMIT_MS = 120_000;
-const NEEDS = { size: "long", unless: lacksProgram("rsyslogd") ?? await installClient() } as const;
+const NEEDS = { size: "long", unless: lacksProgram(RSYSLOGD) ?? await installClient() } as const;
 
 let cluster: ContainerCluster;
 

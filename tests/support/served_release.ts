@@ -1,5 +1,6 @@
 /** The registry of `talosctl serve` on loopback, and skopeo as its client. */
 import { join } from "node:path";
+import { testProgram } from "$lib/files/test_programs.ts";
 import { freePort } from "$lib/ports/mod.ts";
 import { run } from "../../mkimage/tools.ts";
 import { until } from "./node.ts";
@@ -28,7 +29,7 @@ export function mirrored(image: string, port: number): string {
 
 /** skopeo checks the digest of everything that it copies. */
 export async function skopeoCopy(from: string, to: string): Promise<void> {
-  await run("skopeo", [
+  await run(testProgram("skopeo"), [
     ...["copy", "--quiet", "--insecure-policy", "--all", "--preserve-digests"],
     ...["--src-tls-verify=false", "--dest-tls-verify=false", from, to],
   ]);

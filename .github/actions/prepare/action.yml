@@ -25,9 +25,6 @@ runs:
       shell: bash
       run: sudo env "PATH=$PATH" npx -y deno@2.9.6 task setup
     # Installing a package loads its profile, so this must come last.
-    - name: Unload the AppArmor profiles that keep test servers from reading temporary files
+    - name: Unload the AppArmor profile that keeps swtpm from reading temporary files
       shell: bash
-      run: |
-        for profile in /etc/apparmor.d/{usr.sbin.chronyd,usr.sbin.rsyslogd,usr.bin.swtpm}; do
-          sudo apparmor_parser --remove "$profile" || echo "$profile was not loaded"
-        done
+      run: sudo apparmor_parser --remove /etc/apparmor.d/usr.bin.swtpm || echo "it was not loaded"

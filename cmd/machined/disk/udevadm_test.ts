@@ -3,10 +3,14 @@ import { basename, dirname } from "node:path/posix";
 import { exists, lacksProgram, output, rootTest } from "$ffi/testing.ts";
 import { deviceLinks } from "$lib/disk/mod.ts";
 import { tempDir } from "$lib/files/mod.ts";
+import { testProgram, unpackedFile } from "$lib/files/test_programs.ts";
 import { blockFacts } from "./block_devices.ts";
 import { writeUdevDatabase } from "./udev_database.ts";
 
-const missing = lacksProgram("udevadm", "losetup", "sgdisk", "addpart", "unshare");
+const UDEVADM = testProgram("udevadm");
+/** udev's rules and helper programs, which an unpacked udevadm still looks for in /lib/udev. */
+const RULES = unpackedFile("udevadm", "lib/udev") ?? "/lib/udev";
+const missing = lacksProgram(UDEVADM, "losetup", "sgdisk", "addpart", "unshare");
 
 /**
  * Returns the links of a device according to udev's rules, without changing /dev or /run of the
@@ -17,9 +21,10 @@ async function udevLinks(name: string): Promise<string[]> {
   // For a partition, udev imports the properties of its disk first.
   const path = await Deno.realPath(`/sys/class/block/${name}`);
   const disk = exists(`${path}/partition`) ? basename(dirname(path)) : name;
-  const test = (of: string) => `udevadm test /sys/class/block/${of} 2>/dev/null`;
+  const test = (of: string) => `"${UDEVADM}" test /sys/class/block/${of} 2>/dev/null`;
   const script = `cd /dev && cp -a null ${disk} ${disk === name ? "" : name} ${dir.path} &&
     mount --bind ${dir.path} /dev && mount -t tmpfs run /run && mkdir /run/udev &&
+    mount --bind "${RULES}" /lib/udev &&
     { ${disk === name ? "" : `${test(disk)} >&2;`} ${test(name)}; }`;
   const stdout = await output("unshare", ["--mount", "sh", "-c", script]);
   const links = /^DEVLINKS=(.*)$/m.exec(stdout)?.[1] ?? "";
@@ -37,7 +42,8 @@ async function ownLinks(name: string): Promise<string[]> {
 async function contentOf(name: string): Promise<{ own: string[]; probed: string[] }> {
   await using run = await tempDir();
   await writeUdevDatabase(await blockFacts(() => {}), `${run.path}/udev/data`);
-  const script = `mount --bind ${run.path} /run && udevadm info --query=property /dev/${name}`;
+  const script = `mount --bind ${run.path} /run &&
+    "${UDEVADM}" info --query=property /dev/${name}`;
   const lines = (text: string) =>
     text.match(/^ID_(FS_(TYPE|USAGE|UUID|LABEL_ENC)|PART_TABLE_TYPE)=.*/gm)?.sort() ?? [];
   return {

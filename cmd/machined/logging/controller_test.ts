@@ -12,9 +12,9 @@ import { testConfig } from "../testing.ts";
 import { kernelLogSource, type KmsgSource } from "../process/kmsg.ts";
 import { loggingController } from "./controller.ts";
 import { QUEUE_LENGTH } from "./sender.ts";
-import { LogServer } from "./testing.ts";
+import { LogServer, RSYSLOGD } from "./testing.ts";
 
-const missing = lacksProgram("rsyslogd");
+const missing = lacksProgram(RSYSLOGD);
 const { text: BASE } = await testConfig();
 const SECRET_URL = "https://configs.test/token";
 

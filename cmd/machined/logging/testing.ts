@@ -1,7 +1,10 @@
 /** rsyslog as a log server for tests. */
 import { join } from "node:path";
 import { freePort } from "$lib/etcd/testing.ts";
+import { testProgram } from "$lib/files/test_programs.ts";
 import type { Message } from "./messages.ts";
+
+export const RSYSLOGD = testProgram("rsyslogd");
 
 /** Writes what it receives over TCP and UDP on loopback to a file. It runs after `start`. */
 export class LogServer implements AsyncDisposable {
@@ -22,7 +25,7 @@ export class LogServer implements AsyncDisposable {
       template(name="raw" type="string" string="%rawmsg%\\n")
       action(type="omfile" file="${this.#directory}/lines" template="raw")\n`,
     );
-    const [program = "", ...args] = [...wrapper, "rsyslogd", "-n", "-iNONE", "-f", path];
+    const [program = "", ...args] = [...wrapper, RSYSLOGD, "-n", "-iNONE", "-f", path];
     this.#process = new Deno.Command(program, { args, stdout: "null" }).spawn();
   }
 

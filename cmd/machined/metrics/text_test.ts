@@ -4,16 +4,18 @@ import { fileURLToPath } from "node:url";
 import { parse } from "yaml";
 import { hasProgram } from "$ffi/testing/skip.ts";
 import { tempDir } from "$lib/files/mod.ts";
+import { testProgram } from "$lib/files/test_programs.ts";
 import { createCa, hoursMs, issueClientLeaf } from "$lib/pki/mod.ts";
 import { metricsText, type MetricValues } from "./text.ts";
 
 const RULES = fileURLToPath(new URL("../../../docs/alerts.yaml", import.meta.url));
-const ignore = !hasProgram("promtool");
+const PROMTOOL = testProgram("promtool");
+const ignore = !hasProgram(PROMTOOL);
 const SKIPPED = ignore ? " (skipped: needs promtool)" : "";
 
 async function promtool(args: string[], input = ""): Promise<void> {
   const pipes = { stdin: "piped", stdout: "piped", stderr: "piped" } as const;
-  const child = new Deno.Command("promtool", { args, ...pipes }).spawn();
+  const child = new Deno.Command(PROMTOOL, { args, ...pipes }).spawn();
   await new Blob([input]).stream().pipeTo(child.stdin);
   const { code, stdout, stderr } = await child.output();
   assert.equal(code, 0, await new Blob([stdout, stderr]).text());
