@@ -25,6 +25,7 @@ import {
   requireBuildHost,
   requireNamespaces,
   run,
+  simulateInstall,
   unpackIntoCache,
 } from "./tools.ts";
 import { answerHelp } from "./task_help.ts";
@@ -195,14 +196,18 @@ export async function setUp(
   if (lack) say(`the SOPS and backup tests will be skipped: this host ${lack}`);
 }
 
-/** Installs the missing packages. @throws {Error} with the command to run, if that needs root */
+/**
+ * Installs the missing packages, and never removes one.
+ *
+ * @throws {Error} with the command to run if that needs root, or with what apt would remove
+ */
 export async function installPackages(
   needed: readonly Requirement[],
   say: (line: string) => void,
 ): Promise<void> {
   const missing = await missingPackages(needed);
   if (missing.length === 0) return;
-  const install = ["install", "-y", "--no-install-recommends", ...missing];
+  const install = ["install", "-y", "--no-remove", "--no-install-recommends", ...missing];
   if (!await isOnPath("apt-get")) {
     throw new Error(
       "Cannot install packages: this host has no apt-get. Install the equivalents of these " +
@@ -219,6 +224,7 @@ export async function installPackages(
   // The installation often works with outdated package lists, so do not fail here.
   const stale = await aptGet(["update"], { say }).then(() => "", (error: Error) => error.message);
   try {
+    await refuseRemovals(missing);
     await aptGet(install, { say });
   } catch (cause) {
     const reasons = [(cause as Error).message, stale].filter((text) => text !== "");
@@ -227,6 +233,16 @@ export async function installPackages(
   const still = await missingPackages(needed);
   if (still.length === 0) return;
   throw new Error(`Cannot find ${still.join(", ")} after installing`);
+}
+
+/** `--no-remove` refuses too, but its error doesn't name the packages. */
+async function refuseRemovals(packages: readonly string[]): Promise<void> {
+  const { removals } = await simulateInstall(packages);
+  if (removals.length === 0) return;
+  throw new Error(
+    `apt would remove ${removals.join(", ")}. Resolve the conflict with apt, or use a virtual ` +
+      "machine instead of this host",
+  );
 }
 
 /** Returns the packages among `needed` that are not installed, without duplicates. */
