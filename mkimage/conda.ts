@@ -14,16 +14,22 @@ export function condaProgram(name: "sops" | "age" | "age-keygen" | "minio"): str
   return join(CONDA_BIN, name);
 }
 
+interface CondaOptions {
+  readonly packages?: readonly string[];
+  readonly directory?: string;
+  readonly say?: (line: string) => void;
+}
+
 /**
  * Installs packages to `prefix` in `directory` if it is missing. Returns why that is not possible.
  */
 export async function installCondaTools(
-  packages = PACKAGES,
-  directory = DIRECTORY,
+  { packages = PACKAGES, directory = DIRECTORY, say }: CondaOptions = {},
 ): Promise<string | undefined> {
   const isPresent = () => exists(join(directory, "prefix", "bin"));
   if (await isPresent()) return undefined;
   if (!await isOnPath("micromamba")) return `needs micromamba to install ${packages.join(", ")}`;
+  say?.(`unpacking ${packages.join(", ")} from conda-forge into the cache`);
   const create = ["create", "--yes", "--channel", "conda-forge", ...packages, "--prefix"];
   const unpack = async (work: string) =>
     void await run("micromamba", [...create, join(work, "prefix")]);

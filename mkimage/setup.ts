@@ -192,7 +192,7 @@ export async function setUp(
   if (emulates) await installEmulator(say);
   if (!purposes.includes("tests")) return;
   await unpackTestPrograms(say);
-  const lack = await installCondaTools();
+  const lack = await installCondaTools({ say });
   if (lack) say(`the SOPS and backup tests will be skipped: this host ${lack}`);
 }
 
@@ -220,7 +220,7 @@ export async function installPackages(
         `  sudo apt-get update && sudo apt-get ${install.join(" ")}\n`,
     );
   }
-  say(`installing ${missing.join(", ")}`);
+  say(`installing ${missing.join(", ")}, with any missing dependencies`);
   // The installation often works with outdated package lists, so do not fail here.
   const stale = await aptGet(["update"], { say }).then(() => "", (error: Error) => error.message);
   try {

@@ -93,6 +93,8 @@ const steps = new Steps({
   verbose: args.length < rest.length,
 });
 const detail = steps.detail;
+/** Shows a line even without `--verbose`, such as what is installed on this host. */
+const show = (line: string) => steps.note(line);
 /** What `cluster create` has printed last. With `--blank`, that is the next command. */
 let lastLine = "";
 
@@ -125,10 +127,10 @@ async function up(): Promise<void> {
     ...why ? ["image" as const] : [],
   ];
   await steps.run("Installing missing packages", "up to 2 minutes", async () => {
-    await setUp(purposes, detail);
+    await setUp(purposes, show);
     // Only root can run containers. Without these programs, QEMU runs the nodes.
     const isComplete = Deno.uid() !== 0 || await installContainerTools();
-    await writeLauncher(join(DIST, "talosctl"), TALOSCTL_SOURCES, (line) => steps.note(line));
+    await writeLauncher(join(DIST, "talosctl"), TALOSCTL_SOURCES, show);
     return isComplete;
   }, (isComplete) => ({ hasFailed: !isComplete }));
   // Run the download in parallel with the build. They do not slow each other down.
@@ -170,7 +172,7 @@ async function up(): Promise<void> {
 /** Returns whether it has succeeded. */
 async function installContainerTools(): Promise<boolean> {
   try {
-    await installPackages(CONTAINERS, detail);
+    await installPackages(CONTAINERS, show);
     return true;
   } catch (error) {
     steps.note(
@@ -273,7 +275,7 @@ async function kubernetesFlags(
     const minutes = compilingMinutes(images, 2);
     const expected = `about ${minutes} to ${2 * minutes} minutes, first time only`;
     await steps.run(`Compiling Kubernetes ${version}`, expected, async () => {
-      await setUp(["compile"], detail);
+      await setUp(["compile"], show);
       // In one call, so that the progress covers all of them.
       const all = new Set([...programs, ...kubectl ? [] : KUBECTL_COMPONENT]);
       await buildComponents([...all], CACHE, detail);

@@ -53,7 +53,7 @@ export const PROGRAM = join(DIRECTORY, "prefix", "bin", "talosctl");
 
 /** Installs the client into the cache if it is missing. Returns why that is not possible. */
 export async function installClient(): Promise<string | undefined> {
-  return await installCondaTools([`talosctl=${VERSION}`], DIRECTORY);
+  return await installCondaTools({ packages: [`talosctl=${VERSION}`], directory: DIRECTORY });
 }
 
 /** Returns why `startNodes` cannot run on this host. */
