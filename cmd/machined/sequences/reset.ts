@@ -109,9 +109,24 @@ export function resetSystemDiskSpec(
 ): Task {
   return {
     name: "resetSystemDiskSpec",
-    run: async (signal) =>
-      await wipeDevices(devicesOf(labels, await blockDevices(log)), { log, signal }),
+    async run(signal) {
+      const devices = await blockDevices(log);
+      await wipeDevices(devicesOf(labels, devices), { log, signal });
+      const fault = readOnlyFault(labels, devices);
+      if (fault !== undefined) throw new Error(fault);
+    },
   };
+}
+
+/** Returns why one of these volumes still has its data after a wipe, or undefined. */
+export function readOnlyFault(
+  labels: readonly string[],
+  devices: readonly BlockDevice[],
+): string | undefined {
+  const kept = devices.find(({ volumeName = "", readOnly }) =>
+    readOnly && labels.includes(volumeName)
+  );
+  return kept && `Cannot erase ${kept.volumeName}: /dev/${kept.name} is read-only`;
 }
 
 /**

@@ -3,7 +3,7 @@ import { assignVolumes, type BlockDevice } from "$lib/disk/mod.ts";
 import type { Encryption } from "../disk/encryption.ts";
 import { systemDisk } from "../disk/system_disk.ts";
 import { testConfig } from "../testing.ts";
-import { boardDevices, devicesOf, nodeDevices, resetFault } from "./reset.ts";
+import { boardDevices, devicesOf, nodeDevices, readOnlyFault, resetFault } from "./reset.ts";
 
 function device(name: string, more: Partial<BlockDevice> = {}): BlockDevice {
   return { name, readOnly: false, sizeBytes: 1 << 30, blank: false, ...more };
@@ -49,6 +49,12 @@ Deno.test("devicesOf() returns partitions of the system disk only", () => {
   assert.deepEqual(names(devicesOf(["EFI", "META"], devices)), ["vda1", "vda2"]);
   assert.deepEqual(names(devicesOf(["BIOS", "BOOT"], devices)), []);
   assert.deepEqual(names(devicesOf(["EFI", "STATE"], all(FOREIGN))), []);
+});
+
+Deno.test("readOnlyFault() names a volume that a wipe has to skip", () => {
+  const devices = all(INSTALLED.map((one) => ({ ...one, readOnly: one.name === "vda4" })));
+  assert.equal(readOnlyFault(["STATE"], devices), undefined);
+  assert.match(readOnlyFault(["STATE", "EPHEMERAL"], devices)!, /EPHEMERAL: \/dev\/vda4 is read/);
 });
 
 Deno.test("nodeDevices() returns the system disk or the virtual disks of the node, but no other disk", () => {
