@@ -10,7 +10,7 @@ import type { MachineApi } from "./handlers.ts";
 import type { ProcReader } from "./statistics.ts";
 
 /** The namespace that stands for the services of the node. */
-const SYSTEM_NAMESPACE = "system";
+export const SYSTEM_NAMESPACE = "system";
 
 export interface LogsDeps extends Pick<ContainersDeps, "inventory"> {
   readonly logs: LogStore;

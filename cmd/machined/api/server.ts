@@ -33,6 +33,7 @@ import { configurationService, maintenanceApi } from "./config.ts";
 import { nodeConfigChanges } from "./config_changes.ts";
 import { configUrls, hidingRoutes } from "./config_url.ts";
 import { connectToEach } from "./connect.ts";
+import { diskUserRoutes } from "./disk_users.ts";
 import { withActors } from "./events.ts";
 import { imagesApi } from "./images.ts";
 import { lifecycleApi, lifecycleDeps } from "./lifecycle.ts";
@@ -119,7 +120,8 @@ export function nodeApiService(machine: Machine, warning: () => Promise<string>)
   return machinedService({
     handlers,
     audit(routes) {
-      const guarded = recipientRoutes(hidingRoutes(routes, urls), recipient);
+      const releasing = diskUserRoutes(routes, host.power.diskRelease.signal);
+      const guarded = recipientRoutes(hidingRoutes(releasing, urls), recipient);
       const audited = auditedRoutes(guarded, audit, (type) => talos1.hasSecrets(type));
       return pollingRoutes(audited, systemPolls);
     },

@@ -30,6 +30,8 @@ export class PowerRequests {
   /** Drains the node. It is set when the machine is assembled. */
   drain: DrainStep = () => Promise.resolve();
   readonly drainHold = new DrainHold();
+  /** Aborted when a reset or an upgrade is about to unmount the disks. A reboot always follows. */
+  readonly diskRelease = new AbortController();
   readonly #hurry = new AbortController();
   readonly #podWaits = { running: 0, drain: 0, stop: 0, sinceMs: 0, endedMs: 0 };
   readonly #first = Promise.withResolvers<PowerRequest>();

@@ -178,10 +178,11 @@ const ON_VAR: readonly string[] = ["kubelet", "etcd", "cri"];
 /**
  * Stops the services that use the system disk. The API and the system containerd continue to run.
  */
-export function stopDiskServices({ services }: Pick<Machine, "services">): Task {
+export function stopDiskServices({ services, host }: Pick<Machine, "services" | "host">): Task {
   return {
     name: "stopDiskServices",
     run() {
+      host.power.diskRelease.abort();
       const ids = services.list().map(({ id }) => id);
       return services.stop(...ids.filter((id) => ON_VAR.includes(id) || isExtensionService(id)));
     },
