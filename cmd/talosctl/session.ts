@@ -147,7 +147,8 @@ export class Session {
    */
   async changingClient(): Promise<Client> {
     const folder = await this.folder();
-    const names = folder && await expectedNames(folder, this.selection.targetFlags);
+    const warn = (line: string) => this.out.note(`warning: ${line}`);
+    const names = folder && await expectedNames(folder, this.selection.targetFlags, warn);
     return this.#client ??= await this.#makeClient(1, {}, { expectedNames: names });
   }
 

@@ -59,6 +59,20 @@ Deno.test("talosctl plan --remove erases nothing for a Node at another node's ad
   }
 });
 
+Deno.test("talosctl plan refuses a --remove that could also mean a renamed machine's old Node", async () => {
+  await using cluster = await LyingCluster.start();
+  const { worker, home } = cluster;
+  await Deno.mkdir("worker");
+  await Deno.writeTextFile("worker/name.yaml", "machine: {network: {hostname: new}}");
+  worker.says = { state: { nodeName: "new" } };
+  worker.nodeName = "new";
+  addNode(cluster, "new", worker.address);
+  const { code, stderr } = await home.run(["plan", "--remove", "w"]);
+  assert.equal(code, 1);
+  assert.match(stderr, /could be Node new or Node w; .*kubectl delete node w/);
+  assert.match((await home.run(["plan", "--remove", "new"])).stdout, /EPHEMERAL on new at/);
+});
+
 Deno.test("talosctl sync sends no configuration, even as a dry run, to a swapped node", async () => {
   await using cluster = await namedCluster();
   const { first, second, worker, home } = cluster;

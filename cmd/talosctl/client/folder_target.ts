@@ -14,7 +14,10 @@ export interface FolderContext {
   /** `data` of topf.yaml. */
   readonly data: Readonly<Record<string, unknown>>;
   /** Returns the Node name that each host's configuration sets, if any. Reads the patches. */
-  nodeNames(hosts: readonly string[]): Promise<(string | undefined)[]>;
+  nodeNames(
+    hosts: readonly string[],
+    warn: (line: string) => void,
+  ): Promise<(string | undefined)[]>;
 }
 
 interface ContextNode {
@@ -44,12 +47,13 @@ export function folderTarget(folder: FolderContext, flags: TargetFlags): Target 
 export async function expectedNames(
   folder: FolderContext,
   { nodes, endpoints }: TargetFlags,
+  warn: (line: string) => void,
 ): Promise<ExpectedNames> {
   const endpoint = endpoints[0] ?? folder.nodes.find((one) => one.isControlPlane)?.host;
   const selected = nodes.length > 0 ? nodes : [endpoint];
   const named = folder.nodes.filter(({ host }) => selected.includes(host) && isIP(host) === 0);
   if (named.length === 0) return new Map();
-  const names = await folder.nodeNames(named.map(({ host }) => host));
+  const names = await folder.nodeNames(named.map(({ host }) => host), warn);
   return new Map(named.flatMap(({ address }, index) => {
     const name = names[index];
     return name ? [[nodes.length > 0 ? address : ENDPOINT, name]] : [];

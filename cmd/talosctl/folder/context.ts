@@ -22,9 +22,9 @@ export async function readFolderContext(host: Host, path: string): Promise<Folde
       endpoint: nodeEndpoint(file, node),
       isControlPlane: node.role === "control-plane",
     })),
-    async nodeNames(hosts) {
+    async nodeNames(hosts, warn) {
       const { readNodeNames } = await import("./node_names.ts");
-      return await readNodeNames(host, path, hosts);
+      return await readNodeNames(host, path, hosts, warn);
     },
   };
 }

@@ -24,13 +24,20 @@ export async function readNodeNames(
   host: Host,
   path: string,
   hosts: readonly string[],
+  warn: (line: string) => void,
 ): Promise<(string | undefined)[]> {
-  // A mistake in a patch must not prevent a repair.
-  const folder = await openFolder(host, path).catch(() => undefined);
-  return hosts.map((name) => {
-    const entry = folder?.nodes.find((one) => one.host === name);
-    return folder && entry ? configuredNodeName(folder, entry) : guessedName(name);
-  });
+  try {
+    const folder = await openFolder(host, path);
+    const entries = hosts.map((name) => folder.nodes.find((one) => one.host === name)!);
+    return entries.map((entry) => nodeNameIn(folder.render(entry).config));
+  } catch {
+    // A mistake in a patch must not prevent a repair.
+    warn(
+      "cannot render the cluster folder to read the hostnames, so each node is expected to be " +
+        "named like its host; to skip this check, select the node by its address",
+    );
+    return hosts.map(guessedName);
+  }
 }
 
 /** Returns the Node name that a machine with this hostname would have by default. */

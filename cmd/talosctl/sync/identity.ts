@@ -8,12 +8,17 @@
 import { isExpectedNode } from "$lib/access/mod.ts";
 import { isNamed, isTalos, kubernetesNodeOf, listedMembers } from "$lib/diagnosis/mod.ts";
 import type { NodeState } from "$lib/rollout/state.ts";
+import type { KubernetesNode } from "$proto/inspect/inspect_pb.ts";
 
 export interface Identified extends NodeState {
   /** The Node name that requests for this node carry. Undefined if nothing says what it is. */
   readonly nodeName?: string | undefined;
   /** The name of another machine that responds at its address. The node then has no `answer`. */
   readonly otherMachine?: string;
+  /** Another Node than `listed` that the entry's host could also mean. */
+  readonly rivalNode?: string | undefined;
+  /** Whether only an address links the entry to a machine, so that a mix-up goes unnoticed. */
+  readonly isAnonymous?: boolean;
 }
 
 /** The Node name that each host's configuration sets, or undefined if it sets none. */
@@ -37,27 +42,46 @@ export function identifyEntry(
   const belongsElsewhere = (name: string) =>
     !isExpectedNode(name, ownName) &&
     [...names].some(([other, theirs]) => isExpectedNode(name, theirs ?? other.toLowerCase()));
-
-  const nodes = listedMembers(cluster)?.nodes ?? [];
-  const found = kubernetesNodeOf(state, cluster);
-  const byAddress = found && !belongsElsewhere(found.name) ? found : undefined;
-  const byName = nodes.find(({ name }) => name === ownName) ??
-    nodes.find(({ name }) => isExpectedNode(name, ownName));
-  const listed = byName ?? byAddress;
-
+  const nodes = (listedMembers(cluster)?.nodes ?? []).filter(({ name }) => !belongsElsewhere(name));
+  const byName = nodeCalled(ownName, nodes) ?? nodeCalled(host.toLowerCase(), nodes);
   const seen = reportedName(state, cluster);
-  const isRemoved = remove.some((given) => [host, state.node, listed?.name].includes(given));
-  const expected = isRemoved ? configured ?? listed?.name : configured;
-  if (seen === undefined) return { ...state, listed, nodeName: expected };
+  const isRemoved = remove.some((given) => [host, state.node, byName?.name].includes(given));
+  const isAnonymous = configured === undefined && byName === undefined;
 
-  const isExpected = expected === undefined || isExpectedNode(seen, expected);
-  // A machine with an unknown name is being renamed. That's never a reason to erase it.
-  if (belongsElsewhere(seen) || isRemoved && !isExpected) {
-    return { ...displaced(state, expected ?? ownName, seen), listed: byName };
+  if (seen !== undefined) {
+    const isKnown = isAnonymous || isExpectedNode(seen, ownName) || seen === byName?.name;
+    // A machine with an unknown name is being renamed. That's never a reason to erase it.
+    const isOther = belongsElsewhere(seen) || isRemoved && !isKnown;
+    if (isOther) return { ...displaced(state, byName?.name ?? ownName, seen), listed: byName };
   }
-  if (!isExpected) return { ...state, listed: byAddress, nodeName: seen };
-  const ofMachine = byAddress?.name === seen ? byAddress : listed;
-  return { ...state, listed: ofMachine, nodeName: expected };
+
+  const ofMachine = nodes.find((node) => node.name === seen && isAt(node, state));
+  const byAddress = seen === undefined ? kubernetesNodeOf(state, cluster) : undefined;
+  const listed = ofMachine ?? byName ?? nodes.find((node) => node === byAddress);
+  const rival = nodes.find((node) =>
+    node !== listed && (node.name === host || isAnonymous && node.address === state.node)
+  );
+  const removedNode = listed && (isRemoved || remove.includes(listed.name))
+    ? listed.name
+    : undefined;
+  const nodeName = configured === undefined ? removedNode : nameBeforeRename(configured, seen);
+  return { ...state, listed, nodeName, rivalNode: rival?.name, isAnonymous };
+}
+
+/** Returns the name that a machine has until it gets its `configured` one. */
+function nameBeforeRename(configured: string, seen: string | undefined): string {
+  return seen === undefined || isExpectedNode(seen, configured) ? configured : seen;
+}
+
+function nodeCalled(name: string, nodes: readonly KubernetesNode[]): KubernetesNode | undefined {
+  return nodes.find((node) => node.name === name) ??
+    nodes.find((node) => isExpectedNode(node.name, name));
+}
+
+/** Returns whether a Node has the address of a machine that has responded, and its role. */
+function isAt({ address, controlPlane }: KubernetesNode, state: NodeState): boolean {
+  if (controlPlane && !state.isProven && !isTalos(state)) return false;
+  return [state.node, ...state.answer?.addresses ?? []].includes(address);
 }
 
 /** Identifies a node that only Kubernetes or etcd lists. `state.name` is its name there. */

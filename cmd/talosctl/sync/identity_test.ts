@@ -26,7 +26,12 @@ interface Case {
   readonly seen?: string;
   readonly nodes: readonly string[];
   readonly remove?: string;
-  readonly expected: { nodeName?: string; listed?: string; otherMachine?: string };
+  readonly expected: {
+    nodeName?: string;
+    listed?: string;
+    otherMachine?: string;
+    rivalNode?: string;
+  };
 }
 
 const CASES: Readonly<Record<string, Case>> = {
@@ -34,7 +39,26 @@ const CASES: Readonly<Record<string, Case>> = {
     configured: "one",
     seen: "one",
     nodes: ["w1", "one"],
-    expected: { nodeName: "one", listed: "one" },
+    expected: { nodeName: "one", listed: "one", rivalNode: "w1" },
+  },
+  "prefers the machine's own Node to a stale one without the domain": {
+    configured: "w1",
+    seen: "w1.lan",
+    nodes: ["w1", "w1.lan"],
+    expected: { nodeName: "w1", listed: "w1.lan", rivalNode: "w1" },
+  },
+  "removes a host whose rename is still pending": {
+    configured: "new",
+    seen: "w1",
+    nodes: ["w1"],
+    remove: "w1",
+    expected: { nodeName: "w1", listed: "w1" },
+  },
+  "notices a second Node at the address of an entry without a hostname": {
+    seen: "dhcp-7",
+    nodes: ["dhcp-6", "dhcp-7"],
+    remove: "w1",
+    expected: { nodeName: "dhcp-7", listed: "dhcp-7", rivalNode: "dhcp-6" },
   },
   "accepts a domain from DHCP": {
     configured: "w1",
@@ -100,6 +124,7 @@ for (const [title, { configured, seen, nodes, remove, expected }] of Object.entr
     assert.equal(found.nodeName, expected.nodeName);
     assert.equal(found.listed?.name, expected.listed);
     assert.equal(found.otherMachine, expected.otherMachine);
+    assert.equal(found.rivalNode, expected.rivalNode);
     if (expected.otherMachine) assert.equal(found.answer, undefined);
   });
 }

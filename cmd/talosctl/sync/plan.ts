@@ -147,7 +147,7 @@ export function makePlan(facts: Facts, request: Request): Plan {
   const foreign = checkSecrets(staying, request, plan);
   for (const node of staying) if (!foreign.includes(node)) checkNode(node, facts, request, plan);
   checkEtcd(staying, plan);
-  const removals = leaving.flatMap((node) => removalSteps(node, staying, plan));
+  const removals = leaving.flatMap((node) => removalSteps(node, staying, request, plan));
   const kubernetes = planKubernetes(staying, facts, request);
   plan.steps.push(
     // Evictions come first: while a member is down, etcd accepts no new one, and no other member
@@ -402,8 +402,13 @@ function bootstrapSteps({ nodes, runsEtcd, backup }: Facts, request: Request, pl
   return [];
 }
 
-function removalSteps(node: NodeFacts, staying: readonly NodeFacts[], plan: Plan): Step[] {
-  const { step, refusal, notes } = planRemoval(node, staying);
+function removalSteps(
+  node: NodeFacts,
+  staying: readonly NodeFacts[],
+  { remove }: Request,
+  plan: Plan,
+): Step[] {
+  const { step, refusal, notes } = planRemoval(node, staying, remove);
   if (refusal) plan.refusals.push(refusal);
   plan.notes.push(...notes);
   return step ? [{ action: step.action, host: node.name, summary: step.summary }] : [];
@@ -412,7 +417,8 @@ function removalSteps(node: NodeFacts, staying: readonly NodeFacts[], plan: Plan
 /** Says which of the machines that the plan changes can't confirm who they are. */
 function unnamedNotes({ nodes }: Facts, steps: readonly Step[]): string[] {
   const unnamed = nodes.filter((node) =>
-    answers(node) && node.nodeName === undefined && steps.some(({ host }) => host === node.name)
+    answers(node) && (node.isAnonymous || !node.nodeName) &&
+    steps.some(({ host }) => host === node.name)
   );
   if (unnamed.length === 0) return [];
   const hosts = unnamed.map(({ name, node }) => `${name} (${node})`).join(", ");

@@ -56,9 +56,23 @@ export function isInCluster({ listed, memberId }: Removable): boolean {
   return listed !== undefined || memberId !== undefined;
 }
 
-/** Plans the removal of `node` from a cluster in which the `staying` nodes remain. */
-export function planRemoval(node: Removable, staying: readonly Removable[]): Removal {
-  const { name } = node;
+/**
+ * Plans the removal of `node` from a cluster in which the `staying` nodes remain.
+ *
+ * @param remove the values of `--remove`
+ */
+export function planRemoval(
+  node: Removable,
+  staying: readonly Removable[],
+  remove: readonly string[],
+): Removal {
+  const { name, listed, rivalNode } = node;
+  if (listed && rivalNode && !remove.includes(listed.name)) {
+    const refusal = `${name}: Cannot remove the node: it could be Node ${listed.name} or Node ` +
+      `${rivalNode}; to remove and erase ${listed.name}, use --remove ${listed.name}; to delete ` +
+      `only a stale ${rivalNode}, run "kubectl delete node ${rivalNode}"`;
+    return { refusal, notes: [] };
+  }
   if (isTalos(node)) {
     const refusal = `${name} runs Talos ${node.talosVersion}; reset it with Talos' own talosctl ` +
       "or power it off, then run this command again";

@@ -3,7 +3,7 @@
  * without a match are strays. A worker chooses the address of its Node, and addresses get reused,
  * so an address only counts when no name decides.
  */
-import { type EtcdMember, isNamed } from "$lib/diagnosis/mod.ts";
+import { type EtcdMember, hasQuorum, isNamed } from "$lib/diagnosis/mod.ts";
 import type { KubernetesNode } from "$proto/inspect/inspect_pb.ts";
 import type { Member } from "../rollout/state.ts";
 import type { Identified } from "./identity.ts";
@@ -23,7 +23,7 @@ export function findStrays(
     .map((listed) => ({ name: listed.name, node: listed.address, listed }));
   const machines = [...entries, ...withNode];
   const withoutNode = members.filter((member) =>
-    !ownerOf(member, machines) && !machines.some(({ name }) => name === member.name)
+    !ownerOf(member, machines, members) && !machines.some(({ name }) => name === member.name)
   );
   return [
     ...withNode.map((machine) => ({
@@ -41,13 +41,23 @@ export function memberOf(
   machines: readonly Identified[],
   members: readonly EtcdMember[],
 ): EtcdMember | undefined {
-  return members.find((member) => ownerOf(member, machines) === machine);
+  return members.find((member) => ownerOf(member, machines, members) === machine);
 }
 
+type Sign = (
+  machine: Identified,
+  member: EtcdMember,
+  members: readonly EtcdMember[],
+) => boolean | undefined;
+
 /** The signs that an etcd member belongs to a machine, the most reliable one first. */
-const SIGNS: readonly ((machine: Identified, member: EtcdMember) => boolean | undefined)[] = [
+const SIGNS: readonly Sign[] = [
   (machine, { name, address }) =>
     machine.answer?.hostname === name && provesAddress(machine, address),
+  // A renamed machine's member keeps the old name until etcd has restarted.
+  (machine, { address }, members) =>
+    hasQuorum(machine) && provesAddress(machine, address) &&
+    !members.some(({ name }) => name === machine.answer?.hostname),
   ({ listed }, { name }) => listed?.controlPlane && isNamed(listed, { hostname: name }),
   ({ isControlPlane, nodeName }, { name }) => isControlPlane && nodeName === name.toLowerCase(),
   (machine, { address }) => provesAddress(machine, address),
@@ -57,8 +67,12 @@ const SIGNS: readonly ((machine: Identified, member: EtcdMember) => boolean | un
   ({ listed }, { name }) => listed?.name === name,
 ];
 
-function ownerOf(member: EtcdMember, machines: readonly Identified[]): Identified | undefined {
-  return SIGNS.flatMap((sign) => machines.filter((machine) => sign(machine, member)))[0];
+function ownerOf(
+  member: EtcdMember,
+  machines: readonly Identified[],
+  members: readonly EtcdMember[],
+): Identified | undefined {
+  return SIGNS.flatMap((sign) => machines.filter((machine) => sign(machine, member, members)))[0];
 }
 
 /** Returns whether a machine has an address. Only a control plane is trusted to say so. */

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
-import { KubernetesNodeSchema, NodeProblemsSchema } from "$proto/inspect/inspect_pb.ts";
+import { EtcdState, KubernetesNodeSchema, NodeProblemsSchema } from "$proto/inspect/inspect_pb.ts";
 import type { Identified } from "./identity.ts";
 import { findStrays, memberOf } from "./strays.ts";
 
@@ -15,7 +15,7 @@ const LIVE: Identified = {
   node: ADDRESS,
   isControlPlane: true,
   isProven: true,
-  answer: create(NodeProblemsSchema, { hostname: "live" }),
+  answer: create(NodeProblemsSchema, { hostname: "live", state: { etcd: EtcdState.QUORUM } }),
   listed: node("live.lan", true),
 };
 const DEAD: Identified = {
@@ -35,6 +35,11 @@ Deno.test("memberOf() goes by name when two control planes have had the same add
     assert.equal(memberOf(LIVE, machines, members), members[0]);
   }
   assert.equal(memberOf(DEAD, machines, [member("live")]), undefined);
+});
+
+Deno.test("memberOf() leaves a renamed control plane the member with its old name", () => {
+  const members = [member("dead")];
+  assert.equal(memberOf(LIVE, [DEAD, LIVE], members), members[0]);
 });
 
 Deno.test("memberOf() never goes by an address at which another machine responds", () => {
