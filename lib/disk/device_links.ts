@@ -16,11 +16,6 @@ export interface DeviceFacts {
   readonly ids: readonly string[];
   /** Names from the disk's port: `pci-0000:00:1f.2-ata-1.0`. */
   readonly paths: readonly string[];
-  /**
-   * The names that v0.5.0 has for the disk. Configurations rely on them, so they stay even where
-   * udev's differ, and take precedence over all others. Default: `ids` and `paths`.
-   */
-  readonly original?: Pick<DeviceFacts, "ids" | "paths">;
   /** The udev properties of the hardware and the partition table. */
   readonly properties?: UdevProperties;
   /** The kernel's sequence number of the disk since the machine started. */
@@ -38,12 +33,7 @@ export function deviceLinks(facts: DeviceFacts): string[] {
   const { ID_FS_TYPE, ID_FS_UUID_ENC } = facts.content ?? {};
   const isLvm = ID_FS_TYPE === "LVM2_member" && ID_FS_UUID_ENC;
   const lvm = isLvm ? [`disk/by-id/lvm-pv-uuid-${ID_FS_UUID_ENC}`] : [];
-  return [...new Set([...originalLinks(facts), ...linksOf(facts), ...lvm])];
-}
-
-/** Returns the links that the device also has in v0.5.0. */
-export function originalLinks(facts: DeviceFacts): string[] {
-  return linksOf({ ...facts, ...facts.original });
+  return [...new Set([...linksOf(facts), ...lvm])];
 }
 
 function linksOf(facts: DeviceFacts): string[] {

@@ -39,15 +39,6 @@ Deno.test("encodeName() and idName() escape path separators", () => {
   assert.equal(idName("  QEMU  HARDDISK_QM/0 "), "QEMU_HARDDISK_QM_0");
 });
 
-Deno.test("deviceLinks() also returns the names that only v0.5.0 has", () => {
-  const original = { ids: ["old", "both"], paths: [] };
-  assert.deepEqual(deviceLinks({ name: "sda", ids: ["new", "both"], paths: [], original }), [
-    "disk/by-id/old",
-    "disk/by-id/both",
-    "disk/by-id/new",
-  ]);
-});
-
 Deno.test("filesystemId() does not throw for random or truncated bytes", () => {
   assert.equal(filesystemId(new Uint8Array()), undefined);
   let state = 5;

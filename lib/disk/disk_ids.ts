@@ -3,14 +3,12 @@
  * disk; we read the responses that the kernel has cached in /sys instead.
  */
 import { basename } from "node:path/posix";
-import { encodeName, idName, udevName, type UdevProperties } from "./device_links.ts";
+import { encodeName, udevName, type UdevProperties } from "./device_links.ts";
 import type { Sysfs } from "./sysfs.ts";
 
 export interface DiskIdentity {
   /** The names that udev gives the disk. */
   readonly ids: readonly string[];
-  /** See `DeviceFacts.original`. */
-  readonly originalIds: readonly string[];
   readonly properties: UdevProperties;
 }
 
@@ -34,15 +32,7 @@ export async function diskIdentity(sys: Sysfs, disk: string): Promise<DiskIdenti
   let found: Partial<DiskIdentity> | undefined;
   for (const [names, rule] of RULES) if (names.test(name)) found ??= await rule(sys, disk);
   const { ids = [], properties = {} } = found ?? {};
-  // Unlike udev, v0.5.0 takes the WWN that the kernel prefers, also for USB drives.
-  const wwid = name.startsWith("sd") ? await sys.text(`${disk}/device/wwid`) : "";
-  const naa = /^naa\.([0-9a-f]{16,32})$/.exec(wwid)?.[1];
-  const originalIds = found?.originalIds ?? (naa ? [`scsi-3${naa}`, `wwn-0x${naa}`] : []);
-  return {
-    ids: [...ids, ...named("wwn-", properties.ID_WWN_WITH_EXTENSION)],
-    originalIds,
-    properties,
-  };
+  return { ids: [...ids, ...named("wwn-", properties.ID_WWN_WITH_EXTENSION)], properties };
 }
 
 function named(prefix: string, name: string | undefined): string[] {
@@ -69,10 +59,8 @@ async function nvmeIdentity(sys: Sysfs, disk: string): Promise<DiskIdentity> {
   const names = suffixes.map((suffix) =>
     udevName(`${model}_${serial}${suffix}`.replaceAll(" ", "_"))
   );
-  const original = suffixes.map((suffix) => `${model}_${serial.trim()}${suffix}`);
   return {
     ids: [udevName(wwid), ...names].flatMap((name) => named("nvme-", name)),
-    originalIds: [wwid, ...original].flatMap((name) => named("nvme-", idName(name))),
     properties: {
       ID_MODEL: asAttribute(model),
       ID_REVISION: asAttribute(await read("device/firmware_rev")),
@@ -87,7 +75,6 @@ async function virtioIdentity(sys: Sysfs, disk: string): Promise<DiskIdentity> {
   const serial = await sys.text(`${disk}/serial`);
   return {
     ids: named("virtio-", udevName(serial)),
-    originalIds: named("virtio-", idName(serial)),
     properties: { ID_SERIAL: asAttribute(serial) },
   };
 }
@@ -130,11 +117,8 @@ async function ataIdentity(sys: Sysfs, disk: string): ReturnType<Rule> {
   if (!isAtaVendor && model === "") return undefined;
   const serial = udevName(decode(field(WORDS.serial)));
   const name = [udevName(model), ...named("", serial)].join("_");
-  const original = [WORDS.model, WORDS.serial]
-    .map((words) => String.fromCharCode(...field(words)).trim()).join("_");
   return {
     ids: [...named("ata-", name), ...(await usbIdentity(sys, disk))?.ids ?? []],
-    ...isAtaVendor && { originalIds: [`ata-${idName(original)}`, ...named("wwn-", wwn)] },
     properties: {
       ...modelProperties(disk, model, decode(field(WORDS.revision))),
       ID_BUS: "ata",

@@ -62,30 +62,27 @@ Deno.test("diskIdentity() names a SCSI disk after its best designator", async ()
 
 Deno.test("diskIdentity() splits a long WWN the way udev does", async () => {
   const naa = "600508b1001c0000aaaabbbbccccdddd";
-  const { properties, originalIds } = await identify(SCSI, {
+  const { properties } = await identify(SCSI, {
     "device/vpd_pg83": page83([3, Uint8Array.fromHex(naa)]),
-    "device/wwid": `naa.${naa}`,
   });
   assert.equal(properties.ID_WWN, "0x600508b1001c0000");
   assert.equal(properties.ID_WWN_WITH_EXTENSION, `0x${naa}`);
-  assert.deepEqual(originalIds, [`scsi-3${naa}`, `wwn-0x${naa}`]);
 });
 
 Deno.test("diskIdentity() names a SATA drive behind a SAS or USB bridge", async () => {
   const names = ["ata-WDC_WD40_WD-1", "wwn-0x50014ee201234567"];
   const drive = { "device/vpd_pg89": page89("WDC  WD40", " WD-1") };
   const sas = await identify(SCSI, { ...drive, "device/vendor": "ATA     \n" });
-  assert.deepEqual([sas.ids, sas.originalIds], [names, names]);
+  assert.deepEqual(sas.ids, names);
   const bridge = { ...INQUIRY, "/sys/devices/pci0000:00/usb2/2-1/serial": "42" };
   const usb = await identify(USB, { ...drive, ...bridge });
   assert.deepEqual(usb.ids, [names[0], "usb-HC_Volume_42-0:1", names[1]]);
-  assert.deepEqual(usb.originalIds, []);
   const blank = await identify(USB, { ...bridge, "device/vpd_pg89": new Uint8Array(572) });
   assert.equal(blank.properties.ID_SERIAL, "HC_Volume_42-0:1");
 });
 
-Deno.test("diskIdentity() keeps the v0.5.0 name of an NVMe drive with a padded serial", async () => {
-  const { ids, originalIds } = await identify("/sys/devices/nvme/nvme0/nvme0n1", {
+Deno.test("diskIdentity() keeps each space in an NVMe drive's model and serial number", async () => {
+  const { ids } = await identify("/sys/devices/nvme/nvme0/nvme0n1", {
     "device/model": "CT500  P3    \n",
     "device/serial": "  22E6  \n",
     "wwid": "eui.00a07501e6\n",
@@ -93,7 +90,6 @@ Deno.test("diskIdentity() keeps the v0.5.0 name of an NVMe drive with a padded s
   });
   const eui = "nvme-eui.00a07501e6";
   assert.deepEqual(ids, [eui, "nvme-CT500__P3___22E6", "nvme-CT500__P3___22E6_1"]);
-  assert.deepEqual(originalIds, [eui, "nvme-CT500_P3_22E6", "nvme-CT500_P3_22E6_1"]);
 });
 
 Deno.test("diskIdentity() names a logical volume, which cannot add paths or properties", async () => {

@@ -2,13 +2,6 @@
 import { basename, dirname } from "node:path/posix";
 import type { Sysfs } from "./sysfs.ts";
 
-export interface DiskPaths {
-  /** The names that udev gives the disk, with the current one first. */
-  readonly paths: readonly string[];
-  /** See `DeviceFacts.original`. */
-  readonly originalPaths: readonly string[];
-}
-
 /** The subsystems that add `<subsystem>-<device>` to a name. */
 const BUSES = ["pci", "platform", "amba", "acpi", "xen"];
 
@@ -96,16 +89,11 @@ async function plainScsi(sys: Sysfs, { controller, host, bus, target, lun }: Scs
   return [`scsi-${Number(host) - first}:${bus}:${target}:${lun}`];
 }
 
-/** Returns the names of the whole disk with this directory below /sys/devices. */
-export async function diskPaths(sys: Sysfs, disk: string): Promise<DiskPaths> {
+/** Returns the names of the disk with this directory below /sys/devices, the current one first. */
+export async function diskPaths(sys: Sysfs, disk: string): Promise<string[]> {
   // A multipath NVMe namespace is a virtual device. udev takes the controller with its number.
   const nvme = /\/nvme-subsystem\/.*\/(nvme\d+)n\d+$/.exec(disk)?.[1];
   const buses = await busParts(sys, nvme ? await sys.realPath(`/sys/class/nvme/${nvme}`) : disk);
-  const paths = await pathsBelow(buses, sys, disk);
-  return { paths, originalPaths: nvme ? [] : await originalPaths(paths, buses, sys, disk) };
-}
-
-async function pathsBelow(buses: string[], sys: Sysfs, disk: string): Promise<string[]> {
   const name = basename(disk);
   const base = buses.join("-");
   const scsi = scsiDisk(disk);
@@ -120,21 +108,4 @@ async function pathsBelow(buses: string[], sys: Sysfs, disk: string): Promise<st
   // Other disks, such as SD cards, only have a name if their controller is built into the board.
   if (!buses.some((part) => /^(platform|amba)-/.test(part))) return [];
   return [[base, ...name.match(/boot\d$/) ?? []].join("-")];
-}
-
-/**
- * Returns the names that v0.5.0 has for a disk. It omits all buses but PCI and USB, and treats
- * every SCSI transport except iSCSI and ATA as plain SCSI on the first host.
- */
-async function originalPaths(paths: string[], buses: string[], sys: Sysfs, disk: string) {
-  const scsi = scsiDisk(disk);
-  const iscsiPath = paths[0]?.match(/ip-.*-lun-/)?.[0];
-  if (iscsiPath) return [iscsiPath + scsi?.lun];
-  const pci = buses.findLast((part) => part.startsWith("pci-"));
-  if (!pci || disk.includes("/mmc")) return [];
-  if (basename(disk).startsWith("vd")) return [pci, `virtio-${pci}`];
-  const isAta = /\/ata\d+\//.test(disk) && await sys.text(`${disk}/device/vendor`) === "ATA";
-  if (!scsi || isAta) return paths.map((path) => path.slice(path.indexOf(pci)));
-  const usb = buses.filter((part) => part.startsWith("usb-"));
-  return [[pci, ...usb, `scsi-0:${scsi.bus}:${scsi.target}:${scsi.lun}`].join("-")];
 }

@@ -19,7 +19,6 @@ export {
   type FilesystemId,
   filesystemId,
   idName,
-  originalLinks,
   VOLUME_HEAD_BYTES,
   type VolumeLabel,
   volumeLabel,

@@ -27,19 +27,6 @@ const PROPERTIES = new RegExp(
  */
 const DIFFERENCES: readonly { readonly reason: string; readonly lines: RegExp }[] = [
   {
-    reason: "v0.5.0 replaces non-ASCII characters and joins spaces, and its links stay",
-    lines:
-      /^(virtio|nvme)-odd: only we have (S:)?disk\/by-id\/(virtio-a_b___c_|nvme-.*_20_A___(_1)?)$/,
-  },
-  {
-    reason: "v0.5.0 links a USB drive by its WWN, and its links stay",
-    lines: /^uas: only we have (S:)?disk\/by-id\/(scsi-3|wwn-0x)5000000000000001$/,
-  },
-  {
-    reason: "v0.5.0 treats SAS disks and ATAPI drives as plain SCSI, and its links stay",
-    lines: /^(sas|sata-cd): only we have (S:)?disk\/by-path\/pci-[^-]+-scsi-0:0:0:0$/,
-  },
-  {
     reason: "Linux reads no IDs from a SCSI-2 disk or QEMU's CD-ROM (BLIST_SKIP_VPD_PAGES), and " +
       "PID 1 sends no SCSI commands itself",
     lines: /^scsi-(2|cd): only udev has (ID_SERIAL|(S:)?disk\/by-id\/)/,

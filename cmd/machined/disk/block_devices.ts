@@ -408,12 +408,10 @@ class Disk {
 
   async #readNames(): Promise<Omit<DeviceFacts, "name">> {
     const { directory } = this;
-    const { ids, originalIds, properties } = await diskIdentity(SYSFS, directory);
-    const { paths, originalPaths } = await diskPaths(SYSFS, directory);
+    const { ids, properties } = await diskIdentity(SYSFS, directory);
+    const paths = await diskPaths(SYSFS, directory);
     const sequence = await fact(`${directory}/diskseq`);
-    const isEmpty = await sizeOf(basename(directory)) === 0;
-    const original = isEmpty ? { ids: [], paths: [] } : { ids: originalIds, paths: originalPaths };
-    return { ids, paths, original, properties, ...sequence && { sequence } };
+    return { ids, paths, properties, ...sequence && { sequence } };
   }
 
   #tableFacts(partition?: number): Promise<TableFacts> {

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
-import type { DeviceFacts } from "$lib/disk/mod.ts";
+import { type DeviceFacts, diskPaths } from "$lib/disk/mod.ts";
+import { fakeSysfs } from "$lib/disk/testing/sysfs.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { DeviceLinks, devicePath, updateLinks, wantedLinks } from "./udevd.ts";
 
@@ -39,6 +40,25 @@ Deno.test("updateLinks() creates, changes and removes links, and keeps those of 
 Deno.test("wantedLinks() assigns a link that two devices claim to the first one", () => {
   const links = wantedLinks([disk("vda", "same"), disk("vdb", "same")]);
   assert.deepEqual([...links], [["disk/by-id/same", "vda"]]);
+});
+
+Deno.test("wantedLinks() doesn't move a link to a disk that is attached later", () => {
+  const later = { ...disk("sda", "same"), sequence: "12" };
+  const earlier = { ...disk("sdb", "same"), sequence: "9" };
+  assert.equal(wantedLinks([later, earlier]).get("disk/by-id/same"), "sdb");
+});
+
+Deno.test("devicePath() tells the disks of two SCSI hosts on one controller apart", async () => {
+  const controller = "/sys/devices/pci0000:00/0000:00:06.0";
+  const sys = fakeSysfs({ [controller]: "host4 host5" });
+  const onHost = async (name: string, host: number): Promise<DeviceFacts> => {
+    const directory = `${controller}/host${host}/target${host}:0:1/${host}:0:1:0/block/${name}`;
+    return { name, ids: [], paths: await diskPaths(sys, directory) };
+  };
+  const facts = () => Promise.all([onHost("sda", 5), onHost("sdb", 4)]);
+  const prefix = "/dev/disk/by-path/pci-0000:00:06.0-scsi";
+  assert.equal(await devicePath(`${prefix}-0:0:1:0`, facts), "/dev/sdb");
+  assert.equal(await devicePath(`${prefix}-1:0:1:0`, facts), "/dev/sda");
 });
 
 Deno.test("devicePath() finds the device of a link that does not exist yet", async () => {

@@ -77,25 +77,6 @@ export interface SelectableDisk extends DiskSpec, Pick<Facts<"disk">, "symlinks"
   readonly io_size: number;
   readonly sector_size: number;
   readonly sub_system: string;
-  /** The `symlinks` that the disk also has in v0.5.0. Default: all. */
-  readonly originalSymlinks?: readonly string[];
-}
-
-/**
- * Returns the candidates that a selector matches. If some of them also match with only the links
- * of v0.5.0, returns just those, so that an added link doesn't change an existing selection.
- */
-export function selectCandidates<T>(
-  candidates: readonly T[],
-  diskOf: (candidate: T) => SelectableDisk,
-  matches: (candidate: T, disk: SelectableDisk) => boolean,
-): T[] {
-  const selected = candidates.filter((one) => matches(one, diskOf(one)));
-  const original = selected.filter((one) => {
-    const disk = diskOf(one);
-    return matches(one, { ...disk, symlinks: disk.originalSymlinks ?? disk.symlinks });
-  });
-  return original.length > 0 ? original : selected;
 }
 
 /** Returns the disks that selectors see. Those over the network are the volumes of pods. */

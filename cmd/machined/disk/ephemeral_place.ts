@@ -21,7 +21,6 @@ import {
   type Place,
   placeVolume,
   readVolumeDisks,
-  selectDisks,
   sizeLimit,
   usePlace,
   type VolumeDisk,
@@ -69,7 +68,7 @@ export function placeEphemeral(deps: EphemeralPlaceDeps, clock: Pick<Clock, "sle
       const specs = (await deps.diskSpecs(chooses)).filter(({ id }) => chooses || id === own.disk);
       const disks = await readVolumeDisks(specs, devices, readTableForEphemeral);
       const current = disks.find(({ spec }) => spec.id === own.disk);
-      if (chooses && !(current && selectDisks(wanted, disks).includes(current))) {
+      if (chooses && !(current && isSelected(wanted, current))) {
         return await move(wanted, disks, deps).catch((cause) => {
           throw new Error(`Cannot create /var on the selected disk: ${messageOf(cause)}`, {
             cause,
@@ -131,12 +130,12 @@ async function move(
   { log }: EphemeralPlaceDeps,
 ): Promise<void> {
   const home = placeOn(disks.find(({ isSystem }) => isSystem));
-  if (selectDisks(wanted, disks).includes(home.disk)) {
+  if (isSelected(wanted, home.disk)) {
     await using file = await open(await usePlace(withSize(home, wanted, true), { log }));
     return await clearEnds(file);
   }
   // The EPHEMERAL of another installation must stay as it is.
-  const selected = selectDisks(wanted, disks)
+  const selected = disks.filter((disk) => isSelected(wanted, disk))
     .map(({ table, ...disk }) => table && disk.fault === undefined ? { ...disk, table } : disk);
   const place = placeVolume(EPHEMERAL, wanted, selected);
   const device = await usePlace(place, { log });

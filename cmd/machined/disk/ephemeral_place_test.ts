@@ -140,16 +140,6 @@ rootTest(
   missing,
 );
 
-rootTest("placeEphemeral() doesn't choose the system disk because of an added link", async () => {
-  await using folder = await tempDir();
-  await using system = await installed(folder.path);
-  await using second = await loopDisk(folder.path, "second", 150);
-  Object.assign(system.spec, { symlinks: ["scsi-0QEMU"], originalSymlinks: [] });
-  Object.assign(second.spec, { symlinks: ["scsi-35000"] });
-  const match = "disk.symlinks.exists(link, link.startsWith('scsi-'))";
-  assert.equal((await boot([system, second], { diskSelector: { match } })).disk, second.spec.id);
-}, missing);
-
 Deno.test("ephemeralDifference() and ephemeralFault() compare settings and disks", async () => {
   const spec = { dev_path: "/dev/sda", size: 20e9, transport: "sata" } as LoopDisk["spec"];
   const differs = (wanted: Provisioning) =>

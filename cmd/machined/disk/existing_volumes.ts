@@ -4,7 +4,7 @@ import { type Facts, matchesVolume } from "$lib/cel/mod.ts";
 import type { VolumeConfig } from "$lib/config/mod.ts";
 import { type BlockDevice, type DeviceFacts, isVolumeName } from "$lib/disk/mod.ts";
 import { advice, ProblemError } from "$lib/problems/mod.ts";
-import { prettySize, type SelectableDisk, selectCandidates } from "./disk_specs.ts";
+import { prettySize, type SelectableDisk } from "./disk_specs.ts";
 
 /** The names of contents in Talos that differ from those of udev. */
 export const CONTENT_NAMES: Readonly<Record<string, string>> = {
@@ -85,11 +85,9 @@ export function selectExisting(
 ): SelectedFilesystem {
   const match = discovery?.volumeSelector?.match ?? "false";
   const uuid = rememberedUuid(record, match);
-  const selected = selectCandidates(
-    discovered.filter(({ volume }) => uuid === undefined || volume.uuid === uuid),
-    ({ disk }) => disk,
-    ({ volume }, disk) => matchesVolume(match, volume, disk),
-  );
+  const selected = discovered
+    .filter(({ volume }) => uuid === undefined || volume.uuid === uuid)
+    .filter(({ volume, disk }) => matchesVolume(match, volume, disk));
   const usable = selected.flatMap(({ device, volume }) => {
     const type = MOUNT_TYPES[volume.name ?? ""];
     return type ? [{ device, type, record: `${volume.uuid ?? ""} ${match}` }] : [];

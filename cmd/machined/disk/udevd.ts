@@ -4,7 +4,7 @@ import { NetlinkSocket } from "$ffi/netlink.ts";
 import type { FdPoller } from "$ffi/poller.ts";
 import { pollUntil, systemClock } from "$lib/clock/mod.ts";
 import { decodeUevent, type Uevent } from "$lib/codec/mod.ts";
-import { type DeviceFacts, deviceLinks, originalLinks } from "$lib/disk/mod.ts";
+import { type DeviceFacts, deviceLinks } from "$lib/disk/mod.ts";
 import { inProcess, type Service } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { entriesIn } from "../process/files.ts";
@@ -169,17 +169,15 @@ const DIRECTORIES = [
 ].map((name) => `disk/${name}`).concat("serial/by-id", "serial/by-path");
 
 /**
- * Returns the device of each link. If several devices claim a link, the first that has it in v0.5.0
- * gets it. Otherwise the oldest disk does, so that a pod's volume cannot take over another's link.
+ * Returns the device of each link. If several devices claim a link, the oldest disk gets it, so
+ * that a pod's volume cannot take over another disk's link.
  */
 export function wantedLinks(devices: readonly DeviceFacts[]): ReadonlyMap<string, string> {
   const links = new Map<string, string>();
-  const claim = (name: string, claimed: readonly string[]) => {
-    for (const link of claimed) if (!links.has(link)) links.set(link, name);
-  };
-  for (const facts of devices) claim(facts.name, originalLinks(facts));
   const byAge = devices.toSorted((a, b) => Number(a.sequence ?? 0) - Number(b.sequence ?? 0));
-  for (const facts of byAge) claim(facts.name, deviceLinks(facts));
+  for (const facts of byAge) {
+    for (const link of deviceLinks(facts)) if (!links.has(link)) links.set(link, facts.name);
+  }
   return links;
 }
 

@@ -5,7 +5,6 @@ import { parseSizeLimit, type Provisioning } from "$lib/config/mod.ts";
 import {
   type BlockDevice,
   clearEnds,
-  type DeviceFacts,
   freeRange,
   type Gpt,
   type GptPartition,
@@ -14,7 +13,6 @@ import {
   markWiping,
   newPartition,
   openWholeDisk,
-  originalLinks,
   partitionDevice,
   partitionFile,
   readVolumeTable,
@@ -27,12 +25,7 @@ import {
 import { ProblemError } from "$lib/problems/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { blockDevice, blockFacts, fact, openAndRead, openDisk } from "./block_devices.ts";
-import {
-  prettySize,
-  type SelectableDisk,
-  selectableDisks,
-  selectCandidates,
-} from "./disk_specs.ts";
+import { prettySize, type SelectableDisk, selectableDisks } from "./disk_specs.ts";
 import { wantedLinks } from "./udevd.ts";
 
 /** A disk that a selector can choose. */
@@ -51,26 +44,11 @@ const READ_MS = 30_000;
 
 /** Returns the disks of this machine with their links, which udevd may not have created yet. */
 export async function disksWithLinks(log: (line: string) => void): Promise<SelectableDisk[]> {
-  const devices = await blockFacts(log);
-  return withLinks(await selectableDisks(), devices);
-}
-
-/** Adds the links that each disk gets when `devices` are attached. */
-export function withLinks(
-  disks: readonly SelectableDisk[],
-  devices: readonly DeviceFacts[],
-): SelectableDisk[] {
-  const owners = [...wantedLinks(devices)];
-  return disks.map((disk) => {
-    const links = owners.filter(([, name]) => name === disk.id).map(([link]) => link);
-    const original = devices.filter(({ name }) => name === disk.id).flatMap(originalLinks);
-    const inDev = (link: string) => `/dev/${link}`;
-    return {
-      ...disk,
-      symlinks: links.map(inDev),
-      originalSymlinks: links.filter((link) => original.includes(link)).map(inDev),
-    };
-  });
+  const links = [...wantedLinks(await blockFacts(log))];
+  return (await selectableDisks()).map((disk) => ({
+    ...disk,
+    symlinks: links.filter(([, name]) => name === disk.id).map(([link]) => `/dev/${link}`),
+  }));
 }
 
 /** Reads the partition tables. A disk that `devices` lacks belongs to `machine.disks`. */
@@ -108,12 +86,6 @@ export function isSelected(
   { spec, isSystem }: VolumeDisk,
 ): boolean {
   return matchesDisk(diskSelector?.match || "system_disk", spec, isSystem);
-}
-
-/** Returns the disks that a volume's selector chooses: see `selectCandidates()`. */
-export function selectDisks(wanted: Provisioning, disks: readonly VolumeDisk[]): VolumeDisk[] {
-  const matches = (disk: VolumeDisk, spec: SelectableDisk) => isSelected(wanted, { ...disk, spec });
-  return selectCandidates(disks, ({ spec }) => spec, matches);
 }
 
 /** Returns a function from the free bytes to those that a volume may have. */
@@ -159,10 +131,9 @@ export function placeVolume(
   });
   const paths = named.map(({ disk }) => disk.spec.dev_path).join(" and ");
   // Anyone who can write to a disk can name a partition, so the name alone is not enough.
-  const selected = selectDisks(wanted, named.map(({ disk }) => disk));
   const own = knownId && named.length === 1
     ? named
-    : named.filter(({ disk }) => selected.includes(disk));
+    : named.filter(({ disk }) => isSelected(wanted, disk));
   if (own.length === 1) return own[0]!;
   if (named.length > 0) {
     throw new Error(
@@ -177,8 +148,7 @@ export function placeVolume(
     );
   }
   const reasons: string[] = [];
-  const matching = disks.filter((one) => isSelected(wanted, one));
-  for (const disk of new Set([...selectDisks(wanted, matching), ...matching])) {
+  for (const disk of disks.filter((one) => isSelected(wanted, one))) {
     const gpt = disk.fault === undefined ? disk.table?.gpt : undefined;
     const freeBytes = gpt ? freeRange(gpt).bytes : 0;
     const bytes = sizeLimit(wanted)(freeBytes);
@@ -188,18 +158,6 @@ export function placeVolume(
     reasons.push(`${disk.spec.dev_path} ${disk.fault ?? `has only ${prettySize(freeBytes)} free`}`);
   }
   throw noDisk(name, reasons);
-}
-
-/**
- * Returns the disks that a whole-disk volume can be on. An empty disk is never preferred to one
- * that may have the volume's data, because it would be formatted and mounted instead.
- */
-export function selectWholeDisks(wanted: Provisioning, disks: readonly VolumeDisk[]): VolumeDisk[] {
-  const matching = disks.filter((one) => isSelected(wanted, one));
-  const preferred = selectDisks(wanted, matching);
-  const mayHaveData = ({ table }: VolumeDisk) =>
-    !table || table.content === "other" && table.gpt.partitions.length === 0;
-  return !preferred.some(mayHaveData) && matching.some(mayHaveData) ? matching : preferred;
 }
 
 /** Returns a place with the size that `maxSize` allows. Only a blank partition may shrink. */

@@ -33,9 +33,9 @@ import {
 import { unmountAll, type Unmounter } from "./unmount.ts";
 import { makeDirectory, protectMountPoint } from "./user_disks.ts";
 import {
+  isSelected,
   noDisk,
   placeVolume,
-  selectWholeDisks,
   usePlace,
   type VolumeDisk,
   withSize,
@@ -250,7 +250,8 @@ export class Volumes {
   async #wholeDisk({ id, provisioning = {} }: VolumeConfig, pass: Pass): Promise<Found> {
     const own = this.#open.get(id)?.device;
     if (own) return { device: own, mayFormat: false };
-    const disks = selectWholeDisks(provisioning, pass.disks ?? await pass.deps.disks());
+    const present = pass.disks ?? await pass.deps.disks();
+    const disks = present.filter((one) => isSelected(provisioning, one));
     pass.disks = undefined;
     const [disk, ...others] = disks;
     if (!disk) throw noDisk(id, []);
