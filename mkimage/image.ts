@@ -75,8 +75,7 @@ export interface PartSize {
 export interface ImageManifest extends Manifest {
   readonly flavor: Flavor;
   readonly arch: ArchName;
-  /** Absent in older images. */
-  readonly compression?: Compression;
+  readonly compression: Compression;
   readonly sha: string;
   readonly built: string;
   readonly runtime: string;

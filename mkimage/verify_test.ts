@@ -32,6 +32,7 @@ async function makeImage(directory: string, extra: CpioEntry[] = []): Promise<st
     built: "",
     arch: "amd64",
     flavor: "metal",
+    compression: "strong",
     layout: "portable",
     kernel: "6.1",
     runtime: "deno",

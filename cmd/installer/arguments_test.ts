@@ -20,12 +20,6 @@ Deno.test("readArguments() returns the request with the resulting kernel argumen
   ]);
 });
 
-Deno.test("readArguments() keeps a configuration URL in the kernel arguments for an upgrade", () => {
-  const config = "http://10.0.0.1/config.yaml";
-  const { options } = readArguments(["upgrade", "--disk", "/dev/vda", "--config", config]);
-  assert.ok(options.includes(`talos.config=${config}`));
-});
-
 for (
   const [args, message] of [
     [[], /Cannot run "": expected one of install, upgrade, repair/],

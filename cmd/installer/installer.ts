@@ -99,8 +99,7 @@ export function readArguments(args: readonly string[]): InstallRequest {
   }
   const slot = SLOTS.find((slot) => slot === running);
   if (!slot) throw new TypeError(`Cannot ${command}: --running must be a or b, not "${running}"`);
-  // Only releases that did not save the URL in META pass it to an upgrade.
-  const url = command === "install" ? configUrl(config) : undefined;
+  const url = configUrl(config);
   const defaults = defaultArguments({
     consoles: console,
     board,

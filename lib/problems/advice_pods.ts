@@ -55,11 +55,10 @@ export const POD_ADVICE = {
     ],
     givenBy: "anyNode",
   },
-  // With its arguments, a worker could have any port opened. Only talosctl v0.5.0 prints them.
+  // It names no address or port, because a worker could then have any port opened.
   "service.openEndpoint": {
     text: "check that the API servers are running, and that firewalls allow this node to reach " +
       "the API server port on every control plane node",
-    args: { address: "address", port: "number" },
     givenBy: "anyNode",
   },
   "service.passPods": {
@@ -185,14 +184,13 @@ export const POD_ADVICE = {
     givenBy: "anyNode",
     isCauseUnknown: true,
   },
-  // A worker must not point to another node. Only talosctl v0.5.0 prints the argument.
+  // It names no node, because a worker must not point to another one.
   "podNetwork.seeOverride": {
     text: [
       "that address comes from the flannel.alpha.coreos.com/public-ip-overwrite " +
       "annotation: see ",
       kubectl("describe nodes"),
     ],
-    args: { node: "name" },
     givenBy: "anyNode",
   },
 } as const satisfies AdviceTable;

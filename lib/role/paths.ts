@@ -100,7 +100,7 @@ export const KERNEL_LOG = "kernel";
 
 /**
  * Returns the name of a log of an earlier boot, such as `etcd@-1`. Every client can ask for it, and
- * an older node refuses it. Such a node would ignore a new field, and send the wrong log.
+ * a Talos node refuses it. Such a node would ignore a new field, and send the wrong log.
  */
 export function bootLogId(id: string, boot: number): string {
   return boot === 0 ? id : `${id}@${boot}`;

@@ -129,11 +129,6 @@ for (const line of CONTRACT.trim().split("\n")) {
  */
 const PARSED_MESSAGES: readonly { text: string; file: string; readBy: string }[] = [
   {
-    text: "this config change can't be applied in immediate mode",
-    file: "cmd/machined/preflight/timing.ts",
-    readBy: "talosctl v0.5.0",
-  },
-  {
     text: "No changes.",
     file: "cmd/machined/api/apply.ts",
     readBy: "tools that read a Talos 1.x dry run",

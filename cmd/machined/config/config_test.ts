@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { systemClock } from "$lib/clock/mod.ts";
 import { KernelCmdline } from "$lib/cmdline/mod.ts";
-import { ConfigStore, invalidValue, SavedConfig } from "./store.ts";
+import { ConfigStore, SavedConfig } from "./store.ts";
 import { testConfig } from "../testing.ts";
 import { ApiIdentity } from "../identity/certificate.ts";
 import { identityInputs } from "../identity/names.ts";
@@ -116,7 +116,6 @@ Deno.test("loadConfig() boots with a saved part that it must not ignore, and rep
   assert.deepEqual(running?.invalid?.map(({ path }) => path.at(-1)), ["pbkdf", 1]);
   // The volume is still opened.
   assert.ok(running.config.machine.systemDiskEncryption?.ephemeral);
-  assert.equal(invalidValue(running, "machine.systemDiskEncryption.ephemeral"), undefined);
 });
 
 Deno.test("loadConfig() reads a configuration in UTF-16", async () => {

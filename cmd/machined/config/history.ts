@@ -24,7 +24,7 @@ export interface ChangeRecord {
   readonly changes: readonly ConfigChangeSpec[];
   /**
    * SHA-256 of the texts that `config.yaml` can have. With another one, the record is out of date:
-   * a user or an older release has replaced the file.
+   * a user has replaced the file.
    */
   readonly digests: readonly string[];
   readonly trial?: Terms & {

@@ -9,7 +9,6 @@ export const STATE_DIRECTORY = "/system/state";
 
 /** All files on STATE. Names and formats must not change: a node reads them after a rollback. */
 export type StateFileName =
-  | "address-order"
   | "api-certificate.json"
   | "api-servers"
   | "audit.log"

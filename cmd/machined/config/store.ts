@@ -51,9 +51,7 @@ export function invalidValue(
   running: Pick<RunningConfig, "invalid"> | undefined,
   field: string,
 ): string | undefined {
-  return running?.invalid?.find(({ path, isUnsupported }) => {
-    // Earlier releases ignored such keys, and the volumes that they created must still be used.
-    if (isUnsupported) return false;
+  return running?.invalid?.find(({ path }) => {
     const found = `${formatPath(path)}.`;
     // A section that cannot be read may contain the field.
     return found.startsWith(`${field}.`) || (path.length > 1 && `${field}.`.startsWith(found));

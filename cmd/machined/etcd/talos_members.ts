@@ -25,7 +25,7 @@ export type MemberSystem = "ours" | "talos" | "unknown";
 
 export type IdentifyHost = (host: string) => Promise<MemberSystem>;
 
-/** Identifies a machine by its API certificate, which also works for v0.5.0. */
+/** Identifies a machine by its API certificate. */
 export function identifyByCertificate(
   ca: () => string | undefined,
   port = APID_PORT,

@@ -31,8 +31,7 @@ export function modeFault({ running, next, plan, mode, omitDiff }: Request): str
   const detail = omitDiff
     ? `needs a reboot: ${fieldsOf(waiting).join(", ")}`
     : `diff: ${configDiff(running.config, next.config)}`;
-  // Talos' wording, which other programs look for; see tests/spec/contract_test.ts.
-  return `this config change can't be applied in immediate mode\n${detail}`;
+  return `this change needs a reboot, so it cannot be applied in immediate mode\n${detail}`;
 }
 
 /** Refuses a change that depends on the next boot, if that boot would not use it. */

@@ -166,7 +166,7 @@ async function explainSilence(
       `${detail}, because the tunnel to ${name} points to ${override}, which is not responding`,
       isControlPlane(context.config)
         ? advice("podNetwork.removeOverride", { node: name })
-        : advice("podNetwork.seeOverride", { node: name }),
+        : advice("podNetwork.seeOverride"),
     );
   }
   return failure(

@@ -62,7 +62,7 @@ export async function explainServiceSilence(
   if (!isOn) return { finding, remedy: advice("service.findSilence") };
   return {
     finding: `${finding}, although that host responds to ping`,
-    remedy: advice("service.openEndpoint", first),
+    remedy: advice("service.openEndpoint"),
   };
 }
 

@@ -17,13 +17,8 @@ rootTest(
     nft("chain test { type filter hook input priority 0; tcp dport 6443 drop; };");
     const blocked = await explainServiceSilence(origin, at("192.0.2.1", 6443));
     const off = await explainServiceSilence(origin, at("192.0.2.9", 6443));
-    return [...[open, blocked, off].map(adviceOf), blocked.remedy.args];`);
-    assert.deepEqual(found, [
-      "test the proxy",
-      "service.openEndpoint",
-      "service.findSilence",
-      { address: "192.0.2.1", port: "6443" },
-    ]);
+    return [open, blocked, off].map(adviceOf);`);
+    assert.deepEqual(found, ["test the proxy", "service.openEndpoint", "service.findSilence"]);
   },
   MISSING ?? lacksProgram("nft"),
 );

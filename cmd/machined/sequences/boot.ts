@@ -21,7 +21,6 @@ import { encryptState, reportStateFault } from "../disk/state.ts";
 import { recordSystemDisk } from "../disk/system_disk.ts";
 import { mountUserDisks } from "../disk/user_disks.ts";
 import { mountVolumes } from "../disk/volumes_setting.ts";
-import { keepAddressOrder } from "../identity/address_order.ts";
 import { kernelSysctls, writeNetworkSysctls, writeRequiredSysctls } from "../init/kernel.ts";
 import { loadKernelModules } from "../init/modules.ts";
 import { mountAddonFilesystems } from "../init/rootfs.ts";
@@ -58,10 +57,7 @@ export function bootSequence(machine: Machine, controlPlaneServices: () => Servi
       },
       { name: "saveConfig", tasks: [saveConfig(disks)] },
       ...metadataPhases(machine.metadata, "finish"),
-      {
-        name: "machineID",
-        tasks: [keepMachineId(machine), keepAddressOrder(machine.config.saved, log)],
-      },
+      { name: "machineID", tasks: [keepMachineId(machine)] },
       { name: "recordSystemDisk", needs: "disks", tasks: [recordSystemDisk(disks)] },
       // Most parameters can be set only when their module is loaded.
       { name: "userModules", needs: "kernel", tasks: [loadUserModules(machine)] },

@@ -265,7 +265,7 @@ const DEFAULT_NAMESPACE_KEY = "/registry/namespaces/default";
 
 /**
  * Returns whether the API server has to verify the certificates of kubelets. It does in all
- * clusters that this release has created. Older clusters can have kubelets with self-signed
+ * clusters that our nodes have created. Clusters from Talos can have kubelets with self-signed
  * certificates. The first call in a new cluster stores the decision in etcd.
  */
 export async function decideKubeletVerification(
