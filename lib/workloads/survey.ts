@@ -52,7 +52,7 @@ const OPERATOR_MS = 600_000;
 
 export class Survey {
   /** The optional checks that have run. */
-  readonly checked = ["allKinds"];
+  readonly checked: string[] = [];
   readonly #groups: PodGroups;
   readonly #labeled;
   readonly #warnings: Promise<Suspect[]>;

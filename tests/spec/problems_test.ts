@@ -285,10 +285,10 @@ Deno.test("talosctl why ends with one line about what it hasn't checked, also af
   cluster.report(W, "disk.full");
   const { code, stderr } = await cluster.run("why");
   assert.equal(code, 2);
-  // Like v0.5.0, this control plane reads only three kinds of workloads.
+  // This control plane has run none of its optional checks.
   assert.match(
     stderr,
-    /^Not fully checked: .*; 3 more .* Not checked: Jobs, operator-managed pods.*\n$/,
+    /^Not fully checked: .*; 3 more .* Not checked: restarts of ready pods.*\n$/,
   );
 });
 

@@ -188,7 +188,7 @@ Deno.test("plan and sync say when they cannot check for a takeover", async () =>
   first.failingMethods = { TalosAddons: Code.FailedPrecondition };
   assertRun(await home.run(["plan"]), 2, unchecked);
   assertRun(await home.run(["sync", "--yes"]), 0, /no steps remain, but sync cannot check for/);
-  // v0.5.0 doesn't have the method.
+  // A Talos endpoint doesn't have the method.
   first.failingMethods = { TalosAddons: Code.Unimplemented };
   assertRun(await home.run(["plan"]), 0, /Nothing to do/);
   first.says = { members: { error: "timed out" } };

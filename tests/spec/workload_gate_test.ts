@@ -80,7 +80,7 @@ for (const [namespace, status] of [["evil", 1], ["shop", 0]] as const) {
   });
 }
 
-Deno.test("a rollout only warns about an object that a v0.5.0 node has shortened", async () => {
+Deno.test("a rollout only warns about a shortened object without a namespace", async () => {
   await using cluster = await FakeReleases.start();
   cluster.workloads = () => ({ skipped: [{ object: "Deployment evil/big", reason: "too large" }] });
   const { code, stderr } = await cluster.run(UPGRADE);

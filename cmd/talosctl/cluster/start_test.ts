@@ -101,6 +101,7 @@ Deno.test({
           diskBytes: 0,
         }],
         processes: [await getProcessRef("qemu", machine.pid)],
+        hasKubernetes: true,
         talosconfig: { path: talosconfig, context: "test" },
         unfinished: { kubeconfig },
       };

@@ -49,7 +49,7 @@ export interface ClusterState {
   readonly nodes: readonly NodeState[];
   /** All processes that were started for the cluster. */
   readonly processes: readonly ProcessRef[];
-  /** Whether the cluster runs Kubernetes. Older states do not record it. */
+  /** Whether the cluster runs Kubernetes. Default: false. */
   readonly hasKubernetes?: boolean;
   /** Names of the suspended machines, whose memory is on disk. */
   readonly suspended?: readonly string[] | undefined;

@@ -297,8 +297,7 @@ export async function startCluster(
         nodes: step,
         kubeconfig: kubeconfig ? undefined : unfinished?.kubeconfig,
         bootstraps: index === 0 && unfinished !== undefined && nodes[0]?.type !== "init",
-        hasKubernetes: state.hasKubernetes ??
-          (kubeconfig !== undefined || unfinished !== undefined),
+        hasKubernetes: state.hasKubernetes ?? false,
         credentials: credentials(place.context, config.select(place.context)),
       });
     }

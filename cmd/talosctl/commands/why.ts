@@ -45,12 +45,9 @@ function probedOn(reports: readonly NodeReport[], name: string): NodeReport[] {
 function checkedLines({ reports, pods, unchecked }: Examination): string[] {
   const tried = Object.entries(PROBED).filter(([name]) => probedOn(reports, name).length > 0)
     .map(([, text]) => text);
-  const objects = pods?.checked.includes("allKinds")
-    ? "workloads, Jobs, Services or PVCs"
-    : "Deployments, StatefulSets or DaemonSets";
   return [
     "Checked: network, time, disks, images, services, certificates, etcd, add-ons and node status.",
-    ...pods && unchecked.length === 0 ? [`No ${objects} are failing.`] : [],
+    ...pods && unchecked.length === 0 ? ["No workloads, Jobs, Services or PVCs are failing."] : [],
     ...tried.length > 0 ? [`Probed: ${tried.join(", ")}.`] : [],
   ];
 }
@@ -72,7 +69,6 @@ function outOfScope({ reports, pods }: Examination): string[] {
 
 function uncheckedObjects(checked: readonly string[] | undefined): string[] {
   if (!checked) return ["your own pods"];
-  if (!checked.includes("allKinds")) return ["Jobs, operator-managed pods, Services and PVCs"];
   return Object.entries(WORKLOAD_CHECKS).flatMap(([name, text]) =>
     checked.includes(name) ? [] : text
   );

@@ -33,7 +33,7 @@ const READ_MS = 60_000;
 export interface PodReport {
   readonly faults: readonly PodFault[];
   readonly recent: RecentChanges;
-  /** The optional checks that have run. A v0.5.0 node has none. */
+  /** The optional checks that have run. */
   readonly checked: readonly string[];
 }
 

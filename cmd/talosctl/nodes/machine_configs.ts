@@ -385,10 +385,6 @@ export async function checkConfig(
   } catch (error) {
     const { status, reason } = failureOf("", error);
     if (status !== "InvalidArgument") throw error;
-    // v0.5.0 rejects a request with this field, which it doesn't know.
-    if (mode.afterTakeover) {
-      return await checkConfig(client, text, { ...mode, afterTakeover: false });
-    }
     return { ...create(CheckSchema, { refusal: reason }), isInvalid: true };
   }
 }

@@ -43,9 +43,8 @@ export async function nodeRefusals(
   texts: readonly NodeTexts[],
   mode: ApplyMode,
 ): Promise<string[]> {
-  // Older nodes cannot check a change as if it had no trial. A worker that is being promoted gets
-  // the cluster's keys only with the change itself.
-  if (mode.skipTrial || mode.promote) return [];
+  // A worker that is being promoted gets the cluster's keys only with the change itself.
+  if (mode.promote) return [];
   const found = await Promise.all(texts.map(async ({ name, after }) => {
     // If the node cannot be asked, sending the change reports the cause.
     const check = await checkConfig(client.forNode(name), after, mode).catch(() => undefined);

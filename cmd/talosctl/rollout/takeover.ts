@@ -52,7 +52,7 @@ export async function possibleTakeover(
   cluster: ClusterCalls,
 ): Promise<PendingTakeover | undefined> {
   const status = await cluster.talosAddons().catch((error) => {
-    // Talos and v0.5.0 don't have the method.
+    // Talos doesn't have the method.
     if (failureOf("", error).status !== "Unimplemented") throw error;
   });
   return status && status.names.length > 0 && status.obstacle === "" ? status : undefined;

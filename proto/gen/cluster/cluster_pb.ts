@@ -194,7 +194,7 @@ export type WorkloadsRequest = Message<"cluster.WorkloadsRequest"> & {
 
   /**
    * Also returns the failing objects of all other kinds, and the pods that keep restarting although
-   * they are ready. Needs reasons. Since v0.6.0.
+   * they are ready. Needs reasons.
    *
    * @generated from field: bool all_kinds = 6;
    */
@@ -611,14 +611,14 @@ export type FailingPod = Message<"cluster.FailingPod"> & {
 
   /**
    * Whether reason comes from a condition in the workload's status. Unlike an Event or the status
-   * of a pod, only the controller manager writes that. Since v0.6.0.
+   * of a pod, only the controller manager writes that.
    *
    * @generated from field: bool from_condition = 10;
    */
   fromCondition: boolean;
 
   /**
-   * The container whose log can say more, or empty. Since v0.6.0.
+   * The container whose log can say more, or empty.
    *
    * @generated from field: string container = 11;
    */
@@ -632,7 +632,7 @@ export type FailingPod = Message<"cluster.FailingPod"> & {
   dependsOn: string;
 
   /**
-   * Whether reason is about a container's exit. Since v0.6.0.
+   * Whether reason is about a container's exit.
    *
    * @generated from field: bool exited = 13;
    */
@@ -671,7 +671,7 @@ export type Workloads = Message<"cluster.Workloads"> & {
   changes: ObjectChange[];
 
   /**
-   * The checks of all_kinds that have run: "allKinds", "restarts" and "warnings".
+   * The optional checks of all_kinds that have run: "restarts" and "warnings".
    *
    * @generated from field: repeated string checked = 5;
    */
@@ -761,7 +761,7 @@ export type SkippedObject = Message<"cluster.SkippedObject"> & {
   reason: string;
 
   /**
-   * Empty if the object has no namespace, if it stands for several, or if the node is v0.5.0.
+   * Empty if the object has no namespace, or if it stands for several.
    *
    * @generated from field: string namespace = 3;
    */
@@ -1481,7 +1481,7 @@ export const ClusterService: GenService<{
     output: typeof EmptyResponseSchema;
   },
   /**
-   * Lists the add-ons that still belong to Talos. Only control planes serve this. Since v0.6.0.
+   * Lists the add-ons that still belong to Talos. Only control planes serve this.
    *
    * @generated from rpc cluster.ClusterService.TalosAddons
    */

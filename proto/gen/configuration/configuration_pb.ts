@@ -67,7 +67,7 @@ export type CheckRequest = Message<"configuration.CheckRequest"> & {
   skipTrial: boolean;
 
   /**
-   * The client will take over Talos' add-ons first, if that is possible. Since v0.6.0.
+   * The client will take over Talos' add-ons first, if that is possible.
    *
    * @generated from field: bool after_takeover = 8;
    */
