@@ -9,8 +9,8 @@ import { RealControlPlane } from "../../cmd/machined/kubernetes/testing.ts";
 import { configMap, ManifestCluster, object, podTemplate, secret } from "./manifest_cluster.ts";
 
 const KUBECTL = { manager: "kubectl", force: true };
-/** v0.5.0 sent each object as it was, and kept no records. */
-const PREVIOUS_RELEASE = { manager: FIELD_MANAGER };
+/** Applies an object like a node that stops before it has saved its record. */
+const WITHOUT_RECORD = { manager: FIELD_MANAGER };
 
 function deployment(name: string, pod = {}, spec = {}): KubeObject {
   const fields = { spec: { ...podTemplate(name, pod), ...spec } };
@@ -57,16 +57,6 @@ const CASES: Record<string, (cluster: ManifestCluster) => Promise<void>> = {
         const expected = { a: "rotated", b: "1", c: data["a"] ?? "last" };
         assert.deepEqual(await cluster.readSecret(secret(name, {})), expected, name);
       }
-    }
-  },
-
-  async "a Secret that v0.5.0 applied is updated, except for its rotated key"(cluster) {
-    const first = secret("legacy", { a: "1", b: "1" });
-    await cluster.kube.apply(first, PREVIOUS_RELEASE);
-    await cluster.patch(first, { stringData: { b: "rotated" } });
-    for (const value of ["2", "3"]) {
-      await cluster.applyOnNode(secret("legacy", { a: value, b: value }));
-      assert.deepEqual(await cluster.readSecret(first), { a: value, b: "rotated" });
     }
   },
 
@@ -127,17 +117,14 @@ const CASES: Record<string, (cluster: ManifestCluster) => Promise<void>> = {
     assert.deepEqual(await cluster.read(first), before);
   },
 
-  async "values are updated after a rollback to v0.5.0 and another upgrade"(cluster) {
-    const manifest = (a: string) => [configMap("back", { a, b: "1" }), secret("back", { a })];
-    const [settings, password] = manifest("2") as [KubeObject, KubeObject];
-    await cluster.applyOnNode(...manifest("1"));
-    await cluster.kube.apply(password, PREVIOUS_RELEASE);
+  async "values are updated after a node has failed to save its record"(cluster) {
+    const manifest = (a: string) => configMap("unsaved", { a, b: "1" });
+    await cluster.applyOnNode(manifest("1"));
     await systemClock.sleep(1_000);
-    await cluster.kube.apply(settings, PREVIOUS_RELEASE);
-    for (const a of ["edited", "2"]) await cluster.patch(settings, { data: { a } });
-    for (const a of ["2", "3"]) await cluster.applyOnNode(...manifest(a));
-    assert.deepEqual((await cluster.read(settings))?.["data"], { a: "3", b: "1" });
-    assert.deepEqual(await cluster.readSecret(password), { a: "3" });
+    await cluster.kube.apply(manifest("2"), WITHOUT_RECORD);
+    for (const a of ["edited", "2"]) await cluster.patch(manifest(a), { data: { a } });
+    for (const a of ["2", "3"]) await cluster.applyOnNode(manifest(a));
+    assert.deepEqual((await cluster.read(manifest("3")))?.["data"], { a: "3", b: "1" });
   },
 
   async "a rotated value survives the undo of a manifest that caught up with it"(cluster) {
@@ -188,7 +175,7 @@ const CASES: Record<string, (cluster: ManifestCluster) => Promise<void>> = {
     assert.deepEqual(fields, [[env[0]], undefined, ["-v"]]);
   },
 
-  async "a field comes back if a node removed it, also a node of v0.5.0"(cluster) {
+  async "a field comes back if a node removed it, even without saving its record"(cluster) {
     const full = configMap("pruned", { a: "1", b: "1" });
     const short = configMap("pruned", { a: "1" });
     await cluster.applyOnNode(full);
@@ -196,7 +183,7 @@ const CASES: Record<string, (cluster: ManifestCluster) => Promise<void>> = {
     await cluster.applyOnNode(full);
     assert.deepEqual((await cluster.read(full))?.["data"], full["data"]);
     await systemClock.sleep(1_000);
-    await cluster.kube.apply(short, PREVIOUS_RELEASE);
+    await cluster.kube.apply(short, WITHOUT_RECORD);
     await cluster.applyOnNode(full);
     assert.deepEqual((await cluster.read(full))?.["data"], full["data"]);
   },

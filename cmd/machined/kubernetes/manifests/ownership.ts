@@ -69,14 +69,12 @@ export class Ownership {
    */
   unownedSecretValues(wanted: KubeObject): Map<string, unknown> {
     if (wanted.apiVersion !== "v1" || wanted.kind !== "Secret") return new Map();
-    const own = this.live && ownEntry(this.live);
     const foreign = otherEntries(this.live);
     const others = valuesOf(this.live, foreign);
     const isOurs = (key: string) => {
       if (this.isSetBack(DATA + key)) return true;
       if (foreign.some((entry) => ownsStringData(entry, key))) return false;
-      // v0.5.0 kept no records, and applied `stringData` as it was.
-      return ownsStringData(own, key) || this.#own.has(DATA + key) && !this.#currentRecord();
+      return this.#own.has(DATA + key) && !this.#currentRecord();
     };
     const entries = Object.entries(this.live?.["data"] ?? {}).filter(([key]) => {
       const isAffected = fieldAt(wanted, DATA + key) !== undefined || this.#own.has(DATA + key);
@@ -130,7 +128,7 @@ export class Ownership {
     return { uid, time, manifest: this.#manifest, fields, ...previousFields && { previousFields } };
   }
 
-  /** Returns undefined if a node that keeps no records has changed the object since. */
+  /** Returns undefined if a node has applied the object since, but failed to save its record. */
   #currentRecord(): AppliedRecord | undefined {
     // Our entry disappears when others have changed or deleted all of its fields.
     const time = this.live && ownEntry(this.live)?.time;
@@ -156,8 +154,8 @@ function otherEntries(object: KubeObject | undefined): ManagedFields[] {
   return managedFields.filter((entry) => entry !== own);
 }
 
-function ownsStringData(entry: ManagedFields | undefined, key: string): boolean {
-  return Object.hasOwn(entry?.fieldsV1?.["f:stringData"] ?? {}, `f:${key}`);
+function ownsStringData(entry: ManagedFields, key: string): boolean {
+  return Object.hasOwn(entry.fieldsV1?.["f:stringData"] ?? {}, `f:${key}`);
 }
 
 function valuesOf(object: unknown, entries: readonly ManagedFields[]): Map<string, unknown> {
