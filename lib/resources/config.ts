@@ -178,7 +178,6 @@ export interface SystemManifestsConfig {
   readonly flannelEnabled: boolean;
   readonly flannelExtraArgs?: readonly string[];
   readonly flannelImage: string;
-  readonly flannelCNIImage: string;
   /** Set if the cluster enforces NetworkPolicies. */
   readonly networkPoliciesImage?: string;
 }

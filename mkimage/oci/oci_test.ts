@@ -116,11 +116,10 @@ Deno.test({
 });
 
 Deno.test("splitImageName() returns the parts of a name and rejects one without host or tag", () => {
-  const { flannelCni } = IMAGES;
-  assert.deepEqual(splitImageName(flannelCni), {
+  assert.deepEqual(splitImageName("ghcr.io/flannel-io/flannel:v0.28.11"), {
     host: "ghcr.io",
-    repository: "flannel-io/flannel-cni-plugin",
-    tag: "v1.9.0-flannel1",
+    repository: "flannel-io/flannel",
+    tag: "v0.28.11",
   });
   assert.equal(splitImageName("localhost:5000/one:v1").host, "localhost:5000");
   for (const name of ["one:v1", "library/one:v1", "a.io/one", "a.io/one@sha256:00"]) {

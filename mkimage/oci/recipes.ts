@@ -99,12 +99,6 @@ const COMMON_RECIPES: readonly ImageRecipe[] = [
     entrypoint: ["/opt/bin/flanneld"],
   },
   {
-    name: IMAGES.flannelCni,
-    programs: [["cni-plugins", "flannel", "/flannel"]],
-    debian: [CP],
-    entrypoint: ["/flannel"],
-  },
-  {
     name: IMAGES.pause,
     programs: [["pause", "pause", "/pause"]],
     entrypoint: ["/pause"],

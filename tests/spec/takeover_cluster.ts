@@ -25,7 +25,7 @@ function talosVariant(object: KubeObject): KubeObject {
   if (object.apiVersion !== "apps/v1") {
     return { ...object, metadata: { ...object.metadata, labels: { from: "talos" } } };
   }
-  const variant = structuredClone(withoutField(object, `${POD}.initContainers`));
+  const variant = structuredClone(object);
   const pod = fieldAt(variant, POD) as { containers: Container[]; [field: string]: unknown };
   const env = ["POD_IP", "TUNING"].map((name) => ({ name, value: "1" }));
   pod.containers = pod.containers.map((one) => ({ ...one, image: `talos/${name}`, env }));

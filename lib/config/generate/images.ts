@@ -28,8 +28,6 @@ export const COREDNS_VERSION = "1.14.7";
 
 /** Version of flannel, the default pod network. */
 export const FLANNEL_VERSION = "0.28.11";
-/** Version of the CNI plugin in flannel's manifest. */
-const FLANNEL_CNI_VERSION = "1.9.0-flannel1";
 /** Version of kube-network-policies, which enforces NetworkPolicies with flannel. */
 export const NETWORK_POLICIES_VERSION = "0.8.0";
 /** Version of the pause container, which holds the namespaces of a pod. */
@@ -67,7 +65,6 @@ export const IMAGES = {
   etcd: `registry.k8s.io/etcd:${ETCD_VERSION}-0`,
   coreDns: `registry.k8s.io/coredns/coredns:v${COREDNS_VERSION}`,
   flannel: `ghcr.io/flannel-io/flannel:v${FLANNEL_VERSION}`,
-  flannelCni: `ghcr.io/flannel-io/flannel-cni-plugin:v${FLANNEL_CNI_VERSION}`,
   /** Only with `kubeNetworkPoliciesEnabled`. */
   networkPolicies: `registry.k8s.io/networking/kube-network-policies:v${NETWORK_POLICIES_VERSION}`,
   pause: `registry.k8s.io/pause:${PAUSE_VERSION}`,
@@ -82,7 +79,7 @@ export function imageList(kubernetesVersion: string = KUBERNETES_VERSION): strin
     kubernetesVersion,
   );
   return [
-    ...[IMAGES.flannel, IMAGES.flannelCni, IMAGES.coreDns, IMAGES.etcd],
+    ...[IMAGES.flannel, IMAGES.coreDns, IMAGES.etcd],
     ...[apiServer, controllerManager, scheduler, proxy, kubelet],
     ...[IMAGES.installer, IMAGES.pause],
   ];

@@ -118,7 +118,6 @@ function systemManifests(config: MachineConfig): SystemManifestsConfig {
     flannelEnabled: hasFlannel(cni),
     ...cni?.flannel?.extraArgs ? { flannelExtraArgs: cni.flannel.extraArgs } : {},
     flannelImage: IMAGES.flannel,
-    flannelCNIImage: IMAGES.flannelCni,
     ...hasNetworkPolicies(cni) ? { networkPoliciesImage: IMAGES.networkPolicies } : {},
   };
 }

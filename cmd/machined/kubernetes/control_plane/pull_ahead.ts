@@ -116,7 +116,7 @@ async function imagesOf(state: StateReader): Promise<string[]> {
   const system = await config("system-manifests") as SystemManifestsConfig | undefined;
   return [
     ...pods.flatMap((pod) => pod?.image ?? []),
-    ...(system?.flannelEnabled ? [system.flannelCNIImage, system.flannelImage] : []),
+    ...(system?.flannelEnabled ? [system.flannelImage] : []),
     ...(system?.proxyEnabled ? [system.proxyImage] : []),
     ...(system ? [system.coreDNSImage] : []),
   ];

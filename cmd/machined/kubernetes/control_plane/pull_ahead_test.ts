@@ -41,7 +41,6 @@ Deno.test("pullAhead() pulls missing images in the order of the pods, most of th
   assert.deepEqual(pulled, [
     IMAGES.apiServer,
     IMAGES.controllerManager,
-    IMAGES.flannelCni,
     IMAGES.flannel,
     IMAGES.proxy,
     IMAGES.coreDns,

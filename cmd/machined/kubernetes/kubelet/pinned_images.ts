@@ -23,7 +23,7 @@ const POLL_MS = 60_000;
 export function imagesToPin(config: MachineConfig, present: readonly Image[]): Set<string> {
   const { kubelet: _, ...pods } = configuredImages(config);
   const coreDns = config.cluster.coreDNS?.image ?? IMAGES.coreDns;
-  const addons = [coreDns, IMAGES.flannel, IMAGES.flannelCni, IMAGES.networkPolicies];
+  const addons = [coreDns, IMAGES.flannel, IMAGES.networkPolicies];
   // The CRI drops the tag of a name with a digest.
   const names = [...Object.values(pods), ...addons]
     .map((image) => parseReference(image).name.replace(/:[^:/]+@/, "@"));

@@ -17,7 +17,7 @@ Deno.test("imagesToPin() keeps the configured and the newest image of each compo
     ["own.test:5000/dns:v2", true],
     ["own.test:5000/shop:v1", false],
     [IMAGES.coreDns, false],
-    [IMAGES.flannelCni, true],
+    [IMAGES.flannel, true],
     [IMAGES.networkPolicies, true],
   ];
   const present = oldestFirst

@@ -141,7 +141,6 @@ function daemonSet(config: SystemManifestsConfig): KubernetesObject {
 }
 
 function podSpec(settings: SystemManifestsConfig) {
-  const { flannelImage, flannelCNIImage } = settings;
   const access = apiAccess(settings);
   const config = { name: "flannel-cfg", mountPath: "/etc/kube-flannel/" };
   const run = { name: "run", mountPath: "/run/flannel" };
@@ -150,23 +149,9 @@ function podSpec(settings: SystemManifestsConfig) {
     priorityClassName: "system-node-critical",
     serviceAccountName: "flannel",
     tolerations: [{ operator: "Exists" }],
-    // The image includes this plugin, but v0.5.0's doesn't, and a reboot resets /opt/cni/bin.
-    // Without this container, v0.5.0 nodes couldn't start pods during an upgrade or a rollback.
-    initContainers: [
-      {
-        name: "install-cni-plugin",
-        image: flannelCNIImage,
-        command: ["cp"],
-        args: ["-f", "/flannel", "/opt/cni/bin/flannel"],
-        // This counts for the whole pod. On a later container, it crashes the kubelet 1.36 of a
-        // node without cgroup controllers.
-        resources: { requests: { cpu: "100m", memory: "50Mi" } },
-        volumeMounts: [{ name: "cni-plugin", mountPath: "/opt/cni/bin" }],
-      },
-    ],
     containers: [{
       name: "kube-flannel",
-      image: flannelImage,
+      image: settings.flannelImage,
       command: ["/opt/bin/flanneld"],
       args: [
         "--ip-masq",
@@ -174,6 +159,7 @@ function podSpec(settings: SystemManifestsConfig) {
         `--kubeconfig-file=${access.mount.mountPath}`,
         ...settings.flannelExtraArgs ?? [],
       ],
+      resources: { requests: { cpu: "100m", memory: "50Mi" } },
       terminationMessagePolicy: "FallbackToLogsOnError",
       lifecycle: { postStart: { exec: { command: ["sh", "-c", INSTALL_CONFIG] } } },
       env: [
@@ -189,7 +175,6 @@ function podSpec(settings: SystemManifestsConfig) {
     }],
     volumes: [
       { name: "run", hostPath: { path: "/run/flannel", type: "DirectoryOrCreate" } },
-      { name: "cni-plugin", hostPath: { path: "/opt/cni/bin", type: "DirectoryOrCreate" } },
       { name: "cni", hostPath: { path: "/etc/cni/net.d", type: "DirectoryOrCreate" } },
       { name: "flannel-cfg", configMap: { name: "kube-flannel-cfg" } },
       access.volume,
