@@ -1,11 +1,15 @@
-/** The previous release, which is built from its commit and kept in the cache. */
+/** Stands in for the previous release: a recent commit that is built with a lower tag. */
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { exists } from "$lib/files/mod.ts";
-import { CACHE, ROOT } from "../../mkimage/paths.ts";
+import { CACHE, IMAGE_NAMES, ROOT } from "../../mkimage/paths.ts";
 
-export const PREVIOUS = { tag: "v0.5.0", commit: "a6a21252" };
-const CHECKOUT = join(CACHE, "releases", PREVIOUS.tag);
+/**
+ * The tag must be lower than `VERSION`, but not lower than `OLDEST_SAFE`. tests/README.md says when
+ * to move the commit.
+ */
+export const PREVIOUS = { tag: "v0.5.9", commit: "98367ff6" };
+const CHECKOUT = join(CACHE, "releases", `${PREVIOUS.tag}-${PREVIOUS.commit}`);
 
 async function run(program: string, args: string[], cwd = CHECKOUT): Promise<void> {
   const { success, stderr } = await new Deno.Command(program, { args, cwd }).output();
@@ -21,8 +25,10 @@ async function checkOut(): Promise<void> {
 
 /** Builds the image of the previous release, unless the cache has it. Returns its directory. */
 export async function previousImage(): Promise<string> {
-  await checkOut();
   const image = join(CHECKOUT, "dist");
-  if (!await exists(join(image, "manifest.json"))) await run(Deno.execPath(), ["task", "image"]);
+  // A build writes the initramfs last.
+  if (await exists(join(image, IMAGE_NAMES.initramfs))) return image;
+  await checkOut();
+  await run(Deno.execPath(), ["task", "image", "--tag", PREVIOUS.tag]);
   return image;
 }
