@@ -75,7 +75,7 @@ function entrySectors(sectorBytes: number): number {
 }
 
 /** Returns the first and last sector that partitions may use. */
-function usableSectors(
+export function usableSectors(
   { sectors, sectorBytes }: Pick<Gpt, "sectors" | "sectorBytes">,
 ): { first: number; last: number } {
   const table = entrySectors(sectorBytes);

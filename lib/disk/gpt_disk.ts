@@ -26,6 +26,13 @@ export interface GptReading {
   readonly gpt: Gpt;
   /** The problem with the other copy. Writing the table repairs it. */
   readonly fault?: string;
+  /** Set if both copies are intact, and the only fault is that the disk has been enlarged. */
+  readonly hasGrown?: boolean;
+}
+
+/** Whether one copy of a partition table is missing or corrupted. */
+export function hasDamagedCopy({ fault, hasGrown }: GptReading): boolean {
+  return fault !== undefined && !hasGrown;
 }
 
 /** Larger tables are rejected. No tool creates them. */
@@ -51,8 +58,9 @@ export async function readGpt(disk: BlockFile): Promise<GptReading | undefined> 
   if (typeof primary !== "string") {
     const backup = await readCopy(disk, primary.alternate);
     if (typeof backup === "string") return { gpt: primary.gpt, fault: `backup table: ${backup}` };
-    const moved = primary.alternate !== last && "the backup table is not in the disk's last sector";
-    return { gpt: primary.gpt, ...(moved ? { fault: moved } : {}) };
+    if (primary.alternate === last) return { gpt: primary.gpt };
+    const fault = "the backup table is not in the disk's last sector";
+    return { gpt: primary.gpt, fault, hasGrown: true };
   }
   const backup = await readCopy(disk, last);
   if (typeof backup !== "string") return { gpt: backup.gpt, fault: `primary table: ${primary}` };

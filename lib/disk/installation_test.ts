@@ -7,8 +7,8 @@ import {
   isInstallationInterrupted,
   markInstallation,
   nodeGpt,
-  targetFault,
 } from "./node_disks.ts";
+import { targetFault } from "./overwrite.ts";
 import { type BlockDevice, probe } from "./volume.ts";
 import { memoryDisk, smallGpt } from "./testing.ts";
 

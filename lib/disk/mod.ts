@@ -51,13 +51,20 @@ export {
   partitionDevice,
   smallDiskWarning,
   type SystemDiskRecord,
-  targetFault,
   userGpt,
   type UserPartitionStep,
   userPartitionStep,
   waitForPartitions,
 } from "./node_disks.ts";
-export { findTalos, findTalosOnDisk, isErasedByTalos } from "./talos_disks.ts";
+export {
+  type DiskInspection,
+  type DiskUse,
+  inspectDisk,
+  targetFault,
+  withEvidence,
+} from "./overwrite.ts";
+export { findSignature } from "./signatures.ts";
+export { findTalos, findTalosOnDisk } from "./talos_disks.ts";
 export { type LogicalVolume, type PhysicalVolume, planLvm, readPhysicalVolume } from "./lvm.ts";
 export {
   META,
@@ -77,6 +84,7 @@ export {
   type BlockDevice,
   chooseVolume,
   clearEnds,
+  clearEndsWithMarker,
   contentEnd,
   filesystemBytes,
   formatWithMarker,
@@ -92,12 +100,4 @@ export {
   wipeWithMarker,
   xfsLabel,
 } from "./volume.ts";
-export {
-  freeRange,
-  isVolumeName,
-  newPartition,
-  readVolumeTable,
-  resized,
-  type VolumeTable,
-  withPartition,
-} from "./volume_table.ts";
+export { freeRange, isVolumeName, newPartition, resized, withPartition } from "./volume_table.ts";

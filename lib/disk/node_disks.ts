@@ -14,18 +14,15 @@ import { exists } from "$lib/files/mod.ts";
 import { copyDevice } from "$lib/text/mod.ts";
 import type { BlockFile } from "./block_file.ts";
 import { type Gpt, PARTITION_TYPE, type PartitionPlan, planGpt } from "./gpt.ts";
-import { GptError, partitionFile, readGpt } from "./gpt_disk.ts";
+import { GptError, hasDamagedCopy, partitionFile, readGpt } from "./gpt_disk.ts";
 import { initializeMeta } from "./meta.ts";
-import { findTalosOnDisk, isErasedByTalos } from "./talos_disks.ts";
 import {
   type BlockDevice,
   clearEnds,
-  isBlank,
   markInstalling,
   MIN_XFS_BYTES,
   type Probe,
   probe,
-  PROBE_BYTES,
   removeMarker,
 } from "./volume.ts";
 
@@ -300,19 +297,22 @@ export async function finishInstallation(disk: BlockFile, gpt: Gpt): Promise<voi
  * Whether the disk holds nothing but an interrupted installation or the remains of a full reset.
  */
 export async function isInstallationInterrupted(disk: BlockFile): Promise<boolean> {
-  const gpt = await readGpt(disk).then((reading) => reading?.gpt, (error) => {
+  const reading = await readGpt(disk).catch((error) => {
     if (error instanceof GptError) return undefined;
     throw error;
   });
   // Resetting the node's partitions preserves any user volumes that follow them.
-  if (!gpt || gpt.partitions.length > NODE_PARTITIONS.length) return false;
+  if (!reading || reading.gpt.partitions.length > NODE_PARTITIONS.length) return false;
+  const { gpt } = reading;
   const partitions = await Promise.all(
     gpt.partitions.map(async (place) => ({
       volumeName: place.name,
       ...await probe(partitionFile(disk, gpt, place)),
     })),
   );
-  return isInterrupted(partitions);
+  // Only the installer can have left a half-written table.
+  const isInstalling = partitions.some(({ unfinished }) => unfinished?.work === "install");
+  return isInterrupted(partitions) && (isInstalling || !hasDamagedCopy(reading));
 }
 
 /**
@@ -361,29 +361,6 @@ export function nodeGpt(
   );
 }
 
-/**
- * Returns why the disk can't be installed to, or undefined if it can. `wipe` allows overwriting
- * existing data. An interrupted installation, or a disk erased by Talos' `reset`, counts as blank.
- */
-export async function targetFault(disk: BlockFile, wipe: boolean): Promise<string | undefined> {
-  try {
-    nodeGpt(disk);
-  } catch (error) {
-    if (error instanceof RangeError) return error.message;
-    throw error;
-  }
-  if (wipe || await isEmpty(disk) || await isInstallationInterrupted(disk)) return undefined;
-  if (await isErasedByTalos(disk)) return undefined;
-  const talos = await findTalosOnDisk(disk);
-  if (talos !== undefined) {
-    return `it contains ${talos}; set machine.install.disk to another disk, or ` +
-      `${copyDevice("DISK")} and then erase the whole disk, either by resetting the machine with ` +
-      "Talos' own client or by setting machine.install.wipe to true";
-  }
-  return "it is not blank; set machine.install.disk to another disk, or " +
-    `${copyDevice("DISK")} and set machine.install.wipe to true to erase the disk`;
-}
-
 /** The system disk size that docs/install.md recommends. */
 const RECOMMENDED_GB = 10;
 
@@ -393,10 +370,4 @@ export function smallDiskWarning(path: string, sizeBytes: number): string | unde
   if (gigabytes >= RECOMMENDED_GB) return undefined;
   return `the install disk ${path} is only ${gigabytes} GB, so images and logs may fill /var; ` +
     `use a disk of at least ${RECOMMENDED_GB} GB`;
-}
-
-async function isEmpty(disk: BlockFile): Promise<boolean> {
-  const length = Math.min(PROBE_BYTES, disk.sizeBytes);
-  return isBlank(await disk.read(0, length)) &&
-    isBlank(await disk.read(disk.sizeBytes - length, length));
 }

@@ -9,7 +9,7 @@
  */
 import type { BlockFile } from "./block_file.ts";
 import { listFatDirectory } from "./fat.ts";
-import { isProtected, partitionFile, readGpt } from "./gpt_disk.ts";
+import { partitionFile, readGpt } from "./gpt_disk.ts";
 import { isBlank, isMarkedInstalling } from "./volume.ts";
 
 const MIB = 1 << 20;
@@ -84,19 +84,14 @@ export async function findTalosOnDisk(disk: BlockFile): Promise<string | undefin
 }
 
 /**
- * Returns whether a disk looks like Talos' `reset` has erased it. Unless the disk supports discard,
- * the old filesystems are still there, starting at the second MiB:
+ * Returns whether a disk looks like the `reset` of Talos 1.x has erased it. Unless the disk
+ * supports discard, the old filesystems are still there, starting at the second MiB:
  *
  * - Talos 1.8 and later zero the first and the last MiB.
  * - Earlier 1.x releases zero only the first MiB, which leaves the backup partition table.
- * - Talos 0.9 deletes all partitions from the table.
  */
 export async function isErasedByTalos(disk: BlockFile): Promise<boolean> {
   if (disk.sizeBytes < 2 * MIB) return false;
-  if (await isProtected(disk)) {
-    const reading = await readGpt(disk).catch(() => undefined);
-    return reading?.gpt.partitions.length === 0 && reading.fault === undefined;
-  }
   if (!isBlank(await disk.read(0, MIB))) return false;
   if (isBlank(await disk.read(disk.sizeBytes - MIB, MIB))) return true;
   return await findTalosOnDisk(disk) !== undefined;

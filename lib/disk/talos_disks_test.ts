@@ -2,9 +2,11 @@ import assert from "node:assert/strict";
 import { tempDir } from "$lib/files/mod.ts";
 import { openBlockFile } from "./block_file.ts";
 import { writeGpt } from "./gpt_disk.ts";
-import { markInstallation, nodeGpt, targetFault } from "./node_disks.ts";
+import { markInstallation, nodeGpt } from "./node_disks.ts";
+import { targetFault } from "./overwrite.ts";
 import { findTalos, findTalosOnDisk } from "./talos_disks.ts";
 import {
+  deletePartitions,
   fillPartition,
   LACKS_FAT_TOOLS,
   type Layout,
@@ -111,14 +113,22 @@ test("targetFault() refuses a disk that holds Talos, unless it may be wiped", as
   assert.match(await targetFault(made.disk, false) ?? "", /^it contains Talos/, "a damaged table");
 });
 
-test("targetFault() accepts a disk after the reset of any Talos release", async () => {
-  for (const release of ["0.9", "1.7", "1.12"] as const) {
+test("targetFault() accepts a disk after the reset of any Talos 1.x release", async () => {
+  for (const release of ["1.7", "1.12"] as const) {
     for (const layout of [TALOS_LAYOUTS.GRUB, TALOS_LAYOUTS["systemd-boot in 1.7"]]) {
       await using made = await image({ layout, files: TALOS_BOOT_FILES });
       await resetLikeTalos(made.path, release);
       assert.equal(await targetFault(made.disk, false), undefined, release);
     }
   }
+});
+
+Deno.test("targetFault() refuses a disk whose partitions were only deleted", async () => {
+  await using made = await image({ layout: [["data", 700]] });
+  await fillPartition(made.path, "data", (file) => Deno.writeTextFile(file, "recoverable"));
+  await deletePartitions(made.path);
+  assert.match(await targetFault(made.disk, false) ?? "", /^it is not blank \(.*data is still/);
+  assert.equal(await targetFault(made.disk, true), undefined);
 });
 
 test("targetFault() refuses our own disk when only its first MiB is lost", async () => {

@@ -234,6 +234,20 @@ export async function markWiping(device: BlockFile): Promise<void> {
   await device.flush();
 }
 
+/** Returns whether a device has the marker of `markWiping()`. */
+export async function isMarkedWiping({ read }: Pick<BlockFile, "read">): Promise<boolean> {
+  return readMarker(await read(0, MARKER_BYTES))?.work === "wipe";
+}
+
+/** Like `markWiping()`, and also clears everything else at both ends of the device. */
+export async function clearEndsWithMarker(device: BlockFile): Promise<void> {
+  await markWiping(device);
+  const zeros = new Uint8Array(Math.min(PROBE_BYTES, device.sizeBytes) - MARKER_BYTES);
+  await device.write(MARKER_BYTES, zeros);
+  await device.write(device.sizeBytes - zeros.length, zeros);
+  await device.flush();
+}
+
 /** Marks a device as part of an installation in progress. The marker replaces its first bytes. */
 export async function markInstalling(device: BlockFile): Promise<void> {
   await device.write(0, encodeMarker("install"));

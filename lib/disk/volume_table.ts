@@ -1,8 +1,5 @@
-/** Partition tables with the volumes of a node. They never change a disk with other data. */
-import type { BlockFile } from "./block_file.ts";
+/** Partition tables with the volumes of a node. */
 import { type Gpt, type GptPartition, lastAligned, PARTITION_TYPE } from "./gpt.ts";
-import { isProtected, readGpt } from "./gpt_disk.ts";
-import { isBlank, probe, PROBE_BYTES } from "./volume.ts";
 
 const MIB = 1 << 20;
 const MAX_PARTITIONS = 128;
@@ -12,32 +9,11 @@ export function isVolumeName(name: string): boolean {
   return /^[ur]-[a-zA-Z0-9-]+$/.test(name);
 }
 
-/** What a disk contains. */
-export interface VolumeTable {
-  /** This table has no partitions if the disk has no partition table. */
-  readonly gpt: Gpt;
-  /** `volumes`: only partitions of volumes. `other`: anything else, which must not be changed. */
-  readonly content: "nothing" | "volumes" | "other";
-}
-
-/** @throws {Error} if the disk or its partition table cannot be read */
-export async function readVolumeTable(disk: BlockFile): Promise<VolumeTable> {
-  const { sizeBytes, sectorBytes } = disk;
-  const sectors = Math.floor(sizeBytes / sectorBytes);
-  const empty = { diskId: crypto.randomUUID(), sectorBytes, sectors, partitions: [] };
-  // A filesystem on the whole disk can leave the backup of an earlier table intact.
-  const gpt = await isProtected(disk) ? (await readGpt(disk))?.gpt : undefined;
-  if (!gpt) {
-    const { blank, unfinished } = await probe(disk);
-    return { gpt: empty, content: blank || unfinished?.work === "wipe" ? "nothing" : "other" };
-  }
-  const isOwn = gpt.partitions.length === 0
-    // The data of a deleted partition can still be recovered.
-    ? isBlank(await disk.read(MIB, Math.min(PROBE_BYTES, sizeBytes - 2 * MIB)))
-    : gpt.partitions.every(({ name, type }) =>
-      type === PARTITION_TYPE.linux && (isVolumeName(name) || name === "EPHEMERAL")
-    );
-  return { gpt, content: isOwn ? "volumes" : "other" };
+/** Whether each partition is a user volume, a raw volume or EPHEMERAL. */
+export function hasOnlyVolumes({ partitions }: Gpt): boolean {
+  return partitions.every(({ name, type }) =>
+    type === PARTITION_TYPE.linux && (isVolumeName(name) || name === "EPHEMERAL")
+  );
 }
 
 /** Returns the largest range that no partition uses, in whole MiB. */

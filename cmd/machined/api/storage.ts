@@ -122,8 +122,8 @@ async function dropper(device: BlockDevice): Promise<() => Promise<void>> {
   const remove = await partitionRemover(device);
   if (remove) return remove;
   throw precondition(
-    `Cannot drop ${device.name}: it is not a user volume or raw volume partition on this node; ` +
-      "omit --drop-partition",
+    `Cannot drop ${device.name}: it is not a user volume or raw volume partition on this node, ` +
+      "or its partition table is damaged; omit --drop-partition",
   );
 }
 

@@ -2,16 +2,7 @@
 import { matchesDisk } from "$lib/cel/mod.ts";
 import type { Clock } from "$lib/clock/mod.ts";
 import type { Provisioning } from "$lib/config/mod.ts";
-import {
-  type BlockDevice,
-  type BlockFile,
-  clearEnds,
-  isErasedByTalos,
-  markMoved,
-  openBlockFile,
-  readVolumeTable,
-  type VolumeTable,
-} from "$lib/disk/mod.ts";
+import { type BlockDevice, clearEnds, markMoved, openBlockFile } from "$lib/disk/mod.ts";
 import { copyDevice, messageOf } from "$lib/text/mod.ts";
 import type { Task } from "../init/sequencer.ts";
 import { prettySize, type SelectableDisk } from "./disk_specs.ts";
@@ -66,7 +57,7 @@ export function placeEphemeral(deps: EphemeralPlaceDeps, clock: Pick<Clock, "sle
       }
       const chooses = own.blank && (Boolean(wanted.diskSelector?.match) || own.disk !== EFI.disk);
       const specs = (await deps.diskSpecs(chooses)).filter(({ id }) => chooses || id === own.disk);
-      const disks = await readVolumeDisks(specs, devices, readTableForEphemeral);
+      const disks = await readVolumeDisks(specs, devices, "ephemeral");
       const current = disks.find(({ spec }) => spec.id === own.disk);
       if (chooses && !(current && isSelected(wanted, current))) {
         return await move(wanted, disks, deps).catch((cause) => {
@@ -87,16 +78,6 @@ export function placeEphemeral(deps: EphemeralPlaceDeps, clock: Pick<Clock, "sle
       }
     },
   };
-}
-
-/**
- * Talos' `reset` also erases the disk of EPHEMERAL, and the same configuration must find it usable.
- * User volumes don't get such a disk, because it may be their own with a lost partition table.
- */
-async function readTableForEphemeral(disk: BlockFile): Promise<VolumeTable> {
-  const table = await readVolumeTable(disk);
-  const isErased = table.content === "other" && await isErasedByTalos(disk);
-  return isErased ? { ...table, content: "nothing" } : table;
 }
 
 /** Returns the devices once the disk of EPHEMERAL is among them. */

@@ -12,7 +12,13 @@ import {
   writeGpt,
 } from "$lib/disk/mod.ts";
 import { smallGpt } from "$lib/disk/testing.ts";
-import { fillPartition, partitionImage, resetLikeTalos } from "$lib/disk/testing/talos.ts";
+import { writeRaidSuperblock } from "$lib/disk/testing/raid.ts";
+import {
+  deletePartitions,
+  fillPartition,
+  partitionImage,
+  resetLikeTalos,
+} from "$lib/disk/testing/talos.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { blockDevice, followMarker } from "./block_devices.ts";
 import { ephemeralDifference, ephemeralFault, placeEphemeral } from "./ephemeral_place.ts";
@@ -136,6 +142,28 @@ rootTest(
     await using second = await attachImage(file, "second");
     const moved = await boot([system, second], wanted);
     assert.deepEqual([moved.disk, moved.blank], [second.spec.id, true]);
+  },
+  missing,
+);
+
+rootTest(
+  "placeEphemeral() refuses a disk with a deleted partition, and a RAID member",
+  async () => {
+    await using folder = await tempDir();
+    await using system = await installed(folder.path);
+    const wanted = { diskSelector: { match: "!system_disk" } };
+    const file = `${folder.path}/deleted`;
+    await partitionImage(file, [["data", 148]]);
+    await fillPartition(file, "data", (path) => Deno.writeTextFile(path, "recoverable"));
+    await deletePartitions(file);
+    await using deleted = await attachImage(file, "deleted");
+    await assert.rejects(boot([system, deleted], wanted), /other data .*data is still there/);
+
+    await using member = await loopDisk(folder.path, "member", 150);
+    await using disk = await openWholeDisk(member.spec.dev_path, { writable: true });
+    await writeGpt(disk, { ...smallGpt(150 * MIB / 512), partitions: [] });
+    await writeRaidSuperblock(disk, "1.2");
+    await assert.rejects(boot([system, member], wanted), /other data .*linux_raid_member/);
   },
   missing,
 );

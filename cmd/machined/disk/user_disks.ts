@@ -6,8 +6,10 @@ import {
   type BlockDevice,
   type BlockFile,
   type DeviceFacts,
+  findSignature,
   findTalosOnDisk,
   type Gpt,
+  inspectDisk,
   isNodeGpt,
   isUserGpt,
   markWiping,
@@ -19,6 +21,7 @@ import {
   userPartitionStep,
   waitForPartitions,
   wipeWithMarker,
+  withEvidence,
   writeGpt,
 } from "$lib/disk/mod.ts";
 import { exists } from "$lib/files/mod.ts";
@@ -339,18 +342,24 @@ async function partitionsOf(
   return partitions;
 }
 
-/** Reads the partition table of a disk. Repairs it if a node has written it for `machine.disks`. */
+/**
+ * Reads the partition table of a disk, unless it has no partitions. Repairs it if a node has
+ * written it for `machine.disks`.
+ */
 async function readPartitionTable(
   disk: BlockFile,
   deps: UserDiskDeps,
 ): Promise<Gpt | undefined> {
   const reading = await readGpt(disk);
-  if (!reading) return undefined;
+  if (!reading || reading.gpt.partitions.length === 0) return undefined;
   const { gpt, fault } = reading;
   const talos = await findTalosOnDisk(disk);
   if (talos !== undefined) throw new Error(`it contains ${talos}; choose another disk`);
   if (isNodeGpt(gpt)) throw new Error("it is a system disk; choose another disk");
   if (fault !== undefined && isUserGpt(gpt)) {
+    // The repair would overwrite the superblock that has replaced a part of the table.
+    const signature = await findSignature(disk);
+    if (signature) throw new Error(`it has been reformatted as ${signature}; choose another disk`);
     deps.log(`${disk.name}: restoring the partition table from its other copy: ${fault}`);
     await writeGpt(disk, gpt);
     await deps.showPartitions(disk.name, gpt);
@@ -367,16 +376,18 @@ async function createPartitions(
   wanted: UserDisk,
   deps: UserDiskDeps,
 ): Promise<Gpt> {
-  const { blank, unfinished } = await probe(disk);
-  if (unfinished?.work === "wipe" && !isBusy(disk.name)) {
-    deps.log(`${disk.name}: resuming an interrupted wipe`);
-    await wipeWithMarker(disk, (from, to) => zeroDevice(disk.name, { from, to }));
-  } else if (!blank || isBusy(disk.name)) {
-    const why = blank ? "it is in use" : "it has no partitions but is not blank";
+  const inspection = await inspectDisk(disk, "userVolume");
+  const isEmpty = inspection.content === "nothing";
+  if (!isEmpty || isBusy(disk.name)) {
+    const why = isEmpty ? "it is in use" : withEvidence("it is not blank", inspection);
     throw new Error(
       `${why}; choose another disk, or ${copyDevice(disk.name)} and erase the disk with ` +
         `"wipefs -a ${disk.name}" and "blkdiscard -z ${disk.name}"`,
     );
+  }
+  if ((await probe(disk)).unfinished?.work === "wipe") {
+    deps.log(`${disk.name}: resuming an interrupted wipe`);
+    await wipeWithMarker(disk, (from, to) => zeroDevice(disk.name, { from, to }));
   }
   const gpt = userGpt(disk, (wanted.partitions ?? []).map(({ size = 0 }) => size));
   deps.log(`${disk.name} is blank: creating ${gpt.partitions.length} partitions on it`);

@@ -2,7 +2,8 @@
 import assert from "node:assert/strict";
 import { formatPath } from "$lib/config/mod.ts";
 import { formatWithMarker, type Gpt, openBlockFile, partitionDevice } from "$lib/disk/mod.ts";
-import { partitionImage } from "$lib/disk/testing/talos.ts";
+import { writeRaidSuperblock } from "$lib/disk/testing/raid.ts";
+import { deletePartitions, partitionImage } from "$lib/disk/testing/talos.ts";
 import { Fd, O } from "$ffi/fd.ts";
 import { parseMounts } from "$lib/procfs/mod.ts";
 import { attachLoop, isBusy } from "$ffi/block_device.ts";
@@ -190,7 +191,7 @@ rootTest(
     assert.deepEqual(await bench.mount(bench.disk(0)), {});
     assert.match(
       bench.lines[0]!,
-      /^Cannot mount machine\.disks\[0\]\.partitions\[0\] at \S+: machine\.disks\[0\]\.device: \/dev\/loop\d+: it has no partitions but is not blank.*choose another disk/,
+      /^Cannot mount machine\.disks\[0\]\.partitions\[0\] at \S+: machine\.disks\[0\]\.device: \/dev\/loop\d+: it is not blank.*choose another disk/,
     );
     const head = (await Deno.readFile(bench.file)).subarray(0, 15);
     assert.equal(new TextDecoder().decode(head), "somebody's data");
@@ -198,6 +199,24 @@ rootTest(
   },
   missing,
 );
+
+rootTest("mountDisks() partitions a disk with an empty partition table", async () => {
+  await using bench = await Bench.make(128);
+  await partitionImage(bench.file, [["old", 126]]);
+  await deletePartitions(bench.file);
+  assert.deepEqual(await bench.mount(bench.disk(0)), { [bench.path]: "machine.disks[0]" });
+}, missing);
+
+rootTest("mountDisks() doesn't restore its old partition table on a RAID member", async () => {
+  await using bench = await Bench.make(128);
+  await partitionImage(bench.file, [["USER-1", 126]]);
+  await using disk = await openBlockFile(bench.file, { writable: true });
+  await writeRaidSuperblock(disk, "1.2");
+  const before = await output("cksum", [bench.file]);
+  assert.deepEqual(await bench.mount(bench.disk(0)), {});
+  assert.match(bench.lines[0]!, /reformatted as linux_raid_member/);
+  assert.equal(await output("cksum", [bench.file]), before);
+}, missing);
 
 rootTest("mountDisks() refuses a Talos disk image that has not booted yet", async () => {
   await using bench = await Bench.make(70);

@@ -5,20 +5,22 @@ import { parseSizeLimit, type Provisioning } from "$lib/config/mod.ts";
 import {
   type BlockDevice,
   clearEnds,
+  clearEndsWithMarker,
+  type DiskInspection,
+  type DiskUse,
   freeRange,
   type Gpt,
   type GptPartition,
+  inspectDisk,
   isNodeGpt,
   isVolumeName,
-  markWiping,
   newPartition,
   openWholeDisk,
   partitionDevice,
   partitionFile,
-  readVolumeTable,
   resized,
-  type VolumeTable,
   waitForPartitions,
+  withEvidence,
   withPartition,
   writeGpt,
 } from "$lib/disk/mod.ts";
@@ -34,7 +36,7 @@ export interface VolumeDisk {
   /** The value of `system_disk`. */
   readonly isSystem: boolean;
   /** Absent if the disk cannot be read. */
-  readonly table?: VolumeTable;
+  readonly table?: DiskInspection;
   /** Why nothing may be created on it. Follows its name in messages. */
   readonly fault?: string;
 }
@@ -55,7 +57,7 @@ export async function disksWithLinks(log: (line: string) => void): Promise<Selec
 export function readVolumeDisks(
   specs: readonly SelectableDisk[],
   devices: readonly Pick<BlockDevice, "name" | "isSystemDisk" | "volumeName" | "talos">[],
-  readTable = readVolumeTable,
+  use: DiskUse = "userVolume",
 ): Promise<VolumeDisk[]> {
   return Promise.all(specs.map(async (spec): Promise<VolumeDisk> => {
     const device = devices.find(({ name }) => name === spec.id);
@@ -66,8 +68,10 @@ export function readVolumeDisks(
     const path = spec.dev_path;
     const isSystem = device.isSystemDisk === true;
     try {
-      const table = await openAndRead(path, () => openWholeDisk(path), readTable, READ_MS);
-      const otherData = device.talos ? `contains ${device.talos}` : "contains other data";
+      const table = await inspect(path, use);
+      const otherData = device.talos
+        ? `contains ${device.talos}`
+        : withEvidence("contains other data", table);
       const fault = spec.readonly
         ? "is read-only"
         : table.content === "other" && !(isSystem && isNodeGpt(table.gpt))
@@ -78,6 +82,10 @@ export function readVolumeDisks(
       return { spec, isSystem, fault: `cannot be read: ${messageOf(error)}` };
     }
   }));
+}
+
+function inspect(path: string, use: DiskUse): Promise<DiskInspection> {
+  return openAndRead(path, () => openWholeDisk(path), (disk) => inspectDisk(disk, use), READ_MS);
 }
 
 /** Returns whether the selector of a volume matches a disk. Without one, the system disk does. */
@@ -182,8 +190,9 @@ export async function usePlace(
   const lengthBytes = (lastSector + 1) * gpt.sectorBytes - startBytes;
   if (before?.lastSector !== lastSector) {
     await using disk = await openDisk(spec.id);
-    // The marker lets a half-written table count as nothing after a power failure.
-    if (table?.content === "nothing") await markWiping(disk);
+    // The marker lets a half-written table count as nothing after a power failure. A signature
+    // that an interrupted wipe has left would make the new table count as other data.
+    if (table?.content === "nothing") await clearEndsWithMarker(disk);
     // Old data in the free space would be taken for the content of the volume.
     if (!before || isBlank) await clearEnds(partitionFile(disk, gpt, partition));
     await writeGpt(disk, withPartition(gpt, partition));
@@ -210,7 +219,7 @@ export async function partitionRemover(
 ): Promise<(() => Promise<void>) | undefined> {
   if (disk === undefined) return undefined;
   const path = `/dev/${disk}`;
-  const read = () => openAndRead(path, () => openWholeDisk(path), readVolumeTable, READ_MS);
+  const read = () => inspect(path, "userVolume");
   const { gpt, content } = await read();
   const own = gpt.partitions.find(({ number }) => partitionDevice(disk, number) === name);
   if (!own || !isVolumeName(own.name) || content === "other" && !isNodeGpt(gpt)) return undefined;

@@ -4,7 +4,7 @@ import { isBusy } from "$ffi/block_device.ts";
 import { MS } from "$ffi/mount.ts";
 import { SerialQueue } from "$lib/clock/mod.ts";
 import { formatPath, type VolumeConfig } from "$lib/config/mod.ts";
-import { type BlockDevice, clearEnds, openBlockFile } from "$lib/disk/mod.ts";
+import { type BlockDevice, clearEnds, markWiping, openBlockFile } from "$lib/disk/mod.ts";
 import { ignoreAbsent } from "$lib/files/mod.ts";
 import { readHeader, unsupportedEncryption } from "$lib/luks/mod.ts";
 import { type Problem, ProblemError, problemIn } from "$lib/problems/mod.ts";
@@ -12,7 +12,7 @@ import type { VolumeStatusSpec } from "$lib/resources/mod.ts";
 import { copyDevice, messageOf } from "$lib/text/mod.ts";
 import type { StateFile } from "../config/state_volume.ts";
 import type { Mounter } from "../init/rootfs.ts";
-import { blockDevice } from "./block_devices.ts";
+import { blockDevice, openDisk } from "./block_devices.ts";
 import { prettySize } from "./disk_specs.ts";
 import {
   changeKeys,
@@ -250,8 +250,7 @@ export class Volumes {
   async #wholeDisk({ id, provisioning = {} }: VolumeConfig, pass: Pass): Promise<Found> {
     const own = this.#open.get(id)?.device;
     if (own) return { device: own, mayFormat: false };
-    const present = pass.disks ?? await pass.deps.disks();
-    const disks = present.filter((one) => isSelected(provisioning, one));
+    const disks = (await pass.deps.disks()).filter((one) => isSelected(provisioning, one));
     pass.disks = undefined;
     const [disk, ...others] = disks;
     if (!disk) throw noDisk(id, []);
@@ -263,7 +262,12 @@ export class Volumes {
     if (disk.isSystem || isTaken || !disk.table || disk.table.gpt.partitions.length > 0) {
       throw noDisk(id, [`${paths} ${disk.fault ?? "already contains other volumes"}`]);
     }
-    return { device: (await blockDevice(disk.spec.id))!, mayFormat: true };
+    const device = (await blockDevice(disk.spec.id))!;
+    if (device.blank || disk.fault !== undefined) return { device, mayFormat: true };
+    // The disk has an empty partition table, which `prepare()` only overwrites if it is marked.
+    await using file = await openDisk(device.name);
+    await markWiping(file);
+    return { device: (await blockDevice(device.name))!, mayFormat: true };
   }
 }
 

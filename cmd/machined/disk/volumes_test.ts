@@ -2,7 +2,14 @@
 import assert from "node:assert/strict";
 import { filesystemSpace, mount, unmount } from "$ffi/mount.ts";
 import { lacksDeviceMapper, lacksPath, lacksProgram, output, rootTest } from "$ffi/testing.ts";
-import { contentProperties, filesystemBytes, filesystemId, openBlockFile } from "$lib/disk/mod.ts";
+import {
+  contentProperties,
+  filesystemBytes,
+  filesystemId,
+  openBlockFile,
+  openWholeDisk,
+} from "$lib/disk/mod.ts";
+import { writeRaidSuperblock } from "$lib/disk/testing/raid.ts";
 import {
   encryptLikeTalos,
   fillPartition,
@@ -161,7 +168,10 @@ rootTest("Volumes leaves disks with other data unchanged, and waits for a blank 
   await output("sgdisk", ["-n", "1:0:+4M", parted.file]);
   const before = [await checksum(whole), await checksum(parted)];
   const volume = bench.volume("data");
-  assert.match((await bench.apply(volume)).join(), /^volume.noDisk .*other data, .*other data$/);
+  assert.match(
+    (await bench.apply(volume)).join(),
+    /^volume.noDisk .*other data \(.* ext2\), .*other data$/,
+  );
   assert.equal(bench.volumes.statuses["u-data"]?.phase, "waiting");
   await assert.rejects(write(volume), /Read-only/);
   for (const serial of ["whole", "parted"]) {
@@ -178,6 +188,51 @@ rootTest("Volumes leaves disks with other data unchanged, and waits for a blank 
   assert.equal(await mountOf(volume), `${blank.spec.dev_path}p1 xfs`);
   assert.deepEqual([await checksum(whole), await checksum(parted)], before);
 }, missing);
+
+rootTest("Volumes leaves a RAID member unchanged, although its backup table is valid", async () => {
+  await using bench = new Bench();
+  const member = await bench.disk("member", 120);
+  await output("sgdisk", ["--clear", member.file]);
+  await using disk = await openWholeDisk(member.spec.dev_path, { writable: true });
+  await writeRaidSuperblock(disk, "1.2");
+  const before = await checksum(member);
+  assert.match((await bench.apply(bench.volume("data"))).join(), /other data .*linux_raid_member/);
+  assert.equal((await bench.apply(bench.volume("all", {}, { volumeType: "disk" }))).length, 1);
+  assert.equal(await checksum(member), before);
+}, missing);
+
+rootTest(
+  "Volumes mounts a volume but adds none when one copy of the table is damaged",
+  async () => {
+    await using bench = new Bench();
+    const { spec } = await bench.disk("own", 300);
+    const volume = bench.volume("data", { maxSize: "100MiB" });
+    await bench.apply(volume);
+    await write(volume);
+    await bench.reboot();
+    await using disk = await openWholeDisk(spec.dev_path, { writable: true });
+    await disk.write(512, new Uint8Array(512));
+    await disk.flush();
+    const problems = await bench.apply(volume, bench.volume("more"));
+    assert.match(problems.join(), /^volume.noDisk u-more: .*partition table is damaged\)$/);
+    assert.equal(await read(volume), "kept");
+  },
+  missing,
+);
+
+for (const volumeType of ["partition", "disk"]) {
+  rootTest(`Volumes creates a ${volumeType} volume on a disk with an empty table`, async () => {
+    await using bench = new Bench();
+    const { file } = await bench.disk("own", 120);
+    await output("sgdisk", ["--clear", file]);
+    const volume = bench.volume("data", {}, { volumeType });
+    assert.deepEqual(await bench.apply(volume), []);
+    await write(volume);
+    await bench.reboot();
+    assert.deepEqual(await bench.apply(volume), []);
+    assert.equal(await read(volume), "kept");
+  }, missing);
+}
 
 rootTest("Volumes does not replace a volume whose disk is missing or not selected", async () => {
   await using bench = new Bench();

@@ -102,14 +102,17 @@ export function talosMeta(): Uint8Array {
 }
 
 /** Changes an image as the `reset` of this Talos release does on a disk without discard. */
-export async function resetLikeTalos(path: string, release: "0.9" | "1.7" | "1.12"): Promise<void> {
+export async function resetLikeTalos(path: string, release: "1.7" | "1.12"): Promise<void> {
   await using disk = await openBlockFile(path, { writable: true });
-  if (release === "0.9") {
-    const { gpt } = (await readGpt(disk))!;
-    return await writeGpt(disk, { ...gpt, partitions: [] });
-  }
   await disk.write(0, new Uint8Array(MIB));
   if (release === "1.12") await disk.write(disk.sizeBytes - MIB, new Uint8Array(MIB));
+}
+
+/** Deletes all partitions from an image's table, and leaves their data. */
+export async function deletePartitions(path: string): Promise<void> {
+  await using disk = await openBlockFile(path, { writable: true });
+  const { gpt } = (await readGpt(disk))!;
+  await writeGpt(disk, { ...gpt, partitions: [] });
 }
 
 /** Encrypts a file with Argon2id, as Talos does, but with little memory and few iterations. */
