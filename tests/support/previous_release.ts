@@ -8,7 +8,7 @@ import { CACHE, IMAGE_NAMES, ROOT } from "../../mkimage/paths.ts";
  * The tag must be lower than `VERSION`, but not lower than `OLDEST_SAFE`. tests/README.md says when
  * to move the commit.
  */
-export const PREVIOUS = { tag: "v0.5.9", commit: "98367ff6" };
+export const PREVIOUS = { tag: "v0.5.9", commit: "3c84d610" };
 const CHECKOUT = join(CACHE, "releases", `${PREVIOUS.tag}-${PREVIOUS.commit}`);
 
 async function run(program: string, args: string[], cwd = CHECKOUT): Promise<void> {
