@@ -28,6 +28,7 @@ import {
   type KeptChange,
   lastKept,
   regressionFromEarlierRun,
+  type Removal,
 } from "./spread.ts";
 import { type Member, POLL_MS, readStates } from "./state.ts";
 import { failingProbeText, symptomError, type SymptomTimes, track } from "./symptoms.ts";
@@ -141,7 +142,10 @@ export class Gate {
    * Returns a lasting regression that the changes of an earlier run can have caused. While it
    * waits to see whether one lasts, it keeps the states in the baseline up to date.
    */
-  async regressionFromEarlierRun(intent: Intent): Promise<EarlierRegression | undefined> {
+  async regressionFromEarlierRun(
+    intent: Intent,
+    removal: Removal,
+  ): Promise<EarlierRegression | undefined> {
     const { members, wait, waiting } = this.deps;
     const problems = () => newProblems([], this.baseline.states).causes;
     if (problems().length === 0 && !this.#measured.hadUnavailableReplicas) return undefined;
@@ -151,7 +155,7 @@ export class Gate {
     // This ends, because a problem is confirmed after its grace period at the latest.
     for (;;) {
       const workloads = await this.#suspectWorkloads();
-      const regression = regressionFromEarlierRun(changes, problems(), workloads);
+      const regression = regressionFromEarlierRun(changes, problems(), workloads, removal);
       if (!regression) return void waiting("");
       if (regression.isConfirmed && performance.now() >= endMs) return regression;
       waiting(`waiting to see whether this problem persists: ${regression.text}`);

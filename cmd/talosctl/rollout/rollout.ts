@@ -27,8 +27,8 @@ import { ManifestUndo } from "./manifests.ts";
 import type { RunIntent } from "./measure.ts";
 import { Overlap } from "./overlap.ts";
 import { PortCheck } from "./ports.ts";
-import { nodeCause, resultLines, type RunResult } from "./result.ts";
-import type { Intent } from "./spread.ts";
+import { nodeCause, resultLines, type RunResult, type StepState } from "./result.ts";
+import { type Intent, removalOf } from "./spread.ts";
 import { type Member, readStates, RETURN_MS, turnFault } from "./state.ts";
 import {
   changedFields,
@@ -146,7 +146,7 @@ export class Rollout implements AsyncDisposable {
         `checking the cluster's health${hasChanges ? " before the first change" : ""}`,
       );
       await this.#gate.measure(plan, plan.states);
-      const refusal = await this.#checkEarlierRun(intent, plan.isBroad);
+      const refusal = await this.#checkEarlierRun(intent, plan);
       if (refusal) return refusal;
       await this.#ports.measure(plan, this.#gate.baseline.states);
       this.heartbeat.begin(BETWEEN_STEPS);
@@ -332,10 +332,14 @@ export class Rollout implements AsyncDisposable {
   }
 
   /** Returns the result of a run that must not start, because an earlier one has done harm. */
-  async #checkEarlierRun(intent: Intent, isBroad: boolean): Promise<RunResult | undefined> {
+  async #checkEarlierRun(
+    intent: Intent,
+    { isBroad, steps }: { readonly isBroad: boolean; readonly steps: readonly Step[] },
+  ): Promise<RunResult | undefined> {
     const hasEdits = [...intent.values()].some((fields) => fields.length > 0);
     if (this.options.force || isBroad && !hasEdits) return undefined;
-    const regression = await this.#gate.regressionFromEarlierRun(intent);
+    const removal = removalOf(steps, this.#gate.baseline.states);
+    const regression = await this.#gate.regressionFromEarlierRun(intent, removal);
     if (!regression) return undefined;
     const hosts = regression.suspects.map(({ host }) => host).join(", ");
     const fields = [...new Set(regression.suspects.flatMap((one) => one.fields))].slice(0, 3).join(

@@ -6,9 +6,11 @@ import { type Explanation, isSerious } from "$lib/diagnosis/mod.ts";
 import { canCause, problemType } from "$lib/problems/mod.ts";
 import type { ConfigChangeSpec } from "$lib/resources/mod.ts";
 import { lossText } from "$lib/rollout/mod.ts";
+import type { NodeState } from "$lib/rollout/state.ts";
 import { hasUnavailableReplicas } from "$lib/workloads/mod.ts";
 import type { Workload } from "$proto/cluster/cluster_pb.ts";
 import { isPlacement, probesOfFields } from "./change.ts";
+import type { Step } from "./step.ts";
 
 /** The last change that a node has kept. */
 export interface KeptChange {
@@ -67,6 +69,33 @@ export function suspectsOf(problem: Explanation, changes: readonly KeptChange[])
   return isLater ? suspects : [];
 }
 
+/** The nodes that a rollout removes. What fails on them says nothing about an earlier change. */
+export interface Removal {
+  readonly hosts: readonly string[];
+  /** Their names in Kubernetes. */
+  readonly nodes: readonly string[];
+  /** Whether one of them is down, so that its pods may be waiting for another node. */
+  readonly hasFailedNode: boolean;
+}
+
+export function removalOf(
+  steps: readonly Pick<Step, "host" | "action">[],
+  states: readonly NodeState[],
+): Removal {
+  const removals = steps.filter(({ action }) => action === "remove" || action === "evict");
+  const hosts = removals.map(({ host }) => host);
+  const nodes = hosts.map((host) => states.find(({ name }) => name === host)?.listed?.name ?? host);
+  return { hosts, nodes, hasFailedNode: removals.some(({ action }) => action === "evict") };
+}
+
+function withoutRemovedPods(workload: Workload, { nodes, hasFailedNode }: Removal): Workload {
+  const failing = workload.failing.filter(({ name, node }) => {
+    const isUnscheduled = name !== "" && node === "";
+    return isUnscheduled ? !hasFailedNode : !nodes.includes(node);
+  });
+  return { ...workload, failing };
+}
+
 /** Returns the changes after which a workload has lost pods, unless it fails by itself. */
 function suspectsOfLoss(workload: Workload, changes: readonly KeptChange[]): KeptChange[] {
   if (!hasUnavailableReplicas(workload) || workload.updating) return [];
@@ -95,14 +124,17 @@ export function regressionFromEarlierRun(
   changes: readonly KeptChange[],
   problems: readonly Explanation[],
   workloads: readonly Workload[],
+  removal: Removal,
 ): EarlierRegression | undefined {
+  const isOnlyOnRemoved = ({ nodes }: Explanation) =>
+    nodes.length > 0 && nodes.every((host) => removal.hosts.includes(host));
   const found = [
-    ...problems.map((problem) => ({
+    ...problems.filter((problem) => !isOnlyOnRemoved(problem)).map((problem) => ({
       text: `${problem.nodes.join(", ")}: ${problem.summary} [${problem.code}]`,
       isConfirmed: isSerious(problem),
       suspects: suspectsOf(problem, changes),
     })),
-    ...workloads.map((workload) => ({
+    ...workloads.map((workload) => withoutRemovedPods(workload, removal)).map((workload) => ({
       text: lossText({ workload, needed: workload.wanted }),
       isConfirmed: true,
       suspects: suspectsOfLoss(workload, changes),
