@@ -75,7 +75,7 @@ containerTest("a reboot stops early at a missing host path, and reports the caus
   const nodes = [SECOND, FIRST].map((worker) => cluster.node(worker).ip).join();
   const { end, cause, steps, text } = await shop.run("-n", nodes, "reboot", "--timeout", "5m");
   assert.equal(end, "stopped", text);
-  assert.match(cause, /since this change, DaemonSet shop\/agent .*hostPath type check failed/);
+  assert.match(cause, /found a new problem: DaemonSet shop\/agent .*hostPath type check failed/);
   assert.equal(steps[1]?.state, "notStarted");
 }, LONG);
 

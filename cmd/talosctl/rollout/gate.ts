@@ -215,7 +215,7 @@ export class Gate {
       return watch.symptom || watch.failingProbe ? watch.pauseMs : Math.min(watch.pauseMs, leftMs);
     };
     await pollUntil(works, { pauseMs, limitMs: timeoutMs, signal });
-    if (watch.symptom) throw symptomError(`after ${formatDuration(timeoutMs)}`, watch.symptom);
+    if (watch.symptom) throw symptomError(`after ${formatDuration(timeoutMs)},`, watch.symptom);
     if (watch.failingProbe && probesDeadlineMs !== undefined) {
       note(`warning: ${watch.failingProbe}`);
     }
@@ -262,7 +262,7 @@ class SymptomWatch {
     const symptoms = findSymptoms(this.measured.baseline, now, this.scope);
     this.broken = brokenLines(now, symptoms);
     const { times, overdue } = track(this.#times, symptoms, performance.now());
-    if (overdue) throw symptomError("since this change", overdue);
+    if (overdue) throw symptomError("the health check found a new problem:", overdue);
     this.#times = times;
     this.symptom = symptoms[0];
     this.failingProbe = failingProbeText(this.measured.baseline.workloads, now.workloads);

@@ -60,6 +60,12 @@ export function resultLines(result: RunResult): string[] {
   return [cause, ...states, ...broken, ...advice, lastLine];
 }
 
+/** Returns the last progress line of a step at which a rollout fails. It agrees with `LABELS`. */
+export function failedStepLine(state: StepState | undefined): string {
+  if (state === "done") return "the step finished, but the health check after it failed";
+  return state === "notStarted" ? "the step was not started" : "the step failed";
+}
+
 const MAX_BROKEN = 5;
 
 /** Returns the lines that list what does not work, or none if all works. */

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { nodeCause, resultLines } from "./result.ts";
+import { failedStepLine, nodeCause, resultLines } from "./result.ts";
 
 Deno.test("resultLines() says which node has what and what to run, and ends with the result", () => {
   const steps = [
@@ -31,4 +31,10 @@ Deno.test("nodeCause() marks each further line of a node's error as a quotation"
       "  >   talosctl reset",
     ],
   );
+});
+
+Deno.test("failedStepLine() says that a step failed only if the result lists it as failed", () => {
+  const states = ["failed", "done", "notStarted"] as const;
+  const saysFailed = states.map((state) => failedStepLine(state).includes("the step failed"));
+  assert.deepEqual(saysFailed, [true, false, false]);
 });

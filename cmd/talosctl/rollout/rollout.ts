@@ -235,6 +235,10 @@ export class Rollout implements AsyncDisposable {
     }
   }
 
+  stateOf(step: Step): StepState | undefined {
+    return this.#steps.get(step);
+  }
+
   /** Whether the run requires any workload to work. */
   get hasWorkloads(): boolean {
     return this.#gate.baseline.workloads.length > 0;

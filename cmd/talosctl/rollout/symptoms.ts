@@ -11,9 +11,9 @@ import { exemptHint, workloadId } from "$lib/workloads/mod.ts";
 import type { Workload } from "$proto/cluster/cluster_pb.ts";
 import { diagnosisLines } from "../output/diagnosis.ts";
 
-/** Returns the error for a symptom that has lasted too long. The message starts with `when`. */
-export function symptomError(when: string, symptom: Symptom): Error {
-  return new Error([`${when}, ${symptom.text}`, ...detailLines(symptom)].join("\n"));
+/** Returns the error for a symptom that has lasted too long. The message starts with `intro`. */
+export function symptomError(intro: string, symptom: Symptom): Error {
+  return new Error([`${intro} ${symptom.text}`, ...detailLines(symptom)].join("\n"));
 }
 
 function detailLines(symptom: Symptom): string[] {

@@ -14,7 +14,7 @@ import { Heartbeat } from "../output/heartbeat.ts";
 import { preflight } from "../preflight/checks.ts";
 import { ClusterCalls } from "../rollout/cluster.ts";
 import type { Pace } from "../rollout/flags.ts";
-import { printResult, refusedRun, type RunResult } from "../rollout/result.ts";
+import { failedStepLine, printResult, refusedRun, type RunResult } from "../rollout/result.ts";
 import { Rollout, StopError } from "../rollout/rollout.ts";
 import { readStates } from "../rollout/state.ts";
 import type { Step as RolloutStep } from "../rollout/step.ts";
@@ -226,9 +226,10 @@ async function runSteps(
       if (action === "add" && facts.runsEtcd) await awaitNew(run, host, true);
       rollout.heartbeat.progress(host, RESULTS[action], true);
     } catch (error) {
+      const own = steps.get(step);
       const end = rollout.wait.signal.aborted
         ? "interrupted; the step continues on the node"
-        : "the step failed";
+        : failedStepLine(own && rollout.stateOf(own));
       rollout.heartbeat.progress(host, end, true);
       throw error;
     }
