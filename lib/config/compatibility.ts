@@ -82,9 +82,9 @@ function normalizeFilePaths({ machine }: Mutable<MachineConfig>): void {
  * precedence, as in Talos 1.x.
  */
 function renameScheduling({ cluster }: Mutable<MachineConfig>): void {
-  if (cluster.allowSchedulingOnControlPlanes === undefined) return;
-  cluster.allowSchedulingOnMasters = cluster.allowSchedulingOnControlPlanes;
-  delete cluster.allowSchedulingOnControlPlanes;
+  if (cluster.allowSchedulingOnMasters === undefined) return;
+  cluster.allowSchedulingOnControlPlanes ??= cluster.allowSchedulingOnMasters;
+  delete cluster.allowSchedulingOnMasters;
 }
 
 /**

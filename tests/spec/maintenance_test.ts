@@ -182,7 +182,7 @@ Deno.test("talosctl apply-config --interactive asks for each field and updates t
   const { machine, cluster } = it.running()!.config;
   assert.equal(cluster.clusterName, "mine");
   assert.equal(cluster.controlPlane?.endpoint, "https://10.5.0.1:6443");
-  assert.equal(cluster.allowSchedulingOnMasters, true);
+  assert.equal(cluster.allowSchedulingOnControlPlanes, true);
   assert.equal(machine.type, "controlplane");
   assert.equal(machine.install?.disk, "/dev/vda");
   assert.equal(machine.network?.hostname, "node-a");

@@ -64,7 +64,7 @@ Deno.test("generateConfiguration() creates a valid configuration for the same cl
   assert.equal(cluster.clusterName, "mine");
   assert.equal(cluster.network?.dnsDomain, "my.local");
   assert.deepEqual(cluster.network?.cni, { name: "custom", urls: ["https://x.example/cni.yaml"] });
-  assert.equal(cluster.allowSchedulingOnMasters, true);
+  assert.equal(cluster.allowSchedulingOnControlPlanes, true);
   assert.equal(machine.network?.hostname, "node-b");
   assert.deepEqual(machine.network?.interfaces, [
     {

@@ -44,7 +44,7 @@ const ROLE_TAINT = "node-role.kubernetes.io/control-plane";
 function taintsOf(config: MachineConfig): Record<string, string> {
   const taints = Object.entries(config.machine.nodeTaints ?? {}).map(taintOf)
     .map(({ key, value = "", effect }) => [key, `${value}:${effect}`]);
-  const isReserved = isControlPlane(config) && !config.cluster.allowSchedulingOnMasters;
+  const isReserved = isControlPlane(config) && !config.cluster.allowSchedulingOnControlPlanes;
   return Object.fromEntries([...isReserved ? [[ROLE_TAINT, ":NoSchedule"]] : [], ...taints]);
 }
 

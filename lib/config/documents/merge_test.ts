@@ -265,7 +265,7 @@ Deno.test("currentConfig() translates the images and names of Talos 1.x", () => 
   const parsed = parseConfig(file([], {
     install: { disk: "/dev/sda", image: "factory.talos.dev/installer/abc:v1.12.6" },
     kubelet: { image: "ghcr.io/siderolabs/kubelet:v1.36.0" },
-  }, { allowSchedulingOnControlPlanes: true }));
+  }, { allowSchedulingOnControlPlanes: true, allowSchedulingOnMasters: false }));
   const { errors, warnings } = validateConfig(parsed, { mode: "metal" });
   assert.deepEqual([errors, warnings.map(({ path }) => path.join("."))], [[], [
     "machine.install.image",
@@ -275,7 +275,7 @@ Deno.test("currentConfig() translates the images and names of Talos 1.x", () => 
   const { machine, cluster } = currentConfig(parsed.config!).config;
   assert.match(machine.install?.image ?? "", /^talos\.invalid\/installer:/);
   assert.match(machine.kubelet?.image ?? "", /^talos\.invalid\/kubelet:v1\.36\./);
-  assert.equal(cluster.allowSchedulingOnMasters, true);
+  assert.equal(cluster.allowSchedulingOnControlPlanes, true);
 });
 
 Deno.test("validateConfig() accepts DHCPv6Config for an interface with cidr", () => {

@@ -392,12 +392,12 @@ export const cluster = object("ClusterSection", "Settings for the whole cluster.
     effect: now(),
   }),
   allowSchedulingOnControlPlanes: optional(scalar(bool), {
-    doc: "The Talos 1.x name for `allowSchedulingOnMasters`. It takes precedence if both are set.",
+    doc: "Allows workloads on control plane nodes.",
+    default: "false",
     effect: now("kubelet"),
   }),
   allowSchedulingOnMasters: optional(scalar(bool), {
-    doc: `Allows workloads on control plane nodes.`,
-    default: "false",
+    doc: "The former name of `allowSchedulingOnControlPlanes`, which takes precedence over it.",
     effect: now("kubelet"),
   }),
 });

@@ -48,7 +48,7 @@ export function wantedMetadata(config: MachineConfig, addresses: readonly string
     labels: { ...ROLES, ...nodeLabels },
     annotations: { ...nodeAnnotations, ...etcd ? { [ETCD_ADDRESS]: etcd } : {} },
     taints: {
-      [ROLE_TAINT]: config.cluster.allowSchedulingOnMasters ? null : ":NoSchedule",
+      [ROLE_TAINT]: config.cluster.allowSchedulingOnControlPlanes ? null : ":NoSchedule",
       ...taints,
     },
   };

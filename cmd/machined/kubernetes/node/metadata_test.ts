@@ -28,7 +28,7 @@ const VALUES = {
 };
 
 function configOf(machine: Partial<MachineSection>, isSchedulable = false): MachineConfig {
-  const cluster = { ...BASE.cluster, allowSchedulingOnMasters: isSchedulable };
+  const cluster = { ...BASE.cluster, allowSchedulingOnControlPlanes: isSchedulable };
   return { ...BASE, machine: { ...BASE.machine, ...machine }, cluster };
 }
 
