@@ -107,6 +107,7 @@ export type {
   ManagedFields,
   Metadata,
   Namespace,
+  NodeSelector,
   OwnerReference,
   Pod,
   PodSpec,

@@ -146,6 +146,13 @@ export interface Requirement {
   readonly values?: readonly string[];
 }
 
+export interface NodeSelector {
+  readonly nodeSelectorTerms: readonly {
+    readonly matchExpressions?: readonly Requirement[];
+    readonly matchFields?: readonly Requirement[];
+  }[];
+}
+
 interface Affinity {
   readonly podAntiAffinity?: {
     readonly requiredDuringSchedulingIgnoredDuringExecution?: readonly {
@@ -154,12 +161,7 @@ interface Affinity {
     }[];
   };
   readonly nodeAffinity?: {
-    readonly requiredDuringSchedulingIgnoredDuringExecution?: {
-      readonly nodeSelectorTerms: readonly {
-        readonly matchExpressions?: readonly Requirement[];
-        readonly matchFields?: readonly Requirement[];
-      }[];
-    };
+    readonly requiredDuringSchedulingIgnoredDuringExecution?: NodeSelector;
   };
 }
 

@@ -10,6 +10,7 @@ import {
   type KubeCall,
   type KubeClient,
   type KubeNode,
+  type NodeSelector,
   NOT_ENDED,
   ownerOf,
   type Pod,
@@ -26,9 +27,21 @@ import {
   PlacementEffectSchema,
 } from "$proto/cluster/cluster_pb.ts";
 import { exemptNamespaces } from "./exempt.ts";
+import {
+  type PinnedVolumes,
+  readPinnedVolumes,
+  replicaAffinities,
+  sharedAffinities,
+} from "./pinned_volumes.ts";
 import { Scan } from "./scan.ts";
 import { interleave } from "./skipped.ts";
-import { eachWorkload, type PodTemplate, summarize, workloadId } from "./workload.ts";
+import {
+  eachWorkload,
+  type PodTemplate,
+  summarize,
+  workloadId,
+  type WorkloadObject,
+} from "./workload.ts";
 
 /** The properties of a node that decide whether a pod may run on it. */
 export interface Place {
@@ -76,7 +89,7 @@ export async function predictPlacement(
     effects.set(workload, effect);
     return effect;
   };
-  for (const workload of stranded) effectOn(workload).stranded = true;
+  for (const { id, partly } of stranded) Object.assign(effectOn(id), { stranded: true, partly });
   for (const { owner, node } of evictions) effectOn(owner).evictedFrom.push(node);
   const namespaceOf = ({ workload }: PlacementEffect) => workload.split(/[ /]/)[1] ?? "";
   const all = interleave([...effects.values()], namespaceOf);
@@ -94,7 +107,8 @@ export async function predictPlacement(
  * longer select. Its controller deletes the pods there.
  */
 async function placeWorkloads(scan: Scan, before: readonly Place[], after: readonly Place[]) {
-  const stranded = scan.collector<string>("workloads", MAX_MEMORY);
+  const volumes = await readPinnedVolumes(scan);
+  const stranded = scan.collector<{ id: string; partly: boolean }>("workloads", MAX_MEMORY);
   const deselected = scan.collector<[string, readonly string[]]>("DaemonSets", MAX_MEMORY);
   for await (const object of eachWorkload(scan)) {
     const workload = summarize(object, 0);
@@ -109,10 +123,31 @@ async function placeWorkloads(scan: Scan, before: readonly Place[], after: reado
       const lost = before.filter((place, at) => matches(place, spec) && !matches(after[at]!, spec));
       if (lost.length > 0) deselected.add(namespace, [id, lost.map(({ name }) => name)]);
     }
-    const room = (places: readonly Place[]) => roomFor(object.spec.template, places);
-    if (room(after) < Math.min(wanted, room(before))) stranded.add(namespace, id);
+    const placed = placeablePods(object, wanted, volumes, after);
+    if (placed < placeablePods(object, wanted, volumes, before)) {
+      stranded.add(namespace, { id, partly: placed > 0 });
+    }
   }
   return { stranded: stranded.items(), deselected: new Map(deselected.items()) };
+}
+
+/** Returns how many of a workload's pods have a node that admits them and has their volumes. */
+function placeablePods(
+  object: WorkloadObject,
+  wanted: number,
+  volumes: PinnedVolumes,
+  places: readonly Place[],
+): number {
+  const { template } = object.spec;
+  const canMount = (place: Place, affinities: readonly NodeSelector[]) =>
+    affinities.every((affinity) => isSelected(place, affinity));
+  const shared = sharedAffinities(object, volumes);
+  const usable = places.filter((place) =>
+    admits(place, template.spec ?? {}) && canMount(place, shared)
+  );
+  const cutOff = replicaAffinities(object, volumes)
+    .filter((own) => !usable.some((place) => canMount(place, own)));
+  return Math.min(wanted - cutOff.length, roomFor(template, usable));
 }
 
 /** Returns the owner and the node of each pod that would have to leave. */
@@ -189,13 +224,19 @@ function tolerates({ tolerations = [] }: PodSpec, place: Place, effects: string[
 }
 
 /** Whether a node meets the node selector and the required node affinity of a pod. */
-function matches({ name, labels }: Place, { nodeSelector = {}, affinity }: PodSpec): boolean {
-  if (Object.entries(nodeSelector).some(([key, value]) => labels[key] !== value)) return false;
+function matches(place: Place, { nodeSelector = {}, affinity }: PodSpec): boolean {
+  if (Object.entries(nodeSelector).some(([key, value]) => place.labels[key] !== value)) {
+    return false;
+  }
   const required = affinity?.nodeAffinity?.requiredDuringSchedulingIgnoredDuringExecution;
-  return required?.nodeSelectorTerms.some(({ matchExpressions = [], matchFields = [] }) =>
+  return !required || isSelected(place, required);
+}
+
+function isSelected({ name, labels }: Place, { nodeSelectorTerms }: NodeSelector): boolean {
+  return nodeSelectorTerms.some(({ matchExpressions = [], matchFields = [] }) =>
     matchExpressions.every((one) => meets(labels[one.key], one)) &&
     matchFields.every((one) => meets(name, one))
-  ) ?? true;
+  );
 }
 
 function meets(value: string | undefined, { operator, values = [] }: Requirement): boolean {

@@ -35,6 +35,7 @@ export interface WorkloadObject extends MaybeTruncated {
   readonly metadata: Metadata & { readonly namespace: string };
   readonly spec: {
     readonly replicas?: number;
+    readonly ordinals?: { readonly start?: number };
     readonly selector?: LabelSelector;
     readonly template: PodTemplate;
     readonly volumeClaimTemplates?: readonly { readonly metadata: { readonly name: string } }[];
@@ -67,6 +68,7 @@ const FIELDS = {
   },
   spec: {
     replicas: true,
+    ordinals: true,
     selector: { matchLabels: true },
     // The revision and the dry run need all of the template.
     template: true,

@@ -111,7 +111,7 @@ export const HARMFUL_RUNS: readonly HarmfulRun[] = [
     folder: "worker",
     patch: { machine: { nodeLabels: { "topology.kubernetes.io/zone": "zone-a" } } },
     existing: [spreadOverZones("quorum")],
-    cause: /no node could run the pods for Deployment shop\/quorum/,
+    cause: /no node could run some of the pods for Deployment shop\/quorum/,
   },
   {
     title: "a firewall that closes each replica of a service on the hosts",

@@ -71,6 +71,12 @@ function listWorkloads(effects: readonly PlacementEffect[]): string {
   return limitedList(effects.map(({ workload }) => workload), MAX_NAMED);
 }
 
+function strandedPods(stranded: readonly PlacementEffect[]): string {
+  const groups = Map.groupBy(stranded, ({ partly }) => partly ? "some of the pods" : "the pods");
+  return [...groups].map(([pods, effects]) => `${pods} for ${listWorkloads(effects)}`)
+    .join(", or ");
+}
+
 function placementResults(
   effects: readonly PlacementEffect[],
   states: readonly NodeState[],
@@ -90,8 +96,7 @@ function placementResults(
   }
   const stranded = effects.filter(({ stranded }) => stranded);
   if (stranded.length > 0) {
-    const names = listWorkloads(stranded);
-    const harm = `with the new labels and taints, no node could run the pods for ${names}`;
+    const harm = `with the new labels and taints, no node could run ${strandedPods(stranded)}`;
     const hint = `if that is intended, add --skip-workload-check; ${exemptHint()}`;
     results.push(refusal(`${harm}; ${hint}`, "skipWorkloadCheck", [harm]));
   }

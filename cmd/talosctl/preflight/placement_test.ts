@@ -37,6 +37,11 @@ Deno.test("checkPlacement() refuses a workload without a node, unless the flag i
   assert.deepEqual((await check(effect, true)).refusals, []);
 });
 
+Deno.test("checkPlacement() says so when only some pods would have no node", async () => {
+  const { refusals } = await check({ workload: "StatefulSet a/db", stranded: true, partly: true });
+  assert.match(refusals.join(), /no node could run some of the pods for StatefulSet a\/db;/);
+});
+
 Deno.test("checkPlacement() refuses if a namespace could not be checked, except with the flag", async () => {
   const skipped = { object: "Namespace evil", reason: "too large", namespace: "evil" };
   assert.match((await check({ skipped })).refusals.join(), /exempt the namespace evil /);
