@@ -27,6 +27,7 @@ import type { Machine } from "../machine.ts";
 import { unknownExtensionFault } from "../release/extensions.ts";
 import type { Check, Request, RequestDeps } from "../trial/request.ts";
 import type { StateKeeper } from "../trial/state_keeper.ts";
+import { checkDisabledParts } from "./disabled_parts.ts";
 import { addressFault, checkHardware, platformFault, storageFault } from "./hardware.ts";
 import { endpointPortFault, memberFault, workerFault } from "./membership.ts";
 import { checkPodNeeds } from "./pod_needs.ts";
@@ -51,6 +52,7 @@ export function preflightChecks(machine?: Machine): Check[] {
   return [
     checkRollback,
     checkDisabledAddons,
+    checkDisabledParts,
     checkPersistence,
     onMachine(checkHardware),
     onMachine(checkKubeletSkew),

@@ -6,6 +6,7 @@ import { isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
 import { parseDuration } from "$lib/text/mod.ts";
 import { clusterNetwork } from "../config/cluster_network.ts";
+import { CONTROLLERS_FIELD, runsController } from "./disabled_parts.ts";
 
 /** Checks for one kind of harm. Returns undefined if `next` does not cause it. */
 type Rule = (
@@ -22,9 +23,16 @@ const LEASE_SECONDS = 40;
  * defragmentations.
  */
 const MIN_QUOTA_BYTES = 64 * 2 ** 20;
-/** Matches the switches that turn off a controller which workloads need, but no probe uses. */
-const NEEDED_CONTROLLERS =
-  /^-(daemonset|statefulset|job|namespace|garbagecollector|serviceaccount|nodelifecycle)(controller)?$/;
+/** The controllers that workloads need, but that no probe uses. Others only get a warning. */
+const NEEDED_CONTROLLERS = [
+  "daemonset-controller",
+  "garbage-collector-controller",
+  "job-controller",
+  "namespace-controller",
+  "node-lifecycle-controller",
+  "serviceaccount-controller",
+  "statefulset-controller",
+];
 
 /**
  * Returns the issuers and audiences that the API server accepts in tokens. New tokens get the first
@@ -83,13 +91,13 @@ const gracePeriod: Rule = ({ machine, cluster }) => {
   ];
 };
 
-const controllers: Rule = ({ cluster }) => {
-  const off = cluster.controllerManager?.extraArgs?.["controllers"]?.split(",")
-    .find((one) => NEEDED_CONTROLLERS.test(one.trim().replace(/\b-/g, "")));
-  return off === undefined ? undefined : [
-    `${CONTROLLERS}.controllers`,
-    `"${off}" turns off a controller that workloads need`,
-    "remove that entry, unless another component replaces the controller",
+const controllers: Rule = (next, running) => {
+  const off = NEEDED_CONTROLLERS
+    .filter((name) => runsController(running, name) && !runsController(next, name));
+  return off.length === 0 ? undefined : [
+    CONTROLLERS_FIELD,
+    `this list turns off ${off.join(", ")}, which workloads need`,
+    'start the list with "*", and exclude a controller only if another component replaces it',
   ];
 };
 

@@ -41,7 +41,8 @@ Deno.test("lateHarm() refuses a harmful flag, unless the node has it already", (
     const [program, flag, harmful, harmless] of [
       ["controllerManager", "node-monitor-grace-period", "2s", "16s"],
       ["controllerManager", "controllers", "*,-garbage-collector-controller", "*,-ttl,job"],
-      ["controllerManager", "controllers", "-daemonset", "-node-ipam-controller"],
+      ["controllerManager", "controllers", "*,-daemonset", "*,-node-ipam-controller"],
+      ["controllerManager", "controllers", "tokencleaner", "*,job,-job"],
       ["etcd", "quota-backend-bytes", "8192", "0"],
     ] as const
   ) {
@@ -51,6 +52,12 @@ Deno.test("lateHarm() refuses a harmful flag, unless the node has it already", (
     assert.deepEqual(lateHarm(config(), set(harmless)), []);
     assert.deepEqual(lateHarm(set(harmful), set(harmful)), []);
   }
+});
+
+Deno.test("lateHarm() refuses to turn off a second controller that workloads need", () => {
+  const set = (controllers: string) => config(flags("controllerManager", { controllers }));
+  const [problem] = lateHarm(set("*,-job"), set("*,-job,-statefulset"));
+  assert.match(problem?.detail ?? "", /turns off statefulset-controller, which/);
 });
 
 Deno.test("lateHarm() refuses limits of the kernel that only an idle node stays below", () => {

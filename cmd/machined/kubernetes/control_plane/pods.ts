@@ -303,6 +303,8 @@ export function apiServerPod(config: ApiServerConfig, versions: PodVersions): Ku
   });
 }
 
+export const DEFAULT_CONTROLLERS = "*,tokencleaner";
+
 export function controllerManagerFlags(config: ControllerManagerConfig): Flags {
   const file = (name: string) => secretPath("kube-controller-manager", name);
   const kubeconfig = file("kubeconfig");
@@ -316,7 +318,7 @@ export function controllerManagerFlags(config: ControllerManagerConfig): Flags {
     "cluster-signing-cert-file": file("signing-ca.crt"),
     "cluster-signing-key-file": file("signing-ca.key"),
     "configure-cloud-routes": "false",
-    "controllers": "*,tokencleaner",
+    "controllers": DEFAULT_CONTROLLERS,
     "kubeconfig": kubeconfig,
     "leader-elect": "true",
     "profiling": "false",
