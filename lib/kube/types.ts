@@ -65,6 +65,7 @@ export interface KubeNode {
   };
   readonly status?: {
     readonly addresses?: readonly { readonly type: string; readonly address: string }[];
+    readonly capacity?: Labels;
     readonly allocatable?: { readonly [resource in "pods" | "cpu" | "memory"]?: string };
     readonly conditions?: readonly Condition[];
     readonly daemonEndpoints?: { readonly kubeletEndpoint?: { readonly Port?: number } };
@@ -178,6 +179,8 @@ export interface PodSpec {
   readonly securityContext?: SecurityContext;
   readonly initContainers?: readonly Container[];
   readonly containers?: readonly Container[];
+  readonly resources?: Container["resources"];
+  readonly overhead?: Labels;
   readonly volumes?: readonly Volume[];
   readonly nodeSelector?: Labels;
   readonly tolerations?: readonly Toleration[];

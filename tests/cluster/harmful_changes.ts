@@ -42,7 +42,7 @@ const REPORTED: readonly HarmfulChange[] = [
   // https://github.com/ContainerSolutions/runbooks/issues/19
   {
     title: "a limit of pods that flannel and kube-proxy use up",
-    code: "pods.noRoom",
+    cause: /would evict running pods, because the node has \d+ pods but would allow 2/,
     node: WORKER,
     field: "machine.kubelet.extraConfig",
     value: { maxPods: 2 },
@@ -298,9 +298,12 @@ const FOREIGN_SETTINGS: readonly HarmfulChange[] = [
   row(WORKER, "machine.sysctls", "two local ports", {
     "net.ipv4.ip_local_port_range": "60000 60001",
   }),
-  row(WORKER, KUBELET, "a reservation of all processors", {
-    systemReserved: { cpu: `${navigator.hardwareConcurrency}` },
-  }),
+  {
+    ...row(WORKER, KUBELET, "a reservation of all processors", {
+      systemReserved: { cpu: `${navigator.hardwareConcurrency}` },
+    }),
+    cause: /would evict running pods, because they request \d+m of cpu/,
+  },
   row(
     WORKER,
     "machine.files",

@@ -32,6 +32,7 @@ import { addressFault, checkHardware, platformFault, storageFault } from "./hard
 import { endpointPortFault, memberFault, workerFault } from "./membership.ts";
 import { checkPodNeeds } from "./pod_needs.ts";
 import { checkPredictions } from "./predictions.ts";
+import { checkReservations } from "./reservations.ts";
 import {
   checkDisabledAddons,
   checkNextBoot,
@@ -69,6 +70,7 @@ export function preflightChecks(machine?: Machine): Check[] {
     onMachine(checkVersions),
     onMachine(checkPredictions),
     onMachine(checkPodNeeds),
+    onMachine(checkReservations),
   ];
 }
 

@@ -21,7 +21,7 @@ import { exemptHint, exemptNamespaces, SkippedObjects, skippedText } from "$lib/
 import type { SkippedObject } from "$proto/cluster/cluster_pb.ts";
 import { boundedText } from "../config/refusals.ts";
 import { isStatic, readySandboxes } from "../containers/stop_pods.ts";
-import { type KubeMachine, ownKube } from "../kubernetes/node/node.ts";
+import { type KubeMachine, type OwnKube, ownKube } from "../kubernetes/node/node.ts";
 import { listPods } from "../kubernetes/node/node_pods.ts";
 import { MIRROR } from "../kubernetes/node/pod_specs.ts";
 import type { Request } from "../trial/request.ts";
@@ -45,7 +45,7 @@ const MAX_NAMED = 5;
 const MAX_CLAIMS = 250;
 
 /** How long one large namespace may take, out of `READ_MS`. */
-const SLOW_MS = 3_000;
+export const SLOW_MS = 3_000;
 
 const SECCOMP_FIELDS = { seccompProfile: { localhostProfile: true } } as const;
 const CONTAINER_FIELDS = {
@@ -79,8 +79,11 @@ export async function checkPodNeeds(
   if (!removals || !checksWorkloads(next)) return [];
   try {
     const skipped = new SkippedObjects();
-    const pods = [...await ownNeeds(machine, removals, skipped), ...staticNeeds(next)];
-    return impactOn(pods, removals, skipped.list());
+    const pods = await readAboutPods(
+      machine,
+      ({ kube, node }, signal) => readNeeds(kube, node, removals, signal, skipped),
+    );
+    return impactOn([...pods, ...staticNeeds(next)], removals, skipped.list());
   } catch (error) {
     return [warning(
       `cannot tell whether pods depend on anything that this change removes: ${messageOf(error)}`,
@@ -88,18 +91,22 @@ export async function checkPodNeeds(
   }
 }
 
-async function ownNeeds(
+/**
+ * Calls `read` once the API server has responded. Returns nothing if only static pods run.
+ *
+ * @throws {Error} if the API server doesn't respond in time
+ */
+export async function readAboutPods<T>(
   machine: PodMachine,
-  removals: Removals,
-  skipped: SkippedObjects,
-): Promise<PodNeeds[]> {
+  read: (own: OwnKube, signal: AbortSignal) => Promise<T[]>,
+): Promise<T[]> {
   const signal = AbortSignal.timeout(READ_MS);
   // A node that has not joined a cluster yet runs only static pods, and has no API server to ask.
   const sandboxes = await readySandboxes(machine.containers.cri, signal).catch(() => []);
   if (sandboxes.every(isStatic)) return [];
   using own = await ownKube(machine);
   await own.kube.version({ signal, timeoutMs: CONTACT_MS });
-  return await readNeeds(own.kube, own.node, removals, signal, skipped);
+  return await read(own, signal);
 }
 
 /** @param skipped the pods that could not be checked. They count as harmed. */

@@ -5,11 +5,12 @@ import { type KubeNode, type Pod, PROBE_NAMESPACE, quotable } from "$lib/kube/mo
 import { type Advice, advice, type Problem, problemType, pullAdvice } from "$lib/problems/mod.ts";
 import { lastOutput } from "$lib/service/mod.ts";
 import { hideLogins } from "$lib/text/mod.ts";
-import { exemptHint, exemptNamespaces, skippedTextWithHint } from "$lib/workloads/mod.ts";
+import { exemptNamespaces, skippedTextWithHint } from "$lib/workloads/mod.ts";
 import { ContainerState } from "$proto/runtime/runtime_pb.ts";
 import { isStatic, readySandboxes } from "../containers/stop_pods.ts";
 import { lastError } from "../kubernetes/control_plane/pod_faults.ts";
 import { STARTED_MS } from "../kubernetes/control_plane/programs.ts";
+import { requested } from "../kubernetes/kubelet/allocatable.ts";
 import { explainCniError } from "./cni_faults.ts";
 import {
   failure,
@@ -70,9 +71,8 @@ export async function roomProbe(context: ProbeContext): Promise<ProbeResult> {
   );
   // Each refused pod is a problem of its own, because those of an earlier change stay in the list.
   const refused = assigned.filter(isRejected)
-    .map(({ metadata: { name, namespace }, status }): ProbeProblem => {
-      const detail = `the kubelet rejected pod ${name}: ${quotable(status?.message ?? "")}; ` +
-        exemptHint(namespace);
+    .map(({ metadata: { name }, status }): ProbeProblem => {
+      const detail = `the kubelet rejected pod ${name}: ${quotable(status?.message ?? "")}`;
       return { code: "pods.noRoom", subject: name, detail, certainty: "final" };
     });
   // With pods missing, the node as a whole (the empty subject) cannot be judged either.
@@ -88,23 +88,16 @@ export async function roomProbe(context: ProbeContext): Promise<ProbeResult> {
 
 /** Returns a problem if the limits of the node leave no room for its pods and for new ones. */
 function limitProblems(node: KubeNode, assigned: readonly Pod[]): Problem[] {
+  const running = assigned.filter(({ status }) => status?.phase === "Running");
   for (const resource of ["cpu", "memory"] as const) {
     const left = node.status?.allocatable?.[resource] ?? "";
-    if (parseQuantity(left) < Math.max(Number.MIN_VALUE, requested(assigned, resource))) {
+    if (parseQuantity(left) < Math.max(Number.MIN_VALUE, requested(running, resource))) {
       return failure("pods.noRoom", `allocatable ${resource} (${left}) is less than the pods need`);
     }
   }
   if (hasRoom(node, assigned)) return [];
   const limit = node.status?.allocatable?.pods;
   return failure("pods.noRoom", `the node is at or near its limit of ${limit} pods`);
-}
-
-/** Returns the sum of the requests of all running pods, in processors or bytes. */
-function requested(pods: readonly Pod[], resource: string): number {
-  const containers = pods.filter(({ status }) => status?.phase === "Running")
-    .flatMap(({ spec }) => spec?.containers ?? []);
-  return containers
-    .reduce((sum, { resources }) => sum + parseQuantity(resources?.requests?.[resource] ?? "0"), 0);
 }
 
 const MAX_REGISTRIES = 8;

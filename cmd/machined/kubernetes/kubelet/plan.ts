@@ -262,10 +262,11 @@ function readOnly(path: string): ContainerMount {
 
 function files(config: MachineConfig, platform: Platform): KubeletFile[] {
   const credentials = bootstrapCredentials(config);
+  const settings = kubeletConfiguration(config, platform);
   return [
     { path: PATHS.ca, mode: 0o500, text: credentials.ca },
     { path: PATHS.bootstrap, mode: 0o600, text: bootstrapKubeconfig(credentials) },
-    { path: PATHS.config, mode: 0o600, text: kubeletConfiguration(config, platform) },
+    { path: PATHS.config, mode: 0o600, text: kubernetesYaml(settings) },
   ];
 }
 
@@ -284,7 +285,10 @@ function bootstrapKubeconfig({ server, ca, token }: BootstrapCredentials): strin
   }, { lineWidth: 0 });
 }
 
-function kubeletConfiguration(config: MachineConfig, platform: Platform): string {
+export function kubeletConfiguration(
+  config: MachineConfig,
+  platform: Platform,
+): Readonly<Record<string, unknown>> {
   const network = clusterNetwork(config);
   const { kubelet = {} } = config.machine;
   const { extraArgs = {}, extraConfig = {}, clusterDNS = [] } = kubelet;
@@ -297,7 +301,7 @@ function kubeletConfiguration(config: MachineConfig, platform: Platform): string
       .map((taint) => [`${taint?.key} ${taint?.effect}`, taint]),
   );
   const isSerial = "serialize-image-pulls" in extraArgs || own.serializeImagePulls === true;
-  return kubernetesYaml(overlay({
+  return overlay({
     apiVersion: "kubelet.config.k8s.io/v1beta1",
     kind: "KubeletConfiguration",
     staticPodPath: PATHS.manifests,
@@ -339,7 +343,7 @@ function kubeletConfiguration(config: MachineConfig, platform: Platform): string
     logging: { format: "json", verbosity: 1 },
     ...reservedResources(extraArgs, own.cpuManagerPolicy),
     ...platformSettings(platform),
-  }, own));
+  }, own);
 }
 
 /** Returns the settings for the features that a platform lacks. */
