@@ -58,8 +58,9 @@ async function checkStopped(shop: Shop): Promise<void> {
   await shop.apply([configMap("older", { a: "1" })]);
   setManifests(shop, [...INSTALLED, configMap("older", { b: "1" }), QUOTA]);
   const { end, cause, commands, text } = await shop.sync();
-  assert.deepEqual([end, commands], ["stopped", []], text);
-  assert.match(cause, /have been changed or deleted: ConfigMap shop\/older$/);
+  assert.equal(end, "stopped", text);
+  assert.match(commands.join("\n"), /^kubectl -n shop patch .*"\/data\/b".* configmaps\/older$/);
+  assert.match(cause, /have been changed: ConfigMap shop\/older \(added data\.b\)$/);
   assert.equal(await shop.kubectl("get", "configmap", "older", "-o", "jsonpath={.data.a}"), "1");
   assert.equal(await shop.kubectl("get", "resourcequotas", "-o", "name"), "");
 }

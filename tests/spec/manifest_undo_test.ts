@@ -116,7 +116,7 @@ const CASES: Record<string, (cluster: ManifestCluster) => Promise<void>> = {
     await cluster.patch(store(1), { metadata: { finalizers: ["example.com/operator"] } });
     const { text, needsUser } = await undoRollout(cluster, { changed: [store(2)] });
     assert.deepEqual((await cluster.read(store(1)))?.["spec"], { size: 2, engine: "a" });
-    assert.match(text, /have been changed or deleted: Store older$/);
+    assert.match(text, /have been changed: Store older \(changed spec\.size\)$/);
     assert.equal(needsUser, true);
   },
 
@@ -156,7 +156,25 @@ const CASES: Record<string, (cluster: ManifestCluster) => Promise<void>> = {
     const during = () => cluster.delete(wanted).then(() => cluster.applyOnNode(wanted));
     const { said, text, needsUser } = await undoRollout(cluster, { changed: [wanted], during });
     assert.deepEqual([said, needsUser], [[], true]);
-    assert.match(text, /have been changed or deleted: ConfigMap default\/replaced$/);
+    assert.match(text, /have been changed: ConfigMap default\/replaced \(.*changed data\.a/);
+  },
+
+  async "a key that was added to an older Secret is named, with a command"(cluster) {
+    await cluster.create(secret("extended", { password: "mine" }));
+    const changed = [secret("extended", { token: "1" })];
+    const { text, commands } = await undoRollout(cluster, { changed });
+    assert.match(text, /have been changed: Secret default\/extended \(added data\.token\)$/);
+    const patch = '[{"op":"remove","path":"/data/token"}]';
+    assert.deepEqual(commands, [
+      `kubectl -n default patch --type=json -p '${patch}' secrets/extended`,
+    ]);
+  },
+
+  async "an older object that is gone is named as deleted"(cluster) {
+    const older = await cluster.create(configMap("gone", { a: "1" }));
+    const during = () => cluster.delete(older);
+    const { text } = await undoRollout(cluster, { changed: [older], during });
+    assert.match(text, /have been deleted: ConfigMap default\/gone$/);
   },
 
   async "an object that the previous manifest cannot restore is named"(cluster) {
@@ -168,7 +186,7 @@ const CASES: Record<string, (cluster: ManifestCluster) => Promise<void>> = {
       await cluster.patch(changed[0]!, { data: { a: "edited" } });
     };
     const { text, needsUser } = await undoRollout(cluster, { previous, changed, during });
-    assert.match(text, /have been changed or deleted: ConfigMap default\/frozen$/);
+    assert.match(text, /have been changed: ConfigMap default\/frozen \(changed data\.a\)$/);
     assert.equal(needsUser, true);
   },
 

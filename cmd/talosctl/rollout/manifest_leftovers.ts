@@ -10,8 +10,10 @@ import {
   deleteChecked,
   deleteCommand,
   type ObjectState,
+  removeFieldsCommand,
 } from "./manifest_objects.ts";
 import { type ManifestSnapshot, objectKey } from "./manifest_snapshot.ts";
+import { changesText } from "./object_fields.ts";
 import { POLL_MS } from "./state.ts";
 
 /** How long to wait for an API server. */
@@ -25,7 +27,8 @@ const DESCRIPTIONS: readonly (readonly [readonly ObjectState[], string])[] = [
     ["owner"],
     "These objects were created by the manifests and now own existing objects or volumes",
   ],
-  [["changed"], "These objects existed before the rollout and have been changed or deleted"],
+  [["changed"], "These objects existed before the rollout and have been changed"],
+  [["deleted"], "These objects existed before the rollout and have been deleted"],
   [["foreign"], "These objects are new, but were kept because someone else may have created them"],
   [["unknown"], "These objects could not be compared with their state before the rollout"],
   [["unchanged"], "These objects existed before the rollout and are unchanged"],
@@ -75,7 +78,7 @@ export async function undoObjects(
   }
   const isRestored = async () => {
     const checked = await checkObjects(kube, change.previous, change.snapshot, { signal });
-    return checked.every(({ state }) => state !== "changed");
+    return !checked.some(({ state }) => isAltered(state));
   };
   const attempts = { pauseMs: POLL_MS, limitMs: RESTORE_MS, signal };
   await pollUntil(() => isRestored().catch(() => false), attempts);
@@ -83,7 +86,7 @@ export async function undoObjects(
   const left = (await check(kube, change, signal)).filter(({ manifest, state, found }) => {
     if (deleted.has(found?.object.metadata["uid"])) return false;
     if (state === "unchanged") return added.includes(manifest);
-    return state === "changed" || touched.has(objectKey(manifest));
+    return isAltered(state) || touched.has(objectKey(manifest));
   });
   return describe(left);
 }
@@ -117,12 +120,26 @@ function check(kube: KubeClient, change: ManifestChange, signal: AbortSignal) {
   }, { pauseMs: POLL_MS, limitMs: WAIT_MS, signal });
 }
 
+/** Whether an older object is no longer as it was. */
+function isAltered(state: ObjectState): boolean {
+  return state === "changed" || state === "deleted";
+}
+
+function nameWithChanges(object: CheckedObject): string {
+  const { changes = [] } = object;
+  return changes.length > 0
+    ? `${checkedName(object)} (${changesText(changes)})`
+    : checkedName(object);
+}
+
 function describe(objects: readonly CheckedObject[]): Leftovers {
   const lines = DESCRIPTIONS.flatMap(([states, text]) => {
-    const names = objects.filter(({ state }) => states.includes(state)).map(checkedName);
+    const names = objects.filter(({ state }) => states.includes(state)).map(nameWithChanges);
     return names.length > 0 ? [`${text}: ${names.join(", ")}`] : [];
   });
-  const commands = objects.flatMap((object) => deleteCommand(object) ?? []);
+  const commands = objects.flatMap((object) =>
+    deleteCommand(object) ?? removeFieldsCommand(object) ?? []
+  );
   return {
     needsUser: objects.some(({ state }) => state !== "unchanged"),
     lines,

@@ -21,11 +21,13 @@ import {
   type ObjectCopy,
   type ObjectRef,
 } from "./manifest_snapshot.ts";
+import { type FieldChange, fieldChanges, removalPatch } from "./object_fields.ts";
 import { POLL_MS } from "./state.ts";
 
 /**
  * - `unchanged`: it's older than the rollout, and equals its copy.
- * - `changed`: it's older, and differs from its copy or is gone.
+ * - `changed`: it's older, and differs from its copy.
+ * - `deleted`: it existed before the rollout, and is gone.
  * - `created`: a node created it during the rollout. An undo deletes only these.
  * - `data`: like `created`, but its kind may hold data.
  * - `owner`: like `created`, but deleting it would also delete older objects or volumes.
@@ -35,6 +37,7 @@ import { POLL_MS } from "./state.ts";
 export type ObjectState =
   | "unchanged"
   | "changed"
+  | "deleted"
   | "created"
   | "data"
   | "owner"
@@ -47,6 +50,8 @@ export interface CheckedObject {
   readonly state: ObjectState;
   /** Undefined if it doesn't exist or can't be read. */
   readonly found?: ObjectRef & { readonly object: KubeObject };
+  /** How it differs from its copy. */
+  readonly changes?: readonly FieldChange[];
 }
 
 type Api = Pick<KubeClient, "typeOf" | "find" | "listMetadata">;
@@ -94,8 +99,10 @@ export async function checkObjects(
       const ref = copy ?? await locateObject(kube, manifest, call);
       const object = ref && await kube.find(ref.type, ref.place, { ...call, isWhole: true });
       if (object) {
-        checked.push({ manifest, state: stateOf(object, copy), found: { ...ref, object } });
-      } else if (copy?.object) checked.push({ manifest, state: "changed" });
+        const found = { ...ref, object };
+        const changes = copy?.object ? fieldChanges(content(copy.object), content(object)) : [];
+        checked.push({ manifest, state: stateOf(object, copy), found, changes });
+      } else if (copy?.object) checked.push({ manifest, state: "deleted" });
     } catch (error) {
       // One broken API, such as an APIService from the manifests, must not stop the whole undo.
       if (!(error instanceof KubeError)) throw error;
@@ -176,10 +183,26 @@ export function checkedName({ manifest, found }: CheckedObject): string {
 /** Returns the command that deletes an object, or undefined unless the rollout created it. */
 export function deleteCommand({ state, found }: CheckedObject): string | undefined {
   if (!found || !["created", "data", "owner"].includes(state)) return undefined;
-  const { type, place: { namespace, name } } = found;
+  const flags = ["--ignore-not-found", ...state === "owner" ? ["--cascade=orphan"] : []];
+  return kubectlCommand(found, "delete", flags);
+}
+
+/** Returns the command that removes the fields that a manifest added to an older object, if any. */
+export function removeFieldsCommand(
+  { manifest, found, changes = [] }: CheckedObject,
+): string | undefined {
+  const patch = removalPatch(changes, manifest);
+  if (!found || patch.length === 0) return undefined;
+  return kubectlCommand(found, "patch", ["--type=json", "-p", JSON.stringify(patch)]);
+}
+
+function kubectlCommand(
+  { type, place: { namespace, name } }: ObjectRef,
+  verb: string,
+  flags: readonly string[],
+): string {
   const group = groupOf(type.apiVersion);
   const object = `${type.plural}${group && `.${group}`}/${name}`;
   const scope = namespace ? ["-n", namespace] : [];
-  const flags = ["--ignore-not-found", ...state === "owner" ? ["--cascade=orphan"] : []];
-  return ["kubectl", ...scope, "delete", ...flags, object].map(shellWord).join(" ");
+  return ["kubectl", ...scope, verb, ...flags, object].map(shellWord).join(" ");
 }
