@@ -53,8 +53,8 @@ export function canBeTried({ kind, protocol }: PublishedPort): boolean {
 }
 
 /**
- * Picks the ports to test, starting with those that a new firewall closes. After that, every port
- * is tested on one node before any is tested on a second, and changed nodes come first.
+ * Picks the ports to test. Every port is tested on one node before any is tested on a second, and
+ * changed nodes come first.
  */
 export function chooseTargets(
   ports: readonly PublishedPort[],
@@ -69,7 +69,7 @@ export function chooseTargets(
   const ranked = ports.filter(canBeTried).flatMap((port, index) => {
     const targets = nodes.filter(({ node }) => isServedOn(port, node))
       .map((node) => ({ ...node, port }))
-      .filter((target) => isClosedByRun(target, changed) || !canFailByItself(port, target.node))
+      .filter((target) => !canFailByItself(port, target.node))
       .filter(({ host }) => !isClosed(changed.firewalls.get(host)?.before, firewallPort(port)));
     const isChanged = ({ host }: PortTarget) => changed.hosts.includes(host);
     // Start each port on a different node, so that testing many ports also covers many nodes.
@@ -77,10 +77,7 @@ export function chooseTargets(
       ...rotated(targets.filter(isChanged), index),
       ...rotated(targets.filter((target) => !isChanged(target)), index),
     ];
-    return inOrder.map((target, round) => {
-      const isUrgent = isClosedByRun(target, changed);
-      return { target, rank: isUrgent ? round - nodes.length : round };
-    });
+    return inOrder.map((target, rank) => ({ target, rank }));
   });
   return ranked.sort((a, b) => a.rank - b.rank).slice(0, MAX_TRIED_PORTS)
     .map(({ target }) => target);
@@ -103,10 +100,10 @@ function hasRule(firewall: Firewall | undefined, port: PublishedPort): boolean {
     .some((named) => rulesFor(firewall, named).length > 0 && !isClosed(firewall, named));
 }
 
-/** Whether the node's new firewall closes the port to everyone. */
-export function isClosedByRun({ host, port }: PortTarget, { firewalls }: ChangedNodes): boolean {
-  const firewall = firewalls.get(host)?.after;
-  return isClosed(firewall, firewallPort(port)) && !hasRule(firewall, port);
+/** Whether a new firewall closes a port to everyone, although the old one admitted someone. */
+export function closesPort({ before, after }: FirewallChange, port: PublishedPort): boolean {
+  const number = firewallPort(port);
+  return !isClosed(before, number) && isClosed(after, number) && !hasRule(after, port);
 }
 
 /**

@@ -71,6 +71,8 @@ export class SimulatedCluster extends AsyncDisposableStack {
   readonly nodes = [this.cp, this.w1, this.w2];
   /** Called before the control plane answers a question about the cluster. It may throw or hang. */
   beforeAnswer: (method: string, signal: AbortSignal) => void | Promise<void> = () => {};
+  /** Whether the published port accepts connections. */
+  arePortsOpen = false;
 
   private constructor(readonly home: Home) {
     super();
@@ -183,7 +185,10 @@ export class SimulatedCluster extends AsyncDisposableStack {
             return this.#problems(node);
           }),
         connect: ({ targets }, context) =>
-          forward(context, () => ({ attempts: targets.map(() => ({ connected: false })) })),
+          forward(
+            context,
+            () => ({ attempts: targets.map(() => ({ connected: this.arePortsOpen })) }),
+          ),
       });
       router.service(ResourceService, {
         get: ({ type, id }, context) =>

@@ -1,5 +1,6 @@
 /** The input of talosctl's preflight checks. */
 import { type MachineConfig, type PreflightResult, refusal, warning } from "$lib/config/mod.ts";
+import type { PortTarget } from "$lib/rollout/ports.ts";
 import type { NodeState } from "$lib/rollout/state.ts";
 import { limitedList } from "$lib/text/mod.ts";
 import type { ClusterCalls } from "../rollout/cluster.ts";
@@ -27,6 +28,8 @@ export interface Change {
   /** Like `members()`, but unchanged members that respond also have `before`. */
   membersWithConfigs(): Promise<readonly ClusterNode[]>;
   readonly calls: Pick<ClusterCalls, "placement" | "ports">;
+  /** Lets a member connect to the targets, and returns those that respond. */
+  openPorts(from: NodeState, targets: readonly PortTarget[]): Promise<PortTarget[]>;
 }
 
 /** If a check throws, the user gets a warning and the change continues. */

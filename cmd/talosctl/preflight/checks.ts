@@ -13,6 +13,7 @@ import type { Client } from "../client/client.ts";
 import { type ApplyMode, readConfig } from "../nodes/machine_configs.ts";
 import { translatedConfig } from "../rollout/change.ts";
 import { callFault, type ClusterCalls } from "../rollout/cluster.ts";
+import { connectFrom } from "../rollout/ports.ts";
 import { type Change, type ChangedNode, type Check, type ClusterNode, nameList } from "./change.ts";
 import { checkRenames, checkSharedIdentity, checkTakenIdentity } from "./identity.ts";
 import { checkPlacement } from "./placement.ts";
@@ -100,7 +101,11 @@ function changeOf(nodes: readonly ChangedNode[], cluster: Cluster, isLenient: bo
   const members = () => found ??= findMembers();
   const membersWithConfigs = () =>
     withConfigs ??= members().then((all) => Promise.all(all.map(addConfig)));
-  return { nodes, isLenient, members, membersWithConfigs, calls: cluster.calls };
+  const openPorts: Change["openPorts"] = async ({ node }, targets) => {
+    const attempts = await connectFrom(cluster.client.only(node), targets);
+    return targets.filter((_, index) => attempts?.[index]?.connected);
+  };
+  return { nodes, isLenient, members, membersWithConfigs, calls: cluster.calls, openPorts };
 }
 
 /** Returns the validation warnings that the nodes' current configurations don't already have. */

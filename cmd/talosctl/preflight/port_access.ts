@@ -9,14 +9,24 @@ import {
   isClosed,
   type Port,
   type PreflightResult,
+  refusal,
   rulesFor,
   warning,
 } from "$lib/config/mod.ts";
-import { type FirewallChange, firewallPort } from "$lib/rollout/ports.ts";
+import {
+  canBeTried,
+  closesPort,
+  type FirewallChange,
+  firewallPort,
+  isServedOn,
+  MAX_TRIED_PORTS,
+  type PortTarget,
+} from "$lib/rollout/ports.ts";
 import type { NodeState } from "$lib/rollout/state.ts";
-import { limitedList } from "$lib/text/mod.ts";
+import { limitedList, quoted } from "$lib/text/mod.ts";
 import { type PublishedPort, PublishedPort_Kind as Kind } from "$proto/cluster/cluster_pb.ts";
-import { balancerText } from "../rollout/port_texts.ts";
+import { failureOf } from "../client/errors.ts";
+import { balancerText, closedPortsText } from "../rollout/port_texts.ts";
 import { type Change, type ClusterNode, listedMembers, MAX_NAMED } from "./change.ts";
 
 const MAX_LINES = 50;
@@ -30,7 +40,12 @@ function firewallChange(
   return change.after && !isDeepStrictEqual(change.before, change.after) ? change : undefined;
 }
 
-/** Warns about each published port to which hosts lose access. */
+interface ChangedFirewall {
+  readonly state: NodeState;
+  readonly change: FirewallChange;
+}
+
+/** Refuses to close a working port to everyone, and warns about every other loss of access. */
 export async function checkPortAccess(input: Change): Promise<PreflightResult[]> {
   if (!input.nodes.some(firewallChange)) return [];
   const changed = (await listedMembers(input)).flatMap(({ state, ...configs }) => {
@@ -39,6 +54,51 @@ export async function checkPortAccess(input: Change): Promise<PreflightResult[]>
   });
   if (changed.length === 0) return [];
   const { ports } = await input.calls.ports();
+  return [...accessWarnings(changed, ports), ...await closedPortResults(input, changed, ports)];
+}
+
+/**
+ * A pod can declare a port without listening on it, so each node connects to its own ports. If it
+ * cannot, the harm isn't certain.
+ */
+async function closedPortResults(
+  input: Change,
+  changed: readonly ChangedFirewall[],
+  ports: readonly PublishedPort[],
+): Promise<PreflightResult[]> {
+  const results: PreflightResult[] = [];
+  const working: PortTarget[] = [];
+  for (const node of changed) {
+    const targets = closedTargets(node, ports);
+    if (targets.length === 0) continue;
+    try {
+      working.push(...await input.openPorts(node.state, targets));
+    } catch (error) {
+      const question = `whether the blocked ports on ${node.state.name} are in use`;
+      results.push(warning(`cannot check ${question}: ${quoted(failureOf("", error).reason)}`));
+    }
+  }
+  if (working.length > 0) results.push(refusal(closedPortsText(working), "skipWorkloadCheck"));
+  return results;
+}
+
+function closedTargets(
+  { state: { name: host, listed }, change }: ChangedFirewall,
+  ports: readonly PublishedPort[],
+): PortTarget[] {
+  // Workers report their own Node address, so it can't be trusted to be an IP address.
+  if (!listed || !isIP(listed.address)) return [];
+  const { name: node, address } = listed;
+  return ports.filter(canBeTried)
+    .filter((port) => isServedOn(port, node) && closesPort(change, port))
+    .slice(0, MAX_TRIED_PORTS)
+    .map((port) => ({ port, host, node, address }));
+}
+
+function accessWarnings(
+  changed: readonly ChangedFirewall[],
+  ports: readonly PublishedPort[],
+): PreflightResult[] {
   const lines = ports.flatMap((port) => {
     // A Service without pods needs its port later, on whichever node they start.
     const isOnAll = !port.local || port.nodes.length === 0;

@@ -3,6 +3,7 @@ import { firewallOf, type MachineConfig } from "$lib/config/mod.ts";
 import { type PublishedPort, PublishedPort_Kind as Kind } from "$proto/cluster/cluster_pb.ts";
 import { testPort, withFirewall } from "../testing/ports.ts";
 import { testState } from "$lib/rollout/testing.ts";
+import type { Change } from "./change.ts";
 import { checkPortAccess, whoLosesAccess } from "./port_access.ts";
 import { runCheck } from "./testing.ts";
 
@@ -62,4 +63,47 @@ Deno.test("checkPortAccess() names each port once, with the nodes on which it is
 Deno.test("checkPortAccess() does not read the ports if no firewall changes", async () => {
   const nodes = [{ state: testState("w1"), before: block(), after: block() }];
   assert.deepEqual((await runCheck(checkPortAccess, nodes)).warnings, []);
+});
+
+const ALL_OPEN: Change["openPorts"] = (_from, targets) => Promise.resolve([...targets]);
+
+/** Runs the check for a new firewall on `w1`, whose Node has an address. */
+function changeFirewall(
+  ports: PublishedPort[],
+  { before = OPEN, after = block(), openPorts = ALL_OPEN } = {},
+) {
+  const { listed, ...rest } = testState("w1");
+  const state = { ...rest, listed: listed && { ...listed, address: rest.node } };
+  const calls = { ports: () => Promise.resolve({ ports, omitted: 0 }) };
+  return runCheck(checkPortAccess, [{ state, before, after }], { calls, openPorts });
+}
+
+Deno.test("checkPortAccess() refuses to close a working port, even among many others", async () => {
+  const ports = Array.from({ length: 25 }, (_, index) => testPort({ port: 30_000 + index }));
+  const { refusals } = await changeFirewall(ports, { after: withFirewall("accept", "30024") });
+  assert.match(refusals.join(), /reachable at 10\.0\.0\.1:30024 \(w1\)\n.* allow 30024 in a TCP/);
+});
+
+Deno.test("checkPortAccess() refuses to close a working port whose pod has crashed", async () => {
+  assert.equal((await changeFirewall([testPort({ crashedOn: ["w1"] })])).refusals.length, 1);
+});
+
+Deno.test("checkPortAccess() refuses nothing unless a working port closes to all", async () => {
+  const results = await Promise.all([
+    changeFirewall([testPort()], { openPorts: () => Promise.resolve([]) }),
+    changeFirewall([testPort()], { after: block("30080 192.168.1.0/24") }),
+    changeFirewall([testPort()], { before: block("81 0.0.0.0/0") }),
+    changeFirewall([testPort({ balancerPort: 443 })], { after: block("443 0.0.0.0/0") }),
+    changeFirewall([testPort({ ready: false })]),
+    changeFirewall([testPort({ local: true, nodes: ["w2"] })]),
+    changeFirewall([testPort({ protocol: "udp" })]),
+  ]);
+  assert.deepEqual(results.flatMap(({ refusals }) => refusals), []);
+});
+
+Deno.test("checkPortAccess() only warns when the node cannot test its ports", async () => {
+  const openPorts = () => Promise.reject(new Error("no route"));
+  const { warnings, refusals } = await changeFirewall([testPort()], { openPorts });
+  assert.match(warnings.join(), /will lose access.*cannot check whether .* on w1 .*no route/);
+  assert.deepEqual(refusals, []);
 });

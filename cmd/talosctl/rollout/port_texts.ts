@@ -48,15 +48,15 @@ export function balancerText({ addresses, port, owner }: PublishedPort): string 
   return `${addresses.map((address) => hostAndPort(address, port)).join(" and ")} (${owner})`;
 }
 
-/** Returns the error for ports that answer now, and that a new firewall closes. */
-export function closedPortsError(targets: readonly PortTarget[]): Error {
+/** Returns the refusal for ports that respond now, and that a new firewall closes. */
+export function closedPortsText(targets: readonly PortTarget[]): string {
   const numbers = [...new Set(targets.map(({ port }) => port.port))].join(", ");
-  return new Error([
+  return [
     ...ownerLines(targets, "would no longer be reachable"),
     "The new firewall rules block all access to these ports; " +
     `allow ${numbers} in a TCP NetworkRuleConfig.`,
     skipHint(targets),
-  ].join("\n"));
+  ].join("\n");
 }
 
 /** Returns the error for ports that have answered before the run. Its first line is a summary. */

@@ -6,7 +6,6 @@ import {
   chooseTargets,
   type FirewallChange,
   hasLeft,
-  isClosedByRun,
   isKeptForOthers,
   isStillRequired,
   type PortTarget,
@@ -17,15 +16,11 @@ import { quoted } from "$lib/text/mod.ts";
 import { skippedTextWithHint, workloadId } from "$lib/workloads/mod.ts";
 import type { Workload } from "$proto/cluster/cluster_pb.ts";
 import { type ConnectAttempt, InspectService } from "$proto/inspect/inspect_pb.ts";
+import type { Client } from "../client/client.ts";
 import { failureOf } from "../client/errors.ts";
 import { callFault } from "./cluster.ts";
 import type { GateDeps, RunIntent } from "./measure.ts";
-import {
-  closedPortsError,
-  lostPortsError,
-  uncheckedLines,
-  unreadPortsError,
-} from "./port_texts.ts";
+import { lostPortsError, uncheckedLines, unreadPortsError } from "./port_texts.ts";
 import { POLL_MS, readApiServerStartMs, readStates } from "./state.ts";
 import type { Step } from "./step.ts";
 
@@ -74,7 +69,7 @@ export class PortCheck {
   /**
    * Finds out which ports answer before the first step.
    *
-   * @throws {Error} if a new firewall closes one of them for every host, or if some cannot be read
+   * @throws {Error} if some of them cannot be read
    */
   async measure(
     plan: RunIntent & { readonly steps: readonly Step[] },
@@ -94,8 +89,6 @@ export class PortCheck {
     const targets = hasOtherNode ? chooseTargets(list.ports, states, changed) : [];
     for (const line of uncheckedLines(list, targets, hasOtherNode)) this.deps.wait.say(line);
     const open = await this.#findOpen(targets, states);
-    const closed = open.filter((port) => isClosedByRun(port, changed));
-    if (closed.length > 0) throw closedPortsError(closed);
 
     this.#states = states;
     this.#required = open.filter((port) => !isKeptForOthers(port, port.source, changed));
@@ -223,12 +216,9 @@ export class PortCheck {
     const { members, wait: { say, signal } } = this.deps;
     if (targets.length === 0) return [];
     const member = members().find(({ name }) => name === from);
-    const request = { targets: targets.map(({ address, port }) => ({ address, port: port.port })) };
     try {
       if (!member) throw new Error("the node has left the cluster");
-      const [answer] = await member.client()
-        .unary(InspectService.method.connect, request, { timeoutMs: CALL_MS });
-      return answer?.message.attempts;
+      return await connectFrom(member.client(), targets);
     } catch (error) {
       signal.throwIfAborted();
       const { status, reason } = failureOf("", error);
@@ -268,6 +258,18 @@ export class PortCheck {
     return list?.workloads
       .filter(({ kind, namespace }) => kind === "DaemonSet" && namespace === "kube-system");
   }
+}
+
+/** Lets the client's node connect to each target. The results are in the same order. */
+export async function connectFrom(
+  client: Client,
+  targets: readonly PortTarget[],
+): Promise<readonly ConnectAttempt[] | undefined> {
+  const request = { targets: targets.map(({ address, port }) => ({ address, port: port.port })) };
+  const [answer] = await client.unary(InspectService.method.connect, request, {
+    timeoutMs: CALL_MS,
+  });
+  return answer?.message.attempts;
 }
 
 function isStarting({ updating, ready, wanted }: Workload): boolean {

@@ -144,18 +144,6 @@ Deno.test("PortCheck tries only the ports of the given host", async () => {
   await assert.rejects(cluster.check.verify("w2"), /is no longer reachable/);
 });
 
-Deno.test("PortCheck refuses a firewall that closes a port, only if that answers", async () => {
-  const cluster = new TestCluster();
-  const closed = withFirewall("block");
-  await assert.rejects(
-    cluster.measure(closed),
-    /would no longer be reachable[^]*allow 30080 in a TCP Network/,
-  );
-  cluster.isOpen = closesW2;
-  await cluster.measure(closed);
-  await cluster.check.verify();
-});
-
 Deno.test("PortCheck requires a port with a rule only if that admits the node which tries it", async () => {
   const verify = async (rule: string, port = testPort()) => {
     const cluster = new TestCluster();
@@ -169,7 +157,7 @@ Deno.test("PortCheck requires a port with a rule only if that admits the node wh
   await assert.rejects(verify("30080 0.0.0.0/0"), /is no longer reachable/);
 });
 
-Deno.test("PortCheck names the port of a pod that has crashed, and refuses to close it", async () => {
+Deno.test("PortCheck names the port of a pod that has crashed", async () => {
   const cluster = new TestCluster();
   cluster.ports = [testPort({ crashedOn: ["w3"] })];
   await cluster.measure();
@@ -178,7 +166,6 @@ Deno.test("PortCheck names the port of a pod that has crashed, and refuses to cl
     cluster.lines.join(),
     /not checked: TCP ports whose pods crashed recently: 30080/,
   );
-  await assert.rejects(cluster.measure(withFirewall("block")), /would no longer be reachable/);
 });
 
 Deno.test("PortCheck requires a local port on the nodes where no pod has crashed", async () => {
@@ -228,13 +215,13 @@ Deno.test("PortCheck tries a local port only where its pod is, and lists the oth
   ]);
 });
 
-Deno.test("PortCheck tries 20 ports on the changed node, and first one that gets closed", async () => {
+Deno.test("PortCheck tries 20 ports, all on the changed node", async () => {
   const cluster = new TestCluster();
   cluster.ports = Array.from({ length: 25 }, (_, index) => testPort({ port: 30_000 + index }));
-  await assert.rejects(cluster.measure(withFirewall("accept", "30024")), /at 10\.0\.0\.2:30024/);
+  await cluster.measure();
   assert.equal(cluster.attempts.length, 20);
   assert.deepEqual(cluster.attempts.filter((line) => !line.includes("10.0.0.2:")), []);
-  assert.match(cluster.lines.join(), /not checked: TCP ports beyond the first 20: 30019 \(/);
+  assert.match(cluster.lines.join(), /not checked: TCP ports beyond the first 20: 30020 \(/);
 });
 
 Deno.test("PortCheck connects to nothing on a single node, or with --skip-workload-check", async () => {
