@@ -18,10 +18,16 @@ const TCP_LISTEN = 10;
 const LIMIT_MS = 60_000;
 
 /** Applies the first configuration of a node with further documents, and waits for the verdict. */
-async function apply(cluster: ContainerCluster, node: string, more: Document[], via = node) {
+async function apply(
+  cluster: ContainerCluster,
+  node: string,
+  more: Document[],
+  via = node,
+  flags: string[] = [],
+) {
   const first = await Deno.readTextFile(cluster.configFile(node));
   const file = await cluster.user.file(node, first + documents(...more));
-  const args = ["-e", via, "-n", node, "apply-config", "-f", file];
+  const args = ["-e", via, "-n", node, "apply-config", "-f", file, ...flags];
   const { code, stderr } = await cluster.inNetwork(...cluster.user.commandLine(args));
   const lines = (await cluster.console(node)).split("\n");
   return { code, output: [stderr, ...lines.slice(-40)].join("\n"), stderr };
@@ -176,8 +182,10 @@ containerTest(
 
 containerTest("the firewall closes etcd for a worker", async () => {
   assert.deepEqual(await openPorts(kubernetes, SECOND, FIRST, [2379, 6443]), [2379, 6443]);
-  await assertKept(kubernetes, FIRST, ON_CONTROL_PLANES);
-  await assertKept(kubernetes, SECOND, ON_WORKERS, FIRST);
+  // These rules also close the node port and the host port, which the next tests rely on.
+  const flags = ["--skip-workload-check"];
+  await assertKept(kubernetes, FIRST, ON_CONTROL_PLANES, FIRST, flags);
+  await assertKept(kubernetes, SECOND, ON_WORKERS, FIRST, flags);
   assert.deepEqual(await openPorts(kubernetes, SECOND, FIRST, [2379, 6443]), [6443]);
 }, { size: "long" });
 
