@@ -3,6 +3,7 @@
  * continues with the cluster of the previous one, and leaves it healthy.
  */
 // @size long
+import * as preflight from "./_preflight_cases.ts";
 import type { Operator } from "./_sync.ts";
 import { createThreeControlPlanes } from "./_three_control_planes.ts";
 import { type ContainerCluster, containerTest } from "./containers.ts";
@@ -21,3 +22,24 @@ containerTest("sync creates a cluster that matches its folder", async () => {
   cluster = operator.cluster;
   await operator.expect(0, "plan");
 }, { ...LONG, startsMachine: true });
+
+containerTest("all commands refuse to cut a pod off from its local volume", async () => {
+  await preflight.refuseStrandedVolume(operator);
+}, LONG);
+
+containerTest("plan warns about a disabled controller and a disabled API", async () => {
+  await preflight.warnAboutDisabledParts(operator);
+}, LONG);
+
+containerTest("all commands refuse reservations that would evict running pods", async () => {
+  await preflight.refuseReservation(operator);
+}, LONG);
+
+containerTest("all commands refuse a firewall that blocks a hostNetwork ingress", async () => {
+  await preflight.refuseClosedIngress(operator);
+}, LONG);
+
+// This test comes last, because it removes test-master-1.
+containerTest("sync replaces a node that died during a rollout, without --force", async () => {
+  await preflight.replaceNodeThatDiesDuringSync(operator);
+}, LONG);
