@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import { systemClock } from "$lib/clock/mod.ts";
 import { applyPatch, createSecrets, credentialsOf, kubernetesImages } from "$lib/config/mod.ts";
 import type { Problem } from "$lib/problems/mod.ts";
+import { PodSandboxState } from "$proto/runtime/runtime_pb.ts";
 import type { ApplyMode } from "../config/state.ts";
 import { ConfigStore } from "../config/store.ts";
 import type { Machine } from "../machine.ts";
@@ -45,6 +46,7 @@ const OLD_TOKEN = withValues({ "/machine/token": "abcdef.0123456789abcdef" });
 const LINKS = { eth1: { kind: "", linkState: true } };
 const LINK_CONFIG = "---\n{apiVersion: v1alpha1, kind: LinkConfig, name: eth0}\n";
 const OLD_KUBE = { version: () => Promise.resolve("v1.35.4"), [Symbol.dispose]() {} };
+const SANDBOX = { state: PodSandboxState.SANDBOX_READY, annotations: {} };
 const PROBLEM: Problem = { code: "config.fileRefused", subject: "/a", detail: "no such file" };
 const WITH_POD = withValues({
   "/machine/pods": [{
@@ -67,6 +69,10 @@ const CASES: Readonly<Record<string, Case>> = {
   "a disabled add-on": {
     next: withValues({ "/cluster/proxy/disabled": true }),
     wanted: /^warning: cluster\.proxy\.disabled: .* keep running/,
+  },
+  "a disabled API": {
+    next: withValues({ "/cluster/apiServer/extraArgs": { "runtime-config": "batch/v1=false" } }),
+    wanted: /^warning: \S+runtime-config: this change turns off batch\/v1;/,
   },
   "a change that a reboot would lose": {
     deps: { savedConfig: NO_STATE },
@@ -152,6 +158,13 @@ const CASES: Readonly<Record<string, Case>> = {
     ),
     next: WITH_POD,
     wanted: /^refused: .* static pod agent mounts \/var\/a/,
+  },
+  "a pod limit that cannot be compared with the running pods": {
+    next: withValues({ "/machine/kubelet/extraConfig": { maxPods: 2 } }),
+    machine: {
+      containers: { cri: { listPodSandbox: () => Promise.resolve({ items: [SANDBOX] }) } },
+    },
+    wanted: /^warning: cannot tell whether the pods fit into the kubelet's new limits/,
   },
 };
 
