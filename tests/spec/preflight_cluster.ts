@@ -140,7 +140,8 @@ export class SimulatedCluster extends AsyncDisposableStack {
   }
 
   #problems(node: SimulatedNode): object {
-    const state = { machineType: node.isControlPlane ? "controlplane" : "worker" };
+    const machineType = node.isControlPlane ? "controlplane" : "worker";
+    const state = { machineType, nodeName: node.name };
     const own = { hostname: node.name, addresses: [node.address], state };
     if (!node.isControlPlane) return own;
     const nodes = this.nodes.map(({ name, address, isControlPlane }) => (

@@ -5,9 +5,9 @@ import type { Host } from "../host.ts";
 import { type Folder, type FolderNode, openFolder } from "./mod.ts";
 
 /** Returns the Node name that a configuration sets, or undefined if it sets no hostname. */
-export function nodeNameIn(config: MachineConfig): string | undefined {
-  const hostname = config.machine.network?.hostname;
-  return hostname ? nodeName(config, hostname) : undefined;
+export function nodeNameIn(config: MachineConfig | undefined): string | undefined {
+  const hostname = config?.machine.network?.hostname;
+  return config && hostname ? nodeName(config, hostname) : undefined;
 }
 
 /** Like `nodeNameIn()`, for an entry. If that can't be rendered, its `host` is the best guess. */

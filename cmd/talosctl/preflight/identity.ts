@@ -1,18 +1,13 @@
 /** Checks the host names and static addresses that a change gives to nodes. */
 import { type MachineConfig, type PreflightResult, warning } from "$lib/config/mod.ts";
 import { isOwnNode } from "$lib/diagnosis/mod.ts";
+import { nodeNameIn } from "../folder/node_names.ts";
 import { staticIps } from "../nodes/machine_configs.ts";
 import { type Change, type ClusterNode, listedMembers, nameList, needsForce } from "./change.ts";
 
-/** Returns the name that a configuration gives to its Node, or undefined if DHCP decides. */
-function configuredName(config: MachineConfig | undefined): string | undefined {
-  const name = config?.machine.network?.hostname?.toLowerCase();
-  return (config?.machine.kubelet?.registerWithFQDN ? name : name?.split(".")[0]) || undefined;
-}
-
 /** Returns the name and the addresses that a configuration sets, in words. */
 function identityOf(config: MachineConfig | undefined): string[] {
-  const name = configuredName(config);
+  const name = nodeNameIn(config);
   const addresses = staticIps(config).map((ip) => `address ${ip}`);
   return [...name ? [`name ${name}`] : [], ...addresses];
 }
@@ -37,7 +32,7 @@ export async function checkTakenIdentity(change: Change): Promise<PreflightResul
   const affected = change.nodes.filter((node) => newIdentity(node).length > 0);
   if (affected.length === 0) return [];
   const members = await change.membersWithConfigs();
-  const conflicts = members.flatMap((node) => mixupFault(node, members) ?? taken(node, members));
+  const conflicts = members.flatMap((node) => taken(node, members));
   // The first machines of a new cluster have no Kubernetes to ask.
   if (conflicts.length === 0 && affected.some(({ before }) => before)) await listedMembers(change);
   return conflicts.map((text) => needsForce(text, change.isLenient));
@@ -57,24 +52,9 @@ function taken(node: ClusterNode, members: readonly ClusterNode[]): string[] {
   });
 }
 
-/** Returns why an entry of the folder would rename the machine of another entry, if it would. */
-function mixupFault(
-  { state, after }: ClusterNode,
-  members: readonly ClusterNode[],
-): string | undefined {
-  const present = state.answer?.hostname.toLowerCase().split(".")[0];
-  const wanted = configuredName(after)?.split(".")[0];
-  if (wanted === undefined || wanted === present) return undefined;
-  const owner = members
-    .find(({ name }) => name !== state.name && name.toLowerCase().split(".")[0] === present);
-  return owner &&
-    `${state.name}: ${state.node} belongs to node ${owner.name}, which is listed separately ` +
-      "in the cluster folder, so this address is probably wrong";
-}
-
 function newName({ before, after }: Pick<ClusterNode, "before" | "after">): string | undefined {
-  const name = configuredName(after);
-  return before && name !== configuredName(before) ? name : undefined;
+  const name = nodeNameIn(after);
+  return before && name !== nodeNameIn(before) ? name : undefined;
 }
 
 export async function checkRenames(change: Change): Promise<PreflightResult[]> {
@@ -83,7 +63,7 @@ export async function checkRenames(change: Change): Promise<PreflightResult[]> {
   return members.flatMap((node) => {
     const { listed } = node.state;
     const name = newName(node);
-    if (!listed || !name || name === listed.name || mixupFault(node, members)) return [];
+    if (!listed || !name || name === listed.name) return [];
     const oldName = isOwnNode(listed, node.state) ? listed.name : "NAME";
     return warning(
       `${node.name} will register as a new Node named ${name}, and its pods will stop without ` +

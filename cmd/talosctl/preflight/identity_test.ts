@@ -55,19 +55,6 @@ Deno.test("checkTakenIdentity() refuses another node's name or address without -
   assert.equal(await refusals({ hostname: "w2" }, true), "");
 });
 
-Deno.test("checkTakenIdentity() says which machine has the address if two entries are swapped", async () => {
-  const entry = (name: string, machine: string) => (
-    { state: { ...testState(machine), name }, before: named(machine), after: named(name) }
-  );
-  const nodes = [entry("w1", "w2"), entry("w2", "w1")];
-  const { refusals } = await runCheck(checkTakenIdentity, nodes);
-  assert.match(
-    refusals[0] ?? "",
-    /^w1: 10\.0\.0\.2 belongs to node w2, which is listed separately/,
-  );
-  assert.deepEqual([refusals.length, (await runCheck(checkRenames, nodes)).warnings], [2, []]);
-});
-
 Deno.test("checkRenames() warns about a new name, but not about the current one", async () => {
   const warnings = async (hostname: string) =>
     (await runCheck(checkRenames, changeFirst({ hostname }))).warnings.join();

@@ -39,9 +39,10 @@ export function identifyEntry(
   const host = state.name;
   const configured = names.get(host);
   const ownName = configured ?? host.toLowerCase();
+  const otherNames = [...names].filter(([other]) => other !== host)
+    .flatMap(([other, theirs]) => [other.toLowerCase(), ...theirs ? [theirs] : []]);
   const belongsElsewhere = (name: string) =>
-    !isExpectedNode(name, ownName) &&
-    [...names].some(([other, theirs]) => isExpectedNode(name, theirs ?? other.toLowerCase()));
+    !isExpectedNode(name, ownName) && otherNames.some((other) => isExpectedNode(name, other));
   const nodes = (listedMembers(cluster)?.nodes ?? []).filter(({ name }) => !belongsElsewhere(name));
   const byName = nodeCalled(ownName, nodes) ?? nodeCalled(host.toLowerCase(), nodes);
   const seen = reportedName(state, cluster);

@@ -368,9 +368,8 @@ function configureSteps(node: NodeFacts, plan: Plan): Step[] {
 }
 
 function renameRemark({ node, nodeName, wanted }: NodeFacts): string {
-  if (!nodeName || !wanted) return "";
-  const next = nodeNameIn(wanted.config);
-  if (!next || isExpectedNode(nodeName, next)) return "";
+  const next = nodeNameIn(wanted?.config);
+  if (!nodeName || !next || isExpectedNode(nodeName, next)) return "";
   return `, and rename the machine at ${node} from ${nodeName} to ${next}`;
 }
 
