@@ -49,10 +49,14 @@ function editNodes(edit: (nodes: { host: string }[]) => object[]): void {
   operator.write("topf.yaml", stringify({ ...file, nodes: edit(file.nodes) }));
 }
 
+function interfacesWith(address: string): object[] {
+  const routes = [{ network: "0.0.0.0/0", gateway: "10.0.2.2" }];
+  return [{ interface: "eth0", cidr: `${address}/24`, routes }];
+}
+
 /** Moves the machine at `from` to another address, without telling the folder. */
 async function move(from: string, to: string): Promise<void> {
-  const routes = [{ network: "0.0.0.0/0", gateway: "10.0.2.2" }];
-  const value = [{ interface: "eth0", cidr: `${to}/24`, routes }];
+  const value = interfacesWith(to);
   const patch = JSON.stringify([{ op: "add", path: "/machine/network/interfaces", value }]);
   const flags = ["--skip-trial", "--force", "--wait=false"];
   // The response may not arrive, because the address changes.
@@ -135,6 +139,8 @@ containerTest("sync --remove of a dead worker spares the one that has its addres
 containerTest("sync renames a machine whose name belongs to no other entry", async () => {
   // The entry of the first worker has the address that the second one has now.
   editNodes((nodes) => nodes.filter(({ host }) => host !== SECOND));
+  const network = { interfaces: interfacesWith(ipOf(FIRST)) };
+  operator.write(`node/${FIRST}/address.yaml`, { machine: { network } });
   const text = await operator.sync();
   assert.match(text, /rename the machine at 10\.0\.2\.16 from test-worker-2 to test-worker-1/);
   await eventually(async () => assert.ok((await nodeNames()).includes(FIRST)));
