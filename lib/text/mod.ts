@@ -27,10 +27,12 @@ export function printable(text: string): string {
 
 /**
  * Marks text that a pod, a tenant or a worker has written, so that nobody takes it for ours. Double
- * quotes cannot do that, because such messages are full of them. The text cannot end its quotation.
+ * quotes cannot do that, because such messages are full of them. The text cannot end its quotation,
+ * and its lines are joined into one.
  */
 export function quoted(text: string): string {
-  return `“${printable(text).replace(/[“”]/g, '"')}”`;
+  const line = text.replace(/\r?\n\t*/g, " ");
+  return `“${printable(line).replace(/[“”]/g, '"')}”`;
 }
 
 /** Returns the first line of a message up to its first quotation, to refer to it briefly. */

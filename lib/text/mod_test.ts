@@ -10,6 +10,7 @@ import {
   parseDuration,
   printable,
   printableLines,
+  quoted,
 } from "./mod.ts";
 
 Deno.test("editDistance() counts insertions, deletions and replacements", () => {
@@ -22,6 +23,10 @@ Deno.test("printable() replaces each control character, printableLines() keeps l
   const text = "a\x1b[2Jb\u009b\x07\x7f\u202e é 😀\tc\r\nd\re\n";
   assert.equal(printable(text), "a�[2Jb���� é 😀�c��d�e�");
   assert.equal(printableLines(text), "a�[2Jb���� é 😀\tc\r\nd�e\n");
+});
+
+Deno.test("quoted() joins the lines of an error, and replaces other control characters", () => {
+  assert.equal(quoted("2 errors:\n\t* a\r\n\t* b\r\x1b"), "“2 errors: * a * b\ufffd\ufffd”");
 });
 
 const MESSAGES: readonly [message: string, want: string][] = [
