@@ -109,7 +109,9 @@ export function shownChange({ kind, description, beforeMs }: EarlierChange): Sho
 /** Nodes share a cause only if they get the same advice. Each event has its own node and time. */
 function groupKey(root: Observed): string {
   const node = problemType(root.code).isHistory ? root.node : "";
-  return JSON.stringify([problemId(root), root.advice, root.hint, node]);
+  // A worker that talosctl can't reach on its own may only be behind a firewall.
+  const directRemedy = root.report.isDirect && !root.report.answer ? root.remedy : [];
+  return JSON.stringify([problemId(root), root.advice, root.hint, node, directRemedy]);
 }
 
 /**
@@ -151,8 +153,8 @@ export function diagnose(
     };
   });
   const nodes = reports.map((report) => {
-    const { node, answer, talosVersion } = report;
-    const hostname = answer?.hostname ?? kubernetesNodeOf(report, cluster)?.name ?? "";
+    const { node, name = "", answer, talosVersion } = report;
+    const hostname = answer?.hostname ?? kubernetesNodeOf(report, cluster)?.name ?? name;
     return { node, hostname, answers: answer !== undefined, ...talosVersion && { talosVersion } };
   });
   return { nodes, causes };

@@ -34,6 +34,7 @@ import {
 } from "./etcd_clusters.ts";
 import { acceptedAdvice } from "./node_advice.ts";
 import { isNamed, isOwnNodeName, listedMembers } from "./node_identity.ts";
+import { areControlPlanesDown, isClientCutOff, isUntrusted } from "./outage.ts";
 import { isTalos, type TalosFacts, talosProblems } from "./talos_nodes.ts";
 
 /** The answer of a node, or why there is none. */
@@ -49,6 +50,10 @@ export interface NodeReport extends TalosFacts {
   readonly status?: StatusName | undefined;
   /** Whether no endpoint could forward the call, and talosctl couldn't connect to the node. */
   readonly lacksRoute?: boolean;
+  /** Whether the call failed at the endpoint, so that `error` may say nothing about the node. */
+  readonly hasNoEndpoint?: boolean;
+  /** Whether talosctl has called the node directly, because no endpoint was working. */
+  readonly isDirect?: boolean;
   /**
    * Whether the node has answered and proved to be a control plane. The answers of other nodes
    * contain only what a worker knows.
@@ -58,7 +63,7 @@ export interface NodeReport extends TalosFacts {
   readonly hasFalseRole?: boolean;
   /**
    * Whether the node is a proven control plane, or is silent and listed as one by a proven control
-   * plane, or runs Talos and is an etcd member.
+   * plane, or runs Talos and is an etcd member. With `isDirect`, it is the role in the folder.
    */
   readonly isControlPlane?: boolean;
   /** What Kubernetes tells about a node that has no answer of its own. */
@@ -114,17 +119,6 @@ type Rule = (
   problem: Observed,
   evidence: Evidence,
 ) => (Partial<Observed> & { code?: ProblemCode }) | undefined;
-
-/** The statuses of a call that has not got through TLS. Without a connection, there is none. */
-const HANDSHAKE_STATUSES = [undefined, "Unavailable", "Unauthenticated"];
-
-/**
- * Returns whether a call has failed because one side does not trust the certificate of the other.
- * Only the text tells that from a network error, because an endpoint forwards no more than that.
- */
-export function isUntrusted({ error = "", status }: Pick<NodeReport, "error" | "status">): boolean {
-  return HANDSHAKE_STATUSES.includes(status) && /certificate/i.test(error);
-}
 
 function asType(code: ProblemCode, subject = "") {
   return { code, summary: PROBLEM_TYPES[code].summary, remedy: [tableRemedy(code, subject)] };
@@ -388,6 +382,23 @@ function withMajority(problem: Observed, cluster: readonly NodeReport[]): Observ
   return { ...problem, ...replaced, advice: undefined, hint: undefined };
 }
 
+/** Explains a failed direct call. If it has a status, the node accepted the connection. */
+function withOutage(problem: Observed, cluster: readonly NodeReport[]): Observed {
+  const { code, detail, report: { isDirect, isControlPlane, lacksRoute, status } } = problem;
+  if (code !== "node.unreachable" || !isDirect) return problem;
+  if (status !== undefined) {
+    return { ...problem, ...asType("node.apiUnreachable"), ...advising(advice("node.seeConsole")) };
+  }
+  if (isClientCutOff(cluster)) {
+    const remedy = advising(advice("node.checkOwnNetwork"));
+    return { ...problem, ...remedy, detail: `no known node responds; ${detail}` };
+  }
+  if (isControlPlane && areControlPlanesDown(cluster)) {
+    return { ...problem, detail: `all control plane nodes are unreachable; ${detail}` };
+  }
+  return lacksRoute ? { ...problem, ...advising(advice("node.checkDirectAccess")) } : problem;
+}
+
 /** Returns the problems of a node. `cluster` has all nodes that were asked. */
 export function observations(report: NodeReport, cluster: readonly NodeReport[]): Observed[] {
   if (isOutOfReach(report, cluster)) return [];
@@ -425,7 +436,7 @@ export function observations(report: NodeReport, cluster: readonly NodeReport[])
     const rule = Object.hasOwn(RULES, one.code) ? RULES[one.code as ProblemCode] : undefined;
     const found = rule?.(problem, evidence);
     const detail = (found?.detail ?? problem.detail) + jointFailure;
-    const observed = withMajority({ ...problem, ...found, detail }, cluster);
+    const observed = withMajority(withOutage({ ...problem, ...found, detail }, cluster), cluster);
     if (!isQuorumLost) return observed;
     return { ...observed, remedy: [...observed.remedy, advicePhrase(advice("etcd.recover"))] };
   });

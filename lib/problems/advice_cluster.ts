@@ -55,6 +55,16 @@ export const CLUSTER_ADVICE = {
     args: { nodes: "nodes" },
     givenBy: "talosctl",
   },
+  "node.checkOwnNetwork": {
+    text: "check this computer's network first, including any VPN, proxy or firewall between it " +
+      "and the cluster; if that works, check the nodes' power and look at their consoles",
+    givenBy: "talosctl",
+  },
+  "node.checkDirectAccess": {
+    text: "the node may be running, because a firewall can block direct connections from this " +
+      "computer: get an endpoint working first, or look at the node's console",
+    givenBy: "talosctl",
+  },
   "node.openApiPort": {
     text: "allow the control plane nodes to reach TCP port 50000 on this node; if nothing is " +
       "listening on that port, check the node's console to see why its API has not started",

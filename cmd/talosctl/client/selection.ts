@@ -14,6 +14,7 @@ import type { Talosconfig } from "$lib/talosconfig/mod.ts";
 import type { Host } from "../host.ts";
 import { clusterFlags, type NamedCluster } from "../output/commands.ts";
 import { type FolderContext, folderTarget } from "./folder_target.ts";
+import type { KnownNode } from "./known_nodes.ts";
 import type { Target, TargetFlags } from "./target.ts";
 
 /** A flag or an environment variable that is set. Only a variable can be empty. */
@@ -31,6 +32,8 @@ export interface SelectionDeps {
 
 interface Chosen {
   readonly target: Target;
+  /** The context's own endpoints and nodes, which flags may replace in `target`. */
+  readonly configured?: Target;
   /** The talosconfig context, or an empty string if a folder is selected. */
   readonly context: string;
 }
@@ -133,6 +136,13 @@ export class Selection {
     return (await (this.#chosen ??= this.#choose())).target;
   }
 
+  /** Returns every node that the folder, the talosconfig context or the flags name. */
+  async knownNodes(): Promise<KnownNode[]> {
+    const { target, configured = target } = await (this.#chosen ??= this.#choose());
+    const { knownNodes } = await import("./known_nodes.ts");
+    return knownNodes([target, configured], await this.folder());
+  }
+
   /** Returns the name of the selected context, or an empty string if a folder is selected. */
   async context(): Promise<string> {
     return (await (this.#chosen ??= this.#choose())).context;
@@ -185,7 +195,8 @@ export class Selection {
     // a printed command is pasted. So printed commands rely on neither.
     const talosconfig = this.#talosconfigSelector() && resolve(path);
     this.#named = { talosconfig, context, endpoints: this.targetFlags.endpoints };
-    return { target, context };
+    const { endpoints, nodes } = config.select(context);
+    return { target, configured: { endpoints, nodes }, context };
   }
 
   #talosconfigSelector(): Selector | undefined {

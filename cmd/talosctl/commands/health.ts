@@ -22,7 +22,12 @@ import { clientHealth } from "../kubernetes/health.ts";
 const MARGIN_MS = 30_000;
 /** The pause between requests for problems. Each one makes all nodes repeat their checks. */
 const PROBLEMS_MS = 10_000;
-const EXAMINED: ExamineOptions = { nodes: [], probes: true, workloads: "kube-system", flags: [] };
+const EXAMINED: Omit<ExamineOptions, "known"> = {
+  nodes: [],
+  probes: true,
+  workloads: "kube-system",
+  flags: [],
+};
 
 export const healthCommand = command({
   description: `Wait until the cluster is healthy
@@ -84,11 +89,12 @@ is waiting for. Workloads outside kube-system are not checked.`,
         await onClient();
       });
     }
+    const known = await session.selection.knownNodes();
     let talosNotes: readonly string[] = [];
     const problems = {
       name: "all nodes to report no problems",
       async fault() {
-        const examination = await examine(client, EXAMINED);
+        const examination = await examine(client, { ...EXAMINED, known });
         talosNotes = examination.talosNotes;
         return firstProblem(examination);
       },

@@ -10,7 +10,7 @@ export const statusCommand = tableCommand({
   description: `Show the status of every node
 
 Prints one row for each node in the cluster, or in --nodes if given. This works even while
-Kubernetes is down.
+Kubernetes is down, or when no endpoint responds.
 
 Run 'talosctl why' for details on each problem. Both commands use the same exit statuses, but
 this one never starts a test pod, and always exits with status 2 if it reports "no quorum".`,
@@ -18,6 +18,7 @@ this one never starts a test pod, and always exits with status 2 if it reports "
     const client = await session.clusterClient();
     const { reports, others = [], notes, diagnosis, pods, unchecked } = await examine(client, {
       nodes: await session.namedNodes(),
+      known: await session.selection.knownNodes(),
       probes: false,
       workloads: "all",
       wantsOthers: true,

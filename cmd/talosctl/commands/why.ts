@@ -170,6 +170,7 @@ async function examineTarget(session: Session, isInMaintenance: boolean): Promis
   const client = await session.clusterClient();
   return await examine(client, {
     nodes: await session.namedNodes(),
+    known: await session.selection.knownNodes(),
     probes: true,
     measure: true,
     workloads: "all",

@@ -199,7 +199,8 @@ function isSameMachine(a: NodeReport, b: NodeReport): boolean {
   return a.isProven === b.isProven && identity(a) === identity(b);
 }
 
-function roleNotes(reports: readonly NodeReport[]): string[] {
+/** Warns about each node that falsely claims to be a control plane. */
+export function roleNotes(reports: readonly NodeReport[]): string[] {
   return reports.filter(({ hasFalseRole }) => hasFalseRole).map(({ node }) =>
     `warning: ${node} claims to be a control plane node, but this could not be verified, so it ` +
     "is treated as a worker. If it is a control plane node, use it as the endpoint; " +
@@ -226,12 +227,12 @@ async function askRemoved(
 /** Errors that are about this client, not about the node. */
 const REFUSALS: readonly StatusName[] = ["Unauthenticated", "PermissionDenied"];
 
-/** Asks one node. `hasNoEndpoint`: the call has not even reached an endpoint. */
+/** Asks one node. */
 export async function ask(
   client: Client,
   node: string,
   request = {},
-): Promise<NodeReport & { readonly hasNoEndpoint?: boolean }> {
+): Promise<NodeReport> {
   try {
     const { reply, isProven } = await askWithProof(client, request);
     if (!reply) return { node, error: "no response" };

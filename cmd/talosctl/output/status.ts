@@ -54,17 +54,19 @@ export function nodeStatuses(
   { causes }: Diagnosis,
 ): NodeStatus[] {
   return reports.map((report): NodeStatus => {
-    const { node, answer, talosVersion } = report;
+    const { node, name = "", answer, talosVersion, isDirect } = report;
     const state = isTalos(report) ? undefined : answer?.state;
     const listed = kubernetesNodeOf(report, cluster);
-    const isControlPlane = report.isEtcdMember ??
+    const isInFolder = isDirect && name !== "";
+    const isControlPlane = isInFolder ? report.isControlPlane : report.isEtcdMember ??
       cluster.some((one) => one.answer?.members?.controlPlanes.includes(node));
+    const otherRole = listed || isInFolder ? "worker" : "";
     const cause = causes.find(({ nodes }) => nodes.includes(node)) ??
       causes.find(({ consequences }) => consequences.some(({ nodes }) => nodes.includes(node)));
     return {
       node,
-      hostname: answer?.hostname ?? listed?.name ?? "",
-      role: state?.machineType ?? (isControlPlane ? "controlplane" : listed ? "worker" : ""),
+      hostname: answer?.hostname ?? listed?.name ?? name,
+      role: state?.machineType ?? (isControlPlane ? "controlplane" : otherRole),
       version: talosVersion ? `Talos ${talosVersion}` : state?.version ?? "",
       kubelet: listed?.kubeletVersion ?? "",
       ready: listed?.ready ?? null,
@@ -86,6 +88,14 @@ export function nodeStatuses(
   );
 }
 
+function problemCell(node: string, problem: NodeStatus["problem"]): string {
+  if (!problem) return "";
+  if (problem.node === node) return problem.summary;
+  // Its summary would read as if the node in this row were unreachable.
+  if (problem.code === "node.unreachable") return `Affected by the outage of ${problem.node}`;
+  return `${problem.summary} (${problem.node})`;
+}
+
 export function statusRows(statuses: readonly NodeStatus[]): string[][] {
   const rows = statuses.map(({ node, ready, problem, ...one }) =>
     [
@@ -97,7 +107,7 @@ export function statusRows(statuses: readonly NodeStatus[]): string[][] {
       ready === null ? "" : `${ready ? "yes" : "no"}${one.cordoned ? ", cordoned" : ""}`,
       one.etcd,
       one.trial,
-      problem ? `${problem.summary}${problem.node === node ? "" : ` (${problem.node})`}` : "",
+      problemCell(node, problem),
     ].map((cell) => cell || "-")
   );
   return [
