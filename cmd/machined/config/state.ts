@@ -43,6 +43,8 @@ export interface HealthyParts {
   readonly userPods?: PodBaseline | undefined;
   /** The changed fields, for the cause of a rollback. */
   readonly fields?: readonly string[];
+  /** The changed components that elect a leader, such as `kube-scheduler`. */
+  readonly elected?: readonly string[];
   /** Set if the change can cut the node off from the endpoint. */
   readonly risksEndpoint?: boolean;
 }

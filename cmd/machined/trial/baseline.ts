@@ -25,7 +25,7 @@ export function limited(undone: HealthyParts, names: readonly string[]): Healthy
     measured: measured.filter((name) => names.includes(name)),
   };
   const userPods = names.includes("userPods") ? undone.userPods : undefined;
-  return { ...undone, probes, userPods, fields: [], risksEndpoint: false };
+  return { ...undone, probes, userPods, fields: [], elected: [], risksEndpoint: false };
 }
 
 /**
@@ -34,7 +34,7 @@ export function limited(undone: HealthyParts, names: readonly string[]): Healthy
  */
 export function joined(now: HealthyParts, earlier: HealthyParts | undefined): HealthyParts {
   if (!earlier) return now;
-  const either = (key: "services" | "programs" | "workloads" | "fields") => [
+  const either = (key: "services" | "programs" | "workloads" | "fields" | "elected") => [
     ...new Set([...now[key] ?? [], ...earlier[key] ?? []]),
   ];
   const connections = new Map(
@@ -55,6 +55,7 @@ export function joined(now: HealthyParts, earlier: HealthyParts | undefined): He
     uncheckedWorkloads: (now.uncheckedWorkloads ?? [])
       .filter((name) => !earlier.workloads?.includes(name)),
     fields: either("fields"),
+    elected: either("elected"),
     risksEndpoint: !!now.risksEndpoint || !!earlier.risksEndpoint,
     probes: joinedProbes(now.probes, earlier.probes),
     ...(now.userPods ?? earlier.userPods) &&

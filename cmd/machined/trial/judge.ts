@@ -1,6 +1,6 @@
 /** Decides the outcome of a configuration trial by running health checks on the node. */
 import { pollUntil, systemClock, unlessAborted } from "$lib/clock/mod.ts";
-import type { PlannedChange } from "$lib/config/mod.ts";
+import { isControlPlane, type PlannedChange } from "$lib/config/mod.ts";
 import {
   ConfigChange,
   type CurrentProblem,
@@ -11,7 +11,13 @@ import { STABLE_SECONDS } from "$lib/rollout/mod.ts";
 import { limitItems } from "$lib/text/mod.ts";
 import type { HealthyParts, Trial } from "../config/state.ts";
 import { ownNodeName } from "../identity/names.ts";
+import {
+  type ElectedComponent,
+  readLeaderLease,
+  standbyWarnings,
+} from "../kubernetes/control_plane/leaders.ts";
 import type { AddonHost } from "../kubernetes/manifests/host.ts";
+import { ownKube } from "../kubernetes/node/node.ts";
 import { readsStaticPods } from "../probes/pod.ts";
 import type { Settings } from "../settings/setting.ts";
 import { covers, joined, joinedPods, limited } from "./baseline.ts";
@@ -134,7 +140,11 @@ export class ConfigJudge implements Judge {
     }, signal);
     this.#undone = undefined;
     if (verdict.cause === undefined) {
-      return { cause: undefined, warning: verdict.warning ?? this.#probePodWarning(baseline) };
+      const warnings = [
+        verdict.warning ?? this.#probePodWarning(baseline),
+        ...await this.#standbyWarnings(baseline, signal),
+      ];
+      return { cause: undefined, warning: warnings.filter(Boolean).join("; ") || undefined };
     }
     this.#undone = { baseline, atMs: systemClock.monotonic() };
     // Add the new problems to the cause. They have details, such as a flag that was refused.
@@ -154,6 +164,18 @@ export class ConfigJudge implements Judge {
     if (!running || readsStaticPods(running) || !probes?.measured?.includes("podStart")) return;
     return "the trial could not check that pods work, because the kubelet ignores the test pod " +
       "when pod-manifest-path is set in machine.kubelet.extraArgs";
+  }
+
+  /** The probes pass with the leader's settings, whatever those of a standby would do. */
+  async #standbyWarnings(baseline: HealthyParts, signal: AbortSignal): Promise<string[]> {
+    const running = this.machine.config.running.value?.config;
+    // Without a Ready Node, the trial has already warned that it doesn't check pods.
+    if (!running || !isControlPlane(running) || baseline.node === undefined) return [];
+    const readLease = async (component: ElectedComponent) => {
+      using own = await ownKube(this.machine);
+      return await readLeaderLease(own.kube, component, signal);
+    };
+    return await standbyWarnings(baseline.elected ?? [], Deno.hostname(), readLease);
   }
 
   #undoneWithin(ms: number): HealthyParts | undefined {

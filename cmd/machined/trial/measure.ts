@@ -21,6 +21,7 @@ import type { HealthyParts } from "../config/state.ts";
 import type { ConfigStore } from "../config/store.ts";
 import type { EtcdParts } from "../etcd/access.ts";
 import { hostNames, ownNodeName } from "../identity/names.ts";
+import { changedComponents } from "../kubernetes/control_plane/leaders.ts";
 import {
   hostPrograms,
   type ProgramDeps,
@@ -142,6 +143,7 @@ export async function measureNode(
     certificate: machine.identity.fault === undefined,
     endpoint: endpointOf(machine),
     fields: fieldsOf(plan),
+    elected: changedComponents(plan),
     risksEndpoint: covering.includes("endpoint"),
   };
 }
