@@ -249,6 +249,7 @@ const TRUSTED_SOURCES = {
     "node.resolveConflict",
     "program.correctFlag",
     "program.findCause",
+    "program.findLeader",
     "program.restart",
     "program.seeLog",
   ],
@@ -262,6 +263,8 @@ const TRUSTED_SOURCES = {
     "webhook.ignoreFailures",
   ],
   "control planes that have proved their role": [
+    "config.undoEarlierToo",
+    "config.undoToo",
     "endpoint.checkWay",
     "etcd.awaitQuorum",
     "etcd.keepData",
@@ -271,6 +274,7 @@ const TRUSTED_SOURCES = {
     "config.undo",
     "node.removeTaints",
   ],
+  "a lease in kube-system, which no kubelet or tenant can write": ["program.checkLeader"],
   "the start of a condition that only the controller manager writes": [
     "policy.correctExpression",
     "webhook.correct",

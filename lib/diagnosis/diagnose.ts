@@ -1,16 +1,15 @@
 /** Turns the problems of nodes into their root causes. */
-import { type Duration, durationMs } from "@bufbuild/protobuf/wkt";
 import {
   ADVICE_TYPES,
-  canCause,
   PROBLEM_TYPES,
   type ProblemCode,
   problemId,
   problemType,
   rootCauses,
 } from "$lib/problems/mod.ts";
-import type { Change } from "$proto/inspect/inspect_pb.ts";
+import { ageOf, changesBefore, type EarlierChange } from "./changes.ts";
 import { kubernetesNodeOf, type NodeReport, observations, type Observed } from "./evidence.ts";
+import { type Blame, blameLeader } from "./leaders.ts";
 import { quotation, remedyText } from "./remedy.ts";
 
 /** A problem that one node or several have. */
@@ -66,14 +65,6 @@ export interface Diagnosis {
   readonly causes: readonly Explanation[];
 }
 
-/** A change counts as just before a problem within this time. */
-export const RECENT_MS = 5 * 60_000;
-const MAX_CHANGES = 2;
-
-function ageOf({ age }: { readonly age?: Duration | undefined }): number | undefined {
-  return age && durationMs(age);
-}
-
 /** Joins the problems that several nodes have. The first one gives the detail. */
 function findings(problems: readonly Observed[]): Finding[] {
   return [...Map.groupBy(problems, problemId).values()].map((same) => {
@@ -84,22 +75,6 @@ function findings(problems: readonly Observed[]): Finding[] {
       report.answer?.problems.some((one) => one.code === code);
     return { code, subject, summary, detail, ...isQuoted && { quotedFrom: node }, nodes };
   });
-}
-
-type EarlierChange = Change & { readonly beforeMs: number };
-
-/** Returns the changes that the node has kept shortly before a problem, and that can cause it. */
-export function changesBefore(report: NodeReport, code: string, ageMs: number): EarlierChange[] {
-  return (report.answer?.changes ?? [])
-    .filter(({ rolledBack }) => !rolledBack)
-    // Applying the same configuration again records a change without fields.
-    .filter(({ kind, fields }) =>
-      fields.length === 0 ? kind !== "configuration" : fields.some((one) => canCause(one, code))
-    )
-    .map((change) => ({ ...change, beforeMs: (ageOf(change) ?? 0) - ageMs }))
-    // The time of a change has whole seconds.
-    .filter(({ beforeMs }) => beforeMs > -1_000 && beforeMs <= RECENT_MS)
-    .toSorted((a, b) => a.beforeMs - b.beforeMs).slice(0, MAX_CHANGES);
 }
 
 export function shownChange({ kind, description, beforeMs }: EarlierChange): ShownChange {
@@ -136,10 +111,12 @@ export function diagnose(
     const all = same.flatMap(({ root, consequences }) => [root, ...consequences]);
     const typeOf = ({ code }: Observed) => PROBLEM_TYPES[code as ProblemCode];
     const ageMs = ageOf(root);
-    const changes = changesBefore(root.report, root.code, ageMs ?? 0);
+    const { detail, changes, remedy } = blameLeader(root, cluster, flags) ??
+      blameOwnNode(root, cluster, flags);
     return {
       ...findings(same.map(({ root }) => root))[0]!,
-      remedy: remedyText(root, changes, cluster, flags),
+      detail,
+      remedy,
       ...root.hint !== undefined && { hint: quotation(root, root.hint) },
       confirmed: same.some(({ isConfirmed }) => isConfirmed),
       minor: all.every((one) => typeOf(one)?.isMinor),
@@ -160,6 +137,15 @@ export function diagnose(
   return { nodes, causes };
 }
 
+function blameOwnNode(
+  problem: Observed,
+  cluster: readonly NodeReport[],
+  flags: readonly string[],
+): Blame {
+  const changes = changesBefore(problem.report, problem.code, ageOf(problem) ?? 0);
+  return { detail: problem.detail, changes, remedy: remedyText(problem, changes, cluster, flags) };
+}
+
 function isCauseKnown({ code, advice }: Observed): boolean {
   if (advice && ADVICE_TYPES[advice.name].isCauseUnknown) return false;
   return !PROBLEM_TYPES[code as ProblemCode]?.isSymptom;
@@ -168,4 +154,25 @@ function isCauseKnown({ code, advice }: Observed): boolean {
 /** Whether a monitor should alert for it. */
 export function isSerious({ confirmed, minor }: Explanation): boolean {
   return confirmed && !minor;
+}
+
+/** The problems that mean that no new workload gets a running pod. */
+const SCHEDULING_OUTAGES: readonly string[] = [
+  "pods.notCreated",
+  "pods.notScheduled",
+] satisfies ProblemCode[];
+
+/**
+ * Makes a cluster that schedules nothing a serious problem, even in its grace period. That period
+ * only starts with the first probe, which can be long after the outage began.
+ */
+export function withSchedulingOutages({ nodes, causes }: Diagnosis): Diagnosis {
+  return {
+    nodes,
+    causes: causes.map((cause) => {
+      const codes = [cause, ...cause.consequences].map(({ code }) => code);
+      const isOutage = codes.some((code) => SCHEDULING_OUTAGES.includes(code));
+      return isOutage ? { ...cause, confirmed: true } : cause;
+    }),
+  };
 }

@@ -11,13 +11,8 @@ import {
 } from "$lib/problems/mod.ts";
 import { workloadId } from "$lib/workloads/mod.ts";
 import { Workload_Symptom as Symptom } from "$proto/cluster/cluster_pb.ts";
-import {
-  changesBefore,
-  type Diagnosis,
-  type Explanation,
-  type Finding,
-  shownChange,
-} from "./diagnose.ts";
+import { changesBefore } from "./changes.ts";
+import { type Diagnosis, type Explanation, type Finding, shownChange } from "./diagnose.ts";
 import type { NodeReport } from "./evidence.ts";
 import { finding, type Group, podText } from "./fault_texts.ts";
 import { isMachineOf } from "./node_identity.ts";

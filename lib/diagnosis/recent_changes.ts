@@ -2,7 +2,8 @@
 import { isValidArgument, problemType } from "$lib/problems/mod.ts";
 import { quoted } from "$lib/text/mod.ts";
 import type { ObjectChange, Workload } from "$proto/cluster/cluster_pb.ts";
-import { type Explanation, RECENT_MS, type ShownChange } from "./diagnose.ts";
+import { RECENT_MS } from "./changes.ts";
+import type { Explanation, ShownChange } from "./diagnose.ts";
 import { isSuspect, type PodFault, SLACK_SECONDS } from "./pod_faults.ts";
 
 /** The recent changes in Kubernetes, as a control plane lists them. */

@@ -19,6 +19,16 @@ export const CLUSTER_ADVICE = {
     ],
     givenBy: "talosctl",
   },
+  "config.undoToo": {
+    text: ["to undo it on {nodes} too, run ", talosctl("config-history restore {number}")],
+    args: { nodes: "nodes", number: "number" },
+    givenBy: "talosctl",
+  },
+  "config.undoEarlierToo": {
+    text: ["to undo it on {nodes} too, see ", talosctl("config-history")],
+    args: { nodes: "nodes" },
+    givenBy: "talosctl",
+  },
   "etcd.findCluster": {
     text: "the cluster still has its data, so do not bootstrap or restore it: check " +
       "cluster.controlPlane.endpoint, and open TCP ports 2379 and 2380 between the control " +

@@ -32,6 +32,21 @@ export const KUBERNETES_ADVICE = {
     givenBy: "controlPlane",
     isCauseUnknown: true,
   },
+  "program.checkLeader": {
+    text: ["see ", talosctl("logs -k {container}", "namedNode"), ", and check {field} on {node}"],
+    args: { node: "name", container: "object", field: "word" },
+    givenBy: "controlPlane",
+  },
+  "program.findLeader": {
+    text: [
+      "find the leader with ",
+      kubectl("-n kube-system get lease {program}"),
+      ", and check {field} on that node",
+    ],
+    args: { program: "name", field: "word" },
+    givenBy: "controlPlane",
+    isCauseUnknown: true,
+  },
   "port.takenByPod": {
     text: "pod {pod} is using port {port}; move that pod to a different port",
     args: { pod: "object", port: "number" },

@@ -19,6 +19,7 @@ import { currentTrial } from "../config/change_status.ts";
 import { hostNames, ownNodeName } from "../identity/names.ts";
 import { findOverload } from "../kubernetes/control_plane/api_faults.ts";
 import { enabledAddons } from "../kubernetes/control_plane/config.ts";
+import { settingsHashes } from "../kubernetes/control_plane/leaders.ts";
 import { ApiReadiness } from "../kubernetes/endpoint/api_readiness.ts";
 import { ADDON_CHECK } from "../kubernetes/manifests/addons.ts";
 import type { Machine } from "../machine.ts";
@@ -130,6 +131,7 @@ export function problemsApi(
         etcd: member,
         trial: await currentTrial(state),
         addons: controlPlane ? enabledAddons(running) : [],
+        settingsHashes: controlPlane ? settingsHashes(running) : {},
         ...cluster && { etcdCluster: clusterMessage(cluster) },
         restore: machine.restore.progress(cluster?.restoreRevision ?? 0),
       };

@@ -1,6 +1,12 @@
 /** Finds out why the scheduler, a controller or kube-proxy has not done its work for a probe. */
-import { type Lease, TYPES } from "$lib/kube/mod.ts";
+import { type KubeNode, TYPES } from "$lib/kube/mod.ts";
 import { type Advice, advice, type Problem } from "$lib/problems/mod.ts";
+import {
+  ELECTED_COMPONENTS,
+  type ElectedComponent,
+  leaderHost,
+  readLeaderLease,
+} from "../kubernetes/control_plane/leaders.ts";
 import { isProgramFrozen, programContainer } from "../kubernetes/control_plane/programs.ts";
 import { failure, type ProbeContext, READ_MS } from "./context.ts";
 
@@ -37,9 +43,16 @@ export async function idleProgram(
   code: IdleCode,
   detail: string,
 ): Promise<Problem[]> {
-  // In a trial, the cause is the change.
-  const found = context.isTrial ? undefined : await findCause(context, code).catch(() => undefined);
-  return found ? failure(code, `${detail}: ${found.cause}`, found.remedy) : failure(code, detail);
+  const { program } = WORK[code];
+  const search = context.isTrial ? findOtherLeader(context, program) : findCause(context, code);
+  try {
+    const found = await search;
+    return found ? failure(code, `${detail}: ${found.cause}`, found.remedy) : failure(code, detail);
+  } catch {
+    // Any control plane node may be the leader, so nothing points to this one.
+    const field = ELECTED_COMPONENTS[program];
+    return failure(code, detail, advice("program.findLeader", { program, field }));
+  }
 }
 
 /** A permission that a user of Kubernetes needs. The default verb is `create`. */
@@ -87,17 +100,45 @@ export async function findLostRight(
   return undefined;
 }
 
-async function findCause(context: ProbeContext, code: IdleCode): Promise<Cause | undefined> {
+/** In a trial, the cause is the change, unless another node's instance has failed the probe. */
+async function findOtherLeader(
+  context: ProbeContext,
+  program: ElectedComponent,
+): Promise<Cause | undefined> {
+  const lease = await readLeaderLease(context.kube, program, context.signal);
+  const host = leaderHost(lease, Date.now());
+  if (host === undefined || host === Deno.hostname()) return undefined;
+  const { cause, remedy } = await describeLeader(context, program, host);
+  return { cause: `${cause}, so check ${ELECTED_COMPONENTS[program]} on that node`, remedy };
+}
+
+/** Names the leader by its Node, whose name may differ from the host name in the domain. */
+async function describeLeader(
+  { kube, signal }: ProbeContext,
+  program: ElectedComponent,
+  host: string,
+): Promise<Cause> {
+  const select = { labelSelector: "node-role.kubernetes.io/control-plane" };
+  const { items } = await kube.list<KubeNode>(TYPES.nodes, select, { signal, timeoutMs: READ_MS });
+  const names = items.map(({ metadata }) => metadata.name);
+  const shortName = (name: string) => name.toLowerCase().split(".")[0];
+  const fitting = names.filter((name) => shortName(name) === shortName(host));
+  const [node = host] = fitting.length === 1 ? fitting : [];
+  const container = programContainer(program, node);
+  return {
+    cause: `the ${program} on ${node} holds the leader lease`,
+    remedy: advice("program.checkLeader", { node, container, field: ELECTED_COMPONENTS[program] }),
+  };
+}
+
+async function findCause(context: ProbeContext, code: IdleCode): Promise<Cause> {
   const { kube, signal } = context;
   const { program, rights } = WORK[code];
   const lost = await findLostRight(context, rights);
   if (lost) return lost;
-  const place = { namespace: "kube-system", name: program };
-  const lease = await kube.find<Lease>(TYPES.leases, place, { signal, timeoutMs: READ_MS });
-  const { renewTime = "", leaseDurationSeconds = 0 } = lease?.spec ?? {};
-  const hasExpired = Date.now() - Date.parse(renewTime) > leaseDurationSeconds * 1_000;
-  // The leader works, and may be on another machine.
-  if (lease && !hasExpired) return undefined;
+  const lease = await readLeaderLease(kube, program, signal);
+  const host = leaderHost(lease, Date.now());
+  if (host !== undefined) return await describeLeader(context, program, host);
   // The only control plane of a local cluster runs without leader election.
   const leader = lease
     ? `no ${program} is renewing the leader lease`
@@ -107,6 +148,6 @@ async function findCause(context: ProbeContext, code: IdleCode): Promise<Cause |
     const cause = `${leader}, and its process on this node is hung`;
     return { cause, remedy: advice("program.restart", { container }) };
   }
-  const field = program === "kube-scheduler" ? "cluster.scheduler" : "cluster.controllerManager";
+  const field = ELECTED_COMPONENTS[program];
   return { cause: leader, remedy: advice("program.findCause", { container, field }) };
 }

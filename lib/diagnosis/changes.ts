@@ -1,0 +1,39 @@
+/** Finds the changes on a node that can have caused a problem. */
+import { type Duration, durationMs } from "@bufbuild/protobuf/wkt";
+import { canCause } from "$lib/problems/mod.ts";
+import type { Change } from "$proto/inspect/inspect_pb.ts";
+import type { NodeReport } from "./evidence.ts";
+
+/** A change counts as just before a problem within this time. */
+export const RECENT_MS = 5 * 60_000;
+const MAX_CHANGES = 2;
+
+export type EarlierChange = Change & { readonly beforeMs: number };
+
+export function ageOf({ age }: { readonly age?: Duration | undefined }): number | undefined {
+  return age && durationMs(age);
+}
+
+/** Returns the changes that the node has kept, the latest first, timed from a problem's start. */
+export function keptChanges(report: NodeReport, ageMs: number): EarlierChange[] {
+  return (report.answer?.changes ?? [])
+    .filter(({ rolledBack }) => !rolledBack)
+    .map((change) => ({ ...change, beforeMs: (ageOf(change) ?? 0) - ageMs }))
+    .toSorted((a, b) => a.beforeMs - b.beforeMs);
+}
+
+/** Whether a change was made before the problem began. The time of a change has whole seconds. */
+export function isEarlier({ beforeMs }: EarlierChange): boolean {
+  return beforeMs > -1_000;
+}
+
+/** Returns the changes that the node has kept shortly before a problem, and that can cause it. */
+export function changesBefore(report: NodeReport, code: string, ageMs: number): EarlierChange[] {
+  return keptChanges(report, ageMs)
+    // Applying the same configuration again records a change without fields.
+    .filter(({ kind, fields }) =>
+      fields.length === 0 ? kind !== "configuration" : fields.some((one) => canCause(one, code))
+    )
+    .filter((change) => isEarlier(change) && change.beforeMs <= RECENT_MS)
+    .slice(0, MAX_CHANGES);
+}
