@@ -5,7 +5,14 @@
  * @module
  */
 export { asWorkerAnswer, withoutForeignAddresses } from "./claims.ts";
-export { diagnose, type Diagnosis, type Explanation, type Finding, isSerious } from "./diagnose.ts";
+export {
+  diagnose,
+  type Diagnosis,
+  type Explanation,
+  type Finding,
+  isSerious,
+  withSchedulingOutages,
+} from "./diagnose.ts";
 export {
   clusterOf,
   clusterProblem,

@@ -22,6 +22,7 @@ export function problemDocs(): Record<string, string> {
     "",
     "- **What to do:** the usual remedy. `why` prints more specific advice when it can.",
     "- **Grace:** how long a problem is marked as new, because it may still resolve on its own.",
+    "  `why` and `status` skip it for `pods.notCreated` and `pods.notScheduled`.",
     "- **Rolls back:** whether a configuration change that causes this problem is rolled back.",
     "- **Minor:** the node can keep working despite the problem.",
     "- **Symptom:** the problem is a side effect, and doesn't identify the root cause.",

@@ -180,6 +180,15 @@ Deno.test("talosctl health lets the nodes probe, and waits for a probe that has 
   assert.deepEqual([code, cluster.probeRequests], [1, 2]);
 });
 
+Deno.test("talosctl why and status fail as soon as a probe finds that nothing is scheduled", async () => {
+  for (const code of ["pods.notScheduled", "pods.notCreated"] as const) {
+    const cluster = new Cluster();
+    cluster.report(C, code, false);
+    const codes = [(await cluster.run("why")).code, (await cluster.run("status")).code];
+    assert.deepEqual(codes, [2, 2], code);
+  }
+});
+
 Deno.test("talosctl status and health fail while etcd has no quorum, before a problem says so", async () => {
   const cluster = new Cluster();
   cluster.answers[C]!.state = { machineType: "controlplane", etcd: EtcdState.NO_QUORUM };

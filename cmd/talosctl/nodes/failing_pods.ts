@@ -12,6 +12,7 @@ import {
   podFaults,
   type RecentChanges,
   withPodFaults,
+  withSchedulingOutages,
 } from "$lib/diagnosis/mod.ts";
 import { problemType } from "$lib/problems/mod.ts";
 import { quoted } from "$lib/text/mod.ts";
@@ -134,7 +135,7 @@ export async function diagnoseWithPods(
   { flags = [], ...scope }: PodScope & { readonly flags?: string[] },
 ): Promise<PodResult & { readonly diagnosis: Diagnosis }> {
   const { reports, others = [] } = asked;
-  const ofNodes = diagnose(reports, Date.now(), { others, flags });
+  const ofNodes = withSchedulingOutages(diagnose(reports, Date.now(), { others, flags }));
   const changes = changesToRead(ofNodes, scope);
   const { pods, unchecked } = await readPodFaults(client, asked, scope, changes);
   if (!pods) return { diagnosis: ofNodes, unchecked };
