@@ -3,6 +3,7 @@
  * continues with the cluster of the previous one, and leaves it healthy.
  */
 // @size long
+import { diagnoseDeadControlPlane, diagnoseStandbyScheduler } from "./_diagnosed_outages.ts";
 import * as preflight from "./_preflight_cases.ts";
 import type { Operator } from "./_sync.ts";
 import { createThreeControlPlanes } from "./_three_control_planes.ts";
@@ -22,6 +23,18 @@ containerTest("sync creates a cluster that matches its folder", async () => {
   cluster = operator.cluster;
   await operator.expect(0, "plan");
 }, { ...LONG, startsMachine: true });
+
+containerTest(
+  "a standby's scheduler settings count as untested, and why finds them once they are in use",
+  () => diagnoseStandbyScheduler(cluster),
+  LONG,
+);
+
+containerTest(
+  "why and status report on every node while all control plane nodes are down",
+  () => diagnoseDeadControlPlane(operator),
+  LONG,
+);
 
 containerTest("all commands refuse to cut a pod off from its local volume", async () => {
   await preflight.refuseStrandedVolume(operator);
