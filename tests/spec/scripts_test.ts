@@ -115,5 +115,5 @@ Deno.test("talosctl reset --wait fails with the error of the sequence", async ()
       yield { data: { typeUrl: event.$typeName, value: toBinary(SequenceEventSchema, event) } };
     },
   });
-  assert.match(await run(home, "reset --timeout 20s", 1), /the reset failed: no quorum\n$/);
+  assert.match(await run(home, "reset --timeout 20s", 1), /the reset failed, .*: no quorum\n$/);
 });
