@@ -270,14 +270,16 @@ export async function withMutex<T>(
   const expiresAtMs = performance.now() + ttlSeconds * 1000;
   const { ID: lease } = await etcd.call<{ ID: string }>("lease/grant", { TTL: ttlSeconds }, outer);
   const lost = new AbortController();
+  const held = signal ? AbortSignal.any([signal, lost.signal]) : lost.signal;
   const keeping = keepAlive(etcd, { lease, ttlSeconds, expiresAtMs, lost });
   try {
     const request = { name: base64(name), lease };
     // A single limit for all members: an aborted call is not tried with the next member, but one
     // that timed out would be.
     const late = AbortSignal.timeout(waitMs);
-    const waiting = { signal: signal ? AbortSignal.any([signal, late]) : late };
+    const waiting = { signal: AbortSignal.any([held, late]) };
     await lock(etcd, request, { ...waiting, timeoutMs: 2 * waitMs }).catch((cause) => {
+      lost.signal.throwIfAborted();
       if (signal?.aborted || !late.aborted || cause instanceof EtcdError) throw cause;
       throw new Error(
         `Cannot lock "${name}": still held by another client after ${waitMs / 1000} s`,
@@ -285,7 +287,7 @@ export async function withMutex<T>(
       );
     });
     lost.signal.throwIfAborted();
-    return await work(signal ? AbortSignal.any([signal, lost.signal]) : lost.signal);
+    return await work(held);
   } finally {
     lost.abort();
     await keeping;

@@ -1,9 +1,11 @@
 import assert from "node:assert/strict";
+import { pollUntil } from "$lib/clock/mod.ts";
 import {
   checkHealth,
   deleteKey,
   EtcdError,
   readKey,
+  readLocalKeys,
   removeMember,
   snapshot,
   untilChanged,
@@ -103,6 +105,26 @@ testWithEtcd("withMutex() aborts the work when the lease expires", async () => {
     await member.stop();
     await new Promise<void>((resolve) => signal.addEventListener("abort", () => resolve()));
     assert.match(String(signal.reason), /lock's lease has expired/);
+  });
+});
+
+testWithEtcd("withMutex() stops waiting when the waiter's lease is gone", async () => {
+  await using cluster = await TestEtcd.make();
+  const member = await cluster.start({ name: "a" });
+  await cluster.healthy(member);
+  using etcd = cluster.client(member);
+  const leases = async () =>
+    (await etcd.call<{ leases: { ID: string }[] }>("lease/leases", {})).leases.map(({ ID }) => ID);
+  await withMutex(etcd, { name: "m" }, async () => {
+    const [own] = await leases();
+    const options = { name: "m", ttlSeconds: 3, waitMs: 20_000 };
+    const waiting = withMutex(etcd, options, () => Promise.resolve());
+    const countKeys = async () => (await readLocalKeys(etcd, "m/")).values.size;
+    await pollUntil(async () => await countKeys() === 2, { pauseMs: 20 });
+    await etcd.call("lease/revoke", { ID: (await leases()).find((id) => id !== own) });
+    const startMs = performance.now();
+    await assert.rejects(waiting, /lock's lease has expired/);
+    assert.ok(performance.now() - startMs < 10_000);
   });
 });
 
