@@ -75,12 +75,12 @@ export class Balancer implements Disposable {
 
   /**
    * Sets the servers as `host:port`. `preferred` is used while it is ready. The others have a
-   * random order, which spreads the nodes of a cluster over them.
+   * random order, which spreads the nodes of a cluster over them, but `fallback` comes last.
    */
-  setServers(addresses: readonly string[], preferred?: string): void {
+  setServers(addresses: readonly string[], preferred?: string, fallback?: string): void {
     const known = new Map(this.#servers.map((server) => [server.address, server]));
     this.#servers = [...new Set(addresses)].map((address) => {
-      const order = address === preferred ? -1 : Math.random();
+      const order = orderOf(address, preferred, fallback);
       const server = known.get(address) ??
         { address, order, health: "unknown", failures: 0, reads: 0, open: new Set() };
       known.delete(address);
@@ -172,6 +172,11 @@ export class Balancer implements Disposable {
     server.open.delete(end);
     end();
   }
+}
+
+function orderOf(address: string, preferred?: string, fallback?: string): number {
+  if (address === preferred) return -1;
+  return address === fallback ? 1 : Math.random();
 }
 
 /** The fatal alert `internal_error` (RFC 8446, section 6). */

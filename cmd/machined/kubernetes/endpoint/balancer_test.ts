@@ -116,6 +116,22 @@ Deno.test("Balancer disconnects a silent server only if another is ready", async
   assert.equal(await call(balancer), "b");
 });
 
+Deno.test("Balancer uses the fallback only if no other server is ready", async () => {
+  await using endpoint = await server("endpoint");
+  await using direct = await server("direct");
+  await using unready = await server("unready", 500);
+  using balancer = balancerOf(unready.address);
+  // The order of other servers is random.
+  for (let round = 0; round < 20; round++) {
+    balancer.setServers([]);
+    balancer.setServers([endpoint.address, direct.address], undefined, endpoint.address);
+    assert.equal(await call(balancer), "direct");
+  }
+  balancer.setServers([endpoint.address, unready.address], undefined, endpoint.address);
+  await balancer.check(CA.crt);
+  assert.equal(await call(balancer), "endpoint");
+});
+
 Deno.test("Balancer keeps its port if the next one is in use", () => {
   using other = Deno.listen({ hostname: "127.0.0.1", port: 0 });
   using balancer = balancerOf("127.0.0.1:1");

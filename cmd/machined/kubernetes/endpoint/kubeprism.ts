@@ -25,6 +25,12 @@ export interface KubePrismDeps {
   readonly restart: (names: readonly string[], signal: AbortSignal) => Promise<void>;
 }
 
+/** Returns `host:port` of the cluster's endpoint. */
+function endpointOf(config: MachineConfig): string | undefined {
+  const url = URL.parse(config.cluster.controlPlane.endpoint);
+  return url ? `${url.hostname}:${url.port || 443}` : undefined;
+}
+
 /** Returns the servers of the balancer, and the one on this machine. */
 export function kubePrismServers(
   config: MachineConfig,
@@ -32,10 +38,10 @@ export function kubePrismServers(
 ): { readonly servers: readonly string[]; readonly local?: string } {
   const port = kubePrismPort(config);
   if (port === undefined) return { servers: [] };
-  const url = URL.parse(config.cluster.controlPlane.endpoint);
+  const endpoint = endpointOf(config);
   const isItself = (address: string) =>
     /^(localhost\.?|127\.[\d.]+|0\.0\.0\.0):/.test(address) && address.endsWith(`:${port}`);
-  const all = [...url ? [`${url.hostname}:${url.port || 443}`] : [], ...known]
+  const all = [...endpoint ? [endpoint] : [], ...known]
     .filter((address) => !isItself(address));
   if (!isControlPlane(config)) return { servers: all };
   const local = hostAndPort("127.0.0.1", localApiPort(config));
@@ -61,14 +67,16 @@ export function kubePrism(
     const known = await deps.apiServers.read().catch(() => []);
     const hosts = { known, own: hostNames(config).addresses };
     const url = kubePrismUrl(config);
-    return { port: kubePrismPort(config), url, ...kubePrismServers(config, hosts) };
+    const endpoint = endpointOf(config);
+    return { port: kubePrismPort(config), url, endpoint, ...kubePrismServers(config, hosts) };
   };
   const setting: Setting<Awaited<ReturnType<typeof plan>>> = {
     name: "kubePrism",
     changes: [deps.apiServers.changed],
     plan,
-    async apply({ port, url, servers, local }, previous, signal) {
-      balancer.setServers(servers, local);
+    async apply({ port, url, servers, local, endpoint }, previous, signal) {
+      // When a virtual IP moves, the watches that use it fall silent instead of being closed.
+      balancer.setServers(servers, local, endpoint);
       balancer.listen(port);
       requestCheck();
       const text = url === undefined ? "" : podKubeconfig(url);
