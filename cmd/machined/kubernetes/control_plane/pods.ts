@@ -52,7 +52,13 @@ export function secretPath(component: Component, file: string): string {
   return `${SECRETS_DIR}/${component}/${file}`;
 }
 
+const CONFIG_VERSION = "talos.dev/config-version";
 const SECRETS_VERSION = "talos.dev/secrets-version";
+
+export function versionsOf(pod: KubernetesObject): PodVersions {
+  const { annotations } = pod.metadata as { readonly annotations: Record<string, string> };
+  return { config: annotations[CONFIG_VERSION] ?? "", secrets: annotations[SECRETS_VERSION] ?? "" };
+}
 
 /** Returns `pod` with another version of its secret files, so that the kubelet restarts it. */
 export function withSecrets(pod: KubernetesObject, version: string): KubernetesObject {
@@ -83,7 +89,7 @@ function staticPod(parts: PodParts): KubernetesObject {
       name: component,
       namespace: "kube-system",
       annotations: {
-        "talos.dev/config-version": versions.config,
+        [CONFIG_VERSION]: versions.config,
         [SECRETS_VERSION]: versions.secrets,
       },
       labels: { tier: "control-plane", "k8s-app": component },

@@ -4,7 +4,13 @@
 import { configuredImages, type MachineConfig, pinnedKubelet } from "$lib/config/mod.ts";
 import type { Containerd, Cri } from "$lib/containerd/mod.ts";
 import { find, type StateReader } from "$lib/cosi/mod.ts";
-import { KubernetesControlPlaneConfig, StaticPod, type StaticPodSpec } from "$lib/resources/mod.ts";
+import {
+  KubernetesControlPlaneConfig,
+  SecretStatus,
+  STATIC_POD_SECRETS,
+  StaticPod,
+  type StaticPodSpec,
+} from "$lib/resources/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { ContainerState, type PodSandbox } from "$proto/runtime/runtime_pb.ts";
 import { isFrozen } from "../../containers/running.ts";
@@ -13,6 +19,7 @@ import { type EtcdParts, localApiUrl } from "../../etcd/access.ts";
 import { dialHealth } from "../../process/daemons.ts";
 import { LAST_IMAGE } from "../kubelet/service.ts";
 import { imageOf } from "./controllers.ts";
+import { versionsOf } from "./pods.ts";
 
 /** A program that does not run as configured. */
 export interface ProgramFault {
@@ -81,6 +88,7 @@ export async function programFault(
     const settings = await find(deps.state, KubernetesControlPlaneConfig, name);
     if (!pod || !settings || !("image" in settings)) return { text: `${name} has no pod yet` };
     if (imageOf(pod) !== settings.image) return pulling(settings.image);
+    if (await awaitsUpdate(deps.state, name, pod)) return { text: `${name} is starting` };
     const { isRunning, exit } = await containerOf(deps.cri, name, pod, signal);
     const serves = () =>
       "localPort" in settings
@@ -92,6 +100,19 @@ export async function programFault(
   } catch (error) {
     return { text: `${name} cannot be checked: ${messageOf(error)}` };
   }
+}
+
+/** Whether a pod lacks the newest settings or secrets, as it does during a handover. */
+async function awaitsUpdate(
+  state: StateReader,
+  name: string,
+  pod: StaticPodSpec,
+): Promise<boolean> {
+  const settings = await state.resource(KubernetesControlPlaneConfig, name);
+  const files = await find(state, SecretStatus, STATIC_POD_SECRETS);
+  const { config, secrets } = versionsOf(pod);
+  return config !== String(settings?.metadata.version) ||
+    secrets !== (files?.changedIn[name] ?? "0");
 }
 
 /** Returns the ID of the container in which the API server runs. Each restart changes it. */

@@ -3,6 +3,8 @@ import { MemoryState, put } from "$lib/cosi/mod.ts";
 import {
   type ControlPlaneConfigs,
   KubernetesControlPlaneConfig,
+  SecretStatus,
+  STATIC_POD_SECRETS,
   StaticPod,
 } from "$lib/resources/mod.ts";
 import { ContainerState, PodSandboxState } from "$proto/runtime/runtime_pb.ts";
@@ -28,22 +30,32 @@ for (
       { others: ["1"], containerState: EXITED },
       "is starting",
     ],
+    ["waits until the pod has the newest settings", { wanted: "1", version: "1" }, "is starting"],
+    ["waits until the pod has the newest secrets", { secrets: "2" }, "is starting"],
     ["waits for a new image", { image: "old" }, `is waiting for the image ${SETTINGS.image}`],
   ] as const
 ) {
   Deno.test(`programFault() ${what}, although an API server is ready`, async () => {
     const defaults = {
+      wanted: "2",
+      secrets: "1",
       version: "2",
       others: [],
       ageMs: 60_000,
       containerState: RUNNING,
       image: SETTINGS.image,
     };
-    const { version, others, ageMs, containerState, image } = { ...defaults, ...found };
+    const { wanted, secrets, version, others, ageMs, containerState, image } = {
+      ...defaults,
+      ...found,
+    };
     const podAt = (config: string) => podOf(name, { ...SETTINGS, image }, { config, secrets: "1" });
     const state = new MemoryState();
+    await put(state, KubernetesControlPlaneConfig, name, { ...SETTINGS, image: "first" });
     await put(state, KubernetesControlPlaneConfig, name, SETTINGS);
-    await put(state, StaticPod, name, podAt("2"));
+    const files = { ready: true, version: secrets, changedIn: { [name]: secrets } };
+    await put(state, SecretStatus, STATIC_POD_SECRETS, files);
+    await put(state, StaticPod, name, podAt(wanted));
     const items = [version, ...others].map((id) => {
       const { labels, annotations } = podAt(id).metadata as Record<string, object>;
       return {
