@@ -4,7 +4,7 @@ import type { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { kubePrismUrl } from "$lib/config/mod.ts";
 import { find } from "$lib/cosi/mod.ts";
 import { followFeed } from "$lib/daemon/mod.ts";
-import { checkHealth, withMutex } from "$lib/etcd/mod.ts";
+import { checkHealth } from "$lib/etcd/mod.ts";
 import {
   Endpoint,
   KUBERNETES_ENDPOINT,
@@ -39,7 +39,13 @@ import { volumesDeps } from "./disk/volumes_setting.ts";
 import { type NodeRuntime, nodeRuntime } from "./runtime.ts";
 import { etcdParts } from "./etcd/access.ts";
 import { Backups } from "./etcd/backups.ts";
-import { isReachable, SharedAddresses } from "./etcd/shared_addresses.ts";
+import { handOverMember } from "./etcd/handover.ts";
+import {
+  etcdElections,
+  isAssigned,
+  isReachable,
+  SharedAddresses,
+} from "./etcd/shared_addresses.ts";
 import { EtcdStalls } from "./etcd/stalls.ts";
 import { askTrustd } from "./identity/ask_trustd.ts";
 import {
@@ -70,6 +76,7 @@ import { drainStep } from "./sequences/drain.ts";
 import { podRestarter } from "./settings.ts";
 import { RequestedProbes } from "./probes/on_request.ts";
 import { ControlPlaneSwitch } from "./kubernetes/control_plane/pod_switch.ts";
+import { outdatedApiServerCheck } from "./kubernetes/control_plane/stale_pods.ts";
 import { ApiReadiness } from "./kubernetes/endpoint/api_readiness.ts";
 import { kubePrism } from "./kubernetes/endpoint/kubeprism.ts";
 import { ownKube } from "./kubernetes/node/node.ts";
@@ -86,12 +93,6 @@ export interface Assembly {
   readonly machine: Machine & { readonly runtime: NodeRuntime };
   readonly parts: Parts;
 }
-
-/**
- * Lease of a shared address. It moves to another node if its holder does not renew the lease in
- * this time.
- */
-const ELECTION_SECONDS = 10;
 
 /**
  * Creates the parts of a machine. Nothing runs yet.
@@ -181,17 +182,23 @@ export async function assemble(
     isOverloaded: async () => isOverloaded(await readPressure()),
   });
   const readiness = new ApiReadiness(runtime.state, etcd.access);
+  const findOther = (signal: AbortSignal) => readiness.findOther(signal);
+  const isApiServerOutdated = outdatedApiServerCheck(runtime.state, containers.cri);
   const sharedAddresses = new SharedAddresses({
-    async lock(name, work, signal) {
-      using member = await etcd.access.local();
-      await withMutex(member, { name, ttlSeconds: ELECTION_SECONDS, signal }, work);
-    },
+    ...etcdElections(etcd.access),
+    isAssigned,
     isPresent: (address) =>
       runtime.network.value !== undefined && isReachable(runtime.network.value, address),
-    findBetter: (signal) => readiness.findBetter(signal),
+    findBetter: async (signal) =>
+      await isApiServerOutdated(signal) ? findOther(signal) : readiness.findBetter(signal),
+    findOther,
     clock: systemClock,
     log,
   });
+  const controlPlane = new ControlPlaneSwitch({ state: runtime.state, cri: containers.cri, log });
+  const pauseApiServer = () => controlPlane.pauseApiServer();
+  const handOver = () =>
+    handOverMember({ access: etcd.access, sharedAddresses, findOther, pauseApiServer, log });
   const releases = new Releases({
     state: runtime.state,
     events,
@@ -254,9 +261,9 @@ export async function assemble(
     trimmer: new Trimmer({ clock: systemClock, log, seed: Deno.hostname }),
     containers,
     podSpecs,
-    controlPlane: new ControlPlaneSwitch({ state: runtime.state, cri: containers.cri, log }),
+    controlPlane,
     restore: new RestoreController(),
-    etcd: { ...etcd, apiServers, controlPlaneNames, knownNodes, sharedAddresses, stalls },
+    etcd: { ...etcd, apiServers, controlPlaneNames, knownNodes, sharedAddresses, handOver, stalls },
     backups: new Backups({
       config,
       access: etcd.access,

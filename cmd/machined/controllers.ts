@@ -105,6 +105,8 @@ export function nodeControllers(machine: Machine, parts: Parts): Controller[] {
         isReconfigured: () => (machine.daemonInputs.network.value?.revision ?? 0) > 1,
         localEtcd: () => machine.etcd.access.local(),
         isOff: machine.controlPlane.isOff,
+        isPaused: machine.controlPlane.isPaused,
+        stepAside: () => machine.etcd.sharedAddresses.stepAside(),
         log,
       }),
     }),

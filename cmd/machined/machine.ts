@@ -12,6 +12,7 @@ import type { Trimmer } from "./disk/trim.ts";
 import type { Volumes } from "./disk/volumes.ts";
 import type { EtcdParts } from "./etcd/access.ts";
 import type { Backups } from "./etcd/backups.ts";
+import type { HandOver } from "./etcd/handover.ts";
 import type { SharedAddresses } from "./etcd/shared_addresses.ts";
 import type { EtcdStalls } from "./etcd/stalls.ts";
 import type { ApiIdentity } from "./identity/certificate.ts";
@@ -64,7 +65,7 @@ export interface Machine {
   readonly trimmer: Trimmer;
   readonly containers: Containers;
   readonly podSpecs: PodSpecs;
-  /** Stops the pods of the control plane while its etcd member belongs to no cluster. */
+  /** Stops the pods of the control plane while its etcd member stops or is in no cluster. */
   readonly controlPlane: ControlPlaneSwitch;
   readonly restore: RestoreController;
   /** etcd, and what the control planes have in common. */
@@ -74,7 +75,8 @@ export interface Machine {
     /** The API servers as `host:port`. */
     readonly apiServers: ControlPlaneNames;
     /** Virtual IPs (`vip`). Each belongs to one control plane at a time. */
-    readonly sharedAddresses: Pick<SharedAddresses, "held" | "release" | "want">;
+    readonly sharedAddresses: Pick<SharedAddresses, "held" | "release" | "stepAside" | "want">;
+    readonly handOver: HandOver;
     readonly stalls: EtcdStalls;
   };
   readonly backups: Backups;

@@ -10,6 +10,7 @@ import { blockFacts } from "./disk/block_devices.ts";
 import { serialFacts } from "./disk/serial_ports.ts";
 import { writeUdevDatabase } from "./disk/udev_database.ts";
 import { DeviceLinks, openUevents, udevdService } from "./disk/udevd.ts";
+import { withHandover } from "./etcd/handover.ts";
 import { etcdService } from "./etcd/service.ts";
 import { fullHostname, hostNames } from "./identity/names.ts";
 import { kubeletService } from "./kubernetes/kubelet/service.ts";
@@ -129,12 +130,13 @@ function deviceLinks(log: (line: string) => void): DeviceLinks {
 
 export function controlPlaneServices(machine: Machine): Service[] {
   const { host, config, logs } = machine;
+  const etcd = etcdService({
+    machine,
+    hostNames: () => hostNames(config.running.value?.config),
+    timeRead: (read) => machine.etcd.stalls.time(read),
+  });
   return [
-    etcdService({
-      machine,
-      hostNames: () => hostNames(config.running.value?.config),
-      timeRead: (read) => machine.etcd.stalls.time(read),
-    }),
+    withHandover(etcd, machine.etcd.handOver),
     trustdService({ ...host, logs }, { config, ...machine.daemonInputs }),
   ];
 }

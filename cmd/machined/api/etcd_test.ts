@@ -45,6 +45,7 @@ async function setUp(options: { worker?: boolean } = {}) {
         await member.stop();
       },
     },
+    handOver: async () => new DisposableStack(),
     bootstrap,
     hostname: () => "a",
     isControlPlane: () => !options.worker,

@@ -61,6 +61,7 @@ async function leave(
       },
       [Symbol.dispose]() {},
     }) as unknown as EtcdClient;
+  const duringHandover: string[] = [];
   const left = leaveEtcd({
     access: { local: async () => etcd("own"), at: async () => etcd("others") },
     data: data ?? {
@@ -72,15 +73,19 @@ async function leave(
       wipe: async () => void steps.push("wipe"),
     },
     services: { stop: async (id) => void steps.push(`stop ${id}`) },
+    async handOver() {
+      const first = steps.length;
+      return { [Symbol.dispose]: () => void duringHandover.push(...steps.slice(first)) };
+    },
     bootstrap,
     hostname: () => "a",
   }, client.signal);
   const error = await left.then(() => undefined, (error: unknown) => error);
-  return { steps, bootstrap, error };
+  return { steps, duringHandover, bootstrap, error };
 }
 
 Deno.test("leaveEtcd() hands over leadership, and erases its data after its removal although the client stops waiting", async () => {
-  const { steps, bootstrap, error } = await leave([OWN, LEARNER, OTHER]);
+  const { steps, duringHandover, bootstrap, error } = await leave([OWN, LEARNER, OTHER]);
   assert.equal(error, undefined);
   assert.deepEqual(steps, [
     "own: maintenance/transfer-leadership 2",
@@ -89,6 +94,7 @@ Deno.test("leaveEtcd() hands over leadership, and erases its data after its remo
     "stop etcd",
     "wipe",
   ]);
+  assert.deepEqual(duringHandover, steps);
   assert.equal(bootstrap.requested, false);
 });
 

@@ -22,6 +22,7 @@ import { ServiceStateEvent_Action, ServiceStateEventSchema } from "$proto/machin
 import type { HostNames } from "../identity/names.ts";
 import type { EtcdAccess } from "./access.ts";
 import { type DataDirectory, peerUrl } from "./data.ts";
+import type { HandOver } from "./handover.ts";
 
 /**
  * Name of the lock that allows one control plane at a time to upgrade. Talos 0.9 uses the same
@@ -191,6 +192,7 @@ export interface LeaveDeps {
   readonly access: Pick<EtcdAccess, "local" | "at">;
   readonly data: Pick<DataDirectory, "recordLeaving" | "endLeaving" | "wipe">;
   readonly services: { stop(id: string): Promise<void> };
+  readonly handOver: HandOver;
   readonly bootstrap: { requested: boolean };
   readonly hostname: () => string;
 }
@@ -226,6 +228,7 @@ export async function leaveEtcd(deps: LeaveDeps, signal: AbortSignal): Promise<v
   if (remaining.length === 0) {
     throw new LastMemberError(`Cannot leave etcd: "${own.name}" is its only member`);
   }
+  using _handover = await deps.handOver();
   await forfeitLeadership(etcd, (urls) => access.at(urls), { signal }).catch((error) => {
     // Without an answer, continue: the others also elect a leader after the removal.
     if (error instanceof EtcdError) throw error;

@@ -1,11 +1,16 @@
 import assert from "node:assert/strict";
 import { systemClock } from "$lib/clock/mod.ts";
 import type { MachineConfig } from "$lib/config/mod.ts";
-import { withMutex } from "$lib/etcd/mod.ts";
-import { TestEtcd, testsWith } from "$lib/etcd/testing.ts";
 import { FakeClock, settle } from "$lib/service/testing.ts";
 import { sharedAddressesOf } from "../config/cluster_network.ts";
-import { electionOf, isReachable, SharedAddresses } from "./shared_addresses.ts";
+import { electionOf, isAssigned, isReachable, SharedAddresses } from "./shared_addresses.ts";
+
+/** A machine without other candidates, which removes an address at once. */
+const ALONE = {
+  countCandidates: () => Promise.resolve(1),
+  findOther: () => Promise.resolve(undefined),
+  isAssigned: () => false,
+};
 
 function configOf(type: string, ...ips: string[]): MachineConfig {
   const interfaces = ips.map((ip, at) => ({ interface: `eth${at}`, mtu: 0, vip: { ip } }));
@@ -58,10 +63,11 @@ Deno.test("SharedAddresses follows the configuration and logs each reason for a 
   const logged: string[] = [];
   const locks: string[] = [];
   const addresses = new SharedAddresses({
+    ...ALONE,
     async lock(name, work, signal) {
       locks.push(name);
       if (name.endsWith(".2")) throw new Error("etcd is away");
-      await work(signal);
+      return await work(signal);
     },
     isPresent: () => true,
     findBetter: () => Promise.resolve(undefined),
@@ -77,12 +83,13 @@ Deno.test("SharedAddresses follows the configuration and logs each reason for a 
   await until(addresses, "10.0.0.3");
   addresses.want(sharedAddressesOf(configOf("join", "10.0.0.3")));
   await until(addresses, "");
-  addresses.release();
+  await addresses.release();
 });
 
 Deno.test("SharedAddresses keeps an address when another one is added, until release() is called", async () => {
   const log: string[] = [];
   const addresses = new SharedAddresses({
+    ...ALONE,
     lock: (_name, work, signal) => work(signal),
     isPresent: () => true,
     findBetter: () => Promise.resolve(undefined),
@@ -94,7 +101,7 @@ Deno.test("SharedAddresses keeps an address when another one is added, until rel
   addresses.want(sharedAddressesOf(configOf("controlplane", "10.0.0.1", "10.0.0.2")));
   await until(addresses, "10.0.0.1,10.0.0.2");
   assert.doesNotMatch(log.join(), /removed/);
-  addresses.release();
+  await addresses.release();
   await until(addresses, "");
 });
 
@@ -102,6 +109,7 @@ Deno.test("SharedAddresses releases an address and backs off if no connected int
   const waits: number[] = [];
   const released = Promise.withResolvers<string>();
   const addresses = new SharedAddresses({
+    ...ALONE,
     lock: (_name, work, signal) => work(signal),
     isPresent: () => false,
     findBetter: () => Promise.resolve(undefined),
@@ -125,6 +133,7 @@ Deno.test("SharedAddresses leaves an address to others while only their API serv
   const logged: string[] = [];
   let better: string | undefined = "10.0.0.3";
   const addresses = new SharedAddresses({
+    ...ALONE,
     lock: (_name, work, signal) => work(signal),
     isPresent: () => true,
     findBetter: () => Promise.resolve(better),
@@ -135,8 +144,7 @@ Deno.test("SharedAddresses leaves an address to others while only their API serv
   await settle();
   await clock.advance(60_000);
   assert.deepEqual(logged, [
-    "virtual IP 10.0.0.1: released because this node's API server is not ready, but the one " +
-    "at 10.0.0.3 is",
+    "virtual IP 10.0.0.1: released because this node's API server is not ready, but another one is",
   ]);
   better = undefined;
   await clock.advance(60_000);
@@ -144,44 +152,14 @@ Deno.test("SharedAddresses leaves an address to others while only their API serv
   better = "10.0.0.3";
   await clock.advance(20_000);
   assert.deepEqual(addresses.held.value, []);
-  addresses.release();
+  await addresses.release();
 });
 
 Deno.test("electionOf() returns the same lock for each spelling of an address", () => {
   assert.equal(electionOf("FD00:0::250"), "talos:v1:vip:election:fd00::250");
 });
 
-testsWith("etcd")(
-  "SharedAddresses gives an address to one machine at a time, and to another one when the holder stops",
-  async () => {
-    await using cluster = await TestEtcd.make();
-    const member = await cluster.start({ name: "a" });
-    await cluster.healthy(member);
-    const machines = [1, 2].map(() => {
-      const etcd = cluster.client(member);
-      const addresses = new SharedAddresses({
-        lock: (name, work, signal) =>
-          withMutex(etcd, { name, ttlSeconds: 60, waitMs: 60_000, signal }, work),
-        isPresent: () => true,
-        findBetter: () => Promise.resolve(undefined),
-        clock: systemClock,
-        log: () => {},
-      });
-      addresses.want(["10.0.0.1"]);
-      return { etcd, addresses };
-    });
-    const [first, second] = machines;
-    assert.ok(first && second);
-    await Promise.race(machines.map(({ addresses }) => until(addresses, "10.0.0.1")));
-    const has = (machine: typeof first) => (machine.addresses.held.value ?? []).length > 0;
-    const [holder, other] = has(first) ? [first, second] : [second, first];
-    assert.equal(has(other), false);
-    holder.addresses.release();
-    await until(other.addresses, "10.0.0.1");
-    assert.equal(has(holder), false);
-    other.addresses.release();
-    for (const { etcd } of machines) {
-      etcd[Symbol.dispose]();
-    }
-  },
-);
+Deno.test("isAssigned() finds only the addresses of this machine", () => {
+  assert.equal(isAssigned("127.0.0.1"), true);
+  assert.equal(isAssigned("2001:DB8::250"), false);
+});

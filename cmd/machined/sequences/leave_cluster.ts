@@ -71,8 +71,6 @@ export function leaveEtcd(machine: Machine): Task {
     async run(signal) {
       const { config, etcd, services, log } = machine;
       if (!await hasEtcdMember(machine)) return;
-      // Without its member, the API server of this machine cannot respond.
-      etcd.sharedAddresses.release();
       const limit = AbortSignal.any([signal, AbortSignal.timeout(LEAVE_MS)]);
       try {
         await leave({ ...etcd, services, hostname: () => Deno.hostname() }, limit);

@@ -17,9 +17,6 @@ function clientOf(...names: string[]): EtcdClient {
   } as unknown as EtcdClient;
 }
 
-/** How often the shared addresses were released. */
-let released = 0;
-
 /** Runs the task on a control plane. Returns its log. */
 async function run(local: () => Promise<EtcdClient>, others = clientOf()): Promise<string[]> {
   const logged: string[] = [];
@@ -32,7 +29,6 @@ async function run(local: () => Promise<EtcdClient>, others = clientOf()): Promi
     etcd: {
       data: { holdsMember: async () => true },
       access: { local, others: async () => ["https://10.5.0.3:2379"], at: async () => others },
-      sharedAddresses: { release: () => void released++ },
     },
     log: (line: string) => void logged.push(line),
   };
@@ -55,17 +51,6 @@ Deno.test("leaveEtcd() continues if the local etcd is down and the member was al
 Deno.test("leaveEtcd() continues on the last member, and logs that this ends the cluster", async () => {
   const [line] = await run(async () => clientOf(Deno.hostname()));
   assert.match(line!, /is its only member; continuing even though this destroys the cluster$/);
-});
-
-Deno.test("leaveEtcd() releases the shared addresses before it calls etcd", async () => {
-  released = 0;
-  let before: number | undefined;
-  const local = () => {
-    before ??= released;
-    return Promise.resolve(clientOf(Deno.hostname()));
-  };
-  await run(local);
-  assert.equal(before, 1);
 });
 
 Deno.test("uncordonNode() waits for the node over one connection", async () => {

@@ -112,8 +112,8 @@ const SPECS_MS = 5_000;
 const TRIAL_MS = 20_000;
 
 /**
- * Releases the shared addresses, then stops the kubelet, which would restart pods, and then all
- * pods. Unmounts the volumes of each group of pods before the next one stops.
+ * Hands over the virtual IPs, then stops the kubelet, which would restart pods, and then all pods.
+ * Unmounts the volumes of each group of pods before the next one stops.
  */
 export function stopAllPods(machine: Machine): Task {
   const { services, containers, etcd, podSpecs, host: { power, mounter }, log } = machine;
@@ -137,7 +137,10 @@ export function stopAllPods(machine: Machine): Task {
         await podSpecs.refresh(within(SPECS_MS))
           .catch((error) => log(`Cannot read the priorities of new pods: ${messageOf(error)}`));
       }
-      etcd.sharedAddresses.release();
+      await using afterPods = new AsyncDisposableStack();
+      afterPods.use(await etcd.sharedAddresses.stepAside());
+      // An address that no other node could take stays for as long as pods may need the API.
+      afterPods.defer(() => etcd.sharedAddresses.release());
       try {
         await services.stop("kubelet");
       } catch (error) {

@@ -29,19 +29,24 @@ for (const { action, line, cmd } of CASES) {
   });
 }
 
-Deno.test("stopAllPods() saves the trial and releases shared addresses before it stops the kubelet", async () => {
+Deno.test("stopAllPods() saves the trial and steps aside first, and releases the remaining addresses last", async () => {
   const steps: string[] = [];
   const machine = {
     host: {},
     config: { beforeStop: async () => void steps.push("save trial") },
-    etcd: { sharedAddresses: { release: () => steps.push("release") } },
+    etcd: {
+      sharedAddresses: {
+        stepAside: async () => void steps.push("step aside"),
+        release: async () => void steps.push("release"),
+      },
+    },
     services: {
       stop: async (id: string) => void steps.push(`stop ${id}`),
       status: () => undefined,
     },
   } as unknown as Parameters<typeof stopAllPods>[0];
   await stopAllPods(machine).run(new AbortController().signal);
-  assert.deepEqual(steps, ["save trial", "release", "stop kubelet"]);
+  assert.deepEqual(steps, ["save trial", "step aside", "stop kubelet", "release"]);
 });
 
 Deno.test("finishSequence() stops the pods and continues although the kubelet cannot be stopped", async () => {
@@ -52,7 +57,7 @@ Deno.test("finishSequence() stops the pods and continues although the kubelet ca
     podSpecs: { refresh: async () => {} },
     events: new EventRing(),
     config: { beforeStop: async () => {} },
-    etcd: { sharedAddresses: { release() {} } },
+    etcd: { sharedAddresses: { stepAside() {}, release() {} } },
     services: {
       stop: (id = "all") => Promise.reject(new Error(`Cannot stop ${id}`)),
       status: () => ({ state: "Running" }),
@@ -90,7 +95,7 @@ Deno.test("stopAllPods() stops the pods by the priorities that it has just read"
       get: (uid: string) => priorities.get(uid),
     },
     config: { beforeStop: async () => {} },
-    etcd: { sharedAddresses: { release() {} } },
+    etcd: { sharedAddresses: { stepAside() {}, release() {} } },
     services: { stop: async () => {}, status: () => ({ state: "Running" }) },
     containers: {
       cri: {

@@ -200,7 +200,8 @@ const etcd = object("EtcdConfig", "Settings for etcd.", {
     effect: now(API_SERVER),
   }),
   extraArgs: optional(map("flag", scalar(text)), {
-    doc: "Additional command line flags for etcd, without leading dashes.",
+    doc: "Additional command line flags for etcd, without leading dashes.\nIf another API " +
+      "server is ready, this node's API server stops while etcd restarts.",
     examples: [{ value: { "election-timeout": "5000" } }],
     effect: now("etcd"),
   }),

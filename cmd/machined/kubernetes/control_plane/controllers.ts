@@ -1,4 +1,5 @@
 /** The controllers that write the static pods of the control plane. */
+import { isDeepStrictEqual } from "node:util";
 import { filesystemSpace } from "$ffi/mount.ts";
 import { writeFileDurable } from "$ffi/sync.ts";
 import { systemClock } from "$lib/clock/mod.ts";
@@ -132,13 +133,20 @@ export class ControlPlaneStaticPodController implements Controller {
   constructor(
     readonly deps: Pick<
       KubernetesDeps,
-      "checkReady" | "images" | "decideKubeletVerification" | "isOff" | "varBytes"
+      | "checkReady"
+      | "images"
+      | "decideKubeletVerification"
+      | "isOff"
+      | "isPaused"
+      | "stepAside"
+      | "varBytes"
     >,
   ) {}
 
   async run(rt: ControllerRuntime): Promise<void> {
-    const { isOff } = this.deps;
+    const { isOff, isPaused } = this.deps;
     if (isOff) rt.wakeOn(isOff);
+    if (isPaused) rt.wakeOn(isPaused);
     for await (const pass of rt.passes()) {
       if (isOff?.value) {
         // The next cluster can have decided otherwise.
@@ -149,7 +157,12 @@ export class ControlPlaneStaticPodController implements Controller {
       if (!secrets?.ready) continue;
       const existing = new Set((await pass.list(StaticPod)).map(({ metadata }) => metadata.id));
       const etcd = await pass.find(Service, "etcd");
-      if (!existing.has("kube-apiserver") && !etcd?.healthy) continue;
+      const awaitsEtcd = !existing.has("kube-apiserver") && !etcd?.healthy;
+      if (awaitsEtcd || isPaused?.value) {
+        pass.keepOutputs();
+        if (existing.has("kube-apiserver")) await pass.drop(StaticPod, "kube-apiserver");
+        continue;
+      }
       this.#verifiesKubelets ??= await this.deps.decideKubeletVerification(rt.signal);
       const apiServer = await this.#put(rt, pass, "kube-apiserver", secrets);
       if (!apiServer) continue;
@@ -198,6 +211,9 @@ export class ControlPlaneStaticPodController implements Controller {
     } else {
       await this.#record(component, image, rt);
     }
+    const restartsApiServer = component === "kube-apiserver" && present !== undefined &&
+      !isDeepStrictEqual(present, pod);
+    using _absence = restartsApiServer ? await this.deps.stepAside?.() : undefined;
     await pass.put(StaticPod, component, pod);
     return config.spec;
   }
@@ -317,6 +333,10 @@ export interface KubernetesDeps {
   readonly varBytes?: () => number;
   /** While this is true, the control plane has no pods. Default: never. */
   readonly isOff?: Latest<boolean>;
+  /** While this is true, it has no API server. Default: never. */
+  readonly isPaused?: Latest<boolean>;
+  /** Hands over the virtual IPs before the API server restarts. */
+  readonly stepAside?: () => Promise<Disposable>;
 }
 
 /** Returns the side effects for a real node. */
@@ -334,6 +354,8 @@ export function hostKubernetes(
     readonly images: PodImages;
     readonly localEtcd: () => Promise<EtcdClient>;
     readonly isOff: Latest<boolean>;
+    readonly isPaused: Latest<boolean>;
+    readonly stepAside: () => Promise<Disposable>;
     readonly log: (line: string) => void;
   },
 ): KubernetesDeps {
@@ -409,6 +431,8 @@ export function hostKubernetes(
       return await finishRestore({ etcd, kube, log }, present, signal);
     },
     isOff: host.isOff,
+    isPaused: host.isPaused,
+    stepAside: host.stepAside,
     varBytes: () => filesystemSpace("/var").sizeBytes,
   };
 }

@@ -8,8 +8,8 @@
  */
 import type { Clock } from "$lib/clock/mod.ts";
 import type { Cri } from "$lib/containerd/mod.ts";
-import { type Controller, weak } from "$lib/cosi/mod.ts";
-import { Service, StaticPod } from "$lib/resources/mod.ts";
+import { type Controller, find, type StateReader, weak } from "$lib/cosi/mod.ts";
+import { Service, StaticPod, type StaticPodSpec } from "$lib/resources/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 import { readySandboxes, stopPods } from "../../containers/stop_pods.ts";
 import { sandboxesOf } from "./programs.ts";
@@ -22,6 +22,29 @@ const GRACE_MS = 2_000;
  * has 30 seconds to stop.
  */
 const REPLACE_MS = 60_000;
+const LIST_MS = 1_000;
+
+/**
+ * Returns a function that tells whether an API server with earlier settings still runs. That one
+ * may be ready, but is about to stop. The function never rejects.
+ */
+export function outdatedApiServerCheck(
+  state: StateReader,
+  cri: Pick<Cri, "listPodSandbox">,
+): (signal: AbortSignal) => Promise<boolean> {
+  /** The last pod that has replaced its predecessors. This saves calls to containerd at rest. */
+  let replaced: StaticPodSpec | undefined;
+  return async (signal) => {
+    const pod = await find(state, StaticPod, "kube-apiserver");
+    if (pod === undefined || pod === replaced) return false;
+    const limit = AbortSignal.any([signal, AbortSignal.timeout(LIST_MS)]);
+    const ready = await readySandboxes(cri, limit).catch(() => undefined);
+    if (ready === undefined) return false;
+    if (sandboxesOf("kube-apiserver", pod, ready).stale.length > 0) return true;
+    replaced = pod;
+    return false;
+  };
+}
 
 export interface StalePodDeps {
   readonly cri: Cri;

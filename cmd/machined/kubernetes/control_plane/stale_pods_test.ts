@@ -6,7 +6,7 @@ import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { until } from "$lib/grpc/testing.ts";
 import { Service, StaticPod } from "$lib/resources/mod.ts";
 import { PodSandboxState } from "$proto/runtime/runtime_pb.ts";
-import { stalePodController } from "./stale_pods.ts";
+import { outdatedApiServerCheck, stalePodController } from "./stale_pods.ts";
 
 shortenSleeps(500);
 
@@ -68,4 +68,21 @@ Deno.test("stalePodController() restarts the kubelet once, and then stops only t
   items.push(sandbox("new", { version: "2" }));
   await until("a pod has stopped", () => items.length < 4);
   assert.deepEqual(items.map(({ id }) => id), ["of the user", "of a tenant", "new"]);
+});
+
+Deno.test("outdatedApiServerCheck() reports the old pod until it has stopped, and then stops asking", async () => {
+  let items = [sandbox("old", { version: "1" })];
+  let calls = 0;
+  const cri = { listPodSandbox: async () => (calls++, { items }) } as unknown as Cri;
+  await using world = new ControllerHarness([]);
+  const check = outdatedApiServerCheck(world.state, cri);
+  const isOutdated = () => check(new AbortController().signal);
+  await world.put(StaticPod, NAME, { metadata: { annotations: { version: "1" } } });
+  assert.equal(await isOutdated(), false);
+  await world.put(StaticPod, NAME, { metadata: { annotations: { version: "2" } } });
+  assert.equal(await isOutdated(), true);
+  items = [sandbox("new", { version: "2" })];
+  assert.equal(await isOutdated(), false);
+  assert.equal(await isOutdated(), false);
+  assert.equal(calls, 3);
 });

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { eventually } from "$lib/clock/testing.ts";
 import { IMAGES } from "$lib/config/mod.ts";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { tempDir } from "$lib/files/mod.ts";
@@ -14,12 +15,14 @@ import {
   STATIC_POD_SECRETS,
   StaticPod,
 } from "$lib/resources/mod.ts";
+import { Latest } from "$lib/service/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
 import { putControlPlane, testConfig, withCluster } from "../../testing.ts";
 import { kubernetesSecrets } from "../secrets/pki.ts";
 import { RenderSecretsStaticPodController } from "../secrets/secret_files.ts";
 import { controlPlaneConfigs } from "./config.ts";
 import { ControlPlaneStaticPodController } from "./controllers.ts";
+import { versionsOf } from "./pods.ts";
 
 async function ids(world: ControllerHarness): Promise<string[]> {
   await world.settled();
@@ -252,4 +255,65 @@ Deno.test("ControlPlaneStaticPodController replaces only the pod whose secret fi
   const versions = (await world.state.list(StaticPod)).map(({ metadata }) => metadata.version);
   assert.deepEqual(versions, [2, 1, 1]);
   assert.deepEqual(SecretStatus.view(status!), { ready: true, version: "2" });
+});
+
+Deno.test("ControlPlaneStaticPodController steps aside only around a restart of the API server", async () => {
+  await using images = await testImages();
+  const steps: string[] = [];
+  const handedOver = Promise.withResolvers<void>();
+  await using world = new ControllerHarness(
+    new ControlPlaneStaticPodController({
+      checkReady: () => Promise.resolve(),
+      images,
+      decideKubeletVerification,
+      async stepAside() {
+        steps.push("step aside");
+        await handedOver.promise;
+        return { [Symbol.dispose]: () => void steps.push("return") };
+      },
+    }),
+  );
+  const secretsVersion = async () =>
+    versionsOf(await world.find(StaticPod, "kube-apiserver") ?? {}).secrets;
+  await putControlPlane(world);
+  await world.put(SecretStatus, STATIC_POD_SECRETS, written("1"));
+  await world.put(Service, "etcd", HEALTHY);
+  await world.until(StaticPod, "kube-scheduler");
+  const changedIn = { ...written("1").changedIn, "kube-scheduler": "2" };
+  await world.put(SecretStatus, STATIC_POD_SECRETS, { ...written("2"), changedIn });
+  await world.settled();
+  assert.equal(steps.length, 0);
+
+  await world.put(SecretStatus, STATIC_POD_SECRETS, written("3"));
+  await eventually(() => steps.length > 0, { limitMs: 10_000 });
+  assert.equal(await secretsVersion(), "1");
+  handedOver.resolve();
+  await world.settled();
+  assert.equal(await secretsVersion(), "3");
+  assert.deepEqual(steps, ["step aside", "return"]);
+});
+
+Deno.test("ControlPlaneStaticPodController pauses only the API server, until etcd is healthy again", async () => {
+  await using images = await testImages();
+  const isPaused = new Latest(false);
+  const checkReady = () => Promise.resolve();
+  await using world = new ControllerHarness(
+    new ControlPlaneStaticPodController({
+      checkReady,
+      images,
+      decideKubeletVerification,
+      isPaused,
+    }),
+  );
+  await putControlPlane(world);
+  await world.put(SecretStatus, STATIC_POD_SECRETS, written("1"));
+  await world.put(Service, "etcd", HEALTHY);
+  await world.until(StaticPod, "kube-scheduler");
+  isPaused.set(true);
+  await world.until(StaticPod, "kube-apiserver", (pod) => pod === undefined);
+  await world.remove(Service, "etcd");
+  isPaused.set(false);
+  assert.deepEqual(await ids(world), ["kube-controller-manager", "kube-scheduler"]);
+  await world.put(Service, "etcd", HEALTHY);
+  assert.deepEqual(await ids(world), ALL);
 });

@@ -19,6 +19,10 @@ import { type EtcdAccess, kubeTarget, localApiUrl } from "../../etcd/access.ts";
 /** Time for an API server to report that it is ready. */
 const READY_MS = 4_000;
 
+function limited(signal: AbortSignal): AbortSignal {
+  return AbortSignal.any([signal, AbortSignal.timeout(READY_MS)]);
+}
+
 /** Finds out whether another control plane would serve the clients of Kubernetes better. */
 export class ApiReadiness implements Disposable {
   readonly #own = new KubeConnection((target) => new KubeClient(target));
@@ -30,12 +34,15 @@ export class ApiReadiness implements Disposable {
    * this one is ready, or none is, or if that cannot be found out.
    */
   async findBetter(signal: AbortSignal): Promise<string | undefined> {
-    const limited = () => AbortSignal.any([signal, AbortSignal.timeout(READY_MS)]);
+    const isReady = await this.checkOwn(limited(signal)).then(() => true, () => false);
+    return isReady ? undefined : await this.findOther(signal);
+  }
+
+  /** Returns the host of a ready API server on another control plane, if it finds one. */
+  async findOther(signal: AbortSignal): Promise<string | undefined> {
     try {
       const target = await this.#target();
-      const ready = this.#own.to(target).ready({ signal: limited() });
-      if (await ready.then(() => true, () => false)) return undefined;
-      const search = limited();
+      const search = limited(signal);
       return await Promise.any((await this.#otherHosts(search)).map(async (host) => {
         await checkReadyAt(host, target, search);
         return host;
