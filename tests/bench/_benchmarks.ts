@@ -65,6 +65,7 @@ const IMAGE_BENCHMARKS: readonly string[] = [
   "boot",
   "cluster",
   "disk",
+  "gaps",
   "image",
   "memory",
   "pods",
