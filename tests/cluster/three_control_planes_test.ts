@@ -3,7 +3,10 @@
  * continues with the cluster of the previous one, and leaves it healthy.
  */
 // @size long
+import assert from "node:assert/strict";
+import { say } from "../support/served_images.ts";
 import { diagnoseDeadControlPlane, diagnoseStandbyScheduler } from "./_diagnosed_outages.ts";
+import { measureGaps, startClients } from "./_gaps.ts";
 import * as preflight from "./_preflight_cases.ts";
 import type { Operator } from "./_sync.ts";
 import { createThreeControlPlanes } from "./_three_control_planes.ts";
@@ -23,6 +26,26 @@ containerTest("sync creates a cluster that matches its folder", async () => {
   cluster = operator.cluster;
   await operator.expect(0, "plan");
 }, { ...LONG, startsMachine: true });
+
+/**
+ * The target is three seconds, which `deno task bench gaps` measures on an idle host. This allows
+ * for a busy one. Without a handover, the virtual IP moves after more than ten seconds.
+ */
+const MAX_GAP_MS = 6_000;
+
+containerTest("new API server and etcd flags interrupt no client for long", async () => {
+  const flags = {
+    apiServer: { extraArgs: { "default-not-ready-toleration-seconds": "60" } },
+    etcd: { extraArgs: { "snapshot-count": "20000" } },
+  };
+  await using _clients = await startClients(cluster);
+  for (const [component, settings] of Object.entries(flags)) {
+    operator.write(`control-plane/${component}.yaml`, { cluster: { [component]: settings } });
+    const gaps = await measureGaps(cluster, () => operator.sync());
+    say(`${component}: ${JSON.stringify(gaps)}`);
+    assert.deepEqual(gaps.filter(({ longestMs, lost }) => longestMs > MAX_GAP_MS || lost > 0), []);
+  }
+}, LONG);
 
 containerTest(
   "a standby's scheduler settings count as untested, and why finds them once they are in use",
