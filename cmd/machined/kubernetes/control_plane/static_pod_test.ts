@@ -53,6 +53,13 @@ function written(version: string) {
   return { ready: true, version, changedIn };
 }
 
+async function startPods(world: ControllerHarness, secretsVersion: string): Promise<void> {
+  await putControlPlane(world);
+  await world.put(SecretStatus, STATIC_POD_SECRETS, written(secretsVersion));
+  await world.put(Service, "etcd", HEALTHY);
+  await world.until(StaticPod, "kube-scheduler");
+}
+
 Deno.test("ControlPlaneStaticPodController waits for etcd, then for the API server, and then keeps the pods", async () => {
   const asked: string[] = [];
   let ready = false;
@@ -100,10 +107,7 @@ Deno.test("ControlPlaneStaticPodController updates only the pod whose settings h
       decideKubeletVerification,
     }),
   );
-  await putControlPlane(world);
-  await world.put(SecretStatus, STATIC_POD_SECRETS, written("2"));
-  await world.put(Service, "etcd", HEALTHY);
-  await world.until(StaticPod, "kube-scheduler");
+  await startPods(world, "2");
   const { config } = withCluster(await testConfig(), {
     scheduler: {
       image: "registry.k8s.io/kube-scheduler:v1.35.9",
@@ -275,10 +279,7 @@ Deno.test("ControlPlaneStaticPodController steps aside only around a restart of 
   );
   const secretsVersion = async () =>
     versionsOf(await world.find(StaticPod, "kube-apiserver") ?? {}).secrets;
-  await putControlPlane(world);
-  await world.put(SecretStatus, STATIC_POD_SECRETS, written("1"));
-  await world.put(Service, "etcd", HEALTHY);
-  await world.until(StaticPod, "kube-scheduler");
+  await startPods(world, "1");
   const changedIn = { ...written("1").changedIn, "kube-scheduler": "2" };
   await world.put(SecretStatus, STATIC_POD_SECRETS, { ...written("2"), changedIn });
   await world.settled();
@@ -305,10 +306,7 @@ Deno.test("ControlPlaneStaticPodController pauses only the API server, until etc
       isPaused,
     }),
   );
-  await putControlPlane(world);
-  await world.put(SecretStatus, STATIC_POD_SECRETS, written("1"));
-  await world.put(Service, "etcd", HEALTHY);
-  await world.until(StaticPod, "kube-scheduler");
+  await startPods(world, "1");
   isPaused.set(true);
   await world.until(StaticPod, "kube-apiserver", (pod) => pod === undefined);
   await world.remove(Service, "etcd");
