@@ -8,7 +8,7 @@ import {
   type UnreachableCause,
   UnreachableError,
 } from "$lib/http/mod.ts";
-import { KubeConnection, type KubeNode } from "$lib/kube/mod.ts";
+import type { KubeNode } from "$lib/kube/mod.ts";
 import { type Advice, advice, type Problem, type ProblemCode } from "$lib/problems/mod.ts";
 import { ACTIVE_CONFIG, type ProblemCheck, Service, StaticPod } from "$lib/resources/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
@@ -36,8 +36,6 @@ const LATE_MS = 3_500;
 
 /** Returns the check. It makes one request a minute, and two on a control plane. */
 export function joiningCheck(deps: JoiningDeps): ProblemCheck {
-  // Each TLS handshake is work for a slow API server.
-  const connection = new KubeConnection((target) => new SecureHttp(target, REQUEST_MS));
   let request: { readonly url: string; readonly sentMs: number } | undefined;
   return {
     name: "k8s.JoiningCheckController",
@@ -68,7 +66,8 @@ export function joiningCheck(deps: JoiningDeps): ProblemCheck {
       }
       const client = (await deps.kubeletTarget().catch(() => undefined))?.client;
       const { endpoint: url, ca, token } = credentials;
-      const http = connection.to({ url, ca, ...client ? { client } : {} });
+      // A connection from the previous check would hang if the virtual IP has moved since.
+      using http = new SecureHttp({ url, ca, ...client ? { client } : {} }, REQUEST_MS);
       const kubelet = { name: deps.nodeName(config), ...client ? {} : { token } };
       request = { url, sentMs: performance.now() };
       const problems = await joiningProblems(http, kubelet, signal, deps.onNode)

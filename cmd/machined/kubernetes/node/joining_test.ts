@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import type { Pass } from "$lib/cosi/mod.ts";
 import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { freePort } from "$lib/etcd/testing.ts";
 import { SecureHttp } from "$lib/http/mod.ts";
@@ -12,7 +13,7 @@ import {
   ProblemResource,
   StaticPod,
 } from "$lib/resources/mod.ts";
-import { putControlPlane, testConfig } from "../../testing.ts";
+import { putControlPlane, testConfig, withCluster } from "../../testing.ts";
 import { withFlag } from "../kubelet/service.ts";
 import { MachineConfigResource } from "../../config/store.ts";
 import { ApiReadiness } from "../endpoint/api_readiness.ts";
@@ -29,13 +30,15 @@ function makeCa(): Promise<PemPair> {
 async function apiServer(
   ca: PemPair,
   { now = new Date(), name = "127.0.0.1", node }: { now?: Date; name?: string; node?: object } = {},
-): Promise<{ endpoint: string } & AsyncDisposable> {
+): Promise<{ endpoint: string; clientPorts: Set<number> } & AsyncDisposable> {
+  const clientPorts = new Set<number>();
   const lifetimeMs = hoursMs(1);
   const leaf = { ca, sans: sans([name]), now, lifetimeMs };
   const { crt, key } = await issueServerLeaf(leaf);
   const server = Deno.serve(
     { hostname: "127.0.0.1", port: 0, cert: crt, key: tlsKey(key), onListen: () => {} },
-    ({ headers }) => {
+    ({ headers }, { remoteAddr }) => {
+      clientPorts.add(remoteAddr.port);
       if (node) return Response.json(node);
       const known = headers.get("authorization") === `Bearer ${TOKEN}`;
       return new Response("{}", { status: known ? 200 : 401 });
@@ -43,6 +46,7 @@ async function apiServer(
   );
   return {
     endpoint: `https://127.0.0.1:${server.addr.port}`,
+    clientPorts,
     [Symbol.asyncDispose]: () => server.shutdown(),
   };
 }
@@ -159,6 +163,24 @@ Deno.test("joiningCheck() blames the API server of a control plane, and not the 
   const problem = await world.until(ProblemResource, "apiserver.notReady");
   assert.match(problem?.detail ?? "", /127\.0\.0\.1.*refused/);
   assert.equal((await world.state.list(ProblemResource)).length, 1);
+});
+
+Deno.test("joiningCheck() opens a new connection for each check", async () => {
+  const ca = await makeCa();
+  await using server = await apiServer(ca);
+  const controlPlane = { endpoint: server.endpoint };
+  const config = withCluster(await testConfig("join"), { ca, controlPlane });
+  const pass = { find: async (kind: unknown) => kind === MachineConfigResource && config };
+  const { find } = joiningCheck({
+    checkOwnApiServer: () => assert.fail(),
+    apiServer: { readRequests: () => assert.fail(), isFrozen: () => assert.fail() },
+    kubeletTarget: async () => undefined,
+    nodeName: () => "a",
+  });
+  const run = () => find(pass as unknown as Pass, AbortSignal.timeout(60_000));
+  await run();
+  await run();
+  assert.equal(server.clientPorts.size, 2);
 });
 
 Deno.test("withFlag() names the configured flag that the error of the kubelet mentions", async () => {
