@@ -12,7 +12,6 @@ import { ContainerCluster, containerTest, eventually, VIP } from "./containers.t
 const MASTER = "test-master-1";
 const FIRST = "test-worker-1";
 const SECOND = "test-worker-2";
-const RENAMED = "renamed";
 const SPARE_IP = "10.0.2.30";
 
 let cluster: ContainerCluster;
@@ -137,19 +136,17 @@ containerTest("sync --remove of a dead worker spares the one that has its addres
   assert.deepEqual(await nodeNames(), [MASTER, SECOND]);
 });
 
-containerTest("sync renames a machine whose name belongs to no other entry", async () => {
+containerTest("plan shows a rename if the machine's name belongs to no other entry", async () => {
   // The entry of the first worker has the address that the second one has now.
   editNodes((nodes) => nodes.filter(({ host }) => host !== SECOND));
-  const network = { hostname: RENAMED, interfaces: interfacesWith(ipOf(FIRST)) };
-  operator.write(`node/${FIRST}/network.yaml`, { machine: { network } });
-  const text = await operator.sync();
-  assert.match(text, /rename the machine at 10\.0\.2\.16 from test-worker-2 to renamed/);
-  await eventually(async () => assert.ok((await nodeNames()).includes(RENAMED)));
-  await assertUntouched([SECOND], async () => void await operator.sync(["--remove", SECOND]));
-  assert.deepEqual(await nodeNames(), [RENAMED, MASTER]);
+  const text = await operator.expect(2, "plan");
+  assert.match(text, /rename the machine at 10\.0\.2\.16 from test-worker-2 to test-worker-1/);
 });
 
 containerTest("sync --remove stops if the erase fails, and is done once it works", async () => {
+  const network = { hostname: SECOND, interfaces: interfacesWith(ipOf(FIRST)) };
+  operator.write(`node/${FIRST}/network.yaml`, { machine: { network } });
+  await operator.sync();
   // The node's root is not this host's root, so it can't empty this directory.
   const locked = join(cluster.path(SECOND, "var"), "locked");
   await Deno.mkdir(locked);
@@ -161,9 +158,9 @@ containerTest("sync --remove stops if the erase fails, and is done once it works
 
   await Deno.remove(locked, { recursive: true });
   await eventually(async () => assert.ok(await cluster.boots(SECOND) > boots));
-  await eventually(async () => assert.deepEqual(await cluster.readyNodes(), [RENAMED, MASTER]));
+  await eventually(async () => assert.deepEqual(await cluster.readyNodes(), [MASTER, SECOND]));
   const text = await operator.sync(["--remove", FIRST]);
-  assert.match(text, /erase STATE and EPHEMERAL on renamed at 10\.0\.2\.16/);
+  assert.match(text, /erase STATE and EPHEMERAL on test-worker-2 at 10\.0\.2\.16/);
   await eventually(async () => assert.ok(!await cluster.isOn(SECOND)));
   for (const volume of ["var", "state"] as const) {
     assert.deepEqual(await Array.fromAsync(Deno.readDir(cluster.path(SECOND, volume))), []);

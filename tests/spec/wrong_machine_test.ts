@@ -73,6 +73,21 @@ Deno.test("talosctl plan refuses a --remove that could also mean a renamed machi
   assert.match((await home.run(["plan", "--remove", "new"])).stdout, /EPHEMERAL on new at/);
 });
 
+Deno.test("talosctl sync sends a machine's old name with the change that renames it", async () => {
+  await using cluster = await LyingCluster.start();
+  const { worker, home } = cluster;
+  await Deno.mkdir("worker");
+  await Deno.writeTextFile("worker/name.yaml", "machine: {network: {hostname: new}}");
+  const stdinLine = async () => {
+    worker.nodeName = "other";
+    return "yes";
+  };
+  const { stdout, stderr } = await home.run(["sync"], {}, { interactive: true, stdinLine });
+  assert.match(stdout, /rename the machine at \S+ from w to new/);
+  assert.match(stderr, /meant for node w, but this machine is other/);
+  assert.ok(!worker.takeMethods().includes("ApplyConfiguration"));
+});
+
 Deno.test("talosctl sync sends no configuration, even as a dry run, to a swapped node", async () => {
   await using cluster = await namedCluster();
   const { first, second, worker, home } = cluster;
