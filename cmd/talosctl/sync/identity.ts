@@ -39,8 +39,7 @@ export function identifyEntry(
   const host = state.name;
   const configured = names.get(host);
   const ownName = configured ?? host.toLowerCase();
-  const otherNames = [...names].filter(([other]) => other !== host)
-    .flatMap(([other, theirs]) => [other.toLowerCase(), ...theirs ? [theirs] : []]);
+  const otherNames = namesOfOthers(host, names);
   const belongsElsewhere = (name: string) =>
     !isExpectedNode(name, ownName) && otherNames.some((other) => isExpectedNode(name, other));
   const nodes = (listedMembers(cluster)?.nodes ?? []).filter(({ name }) => !belongsElsewhere(name));
@@ -57,16 +56,22 @@ export function identifyEntry(
   }
 
   const ofMachine = nodes.find((node) => node.name === seen && isAt(node, state));
+  // If no machine says who it is, the address is the last resort.
   const byAddress = seen === undefined ? kubernetesNodeOf(state, cluster) : undefined;
   const listed = ofMachine ?? byName ?? nodes.find((node) => node === byAddress);
   const rival = nodes.find((node) =>
     node !== listed && (node.name === host || isAnonymous && node.address === state.node)
   );
-  const removedNode = listed && (isRemoved || remove.includes(listed.name))
-    ? listed.name
-    : undefined;
+  const isNodeRemoved = isRemoved || remove.some((given) => given === listed?.name);
+  const removedNode = isNodeRemoved ? listed?.name : undefined;
   const nodeName = configured === undefined ? removedNode : nameBeforeRename(configured, seen);
   return { ...state, listed, nodeName, rivalNode: rival?.name, isAnonymous };
+}
+
+/** Returns the hosts and the configured names of all other entries. */
+function namesOfOthers(host: string, names: ConfiguredNames): string[] {
+  const others = [...names].filter(([other]) => other !== host);
+  return others.flatMap(([other, configured]) => [other.toLowerCase(), configured ?? []].flat());
 }
 
 /** Returns the name that a machine has until it gets its `configured` one. */
