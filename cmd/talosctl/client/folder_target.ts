@@ -1,7 +1,14 @@
 /** Lets the folder of a cluster take the place of a context in the talosconfig. */
 import { isIP } from "node:net";
-import { ENDPOINT, type ExpectedNames } from "./recipient.ts";
 import type { Target, TargetFlags } from "./target.ts";
+
+/**
+ * The name of the Kubernetes Node that is expected at each of a client's nodes. Without nodes, the
+ * key of the endpoint is `ENDPOINT`.
+ */
+export type ExpectedNames = ReadonlyMap<string, string>;
+
+export const ENDPOINT = "";
 
 /** The facts of a folder that a command needs to call its nodes. */
 export interface FolderContext {

@@ -3,14 +3,6 @@ import type { DescMethod } from "@bufbuild/protobuf";
 import { EXPECTED_NODE_HEADER, NO_VIRTUAL_IP_HEADER } from "$lib/access/recipient.ts";
 import { changesNode } from "./talos.ts";
 
-/**
- * The name of the Kubernetes Node that is expected at each of a client's nodes. Without nodes, the
- * key of the endpoint is `ENDPOINT`.
- */
-export type ExpectedNames = ReadonlyMap<string, string>;
-
-export const ENDPOINT = "";
-
 /** The methods that act on one node, besides those that `changesNode()` knows. */
 const OTHER_CHANGES: ReadonlySet<string> = new Set([
   "Bootstrap",
