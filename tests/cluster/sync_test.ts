@@ -5,11 +5,11 @@
 // @size long
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { parse, stringify } from "yaml";
 import { startWriters } from "../faults/run.ts";
 import type { Writers } from "../faults/writers.ts";
 import { say } from "../support/served_images.ts";
 import { Operator } from "./_sync.ts";
+import { unlist } from "./_three_control_planes.ts";
 import { ContainerCluster, containerTest } from "./containers.ts";
 
 const LONG = { size: "long" } as const;
@@ -39,12 +39,6 @@ async function touchedBy(work: () => Promise<unknown>): Promise<string[]> {
   await work();
   const after = await read();
   return cluster.names.filter((_, at) => before[at] !== after[at]);
-}
-
-function unlist(host: string): void {
-  const file = parse(Deno.readTextFileSync(join(cluster.folder, "topf.yaml")));
-  const nodes = file.nodes.filter((node: { host: string }) => node.host !== host);
-  operator.write("topf.yaml", stringify({ ...file, nodes }));
 }
 
 containerTest("blank nodes become a healthy cluster by one sync", async () => {
@@ -115,7 +109,7 @@ containerTest(
 
 containerTest("sync replaces a control plane, although it is killed", async () => {
   const { name } = await cluster.add("control-plane");
-  unlist(FIRST);
+  unlist(operator, FIRST);
   const limitsMs = [1_000, 2_000, 6_000, 2_000, 4_000, 6_000, 8_000];
   await operator.sync(["--new", name, "--remove", FIRST], limitsMs);
   assert.deepEqual(await cluster.memberNames(), [SECOND, THIRD, name]);
@@ -138,7 +132,7 @@ containerTest("a control plane that is down stops a plan, unless --remove names 
   await cluster.kill(SECOND);
   assert.match(await operator.expect(1, "plan"), /test-master-2: the control plane node is down/);
   await operator.sync(["--remove", SECOND]);
-  unlist(SECOND);
+  unlist(operator, SECOND);
   assert.deepEqual(await cluster.memberNames(), [THIRD, "test-master-4"]);
   await operator.expect(0, "plan");
   await writers.checkStored(0, [THIRD]);

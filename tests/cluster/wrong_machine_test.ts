@@ -4,9 +4,9 @@
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { parse, stringify } from "yaml";
 import { TYPES } from "$lib/kube/mod.ts";
 import { Operator } from "./_sync.ts";
+import { unlist } from "./_three_control_planes.ts";
 import { ContainerCluster, containerTest, eventually, VIP } from "./containers.ts";
 
 const MASTER = "test-master-1";
@@ -42,11 +42,6 @@ async function assertUntouched(names: string[], work: () => Promise<void>): Prom
 async function nodeNames(): Promise<string[]> {
   const { items } = await cluster.kubectl.get("nodes");
   return items.map((node: { metadata: { name: string } }) => node.metadata.name);
-}
-
-function editNodes(edit: (nodes: { host: string }[]) => object[]): void {
-  const file = parse(Deno.readTextFileSync(join(cluster.folder, "topf.yaml")));
-  operator.write("topf.yaml", stringify({ ...file, nodes: edit(file.nodes) }));
 }
 
 function interfacesWith(address: string): object[] {
@@ -138,7 +133,7 @@ containerTest("sync --remove of a dead worker spares the one that has its addres
 
 containerTest("plan shows a rename if the machine's name belongs to no other entry", async () => {
   // The entry of the first worker has the address that the second one has now.
-  editNodes((nodes) => nodes.filter(({ host }) => host !== SECOND));
+  unlist(operator, SECOND);
   const text = await operator.expect(2, "plan");
   assert.match(text, /rename the machine at 10\.0\.2\.16 from test-worker-2 to test-worker-1/);
 });
