@@ -14,7 +14,7 @@ function unmounting(): ConnectError {
 }
 
 /**
- * Returns `routes` with handlers that let go of the disks once `released` is aborted. Open files
+ * Returns `routes` with handlers that close their files once `released` is aborted. Open files
  * would make the unmount fail, after the node has already left its cluster.
  */
 export function diskUserRoutes(routes: Routes, released: AbortSignal): Routes {

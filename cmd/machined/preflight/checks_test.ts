@@ -13,7 +13,7 @@ import { preflightChecks } from "./checks.ts";
 import { standInMachine } from "./testing.ts";
 
 interface Case {
-  /** What the node runs, or null in maintenance mode. Default: `CONTROL_PLANE`. */
+  /** The running configuration, or null in maintenance mode. Default: `CONTROL_PLANE`. */
   readonly running?: string | null;
   /** Default: `CONTROL_PLANE`. */
   readonly next?: string;

@@ -166,7 +166,7 @@ export class ConfigJudge implements Judge {
       "when pod-manifest-path is set in machine.kubelet.extraArgs";
   }
 
-  /** The probes pass with the leader's settings, whatever those of a standby would do. */
+  /** The probes pass with the leader's settings, even if a standby's settings are broken. */
   async #standbyWarnings(baseline: HealthyParts, signal: AbortSignal): Promise<string[]> {
     const running = this.machine.config.running.value?.config;
     // Without a Ready Node, the trial has already warned that it doesn't check pods.

@@ -12,7 +12,7 @@ import type { Client } from "../client/client.ts";
 import { type BootState, followStop, readBootState, type Stop } from "./stop_wait.ts";
 import type { WaitOptions } from "./upgrade_wait.ts";
 
-/** What to tell the user if a node has stopped responding without confirming the erase. */
+/** The message for a node that has stopped responding without confirming the erase. */
 export const ERASE_UNCONFIRMED = "the erase was started, but the node has not confirmed that it " +
   "finished, so its disk may still hold data and keys";
 
