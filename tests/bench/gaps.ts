@@ -18,6 +18,7 @@ import { KUBERNETES_VERSION } from "$lib/config/mod.ts";
 import { holdersOfVip, measureGaps, startClients } from "../cluster/_gaps.ts";
 import type { Operator } from "../cluster/_sync.ts";
 import { createThreeControlPlanes, unlist } from "../cluster/_three_control_planes.ts";
+import { eventually } from "../cluster/containers.ts";
 import { print } from "./_process.ts";
 
 /** The cluster starts with the images of the current release under this earlier tag. */
@@ -25,8 +26,10 @@ const START_VERSION = KUBERNETES_VERSION.replace(/\d+$/, "0");
 const QUIET_MS = 10_000;
 /** Longer than the leases of the virtual IP and of an API server's Service endpoint. */
 const FAILOVER_MS = 30_000;
+/** etcd's leadership goes to the member that responds first, so choosing one takes a few tries. */
+const MAX_TRANSFERS = 30;
 
-/** The scenarios in the order in which they run. The last one leaves a node off. */
+/** The scenarios in the order in which they run. */
 const SCENARIOS: Readonly<Record<string, (operator: Operator) => Promise<unknown>>> = {
   "no-change": () => systemClock.sleep(QUIET_MS),
   "api-server-flag": (operator) =>
@@ -36,7 +39,8 @@ const SCENARIOS: Readonly<Record<string, (operator: Operator) => Promise<unknown
   "upgrade-k8s": upgradeKubernetes,
   "replace-node": replaceHolder,
   "rotate-ca": rotateCas,
-  "kill-holder": killHolder,
+  "kill-holder": (operator) => killHolder(operator, { leadsEtcd: false }),
+  "kill-leading-holder": (operator) => killHolder(operator, { leadsEtcd: true }),
 };
 
 /** The names of the current control plane nodes. */
@@ -81,9 +85,29 @@ async function rotateCas(operator: Operator): Promise<void> {
   await operator.cluster.fetchKubeconfig();
 }
 
-async function killHolder(operator: Operator): Promise<void> {
-  await operator.cluster.kill(await findHolder(operator));
+/** An etcd election adds to the gap, so this first moves the leadership to or from the holder. */
+async function killHolder(operator: Operator, wanted: { leadsEtcd: boolean }): Promise<void> {
+  const { cluster } = operator;
+  const holder = await findHolder(operator);
+  for (let transfers = 0;; transfers++) {
+    const leader = await findEtcdLeader(operator);
+    if ((leader === holder) === wanted.leadsEtcd) break;
+    assert.ok(transfers < MAX_TRANSFERS, `etcd's leadership stays on ${leader}`);
+    await cluster.talosctl(leader, "etcd", "forfeit-leadership");
+  }
+  await cluster.kill(holder);
   await systemClock.sleep(FAILOVER_MS);
+  await cluster.start(holder);
+  await eventually(() => operator.expect(0, "health"));
+}
+
+async function findEtcdLeader({ cluster }: Operator): Promise<string> {
+  for (const name of controlPlanes) {
+    const [, row = ""] = (await cluster.talosctl(name, "etcd", "status")).split("\n");
+    const [, member, , , leader] = row.split(/\s{2,}/);
+    if (member === leader) return name;
+  }
+  throw new Error("etcd has no leader");
 }
 
 const names = Object.keys(SCENARIOS);
