@@ -82,6 +82,8 @@ export {
   kubernetesImages,
   kubernetesVersionFault,
   NETWORK_POLICIES_VERSION,
+  NEWER_ETCD,
+  NEWER_ETCD_IMAGE,
   PAUSE_VERSION,
   SUPPORTED_KUBERNETES,
 } from "./generate/images.ts";
@@ -99,7 +101,12 @@ export {
   versionViolations,
 } from "./kubernetes/version_changes.ts";
 export { KUBERNETES_RELEASES } from "./kubernetes/releases.ts";
-export { configuredEtcd, configuredImages, configuredKubernetes } from "./kubernetes/versions.ts";
+export {
+  configuredEtcd,
+  configuredImages,
+  configuredKubernetes,
+  etcdImageFor,
+} from "./kubernetes/versions.ts";
 export {
   createAdminIdentity,
   createClientIdentity,

@@ -23,6 +23,9 @@ export const ETCD_VERSION = "3.6.17";
  */
 export const IMPLICIT_ETCD = "3.6.14";
 export const IMPLICIT_ETCD_IMAGE = `registry.k8s.io/etcd:${IMPLICIT_ETCD}-0`;
+/** The next minor version of etcd, which Talos 1.14 runs. A configuration has to name its image. */
+export const NEWER_ETCD = "3.7.1";
+export const NEWER_ETCD_IMAGE = `registry.k8s.io/etcd:${NEWER_ETCD}-0`;
 /** Default version of CoreDNS. */
 export const COREDNS_VERSION = "1.14.7";
 

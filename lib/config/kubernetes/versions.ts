@@ -1,10 +1,14 @@
 /** Which versions of Kubernetes and etcd a configuration runs. */
 import { compareVersions, imageVersion, minorVersion } from "$lib/version/kubernetes.ts";
 import {
+  ETCD_VERSION,
+  IMAGES,
   IMPLICIT_ETCD_IMAGE,
   IMPLICIT_KUBERNETES,
   type KubernetesImages,
   kubernetesImages,
+  NEWER_ETCD,
+  NEWER_ETCD_IMAGE,
 } from "../generate/images.ts";
 import type { MachineConfig } from "../schema/document.ts";
 
@@ -44,4 +48,18 @@ export function configuredImages(config: MachineConfig): KubernetesImages {
 /** Returns the image of etcd. Like the version of Kubernetes, it never depends on the release. */
 export function configuredEtcd(config: MachineConfig): string {
   return config.cluster.etcd?.image || IMPLICIT_ETCD_IMAGE;
+}
+
+/** The image for each minor version of etcd that this release supports. */
+const ETCD_IMAGES: ReadonlyMap<string, string> = new Map([
+  [minorVersion(ETCD_VERSION), IMAGES.etcd],
+  [minorVersion(NEWER_ETCD), NEWER_ETCD_IMAGE],
+]);
+
+/**
+ * Returns the `cluster.etcd.image` for a cluster that runs this etcd version, such as `3.7.1`. Only
+ * the minor version matters. Returns undefined if this release doesn't support it.
+ */
+export function etcdImageFor(version: string): string | undefined {
+  return ETCD_IMAGES.get(minorVersion(version));
 }
