@@ -6,6 +6,7 @@ import {
   COMPONENTS,
   IMPLICIT_ETCD_COMPONENT,
   kubernetesComponent,
+  NEWER_ETCD_COMPONENT,
 } from "./components/catalog.ts";
 import { requiredVersion } from "./components/recipe.ts";
 import { DENO_VERSION } from "./packages.ts";
@@ -26,6 +27,7 @@ const GO_PARTS: readonly (readonly [name: string, component: string])[] = [
   ["CoreDNS", "coredns"],
   ["etcd", "etcd"],
   ["etcd", IMPLICIT_ETCD_COMPONENT],
+  ["etcd", NEWER_ETCD_COMPONENT],
   ["flannel", "flannel"],
   ...COMPILED_KUBERNETES.map((version) =>
     ["Kubernetes", kubernetesComponent("kubelet", version)] as const

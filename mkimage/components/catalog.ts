@@ -3,8 +3,10 @@ import {
   IMPLICIT_KUBERNETES,
   KUBERNETES_RELEASES,
   KUBERNETES_VERSION,
+  NEWER_ETCD,
   PAUSE_VERSION,
 } from "$lib/config/mod.ts";
+import { minorVersion } from "$lib/version/kubernetes.ts";
 import { kubernetesFolder, PROGRAMS } from "./kubernetes_module.ts";
 
 /** One or more programs that are built from source, because no Debian package has them. */
@@ -257,6 +259,8 @@ const FLANNEL = "github.com/flannel-io/flannel";
 
 /** The component that builds the etcd of configurations that name no image. */
 export const IMPLICIT_ETCD_COMPONENT = `etcd-${IMPLICIT_ETCD}`;
+/** The component that builds the next minor version of etcd. It is only built on request. */
+export const NEWER_ETCD_COMPONENT = `etcd-${minorVersion(NEWER_ETCD)}`;
 
 function etcdComponent(name: string): GoComponent {
   return {
@@ -317,6 +321,7 @@ export const COMPONENTS: readonly Component[] = [
   ...CURRENT,
   ...COMPILED_KUBERNETES.filter((one) => one !== KUBERNETES_VERSION).flatMap(kubernetesComponents),
   etcdComponent(IMPLICIT_ETCD_COMPONENT),
+  etcdComponent(NEWER_ETCD_COMPONENT),
   NETWORK_POLICIES,
   AGNHOST,
   E2E,

@@ -6,6 +6,7 @@ import {
   IMPLICIT_ETCD,
   KUBERNETES_VERSION,
   NETWORK_POLICIES_VERSION,
+  NEWER_ETCD,
 } from "$lib/config/mod.ts";
 import {
   COMPILED_KUBERNETES,
@@ -13,6 +14,7 @@ import {
   type GoComponent,
   IMPLICIT_ETCD_COMPONENT,
   kubernetesComponent,
+  NEWER_ETCD_COMPONENT,
 } from "./catalog.ts";
 import { buildArguments, linkedModules, requiredVersion } from "./recipe.ts";
 
@@ -100,6 +102,7 @@ Deno.test("COMPONENTS have the versions of the configuration's default images", 
   }
   assert.equal(await pinned("etcd"), `v${ETCD_VERSION}`);
   assert.equal(await pinned(IMPLICIT_ETCD_COMPONENT), `v${IMPLICIT_ETCD}`);
+  assert.equal(await pinned(NEWER_ETCD_COMPONENT), `v${NEWER_ETCD}`);
   assert.equal(await pinned("flannel"), `v${FLANNEL_VERSION}`);
   assert.equal(await pinned("kube-network-policies"), `v${NETWORK_POLICIES_VERSION}`);
   assert.equal(await pinned("coredns"), `v${COREDNS_VERSION}`);

@@ -3,11 +3,13 @@ import {
   IMPLICIT_ETCD_IMAGE,
   KUBERNETES_VERSION,
   kubernetesImages,
+  NEWER_ETCD_IMAGE,
 } from "$lib/config/mod.ts";
 import {
   COMPILED_KUBERNETES,
   IMPLICIT_ETCD_COMPONENT,
   kubernetesComponent,
+  NEWER_ETCD_COMPONENT,
 } from "../components/catalog.ts";
 import {
   CP,
@@ -128,6 +130,7 @@ export const TEST_PAUSE_IMAGE = "registry.k8s.io/pause:3.10.2";
 const MORE_RECIPES: readonly ImageRecipe[] = [
   ...COMPILED_KUBERNETES.filter((one) => one !== KUBERNETES_VERSION).flatMap(kubernetesRecipes),
   etcdRecipe(IMPLICIT_ETCD_IMAGE, IMPLICIT_ETCD_COMPONENT),
+  etcdRecipe(NEWER_ETCD_IMAGE, NEWER_ETCD_COMPONENT),
   {
     name: IMAGES.networkPolicies,
     programs: [["kube-network-policies", "cmd", "/bin/netpol"]],

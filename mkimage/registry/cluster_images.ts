@@ -6,7 +6,7 @@
 import { join, resolve } from "node:path";
 import { type Arch, ARCHS, findArch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { parseOptions } from "$lib/cli/mod.ts";
-import { IMPLICIT_ETCD_IMAGE, KUBERNETES_VERSION } from "$lib/config/mod.ts";
+import { IMPLICIT_ETCD_IMAGE, KUBERNETES_VERSION, NEWER_ETCD_IMAGE } from "$lib/config/mod.ts";
 import { areBuilt } from "../components/build.ts";
 import { COMPILED_KUBERNETES, type Component, COMPONENTS } from "../components/catalog.ts";
 import { readLock } from "../lock.ts";
@@ -123,6 +123,7 @@ const kubectlImage = (version: string) => `registry.k8s.io/kubectl:v${version}`;
 export const PULLED_IMAGES = [
   ...IMAGE_RECIPES.map(({ name }) => name),
   IMPLICIT_ETCD_IMAGE,
+  NEWER_ETCD_IMAGE,
   kubectlImage(KUBERNETES_VERSION),
 ];
 

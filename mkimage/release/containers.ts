@@ -1,7 +1,7 @@
 /** The container images of a release. Each has one name for all architectures. */
 import { join } from "node:path";
 import type { Arch } from "$lib/arch/mod.ts";
-import { IMPLICIT_ETCD_IMAGE, KUBERNETES_VERSION } from "$lib/config/mod.ts";
+import { IMPLICIT_ETCD_IMAGE, KUBERNETES_VERSION, NEWER_ETCD_IMAGE } from "$lib/config/mod.ts";
 import { KUBERNETES_ARCHIVE } from "$lib/release/mod.ts";
 import { buildControllerManager, controllerManagerYaml } from "../assets/controller_manager.ts";
 import { packInstaller, PREVIOUS_KEY_INSTALLER } from "../assets/installer.ts";
@@ -79,9 +79,10 @@ export async function releaseKubernetes(build: ReleaseBuild): Promise<BuiltImage
     say(`building ${KUBERNETES_ARCHIVE}`);
     const all = await imagesFor(archs, [], join(work, "kubernetes"));
     const others = all.filter(({ name }) => name !== found!.name);
-    // An older cluster needs its etcd when it gets a new control plane, or restores a backup.
-    const olderEtcd = await imagesFor(archs, [IMPLICIT_ETCD_IMAGE], join(work, "etcd"));
-    await writeArchive([image, ...others, ...olderEtcd], join(output, KUBERNETES_ARCHIVE));
+    // An existing cluster needs its etcd when it gets a new control plane, or restores a backup.
+    const etcdNames = [IMPLICIT_ETCD_IMAGE, NEWER_ETCD_IMAGE];
+    const otherEtcd = await imagesFor(archs, etcdNames, join(work, "etcd"));
+    await writeArchive([image, ...others, ...otherEtcd], join(output, KUBERNETES_ARCHIVE));
   }
   return built;
 }
