@@ -106,6 +106,9 @@ export {
   configuredImages,
   configuredKubernetes,
   etcdImageFor,
+  etcdMinorVersion,
+  type EtcdRequirement,
+  oldEtcdFault,
 } from "./kubernetes/versions.ts";
 export {
   createAdminIdentity,

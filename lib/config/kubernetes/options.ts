@@ -36,7 +36,20 @@ export function words(text: string): ReadonlySet<string> {
   return new Set(text.match(/\S+/g));
 }
 
-/** Returns the options in `version`, or in the nearest supported version. */
+/** The flags in the table for etcd 3.6 that etcd 3.7 has removed. It has added none. */
+const REMOVED_IN_ETCD_3_7 = /^(experimental-.*|discovery|discovery-proxy)$/;
+
+/** Returns the flags of an etcd version, given those of 3.6. */
+function etcdFlags(flags: Names, version: string): Names {
+  if (compareVersions(version, "3.7") < 0) return flags;
+  const gone = new Set([...flags.known].filter((name) => REMOVED_IN_ETCD_3_7.test(name)));
+  return { known: flags.known.difference(gone), removed: flags.removed.union(gone) };
+}
+
+/**
+ * Returns the options in `version`, or in the nearest supported version. For etcd, `version` is
+ * etcd's own.
+ */
 export function programOptions(program: Program, version: string): ProgramOptions {
   const earlier = KUBERNETES_RELEASES.slice(0, -1)
     .filter((one) => compareVersions(minorVersion(one.version), minorVersion(version)) < 0);
@@ -48,10 +61,11 @@ export function programOptions(program: Program, version: string): ProgramOption
   const table = (one: KubernetesRelease): FlagTable =>
     program === "etcd" ? etcd.flags : one.flags[program];
   const { boolean, integer, number, duration } = table(release);
+  const flags = names(FORMER_FLAGS[program], (one) => Object.values(table(one)).join(" "));
   return {
     program,
     minor: minorVersion(release.version),
-    flags: names(FORMER_FLAGS[program], (one) => Object.values(table(one)).join(" ")),
+    flags: program === "etcd" ? etcdFlags(flags, version) : flags,
     types: {
       boolean: words(boolean),
       integer: words(integer),

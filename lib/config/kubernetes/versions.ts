@@ -63,3 +63,36 @@ const ETCD_IMAGES: ReadonlyMap<string, string> = new Map([
 export function etcdImageFor(version: string): string | undefined {
   return ETCD_IMAGES.get(minorVersion(version));
 }
+
+/** Returns the minor version in an etcd image's tag, or undefined if the tag doesn't name one. */
+export function etcdMinorVersion(image: string): string | undefined {
+  const version = imageVersion(image);
+  // Users can tag their own images with unrelated numbers.
+  return version?.startsWith("3.") ? minorVersion(version) : undefined;
+}
+
+/** Something that only a recent enough etcd can use: a snapshot, a member's data or a cluster. */
+export interface EtcdRequirement {
+  /** The subject of a sentence, such as "the snapshot". */
+  readonly what: string;
+  /** Undefined if it isn't known. */
+  readonly version: string | undefined;
+}
+
+/**
+ * Returns why the etcd in `image` is too old, and which line fixes that. Compares only minor
+ * versions, and returns undefined if either one is unknown.
+ */
+export function oldEtcdFault(
+  image: string,
+  { what, version }: EtcdRequirement,
+): string | undefined {
+  const configured = etcdMinorVersion(image);
+  if (!configured || !version) return undefined;
+  const needed = minorVersion(version);
+  if (compareVersions(configured, needed) >= 0) return undefined;
+  const fault = `${what} requires etcd ${needed}, but the configuration selects ${configured}`;
+  const neededImage = etcdImageFor(needed);
+  if (!neededImage) return `${fault}, and this release does not support etcd ${needed}`;
+  return `${fault}; set "image: ${neededImage}" under cluster.etcd`;
+}

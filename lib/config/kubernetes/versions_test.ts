@@ -8,7 +8,7 @@ import type { MachineConfig } from "../schema/document.ts";
 import { knownFlags } from "../validate/program_rules.ts";
 import etcd from "./etcd.ts";
 import { lostSettings } from "./upgrade.ts";
-import { configuredImages } from "./versions.ts";
+import { configuredImages, etcdImageFor, oldEtcdFault } from "./versions.ts";
 
 function configWith(kubelet: object, cluster: object = {}): MachineConfig {
   const { config, errors } = parseConfig(JSON.stringify({
@@ -89,4 +89,28 @@ Deno.test("lostSettings() names what has an effect now, but not with the next ve
 
 Deno.test("etcd.ts is generated for the default version", () => {
   assert.equal(etcd.version, ETCD_VERSION, "run mkimage/components/program_options.ts");
+});
+
+Deno.test("etcdImageFor() returns an image only for a supported minor version", () => {
+  assert.equal(etcdImageFor("3.6.8"), `registry.k8s.io/etcd:${ETCD_VERSION}-0`);
+  assert.match(etcdImageFor("3.7.3")!, /etcd:3\.7\./);
+  for (const version of ["3.5.21", "3.8.0", ""]) assert.equal(etcdImageFor(version), undefined);
+});
+
+Deno.test("oldEtcdFault() compares only minor versions that are known", () => {
+  const fault = (image: string, version?: string) => oldEtcdFault(image, { what: "it", version });
+  assert.match(fault("etcd:v3.6.99", "3.7.0")!, /set "image: registry\.k8s\.io\/etcd:3\.7\./);
+  assert.match(fault("etcd:v3.7.1", "3.10")!, /does not support etcd 3\.10$/);
+  for (const image of ["etcd:v3.7.0", "etcd:latest", "etcd:1.0.0"]) {
+    assert.equal(fault(image, "3.7.5"), undefined);
+  }
+  assert.equal(fault("etcd:v3.6.0"), undefined);
+});
+
+Deno.test("currentConfig() drops the flags that etcd 3.7 has removed, but only for 3.7", () => {
+  const extraArgs = { "experimental-initial-corrupt-check": "true", "snapshot-count": "5000" };
+  const flagsWith = (image: string) =>
+    currentConfig(configWith({}, { etcd: { image, extraArgs } })).config.cluster.etcd?.extraArgs;
+  assert.deepEqual(flagsWith("etcd:v3.6.17"), extraArgs);
+  assert.deepEqual(flagsWith("etcd:v3.7.1"), { "snapshot-count": "5000" });
 });

@@ -8,7 +8,12 @@ import { type Path, type Rule, type Violation, violation } from "../finding.ts";
 import { KUBERNETES_VERSION, type KubernetesImages } from "../generate/images.ts";
 import { type ProgramOptions, programOptions } from "../kubernetes/options.ts";
 import type { Program } from "../kubernetes/releases.ts";
-import { configuredImages, configuredKubernetes } from "../kubernetes/versions.ts";
+import {
+  configuredEtcd,
+  configuredImages,
+  configuredKubernetes,
+  etcdMinorVersion,
+} from "../kubernetes/versions.ts";
 import type { MachineConfig } from "../schema/document.ts";
 import { closest, LISTS, valueFault } from "./flag_values.ts";
 
@@ -343,7 +348,9 @@ export function checkSection(
   { program, path, of }: ProgramSection,
 ): CheckedArguments {
   const [, name] = path;
-  const tagged = name === "etcd" ? undefined : imageVersion(configuredImages(config)[name]);
+  const tagged = name === "etcd"
+    ? etcdMinorVersion(configuredEtcd(config))
+    : imageVersion(configuredImages(config)[name]);
   const version = tagged ?? configuredKubernetes(config);
   return checkArguments(program, of(config)?.extraArgs ?? {}, [...path, "extraArgs"], version);
 }
