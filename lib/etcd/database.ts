@@ -61,6 +61,19 @@ export function newestRevision(file: File, size: number): bigint {
   return entries.next().value?.key.readBigUint64BE() ?? 1n;
 }
 
+/**
+ * Returns the oldest minor version of etcd that can open a database, such as `3.7`. Returns
+ * undefined before etcd 3.6, which didn't record it.
+ *
+ * @throws {Error} if the pages that lead to it are damaged
+ */
+export function storageVersion(file: File, size: number): string | undefined {
+  const database = new Database(file, size);
+  const entries = database.bucketEntries(database.bucket("meta"));
+  const entry = entries.find(({ key }) => key.toString() === "storageVersion");
+  return entry?.value.toString().match(/^\d+\.\d+/)?.[0];
+}
+
 /** What a database holds at its newest revision. */
 export interface DatabaseContents {
   readonly revision: bigint;
@@ -68,6 +81,8 @@ export interface DatabaseContents {
   readonly keys: ReadonlyMap<string, bigint>;
   /** The values of the keys that record the history of the cluster. */
   readonly history: ReadonlyMap<string, string>;
+  /** See `storageVersion()`. */
+  readonly storageVersion?: string | undefined;
 }
 
 /** A revision has 17 bytes. One more marks a deletion (etcd, server/storage/mvcc/revision.go). */
@@ -94,7 +109,7 @@ export function readContents(file: File, size: number): DatabaseContents {
     keys.set(name, revision);
     if (name.startsWith(HISTORY_PREFIX)) history.set(name, textField(entry.value, FIELD.value));
   }
-  return { revision, keys, history };
+  return { revision, keys, history, storageVersion: storageVersion(file, size) };
 }
 
 /** Returns a field of a Protobuf message as text, or an empty string if it is missing. */

@@ -28,7 +28,13 @@ export {
   withMutex,
   writeKey,
 } from "./client.ts";
-export { checkDatabase, type DatabaseContents, newestRevision, readContents } from "./database.ts";
+export {
+  checkDatabase,
+  type DatabaseContents,
+  newestRevision,
+  readContents,
+  storageVersion,
+} from "./database.ts";
 export {
   CLEANUP_KEY,
   type ClusterHistory,

@@ -10,9 +10,16 @@ import { createCa, issueServerLeaf, type PemPair, sans } from "$lib/pki/mod.ts";
 import { checkHealth, EtcdClient, EtcdError } from "./client.ts";
 import { addMember, promoteMember } from "./members.ts";
 
-/** Returns the path of a program from the built components or from PATH, or undefined. */
-export function componentProgram(name: string): string | undefined {
-  const built = builtComponents().map((directory) => `${directory}/${BUILT_AS[name] ?? name}`);
+/**
+ * Returns the path of a program from the built components or from PATH, or undefined. A name such
+ * as `etcd@3.7` asks for a minor version.
+ */
+export function componentProgram(wanted: string): string | undefined {
+  const [name = "", minor] = wanted.split("@");
+  const built = builtComponents()
+    .filter((directory) => !minor || directory.includes(`-v${minor}.`))
+    .map((directory) => `${directory}/${BUILT_AS[name] ?? name}`);
+  if (minor) return built.find(isForHost);
   const onPath = (Deno.env.get("PATH") ?? "").split(":").map((directory) => `${directory}/${name}`);
   return built.find(isForHost) ?? onPath.find(isFile);
 }
@@ -110,6 +117,8 @@ export interface MemberStart {
   /** Command that runs the program, for example in a network namespace. */
   readonly wrapper?: readonly string[];
   readonly flags?: readonly string[];
+  /** The minor version of etcd. Default: that of new clusters. */
+  readonly version?: string;
 }
 
 /** Repeats `call` until etcd accepts it, and returns its result. */
@@ -170,7 +179,8 @@ export class TestEtcd implements AsyncDisposable {
     const clientUrl = `https://${address}:${options.clientPort ?? freePort()}`;
     const peerUrl = `https://${address}:${options.peerPort ?? freePort()}`;
     const own = this.#arguments({ name, clientUrl, peerUrl, join, initialPeers });
-    const [program = "", ...args] = [...options.wrapper ?? [], this.program, ...own, ...flags];
+    const etcd = options.version ? componentProgram(`etcd@${options.version}`)! : this.program;
+    const [program = "", ...args] = [...options.wrapper ?? [], etcd, ...own, ...flags];
     const process = new Deno.Command(program, {
       args,
       stdout: "null",

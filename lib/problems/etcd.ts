@@ -74,6 +74,12 @@ export const ETCD_PROBLEMS = {
     remedy: ["check that ", talosctl("etcd members"), " matches your control plane nodes"],
     graceMs: 60_000,
   },
+  "etcd.versionTooOld": {
+    summary: "This node's etcd version is too old for the cluster's data",
+    remedy: "use the same minor version of etcd on all control plane nodes",
+    explains: ["boot.failed", "apiserver.notReady"],
+    isConfigurable: true,
+  },
   "etcd.noQuorum": {
     summary: "The etcd member has no quorum",
     remedy: [

@@ -204,6 +204,7 @@ function restorer(machine: Machine, hostNames: () => HostNames) {
     await restoreSnapshot({
       ...machine.etcd,
       identity: memberIdentity(hostNames(), machine.config.running.value?.config.cluster.etcd),
+      image: etcdImage(machine).reference,
       nowMs: systemClock.now(),
       run: (spec) => runToCompletion(etcdTool(machine, "etcd-restore", spec), signal),
     }, request);

@@ -1,6 +1,7 @@
 /** The data directory of etcd, and the files that record to which cluster it belongs. */
 import { join } from "node:path/posix";
 import { hostAndPort } from "$lib/codec/ip.ts";
+import { storageVersion } from "$lib/etcd/mod.ts";
 import { ignoreAbsent } from "$lib/files/mod.ts";
 import { writeFileDurable } from "$ffi/sync.ts";
 import { keyFingerprints } from "$lib/pki/mod.ts";
@@ -28,6 +29,11 @@ export class DataDirectory {
   /** Returns whether a member has started with this directory: it has a write-ahead log. */
   async holdsMember(): Promise<boolean> {
     return (await entriesIn(join(this.path, "member", "wal"))).length > 0;
+  }
+
+  /** Returns the minor version of etcd that the member's data requires, if it can be read. */
+  storageVersion(): Promise<string | undefined> {
+    return storageVersionOf(join(this.path, "member", "snap", "db"));
   }
 
   /**
@@ -85,6 +91,16 @@ export class DataDirectory {
     for (const { name } of await entriesIn(this.path)) {
       if (isWanted(name)) await Deno.remove(join(this.path, name), { recursive: true });
     }
+  }
+}
+
+/** Returns undefined for a missing or corrupted database, leaving it to etcd to explain that. */
+export async function storageVersionOf(path: string): Promise<string | undefined> {
+  try {
+    using file = await Deno.open(path);
+    return storageVersion(file, (await file.stat()).size);
+  } catch {
+    return undefined;
   }
 }
 

@@ -1,6 +1,7 @@
 // @size ci
 import assert from "node:assert/strict";
 import { systemClock } from "$lib/clock/mod.ts";
+import { IMAGES } from "$lib/config/mod.ts";
 import {
   checkHealth,
   EtcdClient,
@@ -74,6 +75,7 @@ class Machines implements AsyncDisposable {
     const plan = await prepareMember(
       {
         identity,
+        image: IMAGES.etcd,
         data,
         access,
         newCluster,

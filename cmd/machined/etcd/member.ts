@@ -32,6 +32,7 @@ import {
   type MemberIdentity,
   peerUrl,
 } from "./data.ts";
+import { clusterRequirement, requireEtcd } from "./version.ts";
 
 /**
  * When this machine may start a new cluster: if `requested` by `talosctl bootstrap`, or `ifAlone`
@@ -41,7 +42,12 @@ export type NewClusterPolicy = "forced" | "requested" | "ifAlone" | "never";
 
 export interface PrepareInput {
   readonly identity: MemberIdentity;
-  readonly data: Pick<DataDirectory, "holdsMember" | "leavingMember" | "recordLeaving" | "wipe">;
+  /** The etcd image that the member will run. */
+  readonly image: string;
+  readonly data: Pick<
+    DataDirectory,
+    "holdsMember" | "leavingMember" | "recordLeaving" | "storageVersion" | "wipe"
+  >;
   readonly access: Pick<EtcdAccess, "others" | "at" | "endpointAnswers">;
   readonly newCluster: NewClusterPolicy;
   /** Why the last bootstrap failed. If set, each start makes only one attempt to join a cluster. */
@@ -68,12 +74,15 @@ const ATTEMPTS = 3;
 
 /** Decides how this machine's member starts, and adds it to an existing cluster if necessary. */
 export async function prepareMember(input: PrepareInput, signal: AbortSignal): Promise<MemberPlan> {
-  const { identity, data, wasMember, log } = input;
+  const { identity, image, data, wasMember, log } = input;
   const newCluster = wasMember && input.newCluster !== "forced" ? "never" : input.newCluster;
   const alone = [`${identity.name}=${peerUrl(identity.address)}`];
   await finishLeaving(input, signal);
-  // With existing data, etcd ignores these flags, but they still have to be valid.
-  if (await data.holdsMember()) return { state: "existing", initialCluster: alone };
+  if (await data.holdsMember()) {
+    requireEtcd(image, { what: "this node's etcd data", version: await data.storageVersion() });
+    // With existing data, etcd ignores these flags, but they still have to be valid.
+    return { state: "existing", initialCluster: alone };
+  }
   if (newCluster === "requested" || newCluster === "forced") {
     const other = await findOther(input, signal);
     if (other === undefined) return { state: "new", initialCluster: alone };
@@ -160,7 +169,7 @@ function joinCause(error: unknown, isFound: boolean, wasMember: boolean): Proble
 }
 
 async function joinUntilDone(
-  { identity, access, clock, log, bootstrapFault, wasMember }: PrepareInput,
+  { identity, image, access, clock, log, bootstrapFault, wasMember }: PrepareInput,
   signal: AbortSignal,
 ): Promise<MemberPlan> {
   const endMs = clock.monotonic() + JOIN_LIMIT_MS;
@@ -172,9 +181,12 @@ async function joinUntilDone(
       if (others.length === 0) throw new Error("no other control plane nodes were found");
       isFound = true;
       using etcd = await access.at(others);
+      requireEtcd(image, await clusterRequirement(etcd, signal));
       return await joinCluster(etcd, access, identity, signal);
     } catch (error) {
       signal.throwIfAborted();
+      // Retrying cannot help, because a new image needs a reboot.
+      if (error instanceof ProblemError) throw error;
       if (bootstrapFault !== undefined) throw new ProblemError(bootstrapFault, { cause: error });
       const code = joinCause(error, isFound, wasMember);
       const detail = error instanceof UnreachableError ? error.reason : messageOf(error);

@@ -50,6 +50,7 @@ const NO_DATA: PrepareInput["data"] = {
   holdsMember: async () => false,
   leavingMember: async () => undefined,
   recordLeaving: async () => {},
+  storageVersion: async () => undefined,
   wipe: async () => {},
 };
 
@@ -82,6 +83,7 @@ function plan(
   const { running, preceding = 0 } = more;
   return prepareMember({
     identity,
+    image: "registry.k8s.io/etcd:3.6.17-0",
     newCluster,
     bootstrapFault: fault ? { code: "etcd.restoreFailed", subject: "", detail: fault } : undefined,
     wasMember,
@@ -184,6 +186,7 @@ Deno.test("prepareMember() of an init machine whose disk was erased joins the ex
     initialCluster: ["b=https://10.5.0.3:2380", "a=https://10.5.0.2:2380"],
   });
   assert.deepEqual(calls, [
+    "maintenance/status",
     "cluster/member/list",
     "cluster/member/remove 1",
     "cluster/member/add https://10.5.0.2:2380 as a learner",
@@ -200,7 +203,7 @@ Deno.test("prepareMember() uses the member that an interrupted earlier start has
     "a=https://10.5.0.2:2380",
     "b=https://10.5.0.3:2380",
   ]);
-  assert.deepEqual(calls, ["cluster/member/list"]);
+  assert.deepEqual(calls, ["maintenance/status", "cluster/member/list"]);
 });
 
 Deno.test("joinCluster() does not remove a running member that had the address of this machine", async () => {

@@ -1,6 +1,7 @@
 /** Restores a snapshot into the data directory of a new cluster's first member. */
 import { join } from "node:path/posix";
 import { writeFileDurable } from "$ffi/sync.ts";
+import { oldEtcdFault } from "$lib/config/mod.ts";
 import type { ContainerSpec } from "$lib/containerd/mod.ts";
 import { type ClusterHistory, newestRevision, recordRestore } from "$lib/etcd/mod.ts";
 import { readIfPresent } from "$lib/files/mod.ts";
@@ -15,6 +16,7 @@ import {
   peerUrl,
   RESTORED,
   type SnapshotFile,
+  storageVersionOf,
 } from "./data.ts";
 
 /** The client's options, and what it knows about the cluster that is being replaced. */
@@ -29,6 +31,8 @@ export interface RestoreDeps {
   readonly snapshotFile: SnapshotFile;
   readonly clusterRecord: Pick<ClusterRecord, "last">;
   readonly identity: MemberIdentity;
+  /** The etcd image that `run` and the member use. */
+  readonly image: string;
   readonly nowMs: number;
   /** Runs a container from the etcd image, and waits for it to exit. */
   readonly run: (spec: ContainerSpec) => Promise<void>;
@@ -59,6 +63,10 @@ const UNRECORDED = "member/restore.json";
 /** Restores the uploaded snapshot into the empty data directory, and removes the snapshot. */
 export async function restoreSnapshot(deps: RestoreDeps, request: RestoreRequest): Promise<void> {
   const { data, snapshotFile } = deps;
+  const version = await storageVersionOf(snapshotFile.path);
+  // An older etcdutl would restore the snapshot, but etcd could not open the result.
+  const fault = oldEtcdFault(deps.image, { what: "the snapshot", version });
+  if (fault) throw new Error(fault);
   const last = await deps.clusterRecord.last();
   const known = [last, last?.replacedBy].filter((one) => one !== undefined);
   const inSnapshot = await snapshotRevision(snapshotFile.path);

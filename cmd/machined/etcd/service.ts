@@ -160,6 +160,7 @@ export function etcdService(deps: EtcdServiceDeps): Service {
       await ensureImage(containerd, etcdImage(machine), images, signal, preparing);
       const plan = await prepareMember({
         identity,
+        image: etcdImage(machine).reference,
         data,
         access: members,
         newCluster,

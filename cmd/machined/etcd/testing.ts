@@ -1,5 +1,6 @@
 /** Restores snapshots with the real etcdutl, into the directory of a `TestEtcd`. */
 import assert from "node:assert/strict";
+import { etcdImageFor } from "$lib/config/mod.ts";
 import type { ContainerSpec } from "$lib/containerd/mod.ts";
 import { snapshot } from "$lib/etcd/mod.ts";
 import {
@@ -22,6 +23,7 @@ export async function etcdutl(
   { directory }: TestEtcd,
   name: string,
   spec: ContainerSpec,
+  version?: string,
 ): Promise<{ readonly code: number; readonly text: string }> {
   const [, ...args] = spec.args.map((text) =>
     text.replace(ETCD_SNAPSHOT, `${directory}/snapshot`).replace(
@@ -29,7 +31,8 @@ export async function etcdutl(
       `${directory}/${name}`,
     )
   );
-  const { code, stderr } = await new Deno.Command(componentProgram("etcdutl")!, { args }).output();
+  const program = componentProgram(version ? `etcdutl@${version}` : "etcdutl")!;
+  const { code, stderr } = await new Deno.Command(program, { args }).output();
   return { code, text: new TextDecoder().decode(stderr) };
 }
 
@@ -48,9 +51,10 @@ export async function restoreMember(
     snapshotFile,
     clusterRecord: { last: async () => last },
     identity: { name, address: "127.0.0.1" },
+    image: etcdImageFor(start.version ?? "3.6")!,
     nowMs: Date.now(),
     async run(spec) {
-      const { code, text } = await etcdutl(cluster, name, spec);
+      const { code, text } = await etcdutl(cluster, name, spec, start.version);
       assert.equal(code, 0, text);
       assert.equal(await data.holdsMember(), false, "a power failure leaves no partial data");
     },
