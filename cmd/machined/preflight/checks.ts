@@ -28,6 +28,7 @@ import { unknownExtensionFault } from "../release/extensions.ts";
 import type { Check, Request, RequestDeps } from "../trial/request.ts";
 import type { StateKeeper } from "../trial/state_keeper.ts";
 import { checkDisabledParts } from "./disabled_parts.ts";
+import { checkEtcdVersion } from "./etcd_version.ts";
 import { addressFault, checkHardware, platformFault, storageFault } from "./hardware.ts";
 import { endpointPortFault, memberFault, workerFault } from "./membership.ts";
 import { checkPodNeeds } from "./pod_needs.ts";
@@ -62,6 +63,7 @@ export function preflightChecks(machine?: Machine): Check[] {
     checkStateVolume,
     checkSameCluster,
     onMachine(checkMachine),
+    onMachine(checkEtcdVersion),
     checkSecrets,
     (request) => invalid(modeFault(request)),
     checkNextBoot,

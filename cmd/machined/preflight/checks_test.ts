@@ -40,6 +40,11 @@ function withValues(values: Record<string, unknown>, text = CONTROL_PLANE): stri
   return applyPatch(text, operations);
 }
 
+/** Returns the parts of a machine whose etcd data has this storage version. */
+function memberWith(version: string) {
+  return { etcd: { data: { holdsMember: async () => true, storageVersion: async () => version } } };
+}
+
 const DISKS = [{ device: "/dev/sdb", partitions: [{ mountpoint: "/var/data" }] }];
 const NO_STATE = { ...NOOP_SAVED_CONFIG, available: false, fault: "STATE is damaged" };
 const OLD_TOKEN = withValues({ "/machine/token": "abcdef.0123456789abcdef" });
@@ -117,6 +122,11 @@ const CASES: Readonly<Record<string, Case>> = {
     next: WORKER,
     machine: { etcd: { data: { holdsMember: () => Promise.resolve(true) } } },
     wanted: /^refused: Cannot make this control plane node a worker/,
+  },
+  "an etcd that is older than the member's data": {
+    running: withValues({ "/cluster/etcd/image": "example.org/etcd:v3.7.1" }),
+    machine: memberWith("3.7"),
+    wanted: /^refused: Cannot downgrade etcd: .* "image: registry\.k8s\.io\/etcd:3\.7\./,
   },
   "a missing secret": {
     next: withValues({ "/cluster/serviceAccount/key": "" }),
