@@ -242,6 +242,8 @@ test("backups in a bucket", async (t) => {
       const done = (
         call: string,
       ) => (calls.push(call), { messages: [{ hadData: true, metadata: {} }] });
+      let served = good;
+      const etcdConfig = good.cluster.etcd!;
       const own = "10.0.0.1";
       const worker = "10.0.0.2";
       const nodes = [{ address: own, ready: true, heartbeatAge: {} }, {
@@ -269,8 +271,8 @@ test("backups in a bucket", async (t) => {
             messages: responsesPerNode(headers, answer(headers)),
           }),
         });
-        const resource = { spec: { yaml: Buffer.from(encodeConfig(good)) } };
-        router.service(ResourceService, { get: () => ({ messages: [{ resource }] }) });
+        const resource = () => ({ spec: { yaml: Buffer.from(encodeConfig(served)) } });
+        router.service(ResourceService, { get: () => ({ messages: [{ resource: resource() }] }) });
         router.service(MachineService, {
           etcdRecover: (parts) => Array.fromAsync(parts).then(() => done("upload")),
           async *read() {
@@ -294,6 +296,13 @@ test("backups in a bucket", async (t) => {
       };
       assert.match(await restore(await testPki()), /If they were wiped, .*sync --new/);
       assert.match(await restore(pki), /may have newer data: 10\.0\.0\.9/);
+      served = {
+        ...good,
+        cluster: { ...good.cluster, etcd: { ...etcdConfig, image: "e:v3.5.9" } },
+      };
+      assert.match(await restore(pki, "--skip-unreachable"), /10\.0\.0\.1: own\.db requires etcd/);
+      assert.deepEqual(calls, []);
+      served = good;
       const text = await restore(pki, "--skip-unreachable");
       assert.match(text, /"kubectl delete node w"\n.*10\.0\.0\.9 is not responding/);
       assert.equal(calls.join(), "check,read,upload,erase,bootstrap");

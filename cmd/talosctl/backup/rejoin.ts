@@ -1,4 +1,5 @@
 /** Moves a control plane with the data of another etcd cluster into the one that has a quorum. */
+import { configuredEtcd, oldEtcdFault } from "$lib/config/mod.ts";
 import { clusterOf, hasQuorum, isReplaced, type NodeReport } from "$lib/diagnosis/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
@@ -16,6 +17,7 @@ import {
   savePath,
   waitOptions,
 } from "./members.ts";
+import { runningConfig } from "./place.ts";
 import { askAgain, controlPlaneFault, Kubelets } from "./restore_wait.ts";
 
 /**
@@ -46,6 +48,15 @@ export function clusterToJoin(node: NodeReport, cluster: readonly NodeReport[]):
   );
 }
 
+/** @throws {Error} if the etcd of `node` is too old for the cluster that `member` belongs to */
+async function checkVersion(client: Client, node: NodeReport, member: NodeReport): Promise<void> {
+  const image = configuredEtcd(await runningConfig(client.only(addressOf(node))));
+  const [status] = await client.only(addressOf(member)).unary(MachineService.method.etcdStatus, {});
+  const version = status?.message.memberStatus?.storageVersion;
+  const fault = oldEtcdFault(image, { what: "the cluster", version });
+  if (fault) throw new Error(`Cannot rejoin ${node.node} to etcd: ${fault}`);
+}
+
 /**
  * Saves and erases the etcd data of the only node of `client`, and waits until that node has joined
  * the cluster with a quorum. Returns a line that reports the result.
@@ -59,6 +70,7 @@ export async function rejoin(
   const [wanted = addressOf(reports[0]!)] = client.nodes;
   const node = await ask(client.only(wanted), wanted);
   const others = clusterToJoin(node, reports);
+  await checkVersion(client, node, others[0]!);
   const names = others.map(addressOf).join(", ");
   const wait = waitOptions(session, options);
   if (await hasData(client, node)) {

@@ -1,5 +1,5 @@
 /** Replaces the data of etcd on all control planes. All checks come before the first change. */
-import { secretsOf } from "$lib/config/mod.ts";
+import { configuredEtcd, etcdMinorVersion, secretsOf } from "$lib/config/mod.ts";
 import { hasQuorum, isTalos, isUntrusted, type NodeReport } from "$lib/diagnosis/mod.ts";
 import { clusterIdsIn, type DatabaseContents } from "$lib/etcd/mod.ts";
 import { messageOf, shellWord } from "$lib/text/mod.ts";
@@ -10,6 +10,7 @@ import { fileChunks } from "../files.ts";
 import { findKubectlContext } from "../kubernetes/kubectl_context.ts";
 import { findControlPlanes } from "../nodes/control_planes.ts";
 import type { Session } from "../session.ts";
+import { type EtcdImages, oldestNodes, refuseOldEtcd } from "./etcd_versions.ts";
 import { lossLines } from "./losses.ts";
 import {
   addressOf,
@@ -57,6 +58,7 @@ interface Survey {
    * start an empty cluster.
    */
   readonly init: NodeReport | undefined;
+  readonly images: EtcdImages;
 }
 
 /** The saved data of a member. `contents` is undefined if it is damaged. */
@@ -100,6 +102,7 @@ export async function restoreBackup(
     clusterId: folder && BigInt(`0x${folder}`).toString(),
     howToRepeat: "run the command again",
   };
+  checkVersions(survey, source);
   const present = await savePresent(survey, options);
   if (reportLosses(survey.session, present, source) && !survey.members.some(hasQuorum)) {
     survey.session.out.note(
@@ -155,8 +158,25 @@ export async function recoverFromMember(place: Place, options: RecoverOptions): 
     howToRepeat: `run "talosctl backup restore ${shellWord(path)} ${flags}"`,
     chunks: () => fileChunks(path),
   };
+  checkVersions(survey, source);
   reportLosses(session, present, source);
   return await replaceCluster(survey, present, source, options);
+}
+
+/** @throws {Error} if a member could not open `source`, or join the member that restores it */
+function checkVersions({ session, images, init }: Survey, source: Source): void {
+  refuseOldEtcd(images, { what: source.name, version: source.contents.storageVersion });
+  if (init) {
+    const version = etcdMinorVersion(images.get(addressOf(init)) ?? "");
+    refuseOldEtcd(images, { what: `joining the init node ${addressOf(init)}`, version });
+  }
+  for (const [node, image] of images) {
+    if (etcdMinorVersion(image)) continue;
+    session.out.note(
+      `warning: cannot tell whether ${node} can open ${source.name}, because the tag of its ` +
+        "cluster.etcd.image does not name an etcd version",
+    );
+  }
 }
 
 function newestOf(present: readonly Present[]): Present | undefined {
@@ -180,11 +200,13 @@ async function surveyCluster(
   await findKubectlContext(place.session);
   const members = nodes.flatMap((node) => reports.find((one) => addressOf(one) === node) ?? []);
   let init: NodeReport | undefined;
+  const images = new Map<string, string>();
   for (const member of members) {
     const owner = addressOf(member);
     const config = await runningConfig(client.only(owner).asControlPlane());
     if (check) await refuseForeign(check.backup, secretsOf(config), { ...check, owner });
     if (config.machine.type === "init") init = member;
+    images.set(owner, configuredEtcd(config));
   }
   const listed = (await place.folder())?.nodes.filter(({ role }) => role === "control-plane");
   const silent = reports.filter(({ node, isControlPlane, isProven }) => {
@@ -192,7 +214,7 @@ async function surveyCluster(
     const answersElsewhere = members.some(({ answer }) => answer?.addresses.includes(node));
     return isExpected && !isProven && !answersElsewhere;
   });
-  return { session: place.session, client, reports, members, silent, init };
+  return { session: place.session, client, reports, members, silent, init, images };
 }
 
 /** A Talos control plane would keep serving its own data, and talosctl can't erase that. */
@@ -265,7 +287,9 @@ async function replaceCluster(
   heartbeat.begin("restoring etcd");
   const wait = { ...waitOptions(session, options), say: heartbeat.waiting };
   // Prefer a control plane with data as the first member, because it has the image of etcd.
-  const first = survey.init ?? present[0]?.member ?? members[0]!;
+  const candidates = [...present.map(({ member }) => member), ...members];
+  const oldest = oldestNodes(survey.images);
+  const first = survey.init ?? candidates.find((one) => oldest.includes(addressOf(one)))!;
   async function* parts() {
     for await (const bytes of source.chunks()) yield { bytes };
   }

@@ -1,5 +1,5 @@
 import { exactly, group } from "$lib/cli/mod.ts";
-import { checkDatabase } from "$lib/etcd/database.ts";
+import { checkDatabase, storageVersion } from "$lib/etcd/database.ts";
 import { SnapshotCheck } from "$lib/etcd/snapshot_check.ts";
 import {
   EtcdMemberAlarm_Type,
@@ -171,12 +171,24 @@ Pass - as <path> to write to stdout. In that case, discard the output unless the
   },
 });
 
+/** Says which etcd a node needs in order to restore a snapshot with this storage version. */
+async function versionAdvice(version: string | undefined): Promise<string> {
+  if (version === undefined) return "etcd version: not recorded, which is normal before 3.6";
+  const { IMPLICIT_ETCD_IMAGE, oldEtcdFault, etcdImageFor } = await import("$lib/config/mod.ts");
+  const line = `etcd version: ${version}`;
+  if (!oldEtcdFault(IMPLICIT_ETCD_IMAGE, { what: "the snapshot", version })) return line;
+  const image = etcdImageFor(version);
+  if (!image) throw new Error(`This release cannot restore a snapshot from etcd ${version}`);
+  return `${line}; to restore it, every control plane node needs "image: ${image}" under ` +
+    "cluster.etcd";
+}
+
 const checkSnapshotCommand = command({
   summary: "Verify an etcd snapshot or a copy of the etcd database",
   description: `Verify an etcd snapshot or a copy of the etcd database
 
-Checks the file's checksum and structure offline, and prints its revision. If you have several files
-from the same cluster, the one with the highest revision is the newest.`,
+Checks the file's checksum and structure offline, and prints its revision and etcd version. If you
+have several files from the same cluster, the one with the highest revision is the newest.`,
   args: exactly("<path>"),
   async run(_flags, { out }: Session, [path = ""]) {
     const check = new SnapshotCheck();
@@ -195,5 +207,6 @@ from the same cluster, the one with the highest revision is the newest.`,
         : `"${path}" has a valid structure (revision ${found.revision}) but no checksum; ` +
           "restore it with --recover-skip-hash-check",
     );
+    out.line(await versionAdvice(storageVersion(file, check.size)));
   },
 });
