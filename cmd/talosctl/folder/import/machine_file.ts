@@ -6,15 +6,18 @@ import {
   encodeConfig,
   type Finding,
   hasDiskSelector,
+  IMPLICIT_ETCD,
   isControlPlane,
   isUnder,
   kubernetesVersionFault,
   type MachineConfig,
+  NEWER_ETCD,
+  NEWER_ETCD_IMAGE,
   parseConfig,
   type ParsedConfig,
 } from "$lib/config/mod.ts";
 import { validateOnClient } from "$lib/config/validate/on_client.ts";
-import { imageRelease } from "$lib/version/kubernetes.ts";
+import { imageRelease, minorVersion } from "$lib/version/kubernetes.ts";
 import type { FolderNode } from "../cluster_file.ts";
 import type { Schematic } from "../schematic.ts";
 import { withOurInstaller } from "./installer.ts";
@@ -117,6 +120,11 @@ export function adaptMachineFile(file: MachineFile, options: AdaptOptions): Mach
   return { ...file, text, config: parsed.config!, warnings };
 }
 
+/** The etcd version depends on the Talos release, which an upgraded cluster's file doesn't show. */
+const UNKNOWN_ETCD = "cluster.etcd.image: not set, so the cluster's etcd version is unknown and " +
+  `nodes will run ${IMPLICIT_ETCD}; if "talosctl etcd status" shows ${minorVersion(NEWER_ETCD)}, ` +
+  `as on Talos 1.14, set it to ${NEWER_ETCD_IMAGE}`;
+
 /** Sets the values that the folder decides, or that it needs and the file lacks. */
 function withGeneratedValues(
   { text, config }: MachineFile,
@@ -139,6 +147,7 @@ function withGeneratedValues(
     changes["machine.install.disk"] = installDisk;
     warnings.push(`machine.install.disk: not set, so the cluster folder uses ${installDisk}`);
   }
+  if (isControlPlane(config) && !config.cluster.etcd?.image) warnings.push(UNKNOWN_ETCD);
   // Keeping this secret would give every folder a second file to protect, for no benefit.
   if (parseConfig(text).document?.hasIn(["cluster", "secret"])) {
     changes["cluster.secret"] = { $patch: "delete" };
