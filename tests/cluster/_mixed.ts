@@ -6,11 +6,13 @@ import {
   IMPLICIT_ETCD_IMAGE,
   IMPLICIT_KUBERNETES,
   kubernetesImages,
+  NEWER_ETCD_IMAGE,
 } from "$lib/config/mod.ts";
 import { registryPatch } from "../../mkimage/registry/server.ts";
 import { toolsImage } from "../addons/images.ts";
 import { PROGRAM } from "../api/talos_client.ts";
 import { say } from "../support/served_images.ts";
+import { TALOS_ETCD_IMAGE, talosEtcd37Image } from "../support/talos_etcd.ts";
 import { TALOS_NODE_PATCH, TalosNodes } from "../support/talos_node.ts";
 import type { Run } from "../support/talosctl.ts";
 import { ContainerCluster, eventually, VIP } from "./containers.ts";
@@ -24,7 +26,7 @@ const KUBERNETES = IMPLICIT_KUBERNETES;
 /** The names under which Talos 1.12.6 asks for the programs that we compile for our own nodes. */
 const ALIASES: Readonly<Record<string, readonly string[]>> = {
   [kubernetesImages(KUBERNETES).kubelet]: [`ghcr.io/siderolabs/kubelet:v${KUBERNETES}`],
-  [IMAGES.etcd]: ["registry.k8s.io/etcd:v3.6.8", IMPLICIT_ETCD_IMAGE],
+  [IMAGES.etcd]: [TALOS_ETCD_IMAGE, IMPLICIT_ETCD_IMAGE],
   [IMAGES.flannel]: ["ghcr.io/siderolabs/flannel:v0.27.4"],
   [IMAGES.coreDns]: ["registry.k8s.io/coredns/coredns:v1.13.2", OTHER_COREDNS],
   [IMAGES.pause]: ["registry.k8s.io/pause:3.10", "registry.k8s.io/pause:3.10.2"],
@@ -38,18 +40,27 @@ export class MixedCluster implements AsyncDisposable {
 
   private constructor(readonly cluster: ContainerCluster, private readonly nodes: TalosNodes) {}
 
-  /** Creates machines that are switched off, and Talos' configuration files for them. */
-  static async create(masters: number, workers: number): Promise<MixedCluster> {
+  /**
+   * Creates machines that are switched off, and Talos' configuration files for them. With `etcd37`,
+   * Talos runs etcd 3.7 although its files name no image, and our own 3.7 image is served too.
+   */
+  static async create(
+    masters: number,
+    workers: number,
+    { etcd37 = false } = {},
+  ): Promise<MixedCluster> {
     await using stack = new AsyncDisposableStack();
     const directory = await Deno.makeTempDir({ prefix: "mixed-" });
     const built = [await toolsImage(directory)];
+    if (etcd37) built.push(await talosEtcd37Image(directory));
+    const aliases = etcd37 ? { ...ALIASES, [IMAGES.etcd]: [IMPLICIT_ETCD_IMAGE] } : ALIASES;
     const cluster = await ContainerCluster.create({
       blank: true,
       masters,
       workers,
       built,
-      images: [`:v${KUBERNETES}`],
-      alias: (name) => ALIASES[name] ?? name,
+      images: [`:v${KUBERNETES}`, ...etcd37 ? [NEWER_ETCD_IMAGE] : []],
+      alias: (name) => aliases[name] ?? name,
     }).finally(() => Deno.remove(directory, { recursive: true }));
     stack.use(cluster);
     await Promise.all(cluster.nodes.map(({ ip }) => cluster.kill(ip)));
