@@ -97,6 +97,14 @@ Deno.test("gen cluster --import puts each setting into the most general director
   assert.deepEqual(nameservers, ["192.0.2.1", "192.0.2.2"]);
 });
 
+Deno.test("gen cluster --import warns only about a file that names no etcd image", async () => {
+  await using home = await Home.make();
+  const unnamed = controlPlane('[{"op": "remove", "path": "/cluster/etcd/image"}]');
+  const text = await imported(home, { "a.yaml": unnamed, "b.yaml": controlPlane() });
+  assert.match(text, / a: cluster\.etcd\.image: not set, .* version is unknown/);
+  assert.doesNotMatch(text, /\bb: cluster\.etcd\.image/);
+});
+
 Deno.test("gen cluster --import keeps the order of links when only a later one is shared", async () => {
   await using home = await Home.make();
   const storage = document("LinkConfig", "name: eth1, mtu: 9000");
