@@ -124,8 +124,6 @@ export function proxyCommand(config: SystemManifestsConfig): string[] {
     "cluster-cidr": config.podCIDRs,
     // 0 keeps the limits of the kernel, which a pod should not change.
     "conntrack-max-per-core": "0",
-    // Only on loopback, because it is unencrypted HTTP.
-    "healthz-bind-address": "127.0.0.1:10256",
     "hostname-override": "$(NODE_NAME)",
     "kubeconfig": apiAccess(config).mount.mountPath,
     "proxy-mode": config.proxyMode,
