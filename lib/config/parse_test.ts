@@ -16,7 +16,7 @@ Deno.test("parseConfig() adds fields that are always present and omits other abs
   assert.deepEqual(config, {
     version: "",
     debug: false,
-    persist: false,
+    persist: true,
     machine: { type: "join", token: "", certSANs: [], install: { wipe: false } },
     cluster: { controlPlane: { endpoint: "https://10.0.0.1" }, aescbcEncryptionSecret: "" },
   });

@@ -29,11 +29,11 @@ export const document = object("MachineConfig", "The configuration of one machin
     default: "false",
     effect: now(),
   }),
-  persist: always(scalar(bool), {
+  persist: always(scalar({ ...bool, zero: true }), {
     doc:
       "Whether the node keeps this configuration across reboots.\n`true` stores it on disk, and " +
       "`false` downloads it at every boot.",
-    default: "false; generated files set it to true",
+    default: "true",
     effect: REBOOT,
   }),
   machine: optional(machine, {
