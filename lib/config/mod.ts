@@ -67,6 +67,7 @@ export {
   type GenerateInput,
   POD_SECURITY,
 } from "./generate/configs.ts";
+export { encryptionKeys, type EncryptionSettings } from "./encryption_keys.ts";
 export { checkEndpoint, parseRegistryMirror, splitUrl } from "./endpoint.ts";
 export {
   COREDNS_VERSION,

@@ -50,6 +50,7 @@ const ADDED = [
   "cluster.allowSchedulingOnControlPlanes",
   "cluster.apiServer.authentication",
   "cluster.secretboxEncryptionSecret",
+  ...["", "[].provider", "[].name", "[].secret"].map((field) => `cluster.encryptionKeys${field}`),
   "machine.registries.mirrors.<host>.overridePath",
   "machine.registries.mirrors.<host>.skipFallback",
   ...["nodeLabels", "nodeAnnotations", "nodeTaints"].map((field) => `machine.${field}`),

@@ -119,6 +119,12 @@ export interface RootKubernetesSpec {
   readonly aggregatorCA: PemPair;
   readonly aesCBCEncryptionSecret: string;
   readonly secretboxEncryptionSecret?: string;
+  /** Only set if the configuration names or orders the keys. */
+  readonly encryptionKeys?: readonly {
+    readonly provider: string;
+    readonly name: string;
+    readonly secret?: string;
+  }[];
   readonly bootstrapTokenID: string;
   readonly bootstrapTokenSecret: string;
 }

@@ -287,6 +287,11 @@ function secretRows(
       secret("encryptionconfig.yaml"),
       secretbox,
     ),
+    row(
+      { "cluster.encryptionKeys": [{ provider: "secretbox", name: "named", secret: secretbox }] },
+      secret("encryptionconfig.yaml"),
+      "name: named",
+    ),
     row(clusterCas, read("/etc/kubernetes/pki/ca.crt"), endOf(next.kubernetesCa.crt)),
     row(clusterCas, secret("ca.crt"), endOf(other.kubernetesCa.crt)),
     row(

@@ -102,6 +102,7 @@ export function withRefusedMarkers(text: string): string {
         },
       },
       "/cluster/aescbcEncryptionSecret": keyOf("aescbc"),
+      "/cluster/encryptionKeys": [{ provider: "aescbc", name: "named", secret: keyOf("named") }],
       "/cluster/backup": {
         recipients: [`age1${"q".repeat(58)}`],
         s3: {

@@ -3,8 +3,16 @@
  * machine.
  */
 import { isIP } from "node:net";
+import { isDeepStrictEqual } from "node:util";
 import { canonicalIp } from "$lib/codec/mod.ts";
-import { acceptedKeys, isControlPlane, type MachineConfig } from "$lib/config/mod.ts";
+import {
+  acceptedKeys,
+  encryptionKeys,
+  type EncryptionSettings,
+  isControlPlane,
+  type MachineConfig,
+} from "$lib/config/mod.ts";
+import { listMembers } from "$lib/etcd/mod.ts";
 import { hoursMs, issueServerLeaf, publicParts, sans } from "$lib/pki/mod.ts";
 import { COPY_VAR, messageOf } from "$lib/text/mod.ts";
 import { localApiPort, sharedAddressesOf } from "../config/cluster_network.ts";
@@ -29,25 +37,60 @@ export async function memberFault(
   }
   const fault = await etcdCaFault(running, next, machine.etcd.data);
   if (fault !== undefined) return `cluster.etcd.ca: ${fault}`;
-  return secretKeyFault(running.cluster, next.cluster);
+  const keyFault = secretKeyFault(running.cluster, next.cluster);
+  if (keyFault !== undefined) return keyFault;
+  const newKey = newKeyFault(running.cluster, next.cluster);
+  return newKey !== undefined && !await isOnlyMember(machine) ? newKey : undefined;
 }
 
-type SecretKeys = Pick<
-  MachineConfig["cluster"],
-  "aescbcEncryptionSecret" | "secretboxEncryptionSecret"
->;
+/** The timeout for listing etcd's members. */
+const LIST_MS = 5_000;
+
+/** Returns false if the members can't be listed. */
+async function isOnlyMember({ etcd: { access } }: Pick<Machine, "etcd">): Promise<boolean> {
+  try {
+    using etcd = await access.local();
+    const members = await listMembers(etcd, { linearizable: false, timeoutMs: LIST_MS });
+    return members.length === 1;
+  } catch {
+    return false;
+  }
+}
 
 /** Returns why an API server of the cluster could not read all Secrets with the keys in `next`. */
-export function secretKeyFault(running: SecretKeys, next: SecretKeys): string | undefined {
-  // A new aescbc key would encrypt at once, before the other control planes have it.
+export function secretKeyFault(
+  running: EncryptionSettings,
+  next: EncryptionSettings,
+): string | undefined {
   const kept = running.secretboxEncryptionSecret
     ? ["aescbcEncryptionSecret", "secretboxEncryptionSecret"] as const
     : running.aescbcEncryptionSecret
     ? ["aescbcEncryptionSecret"] as const
     : [];
   const changed = kept.find((name) => running[name] !== next[name]);
-  return changed && `cluster.${changed}: keep the value from the running configuration, because ` +
+  if (changed) {
+    return `cluster.${changed}: keep the value from the running configuration, because ` +
       "Kubernetes would not be able to decrypt the Secrets in etcd with a different key";
+  }
+  const remaining = encryptionKeys(next);
+  const lost = encryptionKeys(running)
+    .find((key) => !remaining.some((one) => isDeepStrictEqual(one, key)));
+  return lost && `cluster.encryptionKeys: keep the ${lost.provider} key "${lost.name}" and its ` +
+      "name, because Kubernetes needs both to decrypt the Secrets in etcd";
+}
+
+/** Returns why the other control planes couldn't read the Secrets that this one would write. */
+function newKeyFault(
+  running: EncryptionSettings,
+  next: EncryptionSettings,
+): string | undefined {
+  const known = encryptionKeys(running);
+  const [current] = known;
+  const [first] = encryptionKeys(next);
+  if (!current || !first || known.some((key) => isDeepStrictEqual(key, first))) return undefined;
+  return `cluster.encryptionKeys: list the ${current.provider} key "${current.name}" first until ` +
+    `all control plane nodes have the ${first.provider} key "${first.name}", because they could ` +
+    "not decrypt new Secrets without it";
 }
 
 /** Returns why the member could not start with the CA in `next`, or would lose its peers. */

@@ -33,6 +33,27 @@ Deno.test("memberFault() refuses configurations with which the data of etcd woul
   for (const [next] of faults) assert.equal(await memberFault(next, machine), undefined);
 });
 
+Deno.test("memberFault() refuses to rename an encryption key, or to encrypt with a new one", async () => {
+  const { config } = await testConfig();
+  const machine = {
+    config: { running: { value: { config } } },
+    etcd: {
+      data: { holdsMember: () => Promise.resolve(true) },
+      access: { local: () => Promise.reject(new Error("the members are unknown")) },
+    },
+  } as unknown as Machine;
+  const faultWith = (...encryptionKeys: { provider: string; name: string; secret?: string }[]) =>
+    memberFault({ ...config, cluster: { ...config.cluster, encryptionKeys } }, machine);
+  const current = { provider: "secretbox", name: "key2" };
+  const added = { provider: "secretbox", name: "key3", secret: btoa("x".repeat(32)) };
+  assert.match(
+    await faultWith({ ...current, name: "key1" }) ?? "",
+    /keep the secretbox key "key2"/,
+  );
+  assert.match(await faultWith(added, current) ?? "", /list the secretbox key "key2" first/);
+  assert.equal(await faultWith(current, added), undefined);
+});
+
 Deno.test("memberFault() accepts another CA for etcd only in steps with which the member starts", async () => {
   await using dir = await tempDir();
   const { config } = await testConfig();

@@ -65,6 +65,7 @@ const SECRET_FIELDS = [
   "serviceAccount",
   String.raw`etcd\.ca`,
   String.raw`\w+EncryptionSecret`,
+  "encryptionKeys",
 ];
 const SECRET = new RegExp(String.raw`^(machine|cluster)\.(${SECRET_FIELDS.join("|")})\b`);
 

@@ -1,5 +1,7 @@
 /** Documents for the CAs and keys of Kubernetes. Unlike the main document, they have plain PEM. */
+import { isDeepStrictEqual } from "node:util";
 import { decodePem, encodePem } from "$lib/pki/mod.ts";
+import { DEFAULT_ENCRYPTION_KEYS, encryptionKeys } from "../encryption_keys.ts";
 import { list, object, scalar, text } from "../schema/builder.ts";
 import { DocumentError, type DocumentKind, documentKind, field, required, single } from "./kind.ts";
 import { move } from "./moved.ts";
@@ -86,10 +88,6 @@ const serviceAccount: DocumentKind = {
   }],
 };
 
-/**
- * The names of the encryption keys. etcd stores the name with each Secret, so they must not change.
- */
-const KEY_NAMES = { aescbc: "key1", secretbox: "key2" } as const;
 const OWN_FILE = "or set encryption-provider-config in KubeAPIServerConfig.extraArgs";
 
 const cipher = field(object("EtcdCipher", "", {
@@ -120,25 +118,30 @@ const etcdEncryption = documentKind("KubeEtcdEncryptionConfig", {
   if (!providers[0]?.aescbc && !providers[0]?.secretbox) {
     throw new DocumentError(place, `make secretbox or aescbc the first provider, ${OWN_FILE}`);
   }
-  for (const [i, one] of providers.entries()) {
-    for (const type of ["aescbc", "secretbox"] as const) {
-      if (!one[type]) continue;
-      const [key, ...more] = one[type].keys ?? [];
-      const at = [...place, i, type, "keys"];
-      if (key?.name !== KEY_NAMES[type] || more.length > 0) {
-        throw new DocumentError(at, `list exactly one key, named ${KEY_NAMES[type]}, ${OWN_FILE}`);
-      }
-      at.push(0, "secret");
-      move(draft, `cluster.${type}EncryptionSecret`, required(key.secret, ...at), ...at);
-    }
+  const keys = providers.flatMap((one, i) =>
+    DEFAULT_ENCRYPTION_KEYS.flatMap(({ provider }) => {
+      const at = [...place, i, provider, "keys"];
+      if (one[provider] && !one[provider].keys?.length) throw new DocumentError(at, "required");
+      return (one[provider]?.keys ?? []).map(({ name, secret }, k) => ({
+        provider,
+        name: required(name, ...at, k, "name"),
+        secret: required(secret, ...at, k, "secret"),
+        at: [...at, k, "secret"],
+      }));
+    })
+  );
+  // Each provider's first key goes into the field that secrets.yaml and backups know.
+  const firstKeys = keys.filter((key) => key === keys.find((one) => one.provider === key.provider));
+  for (const { provider, secret, at } of firstKeys) {
+    move(draft, `cluster.${provider}EncryptionSecret`, secret, ...at);
   }
-  if (providers[0].secretbox && draft.config.cluster?.aescbcEncryptionSecret) {
-    draft.on.warn(
-      place,
-      "when both are set, aescbc is used to encrypt and secretbox only to " +
-        "decrypt; list aescbc first",
-    );
-  }
+  const wanted = keys.map(({ provider, name, secret }) => ({ provider, name, secret }));
+  if (isDeepStrictEqual(wanted, encryptionKeys(draft.config.cluster!))) return;
+  const listed = keys.map((key) => {
+    const { provider, name, secret } = key;
+    return firstKeys.includes(key) ? { provider, name } : { provider, name, secret };
+  });
+  move(draft, "cluster.encryptionKeys", listed, ...place);
 });
 
 /** The kinds of this file. They need the endpoint of the cluster. */

@@ -110,8 +110,15 @@ const SAME: readonly (readonly [string, object, object])[] = [
     "cluster.serviceAccount.key": btoa("K\nP\n"),
     "cluster.apiServer.extraArgs": { "service-account-issuer": "a,b", "api-audiences": "c,d" },
   }],
-  ["KubeEtcdEncryption", encryptedBy({ aescbc: key("key1") }, { secretbox: key("key2") }), {
+  ["KubeEtcdEncryption", encryptedBy({ secretbox: key("key2") }, { aescbc: key("key1") }), {
     cluster: { aescbcEncryptionSecret: "hidden-key1", secretboxEncryptionSecret: "hidden-key2" },
+  }],
+  ["KubeEtcdEncryption", encryptedBy({ aescbc: key("b") }, { aescbc: key("a") }), {
+    "cluster.aescbcEncryptionSecret": "hidden-b",
+    "cluster.encryptionKeys": [
+      { provider: "aescbc", name: "b" },
+      { provider: "aescbc", name: "a", secret: "hidden-a" },
+    ],
   }],
   ["UnattendedInstall", {
     installer: { image: "a" },
@@ -198,7 +205,7 @@ const REFUSED: Readonly<Record<string, string>> = {
   "host-gw is not supported; use vxlan": patchOf("KubeFlannelCNI", { backendType: "host-gw" }),
   "Webhook is not supported": patchOf("KubeAuthorizer", { name: "a", type: "Webhook" }),
   "config.ipvs: not supported": patchOf("KubeProxy", { config: { ipvs: { strictARP: true } } }),
-  "named key2": patchOf("KubeEtcdEncryption", encryptedBy({ secretbox: key("key1") })),
+  "keys: required": patchOf("KubeEtcdEncryption", encryptedBy({ secretbox: { keys: [] } })),
   "make secretbox or aescbc the first": patchOf(
     "KubeEtcdEncryption",
     encryptedBy({ identity: {} }),

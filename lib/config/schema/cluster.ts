@@ -252,6 +252,18 @@ const inlineManifest = object("InlineManifest", "A manifest embedded in the conf
   }),
 });
 
+const EXAMPLE_SECRET = "z01mye6j16bspJYtTB/5SFX8j7Ph4JXxM2Xuu4vsBPM=";
+
+const secretsKey = object("SecretsKey", "A key for Secrets in etcd.", {
+  provider: always(scalar(text), { doc: "The cipher that uses the key." }),
+  name: always(scalar(text), { doc: "The name of the key." }),
+  secret: optional(scalar(text), {
+    doc: "The key itself.",
+    default: "secretboxEncryptionSecret or aescbcEncryptionSecret, depending on the provider",
+    secret: true,
+  }),
+});
+
 export const cluster = object("ClusterSection", "Settings for the whole cluster.", {
   controlPlane: always(controlPlane, {
     doc: "How to reach the control plane.",
@@ -283,14 +295,22 @@ export const cluster = object("ClusterSection", "Settings for the whole cluster.
   aescbcEncryptionSecret: always(scalar(text), {
     doc: "The key that encrypts Secrets in etcd with aescbc: 32 bytes in base64.\n" +
       "It is empty in new clusters, which use secretbox. An existing cluster must keep its keys.",
-    examples: [{ value: "z01mye6j16bspJYtTB/5SFX8j7Ph4JXxM2Xuu4vsBPM=" }],
+    examples: [{ value: EXAMPLE_SECRET }],
     secret: true,
     effect: now(API_SERVER),
   }),
   secretboxEncryptionSecret: optional(scalar(text), {
     doc: "The key that encrypts Secrets in etcd with secretbox: 32 bytes in base64.\nIf both " +
-      "keys are set, this one is only used to decrypt.",
+      "keys are set, this one encrypts, unless `encryptionKeys` has another order.",
     secret: true,
+    effect: now(API_SERVER),
+  }),
+  encryptionKeys: optional(list(secretsKey), {
+    doc: "The names and order of the keys for Secrets in etcd.\nThe first key encrypts, and all " +
+      "of them decrypt. etcd stores the key's name with each Secret, so an existing cluster " +
+      "must keep its names.",
+    default: "the secretbox key as key2, then the aescbc key as key1",
+    examples: [{ value: [{ provider: "secretbox", name: "key1", secret: EXAMPLE_SECRET }] }],
     effect: now(API_SERVER),
   }),
   ca: optional(pemPair, {

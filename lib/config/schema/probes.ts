@@ -81,6 +81,7 @@ const OWN_PROBES: Readonly<Record<string, readonly ProbeName[]>> = {
   "cluster.token": NONE,
   "cluster.aescbcEncryptionSecret": NONE,
   "cluster.secretboxEncryptionSecret": NONE,
+  "cluster.encryptionKeys": NONE,
   // A rotation passes through states in which other nodes do not accept this one yet.
   "cluster.ca": NONE,
   "cluster.acceptedCAs": NONE,

@@ -1,4 +1,5 @@
 import { isInNetwork, parseCidr } from "$lib/codec/mod.ts";
+import { DEFAULT_ENCRYPTION_KEYS, encryptionKeys } from "../encryption_keys.ts";
 import { endpointFault, isAddress, isCidr, isDnsName, splitUrl } from "../endpoint.ts";
 import { isControlPlane, machineType } from "../schema/document.ts";
 import { type Rule, violation } from "../finding.ts";
@@ -251,6 +252,8 @@ export const manifestNames: Rule = {
   },
 };
 
+const ENCRYPTION_SECRET = /^[A-Za-z0-9+/]{43}=$/;
+
 /** The secrets of the cluster have the format that Kubernetes requires. */
 export const clusterSecrets: Rule = {
   level: "error",
@@ -258,6 +261,9 @@ export const clusterSecrets: Rule = {
     "cluster.token": "Must match `[a-z0-9]{6}.[a-z0-9]{16}`.",
     "cluster.aescbcEncryptionSecret": "32 bytes in base64.",
     "cluster.secretboxEncryptionSecret": "32 bytes in base64.",
+    "cluster.encryptionKeys[].provider": "`secretbox` or `aescbc`.",
+    "cluster.encryptionKeys[].name": "Must not be empty.",
+    "cluster.encryptionKeys[].secret": "32 bytes in base64.",
   },
   *check({ cluster }) {
     const { token } = cluster;
@@ -267,8 +273,20 @@ export const clusterSecrets: Rule = {
     }
     for (const name of ["aescbcEncryptionSecret", "secretboxEncryptionSecret"] as const) {
       const secret = cluster[name];
-      if (!secret || /^[A-Za-z0-9+/]{43}=$/.test(secret)) continue;
+      if (!secret || ENCRYPTION_SECRET.test(secret)) continue;
       yield { path: ["cluster", name], message: `cluster.${name}: expected 32 bytes in base64` };
+    }
+    const listed = encryptionKeys(cluster).slice(0, cluster.encryptionKeys?.length ?? 0);
+    for (const [i, { provider, name, secret }] of listed.entries()) {
+      const path = ["cluster", "encryptionKeys", i];
+      if (!DEFAULT_ENCRYPTION_KEYS.some((one) => one.provider === provider)) {
+        yield violation([...path, "provider"], `expected secretbox or aescbc, got "${provider}"`);
+      } else if (name === "") {
+        yield violation([...path, "name"], "the key needs a name");
+      } else if (!ENCRYPTION_SECRET.test(secret)) {
+        const what = `expected 32 bytes in base64, here or in cluster.${provider}EncryptionSecret`;
+        yield violation([...path, "secret"], what);
+      }
     }
   },
 };

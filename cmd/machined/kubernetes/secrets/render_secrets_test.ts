@@ -197,7 +197,8 @@ Deno.test("encryptionConfig() keeps aescbc for a cluster that has such a key", (
   const aescbc = { aescbc: { keys: [{ name: "key1", secret: "a" }] } };
   assert.deepEqual(providersOf({ aesCBCEncryptionSecret: "a" }), [aescbc, { identity: {} }]);
   const both = providersOf({ aesCBCEncryptionSecret: "a", secretboxEncryptionSecret: "s" });
-  assert.deepEqual(both[0], aescbc);
+  const secretbox = { secretbox: { keys: [{ name: "key2", secret: "s" }] } };
+  assert.deepEqual(both, [secretbox, aescbc, { identity: {} }]);
 });
 
 Deno.test("secretFiles() makes kube-apiserver encrypt new Secrets, and audit only metadata", async () => {

@@ -46,6 +46,7 @@ export function rootKubernetes(config: MachineConfig): RootKubernetesSpec {
     serviceAccount: { key: cluster.serviceAccount.key },
     aggregatorCA,
     aesCBCEncryptionSecret: cluster.aescbcEncryptionSecret,
+    ...cluster.encryptionKeys && { encryptionKeys: cluster.encryptionKeys },
     ...cluster.secretboxEncryptionSecret
       ? { secretboxEncryptionSecret: cluster.secretboxEncryptionSecret }
       : {},

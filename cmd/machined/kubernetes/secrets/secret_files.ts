@@ -1,6 +1,7 @@
 /** Writes the certificates, keys and policies that the control plane reads. */
 import { join } from "node:path/posix";
 import { stringify } from "yaml";
+import { encryptionKeys } from "$lib/config/mod.ts";
 import {
   type Controller,
   type ControllerRuntime,
@@ -221,26 +222,21 @@ export function componentKubeconfig(
   });
 }
 
-/**
- * Encrypts new secrets in etcd with the first provider. Unencrypted ones remain readable. Unlike in
- * Talos, aescbc is first: a secretbox key can then be added to one control plane after the other.
- */
+/** Encrypts new Secrets in etcd with the first key. Unencrypted ones remain readable. */
 export function encryptionConfig(
-  { aesCBCEncryptionSecret: aescbc, secretboxEncryptionSecret: secretbox }: Pick<
+  root: Pick<
     RootKubernetesSpec,
-    "aesCBCEncryptionSecret" | "secretboxEncryptionSecret"
+    "aesCBCEncryptionSecret" | "secretboxEncryptionSecret" | "encryptionKeys"
   >,
 ): string {
+  const providers = encryptionKeys({ ...root, aescbcEncryptionSecret: root.aesCBCEncryptionSecret })
+    .map(({ provider, name, secret }) => ({ [provider]: { keys: [{ name, secret }] } }));
   return stringify({
     apiVersion: "apiserver.config.k8s.io/v1",
     kind: "EncryptionConfiguration",
     resources: [{
       resources: ["secrets"],
-      providers: [
-        ...aescbc || !secretbox ? [{ aescbc: { keys: [{ name: "key1", secret: aescbc }] } }] : [],
-        ...secretbox ? [{ secretbox: { keys: [{ name: "key2", secret: secretbox }] } }] : [],
-        { identity: {} },
-      ],
+      providers: [...providers, { identity: {} }],
     }],
   });
 }

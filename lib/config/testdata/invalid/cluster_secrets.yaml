@@ -10,3 +10,7 @@ cluster:
   token: abc.def
   aescbcEncryptionSecret: c2hvcnQ=
   secretboxEncryptionSecret: c2hvcnQ=
+  encryptionKeys:
+    - { provider: aesgcm, name: a }
+    - { provider: aescbc, name: "" }
+    - { provider: aescbc, name: c, secret: c2hvcnQ= }
