@@ -241,18 +241,49 @@ const CASES: Record<string, (cluster: TakeoverCluster) => Promise<void>> = {
     assert.equal(await refusal(cluster, NEW_IMAGE), "");
   },
 
+  async "the status names what a takeover changes, except for edits that it keeps"(cluster) {
+    const proxy = cluster.object("DaemonSet", "kube-proxy");
+    const command = ["/usr/local/bin/kube-proxy", "--proxy-mode=iptables"];
+    const containers = [{ name: "kube-proxy", image: "talos/kube-proxy", command }];
+    const { selector, template } = proxy["spec"] as { selector: object; template: object };
+    await cluster.delete(proxy);
+    await cluster.createLikeTalos({
+      ...proxy,
+      spec: { selector, template: { ...template, spec: { containers } } },
+    });
+    const changes = async () => (await run(cluster, takeoverStatus)).changes.join("\n");
+    const before = await changes();
+    for (const name of ALL) {
+      assert.match(before, new RegExp(`^${name}: changes the image from talos/${name} to `, "m"));
+    }
+    assert.match(before, /^kube-proxy: removes --proxy-mode=iptables from the command$/m);
+    assert.match(before, /^kube-proxy: adds .*--proxy-mode=nftables to the command$/m);
+    assert.match(before, /^kube-flannel: removes the container install$/m);
+    assert.match(before, /^coredns: changes the pods' tolerations(, env)?$/m);
+    assert.match(before, /^replaces Corefile in ConfigMap coredns$/m);
+
+    await patchContainer(cluster, cluster.object("Deployment", "coredns"), { image: "mine" });
+    await cluster.patch(cluster.object("ConfigMap", "coredns"), { data: { Corefile: "mine" } });
+    assert.doesNotMatch(await changes(), /coredns: changes the image|Corefile/);
+  },
+
   async "a repeated takeover is restored exactly, including the fields' owners"(cluster) {
     await cluster.patch(cluster.object("Deployment", "coredns"), { spec: { replicas: 5 } });
     const before = await cluster.copies();
+    const { changes } = await run(cluster, takeoverStatus);
     await run(cluster, applyTakeover);
-    const status = { names: ALL, obstacle: "", interrupted: true };
+    const status = { names: ALL, obstacle: "", interrupted: true, changes: [] };
     assert.deepEqual(await run(cluster, takeoverStatus), status);
     await run(cluster, applyTakeover);
     await run(cluster, restoreTakeover);
     await cluster.applyOnNode(...cluster.ours);
     assert.deepEqual(await cluster.copies(), before);
     await run(cluster, finishTakeover);
-    assert.deepEqual(await run(cluster, takeoverStatus), { ...status, interrupted: false });
+    assert.deepEqual(await run(cluster, takeoverStatus), {
+      ...status,
+      interrupted: false,
+      changes,
+    });
     await run(cluster, applyTakeover);
     assert.deepEqual(await talosOwned(cluster), []);
   },

@@ -7,7 +7,7 @@ import { findMembers, openRollout } from "../rollout/in_turn.ts";
 import { printResult, refusedRun, type RunResult } from "../rollout/result.ts";
 import {
   finishTakeover,
-  TAKEOVER_EFFECTS,
+  takeoverEffects,
   takeoverStep,
   takeoverSummary,
 } from "../rollout/takeover.ts";
@@ -51,7 +51,8 @@ restored. If the command is interrupted, run it again.`,
     if (status.names.length === 0) return printResult(out, NOTHING_TO_DO);
     if (status.obstacle !== "") return printResult(out, refusal(status.obstacle));
     if (dryRun) {
-      for (const line of TAKEOVER_EFFECTS) out.note(`The takeover ${line}.`);
+      out.note("The takeover has these effects:");
+      for (const line of takeoverEffects(status)) out.note(`  - ${line}`);
       const summary = "nothing was changed; without --dry-run, this would " +
         takeoverSummary(status);
       return printResult(out, { ...NOTHING_TO_DO, summary });

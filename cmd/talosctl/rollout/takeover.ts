@@ -21,7 +21,7 @@ import type { Step } from "./step.ts";
 /** What the output calls the step, where other steps have a host name. */
 export const TAKEOVER_HOST = "add-ons";
 export const TAKEOVER_ACTION = "take-over";
-export const TAKEOVER_EFFECTS: readonly string[] = [
+const TAKEOVER_EFFECTS: readonly string[] = [
   "restarts the add-ons' pods one node at a time, and keeps any edits made with kubectl",
   "saves the original Talos objects first, and restores them if the cluster stops working",
 ];
@@ -34,7 +34,12 @@ const RECOVERY_MS = 90_000;
 const ADVANCE_MS = 5_000;
 const ATTEMPTS = 5;
 
-export type PendingTakeover = Pick<TalosAddons, "names" | "interrupted">;
+export type PendingTakeover = Pick<TalosAddons, "names" | "interrupted" | "changes">;
+
+/** Returns the lines that a plan or a dry run shows for the takeover. */
+export function takeoverEffects({ changes }: PendingTakeover): string[] {
+  return [...changes.map((line) => printable(line)), ...TAKEOVER_EFFECTS];
+}
 
 export function takeoverSummary({ names, interrupted }: PendingTakeover): string {
   const addons = printable(names.join(", "));

@@ -23,8 +23,8 @@ import { activity } from "../rollout/state.ts";
 import {
   type PendingTakeover,
   TAKEOVER_ACTION,
-  TAKEOVER_EFFECTS,
   TAKEOVER_HOST,
+  takeoverEffects,
   takeoverSummary,
 } from "../rollout/takeover.ts";
 import { type ExtensionPlan, installEffects, planExtensions } from "./extension_plan.ts";
@@ -192,7 +192,8 @@ function takeoverSteps({ takeover, nodes }: Facts, { selected }: Request, plan: 
   if (!takeover) return [];
   const summary = takeoverSummary(takeover);
   if (nodes.every(({ entry, name }) => !entry || selected.includes(name))) {
-    return [{ action: TAKEOVER_ACTION, host: TAKEOVER_HOST, summary, effects: TAKEOVER_EFFECTS }];
+    const effects = takeoverEffects(takeover);
+    return [{ action: TAKEOVER_ACTION, host: TAKEOVER_HOST, summary, effects }];
   }
   plan.pending.push(`a sync without --nodes-filter will ${summary}`);
   return [];

@@ -200,11 +200,13 @@ Deno.test("makePlan() shows the extensions and kernel arguments of a new machine
 });
 
 Deno.test("makePlan() takes over Talos' add-ons before it changes a configuration", () => {
-  const takeover = { names: ["kube-proxy", "coredns"], interrupted: false };
+  const changes = ["coredns: changes the image from a to b"];
+  const takeover = { names: ["kube-proxy", "coredns"], interrupted: false, changes };
   const nodes = [node("c1", { change }), node("w1")];
   const { order, text } = plan(nodes, { takeover });
   assert.equal(order, "take-over add-ons, configure c1");
   assert.match(text, /^1\. add-ons: take over kube-proxy, coredns from Talos\n/);
+  assert.match(text, /\n +coredns: changes the image from a to b\n/);
   const facts = { nodes, runsEtcd: true, kubernetesVersion: "1.36.2", takeover };
   const filtered = makePlan(facts, { selected: ["w1"], fresh: new Map(), remove: [] });
   assert.deepEqual(filtered.steps, []);

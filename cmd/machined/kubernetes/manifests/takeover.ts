@@ -17,6 +17,7 @@ import { findTalosMember, type IdentifyHost } from "../../etcd/talos_members.ts"
 import { recordsInEtcd } from "./applied_records.ts";
 import { APPLY_MUTEX } from "./apply.ts";
 import { applyOwnFields, fieldList, findLive, recordName, retryRaces } from "./apply_objects.ts";
+import { takeoverChanges } from "./takeover_changes.ts";
 import { restoreObject, transferObject } from "./takeover_objects.ts";
 import {
   advanceUpdate,
@@ -59,6 +60,8 @@ export interface TakeoverStatus {
   /** Why the takeover can't start, or an empty string. */
   readonly obstacle: string;
   readonly interrupted: boolean;
+  /** What the takeover would change in the objects that still belong to Talos. */
+  readonly changes: string[];
 }
 
 function isWorkload({ apiVersion }: KubeObject): boolean {
@@ -103,12 +106,16 @@ export async function takeoverStatus(
   signal: AbortSignal,
 ): Promise<TakeoverStatus> {
   const saved = await readSaved(cluster, signal);
-  const objects = [...saved?.objects ?? [], ...await findPending(cluster, signal)];
+  const pending = await findPending(cluster, signal);
+  const objects = [...saved?.objects ?? [], ...pending];
   const names = [...new Set(workloadsOf(objects).map(({ metadata }) => metadata.name))];
   const member = names.length > 0
     ? await findTalosMember(cluster.etcd, cluster.identify, signal)
     : undefined;
-  return { names, obstacle: member ?? "", interrupted: saved !== undefined };
+  const changes = pending.flatMap(({ wanted, live }) =>
+    live && belongsToTalos(live) ? takeoverChanges(wanted, live) : []
+  );
+  return { names, obstacle: member ?? "", interrupted: saved !== undefined, changes };
 }
 
 /** Saves the objects. After an interruption, it keeps the copies of those that are already ours. */
