@@ -228,9 +228,11 @@ async function refuseTalosControlPlanes(
   const running = talos.find(({ isEtcdMember }) => isEtcdMember)?.node ??
     (await findTalosControlPlane(candidates))?.address;
   if (running === undefined) return;
+  // The user may still decide against a restore, so the advice must not cost etcd its quorum.
+  const alternative = reports.some(hasQuorum) ? "" : "shut it down or ";
   throw new Error(
     `Cannot restore: control plane node ${running} is still running Talos and would keep its own ` +
-      "etcd data; shut it down or reset it with Talos' own talosctl first",
+      `etcd data; ${alternative}reset it with Talos' own talosctl first`,
   );
 }
 

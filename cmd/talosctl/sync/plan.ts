@@ -30,7 +30,7 @@ import {
 import { type ExtensionPlan, installEffects, planExtensions } from "./extension_plan.ts";
 import type { Identified } from "./identity.ts";
 import { planKubernetes } from "./kubernetes_plan.ts";
-import { isInCluster, leavingNodes, nodesCalled, planRemoval } from "./removal_plan.ts";
+import { isInCluster, leavingNodes, planRemovals } from "./removal_plan.ts";
 
 export interface Request {
   /** The hosts that `--nodes-filter` selects. */
@@ -81,6 +81,8 @@ export interface Facts {
   readonly nodes: readonly NodeFacts[];
   readonly kubernetesVersion: string;
   readonly runsEtcd: boolean;
+  /** Set if etcd's members couldn't be listed. */
+  readonly lacksMembers?: boolean;
   /** The newest backup in the bucket. Only read if a bootstrap is possible. */
   readonly backup?: string | undefined;
   /** Set if Talos' add-ons can be taken over. */
@@ -147,12 +149,14 @@ export function makePlan(facts: Facts, request: Request): Plan {
   const foreign = checkSecrets(staying, request, plan);
   for (const node of staying) if (!foreign.includes(node)) checkNode(node, facts, request, plan);
   checkEtcd(staying, plan);
-  const removals = leaving.flatMap((node) => removalSteps(node, staying, request, plan));
+  const removals = planRemovals(facts, staying, request);
+  plan.refusals.push(...removals.refusals);
+  plan.notes.push(...removals.notes);
   const kubernetes = planKubernetes(staying, facts, request);
   plan.steps.push(
     // Evictions come first: while a member is down, etcd accepts no new one, and no other member
     // may reboot.
-    ...removals.filter(({ action }) => action === "evict"),
+    ...removals.steps.filter(({ action }) => action === "evict"),
     ...chosen.filter(({ isStaged }) => isStaged)
       .map((node) => step("unstage", node, "discard the change that is staged for the next boot")),
     // Until then, the nodes refuse changes to the add-ons, including their version.
@@ -167,7 +171,7 @@ export function makePlan(facts: Facts, request: Request): Plan {
     ...bootstrapSteps(facts, request, plan),
     ...add(false),
     ...kubernetes.upgrade,
-    ...removals.filter(({ action }) => action === "remove"),
+    ...removals.steps.filter(({ action }) => action === "remove"),
   );
   plan.refusals.push(...kubernetes.refusals);
   plan.pending.push(...kubernetes.pending);
@@ -176,10 +180,6 @@ export function makePlan(facts: Facts, request: Request): Plan {
     // If there are steps, they may be the repair for Kubernetes, and their run can still succeed.
     const remarks = plan.steps.length > 0 ? plan.notes : plan.pending;
     remarks.push(`sync cannot check for add-ons to take over from Talos: ${facts.takeoverFault}`);
-  }
-  for (const name of request.remove) {
-    if (nodesCalled(name, facts.nodes).length > 0) continue;
-    plan.notes.push(`${name}: nothing to remove; the cluster has no such node`);
   }
   return plan;
 }
@@ -400,18 +400,6 @@ function bootstrapSteps({ nodes, runsEtcd, backup }: Facts, request: Request, pl
   if (!obstacle) return [step("bootstrap", first, "bootstrap a new cluster")];
   plan.pending.push(`etcd is not running, and sync will not bootstrap it: ${obstacle}`);
   return [];
-}
-
-function removalSteps(
-  node: NodeFacts,
-  staying: readonly NodeFacts[],
-  { remove }: Request,
-  plan: Plan,
-): Step[] {
-  const { step, refusal, notes } = planRemoval(node, staying, remove);
-  if (refusal) plan.refusals.push(refusal);
-  plan.notes.push(...notes);
-  return step ? [{ action: step.action, host: node.name, summary: step.summary }] : [];
 }
 
 /** Says which of the machines that the plan changes can't confirm who they are. */

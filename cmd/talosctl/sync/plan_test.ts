@@ -212,3 +212,19 @@ Deno.test("makePlan() takes over Talos' add-ons before it changes a configuratio
   assert.deepEqual(filtered.steps, []);
   assert.match(filtered.pending.join(), /without --nodes-filter will take over/);
 });
+
+Deno.test("makePlan() advises removing a member before powering it off if quorum needs it", () => {
+  const deaf = silent("c2", { error: "no route", ...listed(1n), memberId: 2n });
+  const [first, third] = [node("c1", { memberId: 1n }), node("c3", { memberId: 3n })];
+  const refusals = (nodes: NodeFacts[]) =>
+    makePlan({ nodes, runsEtcd: true, kubernetesVersion: "1.36.2" }, {
+      selected: [],
+      fresh: new Map(),
+      remove: ["c2"],
+    }).refusals.join();
+  assert.match(
+    refusals([first, deaf]),
+    /remove-member NAME", and only if that succeeds, power off/,
+  );
+  assert.match(refusals([first, deaf, third]), /still running; power off the machine$/);
+});

@@ -13,7 +13,7 @@ export interface Removable extends Identified {
   readonly memberId?: bigint | undefined;
 }
 
-export interface Removal {
+interface Removal {
   readonly step?: { readonly action: "remove" | "evict"; readonly summary: string };
   readonly refusal?: string | undefined;
   readonly notes: readonly string[];
@@ -56,15 +56,66 @@ export function isInCluster({ listed, memberId }: Removable): boolean {
   return listed !== undefined || memberId !== undefined;
 }
 
+export interface Removals {
+  readonly steps: readonly (NonNullable<Removal["step"]> & { readonly host: string })[];
+  readonly refusals: readonly string[];
+  readonly notes: readonly string[];
+}
+
 /**
- * Plans the removal of `node` from a cluster in which the `staying` nodes remain.
+ * Plans the removals from a cluster in which the `staying` nodes remain.
  *
- * @param remove the values of `--remove`
+ * @param lacksMembers whether etcd's members couldn't be listed
  */
-export function planRemoval(
+export function planRemovals(
+  { nodes, lacksMembers }: {
+    readonly nodes: readonly Removable[];
+    readonly lacksMembers?: boolean;
+  },
+  staying: readonly Removable[],
+  request: Parameters<typeof leavingNodes>[1],
+): Removals {
+  const { remove } = request;
+  if (lacksMembers && remove.length > 0) {
+    const refusal =
+      `Cannot remove ${remove.join(", ")}: etcd's members cannot be listed, because ` +
+      'no control plane node in the cluster folder reports quorum; see "talosctl why"';
+    return { steps: [], refusals: [refusal], notes: [] };
+  }
+  const removals = leavingNodes(nodes, request).map((node) => {
+    const isVital = isNeededForQuorum(node, staying, nodes);
+    return { host: node.name, ...planRemoval(node, staying, { remove, isVital }) };
+  });
+  const unknown = remove.filter((name) => nodesCalled(name, nodes).length === 0)
+    .map((name) => `${name}: nothing to remove; the cluster has no such node`);
+  return {
+    steps: removals.flatMap(({ host, step }) =>
+      step ? [{ action: step.action, host, summary: step.summary }] : []
+    ),
+    refusals: removals.flatMap(({ refusal }) => refusal ?? []),
+    notes: [...removals.flatMap(({ notes }) => notes), ...unknown],
+  };
+}
+
+/** Whether `node` is an etcd member, and the healthy members that stay are not a majority. */
+function isNeededForQuorum(
   node: Removable,
   staying: readonly Removable[],
-  remove: readonly string[],
+  all: readonly Removable[],
+): boolean {
+  const isMember = ({ memberId }: Removable) => memberId !== undefined;
+  const healthy = staying.filter((one) => isMember(one) && hasQuorum(one));
+  return isMember(node) && healthy.length <= all.filter(isMember).length / 2;
+}
+
+/**
+ * @param remove the values of `--remove`
+ * @param isVital whether etcd would lose quorum if the node were powered off
+ */
+function planRemoval(
+  node: Removable,
+  staying: readonly Removable[],
+  { remove, isVital }: { readonly remove: readonly string[]; readonly isVital: boolean },
 ): Removal {
   const { name, listed, rivalNode } = node;
   if (listed && rivalNode && !remove.includes(listed.name)) {
@@ -74,8 +125,11 @@ export function planRemoval(
     return { refusal, notes: [] };
   }
   if (isTalos(node)) {
+    const alternative = isVital
+      ? "(do not power it off, because etcd would lose quorum)"
+      : "or power it off";
     const refusal = `${name} runs Talos ${node.talosVersion}; reset it with Talos' own talosctl ` +
-      "or power it off, then run this command again";
+      `${alternative}, then run this command again`;
     return { refusal, notes: [] };
   }
   const isReplaced = node.fingerprint !== undefined;
@@ -90,22 +144,27 @@ export function planRemoval(
     if (hasCluster) return { notes: [gone, ...notes] };
   }
   const fault = hasCluster
-    ? runningKubeletFault(node)
+    ? runningKubeletFault(node, isVital)
     : "no other control plane node in the cluster folder has etcd quorum";
   const refusal = fault && `${name}: Cannot remove the node: ${fault}`;
   return { step: removalStep(node), refusal, notes };
 }
 
 /** A kubelet that still runs would register its Node again. */
-function runningKubeletFault(node: Removable): string | undefined {
+function runningKubeletFault(node: Removable, isVital: boolean): string | undefined {
   const isRunning = heartbeatMs(node) < ALIVE_MS;
   if (answers(node) || !isRunning) return undefined;
+  const precaution = isVital
+    ? "etcd needs this node for quorum, so first remove its member with " +
+      '"talosctl etcd remove-member NAME", and only if that succeeds, '
+    : "";
   if (!node.otherMachine) {
-    return "its API is not responding, but its kubelet is still running; power off the machine";
+    return "its API is not responding, but its kubelet is still running; " +
+      `${precaution}power off the machine`;
   }
   const remedy = node.entry
     ? "correct its ip in the cluster folder"
-    : "find and power off its machine";
+    : `${precaution}find and power off its machine`;
   return `${node.error}, but its kubelet is still running somewhere else; ${remedy}`;
 }
 

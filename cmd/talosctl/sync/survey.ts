@@ -104,7 +104,8 @@ export async function survey(nodes: Nodes, request: Request, isQuick = false): P
   session.signal.throwIfAborted();
   const backup = runsEtcd ? undefined : await findBackup(nodes, facts);
   const { kubernetesVersion } = folder;
-  return { nodes: facts, runsEtcd, backup, ...takeover, kubernetesVersion };
+  const lacksMembers = members.length === 0;
+  return { nodes: facts, runsEtcd, lacksMembers, backup, ...takeover, kubernetesVersion };
 }
 
 /** Starts a survey from scratch, with only the folder's nodes. */
