@@ -72,11 +72,25 @@ export function talosProblems(
   return problems;
 }
 
+interface NamedNode extends TalosFacts {
+  readonly name: string;
+  readonly answer?: object | undefined;
+  readonly listed?: Pick<KubernetesNode, "osImage"> | undefined;
+}
+
+/** Also returns the Talos version of a node that doesn't respond, according to its Node object. */
+function lastTalosVersion({ talosVersion, answer, listed }: NamedNode): string | undefined {
+  if (talosVersion !== undefined || answer) return talosVersion;
+  // Our nodes report the same name, so go by the version: Talos is at v1.10 or later.
+  return /^Talos \((v1\.\d\d\.[\w.+-]{1,40})\)$/.exec(listed?.osImage ?? "")?.[1];
+}
+
 /** Returns why a change that involves every node can't start, or undefined if it can. */
-export function talosObstacle(
-  nodes: readonly (TalosFacts & { readonly name: string })[],
-): string | undefined {
-  const texts = nodes.filter(isTalos).map((one) => `${one.name} runs Talos ${one.talosVersion}`);
+export function talosObstacle(nodes: readonly NamedNode[]): string | undefined {
+  const texts = nodes.flatMap((node) => {
+    const version = lastTalosVersion(node);
+    return version === undefined ? [] : [`${node.name} runs Talos ${version}`];
+  });
   if (texts.length === 0) return undefined;
   return `${texts.join(", ")}, and this talosctl does not modify Talos nodes; replace or remove ` +
     "all Talos nodes first";

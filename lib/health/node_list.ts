@@ -41,6 +41,7 @@ export async function readNodeList(
       tainted: taints.length > 0,
       taints: taints.map(({ key }) => key),
       kubeletVersion: node.status?.nodeInfo?.kubeletVersion ?? "",
+      osImage: node.status?.nodeInfo?.osImage ?? "",
       // A time in the future comes from a wrong clock, and says nothing.
       ...ageMs > -1_000 ? { heartbeatAge: durationFromMs(Math.max(0, ageMs)) } : {},
     };

@@ -76,7 +76,7 @@ You can also downgrade by at most one minor version. The kubelets are then downg
     const backUp = (nodes: readonly string[]) => backUpFirst(client, nodes, deps.say);
     if (dryRun) {
       const members = await findMembers(() => client, []);
-      refuseTalosNodes(members);
+      await refuseTalosNodes(members);
       await refuseBeforeTakeover(new ClusterCalls(() => members));
       const nodes = await clusterNodes(members);
       return await changeKubernetes(deps, nodes, options);
@@ -86,7 +86,7 @@ You can also downgrade by at most one minor version. The kubelets are then downg
       pauseMs: flags.pause,
       skipWorkloadCheck,
     });
-    refuseTalosNodes(rollout.members());
+    await refuseTalosNodes(rollout.members());
     await refuseBeforeTakeover(rollout.cluster);
     const step = kubernetesSteps(rollout, force);
     const changing = { ...deps, ...!skipBackup && { backUp }, step };

@@ -13,8 +13,8 @@ import { type Member, readStates } from "./state.ts";
 import { droppedFieldsText, tryTemplates } from "./templates.ts";
 
 /** @throws {Error} if a node runs Talos, because a version change has to reach all nodes */
-export function refuseTalosNodes(members: readonly Member[]): void {
-  const obstacle = talosObstacle(members);
+export async function refuseTalosNodes(members: readonly Member[]): Promise<void> {
+  const obstacle = talosObstacle(await readStates(members));
   if (obstacle) throw new Error(`Cannot upgrade Kubernetes: ${obstacle}`);
 }
 
