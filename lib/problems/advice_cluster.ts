@@ -32,7 +32,8 @@ export const CLUSTER_ADVICE = {
   "etcd.findCluster": {
     text: "the cluster still has its data, so do not bootstrap or restore it: check " +
       "cluster.controlPlane.endpoint, and open TCP ports 2379 and 2380 between the control " +
-      "plane nodes",
+      "plane nodes; if the endpoint is this node, add another control plane node's address to " +
+      "its cluster.apiServer.certSANs",
     givenBy: "talosctl",
   },
   "etcd.reconnect": {

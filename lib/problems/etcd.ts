@@ -38,7 +38,12 @@ export const ETCD_PROBLEMS = {
   },
   "etcd.notBootstrapped": {
     summary: "No etcd cluster was found",
-    remedy: ["if this is a new cluster, run ", talosctl("bootstrap"), " on one control plane node"],
+    remedy: [
+      "if this node replaces the one at the cluster endpoint, add another control plane node's ",
+      "address to its cluster.apiServer.certSANs; if this is a new cluster, run ",
+      talosctl("bootstrap"),
+      " on one control plane node",
+    ],
     graceMs: 10_000,
   },
   "etcd.dataLost": {

@@ -291,7 +291,9 @@ Deno.test("prepareMember() reports why it cannot join yet, and how to start a ne
   over.abort(new Error("stopped"));
   await assert.rejects(waiting, /stopped/);
   assert.deepEqual(lines, [
-    "Cannot join etcd yet: Cannot reach the control plane; if this is a new cluster, run " +
+    "Cannot join etcd yet: Cannot reach the control plane; if this node replaces the one at the " +
+    "cluster endpoint, add another control plane node's address to its " +
+    "cluster.apiServer.certSANs; if this is a new cluster, run " +
     '"talosctl bootstrap" on one control plane node',
     "etcd.notBootstrapped",
   ]);

@@ -4,6 +4,7 @@ import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { fileChunks } from "../files.ts";
 import { findObstacles, isOfConfiguration } from "../nodes/obstacles.ts";
+import { findRunningEtcd } from "../nodes/running_etcd.ts";
 import { diagnosisLines } from "../output/diagnosis.ts";
 import { command, type Session } from "../session.ts";
 
@@ -22,14 +23,15 @@ export const bootstrapCommand = command({
 Run this once per cluster, on a single control plane node. That node creates the etcd cluster, and
 the other control plane nodes join it.
 
-If the node has already been part of a cluster, it only creates an empty one with --force. The
-command then waits until etcd is running.
+The command refuses if the node has already been part of a cluster, or if another control plane node
+in your talosconfig or cluster folder is running etcd. With --force, it creates an empty cluster
+anyway, and waits until etcd is running.
 
 With --recover-from, etcd starts from a file saved by 'talosctl etcd snapshot', and the command
 checks Kubernetes on this node. To restore and check all control plane nodes, use
 'talosctl backup restore' instead.`,
   flags: {
-    force: flag.boolean("create a new etcd cluster even if the node already knows about one"),
+    force: flag.boolean("create a new etcd cluster even if one is already known"),
     recoverFrom: flag.string("snapshot file to load into the new etcd cluster"),
     recoverSkipHashCheck: flag.boolean(
       "accept a raw copy of the etcd database, which has no checksum",
@@ -39,6 +41,7 @@ checks Kubernetes on this node. To restore and check all control plane nodes, us
     const client = await session.oneNodeClient("bootstrap", session.changingClient());
     const { bootstrap, etcdRecover } = MachineService.method;
     const outlook = await checkStart(client, session);
+    if (!force) await refuseSecondCluster(client, session, { needsQuorum: recoverFrom !== "" });
     if (recoverFrom === "") {
       const answers = await client.unary(bootstrap, { force }, force ? REPAIR : {});
       if (force) session.out.line("etcd is running as a new, empty cluster");
@@ -56,6 +59,22 @@ checks Kubernetes on this node. To restore and check all control plane nodes, us
     session.out.line(`etcd was restored from "${recoverFrom}"`);
   },
 });
+
+/** The node does this check too, but a blank one knows only the hosts in its configuration. */
+async function refuseSecondCluster(
+  client: Client,
+  session: Session,
+  search: { readonly needsQuorum: boolean },
+): Promise<void> {
+  const member = await findRunningEtcd(client, await session.selection.knownNodes(), search);
+  if (member === undefined) return;
+  throw new Error(
+    `Cannot bootstrap: the cluster is already bootstrapped: etcd is running on ${member}. ` +
+      "If this node doesn't join it automatically, add that node's IP address to " +
+      "cluster.apiServer.certSANs in this node's configuration. To start a separate cluster " +
+      "anyway, add --force",
+  );
+}
 
 /**
  * Prints what keeps etcd from starting, and returns what the user can expect after the request.

@@ -123,14 +123,19 @@ async function readMembership<R extends NodeReport>(
   // Talos doesn't check other members, so each one has to speak for itself.
   return await Promise.all(members.map(async (member) => {
     const own = talos.find((one) => withEtcdMembership(one, [member], reports).isControlPlane);
-    return { ...member, isHealthy: own !== undefined && await reportsHealthyEtcd(clientOf(own)) };
+    const service = own && await readEtcdService(clientOf(own));
+    return { ...member, isHealthy: service?.isHealthy ?? false };
   }));
 }
 
-async function reportsHealthyEtcd(client: Client): Promise<boolean> {
+/** Returns the state of a Talos node's etcd service. Both are false if the node doesn't respond. */
+export async function readEtcdService(
+  client: Client,
+): Promise<{ isRunning: boolean; isHealthy: boolean }> {
   const [answer] = await client.unary(MachineService.method.serviceList, {}, CALL).catch(() => []);
   const etcd = answer?.message.services.find(({ id }) => id === "etcd");
-  return etcd?.state === "Running" && etcd.health?.healthy === true;
+  const isRunning = etcd?.state === "Running";
+  return { isRunning, isHealthy: isRunning && etcd.health?.healthy === true };
 }
 
 /** Returns etcd's members. Without `checkHealth`, they all count as healthy. */
