@@ -5,6 +5,7 @@ import assert from "node:assert/strict";
 import { Code } from "@connectrpc/connect";
 import type { Diagnosis } from "$lib/diagnosis/mod.ts";
 import { createCa } from "$lib/pki/mod.ts";
+import { EtcdState } from "$proto/inspect/inspect_pb.ts";
 import type { NodeStatus } from "../../cmd/talosctl/output/status.ts";
 import { readStates, turnFault } from "../../cmd/talosctl/rollout/state.ts";
 import { findMembers } from "../../cmd/talosctl/rollout/in_turn.ts";
@@ -180,6 +181,70 @@ Deno.test("plan never bootstraps a second cluster next to a Talos node", async (
   assertRun(await ours.home.run(["plan"]), 2, /not bootstrap etcd: talos-w runs Talos/);
 });
 
+Deno.test("bootstrap refuses while a known control plane node runs etcd, unless forced", async () => {
+  await using cluster = await MixedCluster.start();
+  const { ours, talosControlPlane, talosWorker } = cluster;
+  const { first, second, worker } = ours;
+  first.says = { state: { etcd: 0, etcdCluster: undefined }, members: {} };
+  // This ends a restore that passes the check.
+  first.failingMethods = { EtcdRecover: Code.Aborted };
+  await Deno.writeTextFile("db", "a snapshot");
+  for (const member of [second, talosControlPlane]) {
+    const refusal = new RegExp(`etcd is running on ${member.address}.*certSANs.*--force`);
+    for (const flags of ["", " --recover-from db", ` -e ${first.address} -n ${first.address}`]) {
+      assertRun(await ours.run([first, member], `bootstrap${flags}`), 1, refusal);
+    }
+  }
+  assert.ok(!first.takeMethods().includes("Bootstrap"));
+  assertRun(await ours.run([first, second], "bootstrap --force"), 0, /new, empty cluster/);
+
+  // A member without quorum blocks an empty cluster, but not a restore.
+  second.says = { state: { etcd: EtcdState.NO_QUORUM } };
+  ours.unhealthy = [talosControlPlane];
+  for (const member of [second, talosControlPlane]) {
+    assertRun(await ours.run([first, member], "bootstrap"), 1, /etcd is running on/);
+    assertRun(await ours.run([first, member], "bootstrap --recover-from db"), 1, /go away/);
+  }
+
+  // Neither unreachable nodes nor workers that claim to run etcd block it.
+  ours.lie();
+  const others = [new Machine("off", "control-plane"), worker, talosWorker];
+  for (const command of ["bootstrap", `bootstrap -n ${first.address}`]) {
+    assertRun(await ours.run([first, ...others], command), 0, /the cluster is starting/);
+  }
+  assertUnchanged(cluster);
+});
+
+Deno.test("plan --remove never advises losing quorum, and fails without etcd's members", async () => {
+  await using cluster = await MixedCluster.start();
+  const { ours, talosControlPlane } = cluster;
+  const remove = () => ours.home.run(["plan", "--remove", talosControlPlane.name]);
+  assertRun(await remove(), 1, /Talos' own talosctl or power it off/);
+  ours.unhealthy = [ours.second];
+  ours.second.says = { state: { etcd: EtcdState.NO_QUORUM } };
+  assertRun(await remove(), 1, /Talos' own talosctl \(do not power it off/);
+  await cluster.setNodes([talosControlPlane, ours.first]);
+  assertRun(await remove(), 1, /Talos' own talosctl \(do not power it off/);
+
+  await cluster.setNodes([ours.first]);
+  ours.first.says = { state: { etcd: EtcdState.NO_QUORUM }, members: {} };
+  const blind = await remove();
+  assertRun(blind, 1, /Cannot remove talos-cp: etcd's members cannot be listed/);
+  assert.doesNotMatch(blind.stdout + blind.stderr, /no such node/);
+});
+
+Deno.test("a Kubernetes upgrade is refused while a Talos worker is switched off", async () => {
+  await using cluster = await MixedCluster.start();
+  const { ours, talosControlPlane } = cluster;
+  const off = new Machine("off", "worker");
+  await cluster.setNodes([talosControlPlane, ours.first, off]);
+  Object.assign(ours.nodes[2]!, { ready: false, osImage: "Talos (v1.12.6)" });
+  const refusal = new RegExp(`${off.address} runs Talos v1.12.6.*does not modify`);
+  for (const command of ["upgrade-k8s", "upgrade-k8s --dry-run"]) {
+    assertRun(await ours.run([talosControlPlane], command), 1, refusal);
+  }
+});
+
 Deno.test("plan and sync say when they cannot check for a takeover", async () => {
   await using cluster = await MixedCluster.start();
   const { first, worker, home } = cluster.ours;
@@ -202,6 +267,7 @@ Deno.test("a restore is refused for a Talos control plane, but not for a Talos w
   const { ours, talosControlPlane, talosWorker } = cluster;
   const recover = () => ours.run([ours.first], "etcd recover");
   assertRun(await recover(), 1, new RegExp(`control plane node ${talosControlPlane.address} is`));
+  assertRun(await recover(), 1, /etcd data; reset it with Talos' own talosctl first/);
   await cluster.setNodes([ours.first, ours.second, talosWorker]);
   assertRun(await recover(), 1, /Cannot recover: etcd still has quorum/);
 });
