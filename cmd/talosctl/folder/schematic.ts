@@ -56,7 +56,9 @@ export function parseSchematic(path: string, text: string): Schematic {
   ]);
   const place = "customization.systemExtensions.";
   const system = readSection(custom.fields.systemExtensions, place, ["officialExtensions"]);
-  const extraKernelArgs = readList(custom.fields.extraKernelArgs, "customization.extraKernelArgs");
+  const kernel = selectKernelArgs(
+    readList(custom.fields.extraKernelArgs, "customization.extraKernelArgs"),
+  );
   const listed = readList(system.fields.officialExtensions, `${place}officialExtensions`);
   const { selected, warnings, notes } = selectExtensions(listed.map(extensionName));
   // An encrypted schematic that was skipped reads as empty, so its extensions are unknown.
@@ -67,9 +69,11 @@ export function parseSchematic(path: string, text: string): Schematic {
     id: createHash("sha256").update(JSON.stringify(value ?? {})).digest("hex"),
     install: {
       ...selected.length > 0 && { extensions: selected.map((image) => ({ image })) },
-      ...extraKernelArgs.length > 0 && { extraKernelArgs },
+      ...kernel.added.length > 0 && { extraKernelArgs: kernel.added },
     },
-    warnings: [...top.warnings, ...custom.warnings, ...system.warnings, ...warnings].map(inFile),
+    warnings: [...[top, custom, system, kernel].flatMap((part) => part.warnings), ...warnings].map(
+      inFile,
+    ),
     notes: [...notes, ...hints].map(inFile),
   };
 }
@@ -103,6 +107,17 @@ function readList(value: unknown, place: string): string[] {
   const items = value ?? [];
   if (Array.isArray(items) && items.every((item) => typeof item === "string")) return items;
   throw new Error(`${place}: expected a list of strings`);
+}
+
+/** Leaves out arguments such as `-selinux`, which remove one of Talos' default arguments. */
+function selectKernelArgs(args: readonly string[]) {
+  const removals = args.filter((text) => /^-\w/.test(text));
+  const warning = "these kernel arguments are ignored, because arguments can be added but not " +
+    `removed: ${removals.join(" ")}`;
+  return {
+    added: args.filter((text) => !removals.includes(text)),
+    warnings: removals.length > 0 ? [warning] : [],
+  };
 }
 
 /** Returns the provided extensions that these names of Talos need, and an answer for each name. */

@@ -64,3 +64,10 @@ Deno.test("parseSchematic() refuses typing mistakes, which would remove extensio
     assert.throws(() => parseSchematic("s.yaml", text), error);
   }
 });
+
+Deno.test("parseSchematic() leaves out kernel arguments that remove one, and warns once", () => {
+  const customization = { extraKernelArgs: ["-selinux", "quiet", "-init_on_free"] };
+  const { install, warnings } = parseSchematic("s.yaml", JSON.stringify({ customization }));
+  assert.deepEqual(install, { extraKernelArgs: ["quiet"] });
+  assert.match(warnings.join("\n"), /^s\.yaml: .* not removed: -selinux -init_on_free$/);
+});
