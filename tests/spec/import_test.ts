@@ -4,11 +4,12 @@ import { dirname } from "node:path";
 import { parse } from "yaml";
 import { output } from "$ffi/testing.ts";
 import { exists, testUnless } from "$ffi/testing/skip.ts";
-import { fileOf114 } from "$lib/config/documents/testing.ts";
+import { encryptedBy, fileOf114 } from "$lib/config/documents/testing.ts";
 import {
   applyPatch,
   createSecrets,
   encodeConfig,
+  encryptionKeys,
   generateConfig,
   type MachineConfig,
   parseConfig,
@@ -199,6 +200,27 @@ Deno.test("gen cluster --import reads the documents of Talos 1.14", async () => 
   assert.deepEqual(await filesWith("LS0tLS1CRUdJTi"), ["demo/secrets.yaml"]);
 });
 
+Deno.test("gen cluster --import keeps encryption keys, and a missing persist means true", async () => {
+  await using home = await Home.make();
+  const older = { name: "older", secret: btoa("o".repeat(32)) };
+  const keys = [{ name: "key1", secret: INPUT.secrets.secretboxEncryptionSecret }, older];
+  const header = { apiVersion: "v1alpha1", kind: "KubeEtcdEncryptionConfig" };
+  const encryption = JSON.stringify({ ...header, ...encryptedBy({ secretbox: { keys } }) });
+  const main = controlPlane().replace("persist: true\n", "");
+  await imported(home, { "cp.yaml": `${main}---\n${encryption}\n` });
+  const { cluster, persist } = await rendered(home, "cp");
+  assert.deepEqual(encryptionKeys(cluster), keys.map((key) => ({ provider: "secretbox", ...key })));
+  assert.match((await filesWith(older.secret)).join(), /^[^,]*secret[^,]*$/);
+  assert.equal(persist, true);
+});
+
+Deno.test("gen cluster --import warns if the endpoint is a node, outside the list", async () => {
+  await using home = await Home.make();
+  const files = { "cp.yaml": controlPlane() };
+  const stderr = await imported(home, files, "--control-planes", "cp=192.0.2.10");
+  assert.match(stderr, /^warning: cp is the cluster endpoint.*Replace the endpoint's node/m);
+});
+
 Deno.test("gen cluster --import accepts null values, which a patch cannot set", async () => {
   await using home = await Home.make();
   const policy = { apiVersion: "audit.k8s.io/v1", kind: "Policy", rules: [{ level: "None" }] };
@@ -274,7 +296,7 @@ const REFUSED: [reason: string, files: Record<string, string>, message: RegExp][
   [
     "a Kubernetes version that this release lacks",
     { "w.yaml": worker("machine: {kubelet: {image: 'ghcr.io/siderolabs/kubelet:v1.33.5'}}") },
-    /Kubernetes 1.33.5 images, .* upgrade Kubernetes with Talos first/,
+    /Kubernetes 1.33.5 images, .* upgrade Kubernetes with Talos first.* live configuration/,
   ],
   [
     "disk encryption that would be lost",

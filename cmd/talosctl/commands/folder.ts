@@ -193,6 +193,7 @@ async function importCluster(flags: GenClusterFlags, session: Session, paths: re
   const directory = flags.folder || imported.name;
   await refuseExistingPatches(directory);
   await writeFolder(session, directory, imported, flags.age);
+  for (const warning of imported.clusterWarnings) out.note(`warning: ${warning}`);
   if (imported.warnings.length === 0) {
     return out.note("all settings were imported");
   }

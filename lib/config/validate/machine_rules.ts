@@ -367,7 +367,8 @@ export const kubernetesImage: Rule = {
       const name = path.join(".");
       const quoted = JSON.stringify(image);
       const message = `${name}: ${quoted} is Kubernetes ${minor}, but this release supports ` +
-        `${SUPPORTED}; use a tag such as v${KUBERNETES_VERSION}`;
+        `${SUPPORTED}; use the version that the cluster runs, or v${KUBERNETES_VERSION} for a ` +
+        "new cluster";
       yield { path, message };
     }
   },

@@ -84,7 +84,10 @@ function refuseUnsupportedKubernetes(path: string, config: MachineConfig): void 
     if (!fault) continue;
     throw new Error(
       `Cannot import "${path}": it uses Kubernetes ${version} images, but ${fault}; ` +
-        "upgrade Kubernetes with Talos first, then import the updated files",
+        "upgrade Kubernetes with Talos first if the cluster still runs that version. Upgrades " +
+        "don't change your files, so import each node's live configuration, which Talos' own " +
+        "client prints with " +
+        '"get machineconfig v1alpha1 -o yaml"',
     );
   }
 }

@@ -13,11 +13,12 @@ import {
   formatPath,
   planChange,
   secretsOf,
+  splitUrl,
 } from "$lib/config/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { compareVersions } from "$lib/version/kubernetes.ts";
 import { buildInfo } from "$lib/version/mod.ts";
-import { folderWarnings } from "../checks.ts";
+import { folderWarnings, nodeAt } from "../checks.ts";
 import { CLUSTER_FILE, type FolderNode, parseClusterFile } from "../cluster_file.ts";
 import type { NewFolder } from "../create.ts";
 import { type GeneratedFolder, nodeEntries, renderNewNode } from "../generate.ts";
@@ -47,6 +48,8 @@ export interface ImportOptions {
 export interface ImportedFolder extends GeneratedFolder {
   /** The cluster's name, in a form that is safe as a directory name. */
   readonly name: string;
+  /** Warnings about the cluster's layout, as opposed to settings that don't carry over. */
+  readonly clusterWarnings: readonly string[];
 }
 
 /**
@@ -92,11 +95,24 @@ export function importFolder(options: ImportOptions): ImportedFolder {
   };
 
   const nodes = renderAndCompare(folder, imported);
-  const warnings = [
-    ...groupedWarnings(imported),
-    ...folderWarnings(nodes, nodes.map(({ node }) => node)),
+  const all = nodes.map(({ node }) => node);
+  const clusterWarnings = [
+    ...folderWarnings(nodes, all),
+    ...endpointNodeWarnings(fields.clusterEndpoint, all),
   ];
-  return { name: fileName(fields.clusterName), folder, nodes, warnings };
+  const warnings = groupedWarnings(imported);
+  return { name: fileName(fields.clusterName), folder, nodes, warnings, clusterWarnings };
+}
+
+/** A move resets every node, including the one that is the endpoint. */
+function endpointNodeWarnings(endpoint: string, nodes: readonly FolderNode[]): string[] {
+  const owner = nodeAt(splitUrl(endpoint).host, nodes);
+  if (owner?.role !== "control-plane") return [];
+  return [
+    `${owner.host} is the cluster endpoint, so the Kubernetes API will be down while you move it, ` +
+    "and its replacement will not find etcd by itself; before you reset it, read " +
+    '"Replace the endpoint\'s node" in docs/operate.md',
+  ];
 }
 
 /** Returns the values for topf.yaml and secrets.yaml, which only control planes have. */
