@@ -22,7 +22,6 @@ import {
   controlPlaneFault,
   type DeadlineRules,
   type Dial,
-  dialTls,
   formatTimeout,
   type GrpcRequest,
   isStreaming,
@@ -32,6 +31,7 @@ import {
   type Status,
 } from "$lib/grpc/mod.ts";
 import { APID_PORT } from "$lib/role/paths.ts";
+import { dialNode } from "./dial_node.ts";
 import { ByteBudget, fanOut } from "./fan_out.ts";
 import { memberAddress } from "./member_address.ts";
 import type { Router } from "./router.ts";
@@ -307,7 +307,7 @@ export class Peers {
     const dial = this.#limited(async (ms) => {
       const address = await memberAddress(host, identity().members);
       const asClient = () => ({ ...identity(), ...identity().client });
-      return await dialTls({ host, port, address, identity: asClient })(ms);
+      return await dialNode({ host, port, address, identity: asClient }, ms);
     }, key);
     return new PeerChannel(name, dial, { dialMs, idleMs: 60_000, pingAfterMs: 10_000 });
   }

@@ -32,7 +32,7 @@ export {
 export { withPodFaults } from "./failing_pods.ts";
 export { type DiagnosisWithHistory, withHistory } from "./history.ts";
 export { isNamed, isOwnNode, isOwnNodeName, listedMembers } from "./node_identity.ts";
-export { areControlPlanesDown, isClientCutOff, isUntrusted } from "./outage.ts";
+export { areControlPlanesDown, isClientCutOff, isUntrusted, mayBeInMaintenance } from "./outage.ts";
 export { failingWorkloads, type PodFault, podFaults } from "./pod_faults.ts";
 export { type RecentChanges } from "./recent_changes.ts";
 export { quotation } from "./remedy.ts";

@@ -1,5 +1,6 @@
 /** Conclusions about a whole cluster, from the nodes that talosctl could not connect to. */
 import type { StatusName } from "$lib/grpc/status_names.ts";
+import { MAINTENANCE_HINT } from "$lib/role/maintenance.ts";
 
 /** The fields of a `NodeReport` that say how a call has ended. */
 interface Attempt {
@@ -20,6 +21,11 @@ const HANDSHAKE_STATUSES = [undefined, "Unavailable", "Unauthenticated"];
  */
 export function isUntrusted({ error = "", status }: Attempt): boolean {
   return HANDSHAKE_STATUSES.includes(status) && /certificate/i.test(error);
+}
+
+/** Returns whether a call has failed at a certificate like the one of maintenance mode. */
+export function mayBeInMaintenance(attempt: Attempt): boolean {
+  return isUntrusted(attempt) && (attempt.error ?? "").includes(MAINTENANCE_HINT);
 }
 
 /** Whether talosctl has tried every node that it knows, and could not connect to any. */

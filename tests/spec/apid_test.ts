@@ -5,6 +5,7 @@
  */
 import assert from "node:assert/strict";
 import { hoursMs, issueClientLeaf, selfSignedServer, tlsKey } from "$lib/pki/mod.ts";
+import { MAINTENANCE_NAME } from "$lib/role/maintenance.ts";
 import { testPki, testTalosconfig } from "../../cmd/talosctl/testing/cluster.ts";
 import { startNode } from "../api/node.ts";
 import { Home } from "./spec.ts";
@@ -85,6 +86,19 @@ Deno.test("talosctl works with apid: unary calls, streams, several nodes, a dead
     // The fake machined lacks the method.
     assert.deepEqual(await why("127.0.0.1"), [2, "node.unreachable"]);
     assert.deepEqual(await why("127.0.0.78"), [2, "node.untrusted"]);
+  });
+  await test.step("a forwarded call suggests maintenance mode only for its certificate", async () => {
+    const failureWith = async (commonName: string) => {
+      const request = { subject: { commonName }, now, lifetimeMs: hoursMs(1) };
+      const { crt, key } = await selfSignedServer(request);
+      await using _machine = Deno.serve(
+        { hostname: "127.0.0.79", port: node.port, cert: crt, key: tlsKey(key), onListen() {} },
+        () => new Response(),
+      );
+      return (await run("-n", "127.0.0.79", "memory")).stderr;
+    };
+    assert.match(await failureWith(MAINTENANCE_NAME), /may be in maintenance mode.* --insecure /);
+    assert.match(await failureWith("printer"), /^127\.0\.0\.79: (?!.*maintenance).*certificate/);
   });
   await test.step("a client of another cluster is rejected with a reason", async () => {
     const { code, stderr } = await home.run(["--talosconfig", "stranger", "version"]);

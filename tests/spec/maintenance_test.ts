@@ -11,6 +11,7 @@ import { systemClock } from "$lib/clock/mod.ts";
 import { inspectCertificate, selfSignedServer } from "$lib/pki/mod.ts";
 import { frameOf, serveUnix } from "$lib/grpc/mod.ts";
 import { RawClient } from "$lib/grpc/testing.ts";
+import { MAINTENANCE_NAME } from "$lib/role/maintenance.ts";
 import { Talosconfig } from "$lib/talosconfig/mod.ts";
 import {
   ApplyConfigurationRequestSchema,
@@ -28,6 +29,7 @@ import { maintenanceVersion } from "../../cmd/machined/api/machine_service.ts";
 import { ConfigStore, SavedConfig } from "../../cmd/machined/config/store.ts";
 import { testConfig } from "../../cmd/machined/testing.ts";
 import type { Screen } from "../../cmd/talosctl/host.ts";
+import { testPki, testTalosconfig } from "../../cmd/talosctl/testing/cluster.ts";
 import { Home } from "./spec.ts";
 
 /** Starts a node in maintenance mode, and creates a user with a configuration for it. */
@@ -66,7 +68,8 @@ async function setUp({ prepareState = () => Promise.resolve(), otherSystem = "" 
     });
   });
   const now = new Date();
-  const { crt, key } = await selfSignedServer({ now, lifetimeMs: 3_600_000 });
+  const subject = { commonName: MAINTENANCE_NAME };
+  const { crt, key } = await selfSignedServer({ subject, now, lifetimeMs: 3_600_000 });
   const api = await startMaintenance({
     host: "127.0.0.1",
     port: 0,
@@ -118,6 +121,23 @@ Deno.test("talosctl apply-config --insecure sends a file to the node with that f
     stderr: "127.0.0.1: the configuration is accepted\n",
   });
   assert.equal(it.running()?.text, text);
+});
+
+Deno.test("talosctl suggests maintenance mode when --insecure is missing, and sends no configuration", async () => {
+  await using it = await setUp();
+  const target = { endpoints: [it.node], nodes: [it.node] };
+  await Deno.writeTextFile("talosconfig", testTalosconfig(await testPki(), target));
+  await Deno.writeTextFile("c.yaml", (await testConfig()).text);
+  const advice = `talosctl apply-config --insecure --cert-fingerprint FINGERPRINT -n ${it.node}`;
+  for (const command of ["apply-config -f c.yaml", "bootstrap", "why", "status", "dmesg"]) {
+    const run = await it.home.runVerbatim(["--talosconfig", "talosconfig", ...command.split(" ")]);
+    assert.equal(run.code, 1, command);
+    assert.match(run.stderr, /may be in maintenance mode/, command);
+    assert.ok(run.stderr.includes(`"${advice} --file FILE"`), run.stderr);
+    assert.doesNotMatch(run.stderr, /\bCA\b|current date/, command);
+    assert.ok(!run.stderr.includes(it.fingerprint));
+  }
+  assert.equal(it.running(), undefined);
 });
 
 Deno.test("talosctl version --insecure shows the release of the node", async () => {

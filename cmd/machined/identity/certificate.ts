@@ -18,6 +18,7 @@ import {
 import type { ApidIdentity, ApidSettings } from "$lib/daemon/mod.ts";
 import { CONTROL_PLANE_ORGANIZATIONS } from "$lib/grpc/mod.ts";
 import { type Problem, problemIn } from "$lib/problems/mod.ts";
+import { MAINTENANCE_NAME } from "$lib/role/maintenance.ts";
 import { Latest } from "$lib/service/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { StateFile, StateVolume } from "../config/state_volume.ts";
@@ -138,7 +139,7 @@ export class ApiIdentity {
    */
   async openMaintenance(): Promise<void> {
     const { crt, key } = await selfSignedServer({
-      subject: { commonName: "maintenance" },
+      subject: { commonName: MAINTENANCE_NAME },
       now: new Date(this.#deps.clock.now()),
       lifetimeMs: MAINTENANCE_LIFETIME_MS,
     });

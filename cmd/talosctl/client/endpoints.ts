@@ -6,6 +6,7 @@ import * as tls from "node:tls";
 import { formatDuration } from "$lib/cli/mod.ts";
 import { afterRunning, cancellableTimeout } from "$lib/clock/mod.ts";
 import { hostAndPort } from "$lib/codec/ip.ts";
+import { isMaintenanceCertificate, maintenanceFailure } from "$lib/role/maintenance.ts";
 import { APID_PORT } from "$lib/role/paths.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import type { ProxyEnvironment } from "./proxy.ts";
@@ -70,6 +71,43 @@ export async function dial(
   identity: Identity,
   ms: number,
   env: ProxyEnvironment = {},
+): Promise<tls.TLSSocket> {
+  try {
+    return await handshake(endpoint, identity, ms, env);
+  } catch (error) {
+    const isRejected = error instanceof DialError && isCertificateError(error.cause);
+    if (!isRejected || !await hasMaintenanceCertificate(endpoint, ms, env)) throw error;
+    throw new DialError(maintenanceFailure(endpoint), { cause: error.cause });
+  }
+}
+
+function isCertificateError(error: unknown): boolean {
+  const text = errorText(error);
+  return [WRONG_NAME, WRONG_DATE, WRONG_ISSUER].some((pattern) => pattern.test(text));
+}
+
+/**
+ * The runtime doesn't reveal a certificate that it has rejected, so this starts a second handshake
+ * to read it. That handshake has no client certificate, and nothing is sent after it.
+ */
+async function hasMaintenanceCertificate(
+  endpoint: Endpoint,
+  ms: number,
+  env: ProxyEnvironment,
+): Promise<boolean> {
+  try {
+    (await handshake(endpoint, { accept: isMaintenanceCertificate }, ms, env)).destroy();
+    return true;
+  } catch {
+    return false;
+  }
+}
+
+async function handshake(
+  endpoint: Endpoint,
+  identity: Identity,
+  ms: number,
+  env: ProxyEnvironment,
 ): Promise<tls.TLSSocket> {
   const tcp = endpoint.host.includes("%")
     ? await dialZoned(endpoint, ms)
@@ -189,10 +227,20 @@ export function credentialFault({ ca, cert, key }: Identity): string | undefined
 /** The port of the Kubernetes API, which users may give as an endpoint by mistake. */
 const KUBERNETES_PORT = 6443;
 
+/** The ways in which the runtime reports that it has rejected a server's certificate. */
+const WRONG_NAME = /NotValidForName|not valid for|ALTNAME|Hostname\/IP/i;
+const WRONG_DATE = /Expired|NotValidYet/i;
+const WRONG_ISSUER =
+  /UnknownIssuer|BadSignature|SELF_SIGNED|UNABLE_TO|unknown issuer|invalid peer cert/i;
+
+function errorText(error: unknown): string {
+  const { code = "" } = (error ?? {}) as { code?: string };
+  return `${code} ${messageOf(error)}`;
+}
+
 export function dialFailure(endpoint: Endpoint, error: unknown, identity: Identity = {}): string {
   const name = endpointName(endpoint);
-  const { code = "", message = String(error) } = error as { code?: string; message?: string };
-  const text = `${code} ${message}`;
+  const text = errorText(error);
   if (/ECONNREFUSED|refused/i.test(text)) return `Cannot reach ${name}: connection refused`;
   if (/ENOTFOUND|EAI_|lookup address|name resolution/i.test(text)) {
     return `Cannot reach ${name}: the hostname does not resolve`;
@@ -203,15 +251,13 @@ export function dialFailure(endpoint: Endpoint, error: unknown, identity: Identi
   if (/ETIMEDOUT|timed out/i.test(text)) return `Cannot reach ${name}: connection timed out`;
   const refusal = clientRefusal(endpoint, identity, error);
   if (refusal) return refusal;
-  if (/NotValidForName|not valid for|ALTNAME|Hostname\/IP/i.test(text)) {
+  if (WRONG_NAME.test(text)) {
     return `Cannot trust ${name}: its certificate is not valid for "${endpoint.host}"`;
   }
-  if (/Expired|NotValidYet/i.test(text)) {
+  if (WRONG_DATE.test(text)) {
     return `Cannot trust ${name}: its certificate has expired or is not yet valid`;
   }
-  if (
-    /UnknownIssuer|BadSignature|SELF_SIGNED|UNABLE_TO|unknown issuer|invalid peer cert/i.test(text)
-  ) {
+  if (WRONG_ISSUER.test(text)) {
     const reason = "its certificate is not signed by this context's CA";
     if (endpoint.port === KUBERNETES_PORT) {
       return `Cannot trust ${name}: ${reason}; port ${KUBERNETES_PORT} is the Kubernetes API, ` +
@@ -230,7 +276,7 @@ export function dialFailure(endpoint: Endpoint, error: unknown, identity: Identi
     return `Cannot connect to ${name}: the server does not use TLS; ` +
       `the Talos API is on port ${APID_PORT}`;
   }
-  return `Cannot connect to ${name}: ${message}`;
+  return `Cannot connect to ${name}: ${messageOf(error)}`;
 }
 
 const RENEWAL = 'follow "Issue a client certificate" in docs/recover.md, ' +

@@ -10,6 +10,7 @@ import {
   isReplaced,
   isTalos,
   isUntrusted,
+  mayBeInMaintenance,
 } from "$lib/diagnosis/mod.ts";
 import { advice, adviceText, problemText } from "$lib/problems/mod.ts";
 import type { MachineConfig } from "$lib/config/mod.ts";
@@ -211,7 +212,8 @@ function checkEtcd(nodes: readonly NodeFacts[], plan: Plan): void {
 
 /** Refuses the secrets of the folder in one line, and returns the nodes that have other ones. */
 function checkSecrets(nodes: readonly NodeFacts[], { fresh }: Request, plan: Plan): NodeFacts[] {
-  const untrusted = nodes.filter((node) => node.entry && isUntrusted(node));
+  const untrusted = nodes.filter((node) => node.entry && isUntrusted(node))
+    .filter((node) => !mayBeInMaintenance(node));
   const isOtherCluster = fresh.size === 0 && !nodes.some(answers) &&
     untrusted.length > nodes.length / 2;
   if (isOtherCluster) {
@@ -263,6 +265,12 @@ function checkNode(node: NodeFacts, facts: Facts, request: Request, plan: Plan):
     return refuse(
       "a node with this name is still in the cluster; if the old machine is gone, " +
         `add --remove ${name}`,
+    );
+  }
+  if (node.entry && mayBeInMaintenance(node)) {
+    return refuse(
+      `the machine at ${node.node} may be in maintenance mode or still installing; to configure ` +
+        `it, add --new ${name}=FINGERPRINT, using the fingerprint shown on its console`,
     );
   }
   if (node.entry && isUntrusted(node)) {
