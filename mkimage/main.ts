@@ -48,7 +48,7 @@ const USAGE = `Usage: deno run -A mkimage/main.ts <command>
          Copy these images to another registry or into a file
   lock   Select the newest packages and write packages.lock.json
   modules
-         Record the kernel module names in every image, for "talosctl validate"
+         Record the kernel module names in every image, for validating configurations
   digests
          Look up the default images' digests in the public registries, and record them
   keygen DIR

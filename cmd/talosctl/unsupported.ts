@@ -13,10 +13,10 @@ const COMMENTS = "omit the flag; the configuration keeps its existing comments";
 const ALTERNATIVES: Readonly<Record<string, Readonly<Record<string, string>>>> = {
   "*": { "-c --cluster --siderov1-keys-dir": OMNI },
   "": {
-    cgroups: 'use "talosctl stats", or "talosctl read" for the files in /sys/fs/cgroup',
+    cgroups: 'use "talosctl stats", or "talosctl read PATH" for the files in /sys/fs/cgroup',
     conformance: 'run Sonobuoy or Hydrophone with the kubeconfig from "talosctl kubeconfig"',
     inject: "add a talos.dev ServiceAccount to the manifest, and mount its Secret in the pod",
-    meta: 'change the configuration with "talosctl patch machineconfig"',
+    meta: 'change the configuration with "talosctl patch machineconfig --patch @FILE"',
   },
   "cluster create": {
     "docker": 'use "talosctl cluster create --provisioner container"',
@@ -31,7 +31,7 @@ const ALTERNATIVES: Readonly<Record<string, Readonly<Record<string, string>>>> =
     "--dry-run": "the command only removes the context that you name; " +
       'see "talosctl config contexts"',
   },
-  "etcd": { downgrade: 'restore an older snapshot with "talosctl bootstrap --recover-from"' },
+  "etcd": { downgrade: 'restore an older snapshot with "talosctl bootstrap --recover-from FILE"' },
   "gen": {
     secureboot: 'create an RSA key with openssl, and use "deno task iso --secure-boot-key"',
   },
@@ -56,7 +56,7 @@ const ALTERNATIVES: Readonly<Record<string, Readonly<Record<string, string>>>> =
   "reset": {
     "--debug": DEBUG,
     "--insecure": MAINTENANCE,
-    "--user-disks-to-wipe": 'run "talosctl wipe disk" before the reset',
+    "--user-disks-to-wipe": 'run "talosctl wipe disk DEVICE" before the reset',
   },
   "rotate-ca": {
     "--control-plane-nodes --init-node --worker-nodes":

@@ -61,7 +61,7 @@ const UNUSED: readonly Row[] = [
   [
     ["config add", "gen config", "machineconfig gen"],
     ["endpoints", "nodes"],
-    'on this command; use "talosctl config endpoint" and "talosctl config node"',
+    'on this command; use "talosctl config endpoint ADDRESS" and "talosctl config node ADDRESS"',
     () => true,
   ],
   [["cluster create"], ["folder"], "without --blank", (flags) => !flags.blank],

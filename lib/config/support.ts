@@ -142,7 +142,8 @@ const INTRODUCTION = `<!-- deno-fmt-ignore-file -->
 
 This page shows how a node handles each field and document in Talos 1.12, and the document kinds
 added in 1.13 and 1.14. A field that is not listed is handled like its parent. To check a whole
-file, including its values, run this project's \`talosctl validate\`. For the other differences, see
+file, including its values, run this project's \`talosctl validate --config FILE --mode metal\`.
+For the other differences, see
 [Coming from Talos 1.x](../from-talos.md). The fields in the two tables are always accepted when
 they are empty.
 `;

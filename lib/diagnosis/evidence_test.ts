@@ -75,7 +75,7 @@ Deno.test("diagnose() gives each command of a remedy its node and the flags of t
     remedy("node.notRegistered"),
     /"talosctl --context 'my lab' -n w service kubelet restart"/,
   );
-  assert.match(remedy("config.missing"), /"talosctl -n w apply-config --insecure"/);
+  assert.match(remedy("config.missing"), /"talosctl -n w apply-config --insecure --file FILE"/);
   assert.match(remedy("certificate.caExpiring"), /"talosctl --context 'my lab' rotate-ca"/);
   assert.match(remedy("kubelet.notApproved"), /-n a logs machined" shows/);
 });

@@ -125,7 +125,7 @@ export const MACHINE_ADVICE = {
       "if the file is a copy of member/snap/db and passes ",
       talosctl(
         "etcd " +
-          "check-snapshot",
+          "check-snapshot FILE",
         "none",
       ),
       ", add --recover-skip-hash-check",
@@ -133,7 +133,7 @@ export const MACHINE_ADVICE = {
     givenBy: "controlPlane",
   },
   "etcd.otherSnapshot": {
-    text: ["use a different snapshot that passes ", talosctl("etcd check-snapshot", "none")],
+    text: ["use a different snapshot that passes ", talosctl("etcd check-snapshot FILE", "none")],
     givenBy: "controlPlane",
   },
   "etcd.rebootBeforeExpiry": {

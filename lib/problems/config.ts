@@ -4,7 +4,10 @@ import { talosctl } from "./wording.ts";
 export const CONFIG_PROBLEMS = {
   "config.missing": {
     summary: "The node is waiting for its configuration",
-    remedy: ["apply a machine configuration with ", talosctl("apply-config --insecure")],
+    remedy: [
+      "apply a machine configuration with ",
+      talosctl("apply-config --insecure --file FILE"),
+    ],
     isMinor: true,
   },
   "config.invalidValue": {

@@ -51,14 +51,14 @@ export const ETCD_PROBLEMS = {
     remedy: [
       "this node has lost its etcd data: start the other control plane nodes, or if none of them ",
       "has the data, restore a snapshot with ",
-      talosctl("bootstrap --recover-from"),
+      talosctl("bootstrap --recover-from FILE"),
     ],
     graceMs: 10_000,
     followsControlPlaneOutage: true,
   },
   "etcd.restoreFailed": {
     summary: "etcd could not be restored from the snapshot",
-    remedy: ["fix the cause, then run ", talosctl("bootstrap --recover-from"), " again"],
+    remedy: ["fix the cause, then run ", talosctl("bootstrap --recover-from FILE"), " again"],
     explains: ["boot.failed"],
   },
   "etcd.otherCluster": {

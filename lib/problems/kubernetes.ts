@@ -30,7 +30,7 @@ export const KUBERNETES_PROBLEMS = {
       "find the API server's container with ",
       talosctl("containers -k"),
       ", then read its log with ",
-      talosctl("logs -k"),
+      talosctl("logs -k CONTAINER"),
     ],
     explains: [
       "pod.restarting",

@@ -13,7 +13,7 @@ export const PLATFORM_PROBLEMS = {
     summary: "The user data does not contain a usable configuration",
     remedy: [
       "fix the user data, or apply a configuration with ",
-      talosctl("apply-config --insecure"),
+      talosctl("apply-config --insecure --file FILE"),
     ],
     explains: ["config.missing"],
     isMinor: true,

@@ -100,7 +100,7 @@ async function release(args: string[]): Promise<void> {
     const url = isLoopback ? `http://ADDRESS_OF_THIS_HOST:${port || 80}` : client.endpoint;
     const mirror = `${host}=${url}`;
     print(
-      'The registry does not use TLS, so pass this to "talosctl gen config": ' +
+      "The registry does not use TLS, so add this flag when you generate a configuration: " +
         `--registry-mirror ${mirror}`,
     );
   } finally {

@@ -232,7 +232,7 @@ Deno.test("gen cluster --vip gives only the control planes a virtual IP", async 
     `gen cluster demo https://192.0.2.10:6443 -o . --vip 192.0.2.10 ${THREE} --workers w`;
   const { stderr } = await home.run(line.split(" "));
   assert.doesNotMatch(stderr, /warning/);
-  assert.match(stderr, /talos.invalid images yet; run "talosctl serve" to add one/);
+  assert.match(stderr, /talos.invalid images yet; run "talosctl serve RELEASE_DIR" to add one/);
   const interfaces = async (index: number) =>
     (await render(index)).config.machine.network?.interfaces;
   assert.equal((await interfaces(2))?.[0]?.vip?.ip, "192.0.2.10");

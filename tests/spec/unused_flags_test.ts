@@ -34,8 +34,8 @@ for (
     ],
     [
       "config add a -e b --ca c --crt d --key e",
-      '--endpoints has no effect on this command; use "talosctl config endpoint" and ' +
-      '"talosctl config node"',
+      '--endpoints has no effect on this command; use "talosctl config endpoint ADDRESS" and ' +
+      '"talosctl config node ADDRESS"',
     ],
     [
       "gen secrets --from-controlplane-config a --talos-version v0.8",

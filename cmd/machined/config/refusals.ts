@@ -82,7 +82,7 @@ export function secretsFault(
     .map(([path]) => path);
   if (missing.length === 0) return undefined;
   return `cluster secrets are missing: ${missing.join(", ")}; copy them from a control plane ` +
-    'node\'s configuration, or run "talosctl gen config" for a new cluster';
+    'node\'s configuration, or run "talosctl gen config NAME ENDPOINT" for a new cluster';
 }
 
 /**

@@ -67,7 +67,7 @@ export function restoreProblem(error: unknown): Problem {
   if (line.includes("snapshot missing hash")) {
     return {
       ...problem,
-      detail: 'the file has no checksum, so it is incomplete or not from "talosctl etcd snapshot"',
+      detail: "the file has no checksum, so it is incomplete or was not saved by talosctl",
       remedy: advice("etcd.skipHashCheck"),
     };
   }

@@ -265,7 +265,7 @@ async function addLearner(
     if (!(cause instanceof EtcdError)) throw cause;
     throw new Error(
       `${cause.message}; members join one at a time, and only while all others are reachable; ` +
-        'remove any lost members with "talosctl etcd remove-member"',
+        'remove each lost member with "talosctl etcd remove-member NAME"',
       { cause },
     );
   }

@@ -262,7 +262,7 @@ Deno.test("joinCluster() says how to continue if etcd refuses a new member", asy
   const access = { at: () => Promise.resolve(refusing) };
   await assert.rejects(
     joinCluster(refusing, access, identity, new AbortController().signal),
-    /unhealthy cluster; members join one at a time, .* "talosctl etcd remove-member"$/,
+    /unhealthy cluster; members join one at a time, .* "talosctl etcd remove-member NAME"$/,
   );
 });
 
@@ -395,7 +395,7 @@ for (const newCluster of ["requested", "ifAlone", "never"] as const) {
     const clock = new FakeClock();
     const waiting = plan({ newCluster, wasMember: true, others: SILENT }, undefined, clock);
     await Promise.all([
-      assert.rejects(waiting, /start the other control plane nodes, .* --recover-from"$/),
+      assert.rejects(waiting, /start the other control plane nodes, .* --recover-from FILE"$/),
       clock.advance(11 * 60_000),
     ]);
     assert.equal(problemIn(await waiting.catch((error) => error))?.code, "etcd.dataLost");

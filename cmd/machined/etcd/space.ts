@@ -174,7 +174,7 @@ export class SpaceRepair {
     } catch (cause) {
       throw new Error(
         `waiting for member ${memberName}, which is not responding; if it is permanently ` +
-          'lost, remove it with "talosctl etcd remove-member"',
+          'lost, remove it with "talosctl etcd remove-member NAME"',
         { cause },
       );
     }

@@ -35,7 +35,7 @@ Deno.test("bootstrapSequence() creates no empty cluster if the snapshot cannot b
   assert.deepEqual(await run(false, () => Promise.reject(new Error("the snapshot is damaged"))), {
     steps: ["stop etcd", "wipe", "start etcd"],
     error:
-      'the snapshot is damaged; fix the cause, then run "talosctl bootstrap --recover-from" again',
+      'the snapshot is damaged; fix the cause, then run "talosctl bootstrap --recover-from FILE" again',
     requested: false,
     fault: { code: "etcd.restoreFailed", subject: "", detail: "the snapshot is damaged" },
   });

@@ -136,7 +136,7 @@ export async function recoverFromMember(place: Place, options: RecoverOptions): 
   if (!newest?.contents) {
     throw new Error(
       `Cannot recover: no usable etcd data on ${candidates.map(addressOf).join(", ")}; ` +
-        'start another control plane node, or run "talosctl backup restore"',
+        'start another control plane node, or run "talosctl backup restore --identity FILE"',
     );
   }
   const { member, path, contents, isSnapshot } = newest;

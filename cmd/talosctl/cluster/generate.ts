@@ -168,7 +168,7 @@ export async function readGenerated(
     if (type !== "join" && cluster && !(cluster.aggregatorCA && cluster.serviceAccount)) {
       throw new Error(
         `Cannot use "${path}": cluster.aggregatorCA or cluster.serviceAccount is missing, ` +
-          'as in a Talos 0.8 configuration; run "talosctl gen config" without --talos-version',
+          "as in a Talos 0.8 configuration; generate it again without --talos-version",
       );
     }
     configs.set(name, text);

@@ -137,7 +137,7 @@ const restore = command({
   summary: "Restore the cluster from a backup or an etcd snapshot",
   description: `Restore the cluster from a backup or an etcd snapshot
 
-Uses the newest backup unless you name another one, or a file from 'talosctl etcd snapshot'.
+Uses the newest backup unless you name another one, or a file from 'talosctl etcd snapshot FILE'.
 
 The command first checks the backup and the control plane nodes, saves a copy of their current
 data, and reports what the backup is missing. It then replaces the etcd data on every control plane

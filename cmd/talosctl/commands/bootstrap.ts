@@ -27,7 +27,7 @@ The command refuses if the node has already been part of a cluster, or if anothe
 in your talosconfig or cluster folder is running etcd. With --force, it creates an empty cluster
 anyway, and waits until etcd is running.
 
-With --recover-from, etcd starts from a file saved by 'talosctl etcd snapshot', and the command
+With --recover-from, etcd restores a file saved by 'talosctl etcd snapshot FILE', and the command
 checks Kubernetes on this node. To restore and check all control plane nodes, use
 'talosctl backup restore' instead.`,
   flags: {

@@ -152,7 +152,7 @@ const snapshotCommand = command({
   description: `Save an etcd snapshot to a local file
 
 The snapshot is verified as it is downloaded. To restore it, use 'talosctl backup restore' or
-'talosctl bootstrap --recover-from'.
+'talosctl bootstrap --recover-from FILE'.
 
 Pass - as <path> to write to stdout. In that case, discard the output unless the exit status is 0.`,
   args: exactly("<path>"),

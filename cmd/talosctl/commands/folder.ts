@@ -214,7 +214,7 @@ async function writeFolder(
   const paths = await createFolder(host, directory, { ...folder, age: age.join() });
   for (const path of paths) out.line(`created ${path}`);
   if (nodes.some(({ config }) => lacksMirror(config))) {
-    const serve = commandFor({ folder: resolve(directory) }, "talosctl serve");
+    const serve = commandFor({ folder: resolve(directory) }, "talosctl serve RELEASE_DIR");
     out.note(
       `no registry mirror is configured for the ${IMAGE_PREFIX} images yet; ` +
         `run "${serve}" to add one`,

@@ -133,7 +133,9 @@ Examples:
   async run(flags, session: Session) {
     const { graceful, reboot, systemLabelsToWipe: labels, wipeMode } = flags;
     if (wipeMode === "user-disks") {
-      throw new UsageError('--wipe-mode user-disks is not supported: use "talosctl wipe disk"');
+      throw new UsageError(
+        '--wipe-mode user-disks is not supported: use "talosctl wipe disk DEVICE"',
+      );
     }
     const client = await session.changingClient();
     await confirmErasure(session, client, labels.join(", ") || "the system disk");

@@ -35,7 +35,7 @@ the node, and controller-runtime records what its controllers decided.
 Examples:
   talosctl logs kubelet --follow
   talosctl logs machined --boot -1  # logs from before the last reboot, crash or power failure
-  talosctl logs --kubernetes <id>   # get the ID from 'talosctl containers --kubernetes'`,
+  talosctl logs --kubernetes ID     # get the ID from 'talosctl containers --kubernetes'`,
   args: exactly("<service>"),
   flags: {
     ...SCOPE_FLAGS,

@@ -9,7 +9,7 @@ Verifies the release's signature, then runs until you press Ctrl-C. It works alo
 DHCP server, which needs no changes.
 
 Only machines whose MAC address is in topf.yaml (data.macAddr) or --mac are booted; others are just
-listed. Configurations are never served: a booted machine waits for 'talosctl sync --new'.
+listed. Configurations are never served: a booted machine waits for 'talosctl sync --new HOST'.
 
 Examples:
   sudo talosctl serve ../release                        # run in the cluster folder

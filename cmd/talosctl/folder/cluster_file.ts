@@ -70,7 +70,7 @@ export async function readClusterFile(
   if (await statIfPresent(path)) return parseClusterFile(await read(host, path));
   throw new Error(
     `Cannot find "${path}": specify the cluster folder with --folder, ` +
-      'or create one with "talosctl gen cluster"',
+      'or create one with "talosctl gen cluster NAME ENDPOINT"',
   );
 }
 

@@ -165,7 +165,7 @@ export const MODE_FLAGS = {
   ),
   try: flag.boolean(
     "apply the change now (rebooting if needed), and roll it back after --timeout unless " +
-      "you run 'apply-config --confirm'",
+      "you run 'talosctl apply-config --confirm'",
   ),
   timeout: flag.duration(
     "time allowed to confirm a --try change; after a reboot, it starts once the API is back",

@@ -97,7 +97,7 @@ export async function requireQuorum(
     if (list?.length === controlPlanes.length) continue;
     throw fault(
       `the etcd members are ${list?.join(", ")}, but Kubernetes lists ${controlPlanes.length} ` +
-        'control plane nodes; remove any lost members with "talosctl etcd remove-member"',
+        'control plane nodes; remove each lost member with "talosctl etcd remove-member NAME"',
     );
   }
 }

@@ -78,7 +78,7 @@ export class Machines {
     );
     if (installed) {
       const detail = "boot request ignored so that the machine boots from disk; " +
-        "if the disk is empty, restart 'talosctl serve'";
+        "if the disk is empty, restart this command";
       this.show(installed.mac, installed.state!, detail);
     } else if (!this.isNamed(mac)) {
       this.show(

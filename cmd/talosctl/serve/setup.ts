@@ -77,7 +77,7 @@ export function mirrorPatch(hosts: readonly string[], server: string, ca: string
 export async function savePatch(cluster: ClusterFile, patch: string): Promise<string | undefined> {
   const path = join(cluster.patchesDir, "all", "00-serve.yaml");
   const text =
-    `# "talosctl serve" overwrites this file unless you pass --write-patch=false.\n${patch}`;
+    `# The serve command overwrites this file unless you pass --write-patch=false.\n${patch}`;
   if (await Deno.readTextFile(path).catch(() => "") === text) return undefined;
   await writeWhole(path, text, 0o644);
   await giveToOwner(cluster, [dirname(path), path]);

@@ -274,8 +274,8 @@ function demotionFault({ host, address }: FolderNode): string {
   return "the cluster folder lists this node as a worker, but it is a control plane node and " +
     "holds the cluster keys; copy the data in /var with " +
     `"talosctl copy -n ${address} /var - > var.tar.gz", ` +
-    `then wipe it with "sync --remove ${host}", ` +
-    `power it on, and add it back with "sync --new ${host}"`;
+    `then wipe it with "talosctl sync --remove ${host}", ` +
+    `power it on, and add it back with "talosctl sync --new ${host}"`;
 }
 
 async function compare(

@@ -67,7 +67,7 @@ export function checkArguments(
       continue;
     }
     if (name === "force-new-cluster") {
-      const remedy = 'to recover etcd, run "talosctl bootstrap --recover-from" once instead';
+      const remedy = 'to recover etcd, run "talosctl bootstrap --recover-from FILE" once instead';
       report(
         obsolete,
         `ignored because etcd would remove all other members every time it starts; ${remedy}`,
