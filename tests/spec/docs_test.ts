@@ -5,6 +5,7 @@ import { output } from "$ffi/testing.ts";
 import { applyPatch, parseConfig, parsePatch, validateConfig } from "$lib/config/mod.ts";
 import { ROOT } from "../../mkimage/paths.ts";
 import { assertDocumented, pagesIn } from "../doc_examples.ts";
+import { commandsIn, parseFault, talosctlCalls } from "../support/command_parser.ts";
 import { Home } from "./spec.ts";
 
 const WRITTEN_PAGES = [
@@ -27,29 +28,33 @@ function blocks(text: string, language: string): string[] {
     .map(([, indent, , code = ""]) => code.replaceAll(new RegExp(`^${indent}`, "gm"), ""));
 }
 
-/** Returns the arguments of all calls of talosctl, in code blocks and in the text. */
-function talosctlCalls(text: string): string[][] {
-  const lines = blocks(text, "sh").flatMap((code) => code.replaceAll("\\\n", " ").split("\n"));
-  const inline = [...text.replaceAll(BLOCK, "").matchAll(/`([^`]+)`/g)];
-  return [...lines, ...inline.map(([, code = ""]) => code)]
-    .flatMap((line) => line.replace(/\s#.*$/, "").split(" | "))
-    .map((command) =>
-      [...command.matchAll(/'([^']*)'|"([^"]*)"|(\S+)/g)]
-        .map(([word = "", single, double]) => single ?? double ?? word)
-    )
-    .filter(([program = ""]) => /^(dist\/)?talosctl$/.test(program))
-    .map(([, ...args]) => args);
+/** Returns the calls of talosctl in a page's code blocks, including those in example output. */
+function blockCommands(text: string): string[] {
+  const scripts = blocks(text, "sh").flatMap((code) => code.replaceAll("\\\n", " ").split("\n"));
+  const examples = blocks(text, "console").map((code) => code.replaceAll(/^\$ /gm, ""));
+  return [...scripts.flatMap(talosctlCalls), ...examples.flatMap(commandsIn)];
 }
 
-for (const page of WRITTEN_PAGES) {
-  Deno.test(`talosctl has the commands and flags in ${page}`, async () => {
+/**
+ * Returns the calls of talosctl in a page's sentences. Unless the reader is told to run one, it may
+ * be just a command's name, so it gets `--help`, which makes the arguments optional.
+ */
+function inlineCommands(text: string): string[] {
+  const spans = text.replaceAll(BLOCK, "").matchAll(/(\b(?:run|use|with)\s+)?`([^`]+)`/gi);
+  return [...spans].flatMap(([, instruction, code = ""]) =>
+    talosctlCalls(code.replaceAll(/\s+/g, " ")).map((call) => instruction ? call : `${call} --help`)
+  );
+}
+
+for (const page of [...WRITTEN_PAGES, ...GENERATED_PAGES]) {
+  Deno.test(`talosctl accepts the commands in ${page}`, async () => {
     const text = await readPage(page);
-    await using home = await Home.make();
-    for (const args of talosctlCalls(text)) {
-      // With --help, the arguments are parsed, but the command does not run.
-      const { code, stderr } = await home.run([...args, "--help"]);
-      assert.equal(code, 0, `talosctl ${args.join(" ")}: ${stderr}`);
+    const faults: string[] = [];
+    for (const command of [...blockCommands(text), ...inlineCommands(text)]) {
+      const fault = await parseFault(command);
+      if (fault) faults.push(`${command}: ${fault}`);
     }
+    assert.deepEqual(faults, []);
   });
 }
 
