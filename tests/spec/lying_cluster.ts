@@ -133,7 +133,10 @@ export class LyingCluster implements AsyncDisposable {
       });
       this.#opened.defer(() => apid.close());
     }
-    const { worker } = this;
+    await this.startWorker(this.worker);
+  }
+
+  async startWorker(worker: Machine): Promise<void> {
     this.#opened.use(
       await TestNode.start(this.pki, this.#routes(worker), worker.address, APID_PORT, "worker"),
     );
@@ -179,7 +182,8 @@ export class LyingCluster implements AsyncDisposable {
       restore: { revision: restoreRevision },
     };
     const etcd = { etcd: EtcdState.QUORUM, etcdCluster: { id: "1", restoreRevision } };
-    const own = machine === this.worker ? { state: { machineType: "worker", ...common } } : {
+    const isWorker = machine !== this.first && machine !== this.second;
+    const own = isWorker ? { state: { machineType: "worker", ...common } } : {
       state: { machineType: "controlplane", ...common, ...etcd },
       members: { complete: true, ...roles, nodes: this.nodes },
     };

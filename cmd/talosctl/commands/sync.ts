@@ -10,7 +10,9 @@ import type { Request } from "../sync/plan.ts";
 const FLAGS = {
   ...RENDER_FLAGS,
   ...FILTER_FLAGS,
-  new: flag.list("hosts in maintenance mode to add to the cluster, each as HOST[=FINGERPRINT]"),
+  new: flag.list(
+    "hosts in maintenance mode to add to the cluster, each as HOST[@CURRENT_ADDRESS][=FINGERPRINT]",
+  ),
   promote: flag.list("workers to turn into control plane nodes, which gives them all cluster keys"),
   remove: flag.list("nodes to remove from the cluster and erase, by host, node name or address"),
   downgrade: flag.boolean("allow a kubernetesVersion older than the running one"),
@@ -74,6 +76,7 @@ If the rollout is interrupted, run the same command again to resume it.
 Examples:
   talosctl sync                            # update settings, releases and Kubernetes
   talosctl sync --new cp-1,cp-2,cp-3       # configure new machines and bootstrap the cluster
+  talosctl sync --new w-1@10.0.0.123       # move a new machine from DHCP to its static address
   talosctl sync --new cp-4 --remove cp-1   # replace a node`,
   flags: {
     ...FLAGS,
@@ -119,13 +122,15 @@ async function withFolder(
   await findKubectlContext(session, folder.secrets.kubernetesCa.crt);
   for (const line of folder.warnings) session.out.note(`warning: ${line}`);
   const selected = selectNodes(folder, flags.nodesFilter).map(({ host }) => host);
-  const fresh = new Map(flags.new.map((text) => {
-    const [host = "", fingerprint] = text.split(/=(.*)/);
-    if (fingerprint === "") throw new UsageError(`--new ${text}: the fingerprint is empty`);
-    if (selected.includes(host)) return [host, fingerprint ?? ""];
+  const { currentAddresses, parseNewMachine } = await import("../sync/new_machines.ts");
+  const machines = flags.new.map(parseNewMachine);
+  for (const { host } of machines) {
+    if (selected.includes(host)) continue;
     const where = flags.nodesFilter ? "selected by --nodes-filter" : `listed in ${folder.path}`;
     throw new UsageError(`--new: host "${host}" is not ${where}${didYouMean(host, selected)}`);
-  }));
+  }
+  const fresh = new Map(machines.map(({ host, fingerprint }) => [host, fingerprint]));
+  const moving = currentAddresses(machines, folder.nodes);
   for (const name of flags.promote) {
     if (folder.nodes.some(({ host, role }) => host === name && role === "control-plane")) continue;
     throw new UsageError(
@@ -135,7 +140,7 @@ async function withFolder(
   using nodes = new (await import("../sync/nodes.ts")).Nodes(session, folder);
   await nodes.logIn();
   const { remove, promote, skipWorkloadCheck, downgrade } = flags;
-  const request = { selected, fresh, remove, promote, skipWorkloadCheck, downgrade };
+  const request = { selected, fresh, moving, remove, promote, skipWorkloadCheck, downgrade };
   await work(nodes, request).catch((error) => {
     if (error instanceof Error) Reflect.set(error, "message", folder.redact(error.message));
     throw error;

@@ -19,8 +19,9 @@ import type { NodeWork } from "./nodes.ts";
 const FIRST_CONFIG_MS = 6 * 60_000;
 
 /** Sends a machine in maintenance mode its first configuration. */
-export async function add({ nodes, node: { name, entry, wanted }, note }: NodeWork): Promise<void> {
-  using client = nodes.maintenance(entry!);
+export async function add({ nodes, node, note }: NodeWork): Promise<void> {
+  const { name, entry, wanted, currentAddress } = node;
+  using client = nodes.maintenance(entry!, currentAddress);
   const request = { data: new TextEncoder().encode(wanted!.text) };
   const [answer] = await client
     .unary(MachineService.method.applyConfiguration, request, { timeoutMs: FIRST_CONFIG_MS });

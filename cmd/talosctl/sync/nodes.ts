@@ -115,13 +115,13 @@ export class Nodes implements Disposable {
   }
 
   /** Like `separate()`, for a node in maintenance mode. It accepts only one key for each host. */
-  maintenance(node: FolderNode): Client {
+  maintenance(node: FolderNode, endpoint = this.endpoint(node)): Client {
     const accept = (certificate: Uint8Array) => {
       const found = keyFingerprint(certificate);
       if (!this.fingerprints.has(node.host)) this.fingerprints.set(node.host, found);
       return this.fingerprints.get(node.host) === found;
     };
-    return new Client(this.#balancer([this.endpoint(node)], { accept }), [], this.session.signal);
+    return new Client(this.#balancer([endpoint], { accept }), [], this.session.signal);
   }
 
   #endpoints(): string[] {

@@ -31,6 +31,7 @@ import {
 import { type ExtensionPlan, installEffects, planExtensions } from "./extension_plan.ts";
 import type { Identified } from "./identity.ts";
 import { planKubernetes } from "./kubernetes_plan.ts";
+import { addressWarnings } from "./new_machines.ts";
 import { isInCluster, leavingNodes, planRemovals } from "./removal_plan.ts";
 
 export interface Request {
@@ -38,6 +39,8 @@ export interface Request {
   readonly selected: readonly string[];
   /** The hosts in `--new`, each with its fingerprint, or with an empty string if none was given. */
   readonly fresh: ReadonlyMap<string, string>;
+  /** The current address of each new host that isn't at its address in the folder yet. */
+  readonly moving?: ReadonlyMap<string, string>;
   readonly remove: readonly string[];
   /** The workers that may get the configuration of a control plane. */
   readonly promote?: readonly string[];
@@ -56,6 +59,8 @@ export interface NodeFacts extends Identified {
   readonly isWrongMachine?: boolean;
   /** The fingerprint of the node's key. Set only if it is in `--new` and in maintenance mode. */
   readonly fingerprint?: string;
+  /** Where a new machine waits for its configuration, if that will move it to `node`. */
+  readonly currentAddress?: string | undefined;
   /**
    * Whether the node runs as a worker, and is to get the keys of the cluster through `--promote`.
    */
@@ -141,12 +146,8 @@ export function makePlan(facts: Facts, request: Request): Plan {
   const configure = (node: NodeFacts) => configureSteps(node, plan);
   const setExtensions = (node: NodeFacts) => extensionSteps(node, plan);
   const add = (isControlPlane: boolean) =>
-    chosen.filter((node) => node.fingerprint && !!node.isControlPlane === isControlPlane).map((n) =>
-      step("add", n, `configure the new machine at ${n.node} (fingerprint ${n.fingerprint})`, {
-        warnings: n.wanted?.warnings ?? [],
-        effects: installEffects(n.wanted?.config),
-      })
-    );
+    chosen.filter((node) => node.fingerprint && !!node.isControlPlane === isControlPlane)
+      .map(addStep);
   const foreign = checkSecrets(staying, request, plan);
   for (const node of staying) if (!foreign.includes(node)) checkNode(node, facts, request, plan);
   checkEtcd(staying, plan);
@@ -187,6 +188,17 @@ export function makePlan(facts: Facts, request: Request): Plan {
 
 function step(action: Step["action"], node: NodeFacts, summary: string, more: Details = {}): Step {
   return { action, host: node.name, summary, ...more };
+}
+
+function addStep(node: NodeFacts): Step {
+  const { entry, wanted, fingerprint, currentAddress } = node;
+  const machine = `the new machine at ${currentAddress ?? node.node} (fingerprint ${fingerprint})`;
+  const move = currentAddress ? `, and move it to ${node.node}` : "";
+  const ofAddress = entry && wanted ? addressWarnings(entry, wanted.config) : [];
+  return step("add", node, `configure ${machine}${move}`, {
+    warnings: [...wanted?.warnings ?? [], ...ofAddress],
+    effects: installEffects(wanted?.config),
+  });
 }
 
 function takeoverSteps({ takeover, nodes }: Facts, { selected }: Request, plan: Plan): Step[] {
@@ -260,6 +272,9 @@ function checkNode(node: NodeFacts, facts: Facts, request: Request, plan: Plan):
   if (request.fresh.get(name) && node.running) {
     plan.notes.push(`${name} is already configured, so its fingerprint no longer applies`);
   }
+  if (request.moving?.has(name) && node.running) {
+    plan.notes.push(`${name} is already configured and responds at ${node.node}`);
+  }
   if (node.fingerprint) {
     if (!isInCluster(node) || leavingNodes(facts.nodes, request).includes(node)) return;
     return refuse(
@@ -281,7 +296,8 @@ function checkNode(node: NodeFacts, facts: Facts, request: Request, plan: Plan):
     );
   }
   if (!answers(node) && (!node.isControlPlane || request.fresh.has(name))) {
-    return request.fresh.has(name) ? refuse(error) : void plan.skipped.push(`${name}: ${error}`);
+    if (!request.fresh.has(name)) return void plan.skipped.push(`${name}: ${error}`);
+    return refuse(`${error}; if its console shows another address, use --new ${name}@ADDRESS`);
   }
   const isDown = !answers(node) ||
     node.isControlPlane && !hasQuorum(node) && facts.runsEtcd && !node.change;

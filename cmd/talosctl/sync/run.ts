@@ -20,6 +20,7 @@ import { readStates } from "../rollout/state.ts";
 import type { Step as RolloutStep } from "../rollout/step.ts";
 import { finishTakeover } from "../rollout/takeover.ts";
 import { changesKubernetes, runKubernetesStep } from "./kubernetes.ts";
+import { awaitMove } from "./new_machines.ts";
 import type { Nodes, Run } from "./nodes.ts";
 import { type Facts, makePlan, type Plan, planLines, type Request, type Step } from "./plan.ts";
 import { Progress } from "./progress.ts";
@@ -222,6 +223,7 @@ async function runSteps(
           () => runKubernetesStep(run, step),
         );
       } else await rollout.step(steps.get(step)!);
+      if (action === "add") await followMove(run, host, willHaveCluster(facts, planned));
       // The nodes of a new cluster have problems until all steps are done.
       if (action === "add" && facts.runsEtcd) await awaitNew(run, host, true);
       rollout.heartbeat.progress(host, RESULTS[action], true);
@@ -243,10 +245,32 @@ async function runSteps(
   }
 }
 
+function willHaveCluster({ runsEtcd }: Facts, steps: readonly Step[]): boolean {
+  return runsEtcd || steps.some(({ action }) => action === "bootstrap");
+}
+
+/** Waits for a new machine at its static address, if it moves. @throws {StopError} */
+async function followMove(run: Run, host: string, hasCluster: boolean): Promise<void> {
+  const { nodes, facts, rollout } = run;
+  const node = facts.nodes.find(({ name }) => name === host)!;
+  if (!node.currentAddress) return;
+  if (!node.isControlPlane && !hasCluster) {
+    // A worker may need Kubernetes to find the control planes, which sign its certificate.
+    return rollout.heartbeat.note(`${host}: without a cluster, sync cannot confirm the move`);
+  }
+  const say = (line: string) => rollout.heartbeat.progress(host, line);
+  const move = { address: node.node, sentConfig: node.wanted!.text };
+  try {
+    await awaitMove(() => nodes.client(host), move, { ...rollout.wait, say });
+  } catch (error) {
+    throw new StopError(`${host}: ${messageOf(error)}`);
+  }
+}
+
 /** Does what is left after the steps. @throws {StopError} if the cluster still differs */
 async function finish(run: Run, { steps, skipped }: Plan, request: Request): Promise<void> {
   const { nodes, facts, rollout, progress } = run;
-  const hasCluster = facts.runsEtcd || steps.some(({ action }) => action === "bootstrap");
+  const hasCluster = willHaveCluster(facts, steps);
   // Wait for all new hosts, including those that an interrupted run has already configured.
   for (const name of request.fresh.keys()) {
     await awaitNew(run, name, hasCluster);
@@ -259,7 +283,9 @@ async function finish(run: Run, { steps, skipped }: Plan, request: Request): Pro
   // An upgrade of Kubernetes changes only the tags of images. Differences remain if the folder also
   // names other registries.
   const hasRest = steps.some(({ action }) => action === "upgrade-k8s") &&
-    (await survey(nodes, { ...request, fresh: new Map() })).nodes.some(({ change }) => change);
+    (await survey(nodes, { ...request, fresh: new Map(), moving: new Map() })).nodes.some((
+      { change },
+    ) => change);
   if (hasRest) {
     throw new StopError(
       "Kubernetes was upgraded. Run the command again to apply the remaining changes.",

@@ -34,6 +34,7 @@ import { judgeTalosNodes, listEtcdMembers } from "../nodes/talos_nodes.ts";
 import { readReleaseSnapshot } from "../nodes/upgrade_wait.ts";
 import { readNodeExtensions } from "./extensions.ts";
 import { type Identified, identifyEntry, identifyStray } from "./identity.ts";
+import { moveFault } from "./new_machines.ts";
 import type { Nodes } from "./nodes.ts";
 import type { Facts, NodeFacts, Request } from "./plan.ts";
 import { ClusterCalls } from "../rollout/cluster.ts";
@@ -93,6 +94,10 @@ export async function survey(nodes: Nodes, request: Request, isQuick = false): P
   const facts = await Promise.all(all.map(async ({ state, entry, comparison }) => {
     const memberId = memberOf(state, machines, members)?.id;
     const known: NodeFacts = { ...state, entry, memberId };
+    if (entry && request.moving?.has(entry.host)) {
+      const moving = await surveyMove(nodes, { entry, state }, request, versions);
+      if (moving) return { ...known, ...moving };
+    }
     if (isTalos(state)) return known;
     if (answers(state)) {
       const wasInCluster = !runsEtcd && await hasClusterData(() => nodes.client(state.name));
@@ -145,17 +150,35 @@ function runningVersions(folder: Folder, surveyed: readonly SurveyedNode[]) {
 async function surveyNewMachine(
   nodes: Nodes,
   entry: FolderNode,
-  { fresh }: Request,
+  { fresh, moving }: Request,
   versions: RenderOptions,
 ): Promise<Partial<NodeFacts>> {
   const given = fresh.get(entry.host);
   if (given) nodes.fingerprints.set(entry.host, given);
-  using client = nodes.maintenance(entry);
-  const fault = await ask(client, entry.address).then(maintenanceFault, refusalText);
+  const currentAddress = moving?.get(entry.host);
+  using client = nodes.maintenance(entry, currentAddress);
+  const fault = await ask(client, currentAddress ?? entry.address)
+    .then(maintenanceFault, refusalText);
   if (fault !== undefined) return { fault };
   nodes.absent.add(entry.host);
   const wanted = nodes.folder.render(entry, versions);
-  return { wanted, fingerprint: nodes.fingerprints.get(entry.host)! };
+  return { wanted, currentAddress, fingerprint: nodes.fingerprints.get(entry.host)! };
+}
+
+/**
+ * Like `surveyNewMachine()`, for a machine that will move. Returns undefined if it seems to have
+ * moved already, as it has when `sync` is run again.
+ */
+async function surveyMove(
+  nodes: Nodes,
+  { entry, state }: Required<Pick<SurveyedNode, "entry" | "state">>,
+  request: Request,
+  versions: RenderOptions,
+): Promise<Partial<NodeFacts> | undefined> {
+  const machine = await surveyNewMachine(nodes, entry, request, versions);
+  if (!machine.wanted) return answers(state) ? undefined : machine;
+  const fault = moveFault(entry, machine.wanted.config, state);
+  return fault === undefined ? machine : { fault, isWrongMachine: true };
 }
 
 /** Returns the newest backup in the configured bucket, unless a node has been in a cluster. */
@@ -254,7 +277,7 @@ async function readWithProof(client: () => Client) {
 /** Returns why a node must not be sent its configuration, despite having a valid certificate. */
 function identityFault(
   { host, address, role }: FolderNode,
-  { fresh, promote = [] }: Request,
+  { fresh, moving, promote = [] }: Request,
   { isProven, differs }: { readonly isProven: boolean; readonly differs: boolean },
 ): string | undefined {
   // A node's key changes once it is configured, so the fingerprint can no longer be verified.
@@ -264,6 +287,10 @@ function identityFault(
     return `the machine at ${address} is already a configured cluster node, not the machine in ` +
       "maintenance mode with the given fingerprint; check the address, " +
       `or if this is the right node, remove ${host} from --new`;
+  }
+  if (moving?.has(host) && differs) {
+    return `a node with another configuration already has the address ${address}; choose an ` +
+      `unused address in the cluster folder, or if that node is ${host}, remove ${host} from --new`;
   }
   if (!lacksRole || promote.includes(host)) return undefined;
   return `the cluster folder lists a control plane node, but ${address} is a worker; ` +
