@@ -51,6 +51,7 @@ const output = safeOutput(streams, {
   err: Deno.stderr.isTerminal(),
   // https://no-color.org
   colors: !Deno.noColor,
+  columns: () => Deno.consoleSize().columns,
 });
 
 /** Runs talosctl and returns the exit code. */

@@ -33,7 +33,7 @@ const ERASES_NODE = /^(reset|etcd leave)( |$)/;
 /** Text marked by `quoted()`. In a diagnosis it can wrap, but never into the next labeled row. */
 const QUOTATION = /“(?:[^”\n]|\n {4})*”/;
 /** A hunk of a diff, which has to show the configuration as it is. */
-const DIFF_HUNK = /@@ -\d.*(?:\n[ +\\-].*)*/;
+export const DIFF_HUNK = /@@ -\d.*(?:\n[ +\\-].*)*/;
 export const QUOTED_COMMAND = /(["'])((?:talosctl|kubectl) .*?)\1/;
 /** Only commands match with groups, so those inside a quotation or a diff are skipped. */
 const MESSAGE_PART = new RegExp(

@@ -1,6 +1,7 @@
 import { LiveTable, type Output, tabulate } from "$lib/cli/mod.ts";
 import { printableLines } from "$lib/text/mod.ts";
 import { commandFor, messageFor, type NamedCluster } from "./commands.ts";
+import { wrapped } from "./wrap.ts";
 
 type Row = readonly string[];
 
@@ -9,22 +10,31 @@ export interface ColorOutput extends Output {
   colored?(line: string, color: keyof typeof COLORS): void;
 }
 
+interface Terminal {
+  /** Whether stdout and stderr are terminals. */
+  readonly out: boolean;
+  readonly err: boolean;
+  readonly colors?: boolean;
+  /** Returns the current width. Only called if stderr is a terminal. */
+  readonly columns?: () => number;
+}
+
 const COLORS = { red: "\x1b[1;31m", yellow: "\x1b[1;33m" } as const;
 
 /**
  * Returns output functions that replace control characters on those streams that are terminals,
- * since most text comes from nodes and pods.
+ * since most text comes from nodes and pods. On a terminal, stderr is also wrapped.
  */
 export function safeOutput(
   { out, err }: Output,
-  terminal: { readonly out: boolean; readonly err: boolean; readonly colors?: boolean },
+  terminal: Terminal,
 ): ColorOutput {
   const decoder = new TextDecoder();
   const text = (data: string | Uint8Array): string =>
     typeof data === "string" ? data : decoder.decode(data, { stream: true });
   return {
     out: terminal.out ? (data) => out(printableLines(text(data))) : out,
-    err: terminal.err ? (data) => err(printableLines(data)) : err,
+    err: terminal.err ? (data) => err(wrapped(printableLines(data), terminal.columns?.())) : err,
     ...terminal.out && terminal.colors
       ? { colored: (line, color) => out(`${COLORS[color]}${printableLines(line)}\x1b[0m\n`) }
       : {},

@@ -1,6 +1,7 @@
 /** The progress of a run: a live line for each node on a terminal, and plain lines elsewhere. */
 import { formatDuration, printable, printableLines } from "$lib/text/mod.ts";
 import type { Host } from "../host.ts";
+import { wrapped } from "../output/wrap.ts";
 
 /** Maximum number of live lines. The cursor cannot return to lines that have left the screen. */
 const MAX_LINES = 16;
@@ -26,7 +27,10 @@ export class Progress implements Disposable {
   }
 
   /** Prints a permanent line above the live ones. */
-  readonly note = (line: string): void => this.#draw(`${printableLines(this.redact(line))}\n`);
+  readonly note = (line: string): void => {
+    const text = printableLines(this.redact(line));
+    this.#draw(`${wrapped(text, this.output().columns)}\n`);
+  };
 
   /** Whether a line on the terminal counts the seconds. */
   readonly isLive = (): boolean =>
