@@ -155,7 +155,8 @@ export class Machines {
       ? ""
       : ip === address
       ? `; run "talosctl sync --new ${host}"`
-      : `; the machine is at ${address}, but topf.yaml lists ${ip}: make the addresses match`;
+      : `; the machine is at ${address}, but topf.yaml lists ${ip}: correct the ip, or if a patch ` +
+        `sets that static address, run "talosctl sync --new ${host}@${address}"`;
     this.show(mac, "waiting", `${answer.disks.join(", ") || "no disks found"}${next}`);
   }
 

@@ -43,13 +43,14 @@ Deno.test("Machines refuses all cards of a machine that has pulled the installer
   assert.deepEqual([machines.admits(MAC), machines.admits(CARD)], [false, false]);
 });
 
-Deno.test("Machines does not advise sync when another machine has the address", async () => {
+Deno.test("Machines suggests HOST@ADDRESS when a machine is not at its listed address", async () => {
   const { machines, lines, poll } = setUp();
   await poll({ [IP]: { macs: [CARD], disks: [] } });
   machines.locate(MAC, "10.0.0.9");
   await poll({ "10.0.0.9": WAITING });
   assert.equal(lines.length, 1);
   assert.match(lines[0]!, /the machine is at 10.0.0.9, but topf.yaml lists 10.0.0.5/);
+  assert.match(lines[0]!, /"talosctl sync --new one@10.0.0.9"/);
 });
 
 Deno.test("Machines says once that a machine is stuck", async () => {
