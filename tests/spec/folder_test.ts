@@ -123,7 +123,8 @@ Deno.test("gen cluster and render warn about the folder as a whole", async () =>
     ] as const
   ) {
     await using home = await Home.make();
-    await write({ "given.yaml": SECRETS });
+    const scheduling = "cluster: { allowSchedulingOnControlPlanes: true }";
+    await write({ "given.yaml": SECRETS, "control-plane/pods.yaml": scheduling });
     for (const line of [`${GEN_WITH_SECRETS} -o . ${words}`, "render -o /dev/null"]) {
       const { code, stderr } = await home.run(line.split(" "));
       assert.match(stderr, warning);
@@ -596,4 +597,13 @@ Deno.test("render warns about an installer of Talos in the user's own registry",
     assert.match((await render(index)).warnings.join(), /looks like a Talos installer/);
   }
   assert.equal((await render(1)).installer, undefined);
+});
+
+Deno.test("talosctl render warns if no node accepts ordinary pods", async () => {
+  await using home = await Home.make();
+  await home.run(["gen", "cluster", "demo", "https://10.0.0.5:6443"]);
+  const render = async () => (await home.run(["render", "--folder", "demo"])).stderr;
+  assert.doesNotMatch(await render(), /ordinary pods/);
+  await Deno.remove("demo/control-plane/00-scheduling.yaml");
+  assert.match(await render(), /warning: .* no control plane node accepts ordinary pods/);
 });

@@ -12,7 +12,7 @@ import { statIfPresent } from "$lib/files/mod.ts";
 import { addContext, contextOf, openTalosconfig, Talosconfig } from "$lib/talosconfig/mod.ts";
 import { IMAGE_PREFIX } from "$lib/version/mod.ts";
 import { isStdout, refuseToOverwrite, writeOutput } from "../files.ts";
-import { folderWarnings, lacksMirror } from "../folder/checks.ts";
+import { folderWarnings, lacksMirror, schedulingWarnings } from "../folder/checks.ts";
 import { createFolder, refuseExistingPatches, secretPatchFiles } from "../folder/create.ts";
 import { FILTER_FLAGS, FOLDER_FLAGS, RENDER_FLAGS } from "../folder/flags.ts";
 import { type GeneratedFolder, generateFolder, SCHEDULING_PATCH } from "../folder/generate.ts";
@@ -74,6 +74,7 @@ Examples:
     }
     const warnings = new Set([folder, ...files].flatMap((one) => one.warnings));
     for (const warning of folderWarnings(files, folder.nodes)) warnings.add(folder.redact(warning));
+    for (const warning of schedulingWarnings(files, folder.nodes)) warnings.add(warning);
     for (const note of folder.notes) out.note(note);
     for (const warning of warnings) out.note(`warning: ${warning}`);
     const output = flags.output || join(dirname(folder.path), "output");

@@ -95,6 +95,21 @@ function quorumWarnings(all: readonly FolderNode[]): string[] {
   ];
 }
 
+/** Not among `folderWarnings()`, because a folder that was just generated may be incomplete. */
+export function schedulingWarnings(
+  rendered: readonly ConfiguredNode[],
+  all: readonly FolderNode[],
+): string[] {
+  const acceptsPods = ({ node, config }: ConfiguredNode) =>
+    node.role === "worker" || config.cluster.allowSchedulingOnControlPlanes;
+  // A node that wasn't rendered may accept them.
+  if (rendered.length < all.length || rendered.some(acceptsPods)) return [];
+  return [
+    "the cluster folder has no workers, and no control plane node accepts ordinary pods; add a " +
+    "worker, or set cluster.allowSchedulingOnControlPlanes: true in a control-plane patch",
+  ];
+}
+
 /** The address can come from DHCP, so that the rule for static addresses does not see it. */
 function subnetWarnings({ node, config }: ConfiguredNode): string[] {
   const { ip } = node;
