@@ -160,6 +160,7 @@ export {
   type EncryptionKey,
   hasDiskSelector,
   keyKind,
+  NO_DISK,
   type Provisioning,
   type VolumeConfig,
 } from "./volumes.ts";

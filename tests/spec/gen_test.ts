@@ -218,3 +218,32 @@ Deno.test("each talosctl gen command overwrites its files only with --force", as
   for (const line of commands) assert.equal((await gen(`${line} --force`)).code, 0, line);
   assert.notEqual((await files())["ca.key"], before["ca.key"]);
 });
+
+Deno.test("talosctl gen config and validate warn about an endpoint without a port", async () => {
+  await using home = await Home.make();
+  const warnings = async (endpoint: string) => [
+    (await home.run(["gen", "config", "test", endpoint, "--force"])).stderr,
+    (await home.run(["validate", "--config", "worker.yaml", "--mode", "metal"])).stderr,
+  ];
+  for (const text of await warnings("https://10.0.0.5")) {
+    assert.match(text, /cluster\.controlPlane\.endpoint: the URL has no port.* add ":6443"/);
+  }
+  for (const text of await warnings("https://10.0.0.5:443")) assert.doesNotMatch(text, /no port/);
+});
+
+Deno.test("talosctl gen config warns about a selector for a device that selectors skip", async () => {
+  await using home = await Home.make();
+  const warnings = async (device: string) => {
+    const provisioning = {
+      diskSelector: { match: `disk.dev_path == "${device}"` },
+      minSize: "1GB",
+    };
+    const patch = JSON.stringify({ machine: { volumes: { user: { data: { provisioning } } } } });
+    const cluster = ["test", "https://10.0.0.5:6443"];
+    const run = await home.run(["gen", "config", ...cluster, "--force", "--config-patch", patch]);
+    assert.equal(run.code, 0, run.stderr);
+    return run.stderr;
+  };
+  assert.match(await warnings("/dev/md0"), /diskSelector\.match: \/dev\/md0 never matches/);
+  assert.doesNotMatch(await warnings("/dev/sdb"), /never matches/);
+});

@@ -1,6 +1,7 @@
 /** The disks and partitions of this machine, with their contents. */
 import { basename, dirname } from "node:path/posix";
 import { withTimeLimit } from "$lib/clock/mod.ts";
+import { NO_DISK } from "$lib/config/mod.ts";
 import {
   assignVolumes,
   type BlockDevice,
@@ -28,12 +29,6 @@ import { entriesIn } from "../process/files.ts";
 import { firmwareFacts, isNamedByFirmware } from "./system_disk.ts";
 
 const CLASS = "/sys/class/block";
-/**
- * Block devices that are not disks of this machine: virtual devices, removable drives, and network
- * volumes of pods (rbd, nbd). A read from a network volume hangs while its server is down, and
- * would block upgrades.
- */
-export const NO_DISK = /^(loop|dm-|ram|zram|sr|fd|md|rbd|nbd)/;
 /** The unit of sizes in /sys, independent of the sector size of the disk. */
 const SECTOR_BYTES = 512;
 

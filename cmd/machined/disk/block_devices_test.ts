@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { openBlockFile } from "$lib/disk/mod.ts";
-import { isAny, NO_DISK, openAndRead, readByDisk, readDisk } from "./block_devices.ts";
+import { NO_DISK } from "$lib/config/mod.ts";
+import { isAny, openAndRead, readByDisk, readDisk } from "./block_devices.ts";
 
 Deno.test("NO_DISK matches the block devices of pod volumes, which hang while their storage is down", () => {
   const names = ["rbd0", "rbd0p1", "nbd1", "loop0", "dm-0", "sda", "vda1", "nvme0n1p2", "mmcblk0"];

@@ -1,10 +1,15 @@
 /** The properties of whole disks, and the disk that `machine.install` selects. */
 import { readdir, readFile, realpath } from "node:fs/promises";
 import { type Facts, matchesDisk, matchesGlob } from "$lib/cel/mod.ts";
-import { hasDiskSelector, type MachineSection, parseSizeCondition } from "$lib/config/mod.ts";
+import {
+  hasDiskSelector,
+  type MachineSection,
+  NO_DISK,
+  parseSizeCondition,
+} from "$lib/config/mod.ts";
 import type { DeviceFacts } from "$lib/disk/mod.ts";
 import type { DiskSpec } from "$lib/resources/mod.ts";
-import { fact, NO_DISK } from "./block_devices.ts";
+import { fact } from "./block_devices.ts";
 import { devicePath } from "./udevd.ts";
 
 const SYS_BLOCK = "/sys/block";

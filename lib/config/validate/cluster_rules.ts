@@ -1,7 +1,7 @@
 import { isInNetwork, parseCidr } from "$lib/codec/mod.ts";
 import { DEFAULT_ENCRYPTION_KEYS, encryptionKeys } from "../encryption_keys.ts";
 import { endpointFault, isAddress, isCidr, isDnsName, splitUrl } from "../endpoint.ts";
-import { isControlPlane, machineType } from "../schema/document.ts";
+import { isControlPlane, localApiPort, machineType } from "../schema/document.ts";
 import { type Rule, violation } from "../finding.ts";
 import { addressed, staticAddresses } from "./network_rules.ts";
 
@@ -28,6 +28,22 @@ export const endpoint: Rule = {
         ? undefined
         : "the host is not a valid hostname or IP address");
     if (fault) yield { path, message: `cluster.controlPlane.endpoint: ${fault}` };
+  },
+};
+
+/** A cluster folder has a more exact check, because it knows which addresses are nodes. */
+export const endpointPort: Rule = {
+  level: "warning",
+  requirements: {},
+  *check(config) {
+    const { scheme, port } = splitUrl(config.cluster.controlPlane.endpoint);
+    const listening = localApiPort(config);
+    if (scheme !== "https" || port !== "" || listening === 443) return;
+    yield violation(
+      ["cluster", "controlPlane", "endpoint"],
+      `the URL has no port, which means 443, but the API server listens on port ${listening}; ` +
+        `add ":${listening}" unless a load balancer forwards port 443`,
+    );
   },
 };
 

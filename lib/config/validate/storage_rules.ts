@@ -6,6 +6,7 @@ import { parseSizeLimit } from "../sizes.ts";
 import {
   configuredVolumes,
   encryptedVolumes,
+  NO_DISK,
   type Provisioning,
   type VolumeConfig,
 } from "../volumes.ts";
@@ -194,6 +195,33 @@ export const specificSelectors: Rule = {
         "this selector matches any disk with the same contents, even a pod's volume; also match " +
           "on volume.uuid or disk.serial",
       );
+    }
+  },
+};
+
+/** A comparison in a selector with the path of a device. */
+const NAMED_DEVICE = /dev_path\s*==\s*["']\/dev\/([^"']+)["']/g;
+
+/** A volume's selector names only devices that selectors can see. */
+export const visibleDevices: Rule = {
+  level: "warning",
+  requirements: {},
+  *check({ machine }) {
+    for (const { path, provisioning, discovery } of configuredVolumes(machine)) {
+      const selectors = [
+        [["provisioning", "diskSelector"], provisioning?.diskSelector],
+        [["discovery", "volumeSelector"], discovery?.volumeSelector],
+      ] as const;
+      for (const [keys, selector] of selectors) {
+        const names = [...selector?.match?.matchAll(NAMED_DEVICE) ?? []].map(([, name]) => name!);
+        const hidden = names.find((name) => NO_DISK.test(name) || name.startsWith("mapper/"));
+        if (hidden === undefined) continue;
+        yield violation(
+          [...path, ...keys, "match"],
+          `/dev/${shorten(hidden)} never matches, because selectors skip RAID, device-mapper, ` +
+            'loop and other virtual devices; choose a disk from "talosctl get disks"',
+        );
+      }
     }
   },
 };

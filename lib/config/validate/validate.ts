@@ -73,6 +73,7 @@ import {
   kernelModules,
   lastingKeys,
   specificSelectors,
+  visibleDevices,
   volumes,
   wholeInstallDisk,
 } from "./storage_rules.ts";
@@ -179,6 +180,7 @@ export const RULES: readonly Rule[] = [
   lastingKeys,
   ignoredVolumeOptions,
   specificSelectors,
+  visibleDevices,
   wholeInstallDisk,
   kernelModules,
   ...HOST_RULES,
