@@ -398,7 +398,7 @@ export async function fetchInputs(
   const { arch } = lock;
   const runtime = NODE_RUNTIMES[arch.name];
   const locked = lockedPackage(lock, "npm", runtime);
-  say(`${runtime} ${locked.version}`);
+  say(`fetching the runtime ${runtime} ${locked.version}`);
   const target = await unpackNpm(runtime, lock, cache, join(directory, "runtime"));
   packages.push({ name: runtime, ...locked, type: "npm", arch, directory: target });
   const get = finder(packages);
@@ -418,7 +418,7 @@ export async function fetchDebian(
   await archive.prefetch(wanted);
   const packages: Input[] = [];
   for (const [name, locked] of wanted) {
-    say(`${name} ${locked.version}`);
+    say(`unpacking the Debian package ${name} ${locked.version}`);
     const file = await fetchLocked(archive, name, locked, cache);
     const target = join(directory, name);
     await Deno.mkdir(target, { recursive: true });

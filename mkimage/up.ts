@@ -50,6 +50,7 @@ import {
   componentsOf,
   findClusterImages,
   installProgram,
+  mirrorFlags,
   pullKubectl,
   serveBuilt,
 } from "./registry/cluster_images.ts";
@@ -269,8 +270,8 @@ async function kubernetesFlags(
   const options = { lock, cache: CACHE, say: detail };
   const [reason] = images.toCompile.values();
   if (reason !== undefined) {
-    steps.note(`Cannot pull Kubernetes: ${reason}`);
-    steps.note("To pull it, set https_proxy or add --registry-mirror registry.k8s.io=URL.");
+    steps.note(`Cannot pull Kubernetes, so it will be compiled instead: ${reason}`);
+    steps.note(`To pull it next time, set https_proxy or add ${mirrorFlags(images)}.`);
     const programs = images.rest.flatMap(({ programs }) => componentsOf(programs) ?? []);
     const minutes = compilingMinutes(images, 2);
     const expected = `about ${minutes} to ${2 * minutes} minutes, first time only`;

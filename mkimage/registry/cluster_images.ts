@@ -82,6 +82,12 @@ export function compilingMinutes(
   return Math.max(1, Math.round(CORE_MINUTES * toCompile.size / IMAGE_RECIPES.length / cores));
 }
 
+/** Returns the flags that set a mirror for each registry that could not be reached. */
+export function mirrorFlags({ toCompile }: Pick<ClusterImages, "toCompile">): string {
+  const registries = new Set([...toCompile.keys()].map((name) => name.split("/")[0]));
+  return [...registries].map((registry) => `--registry-mirror ${registry}=URL`).join(" ");
+}
+
 /** Returns a note that explains why images are compiled and how long that takes. */
 export function compilingNote(
   { toCompile }: Pick<ClusterImages, "toCompile">,
@@ -93,7 +99,7 @@ export function compilingNote(
     ...[...new Set(toCompile.values())].map((reason) => `  ${reason}`),
     `They will be built from source. This is only needed once and takes about ${minutes} minutes ` +
     `on ${cores} idle cores.`,
-    "To pull them instead, set https_proxy, or add --registry-mirror registry.k8s.io=URL to " +
+    `To pull them instead, set https_proxy, or add ${mirrorFlags({ toCompile })} to ` +
     '"deno task up".',
   ].join("\n");
 }

@@ -71,6 +71,9 @@ Deno.test("compilingNote() lists each reason once, and estimates the build time 
   assert.match(lines[2]!, /about 11 minutes on 2 idle cores/);
   // The note names the command, because "mkimage mirror" also prints it but has no such flag.
   assert.match(lines[3]!, /--registry-mirror \S+ to "deno task up"/);
+  for (const registry of ["registry.k8s.io", "ghcr.io"]) {
+    assert.ok(lines[3]!.includes(`--registry-mirror ${registry}=URL`), lines[3]);
+  }
 });
 
 Deno.test("mirror() and installer() refuse a registry without a scheme before they build images", async () => {
