@@ -6,6 +6,7 @@ import type { CaseSize } from "./sizes.ts";
 
 /** One JSON object on each line, so that Git merges the runs of different people. */
 export const RECORD = "tests/record.jsonl";
+export const RESULTS = "tests/results.md";
 export const STATUS = "docs/status.md";
 
 export interface RecordedRun extends Outcome {
@@ -50,7 +51,8 @@ export async function testedCommit(cwd = "."): Promise<string> {
   };
   const commit = await git("merge-base", "HEAD", "@{upstream}") ?? await git("rev-parse", "HEAD");
   if (!commit) throw new TypeError("Cannot record: there is no commit; run this in a Git clone");
-  const changed = await git("diff", "--name-only", commit, "--", ".", `:!${RECORD}`, `:!${STATUS}`);
+  const generated = [RECORD, RESULTS, STATUS].map((path) => `:!${path}`);
+  const changed = await git("diff", "--name-only", commit, "--", ".", ...generated);
   const added = await git("ls-files", "--others", "--exclude-standard", "--", "*.ts");
   return commit.slice(0, 8) + (changed || added ? "+" : "");
 }

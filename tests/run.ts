@@ -34,7 +34,7 @@ import { BUNDLE_VARIABLE } from "./built_talosctl.ts";
 import { failure, joinResults, runFiles, say, type SuiteResult } from "./processes.ts";
 import { type Chain, groupFiles, type Others, planProcesses, runQueue } from "./queue.ts";
 import { chooseNode } from "./quick_node.ts";
-import { RECORD, type RecordedRun, STATUS, testedCommit, withRun } from "./record.ts";
+import { RECORD, type RecordedRun, RESULTS, STATUS, testedCommit, withRun } from "./record.ts";
 import { describeFile, type Outcome, slowest, withRepetition } from "./results.ts";
 import { readArgs, selectFiles, type Selection } from "./selection.ts";
 import { runShared } from "./shared_modules.ts";
@@ -233,7 +233,7 @@ async function sayLeftOut(suites: readonly Suite[], started: readonly string[]):
   say(`${"        the long cases".padEnd(36)}deno task test --long`);
 }
 
-/** Variables with which a file tests something else than its row in docs/status.md says. */
+/** Variables with which a file tests something else than its row in results.md says. */
 const VARIANTS = ["TEST_FLAVOR", "TEST_FIRMWARE", "TEST_PLATFORMS", "TEST_ARM64_IMAGE"];
 
 async function main(args: readonly string[]): Promise<number> {
@@ -300,7 +300,9 @@ async function main(args: readonly string[]): Promise<number> {
   for (const [reason, { length }] of Map.groupBy(skipReasons, (reason) => reason)) {
     say(`${String(length).padStart(8)}    ${reason}`);
   }
-  if (selection.record) say(`\nCommit ${RECORD} and ${STATUS}. They omit the runs that CI makes.`);
+  if (selection.record) {
+    say(`\nCommit ${RECORD}, ${RESULTS} and ${STATUS}. They omit the runs that CI makes.`);
+  }
   if (passed + failed + skipped === 0) {
     say(`\nNo test has the size "${size}"; long ones need --long`);
   }

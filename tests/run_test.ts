@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { join, resolve } from "node:path";
 import { tempDir } from "$lib/files/mod.ts";
 import { planProcesses, runQueue } from "./queue.ts";
-import { parseRecord, RECORD, STATUS } from "./record.ts";
+import { parseRecord, RECORD, RESULTS, STATUS } from "./record.ts";
 import { SUITES } from "./suites.ts";
 
 Deno.test("runQueue() runs one item at a time until the other process has ended", async () => {
@@ -60,7 +60,7 @@ async function runWith(files: Record<string, string>, ...args: string[]) {
   for (const path of [...own.filter((path) => path.endsWith(".ts")), RECORD]) {
     await Deno.writeTextFile(join(cwd.path, path), "");
   }
-  await Deno.copyFile(STATUS, join(cwd.path, STATUS));
+  for (const page of [RESULTS, STATUS]) await Deno.copyFile(page, join(cwd.path, page));
   for (const [path, text] of Object.entries(files)) {
     await Deno.writeTextFile(join(cwd.path, path), text);
   }
@@ -75,7 +75,7 @@ async function runWith(files: Record<string, string>, ...args: string[]) {
     text,
     last: text.split("\n").at(-1),
     runs: parseRecord(await Deno.readTextFile(join(cwd.path, RECORD))),
-    status: await Deno.readTextFile(join(cwd.path, STATUS)),
+    status: await Deno.readTextFile(join(cwd.path, RESULTS)),
   };
 }
 

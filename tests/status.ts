@@ -1,11 +1,12 @@
 /**
- * Writes docs/status.md's table and totals from the record and from the files that CI runs.
+ * Writes the table in tests/results.md and the totals in docs/status.md, from the record and from
+ * the files that CI runs.
  *
  *     deno run -A tests/status.ts
  *
  * @module
  */
-import { parseRecord, RECORD, type RecordedRun, STATUS } from "./record.ts";
+import { parseRecord, RECORD, type RecordedRun, RESULTS, STATUS } from "./record.ts";
 import { oldRuns } from "./record_age.ts";
 import { type CaseSize, hasCases, runsInCi, sizesOf } from "./sizes.ts";
 import { allFiles, startsNodes, type Suite, SUITES } from "./suites.ts";
@@ -61,27 +62,33 @@ async function rowsOf(
 
 /** Counts the results in the table. A failure counts as failed even if it is old. */
 function totals(rows: readonly string[][]): string {
-  const cells = rows.flatMap(([_feature, _test, ...results]) => results);
+  const cells = rows.flatMap(([_subject, _test, ...results]) => results);
   const count = (pattern: RegExp) => cells.filter((cell) => pattern.test(cell)).length;
   return `${count(/^passed/)} passed, ${count(/^old: passed/)} passed before the test last ` +
     `changed, ${count(/failed/)} failed, ${count(/^not run/)} not run.`;
 }
 
-/** Returns the page with a new table and new totals. The rest is written by hand. */
+/** Returns the pages with a new table and new totals. The rest is written by hand. */
 export async function statusDocs(record?: string): Promise<Record<string, string>> {
   const runs = parseRecord(record ?? await Deno.readTextFile(RECORD));
-  const page = await Deno.readTextFile(STATUS);
+  const page = await Deno.readTextFile(RESULTS);
   const old = await oldRuns(runs, (run) => page.includes(OLD + describeRun(run)));
-  const header = ["Feature", "Test", "Usual cases", "Long cases"];
+  const header = ["Subject", "Test", "Usual cases", "Long cases"];
   const rows = (await Promise.all(SUITES.map((suite) => rowsOf(suite, runs, old)))).flat();
   const table = [header, header.map(() => "---"), ...rows]
     .map((cells) => `| ${cells.join(" | ")} |\n`).join("");
-  if (!TABLE.test(page)) throw new Error(`Cannot update ${STATUS}: it has no table`);
-  return { [STATUS]: page.replace(TABLE, () => table).replace(TOTALS, totals(rows)) };
+  if (!TABLE.test(page)) throw new Error(`Cannot update ${RESULTS}: it has no table`);
+  const summary = await Deno.readTextFile(STATUS);
+  return {
+    [RESULTS]: page.replace(TABLE, () => table),
+    [STATUS]: summary.replace(TOTALS, totals(rows)),
+  };
 }
 
 export async function writeStatus(): Promise<void> {
-  await Deno.writeTextFile(STATUS, (await statusDocs())[STATUS]!);
+  for (const [path, text] of Object.entries(await statusDocs())) {
+    await Deno.writeTextFile(path, text);
+  }
 }
 
 if (import.meta.main) await writeStatus();

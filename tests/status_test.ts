@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { STATUS } from "./record.ts";
+import { RESULTS, STATUS } from "./record.ts";
 import { statusDocs, subject } from "./status.ts";
 
 Deno.test("subject() returns the first clause of a file's comment", () => {
@@ -23,7 +23,7 @@ Deno.test("statusDocs() shows CI, the recorded run, whether that is old, or that
     failed: 0,
     skipped: 1,
   };
-  const page = (await statusDocs(JSON.stringify(run)))[STATUS]!;
+  const { [RESULTS]: page = "", [STATUS]: summary = "" } = await statusDocs(JSON.stringify(run));
   const cells = (name: string) => page.split(`(../tests/${name}_test.ts) `)[1]?.split("\n")[0];
   assert.equal(
     cells("cluster/trial"),
@@ -31,8 +31,8 @@ Deno.test("statusDocs() shows CI, the recorded run, whether that is old, or that
   );
   assert.equal(cells("boot/tamper"), "| not run | not run |");
   assert.equal(cells("boot/secure_boot"), "|  | not run |");
-  assert.match(page, /outside CI:\*\* 1 passed, 0 passed before .*, 0 failed, \d{3} not run\./);
-  const changed = (await statusDocs(JSON.stringify({ ...run, sources: "other" })))[STATUS]!;
-  assert.match(changed, /\| CI \| old: passed, 1 skipped, 2026-01-02,/);
-  assert.match(changed, /outside CI:\*\* 0 passed, 1 passed before /);
+  assert.match(summary, /outside CI:\*\* 1 passed, 0 passed before .*, 0 failed, \d{3} not run\./);
+  const changed = await statusDocs(JSON.stringify({ ...run, sources: "other" }));
+  assert.match(changed[RESULTS]!, /\| CI \| old: passed, 1 skipped, 2026-01-02,/);
+  assert.match(changed[STATUS]!, /outside CI:\*\* 0 passed, 1 passed before /);
 });

@@ -10,7 +10,7 @@ export type Size = typeof SIZES[number];
 /** Test files with the same requirements. */
 export interface Suite {
   readonly name: string;
-  /** What it tests, for docs/status.md. */
+  /** What it tests, for results.md. */
   readonly subject: string;
   readonly paths: readonly string[];
   /** The size of a file that does not name its own. */

@@ -82,4 +82,4 @@ jobs:
           deno task test --record ${{ matrix.part }}
       - name: Show the results
         if: ${{ !cancelled() }}
-        run: git diff --unified=0 docs/status.md | sed -n 's/^+|/- /p' >> "$GITHUB_STEP_SUMMARY"
+        run: git diff --unified=0 tests/results.md | sed -n 's/^+|/- /p' >> "$GITHUB_STEP_SUMMARY"
