@@ -109,7 +109,7 @@ export async function readAboutPods<T>(
   return await read(own, signal);
 }
 
-/** @param skipped the pods that could not be checked. They count as harmed. */
+/** @param skipped the pods that could not be checked, which only cause a warning */
 export function impactOn(
   pods: readonly PodNeeds[],
   removals: Removals,
@@ -119,12 +119,13 @@ export function impactOn(
   const certain = conflicts.filter(({ isCertain }) => isCertain);
   const lines = (some: readonly Conflict[]) =>
     limitItems(some.map(({ pod, text }) => `${pod.name} ${text}`), MAX_NAMED);
-  const namespace = certain[0] ? certain[0].pod.namespace : skipped[0]?.namespace;
   const unchecked = skipped.map((one) => `not fully checked: ${skippedText(one)}`);
-  const exemption = namespace === undefined ? "" : `; ${exemptHint(namespace)}`;
-  const harms = [...lines(certain), ...limitItems(unchecked, MAX_NAMED)];
-  const warnings = lines(conflicts.filter(({ isCertain }) => !isCertain)).map(warning);
+  const uncertain = lines(conflicts.filter(({ isCertain }) => !isCertain));
+  const warnings = [...uncertain, ...limitItems(unchecked, MAX_NAMED)].map(warning);
+  const harms = lines(certain);
   if (harms.length === 0) return warnings;
+  const namespace = certain[0]?.pod.namespace;
+  const exemption = namespace === undefined ? "" : `; ${exemptHint(namespace)}`;
   const hint = `If that is intended, add --skip-workload-check${exemption}.`;
   const message = boundedText(`Cannot apply the configuration: ${[...harms, hint].join("\n")}`);
   return [refusal(message, "skipWorkloadCheck", harms), ...warnings];

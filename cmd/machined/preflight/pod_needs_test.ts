@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { applyOverrides, type MachineConfig } from "$lib/config/mod.ts";
 import type { KubeClient, PodSpec, ResourceType } from "$lib/kube/mod.ts";
+import { SkippedObjects } from "$lib/workloads/mod.ts";
 import { testPod } from "$lib/workloads/testing.ts";
 import { impactOn, readNeeds, staticNeeds } from "./pod_needs.ts";
 import { findRemovals } from "./removals.ts";
@@ -89,6 +90,15 @@ Deno.test("staticNeeds() lists the paths of the static pods that a configuration
     "static pod a mounts /var/agent/a.conf, which this change deletes",
     "static pod kube-apiserver mounts /var/agent/a.conf, which this change deletes",
   ]);
+});
+
+Deno.test("impactOn() only warns about pods that could not be checked", () => {
+  const skipped = new SkippedObjects();
+  skipped.addIncomplete("evil", "Pods in evil", "too large");
+  const results = impactOn([], findRemovals(config(FILE), config({}))!, skipped.list());
+  const { warnings, refusals } = applyOverrides(results, {});
+  assert.match(warnings.join(), /^not fully checked: .*Pods in evil/);
+  assert.deepEqual(refusals, []);
 });
 
 Deno.test("impactOn() names a pod with a host path or a claim on a removed volume", async () => {

@@ -11,7 +11,6 @@ import { hostOfNode, type NodeState } from "$lib/rollout/state.ts";
 import { limitedList } from "$lib/text/mod.ts";
 import { exemptHint, skippedTextWithHint } from "$lib/workloads/mod.ts";
 import type { PlacementEffect } from "$proto/cluster/cluster_pb.ts";
-import { failureOf } from "../client/errors.ts";
 import { type Change, type ClusterNode, listedMembers, MAX_NAMED } from "./change.ts";
 
 export async function checkPlacement(change: Change): Promise<PreflightResult[]> {
@@ -22,20 +21,11 @@ export async function checkPlacement(change: Change): Promise<PreflightResult[]>
     return listed && edit ? [{ node: listed.name, ...edit }] : [];
   });
   if (edits.length === 0) return [];
-  try {
-    return placementResults(await change.calls.placement(edits), members.map(({ state }) => state));
-  } catch (error) {
-    // A control plane gives this status only if its API server is ready, so there is no outage.
-    const { status, reason } = failureOf("", error);
-    if (status !== "Aborted") throw error;
-    return [unchecked(`pods: ${reason}`)];
-  }
+  return placementResults(await change.calls.placement(edits), members.map(({ state }) => state));
 }
 
 function unchecked(subject: string): PreflightResult {
-  const text = `cannot check how the labels and taints would affect ${subject}`;
-  const hint = "to skip this check, add --skip-workload-check";
-  return refusal(`${text}; ${hint}`, "skipWorkloadCheck", [text]);
+  return warning(`cannot check how the labels and taints would affect ${subject}`);
 }
 
 const ROLE_TAINT = "node-role.kubernetes.io/control-plane";

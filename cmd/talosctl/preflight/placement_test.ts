@@ -42,15 +42,13 @@ Deno.test("checkPlacement() says so when only some pods would have no node", asy
   assert.match(refusals.join(), /no node could run some of the pods for StatefulSet a\/db;/);
 });
 
-Deno.test("checkPlacement() refuses if a namespace could not be checked, except with the flag", async () => {
+Deno.test("checkPlacement() only warns about a namespace that could not be checked", async () => {
   const skipped = { object: "Namespace evil", reason: "too large", namespace: "evil" };
-  assert.match((await check({ skipped })).refusals.join(), /exempt the namespace evil /);
-  const { warnings, refusals } = await check({ skipped }, true);
-  assert.deepEqual([warnings.length, refusals], [1, []]);
+  const { warnings, refusals } = await check({ skipped });
+  assert.match(warnings.join(), /^cannot check how .*Namespace evil/);
+  assert.deepEqual(refusals, []);
 });
 
-Deno.test("checkPlacement() refuses after an error only if the API server is ready", async () => {
-  const { refusals } = await check(new RpcError("Aborted", "too slow"));
-  assert.match(refusals.join(), /too slow; .* add --skip-workload-check/);
-  await assert.rejects(check(new RpcError("Unavailable", "it is down")), /it is down/);
+Deno.test("checkPlacement() leaves an error to the caller, which turns it into a warning", async () => {
+  await assert.rejects(check(new RpcError("Aborted", "too slow")), /too slow/);
 });
