@@ -231,6 +231,11 @@ const COMMANDS: readonly Entry<Session>[] = [
       async () => (await import("./commands/upgrade_k8s.ts")).upgradeK8sCommand,
     ),
     listed(
+      ["check-move"],
+      "Check whether a Talos node can be replaced, before you erase it",
+      async () => (await import("./commands/check_move.ts")).checkMoveCommand,
+    ),
+    listed(
       ["takeover"],
       "Take over managing flannel, kube-proxy and CoreDNS from Talos",
       async () => (await import("./commands/takeover.ts")).takeoverCommand,

@@ -9,6 +9,7 @@ export interface EtcdMember {
   readonly name: string;
   readonly address: string;
   readonly isHealthy?: boolean;
+  readonly isLearner?: boolean;
 }
 
 /** The fields of a `NodeReport` that describe a Talos node. */

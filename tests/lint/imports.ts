@@ -49,7 +49,7 @@ const TALOSCTL_ORDER: Order = [
   ["folder"],
   ["nodes", "kubernetes"],
   ["rollout", "preflight"],
-  ["rotation", "backup", "sync", "serve", "support", "cluster", "dashboard"],
+  ["rotation", "backup", "sync", "serve", "support", "cluster", "dashboard", "move"],
   ["commands"],
 ];
 

@@ -1,6 +1,7 @@
 /** Adds a Talos control plane, a Talos worker and an API server to a `LyingCluster`. */
 import { Buffer } from "node:buffer";
 import { create, type DescMethod, toBinary } from "@bufbuild/protobuf";
+import { BytesValueSchema } from "@bufbuild/protobuf/wkt";
 import { KUBERNETES_VERSION } from "$lib/config/mod.ts";
 import {
   createCa,
@@ -11,6 +12,7 @@ import {
   sans,
   tlsKey,
 } from "$lib/pki/mod.ts";
+import { State } from "$proto/cosi/state_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { encodeKubeconfig } from "../../cmd/machined/kubernetes/secrets/pki.ts";
 import { kubeconfigArchive } from "../../cmd/talosctl/testing/kubernetes.ts";
@@ -25,6 +27,8 @@ export class MixedCluster implements AsyncDisposable {
   readonly talosWorker = new Machine("talos-w", "worker");
   /** The credentials that the Talos worker passes off as newly issued. */
   stolen: PemPair | undefined;
+  /** The configurations that the Talos nodes run. */
+  readonly liveConfigs = new Map<Machine, string>();
   readonly apids = new Map<Machine, TalosApid>();
   readonly #opened = new AsyncDisposableStack();
   #kubeconfig = "";
@@ -38,7 +42,10 @@ export class MixedCluster implements AsyncDisposable {
     const { ours, talosControlPlane, talosWorker } = cluster;
     await cluster.#startApiServer();
     for (const machine of [talosControlPlane, talosWorker]) {
-      const serve = (method: string) => cluster.#serve(machine, method);
+      const serve = async (method: string, service: string) =>
+        service === State.typeName
+          ? cluster.#listConfig(machine)
+          : await cluster.#serve(machine, method);
       const apid = await startTalosApid({ ca: ours.pki.ca, address: machine.address, serve });
       cluster.apids.set(machine, cluster.#opened.use(apid));
     }
@@ -53,6 +60,12 @@ export class MixedCluster implements AsyncDisposable {
     ));
     this.ours.members = machines.filter(({ role }) => role !== "worker");
     await this.ours.writeFolder(machines);
+  }
+
+  #listConfig(machine: Machine): Uint8Array[] {
+    const value = Buffer.from(this.liveConfigs.get(machine) ?? "");
+    const spec = { protoSpec: toBinary(BytesValueSchema, create(BytesValueSchema, { value })) };
+    return [encode(State.method.list, { resource: { metadata: { id: "v1alpha1" }, spec } })];
   }
 
   async #serve(machine: Machine, name: string): Promise<Uint8Array[] | undefined> {
@@ -77,6 +90,8 @@ export class MixedCluster implements AsyncDisposable {
         const health = { healthy: !ours.unhealthy.includes(machine) };
         return { services: ["etcd", "kubelet"].map((id) => ({ id, state: "Running", health })) };
       }
+      case "EtcdStatus":
+        return { memberStatus: { protocolVersion: "3.7.1", storageVersion: "3.7.0" } };
       case "EtcdMemberList":
         return {
           details: (isWorker ? [machine] : ours.members).map(({ name, address }, index) => (
@@ -112,7 +127,10 @@ export class MixedCluster implements AsyncDisposable {
     const tls = { cert: leaf.crt, key: tlsKey(leaf.key) };
     const server = Deno.serve(
       { hostname: "127.0.0.1", port: 0, onListen() {}, ...tls },
-      ({ url }) => Response.json({ metadata: {}, items: this.#objects(new URL(url)) }),
+      ({ url }) =>
+        url.endsWith("/version")
+          ? Response.json({ gitVersion: `v${KUBERNETES_VERSION}` })
+          : Response.json({ metadata: {}, items: this.#objects(new URL(url)) }),
     );
     this.#opened.use(server);
     const url = `https://127.0.0.1:${server.addr.port}`;

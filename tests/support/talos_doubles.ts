@@ -138,7 +138,10 @@ export interface TalosApid extends AsyncDisposable {
 const READING_ROLES = ["os:admin", "os:operator", "os:reader"];
 
 /** Returns the encoded response messages, or undefined for a method that Talos doesn't have. */
-export type TalosMethods = (method: string) => Promise<readonly Uint8Array[] | undefined>;
+export type TalosMethods = (
+  method: string,
+  service: string,
+) => Promise<readonly Uint8Array[] | undefined>;
 
 interface TalosApidOptions extends TalosNode {
   /** The runtime in the response to `Version`. Default: Go. */
@@ -176,9 +179,9 @@ export async function startTalosApid(node: TalosApidOptions, port = APID_PORT): 
       // Each header value is one role. Talos doesn't split them at commas.
       const roles = ownRoles.includes("os:impersonator") ? valuesOf("talos-role") : ownRoles;
       const nodes = headers.proxyfrom ? [] : [...valuesOf("nodes"), ...valuesOf("node")];
-      const method = headers[":path"]?.split("/").at(-1) ?? "";
+      const [, service = "", method = ""] = headers[":path"]?.split("/") ?? [];
       calls.push({ method, nodes, roles });
-      const replies = method === "Version" ? [versionReply] : await node.serve?.(method);
+      const replies = method === "Version" ? [versionReply] : await node.serve?.(method, service);
       if (stream.destroyed) return;
       if (!replies) return fail(stream, Code.Unimplemented, `unknown method ${method}`);
       if (!roles.some((role) => READING_ROLES.includes(role))) {

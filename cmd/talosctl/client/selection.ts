@@ -136,11 +136,16 @@ export class Selection {
     return (await (this.#chosen ??= this.#choose())).target;
   }
 
+  /** Like `target()`, but with the context's own endpoints and nodes instead of the flags'. */
+  async configuredTarget(): Promise<Target> {
+    const { target, configured = target } = await (this.#chosen ??= this.#choose());
+    return configured;
+  }
+
   /** Returns every node that the folder, the talosconfig context or the flags name. */
   async knownNodes(): Promise<KnownNode[]> {
-    const { target, configured = target } = await (this.#chosen ??= this.#choose());
     const { knownNodes } = await import("./known_nodes.ts");
-    return knownNodes([target, configured], await this.folder());
+    return knownNodes([await this.target(), await this.configuredTarget()], await this.folder());
   }
 
   /** Returns the name of the selected context, or an empty string if a folder is selected. */

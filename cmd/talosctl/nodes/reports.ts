@@ -122,7 +122,8 @@ async function askEndpoint(
   return listsNodes(talos) ? talos : ours[0] ?? talos;
 }
 
-function clientOf(client: Client, { node, target = node }: NodeReport): Client {
+/** Returns a client for the node that a report came from. */
+export function clientOf(client: Client, { node, target = node }: NodeReport): Client {
   return client.only(target);
 }
 

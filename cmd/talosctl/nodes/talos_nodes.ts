@@ -110,7 +110,7 @@ async function listNodes(controlPlane: Client): Promise<Members> {
 }
 
 /** Asks one of our control planes for etcd's members and their health, or else Talos. */
-async function readMembership<R extends NodeReport>(
+export async function readMembership<R extends NodeReport>(
   reports: readonly R[],
   clientOf: ClientOf<R>,
 ): Promise<EtcdMember[] | undefined> {
@@ -146,8 +146,14 @@ export async function listEtcdMembers(
   const [answer] = await controlPlane
     .unary(MachineService.method.etcdMemberList, { queryLocal: true, checkHealth }, CALL);
   const { details = [], unhealthy = [] } = answer?.message ?? {};
-  return details.map(({ id, hostname, peerUrls: [url = ""] }) => {
+  return details.map(({ id, hostname, isLearner, peerUrls: [url = ""] }) => {
     const address = URL.parse(url)?.hostname.replace(/[[\]]/g, "") ?? "";
-    return { id, name: hostname || address, address, isHealthy: !unhealthy.includes(id) };
+    return {
+      id,
+      name: hostname || address,
+      address,
+      isLearner,
+      isHealthy: !unhealthy.includes(id),
+    };
   });
 }

@@ -69,11 +69,16 @@ const SECRET_FIELDS = [
 ];
 const SECRET = new RegExp(String.raw`^(machine|cluster)\.(${SECRET_FIELDS.join("|")})\b`);
 
+/** Whether a field holds one of the cluster's keys or tokens. */
+export function isSecretField(field: string): boolean {
+  return SECRET.test(field);
+}
+
 function permanentPart(plan: readonly PlannedChange[]): string | undefined {
   for (const { path, lasting } of plan) {
     const field = formatPath(path);
     if (lasting !== undefined) return `the change to ${field} is irreversible`;
-    if (SECRET.test(field)) return `${field} is a key or a token`;
+    if (isSecretField(field)) return `${field} is a key or a token`;
   }
   return undefined;
 }

@@ -85,9 +85,8 @@ function refuseUnsupportedKubernetes(path: string, config: MachineConfig): void 
     throw new Error(
       `Cannot import "${path}": it uses Kubernetes ${version} images, but ${fault}; ` +
         "upgrade Kubernetes with Talos first if the cluster still runs that version. Upgrades " +
-        "don't change your files, so import each node's live configuration, which Talos' own " +
-        "client prints with " +
-        '"get machineconfig v1alpha1 -o yaml"',
+        "don't change your files, so save each node's live configuration with " +
+        '"talosctl check-move FILE --nodes ADDRESS" and import that',
     );
   }
 }
@@ -109,18 +108,22 @@ export function adaptMachineFile(file: MachineFile, options: AdaptOptions): Mach
   const { errors, warnings: found } = validateOnClient(parsed, { mode: "metal" });
   // An error can follow from a removal, such as an encryption key that has lost its KMS.
   refuseErrors(file.path, errors, file.warnings);
-  const ineffective = Object.entries(WITHOUT_EFFECT)
-    .filter(([field]) => parsed.document?.getIn(field.split(".")) === true)
-    .map(([field, reason]) => `${field}: ${reason}`);
   const warnings = [
     ...file.warnings,
     ...removed,
     ...completed.warnings,
     ...installed.warnings,
     ...found.map(({ message }) => message),
-    ...ineffective,
+    ...ineffectiveSettings(parsed),
   ];
   return { ...file, text, config: parsed.config!, warnings };
+}
+
+/** Returns a warning for each setting that validation accepts, but that does nothing here. */
+export function ineffectiveSettings({ document }: ParsedConfig): string[] {
+  return Object.entries(WITHOUT_EFFECT)
+    .filter(([field]) => document?.getIn(field.split(".")) === true)
+    .map(([field, reason]) => `${field}: ${reason}`);
 }
 
 /** The etcd version depends on the Talos release, which an upgraded cluster's file doesn't show. */

@@ -1,0 +1,250 @@
+/** Reads what `check-move` needs from a Talos node and its cluster. It changes nothing. */
+import { lookup } from "node:dns/promises";
+import { fromBinary } from "@bufbuild/protobuf";
+import { BytesValueSchema } from "@bufbuild/protobuf/wkt";
+import { canonicalIp } from "$lib/codec/mod.ts";
+import { type MachineConfig, parseConfig, splitUrl, virtualIps } from "$lib/config/mod.ts";
+import type { EtcdMember } from "$lib/diagnosis/mod.ts";
+import { eachObject, type KubeClient, type KubeNode, TYPES } from "$lib/kube/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
+import { State } from "$proto/cosi/state_pb.ts";
+import { MachineService } from "$proto/machine/machine_pb.ts";
+import type { Client } from "../client/client.ts";
+import { hostOf } from "../client/route.ts";
+import { talosVersionOf } from "../client/talos.ts";
+import { findTalosControlPlane } from "../client/talos_control_plane.ts";
+import { withoutUnsupported } from "../folder/import/unsupported.ts";
+import { KubeAccess } from "../kubernetes/access.ts";
+import { withEndpoint } from "../nodes/direct.ts";
+import { askCluster, clientOf } from "../nodes/reports.ts";
+import { readMembership } from "../nodes/talos_nodes.ts";
+
+const CALL = { timeoutMs: 10_000 };
+const KUBERNETES_MS = 30_000;
+const CONFIGS = { namespace: "config", type: "MachineConfigs.config.talos.dev" };
+
+/** Something that the check needs, or the reason why it couldn't be read. */
+export type Fact<T> = T | Error;
+
+export interface TalosNode {
+  /** The IP address that `--nodes` names. */
+  readonly address: string;
+  readonly hostname: string;
+  readonly talosVersion: string;
+  readonly isContainer: boolean;
+  /** The running configuration, exactly as it was submitted. */
+  readonly liveText: string;
+  /** Whether the node has saved a different configuration for its next boot. */
+  readonly hasPendingChange: boolean;
+}
+
+export interface EtcdFacts {
+  /** The version that the cluster's data has, such as `3.7.0`. */
+  readonly version: string;
+  readonly members: readonly EtcdMember[];
+}
+
+export interface KubernetesFacts {
+  /** The API server's version, such as `v1.35.4`. */
+  readonly version: string;
+  readonly nodes: readonly KubeNode[];
+  readonly localVolumes: readonly LocalVolume[];
+}
+
+/** A PersistentVolume that is a directory or a device on certain nodes. */
+export interface LocalVolume {
+  /** The name of its claim, or its own name if it has none. */
+  readonly name: string;
+  readonly path: string;
+  /** The label values in its node affinity, which are usually host names. */
+  readonly hosts: readonly string[];
+}
+
+export interface ClusterFacts {
+  readonly etcd: Fact<EtcdFacts>;
+  readonly kubernetes: Fact<KubernetesFacts>;
+  /** What the host of the cluster endpoint resolves to on this computer. */
+  readonly endpointAddresses: Fact<readonly string[]>;
+  /** The virtual IPs in the configurations of the other healthy control plane nodes. */
+  readonly otherVirtualIps: Fact<readonly string[]>;
+  /** The host names of the nodes that respond at the talosconfig's endpoints. */
+  readonly clientEndpoints: readonly string[];
+}
+
+/** @throws {Error} if the node is unreachable, doesn't run Talos, or withholds its configuration */
+export async function readTalosNode(client: Client, node: string): Promise<TalosNode> {
+  using direct = withEndpoint(client, node, []);
+  const [answer] = await direct.unary(MachineService.method.version, {}, CALL);
+  const talosVersion = answer && talosVersionOf(answer.message);
+  if (!talosVersion) throw new Error(`Cannot check ${node}: the node does not run Talos`);
+  const configs = await readConfigs(direct);
+  const liveText = configs.get("v1alpha1");
+  if (!liveText) throw new Error(`Cannot check ${node}: the node has no configuration`);
+  // Behind a proxy, this computer may be unable to resolve the name.
+  const [address = hostOf(node)] = await resolve(hostOf(node)).catch(() => []);
+  return {
+    address,
+    hostname: await readHostname(direct),
+    talosVersion,
+    isContainer: answer.message.platform?.mode === "container",
+    liveText,
+    hasPendingChange: (configs.get("persistent") ?? liveText) !== liveText,
+  };
+}
+
+/** Returns a node's configurations by ID. Both systems serve them as this resource. */
+async function readConfigs(direct: Client): Promise<Map<string, string>> {
+  const configs = new Map<string, string>();
+  for await (const { message: { resource } } of direct.stream(State.method.list, CONFIGS, CALL)) {
+    if (!resource?.metadata || !resource.spec) continue;
+    // The spec has the same encoding as this wrapper: the text is its first field.
+    const { value } = fromBinary(BytesValueSchema, resource.spec.protoSpec);
+    configs.set(resource.metadata.id, new TextDecoder().decode(value));
+  }
+  return configs;
+}
+
+async function readHostname(direct: Client): Promise<string> {
+  const [answer] = await direct.unary(MachineService.method.hostname, {}, CALL);
+  return answer?.message.hostname ?? "";
+}
+
+/** Returns the part of a configuration that this OS understands, if it can be parsed at all. */
+export function supportedPart(text: string): MachineConfig | undefined {
+  return parseConfig(withoutUnsupported(text).text).config;
+}
+
+/**
+ * Reads as much as it can, and never rejects.
+ *
+ * @param config the node's running configuration
+ * @param endpoints the talosconfig's own endpoints, even if `client` uses others
+ */
+export async function readCluster(
+  client: Client,
+  node: TalosNode,
+  config: MachineConfig,
+  endpoints: readonly string[],
+): Promise<ClusterFacts> {
+  const controlPlane = findControlPlane(client);
+  const [etcd, kubernetes, endpointAddresses, clientEndpoints] = await Promise.all([
+    attempt(async () => await readEtcd(client, await controlPlane)),
+    attempt(async () => await readKubernetes(await controlPlane)),
+    attempt(() => resolve(splitUrl(config.cluster.controlPlane.endpoint).host)),
+    readHostnames(client, endpoints),
+  ]);
+  const otherVirtualIps = await attempt(() => readOtherVirtualIps(client, node, config, etcd));
+  return { etcd, kubernetes, endpointAddresses, otherVirtualIps, clientEndpoints };
+}
+
+function attempt<T>(read: () => Promise<T>): Promise<Fact<T>> {
+  return read().catch((error) => new Error(messageOf(error)));
+}
+
+/** Returns a client for a proven control plane node of either system. */
+async function findControlPlane(client: Client): Promise<Client> {
+  const talos = await findTalosControlPlane([client.withoutNodes(), client]);
+  return talos?.client ?? client.withoutNodes().asControlPlane();
+}
+
+async function readEtcd(client: Client, controlPlane: Client): Promise<EtcdFacts> {
+  const [answer] = await controlPlane.unary(MachineService.method.etcdStatus, {}, CALL);
+  const status = answer?.message.memberStatus;
+  const version = status?.storageVersion || status?.protocolVersion;
+  const { reports } = await askCluster(client);
+  const members = await readMembership(reports, (report) => clientOf(client, report));
+  if (!version || !members) throw new Error("no control plane node has reported on etcd");
+  return { version, members };
+}
+
+async function readKubernetes(controlPlane: Client): Promise<KubernetesFacts> {
+  using access = new KubeAccess(controlPlane, "");
+  const kube = await access.client();
+  const signal = AbortSignal.any([controlPlane.signal, AbortSignal.timeout(KUBERNETES_MS)]);
+  return {
+    version: await kube.version({ signal }),
+    nodes: await Array.fromAsync(eachObject<KubeNode>(kube, TYPES.nodes, {}, { signal })),
+    localVolumes: await readLocalVolumes(kube, signal),
+  };
+}
+
+interface PersistentVolume {
+  readonly metadata: { readonly name: string };
+  readonly spec: {
+    readonly claimRef?: { readonly namespace: string; readonly name: string };
+    readonly local?: { readonly path: string };
+    readonly hostPath?: { readonly path: string };
+    readonly nodeAffinity?: { readonly required?: { readonly nodeSelectorTerms: SelectorTerm[] } };
+  };
+}
+
+interface SelectorTerm {
+  readonly matchExpressions?: readonly { readonly values?: readonly string[] }[];
+}
+
+async function readLocalVolumes(kube: KubeClient, signal: AbortSignal): Promise<LocalVolume[]> {
+  const volumes: LocalVolume[] = [];
+  const all = eachObject<PersistentVolume>(kube, TYPES.persistentVolumes, {}, { signal });
+  for await (const { metadata, spec: { claimRef, local, hostPath, nodeAffinity } } of all) {
+    const path = (local ?? hostPath)?.path;
+    if (path === undefined) continue;
+    const hosts = (nodeAffinity?.required?.nodeSelectorTerms ?? [])
+      .flatMap(({ matchExpressions = [] }) => matchExpressions)
+      .flatMap(({ values = [] }) => values);
+    const name = claimRef ? `${claimRef.namespace}/${claimRef.name}` : metadata.name;
+    volumes.push({ name, path, hosts });
+  }
+  return volumes;
+}
+
+async function resolve(host: string): Promise<string[]> {
+  return (await lookup(host, { all: true })).map(({ address }) => canonicalIp(address));
+}
+
+/** Leaves out the endpoints that don't respond. */
+async function readHostnames(client: Client, endpoints: readonly string[]): Promise<string[]> {
+  const names = await Promise.all(endpoints.map(async (endpoint) => {
+    using direct = withEndpoint(client, endpoint, []);
+    return await readHostname(direct).catch(() => []);
+  }));
+  return names.flat();
+}
+
+export function virtualIpsOf({ machine }: MachineConfig): string[] {
+  return virtualIps(machine.network?.interfaces ?? []).map(canonicalIp);
+}
+
+/** Asks the other nodes only if this one has a virtual IP that they would have to take over. */
+async function readOtherVirtualIps(
+  client: Client,
+  node: TalosNode,
+  config: MachineConfig,
+  etcd: Fact<EtcdFacts>,
+): Promise<string[]> {
+  if (virtualIpsOf(config).length === 0) return [];
+  if (etcd instanceof Error) throw etcd;
+  const lists = await Promise.all(
+    healthyPeers(node, etcd).map(async ({ address }) => {
+      using direct = withEndpoint(client, address, []);
+      const other = supportedPart((await readConfigs(direct)).get("v1alpha1") ?? "");
+      if (!other) throw new Error(`the configuration of ${address} cannot be parsed`);
+      return virtualIpsOf(other);
+    }),
+  );
+  return lists.flat();
+}
+
+/** etcd can be on a different network than the API, so this also compares names. */
+export function isMemberOf({ address, hostname }: TalosNode, member: EtcdMember): boolean {
+  return member.address === address || isSameHost(member.name, hostname);
+}
+
+/** Returns the other members that could keep the cluster running. */
+export function healthyPeers(node: TalosNode, { members }: EtcdFacts): EtcdMember[] {
+  return members.filter((one) => one.isHealthy && !one.isLearner && !isMemberOf(node, one));
+}
+
+/** Compares two host names, either of which may have a domain. */
+export function isSameHost(a: string, b: string): boolean {
+  return a.toLowerCase().split(".")[0] === b.toLowerCase().split(".")[0];
+}

@@ -1,0 +1,234 @@
+import assert from "node:assert/strict";
+import { fileOf114 } from "$lib/config/documents/testing.ts";
+import {
+  applyPatch,
+  createSecrets,
+  encodeConfig,
+  generateConfig,
+  IMAGES,
+  type MachineConfig,
+  NEWER_ETCD_IMAGE,
+} from "$lib/config/mod.ts";
+import type { KubeNode } from "$lib/kube/mod.ts";
+import { supportedPart } from "./facts.ts";
+import { textToSave } from "./file_checks.ts";
+import { assessMove, type MoveReport } from "./report.ts";
+import type { Subject } from "./subject.ts";
+
+const VIP = "10.0.0.100";
+const INPUT = {
+  clusterName: "demo",
+  endpoint: `https://${VIP}:6443`,
+  secrets: await createSecrets({ now: new Date() }),
+  installDisk: "/dev/sda",
+  kubernetesVersion: "1.36.2",
+  registryMirrors: { "talos.invalid": { endpoints: ["https://10.0.0.2"] } },
+};
+const NETWORK = { hostname: "cp1", interfaces: [{ interface: "eth0", mtu: 0, vip: { ip: VIP } }] };
+const CONTROL_PLANE = textOf(generateConfig("controlplane", { ...INPUT, network: NETWORK }));
+const WORKER = textOf(generateConfig("join", INPUT));
+
+function textOf(config: MachineConfig): string {
+  return encodeConfig(config, { comments: false });
+}
+
+function merged(text: string, value: object): string {
+  return applyPatch(text, [{ op: "merge", path: "", value }]);
+}
+
+/** Returns members from cp1 on. Each character is healthy (+), down (-) or a learner (l). */
+function etcdOf(states: string, version = "3.6.0") {
+  const members = [...states].map((state, index) => ({
+    id: BigInt(index),
+    name: `cp${index + 1}`,
+    address: `10.0.0.${index + 1}`,
+    isHealthy: state !== "-",
+    isLearner: state === "l",
+  }));
+  return { version, members };
+}
+
+function kubernetesOf(count: number, first: Partial<KubeNode> = {}, version = "v1.36.2") {
+  const nodes = Array.from({ length: count }, (_, index) => ({
+    metadata: { name: `cp${index + 1}` },
+    status: {
+      addresses: [{ type: "InternalIP", address: `10.0.0.${index + 1}` }],
+      nodeInfo: { kubeletVersion: version },
+    },
+    ...index === 0 && first,
+  }));
+  return { version, nodes, localVolumes: [] };
+}
+
+interface Case extends Partial<Omit<Subject, "live" | "file">> {
+  readonly live?: string;
+  readonly file?: string;
+}
+
+/** Assesses cp1, which by default is one of three healthy control plane nodes. */
+function assess({ live = CONTROL_PLANE, file = live, ...facts }: Case = {}): MoveReport {
+  return assessMove({
+    node: {
+      address: "10.0.0.1",
+      hostname: "cp1",
+      talosVersion: "v1.12.6",
+      isContainer: false,
+      liveText: live,
+      hasPendingChange: false,
+    },
+    live: supportedPart(live)!,
+    file: { path: "cp1.yaml", text: file, config: supportedPart(file)! },
+    etcd: etcdOf("+++"),
+    kubernetes: kubernetesOf(3),
+    endpointAddresses: [VIP],
+    otherVirtualIps: [VIP],
+    clientEndpoints: ["cp1", "cp2"],
+    allowsDowntime: false,
+    ...facts,
+  });
+}
+
+const edited = (value: object) => merged(CONTROL_PLANE, value);
+const OWN_ENDPOINT = {
+  live: edited({ cluster: { controlPlane: { endpoint: "https://api.example:6443" } } }),
+  endpointAddresses: ["10.0.0.1"],
+};
+const oldApiServer = (version: string) =>
+  edited({ cluster: { apiServer: { image: `registry.k8s.io/kube-apiserver:${version}` } } });
+
+const BLOCKED: Readonly<Record<string, readonly [Case, RegExp]>> = {
+  "a setting that only Talos has": [
+    { live: edited({ machine: { network: { kubespan: { enabled: true } } } }) },
+    /^cp1\.yaml:\d+.*kubespan/,
+  ],
+  "a file with an older Kubernetes": [
+    { file: oldApiServer("v1.35.4") },
+    /selects Kubernetes 1\.35 in cluster\.apiServer\.image, but the cluster runs v1\.36\.2/,
+  ],
+  "a file with a newer Kubernetes": [{ file: oldApiServer("v1.37.0") }, /selects Kubernetes 1\.37/],
+  "a worker's file with another kubelet": [
+    { live: WORKER, kubernetes: kubernetesOf(3, {}, "v1.37.0") },
+    /1\.36 in machine\.kubelet\.image/,
+  ],
+  "a cluster that is too old": [
+    { kubernetes: kubernetesOf(3, {}, "v1.34.1") },
+    /runs Kubernetes v1\.34\.1.*upgrade Kubernetes with Talos first/,
+  ],
+  "a file with an older etcd": [{ etcd: etcdOf("+++", "3.7.0") }, RegExp(NEWER_ETCD_IMAGE)],
+  "a file that would upgrade etcd": [
+    { file: edited({ cluster: { etcd: { image: NEWER_ETCD_IMAGE } } }) },
+    RegExp(`selects 3.7; set "image: ${IMAGES.etcd}"`),
+  ],
+  "an unsupported etcd": [{ etcd: etcdOf("+++", "3.5.21") }, /etcd 3\.5, which this release/],
+  "a file without a mirror": [
+    { file: applyPatch(CONTROL_PLANE, [{ op: "remove", path: "/machine/registries" }]) },
+    /mirror for talos\.invalid/,
+  ],
+  "a worker's file for a control plane node": [{ file: WORKER }, /different machine\.type/],
+  "a file with another token": [
+    { file: edited({ cluster: { token: "aaaaaa.0123456789abcdef" } }) },
+    /different secrets than the node: cluster\.token;/,
+  ],
+  "another member that is down": [{ etcd: etcdOf("++-") }, /no quorum.*: cp3;/],
+  "a member that can't leave without quorum": [{ etcd: etcdOf("-+") }, /no quorum.*: cp1;/],
+  "the only voting member": [{ etcd: etcdOf("+l") }, /only voting member/],
+  "the only control plane node next to workers": [{ etcd: etcdOf("+") }, /only voting member/],
+  "unknown members": [{ etcd: new Error("timed out") }, /cannot tell whether etcd.*timed out/],
+  "a talosconfig without another endpoint": [
+    { clientEndpoints: ["cp1", "w1"] },
+    /"talosctl config endpoint 10\.0\.0\.2 10\.0\.0\.3"/,
+  ],
+  "a virtual IP that no other node has": [{ otherVirtualIps: [] }, /virtual IP that no other/],
+  "the endpoint's node": [OWN_ENDPOINT, /is this node.*add --allow-downtime/],
+  "the endpoint's node with a file that names no other member": [
+    { ...OWN_ENDPOINT, allowsDowntime: true },
+    /add 10\.0\.0\.2 and 10\.0\.0\.3 to cluster\.apiServer\.certSANs/,
+  ],
+  "a single node with an old file": [
+    { etcd: etcdOf("+"), kubernetes: kubernetesOf(1), file: oldApiServer("v1.35.4") },
+    /selects Kubernetes 1\.35/,
+  ],
+};
+
+for (const [name, [input, expected]] of Object.entries(BLOCKED)) {
+  Deno.test(`assessMove() blocks ${name}`, () => {
+    const { verdict, obstacles } = assess(input);
+    assert.equal(verdict, "blocked");
+    assert.ok(obstacles.some((text) => expected.test(text)), obstacles.join("\n"));
+  });
+}
+
+const withPeer = merged(OWN_ENDPOINT.live, { cluster: { apiServer: { certSANs: ["10.0.0.3"] } } });
+
+const READY: Readonly<Record<string, readonly [Case, "changes" | "unchecked", RegExp]>> = {
+  "two members": [{ etcd: etcdOf("++") }, "changes", /don't just power it off/],
+  "the endpoint's node once the advice is followed": [
+    { ...OWN_ENDPOINT, file: withPeer, allowsDowntime: true },
+    "changes",
+    /will be down .* never run bootstrap/,
+  ],
+  "a load balancer": [{ endpointAddresses: ["10.9.9.9"] }, "unchecked", /another backend/],
+  "an unresolvable endpoint": [{ endpointAddresses: new Error("no DNS") }, "unchecked", /no DNS/],
+  "unreadable virtual IPs": [{ otherVirtualIps: new Error("refused") }, "unchecked", /refused/],
+  "a worker without access to the cluster": [
+    { live: WORKER, etcd: new Error("down"), kubernetes: new Error("no route") },
+    "unchecked",
+    /Kubernetes version.*no route/,
+  ],
+  "a file without a host name": [{ live: WORKER }, "changes", /no longer be called cp1/],
+  "a file with another host name": [
+    { file: edited({ machine: { network: { hostname: "new" } } }) },
+    "changes",
+    /cp1 will be replaced by new/,
+  ],
+  "an edited file": [
+    { file: edited({ machine: { nodeLabels: { a: "b" } } }) },
+    "changes",
+    /differs from the live configuration in machine\.nodeLabels/,
+  ],
+};
+
+for (const [name, [input, list, expected]] of Object.entries(READY)) {
+  Deno.test(`assessMove() accepts ${name}, and mentions it under "${list}"`, () => {
+    const report = assess(input);
+    assert.deepEqual([report.verdict, report.obstacles], ["ready", []]);
+    assert.ok(report[list].some((text) => expected.test(text)), report[list].join("\n"));
+  });
+}
+
+Deno.test("assessMove() accepts a healthy node, and one that is itself the unhealthy member", () => {
+  assert.deepEqual(assess().obstacles, []);
+  assert.deepEqual(assess({ etcd: etcdOf("-++") }).obstacles, []);
+  assert.equal(assess().unchecked.length, 2);
+});
+
+Deno.test("assessMove() points to the snapshot procedure if the node is the whole cluster", () => {
+  const alone = { ...OWN_ENDPOINT, etcd: etcdOf("+"), kubernetes: kubernetesOf(1) };
+  assert.equal(assess(alone).verdict, "snapshot");
+});
+
+Deno.test("assessMove() lists the labels, taints and local volumes that the file won't restore", () => {
+  const labels = { "kubernetes.io/os": "linux", "inFile": "1", "disk": "ssd" };
+  const taints = ["node.kubernetes.io/unschedulable", "gpu"]
+    .map((key) => ({ key, effect: "NoSchedule" }));
+  const localVolumes = [
+    { name: "shop/db", path: "/var/db", hosts: ["cp1"] },
+    { name: "shop/elsewhere", path: "/var/db", hosts: ["cp2"] },
+  ];
+  const node = { metadata: { name: "cp1", labels }, spec: { taints } } as KubeNode;
+  const { changes } = assess({
+    live: edited({ machine: { nodeLabels: { inFile: "1" } } }),
+    kubernetes: { ...kubernetesOf(3, node), localVolumes },
+  });
+  const lists = changes.slice(0, 3).map((text) => text.split(": ").at(-1));
+  assert.deepEqual(lists, ["shop/db (/var/db)", "disk=ssd", "gpu:NoSchedule"]);
+});
+
+Deno.test("textToSave() adds the running etcd's image to a control plane file that names none", () => {
+  const imageAfter = (text: string) =>
+    supportedPart(textToSave(text, supportedPart(text)!, etcdOf("+", "3.7.0")))?.cluster.etcd
+      ?.image;
+  assert.equal(imageAfter(fileOf114("controlplane", INPUT)), NEWER_ETCD_IMAGE);
+  assert.equal(imageAfter(CONTROL_PLANE), IMAGES.etcd);
+  assert.equal(imageAfter(WORKER), undefined);
+});
