@@ -26,7 +26,7 @@ const KUBERNETES = IMPLICIT_KUBERNETES;
 /** The names under which Talos 1.12.6 asks for the programs that we compile for our own nodes. */
 const ALIASES: Readonly<Record<string, readonly string[]>> = {
   [kubernetesImages(KUBERNETES).kubelet]: [`ghcr.io/siderolabs/kubelet:v${KUBERNETES}`],
-  [IMAGES.etcd]: [TALOS_ETCD_IMAGE, IMPLICIT_ETCD_IMAGE],
+  [IMAGES.etcd]: [TALOS_ETCD_IMAGE, IMPLICIT_ETCD_IMAGE, IMAGES.etcd],
   [IMAGES.flannel]: ["ghcr.io/siderolabs/flannel:v0.27.4"],
   [IMAGES.coreDns]: ["registry.k8s.io/coredns/coredns:v1.13.2", OTHER_COREDNS],
   [IMAGES.pause]: ["registry.k8s.io/pause:3.10", "registry.k8s.io/pause:3.10.2"],
@@ -38,16 +38,21 @@ export class MixedCluster implements AsyncDisposable {
   /** The system on each machine that is switched on, by address. */
   readonly systems = new Map<string, System>();
 
-  private constructor(readonly cluster: ContainerCluster, private readonly nodes: TalosNodes) {}
+  private constructor(
+    readonly cluster: ContainerCluster,
+    private readonly nodes: TalosNodes,
+    readonly endpoint: string,
+  ) {}
 
   /**
    * Creates machines that are switched off, and Talos' configuration files for them. With `etcd37`,
    * Talos runs etcd 3.7 although its files name no image, and our own 3.7 image is served too.
+   * `endpoint` is the address of the cluster endpoint.
    */
   static async create(
     masters: number,
     workers: number,
-    { etcd37 = false } = {},
+    { etcd37 = false, endpoint = VIP } = {},
   ): Promise<MixedCluster> {
     await using stack = new AsyncDisposableStack();
     const directory = await Deno.makeTempDir({ prefix: "mixed-" });
@@ -64,13 +69,14 @@ export class MixedCluster implements AsyncDisposable {
     }).finally(() => Deno.remove(directory, { recursive: true }));
     stack.use(cluster);
     await Promise.all(cluster.nodes.map(({ ip }) => cluster.kill(ip)));
-    const mixed = new MixedCluster(cluster, await TalosNodes.prepare(cluster.containers));
+    const mixed = new MixedCluster(cluster, await TalosNodes.prepare(cluster.containers), endpoint);
     await mixed.#generateFiles();
     stack.move();
     return mixed;
   }
 
   async #generateFiles(): Promise<void> {
+    const { endpoint } = this;
     const { served, user } = this.cluster;
     const names = served!.images.map(({ name }) => name);
     const [{ value: registries }] = JSON.parse(registryPatch(served!.registry, names));
@@ -78,10 +84,11 @@ export class MixedCluster implements AsyncDisposable {
     await user.file("site.yaml", JSON.stringify({ machine: { registries } }));
     await user.file("container.yaml", JSON.stringify(TALOS_NODE_PATCH));
     await user.file("vip.yaml", JSON.stringify({ machine: { network: { interfaces } } }));
+    const vipPatch = endpoint === VIP ? " --config-patch-control-plane @vip.yaml" : "";
     await this.talos(
-      `gen config demo https://${VIP}:6443 --output talos --with-docs=false --with-examples=false ` +
-        `--kubernetes-version ${KUBERNETES} --config-patch @site.yaml ` +
-        "--config-patch @container.yaml --config-patch-control-plane @vip.yaml",
+      `gen config demo https://${endpoint}:6443 --output talos --with-docs=false ` +
+        `--with-examples=false --kubernetes-version ${KUBERNETES} --config-patch @site.yaml ` +
+        `--config-patch @container.yaml${vipPatch}`,
     );
   }
 
@@ -105,6 +112,13 @@ export class MixedCluster implements AsyncDisposable {
   async talosctl(line: string): Promise<string> {
     const run = await this.tryTalosctl(line);
     return run.stderr + succeeded(run);
+  }
+
+  /** Runs our client, which has to fail with this message. */
+  async assertFails(line: string, message: RegExp): Promise<void> {
+    const { code, stdout, stderr } = await this.tryTalosctl(line);
+    assert.match(stderr + stdout, message);
+    assert.equal(code, 1);
   }
 
   async #run(program: readonly string[], line: string, label: string, env: object): Promise<Run> {
@@ -154,11 +168,15 @@ export class MixedCluster implements AsyncDisposable {
     await this.kubectl(`config set-cluster demo --server https://127.0.0.1:${balancerPort}`);
   }
 
-  /** Starts a system on a machine with Talos' file, and waits until its Node is ready. */
-  async join(address: string, system: System): Promise<void> {
+  /**
+   * Starts a system on a machine, and waits until its Node is ready.
+   *
+   * @param file the configuration for our system. Default: the one that Talos generated.
+   */
+  async join(address: string, system: System, file = this.fileOf(address)): Promise<void> {
     await this.install(address, system);
     if (system === "ours") {
-      await this.talosctl(`apply-config --insecure -n ${address} -f ${this.fileOf(address)}`);
+      await this.talosctl(`apply-config --insecure -n ${address} -f ${file}`);
     }
     const { name } = this.cluster.node(address);
     await eventually(() => this.kubectl(`wait --for=condition=Ready node/${name}`), WAIT_MS);
@@ -179,9 +197,11 @@ export class MixedCluster implements AsyncDisposable {
   async #leaveTalos(address: string, name: string): Promise<void> {
     await this.kubectl(`drain ${name} --ignore-daemonsets --delete-emptydir-data --timeout=5m`);
     if (this.cluster.workers.includes(address)) return;
-    const interfaces = [{ interface: "eth0", $patch: "delete" }];
-    const withoutVip = JSON.stringify({ machine: { network: { interfaces } } });
-    await this.talos(`patch mc -e ${address} -n ${address} -p ${withoutVip}`);
+    if (this.endpoint === VIP) {
+      const interfaces = [{ interface: "eth0", $patch: "delete" }];
+      const withoutVip = JSON.stringify({ machine: { network: { interfaces } } });
+      await this.talos(`patch mc -e ${address} -n ${address} -p ${withoutVip}`);
+    }
     await this.talos(`etcd leave -e ${address} -n ${address}`);
   }
 

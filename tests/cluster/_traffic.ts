@@ -1,10 +1,19 @@
 /** Two clients outside a cluster: one writes numbered objects, and one calls an application. */
 import assert from "node:assert/strict";
 import { pollUntil } from "$lib/clock/mod.ts";
+import { shopObject } from "./_shop.ts";
 import { type ContainerCluster, eventually, VIP } from "./containers.ts";
 
-export const NODE_PORT = 30080;
-const CONFIG_MAPS = `https://${VIP}:6443/api/v1/namespaces/default/configmaps`;
+const NODE_PORT = 30080;
+/** Publishes the shop's web server on the node port that the caller uses. */
+export const PUBLIC_SERVICE = shopObject("v1", "Service", "public", {
+  spec: {
+    type: "NodePort",
+    selector: { app: "web" },
+    ports: [{ port: 8080, nodePort: NODE_PORT }],
+  },
+});
+const CONFIG_MAPS = "/api/v1/namespaces/default/configmaps";
 const CURL = ["curl", "--noproxy", "*", "--silent", "--fail", "--max-time", "5"];
 
 /** Repeats a request every second, and measures the longest time between two successes. */
@@ -44,13 +53,13 @@ export class Traffic implements AsyncDisposable {
   readonly #caller: Client;
   #count = 0;
 
-  private constructor(private readonly cluster: ContainerCluster, tls: readonly string[]) {
-    this.#writer = new Client(() => this.#write(tls), this.#stop.signal);
+  private constructor(private readonly cluster: ContainerCluster, target: readonly string[]) {
+    this.#writer = new Client(() => this.#write(target), this.#stop.signal);
     this.#caller = new Client(() => this.#call(), this.#stop.signal);
   }
 
-  /** Starts both clients. The writer uses the virtual IP, and the credentials of `kubectl`. */
-  static async start(cluster: ContainerCluster): Promise<Traffic> {
+  /** Starts both clients. The writer uses the cluster endpoint, and the credentials of `kubectl`. */
+  static async start(cluster: ContainerCluster, endpoint = VIP): Promise<Traffic> {
     const text = await cluster.kubectl.print(["config", "view", "--raw", "-o", "json"]);
     const { clusters: [{ cluster: server }], users: [{ user }] } = JSON.parse(text);
     const file = (name: string, base64: string) => cluster.user.file(name, atob(base64));
@@ -58,13 +67,15 @@ export class Traffic implements AsyncDisposable {
       ...["--cacert", await file("ca.crt", server["certificate-authority-data"])],
       ...["--cert", await file("admin.crt", user["client-certificate-data"])],
       ...["--key", await file("admin.key", user["client-key-data"])],
+      `https://${endpoint}:6443${CONFIG_MAPS}`,
     ]);
   }
 
-  async #write(tls: readonly string[]): Promise<boolean> {
+  /** @param target curl's flags for the credentials, and the URL */
+  async #write(target: readonly string[]): Promise<boolean> {
     const name = `write-${++this.#count}`;
     const body = ["--json", JSON.stringify({ metadata: { name } })];
-    const { code } = await this.cluster.inNetwork([...CURL, ...tls, ...body, CONFIG_MAPS]);
+    const { code } = await this.cluster.inNetwork([...CURL, ...body, ...target]);
     if (code === 0) this.#acknowledged.add(name);
     return code === 0;
   }

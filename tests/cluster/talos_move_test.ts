@@ -9,7 +9,7 @@ import { say } from "../support/served_images.ts";
 import { lacksTalos } from "../support/talos_node.ts";
 import { MixedCluster, OTHER_COREDNS, WAIT_MS } from "./_mixed.ts";
 import { CALLS_WEB, Shop, shopObject, workload } from "./_shop.ts";
-import { NODE_PORT, Traffic } from "./_traffic.ts";
+import { PUBLIC_SERVICE, Traffic } from "./_traffic.ts";
 import { containerTest, eventually } from "./containers.ts";
 
 const NEEDS = {
@@ -29,9 +29,7 @@ const NEW_SETTINGS = JSON.stringify({
 
 const selector = { app: "web" };
 const APPLICATION = [
-  shopObject("v1", "Service", "public", {
-    spec: { type: "NodePort", selector, ports: [{ port: 8080, nodePort: NODE_PORT }] },
-  }),
+  PUBLIC_SERVICE,
   shopObject("policy/v1", "PodDisruptionBudget", "web", {
     spec: { minAvailable: 1, selector: { matchLabels: selector } },
   }),
@@ -72,12 +70,6 @@ function nameOf(address: string): string {
   return mixed.cluster.node(address).name;
 }
 
-async function assertFails(command: string, message: RegExp): Promise<void> {
-  const { code, stdout, stderr } = await mixed.tryTalosctl(command);
-  assert.match(stderr + stdout, message);
-  assert.equal(code, 1);
-}
-
 stage("a Talos control plane and a Talos worker run an application", async () => {
   mixed = await MixedCluster.create(3, 2);
   await mixed.install(CP1, "talos");
@@ -98,21 +90,22 @@ stage("our worker joins with Talos' worker.yaml, and rolls back a bad change", a
   await mixed.kubectl(`get --raw /api/v1/nodes/${nameOf(WORKER2)}/proxy/healthz`);
   assert.match(await mixed.talosctl("status"), /test-worker-1 .*Talos v1\.12\./);
   const patch = JSON.stringify({ machine: { kubelet: { clusterDNS: ["10.96.0.99"] } } });
-  await assertFails(`patch mc -n ${WORKER2} -p ${patch}`, /rolled back/);
+  await mixed.assertFails(`patch mc -n ${WORKER2} -p ${patch}`, /rolled back/);
 });
 
 stage("our control planes join with Talos' controlplane.yaml, and leave its add-ons", async () => {
   await mixed.join(CP2, "ours");
   await mixed.join(CP3, "ours");
   for (const node of [CP1, WORKER1, WORKER2]) await mixed.talos(`version -e ${CP2} -n ${node}`);
-  await assertFails(`patch mc -n ${CP2} -p ${NEW_SETTINGS}`, /test-master-1 runs Talos/);
-  await assertFails("takeover", /test-master-1 runs Talos/);
-  await assertFails(`rotate-ca -n ${CP2} --dry-run=false`, /runs Talos/);
-  await assertFails(`reboot -n ${WORKER1}`, /use Talos' own talosctl/);
+  await mixed.assertFails(`patch mc -n ${CP2} -p ${NEW_SETTINGS}`, /test-master-1 runs Talos/);
+  await mixed.assertFails("takeover", /test-master-1 runs Talos/);
+  await mixed.assertFails(`rotate-ca -n ${CP2} --dry-run=false`, /runs Talos/);
+  await mixed.assertFails(`reboot -n ${WORKER1}`, /use Talos' own talosctl/);
   assert.equal(await addOns(), talosAddOns);
 });
 
 stage("the Talos control plane leaves, and its approval of any kubelet name with it", async () => {
+  assert.match(await mixed.talosctl(`check-move cp1.yaml -n ${CP1}`), /can be replaced now/);
   await mixed.remove(CP1);
   await eventually(async () => {
     assert.doesNotMatch(await mixed.kubectl("get clusterrolebindings"), RegExp(APPROVE_ANY_NAME));
@@ -127,12 +120,15 @@ stage("sync takes over the add-ons, and then their settings take effect", async 
   );
   const plan = await mixed.tryTalosctl("plan --folder demo");
   assert.match(plan.stdout, /add-ons: take over kube-flannel, kube-proxy, coredns/);
+  assert.match(plan.stdout, /coredns: changes the image from \S+:v1\.13\.2 to /);
   await mixed.talosctl("sync --folder demo --yes");
   await mixed.cluster.user.file("demo/control-plane/90-add-ons.yaml", NEW_SETTINGS);
   await mixed.talosctl("sync --folder demo --yes");
   const pods = (app: string) => mixed.kubectl(`get pods -n kube-system -l k8s-app=${app} -o yaml`);
   assert.ok((await pods("kube-dns")).includes(OTHER_COREDNS));
   assert.equal((await pods("kube-proxy")).match(/--v=1\b/g)?.length, mixed.systems.size);
+  const healthz = ["curl", "--noproxy", "*", "--fail", `http://${WORKER1}:10256/healthz`];
+  await eventually(async () => assert.equal((await mixed.cluster.inNetwork(healthz)).code, 0));
 });
 
 stage("the Talos worker leaves", () => mixed.remove(WORKER1));

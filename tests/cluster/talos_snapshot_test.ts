@@ -27,6 +27,9 @@ containerTest("check-snapshot accepts the snapshot of a Talos cluster", async ()
   mixed = await MixedCluster.create(1, 1);
   await mixed.install(CONTROL_PLANE, "talos");
   await mixed.bootstrap(CONTROL_PLANE);
+  const check = () => mixed.talosctl(`check-move saved.yaml -n ${CONTROL_PLANE}`);
+  await eventually(() => mixed.kubectl("wait --for=condition=Ready node --all"), WAIT_MS);
+  assert.match(await check(), /is its only node.*"Move a single-node cluster"/);
   await mixed.join(WORKER, "talos");
   shop = new Shop(mixed.cluster);
   await shop.open();
@@ -39,7 +42,7 @@ containerTest("pods and DNS work after our nodes restore that snapshot", async (
   await mixed.switchOff(WORKER);
   await mixed.switchOff(CONTROL_PLANE);
   await mixed.install(CONTROL_PLANE, "ours");
-  await mixed.talosctl(`apply-config --insecure -n ${CONTROL_PLANE} -f talos/controlplane.yaml`);
+  await mixed.talosctl(`apply-config --insecure -n ${CONTROL_PLANE} -f saved.yaml`);
   await eventually(() => mixed.talosctl(`service etcd -n ${CONTROL_PLANE}`), WAIT_MS);
   await mixed.talosctl(`bootstrap -n ${CONTROL_PLANE} --recover-from talos.db`);
   await eventually(() => mixed.kubectl(`delete node ${mixed.cluster.node(WORKER).name}`), WAIT_MS);
