@@ -31,4 +31,5 @@ export { bodyOf, drained, Http2Stream, type StreamEvents, StreamReset } from "./
 export { type HeaderFields, type OutgoingFields } from "./headers.ts";
 export { SESSION_LIMITS, type SessionLimits } from "./limits.ts";
 export { Http2Session, type SessionEvents } from "./session.ts";
-export { ERROR_CODE, Http2Error, readUint32 } from "./wire.ts";
+export { StreamPair } from "./stream_pair.ts";
+export { ByteWriter, ERROR_CODE, Http2Error, readUint32 } from "./wire.ts";
