@@ -21,6 +21,7 @@ import {
 } from "$lib/grpc/mod.ts";
 import { limitedLog } from "$lib/text/mod.ts";
 import { Clients } from "./clients.ts";
+import { withConnect } from "./protocols.ts";
 import { type ForwardingPolicy, isEndpoint, Peers, proxy } from "./proxy.ts";
 import { type BackendSockets, Router } from "./router.ts";
 
@@ -59,7 +60,10 @@ const HELD_BYTES = 32 << 20;
 /** Maximum number of open calls. Each open call needs up to 80 KiB if its client does not read. */
 const MAX_CALLS = 1_024;
 
-/** Serves the node's API on its TCP port with mutual TLS, and on its unix socket. */
+/**
+ * Serves the node's API on its TCP port with mutual TLS, over gRPC and Connect, and on its unix
+ * socket over gRPC.
+ */
 export async function startApid(options: ApidOptions): Promise<Apid> {
   let { identity } = options;
   let policy = forwardingPolicy(identity);
@@ -90,7 +94,7 @@ export async function startApid(options: ApidOptions): Promise<Apid> {
         clientFault: (socket) => clients.accept(socket, identity.ca),
         forwards: (socket) => clients.isControlPlane(socket),
       },
-      onStream,
+      onStream: withConnect(onStream, log),
       onRefused: (peer, reason) => log(`refused ${peer}: ${reason}`),
       ...limits,
     }),

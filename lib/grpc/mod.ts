@@ -7,6 +7,7 @@
 export {
   call,
   type CallRequest,
+  closedStatus,
   type SessionTransport,
   type TlsOptions,
   tlsTransport,
@@ -64,6 +65,7 @@ export {
   ETCD_RECOVER,
   formatTimeout,
   type GrpcRequest,
+  isGrpc,
   isStreaming,
   type OpenCall,
   requestLimit,
@@ -84,4 +86,5 @@ export {
   type ServiceRouter,
 } from "./service.ts";
 export { serveUnix, type ServiceOptions, type UnixOptions } from "./serve_unix.ts";
-export { answerStatus, answerTrailers, failureOf, OK, type Status } from "./status.ts";
+export { answerHttp, answerStatus, answerTrailers, failureOf, OK, type Status } from "./status.ts";
+export { hasWireType, unknownFieldsFault } from "./unknown_fields.ts";

@@ -40,9 +40,12 @@ export function acceptRequest(stream: Http2Stream, headers: HeaderFields): GrpcR
 
 function httpFault(headers: HeaderFields): string | undefined {
   if (headers[":method"] !== "POST") return "405";
-  const type = headers["content-type"];
-  if (type === "application/grpc") return undefined;
-  return type !== undefined && /^application\/grpc[+;]/.test(type) ? undefined : "415";
+  return isGrpc(headers["content-type"]) ? undefined : "415";
+}
+
+/** Returns whether a request with this content type is gRPC. gRPC-Web is not. */
+export function isGrpc(contentType = ""): boolean {
+  return contentType === "application/grpc" || /^application\/grpc[+;]/.test(contentType);
 }
 
 function requestOf(headers: HeaderFields, headerBytes: number): GrpcRequest | Status {

@@ -243,9 +243,13 @@ export function answerHeaders(stream: Http2Stream, headers: OutgoingFields): voi
 }
 
 /** Ends `stream` with an HTTP response for a client that does not use gRPC. */
-export function answerHttp(stream: Http2Stream, headers: OutgoingFields, text: string): void {
+export function answerHttp(
+  stream: Http2Stream,
+  headers: OutgoingFields,
+  body: string | Uint8Array,
+): void {
   stream.respond(headers);
-  stream.write(new TextEncoder().encode(text));
+  stream.write(typeof body === "string" ? new TextEncoder().encode(body) : body);
   stream.end();
   dropRequest(stream);
 }

@@ -27,7 +27,7 @@ function* unknownParts(schema: DescMessage, bytes: Uint8Array): Generator<string
     const [number, wireType] = reader.tag();
     const field = schema.fields.find((one) => one.number === number);
     const isPacked = field?.fieldKind === "list" && wireType === WireType.LengthDelimited;
-    if (!field || (wireType !== wireTypeOf(field) && !isPacked)) {
+    if (!field || !hasWireType(field, wireType)) {
       yield `${field ? "this type of " : ""}field ${number} of ${schema.typeName}`;
       reader.skip(wireType, number);
     } else if (field.fieldKind === "map") {
@@ -61,6 +61,12 @@ const WIRE_TYPES: Readonly<Partial<Record<ScalarType, WireType>>> = {
   [ScalarType.FIXED32]: WireType.Bit32,
   [ScalarType.SFIXED32]: WireType.Bit32,
 };
+
+/** Returns whether `field` can be encoded with `wireType`. Any list can be length-delimited. */
+export function hasWireType(field: DescField, wireType: WireType): boolean {
+  if (field.fieldKind === "list" && wireType === WireType.LengthDelimited) return true;
+  return wireType === wireTypeOf(field);
+}
 
 function wireTypeOf({ fieldKind, message, scalar }: DescField): WireType {
   if (message || fieldKind === "map") return WireType.LengthDelimited;
