@@ -152,6 +152,12 @@ export function varint(value: number): Uint8Array {
   return Uint8Array.from(bytes);
 }
 
+/** The status of a request that ends in the middle of a message. */
+export const TRUNCATED: Status = {
+  code: Code.InvalidArgument,
+  message: "Cannot read request: the last message is truncated",
+};
+
 function badFlag(flag: number): Status {
   return { code: Code.Internal, message: `Cannot read message: flag byte ${flag} is unknown` };
 }
@@ -173,10 +179,8 @@ export function inflate(
   limitBytes: number,
 ): Promise<Uint8Array> {
   if (encoding !== "gzip") {
-    const [text, code] = encoding === undefined || encoding === "identity"
-      ? ["Cannot read request: it is compressed but specifies no encoding", Code.Internal]
-      : [`Cannot read request: unknown encoding "${encoding}"`, Code.Unimplemented];
-    return Promise.reject(new ConnectError(text, code, { "grpc-accept-encoding": "gzip" }));
+    const text = "Cannot read request: it is compressed but specifies no encoding";
+    return Promise.reject(new ConnectError(text, Code.Internal));
   }
   return new Promise((resolve, reject) => {
     gunzip(message, { maxOutputLength: limitBytes }, (error, bytes) => {

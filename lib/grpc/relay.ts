@@ -1,9 +1,8 @@
 /** Forwards calls as raw bytes. */
-import { Code } from "@connectrpc/connect";
 import type { HeaderFields, Http2Session, Http2Stream } from "$lib/http2/mod.ts";
 import { closedStatus, responseFault, unreachable } from "./call.ts";
 import type { Channel } from "./channel.ts";
-import { FrameWatch } from "./frames.ts";
+import { FrameWatch, TRUNCATED } from "./frames.ts";
 import {
   callDeadline,
   type CallRegistry,
@@ -90,7 +89,7 @@ class Relay implements OpenCall {
     const finish = () => {
       this.waitingSince = undefined;
       if (frames.complete) to.end();
-      else this.fail(cutShort);
+      else this.fail(TRUNCATED);
     };
     // A request without a body may have ended while the channel was connecting.
     if (from.readableEnded) finish();
@@ -156,8 +155,3 @@ class Relay implements OpenCall {
     return true;
   }
 }
-
-const cutShort: Status = {
-  code: Code.InvalidArgument,
-  message: "Cannot read request: the last message is truncated",
-};

@@ -43,9 +43,12 @@ function httpFault(headers: HeaderFields): string | undefined {
   return isGrpc(headers["content-type"]) ? undefined : "415";
 }
 
-/** Returns whether a request with this content type is gRPC. gRPC-Web is not. */
+/** Proxies in Go can give their codec a name such as `proxy>proto`. */
+const GRPC_TYPE = /^application\/grpc(\+[^;]*proto)?(;|$)/;
+
+/** Returns whether a request with this content type is gRPC with protobuf messages. */
 export function isGrpc(contentType = ""): boolean {
-  return contentType === "application/grpc" || /^application\/grpc[+;]/.test(contentType);
+  return contentType === "application/grpc" || GRPC_TYPE.test(contentType);
 }
 
 function requestOf(headers: HeaderFields, headerBytes: number): GrpcRequest | Status {

@@ -180,8 +180,8 @@ Deno.test("serveUnix() returns HTTP 415 and 405 for requests that are not gRPC",
 for (
   const [what, body, code] of [
     ["random bytes as message", frameOf(Uint8Array.of(255, 255, 255, 1, 2)), Code.InvalidArgument],
-    ["no message", new Uint8Array(0), Code.InvalidArgument],
-    ["two messages", Uint8Array.of(...EMPTY, ...EMPTY), Code.InvalidArgument],
+    ["no message", new Uint8Array(0), Code.Unimplemented],
+    ["two messages", Uint8Array.of(...EMPTY, ...EMPTY), Code.Unimplemented],
     ["half a message", Uint8Array.of(0, 0, 0, 0, 9, 1), Code.InvalidArgument],
     ["half a header", Uint8Array.of(0, 0), Code.InvalidArgument],
     ["an unknown flag", Uint8Array.of(7, 0, 0, 0, 0), Code.Internal],
@@ -221,6 +221,8 @@ Deno.test("serveUnix() decompresses gzip up to its limit", async () => {
     assert.equal(bomb.status?.code, Code.ResourceExhausted);
     const other = await raw.call(LOGS, gzipped("x"), { "grpc-encoding": "snappy" });
     assert.equal(other.status?.code, Code.Unimplemented);
+    const unused = await raw.call(LOGS, frameOf(), { "grpc-encoding": "snappy" });
+    assert.equal(unused.status?.code, Code.Unimplemented);
     assert.deepEqual(seen, ["etcd"]);
   }, options);
 });

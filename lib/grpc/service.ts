@@ -21,7 +21,7 @@ import {
 import { isPrivileged } from "$lib/access/mod.ts";
 import { bodyOf, drained, type HeaderFields, type Http2Stream } from "$lib/http2/mod.ts";
 import type { OnStream } from "./connections.ts";
-import { type Frame, frameOf, FrameSplitter, inflate } from "./frames.ts";
+import { type Frame, frameOf, FrameSplitter, inflate, TRUNCATED } from "./frames.ts";
 import {
   acceptRequest,
   callDeadline,
@@ -36,6 +36,7 @@ import {
   failureTrailers,
   OK,
   type Status,
+  statusHeaders,
 } from "./status.ts";
 import { unknownFieldsFault } from "./unknown_fields.ts";
 
@@ -59,6 +60,12 @@ export function dispatch(options: DispatchOptions): OnStream {
     if (!served) {
       const { code, rawMessage } = options.methods.missing(service, method);
       return answerStatus(stream, { code, message: rawMessage });
+    }
+    const encoding = headers["grpc-encoding"] ?? "identity";
+    if (encoding !== "identity" && encoding !== "gzip") {
+      const message = `Cannot read request: unknown encoding "${encoding}"`;
+      const fields = statusHeaders({ code: Code.Unimplemented, message });
+      return answerHeaders(stream, { ...fields, "grpc-accept-encoding": "gzip" });
     }
     const deadlineMs = callDeadline(headers, options.deadlines);
     if (typeof deadlineMs === "object") return answerStatus(stream, deadlineMs);
@@ -119,7 +126,8 @@ class ServedCall implements OpenCall {
     this.stream.once("end", () => {
       this.waitingSince = undefined;
       if (this.#done) return;
-      if (!frame || splitter.heldBytes > 0) this.fail(notOneMessage);
+      if (splitter.heldBytes > 0) this.fail(TRUNCATED);
+      else if (!frame) this.fail(notOneMessage);
       else void this.#answer(frame);
     });
   }
@@ -237,9 +245,10 @@ class ServedCall implements OpenCall {
     if (!this.#stop(error)) return;
     const { stream } = this;
     const trailers = this.#context.addTrailers(failureTrailers(error));
+    // In a response without a body, clients would mistake the handler's headers for trailers.
+    if (this.#context.hasHeaders) this.#respond();
     if (stream.headersSent) return answerTrailers(stream, trailers);
-    const headers = { ":status": "200", "content-type": "application/grpc", ...trailers };
-    answerHeaders(stream, this.#context.addHeaders(headers));
+    answerHeaders(stream, { ":status": "200", "content-type": "application/grpc", ...trailers });
   }
 
   /**
@@ -258,8 +267,9 @@ class ServedCall implements OpenCall {
 /** The default size of an HTTP/2 frame. */
 const BATCH_BYTES = 16 * 1024;
 
+/** gRPC specifies this code for the wrong number of messages. */
 const notOneMessage: Status = {
-  code: Code.InvalidArgument,
+  code: Code.Unimplemented,
   message: "Cannot read request: expected exactly one message",
 };
 
@@ -304,6 +314,11 @@ class CallContext implements HandlerContext {
 
   get responseHeader(): Headers {
     return this.#responseHeader ??= new Headers();
+  }
+
+  /** Whether the handler has used `responseHeader`. */
+  get hasHeaders(): boolean {
+    return this.#responseHeader !== undefined;
   }
 
   get responseTrailer(): Headers {
@@ -419,8 +434,5 @@ export async function* requestFrames(
     yield* frames;
   }
   if (splitter.heldBytes === 0) return;
-  throw new ConnectError(
-    "Cannot read request: the last message is truncated",
-    Code.InvalidArgument,
-  );
+  throw new ConnectError(TRUNCATED.message, TRUNCATED.code);
 }
