@@ -4,31 +4,17 @@ import { fileURLToPath } from "node:url";
 import { testUnless } from "$ffi/testing/skip.ts";
 import { selfSignedServer } from "$lib/pki/mod.ts";
 import { startMaintenance } from "../../cmd/apid/server.ts";
+import { missingGo, runIn } from "./programs.ts";
 
 const SOURCE = fileURLToPath(new URL("h2spec", import.meta.url));
 const PACKAGE = "github.com/summerwind/h2spec/cmd/h2spec";
 
-async function run(program: string, args: string[]): Promise<{ code: number; text: string }> {
-  const options = { args, cwd: SOURCE, stdin: "null" } as const;
-  const { code, stdout, stderr } = await new Deno.Command(program, options).output();
-  const decoder = new TextDecoder();
-  return { code, text: decoder.decode(stdout) + decoder.decode(stderr) };
-}
-
-async function hasGo(): Promise<boolean> {
-  try {
-    return (await run("go", ["version"])).code === 0;
-  } catch {
-    return false;
-  }
-}
-
-const missing = await hasGo() ? undefined : "needs go";
+const missing = await missingGo();
 
 testUnless(missing, "startMaintenance() passes all cases of h2spec", async () => {
   const directory = await Deno.makeTempDir();
   const program = `${directory}/h2spec`;
-  const built = await run("go", ["build", "-o", program, PACKAGE]);
+  const built = await runIn(SOURCE, "go", ["build", "-o", program, PACKAGE]);
   assert.equal(built.code, 0, built.text);
   const { crt, key } = await selfSignedServer({ now: new Date(), lifetimeMs: 3_600_000 });
   // Maintenance mode needs no client certificate, which h2spec does not support.
@@ -40,7 +26,7 @@ testUnless(missing, "startMaintenance() passes all cases of h2spec", async () =>
     log: () => {},
   });
   const address = ["-h", "127.0.0.1", "-p", String(api.port)];
-  const { code, text } = await run(program, [...address, "-t", "-k", "-o", "10"]);
+  const { code, text } = await runIn(SOURCE, program, [...address, "-t", "-k", "-o", "10"]);
   await api.close();
   await Deno.remove(directory, { recursive: true });
   assert.equal(code, 0, text.slice(text.indexOf("Failures")));
