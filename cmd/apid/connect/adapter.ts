@@ -43,6 +43,10 @@ export interface AdapterOptions {
 
 /** Buffers double as they grow, so each received byte can take two bytes of memory. */
 const BUFFER_FACTOR = 2;
+/** The memory of an open call, including the data that waits in the backend's connection. */
+const CALL_BYTES = 192 << 10;
+/** Per-chunk overhead, so that tiny chunks count toward garbage collection. */
+const CHUNK_BYTES = 1_024;
 
 /** Returns a handler for Connect calls. It answers all other requests with an HTTP error. */
 export function connectAdapter(options: AdapterOptions): OnStream {
@@ -116,6 +120,9 @@ class ConnectCall {
       if (ended) this.#trailers = fields;
       else reply.begin(fields);
     });
+    pair.hold(CALL_BYTES);
+    // Exceeding the memory limit can end this very connection.
+    if (this.stream.closed) return;
     try {
       grpc(pair.server, grpcHeaders(this.headers));
       // A refused call has its status by now, so its body is never read.
@@ -152,6 +159,7 @@ class ConnectCall {
     const { isStream, codec, reply } = this.format;
     for await (const message of this.#messagesOf(client, codec.replyBytes)) {
       const encoded = codec.reply(message);
+      countGarbage(encoded.length);
       // A unary reply stays in memory until its status arrives.
       if (!isStream) this.#pair.hold(encoded.length);
       await reply.send(encoded);
@@ -196,6 +204,7 @@ class ConnectCall {
   async *#chunksOf(source: Http2Stream): AsyncGenerator<Uint8Array> {
     for await (const chunk of bodyOf(source)) {
       this.#pair.hold(BUFFER_FACTOR * chunk.length);
+      countGarbage(chunk.length + CHUNK_BYTES);
       if (this.stream.writableEnded) throw new StreamReset(ERROR_CODE.CANCEL);
       yield chunk;
     }
@@ -209,6 +218,18 @@ class ConnectCall {
     }
     return new ConnectError("Cannot read reply: the node sent invalid data", Code.Internal);
   }
+}
+
+/** The amount of translated data after which garbage is collected. */
+const COLLECT_BYTES = 4 << 20;
+let garbageBytes = 0;
+
+/** Each byte is copied several times, and V8 would free those buffers too late for apid's limit. */
+function countGarbage(bytes: number): void {
+  garbageBytes += bytes;
+  if (garbageBytes < COLLECT_BYTES) return;
+  garbageBytes = 0;
+  (globalThis as { gc?: () => void }).gc?.();
 }
 
 const COMPRESSED = "Cannot read message: compression is not supported; send it uncompressed";

@@ -325,11 +325,11 @@ Deno.test("connectAdapter() counts unfinished requests toward the memory limit, 
         assert.equal((await post(raw, VERSION, body)).status, 429);
       }
       assert.deepEqual([...log], []);
-      for (let call = 0; call < 20; call++) raw.open(path, JSON_TYPE).write(body);
+      for (let call = 0; call < 5; call++) raw.open(path, JSON_TYPE).write(body);
       await until("dropped", () => log.some((line) => line.includes("sending too much data")));
     },
     () => ({ applyConfiguration: () => ({}) }),
-    { limits: { waitingBytes: 500_000 } },
+    { limits: { waitingBytes: 1_500_000 } },
   );
 });
 

@@ -34,9 +34,9 @@ export const BINARY: Codec = {
 // A decoded value takes up to a hundred times more memory than an encoded one, so values are
 // counted before a message is decoded.
 const MAX_REQUEST_VALUES = 20_000;
-const MAX_REPLY_VALUES = 250_000;
+export const MAX_REPLY_VALUES = 100_000;
 /** A string of control characters is six times longer in JSON. */
-const JSON_REPLY_BYTES = 4 << 20;
+export const JSON_REPLY_BYTES = 1 << 20;
 
 /** Returns the codec for JSON. `anyTypes` are the messages that a google.protobuf.Any may contain. */
 export function jsonCodec({ input, output }: DescMethod, anyTypes: Registry): Codec {
