@@ -10,8 +10,8 @@ import type { Identity } from "$lib/grpc/mod.ts";
 import { beginHandshake, inParts, MESSAGE, message, plainRecord, RECORD } from "./attack_tls.ts";
 
 /** The argument of the program, as JSON. */
-export interface AttackOrder {
-  readonly name: AttackName;
+export interface AttackOrder<Name = AttackName> {
+  readonly name: Name;
   readonly port: number;
   /** Whether each connection has its own address. Otherwise all have that of honest clients. */
   readonly manyAddresses: boolean;

@@ -10,10 +10,12 @@ import { RawClient, TestPki, until } from "$lib/grpc/testing.ts";
 import { hoursMs } from "$lib/pki/mod.ts";
 import { NODE_FILES, roleCommand } from "$lib/role/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
+import { JSON_REPLY_BYTES, MAX_REPLY_VALUES } from "../../cmd/apid/connect/codec.ts";
 import { Program } from "../../cmd/apid/testing/programs.ts";
 import { memoryLimitBytes } from "../../cmd/machined/process/rights.ts";
 import { buildStamp, bundleNode } from "../../mkimage/bundle.ts";
 import type { AttackName, AttackOrder } from "./attacks.ts";
+import { CONNECT_ATTACKS } from "./connect_attacks.ts";
 import { anonymousMib, MemoryGroup } from "./memory_limit.ts";
 
 const LONG = Deno.env.get("TEST_SIZE") === "long";
@@ -97,6 +99,12 @@ async function start({ role, settings }: Target) {
     router.service(MachineService, {
       version: () => ({}),
       applyConfiguration: () => ({}),
+      // The most expensive replies that apid still converts to JSON.
+      hostname: () => ({ messages: [{ hostname: "\x01".repeat(JSON_REPLY_BYTES - 100) + "€" }] }),
+      memory: () => ({ messages: Array(MAX_REPLY_VALUES / 4).fill({}) }),
+      async *dmesg(_, { signal }) {
+        while (!signal.aborted) yield { bytes: new Uint8Array(32 << 10) };
+      },
       async *logs(_, { signal }) {
         for (; !signal.aborted; await sleep(20)) yield { bytes: Uint8Array.of(10) };
       },
@@ -142,8 +150,8 @@ function followLog(port: number) {
 }
 
 /** Runs an attack. Returns the peak memory of the daemon, and how new honest clients fared. */
-async function underAttack(target: Target, pid: number, order: AttackOrder) {
-  const script = "tests/api/attacks.ts";
+async function underAttack(target: Target, pid: number, order: AttackOrder<string>) {
+  const script = `tests/api/${order.name in CONNECT_ATTACKS ? "connect_attacks" : "attacks"}.ts`;
   await using attacker = new Program(["run", "-A", "--quiet", script, JSON.stringify(order)]);
   await until("attacking", () => attacker.log !== "");
   const result = { peakMib: 0, calls: 0, served: 0 };
@@ -205,6 +213,28 @@ for (const [name, target] of Object.entries(TARGETS)) {
     assert.equal(await daemon.stop(), 0);
   });
 }
+
+Deno.test("apid keeps its memory limit and serves clients under attack over Connect", async (t) => {
+  const target = TARGETS["apid"]!;
+  await using node = await start(target);
+  const { daemon, port } = node;
+  const limitMib = memoryLimitBytes("apid") >> 20;
+  for (const name of Object.keys(CONNECT_ATTACKS)) {
+    const passed = await t.step(name, async () => {
+      const order = { name, port, manyAddresses: false, identity: admin };
+      const { peakMib, calls, served } = await underAttack(target, daemon.pid, order);
+      // deno-lint-ignore no-console
+      console.log(
+        `${Math.round(peakMib)} of ${limitMib} MiB, ${served} of ${calls} clients served`,
+      );
+      assert.ok(peakMib < limitMib, daemon.log.slice(-500));
+      assert.ok(served > 0, daemon.log.slice(-500));
+    });
+    if (!passed) return;
+  }
+  assert.doesNotMatch(daemon.log, /cannot serve a Connect call/);
+  assert.equal(await daemon.stop(), 0);
+});
 
 for (const [name, clients] of [["apid", 400], ["trustd", 200]] as const) {
   Deno.test(`${name} answers ${clients} clients that connect at once from one address`, async () => {

@@ -1,5 +1,5 @@
 /**
- * Fuzzer for gRPC servers: sends invalid calls and reports how each one ended. Each case depends
+ * Fuzzer for the API: sends invalid calls and reports how each one ended. Each case depends
  * only on the seed and its number, so a failed case can be repeated alone.
  *
  * From the command line, with credentials in PEM files: `deno run -A tests/api/fuzz.ts --host

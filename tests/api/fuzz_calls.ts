@@ -1,5 +1,6 @@
 import type { Random } from "./fuzz_random.ts";
 import { broken, frame, joined, protobufLike } from "./fuzz_bytes.ts";
+import { CONNECT_MAKERS } from "./fuzz_connect.ts";
 
 /** An invalid call. */
 export interface BadCall {
@@ -23,7 +24,7 @@ export interface Recipe {
   readonly without?: readonly string[];
 }
 
-type Maker = (recipe: Recipe) => Omit<BadCall, "kind" | "headers"> & {
+export type Maker = (recipe: Recipe) => Omit<BadCall, "kind" | "headers"> & {
   readonly headers?: Readonly<Record<string, string>>;
 };
 
@@ -153,6 +154,7 @@ const MAKERS: Record<string, Maker> = {
     },
     body: small(random),
   }),
+  ...CONNECT_MAKERS,
 };
 
 /** All kinds of invalid calls. */

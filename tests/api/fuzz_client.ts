@@ -2,6 +2,9 @@ import * as http2 from "node:http2";
 import * as net from "node:net";
 import * as tls from "node:tls";
 import { Buffer } from "node:buffer";
+import { codeFromString, parseContentType } from "@connectrpc/connect/protocol-connect";
+import { isGrpc } from "$lib/grpc/mod.ts";
+import { errorIn } from "../../cmd/apid/connect/testing.ts";
 import type { BadCall } from "./fuzz_calls.ts";
 import type { BadConnection } from "./fuzz_connections.ts";
 
@@ -51,6 +54,7 @@ export class FuzzClient {
       const stream = session.request(headers);
       let status: http2.IncomingHttpHeaders = {};
       let data = false;
+      const chunks: Uint8Array[] = [];
       const done = (how: string): void => {
         clearTimeout(timer);
         resolve({ how, message: messageOf(status), data });
@@ -69,7 +73,11 @@ export class FuzzClient {
       }, this.deadlineMs);
       stream.on("response", (head) => status = { ...head });
       stream.on("trailers", (trailers) => status = { ...status, ...trailers });
-      stream.on("data", () => data = true);
+      stream.on("data", (chunk: Uint8Array) => {
+        data = true;
+        if (!isGrpc(status["content-type"])) chunks.push(chunk);
+      });
+      stream.once("end", () => status = { ...status, ...connectStatus(status, chunks) });
       stream.on("error", () => {});
       stream.once("close", () => done(ending(status, stream.rstCode)));
       // The server may respond before it has received the whole body. The rest is discarded.
@@ -139,6 +147,17 @@ export class FuzzClient {
     this.#session = session;
     return session;
   }
+}
+
+/** Returns the result of a Connect call in the fields of gRPC, and nothing for other responses. */
+function connectStatus(
+  headers: http2.IncomingHttpHeaders,
+  chunks: readonly Uint8Array[],
+): http2.IncomingHttpHeaders {
+  if (!parseContentType(headers["content-type"] ?? null) || chunks.length === 0) return {};
+  const error = errorIn(headers, Buffer.concat(chunks));
+  if (!error) return { "grpc-status": "0" };
+  return { "grpc-status": String(codeFromString(error.code)), "grpc-message": error.message };
 }
 
 function ending(status: http2.IncomingHttpHeaders, reset: number | undefined): string {

@@ -36,6 +36,7 @@ Deno.test("apid handles 1,000 fuzzed calls and connections, serves valid calls a
   });
   assert.deepEqual(report.faults, []);
   assert.equal([...report.endings.values()].reduce((sum, count) => sum + count), 1_000);
+  assert.ok(report.endings.has("Connect: unknown field: grpc 3"));
   assert.ok(report.good.sent >= 40 && report.good.failed === 0);
   await until(`down to ${before} open files`, () => openFiles() <= before + 16);
 });
