@@ -22,8 +22,8 @@ const WITHOUT_FOLDER = [
   ...["completion", "images", "validate", "machineconfig gen", "machineconfig patch"],
   ...["ca", "config", "crt", "csr", "key", "keypair", "secrets"].map((name) => `gen ${name}`),
   ...["add", "destroy", "show", "start", "stop"].map((name) => `cluster ${name}`),
-  ...["add", "context", "contexts", "endpoint", "generate", "info", "merge", "node", "remove"]
-    .map((name) => `config ${name}`),
+  ...["add", "context", "contexts", "endpoint", "export"].map((name) => `config ${name}`),
+  ...["generate", "info", "merge", "node", "remove"].map((name) => `config ${name}`),
   "etcd check-snapshot",
 ];
 

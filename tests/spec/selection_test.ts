@@ -284,7 +284,7 @@ Deno.test("commands that need no credentials or create a talosconfig accept any 
 Deno.test("config commands change no other context when their selector is empty or missing", async () => {
   await using clusters = await Clusters.start();
   const before = await Deno.readTextFile(DEFAULT_FILE);
-  const onContext = ["config endpoint a", "config info", "config node a"];
+  const onContext = ["config endpoint a", "config export a", "config info", "config node a"];
   const onFile = [...onContext, "config context cwd", "config contexts", "config remove cwd"];
   const cases = { "TALOSCONFIG": onFile, "--talosconfig": onFile, "--context": onContext };
   for (const [selector, lines] of Object.entries(cases)) {

@@ -152,6 +152,10 @@ export const configCommand = group<Session>({
     { names: ["contexts", "get-contexts"], load: () => Promise.resolve(contextsCommand) },
     { names: ["endpoint", "endpoints"], load: () => Promise.resolve(endpointCommand) },
     {
+      names: ["export"],
+      load: async () => (await import("./config_export.ts")).configExportCommand,
+    },
+    {
       names: ["generate"],
       hidden: true,
       load: async () => (await import("./gen_config.ts")).genConfigCommand,
