@@ -29,6 +29,7 @@ import { writeChecksums } from "./checksums.ts";
 import { pushRelease, releaseContainers, releaseKubernetes, withKubelets } from "./containers.ts";
 import { releaseNodes } from "./nodes.ts";
 import { checkTag, chooseAssets, IMAGE_ASSETS, parseDestination } from "./plan.ts";
+import { writeProtos } from "./protos.ts";
 import { releaseTalosctl } from "./talosctl.ts";
 import { verifyFiles, verifyInstaller } from "./verify.ts";
 import { answerHelp } from "../task_help.ts";
@@ -126,6 +127,7 @@ async function writeFiles(
   if (assets.has("talosctl") || assets.has("manuals")) {
     Object.assign(programs, await releaseTalosctl(build));
   }
+  if (assets.has("proto")) await writeProtos(output);
   if (await cleanCommit(ROOT) !== commit) {
     throw new Error("Cannot release: the checked-out commit changed during the build; try again");
   }

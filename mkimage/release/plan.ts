@@ -53,6 +53,7 @@ const ASSETS = [
   "kubernetes",
   "talosctl",
   "manuals",
+  "proto",
 ];
 
 /** Returns the named assets, or all. @throws {TypeError} if one does not exist */

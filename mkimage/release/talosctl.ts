@@ -97,7 +97,7 @@ async function writeManuals({ output, work, say }: ReleaseBuild, script: string)
  * Packs the files of a tree. The archive has no directories, so that unpacking it keeps the modes
  * of existing ones.
  */
-async function packFiles({ root }: Tree, archive: string): Promise<void> {
+export async function packFiles({ root }: Tree, archive: string): Promise<void> {
   const files = (await walkTree(root)).filter(({ info }) => info.isFile);
   await run("tar", [
     ...["--format=ustar", "--mtime=@0", "--owner=0", "--group=0", "--numeric-owner", "--mode=644"],
