@@ -1,7 +1,7 @@
 /**
  * Measures the API: calls per second, p50 and p99 with 1 and with 64 concurrent calls, through apid
  * to a machine service. The baseline is a grpc-go echo server with the same certificates and client
- * in the same run. Also measures a call through one node to three nodes. Prints JSON lines. On a
+ * in the same run. Also measures a call through one node to three nodes, and Connect with JSON. Prints JSON lines. On a
  * busy host, compare the CPU time per call instead of the rates.
  *
  * ```sh
@@ -24,6 +24,7 @@ const ROOT = fileURLToPath(new URL("../../", import.meta.url));
 const HOST = "127.0.0.1";
 /** The other nodes that the first node calls. */
 const OTHERS = ["127.0.0.2", "127.0.0.3"];
+const CONNECT = "apid over Connect";
 const GO_PORT = 50981;
 const APID_PORT = 50980;
 
@@ -91,6 +92,11 @@ async function bench(calls: number): Promise<void> {
       ratio: Math.round(three / one * 100) / 100,
     });
     for (const { name, child } of node) print({ process: name, ...await memory(child.pid) });
+    // Last, because the first Connect call loads more code into apid.
+    for (const inFlight of [1, 64]) {
+      await load(CONNECT, program, folder.path, APID_PORT, inFlight, calls, node);
+    }
+    print({ process: CONNECT, ...await memory(node[1]!.child.pid) });
   } finally {
     for (const { child } of servers) child.kill("SIGKILL");
     await Promise.all(servers.map(({ child }) => child.status));
@@ -111,6 +117,7 @@ async function load(
 ): Promise<number> {
   const before = await Promise.all(servers.map(({ child }) => cpuMs(child.pid)));
   const flags = ["-addr", `${HOST}:${port}`, "-pki", pki, "-calls", String(calls)];
+  if (target === CONNECT) flags.push("-connect");
   const output = await run(
     program,
     [...flags, "-in-flight", String(inFlight), "-nodes", nodes],

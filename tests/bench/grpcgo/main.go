@@ -10,8 +10,10 @@ import (
 	"encoding/json"
 	"flag"
 	"fmt"
+	"io"
 	"log"
 	"net"
+	"net/http"
 	"os"
 	"sort"
 	"sync"
@@ -52,12 +54,13 @@ func main() {
 	calls := flag.Int("calls", 5000, "calls to make")
 	inFlight := flag.Int("in-flight", 1, "calls in flight")
 	nodes := flag.String("nodes", "", "the nodes metadata, if any")
+	connect := flag.Bool("connect", false, "call with Connect and JSON instead of gRPC")
 	flag.Parse()
 
 	if *mode == "serve" {
 		serve(*addr, *dir)
 	} else {
-		load(*addr, *dir, *calls, *inFlight, *nodes)
+		load(*addr, *dir, *calls, *inFlight, *nodes, *connect)
 	}
 }
 
@@ -109,7 +112,30 @@ func serve(addr, dir string) {
 	log.Fatal(server.Serve(listener))
 }
 
-func load(addr, dir string, calls, inFlight int, nodes string) {
+// post makes a Connect call with JSON, and returns the response.
+func post(ctx context.Context, client *http.Client, addr string) ([]byte, error) {
+	request, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+addr+method,
+		bytes.NewReader([]byte("{}")))
+	if err != nil {
+		return nil, err
+	}
+
+	request.Header.Set("Content-Type", "application/json")
+
+	response, err := client.Do(request)
+	if err != nil {
+		return nil, err
+	}
+	defer response.Body.Close()
+
+	if response.StatusCode != http.StatusOK {
+		return nil, fmt.Errorf("unexpected status %s", response.Status)
+	}
+
+	return io.ReadAll(response.Body)
+}
+
+func load(addr, dir string, calls, inFlight int, nodes string, connect bool) {
 	pair, pool := identity(dir, "client")
 	creds := credentials.NewTLS(&tls.Config{Certificates: []tls.Certificate{pair}, RootCAs: pool})
 
@@ -119,6 +145,11 @@ func load(addr, dir string, calls, inFlight int, nodes string) {
 		log.Fatal(err)
 	}
 	defer conn.Close()
+
+	client := &http.Client{Transport: &http.Transport{
+		TLSClientConfig:   &tls.Config{Certificates: []tls.Certificate{pair}, RootCAs: pool},
+		ForceAttemptHTTP2: true,
+	}}
 
 	var messages atomic.Int64
 
@@ -132,7 +163,14 @@ func load(addr, dir string, calls, inFlight int, nodes string) {
 
 		var request, answer []byte
 
-		err := conn.Invoke(ctx, method, &request, &answer)
+		var err error
+
+		if connect {
+			answer, err = post(ctx, client, addr)
+		} else {
+			err = conn.Invoke(ctx, method, &request, &answer)
+		}
+
 		// Each node that responded has a version. The others have an error.
 		messages.Store(int64(bytes.Count(answer, []byte(tag))))
 
