@@ -91,6 +91,7 @@ export {
   recurringFailure,
   restartCount,
   toUint32,
+  workloadId,
 } from "./pod_status.ts";
 export { LOG_LINES, quotable, quoteMessage, quoteOutput, repeatsItself } from "./quotes.ts";
 export { NamespaceShares } from "./shares.ts";

@@ -59,21 +59,29 @@ export function isOver(pod: Pod): boolean {
 export const MAX_NAME_LENGTH = 253;
 const NAME = new RegExp(`^[\\w.:-]{1,${MAX_NAME_LENGTH}}$`);
 
-/**
- * Returns the workload of a pod, such as `Deployment shop/web`. A pod without a valid owner gives
- * `Pod shop/debug`, and a static pod `Node shop/<node>`.
- */
-export function ownerOf({ metadata }: Pod): string {
-  const { namespace, labels, ownerReferences: [owner] = [] } = metadata;
+export interface WorkloadRef {
+  readonly kind: string;
+  readonly namespace: string;
+  readonly name: string;
+}
+
+/** Returns a name such as `Deployment shop/web`, for messages and map keys. */
+export function workloadId({ kind, namespace, name }: WorkloadRef): string {
+  return `${kind} ${namespace}/${name}`;
+}
+
+/** Returns a pod's workload: the pod itself if it has no valid owner, or a static pod's Node. */
+export function ownerOf({ metadata }: Pod): WorkloadRef {
+  const { namespace = "", labels, ownerReferences: [owner] = [] } = metadata;
   if (!owner || !NAME.test(owner.kind) || !NAME.test(owner.name)) {
-    return `Pod ${namespace}/${metadata.name}`;
+    return { kind: "Pod", namespace, name: metadata.name };
   }
   // A Deployment names each ReplicaSet after itself and the hash of the template.
   const suffix = `-${labels?.["pod-template-hash"]}`;
   const { kind, name } = owner;
   return kind === "ReplicaSet" && name.endsWith(suffix)
-    ? `Deployment ${namespace}/${name.slice(0, -suffix.length)}`
-    : `${kind} ${namespace}/${name}`;
+    ? { kind: "Deployment", namespace, name: name.slice(0, -suffix.length) }
+    : { kind, namespace, name };
 }
 
 /**

@@ -41,8 +41,9 @@ Deno.test("lastCrashMs() ignores the exits that a reboot has caused", () => {
 });
 
 Deno.test("ownerOf() names the Deployment of a ReplicaSet, and a pod without an owner", () => {
-  assert.equal(ownerOf(testPod()), "Deployment shop/web");
-  assert.equal(ownerOf(testPod({ metadata: { ownerReferences: [] } })), "Pod shop/web-abc-1");
+  assert.deepEqual(ownerOf(testPod()), { kind: "Deployment", namespace: "shop", name: "web" });
+  const single = testPod({ metadata: { ownerReferences: [] } });
+  assert.deepEqual(ownerOf(single), { kind: "Pod", namespace: "shop", name: "web-abc-1" });
 });
 
 Deno.test("probeSeconds() uses the defaults of Kubernetes", () => {

@@ -10,6 +10,7 @@ import {
   type Pod,
   quotable,
   TYPES,
+  workloadId,
 } from "$lib/kube/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { NamespaceCache } from "./namespace_cache.ts";
@@ -121,7 +122,7 @@ export class Evidence {
 
   /** Returns the last lines in the output of a container. It reads one pod per workload. */
   output(pod: Pod, log: { container: string; isPrevious: boolean }): Promise<string[]> {
-    const key = `${ownerOf(pod)} ${log.container}`;
+    const key = `${workloadId(ownerOf(pod))} ${log.container}`;
     const known = this.#outputs.get(key);
     if (known || this.#outputs.size >= MAX_LOGS) return known ?? Promise.resolve([]);
     const { name, namespace = "" } = pod.metadata;

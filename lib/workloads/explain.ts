@@ -13,6 +13,7 @@ import {
   recurringFailure,
   selectorText,
   TYPES,
+  workloadId,
 } from "$lib/kube/mod.ts";
 import {
   type FailingPod,
@@ -34,7 +35,7 @@ import {
 import { exceedsBaseline } from "./pod_security.ts";
 import { type PodTraits, podTraits } from "./selection.ts";
 import { TRUNCATED } from "./skipped.ts";
-import { secondsSince, workloadId, type WorkloadObject } from "./workload.ts";
+import { secondsSince, type WorkloadObject } from "./workload.ts";
 
 /** How many pods of a workload get reasons. */
 export const MAX_PODS = 10;
@@ -151,7 +152,7 @@ async function* listPods(workload: Unavailable, labelSelector: string, { kube, c
   const select = { namespace: workload.namespace, labelSelector };
   const pods = eachObject<Pod>(kube, TYPES.pods, select, { ...call, fields: POD_FIELDS });
   for await (const pod of pods) {
-    if (ownerOf(pod) === workloadId(workload)) yield pod;
+    if (workloadId(ownerOf(pod)) === workloadId(workload)) yield pod;
   }
 }
 

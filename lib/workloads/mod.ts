@@ -40,4 +40,5 @@ export {
   skippedText,
   skippedTextWithHint,
 } from "./skipped.ts";
-export { hasUnavailableReplicas, workloadId } from "./workload.ts";
+export { hasUnavailableReplicas } from "./workload.ts";
+export { workloadId } from "$lib/kube/mod.ts";

@@ -20,6 +20,7 @@ import {
   selects,
   type Taint,
   TYPES,
+  workloadId,
 } from "$lib/kube/mod.ts";
 import {
   type NodeEdit,
@@ -35,13 +36,7 @@ import {
 } from "./pinned_volumes.ts";
 import { Scan } from "./scan.ts";
 import { interleave } from "./skipped.ts";
-import {
-  eachWorkload,
-  type PodTemplate,
-  summarize,
-  workloadId,
-  type WorkloadObject,
-} from "./workload.ts";
+import { eachWorkload, type PodTemplate, summarize, type WorkloadObject } from "./workload.ts";
 
 /** The properties of a node that decide whether a pod may run on it. */
 export interface Place {
@@ -160,9 +155,9 @@ async function findEvictions(
   const evictions = scan.collector<{ owner: string; node: string }>("pods", MAX_MEMORY);
   for await (const pod of scan.each<Pod>(TYPES.pods, POD_FIELDS, NOT_ENDED)) {
     const { namespace = "", name } = pod.metadata;
-    const owner = ownerOf(pod);
+    const owner = workloadId(ownerOf(pod));
     const at = before.findIndex(({ name }) => name === pod.spec?.nodeName);
-    if (at < 0 || isOver(pod) || owner.startsWith("Node ")) continue;
+    if (at < 0 || isOver(pod) || ownerOf(pod).kind === "Node") continue;
     if (pod.isTruncated) scan.skipped.addTruncated(namespace, `Pod ${namespace}/${name}`);
     const node = before[at]!.name;
     const stays = (place: Place) => tolerates(pod.spec!, place, ["NoExecute"]);

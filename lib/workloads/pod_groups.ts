@@ -13,6 +13,7 @@ import {
   PROBE_NAMESPACE,
   recurringFailure,
   TYPES,
+  workloadId,
 } from "$lib/kube/mod.ts";
 import { Workload_Symptom as Symptom, WorkloadSchema } from "$proto/cluster/cluster_pb.ts";
 import { isHeldByFinalizer, MAX_PODS } from "./explain.ts";
@@ -22,7 +23,7 @@ import { controllerOf } from "./owners.ts";
 import type { Scan } from "./scan.ts";
 import { podTraits } from "./selection.ts";
 import { failingObject, LEFTOVER_MS, STUCK_MS, type Suspect } from "./suspect.ts";
-import { isWorkloadType, secondsSince, workloadId } from "./workload.ts";
+import { isWorkloadType, secondsSince } from "./workload.ts";
 
 interface Job {
   readonly metadata: Metadata;
@@ -115,10 +116,10 @@ export class PodGroups {
     const { namespace = "", name, uid, creationTimestamp = "", deletionTimestamp } = pod.metadata;
     if (deletionTimestamp) return this.#addTerminating(pod);
     const owner = controllerOf(pod.metadata, true);
-    if (owner && (isWorkloadType(owner) || ownerOf(pod).startsWith("Deployment "))) {
+    if (owner && (isWorkloadType(owner) || ownerOf(pod).kind === "Deployment")) {
       if (!recurringFailure(pod, this.nowMs)) return;
-      this.recurring.add(ownerOf(pod));
-      return this.#memory.add(namespace, ownerOf(pod));
+      this.recurring.add(workloadId(ownerOf(pod)));
+      return this.#memory.add(namespace, workloadId(ownerOf(pod)));
     }
     const state = podState(pod, this.nowMs);
     const controller = owner ?? { apiVersion: "v1", kind: "Pod", name, uid };

@@ -19,6 +19,7 @@ import {
   podFields,
   podReady,
   TYPES,
+  workloadId,
 } from "$lib/kube/mod.ts";
 import {
   type PublishedPort,
@@ -278,7 +279,9 @@ function hostPorts(pod: Pod): PublishedPort[] {
 /** The owner of a static pod is its Node, which says nothing about the port. */
 function portOwner(pod: Pod): string {
   const owner = ownerOf(pod);
-  return owner.startsWith("Node ") ? `Pod ${pod.metadata.namespace}/${pod.metadata.name}` : owner;
+  return workloadId(
+    owner.kind === "Node" ? { ...owner, kind: "Pod", name: pod.metadata.name } : owner,
+  );
 }
 
 /** The firewall has no rules for SCTP. */

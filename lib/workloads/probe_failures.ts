@@ -10,10 +10,10 @@ import {
   podReady,
   readySinceMs,
   TYPES,
+  workloadId,
 } from "$lib/kube/mod.ts";
 import type { Workload } from "$proto/cluster/cluster_pb.ts";
 import type { Scan } from "./scan.ts";
-import { workloadId } from "./workload.ts";
 
 /** When each probe last failed, in milliseconds since 1970. `probeKey()` gives the keys. */
 export type ProbeFailures = ReadonlyMap<string, number>;
@@ -144,7 +144,7 @@ export async function addProbeFailures(
   const readyCounts = new Map<Workload, number>();
   const withUnreadyPod = new Set<Workload>();
   for await (const pod of scan.each<Pod>(TYPES.pods, podFields(PROBE_FIELDS), NOT_ENDED)) {
-    const workload = byId.get(ownerOf(pod));
+    const workload = byId.get(workloadId(ownerOf(pod)));
     if (!workload) continue;
     if (!podReady(pod)) {
       if (probesPassingMs(pod, failures, nowMs, 0) === 0) withUnreadyPod.add(workload);

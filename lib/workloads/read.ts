@@ -14,6 +14,7 @@ import {
   podFields,
   quotable,
   TYPES,
+  workloadId,
 } from "$lib/kube/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import {
@@ -41,7 +42,6 @@ import {
   hasUnavailableReplicas,
   secondsSince,
   summarize,
-  workloadId,
   type WorkloadObject,
 } from "./workload.ts";
 
@@ -163,7 +163,7 @@ async function addRestarts(
 ): Promise<void> {
   const byId = new Map(workloads.map((workload) => [workloadId(workload), workload]));
   for await (const pod of scan.each<Pod>(TYPES.pods, podFields(), NOT_ENDED)) {
-    const workload = byId.get(ownerOf(pod));
+    const workload = byId.get(workloadId(ownerOf(pod)));
     if (!workload || isOver(pod)) continue;
     const { namespace = "", name } = pod.metadata;
     if (pod.isTruncated) scan.skipped.addTruncated(namespace, `Pod ${namespace}/${name}`);

@@ -9,11 +9,11 @@ import {
   selectorText,
   selects,
   TYPES,
+  workloadId,
 } from "$lib/kube/mod.ts";
 import { type Workload, Workload_Symptom as Symptom } from "$proto/cluster/cluster_pb.ts";
 import type { Scan } from "./scan.ts";
 import { failingObject, LEFTOVER_MS, STUCK_MS, type Suspect } from "./suspect.ts";
-import { workloadId } from "./workload.ts";
 
 /** A Service, with a summary of its EndpointSlices. */
 export interface ServiceState extends KubeService {

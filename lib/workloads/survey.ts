@@ -3,7 +3,7 @@
  * top-level controller of each, and the failures that follow from others.
  */
 import { create } from "@bufbuild/protobuf";
-import { type Pod, podFailure, quotable, TYPES } from "$lib/kube/mod.ts";
+import { type Pod, podFailure, quotable, TYPES, workloadId } from "$lib/kube/mod.ts";
 import {
   type FailingPod,
   OwnerSchema,
@@ -34,7 +34,7 @@ import {
 import { interleave } from "./skipped.ts";
 import { repeatedWarnings, stuckClaims } from "./stuck.ts";
 import { STUCK_MS, type Suspect } from "./suspect.ts";
-import { type PodTemplate, workloadId } from "./workload.ts";
+import { type PodTemplate } from "./workload.ts";
 
 /** In a cluster with more pods, those of Deployments are only read if the Deployment lacks some. */
 const MAX_SCANNED_PODS = 1_000;

@@ -98,13 +98,6 @@ export function isWorkloadType({ apiVersion, kind }: OwnerReference): boolean {
   return apiVersion === "apps/v1" && Object.hasOwn(KINDS, kind);
 }
 
-/** Returns a name such as `Deployment shop/web`. */
-export function workloadId(
-  { kind, namespace, name }: Pick<Workload, "kind" | "namespace" | "name">,
-): string {
-  return `${kind} ${namespace}/${name}`;
-}
-
 export function hasUnavailableReplicas({ ready, wanted }: Workload): boolean {
   return ready < wanted;
 }

@@ -1,6 +1,6 @@
 /** Counts the used addresses in the pod subnet of this node. */
 import { isInNetwork, parseCidr } from "$lib/codec/mod.ts";
-import { isOver, type KubeNode, ownerOf, type Pod } from "$lib/kube/mod.ts";
+import { isOver, type KubeNode, ownerOf, type Pod, workloadId } from "$lib/kube/mod.ts";
 
 /** The subnet's own address, that of the bridge, and the broadcast address. */
 const RESERVED_ADDRESSES = 3;
@@ -22,9 +22,8 @@ export function addressUse(node: KubeNode, pods: readonly Pod[]): AddressUse | u
     return address !== undefined && !isOver(pod) && isInNetwork(address, network);
   });
   const count = `${holders.length} of the ${total} addresses in ${subnet} belong to running pods`;
-  const [largest] = [...Map.groupBy(holders, ownerOf)].toSorted((a, b) =>
-    b[1].length - a[1].length
-  );
+  const byOwner = Map.groupBy(holders, (pod) => workloadId(ownerOf(pod)));
+  const [largest] = [...byOwner].toSorted((a, b) => b[1].length - a[1].length);
   const text = largest ? `${count}, ${largest[1].length} of them to ${largest[0]}` : count;
   return { isFull: holders.length >= total, text };
 }

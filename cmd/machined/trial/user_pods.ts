@@ -13,6 +13,7 @@ import {
   readySinceMs,
   restartCount,
   TYPES,
+  workloadId,
 } from "$lib/kube/mod.ts";
 import { STABLE_SECONDS } from "$lib/rollout/mod.ts";
 import { lastOutput, type LogStore } from "$lib/service/mod.ts";
@@ -187,14 +188,14 @@ function isOfUser(pod: Pod): boolean {
   const isAddOn = namespace === "kube-system" &&
     (ADD_ONS.includes(labels?.["k8s-app"] ?? "") || isAddonPod(pod));
   const runsForever = (pod.spec?.restartPolicy ?? "Always") === "Always";
-  return runsForever && !isAddOn && !ownerOf(pod).startsWith("Node ");
+  return runsForever && !isAddOn && ownerOf(pod).kind !== "Node";
 }
 
 /** Returns the DaemonSet of a pod with the revision of its template, if it belongs to one. */
 function daemonSetOf(pod: Pod): string | undefined {
   const owner = ownerOf(pod);
   const revision = pod.metadata.labels?.["controller-revision-hash"];
-  return owner.startsWith("DaemonSet ") ? `${owner} ${revision}` : undefined;
+  return owner.kind === "DaemonSet" ? `${workloadId(owner)} ${revision}` : undefined;
 }
 
 /** Returns the part of a baseline that survives a drain and a reboot. */
@@ -311,7 +312,7 @@ async function podRegression(loss: PodLoss, others: number): Promise<Regression>
     text: `${progress}; ${SKIP_HINT}; ${exemptHint(pod.metadata.namespace)}`,
     progress,
     isFinal,
-    ...restarts !== undefined && { attempt: `${restarts}`, error: ownerOf(pod) },
+    ...restarts !== undefined && { attempt: `${restarts}`, error: workloadId(ownerOf(pod)) },
   };
 }
 

@@ -21,6 +21,7 @@ import {
   podReady,
   type PodSpec,
   TYPES,
+  workloadId,
 } from "$lib/kube/mod.ts";
 import { MANIFESTS_APPLIED, ManifestStatus } from "$lib/resources/mod.ts";
 import { LOCK_KEY } from "$lib/rollout/mod.ts";
@@ -104,7 +105,7 @@ async function readPods(kube: Kube, signal: AbortSignal): Promise<Pod[]> {
   const { items } = await kube.list<Pod>(TYPES.pods, PODS, { signal });
   const owner = `Deployment ${DEPLOYMENT.namespace}/${DEPLOYMENT.name}`;
   // A deleted pod stays for as long as its node is off.
-  return items.filter((pod) => ownerOf(pod) === owner && !isOver(pod));
+  return items.filter((pod) => workloadId(ownerOf(pod)) === owner && !isOver(pod));
 }
 
 async function readNodes(kube: Kube, signal: AbortSignal): Promise<KubeNode[]> {

@@ -12,6 +12,7 @@ import {
   type Pod,
   podReady,
   TYPES,
+  workloadId,
 } from "$lib/kube/mod.ts";
 import { podProblems } from "./addons.ts";
 import { findLive } from "./apply_objects.ts";
@@ -45,7 +46,9 @@ export interface UpdateProgress {
 /** Checks the owner too, because a worker can create mirror pods with any labels. */
 async function activePods(api: Api, workload: KubeObject, signal: AbortSignal): Promise<Pod[]> {
   const pods = await podsOf(api, workload["spec"] as WorkloadSpec, signal);
-  return pods.filter((pod) => ownerOf(pod) === describeObject(workload) && !hasEnded(pod));
+  return pods.filter((pod) =>
+    workloadId(ownerOf(pod)) === describeObject(workload) && !hasEnded(pod)
+  );
 }
 
 /** Returns the nodes on which a DaemonSet's pod isn't ready, unless that's true for all. */

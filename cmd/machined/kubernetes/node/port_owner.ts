@@ -6,6 +6,7 @@ import { findListener } from "../../containers/running.ts";
 import { type KubeMachine, ownKube } from "./node.ts";
 
 const CALLS_MS = 3_000;
+const EDITABLE_KINDS = ["Deployment", "DaemonSet", "StatefulSet"];
 
 /** Returns the advice for Go's error about a port in use, if a pod of a workload has that port. */
 export async function portRemedy(
@@ -22,10 +23,11 @@ export async function portRemedy(
   using own = await ownKube(machine);
   const pod = await own.kube.find<Pod>(TYPES.pods, { namespace, name }, { signal });
   const owner = { pod: `${namespace}/${name}`, port };
+  const workload = pod && ownerOf(pod);
   // The API server does not check the names of owners.
-  const [, kind, workload] = /^(Deployment|DaemonSet|StatefulSet) [\w-]+\/(\w[\w.-]*)$/
-    .exec(pod ? ownerOf(pod) : "") ?? [];
-  if (!kind) return advice("port.takenByPod", owner);
-  const object = `${kind.toLowerCase()}/${workload}`;
+  const isEditable = workload && EDITABLE_KINDS.includes(workload.kind) &&
+    /^\w[\w.-]*$/.test(workload.name);
+  if (!isEditable) return advice("port.takenByPod", owner);
+  const object = `${workload.kind.toLowerCase()}/${workload.name}`;
   return advice("port.takenByWorkload", { ...owner, namespace, workload: object });
 }
