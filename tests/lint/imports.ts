@@ -48,7 +48,9 @@ const TALOSCTL_ORDER: Order = [
   ["session.ts"],
   ["folder"],
   ["nodes", "kubernetes"],
-  ["rollout", "preflight"],
+  ["rollout"],
+  ["preflight"],
+  ["in_turn.ts"],
   ["rotation", "backup", "sync", "serve", "support", "cluster", "dashboard", "move"],
   ["commands"],
 ];

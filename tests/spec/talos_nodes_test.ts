@@ -8,7 +8,7 @@ import { createCa } from "$lib/pki/mod.ts";
 import { EtcdState } from "$proto/inspect/inspect_pb.ts";
 import type { NodeStatus } from "../../cmd/talosctl/output/status.ts";
 import { readStates, turnFault } from "../../cmd/talosctl/rollout/state.ts";
-import { findMembers } from "../../cmd/talosctl/rollout/in_turn.ts";
+import { findMembers } from "../../cmd/talosctl/in_turn.ts";
 import { clientOf } from "../../cmd/talosctl/testing/cluster.ts";
 import { Machine } from "./lying_cluster.ts";
 import { MixedCluster } from "./mixed_cluster.ts";

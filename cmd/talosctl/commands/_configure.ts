@@ -12,7 +12,7 @@ import {
 } from "../nodes/machine_configs.ts";
 import type { NodeTexts } from "../preflight/checks.ts";
 import { CONFIG_RUN_FLAGS, refuseRolloutFlags } from "../rollout/flags.ts";
-import type { ConfigUpdate } from "../rollout/in_turn.ts";
+import type { ConfigUpdate } from "../in_turn.ts";
 import type { Session } from "../session.ts";
 
 /** Checks a change and sends it, to one node at a time if several are selected. */
@@ -26,7 +26,7 @@ export async function configureNodes(
     refuseRolloutFlags(session, Object.keys(CONFIG_RUN_FLAGS));
     return await configureAtOnce(session, client, update);
   }
-  const { configureInTurn } = await import("../rollout/in_turn.ts");
+  const { configureInTurn } = await import("../in_turn.ts");
   const { localKubernetes } = await import("../cluster/state.ts");
   await configureInTurn(session, client, update, flags, await localKubernetes(session));
 }

@@ -94,7 +94,7 @@ Examples:
       if (!shouldWait(session, flags)) return await startUpgrade(session, client, order);
       return await upgradeAndWait(session, client, order, { timeoutMs });
     }
-    const { changeInTurn } = await import("../rollout/in_turn.ts");
+    const { changeInTurn } = await import("../in_turn.ts");
     await changeInTurn(session, client, {
       ...await readPace(flags),
       action: "upgrade",
@@ -220,7 +220,7 @@ export const rebootCommand = command({
       return await stopAtOnce(session, client, order, flags);
     }
     session.out.encode = await encoding(flags.output);
-    const { changeInTurn } = await import("../rollout/in_turn.ts");
+    const { changeInTurn } = await import("../in_turn.ts");
     await changeInTurn(session, client, {
       ...await readPace(flags),
       action: "reboot",

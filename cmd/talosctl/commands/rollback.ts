@@ -33,7 +33,7 @@ Multiple nodes are rolled back one at a time, in the order given in --nodes.`,
       return await startRollback(session, client);
     }
     session.out.encode = await encoding(flags.output);
-    const { changeInTurn } = await import("../rollout/in_turn.ts");
+    const { changeInTurn } = await import("../in_turn.ts");
     await changeInTurn(session, client, {
       ...await readPace(flags),
       action: "rollback",

@@ -3,7 +3,7 @@ import { SKIP_WORKLOAD_CHECK } from "../nodes/machine_configs.ts";
 import { encoding } from "../output/printer.ts";
 import { ClusterCalls } from "../rollout/cluster.ts";
 import { RESULT_OUTPUT } from "../rollout/flags.ts";
-import { findMembers, openRollout } from "../rollout/in_turn.ts";
+import { findMembers, openRollout } from "../in_turn.ts";
 import { printResult, refusedRun, type RunResult } from "../rollout/result.ts";
 import {
   finishTakeover,

@@ -6,7 +6,7 @@ import { localKubernetes } from "../cluster/state.ts";
 import { readText, SECRET, writeWhole } from "../files.ts";
 import { KubeAccess } from "../kubernetes/access.ts";
 import { provenMembers } from "../nodes/control_planes.ts";
-import { openRollout } from "../rollout/in_turn.ts";
+import { openRollout } from "../in_turn.ts";
 import { printResult } from "../rollout/result.ts";
 import type { Session } from "../session.ts";
 import { configOf, rotateCa, secretsIn } from "./ca.ts";
