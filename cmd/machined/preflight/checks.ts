@@ -117,26 +117,47 @@ function checkSameCluster({ running, next }: Request) {
   );
 }
 
+/** Returns how a configuration conflicts with this machine, or undefined if it doesn't. */
+type Conflict = (
+  request: Request,
+  machine: Machine,
+) => string | undefined | Promise<string | undefined>;
+
+const MACHINE_CONFLICTS: readonly Conflict[] = [
+  ({ next }, { host }) => platformFault(host.platform, next.config),
+  (request, machine) => workerFault(request.next.config, machine, ownAddresses(request)),
+  (request) =>
+    endpointPortFault(request.next.config, request.running?.config, ownAddresses(request)),
+  storageFault,
+  ({ next }, { log }) => sameDiskFault(next.config.machine.disks ?? [], () => blockFacts(log)),
+  ({ next }, machine) => memberFault(next.config, machine),
+  ({ next }, machine) => addressFault(next.config, machine),
+  firstFirewallFault,
+  joinTokenFault,
+];
+
 /** Refuses a configuration that conflicts with this machine's disks, addresses or etcd member. */
 async function checkMachine(request: Request, machine: Machine) {
-  const { host: { platform }, identity, log } = machine;
-  const running = request.running?.config;
-  const next = request.next.config;
-  const { disks = [], ca, token = "" } = next.machine;
-  const { addresses } = hostNames(running);
-  // The first configuration has no trial, so nothing would undo a firewall that blocks the API.
-  const closedApi = running ? undefined : closedApiFault(next.machine);
-  return unmet(
-    platformFault(platform, next) ??
-      await workerFault(next, machine, addresses) ??
-      endpointPortFault(next, running, addresses) ??
-      await storageFault(request, machine) ??
-      await sameDiskFault(disks, () => blockFacts(log)) ??
-      await memberFault(next, machine) ??
-      await addressFault(next, machine) ??
-      (closedApi && `machine.network.firewall: ${closedApi}`) ??
-      (ca?.key ? undefined : await identity.tokenFault(token)),
-  );
+  for (const findConflict of MACHINE_CONFLICTS) {
+    const conflict = await findConflict(request, machine);
+    if (conflict !== undefined) return unmet(conflict);
+  }
+  return [];
+}
+
+function ownAddresses({ running }: Request) {
+  return hostNames(running?.config).addresses;
+}
+
+/** The first configuration has no trial, so nothing would undo a firewall that blocks the API. */
+function firstFirewallFault({ running, next }: Request) {
+  const closedApi = running ? undefined : closedApiFault(next.config.machine);
+  return closedApi && `machine.network.firewall: ${closedApi}`;
+}
+
+function joinTokenFault({ next }: Request, { identity }: Machine) {
+  const { ca, token = "" } = next.config.machine;
+  return ca?.key ? undefined : identity.tokenFault(token);
 }
 
 async function checkSecrets({ running, next: { config: next } }: Request) {
