@@ -14,6 +14,7 @@ import { readChanges } from "../nodes/config_verdict.ts";
 import type { WaitOptions } from "../nodes/upgrade_wait.ts";
 import { brokenLines, observe } from "./broken.ts";
 import { callFault } from "./cluster.ts";
+import { judgeCheck } from "./gate_verdict.ts";
 import {
   type GateDeps,
   measure,
@@ -38,8 +39,6 @@ const MAX_PAUSE_MS = 20_000;
 const EARLIER_REGRESSION_MS = 30_000;
 /** After an interrupt, the last look at the cluster may take this long. */
 const INTERRUPTED_MS = 3_000;
-/** A timer can fire a little early. */
-const TIMER_SLACK_MS = 10;
 
 const NOT_MEASURED: Measurement = {
   baseline: { states: [], workloads: [] },
@@ -192,29 +191,18 @@ export class Gate {
     const watch = new SymptomWatch(this.deps, this.#measured, scope, isFinal, triesPods);
     if (isFinal) watch.acceptProbes(await this.#earlyProbes);
     const report = logChanges(say);
-    // The progress line of a step already begins with its host.
-    const prefix = isFinal ? "" : `${scope.hosts.join()}: `;
+    const terms = { scope, isFinal, notBeforeMs, probesDeadlineMs };
+    let nextPauseMs = POLL_MS;
     const works = async () => {
-      const isLateEnough = performance.now() >= notBeforeMs;
+      const startMs = performance.now();
       await watch.check().finally(() => this.#broken = watch.broken);
-      const { symptom, failingProbe } = watch;
-      if (symptom) {
-        const line = `waiting: ${withoutPrefix(symptom.text, prefix)}`;
-        // The line about another node must not begin with the host of this step.
-        const isOfStep = !isFinal && !isOfOtherHost(symptom, scope);
-        waiting(isOfStep ? "" : line);
-        if (isOfStep) report(line);
-        return false;
-      }
-      const isExtended = failingProbe !== undefined && performance.now() < (probesDeadlineMs ?? 0);
-      waiting(isExtended ? `waiting: ${failingProbe}` : "");
-      return isLateEnough && !isExtended;
+      const verdict = judgeCheck(watch, terms, { startMs, endMs: performance.now() });
+      waiting(verdict.reason ?? "");
+      if (verdict.progress !== undefined) report(verdict.progress);
+      nextPauseMs = verdict.pauseMs;
+      return verdict.hasPassed;
     };
-    const pauseMs = () => {
-      const leftMs = Math.max(0, notBeforeMs - performance.now()) + TIMER_SLACK_MS;
-      return watch.symptom || watch.failingProbe ? watch.pauseMs : Math.min(watch.pauseMs, leftMs);
-    };
-    await pollUntil(works, { pauseMs, limitMs: timeoutMs, signal });
+    await pollUntil(works, { pauseMs: () => nextPauseMs, limitMs: timeoutMs, signal });
     if (watch.symptom) throw symptomError(`after ${formatDuration(timeoutMs)},`, watch.symptom);
     if (watch.failingProbe && probesDeadlineMs !== undefined) {
       note(`warning: ${watch.failingProbe}`);
@@ -319,14 +307,4 @@ function isReady(state: NodeState | undefined): boolean {
  */
 function pauseAfter(checkMs: number): number {
   return Math.min(Math.max(POLL_MS, 2 * checkMs), MAX_PAUSE_MS);
-}
-
-function isOfOtherHost(symptom: Symptom, { hosts }: CheckScope): boolean {
-  if (symptom.kind !== "problem") return false;
-  const [cause] = symptom.diagnosis.causes;
-  return !cause?.nodes.some((node) => hosts.includes(node));
-}
-
-function withoutPrefix(text: string, prefix: string): string {
-  return text.startsWith(prefix) ? text.slice(prefix.length) : text;
 }
