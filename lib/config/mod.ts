@@ -168,6 +168,7 @@ export { type LogEndpoint, logEndpoint } from "./validate/logging_rules.ts";
 export { isMapping } from "./edit/splice.ts";
 export { addressed, staticAddresses } from "./validate/network_rules.ts";
 export { type ProbeName, PROBES, probesOf } from "./schema/probes.ts";
+export { hasRisk } from "./schema/risks.ts";
 export {
   applyOverrides,
   type OverrideFlag,

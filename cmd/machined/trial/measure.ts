@@ -1,5 +1,6 @@
 /** Reads what works on a running node, for the trials of releases and of configurations. */
 import {
+  hasRisk,
   isControlPlane,
   type MachineConfig,
   type PlannedChange,
@@ -203,9 +204,8 @@ async function measureAddons(
  * Returns whether a change can affect the network. Only such a trial requires other hosts to
  * answer; otherwise a client that goes offline would roll back any change.
  */
-function affectsNetwork({ path: [section, key, name] }: PlannedChange): boolean {
-  return section === "machine" &&
-    (key === "network" || key === "sysctls" && /^net[./]/.test(`${name}`));
+function affectsNetwork({ path }: PlannedChange): boolean {
+  return hasRisk(path.join("."), "network");
 }
 
 /**

@@ -2,6 +2,7 @@
 import {
   currentConfig,
   formatPath,
+  hasRisk,
   type MachineConfig,
   parseConfig,
   planChange,
@@ -90,5 +91,5 @@ export function probesOfFields(fields: readonly string[]): string[] {
 
 /** Whether a field decides where pods may run. */
 export function isPlacement(field: string): boolean {
-  return /^(machine\.node(Labels|Taints)|cluster\.allowSchedulingOn)/.test(field);
+  return hasRisk(field, "placement");
 }

@@ -1,6 +1,7 @@
 /** Measures what works in a cluster before a run, and decides what the run has to check. */
 import { durationMs } from "@bufbuild/protobuf/wkt";
 import { retry } from "$lib/clock/mod.ts";
+import { hasRisk } from "$lib/config/mod.ts";
 import { hasQuorum, isTalos, listedMembers } from "$lib/diagnosis/mod.ts";
 import { requiredWorkloads, RUNNING_SECONDS, STABLE_SECONDS } from "$lib/rollout/mod.ts";
 import { answers, type NodeState } from "$lib/rollout/state.ts";
@@ -25,8 +26,6 @@ import { probeDelayMs } from "./symptoms.ts";
 
 /** Besides the control planes, this many workers run the probes. */
 const PROBED_WORKERS = 3;
-/** The fields that can make the API server refuse the pods of a workload. */
-const ADMISSION_FIELDS = /^cluster\.(apiServer|extraManifests|inlineManifests)\b/;
 /** After an error with one of these statuses, another attempt to read the workloads can succeed. */
 const TEMPORARY: readonly StatusName[] = ["Unavailable", "ResourceExhausted", "Aborted"];
 const READ_ATTEMPTS = 5;
@@ -85,7 +84,7 @@ export async function measure(
   const needsProbes = isBroad || probesOfFields(checkedFields).length > 0;
   const hasKubernetes = states.some(({ listed }) => listed !== undefined);
   const probedHosts = needsProbes && hasKubernetes ? chooseHosts(states, [...edits.keys()]) : [];
-  const checksAdmission = changesKubernetes || fields.some((field) => ADMISSION_FIELDS.test(field));
+  const checksAdmission = changesKubernetes || fields.some((field) => hasRisk(field, "admission"));
 
   // A worker can make the list of Nodes fail although Kubernetes is up.
   const mayHaveWorkloads = hasKubernetes || states.some(hasQuorum);

@@ -7,6 +7,7 @@
  * 4. If it does not, the run puts back the configurations that it has changed, the newest first.
  */
 import { systemClock } from "$lib/clock/mod.ts";
+import { hasRisk } from "$lib/config/mod.ts";
 import { hasQuorum } from "$lib/diagnosis/mod.ts";
 import type { KubeClient } from "$lib/kube/mod.ts";
 import type { ClusterLock } from "$lib/rollout/mod.ts";
@@ -213,9 +214,7 @@ export class Rollout implements AsyncDisposable {
       this.#overlap.onDone(step);
       if (step.kind === "membership") return;
       // Kubernetes needs a moment to notice the pods that a reboot or a taint has ended.
-      const setsTaints = changedFields(step).some((field) =>
-        field.startsWith("machine.nodeTaints")
-      );
+      const setsTaints = changedFields(step).some((field) => hasRisk(field, "eviction"));
       const endsPods = drains || setsTaints;
       const notBeforeMs = endsPods && this.hasWorkloads ? performance.now() + REPORT_MS : 0;
       const scope = { hosts: [host], isDisruptive: this.#steps.isDisruptive };

@@ -1,4 +1,5 @@
 /** The kinds of steps of a run, and what each one does to its node. */
+import { hasRisk } from "$lib/config/mod.ts";
 import type { TrialListener, WaitOptions } from "../nodes/upgrade_wait.ts";
 import type { ConfigEdit } from "./change.ts";
 
@@ -59,7 +60,7 @@ export function changedFields(step: Step): readonly string[] {
 }
 
 export function changesApiServer(step: Step): boolean {
-  return changedFields(step).some((field) => field.startsWith("cluster.apiServer"));
+  return changedFields(step).some((field) => hasRisk(field, "apiServer"));
 }
 
 export function drainsNode(step: Step): boolean {
