@@ -24,7 +24,7 @@ export {
   probeKey,
   probesPassingMs,
 } from "./probe_failures.ts";
-export { readWorkloads, type WorkloadList } from "./read.ts";
+export type { WorkloadList } from "./read.ts";
 export {
   READER_CALL_MS,
   type ReaderAnswer,
@@ -32,6 +32,7 @@ export {
   type ReaderCancel,
   type ReaderMethod,
 } from "./reader.ts";
+export { readWorkloads } from "./request.ts";
 export { Scan, type ScanOptions } from "./scan.ts";
 export {
   exemptableNamespace,

@@ -57,8 +57,22 @@ const MAX_MEMORY = 24 * 1024 * 1024;
 /** How many pods that have ended are kept for one namespace. They can pile up for months. */
 const MAX_ENDED = 200;
 
+/** In a cluster with more pods, those of Deployments are only read if the Deployment lacks some. */
+const MAX_SCANNED_PODS = 1_000;
+
 /** Reads the Jobs and the pods of a cluster, and keeps what is needed to explain the failures. */
-export class PodGroups {
+export async function readPodGroups(scan: Scan, nowMs: number) {
+  const { metadata } = await scan.kube.list(TYPES.pods, { limit: "1" }, {
+    ...scan.call,
+    fields: {},
+  });
+  const hasAllPods = (metadata.remainingItemCount ?? 0) < MAX_SCANNED_PODS;
+  const groups = new PodGroups(scan, nowMs);
+  const suspects = await groups.read(hasAllPods ? undefined : "!pod-template-hash");
+  return { suspects, recurring: groups.recurring, hasAllPods };
+}
+
+class PodGroups {
   /** The Deployments, StatefulSets and DaemonSets that have a pod between two failures. */
   readonly recurring = new Set<string>();
   readonly #groups = new Map<string, Group>();
@@ -72,14 +86,11 @@ export class PodGroups {
   }
 
   /** @param labelSelector selects the pods to read */
-  async read(labelSelector?: string): Promise<void> {
+  async read(labelSelector?: string): Promise<Suspect[]> {
     for await (const job of this.scan.each<Job>(TYPES.jobs, JOB_FIELDS)) this.#addJob(job);
     for await (const pod of this.scan.each<Pod>(TYPES.pods, POD_FIELDS, [], labelSelector)) {
       if (!isReportedByNodes(pod)) this.#addPod(pod);
     }
-  }
-
-  suspects(): Suspect[] {
     const groups = [...this.#groups.values()];
     return [...groups.flatMap((group) => toSuspect(group, this.nowMs) ?? []), ...this.#terminating];
   }
@@ -126,7 +137,7 @@ export class PodGroups {
     const known = this.#groups.get(workloadId({ ...controller, namespace }));
     const isJobAtRest = controller.apiVersion === "batch/v1" && !known;
     if (isJobAtRest || !owner && (state === "working" || pod.status?.phase === "Succeeded")) return;
-    if (state === "ended" && !known && !this.#hasRoomForEnded(namespace)) return;
+    if (state === "ended" && !known && !this.#takeRoomForEnded(namespace)) return;
     const group = known ?? this.#addGroup(controller, { namespace, name, creationTimestamp });
     if (pod.status?.phase === "Failed") return this.#addFailed(group, pod);
     if (state === "ended") {
@@ -148,12 +159,13 @@ export class PodGroups {
     const { namespace = "" } = pod.metadata;
     const isLeftover = !group.job && this.nowMs - unreadySinceMs(pod) > LEFTOVER_MS;
     const isOlder = group.lastFailed && createdMs(pod) < createdMs(group.lastFailed);
-    if (isLeftover || isOlder || !this.#hasRoomForEnded(namespace)) return;
+    if (isLeftover || isOlder || !this.#takeRoomForEnded(namespace)) return;
     group.lastFailed = pod;
     this.#memory.add(namespace, pod);
   }
 
-  #hasRoomForEnded(namespace: string): boolean {
+  /** Counts an ended pod. Returns false if its namespace's limit is used up. */
+  #takeRoomForEnded(namespace: string): boolean {
     const count = this.#endedCounts.get(namespace) ?? 0;
     this.#endedCounts.set(namespace, count + 1);
     return count < MAX_ENDED;
@@ -166,7 +178,7 @@ export class PodGroups {
     const isOfStatefulSet = controllerOf(metadata)?.kind === "StatefulSet";
     const isReportedThere = isOfStatefulSet && isHeldByFinalizer(pod, this.nowMs);
     if (this.nowMs - sinceMs < STUCK_MS || isReportedThere) return;
-    if (!this.#hasRoomForEnded(metadata.namespace ?? "")) return;
+    if (!this.#takeRoomForEnded(metadata.namespace ?? "")) return;
     const reason = terminatingReason(metadata);
     const failure = { name: metadata.name, node: spec?.nodeName ?? "", reason, sinceMs };
     const workload = failingObject("Pod", metadata, Symptom.TERMINATING, failure, this.nowMs);
@@ -202,25 +214,57 @@ function podState(pod: Pod, nowMs: number): "working" | "failing" | "ended" {
   return mayBeStarting && nowMs - unreadySinceMs(pod) < SLOW_START_MS ? "working" : "failing";
 }
 
-function toSuspect(group: Group, nowMs: number): Suspect | undefined {
-  const { controller, metadata, job, failing, lastFailed, live, ready, readyNodes } = group;
-  const jobFailure = job && jobCondition(job, "Failed");
-  const wasRetried = lastFailed && !jobFailure &&
-    (group.lastLiveMs > createdMs(lastFailed) || group.lastSuccessMs >= createdMs(lastFailed));
-  const pods = failing.length > 0 || !lastFailed || wasRetried ? failing : [lastFailed];
+/** How a group fails. `lastSeenMs` is set if it has ended. */
+interface Outcome {
+  readonly pods: readonly Pod[];
+  readonly symptom: Symptom;
+  readonly refusal?: Condition | undefined;
+  readonly lastSeenMs?: number;
+}
+
+/** Returns the failing pods, or else the last one that failed, unless it was retried. */
+function failingPods({ failing, lastFailed, lastLiveMs, lastSuccessMs }: Group): Pod[] {
+  if (failing.length > 0 || !lastFailed) return failing;
+  const wasRetried = lastLiveMs > createdMs(lastFailed) || lastSuccessMs >= createdMs(lastFailed);
+  return wasRetried ? [] : [lastFailed];
+}
+
+function jobOutcome(job: Job, group: Group, nowMs: number): Outcome | undefined {
+  const isIdle = !job.status?.active && group.live === 0;
+  const failure = jobCondition(job, "Failed");
+  if (!failure) {
+    const pods = failingPods(group);
+    const lacksPods = isIdle && nowMs - createdMs(job) >= JOB_START_MS;
+    return pods.length > 0 || lacksPods ? { pods, symptom: Symptom.RUN_FAILING } : undefined;
+  }
+  const ended = { symptom: Symptom.RUN_FAILED, lastSeenMs: timeOf(failure.lastTransitionTime) };
+  if (group.failing.length > 0) return { ...ended, pods: group.failing };
+  if (group.lastFailed) return { ...ended, pods: [group.lastFailed] };
+  return isIdle ? { ...ended, pods: [], refusal: failure } : undefined;
+}
+
+function podsOutcome(group: Group): Outcome | undefined {
+  const pods = failingPods(group);
   const [pod] = pods;
-  const lacksPods = job !== undefined && !job.status?.active && live === 0 &&
-    (jobFailure !== undefined || nowMs - createdMs(job) >= JOB_START_MS);
-  if (!pod && !lacksPods) return undefined;
-  const hasEnded = job ? jobFailure !== undefined : pod === lastFailed;
-  const isRun = !pod || controller.kind === "Pod" || runsToCompletion(pod);
-  const whileRunning = isRun ? Symptom.RUN_FAILING : Symptom.UNAVAILABLE;
+  if (!pod) return undefined;
+  if (pod === group.lastFailed) {
+    return { pods, symptom: Symptom.RUN_FAILED, lastSeenMs: unreadySinceMs(pod) };
+  }
+  const isRun = group.controller.kind === "Pod" || runsToCompletion(pod);
+  return { pods, symptom: isRun ? Symptom.RUN_FAILING : Symptom.UNAVAILABLE };
+}
+
+function toSuspect(group: Group, nowMs: number): Suspect | undefined {
+  const { controller, metadata, job, live, ready, readyNodes } = group;
+  const outcome = job ? jobOutcome(job, group, nowMs) : podsOutcome(group);
+  if (!outcome) return undefined;
+  const { pods, symptom, refusal, lastSeenMs } = outcome;
   const { kind, name, uid } = controller;
   const { namespace = "" } = metadata;
   const identity = { kind, namespace, name };
   const workload = create(WorkloadSchema, {
     ...identity,
-    symptom: hasEnded ? Symptom.RUN_FAILED : whileRunning,
+    symptom,
     wanted: Math.max(live, 1),
     ready,
     readyNodes,
@@ -230,13 +274,12 @@ function toSuspect(group: Group, nowMs: number): Suspect | undefined {
     ...identity,
     uid,
     source: pods,
-    refusal: pod ? undefined : jobFailure,
+    refusal,
     times: workloadTimes({ metadata }),
-    pods: podTraits(namespace, pod ?? {}),
+    pods: podTraits(namespace, pods[0] ?? {}),
     exceedsBaseline: false,
   };
-  const endedMs = jobFailure ? timeOf(jobFailure.lastTransitionTime) : pod && unreadySinceMs(pod);
-  return { workload, details, controller, lastSeenMs: hasEnded ? endedMs : undefined };
+  return { workload, details, controller, lastSeenMs };
 }
 
 /** The Job controller creates the first pod within this time. */

@@ -1,13 +1,10 @@
-/** Reads the workloads of a cluster. A failure with one of them concerns only that one. */
-import { toBinary } from "@bufbuild/protobuf";
+/** Reads what trials and rollouts act on: whether each workload is ready, and if not, why. */
 import { UnreachableError } from "$lib/http/mod.ts";
 import {
   isOver,
   type KubeCall,
-  type KubeClient,
   KubeError,
   lastCrashMs,
-  NamespaceShares,
   NOT_ENDED,
   ownerOf,
   type Pod,
@@ -16,52 +13,34 @@ import {
   TYPES,
   workloadId,
 } from "$lib/kube/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
-import {
-  type Workload,
-  Workload_Symptom as Symptom,
-  type Workloads,
-  WorkloadSchema,
-  type WorkloadsRequest,
-  WorkloadsRequest_Changes as Changes,
-} from "$proto/cluster/cluster_pb.ts";
-import { ActingObjects } from "./changes.ts";
+import type { Workload, Workloads } from "$proto/cluster/cluster_pb.ts";
 import { droppedFields } from "./dropped_fields.ts";
 import { Evidence } from "./evidence.ts";
 import { exemptNamespaces } from "./exempt.ts";
 import { explain, toUnavailable } from "./explain.ts";
-import { controllerOf, Owners } from "./owners.ts";
+import {
+  collectors,
+  EXPLAIN_MS,
+  explainAll,
+  type Kube,
+  type Request,
+  withinAnswer,
+  withTimeout,
+} from "./limits.ts";
 import { addProbeFailures } from "./probe_failures.ts";
 import { Scan } from "./scan.ts";
-import { references } from "./selection.ts";
-import { interleave, type SkippedObjects } from "./skipped.ts";
-import { Survey } from "./survey.ts";
 import type { Suspect } from "./suspect.ts";
 import {
   eachWorkload,
-  hasUnavailableReplicas,
+  mayBeFailing,
   secondsSince,
   summarize,
   type WorkloadObject,
 } from "./workload.ts";
 
-type Kube = Pick<KubeClient, "list" | "listMetadata" | "find" | "text" | "create" | "typeOf">;
-
-type Request = Partial<Omit<WorkloadsRequest, "$typeName">>;
-
 export type WorkloadList = Pick<Workloads, "workloads" | "skipped">;
 
-/** How many workloads get reasons, and how many of them are read at once. */
-const MAX_EXPLAINED = 200;
-const AT_ONCE = 4;
-const MAX_WEBHOOKS = 8;
-/** The time for all reasons. `talosctl why` waits 20 seconds for the answer. */
-const EXPLAIN_MS = 15_000;
 const PROBES_MS = 4_000;
-/** The size of all workloads in the answer. Clients accept messages of 4 MiB. */
-const MAX_ANSWER_BYTES = 3 * 1024 * 1024;
-/** The memory for the summaries of about 30,000 workloads, and for the details of failing ones. */
-const MAX_MEMORY = { all: 64 * 1024 * 1024, unavailable: 8 * 1024 * 1024 } as const;
 
 /**
  * Returns the workloads, and the objects that were left out. Pods and Events are read only if the
@@ -69,91 +48,42 @@ const MAX_MEMORY = { all: 64 * 1024 * 1024, unavailable: 8 * 1024 * 1024 } as co
  *
  * @throws {Error} if a list of the whole cluster cannot be read
  */
-export async function readWorkloads(
+export async function readReadiness(
   kube: Kube,
-  { restarts, probes, reasons, admission, withExempt, allKinds, changes = Changes.NEVER }: Request,
+  { restarts, probes, reasons, admission, withExempt }: Request,
   call: KubeCall,
-): Promise<WorkloadList & Pick<Workloads, "changes" | "checked">> {
+): Promise<WorkloadList> {
   const nowMs = Date.now();
   const exempt = await exemptNamespaces(kube, call);
-  const options = { exempt: withExempt ? [] : exempt };
-  const scan = new Scan(kube, call, options);
+  const scan = new Scan(kube, call, { exempt: withExempt ? [] : exempt });
   const { skipped } = scan;
-  const survey = allKinds && reasons ? await Survey.start(scan, options.exempt, nowMs) : undefined;
-  const summaries = scan.collector<Workload>("workloads", MAX_MEMORY.all);
-  const details = new NamespaceShares<Suspect>(
-    MAX_MEMORY.unavailable,
-    (namespace) => skipped.add(namespace, `Namespace ${namespace}`, "too many failing workloads"),
-  );
-  const systemReferences = new Set<string>();
+  const { summaries, suspects } = collectors(scan);
   for await (const object of eachWorkload(scan)) {
     const workload = summarize(object, nowMs);
     const { namespace } = workload;
-    if (namespace === "kube-system") {
-      for (const name of references(object.spec.template.spec)) systemReferences.add(name);
-    }
     if (admission && workload.ready > 0) {
       if (object.isTruncated) skipped.addTruncated(namespace, workloadId(workload));
       else Object.assign(workload, await tryPod(kube, object, call));
     }
     summaries.add(namespace, workload);
-    survey?.addWorkload(workload, object.spec.template);
-    // A Deployment keeps its old pods while the new ones fail.
-    const canFail = hasUnavailableReplicas(workload) || workload.updating ||
-      survey?.hasRecurringFailure(workload);
-    if (!reasons || !canFail) continue;
-    const controller = survey && controllerOf(object.metadata);
-    details.add(namespace, { workload, details: toUnavailable(object), controller });
+    if (!reasons || !mayBeFailing(workload)) continue;
+    suspects.add(namespace, { workload, details: toUnavailable(object) });
   }
   const workloads = summaries.items();
   if (restarts) await addRestarts(workloads, scan, nowMs);
   if (probes) {
     // Events are only a hint, so a namespace with too many of them must not stop a rollout.
-    const signal = AbortSignal.any([AbortSignal.timeout(PROBES_MS), call.signal ?? []].flat());
-    const eventScan = new Scan(kube, { ...call, signal }, { exempt, slowMs: PROBES_MS / 4 });
+    const options = { exempt, slowMs: PROBES_MS / 4 };
+    const eventScan = new Scan(kube, withTimeout(call, PROBES_MS), options);
     await addProbeFailures(workloads, eventScan, nowMs).catch(() => {});
   }
-  const unavailable = details.items();
-  const suspects = [...unavailable, ...await survey?.findOthers(unavailable) ?? []];
-  const late = AbortSignal.timeout(EXPLAIN_MS);
-  const limited = { ...call, signal: call.signal ? AbortSignal.any([call.signal, late]) : late };
-  const evidence = new Evidence(kube, limited, skipped);
-  const owners = new Owners(kube, limited);
-  const explainOne = async (suspect: Suspect) => {
-    const { workload, details } = suspect;
-    if (survey) await survey.explain(suspect, evidence, owners);
-    else if (details) Object.assign(workload, await explain(details, workload, evidence, nowMs));
-  };
-  const wantsChanges = changes === Changes.ALWAYS ||
-    changes === Changes.ON_FAILURE && suspects.length > 0;
-  const namespaces = suspects.map(({ workload }) => workload.namespace);
-  const [acting] = await Promise.all([
-    wantsChanges ? ActingObjects.read(kube, namespaces, limited, skipped) : undefined,
-    addReasons(suspects, explainOne, skipped),
-  ]);
+  const evidence = new Evidence(kube, withTimeout(call, EXPLAIN_MS), skipped);
+  const explainOne = async ({ workload, details }: Suspect) =>
+    details ? { ...workload, ...await explain(details, workload, evidence, nowMs) } : workload;
+  const explained = await explainAll(suspects.items(), explainOne, skipped);
   call.signal?.throwIfAborted();
-  const explained = suspects.filter(({ workload }) => workload.failing.length > 0);
-  if (acting) addWebhooks(explained, acting);
-  const listed = withinAnswer([...workloads, ...survey?.failures() ?? []], skipped);
-  const failing = explained.flatMap(({ workload, details }) => {
-    const index = listed.indexOf(workload);
-    return details && index >= 0 ? [[index, details.pods] as const] : [];
-  });
-  return {
-    workloads: listed,
-    skipped: skipped.list(exempt),
-    changes: acting?.changes(failing, systemReferences, nowMs) ?? [],
-    checked: survey?.checked ?? [],
-  };
-}
-
-function addWebhooks(explained: readonly Suspect[], acting: ActingObjects): void {
-  for (const { workload, details } of explained) {
-    const missing = workload.failing.find(({ name }) => name === "");
-    if (!missing || !details) continue;
-    const configurations = acting.webhookConfigurations(details.pods, missing.reason);
-    workload.webhookConfigurations = configurations.slice(0, MAX_WEBHOOKS);
-  }
+  const listed = withinAnswer(workloads.map((one) => explained.get(one) ?? one), skipped);
+  return { workloads: listed, skipped: skipped.list(exempt) };
 }
 
 async function addRestarts(
@@ -172,69 +102,6 @@ async function addRestarts(
     const seconds = secondsSince(crashMs, nowMs);
     workload.restartAgeSeconds = Math.min(seconds, workload.restartAgeSeconds ?? Infinity);
   }
-}
-
-/** Explains the suspects, a few at a time. The namespaces take turns. */
-async function addReasons(
-  suspects: readonly Suspect[],
-  explainOne: (suspect: Suspect) => Promise<void>,
-  skipped: SkippedObjects,
-): Promise<void> {
-  const skip = ({ workload }: Suspect, why: string) => {
-    const { namespace, ready, wanted } = workload;
-    const reason = `${ready} of ${wanted} pods are ready, but the pods were not inspected: ${why}`;
-    skipped.add(namespace, workloadId(workload), reason);
-  };
-  const namespaceOf = ({ workload }: Suspect) => workload.namespace;
-  // The other symptoms are minor, so they must not displace a workload or change the exit status.
-  const isMinor = ({ workload }: Suspect) => workload.symptom !== Symptom.UNAVAILABLE;
-  const ordered = interleave(suspects.filter((one) => !isMinor(one)), namespaceOf);
-  const minor = interleave(suspects.filter(isMinor), namespaceOf);
-  const queue = [...ordered.slice(0, MAX_EXPLAINED), ...minor.slice(0, MAX_EXPLAINED)];
-  const running = new Set<Suspect>();
-  await Promise.all(Array.from({ length: AT_ONCE }, async () => {
-    while (queue.length > 0) {
-      // Other namespaces go first, so that one with slow lists cannot occupy all workers.
-      const busy = [...running].map(namespaceOf);
-      const index = Math.max(0, queue.findIndex((one) => !busy.includes(namespaceOf(one))));
-      const suspect = queue.splice(index, 1)[0]!;
-      running.add(suspect);
-      await explainOne(suspect).catch((error) => {
-        if (!isMinor(suspect)) skip(suspect, messageOf(error));
-      });
-      running.delete(suspect);
-    }
-  }));
-  for (const suspect of ordered.slice(MAX_EXPLAINED)) {
-    skip(
-      suspect,
-      "too many other workloads are failing",
-    );
-  }
-}
-
-/** Returns the workloads that fit into the answer, in their order. The namespaces take turns. */
-export function withinAnswer(workloads: readonly Workload[], skipped: SkippedObjects): Workload[] {
-  const skip = (workload: Workload, reason: string) =>
-    skipped.addIncomplete(workload.namespace, workloadId(workload), reason);
-  const encoded = workloads.flatMap((workload) => {
-    try {
-      // Its tag and its length take up to four bytes.
-      return [{ workload, size: toBinary(WorkloadSchema, workload).length + 4 }];
-    } catch (error) {
-      skip(workload, messageOf(error));
-      return [];
-    }
-  });
-  const ordered = interleave(encoded, ({ workload }) => workload.namespace, ({ size }) => size);
-  const fitting = new Set<Workload>();
-  let bytes = 0;
-  for (const { workload, size } of ordered) {
-    bytes += size;
-    if (bytes <= MAX_ANSWER_BYTES) fitting.add(workload);
-    else skip(workload, "its namespace has too many workloads");
-  }
-  return workloads.filter((workload) => fitting.has(workload));
 }
 
 /** Creates a pod of a workload in a dry run. */

@@ -13,7 +13,9 @@ import {
 } from "$lib/kube/mod.ts";
 import { type Workload, Workload_Symptom as Symptom } from "$proto/cluster/cluster_pb.ts";
 import type { Scan } from "./scan.ts";
+import { podTraits } from "./selection.ts";
 import { failingObject, LEFTOVER_MS, STUCK_MS, type Suspect } from "./suspect.ts";
+import type { PodTemplate } from "./workload.ts";
 
 /** A Service, with a summary of its EndpointSlices. */
 export interface ServiceState extends KubeService {
@@ -32,6 +34,15 @@ export interface LabeledWorkload extends Pick<Workload, "kind" | "namespace" | "
   readonly labels: Labels;
   /** The ports that its containers declare. */
   readonly ports: readonly number[];
+}
+
+export function labeled(
+  { kind, namespace, name, wanted }: Workload,
+  template: PodTemplate,
+): LabeledWorkload {
+  const ports = (template.spec?.containers ?? []).flatMap(({ ports = [] }) => ports)
+    .flatMap(({ containerPort }) => containerPort ?? []);
+  return { kind, namespace, name, wanted, labels: podTraits(namespace, template).labels, ports };
 }
 
 const SERVICE_NAME = "kubernetes.io/service-name";

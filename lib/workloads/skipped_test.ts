@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { withinAnswer } from "./read.ts";
+import { withinAnswer } from "./limits.ts";
 import { SkippedObjects, skippedText } from "./skipped.ts";
 import { testWorkload } from "./testing.ts";
 

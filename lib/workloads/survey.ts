@@ -1,242 +1,179 @@
-/**
- * Extends a list of workloads for `talosctl why`: with the failing objects of all other kinds, the
- * top-level controller of each, and the failures that follow from others.
- */
+/** Finds the failing objects of all kinds for `talosctl why`. No rollout depends on this. */
 import { create } from "@bufbuild/protobuf";
-import { type Pod, podFailure, quotable, TYPES, workloadId } from "$lib/kube/mod.ts";
+import { type KubeCall, type Pod, quotable, workloadId } from "$lib/kube/mod.ts";
 import {
   type FailingPod,
   OwnerSchema,
   type Workload,
   Workload_Symptom as Symptom,
+  type Workloads,
+  WorkloadsRequest_Changes as Changes,
 } from "$proto/cluster/cluster_pb.ts";
-import { calledServices, closedPort, dnsFault, indexServices, missingService } from "./calls.ts";
-import type { Evidence } from "./evidence.ts";
-import { explain, type Unavailable } from "./explain.ts";
-import { claimNames } from "./explain_pod.ts";
+import { ActingObjects } from "./changes.ts";
+import { Dependencies } from "./dependencies.ts";
+import { Evidence } from "./evidence.ts";
+import { exemptNamespaces } from "./exempt.ts";
+import { explain, toUnavailable, type Unavailable } from "./explain.ts";
 import { workloadTimes } from "./history.ts";
-import type { FoundOwner, Owners } from "./owners.ts";
-import { PodGroups } from "./pod_groups.ts";
-import { Scan } from "./scan.ts";
-import { podTraits } from "./selection.ts";
 import {
-  emptyService,
-  isEmpty,
-  type LabeledWorkload,
-  lacksAddress,
-  readServices,
-  refusingService,
-  selectsLabels,
-  type ServiceState,
-  shouldHaveEndpoints,
-  targetsOtherPorts,
-} from "./services.ts";
-import { interleave } from "./skipped.ts";
+  collectors,
+  EXPLAIN_MS,
+  explainAll,
+  type Kube,
+  type Request,
+  withinAnswer,
+  withTimeout,
+} from "./limits.ts";
+import { controllerOf, type FoundOwner, Owners } from "./owners.ts";
+import { readPodGroups } from "./pod_groups.ts";
+import { Scan } from "./scan.ts";
+import { references } from "./selection.ts";
+import { labeled, type LabeledWorkload, lacksAddress, readServices } from "./services.ts";
 import { repeatedWarnings, stuckClaims } from "./stuck.ts";
-import { STUCK_MS, type Suspect } from "./suspect.ts";
-import { type PodTemplate } from "./workload.ts";
+import { MAX_ALIKE, type Suspect } from "./suspect.ts";
+import { eachWorkload, mayBeFailing, summarize } from "./workload.ts";
 
-/** In a cluster with more pods, those of Deployments are only read if the Deployment lacks some. */
-const MAX_SCANNED_PODS = 1_000;
+export type Failures = Pick<Workloads, "workloads" | "skipped" | "changes" | "checked">;
+
 /** The API server reads all Events to find the warnings, which a tenant can make slow. */
 const WARNINGS_MS = 5_000;
-/** How many objects with the same minor symptom are reported for one namespace. */
-const MAX_ALIKE = 10;
-/** How many Services of one namespace each check compares with its workloads. */
-const MAX_COMPARED_SERVICES = 100;
-/** How many Services with a doubtful target port get a connection attempt. */
-const MAX_TRIED_SERVICES = 20;
 const MAX_LABELS_MEMORY = 32 * 1024 * 1024;
+const MAX_WEBHOOKS = 8;
 /** An operator can take this long to create the first pod for a new object. */
 const OPERATOR_MS = 600_000;
 
-export class Survey {
-  /** The optional checks that have run. */
-  readonly checked: string[] = [];
-  readonly #groups: PodGroups;
-  readonly #labeled;
-  readonly #warnings: Promise<Suspect[]>;
-  readonly #closedPorts = new Map<ServiceState, Promise<number | undefined>>();
-  readonly #failingServices = new Map<ServiceState, Workload>();
-  #workloadsIn = new Map<string, LabeledWorkload[]>();
-  #suspectsIn = new Map<string, Suspect[]>();
-  #services = new Map<string, ServiceState>();
-  #others: Suspect[] = [];
+/** @throws {Error} if a list of the whole cluster cannot be read */
+export async function readFailures(
+  kube: Kube,
+  { withExempt, changes }: Request,
+  call: KubeCall,
+): Promise<Failures> {
+  const nowMs = Date.now();
+  const exempt = await exemptNamespaces(kube, call);
+  const options = { exempt: withExempt ? [] : exempt };
+  const scan = new Scan(kube, call, options);
+  const { skipped } = scan;
+  const eventScan = new Scan(kube, withTimeout(call, WARNINGS_MS), options);
+  const found = await findSuspects(scan, eventScan, nowMs);
+  const suspects = [...found.unavailable, ...found.others];
+  const dependencies = await Dependencies.find(scan, { ...found, suspects }, nowMs);
 
-  private constructor(readonly scan: Scan, exempt: readonly string[], readonly nowMs: number) {
-    this.#groups = new PodGroups(scan, nowMs);
-    this.#labeled = scan.collector<LabeledWorkload>("workloads", MAX_LABELS_MEMORY);
-    this.#warnings = this.#readWarnings(exempt);
-  }
+  const limited = withTimeout(call, EXPLAIN_MS);
+  const evidence = new Evidence(kube, limited, skipped);
+  const sources = { evidence, owners: new Owners(kube, limited), dependencies, nowMs };
+  const namespaces = [...suspects.map(({ workload }) => workload), ...dependencies.brokenServices]
+    .map(({ namespace }) => namespace);
+  const wantsChanges = changes === Changes.ALWAYS ||
+    changes === Changes.ON_FAILURE && namespaces.length > 0;
+  const [acting, explained] = await Promise.all([
+    wantsChanges ? ActingObjects.read(kube, namespaces, limited, skipped) : undefined,
+    explainAll(suspects, (suspect) => explainSuspect(suspect, sources), skipped),
+  ]);
+  call.signal?.throwIfAborted();
 
-  /** Reads the Jobs and the pods. The caller then adds each workload. */
-  static async start(scan: Scan, exempt: readonly string[], nowMs: number): Promise<Survey> {
-    const survey = new Survey(scan, exempt, nowMs);
-    const { metadata } = await scan.kube
-      .list(TYPES.pods, { limit: "1" }, { ...scan.call, fields: {} });
-    const isSmall = (metadata.remainingItemCount ?? 0) < MAX_SCANNED_PODS;
-    await survey.#groups.read(isSmall ? undefined : "!pod-template-hash");
-    if (isSmall) survey.checked.push("restarts");
-    return survey;
-  }
+  const latest = (workload: Workload) => explained.get(workload) ?? workload;
+  const others = found.others.map(({ workload }) => latest(workload)).filter(isConfirmed);
+  const all = dependencies.withCauses([...found.workloads.map(latest), ...others]);
+  const podsOf = new Map(
+    suspects.map(({ workload, details }) => [latest(workload), details?.pods]),
+  );
+  const withWebhooks = (workload: Workload) => {
+    const pods = podsOf.get(workload);
+    const missing = workload.failing.find(({ name }) => name === "");
+    if (!acting || !pods || !missing) return workload;
+    const called = acting.webhookConfigurations(pods, missing.reason);
+    return { ...workload, webhookConfigurations: called.slice(0, MAX_WEBHOOKS) };
+  };
+  const traits = new Map(all.map((workload) => [withWebhooks(workload), podsOf.get(workload)]));
+  const workloads = withinAnswer([...traits.keys()], skipped);
+  const failing = workloads.flatMap((workload, index) => {
+    const pods = traits.get(workload);
+    return pods && workload.failing.length > 0 ? [[index, pods] as const] : [];
+  });
+  return {
+    workloads,
+    skipped: skipped.list(exempt),
+    changes: acting?.changes(failing, found.systemReferences, nowMs) ?? [],
+    checked: found.checked,
+  };
+}
 
-  addWorkload({ kind, namespace, name, wanted }: Workload, template: PodTemplate): void {
-    const { labels } = podTraits(namespace, template);
-    const ports = (template.spec?.containers ?? []).flatMap(({ ports = [] }) => ports)
-      .flatMap(({ containerPort }) => containerPort ?? []);
-    this.#labeled.add(namespace, { kind, namespace, name, wanted, labels, ports });
-  }
-
-  hasRecurringFailure(workload: Workload): boolean {
-    return this.#groups.recurring.has(workloadId(workload));
-  }
-
-  /** Returns the suspects other than the Deployments, StatefulSets and DaemonSets in `known`. */
-  async findOthers(known: readonly Suspect[]): Promise<Suspect[]> {
-    const services = await readServices(this.scan);
-    const claims = await stuckClaims(this.scan, this.nowMs);
-    const pending = services.flatMap((service) => lacksAddress(service, this.nowMs));
-    const warnings = await this.#warnings;
-    this.#others = distinct([...this.#groups.suspects(), ...claims, ...pending, ...warnings]);
-    this.#services = indexServices(services);
-    this.#workloadsIn = Map.groupBy(this.#labeled.items(), ({ namespace }) => namespace);
-    this.#suspectsIn = Map.groupBy([...known, ...this.#others], (one) => one.workload.namespace);
-    const empty = Map.groupBy(services.filter(isEmpty), ({ metadata }) => metadata.namespace);
-    for (const [namespace, ofNamespace] of empty) {
-      const workloads = this.#workloadsIn.get(namespace) ?? [];
-      ofNamespace.slice(0, MAX_COMPARED_SERVICES)
-        .filter((service) => shouldHaveEndpoints(service, workloads, this.nowMs))
-        .slice(0, MAX_ALIKE).forEach((service) => this.#causeOfOutage(service));
+/** Reads the objects. `others` are the suspects that aren't among `workloads`. */
+async function findSuspects(scan: Scan, eventScan: Scan, nowMs: number) {
+  // A warning alone is never a serious problem, so the request succeeds without them.
+  const readingWarnings = repeatedWarnings(eventScan, nowMs).catch(() => undefined);
+  const groups = await readPodGroups(scan, nowMs);
+  const { summaries, suspects } = collectors(scan);
+  const labels = scan.collector<LabeledWorkload>("workloads", MAX_LABELS_MEMORY);
+  const systemReferences = new Set<string>();
+  for await (const object of eachWorkload(scan)) {
+    const workload = summarize(object, nowMs);
+    const { namespace } = workload;
+    if (namespace === "kube-system") {
+      for (const name of references(object.spec.template.spec)) systemReferences.add(name);
     }
-    await this.#tryTargetPorts(services.filter((service) => !isEmpty(service)));
-    return [...this.#others, ...this.#failingServices.values().map((workload) => ({ workload }))];
+    summaries.add(namespace, workload);
+    labels.add(namespace, labeled(workload, object.spec.template));
+    if (!mayBeFailing(workload) && !groups.recurring.has(workloadId(workload))) continue;
+    const controller = controllerOf(object.metadata);
+    suspects.add(namespace, { workload, details: toUnavailable(object), controller });
   }
+  const workloads = summaries.items();
+  const services = await readServices(scan);
+  const claims = await stuckClaims(scan, nowMs);
+  const pending = services.flatMap((service) => lacksAddress(service, nowMs));
+  const warnings = await readingWarnings;
+  const hasAllWarnings = warnings !== undefined && eventScan.skipped.list().length === 0;
+  return {
+    workloads,
+    unavailable: suspects.items(),
+    others: distinct([...groups.suspects, ...claims, ...pending, ...warnings ?? []]),
+    services,
+    labeled: labels.items(),
+    systemReferences,
+    checked: [...groups.hasAllPods ? ["restarts"] : [], ...hasAllWarnings ? ["warnings"] : []],
+  };
+}
 
-  /** Fills in why a suspect fails, or leaves its `failing` empty if it doesn't. */
-  async explain(suspect: Suspect, evidence: Evidence, owners: Owners): Promise<void> {
-    const { workload, details, controller, eventsOf } = suspect;
-    const { namespace, failing: [failure] } = workload;
-    const chain = await owners.chain(namespace, controller);
-    const top = chain.at(-1);
-    const owner = top && { kind: top.kind, name: top.metadata.name, resource: top.resource };
-    if (owner) workload.owner = create(OwnerSchema, owner);
-    if (isOutdated(suspect, chain)) {
-      workload.failing = [];
-    } else if (details) {
-      const follow = (failure: FailingPod, pod?: Pod) => this.#follow(details, failure, pod);
-      const options = { withRecurring: true, follow };
-      const dated = typeof details.source === "string" ? details : withTimesOf(top, details);
-      const explained = await explain(dated, workload, evidence, this.nowMs, options);
-      const readyNodes = [...workload.readyNodes, ...explained.readyNodes];
-      Object.assign(workload, explained, { readyNodes });
-    } else if (failure && eventsOf) {
-      const event = await evidence.event(namespace, eventsOf);
-      if (!event) return;
-      failure.reason = quotable(
-        failure.vague ? event.message : `${failure.reason}; ${event.message}`,
-      );
-      failure.vague = false;
-    }
-  }
+interface Sources {
+  readonly evidence: Evidence;
+  readonly owners: Owners;
+  readonly dependencies: Dependencies;
+  readonly nowMs: number;
+}
 
-  /** Returns the entries to add to the list of workloads, once all suspects are explained. */
-  failures(): Workload[] {
-    // Without an owner, the object that a warning is about wasn't found.
-    const isConfirmed = ({ symptom, owner }: Workload) => symptom !== Symptom.WARNINGS || owner;
-    const others = this.#others.map(({ workload }) => workload)
-      .filter((workload) => workload.failing.length > 0 && isConfirmed(workload));
-    return [...others, ...this.#failingServices.values()];
+/** Returns a suspect's entry with the reasons. Its `failing` is empty if it doesn't fail. */
+async function explainSuspect(
+  suspect: Suspect,
+  { evidence, owners, dependencies, nowMs }: Sources,
+): Promise<Workload> {
+  const { details, controller, eventsOf } = suspect;
+  const { namespace, failing: [failure] } = suspect.workload;
+  const chain = await owners.chain(namespace, controller);
+  const top = chain.at(-1);
+  const owner = top && { kind: top.kind, name: top.metadata.name, resource: top.resource };
+  const workload = { ...suspect.workload, ...owner && { owner: create(OwnerSchema, owner) } };
+  if (isOutdated(suspect, chain)) return { ...workload, failing: [] };
+  if (details) {
+    const follow = (failure: FailingPod, pod?: Pod) =>
+      dependencies.link(details.pods, failure, pod);
+    const dated = typeof details.source === "string" ? details : withTimesOf(top, details);
+    const explained = await explain(dated, workload, evidence, nowMs, {
+      withRecurring: true,
+      follow,
+    });
+    const readyNodes = [...workload.readyNodes, ...explained.readyNodes];
+    return { ...workload, ...explained, readyNodes };
   }
+  const event = eventsOf ? await evidence.event(namespace, eventsOf) : undefined;
+  if (!failure || !event) return workload;
+  const reason = quotable(failure.vague ? event.message : `${failure.reason}; ${event.message}`);
+  return { ...workload, failing: [{ ...failure, reason, vague: false }] };
+}
 
-  /** Its failure doesn't fail the request, because a warning alone is never a serious problem. */
-  async #readWarnings(exempt: readonly string[]): Promise<Suspect[]> {
-    const { kube, call } = this.scan;
-    const signal = AbortSignal.any([AbortSignal.timeout(WARNINGS_MS), call.signal ?? []].flat());
-    const scan = new Scan(kube, { ...call, signal }, { exempt });
-    const suspects = await repeatedWarnings(scan, this.nowMs).catch(() => undefined);
-    if (suspects && scan.skipped.list().length === 0) this.checked.push("warnings");
-    return suspects ?? [];
-  }
-
-  /** Connects only to Services whose ports look wrong, because applications log each connection. */
-  async #tryTargetPorts(services: readonly ServiceState[]): Promise<void> {
-    const namespaceOf = ({ metadata }: ServiceState) => metadata.namespace;
-    const doubtful = [...Map.groupBy(services, namespaceOf)].flatMap(([namespace, ofNamespace]) =>
-      ofNamespace.slice(0, MAX_COMPARED_SERVICES)
-        .filter((service) => targetsOtherPorts(service, this.#workloadsIn.get(namespace) ?? []))
-    );
-    const tried = interleave(doubtful, namespaceOf).slice(0, MAX_TRIED_SERVICES);
-    await Promise.all(tried.map(async (service) => {
-      const port = await this.#closedPort(service);
-      if (port === undefined) return;
-      this.#failingServices.set(service, refusingService(service, port, this.nowMs));
-    }));
-  }
-
-  #closedPort(service: ServiceState): Promise<number | undefined> {
-    const tried = this.#closedPorts.get(service) ?? closedPort(service);
-    this.#closedPorts.set(service, tried);
-    return tried;
-  }
-
-  /** Adds the claim or the Service that a failing pod is waiting for. */
-  async #follow({ pods }: Unavailable, failure: FailingPod, pod?: Pod): Promise<FailingPod> {
-    const { namespace, labels } = pods;
-    const claims = pod && failure.node === "" ? claimNames(pod) : [];
-    const claim = this.#suspectsIn.get(namespace)?.find(({ workload }) =>
-      workload.kind === "PersistentVolumeClaim" && claims.includes(workload.name)
-    );
-    if (claim) {
-      // A new claim is only worth reporting if a pod is waiting for it.
-      for (const state of claim.workload.failing) state.starting = false;
-      return { ...failure, dependsOn: workloadId(claim.workload) };
-    }
-    // The name and tag of an image look like a host and a port.
-    if (pod && podFailure(pod).stage === "pull") return failure;
-    const isLocal = ({ metadata }: ServiceState) => metadata.namespace === namespace;
-    // The names of a pod's own Services are in its startup messages.
-    const called = calledServices(namespace, failure.reason, this.#services)
-      .filter((service) =>
-        !isLocal(service) || !selectsLabels(service, pod?.metadata.labels ?? labels)
-      );
-    const adding = (text: string) => ({ ...failure, reason: `${failure.reason}; ${text}` });
-    const dns = pod && called.length > 0 ? dnsFault(pod, failure.reason) : undefined;
-    if (dns) return adding(`the pod does not use the cluster's DNS: ${dns}`);
-    for (const service of called) {
-      const { namespace, name } = service.metadata;
-      const cause = service.targets.length === 0
-        ? this.#causeOfOutage(service)
-        : this.#failingServices.get(service);
-      if (cause) return { ...failure, dependsOn: workloadId(cause) };
-      // A tenant's message must not lead to advice about another namespace.
-      if (!isLocal(service) || !service.spec.selector || !/refused/i.test(failure.reason)) continue;
-      const port = await this.#closedPort(service);
-      if (port === undefined) continue;
-      const text = `the pods behind Service ${namespace}/${name} are not listening on targetPort`;
-      return { ...adding(`${text} ${port}`), service: name };
-    }
-    const missing = pod && missingService(failure.reason, this.#services);
-    if (!missing || this.scan.excludes(missing.namespace)) return failure;
-    // With a search domain, `example.com` also looks like a Service in the namespace `com`.
-    if (missing.namespace !== namespace && !this.#workloadsIn.has(missing.namespace)) {
-      return failure;
-    }
-    // An installation can create the Service a moment after the pod.
-    const starting = failure.starting && failure.ageSeconds * 1_000 < STUCK_MS;
-    return { ...adding(`Service ${missing.namespace}/${missing.name} does not exist`), starting };
-  }
-
-  /** Returns the failing workload behind a Service, or else reports the Service if it is empty. */
-  #causeOfOutage(service: ServiceState): Workload | undefined {
-    const { namespace } = service.metadata;
-    const behind = this.#suspectsIn.get(namespace)
-      ?.find(({ details }) => details && selectsLabels(service, details.pods.labels));
-    if (behind || !isEmpty(service)) return behind?.workload;
-    const entry = this.#failingServices.get(service) ??
-      emptyService(service, this.#workloadsIn.get(namespace) ?? [], this.nowMs);
-    this.#failingServices.set(service, entry);
-    return entry;
-  }
+/** Without an owner, the object that a warning is about wasn't found. */
+function isConfirmed({ failing, symptom, owner }: Workload): boolean {
+  return failing.length > 0 && (symptom !== Symptom.WARNINGS || owner !== undefined);
 }
 
 /** Keeps one suspect for each object, and only the latest of those with the same minor symptom. */

@@ -29,6 +29,9 @@ export const STUCK_MS = 60_000;
 /** An older failure of something that doesn't run again is only a leftover. */
 export const LEFTOVER_MS = 86_400_000;
 
+/** How many objects with the same minor symptom are reported for one namespace. */
+export const MAX_ALIKE = 10;
+
 export type Failure = Omit<MessageInitShape<typeof FailingPodSchema>, "$typeName">;
 
 /** Returns the entry for an object whose own state is the problem. */

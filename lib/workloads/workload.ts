@@ -102,6 +102,11 @@ export function hasUnavailableReplicas({ ready, wanted }: Workload): boolean {
   return ready < wanted;
 }
 
+/** A Deployment keeps its old pods while the new ones fail, so an update counts too. */
+export function mayBeFailing(workload: Workload): boolean {
+  return hasUnavailableReplicas(workload) || workload.updating;
+}
+
 /** Returns the whole seconds from a time in milliseconds until now. An invalid time gives 0. */
 export function secondsSince(timeMs: number, nowMs: number): number {
   return toUint32((nowMs - timeMs) / 1_000);

@@ -37,11 +37,11 @@ async function asWorkloads(): Promise<object> {
   const request = {
     allKinds: true,
     reasons: true,
-    restarts: true,
     withExempt: true,
     changes: Changes.ALWAYS,
   };
   const { workloads, skipped } = await readWorkloads(kube, request, { signal });
+  await readWorkloads(kube, { reasons: true, restarts: true, withExempt: true }, { signal });
   await predictPlacement(kube, [], { signal });
   await readPorts(kube, { signal });
   await conditionFault(kube, { apiVersion: "v1", kind: "Pod", expression: "true" }, { signal });

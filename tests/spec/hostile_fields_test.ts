@@ -45,17 +45,15 @@ type Reader = (kube: KubeClient) => Promise<unknown>;
 
 /** The code of the process `workloads`. Its answer has to keep the workload of another tenant. */
 const workloads: Reader = async (kube) => {
-  const request = {
-    restarts: true,
-    reasons: true,
-    admission: true,
-    withExempt: true,
-    allKinds: true,
-    changes: Changes.ALWAYS,
-  };
-  const list = await readWorkloads(kube, request, { signal });
-  assert.ok(list.workloads.some(({ namespace }) => namespace === "shop"));
-  assert.ok(toBinary(WorkloadsSchema, create(WorkloadsSchema, list)).length < 100_000);
+  const ofRollout = { restarts: true, admission: true };
+  const ofWhy = { allKinds: true, changes: Changes.ALWAYS };
+  for (const request of [ofRollout, ofWhy]) {
+    const list = await readWorkloads(kube, { ...request, reasons: true, withExempt: true }, {
+      signal,
+    });
+    assert.ok(list.workloads.some(({ namespace }) => namespace === "shop"));
+    assert.ok(toBinary(WorkloadsSchema, create(WorkloadsSchema, list)).length < 100_000);
+  }
   const edit = create(NodeEditSchema, { node: "w1", labels: ["zone"], taints: ["a=:NoExecute"] });
   await predictPlacement(kube, [edit], { signal });
   await readPorts(kube, { signal });

@@ -1,0 +1,166 @@
+/** Links failing pods to the claims and Services that they are waiting for. */
+import { type Pod, podFailure, workloadId } from "$lib/kube/mod.ts";
+import type { FailingPod, Workload } from "$proto/cluster/cluster_pb.ts";
+import { calledServices, closedPort, dnsFault, indexServices, missingService } from "./calls.ts";
+import { claimNames } from "./explain_pod.ts";
+import type { Scan } from "./scan.ts";
+import type { PodTraits } from "./selection.ts";
+import {
+  emptyService,
+  isEmpty,
+  type LabeledWorkload,
+  refusingService,
+  selectsLabels,
+  type ServiceState,
+  shouldHaveEndpoints,
+  targetsOtherPorts,
+} from "./services.ts";
+import { interleave } from "./skipped.ts";
+import { MAX_ALIKE, STUCK_MS, type Suspect } from "./suspect.ts";
+
+/** How many Services of one namespace each check compares with its workloads. */
+const MAX_COMPARED_SERVICES = 100;
+/** How many Services with a doubtful target port get a connection attempt. */
+const MAX_TRIED_SERVICES = 20;
+const CLAIM = "PersistentVolumeClaim";
+
+interface Objects {
+  readonly services: readonly ServiceState[];
+  readonly labeled: readonly LabeledWorkload[];
+  readonly suspects: readonly Suspect[];
+}
+
+/** Looks up what a failure depends on. It never changes the entries that it is given. */
+export class Dependencies {
+  /** The Services that are a problem even if no pod is known to call them. */
+  readonly brokenServices: Workload[] = [];
+  readonly #closedPorts = new Map<ServiceState, Promise<number | undefined>>();
+  readonly #byHost;
+  readonly #servicesIn;
+  readonly #workloadsIn;
+  readonly #suspectsIn;
+
+  private constructor(readonly scan: Scan, objects: Objects, readonly nowMs: number) {
+    this.#byHost = indexServices(objects.services);
+    this.#servicesIn = Map.groupBy(objects.services, ({ metadata }) => metadata.namespace);
+    this.#workloadsIn = Map.groupBy(objects.labeled, ({ namespace }) => namespace);
+    this.#suspectsIn = Map.groupBy(objects.suspects, ({ workload }) => workload.namespace);
+  }
+
+  static async find(scan: Scan, objects: Objects, nowMs: number): Promise<Dependencies> {
+    const found = new Dependencies(scan, objects, nowMs);
+    found.brokenServices.push(...found.#emptyServices(), ...await found.#refusingServices());
+    return found;
+  }
+
+  /** Returns the failure with the claim or the Service that its pod is waiting for. */
+  async link(
+    { namespace, labels }: PodTraits,
+    failure: FailingPod,
+    pod?: Pod,
+  ): Promise<FailingPod> {
+    const claims = pod && failure.node === "" ? claimNames(pod) : [];
+    const claim = this.#suspectsIn.get(namespace)
+      ?.find(({ workload }) => workload.kind === CLAIM && claims.includes(workload.name));
+    if (claim) return { ...failure, dependsOn: workloadId(claim.workload) };
+    // The name and tag of an image look like a host and a port.
+    if (pod && podFailure(pod).stage === "pull") return failure;
+    const isLocal = ({ metadata }: ServiceState) => metadata.namespace === namespace;
+    // The names of a pod's own Services are in its startup messages.
+    const isOwn = (service: ServiceState) =>
+      isLocal(service) && selectsLabels(service, pod?.metadata.labels ?? labels);
+    const called = calledServices(namespace, failure.reason, this.#byHost).filter((one) =>
+      !isOwn(one)
+    );
+    const adding = (text: string) => ({ ...failure, reason: `${failure.reason}; ${text}` });
+    const dns = pod && called.length > 0 ? dnsFault(pod, failure.reason) : undefined;
+    if (dns) return adding(`the pod does not use the cluster's DNS: ${dns}`);
+    for (const service of called) {
+      const dependsOn = this.#causeOfOutage(service);
+      if (dependsOn) return { ...failure, dependsOn };
+      // A tenant's message must not lead to advice about another namespace.
+      if (!isLocal(service) || !service.spec.selector || !/refused/i.test(failure.reason)) continue;
+      const port = await this.#closedPort(service);
+      if (port === undefined) continue;
+      const text = `the pods behind ${serviceId(service)} are not listening on targetPort ${port}`;
+      return { ...adding(text), service: service.metadata.name };
+    }
+    const missing = pod && missingService(failure.reason, this.#byHost);
+    if (!missing || this.scan.excludes(missing.namespace)) return failure;
+    // With a search domain, `example.com` also looks like a Service in the namespace `com`.
+    if (missing.namespace !== namespace && !this.#workloadsIn.has(missing.namespace)) {
+      return failure;
+    }
+    // An installation can create the Service a moment after the pod.
+    const starting = failure.starting && failure.ageSeconds * 1_000 < STUCK_MS;
+    return { ...adding(`Service ${missing.namespace}/${missing.name} does not exist`), starting };
+  }
+
+  /** Returns the linked entries, followed by the Services that are broken, or needed but empty. */
+  withCauses(entries: readonly Workload[]): Workload[] {
+    const needed = new Set(entries.flatMap(({ failing }) => failing.map((one) => one.dependsOn)));
+    // A new claim is only worth reporting if a pod is waiting for it.
+    const withAwaitedClaim = (entry: Workload) =>
+      entry.kind === CLAIM && needed.has(workloadId(entry))
+        ? { ...entry, failing: entry.failing.map((one) => ({ ...one, starting: false })) }
+        : entry;
+    const unreported = needed.difference(new Set(this.brokenServices.map(workloadId)));
+    const empty = [...this.#servicesIn.values()].flat()
+      .filter((service) => isEmpty(service) && unreported.has(serviceId(service)))
+      .map((service) => emptyService(service, this.#workloadsBeside(service), this.nowMs));
+    return [...entries.map(withAwaitedClaim), ...this.brokenServices, ...empty];
+  }
+
+  #emptyServices(): Workload[] {
+    return [...this.#servicesIn.values()].flatMap((services) =>
+      services.filter(isEmpty).slice(0, MAX_COMPARED_SERVICES)
+        .filter((one) => shouldHaveEndpoints(one, this.#workloadsBeside(one), this.nowMs))
+        .slice(0, MAX_ALIKE).filter((one) => !this.#suspectBehind(one))
+        .map((one) => emptyService(one, this.#workloadsBeside(one), this.nowMs))
+    );
+  }
+
+  /** Connects only to Services whose ports look wrong, because applications log each connection. */
+  async #refusingServices(): Promise<Workload[]> {
+    const doubtful = [...this.#servicesIn.values()].flatMap((services) =>
+      services.filter((one) => !isEmpty(one)).slice(0, MAX_COMPARED_SERVICES)
+        .filter((one) => targetsOtherPorts(one, this.#workloadsBeside(one)))
+    );
+    const tried = interleave(doubtful, ({ metadata }) => metadata.namespace);
+    const entries = await Promise.all(
+      tried.slice(0, MAX_TRIED_SERVICES).map(async (service) => {
+        const port = await this.#closedPort(service);
+        return port === undefined ? [] : [refusingService(service, port, this.nowMs)];
+      }),
+    );
+    return entries.flat();
+  }
+
+  #closedPort(service: ServiceState): Promise<number | undefined> {
+    const tried = this.#closedPorts.get(service) ?? closedPort(service);
+    this.#closedPorts.set(service, tried);
+    return tried;
+  }
+
+  /** Returns the ID of the failing workload behind a Service, or its own if it is at fault. */
+  #causeOfOutage(service: ServiceState): string | undefined {
+    const behind = service.targets.length === 0 ? this.#suspectBehind(service) : undefined;
+    if (behind) return workloadId(behind.workload);
+    const id = serviceId(service);
+    const isBroken = isEmpty(service) || this.brokenServices.some((one) => workloadId(one) === id);
+    return isBroken ? id : undefined;
+  }
+
+  #suspectBehind(service: ServiceState): Suspect | undefined {
+    return this.#suspectsIn.get(service.metadata.namespace)
+      ?.find(({ details }) => details && selectsLabels(service, details.pods.labels));
+  }
+
+  #workloadsBeside({ metadata }: ServiceState): LabeledWorkload[] {
+    return this.#workloadsIn.get(metadata.namespace) ?? [];
+  }
+}
+
+function serviceId({ metadata: { namespace, name } }: ServiceState): string {
+  return workloadId({ kind: "Service", namespace, name });
+}
