@@ -20,6 +20,8 @@ export interface Finding {
   /** For a Kubernetes object: a line that names it, and quotes the cause. */
   readonly headline?: string;
   readonly detail: string;
+  /** Quoted lines from the log of a failing container. */
+  readonly log?: readonly string[];
   /** The worker from which `detail` is quoted. Its words cannot be verified. */
   readonly quotedFrom?: string;
   readonly nodes: readonly string[];

@@ -9,23 +9,27 @@ import {
   problemType,
   tableRemedy,
 } from "$lib/problems/mod.ts";
+import { quoted } from "$lib/text/mod.ts";
 import { workloadId } from "$lib/workloads/mod.ts";
 import { Workload_Symptom as Symptom } from "$proto/cluster/cluster_pb.ts";
 import { changesBefore } from "./changes.ts";
 import { type Diagnosis, type Explanation, type Finding, shownChange } from "./diagnose.ts";
 import type { NodeReport } from "./evidence.ts";
-import { finding, type Group, podText } from "./fault_texts.ts";
+import { finding, type Group, headlineFor, ownMessage, podTexts } from "./fault_texts.ts";
 import { isMachineOf } from "./node_identity.ts";
 import {
   CRASH_LOOP_RESTARTS,
   failingSeconds,
   failingWorkloads,
+  hasOwnError,
   isDown,
   isLongRunning,
   isNormalStart,
+  isProbeFailure,
   isSuspect,
   type PodFault,
   SLACK_SECONDS,
+  subjectOf,
 } from "./pod_faults.ts";
 import { changesBeforeProblem, objectText, type RecentChanges } from "./recent_changes.ts";
 import { undoAdvice } from "./remedy.ts";
@@ -119,10 +123,16 @@ function withEffects(
   const ofAddOn = groups.find(([{ workload }]) =>
     workload.namespace === "kube-system" && workload.name === cause.subject
   );
-  if (cause.code !== "addon.notReady" || !ofAddOn) return explained;
+  if (!ofAddOn) return explained;
   const [{ pod }] = ofAddOn;
-  const detail = `${cause.detail}; ${podText(pod)}`;
-  return { ...explained, detail, causeKnown: !pod.vague };
+  const log = pod.excerpt.length > 0 && { log: pod.excerpt.map(quoted) };
+  if (cause.code === "addon.failing") {
+    const { headline } = headlineFor(`${cause.summary} (${cause.subject})`, pod);
+    return { ...explained, ...log, headline };
+  }
+  if (cause.code !== "addon.notReady") return explained;
+  const detail = [cause.detail, ...podTexts(pod)].join("; ");
+  return { ...explained, ...log, detail, causeKnown: !pod.vague };
 }
 
 function effects(faults: readonly PodFault[]): Finding[] {
@@ -144,7 +154,9 @@ function toGroup(faults: readonly PodFault[]): Group[] {
 function ownCauses(faults: readonly PodFault[]): (readonly [ProblemCode, Group])[] {
   const ofNodes = groupsBy(faults.filter(failsOnlyThere), ({ node }) => node).flatMap(blamedOnNode);
   const blamed = new Set(ofNodes.flat());
-  const others = groupsBy(faults.filter((fault) => !blamed.has(fault)), messageKey)
+  const ofWorkloads = groupsBy(faults.filter((fault) => !blamed.has(fault)), symptomKey);
+  const others = [...Map.groupBy(ofWorkloads, (group) => causeKey(group[0]) ?? group).values()]
+    .flatMap((alike) => toGroup(alike.flat()))
     .sort((a, b) => b.length - a.length);
   return [
     ...ofNodes.map((group) => ["workload.failsOnNode", group] as const),
@@ -180,9 +192,20 @@ function blamedOnNode(faults: Group): Group[] {
   return hasDaemonSet || failingWorkloads(all).length > 1 ? toGroup(all) : [];
 }
 
-/** Returns the message of a fault without the names and numbers that differ between pods. */
-function messageKey({ workload, pod }: PodFault): string {
-  return `${isLongRunning(workload)} ${pod.reason.replace(/"[^"]*"|\S*\d\S*/g, "")}`;
+/** Is the same for the pods of one workload that fail alike. */
+function symptomKey({ workload, pod }: PodFault): string {
+  return `${subjectOf(workload)} ${pod.reason.replace(/"[^"]*"|\S*\d\S*/g, "")}`;
+}
+
+/** Timestamps, and the IDs of containers and sandboxes. */
+const VOLATILE = /(\d{4}[-/]\d\d[-/]\d\d.|\d{4} )?\d\d:\d\d:\d\d([.,]\d+)?|\b[\da-f]{64}\b/g;
+
+/** Is the same for workloads with the same error. An exit code or a failed probe is no such error. */
+function causeKey(fault: PodFault): string | undefined {
+  const { workload, pod } = fault;
+  const error = [ownMessage(pod), ...pod.excerpt].join("").replace(VOLATILE, "");
+  const isSpecific = hasOwnError(fault) && error !== "" && !isProbeFailure(pod);
+  return isSpecific ? `${isLongRunning(workload)} ${error}` : undefined;
 }
 
 /** @param victims the faults of other workloads that depend on those in `group` */

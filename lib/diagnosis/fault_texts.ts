@@ -17,7 +17,9 @@ import {
 export type Group = readonly [PodFault, ...PodFault[]];
 
 const MAX_NAMED = 3;
-const MAX_HEADLINE_QUOTE = 160;
+/** With the code after it, a headline fits in 120 columns unless its names are long. */
+const HEADLINE_WIDTH = 100;
+const MIN_QUOTE_LENGTH = 56;
 
 const STATES: Partial<Record<Symptom, string>> = {
   [Symptom.RUN_FAILED]: "has failed",
@@ -36,12 +38,14 @@ export function finding(code: ProblemCode, group: Group, namesNode = false): Fin
   const state = code === "workload.failsOnNode" ? "fails only" : stateText(first);
   const place = namesNode ? ` on ${first.node} (${first.pod.node})` : "";
   const more = others.length > 0 ? `, along with ${others.length} more` : "";
+  const { headline, isComplete } = headlineFor(`${subject} ${state}${place}${more}`, first.pod);
   return {
     code,
     subject,
     summary: PROBLEM_TYPES[code].summary,
-    headline: `${subject} ${state}${place}${more}: ${quoted(shortReason(first.pod.reason))}`,
-    detail: detailText(group),
+    headline,
+    detail: detailText(group, isComplete),
+    ...first.pod.excerpt.length > 0 && { log: first.pod.excerpt.map(quoted) },
     nodes: [...new Set(group.flatMap(({ node }) => node ?? []))],
   };
 }
@@ -69,26 +73,40 @@ const BOILERPLATE = [
   / \(pod: "[^"]*", container: [^)]*\)$/,
 ];
 
-/** Drops the boilerplate, and the middle of a long message. */
-function shortReason(reason: string): string {
-  const text = BOILERPLATE.reduce((rest, pattern) => rest.replace(pattern, ""), reason)
-    .replace(/\s+/g, " ");
-  if (text.length <= MAX_HEADLINE_QUOTE) return text;
-  const half = MAX_HEADLINE_QUOTE / 2;
-  return `${text.slice(0, half)} … ${text.slice(-half)}`.toWellFormed();
+const CONTAINER_STATE = /^container \S+ [\w ()]+(: |$)/;
+
+function withoutBoilerplate(reason: string): string {
+  return BOILERPLATE.reduce((rest, pattern) => rest.replace(pattern, ""), reason);
 }
 
-function detailText(group: Group): string {
+/** Returns what a pod has reported beyond the state of its container. It can be empty. */
+export function ownMessage({ reason }: PodFault["pod"]): string {
+  return withoutBoilerplate(reason).replace(CONTAINER_STATE, "");
+}
+
+/** Appends a pod's message to `start`. `isComplete` says whether all of it fits. */
+export function headlineFor(start: string, pod: PodFault["pod"]) {
+  const maxLength = Math.max(MIN_QUOTE_LENGTH, HEADLINE_WIDTH - `${start}: “”`.length);
+  const whole = withoutBoilerplate(pod.reason).replace(/\s+/g, " ");
+  const isComplete = whole.length <= maxLength;
+  const message = isComplete ? whole : shortened(ownMessage(pod) || whole, maxLength);
+  return { headline: `${start}: ${quoted(message)}`, isComplete };
+}
+
+/** Drops words from the middle, because wrapped errors have their cause at the end. */
+function shortened(text: string, maxLength: number): string {
+  const line = text.replace(/\s+/g, " ");
+  if (line.length <= maxLength) return line;
+  const head = line.slice(0, Math.max(0, line.lastIndexOf(" ", maxLength * 0.4)));
+  const tailStart = line.indexOf(" ", line.length - (maxLength - head.length - " …".length));
+  return `${head} …${tailStart < 0 ? "" : line.slice(tailStart)}`.trim();
+}
+
+/** @param isInHeadline whether the headline has the first pod's whole message */
+function detailText(group: Group, isInHeadline: boolean): string {
   const [{ workload, pod, isConfirmed }] = group;
   const subject = subjectOf(workload);
-  // Similar messages can still name different objects.
-  const texts = [...Map.groupBy(group, (fault) => subjectOf(fault.workload))].map(
-    ([id, faults]) => {
-      const reason = faults[0]?.pod.reason ?? "";
-      return reason === pod.reason ? id : `${id} with ${quoted(shortReason(reason))}`;
-    },
-  );
-  const [, ...others] = limitItems(texts, MAX_NAMED);
+  const [, ...others] = limitItems(failingWorkloads(group), MAX_NAMED);
   const name = workloadId(workload);
   const owner = subject === name ? "" : ` (managed by ${subject})`;
   const update = isConfirmed ? ", and its update is stuck" : ", and is being updated";
@@ -97,13 +115,18 @@ function detailText(group: Group): string {
     : STATES[workload.symptom] ?? "is failing";
   const also = others.length > 0 ? ` (also affected: ${others.join(", ")})` : "";
   const isUpdate = workload.updating && workload.canUndo;
-  return `${name}${owner} ${state}${isUpdate ? update : ""}${also}; ${podText(pod)}`;
+  const summary = `${name}${owner} ${state}${isUpdate ? update : ""}${also}`;
+  return [summary, ...podTexts(pod, isInHeadline)].join("; ");
 }
 
-export function podText({ name, reason, restarts, dependsOn }: PodFault["pod"]): string {
-  const speaker = name === "" ? "Kubernetes reports" : `pod ${name}`;
-  const count = restarts > 0 ? `; restarts: ${restarts}` : "";
-  const needs = dependsOn === "" ? "" : `; the pod depends on ${dependsOn}`;
-  // Any client that can create a pod controls its message, so it is quoted.
-  return `${speaker}: ${quoted(reason)}${count}${needs}`;
+/** Any client that can create a pod controls its messages, so they are quoted. */
+export function podTexts(pod: PodFault["pod"], isInHeadline = false): string[] {
+  const { name, reason, notes, restarts, dependsOn } = pod;
+  const messages = [isInHeadline ? "" : reason, notes].filter(Boolean).map(quoted).join("; ");
+  const speaker = name === "" ? messages && "Kubernetes reports" : `pod ${name}`;
+  return [
+    messages ? `${speaker}: ${messages}` : speaker,
+    restarts > 0 ? `restarts: ${restarts}` : "",
+    dependsOn && `the pod depends on ${dependsOn}`,
+  ].filter(Boolean);
 }

@@ -63,6 +63,16 @@ export function isStarting({ starting, retrying }: FailingPod): boolean {
   return starting && !retrying;
 }
 
+export function isProbeFailure({ reason }: FailingPod): boolean {
+  return /^(Readiness|Liveness|Startup) probe/.test(reason);
+}
+
+/** Whether a pod shows what is wrong with it, rather than just being unready. */
+export function hasOwnError({ pod }: PodFault): boolean {
+  if (pod.vague || isStarting(pod)) return false;
+  return pod.exited || !isProbeFailure(pod);
+}
+
 /** Whether nothing has failed in a pod, and it has not taken too long either. */
 export function isNormalStart({ pod, isConfirmed }: PodFault): boolean {
   return isStarting(pod) && !isConfirmed;

@@ -93,7 +93,16 @@ export {
   toUint32,
   workloadId,
 } from "./pod_status.ts";
-export { LOG_LINES, quotable, quoteMessage, quoteOutput, repeatsItself } from "./quotes.ts";
+export {
+  excerptLine,
+  excerptOf,
+  LOG_LINES,
+  logLines,
+  quotable,
+  quoteMessage,
+  repeatsError,
+  repeatsItself,
+} from "./quotes.ts";
 export { NamespaceShares } from "./shares.ts";
 export type {
   Condition,

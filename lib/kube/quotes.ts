@@ -1,24 +1,76 @@
 /** Chooses what to quote from the messages of Kubernetes and the output of a container. */
 import { printable } from "$lib/text/mod.ts";
 
-/** Only so many of the last lines count. */
-export const LOG_LINES = 10;
-const ERROR_LINE = /error|fail|fatal|panic|denied|forbidden|cannot|unable|warn/i;
+/** How many of a log's last lines are read. A stack trace can put the error far from the end. */
+export const LOG_LINES = 300;
+const MAX_EXCERPT_LINES = 5;
+const LOOP_LINES = 10;
+const REPEATED_ERRORS = 3;
 
-/** Returns whether the last lines of a log are those of a loop that makes no progress. */
-export function repeatsItself(lines: readonly string[]): boolean {
-  return lines.length >= LOG_LINES && new Set(lines).size <= LOG_LINES / 3;
+/** The second pattern is the severity in klog's format. */
+const ERROR_LINE =
+  /error|exception|fail|fatal|panic|denied|refused|forbidden|cannot|unable|^[EF]\d{4} /i;
+/** The parts of a stack trace. Runtimes indent the frames, source excerpts and dumped objects. */
+const TRACE_LINES = [
+  /^(\s|\W*$)/,
+  /^[\w./()*[\]-]+\([^()]*\)$|^created by |^goroutine \d/,
+  /^(Traceback \(|stack backtrace:|note: .*RUST_BACKTRACE|Node\.js v\d)/,
+];
+// deno-lint-ignore no-control-regex
+const COLORS = /\x1b\[[\d;]*m/g;
+
+function isErrorLine(line: string): boolean {
+  return ERROR_LINE.test(line);
 }
 
-/** Returns the last error in a log, or else the lines that it repeats, or else its last line. */
-export function quoteOutput(lines: readonly string[]): string {
-  const plain = repeatsItself(lines) ? [...new Set(lines)].join("; ") : lines.at(-1);
-  return lines.findLast((line) => ERROR_LINE.test(line)) ?? plain ?? "";
+/** Returns a line without its timestamps, counters and IDs. */
+function patternOf(line: string): string {
+  return line.replace(/\w+/g, (word) => /\d/.test(word) ? "0" : word);
+}
+
+/** Returns the last lines of a log. They are cut, but keep their indentation. */
+export function logLines(text: string): string[] {
+  return text.trimEnd().split(/\r?\n/).slice(-LOG_LINES)
+    .map((line) => line.slice(0, 4 * MAX_QUOTE_LENGTH).replace(COLORS, ""));
+}
+
+/**
+ * Returns up to five distinct lines of a log, in their order: its last errors and its last line,
+ * or just its last lines if none looks like an error. Stack frames are left out.
+ */
+export function excerptOf(log: readonly string[]): string[] {
+  const messages = log.filter((line) => !TRACE_LINES.some((pattern) => pattern.test(line)));
+  // Some programs indent everything.
+  const lines = (messages.length > 0 ? messages : log).map(quotable).filter(Boolean);
+  const continuesError = (previous = "") => previous.endsWith(":") && isErrorLine(previous);
+  const hasError = lines.some(isErrorLine);
+  const picked = lines.filter((line, at) =>
+    !hasError || isErrorLine(line) || continuesError(lines[at - 1]) || at === lines.length - 1
+  );
+  const patterns = picked.map(patternOf);
+  const distinct = picked.filter((_, at) => patterns.lastIndexOf(patterns[at] ?? "") === at);
+  return distinct.slice(-MAX_EXCERPT_LINES);
+}
+
+/** Returns whether the last lines of a log are those of a loop that makes no progress. */
+export function repeatsItself(log: readonly string[]): boolean {
+  return log.length >= LOOP_LINES && new Set(log.slice(-LOOP_LINES)).size <= LOOP_LINES / 3;
+}
+
+/** Returns whether the same error keeps appearing among the last lines of a log. */
+export function repeatsError(log: readonly string[]): boolean {
+  const alike = Map.groupBy(log.slice(-LOOP_LINES).filter(isErrorLine), patternOf);
+  return alike.values().some(({ length }) => length >= REPEATED_ERRORS);
+}
+
+/** Reduces an excerpt to one line, for messages that have no room for more. */
+export function excerptLine(excerpt: readonly string[]): string {
+  return excerpt.findLast(isErrorLine) ?? quotable(excerpt.join("; "));
 }
 
 /** Quotes a termination message. It can be a log, in which the shutdown follows the error. */
 export function quoteMessage(message = ""): string {
-  return quoteOutput(message.trimEnd().split("\n").slice(-LOG_LINES));
+  return excerptLine(excerptOf(logLines(message)));
 }
 
 const MAX_QUOTE_LENGTH = 400;

@@ -1,5 +1,5 @@
 /** Links failing pods to the claims and Services that they are waiting for. */
-import { type Pod, podFailure, workloadId } from "$lib/kube/mod.ts";
+import { type Pod, podFailure, quotable, workloadId } from "$lib/kube/mod.ts";
 import type { FailingPod, Workload } from "$proto/cluster/cluster_pb.ts";
 import { calledServices, closedPort, dnsFault, indexServices, missingService } from "./calls.ts";
 import { claimNames } from "./explain_pod.ts";
@@ -69,23 +69,23 @@ export class Dependencies {
     // The names of a pod's own Services are in its startup messages.
     const isOwn = (service: ServiceState) =>
       isLocal(service) && selectsLabels(service, pod?.metadata.labels ?? labels);
-    const called = calledServices(namespace, failure.reason, this.#byHost).filter((one) =>
-      !isOwn(one)
-    );
-    const adding = (text: string) => ({ ...failure, reason: `${failure.reason}; ${text}` });
-    const dns = pod && called.length > 0 ? dnsFault(pod, failure.reason) : undefined;
-    if (dns) return adding(`the pod does not use the cluster's DNS: ${dns}`);
+    const messages = [failure.reason, ...failure.excerpt, failure.notes].join("\n");
+    const called = calledServices(namespace, messages, this.#byHost).filter((one) => !isOwn(one));
+    const notes = quotable([failure.reason, failure.notes].filter(Boolean).join("; "));
+    const causedBy = (reason: string) => ({ ...failure, reason, notes });
+    const dns = pod && called.length > 0 ? dnsFault(pod, messages) : undefined;
+    if (dns) return causedBy(`the pod does not use the cluster's DNS: ${dns}`);
     for (const service of called) {
       const dependsOn = this.#causeOfOutage(service);
       if (dependsOn) return { ...failure, dependsOn };
       // A tenant's message must not lead to advice about another namespace.
-      if (!isLocal(service) || !service.spec.selector || !/refused/i.test(failure.reason)) continue;
+      if (!isLocal(service) || !service.spec.selector || !/refused/i.test(messages)) continue;
       const port = await this.#closedPort(service);
       if (port === undefined) continue;
       const text = `the pods behind ${serviceId(service)} are not listening on targetPort ${port}`;
-      return { ...adding(text), service: service.metadata.name };
+      return { ...causedBy(text), service: service.metadata.name };
     }
-    const missing = pod && missingService(failure.reason, this.#byHost);
+    const missing = pod && missingService(messages, this.#byHost);
     if (!missing || this.scan.excludes(missing.namespace)) return failure;
     // With a search domain, `example.com` also looks like a Service in the namespace `com`.
     if (missing.namespace !== namespace && !this.#workloadsIn.has(missing.namespace)) {
@@ -93,7 +93,7 @@ export class Dependencies {
     }
     // An installation can create the Service a moment after the pod.
     const starting = failure.starting && failure.ageSeconds * 1_000 < STUCK_MS;
-    return { ...adding(`Service ${missing.namespace}/${missing.name} does not exist`), starting };
+    return { ...causedBy(`Service ${missing.namespace}/${missing.name} does not exist`), starting };
   }
 
   /** Returns the linked entries, followed by the Services that are broken, or needed but empty. */

@@ -1,14 +1,19 @@
 /** Reads the Events and the logs that say why pods and other objects fail. */
 import {
   eachObject,
+  excerptOf,
   type KubeCall,
   type KubeClient,
   LOG_LINES,
+  logLines,
   MAX_NAME_LENGTH,
   ownerOf,
   type OwnerReference,
   type Pod,
+  type PodFailure,
   quotable,
+  repeatsError,
+  repeatsItself,
   TYPES,
   workloadId,
 } from "$lib/kube/mod.ts";
@@ -73,11 +78,16 @@ const MAX_EVENT_SEARCHES = 24;
 /** Each log is a call through the API server to a kubelet, which may be down. */
 const MAX_LOGS = 12;
 const LOG_MS = 2_000;
+const LOG_BYTES = 64 * 1024;
+const FEW_LINES = 20;
+
+type LogSource = NonNullable<PodFailure["log"]>;
+type Output = ReturnType<typeof outputOf>;
 
 /** The Events and the logs that one request has read. */
 export class Evidence {
   readonly #warnings = new NamespaceCache((namespace) => this.#readWarnings(namespace));
-  readonly #outputs = new Map<string, Promise<string[]>>();
+  readonly #outputs = new Map<string, Promise<Output>>();
   #searches = 0;
 
   constructor(readonly kube: Kube, readonly call: KubeCall, readonly skipped: SkippedObjects) {}
@@ -120,22 +130,34 @@ export class Evidence {
     return warnings;
   }
 
-  /** Returns the last lines in the output of a container. It reads one pod per workload. */
-  output(pod: Pod, log: { container: string; isPrevious: boolean }): Promise<string[]> {
+  /** Returns what a container's log shows. It reads one pod per workload. */
+  output(pod: Pod, log: LogSource): Promise<Output> {
     const key = `${workloadId(ownerOf(pod))} ${log.container}`;
     const known = this.#outputs.get(key);
-    if (known || this.#outputs.size >= MAX_LOGS) return known ?? Promise.resolve([]);
+    if (known || this.#outputs.size >= MAX_LOGS) return known ?? Promise.resolve(outputOf(""));
+    const output = this.#readLog(pod, log, LOG_LINES).catch(() => "").then(outputOf);
+    this.#outputs.set(key, output);
+    return output;
+  }
+
+  async #readLog(pod: Pod, log: LogSource, lines: number): Promise<string> {
     const { name, namespace = "" } = pod.metadata;
     const query = new URLSearchParams({
       container: log.container,
       previous: `${log.isPrevious}`,
-      tailLines: `${LOG_LINES}`,
-      limitBytes: "16384",
+      tailLines: `${lines}`,
+      limitBytes: `${LOG_BYTES}`,
     });
     const place = { namespace, name, subresource: `log?${query}` };
-    const output = this.kube.text(TYPES.pods, place, { ...this.call, timeoutMs: LOG_MS })
-      .then((text) => text.trimEnd().split("\n").slice(-LOG_LINES).map(quotable), () => []);
-    this.#outputs.set(key, output);
-    return output;
+    const text = await this.kube.text(TYPES.pods, place, { ...this.call, timeoutMs: LOG_MS });
+    // The byte limit cuts off the end of the log, which matters most.
+    const isCut = lines > FEW_LINES && new Blob([text]).size >= LOG_BYTES;
+    return isCut ? await this.#readLog(pod, log, FEW_LINES) : text;
   }
+}
+
+export function outputOf(text: string) {
+  const lines = logLines(text);
+  const excerpt = structuredClone(excerptOf(lines));
+  return { excerpt, isLooping: repeatsItself(lines), repeatsError: repeatsError(lines) };
 }

@@ -2,19 +2,18 @@
 import { create } from "@bufbuild/protobuf";
 import {
   conditionOf,
+  exitReason,
   type Metadata,
   type Pod,
   type PodFailure,
   podFailure,
   podFields,
   quotable,
-  quoteOutput,
-  repeatsItself,
   restartCount,
   selectorText,
 } from "$lib/kube/mod.ts";
 import { type FailingPod, FailingPodSchema } from "$proto/cluster/cluster_pb.ts";
-import type { EventSummary, Evidence } from "./evidence.ts";
+import { type EventSummary, type Evidence, outputOf } from "./evidence.ts";
 import { secondsSince } from "./workload.ts";
 
 const CONTAINER_FIELDS = {
@@ -68,15 +67,20 @@ export async function explainPod(
   // That of others can be the record of their requests.
   const isInitializing = pod.status?.phase === "Pending";
   const isQuotable = !isVague || isInitializing || namespace === "kube-system";
-  const lines = log && isQuotable ? await evidence.output(pod, log) : [];
-  const output = quoteOutput(lines);
+  const output = log && isQuotable
+    ? await evidence.output(pod, log)
+    : outputOf(exit?.message ?? "");
+  const hasOutput = output.excerpt.length > 0;
   const isSlow = isVague && isInitializing && !log && nowMs - unreadyMs >= SLOW_START_MS;
   const step = isSlow && warnings.length === 0 ? await evidence.event(namespace, uid) : undefined;
   const fatalProbe = warnings.find((warning) => hasStopped(warning, failure));
   const events = [...warnings, ...step ? [step] : []].filter((event) => event !== fatalProbe);
-  const parts = [
+  const state = exit ? exitReason(exit.container, { ...exit, message: "" }) : reason;
+  const [onlyLine] = output.excerpt.length === 1 ? output.excerpt : [];
+  const hasBetterMessage = isVague && warnings.length > 0 && !hasOutput;
+  const [message = "", ...notes] = [
     ...fatalProbe ? [fatalProbe.message] : [],
-    output ? `${reason}: ${output}` : reason,
+    ...hasBetterMessage ? [] : [onlyLine ? `${state}: ${onlyLine}` : state],
     ...relevantSettings(pod, failure),
     ...events.map(({ message }) => message),
     ...pod.spec?.nodeName ? [] : await claimWarnings(pod, evidence),
@@ -87,15 +91,17 @@ export async function explainPod(
   return create(FailingPodSchema, {
     name,
     node: pod.spec?.nodeName ?? "",
-    reason: quotable(parts.slice(isVague && warnings.length > 0 && !output ? 1 : 0).join("; ")),
+    reason: quotable(message),
+    excerpt: onlyLine ? [] : output.excerpt,
+    notes: quotable(notes.join("; ")),
     container: quotable((exit ?? log)?.container ?? ""),
     exited: exit !== undefined,
     ageSeconds: secondsSince(unreadyMs, nowMs),
     // Probes often fail while a program starts.
     starting: isStarting && (warnings[0]?.reason ?? "Unhealthy") === "Unhealthy",
-    retrying: isInitializing && repeatsItself(lines),
+    retrying: isInitializing ? output.isLooping : output.repeatsError,
     restarts: restartCount(pod),
-    vague: (isVague || isSilentExit) && !output && !hasWarning,
+    vague: (isVague || isSilentExit) && !hasOutput && !hasWarning,
   });
 }
 

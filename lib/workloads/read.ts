@@ -1,6 +1,7 @@
 /** Reads what trials and rollouts act on: whether each workload is ready, and if not, why. */
 import { UnreachableError } from "$lib/http/mod.ts";
 import {
+  excerptLine,
   isOver,
   type KubeCall,
   KubeError,
@@ -13,7 +14,7 @@ import {
   TYPES,
   workloadId,
 } from "$lib/kube/mod.ts";
-import type { Workload, Workloads } from "$proto/cluster/cluster_pb.ts";
+import type { FailingPod, Workload, Workloads } from "$proto/cluster/cluster_pb.ts";
 import { droppedFields } from "./dropped_fields.ts";
 import { Evidence } from "./evidence.ts";
 import { exemptNamespaces } from "./exempt.ts";
@@ -78,12 +79,22 @@ export async function readReadiness(
     await addProbeFailures(workloads, eventScan, nowMs).catch(() => {});
   }
   const evidence = new Evidence(kube, withTimeout(call, EXPLAIN_MS), skipped);
-  const explainOne = async ({ workload, details }: Suspect) =>
-    details ? { ...workload, ...await explain(details, workload, evidence, nowMs) } : workload;
+  const explainOne = async ({ workload, details }: Suspect) => {
+    if (!details) return workload;
+    const found = await explain(details, workload, evidence, nowMs);
+    return { ...workload, ...found, failing: found.failing.map(inOneLine) };
+  };
   const explained = await explainAll(suspects.items(), explainOne, skipped);
   call.signal?.throwIfAborted();
   const listed = withinAnswer(workloads.map((one) => explained.get(one) ?? one), skipped);
   return { workloads: listed, skipped: skipped.list(exempt) };
+}
+
+/** Trials and rollouts quote a pod within a sentence. */
+function inOneLine(pod: FailingPod): FailingPod {
+  const message = [pod.reason, excerptLine(pod.excerpt)].filter(Boolean).join(": ");
+  const reason = quotable([message, pod.notes].filter(Boolean).join("; "));
+  return { ...pod, reason, excerpt: [], notes: "" };
 }
 
 async function addRestarts(

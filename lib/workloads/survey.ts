@@ -1,6 +1,6 @@
 /** Finds the failing objects of all kinds for `talosctl why`. No rollout depends on this. */
 import { create } from "@bufbuild/protobuf";
-import { type KubeCall, type Pod, quotable, workloadId } from "$lib/kube/mod.ts";
+import { type KubeCall, type Pod, workloadId } from "$lib/kube/mod.ts";
 import {
   type FailingPod,
   OwnerSchema,
@@ -167,8 +167,8 @@ async function explainSuspect(
   }
   const event = eventsOf ? await evidence.event(namespace, eventsOf) : undefined;
   if (!failure || !event) return workload;
-  const reason = quotable(failure.vague ? event.message : `${failure.reason}; ${event.message}`);
-  return { ...workload, failing: [{ ...failure, reason, vague: false }] };
+  const quotation = failure.vague ? { reason: event.message } : { notes: event.message };
+  return { ...workload, failing: [{ ...failure, ...quotation, vague: false }] };
 }
 
 /** Without an owner, the object that a warning is about wasn't found. */

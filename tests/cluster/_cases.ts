@@ -185,8 +185,10 @@ export async function listCauses(
 }
 
 export function describe(cause: Explanation): string {
-  const { nodes, code, subject, summary, headline = summary, detail, remedy } = cause;
-  return `${nodes.join()} [${code}] ${subject}: ${headline}: ${detail}; ${remedy}`;
+  const { nodes, code, subject, summary, headline = summary, detail, log = [], remedy } = cause;
+  return `${nodes.join()} [${code}] ${subject}: ${headline}: ${
+    [detail, ...log, remedy].join("; ")
+  }`;
 }
 
 /** Waits until `why` lists only minor causes, and those whose code is `expected`. */

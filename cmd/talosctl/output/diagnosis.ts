@@ -30,6 +30,7 @@ export function diagnosisLines({ nodes, causes }: Diagnosis, { all = false } = {
   const blocks = shown.map((cause) => [
     `${heading(cause)} [${cause.code}]`,
     ...row("What", [detailText(cause)], detailUnit(cause)),
+    ...row("Log", cause.log ?? []),
     ...row("Since", sinceLines(cause)),
     ...row(
       "Changes",
