@@ -2,13 +2,7 @@
  * Adds the failing workloads and other objects to a diagnosis. Each becomes the effect of a known
  * problem or of something that it depends on, or else a cause.
  */
-import {
-  adviceText,
-  phraseText,
-  type ProblemCode,
-  problemType,
-  tableRemedy,
-} from "$lib/problems/mod.ts";
+import { adviceText, type ProblemCode, problemType } from "$lib/problems/mod.ts";
 import { quoted } from "$lib/text/mod.ts";
 import { workloadId } from "$lib/workloads/mod.ts";
 import { Workload_Symptom as Symptom } from "$proto/cluster/cluster_pb.ts";
@@ -168,7 +162,7 @@ function ownCauses(faults: readonly PodFault[]): (readonly [ProblemCode, Group])
 function failsOnlyThere(fault: PodFault): boolean {
   const { workload, pod } = fault;
   if (pod.node === "" || workload.updating || isNormalStart(fault)) return false;
-  if (!isLongRunning(workload) || workloadVerdict(fault, false).place === "cluster") return false;
+  if (!isLongRunning(workload) || workloadVerdict(fault).place === "cluster") return false;
   return !workload.readyNodes.includes(pod.node) &&
     workload.failing.every(({ node }) => node === pod.node);
 }
@@ -217,7 +211,8 @@ function explanation(
 ): Explanation {
   const [first] = group;
   const isOfNode = code === "workload.failsOnNode";
-  const isNodeInvolved = isOfNode || workloadVerdict(first, false).place === "node";
+  const verdict = workloadVerdict(first);
+  const isNodeInvolved = isOfNode || verdict.place === "node";
   const found = finding(code, group, isNodeInvolved);
   const ageSeconds = Math.max(...group.map(failingSeconds));
   const observedSeconds = Math.max(...group.map(({ pod }) => pod.ageSeconds));
@@ -231,15 +226,11 @@ function explanation(
   const ages = { ageSeconds, observedSeconds };
   const affected = { ...found, ...ages, faults: group, changes: ofNode.map(shownChange) };
   const changes = changesBeforeProblem(affected, context.recent);
-  const verdict = workloadVerdict(first, changes.length > 0);
   const runsThere = report !== undefined && isMachineOf(first.pod.node, report, context.cluster);
   const mayUndo = isNodeInvolved && runsThere && !verdict.blamesWorkload;
   const undo = mayUndo ? undoAdvice(ofNode) : undefined;
   const targets = { node: report?.target ?? report?.node, flags: context.flags };
-  const steps = [
-    ...verdict.blamesWorkload ? [phraseText(tableRemedy(code, ""))] : [],
-    ...[...verdict.advice, ...undo ? [undo] : []].map((step) => adviceText(step, targets)),
-  ];
+  const steps = [...verdict.advice, ...undo ? [undo] : []].map((step) => adviceText(step, targets));
   return {
     ...found,
     detail: found.detail + webhooksText(first, verdict),

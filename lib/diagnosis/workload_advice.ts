@@ -1,10 +1,14 @@
 /**
- * Chooses the advice for a failing pod. A workload is blamed only if it has changed since it last
- * worked, or has never worked. Otherwise the advice follows from the message.
+ * Chooses the advice for a failing pod. It names a remedy only if Kubernetes or the node has
+ * established the cause. Otherwise it says where the evidence is.
  */
-import { type Advice, advice, type AdviceName } from "$lib/problems/mod.ts";
-import { type Workload, Workload_Symptom as Symptom } from "$proto/cluster/cluster_pb.ts";
-import { isNormalStart, isStarting, isSuspect, type PodFault } from "./pod_faults.ts";
+import { type Advice, advice } from "$lib/problems/mod.ts";
+import {
+  type Workload,
+  Workload_History as History,
+  Workload_Symptom as Symptom,
+} from "$proto/cluster/cluster_pb.ts";
+import { hasOwnError, isNormalStart, isSuspect, type PodFault } from "./pod_faults.ts";
 
 /** What to do about a fault. */
 export interface Verdict {
@@ -43,9 +47,8 @@ const HINTS: readonly Hint[] = [
   },
   {
     source: "controller",
-    message: /violates PodSecurity "(\w+)/,
-    verdict: (fault, level) =>
-      known(admittingLevel(fault, level), ...isSuspect(fault) ? [change(fault)] : []),
+    message: /violates PodSecurity "/,
+    verdict: (fault) => known(advice("podSecurity.comply"), ...changeIfSuspect(fault)),
   },
   {
     source: "controller",
@@ -70,21 +73,12 @@ const HINTS: readonly Hint[] = [
     source: "controller",
     message: /is forbidden: /,
     verdict(fault) {
-      if (isSuspect(fault)) return { ...known(change(fault)), blamesWorkload: true };
-      if (!fault.pod.fromCondition) return unconfirmedRefusal(fault);
-      return known(advice("workload.correctRefusal"), inspect(fault));
+      const verdict = fault.pod.fromCondition
+        ? known(advice("workload.correctRefusal"), inspect(fault))
+        : unconfirmedRefusal(fault);
+      const isNew = fault.workload.history === History.NEVER_WORKED;
+      return isNew ? known(...verdict.advice, change(fault)) : verdict;
     },
-  },
-  {
-    source: "kubelet",
-    message:
-      /^MountVolume\..*(No such device(?! or)|unknown filesystem|helper program|registered CSI)/,
-    verdict: () => ({ ...known(advice("workload.addVolumeDriver")), place: "node" }),
-  },
-  {
-    source: "kubelet",
-    message: /^\w+(Pull|BackOff|Error): .*(no space left on device|input\/output error)/,
-    verdict: () => ({ ...known(advice("workload.checkDisk")), place: "node" }),
   },
   {
     source: "kubelet",
@@ -96,107 +90,59 @@ const HINTS: readonly Hint[] = [
     source: "kubelet",
     message:
       /^(CreateContainerConfigError|MountVolume\.SetUp[^:]*): ((secret|configmap) "[^"]*" not found|couldn't find key)/,
-    verdict: (fault) => ({ ...orChange(fault, "workload.createReferenced"), place: "cluster" }),
+    verdict: (fault) => ({
+      ...known(advice("workload.createReferenced"), ...changeIfSuspect(fault)),
+      place: "cluster",
+    }),
   },
+  // A volume can fail because of the node or the storage, however new the workload is.
   {
     source: "kubelet",
-    message: /^(ErrImagePull|ImagePullBackOff): /,
-    verdict: (fault) => orChange(fault, "workload.checkImage"),
+    message: /^(MountVolume|AttachVolume|Multi-Attach)/,
+    verdict: (fault) => known(inspect(fault)),
   },
   {
     source: "kubelet",
     message: /^container \S+ exits with code \d+ \(OOMKilled\)/,
-    verdict: (fault) => orChange(fault, "workload.raiseMemory"),
-  },
-  {
-    source: "kubelet",
-    message: /^(Liveness|Startup) probe failed.*; container \S+ exits/,
-    verdict: (fault) => orChange(fault, "workload.checkProbe"),
-  },
-  {
-    source: "kubelet",
-    message: /^Multi-Attach error for volume "[^"]*" Volume is already used by pod/,
-    verdict: heldByOtherPod,
-  },
-  // A node that fails a late check of the scheduler has passed the others, so those come first.
-  {
-    source: "scheduler",
-    message: /\d Insufficient /,
-    verdict: (fault) => orChange(fault, "workload.lowerRequests"),
-  },
-  {
-    source: "scheduler",
-    message: /didn't have free ports|didn't match pod anti-affinity|ReadWriteOncePod/,
-    verdict: heldByOtherPod,
-  },
-  {
-    source: "scheduler",
-    message: /node\(s\) were unschedulable/,
-    verdict: (fault) => orChange(fault, "workload.uncordon"),
-  },
-  {
-    source: "scheduler",
-    message: /^0\/\d+ nodes are available: \d/,
-    verdict: (fault) => orChange(fault, "workload.makeSchedulable"),
+    verdict: (fault) => known(advice("workload.raiseMemory"), ...changeIfSuspect(fault)),
   },
 ];
 
 /** The advice for an object whose own state is the problem. */
 const OBJECT_ADVICE: Partial<Record<Symptom, (fault: PodFault) => Advice>> = {
-  [Symptom.TERMINATING]: () => advice("workload.finishDeletion"),
-  [Symptom.NO_ENDPOINTS]: ({ workload: { namespace, name } }) =>
-    advice("workload.correctService", { namespace, service: name }),
-  [Symptom.REFUSING]: ({ workload: { namespace, name } }) =>
-    advice("workload.correctTargetPort", { namespace, service: name }),
+  [Symptom.TERMINATING]: inspect,
+  [Symptom.NO_ENDPOINTS]: editService,
+  [Symptom.REFUSING]: editService,
   [Symptom.NO_ADDRESS]: () => advice("workload.provideAddress"),
-  [Symptom.UNBOUND]: ({ pod }) =>
-    pod.reason.includes("already bound to a different claim")
-      ? advice("workload.releaseVolume")
-      : advice("workload.provideVolume"),
+  [Symptom.UNBOUND]: () => advice("workload.provideVolume"),
   [Symptom.WARNINGS]: inspect,
 };
 
-/** @param hasChanges whether something else was changed just before the failure */
-export function workloadVerdict(fault: PodFault, hasChanges: boolean): Verdict {
+export function workloadVerdict(fault: PodFault): Verdict {
   const { workload, pod } = fault;
   const ofObject = OBJECT_ADVICE[workload.symptom]?.(fault);
   if (ofObject) return { advice: [ofObject], isVague: pod.vague };
-  if (pod.dependsOn !== "") {
-    return { ...known(advice("workload.fixDependency"), inspect(fault)), place: "cluster" };
-  }
+  if (pod.dependsOn !== "") return { ...known(inspect(fault)), place: "cluster" };
   const hinted = hintedVerdict(fault);
   if (hinted) {
     const isSafe = pod.fromCondition ||
       hinted.advice.every((step) => staysInNamespace(step, fault));
     return isSafe ? hinted : unconfirmedRefusal(fault);
   }
-  const isVague = pod.vague;
-  if (isNormalStart(fault)) return { advice: [advice("workload.wait"), inspect(fault)], isVague };
-  const hasError = !isVague && !isStarting(pod);
-  const first = hasChanges ? [advice("workload.checkChanges")] : [];
-  // Without an error, another change is as likely a cause as the workload.
-  const blamesWorkload = isSuspect(fault) && (hasError || !hasChanges);
-  if (!blamesWorkload) return { advice: [...first, inspect(fault)], isVague };
-  return {
-    advice: [...pod.exited ? [inspect(fault)] : [], change(fault)],
-    isVague,
-    blamesWorkload,
-  };
+  const isVague = !hasOwnError(fault);
+  // Without an error, only an edit points to the workload itself.
+  const hasClue = isVague ? workload.history === History.CHANGED : isSuspect(fault);
+  const blamesWorkload = hasClue && !isNormalStart(fault);
+  const steps = [inspect(fault), ...blamesWorkload ? [change(fault)] : []];
+  return { advice: steps, isVague, blamesWorkload };
 }
 
-/** Returns advice that needs no arguments, and how to change the workload if it is suspect. */
-function orChange(fault: PodFault, name: AdviceName): Verdict {
-  return known({ name, args: {} }, ...isSuspect(fault) ? [change(fault)] : []);
+function changeIfSuspect(fault: PodFault): Advice[] {
+  return isSuspect(fault) ? [change(fault)] : [];
 }
 
-/** A rolling update waits forever if the old pod holds a port, a node or a volume. */
-function heldByOtherPod(fault: PodFault): Verdict {
-  const { kind, updating, canUndo, ready } = fault.workload;
-  const isSurge = kind === "Deployment" && updating && canUndo && ready > 0;
-  if (!isSurge) return orChange(fault, "workload.removeConflict");
-  // Undoing the update would only put off the problem until the next one.
-  const settled = { ...fault, workload: { ...fault.workload, canUndo: false } };
-  return known(advice("workload.stopOldPodFirst"), change(settled));
+function editService({ workload: { namespace, name } }: PodFault): Advice {
+  return advice("workload.correctService", { namespace, service: name });
 }
 
 function hintedVerdict(fault: PodFault): Verdict | undefined {
@@ -231,26 +177,18 @@ function unconfirmedRefusal(fault: PodFault): Verdict {
 /** The API server has not decided about the pod. Only a call of each webhook would show why. */
 function slowAdmission(fault: PodFault): Verdict {
   const blamesWebhooks = fault.workload.webhookConfigurations.length > 0;
-  const step = blamesWebhooks ? advice("webhook.checkServers") : inspect(fault);
   const isVague = !fault.pod.reason.includes("failed calling webhook");
-  return { advice: [step], isVague, blamesWebhooks };
-}
-
-/** Names the strictest level of Pod Security that admits a pod which violates `level`. */
-function admittingLevel({ workload }: PodFault, level: string): Advice {
-  if (workload.exceedsBaseline || level === "baseline") {
-    return advice("podSecurity.privilegedAdmits");
-  }
-  // The node reads the pod templates of only these kinds.
-  return advice(builtInObject(workload) ? "podSecurity.baselineAdmits" : "podSecurity.comply");
+  return { advice: [inspect(fault)], isVague, blamesWebhooks };
 }
 
 /** A controller would revert any change to the objects that it manages. */
-function change({ workload }: PodFault): Advice {
+function change({ workload, pod }: PodFault): Advice {
   const { kind, name } = workload.owner ?? workload;
   const object = workload.owner ? `${workload.owner.resource}/${name}` : builtInObject(workload);
   if (object === undefined || kind === "Job" || kind === "Pod") return advice("workload.recreate");
-  const canUndo = !workload.owner && workload.updating && workload.canUndo;
+  // If the new pod never got to a node, the next update would probably get stuck in the same way.
+  const hasFailedUpdate = workload.updating && workload.canUndo && pod.node !== "";
+  const canUndo = !workload.owner && hasFailedUpdate;
   const args = { namespace: workload.namespace, workload: object };
   return advice(canUndo ? "workload.undo" : "workload.edit", args);
 }

@@ -156,7 +156,7 @@ export function podFailure(pod: Pod): PodFailure {
   const scheduled = conditionOf(pod, "PodScheduled");
   if (!pod.spec?.nodeName || scheduled?.status === "False") {
     const reason = scheduled?.message?.replace(NO_PREEMPTION, "");
-    return failedAt("scheduling", reason ?? "no scheduler has picked up the pod yet");
+    return failedAt("scheduling", reason ?? "the pod has not been assigned to a node yet");
   }
   for (const container of containersOf(pod).filter(({ ready }) => !ready)) {
     const failure = containerFailure(pod, container);

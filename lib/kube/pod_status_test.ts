@@ -9,7 +9,7 @@ const waiting = (reason: string, message = "") => ({
 
 const FAILURES: readonly [PodFields, reason: string, isStarting: boolean][] = [
   [{ status: { reason: "Evicted", message: "no space" } }, "Evicted: no space", false],
-  [{ spec: { nodeName: "" } }, "no scheduler has picked up the pod yet", false],
+  [{ spec: { nodeName: "" } }, "the pod has not been assigned to a node yet", false],
   [{ container: waiting("ErrImagePull", "not found") }, "ErrImagePull: not found", false],
   [{ container: waiting("ContainerCreating") }, "the pod's containers have not started", true],
   [

@@ -227,7 +227,7 @@ export const POD_PROBLEMS = {
   },
   "workload.failing": {
     summary: "A workload or another Kubernetes object is failing",
-    remedy: "fix the workload or whatever it depends on",
+    remedy: "see the object's events, and the logs of its pods",
     isMinor: true,
   },
 } as const satisfies ProblemTable;

@@ -32,7 +32,6 @@ import {
   type WorkloadTimes,
   workloadTimes,
 } from "./history.ts";
-import { exceedsBaseline } from "./pod_security.ts";
 import { type PodTraits, podTraits } from "./selection.ts";
 import { TRUNCATED } from "./skipped.ts";
 import { secondsSince, type WorkloadObject } from "./workload.ts";
@@ -51,7 +50,6 @@ export interface Unavailable extends Pick<Workload, "kind" | "namespace" | "name
   readonly refusal: Condition | undefined;
   readonly times: WorkloadTimes;
   readonly pods: PodTraits;
-  readonly exceedsBaseline: boolean;
 }
 
 export function toUnavailable(object: WorkloadObject): Unavailable {
@@ -65,7 +63,6 @@ export function toUnavailable(object: WorkloadObject): Unavailable {
     refusal: status?.conditions?.find(({ type }) => type === "ReplicaFailure"),
     times: workloadTimes(object),
     pods: podTraits(metadata.namespace, spec.template),
-    exceedsBaseline: exceedsBaseline(spec.template.spec),
   };
 }
 
@@ -80,7 +77,7 @@ function shortSelector({ matchLabels = {} }: LabelSelector = {}): string {
 
 type Explained = Pick<
   Workload,
-  "failing" | "readyNodes" | "history" | "failingSeconds" | "downSeconds" | "exceedsBaseline"
+  "failing" | "readyNodes" | "history" | "failingSeconds" | "downSeconds"
 >;
 
 export interface ExplainOptions {
@@ -98,7 +95,7 @@ export async function explain(
   nowMs: number,
   { withRecurring, follow = (failure) => Promise.resolve(failure) }: ExplainOptions = {},
 ): Promise<Explained> {
-  const { namespace, source, times, exceedsBaseline } = workload;
+  const { namespace, source, times } = workload;
   const readyNodes = new Set<string>();
   const failing: FailingPod[] = [];
   const pasts: PodPast[] = [];
@@ -144,7 +141,6 @@ export async function explain(
     history,
     failingSeconds: secondsSince(failureStartMs(times, pasts), nowMs),
     downSeconds: isDown ? secondsSince(downMs, nowMs) : 0,
-    exceedsBaseline,
   };
 }
 

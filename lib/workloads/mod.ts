@@ -14,7 +14,6 @@
  */
 export { exemptHint, exemptNamespaces, outsideTerms } from "./exempt.ts";
 export { admits, predictPlacement } from "./placement.ts";
-export { isSafeSysctl } from "./pod_security.ts";
 export { type PortList, readPorts } from "./ports.ts";
 export {
   FLAPPING_MS,
@@ -41,5 +40,6 @@ export {
   skippedText,
   skippedTextWithHint,
 } from "./skipped.ts";
+export { isSafeSysctl } from "./sysctls.ts";
 export { hasUnavailableReplicas } from "./workload.ts";
 export { workloadId } from "$lib/kube/mod.ts";

@@ -277,7 +277,6 @@ function toSuspect(group: Group, nowMs: number): Suspect | undefined {
     refusal,
     times: workloadTimes({ metadata }),
     pods: podTraits(namespace, pods[0] ?? {}),
-    exceedsBaseline: false,
   };
   return { workload, details, controller, lastSeenMs };
 }

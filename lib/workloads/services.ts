@@ -144,11 +144,8 @@ export function shouldHaveEndpoints(
   const wasEdited = lastWriteMs(metadata) > Date.parse(metadata.creationTimestamp ?? "");
   const hasLost = changedMs !== undefined && nowMs - changedMs < LEFTOVER_MS;
   if (hasLost && (wasEdited || !mayBeIdle)) return true;
-  // Many Services never had pods. One that almost matches a workload has a wrong selector.
-  const isNearMiss = ({ name, labels, wanted }: LabeledWorkload) =>
-    wanted > 0 && (name === metadata.name ||
-      Object.entries(spec.selector ?? {}).some(([key, value]) => labels[key] === value));
-  return !mayBeIdle && workloads.some(isNearMiss);
+  // Many Services never had pods. One that is named after a workload has a wrong selector.
+  return !mayBeIdle && workloads.some(({ name, wanted }) => wanted > 0 && name === metadata.name);
 }
 
 /** Whether the workloads behind a Service declare ports, but none to which it sends traffic. */

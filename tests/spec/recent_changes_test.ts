@@ -7,7 +7,6 @@ import { type Explanation, isSerious, podFaults, withPodFaults } from "$lib/diag
 import { testsWith } from "$lib/etcd/testing.ts";
 import { type KubeClient, type KubeObject, type Pod, TYPES } from "$lib/kube/mod.ts";
 import { readWorkloads } from "$lib/workloads/mod.ts";
-import { exceedsBaseline } from "$lib/workloads/pod_security.ts";
 import {
   Workload_History as History,
   WorkloadsRequest_Changes as Changes,
@@ -214,7 +213,7 @@ testsWith(...PROGRAMS)("the recent changes in Kubernetes", async (test) => {
     assert.doesNotMatch(forged.remedy, /guard/);
   });
 
-  await test.step("a workload that has never worked gets the strictest level that admits it", async () => {
+  await test.step("a workload that has never worked is told to comply with Pod Security", async () => {
     await apply(
       "kubectl",
       object("v1", "Namespace", "strict", {}, { labels: { [ENFORCE]: "restricted" } }),
@@ -224,41 +223,8 @@ testsWith(...PROGRAMS)("the recent changes in Kubernetes", async (test) => {
       const { remedy } = await causeOf(kube, "strict/app");
       assert.match(
         remedy,
-        /^the baseline level would admit .*"kubectl -n strict edit deployment\/app"$/,
+        /^change the pod to comply .*"kubectl -n strict edit deployment\/app"$/,
       );
     }, WAIT);
-  });
-
-  await test.step("exceedsBaseline() agrees with the API server", async () => {
-    const namespace = "strict";
-    await apply(
-      "kubectl",
-      object("v1", "Namespace", namespace, {}, { labels: { [ENFORCE]: "baseline" } }),
-    );
-    const withContext = (securityContext: object) => ({
-      containers: [{ ...CONTAINER, securityContext }],
-    });
-    const specs = [
-      {},
-      { hostPID: true },
-      { volumes: [{ name: "a", hostPath: { path: "/var" } }] },
-      { initContainers: [{ name: "a", image: "a", ports: [{ containerPort: 80, hostPort: 80 }] }] },
-      { securityContext: { sysctls: [{ name: "net.ipv4.tcp_syncookies", value: "1" }] } },
-      { securityContext: { sysctls: [{ name: "net.core.somaxconn", value: "1" }] } },
-      withContext({ privileged: true }),
-      withContext({ capabilities: { add: ["CHOWN"] } }),
-      withContext({ capabilities: { add: ["NET_ADMIN"] } }),
-      withContext({ seccompProfile: { type: "Unconfined" } }),
-      withContext({ seLinuxOptions: { type: "spc_t" } }),
-    ].map((more) => ({ containers: [CONTAINER], ...more }));
-    const isRefused = (spec: object) =>
-      kube.create(TYPES.pods, { namespace }, { metadata: { name: "a" }, spec }, { dryRun: true })
-        .then(() => false, (error) => /violates PodSecurity/.test(error.message));
-    await eventually(async () => {
-      assert.deepEqual(
-        specs.map((spec) => exceedsBaseline(spec)),
-        await Promise.all(specs.map(isRefused)),
-      );
-    });
   });
 });
