@@ -46,6 +46,8 @@ export interface Explanation extends Finding {
   readonly consequences: readonly Finding[];
   /** The recent changes that can be related to the problem, the most likely first. */
   readonly changes: readonly ShownChange[];
+  /** The Secrets that the workload uses. They are never read, so `changes` can't include them. */
+  readonly uncheckedSecrets?: readonly string[];
 }
 
 /** A change on the first node of a problem, or of an object in Kubernetes. */

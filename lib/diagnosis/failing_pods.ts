@@ -231,6 +231,7 @@ function explanation(
   const undo = mayUndo ? undoAdvice(ofNode) : undefined;
   const targets = { node: report?.target ?? report?.node, flags: context.flags };
   const steps = [...verdict.advice, ...undo ? [undo] : []].map((step) => adviceText(step, targets));
+  const secrets = first.workload.secrets.map(objectText);
   return {
     ...found,
     detail: found.detail + webhooksText(first, verdict),
@@ -243,6 +244,7 @@ function explanation(
     ageSeconds,
     consequences: effects(victims),
     changes,
+    ...secrets.length > 0 && { uncheckedSecrets: secrets },
   };
 }
 

@@ -1,10 +1,11 @@
-/** Chooses the changes in Kubernetes that are shown under "Before". */
+/** Chooses the changes in Kubernetes that are shown under "Changes". */
 import { isValidArgument, problemType } from "$lib/problems/mod.ts";
 import { quoted } from "$lib/text/mod.ts";
+import { workloadId } from "$lib/workloads/mod.ts";
 import type { ObjectChange, Workload } from "$proto/cluster/cluster_pb.ts";
 import { RECENT_MS } from "./changes.ts";
 import type { Explanation, ShownChange } from "./diagnose.ts";
-import { isSuspect, type PodFault, SLACK_SECONDS } from "./pod_faults.ts";
+import { failingWorkloads, hasOwnError, type PodFault } from "./pod_faults.ts";
 
 /** The recent changes in Kubernetes, as a control plane lists them. */
 export interface RecentChanges {
@@ -30,7 +31,6 @@ const MAX_LINES = 5;
 /** Longer names are cut, so that a change takes about one line. */
 const MAX_NAME_LENGTH = 64;
 
-const WORKLOAD_KINDS: readonly string[] = ["daemonset", "deployment", "statefulset"];
 const SELECTING_KINDS: readonly string[] = [
   "mutatingwebhookconfiguration",
   "validatingwebhookconfiguration",
@@ -47,7 +47,7 @@ const PASSIVE_KINDS: readonly string[] = [
 const CLOSENESS = { selects: 0, near: 1, possible: 2 } as const;
 
 /**
- * Returns the lines under "Before": what selects the failing pods, then the changes of the node
+ * Returns the lines under "Changes": what selects the failing pods, then the changes of the node
  * that the problem already has, and then other changes in Kubernetes.
  */
 export function changesBeforeProblem(problem: Affected, recent: RecentChanges): ShownChange[] {
@@ -72,7 +72,7 @@ export function changesBeforeProblem(problem: Affected, recent: RecentChanges): 
     .slice(0, MAX_LINES).map(({ shown }) => shown);
 }
 
-/** Returns undefined for an object that cannot act on what fails. */
+/** Returns undefined for an object that is unrelated to what fails. */
 function closeness(
   change: ObjectChange,
   { code, subject, nodes, faults }: Affected,
@@ -80,33 +80,23 @@ function closeness(
 ): number | undefined {
   const { kind, namespace, name, selects, created } = change;
   const isOfPods = problemType(code).area === "workload";
+  const isOwnEdit = ({ workload }: PodFault) =>
+    !created &&
+    workloadId({ ...workload, kind: workload.kind.toLowerCase() }) === workloadId(change);
   const isSelected = ({ workload }: PodFault) => selects.some((at) => workloads[at] === workload);
-  if (faults.some(isSelected)) return CLOSENESS.selects;
+  if (faults.some(isOwnEdit) || faults.some(isSelected)) return CLOSENESS.selects;
   if (kind === "node") {
     if (name === subject || nodes.includes(nodeOf(name))) return CLOSENESS.selects;
     return faults.some(({ node }) => node === undefined) ? CLOSENESS.near : undefined;
   }
+  const isIsolated = isOfPods && failingWorkloads(faults).length === 1 && faults.some(hasOwnError);
+  if (isIsolated || created && PASSIVE_KINDS.includes(kind)) return undefined;
   if (kind === "namespace") return name === "kube-system" ? CLOSENESS.near : undefined;
-  if (created && PASSIVE_KINDS.includes(kind)) return undefined;
   // The node has already compared these with the failing pods.
   if (SELECTING_KINDS.includes(kind) && isOfPods) return undefined;
   if (namespace === "") return name === subject ? CLOSENESS.selects : CLOSENESS.possible;
-  if (namespace === "kube-system") return name === subject ? CLOSENESS.selects : CLOSENESS.near;
-  return faults.some((fault) => mayAffect(change, fault)) ? CLOSENESS.near : undefined;
-}
-
-/** Whether an object of a tenant can have broken a pod that it does not select. */
-function mayAffect(change: ObjectChange, fault: PodFault): boolean {
-  const { kind, namespace, name, created, ageSeconds } = change;
-  const { workload } = fault;
-  if (namespace !== workload.namespace || kind === "configmap") return false;
-  const isWorkload = WORKLOAD_KINDS.includes(kind);
-  const isNewService = kind === "service" && created;
-  if (!isWorkload && !isNewService) return true;
-  // Other parts of the application count only if they have changed while this one worked.
-  const isItself = kind === workload.kind.toLowerCase() && name === workload.name;
-  const isLater = ageSeconds < workload.ageSeconds - SLACK_SECONDS;
-  return !isItself && isLater && !isSuspect(fault);
+  if (namespace !== "kube-system") return undefined;
+  return name === subject ? CLOSENESS.selects : CLOSENESS.near;
 }
 
 function describeChange({ kind, namespace, name, manager, created }: ObjectChange): string {

@@ -106,7 +106,8 @@ interface Volume {
   readonly persistentVolumeClaim?: { readonly claimName: string };
   readonly hostPath?: { readonly path?: string; readonly type?: string };
   readonly configMap?: Reference;
-  readonly projected?: { readonly sources?: readonly { readonly configMap?: Reference }[] };
+  readonly secret?: { readonly name?: string; readonly secretName?: string };
+  readonly projected?: { readonly sources?: readonly Pick<Volume, "configMap" | "secret">[] };
 }
 
 export interface Container {
@@ -127,8 +128,16 @@ export interface Container {
     readonly subPath?: string;
     readonly subPathExpr?: string;
   }[];
-  readonly env?: readonly { readonly valueFrom?: { readonly configMapKeyRef?: Reference } }[];
-  readonly envFrom?: readonly { readonly configMapRef?: Reference }[];
+  readonly env?: readonly {
+    readonly valueFrom?: {
+      readonly configMapKeyRef?: Reference;
+      readonly secretKeyRef?: Reference;
+    };
+  }[];
+  readonly envFrom?: readonly {
+    readonly configMapRef?: Reference;
+    readonly secretRef?: Reference;
+  }[];
   readonly securityContext?: SecurityContext;
   readonly readinessProbe?: Probe;
   readonly livenessProbe?: Probe;
@@ -173,6 +182,7 @@ export interface PodSpec {
   readonly hostPID?: boolean;
   readonly hostIPC?: boolean;
   readonly dnsPolicy?: string;
+  readonly imagePullSecrets?: readonly Reference[];
   readonly priority?: number;
   readonly priorityClassName?: string;
   readonly runtimeClassName?: string;

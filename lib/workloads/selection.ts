@@ -37,15 +37,26 @@ export function references(spec: PodSpec = {}): string[] {
   const containers = [...spec.initContainers ?? [], ...spec.containers ?? []];
   const volumes = (spec.volumes ?? [])
     .flatMap((volume) => [volume, ...volume.projected?.sources ?? []]);
-  const configMaps = [
-    ...volumes.map(({ configMap }) => configMap),
-    ...containers.flatMap(({ envFrom = [] }) => envFrom.map(({ configMapRef }) => configMapRef)),
-    ...containers.flatMap(({ env = [] }) => env.map(({ valueFrom }) => valueFrom?.configMapKeyRef)),
-  ];
+  const sources = containers.flatMap(({ envFrom = [] }) => envFrom);
+  const values = containers.flatMap(({ env = [] }) => env).flatMap((one) => one.valueFrom ?? []);
+  const named = (kind: string, ...names: (string | undefined)[][]) =>
+    names.flat().flatMap((name) => name ? `${kind}/${name}` : []);
   const names = [
-    ...spec.priorityClassName ? [`priorityclass/${spec.priorityClassName}`] : [],
-    ...spec.runtimeClassName ? [`runtimeclass/${spec.runtimeClassName}`] : [],
-    ...configMaps.flatMap((source) => source?.name ? [`configmap/${source.name}`] : []),
+    ...named("priorityclass", [spec.priorityClassName]),
+    ...named("runtimeclass", [spec.runtimeClassName]),
+    ...named(
+      "configmap",
+      volumes.map(({ configMap }) => configMap?.name),
+      sources.map(({ configMapRef }) => configMapRef?.name),
+      values.map(({ configMapKeyRef }) => configMapKeyRef?.name),
+    ),
+    ...named(
+      "secret",
+      volumes.map(({ secret }) => secret?.secretName ?? secret?.name),
+      sources.map(({ secretRef }) => secretRef?.name),
+      values.map(({ secretKeyRef }) => secretKeyRef?.name),
+      (spec.imagePullSecrets ?? []).map(({ name }) => name),
+    ),
   ];
   return [...new Set(names)].slice(0, MAX_REFERENCES);
 }

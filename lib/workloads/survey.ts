@@ -1,6 +1,6 @@
 /** Finds the failing objects of all kinds for `talosctl why`. No rollout depends on this. */
 import { create } from "@bufbuild/protobuf";
-import { type KubeCall, type Pod, workloadId } from "$lib/kube/mod.ts";
+import { type KubeCall, type Pod, quotable, workloadId } from "$lib/kube/mod.ts";
 import {
   type FailingPod,
   OwnerSchema,
@@ -27,7 +27,7 @@ import {
 import { controllerOf, type FoundOwner, Owners } from "./owners.ts";
 import { readPodGroups } from "./pod_groups.ts";
 import { Scan } from "./scan.ts";
-import { references } from "./selection.ts";
+import { type PodTraits, references } from "./selection.ts";
 import { labeled, type LabeledWorkload, lacksAddress, readServices } from "./services.ts";
 import { repeatedWarnings, stuckClaims } from "./stuck.ts";
 import { MAX_ALIKE, type Suspect } from "./suspect.ts";
@@ -38,7 +38,8 @@ export type Failures = Pick<Workloads, "workloads" | "skipped" | "changes" | "ch
 /** The API server reads all Events to find the warnings, which a tenant can make slow. */
 const WARNINGS_MS = 5_000;
 const MAX_LABELS_MEMORY = 32 * 1024 * 1024;
-const MAX_WEBHOOKS = 8;
+/** How many webhook configurations and Secrets are named for a workload. */
+const MAX_NAMED = 8;
 /** An operator can take this long to create the first pod for a new object. */
 const OPERATOR_MS = 600_000;
 
@@ -77,18 +78,14 @@ export async function readFailures(
   const podsOf = new Map(
     suspects.map(({ workload, details }) => [latest(workload), details?.pods]),
   );
-  const withWebhooks = (workload: Workload) => {
-    const pods = podsOf.get(workload);
-    const missing = workload.failing.find(({ name }) => name === "");
-    if (!acting || !pods || !missing) return workload;
-    const called = acting.webhookConfigurations(pods, missing.reason);
-    return { ...workload, webhookConfigurations: called.slice(0, MAX_WEBHOOKS) };
-  };
-  const traits = new Map(all.map((workload) => [withWebhooks(workload), podsOf.get(workload)]));
+  const traits = new Map(all.map((workload) => {
+    const pods = workload.failing.length > 0 ? podsOf.get(workload) : undefined;
+    return [pods && acting ? withActingObjects(workload, pods, acting) : workload, pods];
+  }));
   const workloads = withinAnswer([...traits.keys()], skipped);
   const failing = workloads.flatMap((workload, index) => {
     const pods = traits.get(workload);
-    return pods && workload.failing.length > 0 ? [[index, pods] as const] : [];
+    return pods ? [[index, pods] as const] : [];
   });
   return {
     workloads,
@@ -169,6 +166,17 @@ async function explainSuspect(
   if (!failure || !event) return workload;
   const quotation = failure.vague ? { reason: event.message } : { notes: event.message };
   return { ...workload, failing: [{ ...failure, ...quotation, vague: false }] };
+}
+
+function withActingObjects(workload: Workload, pods: PodTraits, acting: ActingObjects): Workload {
+  const missing = workload.failing.find(({ name }) => name === "");
+  const webhooks = missing ? acting.webhookConfigurations(pods, missing.reason) : [];
+  const secrets = pods.references.filter((name) => name.startsWith("secret/"));
+  return {
+    ...workload,
+    webhookConfigurations: webhooks.slice(0, MAX_NAMED),
+    secrets: secrets.slice(0, MAX_NAMED).map(quotable),
+  };
 }
 
 /** Without an owner, the object that a warning is about wasn't found. */

@@ -32,10 +32,7 @@ export function diagnosisLines({ nodes, causes }: Diagnosis, { all = false } = {
     ...row("What", [detailText(cause)], detailUnit(cause)),
     ...row("Log", cause.log ?? []),
     ...row("Since", sinceLines(cause)),
-    ...row(
-      "Changes",
-      cause.changes.map((one) => `${one.description}, ${span(one.secondsBefore)} earlier`),
-    ),
+    ...row("Changes", changeLines(cause)),
     ...row(
       "Effects",
       limited(
@@ -102,6 +99,13 @@ function title({ code, summary, subject, headline }: Finding): string {
   if (headline !== undefined) return headline;
   if (code === "service.down") return `${subject} is down`;
   return subject === "" ? summary : `${summary} (${subject})`;
+}
+
+function changeLines({ changes, uncheckedSecrets }: Explanation): string[] {
+  return [
+    ...changes.map((one) => `${one.description}, ${span(one.secondsBefore)} earlier`),
+    ...uncheckedSecrets ? [`not checked for changes: ${uncheckedSecrets.join(", ")}`] : [],
+  ];
 }
 
 function sinceLines({ since, ageSeconds = 0, confirmed }: Explanation): string[] {
