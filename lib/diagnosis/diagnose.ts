@@ -43,6 +43,8 @@ export interface Explanation extends Finding {
   /** Absent for a node that does not answer. */
   readonly since?: string;
   readonly ageSeconds?: number;
+  /** Set if `since` is only when a node noticed the problem, so it may be older. */
+  readonly mayBeOlder?: true;
   readonly consequences: readonly Finding[];
   /** The recent changes that can be related to the problem, the most likely first. */
   readonly changes: readonly ShownChange[];
@@ -128,6 +130,7 @@ export function diagnose(
       ...ageMs === undefined ? {} : {
         since: new Date(nowMs - ageMs).toISOString().replace(/\.\d+/, ""),
         ageSeconds: Math.round(ageMs / 1_000),
+        ...isNoticedLate(root) && { mayBeOlder: true },
       },
       consequences: findings(same.flatMap(({ consequences }) => consequences)),
       changes: changes.map(shownChange),
@@ -148,6 +151,12 @@ function blameOwnNode(
 ): Blame {
   const changes = changesBefore(problem.report, problem.code, ageOf(problem) ?? 0);
   return { detail: problem.detail, changes, remedy: remedyText(problem, changes, cluster, flags) };
+}
+
+/** Whether a node finds a problem only when it next runs a probe or queries its DNS servers. */
+export function isNoticedLate({ code }: { readonly code: string }): boolean {
+  const { isProbed = false, area } = problemType(code);
+  return isProbed || area === "dns";
 }
 
 function isCauseKnown({ code, advice }: Observed): boolean {

@@ -7,9 +7,16 @@ import { quoted } from "$lib/text/mod.ts";
 import { workloadId } from "$lib/workloads/mod.ts";
 import { Workload_Symptom as Symptom } from "$proto/cluster/cluster_pb.ts";
 import { changesBefore } from "./changes.ts";
-import { type Diagnosis, type Explanation, type Finding, shownChange } from "./diagnose.ts";
+import {
+  type Diagnosis,
+  type Explanation,
+  type Finding,
+  isNoticedLate,
+  shownChange,
+} from "./diagnose.ts";
 import type { NodeReport } from "./evidence.ts";
 import { finding, type Group, headlineFor, ownMessage, podTexts } from "./fault_texts.ts";
+import { asFinding } from "./history.ts";
 import { isMachineOf } from "./node_identity.ts";
 import {
   CRASH_LOOP_RESTARTS,
@@ -62,7 +69,24 @@ export function withPodFaults(
   ).map(([code, group]) => explanation(code, group, victimsOf(group), context));
   // What has broken others comes first.
   own.sort((a, b) => b.consequences.length - a.consequences.length);
-  return { nodes, causes: [...known, ...own] };
+  return { nodes, causes: withServedApis([...known, ...own], faults) };
+}
+
+/** Lists each unavailable APIService under the cause of the failing workload that serves it. */
+function withServedApis(causes: Explanation[], faults: readonly PodFault[]): Explanation[] {
+  const causeOf = ({ code, subject, minor }: Explanation) => {
+    const server = faults.find(({ workload }) => workload.apiServices.includes(subject));
+    if (code !== "apiserver.apiServiceDown" || !minor || !server) return undefined;
+    const isServer = (one: Finding) => one.subject === subjectOf(server.workload);
+    return causes.find((cause) => [cause, ...cause.consequences].some(isServer));
+  };
+  const effectsOf = Map.groupBy(causes, causeOf);
+  return (effectsOf.get(undefined) ?? []).map((cause) => {
+    const apis = (effectsOf.get(cause) ?? []).flatMap((
+      api,
+    ) => [asFinding(api), ...api.consequences]);
+    return { ...cause, consequences: [...apis, ...cause.consequences] };
+  });
 }
 
 /** Returns a function that follows what a fault depends on. Faults in a cycle stand alone. */
@@ -91,13 +115,12 @@ function explains(cause: Explanation, { workload, pod, node, isConfirmed }: PodF
   const isItsAddOn = ({ code, subject }: Finding) =>
     problemType(code).area === "addon" && subject === workload.name;
   if (workload.namespace === "kube-system" && findings.some(isItsAddOn)) return true;
-  const isInPlace = findings.some(({ code, nodes }) =>
+  const inPlace = findings.filter(({ code, nodes }) =>
     node === undefined ? problemType(code).blocksScheduling : nodes.includes(node)
   );
   // A container that exits says why itself, and may have done so for days.
-  if (!isInPlace || pod.restarts >= CRASH_LOOP_RESTARTS) return false;
-  // The age of a problem that a probe finds is only the time since that probe first ran.
-  if (problemType(cause.code).isProbed) return true;
+  if (inPlace.length === 0 || pod.restarts >= CRASH_LOOP_RESTARTS) return false;
+  if ([cause, ...inPlace].some(isNoticedLate)) return true;
   return pod.ageSeconds <= (cause.ageSeconds ?? Infinity) + SLACK_SECONDS;
 }
 

@@ -102,7 +102,7 @@ function withEffects(repair: Explanation, symptoms: readonly Explanation[]): Exp
   return { ...repair, confirmed, minor, consequences };
 }
 
-function asFinding(cause: Explanation): Finding {
+export function asFinding(cause: Explanation): Finding {
   const { code, subject, summary, headline, detail, quotedFrom, nodes } = cause;
   const optional = { ...headline && { headline }, ...quotedFrom && { quotedFrom } };
   return { code, subject, summary, detail, ...optional, nodes };

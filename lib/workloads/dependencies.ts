@@ -1,12 +1,18 @@
 /** Links failing pods to the claims and Services that they are waiting for. */
 import { type Pod, podFailure, quotable, workloadId } from "$lib/kube/mod.ts";
-import type { FailingPod, Workload } from "$proto/cluster/cluster_pb.ts";
+import {
+  type FailingPod,
+  type Workload,
+  Workload_Symptom as Symptom,
+} from "$proto/cluster/cluster_pb.ts";
 import { calledServices, closedPort, dnsFault, indexServices, missingService } from "./calls.ts";
 import { claimNames } from "./explain_pod.ts";
 import type { Scan } from "./scan.ts";
 import type { PodTraits } from "./selection.ts";
 import {
+  type ApiService,
   emptyService,
+  hostOf,
   isEmpty,
   type LabeledWorkload,
   refusingService,
@@ -14,6 +20,7 @@ import {
   type ServiceState,
   shouldHaveEndpoints,
   targetsOtherPorts,
+  unavailableApis,
 } from "./services.ts";
 import { interleave } from "./skipped.ts";
 import { MAX_ALIKE, STUCK_MS, type Suspect } from "./suspect.ts";
@@ -34,6 +41,7 @@ interface Objects {
 export class Dependencies {
   /** The Services that are a problem even if no pod is known to call them. */
   readonly brokenServices: Workload[] = [];
+  #apis: readonly ApiService[] = [];
   readonly #closedPorts = new Map<ServiceState, Promise<number | undefined>>();
   readonly #byHost;
   readonly #servicesIn;
@@ -50,6 +58,7 @@ export class Dependencies {
   static async find(scan: Scan, objects: Objects, nowMs: number): Promise<Dependencies> {
     const found = new Dependencies(scan, objects, nowMs);
     found.brokenServices.push(...found.#emptyServices(), ...await found.#refusingServices());
+    if (objects.suspects.length > 0) found.#apis = await unavailableApis(scan);
     return found;
   }
 
@@ -86,7 +95,8 @@ export class Dependencies {
       return { ...causedBy(text), service: service.metadata.name };
     }
     const missing = pod && missingService(messages, this.#byHost);
-    if (!missing || this.scan.excludes(missing.namespace)) return failure;
+    if (!missing) return this.#withUnreadyServices(failure, namespace, isOwn);
+    if (this.scan.excludes(missing.namespace)) return failure;
     // With a search domain, `example.com` also looks like a Service in the namespace `com`.
     if (missing.namespace !== namespace && !this.#workloadsIn.has(missing.namespace)) {
       return failure;
@@ -108,7 +118,38 @@ export class Dependencies {
     const empty = [...this.#servicesIn.values()].flat()
       .filter((service) => isEmpty(service) && unreported.has(serviceId(service)))
       .map((service) => emptyService(service, this.#workloadsBeside(service), this.nowMs));
-    return [...entries.map(withAwaitedClaim), ...this.brokenServices, ...empty];
+    const linked = entries.map(withAwaitedClaim).map((entry) => this.#withApis(entry));
+    return [...linked, ...this.brokenServices, ...empty];
+  }
+
+  /** A running pod's log isn't read, so it may be calling any Service in its namespace. */
+  #withUnreadyServices(
+    failure: FailingPod,
+    namespace: string,
+    isOwn: (service: ServiceState) => boolean,
+  ): FailingPod {
+    const names = (this.#servicesIn.get(namespace) ?? []).slice(0, MAX_COMPARED_SERVICES)
+      .filter((one) => one.endpoints > 0 && one.targets.length === 0 && !isOwn(one))
+      .map(({ metadata }) => metadata.name);
+    if (failure.container === "" || names.length === 0) return failure;
+    const note = `Services in this namespace with no ready endpoints: ${names.join(", ")}`;
+    return { ...failure, notes: quotable([failure.notes, note].filter(Boolean).join("; ")) };
+  }
+
+  /** Adds the unavailable APIs that a workload serves, or the server of one that a warning names. */
+  #withApis(entry: Workload): Workload {
+    const [failure] = entry.failing;
+    if (!failure) return entry;
+    const serverOf = ({ spec }: ApiService) => {
+      const service = spec?.service && this.#byHost.get(hostOf(spec.service));
+      return service && this.#causeOfOutage(service);
+    };
+    if (entry.symptom !== Symptom.WARNINGS) {
+      const served = this.#apis.filter((api) => serverOf(api) === workloadId(entry));
+      return { ...entry, apiServices: served.map(({ metadata }) => metadata.name) };
+    }
+    const named = this.#apis.find(({ spec }) => spec?.group && failure.reason.includes(spec.group));
+    return { ...entry, failing: [{ ...failure, dependsOn: (named && serverOf(named)) ?? "" }] };
   }
 
   #emptyServices(): Workload[] {

@@ -100,12 +100,16 @@ export class Evidence {
   /** Returns an object's newest warning, or else its newest Event of any type. */
   async event(namespace: string, uid = ""): Promise<EventSummary | undefined> {
     const [warning] = await this.warnings(namespace, uid);
-    if (warning || this.#searches++ >= MAX_EVENT_SEARCHES) return warning;
+    return warning ?? newestByTopic((await this.search(namespace, uid)).reverse())[0];
+  }
+
+  /** Returns some of an object's Events of any type, or none once too many were searched for. */
+  async search(namespace: string, uid = ""): Promise<EventSummary[]> {
+    if (this.#searches++ >= MAX_EVENT_SEARCHES) return [];
     const select = { namespace, fieldSelector: `involvedObject.uid=${uid}`, limit: "50" };
     const call = { ...this.call, fields: EVENT_FIELDS, timeoutMs: LOG_MS };
-    const events = await this.kube.list<KubeEvent>(TYPES.events, select, call)
-      .then(({ items }) => items, () => []);
-    return newestByTopic(events.map(summarizeEvent).reverse())[0];
+    return await this.kube.list<KubeEvent>(TYPES.events, select, call)
+      .then(({ items }) => items.map(summarizeEvent), () => []);
   }
 
   async #readWarnings(namespace: string): Promise<Map<string, EventSummary[]>> {

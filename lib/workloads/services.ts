@@ -1,5 +1,7 @@
 /** Reads the Services of a cluster, and finds those that lack endpoints or an external address. */
 import {
+  type Condition,
+  condition,
   cutText,
   type EndpointSlice,
   IDENTITY_FIELDS,
@@ -187,4 +189,27 @@ export function emptyService(
   else if (idle) reason = `${workloadId(idle)} is scaled to zero`;
   const failure = { reason, sinceMs: changedMs };
   return failingObject("Service", metadata, Symptom.NO_ENDPOINTS, failure, nowMs);
+}
+
+export interface ApiService {
+  readonly metadata: Metadata;
+  readonly spec?: {
+    readonly group?: string;
+    readonly service?: Pick<Metadata, "name" | "namespace">;
+  };
+  readonly status?: { readonly conditions?: readonly Condition[] };
+}
+
+/** Returns the unavailable APIServices. They only link failures, so an error gives none. */
+export async function unavailableApis({ kube, call }: Scan): Promise<ApiService[]> {
+  const fields = {
+    metadata: { name: true },
+    spec: { group: true, service: true },
+    status: true,
+  } as const;
+  const select = { labelSelector: "!kube-aggregator.kubernetes.io/automanaged", limit: "250" };
+  const list = await kube.list<ApiService>(TYPES.apiServices, select, { ...call, fields }).catch(
+    () => undefined,
+  );
+  return list?.items.filter(({ status }) => !condition(status?.conditions, "Available")) ?? [];
 }

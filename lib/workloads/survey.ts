@@ -31,7 +31,7 @@ import { type PodTraits, references } from "./selection.ts";
 import { labeled, type LabeledWorkload, lacksAddress, readServices } from "./services.ts";
 import { repeatedWarnings, stuckClaims } from "./stuck.ts";
 import { MAX_ALIKE, type Suspect } from "./suspect.ts";
-import { eachWorkload, mayBeFailing, summarize } from "./workload.ts";
+import { eachWorkload, mayBeFailing, secondsSince, summarize } from "./workload.ts";
 
 export type Failures = Pick<Workloads, "workloads" | "skipped" | "changes" | "checked">;
 
@@ -160,12 +160,24 @@ async function explainSuspect(
       follow,
     });
     const readyNodes = [...workload.readyNodes, ...explained.readyNodes];
-    return { ...workload, ...explained, readyNodes };
+    const isFailedRun = top?.kind === "CronJob" && workload.symptom === Symptom.RUN_FAILED;
+    const seconds = isFailedRun ? secondsSince(await firstFailedRunMs(top, evidence), nowMs) : 0;
+    const failing = explained.failing
+      .map((pod) => ({ ...pod, ageSeconds: Math.max(pod.ageSeconds, seconds) }));
+    return { ...workload, ...explained, failing, readyNodes };
   }
   const event = eventsOf ? await evidence.event(namespace, eventsOf) : undefined;
   if (!failure || !event) return workload;
   const quotation = failure.vague ? { reason: event.message } : { notes: event.message };
   return { ...workload, failing: [{ ...failure, ...quotation, vague: false }] };
+}
+
+/** A CronJob deletes its older failed Jobs, but its Events record when it started each one. */
+async function firstFailedRunMs({ metadata, status }: FoundOwner, evidence: Evidence) {
+  const succeededMs = Date.parse(status?.lastSuccessfulTime ?? "") || 0;
+  const starts = (await evidence.search(metadata.namespace ?? "", metadata.uid))
+    .filter(({ reason, firstMs }) => reason === "SuccessfulCreate" && firstMs > succeededMs);
+  return Math.min(...starts.map(({ firstMs }) => firstMs));
 }
 
 function withActingObjects(workload: Workload, pods: PodTraits, acting: ActingObjects): Workload {

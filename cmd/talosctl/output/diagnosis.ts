@@ -108,10 +108,10 @@ function changeLines({ changes, uncheckedSecrets }: Explanation): string[] {
   ];
 }
 
-function sinceLines({ since, ageSeconds = 0, confirmed }: Explanation): string[] {
+function sinceLines({ since, ageSeconds = 0, mayBeOlder, confirmed }: Explanation): string[] {
   if (since === undefined) return [];
   return [
-    `${span(ageSeconds)} ago, ` +
+    `${mayBeOlder ? "at least " : ""}${span(ageSeconds)} ago, ` +
     `${since}${confirmed ? "" : "; this is new and may resolve on its own"}`,
   ];
 }
