@@ -184,13 +184,15 @@ export const POD_ADVICE = {
     givenBy: "anyNode",
     isCauseUnknown: true,
   },
-  // It names no node, because a worker must not point to another one.
-  "podNetwork.seeOverride": {
-    text: [
-      "that address comes from the flannel.alpha.coreos.com/public-ip-overwrite " +
-      "annotation: see ",
-      kubectl("describe nodes"),
-    ],
+  "podNetwork.chooseInterface": {
+    text: "flannel announces the address of the interface with the default route; to choose " +
+      "another, add --iface-can-reach=ADDRESS to cluster.network.cni.flannel.extraArgs",
     givenBy: "anyNode",
+  },
+  "podNetwork.checkTunnel": {
+    text:
+      "check that flannel is ready on all nodes, and whether UDP port 4789 is open between them",
+    givenBy: "anyNode",
+    isCauseUnknown: true,
   },
 } as const satisfies AdviceTable;

@@ -23,6 +23,8 @@ export interface Peer {
   readonly host: string;
   /** Only a control plane can read it. */
   readonly node?: KubeNode;
+  /** Where the tunnel sends its packets, if that isn't the address in `node`. */
+  readonly detour?: string;
 }
 
 /** The network as a running pod sees it. */

@@ -74,7 +74,8 @@ export function withNodeAddresses(peers: readonly Peer[], nodes: readonly KubeNo
       spec?.podCIDRs?.some((one) => one.startsWith(`${peer.address}/`))
     );
     if (!node) return peer;
-    return { ...peer, host: nodeAddress(node) || peer.host, node };
+    const host = nodeAddress(node) || peer.host;
+    return { ...peer, host, node, ...host !== peer.host && { detour: peer.host } };
   });
 }
 

@@ -1,7 +1,6 @@
 /** The probe of the traffic between the pods of different nodes. */
-import { isIP } from "node:net";
 import { isInNetwork, parseCidr } from "$lib/codec/mod.ts";
-import { admits, firewallOf, isControlPlane } from "$lib/config/mod.ts";
+import { admits, firewallOf } from "$lib/config/mod.ts";
 import { exists, readIfPresent } from "$lib/files/mod.ts";
 import type { Pod } from "$lib/kube/mod.ts";
 import { type Advice, advice, explaining } from "$lib/problems/mod.ts";
@@ -137,12 +136,13 @@ async function probeFlannel(context: ProbeContext, pod: Sender): Promise<ProbeRe
 
 const ADDRESS_OVERRIDE = "flannel.alpha.coreos.com/public-ip-overwrite";
 
-/** Checks each part of the way to a peer. It blames a firewall only if all of them are right. */
+/** Checks each part of the way to a peer. */
 async function explainSilence(
   context: ProbeContext,
-  { address, node }: Peer,
+  peer: Peer,
   detail: string,
 ): Promise<ProbeResult> {
+  const { address, detour } = peer;
   if (await ping({ signal: context.signal }, address, SMALL_PING_BYTES) === "answered") {
     return ownFault(
       `${detail}, although the node itself can`,
@@ -159,19 +159,28 @@ async function explainSilence(
       advice("podNetwork.excludeFromRoutes"),
     );
   }
-  const override = node?.metadata.annotations?.[ADDRESS_OVERRIDE] ?? "";
-  if (node && isIP(override) && !await isOn(override, context.signal)) {
-    const { name } = node.metadata;
-    return ownFault(
-      `${detail}, because the tunnel to ${name} points to ${override}, which is not responding`,
-      isControlPlane(context.config)
-        ? advice("podNetwork.removeOverride", { node: name })
-        : advice("podNetwork.seeOverride"),
-    );
+  return explainTunnel(peer, detour !== undefined && !await isOn(detour, context.signal), detail);
+}
+
+/** Blames the address that a peer's flannel announces if it is silent, and otherwise nothing. */
+export function explainTunnel(
+  { node, detour }: Peer,
+  isDetourSilent: boolean,
+  detail: string,
+): ProbeResult {
+  const name = node?.metadata.name ?? "";
+  const tunnel = `the tunnel to ${name} points to ${detour}`;
+  if (!isDetourSilent) {
+    const facts = `${detail}, although the remote node responds outside the tunnel`;
+    const text = detour ? `${facts}; ${tunnel}, which is not that Node's address` : facts;
+    return failure("pods.noNetwork", text, advice("podNetwork.checkTunnel"));
   }
-  return failure(
-    "pods.noNetwork",
-    `${detail}, although the remote node responds outside the tunnel`,
+  const isOverridden = node?.metadata.annotations?.[ADDRESS_OVERRIDE] === detour;
+  return ownFault(
+    `${detail}, because ${tunnel}, which is not responding`,
+    isOverridden
+      ? advice("podNetwork.removeOverride", { node: name })
+      : advice("podNetwork.chooseInterface"),
   );
 }
 
