@@ -47,7 +47,7 @@ containerTest("sync creates a cluster with the user's pod network and proxy", as
   await eventually(async () => {
     assert.match(
       await shop.operator.expect(0, "why"),
-      /^Not checked: traffic to node ports, host ports and load balancers\.$/m,
+      /^Not checked: Ingresses; traffic to node ports, host ports and load balancers\.$/m,
     );
   }, 60_000);
 }, { ...LONG, startsMachine: true });

@@ -31,7 +31,7 @@ containerTest(
       assert.equal(code, 0, stderr);
       assert.match(
         stderr,
-        /^Not checked: traffic to node ports, host ports and load balancers\.$/m,
+        /^Not checked: Ingresses; traffic to node ports, host ports and load balancers\.$/m,
       );
     }, 60_000);
     await eventually(async () => assert.equal(await probeObjects(), ""), 30_000);

@@ -203,7 +203,10 @@ testsWith(...CONTROL_PLANE)(
     await test.step("health finds the node and reports everything as ready", async () => {
       const run = await home.run(["health", "--server=false", "--wait-timeout", "5m"], env);
       assert.equal(run.code, 0, run.stderr);
-      assert.match(run.stderr, /(^|\n)The cluster is healthy\.\n$/);
+      assert.match(
+        run.stderr,
+        /(^|\n)The cluster is healthy\. Applications are not included; .*\n$/,
+      );
     });
 
     await test.step("health reports a cordoned node", async () => {

@@ -116,7 +116,8 @@ class Cluster {
 
 Deno.test("talosctl health prints only the checks that it has waited for, and its result", async () => {
   const cluster = new Cluster();
-  const healthy = "The cluster is healthy.\n";
+  const healthy =
+    'The cluster is healthy. Applications are not included; to check them, run "talosctl why".\n';
   assert.deepEqual(await cluster.run("health"), { code: 0, stdout: "", stderr: healthy });
   cluster.checks.unshift("waiting for a: ...", "waiting for a: not yet", "waiting for a: OK");
   assert.equal(

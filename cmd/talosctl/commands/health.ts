@@ -105,7 +105,9 @@ is waiting for. Workloads outside kube-system are not checked.`,
     }
     for (const line of talosNotes) say(line);
     if (runE2e) await runE2eTests({ client, k8sEndpoint: reachable, say });
-    say("The cluster is healthy.");
+    say(
+      'The cluster is healthy. Applications are not included; to check them, run "talosctl why".',
+    );
   },
 });
 

@@ -61,6 +61,7 @@ function outOfScope({ reports, pods }: Examination): string[] {
   const isPartly = withPod.length > 0 && withoutPod.length > 0;
   return [
     ...uncheckedObjects(pods?.checked),
+    "Ingresses",
     "traffic to node ports, host ports and load balancers",
     ...isPartly ? [`pods on ${limitItems(withoutPod, MAX_NODES).join(", ")}`] : [],
     ...untried,
