@@ -276,7 +276,6 @@ const TRUSTED_SOURCES = {
   ],
   "a lease in kube-system, which no kubelet or tenant can write": ["program.checkLeader"],
   "the start of a condition that only the controller manager writes": [
-    "policy.correctExpression",
     "webhook.correct",
   ],
 };

@@ -34,7 +34,7 @@ import {
 } from "./pod_faults.ts";
 import { changesBeforeProblem, objectText, type RecentChanges } from "./recent_changes.ts";
 import { undoAdvice } from "./remedy.ts";
-import { type Verdict, workloadVerdict } from "./workload_advice.ts";
+import { workloadVerdict } from "./workload_advice.ts";
 
 /** What is known besides the failing pods. */
 export interface PodContext {
@@ -257,7 +257,7 @@ function explanation(
   const secrets = first.workload.secrets.map(objectText);
   return {
     ...found,
-    detail: found.detail + webhooksText(first, verdict),
+    detail: found.detail + webhooksText(first),
     remedy: steps.join("; "),
     confirmed: [first, ...victims].some(({ isConfirmed }) => isConfirmed),
     ...[...group, ...victims].every(isNormalStart) && { starting: true },
@@ -271,8 +271,8 @@ function explanation(
   };
 }
 
-function webhooksText({ workload }: PodFault, { blamesWebhooks }: Verdict): string {
-  if (!blamesWebhooks) return "";
+function webhooksText({ workload }: PodFault): string {
+  if (workload.webhookConfigurations.length === 0) return "";
   return `; its pods are checked by ${workload.webhookConfigurations.map(objectText).join(", ")}`;
 }
 

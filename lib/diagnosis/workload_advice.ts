@@ -19,178 +19,78 @@ export interface Verdict {
   readonly place?: "node" | "cluster";
   /** Whether the advice is to change the workload. */
   readonly blamesWorkload?: boolean;
-  /** Whether the webhooks that are called for the pod can be the cause. */
-  readonly blamesWebhooks?: boolean;
 }
 
-/** Who has written the message about a pod. */
-type Source = "controller" | "scheduler" | "kubelet";
+// A kubelet's message has to match from its start. A container's output, which can imitate one, is
+// never at the start.
+const OF_NODE =
+  /^(Failed to create pod sandbox|network is not ready|Evicted: (Pod was rejected: )?The node)/;
+const MISSING_OBJECT =
+  /^(CreateContainerConfigError|MountVolume\.SetUp[^:]*): ((secret|configmap) "[^"]*" not found|couldn't find key)/;
+const OF_VOLUME = /^(MountVolume|AttachVolume|Multi-Attach)/;
+const OUT_OF_MEMORY = /^container \S+ exits with code \d+ \(OOMKilled\)/;
 
-interface Hint {
-  readonly source: Source;
-  /**
-   * A message of the kubelet has to match from its start. The output of a container, which can
-   * imitate it, is never at the start. So does a message that selects an object outside of the
-   * namespace, because a refusal can repeat any value from the pod's spec.
-   */
-  readonly message: RegExp;
-  /** @param captured the first group of `message` */
-  readonly verdict: (fault: PodFault, captured: string) => Verdict;
-}
-
-/** The messages that call for specific advice. The first row that matches counts. */
-const HINTS: readonly Hint[] = [
-  {
-    source: "scheduler",
-    message: /Too many pods/,
-    verdict: () => known(advice("workload.makeRoom")),
-  },
-  {
-    source: "controller",
-    message: /violates PodSecurity "/,
-    verdict: (fault) => known(advice("podSecurity.comply"), ...changeIfSuspect(fault)),
-  },
-  {
-    source: "controller",
-    message: /^pods "[^"]*" is forbidden: ValidatingAdmissionPolicy '([^']+)' .* resulted in error/,
-    verdict: (_fault, policy) => known(advice("policy.correctExpression", { policy })),
-  },
-  {
-    source: "controller",
-    message: /^Internal error occurred: failed calling webhook/,
-    verdict(fault) {
-      const [configuration, ...others] = fault.workload.webhookConfigurations;
-      if (configuration === undefined || others.length > 0) return slowAdmission(fault);
-      return { ...known(advice("webhook.correct", { configuration })), blamesWebhooks: true };
-    },
-  },
-  {
-    source: "controller",
-    message: /request did not complete|deadline exceeded|Internal error occurred|etcdserver:/,
-    verdict: slowAdmission,
-  },
-  {
-    source: "controller",
-    message: /is forbidden: /,
-    verdict(fault) {
-      const verdict = fault.pod.fromCondition
-        ? known(advice("workload.correctRefusal"), inspect(fault))
-        : unconfirmedRefusal(fault);
-      const isNew = fault.workload.history === History.NEVER_WORKED;
-      return isNew ? known(...verdict.advice, change(fault)) : verdict;
-    },
-  },
-  {
-    source: "kubelet",
-    message:
-      /^(Failed to create pod sandbox|network is not ready|Evicted: (Pod was rejected: )?The node)/,
-    verdict: (fault) => ({ ...known(inspect(fault)), place: "node" }),
-  },
-  {
-    source: "kubelet",
-    message:
-      /^(CreateContainerConfigError|MountVolume\.SetUp[^:]*): ((secret|configmap) "[^"]*" not found|couldn't find key)/,
-    verdict: (fault) => ({
-      ...known(advice("workload.createReferenced"), ...changeIfSuspect(fault)),
-      place: "cluster",
-    }),
-  },
-  // A volume can fail because of the node or the storage, however new the workload is.
-  {
-    source: "kubelet",
-    message: /^(MountVolume|AttachVolume|Multi-Attach)/,
-    verdict: (fault) => known(inspect(fault)),
-  },
-  {
-    source: "kubelet",
-    message: /^container \S+ exits with code \d+ \(OOMKilled\)/,
-    verdict: (fault) => known(advice("workload.raiseMemory"), ...changeIfSuspect(fault)),
-  },
-];
-
-/** The advice for an object whose own state is the problem. */
-const OBJECT_ADVICE: Partial<Record<Symptom, (fault: PodFault) => Advice>> = {
-  [Symptom.TERMINATING]: inspect,
-  [Symptom.NO_ENDPOINTS]: editService,
-  [Symptom.REFUSING]: editService,
-  [Symptom.NO_ADDRESS]: () => advice("workload.provideAddress"),
-  [Symptom.UNBOUND]: () => advice("workload.provideVolume"),
-  [Symptom.WARNINGS]: inspect,
-};
+const OF_SERVICES = [Symptom.NO_ENDPOINTS, Symptom.REFUSING];
+const OF_PODS = [Symptom.UNAVAILABLE, Symptom.RUN_FAILING, Symptom.RUN_FAILED];
 
 export function workloadVerdict(fault: PodFault): Verdict {
-  const { workload, pod } = fault;
-  const ofObject = OBJECT_ADVICE[workload.symptom]?.(fault);
-  if (ofObject) return { advice: [ofObject], isVague: pod.vague };
-  if (pod.dependsOn !== "") return { ...known(inspect(fault)), place: "cluster" };
-  const hinted = hintedVerdict(fault);
-  if (hinted) {
-    const isSafe = pod.fromCondition ||
-      hinted.advice.every((step) => staysInNamespace(step, fault));
-    return isSafe ? hinted : unconfirmedRefusal(fault);
+  const { workload: { namespace, name, symptom }, pod } = fault;
+  const service = OF_SERVICES.includes(symptom) ? name : pod.service;
+  if (service !== "") {
+    return { advice: [advice("workload.correctService", { namespace, service })] };
   }
+  if (!OF_PODS.includes(symptom)) return { advice: [inspect(fault)], isVague: pod.vague };
+  if (pod.dependsOn !== "") return { advice: [inspect(fault)], place: "cluster" };
+  return pod.name === "" ? missingPodVerdict(fault) : podVerdict(fault);
+}
+
+function podVerdict(fault: PodFault): Verdict {
+  const { workload, pod: { reason } } = fault;
+  const changing = isSuspect(fault) ? change(fault) : [];
+  if (OF_NODE.test(reason)) return { advice: [inspect(fault)], place: "node" };
+  if (MISSING_OBJECT.test(reason)) {
+    return { advice: [advice("workload.createReferenced"), ...changing], place: "cluster" };
+  }
+  // A volume can fail because of the node or the storage, however new the workload is.
+  if (OF_VOLUME.test(reason)) return { advice: [inspect(fault)] };
+  if (OUT_OF_MEMORY.test(reason)) return { advice: [advice("workload.raiseMemory"), ...changing] };
   const isVague = !hasOwnError(fault);
   // Without an error, only an edit points to the workload itself.
   const hasClue = isVague ? workload.history === History.CHANGED : isSuspect(fault);
   const blamesWorkload = hasClue && !isNormalStart(fault);
-  const steps = [inspect(fault), ...blamesWorkload ? [change(fault)] : []];
-  return { advice: steps, isVague, blamesWorkload };
+  return { advice: [inspect(fault), ...blamesWorkload ? changing : []], isVague, blamesWorkload };
 }
 
-function changeIfSuspect(fault: PodFault): Advice[] {
-  return isSuspect(fault) ? [change(fault)] : [];
-}
-
-function editService({ workload: { namespace, name } }: PodFault): Advice {
-  return advice("workload.correctService", { namespace, service: name });
-}
-
-function hintedVerdict(fault: PodFault): Verdict | undefined {
-  const { workload: { namespace }, pod: { service, reason } } = fault;
-  if (service !== "") return known(advice("workload.correctService", { namespace, service }));
-  for (const { source, message, verdict } of HINTS) {
-    const match = source === messageSource(fault) ? message.exec(reason) : null;
-    if (match) return verdict(fault, match[1] ?? "");
+/** Any worker and the tenant can write an Event, so only a condition's message is trusted. */
+function missingPodVerdict(fault: PodFault): Verdict {
+  const { workload, pod: { reason, fromCondition, vague } } = fault;
+  const [configuration, ...others] = workload.webhookConfigurations;
+  const isWebhookDown = reason.startsWith("Internal error occurred: failed calling webhook");
+  if (isWebhookDown && fromCondition && configuration && others.length === 0) {
+    return { advice: [advice("webhook.correct", { configuration })] };
   }
-  return undefined;
+  if (!/is (forbidden|invalid): |denied the request/.test(reason)) {
+    const hasTimedOut = /did not complete|deadline exceeded/.test(reason);
+    return { advice: [inspect(fault)], isVague: vague || hasTimedOut };
+  }
+  const changing = isSuspect(fault) ? change(fault) : [];
+  if (reason.includes("violates PodSecurity")) {
+    return { advice: [advice("podSecurity.comply"), ...changing] };
+  }
+  const check = advice(fromCondition ? "workload.correctRefusal" : "workload.confirmRefusal");
+  const isNew = workload.history === History.NEVER_WORKED;
+  return { advice: [check, inspect(fault), ...isNew ? changing : []] };
 }
 
-function messageSource({ pod }: PodFault): Source {
-  if (pod.name === "") return "controller";
-  return pod.node === "" ? "scheduler" : "kubelet";
-}
-
-function known(...steps: Advice[]): Verdict {
-  return { advice: steps };
-}
-
-/** Whether a step names no object, or only objects in the namespace of the failing workload. */
-function staysInNamespace({ args }: Advice, { workload }: PodFault): boolean {
-  return Object.keys(args).length === 0 || args.namespace === workload.namespace;
-}
-
-/** The refusal is only known from an Event, which any worker and the tenant can write. */
-function unconfirmedRefusal(fault: PodFault): Verdict {
-  return known(advice("workload.confirmRefusal"), inspect(fault));
-}
-
-/** The API server has not decided about the pod. Only a call of each webhook would show why. */
-function slowAdmission(fault: PodFault): Verdict {
-  const blamesWebhooks = fault.workload.webhookConfigurations.length > 0;
-  const isVague = !fault.pod.reason.includes("failed calling webhook");
-  return { advice: [inspect(fault)], isVague, blamesWebhooks };
-}
-
-/** A controller would revert any change to the objects that it manages. */
-function change({ workload, pod }: PodFault): Advice {
+/** Names the top-level controller, which would revert any change to the objects it manages. */
+function change({ workload, pod }: PodFault): Advice[] {
   const { kind, name } = workload.owner ?? workload;
   const object = workload.owner ? `${workload.owner.resource}/${name}` : builtInObject(workload);
-  if (object === undefined || kind === "Job" || kind === "Pod") return advice("workload.recreate");
+  if (object === undefined || kind === "Job" || kind === "Pod") return [];
   // If the new pod never got to a node, the next update would probably get stuck in the same way.
   const hasFailedUpdate = workload.updating && workload.canUndo && pod.node !== "";
-  const canUndo = !workload.owner && hasFailedUpdate;
   const args = { namespace: workload.namespace, workload: object };
-  return advice(canUndo ? "workload.undo" : "workload.edit", args);
+  return [advice(hasFailedUpdate && !workload.owner ? "workload.undo" : "workload.edit", args)];
 }
 
 /** Any other kind may come from a pod's reference to an object that the node couldn't find. */

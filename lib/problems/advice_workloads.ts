@@ -13,10 +13,6 @@ export const WORKLOAD_ADVICE = {
     args: { namespace: "name", workload: "object" },
     givenBy: "talosctl",
   },
-  "workload.recreate": {
-    text: "to change a Job or a pod, delete and recreate it",
-    givenBy: "talosctl",
-  },
   "workload.seePod": {
     text: ["see ", kubectl("-n {namespace} describe pod {pod}")],
     args: { namespace: "name", pod: "name" },
@@ -40,16 +36,6 @@ export const WORKLOAD_ADVICE = {
     text: "raise the container's memory limit, or reduce its memory usage",
     givenBy: "talosctl",
   },
-  "workload.provideVolume": {
-    text: "check that the claim has a StorageClass with a working provisioner, or create a " +
-      "matching PersistentVolume",
-    givenBy: "talosctl",
-  },
-  "workload.provideAddress": {
-    text: "check that a load balancer controller, such as MetalLB, is running and has a free " +
-      "address",
-    givenBy: "talosctl",
-  },
   "workload.seeEvents": {
     text: ["see ", kubectl("-n {namespace} events --types=Warning")],
     args: { namespace: "name" },
@@ -70,15 +56,6 @@ export const WORKLOAD_ADVICE = {
   "workload.confirmRefusal": {
     text: "this error comes from an Event, which can be forged: before changing anything outside " +
       "the namespace, confirm the error by creating a similar pod with --dry-run=server",
-    givenBy: "talosctl",
-  },
-  "workload.makeRoom": {
-    text: "add a node, remove pods, or raise maxPods in machine.kubelet.extraConfig",
-    givenBy: "talosctl",
-  },
-  "policy.correctExpression": {
-    text: ["fix the policy's expression with ", kubectl("edit validatingadmissionpolicy/{policy}")],
-    args: { policy: "name" },
     givenBy: "talosctl",
   },
   "webhook.correct": {

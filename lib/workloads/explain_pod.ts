@@ -10,23 +10,17 @@ import {
   podFields,
   quotable,
   restartCount,
-  selectorText,
 } from "$lib/kube/mod.ts";
 import { type FailingPod, FailingPodSchema } from "$proto/cluster/cluster_pb.ts";
 import { type EventSummary, type Evidence, outputOf } from "./evidence.ts";
 import { secondsSince } from "./workload.ts";
 
-const CONTAINER_FIELDS = {
-  name: true,
-  resources: { requests: true, limits: { memory: true } },
-  ports: { hostPort: true },
-} as const;
+const CONTAINER_FIELDS = { name: true, resources: { limits: { memory: true } } } as const;
 
 export const POD_FIELDS = podFields({
   restartPolicy: true,
   hostNetwork: true,
   dnsPolicy: true,
-  nodeSelector: true,
   initContainers: CONTAINER_FIELDS,
   containers: CONTAINER_FIELDS,
   volumes: { persistentVolumeClaim: { claimName: true } },
@@ -81,7 +75,7 @@ export async function explainPod(
   const [message = "", ...notes] = [
     ...fatalProbe ? [fatalProbe.message] : [],
     ...hasBetterMessage ? [] : [onlyLine ? `${state}: ${onlyLine}` : state],
-    ...relevantSettings(pod, failure),
+    ...exceededLimit(pod, failure),
     ...events.map(({ message }) => message),
     ...pod.spec?.nodeName ? [] : await claimWarnings(pod, evidence),
   ];
@@ -114,30 +108,11 @@ function hasStopped({ message }: EventSummary, { exit }: PodFailure): boolean {
   return /^(Liveness|Startup) probe failed/.test(message);
 }
 
-/** Returns the settings of a pod that its failure refers to without giving their values. */
-function relevantSettings({ spec = {} }: Pod, { stage, reason, exit }: PodFailure): string[] {
+function exceededLimit({ spec = {} }: Pod, { exit }: PodFailure): string[] {
+  if (exit?.reason !== "OOMKilled") return [];
   const containers = [...spec.initContainers ?? [], ...spec.containers ?? []];
-  if (exit?.reason === "OOMKilled") {
-    const limit = containers.find(({ name }) => name === exit.container)?.resources?.limits?.memory;
-    return limit ? [`the container's memory limit is ${limit}`] : [];
-  }
-  if (stage !== "scheduling") return [];
-  const requests = containers.flatMap(({ name, resources }) =>
-    Object.entries(resources?.requests ?? {})
-      .filter(([resource]) => reason.includes(`Insufficient ${resource}`))
-      .map(([resource, amount]) => `${name} requests ${resource}: ${amount}`)
-  );
-  const hostPorts = containers.flatMap(({ name, ports = [] }) =>
-    ports.flatMap(({ hostPort }) => hostPort ? `${name} uses host port ${hostPort}` : [])
-  );
-  const selector = selectorText({ matchLabels: spec.nodeSelector ?? {} });
-  return [
-    ...requests,
-    ...reason.includes("free ports") ? hostPorts : [],
-    ...selector && reason.includes("affinity/selector")
-      ? [`the pod's nodeSelector is ${selector}`]
-      : [],
-  ];
+  const limit = containers.find(({ name }) => name === exit.container)?.resources?.limits?.memory;
+  return limit ? [`the container's memory limit is ${limit}`] : [];
 }
 
 export function claimNames({ spec }: Pod): string[] {
