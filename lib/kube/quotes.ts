@@ -1,8 +1,8 @@
 /** Chooses what to quote from the messages of Kubernetes and the output of a container. */
 import { printable } from "$lib/text/mod.ts";
 
-/** How many of a log's last lines are read. A stack trace can put the error far from the end. */
-export const LOG_LINES = 300;
+/** How many of a log's last lines are read. A stack trace can have more than 1,000 frames. */
+export const LOG_LINES = 1_200;
 const MAX_EXCERPT_LINES = 5;
 const LOOP_LINES = 10;
 const REPEATED_ERRORS = 3;
@@ -18,6 +18,12 @@ const TRACE_LINES = [
 ];
 // deno-lint-ignore no-control-regex
 const COLORS = /\x1b\[[\d;]*m/g;
+/** Nested exceptions are indented like frames. */
+const EXCEPTION_LINE = /^\W*[\w.$]*(Error|Exception): /;
+
+function isTraceLine(line: string): boolean {
+  return !EXCEPTION_LINE.test(line) && TRACE_LINES.some((pattern) => pattern.test(line));
+}
 
 function isErrorLine(line: string): boolean {
   return ERROR_LINE.test(line);
@@ -39,7 +45,7 @@ export function logLines(text: string): string[] {
  * or just its last lines if none looks like an error. Stack frames are left out.
  */
 export function excerptOf(log: readonly string[]): string[] {
-  const messages = log.filter((line) => !TRACE_LINES.some((pattern) => pattern.test(line)));
+  const messages = log.filter((line) => !isTraceLine(line));
   // Some programs indent everything.
   const lines = (messages.length > 0 ? messages : log).map(quotable).filter(Boolean);
   const continuesError = (previous = "") => previous.endsWith(":") && isErrorLine(previous);

@@ -78,8 +78,8 @@ const MAX_EVENT_SEARCHES = 24;
 /** Each log is a call through the API server to a kubelet, which may be down. */
 const MAX_LOGS = 12;
 const LOG_MS = 2_000;
-const LOG_BYTES = 64 * 1024;
-const FEW_LINES = 20;
+const LOG_BYTES = 256 * 1024;
+const FEW_LINES = 100;
 
 type LogSource = NonNullable<PodFailure["log"]>;
 type Output = ReturnType<typeof outputOf>;
