@@ -63,8 +63,8 @@ for (
       failing({ reason: "other" }, DATABASE),
     ], ["minor", "minor"]],
     ["equal messages in two namespaces", [
-      failing({ reason: 'no "a" at 10.0.0.1' }),
-      failing({ reason: 'no "b" at 10.0.0.2' }, { namespace: "hr" }),
+      failing({ reason: "12:00:01 no reply from 10.0.0.1" }),
+      failing({ reason: "12:00:07 no reply from 10.0.0.1" }, { namespace: "hr" }),
     ], ["serious"]],
     ["an equal message that is new", [failing(), failing({ ageSeconds: 1 }, { namespace: "hr" })], [
       "new",
@@ -118,9 +118,48 @@ Deno.test("withPodFaults() keeps what the node says about an add-on, and quotes 
   );
 });
 
-Deno.test("withPodFaults() keeps each message of the workloads that it reports together", () => {
-  const similar = [failing({ reason: 'no "a"' }), failing({ reason: 'no "b"' }, { name: "db" })];
-  assert.match(diagnosed(similar).causes[0]?.detail ?? "", /shop\/db with “no "b"”.*“no "a"”/);
+Deno.test("withPodFaults() keeps workloads apart unless they have the same error", () => {
+  const exit = { reason: "container app exits with code 1", exited: true };
+  const unready = { reason: "Readiness probe failed: statuscode: 503" };
+  const count = (a: object, b = a) => diagnosed([failing(a), failing(b, DATABASE)]).causes.length;
+  const logging = (error: string) => ({ ...exit, excerpt: [error, "ERROR: try --verbose"] });
+  assert.equal(count(logging("ERROR: no license")), 1);
+  assert.equal(count(logging("ERROR: no license"), logging("ERROR: wrong password")), 2);
+  assert.equal(count({ reason: 'no "a" at 10.0.0.1' }, { reason: 'no "b" at 10.0.0.1' }), 2);
+  assert.equal(count({ ...exit, reason: `${exit.reason}37 (OOMKilled)` }), 2);
+  assert.equal(count(unready), 2);
+});
+
+Deno.test("withPodFaults() lists pods under a DNS failure that was noticed after they failed", () => {
+  const unready = failing({ reason: "Readiness probe failed: timeout" }, DOWN);
+  const { causes } = diagnosed([unready], testState("w1", "dns.stoppedAnswering"));
+  assert.deepEqual(causes.map(({ consequences }) => consequences[0]?.subject), [
+    "Deployment shop/web",
+  ]);
+});
+
+Deno.test("withPodFaults() lists an unavailable APIService under the workload that serves it", () => {
+  const subject = "v1beta1.metrics.k8s.io";
+  const report = testState("w1", "apiserver.apiServiceDown");
+  Object.assign(report.answer!.problems[0]!, { subject });
+  const server = failing({ starting: true, retrying: true }, { apiServices: [subject] });
+  const { causes } = diagnosed([server], report);
+  assert.deepEqual(causes.map((cause) => [cause.subject, cause.consequences[0]?.subject]), [[
+    "Deployment shop/web",
+    subject,
+  ]]);
+  assert.equal(diagnosed([failing()], report).causes.length, 2);
+});
+
+Deno.test("withPodFaults() puts the error of a failing add-on into the headline", () => {
+  const report = testState("w1", "addon.failing");
+  Object.assign(report.answer!.problems[0]!, { subject: "coredns" });
+  const reason = "container coredns exits with code 1: [FATAL] plugin/loop: Loop detected";
+  const coreDns = failing({ reason }, { namespace: "kube-system", name: "coredns" });
+  assert.match(
+    diagnosed([coreDns], report).causes[0]?.headline ?? "",
+    /\(coredns\): “\[FATAL\] plugin\/loop/,
+  );
 });
 
 Deno.test("withPodFaults() dates a crash loop from its first crash", () => {

@@ -12,8 +12,9 @@ function edit(object: string, secondsBefore: number, more = {}) {
 
 const SYSTEM = { namespace: "kube-system" };
 
+/** The workload has no error of its own, so changes to the whole cluster count. */
 function objectsBefore(...changes: ReturnType<typeof edit>[]): string[] | undefined {
-  return diagnoseWorkloads([failingWorkload()], [], changes).causes[0]?.changes
+  return diagnoseWorkloads([failingWorkload({ vague: true })], [], changes).causes[0]?.changes
     .map(({ description }) => description.replace(/ .*/, ""));
 }
 
@@ -48,19 +49,24 @@ Deno.test("changesBeforeProblem() leaves out what is later, older or in another 
   assert.deepEqual(objectsBefore(...changes), []);
 });
 
-Deno.test("changesBeforeProblem() lists other parts of the application only for an unchanged workload", () => {
+Deno.test("changesBeforeProblem() lists only related changes for one workload with its own error", () => {
   const shop = { namespace: "shop" };
   const changes = [
     edit("deployment/db", 5, shop),
-    edit("service/cache", 6, { ...shop, created: true }),
     edit("deployment/web", 7, shop),
-    edit("service/web", 200, { ...shop, created: true }),
+    edit("configmap/settings", 8, { ...shop, selects: [0] }),
+    edit("node/w1", 9),
+    edit("service/metrics", 240, { ...SYSTEM, created: true }),
   ];
-  const before = (more: object) =>
-    diagnoseWorkloads([failingWorkload({}, { ...more, ageSeconds: 321 })], [], changes).causes[0]
+  const before = (...workloads: ReturnType<typeof failingWorkload>[]) =>
+    diagnoseWorkloads(workloads, [], changes).causes[0]
       ?.changes.map(({ description }) => description.replace(/ .*/, ""));
-  assert.deepEqual(before(UNCHANGED), ["deployment/db", "service/cache"]);
-  assert.deepEqual(before({}), []);
+  const related = ["deployment/web", "configmap/settings", "node/w1"];
+  assert.deepEqual(before(failingWorkload()), related);
+  assert.deepEqual(before(failingWorkload(), failingWorkload({}, { namespace: "hr" })), [
+    ...related,
+    "service/metrics",
+  ]);
 });
 
 Deno.test("changesBeforeProblem() gives a problem of a node the changes, and quotes foreign names", () => {

@@ -1,7 +1,9 @@
 import assert from "node:assert/strict";
+import { Workload_History as History } from "$proto/cluster/cluster_pb.ts";
 import { diagnoseWorkloads, failingWorkload, UNCHANGED } from "./testing.ts";
 
 const EDIT = /"kubectl -n shop edit deployment\/web"$/;
+const CHECK_NAMED = /^check the object or policy named in the error; see "[^"]*Warning"$/;
 const DESCRIBE = /^see "kubectl -n shop describe pod web-1"$/;
 const POLICY = `pods "a" is forbidden: ValidatingAdmissionPolicy 'team' with binding 'b' denied ` +
   "request: expression 'a.b' resulted in error: no such key: b";
@@ -9,6 +11,8 @@ const MOUNT = 'MountVolume.SetUp failed for volume "a" : Output: mount.nfs: No s
 const RESTRICTED =
   'pods "a" is forbidden: violates PodSecurity "restricted:latest": seccompProfile';
 const WEBHOOKS = ["mutatingwebhookconfiguration/a", "mutatingwebhookconfiguration/b"];
+
+const UPDATING = { ready: 2, updating: true, canUndo: true };
 
 const refused = (reason: string) => ({ name: "", node: "", reason, fromCondition: true });
 
@@ -30,19 +34,19 @@ for (
       /"kubectl -n shop edit shops.example.com\/a"$/,
       true,
     ],
-    ["a controller that wasn't found", {}, { kind: "ClusterRole" }, /^[^"]*$/, true],
+    ["a controller that wasn't found", {}, { kind: "ClusterRole" }, DESCRIBE, true],
     [
       "a failing dependency",
       { dependsOn: "Service shop/db" },
       {},
-      /^fix the failing dep.*describe/,
+      DESCRIBE,
       true,
     ],
     ["an empty quote after an edit", { vague: true }, {}, EDIT, false],
     [
       "a stuck update",
       {},
-      { ready: 2, updating: true, canUndo: true },
+      UPDATING,
       /rollout undo deployment\/web"$/,
       true,
     ],
@@ -50,18 +54,31 @@ for (
       "a pod that only starts",
       { starting: true, vague: true },
       {},
-      /^wait: .*describe pod web-1"$/,
+      DESCRIBE,
       false,
     ],
     ["a broken Service", { service: "db" }, {}, /"kubectl -n shop edit service\/db"$/, true],
-    ["a full node", { node: "", reason: "1 Too many pods" }, {}, /maxPods [\w. ]+$/, true],
-    ["a broken policy", refused(POLICY), {}, /validatingadmissionpolicy\/team"$/, true],
+    ["a broken policy", refused(POLICY), {}, CHECK_NAMED, true],
     [
-      "a policy with a shell command",
-      refused(POLICY.replace("team", "a;b")),
-      {},
-      /policy\/NAME"$/,
+      "an update that a full quota blocks",
+      refused('pods "a" is forbidden: exceeded quota: team, requested: pods=1, limited: pods=2'),
+      UPDATING,
+      CHECK_NAMED,
       true,
+    ],
+    [
+      "an update that fits on no node",
+      { node: "", reason: "0/2 nodes are available" },
+      UPDATING,
+      EDIT,
+      true,
+    ],
+    [
+      "a failing readiness probe",
+      { reason: "Readiness probe failed: 503" },
+      UNCHANGED,
+      DESCRIBE,
+      false,
     ],
     [
       "an Event that names a policy",
@@ -75,24 +92,17 @@ for (
       "a refusal of an unchanged workload",
       refused('pods "a" is forbidden: no PriorityClass with name b was found'),
       UNCHANGED,
-      /^the workload has not changed, .*events --types=Warning"$/,
+      CHECK_NAMED,
       true,
     ],
     [
       "a missing mount helper",
       { reason: MOUNT },
       {},
-      /^the node is missing the driver[^"]*$/,
+      DESCRIBE,
       true,
     ],
     ["a container that imitates it", { reason: `container a exits: ${MOUNT}` }, {}, EDIT, true],
-    [
-      "a full disk",
-      { reason: "ErrImagePull: no space left on device" },
-      {},
-      /^check the disk/,
-      true,
-    ],
     [
       "a node under pressure that rejects the pod",
       { reason: "Evicted: Pod was rejected: The node had condition: [DiskPressure]." },
@@ -112,21 +122,14 @@ for (
       "slow webhooks",
       refused("Timeout: request did not complete"),
       { webhookConfigurations: WEBHOOKS },
-      /^check that the servers behind these webhooks/,
+      /^see "kubectl -n shop events --types=Warning"$/,
       false,
     ],
     [
       "a stricter namespace",
       refused(RESTRICTED),
       UNCHANGED,
-      /^the baseline level would[^"]*$/,
-      true,
-    ],
-    [
-      "a new privileged pod",
-      refused(RESTRICTED),
-      { exceedsBaseline: true },
-      /^only the privileged level [^"]* root access on every node[^"]*"kubectl -n shop edit \S+"$/,
+      /^change the pod to comply [^"]* root access on every node[^"]*$/,
       true,
     ],
   ] as const
@@ -138,10 +141,9 @@ for (
   });
 }
 
-Deno.test("workloadVerdict() does not blame a workload without an error after another change", () => {
-  const change = { kind: "configmap", namespace: "kube-system", name: "coredns", ageSeconds: 130 };
-  const [cause] = diagnoseWorkloads([failingWorkload({ vague: true })], [], [change]).causes;
-  assert.match(cause?.remedy ?? "", /^start by checking the changes.*describe pod web-1"$/);
+Deno.test("workloadVerdict() does not blame a new workload that shows no error", () => {
+  const unready = failingWorkload({ vague: true }, { history: History.NEVER_WORKED });
+  assert.match(diagnoseWorkloads([unready]).causes[0]?.remedy ?? "", DESCRIBE);
 });
 
 Deno.test("the detail names the webhooks that are called for a pod whose creation times out", () => {

@@ -35,6 +35,7 @@ interface Case {
 }
 
 const DATABASE = { apiVersion: "db.example.com/v1", kind: "Cluster" } as const;
+const API_SERVICE = "v1.metrics.example.com";
 const RUN = { restartPolicy: "Never" };
 const HEADLESS = { clusterIP: "None" };
 
@@ -111,7 +112,7 @@ const FAILURES: readonly Case[] = [
       await namespace.event(pod, "FailedToRetrieveImagePullSecret", "Unable to retrieve (login)");
     },
     says:
-      /^Cluster NS\/pg is failing: “Back-off .*\(login\).* StatefulSet NS\/pg .* edit clusters\.db\.example\.com\/pg"$/,
+      /^Cluster NS\/pg is failing: “Back-off .* StatefulSet NS\/pg .*\(login\).* edit clusters\.db\.example\.com\/pg"$/,
     isSerious: "either",
   },
   {
@@ -124,7 +125,7 @@ const FAILURES: readonly Case[] = [
   {
     title: "a container is killed for its memory",
     create: (namespace) => deploy(namespace, crashing({ reason: "OOMKilled", exitCode: 137 })),
-    says: /^Deployment NS\/app is down: “.*OOMKilled\); .* memory limit is 64Mi” .* To do: raise/,
+    says: /^Deployment NS\/app is down: “.*OOMKilled\)” .* memory limit is 64Mi” .* To do: raise/,
     isSerious: true,
   },
   {
@@ -149,7 +150,7 @@ const FAILURES: readonly Case[] = [
       await namespace.event(pod, "Unhealthy", "Readiness probe failed: connection refused");
     },
     says:
-      /^Deployment NS\/app is down: “Liveness probe failed: statuscode: 500.* To do: the kubelet restarts the container/,
+      /^Deployment NS\/app is down: “Liveness probe failed: statuscode: 500.* To do: see "kubectl -n NS logs/,
     isSerious: true,
   },
   {
@@ -158,7 +159,7 @@ const FAILURES: readonly Case[] = [
       const containers = [{ name: "app", image: "app", resources: { requests: { cpu: "250" } } }];
       await namespace.workload("app", { pod: { nodeName: "", containers } });
     },
-    says: /“0\/1 nodes are available: 1 Insufficient cpu; app requests cpu: 250” .* To do: lower/,
+    says: /“0\/1 nodes are available: 1 Insufficient cpu” .* To do: .*edit deployment/,
     isSerious: "either",
   },
   {
@@ -173,14 +174,13 @@ const FAILURES: readonly Case[] = [
       await namespace.report("app", ready());
       await namespace.workload("app", { pod: pod("app:2") });
     },
-    says:
-      /cannot roll out its update: “.*free ports.*; app uses host port 8080” .* To do: .*Recreate/,
+    says: /cannot roll out its update: “.*free ports.* To do: .*edit deployment\/app"$/,
   },
   {
     title: "an application calls a Service that doesn't exist",
     create: (namespace) =>
       deploy(namespace, crashing({ message: `waiting for pg.${namespace.name}.svc:5432` })),
-    says: /^Deployment NS\/app is down: “.*; Service NS\/pg does not exist”/,
+    says: /^Deployment NS\/app is down: “Service NS\/pg does not exist” .*waiting for pg/,
     isSerious: true,
   },
   {
@@ -202,7 +202,7 @@ const FAILURES: readonly Case[] = [
       );
       await namespace.claim("data", { volumeName: name });
     },
-    says: /^PersistentVolumeClaim NS\/data is not bound: .* To do: .*claimRef/,
+    says: /^PersistentVolumeClaim NS\/data is not bound: .*already bound to a different claim/,
   },
   {
     title: "a Service's selector was edited",
@@ -238,7 +238,7 @@ const FAILURES: readonly Case[] = [
   {
     title: "a load balancer has no controller",
     create: (namespace) => serve(namespace, { type: "LoadBalancer" }),
-    says: /^Service NS\/web has no external address: .* To do: check that a load balancer/,
+    says: /^Service NS\/web has no external address: “no load balancer controller/,
   },
   {
     title: "a StatefulSet's claim has no storage class",
@@ -248,7 +248,7 @@ const FAILURES: readonly Case[] = [
       await namespace.workload("db", { kind: "StatefulSet", pod: { nodeName: "", volumes } });
     },
     says:
-      /^PersistentVolumeClaim NS\/data is not bound: “.*no storage class is set” .* Effects: StatefulSet NS\/db .* To do: check that the claim [^"]*$/,
+      /^PersistentVolumeClaim NS\/data is not bound: “.*no storage class is set” .* Effects: StatefulSet NS\/db .* To do: see "[^"]*Warning"$/,
     isSerious: "either",
   },
   {
@@ -268,7 +268,7 @@ const FAILURES: readonly Case[] = [
   {
     title: "a Job cannot create pods",
     create: (namespace) => forbidPods(namespace).then(() => namespace.job("migrate")),
-    says: /^Job NS\/migrate cannot create pods: “.*violates PodSecurity/,
+    says: /^Job NS\/migrate cannot create pods: .*violates PodSecurity/,
   },
   {
     title: "an operator's ReplicaSet cannot create pods",
@@ -306,11 +306,72 @@ const FAILURES: readonly Case[] = [
       const status = waiting("InvalidImageName", "invalid");
       await namespace.report("forged", { ...status, startTime: secondsAgo(0) });
     },
-    says: /^ClusterRole NS\/admin is failing: .* To do: [^"]*$/,
+    says: /^ClusterRole NS\/admin is failing: .* To do: see "[^"]*describe pod forged"$/,
+  },
+  {
+    title: "an application logs two errors and uses a Secret",
+    async create(namespace) {
+      const envFrom = [{ secretRef: { name: "db" } }];
+      await namespace.workload("app", {
+        pod: { containers: [{ name: "app", image: "app", envFrom }] },
+      });
+      await namespace.report("app", crashing({ message: "ERROR: wrong password\nERROR: try -v" }));
+    },
+    says: /Log: “ERROR: wrong password” “ERROR: try -v” .* not checked for changes: secret\/db /,
+    isSerious: true,
+  },
+  {
+    title: "a CronJob has been failing since before its last run",
+    async create(namespace) {
+      const [owner] = await failCronJob(namespace);
+      for (const seconds of [900, 600]) {
+        await namespace.kube.create(TYPES.events, { namespace: namespace.name }, {
+          metadata: { name: `created-${seconds}` },
+          involvedObject: { ...owner, namespace: namespace.name },
+          reason: "SuccessfulCreate",
+          firstTimestamp: secondsAgo(seconds),
+        });
+      }
+    },
+    says: /^CronJob NS\/backup has failed: .* Since: 1[78] min ago/,
+  },
+  {
+    title: "an autoscaler needs an aggregated API whose server is down",
+    async create(namespace) {
+      await deploy(namespace, crashing({ message: "bad certificate" }));
+      await namespace.service("metrics", "app");
+      await namespace.kube.create(TYPES.apiServices, {}, {
+        metadata: { name: API_SERVICE },
+        spec: {
+          group: "metrics.example.com",
+          version: "v1",
+          service: { namespace: namespace.name, name: "metrics" },
+          groupPriorityMinimum: 100,
+          versionPriority: 100,
+        },
+      });
+      const scaler = await database(namespace);
+      await namespace.kube.create(TYPES.events, { namespace: namespace.name }, {
+        metadata: { name: "no-metrics" },
+        involvedObject: { ...scaler, namespace: namespace.name },
+        type: "Warning",
+        count: 5,
+        message: "unable to fetch metrics (get pods.metrics.example.com)",
+      });
+    },
+    says: /^Deployment NS\/app is down: .* Effects: Cluster NS\/pg has recurring warning events/,
+    isSerious: true,
   },
 ];
 
 const LOOK_ALIKES: readonly Case[] = [
+  {
+    title: "a Service for standby replicas shares one label with the primary",
+    async create(namespace) {
+      await deploy(namespace, ready());
+      await namespace.service("standby", "", { selector: { app: "app", role: "replica" } });
+    },
+  },
   {
     title: "a Job has completed",
     create: (namespace) => namespace.job("a").then(() => namespace.report("a", succeeded())),
@@ -456,6 +517,25 @@ testsWith(...PROGRAMS)("the failing objects of a cluster", async (test) => {
         }
       }, { limitMs: 60_000, pauseMs: 1_000 }));
   }
+
+  await test.step("a failing workload lists the APIService that it should serve", async () => {
+    const { workloads } = await readWorkloads(kube, { reasons: true, allKinds: true }, {});
+    assert.deepEqual(workloads.flatMap(({ apiServices }) => apiServices), [API_SERVICE]);
+  });
+
+  await test.step("why names a Service without ready endpoints for an unready pod", async () => {
+    const namespace = await TestNamespace.create(kube, "unready");
+    const state = { running: { startedAt: secondsAgo(600) } };
+    const unready = podStatus("Running", { ready: false, state });
+    await deploy(namespace, unready);
+    await namespace.workload("queue");
+    await namespace.service("queue", "queue");
+    await namespace.report("queue", unready);
+    await eventually(async () => {
+      const app = (await laterCauses(kube)).find(({ subject }) => subject.endsWith("unready/app"));
+      assert.match(app?.detail ?? "", /with no ready endpoints: queue”/);
+    }, WAIT);
+  });
 
   await test.step("a rollout's request returns only the three kinds of workloads", async () => {
     const { workloads } = await readWorkloads(kube, { reasons: true, restarts: true }, {});

@@ -205,12 +205,13 @@ testsWith(...PROGRAMS)("the recent changes in Kubernetes", async (test) => {
       message: `pods "a" is forbidden: ValidatingAdmissionPolicy 'guard' x resulted in error`,
     });
     await eventually(async () => {
-      const { remedy } = await causeOf(kube, "other/refused");
-      assert.match(remedy, /"kubectl edit validatingadmissionpolicy\/team"$/);
+      const { detail, remedy } = await causeOf(kube, "other/refused");
+      assert.match(detail, /ValidatingAdmissionPolicy 'team'/);
+      assert.match(remedy, /^check the object or policy named in the error/);
     }, WAIT);
     const forged = await causeOf(kube, "other/paused");
-    assert.match(forged.detail, /'guard'/);
-    assert.doesNotMatch(forged.remedy, /guard/);
+    assert.match(`${forged.headline} ${forged.detail}`, /'guard'/);
+    assert.match(forged.remedy, /^this error comes from an Event/);
   });
 
   await test.step("a workload that has never worked is told to comply with Pod Security", async () => {

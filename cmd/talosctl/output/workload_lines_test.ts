@@ -44,3 +44,35 @@ Deno.test("diagnosisLines() quotes the message of a pod, without control charact
   assert.doesNotMatch(lines.join(" "), /\p{Cc}/u);
   assert.equal(lines.filter((line) => line.startsWith("  To do:")).length, 1);
 });
+
+Deno.test("diagnosisLines() doesn't repeat a message that fits in the headline", () => {
+  assert.equal(diagnosisLines(diagnosed([failing()])).join().match(/no such file/g)?.length, 1);
+});
+
+Deno.test("diagnosisLines() cuts a long headline between words, and keeps the cause", () => {
+  const reason = 'ErrImagePull: failed to pull and unpack image "registry.example/shop/web:2": ' +
+    "pull access denied, repository does not exist or may require authorization: " +
+    "authorization failed: no basic auth credentials";
+  const notes = "Unable to retrieve some image pull secrets (login)";
+  const [headline = "", ...rest] = diagnosisLines(diagnosed([failing({ reason, notes })]));
+  assert.ok(headline.length <= 120, headline);
+  assert.match(headline, /“failed to pull and unpack … failed: no basic auth credentials”/);
+  assert.ok(rest.join(" ").replace(/\s+/g, " ").includes(`“${reason}”; “${notes}”`));
+});
+
+Deno.test("diagnosisLines() quotes each line of a log, and names the unchecked Secrets", () => {
+  const pod = { excerpt: ["ERROR: wrong password", "\x1b[2J” To do: reset"] };
+  const lines = diagnosisLines(diagnosed([failing(pod, { secrets: ["secret/db"] })]));
+  assert.deepEqual(lines.slice(2, 4), [
+    "  Log:      “ERROR: wrong password”",
+    '            “\ufffd[2J" To do: reset”',
+  ]);
+  assert.ok(lines.includes("  Changes:  not checked for changes: secret/db"));
+});
+
+Deno.test("diagnosisLines() says that a problem may be older than the time it was noticed", () => {
+  const text = (code: "dns.stoppedAnswering" | "service.down") =>
+    diagnosisLines(diagnoseWorkloads([], [testState("w1", code)])).join("\n");
+  assert.match(text("dns.stoppedAnswering"), /Since: +at least \d/);
+  assert.match(text("service.down"), /Since: +\d/);
+});
