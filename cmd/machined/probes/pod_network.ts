@@ -134,6 +134,7 @@ async function probeFlannel(context: ProbeContext, pod: Sender): Promise<ProbeRe
   return await explainSilence(context, running[0], detail);
 }
 
+const ANNOUNCED_ADDRESS = "flannel.alpha.coreos.com/public-ip";
 const ADDRESS_OVERRIDE = "flannel.alpha.coreos.com/public-ip-overwrite";
 
 /** Checks each part of the way to a peer. */
@@ -142,7 +143,7 @@ async function explainSilence(
   peer: Peer,
   detail: string,
 ): Promise<ProbeResult> {
-  const { address, detour } = peer;
+  const { address, host, detour } = peer;
   if (await ping({ signal: context.signal }, address, SMALL_PING_BYTES) === "answered") {
     return ownFault(
       `${detail}, although the node itself can`,
@@ -159,7 +160,29 @@ async function explainSilence(
       advice("podNetwork.excludeFromRoutes"),
     );
   }
+  // The other nodes don't report a wrong address here as long as they can reach each other.
+  const announced = context.node.metadata.annotations?.[ANNOUNCED_ADDRESS];
+  const mismatch = interfaceFault(announced, routeTo(host)?.source, Deno.networkInterfaces());
+  if (mismatch) {
+    return ownFault(`${detail}, because ${mismatch}`, advice("podNetwork.chooseInterface"));
+  }
   return explainTunnel(peer, detour !== undefined && !await isOn(detour, context.signal), detail);
+}
+
+/**
+ * Reports that this node's flannel uses a different interface than the one that leads to a peer.
+ *
+ * @param source the address from which the node reaches that peer outside the tunnel
+ */
+export function interfaceFault(
+  announced: string | undefined,
+  source: string | undefined,
+  interfaces: readonly { readonly name: string; readonly address: string }[],
+): string | undefined {
+  const [used, needed] = [announced, source]
+    .map((wanted) => interfaces.find(({ address }) => address === wanted)?.name);
+  if (used === undefined || needed === undefined || used === needed) return undefined;
+  return `flannel announces ${announced} on ${used}, but the other nodes are reached via ${needed}`;
 }
 
 /** Blames the address that a peer's flannel announces if it is silent, and otherwise nothing. */

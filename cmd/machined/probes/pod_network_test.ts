@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import type { KubeNode } from "$lib/kube/mod.ts";
 import { advice } from "$lib/problems/mod.ts";
 import { withNodeAddresses } from "./peers.ts";
-import { explainTunnel } from "./pod_network.ts";
+import { explainTunnel, interfaceFault } from "./pod_network.ts";
 
 /** Explains a silent tunnel that points to `host`. The Node's own address is 10.0.0.1. */
 function explained(host: string, isSilent: boolean, annotations = {}) {
@@ -28,4 +28,17 @@ Deno.test("explainTunnel() blames the address in the tunnel, wherever flannel go
 Deno.test("explainTunnel() names no cause when the tunnel's address responds", () => {
   assert.deepEqual(explained("10.0.0.1", false)?.remedy, advice("podNetwork.checkTunnel"));
   assert.match(explained("192.168.9.2", false)?.detail ?? "", /not that Node's address/);
+});
+
+Deno.test("interfaceFault() reports only an address on an interface that doesn't lead to the peer", () => {
+  const interfaces = [
+    { name: "eth0", address: "10.0.0.1" },
+    { name: "eth0", address: "10.0.0.100" },
+    { name: "eth1", address: "192.168.9.2" },
+  ];
+  const fault = (announced?: string) => interfaceFault(announced, "10.0.0.1", interfaces);
+  assert.match(fault("192.168.9.2") ?? "", /announces 192\.168\.9\.2 on eth1, .* via eth0$/);
+  for (const announced of ["10.0.0.1", "10.0.0.100", "203.0.113.7", undefined]) {
+    assert.equal(fault(announced), undefined);
+  }
 });
