@@ -119,7 +119,8 @@ async function addedApis({ kube, signal }: ProbeContext): Promise<Problem[]> {
   return items.flatMap(({ metadata: { name }, status }): Problem[] => {
     const available = status?.conditions?.find(({ type }) => type === "Available");
     if (available?.status !== "False") return [];
-    const detail = `${name} is not available: ${available.message}`;
+    const { lastTransitionTime, message } = available;
+    const detail = `${name} has been unavailable since ${lastTransitionTime}: ${message}`;
     return [{
       code: "apiserver.apiServiceDown",
       subject: name,
