@@ -19,7 +19,7 @@ const TRACE_LINES = [
 // deno-lint-ignore no-control-regex
 const COLORS = /\x1b\[[\d;]*m/g;
 /** Nested exceptions are indented like frames. */
-const EXCEPTION_LINE = /^\W*[\w.$]*(Error|Exception): /;
+const EXCEPTION_LINE = /^[\s|]*[\w.$]*(Error|Exception): /;
 
 function isTraceLine(line: string): boolean {
   return !EXCEPTION_LINE.test(line) && TRACE_LINES.some((pattern) => pattern.test(line));

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { excerptOf, logLines, quotable, quoteMessage, repeatsError } from "./quotes.ts";
+import { excerptOf, LOG_LINES, logLines, quotable, quoteMessage, repeatsError } from "./quotes.ts";
 
 Deno.test("quoteMessage() prefers the last error, and otherwise joins the last lines", () => {
   assert.equal(quoteMessage("starting\nError: no subnet\nstopping\n"), "Error: no subnet");
@@ -59,4 +59,11 @@ Deno.test("excerptOf() shows each of two alternating errors once", () => {
   assert.deepEqual(excerptOf(log), log.slice(-2));
   assert.ok(repeatsError(log));
   assert.ok(!repeatsError(log.slice(0, 4)));
+});
+
+Deno.test("excerptOf() takes little time for long lines of punctuation", () => {
+  const log = logLines(`${".".repeat(1_600)}\n`.repeat(LOG_LINES));
+  const startMs = performance.now();
+  excerptOf(log);
+  assert.ok(performance.now() - startMs < 1_000);
 });
