@@ -1,5 +1,5 @@
 /** Links failing pods to the claims and Services that they are waiting for. */
-import { type Pod, podFailure, quotable, workloadId } from "$lib/kube/mod.ts";
+import { excerptLine, type Pod, podFailure, quotable, workloadId } from "$lib/kube/mod.ts";
 import {
   type FailingPod,
   type Workload,
@@ -78,7 +78,8 @@ export class Dependencies {
     // The names of a pod's own Services are in its startup messages.
     const isOwn = (service: ServiceState) =>
       isLocal(service) && selectsLabels(service, pod?.metadata.labels ?? labels);
-    const messages = [failure.reason, ...failure.excerpt, failure.notes].join("\n");
+    // A program has survived the earlier errors in its log.
+    const messages = [failure.reason, excerptLine(failure.excerpt), failure.notes].join("\n");
     const called = calledServices(namespace, messages, this.#byHost).filter((one) => !isOwn(one));
     const notes = quotable([failure.reason, failure.notes].filter(Boolean).join("; "));
     const causedBy = (reason: string) => ({ ...failure, reason, notes });
