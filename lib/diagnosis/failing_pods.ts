@@ -47,9 +47,6 @@ export interface PodContext {
   readonly flags: readonly string[];
 }
 
-/** Workloads that begin to fail within this time can have one cause. */
-const TOGETHER_SECONDS = 60;
-
 /** Returns the diagnosis with the faults, and with the recent changes in Kubernetes. */
 export function withPodFaults(
   { nodes, causes }: Diagnosis,
@@ -190,23 +187,12 @@ function failsOnlyThere(fault: PodFault): boolean {
     workload.failing.every(({ node }) => node === pod.node);
 }
 
-/**
- * Returns those of the faults on one node that point to the node. At least one workload has to work
- * elsewhere. A workload without other pods counts if it has worked, and failed at the same time.
- */
+/** Returns those of the faults on one node that point to the node, because they work elsewhere. */
 function blamedOnNode(faults: Group): Group[] {
   const witnesses = faults.filter(({ workload }) => workload.readyNodes.length > 0);
-  const beganWithWitness = (fault: PodFault) =>
-    witnesses.some((witness) =>
-      Math.abs(failingSeconds(witness) - failingSeconds(fault)) <= TOGETHER_SECONDS
-    );
-  const joined = faults.filter((fault) =>
-    !witnesses.includes(fault) && !isSuspect(fault) && beganWithWitness(fault)
-  );
-  const all = [...witnesses, ...joined];
   // One replica can fail for its own data. It takes a DaemonSet or two workloads to blame a node.
   const hasDaemonSet = witnesses.some(({ workload }) => workload.kind === "DaemonSet");
-  return hasDaemonSet || failingWorkloads(all).length > 1 ? toGroup(all) : [];
+  return hasDaemonSet || failingWorkloads(witnesses).length > 1 ? toGroup(witnesses) : [];
 }
 
 /** Is the same for the pods of one workload that fail alike. */

@@ -50,17 +50,9 @@ for (
       failing({}, ELSEWHERE),
       failing({}, { ...ELSEWHERE, name: "db" }),
     ], ["node"]],
-    ["a single pod that fails with another on its node", [
+    ["a single pod that fails for another reason on the same node", [
       failing({}, ELSEWHERE),
       failing({ reason: "other", ageSeconds: 130 }, { ...DATABASE, ...UNCHANGED }),
-    ], ["node"]],
-    ["a single pod that has failed earlier", [
-      failing({}, ELSEWHERE),
-      failing({ reason: "other", ageSeconds: 900 }, { ...DATABASE, ...UNCHANGED }),
-    ], ["minor", "minor"]],
-    ["a single pod that has failed after its edit", [
-      failing({}, ELSEWHERE),
-      failing({ reason: "other" }, DATABASE),
     ], ["minor", "minor"]],
     ["equal messages in two namespaces", [
       failing({ reason: "12:00:01 no reply from 10.0.0.1" }),
@@ -136,6 +128,16 @@ Deno.test("withPodFaults() lists pods under a DNS failure that was noticed after
   assert.deepEqual(causes.map(({ consequences }) => consequences[0]?.subject), [
     "Deployment shop/web",
   ]);
+});
+
+Deno.test("withPodFaults() lists pods that have lost DNS under a crashing CoreDNS", () => {
+  const report = testState("w1", "addon.failing", "pods.noDns");
+  const explains = ["cluster:pods.noDns"];
+  Object.assign(report.answer!.problems[0]!, { subject: "coredns", explains });
+  const unready = failing({ reason: "Readiness probe failed: timeout" }, DOWN);
+  const [cause, ...others] = diagnosed([unready], report).causes;
+  assert.deepEqual([cause?.subject, others], ["coredns", []]);
+  assert.equal(cause?.consequences.at(-1)?.subject, "Deployment shop/web");
 });
 
 Deno.test("withPodFaults() lists an unavailable APIService under the workload that serves it", () => {
