@@ -69,8 +69,7 @@ export function isProbeFailure({ reason }: FailingPod): boolean {
 
 /** Whether a pod shows what is wrong with it, rather than just being unready. */
 export function hasOwnError({ pod }: PodFault): boolean {
-  if (pod.vague || isStarting(pod)) return false;
-  return pod.exited || !isProbeFailure(pod);
+  return !pod.vague && !isStarting(pod) && !pod.reason.startsWith("Readiness probe");
 }
 
 /** Whether nothing has failed in a pod, and it has not taken too long either. */
