@@ -28,7 +28,6 @@ const OF_NODE =
 const MISSING_OBJECT =
   /^(CreateContainerConfigError|MountVolume\.SetUp[^:]*): ((secret|configmap) "[^"]*" not found|couldn't find key)/;
 const OF_VOLUME = /^(MountVolume|AttachVolume|Multi-Attach)/;
-const OUT_OF_MEMORY = /^container \S+ exits with code \d+ \(OOMKilled\)/;
 
 const OF_SERVICES = [Symptom.NO_ENDPOINTS, Symptom.REFUSING];
 const OF_PODS = [Symptom.UNAVAILABLE, Symptom.RUN_FAILING, Symptom.RUN_FAILED];
@@ -53,7 +52,6 @@ function podVerdict(fault: PodFault): Verdict {
   }
   // A volume can fail because of the node or the storage, however new the workload is.
   if (OF_VOLUME.test(reason)) return { advice: [inspect(fault)] };
-  if (OUT_OF_MEMORY.test(reason)) return { advice: [advice("workload.raiseMemory"), ...changing] };
   const isVague = !hasOwnError(fault);
   // Without an error, only an edit points to the workload itself.
   const hasClue = isVague ? workload.history === History.CHANGED : isSuspect(fault);

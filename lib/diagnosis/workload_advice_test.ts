@@ -74,6 +74,20 @@ for (
       true,
     ],
     [
+      "a startup probe that keeps restarting a new container",
+      { reason: "Startup probe failed: 404", restarts: 2 },
+      { history: History.NEVER_WORKED },
+      EDIT,
+      true,
+    ],
+    [
+      "a container that was killed for lack of memory, and has no limit",
+      { reason: "container app exits with code 137 (OOMKilled)", exited: true },
+      UNCHANGED,
+      DESCRIBE,
+      true,
+    ],
+    [
       "a failing readiness probe",
       { reason: "Readiness probe failed: 503" },
       UNCHANGED,

@@ -32,10 +32,6 @@ export const WORKLOAD_ADVICE = {
     text: "create the missing object or key in the pod's namespace",
     givenBy: "talosctl",
   },
-  "workload.raiseMemory": {
-    text: "raise the container's memory limit, or reduce its memory usage",
-    givenBy: "talosctl",
-  },
   "workload.seeEvents": {
     text: ["see ", kubectl("-n {namespace} events --types=Warning")],
     args: { namespace: "name" },

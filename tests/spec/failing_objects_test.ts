@@ -125,7 +125,7 @@ const FAILURES: readonly Case[] = [
   {
     title: "a container is killed for its memory",
     create: (namespace) => deploy(namespace, crashing({ reason: "OOMKilled", exitCode: 137 })),
-    says: /^Deployment NS\/app is down: “.*OOMKilled\)” .* memory limit is 64Mi” .* To do: raise/,
+    says: /^Deployment NS\/app is down: “.*OOMKilled\)” .* memory limit is 64Mi” .* To do: see /,
     isSerious: true,
   },
   {
