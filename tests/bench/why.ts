@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import { systemClock } from "$lib/clock/mod.ts";
 import { IMAGES } from "$lib/config/mod.ts";
 import { type KubeObject, TYPES } from "$lib/kube/mod.ts";
-import { listCauses } from "../cluster/_cases.ts";
+import { describe, listCauses } from "../cluster/_cases.ts";
 import { set } from "../cluster/_why.ts";
 import { ContainerCluster, eventually } from "../cluster/containers.ts";
 import { countersOf } from "./_counters.ts";
@@ -95,7 +95,7 @@ async function measure(expected: RegExp): Promise<{ ms: number; kb: number }> {
     const startMs = performance.now();
     const causes = await listCauses(cluster);
     times.push(performance.now() - startMs);
-    assert.match(causes.map(({ detail }) => detail).join(), expected);
+    assert.match(causes.map(describe).join(), expected);
     kb = Math.max(kb, await machinedKb());
   }
   return { ms: Math.round(percentile(times, 0.5)), kb };
@@ -122,7 +122,7 @@ const beforeKb = await machinedKb();
 const healthy = await measure(/^$/);
 await forWorkloads(FAILING, (name) => setStatus(name, false));
 await untilLacking(FAILING);
-const failing = await measure(new RegExp(`${FAILING - 3} more.*secret "tls" not found`));
+const failing = await measure(new RegExp(`secret "tls" not found.* ${FAILING - 3} more`));
 const before = await countReads();
 await systemClock.sleep(REST_MS);
 const after = await countReads();

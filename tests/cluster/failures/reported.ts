@@ -222,7 +222,7 @@ export const REPORTED_FAILURES: readonly Failure[] = [
       })),
     ),
     place: /shop\/storage|namespace\W+shop/i,
-    says: /PodSecurity.*only the privileged level/,
+    says: /PodSecurity.*the privileged level .* root access/,
     neverAdvises: /kubectl label/,
     repair: "command",
     edit: "/hostNetwork: true/d; s/- hostPath:/- emptyDir: {}/; \\,path: /var/log,,+1d",
@@ -233,9 +233,9 @@ export const REPORTED_FAILURES: readonly Failure[] = [
     title: "the expression of an admission policy fails for new pods",
     cause: cause.inTurn(addFaultyPolicy, cause.create(workload("orders"))),
     place: /team-label/,
-    says: /admission.?policy|no such key/i,
-    repair: "command",
-    edit: "s/failurePolicy: Fail/failurePolicy: Ignore/; s/- Deny/- Warn/",
+    says: /no such key.*check the object or policy named in the error/,
+    // The advice has no command for an object that only an error message names.
+    repair: "outside",
   },
   // https://github.com/voxpupuli/puppet-k8s/pull/126
   // Its role has lost the verb `get`, so flannel exits at each start.
