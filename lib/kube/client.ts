@@ -382,13 +382,13 @@ export class KubeClient implements Disposable {
  * Keeps a client and its connection for repeated calls, because each TLS handshake is work for a
  * slow API server. Replaces the client when the target changes.
  */
-export class KubeConnection<C extends Disposable> implements Disposable {
+export class KubeConnection<C extends Disposable, Target = SecureTarget> implements Disposable {
   #last: { readonly key: string; readonly client: C } | undefined;
 
-  constructor(readonly open: (target: SecureTarget) => C) {}
+  constructor(readonly open: (target: Target) => C) {}
 
   /** Returns the client for a target. */
-  to(target: SecureTarget): C {
+  to(target: Target): C {
     const key = JSON.stringify(target);
     if (this.#last?.key !== key) {
       this[Symbol.dispose]();

@@ -7,7 +7,7 @@ import { ControllerHarness } from "$lib/cosi/testing.ts";
 import { addMember, removeMember } from "$lib/etcd/mod.ts";
 import { testsWith } from "$lib/etcd/testing.ts";
 import { belongsToTalos, fieldAt, type KubeObject, TYPES } from "$lib/kube/mod.ts";
-import { removeTalosBinding } from "../../cmd/machined/kubernetes/approval/talos_binding.ts";
+import { TalosBinding } from "../../cmd/machined/kubernetes/approval/talos_binding.ts";
 import { UserManifest } from "../../cmd/machined/kubernetes/manifests/apply.ts";
 import { blockedChanges } from "../../cmd/machined/kubernetes/manifests/blocked_changes.ts";
 import { bootstrapToken } from "../../cmd/machined/kubernetes/manifests/cluster.ts";
@@ -131,10 +131,12 @@ const CASES: Record<string, (cluster: TakeoverCluster) => Promise<void>> = {
     const name = "system-bootstrap-approve-node-client-csr";
     const binding = object("rbac.authorization.k8s.io/v1", "ClusterRoleBinding", name, { roleRef });
     await cluster.createLikeTalos(binding);
-    const { member, etcd: { ca, leaf } } = cluster.plane;
-    const target = { etcd: { endpoints: [member.clientUrl], ca: ca.crt, client: leaf } };
     const removeBinding = () =>
-      run(cluster, ({ kube, identify }) => removeTalosBinding(kube, target, identify, signal));
+      run(
+        cluster,
+        ({ kube, etcd, identify }) =>
+          new TalosBinding(identify).tryRemove(kube, () => etcd, signal),
+      );
     {
       await using _ = await otherMember(cluster);
       assert.match(

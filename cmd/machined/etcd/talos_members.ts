@@ -43,30 +43,51 @@ export function identifyByCertificate(
   };
 }
 
+export interface IdentifiedMember {
+  readonly id: string;
+  readonly name: string;
+  readonly system: MemberSystem;
+}
+
 /**
- * Returns a sentence about a member that runs Talos or might, or undefined if all are ours.
+ * Returns the system of each member, and records the proof for those that are ours.
  *
  * @param etcd a client for this machine's member
  * @throws {Error} if etcd has no quorum
  */
+export async function identifyMembers(
+  etcd: EtcdClient,
+  identify: IdentifyHost,
+  signal: AbortSignal,
+): Promise<IdentifiedMember[]> {
+  const members = await listMembers(etcd, { signal });
+  const { memberId } = await memberStatus(etcd, { signal });
+  const { values: proven } = await readLocalKeys(etcd, KEY_PREFIX, { signal });
+  return await Promise.all(members.map(async (member): Promise<IdentifiedMember> => {
+    const { id } = member;
+    const name = memberLabel(member);
+    if (proven.has(KEY_PREFIX + id)) return { id, name, system: "ours" };
+    const system = id === memberId ? "ours" : await identify(hostOf(member));
+    if (system === "ours") await writeKey(etcd, KEY_PREFIX + id, "", { signal });
+    return { id, name, system };
+  }));
+}
+
+/** Returns a sentence about a member that runs Talos or might, or undefined if all are ours. */
+export function describeTalosMember(members: readonly IdentifiedMember[]): string | undefined {
+  const talos = members.find(({ system }) => system === "talos");
+  if (talos) return `etcd member ${talos.name} runs Talos`;
+  const silent = members.find(({ system }) => system === "unknown");
+  return silent && `etcd member ${silent.name} is not responding and may be running Talos`;
+}
+
+/** Like `describeTalosMember()`, for the current members. See `identifyMembers()`. */
 export async function findTalosMember(
   etcd: EtcdClient,
   identify: IdentifyHost,
   signal: AbortSignal,
 ): Promise<string | undefined> {
-  const members = await listMembers(etcd, { signal });
-  const { memberId } = await memberStatus(etcd, { signal });
-  const { values: proven } = await readLocalKeys(etcd, KEY_PREFIX, { signal });
-  const unproven = members.filter(({ id }) => !proven.has(KEY_PREFIX + id));
-  const checked = await Promise.all(unproven.map(async (member) => {
-    const system = member.id === memberId ? "ours" : await identify(hostOf(member));
-    if (system === "ours") await writeKey(etcd, KEY_PREFIX + member.id, "", { signal });
-    return { name: memberLabel(member), system };
-  }));
-  const talos = checked.find(({ system }) => system === "talos");
-  if (talos) return `etcd member ${talos.name} runs Talos`;
-  const silent = checked.find(({ system }) => system === "unknown");
-  return silent && `etcd member ${silent.name} is not responding and may be running Talos`;
+  return describeTalosMember(await identifyMembers(etcd, identify, signal));
 }
 
 function hostOf({ peerUrls: [url = ""] }: Member): string {
