@@ -1,5 +1,6 @@
 /** Compares the API server of this machine with those of the other control planes. */
 import * as https from "node:https";
+import { cancellableTimeout } from "$lib/clock/mod.ts";
 import { get, type StateReader } from "$lib/cosi/mod.ts";
 import { listMembers, memberStatus } from "$lib/etcd/mod.ts";
 import { SecureHttp, type SecureTarget } from "$lib/http/mod.ts";
@@ -19,10 +20,6 @@ import { type EtcdAccess, kubeTarget, localApiUrl } from "../../etcd/access.ts";
 /** Time for an API server to report that it is ready. */
 const READY_MS = 4_000;
 
-function limited(signal: AbortSignal): AbortSignal {
-  return AbortSignal.any([signal, AbortSignal.timeout(READY_MS)]);
-}
-
 /** Finds out whether another control plane would serve the clients of Kubernetes better. */
 export class ApiReadiness implements Disposable {
   readonly #own = new KubeConnection((target) => new KubeClient(target));
@@ -34,7 +31,9 @@ export class ApiReadiness implements Disposable {
    * this one is ready, or none is, or if that cannot be found out.
    */
   async findBetter(signal: AbortSignal): Promise<string | undefined> {
-    const isReady = await this.checkOwn(limited(signal)).then(() => true, () => false);
+    using limit = cancellableTimeout(READY_MS);
+    const check = this.checkOwn(AbortSignal.any([signal, limit.signal]));
+    const isReady = await check.then(() => true, () => false);
     return isReady ? undefined : await this.findOther(signal);
   }
 
@@ -42,7 +41,7 @@ export class ApiReadiness implements Disposable {
   async findOther(signal: AbortSignal): Promise<string | undefined> {
     try {
       const target = await this.#target();
-      const search = limited(signal);
+      const search = AbortSignal.any([signal, AbortSignal.timeout(READY_MS)]);
       return await Promise.any((await this.#otherHosts(search)).map(async (host) => {
         await checkReadyAt(host, target, search);
         return host;
