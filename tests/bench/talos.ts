@@ -107,23 +107,27 @@ async function readDaemons(): Promise<Both<Daemons>> {
   return { talos: await daemonsOf("talos"), ours: await daemonsOf("ours") };
 }
 
-function total(daemons: Daemons, valueOf: (counters: Counters, name: string) => number): number {
-  return [...daemons].reduce((sum, [name, counters]) => sum + valueOf(counters, name), 0);
-}
-
-/** Returns the CPU time in milliseconds during `work`. A daemon that exits meanwhile is missed. */
-async function cpuMsDuring(work: () => Promise<void>): Promise<Both<number>> {
+/** Returns each daemon's CPU time in milliseconds during `work`. One that exits is missed. */
+async function cpuMsDuring(work: () => Promise<void>): Promise<Both<Record<string, number>>> {
   const before = await readDaemons();
   await work();
   const after = await readDaemons();
   return both((system) =>
-    total(after[system], ({ cpuMs }, name) => cpuMs - (before[system].get(name)?.cpuMs ?? 0))
+    Object.fromEntries(
+      [...after[system]].map((
+        [name, { cpuMs }],
+      ) => [name, Math.round(cpuMs - (before[system].get(name)?.cpuMs ?? 0))]),
+    )
   );
 }
 
+function sum(values: Record<string, number>): number {
+  return Object.values(values).reduce((result, value) => result + value, 0);
+}
+
 async function reportCpuRate(measure: string, ms: number): Promise<void> {
-  const used = await cpuMsDuring(() => systemClock.sleep(ms));
-  report(measure, "ms/min", both((system) => used[system] * 60_000 / ms));
+  const daemonsMs = await cpuMsDuring(() => systemClock.sleep(ms));
+  report(measure, "ms/min", both((system) => sum(daemonsMs[system]) * 60_000 / ms), { daemonsMs });
 }
 
 async function reportMemory(measure: string, field: "anonymousKb" | "pssKb"): Promise<void> {
@@ -131,7 +135,7 @@ async function reportMemory(measure: string, field: "anonymousKb" | "pssKb"): Pr
   const daemonsKb = both((system) =>
     Object.fromEntries([...daemons[system]].map(([name, counters]) => [name, counters[field]]))
   );
-  const totals = both((system) => total(daemons[system], (counters) => counters[field]) / 1024);
+  const totals = both((system) => sum(daemonsKb[system]) / 1024);
   report(measure, "MiB", totals, { daemonsKb });
 }
 
@@ -164,4 +168,5 @@ await reportCpuRate("CPU time at rest", REST_MS);
 await reportMemory("Anonymous memory at rest", "anonymousKb");
 await reportMemory("PSS at rest", "pssKb");
 await reportLatency();
-report(`CPU time to start and delete ${PODS} pods`, "ms", await cpuMsDuring(startAndDeletePods));
+const podsMs = await cpuMsDuring(startAndDeletePods);
+report(`CPU time to start and delete ${PODS} pods`, "ms", both((system) => sum(podsMs[system])));
