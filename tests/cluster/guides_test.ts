@@ -13,6 +13,7 @@ import { toolsImage } from "../addons/images.ts";
 import { assertDocumented } from "../doc_examples.ts";
 import { ageKey, Minio } from "../support/minio.ts";
 import { Shop, webServer, workload } from "./_shop.ts";
+import { unlist } from "./_three_control_planes.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
 const LONG = { size: "long" } as const;
@@ -116,6 +117,23 @@ containerTest("the guides show a rollout that succeeds and two that are undone",
   using _ = operator.write("all/ipv6.yaml", sysctls({ "net.ipv6.conf.all.disable_ipv6": "1" }));
   await example("sync-undone", 1, "sync", "--yes");
   await shop.untilReady([AGENT]);
+}, LONG);
+
+containerTest("the tutorial shows a failure that only why finds, and sync repairs it", async () => {
+  const { operator, cluster } = shop;
+  using _ = operator.write("hardening.yaml", sysctls({ "net.ipv4.ip_forward": "0" }));
+  const patch = ["--nodes", WORKER, "--patch", "@hardening.yaml", "--skip-trial"];
+  await operator.expect(0, "patch", "machineconfig", ...patch);
+  assert.doesNotMatch(await cluster.kubectl.print(["get", "nodes"]), /NotReady/);
+  await example("why-network", 1, "why");
+  await operator.sync();
+  await eventually(() => operator.expect(0, "why"));
+}, LONG);
+
+containerTest("the tutorial shows how to replace a node", async () => {
+  const { name } = await shop.cluster.add("worker");
+  await example("sync-replace", 0, "sync", "--yes", "--new", name, "--remove", "demo-worker-1");
+  unlist(shop.operator, "demo-worker-1");
 }, LONG);
 
 containerTest("the guides show a backup", async () => {
