@@ -76,10 +76,10 @@ export async function readFailures(
   const others = found.others.map(({ workload }) => latest(workload)).filter(isConfirmed);
   const all = dependencies.withCauses([...found.workloads.map(latest), ...others]);
   const podsOf = new Map(
-    suspects.map(({ workload, details }) => [latest(workload), details?.pods]),
+    suspects.map(({ workload, details }) => [workloadId(workload), details?.pods]),
   );
   const traits = new Map(all.map((workload) => {
-    const pods = workload.failing.length > 0 ? podsOf.get(workload) : undefined;
+    const pods = workload.failing.length > 0 ? podsOf.get(workloadId(workload)) : undefined;
     return [pods && acting ? withActingObjects(workload, pods, acting) : workload, pods];
   }));
   const workloads = withinAnswer([...traits.keys()], skipped);
