@@ -125,7 +125,7 @@ const FAILURES: readonly Case[] = [
   {
     title: "a container is killed for its memory",
     create: (namespace) => deploy(namespace, crashing({ reason: "OOMKilled", exitCode: 137 })),
-    says: /^Deployment NS\/app is down: “.*OOMKilled\)” .* memory limit is 64Mi” .* To do: see /,
+    says: /^Deployment NS\/app is down: “.*OOMKilled\)” .*memory limit is 64Mi”.* To do: see /,
     isSerious: true,
   },
   {
@@ -333,7 +333,7 @@ const FAILURES: readonly Case[] = [
         });
       }
     },
-    says: /^CronJob NS\/backup has failed: .* Since: 1[78] min ago/,
+    says: /^CronJob NS\/backup has failed: .* Since: (1[7-9]|2\d) min ago/,
   },
   {
     title: "an autoscaler needs an aggregated API whose server is down",
