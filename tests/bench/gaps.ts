@@ -98,7 +98,7 @@ async function killHolder(operator: Operator, wanted: { leadsEtcd: boolean }): P
   await cluster.kill(holder);
   await systemClock.sleep(FAILOVER_MS);
   await cluster.start(holder);
-  await eventually(() => operator.expect(0, "health"));
+  await eventually(() => operator.expect(0, "health", "--folder", "."));
 }
 
 async function findEtcdLeader({ cluster }: Operator): Promise<string> {
