@@ -29,7 +29,7 @@ containerTest("check-snapshot accepts the snapshot of a Talos cluster", async ()
   await mixed.bootstrap(CONTROL_PLANE);
   const check = () => mixed.talosctl(`check-move saved.yaml -n ${CONTROL_PLANE}`);
   await eventually(() => mixed.kubectl("wait --for=condition=Ready node --all"), WAIT_MS);
-  assert.match(await check(), /is its only node.*"Move a single-node cluster"/);
+  assert.match(await check(), /is its only control plane node.*"Move a single-node cluster"/);
   await mixed.join(WORKER, "talos");
   shop = new Shop(mixed.cluster);
   await shop.open();

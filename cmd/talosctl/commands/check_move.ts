@@ -21,7 +21,9 @@ Examples:
   talosctl check-move worker-1.yaml --nodes 10.0.0.6`,
   args: exactly("<file>"),
   flags: {
-    allowDowntime: flag.boolean("accept an API outage if the node is the cluster endpoint"),
+    allowDowntime: flag.boolean(
+      "accept an API outage if the node is the endpoint or the only etcd member",
+    ),
   },
   async run({ allowDowntime }, session: Session, [path = ""]) {
     const { out, heartbeat, selection } = session;

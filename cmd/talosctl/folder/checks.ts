@@ -2,7 +2,13 @@
 import { isIP } from "node:net";
 import { canonicalIp, isInNetwork, parseCidr } from "$lib/codec/mod.ts";
 import { isCidr } from "$lib/config/endpoint.ts";
-import { effectiveInstaller, localApiPort, type MachineConfig, splitUrl } from "$lib/config/mod.ts";
+import {
+  currentConfig,
+  effectiveInstaller,
+  localApiPort,
+  type MachineConfig,
+  splitUrl,
+} from "$lib/config/mod.ts";
 import { addressed, staticAddresses } from "$lib/config/validate/network_rules.ts";
 import { IMAGE_PREFIX } from "$lib/version/mod.ts";
 import type { FolderNode } from "./cluster_file.ts";
@@ -32,9 +38,12 @@ export function folderWarnings(
 }
 
 /** Whether a node needs images of a build that no registry has, and has no mirror for them. */
-export function lacksMirror({ machine }: MachineConfig): boolean {
+export function lacksMirror(config: MachineConfig): boolean {
+  // A node replaces Talos' images with ours.
+  const { machine } = currentConfig(config).config;
   const mirrors = machine.registries?.mirrors ?? {};
-  const isUnpublished = effectiveInstaller(machine.install?.image).startsWith(`${IMAGE_PREFIX}/`);
+  const isUnpublished = [effectiveInstaller(machine.install?.image), machine.kubelet?.image]
+    .some((image) => image?.startsWith(`${IMAGE_PREFIX}/`));
   return isUnpublished && !(IMAGE_PREFIX in mirrors) && !("*" in mirrors);
 }
 

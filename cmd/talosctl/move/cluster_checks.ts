@@ -2,9 +2,8 @@
 import { isIP } from "node:net";
 import { canonicalIp } from "$lib/codec/mod.ts";
 import { isControlPlane, splitUrl } from "$lib/config/mod.ts";
-import type { EtcdMember } from "$lib/diagnosis/mod.ts";
 import { staticIps } from "../nodes/machine_configs.ts";
-import { healthyPeers, isMemberOf, isSameHost, virtualIpsOf } from "./facts.ts";
+import { healthyPeers, isMemberOf, isSameHost, type Member, virtualIpsOf } from "./facts.ts";
 import {
   addressesOf,
   change,
@@ -15,17 +14,19 @@ import {
   unchecked,
 } from "./subject.ts";
 
-/** Whether the node is certain to be the whole cluster, which only a snapshot can move. */
-export function isWholeCluster({ node, etcd, kubernetes }: Subject): boolean {
-  if (etcd instanceof Error || kubernetes instanceof Error) return false;
-  return kubernetes.nodes.length <= 1 && etcd.members.every((one) => isMemberOf(node, one));
+const GUIDE = '"Replace the endpoint\'s node" in docs/operate.md';
+
+/** Whether the node holds all of etcd, and either is the only node or may go down anyway. */
+export function movesBySnapshot({ node, etcd, kubernetes, allowsDowntime }: Subject): boolean {
+  if (etcd instanceof Error || !etcd.members.every((one) => isMemberOf(node, one))) return false;
+  return allowsDowntime || !(kubernetes instanceof Error) && kubernetes.nodes.length <= 1;
 }
 
-function peersOf({ node, etcd }: Subject): EtcdMember[] {
+function peersOf({ node, etcd }: Subject): Member[] {
   return etcd instanceof Error ? [] : healthyPeers(node, etcd);
 }
 
-/** A graceful reset removes the node's member, which needs a quorum both before and after. */
+/** The node needs a quorum to leave etcd, and its replacement joins only if all members are up. */
 export function checkQuorum(subject: Subject): Finding[] {
   const { node, live, etcd } = subject;
   if (!isControlPlane(live)) return [];
@@ -35,52 +36,48 @@ export function checkQuorum(subject: Subject): Finding[] {
         "that your talosconfig has the os:admin role",
     )];
   }
-  const voters = etcd.members.filter(({ isLearner }) => !isLearner);
-  const others = voters.filter((one) => !isMemberOf(node, one));
+  const others = etcd.members.filter((one) => !isMemberOf(node, one));
   if (others.length === 0) {
     return [obstacle(
-      "the node is etcd's only voting member, so a reset would erase the cluster's data; add " +
-        'another control plane node first, or follow "Move a single-node cluster" in docs/move.md',
+      "the node is etcd's only member, so a reset would erase the cluster's data; add another " +
+        "control plane node first, or add --allow-downtime to move the node with a snapshot",
     )];
   }
-  const healthyPeerCount = peersOf(subject).length;
-  if (!hasMajority(voters) || !hasMajority(others)) {
-    const names = voters.filter(({ isHealthy }) => !isHealthy).map(({ name }) => name).join(", ");
-    return [obstacle(
-      `etcd would have no quorum, because these members are unhealthy or unreachable: ${names}; ` +
-        'repair them, or remove each lost one with "talosctl etcd remove-member NAME"',
-    )];
-  }
-  if (healthyPeerCount > voters.length / 2) return [];
+  // Two members have a quorum only together.
+  const needed = others.length === 1 ? etcd.members : others;
+  const faults = needed.flatMap((member) => memberFault(member) ?? []).map(obstacle);
+  if (faults.length > 0 || others.length > 1) return faults;
   return [change(
     "etcd keeps quorum only if the node leaves it, so reset the node gracefully, and don't just " +
       "power it off",
   )];
 }
 
-function hasMajority(members: readonly EtcdMember[]): boolean {
-  return members.filter(({ isHealthy }) => isHealthy).length > members.length / 2;
+function memberFault(
+  { name, address, endpoint, isHealthy, isLearner }: Member,
+): string | undefined {
+  const member = `etcd member ${name}`;
+  if (endpoint === undefined) {
+    return `the node of ${member} (${address}) did not respond; if it is running, add an address ` +
+      "at which this computer can reach it to your talosconfig's endpoints, and otherwise start " +
+      "it or remove its member";
+  }
+  if (isLearner) return `${member} is still joining; wait until it is a voting member`;
+  return isHealthy ? undefined : `${member} is unhealthy, and etcd needs it; repair it first`;
 }
 
 /** The client needs a control plane node to watch the replacement join. */
 export function checkClientEndpoints(subject: Subject): Finding[] {
   const peers = peersOf(subject);
   if (!isControlPlane(subject.live) || peers.length === 0) return [];
-  const isEndpoint = ({ name }: EtcdMember) =>
+  const isEndpoint = ({ name }: Member) =>
     subject.clientEndpoints.some((hostname) => isSameHost(hostname, name));
   if (peers.some(isEndpoint)) return [];
-  const addresses = peers.map((peer) => apiAddressOf(peer, subject)).join(" ");
+  const addresses = peers.map(({ endpoint }) => endpoint).join(" ");
   return [obstacle(
     "none of the talosconfig's endpoints is another healthy control plane node; run " +
       `"talosctl config endpoint ${addresses}"`,
   )];
-}
-
-/** etcd can be on a network that clients don't reach, so this prefers the Node's address. */
-function apiAddressOf(member: EtcdMember, { kubernetes }: Subject): string {
-  const nodes = kubernetes instanceof Error ? [] : kubernetes.nodes;
-  const node = nodes.find(({ metadata }) => isSameHost(metadata.name, member.name));
-  return addressesOf(node)[0] ?? member.address;
 }
 
 /** Checks that `cluster.controlPlane.endpoint` doesn't depend on the node. */
@@ -88,10 +85,14 @@ export function checkClusterEndpoint(subject: Subject): Finding[] {
   const { live, endpointAddresses: addresses, otherVirtualIps } = subject;
   const { endpoint } = live.cluster.controlPlane;
   const question = `whether the endpoint ${endpoint} works without this node`;
-  if (isSameName(splitUrl(endpoint).host, subject.node)) return endpointOutage(subject);
-  if (addresses instanceof Error) return [unchecked(`${question}: ${addresses.message}`)];
-  const own = ownAddresses(subject);
-  if (addresses.every((one) => own.includes(one))) return endpointOutage(subject);
+  const remedy = `if it leads only to this node, follow ${GUIDE} first`;
+  if (addresses instanceof Error) {
+    const isOwnName = isSameHost(splitUrl(endpoint).host, subject.node.hostname);
+    if (isOwnName) return endpointOutage(subject);
+    return [unchecked(`${question} (${addresses.message}); ${remedy}`)];
+  }
+  if (addresses.some((one) => peerAddresses(subject).includes(one))) return [];
+  if (addresses.some((one) => ownAddresses(subject).includes(one))) return endpointOutage(subject);
   if (!isControlPlane(live)) return [];
   if (virtualIpsOf(live).some((one) => addresses.includes(one))) {
     if (otherVirtualIps instanceof Error) {
@@ -104,14 +105,16 @@ export function checkClusterEndpoint(subject: Subject): Finding[] {
         "its configuration; add it to one of them first",
     )];
   }
-  const ofPeers = peersOf(subject).flatMap((one) => [one.address, apiAddressOf(one, subject)]);
-  if (addresses.some((one) => ofPeers.includes(one))) return [];
-  return [unchecked(`${question}: make sure that its load balancer has another backend`)];
+  return [unchecked(`${question}; ${remedy}`)];
 }
 
-/** Only the cluster's DNS servers may know the node's name. */
-function isSameName(host: string, { hostname }: Subject["node"]): boolean {
-  return host.toLowerCase() === hostname.toLowerCase();
+function peerAddresses(subject: Subject): string[] {
+  const { kubernetes } = subject;
+  const nodes = kubernetes instanceof Error ? [] : kubernetes.nodes;
+  return peersOf(subject).flatMap(({ name, address }) => [
+    address,
+    ...addressesOf(nodes.find(({ metadata }) => isSameHost(metadata.name, name))),
+  ]);
 }
 
 function ownAddresses(subject: Subject): string[] {
@@ -145,9 +148,8 @@ function endpointOutage(subject: Subject): Finding[] {
   }
   const outage = `the endpoint ${endpoint} is this node, so it will be down until the ` +
     "replacement has joined with the same address";
-  const guide = '"Replace the endpoint\'s node" in docs/operate.md';
   const finding = allowsDowntime
-    ? change(`${outage}; follow ${guide}, and never run bootstrap`)
-    : obstacle(`${outage}; read ${guide}, then add --allow-downtime`);
+    ? change(`${outage}; follow ${GUIDE}, and never run bootstrap`)
+    : obstacle(`${outage}; read ${GUIDE}, then add --allow-downtime`);
   return [finding, ...findings];
 }

@@ -2,12 +2,20 @@
 import { lookup } from "node:dns/promises";
 import { fromBinary } from "@bufbuild/protobuf";
 import { BytesValueSchema } from "@bufbuild/protobuf/wkt";
+import { parse } from "yaml";
 import { canonicalIp } from "$lib/codec/mod.ts";
 import { type MachineConfig, parseConfig, splitUrl, virtualIps } from "$lib/config/mod.ts";
 import type { EtcdMember } from "$lib/diagnosis/mod.ts";
-import { eachObject, type KubeClient, type KubeNode, TYPES } from "$lib/kube/mod.ts";
+import {
+  eachObject,
+  isControlPlaneNode,
+  type KubeClient,
+  type KubeNode,
+  nodeAddress,
+  TYPES,
+} from "$lib/kube/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { State } from "$proto/cosi/state_pb.ts";
+import { type Resource, State } from "$proto/cosi/state_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { hostOf } from "../client/route.ts";
@@ -16,12 +24,12 @@ import { findTalosControlPlane } from "../client/talos_control_plane.ts";
 import { withoutUnsupported } from "../folder/import/unsupported.ts";
 import { KubeAccess } from "../kubernetes/access.ts";
 import { withEndpoint } from "../nodes/direct.ts";
-import { askCluster, clientOf } from "../nodes/reports.ts";
-import { readMembership } from "../nodes/talos_nodes.ts";
+import { listEtcdMembers, readEtcdService } from "../nodes/talos_nodes.ts";
 
 const CALL = { timeoutMs: 10_000 };
 const KUBERNETES_MS = 30_000;
 const CONFIGS = { namespace: "config", type: "MachineConfigs.config.talos.dev" };
+const SYSTEM_DISKS = { namespace: "runtime", type: "SystemDisks.block.talos.dev" };
 
 /** Something that the check needs, or the reason why it couldn't be read. */
 export type Fact<T> = T | Error;
@@ -32,16 +40,23 @@ export interface TalosNode {
   readonly hostname: string;
   readonly talosVersion: string;
   readonly isContainer: boolean;
+  /** The device that Talos is installed on, such as `/dev/sda`, if it has reported one. */
+  readonly systemDisk: string | undefined;
   /** The running configuration, exactly as it was submitted. */
   readonly liveText: string;
   /** Whether the node has saved a different configuration for its next boot. */
   readonly hasPendingChange: boolean;
 }
 
+export interface Member extends EtcdMember {
+  /** An address at which this computer has reached the member's node. */
+  readonly endpoint?: string | undefined;
+}
+
 export interface EtcdFacts {
   /** The version that the cluster's data has, such as `3.7.0`. */
   readonly version: string;
-  readonly members: readonly EtcdMember[];
+  readonly members: readonly Member[];
 }
 
 export interface KubernetesFacts {
@@ -87,21 +102,30 @@ export async function readTalosNode(client: Client, node: string): Promise<Talos
     hostname: await readHostname(direct),
     talosVersion,
     isContainer: answer.message.platform?.mode === "container",
+    systemDisk: await readSystemDisk(direct).catch(() => undefined),
     liveText,
     hasPendingChange: (configs.get("persistent") ?? liveText) !== liveText,
   };
 }
 
+async function listResources(direct: Client, kind: typeof CONFIGS): Promise<Resource[]> {
+  const answers = await Array.fromAsync(direct.stream(State.method.list, kind, CALL));
+  return answers.flatMap(({ message }) => message.resource ?? []);
+}
+
 /** Returns a node's configurations by ID. Both systems serve them as this resource. */
 async function readConfigs(direct: Client): Promise<Map<string, string>> {
-  const configs = new Map<string, string>();
-  for await (const { message: { resource } } of direct.stream(State.method.list, CONFIGS, CALL)) {
-    if (!resource?.metadata || !resource.spec) continue;
+  const resources = await listResources(direct, CONFIGS);
+  return new Map(resources.map(({ metadata, spec }) => {
     // The spec has the same encoding as this wrapper: the text is its first field.
-    const { value } = fromBinary(BytesValueSchema, resource.spec.protoSpec);
-    configs.set(resource.metadata.id, new TextDecoder().decode(value));
-  }
-  return configs;
+    const { value } = fromBinary(BytesValueSchema, spec?.protoSpec ?? new Uint8Array());
+    return [metadata?.id ?? "", new TextDecoder().decode(value)];
+  }));
+}
+
+async function readSystemDisk(direct: Client): Promise<string | undefined> {
+  const [disk] = await listResources(direct, SYSTEM_DISKS);
+  return parse(disk?.spec?.yamlSpec ?? "")?.devPath;
 }
 
 async function readHostname(direct: Client): Promise<string> {
@@ -111,7 +135,9 @@ async function readHostname(direct: Client): Promise<string> {
 
 /** Returns the part of a configuration that this OS understands, if it can be parsed at all. */
 export function supportedPart(text: string): MachineConfig | undefined {
-  return parseConfig(withoutUnsupported(text).text).config;
+  const { config, unsupported = [] } = parseConfig(withoutUnsupported(text).text);
+  // One unusable document keeps all of them from being merged into the result.
+  return unsupported.length === 0 ? config : undefined;
 }
 
 /**
@@ -127,12 +153,19 @@ export async function readCluster(
   endpoints: readonly string[],
 ): Promise<ClusterFacts> {
   const controlPlane = findControlPlane(client);
-  const [etcd, kubernetes, endpointAddresses, clientEndpoints] = await Promise.all([
-    attempt(async () => await readEtcd(client, await controlPlane)),
+  const [kubernetes, endpointAddresses, atEndpoints] = await Promise.all([
     attempt(async () => await readKubernetes(await controlPlane)),
     attempt(() => resolve(splitUrl(config.cluster.controlPlane.endpoint).host)),
-    readHostnames(client, endpoints),
+    askHosts(client, endpoints),
   ]);
+  const listed = kubernetes instanceof Error ? [] : kubernetes.nodes.filter(isControlPlaneNode);
+  const addresses = [
+    ...client.nodes,
+    ...endpoints,
+    ...listed.flatMap((one) => nodeAddress(one) || []),
+  ];
+  const etcd = await attempt(async () => await readEtcd(client, await controlPlane, addresses));
+  const clientEndpoints = atEndpoints.map(({ hostname }) => hostname);
   const otherVirtualIps = await attempt(() => readOtherVirtualIps(client, node, config, etcd));
   return { etcd, kubernetes, endpointAddresses, otherVirtualIps, clientEndpoints };
 }
@@ -147,13 +180,26 @@ async function findControlPlane(client: Client): Promise<Client> {
   return talos?.client ?? client.withoutNodes().asControlPlane();
 }
 
-async function readEtcd(client: Client, controlPlane: Client): Promise<EtcdFacts> {
+/**
+ * Talos doesn't check other members, so each one is asked for its own health.
+ *
+ * @param addresses where the members may respond, in case etcd is on another network
+ */
+async function readEtcd(
+  client: Client,
+  controlPlane: Client,
+  addresses: readonly string[],
+): Promise<EtcdFacts> {
   const [answer] = await controlPlane.unary(MachineService.method.etcdStatus, {}, CALL);
   const status = answer?.message.memberStatus;
   const version = status?.storageVersion || status?.protocolVersion;
-  const { reports } = await askCluster(client);
-  const members = await readMembership(reports, (report) => clientOf(client, report));
-  if (!version || !members) throw new Error("no control plane node has reported on etcd");
+  if (!version) throw new Error("etcd did not report its version");
+  const listed = await listEtcdMembers(controlPlane);
+  const hosts = await askHosts(client, [...addresses, ...listed.map(({ address }) => address)]);
+  const members = listed.map((member) => {
+    const own = hosts.find(({ hostname }) => isSameHost(hostname, member.name));
+    return { ...member, isHealthy: own?.hasHealthyEtcd ?? false, endpoint: own?.endpoint };
+  });
   return { version, members };
 }
 
@@ -201,13 +247,15 @@ async function resolve(host: string): Promise<string[]> {
   return (await lookup(host, { all: true })).map(({ address }) => canonicalIp(address));
 }
 
-/** Leaves out the endpoints that don't respond. */
-async function readHostnames(client: Client, endpoints: readonly string[]): Promise<string[]> {
-  const names = await Promise.all(endpoints.map(async (endpoint) => {
+/** Calls each address directly, and leaves out those that don't respond. */
+async function askHosts(client: Client, endpoints: readonly string[]) {
+  const hosts = await Promise.all([...new Set(endpoints)].map(async (endpoint) => {
     using direct = withEndpoint(client, endpoint, []);
-    return await readHostname(direct).catch(() => []);
+    const hostname = await readHostname(direct).catch(() => undefined);
+    if (hostname === undefined) return [];
+    return { endpoint, hostname, hasHealthyEtcd: (await readEtcdService(direct)).isHealthy };
   }));
-  return names.flat();
+  return hosts.flat();
 }
 
 export function virtualIpsOf({ machine }: MachineConfig): string[] {
@@ -224,8 +272,8 @@ async function readOtherVirtualIps(
   if (virtualIpsOf(config).length === 0) return [];
   if (etcd instanceof Error) throw etcd;
   const lists = await Promise.all(
-    healthyPeers(node, etcd).map(async ({ address }) => {
-      using direct = withEndpoint(client, address, []);
+    healthyPeers(node, etcd).map(async ({ address, endpoint = address }) => {
+      using direct = withEndpoint(client, endpoint, []);
       const other = supportedPart((await readConfigs(direct)).get("v1alpha1") ?? "");
       if (!other) throw new Error(`the configuration of ${address} cannot be parsed`);
       return virtualIpsOf(other);
@@ -240,7 +288,7 @@ export function isMemberOf({ address, hostname }: TalosNode, member: EtcdMember)
 }
 
 /** Returns the other members that could keep the cluster running. */
-export function healthyPeers(node: TalosNode, { members }: EtcdFacts): EtcdMember[] {
+export function healthyPeers(node: TalosNode, { members }: EtcdFacts): Member[] {
   return members.filter((one) => one.isHealthy && !one.isLearner && !isMemberOf(node, one));
 }
 

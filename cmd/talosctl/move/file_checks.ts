@@ -3,6 +3,7 @@ import {
   applyPatch,
   configuredEtcd,
   configuredMinor,
+  currentConfig,
   etcdImageFor,
   etcdMinorVersion,
   formatFinding,
@@ -14,6 +15,7 @@ import {
   planChange,
   skewViolations,
 } from "$lib/config/mod.ts";
+import { isTalosInstaller } from "$lib/config/image_names.ts";
 import { validateOnClient } from "$lib/config/validate/on_client.ts";
 import { limitedList } from "$lib/text/mod.ts";
 import { minorVersion } from "$lib/version/kubernetes.ts";
@@ -22,7 +24,7 @@ import { lacksMirror } from "../folder/checks.ts";
 import { factoryId } from "../folder/import/installer.ts";
 import { ineffectiveSettings } from "../folder/import/machine_file.ts";
 import { isSecretField } from "../rollout/change.ts";
-import type { EtcdFacts, Fact } from "./facts.ts";
+import { type EtcdFacts, type Fact, supportedPart } from "./facts.ts";
 import { change, type Finding, obstacle, ownNode, type Subject, unchecked } from "./subject.ts";
 
 const MAX_FIELDS = 10;
@@ -51,13 +53,19 @@ export function checkValidity(
   ];
 }
 
-export function checkImages({ node, file: { path, config } }: Subject): Finding[] {
+export function checkImages({ node, live, file: { path, config } }: Subject): Finding[] {
   const findings: Finding[] = [];
   if (lacksMirror(config)) {
     findings.push(obstacle(
       `the replacement could not pull this build's images; in ${path}, add your registry to ` +
         `machine.registries.mirrors as a mirror for ${IMAGE_PREFIX}`,
     ));
+  }
+  const installer = currentConfig(config).config.machine.install?.image ?? "";
+  if (installer === live.machine.install?.image && isTalosInstaller(installer)) {
+    findings.push(
+      obstacle(`${path} names a Talos installer; remove machine.install.image from it`),
+    );
   }
   if (factoryId(node.liveText) && !config.machine.install?.extensions?.length) {
     findings.push(change(
@@ -70,6 +78,9 @@ export function checkImages({ node, file: { path, config } }: Subject): Finding[
 
 /** Compares the file with the live configuration, because it may be old or belong to another node. */
 export function checkDifferences({ node, live, file: { path, config } }: Subject): Finding[] {
+  if (!supportedPart(node.liveText)) {
+    return [unchecked(`how ${path} differs from the live configuration, which can't be parsed`)];
+  }
   const findings: Finding[] = [];
   const fields = planChange(live, config).map((one) => formatPath(one.path))
     .filter((field) => field !== "cluster.etcd.image");

@@ -1,14 +1,46 @@
-/** Lists what a node loses when it's erased and joins again. It has no side effects. */
-import { nodeName, taintOf } from "$lib/config/mod.ts";
+/** Finds what a node loses when it's erased and joins again. It has no side effects. */
+import {
+  configuredVolumes,
+  hasDiskSelector,
+  type MachineConfig,
+  nodeName,
+  taintOf,
+} from "$lib/config/mod.ts";
 import { limitedList } from "$lib/text/mod.ts";
+import { staticIps } from "../nodes/machine_configs.ts";
 import { isSameHost } from "./facts.ts";
-import { change, type Finding, ownNode, type Subject } from "./subject.ts";
+import {
+  addressesOf,
+  change,
+  type Finding,
+  obstacle,
+  ownNode,
+  type Subject,
+  unchecked,
+} from "./subject.ts";
 
 const MAX_NAMED = 10;
 
 /** The labels and taints that Kubernetes or the node's role put on a new Node. */
 const AUTOMATIC =
   /^(((beta|node|topology)\.)?kubernetes\.io\/|node-role\.kubernetes\.io\/control-plane$)/;
+
+/** Catches a file that was saved from another node. */
+export function checkIdentity(subject: Subject): Finding[] {
+  const { kubernetes, file: { path, config } } = subject;
+  if (kubernetes instanceof Error) return [];
+  const hostname = config.machine.network?.hostname ?? "";
+  const own = ownNode(subject);
+  const owner = kubernetes.nodes.filter((one) => one !== own).find((one) =>
+    isSameHost(one.metadata.name, hostname) ||
+    addressesOf(one).some((address) => staticIps(config).includes(address))
+  );
+  if (!owner) return [];
+  return [obstacle(
+    `${path} has the host name or address of the Node ${owner.metadata.name}; use a separate ` +
+      "file for each node",
+  )];
+}
 
 export function checkHostname(subject: Subject): Finding[] {
   const { node, file: { path, config } } = subject;
@@ -62,5 +94,32 @@ export function checkLocalVolumes(subject: Subject): Finding[] {
   return [change(
     "the data in these local volumes will be erased if it is on the system disk: " +
       limitedList(volumes, MAX_NAMED),
+  )];
+}
+
+/** Our nodes can't open a volume that Talos encrypted, and its key may be on the system disk. */
+export function checkEncryptedVolumes({ live, file: { path, config } }: Subject): Finding[] {
+  const encrypted = ({ machine }: MachineConfig) =>
+    configuredVolumes(machine).filter(({ encryption }) => encryption).map(({ id }) => id);
+  return encrypted(live).map((id) => {
+    const loss = `the volume ${id} will be unreadable, because Talos has encrypted it`;
+    if (!encrypted(config).includes(id)) return change(loss);
+    return obstacle(`${loss}; copy its data elsewhere, then remove the volume from ${path}`);
+  });
+}
+
+/** An installed Talos ignores `machine.install`, so it can name a disk that holds other data. */
+export function checkInstallDisk({ node, file: { path, config } }: Subject): Finding[] {
+  if (node.isContainer) return [];
+  const { install } = config.machine;
+  const disk = hasDiskSelector(install) ? undefined : install?.disk;
+  if (node.systemDisk === undefined || !/^\/dev\/\w+$/.test(disk ?? "")) {
+    const systemDisk = node.systemDisk ?? "the disk that Talos runs from";
+    return [unchecked(`whether machine.install selects ${systemDisk}`)];
+  }
+  if (disk === node.systemDisk) return [];
+  return [obstacle(
+    `${path} installs to ${disk}, but Talos runs from ${node.systemDisk}; correct ` +
+      "machine.install.disk, or to change disks, name the new one by its /dev/disk/by-id path",
   )];
 }

@@ -4,7 +4,7 @@ import {
   checkClientEndpoints,
   checkClusterEndpoint,
   checkQuorum,
-  isWholeCluster,
+  movesBySnapshot,
 } from "./cluster_checks.ts";
 import {
   checkDifferences,
@@ -13,11 +13,18 @@ import {
   checkKubernetesVersion,
   checkValidity,
 } from "./file_checks.ts";
-import { checkHostname, checkLocalVolumes, checkNodeObject } from "./losses.ts";
+import {
+  checkEncryptedVolumes,
+  checkHostname,
+  checkIdentity,
+  checkInstallDisk,
+  checkLocalVolumes,
+  checkNodeObject,
+} from "./losses.ts";
 import { type Finding, type Subject, unchecked } from "./subject.ts";
 
 export interface MoveReport {
-  /** `snapshot` means that nothing is wrong, but that the node is the whole cluster. */
+  /** `snapshot` means that nothing is wrong, but that the node is etcd's only member. */
   readonly verdict: "ready" | "snapshot" | "blocked";
   readonly obstacles: readonly string[];
   readonly changes: readonly string[];
@@ -28,6 +35,9 @@ type Check = (subject: Subject) => Finding[];
 
 const FILE_CHECKS: readonly Check[] = [
   checkLocalVolumes,
+  checkEncryptedVolumes,
+  checkInstallDisk,
+  checkIdentity,
   checkHostname,
   checkNodeObject,
   checkDifferences,
@@ -45,10 +55,10 @@ const NEVER_CHECKED = [
 ];
 
 export function assessMove(subject: Subject): MoveReport {
-  const isAlone = isWholeCluster(subject);
-  const checks = isAlone ? FILE_CHECKS : [...CLUSTER_CHECKS, ...FILE_CHECKS];
+  const needsSnapshot = movesBySnapshot(subject);
+  const checks = needsSnapshot ? FILE_CHECKS : [...CLUSTER_CHECKS, ...FILE_CHECKS];
   const report = reportOf([...checks.flatMap((check) => check(subject)), ...NEVER_CHECKED]);
-  return isAlone && report.verdict === "ready" ? { ...report, verdict: "snapshot" } : report;
+  return needsSnapshot && report.verdict === "ready" ? { ...report, verdict: "snapshot" } : report;
 }
 
 export function reportOf(findings: readonly Finding[]): MoveReport {
@@ -65,8 +75,8 @@ export function reportLines(report: MoveReport, node: string, path: string): str
     items.length > 0 ? [title, ...items.map((item) => `  - ${item}`)] : [];
   const verdicts = {
     ready: `${node} can be replaced now. After the reset, apply ${path}.`,
-    snapshot: `${path} fits the cluster, but ${node} is its only node, so a reset would erase ` +
-      'the cluster. Follow "Move a single-node cluster" in docs/move.md.',
+    snapshot: `${path} fits the cluster, but ${node} is its only control plane node, so a reset ` +
+      'would erase the cluster. Follow "Move a single-node cluster" in docs/move.md.',
     blocked: `Do not reset ${node} yet. Fix these problems, then run this command again.`,
   };
   return [

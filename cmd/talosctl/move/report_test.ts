@@ -36,13 +36,14 @@ function merged(text: string, value: object): string {
   return applyPatch(text, [{ op: "merge", path: "", value }]);
 }
 
-/** Returns members from cp1 on. Each character is healthy (+), down (-) or a learner (l). */
+/** Returns members from cp1 on. Each character is healthy (+), unhealthy (-), a learner (l) or off (x). */
 function etcdOf(states: string, version = "3.6.0") {
   const members = [...states].map((state, index) => ({
     id: BigInt(index),
     name: `cp${index + 1}`,
     address: `10.0.0.${index + 1}`,
-    isHealthy: state !== "-",
+    endpoint: state === "x" ? undefined : `10.0.0.${index + 1}`,
+    isHealthy: state === "+",
     isLearner: state === "l",
   }));
   return { version, members };
@@ -73,6 +74,7 @@ function assess({ live = CONTROL_PLANE, file = live, ...facts }: Case = {}): Mov
       hostname: "cp1",
       talosVersion: "v1.12.6",
       isContainer: false,
+      systemDisk: "/dev/sda",
       liveText: live,
       hasPendingChange: false,
     },
@@ -95,6 +97,19 @@ const OWN_ENDPOINT = {
 };
 const oldApiServer = (version: string) =>
   edited({ cluster: { apiServer: { image: `registry.k8s.io/kube-apiserver:${version}` } } });
+
+const withInstaller = (image: string) =>
+  edited({
+    machine: { install: { image }, kubelet: { image: "registry.example/kubelet:v1.36.2" } },
+  });
+const WITHOUT_MIRROR = [{ op: "remove", path: "/machine/registries" }] as const;
+const ENCRYPTED = `${CONTROL_PLANE}---
+apiVersion: v1alpha1
+kind: UserVolumeConfig
+name: data
+provisioning: { diskSelector: { match: "!system_disk" }, minSize: 1GB }
+encryption: { provider: luks2, keys: [{ slot: 0, nodeID: {} }] }
+`;
 
 const BLOCKED: Readonly<Record<string, readonly [Case, RegExp]>> = {
   "a setting that only Talos has": [
@@ -121,7 +136,7 @@ const BLOCKED: Readonly<Record<string, readonly [Case, RegExp]>> = {
   ],
   "an unsupported etcd": [{ etcd: etcdOf("+++", "3.5.21") }, /etcd 3\.5, which this release/],
   "a file without a mirror": [
-    { file: applyPatch(CONTROL_PLANE, [{ op: "remove", path: "/machine/registries" }]) },
+    { file: applyPatch(CONTROL_PLANE, WITHOUT_MIRROR) },
     /mirror for talos\.invalid/,
   ],
   "a worker's file for a control plane node": [{ file: WORKER }, /different machine\.type/],
@@ -129,10 +144,39 @@ const BLOCKED: Readonly<Record<string, readonly [Case, RegExp]>> = {
     { file: edited({ cluster: { token: "aaaaaa.0123456789abcdef" } }) },
     /different secrets than the node: cluster\.token;/,
   ],
-  "another member that is down": [{ etcd: etcdOf("++-") }, /no quorum.*: cp3;/],
-  "a member that can't leave without quorum": [{ etcd: etcdOf("-+") }, /no quorum.*: cp1;/],
-  "the only voting member": [{ etcd: etcdOf("+l") }, /only voting member/],
-  "the only control plane node next to workers": [{ etcd: etcdOf("+") }, /only voting member/],
+  "another member that is unhealthy": [{ etcd: etcdOf("++-") }, /cp3 is unhealthy/],
+  "a fourth member that is off": [{ etcd: etcdOf("+++x") }, /cp4 .* did not respond; if it is/],
+  "a member that can't leave without quorum": [{ etcd: etcdOf("-+") }, /cp1 is unhealthy/],
+  "a learner": [{ etcd: etcdOf("+l") }, /cp2 is still joining/],
+  "the only control plane node next to workers": [{ etcd: etcdOf("+") }, /etcd's only member/],
+  "Talos' images without a mirror for ours": [
+    { live: applyPatch(withInstaller("ghcr.io/siderolabs/installer:v1.12.6"), WITHOUT_MIRROR) },
+    /mirror for talos\.invalid/,
+  ],
+  "a copy of Talos' installer": [
+    { live: withInstaller("registry.example/talos:v1.12.6") },
+    /names a Talos installer/,
+  ],
+  "another node's file": [
+    { file: edited({ machine: { network: { hostname: "cp2" } } }) },
+    /host name or address of the Node cp2/,
+  ],
+  "an install disk that Talos doesn't run from": [
+    { live: edited({ machine: { install: { disk: "/dev/sdb" } } }) },
+    /installs to \/dev\/sdb, but Talos runs from \/dev\/sda/,
+  ],
+  "a volume that Talos encrypted": [{ live: ENCRYPTED }, /u-data will be unreadable/],
+  "an endpoint with an unknown second address": [
+    { ...OWN_ENDPOINT, endpointAddresses: ["10.0.0.1", "2001:db8::1"] },
+    /is this node/,
+  ],
+  "an unresolvable endpoint with the node's name": [
+    {
+      live: edited({ cluster: { controlPlane: { endpoint: "https://cp1.example:6443" } } }),
+      endpointAddresses: new Error("no DNS"),
+    },
+    /is this node/,
+  ],
   "unknown members": [{ etcd: new Error("timed out") }, /cannot tell whether etcd.*timed out/],
   "a talosconfig without another endpoint": [
     { clientEndpoints: ["cp1", "w1"] },
@@ -167,7 +211,12 @@ const READY: Readonly<Record<string, readonly [Case, "changes" | "unchecked", Re
     "changes",
     /will be down .* never run bootstrap/,
   ],
-  "a load balancer": [{ endpointAddresses: ["10.9.9.9"] }, "unchecked", /another backend/],
+  "a load balancer": [{ endpointAddresses: ["10.9.9.9"] }, "unchecked", /leads only to this node/],
+  "a file without the encrypted volume": [
+    { live: ENCRYPTED, file: CONTROL_PLANE },
+    "changes",
+    /u-data will be unreadable/,
+  ],
   "an unresolvable endpoint": [{ endpointAddresses: new Error("no DNS") }, "unchecked", /no DNS/],
   "unreadable virtual IPs": [{ otherVirtualIps: new Error("refused") }, "unchecked", /refused/],
   "a worker without access to the cluster": [
@@ -202,9 +251,15 @@ Deno.test("assessMove() accepts a healthy node, and one that is itself the unhea
   assert.equal(assess().unchecked.length, 2);
 });
 
-Deno.test("assessMove() points to the snapshot procedure if the node is the whole cluster", () => {
+Deno.test("assessMove() points to the snapshot procedure for etcd's only member", () => {
   const alone = { ...OWN_ENDPOINT, etcd: etcdOf("+"), kubernetes: kubernetesOf(1) };
   assert.equal(assess(alone).verdict, "snapshot");
+  assert.equal(assess({ etcd: etcdOf("+"), allowsDowntime: true }).verdict, "snapshot");
+});
+
+Deno.test("supportedPart() returns nothing if a document cannot be merged", () => {
+  const link = "apiVersion: v1alpha1\nkind: LinkConfig\nname: eth1\nup: false\n";
+  assert.equal(supportedPart(`${CONTROL_PLANE}---\n${link}`), undefined);
 });
 
 Deno.test("assessMove() lists the labels, taints and local volumes that the file won't restore", () => {

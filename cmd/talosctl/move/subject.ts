@@ -9,7 +9,7 @@ export interface Subject extends ClusterFacts {
   readonly live: MachineConfig;
   /** The file that the user will apply after the reset. */
   readonly file: { readonly path: string; readonly text: string; readonly config: MachineConfig };
-  /** Whether the user accepts that the cluster endpoint is down until the replacement joins. */
+  /** Whether the user accepts that the Kubernetes API is down during the replacement. */
   readonly allowsDowntime: boolean;
 }
 

@@ -122,8 +122,7 @@ async function askEndpoint(
   return listsNodes(talos) ? talos : ours[0] ?? talos;
 }
 
-/** Returns a client for the node that a report came from. */
-export function clientOf(client: Client, { node, target = node }: NodeReport): Client {
+function clientOf(client: Client, { node, target = node }: NodeReport): Client {
   return client.only(target);
 }
 

@@ -110,7 +110,7 @@ async function listNodes(controlPlane: Client): Promise<Members> {
 }
 
 /** Asks one of our control planes for etcd's members and their health, or else Talos. */
-export async function readMembership<R extends NodeReport>(
+async function readMembership<R extends NodeReport>(
   reports: readonly R[],
   clientOf: ClientOf<R>,
 ): Promise<EtcdMember[] | undefined> {
