@@ -218,6 +218,10 @@ export class LyingCluster implements AsyncDisposable {
             { id: BigInt(at + 1), hostname: name, peerUrls: [`https://${address}:2380`] }
           )),
         };
+      case "ServiceList": {
+        const health = { healthy: !this.unhealthy.includes(machine) };
+        return { services: [{ id: "etcd", state: "Running", health }] };
+      }
       case "Bootstrap":
         this.#restoreRevision += 1_000n;
         return {};
