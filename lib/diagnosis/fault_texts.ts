@@ -85,7 +85,10 @@ export function ownMessage({ reason }: PodFault["pod"]): string {
 }
 
 /** Appends a pod's message to `start`. `isComplete` says whether all of it fits. */
-export function headlineFor(start: string, pod: PodFault["pod"]) {
+export function headlineFor(
+  start: string,
+  pod: PodFault["pod"],
+): { headline: string; isComplete: boolean } {
   const maxLength = Math.max(MIN_QUOTE_LENGTH, HEADLINE_WIDTH - `${start}: “”`.length);
   const whole = withoutBoilerplate(pod.reason).replace(/\s+/g, " ");
   const isComplete = whole.length <= maxLength;

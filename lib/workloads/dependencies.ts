@@ -137,7 +137,7 @@ export class Dependencies {
     return { ...failure, notes: quotable([failure.notes, note].filter(Boolean).join("; ")) };
   }
 
-  /** Adds the unavailable APIs that a workload serves, or the server of one that a warning names. */
+  /** Adds the unavailable APIs that a workload serves, or the server of one in a warning. */
   #withApis(entry: Workload): Workload {
     const [failure] = entry.failing;
     if (!failure) return entry;

@@ -82,7 +82,12 @@ const LOG_BYTES = 256 * 1024;
 const FEW_LINES = 100;
 
 type LogSource = NonNullable<PodFailure["log"]>;
-type Output = ReturnType<typeof outputOf>;
+
+interface Output {
+  readonly excerpt: string[];
+  readonly isLooping: boolean;
+  readonly repeatsError: boolean;
+}
 
 /** The Events and the logs that one request has read. */
 export class Evidence {
@@ -160,7 +165,7 @@ export class Evidence {
   }
 }
 
-export function outputOf(text: string) {
+export function outputOf(text: string): Output {
   const lines = logLines(text);
   const excerpt = structuredClone(excerptOf(lines));
   return { excerpt, isLooping: repeatsItself(lines), repeatsError: repeatsError(lines) };

@@ -33,7 +33,9 @@ export function withTimeout(call: KubeCall, ms: number): KubeCall {
 }
 
 /** Returns bounded lists for all workloads, and for those that may be failing. */
-export function collectors(scan: Scan) {
+export function collectors(
+  scan: Scan,
+): { summaries: NamespaceShares<Workload>; suspects: NamespaceShares<Suspect> } {
   const skip = (namespace: string) =>
     scan.skipped.add(namespace, `Namespace ${namespace}`, "too many failing workloads");
   return {

@@ -61,7 +61,10 @@ const MAX_ENDED = 200;
 const MAX_SCANNED_PODS = 1_000;
 
 /** Reads the Jobs and the pods of a cluster, and keeps what is needed to explain the failures. */
-export async function readPodGroups(scan: Scan, nowMs: number) {
+export async function readPodGroups(
+  scan: Scan,
+  nowMs: number,
+): Promise<{ suspects: Suspect[]; recurring: Set<string>; hasAllPods: boolean }> {
   const { metadata } = await scan.kube.list(TYPES.pods, { limit: "1" }, {
     ...scan.call,
     fields: {},
