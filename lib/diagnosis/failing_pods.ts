@@ -203,7 +203,7 @@ function symptomKey({ workload, pod }: PodFault): string {
 /** Timestamps, and the IDs of containers and sandboxes. */
 const VOLATILE = /(\d{4}[-/]\d\d[-/]\d\d.|\d{4} )?\d\d:\d\d:\d\d([.,]\d+)?|\b[\da-f]{64}\b/g;
 
-/** Is the same for workloads with the same error. An exit code or a failed probe is no such error. */
+/** Is the same for workloads with the same error. An exit code or a failed probe is not one. */
 function causeKey(fault: PodFault): string | undefined {
   const { workload, pod } = fault;
   const error = [ownMessage(pod), ...pod.excerpt].join("").replace(VOLATILE, "");
