@@ -37,9 +37,9 @@ function found(...pods: Pod[]): string[] {
   return podProblems("kube-flannel", pods).map(({ code, detail }) => `${code}: ${detail}`);
 }
 
-Deno.test("podProblems() names the node and the last line of a pod that keeps exiting", () => {
+Deno.test("podProblems() names the node and quotes the output of a pod that keeps exiting", () => {
   assert.deepEqual(found(pod("a", true), pod("b", false, CRASHED)), [
-    "addon.failing: kube-flannel on b: container a exits with code 1: no such interface",
+    "addon.failing: kube-flannel on b: container a exits with code 1: starting; no such interface",
   ]);
 });
 
@@ -81,7 +81,10 @@ Deno.test("editProblems() blames an edit only for a failure of that add-on witho
       const explains = code === "pods.noNetwork" ? ["pods.noDns"] : [];
       return { code, subject: "", explains, isConfirmed: true };
     });
-    const edit = { description: "it was edited", remedy: advice("addon.freePort") };
+    const edit = {
+      description: "it was edited",
+      remedy: advice("addon.undoRollout", { object: "deployment/coredns" }),
+    };
     return editProblems("coredns", problems, edit).map(({ code }) => code);
   };
   assert.deepEqual(codes("pods.noDns"), ["addon.edited"]);
