@@ -145,25 +145,6 @@ Deno.test("diagnose() advises allowing pods on control planes only if there are 
   assert.deepEqual(remedies([role], {}, [worker(EVIL.address, { hostname: "evil" })]), []);
 });
 
-Deno.test("diagnose() does not advise rebooting a machine whose name a Node imitates", () => {
-  const rebootFor = (node: string, nodes: readonly object[]) => {
-    const problems = [{ code: "addon.failing", advice: advice("addon.clearLinks", { node }) }];
-    const reports = [
-      controlPlane(nodes, { problems }),
-      worker(VICTIM.address, {
-        hostname: "victim",
-      }),
-    ];
-    return commandsIn(diagnose(reports, 0).causes[0]?.remedy ?? "").join();
-  };
-  assert.equal(rebootFor("victim", [VICTIM]), "talosctl -n 10.0.0.1 reboot");
-  for (const name of ["cp.evil", "victim.evil"]) {
-    for (const address of [EVIL.address, VICTIM.address, "10.0.0.9"]) {
-      assert.equal(rebootFor(name, [{ name, address }, VICTIM]), "talosctl -n ADDRESS reboot");
-    }
-  }
-});
-
 Deno.test("withPodFaults() does not advise an undo on a machine whose address a Node claims", () => {
   const change = { fields: ["machine.sysctls"], previous: 3, age: { seconds: 130n } };
   const victim = worker(VICTIM.address, { hostname: "w1", changes: [change] });
@@ -254,7 +235,6 @@ const TRUSTED_SOURCES = {
     "program.seeLog",
   ],
   "the name of the object at fault, which its kubelet or its tenant cannot change": [
-    "addon.clearLinks",
     "addon.describePod",
     "kubelet.checkConfig",
     "kubelet.signCertificate",

@@ -15,7 +15,6 @@ import {
 } from "$lib/problems/mod.ts";
 import type { Change } from "$proto/inspect/inspect_pb.ts";
 import type { NodeReport, Observed } from "./evidence.ts";
-import { isMachineOf } from "./node_identity.ts";
 
 /**
  * Returns the text under "To do". Its commands act on the right node when they are pasted.
@@ -34,7 +33,6 @@ export function remedyText(
   const targets: Targets = {
     node: report.target ?? report.node,
     controlPlane: controlPlane?.target ?? controlPlane?.node,
-    namedNode: targetOfName(problem.advice?.args.node, cluster),
     flags,
   };
   const phrases = problem.advice ? [advicePhrase(problem.advice)] : problem.remedy;
@@ -47,13 +45,6 @@ export function remedyText(
   }
   if (!undo) return remedy;
   return `${adviceText(undo, targets)}; if that change is not the cause: ${remedy}`;
-}
-
-/** Returns how talosctl reaches the machine of a Node, or undefined if that is not certain. */
-function targetOfName(name: string | undefined, cluster: readonly NodeReport[]) {
-  if (name === undefined) return undefined;
-  const machine = cluster.find((one) => isMachineOf(name, one, cluster));
-  return machine?.target ?? machine?.node;
 }
 
 /** Returns how to undo a change of the configuration, or undefined if `changes` has none. */

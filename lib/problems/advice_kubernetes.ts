@@ -178,20 +178,6 @@ export const KUBERNETES_ADVICE = {
     args: { pod: "name", field: "word" },
     givenBy: "controlPlane",
   },
-  "addon.freePort": {
-    text: "remove the pod that is using the port on the affected node",
-    givenBy: "controlPlane",
-  },
-  "addon.clearLinks": {
-    text: [
-      "remove the pod or previous CNI plugin that is using the port on the affected node; to " +
-      "clear any ",
-      "leftover network interfaces, run ",
-      talosctl("reboot", "namedNode"),
-    ],
-    args: { node: "name" },
-    givenBy: "controlPlane",
-  },
   "addon.scaleUp": {
     text: ["run ", kubectl("-n kube-system scale {object} --replicas={replicas}")],
     args: { object: "object", replicas: "number" },

@@ -53,8 +53,7 @@ Deno.test("talosctl why builds no command from the status of an add-on's pod", a
   assert.match(text, /MARKER/);
   assert.doesNotMatch(text.replace(QUOTATIONS, "") + remedies, /MARKER/);
   assert.doesNotMatch(problems.map(problemRemedy).join(), /MARKER/);
-  const reboots = remedies.match(/-n \S+ reboot/g);
-  assert.deepEqual(reboots, [`-n ${cluster.worker.address} reboot`]);
+  assert.doesNotMatch(remedies, /reboot/);
 });
 
 Deno.test("talosctl why does not print a control plane's remedy text as its own advice", async () => {

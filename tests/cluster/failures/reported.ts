@@ -270,7 +270,7 @@ export const REPORTED_FAILURES: readonly Failure[] = [
     place: ON_WORKER,
     says: /cilium_vxlan|already in use|4789.*(taken|in use)|(holds|taken|uses).*4789/i,
     node: WORKER,
-    repair: "command",
+    repair: "outside",
   },
   // https://github.com/kubernetes/kubernetes/issues/57144
   // Its old rules stay, but it hears of no new Service or endpoint.

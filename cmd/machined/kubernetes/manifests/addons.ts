@@ -14,7 +14,6 @@ import {
   podReady,
 } from "$lib/kube/mod.ts";
 import {
-  type Advice,
   advice,
   type Observation,
   type Problem,
@@ -179,20 +178,6 @@ function withEdit(problem: Problem, { description, remedy }: AddonEdit): Problem
   return { ...problem, detail: `${description}; ${problem.detail}`, remedy };
 }
 
-/** How a program reports that a port or a link of the node belongs to another one. */
-const TAKEN = /address already in use/;
-
-/** A kubelet writes the status of its pods, so the arguments come only from other fields. */
-function failureAdvice(name: string, { metadata, spec }: Pod, reason: string): Advice {
-  if (!TAKEN.test(reason)) {
-    return advice("addon.describePod", { pod: metadata.name, field: ADDONS[name]?.field ?? "" });
-  }
-  // A link can hold the port of flannel's tunnel, and outlasts the program that has created it.
-  return name === "kube-flannel"
-    ? advice("addon.clearLinks", { node: spec?.nodeName ?? "" })
-    : advice("addon.freePort");
-}
-
 /**
  * Returns why the pods of an add-on do not work. A pod that is only not ready says nothing if
  * another one is: its node may be off.
@@ -203,9 +188,11 @@ export function podProblems(name: string, pods: readonly Pod[]): Problem[] {
     .map((pod) => ({ pod, ...podFailure(pod) })).filter(isContainerFailure);
   const [first] = failing;
   if (first) {
-    const { spec } = first.pod;
+    const { metadata, spec } = first.pod;
     const more = failing.length > 1 ? `; ${failing.length} of ${pods.length} pods are failing` : "";
-    const remedy = failureAdvice(name, first.pod, first.reason);
+    // A kubelet writes the status of its pods, so the arguments come only from other fields.
+    const args = { pod: metadata.name, field: ADDONS[name]?.field ?? "" };
+    const remedy = advice("addon.describePod", args);
     const detail = `${name} on ${spec?.nodeName}: ${first.reason}${more}`;
     return [{ code: "addon.failing", subject: name, detail, remedy, explains }];
   }
