@@ -138,6 +138,7 @@ Needs root, to mount the STATE volume.`,
   --minutes N  How long to run. Default: 60
   --seed N     Repeat an earlier run's faults. Default: random
   --workers N  Default: 0`,
+  demo: "\n\nThe nodes are containers, so this needs root.",
   bench: `[--limit=MINUTES] [NAME…]
 
   NAME             A file in tests/bench, without .ts. Default: all of them
