@@ -75,3 +75,11 @@ export function assertDocumented(name: string, command: string, output: string):
   }
   assert.ok(isShown, `no page has the example "${name}"`);
 }
+
+/** Returns the content of a file that the tutorial has the reader create with a here-document. */
+export function tutorialFile(path: string): string {
+  const page = Deno.readTextFileSync(join(ROOT, "docs", "tutorial.md"));
+  const [, rest] = page.split(`cat > ${path} <<'EOF'\n`);
+  assert.ok(rest !== undefined, `the tutorial does not create ${path}`);
+  return rest.slice(0, rest.indexOf("EOF\n"));
+}

@@ -4,7 +4,7 @@
  * @module
  */
 import assert from "node:assert/strict";
-import { dirname, join } from "node:path";
+import { join } from "node:path";
 import { messageOf } from "$lib/text/mod.ts";
 import { writeLauncher } from "../../mkimage/launcher.ts";
 import { ROOT } from "../../mkimage/paths.ts";
@@ -12,13 +12,13 @@ import { answerHelp } from "../../mkimage/task_help.ts";
 import { buildImageIfStale } from "../built_image.ts";
 import { ContainerCluster, eventually } from "../cluster/containers.ts";
 import { DENO_DIR } from "../deno_cache.ts";
+import { tutorialFile } from "../doc_examples.ts";
 import { say } from "../support/served_images.ts";
 import { capture, type Frame, PROMPT, type Shell, shortened, textOf, typed } from "./recording.ts";
 import { toSvg } from "./svg.ts";
 
 const IMAGES = join(ROOT, "docs", "images");
 const MAX_BYTES = 500_000;
-const HARDENING = 'machine:\n  sysctls:\n    net.ipv4.ip_forward: "0"\n';
 
 interface Step {
   /** A comment or a command. */
@@ -36,14 +36,14 @@ const SCENES: readonly (readonly Step[])[] = [[
   { line: "cat worker/hardening.yaml", readMs: 1_500 },
   { line: "talosctl sync --yes", status: 1, shows: /^Undone: /m, readMs: 7_000 },
 ], [
-  { line: "# Now force it onto one worker, and see who notices.", readMs: 500 },
-  { line: "mv worker/hardening.yaml .", readMs: 0 },
+  { line: "# Now force a wrong firewall rule onto one worker, and see who notices.", readMs: 500 },
+  { line: "rm worker/hardening.yaml", readMs: 0 },
   {
-    line: "talosctl patch machineconfig --nodes 10.0.2.16 --patch @hardening.yaml --skip-trial",
+    line: "talosctl patch machineconfig --nodes 10.0.2.16 --patch @firewall.yaml --skip-trial",
     readMs: 1_000,
   },
   { line: "kubectl get nodes", shows: /^demo-worker-1 +Ready/m, readMs: 2_500 },
-  { line: "talosctl why", status: 1, shows: /ip_forward/, readMs: 10_000 },
+  { line: "talosctl why", shows: /machine\.network\.firewall/, readMs: 10_000 },
 ]];
 
 /** Sets up a home directory with the default configuration paths, which printed commands omit. */
@@ -57,9 +57,10 @@ async function openShell({ user, kubectl, folder }: ContainerCluster): Promise<S
 }
 
 async function recordTutorial(shell: Shell): Promise<Frame[]> {
-  const patch = join(shell.cwd, "worker", "hardening.yaml");
-  await Deno.mkdir(dirname(patch), { recursive: true });
-  await Deno.writeTextFile(patch, HARDENING);
+  await Deno.mkdir(join(shell.cwd, "worker"), { recursive: true });
+  for (const path of ["worker/hardening.yaml", "firewall.yaml"]) {
+    await Deno.writeTextFile(join(shell.cwd, path), tutorialFile(path));
+  }
   const frames: Frame[] = [];
   for (const steps of SCENES) {
     frames.push({ delayMs: 0, text: "\x1b[H\x1b[2J" }, PROMPT);
@@ -115,9 +116,11 @@ async function main(): Promise<void> {
   await capture(shell, "talosctl kubeconfig --folder .");
   await eventually(() => capture(shell, "talosctl why"));
   const tutorial = await recordTutorial(shell);
-  Deno.writeTextFileSync("/tmp/demo-tutorial.json", JSON.stringify(tutorial)); //DEBUG
+  await capture(shell, "talosctl sync --yes");
+  await eventually(async () =>
+    assert.match(textOf(await capture(shell, "talosctl why")), /No problems/)
+  );
   const dashboard = await recordDashboard(shell);
-  Deno.writeTextFileSync("/tmp/demo-dashboard.json", JSON.stringify(dashboard)); //DEBUG
   await save(cluster, { "rollback.svg": tutorial, "dashboard.svg": dashboard });
 }
 
