@@ -5,7 +5,7 @@ import { Tree, walkTree } from "../files.ts";
 import { ROOT } from "../paths.ts";
 import { packFiles } from "./talosctl.ts";
 
-/** Writes an archive that unpacks to `proto/`. It omits containerd's API, which nodes don't serve. */
+/** Writes an archive that unpacks to `proto/`, without containerd's API, which isn't served. */
 export async function writeProtos(output: string): Promise<void> {
   await using work = await tempDir("mkimage-proto-");
   const tree = new Tree(work.path);

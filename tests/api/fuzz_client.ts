@@ -5,7 +5,7 @@ import { Buffer } from "node:buffer";
 import { codeFromString, parseContentType } from "@connectrpc/connect/protocol-connect";
 import { isGrpc } from "$lib/grpc/mod.ts";
 import { errorIn } from "../../cmd/apid/connect/testing.ts";
-import type { BadCall } from "./fuzz_calls.ts";
+import type { BadCall } from "./fuzz_types.ts";
 import type { BadConnection } from "./fuzz_connections.ts";
 
 /**

@@ -1,8 +1,8 @@
 /** Generators of invalid Connect calls. */
 import { Buffer } from "node:buffer";
 import { broken, frame, joined, protobufLike } from "./fuzz_bytes.ts";
-import type { Maker } from "./fuzz_calls.ts";
 import type { Random } from "./fuzz_random.ts";
+import type { Maker } from "./fuzz_types.ts";
 import { SERVICES } from "../../cmd/apid/connect/mod.ts";
 
 const METHODS = new Map(

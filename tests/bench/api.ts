@@ -1,8 +1,8 @@
 /**
  * Measures the API: calls per second, p50 and p99 with 1 and with 64 concurrent calls, through apid
  * to a machine service. The baseline is a grpc-go echo server with the same certificates and client
- * in the same run. Also measures a call through one node to three nodes, and Connect with JSON. Prints JSON lines. On a
- * busy host, compare the CPU time per call instead of the rates.
+ * in the same run. Also measures a call through one node to three nodes, and Connect with JSON.
+ * Prints JSON lines. On a busy host, compare the CPU time per call instead of the rates.
  *
  * ```sh
  * deno run -A tests/bench/api.ts [calls]

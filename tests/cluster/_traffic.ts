@@ -58,7 +58,7 @@ export class Traffic implements AsyncDisposable {
     this.#caller = new Client(() => this.#call(), this.#stop.signal);
   }
 
-  /** Starts both clients. The writer uses the cluster endpoint, and the credentials of `kubectl`. */
+  /** Starts both clients. The writer uses the cluster endpoint and kubectl's credentials. */
   static async start(cluster: ContainerCluster, endpoint = VIP): Promise<Traffic> {
     const text = await cluster.kubectl.print(["config", "view", "--raw", "-o", "json"]);
     const { clusters: [{ cluster: server }], users: [{ user }] } = JSON.parse(text);

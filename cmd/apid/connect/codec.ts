@@ -38,7 +38,7 @@ export const MAX_REPLY_VALUES = 100_000;
 /** A string of control characters is six times longer in JSON. */
 export const JSON_REPLY_BYTES = 1 << 20;
 
-/** Returns the codec for JSON. `anyTypes` are the messages that a google.protobuf.Any may contain. */
+/** Returns the JSON codec. `anyTypes` are the messages that a google.protobuf.Any may contain. */
 export function jsonCodec({ input, output }: DescMethod, anyTypes: Registry): Codec {
   // A newer node may send an event that we don't know. It must not end the stream.
   const getMessage = (typeName: string) =>

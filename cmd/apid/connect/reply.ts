@@ -25,7 +25,7 @@ export interface Reply {
   end(trailers: HeaderFields, error: ConnectError | undefined): void;
 }
 
-/** Headers that control HTTP, gRPC, Connect or CORS. Neither a client nor a node may inject them. */
+/** Headers that control HTTP, gRPC, Connect or CORS. No client or node may inject them. */
 const RESERVED = /^(:|content-|accept-|grpc-|connect-|trailer|access-control-)/;
 
 /** Returns the fields that the application has set. */

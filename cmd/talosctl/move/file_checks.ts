@@ -76,7 +76,7 @@ export function checkImages({ node, live, file: { path, config } }: Subject): Fi
   return findings;
 }
 
-/** Compares the file with the live configuration, because it may be old or belong to another node. */
+/** Compares the file, which may be old or belong to another node, with the live configuration. */
 export function checkDifferences({ node, live, file: { path, config } }: Subject): Finding[] {
   if (!supportedPart(node.liveText)) {
     return [unchecked(`how ${path} differs from the live configuration, which can't be parsed`)];

@@ -36,7 +36,7 @@ function merged(text: string, value: object): string {
   return applyPatch(text, [{ op: "merge", path: "", value }]);
 }
 
-/** Returns members from cp1 on. Each character is healthy (+), unhealthy (-), a learner (l) or off (x). */
+/** Returns one member per character: healthy (+), unhealthy (-), a learner (l) or off (x). */
 function etcdOf(states: string, version = "3.6.0") {
   const members = [...states].map((state, index) => ({
     id: BigInt(index),

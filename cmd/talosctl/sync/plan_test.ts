@@ -215,7 +215,8 @@ Deno.test("makePlan() takes over Talos' add-ons before it changes a configuratio
 
 Deno.test("makePlan() advises removing a member before powering it off if quorum needs it", () => {
   const deaf = silent("c2", { error: "no route", ...listed(1n), memberId: 2n });
-  const [first, third] = [node("c1", { memberId: 1n }), node("c3", { memberId: 3n })];
+  const first = node("c1", { memberId: 1n });
+  const third = node("c3", { memberId: 3n });
   const refusals = (nodes: NodeFacts[]) =>
     makePlan({ nodes, runsEtcd: true, kubernetesVersion: "1.36.2" }, {
       selected: [],

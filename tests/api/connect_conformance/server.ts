@@ -76,7 +76,7 @@ function schemaOf(name: string): DescMessage {
 /** Returns what the server has received, which the runner compares with what it has sent. */
 function describe(requests: readonly TestRequest[], context: HandlerContext) {
   const timeoutMs = context.timeoutMs() ?? Infinity;
-  // Our servers give every call a default deadline, but the runner expects only its own, shorter ones.
+  // Our servers give every call a default deadline, but the runner expects only its own.
   const isOwn = timeoutMs < DEADLINES.unaryMs / 2;
   return {
     requestHeaders: [...context.requestHeader].map(([name, value]) => ({ name, value: [value] })),

@@ -84,7 +84,7 @@ function argumentChanges(after: Container, before: Container): string[] {
   ];
 }
 
-/** Returns the keys of `wanted` with values that `live` lacks. Ignores the API server's defaults. */
+/** Returns the keys of `wanted` with values that `live` lacks, ignoring server-side defaults. */
 function differingKeys(wanted: unknown, live: unknown): string[] {
   return Object.entries(wanted ?? {}).filter(([key, value]) => {
     const actual = Reflect.get(Object(live), key);

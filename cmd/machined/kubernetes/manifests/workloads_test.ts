@@ -35,7 +35,7 @@ for (
     [
       "quotes an exit",
       [OLD, pod(EXITED)],
-      `${PLACE}: container kube-proxy exits with code 1: no iptables`,
+      `${PLACE}: container kube-proxy exits with code 1: starting; no iptables`,
     ],
     ["reports a failed pull", [pod(NO_IMAGE)], `${PLACE}: ImagePullBackOff: not found`],
     [
