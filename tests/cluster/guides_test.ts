@@ -125,7 +125,7 @@ containerTest("the tutorial shows a failure that only why finds, and sync repair
   const patch = ["--nodes", WORKER, "--patch", "@firewall.yaml", "--skip-trial"];
   await operator.expect(0, "patch", "machineconfig", ...patch);
   assert.doesNotMatch(await cluster.kubectl.print(["get", "nodes"]), /NotReady/);
-  await example("why-network", 0, "why");
+  await example("why-network", 2, "why");
   await operator.sync();
   await eventually(() => operator.expect(0, "why"));
 }, LONG);

@@ -43,7 +43,7 @@ const SCENES: readonly (readonly Step[])[] = [[
     readMs: 1_000,
   },
   { line: "kubectl get nodes", shows: /^demo-worker-1 +Ready/m, readMs: 2_500 },
-  { line: "talosctl why", shows: /machine\.network\.firewall/, readMs: 10_000 },
+  { line: "talosctl why", status: 2, shows: /machine\.network\.firewall/, readMs: 10_000 },
 ]];
 
 /** Sets up a home directory with the default configuration paths, which printed commands omit. */
