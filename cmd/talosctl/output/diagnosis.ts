@@ -110,10 +110,13 @@ function changeLines({ changes, uncheckedSecrets }: Explanation): string[] {
 
 function sinceLines({ since, ageSeconds = 0, mayBeOlder, confirmed }: Explanation): string[] {
   if (since === undefined) return [];
-  return [
-    `${mayBeOlder ? "at least " : ""}${span(ageSeconds)} ago, ` +
-    `${since}${confirmed ? "" : "; this is new and may resolve on its own"}`,
-  ];
+  const caveat = confirmed ? "" : "; this is new and may resolve on its own";
+  return [`${ageText(ageSeconds, mayBeOlder)}, ${since}${caveat}`];
+}
+
+function ageText(seconds: number, mayBeOlder = false): string {
+  if (!mayBeOlder) return `${span(seconds)} ago`;
+  return seconds < 1 ? "unknown, first noticed just now" : `at least ${span(seconds)} ago`;
 }
 
 function limited(items: readonly string[], all: boolean): readonly string[] {

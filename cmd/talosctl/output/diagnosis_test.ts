@@ -65,6 +65,13 @@ Deno.test("diagnosisLines() explains the root cause, and then a minor one", () =
   );
 });
 
+Deno.test("diagnosisLines() doesn't date a problem from when a probe noticed it", () => {
+  const since = (ageMs: number) =>
+    lines(report("a", problem("pods.noNetwork", "", { age: durationFromMs(ageMs) })))[2];
+  assert.equal(since(300_000), "  Since:    at least 5 min ago, 2026-01-02T02:59:05Z");
+  assert.equal(since(0), "  Since:    unknown, first noticed just now, 2026-01-02T03:04:05Z");
+});
+
 Deno.test("diagnose() blames a control plane that is down for the quorum, but not a worker", () => {
   const survivor = report("a", problem("etcd.noQuorum"));
   const causes = (isControlPlane: boolean) =>
