@@ -68,7 +68,7 @@ export const METHODS: ReadonlyMap<string, MethodPolicy> = new Map([
     Check: { ...ADMIN, upload: true },
     Confirm: ADMIN,
     Read: ADMIN,
-    Try: { ...ADMIN, upload: true },
+    Try: { ...ADMIN, upload: true, slow: true },
   }),
   ...service("cosi.resource.State", "machined", RESOURCE_METHODS),
   ...service("inspect.InspectService", "machined", {
@@ -81,7 +81,7 @@ export const METHODS: ReadonlyMap<string, MethodPolicy> = new Map([
   }),
   ...service("machine.MachineService", "machined", {
     // The configuration is read in full and held in memory, even if the client disconnects.
-    ApplyConfiguration: { ...ADMIN, upload: true, concurrent: 1, maintenance: true },
+    ApplyConfiguration: { ...ADMIN, upload: true, slow: true, concurrent: 1, maintenance: true },
     Bootstrap: { ...ADMIN, slow: true },
     CPUFreqStats: READER,
     CPUInfo: READER,

@@ -50,6 +50,7 @@ export async function applyRequest(
   context: HandlerContext,
 ): Promise<Response> {
   const { data, dryRun, skipTrial, skipWorkloadCheck, allowReplacedSecrets } = request;
+  const { signal } = context;
   const mode = requestedMode(request);
   if (mode === "try") {
     if (skipTrial) {
@@ -58,14 +59,14 @@ export async function applyRequest(
     const ms = trialMs(request.tryModeTimeout);
     const end = `, and rolled back after ${formatDuration(ms)} unless you reapply it in ` +
       "another mode";
-    const tried = await changes.try(data, ms, { dryRun }, { allowReplacedSecrets });
+    const tried = await changes.try(data, ms, { dryRun }, { allowReplacedSecrets, signal });
     return responseOf(tried, dryRun, end);
   }
   // Clients of 1.x have no other way to confirm a trial.
   const endsTrial = request.mode !== Mode.REBOOT || isTalos1Client(context);
   const client = callOrigin(context).address;
   const flags = { dryRun, skipTrial, skipWorkloadCheck, allowReplacedSecrets };
-  const applied = await changes.apply(data, mode, { ...flags, endsTrial, client });
+  const applied = await changes.apply(data, mode, { ...flags, endsTrial, client, signal });
   const isJudged = applied.change?.state === "trial" || applied.change?.state === "staged";
   return responseOf(applied, dryRun, isJudged && !skipTrial ? ON_TRIAL : "");
 }

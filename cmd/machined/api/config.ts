@@ -64,8 +64,9 @@ export function configurationService(
     async read({ change }) {
       return { messages: [{ data: new TextEncoder().encode(await changes.textOf(change)) }] };
     },
-    async try({ data, timeout, allowReplacedSecrets }) {
-      const tried = await changes.try(data, trialMs(timeout), undefined, { allowReplacedSecrets });
+    async try({ data, timeout, allowReplacedSecrets }, { signal }) {
+      const options = { allowReplacedSecrets, signal };
+      const tried = await changes.try(data, trialMs(timeout), undefined, options);
       return { messages: [{ warnings: [...tried.warnings] }] };
     },
     async confirm() {

@@ -48,7 +48,7 @@ export interface ConfigChangesDeps extends RequestDeps {
   readonly prepareState: (config: MachineConfig) => Promise<void>;
 }
 
-type Overrides = Pick<ApplyOptions, "allowReplacedSecrets">;
+type Overrides = Pick<ApplyOptions, "allowReplacedSecrets" | "signal">;
 
 /**
  * Applies new configurations, immediately or at the next boot, and rolls back those that fail their

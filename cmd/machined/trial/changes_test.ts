@@ -330,3 +330,29 @@ Deno.test("ConfigChanges refuses a change whose trial could not read all pods", 
   await assert.rejects(changes.apply(next, "auto"), /evil is too large; .*--skip-workload-check/);
   await changes.apply(next, "onReboot", { skipTrial: true });
 });
+
+Deno.test("ConfigChanges drops a change whose caller gives up while the baseline is measured", async () => {
+  const { text } = await testConfig();
+  const next = bytes(withRebootChange(text, "etcd"));
+  const requests = [
+    (changes: ConfigChanges, signal: AbortSignal) => changes.apply(next, "auto", { signal }),
+    (changes: ConfigChanges, signal: AbortSignal) =>
+      changes.try(next, 60_000, undefined, { signal }),
+  ];
+  for (const send of requests) {
+    const caller = new AbortController();
+    const { config, changes } = nodeWith(text, {
+      power: { request: () => assert.fail("the node reboots") },
+      judge: {
+        baseline() {
+          caller.abort(new Error("the deadline has passed"));
+          return Promise.resolve({ services: [] });
+        },
+        verdict: () => Promise.resolve({ cause: undefined }),
+        untilApiIsUp: () => Promise.resolve(),
+      },
+    });
+    await assert.rejects(send(changes, caller.signal), /the deadline has passed/);
+    assert.equal(config.pending.value.onReboot, undefined);
+  }
+});

@@ -72,6 +72,8 @@ export interface ApplyOptions extends Pick<ApplyEvent, "endsTrial"> {
   readonly isTry?: boolean;
   /** The address of the caller. */
   readonly client?: string;
+  /** Aborted when the caller stops waiting. A change that hasn't begun by then is dropped. */
+  readonly signal?: AbortSignal;
 }
 
 /** A valid configuration that a client has sent. */
@@ -171,6 +173,8 @@ export async function requestEvent(
 
   const options = { client, earlier: now.trial?.baseline, skipWorkloadCheck };
   const baseline = hasTrial && !dryRun ? await judge?.baseline(plan, options) : undefined;
+  // A caller that has given up assumes that nothing has changed.
+  request.signal?.throwIfAborted();
   // Without a baseline from the same trial, pods that cannot be read would go unchecked.
   const isChecked = checksWorkloads(next.config) && !now.trial;
   const fault = isChecked ? uncheckedPodsFault(baseline?.userPods) : undefined;

@@ -9,6 +9,7 @@ import {
   toBinary,
 } from "@bufbuild/protobuf";
 import type { DescMessage, DescMethod } from "@bufbuild/protobuf";
+import { METHODS } from "$lib/access/methods.ts";
 import { EXPECTED_NODE_HEADER } from "$lib/access/recipient.ts";
 import { UsageError } from "$lib/cli/mod.ts";
 import { unlessAborted } from "$lib/clock/mod.ts";
@@ -27,6 +28,11 @@ import type { Target } from "./target.ts";
 
 /** Default deadline of a unary call in milliseconds. */
 const UNARY_MS = 60_000;
+/**
+ * Default deadline of a slow method in milliseconds. For example, before a node applies a
+ * configuration, it can take over two minutes to measure what works.
+ */
+const SLOW_UNARY_MS = 240_000;
 /** Default deadline of a stream that is not followed, in milliseconds. */
 const STREAM_MS = 3_600_000;
 /** Deadline for reading the host name of a node or an endpoint, in milliseconds. */
@@ -176,7 +182,8 @@ export class Client implements Disposable {
     request: MessageInitShape<I>,
     options: CallOptions = {},
   ): Promise<Answer<ElementOf<O>>[]> {
-    const { timeoutMs = UNARY_MS } = options;
+    const isSlow = METHODS.get(`/${method.parent.typeName}/${method.name}`)?.slow;
+    const { timeoutMs = isSlow ? SLOW_UNARY_MS : UNARY_MS } = options;
     const body = frameOfMessage(method.input, request);
     return await this.#gather(this.#send(method, body, timeoutMs, options));
   }
