@@ -353,6 +353,6 @@ Deno.test("ConfigChanges drops a change whose caller gives up while the baseline
       },
     });
     await assert.rejects(send(changes, caller.signal), /the deadline has passed/);
-    assert.equal(config.pending.value.onReboot, undefined);
+    assert.equal(config.pending.value?.onReboot, undefined);
   }
 });

@@ -91,11 +91,10 @@ export class Ending {
       const summary = `${restored}, but some Kubernetes objects could not be restored`;
       return this.result("stopped", summary, cause, left.commands);
     }
-    return this.result(
-      "undone",
-      "the nodes are back in their previous state, and the cluster is working",
-      cause,
-    );
+    const state = this.deps.gate.broken.length === 0
+      ? "and the cluster is working"
+      : "but some problems remain";
+    return this.result("undone", `the nodes are back in their previous state, ${state}`, cause);
   }
 
   /** Reverts one step. Returns why that is not possible, or undefined. */
