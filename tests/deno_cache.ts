@@ -11,3 +11,9 @@ const CACHES = Deno.build.os === "darwin"
  * packages again.
  */
 export const DENO_DIR = Deno.env.get("DENO_DIR") ?? join(CACHES, "deno");
+
+/**
+ * The environment of talosctl in tests. Most users have no extra CAs, and without any, the runtime
+ * ignores some TLS options.
+ */
+export const USER_ENV = { DENO_DIR, NODE_EXTRA_CA_CERTS: "" } as const;

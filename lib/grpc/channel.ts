@@ -207,7 +207,8 @@ export function dialTls({ host, port, address, identity, pin }: TlsTarget): Dial
     const socket = tls.connect({
       socket: tcp,
       host,
-      ...(ca === undefined ? {} : { ca }),
+      // Without `ca` or default CAs, the runtime would ignore `rejectUnauthorized`.
+      ca: ca ?? [],
       ...(cert === undefined ? {} : { cert }),
       ...(key === undefined ? {} : { key }),
       // SNI must not contain an IP address.

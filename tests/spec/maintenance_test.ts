@@ -105,6 +105,13 @@ function fakeScreen(texts: readonly string[]): Screen & { readonly drawn: string
   };
 }
 
+Deno.test("talosctl --insecure works in a process that has no CAs at all", async () => {
+  await using it = await setUp();
+  const { stdout, stderr } = await it.home.spawn(["disks", "--insecure", "-n", it.node]).output();
+  assert.equal(new TextDecoder().decode(stderr), "");
+  assert.match(new TextDecoder().decode(stdout), /\/dev\/vda/);
+});
+
 Deno.test("talosctl apply-config --insecure sends a file to the node with that fingerprint", async () => {
   await using it = await setUp();
   const { text } = await testConfig();

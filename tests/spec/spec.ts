@@ -2,7 +2,7 @@ import { join } from "node:path";
 import { execute, type Output } from "$lib/cli/mod.ts";
 import { denoHost, type Host } from "../../cmd/talosctl/host.ts";
 import { talosctl } from "../../cmd/talosctl/program.ts";
-import { DENO_DIR } from "../deno_cache.ts";
+import { USER_ENV } from "../deno_cache.ts";
 import { MAIN } from "../built_talosctl.ts";
 import { withoutImplicitFlags } from "../support/printed_commands.ts";
 
@@ -62,7 +62,7 @@ export class Home implements AsyncDisposable {
   ): Deno.ChildProcess {
     return new Deno.Command(Deno.execPath(), {
       args: ["run", "-A", "--quiet", MAIN, ...args],
-      env: { DENO_DIR, HOME: this.path, TALOSCONFIG: this.at(".talos", "config") },
+      env: { ...USER_ENV, HOME: this.path, TALOSCONFIG: this.at(".talos", "config") },
       stdin: "null",
       stdout: "piped",
       stderr: "piped",

@@ -5,7 +5,7 @@
  */
 import { join } from "node:path";
 import { addContext, contextOf, Talosconfig } from "$lib/talosconfig/mod.ts";
-import { DENO_DIR } from "../deno_cache.ts";
+import { USER_ENV } from "../deno_cache.ts";
 import type { Node } from "./node.ts";
 import { withoutImplicitFlags } from "./printed_commands.ts";
 import { MAIN } from "../built_talosctl.ts";
@@ -118,7 +118,7 @@ export class Talosctl implements AsyncDisposable {
   }
 
   get #env(): Record<string, string> {
-    return { DENO_DIR, HOME: this.home, TALOSCONFIG: join(this.home, "talosconfig") };
+    return { ...USER_ENV, HOME: this.home, TALOSCONFIG: join(this.home, "talosconfig") };
   }
 
   #command(args: readonly string[], env: Record<string, string>): Deno.Command {

@@ -123,7 +123,8 @@ async function handshake(
       minVersion: "TLSv1.3",
       // SNI must not contain an IP address.
       ...(net.isIP(endpoint.host) === 0 ? { servername: endpoint.host } : {}),
-      ...(identity.ca ? { ca: identity.ca } : {}),
+      // Without `ca` or default CAs, the runtime would ignore `rejectUnauthorized`.
+      ca: identity.ca || [],
       ...(identity.cert ? { cert: identity.cert } : {}),
       ...(identity.key ? { key: identity.key } : {}),
       ...(identity.accept ? { rejectUnauthorized: false } : {}),

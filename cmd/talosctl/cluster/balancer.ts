@@ -253,7 +253,8 @@ function healthOf(
 ): Promise<TargetHealth> {
   return new Promise((resolve) => {
     // Clients verify the certificate themselves, since the balancer only forwards bytes.
-    const where = { host, port, path: "/readyz", agent, rejectUnauthorized: false };
+    // Without `ca` or default CAs, the runtime would ignore `rejectUnauthorized`.
+    const where = { host, port, path: "/readyz", agent, ca: [], rejectUnauthorized: false };
     const request = https.get(where, (response) => {
       // The connection can be used again after the end of the response.
       response.resume().on("close", () => {
