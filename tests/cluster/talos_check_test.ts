@@ -7,6 +7,7 @@
 import assert from "node:assert/strict";
 import { applyPatch, IMPLICIT_KUBERNETES, NEWER_ETCD_IMAGE } from "$lib/config/mod.ts";
 import { installClient } from "../api/talos_client.ts";
+import { assertDocumented } from "../doc_examples.ts";
 import { say } from "../support/served_images.ts";
 import { lacksTalos } from "../support/talos_node.ts";
 import { MixedCluster, WAIT_MS } from "./_mixed.ts";
@@ -60,7 +61,7 @@ containerTest(
     const { name } = mixed.cluster.node(WORKER);
     const patch = JSON.stringify({ machine: { nodeLabels: { patched: "later" } } });
     await mixed.talos(`patch mc -n ${WORKER} -p ${patch}`);
-    await mixed.kubectl(`label node ${name} manual=yes`);
+    await mixed.kubectl(`label node ${name} rack=r12`);
     await edit(
       "talos/worker.yaml",
       "old.yaml",
@@ -68,10 +69,11 @@ containerTest(
     );
     await mixed.assertFails(`check-move old.yaml -n ${WORKER}`, /is Kubernetes 1\.34/);
 
-    const report = await mixed.talosctl(`check-move worker.yaml -n ${WORKER}`);
-    assert.match(report, /labels will be lost .*: manual=yes$/m);
+    const check = `check-move worker-1.yaml --nodes ${WORKER}`;
+    const report = await mixed.talosctl(check);
+    assertDocumented("check-move", `talosctl ${check}`, report.replaceAll(name, "worker-1"));
     await mixed.remove(WORKER);
-    await mixed.join(WORKER, "ours", "worker.yaml");
+    await mixed.join(WORKER, "ours", "worker-1.yaml");
     await eventually(async () => {
       assert.match(await mixed.kubectl("get nodes -l patched=later -o name"), RegExp(name));
     });

@@ -33,7 +33,7 @@ export function judgeEtcdChange(image: string, stored: string | undefined): Pref
   const wanted = etcdMinorVersion(image);
   if (!wanted || !stored || compareVersions(wanted, stored) <= 0) return [];
   const message = `cluster.etcd.image: an upgrade from etcd ${stored} to ${wanted} cannot be ` +
-    'rolled back once all members run it; save a snapshot with "talosctl etcd snapshot", and ' +
-    "then add --skip-trial";
+    'rolled back once all members run it; save a snapshot with "talosctl etcd snapshot FILE", ' +
+    "and then add --skip-trial";
   return [refusal(message, "skipTrial")];
 }

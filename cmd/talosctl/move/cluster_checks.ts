@@ -48,8 +48,8 @@ export function checkQuorum(subject: Subject): Finding[] {
   const faults = needed.flatMap((member) => memberFault(member) ?? []).map(obstacle);
   if (faults.length > 0 || others.length > 1) return faults;
   return [change(
-    "etcd keeps quorum only if the node leaves it, so reset the node gracefully, and don't just " +
-      "power it off",
+    "etcd keeps quorum only if the node leaves it, so the reset must be graceful; don't just " +
+      "power the node off",
   )];
 }
 
