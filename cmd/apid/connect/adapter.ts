@@ -29,6 +29,7 @@ import {
   StreamReset,
 } from "$lib/http2/mod.ts";
 import { BINARY, type Codec, jsonCodec } from "./codec.ts";
+import { countGarbage } from "./garbage.ts";
 import { metadataOf, type Reply, StreamReply, UnaryReply } from "./reply.ts";
 
 export interface AdapterOptions {
@@ -218,18 +219,6 @@ class ConnectCall {
     }
     return new ConnectError("Cannot read reply: the node sent invalid data", Code.Internal);
   }
-}
-
-/** The amount of translated data after which garbage is collected. */
-const COLLECT_BYTES = 4 << 20;
-let garbageBytes = 0;
-
-/** Each byte is copied several times, and V8 would free those buffers too late for apid's limit. */
-function countGarbage(bytes: number): void {
-  garbageBytes += bytes;
-  if (garbageBytes < COLLECT_BYTES) return;
-  garbageBytes = 0;
-  (globalThis as { gc?: () => void }).gc?.();
 }
 
 const COMPRESSED = "Cannot read message: compression is not supported; send it uncompressed";

@@ -14,6 +14,7 @@ import { BinaryReader } from "@bufbuild/protobuf/wire";
 import { AnySchema, EmptySchema } from "@bufbuild/protobuf/wkt";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { hasWireType, unknownFieldsFault } from "$lib/grpc/mod.ts";
+import { countGarbage } from "./garbage.ts";
 
 export interface Codec {
   /** Maximum size of a reply message in the binary format. */
@@ -35,8 +36,10 @@ export const BINARY: Codec = {
 // counted before a message is decoded.
 const MAX_REQUEST_VALUES = 20_000;
 export const MAX_REPLY_VALUES = 100_000;
+/** The approximate memory of one decoded value. */
+const VALUE_BYTES = 100;
 /** A string of control characters is six times longer in JSON. */
-export const JSON_REPLY_BYTES = 1 << 20;
+export const JSON_REPLY_BYTES = 512 << 10;
 
 /** Returns the JSON codec. `anyTypes` are the messages that a google.protobuf.Any may contain. */
 export function jsonCodec({ input, output }: DescMethod, anyTypes: Registry): Codec {
@@ -47,7 +50,9 @@ export function jsonCodec({ input, output }: DescMethod, anyTypes: Registry): Co
     replyBytes: JSON_REPLY_BYTES,
     request: (message) => fromStrictJson(input, message, anyTypes),
     reply(message) {
-      if (countValues(output, message) > MAX_REPLY_VALUES) {
+      const values = countValues(output, message);
+      countGarbage(values * VALUE_BYTES);
+      if (values > MAX_REPLY_VALUES) {
         const text = "Cannot convert reply to JSON: it has too many values; " +
           "call fewer nodes or use the binary format";
         throw new ConnectError(text, Code.ResourceExhausted);
