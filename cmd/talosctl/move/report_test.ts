@@ -205,7 +205,7 @@ for (const [name, [input, expected]] of Object.entries(BLOCKED)) {
 const withPeer = merged(OWN_ENDPOINT.live, { cluster: { apiServer: { certSANs: ["10.0.0.3"] } } });
 
 const READY: Readonly<Record<string, readonly [Case, "changes" | "unchecked", RegExp]>> = {
-  "two members": [{ etcd: etcdOf("++") }, "changes", /don't just power it off/],
+  "two members": [{ etcd: etcdOf("++") }, "changes", /don't just power the node off/],
   "the endpoint's node once the advice is followed": [
     { ...OWN_ENDPOINT, file: withPeer, allowsDowntime: true },
     "changes",
