@@ -136,9 +136,8 @@ export const KUBERNETES_ADVICE = {
   "kubelet.rejoin": {
     text: [
       talosctl("logs machined", "controlPlane"),
-      " shows the reason; if two machines share " +
-      "this name, change machine.network.hostname on ",
-      "one of them; if the machine was replaced or lost its key, run ",
+      " shows whether the request was refused; if two machines share this name, change " +
+      "machine.network.hostname on one of them; if the machine was replaced or lost its key, run ",
       kubectl("delete node {node}"),
     ],
     args: { node: "ownNode" },

@@ -99,9 +99,8 @@ export const KUBERNETES_PROBLEMS = {
     summary: "The kubelet's certificate request has not been approved",
     remedy: [
       talosctl("logs machined", "controlPlane"),
-      " shows the reason; if two machines " +
-      "share this name, change machine.network.hostname on ",
-      "one of them; if you replaced a machine, delete its old Node object",
+      " shows whether the request was refused; if two machines share this name, change " +
+      "machine.network.hostname on one of them; if you replaced a machine, delete its old Node object",
     ],
     graceMs: 60_000,
   },

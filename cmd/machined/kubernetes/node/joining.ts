@@ -131,8 +131,7 @@ export async function joiningProblems(
     return [{
       code: "kubelet.notApproved",
       subject: "",
-      detail:
-        `the kubelet has no certificate, probably because a Node named "${name}" already exists`,
+      detail: `the API server accepts cluster.token, but Node "${name}" has no certificate yet`,
       remedy: advice("kubelet.rejoin", { node: name }),
     }];
   } catch (error) {
