@@ -25,7 +25,7 @@ import { messageOf } from "$lib/text/mod.ts";
 import { Channel, type ChannelOptions, dialTls, dialUnix, type Identity } from "./channel.ts";
 import { frameOf, FrameSplitter, MESSAGE_LIMIT_BYTES } from "./frames.ts";
 import { type Peer, sessionPeer } from "./peer.ts";
-import { deadlineExceeded, formatTimeout } from "./request.ts";
+import { deadlineExceeded, formatTimeout, methodPath } from "./request.ts";
 import { OK, readStatus, type Status, statusOfHttp, statusOfReset } from "./status.ts";
 
 export interface CallRequest {
@@ -294,7 +294,7 @@ export function transport(channel: Channel, options: TransportOptions = {}): Ses
   ) => {
     const received = { header: new Headers(), trailer: new Headers() };
     const messages = call(channel, {
-      path: `/${method.parent.typeName}/${method.name}`,
+      path: methodPath(method),
       body,
       headers: Object.fromEntries(new Headers(header)),
       onHeaders: (fields) => copy(metadataOf(fields), received.header),

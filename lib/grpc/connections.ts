@@ -3,6 +3,7 @@ import * as net from "node:net";
 import { setImmediate } from "node:timers";
 import type * as tls from "node:tls";
 import { ERROR_CODE, type HeaderFields, Http2Session, type Http2Stream } from "$lib/http2/mod.ts";
+import { garbageCounter } from "$lib/process/garbage.ts";
 import { formatDuration } from "$lib/text/mod.ts";
 import { limitTlsInput } from "./tls_input.ts";
 
@@ -133,7 +134,7 @@ export class Connections {
   readonly #checkMs: number;
   /** The timer of the periodic check. It runs only while there are connections. */
   #check: ReturnType<typeof setInterval> | undefined;
-  #garbageBytes = 0;
+  readonly #countGarbage = garbageCounter(COLLECT_BYTES);
   #draining = false;
   #drained = (): void => {};
 
@@ -254,11 +255,7 @@ export class Connections {
     if (!this.#open.delete(connection.socket)) return;
     this.#release(connection);
     const { fixed, maxBuffers } = CLOSED_BYTES;
-    this.#garbageBytes += fixed + Math.min(connection.inputBytes, maxBuffers);
-    if (this.#garbageBytes >= COLLECT_BYTES) {
-      this.#garbageBytes = 0;
-      (globalThis as { gc?: () => void }).gc?.();
-    }
+    this.#countGarbage(fixed + Math.min(connection.inputBytes, maxBuffers));
     if (this.#open.size > 0) return;
     clearInterval(this.#check);
     this.#check = undefined;

@@ -67,6 +67,7 @@ export {
   type GrpcRequest,
   isGrpc,
   isStreaming,
+  methodPath,
   type OpenCall,
   requestLimit,
 } from "./request.ts";

@@ -2,6 +2,7 @@
  * Requests that a server receives: checks of their headers, deadlines, and the registry of open
  * calls.
  */
+import type { DescMethod } from "@bufbuild/protobuf";
 import { Code } from "@connectrpc/connect";
 import type { Socket } from "node:net";
 import { METHODS } from "$lib/access/mod.ts";
@@ -341,4 +342,9 @@ export function deadlineExceeded(ms: number | undefined): Status {
     code: Code.DeadlineExceeded,
     message: `Cannot finish call: the ${deadline} was exceeded`,
   };
+}
+
+/** Returns the HTTP path of a method, such as `/machine.MachineService/Version`. */
+export function methodPath({ parent, name }: DescMethod): string {
+  return `/${parent.typeName}/${name}`;
 }

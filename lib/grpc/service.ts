@@ -27,6 +27,7 @@ import {
   callDeadline,
   type CallRegistry,
   type DeadlineRules,
+  methodPath,
   type OpenCall,
 } from "./request.ts";
 import {
@@ -164,9 +165,10 @@ class ServedCall implements OpenCall {
   }
 
   #decode(message: Uint8Array): Message {
-    const { input, parent, name } = this.served.method;
+    const { method } = this.served;
+    const { input } = method;
     try {
-      const fault = isPrivileged(`/${parent.typeName}/${name}`)
+      const fault = isPrivileged(methodPath(method))
         ? unknownFieldsFault(input, message)
         : undefined;
       if (fault !== undefined) throw new ConnectError(fault, Code.InvalidArgument);

@@ -3,6 +3,7 @@
  * event loop runs between large objects.
  */
 import { setImmediate } from "node:timers/promises";
+import { garbageCounter } from "$lib/process/garbage.ts";
 import { type Body, ByteBuffer, chunksOf } from "./bytes.ts";
 import { type Fields, memorySize, parseObject, parseWhole } from "./limits.ts";
 
@@ -93,16 +94,8 @@ export async function readList<T>(
   return { items, metadata };
 }
 
-/** The estimated memory of the objects that this process has parsed since its last collection. */
-let parsedBytes = 0;
-
 /** V8 would let the heap grow to several times its live size before it frees the earlier pages. */
-function limitGarbage(bytes: number): void {
-  parsedBytes += bytes;
-  if (parsedBytes < MAX_GARBAGE) return;
-  parsedBytes = 0;
-  (globalThis as { gc?: () => void }).gc?.();
-}
+const limitGarbage = garbageCounter(MAX_GARBAGE);
 
 const QUOTE = 0x22;
 const BACKSLASH = 0x5c;

@@ -16,6 +16,7 @@ import {
   formatTimeout,
   frameOf,
   FrameSplitter,
+  methodPath,
   type OnStream,
 } from "$lib/grpc/mod.ts";
 import {
@@ -54,7 +55,7 @@ export function connectAdapter(options: AdapterOptions): OnStream {
   const { grpc, services, anyTypes, requestBytes } = options;
   const methods = new Map<string, DescMethod>();
   for (const method of services.flatMap((service) => service.methods)) {
-    methods.set(`/${method.parent.typeName}/${method.name}`, method);
+    methods.set(methodPath(method), method);
   }
   return (stream, headers) => {
     if (stream.closed) return;

@@ -1,7 +1,7 @@
 /** The types of the handlers of API methods, and a function that adds behaviour to them. */
 import type { DescMethod } from "@bufbuild/protobuf";
 import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
-import type { Routes, ServiceRouter } from "$lib/grpc/mod.ts";
+import { methodPath, type Routes, type ServiceRouter } from "$lib/grpc/mod.ts";
 import type { MachineService } from "$proto/machine/machine_pb.ts";
 
 type MachineMethods = ServiceImpl<typeof MachineService>;
@@ -23,8 +23,7 @@ export function wrapHandlers(
         const handlers: Record<string, unknown> = { ...impl };
         for (const method of service.methods) {
           const handler = handlers[method.localName] as Handler | undefined;
-          const path = `/${service.typeName}/${method.name}`;
-          if (handler) handlers[method.localName] = wrap(handler, method, path);
+          if (handler) handlers[method.localName] = wrap(handler, method, methodPath(method));
         }
         router.service(service, handlers as Parameters<ServiceRouter["service"]>[1]);
       },

@@ -13,7 +13,13 @@ import { METHODS } from "$lib/access/methods.ts";
 import { EXPECTED_NODE_HEADER } from "$lib/access/recipient.ts";
 import { UsageError } from "$lib/cli/mod.ts";
 import { unlessAborted } from "$lib/clock/mod.ts";
-import { type CallRequest, controlPlaneFault, frameOf, keyFingerprint } from "$lib/grpc/mod.ts";
+import {
+  type CallRequest,
+  controlPlaneFault,
+  frameOf,
+  keyFingerprint,
+  methodPath,
+} from "$lib/grpc/mod.ts";
 import { Balancer, type Connection } from "./balancer.ts";
 import { isForControlPlanes, routeToControlPlanes } from "./control_plane.ts";
 import { DialError, type Identity, parseEndpoint } from "./endpoints.ts";
@@ -182,7 +188,7 @@ export class Client implements Disposable {
     request: MessageInitShape<I>,
     options: CallOptions = {},
   ): Promise<Answer<ElementOf<O>>[]> {
-    const isSlow = METHODS.get(`/${method.parent.typeName}/${method.name}`)?.slow;
+    const isSlow = METHODS.get(methodPath(method))?.slow;
     const { timeoutMs = isSlow ? SLOW_UNARY_MS : UNARY_MS } = options;
     const body = frameOfMessage(method.input, request);
     return await this.#gather(this.#send(method, body, timeoutMs, options));

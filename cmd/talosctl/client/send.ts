@@ -7,7 +7,7 @@ import {
 } from "@bufbuild/protobuf";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { formatDuration, InterruptError } from "$lib/cli/mod.ts";
-import { call, type CallRequest, type Peer, type Status } from "$lib/grpc/mod.ts";
+import { call, type CallRequest, methodPath, type Peer, type Status } from "$lib/grpc/mod.ts";
 import type { Connection } from "./balancer.ts";
 import { endpointName } from "./endpoints.ts";
 import { type NodeFailure, RpcError, rpcErrorOf, statusName } from "./errors.ts";
@@ -54,7 +54,7 @@ export async function* sendCall<O extends DescMessage>(
   const { connection } = route;
   let hasStatus = false;
   const messages = call(connection.channel, {
-    path: `/${method.parent.typeName}/${method.name}`,
+    path: methodPath(method),
     headers: {
       ":scheme": "https",
       // A worker behind NAT recognizes itself in `nodes` by this address.
