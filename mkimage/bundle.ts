@@ -1,8 +1,10 @@
 /** Bundles the programs, and fills the code cache, so that they start faster. */
 import { stop, transform } from "esbuild";
+import { Buffer } from "node:buffer";
 import { basename, join } from "node:path";
 import { DatabaseSync } from "node:sqlite";
 import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
+import { concatBytes } from "$lib/codec/bytes.ts";
 import { writeAtomically } from "$lib/files/mod.ts";
 import { type Command, NODE_FILES, type Role, roleCommand, ROLES } from "$lib/role/mod.ts";
 import { type BuildStamp, VERSION } from "$lib/version/mod.ts";
@@ -131,8 +133,11 @@ export async function bundleNode(
   for (const [name, entry] of Object.entries(parts)) {
     if (only && !only.some((role) => role === name)) continue;
     const { main, chunks } = await bundled(entry, ["--code-splitting"]);
-    await write(`${name}.js`, main);
-    for (const [chunk, text] of chunks) await write(chunk, text);
+    // The names of all files of a program start with its own; see cmd/node/portable.ts.
+    const prefixed = (text: string) =>
+      chunks.reduce((all, [chunk]) => all.replaceAll(chunk, `${name}.${chunk}`), text);
+    await write(`${name}.js`, prefixed(main));
+    for (const [chunk, text] of chunks) await write(prefixed(chunk), prefixed(text));
   }
   return files.sort();
 }
@@ -216,42 +221,74 @@ export async function warmRoles(
   roles: readonly Role[],
   arch: Arch = HOST_ARCH,
 ): Promise<void> {
-  await warm(tree, arch, NODE_FILES.cache, roles.map((role) => roleCommand(role, ["--warm"])));
+  await runEach(tree, arch, twice(roles.map((role) => roleCommand(role, ["--warm"]))));
+  await rewriteCache(tree, NODE_FILES.cache);
+}
+
+/** Deno stores compiled code in the second run. */
+const twice = (commands: readonly Command[]) => commands.flatMap((command) => [command, command]);
+
+/** Fills the code cache of a compiled program, which has one file for each role. */
+export async function warmCompiled(tree: Tree, roles: readonly Role[]): Promise<void> {
+  for (const role of roles) {
+    const command = roleCommand(role, ["--warm"], "compiled");
+    const directory = command.env["TMPDIR"]!;
+    await tree.directory(directory);
+    await runEach(tree, HOST_ARCH, [command]);
+    const path = `${directory}/deno-compile-${basename(command.path)}.cache`;
+    await tree.write(path, sortCacheEntries(await Deno.readFile(tree.host(path))));
+  }
+}
+
+/**
+ * Sorts the code cache of a compiled program, whose runtime writes the entries in a random order.
+ * The file has a key of 8 bytes, a count of 4 bytes, the size of each entry in 8 bytes, and the
+ * entries (cli/rt/code_cache.rs in Deno).
+ *
+ * @throws {Error} if the file has another format
+ */
+export function sortCacheEntries(file: Uint8Array): Uint8Array<ArrayBuffer> {
+  const bytes = Buffer.from(file);
+  const sizeAt = (index: number) => 12 + 8 * index;
+  const count = bytes.readUInt32LE(8);
+  const entries: Buffer[] = [];
+  let end = sizeAt(count);
+  while (entries.length < count && end < bytes.length) {
+    const start = end;
+    end += Number(bytes.readBigUInt64LE(sizeAt(entries.length)));
+    entries.push(bytes.subarray(start, end));
+  }
+  if (end !== bytes.length) {
+    throw new Error("Cannot read the code cache: denort has changed its format");
+  }
+  entries.sort(Buffer.compare);
+  entries.forEach(({ length }, index) => bytes.writeBigUInt64LE(BigInt(length), sizeAt(index)));
+  return concatBytes([bytes.subarray(0, sizeAt(count)), ...entries]);
 }
 
 /** Fills the code cache for /init, with the command and the environment of the kernel. */
 export async function warmInit(tree: Tree, arch: Arch): Promise<void> {
   const env = { HOME: "/", TERM: "linux" };
   const command = { path: NODE_FILES.runtime, args: ["-A", "/init", "--warm"], env };
-  await warm(tree, arch, "/.cache/deno", [command]);
+  await runEach(tree, arch, twice([command]));
+  await rewriteCache(tree, "/.cache/deno");
 }
 
-/**
- * Runs the commands in a tree, and keeps the code that the runtime compiles for them in `cache`.
- */
-async function warm(
-  tree: Tree,
-  arch: Arch,
-  cache: string,
-  commands: readonly Command[],
-): Promise<void> {
+/** Runs commands of the same program in a tree. */
+async function runEach(tree: Tree, arch: Arch, commands: readonly Command[]): Promise<void> {
   const self = tree.host("/proc/self");
   const missing = await Deno.lstat(self).then(() => false, () => true);
   // The runtime reads its own path, and /proc is not mounted in the tree.
-  if (missing) await tree.symlink("/proc/self/exe", NODE_FILES.runtime);
+  if (missing) await tree.symlink("/proc/self/exe", commands[0]?.path ?? "/");
   // Each architecture has its own format of the cache, so the runtime of the image must fill it.
   const emulator = arch === HOST_ARCH ? [] : [`/${basename(emulatorFor(arch))}`];
   for (const path of emulator) await tree.copy(emulatorFor(arch), path, 0o755);
   try {
-    for (const command of commands) {
-      // The runtime stores compiled code in the second run.
-      for (let turn = 0; turn < 2; turn++) await runInside(tree.root, emulator, command);
-    }
+    for (const command of commands) await runInside(tree.root, emulator, command);
   } finally {
     if (missing) await Deno.remove(self, { recursive: true });
     for (const path of emulator) await Deno.remove(tree.host(path));
   }
-  await rewriteCache(tree, cache);
 }
 
 /**

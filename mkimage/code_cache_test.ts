@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
 import { join } from "node:path";
 import { DatabaseSync } from "node:sqlite";
 import { tempDir } from "$lib/files/mod.ts";
-import { rewriteDatabase } from "./bundle.ts";
+import { rewriteDatabase, sortCacheEntries } from "./bundle.ts";
 import { sha256 } from "./files.ts";
 
 const ROWS: [string, number, bigint, Uint8Array][] = [
@@ -32,4 +33,23 @@ Deno.test("rewriteDatabase() gives equal bytes for rows in a different order", a
   const rows = statement.all().map(({ h, n }) => [h, n]);
   assert.deepEqual(rows, [[5n, 5000n], [-9007199254740993n, 2n]]);
   assert.ok(database.prepare("SELECT count(*) AS n FROM sqlite_stat1").get());
+});
+
+/** Returns the code cache of a compiled program with these entries. */
+function cacheFile(...entries: string[]): Uint8Array {
+  const header = Buffer.alloc(12 + 8 * entries.length).fill("k", 0, 8);
+  header.writeUInt32LE(entries.length, 8);
+  entries.forEach(({ length }, index) => header.writeUInt32LE(length, 12 + 8 * index));
+  return new Uint8Array(Buffer.concat([header, Buffer.from(entries.join(""))]));
+}
+
+Deno.test("sortCacheEntries() sorts the entries together with their sizes", () => {
+  assert.deepEqual(sortCacheEntries(cacheFile("cc", "aaa", "b")), cacheFile("aaa", "b", "cc"));
+});
+
+Deno.test("sortCacheEntries() throws when the sizes do not add up", () => {
+  const file = cacheFile("cc", "aaa");
+  for (const damaged of [file.subarray(0, -1), Uint8Array.of(...file, 0)]) {
+    assert.throws(() => sortCacheEntries(damaged), /denort has changed its format/);
+  }
 });

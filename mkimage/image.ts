@@ -7,7 +7,7 @@ import { NODE_FILES, type Role, ROLES } from "$lib/role/mod.ts";
 import type { BuildStamp } from "$lib/version/mod.ts";
 import { buildComponents, type BuiltComponent } from "./components/build.ts";
 import { NODE_COMPONENTS } from "./components/catalog.ts";
-import { warmInit, warmRoles } from "./bundle.ts";
+import { warmCompiled, warmInit, warmRoles } from "./bundle.ts";
 import { compileNode, type Compiler } from "./compiler.ts";
 import { firmwareOf, imageModules, layOutFirmware, withCompressedFiles } from "./drivers.ts";
 import type { Extension } from "./extensions/definition.ts";
@@ -60,8 +60,8 @@ export interface ImageOptions {
   readonly compression?: Compression;
   /** Roles whose code cache is filled. Default: all but init. */
   readonly roles?: readonly Role[];
-  /** Compiles the bundles. Only `buildCompiledImage` checks that the result works. */
-  readonly compiler?: Compiler;
+  /** Compiles the bundles. Without it, the image is portable. */
+  readonly compiler?: Compiler | undefined;
 }
 
 /** A file of an image: its size, and the size of its uncompressed content. */
@@ -98,6 +98,9 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
   const names = imageNames(arch);
   if (arch.name !== "amd64" && flavor === "hardened") {
     throw new TypeError(`Cannot build the hardened flavor for ${arch.name}: use metal or cloud`);
+  }
+  if (arch.name !== "amd64" && options.compiler) {
+    throw new TypeError(`Cannot build a compiled image for ${arch.name}: only amd64 is supported`);
   }
   await Deno.mkdir(output, { recursive: true });
   say("compiling containerd, runc and the node's other tools");
@@ -152,10 +155,10 @@ async function buildIn(work: string, options: ImageOptions): Promise<PartSize[]>
     { ...options, ...system, root, modules: allModules, own: extensions, compression, work },
     { initramfs: new Tree(join(work, "early")), output, tag: stamp.tag },
   );
-  if (!compiled) {
-    say("generating the code cache");
-    await warmRoles(root, options.roles ?? ROLES.filter((role) => role !== "init"), arch);
-  }
+  say("generating the code cache");
+  const { roles = ROLES.filter((role) => role !== "init") } = options;
+  if (compiled) await warmCompiled(root, roles);
+  else await warmRoles(root, roles, arch);
   const bundled = await bundledPackages(bundles);
   await layOutNpmLicences(root, bundled);
   const sbom = spdxDocument({

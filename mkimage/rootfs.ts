@@ -84,11 +84,11 @@ export async function layOutRootfs(root: string, parts: RootfsParts): Promise<Tr
 /** Copies the node's program into a tree, for the root filesystem and the initramfs. */
 export async function layOutProgram(tree: Tree, parts: ProgramParts): Promise<void> {
   const { inputs, bundles, compiled } = parts;
-  await layOutRuntime(tree, inputs, compiled ? NODE_FILES.compiled : NODE_FILES.runtime, compiled);
-  if (compiled) return;
-  const runtime = await Deno.readFile(tree.host(NODE_FILES.runtime));
-  await tree.write(NODE_FILES.runtime, withoutLanguages(withoutTools(runtime)), 0o755);
-  await layOutBundles(tree, bundles);
+  const path = compiled ? NODE_FILES.compiled : NODE_FILES.runtime;
+  await layOutRuntime(tree, inputs, path, compiled);
+  const runtime = withoutLanguages(await Deno.readFile(tree.host(path)));
+  await tree.write(path, compiled ? runtime : withoutTools(runtime), 0o755);
+  if (!compiled) await layOutBundles(tree, bundles);
 }
 
 /** Copies Deno, or a program that it has compiled, and its libraries into a tree. */

@@ -9,4 +9,17 @@ import { dispatch } from "./dispatch.ts";
 
 const load = (name: string) => import(new URL(`${name}.js`, import.meta.url).href);
 
+if (Deno.build.standalone) {
+  // It named the read-only directory of the code cache, which the runtime has read by now.
+  Deno.env.delete("TMPDIR");
+  if (Deno.args[1] === "--warm") loadAllFiles(Deno.args[0]!);
+}
+
+/** A compiled program caches only the modules that it requests before it first waits. */
+function loadAllFiles(role: string): void {
+  for (const { name } of Deno.readDirSync(import.meta.dirname!)) {
+    if (name.startsWith(`${role}.`)) void load(name.replace(/\.js$/, ""));
+  }
+}
+
 await dispatch({ role: load, worker: load });

@@ -25,9 +25,9 @@ export type Role = typeof ROLES[number];
 export const NODE_FILES = {
   runtime: "/usr/bin/deno",
   bundle: "/usr/lib/node/node.js",
-  cache: "/usr/lib/node/cache",
-  /** A compiled image has this file instead of the three above. */
+  /** A compiled image has this file instead of the two above. */
   compiled: "/usr/bin/talos-node",
+  cache: "/usr/lib/node/cache",
   /** Exists only in the container of an installer, as a verified copy. */
   installer: "/usr/install/installer.js",
 } as const;
@@ -63,7 +63,7 @@ export const V8_FLAGS: readonly string[] = [
   "--no-sparkplug",
 ];
 
-/** The flags that some roles add or replace. A compiled program has only `V8_FLAGS`. */
+/** The flags that some roles add or replace. A compiled program can't; see `compiledCommand()`. */
 const ROLE_V8_FLAGS: Readonly<Partial<Record<Role, readonly string[]>>> = {
   // PID 1 gets a larger young generation, because all other roles wait for it.
   machined: ["--max-semi-space-size=2"],
@@ -110,9 +110,7 @@ export function roleCommand(
   args: readonly string[] = [],
   layout: Layout = "portable",
 ): Command {
-  if (layout === "compiled") {
-    return { path: NODE_FILES.compiled, args: [role, ...args], env: ROLE_ENV };
-  }
+  if (layout === "compiled") return compiledCommand(role, args);
   return {
     path: NODE_FILES.runtime,
     args: [
@@ -129,11 +127,23 @@ export function roleCommand(
 /** The first argument with which a compiled program runs `NODE_FILES.installer`. */
 export const RUN_INSTALLER = "installer";
 
-/** Returns the program and the arguments that run the installer of another release. */
-export function installerCommand(args: readonly string[], layout: Layout): string[] {
-  return layout === "compiled"
-    ? [NODE_FILES.compiled, RUN_INSTALLER, ...args]
-    : [NODE_FILES.runtime, ...RUNTIME_FLAGS, NODE_FILES.installer, ...args];
+/** Returns the command that runs the installer of another release. */
+export function installerCommand(args: readonly string[], layout: Layout): Command {
+  if (layout === "compiled") return compiledCommand(RUN_INSTALLER, args);
+  return {
+    path: NODE_FILES.runtime,
+    args: [...RUNTIME_FLAGS, NODE_FILES.installer, ...args],
+    env: { ...ROLE_ENV, DENO_DIR: "/nonexistent" },
+  };
+}
+
+function compiledCommand(name: Role | typeof RUN_INSTALLER, args: readonly string[]): Command {
+  // A compiled program runs the code that it finds cached in its temporary directory, so that
+  // directory must be in the signed image.
+  const env: Record<string, string> = { ...ROLE_ENV, TMPDIR: `${NODE_FILES.cache}/${name}` };
+  // V8 then sizes the heap by the cgroup's memory limit, which gives the same 256 MiB as the flag.
+  if (name === "workloads") env["DENO_USE_CGROUPS"] = "1";
+  return { path: NODE_FILES.compiled, args: [name, ...args], env };
 }
 
 /**

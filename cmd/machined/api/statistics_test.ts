@@ -29,7 +29,8 @@ Deno.test("processesApi() shows our programs by their names", async () => {
     assert.deepEqual(await shown(daemon("apid", [], layout)), ["apid", "apid"]);
     const machined = await shown(daemon("machined", ["a=b"], layout));
     assert.deepEqual(machined, ["machined", "machined a=b"]);
-    const installer = await shown(installerCommand(["install", "--wipe"], layout));
+    const { path, args } = installerCommand(["install", "--wipe"], layout);
+    const installer = await shown([path, ...args]);
     assert.deepEqual(installer, ["installer", "installer install --wipe"]);
   }
 });

@@ -26,7 +26,7 @@ import {
 } from "$lib/containerd/mod.ts";
 import { ignoreAbsent } from "$lib/files/mod.ts";
 import type { Manifest } from "$lib/image/mod.ts";
-import { installerCommand, ownLayout, ROLE_ENV } from "$lib/role/mod.ts";
+import { installerCommand, ownLayout } from "$lib/role/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { buildInfo, OLDEST_SAFE } from "$lib/version/mod.ts";
 import { ownBoard, ownBootloader } from "../disk/bootloader.ts";
@@ -329,9 +329,10 @@ const CODE_DIRECTORIES: readonly (readonly [inside: string, outside: string])[] 
  * the node.
  */
 export function installerContainer(args: readonly string[]): ContainerSpec {
+  const command = installerCommand(args, ownLayout());
   return {
-    args: installerCommand(args, ownLayout()),
-    env: { ...ROLE_ENV, DENO_DIR: "/nonexistent" },
+    args: [command.path, ...command.args],
+    env: command.env,
     mounts: [
       ...CODE_DIRECTORIES.map(([destination, source]) => ({
         destination,
