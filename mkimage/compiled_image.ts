@@ -1,8 +1,7 @@
-/** Builds an image with a compiled program, and keeps it only if it is small enough and works. */
+/** Builds the compiled image of a release, and keeps it only if it is small enough and works. */
 import { join } from "node:path";
 import { tempDir, writeAtomically } from "$lib/files/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { findCompiler } from "./compiler.ts";
 import { buildImage, type ImageOptions, type PartSize } from "./image.ts";
 import { checkNode, type NodeCheckOptions } from "./node_check.ts";
 import { IMAGE_NAMES } from "./paths.ts";
@@ -14,9 +13,8 @@ export const ROOTFS_LIMIT_BYTES = 80e6;
 export async function buildCompiledImage(options: ImageOptions): Promise<PartSize[]> {
   await using work = await tempDir("mkimage-compiled-");
   try {
-    const compiler = options.compiler ?? await findCompiler(options.lock, options.cache, work.path);
     const candidate = join(work.path, "image");
-    const parts = await buildImage({ ...options, compiler, output: candidate });
+    const parts = await buildImage({ ...options, output: candidate });
     await keepIfGood(candidate, options.output, options);
     return parts;
   } catch (cause) {

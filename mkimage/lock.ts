@@ -2,7 +2,9 @@
 import { join } from "node:path";
 import { type Arch, ARCHS, HOST_ARCH } from "$lib/arch/mod.ts";
 import { tempDir } from "$lib/files/mod.ts";
+import { messageOf } from "$lib/text/mod.ts";
 import { type Archive, DebianArchive, NPM_ARCHIVE } from "./archives.ts";
+import { denortArchive, tripleOf } from "./compiler.ts";
 import { providedNames, readExtensions } from "./extensions/definition.ts";
 import { hashFile } from "./files.ts";
 import {
@@ -38,6 +40,7 @@ export async function updateLock(say: (line: string) => void): Promise<void> {
     npm[target.package] = await pinned(NPM_ARCHIVE, target.package, DENO_VERSION);
     say(`npm ${target.package} ${DENO_VERSION}`);
   }
+  const denort = await pinDenort((await readLock()).denort, say);
   const extensions = await readExtensions(await providedNames());
   const locks: Lock[] = [];
   for (const arch of Object.values(ARCHS)) {
@@ -47,9 +50,32 @@ export async function updateLock(say: (line: string) => void): Promise<void> {
     };
     const more = extensions.filter(({ architectures }) => architectures.includes(arch.name))
       .flatMap(({ packages }) => packages);
-    locks.push({ ...await resolveDebian(arch, archives, say, more), npm });
+    locks.push({ ...await resolveDebian(arch, archives, say, more), npm, denort });
   }
   await Deno.writeTextFile(LOCK_FILE, formatLock(locks));
+}
+
+/**
+ * Returns the hash of `denort` for each target. If a download fails, it says why, and keeps the
+ * `previous` hash for this version of Deno. Many hosts reach npm and Debian, but not Deno's server.
+ */
+export async function pinDenort(
+  previous: Lock["denort"],
+  say: (line: string) => void,
+  archive = denortArchive(),
+): Promise<Lock["denort"]> {
+  const denort: Record<string, Locked> = {};
+  for (const triple of TARGETS.map(tripleOf)) {
+    try {
+      denort[triple] = await pinned(archive, triple, DENO_VERSION);
+      say(`denort ${triple} ${DENO_VERSION}`);
+    } catch (error) {
+      if (previous[triple]?.version === DENO_VERSION) denort[triple] = previous[triple];
+      const result = denort[triple] ? "keeping its hash" : "this target stays portable";
+      say(`${messageOf(error)}; ${result}`);
+    }
+  }
+  return denort;
 }
 
 /** The archives of one architecture. */
@@ -78,7 +104,7 @@ export async function resolveDebian(
   archives: Archives,
   say: (line: string) => void,
   ofExtensions: readonly string[] = [],
-): Promise<Omit<Lock, "npm">> {
+): Promise<Omit<Lock, "npm" | "denort">> {
   await archives.debian.refresh();
   await archives.firmware.refresh();
   const kernels = {

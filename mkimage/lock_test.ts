@@ -17,6 +17,7 @@ const LOCK: Lock = {
   kernels: { metal: "linux-image-1", cloud: "linux-image-1-cloud" },
   debian: { b: { version: "2", sha256: HASH }, a: { version: "1", sha256: HASH } },
   npm: {},
+  denort: { "x86_64-unknown-linux-gnu": { version: "4", sha256: HASH } },
 };
 
 Deno.test("formatLock() sorts entries, and parseLock() reads those of one architecture", () => {
@@ -29,7 +30,8 @@ Deno.test("formatLock() sorts entries, and parseLock() reads those of one archit
 
 Deno.test("parseLock() throws an error that names the missing or invalid entry", () => {
   assert.throws(() => parseLock("{}"), /"kernels" is missing/);
-  const parse = (npm: unknown) => parseLock(JSON.stringify({ amd64: LOCK, npm }), ARCHS.amd64);
+  const parse = (npm: unknown) =>
+    parseLock(JSON.stringify({ amd64: LOCK, npm, denort: {} }), ARCHS.amd64);
   assert.throws(() => parse(undefined), /npm is missing/);
   assert.throws(
     () => parse({ deno: { version: "1", sha256: "short" } }),

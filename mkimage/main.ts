@@ -6,11 +6,12 @@
 import { join } from "node:path";
 import { findArch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { parseOptions } from "$lib/cli/mod.ts";
+import { tempDir } from "$lib/files/mod.ts";
 import { controllerManager, disk, installer, iso, pxe, secureBootKey } from "./assets/commands.ts";
 import { buildStamp, bundleNode, sourceEpoch } from "./bundle.ts";
 import { buildComponents } from "./components/build.ts";
 import { chooseComponents, COMPILED_KUBERNETES } from "./components/catalog.ts";
-import { buildCompiledImage } from "./compiled_image.ts";
+import { findCompiler } from "./compiler.ts";
 import { buildImage } from "./image.ts";
 import { readExtensions } from "./extensions/definition.ts";
 import { lockExtensions, newestIn } from "./extensions/packages.ts";
@@ -114,7 +115,10 @@ async function image(args: string[]): Promise<void> {
     const update = values["update-lock"];
     if (update) await updateLock(say);
     const lock = await readLock(arch);
-    return await (values.compiled ? buildCompiledImage : buildImage)({
+    await using work = await tempDir("mkimage-compiler-");
+    const compiler = values.compiled ? await findCompiler(lock, CACHE, work.path) : undefined;
+    return await buildImage({
+      compiler,
       flavor: values.flavor as Flavor,
       lock: await lockExtensions(lock, extensions, { newest: newestIn(CACHE, arch), update }),
       extensions,

@@ -129,6 +129,8 @@ export interface Lock {
   readonly kernels: Readonly<Record<DebianFlavor, string>>;
   readonly debian: Readonly<Record<string, Locked>>;
   readonly npm: Readonly<Record<string, Locked>>;
+  /** The runtimes of `deno compile`, by target triple. Targets without one are portable. */
+  readonly denort: Readonly<Record<string, Locked>>;
 }
 
 /**
@@ -137,12 +139,12 @@ export interface Lock {
  * @throws {SyntaxError} when an entry has no version or hash
  */
 export function parseLock(text: string, arch: Arch = HOST_ARCH): Lock {
-  const { [arch.name]: own, npm } = JSON.parse(text);
-  const lock: Partial<Lock> = { arch, ...own, npm };
+  const { [arch.name]: own, npm, denort } = JSON.parse(text);
+  const lock: Partial<Lock> = { arch, ...own, npm, denort };
   if (!lock.kernels?.metal || !lock.kernels.cloud) {
     throw new SyntaxError('Cannot read packages.lock.json: "kernels" is missing');
   }
-  for (const archive of ["debian", "npm"] as const) {
+  for (const archive of ["debian", "npm", "denort"] as const) {
     for (const [name, locked] of Object.entries(lock[archive] ?? missing(archive))) {
       if (!locked.version || !/^[0-9a-f]{64}$/.test(locked.sha256 ?? "")) {
         throw new SyntaxError(
@@ -158,7 +160,7 @@ function missing(archive: string): never {
   throw new SyntaxError(`Cannot read packages.lock.json: ${archive} is missing`);
 }
 
-/** Formats the lock file with sorted entries. All architectures have the same npm packages. */
+/** Formats the lock file with sorted entries. All architectures have the same runtimes. */
 export function formatLock(locks: readonly Lock[]): string {
   const sorted = (entries: Readonly<Record<string, Locked>>) =>
     Object.fromEntries(
@@ -169,7 +171,8 @@ export function formatLock(locks: readonly Lock[]): string {
     arch.name,
     { kernels: { metal, cloud }, debian: sorted(debian) },
   ]);
-  const value = { ...Object.fromEntries(parts), npm: sorted(locks[0]?.npm ?? {}) };
+  const { npm = {}, denort = {} } = locks[0] ?? {};
+  const value = { ...Object.fromEntries(parts), npm: sorted(npm), denort: sorted(denort) };
   return JSON.stringify(value, null, 2) + "\n";
 }
 

@@ -25,7 +25,7 @@ jobs:
         # The tests start containers in user namespaces, and need root for loop devices.
         run: sudo env "PATH=$PATH" .ci/run
 
-  # Shows whether the node works with the real denort. If not, a release has the portable node.
+  # Shows whether the node works with the pinned denort. If not, a release has the portable node.
   compiled:
     if: github.ref_type != 'tag'
     runs-on: ubuntu-24.04
@@ -38,6 +38,10 @@ jobs:
         run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
       - name: Build the compiled node, boot it, and call it with the compiled talosctl
         run: |
+          if jq -e '.denort == {}' mkimage/packages.lock.json; then
+            echo "Skipped: no denort is pinned, so releases are portable." >> "$GITHUB_STEP_SUMMARY"
+            exit 0
+          fi
           sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
           root() { sudo env "PATH=$PATH" "$@"; }
           root npx -y deno@2.9.6 task setup machine image media uefi

@@ -12,7 +12,7 @@ import { messageOf } from "$lib/text/mod.ts";
 import { IMAGE_PREFIX, VERSION } from "$lib/version/mod.ts";
 import { PREVIOUS_KEY_INSTALLER } from "../assets/installer.ts";
 import { buildStamp } from "../bundle.ts";
-import { findCompiler } from "../compiler.ts";
+import { pinnedCompiler } from "../compiler.ts";
 import { makeWorkDirectory, withTemporaryFiles } from "../files.ts";
 import { publicKeyOf } from "../keys.ts";
 import { readLock } from "../lock.ts";
@@ -70,9 +70,10 @@ async function release(args: string[]): Promise<void> {
   Deno.umask(0o022);
   const say = progress();
   const work = await Deno.makeTempDir({ prefix: "release-" });
+  if (Deno.env.get("DENORT_BIN")) say("ignoring DENORT_BIN: a release uses only a pinned denort");
   const compiler = values.portable
     ? undefined
-    : await orPortable(findCompiler(await readLock(), CACHE, work), "all programs", say);
+    : await orPortable(pinnedCompiler(await readLock(), CACHE, work), "all programs", say);
   const build: ReleaseBuild = {
     archs,
     assets,

@@ -3,7 +3,7 @@ import { join } from "node:path";
 import { HOST_ARCH } from "$lib/arch/mod.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { bundleTalosctl } from "../bundle.ts";
-import { type Compiler, compileTalosctl, crossCompile } from "../compiler.ts";
+import { type Compiler, compileTalosctl } from "../compiler.ts";
 import { CLIENT_FLAGS, writePortable, zipArchive } from "../executables.ts";
 import { Tree, walkTree } from "../files.ts";
 import { publicKeyOf } from "../keys.ts";
@@ -61,7 +61,7 @@ async function writeCompiled(
   const program = join(work.path, name);
   // Deno stores the time of the file.
   await Deno.utime(script, 0, 0);
-  await (isHost(target) ? compileTalosctl : crossCompile)(compiler, script, program, target);
+  await compileTalosctl(compiler, script, program, target);
   const content = await Deno.readFile(program);
   if (target.os !== "windows") await Deno.writeFile(output, content, { mode: 0o755 });
   else await Deno.writeFile(`${output}.zip`, zipArchive([{ name, content }]));

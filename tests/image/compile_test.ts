@@ -1,10 +1,9 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { tempDir } from "$lib/files/mod.ts";
-import { compileTalosctl } from "../../mkimage/compiler.ts";
 import { CACHE, ROOT } from "../../mkimage/paths.ts";
 import { ProgramError, run } from "../../mkimage/tools.ts";
-import { oldCompiler } from "./old_compiler.ts";
+import { oldDenort } from "./old_compiler.ts";
 
 /** Directories of a build, and of a user who has only the compiled file. */
 interface Built {
@@ -36,31 +35,36 @@ async function checkTalosctl(built: Built, program: string, runtime: RegExp): Pr
   await assert.rejects(wrong, (error) => error instanceof ProgramError && error.code !== 0);
 }
 
-Deno.test("talosctl is compiled or portable, from the same bundle", async (t) => {
-  await using scratch = await tempDir();
-  const dist = join(scratch.path, "dist");
-  const compiler = await oldCompiler(await Deno.makeTempDir({ dir: scratch.path }));
+/** Runs `deno task compile` for talosctl, and returns its messages. */
+async function build(output: string, denort: string): Promise<string> {
   const { success, stderr } = await new Deno.Command(Deno.execPath(), {
     args: [
       ...["run", "-A", "mkimage/compile.ts", "--only", "talosctl", "--tag", "v0.0.7-test"],
-      ...["--output", dist],
+      ...["--output", output],
     ],
     cwd: ROOT,
-    env: { MKIMAGE_CACHE: CACHE, DENORT_BIN: compiler.denort },
+    env: { MKIMAGE_CACHE: CACHE, DENORT_BIN: denort },
   }).output();
   const messages = new TextDecoder().decode(stderr);
   assert.ok(success, messages);
-  const script = join(dist, "talosctl.js");
-  const bundle = await Deno.readFile(script);
-  const compiled = join(scratch.path, "talosctl");
-  await compileTalosctl(compiler, script, compiled);
+  return messages;
+}
 
-  await t.step("the build says in one line why it does not use the denort of another Deno", () => {
+Deno.test("talosctl is compiled or portable, from the same bundle", async (t) => {
+  await using scratch = await tempDir();
+  const dist = join(scratch.path, "dist");
+  const messages = await build(dist, "/dev/null");
+  const bundle = await Deno.readFile(join(dist, "talosctl.js"));
+  const work = await Deno.makeTempDir({ dir: scratch.path });
+  await build(work, await oldDenort(work));
+  const compiled = join(work, "talosctl");
+
+  await t.step("the build says in one line why it cannot compile", () => {
     const lines = messages.trim().split("\n").filter((line) => !line.startsWith(dist));
     assert.equal(lines.length, 1, messages);
     assert.match(
       lines[0]!,
-      /^Cannot compile talosctl, so using a portable build instead: .* Deno 2\.9\.6$/,
+      /^Cannot compile talosctl, so using a portable build instead: .* is not a denort binary$/,
     );
   });
   await t.step("the compiled talosctl runs", async () => {

@@ -1,27 +1,43 @@
 /** The compiled programs of a release, with the old compiler. */
 // @size long
 import assert from "node:assert/strict";
-import { dirname, join } from "node:path";
+import { join } from "node:path";
 import { ARCHS } from "$lib/arch/mod.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { signedFolder } from "$lib/release/testing.ts";
 import { buildStamp } from "../../mkimage/bundle.ts";
-import { crossCompile } from "../../mkimage/compiler.ts";
+import { compileTalosctl, denortArchive, pinnedCompiler } from "../../mkimage/compiler.ts";
 import { zipArchive } from "../../mkimage/executables.ts";
+import { sha256 } from "../../mkimage/files.ts";
 import { makeKeys } from "../../mkimage/keys.ts";
-import { DENO_VERSION, TARGETS } from "../../mkimage/packages.ts";
+import { readLock } from "../../mkimage/lock.ts";
+import { type Lock, NODE_RUNTIMES, TARGETS } from "../../mkimage/packages.ts";
 import type { ReleaseBuild } from "../../mkimage/release/build.ts";
 import { writeChecksums } from "../../mkimage/release/checksums.ts";
 import { releaseNodes } from "../../mkimage/release/nodes.ts";
 import { releaseTalosctl } from "../../mkimage/release/talosctl.ts";
 import { run } from "../../mkimage/tools.ts";
-import { oldCompiler } from "./old_compiler.ts";
+import { OLD_DENO, oldDenort } from "./old_compiler.ts";
 
 if (Deno.env.get("TEST_SIZE") === "long") {
   Deno.test("a release with a compiler", async (t) => {
     await using scratch = await tempDir();
     const directory = () => Deno.makeTempDir({ dir: scratch.path });
-    const compiler = await oldCompiler(await directory());
+    // The runtime for amd64 also has the name of that for arm64, so both results run here.
+    const content = await Deno.readFile(await oldDenort(await directory()));
+    const zip = zipArchive([{ name: "denort", content }]);
+    await using server = Deno.serve(
+      { hostname: "127.0.0.1", port: 0, onListen() {} },
+      () => new Response(zip),
+    );
+    const pinned = { version: OLD_DENO.version, sha256: sha256(zip) };
+    const lock: Lock = {
+      ...await readLock(),
+      npm: { [NODE_RUNTIMES.amd64]: OLD_DENO },
+      denort: { "x86_64-unknown-linux-gnu": pinned, "aarch64-unknown-linux-gnu": pinned },
+    };
+    const archive = denortArchive(`http://127.0.0.1:${server.addr.port}`);
+    const compiler = await pinnedCompiler(lock, await directory(), await directory(), archive);
     let said = "";
     const build: ReleaseBuild = {
       archs: [ARCHS.amd64],
@@ -36,7 +52,7 @@ if (Deno.env.get("TEST_SIZE") === "long") {
     };
     const talosctl = join(build.output, "talosctl-linux-amd64");
 
-    await t.step("compiles talosctl for the targets that have a denort", async () => {
+    await t.step("compiles talosctl for the targets that have a pinned denort", async () => {
       assert.deepEqual(await releaseTalosctl(build), {
         "talosctl-linux-amd64": "compiled",
         "talosctl-darwin-amd64": "portable",
@@ -44,7 +60,7 @@ if (Deno.env.get("TEST_SIZE") === "long") {
       });
       assert.match(
         said,
-        /^using a portable build for talosctl-darwin-amd64 .*: DENORT_BIN only applies to/m,
+        /^using a portable build for talosctl-darwin-amd64 .*: packages\.lock\.json has no hash of/m,
       );
       assert.match(await run(talosctl, ["version", "--client"]), /\(compiled\)/);
     });
@@ -60,23 +76,17 @@ if (Deno.env.get("TEST_SIZE") === "long") {
       await assert.rejects(serve(), { stderr: /Cannot trust file: its SHA-256/ });
     });
 
-    await t.step("takes the denort of another target from Deno's downloads", async () => {
-      // The one for amd64 has the name of that for arm64, so the result runs here.
-      const zip = zipArchive([{ name: "denort", content: await Deno.readFile(compiler.denort) }]);
-      for (const version of [DENO_VERSION, compiler.version]) {
-        const name = `dl/release/v${version}/denort-aarch64-unknown-linux-gnu.zip`;
-        await Deno.mkdir(dirname(join(compiler.directory, name)), { recursive: true });
-        await Deno.writeFile(join(compiler.directory, name), zip);
-      }
+    await t.step("compiles for another target with the denort of that target", async () => {
       const script = join(build.work, "talosctl.js");
       const output = join(build.work, "other");
-      await crossCompile({ ...compiler, denort: undefined }, script, output, TARGETS[1]!);
+      await compileTalosctl(compiler, script, output, TARGETS[1]!);
       assert.match(await run(output, ["version", "--client"]), /\(compiled\)/);
     });
 
     // tests/boot/node_check_test.ts has the check that runs the image.
     await t.step("has the portable node if there is no compiled one", async () => {
-      const broken = { ...build, compiler: { ...compiler, denort: join(build.work, "absent") } };
+      const denort = () => Promise.resolve(join(build.work, "absent"));
+      const broken = { ...build, compiler: { ...compiler, denort } };
       assert.deepEqual(await releaseNodes(broken), { "node-amd64": "portable" });
       assert.match(
         said,
