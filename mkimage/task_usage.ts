@@ -20,6 +20,8 @@ const TEST_USAGE = `[flags] [SUITE… | FILE…]
   --all        Run everything that a release requires. The default when you name suites or files
   --ci         Run the files that CI runs
   --long       Run the tests that take many minutes
+  --compiled   Test a node and talosctl compiled with the denort in DENORT_BIN. Default suites: api,
+               cluster and boot. With --record, saves every result
   --record     Save the results of tests that CI doesn't run. Runs only those, unless you pass
                --all or name files
   --shard=I/N  Run one of N parts
@@ -43,7 +45,7 @@ export const TASK_USAGE: Readonly<Record<string, string>> = {
   --output DIR             Default: dist
   --key FILE               The private key that signs the image. Default: a development key
   --fast                   Compress less, for local clusters
-  --compiled               Use "deno compile". The image is only kept if it boots in QEMU
+  --compiled               Use "deno compile", with the pinned denort or the one in DENORT_BIN
   --bundle FILE            Use this bundle instead of bundling the node's programs
   --update-lock            Update packages.lock.json to the newest packages first
 ${SECURE_BOOT_FLAGS}

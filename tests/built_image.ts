@@ -1,6 +1,7 @@
 /** Updates the image in dist/ before the suites that test it. */
 import { join } from "node:path";
 import { messageOf } from "$lib/text/mod.ts";
+import type { ImageManifest } from "../mkimage/image.ts";
 import { DIST, IMAGE_NAMES, ROOT } from "../mkimage/paths.ts";
 import {
   builtExtensions,
@@ -34,23 +35,31 @@ export function buildReason(
   return undefined;
 }
 
-async function builtFlavor(): Promise<string> {
-  return JSON.parse(await Deno.readTextFile(join(DIST, "manifest.json"))).flavor;
+/** Why tests of compiled programs cannot run, or undefined if they can. */
+export const missingDenort: string | undefined = Deno.env.get("DENORT_BIN")
+  ? undefined
+  : "set DENORT_BIN to the path of denort, the runtime of compiled programs";
+
+async function builtManifest(): Promise<ImageManifest> {
+  return JSON.parse(await Deno.readTextFile(join(DIST, "manifest.json")));
 }
 
 /**
  * Builds the image if it is missing, older than its sources, or not of the flavor `TEST_FLAVOR`.
  *
  * @param fast whether the fast compression of local clusters is enough
+ * @param compiled whether the image must have the compiled layout instead of the portable one
  */
 export async function buildImageIfStale(
   say: (line: string) => void,
-  { fast = false } = {},
+  { fast = false, compiled = false } = {},
 ): Promise<BuiltImage> {
   const oldest = await oldestOf(PARTS);
   const flavor = Deno.env.get("TEST_FLAVOR") ?? "metal";
+  const layout = compiled ? "compiled" : "portable";
   const why = buildReason(oldest, await newestSource(SOURCES)) ??
-    (await builtFlavor() === flavor ? undefined : `its flavor is not ${flavor}`) ??
+    ((await builtManifest()).flavor === flavor ? undefined : `its flavor is not ${flavor}`) ??
+    ((await builtManifest()).layout === layout ? undefined : `it is not ${layout}`) ??
     ((await builtExtensions(DIST)).length > 0 ? "it has extensions" : undefined) ??
     (!fast && await hasFastCompression(DIST)
       ? "it has the fast compression of local clusters"
@@ -65,8 +74,9 @@ export async function buildImageIfStale(
     return oldest === undefined ? "absent" : "broken";
   }
   say(`building the image: ${why} (minutes on two cores)`);
+  const flags = [...fast ? ["--fast"] : [], ...compiled ? ["--compiled"] : []];
   const { success } = await new Deno.Command(Deno.execPath(), {
-    args: ["task", "--quiet", "image", "--flavor", flavor, ...fast ? ["--fast"] : []],
+    args: ["task", "--quiet", "image", "--flavor", flavor, ...flags],
     cwd: ROOT,
     stdin: "null",
   }).spawn().status;

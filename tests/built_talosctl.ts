@@ -1,9 +1,16 @@
 /** The talosctl that tests start. */
 import { fileURLToPath } from "node:url";
 
-/** The runner puts the path of a bundle here. Users get that code, and it starts twice as fast. */
-export const BUNDLE_VARIABLE = "TEST_TALOSCTL";
+/**
+ * The runner puts the path of a bundle here, or of a compiled program. Users get that code, and it
+ * starts twice as fast as the sources.
+ */
+export const TALOSCTL_VARIABLE = "TEST_TALOSCTL";
 
-/** The bundle of this run, or else the entry point of the sources. */
-export const MAIN: string = Deno.env.get(BUNDLE_VARIABLE) ??
+const PATH = Deno.env.get(TALOSCTL_VARIABLE) ??
   fileURLToPath(new URL("../cmd/talosctl/main.ts", import.meta.url));
+
+/** The program and the first arguments that start talosctl. */
+export const TALOSCTL: readonly [string, ...string[]] = /\.[jt]s$/.test(PATH)
+  ? [Deno.execPath(), "run", "-A", "--quiet", PATH]
+  : [PATH];

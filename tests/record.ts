@@ -12,6 +12,8 @@ export const STATUS = "docs/status.md";
 export interface RecordedRun extends Outcome {
   readonly file: string;
   readonly size: CaseSize;
+  /** Set for a run with `--compiled`. */
+  readonly layout?: "compiled";
   readonly result: "passed" | "failed";
   /** Ends with `+` if the tested tree had further changes. */
   readonly commit: string;
@@ -23,12 +25,15 @@ export interface RecordedRun extends Outcome {
 }
 
 /**
- * Returns the newest run of each file and size, sorted. A merge can leave older ones in the text.
+ * Returns the newest run of each file, size and layout, sorted. A merge can leave older ones in the
+ * text.
  */
 export function parseRecord(text: string): RecordedRun[] {
   const runs: RecordedRun[] = text.split("\n").filter(Boolean).map((line) => JSON.parse(line));
   const oldestFirst = runs.toSorted((a, b) => Date.parse(a.date) - Date.parse(b.date));
-  const newest = new Map(oldestFirst.map((run) => [`${run.file} ${run.size}`, run]));
+  const newest = new Map(
+    oldestFirst.map((run) => [`${run.file} ${run.size} ${run.layout ?? ""}`, run]),
+  );
   return [...newest.keys()].sort().map((key) => newest.get(key)!);
 }
 

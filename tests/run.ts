@@ -3,7 +3,8 @@
  * result of each suite, the ten slowest files, the start of each error again, and the totals in the
  * last line.
  *
- *     deno run -A tests/run.ts [--all | --ci | --long] [--record] [--shard=I/N] [--verbose] [suite … | file …]
+ *     deno run -A tests/run.ts [--all | --ci | --long] [--compiled] [--record] [--shard=I/N]
+ *       [--verbose] [suite … | file …]
  *
  * By default it runs the tests for a commit, which take five minutes on two cores: the quick files
  * of `unit` and `spec`, and one real node beside them. With CI=true it runs all suites, and as many
@@ -15,6 +16,9 @@
  * files, unless `--all` or files are given. `--shard` runs one of N parts of the files. `--verbose`
  * prints each test.
  *
+ * `--compiled` tests a node and a talosctl that are compiled with the runtime in DENORT_BIN. CI
+ * never does that, so `--record` saves every file of such a run, apart from the other results.
+ *
  * The image is built first if it is missing or older than its sources. Tests that this host cannot
  * run are skipped with the reason in their title. With CI=true a skipped image or boot test counts
  * as a failure, and a file with failed tests is repeated once. The output names such files and the
@@ -25,12 +29,14 @@
 import { join } from "node:path";
 import { tempDir } from "$lib/files/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { bundleTalosctl } from "../mkimage/bundle.ts";
+import { NODE_VARIABLE } from "../cmd/apid/testing/programs.ts";
+import { buildStamp, bundleNode, bundleTalosctl } from "../mkimage/bundle.ts";
+import { compileNode, compileTalosctl, customCompiler } from "../mkimage/compiler.ts";
 import { setUp, USUAL_PURPOSES } from "../mkimage/setup.ts";
 import { hostPath } from "../mkimage/tools.ts";
 import { buildComponents } from "./built_components.ts";
-import { buildImageIfStale, type BuiltImage } from "./built_image.ts";
-import { BUNDLE_VARIABLE } from "./built_talosctl.ts";
+import { buildImageIfStale, type BuiltImage, missingDenort } from "./built_image.ts";
+import { TALOSCTL_VARIABLE } from "./built_talosctl.ts";
 import { failure, joinResults, runFiles, say, type SuiteResult } from "./processes.ts";
 import { type Chain, groupFiles, type Others, planProcesses, runQueue } from "./queue.ts";
 import { chooseNode } from "./quick_node.ts";
@@ -50,6 +56,7 @@ interface Settings {
   readonly verbose: boolean;
   /** The commit to record results with. Without it, nothing is recorded. */
   readonly commit?: string | undefined;
+  readonly compiled: boolean;
 }
 
 /** Runs a suite. `others` run at the same time, and need a core until they end. */
@@ -59,7 +66,7 @@ async function runSuite(
   settings: Settings,
   others: Others = [],
 ): Promise<SuiteResult> {
-  const { size, verbose, commit } = settings;
+  const { size, verbose, commit, compiled } = settings;
   if (suite.shared && !commit && !verbose) return await runInGroups(suite, paths, settings, others);
   // A recorded result is that of a whole process, so that it includes a crash.
   const { alone, queue } = planProcesses(paths, commit ? { ...suite, isolated: true } : suite);
@@ -71,7 +78,7 @@ async function runSuite(
       const began = performance.now();
       const result = await runFiles(suite, files, { ...settings, concurrent });
       results.push(result);
-      if (commit) await record(suite, files[0]!, result, { size, commit, began });
+      if (commit) await record(suite, files[0]!, result, { size, commit, compiled, began });
     }
   };
   for (const chain of alone) await runChain(chain, false);
@@ -117,16 +124,18 @@ async function record(
   suite: Suite,
   file: string,
   { passed, failed, skipped }: Outcome,
-  run: { readonly size: Size; readonly commit: string; readonly began: number },
+  run: Pick<Settings, "size" | "compiled"> & { readonly commit: string; readonly began: number },
 ): Promise<void> {
   const size = run.size === "long" ? "long" : "all";
-  if (runsInCi(await sizesOf(suite, file), size)) return;
+  if (!run.compiled && runsInCi(await sizesOf(suite, file), size)) return;
   if (passed + failed === 0) return say(`${file}: not recorded, because no test ran`);
   const seconds = Math.round((performance.now() - run.began) / 1_000);
   const date = new Date().toISOString().replace(/\.\d+/, "");
   const result = failed > 0 ? "failed" : "passed";
   const sources = await sourcesHash(file);
-  save({ file, size, result, commit: run.commit, date, seconds, passed, failed, skipped, sources });
+  const { commit } = run;
+  const layout = run.compiled ? { layout: "compiled" as const } : {};
+  save({ file, size, ...layout, result, commit, date, seconds, passed, failed, skipped, sources });
   statusWritten = statusWritten.then(writeStatus);
   await statusWritten;
 }
@@ -171,12 +180,30 @@ async function repeatFailed(
 }
 
 /** Builds the image and, unless the run is a quick one, the programs that unit tests start. */
-async function build({ size, suites, files }: Selection): Promise<BuiltImage> {
+async function build({ size, suites, files, compiled }: Selection): Promise<BuiltImage> {
   // Only the tests of the image itself depend on its compression.
   const fast = size === "quick" || (files.length > 0 && suites.every(startsNodes));
-  const image = await buildImageIfStale(say, { fast });
+  const image = await buildImageIfStale(say, { fast, compiled });
   if (image === "absent" || size === "quick") return image;
   return await buildComponents(say) ? image : "broken";
+}
+
+/** Builds the programs that tests start on this host, and names them in the environment. */
+async function buildPrograms(directory: string, compiled: boolean): Promise<void> {
+  // Some tests start talosctl as another user.
+  await Deno.chmod(directory, 0o755);
+  const bundle = join(directory, "talosctl.js");
+  await bundleTalosctl(bundle);
+  Deno.env.set(TALOSCTL_VARIABLE, bundle);
+  if (!compiled) return;
+  const compiler = await customCompiler(Deno.env.get("DENORT_BIN")!, directory);
+  say(`compiling talosctl and the node with Deno ${compiler.version}`);
+  const talosctl = join(directory, "talosctl");
+  await compileTalosctl(compiler, bundle, talosctl);
+  Deno.env.set(TALOSCTL_VARIABLE, talosctl);
+  const node = join(directory, "talos-node");
+  await compileNode(compiler, await bundleNode(join(directory, "node"), await buildStamp()), node);
+  Deno.env.set(NODE_VARIABLE, node);
 }
 
 /** Runs the suites at the same time, because each waits much. Only one of them starts a node. */
@@ -238,11 +265,17 @@ const VARIANTS = ["TEST_FLAVOR", "TEST_FIRMWARE", "TEST_PLATFORMS", "TEST_ARM64_
 
 async function main(args: readonly string[]): Promise<number> {
   const selection = readArgs(args, Deno.env.get("CI") === "true");
-  const { size, verbose } = selection;
+  const { size, verbose, compiled } = selection;
   const variant = selection.record && VARIANTS.find((name) => Deno.env.get(name));
   if (variant) throw new TypeError(`Cannot record a run with ${variant}: unset it`);
-  const settings = { size, verbose, commit: selection.record ? await testedCommit() : undefined };
+  const commit = selection.record ? await testedCommit() : undefined;
+  const settings = { size, verbose, commit, compiled };
   const selected = await selectFiles(selection);
+  if (compiled && missingDenort) {
+    say(`skipped: ${missingDenort}`);
+    say(`\n0 passed, 0 failed, ${[...selected.values()].flat().length} skipped`);
+    return 1;
+  }
   const suites = selection.suites.filter((suite) => selected.get(suite)!.length > 0);
   const table: string[] = [];
   const start = performance.now();
@@ -251,11 +284,7 @@ async function main(args: readonly string[]): Promise<number> {
   if (suites.some(({ name }) => name !== "unit")) {
     // This installs only what is missing. If it fails, the tests that need a program are skipped.
     await setUp(USUAL_PURPOSES, say).catch((error) => say(messageOf(error)));
-    const path = join(scratch.path, "talosctl.js");
-    await bundleTalosctl(path);
-    // Some tests start it as another user.
-    await Deno.chmod(scratch.path, 0o755);
-    Deno.env.set(BUNDLE_VARIABLE, path);
+    await buildPrograms(scratch.path, compiled);
   }
   const building = suites.some((suite) => suite.image) ? build(selection) : undefined;
   building?.then((image) =>

@@ -14,16 +14,22 @@ export interface Selection {
   /** Whether to leave out the files that CI runs. */
   readonly outsideCi: boolean;
   readonly verbose: boolean;
+  /** Whether the node and talosctl are compiled with the runtime in DENORT_BIN. */
+  readonly compiled: boolean;
   /** The part of the files to run, counted from 1. */
   readonly shard?: { readonly index: number; readonly count: number };
 }
 
 const SIZES = ["--all", "--ci", "--long"];
-const OPTIONS = [...SIZES, "--record", "--verbose"];
+const OPTIONS = [...SIZES, "--compiled", "--record", "--verbose"];
+/** The suites that `--compiled` runs by default. */
+const COMPILED_SUITES = ["api", "cluster", "boot"];
 
 /** @throws {TypeError} for an unknown suite or option, or options that contradict each other */
 export function readArgs(args: readonly string[], ci = false): Selection {
-  const names = args.filter((arg) => !arg.startsWith("--"));
+  const compiled = args.includes("--compiled");
+  const operands = args.filter((arg) => !arg.startsWith("--"));
+  const names = compiled && operands.length === 0 ? COMPILED_SUITES : operands;
   const options = args.filter((arg) => arg.startsWith("--") && arg !== "--");
   const shard = options.find((option) => option.startsWith("--shard="));
   const unknown = options.find((option) => option !== shard && !OPTIONS.includes(option));
@@ -33,7 +39,7 @@ export function readArgs(args: readonly string[], ci = false): Selection {
   const [given, second] = SIZES.filter((size) => options.includes(size));
   if (second) throw new TypeError(`Cannot use ${given} with ${second}: choose one size`);
   const record = options.includes("--record");
-  if (record && given === "--ci") {
+  if (record && given === "--ci" && !compiled) {
     throw new TypeError("Cannot use --record with --ci: only tests outside of CI are recorded");
   }
   const files = names.filter(isFile).map((name) => relative(ROOT, resolve(ROOT, name)));
@@ -47,7 +53,8 @@ export function readArgs(args: readonly string[], ci = false): Selection {
     suites: SUITES.filter((suite) => names.length === 0 || named.includes(suite)),
     files,
     record,
-    outsideCi: record && given !== "--all" && files.length === 0,
+    compiled,
+    outsideCi: record && !compiled && given !== "--all" && files.length === 0,
     verbose: options.includes("--verbose"),
     ...shard ? { shard: readShard(shard) } : {},
   };

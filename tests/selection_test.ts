@@ -80,3 +80,12 @@ Deno.test("each test file below tests/ belongs to a suite", async () => {
   const known = (await Promise.all(SUITES.map(allFiles))).flat();
   assert.deepEqual((await testFiles("tests")).filter((file) => !known.includes(file)), []);
 });
+
+Deno.test("--compiled selects the suites that start a node or its daemons, and records CI's files", async () => {
+  const suites = readArgs(["--compiled"]).suites.map(({ name }) => name);
+  assert.deepEqual(suites, ["api", "cluster", "boot"]);
+  assert.deepEqual(
+    await filesFor("--compiled", "--ci", "--record"),
+    await filesFor("--ci", ...suites),
+  );
+});

@@ -1,18 +1,21 @@
 /**
- * Writes the table in tests/results.md and the totals in docs/status.md, from the record and from
+ * Writes the tables in tests/results.md and the totals in docs/status.md, from the record and from
  * the files that CI runs.
  *
  *     deno run -A tests/status.ts
  *
  * @module
  */
+import { exists } from "$lib/files/mod.ts";
 import { parseRecord, RECORD, type RecordedRun, RESULTS, STATUS } from "./record.ts";
 import { oldRuns } from "./record_age.ts";
 import { type CaseSize, hasCases, runsInCi, sizesOf } from "./sizes.ts";
 import { allFiles, startsNodes, type Suite, SUITES } from "./suites.ts";
 
 const OLD = "old: ";
-const TABLE = /(?<=<!-- deno-fmt-ignore -->\n)(\|.*\n)+/;
+/** Matches the table of portable programs, and then that of compiled ones. */
+const TABLES = /(?<=<!-- deno-fmt-ignore -->\n)(?:\|.*\n)+/g;
+const HEADER = ["Subject", "Test", "Usual cases", "Long cases"];
 const TOTALS = /(?<=^- \*\*Tests outside CI:\*\* ).*/m;
 
 /** Returns the subject of a test file: the first clause of its first comment. */
@@ -54,10 +57,37 @@ async function rowsOf(
     const all = cell("all");
     const long = cell("long");
     if (!startsNodes(suite) && all === "CI" && long === "") continue;
-    const link = `[${file.replace(/^tests\/|_test\.ts$/g, "")}](../${file})`;
-    rows.push([subject(await Deno.readTextFile(file)), link, all, long]);
+    rows.push([...await describeFile(file), all, long]);
   }
   return rows;
+}
+
+async function describeFile(file: string): Promise<[subject: string, link: string]> {
+  const link = `[${file.replace(/^tests\/|_test\.ts$/g, "")}](../${file})`;
+  return [subject(await Deno.readTextFile(file)), link];
+}
+
+/** Only the files that have run with compiled programs get a row. */
+async function compiledRows(
+  runs: readonly RecordedRun[],
+  old: ReadonlySet<RecordedRun>,
+): Promise<string[][]> {
+  const rows: string[][] = [];
+  for (const [file, own] of Map.groupBy(runs, ({ file }) => file)) {
+    if (!await exists(file)) continue;
+    const cell = (size: CaseSize) => {
+      const run = own.find((run) => run.size === size);
+      if (!run) return "";
+      return (old.has(run) ? OLD : "") + describeRun(run);
+    };
+    rows.push([...await describeFile(file), cell("all"), cell("long")]);
+  }
+  return rows;
+}
+
+function tableOf(rows: readonly string[][]): string {
+  return [HEADER, HEADER.map(() => "---"), ...rows]
+    .map((cells) => `| ${cells.join(" | ")} |\n`).join("");
 }
 
 /** Counts the results in the table. A failure counts as failed even if it is old. */
@@ -68,19 +98,20 @@ function totals(rows: readonly string[][]): string {
     `changed, ${count(/failed/)} failed, ${count(/^not run/)} not run.`;
 }
 
-/** Returns the pages with a new table and new totals. The rest is written by hand. */
+/** Returns the pages with new tables and new totals. The rest is written by hand. */
 export async function statusDocs(record?: string): Promise<Record<string, string>> {
   const runs = parseRecord(record ?? await Deno.readTextFile(RECORD));
   const page = await Deno.readTextFile(RESULTS);
   const old = await oldRuns(runs, (run) => page.includes(OLD + describeRun(run)));
-  const header = ["Subject", "Test", "Usual cases", "Long cases"];
-  const rows = (await Promise.all(SUITES.map((suite) => rowsOf(suite, runs, old)))).flat();
-  const table = [header, header.map(() => "---"), ...rows]
-    .map((cells) => `| ${cells.join(" | ")} |\n`).join("");
-  if (!TABLE.test(page)) throw new Error(`Cannot update ${RESULTS}: it has no table`);
+  const { portable = [], compiled = [] } = Object.groupBy(runs, (run) => run.layout ?? "portable");
+  const rows = (await Promise.all(SUITES.map((suite) => rowsOf(suite, portable, old)))).flat();
+  const tables = [tableOf(rows), tableOf(await compiledRows(compiled, old))];
+  if (page.match(TABLES)?.length !== tables.length) {
+    throw new Error(`Cannot update ${RESULTS}: it must have two tables`);
+  }
   const summary = await Deno.readTextFile(STATUS);
   return {
-    [RESULTS]: page.replace(TABLE, () => table),
+    [RESULTS]: page.replace(TABLES, () => tables.shift()!),
     [STATUS]: summary.replace(TOTALS, totals(rows)),
   };
 }

@@ -36,3 +36,20 @@ Deno.test("statusDocs() shows CI, the recorded run, whether that is old, or that
   assert.match(changed[RESULTS]!, /\| CI \| old: passed, 1 skipped, 2026-01-02,/);
   assert.match(changed[STATUS]!, /outside CI:\*\* 0 passed, 1 passed before /);
 });
+
+Deno.test("statusDocs() keeps a compiled run apart from the portable one", async () => {
+  const run = {
+    file: "tests/boot/tamper_test.ts",
+    size: "all",
+    commit: "1",
+    seconds: 1,
+    skipped: 0,
+  };
+  const record = [
+    { ...run, result: "passed", date: "2026-01-02T00:00:00Z" },
+    { ...run, result: "failed", date: "2026-01-03T00:00:00Z", layout: "compiled" },
+  ].map((one) => JSON.stringify(one)).join("\n");
+  const [portable = "", compiled = ""] = (await statusDocs(record))[RESULTS]!.split("## Compiled");
+  assert.match(portable, /tamper_test\.ts\) \| passed, 2026-01-02/);
+  assert.match(compiled, /tamper_test\.ts\) \| \*\*failed\*\*, 2026-01-03/);
+});

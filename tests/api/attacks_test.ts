@@ -11,7 +11,7 @@ import { hoursMs } from "$lib/pki/mod.ts";
 import { NODE_FILES, roleCommand } from "$lib/role/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { JSON_REPLY_BYTES, MAX_REPLY_VALUES } from "../../cmd/apid/connect/codec.ts";
-import { Program } from "../../cmd/apid/testing/programs.ts";
+import { compiledRole, Program } from "../../cmd/apid/testing/programs.ts";
 import { memoryLimitBytes } from "../../cmd/machined/process/rights.ts";
 import { buildStamp, bundleNode } from "../../mkimage/bundle.ts";
 import type { AttackName, AttackOrder } from "./attacks.ts";
@@ -117,9 +117,11 @@ async function start({ role, settings }: Target) {
   const own = role === "apid"
     ? [...sockets, `--maintenance=${path}/machined`]
     : [`--exchange=${path}`];
-  const args = roleCommand(role, ["--host=127.0.0.1", "--port=0", ...own]).args
+  const flags = ["--host=127.0.0.1", "--port=0", ...own];
+  const args = roleCommand(role, flags).args
     .map((arg) => arg === NODE_FILES.bundle ? `${bundles}/node.js` : arg);
-  const daemon = stack.use(new Program(args, {}, group.launcher));
+  const command = compiledRole(role, flags) ?? [Deno.execPath(), ...args];
+  const daemon = stack.use(new Program([...group.launcher, ...command]));
   await daemon.line(settings);
   const listening = /listening on 127\.0\.0\.1:(\d+)/;
   await until("listening", () => listening.test(daemon.log));
@@ -152,7 +154,14 @@ function followLog(port: number) {
 /** Runs an attack. Returns the peak memory of the daemon, and how new honest clients fared. */
 async function underAttack(target: Target, pid: number, order: AttackOrder<string>) {
   const script = `tests/api/${order.name in CONNECT_ATTACKS ? "connect_attacks" : "attacks"}.ts`;
-  await using attacker = new Program(["run", "-A", "--quiet", script, JSON.stringify(order)]);
+  await using attacker = new Program([
+    Deno.execPath(),
+    "run",
+    "-A",
+    "--quiet",
+    script,
+    JSON.stringify(order),
+  ]);
   await until("attacking", () => attacker.log !== "");
   const result = { peakMib: 0, calls: 0, served: 0 };
   const end = performance.now() + ATTACK_MS;

@@ -165,6 +165,7 @@ clockTest(
     clock.jump("-10y");
     await using keeper = new Program(
       [
+        Deno.execPath(),
         // Running from source resolves packages, which are newer than the fake clock.
         ...["run", "-A", "--quiet", "--no-lock", "--minimum-dependency-age=0"],
         ...["--config", `${ROOT}deno.json`],

@@ -2,7 +2,6 @@
  * Tests how a worker gets its certificate from a control plane, and what the certificate allows.
  */
 import assert from "node:assert/strict";
-import { fileURLToPath } from "node:url";
 import { fromBinary } from "@bufbuild/protobuf";
 import { Code } from "@connectrpc/connect";
 import { testUnless } from "$ffi/testing/skip.ts";
@@ -11,11 +10,11 @@ import { createSecrets, generateConfig, type MachineConfig } from "$lib/config/m
 import { tempDir } from "$lib/files/mod.ts";
 import { issueClientLeaf, tlsKey } from "$lib/pki/mod.ts";
 import { acceptedByGo, acceptedByOpenssl, installed } from "$lib/pki/testing.ts";
-import { roleCommand } from "$lib/role/mod.ts";
 import { frameOf, type Identity, serveUnix } from "$lib/grpc/mod.ts";
 import { RawClient } from "$lib/grpc/testing.ts";
 import { textLines } from "$lib/service/mod.ts";
 import { MachineService, VersionResponseSchema } from "$proto/machine/machine_pb.ts";
+import { roleLine } from "../../cmd/apid/testing/programs.ts";
 import { startApid } from "../../cmd/apid/server.ts";
 import { askTrustd } from "../../cmd/machined/identity/ask_trustd.ts";
 import { ApiIdentity } from "../../cmd/machined/identity/certificate.ts";
@@ -37,17 +36,11 @@ async function clusterConfigs() {
   };
 }
 
-/** Starts trustd with the same options as on a node, except for the path of the runtime. */
 async function startTrustd(config: MachineConfig, exchange: string) {
-  const { args } = roleCommand("trustd", ["--host", "127.0.0.11", "--port", "0"]);
-  const bundle = fileURLToPath(new URL("../../cmd/node/main.ts", import.meta.url));
-  // When running from source, types and packages need the project's configuration.
-  const flags = args.filter((arg) => !["--no-config", "--no-lock", "--no-npm"].includes(arg));
-  const child = new Deno.Command(Deno.execPath(), {
-    args: [
-      ...flags.map((arg) => arg.endsWith("node.js") ? bundle : arg),
-      ...["--exchange", exchange],
-    ],
+  const flags = ["--host", "127.0.0.11", "--port", "0", "--exchange", exchange];
+  const [program = "", ...args] = roleLine("trustd", flags);
+  const child = new Deno.Command(program, {
+    args,
     stdin: "piped",
     stdout: "null",
     stderr: "piped",

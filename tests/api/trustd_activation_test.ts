@@ -2,7 +2,6 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import net from "node:net";
-import { join } from "node:path";
 import { launch } from "$ffi/launcher.ts";
 import { FdPoller } from "$ffi/poller.ts";
 import { systemClock } from "$lib/clock/mod.ts";
@@ -17,14 +16,13 @@ import { TrustdCertificate, trustSettings } from "../../cmd/machined/identity/tr
 import { toLaunchedProcess } from "../../cmd/machined/process/launcher.ts";
 import { TRUSTD_IDLE_MS, trustdService } from "../../cmd/machined/process/trustd.ts";
 import { AccessControl } from "../../cmd/trustd/access.ts";
-import { ROOT } from "../../mkimage/paths.ts";
+import { roleLine } from "../../cmd/apid/testing/programs.ts";
 
 const IDLE_MS = 1_500;
 /** Ten of these pauses are longer than the idle time. */
 const PAUSE_MS = 180;
 const HOST = "127.0.0.11";
 const STRANGER = "127.0.0.66";
-const TRUSTD = ["run", "-A", "--quiet", join(ROOT, "cmd/node/main.ts"), "trustd"];
 const linux = { ignore: Deno.build.os !== "linux" };
 
 const secrets = await createSecrets({ now: new Date() });
@@ -51,13 +49,13 @@ async function startService({ periodMs = hoursMs(1) } = {}) {
   const stack = new AsyncDisposableStack();
   const folder = stack.use(await tempDir());
   const poller = stack.use(new FdPoller());
-  const program = { args: [...TRUSTD, "--exchange", folder.path], launches: 0 };
+  const program = { line: roleLine("trustd", ["--exchange", folder.path]), launches: 0 };
   const launcher = {
     async launch(_role: string, inheritedFd?: number) {
       program.launches++;
       const child = await launch({ workerUrl: "", poller }, {
-        path: Deno.execPath(),
-        args: program.args,
+        path: program.line[0]!,
+        args: program.line.slice(1),
         env: Deno.env.toObject(),
         privileges: { uid: Deno.uid()!, gid: Deno.gid()!, unrestricted: true },
         inheritedFd,
@@ -184,7 +182,7 @@ Deno.test("new settings start an idle trustd, and a broken one is a problem", li
   await systemClock.sleep(100);
   assert.equal(node.program.launches, 1, "equal settings are no change");
 
-  node.program.args = [...TRUSTD, "--unknown-flag"];
+  node.program.line = roleLine("trustd", ["--unknown-flag"]);
   node.trustd.set({ ...SETTINGS, token: "new" });
   await eventually(() => node.manager.problems().map(problemId).includes("service.exited/trustd"));
   assert.equal(node.manager.status("trustd")?.up, false);
@@ -192,7 +190,7 @@ Deno.test("new settings start an idle trustd, and a broken one is a problem", li
 
 Deno.test("a trustd that exits successfully before its idle time has failed", linux, async () => {
   await using node = await startService();
-  node.program.args = ["--version"];
+  node.program.line = [Deno.execPath(), "--version"];
   await node.manager.restart("trustd");
   await eventually(() => node.events().some((event) => /too early, restarting in/.test(event)));
 });

@@ -5,8 +5,7 @@ import type { TrustdSettings } from "$lib/daemon/mod.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { TestPki, until } from "$lib/grpc/testing.ts";
 import { hoursMs } from "$lib/pki/mod.ts";
-import { V8_FLAGS } from "$lib/role/mod.ts";
-import { Program } from "../../cmd/apid/testing/programs.ts";
+import { Program, roleLine } from "../../cmd/apid/testing/programs.ts";
 import { memoryOf } from "../bench/_process.ts";
 
 /** Allowed growth. trustd uses less than 40 MiB when idle, and its cgroup allows 128 MiB. */
@@ -43,9 +42,8 @@ Deno.test("trustd stays below its memory limit while clients without a token sen
     files: {},
     lifetimeMs: hoursMs(1),
   };
-  const flags = ["--quiet", "--no-prompt", `--v8-flags=${V8_FLAGS.join(",")}`];
   const args = ["--host", "127.0.0.1", "--port", "0", "--exchange", folder.path];
-  await using trustd = new Program(["run", "-A", ...flags, "cmd/node/main.ts", "trustd", ...args]);
+  await using trustd = new Program(roleLine("trustd", args));
   await trustd.line(settings);
   const listening = /listening on 127\.0\.0\.1:(\d+)/;
   await until("listening", () => listening.test(trustd.log), 60_000);

@@ -1,40 +1,36 @@
 /**
- * Tests a compiled image, as far as the old runtime of `oldCompiler` allows. apid and trustd do not
- * run on it, so the test calls the socket of machined.
+ * Tests a compiled node from its installation to an upgrade. For the tests that apply to both
+ * layouts, see `deno task test --compiled`.
  */
 // @size long
 import assert from "node:assert/strict";
 import { basename, join } from "node:path";
-import { createClient } from "@connectrpc/connect";
-import { originHeaders } from "$lib/access/mod.ts";
 import { type TempDir, tempDir } from "$lib/files/mod.ts";
-import { unixTransport } from "$lib/grpc/mod.ts";
-import { installerCommand, NODE_FILES } from "$lib/role/mod.ts";
-import { SOCKETS } from "$lib/role/paths.ts";
-import { MachineService } from "$proto/machine/machine_pb.ts";
-import { buildStamp, bundle, bundleNode } from "../../mkimage/bundle.ts";
-import { keepIfGood } from "../../mkimage/compiled_image.ts";
-import { compileNode, type Compiler } from "../../mkimage/compiler.ts";
+import { installerCommand, type Layout, NODE_FILES, roleCommand } from "$lib/role/mod.ts";
+import { buildStamp, bundle, bundleNode, bundleTalosctl } from "../../mkimage/bundle.ts";
+import { ROOTFS_LIMIT_BYTES } from "../../mkimage/compiled_image.ts";
+import { compileTalosctl, customCompiler } from "../../mkimage/compiler.ts";
 import { hashFile, Tree } from "../../mkimage/files.ts";
-import { buildImage } from "../../mkimage/image.ts";
-import { developmentKeys } from "../../mkimage/keys.ts";
-import { readLock } from "../../mkimage/lock.ts";
-import { CACHE, KEY_DIR, ROOT } from "../../mkimage/paths.ts";
+import { ROOT } from "../../mkimage/paths.ts";
 import { run } from "../../mkimage/tools.ts";
 import { verifyImage } from "../../mkimage/verify.ts";
-import { ContainerCluster, containerTest, eventually } from "../cluster/containers.ts";
-import { oldCompiler } from "../image/old_compiler.ts";
+import { missingDenort } from "../built_image.ts";
+import { renamedInstaller } from "../support/altered_releases.ts";
 import { bootTest } from "../support/boot_test_case.ts";
-import { clusterTest } from "../support/kubernetes.ts";
-import { BOOT_MS, EVENT_MS, startNode } from "../support/node.ts";
+import { diskSkipReason } from "../support/disk_image.ts";
+import { BOOTED, type DiskNode, startDiskNode } from "../support/disk_node.ts";
+import { REPOSITORY } from "../support/installers.ts";
+import { bootstrap, clusterTest, untilHealthy } from "../support/kubernetes.ts";
+import { startNetbootCluster } from "../support/netboot_cluster.ts";
+import { BOOT_MS, builtManifest, DIST, EVENT_MS, until, UPGRADE_MS } from "../support/node.ts";
+import { respondingPods, untilWorkloadReady, WORKLOAD } from "../support/workload.ts";
 
-const LONG = { size: "long" } as const;
-const CONTAINER = { ...LONG, kubernetes: false };
+const needsRoot = Deno.uid() === 0 ? undefined : "needs root";
+const unless = missingDenort ?? needsRoot ?? await diskSkipReason();
+const LONG = { size: "long", unless } as const;
 
 let scratch: TempDir;
-let compiler: Compiler;
 let image: string;
-let bundles: string[];
 /** The unpacked root filesystem. */
 let root: Tree;
 
@@ -42,26 +38,18 @@ Deno.test.afterAll(async () => await scratch?.[Symbol.asyncDispose]());
 
 const newDirectory = () => Deno.makeTempDir({ dir: scratch.path });
 
+async function buildCompiled(): Promise<string> {
+  const output = await newDirectory();
+  await run(Deno.execPath(), ["task", "image", "--compiled", "--output", output], { cwd: ROOT });
+  return output;
+}
+
 bootTest("a compiled image has one program instead of Deno and the bundles", async () => {
   scratch = await tempDir();
-  compiler = await oldCompiler(await newDirectory());
-  image = await newDirectory();
-  const stamp = await buildStamp();
-  bundles = await bundleNode(join(image, "node"), stamp);
-  await buildImage({
-    flavor: "metal",
-    bundles,
-    stamp,
-    compiler,
-    epochSeconds: 0,
-    cache: CACHE,
-    output: image,
-    lock: await readLock(),
-    privateKey: (await developmentKeys(KEY_DIR)).privateKey,
-    say: () => {},
-  });
+  image = await buildCompiled();
   const { layout, initramfs } = await verifyImage(image, undefined, () => {});
   assert.equal(layout, "compiled");
+  assert.ok((await Deno.stat(join(image, "rootfs.sqsh"))).size < ROOTFS_LIMIT_BYTES);
   root = new Tree(join(scratch.path, "root"));
   await run("unsquashfs", ["-no-xattrs", "-d", root.root, join(image, "rootfs.sqsh")]);
   await Deno.stat(root.host(NODE_FILES.compiled));
@@ -71,61 +59,99 @@ bootTest("a compiled image has one program instead of Deno and the bundles", asy
   }
 }, { ...LONG, startsMachine: true });
 
-bootTest("compileNode() makes the same program in another directory", async () => {
-  const directory = await newDirectory();
-  const copies = bundles.map((file) => join(directory, basename(file)));
-  for (const [at, file] of bundles.entries()) await Deno.copyFile(file, copies[at]!);
-  const program = join(await newDirectory(), basename(NODE_FILES.compiled));
-  await compileNode(compiler, copies, program);
-  assert.deepEqual(await hashFile(program), await hashFile(root.host(NODE_FILES.compiled)));
+bootTest("a second build has the same root filesystem", async () => {
+  const again = join(await buildCompiled(), "rootfs.sqsh");
+  assert.deepEqual(await hashFile(again), await hashFile(join(image, "rootfs.sqsh")));
 }, LONG);
 
-containerTest("the compiled program runs an installer, but no other script", async () => {
+bootTest("the code cache of machined has all its files and no other role's", async () => {
+  const { env } = roleCommand("machined", [], "compiled");
+  const cache = await Deno.readTextFile(
+    root.host(`${env["TMPDIR"]}/deno-compile-talos-node.cache`),
+  );
+  const cached = [...cache.matchAll(/deno-compile-talos-node\/([\w.-]+\.js)/g)].map((one) =>
+    one[1]
+  );
+  const files = await bundleNode(await newDirectory(), await buildStamp(), ["machined"]);
+  assert.deepEqual(cached.sort(), files.map((file) => basename(file)));
+}, LONG);
+
+bootTest("the compiled program runs an installer, but no other script", async () => {
   await root.symlink("/proc/self/exe", NODE_FILES.compiled);
   await root.write(NODE_FILES.installer, "");
   const installer = root.host(NODE_FILES.installer);
   await bundle(join(ROOT, "cmd", "installer", "main.ts"), installer, await buildStamp());
-  const command = installerCommand(["install", "--disk", "absent"], "compiled");
-  const { stdout } = await new Deno.Command("chroot", { args: [root.root, ...command] }).output();
-  assert.match(new TextDecoder().decode(stdout), /^Cannot install: --disk must .* not "absent"/);
+  const { path, args } = installerCommand(["install", "--disk", "absent"], "compiled");
+  const command = new Deno.Command("chroot", { args: [root.root, path, ...args] });
+  const stdout = new TextDecoder().decode((await command.output()).stdout);
+  assert.match(stdout, /^Cannot install: --disk must .* not "absent"/);
   const other = run("chroot", [root.root, NODE_FILES.compiled, "run", NODE_FILES.installer]);
   await assert.rejects(other, { stderr: /Cannot start "run"/ });
-}, CONTAINER);
-
-containerTest("compiled machined starts networkd, and responds on its socket", async () => {
-  const flags = ["--initrd-path", join(image, "initramfs-amd64.xz"), "--wait=false"];
-  await using cluster = await ContainerCluster.create({ kubernetes: false, flags });
-  const headers = originHeaders({ roles: ["os:admin"], address: "::1", fingerprint: "" });
-  await eventually(async () => {
-    const [program = "", ...args] = await cluster.containers.runc("state", cluster.names[0]!);
-    const { pid } = JSON.parse(await run(program, args));
-    // That PID is valid only in the namespace of the cluster, whose /proc is found through this.
-    const proc = `/proc/${(await cluster.containers.process())!.pid}/root/proc`;
-    const transport = unixTransport(`${proc}/${pid}/root${SOCKETS.machined}`);
-    try {
-      const machine = createClient(MachineService, transport);
-      const { messages: [own] } = await machine.version({}, { headers });
-      assert.equal(own?.version?.goVersion, `deno${compiler.version} (compiled)`);
-      const { messages: [all] } = await machine.processes({}, { headers });
-      const ours = all!.processes.filter(({ executable }) => executable === NODE_FILES.compiled);
-      const names = ours.map(({ command }) => command);
-      assert.ok(names.includes("machined") && names.includes("networkd"), names.join());
-    } finally {
-      transport.close();
-    }
-  }, EVENT_MS);
-}, CONTAINER);
-
-clusterTest("keepIfGood() refuses an image whose node does not become Ready", async () => {
-  const output = await newDirectory();
-  const { privateKey } = await developmentKeys(KEY_DIR);
-  const options = { privateKey, cache: CACHE, say() {}, limitSeconds: 60 };
-  await assert.rejects(keepIfGood(image, output, options), /it did not become Ready: .*console/);
-  assert.deepEqual(await Array.fromAsync(Deno.readDir(output)), []);
 }, LONG);
 
-bootTest("in QEMU, compiled init starts machined, which loads its configuration", async () => {
-  await using node = await startNode({ image });
-  await node.vm.until(/initialize sequence: done/, BOOT_MS);
-  await node.vm.until(/service\[timed\]\(Running\)/, EVENT_MS);
+/** Waits for the end of a boot after the console offset `from`, and checks what has booted. */
+async function assertBoots(machine: DiskNode, from: number, slot: string, layout: Layout) {
+  const { node, user } = machine;
+  await node.vm.until(BOOTED, UPGRADE_MS, from);
+  await until(
+    async () => {
+      const { spec } = JSON.parse(await user.print(["get", "upgradestatus", "--output", "json"]));
+      assert.deepEqual([spec.slot, spec.state], [slot, "permanent"]);
+    },
+    EVENT_MS,
+    node.vm,
+    2_000,
+  );
+  const { messages: [own] } = await node.machine.version({}, { timeoutMs: EVENT_MS });
+  assert.ok(own?.version?.goVersion.endsWith(`(${layout})`), own?.version?.goVersion);
+  assert.equal(await user.print(["read", "/proc/sys/kernel/hostname"]), "kept\n");
+}
+
+bootTest("a node upgrades from portable to compiled and back, and rolls each back", async () => {
+  assert.equal((await builtManifest()).layout, "portable");
+  const directory = await newDirectory();
+  await using machine = await startDiskNode(directory, {
+    sizeBytes: 3 * 2 ** 30,
+    kernelArguments: [`talos.upgrade.trial=${BOOT_MS / 1000}`],
+  });
+  for (const [tag, source] of [["v0.6.1", image], ["v0.6.2", DIST]] as const) {
+    machine.images[tag] = await renamedInstaller(tag, join(directory, tag), undefined, source);
+  }
+  const upgrade = (tag: string) => ["upgrade", "--image", `${REPOSITORY}:${tag}`];
+  const steps = [
+    [upgrade("v0.6.1"), "B", "compiled"],
+    [["rollback"], "A", "portable"],
+    [upgrade("v0.6.1"), "B", "compiled"],
+    [upgrade("v0.6.2"), "A", "portable"],
+    [["rollback"], "B", "compiled"],
+  ] as const;
+  for (const [command, slot, layout] of steps) {
+    const from = await machine.consoleOffset();
+    await machine.user.print(command);
+    await assertBoots(machine, from, slot, layout);
+  }
+}, LONG);
+
+async function compiledTalosctl(): Promise<string> {
+  const directory = await newDirectory();
+  const script = join(directory, "talosctl.js");
+  const program = join(directory, "talosctl");
+  await bundleTalosctl(script, await buildStamp());
+  const compiler = await customCompiler(Deno.env.get("DENORT_BIN")!, directory);
+  await compileTalosctl(compiler, script, program);
+  return program;
+}
+
+clusterTest("a node boots over the network, installs itself and runs a Deployment", async () => {
+  await using cluster = await startNetbootCluster(image, await newDirectory());
+  const { talosctl, kubectl } = cluster;
+  await talosctl.useEmptyRoot(await compiledTalosctl());
+  await bootstrap(cluster);
+  await untilHealthy(cluster);
+  assert.equal((await talosctl.print(["version"])).match(/\(compiled\)/g)?.length, 2);
+  assert.match(await talosctl.print(["read", "/proc/mounts"]), /^\/dev\/dm-0 \/ squashfs ro,/m);
+  assert.match(await talosctl.print(["get", "upgradestatus"]), / A +permanent/);
+  for (const object of WORKLOAD) await kubectl.apply(object);
+  await untilWorkloadReady(cluster);
+  await cluster.until(async () => assert.equal((await respondingPods(cluster, "web")).length, 2));
 }, LONG);

@@ -4,7 +4,6 @@
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { fileURLToPath } from "node:url";
 import { EMULATED_ARGUMENTS } from "$lib/cmdline/mod.ts";
 import {
   applyPatch,
@@ -13,6 +12,7 @@ import {
   type PatchOperation,
   secretsOf,
 } from "$lib/config/mod.ts";
+import { TALOSCTL } from "../built_talosctl.ts";
 import { parse, stringify } from "yaml";
 import { run } from "../../cmd/talosctl/cluster/containers/host_tools.ts";
 import { BRIDGE, SOCKETS } from "../../cmd/talosctl/cluster/containers/network_process.ts";
@@ -45,7 +45,6 @@ const INTERFACE = {
   routes: [{ network: "0.0.0.0/0", gateway: GATEWAY }],
 };
 const TAP = "tap0";
-const TALOSCTL = fileURLToPath(new URL("../../cmd/talosctl/main.ts", import.meta.url));
 
 /** The kernel argument that gives the machine its address. */
 export const MACHINE_ADDRESS = `ip=${MACHINE.ip}::${GATEWAY}:255.255.255.0::eth0:off`;
@@ -96,7 +95,7 @@ export async function joinMachine(
   const file = await cluster.user.file("machine.yaml", await machineConfig(cluster, role, patch));
   await vm.until(/maintenance mode: /, BOOT_MS);
   const apply = ["apply-config", "--insecure", "--nodes", MACHINE.ip, "--file", file];
-  const command = [Deno.execPath(), "run", "-A", "--quiet", TALOSCTL, ...apply];
+  const command = [...TALOSCTL, ...apply];
   await eventually(async () => {
     const { code, stderr } = await cluster.inNetwork(command);
     assert.equal(code, 0, stderr);

@@ -12,7 +12,7 @@ import {
   testTalosconfig,
 } from "../../cmd/talosctl/testing/cluster.ts";
 import { machine, testRoutes } from "../../cmd/talosctl/testing/machine.ts";
-import { Home, MAIN } from "./spec.ts";
+import { Home, TALOSCTL } from "./spec.ts";
 
 /** Timeout for output on a slow machine. */
 const TIMEOUT_MS = 60_000;
@@ -79,7 +79,7 @@ testUnless(
     await using home = await Home.make();
     const target = { endpoints: [node.endpoint], nodes: ["10.0.0.1", "10.0.0.9"] };
     await Deno.writeTextFile(home.at("c"), testTalosconfig(pki, target));
-    const command = `${Deno.execPath()} run -A --quiet ${MAIN} --talosconfig ${home.at("c")} ` +
+    const command = `${TALOSCTL.join(" ")} --talosconfig ${home.at("c")} ` +
       "dashboard -d 200ms; echo ended with $?; sleep 600";
     await using terminal = await Terminal.open(home.path, command);
     const first = await terminal.shows(/^ NODE .* PROBLEM\n[^]*deno run machined/);

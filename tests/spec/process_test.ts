@@ -17,7 +17,7 @@ import {
 } from "../../cmd/talosctl/testing/cluster.ts";
 import { testRoutes } from "../../cmd/talosctl/testing/machine.ts";
 import { DENO_DIR } from "../deno_cache.ts";
-import { Home, MAIN } from "./spec.ts";
+import { Home, TALOSCTL } from "./spec.ts";
 
 async function* endless(
   _request: DmesgRequest,
@@ -132,7 +132,7 @@ testUnless(
     await home.run(["gen", "config", "demo", "https://10.0.0.1:6443"]);
     using listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
     const args = ["validate", "-m", "metal", "-c", "-"];
-    const command = [Deno.execPath(), "run", "-A", "--quiet", MAIN, ...args].join(" ");
+    const command = [...TALOSCTL, ...args].join(" ");
     const child = new Deno.Command("bash", {
       args: ["-c", `exec ${command} < /dev/tcp/127.0.0.1/${listener.addr.port}`],
       env: { DENO_DIR, HOME: home.path, TALOSCONFIG: "" },
@@ -174,7 +174,7 @@ testUnless(
       yield { bytes: new TextEncoder().encode("a\x1b[2Jb\n") };
     });
     const args = ["--talosconfig", "c", "dmesg"];
-    const command = [Deno.execPath(), "run", "-A", "--quiet", MAIN, ...args].join(" ");
+    const command = [...TALOSCTL, ...args].join(" ");
     // script(1) runs the command in a pseudo-terminal.
     const { stdout } = await new Deno.Command("script", {
       args: ["-qec", command, "/dev/null"],

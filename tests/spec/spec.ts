@@ -3,10 +3,10 @@ import { execute, type Output } from "$lib/cli/mod.ts";
 import { denoHost, type Host } from "../../cmd/talosctl/host.ts";
 import { talosctl } from "../../cmd/talosctl/program.ts";
 import { USER_ENV } from "../deno_cache.ts";
-import { MAIN } from "../built_talosctl.ts";
+import { TALOSCTL } from "../built_talosctl.ts";
 import { withoutImplicitFlags } from "../support/printed_commands.ts";
 
-export { MAIN };
+export { TALOSCTL };
 
 /** Result of a talosctl command. */
 export interface Run {
@@ -60,8 +60,9 @@ export class Home implements AsyncDisposable {
     args: readonly string[],
     options: Pick<Deno.CommandOptions, "stdin" | "stdout" | "stderr"> = {},
   ): Deno.ChildProcess {
-    return new Deno.Command(Deno.execPath(), {
-      args: ["run", "-A", "--quiet", MAIN, ...args],
+    const [program, ...first] = TALOSCTL;
+    return new Deno.Command(program, {
+      args: [...first, ...args],
       env: { ...USER_ENV, HOME: this.path, TALOSCONFIG: this.at(".talos", "config") },
       stdin: "null",
       stdout: "piped",

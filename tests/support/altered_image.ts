@@ -2,6 +2,8 @@
  * Images for tests: the built image with other files in its root filesystem, signed with the same
  * key. Nothing is downloaded or compiled. Unchanged blocks come from the build cache.
  */
+import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
 import { basename, dirname, join } from "node:path";
 import { concatBytes } from "$lib/codec/bytes.ts";
 import { tempDir } from "$lib/files/mod.ts";
@@ -37,6 +39,9 @@ export async function alteredImage(
   const original: ImageManifest = JSON.parse(
     await Deno.readTextFile(join(DIST, IMAGE_NAMES.manifest)),
   );
+  if (program !== undefined && original.layout === "compiled") {
+    throw new Error("Cannot replace the programs of a compiled image: run without --compiled");
+  }
   const version = tag ?? original.version;
   const inputs = JSON.stringify([original.verity.rootHash, original.provided, version, program]);
   const record = join(output, "inputs.json");
@@ -48,8 +53,9 @@ export async function alteredImage(
   const rootfs = join(output, IMAGE_NAMES.rootfs);
   await run("unsquashfs", ["-q", "-n", "-d", root, join(DIST, IMAGE_NAMES.rootfs)]);
   const tree = new Tree(root);
-  if (program === undefined) await rename(tree, version);
-  else await replacePrograms(tree, program);
+  if (program !== undefined) await replacePrograms(tree, program);
+  else if (original.layout === "compiled") await renameCompiled(tree, original.version, version);
+  else await rename(tree, version);
   await makeSquashfs(root, rootfs, 0, CACHE);
   const vmlinuz = join(output, IMAGE_NAMES.vmlinuz);
   await Deno.copyFile(join(DIST, IMAGE_NAMES.vmlinuz), vmlinuz);
@@ -87,6 +93,16 @@ async function rename(tree: Tree, tag: string): Promise<void> {
   const renamed = stamp.replace(/"tag":"[^"]+"/, `"tag":${JSON.stringify(tag)}`);
   await tree.write(NODE_FILES.bundle, renamed + program.slice(stamp.length));
   await tree.write("/etc/os-release", osRelease(tag));
+}
+
+/** Like `rename()`, for a compiled program. Its offsets allow only a tag of the same length. */
+async function renameCompiled(tree: Tree, from: string, to: string): Promise<void> {
+  assert.equal(to.length, from.length, `Cannot rename a compiled ${from} to ${to}`);
+  const program = Buffer.from(await Deno.readFile(tree.host(NODE_FILES.compiled)));
+  const stamp = (tag: string) => `globalThis.BUILD={"tag":"${tag}"`;
+  program.write(stamp(to), program.indexOf(stamp(from)));
+  await tree.write(NODE_FILES.compiled, program, 0o755);
+  await tree.write("/etc/os-release", osRelease(to));
 }
 
 async function replacePrograms(tree: Tree, program: string): Promise<void> {

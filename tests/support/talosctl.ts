@@ -5,12 +5,12 @@
  */
 import { join } from "node:path";
 import { addContext, contextOf, Talosconfig } from "$lib/talosconfig/mod.ts";
+import { Tree } from "../../mkimage/files.ts";
+import { run } from "../../mkimage/tools.ts";
 import { USER_ENV } from "../deno_cache.ts";
 import type { Node } from "./node.ts";
 import { withoutImplicitFlags } from "./printed_commands.ts";
-import { MAIN } from "../built_talosctl.ts";
-
-const RUN = ["run", "-A", "--quiet", MAIN];
+import { TALOSCTL } from "../built_talosctl.ts";
 
 /** A node and its admin certificate. */
 type NodeCredentials = Pick<Node, "address" | "ca" | "admin">;
@@ -29,6 +29,9 @@ export interface RunningCommand extends AsyncDisposable {
 
 /** A user of talosctl. */
 export class Talosctl implements AsyncDisposable {
+  /** The command line that starts talosctl. */
+  #program = TALOSCTL;
+
   private constructor(readonly home: string) {}
 
   /** Creates a user with this talosconfig. */
@@ -45,6 +48,21 @@ export class Talosctl implements AsyncDisposable {
     return await Talosctl.make(addContext(Talosconfig.empty(), "test", context).toString());
   }
 
+  /**
+   * Runs all later commands with a compiled `program`, in a root filesystem that has only that
+   * file, its shared libraries and the user's files. Needs root.
+   */
+  async useEmptyRoot(program: string): Promise<void> {
+    const root = new Tree(this.home);
+    await root.copy(program, "/talosctl", 0o755);
+    for (const [library] of (await run("ldd", [program])).matchAll(/\/\S+/g)) {
+      await root.copy(library, library, 0o755);
+    }
+    // The user's files keep their paths.
+    await root.symlink(this.home, "/");
+    this.#program = ["chroot", this.home, "/talosctl"];
+  }
+
   /** Writes a file to the user's directory. Returns its path. */
   async file(name: string, text: string, mode = 0o600): Promise<string> {
     const path = join(this.home, name);
@@ -56,8 +74,8 @@ export class Talosctl implements AsyncDisposable {
   async run(args: readonly string[], env: Record<string, string> = {}): Promise<Run> {
     const { code, stdout, stderr } = await this.#command(args, env).output();
     const decoder = new TextDecoder();
-    const run = { code, stdout: decoder.decode(stdout), stderr: decoder.decode(stderr) };
-    return withoutImplicitFlags(args, run);
+    const result = { code, stdout: decoder.decode(stdout), stderr: decoder.decode(stderr) };
+    return withoutImplicitFlags(args, result);
   }
 
   /**
@@ -96,7 +114,7 @@ export class Talosctl implements AsyncDisposable {
    */
   runAtEnd(args: readonly string[]): AsyncDisposable {
     const child = new Deno.Command("sh", {
-      args: ["-c", 'read _; exec "$@"', "sh", Deno.execPath(), ...RUN, ...args],
+      args: ["-c", 'read _; exec "$@"', "sh", ...this.#program, ...args],
       env: this.#env,
       stdin: "piped",
       stdout: "null",
@@ -114,7 +132,7 @@ export class Talosctl implements AsyncDisposable {
 
   /** Returns the command line and the environment of a command, for another way to run it. */
   commandLine(args: readonly string[]): [string[], Record<string, string>] {
-    return [[Deno.execPath(), ...RUN, ...args], this.#env];
+    return [[...this.#program, ...args], this.#env];
   }
 
   get #env(): Record<string, string> {
@@ -122,8 +140,9 @@ export class Talosctl implements AsyncDisposable {
   }
 
   #command(args: readonly string[], env: Record<string, string>): Deno.Command {
-    return new Deno.Command(Deno.execPath(), {
-      args: [...RUN, ...args],
+    const [program, ...first] = this.#program;
+    return new Deno.Command(program, {
+      args: [...first, ...args],
       cwd: this.home,
       env: { ...this.#env, ...env },
       stdin: "null",

@@ -3,8 +3,9 @@
  *
  * @module
  */
+import { dirname } from "node:path";
 import { fileURLToPath } from "node:url";
-import { V8_FLAGS } from "$lib/role/mod.ts";
+import { type Role, V8_FLAGS } from "$lib/role/mod.ts";
 import type { Identity } from "$lib/grpc/mod.ts";
 import { until } from "$lib/grpc/testing.ts";
 
@@ -18,11 +19,9 @@ export class Program implements AsyncDisposable {
   readonly #output: Promise<void>;
   log = "";
 
-  /** Runs Deno with `args`. `launcher` is a command that prepares the process first. */
-  constructor(args: string[], env: Environment = {}, launcher: readonly string[] = []) {
-    const [program = "", ...rest] = [...launcher, Deno.execPath(), ...args];
+  constructor([program = "", ...args]: readonly string[], env: Environment = {}) {
     this.#child = new Deno.Command(program, {
-      args: rest,
+      args,
       cwd: ROOT,
       env,
       stdin: "piped",
@@ -100,9 +99,22 @@ async function started(
   return program;
 }
 
-function role(name: string, args: string[]): string[] {
+/** The test runner puts the path of a compiled node program here. */
+export const NODE_VARIABLE = "TEST_NODE";
+
+/** Returns the command line of a role of the compiled program, if the test run has one. */
+export function compiledRole(role: Role, args: readonly string[]): string[] | undefined {
+  const program = Deno.env.get(NODE_VARIABLE);
+  if (program === undefined) return undefined;
+  // It would take its code cache from the shared temporary directory.
+  return ["/usr/bin/env", `TMPDIR=${dirname(program)}`, program, role, ...args];
+}
+
+/** Returns the command line that runs a role, from the sources unless the run is a compiled one. */
+export function roleLine(role: Role, args: readonly string[]): string[] {
   const flags = ["--quiet", "--no-prompt", `--v8-flags=${V8_FLAGS.join(",")}`];
-  return ["run", "-A", ...flags, "cmd/node/main.ts", name, ...args];
+  return compiledRole(role, args) ??
+    [Deno.execPath(), "run", "-A", ...flags, `${ROOT}cmd/node/main.ts`, role, ...args];
 }
 
 /** Starts a machine service on `machined.sock` in `folder`. */
@@ -110,7 +122,8 @@ export async function spawnMachineService(folder: string, env?: Environment): Pr
   await Deno.writeTextFile(`${folder}/machine.ts`, MACHINE);
   const config = ["--config", `${ROOT}deno.json`];
   const script = [`${folder}/machine.ts`, `${folder}/machined.sock`];
-  return await started({ args: ["run", "-A", "--quiet", ...config, ...script], env }, /ready/);
+  const args = [Deno.execPath(), "run", "-A", "--quiet", ...config, ...script];
+  return await started({ args, env }, /ready/);
 }
 
 /**
@@ -127,7 +140,7 @@ export function spawnApid(
   for (const name of ["machined", "maintenance", "networkd", "timed"]) {
     args.push(`--${name}`, `${folder}/${name}.sock`);
   }
-  return started({ args: role("apid", args), env }, /API listening on/, { mode, identity });
+  return started({ args: roleLine("apid", args), env }, /API listening on/, { mode, identity });
 }
 
 export function portOf(apid: Program): number {
