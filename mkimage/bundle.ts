@@ -236,7 +236,10 @@ export async function warmCompiled(tree: Tree, roles: readonly Role[]): Promise<
     await tree.directory(directory);
     await runEach(tree, HOST_ARCH, [command]);
     const path = `${directory}/deno-compile-${basename(command.path)}.cache`;
-    await tree.write(path, sortCacheEntries(await Deno.readFile(tree.host(path))));
+    const cache = await Deno.readFile(tree.host(path)).catch((cause) => {
+      throw new Error(`Cannot generate the code cache: ${role} did not write ${path}`, { cause });
+    });
+    await tree.write(path, sortCacheEntries(cache));
   }
 }
 

@@ -12,13 +12,17 @@ const load = (name: string) => import(new URL(`${name}.js`, import.meta.url).hre
 if (Deno.build.standalone) {
   // It named the read-only directory of the code cache, which the runtime has read by now.
   Deno.env.delete("TMPDIR");
-  if (Deno.args[1] === "--warm") loadAllFiles(Deno.args[0]!);
+  if (Deno.args[1] === "--warm") loadChunks(Deno.args[0]!);
 }
 
-/** A compiled program caches only the modules that it requests before it first waits. */
-function loadAllFiles(role: string): void {
-  for (const { name } of Deno.readDirSync(import.meta.dirname!)) {
-    if (name.startsWith(`${role}.`)) void load(name.replace(/\.js$/, ""));
+/**
+ * Requests the files that a role would import later. A compiled program caches only the modules
+ * that it requests before it first waits, and nothing at all if it requests one of them twice.
+ */
+function loadChunks(role: string): void {
+  for (const file of Deno.readDirSync(import.meta.dirname!)) {
+    const name = file.name.replace(/\.js$/, "");
+    if (name.startsWith(`${role}.`)) void load(name);
   }
 }
 
