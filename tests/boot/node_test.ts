@@ -116,7 +116,7 @@ bootTest(
   async () => {
     const mounts = await read("/proc/mounts");
     assert.match(mounts, /^\/dev\/dm-0 \/ squashfs ro,/m);
-    assert.match(mounts, /^\S+ \/usr\/bin\/deno rootfs ro,/m);
+    assert.match(mounts, /^\S+ \/usr\/bin\/(deno|talos-node) rootfs ro,/m);
     const { messages } = await node.machine.processes({}, { timeoutMs: EVENT_MS });
     const pid = messages[0]?.processes.find(({ args }) => args === "apid")?.pid;
     const status = await read(`/proc/${pid}/status`);
