@@ -16,6 +16,8 @@ Deno.test("the examples in docs/api.md work with the files of config export", as
   await using folder = await tempDir();
   await using cluster = await TestCluster.start(folder.path, (host) => ({
     hostname: () => ({ messages: [{ hostname: host === "127.0.0.1" ? "cp1" : "w1" }] }),
+    // Without it, "unimplemented" could arrive before apid has read the misspelled request.
+    containers: () => ({}),
     async *logs() {
       yield { bytes: new TextEncoder().encode("ready\n") };
     },
