@@ -149,9 +149,12 @@ export async function compileTalosctl(
   await compile(compiler, target, ["--no-code-cache", bundle], output);
   if (tripleOf(target) !== tripleOf(HOST)) return;
   const options = { env: { NO_COLOR: "1" }, signal: AbortSignal.timeout(CHECK_MS) };
-  await run(output, ["version", "--client"], options).catch((cause) => {
+  const text = await run(output, ["version", "--client"], options).catch((cause) => {
     throw new Error(`the compiled binary does not run: ${messageOf(cause)}`, { cause });
   });
+  if (!text.includes(`deno${compiler.version} (compiled)`)) {
+    throw new Error(`the compiled binary does not report Deno ${compiler.version} as its runtime`);
+  }
 }
 
 /** Compiles the bundles of all roles into one program. Start it only with `roleCommand()`. */
