@@ -39,6 +39,10 @@ export function describeRun(run: RecordedRun | undefined): string {
   ].join(", ");
 }
 
+function resultCell(run: RecordedRun | undefined, old: ReadonlySet<RecordedRun>): string {
+  return (run && old.has(run) ? OLD : "") + describeRun(run);
+}
+
 /** Files that start nodes, and others with tests outside of CI, get their own row. */
 async function rowsOf(
   suite: Suite,
@@ -51,8 +55,7 @@ async function rowsOf(
     const cell = (size: CaseSize) => {
       const run = runs.find((run) => run.file === file && run.size === size);
       if (runsInCi(sizes, size)) return "CI";
-      if (run && old.has(run)) return OLD + describeRun(run);
-      return run || hasCases(sizes, size) ? describeRun(run) : "";
+      return run || hasCases(sizes, size) ? resultCell(run, old) : "";
     };
     const all = cell("all");
     const long = cell("long");
@@ -77,8 +80,7 @@ async function compiledRows(
     if (!await exists(file)) continue;
     const cell = (size: CaseSize) => {
       const run = own.find((run) => run.size === size);
-      if (!run) return "";
-      return (old.has(run) ? OLD : "") + describeRun(run);
+      return run ? resultCell(run, old) : "";
     };
     rows.push([...await describeFile(file), cell("all"), cell("long")]);
   }
