@@ -2,8 +2,8 @@
 import { fileURLToPath } from "node:url";
 
 /**
- * The runner puts the path of a bundle here, or of a compiled program. Users get that code, and it
- * starts twice as fast as the sources.
+ * The runner sets this to the path of a bundle or a compiled program. That's the code that users
+ * get, and it starts twice as fast as the sources.
  */
 export const TALOSCTL_VARIABLE = "TEST_TALOSCTL";
 

@@ -10,7 +10,7 @@ import { dispatch } from "./dispatch.ts";
 const load = (name: string) => import(new URL(`${name}.js`, import.meta.url).href);
 
 if (Deno.build.standalone) {
-  // It named the read-only directory of the code cache, which the runtime has read by now.
+  // TMPDIR points to the read-only code cache, which the runtime has already loaded.
   Deno.env.delete("TMPDIR");
   if (Deno.args[1] === "--warm") loadChunks(Deno.args[0]!);
 }

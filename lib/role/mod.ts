@@ -63,7 +63,7 @@ export const V8_FLAGS: readonly string[] = [
   "--no-sparkplug",
 ];
 
-/** The flags that some roles add or replace. A compiled program can't; see `compiledCommand()`. */
+/** Per-role V8 flags. Only the portable layout supports them; see `compiledCommand()`. */
 const ROLE_V8_FLAGS: Readonly<Partial<Record<Role, readonly string[]>>> = {
   // PID 1 gets a larger young generation, because all other roles wait for it.
   machined: ["--max-semi-space-size=2"],

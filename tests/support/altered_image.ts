@@ -95,7 +95,7 @@ async function rename(tree: Tree, tag: string): Promise<void> {
   await tree.write("/etc/os-release", osRelease(tag));
 }
 
-/** Like `rename()`, for a compiled program. Its offsets allow only a tag of the same length. */
+/** Like `rename()`, for a compiled program. The new tag must have the same length. */
 async function renameCompiled(tree: Tree, from: string, to: string): Promise<void> {
   assert.equal(to.length, from.length, `Cannot rename a compiled ${from} to ${to}`);
   const program = Buffer.from(await Deno.readFile(tree.host(NODE_FILES.compiled)));

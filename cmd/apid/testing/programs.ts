@@ -102,11 +102,11 @@ async function started(
 /** The test runner puts the path of a compiled node program here. */
 export const NODE_VARIABLE = "TEST_NODE";
 
-/** Returns the command line of a role of the compiled program, if the test run has one. */
+/** Returns a role's command line for the compiled program, or undefined in a portable test run. */
 export function compiledRole(role: Role, args: readonly string[]): string[] | undefined {
   const program = Deno.env.get(NODE_VARIABLE);
   if (program === undefined) return undefined;
-  // It would take its code cache from the shared temporary directory.
+  // Without TMPDIR, the program would read its code cache from the shared /tmp.
   return ["/usr/bin/env", `TMPDIR=${dirname(program)}`, program, role, ...args];
 }
 
