@@ -40,8 +40,18 @@ export const missingDenort: string | undefined = Deno.env.get("DENORT_BIN")
   ? undefined
   : "set DENORT_BIN to the path of denort, the runtime of compiled programs";
 
-async function builtManifest(): Promise<ImageManifest> {
-  return JSON.parse(await Deno.readTextFile(join(DIST, "manifest.json")));
+/** Returns how the existing image differs from the wanted one, or undefined if it doesn't. */
+async function mismatch(
+  { flavor, layout, fast }: { flavor: string; layout: string; fast: boolean },
+): Promise<string | undefined> {
+  const built: ImageManifest = JSON.parse(await Deno.readTextFile(join(DIST, "manifest.json")));
+  if (built.flavor !== flavor) return `its flavor is not ${flavor}`;
+  if (built.layout !== layout) return `it is not ${layout}`;
+  if ((await builtExtensions(DIST)).length > 0) return "it has extensions";
+  if (!fast && await hasFastCompression(DIST)) {
+    return "it has the fast compression of local clusters";
+  }
+  return undefined;
 }
 
 /**
@@ -58,12 +68,7 @@ export async function buildImageIfStale(
   const flavor = Deno.env.get("TEST_FLAVOR") ?? "metal";
   const layout = compiled ? "compiled" : "portable";
   const why = buildReason(oldest, await newestSource(SOURCES)) ??
-    ((await builtManifest()).flavor === flavor ? undefined : `its flavor is not ${flavor}`) ??
-    ((await builtManifest()).layout === layout ? undefined : `it is not ${layout}`) ??
-    ((await builtExtensions(DIST)).length > 0 ? "it has extensions" : undefined) ??
-    (!fast && await hasFastCompression(DIST)
-      ? "it has the fast compression of local clusters"
-      : undefined);
+    await mismatch({ flavor, layout, fast });
   if (why === undefined) return "ready";
   try {
     await requireBuildHost();

@@ -111,8 +111,7 @@ async function untilResolved(service: string): Promise<void> {
     for (const { status: { podIP } } of items) {
       const query = `await Deno.resolveDns("${service}.default.svc.cluster.local.", "A", ` +
         `{ nameServer: { ipAddr: "${podIP}" } })`;
-      const { code, stderr } = await cluster.onNode(masters[0]!, ["/usr/bin/deno", "eval", query]);
-      assert.equal(code, 0, stderr);
+      await cluster.evaluate(masters[0]!, query);
     }
   });
 }

@@ -5,9 +5,11 @@
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { exists } from "$ffi/testing/skip.ts";
 import { withDefaults } from "$lib/cli/mod.ts";
 import { parsePatch, type PatchOperation } from "$lib/config/mod.ts";
 import { KubeClient } from "$lib/kube/mod.ts";
+import { NODE_FILES } from "$lib/role/mod.ts";
 import { hostFault, run } from "../../cmd/talosctl/cluster/containers/host_tools.ts";
 import { BRIDGE } from "../../cmd/talosctl/cluster/containers/network_process.ts";
 import { linkOf } from "../../cmd/talosctl/cluster/containers/node_spec.ts";
@@ -20,7 +22,7 @@ import { registryPatch } from "../../mkimage/registry/server.ts";
 import { declareTest, imageSkipReason, type Needs } from "../support/boot_test_case.ts";
 import { ClusterClients } from "../support/cluster_clients.ts";
 import { Kubectl } from "../support/kubectl.ts";
-import { until } from "../support/node.ts";
+import { builtManifest, until } from "../support/node.ts";
 import {
   imagesSkipReason,
   say,
@@ -263,10 +265,34 @@ export class ContainerCluster extends ClusterClients implements AsyncDisposable 
     return ["nsenter", `--net=/proc/${network.pid}/ns/net`, "--", ...command];
   }
 
-  /** Runs a program of the image as root of a node. The image has no shell, but /usr/bin/deno. */
+  /** Runs a program as root of a node. The image has no shell. */
   async onNode(node: string, command: readonly string[]): Promise<Run> {
     const { name } = this.node(node);
     return await output(await this.containers.runc("exec", "--cgroup", "init", name, ...command));
+  }
+
+  /** Returns the path of Deno on a node. A compiled node has none, so it gets a copy in /var. */
+  async denoOn(node: string): Promise<string> {
+    if ((await builtManifest()).layout === "portable") return NODE_FILES.runtime;
+    const copy = join(this.path(node, "var"), "deno");
+    if (!await exists(copy)) {
+      // Several calls can arrive at once, and none may run a partial copy.
+      const partial = `${copy}.${crypto.randomUUID()}`;
+      await Deno.copyFile(Deno.execPath(), partial);
+      await Deno.rename(partial, copy);
+    }
+    return "/var/deno";
+  }
+
+  /** Runs JavaScript as root of a node, and returns its output. Fails if the script does. */
+  async evaluate(node: string, script: string): Promise<string> {
+    const { code, stdout, stderr } = await this.onNode(node, [
+      await this.denoOn(node),
+      "eval",
+      script,
+    ]);
+    assert.equal(code, 0, stderr);
+    return stdout.trim();
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

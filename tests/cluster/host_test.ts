@@ -17,7 +17,6 @@ import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 const MASTER = "10.0.2.15";
 const WORKER = "10.0.2.16";
 const BARE = { kubernetes: false };
-const DENO = ["/usr/bin/deno", "run", "-A", "--no-config", "--no-code-cache"];
 
 let cluster: ContainerCluster;
 /** Two servers on the loopback address of the host. The configuration names only the first. */
@@ -37,7 +36,8 @@ async function names(directory: string): Promise<string[]> {
 async function runAsRoot(source: string, ...args: string[]): Promise<string> {
   await Deno.writeTextFile(join(cluster.path(MASTER, "var"), "program.ts"), source);
   const { code, stdout, stderr } = await cluster.onNode(MASTER, [
-    ...DENO,
+    await cluster.denoOn(MASTER),
+    ...["run", "-A", "--no-config", "--no-code-cache"],
     "/var/program.ts",
     ...args,
   ]);

@@ -57,8 +57,7 @@ containerTest("a cluster without add-ons has only the control plane and KubePris
   const script = `const ca = Deno.readTextFileSync("/etc/kubernetes/pki/ca.crt");
     const client = Deno.createHttpClient({ caCerts: [ca] });
     console.log(await (await fetch("https://localhost:7445/livez", { client })).text());`;
-  const { stdout, stderr } = await bare.onNode(FIRST, ["/usr/bin/deno", "eval", script]);
-  assert.match(stdout, /^ok$/m, stderr);
+  assert.match(await bare.evaluate(FIRST, script), /^ok$/m);
 }, LONG);
 
 containerTest("a cluster with two control planes and a worker starts", async () => {

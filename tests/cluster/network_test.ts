@@ -53,9 +53,7 @@ async function openPorts(cluster: ContainerCluster, from: string, to: string, po
     ])));
     console.log(JSON.stringify(open.flat()));
     Deno.exit(0);`;
-  const { code, stdout, stderr } = await cluster.onNode(from, ["/usr/bin/deno", "eval", script]);
-  assert.equal(code, 0, stderr);
-  return JSON.parse(stdout);
+  return JSON.parse(await cluster.evaluate(from, script));
 }
 
 async function closesPort(cluster: ContainerCluster) {
@@ -208,8 +206,7 @@ containerTest("behind the firewall, new pods start and answer through their serv
     '{ nameServer: { ipAddr: "10.96.0.10" } })';
   for (const node of [FIRST, SECOND]) {
     await eventually(async () => {
-      const { code, stderr } = await kubernetes.onNode(node, ["/usr/bin/deno", "eval", query]);
-      assert.equal(code, 0, stderr);
+      await kubernetes.evaluate(node, query);
     }, LIMIT_MS);
   }
   assert.match(await kubectl("logs", "deployment/coredns"), /CoreDNS/);

@@ -48,8 +48,7 @@ containerTest("a database writes to /opt, to /var and to a subPath of the node",
 containerTest("CoreDNS runs on both nodes", () => untilDnsIsSpread(cluster));
 
 containerTest("the control plane meets the CIS benchmark, except as documented", async () => {
-  const { code, stdout, stderr } = await cluster.onNode(MASTER, ["/usr/bin/deno", "eval", INSPECT]);
-  assert.equal(code, 0, stderr);
+  const stdout = await cluster.evaluate(MASTER, INSPECT);
   const { blocks, bsize } = await statfs(cluster.path(MASTER, "var"));
   const hasSmallVar = blocks * bsize < 22_000 * 2 ** 20;
   const expected = (await documentedChecks()).filter((one) => one !== "1.2.19" || hasSmallVar);
@@ -63,8 +62,7 @@ containerTest("the control plane shows strangers only its health, at its own add
       const { status } = await fetch("https://${cluster.node(MASTER).ip}:6443/" + path, { client });
       console.log(String(status));
     }`;
-  const { stdout, stderr } = await cluster.onNode(WORKER, ["/usr/bin/deno", "eval", script]);
-  assert.equal(stdout, "200\n401\n", stderr);
+  assert.equal(await cluster.evaluate(WORKER, script), "200\n401");
 });
 
 containerTest("the control plane writes the audit log of Kubernetes to /var", async () => {
@@ -93,12 +91,7 @@ async function pidOf(node: string, command: RegExp): Promise<string> {
 /** Sends SIGSTOP to a process of a node, and returns its ID. */
 async function suspend(node: string, command: RegExp): Promise<string> {
   const pid = await pidOf(node, command);
-  const { code, stderr } = await cluster.onNode(node, [
-    "/usr/bin/deno",
-    "eval",
-    `Deno.kill(${pid}, "SIGSTOP")`,
-  ]);
-  assert.equal(code, 0, stderr);
+  await cluster.evaluate(node, `Deno.kill(${pid}, "SIGSTOP")`);
   return pid;
 }
 
@@ -108,8 +101,7 @@ async function wakeTrustd(): Promise<void> {
     const connection = await Deno.connect({ hostname: "${cluster.node(MASTER).ip}", port: 50001 });
     await connection.closeWrite();
     await new Response(connection.readable).bytes().catch(() => {});`;
-  const { code, stderr } = await cluster.onNode(MASTER, ["/usr/bin/deno", "eval", script]);
-  assert.equal(code, 0, stderr);
+  await cluster.evaluate(MASTER, script);
 }
 
 containerTest("a new configuration of the scheduler restarts only the scheduler", async () => {

@@ -2,7 +2,6 @@
 // @size long
 import assert from "node:assert/strict";
 import { createCluster, MASTER } from "./_cases.ts";
-import { evaluate } from "./failures/causes.ts";
 import { set } from "./_why.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 import { keepCoresBusy, runValidChange, VALID_CHANGES } from "./valid_changes.ts";
@@ -54,8 +53,7 @@ containerTest("a node with cni: none keeps changes, without and with a pod netwo
   );
   await untilRunning(/kube-proxy/);
   await runValidChange(own, change("a limit without a pod network", "150"), { isHealthy: false });
-  await evaluate(
-    own,
+  await own.evaluate(
     MASTER,
     `Deno.mkdirSync("/etc/cni/net.d", { recursive: true });
     Deno.writeTextFileSync("/etc/cni/net.d/10-own.conflist", '${JSON.stringify(BRIDGE_NETWORK)}');`,

@@ -12,24 +12,13 @@ export type Cause = (cluster: ContainerCluster, undo: Undo) => Promise<void>;
 
 const DNS_PODS = ["delete", "pods", "-l", "k8s-app=kube-dns", "--wait=false"];
 
-/** Runs JavaScript as root of a node, and returns its output. */
-export async function evaluate(
-  cluster: ContainerCluster,
-  node: string,
-  script: string,
-): Promise<string> {
-  const { code, stdout, stderr } = await cluster.onNode(node, ["/usr/bin/deno", "eval", script]);
-  assert.equal(code, 0, stderr);
-  return stdout.trim();
-}
-
 /** Returns the IDs on this host of the processes in the network namespace of a node. */
 export async function findProcesses(
   cluster: ContainerCluster,
   node: string,
   command: RegExp,
 ): Promise<number[]> {
-  const own = await evaluate(cluster, node, 'console.log(Deno.readLinkSync("/proc/self/ns/net"))');
+  const own = await cluster.evaluate(node, 'console.log(Deno.readLinkSync("/proc/self/ns/net"))');
   assert.notEqual(own, await Deno.readLink("/proc/self/ns/net"));
   const found: number[] = [];
   for await (const { name } of Deno.readDir("/proc")) {
@@ -92,8 +81,7 @@ export function hang(node: string, program: string, argument = ""): Cause {
 export function hideFiles(directory: string): Cause {
   return async (cluster, undo) => {
     const rename = (target: string) =>
-      evaluate(
-        cluster,
+      cluster.evaluate(
         WORKER,
         `Deno.chdir("${directory}");
         for (const { name } of [...Deno.readDirSync(".")]) Deno.renameSync(name, ${target});`,
@@ -307,20 +295,20 @@ export function ip(line: string, undoLine?: string): Cause {
 export function write(path: string, text: string, before?: string): Cause {
   const script = (text: string) => `Deno.writeTextFileSync("${path}", ${JSON.stringify(text)})`;
   return async (cluster, undo) => {
-    await evaluate(cluster, WORKER, script(text));
+    await cluster.evaluate(WORKER, script(text));
     const back = before === undefined ? `Deno.removeSync("${path}")` : script(before);
-    undo.defer(async () => void await evaluate(cluster, WORKER, back));
+    undo.defer(async () => void await cluster.evaluate(WORKER, back));
   };
 }
 
 /** Gives the worker a CNI plugin that never returns, like one that waits for its dead agent. */
 export async function hangCniPlugin(cluster: ContainerCluster, undo: Undo): Promise<void> {
   const path = "/opt/cni/bin/hangs";
-  const script = "#!/usr/bin/deno -A\n" +
+  const script = `#!${await cluster.denoOn(WORKER)} -A\n` +
     `if (Deno.env.get("CNI_COMMAND") === "ADD") setInterval(() => Deno.statSync("${path}"), 1000);`;
   const network = { cniVersion: "1.0.0", name: "hangs", plugins: [{ type: "hangs" }] };
   await write(path, script)(cluster, undo);
-  await evaluate(cluster, WORKER, `Deno.chmodSync("${path}", 0o755)`);
+  await cluster.evaluate(WORKER, `Deno.chmodSync("${path}", 0o755)`);
   await write("/etc/cni/net.d/05-hangs.conflist", JSON.stringify(network))(cluster, undo);
 }
 

@@ -52,23 +52,23 @@ const announceWrongAddress: cause.Cause = (cluster, undo) => {
 
 const hideContainerdSocket: cause.Cause = async (cluster, undo) => {
   const path = "/run/containerd/containerd.sock";
-  await cause.evaluate(cluster, WORKER, `Deno.renameSync("${path}", "${path}.off")`);
+  await cluster.evaluate(WORKER, `Deno.renameSync("${path}", "${path}.off")`);
   // containerd has a new socket if it was restarted.
   const back = `try { Deno.statSync("${path}") }
     catch { Deno.renameSync("${path}.off", "${path}") }`;
-  undo.defer(async () => void await cause.evaluate(cluster, WORKER, back));
+  undo.defer(async () => void await cluster.evaluate(WORKER, back));
 };
 
 const damageBridgePlugin: cause.Cause = async (cluster, undo) => {
   const path = "/opt/cni/bin/bridge";
-  const onWorker = async (script: string) => void await cause.evaluate(cluster, WORKER, script);
+  const onWorker = async (script: string) => void await cluster.evaluate(WORKER, script);
   await onWorker(`Deno.renameSync("${path}", "${path}.off")`);
   undo.defer(() => onWorker(`Deno.renameSync("${path}.off", "${path}")`));
   await onWorker(`Deno.writeTextFileSync("${path}", "#!/lib/missing-loader\\n", { mode: 0o755 })`);
 };
 
 const raiseCniVersion: cause.Cause = async (cluster, undo) => {
-  const print = (value: string) => cause.evaluate(cluster, WORKER, `console.log(${value})`);
+  const print = (value: string) => cluster.evaluate(WORKER, `console.log(${value})`);
   const name = await print('[...Deno.readDirSync("/etc/cni/net.d")][0].name');
   const path = `/etc/cni/net.d/${name}`;
   const before = await print(`Deno.readTextFileSync("${path}")`);
