@@ -23,6 +23,7 @@ import { REPOSITORY } from "../support/installers.ts";
 import { bootstrap, clusterTest, untilHealthy } from "../support/kubernetes.ts";
 import { startNetbootCluster } from "../support/netboot_cluster.ts";
 import { BOOT_MS, builtManifest, DIST, EVENT_MS, until, UPGRADE_MS } from "../support/node.ts";
+import { assertPermanent } from "../support/upgraded.ts";
 import { respondingPods, untilWorkloadReady, WORKLOAD } from "../support/workload.ts";
 
 const needsRoot = Deno.uid() === 0 ? undefined : "needs root";
@@ -89,26 +90,25 @@ bootTest("the compiled program runs an installer, but no other script", async ()
   await assert.rejects(other, { stderr: /Cannot start "run"/ });
 }, LONG);
 
+interface Booted {
+  readonly tag: string;
+  readonly slot: "A" | "B";
+  readonly layout: Layout;
+}
+
 /** Waits for the end of a boot after the console offset `from`, and checks what has booted. */
-async function assertBoots(machine: DiskNode, from: number, slot: string, layout: Layout) {
+async function assertBoots(machine: DiskNode, from: number, { tag, slot, layout }: Booted) {
   const { node, user } = machine;
   await node.vm.until(BOOTED, UPGRADE_MS, from);
-  await until(
-    async () => {
-      const { spec } = JSON.parse(await user.print(["get", "upgradestatus", "--output", "json"]));
-      assert.deepEqual([spec.slot, spec.state], [slot, "permanent"]);
-    },
-    EVENT_MS,
-    node.vm,
-    2_000,
-  );
+  await until(() => assertPermanent(machine, tag, slot), EVENT_MS, node.vm, 2_000);
   const { messages: [own] } = await node.machine.version({}, { timeoutMs: EVENT_MS });
   assert.ok(own?.version?.goVersion.endsWith(`(${layout})`), own?.version?.goVersion);
   assert.equal(await user.print(["read", "/proc/sys/kernel/hostname"]), "kept\n");
 }
 
 bootTest("a node upgrades from portable to compiled and back, and rolls each back", async () => {
-  assert.equal((await builtManifest()).layout, "portable");
+  const { layout, version } = await builtManifest();
+  assert.equal(layout, "portable");
   const directory = await newDirectory();
   await using machine = await startDiskNode(directory, {
     sizeBytes: 3 * 2 ** 30,
@@ -118,17 +118,18 @@ bootTest("a node upgrades from portable to compiled and back, and rolls each bac
     machine.images[tag] = await renamedInstaller(tag, join(directory, tag), undefined, source);
   }
   const upgrade = (tag: string) => ["upgrade", "--image", `${REPOSITORY}:${tag}`];
+  const compiled = { tag: "v0.6.1", slot: "B", layout: "compiled" } as const;
   const steps = [
-    [upgrade("v0.6.1"), "B", "compiled"],
-    [["rollback"], "A", "portable"],
-    [upgrade("v0.6.1"), "B", "compiled"],
-    [upgrade("v0.6.2"), "A", "portable"],
-    [["rollback"], "B", "compiled"],
+    [upgrade("v0.6.1"), compiled],
+    [["rollback"], { tag: version, slot: "A", layout: "portable" }],
+    [upgrade("v0.6.1"), compiled],
+    [upgrade("v0.6.2"), { tag: "v0.6.2", slot: "A", layout: "portable" }],
+    [["rollback"], compiled],
   ] as const;
-  for (const [command, slot, layout] of steps) {
+  for (const [command, booted] of steps) {
     const from = await machine.consoleOffset();
     await machine.user.print(command);
-    await assertBoots(machine, from, slot, layout);
+    await assertBoots(machine, from, booted);
   }
 }, LONG);
 

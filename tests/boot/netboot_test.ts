@@ -10,6 +10,7 @@ import { EMULATED_ARGUMENTS } from "$lib/cmdline/mod.ts";
 import { PXE_SCRIPT } from "$lib/image/mod.ts";
 import { buildPxe } from "../../mkimage/assets/release.ts";
 import { CACHE } from "../../mkimage/paths.ts";
+import { BootServer } from "../support/boot_server.ts";
 import { bootTest } from "../support/boot_test_case.ts";
 import { diskSkipReason, freshFirmware } from "../support/disk_image.ts";
 import { DIST, EVENT_MS, startNode, textOf } from "../support/node.ts";
@@ -24,38 +25,6 @@ Deno.test.afterAll(async () => {
   await Deno.remove(directory, { recursive: true });
 });
 
-/** HTTP server for the files that the machine downloads. */
-class BootServer implements AsyncDisposable {
-  config = "";
-  /** UUIDs in the requests for a configuration. */
-  readonly requestedUuids: string[] = [];
-  readonly files = join(directory, "pxe");
-  readonly #server = Deno.serve(
-    { hostname: "127.0.0.1", port: 0, onListen: () => {} },
-    (request) => this.#answer(new URL(request.url)),
-  );
-
-  /** Returns the URL of a file for the machine. */
-  url(name: string): string {
-    return `http://10.0.2.2:${this.#server.addr.port}/${name}`;
-  }
-
-  async #answer({ pathname, searchParams }: URL): Promise<Response> {
-    if (pathname === "/config.yaml") {
-      this.requestedUuids.push(searchParams.get("uuid") ?? "");
-      return new Response(this.config);
-    }
-    const file = await Deno.open(join(this.files, pathname)).catch(() => undefined);
-    if (!file) return new Response("not here", { status: 404 });
-    const { size } = await file.stat();
-    return new Response(file.readable, { headers: { "content-length": String(size) } });
-  }
-
-  [Symbol.asyncDispose](): Promise<void> {
-    return this.#server.shutdown();
-  }
-}
-
 for (
   const { name, uefi, ...needs } of [
     { name: "a BIOS", uefi: false, size: "all" },
@@ -63,7 +32,7 @@ for (
   ] as const
 ) {
   bootTest(`a machine with ${name} boots over the network with its own configuration`, async () => {
-    await using server = new BootServer();
+    await using server = new BootServer(join(directory, "pxe"));
     const uuid = crypto.randomUUID();
     await buildPxe({
       image: DIST,

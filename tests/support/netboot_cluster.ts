@@ -5,6 +5,7 @@ import { EMULATED_ARGUMENTS } from "$lib/cmdline/mod.ts";
 import { PXE_SCRIPT } from "$lib/image/mod.ts";
 import { buildPxe } from "../../mkimage/assets/release.ts";
 import { CACHE } from "../../mkimage/paths.ts";
+import { BootServer } from "./boot_server.ts";
 import { BOOTED } from "./disk_node.ts";
 import { blankDisk } from "./disks.ts";
 import { installerOf, mirrorInstallers, REPOSITORY, serveInstallers } from "./installers.ts";
@@ -31,17 +32,15 @@ export async function startNetbootCluster(
   const installer = await installerOf(image, join(directory, "installer"));
   const installers = started.use(serveInstallers({ [tag]: installer }));
 
-  const files = join(directory, "pxe");
-  const server = started.use(serveFiles(files));
-  const url = `http://10.0.2.2:${server.addr.port}`;
-  const extraArguments = [`talos.config=${url}/config.yaml`, ...EMULATED_ARGUMENTS];
-  await buildPxe({ image, output: files, cache: CACHE, say: () => {}, extraArguments });
+  const server = started.use(new BootServer(join(directory, "pxe")));
+  const extraArguments = [`talos.config=${server.url("config.yaml")}`, ...EMULATED_ARGUMENTS];
+  await buildPxe({ image, output: server.files, cache: CACHE, say: () => {}, extraArguments });
 
   const disk = join(directory, "disk.raw");
   await blankDisk(disk, DISK_BYTES);
   const node = started.use(
     await startNode({
-      netboot: `${url}/${PXE_SCRIPT}`,
+      netboot: server.url(PXE_SCRIPT),
       disks: [disk],
       memoryMib: 4096,
       ports: [6443],
@@ -57,7 +56,7 @@ export async function startNetbootCluster(
       },
     }),
   );
-  await Deno.writeTextFile(join(files, "config.yaml"), node.identity.config);
+  server.config = node.identity.config;
   await node.vm.until(/reboot requested by installation/, UPGRADE_MS);
   await node.vm.until(BOOTED, BOOT_MS, (await node.vm.console()).length);
 
@@ -70,13 +69,4 @@ export async function startNetbootCluster(
     until: (attempt, timeoutMs = CLUSTER_MS) => until(attempt, timeoutMs, node.vm, 5_000),
     [Symbol.asyncDispose]: () => all.disposeAsync(),
   };
-}
-
-function serveFiles(directory: string): Deno.HttpServer<Deno.NetAddr> {
-  return Deno.serve({ hostname: "127.0.0.1", port: 0, onListen() {} }, async ({ url }) => {
-    const file = await Deno.open(join(directory, new URL(url).pathname)).catch(() => undefined);
-    if (!file) return new Response("not found", { status: 404 });
-    const { size } = await file.stat();
-    return new Response(file.readable, { headers: { "content-length": String(size) } });
-  });
 }

@@ -50,7 +50,7 @@ export class Talosctl implements AsyncDisposable {
 
   /**
    * Runs all later commands with a compiled `program`, in a root filesystem that has only that
-   * file, its shared libraries and the user's files. Needs root.
+   * file, its shared libraries, the user's files and /proc, which the runtime reads. Needs root.
    */
   async useEmptyRoot(program: string): Promise<void> {
     const root = new Tree(this.home);
@@ -60,7 +60,8 @@ export class Talosctl implements AsyncDisposable {
     }
     // The user's files keep their paths.
     await root.symlink(this.home, "/");
-    this.#program = ["chroot", this.home, "/talosctl"];
+    await Deno.mkdir(root.host("/proc"));
+    this.#program = ["unshare", "--mount-proc", `--root=${this.home}`, "/talosctl"];
   }
 
   /** Writes a file to the user's directory. Returns its path. */
