@@ -29,13 +29,13 @@
 import { join } from "node:path";
 import { tempDir } from "$lib/files/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { NODE_VARIABLE } from "../cmd/apid/testing/programs.ts";
-import { buildStamp, bundleNode, bundleTalosctl } from "../mkimage/bundle.ts";
-import { compileNode, compileTalosctl, customCompiler } from "../mkimage/compiler.ts";
+import { bundleTalosctl } from "../mkimage/bundle.ts";
+import { compileTalosctl, customCompiler } from "../mkimage/compiler.ts";
 import { setUp, USUAL_PURPOSES } from "../mkimage/setup.ts";
 import { hostPath } from "../mkimage/tools.ts";
 import { buildComponents } from "./built_components.ts";
 import { buildImageIfStale, type BuiltImage, missingDenort } from "./built_image.ts";
+import { useCompiledNode } from "./built_node.ts";
 import { TALOSCTL_VARIABLE } from "./built_talosctl.ts";
 import { failure, joinResults, runFiles, say, type SuiteResult } from "./processes.ts";
 import { type Chain, groupFiles, type Others, planProcesses, runQueue } from "./queue.ts";
@@ -201,9 +201,7 @@ async function buildPrograms(directory: string, compiled: boolean): Promise<void
   const talosctl = join(directory, "talosctl");
   await compileTalosctl(compiler, bundle, talosctl);
   Deno.env.set(TALOSCTL_VARIABLE, talosctl);
-  const node = join(directory, "talos-node");
-  await compileNode(compiler, await bundleNode(join(directory, "node"), await buildStamp()), node);
-  Deno.env.set(NODE_VARIABLE, node);
+  await useCompiledNode(compiler, directory);
 }
 
 /** Runs the suites at the same time, because each waits much. Only one of them starts a node. */

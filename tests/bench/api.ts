@@ -3,6 +3,7 @@
  * to a machine service. The baseline is a grpc-go echo server with the same certificates and client
  * in the same run. Also measures a call through one node to three nodes, and Connect with JSON.
  * Prints JSON lines. On a busy host, compare the CPU time per call instead of the rates.
+ * With DENORT_BIN, apid is a compiled program.
  *
  * ```sh
  * deno run -A tests/bench/api.ts [calls]
@@ -18,6 +19,9 @@ import { V8_FLAGS } from "$lib/role/mod.ts";
 import { type Identity, serveUnix } from "$lib/grpc/mod.ts";
 import { TestPki, until } from "$lib/grpc/testing.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
+import { roleLine } from "../../cmd/apid/testing/programs.ts";
+import { customCompiler } from "../../mkimage/compiler.ts";
+import { useCompiledNode } from "../built_node.ts";
 import { cpuMs, type Memory, memoryOf, print } from "./_process.ts";
 
 const ROOT = fileURLToPath(new URL("../../", import.meta.url));
@@ -46,6 +50,8 @@ async function bench(calls: number): Promise<void> {
   const at = (name: string): string => join(folder.path, name);
   const program = at("grpcgo");
   await run("go", ["build", "-o", program, "."], join(ROOT, "tests/bench/grpcgo"));
+  const denort = Deno.env.get("DENORT_BIN");
+  if (denort) await useCompiledNode(await customCompiler(denort, folder.path), folder.path);
   const identity = await writeIdentities(folder.path);
   const servers = [
     start("grpc-go", program, [
@@ -58,8 +64,8 @@ async function bench(calls: number): Promise<void> {
     ]),
     startDeno("machine", ["tests/bench/api.ts", "machine", at("m.sock")]),
     ...[HOST, ...OTHERS].map((host) =>
-      startDeno(host === HOST ? "apid" : `apid of ${host}`, [
-        ...["cmd/node/main.ts", "apid", "--host", host, "--port", String(APID_PORT)],
+      startApid(host === HOST ? "apid" : `apid of ${host}`, [
+        ...["--host", host, "--port", String(APID_PORT)],
         ...["--node-port", String(APID_PORT), "--socket", at(`${host}.sock`)],
         ...["--router-socket", at(`${host}.routerd.sock`), "--machined", at("m.sock")],
       ])
@@ -148,6 +154,11 @@ async function writeIdentities(folder: string): Promise<Identity> {
     await Deno.writeTextFile(join(folder, `${name}.key`), key);
   }
   return server;
+}
+
+function startApid(name: string, flags: string[]): Server {
+  const [program = "", ...args] = roleLine("apid", flags);
+  return start(name, program, args);
 }
 
 function startDeno(name: string, args: string[]): Server {

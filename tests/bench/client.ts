@@ -1,7 +1,7 @@
 /**
- * Measures how long the portable talosctl takes to print its own version, and that of a node on
- * loopback. The baseline is the included runtime with an empty script, and the client of Talos 1.12
- * if it can be installed.
+ * Measures how long talosctl takes to print its own version, and that of a node on loopback. The
+ * baseline is Deno with an empty script, and the client of Talos 1.12 if it can be installed. With
+ * DENORT_BIN, talosctl is a compiled program.
  *
  * ```sh
  * deno run -A tests/bench/client.ts [runs]

@@ -7,12 +7,14 @@
  *
  * @module
  */
+import { roleCommand } from "$lib/role/mod.ts";
 import type { ImageManifest } from "../../mkimage/image.ts";
 import { DIST } from "../support/node.ts";
 import { print } from "./_process.ts";
 
 const manifest: ImageManifest = JSON.parse(await Deno.readTextFile(`${DIST}manifest.json`));
-const runtime = manifest.initramfs.find(({ name }) => name === "/usr/bin/deno")?.sizeBytes ?? NaN;
+const program = roleCommand("init", [], manifest.layout).path;
+const runtime = manifest.initramfs.find(({ name }) => name === program)?.sizeBytes ?? NaN;
 for (const name of ["rootfs.sqsh", "initramfs-amd64.xz", "vmlinuz-amd64"]) {
   const { size } = await Deno.stat(DIST + name);
   print({
