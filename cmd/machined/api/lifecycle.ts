@@ -16,14 +16,13 @@ import {
   type PowerAction,
   type PowerDeps,
   type PowerRequests,
-  rebootWhenDrained,
   refuseDuringWork,
   whenDrained,
 } from "../init/power.ts";
 import type { Machine } from "../machine.ts";
 import { nodeInstaller } from "../release/installer.ts";
 import { releaseBaseline } from "../trial/release.ts";
-import type { Slots } from "../release/slots.ts";
+import type { Rollback, Slots } from "../release/slots.ts";
 import { RESET_LABELS, resetFault, resetSequence } from "../sequences/reset.ts";
 import { INSTALL } from "../sequences/install.ts";
 import { hasEtcdMember } from "../sequences/leave_cluster.ts";
@@ -140,28 +139,23 @@ export function lifecycleApi(
         return { messages: [{ ack: "Upgrade accepted" }] };
       });
     },
-    async rollback() {
+    async rollback({ force }) {
       const { running } = deps.sequencer;
       // Allowed during a boot, which can hang on a broken release, unless a staged upgrade is
       // writing the other slot.
       refuseWhileBusy("roll back", running === INSTALL ? running : undefined);
       return await exclusively("rollback", async () => {
-        const slots = slotsOf(deps, "roll back");
-        const ended = new AbortController();
-        try {
-          // A call that hangs would block all reboots, including the one at the end of a trial.
-          const version = await withTimeLimit(
-            slots.rollback(ended.signal),
-            deps.undoMs ?? UNDO_MS,
-            "Cannot roll back: the disk did not respond within",
-          );
-          deps.log(`rollback to ${version} requested via the API`);
-        } catch (error) {
-          // The disk may respond later. The next reboot must not start the other release then.
-          ended.abort();
-          throw error instanceof SlotError ? precondition(error.message) : error;
+        const rollback = await selectOtherRelease(deps);
+        deps.log(`rollback to ${rollback.version} requested via the API`);
+        const reboot = () => power.request("reboot", "API (rollback)");
+        if (force) {
+          reboot();
+          power.endWork();
+        } else {
+          const remedy = "use 'talosctl rollback --force' to ignore PodDisruptionBudgets";
+          const undo = () => cancelRollback(deps, rollback);
+          await whenDrained(deps, "reboot", { action: "roll back", remedy, undo }, reboot);
         }
-        await rebootWhenDrained(deps, "API (rollback)");
         return { messages: [{}] };
       });
     },
@@ -205,6 +199,36 @@ export function lifecycleApi(
       });
     },
   };
+}
+
+async function selectOtherRelease(deps: LifecycleDeps): Promise<Rollback> {
+  const slots = slotsOf(deps, "roll back");
+  const ended = new AbortController();
+  try {
+    // A call that hangs would block all reboots, including the one at the end of a trial.
+    return await withTimeLimit(
+      slots.rollback(ended.signal),
+      deps.undoMs ?? UNDO_MS,
+      "Cannot roll back: the disk did not respond within",
+    );
+  } catch (error) {
+    // The disk may respond later. The next reboot must not start the other release then.
+    ended.abort();
+    throw error instanceof SlotError ? precondition(error.message) : error;
+  }
+}
+
+/** Keeps a refused rollback from taking effect at some later reboot. */
+async function cancelRollback(deps: LifecycleDeps, { version, cancel }: Rollback): Promise<void> {
+  try {
+    await withTimeLimit(cancel(), deps.undoMs ?? UNDO_MS, "the disk did not respond within");
+    deps.log(`rollback to ${version} was canceled because the drain failed`);
+  } catch (error) {
+    const message = `the drain failed, but the next boot may still start ${version}: ` +
+      messageOf(error);
+    deps.log(message);
+    throw new Error(message);
+  }
 }
 
 /** Refuses work that the reboot at the end of a configuration's trial could interrupt. */

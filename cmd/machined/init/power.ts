@@ -49,8 +49,10 @@ export class PowerRequests {
   /**
    * Drains the node as `work`, then calls `next`. Resolves as soon as the disruption budgets allow
    * the stop. A later refusal is only logged, by the drain.
+   *
+   * @param undo runs after any refusal, unless the machine stops anyway
    */
-  async afterDrain(work: string, next: () => void): Promise<void> {
+  async afterDrain(work: string, next: () => void, undo?: () => Promise<void>): Promise<void> {
     if (this.#requested) return;
     const allowed = Promise.withResolvers<void>();
     this.startWork(work);
@@ -58,8 +60,12 @@ export class PowerRequests {
       // The power button may have been pressed meanwhile.
       if (!this.#requested) next();
       if (this.#requested) this.endWork();
-    }).catch((error) => {
-      this.endWork();
+    }).catch(async (error) => {
+      try {
+        if (!this.#requested) await undo?.();
+      } finally {
+        this.endWork();
+      }
       throw error;
     });
     await Promise.race([done, allowed.promise]);
@@ -215,17 +221,21 @@ export interface PowerDeps {
  * Calls `next` when the node is drained, which can be after this has resolved.
  *
  * @param refusal completes the error: `Cannot <action>: <cause>; <remedy>`
- * @throws {ConnectError} if the pods do not allow the stop
+ * @throws {ConnectError} if the pods do not allow the stop, after `refusal.undo` has run
  */
 export async function whenDrained(
   { power }: PowerDeps,
   work: PowerAction | "reset",
-  refusal: { readonly action: string; readonly remedy: string },
+  refusal: {
+    readonly action: string;
+    readonly remedy: string;
+    readonly undo?: () => Promise<void>;
+  },
   next: () => void,
 ): Promise<void> {
   if (!power.afterDrain) return next();
   try {
-    await power.afterDrain(work, next);
+    await power.afterDrain(work, next, refusal.undo);
   } catch (error) {
     // The sequencer adds the name of the task.
     const cause = messageOf((error as Error).cause ?? error);

@@ -38,6 +38,13 @@ export interface SlotsDeps {
   readonly lastFailure?: string | undefined;
 }
 
+/** A rollback that takes effect at the next boot. */
+export interface Rollback {
+  readonly version: string;
+  /** Selects the running release again. */
+  cancel(): Promise<void>;
+}
+
 /** The two boot slots on a disk. */
 export class Slots {
   constructor(readonly deps: SlotsDeps) {}
@@ -85,12 +92,12 @@ export class Slots {
   }
 
   /**
-   * Selects the other release for the next boot, and returns its version. Has no effect if `signal`
-   * is aborted before the end.
+   * Selects the other release for the next boot. Has no effect if `signal` is aborted before the
+   * end.
    *
    * @throws {SlotError} if there is no other bootable release
    */
-  async rollback(signal: AbortSignal): Promise<string> {
+  async rollback(signal: AbortSignal): Promise<Rollback> {
     const oldestSafe = await this.oldestSafe();
     const entries = await this.entries();
     const other = entryOf(entries, otherSlot(this.running));
@@ -105,23 +112,30 @@ export class Slots {
     }
     const steps = planRollback(entries, this.running);
     const done = record?.state === "trying" ? { ...record, state: "done" } as const : undefined;
+    const restoreEntry = (root: string) => applyPlan(root, other ? [writeEntry(other)] : []);
+    const restoreRecord = async () => {
+      // An upgrade may have started in the meantime.
+      if (done && isDeepStrictEqual(await this.record(), done)) await this.saveRecord(record!);
+    };
     // The user requested the rollback, so the next boot must not report a failure.
     if (done) await this.saveRecord(done);
     try {
       await this.deps.withEsp(async (root) => {
         signal.throwIfAborted();
         await applyPlan(root, steps);
-        if (!signal.aborted) return;
         // The caller has reported a failure, so the next boot must not start the other release.
-        if (other) await applyPlan(root, [writeEntry(other)]);
+        if (signal.aborted) await restoreEntry(root);
         signal.throwIfAborted();
       });
     } catch (error) {
-      // An upgrade may have started since the signal was aborted.
-      if (done && isDeepStrictEqual(await this.record(), done)) await this.saveRecord(record!);
+      await restoreRecord();
       throw error;
     }
-    return other?.version ?? "";
+    const cancel = async () => {
+      await this.deps.withEsp(restoreEntry);
+      await restoreRecord();
+    };
+    return { version: other?.version ?? "", cancel };
   }
 
   /** Reads the record of the last upgrade, if there was one. */

@@ -76,7 +76,7 @@ Deno.test("Slots roll back to the other release without reporting a failure", as
   await using disk = await TestDisk.make({ upgraded: true });
   await disk.booted("a").saveRecord(RECORD);
   await disk.count();
-  assert.equal(await disk.booted("b").rollback(NEVER), "v1.0.0");
+  assert.equal((await disk.booted("b").rollback(NEVER)).version, "v1.0.0");
   assert.deepEqual(await disk.booted("a").bootState(), { kind: "permanent" });
   await assert.rejects(disk.booted("a").rollback(NEVER), /v2.0.0 in slot B: it failed to come up/);
 });
@@ -132,7 +132,7 @@ Deno.test("Slots roll back to a release without a version only during a trial", 
     /Cannot roll back: dev has known security vulnerabilities/,
   );
   await slots.saveRecord(RECORD);
-  assert.equal(await slots.rollback(NEVER), "dev");
+  assert.equal((await slots.rollback(NEVER)).version, "dev");
 });
 
 Deno.test("Slots refuse to roll back if there is only one release", async () => {

@@ -13,6 +13,7 @@ export const rollbackCommand = command({
 Each node reboots into the other release on its disk, so a second rollback undoes the first.
 Multiple nodes are rolled back one at a time, in the order given in --nodes.`,
   flags: {
+    force: flag.boolean("ignore PodDisruptionBudgets"),
     wait: flag.undecided(
       "wait until the node is running the other release",
       "true with multiple nodes or with --timeout",
@@ -24,13 +25,13 @@ Multiple nodes are rolled back one at a time, in the order given in --nodes.`,
     parallel: PARALLEL,
   },
   async run(flags, session: Session) {
-    const { wait, timeout: timeoutMs, parallel, skipWorkloadCheck } = flags;
+    const { force, wait, timeout: timeoutMs, parallel, skipWorkloadCheck } = flags;
     const client = await session.undoingClient();
     if (!goesInTurn(client, parallel, { wait })) {
       refuseRolloutFlags(session, [...Object.keys(PACE_FLAGS), "output"]);
       const waits = wait ?? session.given.has("timeout");
-      if (waits) return await rollBackAndWait(session, client, { timeoutMs });
-      return await startRollback(session, client);
+      if (waits) return await rollBackAndWait(session, client, force, { timeoutMs });
+      return await startRollback(session, client, force);
     }
     session.out.encode = await encoding(flags.output);
     const { changeInTurn } = await import("../in_turn.ts");
@@ -43,20 +44,25 @@ Multiple nodes are rolled back one at a time, in the order given in --nodes.`,
         "because a second rollback undoes the first",
       skipWorkloadCheck,
       timeoutMs,
-      change: (node, limit) => rollBackAndWait(session, node, limit),
+      change: (node, limit) => rollBackAndWait(session, node, force, limit),
     });
   },
 });
 
-async function startRollback({ out }: Session, client: Client): Promise<void> {
-  const answers = await client.unaryEach(MachineService.method.rollback, {});
+async function startRollback({ out }: Session, client: Client, force: boolean): Promise<void> {
+  const answers = await client.unaryEach(MachineService.method.rollback, { force });
   out.result(answers, "the rollback has started");
 }
 
-async function rollBackAndWait(session: Session, client: Client, limit: WaitLimit): Promise<void> {
+async function rollBackAndWait(
+  session: Session,
+  client: Client,
+  force: boolean,
+  limit: WaitLimit,
+): Promise<void> {
   const { followRollback, readRollbackState } = await import("../nodes/stop_wait.ts");
   const nodes = await watchNodes(client, readRollbackState);
-  await startRollback(session, client);
+  await startRollback(session, client, force);
   await followNodes(
     { session, client, action: "rollback", limit },
     nodes,
