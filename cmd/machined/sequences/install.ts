@@ -3,6 +3,7 @@ import { type Clock, retry, systemClock } from "$lib/clock/mod.ts";
 import { effectiveInstaller, hasDiskSelector, IMAGES, isUnder } from "$lib/config/mod.ts";
 import { installerOfRelease } from "$lib/config/image_names.ts";
 import { extensionChanges, type ExtensionSelection, namedExtensions } from "$lib/image/mod.ts";
+import { problemIn } from "$lib/problems/mod.ts";
 import { logChanges, messageOf } from "$lib/text/mod.ts";
 import { saveConfig } from "../config/load.ts";
 import { invalidValue, type SavedConfig } from "../config/store.ts";
@@ -193,16 +194,21 @@ const OFFLINE_RETRY_MS = 5_000;
 /** Errors of containerd and of its resolver before there is a network. */
 const OFFLINE = /dial (tcp|udp)|i\/o timeout|unreachable|no such host|deadline exceeded/i;
 
-/** Repeats `attempt` while it fails because the network is not up yet. */
+/** containerd restarts by itself if it has crashed. */
+function isOffline(error: unknown): boolean {
+  return OFFLINE.test(messageOf(error)) || problemIn(error)?.code === "image.noRuntime";
+}
+
+/** Repeats `attempt` while it fails because the network or containerd is not up yet. */
 export async function retryUntilOnline<T>(
   attempt: () => Promise<T>,
   { clock, log }: { readonly clock: Clock; readonly log: (line: string) => void },
   signal: AbortSignal,
 ): Promise<T> {
   const logFault = logChanges(log);
-  const prefix = `network is not up yet, retrying for up to ${OFFLINE_MS / 60_000} minutes`;
+  const prefix = `cannot pull the installer yet, retrying for up to ${OFFLINE_MS / 60_000} minutes`;
   return await retry(attempt, {
-    isRetriable: (error) => OFFLINE.test(messageOf(error)),
+    isRetriable: isOffline,
     onRetry: (error) => logFault(`${prefix}: ${messageOf(error)}`),
     pauseMs: OFFLINE_RETRY_MS,
     limitMs: OFFLINE_MS,

@@ -1,5 +1,7 @@
 import assert from "node:assert/strict";
 import { KernelCmdline } from "$lib/cmdline/mod.ts";
+import { pullProblem } from "$lib/containerd/mod.ts";
+import { ProblemError } from "$lib/problems/mod.ts";
 import { readConfig } from "../config/store.ts";
 import { powerApi } from "../api/lifecycle.ts";
 import { PowerRequests } from "../init/power.ts";
@@ -130,7 +132,7 @@ Deno.test("installSequence() adds no extensions at a later boot, or after a fail
   assert.deepEqual(await withExtension({ written: false }, { record: { state: "failed" } }), []);
 });
 
-function offline(failures: number, reason: string) {
+function offline(failures: number, reason: string, cause?: Error) {
   let nowMs = 0;
   let tries = 0;
   const log: string[] = [];
@@ -140,7 +142,10 @@ function offline(failures: number, reason: string) {
     sleep: (ms: number) => Promise.resolve(void (nowMs += ms)),
   };
   const done = retryUntilOnline(
-    () => ++tries > failures ? Promise.resolve("installer") : Promise.reject(new Error(reason)),
+    () =>
+      ++tries > failures
+        ? Promise.resolve("installer")
+        : Promise.reject(new Error(reason, { cause })),
     { clock, log: (line) => log.push(line) },
     new AbortController().signal,
   );
@@ -155,6 +160,12 @@ Deno.test("retryUntilOnline() retries for a limited time while there is no netwo
   assert.equal(tries(), 13);
   assert.equal(log.length, 1);
   await assert.rejects(offline(Infinity, NO_ROUTE).done, /unreachable/);
+});
+
+Deno.test("retryUntilOnline() retries while containerd is not listening", async () => {
+  const refused = new Error("connect ECONNREFUSED /system/run/containerd/containerd.sock");
+  const cause = new ProblemError(pullProblem("installer", "Cannot pull image", refused));
+  assert.equal(await offline(2, cause.message, cause).done, "installer");
 });
 
 Deno.test("retryUntilOnline() does not retry after other errors", async () => {
