@@ -32,7 +32,9 @@ export function takeoverChanges(wanted: KubeObject, live: KubeObject): string[] 
   const { managedFields = [], name } = live.metadata as Metadata;
   const edited = managedFields.filter((entry) => !isTalosEntry(entry) && entry !== ownEntry(live))
     .flatMap((entry) => [...ownedValues(live, entry).keys()]);
-  const isEdited: IsEdited = (path) => edited.some((one) => one.startsWith(path));
+  // `image` must not match `imagePullPolicy`.
+  const isEdited: IsEdited = (path) =>
+    edited.some((one) => one.startsWith(path) && !/^\w/.test(one.slice(path.length)));
   if (wanted.kind === "ConfigMap") {
     const editedData = managedFields.filter((entry) => !isTalosEntry(entry))
       .flatMap(({ fieldsV1 = {} }) => Object.keys(Reflect.get(fieldsV1, "f:data") ?? {}));
