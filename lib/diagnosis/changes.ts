@@ -1,6 +1,6 @@
 /** Finds the changes on a node that can have caused a problem. */
 import { type Duration, durationMs } from "@bufbuild/protobuf/wkt";
-import { canCause } from "$lib/problems/mod.ts";
+import { canCause, problemType } from "$lib/problems/mod.ts";
 import type { Change } from "$proto/inspect/inspect_pb.ts";
 import type { NodeReport } from "./evidence.ts";
 
@@ -32,8 +32,14 @@ export function changesBefore(report: NodeReport, code: string, ageMs: number): 
   return keptChanges(report, ageMs)
     // Applying the same configuration again records a change without fields.
     .filter(({ kind, fields }) =>
-      fields.length === 0 ? kind !== "configuration" : fields.some((one) => canCause(one, code))
+      fields.length === 0 ? kind !== "configuration" : fields.some((one) => isSuspect(one, code))
     )
     .filter((change) => isEarlier(change) && change.beforeMs <= RECENT_MS)
     .slice(0, MAX_CHANGES);
+}
+
+/** The installer image matters only while it's being installed. An upgrade is a separate change. */
+function isSuspect(field: string, code: string): boolean {
+  if (field !== "machine.install.image") return canCause(field, code);
+  return ["boot", "config", "extension", "image"].includes(problemType(code).area);
 }
