@@ -3,6 +3,7 @@ import { lookup } from "node:dns/promises";
 import { fromBinary } from "@bufbuild/protobuf";
 import { BytesValueSchema } from "@bufbuild/protobuf/wkt";
 import { parse } from "yaml";
+import { isExpectedNode } from "$lib/access/mod.ts";
 import { canonicalIp } from "$lib/codec/mod.ts";
 import { type MachineConfig, parseConfig, splitUrl, virtualIps } from "$lib/config/mod.ts";
 import type { EtcdMember } from "$lib/diagnosis/mod.ts";
@@ -292,7 +293,8 @@ export function healthyPeers(node: TalosNode, { members }: EtcdFacts): Member[] 
   return members.filter((one) => one.isHealthy && !one.isLearner && !isMemberOf(node, one));
 }
 
-/** Compares two host names, either of which may have a domain. */
+/** Compares two host names, either of which may lack its domain. */
 export function isSameHost(a: string, b: string): boolean {
-  return a.toLowerCase().split(".")[0] === b.toLowerCase().split(".")[0];
+  const [first, second] = [a.toLowerCase(), b.toLowerCase()];
+  return isExpectedNode(first, second) || isExpectedNode(second, first);
 }

@@ -279,6 +279,21 @@ Deno.test("assessMove() lists the labels, taints and local volumes that the file
   assert.deepEqual(lists, ["shop/db (/var/db)", "disk=ssd", "gpu:NoSchedule"]);
 });
 
+Deno.test("assessMove() tells Nodes apart that differ only in their domain", () => {
+  const [own, other] = kubernetesOf(2).nodes;
+  const nodes = [
+    { ...other, metadata: { name: "cp1.west.example" } },
+    { ...own, metadata: { name: "cp1.east.example" } },
+  ];
+  const localVolumes = [{ name: "shop/db", path: "/var/db", hosts: ["cp1.east.example"] }];
+  const { changes, obstacles } = assess({
+    live: edited({ machine: { network: { hostname: "cp1.east.example" } } }),
+    kubernetes: { version: "v1.36.2", nodes, localVolumes },
+  });
+  assert.match(changes.join("\n"), /will be erased .*: shop\/db/);
+  assert.deepEqual(obstacles, []);
+});
+
 Deno.test("textToSave() adds the running etcd's image to a control plane file that names none", () => {
   const imageAfter = (text: string) =>
     supportedPart(textToSave(text, supportedPart(text)!, etcdOf("+", "3.7.0")))?.cluster.etcd

@@ -34,8 +34,10 @@ export function unchecked(text: string): Finding {
 /** Returns the node's Node object, if Kubernetes could be read and has one. */
 export function ownNode({ node, kubernetes }: Subject): KubeNode | undefined {
   if (kubernetes instanceof Error) return undefined;
-  const named = kubernetes.nodes.find(({ metadata }) => isSameHost(metadata.name, node.hostname));
-  return named ?? kubernetes.nodes.find((one) => addressesOf(one).includes(node.address));
+  const hasAddress = (one: KubeNode) => addressesOf(one).includes(node.address);
+  // Talos reports its host name without the domain, so several Nodes can match.
+  const named = kubernetes.nodes.filter(({ metadata }) => isSameHost(metadata.name, node.hostname));
+  return named.find(hasAddress) ?? named[0] ?? kubernetes.nodes.find(hasAddress);
 }
 
 export function addressesOf(node: KubeNode | undefined): string[] {
