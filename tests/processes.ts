@@ -69,12 +69,23 @@ export function failure(reason: string): SuiteResult {
   };
 }
 
+const running = new Set<Deno.ChildProcess>();
+
+/** Makes SIGTERM stop the running tests too. Ctrl-C reaches them through the terminal. */
+export function stopTestsOnSigterm(): void {
+  if (Deno.build.os === "windows") return;
+  Deno.addSignalListener("SIGTERM", () => {
+    for (const child of running) child.kill("SIGTERM");
+    Deno.exit(143);
+  });
+}
+
 /** Starts `deno test`. Its output is piped. */
 export async function startTests(
   paths: readonly string[],
   { size, verbose, concurrent }: Run,
 ): Promise<Deno.ChildProcess> {
-  return new Deno.Command(Deno.execPath(), {
+  const child = new Deno.Command(Deno.execPath(), {
     args: ["test", "-A", "--no-check", ...verbose ? [] : ["--quiet"], ...paths],
     env: {
       TEST_SIZE: size === "ci" ? "all" : size,
@@ -87,6 +98,9 @@ export async function startTests(
     stdout: "piped",
     stderr: "inherit",
   }).spawn();
+  running.add(child);
+  child.status.then(() => running.delete(child));
+  return child;
 }
 
 /** Yields the lines that a process prints. */

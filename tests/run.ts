@@ -37,7 +37,14 @@ import { buildComponents } from "./built_components.ts";
 import { buildImageIfStale, type BuiltImage, missingDenort } from "./built_image.ts";
 import { useCompiledNode } from "./built_node.ts";
 import { TALOSCTL_VARIABLE } from "./built_talosctl.ts";
-import { failure, joinResults, runFiles, say, type SuiteResult } from "./processes.ts";
+import {
+  failure,
+  joinResults,
+  runFiles,
+  say,
+  stopTestsOnSigterm,
+  type SuiteResult,
+} from "./processes.ts";
 import { type Chain, groupFiles, type Others, planProcesses, runQueue } from "./queue.ts";
 import { chooseNode } from "./quick_node.ts";
 import { RECORD, type RecordedRun, RESULTS, STATUS, testedCommit, withRun } from "./record.ts";
@@ -345,6 +352,7 @@ async function main(args: readonly string[]): Promise<number> {
 
 if (import.meta.main) {
   answerHelp();
+  stopTestsOnSigterm();
   try {
     Deno.exit(await main(Deno.args));
   } catch (error) {

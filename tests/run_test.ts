@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { join, resolve } from "node:path";
-import { tempDir } from "$lib/files/mod.ts";
+import { type TempDir, tempDir } from "$lib/files/mod.ts";
+import { until } from "$lib/grpc/testing.ts";
 import { planProcesses, runQueue } from "./queue.ts";
 import { parseRecord, RECORD, RESULTS, STATUS } from "./record.ts";
 import { SUITES } from "./suites.ts";
@@ -48,11 +49,13 @@ Deno.test("planProcesses() distributes other files over twice as many processes 
   assert.deepEqual(planProcesses(files, {}).queue, [[files]]);
 });
 
-/** Runs the runner in a repository whose only tests are these files of the suite `unit`. */
-async function runWith(files: Record<string, string>, ...args: string[]) {
-  await using cwd = await tempDir();
+const RUNNER = ["run", "-A", "--config", resolve("deno.json"), resolve("tests/run.ts")];
+
+/** Creates a repository whose only tests are these files of the suite `unit`. */
+async function repositoryWith(files: Record<string, string>): Promise<TempDir> {
+  const cwd = await tempDir();
   const run = (program: string, ...args: string[]) =>
-    new Deno.Command(program, { args, cwd: cwd.path, env: { CI: "" } }).output();
+    new Deno.Command(program, { args, cwd: cwd.path }).output();
   for (const path of [...SUITES.flatMap(({ paths }) => paths), "docs"]) {
     if (!path.endsWith(".ts")) await Deno.mkdir(join(cwd.path, path), { recursive: true });
   }
@@ -67,8 +70,17 @@ async function runWith(files: Record<string, string>, ...args: string[]) {
   await run("git", "init");
   await run("git", "add", ".");
   await run("git", "-c", "user.name=a", "-c", "user.email=a@example.com", "commit", "-m", "a");
-  const runner = ["run", "-A", "--config", resolve("deno.json"), resolve("tests/run.ts")];
-  const { code, stdout } = await run(Deno.execPath(), ...runner, ...args, ...Object.keys(files));
+  return cwd;
+}
+
+async function runWith(files: Record<string, string>, ...flags: string[]) {
+  await using cwd = await repositoryWith(files);
+  const args = [...RUNNER, ...flags, ...Object.keys(files)];
+  const { code, stdout } = await new Deno.Command(Deno.execPath(), {
+    args,
+    cwd: cwd.path,
+    env: { CI: "" },
+  }).output();
   const text = new TextDecoder().decode(stdout).trimEnd();
   return {
     code,
@@ -105,6 +117,28 @@ Deno.test("the runner prints failures in full, and counts files that crash or do
   assert.match(text, /cannot load/);
   assert.doesNotMatch(text, /works/);
   assert.deepEqual([code, last], [1, "1 passed, 3 failed, 0 skipped"]);
+});
+
+Deno.test("the runner stops its tests when it receives SIGTERM", async () => {
+  const holdsLock = `Deno.test("holds a lock for a minute", async () => {
+    const file = await Deno.create("lock");
+    await file.lock(true);
+    await file.write(new Uint8Array(1));
+    await new Promise((resolve) => setTimeout(resolve, 60_000));
+    file.close();
+  });`;
+  await using cwd = await repositoryWith({ "lib/a_test.ts": holdsLock, lock: "" });
+  using lock = await Deno.open(join(cwd.path, "lock"));
+  const runner = new Deno.Command(Deno.execPath(), {
+    args: [...RUNNER, "lib/a_test.ts"],
+    cwd: cwd.path,
+    env: { CI: "" },
+    stdout: "null",
+  }).spawn();
+  await until("the test has the lock", () => lock.statSync().size > 0, 60_000);
+  runner.kill("SIGTERM");
+  await runner.status;
+  await until("the test has stopped", () => lock.tryLockSync(), 20_000);
 });
 
 Deno.test("the runner runs files as one module, unless they are isolated", async () => {

@@ -129,7 +129,9 @@ export class Vm implements AsyncDisposable {
       ]),
       ...options.args ?? [],
     ];
-    const [program, ...rest] = [...options.wrapper ?? [], qemuProgram(arch), ...args];
+    // The machine must not outlive a test that is killed.
+    const guard = Deno.build.os === "linux" ? ["setpriv", "--pdeathsig", "KILL"] : [];
+    const [program, ...rest] = [...options.wrapper ?? [], ...guard, qemuProgram(arch), ...args];
     const process = new Deno.Command(program!, {
       args: rest,
       stdin: "null",
