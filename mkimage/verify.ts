@@ -112,7 +112,7 @@ function checkVerity(name: string, verity: Verity, image: Uint8Array): void {
  * Returns the entries of an initramfs: an uncompressed archive, followed by archives compressed
  * with zstd.
  */
-async function openInitramfs(bytes: Uint8Array<ArrayBuffer>): Promise<CpioEntry[]> {
+export async function openInitramfs(bytes: Uint8Array<ArrayBuffer>): Promise<CpioEntry[]> {
   const first = readArchive(bytes);
   const rest = await unzstd(bytes.subarray(first.end));
   const entries = [...first.entries];

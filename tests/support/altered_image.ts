@@ -19,6 +19,7 @@ import { CACHE, IMAGE_NAMES, KEY_DIR } from "../../mkimage/paths.ts";
 import { run } from "../../mkimage/tools.ts";
 import { makeSquashfs } from "../../mkimage/squashfs.ts";
 import { appendVerity } from "../../mkimage/verity.ts";
+import { openInitramfs } from "../../mkimage/verify.ts";
 import { zstd } from "../../mkimage/zstd.ts";
 import { withoutRootfs } from "./altered_releases.ts";
 import { DIST } from "./node.ts";
@@ -57,6 +58,11 @@ export async function alteredImage(
   else if (original.layout === "compiled") await renameCompiled(tree, original.version, version);
   else await rename(tree, version);
   await makeSquashfs(root, rootfs, 0, CACHE);
+  // A machine runs the initramfs's copy of a compiled program.
+  const { compiled } = NODE_FILES;
+  const executable = original.layout === "compiled"
+    ? await Deno.readFile(tree.host(compiled))
+    : undefined;
   const vmlinuz = join(output, IMAGE_NAMES.vmlinuz);
   await Deno.copyFile(join(DIST, IMAGE_NAMES.vmlinuz), vmlinuz);
   const layers = original.parts.filter(({ name }) => isLayerFile(name));
@@ -65,6 +71,11 @@ export async function alteredImage(
     ...original,
     version,
     verity: await appendVerity(rootfs),
+    initramfs: await Promise.all(
+      original.initramfs.map((part) =>
+        part.name === compiled ? partOf(compiled, tree.host(compiled)) : part
+      ),
+    ),
     parts: [
       await partOf(IMAGE_NAMES.rootfs, rootfs),
       await partOf(IMAGE_NAMES.vmlinuz, vmlinuz),
@@ -77,7 +88,7 @@ export async function alteredImage(
   await Deno.copyFile(join(DIST, IMAGE_NAMES.publicKey), join(output, IMAGE_NAMES.publicKey));
   await Deno.writeFile(
     join(output, IMAGE_NAMES.initramfs),
-    await initramfs(rootfs, {
+    await initramfs(rootfs, executable, {
       "/image/manifest.json": manifest,
       "/image/manifest.json.sig": signature,
     }),
@@ -113,14 +124,15 @@ async function replacePrograms(tree: Tree, program: string): Promise<void> {
 
 /**
  * Returns the built image's initramfs with another root filesystem. `files` replace those at the
- * same paths.
+ * same paths, and `executable` replaces a compiled program.
  */
 async function initramfs(
   rootfs: string,
+  executable: Uint8Array<ArrayBuffer> | undefined,
   files: Readonly<Record<string, Uint8Array<ArrayBuffer>>>,
 ): Promise<Uint8Array<ArrayBuffer>> {
   const original = await Deno.readFile(join(DIST, IMAGE_NAMES.initramfs));
-  const early = withoutRootfs(original);
+  const early = executable ? await earlyStageWith(executable, original) : withoutRootfs(original);
   const content = await Deno.readFile(rootfs);
   const path = `/${basename(rootfs)}`;
   // The first archive also has the built-in extensions.
@@ -134,4 +146,14 @@ async function initramfs(
   }));
   // As in a built image, every archive after the first is compressed.
   return concatBytes([...image, early, await zstd(concatBytes([...cpioArchive(entries, 0)]), 1)]);
+}
+
+/** Like `withoutRootfs()`, but with another compiled program. */
+async function earlyStageWith(
+  content: Uint8Array<ArrayBuffer>,
+  original: Uint8Array<ArrayBuffer>,
+): Promise<Uint8Array<ArrayBuffer>> {
+  const entries = (await openInitramfs(original)).slice([...readCpio(original)].length)
+    .map((entry) => entry.path === NODE_FILES.compiled ? { ...entry, content } : entry);
+  return await zstd(concatBytes([...cpioArchive(entries, 0)]), 1);
 }
