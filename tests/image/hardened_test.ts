@@ -42,8 +42,6 @@ const ONLY_HARDENED: Readonly<Record<string, string>> = {
   "features of hypervisors that a node does not use":
     `9pnet_fd hv_sock hyperv_keyboard ptp_vmw sev_guest tsm virtio_input vsock_loopback xen_evtchn
     xen_gntalloc xen_gntdev xen_privcmd xenfs`,
-  "any pod could load these, and programs bring their own ciphers":
-    "af_alg algif_aead algif_hash algif_skcipher",
   "helpers that parse the packets of old protocols":
     "nf_conntrack_ftp nf_conntrack_irc nf_conntrack_sip nf_nat_ftp nf_nat_irc nf_nat_sip",
   "rare rules, tunnels and diagnostics":
