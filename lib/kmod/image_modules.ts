@@ -195,15 +195,14 @@ scmi_module scmi_perf_domain scmi_pm_domain scmi_transport_smc sha256_arm64 sha2
 sha512_ce vexpress_config vexpress_sysreg xgene_enet xgene_enet_v2 xilinx_uartps
 `,
   "hardened": `
-8250_exar 8250_lpss 9pnet_fd acpi_mdio af_alg ah6 algif_aead algif_hash algif_skcipher async_memcpy
-async_pq async_raid6_recov async_tx async_xor auth_rpcgss authencesn blake2b_generic
-blocklayoutdriver btrfs cdc_subset cls_cgroup configs dm_cache dm_cache_smq dm_integrity dm_raid
-dm_verity dw_dmac_core efivarfs erofs fou6 fwnode_mdio ghes_edac hpwdt hv_sock hyperv_keyboard
-intel_cstate intel_uncore ip6t_ipv6header libcurve25519 loop lpc_ich msdos net1080 netconsole
-nf_conntrack_ftp nf_conntrack_irc nf_conntrack_sip nf_nat_ftp nf_nat_irc nf_nat_sip nfsd
-nft_dup_netdev p8022 psnap ptp_vmw raid456 raid6_pq rapl rpcsec_gss_krb5 sctp_diag serport sev_guest
-squashfs ts_fsm tsm via_rng virtio_input vport_geneve vport_gre vport_vxlan vsock_diag
-vsock_loopback xen_evtchn xen_gntalloc xen_gntdev xen_privcmd xenfs xor xt_TRACE xxhash_generic
-zaurus zram
+8250_exar 8250_lpss 9pnet_fd acpi_mdio ah6 async_memcpy async_pq async_raid6_recov async_tx
+async_xor auth_rpcgss authencesn blake2b_generic blocklayoutdriver btrfs cdc_subset cls_cgroup
+configs dm_cache dm_cache_smq dm_integrity dm_raid dm_verity dw_dmac_core efivarfs erofs fou6
+fwnode_mdio ghes_edac hpwdt hv_sock hyperv_keyboard intel_cstate intel_uncore ip6t_ipv6header
+libcurve25519 loop lpc_ich msdos net1080 netconsole nf_conntrack_ftp nf_conntrack_irc
+nf_conntrack_sip nf_nat_ftp nf_nat_irc nf_nat_sip nfsd nft_dup_netdev p8022 psnap ptp_vmw raid456
+raid6_pq rapl rpcsec_gss_krb5 sctp_diag serport sev_guest squashfs ts_fsm tsm via_rng virtio_input
+vport_geneve vport_gre vport_vxlan vsock_diag vsock_loopback xen_evtchn xen_gntalloc xen_gntdev
+xen_privcmd xenfs xor xt_TRACE xxhash_generic zaurus zram
 `,
 };
