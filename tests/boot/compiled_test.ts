@@ -70,11 +70,9 @@ bootTest("the code cache of machined has all its files and no other role's", asy
   const cache = await Deno.readTextFile(
     root.host(`${env["TMPDIR"]}/deno-compile-talos-node.cache`),
   );
-  const cached = [...cache.matchAll(/deno-compile-talos-node\/([\w.-]+\.js)/g)].map((one) =>
-    one[1]
-  );
+  const names = cache.matchAll(/(?<=deno-compile-talos-node\/)[\w.-]+\.js/g).map(([name]) => name);
   const files = await bundleNode(await newDirectory(), await buildStamp(), ["machined"]);
-  assert.deepEqual(cached.sort(), files.map((file) => basename(file)));
+  assert.deepEqual(new Set(names), new Set(files.map((file) => basename(file))));
 }, LONG);
 
 bootTest("the compiled program runs an installer, but no other script", async () => {
