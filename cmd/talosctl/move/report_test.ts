@@ -165,6 +165,14 @@ const BLOCKED: Readonly<Record<string, readonly [Case, RegExp]>> = {
     { live: edited({ machine: { install: { disk: "/dev/sdb" } } }) },
     /installs to \/dev\/sdb, but Talos runs from \/dev\/sda/,
   ],
+  "an install disk whose name begins like that of the system disk": [
+    { live: edited({ machine: { install: { disk: "/dev/sdaa" } } }) },
+    /installs to \/dev\/sdaa/,
+  ],
+  "a talosconfig whose only other endpoint is unhealthy": [
+    { etcd: etcdOf("+-+") },
+    /"talosctl config endpoint 10\.0\.0\.3"/,
+  ],
   "a volume that Talos encrypted": [{ live: ENCRYPTED }, /u-data will be unreadable/],
   "an endpoint with an unknown second address": [
     { ...OWN_ENDPOINT, endpointAddresses: ["10.0.0.1", "2001:db8::1"] },
