@@ -295,6 +295,7 @@ export function healthyPeers(node: TalosNode, { members }: EtcdFacts): Member[] 
 
 /** Compares two host names, either of which may lack its domain. */
 export function isSameHost(a: string, b: string): boolean {
-  const [first, second] = [a.toLowerCase(), b.toLowerCase()];
+  const first = a.toLowerCase();
+  const second = b.toLowerCase();
   return isExpectedNode(first, second) || isExpectedNode(second, first);
 }
