@@ -402,30 +402,36 @@ Deno.test("rollback() selects the other release and reboots, or fails if there i
   assert.deepEqual(done, ["reboot: API (rollback)"]);
 });
 
-Deno.test("rollback() leaves the running release selected if the drain fails, even after the response", async () => {
-  for (const isLate of [false, true]) {
-    await using disk = await TestDisk.make({ upgraded: true });
-    const slots = disk.booted("b");
-    const stateOf = async () => [await slots.entries(), await slots.record()];
-    const before = await stateOf();
-    const { client, done, power } = setUp(slots);
-    const failure = Promise.withResolvers<void>();
-    power.drain = (_work, onAllowed) => {
-      if (!isLate) return Promise.reject(new Error("cannot evict pod a"));
-      onAllowed();
-      return failure.promise;
-    };
-    if (isLate) {
-      await client.rollback({});
-      assert.notDeepEqual(await stateOf(), before);
-      failure.reject(new Error("cannot evict pod a"));
-      await power.workEnded();
-    } else {
-      const message = /^Cannot roll back: cannot evict pod a; use 'talosctl rollback --force'/;
-      await assert.rejects(client.rollback({}), refused(message));
-    }
-    assert.deepEqual([await stateOf(), done, power.work], [before, [], undefined]);
-  }
+async function bootSelection(slots: Slots) {
+  return [await slots.entries(), await slots.record()];
+}
+
+Deno.test("rollback() leaves the running release selected if the drain is refused", async () => {
+  await using disk = await TestDisk.make({ upgraded: true });
+  const slots = disk.booted("b");
+  const before = await bootSelection(slots);
+  const { client, done, power } = setUp(slots);
+  power.drain = () => Promise.reject(new Error("cannot evict pod a"));
+  const message = /^Cannot roll back: cannot evict pod a; use 'talosctl rollback --force'/;
+  await assert.rejects(client.rollback({}), refused(message));
+  assert.deepEqual([await bootSelection(slots), done, power.work], [before, [], undefined]);
+});
+
+Deno.test("rollback() selects the running release again if the drain fails after the response", async () => {
+  await using disk = await TestDisk.make({ upgraded: true });
+  const slots = disk.booted("b");
+  const before = await bootSelection(slots);
+  const { client, done, power } = setUp(slots);
+  const drain = Promise.withResolvers<void>();
+  power.drain = (_work, onAllowed) => {
+    onAllowed();
+    return drain.promise;
+  };
+  await client.rollback({});
+  assert.notDeepEqual(await bootSelection(slots), before);
+  drain.reject(new Error("cannot evict pod a"));
+  await power.workEnded();
+  assert.deepEqual([await bootSelection(slots), done, power.work], [before, [], undefined]);
 });
 
 Deno.test("rollback() with force reboots without waiting for a drain", async () => {
