@@ -1,6 +1,6 @@
 /**
- * Measures how long talosctl takes to print its own version, and that of a node on loopback. The
- * baseline is Deno with an empty script, and the client of Talos 1.12 if it can be installed. With
+ * Measures how long talosctl takes to print its own version, and the version of a node on loopback.
+ * The baseline is Deno with an empty script, and Talos 1.12's client if it can be installed. With
  * DENORT_BIN, talosctl is a compiled program.
  *
  * ```sh

@@ -131,9 +131,9 @@ export class Vm implements AsyncDisposable {
     ];
     // The machine must not outlive a test that is killed.
     const guard = Deno.build.os === "linux" ? ["setpriv", "--pdeathsig", "KILL"] : [];
-    const [program, ...rest] = [...options.wrapper ?? [], ...guard, qemuProgram(arch), ...args];
-    const process = new Deno.Command(program!, {
-      args: rest,
+    const command = [...options.wrapper ?? [], ...guard, qemuProgram(arch), ...args];
+    const process = new Deno.Command(command[0]!, {
+      args: command.slice(1),
       stdin: "null",
       stdout: "null",
       stderr: "inherit",

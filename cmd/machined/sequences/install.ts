@@ -194,7 +194,7 @@ const OFFLINE_RETRY_MS = 5_000;
 /** Errors of containerd and of its resolver before there is a network. */
 const OFFLINE = /dial (tcp|udp)|i\/o timeout|unreachable|no such host|deadline exceeded/i;
 
-/** containerd restarts by itself if it has crashed. */
+/** Whether the network or containerd is down. A crashed containerd restarts by itself. */
 function isOffline(error: unknown): boolean {
   return OFFLINE.test(messageOf(error)) || problemIn(error)?.code === "image.noRuntime";
 }

@@ -165,7 +165,7 @@ const BLOCKED: Readonly<Record<string, readonly [Case, RegExp]>> = {
     { live: edited({ machine: { install: { disk: "/dev/sdb" } } }) },
     /installs to \/dev\/sdb, but Talos runs from \/dev\/sda/,
   ],
-  "an install disk whose name begins like that of the system disk": [
+  "an install disk whose name starts with the system disk's name": [
     { live: edited({ machine: { install: { disk: "/dev/sdaa" } } }) },
     /installs to \/dev\/sdaa/,
   ],

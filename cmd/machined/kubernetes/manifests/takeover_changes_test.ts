@@ -17,7 +17,7 @@ function daemonSet(image: string, edited?: string): KubeObject {
   };
 }
 
-Deno.test("takeoverChanges() lists a new image unless a user has edited that very field", () => {
+Deno.test("takeoverChanges() lists a new image unless a user has edited the image itself", () => {
   const changesWith = (edited?: string) => takeoverChanges(daemonSet("b"), daemonSet("a", edited));
   const newImage = ["kube-proxy: changes the image from a to b"];
   assert.deepEqual(changesWith(), newImage);
