@@ -79,7 +79,11 @@ type Differences = Partial<
   Pick<Client, "nodes" | "signal" | "onStreamFailure" | "router" | "expectedNames">
 >;
 
-/** Typed calls to the nodes of a session. */
+/**
+ * Makes typed calls to the nodes of a session. A call succeeds if any node responds, and the nodes
+ * that fail are added to `failures`. Derived clients share the connections, so disposing of one
+ * closes them for all.
+ */
 export class Client implements Disposable {
   /** Nodes that failed. The session reports them after the command. */
   readonly failures: NodeFailure[] = [];
@@ -408,28 +412,33 @@ export class Client implements Disposable {
     for (const failure of refused) this.#addFailure(failure);
     const accepted = this.nodes.filter((node) => !refused.some((one) => one.node === node));
     const direct = accepted.filter((node) => route.direct?.includes(node));
-    const nodes = accepted.filter((node) => !direct.includes(node));
+    const forwarded = accepted.filter((node) => !direct.includes(node));
     const requestFor = (node: string, signal: AbortSignal) => {
       const recipient = recipientHeaders(method, this.expectedNames.get(node));
       return { ...request, headers: { ...request.headers, ...recipient }, signal };
     };
-    // An endpoint forwards the same headers to all nodes, so each expected name needs its own call.
-    const isChange = changesOneNode(method);
-    const groups = this.nodes.length === 0
-      ? [[]]
-      : Map.groupBy(nodes, (node) => isChange && this.expectedNames.get(node)).values();
-    const sources = [
-      ...[...groups].map((group) => (signal: AbortSignal) =>
-        sendCall(route, group, requestFor(group[0] ?? ENDPOINT, signal))
-      ),
-      ...[...new Set(direct)].map((node) => (signal: AbortSignal) =>
-        this.#sendDirectly(node, requestFor(node, signal), route.directFault)
-      ),
-    ];
+    const forwardedCalls = this.#groupsOf(forwarded, method).map((group) => (signal: AbortSignal) =>
+      sendCall(route, group, requestFor(group[0] ?? ENDPOINT, signal))
+    );
+    const directCalls = [...new Set(direct)].map((node) => (signal: AbortSignal) =>
+      this.#sendDirectly(node, requestFor(node, signal), route.directFault)
+    );
+    const sources = [...forwardedCalls, ...directCalls];
     if (sources.length > 1 && !(body instanceof Uint8Array)) {
       throw new UsageError(`Cannot send ${method.name} to multiple nodes: select one with --nodes`);
     }
     yield* mergeStreams(sources, this.signal);
+  }
+
+  /**
+   * Returns the nodes of each call to the endpoint. An empty group calls the endpoint itself.
+   * It forwards the same headers to all nodes, so each expected name needs its own call.
+   */
+  #groupsOf(forwarded: string[], method: DescMethod): string[][] {
+    if (this.nodes.length === 0) return [[]];
+    if (forwarded.length === 0) return [];
+    if (!changesOneNode(method)) return [forwarded];
+    return [...Map.groupBy(forwarded, (node) => this.expectedNames.get(node)).values()];
   }
 
   /** Calls a node without an endpoint. As with a forwarded call, errors go to `failures`. */
