@@ -30,16 +30,19 @@ export function isEarlier({ beforeMs }: EarlierChange): boolean {
 /** Returns the changes that the node has kept shortly before a problem, and that can cause it. */
 export function changesBefore(report: NodeReport, code: string, ageMs: number): EarlierChange[] {
   return keptChanges(report, ageMs)
-    // Applying the same configuration again records a change without fields.
-    .filter(({ kind, fields }) =>
-      fields.length === 0 ? kind !== "configuration" : fields.some((one) => isSuspect(one, code))
-    )
+    .filter((change) => isRelevant(change, code))
     .filter((change) => isEarlier(change) && change.beforeMs <= RECENT_MS)
     .slice(0, MAX_CHANGES);
 }
 
+function isRelevant({ kind, fields }: Change, code: string): boolean {
+  // Applying the same configuration again records a change without fields.
+  if (fields.length === 0) return kind !== "configuration";
+  return fields.some((field) => isRelevantField(field, code));
+}
+
 /** The installer image matters only while it's being installed. An upgrade is a separate change. */
-function isSuspect(field: string, code: string): boolean {
+function isRelevantField(field: string, code: string): boolean {
   if (field !== "machine.install.image") return canCause(field, code);
   return ["boot", "config", "extension", "image"].includes(problemType(code).area);
 }

@@ -75,16 +75,14 @@ export async function readFailures(
   const latest = (workload: Workload) => explained.get(workload) ?? workload;
   const others = found.others.map(({ workload }) => latest(workload)).filter(isConfirmed);
   const all = dependencies.withCauses([...found.workloads.map(latest), ...others]);
-  const podsOf = new Map(
-    suspects.map(({ workload, details }) => [workloadId(workload), details?.pods]),
-  );
-  const traits = new Map(all.map((workload) => {
-    const pods = workload.failing.length > 0 ? podsOf.get(workloadId(workload)) : undefined;
-    return [pods && acting ? withActingObjects(workload, pods, acting) : workload, pods];
-  }));
-  const workloads = withinAnswer([...traits.keys()], skipped);
+  const traitsOf = failingTraits(suspects);
+  const annotated = all.map((workload) => {
+    const pods = traitsOf(workload);
+    return pods && acting ? withActingObjects(workload, pods, acting) : workload;
+  });
+  const workloads = withinAnswer(annotated, skipped);
   const failing = workloads.flatMap((workload, index) => {
-    const pods = traits.get(workload);
+    const pods = traitsOf(workload);
     return pods ? [[index, pods] as const] : [];
   });
   return {
@@ -93,6 +91,13 @@ export async function readFailures(
     changes: acting?.changes(failing, found.systemReferences, nowMs) ?? [],
     checked: found.checked,
   };
+}
+
+/** Returns a function that looks up the traits of a workload's pods, if any of them is failing. */
+function failingTraits(suspects: readonly Suspect[]) {
+  const byId = new Map(suspects.map(({ workload, details }) => [workloadId(workload), details]));
+  return (workload: Workload): PodTraits | undefined =>
+    workload.failing.length > 0 ? byId.get(workloadId(workload))?.pods : undefined;
 }
 
 /** Reads the objects. `others` are the suspects that aren't among `workloads`. */
@@ -140,10 +145,8 @@ interface Sources {
 }
 
 /** Returns a suspect's entry with the reasons. Its `failing` is empty if it doesn't fail. */
-async function explainSuspect(
-  suspect: Suspect,
-  { evidence, owners, dependencies, nowMs }: Sources,
-): Promise<Workload> {
+async function explainSuspect(suspect: Suspect, sources: Sources): Promise<Workload> {
+  const { evidence, owners } = sources;
   const { details, controller, eventsOf } = suspect;
   const { namespace, failing: [failure] } = suspect.workload;
   const chain = await owners.chain(namespace, controller);
@@ -151,25 +154,30 @@ async function explainSuspect(
   const owner = top && { kind: top.kind, name: top.metadata.name, resource: top.resource };
   const workload = { ...suspect.workload, ...owner && { owner: create(OwnerSchema, owner) } };
   if (isOutdated(suspect, chain)) return { ...workload, failing: [] };
-  if (details) {
-    const follow = (failure: FailingPod, pod?: Pod) =>
-      dependencies.link(details.pods, failure, pod);
-    const dated = typeof details.source === "string" ? details : withTimesOf(top, details);
-    const explained = await explain(dated, workload, evidence, nowMs, {
-      withRecurring: true,
-      follow,
-    });
-    const readyNodes = [...workload.readyNodes, ...explained.readyNodes];
-    const isFailedRun = top?.kind === "CronJob" && workload.symptom === Symptom.RUN_FAILED;
-    const seconds = isFailedRun ? secondsSince(await firstFailedRunMs(top, evidence), nowMs) : 0;
-    const failing = explained.failing
-      .map((pod) => ({ ...pod, ageSeconds: Math.max(pod.ageSeconds, seconds) }));
-    return { ...workload, ...explained, failing, readyNodes };
-  }
+  if (details) return await explainPods(workload, details, top, sources);
   const event = eventsOf ? await evidence.event(namespace, eventsOf) : undefined;
   if (!failure || !event) return workload;
   const quotation = failure.vague ? { reason: event.message } : { notes: event.message };
   return { ...workload, failing: [{ ...failure, ...quotation, vague: false }] };
+}
+
+/** Returns a workload's entry with its failing pods. `top` is their top-level controller. */
+async function explainPods(
+  workload: Workload,
+  details: Unavailable,
+  top: FoundOwner | undefined,
+  { evidence, dependencies, nowMs }: Sources,
+): Promise<Workload> {
+  const follow = (failure: FailingPod, pod?: Pod) => dependencies.link(details.pods, failure, pod);
+  const dated = typeof details.source === "string" ? details : withTimesOf(top, details);
+  const options = { withRecurring: true, follow };
+  const explained = await explain(dated, workload, evidence, nowMs, options);
+  const readyNodes = [...workload.readyNodes, ...explained.readyNodes];
+  const isFailedRun = top?.kind === "CronJob" && workload.symptom === Symptom.RUN_FAILED;
+  const seconds = isFailedRun ? secondsSince(await firstFailedRunMs(top, evidence), nowMs) : 0;
+  const failing = explained.failing
+    .map((pod) => ({ ...pod, ageSeconds: Math.max(pod.ageSeconds, seconds) }));
+  return { ...workload, ...explained, failing, readyNodes };
 }
 
 /** A CronJob deletes its older failed Jobs, but its Events record when it started each one. */
