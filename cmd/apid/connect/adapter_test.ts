@@ -155,6 +155,16 @@ Deno.test("connectAdapter() passes on no invalid reset, and doesn't quote its va
   }, () => ({ reset }));
 });
 
+// The backend checks enum numbers only for privileged methods, and a Talos node never does.
+Deno.test("connectAdapter() refuses an unknown enum number that the backend would accept", async () => {
+  await withCluster(async (_, raw) => {
+    const path = `${MACHINE}/Containers`;
+    assert.equal((await post(raw, path, Uint8Array.of(16, 7), PROTO)).status, 200);
+    const { error } = await post(raw, path, '{"driver":7}');
+    assert.match(error?.message ?? "", /does not support value 7 of field 2 \(driver\)/);
+  }, () => ({ containers: () => ({}) }));
+});
+
 Deno.test("connectAdapter() counts the values of a large JSON request before parsing it", async () => {
   await withCluster(
     async (_, raw) => {
