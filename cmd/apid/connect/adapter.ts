@@ -167,6 +167,11 @@ class ConnectCall {
       await reply.send(encoded);
     }
     if (this.#trailers["grpc-status"] === undefined) throw new StreamReset(ERROR_CODE.NO_ERROR);
+    this.#throwIfFailed();
+  }
+
+  /** Throws the error in the status of the gRPC call, if one has arrived. */
+  #throwIfFailed(): void {
     const error = findTrailerError(new Headers(withoutPseudoFields(this.#trailers)));
     if (error) throw error;
   }
@@ -199,6 +204,8 @@ class ConnectCall {
       this.#pair.hold(-BUFFER_FACTOR * (received - splitter.heldBytes));
     }
     if (splitter.heldBytes === 0) return;
+    // A deadline or a lost connection can end the reply in the middle of a message.
+    this.#throwIfFailed();
     throw new ConnectError("Cannot read message: it is truncated", Code.InvalidArgument);
   }
 

@@ -208,7 +208,8 @@ async function withEcho(test: (raw: RawClient) => Promise<void>): Promise<void> 
     const injected = { "content-encoding": "gzip", "access-control-allow-origin": "*" };
     const own = { "content-type": "application/grpc", "x-got": Object.keys(headers).join() };
     stream.respond({ ...own, ...injected }, { waitForTrailers: true });
-    stream.on("wantTrailers", () => stream.sendTrailers({ "grpc-status": "0" }));
+    const trailers = { "grpc-status": headers["x-status"] ?? "0" };
+    stream.on("wantTrailers", () => stream.sendTrailers(trailers));
     if (headers["x-reply"] === undefined) stream.pipe(stream);
     else stream.resume().end(Buffer.from(String(headers["x-reply"]), "hex"));
   });
@@ -249,6 +250,16 @@ Deno.test("connectAdapter() reports a node's invalid reply as an error", async (
         name,
       );
     }
+  });
+});
+
+Deno.test("connectAdapter() reports the call's status when it fails in the middle of a message", async () => {
+  await withEcho(async (raw) => {
+    const halfMessage = { ...JSON_STREAM, "x-reply": "000000000212" };
+    const late = { ...halfMessage, "x-status": String(Code.DeadlineExceeded) };
+    assert.equal((await post(raw, DMESG, envelope("{}"), late)).error?.code, "deadline_exceeded");
+    const { error } = await post(raw, DMESG, envelope("{}"), halfMessage);
+    assert.match(error?.message ?? "", /truncated/);
   });
 });
 
