@@ -78,6 +78,10 @@ export function checkImages({ node, live, file: { path, config } }: Subject): Fi
 
 /** Compares the file, which may be old or belong to another node, with the live configuration. */
 export function checkDifferences({ node, live, file: { path, config } }: Subject): Finding[] {
+  // If the live configuration can't be parsed, `live` is only a copy of the file.
+  if (isControlPlane(parseConfig(node.liveText).raw ?? live) !== isControlPlane(config)) {
+    return [obstacle(`${path} has a different machine.type than the node; ${START_OVER}`)];
+  }
   if (!supportedPart(node.liveText)) {
     return [unchecked(`how ${path} differs from the live configuration, which can't be parsed`)];
   }
@@ -85,9 +89,7 @@ export function checkDifferences({ node, live, file: { path, config } }: Subject
   const fields = planChange(live, config).map((one) => formatPath(one.path))
     .filter((field) => field !== "cluster.etcd.image");
   const secrets = fields.filter(isSecretField);
-  if (isControlPlane(live) !== isControlPlane(config)) {
-    findings.push(obstacle(`${path} has a different machine.type than the node; ${START_OVER}`));
-  } else if (secrets.length > 0) {
+  if (secrets.length > 0) {
     const names = limitedList(secrets, MAX_FIELDS);
     findings.push(obstacle(`${path} has different secrets than the node: ${names}; ${START_OVER}`));
   } else if (fields.length > 0) {

@@ -61,6 +61,15 @@ function kubernetesOf(count: number, first: Partial<KubeNode> = {}, version = "v
   return { version, nodes, localVolumes: [] };
 }
 
+const NODE = {
+  address: "10.0.0.1",
+  hostname: "cp1",
+  talosVersion: "v1.12.6",
+  isContainer: false,
+  systemDisk: "/dev/sda",
+  hasPendingChange: false,
+};
+
 interface Case extends Partial<Omit<Subject, "live" | "file">> {
   readonly live?: string;
   readonly file?: string;
@@ -69,15 +78,7 @@ interface Case extends Partial<Omit<Subject, "live" | "file">> {
 /** Assesses cp1, which by default is one of three healthy control plane nodes. */
 function assess({ live = CONTROL_PLANE, file = live, ...facts }: Case = {}): MoveReport {
   return assessMove({
-    node: {
-      address: "10.0.0.1",
-      hostname: "cp1",
-      talosVersion: "v1.12.6",
-      isContainer: false,
-      systemDisk: "/dev/sda",
-      liveText: live,
-      hasPendingChange: false,
-    },
+    node: { ...NODE, liveText: live },
     live: supportedPart(live)!,
     file: { path: "cp1.yaml", text: file, config: supportedPart(file)! },
     etcd: etcdOf("+++"),
@@ -109,6 +110,13 @@ kind: UserVolumeConfig
 name: data
 provisioning: { diskSelector: { match: "!system_disk" }, minSize: 1GB }
 encryption: { provider: luks2, keys: [{ slot: 0, nodeID: {} }] }
+`;
+
+const UNMERGEABLE = `${CONTROL_PLANE}---
+apiVersion: v1alpha1
+kind: LinkConfig
+name: eth1
+up: false
 `;
 
 const BLOCKED: Readonly<Record<string, readonly [Case, RegExp]>> = {
@@ -266,8 +274,7 @@ Deno.test("assessMove() points to the snapshot procedure for etcd's only member"
 });
 
 Deno.test("supportedPart() returns nothing if a document cannot be merged", () => {
-  const link = "apiVersion: v1alpha1\nkind: LinkConfig\nname: eth1\nup: false\n";
-  assert.equal(supportedPart(`${CONTROL_PLANE}---\n${link}`), undefined);
+  assert.equal(supportedPart(UNMERGEABLE), undefined);
 });
 
 Deno.test("assessMove() lists the labels, taints and local volumes that the file won't restore", () => {
@@ -309,4 +316,13 @@ Deno.test("textToSave() adds the running etcd's image to a control plane file th
   assert.equal(imageAfter(fileOf114("controlplane", INPUT)), NEWER_ETCD_IMAGE);
   assert.equal(imageAfter(CONTROL_PLANE), IMAGES.etcd);
   assert.equal(imageAfter(WORKER), undefined);
+});
+
+Deno.test("assessMove() blocks a worker's file when the live configuration cannot be parsed", () => {
+  const { obstacles } = assess({
+    node: { ...NODE, liveText: UNMERGEABLE },
+    live: WORKER,
+    etcd: etcdOf("+"),
+  });
+  assert.match(obstacles.join("\n"), /different machine\.type/);
 });
