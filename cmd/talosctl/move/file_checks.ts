@@ -30,6 +30,10 @@ import { change, type Finding, obstacle, ownNode, type Subject, unchecked } from
 const MAX_FIELDS = 10;
 const START_OVER = "to start from the live configuration, name a file that doesn't exist yet";
 
+/** Fields that a replacement must share with the other nodes to find them and work with them. */
+const CLUSTER_WIDE =
+  /^cluster\.(controlPlane\.endpoint|network\.(podSubnets|serviceSubnets|dnsDomain))\b/;
+
 /** Returns the live configuration, with the image of the running etcd unless it names one. */
 export function textToSave(liveText: string, live: MachineConfig, etcd: Fact<EtcdFacts>): string {
   if (!isControlPlane(live) || live.cluster.etcd?.image || etcd instanceof Error) return liveText;
@@ -89,9 +93,13 @@ export function checkDifferences({ node, live, file: { path, config } }: Subject
   const fields = planChange(live, config).map((one) => formatPath(one.path))
     .filter((field) => field !== "cluster.etcd.image");
   const secrets = fields.filter(isSecretField);
+  const clusterWide = fields.filter((field) => CLUSTER_WIDE.test(field));
   if (secrets.length > 0) {
     const names = limitedList(secrets, MAX_FIELDS);
     findings.push(obstacle(`${path} has different secrets than the node: ${names}; ${START_OVER}`));
+  } else if (clusterWide.length > 0) {
+    const names = limitedList(clusterWide, MAX_FIELDS);
+    findings.push(obstacle(`${path} does not match the cluster in ${names}; ${START_OVER}`));
   } else if (fields.length > 0) {
     const names = limitedList(fields, MAX_FIELDS);
     findings.push(change(`${path} differs from the live configuration in ${names}`));

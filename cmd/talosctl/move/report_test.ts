@@ -204,6 +204,14 @@ const BLOCKED: Readonly<Record<string, readonly [Case, RegExp]>> = {
     { ...OWN_ENDPOINT, allowsDowntime: true },
     /add 10\.0\.0\.2 and 10\.0\.0\.3 to cluster\.apiServer\.certSANs/,
   ],
+  "an old file with another endpoint": [
+    { file: edited({ cluster: { controlPlane: { endpoint: "https://10.0.0.1:6443" } } }) },
+    /does not match the cluster in cluster\.controlPlane\.endpoint;/,
+  ],
+  "an old file with another service subnet": [
+    { file: edited({ cluster: { network: { serviceSubnets: ["10.200.0.0/16"] } } }) },
+    /does not match the cluster in cluster\.network\.serviceSubnets;/,
+  ],
   "a single node with an old file": [
     { etcd: etcdOf("+"), kubernetes: kubernetesOf(1), file: oldApiServer("v1.35.4") },
     /selects Kubernetes 1\.35/,
