@@ -97,6 +97,26 @@ export function checkLocalVolumes(subject: Subject): Finding[] {
   )];
 }
 
+/** Talos' reset erases the disk that it runs from, and the disk that holds EPHEMERAL. */
+export function checkConfiguredVolumes({ live: { machine } }: Subject): Finding[] {
+  const findings: Finding[] = [];
+  const ids = configuredVolumes(machine).map(({ id }) => id);
+  if (ids.length > 0) {
+    findings.push(change(
+      "the data in these volumes will be erased if it is on the system disk: " +
+        limitedList(ids, MAX_NAMED),
+    ));
+  }
+  const selector = machine.volumes?.ephemeral?.diskSelector?.match;
+  if (selector && selector !== "system_disk") {
+    findings.push(change(
+      "the reset also erases the entire disk that holds EPHEMERAL, including any other volumes " +
+        "on that disk",
+    ));
+  }
+  return findings;
+}
+
 /** Our nodes can't open a volume that Talos encrypted, and its key may be on the system disk. */
 export function checkEncryptedVolumes({ live, file: { path, config } }: Subject): Finding[] {
   const encrypted = ({ machine }: MachineConfig) =>

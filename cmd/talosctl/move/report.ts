@@ -14,6 +14,7 @@ import {
   checkValidity,
 } from "./file_checks.ts";
 import {
+  checkConfiguredVolumes,
   checkEncryptedVolumes,
   checkHostname,
   checkIdentity,
@@ -35,6 +36,7 @@ type Check = (subject: Subject) => Finding[];
 
 const FILE_CHECKS: readonly Check[] = [
   checkLocalVolumes,
+  checkConfiguredVolumes,
   checkEncryptedVolumes,
   checkInstallDisk,
   checkIdentity,

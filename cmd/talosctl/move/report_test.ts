@@ -228,6 +228,14 @@ for (const [name, [input, expected]] of Object.entries(BLOCKED)) {
 
 const withPeer = merged(OWN_ENDPOINT.live, { cluster: { apiServer: { certSANs: ["10.0.0.3"] } } });
 
+const withVolume = (kind: string, name: string, match: string) =>
+  `${CONTROL_PLANE}---
+apiVersion: v1alpha1
+kind: ${kind}
+name: ${name}
+provisioning: { diskSelector: { match: "${match}" }, minSize: 1GB }
+`;
+
 const READY: Readonly<Record<string, readonly [Case, "changes" | "unchecked", RegExp]>> = {
   "two members": [{ etcd: etcdOf("++") }, "changes", /don't just power the node off/],
   "the endpoint's node once the advice is followed": [
@@ -253,6 +261,16 @@ const READY: Readonly<Record<string, readonly [Case, "changes" | "unchecked", Re
     { file: edited({ machine: { network: { hostname: "new" } } }) },
     "changes",
     /cp1 will be replaced by new/,
+  ],
+  "a user volume that may be on the system disk": [
+    { live: withVolume("UserVolumeConfig", "data", "disk.size > 1u * GB") },
+    "changes",
+    /will be erased .*: u-data$/,
+  ],
+  "an EPHEMERAL volume on another disk": [
+    { live: withVolume("VolumeConfig", "EPHEMERAL", "!system_disk") },
+    "changes",
+    /erases the entire disk that holds EPHEMERAL/,
   ],
   "an edited file": [
     { file: edited({ machine: { nodeLabels: { a: "b" } } }) },
