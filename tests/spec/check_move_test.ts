@@ -68,3 +68,23 @@ Deno.test("check-move refuses one of our nodes, and anything but one node", asyn
   assert.match((await run("")).stderr, /exactly one node/);
   await assert.rejects(Deno.stat("x.yaml"), Deno.errors.NotFound);
 });
+
+Deno.test("check-move lists the PersistentVolumes whose data can be on the node", async () => {
+  await using cluster = await startCluster();
+  const { ours, talosControlPlane, talosWorker } = cluster;
+  const pinnedTo = (name: string) => ({
+    required: { nodeSelectorTerms: [{ matchExpressions: [{ values: [name] }] }] },
+  });
+  const specs = {
+    unpinned: { hostPath: { path: "/var/db" } },
+    pinned: { csi: { driver: "local.example" }, nodeAffinity: pinnedTo(talosWorker.name) },
+    elsewhere: { local: { path: "/var/db" }, nodeAffinity: pinnedTo(ours.worker.name) },
+    remote: { csi: { driver: "nfs.example" } },
+  };
+  for (const [name, spec] of Object.entries(specs)) {
+    cluster.persistentVolumes.push({ metadata: { name }, spec });
+  }
+  const args = `check-move w.yaml -n ${talosWorker.address}`;
+  const { stdout } = await ours.run([talosControlPlane], args);
+  assert.match(stdout, /system disk: unpinned \(\/var\/db\)(,| and) pinned \(local\.example\)\n/);
+});

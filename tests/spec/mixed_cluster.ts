@@ -29,6 +29,7 @@ export class MixedCluster implements AsyncDisposable {
   stolen: PemPair | undefined;
   /** The configurations that the Talos nodes run. */
   readonly liveConfigs = new Map<Machine, string>();
+  readonly persistentVolumes: object[] = [];
   readonly apids = new Map<Machine, TalosApid>();
   readonly #opened = new AsyncDisposableStack();
   #kubeconfig = "";
@@ -138,6 +139,7 @@ export class MixedCluster implements AsyncDisposable {
   }
 
   #objects({ pathname }: URL): object[] {
+    if (pathname.endsWith("/persistentvolumes")) return this.persistentVolumes;
     const readiness = (ready: boolean) => [{ type: "Ready", status: ready ? "True" : "False" }];
     return this.ours.nodes.flatMap(({ name, address, controlPlane, ready }): object[] => {
       if (pathname.endsWith("/leases")) {

@@ -71,8 +71,9 @@ export interface KubernetesFacts {
 export interface LocalVolume {
   /** The name of its claim, or its own name if it has none. */
   readonly name: string;
+  /** For a CSI volume, this is the name of its driver. */
   readonly path: string;
-  /** The label values in its node affinity, which are usually host names. */
+  /** The label values in its node affinity, usually host names. Empty if any node can have it. */
   readonly hosts: readonly string[];
 }
 
@@ -221,6 +222,7 @@ interface PersistentVolume {
     readonly claimRef?: { readonly namespace: string; readonly name: string };
     readonly local?: { readonly path: string };
     readonly hostPath?: { readonly path: string };
+    readonly csi?: { readonly driver: string };
     readonly nodeAffinity?: { readonly required?: { readonly nodeSelectorTerms: SelectorTerm[] } };
   };
 }
@@ -232,12 +234,15 @@ interface SelectorTerm {
 async function readLocalVolumes(kube: KubeClient, signal: AbortSignal): Promise<LocalVolume[]> {
   const volumes: LocalVolume[] = [];
   const all = eachObject<PersistentVolume>(kube, TYPES.persistentVolumes, {}, { signal });
-  for await (const { metadata, spec: { claimRef, local, hostPath, nodeAffinity } } of all) {
-    const path = (local ?? hostPath)?.path;
-    if (path === undefined) continue;
+  for await (const { metadata, spec } of all) {
+    const { claimRef, local, hostPath, csi, nodeAffinity } = spec;
     const hosts = (nodeAffinity?.required?.nodeSelectorTerms ?? [])
       .flatMap(({ matchExpressions = [] }) => matchExpressions)
       .flatMap(({ values = [] }) => values);
+    // A CSI volume without node affinity is network storage.
+    const driver = hosts.length > 0 ? csi?.driver : undefined;
+    const path = (local ?? hostPath)?.path ?? driver;
+    if (path === undefined) continue;
     const name = claimRef ? `${claimRef.namespace}/${claimRef.name}` : metadata.name;
     volumes.push({ name, path, hosts });
   }

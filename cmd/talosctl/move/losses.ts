@@ -86,9 +86,11 @@ function lostEntries(what: string, entries: readonly string[], field: string): F
 
 export function checkLocalVolumes(subject: Subject): Finding[] {
   const { kubernetes } = subject;
-  const name = ownNode(subject)?.metadata.name;
-  if (kubernetes instanceof Error || name === undefined) return [];
-  const volumes = kubernetes.localVolumes.filter(({ hosts }) => hosts.includes(name))
+  const metadata = ownNode(subject)?.metadata;
+  if (kubernetes instanceof Error || !metadata) return [];
+  const names = [metadata.name, metadata.labels?.["kubernetes.io/hostname"]];
+  const volumes = kubernetes.localVolumes
+    .filter(({ hosts }) => hosts.length === 0 || hosts.some((host) => names.includes(host)))
     .map((volume) => `${volume.name} (${volume.path})`);
   if (volumes.length === 0) return [];
   return [change(

@@ -352,3 +352,10 @@ Deno.test("assessMove() blocks a worker's file when the live configuration canno
   });
   assert.match(obstacles.join("\n"), /different machine\.type/);
 });
+
+Deno.test("assessMove() finds local volumes by the Node's host name label", () => {
+  const metadata = { name: "cp1.example", labels: { "kubernetes.io/hostname": "cp1" } };
+  const localVolumes = [{ name: "shop/db", path: "/var/db", hosts: ["cp1"] }];
+  const kubernetes = { ...kubernetesOf(3, { metadata } as KubeNode), localVolumes };
+  assert.match(assess({ kubernetes }).changes.join("\n"), /will be erased .*: shop\/db/);
+});
