@@ -61,6 +61,12 @@ export function checkHostname(subject: Subject): Finding[] {
 export function checkNodeObject(subject: Subject): Finding[] {
   const { machine } = subject.file.config;
   const node = ownNode(subject);
+  if (!node && !(subject.kubernetes instanceof Error)) {
+    return [unchecked(
+      "the kubelet's version, the Node's labels and taints, and local volumes: no Node has this " +
+        "node's host name or address",
+    )];
+  }
   const ofKubelet = String(machine.kubelet?.extraArgs?.["node-labels"] ?? "").split(",");
   const labels = Object.entries(node?.metadata.labels ?? {})
     .filter(([key]) => !AUTOMATIC.test(key) && machine.nodeLabels?.[key] === undefined)

@@ -272,6 +272,11 @@ const READY: Readonly<Record<string, readonly [Case, "changes" | "unchecked", Re
     "changes",
     /erases the entire disk that holds EPHEMERAL/,
   ],
+  "a node that has no Node object": [
+    { kubernetes: kubernetesOf(3, { metadata: { name: "other" }, status: {} } as KubeNode) },
+    "unchecked",
+    /local volumes: no Node has/,
+  ],
   "an edited file": [
     { file: edited({ machine: { nodeLabels: { a: "b" } } }) },
     "changes",
