@@ -22,8 +22,7 @@ import {
 const MAX_NAMED = 10;
 
 /** The labels and taints that Kubernetes or the node's role put on a new Node. */
-const AUTOMATIC =
-  /^(((beta|node|topology)\.)?kubernetes\.io\/|node-role\.kubernetes\.io\/control-plane$)/;
+const AUTOMATIC = /^(((beta|node)\.)?kubernetes\.io\/|node-role\.kubernetes\.io\/control-plane$)/;
 
 /** Catches a file that was saved from another node. */
 export function checkIdentity(subject: Subject): Finding[] {

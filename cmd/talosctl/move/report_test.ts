@@ -277,6 +277,15 @@ const READY: Readonly<Record<string, readonly [Case, "changes" | "unchecked", Re
     "unchecked",
     /local volumes: no Node has/,
   ],
+  "a zone label that was set with kubectl": [
+    {
+      kubernetes: kubernetesOf(3, {
+        metadata: { name: "cp1", labels: { "topology.kubernetes.io/zone": "a" } },
+      } as KubeNode),
+    },
+    "changes",
+    /labels will be lost .*: topology\.kubernetes\.io\/zone=a$/,
+  ],
   "an edited file": [
     { file: edited({ machine: { nodeLabels: { a: "b" } } }) },
     "changes",
