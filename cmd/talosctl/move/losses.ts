@@ -30,9 +30,11 @@ export function checkIdentity(subject: Subject): Finding[] {
   if (kubernetes instanceof Error) return [];
   const hostname = config.machine.network?.hostname ?? "";
   const own = ownNode(subject);
+  // A node that was renamed leaves a Node with the same address behind.
+  const foreignIps = staticIps(config).filter((address) => !addressesOf(own).includes(address));
   const owner = kubernetes.nodes.filter((one) => one !== own).find((one) =>
     isSameHost(one.metadata.name, hostname) ||
-    addressesOf(one).some((address) => staticIps(config).includes(address))
+    addressesOf(one).some((address) => foreignIps.includes(address))
   );
   if (!owner) return [];
   return [obstacle(

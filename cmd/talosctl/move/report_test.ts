@@ -373,3 +373,12 @@ Deno.test("assessMove() finds local volumes by the Node's host name label", () =
   const kubernetes = { ...kubernetesOf(3, { metadata } as KubeNode), localVolumes };
   assert.match(assess({ kubernetes }).changes.join("\n"), /will be erased .*: shop\/db/);
 });
+
+Deno.test("assessMove() accepts the node's address when a leftover Node also has it", () => {
+  const interfaces = [{ interface: "eth1", addresses: ["10.0.0.1/24"] }];
+  const live = edited({ machine: { network: { interfaces } } });
+  const kubernetes = kubernetesOf(3);
+  const leftover = { ...kubernetes.nodes[0], metadata: { name: "talos-abc-def" } };
+  const nodes = [leftover, ...kubernetes.nodes];
+  assert.deepEqual(assess({ live, kubernetes: { ...kubernetes, nodes } }).obstacles, []);
+});
