@@ -88,3 +88,13 @@ Deno.test("check-move lists the PersistentVolumes whose data can be on the node"
   const { stdout } = await ours.run([talosControlPlane], args);
   assert.match(stdout, /system disk: unpinned \(\/var\/db\)(,| and) pinned \(local\.example\)\n/);
 });
+
+Deno.test("check-move finds an etcd member whose node has been renamed", async () => {
+  await using cluster = await startCluster();
+  const { ours, talosControlPlane: node } = cluster;
+  const renamed = Object.assign(Object.create(ours.first), { name: "talos-abc-def" });
+  ours.members = [node, renamed, ours.second];
+  const args = `check-move cp.yaml -n ${node.address} -o json`;
+  const { stdout } = await ours.run([node, ours.first], args);
+  assert.deepEqual(JSON.parse(stdout).obstacles, []);
+});

@@ -198,9 +198,15 @@ async function readEtcd(
   if (!version) throw new Error("etcd did not report its version");
   const listed = await listEtcdMembers(controlPlane);
   const hosts = await askHosts(client, [...addresses, ...listed.map(({ address }) => address)]);
+  // A member keeps its node's old host name until etcd restarts.
+  const unlisted = hosts
+    .filter(({ hostname }) => !listed.some(({ name }) => isSameHost(hostname, name)));
   const members = listed.map((member) => {
-    const own = hosts.find(({ hostname }) => isSameHost(hostname, member.name));
-    return { ...member, isHealthy: own?.hasHealthyEtcd ?? false, endpoint: own?.endpoint };
+    const named = hosts.find(({ hostname }) => isSameHost(hostname, member.name));
+    const renamed = unlisted.find(({ endpoint }) => endpoint === member.address);
+    const own = named ?? renamed;
+    const name = own?.hostname ?? member.name;
+    return { ...member, name, isHealthy: own?.hasHealthyEtcd ?? false, endpoint: own?.endpoint };
   });
   return { version, members };
 }
