@@ -335,9 +335,10 @@ async function keepAlive(
 ): Promise<void> {
   const periodMs = ttlSeconds * 1000 / 3;
   let { expiresAtMs } = first;
+  let pauseMs = periodMs;
   while (!lost.signal.aborted) {
     const untilExpiryMs = Math.max(0, expiresAtMs - performance.now());
-    await systemClock.sleep(Math.min(periodMs, untilExpiryMs), lost.signal);
+    await systemClock.sleep(Math.min(pauseMs, untilExpiryMs), lost.signal);
     if (lost.signal.aborted) return;
     const askedMs = performance.now();
     const leftMs = Math.max(0, expiresAtMs - askedMs);
@@ -348,6 +349,8 @@ async function keepAlive(
       { signal, timeoutMs: periodMs },
     ).catch(() => undefined);
     if (answer?.result?.TTL !== undefined) expiresAtMs = askedMs + ttlSeconds * 1000;
+    // Retry soon after a failure, because the lease lasts for at most two more periods.
+    pauseMs = answer === undefined ? periodMs / 10 : periodMs;
     // For an expired lease, etcd responds without a TTL.
     const isExpired = answer !== undefined && answer.result?.TTL === undefined;
     if (isExpired || performance.now() >= expiresAtMs) {

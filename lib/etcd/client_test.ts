@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { unlessAborted } from "$lib/clock/mod.ts";
 import { UnreachableError } from "$lib/http/mod.ts";
 import { EtcdClient, withMutex } from "./client.ts";
 
@@ -83,3 +84,18 @@ for (
     assert.deepEqual(leases, Array(requests).fill("1"));
   });
 }
+
+Deno.test("withMutex() keeps the lock when two renewals in a row fail", async () => {
+  let renewals = 0;
+  const renewed = Promise.withResolvers<void>();
+  await using server = Deno.serve(LOOPBACK, ({ url }) => {
+    if (!url.endsWith("/lease/keepalive")) return Response.json({ ID: "1" });
+    if (++renewals <= 2) return Response.json({ code: 14 }, { status: 503 });
+    renewed.resolve();
+    return Response.json({ result: { TTL: "3" } });
+  });
+  using etcd = clientOf(server.addr.port);
+  await withMutex(etcd, { name: "m", ttlSeconds: 3 }, (lost) => {
+    return unlessAborted(renewed.promise, lost);
+  });
+});
