@@ -20,6 +20,8 @@ const SEVERAL_RETRIES_MS = 1_000;
 /** A control plane with a real etcd member, and a simulated API server and interface. */
 class Node {
   isApiReady = true;
+  /** Whether the API server still runs with earlier settings. */
+  isApiOutdated = false;
   /** While this is true, the address stays on the interface, as if networkd were slow. */
   keepsAddress = false;
   readonly addresses: SharedAddresses;
@@ -36,7 +38,8 @@ class Node {
       ...etcdElections(this.access),
       isAssigned: () => this.keepsAddress,
       isPresent: () => true,
-      findBetter: async () => this.isApiReady ? undefined : await this.findOther(),
+      findBetter: async () =>
+        this.isApiReady && !this.isApiOutdated ? undefined : await this.findOther(),
       findOther: () => this.findOther(),
       clock,
       log() {},
@@ -159,6 +162,16 @@ testWithEtcd("stepAside() keeps the address if no other node wants it", async ()
   assert.equal(cluster.first.isHolder, true);
   await cluster.first.addresses.release();
   assert.equal(await cluster.countCandidates(), 0);
+});
+
+testWithEtcd("SharedAddresses takes an address that all nodes leave to each other", async () => {
+  await using cluster = await Cluster.start();
+  for (const node of cluster.nodes) node.isApiOutdated = true;
+  {
+    using _second = await cluster.second.addresses.stepAside();
+    await cluster.first.addresses.release();
+  }
+  await eventually(() => cluster.second.isHolder, { limitMs: 10_000 });
 });
 
 testWithEtcd(

@@ -43,6 +43,8 @@ const CANDIDACY_MS = 3_600_000;
 export const HANDOVER_MS = 3_000;
 /** Delay after a failed attempt or a lost lock. */
 const RETRY_MS = 3_000;
+/** How long to wait for another candidate. It outlasts that node's `RETRY_MS`. */
+const RIVAL_WAIT = { pauseMs: 500, times: 9 } as const;
 /** How often to check that other machines can reach the address, and the API server. */
 const CHECK_MS = 10_000;
 /** Number of failed checks in a row after which this machine releases the address. */
@@ -211,11 +213,13 @@ export class SharedAddresses {
 
   async #compete(address: string, signal: AbortSignal): Promise<string | undefined> {
     // A candidate that isn't ready would delay each handover while it passes the lock on.
-    const unready = await this.#apiFault(signal);
+    const unready = await this.#apiFault(address, { isCandidate: false }, signal);
     if (unready !== undefined) return unready;
     return await this.deps.lock(
       electionOf(address),
-      async (lost) => await this.#apiFault(lost) ?? await this.#hold(address, lost),
+      async (lost) =>
+        await this.#apiFault(address, { isCandidate: true }, lost) ??
+          await this.#hold(address, lost),
       signal,
     );
   }
@@ -230,7 +234,9 @@ export class SharedAddresses {
     for (let failed = 0; failed < MAX_FAILED_CHECKS && !lost.aborted;) {
       await clock.sleep(CHECK_MS, lost);
       if (lost.aborted) break;
-      fault = isPresent(address) ? await this.#apiFault(lost) : ABSENT;
+      fault = isPresent(address)
+        ? await this.#apiFault(address, { isCandidate: true }, lost)
+        : ABSENT;
       failed = fault === undefined ? 0 : failed + 1;
     }
     this.held.set((this.held.value ?? []).filter((held) => held !== address));
@@ -243,10 +249,19 @@ export class SharedAddresses {
 
   /**
    * Returns why this machine should give up the virtual IP. It keeps the address if no API server
-   * is ready, because machines also find etcd and trustd there.
+   * is ready or no other node competes, because machines also find etcd and trustd there.
    */
-  async #apiFault(signal: AbortSignal): Promise<string | undefined> {
-    const host = await this.deps.findBetter(signal);
-    return host && UNREADY;
+  async #apiFault(
+    address: string,
+    { isCandidate }: { readonly isCandidate: boolean },
+    signal: AbortSignal,
+  ): Promise<string | undefined> {
+    const { findBetter, countCandidates, clock } = this.deps;
+    if (await findBetter(signal) === undefined) return undefined;
+    const own = isCandidate ? 1 : 0;
+    const hasRival = async () => await countCandidates(electionOf(address), signal) > own;
+    // If etcd doesn't respond, assume that the node with the ready API server competes.
+    const isWanted = await pollUntil(hasRival, { ...RIVAL_WAIT, clock, signal }).catch(() => true);
+    return isWanted ? UNREADY : undefined;
   }
 }

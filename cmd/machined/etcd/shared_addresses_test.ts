@@ -136,6 +136,7 @@ Deno.test("SharedAddresses leaves an address to others while only their API serv
     ...ALONE,
     lock: (_name, work, signal) => work(signal),
     isPresent: () => true,
+    countCandidates: () => Promise.resolve(2),
     findBetter: () => Promise.resolve(better),
     clock,
     log: (line) => logged.push(line),
@@ -151,6 +152,30 @@ Deno.test("SharedAddresses leaves an address to others while only their API serv
   assert.deepEqual(addresses.held.value, ["10.0.0.1"]);
   better = "10.0.0.3";
   await clock.advance(20_000);
+  assert.deepEqual(addresses.held.value, []);
+  await addresses.release();
+});
+
+Deno.test("SharedAddresses keeps an address while no other node competes for it", async () => {
+  const clock = new FakeClock();
+  let better: string | undefined = undefined;
+  let candidates = 1;
+  const addresses = new SharedAddresses({
+    ...ALONE,
+    lock: (_name, work, signal) => work(signal),
+    isPresent: () => true,
+    countCandidates: () => Promise.resolve(candidates),
+    findBetter: () => Promise.resolve(better),
+    clock,
+    log() {},
+  });
+  addresses.want(["10.0.0.1"]);
+  await settle();
+  better = "10.0.0.3";
+  await clock.advance(60_000);
+  assert.deepEqual(addresses.held.value, ["10.0.0.1"]);
+  candidates = 2;
+  await clock.advance(30_000);
   assert.deepEqual(addresses.held.value, []);
   await addresses.release();
 });
