@@ -36,6 +36,8 @@ export interface DiskInspection extends Verdict {
   readonly gpt: Gpt;
 }
 
+const DAMAGED: Verdict = { content: "other", evidence: "its partition table is damaged" };
+
 interface Table {
   readonly gpt: Gpt;
   readonly isDamaged: boolean;
@@ -49,7 +51,11 @@ interface Table {
  */
 export async function inspectDisk(disk: BlockFile, use: DiskUse): Promise<DiskInspection> {
   const table = await readTable(disk);
-  return { gpt: table?.gpt ?? emptyGpt(disk), ...await judge(disk, table, use) };
+  const verdict = await judge(disk, table, use);
+  if (table) return { gpt: table.gpt, ...verdict };
+  const isUnrecognized = verdict.content === "other" && verdict.evidence === undefined;
+  const gpt = isUnrecognized ? await readTableAfterZeroing(disk) : undefined;
+  return gpt ? { gpt, ...DAMAGED } : { gpt: emptyGpt(disk), ...verdict };
 }
 
 async function judge(disk: BlockFile, table: Table | undefined, use: DiskUse): Promise<Verdict> {
@@ -64,7 +70,7 @@ async function judge(disk: BlockFile, table: Table | undefined, use: DiskUse): P
   if (use !== "userVolume" && await isErasedByTalos(disk)) return { content: "nothing" };
   if (!table) return { content: await isUnused(disk) ? "nothing" : "other" };
   // Whatever has overwritten a part of the table may be using the whole disk.
-  if (table.isDamaged) return { content: "other", evidence: "its partition table is damaged" };
+  if (table.isDamaged) return DAMAGED;
   const { gpt } = table;
   if (gpt.partitions.length > 0) return { content: hasOnlyVolumes(gpt) ? "volumes" : "other" };
   const { first, last } = usableSectors(gpt);
@@ -84,6 +90,17 @@ async function readTable(disk: BlockFile): Promise<Table | undefined> {
     if (error instanceof GptError) return { gpt: emptyGpt(disk), isDamaged: true };
     throw error;
   }
+}
+
+/**
+ * Returns the table of a disk whose protective MBR has been zeroed, alone or together with the
+ * primary copy. Returns undefined if anything else has been written in their place.
+ */
+async function readTableAfterZeroing(disk: BlockFile): Promise<Gpt | undefined> {
+  const reading = await readGpt(disk).catch(() => undefined);
+  if (!reading) return undefined;
+  const zeroedBytes = hasDamagedCopy(reading) ? Math.min(MIB, disk.sizeBytes) : 512;
+  return isBlank(await disk.read(0, zeroedBytes)) ? reading.gpt : undefined;
 }
 
 function emptyGpt({ sizeBytes, sectorBytes }: BlockFile): Gpt {

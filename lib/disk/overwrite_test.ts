@@ -135,6 +135,23 @@ Deno.test("inspectDisk() returns the partitions when one copy is damaged or unre
   }
 });
 
+Deno.test("inspectDisk() returns the partitions when the start of the disk is zeroed", async () => {
+  for (const length of [512, 4096, MIB]) {
+    const disk = await diskAfter([table("u-a"), text(MIB), zeros(0, length)]);
+    const { gpt, evidence } = await inspectDisk(disk, "userVolume");
+    assert.deepEqual(gpt.partitions.map(({ name }) => name), ["u-a"]);
+    assert.equal(evidence, "its partition table is damaged");
+    assert.equal(await contentsOf(disk), "other other other");
+  }
+});
+
+Deno.test("inspectDisk() ignores the backup table of a disk that has been reused", async () => {
+  for (const reuse of [text(1024), raid("0.90"), markWiping]) {
+    const disk = await diskAfter([table("u-a"), zeros(0, MIB), reuse]);
+    assert.deepEqual((await inspectDisk(disk, "userVolume")).gpt.partitions, []);
+  }
+});
+
 /** Commands that format a whole disk, by blkid's name for the result. */
 const FORMATS = {
   ext4: ["/sbin/mke2fs", "-qFt", "ext4"],
