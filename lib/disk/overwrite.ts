@@ -50,7 +50,15 @@ interface Table {
  * @throws {Error} if the disk cannot be read
  */
 export async function inspectDisk(disk: BlockFile, use: DiskUse): Promise<DiskInspection> {
-  const table = await readTable(disk);
+  let table: Table | undefined;
+  try {
+    table = await readTable(disk);
+  } catch (error) {
+    // The kernel reads whole pages, so a bad sector in the primary header also hides the MBR.
+    const backup = await readGpt(disk).catch(() => undefined);
+    if (!backup) throw error;
+    return { gpt: backup.gpt, ...DAMAGED };
+  }
   const verdict = await judge(disk, table, use);
   if (table) return { gpt: table.gpt, ...verdict };
   const isUnrecognized = verdict.content === "other" && verdict.evidence === undefined;

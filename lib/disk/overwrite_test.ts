@@ -98,6 +98,14 @@ async function diskAfter(steps: readonly Step[]) {
   return disk;
 }
 
+function withBadRange(disk: BlockFile, from: number, to: number): BlockFile {
+  const read: BlockFile["read"] = (offset, length) =>
+    offset < to && offset + length > from
+      ? Promise.reject(new Error("I/O error"))
+      : disk.read(offset, length);
+  return { ...disk, read };
+}
+
 async function contentsOf(disk: BlockFile): Promise<string> {
   const inspections = await Promise.all(USES.map((use) => inspectDisk(disk, use)));
   return inspections.map(({ content }) => content).join(" ");
@@ -119,20 +127,22 @@ Deno.test("inspectDisk() doesn't take an enlarged disk for a damaged one", async
 
 Deno.test("inspectDisk() returns the partitions when one copy is damaged or unreadable", async () => {
   const intact = await diskAfter([table("u-a")]);
-  const read: BlockFile["read"] = (offset, length) =>
-    offset <= 512 && offset + length > 512
-      ? Promise.reject(new Error("I/O error"))
-      : intact.read(offset, length);
   const disks = [
     await diskAfter([table("u-a"), damagePrimary]),
     await diskAfter([table("u-a"), damageBackup]),
-    { ...intact, read },
+    withBadRange(intact, 512, 1024),
+    withBadRange(intact, 0, 4096),
   ];
   for (const disk of disks) {
     const { gpt, evidence } = await inspectDisk(disk, "userVolume");
     assert.deepEqual(gpt.partitions.map(({ name }) => name), ["u-a"]);
     assert.equal(evidence, "its partition table is damaged");
   }
+});
+
+Deno.test("inspectDisk() throws when the first sector is unreadable and there is no table", async () => {
+  const disk = withBadRange(memoryDisk(SIZE), 0, 4096);
+  for (const use of USES) await assert.rejects(inspectDisk(disk, use), /I\/O error/);
 });
 
 Deno.test("inspectDisk() returns the partitions when the start of the disk is zeroed", async () => {
