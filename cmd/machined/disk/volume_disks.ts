@@ -69,19 +69,25 @@ export function readVolumeDisks(
     const isSystem = device.isSystemDisk === true;
     try {
       const table = await inspect(path, use);
-      const otherData = device.talos
-        ? `contains ${device.talos}`
-        : withEvidence("contains other data", table);
-      const fault = spec.readonly
-        ? "is read-only"
-        : table.content === "other" && !(isSystem && isNodeGpt(table.gpt))
-        ? otherData
-        : table.content === "nothing" && isBusy(path) && "is in use";
+      const fault = creationFault(spec, device, table);
       return { spec, isSystem, table, ...fault ? { fault } : {} };
     } catch (error) {
       return { spec, isSystem, fault: `cannot be read: ${messageOf(error)}` };
     }
   }));
+}
+
+/** Returns why no volume may be created on a disk, or undefined if one may. */
+function creationFault(
+  spec: SelectableDisk,
+  { isSystemDisk, talos }: Pick<BlockDevice, "isSystemDisk" | "talos">,
+  table: DiskInspection,
+): string | undefined {
+  if (spec.readonly) return "is read-only";
+  if (table.content === "nothing") return isBusy(spec.dev_path) ? "is in use" : undefined;
+  if (table.content === "volumes") return undefined;
+  if (isSystemDisk && isNodeGpt(table.gpt)) return undefined;
+  return talos ? `contains ${talos}` : withEvidence("contains other data", table);
 }
 
 function inspect(path: string, use: DiskUse): Promise<DiskInspection> {
