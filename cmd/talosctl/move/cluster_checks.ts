@@ -44,23 +44,27 @@ export function checkQuorum(subject: Subject): Finding[] {
     )];
   }
   // Two members have a quorum only together.
-  const needed = others.length === 1 ? etcd.members : others;
-  const faults = needed.flatMap((member) => memberFault(member) ?? []).map(obstacle);
-  if (faults.length > 0 || others.length > 1) return faults;
+  const isPair = others.length === 1;
+  const needed = isPair ? etcd.members : others;
+  const remedy = isPair ? "start it" : "start it or remove its member";
+  const faults = needed.flatMap((member) => memberFault(member, remedy) ?? []).map(obstacle);
+  if (faults.length > 0 || !isPair) return faults;
   return [change(
     "etcd keeps quorum only if the node leaves it, so the reset must be graceful; don't just " +
       "power the node off",
   )];
 }
 
+/** @param remedy what to do if the member's node is off */
 function memberFault(
   { name, address, endpoint, isHealthy, isLearner }: Member,
+  remedy: string,
 ): string | undefined {
   const member = `etcd member ${name}`;
   if (endpoint === undefined) {
     return `the node of ${member} (${address}) did not respond; if it is running, add an address ` +
-      "at which this computer can reach it to your talosconfig's endpoints, and otherwise start " +
-      "it or remove its member";
+      "at which this computer can reach it to your talosconfig's endpoints, and otherwise " +
+      remedy;
   }
   if (isLearner) return `${member} is still joining; wait until it is a voting member`;
   return isHealthy ? undefined : `${member} is unhealthy, and etcd needs it; repair it first`;

@@ -153,6 +153,7 @@ const BLOCKED: Readonly<Record<string, readonly [Case, RegExp]>> = {
     /different secrets than the node: cluster\.token;/,
   ],
   "another member that is unhealthy": [{ etcd: etcdOf("++-") }, /cp3 is unhealthy/],
+  "a second member that is off": [{ etcd: etcdOf("+x") }, /and otherwise start it$/m],
   "a fourth member that is off": [{ etcd: etcdOf("+++x") }, /cp4 .* did not respond; if it is/],
   "a member that can't leave without quorum": [{ etcd: etcdOf("-+") }, /cp1 is unhealthy/],
   "a learner": [{ etcd: etcdOf("+l") }, /cp2 is still joining/],
