@@ -93,7 +93,8 @@ async function untilAttached(
     signal.throwIfAborted();
   }
   throw new Error(
-    "Cannot mount /var: it is on a separate disk, which is missing; attach that disk",
+    "Cannot mount /var: it is on a separate disk, which is missing or has a damaged partition " +
+      "table; attach that disk, or repair its table",
   );
 }
 
