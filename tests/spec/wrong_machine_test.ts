@@ -59,6 +59,16 @@ Deno.test("talosctl plan --remove erases nothing for a Node at another node's ad
   }
 });
 
+Deno.test("talosctl plan refuses to remove an address that two nodes share", async () => {
+  await using cluster = await namedCluster();
+  const { worker, home } = cluster;
+  addNode(cluster, "old-worker", worker.address);
+  const { code, stdout, stderr } = await home.run(["plan", "--remove", worker.address]);
+  assert.equal(code, 1);
+  assert.match(stderr, /several nodes have this address \(w, old-worker\)/);
+  assert.doesNotMatch(stdout, /erase STATE/);
+});
+
 Deno.test("talosctl plan refuses a --remove that could also mean a renamed machine's old Node", async () => {
   await using cluster = await LyingCluster.start();
   const { worker, home } = cluster;

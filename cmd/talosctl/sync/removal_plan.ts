@@ -82,6 +82,8 @@ export function planRemovals(
       'no control plane node in the cluster folder reports quorum; see "talosctl why"';
     return { steps: [], refusals: [refusal], notes: [] };
   }
+  const ambiguous = remove.flatMap((given) => sharedAddressFault(given, nodes) ?? []);
+  if (ambiguous.length > 0) return { steps: [], refusals: ambiguous, notes: [] };
   const removals = leavingNodes(nodes, request).map((node) => {
     const isVital = isNeededForQuorum(node, staying, nodes);
     return { host: node.name, ...planRemoval(node, staying, { remove, isVital }) };
@@ -95,6 +97,15 @@ export function planRemovals(
     refusals: removals.flatMap(({ refusal }) => refusal ?? []),
     notes: [...removals.flatMap(({ notes }) => notes), ...unknown],
   };
+}
+
+/** A dead node's address may have been reused, and the machine that has it now must be spared. */
+function sharedAddressFault(given: string, nodes: readonly Removable[]): string | undefined {
+  const names = nodesCalled(given, nodes).filter(({ node }) => node === given)
+    .map(({ name }) => name);
+  if (names.length < 2) return undefined;
+  return `Cannot remove ${given}: several nodes have this address (${names.join(", ")}); ` +
+    "pass the name of the node to --remove instead";
 }
 
 /** Whether `node` is an etcd member, and the healthy members that stay are not a majority. */
