@@ -36,36 +36,93 @@ export function identifyEntry(
   names: ConfiguredNames,
   remove: readonly string[],
 ): Identified {
-  const host = state.name;
+  const entry = describeEntry(state.name, names, cluster);
+  const { namedNode, isAnonymous } = entry;
+  const seen = reportedName(state, cluster);
+  const isRemoved = remove.some((given) =>
+    [entry.host, state.node, namedNode?.name].includes(given)
+  );
+  if (seen !== undefined && isOtherMachine(seen, entry, isRemoved)) {
+    return { ...displaced(state, namedNode?.name ?? entry.ownName, seen), listed: namedNode };
+  }
+
+  const listed = findNode(entry, state, seen, cluster);
+  const isNodeRemoved = listed !== undefined && (isRemoved || remove.includes(listed.name));
+  const removedNode = isNodeRemoved ? listed.name : undefined;
+  const { configured } = entry;
+  const nodeName = configured === undefined ? removedNode : nameBeforeRename(configured, seen);
+  const rivalNode = findRival(entry, state.node, listed)?.name;
+  return { ...state, listed, nodeName, rivalNode, isAnonymous };
+}
+
+/** What the folder and Kubernetes say about an entry, whichever machine responds at its address. */
+interface Entry {
+  readonly host: string;
+  /** The Node name that its configuration sets. */
+  readonly configured: string | undefined;
+  /** The configured name, or else the host in lowercase. */
+  readonly ownName: string;
+  /** The hosts and the configured names of all other entries. */
+  readonly otherNames: readonly string[];
+  /** The Nodes that aren't named after another entry. */
+  readonly candidates: readonly KubernetesNode[];
+  /** The Node that is named after this entry. */
+  readonly namedNode: KubernetesNode | undefined;
+  readonly isAnonymous: boolean;
+}
+
+function describeEntry(host: string, names: ConfiguredNames, cluster: readonly NodeState[]): Entry {
   const configured = names.get(host);
   const ownName = configured ?? host.toLowerCase();
   const otherNames = namesOfOthers(host, names);
-  const belongsElsewhere = (name: string) =>
-    !isExpectedNode(name, ownName) && otherNames.some((other) => isExpectedNode(name, other));
-  const nodes = (listedMembers(cluster)?.nodes ?? []).filter(({ name }) => !belongsElsewhere(name));
-  const byName = nodeCalled(ownName, nodes) ?? nodeCalled(host.toLowerCase(), nodes);
-  const seen = reportedName(state, cluster);
-  const isRemoved = remove.some((given) => [host, state.node, byName?.name].includes(given));
-  const isAnonymous = configured === undefined && byName === undefined;
+  const candidates = (listedMembers(cluster)?.nodes ?? [])
+    .filter(({ name }) => !belongsElsewhere(name, { ownName, otherNames }));
+  const namedNode = nodeCalled(ownName, candidates) ?? nodeCalled(host.toLowerCase(), candidates);
+  const isAnonymous = configured === undefined && namedNode === undefined;
+  return { host, configured, ownName, otherNames, candidates, namedNode, isAnonymous };
+}
 
+/** Returns whether a Node name belongs to another entry. */
+function belongsElsewhere(
+  name: string,
+  { ownName, otherNames }: Pick<Entry, "ownName" | "otherNames">,
+): boolean {
+  if (isExpectedNode(name, ownName)) return false;
+  return otherNames.some((other) => isExpectedNode(name, other));
+}
+
+/** Returns whether the machine that calls itself `seen` is not the entry's machine. */
+function isOtherMachine(seen: string, entry: Entry, isRemoved: boolean): boolean {
+  if (belongsElsewhere(seen, entry)) return true;
+  if (entry.isAnonymous) return false;
+  const isKnown = isExpectedNode(seen, entry.ownName) || seen === entry.namedNode?.name;
+  // A machine with an unknown name is being renamed. That's never a reason to erase it.
+  return isRemoved && !isKnown;
+}
+
+/** Returns an entry's Node. The Node of the machine that has responded takes precedence. */
+function findNode(
+  { candidates, namedNode }: Entry,
+  state: NodeState,
+  seen: string | undefined,
+  cluster: readonly NodeState[],
+): KubernetesNode | undefined {
   if (seen !== undefined) {
-    const isKnown = isAnonymous || isExpectedNode(seen, ownName) || seen === byName?.name;
-    // A machine with an unknown name is being renamed. That's never a reason to erase it.
-    const isOther = belongsElsewhere(seen) || isRemoved && !isKnown;
-    if (isOther) return { ...displaced(state, byName?.name ?? ownName, seen), listed: byName };
+    return candidates.find((node) => node.name === seen && isAt(node, state)) ?? namedNode;
   }
-
-  const ofMachine = nodes.find((node) => node.name === seen && isAt(node, state));
   // If no machine says who it is, the address is the last resort.
-  const byAddress = seen === undefined ? kubernetesNodeOf(state, cluster) : undefined;
-  const listed = ofMachine ?? byName ?? nodes.find((node) => node === byAddress);
-  const rival = nodes.find((node) =>
-    node !== listed && (node.name === host || isAnonymous && node.address === state.node)
-  );
-  const isNodeRemoved = isRemoved || remove.some((given) => given === listed?.name);
-  const removedNode = isNodeRemoved ? listed?.name : undefined;
-  const nodeName = configured === undefined ? removedNode : nameBeforeRename(configured, seen);
-  return { ...state, listed, nodeName, rivalNode: rival?.name, isAnonymous };
+  const byAddress = kubernetesNodeOf(state, cluster);
+  return namedNode ?? candidates.find((node) => node === byAddress);
+}
+
+/** Returns a Node other than `listed` that the entry's host could also mean. */
+function findRival(
+  { host, candidates, isAnonymous }: Entry,
+  address: string,
+  listed: KubernetesNode | undefined,
+): KubernetesNode | undefined {
+  return candidates.filter((node) => node !== listed)
+    .find((node) => node.name === host || isAnonymous && node.address === address);
 }
 
 /** Returns the hosts and the configured names of all other entries. */
