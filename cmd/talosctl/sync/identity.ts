@@ -82,11 +82,13 @@ function describeEntry(host: string, names: ConfiguredNames, cluster: readonly N
   return { host, configured, ownName, otherNames, candidates, namedNode, isAnonymous };
 }
 
-/** Returns whether a Node name belongs to another entry. */
+/** Returns whether a Node name belongs to another entry. An exact match takes precedence. */
 function belongsElsewhere(
   name: string,
   { ownName, otherNames }: Pick<Entry, "ownName" | "otherNames">,
 ): boolean {
+  if (name === ownName) return false;
+  if (otherNames.includes(name)) return true;
   if (isExpectedNode(name, ownName)) return false;
   return otherNames.some((other) => isExpectedNode(name, other));
 }

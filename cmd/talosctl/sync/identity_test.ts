@@ -129,6 +129,13 @@ for (const [title, { configured, seen, nodes, remove, expected }] of Object.entr
   });
 }
 
+Deno.test("identifyEntry() recognizes another entry whose name only adds a domain", () => {
+  const names = new Map([["w1", "db"], ["w2", "db.west"]]);
+  const found = identifyEntry(entry("db.west"), listing(["db", "db.west"]), names, []);
+  assert.equal(found.otherMachine, "db.west");
+  assert.equal(found.listed?.name, "db");
+});
+
 Deno.test("identifyStray() tells a Node from one that only adds a domain to its name", () => {
   const cluster = listing(["w1", "w1.lan"]);
   assert.equal(identifyStray(entry("w1.lan", "w1"), cluster).otherMachine, "w1.lan");
