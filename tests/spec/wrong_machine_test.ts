@@ -156,6 +156,13 @@ Deno.test("talosctl refuses to change another machine at the address of a folder
   assert.ok(!worker.takeMethods().includes("ServiceRestart"));
 });
 
+Deno.test("talosctl etcd rejoin refuses another machine at the address of a folder's endpoint", async () => {
+  await using cluster = await namedCluster();
+  cluster.second.nodeName = "other";
+  const { stderr } = await cluster.home.run("--folder . -e cp2 etcd rejoin --yes".split(" "));
+  assert.match(stderr, /meant for node cp2, but this machine is other/);
+});
+
 testsWith("etcd")(
   "talosctl backup restore erases no member if one is another machine",
   async () => {

@@ -66,6 +66,8 @@ export async function rejoin(
   client: Client,
   options: ReplaceOptions,
 ): Promise<string> {
+  // The calls below select the node by its address, so they don't carry the name of an endpoint.
+  await client.confirmNames();
   const { reports } = await askCluster(client);
   const [wanted = addressOf(reports[0]!)] = client.nodes;
   const node = await ask(client.only(wanted), wanted);
