@@ -33,6 +33,15 @@ containerTest("sync creates a cluster that matches its folder", async () => {
  */
 const MAX_GAP_MS = 6_000;
 
+/** Returns what the nodes have logged about the virtual IP and etcd's leadership. */
+async function handoverLog(): Promise<string> {
+  const logs = await Promise.all(cluster.names.map(async (name) => {
+    const lines = (await cluster.console(name)).match(/^.*(virtual IP|leadership).*$/gm) ?? [];
+    return [`${name}:`, ...lines].join("\n");
+  }));
+  return logs.join("\n");
+}
+
 containerTest("new API server and etcd flags interrupt no client for long", async () => {
   const flags = {
     apiServer: { extraArgs: { "default-not-ready-toleration-seconds": "60" } },
@@ -43,7 +52,9 @@ containerTest("new API server and etcd flags interrupt no client for long", asyn
     operator.write(`control-plane/${component}.yaml`, { cluster: { [component]: settings } });
     const gaps = await measureGaps(cluster, () => operator.sync());
     say(`${component}: ${JSON.stringify(gaps)}`);
-    assert.deepEqual(gaps.filter(({ longestMs, lost }) => longestMs > MAX_GAP_MS || lost > 0), []);
+    const tooLong = gaps.filter(({ longestMs, lost }) => longestMs > MAX_GAP_MS || lost > 0);
+    if (tooLong.length === 0) continue;
+    assert.fail(`${component}: ${JSON.stringify(tooLong)}\n${await handoverLog()}`);
   }
 }, LONG);
 
