@@ -75,7 +75,11 @@ containerTest("the virtual IP address leaves a control plane whose API server fa
   };
   await setFlags({ "authentication-token-webhook-config-file": "/missing" });
   await eventually(async () => assert.notEqual(await vipHolder(), holder));
-  assert.match(await cluster.console(holder), /released because this node's API server/);
+  // The node hands over the address before the restart, and then declines to compete for it.
+  await eventually(async () =>
+    assert.match(await cluster.console(holder), /released because this node's API server/)
+  );
+  assert.notEqual(await vipHolder(), holder);
   await setFlags({});
 });
 
