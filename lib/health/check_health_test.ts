@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { bootFinished, checkHealth, CHECKS, findMembers } from "./mod.ts";
+import { bootFinished, checkHealth, CHECKS, findMembers, waitFor } from "./mod.ts";
 import { membersOf } from "$lib/kube/mod.ts";
 import { HealthyCluster, readyNode, readyPod } from "./testing.ts";
 
@@ -175,6 +175,14 @@ Deno.test("checkHealth() ignores an evicted pod, unless it is the only one", asy
   const evicted = { ...readyPod("coredns-y", "kube-dns"), status: { phase: "Failed" } };
   assert.equal(await verdict((c) => c.pods.push(evicted)), await verdict(() => {}));
   assert.match(`${await verdict((c) => c.pods[4] = evicted)}`, /coredns-y not ready/);
+});
+
+Deno.test("waitFor() counts the time of earlier checks, and names the whole timeout", async () => {
+  let asked = 0;
+  const condition = { name: "x", fault: () => Promise.resolve(`reason ${++asked}`) };
+  const clock = { now: () => 0, monotonic: () => asked * 1_000, sleep: () => Promise.resolve() };
+  const lines = waitFor([condition], { ...quick, timeoutMs: 7_000, clock }, 5_500);
+  await assert.rejects(Array.fromAsync(lines), /gave up after 7s while waiting for x: reason 2$/);
 });
 
 Deno.test("checkHealth() yields each new reason once, and throws the last one after the time limit", async () => {

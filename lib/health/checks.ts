@@ -224,13 +224,16 @@ export function checkHealth(
 /**
  * Waits for the conditions in order. Yields progress lines: `waiting for <name>: ...`, then each
  * new reason, then `OK`.
+ *
+ * @param elapsedMs the part of `timeoutMs` that earlier checks have used
  * @throws {Error} with the last reason, on timeout
  */
 export async function* waitFor(
   awaited: readonly WaitCondition[],
   { timeoutMs, signal, pollMs = POLL_MS, clock = systemClock }: HealthOptions,
+  elapsedMs = 0,
 ): AsyncGenerator<string, void> {
-  const deadline = clock.monotonic() + timeoutMs;
+  const deadline = clock.monotonic() + timeoutMs - elapsedMs;
   for (const one of awaited) {
     let lastFault = "...";
     yield `waiting for ${one.name}: ${lastFault}`;

@@ -53,7 +53,7 @@ is waiting for. Workloads outside kube-system are not checked.`,
     const members = membersByFlags(flags);
     // The nodes of a local cluster use an endpoint that exists only in their network.
     const reachable = k8sEndpoint || await localKubernetes(session);
-    const endMs = performance.now() + waitTimeout;
+    const startMs = performance.now();
     const say = (line: string) => session.out.note(line);
     const progress = verbose ? say : onlyWaits(say);
     const onClient = async () => {
@@ -99,8 +99,8 @@ is waiting for. Workloads outside kube-system are not checked.`,
         return firstProblem(examination);
       },
     };
-    const limits = { timeoutMs: Math.max(0, endMs - performance.now()), pollMs: PROBLEMS_MS };
-    for await (const line of waitFor([problems], { ...limits, signal: client.signal })) {
+    const options = { timeoutMs: waitTimeout, pollMs: PROBLEMS_MS, signal: client.signal };
+    for await (const line of waitFor([problems], options, performance.now() - startMs)) {
       progress(line);
     }
     for (const line of talosNotes) say(line);
