@@ -164,15 +164,18 @@ testWithEtcd("stepAside() keeps the address if no other node wants it", async ()
   assert.equal(await cluster.countCandidates(), 0);
 });
 
-testWithEtcd("SharedAddresses takes an address that all nodes leave to each other", async () => {
-  await using cluster = await Cluster.start();
-  for (const node of cluster.nodes) node.isApiOutdated = true;
-  {
-    using _second = await cluster.second.addresses.stepAside();
-    await cluster.first.addresses.release();
-  }
-  await eventually(() => cluster.second.isHolder, { limitMs: 10_000 });
-});
+testWithEtcd(
+  "SharedAddresses takes an address when every node's API server is outdated",
+  async () => {
+    await using cluster = await Cluster.start();
+    for (const node of cluster.nodes) node.isApiOutdated = true;
+    {
+      using _second = await cluster.second.addresses.stepAside();
+      await cluster.first.addresses.release();
+    }
+    await eventually(() => cluster.second.isHolder, { limitMs: 10_000 });
+  },
+);
 
 testWithEtcd(
   "stepAside() returns, but keeps the lock, while the address is not removed",

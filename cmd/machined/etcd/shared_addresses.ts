@@ -43,7 +43,7 @@ const CANDIDACY_MS = 3_600_000;
 export const HANDOVER_MS = 3_000;
 /** Delay after a failed attempt or a lost lock. */
 const RETRY_MS = 3_000;
-/** How long to wait for another candidate. It outlasts that node's `RETRY_MS`. */
+/** Waits 4 seconds for another candidate, which is longer than that node's `RETRY_MS`. */
 const RIVAL_WAIT = { pauseMs: 500, times: 9 } as const;
 /** How often to check that other machines can reach the address, and the API server. */
 const CHECK_MS = 10_000;

@@ -66,7 +66,7 @@ export async function rejoin(
   client: Client,
   options: ReplaceOptions,
 ): Promise<string> {
-  // The calls below select the node by its address, so they don't carry the name of an endpoint.
+  // Without --nodes, the calls below don't carry the expected name, so check it first.
   await client.confirmNames();
   const { reports } = await askCluster(client);
   const [wanted = addressOf(reports[0]!)] = client.nodes;

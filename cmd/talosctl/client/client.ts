@@ -431,8 +431,8 @@ export class Client implements Disposable {
   }
 
   /**
-   * Returns the nodes of each call to the endpoint. An empty group calls the endpoint itself.
-   * It forwards the same headers to all nodes, so each expected name needs its own call.
+   * Groups the nodes into calls. The endpoint forwards the same headers to all nodes in a call, so
+   * each expected name needs its own. An empty group is a call to the endpoint itself.
    */
   #groupsOf(forwarded: string[], method: DescMethod): string[][] {
     if (this.nodes.length === 0) return [[]];

@@ -73,7 +73,7 @@ export interface LocalVolume {
   readonly name: string;
   /** For a CSI volume, this is the name of its driver. */
   readonly path: string;
-  /** The label values in its node affinity, usually host names. Empty if any node can have it. */
+  /** The label values in its node affinity, usually host names. Empty if it has no affinity. */
   readonly hosts: readonly string[];
 }
 

@@ -55,7 +55,7 @@ export function identifyEntry(
   return { ...state, listed, nodeName, rivalNode, isAnonymous };
 }
 
-/** What the folder and Kubernetes say about an entry, whichever machine responds at its address. */
+/** The names and Nodes of a folder entry. They don't depend on which machine responds. */
 interface Entry {
   readonly host: string;
   /** The Node name that its configuration sets. */
@@ -93,7 +93,7 @@ function belongsElsewhere(
   return otherNames.some((other) => isExpectedNode(name, other));
 }
 
-/** Returns whether the machine that calls itself `seen` is not the entry's machine. */
+/** Returns whether the machine that reported the name `seen` is not the entry's machine. */
 function isOtherMachine(seen: string, entry: Entry, isRemoved: boolean): boolean {
   if (belongsElsewhere(seen, entry)) return true;
   if (entry.isAnonymous) return false;

@@ -99,7 +99,7 @@ export function planRemovals(
   };
 }
 
-/** A dead node's address may have been reused, and the machine that has it now must be spared. */
+/** Refuses an address that selects several nodes, because a healthy one may have reused it. */
 function sharedAddressFault(given: string, nodes: readonly Removable[]): string | undefined {
   const names = nodesCalled(given, nodes).filter(({ node }) => node === given)
     .map(({ name }) => name);
