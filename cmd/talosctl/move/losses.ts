@@ -60,21 +60,22 @@ export function checkHostname(subject: Subject): Finding[] {
 
 /** Labels and taints that aren't in the file are deleted along with the Node. */
 export function checkNodeObject(subject: Subject): Finding[] {
+  if (subject.kubernetes instanceof Error) return [];
   const { machine } = subject.file.config;
   const node = ownNode(subject);
-  if (!node && !(subject.kubernetes instanceof Error)) {
+  if (!node) {
     return [unchecked(
       "the kubelet's version, the Node's labels and taints, and local volumes: no Node has this " +
         "node's host name or address",
     )];
   }
   const ofKubelet = String(machine.kubelet?.extraArgs?.["node-labels"] ?? "").split(",");
-  const labels = Object.entries(node?.metadata.labels ?? {})
+  const labels = Object.entries(node.metadata.labels ?? {})
     .filter(([key]) => !AUTOMATIC.test(key) && machine.nodeLabels?.[key] === undefined)
     .map(([key, value]) => `${key}=${value}`)
     .filter((label) => !ofKubelet.includes(label));
   const configured = Object.entries(machine.nodeTaints ?? {}).map(taintOf).map(({ key }) => key);
-  const taints = (node?.spec?.taints ?? [])
+  const taints = (node.spec?.taints ?? [])
     .filter(({ key }) => !AUTOMATIC.test(key) && !configured.includes(key))
     .map(({ key, effect }) => `${key}:${effect}`);
   return [
