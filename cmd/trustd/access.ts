@@ -9,8 +9,8 @@ import { networkOf, type Status } from "$lib/grpc/mod.ts";
  */
 const CALLS = { burst: 20, perSecond: 0.5, maxKnown: 1_024 } as const;
 /**
- * Limits for wrong tokens from one IPv4 address or IPv6 /64. Tokens are too long to guess; the
- * limit only saves CPU time and log space.
+ * Limits for logging wrong tokens from one IPv4 address or IPv6 /64. Tokens are too long to guess,
+ * so the caller is always told that its token is wrong.
  */
 const GUESSES = { burst: 5, perSecond: 0.1, maxKnown: 1_024 } as const;
 /**
@@ -20,6 +20,12 @@ const GUESSES = { burst: 5, perSecond: 0.1, maxKnown: 1_024 } as const;
 const NETWORK = { burst: 100, perSecond: 10, maxKnown: 1_024 } as const;
 /** The rate limit for all addresses together, because signing takes CPU time. */
 const ALL = { burst: 200, perSecond: 20, maxKnown: 1 } as const;
+
+/** The status that a refused caller receives. */
+export interface Refusal extends Status {
+  /** Whether the caller exceeded a rate limit. There may be too many such calls to log them. */
+  readonly isOverLimit: boolean;
+}
 
 /** Admits or refuses a call before its body is read. */
 export class AccessControl {
@@ -36,15 +42,15 @@ export class AccessControl {
   }
 
   /** Returns why the call is refused, or undefined if it is admitted. */
-  refusal(peer: string, token: string | undefined): Status | undefined {
+  refusal(peer: string, token: string | undefined): Refusal | undefined {
     if (token === undefined || !sameToken(token, this.deps.token())) {
-      // Counts wrong tokens only: nodes with the right one may share the address or network.
-      if (!this.#guesses.take(networkOf(peer))) return tooMany("invalid tokens from this address");
       return {
         code: Code.Unauthenticated,
         message: token === undefined
           ? 'Cannot authenticate: the "token" header is missing'
           : "Cannot authenticate: the token does not match this cluster's machine.token",
+        // Counts wrong tokens only: nodes with the right one may share the address or network.
+        isOverLimit: !this.#guesses.take(networkOf(peer)),
       };
     }
     if (!this.#calls.take(peer)) return tooMany("calls from this address");
@@ -54,10 +60,11 @@ export class AccessControl {
   }
 }
 
-function tooMany(what: string): Status {
+function tooMany(what: string): Refusal {
   return {
     code: Code.ResourceExhausted,
     message: `Cannot accept call: too many ${what}; try again in a minute`,
+    isOverLimit: true,
   };
 }
 

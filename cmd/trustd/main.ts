@@ -1,4 +1,3 @@
-import { Code } from "@connectrpc/connect";
 import type { Socket } from "node:net";
 import { parseArgs } from "node:util";
 import { type Clock, systemClock } from "$lib/clock/mod.ts";
@@ -185,8 +184,7 @@ export class Trustd {
         return answer(stream, headers);
       }
       if (!acceptRequest(stream, headers)) return;
-      // Rate-limited calls are not logged: there may be many.
-      if (refusal.code !== Code.ResourceExhausted) refused(`refused ${peer}: ${refusal.message}`);
+      if (!refusal.isOverLimit) refused(`refused ${peer}: ${refusal.message}`);
       answerStatus(stream, refusal);
     };
   }

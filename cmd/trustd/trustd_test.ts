@@ -134,21 +134,23 @@ Deno.test("trustd refuses callers without the right token and says which one is 
   assert.ok(!fixture.lines.some((line) => line.includes(TOKEN)));
 });
 
-Deno.test("trustd limits wrong tokens from one address without locking out the right one", async () => {
+Deno.test("trustd reports every wrong token, logs only the first ones, and admits the right one", async () => {
   await using fixture = await startTrustd();
   const csr = await csrOf();
   const guess = () => fixture.client.certificate({ csr }, withToken("guess"));
-  for (let i = 0; i < 5; i++) await refusal(guess(), Code.Unauthenticated);
-  await refusal(guess(), Code.ResourceExhausted);
+  const logged = () => fixture.lines.filter((line) => line.includes("does not match")).length;
+  for (let i = 0; i < 8; i++) await refusal(guess(), Code.Unauthenticated);
+  assert.equal(logged(), 5);
   await fixture.client.certificate({ csr }, withToken());
   fixture.time.offsetMs += 60_000;
   await refusal(guess(), Code.Unauthenticated);
+  assert.equal(logged(), 6);
 });
 
 Deno.test("AccessControl limits wrong tokens from all addresses of an IPv6 network together", () => {
   const access = new AccessControl({ token: () => TOKEN, nowMs: () => 0 });
-  const codes = Array.from({ length: 6 }, (_, i) => access.refusal(`fd00::${i}`, "guess")?.code);
-  assert.deepEqual(codes, [...Array(5).fill(Code.Unauthenticated), Code.ResourceExhausted]);
+  const refusals = Array.from({ length: 6 }, (_, i) => access.refusal(`fd00::${i}`, "guess"));
+  assert.deepEqual(refusals.map((one) => one?.isOverLimit), [...Array(5).fill(false), true]);
   assert.equal(access.refusal("fd00::7", TOKEN), undefined);
 });
 

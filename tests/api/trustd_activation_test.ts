@@ -144,11 +144,11 @@ Deno.test("strangers neither block workers nor make trustd restart", linux, asyn
   assert.equal(node.program.launches, launches);
 });
 
-Deno.test("trustd keeps its rate limits while a caller keeps guessing", linux, async () => {
+Deno.test("trustd keeps running while a caller keeps guessing", linux, async () => {
   await using node = await startService();
   await eventually(() => node.askCertificate());
   const guess = () => node.askCertificate("wrong").then(() => "signed", String);
-  await eventually(async () => /too many invalid tokens/.test(await guess()));
+  await eventually(async () => /the token does not match/.test(await guess()));
   const { launches } = node.program;
   for (let guesses = 0; guesses < 10; guesses++) {
     await systemClock.sleep(PAUSE_MS);
@@ -161,7 +161,7 @@ Deno.test("trustd's rate limits recover completely within its idle time", () => 
   /** Counts the calls that get past the rate limits, from many addresses and with both tokens. */
   const admitted = (access: AccessControl, peers: readonly string[], token: string) =>
     peers.flatMap((peer) => Array.from({ length: 50 }, () => access.refusal(peer, token)))
-      .filter((refusal) => !refusal?.message.includes("too many")).length;
+      .filter((refusal) => !refusal?.isOverLimit).length;
   const oneNetwork = Array.from({ length: 20 }, (_, i) => `2001:db8::${i + 1}`);
   const manyNetworks = Array.from({ length: 20 }, (_, i) => `10.0.0.${i + 1}`);
   for (const peers of [["10.0.0.1"], oneNetwork, manyNetworks]) {
