@@ -28,6 +28,14 @@ export const IDENTITY_PROBLEMS = {
     graceMs: 60_000,
     followsControlPlaneOutage: true,
   },
+  "trustd.rateLimited": {
+    summary: "The control plane is rate-limiting requests for API certificates",
+    remedy: "wait for the node to retry, which takes longer when many workers start at once or " +
+      "share an address",
+    explains: ["service.down/apid"],
+    graceMs: 30_000,
+    failsTrial: true,
+  },
   "certificate.notIssued": {
     summary: "The node's API certificate cannot be issued",
     remedy: "check machine.ca and machine.certSANs",

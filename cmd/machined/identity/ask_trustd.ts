@@ -58,7 +58,15 @@ const CALL_MS = 10_000;
 const MAX_SKEW_MS = 5 * 60_000;
 
 /** Why one trustd didn't provide a certificate. */
-type Cause = "token" | "keyType" | "clock" | "wrongName" | "untrusted" | "unreachable" | "other";
+type Cause =
+  | "token"
+  | "keyType"
+  | "clock"
+  | "wrongName"
+  | "untrusted"
+  | "unreachable"
+  | "rateLimit"
+  | "other";
 
 interface Failure {
   readonly cause: Cause;
@@ -177,6 +185,8 @@ function causeOf(error: unknown): Cause {
   // Talos sends the name of the status code as the message, with the code Unknown.
   if (code === Code.Unauthenticated || rawMessage === "Unauthenticated") return "token";
   if (WRONG_KEY_TYPE.test(rawMessage)) return "keyType";
+  if (code === Code.ResourceExhausted) return "rateLimit";
+  if (code === Code.DeadlineExceeded) return "unreachable";
   // Any other code is a response from trustd, so the connection and its certificate were fine.
   if (code !== Code.Unavailable) return "other";
   if (WRONG_NAME.test(rawMessage)) return "wrongName";
@@ -199,6 +209,7 @@ function combinedError(failures: ReadonlyMap<TrustdAddress, Failure>, now: Date)
   if (causes.includes("untrusted") || causes.includes("wrongName")) {
     return new Error(detail, { cause: problem("trustd.untrusted") });
   }
+  if (causes.includes("rateLimit")) return problem("trustd.rateLimited");
   return new Error(detail);
 }
 

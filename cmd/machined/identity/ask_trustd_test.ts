@@ -24,10 +24,17 @@ import { askTrustd, TokenError, type TrustRequest } from "./ask_trustd.ts";
 const TOKEN = "t0ken0.s3cr3t";
 const TERM = { now: new Date(), lifetimeMs: hoursMs(1) };
 
-/**
- * A trustd that signs with this CA or answers with a fixed certificate. Records the tokens it gets.
- */
-async function trustd(pki: TestPki, answer: { readonly ca: PemPair; readonly crt?: string }) {
+interface Answer {
+  /** The CA that signs requests. */
+  readonly ca: PemPair;
+  /** A certificate to return instead of signing the request. */
+  readonly crt?: string;
+  /** The status with which every call fails. */
+  readonly code?: Code;
+}
+
+/** Starts a trustd that records the tokens it receives. */
+async function trustd(pki: TestPki, answer: Answer) {
   const tokens: (string | null)[] = [];
   const registry = new CallRegistry();
   const methods = new ServedMethods(({ service }) =>
@@ -35,6 +42,7 @@ async function trustd(pki: TestPki, answer: { readonly ca: PemPair; readonly crt
       async certificate({ csr }, { requestHeader }) {
         tokens.push(requestHeader.get("token"));
         if (tokens.at(-1) !== TOKEN) throw new ConnectError("wrong token", Code.Unauthenticated);
+        if (answer.code) throw new ConnectError("failed", answer.code);
         const request = { ca: answer.ca, csr: new TextDecoder().decode(csr), ...TERM };
         const crt = answer.crt ?? await signCsr({ ...request, usages: ["serverAuth"] });
         const encoder = new TextEncoder();
@@ -161,4 +169,23 @@ Deno.test("askTrustd() tells a closed port from another CA and a wrong token", a
       [{ token: "former" }, "trustd.tokenRejected"],
     ] as const
   ) assert.equal(await server.ask(request).then(() => "", (error) => problemIn(error)?.code), code);
+});
+
+Deno.test("askTrustd() tells a rate limit and a timeout from a rejected request", async () => {
+  const pki = await TestPki.create();
+  const closed = { host: "127.0.0.1", port: 1 };
+  for (
+    const [code, expected] of [
+      [Code.ResourceExhausted, "trustd.rateLimited"],
+      [Code.DeadlineExceeded, "trustd.unreachable"],
+      [Code.InvalidArgument, undefined],
+    ] as const
+  ) {
+    await using server = await trustd(pki, { ca: pki.ca, code });
+    const endpoints = [closed, { host: "127.0.0.1", port: server.port }];
+    await assert.rejects(server.ask({ endpoints }), (error) => {
+      assert.equal(problemIn(error)?.code, expected);
+      return true;
+    });
+  }
 });
