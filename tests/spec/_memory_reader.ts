@@ -34,6 +34,16 @@ async function asMachined(): Promise<object> {
 }
 
 async function asWorkloads(): Promise<object> {
+  const summary = await summarizeFailures();
+  await readWorkloads(kube, { reasons: true, restarts: true, withExempt: true }, { signal });
+  await predictPlacement(kube, [], { signal });
+  await readPorts(kube, { signal });
+  await conditionFault(kube, { apiVersion: "v1", kind: "Pod", expression: "true" }, { signal });
+  return summary;
+}
+
+/** Returns only names, because a node doesn't keep a response after it has sent it either. */
+async function summarizeFailures(): Promise<object> {
   const request = {
     allKinds: true,
     reasons: true,
@@ -41,10 +51,6 @@ async function asWorkloads(): Promise<object> {
     changes: Changes.ALWAYS,
   };
   const { workloads, skipped } = await readWorkloads(kube, request, { signal });
-  await readWorkloads(kube, { reasons: true, restarts: true, withExempt: true }, { signal });
-  await predictPlacement(kube, [], { signal });
-  await readPorts(kube, { signal });
-  await conditionFault(kube, { apiVersion: "v1", kind: "Pod", expression: "true" }, { signal });
   const failing = workloads.filter(({ namespace, failing }) => namespace === "shop" && failing[0]);
   return { seen: failing.map(workloadId), skipped: skipped.map(({ namespace }) => namespace) };
 }
