@@ -36,6 +36,13 @@ export const IDENTITY_PROBLEMS = {
     graceMs: 30_000,
     failsTrial: true,
   },
+  "trustd.failed": {
+    summary: "The control plane failed to process this node's request for an API certificate",
+    remedy: ["see ", talosctl("logs trustd", "controlPlane")],
+    explains: ["service.down/apid"],
+    graceMs: 30_000,
+    failsTrial: true,
+  },
   "certificate.notIssued": {
     summary: "The node's API certificate cannot be issued",
     remedy: "check machine.ca and machine.certSANs",

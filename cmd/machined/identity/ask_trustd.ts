@@ -66,6 +66,7 @@ type Cause =
   | "untrusted"
   | "unreachable"
   | "rateLimit"
+  | "serverError"
   | "other";
 
 interface Failure {
@@ -177,6 +178,8 @@ const UNTRUSTED = /self.signed|issuer|unable to (get|verify)|signature/i;
 const TLS_FAULT = /certificate|alert|\bSSL|_SSL_|corrupt message/i;
 /** Talos passes on this error from Go's crypto/x509. */
 const WRONG_KEY_TYPE = /SignatureAlgorithm does not match/;
+/** The codes with which trustd objects to the request itself, such as to the names in it. */
+const REJECTIONS: readonly Code[] = [Code.InvalidArgument, Code.PermissionDenied];
 
 function causeOf(error: unknown): Cause {
   if (error instanceof ClockSkewError) return "clock";
@@ -187,8 +190,9 @@ function causeOf(error: unknown): Cause {
   if (WRONG_KEY_TYPE.test(rawMessage)) return "keyType";
   if (code === Code.ResourceExhausted) return "rateLimit";
   if (code === Code.DeadlineExceeded) return "unreachable";
+  if (REJECTIONS.includes(code)) return "other";
   // Any other code is a response from trustd, so the connection and its certificate were fine.
-  if (code !== Code.Unavailable) return "other";
+  if (code !== Code.Unavailable) return "serverError";
   if (WRONG_NAME.test(rawMessage)) return "wrongName";
   if (UNTRUSTED.test(rawMessage)) return "untrusted";
   return TLS_FAULT.test(rawMessage) ? "other" : "unreachable";
@@ -210,6 +214,7 @@ function combinedError(failures: ReadonlyMap<TrustdAddress, Failure>, now: Date)
     return new Error(detail, { cause: problem("trustd.untrusted") });
   }
   if (causes.includes("rateLimit")) return problem("trustd.rateLimited");
+  if (causes.includes("serverError")) return problem("trustd.failed");
   return new Error(detail);
 }
 

@@ -171,14 +171,18 @@ Deno.test("askTrustd() tells a closed port from another CA and a wrong token", a
   ) assert.equal(await server.ask(request).then(() => "", (error) => problemIn(error)?.code), code);
 });
 
-Deno.test("askTrustd() tells a rate limit and a timeout from a rejected request", async () => {
+Deno.test("askTrustd() tells a busy or failing trustd from a rejected request", async () => {
   const pki = await TestPki.create();
   const closed = { host: "127.0.0.1", port: 1 };
   for (
     const [code, expected] of [
       [Code.ResourceExhausted, "trustd.rateLimited"],
       [Code.DeadlineExceeded, "trustd.unreachable"],
+      [Code.Internal, "trustd.failed"],
+      [Code.Unknown, "trustd.failed"],
+      [Code.Unimplemented, "trustd.failed"],
       [Code.InvalidArgument, undefined],
+      [Code.PermissionDenied, undefined],
     ] as const
   ) {
     await using server = await trustd(pki, { ca: pki.ca, code });
