@@ -22,6 +22,8 @@ const IS_LONG = Deno.env.get("TEST_SIZE") === "long";
 /** Each further rotation takes minutes. */
 const LONG = { size: "long" } as const;
 const EVERY = { size: "every" } as const;
+/** The arguments with which kubectl selects all pods but the static ones. */
+const ORDINARY_PODS = ["pods", "-A", "-l", "tier!=control-plane"];
 
 let cluster: ContainerCluster;
 let first: Held;
@@ -92,11 +94,10 @@ async function held(secrets: SecretsBundle): Promise<Held> {
   return { secrets, token: (await cluster.kubectl.print(["create", "token", "default"])).trim() };
 }
 
-/** Returns the IDs of the containers in all pods but the static ones. A restart changes them. */
+/** Returns the IDs of the containers in the ordinary pods. A restart changes them. */
 async function containerIds(): Promise<string[]> {
   const path = "jsonpath={.items[*].status.containerStatuses[*].containerID}";
-  const args = ["get", "pods", "-A", "-l", "tier!=control-plane", "-o", path];
-  return (await cluster.kubectl.print(args)).split(" ").toSorted();
+  return (await cluster.kubectl.print(["get", ...ORDINARY_PODS, "-o", path])).split(" ").toSorted();
 }
 
 /** Creates a service, and waits until each CoreDNS has read it from the API server. */
@@ -174,6 +175,8 @@ containerTest("the cluster accepts all credentials that are made from its secret
     await cluster.kubectl.apply(...databaseObjects(cluster.names.at(-1)!));
     await untilDatabase(0);
   }
+  // A container runs before its kubelet reports its ID.
+  await cluster.kubectl.print(["wait", "--for=condition=Ready", "--timeout=2m", ...ORDINARY_PODS]);
   containers = await containerIds();
 }, { ...EVERY, startsMachine: true });
 
