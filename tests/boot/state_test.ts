@@ -293,7 +293,7 @@ bootTest(
     const dry = await user.run([...args, "--dry-run", "--immediate"]);
     assert.equal(dry.code, 1);
     assert.match(dry.stdout, /^\+.*\/dev\/sdz$/m);
-    assert.match(dry.stderr, /would be rejected: this config change can't be applied/);
+    assert.match(dry.stderr, /would be rejected: this change needs a reboot/);
     await user.print(["gen", "config", "other", "https://127.0.0.1:6443", "-o", "other"]);
     const other = await user.run(["apply-config", "--immediate", "-f", "other/controlplane.yaml"]);
     assert.match(other.stderr, /for another cluster/);
