@@ -112,7 +112,8 @@ containerTest("a pool reports a release that does not boot, and its node returns
   const directory = join(vm.directory, BROKEN_TAG);
   installers[BROKEN_TAG] = await brokenInstaller("panic", BROKEN_TAG, directory);
   const { nodes } = await upgradePool(BROKEN_TAG, ({ failed }) => failed === 1);
-  assert.deepEqual(nodes?.map(({ phase, reason }) => [phase, reason]), [["Failed", "RolledBack"]]);
+  const outcomes = nodes?.map(({ phase, reason }) => [phase, reason]);
+  assert.deepEqual(outcomes, [["Failed", "RolledBack"]], JSON.stringify(nodes));
   await untilBack(`${VERSION} A rolledBack`);
 }, NEEDS);
 
