@@ -93,11 +93,14 @@ function lastCrash(pod: Pod, { state, lastState }: ContainerStatus): ContainerEx
   const exit = hasFailed ? state?.terminated : lastState?.terminated;
   // containerd gives this reason to the containers that it no longer finds after a power failure.
   if (!exit || exit.reason === "Unknown") return undefined;
-  const sandbox = conditionOf(pod, "PodReadyToStartContainers");
-  const isEarlier = Date.parse(exit.finishedAt ?? "") <
-    Date.parse(sandbox?.lastTransitionTime ?? "");
+  const isEarlier = Date.parse(exit.finishedAt ?? "") < sandboxSinceMs(pod);
   // The sandbox of a pod that has ended is always stopped after its containers.
   return isEarlier && !hasEnded(pod) ? undefined : exit;
+}
+
+/** Returns when a pod's sandbox last became ready or stopped, or NaN if that isn't reported. */
+function sandboxSinceMs(pod: Pod): number {
+  return Date.parse(conditionOf(pod, "PodReadyToStartContainers")?.lastTransitionTime ?? "");
 }
 
 /** Returns when a container last exited by itself, in milliseconds since 1970, or undefined. */
@@ -214,11 +217,22 @@ export function recurringFailure(pod: Pod, nowMs: number): PodFailure | undefine
   for (const container of containersOf(pod)) {
     const { restartCount = 0, state: { running } = {} } = container;
     const exit = running && restartCount >= LOOP_RESTARTS ? lastCrash(pod, container) : undefined;
-    if (exit && mayRecur(exit.startedAt, exit.finishedAt, running?.startedAt)) {
+    if (!exit || isFirstCrashInSandbox(pod, exit)) continue;
+    if (mayRecur(exit.startedAt, exit.finishedAt, running?.startedAt)) {
       return exitFailure(container, exit);
     }
   }
   return undefined;
+}
+
+/**
+ * Whether a run began too soon after the pod's sandbox for a similar run to have preceded it. The
+ * restart count can't tell, because it includes one restart for each reboot of the node.
+ */
+function isFirstCrashInSandbox(pod: Pod, { startedAt, finishedAt }: ContainerExit): boolean {
+  const startedMs = Date.parse(startedAt ?? "");
+  const runMs = Date.parse(finishedAt ?? "") - startedMs;
+  return startedMs - sandboxSinceMs(pod) < runMs;
 }
 
 function readinessFailure(pod: Pod): PodFailure {

@@ -63,6 +63,21 @@ Deno.test("recurringFailure() reports a restart loop until a run has outlasted t
   assert.deepEqual([reason(1, 100), reason(3, 300)], [undefined, undefined]);
 });
 
+Deno.test("recurringFailure() doesn't count the restarts from before a reboot", () => {
+  // The container ran for two minutes, crashed, and has now been running for one minute.
+  const { lastState } = crashed(60, { startedAt: secondsAgo(180) });
+  const state = { running: { startedAt: secondsAgo(60) } };
+  const container = { restartCount: 5, state, ...lastState && { lastState } };
+  const isReported = (sandboxSeconds: number) => {
+    const type = "PodReadyToStartContainers";
+    const conditions = [{ type, status: "True", lastTransitionTime: secondsAgo(sandboxSeconds) }];
+    return recurringFailure(testPod({ container, status: { conditions } }), NOW_MS) !== undefined;
+  };
+  assert.equal(isReported(175), false, "the kubelet reported the sandbox after the first start");
+  assert.equal(isReported(220), false, "the first start after the reboot was slow");
+  assert.equal(isReported(430), true, "there was time for two earlier crashes");
+});
+
 Deno.test("recurringFailure() reports a recent eviction, unless the node was under pressure", () => {
   const reason = (message: string, seconds: number) => {
     const status = {
