@@ -1,6 +1,7 @@
 /** Tests that `why` reports failing user pods, including where and why they fail. */
 // @size long
 import assert from "node:assert/strict";
+import { type Pod, podReady, restartCount } from "$lib/kube/mod.ts";
 import { TOOLS } from "../addons/images.ts";
 import { describe, listCauses } from "./_cases.ts";
 import { sharedShop, WORKERS, workload } from "./_shop.ts";
@@ -66,6 +67,52 @@ containerTest(
       /^Deployment shop\/exits is failing: “.*cannot open the database” \[workload\.failing\]$/m,
     );
     assert.match(await operator.expect(2, "status"), /\b6 workloads or other objects are failing/);
+  }, 3),
+  { size: "long" },
+);
+
+/** The first exits once when the test tells it to, and the second after every start. */
+const RESTARTING = [
+  workload("speaker", {
+    kind: "DaemonSet",
+    script: "if rm /data/crash; then sleep 40; exit 1; fi; exec sleep 86400",
+    ...mounting({ emptyDir: {} }),
+  }),
+  workload("leaks", { script: "sleep 20; exit 1", pod: { nodeName: WORKERS[1] } }),
+];
+
+containerTest(
+  "why reports a restart loop between two crashes, but not a single crash after reboots",
+  onShop(async (shop) => {
+    const { cluster } = shop;
+    await using _objects = await shop.apply(RESTARTING);
+    await shop.untilReady(RESTARTING);
+    const findPod = async (app: string, node: string): Promise<Pod> => {
+      const selectors = ["-l", `app=${app}`, "--field-selector", `spec.nodeName=${node}`];
+      return JSON.parse(await shop.kubectl("get", "pods", ...selectors, "-o", "json")).items[0];
+    };
+    const untilRestarted = (app: string, node: string, restarts: number) =>
+      eventually(async () => {
+        const pod = await findPod(app, node);
+        assert.ok(podReady(pod) && restartCount(pod) >= restarts, JSON.stringify(pod.status));
+      }, 240_000);
+    const causesOf = async (app: string) =>
+      (await listCauses(cluster)).filter(({ subject }) => subject.endsWith(` shop/${app}`));
+
+    await cluster.talosctl(WORKERS[0], "reboot");
+    await untilRestarted("speaker", WORKERS[0], 1);
+    const { metadata } = await findPod("speaker", WORKERS[0]);
+    await eventually(() => shop.kubectl("exec", metadata.name, "--", "touch", "/data/crash"));
+    await cluster.talosctl(WORKERS[0], "reboot");
+    await untilRestarted("speaker", WORKERS[0], 3);
+    assert.deepEqual((await causesOf("speaker")).map(describe), []);
+
+    await eventually(async () => {
+      await untilRestarted("leaks", WORKERS[1], 3);
+      const causes = await causesOf("leaks");
+      assert.ok(podReady(await findPod("leaks", WORKERS[1])), "the container has exited again");
+      assert.match(causes.map(describe).join(), /exits with code 1/);
+    }, 300_000);
   }, 3),
   { size: "long" },
 );
