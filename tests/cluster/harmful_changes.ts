@@ -67,6 +67,12 @@ const REPORTED: readonly HarmfulChange[] = [
     value: { evictionHard: { "nodefs.available": "99%" } },
   },
   {
+    title: "an eviction threshold above the highest possible number of process IDs",
+    node: WORKER,
+    field: "machine.kubelet.extraArgs",
+    value: { "eviction-hard": "pid.available<5M" },
+  },
+  {
     title: "a sandbox image that does not exist",
     node: WORKER,
     field: "machine.files",

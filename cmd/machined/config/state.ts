@@ -47,6 +47,8 @@ export interface HealthyParts {
   readonly elected?: readonly string[];
   /** Set if the change can cut the node off from the endpoint. */
   readonly risksEndpoint?: boolean;
+  /** Set if the change can make the kubelet evict pods. */
+  readonly risksEviction?: boolean;
 }
 
 /** What the probes that cover a change have found before it. */

@@ -25,7 +25,8 @@ export function limited(undone: HealthyParts, names: readonly string[]): Healthy
     measured: measured.filter((name) => names.includes(name)),
   };
   const userPods = names.includes("userPods") ? undone.userPods : undefined;
-  return { ...undone, probes, userPods, fields: [], elected: [], risksEndpoint: false };
+  const risks = { risksEndpoint: false, risksEviction: false };
+  return { ...undone, probes, userPods, fields: [], elected: [], ...risks };
 }
 
 /**
@@ -57,6 +58,7 @@ export function joined(now: HealthyParts, earlier: HealthyParts | undefined): He
     fields: either("fields"),
     elected: either("elected"),
     risksEndpoint: !!now.risksEndpoint || !!earlier.risksEndpoint,
+    risksEviction: !!now.risksEviction || !!earlier.risksEviction,
     probes: joinedProbes(now.probes, earlier.probes),
     ...(now.userPods ?? earlier.userPods) &&
       { userPods: joinedPods(now.userPods, earlier.userPods) },

@@ -61,3 +61,11 @@ Deno.test("probeWarnings() names an add-on whose new pods the trial does not che
   const afterFirstAttempt = joined(unready, { ...measured, workloads: ["kube-proxy"] });
   assert.deepEqual(probeWarnings(afterFirstAttempt, PROXY), []);
 });
+
+Deno.test("joined() keeps the risk of eviction, unless its change was undone", () => {
+  const risky = { ...parts({}), risksEviction: true };
+  const harmless = { ...parts({}), risksEviction: false };
+  assert.equal(joined(harmless, risky).risksEviction, true);
+  assert.equal(joined(risky, harmless).risksEviction, true);
+  assert.equal(joined(harmless, limited(risky, [])).risksEviction, false);
+});

@@ -46,6 +46,14 @@ export async function lastingPartOf(
   }
 }
 
+/** Eviction thresholds, and the reservations that lower the memory limit for all pods together. */
+const EVICTION_SETTING = /^machine\.kubelet\.extra.*(eviction|(system|kube)-?reserved)/i;
+
+/** Returns whether a change affects when the kubelet evicts pods. */
+export function risksEviction(plan: readonly PlannedChange[]): boolean {
+  return plan.some(({ path }) => EVICTION_SETTING.test(formatPath(path)));
+}
+
 /** Returns the paths of the changed fields, shortened so that they fit into a message. */
 export function fieldsOf(plan: readonly PlannedChange[]): string[] {
   const fields = plan.slice(0, MAX_FIELDS).map(({ path }) => formatPath(path).slice(0, 200));

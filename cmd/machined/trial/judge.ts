@@ -49,6 +49,11 @@ const SETTLE_MS = 75_000;
 /** How long a new static pod needs to start and, if it is broken, exit. */
 const STATIC_PODS_MS = 4_000;
 /**
+ * How long the kubelet can take to report a resource shortage. It checks its eviction thresholds
+ * every 10 seconds, updates the Node every 10 seconds, and may lack statistics for its first check.
+ */
+const EVICTION_MS = 30_000;
+/**
  * For this long after a rollback, the baseline of the next change includes what worked before the
  * change that was rolled back.
  */
@@ -129,6 +134,7 @@ export class ConfigJudge implements Judge {
       return await podRegressions(machine, userPods, calls);
     };
     const staticPodsMs = baseline.probes?.failing["staticPods"] ? STATIC_PODS_MS : 0;
+    const evictionMs = baseline.risksEviction ? EVICTION_MS : 0;
     const verdict = await untilVerdict({ check, onWait, clock: systemClock }, {
       totalMs,
       afterBoot,
@@ -136,7 +142,7 @@ export class ConfigJudge implements Judge {
       risksEndpoint: baseline.risksEndpoint || baseline.endpoint !== endpointOf(machine),
       probeMs: baseline.probes?.slowestMs,
       // After a boot, a pod is ready only once its probes have passed.
-      watchMs: Math.max(staticPodsMs, afterBoot ? 0 : userPods?.watchMs ?? 0),
+      watchMs: Math.max(staticPodsMs, evictionMs, afterBoot ? 0 : userPods?.watchMs ?? 0),
     }, signal);
     this.#undone = undefined;
     if (verdict.cause === undefined) {

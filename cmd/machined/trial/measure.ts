@@ -36,7 +36,7 @@ import {
 } from "../kubernetes/manifests/workloads.ts";
 import { ownKube } from "../kubernetes/node/node.ts";
 import type { ProbedMachine } from "../probes/context.ts";
-import { fieldsOf } from "./effects.ts";
+import { fieldsOf, risksEviction } from "./effects.ts";
 import { connectedPeers, neededConnections, peerEndpoints } from "./connections.ts";
 import { reachesGateway } from "./gateway.ts";
 import { type HealthDeps, healthyParts } from "./health.ts";
@@ -146,6 +146,7 @@ export async function measureNode(
     fields: fieldsOf(plan),
     elected: changedComponents(plan),
     risksEndpoint: covering.includes("endpoint"),
+    risksEviction: risksEviction(plan),
   };
 }
 
