@@ -21,9 +21,7 @@ const TEST_USAGE = `[flags] [SUITE… | FILE…]
   --ci         Run the files that CI runs
   --long       Run the tests that take many minutes
   --compiled   Test a node and talosctl compiled with the denort in DENORT_BIN. Default suites: api,
-               cluster and boot. With --record, saves every result
-  --record     Save the results of tests that CI doesn't run. Runs only those, unless you pass
-               --all or name files
+               cluster and boot
   --shard=I/N  Run one of N parts
   --verbose    Print every test`;
 

@@ -12,7 +12,6 @@ import { tempDir } from "$lib/files/mod.ts";
 import { problemDocs } from "$lib/problems/docs.ts";
 import { hostPath } from "../mkimage/tools.ts";
 import { differences, readTree } from "./generated.ts";
-import { statusDocs } from "./status.ts";
 import { answerHelp } from "../mkimage/task_help.ts";
 
 const ROOT = fileURLToPath(new URL("../", import.meta.url));
@@ -34,7 +33,6 @@ const STEPS: readonly Step[] = [
   { name: "proto/gen", run: checkProto },
   { name: "docs", run: () => checkDocs(generatedDocs(), "lib/config/docs.ts") },
   { name: "problem codes", run: () => checkDocs(problemDocs(), "lib/problems/docs.ts") },
-  { name: "status", run: async () => checkDocs(await statusDocs(), "tests/status.ts") },
   ...Deno.env.get("CI") === "true"
     ? []
     : [{ name: "unit tests", run: () => deno("run", "-A", "tests/run.ts", "unit") }],

@@ -3,7 +3,7 @@
  * result of each suite, the ten slowest files, the start of each error again, and the totals in the
  * last line.
  *
- *     deno run -A tests/run.ts [--all | --ci | --long] [--compiled] [--record] [--shard=I/N]
+ *     deno run -A tests/run.ts [--all | --ci | --long] [--compiled] [--shard=I/N]
  *       [--verbose] [suite … | file …]
  *
  * By default it runs the tests for a commit, which take five minutes on two cores: the quick files
@@ -12,12 +12,8 @@
  * default for selected suites and files. `--long` runs the tests that take many minutes. `--ci`
  * selects the files of CI, also of selected suites. Each file names its size; see sizes.ts.
  *
- * `--record` saves the result of each file that CI does not run in this size. It runs only these
- * files, unless `--all` or files are given. `--shard` runs one of N parts of the files. `--verbose`
- * prints each test.
- *
- * `--compiled` tests a node and a talosctl that are compiled with the runtime in DENORT_BIN. CI
- * never does that, so `--record` saves every file of such a run, apart from the other results.
+ * `--shard` runs one of N parts of the files. `--verbose` prints each test. `--compiled` tests a
+ * node and a talosctl that are compiled with the runtime in DENORT_BIN.
  *
  * The image is built first if it is missing or older than its sources. Tests that this host cannot
  * run are skipped with the reason in their title. With CI=true a skipped image or boot test counts
@@ -47,13 +43,10 @@ import {
 } from "./processes.ts";
 import { type Chain, groupFiles, type Others, planProcesses, runQueue } from "./queue.ts";
 import { chooseNode } from "./quick_node.ts";
-import { RECORD, type RecordedRun, RESULTS, STATUS, testedCommit, withRun } from "./record.ts";
 import { describeFile, type Outcome, slowest, withRepetition } from "./results.ts";
 import { readArgs, selectFiles, type Selection } from "./selection.ts";
 import { runShared } from "./shared_modules.ts";
-import { filesWithUsualCases, isIsolated, runsInCi, sizesOf } from "./sizes.ts";
-import { sourcesHash } from "./record_age.ts";
-import { writeStatus } from "./status.ts";
+import { filesWithUsualCases, isIsolated, sizesOf } from "./sizes.ts";
 import { type Size, startsNodes, type Suite } from "./suites.ts";
 import { answerHelp } from "../mkimage/task_help.ts";
 
@@ -61,9 +54,6 @@ import { answerHelp } from "../mkimage/task_help.ts";
 interface Settings {
   readonly size: Size;
   readonly verbose: boolean;
-  /** The commit to record results with. Without it, nothing is recorded. */
-  readonly commit?: string | undefined;
-  readonly compiled: boolean;
 }
 
 /** Runs a suite. `others` run at the same time, and need a core until they end. */
@@ -73,19 +63,15 @@ async function runSuite(
   settings: Settings,
   others: Others = [],
 ): Promise<SuiteResult> {
-  const { size, verbose, commit, compiled } = settings;
-  if (suite.shared && !commit && !verbose) return await runInGroups(suite, paths, settings, others);
-  // A recorded result is that of a whole process, so that it includes a crash.
-  const { alone, queue } = planProcesses(paths, commit ? { ...suite, isolated: true } : suite);
+  const { size, verbose } = settings;
+  if (suite.shared && !verbose) return await runInGroups(suite, paths, settings, others);
+  const { alone, queue } = planProcesses(paths, suite);
   const results: SuiteResult[] = [];
   const runChain = async (chain: Chain, concurrent: boolean) => {
     for (const files of chain) {
       // These files take minutes. If the run is killed, its log shows which ones had not ended.
       if (startsNodes(suite) || verbose && files.length === 1) say(`${files[0]}: started`);
-      const began = performance.now();
-      const result = await runFiles(suite, files, { ...settings, concurrent });
-      results.push(result);
-      if (commit) await record(suite, files[0]!, result, { size, commit, compiled, began });
+      results.push(await runFiles(suite, files, { ...settings, concurrent }));
     }
   };
   for (const chain of alone) await runChain(chain, false);
@@ -121,35 +107,6 @@ async function runInGroups(
 async function mayShare(suite: Suite, path: string): Promise<boolean> {
   const sizes = await sizesOf(suite, path);
   return sizes.includes("quick") && !sizes.includes("long") && !await isIsolated(path);
-}
-
-/** Concurrent files update the page in turn. Otherwise one could read it half written. */
-let statusWritten = Promise.resolve();
-
-/** Saves the result of a file at once, so that an interrupted run keeps it. */
-async function record(
-  suite: Suite,
-  file: string,
-  { passed, failed, skipped }: Outcome,
-  run: Pick<Settings, "size" | "compiled"> & { readonly commit: string; readonly began: number },
-): Promise<void> {
-  const size = run.size === "long" ? "long" : "all";
-  if (!run.compiled && runsInCi(await sizesOf(suite, file), size)) return;
-  if (passed + failed === 0) return say(`${file}: not recorded, because no test ran`);
-  const seconds = Math.round((performance.now() - run.began) / 1_000);
-  const date = new Date().toISOString().replace(/\.\d+/, "");
-  const result = failed > 0 ? "failed" : "passed";
-  const sources = await sourcesHash(file);
-  const { commit } = run;
-  const layout = run.compiled ? { layout: "compiled" as const } : {};
-  save({ file, size, ...layout, result, commit, date, seconds, passed, failed, skipped, sources });
-  statusWritten = statusWritten.then(writeStatus);
-  await statusWritten;
-}
-
-/** Synchronous, because concurrent files may end at the same time. */
-function save(run: RecordedRun): void {
-  Deno.writeTextFileSync(RECORD, withRun(Deno.readTextFileSync(RECORD), run));
 }
 
 /**
@@ -265,16 +222,10 @@ async function sayLeftOut(suites: readonly Suite[], started: readonly string[]):
   say(`${"        the long cases".padEnd(36)}deno task test --long`);
 }
 
-/** Variables with which a file tests something else than its row in results.md says. */
-const VARIANTS = ["TEST_FLAVOR", "TEST_FIRMWARE", "TEST_PLATFORMS", "TEST_ARM64_IMAGE"];
-
 async function main(args: readonly string[]): Promise<number> {
   const selection = readArgs(args, Deno.env.get("CI") === "true");
   const { size, verbose, compiled } = selection;
-  const variant = selection.record && VARIANTS.find((name) => Deno.env.get(name));
-  if (variant) throw new TypeError(`Cannot record a run with ${variant}: unset it`);
-  const commit = selection.record ? await testedCommit() : undefined;
-  const settings = { size, verbose, commit, compiled };
+  const settings = { size, verbose };
   const selected = await selectFiles(selection);
   if (compiled && missingDenort) {
     say(`skipped: ${missingDenort}`);
@@ -333,9 +284,6 @@ async function main(args: readonly string[]): Promise<number> {
   if (skipReasons.length > 0) say("\nreasons for skipped tests:");
   for (const [reason, { length }] of Map.groupBy(skipReasons, (reason) => reason)) {
     say(`${String(length).padStart(8)}    ${reason}`);
-  }
-  if (selection.record) {
-    say(`\nCommit ${RECORD}, ${RESULTS} and ${STATUS}. They omit the runs that CI makes.`);
   }
   if (passed + failed + skipped === 0) {
     say(`\nNo test has the size "${size}"; long ones need --long`);

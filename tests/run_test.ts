@@ -3,7 +3,6 @@ import { join, resolve } from "node:path";
 import { type TempDir, tempDir } from "$lib/files/mod.ts";
 import { until } from "$lib/grpc/testing.ts";
 import { planProcesses, runQueue } from "./queue.ts";
-import { parseRecord, RECORD, RESULTS, STATUS } from "./record.ts";
 import { SUITES } from "./suites.ts";
 
 Deno.test("runQueue() runs one item at a time until the other process has ended", async () => {
@@ -51,25 +50,15 @@ Deno.test("planProcesses() distributes other files over twice as many processes 
 
 const RUNNER = ["run", "-A", "--config", resolve("deno.json"), resolve("tests/run.ts")];
 
-/** Creates a repository whose only tests are these files of the suite `unit`. */
+/** Creates a checkout whose only tests are these files of the suite `unit`. */
 async function repositoryWith(files: Record<string, string>): Promise<TempDir> {
   const cwd = await tempDir();
-  const run = (program: string, ...args: string[]) =>
-    new Deno.Command(program, { args, cwd: cwd.path }).output();
-  for (const path of [...SUITES.flatMap(({ paths }) => paths), "docs"]) {
-    if (!path.endsWith(".ts")) await Deno.mkdir(join(cwd.path, path), { recursive: true });
+  for (const path of SUITES.flatMap(({ paths }) => paths)) {
+    await Deno.mkdir(join(cwd.path, path), { recursive: true });
   }
-  const own = SUITES.flatMap(({ paths }) => paths);
-  for (const path of [...own.filter((path) => path.endsWith(".ts")), RECORD]) {
-    await Deno.writeTextFile(join(cwd.path, path), "");
-  }
-  for (const page of [RESULTS, STATUS]) await Deno.copyFile(page, join(cwd.path, page));
   for (const [path, text] of Object.entries(files)) {
     await Deno.writeTextFile(join(cwd.path, path), text);
   }
-  await run("git", "init");
-  await run("git", "add", ".");
-  await run("git", "-c", "user.name=a", "-c", "user.email=a@example.com", "commit", "-m", "a");
   return cwd;
 }
 
@@ -82,13 +71,7 @@ async function runWith(files: Record<string, string>, ...flags: string[]) {
     env: { CI: "" },
   }).output();
   const text = new TextDecoder().decode(stdout).trimEnd();
-  return {
-    code,
-    text,
-    last: text.split("\n").at(-1),
-    runs: parseRecord(await Deno.readTextFile(join(cwd.path, RECORD))),
-    status: await Deno.readTextFile(join(cwd.path, RESULTS)),
-  };
+  return { code, text, last: text.split("\n").at(-1) };
 }
 
 const PASSES = 'Deno.test("works", () => {});\n';
@@ -99,11 +82,11 @@ const FAILS = `Deno.test("breaks", () => {
 const CRASHES = 'Deno.test("crashes", () => Deno.kill(Deno.pid, "SIGKILL"));';
 
 Deno.test("the runner prints a line for each file, the reasons for skips, and no passed test", async () => {
-  const { code, text, last, runs } = await runWith({ "lib/a_test.ts": PASSES + SKIPS });
+  const { code, text, last } = await runWith({ "lib/a_test.ts": PASSES + SKIPS });
   assert.match(text, /^ +[\d.]+ s {2}lib\/a_test.ts: 1 passed, 1 skipped\n/);
   assert.match(text, /1 +needs root/);
   assert.doesNotMatch(text, /works/);
-  assert.deepEqual([code, last, runs], [0, "1 passed, 0 failed, 1 skipped", []]);
+  assert.deepEqual([code, last], [0, "1 passed, 0 failed, 1 skipped"]);
 });
 
 Deno.test("the runner prints failures in full, and counts files that crash or do not load", async () => {
@@ -194,19 +177,4 @@ Deno.test("the runner does not let a file shorten the sleeps of its group", asyn
   });
   assert.match(text, /may need "\/\/ @isolated"[^]*lib\/b_test.ts/);
   assert.equal(code, 0);
-});
-
-Deno.test("the runner records passes, failures and crashes, but no file that ran no test", async () => {
-  const files = { "lib/a_test.ts": PASSES, "lib/b_test.ts": PASSES + FAILS };
-  const more = { "lib/c_test.ts": CRASHES, "lib/d_test.ts": SKIPS };
-  const { runs, status } = await runWith({ ...files, ...more }, "--long", "--record");
-  assert.deepEqual(runs.map(({ file, size, result }) => `${file} ${size} ${result}`), [
-    ...["lib/a_test.ts long passed", "lib/b_test.ts long failed", "lib/c_test.ts long failed"],
-  ]);
-  assert.match(status, /lib\/a_test.ts\) \| CI \| passed, [\d-]{10}, `[\da-f]{8}`, \d+ s \|/);
-  assert.match(status, /lib\/c_test.ts\) \| CI \| \*\*failed/);
-});
-
-Deno.test("the runner does not record a file in the size that CI runs", async () => {
-  assert.deepEqual((await runWith({ "lib/a_test.ts": PASSES }, "--record")).runs, []);
 });

@@ -1,7 +1,7 @@
 /** Decides from the arguments of the test runner which files it runs. */
 import { relative, resolve } from "node:path";
 import { ROOT } from "../mkimage/paths.ts";
-import { filesOf, filesOutsideCi } from "./sizes.ts";
+import { filesOf } from "./sizes.ts";
 import { allFiles, type Size, type Suite, SUITES } from "./suites.ts";
 
 export interface Selection {
@@ -9,10 +9,6 @@ export interface Selection {
   readonly suites: readonly Suite[];
   /** The files that the arguments name, relative to the root of the repository. */
   readonly files: readonly string[];
-  /** Whether to save the results of the files that CI does not run. */
-  readonly record: boolean;
-  /** Whether to leave out the files that CI runs. */
-  readonly outsideCi: boolean;
   readonly verbose: boolean;
   /** Whether the node and talosctl are compiled with the runtime in DENORT_BIN. */
   readonly compiled: boolean;
@@ -21,7 +17,7 @@ export interface Selection {
 }
 
 const SIZES = ["--all", "--ci", "--long"];
-const OPTIONS = [...SIZES, "--compiled", "--record", "--verbose"];
+const OPTIONS = [...SIZES, "--compiled", "--verbose"];
 /** The suites that `--compiled` runs by default. */
 const COMPILED_SUITES = ["api", "cluster", "boot"];
 
@@ -38,23 +34,17 @@ export function readArgs(args: readonly string[], ci = false): Selection {
   }
   const [given, second] = SIZES.filter((size) => options.includes(size));
   if (second) throw new TypeError(`Cannot use ${given} with ${second}: choose one size`);
-  const record = options.includes("--record");
-  if (record && given === "--ci" && !compiled) {
-    throw new TypeError("Cannot use --record with --ci: only tests outside of CI are recorded");
-  }
   const files = names.filter(isFile).map((name) => relative(ROOT, resolve(ROOT, name)));
   if (files.length > 0 && files.length < names.length) {
     throw new TypeError("Cannot run suites and files at once: name only one kind");
   }
   const named = files.length > 0 ? files.map(suiteWith) : names.map(suiteNamed);
-  const usual = names.length > 0 || record ? "all" : ci ? "ci" : "quick";
+  const usual = names.length > 0 ? "all" : ci ? "ci" : "quick";
   return {
     size: given?.slice(2) as Size | undefined ?? usual,
     suites: SUITES.filter((suite) => names.length === 0 || named.includes(suite)),
     files,
-    record,
     compiled,
-    outsideCi: record && !compiled && given !== "--all" && files.length === 0,
     verbose: options.includes("--verbose"),
     ...shard ? { shard: readShard(shard) } : {},
   };
@@ -89,7 +79,7 @@ function readShard(option: string): { index: number; count: number } {
  * @throws {TypeError} if a named file does not exist
  */
 export async function selectFiles(
-  { size, suites, files, outsideCi, shard = { index: 1, count: 1 } }: Selection,
+  { size, suites, files, shard = { index: 1, count: 1 } }: Selection,
 ): Promise<Map<Suite, string[]>> {
   const selected = new Map<Suite, string[]>();
   const missing = new Set(files);
@@ -97,8 +87,6 @@ export async function selectFiles(
   for (const suite of suites) {
     const candidates = files.length > 0
       ? (await allFiles(suite)).filter((file) => missing.delete(file))
-      : outsideCi
-      ? await filesOutsideCi(suite, size === "long" ? "long" : "all")
       : await filesOf(suite, size);
     selected.set(suite, candidates.filter(() => position++ % shard.count === shard.index - 1));
   }

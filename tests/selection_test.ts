@@ -38,7 +38,6 @@ Deno.test("readArgs() returns suites whose paths exist", async () => {
 
 Deno.test("readArgs() rejects arguments of which it would ignore one", () => {
   assert.throws(() => readArgs(["--all", "--long"]), /Cannot use --all with --long/);
-  assert.throws(() => readArgs(["--ci", "--record"]), /Cannot use --record with --ci/);
   assert.throws(() => readArgs(["boot", "lib/a_test.ts"]), /Cannot run suites and files at once/);
   assert.throws(() => readArgs(["docs/a_test.ts"]), /is in no suite/);
   for (const shard of ["0/2", "3/2", "2"]) {
@@ -51,17 +50,6 @@ Deno.test("selectFiles() returns the named files, and rejects one that does not 
     ...["tests/run_test.ts", "tests/boot/node_test.ts"],
   ]);
   await assert.rejects(filesFor("tests/boot/nod_test.ts"), /there is no such file/);
-});
-
-Deno.test("selectFiles() leaves out what CI runs with --record, unless --all is given", async () => {
-  const outside = await filesFor("--record");
-  const long = await filesFor("--record", "--long");
-  const inCi = await filesFor("--ci");
-  assert.deepEqual(outside.filter((file) => inCi.includes(file)), []);
-  assert.ok(outside.includes("tests/boot/state_test.ts"));
-  assert.ok(long.includes("lib/config/fuzz_test.ts") && !long.includes("tests/run_test.ts"));
-  const all = await filesFor("--record", "--all");
-  assert.deepEqual(new Set([...inCi, ...outside, ...long]), new Set(all));
 });
 
 Deno.test("selectFiles() leaves out the clusters that have no test for CI", async () => {
@@ -81,11 +69,7 @@ Deno.test("each test file below tests/ belongs to a suite", async () => {
   assert.deepEqual((await testFiles("tests")).filter((file) => !known.includes(file)), []);
 });
 
-Deno.test("--compiled selects the suites that start a node or its daemons, and records CI's files", async () => {
+Deno.test("--compiled selects the suites that start a node or its daemons", () => {
   const suites = readArgs(["--compiled"]).suites.map(({ name }) => name);
   assert.deepEqual(suites, ["api", "cluster", "boot"]);
-  assert.deepEqual(
-    await filesFor("--compiled", "--ci", "--record"),
-    await filesFor("--ci", ...suites),
-  );
 });

@@ -73,13 +73,3 @@ export function filesOf(suite: Suite, size: Size): Promise<string[]> {
 export function filesWithUsualCases(suite: Suite): Promise<string[]> {
   return filesWhere(suite, (sizes) => hasCases(sizes, "all"));
 }
-
-/** Whether CI runs these cases of a file with these sizes. */
-export function runsInCi(sizes: readonly Size[], cases: CaseSize): boolean {
-  return cases === "all" && includes("ci", sizes);
-}
-
-/** Returns the files that have such cases, if CI does not run them. */
-export function filesOutsideCi(suite: Suite, cases: CaseSize): Promise<string[]> {
-  return filesWhere(suite, (sizes) => hasCases(sizes, cases) && !runsInCi(sizes, cases));
-}

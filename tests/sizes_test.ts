@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { tempDir } from "$lib/files/mod.ts";
-import { filesOf, filesOutsideCi, markedSizes } from "./sizes.ts";
+import { filesOf, markedSizes } from "./sizes.ts";
 import type { Suite } from "./suites.ts";
 
 Deno.test("markedSizes() reads the mark only at the start of a line", () => {
@@ -13,16 +13,14 @@ Deno.test("markedSizes() rejects an unknown size", () => {
   assert.throws(() => markedSizes("a.ts", "// @size slow"), /size "slow" of a.ts: use quick, ci/);
 });
 
-Deno.test("filesOf() and filesOutsideCi() select files by their marks", async () => {
+Deno.test("filesOf() selects files by their marks", async () => {
   await using folder = await tempDir();
   const path = (name: string) => join(folder.path, `${name}_test.ts`);
   const sources = { a: "", b: "// @size ci, long", c: "// @size all", d: "// @size long" };
   for (const [name, text] of Object.entries(sources)) await Deno.writeTextFile(path(name), text);
   const paths = [folder.path];
-  const suite: Suite = { name: "unit", subject: "", required: false, size: "quick", paths };
+  const suite: Suite = { name: "unit", required: false, size: "quick", paths };
   assert.deepEqual(await filesOf(suite, "quick"), ["a"].map(path));
   assert.deepEqual(await filesOf(suite, "ci"), ["a", "b"].map(path));
   assert.deepEqual(await filesOf(suite, "all"), ["a", "b", "c", "d"].map(path));
-  assert.deepEqual(await filesOutsideCi(suite, "all"), ["c"].map(path));
-  assert.deepEqual(await filesOutsideCi(suite, "long"), ["b", "d"].map(path));
 });

@@ -10,8 +10,6 @@ export type Size = typeof SIZES[number];
 /** Test files with the same requirements. */
 export interface Suite {
   readonly name: string;
-  /** What it tests, for results.md. */
-  readonly subject: string;
   readonly paths: readonly string[];
   /** The size of a file that does not name its own. */
   readonly size: Size;
@@ -48,14 +46,13 @@ const OWN_TESTS = [
   "tests/endurance",
   "tests/faults",
   "tests/powercut",
-  ...["run", "selection", "sizes", "results", "record", "record_age", "status"].map(ownTest),
+  ...["run", "selection", "sizes", "results"].map(ownTest),
   ...["built_image", "generated", "doc_examples"].map(ownTest),
 ];
 
 export const SUITES: readonly Suite[] = [
   {
     name: "unit",
-    subject: "Each module, with real files, sockets and processes",
     // A file of mkimage waits for most of a minute, so it must not start last.
     paths: ["mkimage", "cmd", "lib", "ffi", "proto", "tests/lint", ...OWN_TESTS],
     size: "quick",
@@ -67,7 +64,6 @@ export const SUITES: readonly Suite[] = [
   // The slow files of these two suites mostly wait.
   {
     name: "spec",
-    subject: "The output of talosctl, and the commands in the documentation",
     paths: ["tests/spec"],
     size: "quick",
     jobs: 3,
@@ -76,7 +72,6 @@ export const SUITES: readonly Suite[] = [
   },
   {
     name: "api",
-    subject: "The API, with third-party clients and a fuzzer",
     paths: ["tests/api"],
     size: "ci",
     jobs: 3,
@@ -85,7 +80,6 @@ export const SUITES: readonly Suite[] = [
   },
   {
     name: "image",
-    subject: "The built image and its boot media",
     paths: ["tests/image"],
     size: "ci",
     jobs: 2,
@@ -94,7 +88,6 @@ export const SUITES: readonly Suite[] = [
   },
   {
     name: "cluster",
-    subject: "Clusters of containers",
     paths: ["tests/cluster"],
     size: "ci",
     // A cluster mostly waits. The first file with Kubernetes builds the images for the others.
@@ -106,7 +99,6 @@ export const SUITES: readonly Suite[] = [
   },
   {
     name: "boot",
-    subject: "The image in QEMU",
     paths: ["tests/boot"],
     size: "all",
     // A machine with one CPU uses only half of a small host, but two CPUs often wait for each

@@ -46,15 +46,15 @@ jobs:
           deno task conformance | tee -a "$GITHUB_STEP_SUMMARY"
 
   test:
-    name: Outside of CI ${{ matrix.part }}
+    name: Tests ${{ matrix.part }}
     runs-on: ubuntu-24.04
     timeout-minutes: 350
     strategy:
       fail-fast: false
       matrix:
         part:
-          - --shard=1/2
-          - --shard=2/2
+          - --all --shard=1/2
+          - --all --shard=2/2
           - --long --shard=1/12
           - --long --shard=2/12
           - --long --shard=3/12
@@ -79,7 +79,4 @@ jobs:
         run: |
           deno() { sudo env "PATH=$PATH" CI=true npx -y deno@2.9.6 "$@"; }
           deno task setup cross arm64-tests
-          deno task test --record ${{ matrix.part }}
-      - name: Show the results
-        if: ${{ !cancelled() }}
-        run: git diff --unified=0 tests/results.md | sed -n 's/^+|/- /p' >> "$GITHUB_STEP_SUMMARY"
+          deno task test ${{ matrix.part }}

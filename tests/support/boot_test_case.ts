@@ -58,7 +58,7 @@ export interface Needs {
 /** Name of the test that failed to start the machine of this file. */
 let failedSetup: string | undefined;
 
-/** The runner and tests/results.md trust the mark `@size` of a file, so it must cover each test. */
+/** The runner trusts the mark `@size` of a file, so it must cover each test. */
 function checkMark(name: string, cases: CaseSize): void {
   const source = Deno.readTextFileSync(new URL(Deno.mainModule));
   const sizes = markedSizes(Deno.mainModule, source) ?? ["all"];

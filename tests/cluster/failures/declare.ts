@@ -1,6 +1,6 @@
 /**
  * Each part of the table of failures is a test file with its own cluster. So parts can run at the
- * same time, and a recorded run can be continued.
+ * same time.
  */
 import { sharedCluster } from "../_cases.ts";
 import { Shop } from "../_shop.ts";
