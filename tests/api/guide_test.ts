@@ -6,7 +6,7 @@ import { hoursMs, issueClientLeaf } from "$lib/pki/mod.ts";
 import { TestCluster } from "../../cmd/apid/testing.ts";
 import { testTalosconfig } from "../../cmd/talosctl/testing/cluster.ts";
 import { ROOT } from "../../mkimage/paths.ts";
-import { assertDocumented } from "../doc_examples.ts";
+import { assertDocumented } from "../support/doc_examples.ts";
 import { Home } from "../spec/spec.ts";
 import { BUF, runIn } from "./programs.ts";
 

@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { parse, parseAllDocuments } from "yaml";
 import { output, rootTest } from "$ffi/testing.ts";
 import { Home } from "../spec/spec.ts";
-import { assertDocumented } from "../doc_examples.ts";
+import { assertDocumented } from "../support/doc_examples.ts";
 import { installClient, PROGRAM } from "./talos_client.ts";
 
 /** A file in `talos_clusters`. Its secret values contain the word SECRET. */

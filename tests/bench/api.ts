@@ -21,7 +21,7 @@ import { TestPki, until } from "$lib/grpc/testing.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { roleLine } from "../../cmd/apid/testing/programs.ts";
 import { customCompiler } from "../../mkimage/compiler.ts";
-import { useCompiledNode } from "../built_node.ts";
+import { useCompiledNode } from "../support/built_node.ts";
 import { cpuMs, type Memory, memoryOf, print } from "./_process.ts";
 
 const ROOT = fileURLToPath(new URL("../../", import.meta.url));

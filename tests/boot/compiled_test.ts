@@ -14,7 +14,7 @@ import { hashFile, Tree } from "../../mkimage/files.ts";
 import { ROOT } from "../../mkimage/paths.ts";
 import { run } from "../../mkimage/tools.ts";
 import { verifyImage } from "../../mkimage/verify.ts";
-import { missingDenort } from "../built_image.ts";
+import { missingDenort } from "../support/built_image.ts";
 import { renamedInstaller } from "../support/altered_releases.ts";
 import { bootTest } from "../support/boot_test_case.ts";
 import { diskSkipReason } from "../support/disk_image.ts";

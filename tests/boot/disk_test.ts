@@ -11,7 +11,7 @@ import { formatWithMarker, markWiping, openBlockFile, readGpt } from "$lib/disk/
 import { bootTest } from "../support/boot_test_case.ts";
 import { diskSkipReason, openPartition, testFirmware } from "../support/disk_image.ts";
 import { BOOTED, sharedDiskNode } from "../support/disk_node.ts";
-import { assertDocumented } from "../doc_examples.ts";
+import { assertDocumented } from "../support/doc_examples.ts";
 import { BOOT_MS, type Node, startNode } from "../support/node.ts";
 import { makeStateDisk } from "../support/disks.ts";
 

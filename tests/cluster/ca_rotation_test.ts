@@ -10,7 +10,7 @@ import { EtcdClient, writeKey } from "$lib/etcd/mod.ts";
 import { createCsr, createKey, keyFingerprints, tokenSigner } from "$lib/pki/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { installClient, PROGRAM } from "../api/talos_client.ts";
-import { readTree } from "../generated.ts";
+import { readTree } from "../runner/generated.ts";
 import { assertDatabase, databaseObjects } from "../support/database.ts";
 import { markersIn } from "../support/secret_markers.ts";
 import { say } from "../support/served_images.ts";

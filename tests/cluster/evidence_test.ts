@@ -2,7 +2,7 @@
 // @size ci, long
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { leaks, readArchive, secretsIn } from "../support_archive.ts";
+import { leaks, readArchive, secretsIn } from "../support/support_archive.ts";
 import { ContainerCluster, containerTest, eventually } from "./containers.ts";
 
 const MASTER = "10.0.2.15";

@@ -10,7 +10,7 @@ import { tempDir } from "$lib/files/mod.ts";
 import { shellWord } from "$lib/text/mod.ts";
 import { installCondaTools } from "../../mkimage/conda.ts";
 import { toolsImage } from "../addons/images.ts";
-import { assertDocumented, tutorialFile } from "../doc_examples.ts";
+import { assertDocumented, tutorialFile } from "../support/doc_examples.ts";
 import { ageKey, Minio } from "../support/minio.ts";
 import { Shop, webServer, workload } from "./_shop.ts";
 import { unlist } from "./_three_control_planes.ts";

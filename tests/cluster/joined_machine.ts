@@ -12,7 +12,7 @@ import {
   type PatchOperation,
   secretsOf,
 } from "$lib/config/mod.ts";
-import { TALOSCTL } from "../built_talosctl.ts";
+import { TALOSCTL } from "../support/built_talosctl.ts";
 import { parse, stringify } from "yaml";
 import { run } from "../../cmd/talosctl/cluster/containers/host_tools.ts";
 import { BRIDGE, SOCKETS } from "../../cmd/talosctl/cluster/containers/network_process.ts";

@@ -18,7 +18,7 @@ import { NetworkService } from "$proto/network/network_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
 import { TALOS1_TYPES } from "../../cmd/machined/api/talos1/resources.ts";
 import { MARKER, markersIn, withMarkers, withRefusedMarkers } from "../support/secret_markers.ts";
-import { leaks, readArchive } from "../support_archive.ts";
+import { leaks, readArchive } from "../support/support_archive.ts";
 import { type ContainerCluster, eventually } from "./containers.ts";
 
 /** Returns all texts and bytes in a response. */

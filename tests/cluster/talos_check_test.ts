@@ -7,7 +7,7 @@
 import assert from "node:assert/strict";
 import { applyPatch, IMPLICIT_KUBERNETES, NEWER_ETCD_IMAGE } from "$lib/config/mod.ts";
 import { installClient } from "../api/talos_client.ts";
-import { assertDocumented } from "../doc_examples.ts";
+import { assertDocumented } from "../support/doc_examples.ts";
 import { say } from "../support/served_images.ts";
 import { lacksTalos } from "../support/talos_node.ts";
 import { MixedCluster, WAIT_MS } from "./_mixed.ts";

@@ -10,7 +10,7 @@ import { readIfPresent, removeIfPresent, tempDir, writeAtomically } from "$lib/f
 import { messageOf } from "$lib/text/mod.ts";
 import { hostFault } from "../../cmd/talosctl/cluster/containers/host_tools.ts";
 import { DIST } from "../../mkimage/paths.ts";
-import { buildImageIfStale } from "../built_image.ts";
+import { buildImageIfStale } from "../support/built_image.ts";
 import { say } from "../support/served_images.ts";
 import { createCluster } from "./cluster.ts";
 import { TestProgram } from "./e2e.ts";

@@ -6,7 +6,7 @@
 import { parseArgs } from "node:util";
 import { messageOf } from "$lib/text/mod.ts";
 import { say } from "../support/served_images.ts";
-import { buildImageIfStale } from "../built_image.ts";
+import { buildImageIfStale } from "../support/built_image.ts";
 import { createCluster, runFaults, startWriters } from "./run.ts";
 import { answerHelp } from "../../mkimage/task_help.ts";
 

@@ -4,7 +4,7 @@ import { dirname, join } from "node:path";
 import { output } from "$ffi/testing.ts";
 import { applyPatch, parseConfig, parsePatch, validateConfig } from "$lib/config/mod.ts";
 import { ROOT } from "../../mkimage/paths.ts";
-import { assertDocumented, pagesIn } from "../doc_examples.ts";
+import { assertDocumented, pagesIn } from "../support/doc_examples.ts";
 import { commandsIn, parseFault, talosctlCalls } from "../support/command_parser.ts";
 import { Home } from "./spec.ts";
 

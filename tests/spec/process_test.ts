@@ -16,7 +16,7 @@ import {
   testTalosconfig,
 } from "../../cmd/talosctl/testing/cluster.ts";
 import { testRoutes } from "../../cmd/talosctl/testing/machine.ts";
-import { DENO_DIR } from "../deno_cache.ts";
+import { DENO_DIR } from "../support/deno_cache.ts";
 import { Home, TALOSCTL } from "./spec.ts";
 
 async function* endless(

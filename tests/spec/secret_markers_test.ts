@@ -19,7 +19,7 @@ import {
   withMarkers,
   withRefusedMarkers,
 } from "../support/secret_markers.ts";
-import { leaks } from "../support_archive.ts";
+import { leaks } from "../support/support_archive.ts";
 
 const { text: PLAIN, config } = await testConfig();
 const MARKED = withRefusedMarkers(withMarkers(PLAIN));

@@ -2,8 +2,8 @@ import { join } from "node:path";
 import { execute, type Output } from "$lib/cli/mod.ts";
 import { denoHost, type Host } from "../../cmd/talosctl/host.ts";
 import { talosctl } from "../../cmd/talosctl/program.ts";
-import { USER_ENV } from "../deno_cache.ts";
-import { TALOSCTL } from "../built_talosctl.ts";
+import { USER_ENV } from "../support/deno_cache.ts";
+import { TALOSCTL } from "../support/built_talosctl.ts";
 import { withoutImplicitFlags } from "../support/printed_commands.ts";
 
 export { TALOSCTL };

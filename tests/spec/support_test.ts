@@ -14,7 +14,7 @@ import {
   testTalosconfig,
 } from "../../cmd/talosctl/testing/cluster.ts";
 import { machine } from "../../cmd/talosctl/testing/machine.ts";
-import { leaks, readArchive, secretsIn, spellings } from "../support_archive.ts";
+import { leaks, readArchive, secretsIn, spellings } from "../support/support_archive.ts";
 import { Home } from "./spec.ts";
 
 const OTHERS = {

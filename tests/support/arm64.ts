@@ -8,7 +8,7 @@ import { sha256 } from "../../mkimage/files.ts";
 import { CACHE, imageDirectory, imageNames, ROOT } from "../../mkimage/paths.ts";
 import { buildOnce, newestSource, oldestOf, SOURCES } from "../../mkimage/stale.ts";
 import { isOnPath, run } from "../../mkimage/tools.ts";
-import { buildReason } from "../built_image.ts";
+import { buildReason } from "./built_image.ts";
 import { diskSkipReason } from "./disk_image.ts";
 import { BOOT_MS, until } from "./node.ts";
 import { say } from "./served_images.ts";

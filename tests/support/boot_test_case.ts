@@ -1,7 +1,7 @@
 /** Declares boot tests: skipped with a reason if the host cannot run them, and selected by size. */
 import { HOST_ARCH } from "$lib/arch/mod.ts";
 import { qemuProgram } from "../../cmd/talosctl/cluster/hardware.ts";
-import { type CaseSize, hasCases, markedSizes } from "../sizes.ts";
+import { type CaseSize, hasCases, markedSizes } from "../runner/sizes.ts";
 
 /** Returns why this host cannot boot the image, or undefined if it can. */
 function missing(): string | undefined {

@@ -7,10 +7,10 @@ import { join } from "node:path";
 import { addContext, contextOf, Talosconfig } from "$lib/talosconfig/mod.ts";
 import { Tree } from "../../mkimage/files.ts";
 import { run } from "../../mkimage/tools.ts";
-import { USER_ENV } from "../deno_cache.ts";
+import { USER_ENV } from "./deno_cache.ts";
 import type { Node } from "./node.ts";
 import { withoutImplicitFlags } from "./printed_commands.ts";
-import { TALOSCTL } from "../built_talosctl.ts";
+import { TALOSCTL } from "./built_talosctl.ts";
 
 /** A node and its admin certificate. */
 type NodeCredentials = Pick<Node, "address" | "ca" | "admin">;

@@ -10,11 +10,11 @@ import { fileURLToPath } from "node:url";
 import { generatedDocs } from "$lib/config/docs.ts";
 import { tempDir } from "$lib/files/mod.ts";
 import { problemDocs } from "$lib/problems/docs.ts";
-import { hostPath } from "../mkimage/tools.ts";
+import { hostPath } from "../../mkimage/tools.ts";
 import { differences, readTree } from "./generated.ts";
-import { answerHelp } from "../mkimage/task_help.ts";
+import { answerHelp } from "../../mkimage/task_help.ts";
 
-const ROOT = fileURLToPath(new URL("../", import.meta.url));
+const ROOT = fileURLToPath(new URL("../../", import.meta.url));
 /** Must match the version in the task `gen`. */
 const BUF = "npm:@bufbuild/buf@1.74.0";
 
@@ -35,7 +35,7 @@ const STEPS: readonly Step[] = [
   { name: "problem codes", run: () => checkDocs(problemDocs(), "lib/problems/docs.ts") },
   ...Deno.env.get("CI") === "true"
     ? []
-    : [{ name: "unit tests", run: () => deno("run", "-A", "tests/run.ts", "unit") }],
+    : [{ name: "unit tests", run: () => deno("run", "-A", "tests/runner/run.ts", "unit") }],
 ];
 
 async function deno(...args: string[]): Promise<void> {

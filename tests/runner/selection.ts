@@ -1,6 +1,6 @@
 /** Decides from the arguments of the test runner which files it runs. */
 import { relative, resolve } from "node:path";
-import { ROOT } from "../mkimage/paths.ts";
+import { ROOT } from "../../mkimage/paths.ts";
 import { filesOf } from "./sizes.ts";
 import { allFiles, type Size, type Suite, SUITES } from "./suites.ts";
 
@@ -64,7 +64,7 @@ function suiteNamed(name: string): Suite {
 function suiteWith(file: string): Suite {
   const suite = SUITES.find(({ paths }) => paths.some((path) => `${file}/`.startsWith(`${path}/`)));
   if (suite) return suite;
-  throw new TypeError(`Cannot run "${file}": it is in no suite of tests/suites.ts`);
+  throw new TypeError(`Cannot run "${file}": it is in no suite of tests/runner/suites.ts`);
 }
 
 function readShard(option: string): { index: number; count: number } {

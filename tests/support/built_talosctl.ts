@@ -8,7 +8,7 @@ import { fileURLToPath } from "node:url";
 export const TALOSCTL_VARIABLE = "TEST_TALOSCTL";
 
 const PATH = Deno.env.get(TALOSCTL_VARIABLE) ??
-  fileURLToPath(new URL("../cmd/talosctl/main.ts", import.meta.url));
+  fileURLToPath(new URL("../../cmd/talosctl/main.ts", import.meta.url));
 
 /** The program and the first arguments that start talosctl. */
 export const TALOSCTL: readonly [string, ...string[]] = /\.[jt]s$/.test(PATH)

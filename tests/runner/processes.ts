@@ -1,5 +1,5 @@
 /** Runs test files in a process of `deno test`, and collects their results. */
-import { hostPath } from "../mkimage/tools.ts";
+import { hostPath } from "../../mkimage/tools.ts";
 import {
   describeFile,
   type FileResult,

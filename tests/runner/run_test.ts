@@ -48,7 +48,7 @@ Deno.test("planProcesses() distributes other files over twice as many processes 
   assert.deepEqual(planProcesses(files, {}).queue, [[files]]);
 });
 
-const RUNNER = ["run", "-A", "--config", resolve("deno.json"), resolve("tests/run.ts")];
+const RUNNER = ["run", "-A", "--config", resolve("deno.json"), resolve("tests/runner/run.ts")];
 
 /** Creates a checkout whose only tests are these files of the suite `unit`. */
 async function repositoryWith(files: Record<string, string>): Promise<TempDir> {

@@ -1,16 +1,16 @@
 /** Updates the image in dist/ before the suites that test it. */
 import { join } from "node:path";
 import { messageOf } from "$lib/text/mod.ts";
-import type { ImageManifest } from "../mkimage/image.ts";
-import { DIST, IMAGE_NAMES, ROOT } from "../mkimage/paths.ts";
+import type { ImageManifest } from "../../mkimage/image.ts";
+import { DIST, IMAGE_NAMES, ROOT } from "../../mkimage/paths.ts";
 import {
   builtExtensions,
   hasFastCompression,
   newestSource,
   oldestOf,
   SOURCES,
-} from "../mkimage/stale.ts";
-import { requireBuildHost, requireTools } from "../mkimage/tools.ts";
+} from "../../mkimage/stale.ts";
+import { requireBuildHost, requireTools } from "../../mkimage/tools.ts";
 
 /** Files that image tests read. */
 const PARTS = [IMAGE_NAMES.vmlinuz, IMAGE_NAMES.initramfs, "rootfs.sqsh", "manifest.json"]

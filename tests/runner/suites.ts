@@ -35,10 +35,6 @@ export interface Suite {
   readonly image?: boolean;
 }
 
-function ownTest(name: string): string {
-  return `tests/${name}_test.ts`;
-}
-
 /** Tests of the test tools. */
 const OWN_TESTS = [
   "tests/bench",
@@ -46,8 +42,8 @@ const OWN_TESTS = [
   "tests/endurance",
   "tests/faults",
   "tests/powercut",
-  ...["run", "selection", "sizes", "results"].map(ownTest),
-  ...["built_image", "generated", "doc_examples"].map(ownTest),
+  "tests/runner",
+  "tests/support",
 ];
 
 export const SUITES: readonly Suite[] = [

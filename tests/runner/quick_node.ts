@@ -2,10 +2,10 @@
 import { join } from "node:path";
 import { HOST_ARCH } from "$lib/arch/mod.ts";
 import { exists } from "$lib/files/mod.ts";
-import { chooseAccelerator } from "../cmd/talosctl/cluster/accelerator.ts";
-import { chooseProvisioner } from "../cmd/talosctl/cluster/containers/choice.ts";
-import { hostFault } from "../cmd/talosctl/cluster/containers/host_tools.ts";
-import { CACHE, DIST, IMAGE_NAMES } from "../mkimage/paths.ts";
+import { chooseAccelerator } from "../../cmd/talosctl/cluster/accelerator.ts";
+import { chooseProvisioner } from "../../cmd/talosctl/cluster/containers/choice.ts";
+import { hostFault } from "../../cmd/talosctl/cluster/containers/host_tools.ts";
+import { CACHE, DIST, IMAGE_NAMES } from "../../mkimage/paths.ts";
 
 export interface QuickNode {
   /** The suite whose quick file starts the node. */

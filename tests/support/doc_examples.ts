@@ -7,7 +7,7 @@
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { ROOT } from "../mkimage/paths.ts";
+import { ROOT } from "../../mkimage/paths.ts";
 
 /** Stands for lines that an example leaves out. */
 const OMITTED = "...";

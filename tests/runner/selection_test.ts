@@ -31,7 +31,7 @@ Deno.test("readArgs() rejects an unknown suite and an unknown option", () => {
 Deno.test("readArgs() returns suites whose paths exist", async () => {
   for (const { paths, alone = [], chains = [] } of readArgs([]).suites) {
     for (const path of [...paths, ...alone, ...chains.flat()]) {
-      await Deno.stat(new URL(`../${path}`, import.meta.url));
+      await Deno.stat(new URL(`../../${path}`, import.meta.url));
     }
   }
 });
@@ -46,8 +46,8 @@ Deno.test("readArgs() rejects arguments of which it would ignore one", () => {
 });
 
 Deno.test("selectFiles() returns the named files, and rejects one that does not exist", async () => {
-  assert.deepEqual(await filesFor("./tests/boot/node_test.ts", "tests/run_test.ts"), [
-    ...["tests/run_test.ts", "tests/boot/node_test.ts"],
+  assert.deepEqual(await filesFor("./tests/boot/node_test.ts", "tests/runner/run_test.ts"), [
+    ...["tests/runner/run_test.ts", "tests/boot/node_test.ts"],
   ]);
   await assert.rejects(filesFor("tests/boot/nod_test.ts"), /there is no such file/);
 });

@@ -3,7 +3,7 @@
  * result of each suite, the ten slowest files, the start of each error again, and the totals in the
  * last line.
  *
- *     deno run -A tests/run.ts [--all | --ci | --long] [--compiled] [--shard=I/N]
+ *     deno run -A tests/runner/run.ts [--all | --ci | --long] [--compiled] [--shard=I/N]
  *       [--verbose] [suite … | file …]
  *
  * By default it runs the tests for a commit, which take five minutes on two cores: the quick files
@@ -25,14 +25,14 @@
 import { join } from "node:path";
 import { tempDir } from "$lib/files/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
-import { bundleTalosctl } from "../mkimage/bundle.ts";
-import { compileTalosctl, customCompiler } from "../mkimage/compiler.ts";
-import { setUp, USUAL_PURPOSES } from "../mkimage/setup.ts";
-import { hostPath } from "../mkimage/tools.ts";
-import { buildComponents } from "./built_components.ts";
-import { buildImageIfStale, type BuiltImage, missingDenort } from "./built_image.ts";
-import { useCompiledNode } from "./built_node.ts";
-import { TALOSCTL_VARIABLE } from "./built_talosctl.ts";
+import { bundleTalosctl } from "../../mkimage/bundle.ts";
+import { compileTalosctl, customCompiler } from "../../mkimage/compiler.ts";
+import { setUp, USUAL_PURPOSES } from "../../mkimage/setup.ts";
+import { hostPath } from "../../mkimage/tools.ts";
+import { buildComponents } from "../support/built_components.ts";
+import { buildImageIfStale, type BuiltImage, missingDenort } from "../support/built_image.ts";
+import { useCompiledNode } from "../support/built_node.ts";
+import { TALOSCTL_VARIABLE } from "../support/built_talosctl.ts";
 import {
   failure,
   joinResults,
@@ -48,7 +48,7 @@ import { readArgs, selectFiles, type Selection } from "./selection.ts";
 import { runShared } from "./shared_modules.ts";
 import { filesWithUsualCases, isIsolated, sizesOf } from "./sizes.ts";
 import { type Size, startsNodes, type Suite } from "./suites.ts";
-import { answerHelp } from "../mkimage/task_help.ts";
+import { answerHelp } from "../../mkimage/task_help.ts";
 
 /** What applies to all files of a run. */
 interface Settings {

@@ -1,5 +1,5 @@
 /** Builds the programs that unit tests start, if this host can build them. */
-import { ROOT } from "../mkimage/paths.ts";
+import { ROOT } from "../../mkimage/paths.ts";
 
 /** etcd and a control plane. containerd and runc are built as parts of the image. */
 const PROGRAMS = ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"];
