@@ -23,8 +23,9 @@ export interface Archive {
   /** Name of the archive and of its directory in the cache. */
   readonly name: string;
   /**
-   * Downloads a package into `directory` and returns the file name. @throws {VersionNotFoundError}
-   * when this version does not exist.
+   * Downloads a package into the empty `directory` and returns the file name.
+   *
+   * @throws {VersionNotFoundError} when this version does not exist
    */
   download(name: string, version: string, directory: string): Promise<string>;
 }
@@ -138,11 +139,7 @@ export class DebianArchive implements Archive {
       if (file === undefined) throw new VersionNotFoundError(name, version, { cause });
       return file;
     }
-    const files = [...Deno.readDirSync(directory)].filter((file) => file.name.endsWith(".deb"));
-    if (!files[0]) {
-      throw new Error(`Cannot fetch ${name} ${version}: apt-get did not download anything`);
-    }
-    return files[0].name;
+    return await downloadedFile(directory, `${name} ${version}`, "apt-get");
   }
 
   /**
@@ -339,6 +336,13 @@ export function parseStanza(name: string, text: string): Locked & { depends: str
   return { version, sha256, depends };
 }
 
+/** Returns the name of the file that a program wrote. What npm prints depends on its version. */
+async function downloadedFile(directory: string, what: string, program: string): Promise<string> {
+  const file = (await readdir(directory)).find((name) => /\.(deb|tgz)$/.test(name));
+  if (!file) throw new Error(`Cannot fetch ${what}: ${program} did not download anything`);
+  return file;
+}
+
 function isMissing(error: unknown): boolean {
   return error instanceof ProgramError &&
     /was not found|Unable to locate|404 +Not Found|Can't find a source/.test(error.stderr);
@@ -349,15 +353,11 @@ export const NPM_ARCHIVE: Archive = {
   name: "npm",
   async download(name, version, directory) {
     try {
-      const text = await run("npm", ["pack", `${name}@${version}`, "--json"], {
+      await run("npm", ["pack", `${name}@${version}`], {
         cwd: directory,
-        env: { npm_config_update_notifier: "false" },
+        env: { npm_config_update_notifier: "false", npm_config_pack_destination: directory },
       });
-      const packed = JSON.parse(text) as { filename: string }[];
-      if (!packed[0]) {
-        throw new Error(`Cannot fetch ${name} ${version}: npm did not download anything`);
-      }
-      return packed[0].filename;
+      return await downloadedFile(directory, `${name} ${version}`, "npm");
     } catch (cause) {
       const gone = cause instanceof ProgramError && /E404|ETARGET|No matching/.test(cause.stderr);
       throw gone ? new VersionNotFoundError(name, version, { cause }) : cause;
