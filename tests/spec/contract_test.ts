@@ -129,6 +129,11 @@ for (const line of CONTRACT.trim().split("\n")) {
  */
 const PARSED_MESSAGES: readonly { text: string; file: string; readBy: string }[] = [
   {
+    text: "this config change can't be applied in immediate mode",
+    file: "cmd/machined/preflight/timing.ts",
+    readBy: "tools that fall back to a reboot",
+  },
+  {
     text: "No changes.",
     file: "cmd/machined/api/apply.ts",
     readBy: "tools that read a Talos 1.x dry run",

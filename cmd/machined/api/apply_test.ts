@@ -88,7 +88,7 @@ Deno.test("applyRequest() refuses what it cannot do as requested, also in a dry 
   for (const dryRun of [false, true]) {
     for (
       const [text, request, reason] of [
-        [NEEDS_REBOOT, { mode: Mode.NO_REBOOT }, /cannot be applied in immediate mode/],
+        [NEEDS_REBOOT, { mode: Mode.NO_REBOOT }, /can't be applied in immediate mode/],
         [NEEDS_REBOOT, { mode: Mode.TRY }, /^Cannot try the configuration without a reboot/],
         [LIVE, { mode: Mode.TRY, tryModeTimeout: durationFromMs(0) }, /for 0s:/],
         [LIVE, { mode: Mode.STAGED, immediate: true }, /mode STAGED conflicts with/],

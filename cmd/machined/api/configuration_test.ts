@@ -164,7 +164,7 @@ Deno.test("applyConfiguration() refuses changes that need a reboot and shows the
   await assertRpcError(
     client.applyConfiguration({ data: bytes(next), immediate: true }),
     Code.InvalidArgument,
-    /^this change needs a reboot, so it cannot be applied in immediate mode\ndiff: @@ [^]*\n\+ +hostname: x/,
+    /^this config change can't be applied in immediate mode\ndiff: @@ [^]*\n\+ +hostname: x/,
   );
   const { text: foreign } = await testConfig("controlplane", {
     secrets: { ...secretsOf(running!.config), machineToken: "t0ken0.s3cr3t" },
@@ -410,7 +410,7 @@ Deno.test("check() reports the changes and whether they would be accepted, but a
   assert.equal(fine.refusal, "");
   assert.match(fine.warnings.join(), /colour/);
   assert.equal((await check(text)).diff, "");
-  assert.match((await check(otherHost(text))).refusal, /cannot be applied in immediate mode/);
+  assert.match((await check(otherHost(text))).refusal, /can't be applied in immediate mode/);
   assert.match((await check(renamed(text), false)).refusal, /no STATE volume/);
   const secret = await check(text.replace(/token: .*/, "token: s3cr3t"));
   assert.doesNotMatch(JSON.stringify(secret), /s3cr3t/);

@@ -31,7 +31,8 @@ export function modeFault({ running, next, plan, mode, omitDiff }: Request): str
   const detail = omitDiff
     ? `needs a reboot: ${fieldsOf(waiting).join(", ")}`
     : `diff: ${configDiff(running.config, next.config)}`;
-  return `this change needs a reboot, so it cannot be applied in immediate mode\n${detail}`;
+  // Other programs match this message, so it has to be the same as in Talos.
+  return `this config change can't be applied in immediate mode\n${detail}`;
 }
 
 /** Refuses a change that depends on the next boot, if that boot would not use it. */
