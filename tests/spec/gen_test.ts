@@ -219,16 +219,21 @@ Deno.test("each talosctl gen command overwrites its files only with --force", as
   assert.notEqual((await files())["ca.key"], before["ca.key"]);
 });
 
-Deno.test("talosctl gen config and validate warn about an endpoint without a port", async () => {
+Deno.test("talosctl gen config warns about an endpoint without a port", async () => {
   await using home = await Home.make();
-  const warnings = async (endpoint: string) => [
-    (await home.run(["gen", "config", "test", endpoint, "--force"])).stderr,
-    (await home.run(["validate", "--config", "worker.yaml", "--mode", "metal"])).stderr,
-  ];
-  for (const text of await warnings("https://10.0.0.5")) {
-    assert.match(text, /cluster\.controlPlane\.endpoint: the URL has no port.* add ":6443"/);
+  const warnings = async (endpoint: string) =>
+    (await home.run(["gen", "config", "test", endpoint, "--force"])).stderr;
+  assert.match(await warnings("https://10.0.0.5"), /the URL has no port.* add ":6443", or ":443"/);
+  assert.doesNotMatch(await warnings("https://10.0.0.5:443"), /no port/);
+});
+
+Deno.test("talosctl validate --strict accepts a load balancer's endpoint without a port", async () => {
+  await using home = await Home.make();
+  await home.run(["gen", "config", "test", "https://k8s.example.com"]);
+  for (const file of ["controlplane.yaml", "worker.yaml"]) {
+    const run = await home.run(["validate", "--config", file, "--mode", "metal", "--strict"]);
+    assert.deepEqual([run.code, run.stderr], [0, ""]);
   }
-  for (const text of await warnings("https://10.0.0.5:443")) assert.doesNotMatch(text, /no port/);
 });
 
 Deno.test("talosctl gen config warns about a selector for a device that selectors skip", async () => {

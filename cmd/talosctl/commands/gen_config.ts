@@ -17,7 +17,7 @@ import {
   type PatchOperation,
   secretsOf,
 } from "$lib/config/mod.ts";
-import { validateFile } from "$lib/config/validate/on_client.ts";
+import { validateNewConfig } from "$lib/config/validate/on_client.ts";
 import { statIfPresent } from "$lib/files/mod.ts";
 import { addContext, contextOf, Talosconfig } from "$lib/talosconfig/mod.ts";
 import { isStdout, readText, refuseToOverwrite, writeOutput } from "../files.ts";
@@ -206,7 +206,7 @@ function patchAndValidate(
   warnings: Set<string>,
 ): string {
   const text = patch.length === 0 ? config : applyPatch(config, patch);
-  const { errors, warnings: found } = validateFile(parseConfig(text), { mode: "metal" });
+  const { errors, warnings: found } = validateNewConfig(parseConfig(text), { mode: "metal" });
   for (const { message } of found) warnings.add(message);
   if (errors.length === 0) return text;
   throw new Error(`Cannot generate a configuration: ${multierror(errors)}`);

@@ -1,6 +1,6 @@
 import { flag, UsageError } from "$lib/cli/mod.ts";
 import { configOfResource, formatFinding, multierror, parseConfig } from "$lib/config/mod.ts";
-import { validateFile } from "$lib/config/validate/on_client.ts";
+import { validateOnClient } from "$lib/config/validate/on_client.ts";
 import { readText } from "../files.ts";
 import { command, type Session } from "../session.ts";
 
@@ -25,7 +25,7 @@ export const validateCommand = command({
     }
     const known = MODES.find((name) => name === mode) ?? "metal";
     const parsed = parseConfig(configOfResource(await readText(config)));
-    const { errors, warnings } = validateFile(parsed, { mode: known, strict });
+    const { errors, warnings } = validateOnClient(parsed, { mode: known, strict });
     for (const warning of warnings) session.out.note(`warning: ${formatFinding(warning, config)}`);
     if (errors.length > 0) {
       const located = errors.map((error) => ({ ...error, message: formatFinding(error, config) }));

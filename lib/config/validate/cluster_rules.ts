@@ -31,7 +31,7 @@ export const endpoint: Rule = {
   },
 };
 
-/** A cluster folder has a more exact check, because it knows which addresses are nodes. */
+/** Only for `gen config`, because `validate --strict` must accept a load balancer on port 443. */
 export const endpointPort: Rule = {
   level: "warning",
   requirements: {},
@@ -42,7 +42,7 @@ export const endpointPort: Rule = {
     yield violation(
       ["cluster", "controlPlane", "endpoint"],
       `the URL has no port, which means 443, but the API server listens on port ${listening}; ` +
-        `add ":${listening}" unless a load balancer forwards port 443`,
+        `add ":${listening}", or ":443" if a load balancer forwards that port`,
     );
   },
 };

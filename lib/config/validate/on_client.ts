@@ -9,7 +9,10 @@ export function validateOnClient(parsed: ParsedConfig, options: ValidateOptions)
   return validateConfig(parsed, { ...options, extraRules: IMAGE_RULES });
 }
 
-/** Like `validateOnClient()`, for a file that doesn't belong to a cluster folder. */
-export function validateFile(parsed: ParsedConfig, options: ValidateOptions): ValidationResult {
+/** Like `validateOnClient()`, but also warns about an endpoint without a port. */
+export function validateNewConfig(
+  parsed: ParsedConfig,
+  options: ValidateOptions,
+): ValidationResult {
   return validateConfig(parsed, { ...options, extraRules: [...IMAGE_RULES, endpointPort] });
 }
