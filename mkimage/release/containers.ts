@@ -102,6 +102,12 @@ export interface ReleaseImages {
   readonly kubelets: readonly BuiltImage[];
 }
 
+/** Nodes pull a kubelet by its digest, and many registries delete images that have no tag. */
+function withPermanentTag(image: BuiltImage): BuiltImage {
+  const hash = image.manifest.digest.replace("sha256:", "");
+  return { ...image, name: `${image.name}-${hash.slice(0, 12)}` };
+}
+
 /** Pushes a release. @throws {Error} before it pushes anything, if the release's tag is taken */
 export async function pushRelease(
   client: RegistryClient,
@@ -120,7 +126,7 @@ export async function pushRelease(
     );
   }
   // The kubelets come first, because a node needs its kubelet as soon as it can be installed.
-  await fillRegistry(client, [...kubelets, ...built], say);
+  await fillRegistry(client, [...kubelets.map(withPermanentTag), ...kubelets, ...built], say);
   for (const { name, manifest: { digest } } of built) {
     if (await digestOf(name) === digest) continue;
     throw new Error(

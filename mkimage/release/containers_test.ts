@@ -32,6 +32,13 @@ Deno.test("pushRelease()", { ignore }, async (t) => {
     assert.equal(await client.digestOf("installer", "v1"), installer.manifest.digest);
     assert.equal(await client.digestOf("kubelet", "v1.37.0"), kubelet.manifest.digest);
   });
+  await t.step("keeps a tag on a kubelet after another release has replaced it", async () => {
+    await push({ built: [installer], kubelets: [newKubelet] });
+    assert.equal(await client.digestOf("kubelet", "v1.37.0"), newKubelet.manifest.digest);
+    const { digest } = kubelet.manifest;
+    assert.equal(await client.digestOf("kubelet", `v1.37.0-${digest.slice(7, 19)}`), digest);
+    await push({ built: [installer], kubelets: [kubelet] });
+  });
   await t.step("pushes nothing when the release's tag has another image", async () => {
     const built = [await image("a.io/manager:v1", "new"), await image(installer.name, "second")];
     await assert.rejects(push({ built, kubelets: [newKubelet] }), /already has a different image/);
