@@ -27,8 +27,9 @@ export const upgradeK8sCommand = command({
 Checks that the cluster doesn't use any removed APIs or flags, pulls the new images, and then
 upgrades one node at a time. If the upgrade is interrupted, run the command again to resume it.
 
-You can also downgrade by at most one minor version. The kubelets are then downgraded first.`,
+With --downgrade, you can go back by at most one minor version. The kubelets are downgraded first.`,
   flags: {
+    downgrade: flag.boolean("allow a version older than the running one"),
     dryRun: flag.boolean("run the checks and show the changes without making them"),
     endpoint: flag.string("Kubernetes API address, if the one in the kubeconfig isn't reachable"),
     force: flag.boolean(
@@ -56,6 +57,7 @@ You can also downgrade by at most one minor version. The kubelets are then downg
       // The checks read the version of each component from the cluster.
       from: parseKubernetesRelease(from || to),
       to: parseKubernetesRelease(to),
+      downgrade: flags.downgrade,
       dryRun,
       force,
       skipWorkloadCheck,

@@ -20,20 +20,26 @@ import {
 /**
  * Gives all components the version `to`: it lowers those above it, and then raises those below.
  *
+ * @throws {Error} if a component is above `to`, unless `downgrade` is set
  * @throws {SkippedNodesError} if workers were down
  */
 export async function changeKubernetes(
   deps: UpgradeDeps,
   nodes: readonly ClusterNode[],
-  options: UpgradeOptions,
+  options: UpgradeOptions & { readonly downgrade: boolean },
 ): Promise<void> {
   const to = releaseText(options.to);
   const releases = (await Promise.all(nodes.map((node) => releasesOf(deps, node)))).flat();
   // A downgrade that is repeated after its last step still names the version that it has left.
   const isFromAbove = compareVersions(releaseText(options.from), to) > 0;
   const upward = isFromAbove ? { ...options, from: options.to } : options;
-  if (!releases.some((release) => compareVersions(release, to) > 0)) {
-    return await upgradeKubernetes(deps, upward);
+  const newer = releases.find((release) => compareVersions(release, to) > 0);
+  if (newer === undefined) return await upgradeKubernetes(deps, upward);
+  if (!options.downgrade) {
+    throw new Error(
+      `Cannot upgrade Kubernetes to ${to}: the cluster runs ${newer}; pass a newer version to ` +
+        "--to, or add --downgrade to downgrade the cluster",
+    );
   }
   const skipped = await downgradeKubernetes(deps, nodes, options);
   if (skipped.length > 0) throw new SkippedNodesError(skipped);

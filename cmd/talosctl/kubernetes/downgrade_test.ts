@@ -8,7 +8,7 @@ import { Cluster, OPTIONS } from "./testing.ts";
 import type { ImageStep, UpgradeDeps } from "./upgrade_steps.ts";
 
 const NEW = parseKubernetesRelease("1.37.3");
-const DOWN = { ...OPTIONS, from: NEW, to: parseKubernetesRelease("1.36.8") };
+const DOWN = { ...OPTIONS, from: NEW, to: parseKubernetesRelease("1.36.8"), downgrade: true };
 const NODES: readonly ClusterNode[] = [1, 2, 3, 4].map((number) => (
   { address: `10.0.0.${number}`, isControlPlane: number < 3, kubeletVersion: "v1.37.3" }
 ));
@@ -50,6 +50,15 @@ Deno.test("changeKubernetes() lowers the kubelets first, and the API servers las
   assert.match(cluster.proxies[ORDER.indexOf("scheduler 1")]!, /:v1\.36\.8$/);
   assert.equal(cluster.configs.get("10.0.0.1"), downgradedConfig(before, DOWN.to));
   assert.doesNotMatch([...cluster.configs.values()].join(), /1\.37/);
+});
+
+Deno.test("changeKubernetes() lowers nothing without --downgrade", async () => {
+  const cluster = new NewCluster();
+  await assert.rejects(
+    changeKubernetes(cluster, NODES, { ...DOWN, downgrade: false, force: true }),
+    /the cluster runs 1\.37\.3; pass a newer version to --to, or add --downgrade/,
+  );
+  assert.deepEqual(cluster.order, []);
 });
 
 Deno.test("the undo of a step waits for the kubelet, and puts back the image of kube-proxy", async () => {

@@ -55,7 +55,8 @@ function versionCommand(
   const oldest = steps.filter(({ host }) => controlPlanes.includes(host))
     .flatMap((step) => previousKubernetes(step) ?? []).at(-1);
   if (oldest === undefined) return [];
-  return [["talosctl", ...flags, "upgrade-k8s", "--to", oldest].map(shellWord).join(" ")];
+  const words = ["talosctl", ...flags, "upgrade-k8s", "--to", oldest, "--downgrade"];
+  return [words.map(shellWord).join(" ")];
 }
 
 /**

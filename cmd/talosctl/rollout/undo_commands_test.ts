@@ -28,13 +28,13 @@ const KUBELET = "machine.kubelet.image";
 Deno.test("undoCommands() reverts a version with upgrade-k8s, in the reverse order of the run", async () => {
   const upgraded = [step("cp", API_SERVER, "1.36.8"), step("cp", "debug")];
   assert.deepEqual(await undoCommands(upgraded, [member("cp", "debug", API_SERVER)]), [
-    "talosctl upgrade-k8s --to 1.36.8",
+    "talosctl upgrade-k8s --to 1.36.8 --downgrade",
     "talosctl -n cp config-history restore 1",
   ]);
   const downgraded = [step("cp", "debug"), step("cp", API_SERVER, "1.37.3")];
   assert.deepEqual(await undoCommands(downgraded, [member("cp", API_SERVER, "debug")]), [
     "talosctl -n cp config-history restore 2",
-    "talosctl upgrade-k8s --to 1.37.3",
+    "talosctl upgrade-k8s --to 1.37.3 --downgrade",
   ]);
 });
 
