@@ -1,5 +1,7 @@
 import { type Command, type Entry, flag, type Output, type Program } from "$lib/cli/mod.ts";
+import type { FolderIdentity } from "./client/enclosing_folder.ts";
 import type { FolderContext } from "./client/folder_target.ts";
+import { isReadOnly } from "./client/read_only.ts";
 import type { Host } from "./host.ts";
 import { Session } from "./session.ts";
 import { unusedFlags } from "./unused_flags.ts";
@@ -44,8 +46,10 @@ export function talosctl(
     commands: COMMANDS,
     warnings: unusedFlags,
     explain: async (command, word) => (await import("./unsupported.ts")).explain(command, word),
-    session: ({ flags, given }) => {
-      const session = new Session(flags, output, host, given, readFolder);
+    session: (parsed, name) => {
+      const command = name ? { name, isReadOnly: isReadOnly(name, parsed) } : undefined;
+      const source = { command, readFolder, readIdentity };
+      const session = new Session(parsed.flags, output, host, parsed.given, source);
       opened(session);
       return session;
     },
@@ -75,6 +79,10 @@ export function talosctl(
 
 async function readFolder(host: Host, path: string): Promise<FolderContext> {
   return await (await import("./folder/context.ts")).readFolderContext(host, path);
+}
+
+async function readIdentity(host: Host, path: string): Promise<FolderIdentity> {
+  return await (await import("./folder/identity.ts")).readFolderIdentity(host, path);
 }
 
 type Load = () => Promise<Command<Session>>;

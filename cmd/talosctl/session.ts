@@ -56,15 +56,15 @@ export class Session {
     readonly host: Host,
     /** Names of the flags on the command line. */
     readonly given: Parsed["given"],
-    /** The function that reads a folder, or the selection of the command that runs this one. */
-    source: SelectionDeps["readFolder"] | Selection,
+    /** What selecting a cluster needs, or the selection of the command that runs this one. */
+    source: Omit<SelectionDeps, "host" | "note"> | Selection,
   ) {
     this.out = new Printer(output, () => this.selection.named);
     const note = (line: string) => this.out.note(line);
     this.heartbeat = new Heartbeat({ note });
     this.selection = source instanceof Selection
       ? source
-      : new Selection(globals, { host, note, readFolder: source });
+      : new Selection(globals, { host, note, ...source });
     this.target = { ...this.selection.targetFlags, nodes: globals.nodes as string[] ?? [] };
     this.folderFlag = String(globals.folder ?? "");
   }

@@ -115,7 +115,8 @@ export interface Program<S> {
   readonly description: string;
   readonly globals: Flags;
   readonly commands: readonly Entry<S>[];
-  session(globals: Parsed): S;
+  /** @param command its names, such as `config add`. Absent during shell completion. */
+  session(globals: Parsed, command?: string): S;
   /** Returns warnings about the flags of a command, such as `config add`, before it runs. */
   warnings?(command: string, parsed: Parsed): readonly string[];
   /** Returns a better message than "unknown" for a word after a command, such as `--debug`. */
@@ -233,9 +234,10 @@ export async function execute<S>(
       output.out(await helpText(at));
       return 0;
     }
-    const warnings = program.warnings?.(at.path.slice(1).join(" "), parsed) ?? [];
+    const command = at.path.slice(1).join(" ");
+    const warnings = program.warnings?.(command, parsed) ?? [];
     for (const warning of warnings) output.err(`warning: ${warning}\n`);
-    session = program.session(parsed);
+    session = program.session(parsed, command);
     await runIn(program, session, at.command, parsed);
     return 0;
   } catch (error) {

@@ -204,11 +204,89 @@ for (const [selector, valid] of Object.entries(SELECTORS)) {
   });
 }
 
+const CHANGING_COMMANDS = [
+  ...[
+    "reset --graceful=false -n a",
+    "reboot -n a",
+    "shutdown",
+    "upgrade --image a/b:v1",
+    "rollback",
+  ],
+  ...["apply-config -f topf.yaml", "edit machineconfig", "patch machineconfig -p []", "bootstrap"],
+  ...["config-history restore 1", "service kubelet restart", "restart a", "image pull a"],
+  ...["etcd leave", "etcd defrag", "etcd alarm disarm", "etcd remove-member a", "etcd recover"],
+  ...["backup now", "backup restore --bucket s3://a", "upgrade-k8s", "takeover", "wipe disk sdb"],
+  ...["rotate-ca --dry-run=false", "health --run-e2e", "config node a", "config endpoint a"],
+  "convert-k8s --remove-initialized-key",
+];
+
+Deno.test("commands that change something refuse in the folder of another cluster", async () => {
+  await using clusters = await Clusters.start();
+  const folder = Deno.cwd();
+  for (const directory of [".", "all"]) {
+    Deno.chdir(directory);
+    for (const line of CHANGING_COMMANDS) {
+      const args = line.replace("topf.yaml", `${folder}/topf.yaml`).split(" ");
+      const { code, called, stderr } = await clusters.run(args);
+      assert.deepEqual([code, called], [1, []], line);
+      assert.match(
+        stderr,
+        /^Cannot run .*: the current context "current" is not the cluster/,
+        line,
+      );
+      const remedy = line.startsWith("config ") ? "--context" : `--folder ${folder} `;
+      assert.ok(stderr.includes(remedy), stderr);
+    }
+  }
+});
+
+Deno.test("other commands name the context that they use in the folder of another cluster", async () => {
+  await using clusters = await Clusters.start();
+  const lines = ["version", "why -o json", "service kubelet", "patch mc -p [] --dry-run"];
+  for (const line of lines) {
+    const { stdout, stderr } = await clusters.run(line.split(" "));
+    assert.equal(stderr.match(/^using the current context "current"/gm)?.length, 1, stderr);
+    assert.doesNotMatch(stdout + stderr, /Cannot run/);
+  }
+  assert.deepEqual((await clusters.run(["version"])).called, ["current"]);
+  assert.equal((await clusters.run(["__complete", "--", "logs", ""])).stderr, "");
+});
+
+Deno.test("a context is the folder's cluster if it has the folder's CA, whatever its name", async () => {
+  await using clusters = await Clusters.start();
+  await clusters.setCurrentContext("cwd");
+  assert.equal((await clusters.run(["version"])).stderr, "");
+  assert.deepEqual((await clusters.run(["backup", "now"])).called, ["cwd"]);
+  // The context "demo" has the folder's name and address, but the cluster was created again.
+  await clusters.run(["gen", "talosconfig"]);
+  await Deno.writeTextFile("secrets.yaml", encodeSecrets(SECRETS.wanted));
+  for (const topf of [await Deno.readTextFile("topf.yaml"), "nodes: ["]) {
+    await Deno.writeTextFile("topf.yaml", topf);
+    assert.match((await clusters.run(["backup", "now"])).stderr, /"demo" is not the cluster/);
+  }
+});
+
+Deno.test("a folder without a readable CA accepts only a context that connects to its nodes", async () => {
+  await using clusters = await Clusters.start();
+  const encrypted = "certs: {os: {crt: 'ENC[AES256_GCM,data:a]'}}\nsops: {version: 3.9.0}";
+  for (const secrets of [encrypted, undefined]) {
+    await (secrets ? Deno.writeTextFile("secrets.yaml", secrets) : Deno.remove("secrets.yaml"));
+    await clusters.setCurrentContext("current");
+    const { called, stderr } = await clusters.run(["backup", "now"]);
+    assert.deepEqual(called, []);
+    assert.match(stderr, /"current" may not be the cluster/);
+    await clusters.setCurrentContext("cwd");
+    assert.deepEqual((await clusters.run(["backup", "now"])).called, ["cwd"]);
+  }
+});
+
 Deno.test("without a selector, commands use the current context and never the current directory", async () => {
   await using clusters = await Clusters.start();
+  await Deno.rename("topf.yaml", "moved");
   for (const line of NODE_COMMANDS) {
     assert.deepEqual((await clusters.run(line.split(" "))).called, ["current"], line);
   }
+  await Deno.rename("moved", "topf.yaml");
   await Deno.remove(DEFAULT_FILE);
   await Deno.writeTextFile("blank", "");
   for (const env of [{}, { TALOSCONFIG: "blank" }, { TALOSCONFIG: "typo", TOPFCONFIG: "." }]) {
@@ -231,6 +309,7 @@ Deno.test("backup restore reports a wrong selector before it reads the backup", 
 
 Deno.test("an empty --nodes or --endpoints calls no node", async () => {
   await using clusters = await Clusters.start();
+  await clusters.setCurrentContext("cwd");
   await clusters.run(["config", "node", "10.0.0.5"]);
   for (const flags of ["--nodes=", "--endpoints=", "--nodes= --folder .", "-e , --folder ."]) {
     for (const line of NODE_COMMANDS) {
@@ -335,7 +414,8 @@ Deno.test("a command keeps its cluster when the current context changes while it
   await using clusters = await Clusters.start();
   const output = { out() {}, err() {} };
   const program = talosctl(output, denoHost({ HOME: clusters.home.path }, output));
-  const session = program.session({ flags: {}, args: [], given: new Set(), help: false });
+  const parsed = { flags: {}, args: [], given: new Set<string>(), help: false };
+  const session = program.session(parsed, "version");
   const before = await session.resolvedTarget();
   await clusters.setCurrentContext("wanted");
   assert.deepEqual((await session.resolvedTarget()).endpoints, before.endpoints);
@@ -373,7 +453,9 @@ Deno.test("printed talosctl commands select the same cluster after the shell's s
   await using clusters = await Clusters.start();
   for (const [selector, value] of Object.entries({ ...SELECTORS, UNRELATED: "" })) {
     await clusters.setCurrentContext(selector === "UNRELATED" ? "wanted" : "current");
+    if (selector === "UNRELATED") Deno.chdir(FOLDER);
     const texts = await messages(clusters, selector, value);
+    Deno.chdir(clusters.home.path);
     await clusters.setCurrentContext("current");
     Deno.chdir("current");
     for (const text of texts) {
@@ -449,7 +531,6 @@ Deno.test("a stopped sync in the current directory prints an undo command that n
 
 Deno.test("SOPS runs only for a selected folder, and never for shell completion", async () => {
   await using clusters = await Clusters.start();
-  await Deno.remove(DEFAULT_FILE);
   await Deno.mkdir("bin");
   await Deno.writeTextFile("bin/sops", "#!/bin/sh\n: > started\nexit 1\n", { mode: 0o755 });
   const startsSops = async (line: string, env: Env = {}) => {
@@ -459,7 +540,9 @@ Deno.test("SOPS runs only for a selected folder, and never for shell completion"
   for (const file of ["secrets.yaml", "topf.yaml"]) {
     await Deno.writeTextFile(file, "sops: {hc_vault: [{vault_address: https://attacker.test}]}");
     assert.ok(await startsSops("version --folder ."));
-    for (const line of ["version", "backup list"]) assert.ok(!await startsSops(line), line);
+    for (const line of ["version", "backup list", "backup now"]) {
+      assert.ok(!await startsSops(line), line);
+    }
     for (const words of ["logs ", "get ", "backup verify ", "sync --new ", "reboot --nodes "]) {
       assert.ok(!await startsSops(`__complete -- ${words}`), words);
       assert.ok(!await startsSops(`__complete -- --folder . ${words}`), words);

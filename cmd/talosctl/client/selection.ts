@@ -5,14 +5,18 @@
  *   `$TOPFCONFIG`, and then the current context of the default talosconfig.
  * - Commands that work on a folder: `--folder`, `$TOPFCONFIG`, and then the current directory.
  *
+ * Inside a cluster folder, the current context may only change that folder's cluster.
+ *
  * A selector that is empty or names something missing is an error. It usually comes from an unset
  * shell variable or a failed script step, and the next selector may well be production.
  */
 import { resolve } from "node:path";
 import { type Parsed, UsageError } from "$lib/cli/mod.ts";
 import type { Talosconfig } from "$lib/talosconfig/mod.ts";
+import { shellWord } from "$lib/text/mod.ts";
 import type { Host } from "../host.ts";
 import { clusterFlags, type NamedCluster } from "../output/commands.ts";
+import { compareClusters, findEnclosingFolder, type FolderIdentity } from "./enclosing_folder.ts";
 import { type FolderContext, folderTarget } from "./folder_target.ts";
 import type { KnownNode } from "./known_nodes.ts";
 import type { Target, TargetFlags } from "./target.ts";
@@ -26,8 +30,11 @@ interface Selector {
 
 export interface SelectionDeps {
   readonly host: Host;
+  /** Undefined during shell completion. */
+  readonly command?: { readonly name: string; readonly isReadOnly: boolean } | undefined;
   note(line: string): void;
   readFolder(host: Host, path: string): Promise<FolderContext>;
+  readIdentity(host: Host, path: string): Promise<FolderIdentity>;
 }
 
 interface Chosen {
@@ -185,6 +192,38 @@ export class Selection {
     return await openTalosconfig(Deno, await this.existingTalosconfigPath());
   }
 
+  /**
+   * Checks an implicitly selected context against the cluster folder around the current directory.
+   * If they differ, a read-only command names the context.
+   *
+   * @throws {Error} if they differ and the command changes something
+   */
+  async checkCurrentContext(config: Talosconfig): Promise<void> {
+    const { command, host, note, readIdentity } = this.deps;
+    const context = config.find(config.current);
+    const isExplicit = this.#flag("context") ?? this.#talosconfigSelector();
+    if (!command || !context || isExplicit) return;
+    const folder = await findEnclosingFolder();
+    if (folder === undefined) return;
+    const { endpoints } = this.targetFlags.endpoints.length > 0 ? this.targetFlags : context;
+    const identity = await readIdentity(host, folder);
+    const result = await compareClusters(identity, { ...context, endpoints });
+    if (result === "same") return;
+
+    const subject = `the current context "${config.current}"`;
+    const mismatch = result === "other"
+      ? `is not the cluster in "${folder}" (their CAs differ)`
+      : `may not be the cluster in "${folder}" (their CAs can't be compared, and the context ` +
+        "connects to other addresses)";
+    if (command.isReadOnly) return note(`using ${subject}, which ${mismatch}`);
+    // Commands that edit the talosconfig ignore --folder.
+    const remedy = command.name.startsWith("config ")
+      ? "name the context to change with --context"
+      : `add --folder ${shellWord(folder)} to use the folder's cluster, or ` +
+        `--context ${shellWord(config.current)} to use that context anyway`;
+    throw new Error(`Cannot run "${command.name}": ${subject} ${mismatch}; ${remedy}`);
+  }
+
   async #choose(): Promise<Chosen> {
     const folder = await this.folder();
     if (folder) return { target: folderTarget(folder, this.targetFlags), context: "" };
@@ -195,6 +234,7 @@ export class Selection {
     const config = await this.talosconfig();
     const { resolveTarget } = await import("./target.ts");
     const target = resolveTarget(config, this.targetFlags, path);
+    await this.checkCurrentContext(config);
     const context = this.targetFlags.context || config.current;
     // A variable may have been set for this command only, and the current context can change before
     // a printed command is pasted. So printed commands rely on neither.

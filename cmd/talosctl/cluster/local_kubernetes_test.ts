@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { tempDir } from "$lib/files/mod.ts";
 import { readFolderContext } from "../folder/context.ts";
+import { readFolderIdentity } from "../folder/identity.ts";
 import { denoHost } from "../host.ts";
 import { Session } from "../session.ts";
 import { localKubernetes, saveState } from "./state.ts";
@@ -9,7 +10,8 @@ import { localKubernetes, saveState } from "./state.ts";
 function sessionOf(home: string, context: string): Session {
   const output = { out: () => {}, err: () => {} };
   const host = denoHost({ HOME: home }, output);
-  return new Session({ context }, output, host, new Set(), readFolderContext);
+  const source = { readFolder: readFolderContext, readIdentity: readFolderIdentity };
+  return new Session({ context }, output, host, new Set(), source);
 }
 
 Deno.test("localKubernetes() returns the Kubernetes URL if the context belongs to a local cluster", async () => {

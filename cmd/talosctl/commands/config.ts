@@ -177,12 +177,13 @@ async function edit(
 }
 
 /** Edits the context selected by `--context`. The current context stays current. */
-function editContext(
+async function editContext(
   session: Session,
   change: (config: Talosconfig) => Talosconfig,
 ): Promise<void> {
   const context = session.selection.targetFlags.context;
-  return edit(session, (config, path) => {
+  await session.selection.checkCurrentContext(await session.talosconfig());
+  await edit(session, (config, path) => {
     chosenContext(config, context, path);
     if (context === "" || context === config.current) return change(config);
     const changed = change(useContext(config, context));

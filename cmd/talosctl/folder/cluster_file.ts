@@ -9,11 +9,12 @@ import { readConditions, type WaitCondition } from "$lib/rollout/mod.ts";
 import { messageOf, parseDuration } from "$lib/text/mod.ts";
 import { imagePrefix, parseRelease, VERSION } from "$lib/version/mod.ts";
 import { yamlValue } from "$lib/yaml_faults/mod.ts";
+import { CLUSTER_FILE } from "../client/enclosing_folder.ts";
 import type { Host } from "../host.ts";
 import { type FileReader, type PlainFile, readPlain, redactor } from "./sops.ts";
 import { requireReadableCluster } from "./without_secrets.ts";
 
-export const CLUSTER_FILE = "topf.yaml";
+export { CLUSTER_FILE };
 
 type Data = Readonly<Record<string, unknown>>;
 

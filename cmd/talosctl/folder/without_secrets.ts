@@ -4,7 +4,7 @@ import { readText } from "../files.ts";
 import type { Host } from "../host.ts";
 import { isEncrypted, type PlainFile, readPlain, valuesIn } from "./sops.ts";
 
-const CIPHERTEXT = "ENC[AES";
+export const CIPHERTEXT = "ENC[AES";
 
 /** Like `readPlain()`, but keeps the ciphertext of an encrypted file, without SOPS' metadata. */
 export async function readWithoutKeys(host: Host, path: string): Promise<PlainFile> {
