@@ -41,7 +41,7 @@ const USAGE = `Usage: deno run -A mkimage/main.ts <command>
          These are tasks as well: see "deno task NAME --help"
   images [NAME…] [--arch ARCH]
          Build a cluster's container images. NAME matches part of an image's name, including
-         agnhost, kube-network-policies, the older etcd, and the images for Kubernetes
+         agnhost, the older etcd, and the images for Kubernetes
          ${COMPILED_KUBERNETES.join(", ")}
   registry [NAME…] [--arch ARCH] | --stop
          Start a registry with these images for local nodes, or stop it

@@ -293,6 +293,13 @@ const CLUSTER_COMPONENTS: readonly Component[] = [
     variables: (version) => ({ [`${FLANNEL}/pkg/version.Version`]: version }),
   },
   {
+    name: "kube-network-policies",
+    language: "go",
+    folder: "kube-network-policies",
+    module: "sigs.k8s.io/kube-network-policies",
+    packages: ["sigs.k8s.io/kube-network-policies/cmd"],
+  },
+  {
     name: "pause",
     language: "c",
     folder: "pause",
@@ -300,15 +307,6 @@ const CLUSTER_COMPONENTS: readonly Component[] = [
     licences: ["/usr/share/doc/libc6/copyright"],
   },
 ];
-
-/** Enforces NetworkPolicies. Only clusters that enable it need it. */
-const NETWORK_POLICIES: GoComponent = {
-  name: "kube-network-policies",
-  language: "go",
-  folder: "kube-network-policies",
-  module: "sigs.k8s.io/kube-network-policies",
-  packages: ["sigs.k8s.io/kube-network-policies/cmd"],
-};
 
 /** Components of this release's clusters. */
 const CURRENT: readonly Component[] = [
@@ -322,7 +320,6 @@ export const COMPONENTS: readonly Component[] = [
   ...COMPILED_KUBERNETES.filter((one) => one !== KUBERNETES_VERSION).flatMap(kubernetesComponents),
   etcdComponent(IMPLICIT_ETCD_COMPONENT),
   etcdComponent(NEWER_ETCD_COMPONENT),
-  NETWORK_POLICIES,
   AGNHOST,
   E2E,
 ];

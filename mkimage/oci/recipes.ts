@@ -101,6 +101,11 @@ const COMMON_RECIPES: readonly ImageRecipe[] = [
     entrypoint: ["/opt/bin/flanneld"],
   },
   {
+    name: IMAGES.networkPolicies,
+    programs: [["kube-network-policies", "cmd", "/bin/netpol"]],
+    entrypoint: ["/bin/netpol"],
+  },
+  {
     name: IMAGES.pause,
     programs: [["pause", "pause", "/pause"]],
     entrypoint: ["/pause"],
@@ -131,11 +136,6 @@ const MORE_RECIPES: readonly ImageRecipe[] = [
   ...COMPILED_KUBERNETES.filter((one) => one !== KUBERNETES_VERSION).flatMap(kubernetesRecipes),
   etcdRecipe(IMPLICIT_ETCD_IMAGE, IMPLICIT_ETCD_COMPONENT),
   etcdRecipe(NEWER_ETCD_IMAGE, NEWER_ETCD_COMPONENT),
-  {
-    name: IMAGES.networkPolicies,
-    programs: [["kube-network-policies", "cmd", "/bin/netpol"]],
-    entrypoint: ["/bin/netpol"],
-  },
   {
     name: AGNHOST_IMAGE,
     programs: [["agnhost", "agnhost", "/agnhost"]],

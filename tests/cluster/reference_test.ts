@@ -60,7 +60,6 @@ async function createCluster(directory: string, postgres: BuiltImage): Promise<C
   return await ContainerCluster.create({
     blank: true,
     workers: 1,
-    images: ["kube-network-policies"],
     built: [
       postgres,
       await spegelImage(directory),

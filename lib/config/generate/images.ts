@@ -68,7 +68,6 @@ export const IMAGES = {
   etcd: `registry.k8s.io/etcd:${ETCD_VERSION}-0`,
   coreDns: `registry.k8s.io/coredns/coredns:v${COREDNS_VERSION}`,
   flannel: `ghcr.io/flannel-io/flannel:v${FLANNEL_VERSION}`,
-  /** Only with `kubeNetworkPoliciesEnabled`. */
   networkPolicies: `registry.k8s.io/networking/kube-network-policies:v${NETWORK_POLICIES_VERSION}`,
   pause: `registry.k8s.io/pause:${PAUSE_VERSION}`,
 } as const;
@@ -84,7 +83,7 @@ export function imageList(kubernetesVersion: string = KUBERNETES_VERSION): strin
   return [
     ...[IMAGES.flannel, IMAGES.coreDns, IMAGES.etcd],
     ...[apiServer, controllerManager, scheduler, proxy, kubelet],
-    ...[IMAGES.installer, IMAGES.pause],
+    ...[IMAGES.installer, IMAGES.pause, IMAGES.networkPolicies],
   ];
 }
 
