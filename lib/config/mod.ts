@@ -88,6 +88,13 @@ export {
   PAUSE_VERSION,
   SUPPORTED_KUBERNETES,
 } from "./generate/images.ts";
+export {
+  existingClusterSecrets,
+  hasFlannel,
+  hasNetworkPolicies,
+  newClusterSecrets,
+  withNetworkPolicies,
+} from "./generate/network_policies.ts";
 export { kubePrismPort, kubePrismUrl } from "./kubeprism.ts";
 export { programOptions } from "./kubernetes/options.ts";
 export { lostSettings } from "./kubernetes/upgrade.ts";
@@ -112,6 +119,7 @@ export {
   oldEtcdFault,
 } from "./kubernetes/versions.ts";
 export {
+  contractOf,
   createAdminIdentity,
   createClientIdentity,
   createSecrets,

@@ -344,7 +344,7 @@ Deno.test("render lets documents of Talos 1.14 replace generated settings", asyn
   assert.deepEqual([machine.install?.disk, cluster.network?.podSubnets], [undefined, [
     "10.42.0.0/16",
   ]]);
-  assert.ok(!cluster.allowSchedulingOnControlPlanes && !cluster.network?.cni);
+  assert.ok(!cluster.allowSchedulingOnControlPlanes && cluster.network?.cni?.name === "flannel");
   assert.match(JSON.stringify(cluster.apiServer?.admissionControl), /baseline.*"kube-system","a"/);
   const images = kubernetesImages("1.36.8");
   assert.deepEqual(configuredImages((await render(0, { images })).config), images);

@@ -9,13 +9,14 @@ import {
   configuredKubernetes,
   createAdminIdentity,
   createClientIdentity,
-  createSecrets,
   encodeConfig,
+  existingClusterSecrets,
   generateConfig,
   type GenerateInput,
   isControlPlane,
-  secretsOf,
+  newClusterSecrets,
   splitUrl,
+  withNetworkPolicies,
 } from "$lib/config/mod.ts";
 import { OutsideValidityError } from "$lib/pki/mod.ts";
 import { addContext, contextOf, Talosconfig } from "$lib/talosconfig/mod.ts";
@@ -133,7 +134,7 @@ export function maintenanceApi(
       if (kind === "join") {
         throw invalid("this node is in maintenance mode and is not part of a cluster yet");
       }
-      const secrets = await rejectInvalid(() => createSecrets({ now: timeOf(request) }));
+      const secrets = await rejectInvalid(() => newClusterSecrets({ now: timeOf(request) }));
       return await generate(request, kind, { secrets, clusterName: "" });
     },
   };
@@ -149,9 +150,10 @@ async function generate(
 ): Promise<MessageInitShape<typeof GenerateConfigurationResponseSchema>> {
   const { secrets } = cluster;
   const input = inputOf(request, cluster);
-  const data = await rejectInvalid(() =>
+  const text = await rejectInvalid(() =>
     encodeConfig(generateConfig(kind, input), { examples: true })
   );
+  const data = secrets.networkPolicies ? withNetworkPolicies(text) : text;
   const admin = await rejectInvalid(() =>
     createAdminIdentity({ ca: secrets.ca, now: timeOf(request) })
   );
@@ -187,7 +189,8 @@ function clusterOf(running: RunningConfig | undefined): Cluster {
     const clusterName = running.config.cluster.clusterName ?? "";
     const kubernetesVersion = configuredKubernetes(running.config);
     const etcdImage = configuredEtcd(running.config);
-    return { secrets: secretsOf(running.config), clusterName, kubernetesVersion, etcdImage };
+    const secrets = existingClusterSecrets(running.config);
+    return { secrets, clusterName, kubernetesVersion, etcdImage };
   } catch (error) {
     throw new ConnectError((error as Error).message, Code.FailedPrecondition);
   }

@@ -8,10 +8,10 @@ import { type BackupJob, type BackupResult, signingKey } from "$lib/backup/mod.t
 import { type Clock, SerialQueue, systemClock, unlessAborted } from "$lib/clock/mod.ts";
 import {
   encodeSecrets,
+  existingClusterSecrets,
   isControlPlane,
   type MachineConfig,
   parseConfig,
-  secretsOf,
 } from "$lib/config/mod.ts";
 import { type Controller, shared, weak } from "$lib/cosi/mod.ts";
 import { checkHealth, type MemberStatus, memberStatus } from "$lib/etcd/mod.ts";
@@ -158,7 +158,7 @@ export class Backups {
       const before = this.#seenFor(settings, status);
       const running = config.running.value!.config;
       const clusterName = running.cluster.clusterName ?? "";
-      const secrets = encodeSecrets(secretsOf(running));
+      const secrets = encodeSecrets(existingClusterSecrets(running));
       const source = isForced || status.leader === status.memberId
         ? { isForced, clusterName, secrets, etcd: await access.target() }
         : undefined;

@@ -53,6 +53,7 @@ export async function writeFolder(
       clusterName,
       clusterEndpoint: endpoint,
       kubernetesVersion,
+      networkPolicies: secrets.networkPolicies,
       data: { localCluster: resolve(directory) },
       nodes: nodes.map(folderEntry),
     },

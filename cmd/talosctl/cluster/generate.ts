@@ -1,16 +1,19 @@
 import { join } from "node:path";
 import {
   applyPatch,
+  contractOf,
   createAdminIdentity,
   createSecrets,
   encodeConfig,
   generateConfig,
   type MachineConfig,
   multierror,
+  newClusterSecrets,
   parseConfig,
   type PatchOperation,
   type SecretsBundle,
   validateConfig,
+  withNetworkPolicies,
 } from "$lib/config/mod.ts";
 import {
   addContext,
@@ -48,16 +51,17 @@ export interface Generator {
  * Generates the configurations and applies the user's patch. `endpoint` is the Kubernetes endpoint.
  */
 export async function generate(
-  { name, network, config: given, patch, isNative = false }: Pick<
+  { name, network, config: given, patch, isNative = false, policyFault }: Pick<
     CreateOptions,
-    "name" | "network" | "config" | "patch" | "isNative"
+    "name" | "network" | "config" | "patch" | "isNative" | "policyFault"
   >,
   nodes: readonly NodeState[],
   endpoint: string,
   kernelArguments: readonly string[],
 ): Promise<Generated & Generator> {
   const now = new Date();
-  const secrets: SecretsBundle = await createSecrets({ now });
+  const enforcesPolicies = !policyFault && contractOf(given.talosVersion).networkPolicies;
+  const secrets = await (enforcesPolicies ? newClusterSecrets : createSecrets)({ now });
   const workers = nodes.filter(({ type }) => type === "join");
   const configOf: Generator["configOf"] = (node, nodes) => {
     const generated = generateConfig(node.type, {
@@ -73,9 +77,10 @@ export async function generate(
     });
     return forSlowHosts(generated, nodes, isNative);
   };
-  const configs = new Map(
-    nodes.map((node) => [node.name, patched(encodeConfig(configOf(node, nodes)), patch)]),
-  );
+  const configs = new Map(nodes.map((node) => {
+    const text = patched(encodeConfig(configOf(node, nodes)), patch);
+    return [node.name, enforcesPolicies ? withNetworkPolicies(text) : text];
+  }));
   const admin = await createAdminIdentity({ ca: secrets.ca, now });
   return { configs, credentials: { ca: secrets.ca.crt, ...admin }, secrets, configOf };
 }

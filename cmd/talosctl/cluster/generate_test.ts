@@ -2,11 +2,14 @@ import assert from "node:assert/strict";
 import {
   createSecrets,
   generateConfigs,
+  type GenerateInput,
+  hasNetworkPolicies,
   parseConfig,
   parsePatch,
   validateConfig,
 } from "$lib/config/mod.ts";
 import { addContext, contextOf, Talosconfig } from "$lib/talosconfig/mod.ts";
+import { policyWarning } from "./containers/network_policies.ts";
 import { generate, readGenerated } from "./generate.ts";
 import { DEFAULT_NETWORK, planNetwork } from "./network.ts";
 import type { NodeState } from "./state.ts";
@@ -170,4 +173,18 @@ Deno.test("generate() gives the virtual IP only to control planes, and the name 
   }]);
   assert.equal(joining?.interfaces, undefined);
   assert.deepEqual(joining?.nameservers, ["10.5.0.3", "1.1.1.1"]);
+});
+
+Deno.test("generate() enforces NetworkPolicies where it can, and otherwise warns", async () => {
+  const outcome = async (config: Partial<GenerateInput>, policyFault?: string) => {
+    const options = { name: "c", network: NETWORK, config, patch: [], policyFault };
+    const text = (await generate(options, [NODE], ENDPOINT, [])).configs.get(NODE.name)!;
+    const warns = policyWarning(policyFault, [text]) !== undefined;
+    return { enforces: hasNetworkPolicies(parseConfig(text).config!), warns };
+  };
+  const custom = { cni: { name: "custom", urls: ["https://cni.example/a.yaml"] } };
+  assert.deepEqual(await outcome({}), { enforces: true, warns: false });
+  assert.deepEqual(await outcome({}, "no nft_queue"), { enforces: false, warns: true });
+  assert.deepEqual(await outcome(custom, "no nft_queue"), { enforces: false, warns: false });
+  assert.deepEqual(await outcome({ talosVersion: "v0.9" }), { enforces: false, warns: false });
 });

@@ -59,6 +59,8 @@ export interface CreateOptions {
   readonly emptyConsoleMs?: number | undefined;
   /** Whether the nodes run at the speed of the host. Their leader elections can be faster then. */
   readonly isNative?: boolean;
+  /** Why the nodes cannot enforce NetworkPolicies, if they cannot. */
+  readonly policyFault?: string | undefined;
   readonly signal: AbortSignal;
   readonly say: (line: string) => void;
 }

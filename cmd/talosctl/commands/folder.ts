@@ -4,9 +4,9 @@ import { CLIENT_CERT_MS } from "$lib/access/mod.ts";
 import { flag, UsageError, type Values } from "$lib/cli/mod.ts";
 import {
   checkEndpoint,
-  createSecrets,
   decodeSecrets,
   KUBERNETES_VERSION,
+  newClusterSecrets,
 } from "$lib/config/mod.ts";
 import { statIfPresent } from "$lib/files/mod.ts";
 import { addContext, contextOf, openTalosconfig, Talosconfig } from "$lib/talosconfig/mod.ts";
@@ -169,7 +169,7 @@ async function newCluster(flags: GenClusterFlags, session: Session, args: readon
   const { withSecrets } = flags;
   const secrets = withSecrets
     ? decodeSecrets((await readPlain(host, withSecrets)).text)
-    : await createSecrets({ now: new Date() });
+    : await newClusterSecrets({ now: new Date() });
   const options = { ...flags, clusterName, clusterEndpoint, secrets, isNew: !withSecrets };
   const generated = generateFolder(options);
   const directory = flags.folder || clusterName;

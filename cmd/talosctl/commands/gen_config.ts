@@ -3,19 +3,22 @@ import { exactly, flag, UsageError } from "$lib/cli/mod.ts";
 import {
   applyPatch,
   checkEndpoint,
+  contractOf,
   createAdminIdentity,
-  createSecrets,
   decodeSecrets,
   encodeConfig,
   encodeSecrets,
+  existingClusterSecrets,
   generateConfig,
   type GenerateInput,
   IMAGES,
   multierror,
+  newClusterSecrets,
   parseConfig,
   parseRegistryMirror,
   type PatchOperation,
-  secretsOf,
+  type SecretsBundle,
+  withNetworkPolicies,
 } from "$lib/config/mod.ts";
 import { validateNewConfig } from "$lib/config/validate/on_client.ts";
 import { statIfPresent } from "$lib/files/mod.ts";
@@ -106,7 +109,7 @@ Examples:
     let secrets;
     if (flags.withSecrets === "") {
       session.out[toStdout ? "note" : "line"]("generating PKI and tokens");
-      secrets = await createSecrets({ now, ...version });
+      secrets = await newClusterSecrets({ now, ...version });
     } else {
       secrets = decodeSecrets(await readText(flags.withSecrets));
     }
@@ -134,6 +137,8 @@ Examples:
     const context = contextOf({ ca: secrets.ca.crt, ...admin }, { endpoints: ["127.0.0.1"] });
     const warnings = new Set<string>();
     const style = { comments: flags.withDocs, examples: flags.withExamples };
+    const enforcesPolicies = secrets.networkPolicies &&
+      contractOf(flags.talosVersion).networkPolicies;
     // Nothing is written unless all files are valid.
     const texts = [...paths].map(([type, path]) => {
       if (type === "talosconfig") {
@@ -142,7 +147,8 @@ Examples:
       const kind = type === "init" || type === "controlplane" ? type : "join";
       const config = encodeConfig(generateConfig(kind, input), style);
       const patch = kind === "join" ? workerPatch : controlPlanePatch;
-      return { path, text: patchAndValidate(config, patch, warnings) };
+      const text = patchAndValidate(config, patch, warnings);
+      return { path, text: enforcesPolicies ? withNetworkPolicies(text) : text };
     });
     for (const { path, text } of texts) {
       await writeOutput(session, path, text);
@@ -230,15 +236,18 @@ export const genSecretsCommand = command({
   async run({ outputFile, talosVersion, fromControlplaneConfig, force }, session: Session) {
     if (!force && !isStdout(outputFile)) await refuseToOverwrite([outputFile]);
     const secrets = fromControlplaneConfig === ""
-      ? await createSecrets({ now: new Date(), ...(talosVersion === "" ? {} : { talosVersion }) })
+      ? await newClusterSecrets({
+        now: new Date(),
+        ...(talosVersion === "" ? {} : { talosVersion }),
+      })
       : secretsIn(await readText(fromControlplaneConfig), fromControlplaneConfig);
     await writeOutput(session, outputFile, encodeSecrets(secrets));
     if (!isStdout(outputFile)) session.out.line(`created ${outputFile}`);
   },
 });
 
-function secretsIn(text: string, path: string): ReturnType<typeof secretsOf> {
+function secretsIn(text: string, path: string): SecretsBundle {
   const { config } = parseConfig(text);
   if (!config) throw new Error(`Cannot read "${path}": it is not a machine configuration`);
-  return secretsOf(config);
+  return existingClusterSecrets(config);
 }

@@ -45,6 +45,11 @@ export interface ClusterFile extends Omit<PlainFile, "text"> {
   readonly patchesDir: string;
   /** Patches that have to exist, relative to `patchesDir`. They are those that git ignores. */
   readonly requiredPatches: readonly string[];
+  /**
+   * Whether NetworkPolicies are enforced unless a patch decides otherwise. A patch file can't hold
+   * this default: it would have to name flannel, and so override the patches before it.
+   */
+  readonly networkPolicies: boolean;
   readonly data: Data;
   readonly nodes: readonly FolderNode[];
   /** The conditions that have to hold before `sync` drains or reboots a node. */
@@ -97,7 +102,7 @@ function readCluster(value: unknown, directory: string): Omit<ClusterFile, keyof
   const cluster = new Section(
     value,
     "",
-    [...keys, "nodes", "requiredPatches", "waitFor", "pause", ...PROVIDERS],
+    [...keys, "nodes", "requiredPatches", "networkPolicies", "waitFor", "pause", ...PROVIDERS],
     warnings,
   );
   for (const key of PROVIDERS.filter((key) => cluster.fields[key])) {
@@ -108,6 +113,11 @@ function readCluster(value: unknown, directory: string): Omit<ClusterFile, keyof
   cluster.refuse("kubernetesVersion", kubernetesVersionFault(version));
   const pauseMs = parseDuration(cluster.text("pause", "0s")) ?? -1;
   cluster.refuse("pause", pauseMs < 0 && "expected a duration such as 30s");
+  const { networkPolicies = false } = cluster.fields;
+  cluster.refuse(
+    "networkPolicies",
+    typeof networkPolicies !== "boolean" && "expected true or false",
+  );
   const listed = cluster.fields.nodes;
   const nodes: FolderNode[] = [];
   for (const [index, one] of Array.isArray(listed) ? listed.entries() : []) {
@@ -131,6 +141,7 @@ function readCluster(value: unknown, directory: string): Omit<ClusterFile, keyof
     secretsPath: placed(cluster.text("secretsPath", "secrets.yaml")),
     patchesDir: placed(cluster.text("patchesDir", ".")),
     requiredPatches: [cluster.fields.requiredPatches ?? []].flat().map(String),
+    networkPolicies: networkPolicies === true,
     data: cluster.data,
     nodes,
     waitFor: readConditions(cluster.fields.waitFor),

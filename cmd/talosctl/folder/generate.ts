@@ -93,6 +93,7 @@ function clusterFields(options: ClusterOptions): object {
     clusterEndpoint,
     kubernetesVersion,
     talosVersion: buildInfo().tag,
+    networkPolicies: options.secrets.networkPolicies,
     nodes: [...nodeEntries("control-plane", planes), ...nodeEntries("worker", options.workers)],
   };
 }

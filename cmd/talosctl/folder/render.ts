@@ -21,6 +21,7 @@ import {
   patchSettings,
   type Path,
   type SecretsBundle,
+  withNetworkPolicies,
 } from "$lib/config/mod.ts";
 import { validateOnClient } from "$lib/config/validate/on_client.ts";
 import { messageOf } from "$lib/text/mod.ts";
@@ -90,13 +91,13 @@ export function renderNode(folder: Sources, node: FolderNode, options: RenderOpt
     ...main.map((value) => ({ op: "merge", path: "", value, file: folder.path } as const)),
     ...operations.filter(({ op, value }) => op !== "merge" || !isDocument(value)),
   ]) + documents.map((one) => `---\n${stringify(one, { indent: 4, lineWidth: 0 })}`).join("");
-  let parsed = parseConfig(text);
+  let parsed = parseConfig(folder.networkPolicies ? withNetworkPolicies(text) : text);
   const otherImages = Object.entries(images).flatMap(([name, value]) => {
     const path = `/${name === "kubelet" ? "machine" : "cluster"}/${name}/image`;
     const named = valueAt(parsed.config, keysOf(path));
     return named && value && named !== value ? { op: "add", path, value } as const : [];
   });
-  if (otherImages.length > 0) parsed = parseConfig(patchSettings(text, otherImages));
+  if (otherImages.length > 0) parsed = parseConfig(patchSettings(parsed.text, otherImages));
   const fileOf = (path: Path, among: readonly Operation[] = operations) => {
     const origin = parsed.origins?.findLast((one) => isUnder(path, one.path));
     if (origin) return lastSetter(among, origin.key, origin.document.toJS());

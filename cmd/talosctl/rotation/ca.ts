@@ -1,5 +1,6 @@
 /** Replaces the CAs of a running cluster, in steps derived from the configurations of its nodes. */
 import {
+  existingClusterSecrets,
   isControlPlane,
   type KeyName,
   type MachineConfig,
@@ -7,7 +8,6 @@ import {
   type PatchOperation,
   patchSettings,
   type SecretsBundle,
-  secretsOf,
 } from "$lib/config/mod.ts";
 import { keyMatches, splitCertificates } from "$lib/pki/mod.ts";
 import { type CaStatusSpec, ETCD_RESTART } from "$lib/resources/mod.ts";
@@ -192,7 +192,7 @@ export function secretsIn(
 ): SecretsBundle {
   const parsed = controlPlanes.map(({ node, text }) => ({ node, config: configOf(node, text) }));
   requireKeys(trusted, parsed);
-  return secretsOf(parsed[0]!.config);
+  return existingClusterSecrets(parsed[0]!.config);
 }
 
 /**

@@ -21,6 +21,8 @@ export interface ConfigContract {
   readonly staticPods: boolean;
   /** Talos knows secretbox since 1.3. Earlier releases encrypt Secrets only with aescbc. */
   readonly secretbox: boolean;
+  /** Talos knows `kubeNetworkPoliciesEnabled` since 1.13. */
+  readonly networkPolicies: boolean;
 }
 
 /**
@@ -29,7 +31,7 @@ export interface ConfigContract {
  */
 export function contractOf(version?: string): ConfigContract {
   if (version === undefined || version === "") {
-    return { ecdsaKeys: true, staticPods: true, secretbox: true };
+    return { ecdsaKeys: true, staticPods: true, secretbox: true, networkPolicies: true };
   }
   const [, major, minor] = /^v?(\d+)\.(\d+)(?:\.\d+(?:-[0-9A-Za-z.-]+)?)?$/.exec(version) ?? [];
   if (major === undefined || minor === undefined) {
@@ -37,9 +39,14 @@ export function contractOf(version?: string): ConfigContract {
       `invalid talos-version ${JSON.stringify(version)}: expected a version such as v0.9`,
     );
   }
-  const recent = Number(major) > 0 || Number(minor) >= 9;
-  const secretbox = Number(major) > 1 || (Number(major) === 1 && Number(minor) >= 3);
-  return { ecdsaKeys: recent, staticPods: recent, secretbox };
+  const isAtLeast = (firstMajor: number, firstMinor: number) =>
+    (Number(major) - firstMajor || Number(minor) - firstMinor) >= 0;
+  return {
+    ecdsaKeys: isAtLeast(0, 9),
+    staticPods: isAtLeast(0, 9),
+    secretbox: isAtLeast(1, 3),
+    networkPolicies: isAtLeast(1, 13),
+  };
 }
 
 /** The secrets of a cluster, shared by its members. */
@@ -58,6 +65,11 @@ export interface SecretsBundle {
   readonly aescbcEncryptionSecret: string;
   /** The key that new clusters get instead, as in Talos 1.x. */
   readonly secretboxEncryptionSecret?: string;
+  /**
+   * Set if configurations generated from these secrets enforce NetworkPolicies. `--with-secrets`
+   * has no other way to tell a new cluster from an existing one, whose traffic must not change.
+   */
+  readonly networkPolicies?: true;
 }
 
 export async function createSecrets(
@@ -189,6 +201,7 @@ export function encodeSecrets(secrets: SecretsBundle): string {
       ...(serviceAccountKey ? { k8sserviceaccount: { key: btoa(serviceAccountKey) } } : {}),
       os: encodePair(secrets.ca),
     },
+    networkpolicies: secrets.networkPolicies,
   }, { lineWidth: 0 });
 }
 
@@ -243,6 +256,7 @@ export function decodeSecrets(text: string): SecretsBundle {
     bootstrapToken: textAt("secrets.bootstraptoken"),
     aescbcEncryptionSecret: at(AESCBC) ? textAt(AESCBC) : "",
     ...at(SECRETBOX) || !at(AESCBC) ? { secretboxEncryptionSecret: textAt(SECRETBOX) } : {},
+    ...at("networkpolicies") === true && { networkPolicies: true },
   };
 }
 

@@ -58,9 +58,12 @@ Deno.test("createSecrets() for v0.8 creates RSA CAs and no secrets for static po
 });
 
 Deno.test("contractOf() accepts releases only", () => {
-  assert.deepEqual(contractOf(undefined), { ecdsaKeys: true, staticPods: true, secretbox: true });
-  assert.deepEqual(contractOf("v0.9.3"), { ecdsaKeys: true, staticPods: true, secretbox: false });
-  assert.deepEqual(contractOf("0.8"), { ecdsaKeys: false, staticPods: false, secretbox: false });
+  const features = (version?: string) =>
+    Object.entries(contractOf(version)).flatMap(([name, has]) => has ? name : []);
+  assert.deepEqual(features(), ["ecdsaKeys", "staticPods", "secretbox", "networkPolicies"]);
+  assert.deepEqual(features("v1.12"), ["ecdsaKeys", "staticPods", "secretbox"]);
+  assert.deepEqual(features("v0.9.3"), ["ecdsaKeys", "staticPods"]);
+  assert.deepEqual(features("0.8"), []);
   assert.throws(() => contractOf("latest"), /invalid talos-version "latest"/);
 });
 

@@ -45,7 +45,8 @@ const flannel = object("FlannelCNIConfig", "Settings for flannel.", {
     doc: "Additional arguments, such as `--iface-can-reach=10.0.0.1` to choose the network.",
   }),
   kubeNetworkPoliciesEnabled: optional(scalar(bool), {
-    doc: "Enforces NetworkPolicy objects by running kube-network-policies on each node.",
+    doc: "Enforces NetworkPolicy objects by running kube-network-policies on each node.\n" +
+      "The configurations of new clusters set it to true.",
     default: "false",
     effect: now(),
   }),

@@ -1,6 +1,8 @@
 /** Derives the settings of the control plane from the machine configuration. */
 import {
   configuredImages,
+  hasFlannel,
+  hasNetworkPolicies,
   IMAGES,
   isControlPlane,
   type MachineConfig,
@@ -115,33 +117,24 @@ function systemManifests(config: MachineConfig): SystemManifestsConfig {
     coreDNSImage: coreDNS?.image ?? IMAGES.coreDns,
     dnsServiceIP,
     dnsServiceIPv6: dnsIps.find((ip) => ip !== dnsServiceIP && ip.includes(":")) ?? "",
-    flannelEnabled: hasFlannel(cni),
+    flannelEnabled: hasFlannel(config),
     ...cni?.flannel?.extraArgs ? { flannelExtraArgs: cni.flannel.extraArgs } : {},
     flannelImage: IMAGES.flannel,
-    ...hasNetworkPolicies(cni) ? { networkPoliciesImage: IMAGES.networkPolicies } : {},
+    ...hasNetworkPolicies(config) ? { networkPoliciesImage: IMAGES.networkPolicies } : {},
   };
 }
 
 /**
  * Returns the add-ons that a configuration enables, by the name of their DaemonSet or Deployment.
  */
-export function enabledAddons({ cluster: { network, proxy, coreDNS } }: MachineConfig): string[] {
+export function enabledAddons(config: MachineConfig): string[] {
+  const { proxy, coreDNS } = config.cluster;
   return [
-    ...hasFlannel(network?.cni) ? ["kube-flannel"] : [],
-    ...hasNetworkPolicies(network?.cni) ? ["kube-network-policies"] : [],
+    ...hasFlannel(config) ? ["kube-flannel"] : [],
+    ...hasNetworkPolicies(config) ? ["kube-network-policies"] : [],
     ...proxy?.disabled ? [] : ["kube-proxy"],
     ...coreDNS?.disabled ? [] : ["coredns"],
   ];
-}
-
-type Cni = NonNullable<MachineConfig["cluster"]["network"]>["cni"];
-
-function hasNetworkPolicies(cni: Cni): boolean {
-  return hasFlannel(cni) && cni?.flannel?.kubeNetworkPoliciesEnabled === true;
-}
-
-function hasFlannel(cni: Cni): boolean {
-  return !["custom", "none"].includes(cni?.name ?? "flannel");
 }
 
 function extraManifests({ cluster }: MachineConfig): ExtraManifestsConfig {
