@@ -84,6 +84,20 @@ export const POD_PROBLEMS = {
     isNodeLocal: true,
     unrelatedFields: UNRELATED_TO_POD_NETWORK,
   },
+  "pods.policiesIgnored": {
+    summary: "The cluster has NetworkPolicies, but nothing enforces them",
+    remedy: [
+      "review them with ",
+      kubectl("get networkpolicies -A"),
+      ", then set cluster.network.cni to {name: flannel, flannel: {kubeNetworkPoliciesEnabled: " +
+      "true}} on the control plane nodes; nodes in containers also need nft_queue in the host kernel",
+    ],
+    isProbed: true,
+    isMinor: true,
+    isClusterWide: true,
+    reportedBy: "controlPlane",
+    causedByFields: ["cluster.network.cni"],
+  },
   // It is minor and explains nothing, because a measurement must never decide a rollout.
   "pods.packetLoss": {
     summary: "There is packet loss or high latency between nodes",

@@ -101,9 +101,8 @@ async function patch(address: string, value: object, ...flags: string[]): Promis
   await cluster.user.print(args);
 }
 
-function setPolicies(kubeNetworkPoliciesEnabled: boolean): Promise<void> {
-  const cni = { name: "flannel", flannel: { kubeNetworkPoliciesEnabled } };
-  return patch(cluster.node(MASTER).ip, { cluster: { network: { cni } } });
+function flannel(kubeNetworkPoliciesEnabled: boolean): object {
+  return { name: "flannel", flannel: { kubeNetworkPoliciesEnabled } };
 }
 
 /** The trial of this change runs the probes of the pod network. */
@@ -119,15 +118,15 @@ containerTest("a cluster with a default deny turns on NetworkPolicies", async ()
     await ContainerCluster.create({
       workers: 1,
       vip: true,
-      images: ["kube-network-policies"],
       built: [await spegelImage(path), ...await busyboxImages(path)],
-      patch: [set("/machine/files", [SPEGEL_FILE])],
+      patch: [set("/machine/files", [SPEGEL_FILE]), set("/cluster/network/cni", flannel(false))],
     }),
   );
   await cluster.kubectl.print(["create", "namespace", SHOP]);
   await cluster.kubectl.apply(...POLICIES);
   await startPods([pod("client", WORKER), pod("stranger", WORKER)]);
-  await setPolicies(true);
+  await untilWorks(async () => assert.deepEqual(await causes(), ["pods.policiesIgnored"]));
+  await patch(cluster.node(MASTER).ip, { cluster: { network: { cni: flannel(true) } } });
   await untilRolledOut("kube-system", "kube-network-policies");
 }, { ...LONG, startsMachine: true });
 

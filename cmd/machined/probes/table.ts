@@ -17,6 +17,7 @@ import {
   READ_MS,
 } from "./context.ts";
 import { admissionProbe, endpointsProbe, schedulingProbe } from "./control_plane.ts";
+import { ignoredPoliciesProbe } from "./ignored_policies.ts";
 import { kubeletProbe } from "./kubelet.ts";
 import { readProbedPods } from "./node_pods.ts";
 import { packetLossProbe } from "./packet_loss.ts";
@@ -63,6 +64,7 @@ const OF_API_SERVER: readonly AnyProbeName[] = [
 const WHY_TABLE = {
   packetLoss: packetLossProbe,
   runningPods: runningPodsProbe,
+  ignoredPolicies: ignoredPoliciesProbe,
 } as const satisfies Record<string, Probe>;
 
 export type AnyProbeName = ProbeName | keyof typeof WHY_TABLE;
