@@ -2,7 +2,13 @@ import assert from "node:assert/strict";
 import { X509Certificate } from "node:crypto";
 import { timestampFromDate } from "@bufbuild/protobuf/wkt";
 import { Code, ConnectError } from "@connectrpc/connect";
-import { applyPatch, IMAGES, KUBERNETES_VERSION } from "$lib/config/mod.ts";
+import {
+  applyPatch,
+  hasNetworkPolicies,
+  IMAGES,
+  KUBERNETES_VERSION,
+  withNetworkPolicies,
+} from "$lib/config/mod.ts";
 import { organizationsOf } from "$lib/grpc/mod.ts";
 import { credentials, Talosconfig } from "$lib/talosconfig/mod.ts";
 import { MachineConfig_MachineType as MachineType } from "$proto/machine/machine_pb.ts";
@@ -266,4 +272,19 @@ Deno.test("generateConfiguration() refuses to generate a configuration for a joi
     assert.match(error.rawMessage, /maintenance mode/);
     return true;
   });
+});
+
+Deno.test("generateConfiguration() enforces policies if the cluster is new or does so", async () => {
+  const request = { ...REQUEST, clusterConfig: { ...REQUEST.clusterConfig, clusterNetwork: {} } };
+  const enforces = async (
+    client: Pick<ReturnType<typeof unconfigured>, "generateConfiguration">,
+  ) => {
+    const [message] = (await client.generateConfiguration(request)).messages;
+    return hasNetworkPolicies(new ConfigStore().read(message!.data[0]!, () => {}).config);
+  };
+  const config = new ConfigStore();
+  config.accept(withNetworkPolicies((await testConfig("controlplane")).text), () => {});
+  assert.equal(await enforces(unconfigured()), true);
+  assert.equal(await enforces(clientOf(generateApi({ config }))), true);
+  assert.equal(await enforces((await node()).client), false);
 });
