@@ -62,12 +62,14 @@ const REPORTED: readonly HarmfulChange[] = [
   // https://github.com/k3d-io/k3d/issues/133
   {
     title: "an eviction threshold that is meant as the used part of the disk",
+    cause: /nodefs\.available<99% is already crossed/,
     node: WORKER,
     field: "machine.kubelet.extraConfig",
     value: { evictionHard: { "nodefs.available": "99%" } },
   },
   {
     title: "an eviction threshold above the highest possible number of process IDs",
+    cause: /pid\.available<5M is already crossed/,
     node: WORKER,
     field: "machine.kubelet.extraArgs",
     value: { "eviction-hard": "pid.available<5M" },

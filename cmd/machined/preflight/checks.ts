@@ -34,6 +34,7 @@ import { endpointPortFault, memberFault, workerFault } from "./membership.ts";
 import { checkPodNeeds } from "./pod_needs.ts";
 import { checkPredictions } from "./predictions.ts";
 import { checkReservations } from "./reservations.ts";
+import { checkThresholds } from "./thresholds.ts";
 import {
   checkDisabledAddons,
   checkNextBoot,
@@ -73,6 +74,7 @@ export function preflightChecks(machine?: Machine): Check[] {
     onMachine(checkPredictions),
     onMachine(checkPodNeeds),
     onMachine(checkReservations),
+    onMachine(checkThresholds),
   ];
 }
 

@@ -129,3 +129,8 @@ Deno.test("checkReservations() only warns with the flag, or before a reboot", as
 Deno.test("checkReservations() only warns when Kubernetes is down", async () => {
   assert.match(await respond(ALL_CPUS, { isDown: true }), /^warning: cannot tell .*: it is down$/);
 });
+
+Deno.test("preflightChecks() refuses a threshold above the highest number of process IDs", async () => {
+  const response = await respond({ extraArgs: { "eviction-hard": "pid.available<5M" } });
+  assert.match(response, /^Cannot apply .* pid\.available<5M is already crossed: \d+ of \d+ /);
+});

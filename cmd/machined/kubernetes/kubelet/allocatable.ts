@@ -40,7 +40,7 @@ export function reservationsOf(config: MachineConfig, platform: Platform): Reser
 }
 
 /** Parses a flag such as `cpu=1,memory=1Gi` or `memory.available<1Gi`. */
-function parsePairs(flag: string | undefined): Quantities | undefined {
+export function parsePairs(flag: string | undefined): Quantities | undefined {
   if (flag === undefined) return undefined;
   return Object.fromEntries(flag.split(",").map((pair) => pair.trim().split(/\s*[=<]\s*/)));
 }
@@ -57,14 +57,22 @@ export function allocatable(
 
 function reserved(
   capacity: Quantities,
-  { systemReserved, kubeReserved, reservedSystemCPUs, evictionHard }: Reservations,
+  reservations: Reservations,
   resource: Exclude<Resource, "pods">,
 ): number {
-  const forDaemons = amount(systemReserved[resource]) + amount(kubeReserved[resource]);
+  const { reservedSystemCPUs, evictionHard } = reservations;
+  const forDaemons = reservedForDaemons(reservations, resource);
   if (resource === "cpu") return reservedSystemCPUs ? countCpus(reservedSystemCPUs) : forDaemons;
   const threshold = `${evictionHard[EVICTION_SIGNALS[resource]] ?? 0}`;
   const hugePages = resource === "memory" ? hugePageBytes(capacity) : 0;
-  return forDaemons + thresholdBytes(threshold, amount(capacity[resource])) + hugePages;
+  return forDaemons + thresholdAmount(threshold, amount(capacity[resource])) + hugePages;
+}
+
+export function reservedForDaemons(
+  { systemReserved, kubeReserved }: Reservations,
+  resource: Resource,
+): number {
+  return amount(systemReserved[resource]) + amount(kubeReserved[resource]);
 }
 
 function countCpus(list: string): number {
@@ -76,7 +84,8 @@ function countCpus(list: string): number {
   );
 }
 
-function thresholdBytes(threshold: string, total: number): number {
+/** Converts an eviction threshold, which may be a percentage of `total`, to a number. */
+export function thresholdAmount(threshold: string, total: number): number {
   // Like 0%, this turns the threshold off.
   if (threshold === "100%") return 0;
   return threshold.endsWith("%") ? total * parseFloat(threshold) / 100 : amount(threshold);

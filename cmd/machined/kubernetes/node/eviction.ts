@@ -1,14 +1,10 @@
 /** Measures the resource of which the kubelet finds the node short, and names its threshold. */
 import { type FilesystemSpace, filesystemSpace } from "$ffi/mount.ts";
-import { type MachineConfig, parseQuantity } from "$lib/config/mod.ts";
+import type { MachineConfig } from "$lib/config/mod.ts";
 import { readIfPresent } from "$lib/files/mod.ts";
 import { advice, type Problem } from "$lib/problems/mod.ts";
-
-/** The available amount of a resource, in the unit of its thresholds. */
-interface Supply {
-  readonly free: number;
-  readonly total: number;
-}
+import { thresholdAmount } from "../kubelet/allocatable.ts";
+import type { Supply } from "../kubelet/thresholds.ts";
 
 export interface Supplies {
   readonly space: () => Pick<FilesystemSpace, "availableBytes" | "sizeBytes">;
@@ -87,10 +83,6 @@ function describeSupply({ free, total }: Supply): string {
   const mebibytes = (bytes: number) => Math.floor(bytes / 2 ** 20);
   const percent = Math.floor(100 * free / total);
   return `${mebibytes(free)} of ${mebibytes(total)} MiB free (${percent}%)`;
-}
-
-function thresholdAmount(value: string, total: number): number {
-  return value.endsWith("%") ? total * parseFloat(value) / 100 : parseQuantity(value);
 }
 
 /** Returns the hard and the soft thresholds. A flag replaces the field with the same meaning. */
