@@ -16,6 +16,8 @@ export type LockCall = (
 ) => Promise<string>;
 
 export class ClusterLock implements AsyncDisposable {
+  /** The error of the last call that failed. */
+  failure: unknown;
   #timer: ReturnType<typeof setInterval> | undefined;
   /** The index of the control plane that has answered last. It is asked first the next time. */
   #first = 0;
@@ -49,10 +51,13 @@ export class ClusterLock implements AsyncDisposable {
   async #call(release: boolean): Promise<string | undefined> {
     const calls = [...this.controlPlanes().entries()];
     for (const [at, call] of [...calls.slice(this.#first), ...calls.slice(0, this.#first)]) {
-      const holder = await call({ holder: this.name, release }, RENEW_MS).catch(() => undefined);
-      if (holder === undefined) continue;
-      this.#first = at;
-      return holder;
+      try {
+        const holder = await call({ holder: this.name, release }, RENEW_MS);
+        this.#first = at;
+        return holder;
+      } catch (error) {
+        this.failure = error;
+      }
     }
     return undefined;
   }

@@ -132,6 +132,8 @@ export class FakeReleases extends AsyncDisposableStack {
   readonly nodes = [this.a, this.b, this.c];
   hasEtcd = true;
   isLocked = false;
+  /** Whether the lock can be taken while etcd has quorum. */
+  servesLock = (): boolean => true;
   /** If false, Kubernetes does not answer until the first node has rebooted. */
   listsNodes = true;
   /** Returns the answer to `Workloads`, or throws its error. */
@@ -261,6 +263,7 @@ export class FakeReleases extends AsyncDisposableStack {
       router.service(ClusterService, {
         lock: ({ holder, release }) => {
           if (!this.hasEtcd) throw new ConnectError("no leader", Code.Unavailable);
+          if (!this.servesLock()) throw new ConnectError("no space left", Code.Unavailable);
           this.isLocked = !release;
           return { messages: [{ holder }] };
         },

@@ -120,3 +120,23 @@ for (const [name, upgrade] of Object.entries(UPGRADES)) {
     assert.deepEqual(cluster.b.requests, ["upgrade"]);
   });
 }
+
+for (const [when, done] of [["at its start", []], ["midway", ["a"]]] as const) {
+  Deno.test(`a rollout starts no step if the lock is unavailable ${when}`, async () => {
+    await using cluster = await FakeReleases.start();
+    cluster.servesLock = () => cluster.events.length < done.length;
+    const { code, stderr } = await cluster.run(`${UPGRADE} --timeout 2s`);
+    assert.equal(code, 1, stderr);
+    assert.match(stderr, /Cannot take the cluster lock, although etcd has quorum: no space left/);
+    assert.deepEqual(cluster.events, inTurn(...done));
+  });
+}
+
+Deno.test("a rollout waits for a lock that is briefly unavailable", async () => {
+  await using cluster = await FakeReleases.start();
+  let calls = 0;
+  cluster.servesLock = () => ++calls > 2 * cluster.nodes.length;
+  const { code, stderr } = await cluster.run(UPGRADE);
+  assert.equal(code, 0, stderr);
+  assert.match(stderr, /waiting for the cluster lock/);
+});

@@ -1,7 +1,7 @@
 /** The calls of a rollout that any control plane can answer. */
 import { hostname } from "node:os";
 import type { MessageInitShape } from "@bufbuild/protobuf";
-import { isTalos } from "$lib/diagnosis/mod.ts";
+import { hasQuorum, isTalos } from "$lib/diagnosis/mod.ts";
 import { ClusterLock, type WaitCondition } from "$lib/rollout/mod.ts";
 import type { PortList, WorkloadList } from "$lib/workloads/mod.ts";
 import {
@@ -15,6 +15,7 @@ import {
 } from "$proto/cluster/cluster_pb.ts";
 import type { Client } from "../client/client.ts";
 import { failureOf, RpcError } from "../client/errors.ts";
+import { ask } from "../nodes/reports.ts";
 import { type Member, ownControlPlanes } from "./state.ts";
 
 /** Reading all pods of a large cluster takes this long at most. */
@@ -39,6 +40,18 @@ export class ClusterCalls {
           const [answer] = await client.unary(ClusterService.method.lock, request, { timeoutMs });
           return answer!.message.holder;
         }),
+    );
+  }
+
+  /** Returns whether one of the control planes that can serve the lock reports etcd quorum. */
+  async hasQuorum(): Promise<boolean> {
+    const reports = await Promise.all(
+      this.#controlPlanes().map(({ client, address }) =>
+        ask(client(), address).catch(() => client().signal.throwIfAborted())
+      ),
+    );
+    return reports.some((report) =>
+      report && report.isProven && !isTalos(report) && hasQuorum(report)
     );
   }
 

@@ -6,9 +6,8 @@
  * 3. After each step and at the end, the cluster has to work as it did at the start.
  * 4. If it does not, the run puts back the configurations that it has changed, the newest first.
  */
-import { systemClock } from "$lib/clock/mod.ts";
+import { pollUntil, systemClock } from "$lib/clock/mod.ts";
 import { hasRisk } from "$lib/config/mod.ts";
-import { hasQuorum } from "$lib/diagnosis/mod.ts";
 import type { KubeClient } from "$lib/kube/mod.ts";
 import type { ClusterLock } from "$lib/rollout/mod.ts";
 import type { NodeState } from "$lib/rollout/state.ts";
@@ -30,7 +29,7 @@ import { Overlap } from "./overlap.ts";
 import { PortCheck } from "./ports.ts";
 import { nodeCause, resultLines, type RunResult, type StepState } from "./result.ts";
 import { type Intent, removalOf } from "./spread.ts";
-import { type Member, readStates, RETURN_MS, turnFault } from "./state.ts";
+import { type Member, POLL_MS, readStates, RETURN_MS, turnFault } from "./state.ts";
 import {
   changedFields,
   changesApiServer,
@@ -43,6 +42,9 @@ import { StepStates } from "./step_states.ts";
 import { REPORT_MS } from "./symptoms.ts";
 
 type Say = WaitOptions["say"];
+
+/** How long the lock may be unavailable although etcd has quorum, as during a leader election. */
+const LOCK_MS = 60_000;
 
 const BETWEEN_STEPS = "waiting for the cluster";
 
@@ -113,18 +115,58 @@ export class Rollout implements AsyncDisposable {
   }
 
   /**
-   * Waits until no other run has the lock, and takes it. Without etcd there is no lock, and the run
-   * continues, because it may be the repair.
+   * Waits until no other rollout has the lock, and takes it. Without quorum there is no lock, and
+   * the rollout continues, because it may be the repair.
+   *
+   * @throws {Error} if the lock cannot be taken although etcd has quorum
    */
   async lock(): Promise<void> {
     let hasWaited = false;
-    await waitUntil("another rollout to finish", async () => {
-      const holder = await this.#lock.take() ?? this.#lock.name;
-      const isOwn = holder === this.#lock.name;
-      hasWaited ||= !isOwn;
-      return isOwn ? undefined : `waiting for the cluster lock, held by ${holder}`;
-    }, { ...this.wait, say: this.heartbeat.waiting });
+    const say = logChanges((line) => {
+      hasWaited = true;
+      this.heartbeat.waiting(line);
+    });
+    let rival: string | undefined;
+    const isFree = async () => {
+      rival = await this.#takeLock(say);
+      if (rival !== undefined) say(`waiting for the cluster lock, held by ${rival}`);
+      return rival === undefined;
+    };
+    const { timeoutMs, signal } = this.wait;
+    if (!await pollUntil(isFree, { pauseMs: POLL_MS, limitMs: timeoutMs, signal })) {
+      throw new Error(
+        `Timed out after ${
+          formatDuration(timeoutMs)
+        } waiting for the cluster lock, held by ${rival}`,
+      );
+    }
     if (hasWaited) this.heartbeat.waiting("");
+  }
+
+  /**
+   * Takes or renews the lock, if there is one. Returns its holder if that is another rollout.
+   *
+   * @throws {Error} if the lock stays unavailable although etcd has quorum
+   */
+  async #takeLock(say: Say): Promise<string | undefined> {
+    const { timeoutMs, signal } = this.wait;
+    const report = logChanges(say);
+    let holder: string | undefined;
+    const isDecided = async () => {
+      holder = await this.#lock.take();
+      signal.throwIfAborted();
+      if (holder !== undefined || !await this.cluster.hasQuorum()) return true;
+      report("waiting for the cluster lock, which no control plane node can provide");
+      return false;
+    };
+    const limitMs = Math.min(timeoutMs, LOCK_MS);
+    if (await pollUntil(isDecided, { pauseMs: POLL_MS, limitMs, signal })) {
+      return holder === this.#lock.name ? undefined : holder;
+    }
+    throw new Error(
+      `Cannot take the cluster lock, although etcd has quorum: ${callFault(this.#lock.failure)}; ` +
+        'run "talosctl why" to find the cause. Commands for a single node work without the lock.',
+    );
   }
 
   /**
@@ -164,10 +206,9 @@ export class Rollout implements AsyncDisposable {
         return await this.#ending.afterFailure(cause, intent, mayUndo);
       } catch (failure) {
         if (!this.wait.signal.aborted) {
-          return await this.#ending.stopped(
-            "the rollout could not be undone",
-            `${cause}\n${refusalText(failure)}`,
-          );
+          const summary = "the rollout could not be undone";
+          const result = await this.#ending.stopped(summary, `${cause}\n${refusalText(failure)}`);
+          return result;
         }
         const { resumeAdvice = "run the command again to continue" } = this.options;
         if (this.#steps.started.length > 0) await this.#gate.findBrokenAfterInterrupt();
@@ -278,16 +319,8 @@ export class Rollout implements AsyncDisposable {
       await waitUntil("waitFor", () => this.#conditionFault(), { ...this.wait, say });
     }
     await this.#awaitQuorum(step, say);
-    const holder = await this.#lock.take();
-    signal.throwIfAborted();
-    if (holder === this.#lock.name) return;
-    if (holder) throw new Error(`Cannot continue: the cluster lock is now held by ${holder}`);
-    if (this.#gate.baseline.states.some(hasQuorum)) {
-      this.#warn(
-        "warning: cannot acquire the cluster lock from any control plane node; " +
-          "do not start another rollout until this one finishes",
-      );
-    }
+    const rival = await this.#takeLock(say);
+    if (rival) throw new Error(`Cannot continue: the cluster lock is now held by ${rival}`);
   }
 
   async #conditionFault(): Promise<string | undefined> {
