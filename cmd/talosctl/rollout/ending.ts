@@ -120,6 +120,8 @@ export class Ending {
     const { heartbeat } = this.deps.options;
     this.deps.gate.onChange();
     const editState = await findEdit(member, edit);
+    // A node that rolls a change back keeps its irreversible part, so it has neither text.
+    if (editState === "replaced" && hasFailed && edit.permanent) return edit.permanent;
     if (editState === "replaced") return `another client changed ${host} during the rollout`;
     if (editState === "staged") await unstage(member);
     // The node has rolled the change back by itself.
