@@ -60,6 +60,8 @@ export interface ConfigChangeSpec {
   readonly state: "staged" | "trial" | "kept" | "rolledBack" | "failed" | "replaced";
   /** What the trial waits for, why it failed, or a warning about a change that was kept. */
   readonly detail: string;
+  /** The pods, as `namespace/name`, that the kubelet evicted during the trial or soon after it. */
+  readonly evictedPods?: readonly string[];
   /** Set while all checks of the trial pass, and it only watches pods. */
   readonly watchesPods?: true;
 }

@@ -202,9 +202,11 @@ export class SimulatedCluster extends AsyncDisposableStack {
           }),
         async *list({ type }, context) {
           if (type !== ConfigChange.type) return;
-          const textOf = ({ config }: SimulatedNode) =>
-            stringify(config.pending.value?.changes.at(-1));
-          yield* (await forward(context, (node) => resourceOf(textOf(node)))).messages;
+          const changesOf = ({ config }: SimulatedNode) => config.pending.value?.changes;
+          const { messages } = await forward(context, (node) => ({ changes: changesOf(node) }));
+          for (const { changes = [], ...rest } of messages as { changes?: object[] }[]) {
+            yield* changes.map((change) => ({ ...rest, ...resourceOf(stringify(change)) }));
+          }
         },
       });
       router.service(ConfigurationService, {

@@ -4,6 +4,7 @@ import { otherSource } from "../config/load.ts";
 import { advanceInWorker } from "../config/worker.ts";
 import { nodeDisks } from "../disk/disks.ts";
 import { prepareState } from "../disk/state.ts";
+import { followEvictions } from "../kubernetes/kubelet/eviction_log.ts";
 import type { Machine } from "../machine.ts";
 import { preflightChecks } from "../preflight/checks.ts";
 import { trialMs } from "../release/releases.ts";
@@ -34,6 +35,7 @@ export function nodeConfigChanges(machine: Machine): ConfigChanges {
     advanceInWorker: (request) => advanceInWorker(request, Deno.mainModule),
   });
   config.beforeStop = (failure) => changes.stop(failure);
+  followEvictions(machine.logs, (pod) => void changes.recordEviction(pod));
   void changes.resume();
   return changes;
 }

@@ -17,6 +17,7 @@ import {
 } from "../config/state.ts";
 import type { RunningConfig } from "../config/store.ts";
 import { rebootWhenDrained, whenDrained } from "../init/power.ts";
+import { blamedChange, withEvictions } from "./evictions.ts";
 import { probeWarnings } from "./probing.ts";
 import {
   type Applied,
@@ -173,6 +174,18 @@ export class ConfigChanges {
     } catch (error) {
       this.deps.log(messageOf(error));
     }
+  }
+
+  /** Adds a pod that the kubelet has just evicted to the history, if a change may be the cause. */
+  async recordEviction(pod: string): Promise<void> {
+    // A change that is still in the queue cannot be the cause.
+    const number = blamedChange(this.#state.changes, this.deps.clock.now());
+    if (number === undefined) return;
+    await this.#queue.run(async () => {
+      const next = { ...this.#state, changes: withEvictions(this.#state.changes, number, [pod]) };
+      this.#keeper.publish(next);
+      await this.#keeper.save(next).catch((error) => this.deps.log(messageOf(error)));
+    });
   }
 
   get #state(): ConfigState {
@@ -352,12 +365,16 @@ export class ConfigChanges {
    * so even if STATE cannot be written.
    */
   async #endTrial(
-    { cause: failure, warning = "" }: Verdict,
+    { cause: failure, warning = "", findings = [] }: Verdict,
     { mayReboot }: { mayReboot: boolean },
   ): Promise<void> {
     const { power, log } = this.deps;
     const keeper = this.#keeper;
-    const now = this.#state;
+    const { changes } = this.#state;
+    // The kubelet doesn't log the running pods that it rejects after a restart.
+    const evicted = findings.flatMap(({ evictedPods = [] }) => evictedPods);
+    const number = runningChange(changes)?.number;
+    const now = { ...this.#state, changes: withEvictions(changes, number, evicted) };
     if (!now.trial) return;
     const cause = failure === undefined ? undefined : boundedCause(failure);
     const event: ConfigEvent = cause === undefined

@@ -1,12 +1,14 @@
 import assert from "node:assert/strict";
 import { applyPatch, createSecrets, encodeConfig, type MachineConfig } from "$lib/config/mod.ts";
 import { tempDir } from "$lib/files/mod.ts";
+import { until } from "$lib/grpc/testing.ts";
 import { hoursMs, issueServerLeaf, publicKeyPem, sans } from "$lib/pki/mod.ts";
 import { FakeClock } from "$lib/service/testing.ts";
 import { NOOP_SAVED_CONFIG, testConfig, withRebootChange } from "../testing.ts";
 import { preflightChecks } from "../preflight/checks.ts";
 import { standInMachine } from "../preflight/testing.ts";
 import { ConfigChanges, type ConfigChangesDeps } from "./changes.ts";
+import type { Verdict } from "./verdict.ts";
 import { ConfigStore, SavedConfig } from "../config/store.ts";
 
 const bytes = (text: string): Uint8Array => new TextEncoder().encode(text);
@@ -355,4 +357,30 @@ Deno.test("ConfigChanges drops a change whose caller gives up while the baseline
     await assert.rejects(send(changes, caller.signal), /the deadline has passed/);
     assert.equal(config.pending.value?.onReboot, undefined);
   }
+});
+
+Deno.test("ConfigChanges records the pods that are evicted under a recent change", async () => {
+  const { text } = await testConfig();
+  const findings = [{ layer: "userPod", id: "pods", text: "", evictedPods: ["a/unfit"] }] as const;
+  const verdict = Promise.withResolvers<Verdict>();
+  const judge = {
+    baseline: () => Promise.resolve({ services: [] }),
+    verdict: () => verdict.promise,
+    untilApiIsUp: () => Promise.resolve(),
+  };
+  const clock = new FakeClock();
+  const { config, changes } = nodeWith(text, { judge, clock });
+  await changes.recordEviction("a/before");
+  const next = applyPatch(text, [{ op: "add", path: "/machine/nodeLabels", value: { a: "b" } }]);
+  await changes.apply(bytes(next), "immediate");
+  await changes.recordEviction("a/during");
+  verdict.resolve({ cause: "pressure", findings });
+  await until("the rollback", () => config.pending.value?.trial === undefined);
+  await changes.recordEviction("a/late");
+  await clock.advance(2 * 60 * 60_000);
+  await changes.recordEviction("a/unrelated");
+  assert.deepEqual(
+    config.pending.value?.changes.map(({ evictedPods }) => evictedPods),
+    [undefined, ["a/during", "a/unfit", "a/late"]],
+  );
 });

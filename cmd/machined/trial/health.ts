@@ -79,6 +79,8 @@ export interface Regression {
   readonly error?: string | undefined;
   /** Whether the damage is certain, so the trial can fail immediately. */
   readonly isFinal?: boolean;
+  /** The pods, as `namespace/name`, that the kubelet has terminated permanently. */
+  readonly evictedPods?: readonly string[];
   /**
    * Whether recovery depends on a component that watches the API server. Those reconnect slowly.
    */

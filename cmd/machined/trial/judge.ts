@@ -157,7 +157,7 @@ export class ConfigJudge implements Judge {
     await this.#refreshProblems();
     const added = (await currentProblems(machine.runtime.state, { unconfirmed: true }))
       .filter(({ id, type }) => type.failsTrial && !baseline.problems?.includes(id));
-    return { cause: fullCause(verdict, added, baseline.fields) };
+    return { ...verdict, cause: fullCause(verdict, added, baseline.fields) };
   }
 
   /** Times out, so that a configuration that keeps apid from starting is still rolled back. */

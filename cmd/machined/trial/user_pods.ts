@@ -281,7 +281,11 @@ export async function podRegressions(
     });
   const lost = lostPods(baseline, now).toSorted((a, b) => Number(b.isFinal) - Number(a.isFinal));
   // One pod is enough for a verdict, and more would make its cause hard to read.
-  if (lost[0]) return [await podRegression(lost[0], lost.length - 1)];
+  if (lost[0]) {
+    const evictedPods = lost.filter(({ isFinal }) => isFinal)
+      .map(({ pod: { metadata } }) => `${metadata.namespace}/${metadata.name}`);
+    return [{ ...await podRegression(lost[0], lost.length - 1), evictedPods }];
+  }
   // A required pod that isn't listed was deleted, unless its namespace wasn't read completely.
   const [skipped] = now.skipped ?? [];
   const isSeen = (one: RequiredPod) => now.pods.some((pod) => isSamePod(one, pod));

@@ -1,6 +1,7 @@
 /** Waits for a node's verdict on a change of its configuration. */
 import { isIP } from "node:net";
 import { ConfigChange, type ConfigChangeSpec } from "$lib/resources/mod.ts";
+import { limitedList, quoted } from "$lib/text/mod.ts";
 import type { Answer, Client } from "../client/client.ts";
 import { NodesError } from "../client/errors.ts";
 import { listSpecs } from "../client/resources.ts";
@@ -21,12 +22,24 @@ export class TrialError extends Error {
 /** Time for a node to answer. One that has lost its address does not refuse connections. */
 const ANSWER_MS = 5_000;
 const POLL_MS = 500;
+const MAX_NAMED_PODS = 20;
+/** The longest valid `namespace/name`. */
+const MAX_POD_LENGTH = 317;
 
 /** Returns the last changes of one node, the oldest first. @throws {Error} if it does not answer */
 export async function readChanges(client: Client): Promise<ConfigChangeSpec[]> {
   const changes = await listSpecs(client, ConfigChange, { timeoutMs: ANSWER_MS });
   if (client.failures.length > 0) throw new NodesError(client.failures.splice(0));
   return changes.toSorted((a, b) => a.number - b.number);
+}
+
+/** Names the pods that were evicted under these changes, if any. The names are untrusted. */
+export function evictionText(changes: readonly ConfigChangeSpec[]): string | undefined {
+  const listed = changes.flatMap(({ evictedPods }) => evictedPods ?? []);
+  const pods = new Set(listed.filter((pod) => typeof pod === "string"));
+  if (pods.size === 0) return undefined;
+  const names = [...pods].map((pod) => quoted(pod.slice(0, MAX_POD_LENGTH)));
+  return `the kubelet evicted ${limitedList(names, MAX_NAMED_PODS)}`;
 }
 
 /** Returns the change, or undefined if these are the changes of another node. */
@@ -58,14 +71,18 @@ export async function awaitVerdict(
     return found.detail && `on trial, waiting: ${found.detail}`;
   }, { pollMs: POLL_MS, ...options, say });
   const { state, detail } = found!;
-  if (state === "kept" && detail) (options.warn ?? options.say)(`warning: ${detail}`);
+  const evictions = evictionText([found!]);
+  const loss = evictions ? `; ${evictions}, and a rollback cannot restore evicted pods` : "";
+  const warn = options.warn ?? options.say;
+  if (state === "kept" && detail) warn(`warning: ${detail}`);
+  if (state === "kept" && evictions) warn(`warning: ${evictions} during the trial`);
   if (state === "replaced") {
     options.say("another change replaced this one before its health checks finished");
   }
   if (state === "failed") {
-    throw new TrialError(`the change failed and cannot be rolled back: ${detail}`);
+    throw new TrialError(`the change failed and cannot be rolled back: ${detail}${loss}`);
   }
-  if (state === "rolledBack") throw new TrialError(`the change was rolled back: ${detail}`);
+  if (state === "rolledBack") throw new TrialError(`the change was rolled back: ${detail}${loss}`);
   return state !== "replaced";
 }
 

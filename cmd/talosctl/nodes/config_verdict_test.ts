@@ -42,3 +42,10 @@ Deno.test("awaitVerdict() fails for a change that has failed and stays", async (
 Deno.test("awaitVerdict() does not wait for a node of a release without trials", async () => {
   assert.deepEqual(await follow([], 0), []);
 });
+
+Deno.test("awaitVerdict() names the pods that a rollback cannot restore", async () => {
+  await assert.rejects(
+    follow([{ state: "rolledBack", detail: "why", evictedPods: ["shop/db-0", "a/b\nDone”"] }]),
+    /rolled back: why; the kubelet evicted “shop\/db-0”, “a\/b Done"”, and a rollback cannot/,
+  );
+});

@@ -1,17 +1,11 @@
 /** Checks what new labels and taints do to the cluster's pods. */
-import {
-  isControlPlane,
-  type MachineConfig,
-  type PreflightResult,
-  refusal,
-  taintOf,
-  warning,
-} from "$lib/config/mod.ts";
+import { type PreflightResult, refusal, warning } from "$lib/config/mod.ts";
 import { hostOfNode, type NodeState } from "$lib/rollout/state.ts";
 import { limitedList } from "$lib/text/mod.ts";
 import { exemptHint, skippedTextWithHint } from "$lib/workloads/mod.ts";
 import type { PlacementEffect } from "$proto/cluster/cluster_pb.ts";
-import { type Change, type ClusterNode, listedMembers, MAX_NAMED } from "./change.ts";
+import { nodeEdit } from "../rollout/node_edit.ts";
+import { type Change, listedMembers, MAX_NAMED } from "./change.ts";
 
 export async function checkPlacement(change: Change): Promise<PreflightResult[]> {
   if (!change.nodes.some(nodeEdit)) return [];
@@ -26,35 +20,6 @@ export async function checkPlacement(change: Change): Promise<PreflightResult[]>
 
 function unchecked(subject: string): PreflightResult {
   return warning(`cannot check how the labels and taints would affect ${subject}`);
-}
-
-const ROLE_TAINT = "node-role.kubernetes.io/control-plane";
-
-/** Returns the taints of a configuration as `value:Effect`, by their keys. */
-function taintsOf(config: MachineConfig): Record<string, string> {
-  const taints = Object.entries(config.machine.nodeTaints ?? {}).map(taintOf)
-    .map(({ key, value = "", effect }) => [key, `${value}:${effect}`]);
-  const isReserved = isControlPlane(config) && !config.cluster.allowSchedulingOnControlPlanes;
-  return Object.fromEntries([...isReserved ? [[ROLE_TAINT, ":NoSchedule"]] : [], ...taints]);
-}
-
-/** Returns `key=value` for each new value, and `key` for each that is removed. */
-function differences(
-  before: Readonly<Record<string, string>> = {},
-  after: Readonly<Record<string, string>> = {},
-): string[] {
-  return Object.keys({ ...before, ...after }).filter((key) => before[key] !== after[key])
-    .map((key) => after[key] === undefined ? key : `${key}=${after[key]}`);
-}
-
-/** Returns how a node's labels and taints change, if they do. */
-export function nodeEdit(
-  { before, after }: Pick<ClusterNode, "before" | "after">,
-): { labels: string[]; taints: string[] } | undefined {
-  if (!before || !after) return undefined;
-  const labels = differences(before.machine.nodeLabels, after.machine.nodeLabels);
-  const taints = differences(taintsOf(before), taintsOf(after));
-  return labels.length + taints.length > 0 ? { labels, taints } : undefined;
 }
 
 function listWorkloads(effects: readonly PlacementEffect[]): string {

@@ -3,7 +3,8 @@ import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import { PlacementEffectSchema } from "$proto/cluster/cluster_pb.ts";
 import { RpcError } from "../client/errors.ts";
 import { testState } from "$lib/rollout/testing.ts";
-import { checkPlacement, nodeEdit } from "./placement.ts";
+import { nodeEdit } from "../rollout/node_edit.ts";
+import { checkPlacement } from "./placement.ts";
 import { runCheck, workerConfig } from "./testing.ts";
 
 const before = workerConfig({ nodeLabels: { a: "1", b: "1" } });

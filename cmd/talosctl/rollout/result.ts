@@ -18,7 +18,8 @@ export interface StepResult {
 export interface RunResult {
   /**
    * `done`: all nodes have the change, and all that worked before works. `undone`: the nodes have
-   * their configurations from before the run, and work as before. `stopped`: the user must decide.
+   * their configurations from before the run, work as before, and have lost no pods to the change.
+   * `stopped`: the user must decide.
    */
   readonly end: "done" | "undone" | "stopped";
   /** The end in one sentence. */

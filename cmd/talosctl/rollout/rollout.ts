@@ -21,6 +21,7 @@ import { isPlacement } from "./change.ts";
 import { callFault, ClusterCalls } from "./cluster.ts";
 import { DrainWait } from "./drain_wait.ts";
 import { Ending, type EndingOptions } from "./ending.ts";
+import { Evictions } from "./evictions.ts";
 import type { Pace } from "./flags.ts";
 import { Gate } from "./gate.ts";
 import { ManifestUndo } from "./manifests.ts";
@@ -77,6 +78,7 @@ export class Rollout implements AsyncDisposable {
   readonly #overlap: Overlap;
   readonly #ports: PortCheck;
   readonly #manifests: ManifestUndo;
+  readonly #evictions: Evictions;
   readonly #lock: ClusterLock;
   readonly #warn: Say;
   readonly #steps = new StepStates();
@@ -99,6 +101,11 @@ export class Rollout implements AsyncDisposable {
     this.#overlap = new Overlap(this.#gate);
     this.#ports = new PortCheck(this.#gate.deps);
     this.#manifests = new ManifestUndo({ ...this.wait, members, kubernetes: options.kubernetes });
+    this.#evictions = new Evictions({
+      members,
+      cluster: this.cluster,
+      states: () => this.#gate.baseline.states,
+    });
     this.#lock = this.cluster.lock();
     this.#warn = logChanges(note);
     this.#ending = new Ending({
@@ -195,6 +202,7 @@ export class Rollout implements AsyncDisposable {
       this.heartbeat.begin(BETWEEN_STEPS);
       const summary = await work();
       if (this.#steps.started.length > 0) await this.#verifyAll(this.#overlap.inEffectMs);
+      await this.#verifyNoEvictions(this.#steps.started);
       return this.#ending.result("done", summary, "");
     } catch (error) {
       const cause = error instanceof NodesError ? error.message : refusalText(error);
@@ -203,12 +211,12 @@ export class Rollout implements AsyncDisposable {
       this.heartbeat.begin("checking what the failure affected");
       try {
         const mayUndo = !(error instanceof StopError) && !this.options.neverUndoes;
-        return await this.#ending.afterFailure(cause, intent, mayUndo);
+        return await this.#evictions.addTo(await this.#ending.afterFailure(cause, intent, mayUndo));
       } catch (failure) {
         if (!this.wait.signal.aborted) {
           const summary = "the rollout could not be undone";
           const result = await this.#ending.stopped(summary, `${cause}\n${refusalText(failure)}`);
-          return result;
+          return await this.#evictions.addTo(result);
         }
         const { resumeAdvice = "run the command again to continue" } = this.options;
         if (this.#steps.started.length > 0) await this.#gate.findBrokenAfterInterrupt();
@@ -237,6 +245,7 @@ export class Rollout implements AsyncDisposable {
     await this.#awaitTurn(step, say).catch((error) => {
       throw new StopError(nodeCause(host, refusalText(error)));
     });
+    await this.#evictions.beforeStep(step);
     try {
       this.#steps.start(step);
       this.heartbeat.update(host, "waiting for the node");
@@ -265,6 +274,7 @@ export class Rollout implements AsyncDisposable {
       this.heartbeat.update(host, "checking the cluster after this step");
       await this.#gate.verify(scope, say, { notBeforeMs, triesPods });
       if (staysOnNode(step)) await this.#ports.verify(host);
+      await this.#verifyNoEvictions([step]);
     } catch (error) {
       const isUnfinished = this.#steps.get(step) === "failed";
       if (isUnfinished && this.wait.signal.aborted) this.#steps.set(step, "interrupted");
@@ -321,6 +331,11 @@ export class Rollout implements AsyncDisposable {
     await this.#awaitQuorum(step, say);
     const rival = await this.#takeLock(say);
     if (rival) throw new Error(`Cannot continue: the cluster lock is now held by ${rival}`);
+  }
+
+  async #verifyNoEvictions(steps: readonly Step[]): Promise<void> {
+    if (this.options.skipWorkloadCheck) return;
+    await this.#evictions.verify([...new Set(steps.map(({ host }) => host))]);
   }
 
   async #conditionFault(): Promise<string | undefined> {
