@@ -50,7 +50,7 @@ export const SUITES: readonly Suite[] = [
   {
     name: "unit",
     // A file of mkimage waits for most of a minute, so it must not start last.
-    paths: ["mkimage", "cmd", "lib", "ffi", "proto", "tests/lint", ...OWN_TESTS],
+    paths: ["mkimage", "cmd", "lib", "ffi", "proto", "tests/lint", "tests/stored", ...OWN_TESTS],
     size: "quick",
     shared: true,
     // These tests wait half of the time.

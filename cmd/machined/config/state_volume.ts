@@ -7,7 +7,10 @@ import { entriesIn, readSome } from "../process/files.ts";
 /** Where the STATE volume is mounted. */
 export const STATE_DIRECTORY = "/system/state";
 
-/** All files on STATE. Names and formats must not change: a node reads them after a rollback. */
+/**
+ * All files on STATE. Names and formats must not change, because a node reads them after an upgrade
+ * or a rollback. Each file has a sample in tests/stored.
+ */
 export type StateFileName =
   | "api-certificate.json"
   | "api-servers"

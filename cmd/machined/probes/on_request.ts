@@ -45,6 +45,12 @@ export class Allowance {
   }
 }
 
+/** Returns the probes that have ever passed on this node, or none if STATE cannot be read. */
+export async function readPassedProbes(file: Pick<StateFile, "read">): Promise<AnyProbeName[]> {
+  const lines = (await file.read().catch(() => ""))?.split("\n") ?? [];
+  return PROBES_OF_WHY.filter((name) => lines.includes(name));
+}
+
 /** Runs the probes for `talosctl why` and `health`, and publishes their failures as problems. */
 export class RequestedProbes {
   readonly #allowance = new Allowance(systemClock);
@@ -157,9 +163,8 @@ export class RequestedProbes {
     logFault: (line: string) => void,
     signal: AbortSignal,
   ) {
-    // With a full or missing volume, the list is only in memory.
-    const saved = (await this.passedFile.read().catch(() => ""))?.split("\n") ?? [];
-    for (const name of PROBES_OF_WHY) if (saved.includes(name)) this.#passed.add(name);
+    const saved = await readPassedProbes(this.passedFile);
+    for (const name of saved) this.#passed.add(name);
     for (const name of names) this.#skipped.delete(name);
     const errors = new Map<string, string>();
     await using pod = new ProbePod(this.machine);
@@ -189,6 +194,7 @@ export class RequestedProbes {
     for (const name of names) this.#outcomes.delete(name);
     for (const outcome of outcomes) this.#outcomes.set(outcome.name, outcome);
     if (this.#passed.isSubsetOf(new Set(saved))) return;
+    // With a full or missing volume, the list is only in memory.
     await this.passedFile.write([...this.#passed].join("\n")).catch(() => {});
   }
 }

@@ -1,0 +1,3 @@
+cluster:
+  etcd:
+    image: registry.k8s.io/etcd:3.6.17-0

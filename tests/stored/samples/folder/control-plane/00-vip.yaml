@@ -1,0 +1,6 @@
+machine:
+  network:
+    interfaces:
+      - interface: eth0
+        vip:
+          ip: 192.0.2.10

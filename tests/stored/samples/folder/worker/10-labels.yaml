@@ -1,0 +1,3 @@
+machine:
+  nodeLabels:
+    tier: web
