@@ -1,4 +1,4 @@
-/** Stands in for the previous release: a recent commit that is built with a lower tag. */
+/** The previous release, which is built from its commit with a lower tag. */
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { exists } from "$lib/files/mod.ts";
@@ -8,7 +8,7 @@ import { CACHE, IMAGE_NAMES, ROOT } from "../../mkimage/paths.ts";
  * The tag must be lower than `VERSION`, but not lower than `OLDEST_SAFE`. tests/README.md says when
  * to move the commit.
  */
-export const PREVIOUS = { tag: "v0.5.9", commit: "3c84d610" };
+export const PREVIOUS = { tag: "v0.5.9", commit: "6b7526bc" };
 const CHECKOUT = join(CACHE, "releases", `${PREVIOUS.tag}-${PREVIOUS.commit}`);
 
 async function run(program: string, args: string[], cwd = CHECKOUT): Promise<void> {
