@@ -4,8 +4,11 @@ import { eachObject, type MaybeTruncated, NAME_FIELDS, TYPES } from "$lib/kube/m
 import { failure, type ProbeContext, type ProbeResult, READ_MS } from "./context.ts";
 import { hasPlainFlannel } from "./peers.ts";
 
-/** Each of these DaemonSets takes a request. With more of them, the probe has no result. */
-const MAX_HOST_AGENTS = 30;
+/**
+ * With more DaemonSets than this, the probe has no result instead of timing out. Each one in the
+ * host's network takes a request.
+ */
+const MAX_DAEMON_SETS = { all: 500, onHost: 30 } as const;
 
 interface Named {
   readonly metadata: { readonly namespace: string; readonly name: string };
@@ -47,13 +50,14 @@ export async function ignoredPoliciesProbe(
  */
 async function mayHaveOtherEnforcer(context: ProbeContext): Promise<boolean> {
   const call = { signal: context.signal, timeoutMs: READ_MS, fields: DAEMON_SET_FIELDS };
-  let agents = 0;
+  const seen = { all: 0, onHost: 0 };
   for await (const one of eachObject<DaemonSet>(context.kube, TYPES.daemonSets, {}, call)) {
-    if (one.isTruncated) return true;
+    seen.all++;
+    if (one.isTruncated || seen.all > MAX_DAEMON_SETS.all) return true;
     const { hostNetwork, serviceAccountName = "default" } = one.spec.template.spec;
     if (!hostNetwork) continue;
-    agents++;
-    if (agents > MAX_HOST_AGENTS) return true;
+    seen.onHost++;
+    if (seen.onHost > MAX_DAEMON_SETS.onHost) return true;
     if (await mayWatchPolicies(context, one.metadata.namespace, serviceAccountName)) return true;
   }
   return false;

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
-import { type ResourceType, TYPES } from "$lib/kube/mod.ts";
+import { KubeClient } from "$lib/kube/mod.ts";
 import { problemType } from "$lib/problems/mod.ts";
-import type { ProbeContext } from "./context.ts";
+import type { ProbeContext, ProbeResult } from "./context.ts";
 import { ignoredPoliciesProbe } from "./ignored_policies.ts";
 import { ALL_PROBES, PROBES_OF_WHY } from "./table.ts";
 
@@ -14,32 +14,39 @@ interface Cluster {
 }
 
 const DENY = { metadata: { namespace: "shop", name: "deny" } };
+const OF_TENANT = { ...DENY, spec: { template: { spec: { containers: [{ name: "web" }] } } } };
 
 function daemonSet(name: string, hostNetwork = true): object {
   const template = { spec: { hostNetwork, serviceAccountName: name } };
   return { metadata: { namespace: "net", name }, spec: { template } };
 }
 
-/** Runs the probe in a cluster where only the account `engine` may watch policies. */
-function probe(cluster: Cluster) {
-  const { type = "controlplane", cni, runsFlannel = true, policies = [DENY] } = cluster;
-  const kube = {
-    async list(listed: ResourceType, { limit }: { limit?: string }) {
-      if (listed === TYPES.daemonSets) return { items: cluster.daemonSets ?? [], metadata: {} };
-      assert.equal(limit, "1");
-      return { items: policies, metadata: { continue: "more" } };
-    },
-    create: async (_type: unknown, _place: unknown, { spec }: { spec: { user: string } }) => (
-      { status: { allowed: spec.user === "system:serviceaccount:net:engine" } }
-    ),
-  };
+/** Responds like the API server of a cluster where only the account `engine` may watch policies. */
+async function respond(request: Request, { policies = [DENY], daemonSets = [] }: Cluster) {
+  const { pathname, searchParams } = new URL(request.url);
+  if (pathname.endsWith("/daemonsets")) return { items: daemonSets, metadata: {} };
+  if (pathname.endsWith("/networkpolicies")) {
+    assert.equal(searchParams.get("limit"), "1");
+    return { items: policies, metadata: { continue: "more" } };
+  }
+  const { spec } = await request.json();
+  return { status: { allowed: spec.user === "system:serviceaccount:net:engine" } };
+}
+
+async function probe(cluster: Cluster): Promise<ProbeResult> {
+  const { type = "controlplane", cni, runsFlannel = true } = cluster;
+  await using server = Deno.serve(
+    { hostname: "127.0.0.1", port: 0, onListen() {} },
+    async (request) => Response.json(await respond(request, cluster)),
+  );
+  using kube = new KubeClient({ url: `http://127.0.0.1:${server.addr.port}` });
   const config = { machine: { type }, cluster: { network: { cni } } };
   const context = { config, kube, signal: new AbortController().signal };
-  return ignoredPoliciesProbe(context as unknown as ProbeContext, async () => runsFlannel);
+  return await ignoredPoliciesProbe(context as unknown as ProbeContext, async () => runsFlannel);
 }
 
 Deno.test("ignoredPoliciesProbe() names a policy when nothing can enforce it", async () => {
-  const daemonSets = [daemonSet("kube-proxy"), daemonSet("engine", false)];
+  const daemonSets = [daemonSet("kube-proxy"), daemonSet("engine", false), OF_TENANT];
   const [problem] = await probe({ daemonSets }) ?? [];
   assert.equal(problem?.code, "pods.policiesIgnored");
   assert.match(problem.detail, /shop\/deny/);
@@ -55,6 +62,7 @@ Deno.test("ignoredPoliciesProbe() has no result when something may enforce polic
     { runsFlannel: false },
     { daemonSets: [daemonSet("kube-proxy"), daemonSet("engine")] },
     { daemonSets: Array.from({ length: 31 }, (_, index) => daemonSet(`agent-${index}`)) },
+    { daemonSets: Array(501).fill(OF_TENANT) },
   ];
   for (const one of clusters) assert.equal(await probe(one), undefined, JSON.stringify(one));
 });
