@@ -13,6 +13,7 @@ Deno.test("readArguments() returns the request with the resulting kernel argumen
     running: "b",
     wipe: false,
     options: [],
+    extraOptions: ["quiet"],
     source: "/usr/install/amd64",
   });
   assert.deepEqual(request.options.slice(-5), [

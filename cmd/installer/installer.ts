@@ -14,6 +14,7 @@ import {
   applyPlan,
   bootloaderPath,
   copyDurable,
+  entryOf,
   ESP_FILES,
   kernelSectors,
   LOADER_SETTINGS,
@@ -23,9 +24,11 @@ import {
   planUpgrade,
   readEntries,
   type Slot,
+  type SlotEntry,
   SLOTS,
   writeDurable,
 } from "$lib/bootloader/mod.ts";
+import { CONFIGURED_MARKER, keyOf, slotArguments } from "$lib/cmdline/configured.ts";
 import { argumentsForImage, configUrl, defaultArguments } from "$lib/cmdline/mod.ts";
 import {
   type BlockFile,
@@ -58,6 +61,8 @@ export interface InstallRequest {
   readonly source: string;
   /** Kernel arguments of the new release. */
   readonly options: readonly string[];
+  /** The last of `options`, which are not defaults. */
+  readonly extraOptions?: readonly string[];
   /** The provided extensions to add to the release. Default: none. */
   readonly extensions?: readonly string[];
   /** Where the machine fetches its configuration from. It goes to META, which pods cannot read. */
@@ -116,6 +121,7 @@ export function readArguments(args: readonly string[]): InstallRequest {
     ...(url === undefined ? {} : { configUrl: url }),
     ...(values.extension === undefined ? {} : { extensions: values.extension }),
     options: [...defaults, ...values["extra-kernel-arg"]],
+    extraOptions: values["extra-kernel-arg"],
   };
 }
 
@@ -154,12 +160,29 @@ export async function installRelease(request: InstallRequest, deps: InstallerDep
   } else {
     deps.log(`writing ${release.version} to the inactive slot of ${request.disk}`);
     await deps.withEsp(await espOf(disk, request), async (root) => {
-      const steps = planUpgrade(await readEntries(root), request.running, release);
+      const entries = await readEntries(root);
+      const options = upgradeOptions(request, entryOf(entries, request.running));
+      const steps = planUpgrade(entries, request.running, await releaseOf({ ...request, options }));
       await applyPlan(root, steps, join(request.source, INSTALLER.bootProgram));
     });
   }
   if (request.extensions) deps.log(`added the extensions ${request.extensions.join(", ")}`);
   deps.log(`${release.version} is installed on ${request.disk}`);
+}
+
+/**
+ * Returns the kernel arguments for the other slot. A release that doesn't record their origins
+ * passes only the configured ones, so the inherited ones are taken from its boot entry.
+ */
+function upgradeOptions(
+  { options, extraOptions = [] }: InstallRequest,
+  running: SlotEntry | undefined,
+): readonly string[] {
+  if (!running || extraOptions.includes(CONFIGURED_MARKER)) return options;
+  const { consoles, extra } = slotArguments(running.options, extraOptions);
+  const defaults = options.slice(0, options.length - extraOptions.length)
+    .filter((option) => keyOf(option) !== "console");
+  return [...defaults, ...consoles.map((console) => `console=${console}`), ...extra];
 }
 
 /** Formats the EFI partition, and lets the machine start the disk with one release. */

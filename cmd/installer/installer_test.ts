@@ -150,6 +150,18 @@ testUnless(missing, "installRelease() makes a blank disk bootable", async () => 
   assert.match(entry, /module\.sig_enforce=1/);
 });
 
+testUnless(
+  missing,
+  "installRelease() keeps ip= when a release passes only configured arguments",
+  async () => {
+    await using fixture = await Fixture.make(640 * MIB);
+    await fixture.run("install", "--console", "ttyS0", "--extra-kernel-arg", "ip=dhcp");
+    await fixture.run("upgrade", "--console", "ttyS0", "--extra-kernel-arg", "quiet");
+    const entry = await fixture.file("/loader/entries/slot-b+1.conf");
+    assert.match(entry, /^options .*=metal console=ttyS0 ip=dhcp talos\.args\.configured quiet$/m);
+  },
+);
+
 testUnless(missing, "installRelease() lets a release load its own modules", async () => {
   await using fixture = await Fixture.make(640 * MIB);
   await fixture.release("v1.0.0", { ownModules: ["/a.ko"] });
@@ -168,7 +180,7 @@ testUnless(
     for (const name of PI_FILES) assert.equal(await fixture.file(`/${name}`), `${name} of v1.0.0`);
     assert.equal(await fixture.file("/EFI/BOOT/BOOTAA64.EFI"), "GRUB of v1.0.0");
     for (const entry of ["slot-a.conf", "slot-b+1.conf"]) {
-      assert.match(await fixture.file(`/loader/entries/${entry}`), / talos\.board=rpi_4$/m);
+      assert.match(await fixture.file(`/loader/entries/${entry}`), / talos\.board=rpi_4\b/);
     }
     await using disk = await openBlockFile(fixture.disk);
     assert.equal(await readDiskFailure(disk), "");

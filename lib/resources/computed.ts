@@ -3,7 +3,7 @@ import { define, type Definition, type DefinitionInit, printColumns } from "./de
 
 /** Defines a kind whose columns are given as headings and paths. */
 function kind<Spec>(
-  init: Pick<DefinitionInit<Spec>, "type" | "namespace" | "aliases">,
+  init: Pick<DefinitionInit<Spec>, "type" | "namespace" | "aliases" | "sensitive">,
   columns: Readonly<Record<string, string>>,
 ): Definition<Spec> {
   return define({ ...init, printColumns: printColumns(columns), initials: false });
@@ -154,6 +154,27 @@ export const AvailableExtension = kind<Omit<ExtensionMetadata, "name">>(
   { Description: "description" },
 );
 
+/** The kernel arguments that a node has booted with. */
+export interface KernelArgumentStatusSpec {
+  /** The defaults, and arguments from boot media or of unknown origin. Upgrades keep them. */
+  readonly inherited: readonly string[];
+  /** The arguments that a configuration added. */
+  readonly added: readonly string[];
+  /** Why the configuration can't change the arguments. Absent if an upgrade applies it. */
+  readonly fixedBy?: "container" | "bootMedia" | "secureBoot";
+  /** Set if the kernel has cut off the command line because it is too long. */
+  readonly truncated?: boolean;
+}
+
+/** ID of the only resource of this kind. */
+export const KERNEL_ARGUMENTS = "kernel";
+
+export const KernelArgumentStatus = kind<KernelArgumentStatusSpec>(
+  // The arguments can contain the URL of the configuration.
+  { type: "KernelArgumentStatuses.runtime.talos.dev", namespace: "runtime", sensitive: true },
+  { Added: "added" },
+);
+
 export const COMPUTED_DEFINITIONS: readonly Definition[] = [
   MachineStatus,
   Disk,
@@ -167,4 +188,5 @@ export const COMPUTED_DEFINITIONS: readonly Definition[] = [
   kind({ type: "Diagnostics.runtime.talos.dev", namespace: "runtime" }, { Message: "message" }),
   ExtensionStatus,
   AvailableExtension,
+  KernelArgumentStatus,
 ];

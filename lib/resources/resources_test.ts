@@ -152,6 +152,7 @@ const CONTRACT: readonly (readonly [string, string, string, string, string])[] =
     "Name,Version",
   ],
   ["AvailableExtensions.runtime.talos.dev", "AvailableExtension", "runtime", "", "Description"],
+  ["KernelArgumentStatuses.runtime.talos.dev", "KernelArgumentStatus", "runtime", "", "Added"],
 ];
 
 Deno.test("NODE_DEFINITIONS contains exactly the expected kinds", () => {

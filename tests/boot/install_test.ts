@@ -5,6 +5,7 @@
 // @size ci
 import assert from "node:assert/strict";
 import { join } from "node:path";
+import { EMULATED_ARGUMENTS } from "$lib/cmdline/mod.ts";
 import { bootTest } from "../support/boot_test_case.ts";
 import { type CdNode, startCdNode } from "../support/cd_node.ts";
 import { diskSkipReason } from "../support/disk_image.ts";
@@ -14,6 +15,7 @@ import { BOOT_MS, EVENT_MS, until, UPGRADE_MS } from "../support/node.ts";
 import { assertVarDataKept, stopWritingVarData, withVarData } from "../support/var_data.ts";
 
 const CALL = { timeoutMs: EVENT_MS };
+const MEDIA_ARGUMENT = "ip=eth0:dhcp";
 const unless = await diskSkipReason();
 
 let directory: string;
@@ -52,6 +54,17 @@ async function untilInstalled(success: RegExp, from = 0): Promise<void> {
   assert.match(line, success, line);
 }
 
+/** Asserts that the kernel has the CD's argument, and this configured value and no other. */
+async function assertArguments(value: number): Promise<void> {
+  const { user } = machine;
+  const cmdline = await user.print(["read", "/proc/cmdline"]);
+  const configured = `test.value=${value}`;
+  assert.deepEqual(cmdline.match(/(?<= )(ip|test\.value)=\S+/g), [MEDIA_ARGUMENT, configured]);
+  const { spec } = JSON.parse(await user.print(["get", "kernelargumentstatus", "-o", "json"]));
+  assert.ok(spec.inherited.includes(MEDIA_ARGUMENT) && spec.added.includes(configured), cmdline);
+  assert.equal(spec.fixedBy, undefined);
+}
+
 async function consoleBytes(): Promise<number> {
   return (await machine.node.vm.console()).length;
 }
@@ -60,7 +73,8 @@ bootTest(
   "a machine installs itself once it has a configuration, and boots from its disk",
   async () => {
     machine = await startCdNode(directory, {
-      kernelArguments: ["talos.upgrade.trial=500"],
+      cdArguments: [MEDIA_ARGUMENT],
+      kernelArguments: ["test.value=1", "talos.upgrade.trial=500"],
       config: withVarData,
       change: (document) => document.setIn(["machine", "network", "hostname"], "installed"),
     });
@@ -72,6 +86,7 @@ bootTest(
     assert.match(text, /configuration saved in "\/system\/state\/config\.yaml" on \/dev\/vda3/);
     await booted(tag, text.length);
     assert.match(await user.print(["read", "/proc/cmdline"]), / talos\.upgrade\.trial=500\n?$/);
+    await assertArguments(1);
     assert.equal(await user.print(["read", "/proc/sys/kernel/hostname"]), "installed\n");
     const mounts = await user.print(["read", "/proc/mounts"]);
     assert.match(mounts, /^\/dev\/vda4 \/var xfs rw,/m);
@@ -101,6 +116,9 @@ bootTest(
   async () => {
     const { node, user, images } = machine;
     images[NEXT_TAG] = await installerOf(await nextImage(), join(directory, "next"));
+    const path = `/machine/install/extraKernelArgs/${EMULATED_ARGUMENTS.length}`;
+    const patch = JSON.stringify([{ op: "replace", path, value: "test.value=2" }]);
+    await user.print(["patch", "mc", "--patch", patch]);
     const from = await consoleBytes();
     const table = await user.print(["upgrade", "--image", `${REPOSITORY}:${NEXT_TAG}`]);
     assert.match(table, /Upgrade accepted/);
@@ -111,6 +129,7 @@ bootTest(
     assert.match(status, new RegExp(`${NEXT_TAG} +B +permanent`));
     assert.equal(await user.print(["read", "/proc/sys/kernel/hostname"]), "installed\n");
     await assertVarDataKept(user);
+    await assertArguments(2);
   },
   { unless },
 );
@@ -124,4 +143,5 @@ bootTest("a rollback boots the previous release with its configuration and data"
   assert.match(status, new RegExp(`${tag} +A +permanent`));
   assert.equal(await user.print(["read", "/proc/sys/kernel/hostname"]), "installed\n");
   await assertVarDataKept(user);
+  await assertArguments(1);
 }, { unless });

@@ -10,6 +10,8 @@ import {
   Disk,
   ExtensionStatus,
   type ExtensionStatusSpec,
+  KERNEL_ARGUMENTS,
+  KernelArgumentStatus,
   KubeletSpec,
   MACHINE_STATUS,
   type MachineStage,
@@ -31,6 +33,7 @@ import { ownNodeName } from "../identity/names.ts";
 import { type HostExtensions, nodeExtensions } from "../init/extensions.ts";
 import { isReady } from "../kubernetes/kubelet/pods.ts";
 import type { Machine } from "../machine.ts";
+import { argumentStatus } from "../release/argument_status.ts";
 import type { Source } from "./computed.ts";
 import { members } from "./members.ts";
 import type { Storage } from "./storage.ts";
@@ -164,6 +167,9 @@ export function nodeSources(machine: Machine, storage: Storage): Source[] {
         addable.map(({ name, version, description }) => [name, { version, description }]),
       );
     }),
+    source(KernelArgumentStatus, "slow", () => ({
+      [KERNEL_ARGUMENTS]: argumentStatus(machine.host, machine.releases.entry),
+    })),
     source(Member, "slow", configured((config) => members(machine, config))),
     source(
       ClusterInfo,

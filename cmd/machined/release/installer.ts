@@ -3,13 +3,13 @@ import type { SignatureDatabase } from "$lib/bootloader/efi.ts";
 import { type MountRequest, MS, whileMounted } from "$ffi/mount.ts";
 import type { Slot, SlotEntry } from "$lib/bootloader/mod.ts";
 import {
-  configUrl,
-  defaultArguments,
-  KernelCmdline,
-  platform,
-  talosConfigUrl,
-} from "$lib/cmdline/mod.ts";
-import { effectiveInstaller } from "$lib/config/mod.ts";
+  argumentOrigins,
+  keyOf,
+  type SlotArguments,
+  slotArguments,
+} from "$lib/cmdline/configured.ts";
+import { configUrl, KernelCmdline, talosConfigUrl } from "$lib/cmdline/mod.ts";
+import { effectiveInstaller, isUnder } from "$lib/config/mod.ts";
 import {
   type Containerd,
   type ContainerSpec,
@@ -33,7 +33,7 @@ import { ownBoard, ownBootloader } from "../disk/bootloader.ts";
 import { targetDiskFault } from "../disk/system_disk.ts";
 import { firmwareTrust, hasSecureBoot, type Slots } from "./slots.ts";
 import type { Containers } from "../containers/containers.ts";
-import type { ConfigStore } from "../config/store.ts";
+import type { ConfigStore, RunningConfig } from "../config/store.ts";
 import type { Host } from "../init/host.ts";
 import { signingKey } from "../init/image.ts";
 import { selectLayers } from "./extensions.ts";
@@ -374,24 +374,35 @@ export function configSource(
   return talosConfigUrl(parseExtra(extra)) ?? talosConfigUrl(cmdline);
 }
 
-/** Returns flags for the kernel arguments that the new release inherits. */
-function inheritedFlags(
-  cmdline: KernelCmdline,
+/** The arguments of a CD or a network boot without which the installed node may be unreachable. */
+const NETWORK_KEYS = [
+  "ip",
+  "bond",
+  "vlan",
+  "net.ifnames",
+  "talos.hostname",
+  "talos.network.interface.ignore",
+];
+
+/** Returns the running kernel's arguments that an installation takes over. */
+function mediaArguments(cmdline: KernelCmdline): string[] {
+  const keys = ["talos.platform", "console", ...NETWORK_KEYS];
+  return argumentOrigins([`${cmdline}`]).inherited.filter((one) => keys.includes(keyOf(one)));
+}
+
+/** Uses only flags that the installers of all releases accept, because of downgrades. */
+function kernelFlags(
+  { platform, consoles, extra }: SlotArguments,
   config: string | undefined,
   board: string | undefined,
 ): string[] {
   return [
-    ...["--platform", platform(cmdline) ?? "metal"],
+    ...["--platform", platform],
     ...(board === undefined ? [] : ["--board", board]),
     ...(config === undefined ? [] : ["--config", config]),
-    ...cmdline.all("console").flatMap((console) => ["--console", console]),
+    ...consoles.flatMap((console) => ["--console", console]),
+    ...extra.map((argument) => `--extra-kernel-arg=${argument}`),
   ];
-}
-
-/** Leaves out `talos.config`, because pods can read the kernel arguments, and the board. */
-function extraFlags(extra: readonly string[]): string[] {
-  return parseExtra(extra).args.filter(({ key }) => key !== "talos.config" && key !== "talos.board")
-    .map((argument) => `--extra-kernel-arg=${new KernelCmdline([argument])}`);
 }
 
 /** Returns the arguments of the installer for an installation. */
@@ -400,17 +411,19 @@ export function installArguments(
   { disk = "", wipe, extraKernelArgs = [] }: InstallConfig,
   board = ownBoard(),
 ): string[] {
+  const slot = slotArguments(mediaArguments(cmdline), extraKernelArgs);
   return [
     ...["install", "--disk", disk, ...(wipe ? ["--wipe"] : [])],
-    ...inheritedFlags(cmdline, configSource(cmdline, extraKernelArgs), board),
-    ...extraFlags(extraKernelArgs),
+    ...kernelFlags(slot, configSource(cmdline, extraKernelArgs), board),
   ];
 }
 
 /**
  * Returns the arguments of the installer for an upgrade, or for a repair if `running` is absent.
- * Additional kernel arguments come from the configuration or, if it has none, from the running
- * release. The URL of the configuration is not among them, because META contains it.
+ * They don't include the URL of the configuration, because META contains it.
+ *
+ * @param options.install undefined if the node doesn't know which kernel arguments are configured.
+ * It then keeps those that it has.
  */
 export function upgradeArguments(
   cmdline: KernelCmdline,
@@ -422,18 +435,22 @@ export function upgradeArguments(
   },
   board = ownBoard(),
 ): string[] {
-  const defaults = new Set(defaultArguments({
-    platform: platform(cmdline) ?? "metal",
-    consoles: cmdline.all("console"),
-  }));
-  const extra = install?.extraKernelArgs ??
-    (entry?.options ?? []).filter((one) =>
-      !defaults.has(one) && !one.startsWith("talos.platform=")
-    );
-  const source = configSource(cmdline, extra);
+  const configured = install && (install.extraKernelArgs ?? []);
+  const slot = slotArguments(entry?.options ?? mediaArguments(cmdline), configured);
+  const source = configSource(cmdline, configured);
   return [
     ...(running ? ["upgrade", "--disk", disk, "--running", running] : ["repair", "--disk", disk]),
-    ...inheritedFlags(cmdline, configUrl(source) === undefined ? source : undefined, board),
-    ...extraFlags(extra),
+    ...kernelFlags(slot, configUrl(source) === undefined ? source : undefined, board),
   ];
+}
+
+const ARGUMENTS_PATH = ["machine", "install", "extraKernelArgs"];
+
+/** Returns `install` for `upgradeArguments()`. */
+export function knownInstall(
+  running: Pick<RunningConfig, "config" | "invalid"> | undefined,
+): Partial<InstallConfig> | undefined {
+  // The node ignores an invalid value, which may have listed an argument that it needs.
+  const isIgnored = running?.invalid?.some(({ path }) => isUnder(path, ARGUMENTS_PATH));
+  return running && !isIgnored ? running.config.machine.install ?? {} : undefined;
 }

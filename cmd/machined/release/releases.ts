@@ -3,7 +3,7 @@
  * `releaseFaults()` returns no faults. If that takes longer than `trialMs()`, the machine reboots,
  * and the boot loader starts the old release again.
  */
-import { entryOf, otherSlot } from "$lib/bootloader/mod.ts";
+import { entryOf, otherSlot, type SlotEntry } from "$lib/bootloader/mod.ts";
 import { Backoff, type Clock, SerialQueue, sleepRunning, withTimeLimit } from "$lib/clock/mod.ts";
 import type { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { put, type State } from "$lib/cosi/mod.ts";
@@ -82,6 +82,7 @@ const STATES = {
 export class Releases {
   readonly #deps: ReleasesDeps;
   #slots: Slots | undefined;
+  #entry: SlotEntry | undefined;
   #trial: AbortController | undefined;
   #deadlineMs = Infinity;
   #confirming = false;
@@ -96,6 +97,11 @@ export class Releases {
   /** The slots on the system disk. Undefined if the machine was not started from a disk. */
   get slots(): Slots | undefined {
     return this.#slots;
+  }
+
+  /** The running release's boot entry, as it was read at boot. */
+  get entry(): SlotEntry | undefined {
+    return this.#entry;
   }
 
   /** How the previous start ended, if it failed. */
@@ -147,6 +153,7 @@ export class Releases {
     this.#slots = slots;
     // The trial must start even if this second read of the boot partition fails.
     const entry = await slots.runningEntry().catch(() => undefined);
+    this.#entry = entry;
     const version = entry?.version ?? "this release";
     if (bootState.kind === "trial") {
       const slot = slotName(slots);

@@ -12,6 +12,7 @@ import type { Machine } from "../machine.ts";
 import {
   configSource,
   type Installer,
+  knownInstall,
   nodeInstaller,
   refuseUnsignedArguments,
   UntrustedImageError,
@@ -107,7 +108,7 @@ export function repair(
   return {
     name: "repair",
     async run(signal) {
-      const install = config.running.value?.config.machine.install;
+      const install = knownInstall(config.running.value);
       await refuseUnsignedArguments(install);
       const args = upgradeArguments(cmdline, { disk: order.disk, install });
       await installer.run(order.installer, args, signal);
@@ -224,7 +225,7 @@ export function upgrade(machine: UpgradeDeps, order: UpgradeOrder): Task {
   return {
     name: "upgrade",
     async run(signal) {
-      const install = config.running.value?.config.machine.install;
+      const install = knownInstall(config.running.value);
       await refuseUnsignedArguments(install);
       const { disk, running } = slots;
       const { layers } = order.installer;

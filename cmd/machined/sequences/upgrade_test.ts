@@ -5,6 +5,7 @@ import type { Slots } from "../release/slots.ts";
 import { TestDisk } from "../release/testing.ts";
 import { repair, upgrade, type UpgradeDeps, upgradeStaged } from "./upgrade.ts";
 
+const MARKER = "--extra-kernel-arg=talos.args.configured";
 const SIGNAL = new AbortController().signal;
 const INSTALLER = { reference: "registry/installer:v2.0.0", digest: "sha256:0", version: "v2.0.0" };
 const HEALTHY_PARTS = { services: ["kubelet"], node: "node-a" };
@@ -77,7 +78,7 @@ Deno.test("repair() runs the installer with the disk, and the platform and conso
   const { machine: repairing } = machine(async (args) => void calls.push(args));
   await repair(repairing, { disk: "/dev/vda", installer: INSTALLER }).run(SIGNAL);
   assert.deepEqual(calls, [
-    ["repair", "--disk", "/dev/vda", "--platform", "metal", "--console", "ttyS0"],
+    ["repair", "--disk", "/dev/vda", "--platform", "metal", "--console", "ttyS0", MARKER],
   ]);
 });
 
