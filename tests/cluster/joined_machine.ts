@@ -112,7 +112,9 @@ export async function joinMachine(
 export async function addMachineToFolder(cluster: ContainerCluster): Promise<AsyncDisposable> {
   await using started = new AsyncDisposableStack();
   const directory = cluster.user.home;
-  const disks = [await makeDisk(directory, 12 * 2 ** 30, undefined, DIST, [MACHINE_ADDRESS])];
+  // With all configured arguments on the disk, `sync` has no reason to reinstall the machine.
+  const kernelArguments = [MACHINE_ADDRESS, LONG_TRIAL];
+  const disks = [await makeDisk(directory, 12 * 2 ** 30, undefined, DIST, kernelArguments)];
   const vm = started.use(await startInNetwork(cluster, { directory, disks, memoryMib: 3072 }));
   // Until this process ends, the machine has a loopback address, as the containers do.
   const localAddress = freeAddress();

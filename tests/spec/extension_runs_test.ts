@@ -64,3 +64,11 @@ Deno.test("a sync that stops after releases and extensions names each node once 
   assert.deepEqual(a.extensions, ["nfsd"]);
   assert.ok(stderr.includes(` -n ${a.address},${c.address},${b.address} rollback`), stderr);
 });
+
+Deno.test("talosctl plan exits with 2 if a node cannot install an extension", async () => {
+  await using cluster = await clusterWith("gvisor");
+  assert.doesNotMatch((await cluster.home.run(["sync", "--yes"])).stdout, /nodes match/);
+  const { code, stdout } = await cluster.home.run(["plan"]);
+  assert.match(stdout, /^a cannot install the extension gvisor/);
+  assert.equal(code, 2);
+});

@@ -1,11 +1,19 @@
 /** Three simulated control planes that upgrade, roll back and reboot behind one endpoint. */
 import { durationMs } from "@bufbuild/protobuf/wkt";
 import { Code, ConnectError, type HandlerContext } from "@connectrpc/connect";
+import { argumentOrigins, slotArguments } from "$lib/cmdline/configured.ts";
 import { createSecrets, encodeSecrets, KUBERNETES_VERSION, parseConfig } from "$lib/config/mod.ts";
 import type { Routes } from "$lib/grpc/mod.ts";
 import { namedExtensions } from "$lib/image/mod.ts";
 import { hoursMs, issueClientLeaf } from "$lib/pki/mod.ts";
-import { ConfigChange, ExtensionStatus, MachineStatus, UpgradeStatus } from "$lib/resources/mod.ts";
+import {
+  ConfigChange,
+  ExtensionStatus,
+  KernelArgumentStatus,
+  type KernelArgumentStatusSpec,
+  MachineStatus,
+  UpgradeStatus,
+} from "$lib/resources/mod.ts";
 import { APID_PORT } from "$lib/role/paths.ts";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";
 import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
@@ -40,6 +48,11 @@ export class FakeNode {
   readonly installers: string[] = [];
   /** The extensions that it runs. An upgrade replaces them with those of `config`. */
   extensions: string[] = [];
+  /** Its kernel arguments besides the defaults. An upgrade applies those of `config`. */
+  kernelArguments: readonly string[] = [];
+  fixedBy: KernelArgumentStatusSpec["fixedBy"];
+  /** Whether its release records the origins of kernel arguments. */
+  hasOrigins = true;
   /** Whether its other release starts. */
   canSwitch = true;
   /** Talos does not serve `HoldDrain`. */
@@ -114,7 +127,10 @@ export class FakeNode {
     this.events.push(`${this.name} reboots`);
     if (this.canSwitch) this.slot = this.slot === "A" ? "B" : "A";
     if (this.canSwitch) {
-      this.extensions = namedExtensions(parseConfig(this.config).config?.machine.install);
+      const install = parseConfig(this.config).config?.machine.install;
+      this.extensions = namedExtensions(install);
+      this.kernelArguments =
+        slotArguments(this.kernelArguments, install?.extraKernelArgs ?? []).extra;
     }
     this.message = this.canSwitch ? "" : "the other release does not come up";
     this.bootId++;
@@ -215,6 +231,10 @@ export class FakeReleases extends AsyncDisposableStack {
     if (type === UpgradeStatus.type) {
       return JSON.stringify({ version, slot, message, state: "permanent" });
     }
+    if (type === KernelArgumentStatus.type && node.hasOrigins) {
+      return JSON.stringify({ ...argumentOrigins(node.kernelArguments), fixedBy: node.fixedBy });
+    }
+    if (id === "cmdline") return JSON.stringify({ cmdline: node.kernelArguments.join(" ") });
     if (type === MachineStatus.type) return "{ stage: running, status: { ready: true } }";
     throw new ConnectError("no such resource", Code.NotFound);
   }

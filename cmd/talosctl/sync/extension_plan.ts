@@ -24,17 +24,17 @@ export interface ExtensionFacts {
   readonly release: ReleaseSnapshot | undefined;
 }
 
-/** Each line of `notes` continues a sentence that begins with the node's name. */
+/** Each line of `pending` continues a sentence that begins with the node's name. */
 export interface ExtensionPlan {
   /** The upgrade that follows the configuration, if the extensions still differ then. */
   readonly change?: {
     readonly summary: string;
-    readonly effects: readonly string[];
     readonly warnings: readonly string[];
   };
   /** The warnings for the step that upgrades the release. */
   readonly upgradeWarnings?: readonly string[];
-  readonly notes?: readonly string[];
+  /** The differences that no upgrade would remove. */
+  readonly pending?: readonly string[];
 }
 
 /** @param wantedRelease the release that the folder names, if the node can be upgraded to it */
@@ -44,36 +44,41 @@ export function planExtensions(
 ): ExtensionPlan {
   if (!release?.slot) {
     const { add, unavailable } = wantedChanges(wanted, extensions);
-    const missing = [...add, ...unavailable];
+    const missing = required([...add, ...unavailable]);
     if (missing.length === 0) return {};
     const reason = "containers and machines that do not boot from disk can only use the " +
       "extensions built into their image";
-    return { notes: [`cannot install ${extensionList(missing)}: ${reason}`] };
+    return { pending: [`cannot install ${extensionList(missing)}: ${reason}`] };
   }
   const version = wantedRelease ?? release.version;
   const isUpgraded = version !== release.version;
   const next = isUpgraded ? extensionsAfterUpgrade(extensions, running) : extensions;
   const changes = wantedChanges(wanted, next);
   const summary = changeSummary(changes);
-  const effects = [
-    `reinstalls ${installerFor(wanted, version)} and rolls back if the health checks fail`,
-    "overwrites the previous release, which is kept for rollbacks",
-  ];
   const named = namedExtensions(wanted.config.machine.install);
   const warnings = sizeWarnings(named.filter((name) => next.available.includes(name)));
   return {
-    ...summary !== "" && { change: { summary, effects, warnings } },
+    ...summary !== "" && { change: { summary, warnings } },
     upgradeWarnings: isUpgraded
       ? [...upgradeWarnings(extensions, next, wanted), ...sizeWarnings(next.added)]
       : [],
-    notes: unavailableNotes(changes.unavailable, version),
+    pending: unavailableLines(required(changes.unavailable), version),
   };
+}
+
+export function reinstallEffects(wanted: Rendered, version: string): string[] {
+  return [
+    `reinstalls ${installerFor(wanted, version)} and rolls back if the health checks fail`,
+    "overwrites the previous release, which is kept for rollbacks",
+  ];
 }
 
 function sizeWarnings(names: readonly string[]): string[] {
   const warning = extensionSizeWarning(names);
   return warning ? [warning] : [];
 }
+
+const SECOND_REBOOT = "if its disk is already installed without them, it will reinstall and reboot";
 
 /** Returns the extensions and kernel arguments of a new machine, whose step shows no difference. */
 export function installEffects(config: MachineConfig | undefined): string[] {
@@ -82,7 +87,7 @@ export function installEffects(config: MachineConfig | undefined): string[] {
   const args = install?.extraKernelArgs ?? [];
   return [
     ...names.length > 0 ? [`extensions: ${names.join(", ")}`] : [],
-    ...args.length > 0 ? [`kernel arguments: ${args.join(" ")}`] : [],
+    ...args.length > 0 ? [`kernel arguments: ${args.join(" ")}`, SECOND_REBOOT] : [],
   ];
 }
 
@@ -105,8 +110,12 @@ function upgradeWarnings(
   });
 }
 
-/** No upgrade would add these extensions, so they are not pending, and `plan` can exit with 0. */
-function unavailableNotes(names: readonly string[], release: string): string[] {
+/** Leaves out built-in extensions, such as microcode, which may not apply to the node. */
+function required(names: readonly string[]): string[] {
+  return names.filter((name) => !BUILT_IN_EXTENSIONS.includes(name));
+}
+
+function unavailableLines(names: readonly string[], release: string): string[] {
   if (names.length === 0) return [];
   return [`cannot install ${extensionList(names)}: not available in this node's ${release} image`];
 }

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import type { Rendered } from "../folder/mod.ts";
-import { type ExtensionFacts, planExtensions } from "./extension_plan.ts";
+import { type ExtensionFacts, planExtensions, reinstallEffects } from "./extension_plan.ts";
 
 const IMAGE = "example.com:5000/installer:v0.5.0@sha256:0123";
 const CURRENT = { builtIn: ["intel-ucode"], added: [], available: ["i915", "xe"] };
@@ -28,13 +28,13 @@ Deno.test("planExtensions() adds and removes in one step, and leaves built-in ex
     undefined,
   );
   assert.equal(change?.summary, "add the extension i915, and remove the extension xe");
-  assert.equal(change.effects[0], `reinstalls ${IMAGE} and rolls back if the health checks fail`);
 });
 
-Deno.test("planExtensions() keeps the running release when a pool has upgraded the node", () => {
-  const { change } = planExtensions(facts(["i915"], "v0.5.3"), undefined);
+Deno.test("reinstallEffects() keeps the running release when a pool has upgraded the node", () => {
+  const { wanted } = facts(["i915"], "v0.5.3");
+  assert.ok(reinstallEffects(wanted, "v0.5.0")[0]?.startsWith(`reinstalls ${IMAGE} and`));
   assert.equal(
-    change?.effects[0],
+    reinstallEffects(wanted, "v0.5.3")[0],
     "reinstalls example.com:5000/installer:v0.5.3 and rolls back if the health checks fail",
   );
 });
@@ -54,14 +54,14 @@ Deno.test("planExtensions() warns if an upgrade may drop an extension of a build
   );
 });
 
-Deno.test("planExtensions() has only a note for a container, and for a name that no release has", () => {
+Deno.test("planExtensions() has no step for a container, or for a name that no release has", () => {
   const extensions = { ...CURRENT, available: [] };
   const container = facts(["i915"], "", { extensions, release: undefined });
-  const { notes, ...rest } = planExtensions(container, undefined);
-  assert.match(notes!.join(), /^cannot install the extension i915: containers/);
+  const { pending, ...rest } = planExtensions(container, undefined);
+  assert.match(pending!.join(), /^cannot install the extension i915: containers/);
   assert.deepEqual(rest, {});
   const foreign = planExtensions(facts(["gvisor"], "v0.5.0"), undefined);
-  assert.match(foreign.notes!.join(), /^cannot install the extension gvisor/);
+  assert.match(foreign.pending!.join(), /^cannot install the extension gvisor/);
 });
 
 Deno.test("planExtensions() warns at each step that installs extensions that don't fit", () => {

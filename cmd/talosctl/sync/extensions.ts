@@ -42,7 +42,7 @@ async function availableNames(client: Client): Promise<string[]> {
 }
 
 /** Returns undefined if the node does not serve the resources, as with a Talos node. */
-async function unlessUnknown<T>(answer: Promise<T>): Promise<T | undefined> {
+export async function unlessUnknown<T>(answer: Promise<T>): Promise<T | undefined> {
   try {
     return await answer;
   } catch (error) {

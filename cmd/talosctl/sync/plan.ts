@@ -2,6 +2,7 @@
  * Turns the facts about the nodes into the steps of a plan. It has no side effects, and needs no
  * record of past runs.
  */
+import { isDeepStrictEqual } from "node:util";
 import { isExpectedNode } from "$lib/access/mod.ts";
 import {
   clusterProblem,
@@ -28,8 +29,14 @@ import {
   takeoverEffects,
   takeoverSummary,
 } from "../rollout/takeover.ts";
-import { type ExtensionPlan, installEffects, planExtensions } from "./extension_plan.ts";
+import {
+  type ExtensionPlan,
+  installEffects,
+  planExtensions,
+  reinstallEffects,
+} from "./extension_plan.ts";
 import type { Identified } from "./identity.ts";
+import { type ArgumentPlan, type NodeArguments, planArguments } from "./kernel_argument_plan.ts";
 import { planKubernetes } from "./kubernetes_plan.ts";
 import { addressWarnings } from "./new_machines.ts";
 import { isInCluster, leavingNodes, planRemovals } from "./removal_plan.ts";
@@ -74,6 +81,7 @@ export interface NodeFacts extends Identified {
   readonly otherSecrets?: readonly string[];
   readonly release?: ReleaseSnapshot | undefined;
   readonly extensions?: NodeExtensions;
+  readonly kernel?: NodeArguments | undefined;
   /** The running versions of the node's components that differ from `kubernetesVersion`. */
   readonly kubernetes?: readonly string[];
   /** The images that patches set to another version than `kubernetesVersion`. */
@@ -106,7 +114,7 @@ interface Details {
 
 export interface Step extends Details {
   readonly action:
-    | ("unstage" | "upgrade" | "configure" | "set-extensions")
+    | ("unstage" | "upgrade" | "configure" | "set-extensions" | "set-kernel-args")
     | ("add" | "bootstrap" | "remove" | "evict")
     | ("upgrade-k8s" | "downgrade-k8s" | "take-over");
   readonly host: string;
@@ -144,7 +152,7 @@ export function makePlan(facts: Facts, request: Request): Plan {
   };
   const upgrade = (node: NodeFacts) => upgradeSteps(node, plan);
   const configure = (node: NodeFacts) => configureSteps(node, plan);
-  const setExtensions = (node: NodeFacts) => extensionSteps(node, plan);
+  const reinstall = (node: NodeFacts) => reinstallSteps(node, plan);
   const add = (isControlPlane: boolean) =>
     chosen.filter((node) => node.fingerprint && !!node.isControlPlane === isControlPlane)
       .map(addStep);
@@ -165,10 +173,10 @@ export function makePlan(facts: Facts, request: Request): Plan {
     ...takeoverSteps(facts, request, plan),
     // The configurations of the folder may need the lower version.
     ...kubernetes.downgrade,
-    ...broken.flatMap((node) => [...configure(node), ...upgrade(node), ...setExtensions(node)]),
+    ...broken.flatMap((node) => [...configure(node), ...upgrade(node), ...reinstall(node)]),
     ...inOrder(upgrade),
     ...inOrder(configure),
-    ...inOrder(setExtensions),
+    ...inOrder(reinstall),
     ...add(true),
     ...bootstrapSteps(facts, request, plan),
     ...add(false),
@@ -352,7 +360,9 @@ function upgradeSteps(node: NodeFacts, plan: Plan): Step[] {
     const why = node.release?.slot
       ? `${image} has no version tag`
       : "the node is not running a release installed on disk";
-    plan.notes.push(`${node.name} will stay at ${from}: ${why}`);
+    // Without a version tag, the image may well be the running release.
+    const remarks = node.release?.slot ? plan.notes : plan.pending;
+    remarks.push(`${node.name} will stay at ${from}: ${why}`);
     return [];
   }
   const verb = compareVersions(to, from.split("-")[0]!) < 0 ? "downgrade" : "upgrade";
@@ -368,13 +378,27 @@ function extensionPlan(node: NodeFacts): ExtensionPlan | undefined {
   return planExtensions(facts, wantedRelease(node));
 }
 
-function extensionSteps(node: NodeFacts, plan: Plan): Step[] {
-  const { change, notes = [] } = extensionPlan(node) ?? {};
-  plan.notes.push(...notes.map((line) => `${node.name} ${line}`));
-  if (!change) return [];
-  const { summary, effects, warnings } = change;
+function argumentPlan(node: NodeFacts): ArgumentPlan {
+  const { kernel, running, wanted, release } = node;
+  if (!kernel || !running || !wanted) return {};
+  const isUpgraded = ![undefined, release?.version].includes(wantedRelease(node));
+  return planArguments({ kernel, running: running.config, wanted: wanted.config, isUpgraded });
+}
+
+/** Extensions and kernel arguments are part of a boot slot, so one reinstallation changes both. */
+function reinstallSteps(node: NodeFacts, plan: Plan): Step[] {
+  const { change, pending = [] } = extensionPlan(node) ?? {};
+  const kernel = argumentPlan(node);
+  const aboutNode = (line: string) => `${node.name} ${line}`;
+  plan.notes.push(...(kernel.notes ?? []).map(aboutNode));
+  plan.pending.push(...pending.map(aboutNode));
+  if (kernel.obstacle) plan.pending.push(aboutNode(kernel.obstacle));
+  const summary = [change?.summary, kernel.summary].filter(Boolean).join(", and ");
+  if (summary === "" || !node.wanted || !node.release) return [];
+  const effects = reinstallEffects(node.wanted, wantedRelease(node) ?? node.release.version);
+  const { warnings = [] } = change ?? {};
   const details = { effects, reboots: true, ...warnings.length > 0 && { warnings } };
-  return [step("set-extensions", node, summary, details)];
+  return [step(change ? "set-extensions" : "set-kernel-args", node, summary, details)];
 }
 
 function configureSteps(node: NodeFacts, plan: Plan): Step[] {
@@ -386,10 +410,24 @@ function configureSteps(node: NodeFacts, plan: Plan): Step[] {
       refusal,
     ];
   } else if (refusal) plan.refusals.push(`${node.name}: ${refusal}`);
+  if (node.release?.slot && changesInstallDisk(node)) {
+    plan.notes.push(
+      `${node.name} will stay on its current disk: machine.install selects a disk only when a ` +
+        "machine is installed",
+    );
+  }
   const summary = node.isPromoted
     ? "promote the worker to a control plane node and give it all cluster keys"
     : "change the configuration";
   return [step("configure", node, summary + renameRemark(node), details)];
+}
+
+function changesInstallDisk({ running, wanted }: NodeFacts): boolean {
+  const [before, after] = [running, wanted].map((one) => one?.config.machine.install);
+  return !isDeepStrictEqual([before?.disk, before?.diskSelector], [
+    after?.disk,
+    after?.diskSelector,
+  ]);
 }
 
 function renameRemark({ node, nodeName, wanted }: NodeFacts): string {

@@ -24,7 +24,7 @@ function silent(name: string, more: Partial<NodeFacts> = {}): NodeFacts {
 
 function node(name: string, more: Partial<NodeFacts> = {}): NodeFacts {
   const etcd = name.startsWith("c") ? EtcdState.QUORUM : EtcdState.UNSPECIFIED;
-  const running = {} as NonNullable<NodeFacts["running"]>;
+  const running = { config: { machine: {} } } as NonNullable<NodeFacts["running"]>;
   return silent(name, { ...answer(etcd), ...listed(1n), running, ...more });
 }
 
@@ -40,7 +40,7 @@ const change = {
 };
 const OUTDATED = {
   release: { version: "v0.3.0", slot: "A", state: "permanent", message: "", bootId: "" },
-  wanted: { installer: "example.com/installer:v0.4.0" } as Rendered,
+  wanted: { installer: "example.com/installer:v0.4.0", config: { machine: {} } } as Rendered,
 } as const;
 
 function plan(
@@ -196,7 +196,7 @@ Deno.test("makePlan() shows the extensions and kernel arguments of a new machine
   const install = { extensions: [{ image: "i915" }], extraKernelArgs: ["quiet"] };
   const wanted = { config: { machine: { install }, cluster: {} } } as unknown as Rendered;
   const { text } = plan([node("c1"), silent("w1", { ...BLANK, wanted })]);
-  assert.match(text, /^1\. w1: .*\n +extensions: i915\n +kernel arguments: quiet$/);
+  assert.match(text, /^1\. w1: .*\n +extensions: i915\n +kernel arguments: quiet\n.*reboot$/);
 });
 
 Deno.test("makePlan() takes over Talos' add-ons before it changes a configuration", () => {
@@ -228,4 +228,9 @@ Deno.test("makePlan() advises removing a member before powering it off if quorum
     /remove-member NAME", and only if that succeeds, power off/,
   );
   assert.match(refusals([first, deaf, third]), /still running; power off the machine$/);
+});
+
+Deno.test("makePlan() doesn't count a node as up to date if it cannot be upgraded", () => {
+  const { pending } = plan([node("c1", { wanted: OUTDATED.wanted })]);
+  assert.match(pending.join(), /c1 will stay at .*not running a release installed on disk/);
 });

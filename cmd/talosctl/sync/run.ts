@@ -19,6 +19,8 @@ import { Rollout, StopError } from "../rollout/rollout.ts";
 import { readStates } from "../rollout/state.ts";
 import type { Step as RolloutStep } from "../rollout/step.ts";
 import { finishTakeover } from "../rollout/takeover.ts";
+import type { ArgumentPlan } from "./kernel_argument_plan.ts";
+import { currentArgumentPlan } from "./kernel_arguments.ts";
 import { changesKubernetes, runKubernetesStep } from "./kubernetes.ts";
 import { awaitMove } from "./new_machines.ts";
 import type { Nodes, Run } from "./nodes.ts";
@@ -131,8 +133,9 @@ async function planAndRun(
   const result = await rollout.run(intent, async () => {
     await runSteps(run, plan.steps, steps, options.maxParallel);
     await finish(run, plan, request);
+    const pending = [...new Set([...plan.pending, ...await settleArguments(run, plan.steps)])];
     const match = matchText(facts, request.selected.length < folder.nodes.length);
-    return [summarize(plan, match), ...verdicts].join("; ");
+    return [summarize({ ...plan, pending }, match), ...verdicts].join("; ");
   });
   await finishTakeover(rollout, result);
   return result;
@@ -196,6 +199,7 @@ const RESULTS: Readonly<Record<Step["action"], string>> = {
   upgrade: "running the new release",
   configure: "configuration applied",
   "set-extensions": "extensions updated",
+  "set-kernel-args": "kernel arguments updated",
   add: "initial configuration applied",
   bootstrap: "etcd bootstrapped",
   "upgrade-k8s": "upgrade complete",
@@ -294,6 +298,30 @@ async function finish(run: Run, { steps, skipped }: Plan, request: Request): Pro
   if (hasCluster && !facts.runsEtcd) {
     progress.note('To access Kubernetes, run "talosctl kubeconfig".');
   }
+}
+
+/**
+ * Asks the nodes whose kernel arguments the plan could only predict, and reinstalls new machines
+ * that lack some: one from a disk image accepts its configuration without running an installer.
+ *
+ * @returns the differences that remain
+ */
+async function settleArguments(run: Run, planned: readonly Step[]): Promise<string[]> {
+  const { nodes, facts } = run;
+  const remaining: string[] = [];
+  for (const { name: host, wanted, fingerprint } of facts.nodes) {
+    const isUpgraded = planned.some((step) => step.host === host && step.action === "upgrade");
+    const hasArguments = wanted?.config.machine.install?.extraKernelArgs?.length;
+    if (!hasArguments || !(fingerprint || isUpgraded)) continue;
+    // A new worker can't be asked before its cluster runs.
+    const { summary, obstacle } = await currentArgumentPlan(() => nodes.client(host), wanted.config)
+      .catch((): ArgumentPlan => ({ obstacle: "has not reported its kernel arguments yet" }));
+    if (obstacle) remaining.push(`${host} ${obstacle}`);
+    if (!summary) continue;
+    const step: Step = { action: "set-kernel-args", host, summary };
+    await runSteps(run, [step], new Map([[step, rolloutStep(run, step)]]), 1);
+  }
+  return remaining;
 }
 
 /**

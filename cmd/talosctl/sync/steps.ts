@@ -14,6 +14,7 @@ import {
   readNodeExtensions,
   wantedChanges,
 } from "./extensions.ts";
+import { currentArgumentPlan } from "./kernel_arguments.ts";
 import { add, bootstrap, evict, remove } from "./membership.ts";
 import type { NodeWork, Run } from "./nodes.ts";
 import type { Step } from "./plan.ts";
@@ -25,7 +26,8 @@ const WORK: Readonly<Record<NodeAction, (work: NodeWork) => Promise<void>>> = {
   unstage: ({ nodes, node }) => unstage({ client: () => nodes.changing(node.name) }),
   upgrade: (work) => upgrade(work, work.node.wanted!.installer!),
   configure,
-  "set-extensions": setExtensions,
+  "set-extensions": reinstall,
+  "set-kernel-args": reinstall,
   add,
   bootstrap,
   remove,
@@ -55,6 +57,7 @@ export function rolloutStep(run: Run, { host, action, summary }: Step): RolloutS
     }
     case "upgrade":
     case "set-extensions":
+    case "set-kernel-args":
       return { ...step, kind: "drain", stopsEtcd: true, undoArguments: "rollback" };
     case "remove":
       return { ...step, kind: "drain", stopsEtcd: true };
@@ -66,8 +69,8 @@ export function rolloutStep(run: Run, { host, action, summary }: Step): RolloutS
   }
 }
 
-/** Upgrades a node to the release that it runs. It then has the extensions of its configuration. */
-async function setExtensions(work: NodeWork): Promise<void> {
+/** Upgrades a node to the release that it runs, to apply its extensions and kernel arguments. */
+async function reinstall(work: NodeWork): Promise<void> {
   const { nodes, node, note } = work;
   const client = () => nodes.client(node.name);
   // After an upgrade in this run, the plan has only predicted what the node has.
@@ -75,7 +78,8 @@ async function setExtensions(work: NodeWork): Promise<void> {
   if (changes.unavailable.length > 0) {
     note(`the node's release does not include ${extensionList(changes.unavailable)}`);
   }
-  if (changeSummary(changes) === "") return;
+  const kernel = await currentArgumentPlan(client, node.wanted!.config);
+  if (changeSummary(changes) === "" && !kernel.summary) return;
   const { version } = await readReleaseSnapshot(client());
   await upgrade(work, installerFor(node.wanted!, version));
 }

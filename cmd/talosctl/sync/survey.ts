@@ -34,6 +34,7 @@ import { judgeTalosNodes, listEtcdMembers } from "../nodes/talos_nodes.ts";
 import { readReleaseSnapshot } from "../nodes/upgrade_wait.ts";
 import { readNodeExtensions } from "./extensions.ts";
 import { type Identified, identifyEntry, identifyStray } from "./identity.ts";
+import { readKernelArguments } from "./kernel_arguments.ts";
 import { moveFault } from "./new_machines.ts";
 import type { Nodes } from "./nodes.ts";
 import type { Facts, NodeFacts, Request } from "./plan.ts";
@@ -357,11 +358,12 @@ async function compare(
       const diff = configDiff(config, wanted.config);
       return { ...check, diff: nodes.folder.redactDiff(diff, config.machine.files) };
     };
-    const [nextBoot, release, extensions, change, downgradeRefusal] = await Promise.all([
+    const [nextBoot, release, extensions, kernel, change, downgradeRefusal] = await Promise.all([
       textOfNextBoot(),
       readReleaseSnapshot(client())
         .catch((error) => isNotFound(error) ? undefined : Promise.reject(error)),
       readNodeExtensions(client),
+      readKernelArguments(client),
       findChange(),
       running === current ? undefined : checkDowngrade(checking(), running, terms),
     ]);
@@ -371,6 +373,7 @@ async function compare(
       otherSecrets,
       release,
       extensions,
+      kernel,
       change,
       isPromoted,
       isStaged,

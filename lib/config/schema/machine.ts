@@ -146,8 +146,9 @@ export const install = object("InstallConfig", "How to install the system to a d
     doc: "Selects the first disk with all of these properties. It takes precedence over `disk`.",
   }),
   extraKernelArgs: optional(list(scalar(text)), {
-    doc: "Additional kernel arguments.\nA change takes effect with the next upgrade. To remove " +
-      "them all, set this to `[]`: without the field, an upgrade keeps the current arguments.",
+    doc: "Additional kernel arguments.\nA change takes effect with the next `sync` or upgrade, " +
+      "which removes only arguments that a configuration added. A `console` replaces the node's " +
+      "other consoles.",
     examples: [{ value: ["console=ttyS1", "panic=10"] }],
   }),
   image: optional(scalar(text), {
