@@ -2,20 +2,20 @@
  * Saves one backup, or only lists the backups in the bucket, and exits. It is a separate process
  * without privileges, so that PID 1 neither holds a snapshot nor parses what an S3 server sends.
  */
-import { createHash, randomBytes } from "node:crypto";
+import { createHash } from "node:crypto";
 import { pipeline } from "node:stream";
 import { createZstdCompress } from "node:zlib";
 import { Encrypter } from "age-encryption";
 import {
   type Backup,
   type BackupJob,
-  type BackupKind,
   backupName,
   backupObjects,
   type BackupResult,
   Bucket,
   BucketError,
   isSignatureSuffix,
+  kindOf,
   listSignedBackups,
   signatureSuffix,
   SKEW_MS,
@@ -31,6 +31,9 @@ import { messageOf } from "$lib/text/mod.ts";
  * take minutes on a slow line.
  */
 const IDLE_MS = 10 * 60_000;
+
+/** How many of the backups that `sync` took are kept, however old they are. */
+const KEPT_SYNC_BACKUPS = 5;
 
 /** Reads a `BackupJob` from stdin, and writes a `BackupResult` to stdout. */
 export async function main(): Promise<void> {
@@ -53,18 +56,22 @@ export async function runJob(job: BackupJob, log: (line: string) => void): Promi
     const scheduled = past.filter(({ kind }) => kind === "scheduled");
     found = { newest: past[0], scheduledMs: scheduled[0]?.timeMs };
     const isDue = Date.now() >= (found.scheduledMs ?? -Infinity) + interval;
-    if (!source || !(source.isForced || isDue)) {
+    if (!source || source.kind === "scheduled" && !isDue) {
       if (job.testsWrite) await testWrite(bucket, age);
       return found;
     }
-    const kind = source.isForced ? "requested" : "scheduled";
-    const newest = await save(bucket, age, { ...job, source }, kind);
+    const newest = await save(bucket, age, { ...job, source });
     log(`saved ${bucket}${newest.name}, ${newest.size} bytes`);
-    // A requested backup deletes no old ones. An operator can request any number of backups, and
+    // Only a scheduled backup deletes old ones. An operator can request any number of backups, and
     // they must not displace the scheduled ones.
-    if (kind === "requested") return { ...found, newest };
+    if (source.kind !== "scheduled") return { ...found, newest };
+    const limitMs = oldestKeptMs(job.settings, newest, scheduled);
+    const lastOfSync = past.filter(({ kind }) => kind === "sync").slice(0, KEPT_SYNC_BACKUPS);
+    const isExpired = ({ name, timeMs }: Backup) =>
+      timeMs < limitMs && kindOf(name) !== "requested" &&
+      !lastOfSync.some((kept) => kept.name === name);
     // A failed deletion is only logged, because a bucket may forbid deletion on purpose.
-    await removeBefore(bucket, job.folder, oldestKeptMs(job.settings, newest, scheduled))
+    await prune(bucket, job.folder, isExpired)
       .catch((error) => log(`cannot delete old backups: ${error.detail ?? error}`));
     return { newest, scheduledMs: newest.timeMs };
   } catch (error) {
@@ -99,13 +106,9 @@ async function save(
   bucket: Bucket,
   age: Encrypter,
   { folder, signingKey, source }: BackupJob & { source: NonNullable<BackupJob["source"]> },
-  kind: BackupKind,
 ): Promise<Backup> {
   const timeMs = Math.floor(Date.now() / 1_000) * 1_000;
-  // A requested backup gets a random label, so that it cannot overwrite another backup of the same
-  // second.
-  const label = kind === "requested" ? `-now-${randomBytes(4).toString("hex")}` : "";
-  const name = backupName(folder, source.clusterName + label, timeMs);
+  const name = backupName(folder, source.clusterName, timeMs, source.kind);
   using etcd = new EtcdClient(source.etcd);
   async function* checked() {
     const check = new SnapshotCheck();
@@ -126,7 +129,7 @@ async function save(
   const packed = ReadableStream.from<Uint8Array>(pipeline(checked, createZstdCompress(), () => {}));
   const size = await bucket.write(name + SUFFIX.snapshot, await age.encrypt(packed));
   // The signature comes last, so that nobody else can complete an interrupted backup.
-  await bucket.write(name + signatureSuffix(signingKey, name, kind), []);
+  await bucket.write(name + signatureSuffix(signingKey, name, source.kind), []);
   return { name, timeMs, size };
 }
 
@@ -146,15 +149,19 @@ function oldestKeptMs(
   return Math.min(oldest.timeMs, saved.timeMs - keep * interval + 1);
 }
 
-async function removeBefore(bucket: Bucket, folder: string, limitMs: number): Promise<void> {
+async function prune(
+  bucket: Bucket,
+  folder: string,
+  isExpired: (backup: Backup) => boolean,
+): Promise<void> {
   // Delete the snapshots first, so that no snapshot is ever in the bucket without its secrets.
   const rounds = [
     (suffix: string) => suffix === SUFFIX.snapshot,
     (suffix: string) => suffix === SUFFIX.secrets || isSignatureSuffix(suffix),
   ];
   for (const isRemoved of rounds) {
-    for await (const { name, timeMs, suffix } of backupObjects(bucket, folder)) {
-      if (timeMs < limitMs && isRemoved(suffix)) await bucket.remove(name + suffix);
+    for await (const { suffix, ...backup } of backupObjects(bucket, folder)) {
+      if (isExpired(backup) && isRemoved(suffix)) await bucket.remove(backup.name + suffix);
     }
   }
 }

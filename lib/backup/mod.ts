@@ -1,18 +1,25 @@
 /**
  * Backups in an S3 bucket. A backup consists of two objects, both encrypted with age:
- * `ETCD_CLUSTER_ID/NAME-TIME.snap.zst.age` and `ETCD_CLUSTER_ID/NAME-TIME.secrets.yaml.age`. A
- * third, empty object has the signature of the backup's name in its own name.
+ * `NAME.snap.zst.age` and `NAME.secrets.yaml.age`. A third, empty object has the signature of the
+ * backup's name in its own name.
  *
  * @module
  */
 import type { BackupConfig } from "$lib/config/mod.ts";
 import type { EtcdTarget } from "$lib/etcd/mod.ts";
-import type { Backup } from "./names.ts";
+import type { Backup, BackupKind } from "./names.ts";
 
 export { Bucket, type BucketAccess, BucketError } from "./bucket.ts";
-export { type Backup, backupName, backupObjects, listBackups, SUFFIX } from "./names.ts";
 export {
+  type Backup,
   type BackupKind,
+  backupName,
+  backupObjects,
+  kindOf,
+  listBackups,
+  SUFFIX,
+} from "./names.ts";
+export {
   type EncryptionKeys,
   isSignatureSuffix,
   listSignedBackups,
@@ -39,8 +46,8 @@ export interface BackupJob {
   readonly testsWrite: boolean;
   /** What to back up. If it is absent, the job only looks at the bucket. */
   readonly source?: {
-    /** Whether to save a backup even if none is due. */
-    readonly isForced: boolean;
+    /** A scheduled backup is only saved if it is due. */
+    readonly kind: BackupKind;
     readonly clusterName: string;
     readonly etcd: EtcdTarget;
     readonly secrets: string;

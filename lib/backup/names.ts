@@ -1,10 +1,16 @@
 /** The names of the objects in a bucket. */
+import { randomBytes } from "node:crypto";
 import type { Bucket } from "./bucket.ts";
 
 export const SUFFIX = { snapshot: ".snap.zst.age", secrets: ".secrets.yaml.age" } as const;
 
+/** Why a backup was taken: on schedule, at a user's request, or by `sync` or `upgrade-k8s`. */
+export const KINDS = ["scheduled", "requested", "sync"] as const;
+
+export type BackupKind = typeof KINDS[number];
+
 export interface Backup {
-  /** The name has the form `ETCD_CLUSTER_ID/NAME-TIME`. */
+  /** `ETCD_CLUSTER_ID/NAME-TIME` if it was scheduled, or else `ETCD_CLUSTER_ID/KIND/NAME-TIME`. */
   readonly name: string;
   readonly timeMs: number;
   readonly size: number;
@@ -16,12 +22,29 @@ export interface BackupObject extends Backup {
 }
 
 /** Returns the name of a backup. Its time has whole seconds. */
-export function backupName(folder: string, cluster: string, timeMs: number): string {
+export function backupName(
+  folder: string,
+  cluster: string,
+  timeMs: number,
+  kind: BackupKind = "scheduled",
+): string {
   const time = new Date(timeMs).toISOString().replace(/\.\d+/, "");
-  return `${folder}${cluster.replace(/[^\w.-]/g, "_") || "cluster"}-${time}`;
+  const label = cluster.replace(/[^\w.-]/g, "_") || "cluster";
+  if (kind === "scheduled") return `${folder}${label}-${time}`;
+  // Nodes with an older release prune all old backups in `folder`, but none in its subfolders. The
+  // random part keeps a backup from overwriting another one that was taken in the same second.
+  return `${folder}${kind}/${label}-${randomBytes(4).toString("hex")}-${time}`;
 }
 
-const KEY = /^([0-9a-f]{16}\/[\w.-]+-(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ))(\.[\w.-]+)$/;
+/** Returns the kind of backup that a name stands for. Only a signature proves it. */
+export function kindOf(name: string): BackupKind {
+  // Older releases give this label to every backup that isn't scheduled, whoever asked for it.
+  if (/^\w+\/[^/]+-now-[0-9a-f]{8}-[\dT:-]{19}Z$/.test(name)) return "requested";
+  return KINDS.find((kind) => name.includes(`/${kind}/`)) ?? "scheduled";
+}
+
+const KEY =
+  /^([0-9a-f]{16}\/(?:requested\/|sync\/)?[\w.-]+-(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ))(\.[\w.-]+)$/;
 
 /** Yields the objects that are named like a part of a backup, whoever wrote them. */
 export async function* backupObjects(bucket: Bucket, folder = ""): AsyncGenerator<BackupObject> {

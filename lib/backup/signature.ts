@@ -12,11 +12,14 @@
  */
 import { createHmac } from "node:crypto";
 import type { Bucket } from "./bucket.ts";
-import { type Backup, backupObjects, newestFirst, SUFFIX } from "./names.ts";
-
-const KINDS = ["scheduled", "requested"] as const;
-
-export type BackupKind = typeof KINDS[number];
+import {
+  type Backup,
+  type BackupKind,
+  backupObjects,
+  KINDS,
+  newestFirst,
+  SUFFIX,
+} from "./names.ts";
 
 export interface SignedBackup extends Backup {
   readonly kind: BackupKind;

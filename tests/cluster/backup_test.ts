@@ -61,9 +61,9 @@ containerTest("the folder, the bucket and the key bring back an erased cluster",
   await step("only the leader saves, and others on request", async () => {
     assert.equal((await listBackups(bucket)).length, 1);
     await talosctl(0, /saved backup/, "backup", "now");
-    await talosctl(0, /^NAME.*\n.*\n.*\n$/, "-n", first, "backup", "list");
+    await talosctl(0, /^NAME.*\n.* scheduled\n.* requested\n$/, "-n", first, "backup", "list");
     await talosctl(0, /is intact/, "backup", "verify", "--identity", key);
-    await talosctl(0, /saved backup[^]*upgrading/, "upgrade-k8s");
+    await talosctl(0, /saved backup \w+\/sync\/[^]*upgrading/, "upgrade-k8s");
   });
 
   await step("a wrong key is rolled back", async () => {
@@ -83,7 +83,7 @@ containerTest("the folder, the bucket and the key bring back an erased cluster",
     await talosctl(0, /./, ...patch({ machine: { nodeLabels: { a: "b" } } }));
     await talosctl(1, /Cannot take a backup before the change/, "sync", "--yes");
   });
-  await step("sync saves first", () => talosctl(0, /saved backup/, "sync", "--yes"));
+  await step("sync saves first", () => talosctl(0, /saved backup \w+\/sync\//, "sync", "--yes"));
 
   await step("bad backups are refused, and nothing is erased", async () => {
     const members = await cluster.members();

@@ -5,6 +5,7 @@ import { createHash } from "node:crypto";
 import { zstdCompressSync } from "node:zlib";
 import { Encrypter } from "age-encryption";
 import {
+  type BackupKind,
   backupName,
   Bucket,
   listBackups,
@@ -42,7 +43,7 @@ test("backups in a bucket to which others can write", async (t) => {
   using bucket = new Bucket(minio.s3);
   using client = etcd.client(member);
 
-  const save = async (isForced: boolean) => {
+  const save = async (kind: BackupKind) => {
     const target = { endpoints: [member.clientUrl], ca: etcd.ca.crt, client: etcd.leaf };
     const result = await runJob({
       settings: { interval: HOUR_MS, keep: 3, recipients: [recipient], s3: minio.s3 },
@@ -50,7 +51,7 @@ test("backups in a bucket to which others can write", async (t) => {
       folder: FOLDER,
       signingKey: key,
       testsWrite: false,
-      source: { isForced, clusterName: "demo", etcd: target, secrets: encodeSecrets(secrets) },
+      source: { kind, clusterName: "demo", etcd: target, secrets: encodeSecrets(secrets) },
     }, () => {});
     assert.equal(result.fault, undefined);
     return result.newest!.name;
@@ -61,8 +62,8 @@ test("backups in a bucket to which others can write", async (t) => {
   const clear = async () => {
     for (const key of await keys()) await bucket.remove(key);
   };
-  const plant = async (name: string, signer: string) => {
-    const suffixes = [SUFFIX.snapshot, SUFFIX.secrets, signatureSuffix(signer, name, "scheduled")];
+  const plant = async (name: string, signer: string, kind: BackupKind = "scheduled") => {
+    const suffixes = [SUFFIX.snapshot, SUFFIX.secrets, signatureSuffix(signer, name, kind)];
     for (const suffix of suffixes) await bucket.write(name + suffix, []);
     return name;
   };
@@ -79,12 +80,57 @@ test("backups in a bucket to which others can write", async (t) => {
   await t.step("runJob() keeps all backups, however many an operator requests", async () => {
     const scheduled = [await plant(nameAt(-1.5), key), await plant(nameAt(-9), key)];
     const requested = [];
-    for (let i = 0; i < 4; i++) requested.push(await save(true));
+    for (let i = 0; i < 4; i++) requested.push(await save("requested"));
     assert.deepEqual((await names()).sort(), [...scheduled, ...requested].sort());
     // The requests neither delay the next scheduled backup, nor count when it prunes.
-    const next = await save(false);
+    const next = await save("scheduled");
     assert.deepEqual((await names()).sort(), [...scheduled, ...requested, next].sort());
   });
+
+  /** Plants scheduled backups, so that the next one prunes those that are older than 2.5 hours. */
+  const fillSchedule = async () => [await plant(nameAt(-1.5), key), await plant(nameAt(-2.5), key)];
+  const nameOf = (label: string, hours: number) => nameAt(hours).replace("demo", label);
+
+  await t.step("runJob() never prunes a backup that a user requested", async () => {
+    await clear();
+    const kept = [
+      ...await fillSchedule(),
+      await plant(nameOf("requested/demo-346a5b79", -500), key, "requested"),
+      await plant(nameOf("demo-now-346a5b79", -500), key, "requested"),
+    ];
+    await plant(nameAt(-4), key);
+    const next = await save("scheduled");
+    assert.deepEqual((await names()).sort(), [...kept, next].sort());
+    assert.equal((await keys()).length, 3 * (kept.length + 1));
+  });
+
+  await t.step("runJob() keeps the last five backups of sync, and all recent ones", async () => {
+    for (const [hours, count] of [[100, 5], [0.1, 7]] as const) {
+      await clear();
+      const scheduled = await fillSchedule();
+      const taken = [];
+      for (let i = 1; i <= 7; i++) {
+        taken.push(await plant(nameOf("sync/a", -i * hours), key, "sync"));
+      }
+      const next = await save("scheduled");
+      const kept = [...scheduled, ...taken.slice(0, count), next];
+      assert.deepEqual((await names()).sort(), kept.sort());
+    }
+  });
+
+  await t.step(
+    "runJob() saves extra backups under names that older nodes don't prune",
+    async () => {
+      await clear();
+      const pruned = /^[0-9a-f]{16}\/[\w.-]+-\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ\./;
+      for (const kind of ["requested", "sync"] as const) {
+        const name = await save(kind);
+        assert.match((await talosctl("list")).stdout, new RegExp(`^${name} .* ${kind}$`, "m"));
+        assert.match((await talosctl("verify", name, "-i", "key")).stdout, /is intact/);
+      }
+      assert.deepEqual((await keys()).filter((key) => pruned.test(key)), []);
+    },
+  );
 
   await t.step("runJob() neither waits for planted backups, nor counts them", async () => {
     await clear();
@@ -95,13 +141,13 @@ test("backups in a bucket to which others can write", async (t) => {
     }
     // The signature of one name is worth nothing under another.
     await bucket.write(planted[1] + signatureSuffix(key, real[0]!, "scheduled"), []);
-    const next = await save(false);
+    const next = await save("scheduled");
     assert.deepEqual((await names()).sort(), [...real, ...planted, next].sort());
   });
 
   await clear();
   await writeKey(client, "/registry/configmaps/default/kube-root-ca.crt", secrets.kubernetesCa.crt);
-  const real = await save(false);
+  const real = await save("scheduled");
   const realSnapshot = await read(real + SUFFIX.snapshot);
   await writeKey(client, "/registry/clusterrolebindings/attacker", "cluster-admin");
   const hostile = Buffer.concat(await Array.fromAsync(snapshot(client)));
@@ -116,7 +162,7 @@ test("backups in a bucket to which others can write", async (t) => {
     assert.match(stderr, /cannot verify where this backup came from/);
     assert.doesNotMatch(stdout, /taken by this cluster/);
     assert.equal(code, 0);
-    assert.match((await talosctl("list")).stdout, /kB +unknown\n$/);
+    assert.match((await talosctl("list")).stdout, /kB +unknown +scheduled\n$/);
   });
 
   const nodes = [{ host: "a", ip: "127.0.0.1", role: "control-plane" }];
@@ -155,7 +201,7 @@ test("backups in a bucket to which others can write", async (t) => {
     const { stdout, stderr } = await talosctl("verify", "-i", "key");
     assert.match(stdout, new RegExp(`^${real} is intact.* and was taken by this cluster`));
     assert.match(stderr, /ignoring .* and 1 more \(newer, but not signed by this cluster/);
-    assert.match((await talosctl("list")).stdout, /SIGNED\n.* yes\n.* no\n.* no\n$/);
+    assert.match((await talosctl("list")).stdout, /SIGNED +KIND\n.* yes .*\n.* no .*\n.* no .*\n$/);
   });
 
   await t.step("backup verify and restore refuse a backup that is not signed", async () => {

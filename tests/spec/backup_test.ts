@@ -72,7 +72,7 @@ test("backups in a bucket", async (t) => {
   const recipients = [await ageKey("key"), await ageKey("second")];
   const s3 = { ...minio.s3, prefix: "a/b/" };
   const settings = { interval: HOUR_MS, keep: 2, recipients, s3 };
-  const source = { isForced: false, clusterName: "my demo", etcd: target };
+  const source = { kind: "scheduled" as const, clusterName: "my demo", etcd: target };
   const job = (changes: Partial<BackupJob["settings"]> = {}, other = {}) =>
     runJob({
       settings: { ...settings, ...changes },
@@ -161,7 +161,7 @@ test("backups in a bucket", async (t) => {
     selector = [];
     assert.match(
       (await talosctl("list")).stdout,
-      new RegExp(`^NAME[^]*\n${name} .* kB +unknown\n$`),
+      new RegExp(`^NAME[^]*\n${name} .* kB +unknown +scheduled\n$`),
     );
     const { stderr } = await talosctl("verify", "-i", "key", "--secrets-out", "secrets.yaml");
     assert.match(stderr, /bootstrapped or restored after backup 0+bb[^]* is intact \(revision 2/);
@@ -328,7 +328,7 @@ test("backups in a bucket", async (t) => {
     await minio.stop();
     assert.deepEqual(await trial(good), []);
     assert.match(
-      (await backups.saveNow(signal))!.fault!.detail,
+      (await backups.saveNow("requested", signal))!.fault!.detail,
       /b\/: tcp connect error: .*refused/,
     );
     assert.deepEqual(await codes(), ["backup.failed"]);

@@ -172,9 +172,10 @@ export function etcdApi(deps: EtcdApiDeps): EtcdApi {
         throw await apiError(deps, error);
       }
     },
-    etcdBackup: async (_request, { signal }) => {
+    etcdBackup: async ({ beforeChange }, { signal }) => {
       refuseWorker(deps);
-      const result = await deps.backups?.saveNow(signal).catch(async (error) => {
+      const kind = beforeChange ? "sync" : "requested";
+      const result = await deps.backups?.saveNow(kind, signal).catch(async (error) => {
         throw await apiError(deps, error);
       });
       if (!result) throw new ConnectError("cluster.backup is not set", Code.NotFound);

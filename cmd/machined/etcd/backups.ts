@@ -4,7 +4,7 @@
  * or an election loses nothing.
  */
 import { isDeepStrictEqual } from "node:util";
-import { type BackupJob, type BackupResult, signingKey } from "$lib/backup/mod.ts";
+import { type BackupJob, type BackupKind, type BackupResult, signingKey } from "$lib/backup/mod.ts";
 import { type Clock, SerialQueue, systemClock, unlessAborted } from "$lib/clock/mod.ts";
 import {
   encodeSecrets,
@@ -79,13 +79,16 @@ export class Backups {
   }
 
   /** Saves a backup. Returns undefined if none is configured. @throws {Error} without a quorum */
-  async saveNow(signal: AbortSignal): Promise<BackupResult | undefined> {
+  async saveNow(
+    kind: Exclude<BackupKind, "scheduled">,
+    signal: AbortSignal,
+  ): Promise<BackupResult | undefined> {
     const settings = this.#settings;
     if (!settings) return undefined;
     using etcd = await this.deps.access.local();
     // The data of a member that is cut off must not become the newest backup.
     await checkHealth(etcd, { signal });
-    return await this.#update(settings, await memberStatus(etcd, { signal }), true, signal);
+    return await this.#update(settings, await memberStatus(etcd, { signal }), kind, signal);
   }
 
   /** Tests the bucket only in the trial of its own change, so that an outage undoes no other. */
@@ -134,7 +137,7 @@ export class Backups {
       : (seen?.newest?.timeMs ?? -Infinity) + oldMs;
     const isDue = seen?.fault || clock.now() >= dueMs;
     if (!seen || clock.monotonic() >= (isDue ? seen.earliestMs : seen.latestMs)) {
-      seen = await this.#update(settings, status, false, signal);
+      seen = await this.#update(settings, status, "scheduled", signal);
     }
     const { fault, lastMs, newest } = seen;
     const problems: Problem[] = fault ? [{ code: "backup.failed", subject: "", ...fault }] : [];
@@ -152,15 +155,15 @@ export class Backups {
     return seen?.subject === JSON.stringify([settings, clusterId]) ? seen : undefined;
   }
 
-  #update(settings: Settings, status: MemberStatus, isForced: boolean, signal: AbortSignal) {
+  #update(settings: Settings, status: MemberStatus, kind: BackupKind, signal: AbortSignal) {
     const { clock, deps: { access, config, log } } = this;
     return this.#queue.run(async (): Promise<Seen> => {
       const before = this.#seenFor(settings, status);
       const running = config.running.value!.config;
       const clusterName = running.cluster.clusterName ?? "";
       const secrets = encodeSecrets(existingClusterSecrets(running));
-      const source = isForced || status.leader === status.memberId
-        ? { isForced, clusterName, secrets, etcd: await access.target() }
+      const source = kind !== "scheduled" || status.leader === status.memberId
+        ? { kind, clusterName, secrets, etcd: await access.target() }
         : undefined;
       const folder = `${BigInt(status.clusterId).toString(16).padStart(16, "0")}/`;
       const startMs = clock.monotonic();

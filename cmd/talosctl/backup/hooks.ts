@@ -16,11 +16,16 @@ const SAVE = { timeoutMs: 60 * 60_000 };
 export async function backUp(
   client: Client,
   nodes: readonly string[],
+  request = { beforeChange: false },
 ): Promise<string | undefined> {
   const failures: NodeFailure[] = [];
   for (const node of nodes) {
     try {
-      const [saved] = await client.only(node).unary(MachineService.method.etcdBackup, {}, SAVE);
+      const [saved] = await client.only(node).unary(
+        MachineService.method.etcdBackup,
+        request,
+        SAVE,
+      );
       return `saved backup ${saved!.message.name} (${humanBytes(saved!.message.size)})`;
     } catch (error) {
       client.signal.throwIfAborted();
@@ -40,7 +45,7 @@ export async function backUpFirst(
   controlPlanes: readonly string[],
   say: (line: string) => void,
 ): Promise<void> {
-  const line = await backUp(client, controlPlanes).catch((cause) => {
+  const line = await backUp(client, controlPlanes, { beforeChange: true }).catch((cause) => {
     if (!(cause instanceof NodesError)) throw cause;
     throw new Error(
       "Cannot take a backup before the change (use --skip-backup to continue without one): " +

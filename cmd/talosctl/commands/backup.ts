@@ -66,6 +66,7 @@ const list = tableCommand({
     const { bucket, all } = await backupsIn(place);
     if (all.length === 0) return out.note(`no backups found in ${bucket}`);
     const { signedBy } = await import("../backup/choose.ts");
+    const { kindOf } = await import("$lib/backup/mod.ts");
     const secrets = (await place.secrets())?.secrets;
     const signed = new Set((await signedBy(bucket, secrets)).map(({ name }) => name));
     const otherwise = secrets ? "no" : "unknown";
@@ -74,8 +75,9 @@ const list = tableCommand({
       out.encode ? new Date(timeMs).toISOString() : humanTime(timeMs, Date.now()),
       out.encode ? `${size}` : humanBytes(size),
       signed.has(name) ? "yes" : otherwise,
+      kindOf(name),
     ]);
-    out.table([["NAME", "TAKEN", "SIZE", "SIGNED"], ...rows]);
+    out.table([["NAME", "TAKEN", "SIZE", "SIGNED", "KIND"], ...rows]);
   },
 });
 
