@@ -43,6 +43,24 @@ export async function writeOutput(
   else if (path !== "/dev/null") await writeWhole(path, text, SECRET);
 }
 
+/** The most previous versions that a file can have, which limits the disk use of a cron job. */
+const PREVIOUS_FILES = 3;
+
+/**
+ * Renames a file that is about to be replaced to `PATH.previous-1`, and its earlier versions to the
+ * following numbers. Does nothing unless it is a regular file with content.
+ */
+export async function keepPrevious(path: string): Promise<void> {
+  const info = await Deno.lstat(path).catch(() => undefined);
+  if (!info?.isFile || info.size === 0) return;
+  const version = (age: number) => age === 0 ? path : `${path}.previous-${age}`;
+  for (let age = PREVIOUS_FILES; age > 0; age--) {
+    await Deno.rename(version(age - 1), version(age)).catch((error) => {
+      if (!(error instanceof Deno.errors.NotFound)) throw error;
+    });
+  }
+}
+
 /** Writes all of `bytes`, since one call may write only a part. */
 export async function writeAll(file: Deno.FsFile, bytes: Uint8Array): Promise<void> {
   for (let done = 0; done < bytes.length;) done += await file.write(bytes.subarray(done));

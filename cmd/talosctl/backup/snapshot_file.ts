@@ -5,7 +5,7 @@ import { statIfPresent } from "$lib/files/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
 import { NodesError } from "../client/errors.ts";
-import { fileReason, SECRET, writeAll } from "../files.ts";
+import { fileReason, keepPrevious, SECRET, writeAll } from "../files.ts";
 
 /** Yields the snapshot of one node. */
 export async function* snapshotOf(
@@ -19,7 +19,8 @@ export async function* snapshotOf(
 
 /**
  * Saves a snapshot and returns its size. It writes a temporary file and renames it only if the
- * checksum is right, so that an incomplete snapshot never looks like a backup.
+ * checksum is right, so that an incomplete snapshot never looks like a backup. It keeps the
+ * file that it replaces.
  *
  * @throws {Error} if the snapshot is damaged or cannot be written
  */
@@ -44,6 +45,7 @@ export async function saveSnapshot(
     }
     if (hasHash) check.requireValid();
     await file.sync();
+    await keepPrevious(target);
     await Deno.rename(part, target);
     return check.size;
   } catch (error) {

@@ -154,6 +154,8 @@ const snapshotCommand = command({
 The snapshot is verified as it is downloaded. To restore it, use 'talosctl backup restore' or
 'talosctl bootstrap --recover-from FILE'.
 
+An existing file is renamed to <path>.previous-1. The last three such files are kept.
+
 Pass - as <path> to write to stdout. In that case, discard the output unless the exit status is 0.`,
   args: exactly("<path>"),
   async run(_flags, session: Session, [path = ""]) {

@@ -74,7 +74,22 @@ Deno.test("saveSnapshot() keeps a symbolic link and replaces its target", async 
   await saveSnapshot(path, pieces(SNAPSHOT, 100));
   assert.ok((await Deno.lstat(path)).isSymlink);
   assert.deepEqual(await Deno.readFile(`${folder}/disk/db`), new Uint8Array(SNAPSHOT));
-  assert.equal((await Array.fromAsync(Deno.readDir(`${folder}/disk`))).length, 1);
+  assert.equal((await Array.fromAsync(Deno.readDir(`${folder}/disk`))).length, 2);
+  assert.equal(await Deno.readTextFile(`${folder}/disk/db.previous-1`), "previous");
+  await Deno.remove(folder, { recursive: true });
+});
+
+Deno.test("saveSnapshot() keeps the three previous files, but not an empty one", async () => {
+  const folder = await Deno.makeTempDir();
+  const path = `${folder}/etcd.db`;
+  for (const text of ["a", "b", "c", "d", ""]) {
+    await Deno.writeTextFile(path, text);
+    await saveSnapshot(path, pieces(SNAPSHOT, 100));
+  }
+  assert.deepEqual(await Deno.readFile(path), new Uint8Array(SNAPSHOT));
+  const kept = [1, 2, 3].map((age) => Deno.readTextFile(`${path}.previous-${age}`));
+  assert.deepEqual(await Promise.all(kept), ["d", "c", "b"]);
+  assert.equal((await Array.fromAsync(Deno.readDir(folder))).length, 4);
   await Deno.remove(folder, { recursive: true });
 });
 

@@ -1,6 +1,6 @@
 import { flag, UsageError } from "$lib/cli/mod.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
-import { SECRET, writeAll } from "../files.ts";
+import { keepPrevious, SECRET, writeAll } from "../files.ts";
 import { command, type Session } from "../session.ts";
 
 export const pcapCommand = command({
@@ -8,6 +8,8 @@ export const pcapCommand = command({
 
 Runs until you press Ctrl-C or --duration has passed. Without a filter, the capture includes its own
 traffic to talosctl. The os:admin role captures whole packets; os:operator only gets their headers.
+
+An existing file is renamed to FILE.previous-1. The last three such files are kept.
 
 Examples:
   talosctl pcap -i eth0 -o - --bpf-filter "$(tcpdump -dd -y EN10MB 'port 53')" | tcpdump -r -`,
@@ -33,6 +35,7 @@ Examples:
     const start = async () => {
       if (duration > 0) stack.adopt(setTimeout(() => over.abort(), duration), clearTimeout);
       if (output === "-") return (bytes: Uint8Array) => session.out.write(bytes);
+      await keepPrevious(output);
       const options = { write: true, create: true, truncate: true, mode: SECRET };
       const file = stack.use(await Deno.open(output, options));
       return (bytes: Uint8Array) => writeAll(file, bytes);
