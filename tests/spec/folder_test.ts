@@ -59,6 +59,8 @@ Deno.test("gen cluster and render keep secrets out of git, and never replace the
   assert.match((await home.run(GEN)).stderr, /"topf.yaml": it already exists/);
   await home.run(["render", "-o", "other"]);
   assert.equal(await Deno.readTextFile("other/w.yaml"), await Deno.readTextFile("output/w.yaml"));
+  const strays = ["admin", "cp1.yaml", "etcd.db", "var.tar.gz", "secrets.yaml~", "copy/a.yaml"];
+  await write(Object.fromEntries([...strays, "all/secrets.yaml~"].map((name) => [name, ""])));
   await output("git", ["init", "-q"]);
   assert.deepEqual(
     (await output("git", ["ls-files", "--others", "--exclude-standard"])).trim().split("\n"),

@@ -94,7 +94,11 @@ Examples:
     const { sync } = await import("../sync/run.ts");
     const given = await readPace(flags);
     session.out.encode = await encoding(flags.output);
-    await withFolder(session, flags, (nodes, request) => {
+    await withFolder(session, flags, async (nodes, request) => {
+      const { updateGitignore } = await import("../folder/gitignore.ts");
+      // A read-only checkout can't get stray files either.
+      const updated = await updateGitignore(nodes.folder).catch(() => undefined);
+      if (updated) session.out.note(`updated ${updated}, which lists what git tracks; commit it`);
       const waitFor = [...nodes.folder.waitFor, ...given.waitFor];
       const pauseMs = session.given.has("pause") ? given.pauseMs : nodes.folder.pauseMs;
       return sync(nodes, request, { ...flags, waitFor, pauseMs });

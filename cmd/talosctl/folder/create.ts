@@ -6,17 +6,8 @@ import { statIfPresent } from "$lib/files/mod.ts";
 import { SECRET, writeWhole } from "../files.ts";
 import type { Host } from "../host.ts";
 import { CLUSTER_FILE, parseClusterFile } from "./cluster_file.ts";
+import { gitignoreOf } from "./gitignore.ts";
 import { sops } from "./sops.ts";
-
-const IGNORED =
-  `# These files contain unencrypted secrets. Commit secrets.sops.yaml, which SOPS encrypts.
-secrets.yaml
-new-secrets*.yaml
-output/
-talosconfig
-kubeconfig
-*.key
-`;
 
 export interface NewFolder {
   /** The fields of topf.yaml. */
@@ -68,9 +59,8 @@ export async function createFolder(
   const text = stringify({ secretsPath, requiredPatches, ...cluster });
   parseClusterFile({ path: CLUSTER_FILE, text, hidden: [] });
   const secretFiles = { [secretsPath]: encodeSecrets(secrets), ...secretPatches };
-  const ignored = await Deno.readTextFile(join(directory, ".gitignore")).catch(() => "");
   const files = Object.entries({
-    ".gitignore": ignored.includes(IGNORED) ? ignored : `${ignored && `${ignored}\n`}${IGNORED}`,
+    ".gitignore": await gitignoreOf(directory),
     [CLUSTER_FILE]: text,
     ...age ? await encryptFiles(host, directory, secretFiles, age) : secretFiles,
     ...patches,
