@@ -228,7 +228,9 @@ containerTest("rotate-ca replaces every key, and no pod is refused by the API se
   }
   await noting;
   assert.match(await rotation, /not rotated:\n - the encryption key/);
-  assert.match(await rotate("first.yaml"), /(nothing to do[^]*){3}/);
+  const again = await user.run(["rotate-ca", "--dry-run=false", "--with-secrets", file]);
+  assert.match(again.stdout, /(nothing to do[^]*){3}/);
+  assert.match(again.stderr, /Stopped: nothing was rotated/);
   await untilResolved("first");
   // The API server reads the logs from the kubelets of all nodes.
   const logs = ["logs", "-n", "kube-system", "-l", "tier!=control-plane", "--tail=-1", "--prefix"];

@@ -38,6 +38,10 @@ const OTHER = { ca: "not base64!", endpoints: ["10.6.0.2"], nodes: [] };
 
 const DONE = "Done: the nodes are using the new secrets, and the health checks passed.\n";
 
+function trustedCa(talosconfig: string): string {
+  return credentials("test", Talosconfig.parse(talosconfig).select("test")).ca;
+}
+
 Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the context", async () => {
   const now = new Date();
   const lifetimeMs = hoursMs(1);
@@ -160,7 +164,17 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
   );
   assert.match(machineOnly.stdout, /not rotated:\n[^]* - etcd CA: .* use --kubernetes\n/);
   assert.deepEqual(config().cluster.ca, secrets.kubernetesCa);
-  const done = await run("--dry-run=false", "--context", "test");
+  assert.equal(
+    await Deno.readTextFile("talosconfig.before-rotation").then(trustedCa),
+    secrets.ca.crt,
+  );
+
+  // With the file of that rotation, one of everything would keep the Talos API CA.
+  const leftover = await run("--dry-run=false", "--context", "test");
+  assert.equal(leftover.code, 1);
+  assert.match(leftover.stderr, /"new-secrets.yaml": the nodes already use its Talos API CA/);
+  assert.deepEqual(config().cluster.ca, secrets.kubernetesCa);
+  const done = await run("--dry-run=false", "--context", "test", "--talos=false");
   assert.deepEqual([done.code, done.stderr], [0, DONE]);
   const next = decodeSecrets(await Deno.readTextFile("new-secrets.yaml"));
   const { machine, cluster } = config();
@@ -170,24 +184,23 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
   assert.deepEqual(secretsOf(config()), next);
   assert.notEqual(next.etcdCa.key, secrets.etcdCa.key);
   assert.notEqual(next.machineToken, secrets.machineToken);
-  assert.match(done.stdout, /not rotated:\n - the encryption key: /);
-  const trusted = (saved: Talosconfig) => credentials("test", saved.select("test")).ca;
+  assert.match(done.stdout, /not rotated:\n - Talos API CA: [^]* - the encryption key: /);
   assert.equal(
-    trusted(Talosconfig.parse(talosconfigDuringRotation)),
+    trustedCa(talosconfigDuringRotation),
     `${next.ca.crt}\n${secrets.ca.crt}`,
   );
   const after = Talosconfig.parse(await Deno.readTextFile("talosconfig"));
-  assert.equal(trusted(after), next.ca.crt);
+  assert.equal(trustedCa(after.toString()), next.ca.crt);
   assert.deepEqual([after.current, after.select("other")], ["other", OTHER]);
   await Deno.writeTextFile("talosconfig", useContext(after, "test").toString());
 
   // The node now accepts only the current credentials of the context.
-  const again = await run("--dry-run=false");
-  assert.deepEqual([again.code, again.stderr], [0, DONE]);
-  assert.match(
-    again.stdout,
-    /nothing to do[^]*nothing to do[^]*specify a new file with --with-secrets/,
-  );
+  for (const flag of ["--dry-run=false", "--dry-run"]) {
+    const again = await run(flag);
+    assert.equal(again.code, 1);
+    assert.match(again.stderr, /othing (was|would be) rotated.* already use .*"new-secrets.yaml"/);
+    assert.doesNotMatch(again.stderr, /Done/);
+  }
   await Deno.writeTextFile("talosconfig", before);
 
   // A folder takes the place of the context, which stays as it is.
@@ -203,7 +216,7 @@ Deno.test("talosctl rotate-ca replaces both CAs, and the credentials of the cont
   assert.ok(ofFolder.code === 0 && ofFolder.stderr.endsWith(DONE), ofFolder.stderr);
   assert.match(ofFolder.stdout, /now replace "secrets.yaml" with "new-secrets.yaml"/);
   assert.notDeepEqual(config().machine.ca, next.ca);
-  assert.equal(trusted(Talosconfig.parse(await Deno.readTextFile("talosconfig"))), secrets.ca.crt);
+  assert.equal(trustedCa(await Deno.readTextFile("talosconfig")), secrets.ca.crt);
   await Deno.writeTextFile("talosconfig", before);
 
   await Deno.remove("new-secrets.yaml");

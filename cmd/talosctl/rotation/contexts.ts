@@ -10,7 +10,20 @@ import {
   useContext,
 } from "$lib/talosconfig/mod.ts";
 import { shellWord } from "$lib/text/mod.ts";
+import { keepPrevious, readText, SECRET, writeWhole } from "../files.ts";
 import type { Session } from "../session.ts";
+
+/** Saves the credentials from before a rotation, which a machine that misses it still needs. */
+export async function copyTalosconfig(session: Session): Promise<void> {
+  const path = await session.talosconfigPath();
+  const copy = `${path}.before-rotation`;
+  const text = await readText(path);
+  // A rotation that is resumed may have saved it already.
+  if (text === await Deno.readTextFile(copy).catch(() => "")) return;
+  await keepPrevious(copy);
+  await writeWhole(copy, text, SECRET);
+  session.out.text(`saved the current credentials to ${copy}`);
+}
 
 /** Gives a context new credentials, and makes it trust both the new CA and those in `former`. */
 export async function saveContext(

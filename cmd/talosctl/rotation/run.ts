@@ -10,10 +10,10 @@ import { openRollout } from "../in_turn.ts";
 import { printResult } from "../rollout/result.ts";
 import type { Session } from "../session.ts";
 import { configOf, rotateCa, secretsIn } from "./ca.ts";
-import { contextsOfCa, saveContext, staleContextsAdvice } from "./contexts.ts";
+import { contextsOfCa, copyTalosconfig, saveContext, staleContextsAdvice } from "./contexts.ts";
 import { Login } from "./login.ts";
 import { depsOf, progressOf, requireQuorum, restart } from "./node_calls.ts";
-import { notReplaced, type SecretName, SECRETS, secretsFile } from "./secrets.ts";
+import { leftoverSecret, notReplaced, type SecretName, SECRETS, secretsFile } from "./secrets.ts";
 import { newKey, replacedSection } from "./steps.ts";
 import {
   forgetFormerCas,
@@ -45,6 +45,9 @@ interface Rotation extends RotationRequest {
   readonly controlPlane: readonly string[];
   readonly deps: TokenDeps;
 }
+
+const NEW_FILE_ADVICE = "to rotate again, move that file away, or specify a new one with " +
+  "--with-secrets, such as new-secrets-2.yaml";
 
 /** Starts a rotation, or resumes the one that the secrets file belongs to. */
 export async function runRotation(session: Session, request: RotationRequest): Promise<void> {
@@ -78,9 +81,10 @@ export async function runRotation(session: Session, request: RotationRequest): P
   if (secrets.ca.crt !== known?.ca.crt) await login.add(secrets);
   let isUnchanged = false;
   const rotate = async () => {
-    isUnchanged = !await replaceKeys(rotation, secrets, folder ? undefined : context);
+    const hasNewKeys = await replaceKeys(rotation, secrets, folder ? undefined : context);
     rollout?.heartbeat.begin("finishing the rotation");
-    await finish(rotation, secrets);
+    const hasNewTokens = await finish(rotation, secrets);
+    isUnchanged = !hasNewKeys && !hasNewTokens;
     return "the nodes are using the new secrets, and the health checks passed";
   };
   const result = await rollout?.run({ steps: [], edits: new Map(), isBroad: true }, rotate);
@@ -90,8 +94,15 @@ export async function runRotation(session: Session, request: RotationRequest): P
       `same secrets file, "${path}"`;
     return printResult(session.out, { ...result, summary });
   }
-  await printNextSteps(rotation, secrets, { isUnchanged, secretsPath: folder?.secretsPath });
-  if (result) printResult(session.out, result);
+  await printNextSteps(rotation, secrets, folder?.secretsPath);
+  if (!isUnchanged) return result && printResult(session.out, result);
+  const reason = `the nodes already use the secrets in "${path}"; ${NEW_FILE_ADVICE}`;
+  if (!result) throw new Error(`Nothing would be rotated: ${reason}`);
+  printResult(session.out, {
+    ...result,
+    end: "stopped",
+    summary: `nothing was rotated: ${reason}`,
+  });
 }
 
 /**
@@ -114,6 +125,13 @@ async function prepareSecrets(
     one.aescbcEncryptionSecret || one.secretboxEncryptionSecret;
   if (known && keyOf(known) !== keyOf(present)) {
     throw new Error(`Cannot use "${path}": it contains another cluster's secrets`);
+  }
+  const leftover = file && leftoverSecret(file, present, names);
+  if (leftover) {
+    throw new Error(
+      `Cannot use "${path}": the nodes already use its ${SECRETS[leftover].label}. To resume an ` +
+        `interrupted rotation, use the same flags as before; ${NEW_FILE_ADVICE}`,
+    );
   }
   const now = new Date();
   const includesKubernetes = names.includes("cluster");
@@ -156,7 +174,7 @@ function waitOptions({ session, dryRun, timeoutMs }: Rotation) {
 }
 
 /**
- * Replaces the CAs and keys. Returns false if the nodes already had any of the groups.
+ * Replaces the CAs and keys. Returns false if the nodes already had all of them.
  *
  * @param context the talosconfig context to update. Undefined when a folder is used.
  */
@@ -168,7 +186,9 @@ async function replaceKeys(
   const { session, login, controlPlane, deps, names, reloadMs } = rotation;
   const options = waitOptions(rotation);
   const formerCa = login.target.ca;
-  let areAllChanged = true;
+  const replacesLogin = names.includes("machine") && !formerCa?.includes(secrets.ca.crt.trim());
+  if (replacesLogin && context !== undefined && !rotation.dryRun) await copyTalosconfig(session);
+  let isAnyChanged = false;
   for (const [label, keys] of Object.entries(keyGroups(secrets, names))) {
     if (keys.length === 0) continue;
     options.say(`rotating ${label}`);
@@ -189,13 +209,16 @@ async function replaceKeys(
       },
       renewPodTokens: (former) => renewPodTokens(deps, former, { ...options, reloadMs }),
     }, { ...options, keys });
-    areAllChanged &&= isChanged;
+    isAnyChanged ||= isChanged;
   }
-  return areAllChanged;
+  return isAnyChanged;
 }
 
-/** Removes the old CAs from Kubernetes, and replaces the join tokens. */
-async function finish(rotation: Rotation, secrets: SecretsBundle): Promise<void> {
+/**
+ * Removes the old CAs from Kubernetes, and replaces the join tokens. Returns false if the nodes
+ * already had these tokens.
+ */
+async function finish(rotation: Rotation, secrets: SecretsBundle): Promise<boolean> {
   const { deps, names, dryRun } = rotation;
   const options = waitOptions(rotation);
   if (names.includes("cluster") && !dryRun) await forgetFormerCas(deps, secrets, options);
@@ -203,25 +226,19 @@ async function finish(rotation: Rotation, secrets: SecretsBundle): Promise<void>
     ...names.includes("machineToken") ? { machine: secrets.machineToken } : {},
     ...names.includes("bootstrapToken") ? { cluster: secrets.bootstrapToken } : {},
   };
-  if (Object.keys(tokens).length === 0) return;
+  if (Object.keys(tokens).length === 0) return false;
   options.say("rotating the tokens");
-  await replaceTokens(deps, tokens, options);
+  return await replaceTokens(deps, tokens, options);
 }
 
 /** @param secretsPath the folder's secrets file, if a folder is used */
 async function printNextSteps(
   { session, login, controlPlane, names, path, dryRun }: Rotation,
   { ca }: SecretsBundle,
-  { isUnchanged, secretsPath }: { isUnchanged: boolean; secretsPath: string | undefined },
+  secretsPath: string | undefined,
 ): Promise<void> {
   const { out } = session;
   const say = (line: string) => out.text(out.withCluster(line));
-  if (isUnchanged) {
-    say(
-      `the nodes already use the CAs in "${path}"; to generate new ones, ` +
-        "specify a new file with --with-secrets, such as new-secrets-2.yaml",
-    );
-  }
   for (const line of notReplaced(names)) say(line);
   if (dryRun) return say("dry run: nothing was changed; use --dry-run=false to rotate the CAs");
   if (secretsPath !== undefined) {

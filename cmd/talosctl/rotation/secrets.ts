@@ -82,6 +82,29 @@ async function successorOf(former: PemPair, { now, oldestPod }: RotationTimes): 
 /** The line of a secrets file that lists the secrets that a rotation has created. */
 const CREATED = /^# new CAs of rotate-ca: (.*)$/m;
 
+function createdIn(file: string): SecretName[] {
+  const listed = CREATED.exec(file)?.[1]?.split(", ") ?? [];
+  return SECRET_NAMES.filter((name) => listed.includes(name));
+}
+
+/**
+ * Returns one of `names` that a rotation with this file would leave unchanged, because the file is
+ * left over from a rotation of fewer secrets. Resuming a rotation needs no further secrets.
+ */
+export function leftoverSecret(
+  file: string,
+  present: SecretsBundle,
+  names: readonly SecretName[],
+): SecretName | undefined {
+  const created = createdIn(file);
+  if (names.every((name) => created.includes(name))) return undefined;
+  const known = decodeSecrets(file);
+  const secretOf = (value: PemPair | string | undefined) =>
+    (typeof value === "string" ? value : value?.key)?.trim();
+  return names.filter((name) => created.includes(name))
+    .find((name) => secretOf(known[FIELDS[name]]) === secretOf(present[FIELDS[name]]));
+}
+
 /**
  * Returns the text of the secrets file for a rotation of `names`. Keeps the secrets that a previous
  * rotation has created in `file`, and creates the others.
@@ -98,8 +121,7 @@ export async function secretsFile(
   const list = file === undefined ? "" : CREATED.exec(file)?.[1];
   // Without the marker line, the user wrote the file, and it already has all secrets.
   if (file !== undefined && list === undefined) return file;
-  const all = Object.keys(FIELDS) as SecretName[];
-  const created = all.filter((name) => list?.split(", ").includes(name));
+  const created = createdIn(file ?? "");
   const missing = names.filter((name) => !created.includes(name));
   if (file !== undefined && missing.length === 0) return file;
   const known = file === undefined ? present : decodeSecrets(file);
