@@ -1,7 +1,8 @@
-import { createPublicKey } from "node:crypto";
+import { createHash, createPublicKey } from "node:crypto";
 import { join } from "node:path";
-import { writeAtomically } from "$lib/files/mod.ts";
+import { statIfPresent, writeAtomically } from "$lib/files/mod.ts";
 import { encodePem, privateKey } from "$lib/pki/mod.ts";
+import { CACHED_KEY_DIRS } from "./paths.ts";
 
 /** Paths of a signing key pair in PEM format. Only the owner can read the private key. */
 export interface KeyFiles {
@@ -49,10 +50,45 @@ async function writeNew(path: string, text: string): Promise<void> {
   }
 }
 
-/** Returns the key pair in `directory`, and creates it when there is none. */
-export async function developmentKeys(directory: string): Promise<KeyFiles> {
+/** Like `writeNew()`, but returns false if the file exists. */
+async function writeIfMissing(path: string, text: string): Promise<boolean> {
+  try {
+    await writeNew(path, text);
+    return true;
+  } catch (error) {
+    if (error instanceof Deno.errors.AlreadyExists) return false;
+    throw error;
+  }
+}
+
+/**
+ * Copies the key from a cache, if it has one, and leaves the original for older checkouts. If
+ * `directory` has a different key, the copy gets another name, so that neither key is lost.
+ */
+async function copyCachedKey(cached: string, directory: string): Promise<void> {
+  const source = keyFiles(cached).privateKey;
+  if (!await statIfPresent(source)) return;
+  const text = await Deno.readTextFile(source);
+  const target = keyFiles(directory).privateKey;
+  if (await writeIfMissing(target, text) || await Deno.readTextFile(target) === text) return;
+  const id = createHash("sha256").update(text).digest("hex").slice(0, 8);
+  const other = join(directory, `signing-${id}.key`);
+  if (!await writeIfMissing(other, text)) return;
+  const note = `"${source}" differs from "${target}"; to sign with it, pass --key "${other}"\n`;
+  await Deno.stderr.write(new TextEncoder().encode(note));
+}
+
+/**
+ * Returns the key pair in `directory`. If there is none, takes the first key in the `cached`
+ * directories, or else creates one.
+ */
+export async function developmentKeys(
+  directory: string,
+  cached = CACHED_KEY_DIRS,
+): Promise<KeyFiles> {
   await Deno.mkdir(directory, { recursive: true, mode: 0o700 });
   await Deno.chmod(directory, 0o700);
+  for (const one of new Set(cached)) await copyCachedKey(one, directory);
   try {
     return await makeKeys(directory);
   } catch (error) {

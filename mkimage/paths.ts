@@ -1,18 +1,32 @@
-import { dirname, join } from "node:path";
+import { homedir } from "node:os";
+import { dirname, isAbsolute, join } from "node:path";
 import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
 import { cacheDirectory } from "$lib/files/host_cache.ts";
 
 export const ROOT = dirname(import.meta.dirname ?? ".");
 /** Directory for build results. */
 export const DIST = join(ROOT, "dist");
-/**
- * Directory for downloads, compiled components and keys. All working copies of this user share it.
- */
+/** Directory for downloads and compiled components. All working copies of this user share it. */
 export const CACHE = cacheDirectory(Deno.env.toObject());
 /** Lock file with all packages of an image. */
 export const LOCK_FILE = join(ROOT, "mkimage", "packages.lock.json");
-/** Directory of the signing key for development. The first build creates it. */
-export const KEY_DIR = join(CACHE, "keys");
+/**
+ * Directory of the signing key for development. The first build creates it. It isn't in the cache,
+ * because nodes accept only upgrades that are signed with their key.
+ */
+export const KEY_DIR = join(dataDirectory(), "talos", "keys");
+/** The directories in which older checkouts may have created that key, the likeliest first. */
+export const CACHED_KEY_DIRS: readonly string[] = [
+  CACHE,
+  cacheDirectory({ XDG_CACHE_HOME: Deno.env.get("XDG_CACHE_HOME") }),
+  cacheDirectory({}),
+].map((cache) => join(cache, "keys"));
+
+function dataDirectory(): string {
+  // The XDG specification says to ignore relative paths.
+  const given = Deno.env.get("XDG_DATA_HOME") ?? "";
+  return isAbsolute(given) ? given : join(homedir(), ".local", "share");
+}
 
 /** Returns the default directory of an image. Those for another architecture have their own. */
 export function imageDirectory(arch: Arch): string {

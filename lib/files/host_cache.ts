@@ -1,6 +1,6 @@
 /**
- * The cache on a developer's machine: downloads, compiled components and the development signing
- * key. All checkouts of a user share it, and builds may run at the same time.
+ * The cache on a developer's machine: downloads and compiled components. All checkouts of a user
+ * share it, and builds may run at the same time.
  *
  * ```ts
  * import assert from "node:assert/strict";

@@ -26,10 +26,15 @@ export async function usableKey(path: string): Promise<string> {
  * @param keyDirectory has the development key, which every build and test of this user reads
  * @throws {Error} if there is none, or it is the development key or a copy of it
  */
-export async function releaseKey(path: string | undefined, keyDirectory: string): Promise<string> {
+export async function releaseKey(
+  path: string | undefined,
+  ...keyDirectories: readonly string[]
+): Promise<string> {
   if (!path) throw new TypeError(`Cannot release without --key FILE: ${KEYGEN}`);
-  const development = await publicKeyOf(join(keyDirectory, "signing.key")).catch(() => undefined);
-  if (await usableKey(path) !== development) return path;
+  const development = await Promise.all(
+    keyDirectories.map((one) => publicKeyOf(join(one, "signing.key")).catch(() => undefined)),
+  );
+  if (!development.includes(await usableKey(path))) return path;
   throw new Error(
     `Cannot release with "${path}": it is the development key; ${KEYGEN}. ` +
       "For nodes that trust the development key, add it with --previous-key",

@@ -20,7 +20,7 @@ import type { BuiltImage } from "../oci/build.ts";
 import { splitImageName } from "../oci/image.ts";
 import { parseArchs } from "../oci/platforms.ts";
 import { print, progress } from "../output.ts";
-import { CACHE, DIST, KEY_DIR, ROOT } from "../paths.ts";
+import { CACHE, CACHED_KEY_DIRS, DIST, KEY_DIR, ROOT } from "../paths.ts";
 import { openRegistry } from "../registry/client.ts";
 import { setUp } from "../setup.ts";
 import { orPortable, type Programs, type ReleaseBuild } from "./build.ts";
@@ -51,7 +51,7 @@ const OPTIONS = {
 async function release(args: string[]): Promise<void> {
   const { values } = parseOptions({ args, options: OPTIONS });
   const { tag, "previous-key": previousKey } = values;
-  const key = await releaseKey(values.key, KEY_DIR);
+  const key = await releaseKey(values.key, KEY_DIR, ...CACHED_KEY_DIRS);
   if (previousKey !== undefined && await usableKey(previousKey) === await publicKeyOf(key)) {
     throw new TypeError("Cannot rotate the key: --key and --previous-key are the same");
   }

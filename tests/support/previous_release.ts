@@ -2,7 +2,8 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { exists } from "$lib/files/mod.ts";
-import { CACHE, IMAGE_NAMES, ROOT } from "../../mkimage/paths.ts";
+import { developmentKeys } from "../../mkimage/keys.ts";
+import { CACHE, IMAGE_NAMES, KEY_DIR, ROOT } from "../../mkimage/paths.ts";
 
 /**
  * The tag must be lower than `VERSION`, but not lower than `OLDEST_SAFE`. tests/README.md says when
@@ -29,6 +30,8 @@ export async function previousImage(): Promise<string> {
   // A build writes the initramfs last.
   if (await exists(join(image, IMAGE_NAMES.initramfs))) return image;
   await checkOut();
-  await run(Deno.execPath(), ["task", "image", "--tag", PREVIOUS.tag]);
+  // The older checkout looks for its default key elsewhere.
+  const { privateKey } = await developmentKeys(KEY_DIR);
+  await run(Deno.execPath(), ["task", "image", "--tag", PREVIOUS.tag, "--key", privateKey]);
   return image;
 }
