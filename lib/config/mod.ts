@@ -185,3 +185,4 @@ export {
   refusal,
   warning,
 } from "./preflight.ts";
+export { stateKeyFault } from "./validate/storage_rules.ts";

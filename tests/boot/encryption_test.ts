@@ -16,11 +16,13 @@ import { assertVarDataKept, VAR_DATA, withVarData } from "../support/var_data.ts
 
 const MIB = 2 ** 20;
 const PASSPHRASE = "a passphrase of the test";
-const STATE_KEYS = [{ slot: 0, static: { passphrase: "a passphrase of STATE" } }];
-const NEXT_STATE_KEYS = [{ slot: 0, nodeID: {} }];
+const STATE_KEYS = [{ slot: 0, nodeID: {} }];
+const NEXT_STATE_KEYS = [{ slot: 1, nodeID: {} }];
 const KEYS = [{ slot: 0, nodeID: {} }, { slot: 1, static: { passphrase: PASSPHRASE } }];
 /** QEMU sets no system UUID by default. */
 const UUID = ["-uuid", crypto.randomUUID()];
+/** The passphrase that a `nodeID` key stands for. */
+const STATE_PASSPHRASE = `${UUID[1]}STATE`;
 const tools = await isOnPath("cryptsetup") ? undefined : "cryptsetup is not installed";
 const long = { unless: await diskSkipReason() ?? tools, size: "long" } as const;
 
@@ -87,6 +89,9 @@ bootTest(
     const insecure = ["--insecure", "--nodes", node.address];
     // The console shows maintenance mode before apid has started.
     await until(async () => void await user.print(["disks", ...insecure]), EVENT_MS, node.vm);
+    const exposed = await user.file("exposed.yaml", encrypted(yaml, KEYS));
+    const { stderr } = await user.run(["apply-config", ...insecure, "--file", exposed]);
+    assert.match(stderr, /a static key for STATE is stored in plain text/);
     await user.print(["apply-config", ...insecure, "--file", "config.yaml"]);
     await node.vm.until(BOOTED, BOOT_MS);
     await node.ready();
@@ -98,7 +103,7 @@ bootTest(
     for (
       const text of [console, await user.print(["dmesg"]), await user.print(["logs", "machined"])]
     ) {
-      assert.ok(!text.includes(PASSPHRASE) && !text.includes(STATE_KEYS[0]!.static.passphrase));
+      assert.ok(!text.includes(PASSPHRASE) && !text.includes(STATE_PASSPHRASE));
     }
     const other = await user.file(
       "other.yaml",
@@ -114,7 +119,7 @@ bootTest(
   "the next boot replaces the keys of STATE and still finds the configuration and the data",
   async () => {
     assert.match(await dumpOf("STATE"), /Version:\s+2\n[^]*Label:\s+STATE\n/);
-    assert.ok(await opens("STATE", STATE_KEYS[0]!.static.passphrase));
+    assert.ok(await opens("STATE", STATE_PASSPHRASE));
     const next = encrypted(yaml, NEXT_STATE_KEYS);
     const from = (await node.vm.console()).length;
     await user.print(["apply-config", "-f", await user.file("next.yaml", next)]);
@@ -132,8 +137,8 @@ bootTest(
     await user.print(["shutdown"]);
     await node.vm.off(BOOT_MS);
     await node[Symbol.asyncDispose]();
-    await dumpOf("STATE");
-    assert.ok(!await opens("STATE", STATE_KEYS[0]!.static.passphrase));
+    assert.deepEqual((await dumpOf("STATE")).match(/\d+: luks2/g), ["1: luks2"]);
+    assert.ok(await opens("STATE", STATE_PASSPHRASE));
   },
   { ...long, startsMachine: true },
 );

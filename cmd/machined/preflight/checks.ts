@@ -6,6 +6,7 @@ import {
   type OverrideFlag,
   type PreflightResult,
   refusal,
+  stateKeyFault,
   warning,
 } from "$lib/config/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
@@ -163,8 +164,9 @@ function joinTokenFault({ next }: Request, { identity }: Machine) {
 }
 
 async function checkSecrets({ running, next: { config: next } }: Request) {
-  const incomplete = await signingFault(next) ?? secretsFault(running?.config, next);
-  if (incomplete !== undefined || !running) return invalid(incomplete);
+  const fault = await signingFault(next) ?? secretsFault(running?.config, next) ??
+    stateKeyFault(running?.config, next);
+  if (fault !== undefined || !running) return invalid(fault);
   return invalid(trustFault(running.config, next) ?? encryptionFault(running.config, next));
 }
 

@@ -209,6 +209,33 @@ for (const [title, one] of Object.entries(CASES)) {
   });
 }
 
+/** Returns a configuration that encrypts STATE with these passphrases, after a `nodeID` key. */
+function withStateKeys(...passphrases: string[]): string {
+  const keys = [{ nodeID: {} }, ...passphrases.map((passphrase) => ({ static: { passphrase } }))]
+    .map((key, slot) => ({ slot, ...key }));
+  return withValues({ "/machine/systemDiskEncryption": { state: { provider: "luks2", keys } } });
+}
+
+Deno.test("preflightChecks() refuses a static key for STATE only if the request adds it", async () => {
+  const stored = withStateKeys("hidden-a");
+  const labeled = withValues({ "/machine/nodeLabels": { a: "b" } }, stored);
+  // The stand-in machine has no disks, so it would refuse all encryption.
+  const deps = { checks: preflightChecks() };
+  const cases = [
+    [null, stored, true],
+    [withStateKeys(), stored, true],
+    [stored, withStateKeys("hidden-b"), true],
+    [stored, labeled, false],
+    [stored, withStateKeys(), false],
+  ] as const;
+  for (const [running, next, isRefused] of cases) {
+    const text = (await resultLines({ running, next, deps, wanted: /./ })).join("\n");
+    if (isRefused) assert.match(text, /^refused: .*state\.keys\[1\].* plain text/m);
+    else assert.doesNotMatch(text, /^refused/m);
+    assert.doesNotMatch(text, /hidden/);
+  }
+});
+
 Deno.test("preflightChecks() has as many entries as this file has cases", () => {
   assert.equal(preflightChecks().length, Object.keys(CASES).length);
 });

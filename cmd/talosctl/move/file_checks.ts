@@ -14,6 +14,7 @@ import {
   parseConfig,
   planChange,
   skewViolations,
+  stateKeyFault,
 } from "$lib/config/mod.ts";
 import { isTalosInstaller } from "$lib/config/image_names.ts";
 import { validateOnClient } from "$lib/config/validate/on_client.ts";
@@ -50,9 +51,12 @@ export function checkValidity(
   const mode = node.isContainer ? "container" : "metal";
   const { errors, warnings } = validateOnClient(parsed, { mode });
   const causes = errors.filter(({ isConsequence }) => !isConsequence);
+  // The replacement starts without a configuration, so every key is new to it.
+  const refused = parsed.config && stateKeyFault(undefined, parsed.config);
   return [
     ...causes.map((error) => obstacle(formatFinding(error, path))),
-    ...warnings.map(({ message }) => change(message)),
+    ...refused ? [obstacle(`${path}: ${refused}`)] : [],
+    ...warnings.filter(({ message }) => message !== refused).map(({ message }) => change(message)),
     ...ineffectiveSettings(parsed).map(change),
   ];
 }

@@ -112,6 +112,8 @@ provisioning: { diskSelector: { match: "!system_disk" }, minSize: 1GB }
 encryption: { provider: luks2, keys: [{ slot: 0, nodeID: {} }] }
 `;
 
+const WITH_PASSPHRASE = { provider: "luks2", keys: [{ slot: 0, static: { passphrase: "a" } }] };
+
 const UNMERGEABLE = `${CONTROL_PLANE}---
 apiVersion: v1alpha1
 kind: LinkConfig
@@ -120,6 +122,10 @@ up: false
 `;
 
 const BLOCKED: Readonly<Record<string, readonly [Case, RegExp]>> = {
+  "a static key for STATE": [
+    { live: edited({ machine: { systemDiskEncryption: { state: WITH_PASSPHRASE } } }) },
+    /^cp1\.yaml: .*state\.keys\[0\]: a static key for STATE/,
+  ],
   "a setting that only Talos has": [
     { live: edited({ machine: { network: { kubespan: { enabled: true } } } }) },
     /^cp1\.yaml:\d+.*kubespan/,

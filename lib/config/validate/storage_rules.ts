@@ -1,11 +1,20 @@
 /** Rules for disk selectors, volumes, the keys of encrypted volumes, and kernel modules. */
 import { expressionFault } from "$lib/cel/mod.ts";
-import { type Path, type Rule, shorten, type Violation, violation } from "../finding.ts";
+import {
+  formatPath,
+  type Path,
+  type Rule,
+  shorten,
+  type Violation,
+  violation,
+} from "../finding.ts";
+import type { MachineConfig } from "../schema/document.ts";
 import { CRYPT_OPTIONS } from "../schema/storage.ts";
 import { parseSizeLimit } from "../sizes.ts";
 import {
   configuredVolumes,
   encryptedVolumes,
+  keyKind,
   NO_DISK,
   type Provisioning,
   type VolumeConfig,
@@ -138,6 +147,38 @@ export const lastingKeys: Rule = {
     }
   },
 };
+
+/** Returns the keys of STATE that are passphrases. */
+function statePassphrases(config: MachineConfig | undefined) {
+  return (config?.machine.systemDiskEncryption?.state?.keys ?? []).flatMap((key, i) => {
+    const path = ["machine", "systemDiskEncryption", "state", "keys", i];
+    return keyKind(key) === "static" && key.static ? [{ path, ...key.static }] : [];
+  });
+}
+
+const EXPOSED_PASSPHRASE = "a static key for STATE is stored in plain text on the same disk, so " +
+  "anyone who has the disk can decrypt it; use tpm: {} or nodeID: {} instead";
+
+/** This is only a warning, because a node that already has such a key must still boot. */
+export const secretStateKeys: Rule = {
+  level: "warning",
+  requirements: {
+    "machine.systemDiskEncryption.state.keys[].static": "Nodes refuse a new one for STATE.",
+  },
+  *check(config) {
+    for (const { path } of statePassphrases(config)) yield violation(path, EXPOSED_PASSPHRASE);
+  },
+};
+
+/** Returns why a node refuses `next`, if it has a passphrase for STATE that `current` lacks. */
+export function stateKeyFault(
+  current: MachineConfig | undefined,
+  next: MachineConfig,
+): string | undefined {
+  const known = statePassphrases(current).map(({ passphrase }) => passphrase);
+  const added = statePassphrases(next).find(({ passphrase }) => !known.includes(passphrase));
+  return added && `${formatPath(added.path)}: ${EXPOSED_PASSPHRASE}`;
+}
 
 /** Modules have a name, and their parameters fit on one line. */
 export const kernelModules: Rule = {
