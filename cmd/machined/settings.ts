@@ -26,6 +26,7 @@ import { machineUuid } from "./settings/machine_id.ts";
 import { kernelSysctls } from "./init/kernel.ts";
 import { userPodsSetting } from "./kubernetes/kubelet/user_pods.ts";
 import { containerRestarter, podNetworkSetting } from "./kubernetes/node/pod_network.ts";
+import { hostAliases, hostFilterSetting } from "./platform/pod_access.ts";
 import type { Machine, Parts } from "./machine.ts";
 
 /** Returns a function that restarts containers of pods, if containerd runs. */
@@ -48,6 +49,8 @@ export function nodeSettings(machine: Machine, parts: Parts): Setting[] {
     events: daemonInputs.deviceEvents,
     hasKernel: host.platform.has.kernel,
   };
+  // A container would see the SMBIOS of its host.
+  const aliases = host.platform.has.kernel ? hostAliases(host.cmdline) : [];
   return [
     parts.metrics.setting,
     machine.backups.setting,
@@ -84,6 +87,7 @@ export function nodeSettings(machine: Machine, parts: Parts): Setting[] {
     parts.kubePrism.setting,
     podNetworkSetting(podRestarter(machine)),
     restartsSetting(services, machine.settings),
+    ...aliases.length > 0 ? [hostFilterSetting({ ...host, aliases, log })] : [],
     ...parts.cloud?.settings ?? [],
   ];
 }

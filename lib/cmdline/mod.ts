@@ -392,3 +392,9 @@ export const EMULATED_ARGUMENTS: readonly string[] = [
   "tsc=nowatchdog",
   "highres=off",
 ];
+
+/**
+ * Names an address at which a local virtual machine reaches its host's loopback interface. It can
+ * be repeated, and can also be in the SMBIOS SKU number, which works with any boot medium.
+ */
+export const HOST_ALIAS = "talos.host_alias";

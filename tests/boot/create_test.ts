@@ -71,6 +71,12 @@ async function installerFlags(): Promise<string[]> {
   ];
 }
 
+async function assertHostIsFiltered(): Promise<void> {
+  await until(async () => {
+    assert.match(await user.print(["logs", "machined"]), /pods cannot reach the host/);
+  }, EVENT_MS);
+}
+
 /** Checks that the created machine runs from slot A of its disk, and destroys it. */
 async function runsFromDisk(): Promise<void> {
   const { version } = await builtManifest();
@@ -78,6 +84,7 @@ async function runsFromDisk(): Promise<void> {
   assert.match(status, new RegExp(`${version} +A +permanent`));
   assert.equal(await user.print(["read", "/proc/sys/kernel/hostname"]), "talos-default-master-1\n");
   assert.match(await user.print(["read", "/proc/mounts"]), /^\/dev\/vda3 \/system\/state xfs /m);
+  await assertHostIsFiltered();
   await user.print(["cluster", "destroy"]);
   assert.deepEqual(await Array.fromAsync(Deno.readDir(join(user.home, ".talos/clusters"))), []);
 }
@@ -90,6 +97,7 @@ bootTest(
       ...["--encrypt-state", "--encrypt-ephemeral", "--user-disk", "/var/mnt/data:200MB"],
     ]);
     assert.doesNotMatch(await user.print(["read", "/proc/cmdline"]), /talos\.config/);
+    await assertHostIsFiltered();
     // The API responds before everything is mounted.
     await until(async () => {
       const mounts = await user.print(["read", "/proc/mounts"]);

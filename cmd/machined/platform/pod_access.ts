@@ -1,4 +1,9 @@
-/** The setting `machine.features.podMetadataAccess`: user data has the keys of the cluster. */
+/**
+ * Keeps pods from what the platform offers the node: user data, which has the keys of the cluster,
+ * and the host of a local virtual machine.
+ */
+import { isIP } from "node:net";
+import { HOST_ALIAS, KernelCmdline } from "$lib/cmdline/mod.ts";
 import type { MachineConfig } from "$lib/config/mod.ts";
 import type { Cloud, MetadataServer, PlatformFacts, PlatformIo } from "$lib/platform/mod.ts";
 import type { Latest, ProcessLauncher } from "$lib/service/mod.ts";
@@ -10,6 +15,7 @@ import type { ProgramSpec } from "../process/program.ts";
 const TABLE = "talos_metadata";
 const REMOVAL = tableCommands(TABLE);
 const RULES_FILE = "/system/run/metadata.nft";
+const SKU_NUMBER = "/sys/class/dmi/id/product_sku";
 
 function isAllowed({ machine }: MachineConfig): boolean {
   return machine.features?.podMetadataAccess ?? false;
@@ -19,8 +25,8 @@ function isAllowed({ machine }: MachineConfig): boolean {
  * Returns the commands that replace the table. The node forwards the packets of pods, and sends its
  * own. The hook comes after NAT, so a Service that leads to a server is no way around it.
  */
-function ruleset(servers: readonly MetadataServer[]): string {
-  if (servers.length === 0) return REMOVAL;
+function ruleset(servers: readonly MetadataServer[], table = TABLE): string {
+  if (servers.length === 0) return tableCommands(table);
   const rules = servers.flatMap(({ address, port }) => {
     const to = `${address.includes(":") ? "ip6" : "ip"} daddr ${address}`;
     // The same address can be the name server and the time server.
@@ -34,7 +40,7 @@ function ruleset(servers: readonly MetadataServer[]): string {
     "ct direction reply accept",
     ...rules,
   ];
-  return tableCommands(TABLE, { forward });
+  return tableCommands(table, { forward });
 }
 
 /** Keeps pods from the servers that have the user data. */
@@ -56,6 +62,41 @@ export function metadataFilterSetting(
       if (commands === previous) return;
       await loadRules(programs, { commands, file }, signal);
       log(`pods ${commands === REMOVAL ? "can" : "cannot"} reach the metadata service`);
+    },
+  };
+}
+
+/** Returns the addresses that lead to the host's 127.0.0.1, if this is a local virtual machine. */
+export function hostAliases(cmdline: KernelCmdline, skuFile = SKU_NUMBER): string[] {
+  let sku = "";
+  try {
+    sku = Deno.readTextFileSync(skuFile);
+  } catch {
+    // Machines without SMBIOS have no such file.
+  }
+  return [cmdline, KernelCmdline.parse(sku.trim())].flatMap((one) => one.all(HOST_ALIAS))
+    .filter((address) => isIP(address) !== 0);
+}
+
+/**
+ * Keeps pods from the host of a local virtual machine. QEMU can't do this: it doesn't see which
+ * packets come from pods, and it can only close the host's ports together with the internet.
+ */
+export function hostFilterSetting(
+  { aliases, programs, log, file = "/system/run/host.nft" }: {
+    readonly aliases: readonly string[];
+    readonly programs: ProcessLauncher<ProgramSpec>;
+    readonly log: (line: string) => void;
+    readonly file?: string;
+  },
+): Setting<string> {
+  return {
+    name: "hostFilter",
+    plan: () => ruleset(aliases.map((address) => ({ address })), "talos_host"),
+    async apply(commands, previous, signal) {
+      if (commands === previous) return;
+      await loadRules(programs, { commands, file }, signal);
+      log("pods cannot reach the host of this virtual machine");
     },
   };
 }

@@ -144,6 +144,7 @@ const BEFORE_SERVICES = [
   "sysfs",
   "files",
   "firewall",
+  "hostFilter",
   "metadataFilter",
   "userData",
 ];

@@ -1,4 +1,5 @@
 /** Plans the addresses of a local cluster, on this host and in the network of its machines. */
+import { HOST_ALIAS } from "$lib/cmdline/mod.ts";
 import { formatIp, isInNetwork, networkOf, parseCidr, parseIp } from "$lib/codec/mod.ts";
 import { APID_PORT } from "$lib/role/paths.ts";
 
@@ -133,6 +134,17 @@ export function userNetwork(
     `dhcpstart=${firstMachine}`,
   ];
   return ["user", `id=${id}`, ...addresses, ...forwards].join(",");
+}
+
+/** The gateway and the resolver of QEMU's IPv6 network. */
+const IPV6_ALIASES = ["fec0::2", "fec0::3"];
+
+/**
+ * Returns the arguments that tell a node which addresses to close to its pods. QEMU connects the
+ * gateway to the host's loopback interface, and the resolver to a server that is often there too.
+ */
+export function hostAliasArguments({ gateway, resolver }: ClusterNetwork): string {
+  return [gateway, resolver, ...IPV6_ALIASES].map((one) => `${HOST_ALIAS}=${one}`).join(" ");
 }
 
 /** Returns the options of a network card for this network; empty for the default MTU. */

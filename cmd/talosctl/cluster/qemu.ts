@@ -2,7 +2,13 @@ import { join } from "node:path";
 import { type ArchName, ARCHS } from "$lib/arch/mod.ts";
 import { defaultArguments } from "$lib/cmdline/mod.ts";
 import type { NodeState } from "./state.ts";
-import { cardOptions, type ClusterNetwork, NODE_PORTS, userNetwork } from "./network.ts";
+import {
+  cardOptions,
+  type ClusterNetwork,
+  hostAliasArguments,
+  NODE_PORTS,
+  userNetwork,
+} from "./network.ts";
 import { bootFile, switchArguments } from "./switch.ts";
 import { type UserDisk, userDiskFile } from "./disks.ts";
 import { type Firmware, HARDWARE } from "./hardware.ts";
@@ -112,6 +118,7 @@ export function qemuArguments(spec: QemuSpec): string[] {
     ),
     ...(spec.boot.kind === "iso" ? cd(spec.arch, spec.boot.path) : []),
     ...["-uuid", node.uuid],
+    ...["-smbios", `type=1,sku=${hostAliasArguments(spec.network)}`],
     ...networkArguments(spec),
     ...["-device", "virtio-rng-pci"],
     ...["-device", "i6300esb"],
@@ -128,7 +135,11 @@ export function qemuArguments(spec: QemuSpec): string[] {
  * the host can read the arguments of a process, and the kernel command line has the secret URL of
  * the configuration.
  */
-export function machineFile({ arch, boot }: Pick<QemuSpec, "arch" | "boot">): string {
+export function machineFile(
+  { arch, boot, network }: Pick<QemuSpec, "arch" | "boot" | "network">,
+): string {
+  // Without firmware, an arm64 machine has no SMBIOS.
+  const aliases = arch === "arm64" ? ` ${hostAliasArguments(network)}` : "";
   const quoted = (text: string): string =>
     `"${text.replaceAll("\\", "\\\\").replaceAll('"', '\\"')}"`;
   return [
@@ -137,7 +148,7 @@ export function machineFile({ arch, boot }: Pick<QemuSpec, "arch" | "boot">): st
     ...boot.kind !== "kernel" ? [] : [
       `  kernel = ${quoted(boot.kernel)}`,
       `  initrd = ${quoted(boot.initrd)}`,
-      `  append = ${quoted(boot.cmdline)}`,
+      `  append = ${quoted(boot.cmdline + aliases)}`,
     ],
     "",
   ].join("\n");
